@@ -61,6 +61,12 @@ class Plans(Profiled):
     def test_a_claim_of_a_hundred(self):
         self.check(lambda: self.claim_and_ack("t", 100), 1000)
 
+    def test_writes_by_ids_are_not_planned(self):
+        rows = self.profiled(lambda: self.claim_and_ack("t", 20))
+        plans = {(r["planSummary"], r.get("fromMultiPlanner")) for r in rows
+                 if r["op"] == "update" and r["ns"].endswith(".msg")}
+        self.assertEqual(plans, {("IXSCAN { _id: 1 }", None)})
+
     def test_a_claim_by_a_pattern(self):
         self.fill("t2", exclusive=True)
         self.check(lambda: self.claim_and_ack("[t]*", 10), 1000)

@@ -2,14 +2,24 @@
 
 #include "store/mongo/plain_swap.h"
 
+/* Messages named by a list of ids are found by the index of ids. Left to itself the server tries
+ * up to seven plans, and takes an index of Morphium's that the write itself changes. */
+static void append_hint(bson_t *opts, const bson_t *filter) {
+  if (bson_has_field(filter, "_id.$in"))
+    BSON_APPEND_UTF8(opts, "hint", "_id_");
+}
+
 bool msg_mongo_write(msg_mongo_use *u, const char *collection, const bson_t *filter,
                      const bson_t *change, const bson_t *opts, bson_t *reply, bson_error_t *error) {
   if (u->store->plain)
     return msg_mongo_swap(u, collection, filter, change, reply, error);
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
+  bson_t *all = opts ? bson_copy(opts) : bson_new();
+  append_hint(all, filter);
   msg_mongo_bound(u);
-  bool ok = change ? mongoc_collection_update_many(c, filter, change, opts, reply, error)
-                   : mongoc_collection_delete_many(c, filter, opts, reply, error);
+  bool ok = change ? mongoc_collection_update_many(c, filter, change, all, reply, error)
+                   : mongoc_collection_delete_many(c, filter, all, reply, error);
+  bson_destroy(all);
   mongoc_collection_destroy(c);
   return ok;
 }
@@ -48,8 +58,13 @@ bool msg_mongo_updates_add(msg_mongo_updates *l, const bson_t *filter, const bso
     swap(l, filter, change);
     return true;
   }
-  return one ? mongoc_bulk_operation_update_one_with_opts(l->bulk, filter, change, NULL, error)
-             : mongoc_bulk_operation_update_many_with_opts(l->bulk, filter, change, NULL, error);
+  bson_t opts = BSON_INITIALIZER;
+  append_hint(&opts, filter);
+  bool ok =
+      one ? mongoc_bulk_operation_update_one_with_opts(l->bulk, filter, change, &opts, error)
+          : mongoc_bulk_operation_update_many_with_opts(l->bulk, filter, change, &opts, error);
+  bson_destroy(&opts);
+  return ok;
 }
 
 bool msg_mongo_updates_run(msg_mongo_updates *l, bson_t *reply, bson_error_t *error) {
