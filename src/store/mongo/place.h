@@ -34,8 +34,8 @@ typedef struct msg_mongo_place {
   struct msg_mongo_waiting *first, *last; /* put_combine.h: single sends to go out */
   size_t waiting;                         /* how many these are */
   int inserting;                          /* batches of them under way */
-  size_t served;                          /* sends of the last batch, */
-  int64_t served_at_ms;                   /* which was done then, monotonic */
+  size_t senders;                         /* sends in the last batch and behind it, */
+  int64_t served_at_ms;                   /* when it was done, monotonic */
   msg_cond *inserted;                     /* immutable; with the store's mtx */
   struct msg_mongo_seer *seers;           /* seen_marks.h */
   msg_mongo_ids claiming;                 /* what claims of this process are at, in order */

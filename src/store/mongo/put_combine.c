@@ -225,15 +225,16 @@ static void append_locked(msg_mongo_place *p, waiting *w) {
   else
     p->first = w;
   p->last = w;
-  if (++p->waiting == p->served && p->inserting)
+  if (++p->waiting == p->senders && p->inserting)
     msg_cond_broadcast(p->inserted); /* the leader may be gathering */
 }
 
 /* A batch costs the servers much, a row in it little; those whose last batch is just done are
- * about to send again. Who sends alone waits for nobody. */
+ * about to send again. They are waited for on top of those who came meanwhile, or the senders would
+ * stay two groups that take turns. Who sends alone waits for nobody. */
 static void gather_locked(msg_mongo_session *s, msg_mongo_place *p) {
   int64_t deadline_ms = p->served_at_ms + GATHER_MS;
-  while (p->waiting < p->served && msg_clock_mono_ms() < deadline_ms)
+  while (p->waiting < p->senders && msg_clock_mono_ms() < deadline_ms)
     msg_cond_wait_until(p->inserted, s->store->mtx, deadline_ms);
 }
 
@@ -253,7 +254,7 @@ static void lead(msg_mongo_session *s, msg_mongo_place *p, const waiting *w) {
     msg_mutex_unlock(s->store->mtx);
     run(&b);
     msg_mutex_lock(s->store->mtx);
-    p->served = b.n;
+    p->senders = b.n + p->waiting;
     p->served_at_ms = msg_clock_mono_ms();
   }
   p->inserting--;
