@@ -111,6 +111,25 @@ class Leases(OwnServer):
         until(lambda: not self.leases() and self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
         self.claim()
 
+    def hold_up_marks(self, mode, **how):
+        self.fail_point(mode, failCommands=["update"], namespace=self.database + ".msg", **how)
+
+    def test_its_halves_are_marked_side_by_side(self):
+        self.hold_up_marks({"times": 1}, blockConnection=True, blockTimeMS=2000)
+        claim = support.Background(self.claim)
+        until(lambda: len(self.find({"sq.state": "claimed"})) == N // 2)
+        rows = claim.result()
+        self.assertEqual(len({r["token"] for r in rows}), 1)
+        self.assertEqual(self.ack(rows), N)
+
+    def test_a_half_that_fails_takes_the_other_with_it(self):
+        for first_or_second in {"times": 1}, {"skip": 1}:
+            self.hold_up_marks(first_or_second, errorCode=2)
+            self.assertFails("claim", self.n.claims, "work", N)
+            self.fail_point("off")
+            until(lambda: self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
+        self.assertEqual(self.ack(self.claim()), N)
+
     def test_a_commit_of_unknown_end_is_taken_back(self):
         """And nothing of it is done once another has them."""
         rows, other = self.claim(lease_ms=60000), self.db("other")

@@ -3,7 +3,7 @@
  * The message document is the truth, for a lock that anybody deletes would make two owners. But
  * Java nodes lock first and mark then, so after the mark the locks are read once more: who is seen
  * there is waited for. In order:
- *   1. candidates by sq_claim   2. less those that are locked   3. one guarded update marks them
+ *   1. candidates by sq_claim   2. less those that are locked   3. a guarded update marks them
  *   4. the locks, then the messages   5. a lock seen: look again until it is gone or its owner's
  *   mark is there; who is not sure steps back. */
 #include <stdlib.h>
@@ -78,7 +78,7 @@ int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, msg_err
   return rc;
 }
 
-/* ---- 3. the mark ---- */
+/* ---- the verb ---- */
 
 static int bury(msg_mongo_claiming *c, msg_err *err) {
   bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_bury("claim", "max_attempts");
@@ -91,38 +91,6 @@ static int bury(msg_mongo_claiming *c, msg_err *err) {
     rc = msg_mongo_groups_after(c->s, c->u, c->dying.at, c->dying.n, err);
   return rc;
 }
-
-/* Idempotent: a second run finds them marked. */
-static int mark_them(msg_mongo_claiming *c, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER, *change;
-  change =
-      msg_mongo_change_claim(c->actor->node, c->token, c->claim->lease_ms, c->mortal, c->leased);
-  msg_mongo_append_ids(&filter, "_id", "$in", c->ids.at, c->ids.n);
-  msg_mongo_append_untaken(&filter);
-  if (c->mortal)
-    msg_mongo_append_alive_now(&filter);
-  else
-    BSON_APPEND_NULL(&filter, "delete_at");
-  if (c->claim->offered_count) /* which was not looked at before */
-    BCON_APPEND(&filter, "sq.attempts", "{", "$not", "{", "$gte",
-                BCON_INT64(c->actor->settings->max_attempts), "}", "}");
-  int rc = msg_mongo_update(c->u, c->s->names.messages, "claim", &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  return rc;
-}
-
-static int mark(msg_mongo_claiming *c, msg_err *err) {
-  int rc = MSG_OK;
-  msg_oid token = msg_oid_new();
-  msg_oid_hex(&token, c->token);
-  c->leased = !c->mortal && !c->claim->offered_count && msg_mongo_lease_fits(c->s, c->ids.n);
-  if (c->leased)
-    rc = msg_mongo_lease_begin(c->s, c->u, c->token, &c->ids, c->claim->lease_ms, err);
-  return rc == MSG_OK ? mark_them(c, err) : rc;
-}
-
-/* ---- the verb ---- */
 
 static int hand_over(msg_list *from, msg_list *out, msg_err *err) {
   msg_list_sort(from);
@@ -203,7 +171,7 @@ static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
       return msg_err_nomem(err);
   if (c->ids.n == 0)
     return MSG_OK;
-  rc = mark(c, err);
+  rc = msg_mongo_mark_claimed(c, err);
   if (rc == MSG_OK)
     rc = msg_mongo_read_back(c, err);
   if (rc == MSG_OK && c->leased && c->got.n - before == c->ids.n)

@@ -1,5 +1,5 @@
 /* claiming.h - a claim at work, shared by the files it is in: claim_candidates.c, claim_owner.c,
- * claim_hold.c, claim.c, claimable.c. */
+ * claim_mark.c, claim_hold.c, claim.c, claimable.c. */
 #ifndef MSG_MONGO_CLAIMING_H
 #define MSG_MONGO_CLAIMING_H
 
@@ -81,6 +81,9 @@ int msg_mongo_read_locks(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_mo
                          msg_err *err);
 /** A lock was met: from now on they are looked at before the mark, too. */
 void msg_mongo_note_locked(msg_mongo_session *s);
+/** Mark those of c->ids that are still free, under a new c->token. After an error any of them may
+ *  bear it. Thread: may start one, which has ended on return. `err` is not NULL. */
+int msg_mongo_mark_claimed(msg_mongo_claiming *c, msg_err *err);
 /** After the mark: those that are mine alone go to c->got, from the others I step back. */
 int msg_mongo_read_back(msg_mongo_claiming *c, msg_err *err);
 
