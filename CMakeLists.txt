@@ -21,11 +21,19 @@ find_package(PkgConfig REQUIRED)
 pkg_check_modules(SQLITE3 REQUIRED IMPORTED_TARGET sqlite3)
 include(MsgMongodb)
 
-msg_glob(msg_sources src/base src/model src/store src/store/local src/engine ext)
+# What knows nothing of SQLite is compiled once, for both libraries below.
+set(msg_common_rooms src/base src/model src/store src/engine)
 if(MSG_HAVE_MONGODB)
-  msg_glob(msg_mongodb_sources src/store/mongo)
-  list(APPEND msg_sources ${msg_mongodb_sources})
+  list(APPEND msg_common_rooms src/store/mongo)
 endif()
+msg_glob(msg_common_sources ${msg_common_rooms})
+add_library(msg_common OBJECT ${msg_common_sources})
+msg_setup(msg_common)
+target_link_libraries(msg_common PRIVATE msg_mongodb)
+set_target_properties(msg_common PROPERTIES C_VISIBILITY_PRESET hidden)
+
+msg_glob(msg_sources src/store/local ext)
+list(APPEND msg_sources $<TARGET_OBJECTS:msg_common>)
 
 # The extension: reaches SQLite through the host's API table only.
 add_library(msg MODULE ${msg_sources})

@@ -1,4 +1,5 @@
 #!/usr/bin/env bash
+# sid.sh build, then sid.sh test:
 # `make test` in a Debian sid chroot: the newest SQLite, libmongoc (2.x), gcc, CMake and cmocka. Root
 # only. The chroot is kept in $MSG_CACHE, upgraded before each use and made anew when that fails. No
 # -Werror: a new compiler's new warnings are not ours to fix on its day.
@@ -30,27 +31,35 @@ upgrade() {
   } >"$MSG_CACHE/sid-upgrade.log" 2>&1
 }
 
-if [[ ! -d $root ]] || ! upgrade; then
-  fresh
-  upgrade || { tail -20 "$MSG_CACHE/sid-upgrade.log" && exit 1; }
-fi
-mongod=$(MSG_TEST_MONGODB_VERSION=8.3 /usr/bin/python3 "$source/tests/support/mongod.py" fetch) # the newest
+# inside SCRIPT: in the chroot's /src, with the newest mongod. The mounts die with the namespace.
+inside() {
+  local mongod
+  mongod=$(MSG_TEST_MONGODB_VERSION=8.3 /usr/bin/python3 "$source/tests/support/mongod.py" fetch)
+  unshare --mount --pid --fork bash -euc '
+    root=$1
+    mount --bind "${2%/bin/mongod}" "$root/opt/mongodb"
+    mount -t proc proc "$root/proc"
+    mount --rbind /dev "$root/dev"
+    mount --rbind /sys "$root/sys"
+    mount -t tmpfs tmpfs "$root/tmp"
+    exec chroot "$root" env -i -C /src PATH=/opt/mongodb/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
+      HOME=/root LANG=C.UTF-8 MSG_REQUIRE_MONGODB="${MSG_REQUIRE_MONGODB:-}" bash -euc "$3"
+  ' bash "$root" "$mongod" "$1"
+}
 
-rm -rf --one-file-system "$root/src"
-mkdir -p "$root/src" "$root/opt/mongodb"
-tar cf - -C "$source" --exclude=./.git --exclude='./build*' . | tar xf - -C "$root/src" --no-same-owner
-
-# The mounts live and die with the namespace.
-unshare --mount --pid --fork bash -euc '
-  root=$1
-  mount --bind "${2%/bin/mongod}" "$root/opt/mongodb"
-  mount -t proc proc "$root/proc"
-  mount --rbind /dev "$root/dev"
-  mount --rbind /sys "$root/sys"
-  mount -t tmpfs tmpfs "$root/tmp"
-  exec chroot "$root" env -i PATH=/opt/mongodb/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8 \
-    MSG_REQUIRE_MONGODB="${MSG_REQUIRE_MONGODB:-}" \
-    bash -euc "cd /src
-      gcc --version | head -1; echo \"SQLite \$(sqlite3 --version | cut -d\" \" -f1), cmocka \$(pkg-config --modversion cmocka), libmongoc \$(pkg-config --modversion mongoc2), \$(cmake --version | head -1)\"
-      make test JOBS=\$((\$(nproc) + 2)) LEAVE_OUT='"'"'slow|once'"'"'"
-' bash "$root" "$mongod"
+case ${1:-} in
+build)
+  if [[ ! -d $root ]] || ! upgrade; then
+    fresh
+    upgrade || { tail -20 "$MSG_CACHE/sid-upgrade.log" && exit 1; }
+  fi
+  rm -rf --one-file-system "$root/src"
+  mkdir -p "$root/src" "$root/opt/mongodb"
+  find "$source" -mindepth 1 -maxdepth 1 ! -name .git ! -name 'build*' -exec cp -Rt "$root/src" {} +
+  inside 'gcc --version | head -1; cmake --version | head -1
+    for library in sqlite3 cmocka mongoc2; do echo "$library $(pkg-config --modversion $library)"; done
+    cmake -B build -G Ninja --log-level=NOTICE >/dev/null; ninja --quiet -C build -j "$(nproc)"'
+  ;;
+test) inside 'make test JOBS=$(($(nproc) + 2)) LEAVE_OUT="slow|once"' ;;
+*) echo "usage: sid.sh build|test" >&2 && exit 2 ;;
+esac
