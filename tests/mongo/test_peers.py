@@ -160,6 +160,51 @@ class Messages(Case):
         until(lambda: self.document(message["_id"]["$oid"])["processed_by"] == ["c-node"])
 
 
+class Requeued(Case):
+    """An operator empties processed_by of what we have acked, and nobody takes it at once."""
+
+    def acked(self, n):
+        id = n.enqueue("t", "work")
+        self.assertEqual(n.one("SELECT msg_ack(?)", n.claim("t")["id"]), 1)
+        return id
+
+    def requeue(self, id, collection="msg"):
+        self.assertEqual(self.admin.update(self.database, collection, {"_id": oid(id)},
+                                           {"$set": {"processed_by": []}}), 1)
+
+    def test_it_outlives_its_old_lease(self):
+        n = self.db("n")
+        id, done = self.acked(n), self.acked(n)
+        self.requeue(id)
+        for each in id, done:
+            self.update(each, {"$set": {"sq.at": date(1), "sq.until": date(1)}})
+        until(lambda: not n.claim("other") and not self.document(done))
+        self.assertIsNotNone(self.document(id))
+        self.assertNotIn("until", self.document(id)["sq"])  # or every sweep would meet it again
+        self.assertEqual(n.claim("t")["id"], id)
+
+    def test_it_is_shown_counted_and_purged(self):
+        n = self.db("n")
+        id, _ = self.acked(n), self.acked(n)
+        self.requeue(id)
+        self.assertEqual(n.rows("SELECT id, state FROM msg_messages"), [(id, "ready")])
+        self.assertEqual(n.rows("SELECT depth, ready FROM msg_topics WHERE topic = 't'"), [(1, 1)])
+        self.assertEqual(n.one("SELECT msg_purge('t')"), 1)
+        self.assertIsNone(n.claim("t"))
+
+    def test_its_lane_is_not_empty(self):
+        n = self.db("n", {"layout": "dual"})
+        self.insert(java_message("t", exclusive=True, recipients=["n"]), collection="msg_dm_n")
+        id = n.claim("t")["id"]
+        self.assertEqual(n.one("SELECT msg_ack(?)", id), 1)
+        self.requeue(id, "msg_dm_n")
+        n.close()
+        self.assertEqual(len(self.find({}, "msg_dm_n")), 1)
+        n = self.db("n", {"layout": "dual"})
+        self.assertEqual(n.column("SELECT depth FROM msg_lanes"), [1])
+        self.assertEqual(n.claim("t")["id"], id)
+
+
 class Slow(OwnServer):
     def take_what_is_claimed(self, n, end):
         """Java had locked whatever n has just marked."""

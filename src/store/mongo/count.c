@@ -106,16 +106,17 @@ static void append_group(bson_t *group) {
 
 static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
                      bool by_topic, msg_mongo_row_fn row, void *arg, msg_err *err) {
-  bson_t *there = BCON_NEW("sq.state", "{", "$ne", BCON_UTF8("done"), "}");
+  bson_t there = BSON_INITIALIZER;
   bson_t *sort = BCON_NEW("_id", BCON_INT32(1));
   bson_t set = BSON_INITIALIZER, rough = BSON_INITIALIZER, group = BSON_INITIALIZER;
   bson_t lookup = BSON_INITIALIZER, unacked = BSON_INITIALIZER;
   msg_mongo_pipe pipe;
+  msg_mongo_append_there(&there);
   append_state(&set);
   append_rough(&rough, by_topic);
   append_group(&group);
   msg_mongo_append_unacked(&lookup, &unacked, s, "_id.lease");
-  msg_mongo_pipe_begin(&pipe, places, there, NULL);
+  msg_mongo_pipe_begin(&pipe, places, &there, NULL);
   msg_mongo_pipe_add(&pipe, "$addFields", &set);
   msg_mongo_pipe_add(&pipe, "$group", &rough);
   msg_mongo_pipe_add(&pipe, "$lookup", &lookup);
@@ -129,7 +130,7 @@ static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_pla
   bson_destroy(&rough);
   bson_destroy(&set);
   bson_destroy(sort);
-  bson_destroy(there);
+  bson_destroy(&there);
   return rc;
 }
 

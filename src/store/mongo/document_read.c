@@ -269,7 +269,7 @@ static enum msg_state state_of(const msg_message *m, const struct marks *marks, 
     return MSG_STATE_DELAYED;
   if (ours && strcmp(ours, "blocked") == 0)
     return MSG_STATE_BLOCKED;
-  if (ours && strcmp(ours, "done") == 0)
+  if (ours && strcmp(ours, "done") == 0 && marks->n > 0)
     return MSG_STATE_PROCESSED;
   return is_processed(m, marks) ? MSG_STATE_PROCESSED : MSG_STATE_READY;
 }

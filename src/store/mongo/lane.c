@@ -67,9 +67,9 @@ static int rename_lane(msg_mongo_session *s, msg_mongo_use *u, const char *from,
 
 /* What Java nodes or ours still want of it. */
 static void append_wanted(bson_t *filter, const msg_mongo_session *s) {
-  BCON_APPEND(filter, "sq.state", "{", "$nin", "[", BCON_UTF8("done"), "]", "}", "$or", "[", "{",
-              "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "]", "}", "}", "{", "sq.state",
-              "{", "$exists", BCON_BOOL(true), "}", "}", "]");
+  BCON_APPEND(filter, "$or", "[", "{", "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "]",
+              "}", "}", "{", "sq.state", "{", "$exists", BCON_BOOL(true), "$ne", BCON_UTF8("done"),
+              "}", "}", "]");
   msg_mongo_append_no_registry(filter);
   msg_mongo_append_alive(filter, msg_mongo_now_ms(s->store));
 }

@@ -73,7 +73,8 @@ static msg_lane *lanes_add_of(struct lanes *l, const char *owner) {
 static void append_match(bson_t *match, const msg_mongo_session *s) {
   bson_t now = BSON_INITIALIZER;
   BCON_APPEND(match, "recipients.0", "{", "$exists", BCON_BOOL(true), "}");
-  BCON_APPEND(match, "sq.state", "{", "$nin", "[", "dead", "done", "]", "}");
+  BCON_APPEND(match, "sq.state", "{", "$ne", "dead", "}");
+  msg_mongo_append_there(match);
   BSON_APPEND_DATE_TIME(&now, "$gt", msg_mongo_now_ms(s->store));
   BCON_APPEND(match, "$or", "[", "{", "delete_at", BCON_NULL, "}", "{", "delete_at",
               BCON_DOCUMENT(&now), "}", "]");

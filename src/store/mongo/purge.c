@@ -35,11 +35,14 @@ static int break_over(msg_mongo_txn *t, void *arg, msg_err *err) {
 /* Everything but what is claimed, by us or by a Java node's lock; or was acked. */
 static void append_purged(bson_t *filter, const msg_texts *topics, size_t from, size_t n,
                           const msg_mongo_locks *locks, int64_t now_ms) {
+  bson_t done = BSON_INITIALIZER;
   msg_mongo_append_topics(filter, topics->at + from, n);
-  msg_mongo_append_there(filter);
-  BCON_APPEND(filter, "$nor", "[", "{", "sq.state", BCON_UTF8("claimed"), "sq.until", "{", "$gt",
-              BCON_DATE_TIME(now_ms), "}", "}", "{", "sq.state", BCON_UTF8("claimed"), "sq.lease",
-              BCON_BOOL(true), "processed_by.0", "{", "$exists", BCON_BOOL(true), "}", "}", "]");
+  msg_mongo_append_done(&done);
+  BCON_APPEND(filter, "$nor", "[", BCON_DOCUMENT(&done), "{", "sq.state", BCON_UTF8("claimed"),
+              "sq.until", "{", "$gt", BCON_DATE_TIME(now_ms), "}", "}", "{", "sq.state",
+              BCON_UTF8("claimed"), "sq.lease", BCON_BOOL(true), "processed_by.0", "{", "$exists",
+              BCON_BOOL(true), "}", "}", "]");
+  bson_destroy(&done);
   if (locks->n == 0)
     return;
   bson_t in, array;

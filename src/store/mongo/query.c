@@ -63,8 +63,16 @@ void msg_mongo_append_untaken(bson_t *doc) {
   BCON_APPEND(doc, "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "]", "}");
 }
 
+void msg_mongo_append_done(bson_t *doc) {
+  BCON_APPEND(doc, "sq.state", BCON_UTF8("done"), "processed_by.0", "{", "$exists", BCON_BOOL(true),
+              "}");
+}
+
 void msg_mongo_append_there(bson_t *doc) {
-  BCON_APPEND(doc, "sq.state", "{", "$ne", BCON_UTF8("done"), "}");
+  bson_t done = BSON_INITIALIZER;
+  msg_mongo_append_done(&done);
+  BCON_APPEND(doc, "$nor", "[", BCON_DOCUMENT(&done), "]");
+  bson_destroy(&done);
 }
 
 void msg_mongo_now_expr(bson_t *out, int64_t plus_ms) {

@@ -21,7 +21,9 @@ void msg_mongo_append_alive(bson_t *doc, int64_t now_ms);
 void msg_mongo_append_alive_now(bson_t *doc);
 /** Nobody took it: processed_by: {$in: [null, []]}. */
 void msg_mongo_append_untaken(bson_t *doc);
-/** Not one that waits for its removal after an ack: "sq.state": {$ne: "done"}. */
+/** It waits for its removal after an ack, and nobody has requeued it by emptying processed_by. */
+void msg_mongo_append_done(bson_t *doc);
+/** Any but those: $nor. */
 void msg_mongo_append_there(bson_t *doc);
 /** {$add: ["$$NOW", plus]}, to be destroyed. */
 void msg_mongo_now_expr(bson_t *out, int64_t plus_ms);

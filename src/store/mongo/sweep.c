@@ -19,7 +19,7 @@
 
 struct due {
   msg_mongo_ids over;    /* past their life */
-  msg_mongo_ids back;    /* delayed or claimed: return */
+  msg_mongo_ids back;    /* delayed, claimed, or requeued after its ack: return */
   msg_mongo_ids done;    /* settled long enough ago: go */
   msg_mongo_ids recent;  /* settled just now: stay a moment */
   msg_mongo_ids settled; /* dead heads: their group needs another */
@@ -65,6 +65,8 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
     return add(d, &d->back, &id, doc, err); /* its group: it may die */
   if (strcmp(state, "done") != 0)
     return add(d, &d->settled, &id, doc, err);
+  if (!bson_has_field(doc, "processed_by.0"))
+    return add(d, &d->back, &id, doc, err);
   bool old = msg_mongo_get_int(doc, "sq.at", 0) + MSG_MONGO_KEPT_MS <= d->now_ms;
   return add(d, old ? &d->done : &d->recent, &id, doc, err);
 }
@@ -73,10 +75,10 @@ static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   bson_t *filter =
       BCON_NEW("$or", "[", "{", "sq.until", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "{",
                "delete_at", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "]");
-  bson_t *opts =
-      BCON_NEW("limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1), "delete_at",
-               BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until", BCON_INT32(1), "sq.lease",
-               BCON_INT32(1), "sq.at", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
+  bson_t *opts = BCON_NEW("limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1),
+                          "delete_at", BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until",
+                          BCON_INT32(1), "sq.lease", BCON_INT32(1), "sq.at", BCON_INT32(1),
+                          "sq.group", BCON_INT32(1), "processed_by", BCON_INT32(1), "}");
   int rc = msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note, d, err);
   bson_destroy(filter);
   bson_destroy(opts);
@@ -99,8 +101,9 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_id
     return msg_mongo_apart_out(s, u, ids, err);
   bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_free("sweep", 0, max_attempts);
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("claimed"), BCON_UTF8("delayed"), "]",
-              "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
+  BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("claimed"), BCON_UTF8("delayed"),
+              BCON_UTF8("done"), "]", "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
+  msg_mongo_append_there(&filter);
   append_past(&filter, "$sq.until", 0);
   int rc = msg_mongo_update(u, s->names.messages, "sweep", &filter, change, NULL, err);
   bson_destroy(change);
@@ -126,7 +129,7 @@ static int remove_done(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_i
                        msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  BSON_APPEND_UTF8(&filter, "sq.state", "done");
+  msg_mongo_append_done(&filter);
   append_past(&filter, "$sq.at", MSG_MONGO_KEPT_MS);
   int rc = msg_mongo_delete(u, s->names.messages, "sweep", &filter, NULL, err);
   bson_destroy(&filter);
