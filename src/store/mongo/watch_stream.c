@@ -173,6 +173,7 @@ int msg_mongo_stream_open(msg_mongo_store *store, const char *collection, const 
   memset(s, 0, offsetof(msg_mongo_stream, replied_ms));
   atomic_store(&s->replied_ms, 0); /* msg_mongo_watch_info reads them meanwhile */
   atomic_store(&s->token_ms, 0);
+  atomic_store(&s->cursor_id, 0);
   s->store = store;
   snprintf(s->collection, sizeof s->collection, "%s", whole ? WHOLE : collection);
   int rc = msg_mongo_take_cursor(store, "watch", &s->use, err);
@@ -204,9 +205,9 @@ static bool is_full(const bson_t *reply, bson_iter_t events) {
 
 int msg_mongo_stream_next(msg_mongo_stream *s, int64_t wait_ms, bson_t *reply, bson_iter_t *events,
                           msg_err *err) {
-  bson_t *command =
-      BCON_NEW("getMore", BCON_INT64(s->cursor_id), "collection", BCON_UTF8(s->collection),
-               "batchSize", BCON_INT32(BATCH), "maxTimeMS", BCON_INT64(wait_ms));
+  bson_t *command = BCON_NEW("getMore", BCON_INT64(atomic_load(&s->cursor_id)), "collection",
+                             BCON_UTF8(s->collection), "batchSize", BCON_INT32(BATCH), "maxTimeMS",
+                             BCON_INT64(wait_ms));
   int64_t asked_ms = msg_clock_mono_ms();
   int rc = run(s, command, reply, err);
   bson_destroy(command);
@@ -235,7 +236,7 @@ void msg_mongo_stream_close(msg_mongo_stream *s) {
   if (s->session && s->cursor_id != 0 && !s->broken) {
     bson_t reply;
     bson_t *command = BCON_NEW("killCursors", BCON_UTF8(s->collection), "cursors", "[",
-                               BCON_INT64(s->cursor_id), "]");
+                               BCON_INT64(atomic_load(&s->cursor_id)), "]");
     run(s, command, &reply, NULL);
     bson_destroy(&reply);
     bson_destroy(command);

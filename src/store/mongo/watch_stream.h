@@ -15,11 +15,12 @@ typedef struct msg_mongo_stream {
   mongoc_client_session_t *session;
   char collection[MSG_MONGO_NAME_MAX]; /* "$cmd.aggregate": of the database */
   uint32_t server_id;
-  int64_t cursor_id; /* 0: not open */
-  bool broken;       /* a command failed: no farewell */
+  bool broken; /* a command failed: no farewell */
   /* what was durable before it was told by earlier rounds; and with this one; monotonic */
   int64_t told_ms, telling_ms;
+  /* shared: atomic. Other threads show them, and end the cursor (watch_interest.h) */
   _Atomic int64_t replied_ms, token_ms; /* monotonic: last reply, last resume token; 0 never */
+  _Atomic int64_t cursor_id;            /* 0: not open */
 } msg_mongo_stream;
 
 /** `whole`: of all of the database, `collection` is any of it. `locks`: Java nodes' for it.
