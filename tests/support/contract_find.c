@@ -35,8 +35,8 @@ static void fill_waiting(contract *k) {
     unsigned r = seed >> 16;
     bool exclusive = r % 3 != 0;
     PUT(.topic = topics[r % 5], .sender = senders[r / 5 % 3], .exclusive = exclusive, .text = "x",
-        .priority = (int)(r / 15 % 3) + 1, .delay_ms = r / 45 % 4 ? 0 : 100000,
-        .ttl_ms = r / 180 % 3 ? 0 : 200000, .to = r / 360 % 4 ? NULL : "n1",
+        .priority = (int)(r / 15 % 3) + 1, .delay_ms = r / 45 % 4 ? 0 : 1000000,
+        .ttl_ms = r / 180 % 3 ? 0 : 2000000, .to = r / 360 % 4 ? NULL : "n1",
         .group = exclusive && r / 720 % 3 == 0 ? "g" : NULL);
     contract_pass(k, 1);
   }
@@ -44,8 +44,8 @@ static void fill_waiting(contract *k) {
 
 static void fill_others(contract *k) {
   msg_list list = MSG_LIST_INIT;
-  contract_claim(k, k->s, "n1", "a", 5, 500000, &list);
-  contract_claim(k, k->s, "n2", "b", 3, 500000, &list);
+  contract_claim(k, k->s, "n1", "a", 5, 5000000, &list);
+  contract_claim(k, k->s, "n2", "b", 3, 5000000, &list);
   assert_true(list.n > 3);
   assert_true(contract_settle(k, "n1", MSG_SETTLE_REJECT, &list.at[0].id, NULL, 0));
   assert_true(contract_settle(k, "n1", MSG_SETTLE_REJECT, &list.at[1].id, NULL, 0));

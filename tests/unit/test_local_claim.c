@@ -44,8 +44,8 @@ static void claim_carries_its_lease(void **state) {
 static void order_is_priority_time_seq(void **state) {
   (void)state;
   put_with("t", "d", 1000, 0, 0, NULL, NULL);
-  put_with("t", "b", 5, -10, 0, NULL, NULL);
-  put_with("t", "a", 5, -20, 0, NULL, NULL);
+  put_with("t", "b", 5, -10000, 0, NULL, NULL);
+  put_with("t", "a", 5, -20000, 0, NULL, NULL);
   put_with("t", "e", 1000, 0, 0, NULL, NULL);
   put_with("t", "c", 5, 0, 0, NULL, NULL);
   assert_string_equal(local_claimed(&rig, "t", 2), "a,b");
