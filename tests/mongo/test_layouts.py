@@ -6,13 +6,16 @@ import time
 
 from harness import Background, Case, OwnServer, java_message, long, main, now_ms, oid, until
 
+KEEPER = oid("0" * 24)
+
 
 class Layout(Case):
     def node(self, layout, id=None, **options):
         return self.db(id, dict(options, layout=layout))
 
     def ids(self, collection, filter=None):
-        return [m["_id"]["$oid"] for m in self.find(filter or {}, collection)]
+        return [m["_id"]["$oid"] for m in self.find(filter or {}, collection)
+                if m["_id"] != KEEPER]
 
     def collections(self):
         reply = self.admin.run(self.database, {"listCollections": 1, "nameOnly": True})
@@ -211,6 +214,37 @@ class Lanes(Layout):
             end.set()
             thread.result()
         print("%d looks while lanes came and went" % looks)
+
+    def test_ours_never_looks_empty_to_a_java_node(self):
+        """It counts and then drops, and what came in between would be lost."""
+        n = self.node("dual", "n")
+        keeper, = self.find({}, "msg_dm_n")
+        self.assertIn((keeper["delete_at"]["$date"] - now_ms()) // 60000, range(44, 60))
+        self.assertEqual((n.wait("*", 100), n.claim("*"), n.one("SELECT msg_purge('*')")),
+                         (None, None, 0))
+        self.assertEqual(n.rows("SELECT id FROM msg_messages"), [])
+        self.assertEqual(n.rows("SELECT topic FROM msg_topics WHERE depth"), [])
+        self.assertEqual(n.rows("SELECT owner, depth FROM msg_lanes"), [("n", 0)])
+        self.assertTrue(self.find({}, "msg_dm_n"))
+        self.drop("msg_dm_n")
+        until(lambda: self.find({}, "msg_dm_n"))
+        n.one("SELECT msg_close()")
+        self.assertNotIn("msg_dm_n", self.collections())
+
+    def test_of_many_that_close_none_leaves_its_lane(self):
+        """Each drop has the cursor thread see to the lanes of the others, which are closing."""
+        self.node("dual", "stays").wait("t", 100)
+        for n in [self.node("dual") for _ in range(16)]:
+            n.one("SELECT msg_close()")
+        time.sleep(1)
+        until(lambda: {c for c in self.collections() if "_dm_" in c} == {"msg_dm_stays"})
+
+    def test_a_keeper_does_not_hold_up_our_sweep(self):
+        self.worker("killed", {"layout": "dual"}).kill()
+        self.admin.delete(self.database, "msg_participants", {})
+        self.assertTrue(self.find({}, "msg_dm_killed"))
+        self.node("dual", registry_enabled=True, registry_update_interval_s=1)
+        until(lambda: "msg_dm_killed" not in self.collections())
 
     def test_ours_survives_a_hasty_sweep(self):
         """Quirk D12: a Java node drops live empty lanes when it starts."""

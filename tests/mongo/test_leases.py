@@ -106,7 +106,8 @@ class Leases(OwnServer):
         self.assertEqual(self.n.one("SELECT count(*) FROM msg_messages"), 0)
 
     def test_a_claim_that_fails_leaves_none(self):
-        self.fail_point({"times": 1}, failCommands=["aggregate"], errorCode=2)
+        self.fail_point({"times": 1}, failCommands=["aggregate"], errorCode=2,
+                        namespace=self.database + ".msg_lck")
         self.assertRaises(support.sqlite3.Error, self.n.claims, "work", N)
         until(lambda: not self.leases() and self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
         self.claim()

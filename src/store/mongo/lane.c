@@ -11,6 +11,41 @@
 /* An emptied lane bears it for a moment; whoever finds one finishes the job. */
 #define ASIDE "~dropped"
 
+/* ---- making ---- */
+
+#define KEEPER       "~keeper"
+#define KEEPER_STEPS 4          /* its life, in renewals */
+static const msg_oid KEEPER_ID; /* no message has the id of zeroes */
+
+/* It looks like a message that is settled, so no verb and no Java node takes or shows it. Its end
+ * moves in steps, so that mostly nothing is written. */
+static int put_keeper(msg_mongo_session *at, msg_mongo_use *u, msg_err *err) {
+  mongoc_collection_t *c = msg_mongo_collection(u, at->names.messages);
+  bson_t filter = BSON_INITIALIZER, reply;
+  bson_t *opts = BCON_NEW("upsert", BCON_BOOL(true), "writeConcern", "{", "w", BCON_INT32(1), "}");
+  int64_t step = msg_mongo_now_ms(at->store) / MSG_MONGO_RENEW_MS;
+  bson_t *change = BCON_NEW("$set", "{", "recipients", "[", KEEPER, "]", "processed_by", "[",
+                            KEEPER, "]", "sq", "{", "state", "done", "}", "delete_at",
+                            BCON_DATE_TIME((step + KEEPER_STEPS) * MSG_MONGO_RENEW_MS), "}");
+  bson_error_t error;
+  int rc = MSG_OK;
+  msg_mongo_append_oid(&filter, "_id", &KEEPER_ID);
+  if (!mongoc_collection_update_one(c, &filter, change, opts, &reply, &error) &&
+      !msg_mongo_is_duplicate(&error, &reply))
+    rc = msg_mongo_fail(at->store, "make lane", &error, &reply, err);
+  bson_destroy(&reply);
+  bson_destroy(change);
+  bson_destroy(opts);
+  bson_destroy(&filter);
+  mongoc_collection_destroy(c);
+  return rc;
+}
+
+void msg_mongo_append_no_keeper(bson_t *filter) {
+  msg_mongo_append_ids(filter, "_id", "$nin", &KEEPER_ID, 1);
+}
+
+/* Indexes first: those of an empty collection are made at once. Nobody sweeps the lanes of multi. */
 int msg_mongo_lane_make(msg_mongo_session *s, msg_mongo_use *u, const char *node, msg_err *err) {
   if (!s->queue->layout->lanes)
     return MSG_OK;
@@ -19,7 +54,18 @@ int msg_mongo_lane_make(msg_mongo_session *s, msg_mongo_use *u, const char *node
     return msg_err_nomem(err);
   msg_mongo_session at = msg_mongo_session_at(s, p);
   msg_mongo_forget_indexes(&at); /* another process may have dropped it */
-  return msg_mongo_indexes(&at, u, err);
+  int rc = msg_mongo_indexes(&at, u, err);
+  return rc == MSG_OK && !s->queue->layout->topics ? put_keeper(&at, u, err) : rc;
+}
+
+/* Its owner may close meanwhile, and drop it just before it is made again. */
+static int keep(msg_mongo_session *s, msg_mongo_use *u, const msg_participant *p, msg_err *err) {
+  if (!msg_mongo_own_has(s->store, s->queue, p->node))
+    return MSG_OK;
+  int rc = msg_mongo_lane_make(s, u, p->node, err);
+  if (msg_mongo_own_has(s->store, s->queue, p->node))
+    return rc;
+  return msg_mongo_lane_leave(s, u, p->node, p->automatic, err);
 }
 
 int msg_mongo_lanes_keep(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
@@ -29,7 +75,7 @@ int msg_mongo_lanes_keep(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    rc = msg_mongo_lane_make(s, u, own[i].row.node, err);
+    rc = keep(s, u, &own[i].row, err);
   msg_mongo_own_free(own, n);
   return rc;
 }

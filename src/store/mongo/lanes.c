@@ -273,10 +273,11 @@ int msg_mongo_lane_drop(msg_session *base, const char *lane, msg_err *err) {
 
 /* --- the sweep ----------------------------------------------------------------------------- */
 
-/* As Morphium looks: whatever it is that is in it. */
+/* As Morphium looks: any message in it, settled or not, keeps it. */
 static int sweep_one(msg_mongo_session *s, msg_mongo_use *u, const char *lane, msg_err *err) {
   bson_t all = BSON_INITIALIZER;
   bool any = false, dropped;
+  msg_mongo_append_no_keeper(&all);
   int rc = msg_mongo_lane_is_aside(lane)
                ? MSG_OK
                : msg_mongo_any(u, lane, "drop lane", &all, NULL, 0, &any, err);

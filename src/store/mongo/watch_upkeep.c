@@ -126,14 +126,14 @@ static void beat(msg_mongo_upkeep *k, bool claims) {
   k->beat_ms = msg_clock_mono_ms() + msg_mongo_beat_ms(k->session);
 }
 
-/* Lanes of ours that somebody dropped, hastily, are made anew. */
+/* Lanes of ours that somebody dropped, hastily, are made anew, and their keepers renewed. */
 static void keep_lanes(msg_mongo_upkeep *k) {
   msg_mongo_use u;
   bool kept = false;
   if (msg_mongo_take(k->session->store, "watch", &u, NULL) == MSG_OK)
     kept = msg_mongo_lanes_keep(k->session, &u, NULL) == MSG_OK;
   msg_mongo_give(&u);
-  k->lanes_ms = kept ? MSG_NEVER : msg_clock_mono_ms() + RETRY_MS;
+  k->lanes_ms = msg_clock_mono_ms() + (kept ? MSG_MONGO_RENEW_MS : RETRY_MS);
 }
 
 bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
