@@ -1,6 +1,7 @@
 #include "ext/browse.h"
 
 #include "base/mem.h"
+#include "ext/state.h"
 
 /* --- cursors ------------------------------------------------------------------------------- */
 
@@ -49,7 +50,9 @@ static int advance(msg_browse *b, msg_err *err) {
 
 int msg_browse_next(sqlite3_vtab_cursor *cursor) {
   msg_err err = MSG_ERR_INIT;
-  int rc = advance((msg_browse *)cursor, &err);
+  int rc = msg_connection_check_fork(((msg_table *)cursor->pVtab)->c, &err);
+  if (rc == MSG_OK)
+    rc = advance((msg_browse *)cursor, &err);
   return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
 }
 

@@ -291,6 +291,26 @@ class Case(unittest.TestCase):
         self.addCleanup(con.close)
         return con
 
+    def in_child(self, fn):
+        """What fn() gives in a forked child, as text."""
+        read, write = os.pipe()
+        pid = os.fork()
+        if pid == 0:
+            try:
+                os.close(read)
+                try:
+                    text = "fine: %r" % (fn(),)
+                except Exception as error:
+                    text = str(error)
+                os.write(write, text.encode())
+            finally:
+                os._exit(0)
+        os.close(write)
+        with os.fdopen(read) as pipe:
+            text = pipe.read()
+        self.assertEqual(os.waitpid(pid, 0)[1], 0)
+        return text
+
     def assertFails(self, text, fn, *args, kind=sqlite3.Error):
         """fn(*args) raises, and its text holds `text`; returns the whole text."""
         with self.assertRaises(kind) as caught:

@@ -92,26 +92,6 @@ class Killed(support.Case):
 
 
 class Fork(support.Case):
-    def in_child(self, fn):
-        """What fn() gives in a forked child, as text."""
-        read, write = os.pipe()
-        pid = os.fork()
-        if pid == 0:
-            try:
-                os.close(read)
-                try:
-                    text = "fine: %r" % (fn(),)
-                except Exception as error:
-                    text = str(error)
-                os.write(write, text.encode())
-            finally:
-                os._exit(0)
-        os.close(write)
-        with os.fdopen(read) as pipe:
-            text = pipe.read()
-        self.assertEqual(os.waitpid(pid, 0)[1], 0)
-        return text
-
     def test_the_child_gets_a_clear_error(self):
         a = self.db("a")
         a.enqueue("work", 1)
@@ -123,6 +103,16 @@ class Fork(support.Case):
             self.assertIn("open", text)
         self.assertEqual(a.claim("work")["value"], 1)  # the parent goes on
         self.assertIsNone(a.claim("work"))
+
+    def test_a_half_read_select_stays_the_parents(self):
+        a = self.db("a")
+        a.rows("INSERT INTO msg_messages(topic, value) SELECT 'news', value FROM json_each(?)",
+               str(list(range(300))))  # more than a server's first reply holds
+        reading = a.con.execute("SELECT value FROM msg_messages")
+        first = reading.fetchone()
+        self.assertEqual(self.in_child(reading.close), "fine: None")
+        self.assertRegex(self.in_child(reading.fetchall), "^msg: FORKED: ")
+        self.assertEqual(len({first, *reading}), 300)
 
     def test_with_a_cursor_thread_running(self):
         a, b = self.db("a"), self.db("b")

@@ -108,6 +108,18 @@ class Commit(OwnServer):
         self.n.rows("ROLLBACK")
         self.assertEqual(self.db("other").claim("in", wait_ms=5000)["value"], "x")
 
+    def test_a_forked_child_neither_commits_nor_rolls_back_for_its_parent(self):
+        n = self.db("parent")
+        n.enqueue("t", "claimed")
+        n.rows("BEGIN")
+        claimed = n.claim("t")
+        n.enqueue("t", "sent")
+        self.assertRegex(self.in_child(lambda: n.rows("COMMIT")), "^msg: FORKED: ")
+        self.assertEqual(self.in_child(lambda: n.rows("ROLLBACK")), "fine: []")
+        self.assertEqual(n.one("SELECT msg_ack(?)", claimed["id"]), 1)
+        n.rows("COMMIT")
+        self.assertEqual(n.column("SELECT value FROM msg_messages WHERE topic = 't'"), ["sent"])
+
     def test_thousands_at_once_or_none(self):
         many = """WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 3000)
                   INSERT INTO msg_messages(topic, value, exclusive)

@@ -221,9 +221,10 @@ int msg_mongo_find_next(msg_find *base, msg_message *out, msg_err *err) {
   }
 }
 
+/* A child made by fork() leaves it alone: the cursor, its socket and the locks are the parent's. */
 void msg_mongo_find_close(msg_find *base) {
   struct msg_mongo_find *f = (struct msg_mongo_find *)base;
-  if (!f)
+  if (!f || f->s->store->generation != msg_fork_generation())
     return;
   msg_mongo_rows_end(&f->rows);
   msg_mongo_give(&f->u);
