@@ -36,7 +36,7 @@ static int collect(msg_wait *w, quest *q, msg_err *err) {
   int rc = MSG_OK;
   while (rc == MSG_OK) {
     msg_wait_mark(w);
-    if (w->last) /* streams need not tell of an answer to everybody */
+    if (w->last) /* a stream may be behind the store */
       q->look.looked.epoch = 0;
     msg_unseen query = {.answers_to = &q->id, .max = q->wanted - got(q)};
     rc = msg_look_take(&q->look, &query, q->out, err);

@@ -25,6 +25,22 @@ class Request(support.Case):
         self.assertEqual(self.a.one("SELECT msg_request('ask', 'what?', 15000)"), "forty-two")
         self.assertRegex(b.result()[0], "^[0-9a-f]{24}$")
 
+    def test_an_answer_that_names_no_recipient_comes_at_once_and_once(self):
+        def run():
+            id = self.b.wait("ask", 15000)["id"]
+            for topic in "heard", "unheard":
+                time.sleep(0.2)  # the caller waits again
+                self.b.send(topic, topic, in_answer_to=id)
+        self.a.wait("heard", 200)
+        if support.LAYOUT == "multi":  # where only an open stream brings them
+            support.until(lambda: self.a.one("SELECT count(token_age_ms) FROM msg_cursors"))
+        b, begin = support.Background(run), time.monotonic()
+        got = self.a.column("""SELECT value FROM msg_request('ask', 'who?', 15000, '{"answers":2}')""")
+        b.result()
+        self.assertEqual(got, ["heard", "unheard"])
+        self.assertLess(time.monotonic() - begin, 9)
+        self.assertIsNone(self.a.wait())
+
     def test_values_keep_their_type(self):
         for value in (7, 2.5, "text", b"\x00\x01", None):
             b = self.answer(self.b, value)

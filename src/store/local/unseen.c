@@ -60,14 +60,17 @@ static const char sql_since[] =
     " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?2);
 static const char sql_last[] = "SELECT seq FROM @.sqlite_sequence WHERE name = 'msg_store_message'";
 
+/* Those in the node's lane, and those of others to everybody, whatever it listens to. */
 static const char sql_answers[] =
     "SELECT m.priority, m.deliver_at, m.seq, m.topic FROM @.msg_store_message AS m"
-    " INDEXED BY msg_store_message_answer WHERE m.in_answer_to = ?4 AND m.queue = ?1 AND m.state = "
-    "9"
-    " AND (m.delete_at IS NULL OR m.delete_at > ?3)"
-    " AND (SELECT 1 FROM @.msg_store_lane AS l WHERE l.queue = ?1 AND l.node = ?2"
+    " INDEXED BY msg_store_message_answer WHERE m.in_answer_to = ?4 AND m.queue = ?1"
+    " AND (m.delete_at IS NULL OR m.delete_at > ?3) AND CASE m.state"
+    " WHEN 9 THEN (SELECT 1 FROM @.msg_store_lane AS l WHERE l.queue = ?1 AND l.node = ?2"
     " AND l.exclusive = 0 AND l.priority = m.priority AND l.deliver_at = m.deliver_at"
-    " AND l.seq = m.seq)";
+    " AND l.seq = m.seq)"
+    " WHEN 8 THEN m.sender <> ?2"
+    " AND NOT EXISTS (SELECT 1 FROM @.msg_store_seen AS s WHERE s.queue = ?1 AND s.node = ?2"
+    " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?2) " END";
 
 static const char sql_row[] =
     "SELECT " MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m WHERE m.seq = ?1";

@@ -101,7 +101,7 @@ bool msg_mongo_arrival_concerns(const msg_mongo_session *s, const msg_mongo_arri
       mine = t->own_count + t->heard_count == 0 ||
              (BSON_ITER_HOLDS_UTF8(&to) && is_own(t, queue, bson_iter_utf8(&to, NULL)));
   else if (!mine)
-    mine = is_heard(t, queue, a);
+    mine = a->answer || is_heard(t, queue, a);
   msg_mutex_unlock(t->mtx);
   return mine;
 }

@@ -105,7 +105,7 @@ static void append_directs(const msg_mongo_tend *t, const msg_mongo_queue *queue
   bson_append_document_end(any, &one);
 }
 
-/* Delays of whoever are everybody's to watch, and so are requests for a status. */
+/* Delays of whoever are everybody's to watch, and so are requests for a status and answers that name no recipient. */
 static void append_common(bson_t *any, int *n) {
   bson_t one;
   begin_one(any, n, &one);
@@ -114,6 +114,10 @@ static void append_common(bson_t *any, int *n) {
   begin_one(any, n, &one);
   BSON_APPEND_UTF8(&one, "fullDocument.topic", MSG_MONGO_STATUS_TOPIC);
   BSON_APPEND_NULL(&one, "fullDocument.recipients");
+  bson_append_document_end(any, &one);
+  begin_one(any, n, &one);
+  BCON_APPEND(&one, "fullDocument.in_answer_to", "{", "$type", BCON_UTF8("objectId"), "}",
+              "fullDocument.recipients", BCON_NULL);
   bson_append_document_end(any, &one);
 }
 
