@@ -7,7 +7,7 @@ import select
 import threading
 import time
 
-from harness import OwnServer, Background, main, until
+from harness import STATUS_TOPIC, OwnServer, Background, date, java_message, main, now_ms, until
 import support
 
 
@@ -61,6 +61,36 @@ class Push(OwnServer):
         self.assertLessEqual(self.calls(n) - calls, 20 + 2)  # sent; the mark goes with others'
         self.assertLess(self.finds() - finds, 10)
 
+    def test_an_answer_is_the_waiters_before_it_is_marked(self):
+        for layout, collection in ("standard", "msg"), ("dual", "msg_dm_dual"):
+            n = self.db(layout, {"layout": layout})
+            n.wait("ask", 100)
+            asked = Background(n.one, "SELECT msg_request('ask', 'q', 15000)")
+            (request,) = until(lambda: self.find({"sender": layout}))
+            self.fail_point("alwaysOn", failCommands=["update"], errorCode=2,
+                            namespace="%s.%s" % (self.database, collection))
+            self.insert(java_message("ask", value="a", recipients=[layout], in_answer_to=request["_id"]),
+                        collection=collection)
+            self.assertEqual(asked.result(), "a")
+            self.assertEqual(self.find({"processed_by": layout}, collection), [])
+            self.fail_point("off")
+            until(lambda: self.find({"processed_by": layout}, collection))
+            n.close()
+
+    def test_without_a_stream_it_polls_by_its_pause(self):
+        n = self.db("n", {"use_change_stream": False, "poll_pause_ms": 200})
+        n.wait("news", 100)
+        self.admin.run(self.database, {"profile": 2})
+        waiting, began = Background(n.wait, "news", 15000), time.monotonic()
+        time.sleep(1)
+        self.insert(java_message("news", value="x"))
+        self.assertEqual(waiting.result()["value"], "x")
+        self.admin.run(self.database, {"profile": 0})
+        polls = self.find({"command.pipeline.0.$collStats": {"$exists": True}}, "system.profile")
+        self.assertIn(len(polls), range(2, int((time.monotonic() - began) / 0.2) + 4))
+        self.assertEqual(self.find({"op": "getmore"}, "system.profile"), [])
+        self.assertEqual(n.column("SELECT how FROM msg_cursors"), ["poll"])
+
     def collect(self, n, count):
         got = []
         while len(got) < count:
@@ -83,6 +113,31 @@ class Push(OwnServer):
                 self.fail_point({"times": 1}, failCommands=["getMore"], errorCode=280)
             sender.one("SELECT msg_send('news', ?, '{\"ttl_ms\": 600000}')", i)
         self.assertEqual(sorted(listening.result(60)), list(range(150)))
+
+    def test_a_replaced_document_wakes_a_claim_and_the_stream_goes_on(self):
+        n, looker = self.db("n"), self.db("looker")
+        message = java_message("work", exclusive=True, value="again", processed_by=["Java_1"])
+        self.insert(message)
+        self.assertIsNone(n.claim("work", wait_ms=300))
+        claim = Background(lambda: n.claim("work", wait_ms=15000))
+        until(lambda: looker.one("SELECT waiters FROM msg_cursors WHERE state = 'running'"))
+        time.sleep(0.2)  # its first look is over
+        self.update(message["_id"]["$oid"], dict(message, processed_by=[]))
+        self.assertEqual(claim.result()["value"], "again")
+        self.assertLess(claim.seconds, 5)
+        self.assertEqual(n.rows("SELECT state, how, restarts, last_error, token_age_ms < 5000 FROM msg_cursors"),
+                         [("running", "change stream", 0, None, 1)])
+
+    def test_the_stream_is_read_though_something_falls_due_during_every_sweep(self):
+        n = self.db("n")
+        n.wait("news", 100)
+        self.fail_point("alwaysOn", failCommands=["delete"], blockConnection=True, blockTimeMS=60)
+        self.insert(*[java_message("work", exclusive=True, processed_by=["w"],
+                                   sq={"state": "done", "at": date(1), "until": date(now_ms() + 50 * i)})
+                      for i in range(300)])
+        until(lambda: len(self.find(projection={"_id": 1})) < 300)
+        id = self.java("Java_1").send(STATUS_TOPIC, msg="status", value="PING")
+        until(lambda: self.find({"in_answer_to": {"$oid": id}}), timeout_s=8)
 
     def test_what_was_removed_or_ended_is_not_handed_out(self):
         """Though it was pushed before, or is on its way."""

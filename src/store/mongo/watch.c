@@ -186,6 +186,8 @@ static int take_event(mongo_watch *w, bson_iter_t *event, msg_err *err) {
     rc = has_doc ? take_insert(w, collection, &doc) : MSG_OK;
   else if (strcmp(type, "update") == 0)
     rc = back ? take_update(w) : MSG_OK;
+  else if (strcmp(type, "replace") == 0) /* written as a whole: anything may have changed */
+    rc = take_update(w);
   else if (strcmp(type, "lock_released") == 0) /* PoppyDB: a Java node is done */
     rc = tell_change(w);
   else if (strcmp(type, "delete") == 0)

@@ -14,6 +14,7 @@
 #define REFRESH_MS 10000 /* what is due next is asked again: claims of others are not heard; and */
 #define ASKED_MS   1000  /* that soon when a claim here found nothing */
 #define RETRY_MS   1000  /* what is due and could not be moved, or could not be asked for */
+#define BACKLOG    200   /* messages moved by one sweep */
 
 static int64_t now_of(const msg_mongo_upkeep *k) {
   return msg_mongo_now_ms(k->session->store);
@@ -76,20 +77,33 @@ static bool is_anything_ready(msg_mongo_upkeep *k) {
   return ready;
 }
 
+struct sweeping {
+  const msg_mongo_upkeep *k;
+  int64_t end_ms; /* monotonic */
+  bool moved;
+};
+
+/* In a busy queue something falls due during every sweep, and nobody reads the stream meanwhile:
+ * it goes on only behind a backlog, and not for long. */
 static int sweep_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
-  const msg_mongo_upkeep *k = arg;
-  int moved = 1, rc = MSG_OK;
-  while (rc == MSG_OK && moved && !atomic_load(k->stop))
-    rc = msg_mongo_sweep(at, u, k->settings->max_attempts, true, &moved, err);
+  struct sweeping *w = arg;
+  int moved, rc = MSG_OK;
+  for (bool more = true; more && !atomic_load(w->k->stop);) {
+    rc = msg_mongo_sweep(at, u, w->k->settings->max_attempts, true, &moved, err);
+    w->moved = w->moved || moved > 0;
+    more = moved >= BACKLOG && msg_clock_mono_ms() < w->end_ms;
+  }
   return rc;
 }
 
-/* Moves what is due. */
-static void sweep(msg_mongo_upkeep *k) {
+/* Moves what is due, or a part of it. False: nothing was moved. */
+static bool sweep(msg_mongo_upkeep *k) {
+  struct sweeping w = {.k = k, .end_ms = msg_clock_mono_ms() + PAUSE_MS};
   msg_mongo_use u;
   if (msg_mongo_take(k->session->store, "sweep", &u, NULL) == MSG_OK)
-    msg_mongo_everywhere(k->session, &u, sweep_at, k, NULL);
+    msg_mongo_everywhere(k->session, &u, sweep_at, &w, NULL);
   msg_mongo_give(&u);
+  return w.moved;
 }
 
 /* A group whose head went without our doing: nobody else may call the next. True: one goes on. */
@@ -148,9 +162,9 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
   k->asked = msg_mongo_take_asked(k->session->store, k->session->queue) || k->asked;
   bool due = now_of(k) >= k->due_ms;
   if (due) {
-    sweep(k);
+    bool moved = sweep(k);
     ask(k);
-    if (now_of(k) >= k->due_ms) /* it could not be moved */
+    if (!moved && now_of(k) >= k->due_ms) /* it could not be moved */
       k->due_ms = now_of(k) + RETRY_MS;
   } else if (k->asked && mono_ms >= k->asked_ms + ASKED_MS) {
     ask(k);
