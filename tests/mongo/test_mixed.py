@@ -1,9 +1,11 @@
 """Nodes of several layouts on one queue: who is warned or refused, whose answers arrive, and what the caller is told
 if none can."""
 import json
+import os
+import subprocess
 import threading
 
-from harness import Case, long, main, now_ms
+from harness import Case, long, main, now_ms, support, until
 
 NAMES = {"standard": "StandardMessaging", "multi": "MultiCollectionMessaging", "dual": "DualChannelMessaging"}
 OTHERS = [*NAMES.values(), "SomethingMessaging"]
@@ -82,6 +84,33 @@ class Check(Mixed):
                         self.refuses("'first-%s' lays queue 'msg' out as %s" % (layout, NAMES[layout]), other,
                                      "%s-at-%s" % (other, layout))
             first.close()
+
+    def test_one_that_joins_later_is_noticed(self):
+        n = self.node("standard", registry_update_interval_s=1)
+        n.send("t")
+        self.assertEqual(self.told(n), "standard")
+        self.java(NAMES["multi"])
+        until(lambda: "'Java_1'" in self.told(n))
+
+    def logged(self, layout):
+        """Our lines in SQLite's log while the shell opens two nodes and sends. Nothing else is printed."""
+        script = ".log stderr\n.load '%s'\n" % os.environ["MSG_SO"]
+        for id in "ab":
+            script += "SELECT msg_open('%s', '%s'); SELECT length(msg_send('t', 1));\n" % (
+                support.target_of(self.path), json.dumps({"layout": layout, "sender_id": id}))
+        shell = subprocess.run([os.environ["SQLITE3"]], input=script, capture_output=True, text=True, check=True)
+        self.assertEqual(shell.stdout.split(), ["a", "24", "b", "24"])
+        return [line for line in shell.stderr.splitlines() if line.startswith("(28) msg: ")]  # SQLITE_WARNING
+
+    def test_the_warning_is_logged_once(self):
+        self.java(NAMES["multi"])
+        (line,) = self.logged("standard")
+        self.assertIn("'Java_1' (MultiCollectionMessaging)", line)
+
+    def test_dual_gives_its_advice_once(self):
+        self.assertEqual(self.logged("standard"), [])
+        (line,) = self.logged("dual")
+        self.assertIn("give it to every node of the queue", line)
 
     def test_one_that_is_gone_counts_no_more(self):
         self.java(NAMES["multi"])

@@ -6,9 +6,11 @@
 #include "base/str.h"
 
 static const msg_mongo_layout LAYOUTS[] = {
-    {"standard", "StandardMessaging", false, false, false},
-    {"multi", "MultiCollectionMessaging", true, true, true},
-    {"dual", "DualChannelMessaging", false, true, false},
+    {"standard", "StandardMessaging", false, false, false, NULL},
+    {"multi", "MultiCollectionMessaging", true, true, true, NULL},
+    {"dual", "DualChannelMessaging", false, true, false,
+     "layout 'dual': give it to every node of the queue, Java nodes included: the others get no "
+     "direct messages and no answers from this one"},
 };
 enum { COUNT = sizeof LAYOUTS / sizeof LAYOUTS[0] };
 

@@ -20,6 +20,7 @@ typedef struct msg_mongo_layout {
   bool lanes;                 /* a collection a recipient */
   bool apart; /* what is hidden until later waits where no Java node looks: its streams hand out
                * whatever is inserted */
+  const char *advice; /* logged once when a node opens; NULL none */
 } msg_mongo_layout;
 
 /** By its name; NULL or "": standard. NULL: there is none such. */

@@ -178,6 +178,8 @@ int msg_mongo_presence_put(msg_session *base, const msg_participant *p, msg_err 
   msg_mongo_give(&u);
   if (rc == MSG_OK && strcmp(p->process, msg_process_self()) == 0)
     rc = msg_mongo_own_put(s, p, err);
+  if (rc == MSG_OK && s->queue->layout->advice)
+    msg_mongo_warn(s->store, &s->store->tend->advice, s->queue->layout->advice);
   if (rc == MSG_OK && s->registry)
     begin_registry(s->queue);
   if (rc == MSG_OK && !p->automatic)

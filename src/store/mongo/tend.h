@@ -49,7 +49,7 @@ typedef struct msg_mongo_tend {
   struct msg_mongo_warning {        /* each is told once */
     char text[256];                 /* "" none */
     bool told;
-  } layout, polling; /* of the implementation check; where there is no change stream */
+  } layout, polling, advice; /* of the implementation check; without a change stream; of a layout */
 } msg_mongo_tend;
 
 /** NULL when memory is out. */
