@@ -141,13 +141,13 @@ class Opening(support.Case):
         self.assertRegex(text.lower(), "authentication|credential")
 
     def test_tls_refused(self):
-        self.refused("mongodb://user:s3cret@%s/d?replicaSet=rs0&tls=true" % self.host, self.host)
+        self.refused("mongodb://user:s3cret@%s/d?replicaSet=rs0&tls=true" % self.host, self.host, "TLS")
 
     def test_wrong_replica_set_name(self):
         self.refused("mongodb://%s/d?replicaSet=other" % self.host, self.host, "other")
 
     def test_dns_failure(self):
-        self.refused("mongodb://user:s3cret@no-such-host.invalid/d", "no-such-host.invalid")
+        self.refused("mongodb://user:s3cret@no-such-host.invalid/d", "no-such-host.invalid", "resolve")
 
     def test_srv_failure(self):
         self.refused("mongodb+srv://user:s3cret@cluster.no-such-host.invalid/d",

@@ -240,6 +240,8 @@ variation("priority_double", priority={"$numberDouble": "1000.0"})
 variation("name_only", topic=GONE)
 variation("topic_only", name=GONE)
 variation("unknown_field", extra={"a": [1]})
+variation("minimal", kinds=(False,), **dict.fromkeys(
+    java_message("t").keys() - {"_id", "topic", "msg", "value", "sender", "ttl", "timestamp"}, GONE))
 variation("older_than_ttl", expected=False, timestamp=long(now_ms() - 3600000),
           delete_at=date(now_ms() - 3540000))
 variation("recipients_empty", expected=None, recipients=[])

@@ -81,13 +81,16 @@ class Places(Layout):
         self.assertIsNotNone(a.send("t", "1"))
 
     def test_patterns_pick_up_topics_that_come_later(self):
-        n, sender = self.node("multi"), self.node("multi")
-        n.one("SELECT msg_listen('orders.*')")
-        n.one("SELECT msg_await('orders.*', 0)")
+        nodes = {pattern: self.node("multi") for pattern in ("orders.*", "/^orders[.](new|old)$/")}
+        sender = self.node("multi")
+        for pattern, n in nodes.items():
+            n.one("SELECT msg_listen(?)", pattern)
+            n.one("SELECT msg_await(?, 0)", pattern)
         for topic in ("orders.new", "other", "orders.old"):
             sender.send(topic, topic)
-        got = [json.loads(n.one("SELECT msg_await('orders.*', 5000)"))["value"] for _ in "12"]
-        self.assertEqual(sorted(got), ["orders.new", "orders.old"])
+        for pattern, n in nodes.items():
+            got = [n.wait(pattern, 5000)["value"] for _ in "12"]
+            self.assertEqual(sorted(got), ["orders.new", "orders.old"], pattern)
 
     def test_what_is_delayed_comes_out_in_multi(self):
         n, sender = self.node("multi", "n"), self.node("multi")
@@ -132,6 +135,8 @@ class Lanes(Layout):
                           gone["indexed"]), ("gone", 1, 0, 1, 0))
         self.assertEqual((own["owner"], own["depth"], own["owner_alive"], own["orphan"],
                           own["indexed"]), ("n", 0, 1, 0, 1))
+        self.assertIn(gone["oldest_age_ms"], range(60000))
+        self.assertIsNone(own["oldest_age_ms"])
 
     def test_only_an_empty_orphan_goes(self):
         n = self.orphan()

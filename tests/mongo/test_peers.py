@@ -285,8 +285,7 @@ class Requests(Case):
         until(lambda: java.answers.get(id))
         self.assertEqual([(m["value"], m["sender"]) for m in java.answers[id]], [("a", "c-node")])
 
-    def test_the_answer_is_the_waiters_before_it_is_marked(self):
-        """A mark that cannot be written does not hold the answer back."""
+    def test_an_answer_is_marked(self):
         self.java("Java_1", topics=["ask"], answer=lambda m: "a").start()
         n = self.db("c-node")
         self.assertEqual(n.one("SELECT msg_request('ask', 'q', 10000)"), "a")
@@ -301,6 +300,17 @@ class Participants(Case):
         row = n.dicts("SELECT * FROM msg_participants WHERE node = 'Java_1'")[0]
         self.assertEqual((row["alive"], row["implementation"]), (1, "StandardMessaging"))
         until(lambda: java.admin.find(self.database, "msg_participants", {"_id": "c-node"}))
+
+    def test_announced_beating_and_withdrawn_on_a_queue_with_a_name(self):
+        def seen():
+            return [p["last_seen"] for p in self.find(collection="mmsg_shop_participants")]
+        n = self.db("c-node", {"queue": "shop", "registry_update_interval_s": 1})
+        n.send("t", "x")
+        self.assertEqual(len(self.find(collection="mmsg_shop")), 1)
+        (first,) = seen()
+        until(lambda: seen()[0] > first + 500)
+        n.close()
+        self.assertEqual(seen(), [])
 
     def test_a_stale_one_is_not_alive(self):
         self.insert(dict(golden("participant"), last_seen=long(now_ms() - 70000)),
