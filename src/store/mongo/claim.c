@@ -11,6 +11,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/baton.h"
 #include "store/mongo/change.h"
 #include "store/mongo/claiming.h"
 #include "store/mongo/group.h"
@@ -193,6 +194,21 @@ static int pick(msg_mongo_claiming *c, size_t count, bool *tried, msg_err *err) 
   return rc;
 }
 
+/* Where other processes claim the same batches: waits for the baton, and picks what they left. */
+static int pick_in_turn(msg_mongo_claiming *c, msg_mongo_baton *baton, size_t count, bool *tried,
+                        msg_err *err) {
+  int rc = pick(c, count, tried, err);
+  if (rc != MSG_OK || !msg_mongo_baton_fits(c->s, c->picked_count))
+    return rc;
+  baton->s = &c->spots[c->picked[0].spot].s;
+  if (!msg_mongo_is_contested(baton->s))
+    return MSG_OK;
+  msg_mongo_claiming_let_go(c);
+  rc = msg_mongo_baton_take(baton, c->u, true, err);
+  c->now_ms = msg_mongo_now_ms(c->s->store);
+  return rc == MSG_OK ? pick(c, count, tried, err) : rc;
+}
+
 /* Marks those that were picked at one spot. */
 static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
   size_t before = c->got.n;
@@ -223,9 +239,14 @@ static int play_round(msg_mongo_claiming *c, size_t count, msg_list *out, size_t
   c->now_ms = msg_mongo_now_ms(c->s->store);
   *won = 0;
   *tried = false;
-  int rc = pick(c, count, tried, err);
+  msg_mongo_baton baton = {.what = "claim", .topics = msg_pattern_text(c->claim->pattern)};
+  int rc = pick_in_turn(c, &baton, count, tried, err);
   for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++)
     rc = win_at(c, i, err);
+  if (rc == MSG_OK)
+    msg_mongo_baton_give(&baton, c->u);
+  if (rc == MSG_OK && baton.s && c->got.n < c->picked_count)
+    msg_mongo_note_contested(baton.s);
   msg_mongo_claiming_let_go(c);
   *won = c->got.n;
   return c->got.n ? hand_over(&c->got, out, err) : rc;

@@ -59,7 +59,9 @@ void msg_mongo_leases_note(msg_mongo_session *s) {
 void msg_mongo_leases_note_broken(msg_mongo_session *s, const msg_texts *tokens) {
   msg_mongo_place *p = s->place;
   msg_mutex_lock(s->store->mtx);
-  p->unleased = REST;
+  if (!p->excused)
+    p->unleased = REST;
+  p->excused = false;
   for (size_t i = 0; p->leases && i < MSG_MONGO_LEASES_KEPT; i++)
     if (msg_texts_have(tokens, p->leases[i].token))
       msg_mongo_lease_clear(&p->leases[i]);

@@ -42,6 +42,8 @@ typedef struct msg_mongo_place {
   struct msg_mongo_lease *leases;         /* lease.h: the last of this process; NULL none */
   size_t lease_count;                     /* how many there have been */
   int unleased;                           /* so many claims go without one */
+  bool excused;                           /* the next that is broken does not count */
+  int64_t contested_until_ms;             /* monotonic: baton.h */
   bool leased;                            /* a lease of anybody's was met */
   msg_mongo_turn tidied;                  /* for leases that are over */
   bool admitted;                          /* of a topic's: who shares it was looked up */

@@ -5,6 +5,7 @@
 
 #define PAUSE_MS 50
 #define GONE_MAX 20
+#define SOON     "writeConcern", "{", "w", BCON_INT32(1), "j", BCON_BOOL(false), "}"
 
 /* The code where a collection went under a command: lanes come and go. Run again, it finds
  * nothing there, or another of that name. */
@@ -59,9 +60,16 @@ int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
 
 int msg_mongo_upsert_soon(msg_mongo_use *u, const char *collection, const char *what,
                           const bson_t *filter, const bson_t *change, msg_err *err) {
-  bson_t *opts = BCON_NEW("upsert", BCON_BOOL(true), "writeConcern", "{", "w", BCON_INT32(1), "j",
-                          BCON_BOOL(false), "}");
+  bson_t *opts = BCON_NEW("upsert", BCON_BOOL(true), SOON);
   int rc = write_many(u, collection, what, filter, change, opts, NULL, err);
+  bson_destroy(opts);
+  return rc;
+}
+
+int msg_mongo_delete_soon(msg_mongo_use *u, const char *collection, const char *what,
+                          const bson_t *filter, msg_err *err) {
+  bson_t *opts = BCON_NEW(SOON);
+  int rc = write_many(u, collection, what, filter, NULL, opts, NULL, err);
   bson_destroy(opts);
   return rc;
 }

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "store/mongo/baton.h"
 #include "store/mongo/change.h"
 #include "store/mongo/group.h"
 #include "store/mongo/lease.h"
@@ -237,6 +238,24 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, int64_t m
   return rc;
 }
 
+/* Every process finds the same due at the same time. One that need not see it moved leaves it to
+ * the one that is at it. */
+static int move_in_turn(msg_mongo_session *s, msg_mongo_use *u, struct due *d, int64_t max_attempts,
+                        bool force, msg_err *err) {
+  msg_mongo_baton baton = {.s = s, .what = "sweep", .topics = "*"};
+  bool needed = force || d->back.n > 0;
+  int rc = msg_mongo_baton_take(&baton, u, needed, err);
+  if (!baton.held) { /* nobody waits for what is settled */
+    msg_mongo_ids_clear(&d->done);
+    msg_mongo_ids_clear(&d->recent);
+  }
+  if (rc == MSG_OK && (baton.held || needed))
+    rc = move(s, u, d, max_attempts, err);
+  if (rc == MSG_OK)
+    msg_mongo_baton_give(&baton, u);
+  return rc;
+}
+
 /* ---- when ---- */
 
 static bool is_time(const msg_mongo_turn *turn, int64_t now_ms) {
@@ -337,7 +356,8 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int64_t max_attempts
   int rc = look(s, u, &d, err);
   size_t n = d.over.n + d.back.n + d.settled.n + d.done.n + d.recent.n + d.leased.n;
   if (rc == MSG_OK && n)
-    rc = move(s, u, &d, max_attempts, err);
+    rc = msg_mongo_baton_fits(s, n) ? move_in_turn(s, u, &d, max_attempts, force, err)
+                                    : move(s, u, &d, max_attempts, err);
   if (rc == MSG_OK && d.groups.n)
     msg_mongo_note_grouped(s);
   due_clear(&d);
