@@ -40,9 +40,12 @@ class PrimaryOfBatches(Primary):
     kinds = (Batch, Bulk)
 
     def tearDown(self):
+        """Some were acked whole. The oplog tells, for their documents are tidied away after 20 s."""
+        leases = support.database_of(self.path) + ".msg_leases"
+        acked = {"ns": leases, "$or": [{"o.done": True}, {"o.diff.i.done": True}]}
         with self.cluster.primary().admin() as admin:
-            leases = admin.find(support.database_of(self.path), "msg_leases", {"done": True})
-        self.assertTrue(leases)
+            self.assertTrue(admin.find("local", "oplog.rs", {"$or": [acked, {"o.applyOps": {"$elemMatch": acked}}]},
+                                       limit=1, singleBatch=True))
 
 
 class Clients(Case):
