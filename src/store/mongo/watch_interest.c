@@ -105,7 +105,8 @@ static void append_directs(const msg_mongo_tend *t, const msg_mongo_queue *queue
   bson_append_document_end(any, &one);
 }
 
-/* Delays of whoever are everybody's to watch, and so are requests for a status and answers that name no recipient. */
+/* Delays of whoever are everybody's to watch, and so are requests for a status and answers
+ * that name no recipient. */
 static void append_common(bson_t *any, int *n) {
   bson_t one;
   begin_one(any, n, &one);
