@@ -40,9 +40,12 @@ class PrimaryOfBatches(Primary):
     kinds = (Batch, Bulk)
 
     def tearDown(self):
+        """Some were acked whole. The oplog tells, for their documents are tidied away after 20 s."""
+        leases = support.database_of(self.path) + ".msg_leases"
+        acked = {"ns": leases, "$or": [{"o.done": True}, {"o.diff.i.done": True}]}
         with self.cluster.primary().admin() as admin:
-            leases = admin.find(support.database_of(self.path), "msg_leases", {"done": True})
-        self.assertTrue(leases)
+            self.assertTrue(admin.find("local", "oplog.rs", {"$or": [acked, {"o.applyOps": {"$elemMatch": acked}}]},
+                                       limit=1, singleBatch=True))
 
 
 class Clients(Case):
@@ -141,13 +144,13 @@ class Opening(support.Case):
         self.assertRegex(text.lower(), "authentication|credential")
 
     def test_tls_refused(self):
-        self.refused("mongodb://user:s3cret@%s/d?replicaSet=rs0&tls=true" % self.host, self.host)
+        self.refused("mongodb://user:s3cret@%s/d?replicaSet=rs0&tls=true" % self.host, self.host, "TLS")
 
     def test_wrong_replica_set_name(self):
         self.refused("mongodb://%s/d?replicaSet=other" % self.host, self.host, "other")
 
     def test_dns_failure(self):
-        self.refused("mongodb://user:s3cret@no-such-host.invalid/d", "no-such-host.invalid")
+        self.refused("mongodb://user:s3cret@no-such-host.invalid/d", "no-such-host.invalid", "resolve")
 
     def test_srv_failure(self):
         self.refused("mongodb+srv://user:s3cret@cluster.no-such-host.invalid/d",
