@@ -55,6 +55,10 @@ def target_of(path):
     return mongod.with_database(mongod.shared_uri(), database_of(path)) if MONGODB else "local"
 
 
+def is_poppydb(admin):
+    return "poppyDB" in admin.run("admin", {"hello": 1})
+
+
 def local_only(why):
     return unittest.skipIf(MONGODB, why)
 
@@ -130,8 +134,11 @@ class Db:
         if MONGODB:
             with mongod.Admin(mongod.shared_uri()) as admin:
                 name = database_of(self.path)
+                poppydb = is_poppydb(admin)
                 for collection in admin.collections(name):
-                    yield "%s %s" % (collection, admin.find(name, collection, exact=True))
+                    documents = admin.find(name, collection, exact=True)
+                    if documents or not poppydb:  # which makes every collection that is read
+                        yield "%s %s" % (collection, documents)
 
     def interrupt(self):
         try:

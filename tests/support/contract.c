@@ -5,6 +5,10 @@
 
 #include "base/str.h"
 
+/* A server removes expired messages whenever it likes, by its own clock. The tests' clock is so
+ * far ahead that they stay to be looked at. */
+#define AHEAD_MS (3600 * 1000)
+
 static const contract_adapter *current;
 
 static char *copy(const char *s) {
@@ -24,6 +28,7 @@ static int setup(void **state) {
   k->settings.busy_timeout_ms = 20000;
   k->settings.layout = copy(current->layout);
   current->setup(&k->place, &k->store);
+  contract_pass(k, AHEAD_MS);
   k->s = contract_session(k, "msg");
   *state = k;
   return 0;

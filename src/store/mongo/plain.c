@@ -1,5 +1,6 @@
 #include "store/mongo/plain.h"
 
+#include "base/clock.h"
 #include "store/mongo/plain_match.h"
 #include "store/mongo/plain_order.h"
 #include "store/mongo/plain_path.h"
@@ -7,7 +8,7 @@
 int64_t msg_mongo_plain_now_ms(msg_mongo_use *u) {
   bson_t *hello = BCON_NEW("hello", BCON_INT32(1)), reply;
   bson_iter_t it;
-  int64_t now_ms = msg_mongo_now_ms(u->store);
+  int64_t now_ms = msg_mongo_now_ms(u->store) - msg_clock_shifted(); /* expressions add it */
   msg_mongo_bound(u);
   if (mongoc_client_command_simple(u->client, "admin", hello, NULL, &reply, NULL) &&
       bson_iter_init_find(&it, &reply, "localTime") && BSON_ITER_HOLDS_DATE_TIME(&it))
