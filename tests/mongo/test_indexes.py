@@ -48,6 +48,18 @@ class OnDemand(Listing):
         self.assertEqual(keys, [(1, 2 if wide else 1), (0, 0)])
 
 
+class Lost(Case):
+    def test_a_group_keeps_one_head(self):
+        """A process that only sends does not learn of the loss."""
+        sender = self.worker("sender")
+        send = """SELECT msg_enqueue('t', ?, '{"group": "g"}')"""
+        sender.rows(send, "dropped")
+        self.admin.run(self.database, {"drop": "msg"})
+        for value in "123":
+            sender.rows(send, value)
+        self.assertEqual([m["value"] for m in self.db("n").claims("t")], ["1"])
+
+
 class Older(OwnServer, Listing):
     """A server whose indexes cannot be as narrow as we like, as before 6.0."""
 

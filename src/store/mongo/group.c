@@ -93,21 +93,25 @@ static int note_id(void *arg, const bson_t *doc, msg_err *err) {
   return MSG_OK;
 }
 
-/* The oldest follower of each group; some may have a head. */
+/* The oldest follower of each group without a head. The index sq_head alone would not do to keep
+ * out a second head: it may be lost, and could then never be made again. */
 static int oldest(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
                   msg_mongo_ids *out, msg_err *err) {
-  bson_t match = BSON_INITIALIZER;
+  bson_t match = BSON_INITIALIZER, *follower = BCON_NEW("sq.state", BCON_UTF8("blocked"));
+  msg_mongo_append_alive(follower, msg_mongo_now_ms(s->store));
   msg_mongo_append_groups(&match, g);
-  BSON_APPEND_UTF8(&match, "sq.state", "blocked");
-  msg_mongo_append_alive(&match, msg_mongo_now_ms(s->store));
+  BCON_APPEND(&match, "$and", "[", "{", "$or", "[", BCON_DOCUMENT(follower), "{", "sq.head",
+              BCON_BOOL(true), "}", "]", "}", "]");
   bson_t *pipeline =
       BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(&match), "}", "{", "$sort", "{",
                "sq.sent", BCON_INT32(1), "_id", BCON_INT32(1), "}", "}", "{", "$group", "{", "_id",
                "{", "t", BCON_UTF8("$topic"), "g", BCON_UTF8("$sq.group"), "}", "id", "{", "$first",
-               BCON_UTF8("$_id"), "}", "}", "}", "]");
+               BCON_UTF8("$_id"), "}", "head", "{", "$max", BCON_UTF8("$sq.head"), "}", "}", "}",
+               "{", "$match", "{", "head", "{", "$ne", BCON_BOOL(true), "}", "}", "}", "]");
   int rc =
       msg_mongo_aggregate_each(u, s->names.messages, "look at groups", pipeline, note_id, out, err);
   bson_destroy(pipeline);
+  bson_destroy(follower);
   bson_destroy(&match);
   return rc;
 }
