@@ -2,12 +2,14 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "store/mongo/document.h"
 #include "store/mongo/mongo.h"
 #include "store/mongo/place.h"
 #include "store/mongo/query.h"
 
 #define CREATE_MS 10000
+#define TRUST_MS  250 /* less than PoppyDB takes to start */
 
 enum { MORPHIUM = 1, UNIQUE = 2, TTL = 4, NARROW = 8, WIDE = 16 };
 /* Of who needs it: made then, and what is not there costs nobody. */
@@ -275,9 +277,19 @@ void msg_mongo_forget_indexes(msg_mongo_session *s) {
   msg_mutex_unlock(s->store->mtx);
 }
 
+/* PoppyDB loses its indexes in a restart, also with a dump, and no query fails for want of one. */
+static bool is_trusted(msg_mongo_session *s) {
+  msg_mutex_lock(s->store->mtx);
+  bool is = s->place->indexed &&
+            (!s->store->plain || msg_clock_mono_ms() < s->place->indexed_at_ms + TRUST_MS);
+  msg_mutex_unlock(s->store->mtx);
+  return is;
+}
+
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
-  if (msg_mongo_is_indexed(s))
+  if (is_trusted(s))
     return MSG_OK;
+  int64_t began_ms = msg_clock_mono_ms();
   int rc = ensure(s, u, s->names.messages, of_messages, COUNT(of_messages), err);
   if (rc == MSG_OK)
     rc = ensure(s, u, s->names.locks, of_locks, COUNT(of_locks), err);
@@ -288,6 +300,7 @@ int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   if (rc == MSG_OK) {
     msg_mutex_lock(s->store->mtx);
     s->place->indexed = true;
+    s->place->indexed_at_ms = began_ms;
     s->place->building = false;
     msg_mutex_unlock(s->store->mtx);
   }

@@ -217,8 +217,8 @@ void msg_mongo_queues_free(msg_mongo_store *store);
 
 /* ---- indexes.c ---- */
 
-/** Make what is missing of the indexes at the session's place, once a process and place. Called by
- *  verbs that write. */
+/** Make what is missing of the indexes at the session's place, once a process and place; on a
+ *  plain server again and again. Called by verbs that write. */
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** From now on they are made for groups, for directs, for answers, for leases, too. */
 void msg_mongo_need_groups(msg_mongo_session *s);
