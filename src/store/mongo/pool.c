@@ -74,11 +74,29 @@ static int take(msg_mongo_store *store, mongoc_client_pool_t *pool, const char *
   return MSG_OK;
 }
 
+/* PoppyDB closes idle connections, and no write to it is tried again by libmongoc. A ping takes the
+ * failure instead, and the next command connects anew. Gives the client back if no server is there.
+ */
+static int probe(msg_mongo_use *u, const char *what, msg_err *err) {
+  bson_error_t error;
+  bson_t *ping = BCON_NEW("ping", BCON_INT32(1));
+  bool ok = mongoc_client_command_simple(u->client, "admin", ping, NULL, NULL, &error);
+  bson_destroy(ping);
+  if (ok || error.domain != MONGOC_ERROR_SERVER_SELECTION)
+    return MSG_OK;
+  int rc = msg_mongo_fail(u->store, what, &error, NULL, err);
+  msg_mongo_give(u);
+  return rc;
+}
+
+static int begin(msg_mongo_use *u, const char *what, msg_err *err) {
+  note(u);
+  return u->store->plain ? probe(u, what, err) : MSG_OK;
+}
+
 int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err) {
   int rc = take(store, store->operations, what, MSG_MONGO_WRITE_MS, out, err);
-  if (rc == MSG_OK)
-    note(out);
-  return rc;
+  return rc == MSG_OK ? begin(out, what, err) : rc;
 }
 
 int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,
@@ -86,9 +104,7 @@ int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use
   int rc = take(s->store, s->store->operations, what, s->write_timeout_ms, out, err);
   out->bounded = rc == MSG_OK;
   msg_mongo_bound(out);
-  if (rc == MSG_OK)
-    note(out);
-  return rc;
+  return rc == MSG_OK ? begin(out, what, err) : rc;
 }
 
 int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_use *out,
