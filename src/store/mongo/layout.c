@@ -173,6 +173,13 @@ bool msg_mongo_is_lane(const msg_mongo_layout *layout, const msg_mongo_names *na
   return !strchr(*owner, '_'); /* folded ids have none: it is beside some queue's messages */
 }
 
+bool msg_mongo_is_of_locks(const char *queue, const msg_mongo_names *names,
+                           const char *collection) {
+  char topics[MSG_MONGO_NAME_MAX], locks[MSG_MONGO_NAME_MAX];
+  prefixes(queue, topics, locks);
+  return strcmp(collection, names->locks) == 0 || starts_with(collection, locks);
+}
+
 bool msg_mongo_may_be_topic(const char *queue, const msg_mongo_names *names,
                             const char *collection) {
   char topics[MSG_MONGO_NAME_MAX], locks[MSG_MONGO_NAME_MAX];

@@ -59,6 +59,8 @@ void msg_mongo_at_apart(const msg_mongo_names *names, msg_mongo_at *out);
 /** Is it a lane? *owner: its owner's folded id, within `collection`. */
 bool msg_mongo_is_lane(const msg_mongo_layout *layout, const msg_mongo_names *names,
                        const char *collection, const char **owner);
+/** Does it hold locks of this queue, or of one of its topics? */
+bool msg_mongo_is_of_locks(const char *queue, const msg_mongo_names *names, const char *collection);
 /** May it be a topic's collection of this queue? Only a message in it tells: its topic is to lead
  *  there. */
 bool msg_mongo_may_be_topic(const char *queue, const msg_mongo_names *names,

@@ -147,6 +147,13 @@ static int take_update(mongo_watch *w) {
   return tell_change(w);
 }
 
+/* PoppyDB sends no "lock_released" to the stream of a database, but there the removal is seen. */
+static int take_delete(mongo_watch *w, const char *collection) {
+  const msg_mongo_queue *q = w->session->queue;
+  bool unlocked = collection && msg_mongo_is_of_locks(q->name, &q->names, collection);
+  return unlocked ? tell_change(w) : MSG_OK;
+}
+
 /* Somebody dropped or renamed it. */
 static void forget(mongo_watch *w, const char *collection) {
   msg_mongo_place *p = msg_mongo_place_named(w->session, collection);
@@ -189,7 +196,7 @@ static int take_event(mongo_watch *w, bson_iter_t *event, msg_err *err) {
   else if (strcmp(type, "lock_released") == 0) /* PoppyDB: a Java node is done */
     rc = tell_change(w);
   else if (strcmp(type, "delete") == 0)
-    rc = MSG_OK;
+    rc = take_delete(w, collection);
   else if (is_of_many(w) && collection) { /* one of many: the stream goes on */
     forget(w, collection);
     rc = tell_change(w);
