@@ -71,6 +71,7 @@ struct putting {
   msg_mongo_putting *p;
   const msg_mongo_route *route;
   msg_mongo_groups groups; /* head: it has one */
+  bool lone_head;          /* the batch is one head, outside a transaction */
 };
 
 static int note_head(void *arg, const bson_t *doc, msg_err *err) {
@@ -110,14 +111,12 @@ static int find_heads(struct putting *w, msg_err *err) {
   return rc;
 }
 
-/* The first of a group without head becomes it. */
-static bool becomes_head(struct putting *w, const msg_message *m) {
+/* The message's group, if that has no head: the message becomes it. */
+static struct msg_mongo_group *headless(struct putting *w, const msg_message *m) {
   if (!in_order(m))
-    return false;
+    return NULL;
   struct msg_mongo_group *g = msg_mongo_groups_add(&w->groups, m->topic, m->group);
-  if (!g || g->head)
-    return false;
-  return g->head = true;
+  return g && !g->head ? g : NULL;
 }
 
 /* Whose id was refused: the text of the first error holds it. */
@@ -156,18 +155,28 @@ static int insert_batch(struct putting *w, bson_t **docs, size_t n, msg_err *err
   return rc;
 }
 
-/* From item *i on as many as one batch takes. */
+/* From item *i on as many as one batch takes. Without a transaction a head goes alone, so that
+ * nothing is half done when it is refused. */
 static int next_batch(struct putting *w, size_t *i, bson_t **docs, size_t *n, msg_err *err) {
   size_t bytes = 0;
   int rc = MSG_OK;
   *n = 0;
-  for (; rc == MSG_OK && *i < w->route->n && *n < BATCH_ROWS && bytes < BATCH_BYTES; ++*i) {
+  w->lone_head = false;
+  for (;
+       rc == MSG_OK && !w->lone_head && *i < w->route->n && *n < BATCH_ROWS && bytes < BATCH_BYTES;
+       ++*i) {
     const msg_put *item = w->route->items[*i];
     if (item->existed)
       continue;
+    struct msg_mongo_group *g = headless(w, item->message);
+    bool alone = g && !w->t->session;
+    if (alone && *n)
+      break;
+    w->lone_head = alone;
+    if (g)
+      g->head = true;
     docs[*n] = bson_new();
-    rc = build(w->t->s, item->message, w->p->routes->now_ms, w->p->stamp,
-               becomes_head(w, item->message), docs[*n], err);
+    rc = build(w->t->s, item->message, w->p->routes->now_ms, w->p->stamp, g != NULL, docs[*n], err);
     bytes += docs[(*n)++]->len;
   }
   return rc;
@@ -182,6 +191,11 @@ static int insert_all(struct putting *w, msg_err *err) {
     rc = next_batch(w, &i, docs, &n, err);
     if (rc == MSG_OK && n)
       rc = insert_batch(w, docs, n, err);
+    if (rc == MSG_EXISTS && w->lone_head && w->t->again) { /* once more, as a follower */
+      w->t->again = false;
+      rc = MSG_OK;
+      i--;
+    }
     for (size_t k = 0; k < n; k++)
       bson_destroy(docs[k]);
   }
