@@ -166,6 +166,7 @@ class Between:
         name, port = host.split(",")[0].rsplit(":", 1)
         self.server, self.swaps = (name, int(port)), swaps
         self.listening = socket.create_server(("127.0.0.1", 0))
+        self.inserters = set()
 
     def __enter__(self):
         threading.Thread(target=self.run, daemon=True).start()
@@ -173,6 +174,12 @@ class Between:
 
     def __exit__(self, *_):
         self.listening.close()
+
+    def hang_up(self):
+        """On the connections that have inserted: not the monitor's, which would warn the client."""
+        for client in list(self.inserters):
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
 
     def run(self):
         with contextlib.suppress(OSError):
@@ -185,6 +192,8 @@ class Between:
     def pump(self, source, sink):
         with contextlib.suppress(OSError), source, sink:
             while (piece := source.recv(65536)):
+                if b"\x02insert\0" in piece:
+                    self.inserters.add(source)
                 for word, other in self.swaps.items():
                     piece = piece.replace(word, other)
                 sink.sendall(piece)

@@ -1,0 +1,89 @@
+"""What is special to PoppyDB. A MongoDB poses as one, unless the tests' server is the real thing."""
+import json
+import threading
+import time
+
+from harness import Background, Between, Case, date, locks, main, mongod, now_ms, oid, until
+import support
+
+
+class PoppyDb(Case):
+    def setUp(self):
+        super().setUp()
+        self.real = support.is_poppydb(self.admin)
+        host = mongod.shared_uri().partition("://")[2].partition("/")[0]
+        self.between = Between(host, {} if self.real else {b"setName\0": b"poppyDB\0"})
+        self.target = "mongodb://%s/%s?directConnection=true" % (
+            self.enterContext(self.between), self.database)
+
+    def node(self, **options):
+        n = self.db(load=False)
+        n.con.enable_load_extension(True)
+        n.con.load_extension(support.MSG_SO)
+        n.one("SELECT msg_open(?, ?)", self.target, json.dumps(options))
+        return n
+
+    def indexes(self):
+        listed = self.admin.run(self.database, {"listIndexes": "msg"})["cursor"]["firstBatch"]
+        return {index["name"] for index in listed}
+
+    def test_indexes_come_back(self):
+        """As after a restart."""
+        n = self.node()
+        n.enqueue("t")
+        self.admin.run(self.database, {"drop": "msg"})
+        until(lambda: n.enqueue("t") and {"delete_at_1", "sq_head"} <= self.indexes())
+
+    def test_a_connection_was_closed_as_idle(self):
+        n = self.node()
+        two = "INSERT INTO msg_messages(topic, value) VALUES ('t', 1), ('t', 2)"
+        n.rows(two)
+        n.rows(two)
+        self.between.hang_up()
+        n.rows(two)
+        self.assertEqual(len(self.find()), 6)
+
+    def test_senders_begin_a_group_together(self):
+        """One message becomes the head. There is no transaction to run again for the others."""
+        nodes, groups = [self.node() for _ in range(3)], 20
+        together = threading.Barrier(len(nodes), timeout=support.PATIENCE_S)
+        two = """INSERT INTO msg_messages(topic, exclusive, "group") VALUES ('t', 1, NULL), ('t', 1, ?)"""
+
+        def send(n):
+            for group in range(groups):
+                together.wait()
+                n.rows(two, "g%d" % group)
+        for sender in [Background(send, n) for n in nodes]:
+            sender.result()
+        self.assertEqual(len(self.find()), 2 * len(nodes) * groups)
+        self.assertEqual(len(self.find({"sq.head": True})), groups)
+
+    def unlock_wakes(self, layout):
+        n = self.node(layout=layout)
+        lock = {"_id": oid(n.enqueue("t", "x"))}
+        self.insert({**lock, "lock_id": "Java", "delete_at": date(now_ms() + 60000)},
+                    collection=locks("t", layout))
+        claim = Background(n.claim, "t", 30000, 15000)
+        time.sleep(2)  # its first looks are over
+        self.assertTrue(claim.thread.is_alive())
+        began = time.monotonic()
+        self.admin.delete(self.database, locks("t", layout), lock)
+        self.assertEqual(claim.result()["value"], "x")
+        took_s = time.monotonic() - began
+        print("layout %s: claimed %.0f ms after the lock went" % (layout, took_s * 1000))
+        self.assertLess(took_s, 3)  # else it looks every 10 s
+
+    def test_unlock_wakes_on_standard(self):
+        if not self.real:
+            self.skipTest("MongoDB has no event lock_released")
+        self.unlock_wakes("standard")
+
+    def test_unlock_wakes_on_dual(self):
+        self.unlock_wakes("dual")
+
+    def test_unlock_wakes_on_multi(self):
+        self.unlock_wakes("multi")
+
+
+if __name__ == "__main__":
+    main()
