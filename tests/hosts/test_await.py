@@ -177,7 +177,7 @@ class Broadcast(support.Case):
         a.one("SELECT msg_listen('*')")
         b.rows("BEGIN")
         for i in range(300):
-            b.send("t%d" % (i % 7), i, priority=1000 + i % 3)
+            b.send("t%d" % (i % 7), i, priority=1000 + i % 3, ttl_ms=600000)
         b.rows("COMMIT")
         got = []
         for topic in ("t3", "t5", "t3", None, "t1", None):
