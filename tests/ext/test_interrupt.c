@@ -172,6 +172,27 @@ static void every_step(void **state) {
   }
 }
 
+static int count_check(void *arg, int action, const char *a, const char *b, const char *schema,
+                       const char *trigger) {
+  (void)action, (void)a, (void)b, (void)schema, (void)trigger;
+  return count_step(arg);
+}
+
+/* The first verb makes the tables, and spends most of its time compiling statements. */
+static void every_compilation(void **state) {
+  (void)state;
+  bool more = true;
+  for (int n = 1; more; n += 1 + n / 10) {
+    sqlite3 *db = host_open(":memory:");
+    sqlite3_set_authorizer(db, count_check, NULL);
+    more = interrupt_at(db, n, "SELECT msg_await('news', 0)");
+    if (!sqlite3_get_autocommit(db))
+      fail_msg("check %d: a transaction is left open", n);
+    host_run(db, "SELECT msg_send('news', 1)");
+    host_close(db);
+  }
+}
+
 /* --- closing while another thread waits ---------------------------------------------------- */
 
 static void *wait_long(void *arg) {
@@ -237,6 +258,7 @@ int main(void) {
       cmocka_unit_test(a_wait_inside_begin_keeps_the_transaction),
       cmocka_unit_test(a_wait_for_a_lock),
       cmocka_unit_test(every_step),
+      cmocka_unit_test(every_compilation),
       cmocka_unit_test(closing_a_shared_node_ends_its_waits),
       cmocka_unit_test(many_threads),
   };

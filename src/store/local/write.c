@@ -43,6 +43,10 @@ static int run(msg_local_session *s, const char *sql, msg_err *err) {
 static const char SQL_ROLLBACK[] = "ROLLBACK", SQL_ROLLBACK_TO[] = "ROLLBACK TO msg_write",
                   SQL_RELEASE[] = "RELEASE msg_write", SQL_BEGIN[] = "BEGIN IMMEDIATE";
 
+/* Making the tables expires those, and under an interrupt SQLite compiles nothing with a blank in
+ * it. This one counts as writing, and is refused inside a transaction if it ever gets to run. */
+static const char SQL_ONE_WORD[] = "VACUUM;";
+
 static int ready_to_undo(msg_local_session *s, msg_err *err) {
   static const char *const all[] = {SQL_ROLLBACK, SQL_ROLLBACK_TO, SQL_RELEASE, SQL_BEGIN};
   int rc = MSG_OK;
@@ -67,6 +71,8 @@ static void unwind(msg_local_session *s, bool is_transaction) {
       return;
     if (!sqlite3_get_autocommit(s->db))
       run(s, SQL_BEGIN, &e);
+    if (rc == MSG_INTERRUPTED && !sqlite3_get_autocommit(s->db))
+      sqlite3_exec(s->db, SQL_ONE_WORD, NULL, NULL, NULL);
   }
 }
 
