@@ -1,5 +1,6 @@
 /* cursor.h - the cursor thread of one store: follows its watch, puts what it pushes into the nodes'
- * inboxes, and makes waiters look again.
+ * inboxes, and makes waiters look again. Where the store splits its watch, the thread starts and
+ * joins a second one for the lanes.
  *
  * Every store of the registry has one cursor, shared by its nodes. The thread starts at the first
  * wait while a connection is attached, and is stopped and joined when the last one detaches.

@@ -31,7 +31,7 @@ struct msg_cursor {
 
   /* cursor thread only, from STARTING to JOINABLE; else guarded by mtx */
   msg_settings settings;
-  int64_t backoff_ms;
+  int64_t backoff_ms;     /* guarded by mtx while a watch is followed */
   int64_t opened_mono_ms; /* the open watch */
 
   /* shared: guarded by mtx */

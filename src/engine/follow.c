@@ -65,16 +65,14 @@ static bool back_off(msg_cursor *c) {
 
 /* A watch that fails as soon as it is open is not tried ever faster. */
 static void note_event(msg_cursor *c, bool silence, bool pushed) {
+  msg_mutex_lock(c->mtx);
   if (!c->tends || msg_clock_mono_ms() - c->opened_mono_ms >= msg_cursor_tuned.backoff_cap_ms)
     c->backoff_ms = msg_cursor_tuned.backoff_first_ms;
-  if (c->tends && silence)
-    return;
-  msg_mutex_lock(c->mtx);
   if (!silence) {
     c->last_event_ms = msg_clock_now_ms();
     c->event_mono_ms = msg_clock_mono_ms();
   }
-  if (!pushed)
+  if (!pushed && !(c->tends && silence))
     msg_cursor_turn_locked(c, c->pushes);
   msg_mutex_unlock(c->mtx);
 }
@@ -107,11 +105,47 @@ static void follow(msg_watch *watch, msg_cursor *c, msg_err *why) {
   }
 }
 
+/* One part of a watch that was split, and its thread's until that is joined. */
+struct part {
+  msg_cursor *c;
+  msg_watch *whole, *watch;
+  msg_err why;
+};
+
+/* Either part's end is the other's: a waiter relies on both or on none. */
+static void follow_part(void *arg) {
+  struct part *p = arg;
+  follow(p->watch, p->c, &p->why);
+  if (p->why.rc != MSG_SHUTDOWN)
+    p->whole->ops->watch_wake(p->whole);
+}
+
+static void follow_split(msg_watch *watch, msg_watch *lanes, msg_cursor *c, msg_err *why) {
+  struct part first = {c, watch, watch, MSG_ERR_INIT}, second = {c, watch, lanes, MSG_ERR_INIT};
+  msg_thread *thread;
+  if (msg_thread_start(&thread, "msg-lanes", follow_part, &second, why) != MSG_OK)
+    return;
+  follow_part(&first);
+  msg_thread_join(thread);
+  *why = first.why.rc == MSG_SHUTDOWN ? second.why : first.why;
+}
+
+static int open_watch(msg_cursor *c, msg_watch **watch, msg_watch **lanes, msg_err *err) {
+  const struct msg_store_ops *ops = c->store->ops;
+  int rc = ops->watch_open(c->store, &c->settings, watch, err);
+  if (rc != MSG_OK || !ops->watch_split)
+    return rc;
+  rc = ops->watch_split(*watch, lanes, err);
+  if (rc != MSG_OK)
+    ops->watch_close(*watch);
+  return rc;
+}
+
 /* One watch, from opening to closing. True: try again after a pause. */
 static bool watch_once(msg_cursor *c) {
   msg_err why = MSG_ERR_INIT;
-  msg_watch *watch = NULL;
-  why.rc = c->store->ops->watch_open(c->store, &c->settings, &watch, &why);
+  msg_watch *watch = NULL, *lanes = NULL;
+  why.rc = open_watch(c, &watch, &lanes, &why);
   if (why.rc != MSG_OK)
     return note_failure(c, &why);
   c->opened_mono_ms = msg_clock_mono_ms();
@@ -119,7 +153,10 @@ static bool watch_once(msg_cursor *c) {
     watch->ops->watch_close(watch);
     return false;
   }
-  follow(watch, c, &why);
+  if (lanes)
+    follow_split(watch, lanes, c, &why);
+  else
+    follow(watch, c, &why);
   retire(c, watch);
   return why.rc != MSG_SHUTDOWN && note_failure(c, &why);
 }

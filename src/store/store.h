@@ -170,6 +170,11 @@ struct msg_store_ops {
   int (*describe)(msg_session *, msg_describe_fn, void *arg, msg_err *);
 
   /* ---- watch: its cursor thread ---- */
+  /** Before the first watch_next, and before another thread knows the watch: leave the lanes to a
+   *  second watch, for a thread of their own, so that answers never wait behind other messages.
+   *  *lanes (NULL: it stays whole) takes watch_next alone: wake, info and close of the first cover
+   *  both. The two tell their events in no common order. After an error: close it. Optional. */
+  int (*watch_split)(msg_watch *, msg_watch **lanes, msg_err *);
   /** Block until something may have changed or the monotonic deadline. MSG_TIMEOUT is normal. Also
    *  returns CHANGED when a deadline of the store passes and when the process of a claim's owner
    *  ends. MSG_SHUTDOWN after watch_wake. The first call after watch_open returns CHANGED: what

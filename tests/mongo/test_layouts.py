@@ -4,7 +4,7 @@ import sqlite3
 import threading
 import time
 
-from harness import Background, Case, OwnServer, java_message, long, main, now_ms, oid, until
+from harness import Background, Case, OwnServer, date, java_message, long, main, now_ms, oid, until
 
 KEEPER = oid("0" * 24)
 
@@ -260,6 +260,47 @@ class Lanes(Layout):
             sender.send("t", str(i), recipient="n")
             self.assertEqual(json.loads(n.one("SELECT msg_await('t', 5000)"))["value"], str(i))
         until(lambda: "delete_at_1" in self.indexes("msg_dm_n"))
+
+
+class LaneStream(OwnServer, Layout):
+    def streams(self):
+        found = self.admin.run("admin", {"aggregate": 1, "cursor": {}, "pipeline": [
+            {"$currentOp": {}}, {"$match": {"op": "getmore", "ns": {"$regex": self.database}}}]})
+        return found["cursor"]["firstBatch"]
+
+    def waiting(self, layout):
+        n = self.node(layout, "n")
+        n.wait("t", 200)
+        until(lambda: len(self.streams()) == 2)
+        return n
+
+    def assertPushed(self, n, collection, **fields):
+        got = Background(n.wait, "t", 15000)
+        time.sleep(0.3)  # its first look is over
+        self.insert(java_message("t", value="x", **fields), collection=collection)
+        self.assertEqual(got.result(4)["value"], "x")
+
+    def test_a_lane_is_heard_while_the_main_thread_is_held_up(self):
+        for layout, main, lane in ("dual", "msg", "msg_dm_n"), ("multi", "msg_t", "dm_n"):
+            n = self.waiting(layout)
+            self.fail_point({"times": 1}, failCommands=["delete"], blockConnection=True,
+                            blockTimeMS=6000, namespace="%s.%s" % (self.database, main))
+            due = {"state": "done", "at": date(1), "until": date(now_ms())}  # for its sweep
+            self.insert(java_message("t", exclusive=True, processed_by=["w"], sq=due), collection=main)
+            until(lambda: self.admin.run("admin", {"currentOp": 1, "command.delete": main})["inprog"])
+            self.assertPushed(n, lane, recipients=["n"])
+            until(lambda: not self.find({}, main))
+            n.one("SELECT msg_close()")
+
+    def test_either_stream_that_breaks_is_opened_anew(self):
+        n = self.waiting("dual")
+        for restarts, name in enumerate(["msg", "$cmd.aggregate"], 1):
+            stream, = until(lambda: [s for s in self.streams() if s["command"]["collection"] == name])
+            self.admin.run(self.database, {"killCursors": name,
+                                           "cursors": [long(stream["command"]["getMore"])]})
+            until(lambda: n.rows("SELECT state, restarts FROM msg_cursors") == [("running", restarts)])
+            self.assertPushed(n, "msg")
+            self.assertPushed(n, "msg_dm_n", recipients=["n"])
 
 
 class Refused(OwnServer, Layout):

@@ -45,7 +45,7 @@ void msg_mongo_append_no_keeper(bson_t *filter) {
   msg_mongo_append_ids(filter, "_id", "$nin", &KEEPER_ID, 1);
 }
 
-/* Indexes first: those of an empty collection are made at once. Nobody sweeps the lanes of multi. */
+/* Indexes first: those of an empty collection are made at once. Nobody sweeps on multi. */
 int msg_mongo_lane_make(msg_mongo_session *s, msg_mongo_use *u, const char *node, msg_err *err) {
   if (!s->queue->layout->lanes)
     return MSG_OK;

@@ -130,6 +130,7 @@ const struct msg_store_ops msg_mongo_ops = {
     .unanswered = msg_mongo_unanswered,
     .warning = msg_mongo_warning,
     .describe = msg_mongo_describe,
+    .watch_split = msg_mongo_watch_split,
     .watch_next = msg_mongo_watch_next,
     .watch_wake = msg_mongo_watch_wake,
     .watch_info = msg_mongo_watch_info,

@@ -320,6 +320,7 @@ int msg_mongo_presence_withdraw(msg_session *, const char *, bool, msg_err *);
 int msg_mongo_lanes(msg_session *, msg_lane_fn, void *, msg_err *);
 int msg_mongo_lane_drop(msg_session *, const char *, msg_err *);
 int msg_mongo_watch_open(msg_store *, const msg_settings *, msg_watch **, msg_err *);
+int msg_mongo_watch_split(msg_watch *, msg_watch **, msg_err *);
 int msg_mongo_watch_next(msg_watch *, int64_t, msg_event *, msg_err *);
 void msg_mongo_watch_wake(msg_watch *);
 void msg_mongo_watch_info(const msg_watch *, msg_watch_info *);

@@ -1,5 +1,6 @@
 /* watch.c - the cursor thread of one queue: the messages that its change stream tells, or a
- * doorbell from a counter of the server's where there is none. Between two rounds of it, upkeep. */
+ * doorbell from a counter of the server's where there is none. Between two rounds of it, upkeep.
+ * Lanes may be split off to a second watch, which has a stream of its own and does no upkeep. */
 #include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
@@ -28,6 +29,10 @@ typedef struct mongo_watch {
   bool streams; /* false: polls */
   msg_mutex *mtx;
   msg_cond *bell; /* of wake, for one that polls */
+  /* immutable after the split */
+  unsigned reach;            /* watch_reach.h */
+  struct mongo_watch *first; /* that does the upkeep: itself, or the one it was split from */
+  struct mongo_watch *lanes; /* split from it, and owned; NULL none */
   /* cursor thread only */
   msg_mongo_stream stream;
   uint64_t interest; /* what the stream was opened for */
@@ -42,7 +47,7 @@ typedef struct mongo_watch {
   _Atomic uint64_t given_for; /* as far as it was of this interest */
 } mongo_watch;
 
-/* The queue has collections; one stream of the database tells of them. */
+/* The queue has more than one collection. */
 static bool is_of_many(const mongo_watch *w) {
   return w->session->queue->layout->lanes;
 }
@@ -134,7 +139,7 @@ static int take_insert(mongo_watch *w, const char *collection, const bson_t *doc
   if (!note_place(w, collection, &a))
     return MSG_OK;
   if (a.until_ms != 0)
-    msg_mongo_upkeep_due(&w->upkeep, a.until_ms);
+    msg_mongo_note_due(w->store, w->session->queue, a.until_ms);
   if (a.has_id && !a.answer && a.topic && strcmp(a.topic, MSG_MONGO_STATUS_TOPIC) == 0)
     msg_mongo_status_answer(w->session, &w->settings, &a.id, NULL);
   bool wanted = a.until_ms == 0 && msg_mongo_arrival_concerns(w->session, &a);
@@ -143,7 +148,7 @@ static int take_insert(mongo_watch *w, const char *collection, const bson_t *doc
 
 /* Somebody gave something back, at once or after a delay. */
 static int take_update(mongo_watch *w) {
-  msg_mongo_upkeep_ask(&w->upkeep);
+  msg_mongo_ask_due(w->store, w->session->queue);
   return tell_change(w);
 }
 
@@ -162,7 +167,7 @@ static void forget(mongo_watch *w, const char *collection) {
   msg_mongo_session at = msg_mongo_session_at(w->session, p);
   msg_mongo_forget_indexes(&at);
   if (p->kind == MSG_MONGO_LANES)
-    msg_mongo_upkeep_lanes(&w->upkeep);
+    msg_mongo_upkeep_lanes(&w->first->upkeep);
 }
 
 /* Errors: MSG_CORRUPT what ends a stream. */
@@ -211,17 +216,17 @@ static int take_event(mongo_watch *w, bson_iter_t *event, msg_err *err) {
 static int open_stream(mongo_watch *w, msg_err *err) {
   bson_t *match = msg_mongo_interest_match(w->session, &w->interest);
   bson_t *project = msg_mongo_wanted_fields();
-  bool whole = is_of_many(w);
+  const msg_mongo_queue *q = w->session->queue;
+  bool whole = !q->main || w->reach & MSG_MONGO_REACH_LANES; /* a stream of the database */
   if (whole) {
-    bson_t *reach = msg_mongo_reach(w->session), *both;
+    bson_t *reach = msg_mongo_reach(w->session, w->reach), *both;
     both = BCON_NEW("$and", "[", BCON_DOCUMENT(match), BCON_DOCUMENT(reach), "]");
     bson_destroy(reach);
     bson_destroy(match);
     match = both;
   }
-  const msg_mongo_names *names = &w->session->names; /* of many places none has the messages */
-  int rc = msg_mongo_stream_open(w->store, whole ? names->participants : names->messages,
-                                 names->locks, whole, match, project, &w->stream, err);
+  int rc = msg_mongo_stream_open(w->store, whole ? q->names.participants : q->main->at.messages,
+                                 q->names.locks, whole, match, project, &w->stream, err);
   bson_destroy(match);
   bson_destroy(project);
   return rc;
@@ -235,7 +240,8 @@ static bool is_too_narrow(const mongo_watch *w) {
 static int follow_anew(mongo_watch *w, msg_err *err) {
   msg_mongo_stream_close(&w->stream);
   int rc = open_stream(w, err);
-  msg_mongo_upkeep_lanes(&w->upkeep);
+  if (w->reach & MSG_MONGO_REACH_LANES)
+    msg_mongo_upkeep_lanes(&w->first->upkeep);
   return rc == MSG_OK ? tell_change(w) : rc;
 }
 
@@ -334,42 +340,69 @@ static int say_polling(mongo_watch *w) {
 
 /* --- the verbs ----------------------------------------------------------------------------- */
 
-static int begin(mongo_watch *w, const msg_settings *settings, msg_err *err) {
+/* One that follows nothing yet. *out is to be closed also on failure, unless it is NULL. */
+static int watch_new(msg_store *store, const msg_settings *settings, mongo_watch **out,
+                     msg_err *err) {
   msg_session *session = NULL;
+  mongo_watch *w = *out = msg_zalloc(sizeof *w);
+  if (!w)
+    return msg_err_nomem(err);
+  w->base.ops = store->ops;
+  w->store = (msg_mongo_store *)store;
+  w->first = w;
+  w->writes = -1;
+  w->streams = (w->store->replicated || w->store->plain) && settings->use_change_stream;
+  msg_settings_init(&w->settings);
   w->mtx = msg_mutex_new();
   w->bell = msg_cond_new();
   if (!w->mtx || !w->bell || msg_settings_copy(&w->settings, settings) != MSG_OK)
     return msg_err_nomem(err);
-  int rc = w->base.ops->session_open(&w->store->base, NULL, msg_settings_queue(settings), settings,
-                                     &session, err);
-  if (rc != MSG_OK)
-    return rc;
+  int rc =
+      store->ops->session_open(store, NULL, msg_settings_queue(settings), settings, &session, err);
   w->session = (msg_mongo_session *)session;
-  w->streams = (w->store->replicated || w->store->plain) && settings->use_change_stream;
-  w->writes = -1;
+  return rc;
+}
+
+static int begin(mongo_watch *w, msg_err *err) {
+  w->reach = MSG_MONGO_REACH_MAIN | (is_of_many(w) ? MSG_MONGO_REACH_LANES : 0u);
   msg_mongo_upkeep_begin(&w->upkeep, w->session, &w->settings, &w->woken);
   if (!w->streams)
     return say_polling(w);
   atomic_store(&w->store->streams, true);
-  rc = open_stream(w, err);
+  int rc = open_stream(w, err);
   w->streams = rc == MSG_OK;
   return rc == MSG_UNSUPPORTED ? say_polling(w) : rc;
 }
 
 int msg_mongo_watch_open(msg_store *store, const msg_settings *settings, msg_watch **out,
                          msg_err *err) {
-  mongo_watch *w = msg_zalloc(sizeof *w);
-  if (!w)
-    return msg_err_nomem(err);
-  w->base.ops = store->ops;
-  w->store = (msg_mongo_store *)store;
-  msg_settings_init(&w->settings);
-  int rc = begin(w, settings, err);
+  mongo_watch *w;
+  int rc = watch_new(store, settings, &w, err);
+  if (rc == MSG_OK)
+    rc = begin(w, err);
   if (rc == MSG_OK)
     *out = &w->base;
-  else
+  else if (w)
     msg_mongo_watch_close(&w->base);
   return rc;
+}
+
+/* A plain server's streams have no filter: a second one would tell everything again. */
+int msg_mongo_watch_split(msg_watch *base, msg_watch **lanes, msg_err *err) {
+  mongo_watch *w = (mongo_watch *)base;
+  *lanes = NULL;
+  if (!is_of_many(w) || !w->streams || w->store->plain)
+    return MSG_OK;
+  int rc = watch_new(&w->store->base, &w->settings, &w->lanes, err);
+  if (rc != MSG_OK)
+    return rc;
+  w->reach = MSG_MONGO_REACH_MAIN;
+  w->lanes->reach = MSG_MONGO_REACH_LANES;
+  w->lanes->first = w;
+  *lanes = &w->lanes->base;
+  msg_mongo_stream_close(&w->stream);
+  rc = open_stream(w, err);
+  return rc == MSG_OK ? open_stream(w->lanes, err) : rc;
 }
 
 static int stopped(const mongo_watch *w, msg_err *err) {
@@ -378,15 +411,17 @@ static int stopped(const mongo_watch *w, msg_err *err) {
 
 /* Until there is something to tell. */
 static int wait_for_events(mongo_watch *w, int64_t deadline_mono_ms, msg_err *err) {
+  bool tends = w->first == w;
   int rc = MSG_OK;
   while (rc == MSG_OK && w->told_next == w->told_count) {
     if (atomic_load(&w->woken))
       return stopped(w, err);
-    if (msg_mongo_upkeep_tend(&w->upkeep, w->streams))
+    if (tends && msg_mongo_upkeep_tend(&w->upkeep, w->streams))
       return tell_change(w) == MSG_OK ? MSG_OK : msg_err_nomem(err);
     if (msg_clock_mono_ms() >= deadline_mono_ms)
       return msg_err_set(err, MSG_TIMEOUT, "watch '%s': nothing came", w->session->queue->name);
-    int64_t wait_ms = msg_mongo_upkeep_pause_ms(&w->upkeep, deadline_mono_ms);
+    int64_t wait_ms =
+        tends ? msg_mongo_upkeep_pause_ms(&w->upkeep, deadline_mono_ms) : MSG_MONGO_ROUND_MS;
     rc = w->streams ? follow(w, wait_ms, err) : look_at_count(w, wait_ms, err);
     if (rc != MSG_OK && atomic_load(&w->woken)) /* which ended it */
       return stopped(w, err);
@@ -414,8 +449,20 @@ void msg_mongo_watch_wake(msg_watch *base) {
   msg_mutex_lock(w->mtx);
   msg_cond_broadcast(w->bell);
   msg_mutex_unlock(w->mtx);
+  if (w->lanes)
+    msg_mongo_watch_wake(&w->lanes->base);
   if (w->streams)
     msg_mongo_interest_end(w->store, &w->stream);
+}
+
+/* Of two streams the one that is behind counts. */
+static void add_info(const mongo_watch *lanes, msg_watch_info *out) {
+  msg_watch_info its;
+  msg_mongo_watch_info(&lanes->base, &its);
+  if (its.told_ms < out->told_ms)
+    out->told_ms = its.told_ms;
+  if (its.token_age_ms > out->token_age_ms)
+    out->token_age_ms = its.token_age_ms;
 }
 
 void msg_mongo_watch_info(const msg_watch *base, msg_watch_info *out) {
@@ -429,10 +476,14 @@ void msg_mongo_watch_info(const msg_watch *base, msg_watch_info *out) {
                           .how = w->streams ? "change stream" : "poll",
                           .token_age_ms = token_ms ? msg_clock_mono_ms() - token_ms : -1,
                           .told_ms = all ? atomic_load(&w->given_ms) : 0};
+  if (w->lanes)
+    add_info(w->lanes, out);
 }
 
 void msg_mongo_watch_close(msg_watch *base) {
   mongo_watch *w = (mongo_watch *)base;
+  if (w->lanes)
+    msg_mongo_watch_close(&w->lanes->base);
   msg_mongo_stream_close(&w->stream);
   clear_told(w);
   msg_free(w->told);

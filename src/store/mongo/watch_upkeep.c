@@ -10,7 +10,6 @@
 #include "store/mongo/tend.h"
 #include "store/mongo/watch_interest.h"
 
-#define PAUSE_MS   500   /* one getMore: a stop waits no longer */
 #define REFRESH_MS 10000 /* what is due next is asked again: claims of others are not heard; and */
 #define ASKED_MS   1000  /* that soon when a claim here found nothing */
 #define RETRY_MS   1000  /* what is due and could not be moved, or could not be asked for */
@@ -51,8 +50,8 @@ struct readiness {
 static int look_ready(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   struct readiness *r = arg;
   return r->ready ? MSG_OK
-                  : msg_mongo_any(u, at->names.messages, "watch", r->filter, NULL, PAUSE_MS,
-                                  &r->ready, err);
+                  : msg_mongo_any(u, at->names.messages, "watch", r->filter, NULL,
+                                  MSG_MONGO_ROUND_MS, &r->ready, err);
 }
 
 /* Does something wait that is claimed here? That a Java node gave a lock back is not told by the
@@ -98,7 +97,7 @@ static int sweep_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err 
 
 /* Moves what is due, or a part of it. False: nothing was moved. */
 static bool sweep(msg_mongo_upkeep *k) {
-  struct sweeping w = {.k = k, .end_ms = msg_clock_mono_ms() + PAUSE_MS};
+  struct sweeping w = {.k = k, .end_ms = msg_clock_mono_ms() + MSG_MONGO_ROUND_MS};
   msg_mongo_use u;
   if (msg_mongo_take(k->session->store, "sweep", &u, NULL) == MSG_OK)
     msg_mongo_everywhere(k->session, &u, sweep_at, &w, NULL);
@@ -155,7 +154,7 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
   bool claims = msg_mongo_interest_claims(k->session);
   if (mono_ms >= k->beat_ms || claims != k->claims)
     beat(k, claims);
-  if (mono_ms >= k->lanes_ms)
+  if (atomic_exchange(&k->lanes_doubted, false) || mono_ms >= k->lanes_ms)
     keep_lanes(k);
   msg_mongo_registry_tend(k->session);
   at_latest(&k->due_ms, msg_mongo_take_due(k->session->store, k->session->queue));
@@ -178,7 +177,7 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
 }
 
 int64_t msg_mongo_upkeep_pause_ms(const msg_mongo_upkeep *k, int64_t deadline_mono_ms) {
-  int64_t mono_ms = msg_clock_mono_ms(), ms = PAUSE_MS;
+  int64_t mono_ms = msg_clock_mono_ms(), ms = MSG_MONGO_ROUND_MS;
   at_latest(&ms, deadline_mono_ms - mono_ms);
   at_latest(&ms, k->refresh_ms - mono_ms);
   at_latest(&ms, k->beat_ms - mono_ms);
@@ -191,16 +190,8 @@ int64_t msg_mongo_upkeep_pause_ms(const msg_mongo_upkeep *k, int64_t deadline_mo
   return ms < 1 ? 1 : ms;
 }
 
-void msg_mongo_upkeep_due(msg_mongo_upkeep *k, int64_t at_ms) {
-  at_latest(&k->due_ms, at_ms);
-}
-
-void msg_mongo_upkeep_ask(msg_mongo_upkeep *k) {
-  k->asked = true;
-}
-
 void msg_mongo_upkeep_lanes(msg_mongo_upkeep *k) {
-  k->lanes_ms = k->session->queue->layout->lanes ? 0 : MSG_NEVER;
+  atomic_store(&k->lanes_doubted, k->session->queue->layout->lanes);
 }
 
 void msg_mongo_upkeep_begin(msg_mongo_upkeep *k, msg_mongo_session *session,
@@ -208,7 +199,7 @@ void msg_mongo_upkeep_begin(msg_mongo_upkeep *k, msg_mongo_session *session,
   k->session = session;
   k->settings = settings;
   k->stop = stop;
-  k->due_ms = MSG_NEVER;
+  k->due_ms = k->lanes_ms = MSG_NEVER;
   k->beat_ms = msg_clock_mono_ms() + msg_mongo_beat_ms(session);
   msg_mongo_upkeep_lanes(k);
 }

@@ -8,6 +8,8 @@
 
 #include "store/mongo/claim_rivals.h"
 
+#define MSG_MONGO_ROUND_MS 500 /* one getMore: a stop waits no longer */
+
 typedef struct msg_mongo_upkeep {
   /* immutable after begin; borrowed */
   msg_mongo_session *session;
@@ -21,6 +23,8 @@ typedef struct msg_mongo_upkeep {
   int64_t refresh_ms, asked_ms; /* and the next refresh, the last time the server was asked */
   bool asked;                   /* it shall be asked soon */
   int64_t lanes_ms;             /* monotonic: when to look whether our lanes are there; MSG_NEVER */
+  /* shared: atomic */
+  atomic_bool lanes_doubted; /* they are to be looked at now */
 } msg_mongo_upkeep;
 
 /** Of a zeroed one. */
@@ -33,11 +37,7 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams);
  *  1. */
 int64_t msg_mongo_upkeep_pause_ms(const msg_mongo_upkeep *k, int64_t deadline_mono_ms);
 
-/** Somebody put what is due at `at_ms`, by the store's clock. */
-void msg_mongo_upkeep_due(msg_mongo_upkeep *k, int64_t at_ms);
-/** Somebody gave something back, perhaps for later: the server is asked for the next deadline. */
-void msg_mongo_upkeep_ask(msg_mongo_upkeep *k);
-/** Lanes of ours may be gone. */
+/** Lanes of ours may be gone. Thread: any. */
 void msg_mongo_upkeep_lanes(msg_mongo_upkeep *k);
 
 /** Accepts a zeroed one. */
