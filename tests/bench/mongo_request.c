@@ -8,6 +8,7 @@
 #include "bench/mongo.h"
 
 enum { ROUNDS = 7, REQUESTS = 30, PAUSE_US = 10000, CALLERS = 64, CALLS = 8, ANSWERERS = 16 };
+enum { LONG_CALLS = 48 }; /* seconds of them: seen marks, put off for 2 s, are written meanwhile */
 enum { RATE, P95, VALUES }; /* of a turn of callers */
 enum { TURNS = 16 /* of each layout; even */, SETTLE_US = 600000 };
 
@@ -28,8 +29,6 @@ static sqlite3 *node(const char *database, const char *how, const char *id) {
 
 /* ---- who answers: argv DATABASE HOW ---- */
 
-/* An await that ends with nothing looks through all that its topic still holds: those of a pair
- * that is idle would take as much of the primary as the pair at work. */
 static void *answer(void *arg) {
   char **argv = arg, id[64];
   bool claims = strcmp(how_of(argv[1]), "claim") == 0;
@@ -107,9 +106,9 @@ int bench_role_mongo_bare_answerer(int argc, char **argv) {
 typedef struct asking {
   sqlite3 *db;
   sqlite3_stmt *request;
-  int pid;              /* of the answerer */
-  int calls;            /* of a thread, */
-  double at[CALLS * 5]; /* and how long each took, ms */
+  int pid;               /* of the answerer */
+  int calls;             /* of a thread, */
+  double at[LONG_CALLS]; /* and how long each took, ms */
 } asking;
 
 static int answerer(const char *role, const char *database, const char *how, int ready) {
@@ -239,9 +238,9 @@ static double rate(void *arg) {
 
 /* Rate, and p95 of all calls. The marks of the turn before are written behind it. */
 static void take_turn(crowd *c, double value[VALUES]) {
-  static double at[CALLERS * CALLS];
+  static double at[CALLERS * LONG_CALLS];
   int n = 0;
-  usleep(SETTLE_US);
+  usleep((useconds_t)(c->calls == CALLS ? SETTLE_US : 3 * SETTLE_US));
   value[RATE] = rate(c);
   for (int i = 0; i < c->n; i++)
     for (int k = 0; k < c->calls; k++)
@@ -270,11 +269,13 @@ static void scatter(crowd *c) {
 
 /* Dual beside standard, each as often first as second, for what a turn leaves to be done costs the
  * next: of each value the median of the ratios, and of standard's. */
-static void compare(const char *id, double ratio[VALUES], double floor[VALUES]) {
+static void compare(const char *figure, const char *id, int calls, double target) {
+  char name[100];
   double of_standard[VALUES][TURNS], ratios[VALUES][TURNS], ours[VALUES], theirs[VALUES];
   crowd dual, standard;
   gather(&dual, "bench_callers_dual", "dualmany", id);
   gather(&standard, "bench_callers_standard", "many", id);
+  dual.calls = standard.calls = calls;
   take_turn(&dual, ours); /* to warm up */
   take_turn(&standard, theirs);
   for (int i = 0; i < TURNS; i++) {
@@ -286,27 +287,23 @@ static void compare(const char *id, double ratio[VALUES], double floor[VALUES]) 
     }
   }
   for (int k = 0; k < VALUES; k++) {
-    floor[k] = bench_median(of_standard[k], TURNS);
-    ratio[k] = bench_median(ratios[k], TURNS);
+    double floor = bench_median(of_standard[k], TURNS);
+    snprintf(name, sizeof name, "%s%s (floor: standard)", figure, k == RATE ? "" : ", p95");
+    bench_ratio(name, bench_median(ratios[k], TURNS) * floor, floor, k == RATE ? "/s" : "ms",
+                k == RATE ? BENCH_AT_LEAST : BENCH_AT_MOST, target);
   }
   scatter(&dual);
   scatter(&standard);
 }
 
 void bench_mongo_callers(void) {
-  double ratio[VALUES], floor[VALUES];
   crowd all, one = {.n = 1, .calls = CALLS * 5};
   gather(&all, "bench_callers", "many", NULL);
   one.caller[0] = all.caller[0];
   bench_pair("64 callers of msg_request (floor: one caller)", rate, &all, rate, &one, ROUNDS, "/s",
              BENCH_AT_LEAST, 8);
   scatter(&all);
-  compare("caller", ratio, floor);
-  bench_ratio("64 callers of one node on dual (floor: standard)", ratio[RATE] * floor[RATE],
-              floor[RATE], "/s", BENCH_AT_LEAST, 1);
-  bench_ratio("64 callers of one node on dual, p95 (floor: standard)", ratio[P95] * floor[P95],
-              floor[P95], "ms", BENCH_AT_MOST, 1);
-  compare(NULL, ratio, floor);
-  bench_ratio("64 callers, a node each, on dual (floor: standard)", ratio[RATE] * floor[RATE],
-              floor[RATE], "/s", BENCH_AT_LEAST, 0);
+  compare("64 callers on dual, bursts", "caller", CALLS, 1);
+  compare("64 callers on dual, a node each", NULL, CALLS, 0);
+  compare("64 callers on dual, sustained", "caller", LONG_CALLS, 1);
 }
