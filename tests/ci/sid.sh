@@ -56,10 +56,14 @@ build)
   rm -rf --one-file-system "$root/src"
   mkdir -p "$root/src" "$root/opt/mongodb"
   find "$source" -mindepth 1 -maxdepth 1 ! -name .git ! -name 'build*' -exec cp -Rt "$root/src" {} +
+  echo "$source" >"$root/src/.checkout"
   inside 'gcc --version | head -1; cmake --version | head -1
     for library in sqlite3 cmocka mongoc2; do echo "$library $(pkg-config --modversion $library)"; done
     cmake -B build -G Ninja --log-level=NOTICE >/dev/null; ninja --quiet -C build -j "$(nproc)"'
   ;;
-test) inside 'make test JOBS=$(($(nproc) + 2)) LEAVE_OUT="slow|once"' ;;
+test)
+  [[ $(<"$root/src/.checkout") == "$source" ]] || { echo "another checkout was built meanwhile" >&2 && exit 1; }
+  inside 'make test JOBS=$(($(nproc) + 2)) LEAVE_OUT="slow|once"'
+  ;;
 *) echo "usage: sid.sh build|test" >&2 && exit 2 ;;
 esac
