@@ -73,7 +73,7 @@ static void note_event(msg_cursor *c, bool silence, bool pushed) {
     c->event_mono_ms = msg_clock_mono_ms();
   }
   if (!pushed && !(c->tends && silence))
-    msg_cursor_turn_locked(c, c->pushes);
+    msg_cursor_turn_locked(c, c->pushes && !c->failing);
   msg_mutex_unlock(c->mtx);
 }
 
@@ -116,8 +116,10 @@ struct part {
 static void follow_part(void *arg) {
   struct part *p = arg;
   follow(p->watch, p->c, &p->why);
-  if (p->why.rc != MSG_SHUTDOWN)
-    p->whole->ops->watch_wake(p->whole);
+  if (p->why.rc == MSG_SHUTDOWN)
+    return;
+  note_failure(p->c, &p->why); /* now: the other may be in a long call */
+  p->whole->ops->watch_wake(p->whole);
 }
 
 static void follow_split(msg_watch *watch, msg_watch *lanes, msg_cursor *c, msg_err *why) {

@@ -268,13 +268,18 @@ class LaneStream(OwnServer, Layout):
             {"$currentOp": {}}, {"$match": {"op": "getmore", "ns": {"$regex": self.database}}}]})
         return found["cursor"]["firstBatch"]
 
+    def kill_stream(self, name):
+        stream, = until(lambda: [s for s in self.streams() if s["command"]["collection"] == name])
+        self.admin.run(self.database, {"killCursors": name,
+                                       "cursors": [long(stream["command"]["getMore"])]})
+
     def waiting(self, layout):
         n = self.node(layout, "n")
         n.wait("t", 200)
         until(lambda: len(self.streams()) == 2)
         return n
 
-    def assertPushed(self, n, collection, **fields):
+    def assertHeard(self, n, collection, **fields):
         got = Background(n.wait, "t", 15000)
         time.sleep(0.3)  # its first look is over
         self.insert(java_message("t", value="x", **fields), collection=collection)
@@ -288,19 +293,20 @@ class LaneStream(OwnServer, Layout):
             due = {"state": "done", "at": date(1), "until": date(now_ms())}  # for its sweep
             self.insert(java_message("t", exclusive=True, processed_by=["w"], sq=due), collection=main)
             until(lambda: self.admin.run("admin", {"currentOp": 1, "command.delete": main})["inprog"])
-            self.assertPushed(n, lane, recipients=["n"])
+            self.assertHeard(n, lane, recipients=["n"])
+            if layout == "dual":  # without its stream, waiters look by themselves at once
+                self.kill_stream("$cmd.aggregate")
+                self.assertHeard(n, lane, recipients=["n"])
             until(lambda: not self.find({}, main))
             n.one("SELECT msg_close()")
 
     def test_either_stream_that_breaks_is_opened_anew(self):
         n = self.waiting("dual")
         for restarts, name in enumerate(["msg", "$cmd.aggregate"], 1):
-            stream, = until(lambda: [s for s in self.streams() if s["command"]["collection"] == name])
-            self.admin.run(self.database, {"killCursors": name,
-                                           "cursors": [long(stream["command"]["getMore"])]})
+            self.kill_stream(name)
             until(lambda: n.rows("SELECT state, restarts FROM msg_cursors") == [("running", restarts)])
-            self.assertPushed(n, "msg")
-            self.assertPushed(n, "msg_dm_n", recipients=["n"])
+            self.assertHeard(n, "msg")
+            self.assertHeard(n, "msg_dm_n", recipients=["n"])
 
 
 class Refused(OwnServer, Layout):

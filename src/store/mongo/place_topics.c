@@ -21,7 +21,7 @@ bool msg_mongo_is_unnamed(msg_mongo_session *s) {
 
 int msg_mongo_look_unnamed(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   bool any = false;
-  bson_t *filter = BCON_NEW("topic", BCON_NULL);
+  bson_t *filter = BCON_NEW("topic", BCON_NULL, "name", "{", "$ne", BCON_NULL, "}");
   int rc = msg_mongo_any(u, s->names.messages, "look for topics", filter, NULL, 0, &any, err);
   bson_destroy(filter);
   if (any)

@@ -241,18 +241,24 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, int64_t m
   return rc;
 }
 
+static size_t count_of(const struct due *d) {
+  return d->over.n + d->back.n + d->settled.n + d->done.n + d->recent.n + d->leased.n;
+}
+
 /* Every process finds the same due at the same time. One that need not see it moved leaves it to
- * the one that is at it. */
+ * the one that is at it, and forgets it. */
 static int move_in_turn(msg_mongo_session *s, msg_mongo_use *u, struct due *d, int64_t max_attempts,
                         bool force, msg_err *err) {
   msg_mongo_baton baton = {.s = s, .what = "sweep", .topics = "*"};
-  bool needed = force || d->back.n > 0;
+  bool needed = d->back.n || (force && (d->leased.n || d->groups.n)); /* some may become ready */
   int rc = msg_mongo_baton_take(&baton, u, needed, err);
   if (!baton.held) { /* nobody waits for what is settled */
     msg_mongo_ids_clear(&d->done);
     msg_mongo_ids_clear(&d->recent);
   }
-  if (rc == MSG_OK && (baton.held || needed))
+  if (!baton.held && !needed)
+    due_clear(d);
+  if (rc == MSG_OK)
     rc = move(s, u, d, max_attempts, err);
   if (rc == MSG_OK)
     msg_mongo_baton_give(&baton, u);
@@ -357,10 +363,12 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int64_t max_attempts
   if (!is_turn(s, &s->place->swept, PAUSE_MS, force))
     return MSG_OK;
   int rc = look(s, u, &d, err);
-  size_t n = d.over.n + d.back.n + d.settled.n + d.done.n + d.recent.n + d.leased.n;
+  size_t n = count_of(&d);
   if (rc == MSG_OK && n)
     rc = msg_mongo_baton_fits(s, n) ? move_in_turn(s, u, &d, max_attempts, force, err)
                                     : move(s, u, &d, max_attempts, err);
+  if (count_of(&d) == 0) /* left to another */
+    n = 0;
   if (rc == MSG_OK && d.groups.n)
     msg_mongo_note_grouped(s);
   due_clear(&d);
