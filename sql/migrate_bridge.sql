@@ -34,6 +34,11 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
+-- What a bridge died over would wait for its lease's end, and so would the groups behind it.
+BEGIN IMMEDIATE;
+DELETE FROM msg_locks WHERE owner = 'old';
+COMMIT;
+
 -- What is ready on the old side is nobody's from here on.
 DROP TABLE IF EXISTS temp.migrate_taken;
 CREATE TEMP TABLE migrate_taken AS

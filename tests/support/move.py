@@ -311,6 +311,12 @@ class Moves:
         self.assertEqual(db.one("SELECT msg_ack(?, ?)", token["id"], token["token"]), 1)
         self.assertEqual(self.mover().big_bang()["left"], 0)
 
+    def test_a_bridge_goes_on_with_what_the_last_one_died_over(self):
+        self.side("old", "shop").enqueue("t", "x")
+        self.mover().run("SELECT msg_claim('t', 1, 600000);\n.system kill -9 $PPID\n")
+        self.mover().run(".read '%s'\n" % BRIDGE)
+        self.assertEqual(self.side("new", "till").column("SELECT value FROM msg_claim('t')"), ["x"])
+
     def test_who_has_seen_it_sees_it_no_more(self):
         early, late = self.side("old", "early"), self.side("old", "late")
         for db in (early, late):
