@@ -101,6 +101,13 @@ class Commit(OwnServer):
         self.n.rows("COMMIT")
         self.assertIsNone(self.n.claim("in"))
 
+    def test_a_cache_that_is_full_only_at_the_commit(self):
+        self.begin()
+        self.n.enqueue("work", "x", key="k")
+        self.fail_point({"times": 1}, failCommands=["commitTransaction"], errorCode=388)
+        self.n.rows("COMMIT")
+        self.assertEqual(len(self.sent()), 1)
+
     def test_a_rollback_gives_claims_back(self):
         self.n.enqueue("in", "x")
         self.n.rows("BEGIN")

@@ -199,7 +199,7 @@ class Requeued(Case):
         self.assertEqual(n.one("SELECT msg_ack(?)", id), 1)
         self.requeue(id, "msg_dm_n")
         n.close()
-        self.assertEqual(len(self.find({}, "msg_dm_n")), 1)
+        self.assertEqual(len(self.find({"topic": "t"}, "msg_dm_n")), 1)
         n = self.db("n", {"layout": "dual"})
         self.assertEqual(n.column("SELECT depth FROM msg_lanes"), [1])
         self.assertEqual(n.claim("t")["id"], id)

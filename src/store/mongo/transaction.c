@@ -91,7 +91,7 @@ static int commit(msg_mongo_txn *t, const char *what, msg_err *err) {
     bool unknown =
         msg_mongo_has_label(&reply, "UnknownTransactionCommitResult") || is_interrupted(&error);
     int rc = msg_mongo_txn_fail(t, what, &error, &reply, err);
-    t->again = msg_mongo_has_label(&reply, "TransientTransactionError");
+    t->again = msg_mongo_has_label(&reply, "TransientTransactionError") || is_crowded(&error);
     bson_destroy(&reply);
     if (!unknown || t->again || msg_clock_mono_ms() >= t->u->until_ms)
       return rc;
