@@ -89,6 +89,10 @@ int msg_node_name_check(const char *name, msg_err *err) {
                        "sender id '%s' has a leading or double underscore, which Morphium cannot "
                        "fold: use '-' instead",
                        msg_show(name).s);
+  if (name[0] == '~')
+    return msg_err_set(err, MSG_INVALID,
+                       "sender id '%s' begins with '~', which is reserved: choose another name",
+                       msg_show(name).s);
   if (strcasecmp(name, "self") == 0)
     return msg_err_set(err, MSG_INVALID,
                        "sender id '%s' is reserved by Morphium: choose another name",

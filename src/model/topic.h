@@ -21,7 +21,7 @@
  *  Text names the topic and the cure. */
 int msg_topic_check(const char *topic, msg_err *err);
 /** Sender ids: 1..128 bytes of UTF-8 without control characters; no leading '_', no "__" (Morphium
- *  cannot fold those), not "self" in any case. */
+ *  cannot fold those), not "self" in any case, no leading '~' (marks of the stores' own). */
 int msg_node_name_check(const char *name, msg_err *err);
 /** Queue names: 1..64 bytes, letters, digits, '_', '-', '.'; first a letter or digit. */
 int msg_queue_check(const char *queue, msg_err *err);

@@ -90,6 +90,8 @@ static void node_names(void **state) {
   bad(msg_node_name_check, "a__b",
       "sender id 'a__b' has a leading or double underscore, which "
       "Morphium cannot fold: use '-' instead");
+  bad(msg_node_name_check, "~dead",
+      "sender id '~dead' begins with '~', which is reserved: choose another name");
   bad(msg_node_name_check, "self", "sender id 'self' is reserved by Morphium: choose another name");
   bad(msg_node_name_check, "Self", "sender id 'Self' is reserved by Morphium: choose another name");
   bad(msg_node_name_check, "a\tb", "sender id 'a\\x09b' holds a control character: remove it");
