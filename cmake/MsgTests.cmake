@@ -16,7 +16,7 @@ function(msg_test_properties name label)
   # One thread's work, repeated for every allocation, I/O call or constraint: no race to find.
   if(name MATCHES "\\.(local_oom|oom|io_faults|tables_pushdown)$")
     set_property(TEST ${name} APPEND PROPERTY LABELS sequential)
-    set_tests_properties(${name} PROPERTIES COST 50) # long: begun early
+    set_tests_properties(${name} PROPERTIES COST 50 TIMEOUT 600) # long: begun early
   endif()
 endfunction()
 

@@ -63,7 +63,7 @@ build)
   ;;
 test)
   [[ $(<"$root/src/.checkout") == "$source" ]] || { echo "another checkout was built meanwhile" >&2 && exit 1; }
-  inside 'make test JOBS=$(($(nproc) + 2)) LEAVE_OUT="slow|once"'
+  inside 'make test JOBS=$(($(nproc) + 1)) LEAVE_OUT="slow|once"'
   ;;
 *) echo "usage: sid.sh build|test" >&2 && exit 2 ;;
 esac

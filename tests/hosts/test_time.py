@@ -80,6 +80,7 @@ class Expiry(support.Case):
 
     def test_a_claimed_message_does_not_expire_under_its_owner(self):
         a = self.db("a")
+        a.claim("work")  # MongoDB makes its indexes: not within that short life
         id = a.enqueue("work", 1, ttl_ms=1000)
         got = a.claim("work")
         time.sleep(1.05)
@@ -148,6 +149,7 @@ class Sleepers(support.Case):
 
     def test_for_the_end_of_a_group_head(self):
         a, b = self.db("a"), self.db("b")
+        a.claim("work")  # MongoDB makes its indexes: not within that short life
         a.enqueue("work", 0, group="g", ttl_ms=1000)
         a.enqueue("work", 1, group="g")
         a.enqueue("work", 2, recipient="nobody")

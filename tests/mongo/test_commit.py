@@ -13,7 +13,7 @@ class Commit(OwnServer):
         super().setUp()
         self.n = self.db("c-node", {"write_timeout_ms": 2000})
         self.n.rows("CREATE TABLE t(x)")
-        self.n.enqueue("warm", "up")
+        self.db("patient", {"write_timeout_ms": 60000}).enqueue("warm", "up")  # makes the indexes
 
     def sent(self, topic="work"):
         return self.find({"topic": topic})

@@ -9,7 +9,7 @@ ALL = "SELECT value FROM msg_await('news', ?, 1000)"
 class Seen(OwnServer):
     def setUp(self):
         super().setUp()
-        self.sender = self.db("sender")
+        self.sender = self.db("sender", {"write_timeout_ms": 60000})  # thousands at once
 
     def send(self, n, life_ms=600000):
         self.sender.rows("""INSERT INTO msg_messages(topic, value, ttl) WITH RECURSIVE c(i) AS

@@ -9,4 +9,9 @@
 
 #include <cmocka.h>
 
+#ifdef assert_int_in_range /* 2.0 deprecates the old name */
+#undef assert_in_range
+#define assert_in_range assert_int_in_range
+#endif
+
 #endif
