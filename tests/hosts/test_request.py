@@ -33,6 +33,9 @@ class Request(support.Case):
                 self.b.send(topic, topic, in_answer_to=id)
         self.a.wait("heard", 200)
         if support.LAYOUT == "multi":  # where only an open stream brings them
+            with support.mongod.Admin(support.mongod.shared_uri()) as admin:
+                if support.is_poppydb(admin):
+                    self.skipTest("PoppyDB's stream only wakes: it brings no messages")
             support.until(lambda: self.a.one("SELECT count(token_age_ms) FROM msg_cursors"))
         b, begin = support.Background(run), time.monotonic()
         got = self.a.column("""SELECT value FROM msg_request('ask', 'who?', 15000, '{"answers":2}')""")
