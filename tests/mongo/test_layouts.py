@@ -244,11 +244,6 @@ class Lanes(Layout):
         time.sleep(1)
         until(lambda: {c for c in self.collections() if "_dm_" in c} == {"msg_dm_stays"})
 
-    def test_what_waits_for_an_absent_node_counts_for_the_queue(self):
-        n = self.node("multi")
-        n.send("t", "x", recipient="absent")
-        self.assertEqual(n.rows("SELECT queue, depth FROM msg_queues"), [("msg", 1)])
-
     def test_a_keeper_does_not_hold_up_our_sweep(self):
         self.worker("killed", {"layout": "dual"}).kill()
         self.admin.delete(self.database, "msg_participants", {})

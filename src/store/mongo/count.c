@@ -159,15 +159,15 @@ static void keep_lanes(const msg_mongo_session *s, msg_mongo_places *l, const ms
   l->n = n;
 }
 
-/* people: whose lanes count; NULL: everybody's. */
-static int each_count(msg_mongo_session *s, msg_mongo_use *u, bool by_topic,
-                      const msg_texts *people, msg_mongo_row_fn row, void *arg, msg_err *err) {
+/* people: of a queue as a whole; NULL: by topic. */
+static int each_count(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *people,
+                      msg_mongo_row_fn row, void *arg, msg_err *err) {
   msg_mongo_places places = {0};
   int rc = msg_mongo_places_all(s, u, &places, err);
   if (people && s->queue->layout->topics)
     keep_lanes(s, &places, people);
   if (rc == MSG_OK && places.n)
-    rc = run_count(s, u, &places, by_topic, row, arg, err);
+    rc = run_count(s, u, &places, people == NULL, row, arg, err);
   msg_mongo_places_clear(&places);
   return rc;
 }
@@ -194,9 +194,16 @@ static int note_person(void *arg, const msg_participant *p) {
   return rc == MSG_OK && p->alive ? msg_texts_add(&a->alive, p->node) : rc;
 }
 
+static bool has(const msg_texts *l, const char *text) {
+  for (size_t i = 0; i < l->n; i++)
+    if (strcmp(l->at[i], text) == 0)
+      return true;
+  return false;
+}
+
 static int note_listener(void *arg, const msg_listener *row) {
   struct audience *a = arg;
-  if (!msg_texts_have(&a->alive, row->node))
+  if (!has(&a->alive, row->node))
     return MSG_OK;
   int rc = msg_texts_add(&a->nodes, row->node);
   return rc == MSG_OK ? msg_texts_add(&a->patterns, row->pattern) : rc;
@@ -262,7 +269,7 @@ int msg_mongo_topics(msg_session *base, msg_count_fn fn, void *arg, msg_err *err
   if (rc == MSG_OK)
     rc = msg_mongo_take(s->store, "count", &u, err);
   if (rc == MSG_OK) {
-    rc = each_count(s, &u, true, NULL, give_topic, &l, err);
+    rc = each_count(s, &u, NULL, give_topic, &l, err);
     msg_mongo_give(&u);
   }
   audience_clear(&audience);
@@ -282,7 +289,7 @@ static int queue_names(msg_mongo_session *s, msg_mongo_use *u, msg_texts *out, m
   char **names = mongoc_database_get_collection_names_with_opts(db, NULL, &error);
   int rc = names ? MSG_OK : msg_mongo_fail(s->store, "count", &error, NULL, err);
   for (size_t i = 0; rc == MSG_OK && names[i]; i++)
-    if (msg_mongo_queue_of_collection(names[i], queue) && !msg_texts_have(out, queue) &&
+    if (msg_mongo_queue_of_collection(names[i], queue) && !has(out, queue) &&
         msg_texts_add(out, queue) != MSG_OK)
       rc = msg_err_nomem(err);
   if (out->n > 1)
@@ -311,8 +318,7 @@ static int give_queue(msg_mongo_session *s, const char *name, msg_count_fn fn, v
   if (rc == MSG_OK)
     rc = msg_mongo_take(s->store, "count", &u, err);
   if (rc == MSG_OK) {
-    bool own = other.queue == s->queue; /* has all that the node's other tables show */
-    rc = each_count(&other, &u, false, own ? NULL : &a.people, note_queue, &c, err);
+    rc = each_count(&other, &u, &a.people, note_queue, &c, err);
     msg_mongo_give(&u);
   }
   c.name = (char *)name;
