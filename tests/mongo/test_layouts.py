@@ -244,6 +244,14 @@ class Lanes(Layout):
         time.sleep(1)
         until(lambda: {c for c in self.collections() if "_dm_" in c} == {"msg_dm_stays"})
 
+    def test_on_multi_a_lane_counts_for_its_owners_queue_or_else_the_callers(self):
+        here, there = self.node("multi"), self.node("multi", "known", queue="other")
+        for recipient in ("absent", "known", "known"):
+            here.send("t", "x", recipient=recipient)
+        depths = "SELECT queue, depth FROM msg_queues"
+        self.assertEqual(here.rows(depths), [("msg", 1), ("other", 2)])
+        self.assertEqual(there.rows(depths), [("msg", 0), ("other", 3)])
+
     def test_a_keeper_does_not_hold_up_our_sweep(self):
         self.worker("killed", {"layout": "dual"}).kill()
         self.admin.delete(self.database, "msg_participants", {})

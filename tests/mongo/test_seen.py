@@ -31,6 +31,14 @@ class Seen(OwnServer):
     def processed_by(self):
         return [m["processed_by"] for m in self.find({"topic": "news"})]
 
+    def test_no_table_counts_what_was_just_handed_out(self):
+        reader = self.db("reader")
+        for waiting in ("total(depth) FROM msg_queues", "total(depth) FROM msg_topics",
+                        "count(*) FROM msg_messages WHERE state = 'ready'"):
+            self.sender.send("news", 1, recipient="reader")
+            self.assertEqual(self.values(reader, 10000), [1])
+            self.assertEqual(reader.one("SELECT " + waiting), 0, waiting)
+
     def test_again_after_a_kill(self):
         reader = self.reader("reader")
         self.no_marks()

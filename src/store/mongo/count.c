@@ -106,6 +106,8 @@ static void append_group(bson_t *group) {
 
 static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
                      bool by_topic, msg_mongo_row_fn row, void *arg, msg_err *err) {
+  if (places->n == 0)
+    return MSG_OK;
   bson_t there = BSON_INITIALIZER;
   bson_t *sort = BCON_NEW("_id", BCON_INT32(1));
   bson_t set = BSON_INITIALIZER, rough = BSON_INITIALIZER, group = BSON_INITIALIZER;
@@ -146,32 +148,6 @@ static void read_count(const bson_t *doc, msg_count *out) {
   out->depth = out->ready + out->delayed + out->claimed + out->blocked;
 }
 
-/* Lanes of layout multi are every queue's: of these people's alone. */
-static void keep_lanes(const msg_mongo_session *s, msg_mongo_places *l, const msg_texts *people) {
-  size_t n = 0;
-  for (size_t i = 0; i < l->n; i++) {
-    bool theirs = l->at[i]->kind != MSG_MONGO_LANES;
-    for (size_t k = 0; !theirs && k < people->n; k++)
-      theirs = msg_mongo_place_lane(s, people->at[k]) == l->at[i];
-    if (theirs)
-      l->at[n++] = l->at[i];
-  }
-  l->n = n;
-}
-
-/* people: of a queue as a whole; NULL: by topic. */
-static int each_count(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *people,
-                      msg_mongo_row_fn row, void *arg, msg_err *err) {
-  msg_mongo_places places = {0};
-  int rc = msg_mongo_places_all(s, u, &places, err);
-  if (people && s->queue->layout->topics)
-    keep_lanes(s, &places, people);
-  if (rc == MSG_OK && places.n)
-    rc = run_count(s, u, &places, people == NULL, row, arg, err);
-  msg_mongo_places_clear(&places);
-  return rc;
-}
-
 /* ---- who listens ---- */
 
 struct audience {
@@ -194,16 +170,9 @@ static int note_person(void *arg, const msg_participant *p) {
   return rc == MSG_OK && p->alive ? msg_texts_add(&a->alive, p->node) : rc;
 }
 
-static bool has(const msg_texts *l, const char *text) {
-  for (size_t i = 0; i < l->n; i++)
-    if (strcmp(l->at[i], text) == 0)
-      return true;
-  return false;
-}
-
 static int note_listener(void *arg, const msg_listener *row) {
   struct audience *a = arg;
-  if (!has(&a->alive, row->node))
+  if (!msg_texts_have(&a->alive, row->node))
     return MSG_OK;
   int rc = msg_texts_add(&a->nodes, row->node);
   return rc == MSG_OK ? msg_texts_add(&a->patterns, row->pattern) : rc;
@@ -263,15 +232,19 @@ int msg_mongo_topics(msg_session *base, msg_count_fn fn, void *arg, msg_err *err
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
   struct audience audience = {0};
+  msg_mongo_places places = {0};
   struct listing l = {&audience, fn, arg};
   msg_mongo_seen_flush(s);
   int rc = audience_load(s, &audience, err);
   if (rc == MSG_OK)
     rc = msg_mongo_take(s->store, "count", &u, err);
   if (rc == MSG_OK) {
-    rc = each_count(s, &u, NULL, give_topic, &l, err);
+    rc = msg_mongo_places_all(s, &u, &places, err);
+    if (rc == MSG_OK)
+      rc = run_count(s, &u, &places, true, give_topic, &l, err);
     msg_mongo_give(&u);
   }
+  msg_mongo_places_clear(&places);
   audience_clear(&audience);
   return rc;
 }
@@ -289,7 +262,7 @@ static int queue_names(msg_mongo_session *s, msg_mongo_use *u, msg_texts *out, m
   char **names = mongoc_database_get_collection_names_with_opts(db, NULL, &error);
   int rc = names ? MSG_OK : msg_mongo_fail(s->store, "count", &error, NULL, err);
   for (size_t i = 0; rc == MSG_OK && names[i]; i++)
-    if (msg_mongo_queue_of_collection(names[i], queue) && !has(out, queue) &&
+    if (msg_mongo_queue_of_collection(names[i], queue) && !msg_texts_have(out, queue) &&
         msg_texts_add(out, queue) != MSG_OK)
       rc = msg_err_nomem(err);
   if (out->n > 1)
@@ -305,41 +278,95 @@ static int note_queue(void *arg, const bson_t *doc, msg_err *err) {
   return MSG_OK;
 }
 
-/* With nothing in it and nobody there it is none. */
-static int give_queue(msg_mongo_session *s, const char *name, msg_count_fn fn, void *arg,
-                      msg_err *err) {
-  msg_mongo_session other;
+/* The queues of the database, and who is on each. */
+struct census {
+  msg_mongo_session *s; /* of the caller */
+  msg_texts names;
+  struct audience *audiences; /* one for each name */
+};
+
+static int census_load(struct census *all, msg_err *err) {
   msg_mongo_use u;
-  msg_count c = {0};
-  struct audience a = {0};
-  int rc = msg_mongo_session_on(s, name, &other, err);
-  if (rc == MSG_OK)
-    rc = audience_load(&other, &a, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_take(s->store, "count", &u, err);
-  if (rc == MSG_OK) {
-    rc = each_count(&other, &u, &a.people, note_queue, &c, err);
-    msg_mongo_give(&u);
+  int rc = msg_mongo_take(all->s->store, "count", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = queue_names(all->s, &u, &all->names, err);
+  msg_mongo_give(&u);
+  if (rc == MSG_OK && !(all->audiences = msg_zalloc((all->names.n + 1) * sizeof *all->audiences)))
+    rc = msg_err_nomem(err);
+  for (size_t i = 0; rc == MSG_OK && i < all->names.n; i++) {
+    msg_mongo_session on;
+    rc = msg_mongo_session_on(all->s, all->names.at[i], &on, err);
+    if (rc == MSG_OK)
+      rc = audience_load(&on, &all->audiences[i], err);
   }
-  c.name = (char *)name;
-  c.listeners = audience_of(&a, NULL);
-  if (rc == MSG_OK && (c.depth || c.dead || a.people.n))
-    rc = fn(arg, &c);
-  audience_clear(&a);
   return rc;
 }
 
-int msg_mongo_queues(msg_session *base, msg_count_fn fn, void *arg, msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
+static void census_clear(struct census *all) {
+  for (size_t i = 0; all->audiences && i < all->names.n; i++)
+    audience_clear(&all->audiences[i]);
+  msg_free(all->audiences);
+  msg_texts_clear(&all->names);
+}
+
+static bool owns_lane(const struct audience *a, const msg_mongo_place *lane) {
+  for (size_t i = 0; i < a->people.n; i++) {
+    msg_mongo_at at;
+    msg_mongo_at_lane(lane->queue->layout, &lane->queue->names, a->people.at[i], &at);
+    if (strcmp(at.messages, lane->at.messages) == 0)
+      return true;
+  }
+  return false;
+}
+
+/* On layout multi neither a lane nor its messages name a queue. It counts for the queues that its
+ * owner is on; if there is none, for the caller's, whose other tables show it too. */
+static bool counts_for(const struct census *all, size_t queue, const msg_mongo_place *p) {
+  if (p->kind != MSG_MONGO_LANES || !p->queue->layout->topics ||
+      owns_lane(&all->audiences[queue], p))
+    return true;
+  bool counts = p->queue == all->s->queue;
+  for (size_t i = 0; counts && i < all->names.n; i++)
+    counts = !owns_lane(&all->audiences[i], p);
+  return counts;
+}
+
+static int count_queue(const struct census *all, size_t queue, msg_count *out, msg_err *err) {
+  msg_mongo_session on;
   msg_mongo_use u;
-  msg_texts names = {0};
-  int rc = msg_mongo_take(s->store, "count", &u, err);
+  msg_mongo_places places = {0};
+  size_t n = 0;
+  int rc = msg_mongo_session_on(all->s, all->names.at[queue], &on, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_take(on.store, "count", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = queue_names(s, &u, &names, err);
+  rc = msg_mongo_places_all(&on, &u, &places, err);
+  for (size_t i = 0; i < places.n; i++)
+    if (counts_for(all, queue, places.at[i]))
+      places.at[n++] = places.at[i];
+  places.n = n;
+  if (rc == MSG_OK)
+    rc = run_count(&on, &u, &places, false, note_queue, out, err);
+  msg_mongo_places_clear(&places);
   msg_mongo_give(&u);
-  for (size_t i = 0; rc == MSG_OK && i < names.n; i++)
-    rc = give_queue(s, names.at[i], fn, arg, err);
-  msg_texts_clear(&names);
+  return rc;
+}
+
+/* With nothing in it and nobody there a queue is none. */
+int msg_mongo_queues(msg_session *base, msg_count_fn fn, void *arg, msg_err *err) {
+  struct census all = {.s = (msg_mongo_session *)base};
+  msg_mongo_seen_flush(all.s);
+  int rc = census_load(&all, err);
+  for (size_t i = 0; rc == MSG_OK && i < all.names.n; i++) {
+    msg_count c = {0};
+    rc = count_queue(&all, i, &c, err);
+    c.name = all.names.at[i];
+    c.listeners = audience_of(&all.audiences[i], NULL);
+    if (rc == MSG_OK && (c.depth || c.dead || all.audiences[i].people.n))
+      rc = fn(arg, &c);
+  }
+  census_clear(&all);
   return rc;
 }
