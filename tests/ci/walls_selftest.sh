@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Plants one violation of each kind in a copy of the tree and sees walls.sh report exactly those.
+# Plants one violation of each kind in an empty tree and sees walls.sh report exactly those.
 set -euo pipefail
 source=${MSG_SOURCE:-$(cd "$(dirname "$0")/../.." && pwd)}
 unset MSG_BUILD
-copy=$(mktemp -d)
-trap 'rm -rf "$copy"' EXIT
-cd "$source" && tar cf - src ext tests | tar xf - -C "$copy"
-cd "$copy"
+tree=$(mktemp -d)
+trap 'rm -rf "$tree"' EXIT
+cd "$tree"
 mkdir -p src/{base,model,store/local,store/mongo,engine,stray} ext tests/{unit,odd}
 
 expected=()
@@ -33,9 +32,9 @@ static const char text[] = "free(x); stderr \" printf(";
 static void msg_planted_static(void) { msg_planted_one(0); }
 int planted_ok(struct ops *o, char c) { o->free(0); msg_free(o); return c == '"' ? snprintf(0, 0, text) : 0; }
 C
-printf '#include <pthread.h>\n' >>src/base/thread.c
-printf 'void *planted(void) { return malloc(1); }\n' >>src/base/mem.c
-printf '#include "store/local/planted.h"\n#include "store/mongo/planted.h"\n' >>ext/msg_ext.c
+printf '#include <pthread.h>\n' >src/base/thread.c
+printf 'void *planted(void) { return malloc(1); }\n' >src/base/mem.c
+printf '#include "store/local/planted.h"\n#include "store/mongo/planted.h"\n' >ext/msg_ext.c
 
 plant room src/base/planted_model.c '#include "model/planted.h"'
 plant room src/model/planted_store.c '#include "store/planted.h"'
@@ -72,14 +71,14 @@ plant place src/stray/planted.c 'int x;'
 plant test tests/unit/planted.c 'int main(void) { return 0; }'
 plant test tests/odd/test_planted.sh 'exit 0'
 
-if report=$("$source"/tests/ci/walls.sh "$copy"); then
+if report=$("$source"/tests/ci/walls.sh "$tree"); then
   echo "walls.sh passed a tree full of violations" && exit 1
 fi
 rc=0
 for line in "${expected[@]}"; do
   [[ $'\n'$report == *$'\n'"$line"* ]] || { echo "not caught: $line" && rc=1; }
 done
-others=$(grep '^wall ' <<<"$report" | grep -vF "$(printf '%s\n' "${expected[@]}")" | grep planted) || true
+others=$(grep '^wall ' <<<"$report" | grep -vF "$(printf '%s\n' "${expected[@]}")") || true
 [[ -z $others ]] || { echo "caught, but sound: $others" && rc=1; }
 
 # A test that ctest does not know. The log of a run in the build, which `make test` reads, stays.
@@ -87,7 +86,7 @@ rm -rf tests src/stray && mkdir -p tests/unit build/Testing/Temporary && find . 
 echo run >build/Testing/Temporary/LastTest.log
 : >tests/unit/test_forgotten.c
 printf 'add_test(unit.remembered true)\n' >build/CTestTestfile.cmake
-report=$(MSG_BUILD=$copy/build "$source"/tests/ci/walls.sh "$copy") || true
+report=$(MSG_BUILD=$tree/build "$source"/tests/ci/walls.sh "$tree") || true
 [[ $report == *"wall test: tests/unit/test_forgotten.c: ctest does not know unit.forgotten"* ]] ||
   { echo "not caught: an unregistered test" && rc=1; }
 [[ $(cat build/Testing/Temporary/LastTest.log) == run ]] || { echo "the log of the run is gone" && rc=1; }
