@@ -8,7 +8,8 @@
 
 bool msg_utf8_valid(const char *s, unsigned long n) {
   for (size_t i = 0, len; i < n; i += len) {
-    len = msg_utf8_sequence(s + i, n - i);
+    uint8_t first = (uint8_t)s[i];
+    len = first > 0 && first < 0x80 ? 1 : msg_utf8_sequence(s + i, n - i);
     if (len == 0)
       return false;
   }

@@ -11,12 +11,16 @@
 
 /* ---- fields ---- */
 
+static bool oid_at(const bson_iter_t *it, msg_oid *out) {
+  if (!BSON_ITER_HOLDS_OID(it))
+    return false;
+  memcpy(out->b, bson_iter_oid(it)->bytes, sizeof out->b);
+  return true;
+}
+
 bool msg_mongo_get_oid(const bson_t *doc, const char *key, msg_oid *out) {
   bson_iter_t it;
-  if (!bson_iter_init_find(&it, doc, key) || !BSON_ITER_HOLDS_OID(&it))
-    return false;
-  memcpy(out->b, bson_iter_oid(&it)->bytes, sizeof out->b);
-  return true;
+  return bson_iter_init_find(&it, doc, key) && oid_at(&it, out);
 }
 
 static bool find(const bson_t *doc, const char *path, bson_iter_t *out) {
@@ -68,6 +72,7 @@ static bool copy_json(const bson_iter_t *it, char **out) {
   if (BSON_ITER_HOLDS_NULL(it))
     return true;
   msg_mongo_json_value(&s, it);
+  msg_free(*out);
   *out = msg_str_take(&s);
   return *out != NULL;
 }
@@ -207,10 +212,9 @@ struct marks {
 };
 
 /* Names of nodes, without pre-marks and, while it is claimed, its owner. */
-static bool read_marks(const bson_t *doc, const char *owner, struct marks *out) {
-  bson_iter_t field, it;
-  if (!bson_iter_init_find(&field, doc, "processed_by") || !BSON_ITER_HOLDS_ARRAY(&field) ||
-      !bson_iter_recurse(&field, &it))
+static bool read_marks(const bson_iter_t *field, const char *owner, struct marks *out) {
+  bson_iter_t it;
+  if (!BSON_ITER_HOLDS_ARRAY(field) || !bson_iter_recurse(field, &it))
     return true;
   while (bson_iter_next(&it)) {
     const char *name = BSON_ITER_HOLDS_UTF8(&it) ? bson_iter_utf8(&it, NULL) : "~";
@@ -315,43 +319,73 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
   return ok;
 }
 
-static bool read_texts(const bson_t *doc, msg_message *m) {
+/* A field that depends on no other. */
+static bool read_field(const char *key, const bson_iter_t *it, msg_message *m) {
+  bool ok = true;
+  if (strcmp(key, "topic") == 0 || (strcmp(key, "name") == 0 && !m->topic))
+    ok = copy_text(it, &m->topic);
+  else if (strcmp(key, "msg") == 0)
+    ok = copy_text(it, &m->msg);
+  else if (strcmp(key, "sender") == 0)
+    ok = copy_text(it, &m->sender);
+  else if (strcmp(key, "sender_host") == 0)
+    ok = copy_text(it, &m->sender_host);
+  else if (strcmp(key, "map_value") == 0)
+    ok = copy_json(it, &m->map);
+  else if (strcmp(key, "additional") == 0)
+    ok = copy_json(it, &m->additional);
+  else if (strcmp(key, "recipients") == 0)
+    ok = copy_recipients(it, m);
+  else if (strcmp(key, "in_answer_to") == 0)
+    oid_at(it, &m->in_answer_to);
+  else if (strcmp(key, "exclusive") == 0)
+    m->exclusive = int_at(it, 0) != 0;
+  else if (strcmp(key, "priority") == 0)
+    m->priority = clamp32(int_at(it, m->priority));
+  else if (strcmp(key, "timestamp") == 0)
+    m->deliver_at_ms = m->timestamp_ms = int_at(it, 0);
+  else if (strcmp(key, "ttl") == 0)
+    m->ttl_ms = int_at(it, 0);
+  else if (strcmp(key, "timing_out") == 0)
+    m->timing_out = int_at(it, m->timing_out) != 0;
+  else if (strcmp(key, "delete_at") == 0)
+    m->delete_at_ms = int_at(it, m->delete_at_ms);
+  else if (strcmp(key, "delete_after_processing") == 0)
+    m->delete_after_processing = int_at(it, 0) != 0;
+  else if (strcmp(key, "delete_after_processing_time") == 0)
+    m->delete_after_processing_ms = clamp32(int_at(it, 0));
+  return ok;
+}
+
+/* Fields that are read last, wherever they stand: `sq` overrides others, and says how the value
+ * and the marks are meant. */
+struct deferred {
+  struct field {
+    bson_iter_t it;
+    bool present;
+  } ours, value, marks;
+};
+
+/* In one pass: BSON has no index, so each search for a field would walk the document again. */
+static bool read_fields(const bson_t *doc, msg_message *m, struct deferred *last) {
   bson_iter_t it;
   bool ok = bson_iter_init(&it, doc);
   while (ok && bson_iter_next(&it)) {
     const char *key = bson_iter_key(&it);
-    if (strcmp(key, "topic") == 0 || (strcmp(key, "name") == 0 && !m->topic))
-      ok = copy_text(&it, &m->topic);
-    else if (strcmp(key, "msg") == 0)
-      ok = copy_text(&it, &m->msg);
-    else if (strcmp(key, "sender") == 0)
-      ok = copy_text(&it, &m->sender);
-    else if (strcmp(key, "sender_host") == 0)
-      ok = copy_text(&it, &m->sender_host);
-    else if (strcmp(key, "map_value") == 0)
-      ok = copy_json(&it, &m->map);
-    else if (strcmp(key, "additional") == 0)
-      ok = copy_json(&it, &m->additional);
-    else if (strcmp(key, "recipients") == 0)
-      ok = copy_recipients(&it, m);
+    if (strcmp(key, "sq") == 0)
+      last->ours = (struct field){it, true};
+    else if (strcmp(key, "value") == 0)
+      last->value = (struct field){it, true};
+    else if (strcmp(key, "processed_by") == 0)
+      last->marks = (struct field){it, true};
+    else
+      ok = read_field(key, &it, m);
   }
   if (ok && !m->topic)
     ok = (m->topic = msg_strdup("")) != NULL;
   if (ok && !m->sender)
     ok = (m->sender = msg_strdup("")) != NULL;
   return ok;
-}
-
-static void read_numbers(const bson_t *doc, msg_message *m) {
-  m->exclusive = msg_mongo_get_int(doc, "exclusive", 0) != 0;
-  m->priority = clamp32(msg_mongo_get_int(doc, "priority", MSG_PRIORITY_DEFAULT));
-  m->deliver_at_ms = m->timestamp_ms = msg_mongo_get_int(doc, "timestamp", 0);
-  m->ttl_ms = msg_mongo_get_int(doc, "ttl", 0);
-  m->timing_out = msg_mongo_get_int(doc, "timing_out", 1) != 0;
-  m->delete_at_ms = msg_mongo_get_int(doc, "delete_at", MSG_NEVER);
-  m->delete_after_processing = msg_mongo_get_int(doc, "delete_after_processing", 0) != 0;
-  m->delete_after_processing_ms =
-      clamp32(msg_mongo_get_int(doc, "delete_after_processing_time", 0));
 }
 
 /* Without delete_at a foreign document lives as Java nodes let it live; a dead letter for ever. */
@@ -378,22 +412,20 @@ int msg_mongo_message(const bson_t *doc, int64_t now_ms, bool bare, msg_message 
                       msg_err *err) {
   const char *state = NULL, *type = NULL;
   struct marks marks = {0};
-  bson_iter_t it;
+  struct deferred last = {0};
   msg_message_init(out);
   if (!msg_mongo_get_oid(doc, "_id", &out->id))
     return msg_err_set(err, MSG_CORRUPT, "a message whose _id is no ObjectId");
   out->seq = msg_mongo_seq(&out->id);
-  if (!msg_mongo_get_oid(doc, "in_answer_to", &out->in_answer_to))
-    out->in_answer_to = (msg_oid){0};
-  read_numbers(doc, out);
-  bool ok = read_texts(doc, out);
-  if (ok && bson_iter_init_find(&it, doc, "sq"))
-    ok = read_ours(&it, out, &state, &type);
-  if (ok && bson_iter_init_find(&it, doc, "value"))
-    ok = read_value(&it, type, &out->value);
+  bool ok = read_fields(doc, out, &last);
+  if (ok && last.ours.present)
+    ok = read_ours(&last.ours.it, out, &state, &type);
+  if (ok && last.value.present)
+    ok = read_value(&last.value.it, type, &out->value);
   settle_life(out, state);
   bool claimed = state && strcmp(state, "claimed") == 0;
-  ok = ok && read_marks(doc, claimed ? out->owner : NULL, &marks);
+  if (ok && last.marks.present)
+    ok = read_marks(&last.marks.it, claimed ? out->owner : NULL, &marks);
   if (ok)
     settle_claim(out, &marks, state, now_ms);
   if (ok && !bare)

@@ -217,7 +217,6 @@ static void end_cursor(msg_mongo_use *u, const struct open_cursor *c) {
 }
 
 #define STREAMS_MAX 16
-#define ROUND_MS    500
 
 static void end_cursors(msg_mongo_store *store, const msg_mongo_stream *one) {
   struct open_cursor open[STREAMS_MAX];
@@ -226,7 +225,7 @@ static void end_cursors(msg_mongo_store *store, const msg_mongo_stream *one) {
   if (n == 0 || msg_mongo_take(store, "watch", &u, NULL) != MSG_OK)
     return;
   u.bounded = true; /* it only saves the rest of a round */
-  u.until_ms = msg_clock_mono_ms() + ROUND_MS;
+  u.until_ms = msg_clock_mono_ms() + MSG_MONGO_ROUND_MS;
   for (size_t i = 0; i < n; i++)
     end_cursor(&u, &open[i]);
   msg_mongo_give(&u);
@@ -239,7 +238,7 @@ void msg_mongo_interest_widen(msg_mongo_store *store) {
 
 /* A server that has been silent would only make it longer. */
 void msg_mongo_interest_end(msg_mongo_store *store, const msg_mongo_stream *stream) {
-  if (msg_clock_mono_ms() - atomic_load(&stream->replied_ms) < 2 * ROUND_MS)
+  if (msg_clock_mono_ms() - atomic_load(&stream->replied_ms) < 2 * MSG_MONGO_ROUND_MS)
     end_cursors(store, stream);
 }
 

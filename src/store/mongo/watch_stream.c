@@ -6,7 +6,7 @@
 
 #include "base/clock.h"
 
-#define BATCH 100 /* events in one reply, as Morphium asks for */
+#define BATCH 1000 /* events in one reply, which the server also ends at 16 MiB */
 /* A reply of fewer than BATCH events that is no larger ends where the stream did. */
 #define FULL_BYTES (4u << 20)
 

@@ -8,6 +8,8 @@
 
 #include "store/mongo/mongo.h"
 
+#define MSG_MONGO_ROUND_MS 500 /* one getMore: a stop waits no longer */
+
 typedef struct msg_mongo_stream {
   struct msg_mongo_stream *next; /* watch_interest.h */
   msg_mongo_store *store;

@@ -8,8 +8,6 @@
 
 #include "store/mongo/claim_rivals.h"
 
-#define MSG_MONGO_ROUND_MS 500 /* one getMore: a stop waits no longer */
-
 typedef struct msg_mongo_upkeep {
   /* immutable after begin; borrowed */
   msg_mongo_session *session;
