@@ -6,8 +6,6 @@
 #include "store/mongo/place_pipe.h"
 #include "store/mongo/place_topics.h"
 
-#define AT_ONCE 200 /* places of one call */
-
 static int is_wanted(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *p,
                      const msg_pattern *pattern, bool *out, msg_err *err) {
   msg_texts topics = {0};
@@ -150,11 +148,8 @@ int msg_mongo_wherever(const msg_mongo_session *s, msg_mongo_use *u, const bson_
   int rc = msg_mongo_places_all(s, u, &all, err);
   if (rc == MSG_OK && all.n == 1)
     rc = msg_mongo_places_add(&some, all.at[0], err);
-  for (size_t i = 0; rc == MSG_OK && all.n > 1 && i < all.n; i += AT_ONCE) {
-    size_t left = all.n - i;
-    msg_mongo_places part = {.at = all.at + i, .n = left < AT_ONCE ? left : AT_ONCE};
-    rc = ask(u, &part, match, &some, err);
-  }
+  if (rc == MSG_OK && all.n > 1)
+    rc = ask(u, &all, match, &some, err);
   if (rc == MSG_OK)
     rc = msg_mongo_places_each(s, u, &some, fn, arg, err);
   msg_mongo_places_clear(&some);

@@ -4,7 +4,9 @@
 
 #include "store/mongo/document.h"
 
-#define TAG "at"
+#define TAG          "at"
+#define UNIONS_MAX   100        /* in one pipeline, of which the server takes 1,000 stages */
+#define REPEATED_MAX (4u << 20) /* bytes of a filter at all places; a command may have 16 MiB */
 
 static void append_stage(bson_t *stages, uint32_t *n, const char *name, const bson_t *what) {
   bson_t stage;
@@ -27,7 +29,8 @@ static void append_limit(bson_t *stages, uint32_t *n) {
 static void append_part(const msg_mongo_pipe *p, bson_t *stages, uint32_t *n, size_t i,
                         const bson_t *match, const bson_t *project) {
   const msg_mongo_places *places = p->places;
-  append_stage(stages, n, "$match", match);
+  if (match)
+    append_stage(stages, n, "$match", match);
   if (p->one)
     append_limit(stages, n);
   if (project)
@@ -53,26 +56,47 @@ static bool is_first(const msg_mongo_pipe *p, size_t i) {
   return true;
 }
 
-static void append_union(msg_mongo_pipe *p, size_t i, const bson_t *match, const bson_t *project) {
-  bson_t with = BSON_INITIALIZER, part;
-  uint32_t n = 0;
-  BSON_APPEND_UTF8(&with, "coll", collection(p, i));
-  BSON_APPEND_ARRAY_BEGIN(&with, "pipeline", &part);
-  append_part(p, &part, &n, i, match, project);
-  bson_append_array_end(&with, &part);
-  append_stage(&p->stages, &p->n, "$unionWith", &with);
-  bson_destroy(&with);
+/* Those of the places from..to - 1, in a pipeline that runs at the first of them. Where they are
+ * many, each union has unions of its own. */
+static void append_parts(const msg_mongo_pipe *p, bson_t *stages, uint32_t *n, size_t from,
+                         size_t to, const bson_t *match, const bson_t *project) {
+  size_t each = (to - from) / UNIONS_MAX + 1;
+  append_part(p, stages, n, from, match, project);
+  for (size_t i = from + 1, end; i < to; i = end) {
+    end = i + 1;
+    if (!is_first(p, i))
+      continue;
+    bson_t with = BSON_INITIALIZER, inner;
+    uint32_t inner_n = 0;
+    end = i + each < to ? i + each : to;
+    BSON_APPEND_UTF8(&with, "coll", collection(p, i));
+    BSON_APPEND_ARRAY_BEGIN(&with, "pipeline", &inner);
+    append_parts(p, &inner, &inner_n, i, end, match, project);
+    bson_append_array_end(&with, &inner);
+    append_stage(stages, n, "$unionWith", &with);
+    bson_destroy(&with);
+  }
+}
+
+/* A long filter stands once, behind the unions. The server moves it into each of them. */
+static void append_filtered_once(msg_mongo_pipe *p, const bson_t *match, const bson_t *project) {
+  append_parts(p, &p->stages, &p->n, 0, p->places->n, NULL, NULL);
+  msg_mongo_pipe_add(p, "$match", match);
+  if (!project)
+    return;
+  bson_t *tagged = BCON_NEW(TAG, BCON_INT32(1), "lane", BCON_INT32(1));
+  bson_concat(tagged, project);
+  msg_mongo_pipe_add(p, "$project", tagged);
+  bson_destroy(tagged);
 }
 
 static void begin(msg_mongo_pipe *p, const bson_t *match, const bson_t *project) {
-  const msg_mongo_places *places = p->places;
   bson_init(&p->doc);
-  p->n = 0;
   BSON_APPEND_ARRAY_BEGIN(&p->doc, "pipeline", &p->stages);
-  append_part(p, &p->stages, &p->n, 0, match, project);
-  for (size_t i = 1; i < places->n; i++)
-    if (is_first(p, i))
-      append_union(p, i, match, project);
+  if (!p->one && match->len > REPEATED_MAX / p->places->n)
+    append_filtered_once(p, match, project);
+  else
+    append_parts(p, &p->stages, &p->n, 0, p->places->n, match, project);
 }
 
 void msg_mongo_pipe_begin(msg_mongo_pipe *p, const msg_mongo_places *places, const bson_t *match,
