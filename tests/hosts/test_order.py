@@ -125,6 +125,22 @@ class Delay(support.Case):
         a.rows("UPDATE msg_messages SET deliver_at = 0 WHERE id = ?", id)
         self.assertEqual(a.claim("work")["id"], id)
 
+    def test_a_delivery_time_in_the_past_survives_a_commit(self):
+        a = self.db("a")
+        a.enqueue("work", 1)
+        a.rows("BEGIN")
+        a.enqueue("work", 0, deliver_at=100000)
+        a.rows("COMMIT")
+        self.assertEqual([m["value"] for m in a.claims("work")], [0, 1])
+
+    def test_a_dead_letter_keeps_a_later_time_that_it_was_given(self):
+        a = self.db("a")
+        id = a.enqueue("work", 1)
+        a.one("SELECT msg_reject(?, 'bad')", a.claim("work")["id"])
+        a.rows("UPDATE msg_messages SET deliver_at = deliver_at + 600000")
+        a.one("SELECT msg_redrive('work')")
+        self.assertEqual(a.state(id), "delayed")
+
     def test_the_priority_can_be_changed(self):
         a = self.db("a")
         ids = [a.enqueue("work", i) for i in range(3)]
@@ -158,6 +174,18 @@ class Groups(support.Case):
             got.append(message["value"])
             a.one("SELECT msg_ack(?)", message["id"])
         self.assertEqual(got, [1, 2])
+
+    def test_what_is_sent_as_the_head_goes_does_not_overtake(self):
+        a = self.db("a")
+        for i in range(2):
+            a.enqueue("work", i, group="g")
+        for i, settle in enumerate(("msg_ack(?)", "msg_reject(?, 'bad')", "msg_ack(?)")):
+            head = a.claim("work")
+            self.assertEqual(head["value"], i)
+            a.rows("BEGIN")
+            a.one("SELECT " + settle, head["id"])
+            a.enqueue("work", i + 2, group="g")
+            a.rows("COMMIT")
 
     def test_a_released_head_comes_again_before_its_followers(self):
         a = self.db("a")
@@ -205,6 +233,16 @@ class Groups(support.Case):
             got.append(message["value"])
             a.one("SELECT msg_ack(?)", message["id"])
         self.assertEqual(got, [0, 2])
+
+    def test_a_redriven_head_comes_before_one_that_is_given_back(self):
+        a = self.db("a")
+        for i in range(2):
+            a.enqueue("work", i, group="g")
+        a.one("SELECT msg_reject(?, 'bad')", a.claim("work")["id"])
+        one = a.claim("work")
+        a.one("SELECT msg_redrive('work')")
+        a.one("SELECT msg_release(?)", one["id"])
+        self.assertEqual([m["value"] for m in a.claims("work")], [0])
 
     def test_an_expired_head_lets_the_group_go_on(self):
         a = self.db("a")

@@ -204,13 +204,13 @@ class JavaNode:
     """Morphium's node by polling, without its waits, of the layout under test. `owned` and `got`
     are what its listeners saw: exclusive messages by the lock, others by their mark. order:
     "standard" marks before the listener, "multi" after it, and unlocks without looking at the
-    owner. may_go(node): asked before each message."""
+    owner. may_go(node): asked before each message; did(message): told after its listener's work."""
 
     def __init__(self, database, id, topics=(), order=None, work_s=0.0, answer=None,
-                 may_go=lambda node: True):
+                 may_go=lambda node: True, did=lambda message: None):
         self.database, self.id, self.topics = database, id, [*topics, STATUS_TOPIC]
         self.order = order or ("multi" if LAYOUT == "multi" else "standard")
-        self.work_s, self.answer, self.may_go = work_s, answer, may_go
+        self.work_s, self.answer, self.may_go, self.did = work_s, answer, may_go, did
         self.admin = mongod.Admin(mongod.shared_uri())
         self.owned, self.got, self.answers, self.handled = [], [], {}, set()
         self.paused = False
@@ -352,6 +352,7 @@ class JavaNode:
         record.append(m)
         if self.work_s:
             time.sleep(self.work_s)
+        self.did(m)
         if m.get("in_answer_to"):
             self.answers.setdefault(m["in_answer_to"]["$oid"], []).append(m)
         elif self.answer:

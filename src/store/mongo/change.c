@@ -76,6 +76,34 @@ static void append_others(bson_t *set) {
               BCON_UTF8("$sq.owner"), "]", "}", "}", "}", "[", "]", "]", "}");
 }
 
+/* Where `when` is true, it waits in its group. */
+static void append_blocked(bson_t *set, const bson_t *when) {
+  BCON_APPEND(set, "processed_by", "{", "$cond", "[", BCON_DOCUMENT(when), "[",
+              BCON_UTF8(MSG_MONGO_BLOCKED), "]", BCON_UTF8("$processed_by"), "]", "}", "sq.state",
+              "{", "$cond", "[", BCON_DOCUMENT(when), BCON_UTF8("blocked"), BCON_UTF8("$sq.state"),
+              "]", "}", "sq.head", "{", "$cond", "[", BCON_DOCUMENT(when), BCON_UTF8("$$REMOVE"),
+              BCON_UTF8("$sq.head"), "]", "}", "sq.until", "{", "$cond", "[", BCON_DOCUMENT(when),
+              BCON_UTF8("$$REMOVE"), BCON_UTF8("$sq.until"), "]", "}");
+}
+
+/* A stage: a head that yields, and is nobody's now, becomes a follower. */
+static void append_yielding(bson_t *pipeline, const char *key) {
+  bson_t set = BSON_INITIALIZER;
+  bson_t *when =
+      BCON_NEW("$and", "[", BCON_UTF8("$sq.yields"), "{", "$in", "[", BCON_UTF8("$processed_by"),
+               "[", "[", "]", "[", BCON_UTF8(MSG_MONGO_DELAYED), "]", "]", "]", "}", "]");
+  append_blocked(&set, when);
+  BCON_APPEND(pipeline, key, "{", "$set", BCON_DOCUMENT(&set), "}");
+  bson_destroy(when);
+  bson_destroy(&set);
+}
+
+bson_t *msg_mongo_change_yield(void) {
+  bson_t *p = BCON_NEW("0", "{", "$set", "{", "sq.yields", BCON_BOOL(true), "}", "}");
+  append_yielding(p, "1");
+  return p;
+}
+
 bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_attempts) {
   bson_t now, until, others = BSON_INITIALIZER, dead = BSON_INITIALIZER, set = BSON_INITIALIZER;
   bool delayed = delay_ms > 0;
@@ -116,6 +144,7 @@ bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_at
     BCON_APPEND(p, "3", "{", "$set", BCON_DOCUMENT(&late), "}");
   BCON_APPEND(p, delayed ? "4" : "3", "{", "$unset", "[", UNSET_CLAIM, BCON_UTF8("sq.dies"),
               BCON_UTF8("sq.by"), BCON_UTF8("sq.to"), "]", "}");
+  append_yielding(p, delayed ? "5" : "4");
   bson_destroy(&back);
   bson_destroy(&others);
   bson_destroy(&late);
@@ -149,20 +178,43 @@ bson_t *msg_mongo_change_bury(const char *mark, const char *reason) {
   return finish(p, &now);
 }
 
-bson_t *msg_mongo_change_redrive(void) {
-  bson_t now, grouped;
+/* Ready; or delayed, if its time has not come. */
+static void append_placed(bson_t *set, const bson_t *now) {
+  bson_t *at = BCON_NEW("$toDate", "{", "$toLong", BCON_UTF8("$timestamp"), "}");
+  bson_t *late = BCON_NEW("$gt", "[", BCON_DOCUMENT(at), BCON_DOCUMENT(now), "]");
+  BCON_APPEND(set, "processed_by", "{", "$cond", "[", BCON_DOCUMENT(late), "[",
+              BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", "]", "]", "}", "sq.state", "{", "$cond", "[",
+              BCON_DOCUMENT(late), BCON_UTF8("delayed"), BCON_UTF8("$$REMOVE"), "]", "}",
+              "sq.until", "{", "$cond", "[", BCON_DOCUMENT(late), BCON_DOCUMENT(at),
+              BCON_UTF8("$$REMOVE"), "]", "}");
+  bson_destroy(late);
+  bson_destroy(at);
+}
+
+bson_t *msg_mongo_change_promote(void) {
+  bson_t now, *set = BCON_NEW("sq.head", BCON_BOOL(true), "sq.yields", BCON_UTF8("$$REMOVE"));
   msg_mongo_now_expr(&now, 0);
-  bson_init(&grouped);
-  BCON_APPEND(&grouped, "$gt", "[", BCON_UTF8("$sq.group"), BCON_NULL, "]");
-  bson_t *p =
-      BCON_NEW("0", "{", "$set", "{", "processed_by", "{", "$cond", "[", BCON_DOCUMENT(&grouped),
-               "[", BCON_UTF8(MSG_MONGO_BLOCKED), "]", "[", "]", "]", "}", "sq.state", "{", "$cond",
-               "[", BCON_DOCUMENT(&grouped), BCON_UTF8("blocked"), BCON_UTF8("$$REMOVE"), "]", "}",
-               "delete_at", "{", "$cond", "[", "{", "$and", "[", BCON_UTF8("$timing_out"), "{",
-               "$gt", "[", BCON_UTF8("$ttl"), BCON_INT32(0), "]", "}", "]", "}", "{", "$add", "[",
-               BCON_DOCUMENT(&now), BCON_UTF8("$ttl"), "]", "}", BCON_NULL, "]", "}", "}", "}", "1",
-               "{", "$unset", "[", UNSET_CLAIM, BCON_UTF8("sq.attempts"), BCON_UTF8("sq.reason"),
-               BCON_UTF8("sq.until"), "]", "}");
-  bson_destroy(&grouped);
+  append_placed(set, &now);
+  bson_t *p = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(set), "}");
+  bson_destroy(set);
+  return finish(p, &now);
+}
+
+bson_t *msg_mongo_change_redrive(void) {
+  bson_t now, placed = BSON_INITIALIZER, set = BSON_INITIALIZER;
+  bson_t *grouped = BCON_NEW("$gt", "[", BCON_UTF8("$sq.group"), BCON_NULL, "]");
+  msg_mongo_now_expr(&now, 0);
+  append_placed(&placed, &now);
+  append_blocked(&set, grouped);
+  BCON_APPEND(&set, "delete_at", "{", "$cond", "[", "{", "$and", "[", BCON_UTF8("$timing_out"), "{",
+              "$gt", "[", BCON_UTF8("$ttl"), BCON_INT32(0), "]", "}", "]", "}", "{", "$add", "[",
+              "{", "$ifNull", "[", BCON_UTF8("$sq.until"), BCON_DOCUMENT(&now), "]", "}",
+              BCON_UTF8("$ttl"), "]", "}", BCON_NULL, "]", "}");
+  bson_t *p = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&placed), "}", "1", "{", "$set",
+                       BCON_DOCUMENT(&set), "}", "2", "{", "$unset", "[", UNSET_CLAIM,
+                       BCON_UTF8("sq.attempts"), BCON_UTF8("sq.reason"), "]", "}");
+  bson_destroy(grouped);
+  bson_destroy(&set);
+  bson_destroy(&placed);
   return finish(p, &now);
 }

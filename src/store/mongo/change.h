@@ -17,7 +17,11 @@ bson_t *msg_mongo_change_ack(const char *mark);
 bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_attempts);
 bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms);
 bson_t *msg_mongo_change_bury(const char *mark, const char *reason);
-/** From the dead: ready, or, in a group, behind its head. */
+/** A follower becomes its group's head: ready, or delayed until its time. */
+bson_t *msg_mongo_change_promote(void);
+/** A head becomes a follower: now, or if it is claimed, when it is free again. */
+bson_t *msg_mongo_change_yield(void);
+/** From the dead: ready or delayed; in a group, a follower. */
 bson_t *msg_mongo_change_redrive(void);
 
 #endif

@@ -1,4 +1,5 @@
 #include "store/mongo/group.h"
+#include "store/mongo/change.h"
 #include "store/mongo/place.h"
 #include "store/mongo/query.h"
 #include "store/mongo/write.h"
@@ -9,22 +10,42 @@
 
 #define REPAIR_MAX 256
 #define REPAIR_MS  2000
+#define AT_ONCE    100 /* groups whose next message one call looks for */
 
 /* ---- the list ---- */
 
+static int compare(const struct msg_mongo_group *a, const char *topic, const char *group) {
+  int order = strcmp(a->topic, topic);
+  return order ? order : strcmp(a->group, group);
+}
+
+/* Where it is, or belongs. */
+static size_t position(const msg_mongo_groups *g, const char *topic, const char *group) {
+  size_t from = 0, to = g->n;
+  while (from < to) {
+    size_t middle = from + (to - from) / 2;
+    if (compare(&g->at[middle], topic, group) < 0)
+      from = middle + 1;
+    else
+      to = middle;
+  }
+  return from;
+}
+
 struct msg_mongo_group *msg_mongo_groups_add(msg_mongo_groups *g, const char *topic,
                                              const char *group) {
-  for (size_t i = 0; i < g->n; i++)
-    if (strcmp(g->at[i].topic, topic) == 0 && strcmp(g->at[i].group, group) == 0)
-      return &g->at[i];
+  size_t i = position(g, topic, group);
+  if (i < g->n && compare(&g->at[i], topic, group) == 0)
+    return &g->at[i];
   struct msg_mongo_group one = {msg_strdup(topic), msg_strdup(group), false};
   if (!one.topic || !one.group || msg_grow(&g->at, &g->cap, g->n + 1, sizeof *g->at) != MSG_OK) {
     msg_free(one.topic);
     msg_free(one.group);
     return NULL;
   }
-  g->at[g->n] = one;
-  return &g->at[g->n++];
+  memmove(&g->at[i + 1], &g->at[i], (g->n++ - i) * sizeof *g->at);
+  g->at[i] = one;
+  return &g->at[i];
 }
 
 void msg_mongo_groups_clear(msg_mongo_groups *g) {
@@ -44,19 +65,45 @@ int msg_mongo_groups_add_of(msg_mongo_groups *g, const bson_t *doc, msg_err *err
   return msg_err_nomem(err);
 }
 
-void msg_mongo_append_groups(bson_t *doc, const msg_mongo_groups *g) {
+/* The groups of the topic that begins at number i. Returns where the next topic begins. */
+static size_t append_of_topic(bson_t *doc, const msg_mongo_groups *g, size_t i) {
+  const char *topic = g->at[i].topic, *k;
+  bson_t in, names;
+  char buffer[16];
+  BSON_APPEND_UTF8(doc, "topic", topic);
+  BSON_APPEND_DOCUMENT_BEGIN(doc, "sq.group", &in);
+  BSON_APPEND_ARRAY_BEGIN(&in, "$in", &names);
+  for (uint32_t n = 0; i < g->n && strcmp(g->at[i].topic, topic) == 0; i++) {
+    bson_uint32_to_string(n++, &k, buffer, sizeof buffer);
+    BSON_APPEND_UTF8(&names, k, g->at[i].group);
+  }
+  bson_append_array_end(&in, &names);
+  bson_append_document_end(doc, &in);
+  return i;
+}
+
+/* One branch for each topic: with one for each of 1,000 groups the server takes seconds. `also`
+ * stands in each, or no partial index would serve it. */
+static void append_groups(bson_t *doc, const msg_mongo_groups *g, const bson_t *also) {
   bson_t any, one;
   char buffer[16];
   const char *k;
+  uint32_t n = 0;
   BSON_APPEND_ARRAY_BEGIN(doc, "$or", &any);
-  for (size_t i = 0; i < g->n; i++) {
-    bson_uint32_to_string((uint32_t)i, &k, buffer, sizeof buffer);
+  for (size_t i = 0; i < g->n;) {
+    bson_uint32_to_string(n++, &k, buffer, sizeof buffer);
     BSON_APPEND_DOCUMENT_BEGIN(&any, k, &one);
-    BSON_APPEND_UTF8(&one, "topic", g->at[i].topic);
-    BSON_APPEND_UTF8(&one, "sq.group", g->at[i].group);
+    i = append_of_topic(&one, g, i);
+    bson_concat(&one, also);
     bson_append_document_end(&any, &one);
   }
   bson_append_array_end(doc, &any);
+}
+
+void msg_mongo_append_heads(bson_t *filter, const msg_mongo_groups *g) {
+  bson_t *head = BCON_NEW("sq.head", BCON_BOOL(true));
+  append_groups(filter, g, head);
+  bson_destroy(head);
 }
 
 void msg_mongo_note_grouped(msg_mongo_session *s) {
@@ -84,59 +131,110 @@ int msg_mongo_look_grouped(msg_mongo_session *s, msg_mongo_use *u, msg_err *err)
   return rc;
 }
 
-/* ---- promotion ---- */
+/* ---- which have a head ---- */
 
-static int note_id(void *arg, const bson_t *doc, msg_err *err) {
-  msg_oid id;
-  if (msg_mongo_get_oid(doc, "id", &id) && msg_mongo_ids_add(arg, &id) != MSG_OK)
+static int note_head(void *arg, const bson_t *doc, msg_err *err) {
+  const char *topic = msg_mongo_get_text(doc, "topic"),
+             *group = msg_mongo_get_text(doc, "sq.group");
+  if (!topic || !group)
+    return MSG_OK;
+  struct msg_mongo_group *g = msg_mongo_groups_add(arg, topic, group);
+  if (!g)
     return msg_err_nomem(err);
+  g->head = true;
   return MSG_OK;
 }
 
-/* The oldest follower of each group without a head. The index sq_head alone would not do to keep
- * out a second head: it may be lost, and could then never be made again. */
-static int oldest(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
-                  msg_mongo_ids *out, msg_err *err) {
-  bson_t match = BSON_INITIALIZER, *follower = BCON_NEW("sq.state", BCON_UTF8("blocked"));
-  msg_mongo_append_alive(follower, msg_mongo_now_ms(s->store));
-  msg_mongo_append_groups(&match, g);
-  BCON_APPEND(&match, "$and", "[", "{", "$or", "[", BCON_DOCUMENT(follower), "{", "sq.head",
-              BCON_BOOL(true), "}", "]", "}", "]");
-  bson_t *pipeline =
-      BCON_NEW("pipeline", "[", "{", "$match", BCON_DOCUMENT(&match), "}", "{", "$sort", "{",
-               "sq.sent", BCON_INT32(1), "_id", BCON_INT32(1), "}", "}", "{", "$group", "{", "_id",
-               "{", "t", BCON_UTF8("$topic"), "g", BCON_UTF8("$sq.group"), "}", "id", "{", "$first",
-               BCON_UTF8("$_id"), "}", "head", "{", "$max", BCON_UTF8("$sq.head"), "}", "}", "}",
-               "{", "$match", "{", "head", "{", "$ne", BCON_BOOL(true), "}", "}", "}", "]");
-  int rc =
-      msg_mongo_aggregate_each(u, s->names.messages, "look at groups", pipeline, note_id, out, err);
-  bson_destroy(pipeline);
-  bson_destroy(follower);
-  bson_destroy(&match);
+/* Sets `head` of a list that is not empty. */
+static int find_heads(msg_mongo_txn *t, void *groups, msg_err *err) {
+  bson_t filter = BSON_INITIALIZER;
+  bson_t *opts =
+      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
+  msg_mongo_append_heads(&filter, groups);
+  int rc = msg_mongo_txn_each(t, t->s->names.messages, "look at groups", &filter, opts, note_head,
+                              groups, err);
+  bson_destroy(opts);
+  bson_destroy(&filter);
   return rc;
 }
 
-/* A head whose time has not come is delayed. */
-static bson_t *promotion(void) {
-  bson_t now, late;
-  msg_mongo_now_expr(&now, 0);
-  bson_init(&late);
-  BCON_APPEND(&late, "$gt", "[", "{", "$toDate", "{", "$toLong", BCON_UTF8("$timestamp"), "}", "}",
-              BCON_DOCUMENT(&now), "]");
-  bson_t *p = BCON_NEW(
-      "0", "{", "$set", "{", "processed_by", "{", "$cond", "[", BCON_DOCUMENT(&late), "[",
-      BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", "]", "]", "}", "sq.head", BCON_BOOL(true), "sq.state",
-      "{", "$cond", "[", BCON_DOCUMENT(&late), BCON_UTF8("delayed"), BCON_UTF8("$$REMOVE"), "]",
-      "}", "sq.until", "{", "$cond", "[", BCON_DOCUMENT(&late), "{", "$toDate", "{", "$toLong",
-      BCON_UTF8("$timestamp"), "}", "}", BCON_UTF8("$$REMOVE"), "]", "}", "}", "}");
-  bson_destroy(&late);
-  bson_destroy(&now);
-  return p;
+static int copy_headless(const msg_mongo_groups *g, msg_mongo_groups *out, msg_err *err) {
+  for (size_t i = 0; i < g->n; i++)
+    if (!g->at[i].head && !msg_mongo_groups_add(out, g->at[i].topic, g->at[i].group))
+      return msg_err_nomem(err);
+  return MSG_OK;
+}
+
+static void append_followers(bson_t *filter, const msg_mongo_session *s,
+                             const msg_mongo_groups *g) {
+  bson_t *waits = BCON_NEW("sq.state", BCON_UTF8("blocked"));
+  msg_mongo_append_alive(waits, msg_mongo_now_ms(s->store));
+  append_groups(filter, g, waits);
+  bson_destroy(waits);
+}
+
+/* Which of them has followers is not asked: that would read them all. */
+int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err) {
+  bson_t filter = BSON_INITIALIZER;
+  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}", "limit", BCON_INT64(1));
+  msg_mongo_groups headless = {0};
+  msg_mongo_ids follower = {0};
+  int rc = find_heads(t, g, err);
+  if (rc == MSG_OK)
+    rc = copy_headless(g, &headless, err);
+  if (rc == MSG_OK && headless.n) {
+    append_followers(&filter, t->s, &headless);
+    rc = msg_mongo_txn_each(t, t->s->names.messages, "look at groups", &filter, opts,
+                            msg_mongo_note_id, &follower, err);
+  }
+  for (size_t i = 0; follower.n && i < g->n; i++)
+    g->at[i].head = true;
+  msg_mongo_ids_clear(&follower);
+  msg_mongo_groups_clear(&headless);
+  bson_destroy(opts);
+  bson_destroy(&filter);
+  return rc;
+}
+
+/* ---- promotion ---- */
+
+/* The stages that find a group's oldest follower by sq_group, however many wait behind it. */
+static bson_t *new_oldest(const msg_mongo_session *s, struct msg_mongo_group *one) {
+  bson_t match = BSON_INITIALIZER;
+  append_followers(&match, s, &(msg_mongo_groups){.at = one, .n = 1});
+  bson_t *stages =
+      BCON_NEW("0", "{", "$match", BCON_DOCUMENT(&match), "}", "1", "{", "$sort", "{", "sq.sent",
+               BCON_INT32(1), "_id", BCON_INT32(1), "}", "}", "2", "{", "$limit", BCON_INT32(1),
+               "}", "3", "{", "$project", "{", "_id", BCON_INT32(1), "}", "}");
+  bson_destroy(&match);
+  return stages;
+}
+
+/* The oldest follower of each of AT_ONCE groups, from number `from` on. */
+static int oldest(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g, size_t from,
+                  msg_mongo_ids *out, msg_err *err) {
+  bson_t *stages = new_oldest(s, &g->at[from]);
+  uint32_t n = bson_count_keys(stages);
+  for (size_t i = from + 1; i < g->n && i < from + AT_ONCE; i++) {
+    char buffer[16];
+    const char *key;
+    bson_t *its = new_oldest(s, &g->at[i]);
+    bson_uint32_to_string(n++, &key, buffer, sizeof buffer);
+    BCON_APPEND(stages, key, "{", "$unionWith", "{", "coll", BCON_UTF8(s->names.messages),
+                "pipeline", BCON_ARRAY(its), "}", "}");
+    bson_destroy(its);
+  }
+  bson_t *pipeline = BCON_NEW("pipeline", BCON_ARRAY(stages));
+  int rc = msg_mongo_aggregate_each(u, s->names.messages, "look at groups", pipeline,
+                                    msg_mongo_note_id, out, err);
+  bson_destroy(pipeline);
+  bson_destroy(stages);
+  return rc;
 }
 
 /* A group that has a head refuses a second one (11000). */
 static int crown(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids, msg_err *err) {
-  bson_t *change = promotion(), reply;
+  bson_t *change = msg_mongo_change_promote(), reply;
   msg_mongo_updates updates;
   bson_error_t error;
   int rc = MSG_OK;
@@ -159,13 +257,21 @@ static int crown(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *id
   return rc;
 }
 
-int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
+/* The index sq_head alone would not do to keep out a second head: it may be lost, and could then
+ * never be made again. */
+int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
                              msg_err *err) {
+  msg_mongo_groups headless = {0};
   msg_mongo_ids ids = {0};
-  int rc = g->n ? oldest(s, u, g, &ids, err) : MSG_OK;
+  int rc = g->n ? msg_mongo_alone(s, u, find_heads, g, err) : MSG_OK;
+  if (rc == MSG_OK)
+    rc = copy_headless(g, &headless, err);
+  for (size_t i = 0; rc == MSG_OK && i < headless.n; i += AT_ONCE)
+    rc = oldest(s, u, &headless, i, &ids, err);
   if (rc == MSG_OK && ids.n)
     rc = crown(s, u, &ids, err);
   msg_mongo_ids_clear(&ids);
+  msg_mongo_groups_clear(&headless);
   return rc;
 }
 

@@ -3,27 +3,31 @@
 #define MSG_MONGO_GROUP_H
 
 #include "store/mongo/query.h"
+#include "store/mongo/transaction.h"
 
 typedef struct msg_mongo_groups {
   struct msg_mongo_group {
     char *topic, *group;
-    bool head; /* free for callers */
-  } * at;
+    bool head; /* it has one, as far as was looked */
+  } * at;      /* sorted by topic, then group */
   size_t n, cap;
 } msg_mongo_groups;
 
-/** Add one, if it is not there. Returns its place, NULL when memory is out. */
+/** Add one, if it is not there. Returns its place until the next is added; NULL: no memory. */
 struct msg_mongo_group *msg_mongo_groups_add(msg_mongo_groups *g, const char *topic,
                                              const char *group);
 void msg_mongo_groups_clear(msg_mongo_groups *g);
 /** Add the group of a document, if it has one. */
 int msg_mongo_groups_add_of(msg_mongo_groups *g, const bson_t *doc, msg_err *err);
-/** $or over the groups: {topic, sq.group, state}. Call with n > 0. */
-void msg_mongo_append_groups(bson_t *doc, const msg_mongo_groups *g);
+/** What matches the heads of the groups, at least one. */
+void msg_mongo_append_heads(bson_t *filter, const msg_mongo_groups *g);
 
-/** Make the oldest waiting message of each group its head where it has none. Two calls, whatever
- *  their number. */
-int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
+/** Set `head` of the groups (at least one) in which a new message must begin as a follower: those
+ *  that have a head, and all if one of them is between two heads. Promote them after the insert. */
+int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err);
+/** Make the oldest waiting message of each group its head where it has none; sets `head` of the
+ *  others. One call if all have a head, else two and one for each 100 without. */
+int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
                              msg_err *err);
 /** The groups of these messages, then as above. One call when none has a group. */
 int msg_mongo_groups_after(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,

@@ -92,16 +92,10 @@ static void append_dead(bson_t *filter, const msg_texts *topics, size_t from, si
   BSON_APPEND_UTF8(filter, "sq.state", "dead");
 }
 
-/* What comes back stands in front of a head that nobody has taken yet. */
+/* What comes back stands in front of a head that nobody holds. */
 static int demote(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *change = BCON_NEW("$set", "{", "processed_by", "[", BCON_UTF8(MSG_MONGO_BLOCKED), "]",
-                            "sq.state", BCON_UTF8("blocked"), "}", "$unset", "{", "sq.head",
-                            BCON_INT32(1), "sq.until", BCON_INT32(1), "}");
-  msg_mongo_append_groups(&filter, g);
-  BSON_APPEND_BOOL(&filter, "sq.head", true);
-  BCON_APPEND(&filter, "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "[",
-              BCON_UTF8(MSG_MONGO_DELAYED), "]", "]", "}");
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_yield();
+  msg_mongo_append_heads(&filter, g);
   int rc = msg_mongo_update(u, s->names.messages, "redrive", &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);

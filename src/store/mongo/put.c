@@ -26,12 +26,10 @@ msg_message msg_mongo_stamped(const msg_message *m, int64_t now_ms) {
   msg_message copy = *m;
   if (m->copied)
     return copy;
-  if (m->deliver_at_ms <= m->timestamp_ms) {
-    int64_t by_ms = now_ms - m->timestamp_ms;
+  if (m->deliver_at_ms == m->timestamp_ms) /* no time was given */
     copy.deliver_at_ms = now_ms;
-    if (m->delete_at_ms != MSG_NEVER)
-      copy.delete_at_ms = m->delete_at_ms + by_ms;
-  }
+  if (m->deliver_at_ms <= m->timestamp_ms && m->delete_at_ms != MSG_NEVER)
+    copy.delete_at_ms += now_ms - m->timestamp_ms;
   copy.timestamp_ms = now_ms;
   return copy;
 }
@@ -74,41 +72,18 @@ struct putting {
   bool lone_head;          /* the batch is one head, outside a transaction */
 };
 
-static int note_head(void *arg, const bson_t *doc, msg_err *err) {
-  struct putting *w = arg;
-  const char *topic = msg_mongo_get_text(doc, "topic"),
-             *group = msg_mongo_get_text(doc, "sq.group");
-  if (!topic || !group)
-    return MSG_OK;
-  struct msg_mongo_group *g = msg_mongo_groups_add(&w->groups, topic, group);
-  if (!g)
-    return msg_err_nomem(err);
-  g->head = true;
-  return MSG_OK;
-}
-
-/* Which of the batch's groups have a head. */
+/* Which of the batch's groups have a head, or a follower that is about to be it. */
 static int find_heads(struct putting *w, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *opts =
-      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
-  int rc = MSG_OK;
   for (size_t i = 0; i < w->route->n; i++) {
     const msg_message *m = w->route->items[i]->message;
     if (m->group && !w->route->items[i]->existed &&
         !msg_mongo_groups_add(&w->groups, m->topic, m->group))
-      rc = msg_err_nomem(err);
+      return msg_err_nomem(err);
   }
-  if (rc == MSG_OK && w->groups.n) {
-    msg_mongo_note_grouped(w->t->s);
-    msg_mongo_append_groups(&filter, &w->groups);
-    BSON_APPEND_BOOL(&filter, "sq.head", true);
-    rc =
-        msg_mongo_txn_each(w->t, w->t->s->names.messages, "send", &filter, opts, note_head, w, err);
-  }
-  bson_destroy(opts);
-  bson_destroy(&filter);
-  return rc;
+  if (w->groups.n == 0)
+    return MSG_OK;
+  msg_mongo_note_grouped(w->t->s);
+  return msg_mongo_groups_occupied(w->t, &w->groups, err);
 }
 
 /* The message's group, if that has no head: the message becomes it. */
