@@ -9,6 +9,7 @@
 #include "base/mem.h"
 
 #define REPAIR_MAX 256
+#define SAMPLE     32 /* followers read to learn which groups have some */
 #define REPAIR_MS  2000
 #define AT_ONCE    100 /* groups whose next message one call looks for */
 
@@ -173,26 +174,37 @@ static void append_followers(bson_t *filter, const msg_mongo_session *s,
   bson_destroy(waits);
 }
 
-/* Which of them has followers is not asked: that would read them all. */
-int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err) {
+/* Sets `head` of some of the groups that have only followers. */
+static int find_followed(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}", "limit", BCON_INT64(1));
+  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}",
+                          "limit", BCON_INT64(SAMPLE));
   msg_mongo_groups headless = {0};
-  msg_mongo_ids follower = {0};
-  int rc = find_heads(t, g, err);
-  if (rc == MSG_OK)
-    rc = copy_headless(g, &headless, err);
-  if (rc == MSG_OK && headless.n) {
+  int rc = copy_headless(g, &headless, err);
+  if (rc == MSG_OK) {
     append_followers(&filter, t->s, &headless);
-    rc = msg_mongo_txn_each(t, t->s->names.messages, "look at groups", &filter, opts,
-                            msg_mongo_note_id, &follower, err);
+    rc = msg_mongo_txn_each(t, t->s->names.messages, "look at groups", &filter, opts, note_head, g,
+                            err);
   }
-  for (size_t i = 0; follower.n && i < g->n; i++)
-    g->at[i].head = true;
-  msg_mongo_ids_clear(&follower);
   msg_mongo_groups_clear(&headless);
   bson_destroy(opts);
   bson_destroy(&filter);
+  return rc;
+}
+
+static size_t count_headless(const msg_mongo_groups *g) {
+  size_t n = 0;
+  for (size_t i = 0; i < g->n; i++)
+    n += !g->at[i].head;
+  return n;
+}
+
+/* Few groups are between two heads, but very many messages may wait in each. */
+int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err) {
+  int rc = find_heads(t, g, err);
+  for (size_t before = SIZE_MAX, n; rc == MSG_OK && (n = count_headless(g)) > 0 && n < before;
+       before = n)
+    rc = find_followed(t, g, err);
   return rc;
 }
 

@@ -23,7 +23,7 @@ int msg_mongo_groups_add_of(msg_mongo_groups *g, const bson_t *doc, msg_err *err
 void msg_mongo_append_heads(bson_t *filter, const msg_mongo_groups *g);
 
 /** Set `head` of the groups (at least one) in which a new message must begin as a follower: those
- *  that have a head, and all if one of them is between two heads. Promote them after the insert. */
+ *  that have a head, or followers of which one is to be it. Promote them after the insert. */
 int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err);
 /** Make the oldest waiting message of each group its head where it has none; sets `head` of the
  *  others. One call if all have a head, else two and one for each 100 without. */
