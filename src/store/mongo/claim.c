@@ -256,8 +256,8 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
     size_t won, ask = count - got < ROUND_MAX ? count - got : ROUND_MAX;
     bool tried, more = false;
     int rc = play_round(c, ask, out, &won, &tried, err);
-    if (rc != MSG_OK)
-      return rc;
+    if (rc != MSG_OK) /* what earlier rounds claimed must reach the caller */
+      return got ? MSG_OK : rc;
     got += won;
     if (won == ask)
       continue;
