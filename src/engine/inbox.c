@@ -20,19 +20,6 @@ struct msg_parcel {
 
 /* --- parcels ------------------------------------------------------------------------------- */
 
-static size_t text_bytes(const char *s) {
-  return s ? strlen(s) + 1 : 0;
-}
-
-static size_t bytes_of(const msg_message *m) {
-  size_t n = sizeof(msg_parcel) + m->value.n + text_bytes(m->topic) + text_bytes(m->msg) +
-             text_bytes(m->map) + text_bytes(m->additional) + text_bytes(m->sender) +
-             text_bytes(m->sender_host);
-  for (size_t i = 0; i < m->recipient_count; i++)
-    n += text_bytes(m->recipients[i]) + sizeof(char *);
-  return n;
-}
-
 msg_parcel *msg_parcel_new(msg_message *m, int64_t told_ms) {
   msg_parcel *p = msg_alloc(sizeof *p);
   if (!p) {
@@ -40,7 +27,7 @@ msg_parcel *msg_parcel_new(msg_message *m, int64_t told_ms) {
     return NULL;
   }
   p->message = *m;
-  p->bytes = bytes_of(m);
+  p->bytes = msg_message_bytes(m);
   p->told_ms = told_ms;
   atomic_init(&p->refs, 1);
   msg_message_init(m);

@@ -28,6 +28,7 @@ typedef struct msg_looked {
   bool part;       /* only as far as `upto`: there may be more behind it */
   bool found;      /* something, the last of it at `upto` */
   msg_rank upto;
+  size_t fitted; /* how many it kept, if their size was what ended it; else 0 */
 } msg_looked;
 
 typedef struct msg_inbox {

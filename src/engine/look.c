@@ -63,6 +63,7 @@ static int mark(msg_look *l, msg_list *found, bool soon, msg_list *out, msg_err 
 #define INBOX_WINDOWS 100
 #define LOOK_WINDOWS  10
 #define INBOX_MAX     10000
+#define LOOK_BYTES    (MSG_INBOX_MAX_BYTES / 4 * 3) /* leaves room for what is pushed */
 
 size_t msg_look_inbox_max(const msg_policy *policy) {
   int64_t window = policy->settings.window_size;
@@ -162,7 +163,20 @@ static size_t share_of(const msg_look *l, size_t max) {
   size_t share = l->looked.part ? window * LOOK_WINDOWS : window;
   size_t room = msg_look_inbox_max(l->use->policy);
   share = share < room ? share : room;
+  if (l->looked.fitted && l->looked.fitted < share / 2)
+    share = 2 * l->looked.fitted;
   return max < share ? share : max;
+}
+
+/* Keeps the first, and those that fit with it: an inbox that overflows loses everything, and each
+ * message would cost a whole look. False: all were within max_bytes. */
+static bool cut_to_fit(msg_list *found, size_t max_bytes) {
+  size_t n = 0, bytes = 0;
+  while (n < found->n && (bytes += msg_message_bytes(&found->at[n])) <= max_bytes)
+    n++;
+  while (found->n > n && found->n > 1)
+    msg_message_clear(&found->at[--found->n]);
+  return bytes > max_bytes;
 }
 
 /* What waiting requests have reserved is left to them: a request reserves before it is sent, so
@@ -183,13 +197,17 @@ static int look_in_store(msg_look *l, const msg_unseen *query, finding *f, msg_e
   msg_node *node = l->use->node;
   msg_looked looked = now_of(node);
   msg_unseen wide = *query;
-  if (f->shares)
+  if (f->shares) {
     wide.max = share_of(l, wide.max);
+    wide.max_bytes = LOOK_BYTES;
+  }
   int rc = ask_store(l, &wide, &f->found, err);
   if (rc != MSG_OK)
     return rc;
+  if (f->shares && cut_to_fit(&f->found, wide.max_bytes))
+    looked.fitted = f->found.n;
   f->n = f->found.n;
-  f->full = f->n >= wide.max;
+  f->full = f->n >= wide.max || looked.fitted;
   looked.part = f->full;
   looked.found = f->n > 0;
   if (looked.found)

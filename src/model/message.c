@@ -98,6 +98,19 @@ bool msg_message_has_recipient(const msg_message *m, const char *node) {
   return false;
 }
 
+static size_t text_bytes(const char *s) {
+  return s ? strlen(s) + 1 : 0;
+}
+
+size_t msg_message_bytes(const msg_message *m) {
+  size_t n = sizeof *m + m->value.n + text_bytes(m->topic) + text_bytes(m->msg) +
+             text_bytes(m->map) + text_bytes(m->additional) + text_bytes(m->sender) +
+             text_bytes(m->sender_host);
+  for (size_t i = 0; i < m->recipient_count; i++)
+    n += text_bytes(m->recipients[i]) + sizeof(char *);
+  return n;
+}
+
 const char *msg_state_name(enum msg_state s) {
   return (unsigned)s < MSG_STATE_COUNT ? STATES[s] : "unknown";
 }

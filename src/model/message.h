@@ -76,6 +76,8 @@ int msg_message_copy(msg_message *out, const msg_message *m);
 /** Append one recipient (copied): MSG_OK, or MSG_NOMEM with m unchanged. */
 int msg_message_add_recipient(msg_message *m, const char *node);
 bool msg_message_has_recipient(const msg_message *m, const char *node);
+/** About how much memory it takes. */
+size_t msg_message_bytes(const msg_message *m);
 /** Names of states as shown in SQL ("ready", ...); parse returns false for any other text.
  *  Case-sensitive. */
 const char *msg_state_name(enum msg_state s);

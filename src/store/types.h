@@ -38,6 +38,8 @@ typedef struct msg_unseen {
   const msg_pattern *const *paused; /* topics to leave alone */
   size_t paused_count;
   size_t max; /* > 0 */
+  /* Once the rows exceed this, by msg_message_bytes, any later one may be left out. 0: no limit */
+  size_t max_bytes;
 } msg_unseen;
 
 typedef struct msg_claim {

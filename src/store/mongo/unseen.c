@@ -23,6 +23,7 @@ struct looking {
   size_t listen_count;
   msg_mongo_ids marks; /* under way when the look began */
   msg_list got;
+  size_t bytes; /* of those found at this place */
 };
 
 /* ---- the filter: an $or at its root, each of its branches served by an index of its own ---- */
@@ -183,7 +184,8 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   }
   *to = m;
   msg_mongo_met(l->s, &m.id);
-  return MSG_OK;
+  l->bytes += msg_message_bytes(&m);
+  return l->q->max_bytes && l->bytes > l->q->max_bytes ? MSG_NOTFOUND : MSG_OK;
 }
 
 /* So many marks under way, and the marker comes first. */
@@ -213,9 +215,11 @@ static int look_at(struct looking *l, msg_err *err) {
   int64_t limit = (int64_t)l->q->max + (int64_t)l->marks.n;
   bson_t *opts = BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
                           BCON_INT32(1), "}");
+  BSON_APPEND_BOOL(opts, "allowDiskUse", true); /* or MongoDB 5.0 sorts 100 MB at most */
   msg_mongo_append_limit(opts, limit);
   msg_mongo_append_durable(l->s->store, opts);
   l->now_ms = msg_mongo_now_ms(l->s->store);
+  l->bytes = 0;
   rc = append_filter(l, &filter, &sources, err);
   if (rc == MSG_OK && sources)
     rc = msg_mongo_each(l->u, l->s->names.messages, "await", &filter, opts, note, l, err);
