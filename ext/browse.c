@@ -3,6 +3,11 @@
 #include "base/mem.h"
 #include "ext/state.h"
 
+int msg_browse_disconnect(sqlite3_vtab *table) {
+  msg_rowids_clear(&((msg_browse_table *)table)->rowids);
+  return msg_table_disconnect(table);
+}
+
 /* --- cursors ------------------------------------------------------------------------------- */
 
 int msg_browse_open(sqlite3_vtab *table, size_t size, sqlite3_vtab_cursor **out) {
@@ -11,8 +16,10 @@ int msg_browse_open(sqlite3_vtab *table, size_t size, sqlite3_vtab_cursor **out)
   if (!b)
     return SQLITE_NOMEM;
   b->eof = true;
-  if (t->cursors++ == 0)
+  if (t->cursors++ == 0) {
     t->mixed = false;
+    msg_rowids_clear(&t->rowids);
+  }
   *out = &b->base;
   return SQLITE_OK;
 }
@@ -61,8 +68,10 @@ int msg_browse_eof(sqlite3_vtab_cursor *cursor) {
 }
 
 int msg_browse_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
-  *out = msg_table_rowid(&((msg_browse *)cursor)->m);
-  return SQLITE_OK;
+  msg_browse_table *t = (msg_browse_table *)cursor->pVtab;
+  const msg_message *m = &((msg_browse *)cursor)->m;
+  *out = msg_table_rowid(m);
+  return msg_rowids_add(&t->rowids, *out, &m->id) == MSG_OK ? SQLITE_OK : SQLITE_NOMEM;
 }
 
 /* --- which node ---------------------------------------------------------------------------- */
@@ -105,9 +114,11 @@ int msg_browse_target(msg_browse_table *t, sqlite3_value *rowid, msg_target *tar
   int rc = find_through(t, &target->opened, err);
   if (rc == MSG_OK)
     rc = msg_connection_call(t->table.c, target->opened, MSG_CALL_WRITE, &target->call, err);
-  return rc == MSG_OK
-             ? msg_table_find(target->call.session, sqlite3_value_int64(rowid), &target->m, err)
-             : rc;
+  if (rc != MSG_OK)
+    return rc;
+  sqlite3_int64 number = sqlite3_value_int64(rowid);
+  const msg_oid *id = msg_rowids_find(&t->rowids, number);
+  return msg_table_find(target->call.session, number, id, &target->m, err);
 }
 
 int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {

@@ -4,6 +4,7 @@
 #ifndef MSG_EXT_BROWSE_H
 #define MSG_EXT_BROWSE_H
 
+#include "ext/rowids.h"
 #include "ext/tables.h"
 
 /* First member of such a table. A write gets a row number only, which means something in the queue
@@ -13,6 +14,7 @@ typedef struct msg_browse_table {
   unsigned cursors;
   msg_opened *through; /* of the latest cursor; NULL before the first. It may have been closed */
   bool mixed;          /* cursors open at the same time read through different nodes */
+  msg_rowids rowids;
 } msg_browse_table;
 
 /* First member of its cursors. */
@@ -24,6 +26,8 @@ typedef struct msg_browse {
   bool eof;
 } msg_browse;
 
+/** xDisconnect and xDestroy. */
+int msg_browse_disconnect(sqlite3_vtab *table);
 /** xOpen, xClose, xNext, xEof, xRowid. */
 int msg_browse_open(sqlite3_vtab *table, size_t size, sqlite3_vtab_cursor **out);
 int msg_browse_close(sqlite3_vtab_cursor *cursor);

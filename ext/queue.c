@@ -115,7 +115,7 @@ static int queue_disconnect(sqlite3_vtab *table) {
   queue_table *t = (queue_table *)table;
   msg_payload_builder_clear(&t->builder);
   msg_queue_def_clear(&t->def);
-  return msg_table_disconnect(table);
+  return msg_browse_disconnect(table);
 }
 
 /* --- reading ------------------------------------------------------------------------------- */

@@ -132,14 +132,16 @@ static void filter_for(msg_filter *f, sqlite3_int64 rowid, bool by_seq) {
 }
 
 /* Two ids with one number are possible in theory: then nothing is touched. */
-static int find_by(msg_session *session, sqlite3_int64 rowid, bool by_seq, msg_message *m,
-                   msg_err *err) {
+static int find_by(msg_session *session, sqlite3_int64 rowid, const msg_oid *id, bool by_seq,
+                   msg_message *m, msg_err *err) {
   msg_filter f;
   msg_find *find;
   msg_message next;
   msg_filter_init(&f);
   f.bare = true;
   filter_for(&f, rowid, by_seq);
+  if (id && msg_filter_add_id(&f, id) != MSG_OK)
+    return msg_err_nomem(err);
   int found = 0, rc = session->ops->find(session, &f, &find, err);
   msg_filter_clear(&f);
   if (rc != MSG_OK)
@@ -162,7 +164,8 @@ static int find_by(msg_session *session, sqlite3_int64 rowid, bool by_seq, msg_m
   return rc;
 }
 
-int msg_table_find(msg_session *session, sqlite3_int64 rowid, msg_message *m, msg_err *err) {
-  int rc = find_by(session, rowid, true, m, err);
-  return rc == MSG_NOTFOUND ? find_by(session, rowid, false, m, err) : rc;
+int msg_table_find(msg_session *session, sqlite3_int64 rowid, const msg_oid *id, msg_message *m,
+                   msg_err *err) {
+  int rc = find_by(session, rowid, id, true, m, err);
+  return rc == MSG_NOTFOUND ? find_by(session, rowid, id, false, m, err) : rc;
 }
