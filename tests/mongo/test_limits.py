@@ -1,7 +1,8 @@
 """Queues that are larger than what the server takes in one pipeline or one command."""
 import json
+import sqlite3
 
-from harness import OwnServer, home, java_message, lane, locks, main
+from harness import Case, OwnServer, home, java_message, lane, locks, main, oid
 
 
 class ManyCollections(OwnServer):
@@ -31,6 +32,95 @@ class ManyCollections(OwnServer):
         (id, token), = worker.rows("SELECT id, token FROM msg_claim('t7', 1, 600000)")
         claims = [{"id": one, "token": token} for one in [id] + ["%024d" % (i + 1) for i in range(self.N)]]
         self.assertEqual(node.one("SELECT msg_ack(?)", json.dumps(claims)), 1)
+
+
+class ManyGroups(Case):
+    N = 1500
+
+    def test_they_are_sent_and_acked_at_once(self):
+        node = self.db("a", {"indexes": "lean"})
+        for turn in range(2):
+            node.rows("BEGIN")
+            for i in range(self.N):
+                node.one("SELECT msg_enqueue(?, ?, json_object('group', ?))",
+                         "t%d" % (i % 2), turn, "g%d" % (i // 2))
+            node.rows("COMMIT")
+        for turn in range(2):
+            ids, values = zip(*node.rows("SELECT id, value FROM msg_claim('t*', ?)", 2 * self.N))
+            self.assertEqual(values, (turn,) * self.N)
+            self.assertEqual(node.one("SELECT msg_ack(?)", json.dumps(ids)), self.N)
+
+
+class LargeBacklog(OwnServer):
+    def send(self, layout, sizes):
+        """The ids, and a node that has them all still to read."""
+        options = {"layout": layout, "queue": layout, "indexes": "lean"}
+        sender = self.db("a" + layout, options)
+        ids = [sender.one("SELECT msg_send(?, ?, json_object('ttl_ms', 600000))",
+                          "u" if i % 5 == 0 else "t", "x" * size) for i, size in enumerate(sizes)]
+        return ids, self.db("b" + layout, options)
+
+    def read(self, node):
+        return [id for id, in node.rows("SELECT id FROM msg_await('*', 0, 1000)")]
+
+    def bytes_out(self):
+        return self.admin.run("admin", {"serverStatus": 1})["network"]["bytesOut"]
+
+    def test_what_exceeds_the_inbox_is_not_read_again_for_each_message(self):
+        sizes = [300000] * 70 + [13000000, 1, 1]
+        for layout in "standard", "multi":
+            with self.subTest(layout):
+                ids, node = self.send(layout, sizes)
+                before = self.bytes_out()
+                self.assertEqual(self.read(node), ids)
+                self.assertLess(self.bytes_out() - before, 8 * sum(sizes))
+
+    def test_it_may_exceed_what_the_server_sorts_in_memory(self):
+        known = self.admin.run("admin", {"getParameter": "*"})
+        for name, value in (("allowDiskUseByDefault", False),  # as MongoDB 5.0
+                            ("internalQueryMaxBlockingSortMemoryUsageBytes", 1000000)):
+            if name in known:
+                self.admin.run("admin", {"setParameter": 1, name: value})
+                self.addCleanup(self.admin.run, "admin", {"setParameter": 1, name: known[name]})
+        ids, node = self.send("standard", [100000] * 20)
+        self.assertEqual(self.read(node), ids)
+
+
+class LargeClaim(OwnServer):
+    ROUND = 5000  # messages that are marked at once, by two updates
+
+    def test_what_was_claimed_before_a_failure_is_handed_out(self):
+        node = self.db("a", {"indexes": "lean", "write_timeout_ms": 60000})
+        node.rows("INSERT INTO msg_messages(topic, value, exclusive) "
+                  "SELECT 't', value, 1 FROM json_each(?)", json.dumps([0] * (self.ROUND + 1)))
+        self.fail_point({"skip": 2}, failCommands=["update"], errorCode=8,
+                        namespace=self.database + ".msg")
+        self.assertEqual(node.one("SELECT count(*) FROM msg_claim('t', 9000)"), self.ROUND)
+        self.fail_point("off")
+        self.assertEqual(node.one("SELECT count(*) FROM msg_claim('t', 9000)"), 1)
+
+
+class ManyOfOneSecond(OwnServer):
+    def returned(self):
+        return self.admin.run("admin", {"serverStatus": 1})["metrics"]["document"]["returned"]
+
+    def test_a_row_is_written_without_reading_the_others(self):
+        node, n = self.db("a"), 100
+        self.insert(*(java_message("t", _id=oid("6%023x" % i)) for i in range(n)))
+        for sql in "UPDATE msg_messages SET priority = 1", "DELETE FROM msg_messages WHERE priority = 1":
+            before = self.returned()
+            node.rows(sql)
+            self.assertLess(self.returned() - before, 15 * n)
+        self.assertEqual(self.find(), [])
+
+    def test_ids_that_share_a_row_number_are_deleted_by_id(self):
+        node = self.db("a")
+        ids = ["60000000%010x000001" % process for process in (1, 2)]
+        self.insert(*(java_message("t", _id=oid(id)) for id in ids))
+        with self.assertRaisesRegex(sqlite3.Error, "share row number"):
+            node.rows("DELETE FROM msg_messages")
+        node.rows("DELETE FROM msg_messages WHERE id = ?", ids[1])
+        self.assertEqual(node.rows("SELECT id FROM msg_messages"), [(ids[0],)])
 
 
 if __name__ == "__main__":
