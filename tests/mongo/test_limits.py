@@ -2,7 +2,7 @@
 import json
 import sqlite3
 
-from harness import Case, OwnServer, home, java_message, lane, locks, main, oid
+from harness import OwnServer, home, java_message, lane, locks, main, oid, until
 
 
 class ManyCollections(OwnServer):
@@ -34,11 +34,11 @@ class ManyCollections(OwnServer):
         self.assertEqual(node.one("SELECT msg_ack(?)", json.dumps(claims)), 1)
 
 
-class ManyGroups(Case):
+class ManyGroups(OwnServer):
     N = 1500
 
     def test_they_are_sent_and_acked_at_once(self):
-        node = self.db("a", {"indexes": "lean"})
+        node = self.db("a", {"indexes": "lean", "write_timeout_ms": 15000})
         for turn in range(2):
             node.rows("BEGIN")
             for i in range(self.N):
@@ -49,6 +49,26 @@ class ManyGroups(Case):
             ids, values = zip(*node.rows("SELECT id, value FROM msg_claim('t*', ?)", 2 * self.N))
             self.assertEqual(values, (turn,) * self.N)
             self.assertEqual(node.one("SELECT msg_ack(?)", json.dumps(ids)), self.N)
+
+    def test_nothing_overtakes_a_follower_that_is_not_yet_promoted(self):
+        node = self.db("a")
+        send = "SELECT msg_enqueue('t', ?, json_object('group', 'g'))"
+        head = node.one(send, 1)
+        node.one(send, 2)
+        self.admin.delete(self.database, "msg", {"_id": oid(head)})
+        node.one(send, 3)
+        self.assertEqual(node.rows("SELECT value FROM msg_claim('t', 9)"), [(2,)])
+
+    def test_a_promotion_that_fails_does_not_fail_what_is_done(self):
+        node = self.db("a")
+        for value in 1, 2:
+            node.enqueue("t", value, group="g")
+        head = node.claim("t")
+        self.fail_point("alwaysOn", failCommands=["aggregate"], errorCode=8)
+        self.assertEqual(node.one("SELECT msg_ack(?)", head["id"]), 1)
+        node.enqueue("t", 3, group="g")
+        self.fail_point("off")
+        self.assertEqual(until(lambda: node.claim("t"))["value"], 2)
 
 
 class LargeBacklog(OwnServer):

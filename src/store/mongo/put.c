@@ -262,7 +262,9 @@ static int put_many(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p
     rc = msg_mongo_routes_ready(s, u, p->routes, err);
   if (rc == MSG_OK)
     rc = msg_mongo_transact(s, u, "send", msg_mongo_put_work, p, err);
-  return rc == MSG_OK ? msg_mongo_put_groups(s, u, p->routes, err) : rc;
+  if (rc == MSG_OK) /* they are sent, whatever comes of this: the sweeper repairs groups too */
+    msg_mongo_put_groups(s, u, p->routes, NULL);
+  return rc;
 }
 
 static int put(msg_mongo_session *s, const msg_actor *actor, msg_put *items, size_t n,

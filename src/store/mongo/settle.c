@@ -187,9 +187,10 @@ static int settle(struct settling *w, msg_err *err) {
     rc = find_done(w, err);
   if (rc == MSG_OK && !all && w->how->verb == MSG_SETTLE_FREE)
     rc = free_locks(w, err);
+  /* They are settled, whatever comes of this: the sweeper promotes too. */
   if (rc == MSG_OK && any_done(w) && w->how->verb != MSG_SETTLE_EXTEND &&
       msg_mongo_is_grouped(w->s))
-    rc = msg_mongo_groups_after(w->s, w->u, w->parts.ids, w->parts.item_count, err);
+    msg_mongo_groups_after(w->s, w->u, w->parts.ids, w->parts.item_count, NULL);
   return rc;
 }
 
