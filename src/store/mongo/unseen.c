@@ -21,6 +21,7 @@ struct looking {
   int64_t now_ms;
   msg_mongo_listen *listens;
   size_t listen_count;
+  const msg_mongo_place **homes; /* of each listen: its one place; NULL: it may have several */
   msg_mongo_ids marks; /* under way when the look began */
   msg_list got;
   size_t bytes; /* of those found at this place */
@@ -156,7 +157,7 @@ static int append_filter(struct looking *l, bson_t *filter, int *n, msg_err *err
   int rc = l->s->place->kind == MSG_MONGO_TOPIC ? MSG_OK : append_directs(l, &any, n, err);
   bool here = l->s->place->kind != MSG_MONGO_LANES;
   for (size_t i = 0; rc == MSG_OK && here && i < l->listen_count; i++)
-    if (is_wanted(l, &l->listens[i]))
+    if ((!l->homes[i] || l->homes[i] == l->s->place) && is_wanted(l, &l->listens[i]))
       rc = append_listen(l, &l->listens[i], &any, n, err);
   bson_append_array_end(filter, &any);
   return rc;
@@ -302,13 +303,18 @@ static int places_of(msg_mongo_session *s, struct looking *l, msg_mongo_places *
                                    : MSG_OK;
   if (l->q->answers_to)
     return rc == MSG_OK && s->queue->main ? msg_mongo_places_add(out, s->queue->main, err) : rc;
+  if (rc == MSG_OK && !(l->homes = msg_zalloc((l->listen_count + 1) * sizeof *l->homes)))
+    rc = msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < l->listen_count; i++) {
+    size_t before = out->n;
     msg_pattern *pattern;
     if (!is_wanted(l, &l->listens[i]))
       continue;
     rc = msg_pattern_new(l->listens[i].pattern, &pattern, err);
     if (rc == MSG_OK) {
       rc = msg_mongo_places_of(s, l->u, pattern, NULL, out, err);
+      if (out->n > before && msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT)
+        l->homes[i] = out->at[before];
       msg_pattern_free(pattern);
     }
   }
@@ -340,6 +346,7 @@ int msg_mongo_unseen(msg_session *base, const msg_actor *actor, const msg_unseen
     return rc;
   rc = unseen(s, &l, out, err);
   msg_list_clear(&l.got);
+  msg_free(l.homes);
   msg_mongo_ids_clear(&l.marks);
   if (l.listens)
     msg_mongo_listens_free(l.listens, l.listen_count);
