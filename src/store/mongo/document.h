@@ -6,7 +6,7 @@
  *   sq.token, owner, since, until   the claim; until is also the end of a delay
  *   sq.attempts, reason, key, group
  *   sq.head      true: the one of its group that may be claimed
- *   sq.yields    true: a head that older ones came back to (redrive); once free it is a follower
+ *   sq.yields    true: a head that older ones came back to; once free it is a follower
  *   sq.sent      when it was sent, where that is not `timestamp`; always in a group
  *   sq.to        recipients of a delayed broadcast or direct (null: everybody)
  *   sq.life      delete_at before a claim moved it

@@ -1,5 +1,6 @@
 #include "store/mongo/group.h"
 #include "store/mongo/change.h"
+#include "store/mongo/locks.h"
 #include "store/mongo/place.h"
 #include "store/mongo/query.h"
 #include "store/mongo/write.h"
@@ -101,7 +102,7 @@ static void append_groups(bson_t *doc, const msg_mongo_groups *g, const bson_t *
   bson_append_array_end(doc, &any);
 }
 
-void msg_mongo_append_heads(bson_t *filter, const msg_mongo_groups *g) {
+static void append_heads(bson_t *filter, const msg_mongo_groups *g) {
   bson_t *head = BCON_NEW("sq.head", BCON_BOOL(true));
   append_groups(filter, g, head);
   bson_destroy(head);
@@ -151,7 +152,7 @@ static int find_heads(msg_mongo_txn *t, void *groups, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   bson_t *opts =
       BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
-  msg_mongo_append_heads(&filter, groups);
+  append_heads(&filter, groups);
   int rc = msg_mongo_txn_each(t, t->s->names.messages, "look at groups", &filter, opts, note_head,
                               groups, err);
   bson_destroy(opts);
@@ -293,22 +294,49 @@ static int note_group(void *arg, const bson_t *doc, msg_err *err) {
   return msg_mongo_groups_add_of(arg, doc, err);
 }
 
+int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
+                          msg_mongo_groups *g, msg_err *err) {
+  bson_t *grouped = bson_copy(filter);
+  bson_t *opts =
+      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
+  BCON_APPEND(grouped, "sq.group", "{", "$exists", BCON_BOOL(true), "}");
+  int rc =
+      msg_mongo_each(u, s->names.messages, "look at groups", grouped, opts, note_group, g, err);
+  bson_destroy(opts);
+  bson_destroy(grouped);
+  return rc;
+}
+
 int msg_mongo_groups_after(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
                            msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
-  bson_t *opts =
-      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
   msg_mongo_groups g = {0};
   msg_mongo_append_ids(&filter, "_id", "$in", ids, n);
-  BCON_APPEND(&filter, "sq.group", "{", "$exists", BCON_BOOL(true), "}");
-  int rc =
-      msg_mongo_each(u, s->names.messages, "look at groups", &filter, opts, note_group, &g, err);
+  int rc = msg_mongo_groups_find(s, u, &filter, &g, err);
   if (rc == MSG_OK)
     rc = msg_mongo_groups_promote(s, u, &g, err);
   msg_mongo_groups_clear(&g);
-  bson_destroy(opts);
   bson_destroy(&filter);
   return rc;
+}
+
+/* A Java node may be at work on a head that bears no mark yet: only its lock tells. */
+int msg_mongo_groups_reorder(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                             msg_err *err) {
+  if (g->n == 0)
+    return MSG_OK;
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_yield();
+  msg_mongo_locks locks = {0};
+  msg_mongo_places place = {&s->place, 1, 1};
+  int rc = msg_mongo_locks_read(u, &place, NULL, msg_mongo_now_ms(s->store), &locks, err);
+  append_heads(&filter, g);
+  msg_mongo_append_unlocked(&filter, &locks);
+  if (rc == MSG_OK)
+    rc = msg_mongo_update(u, s->names.messages, "reorder groups", &filter, change, NULL, err);
+  msg_mongo_locks_clear(&locks);
+  bson_destroy(change);
+  bson_destroy(&filter);
+  return rc == MSG_OK ? msg_mongo_groups_promote(s, u, g, err) : rc;
 }
 
 /* ---- heads that Java nodes took ---- */

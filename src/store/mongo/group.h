@@ -19,8 +19,9 @@ struct msg_mongo_group *msg_mongo_groups_add(msg_mongo_groups *g, const char *to
 void msg_mongo_groups_clear(msg_mongo_groups *g);
 /** Add the group of a document, if it has one. */
 int msg_mongo_groups_add_of(msg_mongo_groups *g, const bson_t *doc, msg_err *err);
-/** What matches the heads of the groups, at least one. */
-void msg_mongo_append_heads(bson_t *filter, const msg_mongo_groups *g);
+/** Add the groups of the messages that match. */
+int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
+                          msg_mongo_groups *g, msg_err *err);
 
 /** Set `head` of the groups (at least one) in which a new message must begin as a follower: those
  *  that have a head, or followers of which one is to be it. Promote them after the insert. */
@@ -32,6 +33,9 @@ int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
 /** The groups of these messages, then as above. One call when none has a group. */
 int msg_mongo_groups_after(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
                            msg_err *err);
+/** Older messages came back to these groups: they go before a head that nobody holds. */
+int msg_mongo_groups_reorder(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                             msg_err *err);
 /** Heads that Java nodes have processed let their groups go on. *moved: how many. */
 int msg_mongo_groups_pass(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err);
 /** Groups that lost their head without anybody's doing: found and given one. */

@@ -43,19 +43,7 @@ static void append_purged(bson_t *filter, const msg_texts *topics, size_t from, 
               BCON_UTF8("claimed"), "sq.lease", BCON_BOOL(true), "processed_by.0", "{", "$exists",
               BCON_BOOL(true), "}", "}", "]");
   bson_destroy(&done);
-  if (locks->n == 0)
-    return;
-  bson_t in, array;
-  char key[16];
-  const char *k;
-  BSON_APPEND_DOCUMENT_BEGIN(filter, "_id", &in);
-  BSON_APPEND_ARRAY_BEGIN(&in, "$nin", &array);
-  for (size_t i = 0; i < locks->n; i++) {
-    bson_uint32_to_string((uint32_t)i, &k, key, sizeof key);
-    msg_mongo_append_oid(&array, k, &locks->at[i].id);
-  }
-  bson_append_array_end(&in, &array);
-  bson_append_document_end(filter, &in);
+  msg_mongo_append_unlocked(filter, locks);
 }
 
 static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics, int64_t *count,
@@ -83,48 +71,25 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics
 
 /* ---- redrive ---- */
 
-static int note_group(void *arg, const bson_t *doc, msg_err *err) {
-  return msg_mongo_groups_add_of(arg, doc, err);
-}
-
 static void append_dead(bson_t *filter, const msg_texts *topics, size_t from, size_t n) {
   msg_mongo_append_texts(filter, "topic", "$in", topics->at + from, n, false);
   BSON_APPEND_UTF8(filter, "sq.state", "dead");
-}
-
-/* What comes back stands in front of a head that nobody holds. */
-static int demote(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_yield();
-  msg_mongo_append_heads(&filter, g);
-  int rc = msg_mongo_update(u, s->names.messages, "redrive", &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  return rc;
 }
 
 static int redrive_part(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics,
                         size_t from, size_t n, int64_t *count, msg_err *err) {
   msg_mongo_groups groups = {0};
   msg_mongo_result result = {0};
-  bson_t dead = BSON_INITIALIZER, grouped, *change = msg_mongo_change_redrive();
-  bson_t *opts =
-      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "}");
+  bson_t dead = BSON_INITIALIZER, *change = msg_mongo_change_redrive();
   append_dead(&dead, topics, from, n);
-  bson_copy_to(&dead, &grouped);
-  BCON_APPEND(&grouped, "sq.group", "{", "$exists", BCON_BOOL(true), "}");
-  int rc =
-      msg_mongo_each(u, s->names.messages, "redrive", &grouped, opts, note_group, &groups, err);
+  int rc = msg_mongo_groups_find(s, u, &dead, &groups, err);
   if (rc == MSG_OK)
     rc = msg_mongo_update(u, s->names.messages, "redrive", &dead, change, &result, err);
   *count += result.matched;
-  if (rc == MSG_OK && groups.n)
-    rc = demote(s, u, &groups, err);
-  if (rc == MSG_OK && groups.n)
-    rc = msg_mongo_groups_promote(s, u, &groups, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_groups_reorder(s, u, &groups, err);
   msg_mongo_groups_clear(&groups);
-  bson_destroy(opts);
   bson_destroy(change);
-  bson_destroy(&grouped);
   bson_destroy(&dead);
   return rc;
 }

@@ -165,6 +165,20 @@ static int revive_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mong
   return rc;
 }
 
+/* A head comes back as a follower, and its group has gone on meanwhile. */
+static int reorder_revived(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_regret *r,
+                           msg_err *err) {
+  bson_t *revived = BCON_NEW("sq.state", BCON_UTF8("blocked"));
+  msg_mongo_groups groups = {0};
+  msg_mongo_append_ids(revived, "_id", "$in", r->settled.at, r->settled.n);
+  int rc = msg_mongo_groups_find(s, u, revived, &groups, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_groups_reorder(s, u, &groups, err);
+  msg_mongo_groups_clear(&groups);
+  bson_destroy(revived);
+  return rc;
+}
+
 static int free_claimed(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_regret *r,
                         msg_err *err) {
   int rc = msg_mongo_lease_undo(s, u, r->token, NULL, NULL, err);
@@ -193,9 +207,11 @@ static int undo(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err)
   int rc = r->put.n ? remove_put(s, u, r, err) : MSG_OK;
   if (rc == MSG_OK && r->settled.n)
     rc = revive_settled(s, u, r, err);
+  if (rc == MSG_OK && r->settled.n)
+    rc = reorder_revived(s, u, r, err);
   if (rc == MSG_OK && r->claimed.n)
     rc = free_claimed(s, u, r, err);
-  if (rc == MSG_OK && msg_mongo_is_grouped(s) && (r->put.n || r->settled.n))
+  if (rc == MSG_OK && msg_mongo_is_grouped(s) && r->put.n)
     msg_mongo_groups_repair(s, u, NULL);
   return rc;
 }

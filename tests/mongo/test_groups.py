@@ -1,0 +1,44 @@
+"""FIFO groups where a local file has nothing like it: a commit that is taken back, the locks of Java
+nodes, and processes that have not met a group yet."""
+from harness import Case, home, main, oid, until
+
+
+class Groups(Case):
+    def setUp(self):
+        super().setUp()
+        self.n = self.db("c-node", {"use_change_stream": False})
+
+    def send(self, node):
+        return [node.one("SELECT msg_enqueue('t', ?, json_object('group', 'g'))", i) for i in range(2)]
+
+    def claimed(self):
+        return [m["value"] for m in self.n.claims("t")]
+
+    def test_a_head_whose_ack_is_taken_back_is_first_again(self):
+        self.send(self.n)
+        reader = self.plain()
+        self.n.con.executescript("PRAGMA journal_mode = DELETE; PRAGMA busy_timeout = 0; CREATE TABLE own(x)")
+        reader.executescript("BEGIN; SELECT * FROM own")
+        self.assertEqual(self.claimed(), [0])
+        for settle in ("msg_ack(id)", "msg_reject(id, 'bad')"):
+            self.n.con.executescript("BEGIN; INSERT INTO own VALUES (1); SELECT %s FROM msg_locks" % settle)
+            self.assertRaisesRegex(Exception, "locked", self.n.rows, "COMMIT")
+            self.n.rows("ROLLBACK")
+            self.assertEqual(self.claimed(), [0])
+
+    def test_a_redriven_head_waits_for_the_one_that_a_java_node_has_locked(self):
+        _, second = self.send(self.n)
+        self.n.one("SELECT msg_reject(id, 'bad') FROM msg_claim('t')")
+        java, message = self.java("Java_Node"), {"_id": oid(second), "topic": "t"}
+        self.assertTrue(java.lock(message))
+        self.n.one("SELECT msg_redrive('t')")
+        self.assertEqual(self.claimed(), [])
+        java.mark(home("t"), message["_id"])
+        java.unlock(message)
+        self.assertEqual(until(self.claimed), [0])
+        self.n.one("SELECT msg_ack(id) FROM msg_locks")
+        self.assertEqual(self.claimed(), [])
+
+
+if __name__ == "__main__":
+    main()
