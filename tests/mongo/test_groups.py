@@ -39,6 +39,24 @@ class Groups(Case):
         self.n.one("SELECT msg_ack(id) FROM msg_locks")
         self.assertEqual(self.claimed(), [])
 
+    def test_a_group_goes_on_whose_head_the_server_removed_while_nobody_was_there(self):
+        sender = self.worker("sender")
+        head, _ = self.send(sender)
+        sender.kill()
+        self.admin.delete(self.database, home("t"), {"_id": oid(head)})
+        self.assertEqual(until(self.claimed, timeout_s=10), [1])
+
+    def test_a_group_goes_on_whose_head_is_freed_after_a_redrive(self):
+        self.assertEqual(self.claimed(), [])
+        worker = self.worker("worker")
+        self.send(worker)
+        worker.one("SELECT msg_reject(id, 'bad') FROM msg_claim('t')")
+        worker.one("SELECT msg_claim('t')")
+        worker.one("SELECT msg_redrive('t')")
+        worker.kill()
+        self.n.rows("DELETE FROM msg_locks")
+        self.assertEqual(until(self.claimed, timeout_s=10), [0])
+
 
 if __name__ == "__main__":
     main()

@@ -76,14 +76,19 @@ static void append_others(bson_t *set) {
               BCON_UTF8("$sq.owner"), "]", "}", "}", "}", "[", "]", "]", "}");
 }
 
-/* Where `when` is true, it waits in its group. */
+/* Where `when` is true, it waits in its group. One that was the head is due at once, so that any
+ * sweep gives the group another. */
 static void append_blocked(bson_t *set, const bson_t *when) {
+  bson_t now;
+  msg_mongo_now_expr(&now, 0);
   BCON_APPEND(set, "processed_by", "{", "$cond", "[", BCON_DOCUMENT(when), "[",
               BCON_UTF8(MSG_MONGO_BLOCKED), "]", BCON_UTF8("$processed_by"), "]", "}", "sq.state",
               "{", "$cond", "[", BCON_DOCUMENT(when), BCON_UTF8("blocked"), BCON_UTF8("$sq.state"),
               "]", "}", "sq.head", "{", "$cond", "[", BCON_DOCUMENT(when), BCON_UTF8("$$REMOVE"),
               BCON_UTF8("$sq.head"), "]", "}", "sq.until", "{", "$cond", "[", BCON_DOCUMENT(when),
-              BCON_UTF8("$$REMOVE"), BCON_UTF8("$sq.until"), "]", "}");
+              "{", "$cond", "[", BCON_UTF8("$sq.head"), BCON_DOCUMENT(&now), BCON_UTF8("$$REMOVE"),
+              "]", "}", BCON_UTF8("$sq.until"), "]", "}");
+  bson_destroy(&now);
 }
 
 /* A stage: a head that yields, and is nobody's now, becomes a follower. */

@@ -46,5 +46,8 @@ bool msg_mongo_is_grouped(msg_mongo_session *s);
 /** One look whether there is a head, where none was met yet. Errors: as msg_mongo_fail; MSG_BACKEND
  *  also while there are no indexes. */
 int msg_mongo_look_grouped(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+/** The same for a follower, where there is the index sq_group: all heads may have expired while
+ *  nobody was there. */
+int msg_mongo_look_followers(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 
 #endif

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "store/mongo/document.h"
+#include "store/mongo/group.h"
 #include "store/mongo/mongo.h"
 #include "store/mongo/place.h"
 #include "store/mongo/query.h"
@@ -223,6 +224,9 @@ static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection
     rc = ensure_as(s, u, collection, want, n, there, &narrow, err);
   if (rc != MSG_OK && !narrow)
     rc = ensure_as(s, u, collection, want, n, there, &narrow, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    if (want[i].flags & OF_GROUPS && there >> i & 1) /* somebody has sent to groups */
+      rc = msg_mongo_look_followers(s, u, err);
   return rc;
 }
 

@@ -23,7 +23,7 @@ struct due {
   msg_mongo_ids back;    /* delayed, claimed, or requeued after its ack: return */
   msg_mongo_ids done;    /* settled long enough ago: go */
   msg_mongo_ids recent;  /* settled just now: stay a moment */
-  msg_mongo_ids settled; /* dead heads: their group needs another */
+  msg_mongo_ids settled; /* heads that died or yielded: their group needs another */
   msg_mongo_ids leased;  /* claimed by a lease */
   msg_texts acked;       /* tokens of leases that are done, */
   msg_texts just_acked;  /* of which these not long ago */
@@ -216,7 +216,8 @@ static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_
   bson_t filter = BSON_INITIALIZER,
          *change = BCON_NEW("$unset", "{", "sq.until", BCON_INT32(1), "}");
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  BSON_APPEND_UTF8(&filter, "sq.state", "dead");
+  BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("dead"), BCON_UTF8("blocked"), "]",
+              "}");
   int rc = msg_mongo_update(u, s->names.messages, "sweep", &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);
