@@ -251,6 +251,17 @@ class Groups(support.Case):
         time.sleep(0.08)
         self.assertEqual(a.claim("work")["value"], 1)
 
+    def test_a_claimed_head_outlasts_a_life_that_is_cut_short(self):
+        a = self.db("a")
+        for i in range(2):
+            a.enqueue("work", i, group="g")
+        head = a.claim("work")["id"]
+        a.rows("UPDATE msg_messages SET ttl = 1 WHERE id = ?", head)
+        time.sleep(0.08)
+        self.assertIsNone(a.claim("work"))
+        self.assertEqual(a.one("SELECT msg_release(?)", head), 1)
+        self.assertEqual(support.until(lambda: a.claim("work"))["value"], 1)
+
     def test_a_removed_head_lets_the_group_go_on(self):
         a = self.db("a")
         head = a.enqueue("work", 0, group="g")

@@ -65,13 +65,22 @@ static int check(const struct changing *w, msg_err *err) {
 
 /* ---- what changes ---- */
 
+/* A claimed message outlasts its lease: the end of its life waits in sq.life. */
+static bool is_life_deferred(const struct changing *w) {
+  return w->update->ttl_ms > 0 && w->m.state == MSG_STATE_CLAIMED;
+}
+
 static void append_life(const struct changing *w, bson_t *set) {
   int64_t ttl_ms = w->update->ttl_ms;
   bson_t gone;
   msg_mongo_now_expr(&gone, ttl_ms);
   BSON_APPEND_INT64(set, "ttl", ttl_ms);
   BSON_APPEND_BOOL(set, "timing_out", ttl_ms > 0);
-  if (ttl_ms > 0 && strcmp(w->state, "dead") != 0) /* a dead letter gets its life when redriven */
+  if (is_life_deferred(w))
+    BCON_APPEND(set, "sq.life", BCON_DOCUMENT(&gone), "delete_at", "{", "$max", "[",
+                BCON_DOCUMENT(&gone), "{", "$add", "[", BCON_UTF8("$sq.until"),
+                BCON_INT64(MSG_MONGO_DONE_MS), "]", "}", "]", "}");
+  else if (ttl_ms > 0 && strcmp(w->state, "dead") != 0) /* a dead letter gets it when redriven */
     BSON_APPEND_DOCUMENT(set, "delete_at", &gone);
   else
     BSON_APPEND_NULL(set, "delete_at");
@@ -117,7 +126,7 @@ static bson_t *change_of(const struct changing *w) {
   if (goes_out)
     BCON_APPEND(change, "1", "{", "$unset", "[", BCON_UTF8("sq.state"), BCON_UTF8("sq.until"),
                 BCON_UTF8("sq.to"), "]", "}");
-  else if (u->has_ttl)
+  else if (u->has_ttl && !is_life_deferred(w))
     BCON_APPEND(change, "1", "{", "$unset", BCON_UTF8("sq.life"), "}");
   bson_destroy(&set);
   return change;
