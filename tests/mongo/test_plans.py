@@ -81,6 +81,18 @@ class Plans(Profiled):
         most = max(rows, key=lambda r: r.get("docsExamined", 0))
         self.assertLess(most["docsExamined"], 50, most["command"])
 
+    def test_a_commit_that_acks_and_sends_makes_no_call_for_each_group(self):
+        n = self.db("sender", {"write_timeout_ms": 60000, "indexes": self.indexes})
+        send = ("INSERT INTO msg_messages(topic, exclusive, options) SELECT 'fifo', 1, "
+                "json_object('group', 'g' || (value % ?)) FROM json_each(?)")
+        n.rows(send, 20, str(list(range(800))))
+        n.rows("BEGIN")
+        n.rows("SELECT msg_ack(json_group_array(id)) FROM msg_claim('fifo', 20)")
+        n.rows(send, 21, str(list(range(21))))
+        rows = self.profiled(lambda: n.rows("COMMIT"))
+        self.assertLess(sum(r["op"] == "query" and "txnNumber" in r["command"] for r in rows), 10)
+        self.assertEqual(len(n.claims("fifo", 30)), 21)
+
     def test_writes_by_ids_are_not_planned(self):
         rows = self.profiled(lambda: self.claim_and_ack("t", 20))
         plans = {(r["planSummary"], r.get("fromMultiPlanner")) for r in rows

@@ -11,6 +11,7 @@
 
 #define REPAIR_MAX 256
 #define SAMPLE     32 /* followers read to learn which groups have some */
+#define SAMPLES    3  /* of one send */
 #define REPAIR_MS  2000
 #define AT_ONCE    100 /* groups whose next message one call looks for */
 
@@ -212,12 +213,19 @@ static size_t count_headless(const msg_mongo_groups *g) {
   return n;
 }
 
-/* Few groups are between two heads, but very many messages may wait in each. */
+/* Very many messages may wait in a group, so a sample may show only one. Mostly few groups are
+ * between two heads. Where many are, all begin with a follower, which is never wrong. */
 int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err) {
   int rc = find_heads(t, g, err);
-  for (size_t before = SIZE_MAX, n; rc == MSG_OK && (n = count_headless(g)) > 0 && n < before;
-       before = n)
-    rc = find_followed(t, g, err);
+  for (int i = 0; rc == MSG_OK && i < SAMPLES; i++) {
+    size_t before = count_headless(g);
+    if (before > 0)
+      rc = find_followed(t, g, err);
+    if (count_headless(g) == before)
+      return rc;
+  }
+  for (size_t i = 0; i < g->n; i++)
+    g->at[i].head = true;
   return rc;
 }
 
