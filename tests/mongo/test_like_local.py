@@ -7,12 +7,13 @@ import random
 import sqlite3
 import time
 
-from harness import Case, main, support
+from harness import LAYOUT, Case, main, support
 
 HOUR_MS = 3600000
 STEPS = 150
-SETTINGS = {"max_attempts": 3, "lease_ms": HOUR_MS}
-TABLES = ("SELECT id, topic, state, priority, attempts, owner, reason FROM msg_messages ORDER BY id",
+SETTINGS = {"max_attempts": 3, "lease_ms": HOUR_MS, "default_ttl_ms": 9 * HOUR_MS}
+TABLES = ("SELECT id, topic, state, priority, attempts, owner, reason, recipients, key, ttl, timing_out, "
+          "delete_at IS NULL FROM msg_messages ORDER BY id",
           "SELECT topic, depth, ready, claimed, delayed, blocked, dead FROM msg_topics ORDER BY topic",
           "SELECT depth, ready, claimed, delayed, blocked, dead FROM msg_queues",
           "SELECT id, owner FROM msg_locks ORDER BY id")
@@ -46,46 +47,93 @@ class LikeLocal(Case):
         fitting = [m[0] for m in self.messages if m[2] in states or self.random.random() < 0.05]
         return self.random.choice(fitting or ["f" * 24])
 
-    def enqueue(self):
+    def options(self, *choices):
+        """Ids and delivery times are given, so that no clock decides the order."""
         pick = self.random.choice
-        options = {"id": "%024x" % (len(self.log) + 1), "priority": pick((1, 5, 5))}
-        options.update(pick(({}, {"group": "g"}, {"group": "g"}, {"group": "h"})))
-        # Delivery times that are given, so that no clock decides the order.
-        options["deliver_at"] = self.start_ms + len(self.log) + pick([-HOUR_MS] * 9 + [HOUR_MS])
-        self.both("SELECT msg_enqueue(?, 1, ?)", pick("tu"), json.dumps(options))
+        self.sent += 1
+        return dict(pick(choices), id="%024x" % self.sent, priority=pick((1, 5, 5)),
+                    deliver_at=self.start_ms + self.sent + pick([-HOUR_MS] * 9 + [HOUR_MS]))
+
+    def enqueue(self):
+        options = self.options({}, {"group": "g"}, {"group": "g"}, {"group": "h"}, {"recipient": "a"},
+                               {"recipients": ["a", "b"], "group": "h"})
+        options.update(self.random.choice(({}, {}, {"ttl_ms": 9 * HOUR_MS}, {"key": "k%d" % (self.sent % 5)})))
+        self.both("SELECT msg_enqueue(?, 1, ?) IS NULL", self.random.choice("tu"), json.dumps(options))
+
+    def insert(self):
+        """Enough for a lease, now and then."""
+        count, *choices = self.random.choice(((40, {}), (4, {"group": "g"}, {"group": "h", "key": "k"})))
+        self.both("INSERT INTO msg_messages(topic, exclusive, options) SELECT ?, 1, value FROM json_each(?)",
+                  self.random.choice("tuv"), json.dumps([self.options(*choices) for _ in range(count)]))
+
+    def send(self):
+        options = self.options({}, {"recipient": "b"}, {"recipient": "a"}, {"recipients": ["a", "b"]})
+        self.both("SELECT msg_send(?, 1, ?)", self.random.choice("tu"), json.dumps(options))
+
+    def receive(self):
+        self.both("SELECT id FROM msg_await(?, 0, ?)", self.random.choice("tu*"), self.random.randint(1, 3))
 
     def claim(self):
-        self.both("SELECT id, attempts FROM msg_claim(?, ?)", self.random.choice("tu*"), self.random.randint(1, 3))
+        self.both("SELECT id, attempts FROM msg_claim(?, ?)", self.random.choice("tuv*"),
+                  self.random.choice((1, 2, 3, 35)))
 
     def settle(self):
-        verb = self.random.choice(("ack(?)", "ack(?)", "release(?)", "reject(?, 'no')", "extend(?, 7200000)"))
-        self.both("SELECT msg_" + verb, self.some("claimed"))
+        verb = self.random.choice(("ack(%s)", "ack(%s)", "release(%s)", "release(%s, NULL, 3600000)",
+                                   "reject(%s, 'no')", "extend(%s, 7200000)"))
+        batch = ("(SELECT json_group_array(%s) FROM held "
+                 "WHERE (owner, topic) = (SELECT owner, topic FROM held WHERE id = ?))")
+        what = self.random.choice(("?", "?", "json_array(?1, ?1, '%s')" % self.some("claimed"), batch % "id",
+                                   batch % "json_object('id', id, 'token', token)"))
+        self.both("SELECT msg_" + verb % what, self.some("claimed"))
+
+    def savepoint(self):
+        self.both("SAVEPOINT s")
+        self.random.choice((self.enqueue, self.settle, self.insert))()
+        self.both(self.random.choice(("RELEASE s", "ROLLBACK TO s")))
 
     def transaction(self):
         self.both("BEGIN")
+        claims = self.random.random() < 0.3
+        if claims:  # first, because on MongoDB a claim does not see what its transaction did
+            self.claim()
+            self.messages = self.both(TABLES[0])
+            self.note_tokens()
         for _ in range(3):
-            self.random.choice((self.enqueue, self.settle))()
-        self.both(self.random.choice(("COMMIT", "COMMIT", "ROLLBACK")))
+            self.random.choice((self.enqueue, self.settle, self.savepoint))()
+        # A local file counts the attempt of a claim that was rolled back only at the next claim.
+        self.both("COMMIT" if claims else self.random.choice(("COMMIT", "ROLLBACK")))
+
+    def note_tokens(self):
+        for con in self.nodes[self.node]:
+            con.execute("CREATE TEMP TABLE IF NOT EXISTS held(id, token, owner, topic)")
+            con.execute("DELETE FROM held")
+            con.execute("INSERT INTO held SELECT id, token, owner, topic FROM msg_locks")
 
     def operate(self):
         sql, *states = self.random.choice((
             ("DELETE FROM msg_messages WHERE id = ?", "ready", "blocked", "claimed", "dead"),
             ("DELETE FROM msg_locks WHERE id = ?", "claimed"),
+            ("UPDATE msg_messages SET ttl = %d WHERE id = ?" % self.random.choice((0, 8 * HOUR_MS)),
+             "ready", "blocked", "claimed", "delayed", "dead"),
             ("UPDATE msg_messages SET priority = 3 WHERE id = ?", "ready", "blocked"),
             ("UPDATE msg_messages SET deliver_at = %d WHERE id = ?" % len(self.log), "delayed", "blocked"),
             ("UPDATE msg_messages SET deliver_at = %d WHERE id = ?" % (self.start_ms + HOUR_MS), "ready")))
         self.both(sql, self.some(*states))
 
     def tidy(self):
-        self.both("SELECT msg_%s(?)" % self.random.choice(("redrive",) * 4 + ("purge",)), self.random.choice("tu*"))
+        verb = self.random.choice(("redrive", "resume") * 4 + ("purge", "pause"))
+        uncounted = " > 0" if verb == "purge" and LAYOUT != "standard" else ""  # it counts each lane's copy
+        self.both("SELECT msg_%s(?)%s" % (verb, uncounted), self.random.choice("tu*"))
 
     def run_seed(self, seed):
-        self.random, self.log, self.messages = random.Random(seed), [], []
+        self.random, self.log, self.messages, self.sent = random.Random(seed), [], [], 0
         self.start_ms = int(time.time() * 1000)
         self.nodes = {node: (self.local(node, SETTINGS), self.db(node, SETTINGS).con) for node in "ab"}
-        steps = (self.enqueue, self.claim, self.settle, self.transaction, self.operate, self.tidy)
-        for step in self.random.choices(steps, (4, 4, 5, 3, 3, 1), k=STEPS):
+        steps = (self.enqueue, self.claim, self.settle, self.transaction, self.operate, self.tidy,
+                 self.insert, self.send, self.receive)
+        for step in self.random.choices(steps, (4, 4, 5, 3, 3, 2, 1, 2, 2), k=STEPS):
             self.node = self.random.choice("aaab")
+            self.note_tokens()
             step()
             self.messages, *_ = [self.both(table) for table in TABLES]
 
