@@ -45,6 +45,12 @@ class Commit(OwnServer):
         # the insert that hung may still arrive: then it was taken back
         until(lambda: not self.sent())
 
+    def test_a_transaction_that_the_server_has_no_room_for_names_the_cure(self):
+        self.fail_point("alwaysOn", failCommands=["insert"], errorCode=112,
+                        blockConnection=True, blockTimeMS=6000)
+        self.assertFails("send fewer messages at once", self.n.rows,
+                         "INSERT INTO msg_messages(topic) SELECT 'work' FROM json_each(?)", str([0] * 1001))
+
     def test_a_retryable_error_is_tried_again(self):
         self.begin()
         self.n.enqueue("work", "x")

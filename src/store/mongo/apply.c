@@ -1,4 +1,5 @@
 /* apply.c - what a transaction of the host did, as one MongoDB transaction; how it is undone. */
+#include <stdio.h>
 #include <string.h>
 
 #include "base/clock.h"
@@ -11,6 +12,8 @@
 #include "store/mongo/regret.h"
 #include "store/mongo/settle.h"
 #include "store/mongo/settle_split.h"
+
+#define MANY_PUTS 1000 /* with more, their number may be why time ran out */
 
 /* --- applying ------------------------------------------------------------------------------ */
 
@@ -213,8 +216,14 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
 }
 
 int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
-  return msg_mongo_job_run((msg_mongo_session *)base, actor, unit, apply_now, "commit",
-                           actor->settings->write_timeout_ms, err);
+  int rc = msg_mongo_job_run((msg_mongo_session *)base, actor, unit, apply_now, "commit",
+                             actor->settings->write_timeout_ms, err);
+  if (rc == MSG_UNAVAILABLE && unit->put_count > MANY_PUTS && err) {
+    size_t n = strlen(err->text);
+    snprintf(err->text + n, sizeof err->text - n,
+             "; if the server is up, send fewer messages at once");
+  }
+  return rc;
 }
 
 int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
