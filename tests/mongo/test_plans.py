@@ -1,7 +1,7 @@
 """What the server did for each verb, by its profiler: every query goes by an index, none sorts in
 memory, and a claim reads as little with many waiting as with few. Counted, not timed.
 """
-from harness import Case, java_message, main, until
+from harness import Case, java_message, main, oid, until
 
 MANY = 5000
 SHOWN = ("op", "ns", "planSummary", "keysExamined", "docsExamined", "command")
@@ -22,7 +22,7 @@ class Profiled(Case):
             self.admin.run(self.database, {"profile": 0})
         rows = self.find(collection="system.profile")
         self.admin.run(self.database, {"drop": "system.profile"})
-        return [r for r in rows if r.get("ns", "").startswith(self.database + ".msg")]
+        return [r for r in rows if r.get("ns", "").startswith((self.database + ".msg", self.database + ".dm_"))]
 
 
 class Plans(Profiled):
@@ -149,6 +149,13 @@ class Lean(Plans):
 
 class Wide(Profiled):
     """Many collections: what is due next in any of them is asked by one command."""
+
+    def test_a_broadcast_is_not_searched_for_in_every_collection(self):
+        n = self.db("c-node", {"layout": "multi"})
+        # Ids that end alike push each other out of the memory of where messages are.
+        self.insert(*[java_message("t", _id=oid("6%017d000001" % i)) for i in range(5)], collection="msg_t")
+        rows = self.profiled(lambda: self.assertEqual(len([n.wait("t")["id"] for _ in range(5)]), 5))
+        self.assertEqual([r for r in rows if "'_id': {'$in'" in str(r["command"].get("pipeline"))], [])
 
     def test_the_next_deadline(self):
         n = self.db("c-node", {"layout": "dual"})

@@ -134,6 +134,17 @@ static void note_whose(const struct handing *h, size_t n, const msg_list *list, 
         won[i] = true;
 }
 
+/* A broadcast is at its topic's place. To look for it would mean to ask every place. */
+static void note_home(const msg_mongo_session *s, const msg_message *m) {
+  msg_mongo_places home = {0};
+  if (s->queue->layout->topics && m->topic && !m->recipients && !msg_mongo_last_met(s, &m->id) &&
+      msg_mongo_places_topic(s, m->topic, &home, NULL) == MSG_OK) {
+    msg_mongo_session at = msg_mongo_session_at(s, home.at[0]);
+    msg_mongo_met(&at, &m->id);
+  }
+  msg_mongo_places_clear(&home);
+}
+
 /* Where they are: asked only for those that this process has not met, and not `soon`. */
 static int find_spots(msg_mongo_session *s, const char *node, const msg_list *list, bool soon,
                       msg_mongo_spots *spots, msg_err *err) {
@@ -141,8 +152,10 @@ static int find_spots(msg_mongo_session *s, const char *node, const msg_list *li
   msg_mongo_use u = {0};
   bool asks = !soon && s->queue->layout->lanes;
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < list->n; i++)
+  for (size_t i = 0; rc == MSG_OK && i < list->n; i++) {
+    note_home(s, &list->at[i]);
     rc = msg_mongo_ids_add(&ids, &list->at[i].id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  }
   if (rc == MSG_OK && asks)
     rc = msg_mongo_take_bounded(s, "await", &u, err);
   if (rc == MSG_OK)
