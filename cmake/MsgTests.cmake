@@ -57,7 +57,7 @@ function(msg_mongodb_properties name source)
     set_property(TEST ${name} APPEND PROPERTY LABELS slow)
   endif()
   # Once in a CI run is enough: the legs on other compilers and libraries leave it out.
-  if(name MATCHES "^(contract\\.mongo_|mongo\\.(dual_|multi_|layouts|golden_layouts|faults|races|ambiguous|migrate))")
+  if(name MATCHES "^(contract\\.mongo_|mongo\\.(dual_|multi_|layouts|limits|golden_layouts|faults|races|ambiguous|migrate))")
     set_property(TEST ${name} APPEND PROPERTY LABELS once)
   endif()
   # The longest begin first, so that none is left to run alone at the end.

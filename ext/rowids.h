@@ -1,7 +1,7 @@
 /* rowids.h - the ids behind the row numbers that a table gave to SQLite.
  *
- * UPDATE and DELETE first collect row numbers, then write. By the number alone MongoDB would have to
- * read, for each row, all messages that were sent in the same second. */
+ * UPDATE and DELETE first collect row numbers, then write. By the number alone MongoDB would have
+ * to read, for each row, all messages that were sent in the same second. */
 #ifndef MSG_EXT_ROWIDS_H
 #define MSG_EXT_ROWIDS_H
 

@@ -187,6 +187,15 @@ class Groups(support.Case):
             a.enqueue("work", i + 2, group="g")
             a.rows("COMMIT")
 
+    def test_given_ids_do_not_decide_within_a_group(self):
+        a = self.db("a")
+        a.rows("BEGIN")
+        for i in range(5):
+            a.enqueue("work", i, group="g", id="%024d" % (9 - i))
+        a.rows("COMMIT")
+        for i in range(5):
+            self.assertEqual(a.rows("SELECT value, msg_ack(id) FROM msg_claim('work')"), [(i, 1)])
+
     def test_a_released_head_comes_again_before_its_followers(self):
         a = self.db("a")
         for i in range(2):

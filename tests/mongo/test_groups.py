@@ -14,7 +14,7 @@ class Groups(Case):
     def claimed(self):
         return [m["value"] for m in self.n.claims("t")]
 
-    def test_followers_of_one_millisecond_go_by_their_ids(self):
+    def test_copies_of_one_millisecond_go_by_their_ids(self):
         self.n.rows("INSERT INTO msg_messages(topic, exclusive, \"group\", timestamp, value, id) "
                     "SELECT 't', 1, 'g', 1000, value, printf('%024x', value) FROM json_each('[1, 3, 2]')")
         self.n.one("SELECT msg_ack(id) FROM msg_claim('t')")

@@ -127,6 +127,8 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
   }
   if (m->group) {
     BSON_APPEND_UTF8(&sq, "group", m->group);
+    if (st->turn)
+      BSON_APPEND_INT64(&sq, "turn", st->turn);
     if (st->head)
       BSON_APPEND_BOOL(&sq, "head", true);
   }

@@ -8,6 +8,7 @@
  *   sq.head      true: the one of its group that may be claimed
  *   sq.yields    true: a head that older ones came back to; once free it is a follower
  *   sq.sent      when it was sent, where that is not `timestamp`; always in a group
+ *   sq.turn      orders the messages of a group that one process sent in one millisecond
  *   sq.to        recipients of a delayed broadcast or direct (null: everybody)
  *   sq.life      delete_at before a claim moved it
  *   sq.type      of a value that is no text: "integer", "real", "blob", "json", "bytes"
@@ -34,6 +35,7 @@
 /* Where a message stands when it is put. */
 typedef struct msg_mongo_standing {
   bool head, blocked; /* of a group; at most one */
+  int64_t turn;       /* sq.turn; 0: none */
   int64_t now_ms;     /* later delivery: delayed */
   int64_t shift_ms;   /* server's clock minus the sender's: added to every time */
 } msg_mongo_standing;

@@ -235,10 +235,10 @@ int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *er
 static bson_t *new_oldest(const msg_mongo_session *s, struct msg_mongo_group *one) {
   bson_t match = BSON_INITIALIZER;
   append_followers(&match, s, &(msg_mongo_groups){.at = one, .n = 1});
-  bson_t *stages =
-      BCON_NEW("0", "{", "$match", BCON_DOCUMENT(&match), "}", "1", "{", "$sort", "{", "sq.sent",
-               BCON_INT32(1), "_id", BCON_INT32(1), "}", "}", "2", "{", "$limit", BCON_INT32(1),
-               "}", "3", "{", "$project", "{", "_id", BCON_INT32(1), "}", "}");
+  bson_t *stages = BCON_NEW("0", "{", "$match", BCON_DOCUMENT(&match), "}", "1", "{", "$sort", "{",
+                            "sq.sent", BCON_INT32(1), "sq.turn", BCON_INT32(1), "_id",
+                            BCON_INT32(1), "}", "}", "2", "{", "$limit", BCON_INT32(1), "}", "3",
+                            "{", "$project", "{", "_id", BCON_INT32(1), "}", "}");
   bson_destroy(&match);
   return stages;
 }

@@ -24,7 +24,8 @@ int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *
                           msg_mongo_groups *g, msg_err *err);
 
 /** Set `head` of the groups (at least one) in which a new message must begin as a follower: those
- *  that have a head, or followers of which one is to be it; maybe others too. Promote them after the insert. */
+ *  that have a head, or followers of which one is to be it; maybe others too. Promote them
+ *  after the insert. */
 int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err);
 /** Make the oldest waiting message of each group its head where it has none; sets `head` of the
  *  others. One call if all have a head, else two and one for each 100 without. */

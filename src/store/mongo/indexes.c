@@ -53,7 +53,7 @@ static const struct index of_messages[] = {
     {"sq_topic", {"topic", "exclusive"}, 0, NULL},
     {"sq_due", {"sq.until"}, 0, "sq.until"},
     {"sq_head", {"topic", "sq.group"}, UNIQUE, "sq.head"},
-    {"sq_group", {"topic", "sq.group", "sq.sent", "_id"}, OF_GROUPS, "sq.group"},
+    {"sq_group", {"topic", "sq.group", "sq.sent", "sq.turn", "_id"}, OF_GROUPS, "sq.group"},
     {"sq_direct", {"recipients", "priority", "timestamp", "_id"}, OF_DIRECTS, "recipients"},
     {"sq_answer", {"in_answer_to"}, OF_ANSWERS, "in_answer_to"},
 };

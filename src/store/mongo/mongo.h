@@ -58,6 +58,7 @@ typedef struct msg_mongo_store {
   /* shared: atomic. A change stream tells what comes: looks give only what is durable, so that it
    * is known which of it the stream has still to tell */
   atomic_bool streams;
+  _Atomic int64_t turns; /* the last sq.turn that was given */
   /* shared: guarded by mtx */
   msg_mutex *mtx;
   msg_mongo_queue *queues;

@@ -42,6 +42,8 @@ static int build(msg_mongo_session *s, const msg_message *m, int64_t now_ms, boo
                                  .blocked = in_order(m) && !head,
                                  .now_ms = later ? now_ms : INT64_MAX,
                                  .shift_ms = s->store->clock_offset_ms};
+  if (in_order(m) && !m->copied) /* copies come in any order, and go by their ids */
+    standing.turn = atomic_fetch_add(&s->store->turns, 1) + 1;
   if (!stamp)
     return msg_mongo_document(m, &standing, doc, err);
   msg_message now = msg_mongo_stamped(m, msg_clock_now_ms());

@@ -22,7 +22,7 @@ struct looking {
   msg_mongo_listen *listens;
   size_t listen_count;
   const msg_mongo_place **homes; /* of each listen: its one place; NULL: it may have several */
-  msg_mongo_ids marks; /* under way when the look began */
+  msg_mongo_ids marks;           /* under way when the look began */
   msg_list got;
   size_t bytes; /* of those found at this place */
 };
