@@ -147,9 +147,11 @@ static void stop_first(void) {
   stop_first_rc = msg_engine_stop_first(NULL);
 }
 
-/* With a reference. One a queue: each has a cursor thread of its own. */
-static int find_mongo(const char *target, const char *queue, msg_store **out, msg_err *err) {
-  char key[MSG_MONGO_KEY_MAX + MSG_QUEUE_MAX + 2], *end;
+/* With a reference. One for each queue and layout: all nodes of a store get what its cursor
+ * thread tells. */
+static int find_mongo(const char *target, const msg_settings *settings, msg_store **out,
+                      msg_err *err) {
+  char key[MSG_MONGO_KEY_MAX + sizeof "#standard#" + MSG_QUEUE_MAX], *end;
   msg_store *made = NULL;
   int rc = msg_mongo_identify(target, key, err);
   if (rc != MSG_OK)
@@ -158,7 +160,8 @@ static int find_mongo(const char *target, const char *queue, msg_store **out, ms
   if (stop_first_rc != MSG_OK)
     return msg_err_nomem(err);
   end = key + strlen(key);
-  sqlite3_snprintf((int)(key + sizeof key - end), end, "#%s", queue);
+  sqlite3_snprintf((int)(key + sizeof key - end), end, "#%s#%s", msg_settings_layout(settings),
+                   msg_settings_queue(settings));
   *out = msg_registry_find(key);
   if (*out)
     return MSG_OK;
@@ -171,7 +174,7 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
   const char *queue = msg_settings_queue(settings);
   msg_store *store;
   (void)c;
-  int rc = find_mongo(target, queue, &store, err);
+  int rc = find_mongo(target, settings, &store, err);
   if (rc != MSG_OK)
     return rc;
   rc = store->ops->session_open(store, NULL, queue, settings, &o->session, err);

@@ -131,6 +131,19 @@ class Check(Mixed):
         return n.one("SELECT sender FROM msg_messages WHERE id = ?", n.send("t"))
 
 
+class OneProcess(Mixed):
+    def test_each_layout_hears_its_own_messages_only(self):
+        layouts = ("multi", "standard")
+        ears = [self.node(layout, "ear-" + layout) for layout in layouts]
+        senders = [self.worker(layout, {"layout": layout}) for layout in layouts]
+        for ear in ears + ears:  # until the streams are trusted
+            self.assertEqual(ear.values("t", 600), [])
+        for sender, layout in zip(senders, layouts):
+            sender.one("SELECT msg_send('t', ?)", layout)
+        for ear, layout in zip(ears, layouts):
+            self.assertEqual(ear.values("t", 10000) + ear.values("t", 300), [layout])
+
+
 class Requests(Mixed):
     def ask(self, asker, answerer, **options):
         a = self.node(asker, "asker")
