@@ -2,8 +2,9 @@
 #ifndef MSG_MONGO_GROUP_H
 #define MSG_MONGO_GROUP_H
 
+#include "store/mongo/group_presence.h"
 #include "store/mongo/query.h"
-#include "store/mongo/transaction.h"
+#include "store/mongo/work.h"
 
 typedef struct msg_mongo_groups {
   struct msg_mongo_group {
@@ -41,14 +42,5 @@ int msg_mongo_groups_reorder(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
 int msg_mongo_groups_pass(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err);
 /** Groups that lost their head without anybody's doing: found and given one. */
 int msg_mongo_groups_repair(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
-/** The queue has groups / may have. */
-void msg_mongo_note_grouped(msg_mongo_session *s);
-bool msg_mongo_is_grouped(msg_mongo_session *s);
-/** One look whether there is a head, where none was met yet. Errors: as msg_mongo_fail; MSG_BACKEND
- *  also while there are no indexes. */
-int msg_mongo_look_grouped(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
-/** The same for a follower, where there is the index sq_group: all heads may have expired while
- *  nobody was there. */
-int msg_mongo_look_followers(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 
 #endif

@@ -4,7 +4,7 @@
 
 #include "base/clock.h"
 #include "store/mongo/document.h"
-#include "store/mongo/group.h"
+#include "store/mongo/group_presence.h"
 #include "store/mongo/mongo.h"
 #include "store/mongo/place.h"
 #include "store/mongo/query.h"
