@@ -189,12 +189,15 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   return l->q->max_bytes && l->bytes > l->q->max_bytes ? MSG_NOTFOUND : MSG_OK;
 }
 
-/* So many marks under way, and the marker comes first. */
+/* So many marks under way, and the marker comes first: for half of the time that the look has. */
 static int copy_marks(struct looking *l, msg_err *err) {
   int rc = MSG_OK;
   for (int i = 0; rc == MSG_OK && i < 2 && (i == 0 || l->marks.n > MARKS_MAX); i++) {
-    if (i > 0)
-      msg_mongo_seen_flush(l->s);
+    if (i > 0) {
+      msg_mongo_session hurried = *l->s;
+      hurried.write_timeout_ms /= 2;
+      msg_mongo_seen_flush(&hurried);
+    }
     msg_mongo_ids_clear(&l->marks);
     rc = msg_mongo_marks_copy(l->s, l->actor->node, &l->marks, err);
   }
