@@ -17,8 +17,6 @@ function(msg_test_properties name label)
   if(name MATCHES "\\.(local_oom|oom|io_faults|tables_pushdown)$")
     set_property(TEST ${name} APPEND PROPERTY LABELS sequential)
     set_tests_properties(${name} PROPERTIES COST 50 TIMEOUT 600) # long: begun early
-  elseif(name MATCHES "\\.(local_file|local_watch|wait|cursor|interrupt)$")
-    set_tests_properties(${name} PROPERTIES COST 60) # mostly asleep: beside the busy ones
   endif()
 endfunction()
 
