@@ -22,9 +22,9 @@ pkg_check_modules(SQLITE3 REQUIRED IMPORTED_TARGET sqlite3)
 include(MsgMongodb)
 
 # What knows nothing of SQLite is compiled once, for both libraries below.
-set(msg_common_rooms src/base src/model src/store src/engine)
+set(msg_common_rooms src/base src/model src/store src/engine src/engine/*)
 if(MSG_HAVE_MONGODB)
-  list(APPEND msg_common_rooms src/store/mongo)
+  list(APPEND msg_common_rooms src/store/mongo src/store/mongo/*)
 endif()
 msg_glob(msg_common_sources ${msg_common_rooms})
 add_library(msg_common OBJECT ${msg_common_sources})
@@ -32,7 +32,7 @@ msg_setup(msg_common)
 target_link_libraries(msg_common PRIVATE msg_mongodb)
 set_target_properties(msg_common PROPERTIES C_VISIBILITY_PRESET hidden)
 
-msg_glob(msg_sources src/store/local ext)
+msg_glob(msg_sources src/store/local src/store/local/* ext ext/*)
 list(APPEND msg_sources $<TARGET_OBJECTS:msg_common>)
 
 # The extension: reaches SQLite through the host's API table only.
@@ -67,5 +67,5 @@ endif()
 install(TARGETS msg LIBRARY DESTINATION lib/sqlite3)
 install(DIRECTORY sql/ DESTINATION ${CMAKE_INSTALL_DATADIR}/sqlite-msg USE_SOURCE_PERMISSIONS)
 install(FILES README.md CHANGELOG.md LICENSE DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg)
-install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg)
-install(FILES ext/msg.7 DESTINATION ${CMAKE_INSTALL_MANDIR}/man7)
+install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg PATTERN msg.7 EXCLUDE)
+install(FILES docs/msg.7 DESTINATION ${CMAKE_INSTALL_MANDIR}/man7)

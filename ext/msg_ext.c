@@ -1,6 +1,6 @@
 /* msg_ext.c - the entry point, what a process sets up once, and the adapters by name. */
 #define MSG_EXT_MAIN
-#include "ext/sqlite.h"
+#include "ext/host/sqlite.h"
 #ifndef SQLITE_CORE
 SQLITE_EXTENSION_INIT1
 #endif
@@ -11,10 +11,10 @@ SQLITE_EXTENSION_INIT1
 #include "base/mem.h"
 #include "base/str.h"
 #include "base/thread.h"
-#include "ext/aside.h"
-#include "ext/nested.h"
-#include "ext/tables.h"
-#include "store/local/host.h"
+#include "ext/host/nested.h"
+#include "ext/transaction/aside.h"
+#include "ext/vtab/tables.h"
+#include "store/local/db/host.h"
 #ifdef MSG_HAVE_MONGODB
 #include "store/mongo/open.h"
 #endif

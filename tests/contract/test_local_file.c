@@ -2,7 +2,7 @@
  * it, and once on connections of the store's own with a rollback journal. */
 #include <unistd.h>
 
-#include "store/local/host.h"
+#include "store/local/db/host.h"
 #include "support/contract.h"
 
 enum { HOSTS = CONTRACT_SESSIONS };

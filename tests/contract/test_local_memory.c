@@ -1,6 +1,6 @@
 /* The contract on the local store in memory: one connection for every session, no other thread,
  * no watch. */
-#include "store/local/host.h"
+#include "store/local/db/host.h"
 #include "support/contract.h"
 
 struct place {

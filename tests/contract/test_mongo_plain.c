@@ -1,3 +1,3 @@
-/* MongoDB as if it computed nothing, like PoppyDB: store/mongo/plain.h. */
+/* MongoDB as if it computed nothing, like PoppyDB: store/mongo/client/plain.h. */
 #define PLAIN
 #include "contract/test_mongo.c"

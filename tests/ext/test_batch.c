@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "ext/nodes.h"
-#include "store/local/host.h"
+#include "ext/connection/nodes.h"
+#include "store/local/db/host.h"
 #include "support/host.h"
 
 #define CLAIMED "aaaaaaaaaaaaaaaaaaaaaaaa"

@@ -1,4 +1,4 @@
-#include "store/mongo/document.h"
+#include "store/mongo/format/document.h"
 
 #include <string.h>
 

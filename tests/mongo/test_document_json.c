@@ -1,4 +1,4 @@
-#include "store/mongo/document_json.h"
+#include "store/mongo/format/document_json.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "store/mongo/layout_names.h"
+#include "store/mongo/format/layout_names.h"
 
 #include <string.h>
 

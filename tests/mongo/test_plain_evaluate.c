@@ -1,15 +1,15 @@
 /* What is computed here for a server that cannot: equal to what MongoDB makes of the same
  * documents. */
-#include "store/mongo/plain_evaluate.h"
+#include "store/mongo/eval/plain_evaluate.h"
 
 #include <stdio.h>
 #include <time.h>
 #include <unistd.h>
 
-#include "store/mongo/change.h"
-#include "store/mongo/plain_match.h"
-#include "store/mongo/plain_order.h"
-#include "store/mongo/plain_stages.h"
+#include "store/mongo/eval/plain_match.h"
+#include "store/mongo/eval/plain_order.h"
+#include "store/mongo/eval/plain_stages.h"
+#include "store/mongo/format/change.h"
 #include "support/cmocka_compat.h"
 #include "support/mongod.h"
 

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "store/local/schema.h"
+#include "store/local/db/schema.h"
 #include "support/cmocka_compat.h"
 
 /* ---- stores with statistics ---- */

@@ -6,8 +6,8 @@
 #include <sqlite3.h>
 #include <stdbool.h>
 
-#include "store/local/host.h"
-#include "store/local/session.h"
+#include "store/local/db/host.h"
+#include "store/local/db/session.h"
 #include "store/store.h"
 
 typedef struct local_rig {

@@ -8,7 +8,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "store/local/host.h"
+#include "store/local/db/host.h"
 #include "support/cmocka_compat.h"
 #include "support/fake_store.h"
 

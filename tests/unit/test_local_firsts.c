@@ -1,5 +1,5 @@
 /* test_local_firsts.c - the first of many in delivery order, in whatever order they are met. */
-#include "store/local/firsts.h"
+#include "store/local/delivery/firsts.h"
 
 #include <stdlib.h>
 

@@ -7,7 +7,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/process.h"
-#include "store/local/host.h"
+#include "store/local/db/host.h"
 #include "support/cmocka_compat.h"
 #include "support/fail_alloc.h"
 

@@ -7,7 +7,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/thread.h"
-#include "store/local/reading.h"
+#include "store/local/db/reading.h"
 #include "support/cmocka_compat.h"
 #include "support/local_plans.h"
 #include "support/local_rig.h"

@@ -6,7 +6,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/thread.h"
-#include "store/local/local.h"
+#include "store/local/db/local.h"
 #include "support/cmocka_compat.h"
 #include "support/local_rig.h"
 

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "store/local/lease.h"
+#include "store/local/lifecycle/lease.h"
 #include "support/cmocka_compat.h"
 #include "support/local_rig.h"
 

@@ -4,7 +4,7 @@
 
 #include "base/mem.h"
 #include "base/process.h"
-#include "store/local/lease.h"
+#include "store/local/lifecycle/lease.h"
 #include "support/child.h"
 #include "support/cmocka_compat.h"
 #include "support/local_rig.h"

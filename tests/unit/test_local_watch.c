@@ -14,7 +14,7 @@
 #include "base/clock.h"
 #include "base/process.h"
 #include "base/thread.h"
-#include "store/local/host.h"
+#include "store/local/db/host.h"
 #include "support/child.h"
 #include "support/cmocka_compat.h"
 #include "support/deny.h"

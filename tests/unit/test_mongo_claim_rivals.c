@@ -1,5 +1,5 @@
 /* test_mongo_rivals.c - processes agree on whose turn a message is, and share them evenly. */
-#include "store/mongo/claim_rivals.h"
+#include "store/mongo/watch/claim_rivals.h"
 
 #include <stdio.h>
 

@@ -1,5 +1,5 @@
 /* Collections by layout, as Morphium names them. No server. */
-#include "store/mongo/layout.h"
+#include "store/mongo/format/layout.h"
 
 #include <stdio.h>
 #include <string.h>

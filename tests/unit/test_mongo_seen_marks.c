@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "store/mongo/seen_marks.h"
+#include "store/mongo/lifecycle/seen_marks.h"
 #include "support/cmocka_compat.h"
 
 enum { MANY = 9 };

@@ -7,8 +7,8 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/job.h"
-#include "store/mongo/tend.h"
-#include "store/mongo/watch_arrival.h"
+#include "store/mongo/membership/tend.h"
+#include "store/mongo/watch/watch_arrival.h"
 #include "support/cmocka_compat.h"
 
 struct place {

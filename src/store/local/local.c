@@ -4,7 +4,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
-#include "store/local/local.h"
+#include "store/local/db/local.h"
 
 static const struct msg_store_ops OPS;
 

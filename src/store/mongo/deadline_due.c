@@ -3,7 +3,7 @@
  * ask when a claim finds nothing. */
 #include "store/mongo/deadline_due.h"
 #include "base/clock.h"
-#include "store/mongo/tend.h"
+#include "store/mongo/membership/tend.h"
 
 static void note(msg_session *base, int64_t at_ms) {
   msg_mongo_session *s = (msg_mongo_session *)base;

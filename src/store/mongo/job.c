@@ -5,8 +5,8 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/process.h"
-#include "store/mongo/regret.h"
-#include "store/mongo/tend.h"
+#include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/membership/tend.h"
 
 /* --- copies -------------------------------------------------------------------------------- */
 

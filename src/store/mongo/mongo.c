@@ -4,12 +4,12 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "store/mongo/chores.h"
+#include "store/mongo/catalog/place.h"
+#include "store/mongo/client/chores.h"
+#include "store/mongo/client/pool_closing.h"
 #include "store/mongo/deadline_due.h"
 #include "store/mongo/job.h"
-#include "store/mongo/place.h"
-#include "store/mongo/pool_closing.h"
-#include "store/mongo/tend.h"
+#include "store/mongo/membership/tend.h"
 
 static unsigned caps(const msg_store *base) {
   const msg_mongo_store *store = (const msg_mongo_store *)base;

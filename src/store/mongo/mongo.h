@@ -10,8 +10,8 @@
 #include <stdatomic.h>
 
 #include "base/thread.h"
-#include "store/mongo/driver.h"
-#include "store/mongo/layout.h"
+#include "store/mongo/format/driver.h"
+#include "store/mongo/format/layout.h"
 #include "store/store.h"
 
 /* Time limits, ms. */

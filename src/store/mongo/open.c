@@ -5,12 +5,12 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/mongo/client/pool_closing.h"
+#include "store/mongo/client/server.h"
+#include "store/mongo/client/transaction_leftovers.h"
+#include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/membership/tend.h"
 #include "store/mongo/mongo.h"
-#include "store/mongo/pool_closing.h"
-#include "store/mongo/seen_marks.h"
-#include "store/mongo/server.h"
-#include "store/mongo/tend.h"
-#include "store/mongo/transaction_leftovers.h"
 
 /* A server that refused once is asked again by then: libmongoc's 10 s would be a long pause. */
 #define HEARTBEAT_MS 1000

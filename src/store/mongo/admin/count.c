@@ -1,0 +1,372 @@
+/* count.c - how much there is: topics, queues. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/mem.h"
+#include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/lease_acked.h"
+
+/* ---- counting by the server ---- */
+
+/* {$sum: {$cond: [{$eq: ["$_id.st", state]}, weight, 0]}}; one message in several lanes is one. */
+static void append_sum(bson_t *group, const char *key, const char *state) {
+  BCON_APPEND(group, key, "{", "$sum", "{", "$cond", "[", "{", "$eq", "[", BCON_UTF8("$_id.st"),
+              BCON_UTF8(state), "]", "}", "{", "$cond", "[", "{", "$eq", "[", BCON_UTF8("$_id.id"),
+              BCON_NULL, "]", "}", BCON_UTF8("$n"), BCON_INT32(1), "]", "}", BCON_INT32(0), "]",
+              "}", "}");
+}
+
+/* {$and: [whom has somebody, every one of whom is marked]}; what is hidden until its time keeps
+ * whom it is for in sq.to. */
+static void append_all_took(bson_t *out, const bson_t *marked) {
+  bson_t to = BSON_INITIALIZER;
+  BCON_APPEND(&to, "$cond", "[", "{", "$isArray", BCON_UTF8("$$to"), "}", BCON_UTF8("$$to"), "[",
+              "]", "]");
+  BCON_APPEND(out, "$let", "{", "vars", "{", "to", "{", "$cond", "[", "{", "$eq", "[", "{", "$type",
+              BCON_UTF8("$sq.to"), "}", BCON_UTF8("missing"), "]", "}", BCON_UTF8("$recipients"),
+              BCON_UTF8("$sq.to"), "]", "}", "}", "in", "{", "$and", "[", "{", "$gt", "[", "{",
+              "$size", BCON_DOCUMENT(&to), "}", BCON_INT32(0), "]", "}", "{", "$setIsSubset", "[",
+              BCON_DOCUMENT(&to), BCON_DOCUMENT(marked), "]", "}", "]", "}", "}");
+  bson_destroy(&to);
+}
+
+/* "st" of each document: as msg_mongo_message tells it, less what takes a look elsewhere. */
+static void append_state(bson_t *set) {
+  bson_t now, pending = BSON_INITIALIZER, marked = BSON_INITIALIZER, taken = BSON_INITIALIZER,
+              all = BSON_INITIALIZER;
+  msg_mongo_now_expr(&now, 0);
+  BCON_APPEND(&pending, "$gt", "[", BCON_UTF8("$sq.until"), BCON_DOCUMENT(&now), "]");
+  BCON_APPEND(&marked, "$cond", "[", "{", "$isArray", BCON_UTF8("$processed_by"), "}",
+              BCON_UTF8("$processed_by"), "[", "]", "]");
+  append_all_took(&all, &marked);
+  /* exclusive: anybody's mark but of a claim that is over; direct: every recipient's */
+  BCON_APPEND(&taken, "$cond", "[", "{", "$or", "[", BCON_UTF8("$exclusive"),
+              BCON_UTF8(MSG_MONGO_PIPE_LANE), "]", "}", "{", "$and", "[", "{", "$gt", "[", "{",
+              "$size", BCON_DOCUMENT(&marked), "}", BCON_INT32(0), "]", "}", "{", "$lte", "[",
+              BCON_UTF8("$sq.state"), BCON_NULL, "]", "}", "]", "}", BCON_DOCUMENT(&all), "]");
+  BCON_APPEND(set, "st", "{", "$switch", "{", "branches", "[", "{", "case", "{", "$eq", "[",
+              BCON_UTF8("$sq.state"), BCON_UTF8("dead"), "]", "}", "then", BCON_UTF8("dead"), "}",
+              "{", "case", "{", "$and", "[", "{", "$eq", "[", BCON_UTF8("$sq.state"),
+              BCON_UTF8("claimed"), "]", "}", BCON_DOCUMENT(&pending), "]", "}", "then",
+              BCON_UTF8("claimed"), "}", "{", "case", "{", "$and", "[", "{", "$gt", "[",
+              BCON_UTF8("$delete_at"), BCON_NULL, "]", "}", "{", "$lte", "[", "{", "$ifNull", "[",
+              BCON_UTF8("$sq.life"), BCON_UTF8("$delete_at"), "]", "}", BCON_DOCUMENT(&now), "]",
+              "}", "]", "}", "then", BCON_UTF8("expired"), "}", "{", "case", "{", "$and", "[", "{",
+              "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("delayed"), "]", "}",
+              BCON_DOCUMENT(&pending), "]", "}", "then", BCON_UTF8("delayed"), "}", "{", "case",
+              "{", "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("blocked"), "]", "}", "then",
+              BCON_UTF8("blocked"), "}", "{", "case", BCON_DOCUMENT(&taken), "then",
+              BCON_UTF8("processed"), "}", "{", "case", BCON_UTF8("$exclusive"), "then",
+              BCON_UTF8("ready"), "}", "]", "default", BCON_UTF8("broadcast"), "}", "}");
+  bson_destroy(&all);
+  bson_destroy(&taken);
+  bson_destroy(&marked);
+  bson_destroy(&pending);
+  bson_destroy(&now);
+}
+
+/* The token of the lease that it is claimed by, or null. */
+static void append_lease(bson_t *out) {
+  BCON_APPEND(out, "$cond", "[", "{", "$and", "[", "{", "$eq", "[", BCON_UTF8("$sq.state"),
+              BCON_UTF8("claimed"), "]", "}", BCON_UTF8("$sq.lease"), "{", "$ne", "[",
+              BCON_UTF8("$processed_by"), "[", "]", "]", "}", "]", "}", BCON_UTF8("$sq.token"),
+              BCON_NULL, "]");
+}
+
+/* By name, state and lease, and one by one those that may be in several lanes. */
+static void append_rough(bson_t *group, bool by_topic) {
+  bson_t name = BSON_INITIALIZER, lease = BSON_INITIALIZER;
+  if (by_topic)
+    BCON_APPEND(&name, "$ifNull", "[", BCON_UTF8("$topic"), BCON_UTF8("$name"), "]");
+  else
+    BCON_APPEND(&name, "$literal", BCON_NULL);
+  append_lease(&lease);
+  BCON_APPEND(group, "_id", "{", "k", BCON_DOCUMENT(&name), "st", BCON_UTF8("$st"), "lease",
+              BCON_DOCUMENT(&lease), "id", "{", "$cond", "[", "{", "$and", "[",
+              BCON_UTF8(MSG_MONGO_PIPE_LANE), "{", "$ne", "[", "{", "$size", "{", "$cond", "[", "{",
+              "$isArray", BCON_UTF8("$recipients"), "}", BCON_UTF8("$recipients"), "[", "]", "]",
+              "}", "}", BCON_INT32(1), "]", "}", "]", "}", BCON_UTF8("$_id"), BCON_NULL, "]", "}",
+              "}", "n", "{", "$sum", BCON_INT32(1), "}", "oldest", "{", "$min", "{", "$cond", "[",
+              "{", "$in", "[", BCON_UTF8("$st"), "[", BCON_UTF8("dead"), BCON_UTF8("expired"),
+              BCON_UTF8("processed"), "]", "]", "}", BCON_NULL, "{", "$ifNull", "[",
+              BCON_UTF8("$sq.sent"), BCON_UTF8("$timestamp"), "]", "}", "]", "}", "}");
+  bson_destroy(&lease);
+  bson_destroy(&name);
+}
+
+static void append_group(bson_t *group) {
+  static const char *const states[] = {"ready",   "broadcast", "delayed",
+                                       "claimed", "blocked",   "dead"};
+  BCON_APPEND(group, "_id", BCON_UTF8("$_id.k"), "oldest", "{", "$min", BCON_UTF8("$oldest"), "}");
+  for (size_t i = 0; i < sizeof states / sizeof states[0]; i++)
+    append_sum(group, states[i], states[i]);
+}
+
+static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
+                     bool by_topic, msg_mongo_row_fn row, void *arg, msg_err *err) {
+  if (places->n == 0)
+    return MSG_OK;
+  bson_t there = BSON_INITIALIZER;
+  bson_t *sort = BCON_NEW("_id", BCON_INT32(1));
+  bson_t set = BSON_INITIALIZER, rough = BSON_INITIALIZER, group = BSON_INITIALIZER;
+  bson_t lookup = BSON_INITIALIZER, unacked = BSON_INITIALIZER;
+  msg_mongo_pipe pipe;
+  msg_mongo_append_there(&there);
+  append_state(&set);
+  append_rough(&rough, by_topic);
+  append_group(&group);
+  msg_mongo_append_unacked(&lookup, &unacked, s, "_id.lease");
+  msg_mongo_pipe_begin(&pipe, places, &there, NULL);
+  msg_mongo_pipe_add(&pipe, "$addFields", &set);
+  msg_mongo_pipe_add(&pipe, "$group", &rough);
+  msg_mongo_pipe_add(&pipe, "$lookup", &lookup);
+  msg_mongo_pipe_add(&pipe, "$match", &unacked);
+  msg_mongo_pipe_add(&pipe, "$group", &group);
+  msg_mongo_pipe_add(&pipe, "$sort", sort);
+  int rc = msg_mongo_pipe_each(&pipe, u, "count", row, arg, err);
+  bson_destroy(&unacked);
+  bson_destroy(&lookup);
+  bson_destroy(&group);
+  bson_destroy(&rough);
+  bson_destroy(&set);
+  bson_destroy(sort);
+  bson_destroy(&there);
+  return rc;
+}
+
+static void read_count(const bson_t *doc, msg_count *out) {
+  *out = (msg_count){.ready = msg_mongo_get_int(doc, "ready", 0),
+                     .delayed = msg_mongo_get_int(doc, "delayed", 0),
+                     .claimed = msg_mongo_get_int(doc, "claimed", 0),
+                     .blocked = msg_mongo_get_int(doc, "blocked", 0),
+                     .dead = msg_mongo_get_int(doc, "dead", 0),
+                     .broadcasts = msg_mongo_get_int(doc, "broadcast", 0),
+                     .oldest_ms = msg_mongo_get_int(doc, "oldest", 0)};
+  out->ready += out->broadcasts;
+  out->depth = out->ready + out->delayed + out->claimed + out->blocked;
+}
+
+/* ---- who listens ---- */
+
+struct audience {
+  msg_texts alive; /* nodes */
+  msg_texts nodes; /* who listens, and to what */
+  msg_texts patterns;
+  msg_texts people; /* all participants */
+};
+
+static void audience_clear(struct audience *a) {
+  msg_texts_clear(&a->people);
+  msg_texts_clear(&a->alive);
+  msg_texts_clear(&a->nodes);
+  msg_texts_clear(&a->patterns);
+}
+
+static int note_person(void *arg, const msg_participant *p) {
+  struct audience *a = arg;
+  int rc = msg_texts_add(&a->people, p->node);
+  return rc == MSG_OK && p->alive ? msg_texts_add(&a->alive, p->node) : rc;
+}
+
+static int note_listener(void *arg, const msg_listener *row) {
+  struct audience *a = arg;
+  if (!msg_texts_have(&a->alive, row->node))
+    return MSG_OK;
+  int rc = msg_texts_add(&a->nodes, row->node);
+  return rc == MSG_OK ? msg_texts_add(&a->patterns, row->pattern) : rc;
+}
+
+static int audience_load(msg_mongo_session *s, struct audience *a, msg_err *err) {
+  int rc = s->base.ops->presence_list(&s->base, note_person, a, err);
+  if (rc == MSG_OK)
+    rc = s->base.ops->listeners(&s->base, note_listener, a, err);
+  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
+}
+
+static bool is_match(const char *pattern, const char *topic) {
+  msg_pattern *p;
+  if (msg_pattern_new(pattern, &p, NULL) != MSG_OK)
+    return false;
+  bool is = msg_pattern_match(p, topic);
+  msg_pattern_free(p);
+  return is;
+}
+
+/* Nodes that listen to the topic; NULL: to anything. Each counts once. */
+static int64_t audience_of(const struct audience *a, const char *topic) {
+  int64_t n = 0;
+  for (size_t i = 0; i < a->nodes.n; i++) {
+    bool counted = false, listens = !topic || is_match(a->patterns.at[i], topic);
+    for (size_t j = 0; j < i && listens && !counted; j++)
+      counted = strcmp(a->nodes.at[j], a->nodes.at[i]) == 0 &&
+                (!topic || is_match(a->patterns.at[j], topic));
+    n += listens && !counted;
+  }
+  return n;
+}
+
+/* ---- topics ---- */
+
+struct listing {
+  const struct audience *audience;
+  msg_count_fn fn;
+  void *arg;
+};
+
+static int give_topic(void *arg, const bson_t *doc, msg_err *err) {
+  struct listing *l = arg;
+  const char *topic = msg_mongo_get_text(doc, "_id");
+  msg_count c;
+  (void)err;
+  read_count(doc, &c);
+  if (!topic || (c.depth == 0 && c.dead == 0))
+    return MSG_OK;
+  c.name = (char *)topic;
+  c.listeners = audience_of(l->audience, topic);
+  return l->fn(l->arg, &c);
+}
+
+int msg_mongo_topics(msg_session *base, msg_count_fn fn, void *arg, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_use u;
+  struct audience audience = {0};
+  msg_mongo_places places = {0};
+  struct listing l = {&audience, fn, arg};
+  msg_mongo_seen_flush(s);
+  int rc = audience_load(s, &audience, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_take(s->store, "count", &u, err);
+  if (rc == MSG_OK) {
+    rc = msg_mongo_places_all(s, &u, &places, err);
+    if (rc == MSG_OK)
+      rc = run_count(s, &u, &places, true, give_topic, &l, err);
+    msg_mongo_give(&u);
+  }
+  msg_mongo_places_clear(&places);
+  audience_clear(&audience);
+  return rc;
+}
+
+/* ---- queues ---- */
+
+static int by_text(const void *a, const void *b) {
+  return strcmp(*(char *const *)a, *(char *const *)b);
+}
+
+static int queue_names(msg_mongo_session *s, msg_mongo_use *u, msg_texts *out, msg_err *err) {
+  mongoc_database_t *db = mongoc_client_get_database(u->client, s->store->db);
+  bson_error_t error;
+  char queue[MSG_MONGO_NAME_MAX];
+  char **names = mongoc_database_get_collection_names_with_opts(db, NULL, &error);
+  int rc = names ? MSG_OK : msg_mongo_fail(s->store, "count", &error, NULL, err);
+  for (size_t i = 0; rc == MSG_OK && names[i]; i++)
+    if (msg_mongo_queue_of_collection(names[i], queue) && !msg_texts_have(out, queue) &&
+        msg_texts_add(out, queue) != MSG_OK)
+      rc = msg_err_nomem(err);
+  if (out->n > 1)
+    qsort(out->at, out->n, sizeof *out->at, by_text);
+  bson_strfreev(names);
+  mongoc_database_destroy(db);
+  return rc;
+}
+
+static int note_queue(void *arg, const bson_t *doc, msg_err *err) {
+  (void)err;
+  read_count(doc, arg);
+  return MSG_OK;
+}
+
+/* The queues of the database, and who is on each. */
+struct census {
+  msg_mongo_session *s; /* of the caller */
+  msg_texts names;
+  struct audience *audiences; /* one for each name */
+};
+
+static int census_load(struct census *all, msg_err *err) {
+  msg_mongo_use u;
+  int rc = msg_mongo_take(all->s->store, "count", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = queue_names(all->s, &u, &all->names, err);
+  msg_mongo_give(&u);
+  if (rc == MSG_OK && !(all->audiences = msg_zalloc((all->names.n + 1) * sizeof *all->audiences)))
+    rc = msg_err_nomem(err);
+  for (size_t i = 0; rc == MSG_OK && i < all->names.n; i++) {
+    msg_mongo_session on;
+    rc = msg_mongo_session_on(all->s, all->names.at[i], &on, err);
+    if (rc == MSG_OK)
+      rc = audience_load(&on, &all->audiences[i], err);
+  }
+  return rc;
+}
+
+static void census_clear(struct census *all) {
+  for (size_t i = 0; all->audiences && i < all->names.n; i++)
+    audience_clear(&all->audiences[i]);
+  msg_free(all->audiences);
+  msg_texts_clear(&all->names);
+}
+
+static bool owns_lane(const struct audience *a, const msg_mongo_place *lane) {
+  for (size_t i = 0; i < a->people.n; i++) {
+    msg_mongo_at at;
+    msg_mongo_at_lane(lane->queue->layout, &lane->queue->names, a->people.at[i], &at);
+    if (strcmp(at.messages, lane->at.messages) == 0)
+      return true;
+  }
+  return false;
+}
+
+/* On layout multi neither a lane nor its messages name a queue. It counts for the queues that its
+ * owner is on; if there is none, for the caller's, whose other tables show it too. */
+static bool counts_for(const struct census *all, size_t queue, const msg_mongo_place *p) {
+  if (p->kind != MSG_MONGO_LANES || !p->queue->layout->topics ||
+      owns_lane(&all->audiences[queue], p))
+    return true;
+  bool counts = p->queue == all->s->queue;
+  for (size_t i = 0; counts && i < all->names.n; i++)
+    counts = !owns_lane(&all->audiences[i], p);
+  return counts;
+}
+
+static int count_queue(const struct census *all, size_t queue, msg_count *out, msg_err *err) {
+  msg_mongo_session on;
+  msg_mongo_use u;
+  msg_mongo_places places = {0};
+  size_t n = 0;
+  int rc = msg_mongo_session_on(all->s, all->names.at[queue], &on, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_take(on.store, "count", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_mongo_places_all(&on, &u, &places, err);
+  for (size_t i = 0; i < places.n; i++)
+    if (counts_for(all, queue, places.at[i]))
+      places.at[n++] = places.at[i];
+  places.n = n;
+  if (rc == MSG_OK)
+    rc = run_count(&on, &u, &places, false, note_queue, out, err);
+  msg_mongo_places_clear(&places);
+  msg_mongo_give(&u);
+  return rc;
+}
+
+/* With nothing in it and nobody there a queue is none. */
+int msg_mongo_queues(msg_session *base, msg_count_fn fn, void *arg, msg_err *err) {
+  struct census all = {.s = (msg_mongo_session *)base};
+  msg_mongo_seen_flush(all.s);
+  int rc = census_load(&all, err);
+  for (size_t i = 0; rc == MSG_OK && i < all.names.n; i++) {
+    msg_count c = {0};
+    rc = count_queue(&all, i, &c, err);
+    c.name = all.names.at[i];
+    c.listeners = audience_of(&all.audiences[i], NULL);
+    if (rc == MSG_OK && (c.depth || c.dead || all.audiences[i].people.n))
+      rc = fn(arg, &c);
+  }
+  census_clear(&all);
+  return rc;
+}

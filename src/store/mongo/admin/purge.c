@@ -1,0 +1,153 @@
+/* purge.c - an operator's verbs on whole topics: purge, redrive. */
+#include <string.h>
+
+#include "base/mem.h"
+#include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/format/change.h"
+#include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/lease.h"
+#include "store/mongo/lifecycle/locks.h"
+
+/* ---- purge ---- */
+
+struct over {
+  const msg_texts *topics;
+  size_t from, n;
+  int64_t now_ms;
+};
+
+/* Leases that are over: what bears one afterwards was acked by it, and is only still to be
+ * removed. */
+static int break_over(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const struct over *w = arg;
+  bson_t filter = BSON_INITIALIZER;
+  bool plain;
+  msg_mongo_append_topics(&filter, w->topics->at + w->from, w->n);
+  BCON_APPEND(&filter, "sq.until", "{", "$lte", BCON_DATE_TIME(w->now_ms), "}", "sq.state",
+              BCON_UTF8("claimed"), "sq.lease", BCON_BOOL(true));
+  int rc = msg_mongo_leases_break(t, "purge", &filter, &plain, NULL, NULL, err);
+  bson_destroy(&filter);
+  return rc;
+}
+
+/* Everything but what is claimed, by us or by a Java node's lock; or was acked. */
+static void append_purged(bson_t *filter, const msg_texts *topics, size_t from, size_t n,
+                          const msg_mongo_locks *locks, int64_t now_ms) {
+  bson_t done = BSON_INITIALIZER;
+  msg_mongo_append_topics(filter, topics->at + from, n);
+  msg_mongo_append_done(&done);
+  BCON_APPEND(filter, "$nor", "[", BCON_DOCUMENT(&done), "{", "sq.state", BCON_UTF8("claimed"),
+              "sq.until", "{", "$gt", BCON_DATE_TIME(now_ms), "}", "}", "{", "sq.state",
+              BCON_UTF8("claimed"), "sq.lease", BCON_BOOL(true), "processed_by.0", "{", "$exists",
+              BCON_BOOL(true), "}", "}", "]");
+  bson_destroy(&done);
+  msg_mongo_append_unlocked(filter, locks);
+}
+
+static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics, int64_t *count,
+                 msg_err *err) {
+  int64_t now_ms = msg_mongo_now_ms(s->store);
+  msg_mongo_locks locks = {0};
+  msg_mongo_places place = {&s->place, 1, 1};
+  int rc = msg_mongo_locks_read(u, &place, NULL, now_ms, &locks, err);
+  for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
+    size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
+    msg_mongo_result result = {0};
+    struct over over = {topics, i, n, now_ms};
+    rc = msg_mongo_alone(s, u, break_over, &over, err);
+    if (rc != MSG_OK)
+      break;
+    bson_t filter = BSON_INITIALIZER;
+    append_purged(&filter, topics, i, n, &locks, now_ms);
+    rc = msg_mongo_delete(u, s->names.messages, "purge", &filter, &result, err);
+    *count += result.deleted;
+    bson_destroy(&filter);
+  }
+  msg_mongo_locks_clear(&locks);
+  return rc;
+}
+
+/* ---- redrive ---- */
+
+static void append_dead(bson_t *filter, const msg_texts *topics, size_t from, size_t n) {
+  msg_mongo_append_texts(filter, "topic", "$in", topics->at + from, n, false);
+  BSON_APPEND_UTF8(filter, "sq.state", "dead");
+}
+
+static int redrive_part(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics,
+                        size_t from, size_t n, int64_t *count, msg_err *err) {
+  msg_mongo_groups groups = {0};
+  msg_mongo_result result = {0};
+  bson_t dead = BSON_INITIALIZER, *change = msg_mongo_change_redrive();
+  append_dead(&dead, topics, from, n);
+  int rc = msg_mongo_groups_find(s, u, &dead, &groups, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_update(u, s->names.messages, "redrive", &dead, change, &result, err);
+  *count += result.matched;
+  if (rc == MSG_OK)
+    rc = msg_mongo_groups_reorder(s, u, &groups, err);
+  msg_mongo_groups_clear(&groups);
+  bson_destroy(change);
+  bson_destroy(&dead);
+  return rc;
+}
+
+static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics, int64_t *count,
+                   msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
+    size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
+    rc = redrive_part(s, u, topics, i, n, count, err);
+  }
+  return rc;
+}
+
+/* ---- the verbs ---- */
+
+typedef int (*on_topics)(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics,
+                         int64_t *count, msg_err *err);
+
+struct acting {
+  const msg_pattern *pattern;
+  on_topics act;
+  int64_t n;
+};
+
+static int act_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
+  struct acting *w = arg;
+  msg_texts topics = {0};
+  int rc = msg_mongo_topics_of(at, u, w->pattern, NULL, 0, &topics, err);
+  if (rc == MSG_OK && topics.n)
+    rc = w->act(at, u, &topics, &w->n, err);
+  msg_texts_clear(&topics);
+  return rc;
+}
+
+static int run(msg_session *base, const char *what, const msg_pattern *pattern, on_topics act,
+               int64_t *count, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  struct acting w = {.pattern = pattern, .act = act};
+  msg_mongo_use u;
+  int rc = msg_mongo_take(s->store, what, &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_mongo_everywhere(s, &u, act_at, &w, err);
+  msg_mongo_give(&u);
+  if (rc == MSG_OK)
+    *count = w.n;
+  return rc;
+}
+
+int msg_mongo_purge(msg_session *base, const msg_actor *actor, const msg_pattern *pattern,
+                    int64_t *count, msg_err *err) {
+  (void)actor;
+  return run(base, "purge", pattern, purge, count, err);
+}
+
+int msg_mongo_redrive(msg_session *base, const msg_actor *actor, const msg_pattern *pattern,
+                      int64_t *count, msg_err *err) {
+  (void)actor;
+  return run(base, "redrive", pattern, redrive, count, err);
+}

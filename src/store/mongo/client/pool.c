@@ -1,0 +1,145 @@
+/* pool.c - clients on loan, and how long their calls may take. */
+#include "base/clock.h"
+#include "store/mongo/client/chores.h"
+#include "store/mongo/client/pool_bounded.h"
+#include "store/mongo/mongo.h"
+
+#define LONG_MS 300 /* who takes longer may wait for a leftover; and after 600, 1200, ... */
+
+/* ---- who has one: for transaction_leftovers.c ---- */
+
+static void note(msg_mongo_use *u) {
+  msg_mongo_store *store = u->store;
+  if (!store->replicated)
+    return;
+  u->since_ms = msg_clock_mono_ms();
+  u->look_ms = u->since_ms + LONG_MS;
+  msg_mutex_lock(store->mtx);
+  u->next = store->uses;
+  if (u->next)
+    u->next->link = &u->next;
+  u->link = &store->uses;
+  store->uses = u;
+  if ((!store->minded_ms || u->look_ms < store->minded_ms) && msg_mongo_chores_rouse_locked(store))
+    store->minded_ms = u->look_ms;
+  msg_mutex_unlock(store->mtx);
+}
+
+static void forget(msg_mongo_use *u) {
+  if (!u->since_ms)
+    return;
+  msg_mutex_lock(u->store->mtx);
+  *u->link = u->next;
+  if (u->next)
+    u->next->link = u->link;
+  msg_mutex_unlock(u->store->mtx);
+}
+
+/* ---- clients ---- */
+
+/* The server gives up before we do, so that its answer says what became of a write. */
+static void set_write_concern(mongoc_client_t *client, int64_t timeout_ms, bool journal) {
+  const mongoc_write_concern_t *old = mongoc_client_get_write_concern(client);
+  timeout_ms -= timeout_ms / 5;
+  if (mongoc_write_concern_get_wtimeout_int64(old) == timeout_ms &&
+      mongoc_write_concern_get_journal(old) == journal)
+    return;
+  mongoc_write_concern_t *own = mongoc_write_concern_copy(old);
+  mongoc_write_concern_set_wtimeout_int64(own, timeout_ms);
+  mongoc_write_concern_set_journal(own, journal);
+  mongoc_client_set_write_concern(client, own);
+  mongoc_write_concern_destroy(own);
+}
+
+/* waitQueueTimeoutMS bounds the pop. */
+static int take(msg_mongo_store *store, mongoc_client_pool_t *pool, const char *what,
+                int64_t write_timeout_ms, msg_mongo_use *out, msg_err *err) {
+  *out = (msg_mongo_use){0};
+  if (store->generation != msg_fork_generation())
+    return msg_err_set(err, MSG_FORKED, "%s: opened by this process's parent: open it again", what);
+  mongoc_client_t *client = mongoc_client_pool_pop(pool);
+  if (!client) {
+    msg_err_set(err, MSG_UNAVAILABLE, "%s: no connection came free in %d ms (MongoDB at %s)", what,
+                MSG_MONGO_POOL_MS, store->hosts);
+    if (err)
+      err->retry = true;
+    return MSG_UNAVAILABLE;
+  }
+  msg_mongo_boundable_client(client);
+  set_write_concern(client, write_timeout_ms, store->journal);
+  *out = (msg_mongo_use){.store = store,
+                         .pool = pool,
+                         .client = client,
+                         .until_ms = msg_clock_mono_ms() + write_timeout_ms};
+  return MSG_OK;
+}
+
+/* PoppyDB closes idle connections, and no write to it is tried again by libmongoc. A ping takes the
+ * failure instead, and the next command connects anew. Gives the client back if no server is there.
+ */
+static int probe(msg_mongo_use *u, const char *what, msg_err *err) {
+  bson_error_t error;
+  bson_t *ping = BCON_NEW("ping", BCON_INT32(1));
+  bool ok = mongoc_client_command_simple(u->client, "admin", ping, NULL, NULL, &error);
+  bson_destroy(ping);
+  if (ok || error.domain != MONGOC_ERROR_SERVER_SELECTION)
+    return MSG_OK;
+  int rc = msg_mongo_fail(u->store, what, &error, NULL, err);
+  msg_mongo_give(u);
+  return rc;
+}
+
+static int begin(msg_mongo_use *u, const char *what, msg_err *err) {
+  note(u);
+  return u->store->plain ? probe(u, what, err) : MSG_OK;
+}
+
+int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err) {
+  int rc = take(store, store->operations, what, MSG_MONGO_WRITE_MS, out, err);
+  return rc == MSG_OK ? begin(out, what, err) : rc;
+}
+
+int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,
+                           msg_err *err) {
+  int rc = take(s->store, s->store->operations, what, s->write_timeout_ms, out, err);
+  out->bounded = rc == MSG_OK;
+  msg_mongo_bound(out);
+  return rc == MSG_OK ? begin(out, what, err) : rc;
+}
+
+int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_use *out,
+                          msg_err *err) {
+  return take(store, store->cursors, what, MSG_MONGO_WRITE_MS, out, err);
+}
+
+bool msg_mongo_take_spare(const msg_mongo_use *u, msg_mongo_use *out) {
+  mongoc_client_t *client = mongoc_client_pool_try_pop(u->pool);
+  if (!client)
+    return false;
+  msg_mongo_boundable_client(client);
+  mongoc_client_set_write_concern(client, mongoc_client_get_write_concern(u->client));
+  *out = (msg_mongo_use){.store = u->store,
+                         .pool = u->pool,
+                         .client = client,
+                         .until_ms = u->until_ms,
+                         .bounded = u->bounded};
+  return true;
+}
+
+void msg_mongo_bound(const msg_mongo_use *u) {
+  if (u->bounded)
+    msg_mongo_bound_client(u->client, u->until_ms);
+}
+
+void msg_mongo_give(msg_mongo_use *u) {
+  forget(u);
+  if (u->bounded)
+    msg_mongo_unbound_client(u->client);
+  if (u->client)
+    mongoc_client_pool_push(u->pool, u->client);
+  *u = (msg_mongo_use){0};
+}
+
+mongoc_collection_t *msg_mongo_collection(msg_mongo_use *u, const char *name) {
+  return mongoc_client_get_collection(u->client, u->store->db, name);
+}

@@ -1,0 +1,46 @@
+/* group.h - FIFO groups: of each the oldest message is the head, which alone may be claimed. */
+#ifndef MSG_MONGO_GROUP_H
+#define MSG_MONGO_GROUP_H
+
+#include "store/mongo/catalog/group_presence.h"
+#include "store/mongo/client/work.h"
+#include "store/mongo/format/query.h"
+
+typedef struct msg_mongo_groups {
+  struct msg_mongo_group {
+    char *topic, *group;
+    bool head; /* it has one, as far as was looked */
+  } * at;      /* sorted by topic, then group */
+  size_t n, cap;
+} msg_mongo_groups;
+
+/** Add one, if it is not there. Returns its place until the next is added; NULL: no memory. */
+struct msg_mongo_group *msg_mongo_groups_add(msg_mongo_groups *g, const char *topic,
+                                             const char *group);
+void msg_mongo_groups_clear(msg_mongo_groups *g);
+/** Add the group of a document, if it has one. */
+int msg_mongo_groups_add_of(msg_mongo_groups *g, const bson_t *doc, msg_err *err);
+/** Add the groups of the messages that match. */
+int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *filter,
+                          msg_mongo_groups *g, msg_err *err);
+
+/** Set `head` of the groups (at least one) in which a new message must begin as a follower: those
+ *  that have a head, or followers of which one is to be it; maybe others too. Promote them
+ *  after the insert. */
+int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err);
+/** Make the oldest waiting message of each group its head where it has none; sets `head` of the
+ *  others. One call if all have a head, else two and one for each 100 without. */
+int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                             msg_err *err);
+/** The groups of these messages, then as above. One call when none has a group. */
+int msg_mongo_groups_after(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *ids, size_t n,
+                           msg_err *err);
+/** Older messages came back to these groups: they go before a head that nobody holds. */
+int msg_mongo_groups_reorder(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                             msg_err *err);
+/** Heads that Java nodes have processed let their groups go on. *moved: how many. */
+int msg_mongo_groups_pass(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err);
+/** Groups that lost their head without anybody's doing: found and given one. */
+int msg_mongo_groups_repair(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+
+#endif

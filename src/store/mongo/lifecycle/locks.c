@@ -1,0 +1,123 @@
+#include "store/mongo/lifecycle/locks.h"
+
+#include <stdlib.h>
+
+#include "base/mem.h"
+#include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/format/query.h"
+
+#define LOCKS_MAX 10000
+
+static int note(void *arg, const bson_t *doc, msg_err *err) {
+  msg_mongo_locks *l = arg;
+  const char *owner = msg_mongo_get_text(doc, "lock_id");
+  struct msg_mongo_lock one = {.until_ms = msg_mongo_get_int(doc, "delete_at", MSG_NEVER)};
+  if (!msg_mongo_get_oid(doc, "_id", &one.id))
+    return MSG_OK;
+  one.owner = msg_strdup(owner ? owner : "");
+  if (!one.owner || msg_grow(&l->at, &l->cap, l->n + 1, sizeof *l->at) != MSG_OK) {
+    msg_free(one.owner);
+    return msg_err_nomem(err);
+  }
+  l->at[l->n++] = one;
+  return l->n < LOCKS_MAX ? MSG_OK : MSG_NOTFOUND;
+}
+
+int msg_mongo_locks_read(msg_mongo_use *u, const msg_mongo_places *places, const msg_oid *id,
+                         int64_t now_ms, msg_mongo_locks *out, msg_err *err) {
+  bson_t match = BSON_INITIALIZER, *sort = BCON_NEW("_id", BCON_INT32(1));
+  msg_mongo_pipe pipe;
+  if (id)
+    msg_mongo_append_oid(&match, "_id", id);
+  msg_mongo_append_alive(&match, now_ms);
+  msg_mongo_pipe_begin_locks(&pipe, places, &match);
+  msg_mongo_pipe_add(&pipe, "$sort", sort);
+  int rc = msg_mongo_pipe_each(&pipe, u, "look at locks", note, out, err);
+  bson_destroy(sort);
+  bson_destroy(&match);
+  return rc;
+}
+
+void msg_mongo_locks_clear(msg_mongo_locks *l) {
+  for (size_t i = 0; i < l->n; i++)
+    msg_free(l->at[i].owner);
+  msg_free(l->at);
+  *l = (msg_mongo_locks){0};
+}
+
+void msg_mongo_append_unlocked(bson_t *filter, const msg_mongo_locks *locks) {
+  if (locks->n == 0)
+    return;
+  bson_t in, array;
+  char key[16];
+  const char *k;
+  BSON_APPEND_DOCUMENT_BEGIN(filter, "_id", &in);
+  BSON_APPEND_ARRAY_BEGIN(&in, "$nin", &array);
+  for (size_t i = 0; i < locks->n; i++) {
+    bson_uint32_to_string((uint32_t)i, &k, key, sizeof key);
+    msg_mongo_append_oid(&array, k, &locks->at[i].id);
+  }
+  bson_append_array_end(&in, &array);
+  bson_append_document_end(filter, &in);
+}
+
+static int by_id(const void *key, const void *lock) {
+  return msg_oid_cmp(key, &((const struct msg_mongo_lock *)lock)->id);
+}
+
+int msg_mongo_locks_apply(const msg_mongo_locks *l, msg_message *m, msg_err *err) {
+  if (l->n == 0 || !m->exclusive || m->state == MSG_STATE_CLAIMED || m->state == MSG_STATE_DEAD)
+    return MSG_OK;
+  const struct msg_mongo_lock *lock = bsearch(&m->id, l->at, l->n, sizeof *l->at, by_id);
+  if (!lock)
+    return MSG_OK;
+  char *owner = msg_strdup(lock->owner);
+  if (!owner) {
+    msg_message_clear(m);
+    return msg_err_nomem(err);
+  }
+  msg_free(m->owner);
+  m->owner = owner;
+  m->until_ms = lock->until_ms;
+  m->state = MSG_STATE_CLAIMED;
+  return MSG_OK;
+}
+
+/* One by one: whose owner is done and has unlocked it meanwhile stays done, also where there are no
+ * transactions. */
+static int unlock(msg_mongo_txn *t, const char *what, const msg_mongo_ids *locked,
+                  msg_mongo_ids *freed, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < locked->n; i++) {
+    bson_t filter = BSON_INITIALIZER;
+    int64_t deleted = 0;
+    msg_mongo_append_oid(&filter, "_id", &locked->at[i]);
+    rc = msg_mongo_txn_delete(t, t->s->names.locks, what, &filter, &deleted, err);
+    if (deleted && msg_mongo_ids_add(freed, &locked->at[i]) != MSG_OK)
+      rc = msg_err_nomem(err);
+    bson_destroy(&filter);
+  }
+  return rc;
+}
+
+int msg_mongo_locks_free(msg_mongo_txn *t, const char *what, const msg_mongo_ids *ids,
+                         msg_mongo_ids *freed, msg_err *err) {
+  msg_mongo_ids locked = {0};
+  bson_t asked = BSON_INITIALIZER, those = BSON_INITIALIZER;
+  bson_t *requeue = BCON_NEW("$set", "{", "processed_by", "[", "]", "}");
+  freed->n = 0; /* of a run before */
+  msg_mongo_append_ids(&asked, "_id", "$in", ids->at, ids->n);
+  msg_mongo_append_alive(&asked, msg_mongo_now_ms(t->s->store));
+  int rc =
+      msg_mongo_txn_each(t, t->s->names.locks, what, &asked, NULL, msg_mongo_note_id, &locked, err);
+  if (rc == MSG_OK)
+    rc = unlock(t, what, &locked, freed, err);
+  msg_mongo_append_ids(&those, "_id", "$in", freed->at, freed->n);
+  if (rc == MSG_OK && freed->n)
+    rc = msg_mongo_txn_update(t, t->s->names.messages, what, &those, requeue, NULL, err);
+  msg_mongo_ids_clear(&locked);
+  bson_destroy(requeue);
+  bson_destroy(&those);
+  bson_destroy(&asked);
+  return rc;
+}
