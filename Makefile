@@ -13,7 +13,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build run test shell bench install uninstall format format-check clean help deps-run deps-test
+.PHONY: build run run-mongodb test shell bench install uninstall format format-check clean help deps-run deps-test
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -22,6 +22,11 @@ build: # the extension alone
 run: deps-run # build, then the demonstration
 	@$(MAKE) --no-print-directory build
 	@MSG_SO="$(MSG_SO)" SQLITE3="$(SQLITE3)" sql/examples/run.sh
+
+run-mongodb: deps-test # the same demonstration on a temporary MongoDB server
+	@$(CONFIGURE) -DMSG_TESTS=ON
+	@cmake --build "$(BUILD)" --target msg host_admin
+	@MSG_SO="$(MSG_SO)" MSG_BUILD="$(BUILD)" SQLITE3="$(SQLITE3)" sql/examples/run-mongodb.sh
 
 test: deps-test # build everything, run every test but those labelled LEAVE_OUT (a|b)
 	@$(CONFIGURE) -DMSG_TESTS=ON

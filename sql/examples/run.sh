@@ -1,12 +1,16 @@
 #!/usr/bin/env bash
 # run.sh: the main job on real input, through the sqlite3 shell, in a temp directory (`make run`).
 # MSG_SO: path of msg.so; SQLITE3: the shell; ISO_CODES: directory of Debian's iso-codes lists.
+# DEMO_TARGET: where the messages are kept; `local` (default), or an empty MongoDB database.
 # Exits non-zero when a count is wrong.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 msg_so=${MSG_SO:-$here/../../build/msg.so}
 sqlite3=${SQLITE3:-sqlite3}
 iso_codes=${ISO_CODES:-/usr/share/iso-codes/json}
+export MSG_TARGET=${DEMO_TARGET:-local}
+target=local
+[[ $MSG_TARGET == local ]] || target=env:MSG_TARGET # A connection string may hold a password.
 work=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
 db=$work/demo.db
@@ -73,12 +77,12 @@ INSERT INTO got SELECT :worker, id, value ->> 'name' FROM batch;
 SELECT msg_ack(json_group_array(json_object('id', id, 'token', token))) FROM batch;
 COMMIT;
 DROP TABLE batch;"
-show "worker 1, 2" "SELECT msg_open('local');"
+show "worker 1, 2" "SELECT msg_open('$target');"
 show "worker 1, 2" "$batch"
 rounds=$(((total + batch_size - 1) / batch_size))
 worker() { # enough rounds for one worker to do it all: what finds nothing costs next to nothing
   {
-    printf ".parameter set :worker %d\nSELECT msg_open('local') IS NULL;\n" "$1"
+    printf ".parameter set :worker %d\nSELECT msg_open('%s') IS NULL;\n" "$1" "$target"
     for ((i = 0; i < rounds; i++)); do printf '%s\n' "$batch"; done
   } | shell >"$work/worker$1.acks"
 }
@@ -103,11 +107,11 @@ answer="
 CREATE TEMP TABLE asked AS SELECT id, value FROM msg_await('country.name', 10000);
 SELECT msg_reply(id, (SELECT name FROM entry WHERE list = '3166-1' AND code = value)) FROM asked;
 DROP TABLE asked;"
-show atlas "SELECT msg_open('local', '{\"sender_id\":\"atlas\"}');"
+show atlas "SELECT msg_open('$target', '{\"sender_id\":\"atlas\"}');"
 show atlas "$answer"
 questions=(DEU JPN BRA XXX) # the last one has no name: the answer is NULL
 {
-  echo "SELECT msg_open('local', '{\"sender_id\":\"atlas\"}');"
+  echo "SELECT msg_open('$target', '{\"sender_id\":\"atlas\"}');"
   for _ in "${questions[@]}"; do printf '%s\n' "$answer"; done
   echo 'SELECT msg_close();'
 } | shell >"$work/atlas.out" & atlas=$!
@@ -132,7 +136,7 @@ check "dead letters" "$(value 'SELECT sum(dead) FROM msg_topics')" 1
 
 title "5. Look inside"
 run main "
-SELECT msg_open('local', '{\"sender_id\":\"inspector\"}');
+SELECT msg_open('$target', '{\"sender_id\":\"inspector\"}');
 SELECT * FROM msg_queues;
 SELECT * FROM msg_topics;
 SELECT * FROM msg_participants;
