@@ -2,21 +2,30 @@
 
 set(MSG_MONGODB_FILE ${PROJECT_BINARY_DIR}/mongodb.json) # says where the run's server is
 
-function(msg_test_properties name label)
-  set(timeout_s 120)
-  if(MSG_SANITIZE OR label STREQUAL faults)
-    set(timeout_s 300)
-  endif()
+# The labels that a test file gives itself in a comment such as "test-labels: slow". They are
+# explained in docs/development.md.
+function(msg_file_labels out source)
+  file(STRINGS ${source} line REGEX "^(#|/\\*) test-labels:" LIMIT_COUNT 1)
+  string(REGEX MATCHALL "[a-z-]+" labels "${line}")
+  list(POP_FRONT labels)
+  set(known slow sequential local-only one-layout slow-on-mongodb)
+  foreach(label IN LISTS labels)
+    if(NOT label IN_LIST known)
+      message(FATAL_ERROR "${source}: '${label}' is not a test label; use one of: ${known}")
+    endif()
+  endforeach()
+  set(${out} ${labels} PARENT_SCOPE)
+endfunction()
+
+# msg_test_properties(NAME LABEL...). The timeout only ends a test that hangs.
+function(msg_test_properties name)
   # libmongoc's counters in /dev/shm outlive who is killed; who gets its process id prints a warning.
-  set_tests_properties(${name} PROPERTIES LABELS "${label};${ARGN}" TIMEOUT ${timeout_s}
-    ENVIRONMENT "MSG_SO=$<TARGET_FILE:msg>;MSG_BUILD=${PROJECT_BINARY_DIR};MSG_SOURCE=${PROJECT_SOURCE_DIR};SQLITE3=${MSG_SQLITE3};PYTHONDONTWRITEBYTECODE=1;MONGOC_DISABLE_SHM=1")
-  if(label STREQUAL faults)
-    set_tests_properties(${name} PROPERTIES RUN_SERIAL ON)
-  endif()
-  # One thread's work, repeated for every allocation, I/O call or constraint: no race to find.
+  set(environment MONGOC_DISABLE_SHM=1 MSG_SO=$<TARGET_FILE:msg> MSG_BUILD=${PROJECT_BINARY_DIR}
+    MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONDONTWRITEBYTECODE=1
+    PYTHONPATH=${PROJECT_SOURCE_DIR}/tests/mongo)
+  set_tests_properties(${name} PROPERTIES LABELS "${ARGN}" TIMEOUT 900 ENVIRONMENT "${environment}")
   if(name MATCHES "\\.(local_oom|oom|io_faults|tables_pushdown)$")
-    set_property(TEST ${name} APPEND PROPERTY LABELS sequential)
-    set_tests_properties(${name} PROPERTIES COST 50 TIMEOUT 600) # long: begun early
+    set_property(TEST ${name} APPEND PROPERTY LABELS sequential slow)
   endif()
 endfunction()
 
@@ -27,41 +36,13 @@ function(msg_test_name out label source)
   set(${out} ${label}.${stem} PARENT_SCOPE)
 endfunction()
 
-# What needs MongoDB: everything in mongo/, and test_mongo* elsewhere. Dropped where there is no
-# adapter.
-set(MSG_MONGODB_SOURCE "/mongo/[^/]*$|/test_mongo[^/]*$")
-function(msg_drop_mongodb_tests label list)
-  if(MSG_HAVE_MONGODB)
-    return()
-  endif()
-  set(dropped ${${list}})
-  list(FILTER dropped INCLUDE REGEX ${MSG_MONGODB_SOURCE})
-  foreach(source IN LISTS dropped)
-    msg_test_name(name ${label} ${source})
-    set_property(GLOBAL APPEND PROPERTY MSG_MONGODB_TESTS ${name})
-  endforeach()
-  list(FILTER ${list} EXCLUDE REGEX ${MSG_MONGODB_SOURCE})
-  set(${list} ${${list}} PARENT_SCOPE)
-endfunction()
-
 # A server for the test: that of the run, which comes and goes with it. Skipped where there is none.
-function(msg_mongodb_properties name source)
-  if(NOT source MATCHES ${MSG_MONGODB_SOURCE})
-    return()
-  endif()
+function(msg_mongodb_properties name)
   set_property(TEST ${name} APPEND PROPERTY LABELS mongo)
   set_property(TEST ${name} APPEND PROPERTY ENVIRONMENT "MSG_MONGODB_FILE=${MSG_MONGODB_FILE}")
-  set_tests_properties(${name} PROPERTIES FIXTURES_REQUIRED mongod SKIP_RETURN_CODE 77 TIMEOUT 600)
-  if(name MATCHES "^mongo\\.outages$|_whole$") # minutes
-    set_tests_properties(${name} PROPERTIES RUN_SERIAL ON)
-    set_property(TEST ${name} APPEND PROPERTY LABELS slow)
-  endif()
-  # Once in a CI run is enough: the legs on other compilers and libraries leave it out.
-  if(name MATCHES "^(contract\\.mongo_|mongo\\.(dual_|multi_|layouts|limits|golden_layouts|faults|races|ambiguous|migrate))")
-    set_property(TEST ${name} APPEND PROPERTY LABELS once)
-  endif()
+  set_tests_properties(${name} PROPERTIES FIXTURES_REQUIRED mongod SKIP_RETURN_CODE 77)
   # The longest begin first, so that none is left to run alone at the end.
-  if(name MATCHES "^(contract\\.|mongo\\.(faults|races|ambiguous|migrate|layouts|registry))")
+  if(name MATCHES "^(contract\\.|mongo\\.(outages|faults|races|ambiguous|migrate|layouts|registry))")
     set_tests_properties(${name} PROPERTIES COST 100)
   else()
     set_tests_properties(${name} PROPERTIES COST 20)
@@ -69,43 +50,46 @@ function(msg_mongodb_properties name source)
   set_property(GLOBAL APPEND PROPERTY MSG_MONGODB_TESTS ${name})
 endfunction()
 
-# tests/FOLDER/test_STEM.py once more, with the messages in MongoDB: the test mongo.hosts_STEM, or
-# mongo.LAYOUT_STEM. SUFFIX: of the name; ARGS: which of its tests; ENVIRONMENT: more of it; SLOW:
-# labelled so.
-function(msg_add_layout_test layout folder stem)
-  cmake_parse_arguments(PARSE_ARGV 3 more "SLOW" "SUFFIX" "ARGS;ENVIRONMENT")
-  set(name mongo.${layout}_${stem}${more_SUFFIX})
-  if(layout STREQUAL standard)
-    set(name mongo.hosts_${stem})
-  endif()
-  add_test(NAME ${name} COMMAND ${MSG_PYTHON} ${CMAKE_CURRENT_SOURCE_DIR}/${folder}/test_${stem}.py
-    ${more_ARGS})
-  msg_test_properties(${name} mongo script)
-  msg_mongodb_properties(${name} /mongo/${stem})
-  set_property(TEST ${name} APPEND PROPERTY ENVIRONMENT MSG_TEST_STORE=mongodb
+# Runs SCRIPT again as the test mongo.NAME, with the messages in MongoDB in the given layout.
+# ARGS selects test cases; LABELS and ENVIRONMENT add to the defaults.
+function(msg_add_rerun name layout script)
+  cmake_parse_arguments(PARSE_ARGV 3 more "" "" "ARGS;ENVIRONMENT;LABELS")
+  cmake_path(ABSOLUTE_PATH script)
+  add_test(NAME mongo.${name} COMMAND ${MSG_PYTHON} ${script} ${more_ARGS})
+  msg_test_properties(mongo.${name} script ${more_LABELS})
+  msg_mongodb_properties(mongo.${name})
+  set_property(TEST mongo.${name} APPEND PROPERTY ENVIRONMENT MSG_TEST_STORE=mongodb
     MSG_TEST_LAYOUT=${layout} ${more_ENVIRONMENT})
-  if(more_SLOW)
-    set_property(TEST ${name} APPEND PROPERTY LABELS slow)
+endfunction()
+
+# tests/hosts/test_NAME.py on MongoDB: mongo.hosts_NAME, mongo.dual_NAME and mongo.multi_NAME.
+function(msg_add_host_reruns script)
+  string(REGEX REPLACE "^.*/test_(.*)\\.py$" "\\1" stem ${script})
+  msg_file_labels(labels ${script})
+  if(local-only IN_LIST labels)
+    return()
+  endif()
+  list(TRANSFORM labels REPLACE slow-on-mongodb slow)
+  msg_add_rerun(hosts_${stem} standard ${script} LABELS ${labels})
+  if(NOT one-layout IN_LIST labels)
+    msg_add_rerun(dual_${stem} dual ${script} LABELS slow)
+    msg_add_rerun(multi_${stem} multi ${script} LABELS slow)
   endif()
 endfunction()
 
-# Layouts beside standard: what they change runs always, in a short form where it is long; the rest
-# is slow.
-function(msg_add_layout_tests layout)
-  foreach(stem await batch claim order poison process regressions request transaction)
-    msg_add_layout_test(${layout} hosts ${stem})
-  endforeach()
-  foreach(stem bad_input broadcast_model files lessons registry tables time values waiting)
-    msg_add_layout_test(${layout} hosts ${stem} SLOW)
-  endforeach()
-  foreach(stem groups lag like_local)
-    msg_add_layout_test(${layout} mongo ${stem})
-  endforeach()
-  msg_add_layout_test(${layout} mongo races ENVIRONMENT MSG_RACE_N=200)
-  msg_add_layout_test(${layout} mongo faults ARGS Primary.test_kill_9 Dropped)
-  foreach(stem races faults outages)
-    msg_add_layout_test(${layout} mongo ${stem} SUFFIX _whole) # slow by its name
-  endforeach()
+# The tests of tests/mongo that depend on the layout. The longest have a short form for CI, and a
+# whole form that is labelled soak.
+function(msg_add_layout_reruns layout)
+  msg_add_rerun(${layout}_groups ${layout} mongo/behavior/test_groups.py LABELS slow)
+  msg_add_rerun(${layout}_like_local ${layout} mongo/behavior/test_like_local.py LABELS slow)
+  msg_add_rerun(${layout}_lag ${layout} mongo/faults/test_lag.py LABELS slow)
+  msg_add_rerun(${layout}_races ${layout} mongo/interop/test_races.py LABELS slow
+    ENVIRONMENT MSG_RACE_N=200)
+  msg_add_rerun(${layout}_faults ${layout} mongo/faults/test_faults.py LABELS slow
+    ARGS Primary.test_kill_9 Dropped)
+  msg_add_rerun(${layout}_races_whole ${layout} mongo/interop/test_races.py LABELS slow soak)
+  msg_add_rerun(${layout}_faults_whole ${layout} mongo/faults/test_faults.py LABELS slow soak)
+  msg_add_rerun(${layout}_outages_whole ${layout} mongo/faults/test_outages.py LABELS slow soak)
 endfunction()
 
 # Last: the fixture, and the test that says what did not run for want of a server or of the adapter.
@@ -118,7 +102,7 @@ function(msg_add_mongodb_fixture)
     add_test(NAME mongo.stop COMMAND ${mongod} fixture-stop ${file})
     msg_test_properties(mongo.start mongo)
     msg_test_properties(mongo.stop mongo)
-    set_tests_properties(mongo.start PROPERTIES FIXTURES_SETUP mongod TIMEOUT 600 COST 1000)
+    set_tests_properties(mongo.start PROPERTIES FIXTURES_SETUP mongod COST 1000)
     set_tests_properties(mongo.stop PROPERTIES FIXTURES_CLEANUP mongod)
   endif()
   get_property(tests GLOBAL PROPERTY MSG_MONGODB_TESTS)
@@ -151,28 +135,32 @@ function(msg_add_support)
   target_link_libraries(msg_test_support PUBLIC msg_core PkgConfig::CMOCKA)
 endfunction()
 
-# tests/LABEL/test_NAME.c: the test LABEL.NAME.
-function(msg_add_c_test label source)
+# A file test_NAME.c, .py or .sh below tests/LABEL is the test LABEL.NAME. It needs MongoDB if
+# LABEL or NAME begins with "mongo", and is left out of a build without that adapter.
+function(msg_add_test label source)
   msg_test_name(name ${label} ${source})
-  string(REPLACE . _ program test_${name})
-  msg_add_program(${program} tests/${label} ${source})
-  target_link_libraries(${program} PRIVATE msg_test_support)
-  add_test(NAME ${name} COMMAND ${program})
-  msg_test_properties(${name} ${label})
-  msg_mongodb_properties(${name} ${source})
-endfunction()
-
-# tests/LABEL/test_NAME.sh or .py: the test LABEL.NAME, also labelled script.
-function(msg_add_script_test label script)
-  msg_test_name(name ${label} ${script})
-  if(script MATCHES "\\.py$")
-    set(runner ${MSG_PYTHON})
-  else()
-    set(runner ${MSG_BASH})
+  msg_file_labels(labels ${source})
+  string(REGEX MATCH "^mongo|\\.mongo" needs_mongodb ${name})
+  if(needs_mongodb AND NOT MSG_HAVE_MONGODB)
+    set_property(GLOBAL APPEND PROPERTY MSG_MONGODB_TESTS ${name})
+    return()
   endif()
-  add_test(NAME ${name} COMMAND ${runner} ${script})
-  msg_test_properties(${name} ${label} script)
-  msg_mongodb_properties(${name} ${script})
+  if(source MATCHES "\\.c$")
+    string(REPLACE . _ command test_${name})
+    msg_add_program(${command} tests/${label} ${source})
+    target_link_libraries(${command} PRIVATE msg_test_support)
+  elseif(source MATCHES "\\.py$")
+    set(command ${MSG_PYTHON} ${source})
+    list(APPEND labels script)
+  else()
+    set(command ${MSG_BASH} ${source})
+    list(APPEND labels script)
+  endif()
+  add_test(NAME ${name} COMMAND ${command})
+  msg_test_properties(${name} ${label} ${labels})
+  if(needs_mongodb)
+    msg_mongodb_properties(${name})
+  endif()
 endfunction()
 
 # tests/fuzz/fuzz_NAME.c: BUILD/fuzz/fuzz_NAME; seeds, if any, are in tests/fuzz/corpus/NAME.

@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """The background thread is in nobody's way: with a rollback journal and no busy time-out, the host's own commits never
 meet it."""
+# test-labels: local-only
 import os
 import sqlite3
 import tempfile

@@ -1,6 +1,7 @@
 """Exclusive messages against a model, and the store's tables against each other after every step: states, owners,
 tokens, attempts; the order of claims; batches over several leases; groups; lanes; ends of leases and lives; an
 operator's verbs; transactions and savepoints undone. The seeds are fixed. And verbs that the host stops."""
+# test-labels: local-only
 import collections
 import copy
 import json

@@ -91,7 +91,7 @@ def kind(value):
 
 def golden(name):
     """A document of a real Morphium 6.3.6; its times moved to now."""
-    with open(os.path.join(HERE, "golden", name + ".json")) as f:
+    with open(os.path.join(HERE, "interop", "golden", name + ".json")) as f:
         document = json.load(f)
     if isinstance(document, dict) and "timestamp" in document:
         shift = now_ms() - mongod.plain(document["timestamp"])

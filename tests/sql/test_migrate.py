@@ -1,4 +1,4 @@
-"""Moving from one file to another by sql/migrate_*.sql; tests/mongo/test_migrate.py has the other pairs."""
+"""Moving from one file to another by sql/migrate_*.sql; tests/mongo/behavior/test_migrate.py has the other pairs."""
 import os
 import sys
 

@@ -23,7 +23,7 @@ import subprocess
 import sys
 import time
 
-from mongod_cluster import Admin, Cluster, CommandError, free_ports, plain  # noqa: F401
+from mongod_cluster import HERE, Admin, Cluster, CommandError, free_ports, plain  # noqa: F401
 from mongod_fetch import Unavailable, binary
 
 SKIPPED = 77
@@ -143,6 +143,8 @@ def available(path, tests):
 def run(cluster, command):
     with cluster:
         environment = dict(os.environ, MSG_TEST_MONGODB_URI=cluster.uri())
+        harness = os.path.join(os.path.dirname(HERE), "mongo")  # tests/mongo/*/ import it
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), harness]))
         return subprocess.run(command, env=environment).returncode
 
 

@@ -1,6 +1,7 @@
 """Exclusive messages raced for by processes of ours and simulated Java nodes: one owner each.
 MSG_RACE_N: messages a race (default 1000). Who is too far ahead waits for the last, so that
 everybody gets a share, however fast the others are."""
+# test-labels: slow
 import json
 import os
 import threading

@@ -1,5 +1,6 @@
 """Servers that are away for long while messages flow, and a reader that was. MSG_FAULT_STOPPED_S,
 MSG_FAULT_AWAY_S: for how long."""
+# test-labels: slow
 import os
 import signal
 import time

@@ -1,4 +1,5 @@
 """Moving to, from and within MongoDB by sql/migrate_*.sql: nothing lost, nothing twice."""
+# test-labels: slow
 import os
 import sys
 import unittest

@@ -1,6 +1,7 @@
 """A majority that is behind its primary: what is written is told by no stream and found by no look
 until it has it, and then nobody waits for it any longer.
 """
+# test-labels: slow
 import contextlib
 
 from harness import LAYOUT, OwnServer, Background, home, java_message, lane, main, oid, until

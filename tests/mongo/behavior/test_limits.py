@@ -1,4 +1,5 @@
 """Queues that are larger than what the server takes in one pipeline or one command."""
+# test-labels: slow
 import json
 import sqlite3
 

@@ -1,5 +1,6 @@
 """Three nodes, and what goes wrong with them while messages flow: each test prints its account.
 What takes longer is in test_outages.py."""
+# test-labels: slow
 import struct
 import time
 
