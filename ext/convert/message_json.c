@@ -1,7 +1,7 @@
-#include <math.h>
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/real.h"
 #include "base/str.h"
 #include "ext/convert/field.h"
 #include "ext/host/nested.h"
@@ -50,16 +50,24 @@ static int binary(const msg_value *blob, msg_value *out, msg_err *err) {
   return MSG_OK;
 }
 
+/* SQLite's own JSON functions would round the real to 15 digits. */
+static int exact_real(msg_value *v, msg_err *err) {
+  char *text = msg_strdup(msg_real_format(v->r).s);
+  if (!text)
+    return msg_err_nomem(err);
+  *v = json_text(text, strlen(text), true);
+  return MSG_OK;
+}
+
 /* What JSON has no form for, and booleans, which SQL has none for. */
 static int adapt(enum msg_field f, msg_value *v, msg_err *err) {
-  static char infinite[] = "9e999", negative[] = "-9e999", yes[] = "true", no[] = "false";
+  static char yes[] = "true", no[] = "false";
   if (f == MSG_FIELD_EXCLUSIVE)
     *v = v->i ? json_text(yes, sizeof yes - 1, false) : json_text(no, sizeof no - 1, false);
   else if (f == MSG_FIELD_VALUE && v->type == MSG_BLOB)
     return binary(v, v, err);
-  else if (f == MSG_FIELD_VALUE && v->type == MSG_REAL && isinf(v->r))
-    *v = v->r > 0 ? json_text(infinite, sizeof infinite - 1, false)
-                  : json_text(negative, sizeof negative - 1, false);
+  else if (f == MSG_FIELD_VALUE && v->type == MSG_REAL)
+    return exact_real(v, err);
   return MSG_OK;
 }
 
@@ -110,30 +118,45 @@ static int bind(sqlite3_stmt *stmt, int i, const msg_value *v) {
   }
 }
 
-static int run(sqlite3_context *ctx, sqlite3_stmt *stmt, const struct object *o, msg_err *err) {
+/* Return SQLite's result code: SQLITE_ROW on success. */
+static int run(sqlite3_stmt *stmt, const struct object *o) {
   int rc = SQLITE_OK;
   for (int i = 0; rc == SQLITE_OK && i < KEY_COUNT; i++)
     if (o->mask & (1u << i))
       rc = bind(stmt, i + 1, &o->v[i]);
-  if (rc == SQLITE_OK)
-    rc = sqlite3_step(stmt);
-  if (rc != SQLITE_ROW)
-    return msg_nested_fail(stmt, rc, "message as JSON", err);
-  sqlite3_result_value(ctx, sqlite3_column_value(stmt, 0));
-  sqlite3_result_subtype(ctx, 'J');
-  return MSG_OK;
+  return rc == SQLITE_OK ? sqlite3_step(stmt) : rc;
+}
+
+static int result_object(sqlite3_context *ctx, msg_connection *c, struct object *o, msg_err *err) {
+  sqlite3_stmt *stmt = msg_nested_shape(c, o->mask);
+  int rc = stmt ? MSG_OK : prepare(c, o, &stmt, err);
+  if (rc != MSG_OK)
+    return rc;
+  int step = run(stmt, o);
+  if (step == SQLITE_ERROR && o->v[VALUE_AT].json) {
+    /* A value can be marked as JSON and be malformed: json_array(9e999) is [Inf] in SQLite 3.40.
+     * The message is already taken, so deliver its value as a string. */
+    msg_nested_give(c, stmt);
+    o->v[VALUE_AT].json = false;
+    o->mask &= ~VALUE_IS_JSON;
+    return result_object(ctx, c, o, err);
+  }
+  if (step == SQLITE_ROW) {
+    sqlite3_result_value(ctx, sqlite3_column_value(stmt, 0));
+    sqlite3_result_subtype(ctx, 'J');
+  } else {
+    rc = msg_nested_fail(stmt, step, "message as JSON", err);
+  }
+  msg_nested_give(c, stmt);
+  return rc;
 }
 
 int msg_result_message(sqlite3_context *ctx, msg_connection *c, const msg_message *m, bool claimed,
                        msg_err *err) {
   struct object o = {0};
   int rc = collect(c, m, claimed, &o, err);
-  sqlite3_stmt *stmt = rc == MSG_OK ? msg_nested_shape(c, o.mask) : NULL;
-  if (rc == MSG_OK && !stmt)
-    rc = prepare(c, &o, &stmt, err);
   if (rc == MSG_OK)
-    rc = run(ctx, stmt, &o, err);
-  msg_nested_give(c, stmt);
+    rc = result_object(ctx, c, &o, err);
   for (int i = 0; i < KEY_COUNT; i++)
     msg_value_clear(&o.v[i]);
   return rc;

@@ -3,6 +3,7 @@
 #include <math.h>
 #include <string.h>
 
+#include "base/real.h"
 #include "ext/host/errors.h"
 
 #define JSON_SUBTYPE 'J'
@@ -23,30 +24,50 @@ static int prepare(sqlite3 *db, sqlite3_str *sql, sqlite3_stmt **out, msg_err *e
   return rc == SQLITE_OK ? MSG_OK : msg_sqlite_fail(db, rc, "payload", err);
 }
 
-/* WHERE comes first: json_extract would fail on text that is no JSON. */
+/* WHERE comes first: json_extract would fail on text that is no JSON. Each key has two
+ * columns: its value, and the digits of a real, which SQLite does not always round correctly. */
 int msg_payload_reader(sqlite3 *db, const msg_queue_def *def, sqlite3_stmt **out, msg_err *err) {
   sqlite3_str *sql = sqlite3_str_new(db);
   for (size_t i = 0; i < def->n; i++) {
-    sqlite3_str_appendf(sql, "%s json_extract(?1, '$.\"%q\"')", i ? "," : "SELECT",
-                        def->columns[i].name);
+    const char *name = def->columns[i].name;
+    sqlite3_str_appendf(sql, "%s json_extract(?1, '$.\"%q\"'),", i ? "," : "SELECT", name);
+    sqlite3_str_appendf(
+        sql, " CASE json_type(?1, '$.\"%q\"') WHEN 'real' THEN ?1 -> '$.\"%q\"' END", name, name);
   }
   sqlite3_str_appendall(sql, " WHERE json_valid(?1)");
   return prepare(db, sql, out, err);
 }
 
+static void result_real(sqlite3_context *ctx, const char *digits, enum msg_queue_type type) {
+  if (!digits) {
+    sqlite3_result_error_nomem(ctx);
+    return;
+  }
+  double r = msg_real_parse(digits, NULL);
+  if (type != MSG_QUEUE_REAL && type != MSG_QUEUE_ANY && is_whole(r))
+    sqlite3_result_int64(ctx, (sqlite3_int64)r);
+  else
+    sqlite3_result_double(ctx, r);
+}
+
 /* What a column of this type makes of a value when it is stored. */
 void msg_payload_result(sqlite3_context *ctx, sqlite3_stmt *row, int i, enum msg_queue_type type) {
-  int is = sqlite3_column_type(row, i);
+  int column = 2 * i;
+  if (type != MSG_QUEUE_TEXT && sqlite3_column_type(row, column + 1) == SQLITE_TEXT) {
+    result_real(ctx, (const char *)sqlite3_column_text(row, column + 1), type);
+    return;
+  }
+  int is = sqlite3_column_type(row, column);
   bool number = is == SQLITE_INTEGER || is == SQLITE_FLOAT;
   /* Of the row itself, not of a copy: a copy belongs to no connection, and numeric_type needs
    * one. */
-  sqlite3_value *v = sqlite3_column_value(row, i);
+  sqlite3_value *v = sqlite3_column_value(row, column);
   if (is == SQLITE_NULL || type == MSG_QUEUE_ANY || (type == MSG_QUEUE_TEXT && !number)) {
     sqlite3_result_value(ctx, v);
     return;
   }
   if (type == MSG_QUEUE_TEXT) {
-    sqlite3_result_text(ctx, (const char *)sqlite3_column_text(row, i), -1, SQLITE_TRANSIENT);
+    sqlite3_result_text(ctx, (const char *)sqlite3_column_text(row, column), -1, SQLITE_TRANSIENT);
     return;
   }
   is = sqlite3_value_numeric_type(v);
@@ -93,9 +114,19 @@ static void give_build(msg_payload_builder *b, sqlite3_stmt *stmt) {
   b->busy = false;
 }
 
-/* Likewise, on the way in. JSON keeps 15 digits of a real: longer text stays text. */
-static int bind_typed(sqlite3_stmt *stmt, int at, sqlite3_value *v, enum msg_queue_type type) {
+/* Bind a real as JSON text, because json_object would round it to 15 digits. */
+static int bind_real(sqlite3_stmt *stmt, int at, double r, bool *json) {
+  *json = true;
+  return sqlite3_bind_text(stmt, at, msg_real_format(r).s, -1, SQLITE_TRANSIENT);
+}
+
+/* Apply the column's type on the way in. Text of more than 15 bytes stays text, because a real may
+ * not hold all its digits. Sets *json if the bound text is a JSON number. */
+static int bind_typed(sqlite3_stmt *stmt, int at, sqlite3_value *v, enum msg_queue_type type,
+                      bool *json) {
   int is = sqlite3_value_type(v);
+  if (type == MSG_QUEUE_ANY && is == SQLITE_FLOAT)
+    return bind_real(stmt, at, sqlite3_value_double(v), json);
   if (type == MSG_QUEUE_TEXT && (is == SQLITE_INTEGER || is == SQLITE_FLOAT))
     return sqlite3_bind_text(stmt, at, (const char *)sqlite3_value_text(v), -1, SQLITE_TRANSIENT);
   if (type == MSG_QUEUE_TEXT || type == MSG_QUEUE_ANY ||
@@ -104,10 +135,10 @@ static int bind_typed(sqlite3_stmt *stmt, int at, sqlite3_value *v, enum msg_que
   is = sqlite3_value_numeric_type(v);
   double r = is == SQLITE_FLOAT || is == SQLITE_INTEGER ? sqlite3_value_double(v) : 0;
   if (type == MSG_QUEUE_REAL && is == SQLITE_INTEGER)
-    return sqlite3_bind_double(stmt, at, r);
+    return bind_real(stmt, at, r, json);
   if (type != MSG_QUEUE_REAL && is == SQLITE_FLOAT && is_whole(r))
     return sqlite3_bind_int64(stmt, at, (sqlite3_int64)r);
-  return sqlite3_bind_value(stmt, at, v);
+  return is == SQLITE_FLOAT ? bind_real(stmt, at, r, json) : sqlite3_bind_value(stmt, at, v);
 }
 
 static bool holds_nul(sqlite3_value *v) {
@@ -130,8 +161,8 @@ static int bind_payload(sqlite3 *db, const msg_queue_def *def, sqlite3_stmt *stm
                          "column %s holds a NUL character, at which SQLite cuts JSON text: send it "
                          "by msg_enqueue, as the whole value",
                          def->columns[i].name);
-    int json = sqlite3_value_subtype(payload[i]) == JSON_SUBTYPE;
-    int rc = bind_typed(stmt, 2 * i + 1, payload[i], def->columns[i].type);
+    bool json = sqlite3_value_subtype(payload[i]) == JSON_SUBTYPE;
+    int rc = bind_typed(stmt, 2 * i + 1, payload[i], def->columns[i].type, &json);
     if (rc == SQLITE_OK)
       rc = sqlite3_bind_int(stmt, 2 * i + 2, json);
     if (rc != SQLITE_OK)

@@ -7,10 +7,10 @@
 #include "ext/vtab/queue_def.h"
 #include "model/value.h"
 
-/** A statement with a column a key, for the payload as its one parameter; no row if that is no
+/** A statement with two columns a key, for the payload as its one parameter; no row if that is no
  *  JSON. Owns: *out is the caller's. */
 int msg_payload_reader(sqlite3 *db, const msg_queue_def *def, sqlite3_stmt **out, msg_err *err);
-/** Column i of the reader's row, as a column of this type would have stored it. */
+/** Key i of the reader's row, as a column of this type would have stored it. */
 void msg_payload_result(sqlite3_context *ctx, sqlite3_stmt *row, int i, enum msg_queue_type type);
 
 /* Zeroed: empty. */
