@@ -30,8 +30,8 @@ static void comes_back_as_it_went(void **state) {
       "{\"a\":[1,2.5,null,true,false]}",
       "{\"a\":{\"b\":{\"c\":[[],{},[[1]]]}}}",
       "[2147483647,2147483648,-2147483648,-2147483649,9223372036854775807]",
-      "[0.1,1.0,-0.0,1e+300,1.5e-07]",
-      "{\"jvm.heap.used\":1,\"$oid\":\"x\",\"$date\":5,\"\":2,\"a b\":3}",
+      "[0.1,1.0,-0.0,1e+300,1.5e-07,9e999,-9e999]",
+      "{\"jvm.heap.used\":1,\"$oid\":\"x\",\"$date\":5,\"a b\":3}",
       "[\"\",\"\\\"\\\\\\n\\t\\r\\b\\f\\u0001\",\"\xc3\xa4\xe2\x82\xac\xf0\x9f\x98\x80\"]",
       "{\"a\":1,\"a\":2}",
   };
@@ -48,7 +48,7 @@ static void is_minified(void **state) {
   static const char *const cases[][2] = {
       {" { \"a\" : [ 1 , 2 ] } ", "{\"a\":[1,2]}"},
       {"[\"\\u00e4\\ud83d\\ude00\\/\"]", "[\"\xc3\xa4\xf0\x9f\x98\x80/\"]"},
-      {"[\"\\ud800x\"]", "[\"\xef\xbf\xbdx\"]"}, /* half of a pair */
+      {"[0.10000000000000001,10000000000000000000]", "[0.1,1e+19]"},
       {"[1E2,9223372036854775808]", "[100.0,9.223372036854776e+18]"},
   };
   (void)state;
@@ -80,6 +80,12 @@ static void refuses_what_is_none(void **state) {
                                       "{a:1}",
                                       "[1]x",
                                       "{\"\\u0000\":1}",
+                                      "{\"\":1}",
+                                      "[\"\\ud800x\"]",
+                                      "[\"\xff\"]",
+                                      "[9223372036854775809]",
+                                      "[0.1234567890123456789]",
+                                      "[1e-999]",
                                       "[1.2.3]",
                                       "[-]"};
   (void)state;
@@ -116,9 +122,11 @@ static void shows_what_json_lacks(void **state) {
   bson_append_document_end(&doc, &sub);
   assert_true(bson_iter_init_find(&it, &doc, "v"));
   msg_mongo_json_value(&out, &it);
-  assert_string_equal(out.s, "{\"id\":{\"$oid\":\"6b0cb8c20b33fd37b35d4d64\"},"
-                             "\"at\":{\"$date\":1795995903122},\"bin\":{\"$binary\":\"AAEC\"},"
-                             "\"inf\":null,\"re\":null}");
+  assert_string_equal(out.s,
+                      "{\"id\":{\"$oid\":\"6b0cb8c20b33fd37b35d4d64\"},"
+                      "\"at\":{\"$date\":1795995903122},\"bin\":{\"$binary\":\"AAEC\"},"
+                      "\"inf\":9e999,"
+                      "\"re\":{\"$regularExpression\":{\"pattern\":\"x\",\"options\":\"\"}}}");
   msg_str_clear(&out);
   bson_destroy(&doc);
 }

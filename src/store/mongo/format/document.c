@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/real.h"
 #include "base/str.h"
 #include "model/topic.h"
 #include "store/mongo/format/document_json.h"
@@ -36,6 +37,13 @@ static int append_base64(bson_t *doc, const msg_value *v, msg_err *err) {
   return rc;
 }
 
+/* A whole real is stored without ".0": sq.type says that it is a real. */
+static void format_real(double r, char *out, size_t size) {
+  int n = snprintf(out, size, "%s", msg_real_format(r).s);
+  if (strcmp(out + n - 2, ".0") == 0)
+    out[n - 2] = '\0';
+}
+
 static int append_value(bson_t *doc, const msg_value *v, msg_err *err) {
   char number[40];
   if (v->type == MSG_TEXT || v->type == MSG_BLOB) {
@@ -54,7 +62,7 @@ static int append_value(bson_t *doc, const msg_value *v, msg_err *err) {
   if (v->type == MSG_INT)
     snprintf(number, sizeof number, "%lld", (long long)v->i);
   else
-    snprintf(number, sizeof number, "%.17g", v->r);
+    format_real(v->r, number, sizeof number);
   BSON_APPEND_UTF8(doc, "value", number);
   return MSG_OK;
 }

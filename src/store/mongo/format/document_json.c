@@ -1,11 +1,14 @@
 #include "store/mongo/format/document_json.h"
 
 #include <errno.h>
+#include <float.h>
 #include <math.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/real.h"
 
 #define DEPTH_MAX 80 /* the server takes 100 levels */
 
@@ -13,8 +16,25 @@
 
 struct reader {
   const char *at;
-  bool failed;
+  bool failed, nomem;
+  const char *problem; /* Why well-formed JSON was refused, or NULL. */
 };
+
+static void refuse(struct reader *r, const char *problem) {
+  if (!r->failed)
+    r->problem = problem;
+  r->failed = true;
+}
+
+/* BSON strings are UTF-8 and may hold NUL. */
+static bool is_bson_string(const char *s, size_t n) {
+  for (size_t i = 0, len; i < n; i += len) {
+    len = (unsigned char)s[i] < 0x80 ? 1 : msg_utf8_sequence(s + i, n - i);
+    if (len == 0)
+      return false;
+  }
+  return true;
+}
 
 static void skip_space(struct reader *r) {
   while (*r->at == ' ' || *r->at == '\t' || *r->at == '\n' || *r->at == '\r')
@@ -57,18 +77,18 @@ static void append_utf8(msg_str *s, unsigned c) {
   msg_str_appendn(s, b, n);
 }
 
-/* After the backslash and the 'u'. A surrogate alone becomes U+FFFD. */
+/* After the backslash and the 'u'. */
 static void read_unicode(struct reader *r, msg_str *out) {
   unsigned c = hex4(r);
   if (c >= 0xD800 && c < 0xDC00 && r->at[0] == '\\' && r->at[1] == 'u') {
-    struct reader ahead = {r->at + 2, false};
+    struct reader ahead = {.at = r->at + 2};
     unsigned low = hex4(&ahead);
     if (!ahead.failed && low >= 0xDC00 && low < 0xE000) {
       r->at = ahead.at;
       c = 0x10000 + ((c - 0xD800) << 10) + (low - 0xDC00);
     }
   }
-  append_utf8(out, c >= 0xD800 && c < 0xE000 ? 0xFFFD : c);
+  append_utf8(out, c);
 }
 
 static void read_escape(struct reader *r, msg_str *out) {
@@ -102,6 +122,38 @@ static void read_string(struct reader *r, msg_str *out) {
     }
   }
   r->at += !r->failed;
+  if (out->nomem)
+    r->failed = r->nomem = true;
+  else if (!is_bson_string(out->s, out->n))
+    refuse(r, "a string with an unpaired surrogate or invalid UTF-8");
+}
+
+/* Is `d` the number that the `n` bytes of `text` spell? A real of up to 17 digits is taken to mean
+ * the nearest double. An integer or a longer real must agree with the double in every digit. */
+static bool double_keeps(const char *text, size_t n, bool whole, double d) {
+  enum { DIGITS_MAX = 64 };
+  char digits[DIGITS_MAX], printed[2 * DIGITS_MAX];
+  int count = 0, significant = 0;
+  for (size_t i = 0; i < n && text[i] != 'e' && text[i] != 'E'; i++) {
+    if (text[i] < '0' || (text[i] == '0' && count == 0)) /* A sign, the point or a leading zero. */
+      continue;
+    if (count < DIGITS_MAX)
+      digits[count++] = text[i];
+    else if (text[i] != '0')
+      return false;
+    if (text[i] != '0')
+      significant = count;
+  }
+  if (d == 0)
+    return significant == 0;
+  if (!whole && significant <= DBL_DECIMAL_DIG)
+    return true;
+  snprintf(printed, sizeof printed, "%.*e", significant - 1, d);
+  int same = 0;
+  for (const char *p = printed; *p && same < significant; p++)
+    if (*p >= '0' && *p <= '9' && *p != digits[same++])
+      return false;
+  return same == significant;
 }
 
 static void read_number(struct reader *r, bson_t *doc, const char *key, int len) {
@@ -111,7 +163,7 @@ static void read_number(struct reader *r, bson_t *doc, const char *key, int len)
     r->failed = true;
     return;
   }
-  bool whole = strcspn(r->at, ".eE") >= n;
+  bool whole = strspn(r->at, "+-0123456789") == n;
   errno = 0;
   long long i = strtoll(r->at, &end, 10);
   if (whole && end == r->at + n && errno != ERANGE) {
@@ -120,8 +172,12 @@ static void read_number(struct reader *r, bson_t *doc, const char *key, int len)
     else
       bson_append_int64(doc, key, len, i);
   } else {
-    bson_append_double(doc, key, len, strtod(r->at, &end));
-    r->failed = r->failed || end != r->at + n;
+    double d = msg_real_parse(r->at, &end);
+    bson_append_double(doc, key, len, d);
+    if (end != r->at + n)
+      r->failed = true;
+    else if (!double_keeps(r->at, n, whole, d))
+      refuse(r, "a number that fits neither a 64-bit integer nor a double");
   }
   r->at += n;
 }
@@ -143,10 +199,13 @@ static void read_members(struct reader *r, bson_t *doc, int depth) {
     msg_str key = MSG_STR_INIT;
     skip_space(r);
     read_string(r, &key);
-    if (key.nomem || !take(r, ':') || (key.n && strlen(key.s) != key.n))
-      r->failed = true;
+    if (key.n == 0)
+      refuse(r, "an empty key"); /* libmongoc would refuse the whole batch for it. */
+    else if (strlen(key.s) != key.n)
+      refuse(r, "a key with a NUL character");
+    r->failed = r->failed || !take(r, ':');
     if (!r->failed)
-      read_value(r, doc, key.n ? key.s : "", (int)key.n, depth);
+      read_value(r, doc, key.s, (int)key.n, depth);
     msg_str_clear(&key);
   } while (!r->failed && take(r, ','));
   r->failed = r->failed || !take(r, '}');
@@ -168,7 +227,6 @@ static void read_elements(struct reader *r, bson_t *array, int depth) {
 static void read_text(struct reader *r, bson_t *doc, const char *key, int len) {
   msg_str s = MSG_STR_INIT;
   read_string(r, &s);
-  r->failed = r->failed || s.nomem;
   if (!r->failed)
     bson_append_utf8(doc, key, len, s.n ? s.s : "", (int)s.n);
   msg_str_clear(&s);
@@ -189,7 +247,7 @@ static void read_value(struct reader *r, bson_t *doc, const char *key, int len, 
   bson_t child;
   skip_space(r);
   if (depth > DEPTH_MAX) {
-    r->failed = true;
+    refuse(r, "more than 80 levels of nesting");
   } else if (*r->at == '{') {
     r->at++;
     bson_append_document_begin(doc, key, len, &child);
@@ -208,12 +266,19 @@ static void read_value(struct reader *r, bson_t *doc, const char *key, int len, 
 }
 
 int msg_mongo_json_append(bson_t *doc, const char *key, const char *text, msg_err *err) {
-  struct reader r = {text, false};
+  struct reader r = {.at = text};
   skip_space(&r);
   r.failed = *r.at != '{' && *r.at != '[';
   if (!r.failed)
     read_value(&r, doc, key, -1, 0);
   skip_space(&r);
+  if (r.nomem)
+    return msg_err_nomem(err);
+  if (r.problem)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s has %s, which MongoDB cannot keep: change it, or send this JSON as the "
+                       "value: %s",
+                       strcmp(key, "map_value") == 0 ? "map" : key, r.problem, msg_show(text).s);
   if (r.failed || *r.at)
     return msg_err_set(err, MSG_INVALID, "%s is no JSON object or array that MongoDB can keep: %s",
                        key, msg_show(text).s);
@@ -222,13 +287,17 @@ int msg_mongo_json_append(bson_t *doc, const char *key, const char *text, msg_er
 
 /* ---- BSON to text ---- */
 
+/* A byte that is not UTF-8 becomes U+FFFD. */
 static void write_string(msg_str *out, const char *s, size_t n) {
   size_t from = 0;
   msg_str_append(out, "\"");
   for (size_t i = 0; i < n; i++) {
     unsigned char c = (unsigned char)s[i];
-    if (c >= 0x20 && c != '"' && c != '\\')
+    size_t len = c < 0x80 ? 1 : msg_utf8_sequence(s + i, n - i);
+    if (len > 0 && c >= 0x20 && c != '"' && c != '\\') {
+      i += len - 1;
       continue;
+    }
     msg_str_appendn(out, s + from, i - from);
     from = i + 1;
     static const char letters[] = "btn?fr"; /* 8 to 13 */
@@ -237,94 +306,139 @@ static void write_string(msg_str *out, const char *s, size_t n) {
     else if (c >= 8 && c <= 13 && c != 11)
       msg_str_appendf(out, "\\%c", letters[c - 8]);
     else
-      msg_str_appendf(out, "\\u%04x", c);
+      msg_str_appendf(out, "\\u%04x", len ? c : 0xFFFDU);
   }
   msg_str_appendn(out, s + from, n - from);
   msg_str_append(out, "\"");
 }
 
-/* The shortest text that reads back as the same double, and as a double. */
-static void write_double(msg_str *out, double d) {
-  char text[40];
-  if (!isfinite(d)) {
-    msg_str_append(out, "null");
-    return;
-  }
-  for (int digits = 15; digits <= 17; digits++) {
-    snprintf(text, sizeof text, "%.*g", digits, d);
-    if (strtod(text, NULL) == d)
-      break;
-  }
-  msg_str_append(out, text);
-  if (!strpbrk(text, ".e"))
-    msg_str_append(out, ".0");
+/* Append `prefix` as it is, then `s` as a JSON string. */
+static void write_member(msg_str *out, const char *prefix, const char *s, size_t n) {
+  msg_str_append(out, prefix);
+  write_string(out, s ? s : "", n);
 }
 
-static void write_children(msg_str *out, const bson_iter_t *parent, bool keys) {
-  bson_iter_t it;
-  bool first = true;
+static void write_double(msg_str *out, double d) {
+  msg_real_text text = msg_real_format(d);
+  msg_str_append(out, isnan(d) ? "{\"$numberDouble\":\"NaN\"}" : text.s);
+}
+
+/* `it` is NULL for a document that cannot be read. */
+static void write_children(msg_str *out, bson_iter_t *it, bool keys) {
   msg_str_append(out, keys ? "{" : "[");
-  if (bson_iter_recurse(parent, &it)) {
-    while (bson_iter_next(&it)) {
-      msg_str_append(out, first ? "" : ",");
-      first = false;
-      if (keys) {
-        write_string(out, bson_iter_key(&it), strlen(bson_iter_key(&it)));
-        msg_str_append(out, ":");
-      }
-      msg_mongo_json_value(out, &it);
+  for (bool first = true; it && bson_iter_next(it); first = false) {
+    msg_str_append(out, first ? "" : ",");
+    if (keys) {
+      write_string(out, bson_iter_key(it), strlen(bson_iter_key(it)));
+      msg_str_append(out, ":");
     }
+    msg_mongo_json_value(out, it);
   }
   msg_str_append(out, keys ? "}" : "]");
 }
 
-static void write_binary(msg_str *out, const bson_iter_t *it) {
-  uint32_t n;
-  const uint8_t *bytes;
-  bson_iter_binary(it, NULL, &n, &bytes);
+static void write_binary(msg_str *out, const void *bytes, size_t n, bson_subtype_t subtype) {
   msg_str_append(out, "{\"$binary\":\"");
   msg_str_append_base64(out, bytes, n);
+  if (subtype != BSON_SUBTYPE_BINARY)
+    msg_str_appendf(out, "\",\"$type\":\"%02x", (unsigned)subtype);
   msg_str_append(out, "\"}");
 }
 
-/* What JSON has no word for. */
-static void write_other(msg_str *out, const bson_iter_t *it) {
+static void write_decimal(msg_str *out, const bson_iter_t *it) {
   char text[BSON_DECIMAL128_STRING];
   bson_decimal128_t decimal;
+  bson_iter_decimal128(it, &decimal);
+  bson_decimal128_to_string(&decimal, text);
+  if (strpbrk(text, "NI")) /* NaN or Infinity */
+    msg_str_appendf(out, "{\"$numberDecimal\":\"%s\"}", text);
+  else
+    msg_str_append(out, text);
+}
+
+/* Write a type that JSON lacks as an object of Extended JSON. */
+static void write_tagged(msg_str *out, const bson_iter_t *it) {
+  char hex[25];
+  const char *s, *options;
+  const uint8_t *scope;
+  const bson_oid_t *oid;
+  uint32_t n, scope_bytes, seconds, increment;
+  bson_iter_t child;
+  msg_str_append(out, "{");
   switch (bson_iter_type(it)) {
   case BSON_TYPE_OID:
-    bson_oid_to_string(bson_iter_oid(it), text);
-    msg_str_appendf(out, "{\"$oid\":\"%s\"}", text);
+    bson_oid_to_string(bson_iter_oid(it), hex);
+    msg_str_appendf(out, "\"$oid\":\"%s\"", hex);
     break;
   case BSON_TYPE_DATE_TIME:
-    msg_str_appendf(out, "{\"$date\":%lld}", (long long)bson_iter_date_time(it));
+    msg_str_appendf(out, "\"$date\":%lld", (long long)bson_iter_date_time(it));
     break;
-  case BSON_TYPE_BINARY: write_binary(out, it); break;
-  case BSON_TYPE_DECIMAL128:
-    bson_iter_decimal128(it, &decimal);
-    bson_decimal128_to_string(&decimal, text);
-    msg_str_append(out, text);
+  case BSON_TYPE_TIMESTAMP:
+    bson_iter_timestamp(it, &seconds, &increment);
+    msg_str_appendf(out, "\"$timestamp\":{\"t\":%u,\"i\":%u}", seconds, increment);
     break;
-  default: msg_str_append(out, "null"); break;
+  case BSON_TYPE_REGEX:
+    s = bson_iter_regex(it, &options);
+    write_member(out, "\"$regularExpression\":{\"pattern\":", s, strlen(s));
+    write_member(out, ",\"options\":", options, strlen(options));
+    msg_str_append(out, "}");
+    break;
+  case BSON_TYPE_SYMBOL:
+    s = bson_iter_symbol(it, &n);
+    write_member(out, "\"$symbol\":", s, n);
+    break;
+  case BSON_TYPE_CODE:
+    s = bson_iter_code(it, &n);
+    write_member(out, "\"$code\":", s, n);
+    break;
+  case BSON_TYPE_CODEWSCOPE:
+    s = bson_iter_codewscope(it, &n, &scope_bytes, &scope);
+    write_member(out, "\"$code\":", s, n);
+    msg_str_append(out, ",\"$scope\":");
+    write_children(out, bson_iter_init_from_data(&child, scope, scope_bytes) ? &child : NULL, true);
+    break;
+  case BSON_TYPE_DBPOINTER:
+    bson_iter_dbpointer(it, &n, &s, &oid);
+    bson_oid_to_string(oid, hex);
+    write_member(out, "\"$dbPointer\":{\"$ref\":", s, n);
+    msg_str_appendf(out, ",\"$id\":{\"$oid\":\"%s\"}}", hex);
+    break;
+  case BSON_TYPE_MINKEY: msg_str_append(out, "\"$minKey\":1"); break;
+  case BSON_TYPE_MAXKEY: msg_str_append(out, "\"$maxKey\":1"); break;
+  default: msg_str_append(out, "\"$undefined\":true"); break;
   }
+  msg_str_append(out, "}");
 }
 
 void msg_mongo_json_value(msg_str *out, const bson_iter_t *it) {
   uint32_t n;
   const char *s;
+  const uint8_t *bytes;
+  bson_subtype_t subtype;
+  bson_iter_t child;
   switch (bson_iter_type(it)) {
   case BSON_TYPE_UTF8:
     s = bson_iter_utf8(it, &n);
-    write_string(out, s, n);
+    if (is_bson_string(s, n))
+      write_string(out, s, n);
+    else
+      write_binary(out, s, n, BSON_SUBTYPE_BINARY);
     break;
-  case BSON_TYPE_DOCUMENT: write_children(out, it, true); break;
-  case BSON_TYPE_ARRAY: write_children(out, it, false); break;
+  case BSON_TYPE_BINARY:
+    bson_iter_binary(it, &subtype, &n, &bytes);
+    write_binary(out, bytes, n, subtype);
+    break;
+  case BSON_TYPE_DOCUMENT:
+  case BSON_TYPE_ARRAY:
+    write_children(out, bson_iter_recurse(it, &child) ? &child : NULL,
+                   BSON_ITER_HOLDS_DOCUMENT(it));
+    break;
+  case BSON_TYPE_DECIMAL128: write_decimal(out, it); break;
   case BSON_TYPE_BOOL: msg_str_append(out, bson_iter_bool(it) ? "true" : "false"); break;
   case BSON_TYPE_INT32: msg_str_appendf(out, "%d", (int)bson_iter_int32(it)); break;
   case BSON_TYPE_INT64: msg_str_appendf(out, "%lld", (long long)bson_iter_int64(it)); break;
   case BSON_TYPE_DOUBLE: write_double(out, bson_iter_double(it)); break;
-  case BSON_TYPE_NULL:
-  case BSON_TYPE_UNDEFINED: msg_str_append(out, "null"); break;
-  default: write_other(out, it); break;
+  case BSON_TYPE_NULL: msg_str_append(out, "null"); break;
+  default: write_tagged(out, it); break;
   }
 }

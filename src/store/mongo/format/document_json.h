@@ -9,11 +9,13 @@
 
 /** Append the object or array in `text` (valid JSON of SQLite's making) to doc under `key`.
  *  Integers become int32 where they fit, else int64; others doubles.
- *  Errors: MSG_INVALID not an object or array, malformed, nested too deep, or a key with NUL. */
+ *  Errors: MSG_INVALID if the text is no object or array, or BSON cannot hold it unchanged (the
+ *  error says why); MSG_NOMEM. */
 int msg_mongo_json_append(bson_t *doc, const char *key, const char *text, msg_err *err);
 
 /** Append the value under the iterator as minified JSON. ObjectIds, dates, binary and the like come
- *  in MongoDB's extended JSON ({"$oid": "..."}); a date is {"$date": ms}. */
+ *  in MongoDB's extended JSON ({"$oid": "..."}); a date is {"$date": ms}. The result is valid
+ *  JSON and valid UTF-8 for every BSON value. */
 void msg_mongo_json_value(msg_str *out, const bson_iter_t *it);
 
 #endif

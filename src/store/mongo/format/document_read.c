@@ -1,10 +1,12 @@
 /* document_read.c - a document, whoever wrote it, as a message: int32, int64 and double alike;
  * null, missing and empty alike; `name` where there is no `topic`. See document.h. */
+#include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "base/real.h"
 #include "base/str.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/document_json.h"
@@ -69,7 +71,7 @@ static bool copy_text(const bson_iter_t *it, char **out) {
 
 static bool copy_json(const bson_iter_t *it, char **out) {
   msg_str s = MSG_STR_INIT;
-  if (BSON_ITER_HOLDS_NULL(it))
+  if (BSON_ITER_HOLDS_NULL(it) || BSON_ITER_HOLDS_UNDEFINED(it))
     return true;
   msg_mongo_json_value(&s, it);
   msg_free(*out);
@@ -139,19 +141,32 @@ static bool own_bytes(msg_value *v, enum msg_type type, const char *s, size_t n,
   return true;
 }
 
+/* Return false if the text is no number of that type: another client may have edited it. */
+static bool read_number(const char *s, size_t n, const char *type, msg_value *v) {
+  char *end = NULL, copy[40];
+  msg_value number = {0};
+  if (n == 0 || n >= sizeof copy)
+    return false;
+  memcpy(copy, s, n + 1);
+  if (strcmp(type, "integer") == 0) {
+    number = msg_value_int(strtoll(copy, &end, 10));
+  } else if (strcmp(type, "real") == 0) {
+    char *comma = strchr(copy, ','); /* Older senders wrote their locale's decimal comma. */
+    if (comma)
+      *comma = '.';
+    number = (msg_value){.type = MSG_REAL, .r = msg_real_parse(copy, &end)};
+  }
+  if (end != copy + n)
+    return false;
+  *v = number;
+  return true;
+}
+
 static bool read_text_value(const bson_iter_t *it, const char *type, msg_value *v) {
   uint32_t n;
   const char *s = bson_iter_utf8(it, &n);
-  if (type && strcmp(type, "integer") == 0) {
-    v->type = MSG_INT;
-    v->i = strtoll(s, NULL, 10);
+  if (type && read_number(s, n, type, v))
     return true;
-  }
-  if (type && strcmp(type, "real") == 0) {
-    v->type = MSG_REAL;
-    v->r = strtod(s, NULL);
-    return true;
-  }
   if (type && strcmp(type, "blob") == 0)
     return own_bytes(v, MSG_BLOB, s, n, true);
   v->json = type && strcmp(type, "json") == 0;
@@ -181,6 +196,8 @@ static bool read_value(const bson_iter_t *it, const char *type, msg_value *v) {
     v->i = int_at(it, 0);
     return true;
   case BSON_TYPE_DOUBLE:
+    if (isnan(bson_iter_double(it))) /* SQLite would turn NaN into NULL. */
+      return read_json_value(it, v);
     v->type = MSG_REAL;
     v->r = bson_iter_double(it);
     return true;
@@ -325,7 +342,7 @@ static bool read_field(const char *key, const bson_iter_t *it, msg_message *m) {
   if (strcmp(key, "topic") == 0 || (strcmp(key, "name") == 0 && !m->topic))
     ok = copy_text(it, &m->topic);
   else if (strcmp(key, "msg") == 0)
-    ok = copy_text(it, &m->msg);
+    ok = BSON_ITER_HOLDS_UTF8(it) ? copy_text(it, &m->msg) : copy_json(it, &m->msg);
   else if (strcmp(key, "sender") == 0)
     ok = copy_text(it, &m->sender);
   else if (strcmp(key, "sender_host") == 0)
