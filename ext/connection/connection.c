@@ -140,7 +140,8 @@ static void leave(msg_opened *o) {
 void msg_connection_drop_kept(msg_connection *c) {
   msg_nested_release(c);
   for (msg_opened *o = c->nodes; o; o = o->next)
-    o->session->ops->session_release(o->session);
+    if (o->session->ops->transaction.session_release)
+      o->session->ops->transaction.session_release(o->session);
 }
 
 void msg_connection_release(msg_connection *c) {

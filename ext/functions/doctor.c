@@ -147,9 +147,9 @@ static int tell_store(struct examination *x, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_connection_call(x->c, x->o, MSG_CALL_READ, &call, err);
   if (rc == MSG_OK)
-    rc = call.session->ops->describe(call.session, x->fn, x->arg, err);
+    rc = call.session->ops->admin.describe(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
-    rc = call.session->ops->topics(call.session, tell_vain, x, err);
+    rc = call.session->ops->admin.topics(call.session, tell_vain, x, err);
   if (rc == MSG_OK)
     rc = tell_missed(x);
   return rc;

@@ -137,7 +137,7 @@ static int sweep(msg_invocation *in, const msg_pattern *pattern, bool purge, msg
     rc = msg_opened_actor(o, &settings, &actor, err);
   if (rc != MSG_OK)
     return rc;
-  sweep_fn verb = purge ? call.session->ops->purge : call.session->ops->redrive;
+  sweep_fn verb = purge ? call.session->ops->admin.purge : call.session->ops->admin.redrive;
   rc = verb(call.session, &actor, pattern, &count, err);
   msg_settings_clear(&settings);
   if (rc != MSG_OK)

@@ -148,7 +148,7 @@ static int look(struct looking *l, msg_err *err) {
   if (rc != MSG_OK)
     msg_err_nomem(err);
   else
-    rc = s->ops->find(s, &f, &find, err);
+    rc = s->ops->admin.find(s, &f, &find, err);
   msg_filter_clear(&f);
   if (rc != MSG_OK)
     return rc;
@@ -192,7 +192,7 @@ static int settle(msg_session *base, const msg_actor *actor, const msg_settle *h
   return rc;
 }
 
-static const struct msg_store_ops OPS = {.put = put, .settle = settle};
+static const struct msg_session_ops OPS = {.put = put, .settle = settle};
 
 msg_session *msg_batch_session(msg_connection *c, msg_opened *o) {
   if (!o->writes) {

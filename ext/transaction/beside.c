@@ -32,7 +32,7 @@ static bool step(msg_session *s, int rc, const msg_err *err) {
   return step(s, rc, e) ? target(s)->ops->verb(target(s), __VA_ARGS__, e) : rc
 
 static int lock(msg_session *s, msg_err *err) {
-  return target(s)->ops->lock(target(s), err);
+  return target(s)->ops->transaction.lock(target(s), err);
 }
 
 static int put(msg_session *s, const msg_actor *a, msg_put *items, size_t n, msg_err *err) {
@@ -41,11 +41,11 @@ static int put(msg_session *s, const msg_actor *a, msg_put *items, size_t n, msg
 
 static int listen(msg_session *s, const msg_actor *a, const char *pattern, bool catch_up,
                   msg_err *err) {
-  STEPPING(listen, a, pattern, catch_up);
+  STEPPING(membership.listen, a, pattern, catch_up);
 }
 
 static int unlisten(msg_session *s, const msg_actor *a, const char *pattern, msg_err *err) {
-  STEPPING(unlisten, a, pattern);
+  STEPPING(membership.unlisten, a, pattern);
 }
 
 static int seen(msg_session *s, const msg_actor *a, const msg_list *list, bool *won, msg_err *err) {
@@ -64,39 +64,39 @@ static int settle(msg_session *s, const msg_actor *a, const msg_settle *how, msg
 
 static int update(msg_session *s, const msg_actor *a, const msg_oid *id, const msg_update *u,
                   msg_err *err) {
-  STEPPING(update, a, id, u);
+  STEPPING(admin.update, a, id, u);
 }
 
 static int remove_message(msg_session *s, const msg_actor *a, const msg_oid *id, msg_err *err) {
-  STEPPING(remove, a, id);
+  STEPPING(admin.remove, a, id);
 }
 
 static int purge(msg_session *s, const msg_actor *a, const msg_pattern *p, int64_t *count,
                  msg_err *err) {
-  STEPPING(purge, a, p, count);
+  STEPPING(admin.purge, a, p, count);
 }
 
 static int redrive(msg_session *s, const msg_actor *a, const msg_pattern *p, int64_t *count,
                    msg_err *err) {
-  STEPPING(redrive, a, p, count);
+  STEPPING(admin.redrive, a, p, count);
 }
 
 static int presence_put(msg_session *s, const msg_participant *p, msg_err *err) {
-  STEPPING(presence_put, p);
+  STEPPING(membership.presence_put, p);
 }
 
 static int presence_withdraw(msg_session *s, const char *node, bool only_dead, msg_err *err) {
-  STEPPING(presence_withdraw, node, only_dead);
+  STEPPING(membership.presence_withdraw, node, only_dead);
 }
 
 static int lane_drop(msg_session *s, const char *lane, msg_err *err) {
-  STEPPING(lane_drop, lane);
+  STEPPING(membership.lane_drop, lane);
 }
 
 /* --- reading: wherever the session stands -------------------------------------------------- */
 
 static int find(msg_session *s, const msg_filter *f, msg_find **out, msg_err *err) {
-  return target(s)->ops->find(target(s), f, out, err);
+  return target(s)->ops->admin.find(target(s), f, out, err);
 }
 
 static int get(msg_session *s, const msg_oid *id, msg_message *out, msg_err *err) {
@@ -104,7 +104,7 @@ static int get(msg_session *s, const msg_oid *id, msg_message *out, msg_err *err
 }
 
 static int listeners(msg_session *s, msg_listener_fn fn, void *arg, msg_err *err) {
-  return target(s)->ops->listeners(target(s), fn, arg, err);
+  return target(s)->ops->membership.listeners(target(s), fn, arg, err);
 }
 
 static int unseen(msg_session *s, const msg_actor *a, const msg_unseen *u, msg_list *out,
@@ -118,19 +118,19 @@ static int claimable(msg_session *s, const msg_actor *a, const msg_claim *c, boo
 }
 
 static int topics(msg_session *s, msg_count_fn fn, void *arg, msg_err *err) {
-  return target(s)->ops->topics(target(s), fn, arg, err);
+  return target(s)->ops->admin.topics(target(s), fn, arg, err);
 }
 
 static int queues(msg_session *s, msg_count_fn fn, void *arg, msg_err *err) {
-  return target(s)->ops->queues(target(s), fn, arg, err);
+  return target(s)->ops->admin.queues(target(s), fn, arg, err);
 }
 
 static int presence_list(msg_session *s, msg_participant_fn fn, void *arg, msg_err *err) {
-  return target(s)->ops->presence_list(target(s), fn, arg, err);
+  return target(s)->ops->membership.presence_list(target(s), fn, arg, err);
 }
 
 static int lanes(msg_session *s, msg_lane_fn fn, void *arg, msg_err *err) {
-  return target(s)->ops->lanes(target(s), fn, arg, err);
+  return target(s)->ops->membership.lanes(target(s), fn, arg, err);
 }
 
 static int deadline(msg_session *s, int64_t *at_ms, msg_err *err) {
@@ -138,36 +138,36 @@ static int deadline(msg_session *s, int64_t *at_ms, msg_err *err) {
 }
 
 static int describe(msg_session *s, msg_describe_fn fn, void *arg, msg_err *err) {
-  return target(s)->ops->describe(target(s), fn, arg, err);
+  return target(s)->ops->admin.describe(target(s), fn, arg, err);
 }
 
 /* Opened, released and closed as the sessions behind it; what find gives is theirs, too. */
-static const struct msg_store_ops OPS = {
-    .lock = lock,
+static const struct msg_session_ops OPS = {
     .put = put,
-    .find = find,
     .get = get,
-    .listen = listen,
-    .unlisten = unlisten,
-    .listeners = listeners,
     .unseen = unseen,
     .seen = seen,
     .claim = claim,
     .claimable = claimable,
     .settle = settle,
-    .update = update,
-    .remove = remove_message,
-    .purge = purge,
-    .redrive = redrive,
-    .topics = topics,
-    .queues = queues,
-    .presence_put = presence_put,
-    .presence_list = presence_list,
-    .presence_withdraw = presence_withdraw,
-    .lanes = lanes,
-    .lane_drop = lane_drop,
     .deadline = deadline,
-    .describe = describe,
+    .transaction.lock = lock,
+    .membership.listen = listen,
+    .membership.unlisten = unlisten,
+    .membership.listeners = listeners,
+    .membership.presence_put = presence_put,
+    .membership.presence_list = presence_list,
+    .membership.presence_withdraw = presence_withdraw,
+    .membership.lanes = lanes,
+    .membership.lane_drop = lane_drop,
+    .admin.find = find,
+    .admin.update = update,
+    .admin.remove = remove_message,
+    .admin.purge = purge,
+    .admin.redrive = redrive,
+    .admin.topics = topics,
+    .admin.queues = queues,
+    .admin.describe = describe,
 };
 
 msg_session *msg_beside_session(msg_connection *c, msg_opened *o) {

@@ -212,7 +212,8 @@ static void warn(const char *text) {
 
 static void pass_warnings(msg_opened *o) {
   char text[256];
-  while (o->session->ops->warning && o->session->ops->warning(o->session, text, sizeof text))
+  while (o->session->ops->admin.warning &&
+         o->session->ops->admin.warning(o->session, text, sizeof text))
     warn(text);
 }
 

@@ -89,7 +89,7 @@ typedef int (*unit_verb)(msg_session *, const msg_actor *, msg_unit *, msg_err *
 
 static int unit_run(struct unit *n, bool undo, msg_err *err) {
   msg_session *s = n->o->session;
-  unit_verb verb = undo ? s->ops->undo : s->ops->apply;
+  unit_verb verb = undo ? s->ops->transaction.undo : s->ops->transaction.apply;
   msg_settings settings;
   msg_actor actor;
   int rc = msg_opened_actor(n->o, &settings, &actor, err);

@@ -88,7 +88,7 @@ int msg_browse_start(msg_browse *b, msg_opened *o, msg_call *call, const msg_fil
   remember((msg_browse_table *)b->base.pVtab, o);
   if (f->none)
     return MSG_OK;
-  int rc = call->session->ops->find(call->session, f, &b->find, err);
+  int rc = call->session->ops->admin.find(call->session, f, &b->find, err);
   if (rc != MSG_OK)
     return rc;
   b->opened = o;
@@ -131,7 +131,7 @@ int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
   msg_settings_init(&settings);
   rc = msg_opened_actor(target.opened, &settings, &actor, err);
   if (rc == MSG_OK)
-    rc = target.call.session->ops->remove(target.call.session, &actor, &target.m.id, err);
+    rc = target.call.session->ops->admin.remove(target.call.session, &actor, &target.m.id, err);
   if (rc == MSG_OK)
     msg_node_doubt(target.opened->node);
   msg_settings_clear(&settings);

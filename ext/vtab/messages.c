@@ -205,7 +205,7 @@ static int change(msg_browse_table *t, sqlite3_value **argv, msg_err *err) {
   if (rc == MSG_OK && !sqlite3_value_nochange(seen_by))
     rc = msg_marks_add(t->table.c, &target, &actor, seen_by, err);
   if (rc == MSG_OK && (u.has_priority || u.has_deliver_at || u.has_ttl))
-    rc = target.call.session->ops->update(target.call.session, &actor, &target.m.id, &u, err);
+    rc = target.call.session->ops->admin.update(target.call.session, &actor, &target.m.id, &u, err);
   if (rc == MSG_OK)
     msg_node_doubt(target.opened->node);
   msg_settings_clear(&settings);

@@ -75,13 +75,13 @@ static int add_topic(void *arg, const msg_count *count) {
 static int load_queues(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   int rc = begin(t, rows, &r, err);
-  return rc == MSG_OK ? r.call.session->ops->queues(r.call.session, add_queue, &r, err) : rc;
+  return rc == MSG_OK ? r.call.session->ops->admin.queues(r.call.session, add_queue, &r, err) : rc;
 }
 
 static int load_topics(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   int rc = begin(t, rows, &r, err);
-  return rc == MSG_OK ? r.call.session->ops->topics(r.call.session, add_topic, &r, err) : rc;
+  return rc == MSG_OK ? r.call.session->ops->admin.topics(r.call.session, add_topic, &r, err) : rc;
 }
 
 /* --- msg_locks ----------------------------------------------------------------------------- */
@@ -111,7 +111,7 @@ static int load_locks(msg_table *t, msg_rows *rows, msg_err *err) {
   msg_filter_init(&f);
   f.states = 1u << MSG_STATE_CLAIMED;
   f.bare = true;
-  rc = r.call.session->ops->find(r.call.session, &f, &find, err);
+  rc = r.call.session->ops->admin.find(r.call.session, &f, &find, err);
   msg_filter_clear(&f);
   if (rc != MSG_OK)
     return rc;
@@ -157,7 +157,8 @@ static int add_participant(void *arg, const msg_participant *p) {
 static int load_participants(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   int rc = begin(t, rows, &r, err);
-  return rc == MSG_OK ? r.call.session->ops->presence_list(r.call.session, add_participant, &r, err)
+  return rc == MSG_OK ? r.call.session->ops->membership.presence_list(r.call.session,
+                                                                      add_participant, &r, err)
                       : rc;
 }
 
@@ -165,7 +166,9 @@ static int withdraw_participant(msg_table *t, const char *key, msg_err *err) {
   msg_opened *o;
   msg_call call;
   int rc = begin_write(t, &o, &call, err);
-  return rc == MSG_OK ? call.session->ops->presence_withdraw(call.session, key, true, err) : rc;
+  return rc == MSG_OK
+             ? call.session->ops->membership.presence_withdraw(call.session, key, true, err)
+             : rc;
 }
 
 /* --- msg_lanes ----------------------------------------------------------------------------- */
@@ -188,14 +191,15 @@ static int add_lane(void *arg, const msg_lane *lane) {
 static int load_lanes(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   int rc = begin(t, rows, &r, err);
-  return rc == MSG_OK ? r.call.session->ops->lanes(r.call.session, add_lane, &r, err) : rc;
+  return rc == MSG_OK ? r.call.session->ops->membership.lanes(r.call.session, add_lane, &r, err)
+                      : rc;
 }
 
 static int drop_lane(msg_table *t, const char *key, msg_err *err) {
   msg_opened *o;
   msg_call call;
   int rc = begin_write(t, &o, &call, err);
-  return rc == MSG_OK ? call.session->ops->lane_drop(call.session, key, err) : rc;
+  return rc == MSG_OK ? call.session->ops->membership.lane_drop(call.session, key, err) : rc;
 }
 
 /* --- msg_listeners ------------------------------------------------------------------------- */
@@ -247,7 +251,7 @@ static int add_listener(void *arg, const msg_listener *listener) {
 static int find_locals(msg_table *t, msg_session *session, struct locals *l, msg_err *err) {
   for (msg_opened *o = msg_connection_next(t->c, NULL); o; o = msg_connection_next(t->c, o))
     add_local(l, msg_node_id(o->node));
-  int rc = session->ops->presence_list(session, add_if_local, l, err);
+  int rc = session->ops->membership.presence_list(session, add_if_local, l, err);
   return l->names.nomem ? msg_err_nomem(err) : rc;
 }
 
@@ -259,10 +263,10 @@ static int load_listeners(msg_table *t, msg_rows *rows, msg_err *err) {
   if (rc == MSG_OK)
     rc = find_locals(t, r.call.session, &locals, err);
   if (rc == MSG_OK)
-    rc = r.call.session->ops->listeners(r.call.session, add_listener, &l, err);
+    rc = r.call.session->ops->membership.listeners(r.call.session, add_listener, &l, err);
   l.here = false;
   if (rc == MSG_OK)
-    rc = r.call.session->ops->listeners(r.call.session, add_listener, &l, err);
+    rc = r.call.session->ops->membership.listeners(r.call.session, add_listener, &l, err);
   msg_rows_clear(&locals.names);
   return rc;
 }

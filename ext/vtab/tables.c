@@ -78,8 +78,8 @@ int msg_table_begin_on(msg_table *t, const char *node) {
   msg_aside_yield(t->c);
   if (rc == MSG_OK)
     rc = msg_connection_rights(t->c, o, &err);
-  if (rc == MSG_OK && o->session->ops->lock)
-    rc = o->session->ops->lock(o->session, &err);
+  if (rc == MSG_OK && o->session->ops->transaction.lock)
+    rc = o->session->ops->transaction.lock(o->session, &err);
   if (rc == MSG_OK || rc == MSG_READONLY || rc == MSG_AUTH)
     return SQLITE_OK; /* what cannot be written is the write's own to report */
   err.rc = rc;
@@ -142,7 +142,7 @@ static int find_by(msg_session *session, sqlite3_int64 rowid, const msg_oid *id,
   filter_for(&f, rowid, by_seq);
   if (id && msg_filter_add_id(&f, id) != MSG_OK)
     return msg_err_nomem(err);
-  int found = 0, rc = session->ops->find(session, &f, &find, err);
+  int found = 0, rc = session->ops->admin.find(session, &f, &find, err);
   msg_filter_clear(&f);
   if (rc != MSG_OK)
     return rc;

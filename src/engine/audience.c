@@ -49,7 +49,7 @@ static bool note_locked(msg_whom *list, size_t n, size_t *next, const struct che
 /* A store that has to ask others is not asked again for a while. */
 static bool is_granted(const struct checking *c) {
   msg_node *node = c->u->node;
-  if (!c->session->ops->ask_listeners)
+  if (!c->session->ops->membership.ask_listeners)
     return false;
   msg_mutex_lock(node->mtx);
   const msg_whom *known = find_locked(node->audience.reached, MSG_REACHED_MAX, c->name, c->topic);
@@ -68,7 +68,7 @@ static void note_reached(const struct checking *c) {
     msg_free(missed->name);
     missed->name = NULL;
   }
-  if (c->session->ops->ask_listeners)
+  if (c->session->ops->membership.ask_listeners)
     note_locked(a->reached, MSG_REACHED_MAX, &a->reached_next, c, msg_clock_mono_ms() + for_ms);
   msg_mutex_unlock(node->mtx);
 }
@@ -124,8 +124,9 @@ static int note_participant(void *arg, const msg_participant *row) {
 }
 
 static int look(struct checking *c, msg_err *err) {
-  int rc = c->topic ? MSG_STORE(c->u, c->session, listeners, note_listener, c, err)
-                    : MSG_STORE(c->u, c->session, presence_list, note_participant, c, err);
+  int rc = c->topic
+               ? MSG_STORE(c->u, c->session, membership.listeners, note_listener, c, err)
+               : MSG_STORE(c->u, c->session, membership.presence_list, note_participant, c, err);
   return rc == MSG_EXISTS ? MSG_OK : rc;
 }
 
@@ -152,11 +153,13 @@ static int ask(struct checking *c, msg_err *err) {
   msg_oid id = msg_oid_new();
   size_t silent = 0;
   int64_t end_ms = msg_clock_mono_ms() + patience_ms(&c->u->policy->settings);
-  int rc = MSG_STORE(c->u, c->session, ask_listeners, &c->u->actor, &id, true, &silent, err);
+  int rc =
+      MSG_STORE(c->u, c->session, membership.ask_listeners, &c->u->actor, &id, true, &silent, err);
   while (rc == MSG_OK && !c->reached && silent > 0 && msg_clock_mono_ms() < end_ms) {
     rc = pause(c, err);
     if (rc == MSG_OK)
-      rc = MSG_STORE(c->u, c->session, ask_listeners, &c->u->actor, &id, false, &silent, err);
+      rc = MSG_STORE(c->u, c->session, membership.ask_listeners, &c->u->actor, &id, false, &silent,
+                     err);
     if (rc == MSG_OK)
       rc = look(c, err);
   }
@@ -206,7 +209,7 @@ static int check(struct checking *c, const char *name, bool topic, const char *h
   if (is_granted(c))
     return MSG_OK;
   int rc = look(c, err);
-  if (rc == MSG_OK && !c->reached && c->session->ops->ask_listeners)
+  if (rc == MSG_OK && !c->reached && c->session->ops->membership.ask_listeners)
     rc = ask(c, err);
   if (rc != MSG_OK)
     return rc;
@@ -242,7 +245,8 @@ int msg_audience_check(msg_use *u, const msg_call *call, msg_session *session,
     return MSG_OK;
   if (session == call->writes)
     c.session = call->session;
-  int rc = c.session->ops->lock ? c.session->ops->lock(c.session, err) : MSG_OK;
+  int rc =
+      c.session->ops->transaction.lock ? c.session->ops->transaction.lock(c.session, err) : MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     c.m = &messages[i];
     rc = check_message(&c, s, err);

@@ -133,13 +133,12 @@ static void follow_split(msg_watch *watch, msg_watch *lanes, msg_cursor *c, msg_
 }
 
 static int open_watch(msg_cursor *c, msg_watch **watch, msg_watch **lanes, msg_err *err) {
-  const struct msg_store_ops *ops = c->store->ops;
-  int rc = ops->watch_open(c->store, &c->settings, watch, err);
-  if (rc != MSG_OK || !ops->watch_split)
+  int rc = c->store->ops->watch_open(c->store, &c->settings, watch, err);
+  if (rc != MSG_OK || !(*watch)->ops->watch_split)
     return rc;
-  rc = ops->watch_split(*watch, lanes, err);
+  rc = (*watch)->ops->watch_split(*watch, lanes, err);
   if (rc != MSG_OK)
-    ops->watch_close(*watch);
+    (*watch)->ops->watch_close(*watch);
   return rc;
 }
 

@@ -21,7 +21,7 @@ int msg_node_announce(msg_node *node, msg_call *call, msg_err *err) {
       .started_at_ms = node->opened_at_ms,
       .last_seen_ms = msg_clock_now_ms(),
   };
-  rc = MSG_STORE(&u, msg_call_looks(call), presence_put, &me, err);
+  rc = MSG_STORE(&u, msg_call_looks(call), membership.presence_put, &me, err);
   if (rc == MSG_OK && (node->store->ops->caps(node->store) & MSG_CAP_TEND))
     msg_cursor_rouse(node->cursor, &u.policy->settings, msg_follow);
   msg_use_end(&u);
@@ -34,6 +34,6 @@ int msg_node_withdraw(msg_node *node, msg_call *call, msg_err *err) {
     return rc;
   msg_cursor_leaves(node->cursor);
   msg_node_count(node, MSG_STAT_STORE_CALLS, 1);
-  rc = call->session->ops->presence_withdraw(call->session, node->id, false, err);
+  rc = call->session->ops->membership.presence_withdraw(call->session, node->id, false, err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }

@@ -63,7 +63,7 @@ void msg_node_forget(msg_node *node) {
 }
 
 static int listen(msg_use *u, msg_call *call, const char *pattern, bool catch_up, msg_err *err) {
-  int rc = MSG_STORE(u, msg_call_looks(call), listen, &u->actor, pattern, catch_up, err);
+  int rc = MSG_STORE(u, msg_call_looks(call), membership.listen, &u->actor, pattern, catch_up, err);
   if (rc == MSG_OK || rc == MSG_EXISTS)
     remember_listen(u->node, pattern);
   return rc;
@@ -99,7 +99,7 @@ int msg_node_unlisten(msg_node *node, msg_call *call, const char *pattern, msg_e
   int rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
-  rc = MSG_STORE(&u, call->session, unlisten, &u.actor, pattern, err);
+  rc = MSG_STORE(&u, call->session, membership.unlisten, &u.actor, pattern, err);
   if (rc == MSG_OK || rc == MSG_NOTFOUND)
     forget_listen(node, pattern);
   msg_use_end(&u);

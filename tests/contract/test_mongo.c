@@ -4,7 +4,7 @@
 #include <sqlite3.h>
 #include <unistd.h>
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 #include "store/mongo/open.h"
 #include "support/contract.h"
 #include "support/mongod.h"

@@ -13,7 +13,7 @@
 typedef struct scene {
   rig r;
   peer n, other;
-  struct msg_store_ops ops; /* of n's session: one that asks */
+  struct msg_session_ops ops; /* of n's session: one that asks */
 } scene;
 
 static scene the;
@@ -64,7 +64,7 @@ static void open_scene(const char *topics, const char *recipients) {
 /* The store asks, and silent ones are to answer. */
 static void let_it_ask(int silent) {
   the.ops = *the.n.session->ops;
-  the.ops.ask_listeners = ask;
+  the.ops.membership.ask_listeners = ask;
   the.n.session->ops = &the.ops;
   silent_at_first = silent;
   asked = 0;

@@ -23,6 +23,8 @@ static struct {
 } ledger;
 
 static const struct msg_store_ops OPS;
+static const struct msg_session_ops SESSION_OPS;
+static const struct msg_find_ops FIND_OPS;
 static msg_store the_store = {&OPS};
 
 static void note(const char *fmt, const char *text) {
@@ -50,7 +52,8 @@ static int open_session(msg_store *store, msg_host *host, const char *queue,
   *out = msg_zalloc(sizeof **out);
   if (!*out)
     return msg_err_nomem(err);
-  (*out)->ops = store->ops;
+  (void)store;
+  (*out)->ops = &SESSION_OPS;
   return MSG_OK;
 }
 
@@ -134,7 +137,8 @@ static int find(msg_session *s, const msg_filter *f, msg_find **out, msg_err *er
   if (!found)
     return msg_err_nomem(err);
   msg_oid_parse(CLAIMED, &id);
-  found->base.ops = s->ops;
+  (void)s;
+  found->base.ops = &FIND_OPS;
   found->given = true;
   for (size_t i = 0; i < f->id_count; i++)
     found->given = found->given && msg_oid_cmp(&f->ids[i], &id) != 0;
@@ -209,26 +213,32 @@ static int withdraw(msg_session *s, const char *node, bool only_dead, msg_err *e
   return MSG_OK;
 }
 
+static const struct msg_find_ops FIND_OPS = {
+    .find_next = find_next,
+    .find_close = find_close,
+};
+
+static const struct msg_session_ops SESSION_OPS = {
+    .session_close = close_session,
+    .put = put,
+    .unseen = unseen,
+    .seen = seen,
+    .claim = claim,
+    .settle = settle,
+    .transaction.session_release = release_session,
+    .transaction.apply = apply,
+    .transaction.undo = undo,
+    .membership.listen = listen,
+    .membership.presence_put = announce,
+    .membership.presence_withdraw = withdraw,
+    .admin.find = find,
+};
+
 static const struct msg_store_ops OPS = {
     .store_close = close_store,
     .caps = caps,
     .place = place,
     .session_open = open_session,
-    .session_close = close_session,
-    .session_release = release_session,
-    .put = put,
-    .find = find,
-    .find_next = find_next,
-    .find_close = find_close,
-    .claim = claim,
-    .settle = settle,
-    .listen = listen,
-    .unseen = unseen,
-    .seen = seen,
-    .apply = apply,
-    .undo = undo,
-    .presence_put = announce,
-    .presence_withdraw = withdraw,
 };
 
 static int open_ledger(msg_connection *c, const char *target, const msg_settings *settings,

@@ -168,7 +168,7 @@ bool contract_settle(contract *k, const char *node, enum msg_settle_verb verb, c
 
 void contract_listen(contract *k, const char *node, const char *pattern, bool catch_up) {
   msg_actor actor = contract_actor(k, node);
-  OK(k->s->ops->listen(k->s, &actor, pattern, catch_up, &k->err));
+  OK(k->s->ops->membership.listen(k->s, &actor, pattern, catch_up, &k->err));
 }
 
 void contract_unseen(contract *k, const char *node, const char *pattern, size_t max,
@@ -229,14 +229,14 @@ int64_t contract_count(contract *k) {
   msg_message m;
   int64_t n = 0;
   msg_filter_init(&f);
-  OK(k->s->ops->find(k->s, &f, &find, &k->err));
+  OK(k->s->ops->admin.find(k->s, &f, &find, &k->err));
   int rc;
-  while ((rc = k->s->ops->find_next(find, &m, &k->err)) == MSG_OK) {
+  while ((rc = find->ops->find_next(find, &m, &k->err)) == MSG_OK) {
     msg_message_clear(&m);
     n++;
   }
   assert_int_equal(rc, MSG_NOTFOUND);
-  k->s->ops->find_close(find);
+  find->ops->find_close(find);
   msg_filter_clear(&f);
   return n;
 }

@@ -5,19 +5,19 @@
 
 static int update_rc(contract *k, const msg_oid *id, const msg_update *u) {
   msg_actor actor = contract_actor(k, "operator");
-  return k->s->ops->update(k->s, &actor, id, u, &k->err);
+  return k->s->ops->admin.update(k->s, &actor, id, u, &k->err);
 }
 
 static int remove_rc(contract *k, const msg_oid *id) {
   msg_actor actor = contract_actor(k, "operator");
-  return k->s->ops->remove(k->s, &actor, id, &k->err);
+  return k->s->ops->admin.remove(k->s, &actor, id, &k->err);
 }
 
 static int64_t purge(contract *k, const char *pattern) {
   int64_t n = -1;
   msg_pattern *p = contract_pattern(pattern);
   msg_actor actor = contract_actor(k, "operator");
-  OK(k->s->ops->purge(k->s, &actor, p, &n, &k->err));
+  OK(k->s->ops->admin.purge(k->s, &actor, p, &n, &k->err));
   msg_pattern_free(p);
   return n;
 }
@@ -26,7 +26,7 @@ static int64_t redrive(contract *k, const char *pattern) {
   int64_t n = -1;
   msg_pattern *p = contract_pattern(pattern);
   msg_actor actor = contract_actor(k, "operator");
-  OK(k->s->ops->redrive(k->s, &actor, p, &n, &k->err));
+  OK(k->s->ops->admin.redrive(k->s, &actor, p, &n, &k->err));
   msg_pattern_free(p);
   return n;
 }

@@ -32,12 +32,12 @@ static void announce(contract *k, msg_session *s, const char *node, const char *
                        .automatic = false,
                        .started_at_ms = 1,
                        .last_seen_ms = 1};
-  OK(s->ops->presence_put(s, &p, &k->err));
+  OK(s->ops->membership.presence_put(s, &p, &k->err));
 }
 
 static void topics_are(contract *k, const char *want) {
   struct table t = {.text = ""};
-  OK(k->s->ops->topics(k->s, note, &t, &k->err));
+  OK(k->s->ops->admin.topics(k->s, note, &t, &k->err));
   assert_string_equal(t.text, want);
 }
 
@@ -92,7 +92,7 @@ static void topics_know_the_oldest(void **state) {
   PUT(.topic = "t", .exclusive = true);
   contract_pass(k, 5000);
   PUT(.topic = "t", .exclusive = true);
-  OK(k->s->ops->topics(k->s, note, &t, &k->err));
+  OK(k->s->ops->admin.topics(k->s, note, &t, &k->err));
   assert_true(t.oldest_ms >= before_ms && t.oldest_ms < before_ms + 4000);
 }
 
@@ -115,7 +115,7 @@ static void queues_count(void **state) {
   contract *k = *state;
   struct table t = {.text = ""};
   msg_session *other = contract_session(k, "other"), *third = contract_session(k, "third");
-  OK(k->s->ops->queues(k->s, note, &t, &k->err));
+  OK(k->s->ops->admin.queues(k->s, note, &t, &k->err));
   assert_string_equal(t.text, "");
   PUT(.topic = "t", .exclusive = true);
   PUT(.topic = "u", .exclusive = true);
@@ -125,7 +125,7 @@ static void queues_count(void **state) {
   announce(k, third, "b", msg_process_self());
   contract_listen(k, "a", "t", false);
   contract_listen(k, "a", "x", false);
-  OK(other->ops->queues(other, note, &t, &k->err));
+  OK(other->ops->admin.queues(other, note, &t, &k->err));
   assert_string_equal(
       t.text,
       "msg: depth 3 ready 3 delayed 0 claimed 0 blocked 0 dead 0 broadcasts 1 listeners 1\n"
@@ -172,11 +172,11 @@ static int note_fact(void *arg, const char *item, const char *value, const char 
 static void describe_gives_facts(void **state) {
   contract *k = *state;
   int n = 0;
-  OK(k->s->ops->describe(k->s, note_fact, &n, &k->err));
+  OK(k->s->ops->admin.describe(k->s, note_fact, &n, &k->err));
   assert_true(n > 0);
   n = 0;
   PUT(.topic = "t");
-  OK(k->s->ops->describe(k->s, note_fact, &n, &k->err));
+  OK(k->s->ops->admin.describe(k->s, note_fact, &n, &k->err));
   assert_true(n > 0);
 }
 

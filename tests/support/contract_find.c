@@ -7,10 +7,10 @@
 static void find_all(contract *k, const msg_filter *f, msg_list *out) {
   msg_find *find = NULL;
   int rc;
-  OK(k->s->ops->find(k->s, f, &find, &k->err));
+  OK(k->s->ops->admin.find(k->s, f, &find, &k->err));
   for (;;) {
     msg_message m;
-    rc = k->s->ops->find_next(find, &m, &k->err);
+    rc = find->ops->find_next(find, &m, &k->err);
     if (rc != MSG_OK)
       break;
     msg_message *to = msg_list_add(out);
@@ -19,8 +19,8 @@ static void find_all(contract *k, const msg_filter *f, msg_list *out) {
   }
   assert_int_equal(rc, MSG_NOTFOUND);
   msg_message m;
-  assert_int_equal(k->s->ops->find_next(find, &m, &k->err), MSG_NOTFOUND); /* and stays there */
-  k->s->ops->find_close(find);
+  assert_int_equal(find->ops->find_next(find, &m, &k->err), MSG_NOTFOUND); /* and stays there */
+  find->ops->find_close(find);
 }
 
 /* ---- a store with everything in it ---- */
@@ -297,12 +297,12 @@ static void find_closed_early(void **state) {
   msg_message m;
   fill(k);
   msg_filter_init(&f);
-  OK(k->s->ops->find(k->s, &f, &find, &k->err));
-  k->s->ops->find_close(find);
-  OK(k->s->ops->find(k->s, &f, &find, &k->err));
-  OK(k->s->ops->find_next(find, &m, &k->err));
+  OK(k->s->ops->admin.find(k->s, &f, &find, &k->err));
+  find->ops->find_close(find);
+  OK(k->s->ops->admin.find(k->s, &f, &find, &k->err));
+  OK(find->ops->find_next(find, &m, &k->err));
   msg_message_clear(&m);
-  k->s->ops->find_close(find);
+  find->ops->find_close(find);
   PUT(.topic = "t");
 }
 
@@ -315,14 +315,14 @@ static void find_two_at_once(void **state) {
   PUT(.topic = "t", .text = "2");
   msg_filter_init(&f);
   assert_int_equal(msg_filter_add_id(&f, &id), MSG_OK);
-  OK(k->s->ops->find(k->s, &f, &one, &k->err));
-  OK(k->s->ops->find(k->s, &f, &two, &k->err));
-  OK(k->s->ops->find_next(one, &a, &k->err));
-  OK(k->s->ops->find_next(two, &b, &k->err));
+  OK(k->s->ops->admin.find(k->s, &f, &one, &k->err));
+  OK(k->s->ops->admin.find(k->s, &f, &two, &k->err));
+  OK(one->ops->find_next(one, &a, &k->err));
+  OK(two->ops->find_next(two, &b, &k->err));
   assert_true(same_id(&a, &b));
-  k->s->ops->find_close(one);
-  assert_int_equal(k->s->ops->find_next(two, &a, &k->err), MSG_NOTFOUND);
-  k->s->ops->find_close(two);
+  one->ops->find_close(one);
+  assert_int_equal(two->ops->find_next(two, &a, &k->err), MSG_NOTFOUND);
+  two->ops->find_close(two);
   msg_message_clear(&a);
   msg_message_clear(&b);
   msg_filter_clear(&f);

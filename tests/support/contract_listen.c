@@ -6,12 +6,12 @@
 
 static int listen_rc(contract *k, const char *node, const char *pattern, bool catch_up) {
   msg_actor actor = contract_actor(k, node);
-  return k->s->ops->listen(k->s, &actor, pattern, catch_up, &k->err);
+  return k->s->ops->membership.listen(k->s, &actor, pattern, catch_up, &k->err);
 }
 
 static int unlisten_rc(contract *k, const char *node, const char *pattern) {
   msg_actor actor = contract_actor(k, node);
-  return k->s->ops->unlisten(k->s, &actor, pattern, &k->err);
+  return k->s->ops->membership.unlisten(k->s, &actor, pattern, &k->err);
 }
 
 static void listen_twice(void **state) {
@@ -66,21 +66,21 @@ static int note_listener(void *arg, const msg_listener *row) {
 static void listeners_of_the_queue(void **state) {
   contract *k = *state;
   struct names n = {.text = ""};
-  OK(k->s->ops->listeners(k->s, note_listener, &n, &k->err));
+  OK(k->s->ops->membership.listeners(k->s, note_listener, &n, &k->err));
   assert_string_equal(n.text, "");
   OK(listen_rc(k, "b", "t", false));
   OK(listen_rc(k, "a", "u*", false));
   OK(listen_rc(k, "a", "/v/", true));
-  OK(k->s->ops->listeners(k->s, note_listener, &n, &k->err));
+  OK(k->s->ops->membership.listeners(k->s, note_listener, &n, &k->err));
   assert_non_null(strstr(n.text, "b:t "));
   assert_non_null(strstr(n.text, "a:u* "));
   assert_non_null(strstr(n.text, "a:/v/ "));
   assert_int_equal(strlen(n.text), strlen("b:t a:u* a:/v/ "));
   struct names two = {.stop_after = 2};
-  assert_int_equal(k->s->ops->listeners(k->s, note_listener, &two, &k->err), 777);
+  assert_int_equal(k->s->ops->membership.listeners(k->s, note_listener, &two, &k->err), 777);
   msg_session *other = contract_session(k, "other");
   struct names none = {.text = ""};
-  OK(other->ops->listeners(other, note_listener, &none, &k->err));
+  OK(other->ops->membership.listeners(other, note_listener, &none, &k->err));
   assert_string_equal(none.text, "");
 }
 
@@ -259,7 +259,7 @@ static void seen_is_won_once(void **state) {
   msg_oid gone = PUT(.topic = "t", .text = "3");
   contract_unseen(k, "a", NULL, 9, &list);
   assert_int_equal(list.n, 3);
-  OK(k->s->ops->remove(k->s, &actor, &gone, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &gone, &k->err));
   OK(k->s->ops->seen(k->s, &actor, &list, won, &k->err));
   for (size_t i = 0; i < 3; i++)
     assert_int_equal(won[i], msg_oid_cmp(&list.at[i].id, &gone) != 0);
@@ -289,7 +289,7 @@ static void still_unseen_is_what_seen_would_win(void **state) {
   list.n = 1;
   OK(k->s->ops->seen(k->s, &actor, &list, won, &k->err));
   assert_true(won[0]);
-  OK(k->s->ops->remove(k->s, &actor, &gone, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &gone, &k->err));
   for (int i = 0; i < 2; i++) { /* it marks nothing */
     OK(k->s->ops->still_unseen(k->s, &actor, &ids, still, &k->err));
     assert_false(still[0] || still[2]);

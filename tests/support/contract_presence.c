@@ -16,7 +16,7 @@ static msg_participant person(const char *node, const char *process, bool automa
 }
 
 static void announce(contract *k, const msg_participant *p) {
-  OK(k->s->ops->presence_put(k->s, p, &k->err));
+  OK(k->s->ops->membership.presence_put(k->s, p, &k->err));
 }
 
 struct listing {
@@ -35,12 +35,12 @@ static int note_person(void *arg, const msg_participant *p) {
 
 static void people_are(contract *k, const char *want) {
   struct listing l = {.text = ""};
-  OK(k->s->ops->presence_list(k->s, note_person, &l, &k->err));
+  OK(k->s->ops->membership.presence_list(k->s, note_person, &l, &k->err));
   assert_string_equal(l.text, want);
 }
 
 static int withdraw(contract *k, const char *node, bool only_dead) {
-  return k->s->ops->presence_withdraw(k->s, node, only_dead, &k->err);
+  return k->s->ops->membership.presence_withdraw(k->s, node, only_dead, &k->err);
 }
 
 static int note_lane(void *arg, const msg_lane *lane) {
@@ -56,7 +56,7 @@ static int note_lane(void *arg, const msg_lane *lane) {
 
 static void lanes_are(contract *k, const char *want) {
   struct listing l = {.text = ""};
-  OK(k->s->ops->lanes(k->s, note_lane, &l, &k->err));
+  OK(k->s->ops->membership.lanes(k->s, note_lane, &l, &k->err));
   assert_string_equal(l.text, want);
 }
 
@@ -76,8 +76,8 @@ static int take_lane(void *arg, const msg_lane *lane) {
 static int drop_lane(contract *k, const char *owner) {
   struct lane_name name = {.owner = owner};
   snprintf(name.lane, sizeof name.lane, "%s", owner); /* not listed: no lane of any name */
-  OK(k->s->ops->lanes(k->s, take_lane, &name, &k->err));
-  return k->s->ops->lane_drop(k->s, name.lane, &k->err);
+  OK(k->s->ops->membership.lanes(k->s, take_lane, &name, &k->err));
+  return k->s->ops->membership.lane_drop(k->s, name.lane, &k->err);
 }
 
 static const char dead_process[] = "not:this:1:1";
@@ -90,7 +90,7 @@ static void presence_is_kept(void **state) {
   announce(k, &p);
   p.last_seen_ms += 5000;
   announce(k, &p); /* refreshed, not doubled */
-  OK(k->s->ops->presence_list(k->s, note_person, &l, &k->err));
+  OK(k->s->ops->membership.presence_list(k->s, note_person, &l, &k->err));
   assert_string_equal(l.text, "a@h/impl/lay alive;");
   assert_int_equal(l.last.pid, 42);
   assert_true(l.last.automatic);
@@ -154,7 +154,7 @@ static void lanes_of_participants_and_recipients(void **state) {
   contract_pass(k, 11);
   contract_await(k, "a", NULL, 9);
   struct listing l = {.text = ""};
-  OK(k->s->ops->lanes(k->s, note_lane, &l, &k->err));
+  OK(k->s->ops->membership.lanes(k->s, note_lane, &l, &k->err));
   assert_non_null(strstr(l.text, "a 0;"));
   assert_non_null(strstr(l.text, "nobody 3 orphan;"));
 }

@@ -259,7 +259,7 @@ static void put_remembers_a_key_after_the_message(void **state) {
   msg_actor actor = contract_actor(k, "a");
   int64_t now_ms = msg_clock_now_ms();
   assert_false(put_key(k, "t", "k", now_ms + 10000, &first));
-  OK(k->s->ops->remove(k->s, &actor, &first, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &first, &k->err));
   assert_true(put_key(k, "t", "k", now_ms + 10000, &id));
   assert_memory_equal(&first, &id, sizeof id);
   assert_int_equal(contract_count(k), 0);

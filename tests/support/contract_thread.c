@@ -297,12 +297,12 @@ static void mixer(void *arg) {
     putter(w);
     msg_filter_init(&f);
     f.ordered = true;
-    int rc = w->s->ops->find(w->s, &f, &find, &err);
+    int rc = w->s->ops->admin.find(w->s, &f, &find, &err);
     for (int n = 0; rc == MSG_OK && n < 10; n++)
-      if ((rc = w->s->ops->find_next(find, &m, &err)) == MSG_OK)
+      if ((rc = find->ops->find_next(find, &m, &err)) == MSG_OK)
         msg_message_clear(&m);
     if (find)
-      w->s->ops->find_close(find);
+      find->ops->find_close(find);
     msg_filter_clear(&f);
     if (rc != MSG_OK && rc != MSG_NOTFOUND)
       fail_at(w, __LINE__, rc, &err);

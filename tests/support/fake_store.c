@@ -407,7 +407,8 @@ static int fake_deadline(msg_session *s, int64_t *at_ms, msg_err *err) {
 
 /* --- watching ------------------------------------------------------------------------------ */
 
-static const struct msg_store_ops OPS;
+static const struct msg_session_ops SESSION_OPS;
+static const struct msg_watch_ops WATCH_OPS;
 
 static int fake_watch_open(msg_store *store, const msg_settings *settings, msg_watch **out,
                            msg_err *err) {
@@ -415,7 +416,7 @@ static int fake_watch_open(msg_store *store, const msg_settings *settings, msg_w
   fake_watch *w = msg_zalloc(sizeof *w);
   if (!w)
     return msg_err_nomem(err);
-  w->base.ops = &OPS;
+  w->base.ops = &WATCH_OPS;
   w->f = (fake *)store;
   msg_mutex_lock(w->f->mtx);
   w->seen = w->f->version;
@@ -520,7 +521,7 @@ static int fake_session_open(msg_store *store, msg_host *host, const char *queue
   fake_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base.ops = &OPS;
+  s->base.ops = &SESSION_OPS;
   s->f = (fake *)store;
   *out = &s->base;
   return MSG_OK;
@@ -534,17 +535,17 @@ static void fake_undone(msg_store *store, const msg_oid *ids, size_t n) {
   (void)store, (void)ids, (void)n;
 }
 
-static const struct msg_store_ops OPS = {
-    .store_close = fake_close,
-    .caps = fake_caps,
-    .place = fake_place,
-    .session_open = fake_session_open,
+static const struct msg_watch_ops WATCH_OPS = {
+    .watch_next = fake_watch_next,
+    .watch_wake = fake_watch_wake,
+    .watch_info = fake_watch_info,
+    .watch_close = fake_watch_close,
+};
+
+static const struct msg_session_ops SESSION_OPS = {
     .session_close = fake_session_close,
-    .claims_undone = fake_undone,
     .put = fake_put,
     .get = fake_get,
-    .listen = fake_listen,
-    .unlisten = fake_unlisten,
     .unseen = fake_unseen,
     .seen = fake_seen,
     .seen_soon = fake_seen_soon,
@@ -552,14 +553,20 @@ static const struct msg_store_ops OPS = {
     .claim = fake_claim,
     .claimable = fake_claimable,
     .settle = fake_settle,
-    .presence_put = fake_presence_put,
-    .presence_withdraw = fake_presence_withdraw,
     .deadline = fake_deadline,
+    .membership.listen = fake_listen,
+    .membership.unlisten = fake_unlisten,
+    .membership.presence_put = fake_presence_put,
+    .membership.presence_withdraw = fake_presence_withdraw,
+};
+
+static const struct msg_store_ops OPS = {
+    .store_close = fake_close,
+    .caps = fake_caps,
+    .place = fake_place,
+    .session_open = fake_session_open,
     .watch_open = fake_watch_open,
-    .watch_next = fake_watch_next,
-    .watch_wake = fake_watch_wake,
-    .watch_info = fake_watch_info,
-    .watch_close = fake_watch_close,
+    .claims_undone = fake_undone,
 };
 
 msg_store *fake_store_new(unsigned caps) {

@@ -17,7 +17,6 @@ typedef struct fault {
 
 typedef struct fault_store {
   msg_store base;
-  struct msg_store_ops ops; /* the inner ones, but for those below */
   msg_store *inner;
   unsigned without;
   msg_mutex *mtx;
@@ -42,6 +41,8 @@ typedef struct fault_watch {
 } fault_watch;
 
 static atomic_int alive;
+static const struct msg_session_ops SESSION_OPS;
+static const struct msg_watch_ops WATCH_OPS;
 
 static const char *const NAMES[FAULT_VERBS] = {"put",
                                                "get",
@@ -101,41 +102,43 @@ static bool take_one(fault_store *f, int *counter) {
 
 #define INNER(s) (((fault_session *)(s))->inner)
 
-#define WRAP(name, VERB, params, ...)                                                              \
+#define WRAP(name, slot, VERB, params, ...)                                                        \
   static int fault_##name params {                                                                 \
     int rc = planned(((fault_session *)s)->f, VERB, true, err);                                    \
-    return rc == MSG_OK ? INNER(s)->ops->name(INNER(s), __VA_ARGS__) : rc;                         \
+    return rc == MSG_OK ? INNER(s)->ops->slot(INNER(s), __VA_ARGS__) : rc;                         \
   }
 
-WRAP(put, FAULT_PUT, (msg_session * s, const msg_actor *a, msg_put *items, size_t n, msg_err *err),
-     a, items, n, err)
-WRAP(get, FAULT_GET, (msg_session * s, const msg_oid *id, msg_message *out, msg_err *err), id, out,
+WRAP(put, put, FAULT_PUT,
+     (msg_session * s, const msg_actor *a, msg_put *items, size_t n, msg_err *err), a, items, n,
      err)
-WRAP(listen, FAULT_LISTEN,
+WRAP(get, get, FAULT_GET, (msg_session * s, const msg_oid *id, msg_message *out, msg_err *err), id,
+     out, err)
+WRAP(listen, membership.listen, FAULT_LISTEN,
      (msg_session * s, const msg_actor *a, const char *pattern, bool catch_up, msg_err *err), a,
      pattern, catch_up, err)
-WRAP(unlisten, FAULT_UNLISTEN,
+WRAP(unlisten, membership.unlisten, FAULT_UNLISTEN,
      (msg_session * s, const msg_actor *a, const char *pattern, msg_err *err), a, pattern, err)
-WRAP(unseen, FAULT_UNSEEN,
+WRAP(unseen, unseen, FAULT_UNSEEN,
      (msg_session * s, const msg_actor *a, const msg_unseen *q, msg_list *out, msg_err *err), a, q,
      out, err)
-WRAP(claim, FAULT_CLAIM,
+WRAP(claim, claim, FAULT_CLAIM,
      (msg_session * s, const msg_actor *a, const msg_claim *q, msg_list *out, msg_err *err), a, q,
      out, err)
-WRAP(claimable, FAULT_CLAIMABLE,
+WRAP(claimable, claimable, FAULT_CLAIMABLE,
      (msg_session * s, const msg_actor *a, const msg_claim *q, bool *out, msg_err *err), a, q, out,
      err)
-WRAP(settle, FAULT_SETTLE,
+WRAP(settle, settle, FAULT_SETTLE,
      (msg_session * s, const msg_actor *a, const msg_settle *how, msg_settle_item *items, size_t n,
       msg_err *err),
      a, how, items, n, err)
-WRAP(presence_put, FAULT_PRESENCE_PUT, (msg_session * s, const msg_participant *p, msg_err *err), p,
-     err)
-WRAP(presence_withdraw, FAULT_PRESENCE_WITHDRAW,
+WRAP(presence_put, membership.presence_put, FAULT_PRESENCE_PUT,
+     (msg_session * s, const msg_participant *p, msg_err *err), p, err)
+WRAP(presence_withdraw, membership.presence_withdraw, FAULT_PRESENCE_WITHDRAW,
      (msg_session * s, const char *node, bool only_dead, msg_err *err), node, only_dead, err)
-WRAP(deadline, FAULT_DEADLINE, (msg_session * s, int64_t *at_ms, msg_err *err), at_ms, err)
+WRAP(deadline, deadline, FAULT_DEADLINE, (msg_session * s, int64_t *at_ms, msg_err *err), at_ms,
+     err)
 
-WRAP(still_unseen, FAULT_STILL_UNSEEN,
+WRAP(still_unseen, still_unseen, FAULT_STILL_UNSEEN,
      (msg_session * s, const msg_actor *a, const msg_list *list, bool *still, msg_err *err), a,
      list, still, err)
 
@@ -165,30 +168,38 @@ static int fault_seen_soon(msg_session *s, const msg_actor *a, const msg_list *l
 
 /* --- what is only passed on ---------------------------------------------------------------- */
 
-#define PASS(name, params, ...)                                                                    \
+#define PASS(name, slot, params, ...)                                                              \
   static int pass_##name params {                                                                  \
-    return INNER(s)->ops->name(INNER(s), __VA_ARGS__);                                             \
+    return INNER(s)->ops->slot(INNER(s), __VA_ARGS__);                                             \
   }
 
-PASS(lock, (msg_session * s, msg_err *err), err)
-PASS(find, (msg_session * s, const msg_filter *f, msg_find **out, msg_err *err), f, out, err)
-PASS(listeners, (msg_session * s, msg_listener_fn fn, void *arg, msg_err *err), fn, arg, err)
-PASS(update,
+PASS(lock, transaction.lock, (msg_session * s, msg_err *err), err)
+PASS(find, admin.find, (msg_session * s, const msg_filter *f, msg_find **out, msg_err *err), f, out,
+     err)
+PASS(listeners, membership.listeners,
+     (msg_session * s, msg_listener_fn fn, void *arg, msg_err *err), fn, arg, err)
+PASS(update, admin.update,
      (msg_session * s, const msg_actor *a, const msg_oid *id, const msg_update *u, msg_err *err), a,
      id, u, err)
-PASS(remove, (msg_session * s, const msg_actor *a, const msg_oid *id, msg_err *err), a, id, err)
-PASS(purge,
+PASS(remove, admin.remove, (msg_session * s, const msg_actor *a, const msg_oid *id, msg_err *err),
+     a, id, err)
+PASS(purge, admin.purge,
      (msg_session * s, const msg_actor *a, const msg_pattern *p, int64_t *count, msg_err *err), a,
      p, count, err)
-PASS(redrive,
+PASS(redrive, admin.redrive,
      (msg_session * s, const msg_actor *a, const msg_pattern *p, int64_t *count, msg_err *err), a,
      p, count, err)
-PASS(topics, (msg_session * s, msg_count_fn fn, void *arg, msg_err *err), fn, arg, err)
-PASS(queues, (msg_session * s, msg_count_fn fn, void *arg, msg_err *err), fn, arg, err)
-PASS(presence_list, (msg_session * s, msg_participant_fn fn, void *arg, msg_err *err), fn, arg, err)
-PASS(lanes, (msg_session * s, msg_lane_fn fn, void *arg, msg_err *err), fn, arg, err)
-PASS(lane_drop, (msg_session * s, const char *lane, msg_err *err), lane, err)
-PASS(describe, (msg_session * s, msg_describe_fn fn, void *arg, msg_err *err), fn, arg, err)
+PASS(topics, admin.topics, (msg_session * s, msg_count_fn fn, void *arg, msg_err *err), fn, arg,
+     err)
+PASS(queues, admin.queues, (msg_session * s, msg_count_fn fn, void *arg, msg_err *err), fn, arg,
+     err)
+PASS(presence_list, membership.presence_list,
+     (msg_session * s, msg_participant_fn fn, void *arg, msg_err *err), fn, arg, err)
+PASS(lanes, membership.lanes, (msg_session * s, msg_lane_fn fn, void *arg, msg_err *err), fn, arg,
+     err)
+PASS(lane_drop, membership.lane_drop, (msg_session * s, const char *lane, msg_err *err), lane, err)
+PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, msg_err *err), fn,
+     arg, err)
 
 static int fault_session_open(msg_store *store, msg_host *host, const char *queue,
                               const msg_settings *settings, msg_session **out, msg_err *err) {
@@ -196,7 +207,7 @@ static int fault_session_open(msg_store *store, msg_host *host, const char *queu
   fault_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base.ops = &f->ops;
+  s->base.ops = &SESSION_OPS;
   s->f = f;
   int rc = f->inner->ops->session_open(f->inner, host, queue, settings, &s->inner, err);
   if (rc == MSG_OK)
@@ -214,7 +225,7 @@ static void fault_session_close(msg_session *s) {
 }
 
 static void fault_session_release(msg_session *s) {
-  INNER(s)->ops->session_release(INNER(s));
+  INNER(s)->ops->transaction.session_release(INNER(s));
 }
 
 /* --- watch --------------------------------------------------------------------------------- */
@@ -234,7 +245,7 @@ static int fault_watch_open(msg_store *store, const msg_settings *settings, msg_
   fault_watch *w = msg_zalloc(sizeof *w);
   if (!w)
     return msg_err_nomem(err);
-  w->base.ops = &f->ops;
+  w->base.ops = &WATCH_OPS;
   w->f = f;
   rc = f->inner->ops->watch_open(f->inner, settings, &w->inner, err);
   if (rc != MSG_OK) {
@@ -330,47 +341,53 @@ static void fault_undone(msg_store *store, const msg_oid *ids, size_t n) {
   f->inner->ops->claims_undone(f->inner, ids, n);
 }
 
-static void fill_ops(struct msg_store_ops *o) {
-  o->store_close = fault_close;
-  o->caps = fault_caps;
-  o->place = fault_place;
-  o->session_open = fault_session_open;
-  o->watch_open = fault_watch_open;
-  o->claims_undone = fault_undone;
-  o->session_close = fault_session_close;
-  o->session_release = fault_session_release;
-  o->lock = pass_lock;
-  o->put = fault_put;
-  o->get = fault_get;
-  o->listen = fault_listen;
-  o->unlisten = fault_unlisten;
-  o->unseen = fault_unseen;
-  o->seen = fault_seen;
-  o->seen_soon = fault_seen_soon;
-  o->still_unseen = fault_still_unseen;
-  o->claim = fault_claim;
-  o->claimable = fault_claimable;
-  o->settle = fault_settle;
-  o->presence_put = fault_presence_put;
-  o->presence_withdraw = fault_presence_withdraw;
-  o->deadline = fault_deadline;
-  o->find = pass_find; /* its rows come from the inner store's own object */
-  o->listeners = pass_listeners;
-  o->update = pass_update;
-  o->remove = pass_remove;
-  o->purge = pass_purge;
-  o->redrive = pass_redrive;
-  o->topics = pass_topics;
-  o->queues = pass_queues;
-  o->presence_list = pass_presence_list;
-  o->lanes = pass_lanes;
-  o->lane_drop = pass_lane_drop;
-  o->describe = pass_describe;
-  o->watch_next = fault_watch_next;
-  o->watch_wake = fault_watch_wake;
-  o->watch_info = fault_watch_info;
-  o->watch_close = fault_watch_close;
-}
+static const struct msg_watch_ops WATCH_OPS = {
+    .watch_next = fault_watch_next,
+    .watch_wake = fault_watch_wake,
+    .watch_info = fault_watch_info,
+    .watch_close = fault_watch_close,
+};
+
+static const struct msg_session_ops SESSION_OPS = {
+    .session_close = fault_session_close,
+    .put = fault_put,
+    .get = fault_get,
+    .unseen = fault_unseen,
+    .seen = fault_seen,
+    .seen_soon = fault_seen_soon,
+    .still_unseen = fault_still_unseen,
+    .claim = fault_claim,
+    .claimable = fault_claimable,
+    .settle = fault_settle,
+    .deadline = fault_deadline,
+    .transaction.session_release = fault_session_release,
+    .transaction.lock = pass_lock,
+    .membership.listen = fault_listen,
+    .membership.unlisten = fault_unlisten,
+    .membership.listeners = pass_listeners,
+    .membership.presence_put = fault_presence_put,
+    .membership.presence_list = pass_presence_list,
+    .membership.presence_withdraw = fault_presence_withdraw,
+    .membership.lanes = pass_lanes,
+    .membership.lane_drop = pass_lane_drop,
+    .admin.find = pass_find,
+    .admin.update = pass_update,
+    .admin.remove = pass_remove,
+    .admin.purge = pass_purge,
+    .admin.redrive = pass_redrive,
+    .admin.topics = pass_topics,
+    .admin.queues = pass_queues,
+    .admin.describe = pass_describe,
+};
+
+static const struct msg_store_ops OPS = {
+    .store_close = fault_close,
+    .caps = fault_caps,
+    .place = fault_place,
+    .session_open = fault_session_open,
+    .watch_open = fault_watch_open,
+    .claims_undone = fault_undone,
+};
 
 msg_store *fault_store_new(msg_store *inner) {
   fault_store *f = inner ? msg_zalloc(sizeof *f) : NULL;
@@ -381,8 +398,7 @@ msg_store *fault_store_new(msg_store *inner) {
   }
   atomic_fetch_add(&alive, 1);
   f->inner = inner;
-  fill_ops(&f->ops);
-  f->base.ops = &f->ops;
+  f->base.ops = &OPS;
   f->mtx = msg_mutex_new();
   f->never = msg_cond_new();
   if (!f->mtx || !f->never) {

@@ -206,7 +206,7 @@ bool local_release(local_rig *r, const msg_oid *id, int64_t delay_ms) {
 int64_t local_purge(local_rig *r, const char *pattern) {
   msg_pattern *p = pattern_of(r, pattern);
   int64_t n = -1;
-  expect(r, "purge", r->session->ops->purge(r->session, &r->actor, p, &n, &r->err));
+  expect(r, "purge", r->session->ops->admin.purge(r->session, &r->actor, p, &n, &r->err));
   msg_pattern_free(p);
   return n;
 }
@@ -214,7 +214,7 @@ int64_t local_purge(local_rig *r, const char *pattern) {
 int64_t local_redrive(local_rig *r, const char *pattern) {
   msg_pattern *p = pattern_of(r, pattern);
   int64_t n = -1;
-  expect(r, "redrive", r->session->ops->redrive(r->session, &r->actor, p, &n, &r->err));
+  expect(r, "redrive", r->session->ops->admin.redrive(r->session, &r->actor, p, &n, &r->err));
   msg_pattern_free(p);
   return n;
 }

@@ -140,7 +140,7 @@ static void forget(rig *r, const peer *p) {
 
 void peer_close(peer *p) {
   forget(p->rig, p);
-  p->rig->store->ops->session_close(p->session);
+  p->session->ops->session_close(p->session);
   if (p->node)
     msg_node_detach(p->node);
   msg_node_close(p->node);

@@ -22,7 +22,7 @@ static msg_oid put(const char *topic, const char *value, bool exclusive, const c
 }
 
 static int update(const msg_oid *id, msg_update u) {
-  return rig.session->ops->update(rig.session, &rig.actor, id, &u, &rig.err);
+  return rig.session->ops->admin.update(rig.session, &rig.actor, id, &u, &rig.err);
 }
 
 static int set_priority(const msg_oid *id, int priority) {
@@ -60,7 +60,8 @@ static const char *await(const char *node) {
 static void listen(const char *node, const char *pattern) {
   msg_actor actor = rig.actor;
   actor.node = node;
-  assert_int_equal(rig.session->ops->listen(rig.session, &actor, pattern, false, &rig.err), MSG_OK);
+  assert_int_equal(
+      rig.session->ops->membership.listen(rig.session, &actor, pattern, false, &rig.err), MSG_OK);
 }
 
 /* ---- update ---- */
@@ -165,7 +166,7 @@ static void what_is_out_cannot_be_delayed(void **state) {
 /* ---- remove, purge, redrive ---- */
 
 static int remove_id(const msg_oid *id) {
-  return rig.session->ops->remove(rig.session, &rig.actor, id, &rig.err);
+  return rig.session->ops->admin.remove(rig.session, &rig.actor, id, &rig.err);
 }
 
 static void remove_takes_any_state(void **state) {

@@ -148,7 +148,8 @@ static void priorities_change_in_both_orders(void **state) {
   assert_int_equal(rig.session->ops->unseen(rig.session, &rig.actor, &u, &list, &rig.err), MSG_OK);
   msg_update last = {.has_priority = true, .priority = 9};
   assert_int_equal(
-      rig.session->ops->update(rig.session, &rig.actor, &list.at[0].id, &last, &rig.err), MSG_OK);
+      rig.session->ops->admin.update(rig.session, &rig.actor, &list.at[0].id, &last, &rig.err),
+      MSG_OK);
   msg_list_clear(&list);
   msg_pattern_free(p);
   assert_string_equal(unseen("t.1", NULL, 9, &steps), "3 1");
@@ -163,10 +164,10 @@ static void a_lane_of_gone_messages_is_empty(void **state) {
   put("t", "1", false, 1);
   put("t", "2", false, 1);
   local_sql(&rig, "DELETE FROM msg_store_message WHERE value = '1'");
-  assert_int_equal(s->ops->lane_drop(s, "a", &rig.err), MSG_MISUSE);
+  assert_int_equal(s->ops->membership.lane_drop(s, "a", &rig.err), MSG_MISUSE);
   assert_non_null(strstr(rig.err.text, "holds 1 messages"));
   local_sql(&rig, "DELETE FROM msg_store_message");
-  assert_int_equal(s->ops->lane_drop(s, "a", &rig.err), MSG_OK);
+  assert_int_equal(s->ops->membership.lane_drop(s, "a", &rig.err), MSG_OK);
   assert_int_equal(local_number(&rig, "SELECT count(*) FROM msg_store_lane"), 0);
 }
 

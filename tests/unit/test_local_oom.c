@@ -68,8 +68,8 @@ static void set_up(scene *k, bool store) {
   assert_int_equal(msg_pattern_new("*", &k->all, &k->err), MSG_OK);
   if (!store)
     return;
-  assert_int_equal(k->s->ops->listen(k->s, &k->actor, "t", false, &k->err), MSG_OK);
-  assert_int_equal(k->s->ops->listen(k->s, &k->actor, "t*", false, &k->err), MSG_OK);
+  assert_int_equal(k->s->ops->membership.listen(k->s, &k->actor, "t", false, &k->err), MSG_OK);
+  assert_int_equal(k->s->ops->membership.listen(k->s, &k->actor, "t*", false, &k->err), MSG_OK);
   for (int i = 0; i < 4; i++) {
     put_one(k, "t", true, NULL, i > 1 ? "g" : NULL, &k->ids[i]);
     put_one(k, i % 2 ? "t" : "t2", false, NULL, NULL, NULL);
@@ -114,12 +114,12 @@ static int do_put(scene *k) {
 
 static int drain_find(scene *k, const msg_filter *f) {
   msg_find *find = NULL;
-  int rc = k->s->ops->find(k->s, f, &find, &k->err);
+  int rc = k->s->ops->admin.find(k->s, f, &find, &k->err);
   if (rc != MSG_OK)
     return rc;
-  for (msg_message m; (rc = k->s->ops->find_next(find, &m, &k->err)) == MSG_OK;)
+  for (msg_message m; (rc = find->ops->find_next(find, &m, &k->err)) == MSG_OK;)
     msg_message_clear(&m);
-  k->s->ops->find_close(find);
+  find->ops->find_close(find);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
@@ -164,12 +164,12 @@ static int do_get(scene *k) {
 }
 
 static int do_listen(scene *k) {
-  int rc = k->s->ops->listen(k->s, &k->actor, "new", true, &k->err);
+  int rc = k->s->ops->membership.listen(k->s, &k->actor, "new", true, &k->err);
   return rc == MSG_EXISTS ? MSG_OK : rc;
 }
 
 static int do_unlisten(scene *k) {
-  int rc = k->s->ops->unlisten(k->s, &k->actor, "t*", &k->err);
+  int rc = k->s->ops->membership.unlisten(k->s, &k->actor, "t*", &k->err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
@@ -240,23 +240,23 @@ static int do_ack(scene *k) {
 
 static int do_update(scene *k) {
   msg_update u = {.has_priority = true, .priority = 5, .has_ttl = true, .ttl_ms = 600000};
-  int rc = k->s->ops->update(k->s, &k->actor, &k->ids[1], &u, &k->err);
+  int rc = k->s->ops->admin.update(k->s, &k->actor, &k->ids[1], &u, &k->err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 static int do_remove(scene *k) {
-  int rc = k->s->ops->remove(k->s, &k->actor, &k->ids[2], &k->err);
+  int rc = k->s->ops->admin.remove(k->s, &k->actor, &k->ids[2], &k->err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 static int do_redrive(scene *k) {
   int64_t n;
-  return k->s->ops->redrive(k->s, &k->actor, k->all, &n, &k->err);
+  return k->s->ops->admin.redrive(k->s, &k->actor, k->all, &n, &k->err);
 }
 
 static int do_purge(scene *k) {
   int64_t n;
-  return k->s->ops->purge(k->s, &k->actor, k->all, &n, &k->err);
+  return k->s->ops->admin.purge(k->s, &k->actor, k->all, &n, &k->err);
 }
 
 static int count_row(void *arg, const msg_count *row) {
@@ -266,11 +266,11 @@ static int count_row(void *arg, const msg_count *row) {
 }
 
 static int do_topics(scene *k) {
-  return k->s->ops->topics(k->s, count_row, &k->rows, &k->err);
+  return k->s->ops->admin.topics(k->s, count_row, &k->rows, &k->err);
 }
 
 static int do_queues(scene *k) {
-  return k->s->ops->queues(k->s, count_row, &k->rows, &k->err);
+  return k->s->ops->admin.queues(k->s, count_row, &k->rows, &k->err);
 }
 
 static int person_row(void *arg, const msg_participant *row) {
@@ -286,11 +286,11 @@ static int do_presence(scene *k) {
                        .implementation = "i",
                        .layout = "l",
                        .automatic = true};
-  int rc = k->s->ops->presence_put(k->s, &p, &k->err);
+  int rc = k->s->ops->membership.presence_put(k->s, &p, &k->err);
   if (rc == MSG_OK)
-    rc = k->s->ops->presence_list(k->s, person_row, &k->rows, &k->err);
+    rc = k->s->ops->membership.presence_list(k->s, person_row, &k->rows, &k->err);
   if (rc == MSG_OK)
-    rc = k->s->ops->presence_withdraw(k->s, "me", false, &k->err);
+    rc = k->s->ops->membership.presence_withdraw(k->s, "me", false, &k->err);
   return rc;
 }
 
@@ -301,9 +301,9 @@ static int lane_row(void *arg, const msg_lane *row) {
 }
 
 static int do_lanes(scene *k) {
-  int rc = k->s->ops->lanes(k->s, lane_row, &k->rows, &k->err);
+  int rc = k->s->ops->membership.lanes(k->s, lane_row, &k->rows, &k->err);
   if (rc == MSG_OK)
-    rc = k->s->ops->lane_drop(k->s, "nobody", &k->err);
+    rc = k->s->ops->membership.lane_drop(k->s, "nobody", &k->err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
@@ -314,7 +314,7 @@ static int listener_row(void *arg, const msg_listener *row) {
 }
 
 static int do_listeners(scene *k) {
-  return k->s->ops->listeners(k->s, listener_row, &k->rows, &k->err);
+  return k->s->ops->membership.listeners(k->s, listener_row, &k->rows, &k->err);
 }
 
 static int do_deadline(scene *k) {
@@ -331,7 +331,7 @@ static int fact_row(void *arg, const char *item, const char *value, const char *
 }
 
 static int do_describe(scene *k) {
-  return k->s->ops->describe(k->s, fact_row, &k->rows, &k->err);
+  return k->s->ops->admin.describe(k->s, fact_row, &k->rows, &k->err);
 }
 
 static int do_open(scene *k) {
@@ -409,7 +409,7 @@ static int64_t fingerprint(scene *k) {
 static long fail_each(scene *k, const char *name, verb run, bool forever) {
   for (long n = 1;; n++) {
     assert_true(n < 50000);
-    k->s->ops->session_release(k->s); /* so that statements are prepared, too */
+    k->s->ops->transaction.session_release(k->s); /* so that statements are prepared, too */
     int64_t before = fingerprint(k);
     memset(&k->err, 0, sizeof k->err);
     fail_alloc_arm(n, forever);
@@ -458,7 +458,7 @@ static void every_allocation_of_the_first_verb(void **state) {
     int rc;
     set_up(&k, false);
     for (long n = 1;; n++) {
-      k.s->ops->session_release(k.s);
+      k.s->ops->transaction.session_release(k.s);
       fail_alloc_arm(n, false);
       rc = firsts[i](&k);
       fail_alloc_disarm();

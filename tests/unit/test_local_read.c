@@ -54,7 +54,7 @@ static void send(local_rig *r, const char *topic, const char *text, const char *
 }
 
 static void listen(local_rig *r, const char *pattern, bool catch_up) {
-  int rc = r->session->ops->listen(r->session, &r->actor, pattern, catch_up, &r->err);
+  int rc = r->session->ops->membership.listen(r->session, &r->actor, pattern, catch_up, &r->err);
   assert_true(rc == MSG_OK || rc == MSG_EXISTS);
 }
 
@@ -85,13 +85,13 @@ static size_t find(local_rig *r, const msg_filter *f) {
   msg_find *find = NULL;
   msg_message m;
   size_t n = 0;
-  assert_int_equal(r->session->ops->find(r->session, f, &find, &r->err), MSG_OK);
-  while (r->session->ops->find_next(find, &m, &r->err) == MSG_OK) {
+  assert_int_equal(r->session->ops->admin.find(r->session, f, &find, &r->err), MSG_OK);
+  while (find->ops->find_next(find, &m, &r->err) == MSG_OK) {
     assert_int_equal(m.processed_by == NULL, f->bare);
     msg_message_clear(&m);
     n++;
   }
-  r->session->ops->find_close(find);
+  find->ops->find_close(find);
   return n;
 }
 
@@ -242,16 +242,16 @@ static void every_plan_goes_by_an_index(void **state) {
   msg_oid id = msg_oid_new();
   msg_unseen u = {.answers_to = &id, .max = 1};
   assert_int_equal(s->ops->unseen(s, &a.actor, &u, &list, &a.err), MSG_OK);
-  assert_int_equal(s->ops->presence_put(s, &p, &a.err), MSG_OK);
-  assert_int_equal(s->ops->topics(s, no_count, &n, &a.err), MSG_OK);
-  assert_int_equal(s->ops->queues(s, no_count, &n, &a.err), MSG_OK);
-  assert_int_equal(s->ops->lanes(s, no_lane, &n, &a.err), MSG_OK);
-  assert_int_equal(s->ops->presence_list(s, no_person, &n, &a.err), MSG_OK);
-  assert_int_equal(s->ops->listeners(s, no_listener, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.presence_put(s, &p, &a.err), MSG_OK);
+  assert_int_equal(s->ops->admin.topics(s, no_count, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->admin.queues(s, no_count, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.lanes(s, no_lane, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.presence_list(s, no_person, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.listeners(s, no_listener, &n, &a.err), MSG_OK);
   assert_int_equal(s->ops->deadline(s, &at_ms, &a.err), MSG_OK);
-  assert_int_equal(s->ops->lane_drop(s, "nobody", &a.err), MSG_NOTFOUND);
-  assert_int_equal(s->ops->unlisten(s, &a.actor, "t", &a.err), MSG_OK);
-  assert_int_equal(s->ops->presence_withdraw(s, "a", false, &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.lane_drop(s, "nobody", &a.err), MSG_NOTFOUND);
+  assert_int_equal(s->ops->membership.unlisten(s, &a.actor, "t", &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.presence_withdraw(s, "a", false, &a.err), MSG_OK);
   msg_filter f;
   msg_filter_init(&f);
   find(&a, &f);
@@ -369,7 +369,7 @@ static void nothing_new_is_not_for_ever(void **state) {
   for (size_t got; (got = await(&a, "t*", 100)) > 0;)
     n += got;
   assert_int_equal(n, 600);
-  assert_int_equal(a.session->ops->unlisten(a.session, &a.actor, "t*", &a.err), MSG_OK);
+  assert_int_equal(a.session->ops->membership.unlisten(a.session, &a.actor, "t*", &a.err), MSG_OK);
   listen(&a, "t*", true); /* begins anew: all that lives */
   n = 0;
   for (size_t got; (got = await(&a, "t*", 100)) > 0;)
@@ -387,8 +387,9 @@ static void another_session_listens_anew(void **state) {
   assert_int_equal(await(&a, "t*", 9), 1);
   assert_int_equal(await(&a, "t*", 9), 0);
   local_rig_open(&other, path, "a");
-  assert_int_equal(other.session->ops->unlisten(other.session, &other.actor, "t*", &other.err),
-                   MSG_OK);
+  assert_int_equal(
+      other.session->ops->membership.unlisten(other.session, &other.actor, "t*", &other.err),
+      MSG_OK);
   listen(&other, "t*", true);
   assert_int_equal(await(&a, "t*", 9), 1);
   local_rig_close(&other);
@@ -428,18 +429,18 @@ static void nothing_to_read_makes_nothing(void **state) {
   assert_int_equal(find(&a, &f), 0);
   assert_int_equal(s->ops->get(s, &id, &m, &a.err), MSG_NOTFOUND);
   assert_int_equal(look(&a, "t", 1, &list), MSG_OK);
-  assert_int_equal(s->ops->topics(s, no_count, &n, &a.err), MSG_OK);
-  assert_int_equal(s->ops->queues(s, no_count, &n, &a.err), MSG_OK);
-  assert_int_equal(s->ops->lanes(s, no_lane, &n, &a.err), MSG_OK);
-  assert_int_equal(s->ops->presence_list(s, no_person, &n, &a.err), MSG_OK);
-  assert_int_equal(s->ops->listeners(s, no_listener, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->admin.topics(s, no_count, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->admin.queues(s, no_count, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.lanes(s, no_lane, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.presence_list(s, no_person, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->membership.listeners(s, no_listener, &n, &a.err), MSG_OK);
   assert_int_equal(n, 0);
-  assert_int_equal(s->ops->describe(s, no_fact, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->admin.describe(s, no_fact, &n, &a.err), MSG_OK);
   assert_int_equal(s->ops->deadline(s, &at_ms, &a.err), MSG_OK);
   assert_true(at_ms == MSG_NEVER);
-  assert_int_equal(s->ops->unlisten(s, &a.actor, "t", &a.err), MSG_NOTFOUND);
-  assert_int_equal(s->ops->presence_withdraw(s, "x", false, &a.err), MSG_NOTFOUND);
-  assert_int_equal(s->ops->lane_drop(s, "x", &a.err), MSG_NOTFOUND);
+  assert_int_equal(s->ops->membership.unlisten(s, &a.actor, "t", &a.err), MSG_NOTFOUND);
+  assert_int_equal(s->ops->membership.presence_withdraw(s, "x", false, &a.err), MSG_NOTFOUND);
+  assert_int_equal(s->ops->membership.lane_drop(s, "x", &a.err), MSG_NOTFOUND);
   assert_false((can = local_claimable(&a, "t")));
   assert_int_equal(local_number(&a, "SELECT count(*) FROM sqlite_schema"), 0);
 }
@@ -478,7 +479,7 @@ static void reading_waits_for_a_lock(void **state) {
   msg_find *found = NULL;
   send(&a, "t", "x", NULL);
   local_sql(&b, "BEGIN EXCLUSIVE");
-  assert_int_equal(a.session->ops->find(a.session, &f, &found, &a.err), MSG_BUSY);
+  assert_int_equal(a.session->ops->admin.find(a.session, &f, &found, &a.err), MSG_BUSY);
   assert_non_null(strstr(a.err.text, "find: "));
   ((msg_local_session *)a.session)->busy_timeout_ms = 10000;
   assert_int_equal(msg_thread_start(&u.thread, "unlock", unlock_later, &u, NULL), MSG_OK);
@@ -486,7 +487,7 @@ static void reading_waits_for_a_lock(void **state) {
   msg_thread_join(u.thread);
   local_sql(&b, "BEGIN EXCLUSIVE");
   a.interrupts = 3;
-  assert_int_equal(a.session->ops->find(a.session, &f, &found, &a.err), MSG_INTERRUPTED);
+  assert_int_equal(a.session->ops->admin.find(a.session, &f, &found, &a.err), MSG_INTERRUPTED);
   local_sql(&b, "COMMIT");
 }
 
@@ -501,13 +502,13 @@ static void a_browse_goes_on_beside_writes(void **state) {
   f.ordered = true;
   for (int i = 0; i < 20; i++)
     send(&a, "t", "x", i % 2 ? "a" : NULL);
-  assert_int_equal(a.session->ops->find(a.session, &f, &found, &a.err), MSG_OK);
-  while (a.session->ops->find_next(found, &m, &a.err) == MSG_OK) {
-    assert_int_equal(b.session->ops->remove(b.session, &b.actor, &m.id, &b.err), MSG_OK);
+  assert_int_equal(a.session->ops->admin.find(a.session, &f, &found, &a.err), MSG_OK);
+  while (found->ops->find_next(found, &m, &a.err) == MSG_OK) {
+    assert_int_equal(b.session->ops->admin.remove(b.session, &b.actor, &m.id, &b.err), MSG_OK);
     msg_message_clear(&m);
     n++;
   }
-  a.session->ops->find_close(found);
+  found->ops->find_close(found);
   assert_int_equal(n, 20);
   assert_int_equal(find(&a, &f), 0);
 }

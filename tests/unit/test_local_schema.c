@@ -64,7 +64,7 @@ static void newer_version_is_refused(void **state) {
   assert_non_null(strstr(rig.err.text, "up to 1"));
   assert_non_null(strstr(rig.err.text, "newer msg.so"));
   assert_int_equal(msg_schema_make(rig.db, "main", &rig.err), MSG_UNSUPPORTED);
-  rig.session->ops->session_release(rig.session);
+  rig.session->ops->transaction.session_release(rig.session);
   msg_message m = local_message("t", "x");
   msg_oid id;
   assert_int_equal(local_put_rc(&rig, &m, &id), MSG_UNSUPPORTED);

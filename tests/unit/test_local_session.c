@@ -403,7 +403,7 @@ static void read_only_says_so(void **state) {
   ((msg_local_session *)r.session)->db = ro;
   assert_int_equal(send_rc(&r, true), MSG_READONLY);
   assert_non_null(strstr(r.err.text, "open it writable"));
-  r.session->ops->session_release(r.session);
+  r.session->ops->transaction.session_release(r.session);
   ((msg_local_session *)r.session)->db = rw;
   sqlite3_close(ro);
   local_rig_close(&r);
@@ -418,7 +418,7 @@ static int deny(void *arg, int action, const char *x, const char *y, const char 
 static void authorizer_says_no(void **state) {
   (void)state;
   assert_int_equal(send_rc(&a, false), MSG_OK);
-  a.session->ops->session_release(a.session);
+  a.session->ops->transaction.session_release(a.session);
   sqlite3_set_authorizer(a.db, deny, NULL);
   assert_int_equal(send_rc(&a, false), MSG_AUTH);
   sqlite3_set_authorizer(a.db, NULL, NULL);
@@ -450,7 +450,7 @@ static void release_lets_the_host_close(void **state) {
   (void)state;
   local_send(&a, "t", "x");
   assert_non_null(sqlite3_next_stmt(a.db, NULL));
-  a.session->ops->session_release(a.session);
+  a.session->ops->transaction.session_release(a.session);
   assert_null(sqlite3_next_stmt(a.db, NULL));
   local_send(&a, "t", "x"); /* they come back by themselves */
 }
@@ -473,7 +473,7 @@ static void attached_schema_is_its_own_store(void **state) {
   assert_int_equal(msg_local_identify(&host, main_key, &r.err), MSG_OK);
   assert_int_equal(msg_local_identify(&r.host, key, &r.err), MSG_OK);
   assert_string_not_equal(main_key, key);
-  r.session->ops->session_release(r.session);
+  r.session->ops->transaction.session_release(r.session);
   local_sql(&r, "DETACH \"we\"\"ird\"");
   assert_int_equal(check(&r), MSG_UNAVAILABLE);
   local_rig_close(&r);
@@ -491,7 +491,7 @@ static void an_attached_schema_may_become_another_file(void **state) {
   local_rig_open_schema(&r, path, "x", attach, "r");
   local_send(&r, "t", "x");
   assert_int_equal(check(&r), MSG_OK);
-  r.session->ops->session_release(r.session);
+  r.session->ops->transaction.session_release(r.session);
   snprintf(attach, sizeof attach, "DETACH x; ATTACH '%s' AS x; CREATE TABLE x.y(z)", two);
   local_sql(&r, attach);
   assert_int_equal(check(&r), MSG_UNAVAILABLE);
@@ -518,7 +518,7 @@ static void an_attached_schema_may_come_back_by_another_name(void **state) {
   snprintf(attach, sizeof attach, "ATTACH '%s' AS x", one);
   local_rig_open_schema(&r, path, "x", attach, "r");
   local_send(&r, "t", "x");
-  r.session->ops->session_release(r.session);
+  r.session->ops->transaction.session_release(r.session);
   snprintf(other, sizeof other, "%s-link", one);
   assert_int_equal(link(one, other), 0);
   snprintf(attach, sizeof attach, "DETACH x; ATTACH '%s' AS x", other);

@@ -162,7 +162,8 @@ static void nothing_due_is_slept_through(void **state) {
   msg_local_session *s = (msg_local_session *)rig.session;
   msg_list list = MSG_LIST_INIT;
   msg_unseen u = {.max = 9};
-  assert_int_equal(rig.session->ops->listen(rig.session, &rig.actor, "t", false, &rig.err), MSG_OK);
+  assert_int_equal(
+      rig.session->ops->membership.listen(rig.session, &rig.actor, "t", false, &rig.err), MSG_OK);
   put("live", false, 1000, 9000, NULL, NULL);
   put("direct", false, 1000, 9000, "me", NULL);
   put("ready", true, 1000, 0, NULL, NULL);

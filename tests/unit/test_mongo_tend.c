@@ -7,7 +7,9 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/job.h"
+#include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
+#include "store/mongo/ops.h"
 #include "store/mongo/watch/watch_arrival.h"
 #include "support/cmocka_compat.h"
 
@@ -21,7 +23,7 @@ static int setup(void **state) {
   static char hosts[] = "nowhere:27017", name[] = "msg", other[] = "other";
   struct place *p = msg_zalloc(sizeof *p);
   assert_non_null(p);
-  p->store.base.ops = p->session.base.ops = &msg_mongo_ops;
+  p->store.base.ops = &msg_mongo_ops;
   p->store.hosts = hosts;
   p->store.mtx = msg_mutex_new();
   p->store.tend = msg_mongo_tend_new();

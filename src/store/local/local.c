@@ -167,45 +167,49 @@ static void claims_undone(msg_store *store, const msg_oid *ids, size_t n) {
 
 /* ---- the port ---- */
 
-static const struct msg_store_ops OPS = {
-    .store_close = store_free,
-    .caps = caps,
-    .place = place,
-    .session_open = msg_local_session_open,
-    .watch_open = msg_local_watch_open,
-    .claims_undone = claims_undone,
+static const struct msg_session_ops SESSION_OPS = {
     .session_close = msg_local_session_close,
-    .session_release = msg_local_session_release,
-    .lock = msg_local_lock_now,
     .put = msg_local_put,
-    .find = msg_local_find,
-    .find_next = msg_local_find_next,
-    .find_close = msg_local_find_close,
     .get = msg_local_get,
-    .listen = msg_local_listen,
-    .unlisten = msg_local_unlisten,
-    .listeners = msg_local_listeners,
     .unseen = msg_local_unseen,
     .seen = msg_local_seen,
     .claim = msg_local_claim,
     .claimable = msg_local_claimable,
     .settle = msg_local_settle,
-    .update = msg_local_update,
-    .remove = msg_local_remove,
-    .purge = msg_local_purge,
-    .redrive = msg_local_redrive,
-    .topics = msg_local_topics,
-    .queues = msg_local_queues,
-    .presence_put = msg_local_presence_put,
-    .presence_list = msg_local_presence_list,
-    .presence_withdraw = msg_local_presence_withdraw,
-    .lanes = msg_local_lanes,
-    .lane_drop = msg_local_lane_drop,
     .deadline = msg_local_deadline,
-    .describe = msg_local_describe,
-    .watch_next = msg_local_watch_next,
-    .watch_wake = msg_local_watch_wake,
-    .watch_mute = msg_local_watch_mute,
-    .watch_info = msg_local_watch_info,
-    .watch_close = msg_local_watch_close,
+    .transaction.session_release = msg_local_session_release,
+    .transaction.lock = msg_local_lock_now,
+    .membership.listen = msg_local_listen,
+    .membership.unlisten = msg_local_unlisten,
+    .membership.listeners = msg_local_listeners,
+    .membership.presence_put = msg_local_presence_put,
+    .membership.presence_list = msg_local_presence_list,
+    .membership.presence_withdraw = msg_local_presence_withdraw,
+    .membership.lanes = msg_local_lanes,
+    .membership.lane_drop = msg_local_lane_drop,
+    .admin.find = msg_local_find,
+    .admin.update = msg_local_update,
+    .admin.remove = msg_local_remove,
+    .admin.purge = msg_local_purge,
+    .admin.redrive = msg_local_redrive,
+    .admin.topics = msg_local_topics,
+    .admin.queues = msg_local_queues,
+    .admin.describe = msg_local_describe,
+};
+
+static int session_open(msg_store *store, msg_host *host, const char *queue,
+                        const msg_settings *settings, msg_session **out, msg_err *err) {
+  int rc = msg_local_session_open(store, host, queue, settings, out, err);
+  if (rc == MSG_OK)
+    (*out)->ops = &SESSION_OPS;
+  return rc;
+}
+
+static const struct msg_store_ops OPS = {
+    .store_close = store_free,
+    .caps = caps,
+    .place = place,
+    .session_open = session_open,
+    .watch_open = msg_local_watch_open,
+    .claims_undone = claims_undone,
 };

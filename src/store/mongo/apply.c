@@ -4,13 +4,16 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/apply.h"
 #include "store/mongo/catalog/settle_split.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/consumer/settle.h"
 #include "store/mongo/job.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put.h"
 
 #define MANY_PUTS 1000 /* with more, their number may be why time ran out */

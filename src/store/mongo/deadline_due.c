@@ -3,7 +3,12 @@
  * ask when a claim finds nothing. */
 #include "store/mongo/deadline_due.h"
 #include "base/clock.h"
+#include "store/mongo/admin/admin.h"
+#include "store/mongo/apply.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/consumer/consumer.h"
 #include "store/mongo/membership/tend.h"
+#include "store/mongo/producer/producer.h"
 
 static void note(msg_session *base, int64_t at_ms) {
   msg_mongo_session *s = (msg_mongo_session *)base;

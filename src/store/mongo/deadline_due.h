@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_DEADLINE_DUE_H
 #define MSG_MONGO_DEADLINE_DUE_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 int msg_mongo_put_due(msg_session *, const msg_actor *, msg_put *, size_t, msg_err *);
 int msg_mongo_claim_due(msg_session *, const msg_actor *, const msg_claim *, msg_list *, msg_err *);

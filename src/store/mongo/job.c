@@ -105,8 +105,8 @@ static msg_mongo_job *job_new(msg_mongo_session *s, const msg_actor *actor, cons
   bool ok = j->node && j->mtx && j->ended && copy_puts(unit, &j->unit) &&
             copy_settles(unit, &j->unit) &&
             msg_settings_copy(&j->settings, actor->settings) == MSG_OK &&
-            s->base.ops->session_open(&s->store->base, NULL, s->queue->name, &j->settings, &session,
-                                      err) == MSG_OK;
+            s->store->base.ops->session_open(&s->store->base, NULL, s->queue->name, &j->settings,
+                                             &session, err) == MSG_OK;
   j->unit.reached = unit->reached;
   if (!ok) {
     job_free(j);

@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_JOB_H
 #define MSG_MONGO_JOB_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 typedef struct msg_mongo_job {
   struct msg_mongo_job *next; /* in the tend's list, once left behind */

@@ -1,15 +1,24 @@
 /* mongo.c - the store: its end, its sessions, the ops table. */
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/admin/admin.h"
+#include "store/mongo/apply.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/pool_closing.h"
+#include "store/mongo/consumer/consumer.h"
 #include "store/mongo/deadline_due.h"
 #include "store/mongo/job.h"
+#include "store/mongo/lifecycle/deadline.h"
+#include "store/mongo/lifecycle/undone.h"
+#include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
+#include "store/mongo/ops.h"
+#include "store/mongo/watch/watch.h"
 
 static unsigned caps(const msg_store *base) {
   const msg_mongo_store *store = (const msg_mongo_store *)base;
@@ -47,6 +56,8 @@ static void store_close(msg_store *base) {
 
 /* ---- sessions ---- */
 
+static const struct msg_session_ops SESSION_OPS;
+
 static int session_open(msg_store *base, msg_host *host, const char *queue,
                         const msg_settings *settings, msg_session **out, msg_err *err) {
   const msg_mongo_layout *layout = msg_mongo_layout_of(msg_settings_layout(settings));
@@ -54,7 +65,7 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
   msg_mongo_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base.ops = base->ops;
+  s->base.ops = &SESSION_OPS;
   s->store = (msg_mongo_store *)base;
   int rc = msg_mongo_session_set(s, queue, layout, err);
   if (rc != MSG_OK) {
@@ -76,16 +87,40 @@ static void session_close(msg_session *base) {
   msg_free(base);
 }
 
-static void session_release(msg_session *base) {
-  (void)base;
-}
-
-/* Writes here do not join the host's transaction. */
-static int lock(msg_session *base, msg_err *err) {
-  (void)base;
-  (void)err;
-  return MSG_OK;
-}
+static const struct msg_session_ops SESSION_OPS = {
+    .session_close = session_close,
+    .put = msg_mongo_put_due,
+    .get = msg_mongo_get,
+    .unseen = msg_mongo_unseen,
+    .seen = msg_mongo_seen,
+    .seen_soon = msg_mongo_seen_soon,
+    .still_unseen = msg_mongo_still_unseen,
+    .claim = msg_mongo_claim_due,
+    .claimable = msg_mongo_claimable_due,
+    .settle = msg_mongo_settle_due,
+    .deadline = msg_mongo_deadline,
+    .transaction.apply = msg_mongo_apply_due,
+    .transaction.undo = msg_mongo_undo,
+    .membership.listen = msg_mongo_listen_to,
+    .membership.unlisten = msg_mongo_unlisten,
+    .membership.listeners = msg_mongo_listeners,
+    .membership.ask_listeners = msg_mongo_ask_listeners,
+    .membership.presence_put = msg_mongo_presence_put,
+    .membership.presence_list = msg_mongo_presence_list,
+    .membership.presence_withdraw = msg_mongo_presence_withdraw,
+    .membership.lanes = msg_mongo_lanes,
+    .membership.lane_drop = msg_mongo_lane_drop,
+    .membership.unanswered = msg_mongo_unanswered,
+    .admin.find = msg_mongo_find,
+    .admin.update = msg_mongo_change_due,
+    .admin.remove = msg_mongo_remove,
+    .admin.purge = msg_mongo_purge,
+    .admin.redrive = msg_mongo_redrive,
+    .admin.topics = msg_mongo_topics,
+    .admin.queues = msg_mongo_queues,
+    .admin.warning = msg_mongo_warning,
+    .admin.describe = msg_mongo_describe,
+};
 
 const struct msg_store_ops msg_mongo_ops = {
     .store_close = store_close,
@@ -94,45 +129,4 @@ const struct msg_store_ops msg_mongo_ops = {
     .session_open = session_open,
     .watch_open = msg_mongo_watch_open,
     .claims_undone = msg_mongo_claims_undone,
-    .session_close = session_close,
-    .session_release = session_release,
-    .lock = lock,
-    .put = msg_mongo_put_due,
-    .find = msg_mongo_find,
-    .find_next = msg_mongo_find_next,
-    .find_close = msg_mongo_find_close,
-    .get = msg_mongo_get,
-    .listen = msg_mongo_listen_to,
-    .unlisten = msg_mongo_unlisten,
-    .listeners = msg_mongo_listeners,
-    .ask_listeners = msg_mongo_ask_listeners,
-    .unseen = msg_mongo_unseen,
-    .seen = msg_mongo_seen,
-    .seen_soon = msg_mongo_seen_soon,
-    .still_unseen = msg_mongo_still_unseen,
-    .claim = msg_mongo_claim_due,
-    .claimable = msg_mongo_claimable_due,
-    .settle = msg_mongo_settle_due,
-    .apply = msg_mongo_apply_due,
-    .undo = msg_mongo_undo,
-    .update = msg_mongo_change_due,
-    .remove = msg_mongo_remove,
-    .purge = msg_mongo_purge,
-    .redrive = msg_mongo_redrive,
-    .topics = msg_mongo_topics,
-    .queues = msg_mongo_queues,
-    .presence_put = msg_mongo_presence_put,
-    .presence_list = msg_mongo_presence_list,
-    .presence_withdraw = msg_mongo_presence_withdraw,
-    .lanes = msg_mongo_lanes,
-    .lane_drop = msg_mongo_lane_drop,
-    .deadline = msg_mongo_deadline,
-    .unanswered = msg_mongo_unanswered,
-    .warning = msg_mongo_warning,
-    .describe = msg_mongo_describe,
-    .watch_split = msg_mongo_watch_split,
-    .watch_next = msg_mongo_watch_next,
-    .watch_wake = msg_mongo_watch_wake,
-    .watch_info = msg_mongo_watch_info,
-    .watch_close = msg_mongo_watch_close,
 };

@@ -5,12 +5,14 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool_closing.h"
 #include "store/mongo/client/server.h"
+#include "store/mongo/client/store.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/tend.h"
-#include "store/mongo/mongo.h"
+#include "store/mongo/ops.h"
 
 /* A server that refused once is asked again by then: libmongoc's 10 s would be a long pause. */
 #define HEARTBEAT_MS 1000

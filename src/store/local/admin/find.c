@@ -127,11 +127,16 @@ static int find_work(msg_local_session *s, void *arg, msg_err *err) {
   return rc;
 }
 
+static const struct msg_find_ops FIND_OPS = {
+    .find_next = msg_local_find_next,
+    .find_close = msg_local_find_close,
+};
+
 int msg_local_find(msg_session *base, const msg_filter *filter, msg_find **out, msg_err *err) {
   local_find *f = msg_zalloc(sizeof *f);
   if (!f)
     return msg_err_nomem(err);
-  f->base.ops = base->ops;
+  f->base.ops = &FIND_OPS;
   f->s = (msg_local_session *)base;
   f->now_ms = msg_clock_now_ms();
   msg_filter_init(&f->rest);

@@ -242,7 +242,6 @@ int msg_local_session_open(msg_store *store, msg_host *host, const char *queue,
   msg_local_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base.ops = store->ops;
   s->store = (msg_local_store *)store;
   s->host = host;
   s->own = host == NULL;

@@ -273,6 +273,14 @@ void msg_local_watch_wake(msg_watch *base) {
   msg_mutex_unlock(w->mtx);
 }
 
+static const struct msg_watch_ops WATCH_OPS = {
+    .watch_next = msg_local_watch_next,
+    .watch_wake = msg_local_watch_wake,
+    .watch_mute = msg_local_watch_mute,
+    .watch_info = msg_local_watch_info,
+    .watch_close = msg_local_watch_close,
+};
+
 /* ---- life ---- */
 
 int msg_local_watch_open(msg_store *base, const msg_settings *settings, msg_watch **out,
@@ -284,7 +292,7 @@ int msg_local_watch_open(msg_store *base, const msg_settings *settings, msg_watc
   local_watch *w = msg_zalloc(sizeof *w);
   if (!w)
     return msg_err_nomem(err);
-  w->base.ops = base->ops;
+  w->base.ops = &WATCH_OPS;
   w->store = store;
   w->poll_pause_ms = settings->poll_pause_ms;
   w->version = -1;

@@ -3,10 +3,17 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/catalog/queue.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease_acked.h"
+#include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/membership/membership.h"
 
 /* ---- counting by the server ---- */
 
@@ -179,9 +186,9 @@ static int note_listener(void *arg, const msg_listener *row) {
 }
 
 static int audience_load(msg_mongo_session *s, struct audience *a, msg_err *err) {
-  int rc = s->base.ops->presence_list(&s->base, note_person, a, err);
+  int rc = msg_mongo_presence_list(&s->base, note_person, a, err);
   if (rc == MSG_OK)
-    rc = s->base.ops->listeners(&s->base, note_listener, a, err);
+    rc = msg_mongo_listeners(&s->base, note_listener, a, err);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 

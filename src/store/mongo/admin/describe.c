@@ -4,6 +4,9 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/mongo/admin/admin.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/client/server.h"
 #include "store/mongo/membership/tend.h"
 

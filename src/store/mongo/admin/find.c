@@ -7,13 +7,18 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/admin/admin.h"
 #include "store/mongo/admin/find_browse.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_merge.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/seen_marks.h"
 
 struct msg_mongo_find {
   msg_find base;
@@ -268,12 +273,17 @@ static int start(struct msg_mongo_find *f, msg_err *err) {
   return rc;
 }
 
+static const struct msg_find_ops FIND_OPS = {
+    .find_next = msg_mongo_find_next,
+    .find_close = msg_mongo_find_close,
+};
+
 int msg_mongo_find(msg_session *base, const msg_filter *filter, msg_find **out, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   struct msg_mongo_find *f = msg_zalloc(sizeof *f);
   if (!f)
     return msg_err_nomem(err);
-  f->base.ops = s->base.ops;
+  f->base.ops = &FIND_OPS;
   f->s = s;
   f->now_ms = msg_mongo_now_ms(s->store);
   int rc = copy_filter(filter, &f->filter) == MSG_OK ? MSG_OK : msg_err_nomem(err);

@@ -2,8 +2,12 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"

@@ -1,11 +1,15 @@
 /* update.c - changing and removing one message. */
 #include <string.h>
 
+#include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_where.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/lease_acked.h"
+#include "store/mongo/lifecycle/sweep.h"
 
 #define TRIES 10
 

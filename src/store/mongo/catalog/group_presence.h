@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_GROUP_PRESENCE_H
 #define MSG_MONGO_GROUP_PRESENCE_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 /** The queue has groups / may have. */
 void msg_mongo_note_grouped(msg_mongo_session *s);

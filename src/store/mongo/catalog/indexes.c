@@ -4,10 +4,12 @@
 
 #include "base/clock.h"
 #include "store/mongo/catalog/group_presence.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/mongo.h"
 
 #define CREATE_MS 10000
 #define TRUST_MS  250 /* less than PoppyDB takes to start */

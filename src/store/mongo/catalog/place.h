@@ -6,8 +6,8 @@
 #ifndef MSG_MONGO_PLACE_H
 #define MSG_MONGO_PLACE_H
 
+#include "store/mongo/client/store.h"
 #include "store/mongo/format/lists.h"
-#include "store/mongo/mongo.h"
 
 /* A look that is not taken again for a while. */
 typedef struct msg_mongo_turn {

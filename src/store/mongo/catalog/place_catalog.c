@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/fail.h"
 
 static int is_wanted(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_place *p,
                      const msg_pattern *pattern, bool *out, msg_err *err) {

@@ -5,6 +5,7 @@
 
 #include "model/topic.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
 
 /** Where messages of the pattern's topics are (NULL: of any topic), and what is addressed to
  *  `node` (NULL: to nobody). One call where there are many. */

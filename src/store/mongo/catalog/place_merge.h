@@ -3,6 +3,7 @@
 #ifndef MSG_MONGO_PLACE_MERGE_H
 #define MSG_MONGO_PLACE_MERGE_H
 
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
 
 typedef struct msg_mongo_rows {

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/document.h"
 
 #define TAG          "at"

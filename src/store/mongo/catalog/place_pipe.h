@@ -3,6 +3,8 @@
 #define MSG_MONGO_PLACE_PIPE_H
 
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 
 /* True of what is in a lane, in expressions. */
 #define MSG_MONGO_PIPE_LANE "$lane"

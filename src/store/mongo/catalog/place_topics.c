@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/client/fail.h"
 
 /* ---- old nodes ---- */
 

@@ -5,6 +5,7 @@
 
 #include "model/topic.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
 
 /** The topics that a pattern means, less the paused ones: the name itself, else out of those that

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
 
 #define MET_MAX 8192 /* a power of 2 */

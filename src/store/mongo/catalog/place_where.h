@@ -5,6 +5,7 @@
 
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/client/pool.h"
 
 /* Which of the ids are at a place; by their numbers. */
 typedef struct msg_mongo_spot {

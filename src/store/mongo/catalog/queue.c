@@ -3,6 +3,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/catalog/queue.h"
 #include "store/mongo/lifecycle/regret.h"
 
 static void queue_free(msg_mongo_queue *q) {

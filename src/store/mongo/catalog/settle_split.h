@@ -4,6 +4,7 @@
 #define MSG_MONGO_SETTLE_SPLIT_H
 
 #include "store/mongo/catalog/place_where.h"
+#include "store/mongo/client/pool.h"
 
 /* Those of one place. */
 typedef struct msg_mongo_piece {

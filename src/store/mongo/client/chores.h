@@ -4,7 +4,7 @@
 #ifndef MSG_MONGO_CHORES_H
 #define MSG_MONGO_CHORES_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 /** See that it runs. Errors: no thread can be had. */
 int msg_mongo_chores_start(msg_mongo_store *store, msg_err *err);

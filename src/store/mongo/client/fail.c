@@ -3,7 +3,8 @@
 #include <string.h>
 
 #include "base/str.h"
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/store.h"
 
 #define DUPLICATE_KEY 11000
 

@@ -1,6 +1,8 @@
 #include "store/mongo/client/plain.h"
 
 #include "base/clock.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/eval/plain_match.h"
 #include "store/mongo/eval/plain_order.h"
 #include "store/mongo/eval/plain_path.h"

@@ -3,8 +3,8 @@
 #ifndef MSG_MONGO_PLAIN_H
 #define MSG_MONGO_PLAIN_H
 
+#include "store/mongo/client/pool.h"
 #include "store/mongo/eval/plain_stages.h"
-#include "store/mongo/mongo.h"
 
 /** As mongoc_collection_find_with_opts. */
 mongoc_cursor_t *msg_mongo_plain_find(msg_mongo_use *u, const char *collection,

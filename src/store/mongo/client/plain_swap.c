@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "store/mongo/client/plain.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/eval/plain_match.h"
 #include "store/mongo/eval/plain_order.h"
 

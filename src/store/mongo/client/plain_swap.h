@@ -5,7 +5,7 @@
 #ifndef MSG_MONGO_PLAIN_SWAP_H
 #define MSG_MONGO_PLAIN_SWAP_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 /** As mongoc_collection_update_many and _delete_many. What still matches after its change may be
  *  changed again: a second run has to be harmless. */

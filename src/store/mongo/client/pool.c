@@ -1,8 +1,9 @@
 /* pool.c - clients on loan, and how long their calls may take. */
+#include "store/mongo/client/pool.h"
 #include "base/clock.h"
 #include "store/mongo/client/chores.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool_bounded.h"
-#include "store/mongo/mongo.h"
 
 #define LONG_MS 300 /* who takes longer may wait for a leftover; and after 600, 1200, ... */
 

@@ -1,6 +1,9 @@
 /* run.c - commands: every one from the primary, bounded, and tried again where that is safe. */
+#include "store/mongo/client/run.h"
 #include "base/clock.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/plain.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/client/write.h"
 
 #define PAUSE_MS 50

@@ -5,6 +5,8 @@
 
 #include "base/clock.h"
 #include "base/str.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
 
 #define OLDEST      "5.0" /* Morphium's oldest, too */
 #define OLDEST_WIRE 13

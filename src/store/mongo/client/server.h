@@ -2,7 +2,7 @@
 #ifndef MSG_MONGO_SERVER_H
 #define MSG_MONGO_SERVER_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 /** Meet the first server: sets replicated, sharded, version and clock_offset_ms of the store.
  *  Errors: MSG_UNAVAILABLE, MSG_AUTH: the text names hosts and cause; MSG_UNSUPPORTED too old. */

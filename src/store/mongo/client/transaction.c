@@ -1,6 +1,8 @@
 #include "store/mongo/client/transaction.h"
 
 #include "base/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/lifecycle/regret.h"
 
 #define PAUSE_MAX_MS 32

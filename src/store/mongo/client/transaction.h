@@ -2,6 +2,7 @@
 #ifndef MSG_MONGO_TRANSACTION_H
 #define MSG_MONGO_TRANSACTION_H
 
+#include "store/mongo/client/pool.h"
 #include "store/mongo/client/work.h"
 
 /** Run the work, and again while it meets others, until u->until_ms. A commit whose result

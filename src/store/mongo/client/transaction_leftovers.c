@@ -1,6 +1,8 @@
 #include "store/mongo/client/transaction_leftovers.h"
 
 #include "base/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
 
 #define LOOK_MS   1000    /* a stop waits for it */
 #define PAUSE_US  200000  /* between two writes of a transaction; */

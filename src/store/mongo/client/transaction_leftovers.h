@@ -5,7 +5,7 @@
 #ifndef MSG_MONGO_TRANSACTION_LEFTOVERS_H
 #define MSG_MONGO_TRANSACTION_LEFTOVERS_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 #define MSG_MONGO_APPNAME "sqlite-msg" /* ends that of our clients: these transactions are ours */
 

@@ -1,6 +1,8 @@
 #include "store/mongo/client/work.h"
 
 #include "base/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/client/write.h"
 
 #define PAUSE_MS 50

@@ -3,7 +3,8 @@
 #ifndef MSG_MONGO_WORK_H
 #define MSG_MONGO_WORK_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 
 /* Codes of the server after which a new run may help. */
 enum {

@@ -1,6 +1,7 @@
 #include "store/mongo/client/write.h"
 
 #include "store/mongo/client/plain_swap.h"
+#include "store/mongo/client/pool.h"
 
 /* Messages named by a list of ids are found by the index of ids. Left to itself the server tries
  * up to seven plans, and takes an index of Morphium's that the write itself changes. */

@@ -2,7 +2,7 @@
 #ifndef MSG_MONGO_WRITE_H
 #define MSG_MONGO_WRITE_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 /** update_many; delete_many where `change` is NULL. `opts` may be NULL; what a plain server has no
  *  use for: a session, a concern. */

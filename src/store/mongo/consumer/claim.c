@@ -11,16 +11,23 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/place_where.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/consumer/claiming.h"
+#include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/baton.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/sweep.h"
+#include "store/mongo/lifecycle/undone.h"
 #include "store/mongo/membership/watch_interest.h"
 
 #define ROUNDS    8

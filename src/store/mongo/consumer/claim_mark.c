@@ -3,6 +3,8 @@
  * A server runs an update on one core, and for as long as it runs the secondaries fetch, apply and
  * journal it a few documents at a time, which costs as much as the documents do. So a large claim
  * is marked in two halves at once, each a majority write under the same token. */
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/lifecycle/lease.h"

@@ -1,6 +1,9 @@
 /* claimable.c - could a claim have something now? Reads only. */
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/consumer/claiming.h"
+#include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
 

@@ -4,6 +4,7 @@
 #define MSG_MONGO_CLAIMING_H
 
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
 
 typedef struct msg_mongo_candidate {
   msg_oid id;

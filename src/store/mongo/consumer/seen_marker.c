@@ -1,6 +1,9 @@
 /* seen_marker.c - what the store's thread does behind the verbs: it writes marks after the
  * hand-out, all that have gathered by one call, and undoes what is regretted. */
 #include "base/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"

@@ -4,8 +4,12 @@
 #include "store/mongo/consumer/settle.h"
 
 #include "store/mongo/catalog/settle_split.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/client/transaction.h"
 #include "store/mongo/client/write.h"
+#include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"

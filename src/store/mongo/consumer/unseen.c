@@ -4,11 +4,18 @@
 
 #include "base/mem.h"
 #include "model/options.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/place_where.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
+#include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/lifecycle/sweep.h"
+#include "store/mongo/membership/listen.h"
 #include "store/mongo/membership/status_answers.h"
 
 #define MARKS_MAX 5000

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/client/run.h"
 
 /* ---- pieces ---- */
 

@@ -3,9 +3,9 @@
 #define MSG_MONGO_QUERY_H
 
 #include "base/str.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/lists.h"
-#include "store/mongo/mongo.h"
 
 /** key: [ids] */
 void msg_mongo_append_oids(bson_t *doc, const char *key, const msg_oid *ids, size_t n);

@@ -2,6 +2,8 @@
 
 #include "base/clock.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 
 #define BATCH_MIN    32 /* messages: with fewer it costs more than it saves */

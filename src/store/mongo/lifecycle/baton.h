@@ -10,7 +10,7 @@
 #ifndef MSG_MONGO_BATON_H
 #define MSG_MONGO_BATON_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 typedef struct msg_mongo_baton {
   const msg_mongo_session *s; /* at the place that is written */

@@ -8,6 +8,9 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/run.h"
 
 #define REPAIR_MAX 256
 #define SAMPLE     32 /* followers read to learn which groups have some */

@@ -3,6 +3,7 @@
 #define MSG_MONGO_GROUP_H
 
 #include "store/mongo/catalog/group_presence.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/client/work.h"
 #include "store/mongo/format/query.h"
 

@@ -3,6 +3,8 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/catalog/indexes.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 
 #define LEASE_MIN 32   /* messages: with fewer it costs more than it saves */

@@ -12,6 +12,7 @@
 #define MSG_MONGO_LEASE_H
 
 #include "store/mongo/catalog/settle_split.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/client/transaction.h"
 
 #define MSG_MONGO_LEASES_KEPT 16 /* that a place remembers */

@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_LEASE_ACKED_H
 #define MSG_MONGO_LEASE_ACKED_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 /* Which leases are done, as one look knows it. Of zeroes. */
 typedef struct msg_mongo_acked {

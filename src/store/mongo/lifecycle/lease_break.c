@@ -1,4 +1,6 @@
 /* lease_break.c - leases that are broken: what they held speaks for itself again. */
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease.h"
 

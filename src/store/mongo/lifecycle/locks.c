@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/format/query.h"
 
 #define LOCKS_MAX 10000

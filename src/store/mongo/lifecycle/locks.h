@@ -3,6 +3,7 @@
 #define MSG_MONGO_LOCKS_H
 
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/client/transaction.h"
 
 typedef struct msg_mongo_locks {

@@ -63,4 +63,8 @@ void msg_mongo_seers_free(msg_mongo_place *p);
 /** What the store's thread does, until it is stopped: chores.h. */
 void msg_mongo_marker_run(void *store);
 
+/** Wait until what was handed out is marked in this queue, at most for write_timeout_ms: for verbs
+ *  that show who has seen what. */
+void msg_mongo_seen_flush(msg_mongo_session *s);
+
 #endif

@@ -4,11 +4,15 @@
 
 #include "base/clock.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/baton.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
+#include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/sweep_apart.h"
 
 #define PAUSE_MS  50

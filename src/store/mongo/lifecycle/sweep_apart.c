@@ -3,8 +3,11 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/client/transaction.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/put_route.h"

@@ -4,6 +4,7 @@
 #define MSG_MONGO_SWEEP_APART_H
 
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
 
 /** Those of the ids whose delay is over go to their topics and lanes, each by a transaction.
  *  `at` is the session where they wait. */

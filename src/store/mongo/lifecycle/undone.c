@@ -2,7 +2,8 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
+#include "store/mongo/lifecycle/undone.h"
 
 #define UNDONE_MAX 4096
 

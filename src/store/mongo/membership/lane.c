@@ -3,6 +3,11 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "store/mongo/catalog/indexes.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/status_answers.h"

@@ -8,6 +8,7 @@
 #define MSG_MONGO_LANE_H
 
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
 
 #define MSG_MONGO_RENEW_MS 900000 /* between two renewals of a keeper */
 

@@ -6,11 +6,16 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/lane.h"
+#include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/tend.h"
 

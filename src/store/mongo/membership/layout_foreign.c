@@ -4,7 +4,11 @@
 #include <string.h>
 
 #include "base/str.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/tend.h"
 

@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_LAYOUT_FOREIGN_H
 #define MSG_MONGO_LAYOUT_FOREIGN_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 /** The implementation check, as the session's setting says. `node`: who joins; NULL: a heartbeat,
  *  which only warns. Errors: MSG_MISUSE `throw`, and there is one. */

@@ -2,7 +2,7 @@
 #ifndef MSG_MONGO_PRESENCE_H
 #define MSG_MONGO_PRESENCE_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 /** A node of this process listens, or does not any more: its participant says so. */
 void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char *pattern,

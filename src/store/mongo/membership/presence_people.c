@@ -5,6 +5,8 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/process.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/membership/status_answers.h"
 

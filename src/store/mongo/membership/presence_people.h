@@ -2,7 +2,7 @@
 #ifndef MSG_MONGO_PRESENCE_PEOPLE_H
 #define MSG_MONGO_PRESENCE_PEOPLE_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 typedef struct msg_mongo_people {
   msg_participant *at; /* by node */

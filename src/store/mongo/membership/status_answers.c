@@ -5,6 +5,8 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/watch/status.h"
 

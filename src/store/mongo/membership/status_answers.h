@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_STATUS_ANSWERS_H
 #define MSG_MONGO_STATUS_ANSWERS_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 /* What a registry asks with; its answers repeat it, and are handed out to nobody. */
 #define MSG_MONGO_REGISTRY_ASKS "status_request"

@@ -5,7 +5,8 @@
 
 #include <stdatomic.h>
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
+#include "store/mongo/membership/membership.h"
 
 typedef struct msg_mongo_heard { /* one node's listening to one pattern */
   msg_mongo_queue *queue;

@@ -8,6 +8,7 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/watch/status.h"

@@ -7,8 +7,11 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/put_keys.h"
 

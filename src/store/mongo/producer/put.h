@@ -2,6 +2,7 @@
 #ifndef MSG_MONGO_PUT_H
 #define MSG_MONGO_PUT_H
 
+#include "store/mongo/client/pool.h"
 #include "store/mongo/client/transaction.h"
 #include "store/mongo/producer/put_route.h"
 

@@ -3,8 +3,12 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 
 #define AT_ONCE    2  /* batches under way, */

@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_PUT_COMBINE_H
 #define MSG_MONGO_PUT_COMBINE_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 /** Insert one message's document. Blocks until it is there, or was refused.
  *  Errors: MSG_EXISTS its id is taken; as msg_mongo_fail. */

@@ -5,6 +5,9 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
 
 struct entering {
   msg_put **at; /* those with a key, by topic, key and place */

@@ -3,6 +3,7 @@
 #define MSG_MONGO_PUT_ROUTE_H
 
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
 
 /* What goes to one place. */
 typedef struct msg_mongo_route {

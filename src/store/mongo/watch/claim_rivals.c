@@ -3,6 +3,8 @@
 #include <string.h>
 
 #include "base/process.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
 
 /* FNV-1a, and a mix of its high bits. */
 static uint64_t weight(const char *process, const msg_oid *id) {

@@ -4,6 +4,7 @@
 #ifndef MSG_MONGO_CLAIM_RIVALS_H
 #define MSG_MONGO_CLAIM_RIVALS_H
 
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
 
 #define MSG_MONGO_TURN_MS 15

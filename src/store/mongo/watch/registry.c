@@ -5,11 +5,14 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/process.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/status_answers.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/watch/status.h"
+#include "store/mongo/watch/watch.h"
 
 /* Answers live as long as the question: over the next one. */
 #define LIFE_MIN_MS 30000

@@ -4,7 +4,7 @@
 #ifndef MSG_MONGO_REGISTRY_H
 #define MSG_MONGO_REGISTRY_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 /** For the cursor thread: what it is time for. Best effort; mostly no I/O. */
 void msg_mongo_registry_tend(msg_mongo_session *s);

@@ -7,6 +7,9 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "store/mongo/admin/admin.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/consumer/consumer.h"
 #include "store/mongo/membership/status_answers.h"
 #include "store/mongo/membership/tend.h"
 
@@ -142,7 +145,7 @@ static int answer_as(msg_mongo_session *s, const msg_settings *settings, const m
   msg_list one = {.at = (msg_message *)request, .n = 1};
   bool won = false;
   const char *level = request->value.type == MSG_TEXT ? request->value.p : "";
-  int rc = s->base.ops->seen(&s->base, &actor, &one, &won, err);
+  int rc = msg_mongo_seen(&s->base, &actor, &one, &won, err);
   if (rc != MSG_OK || !won)
     return rc;
   return put_answer(s, &actor, request, map_of(s->store, settings, own, level), err);
@@ -167,7 +170,7 @@ int msg_mongo_status_answer(msg_mongo_session *s, const msg_settings *settings, 
   msg_mongo_own *own = NULL;
   size_t n = 0;
   msg_message request;
-  int rc = s->base.ops->get(&s->base, id, &request, err);
+  int rc = msg_mongo_get(&s->base, id, &request, err);
   if (rc != MSG_OK)
     return rc == MSG_NOTFOUND ? MSG_OK : rc;
   if (is_asked(&request))

@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_STATUS_H
 #define MSG_MONGO_STATUS_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 #define MSG_MONGO_STATUS_TOPIC MSG_TOPIC_STATUS
 #define MSG_MONGO_STATUS_CLASS "sqlite-msg" /* where Java nodes name the class of a listener */

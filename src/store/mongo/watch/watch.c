@@ -9,12 +9,17 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/thread.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/place_where.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/membership/watch_interest.h"
 #include "store/mongo/watch/status.h"
+#include "store/mongo/watch/watch.h"
 #include "store/mongo/watch/watch_arrival.h"
 #include "store/mongo/watch/watch_reach.h"
 #include "store/mongo/watch/watch_stream.h"
@@ -338,6 +343,14 @@ static int say_polling(mongo_watch *w) {
   return MSG_OK;
 }
 
+static const struct msg_watch_ops WATCH_OPS = {
+    .watch_split = msg_mongo_watch_split,
+    .watch_next = msg_mongo_watch_next,
+    .watch_wake = msg_mongo_watch_wake,
+    .watch_info = msg_mongo_watch_info,
+    .watch_close = msg_mongo_watch_close,
+};
+
 /* --- the verbs ----------------------------------------------------------------------------- */
 
 /* One that follows nothing yet. *out is to be closed also on failure, unless it is NULL. */
@@ -347,7 +360,7 @@ static int watch_new(msg_store *store, const msg_settings *settings, mongo_watch
   mongo_watch *w = *out = msg_zalloc(sizeof *w);
   if (!w)
     return msg_err_nomem(err);
-  w->base.ops = store->ops;
+  w->base.ops = &WATCH_OPS;
   w->store = (msg_mongo_store *)store;
   w->first = w;
   w->writes = -1;
@@ -489,7 +502,7 @@ void msg_mongo_watch_close(msg_watch *base) {
   msg_free(w->told);
   msg_mongo_upkeep_clear(&w->upkeep);
   if (w->session)
-    w->base.ops->session_close(&w->session->base);
+    w->session->base.ops->session_close(&w->session->base);
   msg_settings_clear(&w->settings);
   msg_cond_free(w->bell);
   msg_mutex_free(w->mtx);

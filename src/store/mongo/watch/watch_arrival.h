@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_WATCH_ARRIVAL_H
 #define MSG_MONGO_WATCH_ARRIVAL_H
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/store.h"
 
 /* A message that was inserted, as far as it is told. Borrows from the event. */
 typedef struct msg_mongo_arrival {

@@ -5,6 +5,8 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/client/pool.h"
 
 #define BATCH 1000 /* events in one reply, which the server also ends at 16 MiB */
 /* A reply of fewer than BATCH events that is no larger ends where the stream did. */

@@ -6,7 +6,7 @@
 
 #include <stdatomic.h>
 
-#include "store/mongo/mongo.h"
+#include "store/mongo/client/pool.h"
 
 #define MSG_MONGO_ROUND_MS 500 /* one getMore: a stop waits no longer */
 

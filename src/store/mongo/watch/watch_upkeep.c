@@ -2,8 +2,12 @@
 
 #include "base/clock.h"
 #include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/presence.h"
 #include "store/mongo/membership/tend.h"

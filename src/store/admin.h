@@ -1,0 +1,51 @@
+/* admin.h - the session operations that browse, count, edit and diagnose a queue. */
+#ifndef MSG_STORE_ADMIN_H
+#define MSG_STORE_ADMIN_H
+
+#include "base/err.h"
+#include "model/filter.h"
+#include "store/types.h"
+
+typedef struct msg_session msg_session;
+typedef struct msg_find msg_find; /* an open browse */
+
+/* Receives one row; a non-zero return stops the listing, which then returns that code. The row is
+ * borrowed. */
+typedef int (*msg_count_fn)(void *arg, const msg_count *row);
+typedef int (*msg_describe_fn)(void *arg, const char *item, const char *value, const char *advice);
+
+struct msg_admin_ops {
+  /** Open a browse; rows come by find_next (*out initialised by it, the caller's) until
+   *  MSG_NOTFOUND. It may be open while other calls on the session write: rows then show either
+   *  state. */
+  int (*find)(msg_session *, const msg_filter *, msg_find **out, msg_err *);
+
+  /** Errors: MSG_NOTFOUND; MSG_MISUSE deliver_at of a claimed message. */
+  int (*update)(msg_session *, const msg_actor *, const msg_oid *id, const msg_update *, msg_err *);
+  int (*remove)(msg_session *, const msg_actor *, const msg_oid *id,
+                msg_err *); /* any state; MSG_NOTFOUND */
+  /** Remove everything of the topic(s) that is not claimed. */
+  int (*purge)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *count, msg_err *);
+  /** Dead letters back to ready, attempts 0. */
+  int (*redrive)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *count, msg_err *);
+
+  int (*topics)(msg_session *, msg_count_fn, void *arg, msg_err *);
+  int (*queues)(msg_session *, msg_count_fn, void *arg, msg_err *); /* every queue of the place */
+  /** Something about the place that users should read, such as nodes of another layout: each once.
+   *  False: nothing new. No I/O. NULL: never. */
+  bool (*warning)(msg_session *, char *out, size_t size);
+  /** Facts for msg_doctor: (item, value, advice or NULL). */
+  int (*describe)(msg_session *, msg_describe_fn, void *arg, msg_err *);
+};
+
+struct msg_find_ops {
+  int (*find_next)(msg_find *, msg_message *out, msg_err *);
+  void (*find_close)(msg_find *);
+};
+
+/* The first member of an adapter's find object. */
+struct msg_find {
+  const struct msg_find_ops *ops;
+};
+
+#endif

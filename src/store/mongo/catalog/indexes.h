@@ -1,0 +1,26 @@
+/* indexes.h - creates the indexes of a collection when they are first needed. */
+#ifndef MSG_MONGO_CATALOG_INDEXES_H
+#define MSG_MONGO_CATALOG_INDEXES_H
+
+#include "store/mongo/client/pool.h"
+
+/** Make what is missing of the indexes at the session's place, once a process and place; on a
+ *  plain server again and again. Called by verbs that write. */
+int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+/** From now on they are made for groups, for directs, for answers, for leases, too. */
+void msg_mongo_need_groups(msg_mongo_session *s);
+void msg_mongo_need_directs(msg_mongo_session *s);
+void msg_mongo_need_answers(msg_mongo_session *s);
+void msg_mongo_need_leases(msg_mongo_session *s);
+/** Has a collection, if it is there at all, an index of this name? */
+int msg_mongo_has_index(msg_mongo_use *u, const char *collection, const char *what,
+                        const char *name, bool *out, msg_err *err);
+/** Are they known to be there? */
+bool msg_mongo_is_indexed(msg_mongo_session *s);
+/** The collection went, or may have: they are looked for again. */
+void msg_mongo_forget_indexes(msg_mongo_session *s);
+/** After the error of a query that named one: were they dropped, or are they still being built?
+ *  Then they are forgotten: try again, which makes or waits for them. */
+bool msg_mongo_lost_indexes(msg_mongo_session *s, const msg_err *err);
+
+#endif

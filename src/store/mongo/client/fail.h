@@ -1,0 +1,19 @@
+/* fail.h - classifies the driver's errors and maps them to ours. */
+#ifndef MSG_MONGO_CLIENT_FAIL_H
+#define MSG_MONGO_CLIENT_FAIL_H
+
+#include "store/mongo/client/store.h"
+
+/** Map a driver's error; `reply` may be NULL. Text: "<what>: <cause> (MongoDB at <hosts>)".
+ *  Returns AUTH, UNAVAILABLE (err->retry: repeating is safe), EXISTS (11000), TOOBIG, UNSUPPORTED,
+ *  else BACKEND. err->native is the server's or the driver's code. */
+int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_error_t *error,
+                   const bson_t *reply, msg_err *err);
+/** Is it a duplicate key (11000)? */
+bool msg_mongo_is_duplicate(const bson_error_t *error, const bson_t *reply);
+/** Is the outcome of the write unknown, or was it refused before it began: may an idempotent one
+ *  be tried again? Network errors, stepdowns. */
+bool msg_mongo_is_passing(const bson_error_t *error, const bson_t *reply);
+bool msg_mongo_has_label(const bson_t *reply, const char *label);
+
+#endif

@@ -1,0 +1,40 @@
+/* pool.h - borrows clients from the two pools of a store. */
+#ifndef MSG_MONGO_CLIENT_POOL_H
+#define MSG_MONGO_CLIENT_POOL_H
+
+#include "store/mongo/client/store.h"
+
+/* A client on loan. */
+typedef struct msg_mongo_use {
+  msg_mongo_store *store;
+  mongoc_client_pool_t *pool;
+  mongoc_client_t *client;
+  int64_t until_ms; /* monotonic: nothing is tried again after it */
+  bool bounded;     /* and no answer is waited for */
+  /* guarded by the store's mtx */
+  struct msg_mongo_use *next, **link; /* link: NULL not in the list */
+  int64_t since_ms, look_ms;          /* monotonic */
+} msg_mongo_use;
+
+/** Take a client for operations, waiting at most MSG_MONGO_POOL_MS. `what` begins the error's text.
+ *  Each answer may take MSG_MONGO_SOCKET_MS: for looks, which read much, and for threads of ours.
+ *  Errors: MSG_UNAVAILABLE none came free; MSG_FORKED. */
+int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err);
+/** The same for a verb whose answers all have to come within the session's write_timeout_ms. Until
+ *  the give, no other is taken by this thread. */
+int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,
+                           msg_err *err);
+/** The same from the pool for cursor threads. */
+int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_use *out,
+                          msg_err *err);
+/** A second client for the call that has `u`, with the same limits, for another thread to use.
+ *  Never waits, since callers that hold one would wait for each other. False: none is free. */
+bool msg_mongo_take_spare(const msg_mongo_use *u, msg_mongo_use *out);
+/** Before a command on it: what is left of its time, if that is bounded, bounds the answer. */
+void msg_mongo_bound(const msg_mongo_use *u);
+/** Give it back. A use of zeroes is allowed. */
+void msg_mongo_give(msg_mongo_use *u);
+/** A collection of the store's database by name: mongoc_collection_destroy before the give. */
+mongoc_collection_t *msg_mongo_collection(msg_mongo_use *u, const char *name);
+
+#endif

@@ -1,0 +1,97 @@
+/* store.h - the store and its sessions, and their time limits. Private to
+ * store/mongo.
+ *
+ * One database holds every queue of a place. A session keeps no client: each call takes one from
+ * the store's pool for operations and gives it back; a cursor thread takes one from the pool for
+ * cursors and keeps it. Nothing here is kept over a fork. */
+#ifndef MSG_MONGO_CLIENT_STORE_H
+#define MSG_MONGO_CLIENT_STORE_H
+
+#include <stdatomic.h>
+
+#include "base/thread.h"
+#include "store/mongo/format/driver.h"
+#include "store/mongo/format/layout.h"
+#include "store/store.h"
+
+/* Time limits, ms. */
+#define MSG_MONGO_SELECT_MS  5000  /* until a fitting server is found */
+#define MSG_MONGO_SOCKET_MS  10000 /* one answer of a server */
+#define MSG_MONGO_WRITE_MS   5000  /* a majority write for which nobody waits */
+#define MSG_MONGO_POOL_MS    5000  /* a free client */
+#define MSG_MONGO_AWAIT_MS   1000  /* one round of a change stream */
+#define MSG_MONGO_DONE_MS    60000 /* a message outlives a claim by so much, whatever its ttl */
+#define MSG_MONGO_KEPT_MS    10000 /* a settled message stays so long, so that a retry sees it */
+#define MSG_MONGO_OPERATIONS 64    /* clients for operations */
+#define MSG_MONGO_CURSORS    64    /* clients for cursor threads */
+
+/* One queue in this process, in one layout. Lives as long as the store. */
+typedef struct msg_mongo_queue {
+  struct msg_mongo_queue *next;
+  /* immutable */
+  char *name;
+  const msg_mongo_layout *layout;
+  msg_mongo_names names;
+  struct msg_mongo_place *main; /* NULL: there are as many as topics */
+  /* shared: atomic. Monotonic: when to ask who is there; 0 nobody here wants to know. registry.h */
+  _Atomic int64_t registry_due_ms;
+  atomic_bool registry_asked; /* whoever lives could answer since */
+  /* shared: guarded by the store's mtx */
+  struct msg_mongo_regret *regrets; /* regret.h */
+} msg_mongo_queue;
+
+typedef struct msg_mongo_store {
+  msg_store base;
+  /* immutable after open */
+  char *hosts; /* "host:port,host:port": the place, for texts */
+  char *db;
+  mongoc_client_pool_t *operations, *cursors;
+  bool replicated; /* replica set or sharded: transactions, change streams; false: standalone */
+  bool sharded;
+  bool plain;              /* a server that computes nothing: plain.h */
+  bool journal;            /* a write can wait for it */
+  int generation;          /* msg_fork_generation: unusable in another */
+  char version[24];        /* of the server that answered first */
+  int64_t clock_offset_ms; /* server minus this machine; 0 when they agree within the round trip */
+  struct msg_mongo_tend *tend; /* tend.h: listeners, own nodes, deadlines; its own lock */
+  void (*chores)(void *store); /* what the marker does: chores.h */
+  /* shared: atomic. A change stream tells what comes: looks give only what is durable, so that it
+   * is known which of it the stream has still to tell */
+  atomic_bool streams;
+  _Atomic int64_t turns; /* the last sq.turn that was given */
+  /* shared: guarded by mtx */
+  msg_mutex *mtx;
+  msg_mongo_queue *queues;
+  struct msg_mongo_place *places; /* place.h */
+  struct msg_mongo_met *met;      /* place_where.h; NULL none yet */
+  msg_thread *marker;             /* chores.h; NULL not started */
+  msg_cond *marks_changed;
+  uint64_t marks_handed;  /* how many were handed out */
+  int64_t marks_due_ms;   /* monotonic: the marker waits until then; 0 for nothing */
+  int64_t marks_first_ms; /* monotonic: since when some wait for it; 0 none */
+  bool marks_stop;
+  struct msg_mongo_use *uses; /* transaction_leftovers.h: calls under way, */
+  int64_t minded_ms;          /* monotonic: the marker looks at them then; 0 it does not */
+  struct msg_mongo_undone {   /* claims rolled back, at most 4096, oldest forgotten */
+    msg_oid id;
+    int32_t count;
+  } * undone;
+  size_t undone_count, undone_cap;
+} msg_mongo_store;
+
+typedef struct msg_mongo_session {
+  msg_session base;
+  /* immutable after open */
+  msg_mongo_store *store;
+  msg_mongo_queue *queue;
+  struct msg_mongo_place *place;  /* where its messages are; NULL: there are many (place.h) */
+  msg_mongo_names names;          /* messages and locks: of the place */
+  int64_t participant_timeout_ms; /* from the settings of session_open, as the rest */
+  int64_t write_timeout_ms;
+  int64_t update_ms;     /* registry_update_interval_s */
+  bool registry, sweeps; /* registry_enabled; and dm_cleanup_orphans_on_startup */
+  bool lean;             /* only the indexes that we need */
+  char check;            /* implementation_check: 'w', 't', 'i' */
+} msg_mongo_session;
+
+#endif

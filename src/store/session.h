@@ -1,0 +1,61 @@
+/* session.h - a session is one thread's handle on one queue. Its table holds the operations that
+ * send, receive, claim and settle, and one nested table for each other role: s->ops->put(s, ...),
+ * s->ops->admin.purge(s, ...). */
+#ifndef MSG_STORE_SESSION_H
+#define MSG_STORE_SESSION_H
+
+#include "store/admin.h"
+#include "store/membership.h"
+#include "store/transaction.h"
+
+struct msg_session_ops {
+  void (*session_close)(msg_session *);
+  /** All or nothing, atomic, in order; durable on return (within a host transaction: with it).
+   *  n > 0.
+   *  Errors: MSG_EXISTS a given id is taken (text names it). */
+  int (*put)(msg_session *, const msg_actor *, msg_put *items, size_t n, msg_err *);
+  /** The message itself, MSG_NOTFOUND if gone. */
+  int (*get)(msg_session *, const msg_oid *id, msg_message *out, msg_err *);
+  /** Broadcasts of others, and directs and answers to the node, also those it sent itself: not
+   *  yet seen by it, due, not expired, in delivery order. Appends to *out. Marks nothing. No
+   *  rows: MSG_OK with nothing appended. */
+  int (*unseen)(msg_session *, const msg_actor *, const msg_unseen *, msg_list *out, msg_err *);
+  /** Mark what `unseen` gave, all or none. won[i]: it is this caller's to hand out (false: another
+   *  thread of the same node was faster, or it is gone or expired meanwhile). Without
+   *  MSG_CAP_HOST_TXN the marks become durable behind it: another process that has the node's id
+   *  may win the same. */
+  int (*seen)(msg_session *, const msg_actor *, const msg_list *, bool *won, msg_err *);
+  /** The same, without I/O, for what came lately, pushed or given by `unseen`, and was handed to
+   *  nobody of this process: it is taken for granted that it is still there. Stores with
+   *  MSG_CAP_PUSH; NULL: never. Errors: MSG_UNSUPPORTED: nothing is done, `seen` does it. */
+  int (*seen_soon)(msg_session *, const msg_actor *, const msg_list *, bool *won, msg_err *);
+  /** Which of those that were pushed or given by `unseen` would `seen` win? Needs their ids alone,
+   *  marks nothing. Stores with seen_soon; NULL: never. */
+  int (*still_unseen)(msg_session *, const msg_actor *, const msg_list *, bool *still, msg_err *);
+
+  /** Lease up to count ready messages in delivery order; appends them with owner, token, attempts,
+   *  since, until. One winner each. None ready: MSG_OK with nothing appended. Those over
+   *  max_attempts go dead instead. */
+  int (*claim)(msg_session *, const msg_actor *, const msg_claim *, msg_list *out, msg_err *);
+  /** Could a claim have something now? Reads only. */
+  int (*claimable)(msg_session *, const msg_actor *, const msg_claim *, bool *out, msg_err *);
+  /** All items in one batch; an item that is not theirs, or has the id of an earlier one that was
+   *  done, is done = false and changes nothing. ACK removes. RELEASE keeps attempts. */
+  int (*settle)(msg_session *, const msg_actor *, const msg_settle *, msg_settle_item *items,
+                size_t n, msg_err *);
+
+  /** The next time at which something changes without a commit (a delay, a lease or a life ends),
+   *  MSG_NEVER if none. Reads only. */
+  int (*deadline)(msg_session *, int64_t *at_ms, msg_err *);
+
+  struct msg_transaction_ops transaction;
+  struct msg_membership_ops membership;
+  struct msg_admin_ops admin;
+};
+
+/* The first member of an adapter's session object. */
+struct msg_session {
+  const struct msg_session_ops *ops;
+};
+
+#endif

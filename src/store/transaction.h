@@ -1,0 +1,33 @@
+/* transaction.h - how a session takes part in the host's transaction. A store either joins that
+ * transaction (MSG_CAP_HOST_TXN: session_release, lock) or receives its writes at the commit. The
+ * slots of the other kind are NULL. */
+#ifndef MSG_STORE_TRANSACTION_H
+#define MSG_STORE_TRANSACTION_H
+
+#include "base/err.h"
+#include "store/types.h"
+
+typedef struct msg_session msg_session;
+
+struct msg_transaction_ops {
+  /** Drop kept statements and other things on the lent host that would keep it from closing. They
+   *  come back by themselves. */
+  void (*session_release)(msg_session *);
+
+  /** Take now, in the host's transaction, the lock that its writes will need: what is read first
+   *  could grow stale. Only with MSG_CAP_HOST_TXN; does nothing where nothing read before would
+   *  matter. */
+  int (*lock)(msg_session *, msg_err *);
+
+  /** What a transaction of the host did, as the last step before its commit. Stores without
+   *  MSG_CAP_HOST_TXN; NULL else. All or nothing: MSG_LOCKED (text names it) if an item of a settle
+   *  is not theirs any more. Times of the puts are stamped anew: what was due at once is sent now.
+   *  Not to be tried again: undo what failed with `reached`. Bounded by write_timeout_ms. */
+  int (*apply)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
+  /** Take back what apply did or may have done, as far as nobody has acted on it since: messages
+   *  that nobody has taken are removed, what was settled is ready again. Where the store is out of
+   *  reach it goes on trying in the background. Bounded like apply. */
+  int (*undo)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
+};
+
+#endif
