@@ -53,7 +53,7 @@ if(NOT APPLE)
   target_link_options(msg PRIVATE -Wl,--exclude-libs,ALL) # a static libmongoc stays inside
 endif()
 
-# The same sources for C tests, on the system's SQLite.
+# The same sources for C tests and the static library, on the system's SQLite.
 add_library(msg_core STATIC ${msg_sources})
 msg_setup(msg_core)
 target_compile_definitions(msg_core PUBLIC SQLITE_CORE)
@@ -64,8 +64,4 @@ if(MSG_TESTS)
   add_subdirectory(tests)
 endif()
 
-install(TARGETS msg LIBRARY DESTINATION lib/sqlite3)
-install(DIRECTORY sql/ DESTINATION ${CMAKE_INSTALL_DATADIR}/sqlite-msg USE_SOURCE_PERMISSIONS)
-install(FILES README.md CHANGELOG.md LICENSE DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg)
-install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg PATTERN msg.7 EXCLUDE)
-install(FILES docs/msg.7 DESTINATION ${CMAKE_INSTALL_MANDIR}/man7)
+include(MsgInstall)

@@ -1,0 +1,48 @@
+# What is installed, and how CPack packages it.
+
+install(TARGETS msg LIBRARY DESTINATION lib/sqlite3)
+install(DIRECTORY sql/ DESTINATION ${CMAKE_INSTALL_DATADIR}/sqlite-msg USE_SOURCE_PERMISSIONS)
+install(FILES README.md CHANGELOG.md LICENSE DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg)
+install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg PATTERN msg.7 EXCLUDE)
+install(FILES docs/msg.7 DESTINATION ${CMAKE_INSTALL_MANDIR}/man7)
+
+# The Python wheel installs this component and nothing else.
+install(TARGETS msg LIBRARY DESTINATION sqlite_msg COMPONENT python EXCLUDE_FROM_ALL)
+
+# The static library is msg_core linked into one object in which only the entry point is global.
+# Internal names such as msg_free would otherwise collide with those of the application.
+set(archive ${PROJECT_BINARY_DIR}/libsqlite_msg.a)
+if(APPLE)
+  add_custom_command(OUTPUT ${archive} DEPENDS msg_core VERBATIM
+    COMMAND ${CMAKE_COMMAND} -E copy $<TARGET_FILE:msg_core> ${archive})
+else()
+  add_custom_command(OUTPUT ${archive} DEPENDS msg_core BYPRODUCTS sqlite_msg.o VERBATIM
+    COMMAND ${CMAKE_LINKER} -r --whole-archive $<TARGET_FILE:msg_core> -o sqlite_msg.o
+    COMMAND ${CMAKE_OBJCOPY} --keep-global-symbol=sqlite3_msg_init sqlite_msg.o
+    COMMAND ${CMAKE_AR} rcs ${archive} sqlite_msg.o)
+endif()
+add_custom_target(msg_static DEPENDS ${archive})
+
+set(MSG_PC_REQUIRES "")
+if(MSG_HAVE_MONGODB AND mongoc_version VERSION_GREATER_EQUAL 2)
+  set(MSG_PC_REQUIRES mongoc2)
+elseif(MSG_HAVE_MONGODB)
+  set(MSG_PC_REQUIRES libmongoc-1.0)
+endif()
+configure_file(bindings/c/sqlite-msg.pc.in sqlite-msg.pc @ONLY)
+install(FILES ${archive} DESTINATION lib OPTIONAL)
+install(FILES ${PROJECT_BINARY_DIR}/sqlite-msg.pc DESTINATION lib/pkgconfig)
+install(FILES bindings/c/sqlite_msg.h DESTINATION include)
+
+set(CPACK_GENERATOR DEB TGZ)
+set(CPACK_PACKAGE_NAME sqlite-msg)
+set(CPACK_PACKAGE_CONTACT "sqlite-msg contributors")
+set(CPACK_PACKAGE_DESCRIPTION_SUMMARY "Work queues, broadcasts and requests for SQLite")
+set(CPACK_PACKAGE_DESCRIPTION "A loadable extension that keeps messages in SQLite or in MongoDB.")
+string(TOLOWER ${CMAKE_SYSTEM_NAME}-${CMAKE_SYSTEM_PROCESSOR} CPACK_SYSTEM_NAME)
+set(CPACK_STRIP_FILES ON)
+set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
+set(CPACK_DEBIAN_PACKAGE_SECTION database)
+set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
+set(CPACK_DEBIAN_PACKAGE_SUGGESTS "sqlite3, libmongoc-dev")
+include(CPack)
