@@ -13,7 +13,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build run run-mongodb test shell bench install uninstall format format-check clean help deps-run deps-test
+.PHONY: build run run-mongodb test shell bench dist install uninstall format format-check clean help deps-run deps-test
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -43,12 +43,18 @@ bench: deps-test # every figure beside its floor; MSG_BENCH: local, mongo, or na
 	@cmake --build "$(BUILD)" --target msg bench
 	@"$(BUILD)/bench/bench" $(MSG_BENCH)
 
+dist: # the wheel, the npm package, a .deb and a tarball, in dist/
+	@packaging/dist.sh
+
 install: build # to PREFIX, below DESTDIR
+	@cmake --build "$(BUILD)" --target msg_static
 	@cmake --install "$(BUILD)" --prefix "$(PREFIX)"
 
 uninstall: # what install put there
 	@rm -rfv "$(DESTDIR)$(PREFIX)/lib/sqlite3/$(notdir $(MSG_SO))" "$(DESTDIR)$(PREFIX)/share/man/man7/msg.7" \
-	  "$(DESTDIR)$(PREFIX)/share/sqlite-msg" "$(DESTDIR)$(PREFIX)/share/doc/sqlite-msg"
+	  "$(DESTDIR)$(PREFIX)/share/sqlite-msg" "$(DESTDIR)$(PREFIX)/share/doc/sqlite-msg" \
+	  "$(DESTDIR)$(PREFIX)/include/sqlite_msg.h" "$(DESTDIR)$(PREFIX)/lib/libsqlite_msg.a" \
+	  "$(DESTDIR)$(PREFIX)/lib/pkgconfig/sqlite-msg.pc"
 
 format: # the C files, in place
 	@$(C_FILES) -i

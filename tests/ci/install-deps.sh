@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# install-deps.sh run|test|ci: install from apt what is missing for a goal. With nothing missing apt is
+# install-deps.sh run|test|dist|packages|ci: install from apt what is missing for a goal. With nothing missing apt is
 # not touched. Neither root nor password-less sudo: print the line to run, and exit 1 unless it is
 # only MongoDB that would be left out.
 set -euo pipefail
@@ -42,8 +42,28 @@ check_test() {
   want python3-venv mongod_found # the tests' server
   want openssl command -v openssl
 }
+check_dist() {
+  check_run
+  need python3-venv /usr/bin/python3 -c 'import ensurepip'
+  need npm command -v npm
+  need dpkg-dev command -v dpkg-shlibdeps
+  need file command -v file
+}
+check_packages() {
+  check_dist
+  need git command -v git
+  need ccache command -v ccache
+  need g++ command -v g++
+  need golang-go command -v go
+  need cargo command -v cargo
+  need default-jdk-headless command -v javac
+  need maven command -v mvn
+  need "gcc-aarch64-linux-gnu libc6-dev-arm64-cross" compiles aarch64-linux-gnu-gcc
+  need qemu-user command -v qemu-aarch64
+}
 check_ci() {
   check_test
+  check_packages
   need clang-14 compiles clang-14
   need libclang-rt-14-dev links clang-14 -fsanitize=address
   need clang-format-14 formats
@@ -54,8 +74,8 @@ check_ci() {
 }
 
 case $goal in
-run | test | ci) "check_$goal" ;;
-*) echo "usage: install-deps.sh run|test|ci" >&2 && exit 2 ;;
+run | test | dist | packages | ci) "check_$goal" ;;
+*) echo "usage: install-deps.sh run|test|dist|packages|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

@@ -1,0 +1,8 @@
+// The place of the compiled extension. A prebuilt one finds its libraries in ../sqlite_msg.libs.
+"use strict";
+const path = require("node:path");
+
+const platform = `${process.platform}-${process.arch}`;
+const file = process.platform === "darwin" ? "msg.dylib" : "msg.so";
+
+exports.LIBRARY = path.join(__dirname, "native", platform, "lib", file);

@@ -1,0 +1,62 @@
+// Sending: jobs, broadcasts, requests and replies.
+"use strict";
+const { queryInPool } = require("./background.js");
+const { encodeOptions, query } = require("./connection.js");
+
+/**
+ * Returns the SQL placeholder and the parameter of a payload.
+ * @param {import("./index.js").Payload} value
+ * @returns {[string, unknown]}
+ */
+function bind(value) {
+  if (value === undefined || Number.isNaN(value)) {
+    throw new TypeError(`The value of the message is ${value}. Use null to send no value.`);
+  }
+  const isObject = typeof value === "object" && value !== null && !(value instanceof Uint8Array);
+  return isObject || typeof value === "boolean" ? ["json(?)", JSON.stringify(value)] : ["?", value];
+}
+
+/**
+ * Wraps a SQL function that sends one message. Unlike an INSERT, it returns the message's id.
+ * @param {string} name
+ * @returns {typeof import("./index.js").send}
+ */
+function sendFunction(name) {
+  return (db, address, value, options) => {
+    const [placeholder, parameter] = bind(value);
+    const sql = `SELECT ${name}(?, ${placeholder}, ?) AS id`;
+    return query(db, sql, address, parameter, encodeOptions(options))[0].id;
+  };
+}
+
+const enqueue = sendFunction("msg_enqueue");
+const send = sendFunction("msg_send");
+const reply = sendFunction("msg_reply");
+
+/** @type {typeof import("./index.js").enqueueMany} */
+function enqueueMany(db, topic, values, options) {
+  const encoded = encodeOptions(options);
+  db.transaction(() => {
+    for (const value of values) {
+      const [placeholder, parameter] = bind(value);
+      const sql = `INSERT INTO msg_jobs(topic, value, options) VALUES (?, ${placeholder}, ?)`;
+      query(db, sql, topic, parameter, encoded);
+    }
+  })();
+}
+
+/** @type {typeof import("./index.js").request} */
+async function request(db, topic, value, timeoutMs, options) {
+  const [placeholder, parameter] = bind(value);
+  const [answer] = await queryInPool(db, {
+    sql: `SELECT value FROM msg_request(?, ${placeholder}, ?, ?)`,
+    parameters: [topic, parameter, timeoutMs, encodeOptions(options)],
+  });
+  if (!answer) {
+    const error = new Error(`The request on '${topic}' got no answer within ${timeoutMs} ms.`);
+    throw Object.assign(error, { code: "MSG_TIMEOUT" });
+  }
+  return answer.value;
+}
+
+module.exports = { enqueue, enqueueMany, reply, request, send };

@@ -1,0 +1,124 @@
+"""Loading the extension, and opening a second connection for waits and lease renewals."""
+
+import json
+import sqlite3
+import sys
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+T = TypeVar("T")
+Rows = list[tuple[Any, ...]]
+
+# The value of sqlite3.LEGACY_TRANSACTION_CONTROL, which exists from Python 3.12 on.
+LEGACY_TRANSACTION_CONTROL = -1
+_STORE = "SELECT value FROM msg_doctor WHERE item IN ('store', 'hosts', 'database')"
+
+
+@dataclass(repr=False)
+class _Opened:
+    """The target that load() opened. SQL cannot tell it, because it may hold a password."""
+
+    target: str | None = None
+    store: Rows | None = None
+
+
+# The key is id(connection). A connection accepts neither attributes nor weak references.
+_opened: "WeakValueDictionary[int, _Opened]" = WeakValueDictionary()
+
+
+def loadable_path() -> str:
+    """Return the path of the extension, for any driver's load_extension."""
+    return str(Path(__file__).with_name("msg.dylib" if sys.platform == "darwin" else "msg.so"))
+
+
+def load(db: sqlite3.Connection, target: str | None = None, **settings: object) -> None:
+    """Load the extension into `db`. A target and settings are passed to msg_open."""
+    if not hasattr(db, "enable_load_extension"):
+        if not isinstance(db, sqlite3.Connection):
+            raise TypeError(f"load() needs a sqlite3.Connection, not {type(db).__qualname__}.")
+        raise sqlite3.NotSupportedError(
+            f"This Python ({sys.executable}) cannot load SQLite extensions. Use the Python of your "
+            "Linux distribution, or build Python with --enable-loadable-sqlite-extensions "
+            "(with pyenv, set PYTHON_CONFIGURE_OPTS to that option and install it again)."
+        )
+    db.enable_load_extension(True)
+    try:
+        db.load_extension(loadable_path())
+    finally:
+        db.enable_load_extension(False)
+    if target is not None or settings:
+        query(db, "SELECT msg_open(?, ?)", target, json.dumps(settings))
+    elif id(db) in _opened:
+        return
+    opened = _opened[id(db)] = _Opened(target)
+    # The connection owns this function, which keeps the entry alive until the connection closes.
+    db.create_function("sqlite_msg_loaded", 0, lambda: opened is not None)
+
+
+def query(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:
+    """Run a statement to its end and return tuples, whatever the connection's row factory is."""
+    with closing(db.cursor()) as cursor:
+        cursor.row_factory = None
+        return cursor.execute(sql, parameters).fetchall()
+
+
+class Background:
+    """A thread with its own connection to the files, the store and the queue of `db`."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        opened = _opened.get(id(db)) or _Opened()
+        opened.store = opened.store or query(db, _STORE)  # On MongoDB this asks the server.
+        self._target, self._store = opened.target, opened.store
+        self._files = {name: path for _, name, path in query(db, "PRAGMA database_list") if path}
+        self._settings = dict(
+            query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'")
+        )
+        self._db: sqlite3.Connection | None = None
+        self._thread = ThreadPoolExecutor(1, "sqlite-msg")
+
+    @property
+    def in_memory(self) -> bool:
+        """Whether the messages are in a database that no second connection can open."""
+        return self._store == [(":memory:",)]
+
+    def submit(self, call: Callable[[sqlite3.Connection], T]) -> "Future[T]":
+        """Run `call` on the thread, after the calls that were submitted earlier."""
+        return self._thread.submit(lambda: call(self._db or self._connect()))
+
+    def interrupt(self) -> None:
+        """End the wait that is running, if there is one."""
+        if self._db:
+            with suppress(sqlite3.ProgrammingError):
+                self._db.interrupt()
+
+    def close(self) -> "Future[None]":
+        """Close the connection and end the thread after the submitted calls."""
+        closed = self._thread.submit(lambda: self._db.close() if self._db else None)
+        self._thread.shutdown(wait=False)
+        return closed
+
+    def _connect(self) -> sqlite3.Connection:
+        if self.in_memory:
+            raise sqlite3.NotSupportedError(
+                "A second connection cannot reach messages in memory. Use a database file."
+            )
+        db = sqlite3.connect(self._files.get("main", ":memory:"), isolation_level=None)
+        try:
+            for name in self._files.keys() - {"main", "temp"}:
+                query(db, "ATTACH ? AS ?", self._files[name], name)
+            load(db, self._target, **self._settings)
+            if query(db, _STORE) != self._store:
+                raise sqlite3.ProgrammingError(
+                    "This connection's store was opened in SQL, so a second connection cannot "
+                    "find it. Open it with sqlite_msg.load(db, target) instead of msg_open."
+                )
+        except BaseException:
+            db.close()
+            raise
+        self._db = db
+        return db

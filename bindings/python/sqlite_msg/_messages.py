@@ -1,0 +1,103 @@
+"""Sending. Keyword arguments are the options of a send, which the extension checks."""
+
+import asyncio
+import json
+import sqlite3
+from collections.abc import Iterable
+from datetime import datetime, timedelta
+from itertools import groupby
+from typing import Any, cast
+
+from ._connection import LEGACY_TRANSACTION_CONTROL, Background, query
+
+Value = str | int | float | bytes | None
+Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]
+
+
+def enqueue(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
+    """Add a job for one worker and return its id. Like an INSERT, it needs a commit."""
+    return _write(db, "msg_enqueue", topic, value, options)
+
+
+def enqueue_many(
+    db: sqlite3.Connection, topic: str, values: Iterable[Payload], **options: object
+) -> None:
+    """Add one job for each value. Like executemany, it needs a commit."""
+    encoded = _encode_options(options)
+    for placeholder, run in groupby(map(_bind, values), key=lambda bound: bound[0]):
+        db.executemany(
+            f"INSERT INTO msg_jobs(topic, value, options) VALUES (?, {placeholder}, ?)",
+            ((topic, parameter, encoded) for _, parameter in run),
+        )
+
+
+def send(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
+    """Broadcast a message and return its id. Like an INSERT, it needs a commit."""
+    return _write(db, "msg_send", topic, value, options)
+
+
+def reply(db: sqlite3.Connection, message_id: str, value: Payload, **options: object) -> str:
+    """Answer a message and return the answer's id. Like an INSERT, it needs a commit."""
+    return _write(db, "msg_reply", message_id, value, options)
+
+
+def request(
+    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: int, **options: object
+) -> Value:
+    """Send a request at once and return the first answer. Raise TimeoutError if none comes."""
+    placeholder, parameter = _bind(value)
+    sql = f"SELECT value FROM msg_request(?, {placeholder}, ?, ?)"
+    answers = query(db, sql, topic, parameter, timeout_ms, _encode_options(options))
+    if not answers:
+        raise TimeoutError(f"The request on {topic!r} got no answer within {timeout_ms} ms.")
+    return cast(Value, answers[0][0])
+
+
+async def request_async(
+    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: int, **options: object
+) -> Value:
+    """Do what request() does on a second connection, so that the event loop and `db` stay free."""
+    background = Background(db)
+    answer = background.submit(lambda other: request(other, topic, value, timeout_ms, **options))
+    try:
+        return await asyncio.wrap_future(answer)
+    finally:
+        try:
+            # After a cancellation, an interrupt has no effect until the statement has started.
+            while not answer.done():
+                background.interrupt()
+                await asyncio.sleep(0.02)
+        finally:
+            background.close()
+
+
+def _write(
+    db: sqlite3.Connection, function: str, address: str, value: Payload, options: dict[str, object]
+) -> str:
+    # Only the functions return the id. The sqlite3 module opens no transaction before a SELECT,
+    # so open the one that it would open before an INSERT.
+    placeholder, parameter = _bind(value)
+    encoded = _encode_options(options)
+    implicit = getattr(db, "autocommit", LEGACY_TRANSACTION_CONTROL) == LEGACY_TRANSACTION_CONTROL
+    if implicit and db.isolation_level is not None and not db.in_transaction:
+        db.execute(f"BEGIN {db.isolation_level}")
+    rows = query(db, f"SELECT {function}(?, {placeholder}, ?)", address, parameter, encoded)
+    return cast(str, rows[0][0])
+
+
+def _bind(value: Payload) -> tuple[str, Value]:
+    """Return the SQL placeholder and the parameter of a payload."""
+    if isinstance(value, dict | list | tuple):
+        return "json(?)", json.dumps(value, ensure_ascii=False, allow_nan=False)
+    return "?", value
+
+
+def _encode_options(options: dict[str, object]) -> str:
+    def convert(value: object) -> object:
+        if isinstance(value, timedelta):
+            return round(value.total_seconds() * 1000)
+        if isinstance(value, datetime):
+            return round(value.timestamp() * 1000)
+        return value
+
+    return json.dumps({name: convert(value) for name, value in options.items()}, allow_nan=False)

@@ -1,0 +1,234 @@
+"""The worker loop: claim a job, run its handler, and acknowledge in the handler's transaction."""
+
+import asyncio
+import inspect
+import json
+import logging
+import sqlite3
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import KW_ONLY, dataclass, field, fields
+from typing import Any
+
+from ._connection import LEGACY_TRANSACTION_CONTROL, Background, query
+from ._messages import Value
+from ._signals import on_shutdown_signal
+
+_log = logging.getLogger("sqlite_msg")
+
+# A new job ends a wait at once. This limit only decides how soon an idle worker notices stop().
+_WAIT_MS = 500
+_POLL_S = 0.02
+_TEMPORARY_ERRORS = ("msg: BUSY", "msg: UNAVAILABLE", "database is locked")
+
+
+@dataclass(frozen=True)
+class Job:
+    """A claimed message. The fields are columns of msg_claim."""
+
+    id: str
+    token: str
+    topic: str
+    value: Value
+    sender: str
+    attempts: int
+    key: str | None
+    group: str | None
+
+    def json(self) -> Any:
+        """Parse a value that was sent as a dict, a list or JSON text."""
+        return json.loads(self.value) if isinstance(self.value, str | bytes) else self.value
+
+
+_COLUMNS = ", ".join(f'"{column.name}"' for column in fields(Job))
+
+
+@dataclass(eq=False)
+class Worker:
+    """Runs `handler(job)` for each job of a topic or pattern, one job at a time.
+
+    The handler's writes on `db` commit together with the acknowledgement. If the handler raises,
+    they are rolled back and the job is delivered again after `retry_delay_ms`.
+
+    lease_ms: the lease, which is renewed while the handler runs. The default is the node's setting.
+    idle_ms: return after this long without a job. By default the worker runs until it is stopped.
+    transaction: a framework's transaction to run the handler in, such as Django's `atomic`.
+    handle_signals: stop on SIGINT and SIGTERM, when the worker runs in the main thread.
+    """
+
+    db: sqlite3.Connection
+    topic: str
+    handler: Callable[[Job], object]
+    _: KW_ONLY
+    lease_ms: int | None = None
+    retry_delay_ms: int = 5000
+    idle_ms: int | None = None
+    transaction: Callable[[], AbstractContextManager[object]] | None = None
+    handle_signals: bool = True
+    _stopped: bool = field(default=False, init=False, repr=False)
+
+    def __post_init__(self) -> None:
+        if not callable(self.handler):
+            raise TypeError("The handler must be a function that takes a job.")
+        for name, least in (("lease_ms", 1), ("retry_delay_ms", 0), ("idle_ms", 0)):
+            value = getattr(self, name)
+            if value is not None and (not isinstance(value, int) or value < least):
+                raise ValueError(f"{name} must be an integer of at least {least}, not {value!r}.")
+
+    def stop(self) -> None:
+        """Let the worker finish its current job and return. Any thread may call this."""
+        self._stopped = True
+
+    def run(self) -> int:
+        """Work until stopped or idle, and return the number of acknowledged jobs."""
+        if inspect.iscoroutinefunction(self.handler):
+            raise TypeError("An async handler needs `await worker.run_async()`.")
+        with self._running() as background:
+            if not background.in_memory:
+                background.submit(lambda _: None).result()  # Fail before claiming, if at all.
+            while not self._stopped:
+                if job := self._claim(self.db, _WAIT_MS):
+                    with self._processing(job, background):
+                        if inspect.isawaitable(self.handler(job)):
+                            raise TypeError("An async handler needs `await worker.run_async()`.")
+                elif self._idle_left_ms() == 0:
+                    break
+        return self._done
+
+    async def run_async(self) -> int:
+        """Do what run() does, but wait without blocking the event loop. The handler may be async.
+
+        A transaction belongs to the whole connection, so a handler writes after its last `await`.
+        """
+        with self._running() as background:
+            while not self._stopped:
+                if job := await self._claim_async(background):
+                    with self._processing(job, background):
+                        result = self.handler(job)
+                        if inspect.isawaitable(result):
+                            await result
+                elif self._idle_left_ms() == 0:
+                    break
+        return self._done
+
+    @contextmanager
+    def _running(self) -> Iterator[Background]:
+        if self.db.in_transaction:
+            raise sqlite3.ProgrammingError(
+                "A worker cannot start inside a transaction. Commit first, and do not open its "
+                "connection with autocommit=False."
+            )
+        self._lease_ms: int = self.lease_ms or query(self.db, "SELECT msg_config('lease_ms')")[0][0]
+        self._done = 0
+        self._idle_since = time.monotonic()
+        with ExitStack() as stack:
+            if self.handle_signals:
+                stack.enter_context(on_shutdown_signal(self.stop))
+            background = Background(self.db)
+            stack.callback(background.close)
+            yield background
+
+    def _idle_left_ms(self) -> int:
+        if self.idle_ms is None:
+            return _WAIT_MS
+        return max(0, self.idle_ms - int((time.monotonic() - self._idle_since) * 1000))
+
+    def _claim(self, db: sqlite3.Connection, wait_ms: int) -> Job | None:
+        """Return the next job, or None if there is none. Outlast a locked file or an outage."""
+        sql = f"SELECT {_COLUMNS} FROM msg_claim(?, 1, ?, ?)"
+        wait_ms = min(wait_ms, self._idle_left_ms())
+        while not self._stopped:
+            try:
+                rows = query(db, sql, self.topic, self._lease_ms, wait_ms)
+                return Job(*rows[0]) if rows else None
+            except sqlite3.OperationalError as error:
+                if not str(error).startswith(_TEMPORARY_ERRORS):
+                    raise
+                _log.warning("A claim on %r failed and will be repeated: %s", self.topic, error)
+                time.sleep(_WAIT_MS / 1000)
+        return None
+
+    async def _claim_async(self, background: Background) -> Job | None:
+        if background.in_memory:
+            await asyncio.sleep(0)
+            job = None if self.db.in_transaction else self._claim(self.db, 0)
+            if not job:
+                await asyncio.sleep(_POLL_S)
+            return job
+        claim = background.submit(lambda db: self._claim(db, _WAIT_MS))
+        try:
+            job = await asyncio.wrap_future(claim)
+            while job and self.db.in_transaction:  # The transaction is another task's.
+                await asyncio.sleep(_POLL_S)
+            return job
+        except asyncio.CancelledError:
+            # The claim may still succeed. Nobody will handle that job, so give it back.
+            self.stop()
+            if not claim.cancel():
+                background.submit(lambda db: _release(db, j, 0) if (j := claim.result()) else None)
+            raise
+
+    @contextmanager
+    def _processing(self, job: Job, background: Background) -> Iterator[None]:
+        """Keep the lease while the body runs, then acknowledge the job or give it back."""
+        finished = threading.Event()
+        if not background.in_memory:
+            background.submit(lambda db: self._renew(db, job, finished))
+        try:
+            with self.transaction() if self.transaction else _implicit_transaction(self.db):
+                yield
+                self._acknowledge(job)
+            self._done += 1
+        except Exception:
+            _log.exception("Job %s on %r failed in attempt %d.", job.id, job.topic, job.attempts)
+            _release(self.db, job, self.retry_delay_ms)
+        except BaseException:
+            _release(self.db, job, 0)
+            raise
+        finally:
+            finished.set()
+            self._idle_since = time.monotonic()
+
+    def _renew(self, db: sqlite3.Connection, job: Job, finished: threading.Event) -> None:
+        while not finished.wait(self._lease_ms / 3000):
+            try:
+                query(db, "SELECT msg_extend(?, ?, ?)", job.id, self._lease_ms, job.token)
+            except sqlite3.Error as error:
+                _log.warning("The lease of job %s was not renewed: %s", job.id, error)
+
+    def _acknowledge(self, job: Job) -> None:
+        sql = "INSERT INTO msg_acks(id, token) VALUES (?, ?)"
+        try:
+            query(self.db, sql, job.id, job.token)
+        except sqlite3.IntegrityError:
+            # A handler that holds the file's write lock blocks the renewals, but it also blocks
+            # every other worker. If the job can be claimed again, nobody else has done it.
+            claim = "SELECT id, token FROM msg_claim(?) WHERE id = ?"
+            again = query(self.db, claim, self.topic, job.id) if self.db.in_transaction else []
+            if not again:
+                raise
+            query(self.db, sql, *again[0])
+
+
+def _release(db: sqlite3.Connection, job: Job, delay_ms: int) -> None:
+    try:
+        query(db, "SELECT msg_release(?, ?, ?)", job.id, job.token, delay_ms)
+    except sqlite3.Error as error:
+        _log.warning("Job %s was not released and returns when its lease ends: %s", job.id, error)
+
+
+@contextmanager
+def _implicit_transaction(db: sqlite3.Connection) -> Iterator[None]:
+    """Begin at the first write, also in autocommit mode, so that slow work holds no lock."""
+    with ExitStack() as stack:
+        for name, autocommit, implicit in (
+            ("autocommit", True, LEGACY_TRANSACTION_CONTROL),
+            ("isolation_level", None, "DEFERRED"),
+        ):
+            if getattr(db, name, implicit) is autocommit:
+                setattr(db, name, implicit)
+                stack.callback(setattr, db, name, autocommit)
+        with db:
+            yield
