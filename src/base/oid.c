@@ -78,6 +78,19 @@ bool msg_oid_is_zero(const msg_oid *id) {
   return msg_oid_cmp(id, &ZERO) == 0;
 }
 
+uint64_t msg_oid_hash(const msg_oid *id) {
+  uint64_t hash = 0;
+  for (size_t i = 0; i < sizeof id->b; i++) {
+    hash = (hash ^ id->b[i]) * UINT64_C(0x9E3779B97F4A7C15);
+    hash ^= hash >> 32;
+  }
+  return hash;
+}
+
+bool msg_oid_same_process(const msg_oid *a, const msg_oid *b) {
+  return memcmp(a->b + 4, b->b + 4, sizeof process_random) == 0;
+}
+
 size_t msg_oid_index(const msg_oid *ids, size_t n, const msg_oid *id) {
   size_t i = 0;
   while (i < n && msg_oid_cmp(&ids[i], id) != 0)

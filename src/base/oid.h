@@ -22,6 +22,10 @@ void msg_oid_hex(const msg_oid *id, char out[MSG_OID_HEX + 1]);
 bool msg_oid_parse(const char *s, msg_oid *out);
 int msg_oid_cmp(const msg_oid *a, const msg_oid *b);
 bool msg_oid_is_zero(const msg_oid *id);
+/** A hash in which every bit depends on all 12 bytes. It is the same in every process. */
+uint64_t msg_oid_hash(const msg_oid *id);
+/** Whether two ids from msg_oid_new were made by one process. */
+bool msg_oid_same_process(const msg_oid *a, const msg_oid *b);
 /** Where the first of `n` is that equals `id`; n: none. */
 size_t msg_oid_index(const msg_oid *ids, size_t n, const msg_oid *id);
 /** Of `n` rows of `size` bytes that begin with their ids and are in their order: where that of `id`

@@ -424,6 +424,9 @@ int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *
 void msg_look_handed(msg_node *node, const msg_list *out, size_t from, enum msg_stat stat) {
   msg_mutex_lock(node->mtx);
   msg_recent_add(&node->recent, out, from);
+  if (stat == MSG_STAT_CLAIMED && !node->automatic)
+    for (size_t i = from; i < out->n; i++)
+      msg_claims_add(&node->claims, &out->at[i]);
   msg_mutex_unlock(node->mtx);
   msg_node_count(node, stat, (int64_t)(out->n - from));
   msg_cursor_handed(node->cursor);

@@ -30,11 +30,15 @@ static const char *const STAT_NAMES[MSG_STAT_COUNT] = {
 
 /* --- making and freeing -------------------------------------------------------------------- */
 
+/* Containers can share host name, program and pid, so the last number begins with ten random
+ * digits. The counter after them keeps the nodes of one process apart. */
 static char *automatic_id(void) {
   static atomic_uint last;
+  unsigned long long random;
   msg_str s = MSG_STR_INIT;
-  msg_str_appendf(&s, "%s-%s-%d-%u", msg_process_host(), msg_process_program(), msg_process_pid(),
-                  atomic_fetch_add(&last, 1) + 1);
+  msg_process_random(&random, sizeof random);
+  msg_str_appendf(&s, "%s-%s-%d-%010llu%u", msg_process_host(), msg_process_program(),
+                  msg_process_pid(), random % 10000000000ULL, atomic_fetch_add(&last, 1) + 1);
   return msg_str_take(&s);
 }
 
@@ -47,6 +51,7 @@ static void free_node(msg_node *node) {
   if (node->cursor)
     msg_cursor_quit(node->cursor, node->changes);
   msg_recent_clear(&node->recent);
+  msg_claims_clear(&node->claims);
   msg_audience_clear(&node->audience);
   msg_inbox_clear(&node->inbox);
   msg_free(node->listens);

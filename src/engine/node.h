@@ -122,8 +122,13 @@ int msg_node_await(msg_node *node, msg_call *call, const char *pattern, int64_t 
 /** Lease. wait_ms 0: look once. None: MSG_TIMEOUT. lease_ms 0: the node's setting. */
 int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t count,
                    int64_t lease_ms, int64_t wait_ms, msg_list *out, msg_err *err);
+/** An item without a token settles the claim that this node made in this process. If the node never
+ *  claimed that message, it settles any claim under the node's name. */
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
                     size_t n, msg_err *err);
+/** Release claims whose transaction rolled back, on a store without MSG_CAP_HOST_TXN. A failure is
+ *  not reported, because the leases end by themselves. */
+void msg_node_give_back(msg_node *node, msg_session *session, const msg_oid *ids, size_t n);
 /** These claims were rolled back by the host. No I/O, never fails. */
 void msg_node_undone(msg_node *node, const msg_oid *ids, size_t n);
 

@@ -9,6 +9,7 @@
 
 #include "base/thread.h"
 #include "engine/audience.h"
+#include "engine/claims.h"
 #include "engine/cursor.h"
 #include "engine/inbox.h"
 #include "engine/node.h"
@@ -63,6 +64,7 @@ struct msg_node {
   msg_pattern *vain[MSG_VAIN_MAX]; /* claims that found nothing, oldest first */
   size_t vain_count;
   msg_recent recent;
+  msg_claims claims; /* empty if automatic: no other process has that name */
   msg_audience audience;
 };
 

@@ -1,4 +1,7 @@
 /* settle.c - what becomes of claims. */
+#include <string.h>
+
+#include "base/mem.h"
 #include "engine/node_int.h"
 
 static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
@@ -25,6 +28,64 @@ static int check_settle(const msg_settle *how, msg_err *err) {
   return MSG_OK;
 }
 
+/* A rollback can restore an earlier claim of a message that the node claimed more than once.
+ * Settles `item` if the store shows such a claim, which its token identifies as this process's. */
+static int settle_earlier_claim(msg_use *u, msg_call *call, const msg_settle *how,
+                                msg_settle_item *item, msg_err *err) {
+  msg_message m;
+  msg_oid stored, remembered;
+  int rc = MSG_STORE(u, call->session, get, &item->id, &m, err);
+  if (rc != MSG_OK)
+    return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  if (m.owner && strcmp(m.owner, u->actor.node) == 0 && strcmp(m.token, item->token) != 0 &&
+      msg_oid_parse(m.token, &stored) && msg_oid_parse(item->token, &remembered) &&
+      msg_oid_same_process(&stored, &remembered)) {
+    msg_settle_item earlier = {.id = item->id, .token = m.token};
+    rc = MSG_STORE(u, msg_call_writes(call), settle, &u->actor, how, &earlier, 1, err);
+    item->done = earlier.done;
+  }
+  msg_message_clear(&m);
+  return rc;
+}
+
+/* Settles the items, with the remembered token for each that came without one (claims.h). */
+static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                      size_t n, msg_err *err) {
+  msg_node *node = u->node;
+  if (node->automatic)
+    return MSG_STORE(u, msg_call_writes(call), settle, &u->actor, how, items, n, err);
+  msg_own_claim *own = msg_zalloc(n * sizeof *own);
+  if (!own)
+    return msg_err_nomem(err);
+
+  msg_mutex_lock(node->mtx);
+  for (size_t i = 0; i < n; i++) {
+    const msg_own_claim *claim =
+        items[i].token ? NULL : msg_claims_find(&node->claims, &items[i].id);
+    if (claim && how->verb != MSG_SETTLE_FREE) {
+      own[i] = *claim;
+      items[i].token = own[i].token;
+    }
+  }
+  msg_mutex_unlock(node->mtx);
+
+  int rc = MSG_STORE(u, msg_call_writes(call), settle, &u->actor, how, items, n, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    if (!items[i].done && own[i].repeated)
+      rc = settle_earlier_claim(u, call, how, &items[i], err);
+
+  msg_mutex_lock(node->mtx);
+  for (size_t i = 0; i < n; i++) {
+    if (rc == MSG_OK && items[i].done && how->verb != MSG_SETTLE_EXTEND)
+      msg_claims_settled(&node->claims, &items[i].id);
+    if (items[i].token == own[i].token)
+      items[i].token = NULL;
+  }
+  msg_mutex_unlock(node->mtx);
+  msg_free(own);
+  return rc;
+}
+
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
                     size_t n, msg_err *err) {
   msg_use u;
@@ -34,11 +95,26 @@ int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_s
   if (rc != MSG_OK)
     return rc;
   if (n > 0)
-    rc = MSG_STORE(&u, msg_call_writes(call), settle, &u.actor, how, items, n, err);
+    rc = settle_own(&u, call, how, items, n, err);
   if (rc == MSG_OK)
     count_settled(node, how->verb, items, n);
   msg_use_end(&u);
   return rc;
+}
+
+void msg_node_give_back(msg_node *node, msg_session *session, const msg_oid *ids, size_t n) {
+  msg_use u;
+  msg_call call = {.session = session};
+  msg_settle how = {.verb = MSG_SETTLE_RELEASE};
+  msg_settle_item *items = msg_zalloc(n * sizeof *items);
+  if (items && msg_use_begin(&u, node, NULL) == MSG_OK) {
+    for (size_t i = 0; i < n; i++)
+      items[i].id = ids[i];
+    msg_node_count(node, MSG_STAT_UNDONE, (int64_t)n);
+    settle_own(&u, &call, &how, items, n, NULL);
+    msg_use_end(&u);
+  }
+  msg_free(items);
 }
 
 void msg_node_undone(msg_node *node, const msg_oid *ids, size_t n) {
