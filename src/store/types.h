@@ -49,9 +49,9 @@ typedef struct msg_claim {
   size_t count;     /* > 0 */
   int64_t lease_ms; /* > 0 */
   bool waits;       /* for what comes: the watch shall tell it */
-  bool brief; /* of the messages sender, sender_host, in_answer_to, map, additional, key, group,
-                 owner, ttl, timing_out and delete_after_processing are not asked for, and may be
-                 left out */
+  /* The store may leave out sender_host, in_answer_to, map, additional, key, group and owner. The
+   * caller does not read them, and an answer to the message does not need them. */
+  bool brief;
   /* Not 0: only these, which were pushed and match; the store need not look for others. */
   const msg_oid *offered;
   size_t offered_count;
@@ -76,6 +76,9 @@ typedef struct msg_settle {
   int64_t delay_ms;          /* RELEASE: >= 0 */
   int64_t lease_ms;          /* EXTEND: > 0, from now */
   const char *reason;        /* REJECT */
+  /* EXTEND on a store without MSG_CAP_HOST_TXN: unless 0, the exact end of the lease, which lease_ms
+   * then only approximates. A rollback restores the earlier end with it. */
+  int64_t until_ms;
 } msg_settle;
 
 /* What a transaction of the host did, to go out as one. */

@@ -176,10 +176,24 @@ enum brief {
   B_TIMESTAMP,
   B_MSG,
   B_VALUE,
-  B_JSON
+  B_JSON,
+  B_SENDER,
+  B_TTL,
+  B_TIMING_OUT,
+  B_DELETE_AFTER
 };
 
-int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_message *out, msg_err *err) {
+/* Consecutive messages of one sender share a copy. Searching all earlier senders would make a claim
+ * from many senders quadratic. Returns NULL when memory is out. */
+static char *lend_sender(msg_texts *lends, const char *sender) {
+  if (!sender)
+    return NULL;
+  bool same = lends->n > 0 && strcmp(lends->at[lends->n - 1], sender) == 0;
+  return same || msg_texts_add(lends, sender) == MSG_OK ? lends->at[lends->n - 1] : NULL;
+}
+
+int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_message *out,
+                         msg_err *err) {
   msg_message *m = out;
   bool nomem = false;
   m->seq = sqlite3_column_int64(stmt, B_SEQ);
@@ -192,6 +206,13 @@ int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_message *out, msg_
   m->deliver_at_ms = sqlite3_column_int64(stmt, B_DELIVER_AT);
   m->attempts = sqlite3_column_int(stmt, B_ATTEMPTS);
   m->timestamp_ms = sqlite3_column_int64(stmt, B_TIMESTAMP);
+  m->ttl_ms = sqlite3_column_int64(stmt, B_TTL);
+  m->timing_out = sqlite3_column_int(stmt, B_TIMING_OUT) != 0;
+  m->delete_after_processing = !is_null(stmt, B_DELETE_AFTER);
+  if (m->delete_after_processing)
+    m->delete_after_processing_ms = sqlite3_column_int(stmt, B_DELETE_AFTER);
+  m->sender = lend_sender(&list->lends, (const char *)sqlite3_column_text(stmt, B_SENDER));
+  nomem = !m->sender;
   m->msg = msg_local_column_dup(stmt, B_MSG, &nomem);
   read_value(stmt, B_VALUE, B_JSON, &m->value, &nomem);
   if (!nomem)

@@ -155,9 +155,11 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
 int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_message *out, msg_err *err);
 
 /** The same into *out, which is initialised, for what a brief claim (store/types.h) shows of a
- * READY message; topic: its own, lent. */
+ * READY message. Its topic is borrowed from `topic`, and its sender from `list`. */
 #define MSG_LOCAL_BRIEF_COLUMNS                                                                    \
-  "seq, id, priority, deliver_at, attempts, timestamp, msg, value, json"
-int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_message *out, msg_err *err);
+  "seq, id, priority, deliver_at, attempts, timestamp, msg, value, json, sender, ttl,"             \
+  " timing_out, delete_after"
+int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_message *out,
+                         msg_err *err);
 
 #endif

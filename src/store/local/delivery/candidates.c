@@ -212,7 +212,7 @@ static int read_rows(msg_local_session *s, const struct messages *r, sqlite3_stm
     if (!m)
       rc = msg_err_nomem(err);
     else
-      rc = r->topic ? msg_local_read_brief(stmt, r->topic, m, err)
+      rc = r->topic ? msg_local_read_brief(stmt, r->topic, r->out, m, err)
                     : msg_local_read_row(stmt, r->now_ms, m, err);
     if (rc != MSG_OK)
       break;
