@@ -76,8 +76,8 @@ typedef struct msg_settle {
   int64_t delay_ms;          /* RELEASE: >= 0 */
   int64_t lease_ms;          /* EXTEND: > 0, from now */
   const char *reason;        /* REJECT */
-  /* EXTEND on a store without MSG_CAP_HOST_TXN: unless 0, the exact end of the lease, which lease_ms
-   * then only approximates. A rollback restores the earlier end with it. */
+  /* EXTEND on a store without MSG_CAP_HOST_TXN: unless 0, the exact end of the lease, which
+   * lease_ms then only approximates. A rollback restores the earlier end with it. */
   int64_t until_ms;
 } msg_settle;
 

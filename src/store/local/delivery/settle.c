@@ -85,7 +85,11 @@ static int extend(msg_local_session *s, struct settling *w, const msg_settle_ite
 }
 
 static int release(msg_local_session *s, struct settling *w, msg_local_item *item, msg_err *err) {
-  if (item->attempts >= w->actor->settings->max_attempts)
+  int64_t max_attempts;
+  int rc = msg_local_lease_max_attempts(s, item->lease, w->actor, &max_attempts, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (item->attempts >= max_attempts)
     return msg_local_item_bury(s, item, "max_attempts", w->now_ms, err);
   if (w->how->delay_ms > 0)
     item->deliver_at_ms = msg_clock_add(w->now_ms, w->how->delay_ms);

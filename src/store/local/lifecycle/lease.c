@@ -50,7 +50,8 @@ static int put_holder(msg_local_session *s, const char *process, msg_err *err) {
 }
 
 #define INTO                                                                                       \
-  "INSERT INTO @.msg_store_claim(seq, owner, token, holder, since, messages, first, last) "
+  "INSERT INTO @.msg_store_claim(seq, owner, token, holder, since, messages, first, last,"         \
+  " attempts) "
 
 /* Another lease may have the number. */
 #define IF_FREE " ON CONFLICT(seq) DO NOTHING"
@@ -67,20 +68,20 @@ static int made(int rc, int64_t count, int64_t *number, msg_err *err) {
 
 int msg_local_lease_new(msg_local_session *s, const msg_actor *actor, const char *token,
                         int64_t end_ms, msg_local_lease *lease, msg_err *err) {
-  static const char sql[] = INTO "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)" IF_FREE;
+  static const char sql[] = INTO "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)" IF_FREE;
   int64_t *number = &lease->number, count = 0;
   int rc = put_holder(s, actor->process, err);
   *number = first_number(end_ms, lease->first);
   for (int64_t end = *number + MASK; rc == MSG_OK && count == 0 && *number < end; ++*number)
-    rc =
-        msg_local_exec(s, sql, &count, err, "itttiiii", *number, actor->node, token, actor->process,
-                       lease->since_ms, lease->messages, lease->first, lease->last);
+    rc = msg_local_exec(s, sql, &count, err, "itttiiiii", *number, actor->node, token,
+                        actor->process, lease->since_ms, lease->messages, lease->first, lease->last,
+                        actor->settings->max_attempts);
   return made(rc, count, number, err);
 }
 
 int msg_local_lease_copy(msg_local_session *s, int64_t from, int64_t end_ms, int64_t seq,
                          int64_t *number, msg_err *err) {
-  static const char sql[] = INTO "SELECT ?2, owner, token, holder, since, 1, ?3, ?3"
+  static const char sql[] = INTO "SELECT ?2, owner, token, holder, since, 1, ?3, ?3, attempts"
                                  " FROM @.msg_store_claim WHERE seq = ?1" IF_FREE;
   int64_t count = 0;
   int rc = MSG_OK;
@@ -104,6 +105,22 @@ int msg_local_lease_left(msg_local_session *s, int64_t number, int64_t messages,
   int rc = msg_local_exec(s, sql_last, &gone, err, "ii", number, messages);
   return rc == MSG_OK && gone == 0 ? msg_local_exec(s, sql_some, NULL, err, "ii", number, messages)
                                    : rc;
+}
+
+int msg_local_lease_max_attempts(msg_local_session *s, int64_t number, const msg_actor *releaser,
+                                 int64_t *out, msg_err *err) {
+  static const char sql[] = "SELECT owner = ?2, attempts FROM @.msg_store_claim WHERE seq = ?1";
+  sqlite3_stmt *stmt = NULL;
+  *out = INT64_MAX;
+  int rc = msg_local_bound(s, sql, &stmt, err, "it", number, releaser ? releaser->node : NULL);
+  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    if (releaser && sqlite3_column_int(stmt, 0))
+      *out = releaser->settings->max_attempts;
+    else if (sqlite3_column_type(stmt, 1) == SQLITE_INTEGER)
+      *out = sqlite3_column_int64(stmt, 1);
+  }
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 int msg_local_lease_show(msg_local_session *s, int64_t number, msg_message *m, msg_err *err) {

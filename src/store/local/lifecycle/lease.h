@@ -5,7 +5,8 @@
  * name it by number: while little is claimed, one page holds all of it. The number is negative, as
  * no message's is, and begins with the time when the lease ends, so that leases lie in the order of
  * their ends without an index. A message whose lease is extended gets another one with the same
- * token. A lease goes with its last message.
+ * token. A lease goes with its last message. In a lease's row, `attempts` holds the max_attempts
+ * under which the claim was made; version 0.1.0 leaves it NULL.
  *
  * The process that holds a lease has a row in msg_store_holder, at least as long as it does: what
  * it leaves behind is looked for once it is dead, and not before. */
@@ -44,6 +45,11 @@ int msg_local_lease_copy(msg_local_session *s, int64_t from, int64_t end_ms, int
 int msg_local_lease_joined(msg_local_session *s, int64_t number, int64_t seq, msg_err *err);
 /** Messages have left it: gone with the last one. */
 int msg_local_lease_left(msg_local_session *s, int64_t number, int64_t messages, msg_err *err);
+/** The max_attempts that applies when a lease ends: the current setting of `releaser` if that is
+ *  the owner, otherwise the recorded one. `releaser` is NULL in a sweep. Where none is recorded,
+ *  *out is INT64_MAX, which leaves the decision to the next claim. */
+int msg_local_lease_max_attempts(msg_local_session *s, int64_t number, const msg_actor *releaser,
+                                 int64_t *out, msg_err *err);
 /** owner, token, since and until of *m, which is of this lease. Reads only. */
 int msg_local_lease_show(msg_local_session *s, int64_t number, msg_message *m, msg_err *err);
 

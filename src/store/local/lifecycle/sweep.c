@@ -8,14 +8,13 @@
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 
-#define LOOK_PAUSE_MS        5
-#define WORK_SHARE           4 /* after work of t ms, none for that many times t */
-#define LIVENESS_PAUSE_MS    50
-#define ROWS_MAX             256
-#define EXPIRED_MIN          64 /* share of ROWS_MAX that delays and leases leave to expired rows */
-#define KEYS_MAX             64
-#define HOLDERS_MAX          16
-#define MAX_ATTEMPTS_DEFAULT 20
+#define LOOK_PAUSE_MS     5
+#define WORK_SHARE        4 /* after work of t ms, none for that many times t */
+#define LIVENESS_PAUSE_MS 50
+#define ROWS_MAX          256
+#define EXPIRED_MIN       64 /* share of ROWS_MAX that delays and leases leave to expired rows */
+#define KEYS_MAX          64
+#define HOLDERS_MAX       16
 
 /* What a look found due. */
 struct due {
@@ -90,9 +89,9 @@ static int look(msg_local_session *s, int64_t now_ms, bool liveness, struct due 
 struct sweep {
   const struct due *due;
   int64_t now_ms;
-  int32_t max_attempts;
-  int left;  /* rows it may still move */
-  int moved; /* rows it moved */
+  int64_t max_attempts; /* of the lease being ended */
+  int left;             /* rows it may still move */
+  int moved;            /* rows it moved */
 };
 
 typedef int (*mover)(msg_local_session *s, struct sweep *w, msg_local_item *item, msg_err *err);
@@ -153,8 +152,9 @@ static int sweep_lease(msg_local_session *s, struct sweep *w, const msg_local_le
   static const char sql_lease[] = "DELETE FROM @.msg_store_claim WHERE seq = ?1";
   sqlite3_stmt *stmt = NULL;
   int limit = w->left - EXPIRED_MIN, moved = w->moved;
-  int rc =
-      msg_local_bound(s, sql, &stmt, err, "iiii", l->number, l->first, l->last, (int64_t)limit);
+  int rc = msg_local_lease_max_attempts(s, l->number, NULL, &w->max_attempts, err);
+  if (rc == MSG_OK)
+    rc = msg_local_bound(s, sql, &stmt, err, "iiii", l->number, l->first, l->last, (int64_t)limit);
   if (rc == MSG_OK)
     rc = move_all(s, w, stmt, move_return, err);
   if (rc != MSG_OK || w->moved - moved == limit)
@@ -319,8 +319,8 @@ static int look_work(msg_local_session *s, void *arg, msg_err *err) {
   return look(s, l->now_ms, l->liveness, l->due, err);
 }
 
-static int sweep_now(msg_local_session *s, const msg_actor *actor, int64_t now_ms, bool force,
-                     bool *backlog, msg_err *err) {
+static int sweep_now(msg_local_session *s, int64_t now_ms, bool force, bool *backlog,
+                     msg_err *err) {
   struct due due = {0};
   bool liveness = force || !just(s->liveness_at_ms, now_ms, LIVENESS_PAUSE_MS);
   int64_t start_ms = msg_clock_mono_ms();
@@ -334,9 +334,7 @@ static int sweep_now(msg_local_session *s, const msg_actor *actor, int64_t now_m
       s->liveness_at_ms = now_ms;
   }
   if (rc == MSG_OK && due_any(&due)) {
-    struct sweep w = {.due = &due, .now_ms = now_ms, .max_attempts = MAX_ATTEMPTS_DEFAULT};
-    if (actor && actor->settings)
-      w.max_attempts = (int32_t)actor->settings->max_attempts;
+    struct sweep w = {.due = &due, .now_ms = now_ms};
     rc = (force ? msg_local_write : msg_local_try_write)(s, "sweep", true, sweep_work, &w, err);
     s->swept = rc == MSG_OK ? w.moved : 0;
     *backlog = rc != MSG_OK || w.left <= EXPIRED_MIN;
@@ -357,13 +355,14 @@ static int nothing_there(msg_local_session *s, bool *nothing, msg_err *err) {
 int msg_local_sweep(msg_local_session *s, const msg_actor *actor, int64_t now_ms, bool force,
                     bool *backlog, msg_err *err) {
   bool nothing = false;
+  (void)actor;
   *backlog = false;
   s->swept = 0;
   if ((!force && just(s->swept_at_ms, now_ms, s->sweep_pause_ms)) || !allowed(s))
     return MSG_OK;
   int rc = nothing_there(s, &nothing, err);
   if (rc == MSG_OK && !nothing)
-    rc = sweep_now(s, actor, now_ms, force, backlog, err);
+    rc = sweep_now(s, now_ms, force, backlog, err);
   if (rc != MSG_OK && s->vanished) {
     s->vanished = false;
     rc = MSG_OK;
