@@ -7,7 +7,9 @@
 #include "ext/connection/state.h"
 #include "ext/host/program.h"
 
-/* Modules that get a table of the same name in temp. */
+/* Modules that get a table of the same name in temp. Do not add to this list: a table in temp hides
+ * a user's table of that name in every other schema. All other modules are only eponymous, and
+ * SQLite resolves such a name last. */
 static const char *const TABLES[] = {
     "msg_messages", "msg_await", "msg_claim",    "msg_request",   "msg_queues",
     "msg_topics",   "msg_locks", "msg_lanes",    "msg_listeners", "msg_participants",

@@ -51,7 +51,7 @@ enum kind { KIND_TEXT, KIND_INT, KIND_JSON, KIND_RECIPIENTS };
 
 /* Columns that are options of a send. */
 static const struct column {
-  enum msg_field field;
+  int field; /* an enum msg_field or MSG_COLUMN_* */
   const char *key;
   enum kind kind;
 } COLUMNS[] = {
@@ -70,6 +70,10 @@ static const struct column {
     {MSG_FIELD_DELIVER_AT, "deliver_at", KIND_INT},
     {MSG_FIELD_KEY, "key", KIND_TEXT},
     {MSG_FIELD_GROUP, "group", KIND_TEXT},
+    {MSG_COLUMN_TTL_MS, "ttl_ms", KIND_INT},
+    {MSG_COLUMN_DELAY_MS, "delay_ms", KIND_INT},
+    {MSG_COLUMN_RECIPIENT, "recipient", KIND_TEXT},
+    {MSG_COLUMN_DELETE_AFTER_MS, "delete_after_processing_ms", KIND_INT},
 };
 
 static bool is_null(sqlite3_value *v) {
@@ -86,14 +90,14 @@ static int int_value(sqlite3_value *v, msg_value *out, msg_err *err) {
   return rc;
 }
 
-static int malformed(sqlite3_stmt *json, enum msg_field f, int sqlite_rc, const char *text,
+static int malformed(sqlite3_stmt *json, const char *column, int sqlite_rc, const char *text,
                      msg_err *err) {
   if (sqlite_rc != SQLITE_ERROR)
     return msg_nested_fail(json, sqlite_rc, "JSON", err);
   return msg_err_set(err, MSG_INVALID,
                      "column %s '%s' is not well-formed JSON: make it with json_object() or "
                      "json_array()",
-                     msg_field_name(f), msg_show(text).s);
+                     column, msg_show(text).s);
 }
 
 /* In SQLite's own spelling, which is strict JSON whatever its newer functions read. */
@@ -107,7 +111,7 @@ static int set_json(msg_connection *c, msg_options *o, const struct column *col,
   if (value.type != MSG_TEXT)
     return msg_options_set(o, MSG_VERB_SEND, col->key, &value, false, err);
   char what[64];
-  sqlite3_snprintf((int)sizeof what, what, "column %s", msg_field_name(col->field));
+  sqlite3_snprintf((int)sizeof what, what, "column %s", col->key);
   rc = msg_json_whole(&value, what, err);
   if (rc == MSG_OK)
     rc = msg_nested_take(c, MSG_NESTED_JSON, &json, err);
@@ -117,7 +121,7 @@ static int set_json(msg_connection *c, msg_options *o, const struct column *col,
   if (step == SQLITE_OK)
     step = sqlite3_step(json);
   rc = step == SQLITE_ROW ? msg_value_read(sqlite3_column_value(json, 0), &value, err)
-                          : malformed(json, col->field, step, value.p, err);
+                          : malformed(json, col->key, step, value.p, err);
   value.json = true;
   if (rc == MSG_OK)
     rc = msg_options_set(o, MSG_VERB_SEND, col->key, &value, false, err);
@@ -176,13 +180,14 @@ static void take_recipients(msg_message *to, msg_message *from) {
 }
 
 /* One field that the row gives, over whatever the options said about it. */
-static void take_field(msg_options *to, msg_options *from, enum msg_field field) {
+static void take_field(msg_options *to, msg_options *from, int field) {
   msg_message *a = &to->m, *b = &from->m;
   switch (field) {
   case MSG_FIELD_ID: a->id = b->id; break;
   case MSG_FIELD_MSG: take_text(&a->msg, &b->msg); break;
   case MSG_FIELD_MAP: take_text(&a->map, &b->map); break;
   case MSG_FIELD_ADDITIONAL: take_text(&a->additional, &b->additional); break;
+  case MSG_COLUMN_RECIPIENT:
   case MSG_FIELD_RECIPIENTS: take_recipients(a, b); break;
   case MSG_FIELD_IN_ANSWER_TO: a->in_answer_to = b->in_answer_to; break;
   case MSG_FIELD_KEY: take_text(&a->key, &b->key); break;
@@ -195,6 +200,7 @@ static void take_field(msg_options *to, msg_options *from, enum msg_field field)
     a->priority = b->priority;
     to->has_priority = true;
     break;
+  case MSG_COLUMN_TTL_MS:
   case MSG_FIELD_TTL:
     a->ttl_ms = b->ttl_ms;
     a->timing_out = true;
@@ -205,6 +211,12 @@ static void take_field(msg_options *to, msg_options *from, enum msg_field field)
     to->has_timing_out = true;
     to->has_ttl = to->has_ttl && a->timing_out;
     break;
+  case MSG_COLUMN_DELAY_MS:
+    a->deliver_at_ms = 0;
+    to->delay_ms = from->delay_ms;
+    to->has_delay = true;
+    to->has_deliver_at = false;
+    break;
   case MSG_FIELD_DELIVER_AT:
     a->deliver_at_ms = b->deliver_at_ms;
     to->has_deliver_at = true;
@@ -213,6 +225,7 @@ static void take_field(msg_options *to, msg_options *from, enum msg_field field)
   case MSG_FIELD_DELETE_AFTER_PROCESSING:
     a->delete_after_processing = b->delete_after_processing;
     break;
+  case MSG_COLUMN_DELETE_AFTER_MS:
   case MSG_FIELD_DELETE_AFTER_PROCESSING_TIME:
     a->delete_after_processing_ms = b->delete_after_processing_ms;
     break;
@@ -324,7 +337,7 @@ static bool is_zero(sqlite3_value *v) {
 }
 
 /* What a copied row says when it says nothing. */
-static bool is_idle(enum msg_field f, sqlite3_value **fields) {
+static bool is_idle(int f, sqlite3_value **fields) {
   if (f == MSG_FIELD_DELETE_AFTER_PROCESSING_TIME)
     return is_zero(fields[f]);
   return f == MSG_FIELD_TTL && is_zero(fields[f]) && is_zero(fields[MSG_FIELD_TIMING_OUT]);
@@ -337,20 +350,25 @@ static int set_columns(msg_connection *c, enum msg_verb verb, msg_options *o,
   int rc = MSG_OK;
   msg_options_init(&row);
   for (size_t i = 0; rc == MSG_OK && i < sizeof COLUMNS / sizeof COLUMNS[0]; i++) {
-    enum msg_field f = COLUMNS[i].field;
+    int f = COLUMNS[i].field;
     if (is_null(fields[f]) || is_idle(f, fields))
       continue;
     rc = set_column(c, &row, &COLUMNS[i], fields[f], err);
     if (rc == MSG_OK)
       take_field(o, &row, f);
   }
+  if (rc == MSG_OK && verb == MSG_VERB_ENQUEUE && row.has_exclusive && !row.m.exclusive)
+    rc = msg_err_set(err, MSG_INVALID,
+                     "column exclusive is false, but a job has one owner: insert a broadcast into "
+                     "msg_messages");
   o->given |= row.given;
   msg_options_clear(&row);
   return rc == MSG_OK ? msg_options_finish(o, verb, err) : rc;
 }
 
-int msg_insert_read(msg_connection *c, enum msg_verb verb, sqlite3_value **fields,
-                    sqlite3_value *options, msg_options *o, int64_t *delete_at_ms, msg_err *err) {
+int msg_insert_read(msg_connection *c, enum msg_verb verb, sqlite3_value **fields, msg_options *o,
+                    int64_t *delete_at_ms, msg_err *err) {
+  sqlite3_value *options = fields[MSG_COLUMN_OPTIONS];
   int rc = check_read_only(fields, err);
   if (rc == MSG_OK)
     rc = read_delete_at(fields[MSG_FIELD_DELETE_AT], delete_at_ms, err);

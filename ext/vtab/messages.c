@@ -1,6 +1,9 @@
 /* msg_messages: every message of the queue. INSERT sends, DELETE removes, UPDATE changes priority,
  * deliver_at and ttl, and adds to processed_by. Hidden columns: options (INSERT: the options of a
- * send, as JSON) and node (whose queue; default the current node's). */
+ * send, as JSON) and node (whose queue; default the current node's), and the options by name.
+ *
+ * msg_jobs has the same columns, of which topic and value are visible. It shows only the unfinished
+ * messages that have one owner, and its INSERT enqueues. */
 #include <string.h>
 
 #include "base/mem.h"
@@ -11,9 +14,25 @@
 #include "ext/vtab/marks.h"
 #include "ext/vtab/plan.h"
 
-enum { COLUMN_OPTIONS = MSG_FIELD_COUNT, COLUMN_NODE, COLUMN_COUNT };
+typedef struct messages_table {
+  msg_browse_table browse;
+  bool jobs;
+  int visible;                 /* the number of leading columns that are not hidden */
+  int order[MSG_COLUMN_COUNT]; /* the field or MSG_COLUMN_* at each declared position */
+} messages_table;
 
-static const unsigned char PUSH[COLUMN_COUNT] = {
+static const struct {
+  const char *name, *type;
+} EXTRA[MSG_COLUMN_COUNT] = {
+    [MSG_COLUMN_OPTIONS] = {"options", ""},
+    [MSG_COLUMN_NODE] = {"node", "TEXT"},
+    [MSG_COLUMN_TTL_MS] = {"ttl_ms", "INTEGER"},
+    [MSG_COLUMN_DELAY_MS] = {"delay_ms", "INTEGER"},
+    [MSG_COLUMN_RECIPIENT] = {"recipient", "TEXT"},
+    [MSG_COLUMN_DELETE_AFTER_MS] = {"delete_after_processing_ms", "INTEGER"},
+};
+
+static const unsigned char PUSH[MSG_COLUMN_COUNT] = {
     [MSG_FIELD_ID] = MSG_PUSH_ID,
     [MSG_FIELD_TOPIC] = MSG_PUSH_TOPIC,
     [MSG_FIELD_SENDER] = MSG_PUSH_SENDER,
@@ -22,40 +41,89 @@ static const unsigned char PUSH[COLUMN_COUNT] = {
     [MSG_FIELD_DELIVER_AT] = MSG_PUSH_DELIVER_AT,
     [MSG_FIELD_PRIORITY] = MSG_PUSH_PRIORITY,
     [MSG_FIELD_SEQ] = MSG_PUSH_SEQ,
-    [COLUMN_NODE] = MSG_PUSH_NODE,
+    [MSG_COLUMN_NODE] = MSG_PUSH_NODE,
 };
 
 /* --- life ---------------------------------------------------------------------------------- */
 
-static char *declaration(void) {
+static const char *column_name(int column) {
+  return column < MSG_FIELD_COUNT ? msg_field_name((enum msg_field)column) : EXTRA[column].name;
+}
+
+static char *declaration(const messages_table *t) {
   msg_str sql = MSG_STR_INIT;
-  msg_str_append(&sql, "CREATE TABLE x(");
-  for (int f = 0; f < MSG_FIELD_COUNT; f++) {
-    msg_field_declare(&sql, (enum msg_field)f);
-    msg_str_append(&sql, ", ");
+  for (int i = 0; i < MSG_COLUMN_COUNT; i++) {
+    int column = t->order[i];
+    msg_str_appendf(&sql, "%s\"%s\" %s%s", i ? ", " : "CREATE TABLE x(", column_name(column),
+                    column < MSG_FIELD_COUNT ? msg_field_type((enum msg_field)column)
+                                             : EXTRA[column].type,
+                    i < t->visible ? "" : " HIDDEN");
   }
-  msg_str_append(&sql, "options HIDDEN, node TEXT HIDDEN)");
+  msg_str_append(&sql, ")");
   return msg_str_take(&sql);
+}
+
+/* Makes a hidden column, whose name may be in double quotes, the next visible one. */
+static int show_column(messages_table *t, const char *name, msg_err *err) {
+  for (int i = t->visible; i < MSG_COLUMN_COUNT; i++) {
+    int column = t->order[i];
+    char spelled[64];
+    sqlite3_snprintf((int)sizeof spelled, spelled, name[0] == '"' ? "\"%s\"" : "%s",
+                     column_name(column));
+    if (sqlite3_stricmp(name, spelled) == 0) {
+      t->order[i] = t->order[t->visible];
+      t->order[t->visible++] = column;
+      return MSG_OK;
+    }
+  }
+  return msg_err_set(err, MSG_INVALID,
+                     "msg_jobs: column '%s' is unknown or named twice: list columns without types, "
+                     "as in msg_jobs(topic, value, delay_ms)",
+                     msg_show(name).s);
+}
+
+static int choose_columns(messages_table *t, int argc, const char *const *argv, msg_err *err) {
+  int rc = MSG_OK;
+  for (int i = 0; i < MSG_COLUMN_COUNT; i++)
+    t->order[i] = i;
+  if (!t->jobs) {
+    t->visible = MSG_FIELD_COUNT;
+    return msg_table_no_arguments(argc, argv, err);
+  }
+  if (argc <= 3) {
+    rc = show_column(t, "topic", err);
+    return rc == MSG_OK ? show_column(t, "value", err) : rc;
+  }
+  for (int i = 3; rc == MSG_OK && i < argc; i++)
+    rc = show_column(t, argv[i], err);
+  return rc;
 }
 
 static int messages_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                             sqlite3_vtab **out, char **text) {
+  messages_table t = {.jobs = sqlite3_stricmp(argv[0], "msg_jobs") == 0};
   msg_err err = MSG_ERR_INIT;
-  if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
+  if (choose_columns(&t, argc, argv, &err) != MSG_OK)
     return msg_table_refuse(text, &err);
-  char *sql = declaration();
+  char *sql = declaration(&t);
   if (!sql)
     return SQLITE_NOMEM;
-  int rc = msg_table_connect(db, aux, sql, sizeof(msg_browse_table), MSG_TABLE_CONSTRAINT, out);
+  int rc = msg_table_connect(db, aux, sql, sizeof t, MSG_TABLE_CONSTRAINT, out);
   msg_free(sql);
+  if (rc == SQLITE_OK) {
+    t.browse = *(msg_browse_table *)*out;
+    *(messages_table *)*out = t;
+  }
   return rc;
 }
 
 /* --- reading ------------------------------------------------------------------------------- */
 
 static int messages_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
-  (void)table;
-  return msg_plan_best(info, PUSH, COLUMN_COUNT);
+  unsigned char push[MSG_COLUMN_COUNT];
+  for (int i = 0; i < MSG_COLUMN_COUNT; i++)
+    push[i] = PUSH[((messages_table *)table)->order[i]];
+  return msg_plan_best(info, push, MSG_COLUMN_COUNT);
 }
 
 static int messages_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
@@ -70,6 +138,8 @@ static int start(msg_browse *b, const char *plan, int argc, sqlite3_value **argv
   const char *node = NULL;
   msg_filter_init(&f);
   int rc = msg_plan_filter(plan, argc, argv, &f, &node, err);
+  if (((messages_table *)t)->jobs)
+    f.limit = -1; /* The store would count the rows that skip_to_job passes over. */
   if (rc == MSG_OK)
     rc = msg_table_call(t, node, MSG_CALL_READ, &o, &call, err);
   if (rc == MSG_OK)
@@ -78,22 +148,54 @@ static int start(msg_browse *b, const char *plan, int argc, sqlite3_value **argv
   return rc;
 }
 
+static int skip_to_job(sqlite3_vtab_cursor *cursor) {
+  const msg_browse *b = (msg_browse *)cursor;
+  int rc = SQLITE_OK;
+  if (!((messages_table *)cursor->pVtab)->jobs)
+    return rc;
+  while (rc == SQLITE_OK && !b->eof &&
+         (!b->m.exclusive || b->m.state == MSG_STATE_PROCESSED || b->m.state == MSG_STATE_EXPIRED))
+    rc = msg_browse_next(cursor);
+  return rc;
+}
+
+static int messages_next(sqlite3_vtab_cursor *cursor) {
+  int rc = msg_browse_next(cursor);
+  return rc == SQLITE_OK ? skip_to_job(cursor) : rc;
+}
+
 static int messages_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
                            sqlite3_value **argv) {
   msg_err err = MSG_ERR_INIT;
   (void)number;
   msg_browse_stop((msg_browse *)cursor);
   int rc = start((msg_browse *)cursor, plan, argc, argv, &err);
-  return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
+  return rc == MSG_OK ? skip_to_job(cursor) : msg_vtab_error(cursor->pVtab, &err);
+}
+
+/* The borrowed value of a column that is not a field. options and delay_ms are not stored. */
+static msg_value extra_value(const msg_opened *o, const msg_message *m, int column) {
+  const msg_value null = {0};
+  switch (column) {
+  case MSG_COLUMN_NODE: return msg_value_text(msg_node_id(o->node));
+  case MSG_COLUMN_TTL_MS: return m->timing_out ? msg_value_int(m->ttl_ms) : null;
+  case MSG_COLUMN_RECIPIENT:
+    return m->recipient_count == 1 ? msg_value_text(m->recipients[0]) : null;
+  case MSG_COLUMN_DELETE_AFTER_MS:
+    return m->delete_after_processing ? msg_value_int(m->delete_after_processing_ms) : null;
+  default: return null;
+  }
 }
 
 /* An UPDATE asks for all columns and says so of those it will not change: these stay unread. */
-static int messages_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int column) {
+static int messages_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int position) {
   msg_browse *b = (msg_browse *)cursor;
-  if (sqlite3_vtab_nochange(ctx) || column == COLUMN_OPTIONS)
+  int column = ((messages_table *)cursor->pVtab)->order[position];
+  if (sqlite3_vtab_nochange(ctx))
     return SQLITE_OK;
-  if (column == COLUMN_NODE)
-    msg_result_text(ctx, msg_node_id(b->opened->node));
+  msg_value extra = extra_value(b->opened, &b->m, column);
+  if (column >= MSG_FIELD_COUNT)
+    msg_result_value(ctx, &extra);
   else
     msg_result_field(ctx, ((msg_table *)cursor->pVtab)->c, &b->m, (enum msg_field)column);
   return SQLITE_OK;
@@ -175,15 +277,14 @@ static int read_changes(msg_connection *c, const msg_target *target, sqlite3_val
       continue;
     rc = read_change(c, &target->m, f, columns, u, err);
   }
-  sqlite3_value *node = columns[COLUMN_NODE];
-  msg_value id = msg_value_text(msg_node_id(target->opened->node));
-  bool is_same = true;
-  if (rc == MSG_OK && !sqlite3_value_nochange(node))
-    rc = msg_value_holds(&id, node, &is_same, err);
-  if (rc == MSG_OK && !is_same)
-    rc = refuse_change("node", err);
-  if (rc == MSG_OK && sqlite3_value_type(columns[COLUMN_OPTIONS]) != SQLITE_NULL)
-    rc = refuse_change("options", err);
+  for (int column = MSG_FIELD_COUNT; rc == MSG_OK && column < MSG_COLUMN_COUNT; column++) {
+    msg_value now = extra_value(target->opened, &target->m, column);
+    bool is_same = true;
+    if (!sqlite3_value_nochange(columns[column]))
+      rc = msg_value_holds(&now, columns[column], &is_same, err);
+    if (rc == MSG_OK && !is_same)
+      rc = refuse_change(column_name(column), err);
+  }
   return rc;
 }
 
@@ -232,12 +333,12 @@ static int insert(msg_browse_table *t, sqlite3_value **columns, msg_err *err) {
   const char *node;
   int64_t delete_at_ms;
   msg_options_init(&o);
-  int rc = msg_insert_read(t->table.c, MSG_VERB_SEND, columns, columns[COLUMN_OPTIONS], &o,
-                           &delete_at_ms, err);
+  enum msg_verb verb = ((messages_table *)t)->jobs ? MSG_VERB_ENQUEUE : MSG_VERB_SEND;
+  int rc = msg_insert_read(t->table.c, verb, columns, &o, &delete_at_ms, err);
   if (rc == MSG_OK)
     rc = read_topic(&o, columns[MSG_FIELD_TOPIC], err);
   if (rc == MSG_OK)
-    rc = read_node(columns[COLUMN_NODE], &node, err);
+    rc = read_node(columns[MSG_COLUMN_NODE], &node, err);
   if (rc == MSG_OK)
     rc = msg_value_read(columns[MSG_FIELD_VALUE], &o.m.value, err);
   if (rc == MSG_OK)
@@ -250,9 +351,12 @@ static int write(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *e
   msg_browse_table *t = (msg_browse_table *)table;
   if (argc == 1)
     return msg_browse_remove(t, argv[0], err);
+  sqlite3_value *row[2 + MSG_COLUMN_COUNT] = {argv[0], argv[1]};
+  for (int i = 0; i < MSG_COLUMN_COUNT; i++)
+    row[2 + ((messages_table *)table)->order[i]] = argv[2 + i];
   if (sqlite3_value_type(argv[0]) != SQLITE_NULL)
-    return change(t, argv, err);
-  return insert(t, argv + 2, err);
+    return change(t, row, err);
+  return insert(t, row + 2, err);
 }
 
 static int messages_update(sqlite3_vtab *table, int argc, sqlite3_value **argv,
@@ -269,7 +373,7 @@ static const sqlite3_module MODULE = {
     .xOpen = messages_open,
     .xClose = msg_browse_close,
     .xFilter = messages_filter,
-    .xNext = msg_browse_next,
+    .xNext = messages_next,
     .xEof = msg_browse_eof,
     .xColumn = messages_column,
     .xRowid = msg_browse_rowid,
@@ -278,5 +382,6 @@ static const sqlite3_module MODULE = {
 };
 
 int msg_table_messages_register(msg_connection *c) {
-  return msg_table_register(c, "msg_messages", &MODULE);
+  int rc = msg_table_register(c, "msg_messages", &MODULE);
+  return rc == SQLITE_OK ? msg_table_register(c, "msg_jobs", &MODULE) : rc;
 }

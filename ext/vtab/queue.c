@@ -64,6 +64,8 @@ static int column_count(const msg_queue_def *def) {
 static char *declaration(const msg_queue_def *def) {
   msg_str sql = MSG_STR_INIT;
   msg_str_append(&sql, "CREATE TABLE x(msg_id TEXT");
+  if (def->hide_id)
+    msg_str_append(&sql, " HIDDEN");
   for (size_t i = 0; i < def->n; i++)
     msg_str_appendf(&sql, ", \"%s\" %s", def->columns[i].name,
                     msg_queue_type_name(def->columns[i].type));
@@ -231,16 +233,16 @@ static int queue_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int c
 /* null: an SQL NULL, for the fields that the table has no column for. */
 static int read_row(queue_table *t, sqlite3_value *null, sqlite3_value **columns, msg_options *o,
                     int64_t *delete_at_ms, msg_err *err) {
-  sqlite3_value *fields[MSG_FIELD_COUNT];
+  sqlite3_value *fields[MSG_COLUMN_COUNT];
   sqlite3_value **hidden = columns + 1 + t->def.n;
-  for (int f = 0; f < MSG_FIELD_COUNT; f++)
+  for (int f = 0; f < MSG_COLUMN_COUNT; f++)
     fields[f] = null;
+  fields[MSG_COLUMN_OPTIONS] = hidden[HIDDEN_COUNT];
   fields[MSG_FIELD_ID] = columns[0];
   for (int i = 0; i < HIDDEN_COUNT; i++)
     fields[HIDDEN[i].field] = hidden[i];
   enum msg_verb verb = t->def.exclusive ? MSG_VERB_ENQUEUE : MSG_VERB_SEND;
-  return msg_insert_read(t->browse.table.c, verb, fields, hidden[HIDDEN_COUNT], o, delete_at_ms,
-                         err);
+  return msg_insert_read(t->browse.table.c, verb, fields, o, delete_at_ms, err);
 }
 
 static int insert(queue_table *t, sqlite3_value *null, sqlite3_value **columns, msg_err *err) {

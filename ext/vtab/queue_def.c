@@ -113,14 +113,14 @@ static int set_text(const char *argument, char **slot, char *value, msg_err *err
   return MSG_OK;
 }
 
-static int set_exclusive(msg_queue_def *def, const char *argument, const char *value,
-                         msg_err *err) {
-  if (def->exclusive_given)
+static int set_flag(bool *flag, bool *given, const char *usage, const char *argument,
+                    const char *value, msg_err *err) {
+  if (*given)
     return bad(argument, "it is given twice: keep one", err);
   if (strcmp(value, "0") != 0 && strcmp(value, "1") != 0)
-    return bad(argument, "exclusive takes 0 (to every listener) or 1 (to one owner)", err);
-  def->exclusive = value[0] == '1';
-  def->exclusive_given = true;
+    return bad(argument, usage, err);
+  *flag = value[0] == '1';
+  *given = true;
   return MSG_OK;
 }
 
@@ -131,9 +131,15 @@ static int set_option(msg_queue_def *def, const char *argument, const char *name
     return set_text(argument, &def->topic, value, err);
   if (strcasecmp(name, "node") == 0)
     return set_text(argument, &def->node, value, err);
-  int rc = strcasecmp(name, "exclusive") == 0
-               ? set_exclusive(def, argument, value, err)
-               : bad(argument, "unknown option: known are topic, exclusive, node", err);
+  int rc;
+  if (strcasecmp(name, "exclusive") == 0)
+    rc =
+        set_flag(&def->exclusive, &def->exclusive_given,
+                 "exclusive takes 0 (to every listener) or 1 (to one owner)", argument, value, err);
+  else if (strcasecmp(name, "hide_id") == 0)
+    rc = set_flag(&def->hide_id, &def->hide_id_given, "hide_id takes 0 or 1", argument, value, err);
+  else
+    rc = bad(argument, "unknown option: known are topic, exclusive, node, hide_id", err);
   msg_free(value);
   return rc;
 }

@@ -29,12 +29,14 @@ typedef struct msg_queue_def {
   char *node; /* NULL: the current one */
   bool exclusive;
   bool exclusive_given;
+  bool hide_id; /* msg_id is hidden, so that the visible columns are those of the payload */
+  bool hide_id_given;
   msg_queue_column *columns;
   size_t n, cap;
 } msg_queue_def;
 
-/** Read the arguments after the first three: `topic='...'`, `exclusive=0|1`, `node='...'` and
- *  columns `name [TYPE]`.
+/** Read the arguments after the first three: `topic='...'`, `exclusive=0|1`, `hide_id=0|1`,
+ *  `node='...'` and columns `name [TYPE]`.
  *  Owns:   *out, zeroed before, is the caller's (msg_queue_def_clear), also after a failure.
  *  Errors: MSG_INVALID names the argument. */
 int msg_queue_def_read(int argc, const char *const *argv, msg_queue_def *out, msg_err *err);

@@ -1,15 +1,17 @@
 /* tables.h - the virtual tables and table-valued functions, and what they share.
  *
- * Each is eponymous (but for msg_queue and msg_outbox) and also made in temp by the first verb,
- * with the same name and no arguments. A table object belongs to its connection; everything runs on
- * the thread inside that connection. */
+ * Each is eponymous (but for msg_queue), so a user's table or view of the same name takes
+ * precedence. Only the closed list in connection/temp.c is also made in temp. A table object
+ * belongs to its connection; everything runs on the thread inside that connection. */
 #ifndef MSG_EXT_TABLES_H
 #define MSG_EXT_TABLES_H
 
 #include "ext/transaction/calls.h"
 
 /* ---- registering: one function a file; each returns an SQLite code ---- */
-/* messages.c: msg_messages */
+/* acks.c: msg_acks */
+int msg_table_acks_register(msg_connection *c);
+/* messages.c: msg_messages, msg_jobs */
 int msg_table_messages_register(msg_connection *c);
 /* queue.c: CREATE VIRTUAL TABLE ... USING msg_queue(...) */
 int msg_table_queue_register(msg_connection *c);

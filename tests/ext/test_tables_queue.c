@@ -245,7 +245,7 @@ static void definitions_are_checked(void **state) {
       {"topic='t', exclusive=2, a", "exclusive takes 0 (to every listener) or 1 (to one owner)"},
       {"topic='t', exclusive=1, exclusive=1, a", "given twice"},
       {"topic='t', queue='q', a",
-       "argument 'queue='q'': unknown option: known are topic, exclusive, node"},
+       "argument 'queue='q'': unknown option: known are topic, exclusive, node, hide_id"},
       {"topic=, a", "a value is missing"},
       {"topic='a' 'b', a", "give one value"},
       {"topic='a*', a", "GLOB"},
