@@ -21,6 +21,14 @@ SQLITE_EXTENSION_INIT1
 
 #define OLDEST_SQLITE 3038000 /* RETURNING, txn_state, built-in JSON */
 
+/* The library must never be unloaded, which the linker flag -z nodelete ensures. Only where that
+ * flag is missing is SQLite asked, because sqlite3_auto_extension treats that as an error. */
+#if defined(__APPLE__) && !defined(SQLITE_CORE)
+#define LOADED SQLITE_OK_LOAD_PERMANENTLY
+#else
+#define LOADED SQLITE_OK
+#endif
+
 #ifdef _WIN32
 #define EXPORT __declspec(dllexport)
 #else
@@ -257,12 +265,12 @@ static int connect_host(sqlite3 *db, char **error) {
   msg_connection *c;
   msg_err err = MSG_ERR_INIT;
   if (msg_connection_find(db))
-    return SQLITE_OK_LOAD_PERMANENTLY;
+    return LOADED;
   if (msg_engine_start(&err) != MSG_OK || msg_connection_new(db, &c, &err) != MSG_OK)
     return err.rc == MSG_NOMEM ? SQLITE_NOMEM : refuse(error, err.text);
   int rc = register_all(c);
   msg_connection_unref(c);
-  return rc == SQLITE_OK ? SQLITE_OK_LOAD_PERMANENTLY : rc;
+  return rc == SQLITE_OK ? LOADED : rc;
 }
 
 #ifndef SQLITE_CORE

@@ -175,7 +175,7 @@ static void loading(void **state) {
     int rc = sqlite3_msg_init(db, &error, NULL);
     fired = fail_alloc_disarm();
     sqlite3_free(error);
-    if (rc == SQLITE_OK_LOAD_PERMANENTLY) /* SQLite itself does without some */
+    if (rc == SQLITE_OK) /* SQLite itself does without some */
       host_run(db, "SELECT msg_version()");
     else
       assert_true(fired && rc == SQLITE_NOMEM);

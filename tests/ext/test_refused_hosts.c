@@ -44,9 +44,9 @@ static const char *load(const sqlite3_api_routines *api) {
     return "cannot try";
   int rc = init(db, &error, api);
   sqlite3_snprintf((int)sizeof text, text, "%s",
-                   error                              ? error
-                   : rc == SQLITE_OK_LOAD_PERMANENTLY ? ""
-                                                      : "an error without a text");
+                   error             ? error
+                   : rc == SQLITE_OK ? ""
+                                     : "an error without a text");
   sqlite3_free(error);
   sqlite3_close(db);
   return text;

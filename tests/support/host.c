@@ -68,7 +68,7 @@ sqlite3 *host_open_static(const char *path) {
   sqlite3 *db = host_plain(path, 0);
   char *error = NULL;
   int rc = sqlite3_msg_init(db, &error, NULL);
-  if (rc != SQLITE_OK_LOAD_PERMANENTLY)
+  if (rc != SQLITE_OK)
     fail_msg("init: %d %s", rc, error);
   return db;
 }
