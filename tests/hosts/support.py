@@ -6,6 +6,8 @@ that a rule speaks of. Run as a program, this file is the worker: one JSON reque
 With MSG_TEST_STORE=mongodb the messages are in MongoDB, in a database a test, laid out as MSG_TEST_LAYOUT says, and the
 file is the host's alone.
 """
+import contextlib
+import functools
 import json
 import os
 import re
@@ -31,6 +33,9 @@ SKIPPED = 77
 sys.path.insert(1, os.path.join(SOURCE, "tests", "support"))
 import mongod  # noqa: E402
 PATIENCE_S = 20  # only for what must happen: a test that passes never waits so long
+# The timeout for a wait that an event must end. It is shorter than what would end the wait without
+# the event: the 15 s that the tests pass to it, and MongoDB's fallback poll every 10 s.
+WAKE_S = 9
 
 
 def connect(path, timeout=5.0, isolation_level=None, load=True, uri=False):
@@ -139,6 +144,20 @@ class Db:
                     documents = admin.find(name, collection, exact=True)
                     if documents or not poppydb:  # which makes every collection that is read
                         yield "%s %s" % (collection, documents)
+
+    def running(self, sql):
+        """Starts sql in the background. Returns once it runs, because SQLite ignores an earlier interrupt."""
+        started = threading.Event()
+
+        def run():
+            self.con.set_trace_callback(lambda text: text == sql and started.set())
+            try:
+                return self.rows(sql)
+            finally:
+                self.con.set_trace_callback(None)
+        background = Background(run)
+        until(started.is_set)
+        return background
 
     def interrupt(self):
         try:
@@ -251,14 +270,53 @@ def until(fn, timeout_s=PATIENCE_S):
         time.sleep(0.01)
 
 
+def woken(fn, *args):
+    """The result of a waiting call that an event must end, not its own timeout."""
+    return Background(fn, *args).result(WAKE_S)
+
+
+class TooSlow(AssertionError):
+    """The machine was too slow to set up the situation that a test is about."""
+
+
+@contextlib.contextmanager
+def before_expiry(ms):
+    """Marks steps that only make sense while a lease, ttl or delay of `ms` lasts. See `stretching`."""
+    end = time.monotonic() + (ms - 2) / 1000  # the stores round to milliseconds
+    try:
+        yield
+    finally:
+        if time.monotonic() >= end:
+            raise TooSlow("these steps took more than %d ms" % ms)
+
+
+def stretching(ms):
+    """Passes `ms` to a test, and starts it afresh with three times as much if `before_expiry` was
+    overrun. No other failure is retried."""
+    def decorate(test):
+        @functools.wraps(test)
+        def run(self):
+            period = ms
+            while 3 * period < 1000 * PATIENCE_S:
+                with contextlib.suppress(TooSlow):
+                    return test(self, period)
+                self.doCleanups()
+                self.setUp()
+                period *= 3
+            return test(self, period)
+        return run
+    return decorate
+
+
 class Case(unittest.TestCase):
     """A temp directory a test; what is opened through it is closed at the end."""
 
     longMessage = True
     maxDiff = None
+    admins = {}
 
     def setUp(self):
-        self.directory = tempfile.mkdtemp(prefix="msg-test-")
+        self.directory = tempfile.mkdtemp(prefix="msg-test-", dir=mongod.roomy())
         self.addCleanup(shutil.rmtree, self.directory, True)
         self.path = os.path.join(self.directory, "t.db")
         self.dbs = []
@@ -268,8 +326,16 @@ class Case(unittest.TestCase):
             self.addCleanup(self.drop_database)
 
     def drop_database(self):
-        with mongod.Admin(mongod.shared_uri()) as admin:
-            admin.run(database_of(self.path), {"dropDatabase": 1})
+        self.class_admin().run(database_of(self.path), {"dropDatabase": 1})
+
+    @classmethod
+    def class_admin(cls):
+        """One admin process for all tests of the class, because starting it costs as much as a test."""
+        key = cls, mongod.shared_uri()
+        if key not in cls.admins:
+            cls.admins[key] = mongod.Admin(mongod.shared_uri())
+            cls.addClassCleanup(lambda: cls.admins.pop(key).close())
+        return cls.admins[key]
 
     def db(self, node=None, options=None, path=None, **how):
         db = Db(path or self.path, node, options, **how)

@@ -1,6 +1,7 @@
 """What the MongoDB tests share: nodes by SQL on a database a test, raw documents, and Java's part
 of the protocol played by threads (what Morphium 6.3 sends, in its order).
 """
+import atexit
 import contextlib
 import json
 import os
@@ -107,8 +108,7 @@ class Case(support.Case):
     def setUp(self):
         super().setUp()
         self.database = support.database_of(self.path)
-        self.admin = mongod.Admin(mongod.shared_uri())
-        self.addCleanup(self.admin.close)
+        self.admin = self.class_admin()
 
     def find(self, filter=None, collection="msg", **how):
         return self.admin.find(self.database, collection, filter, **how)
@@ -130,19 +130,30 @@ class Case(support.Case):
 
 
 class OwnServer(Case):
-    """The tests of the class have servers of their own, to do with as they like."""
+    """Tests that need a server to themselves, for fail points or counters. The classes of a file share
+    one, and undo what they change. A class that sets `how` gets new servers."""
 
     how = {"nodes": 1}
+    cluster = None
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.cluster = mongod.Cluster(**cls.how)
-        cls.cluster.__enter__()
-        cls.addClassCleanup(cls.cluster.stop)
+        if cls.how is not OwnServer.how:
+            cls.cluster = mongod.Cluster(**cls.how).__enter__()
+            cls.addClassCleanup(cls.cluster.stop)
+        elif not OwnServer.cluster:
+            OwnServer.cluster = mongod.Cluster(**cls.how).__enter__()
+            atexit.register(OwnServer.cluster.stop)
         shared = os.environ.get("MSG_TEST_MONGODB_URI")
         os.environ["MSG_TEST_MONGODB_URI"] = cls.cluster.uri()
         cls.addClassCleanup(cls.back, shared)
+
+    def class_admin(self):
+        """A new process for each test here, because a test may have restarted the servers."""
+        admin = mongod.Admin(mongod.shared_uri())
+        self.addCleanup(admin.close)
+        return admin
 
     def fail_point(self, mode, **data):
         """The server's point failCommand: {"times": n}, "alwaysOn" or "off"; off after the test."""

@@ -23,7 +23,7 @@ import subprocess
 import sys
 import time
 
-from mongod_cluster import HERE, Admin, Cluster, CommandError, free_ports, plain  # noqa: F401
+from mongod_cluster import HERE, Admin, Cluster, CommandError, free_ports, plain, roomy  # noqa: F401
 from mongod_fetch import Unavailable, binary
 
 SKIPPED = 77

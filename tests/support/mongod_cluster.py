@@ -161,17 +161,23 @@ class Node:
         args = [self.cluster.mongod, "--dbpath", self.folder, "--port", str(self.port),
                 "--bind_ip", "127.0.0.1", "--nounixsocket", "--quiet",
                 "--logpath", os.path.join(self.folder, "log"), "--logappend",
-                # collections of tests that are over: a file a collection and index
-                "--wiredTigerEngineConfigString",
-                "file_manager=(close_idle_time=5,close_scan_interval=2,close_handle_minimum=500)",
+                "--wiredTigerEngineConfigString", "eviction=(threads_min=1,threads_max=1)",
+                # Each test drops some 25 collections and indexes. Their files stay open until a
+                # checkpoint after this window, which is five minutes by default.
+                "--setParameter", "minSnapshotHistoryWindowInSeconds=5",
                 "--wiredTigerCacheSizeGB", str(self.cluster.cache_gb),
                 "--setParameter", "enableTestCommands=1",
                 "--setParameter", "ttlMonitorEnabled=false",  # what is over stays to be looked at
                 "--setParameter", "diagnosticDataCollectionEnabled=false", *self.cluster.args]
+        if "--syncdelay" not in args:
+            args += ["--syncdelay", "15"]
         if self.cluster.set_name:
             args += ["--replSet", self.cluster.set_name, "--oplogSize", "128"]
+        # Linux schedules each session as a group. Without its own, the server gives up a time slice
+        # to other programs at each sched_yield, and creating indexes on a busy machine takes seconds.
         self.process = subprocess.Popen(args, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL,
-                                        stderr=subprocess.DEVNULL, preexec_fn=die_with_parent)
+                                        stderr=subprocess.DEVNULL, preexec_fn=die_with_parent,
+                                        start_new_session=True)
         self.until_listening()
 
     def until_listening(self):

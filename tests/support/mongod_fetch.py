@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 
-VERSION = "6.0"  # where none is asked for
+VERSION = "8.0"  # where none is asked for
 INSTALLER = "py-rattler==0.28.*"  # conda without conda, from its makers
 
 
