@@ -1,0 +1,79 @@
+#!/usr/bin/env bash
+# lint.sh [FILE...]: run clang-tidy, ruff and shellcheck on the given files, or on all files, and
+# mypy and tsc on those that are not tests. Files that existed in version 0.1.0 are exempt.
+# The first use installs pinned versions of ruff, mypy and tsc into $MSG_CACHE.
+set -euo pipefail
+released=38603b4
+python_tools=(ruff==0.17.8 mypy==2.5.0)
+node_tools=(typescript@5.6.3 @types/node@20.16.11)
+
+root=$(cd "$(dirname "$0")/../.." && pwd)
+files=$(cd "$root" && tests/ci/new-files.sh "$released")
+if (($#)); then
+  given=$(find "$@" -type f -exec realpath --relative-to="$root" {} +)
+  files=$(grep -Fx "$given" <<<"$files" || true)
+fi
+cd "$root"
+cache=${MSG_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sqlite-msg}
+tools=$cache/lint-$(cksum <<<"${python_tools[*]} ${node_tools[*]}" | cut -d ' ' -f 1)
+
+# install_tools python|node: install that set of tools unless it is complete already.
+install_tools() (
+  mkdir -p "$tools/$1"
+  exec 9>"$tools/$1.lock"
+  flock 9
+  [[ ! -e $tools/$1.done ]] || exit 0
+  if [[ $1 == python ]]; then
+    /usr/bin/python3 -m venv "$tools/python"
+    "$tools/python/bin/pip" install --quiet --no-compile --only-binary=:all: "${python_tools[@]}"
+  else
+    npm install --loglevel=error --no-audit --no-fund --ignore-scripts --prefix "$tools/node" "${node_tools[@]}"
+  fi
+  touch "$tools/$1.done"
+)
+
+# choose PATTERN [EXCEPT]: put the matching files into `chosen`, and fail if there are none.
+choose() {
+  mapfile -t chosen < <(grep -E "$1" <<<"$files" | grep -vE "${2:-^$}")
+  ((${#chosen[@]}))
+}
+
+failed=()
+if choose '\.[ch]$'; then
+  # Explicit flags also cover headers and files that belong to no CMake target.
+  mongoc=$(pkg-config --exists mongoc2 && echo mongoc2 || echo libmongoc-1.0)
+  read -ra flags <<<"$(pkg-config --cflags sqlite3 cmocka "$mongoc" | sed -E 's/(^| )-I/ -isystem /g')"
+  flags+=(-xc -std=c11 -fno-caret-diagnostics -I. -Isrc -Itests -Ibindings/c -D_GNU_SOURCE -DMSG_HAVE_MONGODB=1)
+  for macro in MSG_VERSION MSG_SO_PATH BENCH_PYTHON BENCH_MONGOD BENCH_BUILD; do
+    flags+=("-D$macro=\"lint\"")
+  done
+  printf '%s\n' "${chosen[@]}" | xargs -P "$(nproc)" -I {} clang-tidy-14 --quiet {} -- "${flags[@]}" ||
+    failed+=(clang-tidy)
+fi
+if choose '\.sh$'; then
+  shellcheck --external-sources --source-path=SCRIPTDIR "${chosen[@]}" || failed+=(shellcheck)
+fi
+if choose '\.pyi?$'; then
+  install_tools python
+  "$tools/python/bin/ruff" check --quiet --no-cache --output-format=concise "${chosen[@]}" || failed+=(ruff)
+fi
+if choose '\.pyi?$' '^tests/'; then
+  # One run for each folder, because scripts in different folders may have the same module name.
+  while read -r folder; do
+    choose "^${folder#.}/?[^/]*\.pyi?$"
+    "$tools/python/bin/mypy" --no-error-summary --cache-dir=.cache/mypy "${chosen[@]}" || failed+=(mypy)
+  done < <(dirname "${chosen[@]}" | sort -u)
+fi
+if choose '\.[cm]?[jt]s$' '^tests/'; then
+  install_tools node
+  modules=$tools/node/node_modules
+  while read -r project; do
+    "$modules/.bin/tsc" -p "$project" --skipLibCheck --typeRoots "$modules/@types" || failed+=(tsc)
+  done < <(git ls-files --cached --others --exclude-standard '*tsconfig.json' ':!tests')
+fi
+
+if ((${#failed[@]})); then
+  echo "lint: findings from ${failed[*]}" >&2
+  exit 1
+fi
+echo "lint: no findings in $(grep -cE '\.([ch]|sh|pyi?|[cm]?[jt]s)$' <<<"$files") new files"
