@@ -1,11 +1,11 @@
 # The front door: a few lines over CMake.
-# May be given: BUILD, SQLITE3, FILE, PREFIX, DESTDIR, JOBS, CMAKE_FLAGS, CLANG_FORMAT, MSG_BENCH, LEAVE_OUT.
+# May be given: BUILD, SQLITE3, FILE, PREFIX, DESTDIR, JOBS, CMAKE_FLAGS, CLANG_FORMAT, MSG_BENCH.
 BUILD ?= build
 SQLITE3 ?= sqlite3
 FILE ?= msg.db
-LEAVE_OUT ?= slow
 PREFIX ?= /usr/local
-JOBS ?= $(shell getconf _NPROCESSORS_ONLN)
+# Tests spend much of their time waiting, so two run on each core.
+JOBS ?= $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN))
 CLANG_FORMAT ?= clang-format
 
 MSG_SO = $(abspath $(BUILD))/msg.$(if $(filter Darwin,$(shell uname -s)),dylib,so)
@@ -13,7 +13,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build run run-mongodb test shell bench dist install uninstall format format-check clean help deps-run deps-test
+.PHONY: build run run-mongodb test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-test deps-lint
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -28,10 +28,13 @@ run-mongodb: deps-test # the same demonstration on a temporary MongoDB server
 	@cmake --build "$(BUILD)" --target msg host_admin
 	@MSG_SO="$(MSG_SO)" MSG_BUILD="$(BUILD)" SQLITE3="$(SQLITE3)" sql/examples/run-mongodb.sh
 
-test: deps-test # build everything, run every test but those labelled LEAVE_OUT (a|b)
+test: # build everything, run the tests that are not labelled slow
+test-all: # build everything, run every test
+test test-all: deps-test
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@cmake --build "$(BUILD)"
-	@ctest --test-dir "$(BUILD)" --output-on-failure --no-tests=error -LE '^($(LEAVE_OUT))$$' -j $(JOBS)
+	@ctest --test-dir "$(BUILD)" --output-on-failure --no-tests=error -j $(JOBS) \
+	  $(if $(filter test,$@),-LE '^slow$$')
 	@sed -n '/^NO MONGODB/,/^$$/p' "$(BUILD)/Testing/Temporary/LastTest.log" # what was left out
 
 shell: deps-run # sqlite3 on FILE with the extension loaded
@@ -56,6 +59,9 @@ uninstall: # what install put there
 	  "$(DESTDIR)$(PREFIX)/include/sqlite_msg.h" "$(DESTDIR)$(PREFIX)/lib/libsqlite_msg.a" \
 	  "$(DESTDIR)$(PREFIX)/lib/pkgconfig/sqlite-msg.pc"
 
+lint: deps-lint # static analysis of the files added since version 0.1.0
+	@tests/ci/lint.sh
+
 format: # the C files, in place
 	@$(C_FILES) -i
 
@@ -69,5 +75,5 @@ clean: # remove BUILD
 help: # this list
 	@sed -nE 's/^([a-z-]+):[^#]*# (.*)/make \1	\2/p' Makefile | expand -t 20
 
-deps-run deps-test:
+deps-run deps-test deps-lint:
 	@tests/ci/install-deps.sh $(@:deps-%=%)

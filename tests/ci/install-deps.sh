@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# install-deps.sh run|test|dist|packages|ci: install from apt what is missing for a goal. With nothing missing apt is
+# install-deps.sh run|test|lint|dist|packages|ci: install from apt what is missing for a goal. With nothing missing apt is
 # not touched. Neither root nor password-less sudo: print the line to run, and exit 1 unless it is
 # only MongoDB that would be left out.
 set -euo pipefail
@@ -38,6 +38,7 @@ check_run() {
 check_test() {
   check_run
   need libcmocka-dev pkg-config --exists cmocka
+  need git command -v git
   need python3 test -x /usr/bin/python3
   want python3-venv mongod_found # the tests' server
   want openssl command -v openssl
@@ -61,8 +62,15 @@ check_packages() {
   need "gcc-aarch64-linux-gnu libc6-dev-arm64-cross" compiles aarch64-linux-gnu-gcc
   need qemu-user command -v qemu-aarch64
 }
-check_ci() {
+check_lint() {
   check_test
+  need clang-tidy-14 command -v clang-tidy-14
+  need shellcheck command -v shellcheck
+  need python3-venv /usr/bin/python3 -c 'import ensurepip'
+  need npm command -v npm
+}
+check_ci() {
+  check_lint
   check_packages
   need clang-14 compiles clang-14
   need libclang-rt-14-dev links clang-14 -fsanitize=address
@@ -74,8 +82,8 @@ check_ci() {
 }
 
 case $goal in
-run | test | dist | packages | ci) "check_$goal" ;;
-*) echo "usage: install-deps.sh run|test|dist|packages|ci" >&2 && exit 2 ;;
+run | test | lint | dist | packages | ci) "check_$goal" ;;
+*) echo "usage: install-deps.sh run|test|lint|dist|packages|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 
