@@ -2,8 +2,8 @@
  * it, and once on connections of the store's own with a rollback journal. */
 #include <unistd.h>
 
+#include "contract/contract.h"
 #include "store/local/db/host.h"
-#include "support/contract.h"
 
 enum { HOSTS = CONTRACT_SESSIONS };
 

@@ -1,7 +1,7 @@
 /* The contract on the local store in memory: one connection for every session, no other thread,
  * no watch. */
+#include "contract/contract.h"
 #include "store/local/db/host.h"
-#include "support/contract.h"
 
 struct place {
   sqlite3 *db;

@@ -4,9 +4,9 @@
 #include <sqlite3.h>
 #include <unistd.h>
 
+#include "contract/contract.h"
 #include "store/mongo/client/store.h"
 #include "store/mongo/open.h"
-#include "support/contract.h"
 #include "support/mongod.h"
 
 #ifndef LAYOUT

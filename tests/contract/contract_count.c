@@ -1,7 +1,7 @@
 /* contract_count.c - the contract: topics, queues, deadline, describe. */
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 struct table {
   char text[2048];

@@ -1,7 +1,7 @@
 /* contract_put.c - the contract: put, get. */
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 static int put_many(contract *k, msg_message *m, size_t n, msg_put *puts) {
   msg_actor actor = contract_actor(k, "sender");

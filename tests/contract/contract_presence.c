@@ -1,7 +1,7 @@
 /* contract_presence.c - the contract: participants and lanes. */
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 static msg_participant person(const char *node, const char *process, bool automatic) {
   return (msg_participant){.node = (char *)node,

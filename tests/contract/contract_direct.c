@@ -1,7 +1,7 @@
 /* contract_direct.c - the contract: directs, answers, lanes of recipients. */
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 static const char *look(contract *k, const char *node, const msg_unseen *u) {
   msg_list list = MSG_LIST_INIT;

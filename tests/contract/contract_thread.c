@@ -2,7 +2,7 @@
 #include <stdatomic.h>
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 enum { THREADS = 4, MESSAGES = 400 };
 

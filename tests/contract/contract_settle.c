@@ -1,7 +1,7 @@
 /* contract_settle.c - the contract: ack, release, extend, reject, free. */
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 /* Put one and let `node` claim it; its row. */
 static msg_message claimed_one(contract *k, const char *node, int64_t lease_ms) {

@@ -1,5 +1,5 @@
 /* contract.c - see contract.h: the runner and what the tests share. */
-#include "support/contract.h"
+#include "contract/contract.h"
 
 #include <string.h>
 

@@ -1,7 +1,7 @@
 /* contract_admin.c - the contract: update, remove, purge, redrive. */
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 static int update_rc(contract *k, const msg_oid *id, const msg_update *u) {
   msg_actor actor = contract_actor(k, "operator");

@@ -2,7 +2,7 @@
 #include <stdatomic.h>
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 /* A watch in a thread of its own, as the engine's cursor thread has it. */
 struct watcher {

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 static int listen_rc(contract *k, const char *node, const char *pattern, bool catch_up) {
   msg_actor actor = contract_actor(k, node);

@@ -1,7 +1,7 @@
 /* contract_claim.c - the contract: claim, claimable. */
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 static const char *claimed_by(contract *k, const char *node, const char *pattern, size_t n,
                               int64_t lease_ms) {

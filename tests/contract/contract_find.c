@@ -2,7 +2,7 @@
  * rows. */
 #include <string.h>
 
-#include "support/contract.h"
+#include "contract/contract.h"
 
 static void find_all(contract *k, const msg_filter *f, msg_list *out) {
   msg_find *find = NULL;
