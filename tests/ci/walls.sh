@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # walls.sh [ROOT]: the walls between the rooms (a room includes only rooms above it), and
-# the calls that src/ and ext/ never make; inside a room, files do not call each other in a circle.
+# the calls that src/ and ext/ never make; files do not call each other in a circle.
 # Each violation is one line "wall RULE: FILE: TEXT".
 # With MSG_BUILD set, every test file must also be registered there with ctest.
 set -euo pipefail
@@ -14,38 +14,67 @@ complain() { # RULE FILE TEXT
   violations=$((violations + 1))
 }
 
-# The room of a path relative to the top level, or nothing.
-room_of() {
-  case ${1%/*} in
-  src/base | src/model | src/store | src/store/local | src/store/mongo | src/engine) echo "${1%/*}" ;;
-  ext) echo ext ;;
-  esac
-}
+# The table of include rules. A row names a folder, then the other folders that its files may
+# include. The names are shell patterns, and the first row that matches a file or its folder counts.
+S="src/base src/model src/store" L=src/store/local M=src/store/mongo
+CORE="$M/format $M/client $M/catalog $M/lifecycle"
+EXT="$S src/engine src/engine/* ext/host"
+mapfile -t RULES <<TABLE
+src/base
+src/model       src/base
+src/store       src/base src/model
+$L/db           $S
+$L/lifecycle    $S $L/db
+$L/membership   $S $L/db $L/lifecycle
+$L/delivery     $S $L/db $L/lifecycle
+$L/admin        $S $L/db $L/lifecycle $L/membership $L/delivery
+$L/watch        $S $L/db $L/lifecycle
+$L              $S $L/*
+$M/format       $S
+$M/eval         $S $M/format
+$M/client       $S $M/format $M/eval
+$M/catalog      $S $M/format $M/client
+$M/lifecycle    $S $CORE
+$M/membership   $S $CORE
+$M/producer     $S $CORE
+$M/consumer     $S $CORE $M/membership
+$M/admin        $S $CORE $M/membership
+$M/watch        $S $CORE $M/membership $M/producer $M/consumer $M/admin
+$M              $S $CORE $M/membership $M/producer $M/consumer $M/admin $M/watch
+src/engine      $S src/engine/*
+src/engine/*    $S src/engine src/engine/*
+ext/host        $EXT
+ext/connection  $EXT
+ext/convert     $EXT ext/connection
+ext/transaction $EXT ext/connection
+ext/functions   $EXT ext/connection ext/convert ext/transaction
+ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/functions
+ext/msg_ext.c   $EXT ext ext/* $L $L/db $M
+ext             $EXT ext/*
+TABLE
 
-# The rooms that a file of a room may include.
-rooms_above() { # ROOM FILE
-  local port="src/base src/model src/store"
-  case $1 in
-  src/base) echo src/base ;;
-  src/model) echo src/base src/model ;;
-  src/store) echo "$port" ;;
-  src/store/*) echo "$port $1" ;;
-  src/engine) echo "$port src/engine" ;;
-  ext) if [[ $2 == ext/msg_ext.c ]]; then
-    echo "$port src/store/local src/store/mongo src/engine ext"
-  else echo "$port src/engine ext"; fi ;;
-  esac
+# Sets `allowed` to the folders that FILE may include. Fails if the table has no row for FILE.
+find_rule() { # FILE
+  local row
+  for row in "${RULES[@]}"; do
+    # shellcheck disable=SC2053 # the right side is a pattern
+    if [[ $1 == "${row%% *}" || ${1%/*} == ${row%% *} ]]; then
+      read -ra allowed <<<"$row"
+      return 0
+    fi
+  done
+  return 1
 }
 
 check_include() { # FILE ROOM QUOTE HEADER
-  local file=$1 room=$2 quote=$3 header=$4 target
+  local file=$1 room=$2 quote=$3 header=$4 target pattern
   case $header in
   sqlite3.h | sqlite3ext.h)
-    [[ $room == ext || $room == src/store/local ]] || complain sqlite "$file" "$header"
+    [[ $file == ext/* || $file == $L/* ]] || complain sqlite "$file" "$header"
     return
     ;;
   mongoc.h | bson.h | mongoc/* | bson/* | mongoc-*/* | bson-*/*)
-    [[ $room == src/store/mongo ]] || complain mongo "$file" "$header"
+    [[ $file == $M/* ]] || complain mongo "$file" "$header"
     return
     ;;
   pthread.h | threads.h | semaphore.h)
@@ -56,51 +85,55 @@ check_include() { # FILE ROOM QUOTE HEADER
   [[ $quote == '"' ]] || return 0
   target=src/$header
   [[ $header == ext/* ]] && target=$header
-  if [[ ! -f $target || -z $(room_of "$target") ]]; then
+  if [[ ! -f $target || $target == *..* ]]; then
     complain path "$file" "\"$header\" is not written as ROOM/FILE.h"
-  elif [[ " $(rooms_above "$room" "$file") " != *" $(room_of "$target") "* ]]; then
-    complain room "$file" "$room may not include $header"
+    return
   fi
+  for pattern in "${allowed[@]}"; do
+    # shellcheck disable=SC2053 # the right side is a pattern
+    [[ ${target%/*} != $pattern ]] || return 0
+  done
+  complain room "$file" "$room may not include $header"
 }
 
-# Prints "RULE WORDS" for each RULE REGEX pair that FILE breaks. Comments and literals do not count,
+check_includes() { # FILE...
+  local file quote header current='' allowed=()
+  for file; do
+    find_rule "$file" || complain place "$file" "its folder has no row in tests/ci/walls.sh"
+  done
+  while read -r file quote header; do
+    [[ $file == "$current" ]] || find_rule "$file" || continue
+    current=$file
+    check_include "$file" "${file%/*}" "$quote" "$header"
+  done < <(perl -ne 'print "$ARGV $1 $2\n" if /^\s*#\s*include\s*([<"])([^>"]+)/' "$@")
+}
+
+# Prints "RULE FILE WORDS" for each rule that a file breaks. Comments and literals do not count,
 # nor members (x.free, x->free).
-forbidden_words() { # FILE {RULE REGEX}...
-  perl -e '
-    my ($file, %rules) = @ARGV;
-    open(my $in, "<", $file) or die "$file: $!";
-    local $/;
-    my $code = <$in>;
-    $code =~ s{/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\])*"|\x27(?:\\.|[^\x27\\])*\x27}{ }gs;
+forbidden_words() { # FILE...
+  perl -0777 -ne '
+    my %rules = (output => q{(?:v?f?d?printf|f?puts|putchar|perror|abort|_?exit)\s*\(|std(?:err|out)\b});
+    $rules{memory} = q{(?:malloc|free|calloc|realloc|reallocarray|strdup|strndup|v?asprintf)\s*\(}
+      if $ARGV ne "src/base/mem.c";
+    $rules{thread} = q{pthread_\w+} if $ARGV ne "src/base/thread.c";
+    $rules{sqlite} = q{sqlite3_\w+} if $ARGV !~ m{^(ext|src/store/local)/};
+    s{/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\])*"|\x27(?:\\.|[^\x27\\])*\x27}{ }gs;
     for my $rule (sort keys %rules) {
       my %seen;
-      my @hits = grep { !$seen{$_}++ } $code =~ /(?<![\w.>])($rules{$rule})/g;
-      print "$rule @hits\n" if @hits;
+      my @hits = grep { !$seen{$_}++ } /(?<![\w.>])($rules{$rule})/g;
+      print "$rule $ARGV @hits\n" if @hits;
     }' "$@"
 }
 
-check_source() { # FILE
-  local file=$1 room quote header rule hits rules
-  room=$(room_of "$file")
-  if [[ -z $room ]]; then
-    complain place "$file" "is in no room, so nothing compiles it"
-    return
-  fi
-  while read -r quote header; do
-    check_include "$file" "$room" "$quote" "$header"
-  done < <(sed -nE 's/^[ \t]*#[ \t]*include[ \t]*([<"])([^>"]+).*/\1 \2/p' "$file")
-  rules=(output '(?:v?f?d?printf|f?puts|putchar|perror|abort|_?exit)\s*\(|stderr\b|stdout\b')
-  [[ $file == src/base/mem.c ]] ||
-    rules+=(memory '(?:malloc|free|calloc|realloc|reallocarray|strdup|strndup|v?asprintf)\s*\(')
-  [[ $file == src/base/thread.c ]] || rules+=(thread 'pthread_\w+')
-  [[ $room == ext || $room == src/store/local ]] || rules+=(sqlite 'sqlite3_\w+')
-  hits=$(forbidden_words "$file" "${rules[@]}")
-  while read -r rule hits; do
+check_words() { # FILE...
+  local found rule file hits
+  found=$(forbidden_words "$@")
+  while read -r rule file hits; do
     [[ -z $rule ]] || complain "$rule" "$file" "$hits"
-  done <<<"$hits"
+  done <<<"$found"
 }
 
-# Prints "FILE OTHERS" for each of a room's files that a call of its own comes back to.
+# Prints "FILE OTHERS" for each file that a call of its own comes back to.
 circles() { # FILE...
   perl -e '
     my (%code, %home, %calls);
@@ -126,17 +159,20 @@ circles() { # FILE...
     }' "$@"
 }
 
-check_circles() { # ROOM
-  local file others files
-  mapfile -t files < <(find "$1" -maxdepth 1 -name '*.c' | sort)
+check_circles() { # FILE...
+  local file others
   while read -r file others; do
     [[ -z $file ]] || complain circle "$file" "calls in a circle with $others"
-  done < <(circles "${files[@]}")
+  done < <(circles "$@")
 }
 
 # A header needs nothing before it, and may come twice.
 check_header() { # FILE
   local name=${1#src/} output mongodb=()
+  # The build already proves this for a guarded header that its own source file includes first.
+  if [[ -f ${1%.h}.c && $(grep -hm1 '^#' "${1%.h}.c" "$1") == "#include \"$name\""$'\n#ifndef '* ]]; then
+    return 0
+  fi
   if [[ $name == store/mongo/* ]]; then
     [[ -n $mongoc ]] || return 0 # without libmongoc nothing compiles it
     # shellcheck disable=SC2206 # a list of words
@@ -164,12 +200,13 @@ check_tests() {
     [[ $'\n'$known$'\n' == *$'\n'mongo.start$'\n'* ]] || without_mongodb=yes
   fi
   while read -r file; do
-    folder=${file#tests/} && folder=${folder%/*} && name=${file##*/}
+    folder=${file#tests/} && folder=${folder%%/*} && name=${file##*/}
     case $folder/$name in
     unit/test_*.c | contract/test_*.c | engine/test_*.c | ext/test_*.c | mongo/test_*.c) ;;
     sql/test_*.sh | hosts/test_*.sh | faults/test_*.sh | mongo/test_*.sh) ;;
     sql/test_*.py | hosts/test_*.py | faults/test_*.py | mongo/test_*.py) ;;
     hosts/host_*.c | faults/host_*.c | mongo/host_*.c | fuzz/fuzz_*.c | bench/*.c | support/*.c) continue ;;
+    contract/contract*.c) continue ;;
     *.c | */test_*) complain test "$file" "no build rule picks up this name" && continue ;;
     *) continue ;;
     esac
@@ -180,13 +217,13 @@ check_tests() {
   done < <(find tests -type f \( -name '*.c' -o -name 'test_*' \) | sort)
 }
 
-files=$(find src ext -type f -name '*.[ch]' | sort)
-while read -r file; do
-  check_source "$file"
-  [[ $file != *.h ]] || check_header "$file"
-done <<<"$files"
-for room in src/base src/model src/store src/store/local src/store/mongo src/engine ext; do
-  check_circles "$room"
+mapfile -t sources < <(find src ext -type f -name '*.c' | sort)
+mapfile -t headers < <(find src ext -type f -name '*.h' | sort)
+check_includes "${sources[@]}" "${headers[@]}"
+check_words "${sources[@]}" "${headers[@]}"
+check_circles "${sources[@]}"
+for header in "${headers[@]}"; do
+  check_header "$header"
 done
 check_tests
 ((violations == 0)) || { echo "$violations violations" && exit 1; }

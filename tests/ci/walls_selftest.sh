@@ -7,6 +7,7 @@ tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 cd "$tree"
 mkdir -p src/{base,model,store/local,store/mongo,engine,stray} ext tests/{unit,odd}
+mkdir -p src/store/mongo/{client,producer,consumer,stray} src/engine/part ext/{host,vtab}
 
 expected=()
 plant() { # RULE FILE LINE...
@@ -19,6 +20,9 @@ header() { # FILE LINE...: a sound header, to be included by what is planted
 
 for room in base model store store/local store/mongo engine; do header src/$room/planted.h; done
 header ext/planted.h
+header ext/vtab/planted.h
+header src/store/mongo/producer/planted.h
+header src/engine/part/planted.h '#include "engine/planted.h"'
 # What must not be reported: comments, literals, members, look-alikes, and every room from above.
 cat >src/engine/planted_ok.c <<'C'
 #include "base/planted.h"
@@ -47,6 +51,11 @@ plant room src/engine/planted_local.c '#include "store/local/planted.h"'
 plant room src/engine/planted_ext.c '  #  include "ext/planted.h"'
 plant room ext/planted_local.c '#include "store/local/planted.h"'
 plant room ext/planted_mongo.c '#include "store/mongo/planted.h"'
+plant room src/store/mongo/client/planted_up.c '#include "store/mongo/producer/planted.h"'
+plant room src/store/mongo/consumer/planted_peer.c '#include "store/mongo/producer/planted.h"'
+plant room src/engine/part/planted_local.c '#include "store/local/planted.h"'
+plant room ext/host/planted_up.c '#include "ext/vtab/planted.h"'
+plant place src/store/mongo/stray/planted.c 'int x;'
 plant path src/model/planted_path.c '#include "planted.h"'
 plant path src/model/planted_dots.c '#include "../base/planted.h"'
 plant sqlite src/engine/planted_sqlite.c '#include <sqlite3.h>'
