@@ -16,6 +16,7 @@ SQLITE_EXTENSION_INIT1
 #include "ext/vtab/tables.h"
 #include "store/local/db/host.h"
 #ifdef MSG_HAVE_MONGODB
+#include "ext/functions/functions.h"
 #include "store/mongo/open.h"
 #endif
 

@@ -5,7 +5,6 @@
 #include "base/mem.h"
 #include "ext/connection/state.h"
 #include "ext/host/values.h"
-#include "ext/vtab/tables.h"
 
 /* The header may be older than the host: the flag is asked for by number. */
 #ifndef SQLITE_RESULT_SUBTYPE

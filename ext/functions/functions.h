@@ -60,4 +60,7 @@ int msg_in_value(const msg_invocation *in, int i, msg_value *out, msg_err *err);
 int msg_in_call(const msg_invocation *in, const char *node, enum msg_call_kind kind, msg_opened **o,
                 msg_call *call, msg_err *err);
 
+/** Registers every scalar function on the connection. Returns an SQLite result code. */
+int msg_functions_register(msg_connection *c);
+
 #endif

@@ -23,7 +23,6 @@ int msg_table_status_register(msg_connection *c);
 /* outbox_table.c: msg_outbox, msg_owner */
 int msg_table_outbox_register(msg_connection *c);
 /* functions.c: the scalar functions */
-int msg_functions_register(msg_connection *c);
 
 /** Register a module whose xConnect gets c. */
 int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module);
