@@ -318,12 +318,9 @@ static void census_clear(struct census *all) {
 }
 
 static bool owns_lane(const struct audience *a, const msg_mongo_place *lane) {
-  for (size_t i = 0; i < a->people.n; i++) {
-    msg_mongo_at at;
-    msg_mongo_at_lane(lane->queue->layout, &lane->queue->names, a->people.at[i], &at);
-    if (strcmp(at.messages, lane->at.messages) == 0)
+  for (size_t i = 0; i < a->people.n; i++)
+    if (msg_mongo_queue_is_lane_of(lane->queue, a->people.at[i], lane->at.messages))
       return true;
-  }
   return false;
 }
 

@@ -82,3 +82,10 @@ void msg_mongo_queues_free(msg_mongo_store *store) {
     queue_free(q);
   }
 }
+
+bool msg_mongo_queue_is_lane_of(const msg_mongo_queue *queue, const char *node,
+                                const char *collection) {
+  msg_mongo_at at;
+  msg_mongo_at_lane(queue->layout, &queue->names, node, &at);
+  return strcmp(at.messages, collection) == 0;
+}

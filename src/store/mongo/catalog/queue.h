@@ -14,4 +14,8 @@ int msg_mongo_session_on(const msg_mongo_session *s, const char *queue, msg_mong
 /** Free all of a store, whose threads are gone. */
 void msg_mongo_queues_free(msg_mongo_store *store);
 
+/** Returns whether `collection` is the lane of `node` in this queue. */
+bool msg_mongo_queue_is_lane_of(const msg_mongo_queue *queue, const char *node,
+                                const char *collection);
+
 #endif

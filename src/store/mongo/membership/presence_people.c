@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/process.h"
+#include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/document.h"
@@ -120,11 +121,8 @@ const msg_participant *msg_mongo_people_find(const msg_mongo_people *p, const ch
 
 bool msg_mongo_people_own_lane(const msg_mongo_session *s, const msg_mongo_people *p,
                                const char *lane) {
-  for (size_t i = 0; i < p->n; i++) {
-    msg_mongo_at at;
-    msg_mongo_at_lane(s->queue->layout, &s->queue->names, p->at[i].node, &at);
-    if (p->at[i].alive && strcmp(at.messages, lane) == 0)
+  for (size_t i = 0; i < p->n; i++)
+    if (p->at[i].alive && msg_mongo_queue_is_lane_of(s->queue, p->at[i].node, lane))
       return true;
-  }
   return false;
 }
