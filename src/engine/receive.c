@@ -271,7 +271,14 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
   c->query->paused_count = u->policy->paused_count;
   bool offered = c->wait->waits && c->epoch != 0 && c->policy == u->policy &&
                  c->epoch == msg_cursor_epoch(u->node->cursor) && !msg_bid_look(&c->bid);
-  return offered ? claim_offered(c, out, err) : claim_by_look(c, out, err);
+  if (!offered)
+    return claim_by_look(c, out, err);
+  const size_t before = out->n;
+  int rc = claim_offered(c, out, err);
+  /* Before the wait times out, query the store, unless the watch is known to be up to date. */
+  if (rc == MSG_OK && out->n == before && c->wait->last && !c->wait->told)
+    rc = claim_by_look(c, out, err);
+  return rc;
 }
 
 static int claim_until(claiming *c, msg_list *out, msg_err *err) {

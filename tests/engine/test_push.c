@@ -221,6 +221,20 @@ static void what_was_not_told_is_found_at_the_end(void **state) {
   rig_close(&r);
 }
 
+static void a_claim_finds_an_unannounced_message_at_the_end(void **state) {
+  rig r;
+  peer a, b;
+  (void)state;
+  rig_open_pair(&r, RIG_PUSH, &a, "a", &b, "b");
+  pass_settled(&r, &a, &b);
+  fault_store_lose_events(r.store, -1);
+  rig_wait w = {.p = &b, .topic = "work", .timeout_ms = 1500, .claims = true};
+  rig_wait_begin(&w);
+  put(&a, "work", "x", true);
+  rig_wait_expect(&w, "x");
+  rig_close(&r);
+}
+
 /* The same once the watch told all that was there at the beginning; it must not hang, either. */
 static void a_wait_that_was_told_all_ends_without_a_look(void **state) {
   rig r;
@@ -412,6 +426,7 @@ int main(void) {
       cmocka_unit_test(a_burst_before_a_look_needs_few_calls),
       cmocka_unit_test(what_this_process_put_is_found_before_it_is_told),
       cmocka_unit_test(what_was_not_told_is_found_at_the_end),
+      cmocka_unit_test(a_claim_finds_an_unannounced_message_at_the_end),
       cmocka_unit_test(a_wait_that_was_told_all_ends_without_a_look),
       cmocka_unit_test(an_inbox_that_overflows_loses_nothing_and_keeps_the_order),
       cmocka_unit_test(the_last_look_of_a_wait_takes_no_knowledge_away),
