@@ -98,22 +98,6 @@ class Commit(OwnServer):
         self.assertEqual(len(self.sent()), 1)
         self.assertIsNone(self.n.claim("in"))
 
-    def test_a_server_whose_cache_is_full_is_asked_again(self):
-        id = self.n.enqueue("in", "x")
-        self.begin()
-        self.n.claim("in")
-        self.n.one("SELECT msg_ack(?)", id)
-        self.fail_point({"times": 1}, failCommands=["update"], errorCode=388)
-        self.n.rows("COMMIT")
-        self.assertIsNone(self.n.claim("in"))
-
-    def test_a_cache_that_is_full_only_at_the_commit(self):
-        self.begin()
-        self.n.enqueue("work", "x", key="k")
-        self.fail_point({"times": 1}, failCommands=["commitTransaction"], errorCode=388)
-        self.n.rows("COMMIT")
-        self.assertEqual(len(self.sent()), 1)
-
     def test_a_rollback_gives_claims_back(self):
         self.n.enqueue("in", "x")
         self.n.rows("BEGIN")

@@ -6,7 +6,8 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/store.h"
 
-#define DUPLICATE_KEY 11000
+#define DUPLICATE_KEY       11000
+#define TOO_LARGE_FOR_CACHE 388
 
 bool msg_mongo_has_label(const bson_t *reply, const char *label) {
   return reply && mongoc_error_has_label(reply, label);
@@ -22,19 +23,40 @@ static bool is_of_server(const bson_error_t *error) {
          error->domain == MONGOC_ERROR_QUERY || error->domain == MONGOC_ERROR_COMMAND;
 }
 
-/* Codes of a server that is not, or no longer, the primary, or on its way out. */
-static bool is_stepdown(uint32_t code) {
-  static const uint32_t codes[] = {6, 7, 89, 91, 189, 262, 317, 10107, 11600, 11602, 13435, 13436};
-  for (size_t i = 0; i < sizeof codes / sizeof codes[0]; i++)
-    if (codes[i] == code)
-      return true;
-  return false;
+/* The codes of the driver specifications "Retryable Reads" and "Retryable Writes", and two more
+ * that report a temporary state of the server. */
+static bool is_retryable_code(uint32_t code) {
+  switch (code) {
+  case 6:     /* HostUnreachable */
+  case 7:     /* HostNotFound */
+  case 89:    /* NetworkTimeout */
+  case 91:    /* ShutdownInProgress */
+  case 134:   /* ReadConcernMajorityNotAvailableYet */
+  case 189:   /* PrimarySteppedDown */
+  case 262:   /* ExceededTimeLimit */
+  case 317:   /* ConnectionPoolExpired, not in the specifications */
+  case 365:   /* TemporarilyUnavailable, not in the specifications */
+  case 9001:  /* SocketException */
+  case 10107: /* NotWritablePrimary */
+  case 11600: /* InterruptedAtShutdown */
+  case 11602: /* InterruptedDueToReplStateChange */
+  case 13435: /* NotPrimaryNoSecondaryOk */
+  case 13436: /* NotPrimaryOrSecondary */ return true;
+  default: return false;
+  }
 }
 
 bool msg_mongo_is_passing(const bson_error_t *error, const bson_t *reply) {
-  if (msg_mongo_has_label(reply, "RetryableWriteError"))
-    return true;
-  return error->domain == MONGOC_ERROR_STREAM || (is_of_server(error) && is_stepdown(error->code));
+  return msg_mongo_has_label(reply, "RetryableWriteError") ||
+         msg_mongo_has_label(reply, "RetryableError") || error->domain == MONGOC_ERROR_STREAM ||
+         (is_of_server(error) && is_retryable_code(error->code));
+}
+
+/* After a write concern error of any code, the write may have been applied. */
+static bool is_unconfirmed(const bson_error_t *error, const bson_t *reply) {
+  return error->domain == MONGOC_ERROR_WRITE_CONCERN ||
+         (reply && (bson_has_field(reply, "writeConcernError") ||
+                    bson_has_field(reply, "writeConcernErrors.0")));
 }
 
 static int rc_of_server(uint32_t code) {
@@ -46,11 +68,12 @@ static int rc_of_server(uint32_t code) {
   case 20:
   case 263:
   case 40573: return MSG_UNSUPPORTED;
-  case 50:  /* MaxTimeMSExpired */
-  case 64:  /* WriteConcernFailed: it may be there all the same */
-  case 100: /* UnsatisfiableWriteConcern */
+  case 50:    /* MaxTimeMSExpired */
+  case 64:    /* WriteConcernFailed: it may be there all the same */
+  case 100:   /* UnsatisfiableWriteConcern */
+  case 11601: /* Interrupted: a part of the write may have been applied */
   case 112: return MSG_UNAVAILABLE;
-  default: return is_stepdown(code) ? MSG_UNAVAILABLE : MSG_BACKEND;
+  default: return MSG_BACKEND;
   }
 }
 
@@ -75,10 +98,17 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
   int rc = rc_of(error);
   bool passing = msg_mongo_is_passing(error, reply) ||
                  error->domain == MONGOC_ERROR_SERVER_SELECTION || error->code == 112;
+  const char *advice =
+      error->code == TOO_LARGE_FOR_CACHE
+          ? ": put fewer messages into one transaction, or enlarge the server's cache"
+          : "";
+  if (passing || is_unconfirmed(error, reply))
+    rc = MSG_UNAVAILABLE;
   if (strstr(error->message, "uthentication failed")) /* wrapped by the search for a server */
     rc = MSG_AUTH;
   msg_err_native(err, rc, is_of_server(error) ? MSG_DOMAIN_SERVER : MSG_DOMAIN_MONGOC,
-                 (int)error->code, "%s: %s (MongoDB at %s)", what, error->message, store->hosts);
+                 (int)error->code, "%s: %s (MongoDB at %s)%s", what, error->message, store->hosts,
+                 advice);
   if (err)
     err->retry = passing;
   return rc;

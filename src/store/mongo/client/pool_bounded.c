@@ -38,9 +38,9 @@ typedef struct bounded {
 
 static _Thread_local int64_t bound_ms; /* 0: none */
 
+/* A deadline replaces the socket timeout, also a shorter one. A timeout of 0 asks not to block. */
 static int32_t within(int32_t timeout_ms) {
-  int32_t left_ms = bound_ms ? left_of(bound_ms) : INT32_MAX;
-  return timeout_ms >= 0 && timeout_ms < left_ms ? timeout_ms : left_ms;
+  return bound_ms && timeout_ms != 0 ? left_of(bound_ms) : timeout_ms;
 }
 
 static mongoc_stream_t *base_of(mongoc_stream_t *s) {
@@ -101,7 +101,7 @@ static mongoc_stream_t *connect_bounded(const mongoc_uri_t *uri, const mongoc_ho
   mongoc_stream_t *base = mongoc_client_default_stream_initiator(uri, host, client, error);
   if (!base)
     return NULL;
-  bounded *s = bson_malloc0(sizeof *s); /* it outlives the store: pool_closing.h */
+  bounded *s = bson_malloc0(sizeof *s); /* it outlives the store: cluster.h */
   s->base = base;
   s->vtable = (mongoc_stream_t){.type = STREAM_TYPE,
                                 .destroy = stream_destroy,

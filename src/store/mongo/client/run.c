@@ -133,14 +133,19 @@ static int first_of(msg_mongo_use *u, const char *collection, const char *what, 
   msg_err own = MSG_ERR_INIT;
   int rc = MSG_OK;
   *cursor = NULL;
-  for (int i = 0; i < GONE_MAX; i++) {
+  for (int gone = 0; gone < GONE_MAX;) {
     if (*cursor)
       mongoc_cursor_destroy(*cursor);
     *cursor = aggregates ? msg_mongo_pipeline(u, collection, query, opts)
                          : msg_mongo_query(u, collection, query, opts);
     rc = msg_mongo_next(u, *cursor, what, first, &own);
-    if (rc == MSG_OK || rc == MSG_NOTFOUND || own.domain != MSG_DOMAIN_SERVER ||
-        !is_gone(own.native))
+    if (rc == MSG_OK || rc == MSG_NOTFOUND || own.domain != MSG_DOMAIN_SERVER)
+      break;
+    if (is_gone(own.native))
+      gone++;
+    else if (own.retry && msg_clock_mono_ms() + PAUSE_MS < u->until_ms)
+      msg_clock_sleep_ms(PAUSE_MS);
+    else
       break;
   }
   if (rc != MSG_OK && rc != MSG_NOTFOUND && err)

@@ -18,10 +18,9 @@ static int commit(msg_mongo_txn *t, const char *what, msg_err *err) {
       return MSG_OK;
     }
     bool unknown = msg_mongo_has_label(&reply, "UnknownTransactionCommitResult") ||
-                   error.code == MSG_MONGO_INTERRUPTED;
+                   error.code == MSG_MONGO_INTERRUPTED || msg_mongo_is_passing(&error, &reply);
     int rc = msg_mongo_txn_fail(t, what, &error, &reply, err);
-    t->again =
-        msg_mongo_has_label(&reply, "TransientTransactionError") || error.code == MSG_MONGO_CROWDED;
+    t->again = msg_mongo_has_label(&reply, "TransientTransactionError");
     bson_destroy(&reply);
     if (!unknown || t->again || msg_clock_mono_ms() >= t->u->until_ms)
       return rc;

@@ -8,7 +8,6 @@
 
 /* Codes of the server after which a new run may help. */
 enum {
-  MSG_MONGO_CROWDED = 388,      /* its cache is full, and this work fills most of it just now */
   MSG_MONGO_INTERRUPTED = 11601 /* ended as left over (transaction_leftovers.h), unless committed */
 };
 
