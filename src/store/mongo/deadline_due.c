@@ -26,7 +26,7 @@ static int64_t in_ms(msg_session *base, int64_t ms) {
 
 /* Its delay ends; or its life does, and then its group goes on. */
 static void note_message(msg_session *base, const msg_message *m) {
-  int64_t offset_ms = ((msg_mongo_session *)base)->store->clock_offset_ms;
+  int64_t offset_ms = msg_mongo_clock_offset_ms(((msg_mongo_session *)base)->store);
   if (m->deliver_at_ms > m->timestamp_ms)
     note(base, m->deliver_at_ms + offset_ms);
   if (m->group && m->exclusive && m->delete_at_ms != MSG_NEVER)
@@ -86,7 +86,7 @@ int msg_mongo_apply_due(msg_session *base, const msg_actor *actor, msg_unit *uni
 
 int msg_mongo_change_due(msg_session *base, const msg_actor *actor, const msg_oid *id,
                          const msg_update *update, msg_err *err) {
-  int64_t offset_ms = ((msg_mongo_session *)base)->store->clock_offset_ms;
+  int64_t offset_ms = msg_mongo_clock_offset_ms(((msg_mongo_session *)base)->store);
   int rc = msg_mongo_change(base, actor, id, update, err);
   if (rc == MSG_OK && update->has_deliver_at)
     note(base, update->deliver_at_ms + offset_ms);

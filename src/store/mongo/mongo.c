@@ -9,7 +9,7 @@
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/chores.h"
-#include "store/mongo/client/pool_closing.h"
+#include "store/mongo/client/cluster.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/deadline_due.h"
 #include "store/mongo/job.h"
@@ -38,10 +38,7 @@ static void store_close(msg_store *base) {
     msg_mongo_chores_stop(store);
   if (ours && store->tend && !msg_mongo_jobs_reap(store))
     return; /* a commit that hangs still uses it: it stays, as its thread does */
-  if (ours) {
-    msg_mongo_closing(store->cursors);
-    msg_mongo_closing(store->operations);
-  }
+  msg_mongo_cluster_release(store->cluster, MSG_MONGO_LINGER_MS);
   msg_mongo_places_free(store);
   msg_mongo_queues_free(store);
   msg_free(store->met);
@@ -51,6 +48,7 @@ static void store_close(msg_store *base) {
   msg_mutex_free(store->mtx);
   msg_free(store->hosts);
   msg_free(store->db);
+  msg_free(store->unknown_options);
   msg_free(store);
 }
 

@@ -5,38 +5,15 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
-#include "store/mongo/client/pool_closing.h"
 #include "store/mongo/client/server.h"
 #include "store/mongo/client/store.h"
 #include "store/mongo/client/transaction_leftovers.h"
+#include "store/mongo/format/uri.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/ops.h"
-
-/* A server that refused once is asked again by then: libmongoc's 10 s would be a long pause. */
-#define HEARTBEAT_MS 1000
-/* PoppyDB refuses the `hello` of a heartbeat, for which libmongoc would end all connections: it has
- * none but the first of each connection. */
-#define NO_HEARTBEAT_MS INT32_MAX
-/* How long a server may be silent when nothing keeps it. */
-#define ANSWER_MS 4000
-
-/* --- the process --------------------------------------------------------------------------- */
-
-static int start_once;
-
-/* What libmongoc has to say comes back as errors; its own log goes to the host's terminal. */
-static void quiet(mongoc_log_level_t level, const char *domain, const char *text, void *arg) {
-  (void)level, (void)domain, (void)text, (void)arg;
-}
-
-/* mongoc_cleanup never follows: the host may use libmongoc too, and it cannot be started again. */
-static void start(void) {
-  mongoc_log_set_handler(quiet, NULL);
-  mongoc_init();
-  msg_mongo_closing_start();
-}
 
 /* --- the connection string ----------------------------------------------------------------- */
 
@@ -135,7 +112,7 @@ static uint64_t digest(const char *text, uint64_t seed) {
 
 int msg_mongo_identify(const char *text, char *out, msg_err *err) {
   mongoc_uri_t *uri;
-  msg_once(&start_once, start);
+  msg_mongo_driver_start();
   int rc = parse(text, &uri, err);
   if (rc != MSG_OK)
     return rc;
@@ -155,6 +132,9 @@ int msg_mongo_identify(const char *text, char *out, msg_err *err) {
 static bool set_defaults(mongoc_uri_t *uri) {
   mongoc_write_concern_t *wc = mongoc_write_concern_new();
   mongoc_read_prefs_t *primary = mongoc_read_prefs_new(MONGOC_READ_PRIMARY);
+  mongoc_read_concern_t *unset = mongoc_read_concern_new();
+  mongoc_uri_set_read_concern(uri, unset);
+  mongoc_read_concern_destroy(unset);
   mongoc_write_concern_set_wmajority(wc, MSG_MONGO_WRITE_MS);
   mongoc_write_concern_set_journal(wc, true);
   mongoc_uri_set_write_concern(uri, wc);
@@ -165,21 +145,11 @@ static bool set_defaults(mongoc_uri_t *uri) {
                                         MSG_MONGO_SELECT_MS) &&
          mongoc_uri_set_option_as_int32(uri, MONGOC_URI_CONNECTTIMEOUTMS, MSG_MONGO_SELECT_MS) &&
          mongoc_uri_set_option_as_int32(uri, MONGOC_URI_WAITQUEUETIMEOUTMS, MSG_MONGO_POOL_MS) &&
-         mongoc_uri_set_option_as_int32(uri, MONGOC_URI_HEARTBEATFREQUENCYMS, HEARTBEAT_MS) &&
          mongoc_uri_set_option_as_bool(uri, MONGOC_URI_RETRYWRITES, true) &&
          mongoc_uri_set_option_as_bool(uri, MONGOC_URI_RETRYREADS, true);
 }
 
 /* --- opening ------------------------------------------------------------------------------- */
-
-static mongoc_client_pool_t *new_pool(const mongoc_uri_t *uri, uint32_t size, bson_error_t *error) {
-  mongoc_client_pool_t *pool = mongoc_client_pool_new_with_error(uri, error);
-  if (!pool)
-    return NULL;
-  mongoc_client_pool_max_size(pool, size);
-  mongoc_client_pool_set_error_api(pool, MONGOC_ERROR_API_VERSION_2);
-  return pool;
-}
 
 /* Behind the user's own; one that is too long for that stays as it is. */
 static void set_appname(mongoc_uri_t *uri) {
@@ -189,61 +159,60 @@ static void set_appname(mongoc_uri_t *uri) {
   bson_free(name);
 }
 
-static int connect_pools(msg_mongo_store *s, mongoc_uri_t *uri, msg_err *err) {
-  bson_error_t error = {0};
-  mongoc_uri_set_option_as_int32(uri, MONGOC_URI_SOCKETTIMEOUTMS, MSG_MONGO_SOCKET_MS);
-  s->operations = new_pool(uri, MSG_MONGO_OPERATIONS, &error);
-  mongoc_uri_set_option_as_int32(uri, MONGOC_URI_SOCKETTIMEOUTMS, MSG_MONGO_AWAIT_MS + ANSWER_MS);
-  if (s->operations)
-    s->cursors = new_pool(uri, MSG_MONGO_CURSORS, &error);
-  if (s->cursors)
-    return MSG_OK;
-  int rc = msg_mongo_fail(s, mongoc_uri_get_srv_hostname(uri) ? "open: look-up of SRV" : "open",
-                          &error, NULL, err);
-  if (err && mongoc_uri_get_srv_hostname(uri))
-    msg_err_set(err, rc, "%.400s: or give the seed list, mongodb://host,host/database", err->text);
-  return rc;
-}
-
-static int meet(msg_mongo_store *s, mongoc_uri_t *uri, msg_err *err) {
-  int rc = connect_pools(s, uri, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_server_meet(s, uri, err);
-  if (rc != MSG_OK || !s->plain)
+/* Pools that failed here are not kept: libmongoc drops a host of another replica set for good. */
+static int meet(msg_mongo_store *s, const char *key, const mongoc_uri_t *uri, msg_err *err) {
+  int rc = msg_mongo_cluster_acquire(s, key, uri, err);
+  if (rc != MSG_OK)
     return rc;
-  mongoc_client_pool_destroy(s->operations);
-  mongoc_client_pool_destroy(s->cursors);
-  s->operations = s->cursors = NULL;
-  mongoc_uri_set_option_as_int32(uri, MONGOC_URI_HEARTBEATFREQUENCYMS, NO_HEARTBEAT_MS);
-  return connect_pools(s, uri, err);
+  rc = msg_mongo_server_meet(s, uri, err);
+  if (rc == MSG_OK && s->plain == s->cluster->poppydb)
+    return MSG_OK;
+  msg_mongo_cluster_retire(s->cluster);
+  if (rc != MSG_OK)
+    return rc;
+  msg_mongo_cluster_release(s->cluster, 0);
+  return msg_mongo_cluster_acquire(s, key, uri, err);
 }
 
-static int build(msg_mongo_store *s, mongoc_uri_t *uri, msg_err *err) {
+static void warn_of_options(msg_mongo_store *s) {
+  char text[256];
+  snprintf(text, sizeof text, "unknown options of the connection string are ignored: %s",
+           s->unknown_options);
+  if (s->unknown_options[0])
+    msg_mongo_warn(s, &s->tend->options, text);
+}
+
+static int build(msg_mongo_store *s, const char *text, mongoc_uri_t *uri, msg_err *err) {
   s->base.ops = &msg_mongo_ops;
   s->generation = msg_fork_generation();
   s->hosts = hosts_of(uri);
   s->db = msg_strdup(mongoc_uri_get_database(uri));
+  s->unknown_options = msg_mongo_uri_unknown_options(text);
   s->mtx = msg_mutex_new();
   s->tend = msg_mongo_tend_new();
   s->chores = msg_mongo_marker_run;
-  if (!s->hosts || !s->db || !s->mtx || !s->tend)
+  if (!s->hosts || !s->db || !s->unknown_options || !s->mtx || !s->tend)
     return msg_err_nomem(err);
   if (!set_defaults(uri))
     return msg_err_set(err, MSG_INVALID,
                        "target 'mongodb': the time limits of the connection string cannot be set: "
                        "leave them out");
   set_appname(uri);
-  return meet(s, uri, err);
+  warn_of_options(s);
+  char *key = msg_mongo_uri_pool_key(text, uri);
+  int rc = key ? meet(s, key, uri, err) : msg_err_nomem(err);
+  msg_free(key);
+  return rc;
 }
 
 int msg_mongo_open(const char *text, msg_store **out, msg_err *err) {
   mongoc_uri_t *uri;
-  msg_once(&start_once, start);
+  msg_mongo_driver_start();
   int rc = parse(text, &uri, err);
   if (rc != MSG_OK)
     return rc;
   msg_mongo_store *s = msg_zalloc(sizeof *s);
-  rc = s ? build(s, uri, err) : msg_err_nomem(err);
+  rc = s ? build(s, text, uri, err) : msg_err_nomem(err);
   mongoc_uri_destroy(uri);
   if (rc == MSG_OK)
     *out = &s->base;

@@ -5,9 +5,10 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/catalog/indexes.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/server.h"
 #include "store/mongo/membership/tend.h"
 
 #define CLOCK_WARN_MS 1000
@@ -60,13 +61,24 @@ static int tell_driver(const struct telling *t) {
               tls || local ? NULL : "messages and names pass in the clear: add tls=true");
 }
 
+static int tell_options(const struct telling *t) {
+  const char *names = t->s->store->unknown_options;
+  return names[0] ? tell(t, "unknown connection options", names,
+                         "libmongoc ignores them: correct the connection string")
+                  : MSG_OK;
+}
+
 /* --- the servers --------------------------------------------------------------------------- */
 
 static int tell_server(const struct telling *t) {
   const msg_mongo_store *s = t->s->store;
   char text[40];
-  snprintf(text, sizeof text, "%s%s", s->plain ? "PoppyDB " : "",
-           s->version[0] ? s->version : "unknown");
+  bson_t reply;
+  bson_t *cmd = BCON_NEW("buildInfo", BCON_INT32(1));
+  const char *version = command(t, cmd, &reply, NULL) ? text_of(&reply, "version") : NULL;
+  snprintf(text, sizeof text, "%s%s", s->plain ? "PoppyDB " : "", version ? version : "unknown");
+  bson_destroy(&reply);
+  bson_destroy(cmd);
   return tell(t, "server", text,
               s->plain ? "it has messages in memory: what came after its last dump is lost with it"
                        : NULL);
@@ -83,6 +95,30 @@ static void append_hosts(msg_str *s, const bson_t *hello) {
     msg_str_appendf(s, "%s %s%s", s->n ? "," : "", name,
                     primary && strcmp(primary, name) == 0 ? " (primary)" : "");
   }
+}
+
+static int count_members(const bson_t *hello, const char *list) {
+  bson_iter_t it, member;
+  int n = 0;
+  if (bson_iter_init_find(&it, hello, list) && bson_iter_recurse(&it, &member))
+    while (bson_iter_next(&member))
+      n++;
+  return n;
+}
+
+/* Arbiters count towards the size of a majority, but cannot confirm a write. */
+static int tell_arbiters(const struct telling *t, const bson_t *hello) {
+  char text[80];
+  int arbiters = count_members(hello, "arbiters");
+  int with_data = count_members(hello, "hosts") + count_members(hello, "passives");
+  if (arbiters == 0)
+    return MSG_OK;
+  snprintf(text, sizeof text, "%d, beside %d members with data", arbiters, with_data);
+  return tell(t, "arbiters", text,
+              with_data > (with_data + arbiters) / 2 + 1
+                  ? NULL
+                  : "majority writes stop when one member with data is lost, and with them all "
+                    "sends and claims: replace the arbiter by a member with data");
 }
 
 static int tell_topology(const struct telling *t) {
@@ -114,16 +150,19 @@ static int tell_topology(const struct telling *t) {
                    "--replSet";
   }
   int rc = ok ? tell(t, "topology", s.s ? s.s : "", advice) : tell_failure(t, "topology", &error);
+  if (rc == MSG_OK && ok)
+    rc = tell_arbiters(t, &reply);
   msg_str_clear(&s);
   bson_destroy(&reply);
   return rc;
 }
 
 static int tell_clock(const struct telling *t) {
-  int64_t offset_ms, within_ms;
+  msg_mongo_clock_sample sample;
   char text[80];
-  if (!msg_mongo_server_clock(t->u->client, &offset_ms, &within_ms))
+  if (!msg_mongo_clock_measure(t->u->client, &sample, NULL))
     return tell(t, "clock difference", "unknown", NULL);
+  int64_t offset_ms = sample.offset_ms, within_ms = sample.within_ms;
   snprintf(text, sizeof text, "server %+lld ms, within %lld ms", (long long)offset_ms,
            (long long)within_ms);
   bool far = offset_ms - within_ms > CLOCK_WARN_MS || offset_ms + within_ms < -CLOCK_WARN_MS;
@@ -136,8 +175,8 @@ static int tell_concern(const struct telling *t) {
   bson_t reply;
   bson_error_t error = {0};
   bson_iter_t it, at;
-  char text[40] = "server's own (majority)";
-  bool majority = true;
+  char text[40] = "w: 1"; /* The reply names no concern if the implicit default is w: 1. */
+  bool majority = false;
   bson_t *cmd = BCON_NEW("getDefaultRWConcern", BCON_INT32(1));
   bool ok = command(t, cmd, &reply, &error);
   bson_destroy(cmd);
@@ -151,7 +190,7 @@ static int tell_concern(const struct telling *t) {
       snprintf(text, sizeof text, "w: %lld", (long long)bson_iter_as_int64(&at));
   }
   bson_destroy(&reply);
-  if (!ok && !t->s->store->replicated)
+  if (!t->s->store->replicated)
     return tell(t, "default write concern", "w: 1 (standalone)", NULL);
   if (!ok && error.code == 13) /* Unauthorized */
     return tell(t, "default write concern", "unknown",
@@ -191,10 +230,12 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
   if (rc != MSG_OK)
     return rc;
   const struct telling t = {s, &u, fn, arg};
-  static int (*const TELLERS[])(const struct telling *) = {tell_driver, tell_server,  tell_topology,
-                                                           tell_clock,  tell_concern, tell_layout};
+  static int (*const TELLERS[])(const struct telling *) = {
+      tell_driver, tell_options, tell_server, tell_topology, tell_clock, tell_concern, tell_layout};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
+  if (rc == MSG_OK)
+    rc = msg_mongo_indexes_describe(s, &u, fn, arg, err);
   msg_mongo_give(&u);
   return rc;
 }

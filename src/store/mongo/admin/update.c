@@ -93,7 +93,7 @@ static void append_life(const struct changing *w, bson_t *set) {
 
 /* Where it stands with its new time: delayed, or out. */
 static void append_standing(const struct changing *w, bson_t *set, bool *goes_out) {
-  int64_t at_ms = w->update->deliver_at_ms + w->s->store->clock_offset_ms;
+  int64_t at_ms = w->update->deliver_at_ms + msg_mongo_clock_offset_ms(w->s->store);
   bool apart = w->s->place->kind == MSG_MONGO_APART; /* the sweep moves it */
   bool late = apart || at_ms > msg_mongo_now_ms(w->s->store);
   /* what listeners had keeps their marks */

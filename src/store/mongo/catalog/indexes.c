@@ -3,9 +3,11 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/str.h"
 #include "store/mongo/catalog/group_presence.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/format/document.h"
@@ -18,6 +20,8 @@ enum { MORPHIUM = 1, UNIQUE = 2, TTL = 4, NARROW = 8, WIDE = 16 };
 /* Of who needs it: made then, and what is not there costs nobody. */
 enum { OF_GROUPS = 32, OF_DIRECTS = 64, OF_ANSWERS = 128, OF_LEASES = 256 };
 enum { ON_DEMAND = OF_GROUPS | OF_DIRECTS | OF_ANSWERS | OF_LEASES };
+/* The index gets one more key, on a field that no document has. */
+enum { PADDED = 512 };
 
 struct index {
   const char *name;
@@ -70,22 +74,48 @@ static const struct index of_leases[] = {
 
 /* ---- what there is ---- */
 
-/* Bit i of *there: index i is there already, under its name. */
+/* Whether a listed index has the keys of `x` and covers every document. */
+static bool has_keys(const bson_t *listed, const struct index *x) {
+  bson_iter_t it, key;
+  size_t i = 0;
+  if (bson_has_field(listed, "partialFilterExpression") ||
+      !bson_iter_init_find(&it, listed, "key") || !bson_iter_recurse(&it, &key))
+    return false;
+  for (; bson_iter_next(&key); i++)
+    if (!x->keys[i] || strcmp(bson_iter_key(&key), x->keys[i]) != 0 ||
+        bson_iter_as_int64(&key) != 1)
+      return false;
+  return !x->keys[i];
+}
+
+/* Queries name our partial indexes and sq_claim in hints. The others may have any name. */
+static bool needs_its_name(const struct index *x) {
+  return x->partial || x->flags & WIDE;
+}
+
+/* What a collection has of a list of wanted indexes. */
+struct listing {
+  uint64_t there;      /* Bit i says that index i exists. */
+  msg_shown lacks_ttl; /* The name of an index that stands in for the TTL index but has no TTL. */
+};
+
 static int look(msg_mongo_use *u, const char *collection, const char *what,
-                const struct index *want, size_t n, uint64_t *there, msg_err *err) {
+                const struct index *want, size_t n, struct listing *out, msg_err *err) {
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
   mongoc_cursor_t *cursor = mongoc_collection_find_indexes_with_opts(c, NULL);
   const bson_t *doc;
   bson_error_t error;
   int rc = MSG_OK;
-  *there = 0;
+  *out = (struct listing){0};
   while (mongoc_cursor_next(cursor, &doc)) {
-    bson_iter_t it;
-    if (!bson_iter_init_find(&it, doc, "name") || !BSON_ITER_HOLDS_UTF8(&it))
-      continue;
-    for (size_t i = 0; i < n; i++)
-      if (strcmp(bson_iter_utf8(&it, NULL), want[i].name) == 0)
-        *there |= (uint64_t)1 << i;
+    const char *name = msg_mongo_get_text(doc, "name");
+    for (size_t i = 0; name && i < n; i++) {
+      if (strcmp(name, want[i].name) != 0 && (needs_its_name(&want[i]) || !has_keys(doc, &want[i])))
+        continue;
+      out->there |= (uint64_t)1 << i;
+      if (want[i].flags & TTL && !bson_has_field(doc, "expireAfterSeconds"))
+        out->lacks_ttl = msg_show(name);
+    }
   }
   if (mongoc_cursor_error(cursor, &error) && error.code != 26) /* no such collection */
     rc = msg_mongo_fail(u->store, what, &error, NULL, err);
@@ -96,9 +126,9 @@ static int look(msg_mongo_use *u, const char *collection, const char *what,
 
 int msg_mongo_has_index(msg_mongo_use *u, const char *collection, const char *what,
                         const char *name, bool *out, msg_err *err) {
-  uint64_t there = 0;
-  int rc = look(u, collection, what, &(struct index){.name = name}, 1, &there, err);
-  *out = there != 0;
+  struct listing found;
+  int rc = look(u, collection, what, &(struct index){.name = name}, 1, &found, err);
+  *out = found.there != 0;
   return rc;
 }
 
@@ -131,6 +161,8 @@ static void append_index(bson_t *array, const char *key, const struct index *x) 
   BSON_APPEND_DOCUMENT_BEGIN(&doc, "key", &keys);
   for (size_t i = 0; i < sizeof x->keys / sizeof x->keys[0] && x->keys[i]; i++)
     BSON_APPEND_INT32(&keys, x->keys[i], 1);
+  if (x->flags & PADDED)
+    BSON_APPEND_INT32(&keys, "sq.unused", 1);
   bson_append_document_end(&doc, &keys);
   BSON_APPEND_UTF8(&doc, "name", x->name);
   if (x->flags & TTL)
@@ -143,7 +175,8 @@ static void append_index(bson_t *array, const char *key, const struct index *x) 
 }
 
 /* A node that is down must not hold it up: a majority of the voting ones builds, in bounded
- * time. *narrow: it can make such. */
+ * time. *narrow: it can make such. Returns MSG_LOCKED if an existing index is in the way; the
+ * server then makes none of them. */
 static int create(msg_mongo_use *u, const char *collection, const struct index *want, size_t n,
                   uint64_t missing, bool *narrow, msg_err *err) {
   bson_t cmd = BSON_INITIALIZER, array, reply;
@@ -166,11 +199,12 @@ static int create(msg_mongo_use *u, const char *collection, const struct index *
   bool ok =
       mongoc_client_write_command_with_opts(u->client, u->store->db, &cmd, NULL, &reply, &error);
   *narrow = ok || error.code != 67;
-  /* 85, 86: a like index under another name or with other options. Theirs stays, as Morphium
-   * leaves it. */
-  int rc = ok || error.code == 85 || error.code == 86
-               ? MSG_OK
-               : msg_mongo_fail(u->store, "create indexes", &error, &reply, err);
+  int rc = MSG_OK;
+  if (!ok &&
+      (error.code == 85 || error.code == 86)) /* IndexOptionsConflict, IndexKeySpecsConflict */
+    rc = MSG_LOCKED;
+  else if (!ok)
+    rc = msg_mongo_fail(u->store, "create indexes", &error, &reply, err);
   bson_destroy(&reply);
   bson_destroy(&cmd);
   return rc;
@@ -210,18 +244,37 @@ static int ensure_as(msg_mongo_session *s, msg_mongo_use *u, const char *collect
   for (size_t i = 0; i < n; i++)
     if (is_wanted(s, &want[i], *narrow) && (!(there >> i & 1) || (building && is_ours(&want[i]))))
       missing |= (uint64_t)1 << i;
-  return missing ? create(u, collection, want, n, missing, narrow, err) : MSG_OK;
+  int rc = missing ? create(u, collection, want, n, missing, narrow, err) : MSG_OK;
+  if (rc != MSG_LOCKED)
+    return rc;
+
+  /* Make them one by one. A conflicting index stays, as Morphium leaves it too. The server refuses
+   * one index under two names, so ours is made to differ if we need its name. */
+  for (size_t i = 0; i < n; i++) {
+    struct index one = want[i];
+    if (!(missing >> i & 1))
+      continue;
+    rc = create(u, collection, &one, 1, 1, narrow, err);
+    if (rc == MSG_LOCKED && needs_its_name(&one)) {
+      one.flags |= PADDED;
+      rc = create(u, collection, &one, 1, 1, narrow, err);
+    }
+    if (rc != MSG_OK && rc != MSG_LOCKED)
+      return rc;
+  }
+  return MSG_OK;
 }
 
 static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection,
                   const struct index *want, size_t n, msg_err *err) {
-  uint64_t there = 0;
+  struct listing found;
   bool narrow = true, any = false;
   for (size_t i = 0; i < n; i++)
     any = any || is_wanted(s, &want[i], narrow);
   if (!any)
     return MSG_OK;
-  int rc = look(u, collection, "look at indexes", want, n, &there, err);
+  int rc = look(u, collection, "look at indexes", want, n, &found, err);
+  uint64_t there = found.there;
   if (rc == MSG_OK)
     rc = ensure_as(s, u, collection, want, n, there, &narrow, err);
   if (rc != MSG_OK && !narrow)
@@ -233,6 +286,33 @@ static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection
 }
 
 #define COUNT(a) (sizeof(a) / sizeof(a)[0])
+
+static int describe_ttl(msg_mongo_use *u, const char *collection, const struct index *want,
+                        size_t n, msg_describe_fn fn, void *arg, msg_err *err) {
+  struct listing found;
+  char text[400];
+  int rc = look(u, collection, "doctor", want, n, &found, err);
+  if (rc != MSG_OK || !found.lacks_ttl.s[0])
+    return rc;
+  snprintf(text, sizeof text, "%s: %s", collection, found.lacks_ttl.s);
+  return fn(arg, "index without TTL", text,
+            "the server does not remove expired documents: drop this index, and the next process "
+            "that uses the queue makes it with a TTL");
+}
+
+int msg_mongo_indexes_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn,
+                               void *arg, msg_err *err) {
+  msg_mongo_places places = {0};
+  int rc = msg_mongo_places_all(s, u, &places, err);
+  for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
+    msg_mongo_session at = msg_mongo_session_at(s, places.at[i]);
+    rc = describe_ttl(u, at.names.messages, of_messages, COUNT(of_messages), fn, arg, err);
+    if (rc == MSG_OK && at.place->kind != MSG_MONGO_LANES)
+      rc = describe_ttl(u, at.names.locks, of_locks, COUNT(of_locks), fn, arg, err);
+  }
+  msg_mongo_places_clear(&places);
+  return rc == MSG_OK ? describe_ttl(u, s->names.keys, of_keys, COUNT(of_keys), fn, arg, err) : rc;
+}
 
 bool msg_mongo_is_indexed(msg_mongo_session *s) {
   msg_mutex_lock(s->store->mtx);

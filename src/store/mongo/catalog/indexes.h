@@ -2,6 +2,7 @@
 #ifndef MSG_MONGO_CATALOG_INDEXES_H
 #define MSG_MONGO_CATALOG_INDEXES_H
 
+#include "store/admin.h"
 #include "store/mongo/client/pool.h"
 
 /** Make what is missing of the indexes at the session's place, once a process and place; on a
@@ -15,6 +16,9 @@ void msg_mongo_need_leases(msg_mongo_session *s);
 /** Has a collection, if it is there at all, an index of this name? */
 int msg_mongo_has_index(msg_mongo_use *u, const char *collection, const char *what,
                         const char *name, bool *out, msg_err *err);
+/** Give msg_doctor a row for each index of the queue that should expire documents and does not. */
+int msg_mongo_indexes_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn,
+                               void *arg, msg_err *err);
 /** Are they known to be there? */
 bool msg_mongo_is_indexed(msg_mongo_session *s);
 /** The collection went, or may have: they are looked for again. */

@@ -1,10 +1,36 @@
-/* clock.h - estimates the server's time. */
+/* clock.h - estimates the server's time.
+ *
+ * The difference between the clocks is measured again every few seconds of use, and after a step of
+ * this machine's wall clock. Until that measurement the monotonic clock bridges the step. */
 #ifndef MSG_MONGO_CLIENT_CLOCK_H
 #define MSG_MONGO_CLIENT_CLOCK_H
 
 #include "store/mongo/client/store.h"
 
+/* One cluster's clock. Zeroes mean that it was never measured. Any thread may use it. */
+typedef struct msg_mongo_clock {
+  _Atomic int64_t offset_ms; /* The server's time minus the wall clock. */
+  _Atomic int64_t epoch_ms;  /* The server's time minus the monotonic clock. */
+  _Atomic int64_t due_ms;    /* The monotonic time of the next measurement. */
+} msg_mongo_clock;
+
 /** The server's time as this machine knows it: for index bounds and times of messages. */
 int64_t msg_mongo_now_ms(const msg_mongo_store *store);
+/** The server's time minus this machine's; 0 if they agree within the round trip. Never blocks. */
+int64_t msg_mongo_clock_offset_ms(const msg_mongo_store *store);
+
+/** Whether the last measurement is old, or the wall clock has stepped since. */
+bool msg_mongo_clock_is_stale(const msg_mongo_store *store);
+/** Measure and correct the estimate. Returns false, with *error set, if the server is silent. */
+bool msg_mongo_clock_update(msg_mongo_store *store, mongoc_client_t *client, bson_error_t *error);
+
+typedef struct msg_mongo_clock_sample {
+  int64_t offset_ms, epoch_ms; /* These mean the same as in msg_mongo_clock. */
+  int64_t within_ms;           /* The possible error, which is half of the round trip. */
+} msg_mongo_clock_sample;
+
+/** Ask the server for its time once. Returns false on failure; `error` may be NULL. */
+bool msg_mongo_clock_measure(mongoc_client_t *client, msg_mongo_clock_sample *out,
+                             bson_error_t *error);
 
 #endif

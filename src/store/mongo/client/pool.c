@@ -2,6 +2,7 @@
 #include "store/mongo/client/pool.h"
 #include "base/clock.h"
 #include "store/mongo/client/chores.h"
+#include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool_bounded.h"
 
@@ -90,19 +91,32 @@ static int probe(msg_mongo_use *u, const char *what, msg_err *err) {
   return rc;
 }
 
+/* A failed measurement fails the call only if it used up the call's time, or waited for a server in
+ * vain. The client is then given back. */
+static int update_clock(msg_mongo_use *u, const char *what, msg_err *err) {
+  bson_error_t error = {0};
+  if (msg_mongo_clock_update(u->store, u->client, &error) ||
+      (error.domain != MONGOC_ERROR_SERVER_SELECTION && msg_clock_mono_ms() < u->until_ms))
+    return MSG_OK;
+  int rc = msg_mongo_fail(u->store, what, &error, NULL, err);
+  msg_mongo_give(u);
+  return rc;
+}
+
 static int begin(msg_mongo_use *u, const char *what, msg_err *err) {
   note(u);
-  return u->store->plain ? probe(u, what, err) : MSG_OK;
+  int rc = u->store->plain ? probe(u, what, err) : MSG_OK;
+  return rc == MSG_OK && msg_mongo_clock_is_stale(u->store) ? update_clock(u, what, err) : rc;
 }
 
 int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err) {
-  int rc = take(store, store->operations, what, MSG_MONGO_WRITE_MS, out, err);
+  int rc = take(store, store->cluster->operations, what, MSG_MONGO_WRITE_MS, out, err);
   return rc == MSG_OK ? begin(out, what, err) : rc;
 }
 
 int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,
                            msg_err *err) {
-  int rc = take(s->store, s->store->operations, what, s->write_timeout_ms, out, err);
+  int rc = take(s->store, s->store->cluster->operations, what, s->write_timeout_ms, out, err);
   out->bounded = rc == MSG_OK;
   msg_mongo_bound(out);
   return rc == MSG_OK ? begin(out, what, err) : rc;
@@ -110,7 +124,7 @@ int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use
 
 int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_use *out,
                           msg_err *err) {
-  return take(store, store->cursors, what, MSG_MONGO_WRITE_MS, out, err);
+  return take(store, store->cluster->cursors, what, MSG_MONGO_WRITE_MS, out, err);
 }
 
 bool msg_mongo_take_spare(const msg_mongo_use *u, msg_mongo_use *out) {

@@ -11,8 +11,7 @@
 #define OLDEST      "5.0" /* Morphium's oldest, too */
 #define OLDEST_WIRE 13
 #define NO_COMMAND  59 /* CommandNotFound */
-#define CLOCK_TRIES 3
-#define DIAGNOSES   3 /* hosts asked one by one why none fits */
+#define DIAGNOSES   3  /* hosts asked one by one why none fits */
 #define DIAGNOSE_MS 1000
 
 /* --- replies ------------------------------------------------------------------------------- */
@@ -34,28 +33,6 @@ static const char *text_of(const bson_t *doc, const char *key) {
 static int64_t number_of(const bson_t *doc, const char *key) {
   bson_iter_t it;
   return bson_iter_init_find(&it, doc, key) ? bson_iter_as_int64(&it) : 0;
-}
-
-/* --- the clock ----------------------------------------------------------------------------- */
-
-bool msg_mongo_server_clock(mongoc_client_t *client, int64_t *offset_ms, int64_t *within_ms) {
-  bool known = false;
-  for (int i = 0; i < CLOCK_TRIES; i++) {
-    bson_t reply;
-    bson_iter_t it;
-    int64_t before = msg_clock_now_ms() - msg_clock_shifted();
-    bool ok = command(client, "hello", &reply, NULL);
-    int64_t after = msg_clock_now_ms() - msg_clock_shifted();
-    int64_t half = (after - before + 1) / 2;
-    if (ok && bson_iter_init_find(&it, &reply, "localTime") && BSON_ITER_HOLDS_DATE_TIME(&it) &&
-        (!known || half < *within_ms)) {
-      known = true;
-      *within_ms = half;
-      *offset_ms = bson_iter_date_time(&it) - before - half;
-    }
-    bson_destroy(&reply);
-  }
-  return known;
 }
 
 /* --- why none fits ------------------------------------------------------------------------- */
@@ -132,31 +109,27 @@ static int read_hello(msg_mongo_store *s, const bson_t *hello, msg_err *err) {
   return number_of(hello, "maxWireVersion") >= OLDEST_WIRE ? MSG_OK : too_old(s, err);
 }
 
-static int meet(msg_mongo_store *s, mongoc_client_t *client, msg_err *err) {
+static int meet(msg_mongo_store *s, msg_mongo_use *u, msg_err *err) {
   bson_t reply;
   bson_error_t error = {0};
-  int64_t offset_ms, within_ms;
-  int rc = command(client, "hello", &reply, &error) ? read_hello(s, &reply, err)
-           : error.code == NO_COMMAND               ? too_old(s, err)
-                                                    : msg_mongo_fail(s, "open", &error, NULL, err);
+  bool ok = command(u->client, "hello", &reply, &error);
+  /* The server may have closed a connection that waited in the shared pool. */
+  if (!ok && error.domain == MONGOC_ERROR_STREAM && msg_clock_mono_ms() < u->until_ms) {
+    bson_destroy(&reply);
+    ok = command(u->client, "hello", &reply, &error);
+  }
+  int rc = ok                         ? read_hello(s, &reply, err)
+           : error.code == NO_COMMAND ? too_old(s, err)
+                                      : msg_mongo_fail(s, "open", &error, NULL, err);
   bson_destroy(&reply);
-  if (rc != MSG_OK)
-    return rc;
-  if (command(client, "buildInfo", &reply, &error) && text_of(&reply, "version"))
-    snprintf(s->version, sizeof s->version, "%s", text_of(&reply, "version"));
-  bson_destroy(&reply);
-  if (msg_mongo_server_clock(client, &offset_ms, &within_ms) &&
-      (offset_ms > within_ms || -offset_ms > within_ms))
-    s->clock_offset_ms = offset_ms;
-  return MSG_OK;
+  return rc;
 }
 
 int msg_mongo_server_meet(msg_mongo_store *s, const mongoc_uri_t *uri, msg_err *err) {
   msg_mongo_use u;
   int rc = msg_mongo_take(s, "open", &u, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = meet(s, u.client, err);
+  if (rc == MSG_OK)
+    rc = meet(s, &u, err);
   msg_mongo_give(&u);
   if (rc == MSG_UNAVAILABLE)
     diagnose(uri, err);

@@ -45,14 +45,13 @@ typedef struct msg_mongo_store {
   /* immutable after open */
   char *hosts; /* "host:port,host:port": the place, for texts */
   char *db;
-  mongoc_client_pool_t *operations, *cursors;
+  char *unknown_options; /* The connection options that libmongoc ignores; "" if none. */
+  struct msg_mongo_cluster *cluster; /* The pools and the clock, shared with other stores. */
   bool replicated; /* replica set or sharded: transactions, change streams; false: standalone */
   bool sharded;
-  bool plain;              /* a server that computes nothing: plain.h */
-  bool journal;            /* a write can wait for it */
-  int generation;          /* msg_fork_generation: unusable in another */
-  char version[24];        /* of the server that answered first */
-  int64_t clock_offset_ms; /* server minus this machine; 0 when they agree within the round trip */
+  bool plain;                  /* a server that computes nothing: plain.h */
+  bool journal;                /* a write can wait for it */
+  int generation;              /* msg_fork_generation: unusable in another */
   struct msg_mongo_tend *tend; /* tend.h: listeners, own nodes, deadlines; its own lock */
   void (*chores)(void *store); /* what the marker does: chores.h */
   /* shared: atomic. A change stream tells what comes: looks give only what is durable, so that it

@@ -19,6 +19,24 @@
   bson_append_array_unsafe_begin(b, key, (int)strlen(key), child)
 #endif
 
+/* libmongoc exports the getter of its log handler, but declares it in no public header. Where a
+ * build hides it, the weak reference is NULL and the host is taken to have no handler. */
+#ifdef __ELF__
+extern void msg_mongoc_log_get_handler(mongoc_log_func_t *,
+                                       void **) __asm__("_mongoc_log_get_handler")
+    __attribute__((weak));
+#endif
+
+static inline bool msg_mongo_host_has_log_handler(void) {
+  mongoc_log_func_t handler = mongoc_log_default_handler;
+#ifdef __ELF__
+  void *arg;
+  if (msg_mongoc_log_get_handler)
+    msg_mongoc_log_get_handler(&handler, &arg);
+#endif
+  return handler != mongoc_log_default_handler;
+}
+
 /* How libmongoc connects when nobody says otherwise: exported, and in no header. */
 #if !MONGOC_CHECK_VERSION(1, 27, 0)
 extern mongoc_stream_t *mongoc_client_default_stream_initiator(const mongoc_uri_t *,

@@ -106,7 +106,7 @@ static int first(msg_mongo_session *s, const bson_t *due, msg_mongo_at_fn look, 
   msg_mongo_give(&u);
   msg_mongo_acked_clear(&w.acked);
   if (rc == MSG_OK)
-    *at_ms = w.at_ms == MSG_NEVER ? MSG_NEVER : w.at_ms - s->store->clock_offset_ms;
+    *at_ms = w.at_ms == MSG_NEVER ? MSG_NEVER : w.at_ms - msg_mongo_clock_offset_ms(s->store);
   return rc;
 }
 

@@ -63,7 +63,7 @@ static msg_mongo_regret *regret_new(void) {
 }
 
 static bool add_put(msg_mongo_session *s, msg_mongo_regret *r, const msg_message *m) {
-  int64_t sent_ms = m->timestamp_ms + s->store->clock_offset_ms;
+  int64_t sent_ms = m->timestamp_ms + msg_mongo_clock_offset_ms(s->store);
   r->from_ms = sent_ms < r->from_ms ? sent_ms : r->from_ms;
   r->to_ms = msg_mongo_now_ms(s->store);
   return msg_mongo_ids_add(&r->put, &m->id) == MSG_OK;

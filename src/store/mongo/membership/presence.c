@@ -157,7 +157,8 @@ static int put(msg_mongo_session *s, msg_mongo_use *u, const msg_participant *p,
   if (rc != MSG_OK)
     return rc;
   mongoc_bulk_operation_t *bulk = new_bulk(s, u);
-  rc = run_bulk(s, bulk, add_upsert(s, bulk, p, p->last_seen_ms, &error), &error, err);
+  int64_t last_seen_ms = p->last_seen_ms + msg_mongo_clock_offset_ms(s->store);
+  rc = run_bulk(s, bulk, add_upsert(s, bulk, p, last_seen_ms, &error), &error, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_foreign_check(s, u, p->node, err);

@@ -208,7 +208,7 @@ bool msg_mongo_warning(msg_session *base, char *out, size_t size) {
   msg_mongo_tend *t = ((msg_mongo_session *)base)->store->tend;
   msg_mutex_lock(t->mtx);
   bool tells = tell_locked(&t->layout, out, size) || tell_locked(&t->polling, out, size) ||
-               tell_locked(&t->advice, out, size);
+               tell_locked(&t->advice, out, size) || tell_locked(&t->options, out, size);
   msg_mutex_unlock(t->mtx);
   return tells;
 }

@@ -51,6 +51,7 @@ typedef struct msg_mongo_tend {
     char text[256];                 /* "" none */
     bool told;
   } layout, polling, advice; /* of the implementation check; without a change stream; of a layout */
+  struct msg_mongo_warning options; /* The connection string has unknown options. */
 } msg_mongo_tend;
 
 /** NULL when memory is out. */

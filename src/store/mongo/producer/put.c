@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/lifecycle/group.h"
@@ -44,7 +45,7 @@ static int build(msg_mongo_session *s, const msg_message *m, int64_t now_ms, boo
   msg_mongo_standing standing = {.head = head,
                                  .blocked = in_order(m) && !head,
                                  .now_ms = later ? now_ms : INT64_MAX,
-                                 .shift_ms = s->store->clock_offset_ms};
+                                 .shift_ms = msg_mongo_clock_offset_ms(s->store)};
   if (in_order(m) && !m->copied) /* copies come in any order, and go by their ids */
     standing.turn = atomic_fetch_add(&s->store->turns, 1) + 1;
   if (!stamp)
@@ -277,7 +278,14 @@ static int put(msg_mongo_session *s, const msg_actor *actor, msg_put *items, siz
   msg_mongo_use u;
   msg_mongo_routes routes;
   msg_mongo_putting p = {.actor = actor, .items = items, .n = n, .routes = &routes};
-  int rc = msg_mongo_routes_of(s, items, n, &routes, err);
+  int rc = MSG_OK;
+  if (msg_mongo_clock_is_stale(s->store)) {
+    /* Taking a client measures the server's clock, by which the documents are then built. */
+    rc = msg_mongo_take_bounded(s, "send", &u, err);
+    msg_mongo_give(&u);
+  }
+  if (rc == MSG_OK)
+    rc = msg_mongo_routes_of(s, items, n, &routes, err);
   if (rc != MSG_OK)
     return rc;
   if (n == 1 && routes.n == 1 && msg_mongo_is_plain(items[0].message)) {

@@ -98,7 +98,7 @@ static int take_over(msg_mongo_txn *t, const struct entering *e, const msg_put *
   append_key(&filter, "_id", item->message);
   BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
   msg_mongo_append_oid(&set, "msg", &item->message->id);
-  BSON_APPEND_DATE_TIME(&set, "until", item->key_until_ms + t->s->store->clock_offset_ms);
+  BSON_APPEND_DATE_TIME(&set, "until", item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
   bson_t *change = BCON_NEW("$set", BCON_DOCUMENT(&set));
   int rc = msg_mongo_txn_update(t, t->s->names.keys, "send", &filter, change, &matched, err);
   if (rc == MSG_OK && matched == 0) {
@@ -126,7 +126,8 @@ static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) 
       continue;
     append_key(&doc, "_id", item->message);
     msg_mongo_append_oid(&doc, "msg", &item->message->id);
-    BSON_APPEND_DATE_TIME(&doc, "until", item->key_until_ms + t->s->store->clock_offset_ms);
+    BSON_APPEND_DATE_TIME(&doc, "until",
+                          item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
     if (!mongoc_bulk_operation_insert_with_opts(bulk, &doc, NULL, &error))
       rc = msg_mongo_txn_fail(t, "send", &error, NULL, err);
     bson_destroy(&doc);
@@ -147,7 +148,7 @@ static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) 
 static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
   for (size_t i = 0; i < e->n; i++)
     e->left[i] = e->at[i]->message->copied &&
-                 e->at[i]->key_until_ms + t->s->store->clock_offset_ms <= e->now_ms;
+                 e->at[i]->key_until_ms + msg_mongo_clock_offset_ms(t->s->store) <= e->now_ms;
   int rc = find_known(t, e, err);
   if (rc == MSG_OK)
     find_repeated(e);

@@ -9,7 +9,7 @@
 
 bool msg_mongo_is_later(const msg_mongo_session *s, const msg_message *m, int64_t now_ms) {
   return m->deliver_at_ms > m->timestamp_ms &&
-         m->deliver_at_ms + s->store->clock_offset_ms > now_ms;
+         m->deliver_at_ms + msg_mongo_clock_offset_ms(s->store) > now_ms;
 }
 
 static msg_mongo_route *route_to(msg_mongo_routes *r, msg_mongo_place *p) {

@@ -1,0 +1,219 @@
+#include "store/mongo/client/cluster.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/gate.h"
+#include "base/mem.h"
+#include "store/mongo/client/fail.h"
+
+/* A server that refused a connection is tried again after this time; libmongoc would wait 10 s. */
+#define HEARTBEAT_MS 1000
+/* PoppyDB refuses the `hello` of a heartbeat, and libmongoc would then close all connections. */
+#define NO_HEARTBEAT_MS INT32_MAX
+/* How long a change stream's reply may be overdue. */
+#define ANSWER_MS 4000
+
+typedef struct entry {
+  msg_mongo_cluster cluster;
+  /* These fields are immutable once the entry is listed. */
+  char *key;      /* The key holds the password and must never be shown. */
+  int generation; /* msg_fork_generation of the owning process */
+  bool tls;
+  msg_thread *closer;
+  msg_gate *changed; /* Wakes the closer. */
+  /* The global lock guards these fields. */
+  struct entry *next;
+  uint32_t users;
+  int64_t close_at_ms; /* Monotonic; applies while there are no users. */
+  bool retired, closed;
+} entry;
+
+static entry *entries; /* The global lock guards this list. */
+
+/* ---- closing ---- */
+
+static void destroy_pools(entry *e) {
+  mongoc_client_pool_destroy(e->cluster.cursors);
+  mongoc_client_pool_destroy(e->cluster.operations);
+}
+
+/* The closer thread. Destroying a pool waits up to half a second for libmongoc's monitor threads,
+ * and longer for a server that is away, so no caller does that itself. */
+static void close_when_idle(void *arg) {
+  entry *e = arg;
+  for (;;) {
+    uint32_t seen = msg_gate_read(e->changed);
+    msg_global_lock();
+    int64_t close_at_ms = e->users > 0 ? MSG_NEVER : e->close_at_ms;
+    bool closing = e->users == 0 && (e->retired || close_at_ms <= msg_clock_mono_ms());
+    e->retired = e->retired || closing;
+    msg_global_unlock();
+    if (closing)
+      break;
+    msg_gate_sleep(e->changed, seen, close_at_ms);
+  }
+  destroy_pools(e);
+  msg_global_lock();
+  e->closed = true;
+  msg_global_unlock();
+}
+
+static void free_entry(entry *e) {
+  msg_thread_join(e->closer);
+  msg_gate_free(e->changed);
+  msg_free(e->key);
+  msg_free(e);
+}
+
+/* Frees the entries whose pools are closed. At exit, unused TLS pools are closed first, because
+ * their threads must not outlive the TLS library. Other pools simply end with the process. */
+static void collect(bool exiting) {
+  int generation = msg_fork_generation();
+  entry *done = NULL;
+  msg_global_lock();
+  for (entry **link = &entries; *link;) {
+    entry *e = *link;
+    if (e->generation == generation && (e->closed || (exiting && e->tls && e->users == 0))) {
+      e->retired = true;
+      msg_gate_move(e->changed);
+      *link = e->next;
+      e->next = done;
+      done = e;
+    } else {
+      link = &e->next;
+    }
+  }
+  msg_global_unlock();
+  while (done) {
+    entry *next = done->next;
+    free_entry(done);
+    done = next;
+  }
+}
+
+void msg_mongo_cluster_retire(msg_mongo_cluster *cluster) {
+  msg_global_lock();
+  ((entry *)cluster)->retired = true;
+  msg_global_unlock();
+}
+
+void msg_mongo_cluster_release(msg_mongo_cluster *cluster, int64_t linger_ms) {
+  entry *e = (entry *)cluster;
+  if (!e || e->generation != msg_fork_generation())
+    return;
+  msg_global_lock();
+  if (--e->users == 0) {
+    e->close_at_ms = msg_clock_mono_ms() + linger_ms;
+    msg_gate_move(e->changed);
+  }
+  msg_global_unlock();
+}
+
+/* ---- the process ---- */
+
+static void at_exit(void) {
+  collect(true);
+}
+
+/* libmongoc's default log handler prints to the host's stdout, and what matters reaches us as
+ * errors anyway. mongoc_cleanup never follows: the host may use libmongoc too. */
+static void start(void) {
+  if (!msg_mongo_host_has_log_handler())
+    mongoc_log_set_handler(NULL, NULL);
+  mongoc_init();
+  (void)atexit(at_exit);
+}
+
+void msg_mongo_driver_start(void) {
+  static int once;
+  msg_once(&once, start);
+}
+
+/* ---- opening ---- */
+
+static mongoc_client_pool_t *new_pool(const mongoc_uri_t *base, bool poppydb, int32_t socket_ms,
+                                      bson_error_t *error) {
+  mongoc_uri_t *uri = mongoc_uri_copy(base);
+  mongoc_uri_set_option_as_int32(uri, MONGOC_URI_SOCKETTIMEOUTMS, socket_ms);
+  mongoc_uri_set_option_as_int32(uri, MONGOC_URI_HEARTBEATFREQUENCYMS,
+                                 poppydb ? NO_HEARTBEAT_MS : HEARTBEAT_MS);
+  mongoc_client_pool_t *pool = mongoc_client_pool_new_with_error(uri, error);
+  if (pool)
+    mongoc_client_pool_set_error_api(pool, MONGOC_ERROR_API_VERSION_2);
+  mongoc_uri_destroy(uri);
+  return pool;
+}
+
+static int fill_entry(entry *e, const msg_mongo_store *store, const char *key,
+                      const mongoc_uri_t *uri, msg_err *err) {
+  msg_mongo_cluster *c = &e->cluster;
+  bson_error_t error = {0};
+  e->generation = store->generation;
+  e->tls = mongoc_uri_get_tls(uri);
+  e->close_at_ms = MSG_NEVER;
+  e->key = msg_strdup(key);
+  e->changed = msg_gate_new();
+  if (!e->key || !e->changed)
+    return msg_err_nomem(err);
+  c->poppydb = store->plain;
+  c->operations = new_pool(uri, c->poppydb, MSG_MONGO_SOCKET_MS, &error);
+  if (c->operations)
+    c->cursors = new_pool(uri, c->poppydb, MSG_MONGO_AWAIT_MS + ANSWER_MS, &error);
+  if (c->cursors)
+    return msg_thread_start(&e->closer, "msg-close", close_when_idle, e, err);
+  if (!mongoc_uri_get_srv_hostname(uri))
+    return msg_mongo_fail(store, "open", &error, NULL, err);
+  msg_err cause = MSG_ERR_INIT;
+  int rc = msg_mongo_fail(store, "open: look-up of SRV", &error, NULL, &cause);
+  return msg_err_set(err, rc, "%.400s: or give the seed list, mongodb://host,host/database",
+                     cause.text);
+}
+
+/* Makes the store a user of the first matching entry, if there is one. Each user raises the pools'
+ * limits, so that the change streams of many queues cannot exhaust them. */
+static void share_locked(msg_mongo_store *store, const char *key) {
+  for (entry *e = entries; e; e = e->next) {
+    if (e->generation != store->generation || e->retired || strcmp(e->key, key) != 0 ||
+        (store->plain && !e->cluster.poppydb))
+      continue;
+    e->users++;
+    mongoc_client_pool_max_size(e->cluster.operations, e->users * MSG_MONGO_OPERATIONS);
+    mongoc_client_pool_max_size(e->cluster.cursors, e->users * MSG_MONGO_CURSORS);
+    store->cluster = &e->cluster;
+    return;
+  }
+}
+
+int msg_mongo_cluster_acquire(msg_mongo_store *store, const char *key, const mongoc_uri_t *uri,
+                              msg_err *err) {
+  collect(false);
+  store->cluster = NULL;
+  msg_global_lock();
+  share_locked(store, key);
+  msg_global_unlock();
+  if (store->cluster)
+    return MSG_OK;
+
+  /* Making a pool may wait for DNS, so the lock is free and another thread may be faster. */
+  entry *e = msg_zalloc(sizeof *e);
+  if (!e)
+    return msg_err_nomem(err);
+  int rc = fill_entry(e, store, key, uri, err);
+  if (rc != MSG_OK) {
+    destroy_pools(e);
+    free_entry(e);
+    return rc;
+  }
+  msg_global_lock();
+  entry **last = &entries;
+  while (*last)
+    last = &(*last)->next;
+  *last = e;
+  share_locked(store, key);
+  e->retired = e->users == 0;
+  msg_gate_move(e->changed);
+  msg_global_unlock();
+  return MSG_OK;
+}

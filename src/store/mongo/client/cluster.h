@@ -1,0 +1,36 @@
+/* cluster.h - the connection pools that all queues of a process share for one MongoDB cluster.
+ *
+ * The pools outlive their last user for a while, so a host that opens one SQLite connection per
+ * request does not connect and authenticate each time. A child made by fork() never touches its
+ * parent's pools. Every function may be called from any thread. */
+#ifndef MSG_MONGO_CLIENT_CLUSTER_H
+#define MSG_MONGO_CLIENT_CLUSTER_H
+
+#include "store/mongo/client/clock.h"
+
+/* How long a store asks the pools to stay connected after it closes. */
+#define MSG_MONGO_LINGER_MS 10000
+
+typedef struct msg_mongo_cluster {
+  mongoc_client_pool_t *operations, *cursors;
+  bool poppydb; /* The pools send no heartbeats, which PoppyDB refuses. */
+  msg_mongo_clock clock;
+} msg_mongo_cluster;
+
+/** Initialise libmongoc and register the exit handler. Later calls do nothing. */
+void msg_mongo_driver_start(void);
+
+/** Set store->cluster to the pools for `key` (msg_mongo_uri_pool_key), made from `uri` if there are
+ *  none. If store->plain is set, only pools made for PoppyDB match. Waits for no server.
+ *  Errors: MSG_NOMEM, MSG_BACKEND no thread, those of an SRV look-up. */
+int msg_mongo_cluster_acquire(msg_mongo_store *store, const char *key, const mongoc_uri_t *uri,
+                              msg_err *err);
+
+/** Give these pools to no further store, and close them as soon as they are unused. */
+void msg_mongo_cluster_retire(msg_mongo_cluster *cluster);
+
+/** Drop a reference, after all its clients were returned. Unused pools are closed in the background
+ *  after `linger_ms`. NULL is allowed. */
+void msg_mongo_cluster_release(msg_mongo_cluster *cluster, int64_t linger_ms);
+
+#endif
