@@ -11,6 +11,7 @@
 static void batch_clear(msg_batch *b) {
   msg_registry_unref(b->store);
   msg_free(b->ids);
+  msg_free(b->data);
   msg_written_free(b->written);
   *b = (msg_batch){0};
 }

@@ -18,6 +18,7 @@ typedef struct msg_batch {
   msg_opened *opened; /* NULL once closed */
   msg_oid *ids;       /* owned */
   size_t n;
+  void *data;           /* what else `undone` needs; owned, a single allocation */
   msg_written *written; /* a send or settle that goes out at the commit; owned; NULL: none */
   bool tried;           /* its sending was begun */
   bool taken;           /* of unit.h, within a call */

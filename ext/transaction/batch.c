@@ -85,7 +85,7 @@ static int put(msg_session *base, const msg_actor *actor, msg_put *items, size_t
 static bool is_settled(const msg_connection *c, const msg_opened *o, const msg_oid *id) {
   for (size_t i = 0; i < c->outbox.n; i++) {
     const msg_written *w = c->outbox.at[i].written;
-    if (!w || !w->settles || w->how.verb == MSG_SETTLE_EXTEND || c->outbox.at[i].opened != o)
+    if (!w || !w->settles || c->outbox.at[i].opened != o)
       continue;
     for (size_t k = 0; k < w->n; k++)
       if (msg_oid_cmp(&w->items[k].id, id) == 0)
@@ -173,8 +173,26 @@ static bool room_for(struct looking *l, const msg_settle *how, size_t n) {
   return w->items && w->tokens && (w->how.reason || !how->reason);
 }
 
+/* An extension is not kept for the commit (extend.h). It skips what the transaction has settled. */
+static int extend_now(struct msg_writes *s, const msg_actor *actor, const msg_settle *how,
+                      msg_settle_item *items, size_t n, msg_err *err) {
+  msg_session *session = s->o->session;
+  int rc = MSG_OK;
+  for (size_t first = 0, end; rc == MSG_OK && first < n; first = end + 1) {
+    for (end = first; end < n && !is_settled(s->c, s->o, &items[end].id);)
+      end++;
+    if (end < n)
+      items[end].done = false;
+    if (end > first)
+      rc = session->ops->settle(session, actor, how, items + first, end - first, err);
+  }
+  return rc;
+}
+
 static int settle(msg_session *base, const msg_actor *actor, const msg_settle *how,
                   msg_settle_item *items, size_t n, msg_err *err) {
+  if (how->verb == MSG_SETTLE_EXTEND)
+    return extend_now((struct msg_writes *)base, actor, how, items, n, err);
   struct looking l = {.s = (struct msg_writes *)base, .actor = actor, .verb = how->verb, .n = n};
   int rc = room_for(&l, how, n) ? MSG_OK : msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {

@@ -11,28 +11,10 @@
 
 /* ---- undone by a ROLLBACK ---- */
 
-/* The store did not roll them back: that is done here. */
-static void give_back(const msg_batch *b) {
-  msg_opened *o = b->opened;
-  msg_settings settings;
-  msg_actor actor;
-  msg_settle how = {.verb = MSG_SETTLE_RELEASE};
-  msg_settle_item *items = msg_zalloc(b->n * sizeof *items);
-  if (items && msg_opened_actor(o, &settings, &actor, NULL) == MSG_OK) {
-    for (size_t i = 0; i < b->n; i++)
-      items[i].id = b->ids[i];
-    msg_node_count(o->node, MSG_STAT_UNDONE, (int64_t)b->n);
-    msg_node_count(o->node, MSG_STAT_STORE_CALLS, 1);
-    o->session->ops->settle(o->session, &actor, &how, items, b->n, NULL); /* else the lease ends */
-    msg_settings_clear(&settings);
-  }
-  msg_free(items);
-}
-
 static void claims_undone(const msg_batch *b) {
   if (!(b->store->ops->caps(b->store) & MSG_CAP_HOST_TXN)) {
     if (b->opened)
-      give_back(b);
+      msg_node_give_back(b->opened->node, b->opened->session, b->ids, b->n);
   } else if (b->opened) {
     msg_node_undone(b->opened->node, b->ids, b->n);
   } else {

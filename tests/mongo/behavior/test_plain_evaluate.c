@@ -207,7 +207,8 @@ static void changes_are_equal(void **state) {
              {"ack", msg_mongo_change_ack("mark")},
              {"release", msg_mongo_change_free("mark", 0, 3)},
              {"release with delay", msg_mongo_change_free("mark", 70000, 3)},
-             {"extend", msg_mongo_change_extend("mark", 9000)},
+             {"extend", msg_mongo_change_extend("mark", 9000, 0)},
+             {"extend to a time", msg_mongo_change_extend("mark", 9000, 4000000000000)},
              {"reject", msg_mongo_change_bury("mark", "$why")},
              {"redrive", msg_mongo_change_redrive()}};
   (void)state;

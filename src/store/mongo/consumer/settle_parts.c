@@ -124,7 +124,7 @@ bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, int64_t max
   switch (how->verb) {
   case MSG_SETTLE_ACK: return msg_mongo_change_ack(mark);
   case MSG_SETTLE_RELEASE: return msg_mongo_change_free(mark, how->delay_ms, max_attempts);
-  case MSG_SETTLE_EXTEND: return msg_mongo_change_extend(mark, how->lease_ms);
+  case MSG_SETTLE_EXTEND: return msg_mongo_change_extend(mark, how->lease_ms, how->until_ms);
   case MSG_SETTLE_REJECT: return msg_mongo_change_bury(mark, how->reason);
   case MSG_SETTLE_FREE: break;
   }

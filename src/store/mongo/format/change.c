@@ -159,9 +159,14 @@ bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_at
   return finish(p, &now);
 }
 
-bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms) {
+bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms) {
   bson_t until, outlive, set = BSON_INITIALIZER;
-  msg_mongo_now_expr(&until, lease_ms);
+  if (until_ms) {
+    bson_init(&until);
+    BSON_APPEND_DATE_TIME(&until, "$literal", until_ms);
+  } else {
+    msg_mongo_now_expr(&until, lease_ms);
+  }
   msg_mongo_now_expr(&outlive, lease_ms + MSG_MONGO_DONE_MS);
   BCON_APPEND(&set, "sq.until", BCON_DOCUMENT(&until), "sq.mark", BCON_UTF8(mark));
   append_outlive(&set, &outlive);

@@ -15,7 +15,8 @@ bson_t *msg_mongo_change_ack(const char *mark);
 /** Ready again; delayed by delay_ms > 0; dead when attempts have reached max_attempts. A delayed
  *  broadcast goes out. What a Java node has marked beside the owner stays that node's: done. */
 bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_attempts);
-bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms);
+/** The lease ends at until_ms or, if that is 0, lease_ms from now. */
+bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms);
 bson_t *msg_mongo_change_bury(const char *mark, const char *reason);
 /** A follower becomes its group's head: ready, or delayed until its time. */
 bson_t *msg_mongo_change_promote(void);
