@@ -18,7 +18,6 @@
 #include "store/mongo/membership/status_answers.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/membership/watch_interest.h"
-#include "store/mongo/watch/status.h"
 
 /* Senders' clocks agree within this. What is younger and there already when a node begins to listen
  * is remembered, so that nothing is lost that becomes visible later. */

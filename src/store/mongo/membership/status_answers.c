@@ -8,7 +8,6 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/watch/status.h"
 
 #define TOPICS "map_value.message_listeners_by_name"
 

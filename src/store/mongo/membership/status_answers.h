@@ -5,6 +5,9 @@
 
 #include "store/mongo/client/pool.h"
 
+#define MSG_MONGO_STATUS_TOPIC MSG_TOPIC_STATUS
+#define MSG_MONGO_STATUS_CLASS "sqlite-msg" /* where Java nodes name the class of a listener */
+
 /* What a registry asks with; its answers repeat it, and are handed out to nobody. */
 #define MSG_MONGO_REGISTRY_ASKS "status_request"
 

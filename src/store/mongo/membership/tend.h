@@ -46,9 +46,9 @@ typedef struct msg_mongo_tend {
     bool waited; /* by a claim that waits */
   } * claimed;
   size_t claimed_count, claimed_cap;
-  struct msg_mongo_stream *streams; /* open ones: watch_interest.h */
-  struct msg_mongo_warning {        /* each is told once */
-    char text[256];                 /* "" none */
+  struct msg_mongo_open_cursor *streams; /* open ones: watch_interest.h */
+  struct msg_mongo_warning {             /* each is told once */
+    char text[256];                      /* "" none */
     bool told;
   } layout, polling, advice; /* of the implementation check; without a change stream; of a layout */
   struct msg_mongo_warning options; /* The connection string has unknown options. */

@@ -10,8 +10,8 @@
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/membership/status_answers.h"
 #include "store/mongo/membership/tend.h"
-#include "store/mongo/watch/status.h"
 
 /* --- the filter ---------------------------------------------------------------------------- */
 
@@ -165,18 +165,18 @@ uint64_t msg_mongo_interest_version(const msg_mongo_store *store) {
   return atomic_load(&store->tend->interest);
 }
 
-void msg_mongo_interest_follow(msg_mongo_stream *stream) {
-  msg_mongo_tend *t = stream->store->tend;
+void msg_mongo_interest_follow(msg_mongo_store *store, msg_mongo_open_cursor *stream) {
+  msg_mongo_tend *t = store->tend;
   msg_mutex_lock(t->mtx);
   stream->next = t->streams;
   t->streams = stream;
   msg_mutex_unlock(t->mtx);
 }
 
-void msg_mongo_interest_leave(msg_mongo_stream *stream) {
-  msg_mongo_tend *t = stream->store->tend;
+void msg_mongo_interest_leave(msg_mongo_store *store, msg_mongo_open_cursor *stream) {
+  msg_mongo_tend *t = store->tend;
   msg_mutex_lock(t->mtx);
-  msg_mongo_stream **link = &t->streams;
+  msg_mongo_open_cursor **link = &t->streams;
   while (*link && *link != stream)
     link = &(*link)->next;
   if (*link)
@@ -192,14 +192,14 @@ struct open_cursor {
 };
 
 /* All, or that of one stream. */
-static size_t copy_cursors(msg_mongo_tend *t, const msg_mongo_stream *one, struct open_cursor *out,
-                           size_t max) {
+static size_t copy_cursors(msg_mongo_tend *t, const msg_mongo_open_cursor *one,
+                           struct open_cursor *out, size_t max) {
   size_t n = 0;
   msg_mutex_lock(t->mtx);
-  for (msg_mongo_stream *s = t->streams; s && n < max; s = s->next) {
+  for (msg_mongo_open_cursor *s = t->streams; s && n < max; s = s->next) {
     if (one && s != one)
       continue;
-    out[n] = (struct open_cursor){.id = s->cursor_id, .server_id = s->server_id};
+    out[n] = (struct open_cursor){.id = s->id, .server_id = s->server_id};
     memcpy(out[n++].collection, s->collection, sizeof s->collection);
   }
   msg_mutex_unlock(t->mtx);
@@ -219,7 +219,7 @@ static void end_cursor(msg_mongo_use *u, const struct open_cursor *c) {
 
 #define STREAMS_MAX 16
 
-static void end_cursors(msg_mongo_store *store, const msg_mongo_stream *one) {
+static void end_cursors(msg_mongo_store *store, const msg_mongo_open_cursor *one) {
   struct open_cursor open[STREAMS_MAX];
   msg_mongo_use u;
   size_t n = copy_cursors(store->tend, one, open, STREAMS_MAX);
@@ -238,8 +238,9 @@ void msg_mongo_interest_widen(msg_mongo_store *store) {
 }
 
 /* A server that has been silent would only make it longer. */
-void msg_mongo_interest_end(msg_mongo_store *store, const msg_mongo_stream *stream) {
-  if (msg_clock_mono_ms() - atomic_load(&stream->replied_ms) < 2 * MSG_MONGO_ROUND_MS)
+void msg_mongo_interest_end(msg_mongo_store *store, const msg_mongo_open_cursor *stream,
+                            int64_t replied_ms) {
+  if (msg_clock_mono_ms() - replied_ms < 2 * MSG_MONGO_ROUND_MS)
     end_cursors(store, stream);
 }
 

@@ -4,9 +4,7 @@
 #define MSG_MONGO_STATUS_H
 
 #include "store/mongo/client/store.h"
-
-#define MSG_MONGO_STATUS_TOPIC MSG_TOPIC_STATUS
-#define MSG_MONGO_STATUS_CLASS "sqlite-msg" /* where Java nodes name the class of a listener */
+#include "store/mongo/membership/status_answers.h"
 
 /** The message `id` asks for the status: every node of this process on the queue answers and marks
  *  it, but for its sender. `settings` as the watch has them. */

@@ -465,7 +465,7 @@ void msg_mongo_watch_wake(msg_watch *base) {
   if (w->lanes)
     msg_mongo_watch_wake(&w->lanes->base);
   if (w->streams)
-    msg_mongo_interest_end(w->store, &w->stream);
+    msg_mongo_interest_end(w->store, &w->stream.cursor, atomic_load(&w->stream.replied_ms));
 }
 
 /* Of two streams the one that is behind counts. */

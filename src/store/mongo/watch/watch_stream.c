@@ -1,4 +1,4 @@
-#include "store/mongo/membership/watch_interest.h"
+#include "store/mongo/watch/watch_stream.h"
 
 #include <stddef.h>
 #include <stdio.h>
@@ -15,12 +15,12 @@
 #define WHOLE "$cmd.aggregate"
 
 static bool is_whole(const msg_mongo_stream *s) {
-  return strcmp(s->collection, WHOLE) == 0;
+  return strcmp(s->cursor.collection, WHOLE) == 0;
 }
 
 /* For texts. */
 static const char *label(const msg_mongo_stream *s) {
-  return is_whole(s) ? s->store->db : s->collection;
+  return is_whole(s) ? s->store->db : s->cursor.collection;
 }
 
 /* MSG_UNAVAILABLE would say that the place is gone for good. */
@@ -40,7 +40,7 @@ static int fail(msg_mongo_stream *s, const bson_error_t *error, const bson_t *re
 static int run(msg_mongo_stream *s, const bson_t *command, bson_t *reply, msg_err *err) {
   bson_error_t error = {0};
   bson_t opts = BSON_INITIALIZER;
-  BSON_APPEND_INT32(&opts, "serverId", (int32_t)s->server_id);
+  BSON_APPEND_INT32(&opts, "serverId", (int32_t)s->cursor.server_id);
   bool ok = mongoc_client_session_append(s->session, &opts, &error);
   if (ok)
     ok = mongoc_client_command_with_opts(s->use.client, s->store->db, command, NULL, &opts, reply,
@@ -61,7 +61,7 @@ static int choose_server(msg_mongo_stream *s, msg_err *err) {
   mongoc_read_prefs_destroy(primary);
   if (!server)
     return fail(s, &error, NULL, err);
-  s->server_id = mongoc_server_description_id(server);
+  s->cursor.server_id = mongoc_server_description_id(server);
   mongoc_server_description_destroy(server);
   return MSG_OK;
 }
@@ -86,7 +86,7 @@ static bool read_cursor(msg_mongo_stream *s, const bson_t *reply, const char *ba
   while (bson_iter_next(&cursor)) {
     const char *key = bson_iter_key(&cursor);
     if (strcmp(key, "id") == 0)
-      s->cursor_id = bson_iter_as_int64(&cursor);
+      s->cursor.id = bson_iter_as_int64(&cursor);
     else if (strcmp(key, "postBatchResumeToken") == 0)
       atomic_store(&s->token_ms, msg_clock_mono_ms());
     else if (strcmp(key, batch) == 0 && BSON_ITER_HOLDS_ARRAY(&cursor))
@@ -127,7 +127,7 @@ static bson_t *new_command(const msg_mongo_stream *s, const bson_t *stage, const
   if (is_whole(s))
     BSON_APPEND_INT32(command, "aggregate", 1);
   else
-    BSON_APPEND_UTF8(command, "aggregate", s->collection);
+    BSON_APPEND_UTF8(command, "aggregate", s->cursor.collection);
   if (s->store->plain) {
     BCON_APPEND(command, "pipeline", "[", "{", "$changeStream", "{", "}", "}", "]", "cursor", "{",
                 "}");
@@ -142,7 +142,7 @@ static bson_t *new_command(const msg_mongo_stream *s, const bson_t *stage, const
 /* PoppyDB tells of a lock that went ("lock_released") those whose streams are opened behind this.
  * Best effort: who waits looks from time to time. */
 static void announce(const msg_mongo_stream *s, const char *locks) {
-  bson_t *command = BCON_NEW("registerMessagingCollection", BCON_UTF8(s->collection),
+  bson_t *command = BCON_NEW("registerMessagingCollection", BCON_UTF8(s->cursor.collection),
                              "lockCollection", BCON_UTF8(locks));
   mongoc_client_command_simple(s->use.client, s->store->db, command, NULL, NULL, NULL);
   bson_destroy(command);
@@ -159,7 +159,7 @@ static int aggregate(msg_mongo_stream *s, const char *collection, const char *lo
   if (rc == MSG_OK) {
     bson_t *command = new_command(s, &stage, match, project);
     rc = run(s, command, &reply, err);
-    if (rc == MSG_OK && (!read_cursor(s, &reply, "firstBatch", &events) || s->cursor_id == 0))
+    if (rc == MSG_OK && (!read_cursor(s, &reply, "firstBatch", &events) || s->cursor.id == 0))
       rc = refuse_reply(s, err);
     bson_destroy(&reply);
     bson_destroy(command);
@@ -175,9 +175,9 @@ int msg_mongo_stream_open(msg_mongo_store *store, const char *collection, const 
   memset(s, 0, offsetof(msg_mongo_stream, replied_ms));
   atomic_store(&s->replied_ms, 0); /* msg_mongo_watch_info reads them meanwhile */
   atomic_store(&s->token_ms, 0);
-  atomic_store(&s->cursor_id, 0);
+  atomic_store(&s->cursor.id, 0);
   s->store = store;
-  snprintf(s->collection, sizeof s->collection, "%s", whole ? WHOLE : collection);
+  snprintf(s->cursor.collection, sizeof s->cursor.collection, "%s", whole ? WHOLE : collection);
   int rc = msg_mongo_take_cursor(store, "watch", &s->use, err);
   if (rc == MSG_OK)
     rc = choose_server(s, err);
@@ -186,7 +186,7 @@ int msg_mongo_stream_open(msg_mongo_store *store, const char *collection, const 
   if (rc == MSG_OK)
     rc = aggregate(s, collection, locks, match, project, err);
   if (rc == MSG_OK)
-    msg_mongo_interest_follow(s);
+    msg_mongo_interest_follow(s->store, &s->cursor);
   else
     msg_mongo_stream_close(s);
   if (rc != MSG_UNAVAILABLE)
@@ -207,9 +207,9 @@ static bool is_full(const bson_t *reply, bson_iter_t events) {
 
 int msg_mongo_stream_next(msg_mongo_stream *s, int64_t wait_ms, bson_t *reply, bson_iter_t *events,
                           msg_err *err) {
-  bson_t *command = BCON_NEW("getMore", BCON_INT64(atomic_load(&s->cursor_id)), "collection",
-                             BCON_UTF8(s->collection), "batchSize", BCON_INT32(BATCH), "maxTimeMS",
-                             BCON_INT64(wait_ms));
+  bson_t *command = BCON_NEW("getMore", BCON_INT64(atomic_load(&s->cursor.id)), "collection",
+                             BCON_UTF8(s->cursor.collection), "batchSize", BCON_INT32(BATCH),
+                             "maxTimeMS", BCON_INT64(wait_ms));
   int64_t asked_ms = msg_clock_mono_ms();
   int rc = run(s, command, reply, err);
   bson_destroy(command);
@@ -223,7 +223,7 @@ int msg_mongo_stream_next(msg_mongo_stream *s, int64_t wait_ms, bson_t *reply, b
   bson_iter_t any = *events;
   if (bson_iter_next(&any))
     return MSG_OK;
-  if (s->cursor_id != 0)
+  if (s->cursor.id != 0)
     return MSG_TIMEOUT;
   s->broken = true;
   return msg_err_set(
@@ -234,11 +234,11 @@ int msg_mongo_stream_next(msg_mongo_stream *s, int64_t wait_ms, bson_t *reply, b
 
 void msg_mongo_stream_close(msg_mongo_stream *s) {
   if (s->session)
-    msg_mongo_interest_leave(s);
-  if (s->session && s->cursor_id != 0 && !s->broken) {
+    msg_mongo_interest_leave(s->store, &s->cursor);
+  if (s->session && s->cursor.id != 0 && !s->broken) {
     bson_t reply;
-    bson_t *command = BCON_NEW("killCursors", BCON_UTF8(s->collection), "cursors", "[",
-                               BCON_INT64(atomic_load(&s->cursor_id)), "]");
+    bson_t *command = BCON_NEW("killCursors", BCON_UTF8(s->cursor.collection), "cursors", "[",
+                               BCON_INT64(atomic_load(&s->cursor.id)), "]");
     run(s, command, &reply, NULL);
     bson_destroy(&reply);
     bson_destroy(command);
@@ -246,6 +246,6 @@ void msg_mongo_stream_close(msg_mongo_stream *s) {
   if (s->session)
     mongoc_client_session_destroy(s->session);
   s->session = NULL;
-  s->cursor_id = 0;
+  s->cursor.id = 0;
   msg_mongo_give(&s->use);
 }

@@ -7,22 +7,18 @@
 #include <stdatomic.h>
 
 #include "store/mongo/client/pool.h"
-
-#define MSG_MONGO_ROUND_MS 500 /* one getMore: a stop waits no longer */
+#include "store/mongo/membership/watch_interest.h"
 
 typedef struct msg_mongo_stream {
-  struct msg_mongo_stream *next; /* watch_interest.h */
   msg_mongo_store *store;
   msg_mongo_use use; /* kept while open */
   mongoc_client_session_t *session;
-  char collection[MSG_MONGO_NAME_MAX]; /* "$cmd.aggregate": of the database */
-  uint32_t server_id;
   bool broken; /* a command failed: no farewell */
   /* what was durable before it was told by earlier rounds; and with this one; monotonic */
   int64_t told_ms, telling_ms;
   /* shared: atomic. Other threads show them, and end the cursor (watch_interest.h) */
   _Atomic int64_t replied_ms, token_ms; /* monotonic: last reply, last resume token; 0 never */
-  _Atomic int64_t cursor_id;            /* 0: not open */
+  msg_mongo_open_cursor cursor;
 } msg_mongo_stream;
 
 /** `whole`: of all of the database, `collection` is any of it. `locks`: Java nodes' for it.
