@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/hash.h"
 #include "base/mem.h"
 #include "base/str.h"
 #include "ext/connection/state.h"
@@ -16,21 +17,13 @@ static const char *const TABLES[] = {
     "msg_cursors",  "msg_stats", "msg_settings", "msg_doctor",    NULL,
 };
 
-/* FNV-1a: a statement that was looked into is known again by its text. */
-static uint64_t hash_of(const char *text) {
-  uint64_t h = UINT64_C(14695981039346656037);
-  for (; *text; text++)
-    h = (h ^ (unsigned char)*text) * UINT64_C(1099511628211);
-  return h;
-}
-
 /* A running statement that temp DDL may break. `restart`: it is the one to be run anew. */
 static bool is_noisy(msg_connection *c, sqlite3_stmt *s, bool restart, bool *opens) {
   msg_program program = {0};
   const char *sql = sqlite3_sql(s);
   if (!sql || !sqlite3_stmt_readonly(s) || sqlite3_stmt_isexplain(s))
     return true;
-  uint64_t hash = hash_of(sql) + restart;
+  uint64_t hash = msg_hash_text(MSG_HASH_INIT, sql) + restart;
   if (c->noisy == hash)
     return true;
   if (msg_program_look(c->db, s, &program) && (program.results <= 1 || !restart) &&

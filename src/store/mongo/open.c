@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/hash.h"
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/mongo/client/cluster.h"
@@ -102,14 +103,6 @@ static char *hosts_of(const mongoc_uri_t *uri) {
   return msg_str_take(&s);
 }
 
-/* FNV-1a. */
-static uint64_t digest(const char *text, uint64_t seed) {
-  uint64_t h = UINT64_C(14695981039346656037) ^ seed;
-  for (; *text; text++)
-    h = (h ^ (unsigned char)*text) * UINT64_C(1099511628211);
-  return h;
-}
-
 int msg_mongo_identify(const char *text, char *out, msg_err *err) {
   mongoc_uri_t *uri;
   msg_mongo_driver_start();
@@ -118,9 +111,9 @@ int msg_mongo_identify(const char *text, char *out, msg_err *err) {
     return rc;
   char *hosts = hosts_of(uri);
   snprintf(out, MSG_MONGO_KEY_MAX, "mongo:%016llx%016llx:%s/%s",
-           (unsigned long long)digest(text, 0),
-           (unsigned long long)digest(text, UINT64_C(0x9e3779b97f4a7c15)), hosts ? hosts : "",
-           mongoc_uri_get_database(uri));
+           (unsigned long long)msg_hash_text(MSG_HASH_INIT, text),
+           (unsigned long long)msg_hash_text(MSG_HASH_INIT ^ UINT64_C(0x9e3779b97f4a7c15), text),
+           hosts ? hosts : "", mongoc_uri_get_database(uri));
   mongoc_uri_destroy(uri);
   if (!hosts)
     return msg_err_nomem(err);

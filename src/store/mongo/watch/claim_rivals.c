@@ -2,17 +2,14 @@
 
 #include <string.h>
 
+#include "base/hash.h"
 #include "base/process.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
 
 /* FNV-1a, and a mix of its high bits. */
 static uint64_t weight(const char *process, const msg_oid *id) {
-  uint64_t h = UINT64_C(14695981039346656037);
-  for (const char *p = process; *p; p++)
-    h = (h ^ (unsigned char)*p) * UINT64_C(1099511628211);
-  for (size_t i = 0; i < sizeof id->b; i++)
-    h = (h ^ id->b[i]) * UINT64_C(1099511628211);
+  uint64_t h = msg_hash_bytes(msg_hash_text(MSG_HASH_INIT, process), id->b, sizeof id->b);
   h = (h ^ h >> 31) * UINT64_C(0x9e3779b97f4a7c15);
   return h ^ h >> 29;
 }
