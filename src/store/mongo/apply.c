@@ -148,7 +148,7 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
 /* The next of a group is called when its head is done, and a first one that came while it went. The
  * sweeper does it too: no failure is worth telling. */
 static void look_after_groups(msg_mongo_session *s, msg_mongo_use *u, const struct applying *a) {
-  msg_mongo_put_groups(s, u, &a->routes, NULL);
+  msg_mongo_put_groups(s, u, &a->routes);
   for (size_t i = 0; i < a->unit->settle_count; i++) {
     for (size_t k = 0; k < a->splits[i].n; k++) {
       const msg_mongo_piece *piece = &a->splits[i].at[k];

@@ -254,12 +254,10 @@ static int groups_at(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_rou
   return rc;
 }
 
-int msg_mongo_put_groups(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r,
-                         msg_err *err) {
+void msg_mongo_put_groups(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < r->n; i++)
-    rc = groups_at(s, u, &r->at[i], err);
-  return rc;
+    rc = groups_at(s, u, &r->at[i], NULL);
 }
 
 static int put_many(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p, msg_err *err) {
@@ -269,7 +267,7 @@ static int put_many(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p
   if (rc == MSG_OK)
     rc = msg_mongo_transact(s, u, "send", msg_mongo_put_work, p, err);
   if (rc == MSG_OK) /* they are sent, whatever comes of this: the sweeper repairs groups too */
-    msg_mongo_put_groups(s, u, p->routes, NULL);
+    msg_mongo_put_groups(s, u, p->routes);
   return rc;
 }
 
