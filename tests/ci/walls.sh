@@ -24,6 +24,7 @@ src/base
 src/model       src/base
 src/store       src/base src/model
 $L/db           $S
+$L/outbox       $S $L/db
 $L/lifecycle    $S $L/db
 $L/membership   $S $L/db $L/lifecycle
 $L/delivery     $S $L/db $L/lifecycle
