@@ -1,0 +1,61 @@
+"""The released extension, built from this repository's history and kept in $MSG_CACHE."""
+
+import fcntl
+import hashlib
+import os
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+import support
+
+COMMIT = "38603b4a9e3b9afd94306db11abb01318d529f96"  # version 0.1.0
+
+
+def cached_path():
+    """A build is valid only for the libmongoc that it was linked against."""
+    from mongod_fetch import cache
+
+    versions = b"".join(
+        subprocess.run(["pkg-config", "--modversion", name], capture_output=True, check=False).stdout
+        for name in ("mongoc2", "libmongoc-1.0")
+    )
+    libraries = hashlib.sha256(versions).hexdigest()[:8]
+    return Path(cache(), f"released-{COMMIT[:7]}-{os.uname().machine}-{libraries}", "msg.so")
+
+
+def sources():
+    """The release as a tar archive. Only a source tree without .git may skip the test."""
+    if not Path(support.SOURCE, ".git").exists():
+        raise unittest.SkipTest("the released extension is built from git history, which is absent")
+    command = ["git", "-C", support.SOURCE, "archive", COMMIT]
+    done = subprocess.run(command, stdout=subprocess.PIPE, check=False)
+    if done.returncode:
+        raise RuntimeError(f"cannot read {COMMIT}; in a shallow clone, run git fetch --unshallow")
+    return done.stdout
+
+
+def extension():
+    """The path of the released msg.so, which is built on first use."""
+    path = cached_path()
+    path.parent.mkdir(exist_ok=True)
+    with path.with_name("lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not path.exists():
+            with tempfile.TemporaryDirectory(dir=path.parent) as folder:
+                subprocess.run(["tar", "-xm"], input=sources(), cwd=folder, check=True)
+                for command in (
+                    ["cmake", "-Bbuild", "-GNinja", "-DMSG_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None"],
+                    ["ninja", "--quiet", "-C", "build", "msg"],
+                ):
+                    subprocess.run(command, cwd=folder, check=True)
+                Path(folder, "build", "msg.so").rename(path)
+    return path
+
+
+def released_worker(case, node=None, options=None):
+    """A process with the released extension on the queue of a support.Case."""
+    with mock.patch.dict(os.environ, MSG_SO=str(extension())):
+        return case.worker(node, options)

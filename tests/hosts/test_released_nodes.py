@@ -1,0 +1,124 @@
+"""Nodes of the released version and of this one work on one queue."""
+# test-labels: slow
+
+import json
+
+import support
+from released.build import released_worker
+
+WAIT_MS = support.PATIENCE_S * 1000
+
+
+def enqueue(node, topic, values, **options):
+    """Sends in a transaction that also writes a row, as an application does."""
+    node.rows("BEGIN IMMEDIATE")
+    node.rows("INSERT INTO log VALUES (?)", topic)
+    sql = "SELECT msg_enqueue(?, value, ?) FROM json_each(?)"
+    rows = node.rows(sql, topic, json.dumps(options), json.dumps(list(values)))
+    node.rows("COMMIT")
+    return [row[0] for row in rows]
+
+
+def claim(node, topic, count=1, wait_ms=WAIT_MS):
+    sql = "SELECT id, token, value, attempts FROM msg_claim(?, ?, 600000, ?)"
+    names = ("id", "token", "value", "attempts")
+    return [dict(zip(names, row, strict=True)) for row in node.rows(sql, topic, count, wait_ms)]
+
+
+def ack(node, jobs):
+    node.rows("BEGIN IMMEDIATE")
+    node.rows("INSERT INTO log VALUES ('ack')")
+    done = node.one("SELECT msg_ack(?)", json.dumps(jobs))
+    node.rows("COMMIT")
+    return done
+
+
+class MixedVersions(support.Case):
+    def test_the_released_node_creates_the_queue(self):
+        self.check_all(released_worker(self, "a"), lambda: self.worker("b"))
+
+    def test_the_new_node_creates_the_queue(self):
+        self.check_all(self.worker("a"), lambda: released_worker(self, "b"))
+
+    def check_all(self, a, start_b):
+        a.rows("PRAGMA journal_mode = wal")
+        a.rows("CREATE TABLE log(topic)")
+        enqueue(a, "first", [1])
+        b = start_b()
+        self.assertEqual(ack(b, claim(b, "first")), 1)
+        for check in (
+            self.values,
+            self.keys_and_groups,
+            self.batch_leases,
+            self.dead_letters,
+            self.broadcasts_and_requests,
+            self.competition,
+        ):
+            with self.subTest(check.__name__):
+                check(a, b)
+
+    def values(self, a, b):
+        options = json.dumps({"map": {"a": [1, None]}, "additional": [2.5], "delay_ms": 1})
+        for value in ("NULL", "9223372036854775807", "0.1 + 0.2", "'ü'", "x'00ff'", "json('[1]')"):
+            a.rows(f"SELECT msg_enqueue('values', {value}, ?)", options)
+            sql = f"SELECT value IS {value}, map, additional FROM msg_claim('values', 1, 600000, ?)"
+            self.assertEqual(b.rows(sql, WAIT_MS), [[1, '{"a":[1,null]}', "[2.5]"]], value)
+
+    def keys_and_groups(self, a, b):
+        [first] = enqueue(a, "fifo", [0], key="k", group="g")
+        self.assertEqual(b.one("""SELECT msg_enqueue('fifo', 9, '{"key":"k"}')"""), first)
+        enqueue(b, "fifo", [1], group="g")
+        enqueue(a, "fifo", [2], group="g")
+        for value, (node, other) in enumerate(((b, a), (a, b), (b, a))):
+            jobs = claim(node, "fifo", 10)
+            self.assertEqual([job["value"] for job in jobs], [value])
+            self.assertEqual(claim(other, "fifo", wait_ms=0), [])
+            self.assertEqual(ack(node, jobs), 1)
+
+    def batch_leases(self, a, b):
+        enqueue(a, "batch", range(80))
+        self.assertEqual(ack(a, claim(a, "batch", 40)), 40)
+        jobs = claim(a, "batch", 40)
+        self.assertEqual(b.one("SELECT count(*) FROM msg_locks WHERE topic = 'batch'"), 40)
+        self.assertEqual(ack(b, jobs[:10]), 10)
+        self.assertEqual(b.one("SELECT msg_extend(?, 1)", json.dumps(jobs[10:11])), 1)
+        again = claim(b, "batch", 80)
+        self.assertEqual([(job["value"], job["attempts"]) for job in again], [(50, 2)])
+        self.assertEqual(ack(a, jobs), 29)
+        self.assertEqual(ack(b, again), 1)
+
+    def dead_letters(self, a, b):
+        [job] = enqueue(a, "poison", [1])
+        for attempts, node in enumerate([a, b] * 10, 1):
+            self.assertEqual(claim(node, "poison")[0]["attempts"], attempts)
+            token = node.one("SELECT token FROM msg_messages WHERE id = ?", job)
+            self.assertEqual((b if node is a else a).one("SELECT msg_release(?, ?)", job, token), 1)
+        self.assertEqual(claim(a, "poison", wait_ms=0), [])
+        self.assertEqual(b.one("SELECT reason FROM msg_messages WHERE id = ?", job), "max_attempts")
+        self.assertEqual(b.one("SELECT msg_redrive('poison')"), 1)
+        self.assertEqual(claim(a, "poison")[0]["attempts"], 1)
+
+    def broadcasts_and_requests(self, a, b):
+        b.rows("SELECT msg_listen('ask')")
+        for number, options in enumerate(("{}", '{"recipient":"b"}')):
+            a.start("SELECT msg_request('ask', ?, ?, ?)", number, WAIT_MS, options)
+            b.rows("SELECT msg_reply(id, value + 10) FROM msg_await('ask', ?, 1)", WAIT_MS)
+            self.assertEqual(a.result(), [[number + 10]])
+        self.assertEqual(b.rows("SELECT id FROM msg_await('ask', 0)"), [])
+
+    def competition(self, a, b):
+        sent = enqueue(a, "race", range(100)) + enqueue(b, "race", range(100))
+        done = []
+
+        def claim_at_once():
+            for node in (a, b):
+                node.start("SELECT id, msg_ack(id, token) FROM msg_claim('race', 7)")
+            done.extend(a.result() + b.result())
+            return len(done) >= len(sent)
+
+        support.until(claim_at_once, 120)
+        self.assertCountEqual(done, [[job, 1] for job in sent])
+
+
+if __name__ == "__main__":
+    support.main()
