@@ -81,6 +81,70 @@ static int check_escapes(msg_connection *c, const msg_value *text, const char *w
   return rc;
 }
 
+/* --- encodings ----------------------------------------------------------------------------- */
+
+#define JSONB_SINCE 3045000
+
+static bool has_prefix(const msg_value *v, const char *prefix) {
+  return v->n >= strlen(prefix) && memcmp(v->p, prefix, strlen(prefix)) == 0;
+}
+
+/* The low four bits of JSONB's first byte are 11 for an array and 12 for an object. The characters
+ * '[' and '{' also end in 11: as JSONB they announce arrays of five and seven bytes. */
+static bool is_jsonb(const msg_value *blob) {
+  if (has_prefix(blob, "["))
+    return blob->n == 6 && !memchr(blob->p, ']', blob->n);
+  if (has_prefix(blob, "{"))
+    return blob->n == 8 && !memchr(blob->p, '}', blob->n);
+  return blob->n > 0 && ((blob->p[0] & 15) == 11 || (blob->p[0] & 15) == 12);
+}
+
+static int decode_binary(msg_connection *c, const msg_value *blob, bool utf16, const char *what,
+                         msg_value *out, msg_err *err) {
+  sqlite3_stmt *stmt;
+  msg_value text;
+  if (!utf16 && sqlite3_libversion_number() < JSONB_SINCE)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s: the blob is not JSON text, and JSONB needs SQLite 3.45: give JSON text",
+                       what);
+  int rc = msg_nested_take(c, MSG_NESTED_JSON, &stmt, err);
+  if (rc != MSG_OK)
+    return rc;
+  int step = utf16 ? sqlite3_bind_text16(stmt, 1, blob->p, (int)blob->n, SQLITE_TRANSIENT)
+                   : sqlite3_bind_blob64(stmt, 1, blob->p, blob->n, SQLITE_STATIC);
+  if (step == SQLITE_OK)
+    step = sqlite3_step(stmt);
+  if (step == SQLITE_ROW) {
+    rc = msg_value_read(sqlite3_column_value(stmt, 0), &text, err);
+    if (rc == MSG_OK && msg_value_copy(out, &text) != MSG_OK)
+      rc = msg_err_nomem(err);
+  } else if (step == SQLITE_ERROR) {
+    rc = msg_err_set(err, MSG_INVALID,
+                     "%s: the blob is not well-formed JSON: make it with json_object()", what);
+  } else {
+    rc = msg_nested_fail(stmt, step, what, err);
+  }
+  msg_nested_give(c, stmt);
+  return rc;
+}
+
+int msg_json_decode(msg_connection *c, const msg_value *in, const char *what, msg_value *out,
+                    msg_err *err) {
+  bool utf16 = has_prefix(in, "\xFF\xFE") || has_prefix(in, "\xFE\xFF");
+  msg_value text = {.type = MSG_TEXT, .p = in->p, .n = in->n};
+  if (has_prefix(in, "\xEF\xBB\xBF")) {
+    text.p += 3;
+    text.n -= 3;
+  }
+  *out = text;
+  if (in->type == MSG_TEXT)
+    return MSG_OK;
+  if (utf16 || is_jsonb(in))
+    return decode_binary(c, in, utf16, what, out, err);
+  /* The copy adds the terminating NUL that a blob lacks. */
+  return msg_value_copy(out, &text) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+}
+
 /* --- members ------------------------------------------------------------------------------- */
 
 /* One row of json_each: columns type, value. */
@@ -133,14 +197,24 @@ static int each(msg_connection *c, const msg_value *text, const char *what, bool
   return rc;
 }
 
+static int each_decoded(msg_connection *c, const msg_value *json, const char *what, bool object,
+                        msg_json_fn fn, void *arg, msg_err *err) {
+  msg_value text;
+  int rc = msg_json_decode(c, json, what, &text, err);
+  if (rc == MSG_OK)
+    rc = each(c, &text, what, object, fn, arg, err);
+  msg_value_clear(&text);
+  return rc;
+}
+
 int msg_json_object(msg_connection *c, const msg_value *text, const char *what, msg_json_fn fn,
                     void *arg, msg_err *err) {
-  return each(c, text, what, true, fn, arg, err);
+  return each_decoded(c, text, what, true, fn, arg, err);
 }
 
 int msg_json_array(msg_connection *c, const msg_value *text, const char *what, msg_json_fn fn,
                    void *arg, msg_err *err) {
-  return each(c, text, what, false, fn, arg, err);
+  return each_decoded(c, text, what, false, fn, arg, err);
 }
 
 /* Text of an argument that holds a JSON object. *given false: SQL NULL. */
@@ -150,10 +224,19 @@ static int object_argument(sqlite3_value *json, const char *what, msg_value *out
   if (rc != MSG_OK)
     return rc;
   *given = out->type != MSG_NULL;
-  if (out->type == MSG_TEXT || out->type == MSG_NULL)
+  if (out->type == MSG_TEXT || out->type == MSG_BLOB || out->type == MSG_NULL)
     return MSG_OK;
   return msg_err_set(err, MSG_INVALID, "%s are %s: give a JSON object as text", what,
                      msg_type_name(out->type));
+}
+
+int msg_json_options(msg_connection *c, sqlite3_value *json, msg_json_fn fn, void *arg,
+                     msg_err *err) {
+  msg_value text;
+  bool given;
+  int rc = object_argument(json, "options", &text, &given, err);
+  return rc == MSG_OK && given && text.n > 0 ? msg_json_object(c, &text, "options", fn, arg, err)
+                                             : rc;
 }
 
 /* --- options of a send --------------------------------------------------------------------- */
@@ -184,11 +267,7 @@ static int read_option(void *arg, const char *key, const msg_value *v, bool is_b
 int msg_options_read(msg_connection *c, sqlite3_value *json, enum msg_verb verb, msg_options *o,
                      msg_err *err) {
   struct options_reader r = {c, o, verb, NULL};
-  msg_value text;
-  bool given;
-  int rc = object_argument(json, "options", &text, &given, err);
-  if (rc == MSG_OK && given)
-    rc = msg_json_object(c, &text, "options", read_option, &r, err);
+  int rc = msg_json_options(c, json, read_option, &r, err);
   return rc == MSG_OK ? msg_options_finish(o, verb, err) : rc;
 }
 
@@ -213,6 +292,9 @@ static int note_given(struct settings_reader *r, const char *key, msg_err *err) 
 static int read_setting(void *arg, const char *key, const msg_value *v, bool is_bool,
                         msg_err *err) {
   struct settings_reader *r = arg;
+  msg_value current;
+  if (v->type == MSG_NULL && msg_settings_get(r->s, key, &current))
+    return MSG_OK;
   int rc = msg_settings_set(r->s, key, v, is_bool, false, err);
   return rc == MSG_OK ? note_given(r, key, err) : rc;
 }

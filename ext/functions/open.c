@@ -98,11 +98,7 @@ int msg_run_close(msg_invocation *in, msg_err *err) {
 
 static int configure(msg_invocation *in, msg_opened *o, const char *key, msg_err *err) {
   msg_value v;
-  int64_t whole;
   int rc = msg_in_value(in, 1, &v, err);
-  if (rc == MSG_OK && v.type == MSG_REAL &&
-      msg_in_int(in, 1, "value", INT64_MIN, INT64_MAX, &whole, NULL) == MSG_OK)
-    v = msg_value_int(whole);
   return rc == MSG_OK ? msg_node_configure(o->node, key, &v, false, err) : rc;
 }
 

@@ -5,6 +5,7 @@
 #include "base/str.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
+#include "model/coerce.h"
 
 /* --- msg_listen, msg_unlisten -------------------------------------------------------------- */
 
@@ -19,11 +20,15 @@ static int read_listen_option(void *arg, const char *key, const msg_value *v, bo
   static const char *const KNOWN[] = {"catch_up", "node"};
   struct listen_options *o = arg;
   (void)is_bool;
+  if (msg_coerce_is_unset(v) && (strcmp(key, "catch_up") == 0 || strcmp(key, "node") == 0))
+    return MSG_OK;
   if (strcmp(key, "catch_up") == 0) {
-    if (v->type != MSG_INT || (v->i != 0 && v->i != 1))
+    msg_value flag = *v;
+    msg_coerce_bool(&flag);
+    if (flag.type != MSG_INT || (flag.i != 0 && flag.i != 1))
       return msg_err_set(err, MSG_INVALID, "option 'catch_up' takes true or false, not %s",
                          v->json ? "JSON" : msg_type_name(v->type));
-    o->catch_up = v->i != 0;
+    o->catch_up = flag.i != 0;
     o->catch_up_given = true;
     return MSG_OK;
   }
@@ -42,14 +47,7 @@ static int read_listen_option(void *arg, const char *key, const msg_value *v, bo
 }
 
 static int read_listen_options(msg_invocation *in, struct listen_options *o, msg_err *err) {
-  const char *text;
-  if (!msg_in_has(in, 1))
-    return MSG_OK;
-  int rc = msg_in_text(in, 1, "options", &text, err);
-  if (rc != MSG_OK)
-    return rc;
-  msg_value json = msg_value_text(text);
-  return msg_json_object(in->c, &json, "options", read_listen_option, o, err);
+  return in->argc > 1 ? msg_json_options(in->c, in->argv[1], read_listen_option, o, err) : MSG_OK;
 }
 
 static int listen(msg_invocation *in, const char *pattern, const struct listen_options *options,

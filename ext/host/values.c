@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/str.h"
+#include "model/coerce.h"
 
 #define JSON_SUBTYPE 'J' /* 74: SQLite's own mark */
 
@@ -99,27 +100,23 @@ int msg_arg_text(sqlite3_value *v, const char *what, const char **out, msg_err *
   return MSG_OK;
 }
 
-/* 2^63 is no int64, and neither is NaN. */
-static bool is_whole(double r) {
-  return r >= -9223372036854775808.0 && r < 9223372036854775808.0 && (double)(int64_t)r == r;
-}
-
 int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int64_t *out,
                 msg_err *err) {
   msg_value value;
   int rc = msg_value_read(v, &value, err);
   if (rc != MSG_OK)
     return rc;
-  if (value.type == MSG_REAL && is_whole(value.r))
-    value = msg_value_int((int64_t)value.r);
+  msg_coerce_int(what, &value);
   if (value.type != MSG_INT)
-    return msg_err_set(err, MSG_INVALID, "%s is %s: give it an integer", what,
-                       msg_type_name(value.type));
+    return msg_err_set(err, MSG_INVALID, "%s is %s: give it an integer%s", what,
+                       msg_type_name(value.type), msg_coerce_hint(what, &value));
   if (value.i < lo || value.i > hi)
     return msg_err_set(err, MSG_INVALID, "%s is %" PRId64 ": give it %" PRId64 " to %" PRId64, what,
                        value.i, lo, hi);
-  *out = value.i;
-  return MSG_OK;
+  rc = msg_coerce_check_unit(what, value.i, err);
+  if (rc == MSG_OK)
+    *out = value.i;
+  return rc;
 }
 
 int msg_arg_oid(sqlite3_value *v, const char *what, msg_oid *out, msg_err *err) {

@@ -23,7 +23,7 @@ void msg_result_oid(sqlite3_context *ctx, const msg_oid *id);
  * MSG_NOMEM. */
 /** Text without NUL; SQL NULL and other types are refused. Borrowed from v. */
 int msg_arg_text(sqlite3_value *v, const char *what, const char **out, msg_err *err);
-/** An integer, or a real without fraction: JavaScript hosts bind no others. */
+/** An integer, or what msg_coerce_int converts to one; `what` must end in the name. */
 int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int64_t *out,
                 msg_err *err);
 /** 24 hex digits. */
@@ -44,7 +44,16 @@ int msg_json_object(msg_connection *c, const msg_value *text, const char *what, 
 int msg_json_array(msg_connection *c, const msg_value *text, const char *what, msg_json_fn fn,
                    void *arg, msg_err *err);
 
-/** Options object (JSON text or SQL NULL) into *o, which is initialised, and finish it. */
+/** The JSON text in a text or blob: without a byte order mark, converted from UTF-16 if the mark
+ *  says so, and from JSONB where the host's SQLite reads it. The text may be malformed.
+ *  Owns:   *out is the caller's (msg_value_clear), also after a failure; it may borrow `in`. */
+int msg_json_decode(msg_connection *c, const msg_value *in, const char *what, msg_value *out,
+                    msg_err *err);
+/** Every member of an options argument, which is decoded first. NULL and empty values have none. */
+int msg_json_options(msg_connection *c, sqlite3_value *json, msg_json_fn fn, void *arg,
+                     msg_err *err);
+
+/** Options object (JSON or SQL NULL) into *o, which is initialised, and finish it. */
 int msg_options_read(msg_connection *c, sqlite3_value *json, enum msg_verb verb, msg_options *o,
                      msg_err *err);
 /** Settings object (JSON text or SQL NULL) onto *s. */

@@ -1,13 +1,12 @@
 #include "ext/vtab/insert.h"
 
-#include <math.h>
-
 #include "base/mem.h"
 #include "base/str.h"
 #include "ext/host/nested.h"
 #include "ext/host/values.h"
 #include "ext/vtab/marks.h"
 #include "ext/vtab/tables.h"
+#include "model/coerce.h"
 #include "model/topic.h"
 
 /* --- sending ------------------------------------------------------------------------------- */
@@ -80,14 +79,9 @@ static bool is_null(sqlite3_value *v) {
   return sqlite3_value_type(v) == SQLITE_NULL;
 }
 
-/* A virtual table gets values as they were written; an ordinary INTEGER column would have made
- * numbers of these. */
-static int int_value(sqlite3_value *v, msg_value *out, msg_err *err) {
-  sqlite3_value_numeric_type(v);
-  int rc = msg_value_read(v, out, err);
-  if (rc == MSG_OK && out->type == MSG_REAL && floor(out->r) == out->r && fabs(out->r) < 9e15)
-    *out = msg_value_int((int64_t)out->r);
-  return rc;
+/* NULL, or an empty CSV cell. */
+static bool is_unset(sqlite3_value *v) {
+  return is_null(v) || (sqlite3_value_type(v) == SQLITE_TEXT && sqlite3_value_bytes(v) == 0);
 }
 
 static int malformed(sqlite3_stmt *json, const char *column, int sqlite_rc, const char *text,
@@ -103,29 +97,34 @@ static int malformed(sqlite3_stmt *json, const char *column, int sqlite_rc, cons
 /* In SQLite's own spelling, which is strict JSON whatever its newer functions read. */
 static int set_json(msg_connection *c, msg_options *o, const struct column *col, sqlite3_value *v,
                     msg_err *err) {
-  msg_value value;
+  msg_value value, text;
   sqlite3_stmt *json;
   int rc = msg_value_read(v, &value, err);
   if (rc != MSG_OK)
     return rc;
-  if (value.type != MSG_TEXT)
+  if (value.type != MSG_TEXT && value.type != MSG_BLOB)
     return msg_options_set(o, MSG_VERB_SEND, col->key, &value, false, err);
   char what[64];
   sqlite3_snprintf((int)sizeof what, what, "column %s", col->key);
-  rc = msg_json_whole(&value, what, err);
+  rc = msg_json_decode(c, &value, what, &text, err);
+  if (rc == MSG_OK)
+    rc = msg_json_whole(&text, what, err);
   if (rc == MSG_OK)
     rc = msg_nested_take(c, MSG_NESTED_JSON, &json, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK) {
+    msg_value_clear(&text);
     return rc;
-  int step = sqlite3_bind_text64(json, 1, value.p, value.n, SQLITE_STATIC, SQLITE_UTF8);
+  }
+  int step = sqlite3_bind_text64(json, 1, text.p, text.n, SQLITE_STATIC, SQLITE_UTF8);
   if (step == SQLITE_OK)
     step = sqlite3_step(json);
   rc = step == SQLITE_ROW ? msg_value_read(sqlite3_column_value(json, 0), &value, err)
-                          : malformed(json, col->key, step, value.p, err);
+                          : malformed(json, col->key, step, text.p, err);
   value.json = true;
   if (rc == MSG_OK)
     rc = msg_options_set(o, MSG_VERB_SEND, col->key, &value, false, err);
   msg_nested_give(c, json);
+  msg_value_clear(&text);
   return rc;
 }
 
@@ -138,7 +137,7 @@ static int add_recipient(void *arg, const char *key, const msg_value *v, bool is
 static int set_recipients(msg_connection *c, msg_options *o, sqlite3_value *v, msg_err *err) {
   msg_value array;
   int rc = msg_value_read(v, &array, err);
-  if (rc == MSG_OK && array.type != MSG_TEXT)
+  if (rc == MSG_OK && array.type != MSG_TEXT && array.type != MSG_BLOB)
     rc = msg_err_set(err, MSG_INVALID, "column recipients is %s: give a JSON array of sender ids",
                      msg_type_name(array.type));
   if (rc == MSG_OK)
@@ -153,7 +152,16 @@ static int set_column(msg_connection *c, msg_options *o, const struct column *co
   switch (col->kind) {
   case KIND_RECIPIENTS: return set_recipients(c, o, v, err);
   case KIND_JSON: return set_json(c, o, col, v, err);
-  case KIND_INT: rc = int_value(v, &value, err); break;
+  case KIND_INT:
+    rc = msg_value_read(v, &value, err);
+    if (rc == MSG_OK)
+      msg_coerce_int(col->key, &value);
+    /* The fields also take whatever an ordinary INTEGER column would, such as '1e3'. */
+    if (rc == MSG_OK && value.type == MSG_TEXT && col->field < MSG_FIELD_COUNT) {
+      sqlite3_value_numeric_type(v);
+      rc = msg_value_read(v, &value, err);
+    }
+    break;
   default:
     rc = msg_value_read(v, &value, err);
     value.json = false; /* the result of a JSON function is text too */
@@ -326,7 +334,7 @@ static int check_read_only(sqlite3_value **fields, msg_err *err) {
 
 static int read_delete_at(sqlite3_value *v, int64_t *out, msg_err *err) {
   *out = MSG_NEVER;
-  if (is_null(v))
+  if (is_unset(v))
     return MSG_OK;
   sqlite3_value_numeric_type(v);
   return msg_arg_int(v, "column delete_at", 1, MSG_TIME_MAX_MS, out, err);
@@ -343,6 +351,13 @@ static bool is_idle(int f, sqlite3_value **fields) {
   return f == MSG_FIELD_TTL && is_zero(fields[f]) && is_zero(fields[MSG_FIELD_TIMING_OUT]);
 }
 
+/* A copy keeps its stored delivery time, even one that looks like seconds. */
+static bool is_copied_time(sqlite3_value **fields) {
+  sqlite3_value *v = fields[MSG_FIELD_DELIVER_AT];
+  return !is_null(fields[MSG_FIELD_TIMESTAMP]) && sqlite3_value_type(v) == SQLITE_INTEGER &&
+         msg_coerce_check_unit("deliver_at", sqlite3_value_int64(v), NULL) != MSG_OK;
+}
+
 /* The row's own columns, checked among themselves, then laid over what the options say. */
 static int set_columns(msg_connection *c, enum msg_verb verb, msg_options *o,
                        sqlite3_value **fields, msg_err *err) {
@@ -351,9 +366,12 @@ static int set_columns(msg_connection *c, enum msg_verb verb, msg_options *o,
   msg_options_init(&row);
   for (size_t i = 0; rc == MSG_OK && i < sizeof COLUMNS / sizeof COLUMNS[0]; i++) {
     int f = COLUMNS[i].field;
-    if (is_null(fields[f]) || is_idle(f, fields))
+    if ((f == MSG_FIELD_MSG ? is_null(fields[f]) : is_unset(fields[f])) || is_idle(f, fields))
       continue;
-    rc = set_column(c, &row, &COLUMNS[i], fields[f], err);
+    if (f == MSG_FIELD_DELIVER_AT && is_copied_time(fields))
+      row.m.deliver_at_ms = sqlite3_value_int64(fields[f]);
+    else
+      rc = set_column(c, &row, &COLUMNS[i], fields[f], err);
     if (rc == MSG_OK)
       take_field(o, &row, f);
   }

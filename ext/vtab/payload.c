@@ -34,7 +34,10 @@ int msg_payload_reader(sqlite3 *db, const msg_queue_def *def, sqlite3_stmt **out
     sqlite3_str_appendf(
         sql, " CASE json_type(?1, '$.\"%q\"') WHEN 'real' THEN ?1 -> '$.\"%q\"' END", name, name);
   }
-  sqlite3_str_appendall(sql, " WHERE json_valid(?1)");
+  /* Unlike json_valid, json_error_position (3.42) accepts JSON5, and from 3.45 also JSONB. */
+  sqlite3_str_appendall(sql, sqlite3_libversion_number() >= 3042000
+                                 ? " WHERE json_error_position(?1) = 0"
+                                 : " WHERE json_valid(?1)");
   return prepare(db, sql, out, err);
 }
 

@@ -185,7 +185,7 @@ static int load(queue_cursor *c, msg_err *err) {
   const msg_value *value = &c->browse.m.value;
   if (c->loaded || c->empty)
     return MSG_OK;
-  if (value->type != MSG_TEXT) {
+  if (value->type != MSG_TEXT && value->type != MSG_BLOB) {
     c->empty = true;
     return MSG_OK;
   }
@@ -194,7 +194,9 @@ static int load(queue_cursor *c, msg_err *err) {
                : msg_payload_reader(msg_connection_db(t->browse.table.c), &t->def, &c->read, err);
   if (rc != MSG_OK)
     return rc;
-  int step = sqlite3_bind_text64(c->read, 1, value->p, value->n, SQLITE_STATIC, SQLITE_UTF8);
+  int step = value->type == MSG_BLOB
+                 ? sqlite3_bind_blob64(c->read, 1, value->p, value->n, SQLITE_STATIC)
+                 : sqlite3_bind_text64(c->read, 1, value->p, value->n, SQLITE_STATIC, SQLITE_UTF8);
   if (step == SQLITE_OK)
     step = sqlite3_step(c->read);
   c->loaded = step == SQLITE_ROW;

@@ -6,6 +6,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "model/coerce.h"
 #include "model/topic.h"
 
 /* msg_options_set goes in four steps: find the key among those of the verb, check the value by
@@ -163,7 +164,7 @@ static const char *got(const msg_value *v, bool is_bool) {
 
 static int wrong_type(const struct key *k, const msg_value *v, bool is_bool, msg_err *err) {
   return msg_err_set(err, MSG_INVALID, "option '%s' takes %s, not %s%s", k->name, takes(k),
-                     got(v, is_bool), v->type == MSG_NULL ? ": leave it out for the default" : "");
+                     got(v, is_bool), msg_coerce_hint(k->name, v));
 }
 
 /* Every text we keep is a C string, and goes into BSON. */
@@ -179,7 +180,7 @@ static int check_utf8(const struct key *k, const msg_value *v, msg_err *err) {
 
 static int check_int(const struct key *k, int64_t i, msg_err *err) {
   if (i >= k->lo && i <= k->hi)
-    return MSG_OK;
+    return msg_coerce_check_unit(k->name, i, err);
   return msg_err_set(err, MSG_INVALID,
                      "option '%s' is %" PRId64 ": give it %" PRId64 " to %" PRId64, k->name, i,
                      k->lo, k->hi);
@@ -354,11 +355,21 @@ int msg_options_set(msg_options *o, enum msg_verb verb, const char *key, const m
                     bool is_bool, msg_err *err) {
   enum key_id id;
   int rc = find_key(verb, key, &id, err);
+  /* Empty text is a value only of msg. */
+  if (rc != MSG_OK || (id == KEY_MSG ? v->type == MSG_NULL : msg_coerce_is_unset(v)))
+    return rc;
+  char digits[MSG_DIGITS_SIZE];
+  msg_value value = *v;
+  if (KEYS[id].kind == KIND_INT)
+    msg_coerce_int(key, &value);
+  else if (KEYS[id].kind == KIND_BOOL)
+    msg_coerce_bool(&value);
+  else if ((id == KEY_KEY || id == KEY_GROUP) && !is_bool)
+    msg_coerce_text(&value, digits);
+  rc = check_value(id, &value, is_bool, err);
   if (rc == MSG_OK)
-    rc = check_value(id, v, is_bool, err);
-  if (rc == MSG_OK)
-    rc = check_against(o, verb, id, v, err);
-  return rc == MSG_OK ? apply(o, id, v, err) : rc;
+    rc = check_against(o, verb, id, &value, err);
+  return rc == MSG_OK ? apply(o, id, &value, err) : rc;
 }
 
 /* Also checks that it is the only one, and the only way recipients are given. */

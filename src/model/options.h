@@ -26,14 +26,15 @@ enum msg_verb { MSG_VERB_SEND, MSG_VERB_ENQUEUE, MSG_VERB_REQUEST, MSG_VERB_REPL
 void msg_options_init(msg_options *o);
 void msg_options_clear(msg_options *o);
 /** Set one key. Booleans come as MSG_INT 0/1 with `is_bool`; 0 and 1 themselves do too.
+ *  Values are converted as model/coerce.h describes.
  *  Every verb:    priority (int32), ttl_ms (1 to 100 years), timing_out, msg (text), map (JSON
  *                 object text, value.json true), additional (JSON array text, value.json true),
  *                 delete_after_processing, delete_after_processing_ms (0..2147483647),
  *                 id (24 hex digits, to choose the message's id), node (text).
  *  Not reply:     exclusive (not false in enqueue), recipient (text), recipients (array of text, by
  *                 msg_options_add), group (text).
- *  Send, enqueue: delay_ms (0 to 100 years), deliver_at (ms since the epoch, to the year 9999; no
- *                 ISO 8601 text), key (text), in_answer_to (24 hex digits).
+ *  Send, enqueue: delay_ms (0 to 100 years), deliver_at (ms since the epoch, to the year 9999),
+ *                 key (text), in_answer_to (24 hex digits).
  *  Request:       answers (1..2147483647).
  *  Errors: MSG_INVALID: unknown key (names the nearest known one), key of another verb, given
  *          twice, wrong type, out of range, contradiction (delay_ms and deliver_at; recipient and

@@ -7,6 +7,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "model/coerce.h"
 #include "model/options.h"
 #include "model/topic.h"
 
@@ -238,9 +239,9 @@ static int wrong_type(size_t i, const msg_value *v, bool is_bool, msg_err *err) 
       [KIND_BOOL] = "true or false",
       [KIND_AUTO] = "true, false or 'auto'",
   };
-  return msg_err_set(err, MSG_INVALID, "setting '%s' takes %s, not %s (default %s)", INFO[i].name,
+  return msg_err_set(err, MSG_INVALID, "setting '%s' takes %s, not %s (default %s)%s", INFO[i].name,
                      TAKES[RULES[i].kind], is_bool ? "boolean" : msg_type_name(v->type),
-                     INFO[i].dflt);
+                     INFO[i].dflt, msg_coerce_hint(INFO[i].name, v));
 }
 
 static int set_int(msg_settings *s, size_t i, const msg_value *v, bool is_bool, msg_err *err) {
@@ -323,6 +324,12 @@ int msg_settings_set(msg_settings *s, const char *name, const msg_value *v, bool
     return msg_err_set(err, MSG_MISUSE,
                        "setting '%s' is fixed while the node is open: give it to msg_open",
                        INFO[i].name);
+  msg_value value = *v;
+  if (RULES[i].kind == KIND_INT)
+    msg_coerce_int(name, &value);
+  else if (!is_text(RULES[i].kind))
+    msg_coerce_bool(&value);
+  v = &value;
   switch (RULES[i].kind) {
   case KIND_INT: return set_int(s, i, v, is_bool, err);
   case KIND_TEXT:

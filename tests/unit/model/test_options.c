@@ -80,6 +80,11 @@ static void bad_finish(enum msg_verb verb, const char *why) {
   assert_string_equal(err.text, why);
 }
 
+static void unset(const char *key, struct given value) {
+  good(SEND, key, value);
+  assert_int_equal(o.given, 0);
+}
+
 static void nothing_given(void **state) {
   (void)state;
   assert_false(o.has_exclusive || o.has_priority || o.has_ttl || o.has_timing_out || o.has_delay ||
@@ -115,10 +120,9 @@ static void exclusive(void **state) {
       "msg_enqueue, msg_request");
   bad(SEND, "exclusive", INT(2), "option 'exclusive' takes true or false, not integer");
   bad(SEND, "exclusive", INT(-1), "option 'exclusive' takes true or false, not integer");
-  bad(SEND, "exclusive", TEXT("true"), "option 'exclusive' takes true or false, not text");
-  bad(SEND, "exclusive", REAL(1), "option 'exclusive' takes true or false, not real");
-  bad(SEND, "exclusive", NOTHING,
-      "option 'exclusive' takes true or false, not null: leave it out for the default");
+  bad(SEND, "exclusive", TEXT("maybe"), "option 'exclusive' takes true or false, not text");
+  bad(SEND, "exclusive", REAL(1.5), "option 'exclusive' takes true or false, not real");
+  unset("exclusive", NOTHING);
 }
 
 static void priority(void **state) {
@@ -134,7 +138,7 @@ static void priority(void **state) {
   bad(SEND, "priority", INT(INT64_C(-2147483649)),
       "option 'priority' is -2147483649: give it -2147483648 to 2147483647");
   bad(SEND, "priority", TEXT("high"), "option 'priority' takes an integer, not text");
-  bad(SEND, "priority", REAL(1), "option 'priority' takes an integer, not real");
+  bad(SEND, "priority", REAL(1.5), "option 'priority' takes an integer, not real");
   bad(SEND, "priority", BOOL(1), "option 'priority' takes an integer, not boolean");
   bad(SEND, "priority", BLOB, "option 'priority' takes an integer, not blob");
   bad(SEND, "priority", JSON("[1]"), "option 'priority' takes an integer, not a JSON array");
@@ -176,8 +180,9 @@ static void delivery_time(void **state) {
   teardown(NULL);
   bad(SEND, "delay_ms", INT(-1), "option 'delay_ms' is -1: give it 0 to 3153600000000");
   bad(SEND, "deliver_at", INT(-1), "option 'deliver_at' is -1: give it 0 to 253402300799999");
-  bad(SEND, "deliver_at", TEXT("2026-01-01T00:00:00Z"),
-      "option 'deliver_at' takes an integer (ms since 1970, UTC), not text");
+  bad(SEND, "deliver_at", TEXT("tomorrow"),
+      "option 'deliver_at' takes an integer (ms since 1970, UTC), not text; as text, write a time "
+      "like '2030-01-31 08:00:00' or '2030-01-31T09:00+01:00'");
   bad(REQUEST, "delay_ms", INT(1),
       "option 'delay_ms' is not for msg_request: use it with msg_send, msg_enqueue");
   bad(REPLY, "deliver_at", INT(1),
@@ -193,7 +198,7 @@ static void one_recipient(void **state) {
           "options 'recipient' and 'recipients' contradict each other: give one");
   bad(SEND, "recipient", TEXT("n2"), "option 'recipient' is given twice: keep one");
   teardown(NULL);
-  bad(SEND, "recipient", TEXT(""), "option 'recipient': empty sender id: give it 1 to 128 bytes");
+  unset("recipient", TEXT(""));
   bad(SEND, "recipient", TEXT("self"),
       "option 'recipient': sender id 'self' is reserved by Morphium: choose another name");
   bad(SEND, "recipient", INT(1), "option 'recipient' takes text, not integer");
@@ -261,10 +266,10 @@ static void key_and_group(void **state) {
   finishes(ENQUEUE);
   assert_true(o.m.exclusive);
   teardown(NULL);
-  bad(SEND, "key", TEXT(""), "empty key: give it 1 to 512 bytes");
-  bad(SEND, "group", TEXT(""), "empty group: give it 1 to 512 bytes");
-  bad(SEND, "key", INT(7), "option 'key' takes text, not integer");
-  bad(SEND, "key", NOTHING, "option 'key' takes text, not null: leave it out for the default");
+  unset("key", TEXT(""));
+  unset("group", TEXT(""));
+  bad(SEND, "key", BOOL(1), "option 'key' takes text, not boolean");
+  unset("key", NOTHING);
   bad(REQUEST, "key", TEXT("a"),
       "option 'key' is not for msg_request: use it with msg_send, msg_enqueue");
   bad(REPLY, "group", TEXT("a"),
@@ -303,8 +308,7 @@ static void json(void **state) {
   bad(SEND, "map", TEXT("{}"), "option 'map' takes a JSON object, not text");
   bad(SEND, "map", JSON("1"), "option 'map' takes a JSON object, not JSON");
   bad(SEND, "map", INT(1), "option 'map' takes a JSON object, not integer");
-  bad(SEND, "map", NOTHING,
-      "option 'map' takes a JSON object, not null: leave it out for the default");
+  unset("map", NOTHING);
   bad(SEND, "additional", JSON("{}"), "option 'additional' takes a JSON array, not a JSON object");
   bad(SEND, "additional", TEXT("[]"), "option 'additional' takes a JSON array, not text");
 }

@@ -175,8 +175,10 @@ static void numbers(void **state) {
              BOUNDS[i].unit);
     bad(name, INT(hi + 1), why);
   }
-  bad("lease_ms", TEXT("30 s"), "setting 'lease_ms' takes an integer, not text (default 30000)");
-  bad("lease_ms", REAL(1), "setting 'lease_ms' takes an integer, not real (default 30000)");
+  bad("lease_ms", TEXT("30 x"),
+      "setting 'lease_ms' takes an integer, not text (default 30000); as text, write a duration "
+      "like '500ms', '5s', '10m', '2h' or '7d'");
+  bad("lease_ms", REAL(1.5), "setting 'lease_ms' takes an integer, not real (default 30000)");
   bad("lease_ms", BOOL(1), "setting 'lease_ms' takes an integer, not boolean (default 30000)");
   bad("lease_ms", NOTHING, "setting 'lease_ms' takes an integer, not null (default 30000)");
 }

@@ -1,0 +1,31 @@
+/* coerce.h - reads numbers, durations, times and booleans as people and drivers write them.
+ * Options, settings, function arguments and columns all use these conversions. */
+#ifndef MSG_MODEL_COERCE_H
+#define MSG_MODEL_COERCE_H
+
+#include "model/value.h"
+
+/** Convert the borrowed *v in place to an integer, if it is a whole real or text that spells one.
+ *  The end of `name` says what else the text may be:
+ *    "_ms", "ttl"        a duration such as '5s', '1.5h' or '1h30m';
+ *    "_at", "timestamp"  an ISO 8601 time, which is in UTC unless it has an offset.
+ *  Any other value stays as it is, for the caller to refuse. */
+void msg_coerce_int(const char *name, msg_value *v);
+
+/** What to append to the error about a value that msg_coerce_int did not convert; may be "". */
+const char *msg_coerce_hint(const char *name, const msg_value *v);
+
+/** Errors: MSG_INVALID if `name` ends in "deliver_at" and `number` is a Unix time in seconds. */
+int msg_coerce_check_unit(const char *name, int64_t number, msg_err *err);
+
+/** As msg_coerce_int for a plain number; 'true' and 'false' in any case become 1 and 0. */
+void msg_coerce_bool(msg_value *v);
+
+enum { MSG_DIGITS_SIZE = sizeof "-9223372036854775808" };
+/** Convert a whole number in place to its text, which is stored in `digits`. */
+void msg_coerce_text(msg_value *v, char digits[MSG_DIGITS_SIZE]);
+
+/** Whether the value is NULL or empty text, which is how an empty CSV cell arrives. */
+bool msg_coerce_is_unset(const msg_value *v);
+
+#endif
