@@ -206,7 +206,7 @@ const char *contract_await(contract *k, const char *node, const char *pattern, s
 
 const char *contract_claimed(contract *k, const char *node, const char *pattern, size_t n) {
   msg_list list = MSG_LIST_INIT;
-  contract_claim(k, k->s, node, pattern, n, 30000, &list);
+  contract_claim(k, k->s, node, pattern, n, 300000, &list);
   const char *texts = contract_texts(&list);
   msg_list_clear(&list);
   return texts;

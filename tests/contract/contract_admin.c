@@ -43,7 +43,7 @@ static void update_of_priority(void **state) {
   contract_listen(k, "n", "b", false);
   PUT(.topic = "t", .text = "1", .exclusive = true);
   msg_oid ready = PUT(.topic = "t", .text = "2", .exclusive = true);
-  msg_oid mortal = PUT(.topic = "t", .text = "3", .exclusive = true, .ttl_ms = 90000);
+  msg_oid mortal = PUT(.topic = "t", .text = "3", .exclusive = true, .ttl_ms = 900000);
   msg_oid addressed = PUT(.topic = "t", .text = "4", .exclusive = true, .to = "n");
   PUT(.topic = "b", .text = "5");
   msg_oid direct = PUT(.topic = "b", .text = "6", .to = "n");
@@ -141,7 +141,7 @@ static void an_update_of_a_broadcast_changes_its_place(void **state) {
 static void an_update_makes_a_delayed_broadcast_the_first(void **state) {
   contract *k = *state;
   contract_listen(k, "n", "t", false);
-  msg_oid id = PUT(.topic = "t", .text = "1", .delay_ms = 100000);
+  msg_oid id = PUT(.topic = "t", .text = "1", .delay_ms = 1000000);
   PUT(.topic = "t", .text = "2");
   PUT(.topic = "t", .text = "3");
   msg_update u = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() - 1000};
@@ -154,15 +154,15 @@ static void update_of_delivery_time(void **state) {
   contract *k = *state;
   contract_listen(k, "n", "b", false);
   msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true);
-  msg_update u = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() + 1000};
+  msg_update u = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() + 10000};
   OK(update_rc(k, &id, &u));
   assert_int_equal(contract_state(k, &id), MSG_STATE_DELAYED);
   assert_string_equal(contract_claimed(k, "n", "t", 9), "");
-  contract_pass(k, 1001);
+  contract_pass(k, 10001);
   assert_string_equal(contract_claimed(k, "n", "t", 9), "1");
   u.deliver_at_ms = msg_clock_now_ms() + 5;
   assert_int_equal(update_rc(k, &id, &u), MSG_MISUSE); /* claimed */
-  id = PUT(.topic = "b", .text = "2", .delay_ms = 5000);
+  id = PUT(.topic = "b", .text = "2", .delay_ms = 50000);
   u.deliver_at_ms = msg_clock_now_ms();
   OK(update_rc(k, &id, &u));
   assert_string_equal(contract_await(k, "n", "b", 9), "2");
@@ -171,16 +171,16 @@ static void update_of_delivery_time(void **state) {
 static void update_of_life(void **state) {
   contract *k = *state;
   msg_message m;
-  msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 1000);
+  msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 10000);
   int64_t now_ms = msg_clock_now_ms();
-  msg_update u = {.has_ttl = true, .ttl_ms = 5000};
+  msg_update u = {.has_ttl = true, .ttl_ms = 50000};
   OK(update_rc(k, &id, &u));
   OK(k->s->ops->get(k->s, &id, &m, &k->err));
-  assert_true(m.delete_at_ms >= now_ms + 5000 && m.delete_at_ms <= msg_clock_now_ms() + 5000);
+  assert_true(m.delete_at_ms >= now_ms + 50000 && m.delete_at_ms <= msg_clock_now_ms() + 50000);
   assert_true(m.timing_out);
-  assert_int_equal(m.ttl_ms, 5000);
+  assert_int_equal(m.ttl_ms, 50000);
   msg_message_clear(&m);
-  contract_pass(k, 2000);
+  contract_pass(k, 20000);
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
   u.ttl_ms = 0;
   OK(update_rc(k, &id, &u));
@@ -188,7 +188,7 @@ static void update_of_life(void **state) {
   assert_int_equal(m.delete_at_ms, MSG_NEVER);
   assert_false(m.timing_out);
   msg_message_clear(&m);
-  contract_pass(k, 90000);
+  contract_pass(k, 900000);
   assert_string_equal(contract_claimed(k, "n", "t", 9), "1");
 }
 
@@ -197,14 +197,14 @@ static void remove_in_any_state(void **state) {
   msg_list list = MSG_LIST_INIT;
   msg_oid ids[] = {PUT(.topic = "t", .exclusive = true, .group = "g"),
                    PUT(.topic = "t", .exclusive = true, .group = "g"),
-                   PUT(.topic = "t", .exclusive = true, .delay_ms = 1000),
+                   PUT(.topic = "t", .exclusive = true, .delay_ms = 10000),
                    PUT(.topic = "t"),
                    PUT(.topic = "t", .to = "n"),
                    PUT(.topic = "t", .exclusive = true, .to = "n"),
                    PUT(.topic = "t", .exclusive = true, .ttl_ms = 1)};
   msg_oid last = PUT(.topic = "t", .text = "g3", .exclusive = true, .group = "g");
   contract_pass(k, 2);
-  contract_claim(k, k->s, "a", "t", 9, 90000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 900000, &list);
   msg_list_clear(&list);
   for (size_t i = 0; i < sizeof ids / sizeof *ids; i++) {
     if (i < 6) /* the last was swept */
@@ -225,8 +225,8 @@ static void purge_all_but_claims(void **state) {
   contract_claimed(k, "a", "t", 1);
   PUT(.topic = "t", .exclusive = true, .group = "g");
   PUT(.topic = "t", .exclusive = true);
-  PUT(.topic = "t", .exclusive = true, .delay_ms = 1000);
-  PUT(.topic = "t", .exclusive = true, .ttl_ms = 1000);
+  PUT(.topic = "t", .exclusive = true, .delay_ms = 10000);
+  PUT(.topic = "t", .exclusive = true, .ttl_ms = 10000);
   PUT(.topic = "t", .exclusive = true, .to = "n");
   PUT(.topic = "t", .to = "n");
   PUT(.topic = "t");
@@ -242,14 +242,14 @@ static void purge_all_but_claims(void **state) {
 static void redrive_of_dead_letters(void **state) {
   contract *k = *state;
   msg_message m;
-  msg_oid ids[] = {PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 5000),
+  msg_oid ids[] = {PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 50000),
                    PUT(.topic = "t", .text = "2", .exclusive = true, .to = "a"),
                    PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g")};
   PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g");
   contract_claimed(k, "a", "t", 3);
   for (size_t i = 0; i < 3; i++)
     assert_true(contract_settle(k, "a", MSG_SETTLE_REJECT, &ids[i], NULL, 0));
-  contract_pass(k, 10000);
+  contract_pass(k, 100000);
   assert_int_equal(redrive(k, "u"), 0);
   int64_t now_ms = msg_clock_now_ms();
   assert_int_equal(redrive(k, "t*"), 3);
@@ -257,7 +257,7 @@ static void redrive_of_dead_letters(void **state) {
   assert_int_equal(m.state, MSG_STATE_READY);
   assert_int_equal(m.attempts, 0);
   assert_null(m.reason);
-  assert_true(m.delete_at_ms >= now_ms + 5000); /* a new life */
+  assert_true(m.delete_at_ms >= now_ms + 50000); /* a new life */
   msg_message_clear(&m);
   assert_string_equal(contract_claimed(k, "b", "t", 9), "1 g1");
   assert_string_equal(contract_claimed(k, "a", "t", 9), "2");

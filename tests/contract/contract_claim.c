@@ -16,7 +16,7 @@ static bool claimable(contract *k, const char *node, const char *pattern) {
   bool can = false;
   msg_pattern *p = contract_pattern(pattern);
   msg_actor actor = contract_actor(k, node);
-  msg_claim claim = {.pattern = p, .count = 1, .lease_ms = 1000};
+  msg_claim claim = {.pattern = p, .count = 1, .lease_ms = 10000};
   OK(k->s->ops->claimable(k->s, &actor, &claim, &can, &k->err));
   msg_pattern_free(p);
   return can;
@@ -28,7 +28,7 @@ static void a_claim_tells_the_lease(void **state) {
   msg_message m;
   msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true);
   int64_t before_ms = msg_clock_now_ms();
-  contract_claim(k, k->s, "a", "t", 9, 5000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 50000, &list);
   assert_int_equal(list.n, 1);
   const msg_message *c = &list.at[0];
   assert_memory_equal(&c->id, &id, sizeof id);
@@ -37,7 +37,7 @@ static void a_claim_tells_the_lease(void **state) {
   assert_int_equal(strlen(c->token), MSG_OID_HEX);
   assert_int_equal(c->attempts, 1);
   assert_true(c->since_ms >= before_ms && c->since_ms <= msg_clock_now_ms());
-  assert_int_equal(c->until_ms, c->since_ms + 5000);
+  assert_int_equal(c->until_ms, c->since_ms + 50000);
   OK(k->s->ops->get(k->s, &id, &m, &k->err)); /* the same to everybody */
   assert_int_equal(m.state, MSG_STATE_CLAIMED);
   assert_string_equal(m.owner, "a");
@@ -64,12 +64,12 @@ static void a_claim_has_its_token(void **state) {
 static void a_claim_appends(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT;
-  contract_claim(k, k->s, "a", "t", 9, 5000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 50000, &list);
   assert_int_equal(list.n, 0);
   PUT(.topic = "t", .text = "1", .exclusive = true);
-  contract_claim(k, k->s, "a", "t", 9, 5000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 50000, &list);
   PUT(.topic = "t", .text = "2", .exclusive = true);
-  contract_claim(k, k->s, "a", "t", 9, 5000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 50000, &list);
   assert_string_equal(contract_texts(&list), "1 2");
   msg_list_clear(&list);
 }
@@ -94,7 +94,7 @@ static void in_order(void **state) {
   contract *k = *state;
   PUT(.topic = "t", .text = "1", .exclusive = true, .priority = 7);
   PUT(.topic = "t", .text = "2", .exclusive = true, .priority = 5);
-  PUT(.topic = "t", .text = "3", .exclusive = true, .priority = 5, .ttl_ms = 90000);
+  PUT(.topic = "t", .text = "3", .exclusive = true, .priority = 5, .ttl_ms = 900000);
   PUT(.topic = "t", .text = "4", .exclusive = true, .priority = 5, .to = "a");
   PUT(.topic = "t", .text = "5", .exclusive = true, .priority = -5);
   PUT(.topic = "t", .text = "6", .exclusive = true, .priority = 5);
@@ -104,12 +104,12 @@ static void in_order(void **state) {
 
 static void in_order_of_delivery_time(void **state) {
   contract *k = *state;
-  PUT(.topic = "t", .text = "1", .exclusive = true, .delay_ms = 15000);
-  PUT(.topic = "t", .text = "2", .exclusive = true, .delay_ms = 10000);
+  PUT(.topic = "t", .text = "1", .exclusive = true, .delay_ms = 150000);
+  PUT(.topic = "t", .text = "2", .exclusive = true, .delay_ms = 100000);
   PUT(.topic = "t", .text = "3", .exclusive = true);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "3");
   assert_false(claimable(k, "a", "t"));
-  contract_pass(k, 20000);
+  contract_pass(k, 200000);
   PUT(.topic = "t", .text = "4", .exclusive = true);
   assert_true(claimable(k, "a", "t"));
   assert_string_equal(contract_claimed(k, "a", "t", 9), "2 1 4");
@@ -133,12 +133,12 @@ static void a_lease_that_ends_returns_it(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT;
   msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true);
-  assert_string_equal(claimed_by(k, "a", "t", 9, 10000), "1");
-  contract_pass(k, 9000);
-  assert_string_equal(claimed_by(k, "b", "t", 9, 10000), "");
-  contract_pass(k, 1000);
+  assert_string_equal(claimed_by(k, "a", "t", 9, 100000), "1");
+  contract_pass(k, 90000);
+  assert_string_equal(claimed_by(k, "b", "t", 9, 100000), "");
+  contract_pass(k, 10000);
   assert_true(claimable(k, "b", "t"));
-  contract_claim(k, k->s, "b", "t", 9, 1000, &list);
+  contract_claim(k, k->s, "b", "t", 9, 10000, &list);
   assert_int_equal(list.n, 1);
   assert_int_equal(list.at[0].attempts, 2);
   assert_string_equal(list.at[0].owner, "b");
@@ -153,10 +153,10 @@ static void too_many_attempts_are_death(void **state) {
   msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true);
   PUT(.topic = "t", .text = "2", .exclusive = true, .priority = 2000);
   for (int i = 0; i < 3; i++) {
-    assert_string_equal(claimed_by(k, "a", "t", 1, 1000), "1");
-    contract_pass(k, 1001);
+    assert_string_equal(claimed_by(k, "a", "t", 1, 10000), "1");
+    contract_pass(k, 10001);
   }
-  assert_string_equal(claimed_by(k, "a", "t", 1, 1000), "2");
+  assert_string_equal(claimed_by(k, "a", "t", 1, 10000), "2");
   OK(k->s->ops->get(k->s, &id, &m, &k->err));
   assert_int_equal(m.state, MSG_STATE_DEAD);
   assert_int_equal(m.attempts, 3);
@@ -172,31 +172,31 @@ static void undone_claims_count(void **state) {
   msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true);
   msg_oid twice[2] = {id, id};
   k->store->ops->claims_undone(k->store, twice, 2);
-  contract_claim(k, k->s, "a", "t", 9, 1000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 10000, &list);
   assert_int_equal(list.n, 1);
   assert_int_equal(list.at[0].attempts, 3);
   msg_list_clear(&list);
   k->store->ops->claims_undone(k->store, &id, 1);
-  contract_pass(k, 1001);
-  assert_string_equal(claimed_by(k, "a", "t", 9, 1000), "");
+  contract_pass(k, 10001);
+  assert_string_equal(claimed_by(k, "a", "t", 9, 10000), "");
   assert_int_equal(contract_state(k, &id), MSG_STATE_DEAD);
 }
 
 static void not_after_its_life(void **state) {
   contract *k = *state;
-  PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 1000);
-  PUT(.topic = "t", .text = "2", .exclusive = true, .ttl_ms = 2000);
-  contract_pass(k, 1000);
+  PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 10000);
+  PUT(.topic = "t", .text = "2", .exclusive = true, .ttl_ms = 20000);
+  contract_pass(k, 10000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "2");
-  contract_pass(k, 5000);
+  contract_pass(k, 50000);
   assert_false(claimable(k, "a", "t"));
 }
 
 static void a_claim_outlives_the_message(void **state) {
   contract *k = *state;
-  msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 1000);
-  assert_string_equal(claimed_by(k, "a", "t", 9, 5000), "1");
-  contract_pass(k, 2000);
+  msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 10000);
+  assert_string_equal(claimed_by(k, "a", "t", 9, 50000), "1");
+  contract_pass(k, 20000);
   assert_string_equal(contract_claimed(k, "b", "t", 9), "");
   assert_int_equal(contract_state(k, &id), MSG_STATE_CLAIMED);
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &id, NULL, 0));
@@ -206,10 +206,10 @@ static void a_claim_outlives_the_message(void **state) {
 static void many_expired_in_front(void **state) {
   contract *k = *state;
   for (int i = 0; i < 1000; i++)
-    PUT(.topic = "t", .text = "old", .exclusive = true, .ttl_ms = 1000);
-  PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 90000);
+    PUT(.topic = "t", .text = "old", .exclusive = true, .ttl_ms = 10000);
+  PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 900000);
   PUT(.topic = "t", .text = "2", .exclusive = true);
-  contract_pass(k, 1500);
+  contract_pass(k, 15000);
   assert_string_equal(contract_claimed(k, "a", "t", 1), "1");
   assert_string_equal(contract_claimed(k, "a", "t", 9), "2");
 }
@@ -222,7 +222,7 @@ static void a_group_goes_one_by_one(void **state) {
   PUT(.topic = "t", .text = "x", .exclusive = true);
   PUT(.topic = "t", .text = "g3", .exclusive = true, .group = "g", .priority = 1);
   msg_list list = MSG_LIST_INIT;
-  contract_claim(k, k->s, "a", "t", 9, 1000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 10000, &list);
   assert_string_equal(contract_texts(&list), "g1 h1 x");
   assert_string_equal(contract_claimed(k, "b", "t", 9), "");
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &list.at[0].id, NULL, 0));
@@ -235,42 +235,42 @@ static void a_group_waits_for_what_comes_back(void **state) {
   contract *k = *state;
   PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g");
   PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g");
-  assert_string_equal(claimed_by(k, "a", "t", 9, 1000), "g1");
-  contract_pass(k, 1001);
+  assert_string_equal(claimed_by(k, "a", "t", 9, 10000), "g1");
+  contract_pass(k, 10001);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g1");
 }
 
 static void a_delayed_head_blocks_its_group(void **state) {
   contract *k = *state;
-  PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g", .delay_ms = 1000);
+  PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g", .delay_ms = 10000);
   PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g");
   assert_string_equal(contract_claimed(k, "a", "t", 9), "");
-  contract_pass(k, 1000);
+  contract_pass(k, 10000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g1");
 }
 
 static void a_dead_or_expired_head_lets_go(void **state) {
   contract *k = *state;
   msg_oid head = PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g");
-  PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g", .ttl_ms = 1000);
+  PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g", .ttl_ms = 10000);
   PUT(.topic = "t", .text = "g3", .exclusive = true, .group = "g");
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g1");
   assert_true(contract_settle(k, "a", MSG_SETTLE_REJECT, &head, NULL, 0));
   assert_true(claimable(k, "a", "t"));
-  contract_pass(k, 1000);
+  contract_pass(k, 10000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g3");
 }
 
 static void a_group_in_the_middle_expires(void **state) {
   contract *k = *state;
   msg_oid head = PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g");
-  PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g", .ttl_ms = 1000);
-  PUT(.topic = "t", .text = "g3", .exclusive = true, .group = "g", .delay_ms = 3000);
+  PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g", .ttl_ms = 10000);
+  PUT(.topic = "t", .text = "g3", .exclusive = true, .group = "g", .delay_ms = 30000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g1");
-  contract_pass(k, 1500);
+  contract_pass(k, 15000);
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &head, NULL, 0));
   assert_string_equal(contract_claimed(k, "a", "t", 9), "");
-  contract_pass(k, 1500);
+  contract_pass(k, 15000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g3");
 }
 
@@ -279,7 +279,7 @@ static void patterns_merge_topics_in_order(void **state) {
   PUT(.topic = "a.1", .text = "1", .exclusive = true, .priority = 9);
   PUT(.topic = "a.2", .text = "2", .exclusive = true, .priority = 3);
   PUT(.topic = "b", .text = "3", .exclusive = true, .priority = 1);
-  PUT(.topic = "a.3", .text = "4", .exclusive = true, .priority = 5, .ttl_ms = 90000);
+  PUT(.topic = "a.3", .text = "4", .exclusive = true, .priority = 5, .ttl_ms = 900000);
   PUT(.topic = "a.1", .text = "5", .exclusive = true, .priority = 5, .to = "n");
   assert_true(claimable(k, "n", "a.*"));
   assert_false(claimable(k, "n", "c*"));
@@ -298,7 +298,7 @@ static void paused_topics_are_left_alone(void **state) {
   const msg_pattern *paused[] = {t1};
   msg_actor actor = contract_actor(k, "a");
   msg_claim claim = {
-      .pattern = all, .paused = paused, .paused_count = 1, .count = 9, .lease_ms = 1000};
+      .pattern = all, .paused = paused, .paused_count = 1, .count = 9, .lease_ms = 10000};
   OK(k->s->ops->claim(k->s, &actor, &claim, &list, &k->err));
   assert_string_equal(contract_texts(&list), "2");
   OK(k->s->ops->claimable(k->s, &actor, &claim, &can, &k->err));
@@ -315,9 +315,9 @@ static void tokens_differ(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT;
   PUT(.topic = "t", .exclusive = true);
-  contract_claim(k, k->s, "a", "t", 1, 1000, &list);
-  contract_pass(k, 1000);
-  contract_claim(k, k->s, "a", "t", 1, 1000, &list);
+  contract_claim(k, k->s, "a", "t", 1, 10000, &list);
+  contract_pass(k, 10000);
+  contract_claim(k, k->s, "a", "t", 1, 10000, &list);
   assert_int_equal(list.n, 2);
   assert_string_not_equal(list.at[0].token, list.at[1].token);
   msg_list_clear(&list);
@@ -329,13 +329,13 @@ static void a_clock_set_back_holds_nothing_up(void **state) {
   msg_list list = MSG_LIST_INIT;
   contract_listen(k, "b", "t", false);
   PUT(.topic = "t", .text = "plain", .exclusive = true);
-  PUT(.topic = "t", .text = "mortal", .exclusive = true, .ttl_ms = 60000);
+  PUT(.topic = "t", .text = "mortal", .exclusive = true, .ttl_ms = 600000);
   PUT(.topic = "t", .text = "mine", .exclusive = true, .to = "a");
   PUT(.topic = "t", .text = "grouped", .exclusive = true, .group = "g");
   PUT(.topic = "t", .text = "broadcast");
   PUT(.topic = "t", .text = "direct", .to = "b");
   contract_pass(k, -3600000);
-  contract_claim(k, k->s, "a", "t", 9, 30000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 300000, &list);
   assert_string_equal(contract_texts(&list), "plain mortal mine grouped");
   for (size_t i = 0; i < list.n; i++)
     assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &list.at[i].id, list.at[i].token, 0));

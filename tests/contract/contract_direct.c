@@ -91,16 +91,16 @@ static void with_broadcasts_in_order(void **state) {
 
 static void not_before_their_time(void **state) {
   contract *k = *state;
-  PUT(.topic = "t", .text = "1", .to = "a", .delay_ms = 1000);
+  PUT(.topic = "t", .text = "1", .to = "a", .delay_ms = 10000);
   assert_string_equal(contract_await(k, "a", NULL, 9), "");
-  contract_pass(k, 1000);
+  contract_pass(k, 10000);
   assert_string_equal(contract_await(k, "a", NULL, 9), "1");
 }
 
 static void not_after_their_life(void **state) {
   contract *k = *state;
-  PUT(.topic = "t", .text = "1", .to = "a", .ttl_ms = 1000);
-  contract_pass(k, 1000);
+  PUT(.topic = "t", .text = "1", .to = "a", .ttl_ms = 10000);
+  contract_pass(k, 10000);
   assert_string_equal(contract_await(k, "a", NULL, 9), "");
 }
 

@@ -6,7 +6,7 @@
 static int put_many(contract *k, msg_message *m, size_t n, msg_put *puts) {
   msg_actor actor = contract_actor(k, "sender");
   for (size_t i = 0; i < n; i++)
-    puts[i] = (msg_put){.message = &m[i], .key_until_ms = msg_clock_now_ms() + 1000};
+    puts[i] = (msg_put){.message = &m[i], .key_until_ms = msg_clock_now_ms() + 10000};
   return k->s->ops->put(k->s, &actor, puts, n, &k->err);
 }
 
@@ -66,7 +66,7 @@ static void put_keeps_every_field(void **state) {
                                     .sender = "n1",
                                     .priority = -7,
                                     .delay_ms = 5000,
-                                    .ttl_ms = 60000,
+                                    .ttl_ms = 600000,
                                     .to = "a \"b\" \\",
                                     .to_also = "\xe2\x82\xac",
                                     .answers = &question,
@@ -124,23 +124,23 @@ static void put_shows_states(void **state) {
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
   id = PUT(.topic = "t", .exclusive = true);
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
-  id = PUT(.topic = "t", .exclusive = true, .ttl_ms = 20000);
+  id = PUT(.topic = "t", .exclusive = true, .ttl_ms = 200000);
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
   id = PUT(.topic = "t", .exclusive = true, .to = "a");
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
   id = PUT(.topic = "t", .to = "a");
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
-  id = PUT(.topic = "t", .to = "a", .delay_ms = 20000);
+  id = PUT(.topic = "t", .to = "a", .delay_ms = 200000);
   assert_int_equal(contract_state(k, &id), MSG_STATE_DELAYED);
-  id = PUT(.topic = "t", .delay_ms = 20000);
+  id = PUT(.topic = "t", .delay_ms = 200000);
   assert_int_equal(contract_state(k, &id), MSG_STATE_DELAYED);
-  id = PUT(.topic = "t", .exclusive = true, .delay_ms = 20000);
+  id = PUT(.topic = "t", .exclusive = true, .delay_ms = 200000);
   assert_int_equal(contract_state(k, &id), MSG_STATE_DELAYED);
   id = PUT(.topic = "t", .exclusive = true, .group = "g");
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
   id = PUT(.topic = "t", .exclusive = true, .group = "g");
   assert_int_equal(contract_state(k, &id), MSG_STATE_BLOCKED);
-  id = PUT(.topic = "t", .exclusive = true, .group = "h", .delay_ms = 20000);
+  id = PUT(.topic = "t", .exclusive = true, .group = "h", .delay_ms = 200000);
   assert_int_equal(contract_state(k, &id), MSG_STATE_DELAYED);
   id = PUT(.topic = "u", .exclusive = true, .group = "g");
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
@@ -221,10 +221,10 @@ static void put_keeps_queues_apart(void **state) {
   msg_message got;
   msg_list list = MSG_LIST_INIT;
   assert_int_equal(other->ops->get(other, &id, &got, &k->err), MSG_NOTFOUND);
-  contract_claim(k, other, "a", "t", 10, 1000, &list);
+  contract_claim(k, other, "a", "t", 10, 10000, &list);
   assert_int_equal(list.n, 0);
   contract_put(k, other, &(contract_spec){.topic = "t", .exclusive = true, .text = "theirs"});
-  contract_claim(k, other, "a", "t", 10, 1000, &list);
+  contract_claim(k, other, "a", "t", 10, 10000, &list);
   assert_string_equal(contract_texts(&list), "theirs");
   msg_list_clear(&list);
 }
@@ -245,11 +245,11 @@ static void put_knows_a_key_again(void **state) {
   contract *k = *state;
   msg_oid first, id;
   int64_t now_ms = msg_clock_now_ms();
-  assert_false(put_key(k, "t", "k", now_ms + 10000, &first));
-  assert_true(put_key(k, "t", "k", now_ms + 10000, &id));
+  assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
+  assert_true(put_key(k, "t", "k", now_ms + 100000, &id));
   assert_memory_equal(&first, &id, sizeof id);
-  assert_false(put_key(k, "t", "K", now_ms + 10000, &id));
-  assert_false(put_key(k, "u", "k", now_ms + 10000, &id));
+  assert_false(put_key(k, "t", "K", now_ms + 100000, &id));
+  assert_false(put_key(k, "u", "k", now_ms + 100000, &id));
   assert_int_equal(contract_count(k), 3);
 }
 
@@ -258,9 +258,9 @@ static void put_remembers_a_key_after_the_message(void **state) {
   msg_oid first, id;
   msg_actor actor = contract_actor(k, "a");
   int64_t now_ms = msg_clock_now_ms();
-  assert_false(put_key(k, "t", "k", now_ms + 10000, &first));
+  assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
   OK(k->s->ops->admin.remove(k->s, &actor, &first, &k->err));
-  assert_true(put_key(k, "t", "k", now_ms + 10000, &id));
+  assert_true(put_key(k, "t", "k", now_ms + 100000, &id));
   assert_memory_equal(&first, &id, sizeof id);
   assert_int_equal(contract_count(k), 0);
 }
@@ -269,14 +269,14 @@ static void put_forgets_a_key_after_its_window(void **state) {
   contract *k = *state;
   msg_oid first, id;
   int64_t now_ms = msg_clock_now_ms();
-  assert_false(put_key(k, "t", "k", now_ms + 10000, &first));
-  contract_pass(k, 9000);
-  assert_true(put_key(k, "t", "k", now_ms + 90000, &id)); /* does not prolong it */
-  contract_pass(k, 1001);
-  assert_false(put_key(k, "t", "k", now_ms + 90000, &id));
+  assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
+  contract_pass(k, 90000);
+  assert_true(put_key(k, "t", "k", now_ms + 900000, &id)); /* does not prolong it */
+  contract_pass(k, 10001);
+  assert_false(put_key(k, "t", "k", now_ms + 900000, &id));
   assert_memory_not_equal(&first, &id, sizeof id);
-  contract_pass(k, 9000);
-  assert_true(put_key(k, "t", "k", now_ms + 90000, &first));
+  contract_pass(k, 90000);
+  assert_true(put_key(k, "t", "k", now_ms + 900000, &first));
   assert_memory_equal(&first, &id, sizeof id);
 }
 

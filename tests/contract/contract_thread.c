@@ -271,7 +271,7 @@ static void groups_go_one_by_one(void **state) {
   int last[5] = {-1, -1, -1, -1, -1};
   for (;;) {
     size_t before = rest.n;
-    contract_claim(k, k->s, "a", "t", 9, 1000, &rest);
+    contract_claim(k, k->s, "a", "t", 9, 30000, &rest);
     if (rest.n == before)
       break;
     for (size_t i = before; i < rest.n; i++) {

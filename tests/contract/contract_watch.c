@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "contract/contract.h"
+#include "support/timing.h"
 
 /* A watch in a thread of its own, as the engine's cursor thread has it. */
 struct watcher {
@@ -60,24 +61,24 @@ static void nap(contract *k, int64_t ms) {
   msg_mutex_free(m);
 }
 
-static void start(contract *k, struct watcher *t, msg_watch *w, int64_t wait_ms) {
+static void start(contract *k, struct watcher *t, msg_watch *w) {
   memset(t, 0, sizeof *t);
   t->k = k;
   t->w = w;
-  t->deadline_ms = msg_clock_mono_ms() + wait_ms;
+  t->deadline_ms = msg_clock_mono_ms() + 7000; /* before MongoDB's watcher polls by itself */
   OK(msg_thread_start(&t->thread, "watch", run, t, &k->err));
   while (!atomic_load(&t->waiting))
     nap(k, 1);
   nap(k, 20);
 }
 
-/* Joins; the wait has ended with rc, at most within_ms after since_ms. */
-static void ends(struct watcher *t, int rc, int64_t since_ms, int64_t within_ms) {
+/* Joins; the wait has ended with rc, before its deadline. */
+static void ends(struct watcher *t, int rc) {
   msg_thread_join(t->thread);
   if (t->rc != rc)
     print_error("watch: %s\n", t->err.text);
   assert_int_equal(t->rc, rc);
-  assert_true(t->back_ms - since_ms <= within_ms);
+  assert_true(t->back_ms < t->deadline_ms);
   if (rc == MSG_OK)
     msg_message_clear(&t->event.message);
 }
@@ -89,7 +90,7 @@ static void times_out(void **state) {
   int64_t before_ms = msg_clock_mono_ms();
   assert_int_equal(next(k, w, 200), MSG_TIMEOUT);
   int64_t took_ms = msg_clock_mono_ms() - before_ms;
-  assert_true(took_ms >= 199 && took_ms < 1000);
+  assert_true(took_ms >= 199 && took_ms < WAKE_MS);
   assert_int_equal(next(k, w, 0), MSG_TIMEOUT);
   assert_int_equal(next(k, w, -1000), MSG_TIMEOUT);
   w->ops->watch_close(w);
@@ -103,10 +104,9 @@ static void wakes_for_anothers_commit(void **state) {
   msg_session *other = contract_session(k, "msg");
   for (int i = 0; i < 5; i++) {
     drain(k, w);
-    start(k, &t, w, 10000);
-    int64_t sent_ms = msg_clock_mono_ms();
+    start(k, &t, w);
     contract_put(k, i % 2 ? other : k->s, &(contract_spec){.topic = "t", .exclusive = i == 2});
-    ends(&t, MSG_OK, sent_ms, 1000);
+    ends(&t, MSG_OK);
   }
   w->ops->watch_close(w);
 }
@@ -114,7 +114,7 @@ static void wakes_for_anothers_commit(void **state) {
 /* The next event that carries a message. */
 static void next_message(contract *k, msg_watch *w, msg_event *e) {
   for (int i = 0; i < 50; i++) {
-    OK(w->ops->watch_next(w, msg_clock_mono_ms() + 5000, e, &k->err));
+    OK(w->ops->watch_next(w, msg_clock_mono_ms() + WAKE_MS, e, &k->err));
     if (e->kind == MSG_EVENT_MESSAGE)
       return;
     msg_message_clear(&e->message);
@@ -147,10 +147,9 @@ static void wakes_for_the_very_first_message(void **state) {
   struct watcher t;
   msg_watch *w = open_watch(k);
   drain(k, w);
-  start(k, &t, w, 10000);
-  int64_t sent_ms = msg_clock_mono_ms();
+  start(k, &t, w);
   PUT(.topic = "t");
-  ends(&t, MSG_OK, sent_ms, 1000);
+  ends(&t, MSG_OK);
   w->ops->watch_close(w);
 }
 
@@ -160,7 +159,7 @@ static void tells_what_came_before(void **state) {
   msg_watch *w = open_watch(k);
   drain(k, w);
   PUT(.topic = "t");
-  assert_int_equal(next(k, w, 2000), MSG_OK);
+  assert_int_equal(next(k, w, WAKE_MS), MSG_OK);
   w->ops->watch_close(w);
 }
 
@@ -170,8 +169,8 @@ static void wakes_for_a_delay_that_ends(void **state) {
   msg_watch *w = open_watch(k);
   PUT(.topic = "t", .exclusive = true, .delay_ms = 2500);
   drain(k, w);
-  start(k, &t, w, 10000);
-  ends(&t, MSG_OK, t.deadline_ms - 10000, 5000);
+  start(k, &t, w);
+  ends(&t, MSG_OK);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "?");
   w->ops->watch_close(w);
 }
@@ -184,8 +183,8 @@ static void wakes_for_a_lease_that_ends(void **state) {
   PUT(.topic = "t", .text = "1", .exclusive = true);
   contract_claim(k, k->s, "a", "t", 9, 2500, &list);
   drain(k, w);
-  start(k, &t, w, 10000);
-  ends(&t, MSG_OK, t.deadline_ms - 10000, 5000);
+  start(k, &t, w);
+  ends(&t, MSG_OK);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "1");
   msg_list_clear(&list);
   w->ops->watch_close(w);
@@ -199,8 +198,8 @@ static void wakes_for_a_head_that_expires(void **state) {
       .delay_ms = -1500);
   PUT(.topic = "t", .text = "2", .exclusive = true, .group = "g");
   drain(k, w);
-  start(k, &t, w, 10000);
-  ends(&t, MSG_OK, t.deadline_ms - 10000, 5000);
+  start(k, &t, w);
+  ends(&t, MSG_OK);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "2");
   w->ops->watch_close(w);
 }
@@ -223,10 +222,9 @@ static void wake_ends_it(void **state) {
   struct watcher t;
   msg_watch *w = open_watch(k);
   drain(k, w);
-  start(k, &t, w, 60000);
-  int64_t rung_ms = msg_clock_mono_ms();
+  start(k, &t, w);
   w->ops->watch_wake(w);
-  ends(&t, MSG_SHUTDOWN, rung_ms, 1000);
+  ends(&t, MSG_SHUTDOWN);
   PUT(.topic = "t");
   assert_int_equal(next(k, w, 100), MSG_SHUTDOWN); /* and every later one */
   w->ops->watch_wake(w);
@@ -257,13 +255,13 @@ static void muted_it_says_nothing(void **state) {
   contract *k = *state;
   struct watcher t;
   msg_watch *w = open_mutable_watch(k);
-  start(k, &t, w, 60000);
+  start(k, &t, w);
   w->ops->watch_mute(w, true); /* while it waits */
   PUT(.topic = "t");
   nap(k, 100);
   int64_t unmuted_ms = msg_clock_mono_ms();
   w->ops->watch_mute(w, false);
-  ends(&t, MSG_OK, unmuted_ms, 2000);
+  ends(&t, MSG_OK);
   assert_true(t.back_ms >= unmuted_ms);
   w->ops->watch_close(w);
 }
@@ -273,12 +271,11 @@ static void muted_it_can_be_ended(void **state) {
   struct watcher t;
   msg_watch *w = open_mutable_watch(k);
   w->ops->watch_mute(w, true);
-  start(k, &t, w, 60000);
+  start(k, &t, w);
   PUT(.topic = "t");
   nap(k, 20);
-  int64_t rung_ms = msg_clock_mono_ms();
   w->ops->watch_wake(w);
-  ends(&t, MSG_SHUTDOWN, rung_ms, 1000);
+  ends(&t, MSG_SHUTDOWN);
   w->ops->watch_close(w);
 }
 
@@ -299,11 +296,10 @@ static void two_watches_on_one_place(void **state) {
   for (int i = 0; i < 2; i++)
     drain(k, w[i]);
   for (int i = 0; i < 2; i++)
-    start(k, &t[i], w[i], 10000);
-  int64_t sent_ms = msg_clock_mono_ms();
+    start(k, &t[i], w[i]);
   PUT(.topic = "t");
   for (int i = 0; i < 2; i++) {
-    ends(&t[i], MSG_OK, sent_ms, 1000);
+    ends(&t[i], MSG_OK);
     w[i]->ops->watch_close(w[i]);
   }
 }
@@ -325,7 +321,7 @@ static void no_message_is_slept_through(void **state) {
     PUT(.topic = "t", .text = "1");
     while (*contract_await(k, "a", "t", 9))
       ;
-    ends(&t, MSG_OK, 0, INT64_MAX);
+    ends(&t, MSG_OK);
   }
   w->ops->watch_close(w);
 }

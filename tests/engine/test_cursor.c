@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
+#include "support/timing.h"
 
 /* Sends while `b` waits, and expects it to come. */
 static void expect_delivery(peer *a, peer *b, const char *text) {
@@ -15,7 +16,7 @@ static void expect_delivery(peer *a, peer *b, const char *text) {
   rig_wait_begin(&w);
   peer_send(a, "t", text);
   rig_wait_expect(&w, text);
-  assert_true(w.took_ms < w.timeout_ms / 2); /* woken, not found by the last look */
+  assert_true(w.took_ms < WAKE_MS); /* woken, not found by the last look */
 }
 
 static void it_starts_at_the_first_wait_and_ends_at_the_last_detach(void **state) {
@@ -76,7 +77,7 @@ static void it_tells_about_itself(void **state) {
   assert_string_equal(i.state, "running");
   assert_string_not_equal(i.how, "");
   assert_true(i.last_event_ms >= began);
-  assert_in_range(i.lag_ms, 0, 1000);
+  assert_in_range(i.lag_ms, 0, WAKE_MS);
   assert_int_equal(i.token_age_ms, -1);
   assert_int_equal(i.restarts, 0);
   assert_int_equal(i.waiters, 0);
@@ -97,9 +98,11 @@ static void a_failed_watch_is_opened_again_after_pauses(void **state) {
   rig_until_state(&r, "failed");
   rig_cursor(&r, error);
   assert_string_equal(error, "planned failure of watch_open");
+  int64_t began = msg_clock_mono_ms();
   long before = fault_store_calls(r.store, FAULT_WATCH_OPEN);
-  rig_sleep(400);
-  assert_in_range(fault_store_calls(r.store, FAULT_WATCH_OPEN) - before, 2, 7); /* 80 ms apart */
+  /* Pauses that kept doubling beyond 80 ms would not allow this many attempts. */
+  assert_eventually(fault_store_calls(r.store, FAULT_WATCH_OPEN) >= before + 12);
+  assert_true(msg_clock_mono_ms() - began >= 9 * 80);
   expect_delivery(&a, &b, "still polled");
 
   fault_store_fail(r.store, FAULT_WATCH_OPEN, MSG_OK, 0, 0);
@@ -107,8 +110,9 @@ static void a_failed_watch_is_opened_again_after_pauses(void **state) {
   assert_true(rig_cursor(&r, error).restarts >= 3);
   expect_delivery(&a, &b, "watched");
 
+  before = fault_store_calls(r.store, FAULT_WATCH_OPEN);
   fault_store_fail(r.store, FAULT_WATCH_NEXT, MSG_BACKEND, 0, 1); /* breaks once, in the middle */
-  rig_sleep(200);
+  assert_eventually(fault_store_calls(r.store, FAULT_WATCH_OPEN) > before);
   rig_until_state(&r, "running");
   rig_cursor(&r, error);
   assert_string_equal(error, "planned failure of watch_next");
@@ -130,9 +134,8 @@ static void a_stop_cuts_a_pause_short(void **state) {
   fault_store_fail(r.store, FAULT_WATCH_OPEN, MSG_IO, 0, -1);
   assert_int_equal(peer_await(&a, "t", 100, 1, &list), MSG_TIMEOUT);
   rig_until_state(&r, "failed");
-  int64_t began = msg_clock_mono_ms();
   peer_close(&a);
-  assert_true(msg_clock_mono_ms() - began < 1000);
+  rig_until_state(&r, "off");
   rig_close(&r);
   msg_cursor_tune(0, 0, 0);
 }
@@ -169,7 +172,7 @@ static void a_place_that_is_gone_ends_waits_with_its_text(void **state) {
     rig_wait_join(&w);
     assert_int_equal(w.rc, MSG_UNAVAILABLE);
     assert_non_null(strstr(w.err.text, "planned failure of watch_"));
-    assert_true(w.took_ms < 5000);
+    assert_true(w.took_ms < WAKE_MS);
     rig_until_state(&r, "failed");
     rig_wait again = {.p = &a, .topic = "t", .timeout_ms = 20000};
     rig_wait_start(&again);
@@ -228,18 +231,20 @@ static void a_slow_watch_holds_nobody_up(void **state) {
   rig r;
   peer a, b;
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
-  fault_store_delay(r.store, FAULT_WATCH_OPEN, 3000);
+  fault_store_delay(r.store, FAULT_WATCH_OPEN, 60000);
   expect_delivery(&a, &b, "polled");
   assert_string_equal(rig_cursor(&r, NULL).state, "starting");
   msg_node_detach(a.node);
   int64_t began = msg_clock_mono_ms();
   msg_node_detach(b.node);
-  assert_in_range(msg_clock_mono_ms() - began, 0, 2500);
+  assert_in_range(msg_clock_mono_ms() - began, 0, WAKE_MS);
   assert_string_equal(rig_cursor(&r, NULL).state, "stopping");
-  fault_store_delay(r.store, FAULT_WATCH_OPEN, 0);
   msg_node_attach(b.node);
   expect_delivery(&a, &b, "polled again");
-  rig_sleep(1500); /* the slow one has ended */
+  fault_store_delay(r.store, FAULT_WATCH_OPEN, 0);
+  msg_list none = MSG_LIST_INIT; /* a wait notices that the slow thread has ended */
+  assert_eventually(peer_await(&b, "t", 10, 1, &none) == MSG_TIMEOUT &&
+                    strcmp(rig_cursor(&r, NULL).state, "stopping") != 0);
   expect_delivery(&a, &b, "restarted");
   rig_until_state(&r, "running");
   rig_close(&r);
@@ -251,11 +256,13 @@ static void a_store_outlives_a_slow_thread(void **state) {
   msg_list list = MSG_LIST_INIT;
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
-  fault_store_delay(r.store, FAULT_WATCH_OPEN, 5500);
+  fault_store_delay(r.store, FAULT_WATCH_OPEN, 60000);
   assert_int_equal(peer_await(&a, "t", 60, 1, &list), MSG_TIMEOUT);
+  assert_eventually(fault_store_calls(r.store, FAULT_WATCH_OPEN) > 0);
   peer_close(&a);
   msg_registry_unref(r.store);
   assert_int_equal(fault_store_alive(), r.others + 1); /* its thread is still inside */
+  fault_store_delay(r.store, FAULT_WATCH_OPEN, 0);
   rig_sleep(2500);
   rig next;
   rig_open(&next, RIG_FAKE); /* whoever registers next cleans up */

@@ -35,6 +35,7 @@ static void put(peer *p, const char *topic, const char *text, bool exclusive) {
 /* The watch runs, and who waited before has looked once more. */
 static void settle(rig *r) {
   rig_until_state(r, "running");
+  fault_store_until_idle(r->store);
   rig_sleep(50);
 }
 
@@ -83,7 +84,7 @@ static void what_came_between_two_calls_needs_no_look(void **state) {
   pass_settled(&r, &a, &b);
   long unseen = calls(&r, FAULT_UNSEEN);
   put(&a, "t", "two", false);
-  rig_sleep(50);
+  fault_store_until_idle(r.store);
   assert_int_equal(peer_await(&b, "t", 10000, 1, &list), MSG_OK);
   assert_int_equal(list.n, 1);
   assert_int_equal(calls(&r, FAULT_UNSEEN), unseen);
@@ -146,7 +147,7 @@ static void what_a_look_left_stays_at_hand(void **state) {
   pass_settled(&r, &a, &b);
   for (int i = 0; i < N; i++)
     put(&a, "t", "x", false);
-  rig_sleep(100); /* until they are told */
+  fault_store_until_idle(r.store);
   assert_int_equal(peer_await(&b, "t", 0, 1, &list), MSG_OK);
   long unseen = calls(&r, FAULT_UNSEEN);
   msg_cursor_lose(b.node->cursor);
@@ -173,7 +174,7 @@ static void a_burst_before_a_look_needs_few_calls(void **state) {
   assert_int_equal(peer_await(&b, "t", 0, 1, &list), MSG_TIMEOUT);
   for (int i = 0; i < N; i++)
     put(&a, "t", "x", false);
-  rig_sleep(100); /* until they are told */
+  fault_store_until_idle(r.store);
   fault_store_lose_events(r.store, 1);
   put(&a, "u", "found", false);
   assert_int_equal(peer_await(&b, "u", 0, 1, &list), MSG_OK);
@@ -213,7 +214,7 @@ static void what_was_not_told_is_found_at_the_end(void **state) {
   peer a, b;
   (void)state;
   rig_open_pair(&r, RIG_PUSH, &a, "a", &b, "b");
-  rig_wait w = {.p = &b, .topic = "work", .timeout_ms = 400};
+  rig_wait w = {.p = &b, .topic = "work", .timeout_ms = 1500};
   rig_wait_begin(&w);
   fault_store_lose_events(r.store, -1);
   put(&a, "work", "x", false);
@@ -277,13 +278,13 @@ static void the_last_look_of_a_wait_takes_no_knowledge_away(void **state) {
   (void)state;
   open_narrow(&r, &a, &b);
   pass_settled(&r, &a, &b);
-  rig_wait w = {.p = &b, .topic = "t", .timeout_ms = 400};
+  rig_wait w = {.p = &b, .topic = "t", .timeout_ms = 1500};
   rig_wait_begin(&w);
   fault_store_lose_events(r.store, 1);
   put(&a, "t", "x", false);
   rig_wait_expect(&w, "x"); /* at its end: more was not looked for */
   put(&a, "t", "y", false);
-  rig_sleep(100); /* until it is told */
+  fault_store_until_idle(r.store);
   long unseen = calls(&r, FAULT_UNSEEN);
   assert_int_equal(peer_await(&b, "t", 10000, 1, &list), MSG_OK);
   assert_string_equal(list.at[0].value.p, "y");
@@ -305,7 +306,7 @@ static void an_inbox_that_overflows_loses_nothing_and_keeps_the_order(void **sta
     snprintf(text, sizeof text, "%d", i);
     put(&a, "t", text, false);
   }
-  rig_sleep(100); /* until they are told */
+  fault_store_until_idle(r.store);
   msg_list list = MSG_LIST_INIT;
   for (int i = 0; i < N / 4; i++)
     assert_int_equal(peer_await(&b, "t", 10000, 1, &list), MSG_OK);

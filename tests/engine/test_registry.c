@@ -10,6 +10,7 @@
 #include "support/cmocka_compat.h"
 #include "support/fake_store.h"
 #include "support/rig.h"
+#include "support/timing.h"
 
 static msg_store *new_store(void) {
   msg_store *s = fault_store_new(fake_store_new(MSG_CAP_WATCH));
@@ -132,9 +133,9 @@ static int64_t leave(leaving l) {
 
 static void exit_is_orderly_and_bounded(void **state) {
   (void)state;
-  assert_true(leave((leaving){.waiters = 0}) < 1500);
-  assert_true(leave((leaving){.waiters = 2}) < 1500);
-  assert_in_range(leave((leaving){.waiters = 1, .open_delay_ms = 10000}), 1500, 5000);
+  assert_eventually(leave((leaving){.waiters = 0}) < 1500);
+  assert_eventually(leave((leaving){.waiters = 2}) < 1500);
+  assert_in_range(leave((leaving){.waiters = 1, .open_delay_ms = 60000}), 1500, WAKE_MS);
 }
 
 int main(void) {

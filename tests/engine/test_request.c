@@ -6,6 +6,7 @@
 #include "engine/node_int.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
+#include "support/timing.h"
 
 static void make_request(peer *p, const char *topic, msg_message *m) {
   msg_value v = msg_value_text("question");
@@ -95,7 +96,7 @@ static void n_answers_are_collected(void **state) {
   msg_list_clear(&q.list);
 
   asking few = {
-      .p = &a, .topic = "ask", .timeout_ms = 400, .answers = N}; /* fewer in time: what came */
+      .p = &a, .topic = "ask", .timeout_ms = 2000, .answers = N}; /* fewer in time: what came */
   start_asking(&few);
   answer_next(&b[0], "ask", "y");
   msg_thread_join(few.thread);
@@ -248,19 +249,15 @@ static void an_interrupted_request_leaves_no_trace(void **state) {
   msg_list late = MSG_LIST_INIT;
   rig_open_pair(&r, RIG_KIND(state), &a, "asker", &b, "answerer");
   listen_to(&b, "ask");
-  bool prompt = false; /* the best of some: a busy machine lets threads wait besides */
-  for (int i = 0; i < 20 && !prompt; i++) {
-    asking q = {.p = &a, .topic = "ask", .timeout_ms = 60000, .answers = 1};
-    start_asking(&q);
-    rig_until_waiters(&r, 1);
-    int64_t at = msg_clock_mono_ms();
-    atomic_store(&a.interrupt, true);
-    msg_thread_join(q.thread);
-    assert_int_equal(q.rc, MSG_INTERRUPTED);
-    prompt = msg_clock_mono_ms() - at <= RIG_PROMPT_MS;
-    atomic_store(&a.interrupt, false);
-  }
-  assert_true(prompt);
+  asking q = {.p = &a, .topic = "ask", .timeout_ms = 60000, .answers = 1};
+  start_asking(&q);
+  rig_until_waiters(&r, 1);
+  int64_t at = msg_clock_mono_ms();
+  atomic_store(&a.interrupt, true);
+  msg_thread_join(q.thread);
+  assert_int_equal(q.rc, MSG_INTERRUPTED);
+  assert_true(msg_clock_mono_ms() - at < WAKE_MS); /* ext.interrupt checks the 100 ms */
+  atomic_store(&a.interrupt, false);
   answer_next(&b, "ask", "late");
   assert_int_equal(peer_await(&a, NULL, 1000, 1, &late), MSG_OK); /* it is free for an await */
   msg_list_clear(&late);

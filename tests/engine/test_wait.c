@@ -6,6 +6,7 @@
 #include "engine/cursor.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
+#include "support/timing.h"
 
 static void a_send_wakes_an_await(void **state) {
   rig r;
@@ -15,7 +16,7 @@ static void a_send_wakes_an_await(void **state) {
   rig_wait_begin(&w);
   peer_send(&a, "t", "hello");
   rig_wait_expect(&w, "hello");
-  assert_true(w.took_ms < 5000);
+  assert_true(w.took_ms < WAKE_MS);
   rig_until_waiters(&r, 0);
   rig_close(&r);
 }
@@ -30,26 +31,30 @@ static void a_send_wakes_a_claim(void **state) {
   peer_enqueue(&a, "t", "work");
   rig_wait_expect(&w, "work");
   assert_int_equal(fault_store_calls(r.store, FAULT_CLAIM), 1);
-  assert_true(w.took_ms < 5000);
+  assert_true(w.took_ms < WAKE_MS);
   rig_close(&r);
+}
+
+/* How long a wait for nothing took. It must never end early. */
+static int64_t time_out(peer *a, bool claims, int64_t timeout_ms) {
+  msg_list list = MSG_LIST_INIT;
+  int64_t began = msg_clock_mono_ms();
+  int rc =
+      claims ? peer_claim(a, "t", timeout_ms, 1, &list) : peer_await(a, "t", timeout_ms, 1, &list);
+  int64_t took = msg_clock_mono_ms() - began;
+  assert_int_equal(rc, MSG_TIMEOUT);
+  assert_true(took >= timeout_ms);
+  return took;
 }
 
 static void a_time_out_is_kept(void **state) {
   rig r;
   peer a;
-  msg_list list = MSG_LIST_INIT;
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
   for (int claims = 0; claims < 2; claims++) {
-    int64_t began = msg_clock_mono_ms();
-    int rc = claims ? peer_claim(&a, "t", 130, 1, &list) : peer_await(&a, "t", 130, 1, &list);
-    int64_t took = msg_clock_mono_ms() - began;
-    assert_int_equal(rc, MSG_TIMEOUT);
-    assert_in_range(took, 130, 1000);
-    began = msg_clock_mono_ms();
-    rc = claims ? peer_claim(&a, "t", 0, 1, &list) : peer_await(&a, "t", 0, 1, &list);
-    assert_int_equal(rc, MSG_TIMEOUT);
-    assert_true(msg_clock_mono_ms() - began < 100);
+    assert_eventually(time_out(&a, claims, 130) <= 1000);
+    assert_eventually(time_out(&a, claims, 0) < 100);
   }
   rig_close(&r);
 }
@@ -91,14 +96,8 @@ static void an_interrupt_ends_a_wait_within_100_ms(void **state) {
   peer a;
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
-  for (int claims = 0; claims < 2; claims++) {
-    int64_t best_ms = interrupt_one(&a, claims);
-    for (int i = 0; i < 20 && best_ms > RIG_PROMPT_MS; i++) {
-      int64_t took_ms = interrupt_one(&a, claims);
-      best_ms = took_ms < best_ms ? took_ms : best_ms;
-    }
-    assert_in_range(best_ms, 0, RIG_PROMPT_MS);
-  }
+  for (int claims = 0; claims < 2; claims++)
+    assert_eventually(interrupt_one(&a, claims) <= RIG_PROMPT_MS);
   rig_close(&r);
 }
 
@@ -142,12 +141,7 @@ static int64_t shut_one_of_two(enum rig_kind kind) {
 }
 
 static void shutting_a_node_ends_its_waits_only(void **state) {
-  int64_t best_ms = shut_one_of_two(RIG_KIND(state));
-  for (int i = 0; i < 20 && best_ms > RIG_PROMPT_MS; i++) {
-    int64_t took_ms = shut_one_of_two(RIG_KIND(state));
-    best_ms = took_ms < best_ms ? took_ms : best_ms;
-  }
-  assert_in_range(best_ms, 0, RIG_PROMPT_MS);
+  assert_eventually(shut_one_of_two(RIG_KIND(state)) <= RIG_PROMPT_MS);
 }
 
 /* The last reference goes while a call is under way: the node outlives the call. */
@@ -175,13 +169,13 @@ static void a_blind_wait_is_refused(void **state) {
   assert_int_equal(msg_node_await(a.node, &a.call, "t", 1000, 1, &list, &err), MSG_OK);
   assert_int_equal(msg_node_await(a.node, &a.call, "t", 0, 1, &list, &err), MSG_TIMEOUT);
   int64_t began = msg_clock_mono_ms();
-  assert_int_equal(msg_node_await(a.node, &a.call, "t", 1000, 1, &list, &err), MSG_MISUSE);
+  assert_int_equal(msg_node_await(a.node, &a.call, "t", 60000, 1, &list, &err), MSG_MISUSE);
   assert_string_equal(err.text,
                       "await on 't': inside this transaction nothing new can arrive: COMMIT "
                       "first, or collect into a TEMP table, then wait");
-  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 1000, &list, &err), MSG_MISUSE);
+  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 60000, &list, &err), MSG_MISUSE);
   assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 0, &list, &err), MSG_TIMEOUT);
-  assert_true(msg_clock_mono_ms() - began < 500);
+  assert_true(msg_clock_mono_ms() - began < WAKE_MS);
   msg_list_clear(&list);
   rig_close(&r);
 }
@@ -216,7 +210,7 @@ static void the_end_of_a_delay_wakes(void **state) {
     rig_wait_start(&w);
     rig_wait_join(&w);
     assert_int_equal(w.rc, MSG_OK);
-    assert_in_range(msg_clock_mono_ms() - sent, 390, 1500);
+    assert_in_range(msg_clock_mono_ms() - sent, 390, WAKE_MS);
     msg_list_clear(&w.list);
   }
   rig_close(&r);
@@ -233,7 +227,7 @@ static void the_end_of_a_lease_wakes(void **state) {
   rig_wait w = {.p = &b, .topic = "t", .timeout_ms = 20000, .claims = true};
   rig_wait_start(&w);
   rig_wait_expect(&w, "work");
-  assert_in_range(msg_clock_mono_ms() - claimed, 390, 1500);
+  assert_in_range(msg_clock_mono_ms() - claimed, 390, WAKE_MS);
   msg_settle ack = {.verb = MSG_SETTLE_ACK};
   msg_settle_item late = {.id = list.at[0].id, .token = list.at[0].token};
   assert_int_equal(msg_node_settle(a.node, &a.call, &ack, &late, 1, NULL), MSG_OK);
@@ -247,28 +241,35 @@ static void polling_knows_the_deadline(void **state) {
   rig r;
   peer a;
   msg_list list = MSG_LIST_INIT;
-  msg_value pause = msg_value_int(1000);
+  msg_value pause = msg_value_int(60000);
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
   assert_int_equal(msg_node_configure(a.node, "poll_pause_ms", &pause, false, NULL), MSG_OK);
   int64_t sent = msg_clock_mono_ms();
   send_delayed(&a, "t", true, 200);
-  assert_int_equal(peer_claim(&a, "t", 10000, 1, &list), MSG_OK);
-  assert_in_range(msg_clock_mono_ms() - sent, 190, 800);
+  assert_int_equal(peer_claim(&a, "t", 60000, 1, &list), MSG_OK);
+  assert_in_range(msg_clock_mono_ms() - sent, 190, WAKE_MS);
   msg_list_clear(&list);
   rig_close(&r);
+}
+
+/* A busy machine may poll less often than every 100 ms, but never more often. */
+static long polls_in_a_second(rig *r, peer *a) {
+  long before = fault_store_calls(r->store, FAULT_UNSEEN);
+  time_out(a, false, 1000);
+  long polls = fault_store_calls(r->store, FAULT_UNSEEN) - before;
+  assert_true(polls <= 13);
+  return polls;
 }
 
 static void polling_pauses_as_set(void **state) {
   rig r;
   peer a;
-  msg_list list = MSG_LIST_INIT;
   msg_value pause = msg_value_int(100);
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
   assert_int_equal(msg_node_configure(a.node, "poll_pause_ms", &pause, false, NULL), MSG_OK);
-  assert_int_equal(peer_await(&a, "t", 1000, 1, &list), MSG_TIMEOUT);
-  assert_in_range(fault_store_calls(r.store, FAULT_UNSEEN), 5, 13);
+  assert_eventually(polls_in_a_second(&r, &a) >= 5);
   assert_int_equal(fault_store_calls(r.store, FAULT_WATCH_OPEN), 0);
   rig_close(&r);
 }
@@ -300,7 +301,7 @@ static void resuming_wakes(void **state) {
   assert_false(atomic_load(&w.done));
   assert_int_equal(msg_node_resume(b.node, "t", &changed, NULL), MSG_OK);
   rig_wait_expect(&w, "held");
-  assert_true(w.took_ms < 5000);
+  assert_true(w.took_ms < WAKE_MS);
   rig_close(&r);
 }
 

@@ -2,22 +2,29 @@
 #include "support/cmocka_compat.h"
 
 #include <pthread.h>
+#include <stdatomic.h>
 #include <string.h>
 
 #include "support/host.h"
+#include "support/timing.h"
 
 /* A thread that interrupts after a while, once. */
 struct interrupter {
   sqlite3 *db;
   int after_ms;
   int64_t at_ms; /* when it did */
+  atomic_bool ended;
 };
 
 static void *interrupt_later(void *arg) {
   struct interrupter *i = arg;
   host_sleep_ms(i->after_ms);
   i->at_ms = host_now_ms();
-  sqlite3_interrupt(i->db);
+  for (int round = 0; !i->ended; round++) {
+    if (round % 200 == 0) /* SQLite ignores an interrupt that comes before the statement */
+      sqlite3_interrupt(i->db);
+    host_sleep_ms(5);
+  }
   return NULL;
 }
 
@@ -29,6 +36,7 @@ static int64_t interrupt_once(sqlite3 *db, const char *sql) {
   pthread_create(&thread, NULL, interrupt_later, &i);
   const char *result = host_text(db, "%s", sql);
   int64_t end_ms = host_now_ms();
+  i.ended = true;
   pthread_join(thread, NULL);
   if (strncmp(result, "error 9: ", 9) != 0)
     fail_msg("%s: %s", sql, result);
@@ -39,13 +47,7 @@ static int64_t interrupt_once(sqlite3 *db, const char *sql) {
 
 /* The best of some: a busy machine lets threads wait for the processor besides. */
 static void expect_interrupted(sqlite3 *db, const char *sql) {
-  int64_t best_ms = interrupt_once(db, sql);
-  for (int i = 0; i < 20 && best_ms > 100; i++) {
-    int64_t late_ms = interrupt_once(db, sql);
-    best_ms = late_ms < best_ms ? late_ms : best_ms;
-  }
-  if (best_ms > 100)
-    fail_msg("%s: ended %lld ms late", sql, (long long)best_ms);
+  assert_eventually(interrupt_once(db, sql) <= 100);
 }
 
 static const char *const WAITS[] = {
@@ -211,12 +213,12 @@ static void closing_a_shared_node_ends_its_waits(void **state) {
   host_run(a, "PRAGMA journal_mode = wal; SELECT msg_open('local', '{\"sender_id\": \"me\"}')");
   host_run(b, "SELECT msg_open('local', '{\"sender_id\": \"me\"}')");
   pthread_create(&thread, NULL, wait_long, a);
-  host_sleep_ms(80);
+  assert_eventually(host_int(b, "SELECT count(*) FROM msg_cursors WHERE waiters") == 1);
   int64_t begin_ms = host_now_ms();
   host_run(b, "SELECT msg_close()");
   pthread_join(thread, &differs);
   assert_null(differs);
-  assert_true(host_now_ms() - begin_ms < 1000);
+  assert_true(host_now_ms() - begin_ms < WAKE_MS);
   host_close(a);
   host_close(b);
 }

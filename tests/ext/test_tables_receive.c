@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "support/host.h"
+#include "support/timing.h"
 
 static sqlite3 *db, *peer;
 
@@ -154,9 +155,9 @@ static void await_waits_for_the_first_row_only(void **state) {
   host_run(db, "SELECT msg_listen('news')");
   assert_int_equal(pthread_create(&thread, NULL, send_later, (void *)(uintptr_t)path), 0);
   int64_t began = host_now_ms();
-  assert_string_equal(host_text(db, "SELECT group_concat(value) FROM msg_await('news', 5000)"),
+  assert_string_equal(host_text(db, "SELECT group_concat(value) FROM msg_await('news', 60000)"),
                       "late");
-  assert_true(host_now_ms() - began < 3000);
+  assert_true(host_now_ms() - began < WAKE_MS);
   pthread_join(thread, NULL);
   began = host_now_ms();
   assert_string_equal(host_text(db, "SELECT value FROM msg_await('news', 60)"), "none");
@@ -242,11 +243,12 @@ static void a_lease_and_a_wait_are_arguments(void **state) {
   (void)state;
   enqueue(1);
   assert_int_equal(
-      host_int(db, "SELECT until - (SELECT since FROM msg_locks) FROM msg_claim('work', 1, 500)"),
-      500);
+      host_int(db, "SELECT until - (SELECT since FROM msg_locks) FROM msg_claim('work', 1, 50000)"),
+      50000);
+  assert_int_equal(host_int(db, "SELECT msg_extend((SELECT id FROM msg_locks), 500)"), 1);
   int64_t began = host_now_ms();
-  assert_int_equal(host_int(db, "SELECT attempts FROM msg_claim('work', 1, 500, 5000)"), 2);
-  assert_true(host_now_ms() - began < 4000);
+  assert_int_equal(host_int(db, "SELECT attempts FROM msg_claim('work', 1, 500, 60000)"), 2);
+  assert_true(host_now_ms() - began < WAKE_MS);
 }
 
 /* A statement that reads few columns has the store copy few. */

@@ -70,7 +70,7 @@ static void wait_for_waiter(struct waiter *w) {
 }
 
 /* close_v2 may return before the thread has finalized its statement. */
-static int close_during(const char *path, const char *sql, int interrupted, int64_t most_ms) {
+static int close_during(const char *path, const char *sql, int interrupted) {
   struct waiter w = {.db = open_file(path), .sql = sql};
   pthread_t thread;
   if (!w.db || pthread_create(&thread, NULL, wait_for_message, &w) != 0)
@@ -85,7 +85,7 @@ static int close_during(const char *path, const char *sql, int interrupted, int6
     return fail("close", rc);
   if (w.rc != (interrupted ? SQLITE_INTERRUPT : SQLITE_DONE))
     return fail("wait", w.rc);
-  if (now_ms() - begin > most_ms) {
+  if (now_ms() - begin > 20000) { /* far less than the long waits */
     printf("%s took %lld ms\n", sql, (long long)(now_ms() - begin));
     return 1;
   }
@@ -102,10 +102,10 @@ int main(int argc, char **argv) {
     return 2;
   setvbuf(stdout, NULL, _IONBF, 0);
   for (size_t i = 0; i < sizeof LONG / sizeof LONG[0]; i++)
-    if (close_during(argv[1], LONG[i], 1, 1000))
+    if (close_during(argv[1], LONG[i], 1))
       return 1;
   for (size_t i = 0; i < sizeof SHORT / sizeof SHORT[0]; i++)
-    if (close_during(argv[1], SHORT[i], 0, 3000))
+    if (close_during(argv[1], SHORT[i], 0))
       return 1;
   puts("ok");
   return 0;

@@ -6,6 +6,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/thread.h"
+#include "support/timing.h"
 
 #define SLICE_MS 20
 
@@ -20,12 +21,13 @@ typedef struct fault_store {
   msg_store *inner;
   unsigned without;
   msg_mutex *mtx;
-  msg_cond *never;
+  msg_cond *delay_changed;
   /* guarded by mtx */
   fault faults[FAULT_VERBS];
   int lost_events, lost_seen, watches;
   msg_message *tells; /* NULL none */
   _Atomic int64_t told_ms;
+  atomic_long idle_slices;
 } fault_store;
 
 typedef struct fault_session {
@@ -61,10 +63,11 @@ static const char *const NAMES[FAULT_VERBS] = {"put",
                                                "watch_open",
                                                "watch_next"};
 
-static void rest(fault_store *f, int64_t ms) {
-  int64_t until = msg_clock_mono_ms() + ms;
+/* Waits out the verb's delay, which the test may shorten meanwhile. */
+static void rest(fault_store *f, enum fault_verb verb) {
+  int64_t began = msg_clock_mono_ms();
   msg_mutex_lock(f->mtx);
-  while (msg_cond_wait_until(f->never, f->mtx, until))
+  while (msg_cond_wait_until(f->delay_changed, f->mtx, began + f->faults[verb].delay_ms))
     ;
   msg_mutex_unlock(f->mtx);
 }
@@ -85,7 +88,7 @@ static int planned(fault_store *f, enum fault_verb verb, bool count, msg_err *er
   }
   msg_mutex_unlock(f->mtx);
   if (count && delay_ms > 0)
-    rest(f, delay_ms);
+    rest(f, verb);
   return rc == MSG_OK ? MSG_OK : msg_err_set(err, rc, "planned failure of %s", NAMES[verb]);
 }
 
@@ -291,6 +294,8 @@ static int fault_watch_next(msg_watch *watch, int64_t deadline_ms, msg_event *ou
       msg_message_clear(&out->message);
       continue;
     }
+    if (rc == MSG_TIMEOUT)
+      w->f->idle_slices++;
     if (rc != MSG_TIMEOUT || msg_clock_mono_ms() >= deadline_ms)
       return rc;
   }
@@ -320,7 +325,7 @@ static void fault_watch_close(msg_watch *watch) {
 static void fault_close(msg_store *store) {
   fault_store *f = (fault_store *)store;
   f->inner->ops->store_close(f->inner);
-  msg_cond_free(f->never);
+  msg_cond_free(f->delay_changed);
   msg_mutex_free(f->mtx);
   msg_free(f);
   atomic_fetch_sub(&alive, 1);
@@ -400,8 +405,8 @@ msg_store *fault_store_new(msg_store *inner) {
   f->inner = inner;
   f->base.ops = &OPS;
   f->mtx = msg_mutex_new();
-  f->never = msg_cond_new();
-  if (!f->mtx || !f->never) {
+  f->delay_changed = msg_cond_new();
+  if (!f->mtx || !f->delay_changed) {
     fault_close(&f->base);
     return NULL;
   }
@@ -421,6 +426,7 @@ void fault_store_delay(msg_store *store, enum fault_verb verb, int64_t delay_ms)
   fault_store *f = (fault_store *)store;
   msg_mutex_lock(f->mtx);
   f->faults[verb].delay_ms = delay_ms;
+  msg_cond_broadcast(f->delay_changed);
   msg_mutex_unlock(f->mtx);
 }
 
@@ -440,7 +446,7 @@ void fault_store_tell(msg_store *store, msg_message *m) {
   msg_mutex_lock(f->mtx);
   f->tells = m;
   while (f->tells)
-    msg_cond_wait_until(f->never, f->mtx, msg_clock_mono_ms() + SLICE_MS);
+    msg_cond_wait_until(f->delay_changed, f->mtx, msg_clock_mono_ms() + SLICE_MS);
   msg_mutex_unlock(f->mtx);
 }
 
@@ -463,6 +469,12 @@ long fault_store_calls(msg_store *store, enum fault_verb verb) {
   long n = f->faults[verb].calls;
   msg_mutex_unlock(f->mtx);
   return n;
+}
+
+void fault_store_until_idle(msg_store *store) {
+  fault_store *f = (fault_store *)store;
+  long before = f->idle_slices; /* the slice under way may have begun before the last write */
+  assert_eventually(f->idle_slices >= before + 2);
 }
 
 int fault_store_watches(msg_store *store) {

@@ -48,6 +48,8 @@ void fault_store_lose_seen(msg_store *store, int n);
 void fault_store_without(msg_store *store, unsigned caps);
 /** Calls of the verb so far. */
 long fault_store_calls(msg_store *store, enum fault_verb verb);
+/** Wait until the watch has delivered every event so far. */
+void fault_store_until_idle(msg_store *store);
 /** Watches open now. */
 int fault_store_watches(msg_store *store);
 /** Stores of this kind alive in the process. */

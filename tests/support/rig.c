@@ -11,6 +11,7 @@
 #include "store/local/db/host.h"
 #include "support/cmocka_compat.h"
 #include "support/fake_store.h"
+#include "support/timing.h"
 
 enum rig_kind rig_fake = RIG_FAKE, rig_push = RIG_PUSH, rig_no_watch = RIG_NO_WATCH,
               rig_file = RIG_FILE, rig_memory = RIG_MEMORY;
@@ -249,13 +250,9 @@ msg_cursor_info rig_cursor(rig *r, char error[512]) {
 }
 
 void rig_until_waiters(rig *r, int n) {
-  for (int i = 0; i < 1000 && rig_cursor(r, NULL).waiters != n; i++)
-    rig_sleep(5);
-  assert_int_equal(rig_cursor(r, NULL).waiters, n);
+  assert_eventually(rig_cursor(r, NULL).waiters == n);
 }
 
 void rig_until_state(rig *r, const char *state) {
-  for (int i = 0; i < 1000 && strcmp(rig_cursor(r, NULL).state, state) != 0; i++)
-    rig_sleep(5);
-  assert_string_equal(rig_cursor(r, NULL).state, state);
+  assert_eventually(strcmp(rig_cursor(r, NULL).state, state) == 0);
 }

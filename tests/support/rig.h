@@ -94,7 +94,7 @@ void rig_wait_join(rig_wait *w);
 void rig_wait_expect(rig_wait *w, const char *text);
 /** Wait until this many waits of the rig's store sleep. */
 void rig_until_waiters(rig *r, int n);
-/** Wait until the store's cursor thread is in `state` (at most 5 s; fails the test). */
+/** Wait until the store's cursor thread is in `state` (at most 30 s; fails the test). */
 void rig_until_state(rig *r, const char *state);
 /** A copy of the store's row in msg_engine_cursors; its texts are static or live as long as the
  *  store, last_error is in *error. */

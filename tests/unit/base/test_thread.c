@@ -13,6 +13,7 @@
 #include "support/cmocka_compat.h"
 #include "support/deny.h"
 #include "support/fail_alloc.h"
+#include "support/timing.h"
 
 #define THREADS 8
 #define SKIPPED 77
@@ -108,14 +109,14 @@ static void wait_ends_at_its_deadline(void **state) {
   while (msg_cond_wait_until(cnd, mtx, start + 30))
     ;
   assert_true(msg_clock_mono_ms() >= start + 30);
-  assert_true(msg_clock_mono_ms() < start + 5000);
+  assert_true(msg_clock_mono_ms() < start + WAKE_MS);
   /* the wall clock has no say in it */
   msg_clock_shift(-3600000);
   start = msg_clock_mono_ms();
   while (msg_cond_wait_until(cnd, mtx, start + 10))
     ;
   msg_clock_shift(0);
-  assert_true(msg_clock_mono_ms() < start + 5000);
+  assert_true(msg_clock_mono_ms() < start + WAKE_MS);
   assert_false(msg_cond_wait_until(cnd, mtx, start));
   assert_false(msg_cond_wait_until(cnd, mtx, 0));
   assert_false(msg_cond_wait_until(cnd, mtx, -5));

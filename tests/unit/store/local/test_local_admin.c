@@ -81,30 +81,30 @@ static void time_moves_both_ways(void **state) {
   msg_oid a = put("t", "a", true, NULL, NULL);
   msg_oid b = put("t", "b", true, "me", NULL);
   int64_t now = msg_clock_now_ms();
-  assert_int_equal(set_time(&a, now + 5000), MSG_OK);
-  assert_int_equal(set_time(&b, now + 5000), MSG_OK);
+  assert_int_equal(set_time(&a, now + 20000), MSG_OK);
+  assert_int_equal(set_time(&b, now + 20000), MSG_OK);
   assert_int_equal(local_count(&rig, MSG_LOCAL_DELAYED), 2);
   assert_int_equal(local_number(&rig, "SELECT count(*) FROM msg_store_lane"), 0);
   assert_string_equal(local_claimed(&rig, "t", 9), "");
   assert_int_equal(set_time(&b, now - 1), MSG_OK);
   assert_string_equal(local_claimed(&rig, "t", 9), "b");
   assert_int_equal(set_time(&b, now), MSG_MISUSE);
-  msg_clock_shift(5001);
+  msg_clock_shift(20001);
   assert_string_equal(local_claimed(&rig, "t", 9), "a");
 }
 
 static void ttl_begins_now_or_ends(void **state) {
   (void)state;
   msg_oid a = put("t", "a", true, NULL, NULL);
-  msg_clock_shift(1000);
-  assert_int_equal(set_ttl(&a, 2000), MSG_OK);
+  msg_clock_shift(5000);
+  assert_int_equal(set_ttl(&a, 10000), MSG_OK);
   assert_int_equal(local_count(&rig, MSG_LOCAL_MORTAL), 1);
-  assert_int_equal(local_number(&rig, "SELECT timing_out AND ttl = 2000 FROM msg_store_message"),
+  assert_int_equal(local_number(&rig, "SELECT timing_out AND ttl = 10000 FROM msg_store_message"),
                    1);
   assert_int_equal(set_ttl(&a, 0), MSG_OK);
   assert_int_equal(local_count(&rig, MSG_LOCAL_READY), 1);
-  assert_int_equal(set_ttl(&a, 2000), MSG_OK);
-  msg_clock_shift(3001);
+  assert_int_equal(set_ttl(&a, 10000), MSG_OK);
+  msg_clock_shift(15001);
   assert_string_equal(local_claimed(&rig, "t", 1), "");
   assert_int_equal(set_ttl(&a, 1), MSG_NOTFOUND);
 }
@@ -113,11 +113,11 @@ static void head_of_a_group_stays_head(void **state) {
   (void)state;
   msg_oid a = put("t", "a", true, NULL, "g");
   msg_oid b = put("t", "b", true, NULL, "g");
-  assert_int_equal(set_time(&a, msg_clock_now_ms() + 1000), MSG_OK);
+  assert_int_equal(set_time(&a, msg_clock_now_ms() + 10000), MSG_OK);
   assert_int_equal(set_priority(&b, 0), MSG_OK);
   assert_int_equal(set_time(&b, 5), MSG_OK);
   assert_string_equal(local_claimed(&rig, "t", 9), "");
-  msg_clock_shift(1001);
+  msg_clock_shift(10001);
   assert_string_equal(local_claimed(&rig, "t", 9), "a");
 }
 
@@ -155,7 +155,7 @@ static void what_is_out_cannot_be_delayed(void **state) {
   (void)state;
   msg_oid live = put("t", "a", false, NULL, NULL);
   msg_oid direct = put("t", "b", false, "me", NULL);
-  int64_t later = msg_clock_now_ms() + 1000;
+  int64_t later = msg_clock_now_ms() + 10000;
   assert_int_equal(set_time(&live, later), MSG_MISUSE);
   assert_int_equal(set_time(&direct, later), MSG_MISUSE);
   assert_int_equal(set_priority(&direct, 1), MSG_OK);
@@ -217,12 +217,12 @@ static void changes_of_what_is_ready_and_of_what_is_claimed(void **state) {
   assert_string_equal(local_claimed(&rig, "t", 1), "a");
   assert_int_equal(local_number(&rig, "SELECT count(*) FROM msg_store_ready"), 1);
   assert_int_equal(set_priority(&a, 3), MSG_OK);
-  assert_int_equal(set_ttl(&a, 5000), MSG_OK);
-  msg_clock_shift(6000);
+  assert_int_equal(set_ttl(&a, 15000), MSG_OK);
+  msg_clock_shift(16000);
   local_sweep(&rig);
   assert_int_equal(local_count(&rig, MSG_LOCAL_CLAIMED), 2);
   assert_true(local_release(&rig, &b, 0));
-  assert_int_equal(set_ttl(&a, 5000), MSG_OK);
+  assert_int_equal(set_ttl(&a, 15000), MSG_OK);
   assert_true(local_release(&rig, &a, 0));
   assert_int_equal(local_count(&rig, MSG_LOCAL_MORTAL), 1);
   assert_string_equal(local_claimed(&rig, "t", 9), "b,a,c");
@@ -231,12 +231,12 @@ static void changes_of_what_is_ready_and_of_what_is_claimed(void **state) {
 static void redrive_brings_dead_letters_back(void **state) {
   (void)state;
   msg_oid a = put("a", "1", true, "me", NULL);
-  assert_int_equal(set_ttl(&a, 5000), MSG_OK);
+  assert_int_equal(set_ttl(&a, 15000), MSG_OK);
   put("b", "2", true, NULL, NULL);
+  rig.settings.max_attempts = 1;
   assert_string_equal(local_claimed(&rig, "*", 9), "1,2");
   local_sql(&rig, "UPDATE msg_store_claim SET seq = (1 << 63) | 1 WHERE seq < 0;"
                   "UPDATE msg_store_claim SET lease = (1 << 63) | 1 WHERE seq > 0");
-  rig.settings.max_attempts = 1;
   local_sweep(&rig);
   assert_int_equal(local_count(&rig, MSG_LOCAL_DEAD), 2);
   msg_clock_shift(600000);

@@ -35,7 +35,7 @@ static void claim_carries_its_lease(void **state) {
   assert_string_equal(m->owner, "me");
   assert_int_equal(strlen(m->token), MSG_OID_HEX);
   assert_int_equal(m->attempts, 1);
-  assert_in_range(m->since_ms, now, now + 1000);
+  assert_in_range(m->since_ms, now, msg_clock_now_ms());
   assert_int_equal(m->until_ms, m->since_ms + 30000);
   msg_list_clear(&list);
   assert_string_equal(local_claimed(&rig, "t", 5), "");
@@ -148,7 +148,7 @@ static void expired_is_never_handed_out(void **state) {
   (void)state;
   put_with("t", "x", 1, 0, 1000, NULL, NULL);
   put_with("t", "y", 1, 0, 2000, "me", NULL);
-  put_with("t", "z", 2, 0, 9000, NULL, NULL);
+  put_with("t", "z", 2, 0, 90000, NULL, NULL);
   msg_clock_shift(5000);
   /* not swept: nothing but the claim itself sorts it out */
   ((msg_local_session *)rig.session)->swept_at_ms = msg_clock_now_ms();
@@ -234,10 +234,10 @@ static void groups_go_one_at_a_time(void **state) {
 
 static void due_delay_is_claimed_without_waiting_for_a_look(void **state) {
   (void)state;
-  put_with("t", "x", 1, 3000, 0, NULL, NULL);
+  put_with("t", "x", 1, 20000, 0, NULL, NULL);
   assert_string_equal(local_claimed(&rig, "t", 1), "");
   assert_false(local_claimable(&rig, "t"));
-  msg_clock_shift(3001);
+  msg_clock_shift(20001);
   ((msg_local_session *)rig.session)->swept_at_ms = msg_clock_now_ms();
   assert_true(local_claimable(&rig, "t"));
   assert_string_equal(local_claimed(&rig, "t", 1), "x");

@@ -1,5 +1,6 @@
 /* Every verb of the local store with each allocation failing in turn, SQLite's and ours alike:
  * MSG_NOMEM and nothing changed, or done; nothing leaked, and the same verb works afterwards. */
+/* test-labels: slow sequential */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

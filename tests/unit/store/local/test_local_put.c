@@ -193,13 +193,13 @@ static void delayed_head_has_its_time(void **state) {
   (void)state;
   msg_message m = local_message("t", "x");
   m.group = msg_strdup("g");
-  m.deliver_at_ms += 5000;
+  m.deliver_at_ms += 20000;
   local_put(&rig, &m);
   msg_message_clear(&m);
   assert_int_equal(local_count(&rig, MSG_LOCAL_DELAYED), 1);
   assert_int_equal(local_number(&rig, "SELECT due = deliver_at FROM msg_store_message"), 1);
   local_send(&rig, "u", "x");
-  msg_clock_shift(5001);
+  msg_clock_shift(20001);
   local_sweep(&rig);
   assert_int_equal(local_count(&rig, MSG_LOCAL_READY), 2);
 }
@@ -210,7 +210,7 @@ static void key_within_window_adds_nothing(void **state) {
   m.key = msg_strdup("k");
   msg_oid first = local_put(&rig, &m);
   m.id = msg_oid_new();
-  msg_put put = {.message = &m, .key_until_ms = msg_clock_now_ms() + 1000};
+  msg_put put = {.message = &m, .key_until_ms = msg_clock_now_ms() + 30000};
   assert_int_equal(rig.session->ops->put(rig.session, &rig.actor, &put, 1, &rig.err), MSG_OK);
   assert_true(put.existed);
   assert_int_equal(msg_oid_cmp(&put.id, &first), 0);

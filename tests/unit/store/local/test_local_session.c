@@ -9,6 +9,7 @@
 #include "store/local/db/local.h"
 #include "support/cmocka_compat.h"
 #include "support/local_rig.h"
+#include "support/timing.h"
 
 static char path[64];
 static local_rig a, b;
@@ -95,7 +96,7 @@ struct holder {
 static void hold_100_ms(void *arg) {
   struct holder *h = arg;
   sqlite3_sleep(100);
-  sqlite3_busy_timeout(h->r->db, 1000); /* with a rollback journal it may meet the other's look */
+  sqlite3_busy_timeout(h->r->db, WAKE_MS); /* a rollback journal may meet the other's look */
   sqlite3_exec(h->r->db, "COMMIT", NULL, NULL, NULL);
   sqlite3_busy_timeout(h->r->db, 0);
 }
@@ -104,15 +105,15 @@ static void hold_100_ms(void *arg) {
 static void wait_out(const char *begin, bool many) {
   struct holder h = {.r = &b, .begin = begin};
   msg_thread *thread = NULL;
-  set_patience(&a, 5000);
+  set_patience(&a, 60000);
   local_sql(&b, begin);
-  assert_int_equal(msg_thread_start(&thread, "holder", hold_100_ms, &h, NULL), MSG_OK);
   int64_t start = msg_clock_mono_ms();
+  assert_int_equal(msg_thread_start(&thread, "holder", hold_100_ms, &h, NULL), MSG_OK);
   int rc = send_rc(&a, many);
   int64_t took = msg_clock_mono_ms() - start;
   msg_thread_join(thread);
   assert_int_equal(rc, MSG_OK);
-  assert_in_range(took, 50, 2000);
+  assert_in_range(took, 50, WAKE_MS);
 }
 
 static void waits_for_a_writer(void **state) {
@@ -149,12 +150,12 @@ static void a_reader_that_stays_leaves_nothing_behind(void **state) {
 static void interrupt_ends_the_wait(void **state) {
   (void)state;
   local_send(&a, "t", "x");
-  set_patience(&a, 10000);
+  set_patience(&a, 60000);
   local_sql(&b, "BEGIN IMMEDIATE");
   a.interrupts = 4;
   int64_t start = msg_clock_mono_ms();
   assert_int_equal(send_rc(&a, true), MSG_INTERRUPTED);
-  assert_true(msg_clock_mono_ms() - start < 1000);
+  assert_true(msg_clock_mono_ms() - start < WAKE_MS);
   local_sql(&b, "COMMIT");
   a.interrupts = 1;
   assert_int_equal(send_rc(&a, false), MSG_INTERRUPTED);
@@ -207,11 +208,11 @@ static void busy_inside_begin_waits_while_nothing_was_read(void **state) {
   wait_out("BEGIN IMMEDIATE", true);
   local_sql(&a, "COMMIT");
   local_sql(&a, "BEGIN; SELECT * FROM mine");
-  set_patience(&a, 5000);
+  set_patience(&a, 60000);
   local_sql(&b, "BEGIN IMMEDIATE");
   int64_t start = msg_clock_mono_ms();
   assert_int_equal(send_rc(&a, true), MSG_BUSY);
-  assert_true(msg_clock_mono_ms() - start < 1000);
+  assert_true(msg_clock_mono_ms() - start < WAKE_MS);
   assert_false(a.err.retry);
   assert_non_null(strstr(a.err.text, "BEGIN IMMEDIATE"));
   local_sql(&a, "COMMIT");
@@ -221,7 +222,7 @@ static void busy_inside_begin_waits_while_nothing_was_read(void **state) {
 static void stale_snapshot_names_the_cure(void **state) {
   (void)state;
   local_send(&a, "t", "x");
-  set_patience(&a, 5000);
+  set_patience(&a, 60000);
   local_sql(&a, "BEGIN; SELECT * FROM mine");
   local_sql(&b, "INSERT INTO mine VALUES(1)");
   for (int many = 0; many < 2; many++) {

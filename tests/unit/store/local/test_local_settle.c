@@ -86,10 +86,10 @@ static void release_returns_it(void **state) {
                    1);
   assert_int_equal(leases(), 0);
   assert_string_equal(local_claimed(&rig, "t", 1), "x");
-  assert_true(local_release(&rig, &id, 5000));
+  assert_true(local_release(&rig, &id, 20000));
   assert_int_equal(local_count(&rig, MSG_LOCAL_DELAYED), 1);
   assert_string_equal(local_claimed(&rig, "t", 1), "");
-  msg_clock_shift(5001);
+  msg_clock_shift(20001);
   assert_string_equal(local_claimed(&rig, "t", 1), "x");
 }
 
@@ -111,9 +111,9 @@ static void released_head_stays_head(void **state) {
   m.group = msg_strdup("g");
   local_put(&rig, &m);
   msg_message_clear(&m);
-  assert_true(local_release(&rig, &id, 3000));
+  assert_true(local_release(&rig, &id, 20000));
   assert_string_equal(local_claimed(&rig, "t", 9), "");
-  msg_clock_shift(3001);
+  msg_clock_shift(20001);
   assert_string_equal(local_claimed(&rig, "t", 9), "x");
 }
 
@@ -150,7 +150,7 @@ static void extend_takes_one_out_of_its_batch(void **state) {
                    MSG_OK);
   assert_true(items[0].done && items[1].done && items[2].done);
   assert_int_equal(leases(), 2);
-  msg_clock_shift(119000);
+  msg_clock_shift(110000);
   assert_string_equal(local_claimed(&rig, "t", 9), "");
   how.verb = MSG_SETTLE_ACK;
   assert_int_equal(rig.session->ops->settle(rig.session, &rig.actor, &how, items, 3, &rig.err),

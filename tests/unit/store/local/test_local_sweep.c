@@ -28,13 +28,13 @@ static msg_oid put(const char *value, bool exclusive, int64_t delay_ms, int64_t 
 
 static void delays_end(void **state) {
   (void)state;
-  put("ready", true, 1000, 0, NULL, NULL);
-  put("mortal", true, 1000, 9000, NULL, NULL);
-  put("addressed", true, 1000, 0, "you", NULL);
-  put("direct", false, 1000, 9000, "you", NULL);
-  put("live", false, 1000, 9000, NULL, NULL);
+  put("ready", true, 10000, 0, NULL, NULL);
+  put("mortal", true, 10000, 90000, NULL, NULL);
+  put("addressed", true, 10000, 0, "you", NULL);
+  put("direct", false, 10000, 90000, "you", NULL);
+  put("live", false, 10000, 90000, NULL, NULL);
   put("later", true, 60000, 0, NULL, NULL);
-  msg_clock_shift(1001);
+  msg_clock_shift(10001);
   local_sweep(&rig);
   assert_int_equal(local_count(&rig, MSG_LOCAL_READY), 1);
   assert_int_equal(local_count(&rig, MSG_LOCAL_MORTAL), 1);
@@ -47,12 +47,12 @@ static void delays_end(void **state) {
 
 static void delayed_broadcasts_become_visible_in_order_at_new_numbers(void **state) {
   (void)state;
-  put("3", false, 3000, 90000, NULL, NULL);
-  put("1", false, 1000, 90000, NULL, NULL);
-  put("2", false, 2000, 90000, NULL, NULL);
+  put("3", false, 30000, 90000, NULL, NULL);
+  put("1", false, 10000, 90000, NULL, NULL);
+  put("2", false, 20000, 90000, NULL, NULL);
   put("0", false, 0, 90000, NULL, NULL);
   int64_t top = local_number(&rig, "SELECT max(seq) FROM msg_store_message");
-  msg_clock_shift(5000);
+  msg_clock_shift(50000);
   local_sweep(&rig);
   assert_int_equal(local_count(&rig, MSG_LOCAL_LIVE), 4);
   char text[80];
@@ -100,11 +100,11 @@ static void a_lease_without_messages_ends(void **state) {
 
 static void expired_go_with_their_lanes_and_let_groups_on(void **state) {
   (void)state;
-  put("plain", true, 0, 1000, NULL, NULL);
-  put("direct", false, 0, 1000, "you", NULL);
-  put("addressed", true, 0, 1000, "you", NULL);
-  put("head", true, 0, 1000, NULL, "g");
-  put("follower", true, 0, 1500, NULL, "g");
+  put("plain", true, 0, 10000, NULL, NULL);
+  put("direct", false, 0, 10000, "you", NULL);
+  put("addressed", true, 0, 10000, "you", NULL);
+  put("head", true, 0, 10000, NULL, "g");
+  put("follower", true, 0, 15000, NULL, "g");
   put("next", true, 0, 0, NULL, "g");
   put("claimed", true, 0, 900, NULL, NULL);
   local_sql(
@@ -114,7 +114,7 @@ static void expired_go_with_their_lanes_and_let_groups_on(void **state) {
       " SELECT seq, (1 << 63) | (9000000000000 << 16), 1 FROM msg_store_message WHERE state = 6;"
       "INSERT INTO msg_store_claim(seq, owner, token, holder, since, messages, first, last)"
       " SELECT lease, 'o', 't', 'x', 1, 1, seq, seq FROM msg_store_claim");
-  msg_clock_shift(1600);
+  msg_clock_shift(16000);
   local_sweep(&rig);
   assert_int_equal(local_number(&rig, "SELECT count(*) FROM msg_store_message"), 2);
   assert_int_equal(local_number(&rig, "SELECT count(*) FROM msg_store_lane"), 0);
@@ -144,8 +144,8 @@ static void looks_are_rare_unless_forced(void **state) {
   (void)state;
   msg_local_session *s = (msg_local_session *)rig.session;
   bool backlog;
-  put("x", true, 1000, 0, NULL, NULL);
-  msg_clock_shift(2000);
+  put("x", true, 10000, 0, NULL, NULL);
+  msg_clock_shift(20000);
   int64_t now = msg_clock_now_ms();
   s->sweep_pause_ms = 5;
   s->swept_at_ms = now - 4;
@@ -164,10 +164,10 @@ static void nothing_due_is_slept_through(void **state) {
   msg_unseen u = {.max = 9};
   assert_int_equal(
       rig.session->ops->membership.listen(rig.session, &rig.actor, "t", false, &rig.err), MSG_OK);
-  put("live", false, 1000, 9000, NULL, NULL);
-  put("direct", false, 1000, 9000, "me", NULL);
-  put("ready", true, 1000, 0, NULL, NULL);
-  msg_clock_shift(1001);
+  put("live", false, 10000, 90000, NULL, NULL);
+  put("direct", false, 10000, 90000, "me", NULL);
+  put("ready", true, 10000, 0, NULL, NULL);
+  msg_clock_shift(10001);
   s->sweep_pause_ms = 1000;
   s->swept_at_ms = msg_clock_now_ms() - 1;
   assert_int_equal(rig.session->ops->unseen(rig.session, &rig.actor, &u, &list, &rig.err), MSG_OK);
@@ -321,8 +321,8 @@ static void inside_begin_only_with_the_write_lock(void **state) {
   (void)state;
   msg_local_session *s = (msg_local_session *)rig.session;
   bool backlog;
-  put("x", true, 1000, 0, NULL, NULL);
-  msg_clock_shift(2000);
+  put("x", true, 10000, 0, NULL, NULL);
+  msg_clock_shift(20000);
   local_sql(&rig, "BEGIN");
   assert_int_equal(msg_local_sweep(s, &rig.actor, msg_clock_now_ms(), true, &backlog, &rig.err),
                    MSG_OK);
@@ -335,8 +335,8 @@ static void inside_begin_only_with_the_write_lock(void **state) {
 static void every_plan_goes_by_an_index(void **state) {
   (void)state;
   expired_go_with_their_lanes_and_let_groups_on(state);
-  put("live", false, 1000, 9000, NULL, NULL);
-  msg_clock_shift(90000);
+  put("live", false, 10000, 90000, NULL, NULL);
+  msg_clock_shift(900000);
   local_sweep(&rig);
   local_check_plans(&rig);
 }
