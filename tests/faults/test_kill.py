@@ -106,6 +106,10 @@ class Farm:
             child.kill()
             child.wait()
 
+    def sent_bytes(self):
+        """How much the living senders have logged."""
+        return sum(os.fstat(self.logs[pid][0].fileno()).st_size for pid, (_, role) in self.children.items() if role == "send")
+
     def lines(self):
         for pid, (out, died) in self.logs.items():
             out.seek(0)
@@ -151,6 +155,9 @@ class Kill(unittest.TestCase):
                 time.sleep(random.uniform(0.15, 0.4))
                 farm.kill(random.choice(list(farm.children)), True)
                 kills += 1
+            end += 60  # on a busy machine, few children got to send before they were killed
+            while farm.sent_bytes() < 2000 and time.monotonic() < end:
+                time.sleep(0.1)
             for pid in list(farm.children):
                 farm.kill(pid, False)
             out = tempfile.TemporaryFile()

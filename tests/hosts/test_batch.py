@@ -105,8 +105,10 @@ class Batches(support.Case):
         self.assertEqual(self.settle("ack", rows), N - 2)
         self.assertEqual(self.counts(), ((1, 0, 1), {"ready": 1}))
 
-    def test_a_lease_that_ends(self):
-        rows = self.batch(lease_ms=support.SHORT_MS)
+    @support.stretching(support.SHORT_MS)
+    def test_a_lease_that_ends(self, ms):
+        with support.before_expiry(ms):
+            rows = self.batch(lease_ms=ms)
         again = []
         support.until(lambda: again.extend(self.b.claims("work", N)) or len(again) == N)
         self.assertEqual(sorted(r["id"] for r in again), sorted(r["id"] for r in rows))
@@ -116,9 +118,11 @@ class Batches(support.Case):
         self.assertEqual(self.settle("ack", again, db=self.b), N)
         self.assertEqual(self.counts(), ((0, 0, 0), {}))
 
-    def test_what_was_acked_does_not_come_back_when_its_lease_ends(self):
-        self.assertEqual(self.settle("ack", self.batch(lease_ms=4000)), N)
-        end = time.monotonic() + 4.2
+    @support.stretching(1000)
+    def test_what_was_acked_does_not_come_back_when_its_lease_ends(self, ms):
+        with support.before_expiry(ms):
+            self.assertEqual(self.settle("ack", self.batch(lease_ms=ms)), N)
+        end = time.monotonic() + ms / 1000 + 0.2
         while time.monotonic() < end:
             self.assertIsNone(self.b.claim("work"))
             time.sleep(0.1)

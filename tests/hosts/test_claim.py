@@ -88,7 +88,7 @@ class Ownership(support.Case):
         got = a.claim("work", 60000)
         lock = b.dicts("SELECT * FROM msg_locks")[0]
         self.assertEqual((lock["id"], lock["topic"], lock["owner"]), (id, "work", "a"))
-        self.assertAlmostEqual(lock["since"], before, delta=2000)
+        self.assertTrue(before - 2000 < lock["since"] < time.time() * 1000 + 2000)  # the server's clock
         self.assertEqual(lock["until"] - lock["since"], 60000)
         b.rows("DELETE FROM msg_locks WHERE id = ?", id)
         self.assertEqual(b.rows("SELECT * FROM msg_locks"), [])
@@ -97,17 +97,21 @@ class Ownership(support.Case):
 
 
 class Leases(support.Case):
-    def test_a_lease_that_ends_returns_the_message(self):
+    @support.stretching(support.SHORT_MS)
+    def test_a_lease_that_ends_returns_the_message(self, ms):
         a, b = self.db("a"), self.db("b")
         id = a.enqueue("work", 1)
-        a.claim("work", support.SHORT_MS)
+        with support.before_expiry(ms):
+            a.claim("work", ms)
         again = support.until(lambda: b.claim("work"))
         self.assertEqual((again["id"], again["attempts"]), (id, 2))
 
-    def test_a_late_ack_gives_0_and_changes_nothing(self):
+    @support.stretching(support.SHORT_MS)
+    def test_a_late_ack_gives_0_and_changes_nothing(self, ms):
         a, b = self.db("a"), self.db("b")
         id = a.enqueue("work", 1)
-        first = a.claim("work", support.SHORT_MS)
+        with support.before_expiry(ms):
+            first = a.claim("work", ms)
         second = support.until(lambda: b.claim("work"))
         before = a.dump()
         for verb in ("msg_ack(?1)", "msg_ack(?1, ?2)", "msg_release(?1)", "msg_release(?1, ?2)",
@@ -118,19 +122,23 @@ class Leases(support.Case):
         self.assertEqual(a.dump(), before)
         self.assertEqual(b.one("SELECT msg_ack(?, ?)", id, second["token"]), 1)
 
-    def test_an_ack_after_the_lease_gives_0_also_when_nobody_else_came(self):
+    @support.stretching(support.SHORT_MS)
+    def test_an_ack_after_the_lease_gives_0_also_when_nobody_else_came(self, ms):
         a = self.db("a")
         id = a.enqueue("work", 1)
-        got = a.claim("work", support.SHORT_MS)
-        time.sleep(support.SHORT_MS / 1000 + 0.02)
+        with support.before_expiry(ms):
+            got = a.claim("work", ms)
+        time.sleep(ms / 1000 + 0.02)
         self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, got["token"]), 0)
         self.assertEqual(a.one("SELECT msg_ack(?)", id), 0)
         self.assertEqual(a.claim("work")["id"], id)
 
-    def test_the_token_of_an_earlier_claim_of_the_same_node_does_not_settle(self):
+    @support.stretching(support.SHORT_MS)
+    def test_the_token_of_an_earlier_claim_of_the_same_node_does_not_settle(self, ms):
         a = self.db("a")
         id = a.enqueue("work", 1)
-        first = a.claim("work", support.SHORT_MS)
+        with support.before_expiry(ms):
+            first = a.claim("work", ms)
         second = support.until(lambda: a.claim("work"))
         self.assertNotEqual(first["token"], second["token"])
         self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, first["token"]), 0)
@@ -143,12 +151,14 @@ class Leases(support.Case):
         self.assertEqual(b.one("SELECT msg_ack(?)", id), 0)
         self.assertEqual(b.one("SELECT msg_ack(?, ?)", id, got["token"]), 1)
 
-    def test_extend_moves_the_end(self):
+    @support.stretching(500)
+    def test_extend_moves_the_end(self, ms):
         a, b = self.db("a"), self.db("b")
         id = a.enqueue("work", 1)
-        a.claim("work", 1000)
-        self.assertEqual(a.one("SELECT msg_extend(?, 60000)", id), 1)
-        time.sleep(1.05)
+        with support.before_expiry(ms):
+            a.claim("work", ms)
+            self.assertEqual(a.one("SELECT msg_extend(?, 60000)", id), 1)
+        time.sleep(ms / 1000 + 0.05)
         self.assertIsNone(b.claim("work"))
         self.assertEqual(a.one("SELECT msg_ack(?)", id), 1)
 
@@ -305,13 +315,18 @@ class DeadLetters(support.Case):
         self.assertEqual(a.rows("SELECT state, reason, attempts FROM msg_messages"),
                          [("dead", "max_attempts", 20)])
 
-    def test_max_attempts_by_leases_that_end(self):
+    @support.stretching(support.SHORT_MS)
+    def test_max_attempts_by_leases_that_end(self, ms):
         a = self.db("a", {"max_attempts": 2})
         a.enqueue("work", "poison")
+
+        def claim():
+            with support.before_expiry(ms):
+                return a.claim("work", ms)
         for attempt in (1, 2):
-            got = support.until(lambda: a.claim("work", support.SHORT_MS))
+            got = support.until(claim)
             self.assertEqual(got["attempts"], attempt)
-        time.sleep(support.SHORT_MS / 1000 + 0.02)
+        time.sleep(ms / 1000 + 0.02)
         self.assertIsNone(a.claim("work"))
         self.assertEqual(a.rows("SELECT state, reason FROM msg_messages"), [("dead", "max_attempts")])
 
@@ -345,16 +360,19 @@ class DeadLetters(support.Case):
         self.assertIsNone(a.claim("work"))
         self.assertEqual(a.rows("SELECT state, reason FROM msg_messages"), [("dead", "max_attempts")])
 
-    def test_dead_letters_do_not_expire(self):
+    @support.stretching(1000)
+    def test_dead_letters_do_not_expire(self, ms):
         a = self.db("a")
-        id = a.enqueue("work", 1, ttl_ms=1000)
-        a.claim("work")
+        with support.before_expiry(ms):
+            id = a.enqueue("work", 1, ttl_ms=ms)
+            a.claim("work")
         a.one("SELECT msg_reject(?, 'bad')", id)
-        time.sleep(1.05)
+        time.sleep(ms / 1000 + 0.05)
         a.claim("work")
         self.assertEqual(a.state(id), "dead")
-        self.assertEqual(a.one("SELECT msg_redrive('work')"), 1)
-        self.assertEqual(a.claim("work")["id"], id)  # with a new life
+        with support.before_expiry(ms):
+            self.assertEqual(a.one("SELECT msg_redrive('work')"), 1)
+            self.assertEqual(a.claim("work")["id"], id)  # with a new life
 
 
 class Administration(support.Case):

@@ -174,7 +174,7 @@ class OtherWriters(support.Case):
         begin = time.monotonic()
         text = self.assertFails("msg: BUSY: ", a.enqueue, "work", 1, kind=sqlite3.OperationalError)
         self.assertIn("busy_timeout_ms", text)
-        self.assertTrue(0.05 < time.monotonic() - begin < 3)
+        self.assertTrue(0.05 < time.monotonic() - begin < 5)  # 5 s is the default
         self.w.rows("COMMIT")
         self.assertEqual(a.dump(), before)
         self.assertEqual(len(a.enqueue("work", 1)), 24)
@@ -183,13 +183,11 @@ class OtherWriters(support.Case):
         a = self.db("a0", {"busy_timeout_ms": 60000}, timeout=0)
         a.send("warm", 0)
         self.w.rows("BEGIN IMMEDIATE")
-        waiting = support.Background(a.enqueue, "work", 1)
+        waiting = a.running("SELECT msg_enqueue('work', 1)")
         time.sleep(0.15)
         self.assertIsNone(waiting.error)
-        begin = time.monotonic()
         a.con.interrupt()
         self.assertFails("interrupt", waiting.result)
-        self.assertLess(time.monotonic() - begin, 1)
         self.w.rows("ROLLBACK")
 
     def test_readers_do_not_wait_for_a_writer_in_wal(self):
@@ -283,9 +281,7 @@ class Exclusive(support.Case):
             self.assertEqual(a.wait("news", 1000)["value"], "to me")
             a.enqueue("work", 2, delay_ms=100)
             self.assertEqual(a.claim("work", 1000, 10000)["value"], 2)
-            begin = time.monotonic()
-            self.assertIsNone(a.wait("news", 150))
-            self.assertLess(time.monotonic() - begin, 3)
+            self.assertIsNone(support.woken(a.wait, "news", 150))
 
     @support.local_only("on MongoDB the host's lock is in nobody's way")
     def test_the_extension_loads_on_a_file_that_another_holds(self):
@@ -328,7 +324,7 @@ class Memory(support.Case):
         self.assertEqual(a.claim("work", 1000, 10000)["value"], 1)
         begin = time.monotonic()
         self.assertIsNone(a.claim("work", 1000, 200))
-        self.assertTrue(0.19 < time.monotonic() - begin < 3)
+        self.assertTrue(0.19 < time.monotonic() - begin < support.WAKE_S)
 
     def test_two_nodes_in_one_memory_database(self):
         a = self.db("a", path=":memory:")

@@ -331,13 +331,15 @@ class Keys(support.Case):
         self.assertEqual(a.enqueue("work", 2, key="k"), first)
         self.assertIsNone(a.claim("work"))
 
-    def test_after_the_window_it_is_new(self):
-        a = self.db("a", {"key_window_ms": 1000})
+    @support.stretching(1000)
+    def test_after_the_window_it_is_new(self, ms):
+        a = self.db("a", {"key_window_ms": ms})
         first = a.enqueue("work", 1, key="k")
-        time.sleep(1.05)
-        second = a.enqueue("work", 2, key="k")
-        self.assertNotEqual(second, first)
-        self.assertEqual(a.enqueue("work", 3, key="k"), second)
+        time.sleep(ms / 1000 + 0.05)
+        with support.before_expiry(ms):
+            second = a.enqueue("work", 2, key="k")
+            self.assertNotEqual(second, first)
+            self.assertEqual(a.enqueue("work", 3, key="k"), second)
         self.assertEqual([m["value"] for m in a.claims("work")], [1, 2])
 
     def test_the_window_is_5_minutes_by_default(self):

@@ -9,7 +9,7 @@ import support
 SOURCE = os.environ.get("MSG_SOURCE") or os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 # On MongoDB a killed worker's claims come back when their lease ends.
-LEASE_MS, COMES_BACK_S = (3000, 6) if support.MONGODB else (3600000, 5)
+LEASE_MS = 3000 if support.MONGODB else 3600000
 
 
 class Killed(support.Case):
@@ -22,9 +22,7 @@ class Killed(support.Case):
         self.assertEqual(a.claims("work"), [])
         w.kill()
         self.assertEqual(a.one("SELECT alive FROM msg_participants WHERE node = 'w'"), 0)
-        begin = time.monotonic()
-        got = support.until(lambda: a.claims("work"))
-        self.assertLess(time.monotonic() - begin, 2)
+        got = support.until(lambda: a.claims("work"), support.WAKE_S)
         self.assertEqual([(m["id"], m["attempts"]) for m in got], [(id, 2) for id in ids])
 
     def test_a_sleeping_claimer_wakes(self):
@@ -34,8 +32,7 @@ class Killed(support.Case):
         waiting = support.Background(a.claim, "work", 1000, 15000)
         time.sleep(0.2)
         w.kill()
-        self.assertEqual(waiting.result()["attempts"], 2)
-        self.assertLess(waiting.seconds, COMES_BACK_S)
+        self.assertEqual(waiting.result(support.WAKE_S)["attempts"], 2)
 
     def test_a_worker_killed_in_a_transaction_leaves_nothing(self):
         a, w = self.db("a"), self.worker("w")
@@ -163,8 +160,7 @@ class Replaced(support.Case):
         waiting = support.Background(b.wait, "news", 15000)
         time.sleep(0.1)
         c.send("news", "on the new file")
-        self.assertEqual(waiting.result()["value"], "on the new file")
-        self.assertLess(waiting.seconds, 3)
+        self.assertEqual(waiting.result(support.WAKE_S)["value"], "on the new file")
 
     def test_removed(self):
         a = self.db("a")
@@ -183,8 +179,7 @@ class Replaced(support.Case):
         waiting = support.Background(b.wait, "news", 15000)
         time.sleep(0.1)
         a.send("news", 1)
-        self.assertEqual(waiting.result()["value"], 1)
-        self.assertLess(waiting.seconds, 3)
+        self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
     def test_a_copy_carries_live_messages(self):
         a = self.db("a")

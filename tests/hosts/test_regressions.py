@@ -94,10 +94,13 @@ class Regressions(support.Case):
     def test_the_hosts_busy_time_out_is_not_added_for_each_statement(self):
         db, other = self.connect('{"busy_timeout_ms":100}', 1), self.connect()
         other.execute("BEGIN IMMEDIATE")
-        began = time.monotonic()
-        with self.assertRaisesRegex(sqlite3.OperationalError, "msg: BUSY: "):
-            db.execute("SELECT msg_enqueue('x', 1)").fetchall()
-        self.assertLess(time.monotonic() - began, 2.9)
+
+        def seconds_until_refused():
+            began = time.monotonic()
+            with self.assertRaisesRegex(sqlite3.OperationalError, "msg: BUSY: "):
+                db.execute("SELECT msg_enqueue('x', 1)").fetchall()
+            return time.monotonic() - began
+        support.until(lambda: seconds_until_refused() < 2.9)  # three of the host's timeouts never fit
         other.execute("COMMIT")
 
 

@@ -41,7 +41,7 @@ class Request(support.Case):
         got = self.a.column("""SELECT value FROM msg_request('ask', 'who?', 15000, '{"answers":2}')""")
         b.result()
         self.assertEqual(got, ["heard", "unheard"])
-        self.assertLess(time.monotonic() - begin, 9)
+        self.assertLess(time.monotonic() - begin, support.WAKE_S)
         self.assertIsNone(self.a.wait())
 
     def test_values_keep_their_type(self):
@@ -72,7 +72,7 @@ class Request(support.Case):
     def test_a_time_out_gives_null_and_no_rows(self):
         begin = time.monotonic()
         self.assertEqual(self.a.rows("SELECT msg_request('nobody', 1, 120)"), [(None,)])
-        self.assertTrue(0.11 < time.monotonic() - begin < 3)
+        self.assertTrue(0.11 < time.monotonic() - begin < support.WAKE_S)
         self.assertEqual(self.a.rows("SELECT * FROM msg_request('nobody', 1, 20)"), [])
 
     def test_a_late_answer_can_still_be_awaited(self):

@@ -78,12 +78,14 @@ class Expiry(support.Case):
             return a.one("SELECT count(*) FROM msg_messages") == 2
         support.until(swept)
 
-    def test_a_claimed_message_does_not_expire_under_its_owner(self):
+    @support.stretching(1000)
+    def test_a_claimed_message_does_not_expire_under_its_owner(self, ms):
         a = self.db("a")
         a.claim("work")  # MongoDB makes its indexes: not within that short life
-        id = a.enqueue("work", 1, ttl_ms=1000)
-        got = a.claim("work")
-        time.sleep(1.05)
+        with support.before_expiry(ms):
+            id = a.enqueue("work", 1, ttl_ms=ms)
+            got = a.claim("work")
+        time.sleep(ms / 1000 + 0.05)
         self.db("b").claim("work")
         self.assertEqual(a.state(id), "claimed")
         self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, got["token"]), 1)
@@ -119,44 +121,38 @@ class Sleepers(support.Case):
     def test_for_a_delay_that_ends(self):
         a = self.db("a")
         a.enqueue("work", 1, delay_ms=200)
-        begin = time.monotonic()
-        self.assertEqual(a.claim("work", 1000, 15000)["value"], 1)
-        self.assertLess(time.monotonic() - begin, 3)
+        self.assertEqual(support.woken(a.claim, "work", 1000, 15000)["value"], 1)
 
     def test_for_a_delayed_broadcast(self):
         a, b = self.db("a"), self.db("b")
         a.one("SELECT msg_listen('news')")
         b.send("news", 1, delay_ms=200)
-        begin = time.monotonic()
-        self.assertEqual(a.wait("news", 15000)["value"], 1)
-        self.assertLess(time.monotonic() - begin, 3)
+        self.assertEqual(support.woken(a.wait, "news", 15000)["value"], 1)
 
     def test_for_a_lease_that_ends(self):
         a, b = self.db("a"), self.db("b")
         a.enqueue("work", 1)
         b.claim("work", 200)
-        begin = time.monotonic()
-        self.assertEqual(a.claim("work", 1000, 15000)["attempts"], 2)
-        self.assertLess(time.monotonic() - begin, 3)
+        self.assertEqual(support.woken(a.claim, "work", 1000, 15000)["attempts"], 2)
 
     def test_for_a_delay_that_another_process_commits_during_the_wait(self):
         a, w = self.db("a"), self.worker("w")
         waiting = support.Background(a.claim, "work", 1000, 15000)
         time.sleep(0.1)
         w.rows("""SELECT msg_enqueue('work', 1, '{"delay_ms":200}')""")
-        self.assertEqual(waiting.result()["value"], 1)
-        self.assertLess(waiting.seconds, 3)
+        self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
-    def test_for_the_end_of_a_group_head(self):
+    @support.stretching(1000)
+    def test_for_the_end_of_a_group_head(self, ms):
         a, b = self.db("a"), self.db("b")
         a.claim("work")  # MongoDB makes its indexes: not within that short life
-        a.enqueue("work", 0, group="g", ttl_ms=1000)
-        a.enqueue("work", 1, group="g")
-        a.enqueue("work", 2, recipient="nobody")
-        self.assertEqual(b.claim("work", 1200)["value"], 0)
-        begin = time.monotonic()
-        self.assertEqual(a.claim("work", 1000, 15000)["value"], 1)  # the head expires with its lease
-        self.assertLess(time.monotonic() - begin, 4)
+        with support.before_expiry(ms):
+            a.enqueue("work", 0, group="g", ttl_ms=ms)
+            a.enqueue("work", 1, group="g")
+            a.enqueue("work", 2, recipient="nobody")
+            self.assertEqual(b.claim("work", ms + 200)["value"], 0)
+        waiting = support.Background(a.claim, "work", 1000, 60000)
+        self.assertEqual(waiting.result(ms / 1000 + 7)["value"], 1)  # the head expires with its lease
 
 
 if __name__ == "__main__":

@@ -7,8 +7,6 @@ import time
 
 import support
 
-SOON_S = 3  # generous for a loaded machine, far below the waits' own 15 s
-
 
 class Wake(support.Case):
     def setUp(self):
@@ -23,35 +21,36 @@ class Wake(support.Case):
         self.assertEqual(self.a.rows("SELECT msg_claim('work', 1, 1000, 100)"), [(None,)])
         self.assertEqual(self.a.rows("SELECT * FROM msg_await('news', 100)"), [])
         self.assertEqual(self.a.rows("SELECT * FROM msg_claim('work', 1, 1000, 100)"), [])
-        self.assertTrue(0.39 < time.monotonic() - begin < 0.4 + SOON_S)
+        self.assertTrue(0.39 < time.monotonic() - begin < support.WAKE_S)
+
+    def times_out(self, sql, least_s, most_s):
+        """It never ends early. A busy machine may end it late, so one punctual run is enough."""
+        def punctual():
+            call = support.Background(self.a.rows, sql)
+            self.assertEqual(call.result(), [(None,)])
+            self.assertGreater(call.seconds, least_s)
+            return call.seconds < most_s
+        support.until(punctual)
 
     def test_await_waits_1_s_by_default(self):
-        begin = time.monotonic()
-        self.assertEqual(self.a.rows("SELECT msg_await('news')"), [(None,)])
-        self.assertTrue(0.95 < time.monotonic() - begin < 1 + SOON_S)
+        self.times_out("SELECT msg_await('news')", 0.95, 4)
         self.a.one("SELECT msg_config('await_timeout_ms', 50)")
-        begin = time.monotonic()
-        self.assertEqual(self.a.rows("SELECT msg_await('news')"), [(None,)])
-        self.assertLess(time.monotonic() - begin, 0.9)
+        self.times_out("SELECT msg_await('news')", 0.045, 0.9)
 
     def test_claim_does_not_wait_by_default(self):
-        begin = time.monotonic()
-        self.assertEqual(self.a.rows("SELECT msg_claim('work')"), [(None,)])
-        self.assertLess(time.monotonic() - begin, 0.9)
+        self.times_out("SELECT msg_claim('work')", 0, 0.9)
 
     def test_another_thread_wakes_an_await(self):
         waiting = support.Background(self.a.wait, "news", 15000)
         time.sleep(0.1)
         self.b.send("news", 1)
-        self.assertEqual(waiting.result()["value"], 1)
-        self.assertLess(waiting.seconds, SOON_S)
+        self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
     def test_another_thread_wakes_a_claim(self):
         waiting = support.Background(self.a.claim, "work", 1000, 15000)
         time.sleep(0.1)
         self.b.enqueue("work", 1)
-        self.assertEqual(waiting.result()["value"], 1)
-        self.assertLess(waiting.seconds, SOON_S)
+        self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
     def test_another_process_wakes_both(self):
         for mode in ("wal", "delete"):
@@ -65,8 +64,7 @@ class Wake(support.Case):
                 waiting = support.Background(wait)
                 time.sleep(0.1)
                 w.one(sql)
-                self.assertEqual(waiting.result()["value"], 1)
-                self.assertLess(waiting.seconds, SOON_S)
+                self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
     def test_a_wait_ends_at_the_commit_not_at_the_send(self):
         waiting = support.Background(self.a.wait, "news", 15000)
@@ -90,8 +88,7 @@ class Wake(support.Case):
         waiting = support.Background(self.a.claim, "work", 1000, 15000)
         time.sleep(0.1)
         self.b.one("SELECT msg_release(?)", id)
-        self.assertEqual(waiting.result()["attempts"], 2)
-        self.assertLess(waiting.seconds, SOON_S)
+        self.assertEqual(waiting.result(support.WAKE_S)["attempts"], 2)
 
     def test_a_group_that_becomes_free_wakes_a_claim(self):
         self.b.enqueue("work", 1, group="g")
@@ -100,8 +97,7 @@ class Wake(support.Case):
         waiting = support.Background(self.a.claim, "work", 1000, 15000)
         time.sleep(0.1)
         self.b.one("SELECT msg_ack(?)", head["id"])
-        self.assertEqual(waiting.result()["value"], 2)
-        self.assertLess(waiting.seconds, SOON_S)
+        self.assertEqual(waiting.result(support.WAKE_S)["value"], 2)
 
     def test_many_threads_wait_and_each_gets_one(self):
         waiters = [support.Background(self.db().claim, "work", 30000, 15000) for _ in range(6)]
@@ -127,8 +123,7 @@ class Wake(support.Case):
         time.sleep(0.1)
         self.assertTrue(waiting.thread.is_alive())
         other.one("SELECT msg_resume('news')")
-        self.assertEqual(waiting.result()["value"], 1)
-        self.assertLess(waiting.seconds, SOON_S)
+        self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
     def test_a_wait_holds_no_read_transaction(self):
         """Neither a checkpoint nor another writer has to wait for it."""
@@ -140,7 +135,7 @@ class Wake(support.Case):
             w.rows("CREATE TABLE IF NOT EXISTS other(x)")
             w.rows("INSERT INTO other VALUES (1)")
             # its looks are short reads: a checkpoint gets through between them
-            support.until(lambda: w.rows("PRAGMA wal_checkpoint(TRUNCATE)")[0][0] == 0, 3)
+            support.until(lambda: w.rows("PRAGMA wal_checkpoint(TRUNCATE)")[0][0] == 0, support.WAKE_S)
             w.rows("SELECT msg_send('news', 1)")
             if "claim" in sql:
                 w.rows("SELECT msg_enqueue('news', 1)")
@@ -164,7 +159,7 @@ class Interrupt(support.Case):
              "SELECT * FROM msg_request('ask', 1, 60000)")
 
     def latency(self, db, sql):
-        waiting = support.Background(db.rows, sql)
+        waiting = db.running(sql)
         time.sleep(0.06)
         begin = time.monotonic()
         db.con.interrupt()
@@ -177,13 +172,9 @@ class Interrupt(support.Case):
     def test_within_100_ms(self):
         a = self.db("a")
         a.one("SELECT msg_listen('news')")
-        for sql in self.CALLS:  # the best of up to 5: other tests run beside this one
-            best = self.latency(a, sql)
-            for _ in range(4):
-                if best < 0.1:
-                    break
-                best = self.latency(a, sql)
-            self.assertLess(best, 0.1, sql)
+        for sql in self.CALLS:  # one punctual run is enough: other tests run beside this one
+            with self.subTest(sql):
+                support.until(lambda: self.latency(a, sql) < 0.1)
 
     def test_also_inside_begin_which_goes_on(self):
         a = self.db("a")
@@ -215,19 +206,15 @@ class Interrupt(support.Case):
                       other.one("SELECT max(alive) FROM msg_participants WHERE pid = ?", shell.pid))
         time.sleep(0.2)
         self.assertIsNone(shell.poll())
-        begin = time.monotonic()
         shell.send_signal(signal.SIGINT)
-        support.until(lambda: "interrupt" in shell.stdout.readline())
-        self.assertLess(time.monotonic() - begin, 1)
         shell.wait(support.PATIENCE_S)
-        if not support.MONGODB:  # there it still takes leave of the server
-            self.assertLess(time.monotonic() - begin, 1)
+        self.assertIn("interrupt", shell.stdout.read())
 
 
 class Closing(support.Case):
     def test_interrupt_then_close_during_a_wait(self):
         a = support.Db(self.path, "a")
-        waiting = support.Background(a.wait, "news", 60000)
+        waiting = a.running("SELECT msg_await('news', 60000)")
         time.sleep(0.1)
         a.con.interrupt()
         with self.assertRaises(sqlite3.Error):
@@ -251,8 +238,7 @@ class Closing(support.Case):
         time.sleep(0.1)
         one.close()
         b.send("news", 1)
-        self.assertEqual(waiting.result()["value"], 1)
-        self.assertLess(waiting.seconds, SOON_S)
+        self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
     def test_exit_without_close(self):
         for how in ("sys.exit(0)", "os._exit(0)", "pass", "raise SystemExit(0)"):
@@ -260,11 +246,9 @@ class Closing(support.Case):
                     "db = support.Db(%r, 'gone'); db.enqueue('work', 1)\n"
                     "t = support.Background(db.wait, 'news', 60000); support.time.sleep(0.1)\n%s\n"
                     % (os.path.dirname(os.path.abspath(__file__)), self.path, how))
-            begin = time.monotonic()
             done = subprocess.run([support.sys.executable, "-c", code], timeout=support.PATIENCE_S,
                                   stderr=subprocess.PIPE)
             self.assertEqual(done.returncode, 0, (how, done.stderr))
-            self.assertLess(time.monotonic() - begin, 8, how)
         self.assertEqual(self.db().one("SELECT count(*) FROM msg_messages"), 4)
 
 

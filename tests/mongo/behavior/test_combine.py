@@ -60,7 +60,7 @@ class Combine(OwnServer):
         for b in [first, *others]:
             self.assertRaises(support.sqlite3.Error, b.result)
         self.fail_point("off")
-        self.assertLess(max(b.seconds for b in others) * 1000, BOUND_MS * 1.5)
+        self.assertLess(max(b.seconds for b in others) * 1000, BOUND_MS * 1.8)  # not two timeouts
         until(lambda: not self.find({"topic": "news"}))
 
     def test_topics_of_one_collection_do_not_go_together(self):

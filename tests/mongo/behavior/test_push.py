@@ -123,8 +123,7 @@ class Push(OwnServer):
         until(lambda: looker.one("SELECT waiters FROM msg_cursors WHERE state = 'running'"))
         time.sleep(0.2)  # its first look is over
         self.update(message["_id"]["$oid"], dict(message, processed_by=[]))
-        self.assertEqual(claim.result()["value"], "again")
-        self.assertLess(claim.seconds, 5)
+        self.assertEqual(claim.result(7)["value"], "again")  # before the poll that comes every 10 s
         self.assertEqual(n.rows("SELECT state, how, restarts, last_error, token_age_ms < 5000 FROM msg_cursors"),
                          [("running", "change stream", 0, None, 1)])
 

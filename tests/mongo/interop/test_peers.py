@@ -4,7 +4,7 @@ import threading
 import time
 
 from harness import (Background, Case, OwnServer, STATUS_TOPIC, date, golden, java_message, long,
-                     main, mongod, now_ms, oid, until)
+                     main, mongod, now_ms, oid, support, until)
 
 
 class Messages(Case):
@@ -119,7 +119,8 @@ class Messages(Case):
             self.update(id, {"$set": {"processed_by": []}})
             self.assertEqual(n.claim("t", wait_ms=10000)["id"], id)
 
-    def test_what_java_marked_beside_us_stays_done(self):
+    @support.stretching(300)
+    def test_what_java_marked_beside_us_stays_done(self, ms):
         """However our claim ends: it had the lock before us."""
         java, n = self.java("Java_1"), self.db("c-node", {"max_attempts": 1})
         ends = [lambda m: None,  # the lease's end
@@ -128,8 +129,10 @@ class Messages(Case):
                 lambda m: n.rows("DELETE FROM msg_locks WHERE id = ?", m["id"])]
         for i, end in enumerate(ends):
             id = n.enqueue("t", i)
-            m = n.claim("t", 300 if i == 0 else 60000)
-            self.assertTrue(java.mark("msg", {"$oid": id}))
+            lease_ms = ms if i == 0 else 60000
+            with support.before_expiry(lease_ms):
+                m = n.claim("t", lease_ms)
+                self.assertTrue(java.mark("msg", {"$oid": id}))
             end(m)
             until(lambda: "state" not in self.document(id)["sq"])
             self.assertEqual(self.document(id)["processed_by"], ["Java_1"])
@@ -239,16 +242,20 @@ class Hidden(Case):
         self.n = self.db("c-node")
         self.java1 = self.java("Java_1", topics=["t"])
 
-    def test_a_delayed_message_until_it_is_due(self):
-        id = self.n.enqueue("t", "later", delay_ms=600)
-        self.assertEqual(self.java1.poll(), 0)
+    @support.stretching(600)
+    def test_a_delayed_message_until_it_is_due(self, ms):
+        with support.before_expiry(ms):
+            id = self.n.enqueue("t", "later", delay_ms=ms)
+            self.assertEqual(self.java1.poll(), 0)
         until(lambda: self.n.one("SELECT count(*) FROM msg_messages WHERE state = 'ready'") == 1
               and self.java1.poll() == 1)
         self.assertEqual([m["_id"]["$oid"] for m in self.java1.owned], [id])
 
-    def test_a_delayed_broadcast_until_it_is_due(self):
-        self.n.send("t", "later", delay_ms=600)
-        self.assertEqual(self.java1.poll(), 0)
+    @support.stretching(600)
+    def test_a_delayed_broadcast_until_it_is_due(self, ms):
+        with support.before_expiry(ms):
+            self.n.send("t", "later", delay_ms=ms)
+            self.assertEqual(self.java1.poll(), 0)
         until(lambda: (self.n.rows("SELECT count(*) FROM msg_messages"), self.java1.poll(),
                        self.java1.got)[-1])
         self.assertEqual([m["value"] for m in self.java1.got], ["later"])

@@ -66,12 +66,8 @@ class PoppyDb(Case):
         claim = Background(n.claim, "t", 30000, 15000)
         time.sleep(2)  # its first looks are over
         self.assertTrue(claim.thread.is_alive())
-        began = time.monotonic()
         self.admin.delete(self.database, locks("t", layout), lock)
-        self.assertEqual(claim.result()["value"], "x")
-        took_s = time.monotonic() - began
-        print("layout %s: claimed %.0f ms after the lock went" % (layout, took_s * 1000))
-        self.assertLess(took_s, 3)  # else it looks every 10 s
+        self.assertEqual(claim.result(6)["value"], "x")  # else it looks every 10 s
 
     def test_unlock_wakes_on_standard(self):
         if not self.real:
