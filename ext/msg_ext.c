@@ -11,6 +11,8 @@ SQLITE_EXTENSION_INIT1
 #include "base/mem.h"
 #include "base/str.h"
 #include "base/thread.h"
+#include "ext/connection/import.h"
+#include "ext/connection/temp.h"
 #include "ext/host/nested.h"
 #include "ext/transaction/aside.h"
 #include "ext/vtab/tables.h"
@@ -270,6 +272,11 @@ static int connect_host(sqlite3 *db, char **error) {
   if (msg_engine_start(&err) != MSG_OK || msg_connection_new(db, &c, &err) != MSG_OK)
     return err.rc == MSG_NOMEM ? SQLITE_NOMEM : refuse(error, err.text);
   int rc = register_all(c);
+  if (rc == SQLITE_OK) {
+    msg_import_watch(c, msg_temp_tables_preload(c));
+    /* Clears the connection's error code, which would fail sqlite3_open for an auto extension. */
+    sqlite3_exec(db, "", NULL, NULL, NULL);
+  }
   msg_connection_unref(c);
   return rc == SQLITE_OK ? LOADED : rc;
 }
@@ -288,7 +295,7 @@ static bool adopt_api(const sqlite3_api_routines *api) {
 
 EXPORT int sqlite3_msg_init(sqlite3 *db, char **error, const sqlite3_api_routines *api);
 
-/** Register everything on `db`. Reads and writes no database file. */
+/** Register everything on `db`. Writes no database file. */
 int sqlite3_msg_init(sqlite3 *db, char **error, const sqlite3_api_routines *api) {
 #ifndef SQLITE_CORE
   if (!adopt_api(api)) {

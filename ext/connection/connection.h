@@ -30,6 +30,7 @@ typedef struct msg_opened {
   bool rights_known;         /* the authorizer could be asked */
   bool all_rights;           /* it forbids us nothing, as far as that could be asked */
   bool query_only;           /* PRAGMA query_only is on */
+  bool read_only;            /* by the setting of that name */
   char *schema;              /* local: schema of the messages; NULL else. Owned */
   struct msg_host *host;     /* the adapter's; NULL where nothing is lent */
   unsigned readers; /* cursors of tables that read through session: until they are closed the

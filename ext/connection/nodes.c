@@ -6,6 +6,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "ext/connection/import.h"
 #include "ext/connection/state.h"
 #include "ext/connection/temp.h"
 #include "ext/host/values.h"
@@ -123,21 +124,59 @@ static void adopt(msg_connection *c, msg_opened *o, msg_opening *out) {
     msg_opened_free(o);
 }
 
+int msg_connection_env_settings(msg_connection *c, msg_settings *settings, msg_err *err) {
+  msg_value json = msg_value_text(msg_process_env("MSG_OPTIONS"));
+  int rc = json.n > 0 ? msg_settings_read_text(c, &json, settings, err) : MSG_OK;
+  if (rc != MSG_OK && rc != MSG_NOMEM && err)
+    msg_err_set(err, err->rc, "environment variable MSG_OPTIONS: %s", err->text);
+  return rc;
+}
+
+/* read_only in MSG_OPTIONS holds for every target, whatever SQL asks for. A variable that does not
+ * mention it is not parsed, so its mistakes do not affect an explicit target. */
+static int enforce_read_only(msg_connection *c, msg_settings *settings, msg_err *err) {
+  const char *json = msg_process_env("MSG_OPTIONS");
+  msg_settings env;
+  msg_settings_init(&env);
+  int rc = json && strstr(json, "read_only") ? msg_connection_env_settings(c, &env, err) : MSG_OK;
+  settings->read_only = settings->read_only || env.read_only;
+  if (settings->read_only)
+    settings->journal_mode = NULL; /* Switching it would change the file. */
+  msg_settings_clear(&env);
+  return rc;
+}
+
+/* A node that is already open in this process keeps its settings, and may be read-only too. */
+static int note_read_only(msg_opened *o, bool asked, msg_err *err) {
+  msg_settings settings;
+  int rc = msg_node_settings(o->node, &settings, err);
+  if (rc != MSG_OK)
+    return rc;
+  o->read_only = asked || settings.read_only;
+  msg_settings_clear(&settings);
+  return MSG_OK;
+}
+
 int msg_connection_open(msg_connection *c, const char *target, const msg_settings *settings,
                         msg_opening *out, msg_err *err) {
   const msg_adapter *adapter = NULL;
+  msg_settings effective = *settings; /* borrows the texts */
   int rc = msg_connection_check_fork(c, err);
   if (rc == MSG_OK)
     rc = resolve(target, &target, err);
   if (rc == MSG_OK)
     rc = find_adapter(target, &adapter, err);
+  if (rc == MSG_OK)
+    rc = enforce_read_only(c, &effective, err);
   if (rc != MSG_OK)
     return rc;
   msg_opened *o = msg_zalloc(sizeof *o);
   if (!o)
     return msg_err_nomem(err);
   o->adapter = adapter;
-  rc = adapter->open(c, target, settings, o, err);
+  rc = adapter->open(c, target, &effective, o, err);
+  if (rc == MSG_OK)
+    rc = note_read_only(o, effective.read_only, err);
   if (rc != MSG_OK) {
     msg_opened_free(o);
     return rc;
@@ -154,14 +193,7 @@ static int open_default(msg_connection *c, msg_opened **out, msg_err *err) {
   msg_settings settings;
   msg_opening opening;
   msg_settings_init(&settings);
-  const char *json = msg_process_env("MSG_OPTIONS");
-  int rc = MSG_OK;
-  if (json && json[0]) {
-    msg_value v = msg_value_text(json);
-    rc = msg_settings_read_text(c, &v, &settings, err);
-    if (rc != MSG_OK && rc != MSG_NOMEM && err)
-      msg_err_set(err, err->rc, "environment variable MSG_OPTIONS: %s", err->text);
-  }
+  int rc = msg_connection_env_settings(c, &settings, err);
   if (rc == MSG_OK)
     rc = msg_connection_open(c, NULL, &settings, &opening, err);
   if (rc == MSG_OK)
@@ -246,6 +278,8 @@ int msg_connection_node(msg_connection *c, const char *name, msg_opened **out, m
   int rc = msg_connection_check_fork(c, err);
   if (rc == MSG_OK)
     rc = msg_outbox_own(c, err);
+  if (rc == MSG_OK)
+    rc = msg_import_check(c, err);
   if (rc == MSG_OK)
     rc = name ? find_named(c, name, &o, err) : find_current(c, &o, err);
   if (rc == MSG_OK)

@@ -85,3 +85,29 @@ int msg_temp_tables_make(msg_connection *c, bool *created, msg_err *err) {
     *created = c->temp_up;
   return MSG_OK;
 }
+
+/* Reading a new or encrypted database by SQL would preempt its PRAGMA encoding or PRAGMA key. */
+static bool has_plain_header(sqlite3 *db) {
+  static const char MAGIC[] = "SQLite format 3";
+  char header[sizeof MAGIC];
+  sqlite3_file *file = NULL;
+  return sqlite3_file_control(db, "main", SQLITE_FCNTL_FILE_POINTER, &file) == SQLITE_OK && file &&
+         file->pMethods && file->pMethods->xRead(file, header, sizeof header, 0) == SQLITE_OK &&
+         memcmp(header, MAGIC, sizeof MAGIC) == 0;
+}
+
+bool msg_temp_tables_preload(msg_connection *c) {
+  sqlite3_stmt *stmt = NULL;
+  bool has_schema =
+      sqlite3_get_autocommit(c->db) && has_plain_header(c->db) &&
+      sqlite3_prepare_v2(c->db, "SELECT 1 FROM main.sqlite_schema", -1, &stmt, NULL) == SQLITE_OK &&
+      sqlite3_step(stmt) == SQLITE_ROW;
+  sqlite3_finalize(stmt);
+  if (has_schema && is_quiet(c, false))
+    msg_nested_exec(c,
+                    "CREATE VIRTUAL TABLE temp.msg_claim USING msg_claim;"
+                    "CREATE VIRTUAL TABLE temp.msg_await USING msg_await;"
+                    "CREATE VIRTUAL TABLE temp.msg_request USING msg_request",
+                    NULL);
+  return has_schema;
+}

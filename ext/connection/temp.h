@@ -10,4 +10,10 @@
  *  which SQLite compiles its statement anew, now on the temp table. */
 int msg_temp_tables_make(msg_connection *c, bool *created, msg_err *err);
 
+/** At load: create the tables that receive, if the main database is a readable file with a schema,
+ *  which the result tells. An eponymous table belongs to main, so as a first call inside BEGIN it
+ *  would start a read transaction there, and SQLite does not wait to upgrade one. Failures are
+ *  ignored, because the first call tries again. */
+bool msg_temp_tables_preload(msg_connection *c);
+
 #endif

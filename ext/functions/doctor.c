@@ -80,8 +80,24 @@ static int tell_trust(const struct examination *x, msg_err *err) {
                   : NULL);
 }
 
+static int tell_hidden_tables(const struct examination *x, msg_err *err) {
+  char names[64];
+  int rc =
+      msg_nested_text(x->c,
+                      "SELECT group_concat(name, ', ') FROM main.sqlite_schema WHERE type = 'table'"
+                      " AND rootpage > 0 AND lower(name) IN ('msg_jobs', 'msg_acks')",
+                      names, sizeof names, err);
+  if (rc != MSG_OK || !names[0])
+    return rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
+  return tell(
+      x, "ordinary table", names,
+      "an INSERT into this table does not reach the queue: rename it if that is not intended");
+}
+
 static int tell_connection(const struct examination *x, msg_err *err) {
   int rc = tell_trust(x, err);
+  if (rc == MSG_OK)
+    rc = tell_hidden_tables(x, err);
   if (rc != MSG_OK)
     return rc;
   return tell(x, "temp tables", x->c->temp_up ? "made" : "not made yet",

@@ -43,12 +43,13 @@ static int reconfigure(msg_invocation *in, msg_opened *o, msg_err *err) {
   return rc;
 }
 
-/* A locked file does not keep the node from being open: the first write announces it. */
+/* A locked file does not keep the node from being open: the first write announces it. A
+ * node that may not write is not announced. */
 static int announce(msg_invocation *in, msg_err *err) {
   msg_opened *o;
   msg_call call;
   int rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
-  return rc == MSG_BUSY ? MSG_OK : rc;
+  return rc == MSG_BUSY || rc == MSG_READONLY ? MSG_OK : rc;
 }
 
 /* A node that the queue refuses is not open, and can be opened otherwise. */
@@ -76,7 +77,11 @@ static int open_node(msg_invocation *in, const msg_settings *settings, msg_err *
 int msg_run_open(msg_invocation *in, msg_err *err) {
   msg_settings settings;
   msg_settings_init(&settings);
-  int rc = in->argc > 1 ? msg_settings_read(in->c, in->argv[1], &settings, err) : MSG_OK;
+  bool has_target = msg_in_has(in, 0) && (sqlite3_value_type(in->argv[0]) != SQLITE_TEXT ||
+                                          sqlite3_value_bytes(in->argv[0]) > 0);
+  int rc = has_target ? MSG_OK : msg_connection_env_settings(in->c, &settings, err);
+  if (rc == MSG_OK && in->argc > 1)
+    rc = msg_settings_read(in->c, in->argv[1], &settings, err);
   if (rc == MSG_OK)
     rc = open_node(in, &settings, err);
   msg_settings_clear(&settings);

@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "ext/connection/read_only.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
 #include "ext/transaction/batch.h"
@@ -223,6 +224,8 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   msg_call call;
   msg_aside_yield(c);
   int rc = msg_connection_rights(c, o, err);
+  if (rc == MSG_OK && kind != MSG_CALL_READ)
+    rc = msg_read_only_check(c, o, err);
   if (rc != MSG_OK)
     return rc;
   if ((waits(kind) || (kind != MSG_CALL_READ && !o->schema)) && !o->attached &&

@@ -78,7 +78,7 @@ int msg_table_begin_on(msg_table *t, const char *node) {
   msg_aside_yield(t->c);
   if (rc == MSG_OK)
     rc = msg_connection_rights(t->c, o, &err);
-  if (rc == MSG_OK && o->session->ops->transaction.lock)
+  if (rc == MSG_OK && !o->read_only && o->session->ops->transaction.lock)
     rc = o->session->ops->transaction.lock(o->session, &err);
   if (rc == MSG_OK || rc == MSG_READONLY || rc == MSG_AUTH)
     return SQLITE_OK; /* what cannot be written is the write's own to report */

@@ -58,6 +58,7 @@ static const msg_setting_info INFO[] = {
      "30", false},
     {"dm_cleanup_orphans_on_startup", "",
      "MongoDB, dual: drop empty lanes of the gone, with the registry", "true", false},
+    {"read_only", "", "refuse every change to the queue", "false", false},
 };
 #define COUNT (sizeof INFO / sizeof INFO[0])
 
@@ -93,6 +94,7 @@ static const struct rule RULES[COUNT] = {
     {KIND_WORD, AT(registry_check_recipients), 0, 0, REGISTRY_CHECKS},
     {KIND_INT, AT(registry_update_interval_s), 1, 24 * 3600, NULL},
     {KIND_BOOL, AT(dm_cleanup_orphans_on_startup), 0, 0, NULL},
+    {KIND_BOOL, AT(read_only), 0, 0, NULL},
 };
 
 void msg_settings_init(msg_settings *s) {

@@ -35,6 +35,7 @@ typedef struct msg_settings {
   char *registry_check_recipients; /* likewise */
   int64_t registry_update_interval_s; /* 30: seconds */
   bool dm_cleanup_orphans_on_startup; /* MongoDB; true */
+  bool read_only;                     /* false */
 } msg_settings;
 
 /* One row of the table. */
