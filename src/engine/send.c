@@ -143,7 +143,12 @@ static void count_sent(msg_node *node, const msg_put *puts, size_t n) {
 
 static int put(msg_use *u, const msg_call *call, msg_session *session, const msg_message *messages,
                msg_put *puts, size_t n, msg_err *err) {
-  int rc = msg_audience_check(u, call, session, messages, n, err);
+  int rc = MSG_OK;
+  /* Ask the store's own session, because `session` may only buffer until the commit. */
+  for (size_t i = 0; rc == MSG_OK && call->session->ops->validate && i < n; i++)
+    rc = call->session->ops->validate(call->session, &messages[i], err);
+  if (rc == MSG_OK)
+    rc = msg_audience_check(u, call, session, messages, n, err);
   if (rc != MSG_OK)
     return rc;
   int64_t window_ms = u->policy->settings.key_window_ms;

@@ -10,6 +10,10 @@
 
 struct msg_session_ops {
   void (*session_close)(msg_session *);
+  /** Refuse a message, or the reason of a reject, that the store could not keep. These do no I/O.
+   *  NULL: the store has no such limits. Errors: MSG_INVALID, MSG_TOOBIG, MSG_NOMEM. */
+  int (*validate)(msg_session *, const msg_message *, msg_err *);
+  int (*validate_reason)(msg_session *, const char *reason, msg_err *);
   /** All or nothing, atomic, in order; durable on return (within a host transaction: with it).
    *  n > 0.
    *  Errors: MSG_EXISTS a given id is taken (text names it). */

@@ -18,6 +18,7 @@
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/ops.h"
+#include "store/mongo/producer/validate.h"
 #include "store/mongo/watch/watch.h"
 
 static unsigned caps(const msg_store *base) {
@@ -87,6 +88,8 @@ static void session_close(msg_session *base) {
 
 static const struct msg_session_ops SESSION_OPS = {
     .session_close = session_close,
+    .validate = msg_mongo_validate,
+    .validate_reason = msg_mongo_validate_reason,
     .put = msg_mongo_put_due,
     .get = msg_mongo_get,
     .unseen = msg_mongo_unseen,

@@ -9,6 +9,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/membership/tend.h"
 
 #define CLOCK_WARN_MS 1000
@@ -217,6 +218,14 @@ static int tell_layout(const struct telling *t) {
               "give all nodes of the queue one layout, or the others another queue");
 }
 
+static int tell_quarantine(const struct telling *t) {
+  char text[sizeof t->s->store->quarantine_report];
+  if (!msg_mongo_quarantine_report(t->s->store, false, text, sizeof text))
+    return MSG_OK;
+  return tell(t, "last undeliverable document", text,
+              "repair or delete the document, and correct the program that wrote it");
+}
+
 int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
@@ -231,7 +240,8 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
     return rc;
   const struct telling t = {s, &u, fn, arg};
   static int (*const TELLERS[])(const struct telling *) = {
-      tell_driver, tell_options, tell_server, tell_topology, tell_clock, tell_concern, tell_layout};
+      tell_driver, tell_options, tell_server, tell_topology,
+      tell_clock,  tell_concern, tell_layout, tell_quarantine};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
   if (rc == MSG_OK)

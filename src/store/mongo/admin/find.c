@@ -18,6 +18,7 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 
 struct msg_mongo_find {
@@ -80,16 +81,15 @@ static int query_many(struct msg_mongo_find *f, const msg_mongo_places *places,
 
 /* Of the topics' places, those of a wanted topic. None is made: most that are asked for may not be
  * there. */
-static int mark_wanted(const struct msg_mongo_find *f, const msg_mongo_places *places, bool *wanted,
-                       msg_err *err) {
+static void mark_wanted(const struct msg_mongo_find *f, const msg_mongo_places *places,
+                        bool *wanted) {
   msg_mongo_at at;
-  int rc = MSG_OK;
-  for (size_t t = 0; rc == MSG_OK && t < f->filter.topic_count; t++) {
-    rc = msg_mongo_topic_at(f->s, f->filter.topics[t], &at, err);
-    for (size_t i = 0; rc == MSG_OK && i < places->n; i++)
+  for (size_t t = 0; t < f->filter.topic_count; t++) {
+    if (msg_mongo_topic_at(f->s, f->filter.topics[t], &at, NULL) != MSG_OK)
+      continue; /* A topic without a valid collection name can still have messages in a lane. */
+    for (size_t i = 0; i < places->n; i++)
       wanted[i] = wanted[i] || strcmp(places->at[i]->at.messages, at.messages) == 0;
   }
-  return rc;
 }
 
 /* A topic's place is looked at if its topic is wanted. */
@@ -98,9 +98,11 @@ static int places_of(struct msg_mongo_find *f, msg_mongo_places *out, msg_err *e
   if (rc != MSG_OK || !f->s->queue->layout->topics || !f->filter.topic_count)
     return rc;
   bool *wanted = msg_zalloc((out->n + 1) * sizeof *wanted);
-  rc = wanted ? mark_wanted(f, out, wanted, err) : msg_err_nomem(err);
+  if (!wanted)
+    return msg_err_nomem(err);
+  mark_wanted(f, out, wanted);
   size_t n = 0;
-  for (size_t i = 0; rc == MSG_OK && i < out->n; i++)
+  for (size_t i = 0; i < out->n; i++)
     if (out->at[i]->kind != MSG_MONGO_TOPIC || wanted[i])
       out->at[n++] = out->at[i];
   out->n = n;
@@ -124,8 +126,10 @@ static int read_row(struct msg_mongo_find *f, msg_message *out, msg_err *err) {
       continue;
     if (rc == MSG_OK)
       rc = msg_mongo_message(doc, f->now_ms, f->filter.bare, out, err);
-    if (rc == MSG_CORRUPT)
-      continue; /* a foreign document that is no message */
+    if (rc == MSG_CORRUPT) {
+      msg_mongo_quarantine_foreign_id(f->s->store);
+      continue;
+    }
     if (rc == MSG_OK)
       rc = msg_mongo_locks_apply(&f->locks, out, err);
     if (rc != MSG_OK)

@@ -85,6 +85,9 @@ static int redrive_part(msg_mongo_session *s, msg_mongo_use *u, const msg_texts 
   msg_mongo_groups groups = {0};
   msg_mongo_result result = {0};
   bson_t dead = BSON_INITIALIZER, *change = msg_mongo_change_redrive();
+  if (s->place->kind == MSG_MONGO_APART) /* Only a delayed message is moved on from here. */
+    BCON_APPEND(change, "3", "{", "$set", "{", "sq.state", BCON_UTF8("delayed"), "sq.until",
+                BCON_UTF8("$$NOW"), "}", "}");
   append_dead(&dead, topics, from, n);
   int rc = msg_mongo_groups_find(s, u, &dead, &groups, err);
   if (rc == MSG_OK)

@@ -41,6 +41,7 @@ void msg_mongo_places_free(msg_mongo_store *store) {
     store->places = p->next;
     msg_mongo_seers_free(p);
     msg_mongo_ids_clear(&p->claiming);
+    msg_mongo_ids_clear(&p->skipped);
     msg_mongo_leases_forget(p);
     msg_texts_clear(&p->topics);
     msg_cond_free(p->inserted);
@@ -111,11 +112,26 @@ msg_mongo_place *msg_mongo_place_lane(const msg_mongo_session *s, const char *no
   return msg_mongo_place_of(s->store, s->queue, MSG_MONGO_LANES, &at);
 }
 
+static int add_lane(const msg_mongo_session *s, const char *node, msg_mongo_places *out,
+                    msg_err *err) {
+  msg_mongo_at at;
+  msg_mongo_at_lane(s->queue->layout, &s->queue->names, node, &at);
+  bool dollar = strchr(node, '$') != NULL;
+  if (dollar || strlen(at.messages) > room(s))
+    return msg_err_set(err, MSG_INVALID,
+                       "recipient '%s': in layout '%s' it names a collection, which %s: choose "
+                       "another name",
+                       msg_show(node).s, s->queue->layout->name,
+                       dollar ? "cannot contain '$'" : "is too long");
+  return msg_mongo_places_add(out, msg_mongo_place_of(s->store, s->queue, MSG_MONGO_LANES, &at),
+                              err);
+}
+
 static int add_lanes(const msg_mongo_session *s, const msg_message *m, msg_mongo_places *out,
                      msg_err *err) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < m->recipient_count; i++)
-    rc = msg_mongo_places_add(out, msg_mongo_place_lane(s, m->recipients[i]), err);
+    rc = add_lane(s, m->recipients[i], out, err);
   return rc;
 }
 

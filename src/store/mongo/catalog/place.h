@@ -40,6 +40,7 @@ typedef struct msg_mongo_place {
   msg_cond *inserted;                     /* immutable; with the store's mtx */
   struct msg_mongo_seer *seers;           /* seen_marks.h */
   msg_mongo_ids claiming;                 /* what claims of this process are at, in order */
+  msg_mongo_ids skipped;                  /* Sorted ids of documents that cannot be updated. */
   struct msg_mongo_lease *leases;         /* lease.h: the last of this process; NULL none */
   size_t lease_count;                     /* how many there have been */
   int unleased;                           /* so many claims go without one */

@@ -159,9 +159,16 @@ int msg_mongo_place_admit(const msg_mongo_session *at, msg_mongo_use *u, const c
   if (p->topics.n == 0)
     msg_texts_note(&p->topics, topic);
   p->admitted = true;
-  bool has = p->topics.n == 0 || msg_texts_have(&p->topics, topic);
-  const char *other = has ? NULL : p->topics.at[0]; /* never freed before the store */
   msg_mutex_unlock(at->store->mtx);
+  return msg_mongo_place_check_topic(at->store, p, topic, err);
+}
+
+int msg_mongo_place_check_topic(msg_mongo_store *store, const msg_mongo_place *p, const char *topic,
+                                msg_err *err) {
+  msg_mutex_lock(store->mtx);
+  bool has = !p->admitted || p->topics.n == 0 || msg_texts_have(&p->topics, topic);
+  const char *other = has ? NULL : p->topics.at[0]; /* never freed before the store */
+  msg_mutex_unlock(store->mtx);
   return has ? MSG_OK : refuse(p, topic, other, err);
 }
 

@@ -33,6 +33,9 @@ int msg_mongo_place_topics(const msg_mongo_session *s, msg_mongo_use *u, msg_mon
  *  names both. */
 int msg_mongo_place_admit(const msg_mongo_session *at, msg_mongo_use *u, const char *topic,
                           msg_err *err);
+/** The same check without I/O. It passes while the collection's topics are not known yet. */
+int msg_mongo_place_check_topic(msg_mongo_store *store, const msg_mongo_place *p, const char *topic,
+                                msg_err *err);
 /** A message of the topic was met there. */
 void msg_mongo_place_note(msg_mongo_store *store, msg_mongo_place *p, const char *topic);
 

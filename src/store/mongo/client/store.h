@@ -62,8 +62,10 @@ typedef struct msg_mongo_store {
   msg_mutex *mtx;
   msg_mongo_queue *queues;
   struct msg_mongo_place *places; /* place.h */
-  struct msg_mongo_met *met;      /* place_where.h; NULL none yet */
-  msg_thread *marker;             /* chores.h; NULL not started */
+  char quarantine_report[256];    /* The latest document that was set aside, or "". */
+  bool quarantine_logged;
+  struct msg_mongo_met *met; /* place_where.h; NULL none yet */
+  msg_thread *marker;        /* chores.h; NULL not started */
   msg_cond *marks_changed;
   uint64_t marks_handed;  /* how many were handed out */
   int64_t marks_due_ms;   /* monotonic: the marker waits until then; 0 for nothing */

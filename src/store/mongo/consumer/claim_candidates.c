@@ -11,6 +11,7 @@
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/undone.h"
 
 #define PAGE_MIN 32
@@ -31,6 +32,7 @@ void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *c
   msg_mongo_append_untaken(filter);
   msg_mongo_append_texts(filter, "recipients", "$in", me, 1, true);
   msg_mongo_append_alive(filter, c->now_ms);
+  msg_mongo_append_not_skipped(filter, c->s);
 }
 
 /* Deliveries that the host rolled back count now. */
@@ -59,7 +61,15 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
     return MSG_OK;
   if (msg_mongo_get_text(doc, "sq.group"))
     msg_mongo_note_grouped(c->s);
-  c->mortal = c->mortal || msg_mongo_get_int(doc, "delete_at", MSG_NEVER) != MSG_NEVER;
+  bson_iter_t life;
+  if (bson_iter_init_find(&life, doc, "delete_at") && !BSON_ITER_HOLDS_NULL(&life)) {
+    c->mortal = true;
+    /* The mark would never match this document. It stays a candidate so that a new round follows. */
+    if (!BSON_ITER_HOLDS_DATE_TIME(&life))
+      rc = msg_mongo_quarantine(c->u, c->s->place, &x.id, "delete_at is not a date", err);
+    if (rc != MSG_OK)
+      return rc;
+  }
   if (attempts_of(c, doc, &x.id, err, &rc) >= c->actor->settings->max_attempts)
     return rc != MSG_OK                                    ? rc
            : msg_mongo_ids_add(&c->dying, &x.id) == MSG_OK ? MSG_OK

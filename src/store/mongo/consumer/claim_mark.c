@@ -8,6 +8,7 @@
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/lifecycle/lease.h"
+#include "store/mongo/lifecycle/quarantine.h"
 
 #define HALVES_MIN 32 /* messages: fewer are not worth a thread */
 
@@ -20,7 +21,8 @@ struct part {
   msg_err *err;
 };
 
-/* Idempotent: a second run finds them marked. */
+/* Idempotent: a second run finds them marked. One bad document ends the whole update, so the
+ * part is then halved until that document is alone. */
 static void mark_part(void *arg) {
   struct part *p = arg;
   const msg_mongo_claiming *c = p->c;
@@ -39,6 +41,22 @@ static void mark_part(void *arg) {
   p->rc = msg_mongo_update(p->u, c->s->names.messages, "claim", &filter, change, NULL, p->err);
   bson_destroy(change);
   bson_destroy(&filter);
+  if (p->rc == MSG_OK || !msg_mongo_is_document_error(p->err))
+    return;
+  if (p->to - p->from == 1) {
+    msg_err cause = *p->err;
+    p->rc = msg_mongo_quarantine(p->u, c->s->place, &c->ids.at[p->from], cause.text, p->err);
+    return;
+  }
+  struct part half = *p;
+  half.to = p->from + (p->to - p->from) / 2;
+  mark_part(&half);
+  if (half.rc == MSG_OK) {
+    half.from = half.to;
+    half.to = p->to;
+    mark_part(&half);
+  }
+  p->rc = half.rc;
 }
 
 /* Without a spare client or a thread for the second half, the first is the whole. */

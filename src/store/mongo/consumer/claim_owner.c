@@ -63,7 +63,7 @@ static int read_mine(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_err *e
 static int note_either(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
   msg_oid id;
-  if (!bson_has_field(doc, "lock"))
+  if (bson_has_field(doc, "sq")) /* A foreign message may have its own field "lock". */
     return note_mine(c, doc, err);
   if (msg_mongo_get_oid(doc, "_id", &id) && msg_mongo_ids_add(&c->locked, &id) != MSG_OK)
     return msg_err_nomem(err);

@@ -7,6 +7,7 @@
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 
@@ -109,9 +110,32 @@ static void remove_done(msg_mongo_use *u, const msg_mongo_seen_list *l) {
   bson_destroy(&filter);
 }
 
+/* One bad document ends a whole update. Halve the ids until it is alone, and skip it from now on:
+ * without its mark it would be handed out again and again. */
+static int write_around_bad(msg_mongo_use *u, msg_mongo_place *place, msg_mongo_seen_by by,
+                            msg_err *err) {
+  int rc = write_all(u, &(msg_mongo_seen_list){.place = place, .at = &by, .n = 1}, err);
+  if (rc == MSG_OK || by.ids.n == 0 || !msg_mongo_is_document_error(err))
+    return rc;
+  if (by.ids.n == 1)
+    return msg_mongo_quarantine_skip(u->store, place, by.ids.at, err->text, NULL);
+  msg_mongo_seen_by rest = by;
+  by.ids.n /= 2;
+  rest.ids.at += by.ids.n;
+  rest.ids.n -= by.ids.n;
+  rc = write_around_bad(u, place, by, err);
+  return rc == MSG_OK ? write_around_bad(u, place, rest, err) : rc;
+}
+
 /* Idempotent: one call, and one more where some go after processing. */
-static int mark_seen(msg_mongo_use *u, const msg_mongo_seen_list *l, msg_err *err) {
-  int rc = write_all(u, l, err);
+static int mark_seen(msg_mongo_use *u, const msg_mongo_seen_list *l) {
+  msg_err err = MSG_ERR_INIT;
+  int rc = write_all(u, l, &err);
+  if (rc != MSG_OK && msg_mongo_is_document_error(&err)) {
+    rc = MSG_OK;
+    for (size_t i = 0; rc == MSG_OK && i < l->n; i++)
+      rc = write_around_bad(u, l->place, l->at[i], &err);
+  }
   if (rc == MSG_OK)
     remove_done(u, l);
   return rc;
@@ -128,7 +152,7 @@ static bool write_marks(msg_mongo_store *store, const msg_mongo_seen_list *l, st
   msg_mongo_use u;
   int rc = msg_mongo_take(store, "mark", &u, NULL);
   if (rc == MSG_OK)
-    rc = mark_seen(&u, l, NULL);
+    rc = mark_seen(&u, l);
   msg_mongo_give(&u);
   t->failures = rc == MSG_OK ? 0 : t->failures + 1;
   t->refusals = rc == MSG_OK ? 0 : t->refusals + (rc != MSG_UNAVAILABLE);

@@ -13,6 +13,7 @@
 #include "store/mongo/client/run.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/membership/listen.h"
@@ -232,6 +233,7 @@ static int look_at(struct looking *l, msg_err *err) {
   l->now_ms = msg_mongo_now_ms(l->s->store);
   l->bytes = 0;
   rc = append_filter(l, &filter, &sources, err);
+  msg_mongo_append_not_skipped(&filter, l->s);
   if (rc == MSG_OK && sources)
     rc = msg_mongo_each(l->u, l->s->names.messages, "await", &filter, opts, note, l, err);
   bson_destroy(opts);

@@ -114,6 +114,11 @@ int msg_mongo_at_topic(const char *queue, const char *topic, size_t room, msg_mo
   int rc = msg_mongo_names_of(queue, &names, err);
   if (rc != MSG_OK)
     return rc;
+  if (strchr(topic, '$'))
+    return msg_err_set(err, MSG_INVALID,
+                       "topic '%s': in layout 'multi' it names a collection, which cannot contain "
+                       "'$': choose another name",
+                       msg_show(topic).s);
   char locks[1024], messages[1024]; /* folding shortens */
   snprintf(locks, sizeof locks, "%s_lck_%s", queue, topic);
   snprintf(messages, sizeof messages, "%s_%s", queue, topic);

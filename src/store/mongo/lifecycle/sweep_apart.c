@@ -10,7 +10,7 @@
 #include "store/mongo/client/run.h"
 #include "store/mongo/client/transaction.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/producer/put_route.h"
+#include "store/mongo/lifecycle/quarantine.h"
 
 /* One that goes out. */
 struct leaving {
@@ -139,6 +139,20 @@ static int out(msg_mongo_session *at, msg_mongo_use *u, struct leaving *l, msg_e
   return rc == MSG_OK ? msg_mongo_transact(at, u, "sweep", move, l, err) : rc;
 }
 
+/* Every claim sweeps first, so a message that can never be moved must not fail the sweep. */
+static int move_or_quarantine(msg_mongo_session *at, msg_mongo_use *u, struct leaving *l,
+                              msg_err *err) {
+  msg_err failure = MSG_ERR_INIT;
+  int rc = out(at, u, l, &failure);
+  if (rc == MSG_OK)
+    return rc;
+  if (rc == MSG_INVALID || rc == MSG_EXISTS || msg_mongo_is_document_error(&failure))
+    return msg_mongo_quarantine(u, at->place, &l->id, failure.text, err);
+  if (err)
+    *err = failure;
+  return rc;
+}
+
 int msg_mongo_apart_out(msg_mongo_session *at, msg_mongo_use *u, const msg_mongo_ids *ids,
                         msg_err *err) {
   int rc = MSG_OK;
@@ -149,7 +163,7 @@ int msg_mongo_apart_out(msg_mongo_session *at, msg_mongo_use *u, const msg_mongo
     append_due(&filter, &l.id);
     rc = msg_mongo_each(u, at->names.messages, "sweep", &filter, NULL, read_row, &l, err);
     if (rc == MSG_OK && l.doc)
-      rc = out(at, u, &l, err);
+      rc = move_or_quarantine(at, u, &l, err);
     bson_destroy(&filter);
     msg_mongo_places_clear(&l.to);
     leaving_drop(&l);

@@ -5,6 +5,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/membership/membership.h"
 
 /* --- life ---------------------------------------------------------------------------------- */
@@ -210,7 +211,7 @@ bool msg_mongo_warning(msg_session *base, char *out, size_t size) {
   bool tells = tell_locked(&t->layout, out, size) || tell_locked(&t->polling, out, size) ||
                tell_locked(&t->advice, out, size) || tell_locked(&t->options, out, size);
   msg_mutex_unlock(t->mtx);
-  return tells;
+  return tells || msg_mongo_quarantine_report(((msg_mongo_session *)base)->store, true, out, size);
 }
 
 /* --- listeners ----------------------------------------------------------------------------- */

@@ -1,0 +1,115 @@
+#include "store/mongo/lifecycle/quarantine.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "model/topic.h"
+#include "store/mongo/client/run.h"
+#include "store/mongo/format/change.h"
+#include "store/mongo/format/document.h"
+#include "store/mongo/format/query.h"
+
+/* Only known codes count: an outage or a missing right must not empty a queue into dead letters. */
+bool msg_mongo_is_document_error(const msg_err *err) {
+  if (err->domain != MSG_DOMAIN_SERVER)
+    return false;
+  switch (err->native) {
+  case 14:    /* TypeMismatch */
+  case 15:    /* Overflow */
+  case 171:   /* CannotIndexParallelArrays */
+  case 241:   /* ConversionFailure */
+  case 10334: /* BSONObjectTooLarge */
+  case 16554: /* An operand of $add is not a number. */
+  case 16612: /* Two operands of $add are dates. */
+  case 17419: /* The updated document is too large. */
+  case 40400: /* An operand of $mergeObjects is not a document. */ return true;
+  default: return false;
+  }
+}
+
+/* Truncation can split a character, and both BSON and SQL text must be valid UTF-8. */
+static void trim_to_utf8(char *text) {
+  size_t n = strlen(text);
+  while (!msg_utf8_valid(text, n))
+    text[--n] = '\0';
+}
+
+static void report(msg_mongo_store *store, const char *text) {
+  msg_mutex_lock(store->mtx);
+  if (strcmp(store->quarantine_report, text) != 0) {
+    bson_strncpy(store->quarantine_report, text, sizeof store->quarantine_report);
+    store->quarantine_logged = false;
+  }
+  msg_mutex_unlock(store->mtx);
+}
+
+static void report_document(msg_mongo_store *store, const msg_mongo_place *place, const msg_oid *id,
+                            const char *outcome, const char *cause) {
+  char hex[MSG_OID_HEX + 1], text[sizeof store->quarantine_report];
+  msg_oid_hex(id, hex);
+  bson_snprintf(text, sizeof text, "document %s in collection '%s' %s: %s", hex,
+                msg_show(place->at.messages).s, outcome, cause);
+  trim_to_utf8(text);
+  report(store, text);
+}
+
+int msg_mongo_quarantine(msg_mongo_use *u, msg_mongo_place *place, const msg_oid *id,
+                         const char *cause, msg_err *err) {
+  msg_err failure = MSG_ERR_INIT;
+  msg_mongo_result result = {0};
+  char *reason = bson_strdup_printf("undeliverable: %s", cause);
+  trim_to_utf8(reason);
+  bson_t *filter = bson_new(), *change = msg_mongo_change_bury("quarantine", reason);
+  msg_mongo_append_oid(filter, "_id", id);
+  if (place->kind != MSG_MONGO_APART) /* Nobody takes a message from there. */
+    msg_mongo_append_untaken(filter);
+  int rc = msg_mongo_update(u, place->at.messages, "quarantine", filter, change, &result, &failure);
+  bson_destroy(change);
+  bson_destroy(filter);
+  bson_free(reason);
+  if (rc != MSG_OK && msg_mongo_is_document_error(&failure))
+    return msg_mongo_quarantine_skip(u->store, place, id, cause, err);
+  if (rc != MSG_OK && err)
+    *err = failure;
+  if (result.matched)
+    report_document(u->store, place, id, "became a dead letter", cause);
+  return rc;
+}
+
+int msg_mongo_quarantine_skip(msg_mongo_store *store, msg_mongo_place *place, const msg_oid *id,
+                              const char *cause, msg_err *err) {
+  msg_mutex_lock(store->mtx);
+  bool listed =
+      msg_mongo_ids_hold(&place->skipped, id) || msg_mongo_ids_insert(&place->skipped, id);
+  msg_mutex_unlock(store->mtx);
+  if (!listed)
+    return msg_err_nomem(err);
+  report_document(store, place, id, "is skipped", cause);
+  return MSG_OK;
+}
+
+void msg_mongo_append_not_skipped(bson_t *filter, const msg_mongo_session *s) {
+  msg_mutex_lock(s->store->mtx);
+  if (s->place->skipped.n) {
+    bson_t skipped = BSON_INITIALIZER;
+    msg_mongo_append_ids(&skipped, "_id", "$in", s->place->skipped.at, s->place->skipped.n);
+    BCON_APPEND(filter, "$nor", "[", BCON_DOCUMENT(&skipped), "]");
+    bson_destroy(&skipped);
+  }
+  msg_mutex_unlock(s->store->mtx);
+}
+
+void msg_mongo_quarantine_foreign_id(msg_mongo_store *store) {
+  report(store, "a document is skipped because its _id is not an ObjectId");
+}
+
+bool msg_mongo_quarantine_report(msg_mongo_store *store, bool once, char *out, size_t size) {
+  msg_mutex_lock(store->mtx);
+  bool found = store->quarantine_report[0] && !(once && store->quarantine_logged);
+  if (found)
+    snprintf(out, size, "%s", store->quarantine_report);
+  if (once)
+    store->quarantine_logged = true;
+  msg_mutex_unlock(store->mtx);
+  return found;
+}

@@ -1,0 +1,52 @@
+#include "store/mongo/producer/validate.h"
+
+#include <string.h>
+
+#include "base/str.h"
+#include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/format/document.h"
+
+static int check_utf8(const char *field, const char *text, msg_err *err) {
+  if (!text || msg_utf8_valid(text, strlen(text)))
+    return MSG_OK;
+  return msg_err_set(err, MSG_INVALID, "%s '%s' is not valid UTF-8: encode it as UTF-8", field,
+                     msg_show(text).s);
+}
+
+static int check_document(const msg_message *m, msg_err *err) {
+  /* A follower in a group has the largest document. */
+  msg_mongo_standing standing = {.blocked = m->group != NULL, .turn = 1, .now_ms = m->timestamp_ms};
+  bson_t doc = BSON_INITIALIZER;
+  int rc = msg_mongo_document(m, &standing, &doc, err);
+  bson_destroy(&doc);
+  return rc;
+}
+
+/* A delayed message is checked against the collections that it goes to once it is due. */
+static int check_destination(const msg_mongo_session *s, const msg_message *m, msg_err *err) {
+  msg_mongo_places to = {0};
+  int rc = msg_mongo_places_put(s, m, false, &to, err);
+  for (size_t i = 0; rc == MSG_OK && i < to.n; i++)
+    rc = msg_mongo_place_check_topic(s->store, to.at[i], m->topic, err);
+  msg_mongo_places_clear(&to);
+  return rc;
+}
+
+int msg_mongo_validate(msg_session *base, const msg_message *m, msg_err *err) {
+  /* The other texts are checked for every store when the options are read. */
+  int rc = check_utf8("reason", m->reason, err);
+  if (rc == MSG_OK)
+    rc = check_utf8("sender_host", m->sender_host, err);
+  if (rc == MSG_OK)
+    rc = check_document(m, err);
+  return rc == MSG_OK ? check_destination((const msg_mongo_session *)base, m, err) : rc;
+}
+
+int msg_mongo_validate_reason(msg_session *base, const char *reason, msg_err *err) {
+  (void)base;
+  if (strlen(reason) > MSG_MONGO_DOCUMENT_MAX)
+    return msg_err_set(err, MSG_TOOBIG,
+                       "reason has %zu bytes, MongoDB keeps at most %u: shorten it", strlen(reason),
+                       (unsigned)MSG_MONGO_DOCUMENT_MAX);
+  return check_utf8("reason", reason, err);
+}
