@@ -64,7 +64,7 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
   bson_iter_t life;
   if (bson_iter_init_find(&life, doc, "delete_at") && !BSON_ITER_HOLDS_NULL(&life)) {
     c->mortal = true;
-    /* The mark would never match this document. It stays a candidate so that a new round follows. */
+    /* The mark would never match this document. As a candidate it forces another round. */
     if (!BSON_ITER_HOLDS_DATE_TIME(&life))
       rc = msg_mongo_quarantine(c->u, c->s->place, &x.id, "delete_at is not a date", err);
     if (rc != MSG_OK)
