@@ -6,7 +6,7 @@ SELECT count(*) AS sends, count(DISTINCT id) AS messages FROM sent;
 SELECT value FROM msg_messages;
 
 -- The key outlives the message.
-SELECT msg_ack(id, token) AS acknowledged FROM msg_claim('order.ship');
+INSERT INTO msg_acks(id, token) SELECT id, token FROM msg_claim('order.ship');
 INSERT INTO sent SELECT msg_enqueue('order.ship', 'order 17, after a crash', '{"key":"order-17"}');
 SELECT count(*) AS sends, count(DISTINCT id) AS messages FROM sent;
 SELECT count(*) AS waiting FROM msg_messages;

@@ -1,6 +1,6 @@
 -- Delays, retries with growing pauses, and leases that end.
-SELECT msg_enqueue('mail', 'in a day', '{"delay_ms":86400000}') IS NOT NULL AS sent;
-SELECT msg_enqueue('mail', 'now') IS NOT NULL AS sent;
+INSERT INTO msg_jobs(topic, value, delay_ms) VALUES ('mail', 'in a day', '1d');
+INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'now');
 SELECT value, state FROM msg_messages ORDER BY seq;
 
 -- The mail server is down: back with it, for a minute, then 2, 4 ... `attempts` counts deliveries.

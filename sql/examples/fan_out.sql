@@ -6,10 +6,10 @@ SELECT msg_open('local', '{"sender_id":"cache-2"}');
 SELECT msg_listen('cache.*');
 
 SELECT msg_open('local', '{"sender_id":"shop"}');
-SELECT msg_send('cache.clear', 'product 7') IS NOT NULL AS sent;
-SELECT msg_send('cache.clear', 'product 9', '{"ttl_ms":60000}') IS NOT NULL AS sent;
+INSERT INTO msg_messages(topic, value) VALUES ('cache.clear', 'product 7');
+INSERT INTO msg_messages(topic, value, ttl_ms) VALUES ('cache.clear', 'product 9', '1m');
 -- To one node alone:
-SELECT msg_send('cache.warm', 'product 7', '{"recipient":"cache-2"}') IS NOT NULL AS sent;
+INSERT INTO msg_messages(topic, value, recipient) VALUES ('cache.warm', 'product 7', 'cache-2');
 
 SELECT msg_open('local', '{"sender_id":"cache-1"}');
 SELECT topic, value, sender FROM msg_await('cache.*', 1000, 10);

@@ -4,7 +4,7 @@ SELECT msg_open('local:bus', '{"sender_id":"app"}');
 CREATE TABLE note(text TEXT);
 BEGIN;
 INSERT INTO note VALUES ('written');
-SELECT msg_enqueue('note.written', 'written') IS NOT NULL AS sent;
+INSERT INTO msg_jobs(topic, value) VALUES ('note.written', 'written');
 COMMIT;
 SELECT count(*) AS "message tables in main" FROM main.sqlite_schema WHERE name GLOB 'msg_*';
 SELECT count(*) > 0 AS "message tables in bus" FROM bus.sqlite_schema WHERE name GLOB 'msg_*';

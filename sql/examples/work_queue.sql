@@ -5,7 +5,7 @@ CREATE TABLE invoice(id INTEGER PRIMARY KEY, customer TEXT, total REAL);
 -- The job and the row it is about commit together.
 BEGIN;
 INSERT INTO invoice VALUES (1, 'Ada', 20.5), (2, 'Grace', 7), (3, 'Edsger', 99.9);
-SELECT msg_enqueue('invoice.print', json_object('invoice', id)) FROM invoice;
+INSERT INTO msg_jobs(topic, value) SELECT 'invoice.print', json_object('invoice', id) FROM invoice;
 COMMIT;
 
 -- A worker leases up to two jobs for a minute. Nobody else gets them meanwhile.
@@ -17,7 +17,7 @@ SELECT topic, ready, claimed FROM msg_topics;
 CREATE TABLE printed(invoice INTEGER PRIMARY KEY);
 BEGIN;
 INSERT INTO printed SELECT invoice FROM job;
-SELECT msg_ack(json_group_array(json_object('id', id, 'token', token))) AS acknowledged FROM job;
+INSERT INTO msg_acks(id, token) SELECT id, token FROM job;
 COMMIT;
 
 -- A worker that cannot finish gives the job back, here for a retry in 10 s.
