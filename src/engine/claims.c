@@ -15,15 +15,15 @@ static uint32_t *find_slot(const msg_claims *claims, const msg_oid *id) {
   return &claims->slots[i];
 }
 
-static msg_own_claim *find(const msg_claims *claims, const msg_oid *id) {
-  uint32_t position = claims->n ? *find_slot(claims, id) : 0;
-  return position ? &claims->at[position - 1] : NULL;
+/* The position of `id` in the table, or claims->n if it is unknown. */
+static size_t position_of(const msg_claims *claims, const msg_oid *id) {
+  uint32_t slot = claims->n ? *find_slot(claims, id) : 0;
+  return slot ? slot - 1 : claims->n;
 }
 
-static msg_own_claim *append(msg_claims *claims, const msg_own_claim *claim) {
+static void append(msg_claims *claims, const msg_own_claim *claim) {
   *find_slot(claims, &claim->id) = (uint32_t)claims->n + 1;
-  claims->at[claims->n] = *claim;
-  return &claims->at[claims->n++];
+  claims->at[claims->n++] = *claim;
 }
 
 static bool settled_recently(const msg_claims *claims, const msg_own_claim *claim) {
@@ -61,25 +61,24 @@ static bool make_room(msg_claims *claims) {
 }
 
 void msg_claims_add(msg_claims *claims, const msg_message *m) {
-  msg_own_claim *claim = find(claims, &m->id);
-  if (claim)
-    claim->repeated = true;
+  size_t i = position_of(claims, &m->id);
+  msg_own_claim claim = {.id = m->id, .repeated = i < claims->n};
+  memcpy(claim.token, m->token, sizeof claim.token);
+  if (claim.repeated)
+    claims->at[i] = claim;
   else if (claims->n < claims->cap || make_room(claims))
-    claim = append(claims, &(msg_own_claim){.id = m->id});
-  else
-    return;
-  claim->settled_at = 0;
-  memcpy(claim->token, m->token, sizeof claim->token);
+    append(claims, &claim);
 }
 
 const msg_own_claim *msg_claims_find(const msg_claims *claims, const msg_oid *id) {
-  return find(claims, id);
+  size_t i = position_of(claims, id);
+  return i < claims->n ? &claims->at[i] : NULL;
 }
 
 void msg_claims_settled(msg_claims *claims, const msg_oid *id) {
-  msg_own_claim *claim = find(claims, id);
-  if (claim)
-    claim->settled_at = ++claims->settles;
+  size_t i = position_of(claims, id);
+  if (i < claims->n)
+    claims->at[i].settled_at = ++claims->settles;
 }
 
 void msg_claims_clear(msg_claims *claims) {
