@@ -70,8 +70,11 @@ int msg_browse_eof(sqlite3_vtab_cursor *cursor) {
 int msg_browse_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
   msg_browse_table *t = (msg_browse_table *)cursor->pVtab;
   const msg_message *m = &((msg_browse *)cursor)->m;
-  *out = msg_table_rowid(m);
-  return msg_rowids_add(&t->rowids, *out, &m->id) == MSG_OK ? SQLITE_OK : SQLITE_NOMEM;
+  int64_t number;
+  if (msg_rowids_assign(&t->rowids, m, &number) != MSG_OK)
+    return SQLITE_NOMEM;
+  *out = number;
+  return SQLITE_OK;
 }
 
 /* --- which node ---------------------------------------------------------------------------- */
@@ -110,15 +113,31 @@ static int find_through(msg_browse_table *t, msg_opened **out, msg_err *err) {
                     : msg_connection_node(t->table.c, NULL, out, err);
 }
 
+/* Reads one message without its processed_by, which is costly and which a write does not need. */
+static int read_bare(msg_session *session, const msg_oid *id, msg_message *out, msg_err *err) {
+  msg_filter f;
+  msg_find *find;
+  msg_filter_init(&f);
+  f.bare = true;
+  if (msg_filter_add_id(&f, id) != MSG_OK)
+    return msg_err_nomem(err);
+  int rc = session->ops->admin.find(session, &f, &find, err);
+  msg_filter_clear(&f);
+  if (rc != MSG_OK)
+    return rc;
+  rc = find->ops->find_next(find, out, err);
+  find->ops->find_close(find);
+  return rc;
+}
+
 int msg_browse_target(msg_browse_table *t, sqlite3_value *rowid, msg_target *target, msg_err *err) {
   int rc = find_through(t, &target->opened, err);
   if (rc == MSG_OK)
     rc = msg_connection_call(t->table.c, target->opened, MSG_CALL_WRITE, &target->call, err);
   if (rc != MSG_OK)
     return rc;
-  sqlite3_int64 number = sqlite3_value_int64(rowid);
-  const msg_oid *id = msg_rowids_find(&t->rowids, number);
-  return msg_table_find(target->call.session, number, id, &target->m, err);
+  const msg_oid *id = msg_rowids_find(&t->rowids, sqlite3_value_int64(rowid));
+  return id ? read_bare(target->call.session, id, &target->m, err) : MSG_NOTFOUND;
 }
 
 int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {

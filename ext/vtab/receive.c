@@ -11,6 +11,7 @@
 #include "ext/convert/field.h"
 #include "ext/host/values.h"
 #include "ext/vtab/receive.h"
+#include "ext/vtab/rowids.h"
 
 enum {
   LIMIT_BIT = 1 << MSG_RECEIVE_ARGS_MAX,
@@ -337,7 +338,7 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
 
 static int receive_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
   const receive_cursor *c = (const receive_cursor *)cursor;
-  *out = msg_table_rowid(&c->run->rows.at[c->at]);
+  *out = msg_rowid_of(&c->run->rows.at[c->at]);
   return SQLITE_OK;
 }
 

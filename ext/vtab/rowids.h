@@ -1,30 +1,30 @@
-/* rowids.h - the ids behind the row numbers that a table gave to SQLite.
+/* rowids.h - the rowids of messages, and the ids behind the rowids that a table gave to SQLite.
  *
- * UPDATE and DELETE first collect row numbers, then write. By the number alone MongoDB would have
- * to read, for each row, all messages that were sent in the same second. */
+ * SQLite merges the branches of an OR by rowid, and UPDATE and DELETE name their rows by it, so two
+ * messages of one statement must never share one. A 96-bit id does not fit into a rowid; a table
+ * therefore records the rowids it hands out and resolves the rare collision. */
 #ifndef MSG_EXT_ROWIDS_H
 #define MSG_EXT_ROWIDS_H
 
-#include <stdbool.h>
-#include <stddef.h>
-#include <stdint.h>
+#include "model/message.h"
 
-#include "base/oid.h"
-
-/* All zero is empty. */
+/* A hash table by rowid. A zeroed one is empty. */
 typedef struct msg_rowids {
   struct msg_rowid {
     int64_t number;
     msg_oid id;
+    bool used;
   } * at;
   size_t n, cap;
-  bool sorted; /* writing has begun */
 } msg_rowids;
 
-/** The first one after a look-up is another statement's, and begins anew. Errors: MSG_NOMEM. */
-int msg_rowids_add(msg_rowids *l, int64_t number, const msg_oid *id);
-/** NULL: not known, or given for different messages. */
-const msg_oid *msg_rowids_find(msg_rowids *l, int64_t number);
+/** The usual rowid of a message. In a local file it is seq. On MongoDB it follows the second of the
+ *  id and, within one sending process, its counter. */
+int64_t msg_rowid_of(const msg_message *m);
+/** Hand out the usual rowid, or a negative one if another message has that. Errors: MSG_NOMEM. */
+int msg_rowids_assign(msg_rowids *l, const msg_message *m, int64_t *out);
+/** The id behind a rowid, or NULL if that was not handed out. */
+const msg_oid *msg_rowids_find(const msg_rowids *l, int64_t number);
 void msg_rowids_clear(msg_rowids *l);
 
 #endif

@@ -67,12 +67,4 @@ typedef int (*msg_table_write)(sqlite3_vtab *table, int argc, sqlite3_value **ar
 int msg_table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid,
                      msg_table_write write);
 
-/** Stable number of a row. It is seq; where the store has none, what the id holds of time, machine
- *  and counter, from which msg_table_find gets the id back. */
-sqlite3_int64 msg_table_rowid(const msg_message *m);
-/** The message behind a rowid into *m, initialised by this. `id`: its id, or NULL if not known.
- *  Errors: MSG_NOTFOUND. */
-int msg_table_find(msg_session *session, sqlite3_int64 rowid, const msg_oid *id, msg_message *m,
-                   msg_err *err);
-
 #endif
