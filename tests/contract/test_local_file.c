@@ -4,6 +4,7 @@
 
 #include "contract/contract.h"
 #include "store/local/db/host.h"
+#include "support/scratch.h"
 
 enum { HOSTS = CONTRACT_SESSIONS };
 
@@ -29,9 +30,7 @@ static void setup(void **place, msg_store **store, bool lend, bool wal) {
   msg_err err = MSG_ERR_INIT;
   struct place *p = calloc(1, sizeof *p);
   assert_non_null(p);
-  /* in memory where that can be had: the suite is not about how long a disk takes */
-  snprintf(p->path, sizeof p->path, "%s/msg-contract-XXXXXX",
-           access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp");
+  snprintf(p->path, sizeof p->path, "%s/msg-contract-XXXXXX", scratch_folder());
   int fd = mkstemp(p->path);
   assert_true(fd >= 0);
   close(fd);

@@ -1,7 +1,9 @@
 /* I/O errors: a VFS under the host's connection fails the n-th operation, once or for good.
  * Whatever fails: a clear error, no crash, a sound file, and every send that was acknowledged is
  * there. */
+/* test-labels: slow sequential */
 #include "support/cmocka_compat.h"
+#include "support/scratch.h"
 
 #include <stdbool.h>
 #include <stdio.h>
@@ -244,7 +246,7 @@ static void check(const char *journal, unsigned sent) {
 
 static void loop(const char *journal, int code, bool lasting) {
   int failures = 0, failed = 1;
-  snprintf(path, sizeof path, "/tmp/msg-io-%d.db", (int)getpid());
+  snprintf(path, sizeof path, "%s/msg-io-%d.db", scratch_folder(), (int)getpid());
   for (int n = 1; failed; n += n > 60 ? 1 + n / 20 : 1) { /* later operations are sampled */
     remove_files();
     sqlite3 *db = open_db(journal);

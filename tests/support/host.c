@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "support/cmocka_compat.h"
+#include "support/scratch.h"
 
 enum { KEPT = 8, TEXT_SIZE = 8192 };
 
@@ -25,7 +26,7 @@ const char *host_path(void) {
   static char kept[KEPT][128];
   static int n;
   if (!directory[0]) {
-    snprintf(directory, sizeof directory, "/tmp/msg-test-XXXXXX");
+    snprintf(directory, sizeof directory, "%s/msg-test-XXXXXX", scratch_folder());
     assert_non_null(mkdtemp(directory));
     atexit(remove_directory);
   }

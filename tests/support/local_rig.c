@@ -10,12 +10,12 @@
 #include "base/process.h"
 #include "support/cmocka_compat.h"
 #include "support/local_plans.h"
+#include "support/scratch.h"
 
 /* ---- files ---- */
 
 void local_path_new(char out[64]) {
-  const char *dir = getenv("TMPDIR");
-  snprintf(out, 64, "%.30s/msg-local-XXXXXX", dir ? dir : "/tmp");
+  snprintf(out, 64, "%s/msg-local-XXXXXX", scratch_folder());
   int fd = mkstemp(out);
   assert_true(fd >= 0);
   close(fd);

@@ -11,6 +11,7 @@
 #include "store/local/db/host.h"
 #include "support/cmocka_compat.h"
 #include "support/fake_store.h"
+#include "support/scratch.h"
 #include "support/timing.h"
 
 enum rig_kind rig_fake = RIG_FAKE, rig_push = RIG_PUSH, rig_no_watch = RIG_NO_WATCH,
@@ -35,7 +36,7 @@ static msg_store *open_local(rig *r, char *key) {
   msg_err err = MSG_ERR_INIT;
   if (r->kind == RIG_FILE) {
     static atomic_int files;
-    snprintf(r->path, sizeof r->path, "/tmp/msg-rig-%d-%d.db", (int)getpid(),
+    snprintf(r->path, sizeof r->path, "%s/msg-rig-%d-%d.db", scratch_folder(), (int)getpid(),
              atomic_fetch_add(&files, 1));
     unlink(r->path);
   } else {
