@@ -4,8 +4,8 @@ BUILD ?= build
 SQLITE3 ?= sqlite3
 FILE ?= msg.db
 PREFIX ?= /usr/local
-# Tests spend much of their time waiting, so two run on each core.
-JOBS ?= $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN))
+# Tests spend much of their time waiting, so three run on each core. All share one MongoDB server.
+JOBS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN); echo $$((n < 4 ? 3 * n : 12)))
 CLANG_FORMAT ?= clang-format
 
 MSG_SO = $(abspath $(BUILD))/msg.$(if $(filter Darwin,$(shell uname -s)),dylib,so)

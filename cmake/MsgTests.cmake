@@ -14,6 +14,9 @@ function(msg_file_labels out source)
       message(FATAL_ERROR "${source}: '${label}' is not a test label; use one of: ${known}")
     endif()
   endforeach()
+  if(NOT source MATCHES "\\.c$") # CI leaves sequential tests to a leg that runs no scripts.
+    list(REMOVE_ITEM labels sequential)
+  endif()
   set(${out} ${labels} PARENT_SCOPE)
 endfunction()
 
@@ -24,8 +27,9 @@ function(msg_test_properties name)
     MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONDONTWRITEBYTECODE=1
     PYTHONPATH=${PROJECT_SOURCE_DIR}/tests/mongo)
   set_tests_properties(${name} PROPERTIES LABELS "${ARGN}" TIMEOUT 900 ENVIRONMENT "${environment}")
-  if(name MATCHES "\\.(local_oom|oom|io_faults|tables_pushdown)$")
-    set_property(TEST ${name} APPEND PROPERTY LABELS sequential slow)
+  # Long tests start early, so that they do not run alone at the end.
+  if(sequential IN_LIST ARGN OR name MATCHES "\\.local_(file|watch)$")
+    set_tests_properties(${name} PROPERTIES COST 50)
   endif()
 endfunction()
 
@@ -41,6 +45,9 @@ function(msg_mongodb_properties name)
   set_property(TEST ${name} APPEND PROPERTY LABELS mongo)
   set_property(TEST ${name} APPEND PROPERTY ENVIRONMENT "MSG_MONGODB_FILE=${MSG_MONGODB_FILE}")
   set_tests_properties(${name} PROPERTIES FIXTURES_REQUIRED mongod SKIP_RETURN_CODE 77)
+  if(name MATCHES "[._](outages|faults|races)") # These keep several processes busy.
+    set_tests_properties(${name} PROPERTIES PROCESSORS 3)
+  endif()
   # The longest begin first, so that none is left to run alone at the end.
   if(name MATCHES "^(contract\\.|mongo\\.(outages|faults|races|ambiguous|migrate|layouts|registry))")
     set_tests_properties(${name} PROPERTIES COST 100)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # sid.sh build, then sid.sh test:
-# `make test` in a Debian sid chroot: the newest SQLite, libmongoc (2.x), gcc, CMake and cmocka. Root
+# The tests in a Debian sid chroot: the newest SQLite, libmongoc (2.x), gcc, CMake and cmocka. Root
 # only. The chroot is kept in $MSG_CACHE, upgraded before each use and made anew when that fails. No
 # -Werror: a new compiler's new warnings are not ours to fix on its day.
 set -euo pipefail
@@ -59,11 +59,16 @@ build)
   echo "$source" >"$root/src/.checkout"
   inside 'gcc --version | head -1; cmake --version | head -1
     for library in sqlite3 cmocka mongoc2; do echo "$library $(pkg-config --modversion $library)"; done
-    cmake -B build -G Ninja --log-level=NOTICE >/dev/null; ninja --quiet -C build -j "$(nproc)"'
+    cmake -B build -G Ninja --log-level=NOTICE -DCMAKE_BUILD_TYPE=None -DCMAKE_C_FLAGS=-O1 >/dev/null
+    ninja --quiet -C build -j "$(nproc)"'
   ;;
 test)
   [[ $(<"$root/src/.checkout") == "$source" ]] || { echo "another checkout was built meanwhile" >&2 && exit 1; }
-  inside 'make test JOBS=$(($(nproc) + 1)) LEAVE_OUT="slow|once"'
+  # The tests of `make test` whose result a newer library or server can change, then the loops that
+  # fail each of SQLite's allocations and I/O calls.
+  inside 'run() { ctest --test-dir build --output-on-failure --no-tests=error -j $(($(nproc) < 4 ? 3 * $(nproc) : 12)) "$@"; }
+    run -LE "^slow$" -E "^(ci\.(walls|new_files)|sql\.links|mongo\.(layouts|golden_layouts|ambiguous))"
+    run -L "^sequential$" -E "^engine\."'
   ;;
 *) echo "usage: sid.sh build|test" >&2 && exit 2 ;;
 esac

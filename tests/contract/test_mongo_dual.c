@@ -1,2 +1,3 @@
+/* test-labels: slow */
 #define LAYOUT "dual"
 #include "contract/test_mongo.c"

@@ -1,2 +1,3 @@
+/* test-labels: slow */
 #define LAYOUT "multi"
 #include "contract/test_mongo.c"

@@ -1,5 +1,6 @@
 /* test_oom.c - every public function with each of its allocations failing in turn: a clean
  * MSG_NOMEM or success, no leak, and the same call works afterwards. */
+/* test-labels: slow sequential */
 #include <string.h>
 
 #include "base/clock.h"

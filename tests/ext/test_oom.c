@@ -1,5 +1,6 @@
 /* Every allocation of every function and table made to fail in turn: a clean out-of-memory error or
  * none, nothing leaked, no crash, and the same statement goes well afterwards. */
+/* test-labels: slow sequential */
 #include "support/cmocka_compat.h"
 
 #include <stdlib.h>

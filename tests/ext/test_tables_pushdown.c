@@ -1,6 +1,7 @@
 /* What msg_messages leaves to the store gives the same rows as a full scan: every query runs on the
  * table and on an ordinary copy of its rows. Queries are made up from a fixed seed; each is
  * prepared once and run six times with other parameters. */
+/* test-labels: slow sequential */
 #include "support/cmocka_compat.h"
 
 #include <inttypes.h>

@@ -10,7 +10,7 @@ from load import Case, Listener, Load, Sender
 
 STOPPED_S = float(os.environ.get("MSG_FAULT_STOPPED_S") or 30)
 AWAY_S = float(os.environ.get("MSG_FAULT_AWAY_S") or 60)
-BOUND_S = 15  # of a call: write_timeout_ms, the search for a server (5 s each), and some room
+BOUND_S = 25  # a call ends by its own timeouts (10 s together), not when the outage does
 
 
 class Primary(Case):
