@@ -49,6 +49,8 @@ static void store_close(msg_store *base) {
   msg_mutex_free(store->mtx);
   msg_free(store->hosts);
   msg_free(store->db);
+  msg_free(store->pool_key);
+  mongoc_uri_destroy(store->uri);
   msg_free(store->unknown_options);
   msg_free(store);
 }

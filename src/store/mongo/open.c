@@ -167,6 +167,29 @@ static int meet(msg_mongo_store *s, const char *key, const mongoc_uri_t *uri, ms
   return msg_mongo_cluster_acquire(s, key, uri, err);
 }
 
+/* Connects a scratch store, so that no lock is held while the network is waited for. The first
+ * thread that succeeds publishes its result. */
+int msg_mongo_connect(msg_store *base, msg_err *err) {
+  msg_mongo_store *s = (msg_mongo_store *)base;
+  if (s->generation != msg_fork_generation())
+    return msg_err_set(err, MSG_FORKED, "connect: opened by this process's parent: open it again");
+  if (s->cluster)
+    return MSG_OK;
+  msg_mongo_store trial = {.hosts = s->hosts, .db = s->db, .generation = s->generation};
+  int rc = meet(&trial, s->pool_key, s->uri, err);
+  msg_mutex_lock(s->mtx);
+  if (rc == MSG_OK && !s->cluster) {
+    s->sharded = trial.sharded;
+    s->plain = trial.plain;
+    s->journal = trial.journal;
+    s->replicated = trial.replicated;
+    s->cluster = atomic_exchange(&trial.cluster, NULL);
+  }
+  msg_mutex_unlock(s->mtx);
+  msg_mongo_cluster_release(trial.cluster, 0);
+  return rc;
+}
+
 static void warn_of_options(msg_mongo_store *s) {
   char text[256];
   snprintf(text, sizeof text, "unknown options of the connection string are ignored: %s",
@@ -192,13 +215,12 @@ static int build(msg_mongo_store *s, const char *text, mongoc_uri_t *uri, msg_er
                        "leave them out");
   set_appname(uri);
   warn_of_options(s);
-  char *key = msg_mongo_uri_pool_key(text, uri);
-  int rc = key ? meet(s, key, uri, err) : msg_err_nomem(err);
-  msg_free(key);
-  return rc;
+  s->uri = mongoc_uri_copy(uri);
+  s->pool_key = msg_mongo_uri_pool_key(text, uri);
+  return s->uri && s->pool_key ? MSG_OK : msg_err_nomem(err);
 }
 
-int msg_mongo_open(const char *text, msg_store **out, msg_err *err) {
+int msg_mongo_open_unconnected(const char *text, msg_store **out, msg_err *err) {
   mongoc_uri_t *uri;
   msg_mongo_driver_start();
   int rc = parse(text, &uri, err);
@@ -211,5 +233,17 @@ int msg_mongo_open(const char *text, msg_store **out, msg_err *err) {
     *out = &s->base;
   else if (s)
     s->base.ops->store_close(&s->base);
+  return rc;
+}
+
+int msg_mongo_open(const char *text, msg_store **out, msg_err *err) {
+  msg_store *store = NULL;
+  int rc = msg_mongo_open_unconnected(text, &store, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_connect(store, err);
+  if (rc == MSG_OK)
+    *out = store;
+  else if (store)
+    store->ops->store_close(store);
   return rc;
 }

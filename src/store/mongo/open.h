@@ -17,4 +17,11 @@ int msg_mongo_identify(const char *uri, char *out, msg_err *err);
  *          MSG_UNSUPPORTED a server older than 5.0. */
 int msg_mongo_open(const char *uri, msg_store **out, msg_err *err);
 
+/** The first half of msg_mongo_open, which uses no network. Sessions can be opened, but whatever
+ *  needs the server fails with MSG_UNAVAILABLE until msg_mongo_connect has succeeded. */
+int msg_mongo_open_unconnected(const char *uri, msg_store **out, msg_err *err);
+/** The second half. Any thread may call it, also again after a failure. After a success it returns
+ *  at once. */
+int msg_mongo_connect(msg_store *store, msg_err *err);
+
 #endif

@@ -36,6 +36,8 @@ class Driver(OwnServer):
                     self.assertEqual([m["id"] for m in n.claims("t", lease_ms=600000)], sent)
 
     def test_a_transaction_too_large_for_the_cache_is_not_retried(self):
+        # The fail point leaves the transaction open, which would hold up dropDatabase.
+        self.addCleanup(self.admin.run, "admin", {"killAllSessions": []})
         n = self.node()
         for command in ("insert", "commitTransaction"):
             self.fail_point({"times": 1}, failCommands=[command], errorCode=388)

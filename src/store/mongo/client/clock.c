@@ -38,6 +38,8 @@ int64_t msg_mongo_now_ms(const msg_mongo_store *store) {
 /* A machine that wakes from suspension also sees a step, but there the monotonic clock is the one
  * that is wrong. Only the server can tell the two cases apart. */
 bool msg_mongo_clock_is_stale(const msg_mongo_store *store) {
+  if (!store->cluster)
+    return true;
   msg_mongo_clock *clock = &store->cluster->clock;
   return msg_clock_mono_ms() >= clock->due_ms ||
          msg_mongo_clock_offset_ms(store) != clock->offset_ms;

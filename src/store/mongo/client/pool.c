@@ -53,12 +53,19 @@ static void set_write_concern(mongoc_client_t *client, int64_t timeout_ms, bool 
   mongoc_write_concern_destroy(own);
 }
 
+enum purpose { OPERATIONS, CURSORS };
+
 /* waitQueueTimeoutMS bounds the pop. */
-static int take(msg_mongo_store *store, mongoc_client_pool_t *pool, const char *what,
+static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
                 int64_t write_timeout_ms, msg_mongo_use *out, msg_err *err) {
   *out = (msg_mongo_use){0};
   if (store->generation != msg_fork_generation())
     return msg_err_set(err, MSG_FORKED, "%s: opened by this process's parent: open it again", what);
+  const msg_mongo_cluster *cluster = store->cluster;
+  if (!cluster)
+    return msg_err_set(err, MSG_UNAVAILABLE, "%s: not connected yet (MongoDB at %s)", what,
+                       store->hosts);
+  mongoc_client_pool_t *pool = purpose == CURSORS ? cluster->cursors : cluster->operations;
   mongoc_client_t *client = mongoc_client_pool_pop(pool);
   if (!client) {
     msg_err_set(err, MSG_UNAVAILABLE, "%s: no connection came free in %d ms (MongoDB at %s)", what,
@@ -110,13 +117,13 @@ static int begin(msg_mongo_use *u, const char *what, msg_err *err) {
 }
 
 int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err) {
-  int rc = take(store, store->cluster->operations, what, MSG_MONGO_WRITE_MS, out, err);
+  int rc = take(store, OPERATIONS, what, MSG_MONGO_WRITE_MS, out, err);
   return rc == MSG_OK ? begin(out, what, err) : rc;
 }
 
 int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,
                            msg_err *err) {
-  int rc = take(s->store, s->store->cluster->operations, what, s->write_timeout_ms, out, err);
+  int rc = take(s->store, OPERATIONS, what, s->write_timeout_ms, out, err);
   out->bounded = rc == MSG_OK;
   msg_mongo_bound(out);
   return rc == MSG_OK ? begin(out, what, err) : rc;
@@ -124,7 +131,7 @@ int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use
 
 int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_use *out,
                           msg_err *err) {
-  return take(store, store->cluster->cursors, what, MSG_MONGO_WRITE_MS, out, err);
+  return take(store, CURSORS, what, MSG_MONGO_WRITE_MS, out, err);
 }
 
 bool msg_mongo_take_spare(const msg_mongo_use *u, msg_mongo_use *out) {

@@ -46,10 +46,14 @@ typedef struct msg_mongo_store {
   char *hosts; /* "host:port,host:port": the place, for texts */
   char *db;
   char *unknown_options; /* The connection options that libmongoc ignores; "" if none. */
-  struct msg_mongo_cluster *cluster; /* The pools and the clock, shared with other stores. */
-  bool replicated; /* replica set or sharded: transactions, change streams; false: standalone */
+  mongoc_uri_t *uri;
+  char *pool_key; /* The key holds the password and must never be shown. */
+  /* msg_mongo_connect sets the next five fields once, and `cluster` last. */
+  struct msg_mongo_cluster
+      *_Atomic cluster;   /* The pools and the clock, shared with other stores. */
+  atomic_bool replicated; /* replica set or sharded: transactions, change streams */
   bool sharded;
-  bool plain;                  /* a server that computes nothing: plain.h */
+  atomic_bool plain;           /* a server that computes nothing: plain.h */
   bool journal;                /* a write can wait for it */
   int generation;              /* msg_fork_generation: unusable in another */
   struct msg_mongo_tend *tend; /* tend.h: listeners, own nodes, deadlines; its own lock */
