@@ -125,6 +125,13 @@ class Documents(Case):
         self.assertEqual(db.one("SELECT msg_redrive('t')"), 4)
         self.assertEqual(len(db.claims("t")), 4)
 
+    def test_a_bad_time_does_not_stop_a_redrive(self):
+        db = self.db("a")
+        self.insert(job(ttl="x", timing_out=True), job(timestamp="x"), job(timestamp=1e300), job())
+        db.one("SELECT msg_reject(?, 'no')", json.dumps([row["id"] for row in db.claims("t")]))
+        self.assertEqual(db.one("SELECT msg_redrive('t')"), 4)
+        self.assertEqual(len(db.claims("t")), 4)
+
     def test_a_document_too_large_to_update_is_skipped(self):
         db = self.db("a")
         full = {"_id": oid(), "topic": "t", "exclusive": True, "value": "x" * (16 * MIB - 64)}

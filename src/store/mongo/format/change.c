@@ -1,5 +1,6 @@
 #include "store/mongo/format/change.h"
 
+#include "model/options.h"
 #include "store/mongo/format/query.h"
 
 /* What a claim, a delay and a death leave behind. */
@@ -188,9 +189,18 @@ bson_t *msg_mongo_change_bury(const char *mark, const char *reason) {
   return finish(p, &now);
 }
 
+/* An expression for a field of milliseconds. It is 0 if another client wrote something that date
+ * arithmetic would fail on: every other BSON type sorts outside this range. */
+static bson_t *milliseconds(const char *field) {
+  return BCON_NEW("$cond", "[", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8(field), BCON_INT32(0),
+                  "]", "}", "{", "$lte", "[", BCON_UTF8(field), BCON_INT64(MSG_TIME_MAX_MS), "]",
+                  "}", "]", "}", BCON_UTF8(field), BCON_INT32(0), "]");
+}
+
 /* Ready; or delayed, if its time has not come. */
 static void append_placed(bson_t *set, const bson_t *now) {
-  bson_t *at = BCON_NEW("$toDate", "{", "$toLong", BCON_UTF8("$timestamp"), "}");
+  bson_t *timestamp = milliseconds("$timestamp");
+  bson_t *at = BCON_NEW("$toDate", "{", "$toLong", BCON_DOCUMENT(timestamp), "}");
   bson_t *late = BCON_NEW("$gt", "[", BCON_DOCUMENT(at), BCON_DOCUMENT(now), "]");
   BCON_APPEND(set, "processed_by", "{", "$cond", "[", BCON_DOCUMENT(late), "[",
               BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", "]", "]", "}", "sq.state", "{", "$cond", "[",
@@ -199,6 +209,7 @@ static void append_placed(bson_t *set, const bson_t *now) {
               BCON_UTF8("$$REMOVE"), "]", "}");
   bson_destroy(late);
   bson_destroy(at);
+  bson_destroy(timestamp);
 }
 
 bson_t *msg_mongo_change_promote(void) {
@@ -212,18 +223,20 @@ bson_t *msg_mongo_change_promote(void) {
 
 bson_t *msg_mongo_change_redrive(void) {
   bson_t now, placed = BSON_INITIALIZER, set = BSON_INITIALIZER;
+  bson_t *ttl = milliseconds("$ttl");
   bson_t *grouped = BCON_NEW("$gt", "[", BCON_UTF8("$sq.group"), BCON_NULL, "]");
   msg_mongo_now_expr(&now, 0);
   append_placed(&placed, &now);
   append_blocked(&set, grouped);
   BCON_APPEND(&set, "delete_at", "{", "$cond", "[", "{", "$and", "[", BCON_UTF8("$timing_out"), "{",
-              "$gt", "[", BCON_UTF8("$ttl"), BCON_INT32(0), "]", "}", "]", "}", "{", "$add", "[",
+              "$gt", "[", BCON_DOCUMENT(ttl), BCON_INT32(0), "]", "}", "]", "}", "{", "$add", "[",
               "{", "$ifNull", "[", BCON_UTF8("$sq.until"), BCON_DOCUMENT(&now), "]", "}",
               BCON_UTF8("$ttl"), "]", "}", BCON_NULL, "]", "}");
   bson_t *p = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&placed), "}", "1", "{", "$set",
                        BCON_DOCUMENT(&set), "}", "2", "{", "$unset", "[", UNSET_CLAIM,
                        BCON_UTF8("sq.attempts"), BCON_UTF8("sq.reason"), "]", "}");
   bson_destroy(grouped);
+  bson_destroy(ttl);
   bson_destroy(&set);
   bson_destroy(&placed);
   return finish(p, &now);
