@@ -291,6 +291,8 @@ static bool is_turn(msg_mongo_session *s, msg_mongo_turn *turn, int64_t pause_ms
 static void end_turn(msg_mongo_session *s, msg_mongo_turn *turn) {
   msg_mutex_lock(s->store->mtx);
   int64_t took_ms = msg_clock_now_ms() - turn->at_ms;
+  if (took_ms > MSG_MONGO_SOCKET_MS) /* The wall clock may have stepped meanwhile. */
+    took_ms = MSG_MONGO_SOCKET_MS;
   if (took_ms * SHARE > turn->pause_ms)
     turn->pause_ms = took_ms * SHARE;
   msg_mutex_unlock(s->store->mtx);
