@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/client/fail.h"
+#include "store/mongo/client/run.h"
 
 /* ---- old nodes ---- */
 

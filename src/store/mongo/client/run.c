@@ -184,3 +184,22 @@ int msg_mongo_aggregate_each(msg_mongo_use *u, const char *collection, const cha
   bson_destroy(opts);
   return rc;
 }
+
+static int note_one(void *arg, const bson_t *doc, msg_err *err) {
+  (void)doc, (void)err;
+  *(bool *)arg = true;
+  return MSG_OK;
+}
+
+int msg_mongo_any(msg_mongo_use *u, const char *collection, const char *what, const bson_t *filter,
+                  const char *hint, int64_t max_ms, bool *out, msg_err *err) {
+  bson_t *opts = BCON_NEW("limit", BCON_INT64(1), "projection", "{", "_id", BCON_INT32(1), "}");
+  if (hint)
+    BSON_APPEND_UTF8(opts, "hint", hint);
+  if (max_ms > 0)
+    BSON_APPEND_INT64(opts, "maxTimeMS", max_ms);
+  *out = false;
+  int rc = msg_mongo_each(u, collection, what, filter, opts, note_one, out, err);
+  bson_destroy(opts);
+  return rc;
+}

@@ -52,4 +52,9 @@ int msg_mongo_aggregate(msg_mongo_use *u, const char *collection, const char *wh
                         const bson_t *pipeline, const bson_t *opts, mongoc_cursor_t **cursor,
                         const bson_t **first, msg_err *err);
 
+/** Does a document match? `hint`: by that index; NULL: any. `max_ms`: the server's time for it; 0:
+ *  no limit. *out is false on failure. */
+int msg_mongo_any(msg_mongo_use *u, const char *collection, const char *what, const bson_t *filter,
+                  const char *hint, int64_t max_ms, bool *out, msg_err *err);
+
 #endif

@@ -5,6 +5,8 @@
 
 #include "store/mongo/format/query.h"
 
+#define MSG_MONGO_DONE_MS 60000 /* a message outlives a claim by so much, whatever its ttl */
+
 /** Claim it for `node`. `mortal`: some may have a delete_at, which the claim has to outlive.
  *  `leased`: by a lease (lease.h). */
 bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t lease_ms, bool mortal,

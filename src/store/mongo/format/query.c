@@ -4,7 +4,6 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "store/mongo/client/run.h"
 
 /* ---- pieces ---- */
 
@@ -94,25 +93,6 @@ void msg_mongo_append_quoted(msg_str *regex, const char *text) {
 }
 
 /* ---- is there one? ---- */
-
-static int note_one(void *arg, const bson_t *doc, msg_err *err) {
-  (void)doc, (void)err;
-  *(bool *)arg = true;
-  return MSG_OK;
-}
-
-int msg_mongo_any(msg_mongo_use *u, const char *collection, const char *what, const bson_t *filter,
-                  const char *hint, int64_t max_ms, bool *out, msg_err *err) {
-  bson_t *opts = BCON_NEW("limit", BCON_INT64(1), "projection", "{", "_id", BCON_INT32(1), "}");
-  if (hint)
-    BSON_APPEND_UTF8(opts, "hint", hint);
-  if (max_ms > 0)
-    BSON_APPEND_INT64(opts, "maxTimeMS", max_ms);
-  *out = false;
-  int rc = msg_mongo_each(u, collection, what, filter, opts, note_one, out, err);
-  bson_destroy(opts);
-  return rc;
-}
 
 int msg_mongo_note_id(void *ids, const bson_t *doc, msg_err *err) {
   msg_oid id;

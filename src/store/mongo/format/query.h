@@ -3,9 +3,10 @@
 #define MSG_MONGO_QUERY_H
 
 #include "base/str.h"
-#include "store/mongo/client/pool.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/driver.h"
 #include "store/mongo/format/lists.h"
+#include "store/types.h"
 
 /** key: [ids] */
 void msg_mongo_append_oids(bson_t *doc, const char *key, const msg_oid *ids, size_t n);
@@ -30,10 +31,6 @@ void msg_mongo_now_expr(bson_t *out, int64_t plus_ms);
 /** A text as a regular expression that means itself. */
 void msg_mongo_append_quoted(msg_str *regex, const char *text);
 
-/** Does a document match? `hint`: by that index; NULL: any. `max_ms`: the server's time for it; 0:
- *  no limit. *out is false on failure. */
-int msg_mongo_any(msg_mongo_use *u, const char *collection, const char *what, const bson_t *filter,
-                  const char *hint, int64_t max_ms, bool *out, msg_err *err);
 /** A msg_mongo_row_fn that adds the documents' _id to a msg_mongo_ids; what is no ObjectId is left
  *  out. Errors: MSG_NOMEM. */
 int msg_mongo_note_id(void *ids, const bson_t *doc, msg_err *err);

@@ -4,6 +4,7 @@
 #ifndef MSG_MONGO_REGRET_H
 #define MSG_MONGO_REGRET_H
 
+#include "store/mongo/client/store.h"
 #include "store/mongo/format/query.h"
 
 typedef struct msg_mongo_regret msg_mongo_regret;

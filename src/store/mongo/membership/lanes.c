@@ -11,6 +11,7 @@
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/seen_marks.h"
