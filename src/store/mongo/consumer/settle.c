@@ -7,13 +7,13 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
-#include "store/mongo/client/transaction.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 #define TOGETHER_MIN 10
 

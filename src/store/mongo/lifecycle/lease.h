@@ -13,7 +13,7 @@
 
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/transaction.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 #define MSG_MONGO_LEASES_KEPT 16 /* that a place remembers */
 

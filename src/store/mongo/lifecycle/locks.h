@@ -4,7 +4,7 @@
 
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/transaction.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 typedef struct msg_mongo_locks {
   struct msg_mongo_lock {

@@ -8,9 +8,9 @@
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
-#include "store/mongo/client/transaction.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/quarantine.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 /* One that goes out. */
 struct leaving {

@@ -3,7 +3,7 @@
 #define MSG_MONGO_PUT_H
 
 #include "store/mongo/client/pool.h"
-#include "store/mongo/client/transaction.h"
+#include "store/mongo/lifecycle/transaction.h"
 #include "store/mongo/producer/put_route.h"
 
 typedef struct msg_mongo_putting {

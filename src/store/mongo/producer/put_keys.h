@@ -2,8 +2,8 @@
 #ifndef MSG_MONGO_PUT_KEYS_H
 #define MSG_MONGO_PUT_KEYS_H
 
-#include "store/mongo/client/transaction.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 /** Enter the keys of the batch within the transaction. An item whose key is remembered, or came
  *  earlier in the batch, is marked existed with the first message's id. */

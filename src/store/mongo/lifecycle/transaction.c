@@ -1,4 +1,4 @@
-#include "store/mongo/client/transaction.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 #include "base/clock.h"
 #include "store/mongo/client/fail.h"
