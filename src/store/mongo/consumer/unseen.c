@@ -201,11 +201,8 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
 static int copy_marks(struct looking *l, msg_err *err) {
   int rc = MSG_OK;
   for (int i = 0; rc == MSG_OK && i < 2 && (i == 0 || l->marks.n > MARKS_MAX); i++) {
-    if (i > 0) {
-      msg_mongo_session hurried = *l->s;
-      hurried.write_timeout_ms /= 2;
-      msg_mongo_seen_flush(&hurried);
-    }
+    if (i > 0)
+      msg_mongo_seen_flush_within(l->s, l->s->write_timeout_ms / 2);
     msg_mongo_ids_clear(&l->marks);
     rc = msg_mongo_marks_copy(l->s, l->actor->node, &l->marks, err);
   }

@@ -141,7 +141,11 @@ static bool any_handed_locked(const msg_mongo_session *s, uint64_t upto) {
 }
 
 void msg_mongo_seen_flush(msg_mongo_session *s) {
-  int64_t deadline_ms = msg_clock_mono_ms() + s->write_timeout_ms;
+  msg_mongo_seen_flush_within(s, s->write_timeout_ms);
+}
+
+void msg_mongo_seen_flush_within(msg_mongo_session *s, int64_t timeout_ms) {
+  int64_t deadline_ms = msg_clock_mono_ms() + timeout_ms;
   msg_mutex_lock(s->store->mtx);
   const uint64_t upto = s->store->marks_handed;
   if (any_handed_locked(s, upto)) { /* now */

@@ -66,5 +66,7 @@ void msg_mongo_marker_run(void *store);
 /** Wait until what was handed out is marked in this queue, at most for write_timeout_ms: for verbs
  *  that show who has seen what. */
 void msg_mongo_seen_flush(msg_mongo_session *s);
+/** The same wait with a timeout of the caller's choice. */
+void msg_mongo_seen_flush_within(msg_mongo_session *s, int64_t timeout_ms);
 
 #endif
