@@ -1,5 +1,6 @@
 """A claim belongs to the worker that made it: who may settle it, extend it, and give up on it."""
 
+import itertools
 import json
 import time
 
@@ -98,6 +99,30 @@ class Extend(support.Case):
             db.rows(rollback)
             self.assertEqual(db.rows("SELECT until FROM msg_locks ORDER BY id"), ends.pop())
         self.assertEqual(db.one("SELECT msg_ack(?)", jobs), 41)
+
+
+class MaxAttempts(support.Case):
+    def test_the_limit_is_that_of_the_worker(self):
+        cases = ((100, 1, "ready"), (2, 100, "dead"))
+        for (own, other, state), end in itertools.product(cases, ("expiry", "release")):
+            with self.subTest(own=own, other=other, end=end):
+                topic = f"{state}.{end}"
+                worker = self.db(options={"max_attempts": own})
+                bystander = self.db(options={"max_attempts": other})
+                job = worker.enqueue(topic)
+                worker.rows("SELECT msg_release(id) FROM msg_claim(?)", topic)
+                token = worker.claim(topic)["token"]
+                worker.close()
+                call = "msg_extend(?, 1, ?)" if end == "expiry" else "msg_release(?, ?)"
+                self.assertEqual(bystander.one(f"SELECT {call}", job, token), 1)
+                time.sleep(0.01)  # The lease of 1 ms ends.
+                bystander.claim("elsewhere")
+                bystander.close()
+                # In the multi layout only a claim on the topic itself is sure to end the lease.
+                successor = self.db(options={"max_attempts": 100})
+                claimed = successor.claim(topic)
+                self.assertEqual("ready" if claimed else successor.state(job), state)
+                successor.close()
 
 
 class Reply(support.Case):

@@ -51,8 +51,8 @@ static int update_part(msg_mongo_txn *t, const struct applying *a,
                        const msg_mongo_part *part, int64_t *matched, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   int64_t n = 0;
-  bson_t *change = msg_mongo_change_of(&settle->how, mark_of(a, &settle->how, part->token),
-                                       a->actor->settings->max_attempts);
+  bson_t *change =
+      msg_mongo_change_of(&settle->how, mark_of(a, &settle->how, part->token), a->actor);
   msg_mongo_append_theirs(&filter, parts, part, a->actor->node, settle->how.verb);
   int rc = msg_mongo_txn_update(t, t->s->names.messages, "commit", &filter, change, &n, err);
   bson_destroy(change);

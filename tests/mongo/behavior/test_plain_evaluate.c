@@ -202,11 +202,13 @@ static void changes_are_equal(void **state) {
   struct {
     const char *what;
     bson_t *change;
-  } all[] = {{"claim", msg_mongo_change_claim("a", "token", 5000, false, false)},
-             {"claim of what expires", msg_mongo_change_claim("$a", "token", 5000, true, false)},
+  } all[] = {{"claim", msg_mongo_change_claim("a", "token", 5000, 3, false, false)},
+             {"claim of what expires", msg_mongo_change_claim("$a", "token", 5000, 3, true, false)},
              {"ack", msg_mongo_change_ack("mark")},
-             {"release", msg_mongo_change_free("mark", 0, 3)},
-             {"release with delay", msg_mongo_change_free("mark", 70000, 3)},
+             {"release", msg_mongo_change_release("mark", 0, "a", 3)},
+             {"end of a lease", msg_mongo_change_release("mark", 0, NULL, 0)},
+             {"free", msg_mongo_change_free("mark")},
+             {"release with delay", msg_mongo_change_release("mark", 70000, "$b", 3)},
              {"extend", msg_mongo_change_extend("mark", 9000, 0)},
              {"extend to a time", msg_mongo_change_extend("mark", 9000, 4000000000000)},
              {"reject", msg_mongo_change_bury("mark", "$why")},

@@ -232,7 +232,7 @@ static int play_round(msg_mongo_claiming *c, size_t count, msg_list *out, size_t
 static int look_closer_at(msg_mongo_claiming *c, bool *more, msg_err *err) {
   int moved = 0;
   bool unnamed = msg_mongo_is_unnamed(c->s);
-  int rc = msg_mongo_sweep(c->s, c->u, c->actor->settings->max_attempts, true, &moved, err);
+  int rc = msg_mongo_sweep(c->s, c->u, true, &moved, err);
   if (rc == MSG_OK && !unnamed)
     rc = msg_mongo_look_unnamed(c->s, c->u, err);
   *more = *more || (rc == MSG_OK && (moved > 0 || (!unnamed && msg_mongo_is_unnamed(c->s))));
@@ -289,7 +289,7 @@ static int ready(msg_mongo_claiming *c, msg_err *err) {
     msg_mongo_claiming_go(c, i);
     rc = msg_mongo_indexes(c->s, c->u, err);
     if (rc == MSG_OK)
-      rc = msg_mongo_sweep(c->s, c->u, c->actor->settings->max_attempts, false, NULL, err);
+      rc = msg_mongo_sweep(c->s, c->u, false, NULL, err);
   }
   return rc;
 }

@@ -27,8 +27,8 @@ static void mark_part(void *arg) {
   struct part *p = arg;
   const msg_mongo_claiming *c = p->c;
   bson_t filter = BSON_INITIALIZER;
-  bson_t *change =
-      msg_mongo_change_claim(c->actor->node, c->token, c->claim->lease_ms, c->mortal, c->leased);
+  bson_t *change = msg_mongo_change_claim(c->actor->node, c->token, c->claim->lease_ms,
+                                          c->actor->settings->max_attempts, c->mortal, c->leased);
   msg_mongo_append_ids(&filter, "_id", "$in", c->ids.at + p->from, p->to - p->from);
   msg_mongo_append_untaken(&filter);
   if (c->mortal)

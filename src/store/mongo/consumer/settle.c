@@ -70,7 +70,7 @@ static int run(msg_mongo_txn *t, void *arg, msg_err *err) {
 static int update(struct settling *w, msg_err *err) {
   const msg_mongo_store *store = w->s->store;
   bool together = w->parts.item_count >= TOGETHER_MIN && store->replicated && !store->sharded;
-  w->change = msg_mongo_change_of(w->how, w->mark, w->actor->settings->max_attempts);
+  w->change = msg_mongo_change_of(w->how, w->mark, w->actor);
   int rc = together ? msg_mongo_transact(w->s, w->u, WHAT[w->how->verb], run, w, err)
                     : msg_mongo_alone(w->s, w->u, run, w, err);
   bson_destroy(w->change);

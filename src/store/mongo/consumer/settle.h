@@ -33,6 +33,6 @@ void msg_mongo_append_held(bson_t *filter, const msg_mongo_parts *p, const msg_m
 void msg_mongo_append_theirs(bson_t *filter, const msg_mongo_parts *p, const msg_mongo_part *part,
                              const char *node, enum msg_settle_verb verb);
 /** What happens to them. */
-bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, int64_t max_attempts);
+bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, const msg_actor *actor);
 
 #endif

@@ -120,13 +120,15 @@ void msg_mongo_append_theirs(bson_t *filter, const msg_mongo_parts *p, const msg
   BCON_APPEND(filter, "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
 }
 
-bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, int64_t max_attempts) {
+bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, const msg_actor *actor) {
   switch (how->verb) {
   case MSG_SETTLE_ACK: return msg_mongo_change_ack(mark);
-  case MSG_SETTLE_RELEASE: return msg_mongo_change_free(mark, how->delay_ms, max_attempts);
+  case MSG_SETTLE_RELEASE:
+    return msg_mongo_change_release(mark, how->delay_ms, actor->node,
+                                    actor->settings->max_attempts);
   case MSG_SETTLE_EXTEND: return msg_mongo_change_extend(mark, how->lease_ms, how->until_ms);
   case MSG_SETTLE_REJECT: return msg_mongo_change_bury(mark, how->reason);
   case MSG_SETTLE_FREE: break;
   }
-  return msg_mongo_change_free(mark, 0, INT64_MAX);
+  return msg_mongo_change_free(mark);
 }

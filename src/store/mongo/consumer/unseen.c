@@ -254,7 +254,7 @@ static int hand_over(struct looking *l, msg_list *out, msg_err *err) {
 static int look_closer(struct looking *l, bool *more, msg_err *err) {
   int moved = 0;
   bool unnamed = msg_mongo_is_unnamed(l->s);
-  int rc = msg_mongo_sweep(l->s, l->u, l->actor->settings->max_attempts, true, &moved, err);
+  int rc = msg_mongo_sweep(l->s, l->u, true, &moved, err);
   if (rc == MSG_OK && !unnamed)
     rc = msg_mongo_look_unnamed(l->s, l->u, err);
   *more = rc == MSG_OK && (moved > 0 || (!unnamed && msg_mongo_is_unnamed(l->s)));
@@ -297,7 +297,7 @@ static int unseen_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
     return rc;
   if (l->q->answers_to)
     return before < l->q->max ? look_at(l, err) : MSG_OK;
-  rc = msg_mongo_sweep(at, u, l->actor->settings->max_attempts, false, NULL, err);
+  rc = msg_mongo_sweep(at, u, false, NULL, err);
   if (rc == MSG_OK)
     rc = look_at(l, err);
   if (rc == MSG_OK)

@@ -6,7 +6,7 @@
 /* What a claim, a delay and a death leave behind. */
 #define UNSET_CLAIM                                                                                \
   BCON_UTF8("sq.token"), BCON_UTF8("sq.owner"), BCON_UTF8("sq.since"), BCON_UTF8("sq.life"),       \
-      BCON_UTF8("sq.lease")
+      BCON_UTF8("sq.lease"), BCON_UTF8("sq.limit")
 
 static bson_t *finish(bson_t *pipeline, bson_t *now) {
   bson_destroy(now);
@@ -23,8 +23,8 @@ static void append_outlive(bson_t *set, const bson_t *at) {
               "}");
 }
 
-bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t lease_ms, bool mortal,
-                               bool leased) {
+bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t lease_ms,
+                               int64_t max_attempts, bool mortal, bool leased) {
   bson_t now, until, outlive, life = BSON_INITIALIZER;
   msg_mongo_now_expr(&now, 0);
   msg_mongo_now_expr(&until, lease_ms);
@@ -33,11 +33,11 @@ bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t leas
   bson_t *p = BCON_NEW("0", "{", "$set", "{", "processed_by", "[", "{", "$literal", BCON_UTF8(node),
                        "}", "]", "sq", "{", "$mergeObjects", "[", BCON_UTF8("$sq"), "{", "state",
                        BCON_UTF8("claimed"), "token", BCON_UTF8(token), "owner", "{", "$literal",
-                       BCON_UTF8(node), "}", "since", BCON_DOCUMENT(&now), "until",
-                       BCON_DOCUMENT(&until), "lease", "{", "$cond", "[", BCON_BOOL(leased),
-                       BCON_BOOL(true), BCON_UTF8("$$REMOVE"), "]", "}", "attempts", "{", "$add",
-                       "[", "{", "$ifNull", "[", BCON_UTF8("$sq.attempts"), BCON_INT32(0), "]", "}",
-                       BCON_INT32(1), "]", "}", "}", "]", "}", "}", "}");
+                       BCON_UTF8(node), "}", "limit", BCON_INT64(max_attempts), "since",
+                       BCON_DOCUMENT(&now), "until", BCON_DOCUMENT(&until), "lease", "{", "$cond",
+                       "[", BCON_BOOL(leased), BCON_BOOL(true), BCON_UTF8("$$REMOVE"), "]", "}",
+                       "attempts", "{", "$add", "[", "{", "$ifNull", "[", BCON_UTF8("$sq.attempts"),
+                       BCON_INT32(0), "]", "}", BCON_INT32(1), "]", "}", "}", "]", "}", "}", "}");
   if (mortal) {
     append_outlive(&life, &outlive);
     BCON_APPEND(p, "1", "{", "$set", BCON_DOCUMENT(&life), "}");
@@ -110,7 +110,8 @@ bson_t *msg_mongo_change_yield(void) {
   return p;
 }
 
-bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_attempts) {
+/* `limit` is an expression for the attempts at which the message dies. It is destroyed here. */
+static bson_t *end_claim(const char *mark, int64_t delay_ms, bson_t *limit) {
   bson_t now, until, others = BSON_INITIALIZER, dead = BSON_INITIALIZER, set = BSON_INITIALIZER;
   bool delayed = delay_ms > 0;
   msg_mongo_now_expr(&now, 0);
@@ -118,8 +119,8 @@ bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_at
   append_others(&others);
   /* only a claim makes an attempt: what was delayed before its first is never dead */
   BCON_APPEND(&dead, "$and", "[", "{", "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("claimed"),
-              "]", "}", "{", "$gte", "[", BCON_UTF8("$sq.attempts"), BCON_INT64(max_attempts), "]",
-              "}", "{", "$eq", "[", BCON_UTF8("$sq.by"), "[", "]", "]", "}", "]");
+              "]", "}", "{", "$gte", "[", BCON_UTF8("$sq.attempts"), BCON_DOCUMENT(limit), "]", "}",
+              "{", "$eq", "[", BCON_UTF8("$sq.by"), "[", "]", "]", "}", "]");
   append_recipients(&set);
   BCON_APPEND(&set, "processed_by", "{", "$cond", "[", BCON_UTF8("$sq.dies"), "[",
               BCON_UTF8(MSG_MONGO_DEAD), "]", BCON_UTF8("$sq.by"), "]", "}");
@@ -156,8 +157,25 @@ bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_at
   bson_destroy(&late);
   bson_destroy(&set);
   bson_destroy(&dead);
+  bson_destroy(limit);
   bson_destroy(&until);
   return finish(p, &now);
+}
+
+bson_t *msg_mongo_change_free(const char *mark) {
+  return end_claim(mark, 0, BCON_NEW("$literal", BCON_INT64(INT64_MAX)));
+}
+
+bson_t *msg_mongo_change_release(const char *mark, int64_t delay_ms, const char *node,
+                                 int64_t max_attempts) {
+  bson_t *recorded = BCON_NEW("$ifNull", "[", BCON_UTF8("$sq.limit"), BCON_INT64(INT64_MAX), "]");
+  if (!node)
+    return end_claim(mark, delay_ms, recorded);
+  bson_t *limit = BCON_NEW("$cond", "[", "{", "$eq", "[", BCON_UTF8("$sq.owner"), "{", "$literal",
+                           BCON_UTF8(node), "}", "]", "}", BCON_INT64(max_attempts),
+                           BCON_DOCUMENT(recorded), "]");
+  bson_destroy(recorded);
+  return end_claim(mark, delay_ms, limit);
 }
 
 bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms) {

@@ -9,14 +9,19 @@
 
 /** Claim it for `node`. `mortal`: some may have a delete_at, which the claim has to outlive.
  *  `leased`: by a lease (lease.h). */
-bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t lease_ms, bool mortal,
-                               bool leased);
+bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t lease_ms,
+                               int64_t max_attempts, bool mortal, bool leased);
 /** Done: stays, for a retry to see, until the sweep after its lease's end. Touches no index, but
  *  for a group's head. */
 bson_t *msg_mongo_change_ack(const char *mark);
-/** Ready again; delayed by delay_ms > 0; dead when attempts have reached max_attempts. A delayed
- *  broadcast goes out. What a Java node has marked beside the owner stays that node's: done. */
-bson_t *msg_mongo_change_free(const char *mark, int64_t delay_ms, int64_t max_attempts);
+/** Ready again, whatever its attempts. A delayed broadcast goes out. What a Java node has marked
+ *  beside the owner stays that node's: done. */
+bson_t *msg_mongo_change_free(const char *mark);
+/** The same, but delayed by delay_ms > 0, and dead when its attempts have reached the limit. The
+ *  limit is `max_attempts` if `node` owns the claim, and otherwise the one that the claim recorded.
+ *  Without a recorded limit the next claim decides. `node` is NULL in a sweep. */
+bson_t *msg_mongo_change_release(const char *mark, int64_t delay_ms, const char *node,
+                                 int64_t max_attempts);
 /** The lease ends at until_ms or, if that is 0, lease_ms from now. */
 bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms);
 bson_t *msg_mongo_change_bury(const char *mark, const char *reason);

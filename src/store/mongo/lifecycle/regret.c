@@ -187,7 +187,7 @@ static int free_claimed(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_
   int rc = msg_mongo_lease_undo(s, u, r->token, NULL, NULL, err);
   if (rc != MSG_OK)
     return rc;
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_free("claim", 0, INT64_MAX);
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_free("claim");
   msg_mongo_append_ids(&filter, "_id", "$in", r->claimed.at, r->claimed.n);
   BCON_APPEND(&filter, "sq.state", "claimed", "sq.token", BCON_UTF8(r->token));
   rc = msg_mongo_update(u, s->names.messages, "undo", &filter, change, NULL, err);

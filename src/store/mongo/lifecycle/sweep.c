@@ -101,10 +101,10 @@ static void append_past(bson_t *filter, const char *field, int64_t ms) {
 }
 
 static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
-                      int64_t max_attempts, msg_err *err) {
+                      msg_err *err) {
   if (s->place->kind == MSG_MONGO_APART)
     return msg_mongo_apart_out(s, u, ids, err);
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_free("sweep", 0, max_attempts);
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_release("sweep", 0, NULL, 0);
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("claimed"), BCON_UTF8("delayed"),
               BCON_UTF8("done"), "]", "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
@@ -228,11 +228,10 @@ static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_
   return rc;
 }
 
-static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, int64_t max_attempts,
-                msg_err *err) {
+static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {
   int rc = d->leased.n ? end_leases(s, u, d, err) : MSG_OK;
   if (rc == MSG_OK && d->back.n)
-    rc = bring_back(s, u, &d->back, max_attempts, err);
+    rc = bring_back(s, u, &d->back, err);
   if (rc == MSG_OK && d->over.n)
     rc = remove_over(s, u, &d->over, err);
   if (rc == MSG_OK && d->groups.n)
@@ -252,8 +251,8 @@ static size_t count_of(const struct due *d) {
 
 /* Every process finds the same due at the same time. One that need not see it moved leaves it to
  * the one that is at it, and forgets it. */
-static int move_in_turn(msg_mongo_session *s, msg_mongo_use *u, struct due *d, int64_t max_attempts,
-                        bool force, msg_err *err) {
+static int move_in_turn(msg_mongo_session *s, msg_mongo_use *u, struct due *d, bool force,
+                        msg_err *err) {
   msg_mongo_baton baton = {.s = s, .what = "sweep", .topics = "*"};
   bool needed = d->back.n || (force && (d->leased.n || d->groups.n)); /* some may become ready */
   int rc = msg_mongo_baton_take(&baton, u, needed, err);
@@ -264,7 +263,7 @@ static int move_in_turn(msg_mongo_session *s, msg_mongo_use *u, struct due *d, i
   if (!baton.held && !needed)
     due_clear(d);
   if (rc == MSG_OK)
-    rc = move(s, u, d, max_attempts, err);
+    rc = move(s, u, d, err);
   if (rc == MSG_OK)
     msg_mongo_baton_give(&baton, u);
   return rc;
@@ -361,8 +360,7 @@ static int tidy(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   return rc;
 }
 
-int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int64_t max_attempts, bool force,
-                    int *moved, msg_err *err) {
+int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *moved, msg_err *err) {
   struct due d = {.now_ms = msg_mongo_now_ms(s->store)};
   int passed = 0;
   if (moved)
@@ -372,8 +370,7 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int64_t max_attempts
   int rc = look(s, u, &d, err);
   size_t n = count_of(&d);
   if (rc == MSG_OK && n)
-    rc = msg_mongo_baton_fits(s, n) ? move_in_turn(s, u, &d, max_attempts, force, err)
-                                    : move(s, u, &d, max_attempts, err);
+    rc = msg_mongo_baton_fits(s, n) ? move_in_turn(s, u, &d, force, err) : move(s, u, &d, err);
   if (count_of(&d) == 0) /* left to another */
     n = 0;
   if (rc == MSG_OK && d.groups.n)
@@ -397,5 +394,5 @@ int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err 
   if (!p)
     return msg_err_nomem(err);
   msg_mongo_session at = msg_mongo_session_at(s, p);
-  return msg_mongo_sweep(&at, u, INT64_MAX, true, NULL, err);
+  return msg_mongo_sweep(&at, u, true, NULL, err);
 }

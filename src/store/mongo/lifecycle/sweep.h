@@ -7,8 +7,7 @@
 /** Return, bury or remove at most 256 messages that are due: delays over, leases over, lives over.
  *  Looks at most once in 50 ms a process and queue unless `force`. One call when nothing is due.
  *  *moved (may be NULL): how many. */
-int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int64_t max_attempts, bool force,
-                    int *moved, msg_err *err);
+int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *moved, msg_err *err);
 /** Before a look at a queue: what is due of what waits goes out. Nothing where nothing waits
  *  apart. */
 int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
