@@ -5,6 +5,7 @@
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"

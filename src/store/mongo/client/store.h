@@ -20,7 +20,6 @@
 #define MSG_MONGO_WRITE_MS   5000  /* a majority write for which nobody waits */
 #define MSG_MONGO_POOL_MS    5000  /* a free client */
 #define MSG_MONGO_AWAIT_MS   1000  /* one round of a change stream */
-#define MSG_MONGO_DONE_MS    60000 /* a message outlives a claim by so much, whatever its ttl */
 #define MSG_MONGO_KEPT_MS    10000 /* a settled message stays so long, so that a retry sees it */
 #define MSG_MONGO_OPERATIONS 64    /* clients for operations */
 #define MSG_MONGO_CURSORS    64    /* clients for cursor threads */
