@@ -1,7 +1,9 @@
 """One mongod that is no replica set: no change streams, no transactions; waits poll."""
+import contextlib
 import json
+import sqlite3
 
-from harness import Background, JavaNode, OwnServer, main
+from harness import Background, JavaNode, OwnServer, date, main, until
 
 
 class Standalone(OwnServer):
@@ -46,6 +48,26 @@ class Standalone(OwnServer):
         n.enqueue("t", "never")
         n.rows("ROLLBACK")
         self.assertEqual(len(self.find()), 1)
+
+    def test_a_delayed_message_survives_a_move_that_fails_half_way(self):
+        n = self.db("a", {"layout": "multi", "indexes": "lean"})
+
+        def failures():
+            with contextlib.suppress(sqlite3.Error):
+                n.claim("other")  # Every claim first moves the messages that are due.
+            name = "failpoint.failCommand"
+            return self.admin.run("admin", {"getParameter": 1, name: 1})[name]["timesEntered"]
+
+        for command in ("insert", "delete"):
+            id = n.enqueue("t", command, delay_ms=3600000, recipient="a")
+            before = failures()
+            self.fail_point("alwaysOn", failCommands=[command], errorCode=13)
+            self.admin.update(self.database, "msg_delayed", {}, {"$set": {"sq.until": date(1)}})
+            until(lambda: failures() > before)
+            self.assertEqual(len(self.find(collection="msg_delayed")), 1)
+            self.fail_point("off")
+            until(lambda: not n.claim("other") and not self.find(collection="msg_delayed"))
+            self.assertEqual([m["id"] for m in n.claims("t", lease_ms=600000)], [id])
 
     def test_that_it_polls_is_said(self):
         n = self.db("a")

@@ -105,6 +105,20 @@ static int insert_at(msg_mongo_txn *t, const msg_mongo_place *p, const bson_t *d
   return rc;
 }
 
+/* Without a transaction, an interrupted or concurrent move may have inserted the message already.
+ * Returns MSG_EXISTS, and leaves *err as it is, if the id belongs to a different message. */
+static int accept_earlier_copy(msg_mongo_txn *t, const msg_mongo_place *p, const struct leaving *l,
+                               msg_err *err) {
+  bool differs = false;
+  bson_t *filter = BCON_NEW("$or", "[", "{", "sender", "{", "$ne", BCON_UTF8(l->m.sender), "}", "}",
+                            "{", "timestamp", "{", "$ne",
+                            BCON_INT64(msg_mongo_get_int(l->doc, "timestamp", 0)), "}", "}", "]");
+  msg_mongo_append_oid(filter, "_id", &l->id);
+  int rc = msg_mongo_any(t->u, p->at.messages, "sweep", filter, NULL, 0, &differs, err);
+  bson_destroy(filter);
+  return rc == MSG_OK && differs ? MSG_EXISTS : rc;
+}
+
 /* As it is now: who was faster has moved it, or put it off. */
 static int move(msg_mongo_txn *t, void *arg, msg_err *err) {
   struct leaving *l = arg;
@@ -114,9 +128,13 @@ static int move(msg_mongo_txn *t, void *arg, msg_err *err) {
   int rc = msg_mongo_txn_each(t, t->s->names.messages, "sweep", &filter, NULL, read_row, l, err);
   if (rc == MSG_OK && l->doc) {
     bson_t *doc = shown(l->doc);
-    rc = delete_it(t, &filter, err);
-    for (size_t i = 0; rc == MSG_OK && i < l->to.n; i++)
+    for (size_t i = 0; rc == MSG_OK && i < l->to.n; i++) {
       rc = insert_at(t, l->to.at[i], doc, err);
+      if (rc == MSG_EXISTS && !t->session)
+        rc = accept_earlier_copy(t, l->to.at[i], l, err);
+    }
+    if (rc == MSG_OK) /* Deleting last loses nothing on a server without transactions. */
+      rc = delete_it(t, &filter, err);
     bson_destroy(doc);
   }
   bson_destroy(&filter);
