@@ -19,6 +19,20 @@ function driverOf(db) {
   return loaded?.filename ?? "better-sqlite3";
 }
 
+/**
+ * Returns what a second connection needs to reach the same queue as `db`.
+ * @param {Database} db
+ */
+function describe(db) {
+  const settings = query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'");
+  return {
+    files: query(db, "PRAGMA database_list").filter((row) => row.name !== "temp"),
+    target: targets.get(db),
+    settings: Object.fromEntries(settings.map((row) => [row.name, row.value])),
+    store: storeOf(db),
+  };
+}
+
 /** A thread that is connected to the files, the store and the queue of `db`. */
 class Background {
   #thread;
@@ -28,15 +42,8 @@ class Background {
   #failure;
 
   /** @param {Database} db */
-  constructor(db) {
-    const settings = query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'");
-    const workerData = {
-      driver: driverOf(db),
-      files: query(db, "SELECT name, file FROM pragma_database_list WHERE name <> 'temp'"),
-      target: targets.get(db),
-      settings: Object.fromEntries(settings.map((row) => [row.name, row.value])),
-      store: storeOf(db),
-    };
+  constructor(db, description = describe(db)) {
+    const workerData = { driver: driverOf(db), ...description };
     this.#thread = new threads.Worker(path.join(__dirname, "thread.js"), { workerData, execArgv: [] });
     this.#thread.on("error", (error) => (this.#failure = error));
     this.#exited = new Promise((resolve) => this.#thread.once("exit", resolve));
@@ -75,6 +82,7 @@ class Background {
 
 /**
  * @typedef {object} Pool
+ * @property {string} key The description of the connection that the threads have copied.
  * @property {number} busy
  * @property {Map<Background, NodeJS.Timeout>} idle Each thread with the timer that closes it.
  * @property {Array<(value?: unknown) => void>} waiting
@@ -88,13 +96,16 @@ const pools = new WeakMap();
  * @param {Statement} statement
  */
 async function queryInPool(db, statement) {
+  const description = describe(db);
+  const key = JSON.stringify(description);
+  const last = pools.get(db);
   /** @type {Pool} */
-  const pool = pools.get(db) ?? { busy: 0, idle: new Map(), waiting: [] };
+  const pool = last?.key === key ? last : { key, busy: 0, idle: new Map(), waiting: [] };
   pools.set(db, pool);
   if (pool.busy < MAX_POOL_THREADS) pool.busy++;
   else await new Promise((resolve) => pool.waiting.push(resolve));
   try {
-    const thread = [...pool.idle.keys()].pop() ?? new Background(db);
+    const thread = [...pool.idle.keys()].pop() ?? new Background(db, description);
     clearTimeout(pool.idle.get(thread));
     pool.idle.delete(thread);
     return await thread.query(statement).finally(() => {

@@ -77,12 +77,13 @@ function encodeOptions(options = {}) {
 }
 
 /**
- * Returns a text that identifies the connection's store, or ":memory:".
+ * Identifies the connection's store. No second connection can open one that is in memory.
  * @param {Database} db
+ * @returns {{id: number, inMemory: boolean}}
  */
 function storeOf(db) {
-  const sql = "SELECT value FROM msg_doctor WHERE item IN ('store', 'hosts', 'database')";
-  return query(db, sql).map((row) => row.value).join(" ");
+  const [row] = query(db, "SELECT store_id, store FROM msg_cursors WHERE is_current");
+  return { id: row.store_id, inMemory: row.store === ":memory:" };
 }
 
 module.exports = { encodeOptions, getLoadablePath, load, query, storeOf, targets };

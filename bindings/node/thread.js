@@ -10,7 +10,7 @@ let connection;
 let timer;
 
 function connect() {
-  if (workerData.store === ":memory:") {
+  if (workerData.store.inMemory) {
     throw new Error("A second connection cannot reach messages in memory. Use a database file.");
   }
   const [main, ...attached] = workerData.files;
@@ -18,7 +18,7 @@ function connect() {
   try {
     for (const { name, file } of attached) query(db, "ATTACH ? AS ?", file, name);
     load(db, workerData.target, workerData.settings);
-    if (storeOf(db) !== workerData.store) {
+    if (storeOf(db).id !== workerData.store.id) {
       throw new Error(
         "This connection's store was opened in SQL, so a second connection cannot find it. " +
           "Open it with load(db, target) instead of msg_open.",

@@ -63,7 +63,7 @@ class Worker {
     if (db.inTransaction) throw new Error("A worker cannot start inside a transaction. Commit first.");
     const { idleMs = Infinity, handleSignals } = this.#options;
     const leaseMs = this.#options.leaseMs ?? query(db, "SELECT msg_config('lease_ms') AS ms")[0].ms;
-    const background = storeOf(db) === ":memory:" ? undefined : new Background(db);
+    const background = storeOf(db).inMemory ? undefined : new Background(db);
 
     // After the first signal the listeners are gone, so a second one has its usual effect.
     const signals = handleSignals ? ["SIGINT", "SIGTERM"] : [];

@@ -13,8 +13,14 @@ static msg_value unless(int64_t i, int64_t none) {
   return i == none ? (msg_value){0} : msg_value_int(i);
 }
 
+struct cursor_listing {
+  msg_rows *rows;
+  const msg_store *current;
+};
+
 static int add_cursor(void *arg, const msg_cursor_info *info) {
-  msg_rows *rows = arg;
+  const struct cursor_listing *listing = arg;
+  msg_rows *rows = listing->rows;
   msg_value *row = msg_rows_add(rows);
   if (!row)
     return MSG_NOMEM;
@@ -27,13 +33,18 @@ static int add_cursor(void *arg, const msg_cursor_info *info) {
   row[6] = msg_value_int(info->restarts);
   msg_rows_text(rows, &row[7], info->last_error && info->last_error[0] ? info->last_error : NULL);
   row[8] = msg_value_int(info->waiters);
+  row[9] = msg_value_int((int64_t)info->id);
+  row[10] = msg_value_int(info->object == listing->current);
   return msg_rows_status(rows);
 }
 
 static int load_cursors(msg_table *t, msg_rows *rows, msg_err *err) {
   msg_opened *o;
   int rc = msg_connection_node(t->c, NULL, &o, err); /* checks the fork */
-  return rc == MSG_OK ? msg_engine_cursors(add_cursor, rows, err) : rc;
+  if (rc != MSG_OK)
+    return rc;
+  struct cursor_listing listing = {rows, msg_node_store(o->node)};
+  return msg_engine_cursors(add_cursor, &listing, err);
 }
 
 /* --- msg_stats ----------------------------------------------------------------------------- */
@@ -119,8 +130,8 @@ const msg_snapshot_def msg_process_tables[] = {
     {.name = "msg_cursors",
      .sql = "CREATE TABLE x(store TEXT, state TEXT, how TEXT, last_event INTEGER,"
             " token_age_ms INTEGER, lag_ms INTEGER, restarts INTEGER, last_error TEXT,"
-            " waiters INTEGER)",
-     .columns = 9,
+            " waiters INTEGER, store_id INTEGER HIDDEN, is_current INTEGER HIDDEN)",
+     .columns = 11,
      .load = load_cursors},
     {.name = "msg_stats",
      .sql = "CREATE TABLE x(node TEXT, name TEXT, value INTEGER)",

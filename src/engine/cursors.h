@@ -16,6 +16,9 @@ typedef struct msg_cursor_info {
   int64_t restarts;
   const char *last_error; /* "" none */
   int waiters;            /* waits going on now */
+
+  uint64_t id;                    /* This number identifies the store within the process. */
+  const struct msg_store *object; /* Callers only compare this pointer. */
 } msg_cursor_info;
 typedef int (*msg_cursor_fn)(void *arg, const msg_cursor_info *row);
 /** One row a store of this process. The row is borrowed; a non-zero return ends the walk with that

@@ -219,6 +219,8 @@ int msg_engine_cursors(msg_cursor_fn fn, void *arg, msg_err *err) {
     msg_err error;
     serial = e->serial;
     msg_cursor_look(e->cursor, &row, &error);
+    row.id = e->serial;
+    row.object = e->store;
     rc = fn(arg, &row);
     msg_registry_unref(e->store);
   }

@@ -16,7 +16,7 @@ Rows = list[tuple[Any, ...]]
 
 # The value of sqlite3.LEGACY_TRANSACTION_CONTROL, which exists from Python 3.12 on.
 LEGACY_TRANSACTION_CONTROL = -1
-_STORE = "SELECT value FROM msg_doctor WHERE item IN ('store', 'hosts', 'database')"
+_STORE = "SELECT store_id, store FROM msg_cursors WHERE is_current"
 
 
 @dataclass(repr=False)
@@ -24,7 +24,6 @@ class _Opened:
     """The target that load() opened. SQL cannot tell it, because it may hold a password."""
 
     target: str | None = None
-    store: Rows | None = None
 
 
 # The key is id(connection). A connection accepts neither attributes nor weak references.
@@ -71,20 +70,16 @@ class Background:
     """A thread with its own connection to the files, the store and the queue of `db`."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
-        opened = _opened.get(id(db)) or _Opened()
-        opened.store = opened.store or query(db, _STORE)  # On MongoDB this asks the server.
-        self._target, self._store = opened.target, opened.store
+        self._target = _opened.get(id(db), _Opened()).target
+        [(self._store_id, place)] = query(db, _STORE)
+        # No second connection can open messages that are in memory.
+        self.in_memory: bool = place == ":memory:"
         self._files = {name: path for _, name, path in query(db, "PRAGMA database_list") if path}
-        self._settings = dict(
+        self._settings: dict[str, object] = dict(
             query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'")
         )
         self._db: sqlite3.Connection | None = None
         self._thread = ThreadPoolExecutor(1, "sqlite-msg")
-
-    @property
-    def in_memory(self) -> bool:
-        """Whether the messages are in a database that no second connection can open."""
-        return self._store == [(":memory:",)]
 
     def submit(self, call: Callable[[sqlite3.Connection], T]) -> "Future[T]":
         """Run `call` on the thread, after the calls that were submitted earlier."""
@@ -112,7 +107,7 @@ class Background:
             for name in self._files.keys() - {"main", "temp"}:
                 query(db, "ATTACH ? AS ?", self._files[name], name)
             load(db, self._target, **self._settings)
-            if query(db, _STORE) != self._store:
+            if query(db, _STORE)[0][0] != self._store_id:
                 raise sqlite3.ProgrammingError(
                     "This connection's store was opened in SQL, so a second connection cannot "
                     "find it. Open it with sqlite_msg.load(db, target) instead of msg_open."

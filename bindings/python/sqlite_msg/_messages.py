@@ -75,12 +75,13 @@ def _write(
     db: sqlite3.Connection, function: str, address: str, value: Payload, options: dict[str, object]
 ) -> str:
     # Only the functions return the id. The sqlite3 module opens no transaction before a SELECT,
-    # so open the one that it would open before an INSERT.
+    # so open the one that it would open before an INSERT. It is IMMEDIATE because a function may
+    # read before it writes, and could then no longer wait for another writer.
     placeholder, parameter = _bind(value)
     encoded = _encode_options(options)
     implicit = getattr(db, "autocommit", LEGACY_TRANSACTION_CONTROL) == LEGACY_TRANSACTION_CONTROL
     if implicit and db.isolation_level is not None and not db.in_transaction:
-        db.execute(f"BEGIN {db.isolation_level}")
+        db.execute("BEGIN IMMEDIATE")
     rows = query(db, f"SELECT {function}(?, {placeholder}, ?)", address, parameter, encoded)
     return cast(str, rows[0][0])
 
