@@ -1,0 +1,111 @@
+#!/usr/bin/env bash
+# packages.sh [STEP...]: builds the packages, installs them outside the checkout as a user would, and
+# runs tests/packages/ on both stores. Without arguments it runs `prepare test`. The steps of
+# `prepare` can be repeated singly. Third-party builds and the results are kept in $MSG_CACHE.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+export MSG_CACHE=${MSG_CACHE:-/var/cache/sqlite-msg}
+cache=$MSG_CACHE/packages
+work=$cache/work-$(cksum <<<"$PWD" | cut -d ' ' -f 1)
+jdbc=3.50.3.0
+
+# make dist, pip and npm compile the same sources in folders below $work. ccache makes that one job.
+export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$cache/ccache
+export CC=gcc CMAKE_GENERATOR=Ninja # The commands must be the same, and pip and npm choose differently.
+export npm_config_audit=false npm_config_fund=false npm_config_update_notifier=false
+
+# A git repository of the working tree, including changes that are not committed.
+step_snapshot() {
+  rm -rf "$work"
+  mkdir -p "$work"/{source,bin,tmp}
+  git ls-files -z --cached --others --exclude-standard |
+    tar -c --null --ignore-failed-read -T - | tar -x -C "$work/source"
+  git -C "$work/source" init --quiet --initial-branch=main
+  git -C "$work/source" add --all
+  git -C "$work/source" -c user.name=test -c user.email=test@localhost commit --quiet -m Snapshot
+}
+
+# The drivers use the system's SQLite where they can. better-sqlite3 compiles its own, unoptimised.
+step_drivers() {
+  [[ -x $cache/venv/bin/pip ]] || /usr/bin/python3 -m venv "$cache/venv"
+  "$cache/venv/bin/pip" install --quiet --no-compile 'django~=5.2' 'sqlalchemy~=2.0' 'alembic~=1.13'
+  mkdir -p "$cache/node"
+  if ! (cd "$cache/node" && node -e 'require("better-sqlite3")(":memory:")' 2>/dev/null); then
+    rm -rf "$cache/node/node_modules"
+    CFLAGS=-O0 CXXFLAGS=-O0 npm_config_build_from_source=true \
+      npm_config_nodedir=$(node -p 'path.resolve(process.execPath, "../..")') \
+      npm install --prefix "$cache/node" better-sqlite3@12
+  fi
+  [[ -e $cache/sqlite-jdbc-$jdbc.jar ]] || mvn --batch-mode --quiet dependency:copy \
+    -Dartifact="org.xerial:sqlite-jdbc:$jdbc" -DoutputDirectory="$cache"
+  ln -sf "$cache/sqlite-jdbc-$jdbc.jar" "$work/bin/sqlite-jdbc.jar"
+  javac -cp "$work/bin/sqlite-jdbc.jar" -d "$work/bin" examples/java/Orders.java
+  (cd examples/go &&
+    GOCACHE=$cache/go CGO_CFLAGS=-O0 go build -buildvcs=false -tags libsqlite3 -o "$work/bin/orders-go")
+  cargo build --quiet --manifest-path "$work/source/examples/rust/Cargo.toml" --target-dir "$cache/cargo"
+  cp "$cache/cargo/debug/orders" "$work/bin/orders-rust"
+}
+
+# install_packages FOLDER PIP_SOURCE NPM_SOURCE: makes an application folder with both packages.
+install_packages() {
+  local app=$work/$1
+  rm -rf "$app"
+  /usr/bin/python3 -m venv --without-pip "$app/venv"
+  TMPDIR=$work/tmp SKBUILD_BUILD_DIR=build-pip \
+    "$cache/venv/bin/pip" --python "$app/venv/bin/python" install --quiet "$2"
+  npm install --prefix "$app" --cache "$work/tmp/npm" "$3"
+  ln -s "$cache/node/node_modules/better-sqlite3" "$app/node_modules/"
+  "$cache/venv/bin/python" -c 'import site; print(site.getsitepackages()[0])' \
+    >"$(echo "$app"/venv/lib/*/site-packages)/frameworks.pth"
+}
+
+step_dist() {
+  local dist=$work/source/dist
+  make --no-print-directory -C "$work/source" dist
+  install_packages built "$dist"/*.whl "$dist"/*.tgz
+  dpkg-deb --extract "$dist"/*.deb "$work/deb"
+  mkdir -p "$work/tarball"
+  tar -xf "$dist"/*.tar.gz --strip-components=1 -C "$work/tarball"
+}
+
+step_git() { install_packages git "git+file://$work/source" "git+file://$work/source"; }
+
+step_aarch64() {
+  local sysroot
+  sysroot=$(tests/ci/arm64-sysroot.sh)
+  ln -sfn "$sysroot" "$work/sysroot"
+  PKG_CONFIG_SYSROOT_DIR=$sysroot PKG_CONFIG_LIBDIR=$sysroot/usr/lib/aarch64-linux-gnu/pkgconfig \
+    cmake -S "$work/source" -B "$work/aarch64" -G Ninja --log-level=NOTICE -DCMAKE_SYSTEM_NAME=Linux \
+    -DCMAKE_SYSTEM_PROCESSOR=aarch64 -DCMAKE_C_COMPILER=aarch64-linux-gnu-gcc -DCMAKE_SYSROOT="$sysroot" \
+    -DCMAKE_BUILD_TYPE=None -DMSG_MONGODB=ON -DMSG_TESTS=OFF -DMSG_WERROR=ON
+  ninja --quiet -C "$work/aarch64" msg
+}
+
+step_prepare() {
+  tests/ci/install-deps.sh packages
+  run snapshot drivers dist git aarch64
+}
+
+# $MSG_PACKAGE_TESTS selects tests by a part of their name.
+step_test() {
+  local mongoc
+  read -ra mongoc < <(pkg-config --silence-errors --cflags --libs mongoc2 ||
+    pkg-config --cflags --libs libmongoc-1.0)
+  mkdir -p "$work/tests/bin"
+  cc tests/mongo/host_admin.c -o "$work/tests/bin/host_admin" "${mongoc[@]}" # mongod.py needs it.
+  MSG_PACKAGES=$work MSG_BUILD=$work MONGOC_DISABLE_SHM=1 /usr/bin/python3 tests/support/mongod.py run -- \
+    "$work/built/venv/bin/python" -m unittest discover -v -s tests/packages -k "${MSG_PACKAGE_TESTS:-test}"
+}
+
+run() {
+  local step start
+  for step; do
+    declare -F "step_$step" >/dev/null || { echo "There is no step '$step'." >&2 && exit 2; }
+    start=$SECONDS
+    "step_$step"
+    echo "packages: $step took $((SECONDS - start)) s"
+  done
+}
+
+(($#)) || set -- prepare test
+run "$@"

@@ -1,0 +1,50 @@
+"""What the tests of the installed packages share. tests/ci/packages.sh prepares and runs them."""
+
+import os
+import sqlite3
+import subprocess
+import tempfile
+import unittest
+import uuid
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import sqlite_msg
+
+SOURCE = Path(__file__).resolve().parents[2]
+WORK = Path(os.environ["MSG_PACKAGES"])
+MONGODB = urlsplit(os.environ["MSG_TEST_MONGODB_URI"])._replace(path=f"/p{uuid.uuid4().hex}").geturl()
+PATIENCE_S = 120
+
+
+class Case(unittest.TestCase):
+    """A test in a folder of its own, from which Node.js finds the installed package."""
+
+    target = "local"
+
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory(dir=WORK / "built")))
+
+    def connect(self, **how):
+        db = sqlite3.connect(self.folder / "shop.db", **how)
+        self.addCleanup(db.close)
+        sqlite_msg.load(db, self.target)
+        return db
+
+    def run_program(self, *command, fails=False, **environment):
+        done = subprocess.run(
+            command,
+            cwd=self.folder,
+            env={**os.environ, "MSG_TARGET": self.target, **environment},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=PATIENCE_S * 3,
+            check=False,
+        )
+        self.assertEqual(done.returncode != 0, fails, done.stdout)
+        return done.stdout
+
+
+def column(db, sql, *parameters):
+    return [row[0] for row in db.execute(sql, parameters).fetchall()]

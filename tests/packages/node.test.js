@@ -1,0 +1,143 @@
+// The npm package. The arguments are the target under test and a different one.
+"use strict";
+const assert = require("node:assert/strict");
+const { randomUUID } = require("node:crypto");
+const { afterEach, beforeEach, test } = require("node:test");
+const { setTimeout: sleep } = require("node:timers/promises");
+const Database = require("better-sqlite3");
+const msg = require("sqlite-msg");
+
+const [target, otherTarget] = process.argv.slice(2);
+const PATIENCE_MS = 120_000;
+let db, topic, errors;
+
+beforeEach(() => {
+  topic = randomUUID();
+  errors = [];
+  db = new Database(`${topic}.db`);
+  db.exec("PRAGMA journal_mode = wal; CREATE TABLE done(value)");
+  msg.load(db, target, { queue: "other" });
+});
+afterEach(() => db.close());
+
+const column = (sql, ...parameters) => db.prepare(sql).pluck().all(parameters);
+const record = (job) => db.prepare("INSERT INTO done VALUES (?)").run(job.value);
+const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+const worker = (handler, options) =>
+  new msg.Worker(db, topic, handler, { idleMs: 0, onError: (e) => errors.push(e), ...options });
+
+function assertState(done, left) {
+  assert.deepEqual(column("SELECT value FROM done"), done, errors[0]);
+  assert.deepEqual(column("SELECT state FROM msg_jobs WHERE topic = ?", topic), left);
+}
+
+test("values keep their type", async () => {
+  const values = [null, 7, 2n ** 62n + 1n, 0.1, "it's ü", Buffer.from([0, 255])];
+  msg.enqueueMany(db, topic, [...values, { a: [1, null] }]);
+  const types = column("SELECT typeof(value) FROM msg_jobs WHERE topic = ? AND value = 7", topic);
+  assert.deepEqual(types, ["integer"]);
+  const jobs = [];
+  assert.equal(await worker((job) => jobs.push(job)).run(), 7);
+  assert.deepEqual(jobs.pop().json(), { a: [1, null] });
+  assert.deepEqual(jobs.map((job) => job.value), values);
+});
+
+test("options are converted, and bad input sends nothing", () => {
+  msg.enqueue(db, topic, 1, { delayMs: PATIENCE_MS, key: 7n });
+  msg.enqueue(db, topic, 2, { deliver_at: new Date(Date.now() + PATIENCE_MS) });
+  assert.throws(() => msg.enqueue(db, topic, 3, { dealyMs: 5 }), /did you mean 'delay_ms'/);
+  assert.throws(() => msg.enqueue(db, topic, 4, { deliverAt: new Date("never") }), /finite/);
+  assert.throws(() => msg.enqueueMany(db, topic, [5, undefined]), /undefined/);
+  assertState([], ["delayed", "delayed"]);
+  const id = msg.send(db, topic, 6);
+  assert.deepEqual(column("SELECT exclusive FROM msg_messages WHERE id = ?", id), [0]);
+});
+
+function recordUnlessBad(job) {
+  record(job);
+  if (job.value === "bad") throw new Error("out of milk");
+}
+for (const [kind, handler] of Object.entries({
+  synchronous: recordUnlessBad,
+  async: async (job) => () => recordUnlessBad(job),
+  "promise-returning": (job) => sleep(1).then(() => () => recordUnlessBad(job)),
+})) {
+  test(`a failure undoes the writes and delays the job: ${kind} handler`, async () => {
+    msg.enqueueMany(db, topic, ["bad", "good"]);
+    assert.equal(await worker(handler, { retryDelayMs: PATIENCE_MS }).run(), 1);
+    assert.deepEqual(errors.map((error) => error.message), ["out of milk"]);
+    assertState(["good"], ["delayed"]);
+  });
+}
+
+test("the lease is renewed while the event loop is blocked", async () => {
+  msg.enqueue(db, topic, 1);
+  const handler = async (job) => {
+    const until = () => column("SELECT until FROM msg_locks WHERE id = ?", job.id)[0];
+    const first = until();
+    while (until() === first && Date.now() < first) block(50);
+    assert.ok(until() > first);
+  };
+  assert.equal(await worker(handler, { leaseMs: 4000 }).run(), 1, errors[0]);
+});
+
+test("a handler may hold the write lock beyond the lease", async () => {
+  msg.enqueue(db, topic, 1);
+  await worker((job) => record(job) && block(1500), { leaseMs: 1000 }).run();
+  assertState([1], []);
+});
+
+test("a job that another worker took is rolled back", async () => {
+  msg.enqueue(db, topic, 1);
+  await worker(async (job) => {
+    db.prepare("DELETE FROM msg_locks WHERE id = ?").run(job.id);
+    column("SELECT id FROM msg_claim(?, 1, ?)", topic, PATIENCE_MS);
+    return () => record(job);
+  }).run();
+  assert.match(errors[0].code, /SQLITE_CONSTRAINT/);
+  assertState([], ["claimed"]);
+});
+
+test("a signal lets the current job finish", async () => {
+  const signals = ["SIGINT", "SIGTERM"];
+  msg.enqueueMany(db, topic, [...signals, "left"]);
+  for (const signal of signals) {
+    assert.equal(await worker((job) => process.kill(process.pid, signal) && record(job)).run(), 1);
+    assert.equal(process.listenerCount(signal), 0);
+  }
+  assertState(signals, ["ready"]);
+});
+
+test("requests and their worker share one event loop", async () => {
+  const responder = worker((job) => msg.reply(db, job.id, job.value * 2), { idleMs: undefined });
+  const running = responder.run();
+  const numbers = [...Array(18).keys()]; // These are more requests than the pool has threads.
+  const ask = (n) => msg.request(db, topic, n, PATIENCE_MS, { exclusive: true });
+  const answers = await Promise.all(numbers.map(ask)).finally(() => responder.stop());
+  assert.deepEqual(answers, numbers.map((n) => n * 2));
+  assert.equal(await running, numbers.length);
+  await assert.rejects(msg.request(db, topic, 1, 10), { code: "MSG_TIMEOUT" });
+
+  // The idle threads must not carry a request to the previous queue.
+  msg.load(db, target, { queue: "msg" });
+  await assert.rejects(msg.request(db, topic, "moved", 10, { ttlMs: PATIENCE_MS }), /no answer/);
+  assert.deepEqual(column("SELECT value FROM msg_messages WHERE topic = ?", topic), ["moved"]);
+});
+
+test("a database in memory", async () => {
+  db.close();
+  db = new Database(":memory:");
+  msg.load(db, target);
+  msg.enqueue(db, topic, 1);
+  assert.equal(await worker(() => {}).run(), 1);
+});
+
+test("misuse is refused before a claim", async () => {
+  assert.throws(() => worker(record, { lease: 5 }), /leaseMs/);
+  assert.throws(() => worker(record, { retryDelayMs: -1 }), /retryDelayMs/);
+  db.exec("BEGIN");
+  await assert.rejects(worker(record).run(), /Commit first/);
+  db.exec("COMMIT");
+  column("SELECT msg_open(?)", otherTarget);
+  await assert.rejects(worker(record).run(), /instead of msg_open/);
+});

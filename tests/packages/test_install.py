@@ -1,0 +1,63 @@
+"""What the packages contain, and what an installation says when something is missing."""
+
+import importlib.metadata
+import json
+import re
+import shutil
+import sqlite3
+import sys
+from pathlib import Path
+
+import sqlite_msg
+from installed import WORK, Case, column
+
+
+class Install(Case):
+    def test_all_packages_have_the_version_of_the_extension(self):
+        [version] = column(self.connect(), "SELECT msg_version()")
+        manifest = json.loads((WORK / "built/node_modules/sqlite-msg/package.json").read_text())
+        self.assertEqual(manifest["version"], version)
+        self.assertEqual(importlib.metadata.version("sqlite-msg"), version)
+
+    def test_the_wheel_and_the_npm_package_bring_their_libraries(self):
+        node = self.run_program("node", "-p", "require('sqlite-msg').getLoadablePath()").strip()
+        for extension in (sqlite_msg.loadable_path(), node):
+            paths = re.findall(r"=> (\S+)", self.run_program("ldd", extension))
+            system = {Path(p).name.split(".")[0] for p in paths if "sqlite_msg.libs" not in p}
+            self.assertIn("sqlite_msg.libs/libmongoc", " ".join(paths))
+            self.assertLessEqual(system, {"libc", "libm", "libz", "libresolv", "libstdc++", "libgcc_s"})
+
+    def test_the_packages_are_typed(self):
+        self.assertTrue(Path(sqlite_msg.__file__).with_name("py.typed").exists())
+        package = WORK / "built/node_modules/sqlite-msg"
+        types = (package / json.loads((package / "package.json").read_text())["types"]).read_text()
+        exported = self.run_program("node", "-p", "Object.keys(require('sqlite-msg')).join(' ')")
+        self.assertCountEqual(re.findall(r"export (?:function|class) (\w+)", types), exported.split())
+
+    def test_the_deb_depends_on_libmongoc(self):
+        [deb] = WORK.glob("source/dist/*.deb")
+        self.assertIn("libmongoc", self.run_program("dpkg-deb", "--field", deb, "Depends"))
+
+    def test_the_static_library_exports_only_the_entry_point(self):
+        archive = WORK / "deb/usr/lib/libsqlite_msg.a"
+        symbols = self.run_program("nm", "--extern-only", "--defined-only", archive)
+        self.assertEqual(re.findall(r" \w (\S+)", symbols), ["sqlite3_msg_init"])
+
+    def test_a_source_install_without_libmongoc_names_the_package(self):
+        folder = self.run_program("pkg-config", "--variable=pcfiledir", "sqlite3").strip()
+        shutil.copy(f"{folder}/sqlite3.pc", self.folder)
+        for command in (
+            [sys.executable, "-m", "pip", "install", "--target", "."],
+            ["npm", "install", "--prefix", "."],
+        ):
+            url = f"git+file://{WORK}/source"
+            output = self.run_program(*command, url, fails=True, PKG_CONFIG_LIBDIR=self.folder)
+            self.assertIn("libmongoc-dev", output)
+            self.assertIn("MSG_MONGODB=OFF", output)
+
+    def test_a_python_without_extensions_gets_the_remedy(self):
+        class Restricted(sqlite3.Connection):
+            enable_load_extension = property()
+
+        with self.assertRaisesRegex(sqlite3.NotSupportedError, "enable-loadable-sqlite-extensions"):
+            self.connect(factory=Restricted)

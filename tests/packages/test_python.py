@@ -1,0 +1,208 @@
+"""The Python package, as installed from the wheel."""
+
+import asyncio
+import signal
+import sqlite3
+import threading
+import time
+from contextlib import closing
+from datetime import datetime, timedelta, timezone
+
+import sqlite_msg as msg
+from installed import MONGODB, PATIENCE_S, Case, column
+
+PATIENCE_MS = PATIENCE_S * 1000
+
+
+class Local(Case):
+    def setUp(self):
+        super().setUp()
+        self.topic = self._testMethodName
+        with closing(sqlite3.connect(self.folder / "shop.db")) as db:
+            db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
+        self.db = self.connect()
+
+    def enqueue(self, *values, **options):
+        with self.db:
+            msg.enqueue_many(self.db, self.topic, values, **options)
+
+    def record(self, job):
+        self.db.execute("INSERT INTO done VALUES (?)", (job.value,))
+
+    def worker(self, handler, **options):
+        return msg.Worker(self.db, self.topic, handler, **{"idle_ms": 0, **options})
+
+    def assert_state(self, done, left):
+        other = self.connect()
+        self.assertEqual(column(other, "SELECT value FROM done"), done)
+        self.assertEqual(column(other, "SELECT state FROM msg_jobs WHERE topic = ?", self.topic), left)
+
+    def test_values_keep_their_type(self):
+        values = [None, 2**62 + 1, 0.1, "it's ü", b"\0\xff", "[1]"]
+        self.db.row_factory = lambda _, row: {"row": row}
+        self.enqueue(*values, {"a": [1, None]})
+        jobs = []
+        self.assertEqual(self.worker(jobs.append).run(), 7)
+        self.assertEqual([job.value for job in jobs[:-1]], values)
+        self.assertEqual(jobs[-1].json(), {"a": [1, None]})
+
+    def test_sends_follow_the_transaction(self):
+        for send in (msg.enqueue, msg.send):
+            send(self.db, self.topic, "undone")
+            self.db.rollback()
+        kept = msg.enqueue(self.connect(isolation_level=None), self.topic, "kept")
+        sql = "SELECT id FROM msg_messages WHERE topic = ?"
+        self.assertEqual(column(self.db, sql, self.topic), [kept])
+
+    def test_a_reply_waits_for_another_writer(self):
+        other = self.connect(check_same_thread=False)
+        with other:
+            question = msg.enqueue(other, self.topic, 1)
+        other.execute("BEGIN IMMEDIATE")
+        timer = threading.Timer(0.2, other.commit)
+        timer.start()
+        self.addCleanup(timer.join)
+        with self.db:
+            answer = msg.reply(self.db, question, 2)
+        self.assertEqual(column(self.db, "SELECT value FROM msg_messages WHERE id = ?", answer), [2])
+
+    def test_options(self):
+        self.enqueue(1, delay_ms=timedelta(hours=1))
+        self.enqueue(2, deliver_at=datetime.now(timezone.utc) + timedelta(hours=1))
+        with self.assertRaisesRegex(sqlite3.Error, "did you mean 'delay_ms'"):
+            self.enqueue(3, dealy_ms=5)
+        self.assert_state([], ["delayed", "delayed"])
+
+    def test_a_failure_undoes_the_writes_and_delays_the_job(self):
+        def handler(job):
+            self.record(job)
+            if job.value == "bad":
+                raise ValueError("out of milk")
+
+        for level in ("", None):
+            self.db.isolation_level = level
+            self.enqueue("bad", "good")
+            with self.assertLogs("sqlite_msg") as logs:
+                self.assertEqual(self.worker(handler, retry_delay_ms=PATIENCE_MS).run(), 1)
+            self.assertIn("out of milk", logs.output[0])
+            self.assertEqual(self.db.isolation_level, level)
+        self.assert_state(["good", "good"], ["delayed", "delayed"])
+
+    def test_the_lease_is_renewed_in_the_connections_queue(self):
+        def handler(job):
+            sql = "SELECT until FROM msg_locks WHERE id = ?"
+            [first] = column(self.db, sql, job.id)
+            deadline = time.monotonic() + PATIENCE_S
+            while column(self.db, sql, job.id)[0] <= first:
+                self.assertLess(time.monotonic(), deadline)
+                time.sleep(0.05)
+
+        msg.load(self.db, self.target, queue="other", sender_id="shop")
+        self.enqueue(1)
+        self.assertEqual(self.worker(handler, lease_ms=4000).run(), 1)
+
+    def test_a_handler_may_hold_the_write_lock_beyond_the_lease(self):
+        self.enqueue(1)
+        worker = self.worker(lambda job: (self.record(job), time.sleep(1.5)), lease_ms=1000)
+        self.assertEqual(worker.run(), 1)
+        self.assert_state([1], [])
+
+    def test_an_expired_job_is_not_confused_with_the_next_one(self):
+        def handler(job):
+            self.enqueue("urgent", priority=1)
+            with self.db:
+                self.db.execute("DELETE FROM msg_locks WHERE id = ?", (job.id,))
+            self.record(job)
+            worker.stop()
+
+        self.enqueue("slow")
+        worker = self.worker(handler)
+        self.assertEqual(worker.run(), 1)
+        self.assert_state(["slow"], ["ready"])
+
+    def test_a_job_that_another_worker_took_is_rolled_back(self):
+        rival = self.connect(isolation_level=None)
+
+        def handler(job):
+            rival.execute("DELETE FROM msg_locks WHERE id = ?", (job.id,))
+            column(rival, "SELECT id FROM msg_claim(?, 1, ?)", self.topic, PATIENCE_MS)
+            self.record(job)
+
+        self.enqueue(1)
+        with self.assertLogs("sqlite_msg") as logs:
+            self.assertEqual(self.worker(handler).run(), 0)
+        self.assertIn("IntegrityError", logs.output[0])
+        self.assert_state([], ["claimed"])
+
+    def test_a_signal_lets_the_current_job_finish(self):
+        numbers = [signal.SIGINT.value, signal.SIGTERM.value] * 2
+        before = [signal.getsignal(number) for number in numbers]
+        self.enqueue(*numbers, "left")
+        for n in range(4):
+            worker = self.worker(lambda job: (signal.raise_signal(job.value), self.record(job)))
+            self.assertEqual(worker.run() if n < 2 else asyncio.run(worker.run_async()), 1)
+        self.assertEqual([signal.getsignal(number) for number in numbers], before)
+        self.assert_state(numbers, ["ready"])
+
+    def test_a_request_and_its_worker_share_one_event_loop(self):
+        async def double(job):
+            await asyncio.sleep(0)
+            msg.reply(self.db, job.id, job.value * 2)
+
+        async def main():
+            worker = self.worker(double, idle_ms=None)
+            running = asyncio.create_task(worker.run_async())
+            answers = await asyncio.gather(
+                *(msg.request_async(self.db, self.topic, n, PATIENCE_MS, exclusive=True) for n in (1, 2))
+            )
+            worker.stop()
+            return answers, await running
+
+        with self.assertNoLogs("sqlite_msg"):
+            self.assertEqual(asyncio.run(main()), ([2, 4], 2))
+
+    def test_a_request_times_out_or_is_cancelled(self):
+        with self.assertRaisesRegex(TimeoutError, "no answer"):
+            msg.request(self.db, self.topic, 1, 10)
+        start = time.monotonic()
+        with self.assertRaises(asyncio.TimeoutError):
+            asyncio.run(asyncio.wait_for(msg.request_async(self.db, self.topic, 1, PATIENCE_MS), 0.1))
+        self.assertLess(time.monotonic() - start, PATIENCE_S)
+
+    def test_cancelling_a_worker_gives_its_job_back(self):
+        async def handler(job):
+            self.record(job)
+            asyncio.current_task().cancel()
+            await asyncio.sleep(PATIENCE_S)
+
+        self.enqueue(1)
+        with self.assertRaises(asyncio.CancelledError):
+            asyncio.run(self.worker(handler).run_async())
+        self.assert_state([], ["ready"])
+
+    def test_a_database_in_memory(self):
+        with closing(sqlite3.connect(":memory:")) as self.db:
+            msg.load(self.db, self.target)
+            self.enqueue(1)
+            self.assertEqual(self.worker(str).run(), 1)
+            self.enqueue(2)
+            self.assertEqual(asyncio.run(self.worker(str).run_async()), 1)
+
+    def test_misuse_is_refused_before_a_claim(self):
+        msg.enqueue(self.db, self.topic, 1)
+        with self.assertRaisesRegex(sqlite3.ProgrammingError, "Commit first"):
+            self.worker(self.record).run()
+        self.db.commit()
+        with self.assertRaisesRegex(TypeError, "run_async"):
+            self.worker(asyncio.sleep).run()
+        with self.assertRaisesRegex(ValueError, "retry_delay_ms"):
+            self.worker(self.record, retry_delay_ms=-1)
+        self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)
+        column(self.db, "SELECT msg_open(?)", MONGODB if self.target == "local" else "local")
+        with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):
+            self.worker(self.record).run()
+        self.assert_state([], ["ready"])
+
+
+class MongoDB(Local):
+    target = MONGODB
