@@ -37,8 +37,8 @@ WRONG = {
     "a claim has a lease": "SELECT seq, lease FROM msg_store_claim WHERE seq >= 0"
                            " AND lease IS NOT (SELECT l.seq FROM msg_store_claim AS l WHERE l.seq < 0 AND l.seq = msg_store_claim.lease)",
     "a row is of a message or a lease": """
-        SELECT * FROM msg_store_claim WHERE iif(seq < 0, (lease, attempts) IS NOT (NULL, NULL)
-          OR owner + token + holder + since + messages + first + last IS NULL,
+        SELECT * FROM msg_store_claim WHERE iif(seq < 0, lease IS NOT NULL
+          OR attempts + owner + token + holder + since + messages + first + last IS NULL,
           lease + attempts IS NULL
           OR (owner, token, holder, since, messages, first, last) IS NOT (NULL, NULL, NULL, NULL, NULL, NULL, NULL))""",
     "a lease has a holder": "SELECT seq FROM msg_store_claim WHERE seq < 0"

@@ -71,7 +71,7 @@ static const char *const VERSION_1[] = {
     " PRIMARY KEY(queue, topic, priority, deliver_at, seq)) WITHOUT ROWID",
     "CREATE TABLE @.msg_store_claim("
     " seq INTEGER PRIMARY KEY," /* of a lease its number, which is negative: see lease.h */
-    /* of a message */
+    /* of a message; in a lease's row, attempts is its max_attempts */
     " lease INTEGER, attempts INTEGER,"
     /* of a lease */
     " owner TEXT, token TEXT, holder TEXT, since INTEGER,"
