@@ -10,6 +10,7 @@
 #include "ext/connection/temp.h"
 #include "ext/convert/field.h"
 #include "ext/host/values.h"
+#include "ext/vtab/conditions.h"
 #include "ext/vtab/receive.h"
 #include "ext/vtab/rowids.h"
 
@@ -94,8 +95,10 @@ static bool find_arguments(const sqlite3_index_info *info, int first, int count,
     int arg = term->iColumn - first;
     if (term->op == SQLITE_INDEX_CONSTRAINT_LIMIT) {
       *limit = term->usable ? i : -1;
+    } else if (term->op != SQLITE_INDEX_CONSTRAINT_OFFSET && arg < 0) {
+      continue; /* for plan_conditions */
     } else if (term->op == SQLITE_INDEX_CONSTRAINT_OFFSET ||
-               term->op != SQLITE_INDEX_CONSTRAINT_EQ || arg < 0 || arg >= count) {
+               term->op != SQLITE_INDEX_CONSTRAINT_EQ || arg >= count) {
       *all = false;
     } else if (!term->usable) {
       return false;
@@ -126,6 +129,24 @@ static bool is_brief(const sqlite3_index_info *info, const msg_receive_form *for
   return form->claims;
 }
 
+/* Passes a claim's terms on the message's columns to xFilter. Clears *all if any term is left. */
+static int plan_conditions(const msg_receive_table *t, sqlite3_index_info *info, int *argc,
+                           bool *all) {
+  sqlite3_str *plan = sqlite3_str_new(NULL);
+  for (int i = 0; i < info->nConstraint; i++) {
+    int column = info->aConstraint[i].iColumn, op = info->aConstraint[i].op;
+    if (op == SQLITE_INDEX_CONSTRAINT_LIMIT || op == SQLITE_INDEX_CONSTRAINT_OFFSET ||
+        column >= field_count(t->form))
+      continue;
+    if (!t->form->claims || column < 0 || !msg_conditions_plan(info, i, FIELDS[column], plan, argc))
+      *all = false;
+  }
+  int rc = sqlite3_str_errcode(plan);
+  info->idxStr = sqlite3_str_finish(plan);
+  info->needToFreeIdxStr = 1;
+  return rc;
+}
+
 /* So dear that any other order of the tables is taken; if there is none, xFilter says why. */
 static int best_of_none(sqlite3_index_info *info) {
   info->idxNum = LATE_BIT;
@@ -148,6 +169,9 @@ static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
     info->aConstraintUsage[given[i]].argvIndex = ++argc;
     info->aConstraintUsage[given[i]].omit = 1;
   }
+  int rc = plan_conditions((msg_receive_table *)table, info, &argc, &all);
+  if (rc != SQLITE_OK)
+    return rc;
   if (all && limit >= 0) {
     info->idxNum |= LIMIT_BIT;
     info->aConstraintUsage[limit].argvIndex = ++argc;
@@ -169,11 +193,11 @@ static void run_free(msg_receive_run *r) {
   msg_free(r);
 }
 
-static int run_new(int bits, sqlite3_value **argv, msg_receive_run **out) {
+static int run_new(int bits, int argc, sqlite3_value **argv, msg_receive_run **out) {
   msg_receive_run *r = msg_zalloc(sizeof *r);
   if (!r)
     return MSG_NOMEM;
-  r->limit = -1;
+  r->limit = bits & LIMIT_BIT ? sqlite3_value_int64(argv[argc - 1]) : -1;
   r->brief = (bits & BRIEF_BIT) != 0;
   for (int i = 0; i < MSG_RECEIVE_ARGS_MAX; i++) {
     if (!(bits & 1 << i))
@@ -187,8 +211,6 @@ static int run_new(int bits, sqlite3_value **argv, msg_receive_run **out) {
       return MSG_NOMEM;
     }
   }
-  if (bits & LIMIT_BIT)
-    r->limit = sqlite3_value_int64(*argv);
   *out = r;
   return MSG_OK;
 }
@@ -254,17 +276,21 @@ static int fail(sqlite3_vtab *table, int rc, msg_err *err) {
   return msg_vtab_error(table, err);
 }
 
-/* A run is kept only if it succeeded. */
-static int start(receive_cursor *c, msg_receive_run *r, msg_err *err) {
-  msg_receive_table *t = (msg_receive_table *)c->base.pVtab;
-  int rc = t->form->start(t, r, err);
-  if (rc != MSG_OK && rc != MSG_TIMEOUT) {
-    run_free(r);
-    return rc;
+/* Fetches the rows of a run, unless it has them already. In a join the values of the conditions
+ * change from call to call, and all calls share the claim's count. */
+static int start(msg_receive_table *t, msg_receive_run *r, const char *plan, sqlite3_value **argv,
+                 msg_err *err) {
+  msg_conditions conditions;
+  int rc = msg_conditions_compile(t->table.c, plan, argv, &conditions, err);
+  if (rc == MSG_OK && (!r->started || r->conditions != conditions.hash)) {
+    r->selector = (msg_selector){conditions.n > 0 ? msg_conditions_test : NULL, &conditions};
+    r->conditions = conditions.hash;
+    rc = t->form->start(t, r, err);
+    r->selector = (msg_selector){0};
+    r->started = true;
   }
-  r->next = c->runs;
-  c->runs = c->run = r;
-  return MSG_OK;
+  msg_conditions_clear(&conditions);
+  return rc == MSG_TIMEOUT ? MSG_OK : rc;
 }
 
 static int too_late(const msg_receive_table *t, msg_err *err) {
@@ -280,7 +306,6 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   msg_receive_run *r = NULL;
   msg_err err = MSG_ERR_INIT;
   bool created;
-  (void)plan, (void)argc;
   c->run = NULL;
   c->at = 0;
   if (bits & LATE_BIT)
@@ -288,16 +313,21 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   int rc = msg_temp_tables_make(((msg_table *)cursor->pVtab)->c, &created, &err);
   if (rc == MSG_OK && created)
     return SQLITE_SCHEMA; /* compiled anew, it means the table in temp */
-  if (rc == MSG_OK && run_new(bits, argv, &r) != MSG_OK)
+  if (rc == MSG_OK && run_new(bits, argc, argv, &r) != MSG_OK)
     rc = msg_err_nomem(&err);
   if (rc != MSG_OK)
     return fail(cursor->pVtab, rc, &err);
   c->run = find_run(c, r);
   if (c->run) {
     run_free(r);
-    return SQLITE_OK;
+  } else {
+    r->next = c->runs;
+    c->runs = c->run = r;
   }
-  rc = start(c, r, &err);
+  for (int i = 0; i < MSG_RECEIVE_ARGS_MAX; i++)
+    if (bits & 1 << i)
+      argv++; /* The values of the conditions follow the arguments. */
+  rc = start((msg_receive_table *)cursor->pVtab, c->run, plan, argv, &err);
   return rc == MSG_OK ? SQLITE_OK : fail(cursor->pVtab, rc, &err);
 }
 

@@ -20,7 +20,10 @@ typedef struct msg_receive_run {
   int64_t limit;                             /* -1: none */
   bool brief; /* the statement reads none of what a brief claim leaves out (store/types.h) */
   msg_list rows;
-  size_t left; /* rows that an await may still look for, one by one */
+  msg_selector selector; /* of a claim; valid only during `start` */
+  uint64_t conditions;   /* the hash of the conditions of the latest `start` */
+  bool started;          /* A further `start` of a claim adds rows, up to its count. */
+  size_t left;           /* rows that an await may still look for, one by one */
 } msg_receive_run;
 
 struct msg_receive_form {

@@ -120,14 +120,20 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
     rc = int_arg(t, r, 3, 0, MSG_DURATION_MAX_MS, &wait_ms, err);
   if (rc == MSG_OK)
     rc = node_arg(t, r, 4, &node, err);
-  if (rc != MSG_OK || r->limit == 0)
+  size_t before = r->rows.n, missing = at_most(count, r->limit) - before;
+  if (rc != MSG_OK || missing == 0)
     return rc;
+  if (r->started)
+    wait_ms = 0;
   rc = msg_table_call(&t->table, node, wait_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
   call.brief = rc == MSG_OK && r->brief;
+  call.selector = r->selector;
   if (rc == MSG_OK)
-    rc = msg_node_claim(o->node, &call, pattern, at_most(count, r->limit), lease_ms, wait_ms,
-                        &r->rows, err);
-  return rc == MSG_OK ? msg_connection_claimed(t->table.c, o, &r->rows, err) : rc;
+    rc = msg_node_claim(o->node, &call, pattern, missing, lease_ms, wait_ms, &r->rows, err);
+  if (rc != MSG_OK)
+    return rc;
+  const msg_list added = {.at = r->rows.at + before, .n = r->rows.n - before};
+  return msg_connection_claimed(t->table.c, o, &added, err);
 }
 
 const msg_receive_form msg_receive_claim = {

@@ -32,6 +32,8 @@ typedef struct msg_call {
   bool goes_on;
   /* A claim for which msg_claim.brief is enough. */
   bool brief;
+  /* A claim leases only the messages that pass this. */
+  msg_selector selector;
   /* Probed every 90 ms or sooner while a verb waits; NULL: never. */
   bool (*interrupted)(void *arg);
   void *arg;

@@ -301,8 +301,9 @@ static int claim(msg_use *u, msg_call *call, msg_wait *w, msg_claim *query, msg_
   const size_t before = out->n;
   claiming c = {.use = u, .call = call, .wait = w, .query = query};
   query->waits = w->waits;
+  /* Offers lack the payload, so a claim with a selector takes none and queries the store. */
   if (w->waits)
-    msg_bid_open(&c.bid, u->node, query->pattern, query->count);
+    msg_bid_open(&c.bid, u->node, query->pattern, query->selector.test ? 0 : query->count);
   int rc = claim_until(&c, out, err);
   if (w->waits)
     msg_bid_close(&c.bid, out, before);
@@ -331,6 +332,7 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
   if (rc != MSG_OK)
     return rc;
   msg_claim query = {.count = count,
+                     .selector = call->selector,
                      .lease_ms = lease_ms ? lease_ms : u.policy->settings.lease_ms,
                      .brief = call->brief};
   rc = check_claim(&query, pattern, err);

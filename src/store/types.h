@@ -42,6 +42,13 @@ typedef struct msg_unseen {
   size_t max_bytes;
 } msg_unseen;
 
+/* A condition on the messages of a claim. The store calls `test` on the claiming thread with a
+ * whole message that is not leased yet, and leaves a message that does not pass untouched. */
+typedef struct msg_selector {
+  int (*test)(void *arg, const msg_message *m, bool *passes, msg_err *err); /* NULL: all pass */
+  void *arg;
+} msg_selector;
+
 typedef struct msg_claim {
   const msg_pattern *pattern;
   const msg_pattern *const *paused;
@@ -55,6 +62,7 @@ typedef struct msg_claim {
   /* Not 0: only these, which were pushed and match; the store need not look for others. */
   const msg_oid *offered;
   size_t offered_count;
+  msg_selector selector; /* never together with `offered` */
 } msg_claim;
 
 enum msg_settle_verb {

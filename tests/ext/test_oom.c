@@ -76,6 +76,9 @@ static const char *const STATEMENTS[] = {
     "SELECT * FROM (VALUES (1), (2)) CROSS JOIN msg_await('news', 0, 10, 'me')",
     "SELECT * FROM msg_request('ask', 1, 1, '{\"msg\": \"m\", \"answers\": 2}')",
     "DELETE FROM msg_locks",
+    "INSERT INTO msg_jobs(topic, delay_ms, map, options) VALUES ('work', '5s', x'7b7d', x'7b7d')",
+    "INSERT OR IGNORE INTO msg_acks SELECT id, token FROM msg_jobs",
+    "SELECT * FROM msg_claim('work', 10) WHERE key IN ('k', 2) AND id > 'a'",
     "UPDATE msg_settings SET value = 7 WHERE name = 'lease_ms'",
 };
 

@@ -236,6 +236,8 @@ static void limit_bounds_a_claim(void **state) {
           db,
           "SELECT count(*) FROM (SELECT * FROM msg_claim('work', 2) WHERE priority = 5 LIMIT 1)"),
       0);
+  assert_int_equal(claimed(), 4);
+  host_run(db, "SELECT * FROM msg_claim('work', 2) WHERE abs(priority) = 5 LIMIT 1");
   assert_int_equal(claimed(), 6);
 }
 

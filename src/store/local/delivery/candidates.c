@@ -38,6 +38,8 @@ struct search {
   int64_t count; /* wanted of each kind */
   int64_t now_ms;
   msg_local_candidates *out;
+  msg_local_session *session;
+  int64_t passed; /* messages that passed the selector in this part of the walk over a lane */
 };
 
 bool msg_local_claim_wants(const msg_claim *claim, const char *topic) {
@@ -65,12 +67,50 @@ int msg_local_candidates_read(msg_local_session *s, sqlite3_stmt *stmt, msg_loca
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
+/* ---- by selector ---- */
+
+static int test_selector(const struct search *f, msg_rank rank, bool *passes, msg_err *err) {
+  const msg_selector *selector = &f->claim->selector;
+  *passes = !selector->test;
+  if (*passes)
+    return MSG_OK;
+  const msg_local_candidates one = {.first = {.at = &rank, .n = 1}};
+  msg_list loaded = MSG_LIST_INIT;
+  int rc = msg_local_candidates_messages(f->session, &one, NULL, f->now_ms, &loaded, err);
+  if (rc == MSG_OK && loaded.n > 0)
+    rc = selector->test(selector->arg, &loaded.at[0], passes, err);
+  msg_list_clear(&loaded);
+  return rc;
+}
+
+/* The LIMIT of a query for read_selected. */
+static int64_t row_limit(const struct search *f) {
+  return f->claim->selector.test ? -1 : f->count;
+}
+
+/* Adds the first rows of a bound statement that pass the selector, and gives the statement back. */
+static int read_selected(const struct search *f, sqlite3_stmt *stmt, msg_err *err) {
+  int rc = MSG_OK;
+  int64_t found = 0;
+  while (rc == MSG_OK && found < f->count) {
+    bool passes = false;
+    rc = msg_local_row(f->session, stmt, err);
+    if (rc == MSG_OK)
+      rc = test_selector(f, msg_local_first_read(stmt), &passes, err);
+    if (rc == MSG_OK && passes)
+      rc = add(f->out, stmt, err);
+    found += passes;
+  }
+  msg_local_done(f->session, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
 /* ---- by kind ---- */
 
 static int find_ready(msg_local_session *s, struct search *f, const char *topic, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, SQL_READY, &stmt, err, "tti", s->queue, topic, f->count);
-  return rc == MSG_OK ? msg_local_candidates_read(s, stmt, f->out, err) : rc;
+  int rc = msg_local_bound(s, SQL_READY, &stmt, err, "tti", s->queue, topic, row_limit(f));
+  return rc == MSG_OK ? read_selected(f, stmt, err) : rc;
 }
 
 static int count_mortal(msg_local_session *s, const char *sql, struct search *f, const char *topic,
@@ -107,9 +147,9 @@ static int find_mortal(msg_local_session *s, struct search *f, const char *topic
   size_t before = f->out->met;
   int rc = choose_mortal(s, f, topic, &sql, err);
   if (rc == MSG_OK)
-    rc = msg_local_bound(s, sql, &stmt, err, "ttii", s->queue, topic, f->count, f->now_ms);
+    rc = msg_local_bound(s, sql, &stmt, err, "ttii", s->queue, topic, row_limit(f), f->now_ms);
   if (rc == MSG_OK)
-    rc = msg_local_candidates_read(s, stmt, f->out, err);
+    rc = read_selected(f, stmt, err);
   f->out->wide = f->out->wide || f->out->met > before;
   return rc;
 }
@@ -154,7 +194,12 @@ static int add_waiting(void *arg, const msg_local_waiting *row, bool *more, msg_
   struct search *f = arg;
   bool wanted;
   f->out->wide = true;
-  *more = row->nth < (size_t)f->count;
+  if (row->nth == 1)
+    f->passed = 0;
+  int rc = test_selector(f, row->first, &wanted, err);
+  if (rc != MSG_OK || !wanted)
+    return rc;
+  *more = ++f->passed < f->count;
   return msg_local_firsts_add(&f->out->first, &row->first, &wanted, err);
 }
 
@@ -171,8 +216,12 @@ static int find_addressed(msg_local_session *s, struct search *f, msg_err *err) 
 int msg_local_candidates_find(msg_local_session *s, const char *node, const msg_claim *claim,
                               size_t count, int64_t now_ms, msg_local_candidates *out,
                               msg_err *err) {
-  struct search f = {
-      .claim = claim, .node = node, .count = (int64_t)count, .now_ms = now_ms, .out = out};
+  struct search f = {.claim = claim,
+                     .node = node,
+                     .count = (int64_t)count,
+                     .now_ms = now_ms,
+                     .out = out,
+                     .session = s};
   out->first.max = count;
   int rc = msg_pattern_kind_of(claim->pattern) == MSG_PATTERN_EXACT
                ? find_by_name(s, &f, msg_pattern_text(claim->pattern), err)

@@ -101,7 +101,7 @@ static int find_wide(msg_local_session *s, struct claiming *c, msg_err *err) {
 
 static int find(msg_local_session *s, struct claiming *c, msg_err *err) {
   const char *topic = exact_topic(c->claim);
-  bool wide = !topic || s->claim_wide;
+  bool wide = !topic || s->claim_wide || c->claim->selector.test;
   int rc = MSG_OK;
   msg_local_firsts_clear(&c->found.first);
   c->found.first.max = SIZE_MAX;

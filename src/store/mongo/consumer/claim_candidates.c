@@ -18,6 +18,8 @@
 #define PAGES    64
 #define JAVA_MS  60000
 
+#define SELECTION_BATCH 256 /* documents in one reply to a claim with a selector */
+
 /* ---- 1. candidates ---- */
 
 void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *const *topics,
@@ -81,21 +83,51 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
   return rc;
 }
 
+/* One page of a claim with a selector. The client skips and limits, because only it can test. */
+struct selection {
+  msg_mongo_claiming *c;
+  int64_t skip, limit;
+};
+
+/* MSG_NOTFOUND ends the query when the page is full. */
+static int note_selected(void *arg, const bson_t *doc, msg_err *err) {
+  struct selection *page = arg;
+  const msg_selector *selector = &page->c->claim->selector;
+  msg_message m;
+  bool passes = false;
+  int rc = msg_mongo_message(doc, page->c->now_ms, true, &m, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = selector->test(selector->arg, &m, &passes, err);
+  msg_message_clear(&m);
+  if (rc != MSG_OK || !passes || page->skip-- > 0)
+    return rc;
+  rc = note_candidate(page->c, doc, err);
+  return rc == MSG_OK && --page->limit == 0 ? MSG_NOTFOUND : rc;
+}
+
 static int query_candidates(msg_mongo_claiming *c, char *const *topics, size_t n, int64_t skip,
                             int64_t limit, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
-  bson_t *opts =
-      BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
-               BCON_INT32(1), "}", "projection", "{", "priority", BCON_INT32(1), "timestamp",
-               BCON_INT32(1), "sq.attempts", BCON_INT32(1), "sq.group", BCON_INT32(1), "delete_at",
-               BCON_INT32(1), "}", "hint", BCON_UTF8("sq_claim"));
-  msg_mongo_append_limit(opts, limit);
-  if (skip)
-    BSON_APPEND_INT64(opts, "skip", skip);
+  bson_t *opts = BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
+                          BCON_INT32(1), "}", "hint", BCON_UTF8("sq_claim"));
+  int rc;
   msg_mongo_append_ready(&filter, c, topics, n);
   c->seen = 0;
-  int rc =
-      msg_mongo_each(c->u, c->s->names.messages, "claim", &filter, opts, note_candidate, c, err);
+  if (c->claim->selector.test) {
+    struct selection page = {c, skip, limit};
+    BSON_APPEND_INT32(opts, "batchSize", SELECTION_BATCH);
+    rc = msg_mongo_each(c->u, c->s->names.messages, "claim", &filter, opts, note_selected, &page,
+                        err);
+  } else {
+    BCON_APPEND(opts, "projection", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1),
+                "sq.attempts", BCON_INT32(1), "sq.group", BCON_INT32(1), "delete_at", BCON_INT32(1),
+                "}");
+    msg_mongo_append_limit(opts, limit);
+    if (skip)
+      BSON_APPEND_INT64(opts, "skip", skip);
+    rc = msg_mongo_each(c->u, c->s->names.messages, "claim", &filter, opts, note_candidate, c, err);
+  }
   bson_destroy(opts);
   bson_destroy(&filter);
   return rc;
