@@ -93,6 +93,19 @@ static int lane_drop(msg_session *s, const char *lane, msg_err *err) {
   STEPPING(membership.lane_drop, lane);
 }
 
+static int record_put(msg_session *s, msg_named_record *record, msg_err *err) {
+  STEPPING(records.put, record);
+}
+
+static int record_remove(msg_session *s, const char *kind, const char *name, int64_t version,
+                         msg_err *err) {
+  STEPPING(records.remove, kind, name, version);
+}
+
+static int record_remove_range(msg_session *s, const msg_record_range *range, msg_err *err) {
+  STEPPING(records.remove_range, range);
+}
+
 /* --- reading: wherever the session stands -------------------------------------------------- */
 
 static int find(msg_session *s, const msg_filter *f, msg_find **out, msg_err *err) {
@@ -141,6 +154,20 @@ static int describe(msg_session *s, msg_describe_fn fn, void *arg, msg_err *err)
   return target(s)->ops->admin.describe(target(s), fn, arg, err);
 }
 
+static int record_get(msg_session *s, const char *kind, const char *name, char **body,
+                      int64_t *version, msg_err *err) {
+  return target(s)->ops->records.get(target(s), kind, name, body, version, err);
+}
+
+static int record_list(msg_session *s, const msg_record_range *range, msg_record_fn fn, void *arg,
+                       msg_err *err) {
+  return target(s)->ops->records.list(target(s), range, fn, arg, err);
+}
+
+static int64_t record_now_ms(msg_session *s) {
+  return target(s)->ops->records.now_ms(target(s));
+}
+
 /* Opened, released and closed as the sessions behind it; what find gives is theirs, too. */
 static const struct msg_session_ops OPS = {
     .put = put,
@@ -168,6 +195,12 @@ static const struct msg_session_ops OPS = {
     .admin.topics = topics,
     .admin.queues = queues,
     .admin.describe = describe,
+    .records.get = record_get,
+    .records.list = record_list,
+    .records.put = record_put,
+    .records.remove = record_remove,
+    .records.remove_range = record_remove_range,
+    .records.now_ms = record_now_ms,
 };
 
 msg_session *msg_beside_session(msg_connection *c, msg_opened *o) {

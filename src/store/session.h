@@ -6,6 +6,7 @@
 
 #include "store/admin.h"
 #include "store/membership.h"
+#include "store/records.h"
 #include "store/transaction.h"
 
 struct msg_session_ops {
@@ -55,6 +56,7 @@ struct msg_session_ops {
   struct msg_transaction_ops transaction;
   struct msg_membership_ops membership;
   struct msg_admin_ops admin;
+  struct msg_record_ops records;
 };
 
 /* The first member of an adapter's session object. */

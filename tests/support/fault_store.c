@@ -203,6 +203,24 @@ PASS(lanes, membership.lanes, (msg_session * s, msg_lane_fn fn, void *arg, msg_e
 PASS(lane_drop, membership.lane_drop, (msg_session * s, const char *lane, msg_err *err), lane, err)
 PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, msg_err *err), fn,
      arg, err)
+PASS(record_get, records.get,
+     (msg_session * s, const char *kind, const char *name, char **body, int64_t *version,
+      msg_err *err),
+     kind, name, body, version, err)
+PASS(record_list, records.list,
+     (msg_session * s, const msg_record_range *range, msg_record_fn fn, void *arg, msg_err *err),
+     range, fn, arg, err)
+PASS(record_put, records.put, (msg_session * s, msg_named_record *record, msg_err *err), record,
+     err)
+PASS(record_remove, records.remove,
+     (msg_session * s, const char *kind, const char *name, int64_t version, msg_err *err), kind,
+     name, version, err)
+PASS(record_remove_range, records.remove_range,
+     (msg_session * s, const msg_record_range *range, msg_err *err), range, err)
+
+static int64_t pass_record_now_ms(msg_session *s) {
+  return INNER(s)->ops->records.now_ms(INNER(s));
+}
 
 static int fault_session_open(msg_store *store, msg_host *host, const char *queue,
                               const msg_settings *settings, msg_session **out, msg_err *err) {
@@ -383,6 +401,12 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.topics = pass_topics,
     .admin.queues = pass_queues,
     .admin.describe = pass_describe,
+    .records.get = pass_record_get,
+    .records.list = pass_record_list,
+    .records.put = pass_record_put,
+    .records.remove = pass_record_remove,
+    .records.remove_range = pass_record_remove_range,
+    .records.now_ms = pass_record_now_ms,
 };
 
 static const struct msg_store_ops OPS = {

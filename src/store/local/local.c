@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/local/admin/records.h"
 #include "store/local/db/local.h"
 
 static const struct msg_store_ops OPS;
@@ -195,6 +196,12 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.topics = msg_local_topics,
     .admin.queues = msg_local_queues,
     .admin.describe = msg_local_describe,
+    .records.get = msg_local_record_get,
+    .records.list = msg_local_record_list,
+    .records.put = msg_local_record_put,
+    .records.remove = msg_local_record_remove,
+    .records.remove_range = msg_local_record_remove_range,
+    .records.now_ms = msg_local_record_now_ms,
 };
 
 static int session_open(msg_store *store, msg_host *host, const char *queue,
