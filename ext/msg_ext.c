@@ -15,10 +15,13 @@ SQLITE_EXTENSION_INIT1
 #include "ext/connection/temp.h"
 #include "ext/host/nested.h"
 #include "ext/transaction/aside.h"
+#include "ext/vtab/pending.h"
 #include "ext/vtab/tables.h"
 #include "store/local/db/host.h"
 #ifdef MSG_HAVE_MONGODB
 #include "ext/functions/functions.h"
+#include "store/local/outbox/table.h"
+#include "store/mongo/destination.h"
 #include "store/mongo/open.h"
 #endif
 
@@ -176,7 +179,8 @@ static int find_mongo(const char *target, const msg_settings *settings, msg_stor
   *out = msg_registry_find(key);
   if (*out)
     return MSG_OK;
-  rc = msg_mongo_open(target, &made, err);
+  rc = settings->offline ? msg_mongo_open_unconnected(target, &made, err)
+                         : msg_mongo_open(target, &made, err);
   return rc == MSG_OK ? msg_registry_add(key, made, out, err) : rc;
 }
 
@@ -184,13 +188,18 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
                       msg_opened *o, msg_err *err) {
   const char *queue = msg_settings_queue(settings);
   msg_store *store;
-  (void)c;
   int rc = find_mongo(target, settings, &store, err);
   if (rc != MSG_OK)
     return rc;
   rc = store->ops->session_open(store, NULL, queue, settings, &o->session, err);
   if (rc == MSG_OK)
     rc = msg_node_open(store, settings, &o->node, err);
+  char *cluster = msg_mongo_destination(store);
+  if (rc == MSG_OK)
+    rc = cluster ? msg_connection_open_channel(c, o, &msg_local_outbox_ops, cluster,
+                                               settings->read_only, err)
+                 : msg_err_nomem(err);
+  msg_free(cluster);
   msg_registry_unref(store);
   return rc;
 }
@@ -239,7 +248,7 @@ static int register_all(msg_connection *c) {
   static int (*const REGISTER[])(msg_connection *) = {
       msg_table_outbox_register,  msg_table_messages_register, msg_table_queue_register,
       msg_table_receive_register, msg_table_status_register,   msg_table_acks_register,
-      msg_functions_register,
+      msg_table_pending_register, msg_functions_register,
   };
   int rc = SQLITE_OK;
   for (size_t i = 0; rc == SQLITE_OK && i < sizeof REGISTER / sizeof REGISTER[0]; i++)

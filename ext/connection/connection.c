@@ -62,7 +62,20 @@ void msg_connection_ref(msg_connection *c) {
   c->refs++;
 }
 
+static void warn(const char *text) {
+  sqlite3_log(SQLITE_WARNING, "msg: %s", text);
+}
+
+int msg_connection_open_channel(msg_connection *c, msg_opened *o, const msg_outbox_ops *ops,
+                                const char *cluster, bool read_only, msg_err *err) {
+  if (!c->txn.ops)
+    c->txn =
+        (msg_txn){.ops = ops, .host = c->db, .enlist = msg_outbox_enlist, .arg = c, .warn = warn};
+  return msg_channel_open(&c->txn, o->node, o->session, cluster, read_only, &o->channel, err);
+}
+
 void msg_opened_free(msg_opened *o) {
+  msg_channel_close(o->channel);
   if (o->aside)
     o->aside->ops->session_close(o->aside);
   if (o->session)
@@ -74,7 +87,6 @@ void msg_opened_free(msg_opened *o) {
   if (o->adapter->close)
     o->adapter->close(o);
   msg_free(o->beside);
-  msg_free(o->writes);
   msg_free(o);
 }
 
@@ -128,6 +140,7 @@ static void withdraw(msg_opened *o) {
 }
 
 static void leave(msg_opened *o) {
+  msg_channel_finish(o->channel);
   withdraw(o);
   if (o->aside)
     o->aside->ops->session_close(o->aside);

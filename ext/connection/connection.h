@@ -19,20 +19,19 @@ typedef struct msg_opened {
   struct msg_opened *next;
   const struct msg_adapter *adapter;
   msg_node *node;
-  msg_session *session;      /* on the lent host */
-  msg_session *aside;        /* a connection of our own, made when first needed; NULL */
-  struct msg_beside *beside; /* session with a way to aside; owned, NULL until needed */
-  struct msg_writes *writes; /* where a transaction that the store cannot join is kept; owned, NULL
-                              * until needed */
-  bool aside_refused;        /* it cannot be had (no file, encrypted): not tried again */
-  bool attached;             /* msg_node_attach was called */
-  bool announced;            /* as participant, as far as this connection knows */
-  bool rights_known;         /* the authorizer could be asked */
-  bool all_rights;           /* it forbids us nothing, as far as that could be asked */
-  bool query_only;           /* PRAGMA query_only is on */
-  bool read_only;            /* by the setting of that name */
-  char *schema;              /* local: schema of the messages; NULL else. Owned */
-  struct msg_host *host;     /* the adapter's; NULL where nothing is lent */
+  msg_session *session;        /* on the lent host */
+  msg_session *aside;          /* a connection of our own, made when first needed; NULL */
+  struct msg_beside *beside;   /* session with a way to aside; owned, NULL until needed */
+  struct msg_channel *channel; /* owned; NULL if the store joins the host's transaction */
+  bool aside_refused;          /* it cannot be had (no file, encrypted): not tried again */
+  bool attached;               /* msg_node_attach was called */
+  bool announced;              /* as participant, as far as this connection knows */
+  bool rights_known;           /* the authorizer could be asked */
+  bool all_rights;             /* it forbids us nothing, as far as that could be asked */
+  bool query_only;             /* PRAGMA query_only is on */
+  bool read_only;              /* by the setting of that name */
+  char *schema;                /* local: schema of the messages; NULL else. Owned */
+  struct msg_host *host;       /* the adapter's; NULL where nothing is lent */
   unsigned readers; /* cursors of tables that read through session: until they are closed the
                           * node stays; msg_connection_close_node is MSG_MISUSE */
 } msg_opened;
@@ -70,6 +69,11 @@ void msg_connection_ref(msg_connection *c);
 /** A destructor of SQLite's registrations too, hence void *. NULL allowed. */
 void msg_connection_unref(void *connection);
 sqlite3 *msg_connection_db(msg_connection *c);
+
+struct msg_outbox_ops;
+/** For the adapter of a remote store, once node and session are open: fills o->channel. */
+int msg_connection_open_channel(msg_connection *c, msg_opened *o, const struct msg_outbox_ops *ops,
+                                const char *cluster, bool read_only, msg_err *err);
 
 /** A virtual table of ours was connected / disconnected. */
 void msg_connection_table_up(msg_connection *c);

@@ -98,8 +98,8 @@ static bool is_same(const msg_opened *a, const msg_opened *b) {
   return msg_node_automatic(a->node) && msg_node_automatic(b->node) && msg_opened_same_queue(a, b);
 }
 
-static bool is_in_use(const msg_connection *c, const msg_opened *o) {
-  return o->readers > 0 || msg_outbox_holds(&c->outbox, o);
+static bool is_in_use(const msg_opened *o) {
+  return o->readers > 0 || msg_channel_is_busy(o->channel);
 }
 
 /* What another connection closed is not open twice when it is opened again. */
@@ -107,7 +107,7 @@ static void drop_shut(msg_connection *c) {
   msg_opened *next;
   for (msg_opened *o = c->nodes; o; o = next) {
     next = o->next;
-    if (msg_node_is_shut(o->node) && !is_in_use(c, o))
+    if (msg_node_is_shut(o->node) && !is_in_use(o))
       drop(c, o);
   }
 }
@@ -339,7 +339,7 @@ int msg_connection_close_node(msg_connection *c, const char *name, bool *closed,
     return msg_err_set(err, MSG_MISUSE,
                        "node '%s' is being read by a running statement: finish that first",
                        msg_show(msg_node_id(o->node)).s);
-  if (msg_outbox_holds(&c->outbox, o))
+  if (msg_channel_is_busy(o->channel))
     return msg_err_set(
         err, MSG_MISUSE,
         "node '%s' has sent or settled in this transaction: COMMIT or ROLLBACK first",
@@ -347,6 +347,7 @@ int msg_connection_close_node(msg_connection *c, const char *name, bool *closed,
   msg_call call = {.session = o->session, .interrupted = msg_nested_interrupted, .arg = c};
   if (o->announced && check(o, NULL) == MSG_OK) /* not from another's tables */
     msg_node_withdraw(o->node, &call, NULL);
+  msg_channel_finish(o->channel);
   msg_node_shut(o->node);
   remember_closed(c, msg_node_id(o->node));
   drop(c, o);
@@ -357,7 +358,7 @@ void msg_connection_refuse(msg_connection *c, const msg_opening *opening) {
   msg_opened *o = opening->o;
   c->current = opening->before;
   c->current_closed = !c->current;
-  if (!opening->is_new || is_in_use(c, o))
+  if (!opening->is_new || is_in_use(o))
     return;
   msg_call call = {.session = o->session, .interrupted = msg_nested_interrupted, .arg = c};
   if (o->announced && msg_node_is_last(o->node))

@@ -12,7 +12,6 @@ static void batch_clear(msg_batch *b) {
   msg_registry_unref(b->store);
   msg_free(b->ids);
   msg_free(b->data);
-  msg_written_free(b->written);
   *b = (msg_batch){0};
 }
 
@@ -28,7 +27,6 @@ static void cut(msg_outbox *box, size_t n, bool undone) {
 
 void msg_outbox_finish(msg_outbox *box, bool undone) {
   cut(box, 0, undone);
-  box->failed = false;
   box->mark_count = 0;
 }
 
@@ -38,14 +36,8 @@ void msg_outbox_forget(msg_connection *c, const msg_opened *o) {
       c->outbox.at[i].opened = NULL;
 }
 
-bool msg_outbox_holds(const msg_outbox *box, const msg_opened *o) {
-  for (size_t i = 0; i < box->n; i++)
-    if (box->at[i].opened == o && box->at[i].written)
-      return true;
-  return false;
-}
-
 void msg_outbox_clear(msg_connection *c) {
+  msg_txn_rollback(&c->txn);
   msg_outbox_finish(&c->outbox, false);
   msg_free(c->outbox.at);
   msg_free(c->outbox.marks);
@@ -95,31 +87,27 @@ int msg_outbox_enter(msg_connection *c, msg_opened *o, void (*undone)(const msg_
   return rc;
 }
 
-int msg_outbox_keep(msg_connection *c, msg_opened *o, msg_written *w, msg_err *err) {
+int msg_outbox_enlist(void *connection, size_t first_write, msg_err *err) {
+  msg_connection *c = connection;
   msg_outbox *box = &c->outbox;
-  msg_batch b = {.opened = o, .written = w, .store = msg_node_store(o->node)};
-  if (msg_grow(&box->at, &box->cap, box->n + 1, sizeof *box->at) != MSG_OK) {
-    msg_written_free(w);
-    return msg_err_nomem(err);
-  }
-  msg_registry_ref(b.store);
-  size_t before = box->n;
-  box->at[before] = b;
-  if (box->joined) {
-    box->n++;
+  if (box->joined)
     return MSG_OK;
-  }
-  box->open = true;
+  box->enlisting = true;
+  box->first_write = first_write;
   int rc = insert_marker(c, err);
-  if (box->open)
-    batch_clear(&b);
-  else if (rc != MSG_OK && box->n > before)
-    cut(box, before, false); /* the verb fails: it was not sent */
-  box->open = false;
+  if (rc == MSG_OK && box->enlisting)
+    rc = msg_err_set(
+        err, MSG_AUTH,
+        "transaction marker: the host's authorizer ignores INSERT on temp.msg_outbox: allow it");
+  box->enlisting = false;
   return rc;
 }
 
 bool msg_outbox_let_in(msg_outbox *box) {
+  if (box->enlisting) {
+    box->enlisting = false;
+    return true;
+  }
   if (!box->open)
     return false;
   box->open = false;
@@ -148,12 +136,14 @@ int msg_outbox_own(msg_connection *c, msg_err *err) {
 /* --- savepoints ---------------------------------------------------------------------------- */
 
 /* The temp and the eponymous table may both take part and both report a level. */
-int msg_outbox_savepoint(msg_outbox *box, int level) {
+int msg_outbox_savepoint(msg_connection *c, int level) {
+  msg_outbox *box = &c->outbox;
   if (box->mark_count > 0 && box->marks[box->mark_count - 1].level >= level)
     return MSG_OK;
   if (msg_grow(&box->marks, &box->mark_cap, box->mark_count + 1, sizeof *box->marks) != MSG_OK)
     return MSG_NOMEM;
-  box->marks[box->mark_count++] = (msg_outbox_mark){level, box->n};
+  box->marks[box->mark_count++] =
+      (msg_outbox_mark){level, box->n, box->enlisting ? box->first_write : c->txn.buffer.n};
   return MSG_OK;
 }
 
@@ -173,15 +163,12 @@ static bool is_marked(const msg_outbox *box, size_t i, int level) {
   return i < box->mark_count && box->marks[i].level == level;
 }
 
-/* A savepoint without a mark was opened before the first batch. */
-size_t msg_outbox_left(const msg_outbox *box, int level) {
+/* The savepoint stays open, and so does its mark. One without a mark is older than all writes. */
+void msg_outbox_rollback_to(msg_connection *c, int level) {
+  msg_outbox *box = &c->outbox;
   size_t i = find_mark(box, level);
-  return is_marked(box, i, level) ? box->marks[i].batches : 0;
-}
-
-/* The savepoint stays open, and so does its mark. */
-void msg_outbox_rollback_to(msg_outbox *box, int level) {
-  size_t i = find_mark(box, level);
-  cut(box, msg_outbox_left(box, level), true);
+  msg_outbox_mark mark = is_marked(box, i, level) ? box->marks[i] : (msg_outbox_mark){0};
+  msg_txn_rollback_to(&c->txn, mark.writes);
+  cut(box, mark.batches, true);
   box->mark_count = is_marked(box, i, level) ? i + 1 : i;
 }

@@ -8,7 +8,6 @@
 #define MSG_EXT_OUTBOX_H
 
 #include "ext/connection/connection.h"
-#include "ext/connection/written.h"
 
 /* One marker's content: undone as a whole. */
 typedef struct msg_batch {
@@ -18,15 +17,13 @@ typedef struct msg_batch {
   msg_opened *opened; /* NULL once closed */
   msg_oid *ids;       /* owned */
   size_t n;
-  void *data;           /* what else `undone` needs; owned, a single allocation */
-  msg_written *written; /* a send or settle that goes out at the commit; owned; NULL: none */
-  bool tried;           /* its sending was begun */
-  bool taken;           /* of unit.h, within a call */
+  void *data; /* what else `undone` needs; owned, a single allocation */
 } msg_batch;
 
 typedef struct msg_outbox_mark {
   int level;
   size_t batches; /* entered before the savepoint */
+  size_t writes;  /* in the engine's buffer before the savepoint */
 } msg_outbox_mark;
 
 typedef struct msg_outbox {
@@ -34,28 +31,24 @@ typedef struct msg_outbox {
   size_t n, cap;
   msg_outbox_mark *marks;
   size_t mark_count, mark_cap;
-  bool joined; /* a table of ours takes part in the transaction: savepoints are told */
-  bool failed; /* a sync failed and may have reached the store all the same */
-  bool open;   /* a marker of ours is being inserted: the last batch is not in yet */
+  bool joined;        /* a table of ours takes part in the transaction: savepoints are told */
+  bool enlisting;     /* a marker for buffered writes is being inserted */
+  size_t first_write; /* of those writes; open savepoints were made before it */
+  bool open;          /* a marker of ours is being inserted: the last batch is not in yet */
 } msg_outbox;
 
 /** Enter a batch (ids are copied) by its marker. On failure it is not in, or was undone.
  *  Errors: MSG_NOMEM; MSG_INTERRUPTED before anything was written; what the marker meets. */
 int msg_outbox_enter(msg_connection *c, msg_opened *o, void (*undone)(const msg_batch *),
                      const msg_oid *ids, size_t n, msg_err *err);
-/** Enter what goes out at the commit, by a marker only if none was in the transaction. Owns: w, in
- *  any case. */
-int msg_outbox_keep(msg_connection *c, msg_opened *o, msg_written *w, msg_err *err);
-/** Does the node have something that waits for the commit? */
-bool msg_outbox_holds(const msg_outbox *box, const msg_opened *o);
+/** The `enlist` of msg_txn: inserts a marker unless the transaction has one. */
+int msg_outbox_enlist(void *connection, size_t first_write, msg_err *err);
 /** xUpdate of the marker: the batch is in. False: no marker of ours. */
 bool msg_outbox_let_in(msg_outbox *box);
 /** xSavepoint, xRelease, xRollbackTo. Errors: MSG_NOMEM. */
-int msg_outbox_savepoint(msg_outbox *box, int level);
+int msg_outbox_savepoint(msg_connection *c, int level);
 void msg_outbox_release(msg_outbox *box, int level);
-void msg_outbox_rollback_to(msg_outbox *box, int level);
-/** How many batches a rollback to there leaves. */
-size_t msg_outbox_left(const msg_outbox *box, int level);
+void msg_outbox_rollback_to(msg_connection *c, int level);
 /** xCommit, or (undone) xRollback. */
 void msg_outbox_finish(msg_outbox *box, bool undone);
 /** The node is closed: its batches stay, by their store. */

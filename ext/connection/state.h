@@ -2,6 +2,7 @@
 #ifndef MSG_EXT_STATE_H
 #define MSG_EXT_STATE_H
 
+#include "engine/outbox/channel.h"
 #include "ext/connection/connection.h"
 #include "ext/connection/outbox.h"
 #include "ext/host/nested.h"
@@ -29,6 +30,7 @@ struct msg_connection {
   unsigned closed_next;
   msg_nested nested;
   msg_outbox outbox;
+  msg_txn txn;
 };
 
 /** What was filled of a node, half-built ones too. */

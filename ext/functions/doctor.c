@@ -160,6 +160,8 @@ static int tell_cursor(void *arg, const msg_cursor_info *row) {
 static int tell_store(struct examination *x, msg_err *err) {
   msg_call call;
   int rc = tell_node(x);
+  if (rc == MSG_OK && x->o->channel)
+    rc = msg_channel_describe(x->o->channel, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_connection_call(x->c, x->o, MSG_CALL_READ, &call, err);
   if (rc == MSG_OK)
@@ -168,6 +170,9 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = call.session->ops->admin.topics(call.session, tell_vain, x, err);
   if (rc == MSG_OK)
     rc = tell_missed(x);
+  /* The facts about the outbox matter most while the server is away. */
+  if (rc == MSG_UNAVAILABLE && x->o->channel)
+    rc = tell(x, "store", "not reachable", err ? err->text : NULL);
   return rc;
 }
 

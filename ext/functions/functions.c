@@ -51,6 +51,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_resume", 1, 1, 0, 0, msg_run_resume},
     {"msg_purge", 1, 1, DIRECT, 0, msg_run_purge},
     {"msg_redrive", 1, 1, DIRECT, 0, msg_run_redrive},
+    {"msg_flush", 0, 1, DIRECT, 0, msg_run_flush},
 };
 
 /* What SQLite carries for one function and number of arguments. */

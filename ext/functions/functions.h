@@ -28,6 +28,8 @@ int msg_run_doctor(msg_invocation *in, msg_err *err);
 int msg_run_send(msg_invocation *in, msg_err *err);
 int msg_run_reply(msg_invocation *in, msg_err *err);
 int msg_run_request(msg_invocation *in, msg_err *err);
+/* flush.c */
+int msg_run_flush(msg_invocation *in, msg_err *err);
 /* take.c */
 int msg_run_await(msg_invocation *in, msg_err *err);
 int msg_run_claim(msg_invocation *in, msg_err *err);

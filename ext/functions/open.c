@@ -48,7 +48,7 @@ static int reconfigure(msg_invocation *in, msg_opened *o, msg_err *err) {
 static int announce(msg_invocation *in, msg_err *err) {
   msg_opened *o;
   msg_call call;
-  int rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
+  int rc = msg_in_call(in, NULL, MSG_CALL_SEND, &o, &call, err);
   return rc == MSG_BUSY || rc == MSG_READONLY ? MSG_OK : rc;
 }
 

@@ -35,7 +35,7 @@ int msg_run_send(msg_invocation *in, msg_err *err) {
   msg_options_init(&s.options);
   int rc = read_arguments(in, 2, &s, err);
   if (rc == MSG_OK)
-    rc = msg_in_call(in, s.options.node, MSG_CALL_WRITE, &s.o, &s.call, err);
+    rc = msg_in_call(in, s.options.node, MSG_CALL_SEND, &s.o, &s.call, err);
   if (rc == MSG_OK)
     rc = msg_node_send_one(s.o->node, &s.call, &s.options.m, &s.options, &id, err);
   if (rc == MSG_OK)

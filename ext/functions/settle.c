@@ -191,7 +191,7 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
   int done = 0, rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
   link_tokens(b);
   if (rc == MSG_OK && b->n > 0)
-    rc = how->verb == MSG_SETTLE_EXTEND && call.writes
+    rc = how->verb == MSG_SETTLE_EXTEND && call.buffered
              ? msg_extend_in_transaction(in->c, o, &call, how, b->items, b->n, err)
              : msg_node_settle(o->node, &call, how, b->items, b->n, err);
   if (rc != MSG_OK)

@@ -7,7 +7,6 @@
 #include "ext/connection/read_only.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
-#include "ext/transaction/batch.h"
 #include "ext/transaction/beside.h"
 
 /* ---- undone by a ROLLBACK ---- */
@@ -40,7 +39,7 @@ static void change_undone(const msg_batch *b) {
 static bool in_host_transaction(msg_connection *c, const msg_opened *o) {
   if (o->schema)
     return sqlite3_txn_state(c->db, o->schema) == SQLITE_TXN_WRITE;
-  return msg_batch_wanted(c, o);
+  return o->channel && (!sqlite3_get_autocommit(c->db) || msg_aside_host_writes(c, o));
 }
 
 /* Is a reading statement of the host active? While one is, SQLite keeps every read transaction open
@@ -203,8 +202,11 @@ static void pass_warnings(msg_opened *o) {
 /* Where the verb runs. */
 static int place(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *call,
                  msg_err *err) {
-  *call = (msg_call){
-      .session = o->session, .interrupted = msg_nested_interrupted, .arg = c, .warn = warn};
+  *call = (msg_call){.session = o->session,
+                     .interrupted = msg_nested_interrupted,
+                     .arg = c,
+                     .warn = warn,
+                     .channel = o->channel};
   if (!o->schema || kind == MSG_CALL_READ)
     return MSG_OK;
   return sqlite3_get_autocommit(c->db) ? call_in_autocommit(c, o, kind, call, err)
@@ -228,6 +230,16 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
     rc = msg_read_only_check(c, o, err);
   if (rc != MSG_OK)
     return rc;
+  if (kind == MSG_CALL_OUTBOX ||
+      (kind == MSG_CALL_SEND && o->channel && o->channel->settings.offline)) {
+    rc = place(c, o, MSG_CALL_READ, out, err);
+    out->buffered = o->channel != NULL;
+    return rc;
+  }
+  kind = kind == MSG_CALL_SEND ? MSG_CALL_WRITE : kind;
+  msg_store *store = msg_node_store(o->node);
+  if (store->ops->connect && (rc = store->ops->connect(store, err)) != MSG_OK)
+    return rc;
   if ((waits(kind) || (kind != MSG_CALL_READ && !o->schema)) && !o->attached &&
       !msg_aside_exclusive(c, o)) {
     msg_node_attach(o->node);
@@ -237,10 +249,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   if (rc == MSG_OK && kind != MSG_CALL_READ && !call.blind && !o->announced)
     rc = announce(c, o, &call, err);
   pass_warnings(o);
-  if (rc == MSG_OK && kind == MSG_CALL_WRITE && msg_batch_wanted(c, o)) {
-    call.writes = msg_batch_session(c, o);
-    rc = call.writes ? MSG_OK : msg_err_nomem(err);
-  }
+  call.buffered = kind == MSG_CALL_WRITE && o->channel && in_host_transaction(c, o);
   if (rc == MSG_OK && o->adapter->rights && !o->rights_known)
     rc = place_again(c, o, kind, &call, err);
   if (rc == MSG_OK)

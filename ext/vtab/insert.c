@@ -40,7 +40,7 @@ int msg_insert_send(msg_connection *c, const char *node, msg_options *o, int64_t
   if (rc == MSG_OK && delete_at_ms != MSG_NEVER)
     rc = end_at(&o->m, delete_at_ms, err);
   if (rc == MSG_OK)
-    rc = msg_connection_call(c, opened, MSG_CALL_WRITE, &call, err);
+    rc = msg_connection_call(c, opened, MSG_CALL_SEND, &call, err);
   return rc == MSG_OK ? msg_node_send(opened->node, &call, &o->m, 1, NULL, NULL, err) : rc;
 }
 

@@ -2,7 +2,6 @@
  * which has no rows, and msg_owner, which nobody reads. */
 #include "base/mem.h"
 #include "ext/connection/state.h"
-#include "ext/transaction/unit.h"
 #include "ext/vtab/tables.h"
 
 #define NAME  "msg_outbox"
@@ -131,26 +130,29 @@ static int outbox_begin(sqlite3_vtab *vtab) {
 /* The last step before SQLite's own commit, which may still fail. */
 static int outbox_sync(sqlite3_vtab *vtab) {
   msg_err err = MSG_ERR_INIT;
-  if (msg_unit_sync(((outbox_table *)vtab)->c, &err) == MSG_OK)
+  err.rc = msg_txn_prepare(&((outbox_table *)vtab)->c->txn, &err);
+  if (err.rc == MSG_OK)
     return SQLITE_OK;
   return msg_vtab_error(vtab, &err);
 }
 
 static int outbox_commit(sqlite3_vtab *vtab) {
   box_of(vtab)->joined = false;
+  msg_txn_commit(&((outbox_table *)vtab)->c->txn);
   msg_outbox_finish(box_of(vtab), false);
   return SQLITE_OK;
 }
 
 static int outbox_rollback(sqlite3_vtab *vtab) {
   box_of(vtab)->joined = false;
-  msg_unit_undo(((outbox_table *)vtab)->c, 0);
+  msg_txn_rollback(&((outbox_table *)vtab)->c->txn);
   msg_outbox_finish(box_of(vtab), true);
   return SQLITE_OK;
 }
 
 static int outbox_savepoint(sqlite3_vtab *vtab, int level) {
-  return msg_outbox_savepoint(box_of(vtab), level) == MSG_OK ? SQLITE_OK : SQLITE_NOMEM;
+  return msg_outbox_savepoint(((outbox_table *)vtab)->c, level) == MSG_OK ? SQLITE_OK
+                                                                          : SQLITE_NOMEM;
 }
 
 static int outbox_release(sqlite3_vtab *vtab, int level) {
@@ -159,9 +161,7 @@ static int outbox_release(sqlite3_vtab *vtab, int level) {
 }
 
 static int outbox_rollback_to(sqlite3_vtab *vtab, int level) {
-  msg_outbox *box = box_of(vtab);
-  msg_unit_undo(((outbox_table *)vtab)->c, msg_outbox_left(box, level));
-  msg_outbox_rollback_to(box, level);
+  msg_outbox_rollback_to(((outbox_table *)vtab)->c, level);
   return SQLITE_OK;
 }
 

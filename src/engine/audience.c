@@ -235,16 +235,14 @@ static int check_message(struct checking *c, const msg_settings *s, msg_err *err
   return rc;
 }
 
-/* What is only kept for the commit has no looks. Within a transaction of the host's the write comes
+/* An offline send cannot ask the store. Within a transaction of the host's the write comes
  * first, so that what is read is not stale when it follows. */
 int msg_audience_check(msg_use *u, const msg_call *call, msg_session *session,
                        const msg_message *messages, size_t n, msg_err *err) {
   const msg_settings *s = &u->policy->settings;
   struct checking c = {.u = u, .call = call, .session = session};
-  if (!s->registry_enabled)
+  if (!s->registry_enabled || (s->offline && call->buffered))
     return MSG_OK;
-  if (session == call->writes)
-    c.session = call->session;
   int rc =
       c.session->ops->transaction.lock ? c.session->ops->transaction.lock(c.session, err) : MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {

@@ -25,7 +25,6 @@ msg_cursor *msg_cursor_new(msg_store *store) {
   c->store = store;
   c->watchable = (store->ops->caps(store) & MSG_CAP_WATCH) != 0;
   c->tends = (store->ops->caps(store) & MSG_CAP_TEND) != 0;
-  c->pushes = (store->ops->caps(store) & MSG_CAP_PUSH) != 0;
   c->mtx = msg_mutex_new();
   atomic_init(&c->epoch, 1);
   c->control = msg_cond_new();

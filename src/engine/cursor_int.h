@@ -21,7 +21,6 @@ struct msg_cursor {
   msg_store *store;
   bool watchable; /* MSG_CAP_WATCH */
   bool tends;     /* MSG_CAP_TEND: its watch is no mere hint, silence means that nothing came */
-  bool pushes;    /* MSG_CAP_PUSH */
   msg_mutex *mtx;
   msg_cond *control; /* for the thread and who stops it: state, pins */
   atomic_bool gone;  /* the watch said MSG_UNAVAILABLE */

@@ -4,6 +4,11 @@
 #include "engine/cursor_int.h"
 #include "engine/deliver.h"
 
+/* A store that was opened offline learns this only when it connects. */
+static bool pushes(const msg_cursor *c) {
+  return (c->store->ops->caps(c->store) & MSG_CAP_PUSH) != 0;
+}
+
 /* Makes the open watch known. False: meanwhile asked to stop. What happened before it was open is
  * found by the look that the bump brings about. */
 static bool publish(msg_cursor *c, msg_watch *watch) {
@@ -13,7 +18,7 @@ static bool publish(msg_cursor *c, msg_watch *watch) {
     c->state = MSG_CURSOR_RUNNING;
     c->watch = watch;
     c->failing = false;
-    msg_cursor_turn_locked(c, c->pushes);
+    msg_cursor_turn_locked(c, pushes(c));
   }
   msg_mutex_unlock(c->mtx);
   if (wanted)
@@ -73,7 +78,7 @@ static void note_event(msg_cursor *c, bool silence, bool pushed) {
     c->event_mono_ms = msg_clock_mono_ms();
   }
   if (!pushed && !(c->tends && silence))
-    msg_cursor_turn_locked(c, c->pushes && !c->failing);
+    msg_cursor_turn_locked(c, pushes(c) && !c->failing);
   msg_mutex_unlock(c->mtx);
 }
 

@@ -22,9 +22,10 @@ typedef struct msg_call {
    * looking and requests run here until there is something to take, so that the host's transaction
    * stays free. */
   msg_session *aside;
-  /* Not NULL: the host is in a transaction that the store cannot join. What is sent and settled
-   * goes here, until it commits. Has put and settle alone. */
-  msg_session *writes;
+  /* Not NULL on a store that cannot join the host's transaction: see outbox/channel.h. */
+  struct msg_channel *channel;
+  /* Sends and settles go to the channel, and take effect when the host commits. */
+  bool buffered;
   /* A wait could see nothing new (the host's transaction already holds a snapshot): waiting verbs
    * with a time-out above 0 that find nothing at once return MSG_MISUSE with the cure. */
   bool blind;
@@ -91,9 +92,6 @@ int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_
 /** Put filled messages as one batch. ids[i], existed[i] (either may be NULL) as in msg_put. */
 int msg_node_send(msg_node *node, msg_call *call, const msg_message *messages, size_t n,
                   msg_oid *ids, bool *existed, msg_err *err);
-/** These were put without the functions here: whoever in this process awaits from now on finds
- *  them. */
-void msg_node_put_beside(msg_node *node, const msg_put *puts, size_t n);
 /** Messages were removed or changed without the functions here: what was pushed to this process is
  *  looked for in the store before it is handed out. */
 void msg_node_doubt(msg_node *node);

@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "engine/offer.h"
+#include "engine/outbox/channel.h"
 
 /* --- listening ----------------------------------------------------------------------------- */
 
@@ -287,6 +288,13 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
   while (rc == MSG_OK) {
     msg_wait_mark(c->wait);
     rc = look_for_claim(c, out, err);
+    if (rc == MSG_OK && out->n > before && c->call->channel) {
+      rc = msg_channel_drop_acked(c->call->channel, c->call, out, before, err);
+      if (rc == MSG_OK && out->n == before) {
+        c->epoch = 0; /* Other jobs may be ready, so query the store again. */
+        continue;
+      }
+    }
     if (rc != MSG_OK || out->n > before)
       break;
     if (c->wait->waits)

@@ -5,6 +5,7 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/node_int.h"
+#include "engine/outbox/channel.h"
 #include "model/options.h"
 
 /* Messages of one batch that need no allocation. */
@@ -112,7 +113,8 @@ static int fill(msg_use *u, msg_message *m, const msg_options *o, msg_err *err) 
   if (rc != MSG_OK)
     return rc;
   int64_t now_ms = msg_clock_now_ms();
-  if (msg_oid_is_zero(&m->id))
+  m->id_given = !msg_oid_is_zero(&m->id);
+  if (!m->id_given)
     m->id = msg_oid_at(now_ms);
   fill_times(m, o, now_ms);
   fill_life(m, o, u->policy->settings.default_ttl_ms);
@@ -144,31 +146,33 @@ static void count_sent(msg_node *node, const msg_put *puts, size_t n) {
 static int put(msg_use *u, const msg_call *call, msg_session *session, const msg_message *messages,
                msg_put *puts, size_t n, msg_err *err) {
   int rc = MSG_OK;
-  /* Ask the store's own session, because `session` may only buffer until the commit. */
   for (size_t i = 0; rc == MSG_OK && call->session->ops->validate && i < n; i++)
     rc = call->session->ops->validate(call->session, &messages[i], err);
   if (rc == MSG_OK)
     rc = msg_audience_check(u, call, session, messages, n, err);
   if (rc != MSG_OK)
     return rc;
+  bool grouped = false;
   int64_t window_ms = u->policy->settings.key_window_ms;
   for (size_t i = 0; i < n; i++) {
     const msg_message *m = &messages[i];
     puts[i] = (msg_put){.message = m, .id = m->id};
+    grouped = grouped || m->group;
     if (m->key)
       puts[i].key_until_ms = msg_clock_add(m->timestamp_ms, window_ms);
   }
-  rc = MSG_STORE(u, session, put, &u->actor, puts, n, err);
+  /* A direct send must not overtake messages of its group that wait in the outbox. */
+  if (grouped && call->channel && !call->buffered)
+    rc = msg_channel_drain(call->channel, call, err);
+  if (rc == MSG_OK)
+    rc = call->buffered ? msg_channel_put(call->channel, &u->actor, puts, n, err)
+                        : MSG_STORE(u, session, put, &u->actor, puts, n, err);
   if (rc != MSG_OK)
     return rc;
   count_sent(u->node, puts, n);
-  msg_deliver_put(u->node->store, puts, n);
+  if (!call->buffered)
+    msg_deliver_put(u->node->store, puts, n);
   return rc;
-}
-
-void msg_node_put_beside(msg_node *node, const msg_put *puts, size_t n) {
-  if (msg_node_check(node, NULL) == MSG_OK)
-    msg_deliver_put(node->store, puts, n);
 }
 
 void msg_node_doubt(msg_node *node) {
@@ -193,7 +197,7 @@ int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_
     return rc;
   rc = fill(&u, m, options, err);
   if (rc == MSG_OK)
-    rc = msg_send_one(&u, call, msg_call_writes(call), m, id, err);
+    rc = msg_send_one(&u, call, call->session, m, id, err);
   msg_use_end(&u);
   return rc;
 }
@@ -209,7 +213,7 @@ int msg_node_send(msg_node *node, msg_call *call, const msg_message *messages, s
     rc = msg_err_nomem(err);
   msg_put *puts = many ? many : few;
   if (rc == MSG_OK && n > 0)
-    rc = put(&u, call, msg_call_writes(call), messages, puts, n, err);
+    rc = put(&u, call, call->session, messages, puts, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     if (ids)
       ids[i] = puts[i].id;
@@ -294,7 +298,7 @@ static int answer(msg_use *u, msg_call *call, const msg_message *request, const 
   if (rc == MSG_OK)
     rc = fill(u, &a, &given, err);
   if (rc == MSG_OK)
-    rc = msg_send_one(u, call, msg_call_writes(call), &a, out, err);
+    rc = msg_send_one(u, call, call->session, &a, out, err);
   msg_message_clear(&a);
   return rc;
 }

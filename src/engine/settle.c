@@ -3,6 +3,7 @@
 
 #include "base/mem.h"
 #include "engine/node_int.h"
+#include "engine/outbox/channel.h"
 
 static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
                           size_t n) {
@@ -28,6 +29,13 @@ static int check_settle(const msg_settle *how, msg_err *err) {
   return MSG_OK;
 }
 
+static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                  size_t n, msg_err *err) {
+  if (call->buffered)
+    return msg_channel_settle(call->channel, &u->actor, how, items, n, err);
+  return MSG_STORE(u, call->session, settle, &u->actor, how, items, n, err);
+}
+
 /* A rollback can restore an earlier claim of a message that the node claimed more than once.
  * Settles `item` if the store shows such a claim, which its token identifies as this process's. */
 static int settle_earlier_claim(msg_use *u, msg_call *call, const msg_settle *how,
@@ -41,7 +49,7 @@ static int settle_earlier_claim(msg_use *u, msg_call *call, const msg_settle *ho
       msg_oid_parse(m.token, &stored) && msg_oid_parse(item->token, &remembered) &&
       msg_oid_same_process(&stored, &remembered)) {
     msg_settle_item earlier = {.id = item->id, .token = m.token};
-    rc = MSG_STORE(u, msg_call_writes(call), settle, &u->actor, how, &earlier, 1, err);
+    rc = settle(u, call, how, &earlier, 1, err);
     item->done = earlier.done;
   }
   msg_message_clear(&m);
@@ -53,7 +61,7 @@ static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_set
                       size_t n, msg_err *err) {
   msg_node *node = u->node;
   if (node->automatic)
-    return MSG_STORE(u, msg_call_writes(call), settle, &u->actor, how, items, n, err);
+    return settle(u, call, how, items, n, err);
   msg_own_claim *own = msg_zalloc(n * sizeof *own);
   if (!own)
     return msg_err_nomem(err);
@@ -69,7 +77,7 @@ static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_set
   }
   msg_mutex_unlock(node->mtx);
 
-  int rc = MSG_STORE(u, msg_call_writes(call), settle, &u->actor, how, items, n, err);
+  int rc = settle(u, call, how, items, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     if (!items[i].done && own[i].repeated)
       rc = settle_earlier_claim(u, call, how, &items[i], err);

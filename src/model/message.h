@@ -27,6 +27,7 @@ enum msg_state {
 #define MSG_PRIORITY_DEFAULT 1000
 #define MSG_TTL_DEFAULT_MS   30000
 
+/* A new member that a sender can set also needs a tag in engine/outbox/record.c. */
 typedef struct msg_message {
   /* Morphium's */
   msg_oid id; /* zero until put gives one */
@@ -62,7 +63,8 @@ typedef struct msg_message {
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a
    * dead letter's state stay, and its key is remembered, but finds nothing. */
   bool copied;
-  bool lent; /* topic, sender and sender_host are others', who outlive it: clear leaves them */
+  bool id_given; /* the user chose the id, so it may be taken */
+  bool lent;     /* topic, sender and sender_host are others', who outlive it: clear leaves them */
 } msg_message;
 
 /** Defaults: priority 1000, timing_out, delete_at MSG_NEVER, everything else zero. */

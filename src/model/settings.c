@@ -59,6 +59,11 @@ static const msg_setting_info INFO[] = {
     {"dm_cleanup_orphans_on_startup", "",
      "MongoDB, dual: drop empty lanes of the gone, with the registry", "true", false},
     {"read_only", "", "refuse every change to the queue", "false", false},
+    {"outbox", "", "MongoDB: commit sends and acks with your rows; false: send directly", "true",
+     false},
+    {"offline", "", "MongoDB: open, send and commit without waiting for the server", "false",
+     false},
+    {"outbox_max_bytes", "bytes", "MongoDB: most that may wait in the outbox", "268435456", true},
 };
 #define COUNT (sizeof INFO / sizeof INFO[0])
 
@@ -95,11 +100,16 @@ static const struct rule RULES[COUNT] = {
     {KIND_INT, AT(registry_update_interval_s), 1, 24 * 3600, NULL},
     {KIND_BOOL, AT(dm_cleanup_orphans_on_startup), 0, 0, NULL},
     {KIND_BOOL, AT(read_only), 0, 0, NULL},
+    {KIND_BOOL, AT(outbox), 0, 0, NULL},
+    {KIND_BOOL, AT(offline), 0, 0, NULL},
+    {KIND_INT, AT(outbox_max_bytes), 1, INT64_C(1) << 40, NULL},
 };
 
 void msg_settings_init(msg_settings *s) {
   *s = (msg_settings){
       .use_change_stream = true,
+      .outbox = true,
+      .outbox_max_bytes = INT64_C(256) << 20,
       .busy_timeout_ms = 5000,
       .default_ttl_ms = MSG_TTL_DEFAULT_MS,
       .lease_ms = 30000,

@@ -36,6 +36,9 @@ typedef struct msg_settings {
   int64_t registry_update_interval_s; /* 30: seconds */
   bool dm_cleanup_orphans_on_startup; /* MongoDB; true */
   bool read_only;                     /* false */
+  bool outbox;                        /* MongoDB; true */
+  bool offline;                       /* MongoDB; false */
+  int64_t outbox_max_bytes;           /* MongoDB; 256 MiB */
 } msg_settings;
 
 /* One row of the table. */

@@ -42,6 +42,9 @@ enum {
 /* Any thread may call these operations. */
 struct msg_store_ops {
   void (*store_close)(msg_store *); /* after every session and watch of it was closed */
+  /** Connects a store that was opened without the network. It must succeed before any other I/O,
+   *  costs nothing afterwards, and may add capabilities. NULL: the store needs no connecting. */
+  int (*connect)(msg_store *, msg_err *);
   unsigned (*caps)(const msg_store *);
   const char *(*place)(const msg_store *); /* for texts: file name or hosts; never a credential */
   /** `host` is borrowed for the session's life but used only within its calls; NULL (MSG_CAP_OWN):

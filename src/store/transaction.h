@@ -22,12 +22,22 @@ struct msg_transaction_ops {
   /** What a transaction of the host did, as the last step before its commit. Stores without
    *  MSG_CAP_HOST_TXN; NULL else. All or nothing: MSG_LOCKED (text names it) if an item of a settle
    *  is not theirs any more. Times of the puts are stamped anew: what was due at once is sent now.
-   *  Not to be tried again: undo what failed with `reached`. Bounded by write_timeout_ms. */
+   *  Not to be tried again: undo what failed with `reached`. Bounded by write_timeout_ms.
+   *
+   *  A unit with a receipt is already committed on the host, and may be applied again. MSG_LOCKED
+   *  then means that its receipt exists. An ack takes effect even if its lease has ended; any other
+   *  late settle is skipped. */
   int (*apply)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
   /** Take back what apply did or may have done, as far as nobody has acted on it since: messages
    *  that nobody has taken are removed, what was settled is ready again. Where the store is out of
    *  reach it goes on trying in the background. Bounded like apply. */
   int (*undo)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
+  /** Would apply accept the puts now? Makes no message visible. An empty unit only probes the
+   *  server. Errors: MSG_UNAVAILABLE; MSG_EXISTS if an id that the user gave is taken. */
+  int (*check)(msg_session *, const msg_unit *, msg_err *);
+  /** Reads what is durably recorded about an outbox batch. */
+  int (*receipt)(msg_session *, const msg_oid *writer, int64_t batch, msg_receipt_state *out,
+                 msg_err *);
 };
 
 #endif

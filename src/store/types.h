@@ -89,16 +89,35 @@ typedef struct msg_settle {
   int64_t until_ms;
 } msg_settle;
 
+/* Consecutive outbox batches of one writer. The store records that it has handled them. */
+typedef struct msg_receipt {
+  msg_oid writer;
+  int64_t first, last;
+  const char *refusal; /* unless NULL, the one batch is recorded as refused with this error */
+  bool retry;          /* the one batch was recorded as refused, and is delivered after all */
+} msg_receipt;
+
+/* What the store has recorded about a batch. */
+typedef struct msg_receipt_state {
+  int64_t delivered; /* the batches from the one in question up to this one are in the store */
+  bool refused;
+  msg_err error; /* of the refusal */
+} msg_receipt_state;
+
 /* What a transaction of the host did, to go out as one. */
 typedef struct msg_unit {
   struct msg_unit_settle {
     msg_settle how;
     msg_settle_item *items; /* every one with its token; "": of a claim that has none, to free */
     size_t n;
+    const char *node;     /* who settled them */
+    int64_t max_attempts; /* that node's setting */
+    int64_t settled_ms;
   } * settles; /* these first */
   size_t settle_count;
   msg_put *puts; /* in order */
   size_t put_count;
+  const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */
   bool reached; /* out of a failed apply: something of it may be in the store all the same.
                  * In of an undo: it was such a failure */
 } msg_unit;

@@ -50,7 +50,7 @@ ext/convert     $EXT ext/connection
 ext/transaction $EXT ext/connection
 ext/functions   $EXT ext/connection ext/convert ext/transaction
 ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/functions
-ext/msg_ext.c   $EXT ext ext/* $L $L/db $M
+ext/msg_ext.c   $EXT ext ext/* $L $L/db $L/outbox $M
 ext             $EXT ext/*
 TABLE
 

@@ -1,5 +1,6 @@
 /* Sends and settles in transactions that the store cannot join, and a store that goes away: one
- * that writes down what it is told stands behind the target "ledger:". */
+ * that writes down what it is told stands behind the target "ledger:". They are sent directly;
+ * test_relay.c covers the outbox. */
 #include "support/cmocka_compat.h"
 
 #include <stdio.h>
@@ -8,6 +9,7 @@
 #include "base/mem.h"
 #include "ext/connection/nodes.h"
 #include "store/local/db/host.h"
+#include "store/local/outbox/table.h"
 #include "support/host.h"
 
 #define CLAIMED "aaaaaaaaaaaaaaaaaaaaaaaa"
@@ -245,11 +247,13 @@ static int open_ledger(msg_connection *c, const char *target, const msg_settings
                        msg_opened *o, msg_err *err) {
   msg_store *store = msg_registry_find("ledger");
   int rc = store ? MSG_OK : msg_registry_add("ledger", &the_store, &store, err);
-  (void)c, (void)target;
+  (void)target;
   if (rc == MSG_OK)
     rc = store->ops->session_open(store, NULL, "msg", settings, &o->session, err);
   if (rc == MSG_OK)
     rc = msg_node_open(store, settings, &o->node, err);
+  if (rc == MSG_OK)
+    rc = msg_connection_open_channel(c, o, &msg_local_outbox_ops, "ledger", false, err);
   if (store)
     msg_registry_unref(store);
   return rc;
@@ -268,7 +272,8 @@ static sqlite3 *open_host(void) {
   sqlite3 *db = host_open_static(host_path());
   msg_connection_set_adapters(ADAPTERS, 1);
   memset(&ledger, 0, sizeof ledger);
-  host_run(db, "SELECT msg_open('ledger:', '{\"sender_id\": \"me\"}'); CREATE TABLE app(x UNIQUE)");
+  host_run(db, "SELECT msg_open('ledger:', '{\"sender_id\": \"me\", \"outbox\": false}');"
+               " CREATE TABLE app(x UNIQUE)");
   return db;
 }
 
@@ -427,7 +432,7 @@ static void a_rollback_gives_claims_back(void **state) {
   (void)state;
   sqlite3 *db = open_host();
   host_run(db, "BEGIN; SELECT msg_claim('work'); ROLLBACK");
-  expect("claim settle(release*1 ) ");
+  expect("claim settle(release*1! ) ");
   host_run(db, "BEGIN; SELECT msg_claim('work'); SELECT msg_ack('" CLAIMED "'); COMMIT");
   expect("claim apply(ack*1! ) ");
   host_run(db, "SELECT msg_claim('work')");

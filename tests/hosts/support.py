@@ -400,6 +400,9 @@ def serve():
             if "open" in request:
                 db = Db(request["open"], request["node"], request["options"], **request["how"])
                 answer = {"rows": []}
+            elif "default_signal" in request:
+                signal.signal(request["default_signal"], signal.SIG_DFL)
+                answer = {"rows": []}
             else:
                 answer = {"rows": db.rows(request["sql"], *request["args"])}
         except Exception as error:

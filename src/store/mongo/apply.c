@@ -6,22 +6,26 @@
 #include "base/mem.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/settle_split.h"
+#include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/consumer/settle.h"
-#include "store/mongo/job.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/producer/check.h"
+#include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put.h"
 
-#define MANY_PUTS 1000 /* with more, their number may be why time ran out */
+#define RECLAIM_MS 10000 /* the lease under which a late ack is applied */
+#define CACHE_FULL 388   /* the server's TransactionTooLargeForCache */
+#define MANY_PUTS  1000  /* with more, their number may be why time ran out */
 
 /* --- applying ------------------------------------------------------------------------------ */
 
 struct applying {
-  const msg_actor *actor;
+  const msg_actor *actor; /* of the settle that is being applied */
   msg_unit *unit;
   msg_mongo_routes routes;      /* of its puts */
   msg_mongo_split *splits;      /* of each of its settles */
@@ -54,6 +58,8 @@ static int update_part(msg_mongo_txn *t, const struct applying *a,
   bson_t *change =
       msg_mongo_change_of(&settle->how, mark_of(a, &settle->how, part->token), a->actor);
   msg_mongo_append_theirs(&filter, parts, part, a->actor->node, settle->how.verb);
+  if (settle->how.verb == MSG_SETTLE_FREE && a->unit->receipt) /* It spares a later claim. */
+    BSON_APPEND_UTF8(&filter, "sq.token", part->token);
   int rc = msg_mongo_txn_update(t, t->s->names.messages, "commit", &filter, change, &n, err);
   bson_destroy(change);
   bson_destroy(&filter);
@@ -71,6 +77,28 @@ static int free_locks(msg_mongo_txn *t, const msg_mongo_parts *parts, const msg_
   return rc;
 }
 
+/* The host has committed the work, so an ack from the outbox holds even after its lease has ended.
+ * This takes the jobs back under their old token, whoever has them now. A message that was sent
+ * after the ack merely reuses the id, and is left alone. */
+static int reclaim(msg_mongo_txn *t, const struct applying *a, const struct msg_unit_settle *settle,
+                   const msg_mongo_parts *parts, const msg_mongo_part *part, msg_err *err) {
+  int64_t settled_ms = settle->settled_ms + msg_mongo_clock_offset_ms(t->s->store);
+  bson_t *filter =
+      BCON_NEW("exclusive", BCON_BOOL(true), "sq.state", "{", "$ne", "done", "}", "$or", "[", "{",
+               "sq.sent", "{", "$lte", BCON_INT64(settled_ms), "}", "}", "{", "sq.sent", BCON_NULL,
+               "timestamp", "{", "$lte", BCON_INT64(settled_ms), "}", "}", "]");
+  bson_t *change = msg_mongo_change_claim(a->actor->node, part->token, RECLAIM_MS,
+                                          settle->max_attempts, true, false);
+  bool plain = false;
+  msg_mongo_append_ids(filter, "_id", "$in", parts->ids + part->first, part->n);
+  int rc = msg_mongo_leases_break(t, "relay", filter, &plain, NULL, NULL, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_txn_update(t, t->s->names.messages, "relay", filter, change, NULL, err);
+  bson_destroy(change);
+  bson_destroy(filter);
+  return rc;
+}
+
 static int settle_part(msg_mongo_txn *t, struct applying *a, const struct msg_unit_settle *settle,
                        const msg_mongo_parts *parts, const msg_mongo_part *part, msg_err *err) {
   bson_t leased = BSON_INITIALIZER;
@@ -83,12 +111,15 @@ static int settle_part(msg_mongo_txn *t, struct applying *a, const struct msg_un
   if (rc == MSG_OK && matched < (int64_t)part->n)
     rc = msg_mongo_leases_break(t, "commit", &leased, &plain, NULL, NULL, err);
   bson_destroy(&leased);
-  if (settle->how.verb == MSG_SETTLE_EXTEND) /* what was extended matches again */
-    matched = plain ? 0 : matched;
   if (rc == MSG_OK && plain)
     rc = update_part(t, a, settle, parts, part, &matched, err);
-  if (rc == MSG_OK && matched < (int64_t)part->n)
-    rc = not_theirs(settle, part, parts, matched, err);
+  if (rc != MSG_OK || matched >= (int64_t)part->n)
+    return rc;
+  if (!a->unit->receipt)
+    return not_theirs(settle, part, parts, matched, err);
+  if (settle->how.verb == MSG_SETTLE_ACK &&
+      (rc = reclaim(t, a, settle, parts, part, err)) == MSG_OK)
+    rc = update_part(t, a, settle, parts, part, &matched, err);
   return rc;
 }
 
@@ -113,13 +144,18 @@ static int settle_piece(msg_mongo_txn *t, struct applying *a, const struct msg_u
 static int settle_all(msg_mongo_txn *t, struct applying *a, size_t number, msg_err *err) {
   const struct msg_unit_settle *settle = &a->unit->settles[number];
   const msg_mongo_split *split = &a->splits[number];
+  const msg_actor *committer = a->actor;
+  msg_settings settings = *committer->settings;
+  settings.max_attempts = settle->max_attempts;
+  a->actor = &(msg_actor){settle->node, committer->process, &settings};
   size_t found = 0;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < split->n; i++) {
     rc = settle_piece(t, a, settle, &split->at[i], err);
     found += split->at[i].n;
   }
-  if (rc == MSG_OK && found < settle->n && settle->how.verb != MSG_SETTLE_FREE)
+  a->actor = committer;
+  if (rc == MSG_OK && found < settle->n && !a->unit->receipt && settle->how.verb != MSG_SETTLE_FREE)
     rc = msg_err_set(err, MSG_LOCKED,
                      "commit: %zu of %zu messages that were settled in this transaction are gone",
                      settle->n - found, settle->n);
@@ -135,10 +171,17 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
                          .stamp = true};
   int rc = MSG_OK;
   a->worked = false;
+  /* In a transaction the receipt goes first, to stop a replay early. Without one it goes last, so
+   * that an interruption repeats the batch instead of losing it. */
+  const msg_receipt *receipt = a->unit->receipt;
+  if (receipt && t->session)
+    rc = msg_mongo_outbox_receipt_write(t, receipt, err);
   for (size_t i = 0; rc == MSG_OK && i < a->unit->settle_count; i++)
     rc = settle_all(t, a, i, err);
   if (rc == MSG_OK && p.n > 0)
     rc = msg_mongo_put_work(t, &p, err);
+  if (rc == MSG_OK && receipt && !t->session)
+    rc = msg_mongo_outbox_receipt_write(t, receipt, err);
   a->worked = rc == MSG_OK;
   return rc;
 }
@@ -156,7 +199,7 @@ static void look_after_groups(msg_mongo_session *s, msg_mongo_use *u, const stru
       msg_mongo_ids ids = {0};
       for (size_t n = 0; n < piece->n; n++)
         msg_mongo_ids_add(&ids, &piece->items[n].id);
-      if (a->unit->settles[i].how.verb != MSG_SETTLE_EXTEND && msg_mongo_is_grouped(&at))
+      if (msg_mongo_is_grouped(&at))
         msg_mongo_groups_after(&at, u, ids.at, ids.n, NULL);
       msg_mongo_ids_clear(&ids);
     }
@@ -178,6 +221,8 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
   int rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &a->routes, err);
   if (rc == MSG_OK)
     rc = msg_mongo_routes_ready(s, u, &a->routes, err);
+  if (rc == MSG_OK && unit->receipt && !s->store->replicated)
+    rc = msg_mongo_skip_existing(s, u, &a->routes, err);
   if (rc == MSG_OK && !(a->splits = msg_zalloc((unit->settle_count + 1) * sizeof *a->splits)))
     rc = msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++)
@@ -199,7 +244,8 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
   msg_mongo_use u;
   msg_oid_hex(&nobody, a.nobody);
   unit->reached = false;
-  if (unit->settle_count == 0 && unit->put_count == 1 && msg_mongo_is_plain(unit->puts[0].message))
+  if (!unit->receipt && unit->settle_count == 0 && unit->put_count == 1 &&
+      msg_mongo_is_plain(unit->puts[0].message))
     return put_alone(s, actor, unit, err);
   int rc = msg_mongo_regrets_recall(s, unit, err);
   if (rc == MSG_OK)
@@ -219,9 +265,10 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
 }
 
 int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
-  int rc = msg_mongo_job_run((msg_mongo_session *)base, actor, unit, apply_now, "commit",
-                             actor->settings->write_timeout_ms, err);
-  if (rc == MSG_UNAVAILABLE && unit->put_count > MANY_PUTS && err) {
+  int rc = apply_now(base, actor, unit, err);
+  if (rc == MSG_BACKEND && unit->receipt && err && err->native == CACHE_FULL)
+    err->retry = true; /* A batch is far smaller than the cache, so other work has filled it. */
+  if (rc == MSG_UNAVAILABLE && unit->put_count > MANY_PUTS && !unit->receipt && err) {
     size_t n = strlen(err->text);
     snprintf(err->text + n, sizeof err->text - n,
              "; if the server is up, send fewer messages at once");
@@ -230,8 +277,5 @@ int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, m
 }
 
 int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
-  if (unit->reached)
-    return msg_mongo_undo_now(base, actor, unit, err);
-  return msg_mongo_job_run((msg_mongo_session *)base, actor, unit, msg_mongo_undo_now, "undo",
-                           actor->settings->write_timeout_ms, err);
+  return msg_mongo_undo_now(base, actor, unit, err);
 }

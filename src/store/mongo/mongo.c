@@ -12,12 +12,14 @@
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/deadline_due.h"
-#include "store/mongo/job.h"
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/undone.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
+#include "store/mongo/open.h"
 #include "store/mongo/ops.h"
+#include "store/mongo/producer/check.h"
+#include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/validate.h"
 #include "store/mongo/watch/watch.h"
 
@@ -37,8 +39,6 @@ static void store_close(msg_store *base) {
   bool ours = store->generation == msg_fork_generation();
   if (store->mtx && ours)
     msg_mongo_chores_stop(store);
-  if (ours && store->tend && !msg_mongo_jobs_reap(store))
-    return; /* a commit that hangs still uses it: it stays, as its thread does */
   msg_mongo_cluster_release(store->cluster, MSG_MONGO_LINGER_MS);
   msg_mongo_places_free(store);
   msg_mongo_queues_free(store);
@@ -104,6 +104,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .deadline = msg_mongo_deadline,
     .transaction.apply = msg_mongo_apply_due,
     .transaction.undo = msg_mongo_undo,
+    .transaction.check = msg_mongo_check,
+    .transaction.receipt = msg_mongo_outbox_receipt_read,
     .membership.listen = msg_mongo_listen_to,
     .membership.unlisten = msg_mongo_unlisten,
     .membership.listeners = msg_mongo_listeners,
@@ -127,6 +129,7 @@ static const struct msg_session_ops SESSION_OPS = {
 
 const struct msg_store_ops msg_mongo_ops = {
     .store_close = store_close,
+    .connect = msg_mongo_connect,
     .caps = caps,
     .place = place,
     .session_open = session_open,

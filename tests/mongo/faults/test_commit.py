@@ -15,6 +15,10 @@ class Commit(OwnServer):
         self.n.rows("CREATE TABLE t(x)")
         self.db("patient", {"write_timeout_ms": 60000}).enqueue("warm", "up")  # makes the indexes
 
+    def without_outbox(self, write_timeout_ms=2000):
+        """Only then does a refused write fail the COMMIT. test_outbox.py has the other case."""
+        self.n = self.db("direct", {"write_timeout_ms": write_timeout_ms, "outbox": False})
+
     def sent(self, topic="work"):
         return self.find({"topic": topic})
 
@@ -30,6 +34,7 @@ class Commit(OwnServer):
         self.fail_point("off")
 
     def test_a_refused_insert_fails_the_commit_and_the_hosts_writes_are_undone(self):
+        self.without_outbox()
         self.begin()
         self.n.enqueue("work", "x")
         self.fail_point("alwaysOn", failCommands=["insert", "commitTransaction"], errorCode=2)
@@ -37,6 +42,7 @@ class Commit(OwnServer):
         self.assertEqual(self.sent(), [])
 
     def test_a_server_that_hangs_fails_the_commit_within_the_time(self):
+        self.without_outbox()
         self.begin()
         self.n.enqueue("work", "x")
         self.fail_point("alwaysOn", failCommands=["insert", "commitTransaction"],
@@ -46,6 +52,7 @@ class Commit(OwnServer):
         until(lambda: not self.sent())
 
     def test_a_transaction_that_the_server_has_no_room_for_names_the_cure(self):
+        self.without_outbox()
         self.fail_point("alwaysOn", failCommands=["insert"], errorCode=112,
                         blockConnection=True, blockTimeMS=6000)
         self.assertFails("send fewer messages at once", self.n.rows,
@@ -121,7 +128,7 @@ class Commit(OwnServer):
         many = """WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 3000)
                   INSERT INTO msg_messages(topic, value, exclusive)
                   SELECT 'work', hex(zeroblob(10000)), 1 FROM s"""  # more than one command may hold
-        self.n = self.db("slow-node", {"write_timeout_ms": 60000})
+        self.without_outbox(60000)
         self.begin()
         self.n.rows(many)
         self.fail_point({"skip": 1}, failCommands=["insert"], errorCode=2)
@@ -138,6 +145,7 @@ class Commit(OwnServer):
         self.n.rows("ROLLBACK")
 
     def test_the_error_names_the_hosts_and_no_options(self):
+        self.without_outbox()
         self.begin()
         self.n.enqueue("work", "x")
         self.fail_point("alwaysOn", failCommands=["insert"], errorCode=2)

@@ -39,8 +39,7 @@ typedef struct msg_mongo_tend {
     bool asked;    /* the server shall be asked for it */
   } * due;
   size_t due_count, due_cap;
-  struct msg_mongo_job *jobs; /* left behind: job.h */
-  struct msg_mongo_claimed {  /* patterns that were claimed: watch_interest.h */
+  struct msg_mongo_claimed { /* patterns that were claimed: watch_interest.h */
     msg_mongo_queue *queue;
     msg_pattern *pattern;
     bool waited; /* by a claim that waits */

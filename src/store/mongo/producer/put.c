@@ -30,10 +30,13 @@ msg_message msg_mongo_stamped(const msg_message *m, int64_t now_ms) {
   msg_message copy = *m;
   if (m->copied)
     return copy;
-  if (m->deliver_at_ms == m->timestamp_ms) /* no time was given */
+  /* The time to live starts now, unless the message is not due yet. */
+  int64_t birth_ms = m->deliver_at_ms > m->timestamp_ms ? m->deliver_at_ms : m->timestamp_ms;
+  if (m->deliver_at_ms == m->timestamp_ms ||
+      (m->timing_out && m->deliver_at_ms == birth_ms && birth_ms < now_ms))
     copy.deliver_at_ms = now_ms;
-  if (m->deliver_at_ms <= m->timestamp_ms && m->delete_at_ms != MSG_NEVER)
-    copy.delete_at_ms += now_ms - m->timestamp_ms;
+  if (birth_ms < now_ms)
+    copy.delete_at_ms = msg_clock_add(m->delete_at_ms, now_ms - birth_ms);
   copy.timestamp_ms = now_ms;
   return copy;
 }

@@ -14,7 +14,8 @@ struct entering {
   bool *known;  /* a document is there, though its time is over */
   bool *left;   /* of a copy, whose key is there or over: not entered */
   size_t n;
-  int64_t now_ms;
+  int64_t now_ms, offset_ms;
+  bool resumes; /* without a transaction, an interrupted send may have entered its key already */
 };
 
 static int cmp_key(const msg_message *a, const char *topic, const char *key) {
@@ -55,13 +56,18 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
   (void)err;
   if (!topic || !key || !msg_mongo_get_oid(doc, "msg", &id))
     return MSG_OK;
-  bool over = msg_mongo_get_int(doc, "until", 0) <= e->now_ms;
+  int64_t until_ms = msg_mongo_get_int(doc, "until", 0);
   for (size_t i = 0; i < e->n; i++) {
-    if (cmp_key(e->at[i]->message, topic, key) != 0)
+    const msg_message *m = e->at[i]->message;
+    if (cmp_key(m, topic, key) != 0)
       continue;
+    /* The window is judged by when the message was sent, which may be long before its relay. */
+    bool over = until_ms <= e->now_ms && (m->copied || until_ms <= m->timestamp_ms + e->offset_ms);
     e->known[i] = over;
-    if (!over && (e->at[i]->message->copied || msg_oid_cmp(&id, &e->at[i]->message->id) != 0))
+    if (!over && (m->copied || msg_oid_cmp(&id, &m->id) != 0))
       repeats(e, i, &id);
+    else if (!over && e->resumes)
+      e->left[i] = true;
   }
   return MSG_OK;
 }
@@ -159,7 +165,9 @@ static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
 }
 
 int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *err) {
-  struct entering e = {.now_ms = msg_mongo_now_ms(t->s->store)};
+  struct entering e = {.now_ms = msg_mongo_now_ms(t->s->store),
+                       .offset_ms = msg_mongo_clock_offset_ms(t->s->store),
+                       .resumes = !t->session};
   size_t keys = 0;
   for (size_t i = 0; i < n; i++)
     keys += items[i].message->key != NULL;

@@ -1,0 +1,19 @@
+/* flush.c - msg_flush([timeout_ms]): deliver the outbox now, and count what remains. */
+#include "engine/outbox/channel.h"
+#include "ext/functions/functions.h"
+
+int msg_run_flush(msg_invocation *in, msg_err *err) {
+  msg_opened *o;
+  msg_call call;
+  int64_t timeout_ms = -1, remaining = 0;
+  int rc = msg_in_int(in, 0, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
+  if (rc == MSG_OK)
+    rc = msg_in_call(in, NULL, MSG_CALL_OUTBOX, &o, &call, err);
+  if (rc == MSG_OK && o->channel)
+    rc = msg_channel_flush(o->channel, &call,
+                           timeout_ms < 0 ? o->channel->settings.write_timeout_ms : timeout_ms,
+                           &remaining, err);
+  if (rc == MSG_OK)
+    sqlite3_result_int64(in->ctx, remaining);
+  return rc;
+}

@@ -1,0 +1,389 @@
+#include "engine/outbox/backlog.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/mem.h"
+
+/* A live process delivers its own rows well within this time. */
+#define ABANDONED_MS   1000
+#define BATCHES_PER_MS 1000
+
+/* A writer's batches are committed, loaded and delivered in order, so two numbers describe them. */
+typedef struct msg_writer {
+  msg_oid id;
+  int64_t loaded;    /* the last batch that has joined the backlog */
+  int64_t delivered; /* every batch up to this one is in the store or in `refusals` */
+  msg_refusal *refusals;
+} msg_writer;
+
+/* --- lists --------------------------------------------------------------------------------- */
+
+msg_entry *msg_entry_new(const msg_outbox_row *row) {
+  msg_entry *entry = msg_alloc(sizeof *entry + row->size);
+  if (entry) {
+    entry->row = *row;
+    entry->row.body = entry->body;
+  }
+  return entry;
+}
+
+void msg_entries_push(msg_entries *list, msg_entry *entry) {
+  entry->next = NULL;
+  if (list->first)
+    list->last->next = entry;
+  else
+    list->first = entry;
+  list->last = entry;
+}
+
+static msg_entry *pop(msg_entries *list) {
+  msg_entry *entry = list->first;
+  list->first = entry->next;
+  return entry;
+}
+
+void msg_entries_clear(msg_entries *list) {
+  while (list->first)
+    msg_free(pop(list));
+}
+
+int msg_row_keys_add(msg_row_keys *keys, int64_t seq, int64_t batch, msg_err *err) {
+  if (msg_grow(&keys->at, &keys->cap, keys->n + 1, sizeof *keys->at) != MSG_OK)
+    return msg_err_nomem(err);
+  keys->at[keys->n++] = (struct msg_row_key){seq, batch};
+  return MSG_OK;
+}
+
+static int compare_keys(const void *a, const void *b) {
+  const struct msg_row_key *x = a, *y = b;
+  if (x->seq != y->seq)
+    return x->seq < y->seq ? -1 : 1;
+  return (x->batch > y->batch) - (x->batch < y->batch);
+}
+
+static bool has_row(const msg_row_keys *sorted, const msg_outbox_row *row) {
+  struct msg_row_key key = {row->seq, row->batch};
+  return sorted->n > 0 && bsearch(&key, sorted->at, sorted->n, sizeof key, compare_keys);
+}
+
+/* --- writers ------------------------------------------------------------------------------- */
+
+static msg_writer *find_writer_locked(const msg_backlog *b, const msg_oid *id) {
+  size_t i = msg_oid_place(b->writers, b->writer_count, sizeof *b->writers, id);
+  return i < b->writer_count && msg_oid_cmp(&b->writers[i].id, id) == 0 ? &b->writers[i] : NULL;
+}
+
+static int add_writer_locked(msg_backlog *b, const msg_oid *id, msg_err *err) {
+  if (find_writer_locked(b, id))
+    return MSG_OK;
+  if (msg_grow(&b->writers, &b->writer_cap, b->writer_count + 1, sizeof *b->writers) != MSG_OK)
+    return msg_err_nomem(err);
+  size_t i = msg_oid_place(b->writers, b->writer_count, sizeof *b->writers, id);
+  memmove(&b->writers[i + 1], &b->writers[i], (b->writer_count++ - i) * sizeof *b->writers);
+  b->writers[i] = (msg_writer){.id = *id};
+  return MSG_OK;
+}
+
+msg_refusal *msg_backlog_refusal_locked(const msg_backlog *b, const msg_outbox_row *row) {
+  const msg_writer *writer = find_writer_locked(b, &row->writer);
+  msg_refusal *refusal = writer ? writer->refusals : NULL;
+  while (refusal && refusal->batch != row->batch)
+    refusal = refusal->next;
+  return refusal;
+}
+
+enum state { UNKNOWN, WAITING, REFUSED, DELIVERED };
+
+static enum state state_locked(const msg_backlog *b, const msg_outbox_row *row) {
+  const msg_writer *writer = find_writer_locked(b, &row->writer);
+  if (!writer || row->batch > writer->loaded)
+    return UNKNOWN;
+  if (msg_backlog_refusal_locked(b, row))
+    return REFUSED;
+  return row->batch <= writer->delivered ? DELIVERED : WAITING;
+}
+
+static enum state state_of(const msg_backlog *b, const msg_outbox_row *row) {
+  msg_mutex_lock(b->mtx);
+  enum state state = state_locked(b, row);
+  msg_mutex_unlock(b->mtx);
+  return state;
+}
+
+/* --- life ---------------------------------------------------------------------------------- */
+
+int msg_backlog_init(msg_backlog *b, const msg_outbox_ops *ops, const msg_outbox_file *file,
+                     const char *destination, msg_err *err) {
+  b->ops = ops;
+  b->file = *file;
+  b->file.path = msg_strdup(file->path);
+  b->file.vfs = msg_strdup(file->vfs);
+  b->destination = msg_strdup(destination);
+  b->writer = msg_oid_new();
+  b->mtx = msg_mutex_new();
+  b->changed = msg_cond_new();
+  if (!b->file.path || !b->file.vfs || !b->destination || !b->mtx || !b->changed)
+    return msg_err_nomem(err);
+  return add_writer_locked(b, &b->writer, err);
+}
+
+void msg_backlog_clear(msg_backlog *b) {
+  for (size_t i = 0; i < b->writer_count; i++) {
+    while (b->writers[i].refusals) {
+      msg_refusal *refusal = b->writers[i].refusals;
+      b->writers[i].refusals = refusal->next;
+      msg_free(refusal);
+    }
+  }
+  msg_free(b->writers);
+  msg_entries_clear(&b->waiting);
+  msg_entries_clear(&b->refused);
+  msg_cond_free(b->changed);
+  msg_mutex_free(b->mtx);
+  msg_free(b->destination);
+  msg_free((char *)b->file.vfs);
+  msg_free((char *)b->file.path);
+}
+
+/* --- adding and removing entries ----------------------------------------------------------- */
+
+/* The numbers follow the clock, so a virtual machine that is reverted to a snapshot does not reuse
+ * numbers that already have a receipt. */
+int64_t msg_backlog_next_batch(msg_backlog *b) {
+  int64_t by_clock = msg_clock_now_ms() * BATCHES_PER_MS;
+  msg_mutex_lock(b->mtx);
+  int64_t batch = by_clock > b->last_batch ? by_clock : b->last_batch + 1;
+  b->last_batch = batch;
+  msg_mutex_unlock(b->mtx);
+  return batch;
+}
+
+/* Another thread may have loaded the same rows from the file meanwhile. */
+static void append_locked(msg_backlog *b, msg_entries *list) {
+  const msg_entry *first_new = NULL;
+  while (list->first) {
+    msg_entry *entry = pop(list);
+    if (state_locked(b, &entry->row) != UNKNOWN) {
+      msg_free(entry);
+      continue;
+    }
+    entry->serial = ++b->last_serial;
+    b->count++;
+    b->bytes += entry->row.size;
+    msg_entries_push(&b->waiting, entry);
+    first_new = first_new ? first_new : entry;
+  }
+  for (const msg_entry *entry = first_new; entry; entry = entry->next)
+    find_writer_locked(b, &entry->row.writer)->loaded = entry->row.batch;
+  if (first_new)
+    msg_cond_broadcast(b->changed);
+}
+
+static void free_entry_locked(msg_backlog *b, msg_entry *entry) {
+  b->count--;
+  b->bytes -= entry->row.size;
+  msg_free(entry);
+}
+
+/* Of the entries up to `serial`, drops those that are listed, or else those that are not. */
+static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed, uint64_t serial) {
+  msg_entries *lists[] = {&b->waiting, &b->refused};
+  for (size_t i = 0; i < 2; i++) {
+    msg_entries kept = {0};
+    while (lists[i]->first) {
+      msg_entry *entry = pop(lists[i]);
+      if (entry->serial <= serial && has_row(sorted, &entry->row) == listed)
+        free_entry_locked(b, entry);
+      else
+        msg_entries_push(&kept, entry);
+    }
+    *lists[i] = kept;
+  }
+  msg_cond_broadcast(b->changed);
+}
+
+void msg_backlog_committed(msg_backlog *b, msg_entries *added, msg_row_keys *discarded) {
+  if (discarded->n > 0)
+    qsort(discarded->at, discarded->n, sizeof *discarded->at, compare_keys);
+  msg_mutex_lock(b->mtx);
+  if (discarded->n > 0)
+    drop_locked(b, discarded, true, b->last_serial);
+  append_locked(b, added);
+  msg_mutex_unlock(b->mtx);
+}
+
+void msg_backlog_delivered_locked(msg_backlog *b, const msg_outbox_row *first, int64_t last) {
+  msg_writer *writer = find_writer_locked(b, &first->writer);
+  for (msg_refusal **link = &writer->refusals; *link; link = &(*link)->next) {
+    msg_refusal *refusal = *link;
+    if (refusal->batch == first->batch) {
+      *link = refusal->next;
+      msg_free(refusal);
+      break;
+    }
+  }
+  if (last > writer->delivered)
+    writer->delivered = last;
+  while (b->waiting.first && state_locked(b, &b->waiting.first->row) == DELIVERED)
+    free_entry_locked(b, pop(&b->waiting));
+}
+
+int msg_backlog_refused_locked(msg_backlog *b, const msg_outbox_row *first, int64_t attempts,
+                               const msg_err *error) {
+  msg_refusal *refusal = msg_backlog_refusal_locked(b, first);
+  if (!refusal) {
+    msg_writer *writer = find_writer_locked(b, &first->writer);
+    refusal = msg_alloc(sizeof *refusal);
+    if (!refusal)
+      return MSG_NOMEM;
+    *refusal = (msg_refusal){.next = writer->refusals, .batch = first->batch};
+    writer->refusals = refusal;
+  }
+  refusal->attempts += attempts;
+  refusal->error = *error;
+  while (b->waiting.first && msg_backlog_refusal_locked(b, &b->waiting.first->row) == refusal)
+    msg_entries_push(&b->refused, pop(&b->waiting));
+  return MSG_OK;
+}
+
+void msg_backlog_retry_locked(msg_backlog *b) {
+  if (!b->refused.first)
+    return;
+  b->refused.last->next = b->waiting.first;
+  if (!b->waiting.first)
+    b->waiting.last = b->refused.last;
+  b->waiting.first = b->refused.first;
+  b->refused = (msg_entries){0};
+}
+
+/* --- following the file -------------------------------------------------------------------- */
+
+typedef struct scan {
+  msg_backlog *backlog;
+  msg_outbox_table *table;
+  msg_err *err;
+  msg_entries loaded;
+  msg_row_keys keys;
+  size_t left;        /* how many rows may still be deleted */
+  int64_t min_age_ms; /* of a row that counts as a change */
+  bool changed;
+} scan;
+
+static int load_row(void *arg, const msg_outbox_row *found) {
+  scan *s = arg;
+  msg_outbox_row row = *found;
+  if (state_of(s->backlog, &row) != UNKNOWN)
+    return MSG_NOTFOUND;
+  int rc = s->backlog->ops->read_body(s->table, &row, s->err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_entry *entry = msg_entry_new(&row);
+  if (!entry)
+    return msg_err_nomem(s->err);
+  if (row.size > 0)
+    memcpy(entry->body, row.body, row.size);
+  entry->next = s->loaded.first;
+  s->loaded.first = entry;
+  return MSG_OK;
+}
+
+int msg_backlog_load(msg_backlog *b, msg_outbox_table *table, msg_err *err) {
+  scan s = {.backlog = b, .table = table, .err = err};
+  int rc = b->ops->scan(table, true, load_row, &s, err);
+  msg_mutex_lock(b->mtx);
+  for (const msg_entry *entry = s.loaded.first; rc == MSG_OK && entry; entry = entry->next)
+    rc = add_writer_locked(b, &entry->row.writer, err);
+  if (rc == MSG_OK)
+    append_locked(b, &s.loaded);
+  msg_mutex_unlock(b->mtx);
+  msg_entries_clear(&s.loaded);
+  return rc;
+}
+
+static int clean_row(void *arg, const msg_outbox_row *row) {
+  scan *s = arg;
+  enum state state = state_of(s->backlog, row);
+  if (state == REFUSED)
+    return MSG_OK;
+  if (state != DELIVERED || s->left-- == 0)
+    return MSG_NOTFOUND;
+  return s->backlog->ops->remove(s->table, row->seq, row->batch, s->err);
+}
+
+int msg_backlog_clean(msg_backlog *b, msg_outbox_table *table, size_t most, msg_err *err) {
+  scan s = {.backlog = b, .table = table, .err = err, .left = most};
+  return b->ops->scan(table, false, clean_row, &s, err);
+}
+
+static int note_foreign_row(void *arg, const msg_outbox_row *row) {
+  scan *s = arg;
+  int64_t now_ms = msg_clock_now_ms();
+  if (state_of(s->backlog, row) != UNKNOWN)
+    return MSG_NOTFOUND;
+  s->changed = msg_oid_cmp(&row->writer, &s->backlog->writer) != 0 &&
+               (row->created_ms <= now_ms - s->min_age_ms || row->created_ms > now_ms);
+  return s->changed ? MSG_NOTFOUND : MSG_OK;
+}
+
+static int note_key(void *arg, const msg_outbox_row *row) {
+  scan *s = arg;
+  return msg_row_keys_add(&s->keys, row->seq, row->batch, s->err);
+}
+
+static bool lacks_any(const msg_row_keys *sorted, const msg_entry *entry, uint64_t serial) {
+  while (entry && (entry->serial > serial || has_row(sorted, &entry->row)))
+    entry = entry->next;
+  return entry != NULL;
+}
+
+/* Sets *changed if the table seems to differ from the entries up to `serial`. */
+static int peek(msg_backlog *b, void *host, enum msg_refresh what, uint64_t serial, bool *changed,
+                msg_err *err) {
+  scan s = {
+      .backlog = b, .err = err, .min_age_ms = what == MSG_REFRESH_ABANDONED ? ABANDONED_MS : 0};
+  int rc = b->ops->open(host, &b->file, b->destination, MSG_OUTBOX_PEEK, 0, &s.table, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = b->ops->scan(s.table, true, note_foreign_row, &s, err);
+  if (rc == MSG_OK && !s.changed && what == MSG_REFRESH_ALL) {
+    rc = b->ops->scan(s.table, false, note_key, &s, err);
+    msg_mutex_lock(b->mtx);
+    s.changed = lacks_any(&s.keys, b->waiting.first, serial) ||
+                lacks_any(&s.keys, b->refused.first, serial);
+    msg_mutex_unlock(b->mtx);
+  }
+  b->ops->close(s.table);
+  msg_free(s.keys.at);
+  *changed = s.changed;
+  return rc;
+}
+
+int msg_backlog_refresh(msg_backlog *b, void *host, enum msg_refresh what, int64_t busy_ms,
+                        msg_err *err) {
+  scan s = {.backlog = b, .err = err};
+  bool changed = false;
+  /* Later entries may be missing from the snapshot that is about to be read. */
+  msg_mutex_lock(b->mtx);
+  uint64_t serial = b->last_serial;
+  msg_mutex_unlock(b->mtx);
+  int rc = peek(b, host, what, serial, &changed, err);
+  /* A peek can fail because a commit is under way. Only a call of the host then takes a lock. */
+  if (rc == MSG_OK ? !changed : rc == MSG_NOTFOUND || !host)
+    return rc;
+
+  rc = b->ops->open(host, &b->file, b->destination, MSG_OUTBOX_READ, busy_ms, &s.table, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (what == MSG_REFRESH_ALL && (rc = b->ops->scan(s.table, false, note_key, &s, err)) == MSG_OK) {
+    msg_mutex_lock(b->mtx);
+    drop_locked(b, &s.keys, false, serial);
+    msg_mutex_unlock(b->mtx);
+  }
+  if (rc == MSG_OK)
+    rc = msg_backlog_load(b, s.table, err);
+  b->ops->close(s.table);
+  msg_free(s.keys.at);
+  return rc;
+}

@@ -1,0 +1,97 @@
+/* backlog.h - this process's copy of the undelivered rows of one file for one destination.
+ *
+ * The relay delivers from this copy, so it never needs a lock on the host's file for rows that this
+ * process committed. The file decides what exists, and the store's receipts decide what has been
+ * delivered. Any thread may call these functions. */
+#ifndef MSG_ENGINE_OUTBOX_BACKLOG_H
+#define MSG_ENGINE_OUTBOX_BACKLOG_H
+
+#include "base/thread.h"
+#include "store/outbox.h"
+
+typedef struct msg_entry {
+  struct msg_entry *next;
+  uint64_t serial;    /* the order in which entries joined the backlog */
+  msg_outbox_row row; /* its body points to `body` */
+  unsigned char body[];
+} msg_entry;
+
+typedef struct msg_entries {
+  msg_entry *first, *last;
+} msg_entries;
+
+/* A batch that the store refused. Its rows stay in the file. */
+typedef struct msg_refusal {
+  struct msg_refusal *next;
+  int64_t batch, attempts;
+  msg_err error;
+} msg_refusal;
+
+/* Identifies some rows. A seq alone is not enough, because the table reuses it. */
+typedef struct msg_row_keys {
+  struct msg_row_key {
+    int64_t seq, batch;
+  } * at;
+  size_t n, cap;
+} msg_row_keys;
+
+typedef struct msg_backlog {
+  /* immutable after msg_backlog_init */
+  const msg_outbox_ops *ops;
+  msg_outbox_file file;
+  char *destination;
+  msg_oid writer; /* of the rows that this backlog's connections write */
+  msg_mutex *mtx; /* guards the members below; never held during I/O */
+  msg_cond *changed;
+  /* guarded by mtx */
+  msg_entries waiting, refused;
+  size_t count, bytes; /* of both lists */
+  uint64_t last_serial;
+  int64_t last_batch;
+  struct msg_writer *writers; /* sorted by id */
+  size_t writer_count, writer_cap;
+} msg_backlog;
+
+/** Allocates an entry with room for row->size bytes, which the caller fills. */
+msg_entry *msg_entry_new(const msg_outbox_row *row);
+void msg_entries_push(msg_entries *list, msg_entry *entry);
+void msg_entries_clear(msg_entries *list);
+int msg_row_keys_add(msg_row_keys *keys, int64_t seq, int64_t batch, msg_err *err);
+
+/** Fills a zeroed backlog, which must be cleared after a failure too. Errors: MSG_NOMEM. */
+int msg_backlog_init(msg_backlog *b, const msg_outbox_ops *ops, const msg_outbox_file *file,
+                     const char *destination, msg_err *err);
+void msg_backlog_clear(msg_backlog *b);
+
+/** Numbers a new batch. The caller holds the file's write lock, so numbers follow commit order. */
+int64_t msg_backlog_next_batch(msg_backlog *b);
+/** Takes over the entries of a transaction that has committed, and drops those it discarded. */
+void msg_backlog_committed(msg_backlog *b, msg_entries *added, msg_row_keys *discarded);
+/** Adds the table's rows that are not known yet. The table must show no uncommitted row. */
+int msg_backlog_load(msg_backlog *b, msg_outbox_table *table, msg_err *err);
+/** Deletes up to `most` delivered rows from the table. */
+int msg_backlog_clean(msg_backlog *b, msg_outbox_table *table, size_t most, msg_err *err);
+
+enum msg_refresh {
+  MSG_REFRESH_ABANDONED, /* load rows that another process has left for some time */
+  MSG_REFRESH_ADDED,     /* load all rows of other processes */
+  MSG_REFRESH_ALL        /* and drop the entries whose rows are gone */
+};
+/** Catches up with the file, which is locked only if another process has changed the table.
+ *  Errors: those of msg_outbox_ops.open, MSG_NOTFOUND included. */
+int msg_backlog_refresh(msg_backlog *b, void *host, enum msg_refresh what, int64_t busy_ms,
+                        msg_err *err);
+
+/* The caller of the following functions holds b->mtx. */
+
+/** Returns NULL unless the row's batch was refused. */
+msg_refusal *msg_backlog_refusal_locked(const msg_backlog *b, const msg_outbox_row *row);
+/** Notes that the writer's batches from that of `first` to `last` are in the store. */
+void msg_backlog_delivered_locked(msg_backlog *b, const msg_outbox_row *first, int64_t last);
+/** Sets the first waiting batch aside. Returns MSG_OK or MSG_NOMEM. */
+int msg_backlog_refused_locked(msg_backlog *b, const msg_outbox_row *first, int64_t attempts,
+                               const msg_err *error);
+/** Puts the refused entries in front of the waiting ones. */
+void msg_backlog_retry_locked(msg_backlog *b);
+
+#endif

@@ -1,0 +1,105 @@
+#include "engine/outbox/buffer.h"
+
+#include <string.h>
+
+#include "base/hash.h"
+#include "base/mem.h"
+
+#define FIRST_CAPACITY 8
+
+static msg_write **id_bucket(const msg_buffer *b, const msg_oid *id) {
+  return &b->buckets[msg_hash_bytes(MSG_HASH_INIT, id, sizeof *id) % b->cap];
+}
+
+static msg_write **key_bucket(const msg_buffer *b, const msg_message *m) {
+  uint64_t hash = msg_hash_bytes(MSG_HASH_INIT, m->topic, strlen(m->topic));
+  return &b->buckets[b->cap + msg_hash_bytes(hash, m->key, strlen(m->key)) % b->cap];
+}
+
+/* Returns NULL if the index does not list the write. */
+static msg_write **bucket_of(const msg_buffer *b, const msg_write *w, int index) {
+  const msg_message *m = &w->record.message;
+  if (index == MSG_BY_KEY)
+    return m->key ? key_bucket(b, m) : NULL;
+  return w->discard_file ? NULL : id_bucket(b, &m->id);
+}
+
+static void link_write(const msg_buffer *b, msg_write *w) {
+  for (int index = 0; index < MSG_BUFFER_INDEXES; index++) {
+    msg_write **bucket = bucket_of(b, w, index);
+    if (bucket) {
+      w->chain[index] = *bucket;
+      *bucket = w;
+    }
+  }
+}
+
+static bool grow(msg_buffer *b) {
+  size_t cap = b->cap ? 2 * b->cap : FIRST_CAPACITY;
+  msg_write **buckets = msg_zalloc(MSG_BUFFER_INDEXES * cap * sizeof(msg_write *));
+  msg_write **at = buckets ? msg_resize(b->at, cap * sizeof(msg_write *)) : NULL;
+  if (!at) {
+    msg_free(buckets);
+    return false;
+  }
+  msg_free(b->buckets);
+  b->buckets = buckets;
+  b->at = at;
+  b->cap = cap;
+  for (size_t i = 0; i < b->n; i++)
+    link_write(b, at[i]);
+  return true;
+}
+
+int msg_buffer_add(msg_buffer *buffer, msg_write *write, msg_err *err) {
+  msg_write *copy = buffer->n < buffer->cap || grow(buffer) ? msg_alloc(sizeof *copy) : NULL;
+  if (!copy) {
+    msg_record_clear(&write->record);
+    return msg_err_nomem(err);
+  }
+  *copy = *write;
+  copy->size = msg_record_encode(&copy->record, NULL);
+  buffer->bytes += copy->size;
+  buffer->at[buffer->n++] = copy;
+  link_write(buffer, copy);
+  return MSG_OK;
+}
+
+const msg_write *msg_buffer_find_id(const msg_buffer *buffer, const msg_store *store,
+                                    const msg_oid *id, bool settles) {
+  const msg_write *w = buffer->cap ? *id_bucket(buffer, id) : NULL;
+  while (w && (w->store != store || w->record.settles != settles ||
+               msg_oid_cmp(&w->record.message.id, id) != 0))
+    w = w->chain[MSG_BY_ID];
+  return w;
+}
+
+const msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *store,
+                                     const msg_message *m) {
+  if (!m->key || !buffer->cap)
+    return NULL;
+  const msg_write *w = *key_bucket(buffer, m);
+  while (w && (w->store != store || strcmp(w->record.message.key, m->key) != 0 ||
+               strcmp(w->record.message.topic, m->topic) != 0))
+    w = w->chain[MSG_BY_KEY];
+  return w;
+}
+
+void msg_buffer_truncate(msg_buffer *buffer, size_t n) {
+  while (buffer->n > n) {
+    msg_write *w = buffer->at[--buffer->n];
+    for (int index = 0; index < MSG_BUFFER_INDEXES; index++) {
+      msg_write **bucket = bucket_of(buffer, w, index);
+      if (bucket)
+        *bucket = w->chain[index];
+    }
+    buffer->bytes -= w->size;
+    msg_record_clear(&w->record);
+    msg_free(w);
+  }
+  if (n == 0) {
+    msg_free(buffer->at);
+    msg_free(buffer->buckets);
+    *buffer = (msg_buffer){0};
+  }
+}

@@ -1,0 +1,150 @@
+/* channel.c - opening a channel, and keeping up with the host's files. */
+#include "engine/outbox/channel.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/str.h"
+
+int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_channel_file **out,
+                       msg_err *err) {
+  msg_outbox_file wanted = *file;
+  wanted.read_only = file->read_only || channel->read_only;
+  msg_channel_file **link = &channel->files;
+  for (; *link; link = &(*link)->next) {
+    const msg_outbox_file *known = &msg_relay_backlog((*link)->relay)->file;
+    if (known->read_only == wanted.read_only && strcmp(known->path, wanted.path) == 0)
+      break;
+  }
+  if (!*link) {
+    msg_channel_file *f = msg_zalloc(sizeof *f);
+    if (!f) {
+      msg_err_nomem(err);
+      return MSG_NOMEM;
+    }
+    int rc = msg_relay_acquire(channel->store, &channel->settings, channel->txn->ops, &wanted,
+                               channel->destination, &f->relay, err);
+    if (rc != MSG_OK) {
+      msg_free(f);
+      return rc;
+    }
+    *link = f;
+  }
+  *out = *link;
+  return MSG_OK;
+}
+
+int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *err) {
+  const msg_txn *txn = channel->txn;
+  msg_outbox_file file;
+  int result = MSG_NOTFOUND;
+  /* After a busy COMMIT the host would show rows that are not committed. */
+  if (txn->recorded)
+    return MSG_OK;
+  for (int i = 0; txn->ops->file(txn->host, i, &file); i++) {
+    msg_channel_file *f;
+    if (!file.path[0])
+      continue;
+    int rc = msg_channel_attach(channel, &file, &f, err);
+    if (rc == MSG_OK)
+      rc = msg_backlog_refresh(msg_relay_backlog(f->relay), txn->host, what,
+                               channel->settings.busy_timeout_ms, err);
+    if (rc == MSG_OK)
+      result = MSG_OK;
+    else if (rc != MSG_NOTFOUND)
+      return rc;
+  }
+  return result;
+}
+
+/* A file that cannot be read now does not stop the node: the relay reads it later. */
+static int catch_up(msg_channel *channel, enum msg_relay_wait how, int64_t timeout_ms,
+                    const msg_call *call, msg_err *err) {
+  if (!channel->settings.outbox)
+    return MSG_OK;
+  int rc = msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
+  if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
+    rc = MSG_OK;
+  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next)
+    rc = msg_relay_wait(f->relay, how, timeout_ms, call, err);
+  return rc;
+}
+
+int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err) {
+  return catch_up(channel, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
+}
+
+static int start(msg_channel *channel, const char *cluster, msg_err *err) {
+  const msg_settings *settings = &channel->settings;
+  msg_outbox_file main_file;
+  msg_str name = MSG_STR_INIT;
+  msg_str_appendf(&name, "%s#%s#%s", cluster, msg_settings_layout(settings),
+                  msg_settings_queue(settings));
+  channel->destination = msg_str_take(&name);
+  if (!channel->destination)
+    return msg_err_nomem(err);
+  channel->txn->ops->file(channel->txn->host, 0, &main_file);
+  if (settings->offline && (!settings->outbox || !main_file.path[0]))
+    return msg_err_set(err, MSG_INVALID,
+                       "setting offline keeps messages in the outbox of the main database file: %s",
+                       settings->outbox ? "open a file, not a database in memory"
+                                        : "leave setting outbox on");
+  int rc = catch_up(channel, MSG_RELAY_BRIEFLY, settings->offline ? 0 : settings->write_timeout_ms,
+                    NULL, err);
+  return rc == MSG_UNAVAILABLE ? MSG_OK : rc;
+}
+
+int msg_channel_open(msg_txn *txn, msg_node *node, msg_session *session, const char *cluster,
+                     bool read_only, msg_channel **out, msg_err *err) {
+  msg_channel *channel = msg_alloc(sizeof *channel);
+  if (!channel)
+    return msg_err_nomem(err);
+  *channel = (msg_channel){.next = txn->channels,
+                           .txn = txn,
+                           .node = node,
+                           .store = msg_node_store(node),
+                           .session = session,
+                           .read_only = read_only};
+  txn->channels = channel;
+  int rc = msg_node_settings(node, &channel->settings, err);
+  if (rc == MSG_OK)
+    rc = start(channel, cluster, err);
+  if (rc == MSG_OK)
+    *out = channel;
+  else
+    msg_channel_close(channel);
+  return rc;
+}
+
+bool msg_channel_is_busy(const msg_channel *channel) {
+  if (!channel)
+    return false;
+  const msg_buffer *buffer = &channel->txn->buffer;
+  for (size_t i = 0; i < buffer->n; i++)
+    if (buffer->at[i]->channel == channel)
+      return true;
+  return channel->txn->recorded;
+}
+
+void msg_channel_finish(msg_channel *channel) {
+  for (const msg_channel_file *f = channel ? channel->files : NULL; f; f = f->next)
+    msg_relay_finish(f->relay);
+}
+
+void msg_channel_close(msg_channel *channel) {
+  if (!channel)
+    return;
+  msg_channel **link = &channel->txn->channels;
+  while (*link != channel)
+    link = &(*link)->next;
+  *link = channel->next;
+  while (channel->files) {
+    msg_channel_file *f = channel->files;
+    channel->files = f->next;
+    msg_relay_release(f->relay);
+    msg_free(f);
+  }
+  msg_settings_clear(&channel->settings);
+  msg_free(channel->destination);
+  msg_free(channel);
+}

@@ -1,0 +1,117 @@
+/* channel.h - writing to a store that cannot join the host's transaction.
+ *
+ * A connection has one msg_txn, which buffers the writes of its open transaction, and one
+ * msg_channel for each node that it has open on such a store. Both belong to the thread that is
+ * inside the connection. docs/architecture.md explains the commit protocol. */
+#ifndef MSG_ENGINE_OUTBOX_CHANNEL_H
+#define MSG_ENGINE_OUTBOX_CHANNEL_H
+
+#include "engine/outbox/buffer.h"
+#include "engine/outbox/relay.h"
+
+typedef struct msg_txn {
+  /* The connection sets these before it opens a channel. */
+  const msg_outbox_ops *ops;
+  void *host;
+  /* Called after writes were buffered from index `first` on. It makes sure that the host reports
+   * its savepoints and the end of its transaction, and commits if no transaction is open. */
+  int (*enlist)(void *arg, size_t first, msg_err *err);
+  void *arg;
+  void (*warn)(const char *text);
+
+  struct msg_channel *channels;
+  msg_buffer buffer;
+  bool recorded; /* the open transaction has changed an outbox table */
+  bool in_doubt; /* a direct write failed, but may have reached the store */
+} msg_txn;
+
+/* A channel's use of one file, and what the open transaction has recorded in it. */
+typedef struct msg_channel_file {
+  struct msg_channel_file *next;
+  msg_relay *relay;
+  int64_t first_batch; /* 0 if nothing was recorded */
+  msg_entries added;
+  msg_row_keys discarded;
+} msg_channel_file;
+
+typedef struct msg_channel {
+  struct msg_channel *next;
+  msg_txn *txn;
+  msg_node *node;
+  msg_store *store;
+  msg_session *session;
+  msg_settings settings; /* as at opening; only those that cannot change are used */
+  char *destination;
+  bool read_only; /* the channel shows the outbox, but delivers nothing */
+  msg_channel_file *files;
+  msg_err fallback; /* why the last commit could not use the outbox; rc is MSG_OK if it could */
+} msg_channel;
+
+/* ---- channel.c ---- */
+
+/** Opens a channel and starts to deliver what the host's files hold for it. `cluster` names the
+ *  servers and the database, without credentials. The node and session must outlive the channel. */
+int msg_channel_open(msg_txn *txn, msg_node *node, msg_session *session, const char *cluster,
+                     bool read_only, msg_channel **out, msg_err *err);
+/** Calls msg_relay_finish for each file. The channel stays usable. NULL is allowed. */
+void msg_channel_finish(msg_channel *channel);
+/** The channel must not be busy. NULL is allowed. */
+void msg_channel_close(msg_channel *channel);
+/** Does the open transaction still need the channel? NULL is allowed. */
+bool msg_channel_is_busy(const msg_channel *channel);
+int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_channel_file **out,
+                       msg_err *err);
+/** Catches up with every file of the host. Returns MSG_NOTFOUND if none has an outbox table. */
+int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *err);
+/** Waits until the store has everything that was committed to the host's files. */
+int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
+
+/* ---- writes.c ---- */
+
+/** Like the store's put and settle, but they take effect when the transaction commits. */
+int msg_channel_put(msg_channel *channel, const msg_actor *actor, msg_put *puts, size_t n,
+                    msg_err *err);
+int msg_channel_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
+                       msg_settle_item *items, size_t n, msg_err *err);
+/** Removes an entry of the outbox when the transaction commits. */
+int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
+                        msg_err *err);
+/** Confirms that the settled claims still hold, and extends the leases that are about to end.
+ *  Errors: MSG_LOCKED. */
+int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settle,
+                             msg_err *err);
+/** Removes the claimed jobs, from index `from` on, whose ack was waiting in the outbox. */
+int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list *claimed,
+                           size_t from, msg_err *err);
+
+/* ---- commit.c ---- */
+
+/** The last step before the host commits. It runs again if a busy COMMIT is retried. */
+int msg_txn_prepare(msg_txn *txn, msg_err *err);
+/** The host has committed. Waits for the delivery, unless the node is offline. */
+void msg_txn_commit(msg_txn *txn);
+/** The host has rolled back to a savepoint at which the buffer held `writes`. */
+void msg_txn_rollback_to(msg_txn *txn, size_t writes);
+void msg_txn_rollback(msg_txn *txn);
+
+/* ---- pending.c ---- */
+
+typedef struct msg_pending {
+  int64_t file; /* the position among the channel's files */
+  const msg_outbox_row *row;
+  const msg_record *record; /* NULL if the row cannot be decoded */
+  bool refused;
+  int64_t attempts;
+  const char *error; /* NULL if no attempt has failed */
+} msg_pending;
+/* Runs under the backlog's mutex, so it may only copy the entry. */
+typedef int (*msg_pending_fn)(void *arg, const msg_pending *entry);
+
+int msg_channel_pending(msg_channel *channel, msg_pending_fn fn, void *arg, msg_err *err);
+/** Delivers now, for at most `timeout_ms`, and counts the entries that remain. */
+int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeout_ms,
+                      int64_t *remaining, msg_err *err);
+/** Lists facts for msg_doctor. Needs no network. */
+int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg, msg_err *err);
+
+#endif

@@ -1,0 +1,349 @@
+/* commit.c - what happens to the buffered writes when the host's transaction ends. */
+#include <string.h>
+
+#include "base/mem.h"
+#include "engine/node_int.h"
+#include "engine/outbox/channel.h"
+
+/* Without the outbox a commit is one transaction of the store, which has to end within
+ * write_timeout_ms. More writes than this are refused without trying. */
+#define DIRECT_WRITES_PER_MS 20
+
+/* The writes of the transaction to one queue. */
+typedef struct plan {
+  msg_channel *channel; /* of those that wrote, the one with the strictest settings */
+  size_t count, bytes;  /* of the writes that have not been sent directly yet */
+  bool grouped;
+  bool offline;            /* every writing node is */
+  msg_channel_file *file;  /* where the writes are recorded */
+  msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
+} plan;
+
+static bool belongs(const msg_write *w, const msg_store *store, bool applied) {
+  return w->store == store && !w->discard_file && w->applied == applied;
+}
+
+static int build_unit(const msg_channel *channel, size_t from, bool applied, msg_unit_builder *out,
+                      msg_err *err) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  int rc = MSG_OK;
+  for (size_t i = from; rc == MSG_OK && i < buffer->n; i++)
+    if (belongs(buffer->at[i], channel->store, applied))
+      rc = msg_unit_builder_add(out, &buffer->at[i]->record, err);
+  return rc;
+}
+
+static int open_table(const msg_channel *channel, const msg_channel_file *f, msg_outbox_table **out,
+                      msg_err *err) {
+  const msg_backlog *b = msg_relay_backlog(f->relay);
+  return b->ops->open(channel->txn->host, &b->file, b->destination, MSG_OUTBOX_WRITE,
+                      channel->settings.busy_timeout_ms, out, err);
+}
+
+/* --- sending directly ---------------------------------------------------------------------- */
+
+/* Applies the queue's writes from index `from` on, or takes back those that were applied. */
+static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *err) {
+  msg_txn *txn = channel->txn;
+  msg_session *session = channel->session;
+  msg_unit_builder builder = {.unit.reached = undo && txn->in_doubt};
+  msg_unit *unit = &builder.unit;
+  msg_use use;
+  int rc = build_unit(channel, from, undo, &builder, err);
+  if (rc == MSG_OK && (rc = msg_use_begin(&use, channel->node, err)) == MSG_OK) {
+    rc = undo ? MSG_STORE(&use, session, transaction.undo, &use.actor, unit, err)
+              : MSG_STORE(&use, session, transaction.apply, &use.actor, unit, err);
+    msg_use_end(&use);
+  }
+  if (!undo && rc == MSG_OK)
+    msg_deliver_put(channel->store, unit->puts, unit->put_count);
+  if (!undo)
+    txn->in_doubt = rc != MSG_OK && unit->reached;
+  for (size_t i = from; i < txn->buffer.n; i++)
+    if (belongs(txn->buffer.at[i], channel->store, undo))
+      txn->buffer.at[i]->applied = !undo && (rc == MSG_OK || unit->reached);
+  msg_unit_builder_clear(&builder);
+  return rc;
+}
+
+static int send_directly(const plan *p, msg_err *err) {
+  int64_t limit = DIRECT_WRITES_PER_MS * p->channel->settings.write_timeout_ms;
+  if (p->count > (uint64_t)limit)
+    return msg_err_set(err, MSG_TOOBIG,
+                       "commit: %zu messages are more than the %lld that one transaction can send "
+                       "without the outbox: send fewer messages at once, use a database file with "
+                       "the outbox on, or raise write_timeout_ms",
+                       p->count, (long long)limit);
+  int rc = p->grouped ? msg_channel_drain(p->channel, NULL, err) : MSG_OK;
+  if (rc == MSG_OK)
+    rc = run_directly(p->channel, 0, false, err);
+  return rc == MSG_BUSY ? MSG_UNAVAILABLE : rc; /* On BUSY the host would retry the commit. */
+}
+
+/* --- planning ------------------------------------------------------------------------------ */
+
+/* Fills one plan for each queue. `plans` has room for one for each channel. */
+static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err *err) {
+  for (size_t i = 0; i < buffer->n; i++) {
+    const msg_write *w = buffer->at[i];
+    if (w->discard_file || w->applied)
+      continue;
+    if (w->repeats_id) {
+      char hex[MSG_OID_HEX + 1];
+      msg_oid_hex(&w->record.message.id, hex);
+      return msg_err_set(err, MSG_EXISTS,
+                         "commit: id '%s' is taken by another message of this transaction: give "
+                         "each its own id, or none",
+                         hex);
+    }
+    plan *p = plans;
+    while (p < plans + *n && p->channel->store != w->store)
+      p++;
+    if (p == plans + *n)
+      plans[(*n)++] = (plan){.channel = w->channel, .offline = true};
+    const msg_settings *settings = &w->channel->settings;
+    if (!p->channel->settings.outbox || (p->offline && !settings->offline && settings->outbox))
+      p->channel = w->channel;
+    p->count++;
+    p->bytes += w->size;
+    p->grouped = p->grouped || w->record.message.group;
+    p->offline = p->offline && settings->offline;
+  }
+  return MSG_OK;
+}
+
+/* The outbox goes into the first file that the transaction wrote. If it wrote none, there is
+ * nothing to be atomic with, and main is used only for what cannot be sent directly. */
+static bool choose_file(const plan *p, msg_outbox_file *file) {
+  const msg_txn *txn = p->channel->txn;
+  if (!p->channel->settings.outbox)
+    return false;
+  for (int i = 0; txn->ops->file(txn->host, i, file); i++)
+    if (file->written && file->path[0])
+      return true;
+  bool large = p->count > MSG_BATCH_RECORDS || (p->count > 1 && p->bytes > MSG_BATCH_BYTES);
+  return (p->offline || large) && txn->ops->file(txn->host, 0, file) && file->path[0];
+}
+
+/* Fails the commit for what the store would refuse. Nothing becomes visible to consumers. */
+static int check(const plan *p, msg_err *err) {
+  msg_channel *channel = p->channel;
+  msg_unit_builder builder = {0};
+  int rc = msg_relay_check_outage(p->file->relay, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
+  rc = build_unit(channel, 0, false, &builder, err);
+  if (rc == MSG_OK)
+    rc = channel->session->ops->transaction.check(channel->session, &builder.unit, err);
+  for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++)
+    rc = msg_channel_check_leases(channel, &builder.unit.settles[i], err);
+  if (rc == MSG_UNAVAILABLE)
+    msg_relay_report_outage(p->file->relay, err);
+  msg_unit_builder_clear(&builder);
+  return rc;
+}
+
+/* Turns to direct sending if `rc` says that the host does not let us use the table. */
+static int fall_back(plan *p, int rc, const msg_err *err) {
+  p->channel->fallback.rc = MSG_OK;
+  if (p->offline || p->file->added.first ||
+      (rc != MSG_AUTH && rc != MSG_READONLY && rc != MSG_BUSY))
+    return rc;
+  p->channel->fallback = *err;
+  if (p->table)
+    p->channel->txn->ops->close(p->table);
+  p->table = NULL;
+  return MSG_OK;
+}
+
+/* Checks the writes, locks the file and loads what was committed to it before. */
+static int begin_recording(plan *p, msg_err *err) {
+  msg_outbox_file file;
+  if (!choose_file(p, &file))
+    return MSG_OK;
+  int rc = msg_channel_attach(p->channel, &file, &p->file, err);
+  if (rc == MSG_OK && !p->offline)
+    rc = check(p, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = open_table(p->channel, p->file, &p->table, err);
+  if (rc == MSG_OK)
+    rc = msg_backlog_load(msg_relay_backlog(p->file->relay), p->table, err);
+  return fall_back(p, rc, err);
+}
+
+/* --- recording ----------------------------------------------------------------------------- */
+
+static int record(const plan *p, msg_err *err) {
+  msg_txn *txn = p->channel->txn;
+  msg_backlog *b = msg_relay_backlog(p->file->relay);
+  msg_outbox_row row = {
+      .writer = b->writer, .batch = msg_backlog_next_batch(b), .created_ms = msg_clock_now_ms()};
+  size_t count = 0, bytes = 0;
+  txn->recorded = true;
+  /* Deleting delivered rows here saves them a transaction of their own. */
+  int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
+  /* Settles go first, because their leases are running. */
+  for (int settles = 1; settles >= 0; settles--) {
+    for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {
+      const msg_write *w = txn->buffer.at[i];
+      if (!belongs(w, p->channel->store, false) || w->record.settles != settles)
+        continue;
+      if (count >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES) {
+        row.batch = msg_backlog_next_batch(b);
+        count = bytes = 0;
+      }
+      count++;
+      bytes += w->size;
+      row.size = w->size;
+      msg_entry *entry = msg_entry_new(&row);
+      if (!entry)
+        return msg_err_nomem(err);
+      msg_record_encode(&w->record, entry->body);
+      rc = b->ops->insert(p->table, &entry->row, err);
+      if (rc != MSG_OK) {
+        msg_free(entry);
+        return rc;
+      }
+      msg_entries_push(&p->file->added, entry);
+      if (!p->file->first_batch)
+        p->file->first_batch = row.batch;
+    }
+  }
+  return rc;
+}
+
+struct erasing {
+  const msg_channel_file *file;
+  msg_outbox_table *table;
+  msg_err *err;
+};
+
+static int erase_row(void *arg, const msg_outbox_row *row) {
+  const struct erasing *e = arg;
+  const msg_backlog *b = msg_relay_backlog(e->file->relay);
+  bool ours = msg_oid_cmp(&row->writer, &b->writer) == 0 && row->batch >= e->file->first_batch;
+  return ours ? b->ops->remove(e->table, row->seq, row->batch, e->err) : MSG_OK;
+}
+
+/* After a busy COMMIT the host may have sent more, or rolled some of our rows back to a savepoint.
+ * Erasing what is left of the earlier attempts lets each attempt start from nothing. */
+static int erase_earlier_attempt(const msg_channel *channel, msg_channel_file *f, msg_err *err) {
+  struct erasing e = {.file = f, .err = err};
+  msg_entries_clear(&f->added);
+  if (!f->first_batch)
+    return MSG_OK;
+  int rc = open_table(channel, f, &e.table, err);
+  if (rc == MSG_OK) {
+    rc = channel->txn->ops->scan(e.table, false, erase_row, &e, err);
+    channel->txn->ops->close(e.table);
+  }
+  return rc;
+}
+
+/* Deletes the rows that DELETE FROM msg_pending has named in this file. */
+static int discard(const msg_channel *channel, const msg_channel_file *f, msg_err *err) {
+  msg_txn *txn = channel->txn;
+  msg_outbox_table *table = NULL;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {
+    const msg_write *w = txn->buffer.at[i];
+    if (w->discard_file != f)
+      continue;
+    txn->recorded = true;
+    if (!table)
+      rc = open_table(channel, f, &table, err);
+    if (rc == MSG_OK)
+      rc = txn->ops->remove(table, w->discard_seq, w->discard_batch, err);
+    if (rc == MSG_OK)
+      rc = msg_row_keys_add(&w->discard_file->discarded, w->discard_seq, w->discard_batch, err);
+  }
+  if (table)
+    txn->ops->close(table);
+  return rc;
+}
+
+/* --- the host's transaction ---------------------------------------------------------------- */
+
+int msg_txn_prepare(msg_txn *txn, msg_err *err) {
+  size_t channels = 0, n = 0;
+  int rc = MSG_OK;
+  if (txn->buffer.n == 0 && !txn->recorded)
+    return MSG_OK;
+  for (const msg_channel *c = txn->channels; rc == MSG_OK && c; c = c->next, channels++) {
+    rc = msg_node_check(c->node, err);
+    for (msg_channel_file *f = c->files; rc == MSG_OK && f; f = f->next) {
+      f->discarded.n = 0;
+      rc = erase_earlier_attempt(c, f, err);
+      if (rc == MSG_OK)
+        rc = discard(c, f, err);
+    }
+  }
+  if (rc != MSG_OK)
+    return rc;
+  plan *plans = msg_alloc(channels * sizeof *plans);
+  if (!plans)
+    return msg_err_nomem(err);
+
+  /* Every backlog is loaded before the first insert, so that none takes in an uncommitted row.
+   * Direct sends come last, because they are the only step that a rollback cannot fully undo. */
+  rc = make_plans(&txn->buffer, plans, &n, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = begin_recording(&plans[i], err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    if (plans[i].table)
+      rc = fall_back(&plans[i], record(&plans[i], err), err);
+  for (size_t i = 0; i < n; i++) {
+    if (plans[i].table)
+      txn->ops->close(plans[i].table);
+    else if (rc == MSG_OK)
+      rc = send_directly(&plans[i], err);
+  }
+  msg_free(plans);
+  return rc;
+}
+
+static void reset(msg_txn *txn) {
+  msg_buffer_truncate(&txn->buffer, 0);
+  for (const msg_channel *c = txn->channels; c; c = c->next) {
+    for (msg_channel_file *f = c->files; f; f = f->next) {
+      msg_entries_clear(&f->added);
+      msg_free(f->discarded.at);
+      *f = (msg_channel_file){.next = f->next, .relay = f->relay};
+    }
+  }
+  txn->recorded = txn->in_doubt = false;
+}
+
+void msg_txn_commit(msg_txn *txn) {
+  msg_buffer_truncate(&txn->buffer, 0);
+  for (const msg_channel *c = txn->channels; txn->recorded && c; c = c->next) {
+    for (msg_channel_file *f = c->files; f; f = f->next) {
+      msg_err err = MSG_ERR_INIT;
+      bool waits = f->added.first && !c->settings.offline;
+      msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
+      if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms, NULL,
+                                  &err) != MSG_OK)
+        txn->warn(err.text);
+    }
+  }
+  reset(txn);
+}
+
+void msg_txn_rollback_to(msg_txn *txn, size_t writes) {
+  for (size_t i = writes; i < txn->buffer.n; i++) {
+    const msg_write *w = txn->buffer.at[i];
+    msg_err cause, warning;
+    if (w->applied && run_directly(w->channel, i, true, &cause) != MSG_OK) {
+      msg_err_set(&warning, cause.rc, "rolled back, but what was sent may stay: %s", cause.text);
+      txn->warn(warning.text);
+    }
+  }
+  msg_buffer_truncate(&txn->buffer, writes);
+}
+
+void msg_txn_rollback(msg_txn *txn) {
+  msg_txn_rollback_to(txn, 0);
+  reset(txn);
+}

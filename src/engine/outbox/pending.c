@@ -1,0 +1,145 @@
+/* pending.c - showing and flushing what waits in the outbox. */
+#include <stdio.h>
+#include <string.h>
+
+#include "engine/outbox/channel.h"
+
+#define FACT_MAX    1024
+#define RECEIPTS_MS 100
+
+static int refresh(msg_channel *channel, msg_err *err) {
+  int rc = msg_channel_refresh(channel, MSG_REFRESH_ALL, err);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+static int list_locked(const msg_backlog *b, const msg_entry *entry, const msg_pending *common,
+                       msg_pending_fn fn, void *arg, msg_err *err) {
+  int rc = MSG_OK;
+  for (; rc == MSG_OK && entry; entry = entry->next) {
+    msg_record record;
+    msg_pending pending = *common;
+    int decoded = msg_record_decode(entry->body, entry->row.size, &record, NULL);
+    const msg_refusal *refusal = msg_backlog_refusal_locked(b, &entry->row);
+    pending.row = &entry->row;
+    pending.record = decoded == MSG_OK ? &record : NULL;
+    if (refusal) {
+      pending.refused = true;
+      pending.attempts = refusal->attempts;
+      pending.error = refusal->error.text;
+    }
+    rc = decoded == MSG_NOMEM ? msg_err_nomem(err) : fn(arg, &pending);
+    msg_record_clear(&record);
+  }
+  return rc;
+}
+
+int msg_channel_pending(msg_channel *channel, msg_pending_fn fn, void *arg, msg_err *err) {
+  int rc = refresh(channel, err);
+  int64_t number = 0;
+  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
+    const msg_backlog *b = msg_relay_backlog(f->relay);
+    msg_relay_status status;
+    /* Rows of another process may be delivered already, which only their receipts can tell. */
+    msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, NULL, NULL);
+    msg_relay_get_status(f->relay, &status);
+    msg_pending common = {.file = number++,
+                          .attempts = status.attempts,
+                          .error = status.attempts ? status.error.text : NULL};
+    msg_mutex_lock(b->mtx);
+    rc = list_locked(b, b->refused.first, &common, fn, arg, err);
+    if (rc == MSG_OK)
+      rc = list_locked(b, b->waiting.first, &common, fn, arg, err);
+    msg_mutex_unlock(b->mtx);
+  }
+  return rc;
+}
+
+int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeout_ms,
+                      int64_t *remaining, msg_err *err) {
+  int64_t deadline_ms = msg_clock_add(msg_clock_mono_ms(), timeout_ms);
+  int rc = refresh(channel, err);
+  *remaining = 0;
+  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
+    msg_relay_status status;
+    int64_t left_ms = deadline_ms - msg_clock_mono_ms();
+    if (msg_relay_wait(f->relay, MSG_RELAY_FLUSH, left_ms > 0 ? left_ms : 0, call, err) ==
+        MSG_INTERRUPTED)
+      return MSG_INTERRUPTED;
+    msg_relay_get_status(f->relay, &status);
+    *remaining += (int64_t)status.count;
+  }
+  return rc;
+}
+
+/* --- the doctor ---------------------------------------------------------------------------- */
+
+struct report {
+  const msg_channel *channel;
+  msg_describe_fn fn;
+  void *arg;
+  size_t count, refused, bytes;
+  int64_t oldest_ms;
+  msg_err error;
+};
+
+static int count_entry(void *arg, const msg_pending *entry) {
+  struct report *r = arg;
+  r->count++;
+  r->refused += entry->refused;
+  r->bytes += entry->row->size;
+  if (entry->row->created_ms < r->oldest_ms)
+    r->oldest_ms = entry->row->created_ms;
+  if (entry->error && r->error.rc == MSG_OK)
+    msg_err_set(&r->error, MSG_BACKEND, "; last error: %s", entry->error);
+  return MSG_OK;
+}
+
+static int describe_other(void *arg, const char *destination, int64_t rows) {
+  const struct report *r = arg;
+  char value[FACT_MAX];
+  for (const msg_channel *c = r->channel->txn->channels; c; c = c->next)
+    if (strcmp(c->destination, destination) == 0)
+      return MSG_OK;
+  snprintf(value, sizeof value, "%lld entries for %s", (long long)rows, destination);
+  return r->fn(r->arg, "outbox of another queue", value,
+               "only a node with these hosts, this database, layout and queue delivers them: open "
+               "one on this file");
+}
+
+int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg, msg_err *err) {
+  if (!channel->settings.outbox)
+    return fn(arg, "outbox", "off",
+              "a crash during COMMIT can lose a job or send a message without its rows: leave "
+              "setting outbox on");
+  int64_t now_ms = msg_clock_now_ms();
+  struct report r = {.channel = channel, .fn = fn, .arg = arg, .oldest_ms = now_ms};
+  msg_err unreadable = MSG_ERR_INIT;
+  int rc = msg_channel_pending(channel, count_entry, &r, &unreadable);
+  if (channel->fallback.rc != MSG_OK)
+    rc = fn(arg, "outbox", "not usable: sending directly", channel->fallback.text);
+  else if (rc != MSG_OK)
+    rc = fn(arg, "outbox", "not readable", unreadable.text);
+  else if (!channel->files)
+    rc = fn(arg, "outbox", "no database file: sending directly", NULL);
+  else
+    rc = fn(arg, "outbox", channel->settings.offline ? "on, offline" : "on", NULL);
+
+  if (rc == MSG_OK && r.count > 0) {
+    char value[FACT_MAX], advice[FACT_MAX];
+    snprintf(value, sizeof value, "%zu entries (%zu refused), %zu bytes, the oldest %lld ms old",
+             r.count, r.refused, r.bytes, (long long)(now_ms - r.oldest_ms));
+    snprintf(advice, sizeof advice, "see table msg_pending, and call msg_flush() to try now%s",
+             r.error.text);
+    rc = fn(arg, "outbox backlog", value, advice);
+  }
+  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
+    const msg_backlog *b = msg_relay_backlog(f->relay);
+    msg_outbox_table *table;
+    if (b->ops->open(channel->txn->host, &b->file, b->destination, MSG_OUTBOX_READ, 0, &table,
+                     NULL) != MSG_OK)
+      continue;
+    rc = b->ops->others(table, describe_other, &r, err);
+    b->ops->close(table);
+  }
+  return rc;
+}

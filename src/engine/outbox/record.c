@@ -1,0 +1,245 @@
+#include "engine/outbox/record.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+
+#define FORMAT_VERSION 1
+#define LENGTH_BYTES   4
+#define FIELD_HEADER   (1 + LENGTH_BYTES)
+
+enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
+
+#define FIELD(tag, type, member)                                                                   \
+  { tag, type, offsetof(msg_record, member), sizeof(((msg_record *)0)->member) }
+
+/* To store another member, add a line with a new tag. Never reuse a tag, and never renumber an enum
+ * that is stored here. A member that is zero or NULL is left out, so older versions still deliver
+ * the records that do not use it. */
+static const struct field {
+  uint8_t tag;
+  enum type type;
+  size_t offset, size;
+} FIELDS[] = {
+    FIELD(1, FLAG, settles),
+    FIELD(2, BYTES, message.id),
+    FIELD(3, TEXT, message.topic),
+    FIELD(4, TEXT, message.msg),
+    FIELD(5, NUMBER, message.value.type),
+    FIELD(6, FLAG, message.value.json),
+    FIELD(7, NUMBER, message.value.i),
+    FIELD(8, NUMBER, message.value.r),
+    FIELD(9, PAYLOAD, message.value.p),
+    FIELD(10, TEXT, message.map),
+    FIELD(11, TEXT, message.additional),
+    FIELD(12, TEXT, message.sender),
+    FIELD(13, TEXT, message.sender_host),
+    FIELD(14, RECIPIENTS, message.recipients),
+    FIELD(15, BYTES, message.in_answer_to),
+    FIELD(16, TEXT, message.processed_by),
+    FIELD(17, FLAG, message.exclusive),
+    FIELD(18, FLAG, message.timing_out),
+    FIELD(19, FLAG, message.delete_after_processing),
+    FIELD(20, NUMBER, message.delete_after_processing_ms),
+    FIELD(21, NUMBER, message.priority),
+    FIELD(22, NUMBER, message.timestamp_ms),
+    FIELD(23, NUMBER, message.ttl_ms),
+    FIELD(24, NUMBER, message.delete_at_ms),
+    FIELD(25, NUMBER, message.deliver_at_ms),
+    FIELD(26, TEXT, message.key),
+    FIELD(27, TEXT, message.group),
+    FIELD(28, NUMBER, message.state),
+    FIELD(29, NUMBER, message.attempts),
+    FIELD(30, TEXT, message.reason),
+    FIELD(31, TEXT, message.owner),
+    FIELD(32, BYTES, message.token),
+    FIELD(33, FLAG, message.copied),
+    FIELD(34, NUMBER, key_until_ms),
+    FIELD(35, NUMBER, how.verb),
+    FIELD(36, NUMBER, how.delay_ms),
+    FIELD(37, TEXT, how.reason),
+    FIELD(38, NUMBER, max_attempts),
+};
+#define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
+
+void msg_record_clear(msg_record *record) {
+  msg_message_clear(&record->message);
+  msg_free((char *)record->how.reason);
+  *record = (msg_record){0};
+}
+
+/* Copies a number between the machine's byte order and little-endian, in either direction. */
+static void copy_number(void *to, const void *from, size_t size) {
+  const uint16_t one = 1;
+  bool little_endian = *(const uint8_t *)&one == 1;
+  for (size_t i = 0; i < size; i++)
+    ((uint8_t *)to)[i] = ((const uint8_t *)from)[little_endian ? i : size - 1 - i];
+}
+
+/* --- encoding ------------------------------------------------------------------------------ */
+
+static size_t append(uint8_t *out, size_t at, const struct field *f, const void *data,
+                     size_t size) {
+  if (out) {
+    uint32_t length = (uint32_t)size;
+    out[at] = f->tag;
+    copy_number(out + at + 1, &length, LENGTH_BYTES);
+    if (f->type == NUMBER)
+      copy_number(out + at + FIELD_HEADER, data, size);
+    else
+      memcpy(out + at + FIELD_HEADER, data, size);
+  }
+  return at + FIELD_HEADER + size;
+}
+
+static bool is_zero(const uint8_t *bytes, size_t size) {
+  while (size > 0 && bytes[size - 1] == 0)
+    size--;
+  return size == 0;
+}
+
+size_t msg_record_encode(const msg_record *record, void *out) {
+  const msg_message *m = &record->message;
+  size_t at = 1;
+  if (out)
+    *(uint8_t *)out = FORMAT_VERSION;
+  for (const struct field *f = FIELDS; f < FIELDS_END; f++) {
+    const void *member = (const char *)record + f->offset;
+    if (is_zero(member, f->size))
+      continue;
+    if (f->type == TEXT) {
+      const char *text = *(const char *const *)member;
+      at = append(out, at, f, text, strlen(text));
+    } else if (f->type == PAYLOAD) {
+      at = append(out, at, f, m->value.p, m->value.n);
+    } else if (f->type == RECIPIENTS) {
+      for (size_t i = 0; i < m->recipient_count; i++)
+        at = append(out, at, f, m->recipients[i], strlen(m->recipients[i]));
+    } else {
+      at = append(out, at, f, member, f->size);
+    }
+  }
+  return at;
+}
+
+/* --- decoding ------------------------------------------------------------------------------ */
+
+static int read_field(msg_record *record, const struct field *f, const uint8_t *data, size_t size) {
+  void *member = (char *)record + f->offset;
+  if (f->type == FLAG || f->type == NUMBER || f->type == BYTES) {
+    if (size != f->size || (f->type == FLAG && data[0] > 1))
+      return MSG_CORRUPT;
+    if (f->type == NUMBER)
+      copy_number(member, data, size);
+    else
+      memcpy(member, data, size);
+    return MSG_OK;
+  }
+  char *copy = msg_alloc(size + 1);
+  if (!copy)
+    return MSG_NOMEM;
+  memcpy(copy, data, size);
+  copy[size] = '\0';
+  if (f->type == RECIPIENTS) {
+    int rc = msg_message_add_recipient(&record->message, copy);
+    msg_free(copy);
+    return rc;
+  }
+  msg_free(*(char **)member);
+  *(char **)member = copy;
+  if (f->type == PAYLOAD) {
+    record->message.value.n = size;
+    record->message.value.owned = true;
+  }
+  return MSG_OK;
+}
+
+static bool is_complete(const msg_record *record) {
+  const msg_message *m = &record->message;
+  if (m->token[MSG_OID_HEX] || (unsigned)m->value.type > MSG_BLOB ||
+      (m->value.type == MSG_TEXT && !m->value.p) || (unsigned)m->state >= MSG_STATE_COUNT)
+    return false;
+  return record->settles ? m->owner && (unsigned)record->how.verb <= MSG_SETTLE_FREE
+                         : m->topic && m->sender && m->timestamp_ms >= 0;
+}
+
+static int read_fields(const uint8_t *bytes, size_t size, msg_record *record) {
+  if (size == 0 || bytes[0] != FORMAT_VERSION)
+    return size == 0 ? MSG_CORRUPT : MSG_UNSUPPORTED;
+  for (size_t at = 1; at < size;) {
+    uint32_t length = 0;
+    if (size - at < FIELD_HEADER)
+      return MSG_CORRUPT;
+    copy_number(&length, bytes + at + 1, LENGTH_BYTES);
+    if (length > size - at - FIELD_HEADER)
+      return MSG_CORRUPT;
+    const struct field *f = FIELDS;
+    while (f < FIELDS_END && f->tag != bytes[at])
+      f++;
+    /* Skipping an unknown field would deliver something else than what was sent. */
+    int rc =
+        f < FIELDS_END ? read_field(record, f, bytes + at + FIELD_HEADER, length) : MSG_UNSUPPORTED;
+    if (rc != MSG_OK)
+      return rc;
+    at += FIELD_HEADER + (size_t)length;
+  }
+  return is_complete(record) ? MSG_OK : MSG_CORRUPT;
+}
+
+int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err) {
+  *out = (msg_record){0};
+  int rc = read_fields(body, size, out);
+  if (rc == MSG_OK)
+    return MSG_OK;
+  msg_record_clear(out);
+  if (rc == MSG_UNSUPPORTED)
+    return msg_err_set(
+        err, rc,
+        "outbox: a newer version of msg wrote this entry: call msg_flush() with that version");
+  if (rc == MSG_CORRUPT)
+    return msg_err_set(err, rc, "outbox: an entry is damaged: delete it from msg_pending");
+  return msg_err_nomem(err);
+}
+
+/* --- units --------------------------------------------------------------------------------- */
+
+static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) {
+  const char *a = s->how.reason, *b = r->how.reason;
+  return s->how.verb == r->how.verb && s->how.delay_ms == r->how.delay_ms &&
+         (a && b ? strcmp(a, b) == 0 : a == b) && s->max_attempts == r->max_attempts &&
+         strcmp(s->node, r->message.owner) == 0;
+}
+
+int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err) {
+  msg_unit *u = &builder->unit;
+  const msg_message *m = &record->message;
+  if (!record->settles) {
+    if (msg_grow(&u->puts, &builder->put_cap, u->put_count + 1, sizeof *u->puts) != MSG_OK)
+      return msg_err_nomem(err);
+    u->puts[u->put_count++] =
+        (msg_put){.message = m, .key_until_ms = record->key_until_ms, .id = m->id};
+    return MSG_OK;
+  }
+  if (u->settle_count == 0 || !settles_alike(&u->settles[u->settle_count - 1], record)) {
+    if (msg_grow(&u->settles, &builder->settle_cap, u->settle_count + 1, sizeof *u->settles) !=
+        MSG_OK)
+      return msg_err_nomem(err);
+    u->settles[u->settle_count++] = (struct msg_unit_settle){
+        .how = record->how, .node = m->owner, .max_attempts = record->max_attempts};
+    builder->item_cap = 0;
+  }
+  struct msg_unit_settle *s = &u->settles[u->settle_count - 1];
+  if (msg_grow(&s->items, &builder->item_cap, s->n + 1, sizeof *s->items) != MSG_OK)
+    return msg_err_nomem(err);
+  s->items[s->n++] = (msg_settle_item){.id = m->id, .token = m->token};
+  s->settled_ms = m->timestamp_ms;
+  return MSG_OK;
+}
+
+void msg_unit_builder_clear(msg_unit_builder *builder) {
+  for (size_t i = 0; i < builder->unit.settle_count; i++)
+    msg_free(builder->unit.settles[i].items);
+  msg_free(builder->unit.settles);
+  msg_free(builder->unit.puts);
+  *builder = (msg_unit_builder){0};
+}

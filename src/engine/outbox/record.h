@@ -1,0 +1,36 @@
+/* record.h - one deferred write, and its stored form. docs/storage.md describes the format. */
+#ifndef MSG_ENGINE_OUTBOX_RECORD_H
+#define MSG_ENGINE_OUTBOX_RECORD_H
+
+#include "store/types.h"
+
+/* A batch ends once it has this many records or bytes, so that it fits one store transaction. */
+#define MSG_BATCH_RECORDS 1000
+#define MSG_BATCH_BYTES   ((size_t)4 * 1024 * 1024)
+
+/* A send or a settled claim. The record owns all its texts. */
+typedef struct msg_record {
+  bool settles;
+  /* A settle uses id, topic, token, owner (the settling node) and timestamp_ms. */
+  msg_message message;
+  int64_t key_until_ms; /* of a send */
+  msg_settle how;       /* of a settle */
+  int64_t max_attempts; /* the setting of the settling node */
+} msg_record;
+
+void msg_record_clear(msg_record *record);
+/** Writes the stored form to `out` and returns its size. With `out` NULL it only measures. */
+size_t msg_record_encode(const msg_record *record, void *out);
+/** Errors: MSG_UNSUPPORTED for a newer format; MSG_CORRUPT; MSG_NOMEM. *out is empty after one. */
+int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err);
+
+/* Collects records into a unit for the store. The unit borrows from them. Start with zeroes. */
+typedef struct msg_unit_builder {
+  msg_unit unit;
+  size_t put_cap, settle_cap, item_cap;
+} msg_unit_builder;
+
+int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err);
+void msg_unit_builder_clear(msg_unit_builder *builder);
+
+#endif

@@ -1,0 +1,499 @@
+#include "engine/outbox/relay.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/process.h"
+#include "engine/node_int.h"
+#include "engine/outbox/record.h"
+
+#define POLL_MS           1000 /* between checks for rows that a dead process has left */
+#define PAUSE_MIN_MS      5
+#define PAUSE_MAX_MS      2000
+#define INTERRUPT_MS      50   /* between probes for an interrupt */
+#define PROBE_MS          100  /* a COMMIT waits this long for the end of a known outage */
+#define CLOSE_MS          1000 /* a close waits this long for the backlog to drain */
+#define STOP_MS           100  /* and this long for a delivery under way */
+#define REJECTIONS        3    /* in a row, after which a batch counts as refused */
+#define LASTING_FAILURES  5
+#define TIMEOUT_DOUBLINGS 4
+
+struct msg_relay {
+  /* immutable after the start */
+  msg_store *store; /* a reference */
+  msg_settings settings;
+  int generation; /* msg_fork_generation() */
+  msg_thread *thread;
+  msg_backlog backlog;
+  /* guarded by the global lock */
+  msg_relay *next;
+  int refs; /* 0: the thread was asked to stop and has not been joined yet */
+  /* guarded by backlog.mtx */
+  bool stop, stopped;
+  bool delivering;    /* the thread may be waiting for the network */
+  bool outage;        /* the store did not answer the last probe */
+  bool hurry;         /* somebody waits, so the current pause is cut short */
+  bool retry_refused; /* msg_flush was called */
+  uint64_t rounds, deliveries;
+  int64_t failures; /* since the last progress */
+  msg_err error;
+  /* the thread's own */
+  bool in_doubt;         /* the next batch may have a receipt already */
+  int rejections;        /* of the next batch, in a row */
+  uint64_t single_until; /* entries up to this serial are delivered one batch at a time */
+};
+
+static msg_relay *relays; /* guarded by the global lock */
+
+/* --- delivering ---------------------------------------------------------------------------- */
+
+/* Consecutive batches of one writer, which go to the store in one transaction. */
+typedef struct delivery {
+  msg_outbox_row first; /* its body is not valid */
+  msg_receipt receipt;
+  uint64_t last_serial;
+  msg_record *records;
+  size_t n, cap;
+  msg_err error; /* why the batches could not be decoded or applied */
+} delivery;
+
+static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *d) {
+  d->first = entry->row;
+  d->receipt = (msg_receipt){.writer = entry->row.writer,
+                             .first = entry->row.batch,
+                             .last = entry->row.batch,
+                             .retry = msg_backlog_refusal_locked(&r->backlog, &entry->row) != NULL};
+  bool single = d->receipt.retry || entry->serial <= r->single_until;
+  /* A unit keeps only the first send of a key, so it must not reach past a key's window. */
+  int64_t keys_until_ms = MSG_NEVER;
+  size_t bytes = 0;
+  for (; entry && msg_oid_cmp(&entry->row.writer, &d->first.writer) == 0; entry = entry->next) {
+    const msg_outbox_row *row = &entry->row;
+    if (row->batch != d->receipt.last &&
+        (single || d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
+         row->created_ms >= keys_until_ms))
+      return;
+    d->receipt.last = row->batch;
+    d->last_serial = entry->serial;
+    if (msg_grow(&d->records, &d->cap, d->n + 1, sizeof *d->records) != MSG_OK) {
+      msg_err_nomem(&d->error);
+      return;
+    }
+    msg_record *record = &d->records[d->n++];
+    if (msg_record_decode(row->body, row->size, record, &d->error) != MSG_OK)
+      return;
+    bytes += row->size;
+    if (record->message.key && record->key_until_ms < keys_until_ms)
+      keys_until_ms = record->key_until_ms;
+  }
+}
+
+/* Applies the first `n` records together with the receipt. */
+static int apply(msg_relay *r, msg_session *session, const delivery *d, size_t n, msg_err *err) {
+  msg_unit_builder builder = {.unit.receipt = &d->receipt};
+  msg_actor actor = {.node = "", .process = msg_process_self(), .settings = &r->settings};
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = msg_unit_builder_add(&builder, &d->records[i], err);
+  if (rc == MSG_OK)
+    rc = session->ops->transaction.apply(session, &actor, &builder.unit, err);
+  if (rc == MSG_OK)
+    msg_deliver_put(r->store, builder.unit.puts, builder.unit.put_count);
+  msg_unit_builder_clear(&builder);
+  return rc;
+}
+
+/* Is the error about the batch, and not about the network, the server's state or our rights? */
+static bool is_rejection(const msg_err *e) {
+  return !e->retry && (e->rc == MSG_EXISTS || e->rc == MSG_INVALID || e->rc == MSG_TOOBIG ||
+                       e->rc == MSG_UNSUPPORTED || e->rc == MSG_CORRUPT || e->rc == MSG_BACKEND);
+}
+
+/* On MSG_OK, *outcome tells what the store has recorded about the first batch. */
+static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_state *outcome,
+                   msg_err *err) {
+  /* In a transaction, writing the receipt detects a replay. Asking first is only cheaper there. */
+  if (r->in_doubt || !(r->store->ops->caps(r->store) & MSG_CAP_WHOLE) || d->receipt.retry ||
+      msg_oid_cmp(&d->first.writer, &r->backlog.writer) != 0) {
+    int rc =
+        session->ops->transaction.receipt(session, &d->first.writer, d->first.batch, outcome, err);
+    if (rc != MSG_OK || outcome->delivered >= d->first.batch ||
+        (outcome->refused && !d->receipt.retry))
+      return rc;
+    d->receipt.retry = outcome->refused;
+  }
+  if (r->backlog.file.read_only)
+    return msg_err_set(err, MSG_READONLY,
+                       "relay: this node is read-only: open the file with one that may write");
+  if (d->error.rc == MSG_OK)
+    d->error.rc = apply(r, session, d, d->n, &d->error);
+  if (d->error.rc == MSG_OK) {
+    *outcome = (msg_receipt_state){.delivered = d->receipt.last};
+    return MSG_OK;
+  }
+
+  *err = d->error;
+  bool merged = d->receipt.last != d->receipt.first;
+  if (is_rejection(err) && merged)
+    r->single_until = d->last_serial;
+  r->rejections = is_rejection(err) && !merged ? r->rejections + 1 : 0;
+  if (r->rejections < REJECTIONS)
+    return err->rc;
+  /* The store records the refusal, or another process would take the batch for delivered. */
+  *outcome = (msg_receipt_state){.refused = true, .error = d->error};
+  d->receipt.refusal = d->error.text;
+  return d->receipt.retry ? MSG_OK : apply(r, session, d, 0, err);
+}
+
+static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
+  msg_backlog *b = &r->backlog;
+  msg_receipt_state outcome = {0};
+  delivery d = {0};
+  msg_mutex_lock(b->mtx);
+  bool any = b->waiting.first && !r->stop;
+  if (any)
+    gather_locked(r, b->waiting.first, &d);
+  msg_mutex_unlock(b->mtx);
+  if (!any)
+    return MSG_OK;
+
+  int rc = deliver(r, session, &d, &outcome, err);
+  for (size_t i = 0; i < d.n; i++)
+    msg_record_clear(&d.records[i]);
+  msg_free(d.records);
+  r->in_doubt = rc != MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  r->rejections = 0;
+  msg_mutex_lock(b->mtx);
+  if (!outcome.refused)
+    msg_backlog_delivered_locked(b, &d.first, outcome.delivered);
+  else if (msg_backlog_refused_locked(b, &d.first, r->failures + 1, &outcome.error) != MSG_OK)
+    rc = msg_err_nomem(err);
+  r->deliveries++;
+  msg_mutex_unlock(b->mtx);
+  return rc;
+}
+
+/* One attempt. After a failure it starts with a probe, which tells an outage from other trouble. */
+static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) {
+  msg_store *store = r->store;
+  msg_session *session = NULL;
+  msg_settings settings = r->settings;
+  if (!outage) /* An overloaded server gets more time, so that a full batch goes through at last. */
+    settings.write_timeout_ms <<= failures < TIMEOUT_DOUBLINGS ? failures : TIMEOUT_DOUBLINGS;
+  int64_t start_ms = msg_clock_mono_ms();
+  bool probes = failures > 0 || outage;
+  int rc = store->ops->connect ? store->ops->connect(store, err) : MSG_OK;
+  if (rc == MSG_OK)
+    rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, &session,
+                                  err);
+  if (rc == MSG_OK && probes)
+    rc = session->ops->transaction.check(session, &(msg_unit){0}, err);
+
+  msg_mutex_lock(r->backlog.mtx);
+  if (probes || rc != MSG_OK) {
+    r->outage = rc == MSG_UNAVAILABLE;
+    if (r->outage)
+      r->error = *err;
+    msg_cond_broadcast(r->backlog.changed);
+  }
+  bool stop = r->stop;
+  msg_mutex_unlock(r->backlog.mtx);
+
+  /* Another process may have discarded entries while the store was away. */
+  if (rc == MSG_OK && !stop && (probes || msg_clock_mono_ms() - start_ms > PROBE_MS))
+    msg_backlog_refresh(&r->backlog, NULL, MSG_REFRESH_ALL, PROBE_MS, NULL);
+  if (rc == MSG_OK)
+    rc = deliver_next(r, session, err);
+  if (session)
+    session->ops->session_close(session);
+  return rc;
+}
+
+static void run(void *arg) {
+  msg_relay *r = arg;
+  msg_backlog *b = &r->backlog;
+  int64_t pause_ms = 0, due_ms = 0, poll_ms = msg_clock_mono_ms() + POLL_MS;
+  msg_mutex_lock(b->mtx);
+  while (!r->stop) {
+    if (r->retry_refused) {
+      msg_backlog_retry_locked(b);
+      r->retry_refused = false;
+      msg_cond_broadcast(b->changed);
+    }
+    if (!b->waiting.first && !r->outage) {
+      if (msg_cond_wait_until(b->changed, b->mtx, poll_ms) || r->stop)
+        continue;
+      msg_mutex_unlock(b->mtx);
+      msg_backlog_refresh(b, NULL, MSG_REFRESH_ABANDONED, 0, NULL);
+      poll_ms = msg_clock_mono_ms() + POLL_MS;
+      msg_mutex_lock(b->mtx);
+      continue;
+    }
+    if (!r->hurry && msg_cond_wait_until(b->changed, b->mtx, due_ms))
+      continue;
+
+    msg_err err = MSG_ERR_INIT;
+    int64_t failures = r->failures;
+    bool outage = r->outage;
+    r->hurry = false;
+    r->delivering = true;
+    msg_mutex_unlock(b->mtx);
+    int rc = run_round(r, failures, outage, &err);
+    msg_mutex_lock(b->mtx);
+    r->delivering = false;
+    r->rounds++;
+    if (rc == MSG_OK) {
+      r->failures = 0;
+    } else if (rc != MSG_LOCKED) { /* MSG_LOCKED: another process has delivered the batch. */
+      r->failures++;
+      r->error = err;
+    }
+    pause_ms = rc == MSG_OK ? 0 : 2 * pause_ms + PAUSE_MIN_MS;
+    pause_ms = pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS;
+    due_ms = msg_clock_mono_ms() + pause_ms;
+    msg_cond_broadcast(b->changed);
+  }
+  r->stopped = true;
+  msg_cond_broadcast(b->changed);
+  msg_mutex_unlock(b->mtx);
+}
+
+/* --- for connections ----------------------------------------------------------------------- */
+
+msg_backlog *msg_relay_backlog(msg_relay *relay) {
+  return &relay->backlog;
+}
+
+void msg_relay_get_status(msg_relay *relay, msg_relay_status *out) {
+  const msg_backlog *b = &relay->backlog;
+  msg_mutex_lock(b->mtx);
+  *out = (msg_relay_status){b->count, b->bytes, relay->failures, relay->error};
+  msg_mutex_unlock(b->mtx);
+}
+
+void msg_relay_report_outage(msg_relay *relay, const msg_err *error) {
+  msg_mutex_lock(relay->backlog.mtx);
+  relay->outage = true;
+  relay->error = *error;
+  msg_cond_broadcast(relay->backlog.changed);
+  msg_mutex_unlock(relay->backlog.mtx);
+}
+
+int msg_relay_check_outage(msg_relay *relay, msg_err *err) {
+  const msg_backlog *b = &relay->backlog;
+  int64_t deadline_ms = msg_clock_mono_ms() + PROBE_MS;
+  msg_mutex_lock(b->mtx);
+  if (relay->outage) {
+    relay->hurry = true;
+    msg_cond_broadcast(b->changed);
+  }
+  while (relay->outage && msg_cond_wait_until(b->changed, b->mtx, deadline_ms))
+    continue;
+  int rc = relay->outage ? msg_err_set(err, MSG_UNAVAILABLE, "the server is still unreachable: %s",
+                                       relay->error.text)
+                         : MSG_OK;
+  msg_mutex_unlock(b->mtx);
+  return rc;
+}
+
+int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms,
+                   const msg_call *call, msg_err *err) {
+  const msg_backlog *b = &relay->backlog;
+  int64_t deadline_ms = msg_clock_add(msg_clock_mono_ms(), timeout_ms);
+  int rc = MSG_OK;
+  msg_mutex_lock(b->mtx);
+  uint64_t serial = b->last_serial, rounds = relay->rounds, deliveries = relay->deliveries;
+  if (how == MSG_RELAY_FLUSH && b->refused.first)
+    relay->retry_refused = true;
+  if (relay->retry_refused || relay->failures > 0) {
+    relay->hurry = true;
+    msg_cond_broadcast(b->changed);
+  }
+  while (rc == MSG_OK &&
+         (relay->retry_refused || (b->waiting.first && b->waiting.first->serial <= serial))) {
+    int64_t now_ms = msg_clock_mono_ms();
+    if (how == MSG_RELAY_PROGRESS && relay->deliveries != deliveries)
+      deadline_ms = msg_clock_add(now_ms, timeout_ms);
+    deliveries = relay->deliveries;
+    bool failing =
+        relay->rounds != rounds && (relay->outage || relay->failures >= LASTING_FAILURES);
+    if (now_ms >= deadline_ms || relay->stop || (failing && how != MSG_RELAY_FLUSH)) {
+      rc = msg_err_set(err, MSG_UNAVAILABLE,
+                       "committed messages still wait in the outbox (see msg_pending): %s",
+                       relay->failures ? relay->error.text : "the server has not answered yet");
+      break;
+    }
+    msg_cond_wait_until(b->changed, b->mtx,
+                        deadline_ms - now_ms < INTERRUPT_MS ? deadline_ms : now_ms + INTERRUPT_MS);
+    if (call && call->interrupted) {
+      msg_mutex_unlock(b->mtx);
+      if (call->interrupted(call->arg))
+        rc =
+            msg_err_set(err, MSG_INTERRUPTED, "outbox: the wait was interrupted; delivery goes on");
+      msg_mutex_lock(b->mtx);
+    }
+  }
+  msg_mutex_unlock(b->mtx);
+  return rc;
+}
+
+/* --- starting and stopping ----------------------------------------------------------------- */
+
+/* Returns false if the thread still waits for the network after `timeout_ms`. */
+static bool stop_thread(msg_relay *r, int64_t timeout_ms) {
+  const msg_backlog *b = &r->backlog;
+  int64_t deadline_ms = msg_clock_mono_ms() + timeout_ms;
+  msg_mutex_lock(b->mtx);
+  r->stop = true;
+  msg_cond_broadcast(b->changed);
+  while (!r->stopped &&
+         msg_cond_wait_until(b->changed, b->mtx, r->delivering ? deadline_ms : MSG_NEVER))
+    continue;
+  bool stopped = r->stopped;
+  msg_mutex_unlock(b->mtx);
+  return stopped;
+}
+
+static void free_relay(msg_relay *r) {
+  msg_thread_join(r->thread);
+  msg_backlog_clear(&r->backlog);
+  msg_settings_clear(&r->settings);
+  msg_registry_unref(r->store);
+  msg_free(r);
+}
+
+/* Frees the relays that nobody uses. Those whose thread has not ended wait for the next call. */
+static void reap(int64_t timeout_ms) {
+  int generation = msg_fork_generation();
+  msg_relay *unused = NULL;
+  msg_global_lock();
+  for (msg_relay **link = &relays; *link;) {
+    msg_relay *r = *link;
+    if (r->refs > 0 || r->generation != generation) {
+      link = &r->next;
+      continue;
+    }
+    *link = r->next;
+    r->next = unused;
+    unused = r;
+  }
+  msg_global_unlock();
+  while (unused) {
+    msg_relay *r = unused;
+    unused = r->next;
+    if (stop_thread(r, timeout_ms)) {
+      free_relay(r);
+      continue;
+    }
+    msg_global_lock();
+    r->next = relays;
+    relays = r;
+    msg_global_unlock();
+  }
+}
+
+/* Stops the threads before the driver's exit handlers run. What they leave stays in the files. */
+static void stop_at_exit(void) {
+  int generation = msg_fork_generation();
+  int64_t deadline_ms = msg_clock_mono_ms() + CLOSE_MS;
+  msg_global_lock();
+  for (msg_relay *r = relays; r; r = r->next) {
+    if (r->generation != generation || r->refs == 0)
+      continue;
+    r->refs++; /* This keeps the relay in the list. */
+    msg_global_unlock();
+    int64_t left_ms = deadline_ms - msg_clock_mono_ms();
+    msg_relay_wait(r, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0, NULL, NULL);
+    stop_thread(r, STOP_MS);
+    msg_global_lock();
+  }
+  msg_global_unlock();
+  reap(STOP_MS);
+}
+
+static void register_exit(void) {
+  (void)atexit(stop_at_exit);
+}
+
+/* Takes a reference to the matching relay. If there is none, `made` (or NULL) becomes it. */
+static msg_relay *share(const msg_store *store, const msg_outbox_file *file, msg_relay *made) {
+  int generation = msg_fork_generation();
+  msg_global_lock();
+  msg_relay *r = relays;
+  while (r && (r->refs == 0 || r->generation != generation || r->store != store ||
+               r->backlog.file.identity != file->identity ||
+               r->backlog.file.read_only != file->read_only ||
+               strcmp(r->backlog.file.path, file->path) != 0))
+    r = r->next;
+  if (made) {
+    made->next = relays;
+    relays = made;
+  }
+  r = r ? r : made;
+  if (r)
+    r->refs++;
+  msg_global_unlock();
+  return r;
+}
+
+int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
+                      const msg_outbox_file *file, const char *destination, msg_relay **out,
+                      msg_err *err) {
+  static int exit_once;
+  msg_outbox_file identified = *file;
+  ops->identify(&identified);
+  *out = share(store, &identified, NULL);
+  if (*out)
+    return MSG_OK;
+
+  msg_once(&exit_once, register_exit);
+  msg_relay *r = msg_zalloc(sizeof *r);
+  if (!r)
+    return msg_err_nomem(err);
+  msg_registry_ref(store);
+  r->store = store;
+  r->generation = msg_fork_generation();
+  int rc = msg_settings_copy(&r->settings, settings) == MSG_OK
+               ? msg_backlog_init(&r->backlog, ops, &identified, destination, err)
+               : msg_err_nomem(err);
+  if (rc == MSG_OK)
+    rc = msg_thread_start(&r->thread, "msg-relay", run, r, err);
+  if (rc != MSG_OK) {
+    free_relay(r);
+    return rc;
+  }
+  *out = share(store, &identified, r);
+  reap(0);
+  return MSG_OK;
+}
+
+void msg_relay_finish(msg_relay *relay) {
+  msg_backlog *b = &relay->backlog;
+  msg_outbox_table *table;
+  msg_global_lock();
+  bool last = relay->refs == 1;
+  msg_global_unlock();
+  if (!last)
+    return;
+  if (msg_relay_check_outage(relay, NULL) == MSG_OK)
+    msg_relay_wait(relay, MSG_RELAY_BRIEFLY, CLOSE_MS, NULL, NULL);
+  msg_mutex_lock(b->mtx);
+  bool delivered = relay->deliveries > 0;
+  msg_mutex_unlock(b->mtx);
+  if (delivered && !b->file.read_only &&
+      b->ops->open(NULL, &b->file, b->destination, MSG_OUTBOX_WRITE, 0, &table, NULL) == MSG_OK) {
+    msg_backlog_clean(b, table, SIZE_MAX, NULL);
+    b->ops->close(table);
+  }
+}
+
+void msg_relay_release(msg_relay *relay) {
+  msg_global_lock();
+  bool last = --relay->refs == 0;
+  msg_global_unlock();
+  if (last)
+    reap(STOP_MS);
+}

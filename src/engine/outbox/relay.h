@@ -1,0 +1,46 @@
+/* relay.h - the thread that delivers a backlog to its store, in order and exactly once.
+ *
+ * A process has one relay for each pair of file and store. Any thread may call these functions.
+ * A child made by fork() starts its own relays and must not touch those of its parent. */
+#ifndef MSG_ENGINE_OUTBOX_RELAY_H
+#define MSG_ENGINE_OUTBOX_RELAY_H
+
+#include "engine/node.h"
+#include "engine/outbox/backlog.h"
+
+typedef struct msg_relay msg_relay;
+
+typedef struct msg_relay_status {
+  size_t count, bytes; /* of the backlog */
+  int64_t attempts;    /* failures since the last progress */
+  msg_err error;       /* the last of them */
+} msg_relay_status;
+
+/** Finds or starts the relay and takes a reference. The first caller's settings stay in force. */
+int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
+                      const msg_outbox_file *file, const char *destination, msg_relay **out,
+                      msg_err *err);
+/** The last reference stops the thread. One that waits for the network is joined later. */
+void msg_relay_release(msg_relay *relay);
+/** Before the file is closed: gives the last user's backlog a moment to drain, then cleans up. */
+void msg_relay_finish(msg_relay *relay);
+
+msg_backlog *msg_relay_backlog(msg_relay *relay);
+void msg_relay_get_status(msg_relay *relay, msg_relay_status *out);
+
+/** Reports that the store did not answer. The relay probes it until it does. */
+void msg_relay_report_outage(msg_relay *relay, const msg_err *error);
+/** Returns MSG_UNAVAILABLE, with the reason, while the store is known to be unreachable. */
+int msg_relay_check_outage(msg_relay *relay, msg_err *err);
+
+enum msg_relay_wait {
+  MSG_RELAY_PROGRESS, /* the timeout restarts with each delivery; lasting failures end the wait */
+  MSG_RELAY_BRIEFLY,  /* the timeout is fixed; lasting failures end the wait */
+  MSG_RELAY_FLUSH     /* the timeout is fixed, and refused batches are tried again */
+};
+/** Waits until everything that is in the backlog now has been delivered or refused. `call` supplies
+ *  the interrupt probe and may be NULL. Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED. */
+int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms,
+                   const msg_call *call, msg_err *err);
+
+#endif

@@ -1,0 +1,283 @@
+/* writes.c - buffering sends and settles, and asking the store whose a claim is. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/process.h"
+#include "base/str.h"
+#include "engine/outbox/channel.h"
+
+/* A lease with less than the margin left is extended, so that it outlasts the host's commit. */
+#define LEASE_MARGIN_MS    1000
+#define LEASE_EXTENSION_MS 5000
+
+/* Completes a call that has buffered writes from index `first` on. A failed call leaves none. */
+static int end_call(msg_txn *txn, size_t first, int rc, msg_err *err) {
+  if (rc == MSG_OK && txn->buffer.n > first)
+    rc = txn->enlist(txn->arg, first, err);
+  if (rc != MSG_OK)
+    msg_buffer_truncate(&txn->buffer, first);
+  return rc;
+}
+
+/* --- sends --------------------------------------------------------------------------------- */
+
+static size_t backlog_bytes(const msg_channel *channel) {
+  size_t bytes = 0;
+  for (const msg_channel_file *f = channel->files; f; f = f->next) {
+    msg_relay_status status;
+    msg_relay_get_status(f->relay, &status);
+    bytes += status.bytes;
+  }
+  return bytes;
+}
+
+static int check_room(msg_channel *channel, int64_t limit, msg_err *err) {
+  size_t own = channel->txn->buffer.bytes;
+  if (!channel->settings.outbox || !channel->files ||
+      own + backlog_bytes(channel) <= (uint64_t)limit)
+    return MSG_OK;
+  msg_channel_refresh(channel, MSG_REFRESH_ALL, NULL); /* Another process may have made room. */
+  if (!channel->settings.offline && own <= (uint64_t)limit)
+    msg_channel_drain(channel, NULL, NULL);
+  size_t waiting = backlog_bytes(channel);
+  if (own + waiting <= (uint64_t)limit)
+    return MSG_OK;
+  return msg_err_set(err, MSG_TOOBIG,
+                     "the outbox is full: %zu bytes wait for delivery, this transaction adds %zu, "
+                     "and outbox_max_bytes is %lld: send less at once, wait for msg_flush(), "
+                     "delete from msg_pending, or raise the setting",
+                     waiting, own, (long long)limit);
+}
+
+int msg_channel_put(msg_channel *channel, const msg_actor *actor, msg_put *puts, size_t n,
+                    msg_err *err) {
+  msg_buffer *buffer = &channel->txn->buffer;
+  size_t first = buffer->n;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    const msg_message *m = puts[i].message;
+    const msg_write *same_key = msg_buffer_find_key(buffer, channel->store, m);
+    puts[i].existed = same_key && !m->copied;
+    puts[i].id = puts[i].existed ? same_key->record.message.id : m->id;
+    if (puts[i].existed)
+      continue;
+    msg_write w = {.record.key_until_ms = puts[i].key_until_ms,
+                   .channel = channel,
+                   .store = channel->store,
+                   .repeats_id = msg_buffer_find_id(buffer, channel->store, &m->id, false) != NULL};
+    rc = msg_message_copy(&w.record.message, m) == MSG_OK ? msg_buffer_add(buffer, &w, err)
+                                                          : msg_err_nomem(err);
+  }
+  if (rc == MSG_OK)
+    rc = check_room(channel, actor->settings->outbox_max_bytes, err);
+  return end_call(channel->txn, first, rc, err);
+}
+
+int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
+                        msg_err *err) {
+  size_t first = channel->txn->buffer.n;
+  msg_write w = {.channel = channel,
+                 .store = channel->store,
+                 .discard_seq = seq,
+                 .discard_batch = batch,
+                 .discard_file = channel->files};
+  for (; w.discard_file && file > 0; file--)
+    w.discard_file = w.discard_file->next;
+  if (!w.discard_file)
+    return MSG_NOTFOUND;
+  return end_call(channel->txn, first, msg_buffer_add(&channel->txn->buffer, &w, err), err);
+}
+
+/* --- claims in the store ------------------------------------------------------------------- */
+
+static int compare_ids(const void *a, const void *b) {
+  return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);
+}
+
+/* Reads the items' messages that are claimed now, without their values, sorted by id. */
+static int read_claims(msg_channel *channel, const msg_settle_item *items, size_t n, msg_list *out,
+                       msg_err *err) {
+  msg_filter filter;
+  msg_find *find = NULL;
+  msg_filter_init(&filter);
+  filter.states = 1U << MSG_STATE_CLAIMED;
+  filter.bare = true;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = msg_filter_add_id(&filter, &items[i].id);
+  rc = rc == MSG_OK ? channel->session->ops->admin.find(channel->session, &filter, &find, err)
+                    : msg_err_nomem(err);
+  msg_filter_clear(&filter);
+  if (!find)
+    return rc;
+  msg_message m;
+  while (rc == MSG_OK && (rc = find->ops->find_next(find, &m, err)) == MSG_OK) {
+    msg_message *slot = m.state == MSG_STATE_CLAIMED ? msg_list_add(out) : NULL;
+    if (slot) {
+      *slot = m;
+      continue;
+    }
+    rc = m.state == MSG_STATE_CLAIMED ? msg_err_nomem(err) : MSG_OK;
+    msg_message_clear(&m);
+  }
+  find->ops->find_close(find);
+  if (out->n > 0)
+    qsort(out->at, out->n, sizeof *out->at, compare_ids);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+/* Returns the claim that `node` may settle with the item, or NULL. A claim without a token is the
+ * lock of a Java node, which only an operator may free. */
+static const msg_message *find_claim(const msg_list *claims, const msg_settle_item *item,
+                                     enum msg_settle_verb verb, const char *node) {
+  msg_message key = {.id = item->id};
+  const msg_message *m =
+      claims->n ? bsearch(&key, claims->at, claims->n, sizeof key, compare_ids) : NULL;
+  if (!m || verb == MSG_SETTLE_FREE)
+    return m;
+  bool matches =
+      item->token ? strcmp(item->token, m->token) == 0 : m->owner && strcmp(m->owner, node) == 0;
+  return m->token[0] && matches ? m : NULL;
+}
+
+/* --- settles ------------------------------------------------------------------------------- */
+
+static bool is_settled(const msg_channel *channel, const msg_oid *id) {
+  return msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) != NULL;
+}
+
+/* An extension has to protect the transaction that is still running, so it is never buffered. */
+static int extend_now(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
+                      msg_settle_item *items, size_t n, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t start = 0, end = 0; rc == MSG_OK && start < n; start = ++end) {
+    while (end < n && !is_settled(channel, &items[end].id))
+      end++;
+    if (end > start)
+      rc = channel->session->ops->settle(channel->session, actor, how, items + start, end - start,
+                                         err);
+  }
+  return rc;
+}
+
+static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
+                         const msg_message *claim, msg_err *err) {
+  msg_write w = {
+      .record = {.settles = true, .how = *how, .max_attempts = actor->settings->max_attempts},
+      .channel = channel,
+      .store = channel->store};
+  msg_message *m = &w.record.message;
+  m->id = claim->id;
+  m->timestamp_ms = msg_clock_now_ms();
+  m->topic = msg_strdup(claim->topic);
+  m->owner = msg_strdup(actor->node);
+  memcpy(m->token, claim->token, sizeof m->token);
+  w.record.how.reason = msg_strdup(how->reason);
+  if (m->owner && (m->topic || !claim->topic) && (w.record.how.reason || !how->reason))
+    return msg_buffer_add(&channel->txn->buffer, &w, err);
+  msg_record_clear(&w.record);
+  return msg_err_nomem(err);
+}
+
+int msg_channel_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
+                       msg_settle_item *items, size_t n, msg_err *err) {
+  msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
+  for (size_t i = 0; i < n; i++)
+    items[i].done = false;
+  if (how->verb == MSG_SETTLE_EXTEND)
+    return extend_now(channel, actor, how, items, n, err);
+  size_t first = channel->txn->buffer.n;
+  msg_list claims = MSG_LIST_INIT;
+  int rc = read_claims(channel, items, n, &claims, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    const msg_message *claim = find_claim(&claims, &items[i], how->verb, actor->node);
+    items[i].done = claim && !is_settled(channel, &claim->id);
+    if (items[i].done)
+      rc = buffer_settle(channel, actor, how, claim, err);
+  }
+  msg_list_clear(&claims);
+  return end_call(channel->txn, first, rc, err);
+}
+
+static int lease_ended(const msg_oid *id, msg_err *err) {
+  char hex[MSG_OID_HEX + 1];
+  msg_oid_hex(id, hex);
+  return msg_err_set(err, MSG_LOCKED,
+                     "commit: claims such as that of message %s have ended since they were settled "
+                     "in this transaction: claim again, with a longer lease",
+                     hex);
+}
+
+int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settle,
+                             msg_err *err) {
+  if (settle->how.verb == MSG_SETTLE_FREE)
+    return MSG_OK;
+  msg_settle_item *ending = msg_alloc(settle->n * sizeof *ending);
+  if (!ending)
+    return msg_err_nomem(err);
+  size_t n = 0;
+  msg_list claims = MSG_LIST_INIT;
+  int rc = read_claims(channel, settle->items, settle->n, &claims, err);
+  int64_t soon_ms = msg_clock_now_ms() + LEASE_MARGIN_MS;
+  for (size_t i = 0; rc == MSG_OK && i < settle->n; i++) {
+    const msg_message *claim =
+        find_claim(&claims, &settle->items[i], settle->how.verb, settle->node);
+    if (!claim)
+      rc = lease_ended(&settle->items[i].id, err);
+    else if (claim->until_ms < soon_ms)
+      ending[n++] = settle->items[i];
+  }
+  msg_actor actor = {settle->node, msg_process_self(), &channel->settings};
+  msg_settle extend = {.verb = MSG_SETTLE_EXTEND, .lease_ms = LEASE_EXTENSION_MS};
+  if (rc == MSG_OK && n > 0)
+    rc = channel->session->ops->settle(channel->session, &actor, &extend, ending, n, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    if (!ending[i].done)
+      rc = lease_ended(&ending[i].id, err);
+  msg_list_clear(&claims);
+  msg_free(ending);
+  return rc;
+}
+
+/* --- redeliveries -------------------------------------------------------------------------- */
+
+struct redelivery {
+  size_t from;
+  msg_list claims;
+};
+
+static bool is_still_claimed(void *arg, size_t i, const msg_message *m) {
+  const struct redelivery *r = arg;
+  msg_settle_item item = {.id = m->id, .token = m->token};
+  return i < r->from || m->attempts <= 1 || find_claim(&r->claims, &item, MSG_SETTLE_ACK, "");
+}
+
+/* Only a job that was delivered before can have an ack, so most claims never read the file.
+ * A relayed ack ends any claim of its job: after draining, the store knows the answer. */
+int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list *claimed,
+                           size_t from, msg_err *err) {
+  size_t first = from;
+  while (first < claimed->n && claimed->at[first].attempts <= 1)
+    first++;
+  if (first == claimed->n || !channel->settings.outbox ||
+      msg_channel_refresh(channel, MSG_REFRESH_ADDED, NULL) == MSG_NOTFOUND)
+    return MSG_OK;
+
+  struct redelivery r = {.from = from};
+  size_t n = claimed->n - first;
+  msg_settle_item *items = msg_zalloc(n * sizeof *items);
+  int rc = items ? MSG_OK : msg_err_nomem(err);
+  for (size_t i = 0; items && i < n; i++)
+    items[i].id = claimed->at[first + i].id;
+  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next)
+    rc =
+        msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
+  if (rc == MSG_OK)
+    rc = read_claims(channel, items, n, &r.claims, err);
+  /* After a failure the doubtful jobs come back when their leases end. */
+  msg_list_keep(claimed, is_still_claimed, &r);
+  msg_list_clear(&r.claims);
+  msg_free(items);
+  return claimed->n > from ? MSG_OK : rc;
+}

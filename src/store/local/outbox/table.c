@@ -1,0 +1,360 @@
+#include "store/local/outbox/table.h"
+
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/mem.h"
+#include "base/patience.h"
+#include "base/str.h"
+#include "store/local/db/local.h"
+
+#define TABLE "\"%w\".msg_store_outbox"
+#define ROWS  "SELECT seq, writer, batch, created_at FROM " TABLE " WHERE destination = ?1"
+
+/* This byte of a database header is 2 in WAL mode. */
+#define WRITE_VERSION_OFFSET 18
+
+enum statement {
+  CREATE,
+  LOCK,
+  PROBE,
+  LOCKING_MODE,
+  OLDEST,
+  NEWEST,
+  BODY,
+  INSERT,
+  REMOVE,
+  OTHERS,
+  STATEMENTS
+};
+
+/* Parameter 1 is always the destination. */
+static const char *const SQL[STATEMENTS] = {
+    [CREATE] = "CREATE TABLE IF NOT EXISTS " TABLE "(seq INTEGER PRIMARY KEY,"
+               " destination TEXT NOT NULL, writer BLOB NOT NULL, batch INTEGER NOT NULL,"
+               " created_at INTEGER NOT NULL, body BLOB NOT NULL)",
+    [LOCK] = "DELETE FROM " TABLE " WHERE 0",
+    [PROBE] = "SELECT 1 FROM " TABLE " WHERE 0",
+    [LOCKING_MODE] = "PRAGMA \"%w\".locking_mode",
+    [OLDEST] = ROWS " ORDER BY seq",
+    [NEWEST] = ROWS " ORDER BY seq DESC",
+    [BODY] = "SELECT body FROM " TABLE " WHERE seq = ?2",
+    [INSERT] = "INSERT INTO " TABLE "(destination, writer, batch, created_at, body)"
+               " VALUES (?1, ?2, ?3, ?4, ?5)",
+    [REMOVE] = "DELETE FROM " TABLE " WHERE destination = ?1 AND seq = ?2 AND batch = ?3",
+    [OTHERS] = "SELECT destination, count(*) FROM " TABLE " WHERE destination <> ?1 GROUP BY 1",
+};
+
+struct msg_outbox_table {
+  sqlite3 *db;
+  bool own; /* db is not the host's connection */
+  const char *schema, *destination;
+  const msg_outbox_file *file;
+  sqlite3_stmt *statements[STATEMENTS];
+};
+
+/* --- the host's files ---------------------------------------------------------------------- */
+
+/* SQLite before 3.39 cannot list its schemas without SQL, so only main has an outbox there. */
+static const char *schema_at(sqlite3 *db, int index) {
+#if SQLITE_VERSION_NUMBER >= 3039000
+  if (sqlite3_libversion_number() >= 3039000)
+    return sqlite3_db_name(db, index);
+#endif
+  (void)db;
+  return index == 0 ? "main" : NULL;
+}
+
+static bool describe_file(void *host, int index, msg_outbox_file *out) {
+  const char *schema = schema_at(host, index);
+  if (!schema)
+    return false;
+  const char *path = sqlite3_db_filename(host, schema);
+  sqlite3_vfs *vfs = NULL;
+  if (path && path[0])
+    sqlite3_file_control(host, schema, SQLITE_FCNTL_VFS_POINTER, (void *)&vfs);
+  *out = (msg_outbox_file){.path = vfs && strcmp(vfs->zName, "memdb") != 0 ? path : "",
+                           .vfs = vfs ? vfs->zName : "",
+                           .written = sqlite3_txn_state(host, schema) == SQLITE_TXN_WRITE,
+                           .read_only = sqlite3_db_readonly(host, schema) == 1};
+  return true;
+}
+
+static void identify(msg_outbox_file *file) {
+  struct stat status;
+  file->identity = stat(file->path, &status) == 0 ? (uint64_t)status.st_ino : 0;
+}
+
+static const char *schema_of(sqlite3 *host, const char *path) {
+  msg_outbox_file file;
+  for (int i = 0; host && describe_file(host, i, &file); i++)
+    if (strcmp(file.path, path) == 0)
+      return schema_at(host, i);
+  return NULL;
+}
+
+/* --- statements ---------------------------------------------------------------------------- */
+
+static int fail(const msg_outbox_table *t, int code, msg_err *err) {
+  if (code == SQLITE_ERROR && strstr(sqlite3_errmsg(t->db), "no such table"))
+    return msg_err_set(err, MSG_NOTFOUND, "outbox: table msg_store_outbox does not exist");
+  return msg_local_error(t->db, t->schema, msg_show(t->file->path).s, code, "outbox", err);
+}
+
+static int prepare(msg_outbox_table *t, enum statement which, sqlite3_stmt **out, msg_err *err) {
+  sqlite3_stmt **kept = &t->statements[which];
+  int code = SQLITE_OK;
+  if (!*kept) {
+    char *sql = sqlite3_mprintf(SQL[which], t->schema);
+    code = sql ? sqlite3_prepare_v2(t->db, sql, -1, kept, NULL) : SQLITE_NOMEM;
+    sqlite3_free(sql);
+    if (code == SQLITE_OK && sqlite3_bind_parameter_count(*kept) > 0)
+      code = sqlite3_bind_text(*kept, 1, t->destination, -1, SQLITE_STATIC);
+  }
+  *out = *kept;
+  return code == SQLITE_OK ? MSG_OK : fail(t, code, err);
+}
+
+static int run(msg_outbox_table *t, enum statement which, msg_err *err) {
+  sqlite3_stmt *stmt;
+  int rc = prepare(t, which, &stmt, err);
+  if (rc != MSG_OK)
+    return rc;
+  int code = sqlite3_step(stmt);
+  while (code == SQLITE_ROW) /* PRAGMA count_changes makes a write return a row. */
+    code = sqlite3_step(stmt);
+  rc = code == SQLITE_DONE ? MSG_OK : fail(t, code, err);
+  sqlite3_reset(stmt);
+  return rc;
+}
+
+static int ignored(msg_err *err) {
+  return msg_err_set(err, MSG_AUTH,
+                     "outbox: the host's authorizer or a trigger ignores access to table "
+                     "msg_store_outbox: allow the msg_store tables");
+}
+
+/* --- opening ------------------------------------------------------------------------------- */
+
+static void disconnect(msg_outbox_table *t) {
+  for (int i = 0; i < STATEMENTS; i++) {
+    sqlite3_finalize(t->statements[i]);
+    t->statements[i] = NULL;
+  }
+  if (t->own && t->db) {
+    sqlite3_exec(t->db, "COMMIT", NULL, NULL, NULL);
+    sqlite3_close_v2(t->db);
+  }
+  t->db = NULL;
+  t->own = false;
+}
+
+static void close_table(msg_outbox_table *t) {
+  disconnect(t);
+  msg_free(t);
+}
+
+static void use_host(msg_outbox_table *t, sqlite3 *host, const char *schema) {
+  disconnect(t);
+  t->db = host;
+  t->schema = schema;
+}
+
+/* The connection is short-lived, because an idle one would keep the host from changing the journal
+ * mode or locking the file. It is writable so that it can roll back a dead process's journal. */
+static int use_own(msg_outbox_table *t, bool without_locks, msg_err *err) {
+  msg_outbox_file now = *t->file;
+  identify(&now);
+  if (now.identity != t->file->identity)
+    return msg_err_set(err, MSG_UNAVAILABLE, "outbox: %s was moved or replaced: open it again",
+                       msg_show(now.path).s);
+  msg_str uri = MSG_STR_INIT;
+  msg_str_append(&uri, "file:");
+  for (const char *p = now.path; *p; p++)
+    msg_str_appendf(&uri, "%%%02x", (unsigned char)*p);
+  msg_str_append(&uri, without_locks ? "?immutable=1" : "");
+  int flags = SQLITE_OPEN_URI | SQLITE_OPEN_NOMUTEX | SQLITE_OPEN_PRIVATECACHE |
+              (now.read_only ? SQLITE_OPEN_READONLY : SQLITE_OPEN_READWRITE);
+  disconnect(t);
+  t->own = true;
+  t->schema = "main";
+  int code = uri.nomem ? SQLITE_NOMEM : sqlite3_open_v2(uri.s, &t->db, flags, now.vfs);
+  msg_str_clear(&uri);
+  if (code == SQLITE_OK)
+    code = sqlite3_db_config(t->db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
+  if (code == SQLITE_OK)
+    code = sqlite3_exec(t->db, "PRAGMA secure_delete = ON; PRAGMA wal_autocheckpoint = 0; BEGIN",
+                        NULL, NULL, NULL);
+  return code == SQLITE_OK ? MSG_OK : fail(t, code, err);
+}
+
+static bool is_wal(const msg_outbox_table *t) {
+  sqlite3_file *file = NULL;
+  unsigned char version = 0;
+  sqlite3_file_control(t->db, t->schema, SQLITE_FCNTL_FILE_POINTER, (void *)&file);
+  return file && file->pMethods &&
+         file->pMethods->xRead(file, &version, 1, WRITE_VERSION_OFFSET) == SQLITE_OK &&
+         version == 2;
+}
+
+static bool holds_file(msg_outbox_table *t) {
+  sqlite3_stmt *stmt;
+  if (sqlite3_txn_state(t->db, t->schema) == SQLITE_TXN_WRITE)
+    return true;
+  if (prepare(t, LOCKING_MODE, &stmt, NULL) != MSG_OK)
+    return false;
+  const unsigned char *mode =
+      sqlite3_step(stmt) == SQLITE_ROW ? sqlite3_column_text(stmt, 0) : NULL;
+  bool exclusive = mode && strcmp((const char *)mode, "exclusive") == 0;
+  sqlite3_reset(stmt);
+  return exclusive;
+}
+
+static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access access,
+                    msg_err *err) {
+  const char *schema = schema_of(host, t->file->path);
+  use_host(t, host, schema);
+  if (host && access == MSG_OUTBOX_WRITE) {
+    if (!schema)
+      return msg_err_set(err, MSG_UNAVAILABLE, "outbox: %s is no longer attached",
+                         msg_show(t->file->path).s);
+    int rc = run(t, LOCK, err);
+    if (rc == MSG_NOTFOUND && (rc = run(t, CREATE, err)) == MSG_OK)
+      rc = run(t, LOCK, err);
+    return rc == MSG_NOTFOUND ? ignored(err) : rc;
+  }
+  if (schema && holds_file(t))
+    return run(t, PROBE, err);
+
+  int rc = use_own(t, access == MSG_OUTBOX_PEEK, err);
+  if (rc == MSG_OK && access == MSG_OUTBOX_PEEK && is_wal(t))
+    rc = use_own(t, false, err);
+  if (rc == MSG_OK)
+    rc = run(t, access == MSG_OUTBOX_WRITE ? LOCK : PROBE, err);
+  if (rc == MSG_CORRUPT && access == MSG_OUTBOX_READ && schema && sqlite3_get_autocommit(host) &&
+      sqlite3_txn_state(host, schema) == SQLITE_TXN_NONE) {
+    use_host(t, host, schema); /* Only the host has the key of an encrypted file. */
+    rc = run(t, PROBE, err);
+  }
+  return rc;
+}
+
+static int open_table(void *host, const msg_outbox_file *file, const char *destination,
+                      enum msg_outbox_access access, int64_t busy_ms, msg_outbox_table **out,
+                      msg_err *err) {
+  msg_outbox_table *t = msg_zalloc(sizeof *t);
+  if (!t)
+    return msg_err_nomem(err);
+  t->file = file;
+  t->destination = destination;
+  msg_patience backoff = msg_patience_of(busy_ms);
+  int rc = try_open(t, host, access, err);
+  while (rc == MSG_BUSY && sqlite3_txn_state(t->db, t->schema) == SQLITE_TXN_NONE &&
+         msg_patience_wait(&backoff, false, "outbox", err) == MSG_OK)
+    rc = try_open(t, host, access, err);
+  if (rc == MSG_OK)
+    *out = t;
+  else
+    close_table(t);
+  return rc;
+}
+
+/* --- rows ---------------------------------------------------------------------------------- */
+
+static int scan(msg_outbox_table *t, bool newest_first, msg_outbox_row_fn fn, void *arg,
+                msg_err *err) {
+  sqlite3_stmt *stmt;
+  int code = SQLITE_DONE;
+  int rc = prepare(t, newest_first ? NEWEST : OLDEST, &stmt, err);
+  while (rc == MSG_OK && (code = sqlite3_step(stmt)) == SQLITE_ROW) {
+    msg_outbox_row row = {.seq = sqlite3_column_int64(stmt, 0),
+                          .batch = sqlite3_column_int64(stmt, 2),
+                          .created_ms = sqlite3_column_int64(stmt, 3)};
+    const void *writer = sqlite3_column_blob(stmt, 1);
+    if (writer && sqlite3_column_bytes(stmt, 1) == sizeof row.writer) {
+      memcpy(&row.writer, writer, sizeof row.writer);
+      rc = fn(arg, &row);
+    } else {
+      rc = msg_err_set(err, MSG_CORRUPT,
+                       "outbox: row %lld of msg_store_outbox has no valid writer: delete the row",
+                       (long long)row.seq);
+    }
+  }
+  if (rc == MSG_OK && code != SQLITE_DONE)
+    rc = fail(t, code, err);
+  sqlite3_reset(stmt);
+  sqlite3_reset(t->statements[BODY]);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+static int read_body(msg_outbox_table *t, msg_outbox_row *row, msg_err *err) {
+  sqlite3_stmt *stmt;
+  int rc = prepare(t, BODY, &stmt, err);
+  if (rc != MSG_OK)
+    return rc;
+  sqlite3_reset(stmt);
+  sqlite3_bind_int64(stmt, 2, row->seq);
+  int code = sqlite3_step(stmt);
+  if (code != SQLITE_ROW)
+    return code == SQLITE_DONE ? ignored(err) : fail(t, code, err);
+  if (sqlite3_column_type(stmt, 0) == SQLITE_NULL)
+    return ignored(err);
+  row->body = sqlite3_column_blob(stmt, 0);
+  row->size = (size_t)sqlite3_column_bytes(stmt, 0);
+  return row->body || row->size == 0 ? MSG_OK : msg_err_nomem(err);
+}
+
+static int insert(msg_outbox_table *t, msg_outbox_row *row, msg_err *err) {
+  sqlite3_stmt *stmt;
+  int rc = prepare(t, INSERT, &stmt, err);
+  if (rc != MSG_OK)
+    return rc;
+  sqlite3_bind_blob(stmt, 2, &row->writer, sizeof row->writer, SQLITE_STATIC);
+  sqlite3_bind_int64(stmt, 3, row->batch);
+  sqlite3_bind_int64(stmt, 4, row->created_ms);
+  int code = sqlite3_bind_blob64(stmt, 5, row->body, row->size, SQLITE_STATIC);
+  if (code != SQLITE_OK)
+    return fail(t, code, err);
+  sqlite3_int64 host_rowid = sqlite3_last_insert_rowid(t->db);
+  sqlite3_set_last_insert_rowid(t->db, 0);
+  rc = run(t, INSERT, err);
+  row->seq = sqlite3_last_insert_rowid(t->db);
+  sqlite3_set_last_insert_rowid(t->db, host_rowid);
+  return rc == MSG_OK && row->seq == 0 ? ignored(err) : rc;
+}
+
+static int remove_row(msg_outbox_table *t, int64_t seq, int64_t batch, msg_err *err) {
+  sqlite3_stmt *stmt;
+  int rc = prepare(t, REMOVE, &stmt, err);
+  if (rc != MSG_OK)
+    return rc;
+  sqlite3_bind_int64(stmt, 2, seq);
+  sqlite3_bind_int64(stmt, 3, batch);
+  return run(t, REMOVE, err);
+}
+
+static int others(msg_outbox_table *t, msg_outbox_destination_fn fn, void *arg, msg_err *err) {
+  sqlite3_stmt *stmt;
+  int code = SQLITE_DONE;
+  int rc = prepare(t, OTHERS, &stmt, err);
+  while (rc == MSG_OK && (code = sqlite3_step(stmt)) == SQLITE_ROW) {
+    const char *destination = (const char *)sqlite3_column_text(stmt, 0);
+    rc = destination ? fn(arg, destination, sqlite3_column_int64(stmt, 1)) : msg_err_nomem(err);
+  }
+  if (rc == MSG_OK && code != SQLITE_DONE)
+    rc = fail(t, code, err);
+  sqlite3_reset(stmt);
+  return rc;
+}
+
+const msg_outbox_ops msg_local_outbox_ops = {
+    .file = describe_file,
+    .identify = identify,
+    .open = open_table,
+    .close = close_table,
+    .scan = scan,
+    .read_body = read_body,
+    .insert = insert,
+    .remove = remove_row,
+    .others = others,
+};

@@ -1,0 +1,85 @@
+#include "store/mongo/producer/check.h"
+
+#include "store/mongo/client/pool.h"
+#include "store/mongo/client/run.h"
+#include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/producer/put_combine.h"
+
+#define IDS_PER_QUERY 10000
+
+static int find_existing(const msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_route *route,
+                         bool only_given, msg_mongo_ids *out, msg_err *err) {
+  msg_mongo_session at = msg_mongo_session_at(s, route->place);
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < route->n;) {
+    msg_mongo_ids ids = {0};
+    for (; rc == MSG_OK && i < route->n && ids.n < IDS_PER_QUERY; i++) {
+      const msg_message *m = route->items[i]->message;
+      if ((m->id_given || !only_given) && msg_mongo_ids_add(&ids, &m->id) != MSG_OK)
+        rc = msg_err_nomem(err);
+    }
+    if (rc == MSG_OK && ids.n > 0) {
+      bson_t filter = BSON_INITIALIZER;
+      bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
+      msg_mongo_append_ids(&filter, "_id", "$in", ids.at, ids.n);
+      rc = msg_mongo_each(u, at.names.messages, "commit", &filter, opts, msg_mongo_note_id, out,
+                          err);
+      bson_destroy(opts);
+      bson_destroy(&filter);
+    }
+    msg_mongo_ids_clear(&ids);
+  }
+  return rc;
+}
+
+int msg_mongo_skip_existing(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo_routes *routes,
+                            msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < routes->n; i++) {
+    msg_mongo_route *route = &routes->at[i];
+    msg_mongo_ids existing = {0};
+    size_t kept = 0;
+    rc = find_existing(s, u, route, false, &existing, err);
+    for (size_t k = 0; k < route->n; k++)
+      if (!msg_mongo_ids_have(&existing, &route->items[k]->message->id))
+        route->items[kept++] = route->items[k];
+    route->n = kept;
+    msg_mongo_ids_clear(&existing);
+  }
+  return rc;
+}
+
+/* A query, unlike a ping, needs our rights and is retried by the driver on a stale connection. */
+static int probe(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  bson_t *filter = BCON_NEW("_id", "outbox");
+  bool found;
+  int rc = msg_mongo_any(u, s->names.keys, "commit", filter, NULL, 0, &found, err);
+  bson_destroy(filter);
+  return rc;
+}
+
+int msg_mongo_check(msg_session *base, const msg_unit *unit, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_routes routes = {0};
+  msg_mongo_ids taken = {0};
+  msg_mongo_use u;
+  int rc = msg_mongo_regrets_recall(s, unit, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_take_bounded(s, "commit", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = probe(s, &u, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &routes, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_routes_ready(s, &u, &routes, err);
+  for (size_t i = 0; rc == MSG_OK && i < routes.n; i++)
+    rc = find_existing(s, &u, &routes.at[i], true, &taken, err);
+  if (rc == MSG_OK && taken.n > 0)
+    rc = msg_mongo_taken(&taken.at[0], err);
+  msg_mongo_ids_clear(&taken);
+  msg_mongo_routes_clear(&routes);
+  msg_mongo_give(&u);
+  return rc;
+}

@@ -1,0 +1,75 @@
+/* outbox.h - the port of the outbox table: rows in a database file of the host that wait for their
+ * delivery to a remote store. The adapter only stores; the protocol is in engine/outbox. */
+#ifndef MSG_STORE_OUTBOX_H
+#define MSG_STORE_OUTBOX_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/err.h"
+#include "base/oid.h"
+
+/* One send or one settled claim. The rows with the same writer and batch are delivered together. */
+typedef struct msg_outbox_row {
+  int64_t seq;    /* commit order within the file */
+  msg_oid writer; /* the random id of the relay that wrote the row */
+  int64_t batch;  /* grows with each batch of that writer */
+  int64_t created_ms;
+  const void *body; /* see engine/outbox/record.h */
+  size_t size;
+} msg_outbox_row;
+
+/* A database of the host connection. */
+typedef struct msg_outbox_file {
+  const char *path; /* "" if the database has no file that outlives the connection */
+  const char *vfs;
+  uint64_t identity; /* set by `identify` */
+  bool written;      /* the host's transaction holds the write lock */
+  bool read_only;
+} msg_outbox_file;
+
+enum msg_outbox_access {
+  /* Takes no lock that a writer could run into. On a file with a rollback journal the rows may be
+   * uncommitted or incomplete, so they can only tell whether a proper read is worthwhile. */
+  MSG_OUTBOX_PEEK,
+  /* Reads the current rows, and leaves no snapshot open on the host connection. */
+  MSG_OUTBOX_READ,
+  /* Takes the write lock. With a host, the writes belong to its transaction and a missing table is
+   * created. Without one, `close` commits them. */
+  MSG_OUTBOX_WRITE
+};
+
+typedef struct msg_outbox_table msg_outbox_table;
+
+/* Receives a borrowed row. MSG_NOTFOUND ends the scan successfully; any other failure is its
+ * result. */
+typedef int (*msg_outbox_row_fn)(void *arg, const msg_outbox_row *row);
+typedef int (*msg_outbox_destination_fn)(void *arg, const char *destination, int64_t rows);
+
+/* `host` is the host connection, and may only be passed by the thread that is inside it. */
+typedef struct msg_outbox_ops {
+  /** Describes database number `index` of the host; 0 is main. Returns false past the last one.
+   *  The texts are valid until the database is detached. */
+  bool (*file)(void *host, int index, msg_outbox_file *out);
+  /** Notes which file the path names now. `open` refuses another file under that path. */
+  void (*identify)(msg_outbox_file *file);
+  /** Opens the rows of one destination. `host` may be NULL. The arguments must outlive the table.
+   *  Errors: MSG_NOTFOUND without a table; MSG_BUSY after `busy_ms`; MSG_AUTH; MSG_READONLY. */
+  int (*open)(void *host, const msg_outbox_file *file, const char *destination,
+              enum msg_outbox_access access, int64_t busy_ms, msg_outbox_table **out, msg_err *err);
+  void (*close)(msg_outbox_table *table);
+  /** Lists the rows without their bodies. `fn` may read the body of its row, or remove the row. */
+  int (*scan)(msg_outbox_table *table, bool newest_first, msg_outbox_row_fn fn, void *arg,
+              msg_err *err);
+  /** Fills in the body, which is valid until `fn` returns. */
+  int (*read_body)(msg_outbox_table *table, msg_outbox_row *row, msg_err *err);
+  /** Appends the row and sets its seq. */
+  int (*insert)(msg_outbox_table *table, msg_outbox_row *row, msg_err *err);
+  /** Removes a row if it exists. A seq can be reused, so the batch has to match too. */
+  int (*remove)(msg_outbox_table *table, int64_t seq, int64_t batch, msg_err *err);
+  /** Counts the rows of every other destination in the table. */
+  int (*others)(msg_outbox_table *table, msg_outbox_destination_fn fn, void *arg, msg_err *err);
+} msg_outbox_ops;
+
+#endif

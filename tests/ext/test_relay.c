@@ -1,0 +1,440 @@
+/* The outbox and its relay thread, through SQL, against a remote store that is a list in memory. */
+#include "support/cmocka_compat.h"
+
+#include <stdatomic.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/thread.h"
+#include "engine/outbox/record.h"
+#include "ext/connection/nodes.h"
+#include "store/local/db/host.h"
+#include "store/local/outbox/table.h"
+#include "support/host.h"
+
+enum { MOST = 4096, WRITERS = 16, THREADS = 4, EACH = 50, PATIENCE_MS = 30000, POISON = 666 };
+
+#define OFFLINE ", \"offline\": true"
+
+/* --- the store ----------------------------------------------------------------------------- */
+
+static atomic_bool away, refuses_poison, loses_answer, hangs;
+static atomic_int applies, closes;
+static msg_mutex *mtx; /* guards `remote` */
+static struct {
+  int64_t values[MOST];
+  size_t n;
+  struct receipt {
+    msg_oid writer;
+    int64_t last, refused;
+  } receipts[WRITERS];
+} remote;
+
+static struct receipt *receipt_of(const msg_oid *writer) {
+  struct receipt *r = remote.receipts;
+  while (!msg_oid_is_zero(&r->writer) && msg_oid_cmp(&r->writer, writer) != 0)
+    r++;
+  r->writer = *writer;
+  return r;
+}
+
+static int reach(msg_err *err) {
+  return away ? msg_err_set(err, MSG_UNAVAILABLE, "the list is away") : MSG_OK;
+}
+
+static int check(msg_session *s, const msg_unit *unit, msg_err *err) {
+  (void)s, (void)unit;
+  return reach(err);
+}
+
+static int read_receipt(msg_session *s, const msg_oid *writer, int64_t batch,
+                        msg_receipt_state *out, msg_err *err) {
+  (void)s;
+  msg_mutex_lock(mtx);
+  const struct receipt *r = receipt_of(writer);
+  *out = (msg_receipt_state){.delivered = r->refused >= batch ? r->refused - 1 : r->last,
+                             .refused = r->refused == batch,
+                             .error.text = "poison"};
+  msg_mutex_unlock(mtx);
+  return reach(err);
+}
+
+static int write_receipt(const msg_receipt *receipt, msg_err *err) {
+  struct receipt *r = receipt_of(&receipt->writer);
+  if (receipt->retry ? r->refused != receipt->first : r->last >= receipt->first)
+    return msg_err_set(err, MSG_LOCKED, "replay");
+  if (receipt->retry || receipt->refusal)
+    r->refused = receipt->retry ? 0 : receipt->first;
+  if (!receipt->retry)
+    r->last = receipt->last;
+  return MSG_OK;
+}
+
+static int apply(msg_session *s, const msg_actor *actor, msg_unit *unit, msg_err *err) {
+  (void)s, (void)actor;
+  applies++;
+  while (hangs)
+    host_sleep_ms(1);
+  int rc = reach(err);
+  for (size_t i = 0; rc == MSG_OK && i < unit->put_count; i++)
+    if (refuses_poison && unit->puts[i].message->value.i == POISON)
+      rc = msg_err_set(err, MSG_INVALID, "poison");
+  msg_mutex_lock(mtx);
+  if (rc == MSG_OK && unit->receipt)
+    rc = write_receipt(unit->receipt, err);
+  for (size_t i = 0; rc == MSG_OK && i < unit->put_count; i++)
+    remote.values[remote.n++] = unit->puts[i].message->value.i;
+  msg_mutex_unlock(mtx);
+  return atomic_exchange(&loses_answer, false) ? msg_err_set(err, MSG_UNAVAILABLE, "lost") : rc;
+}
+
+static int announce(msg_session *s, const msg_participant *p, msg_err *err) {
+  (void)s, (void)p;
+  return reach(err);
+}
+
+static void close_session(msg_session *s) {
+  msg_free(s);
+}
+
+static int open_session(msg_store *store, msg_host *host, const char *queue,
+                        const msg_settings *settings, msg_session **out, msg_err *err) {
+  static const struct msg_session_ops OPS = {
+      .session_close = close_session,
+      .transaction = {.apply = apply, .check = check, .receipt = read_receipt},
+      .membership.presence_put = announce};
+  (void)store, (void)host, (void)queue, (void)settings;
+  *out = msg_alloc(sizeof **out);
+  if (!*out)
+    return msg_err_nomem(err);
+  (*out)->ops = &OPS;
+  return MSG_OK;
+}
+
+static void close_store(msg_store *store) {
+  msg_free(store);
+  closes++;
+}
+
+static unsigned caps(const msg_store *store) {
+  (void)store;
+  return MSG_CAP_WHOLE;
+}
+
+static const char *place(const msg_store *store) {
+  (void)store;
+  return "list";
+}
+
+/* Each target has its own store object and so its own relay, like a process of its own. */
+static int open_list(msg_connection *c, const char *target, const msg_settings *settings,
+                     msg_opened *o, msg_err *err) {
+  static const struct msg_store_ops OPS = {
+      .store_close = close_store, .caps = caps, .place = place, .session_open = open_session};
+  msg_store *store = msg_registry_find(target);
+  if (!store) {
+    store = msg_alloc(sizeof *store);
+    store->ops = &OPS;
+    assert_int_equal(msg_registry_add(target, store, &store, err), MSG_OK);
+  }
+  assert_int_equal(open_session(store, NULL, "msg", settings, &o->session, err), MSG_OK);
+  assert_int_equal(msg_node_open(store, settings, &o->node, err), MSG_OK);
+  msg_registry_unref(store);
+  return msg_connection_open_channel(c, o, &msg_local_outbox_ops, "list", settings->read_only, err);
+}
+
+static bool host_writes(msg_connection *c) {
+  return msg_local_host_writes(msg_connection_db(c));
+}
+
+/* --- helpers ------------------------------------------------------------------------------- */
+
+static const char *path;
+
+static int setup(void **state) {
+  (void)state;
+  msg_mutex_lock(mtx);
+  memset(&remote, 0, sizeof remote);
+  msg_mutex_unlock(mtx);
+  away = refuses_poison = false;
+  applies = closes = 0;
+  path = host_path();
+  return 0;
+}
+
+static sqlite3 *open_node(int process, const char *options) {
+  static const msg_adapter ADAPTER = {
+      .scheme = "list", .open = open_list, .host_writes = host_writes};
+  sqlite3 *db = host_open_static(path);
+  msg_connection_set_adapters(&ADAPTER, 1);
+  sqlite3_busy_timeout(db, PATIENCE_MS);
+  host_run(db, "PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS app(x)");
+  host_run(db, "SELECT msg_open('list:%d', '{\"write_timeout_ms\": %d%s}')", process, PATIENCE_MS,
+           options);
+  return db;
+}
+
+static void send_with_row(sqlite3 *db, int value) {
+  host_run(db, "INSERT INTO app VALUES (msg_send('t', %d))", value);
+}
+
+static const char *delivered(void) {
+  static char text[MOST];
+  size_t n = 0;
+  text[0] = '\0';
+  msg_mutex_lock(mtx);
+  for (size_t i = 0; i < remote.n; i++)
+    n += (size_t)snprintf(text + n, sizeof text - n, "%s%d", i ? " " : "", (int)remote.values[i]);
+  msg_mutex_unlock(mtx);
+  return text;
+}
+
+#define UNTIL(condition)                                                                           \
+  for (int64_t end = host_now_ms() + PATIENCE_MS; !(condition); host_sleep_ms(2))                  \
+  assert_true(host_now_ms() < end)
+
+static int64_t stored_rows(void) {
+  sqlite3 *db = host_plain(path, 0);
+  int64_t n = host_int(db, "SELECT count(*) FROM msg_store_outbox");
+  host_close(db);
+  return n;
+}
+
+/* --- committing ---------------------------------------------------------------------------- */
+
+static void a_commit_delivers_once_and_cleans_up_later(void **state) {
+  (void)state;
+  sqlite3 *db = open_node(0, "");
+  host_run(db, "INSERT INTO app(rowid, x) VALUES (70, msg_send('t', 1))");
+  assert_int_equal(sqlite3_last_insert_rowid(db), 70);
+  loses_answer = true;
+  send_with_row(db, 2);
+  assert_string_equal(delivered(), "1 2");
+  assert_int_equal(stored_rows(), 1);
+  host_close(db);
+  assert_int_equal(stored_rows(), 0);
+}
+
+static int veto(void *arg) {
+  (void)arg;
+  return 1;
+}
+
+static void a_failed_commit_delivers_nothing(void **state) {
+  (void)state;
+  sqlite3 *db = open_node(0, "");
+  const char *send = "INSERT INTO app VALUES (msg_send('t', 1))";
+  sqlite3_commit_hook(db, veto, NULL);
+  host_fails(db, SQLITE_CONSTRAINT_COMMITHOOK, "", "%s", send);
+  sqlite3_commit_hook(db, NULL, NULL);
+  away = true;
+  host_fails(db, SQLITE_ERROR, "UNAVAILABLE: the list is away", "%s", send);
+  host_fails(db, SQLITE_ERROR, "UNAVAILABLE: the server is still unreachable", "%s", send);
+  assert_int_equal(host_int(db, "SELECT count(*) FROM app"), 0);
+  assert_int_equal(applies, 0);
+  away = false;
+  UNTIL(strcmp(host_text(db, "%s", send), "none") == 0);
+  assert_string_equal(delivered(), "1");
+  host_close(db);
+}
+
+static void a_busy_commit_is_recorded_once(void **state) {
+  (void)state;
+  sqlite3 *db = open_node(0, ""), *reader = host_plain(path, 0);
+  sqlite3_busy_timeout(db, 0);
+  host_run(reader, "BEGIN; SELECT * FROM app");
+  host_run(
+      db, "BEGIN; INSERT INTO app VALUES (msg_send('t', 1)); SAVEPOINT a; SELECT msg_send('t', 2)");
+  host_fails(db, SQLITE_BUSY, "locked", "COMMIT");
+  host_run(db, "ROLLBACK TO a; SELECT msg_send('t', 3)");
+  host_fails(db, SQLITE_BUSY, "locked", "COMMIT");
+  host_run(db, "SAVEPOINT b; SELECT msg_send('t', 4)");
+  host_fails(db, SQLITE_BUSY, "locked", "COMMIT");
+  host_run(db, "ROLLBACK TO b");
+  assert_int_equal(host_int(db, "SELECT msg_flush()"), 0);
+  assert_int_equal(applies, 0);
+  host_close(reader);
+  host_run(db, "COMMIT");
+  assert_string_equal(delivered(), "1 3");
+  assert_int_equal(stored_rows(), 2);
+  host_close(db);
+}
+
+static void a_large_insert_goes_in_parts(void **state) {
+  (void)state;
+  sqlite3 *db = open_node(0, "");
+  host_run(db,
+           "WITH RECURSIVE n(i) AS (VALUES (0) UNION ALL SELECT i + 1 FROM n WHERE i < 2999)"
+           " INSERT INTO msg_messages(topic, value, key) SELECT 't', i, 'k' || (i %% 2500) FROM n");
+  host_close(db);
+  assert_int_equal(applies, 3);
+  assert_int_equal(remote.n, 2500);
+  for (size_t i = 0; i < remote.n; i++)
+    assert_int_equal(remote.values[i], i);
+}
+
+static void send_numbers(void *db) {
+  for (int i = 0; i < EACH; i++)
+    sqlite3_exec(db, "INSERT INTO app SELECT msg_send('t', count(*)) FROM app", NULL, NULL, NULL);
+}
+
+static void threads_and_competing_relays_keep_commit_order(void **state) {
+  (void)state;
+  sqlite3 *dbs[THREADS];
+  msg_thread *threads[THREADS];
+  for (int i = 0; i < THREADS; i++) {
+    dbs[i] = open_node(i % 2, "");
+    host_run(dbs[i], "PRAGMA journal_mode = WAL");
+  }
+  for (int i = 0; i < THREADS; i++)
+    assert_int_equal(msg_thread_start(&threads[i], "sender", send_numbers, dbs[i], NULL), MSG_OK);
+  for (int i = 0; i < THREADS; i++)
+    msg_thread_join(threads[i]);
+  for (int i = 0; i < THREADS; i++)
+    host_close(dbs[i]);
+  assert_int_equal(remote.n, THREADS * EACH);
+  for (size_t i = 0; i < remote.n; i++)
+    assert_int_equal(remote.values[i], i);
+}
+
+/* --- recovering ---------------------------------------------------------------------------- */
+
+static void an_idle_node_delivers_what_another_left(void **state) {
+  (void)state;
+  sqlite3 *idle = open_node(0, "");
+  away = true;
+  sqlite3 *db = open_node(1, OFFLINE);
+  host_run(db, "SELECT msg_send('t', 1); SELECT msg_send('t', 2)");
+  host_close(db);
+  away = false;
+  UNTIL(strcmp(delivered(), "1 2") == 0);
+  host_close(idle);
+}
+
+static void an_exclusively_locked_file_has_its_outbox(void **state) {
+  (void)state;
+  away = true;
+  sqlite3 *db = open_node(0, OFFLINE);
+  host_run(db, "PRAGMA locking_mode = EXCLUSIVE; SELECT msg_send('t', 1); SELECT msg_close()");
+  away = false;
+  host_run(db, "SELECT msg_open('list:1')");
+  send_with_row(db, 2);
+  assert_string_equal(delivered(), "1 2");
+  host_close(db);
+}
+
+static void a_refused_batch_is_kept_and_blocks_nothing(void **state) {
+  (void)state;
+  away = refuses_poison = true;
+  sqlite3 *db = open_node(0, OFFLINE);
+  host_run(db, "SELECT msg_send('t', value) FROM json_each('[1, 666, 3]')");
+  away = false;
+  assert_int_equal(host_int(db, "SELECT msg_flush()"), 1);
+  host_close(db);
+  db = open_node(1, "");
+  send_with_row(db, 4);
+  assert_string_equal(host_text(db, "SELECT state || ' ' || last_error FROM msg_pending"),
+                      "refused poison");
+  refuses_poison = false;
+  assert_int_equal(host_int(db, "SELECT msg_flush()"), 0);
+  assert_string_equal(delivered(), "1 3 4 666");
+  host_close(db);
+  assert_int_equal(stored_rows(), 0);
+}
+
+static void a_discard_reaches_the_relay_of_another_process(void **state) {
+  (void)state;
+  away = true;
+  sqlite3 *db = open_node(0, OFFLINE), *shell = open_node(1, OFFLINE);
+  host_run(db, "BEGIN; SELECT msg_send('t', value) FROM json_each('[1, 2, 3, 4]'); COMMIT");
+  host_run(db, "BEGIN; DELETE FROM msg_pending; ROLLBACK; DELETE FROM msg_pending WHERE value = 1");
+  UNTIL(host_int(db, "SELECT min(attempts) FROM msg_pending") > 0);
+  host_run(shell, "DELETE FROM msg_pending WHERE value = 3");
+  host_close(shell);
+  away = false;
+  UNTIL(delivered()[0]);
+  assert_string_equal(delivered(), "2 4");
+  host_close(db);
+}
+
+static void a_read_only_node_delivers_nothing(void **state) {
+  (void)state;
+  away = true;
+  sqlite3 *db = open_node(0, OFFLINE);
+  send_with_row(db, 1);
+  host_close(db);
+  away = false;
+  db = open_node(1, ", \"read_only\": true");
+  assert_int_equal(host_int(db, "SELECT count(*) FROM msg_pending"), 1);
+  host_close(db);
+  assert_string_equal(delivered(), "");
+}
+
+static void close_does_not_wait_for_a_store_that_hangs(void **state) {
+  (void)state;
+  hangs = true;
+  sqlite3 *db = open_node(0, OFFLINE);
+  send_with_row(db, 1);
+  UNTIL(applies > 0);
+  host_close(db);
+  assert_int_equal(closes, 0);
+  hangs = false;
+  /* A later open or close joins the thread and releases its store. */
+  int opens = 0;
+  UNTIL((host_close(open_node(1, "")), closes > ++opens));
+  assert_string_equal(delivered(), "1");
+}
+
+/* --- the stored format --------------------------------------------------------------------- */
+
+static void version_1_records_stay_readable(void **state) {
+  (void)state;
+  unsigned char stored[] = "\1"
+                           "\3\1\0\0\0t"
+                           "\5\4\0\0\0\4\0\0\0"
+                           "\11\3\0\0\0a\0b"
+                           "\14\2\0\0\0me"
+                           "\16\1\0\0\0x"
+                           "\16\1\0\0\0y"
+                           "\25\4\0\0\0\xfe\xff\xff\xff";
+  unsigned char again[sizeof stored - 1];
+  msg_record r;
+  assert_int_equal(msg_record_decode(stored, sizeof again, &r, NULL), MSG_OK);
+  assert_int_equal(r.message.value.type, MSG_BLOB);
+  assert_memory_equal(r.message.value.p, "a\0b", 3);
+  assert_string_equal(r.message.recipients[1], "y");
+  assert_true(r.message.priority == -2);
+  assert_int_equal(msg_record_encode(&r, again), sizeof again);
+  assert_memory_equal(again, stored, sizeof again);
+  msg_record_clear(&r);
+
+  assert_int_equal(msg_record_decode(stored, sizeof again - 1, &r, NULL), MSG_CORRUPT);
+  for (size_t i = 0; i < sizeof again; i++) {
+    again[i] ^= 0xF0;
+    int rc = msg_record_decode(again, sizeof again, &r, NULL);
+    assert_true(rc == MSG_UNSUPPORTED || (i > 1 && (rc == MSG_OK || rc == MSG_CORRUPT)));
+    msg_record_clear(&r);
+    again[i] = stored[i];
+  }
+}
+
+int main(void) {
+  const struct CMUnitTest tests[] = {
+      cmocka_unit_test_setup(a_commit_delivers_once_and_cleans_up_later, setup),
+      cmocka_unit_test_setup(a_failed_commit_delivers_nothing, setup),
+      cmocka_unit_test_setup(a_busy_commit_is_recorded_once, setup),
+      cmocka_unit_test_setup(a_large_insert_goes_in_parts, setup),
+      cmocka_unit_test_setup(threads_and_competing_relays_keep_commit_order, setup),
+      cmocka_unit_test_setup(an_idle_node_delivers_what_another_left, setup),
+      cmocka_unit_test_setup(an_exclusively_locked_file_has_its_outbox, setup),
+      cmocka_unit_test_setup(a_refused_batch_is_kept_and_blocks_nothing, setup),
+      cmocka_unit_test_setup(a_discard_reaches_the_relay_of_another_process, setup),
+      cmocka_unit_test_setup(a_read_only_node_delivers_nothing, setup),
+      cmocka_unit_test_setup(close_does_not_wait_for_a_store_that_hangs, setup),
+      cmocka_unit_test_setup(version_1_records_stay_readable, setup),
+  };
+  host_close(host_open_static(":memory:")); /* This installs the allocator. */
+  mtx = msg_mutex_new();
+  return cmocka_run_group_tests(tests, NULL, NULL);
+}
