@@ -223,8 +223,8 @@ void local_sweep(local_rig *r) {
   bool backlog = true;
   for (int i = 0; i < 100 && backlog; i++)
     expect(r, "sweep",
-           msg_local_sweep((msg_local_session *)r->session, &r->actor, msg_clock_now_ms(), true,
-                           &backlog, &r->err));
+           msg_local_sweep((msg_local_session *)r->session, msg_clock_now_ms(), true, &backlog,
+                           &r->err));
 }
 
 /* ---- plans ---- */

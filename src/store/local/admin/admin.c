@@ -28,7 +28,8 @@ int msg_local_remove(msg_session *base, const msg_actor *actor, const msg_oid *i
   msg_local_session *s = (msg_local_session *)base;
   struct removing r = {.id = id, .now_ms = msg_clock_now_ms()};
   bool backlog;
-  int rc = msg_local_sweep(s, actor, r.now_ms, false, &backlog, err);
+  (void)actor;
+  int rc = msg_local_sweep(s, r.now_ms, false, &backlog, err);
   return rc == MSG_OK ? msg_local_write(s, "delete", true, remove_work, &r, err) : rc;
 }
 
@@ -146,12 +147,12 @@ static int purge_work(msg_local_session *s, void *arg, msg_err *err) {
   return rc;
 }
 
-static int run_pass(msg_session *base, const msg_actor *actor, const char *what,
-                    msg_local_work work, const msg_pattern *pattern, int64_t *count, msg_err *err) {
+static int run_pass(msg_session *base, const char *what, msg_local_work work,
+                    const msg_pattern *pattern, int64_t *count, msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
   struct pass p = {.pattern = pattern, .now_ms = msg_clock_now_ms()};
   bool backlog;
-  int rc = msg_local_sweep(s, actor, p.now_ms, false, &backlog, err);
+  int rc = msg_local_sweep(s, p.now_ms, false, &backlog, err);
   if (rc == MSG_OK)
     rc = msg_local_write(s, what, true, work, &p, err);
   if (rc == MSG_OK)
@@ -161,7 +162,8 @@ static int run_pass(msg_session *base, const msg_actor *actor, const char *what,
 
 int msg_local_purge(msg_session *base, const msg_actor *actor, const msg_pattern *pattern,
                     int64_t *count, msg_err *err) {
-  return run_pass(base, actor, "purge", purge_work, pattern, count, err);
+  (void)actor;
+  return run_pass(base, "purge", purge_work, pattern, count, err);
 }
 
 /* ---- redrive ---- */
@@ -230,5 +232,6 @@ static int redrive_work(msg_local_session *s, void *arg, msg_err *err) {
 
 int msg_local_redrive(msg_session *base, const msg_actor *actor, const msg_pattern *pattern,
                       int64_t *count, msg_err *err) {
-  return run_pass(base, actor, "redrive", redrive_work, pattern, count, err);
+  (void)actor;
+  return run_pass(base, "redrive", redrive_work, pattern, count, err);
 }

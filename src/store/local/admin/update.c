@@ -161,6 +161,7 @@ int msg_local_update(msg_session *base, const msg_actor *actor, const msg_oid *i
   msg_local_session *s = (msg_local_session *)base;
   struct updating w = {.id = id, .update = update, .now_ms = msg_clock_now_ms()};
   bool backlog;
-  int rc = msg_local_sweep(s, actor, w.now_ms, false, &backlog, err);
+  (void)actor;
+  int rc = msg_local_sweep(s, w.now_ms, false, &backlog, err);
   return rc == MSG_OK ? msg_local_write(s, "update", true, update_work, &w, err) : rc;
 }

@@ -126,8 +126,7 @@ int msg_local_try_write(msg_local_session *s, const char *what, bool many, msg_l
  * so that it takes a fifth of the time) unless `force`; only then it waits for a lock. So a verb
  * that came back with less than it may have must force a look before it says so. A store that is
  * locked or read-only is no error. *backlog: due rows stayed behind. s->swept: rows it moved. */
-int msg_local_sweep(msg_local_session *s, const msg_actor *actor, int64_t now_ms, bool force,
-                    bool *backlog, msg_err *err);
+int msg_local_sweep(msg_local_session *s, int64_t now_ms, bool force, bool *backlog, msg_err *err);
 /** Is anything due that a sweep would move? Reads only; looks at owners' processes. */
 int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err *err);
 

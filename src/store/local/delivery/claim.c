@@ -404,7 +404,7 @@ static int take_enough(msg_local_session *s, struct claiming *c, msg_err *err) {
     rc = take_past_poison(s, c, err);
     if (rc != MSG_OK || missing(c) == 0)
       return rc;
-    rc = msg_local_sweep(s, c->actor, c->now_ms, true, &backlog, err);
+    rc = msg_local_sweep(s, c->now_ms, true, &backlog, err);
     if (rc != MSG_OK || s->swept == 0)
       return rc;
     s->claim_dry = false;
@@ -429,7 +429,7 @@ int msg_local_claim(msg_session *base, const msg_actor *actor, const msg_claim *
   bool backlog;
   int rc = msg_local_lock(s, "claim", err);
   if (rc == MSG_OK)
-    rc = msg_local_sweep(s, actor, c.now_ms, false, &backlog, err);
+    rc = msg_local_sweep(s, c.now_ms, false, &backlog, err);
   if (rc == MSG_OK)
     rc = take_enough(s, &c, err);
   msg_free(c.spent);

@@ -324,7 +324,8 @@ int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   msg_local_session *s = (msg_local_session *)base;
   struct batch b = {.items = items, .n = n, .now_ms = msg_clock_now_ms()};
   bool backlog = false;
-  int rc = msg_local_sweep(s, actor, b.now_ms, false, &backlog, err);
+  (void)actor;
+  int rc = msg_local_sweep(s, b.now_ms, false, &backlog, err);
   if (rc != MSG_OK)
     return rc;
   const msg_message *first = items[0].message;

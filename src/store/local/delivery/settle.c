@@ -398,6 +398,6 @@ int msg_local_settle(msg_session *base, const msg_actor *actor, const msg_settle
   struct settling w = {
       .actor = actor, .how = how, .items = items, .n = n, .now_ms = msg_clock_now_ms()};
   bool backlog;
-  int rc = msg_local_sweep(s, actor, w.now_ms, false, &backlog, err);
+  int rc = msg_local_sweep(s, w.now_ms, false, &backlog, err);
   return rc == MSG_OK ? msg_local_write(s, WHAT[how->verb], true, settle_work, &w, err) : rc;
 }

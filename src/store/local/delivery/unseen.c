@@ -365,14 +365,13 @@ static int unseen_work(msg_local_session *s, void *arg, msg_err *err) {
 
 /* What became due since the last look must not be slept through: whoever comes back with less
  * than he may have forces a look. */
-static int read_on(msg_local_session *s, const msg_actor *actor, struct look *k, bool backlog,
-                   msg_err *err) {
+static int read_on(msg_local_session *s, struct look *k, bool backlog, msg_err *err) {
   int rc = MSG_OK;
   bool looked = s->swept_at_ms == k->now_ms && !backlog;
   for (int round = 0; round < ROUNDS_MAX && !looked; round++) {
     if (k->out->n - k->before >= k->u->max)
       return MSG_OK;
-    rc = msg_local_sweep(s, actor, k->now_ms, true, &backlog, err);
+    rc = msg_local_sweep(s, k->now_ms, true, &backlog, err);
     if (rc == MSG_OK && s->swept > 0)
       rc = msg_local_read(s, "await", unseen_work, k, err);
     looked = rc != MSG_OK || s->swept == 0 || !backlog;
@@ -387,12 +386,12 @@ int msg_local_unseen(msg_session *base, const msg_actor *actor, const msg_unseen
       .actor = actor, .u = u, .now_ms = msg_clock_now_ms(), .out = out, .before = out->n};
   k.first.max = u->max;
   bool backlog;
-  int rc = msg_local_sweep(s, actor, k.now_ms, false, &backlog, err);
+  int rc = msg_local_sweep(s, k.now_ms, false, &backlog, err);
   k.committed = sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_NONE;
   if (rc == MSG_OK)
     rc = msg_local_read(s, "await", unseen_work, &k, err);
   if (rc == MSG_OK)
-    rc = read_on(s, actor, &k, backlog, err);
+    rc = read_on(s, &k, backlog, err);
   if (rc != MSG_OK)
     forget(&k);
   msg_local_firsts_clear(&k.first);

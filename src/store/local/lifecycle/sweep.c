@@ -352,10 +352,8 @@ static int nothing_there(msg_local_session *s, bool *nothing, msg_err *err) {
   return rc;
 }
 
-int msg_local_sweep(msg_local_session *s, const msg_actor *actor, int64_t now_ms, bool force,
-                    bool *backlog, msg_err *err) {
+int msg_local_sweep(msg_local_session *s, int64_t now_ms, bool force, bool *backlog, msg_err *err) {
   bool nothing = false;
-  (void)actor;
   *backlog = false;
   s->swept = 0;
   if ((!force && just(s->swept_at_ms, now_ms, s->sweep_pause_ms)) || !allowed(s))

@@ -131,8 +131,7 @@ static void a_look_moves_at_most_256(void **state) {
   int looks = 0;
   bool backlog = true;
   for (; backlog; looks++) {
-    assert_int_equal(msg_local_sweep(s, &rig.actor, msg_clock_now_ms(), true, &backlog, &rig.err),
-                     MSG_OK);
+    assert_int_equal(msg_local_sweep(s, msg_clock_now_ms(), true, &backlog, &rig.err), MSG_OK);
     assert_in_range(s->swept, 1, 256);
   }
   assert_in_range(looks, 3, 8);
@@ -149,10 +148,10 @@ static void looks_are_rare_unless_forced(void **state) {
   int64_t now = msg_clock_now_ms();
   s->sweep_pause_ms = 5;
   s->swept_at_ms = now - 4;
-  assert_int_equal(msg_local_sweep(s, &rig.actor, now, false, &backlog, &rig.err), MSG_OK);
+  assert_int_equal(msg_local_sweep(s, now, false, &backlog, &rig.err), MSG_OK);
   assert_int_equal(local_count(&rig, MSG_LOCAL_DELAYED), 1);
   s->swept_at_ms = now - 5;
-  assert_int_equal(msg_local_sweep(s, &rig.actor, now, false, &backlog, &rig.err), MSG_OK);
+  assert_int_equal(msg_local_sweep(s, now, false, &backlog, &rig.err), MSG_OK);
   assert_int_equal(local_count(&rig, MSG_LOCAL_DELAYED), 0);
 }
 
@@ -324,8 +323,7 @@ static void inside_begin_only_with_the_write_lock(void **state) {
   put("x", true, 10000, 0, NULL, NULL);
   msg_clock_shift(20000);
   local_sql(&rig, "BEGIN");
-  assert_int_equal(msg_local_sweep(s, &rig.actor, msg_clock_now_ms(), true, &backlog, &rig.err),
-                   MSG_OK);
+  assert_int_equal(msg_local_sweep(s, msg_clock_now_ms(), true, &backlog, &rig.err), MSG_OK);
   assert_int_equal(sqlite3_txn_state(rig.db, "main"), SQLITE_TXN_NONE);
   assert_string_equal(local_claimed(&rig, "t", 1), "x");
   local_sql(&rig, "ROLLBACK");
