@@ -53,7 +53,7 @@ struct msg_store_ops {
                       msg_session **out, msg_err *);
   int (*watch_open)(msg_store *, const msg_settings *, msg_watch **out, msg_err *);
   /** These claims were rolled back with the host's transaction: deliveries that happened all the
-   *  same. Counted at the next claim. No I/O. */
+   *  same. Counted at the next claim. No I/O. NULL without MSG_CAP_HOST_TXN. */
   void (*claims_undone)(msg_store *, const msg_oid *ids, size_t n);
 };
 

@@ -168,6 +168,10 @@ static void too_many_attempts_are_death(void **state) {
 static void undone_claims_count(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT;
+  if (!(k->store->ops->caps(k->store) & MSG_CAP_HOST_TXN)) {
+    assert_true(k->store->ops->claims_undone == NULL); /* A rollback releases such claims. */
+    return;
+  }
   k->settings.max_attempts = 4;
   msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true);
   msg_oid twice[2] = {id, id};

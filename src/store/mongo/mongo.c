@@ -13,7 +13,6 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/deadline_due.h"
 #include "store/mongo/lifecycle/deadline.h"
-#include "store/mongo/lifecycle/undone.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/open.h"
@@ -44,7 +43,6 @@ static void store_close(msg_store *base) {
   msg_mongo_queues_free(store);
   msg_free(store->met);
   msg_mongo_tend_free(store->tend);
-  msg_free(store->undone);
   msg_cond_free(store->marks_changed);
   msg_mutex_free(store->mtx);
   msg_free(store->hosts);
@@ -134,5 +132,4 @@ const struct msg_store_ops msg_mongo_ops = {
     .place = place,
     .session_open = session_open,
     .watch_open = msg_mongo_watch_open,
-    .claims_undone = msg_mongo_claims_undone,
 };

@@ -76,11 +76,6 @@ typedef struct msg_mongo_store {
   bool marks_stop;
   struct msg_mongo_use *uses; /* transaction_leftovers.h: calls under way, */
   int64_t minded_ms;          /* monotonic: the marker looks at them then; 0 it does not */
-  struct msg_mongo_undone {   /* claims rolled back, at most 4096, oldest forgotten */
-    msg_oid id;
-    int32_t count;
-  } * undone;
-  size_t undone_count, undone_cap;
 } msg_mongo_store;
 
 typedef struct msg_mongo_session {

@@ -27,7 +27,6 @@
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/sweep.h"
-#include "store/mongo/lifecycle/undone.h"
 #include "store/mongo/membership/watch_interest.h"
 
 #define ROUNDS    8
@@ -340,7 +339,7 @@ static int win_offered(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
 }
 
 static int claim_with(msg_mongo_session *s, msg_mongo_claiming *c, void *out, msg_err *err) {
-  if (c->claim->offered_count && !msg_mongo_undone_any(s->store)) {
+  if (c->claim->offered_count) {
     bool known = false;
     int rc = take_offered(s, c, &known, err);
     if (rc != MSG_OK || known)

@@ -12,7 +12,6 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/quarantine.h"
-#include "store/mongo/lifecycle/undone.h"
 
 #define PAGE_MIN 32
 #define PAGES    64
@@ -37,27 +36,10 @@ void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *c
   msg_mongo_append_not_skipped(filter, c->s);
 }
 
-/* Deliveries that the host rolled back count now. */
-static int64_t attempts_of(msg_mongo_claiming *c, const bson_t *doc, const msg_oid *id,
-                           msg_err *err, int *rc) {
-  int64_t attempts = msg_mongo_get_int(doc, "sq.attempts", 0);
-  int32_t undone = msg_mongo_undone_any(c->s->store) ? msg_mongo_undone_take(c->s->store, id) : 0;
-  if (undone == 0)
-    return attempts;
-  bson_t filter = BSON_INITIALIZER;
-  bson_t *change = BCON_NEW("$set", "{", "sq.attempts", BCON_INT64(attempts + undone), "}");
-  msg_mongo_append_oid(&filter, "_id", id);
-  *rc = msg_mongo_update(c->u, c->s->names.messages, "claim", &filter, change, NULL, err);
-  bson_destroy(change);
-  bson_destroy(&filter);
-  return attempts + undone;
-}
-
 static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
   msg_mongo_candidate x = {.priority = msg_mongo_get_int(doc, "priority", MSG_PRIORITY_DEFAULT),
                            .at_ms = msg_mongo_get_int(doc, "timestamp", 0)};
-  int rc = MSG_OK;
   c->seen++;
   if (!msg_mongo_get_oid(doc, "_id", &x.id))
     return MSG_OK;
@@ -65,6 +47,7 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
     msg_mongo_note_grouped(c->s);
   bson_iter_t life;
   if (bson_iter_init_find(&life, doc, "delete_at") && !BSON_ITER_HOLDS_NULL(&life)) {
+    int rc = MSG_OK;
     c->mortal = true;
     /* The mark would never match this document. As a candidate it forces another round. */
     if (!BSON_ITER_HOLDS_DATE_TIME(&life))
@@ -72,15 +55,12 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
     if (rc != MSG_OK)
       return rc;
   }
-  if (attempts_of(c, doc, &x.id, err, &rc) >= c->actor->settings->max_attempts)
-    return rc != MSG_OK                                    ? rc
-           : msg_mongo_ids_add(&c->dying, &x.id) == MSG_OK ? MSG_OK
-                                                           : msg_err_nomem(err);
-  if (rc == MSG_OK && msg_grow(&c->at, &c->cap, c->n + 1, sizeof *c->at) != MSG_OK)
-    rc = msg_err_nomem(err);
-  if (rc == MSG_OK)
-    c->at[c->n++] = x;
-  return rc;
+  if (msg_mongo_get_int(doc, "sq.attempts", 0) >= c->actor->settings->max_attempts)
+    return msg_mongo_ids_add(&c->dying, &x.id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  if (msg_grow(&c->at, &c->cap, c->n + 1, sizeof *c->at) != MSG_OK)
+    return msg_err_nomem(err);
+  c->at[c->n++] = x;
+  return MSG_OK;
 }
 
 /* One page of a claim with a selector. The client skips and limits, because only it can test. */
