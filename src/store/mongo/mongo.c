@@ -13,12 +13,17 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/deadline_due.h"
 #include "store/mongo/lifecycle/deadline.h"
+#include "store/mongo/lifecycle/lease.h"
+#include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/open.h"
 #include "store/mongo/ops.h"
 #include "store/mongo/producer/check.h"
 #include "store/mongo/producer/outbox_receipt.h"
+#include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/validate.h"
 #include "store/mongo/watch/watch.h"
 
@@ -39,6 +44,14 @@ static void store_close(msg_store *base) {
   if (store->mtx && ours)
     msg_mongo_chores_stop(store);
   msg_mongo_cluster_release(store->cluster, MSG_MONGO_LINGER_MS);
+  for (msg_mongo_place *p = store->places; p; p = p->next) {
+    msg_mongo_send_queue_free(p);
+    msg_mongo_leases_forget(p);
+    msg_mongo_sweep_timers_free(p);
+    msg_mongo_seers_free(p);
+  }
+  for (msg_mongo_queue *q = store->queues; q; q = q->next)
+    msg_mongo_regrets_free(q);
   msg_mongo_places_free(store);
   msg_mongo_queues_free(store);
   msg_free(store->met);

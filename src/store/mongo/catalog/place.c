@@ -4,18 +4,14 @@
 
 #include "base/mem.h"
 #include "base/str.h"
-#include "store/mongo/lifecycle/lease.h"
-#include "store/mongo/lifecycle/seen_marks.h"
 
 /* ---- life ---- */
 
 msg_mongo_place *msg_mongo_place_add_locked(msg_mongo_store *store, msg_mongo_queue *queue,
                                             enum msg_mongo_goes kind, const msg_mongo_at *at) {
   msg_mongo_place *p = msg_zalloc(sizeof *p);
-  if (!p || !(p->inserted = msg_cond_new())) {
-    msg_free(p);
+  if (!p)
     return NULL;
-  }
   p->queue = queue;
   p->kind = kind;
   p->at = *at;
@@ -39,12 +35,9 @@ void msg_mongo_places_free(msg_mongo_store *store) {
   while (store->places) {
     msg_mongo_place *p = store->places;
     store->places = p->next;
-    msg_mongo_seers_free(p);
     msg_mongo_ids_clear(&p->claiming);
     msg_mongo_ids_clear(&p->skipped);
-    msg_mongo_leases_forget(p);
     msg_texts_clear(&p->topics);
-    msg_cond_free(p->inserted);
     msg_free(p);
   }
 }

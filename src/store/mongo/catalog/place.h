@@ -9,11 +9,6 @@
 #include "store/mongo/client/store.h"
 #include "store/mongo/format/lists.h"
 
-/* A look that is not taken again for a while. */
-typedef struct msg_mongo_turn {
-  int64_t at_ms, pause_ms; /* the last, 0 never; what follows it */
-} msg_mongo_turn;
-
 /* One collection of messages, and what is known of it in this process. Lives as long as the
  * store. */
 typedef struct msg_mongo_place {
@@ -22,34 +17,24 @@ typedef struct msg_mongo_place {
   enum msg_mongo_goes kind;
   msg_mongo_at at;
   /* shared: guarded by the store's mtx */
-  bool indexed;                           /* its indexes were seen or made */
-  int64_t indexed_at_ms;                  /* when they were looked for, monotonic */
-  bool building;                          /* some that were seen could not be used */
-  unsigned needs;                         /* which of them somebody needed */
-  bool grouped;                           /* a message with a group was met */
-  bool unnamed;                           /* a message with `name` alone was met */
-  int64_t locked_at_ms;                   /* a lock of a Java node was met, monotonic; 0 never */
-  msg_mongo_turn swept;                   /* for what is due */
-  msg_mongo_turn passed;                  /* for heads that Java nodes took */
-  msg_mongo_turn repaired;                /* for groups without head */
-  struct msg_mongo_waiting *first, *last; /* put_combine.h: single sends to go out */
-  size_t waiting;                         /* how many these are */
-  int inserting;                          /* batches of them under way */
-  size_t senders;                         /* sends in the last batch and behind it, */
-  int64_t served_at_ms;                   /* when it was done, monotonic */
-  msg_cond *inserted;                     /* immutable; with the store's mtx */
-  struct msg_mongo_seer *seers;           /* seen_marks.h */
-  msg_mongo_ids claiming;                 /* what claims of this process are at, in order */
-  msg_mongo_ids skipped;                  /* Sorted ids of documents that cannot be updated. */
-  struct msg_mongo_lease *leases;         /* lease.h: the last of this process; NULL none */
-  size_t lease_count;                     /* how many there have been */
-  int unleased;                           /* so many claims go without one */
-  bool excused;                           /* the next that is broken does not count */
-  int64_t contested_until_ms;             /* monotonic: baton.h */
-  bool leased;                            /* a lease of anybody's was met */
-  msg_mongo_turn tidied;                  /* for leases that are over */
-  bool admitted;                          /* of a topic's: who shares it was looked up */
-  msg_texts topics;                       /* of a topic's: those met in it */
+  bool indexed;          /* its indexes were seen or made */
+  int64_t indexed_at_ms; /* when they were looked for, monotonic */
+  bool building;         /* some that were seen could not be used */
+  unsigned needs;        /* which of them somebody needed */
+  bool grouped;          /* a message with a group was met */
+  bool unnamed;          /* a message with `name` alone was met */
+  int64_t locked_at_ms;  /* a lock of a Java node was met, monotonic; 0 never */
+  msg_mongo_ids skipped; /* Sorted ids of documents that cannot be updated. */
+  bool leased;           /* a lease of anybody's was met */
+  bool admitted;         /* of a topic's: who shares it was looked up */
+  msg_texts topics;      /* of a topic's: those met in it */
+  /* Each of the following belongs to one module, which creates it at first use. */
+  struct msg_mongo_send_queue *send_queue;     /* producer/put_combine.c */
+  struct msg_mongo_lease_cache *lease_cache;   /* lifecycle/lease.c */
+  struct msg_mongo_sweep_timers *sweep_timers; /* lifecycle/sweep.c */
+  struct msg_mongo_seer *seers;                /* lifecycle/seen_marks.c */
+  int64_t contested_until_ms;                  /* lifecycle/baton.c; monotonic */
+  msg_mongo_ids claiming;                      /* consumer/claim_hold.c; sorted ids being claimed */
 } msg_mongo_place;
 
 /* Some of them, borrowed: they live as long as the store. */

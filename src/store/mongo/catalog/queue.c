@@ -4,7 +4,6 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/queue.h"
-#include "store/mongo/lifecycle/regret.h"
 
 static void queue_free(msg_mongo_queue *q) {
   msg_free(q->name);
@@ -78,7 +77,6 @@ void msg_mongo_queues_free(msg_mongo_store *store) {
   while (store->queues) {
     msg_mongo_queue *q = store->queues;
     store->queues = q->next;
-    msg_mongo_regrets_free(q);
     queue_free(q);
   }
 }

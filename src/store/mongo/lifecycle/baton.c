@@ -5,6 +5,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/lease.h"
 
 #define BATCH_MIN    32 /* messages: with fewer it costs more than it saves */
 #define HELD_MS      2000
@@ -73,7 +74,7 @@ bool msg_mongo_baton_fits(const msg_mongo_session *s, size_t n) {
 void msg_mongo_note_contested(const msg_mongo_session *s) {
   int64_t now_ms = msg_clock_mono_ms();
   msg_mutex_lock(s->store->mtx);
-  s->place->excused = now_ms >= s->place->contested_until_ms;
+  msg_mongo_leases_excuse_locked(s->place, now_ms >= s->place->contested_until_ms);
   s->place->contested_until_ms = now_ms + CONTESTED_MS;
   msg_mutex_unlock(s->store->mtx);
 }

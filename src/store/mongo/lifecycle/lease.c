@@ -13,6 +13,20 @@
 
 /* ---- what this process remembers: guarded by the store's mtx ---- */
 
+typedef struct msg_mongo_lease_cache {
+  msg_mongo_lease leases[MSG_MONGO_LEASES_KEPT]; /* the latest of this process */
+  size_t lease_count;                            /* how many there have been */
+  int unleased;                                  /* so many claims go without one */
+  bool excused;                                  /* the next that is broken does not count */
+} lease_cache;
+
+/* Returns NULL when memory is out. The cache only saves writes, so callers go on without it. */
+static lease_cache *cache_locked(msg_mongo_place *place) {
+  if (!place->lease_cache)
+    place->lease_cache = msg_zalloc(sizeof *place->lease_cache);
+  return place->lease_cache;
+}
+
 void msg_mongo_lease_clear(msg_mongo_lease *l) {
   msg_free(l->node);
   msg_mongo_ids_clear(&l->ids);
@@ -20,10 +34,10 @@ void msg_mongo_lease_clear(msg_mongo_lease *l) {
 }
 
 void msg_mongo_leases_forget(msg_mongo_place *p) {
-  for (size_t i = 0; p->leases && i < MSG_MONGO_LEASES_KEPT; i++)
-    msg_mongo_lease_clear(&p->leases[i]);
-  msg_free(p->leases);
-  p->leases = NULL;
+  for (size_t i = 0; p->lease_cache && i < MSG_MONGO_LEASES_KEPT; i++)
+    msg_mongo_lease_clear(&p->lease_cache->leases[i]);
+  msg_free(p->lease_cache);
+  p->lease_cache = NULL;
 }
 
 static int lease_init(msg_mongo_lease *l, const char *token, const char *node,
@@ -38,11 +52,9 @@ static int lease_init(msg_mongo_lease *l, const char *token, const char *node,
 
 /* Takes it over. One that is not remembered is only broken sooner. */
 static void remember(msg_mongo_session *s, msg_mongo_lease *l) {
-  msg_mongo_place *p = s->place;
   msg_mutex_lock(s->store->mtx);
-  if (!p->leases)
-    p->leases = msg_zalloc(MSG_MONGO_LEASES_KEPT * sizeof *p->leases);
-  if (p->leases) {
+  lease_cache *p = cache_locked(s->place);
+  if (p) {
     msg_mongo_lease *at = &p->leases[p->lease_count++ % MSG_MONGO_LEASES_KEPT];
     msg_mongo_lease_clear(at);
     *at = *l;
@@ -59,15 +71,23 @@ void msg_mongo_leases_note(msg_mongo_session *s) {
 }
 
 void msg_mongo_leases_note_broken(msg_mongo_session *s, const msg_texts *tokens) {
-  msg_mongo_place *p = s->place;
   msg_mutex_lock(s->store->mtx);
-  if (!p->excused)
-    p->unleased = REST;
-  p->excused = false;
-  for (size_t i = 0; p->leases && i < MSG_MONGO_LEASES_KEPT; i++)
-    if (msg_texts_have(tokens, p->leases[i].token))
-      msg_mongo_lease_clear(&p->leases[i]);
+  lease_cache *p = cache_locked(s->place);
+  if (p) {
+    if (!p->excused)
+      p->unleased = REST;
+    p->excused = false;
+    for (size_t i = 0; i < MSG_MONGO_LEASES_KEPT; i++)
+      if (msg_texts_have(tokens, p->leases[i].token))
+        msg_mongo_lease_clear(&p->leases[i]);
+  }
   msg_mutex_unlock(s->store->mtx);
+}
+
+void msg_mongo_leases_excuse_locked(msg_mongo_place *place, bool excused) {
+  lease_cache *cache = cache_locked(place);
+  if (cache)
+    cache->excused = excused;
 }
 
 /* ---- beginning ---- */
@@ -78,8 +98,8 @@ bool msg_mongo_lease_fits(msg_mongo_session *s, size_t n) {
   bool one = p->kind == MSG_MONGO_MAIN || p->kind == MSG_MONGO_TOPIC;
   msg_mutex_lock(s->store->mtx);
   bool fits = one && !s->store->plain && n >= LEASE_MIN && n <= LEASE_MAX && !p->grouped;
-  if (fits && p->unleased > 0) {
-    p->unleased--;
+  if (fits && p->lease_cache && p->lease_cache->unleased > 0) {
+    p->lease_cache->unleased--;
     fits = false;
   }
   msg_mutex_unlock(s->store->mtx);
@@ -133,8 +153,8 @@ int msg_mongo_leases_find_whole(msg_mongo_session *s, const char *node, const ms
   int rc = msg_mongo_ids_order(&sorted, given->at, given->n);
   *n = 0;
   msg_mutex_lock(s->store->mtx);
-  for (size_t i = 0; rc == MSG_OK && s->place->leases && i < MSG_MONGO_LEASES_KEPT; i++) {
-    const msg_mongo_lease *l = &s->place->leases[i];
+  for (size_t i = 0; rc == MSG_OK && s->place->lease_cache && i < MSG_MONGO_LEASES_KEPT; i++) {
+    const msg_mongo_lease *l = &s->place->lease_cache->leases[i];
     if (l->token[0] && strcmp(l->node, node) == 0 && holds_all(&sorted, &l->ids)) {
       rc = lease_init(&out[*n], l->token, l->node, &l->ids);
       *n += rc == MSG_OK;

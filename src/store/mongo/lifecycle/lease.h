@@ -65,6 +65,8 @@ int msg_mongo_leases_tidy(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 void msg_mongo_leases_note(msg_mongo_session *s);
 /** They were broken, as the next ones here would be. */
 void msg_mongo_leases_note_broken(msg_mongo_session *s, const msg_texts *tokens);
+/** Sets whether batch leases stay in use after the next broken one. Holds: the store's mtx. */
+void msg_mongo_leases_excuse_locked(msg_mongo_place *place, bool excused);
 /** Copies of the node's leases all of whose messages are given; MSG_MONGO_LEASES_KEPT at most.
  *  MSG_OK or MSG_NOMEM. */
 int msg_mongo_leases_find_whole(msg_mongo_session *s, const char *node, const msg_mongo_ids *given,

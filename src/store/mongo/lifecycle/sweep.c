@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/mem.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
@@ -271,6 +272,33 @@ static int move_in_turn(msg_mongo_session *s, msg_mongo_use *u, struct due *d, b
 
 /* ---- when ---- */
 
+/* A look that is not taken again for a while. */
+typedef struct msg_mongo_turn {
+  int64_t at_ms, pause_ms; /* the last, 0 never; what follows it */
+} msg_mongo_turn;
+
+/* When each periodic query of one collection last ran. Guarded by the store's mtx. */
+typedef struct msg_mongo_sweep_timers {
+  msg_mongo_turn swept;    /* for what is due */
+  msg_mongo_turn passed;   /* for heads that Java nodes took */
+  msg_mongo_turn repaired; /* for groups without head */
+  msg_mongo_turn tidied;   /* for leases that are over */
+} sweep_timers;
+
+/* Returns NULL when memory is out. */
+static sweep_timers *timers_of(msg_mongo_session *s) {
+  msg_mutex_lock(s->store->mtx);
+  if (!s->place->sweep_timers)
+    s->place->sweep_timers = msg_zalloc(sizeof *s->place->sweep_timers);
+  sweep_timers *timers = s->place->sweep_timers;
+  msg_mutex_unlock(s->store->mtx);
+  return timers;
+}
+
+void msg_mongo_sweep_timers_free(msg_mongo_place *place) {
+  msg_free(place->sweep_timers);
+}
+
 static bool is_time(const msg_mongo_turn *turn, int64_t now_ms) {
   return now_ms - turn->at_ms >= turn->pause_ms || now_ms < turn->at_ms;
 }
@@ -300,9 +328,11 @@ static void end_turn(msg_mongo_session *s, msg_mongo_turn *turn) {
 /* ---- groups: what no time tells ---- */
 
 static int tend_groups(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err) {
-  msg_mongo_place *p = s->place;
+  sweep_timers *p = timers_of(s);
   int rc = MSG_OK;
   *moved = 0;
+  if (!p)
+    return msg_err_nomem(err);
   if (is_turn(s, &p->passed, PASS_MS, false)) {
     rc = msg_mongo_groups_pass(s, u, moved, err);
     end_turn(s, &p->passed);
@@ -319,7 +349,8 @@ static msg_mongo_place *next_grouped(msg_mongo_session *s) {
   int64_t now_ms = msg_clock_now_ms();
   msg_mutex_lock(s->store->mtx);
   msg_mongo_place *p = s->store->places;
-  while (p && (p->queue != s->queue || !p->grouped || !is_time(&p->passed, now_ms)))
+  while (p && (p->queue != s->queue || !p->grouped ||
+               (p->sweep_timers && !is_time(&p->sweep_timers->passed, now_ms))))
     p = p->next;
   msg_mutex_unlock(s->store->mtx);
   return p;
@@ -351,8 +382,7 @@ static bool is_leased(msg_mongo_session *s) {
   return is;
 }
 
-static int tidy(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
-  msg_mongo_turn *turn = &s->place->tidied;
+static int tidy(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_turn *turn, msg_err *err) {
   if (!is_turn(s, turn, TIDY_MS, false))
     return MSG_OK;
   int rc = msg_mongo_leases_tidy(s, u, err);
@@ -365,7 +395,10 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *mov
   int passed = 0;
   if (moved)
     *moved = 0;
-  if (!is_turn(s, &s->place->swept, PAUSE_MS, force))
+  sweep_timers *timers = timers_of(s);
+  if (!timers)
+    return msg_err_nomem(err);
+  if (!is_turn(s, &timers->swept, PAUSE_MS, force))
     return MSG_OK;
   int rc = look(s, u, &d, err);
   size_t n = count_of(&d);
@@ -377,7 +410,7 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *mov
     msg_mongo_note_grouped(s);
   due_clear(&d);
   if (rc == MSG_OK && is_leased(s))
-    rc = tidy(s, u, err);
+    rc = tidy(s, u, &timers->tidied, err);
   if (rc == MSG_OK && msg_mongo_is_grouped(s))
     rc = tend_groups(s, u, &passed, err);
   if (rc == MSG_OK && moved)

@@ -15,4 +15,7 @@ int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err 
  *  groups. *moved as above. */
 int msg_mongo_sweep_groups(msg_mongo_session *s, int *moved, msg_err *err);
 
+/** Frees the timers of a collection when its store closes. */
+void msg_mongo_sweep_timers_free(struct msg_mongo_place *place);
+
 #endif

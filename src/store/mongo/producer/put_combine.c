@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/mem.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/place_topics.h"
@@ -175,7 +176,33 @@ static void run(struct batch *b) {
 
 /* ---- who goes with whom ---- */
 
-static waiting *take_first_locked(msg_mongo_place *p) {
+/* The single sends that wait for one collection. Guarded by the store's mtx. */
+typedef struct msg_mongo_send_queue {
+  struct msg_mongo_waiting *first, *last; /* single sends to go out */
+  size_t waiting;                         /* how many these are */
+  int inserting;                          /* batches of them under way */
+  size_t senders;                         /* sends in the last batch and behind it, */
+  int64_t served_at_ms;                   /* when it was done, monotonic */
+  msg_cond *inserted;                     /* immutable; with the store's mtx */
+} send_queue;
+
+/* Returns NULL when memory is out. */
+static send_queue *send_queue_locked(msg_mongo_place *place) {
+  if (!place->send_queue)
+    place->send_queue = msg_zalloc(sizeof *place->send_queue);
+  send_queue *queue = place->send_queue;
+  if (queue && !queue->inserted)
+    queue->inserted = msg_cond_new();
+  return queue && queue->inserted ? queue : NULL;
+}
+
+void msg_mongo_send_queue_free(msg_mongo_place *place) {
+  if (place->send_queue)
+    msg_cond_free(place->send_queue->inserted);
+  msg_free(place->send_queue);
+}
+
+static waiting *take_first_locked(send_queue *p) {
   waiting *w = p->first;
   p->first = w->next;
   if (!p->first)
@@ -190,11 +217,11 @@ static bool goes_with(const msg_mongo_place *p, const waiting *first, const wait
          (p->kind != MSG_MONGO_TOPIC || strcmp(first->message->topic, w->message->topic) == 0);
 }
 
-static void take_batch_locked(msg_mongo_place *p, struct batch *b) {
+static void take_batch_locked(send_queue *p, struct batch *b) {
   size_t bytes = 0;
   while (p->first && b->n < BATCH_ROWS &&
-         (b->n == 0 ||
-          (bytes + p->first->doc->len <= BATCH_SIZE && goes_with(p, b->at[0], p->first)))) {
+         (b->n == 0 || (bytes + p->first->doc->len <= BATCH_SIZE &&
+                        goes_with(b->s->place, b->at[0], p->first)))) {
     waiting *w = take_first_locked(p);
     w->taken = true;
     b->until_ms = w->until_ms < b->until_ms ? w->until_ms : b->until_ms;
@@ -205,7 +232,7 @@ static void take_batch_locked(msg_mongo_place *p, struct batch *b) {
 }
 
 /* Behind a batch that hangs, until too little of its time is left for another. */
-static void give_up_locked(msg_mongo_session *s, msg_mongo_place *p, waiting *w) {
+static void give_up_locked(msg_mongo_session *s, send_queue *p, waiting *w) {
   waiting **at = &p->first, *before = NULL;
   while (*at != w) {
     before = *at;
@@ -223,7 +250,7 @@ static void give_up_locked(msg_mongo_session *s, msg_mongo_place *p, waiting *w)
                   (long long)w->timeout_ms, s->store->hosts);
 }
 
-static void append_locked(msg_mongo_place *p, waiting *w) {
+static void append_locked(send_queue *p, waiting *w) {
   if (p->last)
     p->last->next = w;
   else
@@ -236,20 +263,20 @@ static void append_locked(msg_mongo_place *p, waiting *w) {
 /* A batch costs the servers much, a row in it little; those whose last batch is just done are
  * about to send again. They are waited for on top of those who came meanwhile, or the senders would
  * stay two groups that take turns. Who sends alone waits for nobody. */
-static void gather_locked(msg_mongo_session *s, msg_mongo_place *p) {
+static void gather_locked(msg_mongo_session *s, send_queue *p) {
   int64_t deadline_ms = p->served_at_ms + GATHER_MS;
   while (p->waiting < p->senders && msg_clock_mono_ms() < deadline_ms)
     msg_cond_wait_until(p->inserted, s->store->mtx, deadline_ms);
 }
 
-static bool may_lead_locked(const msg_mongo_place *p, const waiting *w) {
+static bool may_lead_locked(const send_queue *p, const waiting *w) {
   return p->first && p->first->timeout_ms == w->timeout_ms &&
          (p->inserting == 0 || (p->inserting < AT_ONCE && p->waiting >= SECOND_MIN));
 }
 
 /* Thread: holds the lock at begin and end. While one gathers, a second may lead with all of
  * them. */
-static void lead(msg_mongo_session *s, msg_mongo_place *p, const waiting *w) {
+static void lead(msg_mongo_session *s, send_queue *p, const waiting *w) {
   struct batch b = {.s = s, .until_ms = w->until_ms};
   if (p->inserting++ == 0)
     gather_locked(s, p);
@@ -268,12 +295,16 @@ static void lead(msg_mongo_session *s, msg_mongo_place *p, const waiting *w) {
 }
 
 int msg_mongo_combine(msg_mongo_session *s, const msg_message *m, const bson_t *doc, msg_err *err) {
-  msg_mongo_place *p = s->place;
   int64_t begin_ms = msg_clock_mono_ms(), timeout_ms = s->write_timeout_ms;
   int64_t late_ms = begin_ms + timeout_ms - timeout_ms / LATE_PART;
   waiting w = {
       .message = m, .doc = doc, .timeout_ms = timeout_ms, .until_ms = begin_ms + timeout_ms};
   msg_mutex_lock(s->store->mtx);
+  send_queue *p = send_queue_locked(s->place);
+  if (!p) {
+    msg_mutex_unlock(s->store->mtx);
+    return msg_err_nomem(err);
+  }
   append_locked(p, &w);
   while (!w.done) {
     int64_t now_ms = msg_clock_mono_ms();

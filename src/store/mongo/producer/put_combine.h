@@ -11,4 +11,7 @@ int msg_mongo_combine(msg_mongo_session *s, const msg_message *m, const bson_t *
 /** "a message with id ... exists already". */
 int msg_mongo_taken(const msg_oid *id, msg_err *err);
 
+/** Frees the batching state of a collection when its store closes. */
+void msg_mongo_send_queue_free(struct msg_mongo_place *place);
+
 #endif
