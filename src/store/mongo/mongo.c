@@ -56,7 +56,7 @@ static void store_close(msg_store *base) {
   msg_mongo_queues_free(store);
   msg_free(store->met);
   msg_mongo_tend_free(store->tend);
-  msg_cond_free(store->marks_changed);
+  msg_cond_free(store->worker.changed);
   msg_mutex_free(store->mtx);
   msg_free(store->hosts);
   msg_free(store->db);

@@ -12,6 +12,7 @@
 #include "store/mongo/client/store.h"
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/format/uri.h"
+#include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/ops.h"
@@ -198,6 +199,9 @@ static void warn_of_options(msg_mongo_store *s) {
     msg_mongo_warn(s, &s->tend->options, text);
 }
 
+static const msg_mongo_task TASKS[] = {msg_mongo_marks_try_locked, msg_mongo_regret_try_locked,
+                                       msg_mongo_leftovers_try_locked, NULL};
+
 static int build(msg_mongo_store *s, const char *text, mongoc_uri_t *uri, msg_err *err) {
   s->base.ops = &msg_mongo_ops;
   s->generation = msg_fork_generation();
@@ -206,7 +210,7 @@ static int build(msg_mongo_store *s, const char *text, mongoc_uri_t *uri, msg_er
   s->unknown_options = msg_mongo_uri_unknown_options(text);
   s->mtx = msg_mutex_new();
   s->tend = msg_mongo_tend_new();
-  s->chores = msg_mongo_marker_run;
+  s->worker.tasks = TASKS;
   if (!s->hosts || !s->db || !s->unknown_options || !s->mtx || !s->tend)
     return msg_err_nomem(err);
   if (!set_defaults(uri))

@@ -1,5 +1,5 @@
 /* chores.h - the store's thread for what nobody waits for. It is there from the first such thing
- * on, and does what the store was given for it at its opening (seen_marker.c), so that whoever
+ * on, and does what the store was given for it at its opening (open.c), so that whoever
  * leaves it something need not know how that is done. Private to store/mongo. */
 #ifndef MSG_MONGO_CHORES_H
 #define MSG_MONGO_CHORES_H

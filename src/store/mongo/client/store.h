@@ -39,6 +39,30 @@ typedef struct msg_mongo_queue {
   struct msg_mongo_regret *regrets; /* regret.h */
 } msg_mongo_queue;
 
+struct msg_mongo_store;
+
+/* One task of the background worker, called with the store's mtx held. A task that has work may
+ * release the mutex meanwhile and returns true. An idle task keeps the mutex, lowers *next_ms
+ * (monotonic) to the time of its next work, and returns false. */
+typedef bool (*msg_mongo_task)(struct msg_mongo_store *store, int64_t *next_ms);
+
+/* The state of chores.c. */
+typedef struct msg_mongo_worker {
+  const msg_mongo_task *tasks; /* immutable; ends with NULL */
+  msg_thread *thread;          /* NULL until there is work */
+  msg_cond *changed;           /* work was added or finished */
+  bool stop;
+} msg_mongo_worker;
+
+/* When the worker writes receipts; see lifecycle/seen_marks.h. Times are monotonic, 0 if unset. */
+typedef struct msg_mongo_receipts {
+  uint64_t handed;  /* messages handed out so far */
+  int64_t first_ms; /* when the oldest unwritten receipt was added */
+  int64_t due_ms;   /* the worker collects receipts until then */
+  bool behind;      /* the last batch was full, so the next one does not wait */
+  int refusals;     /* writes that the server refused since the last success */
+} msg_mongo_receipts;
+
 typedef struct msg_mongo_store {
   msg_store base;
   /* immutable after open */
@@ -56,7 +80,6 @@ typedef struct msg_mongo_store {
   bool journal;                /* a write can wait for it */
   int generation;              /* msg_fork_generation: unusable in another */
   struct msg_mongo_tend *tend; /* tend.h: listeners, own nodes, deadlines; its own lock */
-  void (*chores)(void *store); /* what the marker does: chores.h */
   /* shared: atomic. A change stream tells what comes: looks give only what is durable, so that it
    * is known which of it the stream has still to tell */
   atomic_bool streams;
@@ -68,12 +91,8 @@ typedef struct msg_mongo_store {
   char quarantine_report[256];    /* The latest document that was set aside, or "". */
   bool quarantine_logged;
   struct msg_mongo_met *met; /* place_where.h; NULL none yet */
-  msg_thread *marker;        /* chores.h; NULL not started */
-  msg_cond *marks_changed;
-  uint64_t marks_handed;  /* how many were handed out */
-  int64_t marks_due_ms;   /* monotonic: the marker waits until then; 0 for nothing */
-  int64_t marks_first_ms; /* monotonic: since when some wait for it; 0 none */
-  bool marks_stop;
+  msg_mongo_worker worker;
+  msg_mongo_receipts receipts;
   struct msg_mongo_use *uses; /* transaction_leftovers.h: calls under way, */
   int64_t minded_ms;          /* monotonic: the marker looks at them then; 0 it does not */
 } msg_mongo_store;

@@ -88,7 +88,7 @@ bool msg_mongo_leftovers_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   }
   if (store->minded_ms && store->minded_ms < *next_ms)
     *next_ms = store->minded_ms;
-  if (!any || store->marks_stop)
+  if (!any || store->worker.stop)
     return false;
   msg_mutex_unlock(store->mtx);
   end_them(store);

@@ -319,7 +319,7 @@ static void end_locked(msg_mongo_store *store, msg_mongo_queue *q, msg_mongo_reg
   r->at_ms = now_ms + (done && age_ms > PAUSE_MS ? age_ms : PAUSE_MS);
   if (age_ms > (r->undone ? LOOKS_MS : GIVE_UP_MS) || is_empty(r))
     drop_locked(q, r);
-  msg_cond_broadcast(store->marks_changed);
+  msg_cond_broadcast(store->worker.changed);
 }
 
 static bool undo_for(msg_mongo_store *store, msg_mongo_queue *q, const msg_mongo_regret *r) {
@@ -407,7 +407,7 @@ int msg_mongo_regrets_recall(msg_mongo_session *s, const msg_unit *unit, msg_err
   msg_mutex_lock(s->store->mtx);
   while (rc == MSG_OK && (r = find_concerned_locked(s, unit))) {
     if (r->busy) {
-      msg_cond_wait_until(s->store->marks_changed, s->store->mtx, msg_clock_mono_ms() + PAUSE_MS);
+      msg_cond_wait_until(s->store->worker.changed, s->store->mtx, msg_clock_mono_ms() + PAUSE_MS);
       continue;
     }
     r->busy = true;

@@ -80,12 +80,12 @@ static void drop_empty_locked(msg_mongo_place *p) {
 /* The marker sleeps until the first time it was told, and looks again. */
 static void linger_locked(msg_mongo_store *store) {
   int64_t now_ms = msg_clock_mono_ms();
-  if (store->marks_first_ms == 0) {
-    store->marks_first_ms = now_ms;
-    msg_cond_broadcast(store->marks_changed);
+  if (store->receipts.first_ms == 0) {
+    store->receipts.first_ms = now_ms;
+    msg_cond_broadcast(store->worker.changed);
   }
-  int64_t last_ms = store->marks_first_ms + LINGERS_MS;
-  store->marks_due_ms = now_ms + LINGER_MS < last_ms ? now_ms + LINGER_MS : last_ms;
+  int64_t last_ms = store->receipts.first_ms + LINGERS_MS;
+  store->receipts.due_ms = now_ms + LINGER_MS < last_ms ? now_ms + LINGER_MS : last_ms;
 }
 
 int msg_mongo_marks_take(msg_mongo_session *s, const char *node, const msg_list *list, bool *mine,
@@ -108,7 +108,7 @@ void msg_mongo_marks_hand_out(msg_mongo_session *s, const char *node, const msg_
     if (mine[i] && won[i]) {
       struct msg_mongo_mark *m = mark_of(seer, &list->at[i].id);
       m->state = MSG_MONGO_HANDED;
-      m->number = ++s->store->marks_handed;
+      m->number = ++s->store->receipts.handed;
     } else if (mine[i]) {
       drop(seer, &list->at[i].id);
     }
@@ -147,13 +147,13 @@ void msg_mongo_seen_flush(msg_mongo_session *s) {
 void msg_mongo_seen_flush_within(msg_mongo_session *s, int64_t timeout_ms) {
   int64_t deadline_ms = msg_clock_mono_ms() + timeout_ms;
   msg_mutex_lock(s->store->mtx);
-  const uint64_t upto = s->store->marks_handed;
+  const uint64_t upto = s->store->receipts.handed;
   if (any_handed_locked(s, upto)) { /* now */
-    s->store->marks_due_ms = 0;
-    msg_cond_broadcast(s->store->marks_changed);
+    s->store->receipts.due_ms = 0;
+    msg_cond_broadcast(s->store->worker.changed);
   }
   while (any_handed_locked(s, upto) && msg_clock_mono_ms() < deadline_ms)
-    msg_cond_wait_until(s->store->marks_changed, s->store->mtx, deadline_ms);
+    msg_cond_wait_until(s->store->worker.changed, s->store->mtx, deadline_ms);
   msg_mutex_unlock(s->store->mtx);
 }
 

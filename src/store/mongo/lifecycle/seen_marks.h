@@ -60,8 +60,8 @@ void msg_mongo_seers_free(msg_mongo_place *p);
 
 /* ---- seen_marker.c ---- */
 
-/** What the store's thread does, until it is stopped: chores.h. */
-void msg_mongo_marker_run(void *store);
+/** The msg_mongo_task that writes one batch of receipts. */
+bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms);
 
 /** Wait until what was handed out is marked in this queue, at most for write_timeout_ms: for verbs
  *  that show who has seen what. */

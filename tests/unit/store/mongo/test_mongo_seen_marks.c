@@ -20,8 +20,8 @@ static int setup(void **state) {
   struct rig *r = msg_zalloc(sizeof *r);
   assert_non_null(r);
   r->store.mtx = msg_mutex_new();
-  r->store.marks_changed = msg_cond_new();
-  assert_true(r->store.mtx && r->store.marks_changed);
+  r->store.worker.changed = msg_cond_new();
+  assert_true(r->store.mtx && r->store.worker.changed);
   r->place.queue = &r->queue;
   r->store.places = &r->place;
   r->session = (msg_mongo_session){.store = &r->store, .queue = &r->queue, .place = &r->place};
@@ -36,7 +36,7 @@ static int setup(void **state) {
 static int teardown(void **state) {
   struct rig *r = *state;
   msg_mongo_seers_free(&r->place);
-  msg_cond_free(r->store.marks_changed);
+  msg_cond_free(r->store.worker.changed);
   msg_mutex_free(r->store.mtx);
   msg_free(r);
   return 0;

@@ -1,21 +1,17 @@
 /* seen_marker.c - what the store's thread does behind the verbs: it writes marks after the
- * hand-out, all that have gathered by one call, and undoes what is regretted. */
+ * hand-out, all that have gathered by one call. */
 #include "base/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
-#include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/quarantine.h"
-#include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 
-#define BATCH        1000  /* of a node */
-#define PAUSE_MS     200   /* after a failure */
-#define STOP_MS      3000  /* tries of the last ones */
-#define IDLE_MS      60000 /* just a look */
-#define FORGET_TRIES 3000  /* then they are handed out once more: ten minutes */
+#define BATCH        1000 /* of a node */
+#define PAUSE_MS     200  /* after a failure */
+#define FORGET_TRIES 3000 /* then they are handed out once more: ten minutes */
 
 /* ---- the marks of one place ---- */
 
@@ -141,59 +137,35 @@ static int mark_seen(msg_mongo_use *u, const msg_mongo_seen_list *l) {
   return rc;
 }
 
-/* ---- the thread ---- */
+/* ---- the worker's task ---- */
 
-/* Tries of marks that the server refused: what it cannot be asked for stays. */
-struct tries {
-  int failures, refusals; /* in a row */
-};
-
-static bool write_marks(msg_mongo_store *store, const msg_mongo_seen_list *l, struct tries *t) {
-  msg_mongo_use u;
-  int rc = msg_mongo_take(store, "mark", &u, NULL);
-  if (rc == MSG_OK)
-    rc = mark_seen(&u, l);
-  msg_mongo_give(&u);
-  t->failures = rc == MSG_OK ? 0 : t->failures + 1;
-  t->refusals = rc == MSG_OK ? 0 : t->refusals + (rc != MSG_UNAVAILABLE);
-  return rc == MSG_OK || t->refusals > FORGET_TRIES;
-}
-
-/* One batch. False: there was none. */
-static bool mark_locked(msg_mongo_store *store, struct tries *t, bool *behind) {
+bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
+  msg_mongo_receipts *r = &store->receipts;
+  if (!r->behind && r->due_ms > msg_clock_mono_ms() && !store->worker.stop) {
+    if (r->due_ms < *next_ms)
+      *next_ms = r->due_ms;
+    return false;
+  }
   msg_mongo_seen_list l;
-  store->marks_due_ms = store->marks_first_ms = 0;
-  msg_mongo_marks_gather_locked(store, BATCH, &l, behind);
+  r->due_ms = r->first_ms = 0;
+  msg_mongo_marks_gather_locked(store, BATCH, &l, &r->behind);
   if (!l.place)
     return false;
-  msg_mutex_unlock(store->mtx);
-  bool written = write_marks(store, &l, t);
-  msg_mutex_lock(store->mtx);
-  msg_mongo_marks_written_locked(&l, written);
-  msg_cond_broadcast(store->marks_changed);
-  msg_mongo_seen_list_clear(&l);
-  return true;
-}
 
-void msg_mongo_marker_run(void *arg) {
-  msg_mongo_store *store = arg;
-  struct tries tries = {0};
-  bool behind = false;
-  int64_t end_ms = 0; /* of the tries, once it shall stop */
-  msg_mutex_lock(store->mtx);
-  for (;;) {
-    if (store->marks_stop && !end_ms)
-      end_ms = msg_clock_mono_ms() + STOP_MS;
-    bool lingers = !behind && store->marks_due_ms > msg_clock_mono_ms() && !store->marks_stop;
-    bool idle = lingers || !mark_locked(store, &tries, &behind);
-    int64_t next_ms = lingers ? store->marks_due_ms : msg_clock_mono_ms() + IDLE_MS;
-    idle = !msg_mongo_regret_try_locked(store, &next_ms) && idle;
-    idle = !msg_mongo_leftovers_try_locked(store, &next_ms) && idle;
-    if (store->marks_stop && (idle || msg_clock_mono_ms() >= end_ms))
-      break;
-    if (idle || tries.failures)
-      msg_cond_wait_until(store->marks_changed, store->mtx,
-                          tries.failures ? msg_clock_mono_ms() + PAUSE_MS : next_ms);
-  }
+  msg_mongo_use u;
   msg_mutex_unlock(store->mtx);
+  int rc = msg_mongo_take(store, "mark", &u, NULL);
+  if (rc == MSG_OK)
+    rc = mark_seen(&u, &l);
+  msg_mongo_give(&u);
+  msg_mutex_lock(store->mtx);
+
+  /* Receipts are kept while the server is unreachable, and dropped if it keeps refusing them. */
+  r->refusals = rc == MSG_OK ? 0 : r->refusals + (rc != MSG_UNAVAILABLE);
+  msg_mongo_marks_written_locked(&l, rc == MSG_OK || r->refusals > FORGET_TRIES);
+  msg_cond_broadcast(store->worker.changed);
+  msg_mongo_seen_list_clear(&l);
+  if (rc != MSG_OK)
+    msg_cond_wait_until(store->worker.changed, store->mtx, msg_clock_mono_ms() + PAUSE_MS);
+  return true;
 }
