@@ -3,8 +3,8 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "ext/connection/nested.h"
 #include "ext/connection/state.h"
-#include "ext/host/nested.h"
 
 /* --- batches ------------------------------------------------------------------------------- */
 

@@ -4,8 +4,8 @@
 
 #include "engine/outbox/channel.h"
 #include "ext/connection/connection.h"
+#include "ext/connection/nested.h"
 #include "ext/connection/outbox.h"
-#include "ext/host/nested.h"
 
 /* Closed nodes remembered for the text of an error. */
 enum { MSG_CLOSED_NAMES = 8 };

@@ -1,7 +1,7 @@
 #include "ext/convert/field.h"
 
 #include "base/mem.h"
-#include "ext/host/nested.h"
+#include "ext/connection/nested.h"
 #include "ext/host/values.h"
 
 static const struct {

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/str.h"
-#include "ext/host/nested.h"
+#include "ext/connection/nested.h"
 #include "ext/host/values.h"
 
 /* A setting given twice is noticed by its index in the table. */

@@ -3,8 +3,8 @@
 #include "base/mem.h"
 #include "base/real.h"
 #include "base/str.h"
+#include "ext/connection/nested.h"
 #include "ext/convert/field.h"
-#include "ext/host/nested.h"
 #include "ext/host/values.h"
 
 /* What the scalar forms show, in their order; the last three of claims alone. */

@@ -7,9 +7,9 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/cursors.h"
+#include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
-#include "ext/host/nested.h"
 
 /* One listing under way. */
 struct examination {

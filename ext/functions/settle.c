@@ -4,8 +4,8 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "ext/connection/nested.h"
 #include "ext/functions/functions.h"
-#include "ext/host/nested.h"
 #include "ext/host/values.h"
 #include "ext/transaction/extend.h"
 

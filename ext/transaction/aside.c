@@ -2,8 +2,8 @@
 
 #include <string.h>
 
+#include "ext/connection/nested.h"
 #include "ext/connection/state.h"
-#include "ext/host/nested.h"
 #include "ext/host/program.h"
 
 int msg_aside_pragma(msg_connection *c, const msg_opened *o, const char *name, char *out,

@@ -1,4 +1,4 @@
-#include "ext/host/nested.h"
+#include "ext/connection/nested.h"
 
 #include <stdio.h>
 #include <string.h>
