@@ -3,6 +3,7 @@
 
 #include "base/str.h"
 #include "ext/connection/nested.h"
+#include "ext/convert/json.h"
 #include "ext/host/values.h"
 
 /* A setting given twice is noticed by its index in the table. */

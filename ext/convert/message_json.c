@@ -5,6 +5,7 @@
 #include "base/str.h"
 #include "ext/connection/nested.h"
 #include "ext/convert/field.h"
+#include "ext/convert/json.h"
 #include "ext/host/values.h"
 
 /* What the scalar forms show, in their order; the last three of claims alone. */

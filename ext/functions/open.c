@@ -2,6 +2,7 @@
 
 #include "base/str.h"
 #include "ext/connection/state.h"
+#include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 

@@ -1,3 +1,4 @@
+#include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 

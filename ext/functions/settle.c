@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "ext/connection/nested.h"
+#include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "ext/transaction/extend.h"

@@ -1,4 +1,5 @@
 /* msg_await and msg_claim in their scalar forms: one message as JSON. */
+#include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 

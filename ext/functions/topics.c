@@ -3,6 +3,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "model/coerce.h"

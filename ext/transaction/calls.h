@@ -3,7 +3,7 @@
 #ifndef MSG_EXT_CALLS_H
 #define MSG_EXT_CALLS_H
 
-#include "ext/connection/nodes.h"
+#include "ext/transaction/nodes.h"
 
 enum msg_call_kind {
   MSG_CALL_READ,

@@ -5,8 +5,8 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "ext/connection/nodes.h"
 #include "ext/connection/state.h"
+#include "ext/transaction/nodes.h"
 #include "store/session.h"
 
 /* A lease as it was before the call. */

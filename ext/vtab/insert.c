@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "ext/connection/nested.h"
+#include "ext/convert/json.h"
 #include "ext/host/values.h"
 #include "ext/vtab/marks.h"
 #include "ext/vtab/tables.h"

@@ -1,5 +1,6 @@
 #include "ext/vtab/marks.h"
 
+#include "ext/convert/json.h"
 #include "ext/host/values.h"
 #include "model/topic.h"
 

@@ -1,5 +1,6 @@
 /* What msg_await, msg_claim and msg_request do with their arguments in FROM. */
 #include "base/mem.h"
+#include "ext/convert/json.h"
 #include "ext/host/values.h"
 #include "ext/vtab/receive.h"
 

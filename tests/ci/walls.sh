@@ -47,7 +47,7 @@ src/engine/*    $S src/engine src/engine/*
 ext/host        $EXT
 ext/connection  $EXT
 ext/convert     $EXT ext/connection
-ext/transaction $EXT ext/connection
+ext/transaction $EXT ext/connection ext/convert
 ext/functions   $EXT ext/connection ext/convert ext/transaction
 ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/functions
 ext/msg_ext.c   $EXT ext ext/* $L $L/db $L/outbox $M

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "ext/connection/nodes.h"
+#include "ext/transaction/nodes.h"
 #include "store/local/db/host.h"
 #include "store/local/outbox/table.h"
 #include "support/host.h"

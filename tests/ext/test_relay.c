@@ -8,7 +8,7 @@
 #include "base/mem.h"
 #include "base/thread.h"
 #include "engine/outbox/record.h"
-#include "ext/connection/nodes.h"
+#include "ext/transaction/nodes.h"
 #include "store/local/db/host.h"
 #include "store/local/outbox/table.h"
 #include "support/host.h"

@@ -1,4 +1,4 @@
-#include "ext/connection/nodes.h"
+#include "ext/transaction/nodes.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -9,6 +9,7 @@
 #include "ext/connection/import.h"
 #include "ext/connection/state.h"
 #include "ext/connection/temp.h"
+#include "ext/convert/json.h"
 #include "ext/host/values.h"
 
 /* immutable once connections exist */
