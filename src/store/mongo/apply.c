@@ -13,6 +13,7 @@
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/producer/check.h"
 #include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
@@ -265,6 +266,7 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
 }
 
 int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
   int rc = apply_now(base, actor, unit, err);
   if (rc == MSG_BACKEND && unit->receipt && err && err->native == CACHE_FULL)
     err->retry = true; /* A batch is far smaller than the cache, so other work has filled it. */
@@ -273,6 +275,10 @@ int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, m
     snprintf(err->text + n, sizeof err->text - n,
              "; if the server is up, send fewer messages at once");
   }
+  if (rc == MSG_OK)
+    msg_mongo_note_puts_due(s, unit->puts, unit->put_count);
+  for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++)
+    msg_mongo_note_settle_due(s, &unit->settles[i].how);
   return rc;
 }
 

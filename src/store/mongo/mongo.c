@@ -11,7 +11,6 @@
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/consumer/consumer.h"
-#include "store/mongo/deadline_due.h"
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/regret.h"
@@ -23,6 +22,7 @@
 #include "store/mongo/ops.h"
 #include "store/mongo/producer/check.h"
 #include "store/mongo/producer/outbox_receipt.h"
+#include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/validate.h"
 #include "store/mongo/watch/watch.h"
@@ -103,17 +103,17 @@ static const struct msg_session_ops SESSION_OPS = {
     .session_close = session_close,
     .validate = msg_mongo_validate,
     .validate_reason = msg_mongo_validate_reason,
-    .put = msg_mongo_put_due,
+    .put = msg_mongo_put,
     .get = msg_mongo_get,
     .unseen = msg_mongo_unseen,
     .seen = msg_mongo_seen,
     .seen_soon = msg_mongo_seen_soon,
     .still_unseen = msg_mongo_still_unseen,
-    .claim = msg_mongo_claim_due,
-    .claimable = msg_mongo_claimable_due,
-    .settle = msg_mongo_settle_due,
+    .claim = msg_mongo_claim,
+    .claimable = msg_mongo_claimable,
+    .settle = msg_mongo_settle,
     .deadline = msg_mongo_deadline,
-    .transaction.apply = msg_mongo_apply_due,
+    .transaction.apply = msg_mongo_apply,
     .transaction.undo = msg_mongo_undo,
     .transaction.check = msg_mongo_check,
     .transaction.receipt = msg_mongo_outbox_receipt_read,
@@ -128,7 +128,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .membership.lane_drop = msg_mongo_lane_drop,
     .membership.unanswered = msg_mongo_unanswered,
     .admin.find = msg_mongo_find,
-    .admin.update = msg_mongo_change_due,
+    .admin.update = msg_mongo_change,
     .admin.remove = msg_mongo_remove,
     .admin.purge = msg_mongo_purge,
     .admin.redrive = msg_mongo_redrive,

@@ -11,6 +11,7 @@
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/sweep.h"
+#include "store/mongo/lifecycle/timers.h"
 
 #define TRIES 10
 
@@ -230,9 +231,13 @@ static int change_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
 
 int msg_mongo_change(msg_session *base, const msg_actor *actor, const msg_oid *id,
                      const msg_update *update, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
   struct changing w = {.id = id, .update = update};
   (void)actor;
-  return msg_mongo_where_each((msg_mongo_session *)base, "update", id, change_at, &w, err);
+  int rc = msg_mongo_where_each(s, "update", id, change_at, &w, err);
+  if (rc == MSG_OK)
+    msg_mongo_note_update_due(s, update);
+  return rc;
 }
 
 /* ---- removing ---- */

@@ -37,6 +37,11 @@ typedef struct msg_mongo_queue {
   atomic_bool registry_asked; /* whoever lives could answer since */
   /* shared: guarded by the store's mtx */
   struct msg_mongo_regret *regrets; /* regret.h */
+  struct {                          /* lifecycle/timers.c */
+    bool set;
+    int64_t at_ms; /* the earliest deadline, by the server's clock */
+    bool asked;    /* the watcher should query the server for it */
+  } timer;
 } msg_mongo_queue;
 
 struct msg_mongo_store;

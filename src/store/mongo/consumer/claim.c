@@ -27,6 +27,7 @@
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/sweep.h"
+#include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/watch_interest.h"
 
 #define ROUNDS    8
@@ -383,6 +384,13 @@ int msg_mongo_claiming_run(msg_session *base, msg_mongo_claiming *c, const char 
 
 int msg_mongo_claim(msg_session *base, const msg_actor *actor, const msg_claim *claim,
                     msg_list *out, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  size_t before = out->n;
   msg_mongo_claiming c = {.actor = actor, .claim = claim};
-  return msg_mongo_claiming_run(base, &c, "claim", claim_with, out, err);
+  int rc = msg_mongo_claiming_run(base, &c, "claim", claim_with, out, err);
+  for (size_t i = before; rc == MSG_OK && i < out->n; i++)
+    msg_mongo_note_due(s->store, s->queue, out->at[i].until_ms);
+  if (rc == MSG_OK && out->n == before)
+    msg_mongo_ask_due(s->store, s->queue);
+  return rc;
 }

@@ -7,6 +7,7 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/timers.h"
 
 /* One row by an index of ours; by any while they are not known to be there. */
 static int any(msg_mongo_claiming *c, const bson_t *filter, const char *index, bool *out,
@@ -91,10 +92,13 @@ static int any_of_all(msg_mongo_session *s, msg_mongo_claiming *c, void *found, 
 
 int msg_mongo_claimable(msg_session *base, const msg_actor *actor, const msg_claim *claim,
                         bool *out, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_claiming c = {.actor = actor, .claim = claim};
   bool found = false;
   int rc = msg_mongo_claiming_run(base, &c, "look for messages", any_of_all, &found, err);
   if (rc == MSG_OK)
     *out = found;
+  if (rc == MSG_OK && !found)
+    msg_mongo_ask_due(s->store, s->queue);
   return rc;
 }

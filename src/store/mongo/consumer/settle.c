@@ -13,6 +13,7 @@
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
 
 #define TOGETHER_MIN 10
@@ -232,5 +233,7 @@ int msg_mongo_settle(msg_session *base, const msg_actor *actor, const msg_settle
   msg_mongo_give(&u);
   msg_mongo_split_done(&split, items, n);
   msg_mongo_split_clear(&split);
+  if (rc == MSG_OK)
+    msg_mongo_note_settle_due(s, how);
   return rc;
 }

@@ -38,63 +38,8 @@ void msg_mongo_tend_free(msg_mongo_tend *t) {
   msg_free(t->claimed);
   msg_free(t->heard);
   msg_free(t->own);
-  msg_free(t->due);
   msg_mutex_free(t->mtx);
   msg_free(t);
-}
-
-/* --- deadlines ----------------------------------------------------------------------------- */
-
-static struct msg_mongo_due *due_locked(msg_mongo_tend *t, msg_mongo_queue *queue) {
-  for (size_t i = 0; i < t->due_count; i++)
-    if (t->due[i].queue == queue)
-      return &t->due[i];
-  if (msg_grow(&t->due, &t->due_cap, t->due_count + 1, sizeof *t->due) != MSG_OK)
-    return NULL;
-  t->due[t->due_count] = (struct msg_mongo_due){.queue = queue, .at_ms = MSG_NEVER};
-  return &t->due[t->due_count++];
-}
-
-void msg_mongo_note_due(msg_mongo_store *store, msg_mongo_queue *queue, int64_t at_ms) {
-  msg_mongo_tend *t = store->tend;
-  msg_mutex_lock(t->mtx);
-  struct msg_mongo_due *due = due_locked(t, queue);
-  if (due && at_ms < due->at_ms)
-    due->at_ms = at_ms;
-  msg_mutex_unlock(t->mtx);
-}
-
-int64_t msg_mongo_take_due(msg_mongo_store *store, msg_mongo_queue *queue) {
-  msg_mongo_tend *t = store->tend;
-  int64_t at_ms = MSG_NEVER;
-  msg_mutex_lock(t->mtx);
-  struct msg_mongo_due *due = due_locked(t, queue);
-  if (due) {
-    at_ms = due->at_ms;
-    due->at_ms = MSG_NEVER;
-  }
-  msg_mutex_unlock(t->mtx);
-  return at_ms;
-}
-
-void msg_mongo_ask_due(msg_mongo_store *store, msg_mongo_queue *queue) {
-  msg_mongo_tend *t = store->tend;
-  msg_mutex_lock(t->mtx);
-  struct msg_mongo_due *due = due_locked(t, queue);
-  if (due)
-    due->asked = true;
-  msg_mutex_unlock(t->mtx);
-}
-
-bool msg_mongo_take_asked(msg_mongo_store *store, msg_mongo_queue *queue) {
-  msg_mongo_tend *t = store->tend;
-  msg_mutex_lock(t->mtx);
-  struct msg_mongo_due *due = due_locked(t, queue);
-  bool asked = due && due->asked;
-  if (due)
-    due->asked = false;
-  msg_mutex_unlock(t->mtx);
-  return asked;
 }
 
 /* --- own nodes ----------------------------------------------------------------------------- */

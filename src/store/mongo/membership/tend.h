@@ -1,5 +1,5 @@
 /* tend.h - what this process has on a store beside sessions: who listens to what, the nodes it
- * announced, when something is due next. Any thread. Private to store/mongo. */
+ * announced. Any thread. Private to store/mongo. */
 #ifndef MSG_MONGO_TEND_H
 #define MSG_MONGO_TEND_H
 
@@ -33,12 +33,6 @@ typedef struct msg_mongo_tend {
   uint64_t heard_version; /* moves when it changes */
   msg_mongo_own *own;
   size_t own_count, own_cap;
-  struct msg_mongo_due {
-    msg_mongo_queue *queue;
-    int64_t at_ms; /* store's clock; MSG_NEVER: nothing known */
-    bool asked;    /* the server shall be asked for it */
-  } * due;
-  size_t due_count, due_cap;
   struct msg_mongo_claimed { /* patterns that were claimed: watch_interest.h */
     msg_mongo_queue *queue;
     msg_pattern *pattern;
@@ -57,21 +51,6 @@ typedef struct msg_mongo_tend {
 msg_mongo_tend *msg_mongo_tend_new(void);
 /** NULL allowed. */
 void msg_mongo_tend_free(msg_mongo_tend *t);
-
-/* ---- deadlines ---- */
-
-/** Something of the queue is due at `at_ms` (a delay, a lease, a group head's life ends): the
- *  cursor thread of this process shall know without asking the server. Never fails: it asks now
- *  and then all the same. */
-void msg_mongo_note_due(msg_mongo_store *store, msg_mongo_queue *queue, int64_t at_ms);
-/** The earliest noted, which is forgotten by it; MSG_NEVER if none. */
-int64_t msg_mongo_take_due(msg_mongo_store *store, msg_mongo_queue *queue);
-
-/** A claim found nothing: what others hold comes back at a time that only the server knows. The
- *  cursor thread shall ask it soon. Never fails. */
-void msg_mongo_ask_due(msg_mongo_store *store, msg_mongo_queue *queue);
-/** Was that so? It is forgotten by it. */
-bool msg_mongo_take_asked(msg_mongo_store *store, msg_mongo_queue *queue);
 
 /* ---- own nodes ---- */
 

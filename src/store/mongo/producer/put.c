@@ -12,6 +12,7 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/put_keys.h"
@@ -310,5 +311,7 @@ int msg_mongo_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   int rc = msg_mongo_regrets_recall(s, &(msg_unit){.puts = items, .put_count = n}, err);
   if (rc == MSG_OK && (rc = put(s, actor, items, n, err)) == MSG_UNAVAILABLE)
     msg_mongo_regret_puts(s, items, n);
+  if (rc == MSG_OK)
+    msg_mongo_note_puts_due(s, items, n);
   return rc;
 }

@@ -11,6 +11,7 @@
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/status_answers.h"
 #include "store/mongo/membership/tend.h"
+#include "store/mongo/producer/producer.h"
 #include "store/mongo/watch/status.h"
 #include "store/mongo/watch/watch.h"
 
@@ -43,7 +44,7 @@ static int put_question(msg_mongo_session *s, const msg_actor *actor, const msg_
   m.timestamp_ms = m.deliver_at_ms = msg_mongo_now_ms(s->store);
   m.delete_at_ms = msg_clock_add(m.timestamp_ms, m.ttl_ms);
   msg_put put = {.message = &m, .id = m.id};
-  int rc = s->base.ops->put(&s->base, actor, &put, 1, err);
+  int rc = msg_mongo_put(&s->base, actor, &put, 1, err);
   msg_message_clear(&m);
   return rc;
 }

@@ -12,6 +12,7 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/membership/status_answers.h"
 #include "store/mongo/membership/tend.h"
+#include "store/mongo/producer/producer.h"
 
 #define ANSWER_PRIORITY_STEP 10
 
@@ -133,7 +134,7 @@ static int put_answer(msg_mongo_session *s, const msg_actor *actor, const msg_me
   a.timestamp_ms = a.deliver_at_ms = msg_mongo_now_ms(s->store);
   a.delete_at_ms = msg_clock_add(a.timestamp_ms, a.ttl_ms);
   msg_put put = {.message = &a, .id = a.id};
-  int rc = s->base.ops->put(&s->base, actor, &put, 1, err);
+  int rc = msg_mongo_put(&s->base, actor, &put, 1, err);
   msg_message_clear(&a);
   return rc;
 }

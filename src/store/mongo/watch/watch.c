@@ -16,6 +16,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/membership/watch_interest.h"
 #include "store/mongo/watch/status.h"

@@ -9,6 +9,7 @@
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sweep.h"
+#include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/presence.h"
 #include "store/mongo/membership/tend.h"

@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/job.h"
+#include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/ops.h"
