@@ -10,6 +10,7 @@
 #include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/cluster.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/lease.h"
@@ -55,6 +56,7 @@ static void store_close(msg_store *base) {
   msg_mongo_places_free(store);
   msg_mongo_queues_free(store);
   msg_free(store->met);
+  msg_free(store->warnings);
   msg_mongo_tend_free(store->tend);
   msg_cond_free(store->worker.changed);
   msg_mutex_free(store->mtx);

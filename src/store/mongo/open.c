@@ -11,6 +11,7 @@
 #include "store/mongo/client/server.h"
 #include "store/mongo/client/store.h"
 #include "store/mongo/client/transaction_leftovers.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/format/uri.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/seen_marks.h"
@@ -196,7 +197,7 @@ static void warn_of_options(msg_mongo_store *s) {
   snprintf(text, sizeof text, "unknown options of the connection string are ignored: %s",
            s->unknown_options);
   if (s->unknown_options[0])
-    msg_mongo_warn(s, &s->tend->options, text);
+    msg_mongo_warn(s, MSG_MONGO_WARN_OPTIONS, text);
 }
 
 static const msg_mongo_task TASKS[] = {msg_mongo_marks_try_locked, msg_mongo_regret_try_locked,

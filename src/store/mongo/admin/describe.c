@@ -9,6 +9,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/membership/tend.h"
 
@@ -207,11 +208,8 @@ static int tell_concern(const struct telling *t) {
 }
 
 static int tell_layout(const struct telling *t) {
-  msg_mongo_tend *tend = t->s->store->tend;
-  char text[sizeof tend->layout.text];
-  msg_mutex_lock(tend->mtx);
-  memcpy(text, tend->layout.text, sizeof text);
-  msg_mutex_unlock(tend->mtx);
+  char text[MSG_MONGO_WARNING_MAX];
+  msg_mongo_warning_text(t->s->store, MSG_MONGO_WARN_LAYOUT, text, sizeof text);
   if (!text[0])
     return tell(t, "layout", t->s->queue->layout->name, NULL);
   return tell(t, "layout", text,

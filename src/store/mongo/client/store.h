@@ -95,7 +95,8 @@ typedef struct msg_mongo_store {
   struct msg_mongo_place *places; /* place.h */
   char quarantine_report[256];    /* The latest document that was set aside, or "". */
   bool quarantine_logged;
-  struct msg_mongo_met *met; /* place_where.h; NULL none yet */
+  struct msg_mongo_met *met;          /* place_where.h; NULL none yet */
+  struct msg_mongo_warning *warnings; /* warnings.c; NULL until the first */
   msg_mongo_worker worker;
   msg_mongo_receipts receipts;
   struct msg_mongo_use *uses; /* transaction_leftovers.h: calls under way, */

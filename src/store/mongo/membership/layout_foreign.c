@@ -7,6 +7,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/presence_people.h"
@@ -45,14 +46,14 @@ static int find_foreign(msg_mongo_session *s, msg_mongo_use *u, struct foreign *
 }
 
 static void set_warning(msg_mongo_session *s, const struct foreign *f) {
-  char text[sizeof s->store->tend->layout.text] = "";
+  char text[MSG_MONGO_WARNING_MAX] = "";
   if (f->count > 0)
     snprintf(
         text, sizeof text,
         "%d node%s of another layout on queue '%s', such as '%.60s' (%.60s): messages get lost "
         "between layouts",
         f->count, f->count == 1 ? "" : "s", s->queue->name, f->node, f->implementation);
-  msg_mongo_warn(s->store, &s->store->tend->layout, text);
+  msg_mongo_warn(s->store, MSG_MONGO_WARN_LAYOUT, text);
 }
 
 int msg_mongo_foreign_check(msg_mongo_session *s, msg_mongo_use *u, const char *node,

@@ -11,6 +11,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/layout_foreign.h"
@@ -186,7 +187,7 @@ int msg_mongo_presence_put(msg_session *base, const msg_participant *p, msg_err 
   if (rc == MSG_OK && strcmp(p->process, msg_process_self()) == 0)
     rc = msg_mongo_own_put(s, p, err);
   if (rc == MSG_OK && s->queue->layout->advice)
-    msg_mongo_warn(s->store, &s->store->tend->advice, s->queue->layout->advice);
+    msg_mongo_warn(s->store, MSG_MONGO_WARN_ADVICE, s->queue->layout->advice);
   if (rc == MSG_OK && s->registry)
     begin_registry(s->queue);
   if (rc == MSG_OK && !p->automatic)

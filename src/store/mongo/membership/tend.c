@@ -6,7 +6,6 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/lifecycle/quarantine.h"
-#include "store/mongo/membership/membership.h"
 
 /* --- life ---------------------------------------------------------------------------------- */
 
@@ -129,34 +128,6 @@ void msg_mongo_own_free(msg_mongo_own *own, size_t n) {
   for (size_t i = 0; own && i < n; i++)
     msg_participant_clear(&own[i].row);
   msg_free(own);
-}
-
-/* --- warnings ------------------------------------------------------------------------------ */
-
-void msg_mongo_warn(msg_mongo_store *store, struct msg_mongo_warning *w, const char *text) {
-  msg_mutex_lock(store->tend->mtx);
-  if (strcmp(w->text, text) != 0) {
-    snprintf(w->text, sizeof w->text, "%s", text);
-    w->told = false;
-  }
-  msg_mutex_unlock(store->tend->mtx);
-}
-
-static bool tell_locked(struct msg_mongo_warning *w, char *out, size_t size) {
-  bool tells = w->text[0] && !w->told;
-  if (tells)
-    snprintf(out, size, "%s", w->text);
-  w->told = true;
-  return tells;
-}
-
-bool msg_mongo_warning(msg_session *base, char *out, size_t size) {
-  msg_mongo_tend *t = ((msg_mongo_session *)base)->store->tend;
-  msg_mutex_lock(t->mtx);
-  bool tells = tell_locked(&t->layout, out, size) || tell_locked(&t->polling, out, size) ||
-               tell_locked(&t->advice, out, size) || tell_locked(&t->options, out, size);
-  msg_mutex_unlock(t->mtx);
-  return tells || msg_mongo_quarantine_report(((msg_mongo_session *)base)->store, true, out, size);
 }
 
 /* --- listeners ----------------------------------------------------------------------------- */

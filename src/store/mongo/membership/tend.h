@@ -6,7 +6,6 @@
 #include <stdatomic.h>
 
 #include "store/mongo/client/store.h"
-#include "store/mongo/membership/membership.h"
 
 typedef struct msg_mongo_heard { /* one node's listening to one pattern */
   msg_mongo_queue *queue;
@@ -40,11 +39,6 @@ typedef struct msg_mongo_tend {
   } * claimed;
   size_t claimed_count, claimed_cap;
   struct msg_mongo_open_cursor *streams; /* open ones: watch_interest.h */
-  struct msg_mongo_warning {             /* each is told once */
-    char text[256];                      /* "" none */
-    bool told;
-  } layout, polling, advice; /* of the implementation check; without a change stream; of a layout */
-  struct msg_mongo_warning options; /* The connection string has unknown options. */
 } msg_mongo_tend;
 
 /** NULL when memory is out. */
@@ -63,11 +57,6 @@ void msg_mongo_own_drop(msg_mongo_store *store, msg_mongo_queue *queue, const ch
 int msg_mongo_own_list(msg_mongo_store *store, msg_mongo_queue *queue, msg_mongo_own **out,
                        size_t *n, msg_err *err);
 void msg_mongo_own_free(msg_mongo_own *own, size_t n);
-
-/* ---- warnings ---- */
-
-/** Set one; the same text again is not told again. */
-void msg_mongo_warn(msg_mongo_store *store, struct msg_mongo_warning *w, const char *text);
 
 /* ---- listeners ---- */
 

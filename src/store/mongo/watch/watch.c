@@ -16,6 +16,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/membership/watch_interest.h"
@@ -335,12 +336,12 @@ static int look_at_count(mongo_watch *w, int64_t wait_ms, msg_err *err) {
 
 static int say_polling(mongo_watch *w) {
   atomic_store(&w->store->streams, false);
-  char text[sizeof w->store->tend->polling.text];
+  char text[MSG_MONGO_WARNING_MAX];
   snprintf(text, sizeof text, "queue '%s' is polled every %lld ms: %s", w->session->queue->name,
            (long long)w->settings.poll_pause_ms,
            w->store->replicated || w->store->plain ? "use_change_stream is off"
                                                    : "a standalone server has no change streams");
-  msg_mongo_warn(w->store, &w->store->tend->polling, text);
+  msg_mongo_warn(w->store, MSG_MONGO_WARN_POLLING, text);
   return MSG_OK;
 }
 

@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/job.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/membership.h"
@@ -42,6 +43,7 @@ static int setup(void **state) {
 static int teardown(void **state) {
   struct place *p = *state;
   msg_mongo_tend_free(p->store.tend);
+  msg_free(p->store.warnings);
   msg_mutex_free(p->store.mtx);
   msg_free(p);
   return 0;
@@ -85,7 +87,7 @@ static void own_nodes_are_kept_by_queue(void **state) {
 
 static void a_warning_is_told_once(void **state) {
   struct place *p = *state;
-  struct msg_mongo_warning *w = &p->store.tend->layout;
+  enum msg_mongo_warning_kind w = MSG_MONGO_WARN_LAYOUT;
   char text[256];
   assert_false(msg_mongo_warning(&p->session.base, text, sizeof text));
   msg_mongo_warn(&p->store, w, "one");
@@ -93,7 +95,7 @@ static void a_warning_is_told_once(void **state) {
   assert_string_equal(text, "one");
   msg_mongo_warn(&p->store, w, "one");
   assert_false(msg_mongo_warning(&p->session.base, text, sizeof text));
-  msg_mongo_warn(&p->store, &p->store.tend->polling, "two");
+  msg_mongo_warn(&p->store, MSG_MONGO_WARN_POLLING, "two");
   msg_mongo_warn(&p->store, w, "three");
   assert_true(msg_mongo_warning(&p->session.base, text, sizeof text));
   assert_true(msg_mongo_warning(&p->session.base, text, sizeof text));
