@@ -1,7 +1,6 @@
 #include "ext/vtab/queue_def.h"
 
 #include <string.h>
-#include <strings.h>
 
 #include "base/mem.h"
 #include "base/str.h"
@@ -127,16 +126,16 @@ static int set_flag(bool *flag, bool *given, const char *usage, const char *argu
 /* Takes value over. */
 static int set_option(msg_queue_def *def, const char *argument, const char *name, char *value,
                       msg_err *err) {
-  if (strcasecmp(name, "topic") == 0)
+  if (msg_strcasecmp(name, "topic") == 0)
     return set_text(argument, &def->topic, value, err);
-  if (strcasecmp(name, "node") == 0)
+  if (msg_strcasecmp(name, "node") == 0)
     return set_text(argument, &def->node, value, err);
   int rc;
-  if (strcasecmp(name, "exclusive") == 0)
+  if (msg_strcasecmp(name, "exclusive") == 0)
     rc =
         set_flag(&def->exclusive, &def->exclusive_given,
                  "exclusive takes 0 (to every listener) or 1 (to one owner)", argument, value, err);
-  else if (strcasecmp(name, "hide_id") == 0)
+  else if (msg_strcasecmp(name, "hide_id") == 0)
     rc = set_flag(&def->hide_id, &def->hide_id_given, "hide_id takes 0 or 1", argument, value, err);
   else
     rc = bad(argument, "unknown option: known are topic, exclusive, node, hide_id", err);
@@ -167,7 +166,7 @@ static int read_type(const char *argument, const char *at, enum msg_queue_type *
   while (n > 0 && is_space(at[n - 1]))
     n--;
   for (size_t i = 0; i < sizeof TYPES / sizeof TYPES[0]; i++) {
-    if (strlen(TYPES[i].name) == n && strncasecmp(TYPES[i].name, at, n) == 0) {
+    if (strlen(TYPES[i].name) == n && msg_strncasecmp(TYPES[i].name, at, n) == 0) {
       *out = TYPES[i].type;
       return MSG_OK;
     }
@@ -185,13 +184,13 @@ static int check_name(const msg_queue_def *def, const char *argument, const char
       return bad(argument, "a column name may hold no '\"', no '\\' and no control character", err);
   if (!msg_utf8_valid(name, strlen(name)))
     return bad(argument, "a column name is not valid UTF-8", err);
-  if (strncasecmp(name, "msg_", 4) == 0)
+  if (msg_strncasecmp(name, "msg_", 4) == 0)
     return bad(argument, "names that begin with msg_ are the message's own", err);
   for (size_t i = 0; i < sizeof ROWIDS / sizeof ROWIDS[0]; i++)
-    if (strcasecmp(name, ROWIDS[i]) == 0)
+    if (msg_strcasecmp(name, ROWIDS[i]) == 0)
       return bad(argument, "this name is the row number's", err);
   for (size_t i = 0; i < def->n; i++)
-    if (strcasecmp(name, def->columns[i].name) == 0)
+    if (msg_strcasecmp(name, def->columns[i].name) == 0)
       return bad(argument, "the column is there already", err);
   if (def->n == MSG_QUEUE_COLUMNS_MAX)
     return bad(argument, "more than 60 columns: nest the rest as JSON in one", err);

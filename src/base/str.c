@@ -139,3 +139,20 @@ msg_shown msg_show(const char *s) {
   }
   return shown;
 }
+
+static int ascii_lower(char c) {
+  return c >= 'A' && c <= 'Z' ? c - 'A' + 'a' : (unsigned char)c;
+}
+
+int msg_strncasecmp(const char *a, const char *b, size_t n) {
+  for (size_t i = 0; i < n; i++) {
+    int difference = ascii_lower(a[i]) - ascii_lower(b[i]);
+    if (difference != 0 || a[i] == '\0')
+      return difference;
+  }
+  return 0;
+}
+
+int msg_strcasecmp(const char *a, const char *b) {
+  return msg_strncasecmp(a, b, SIZE_MAX);
+}

@@ -26,6 +26,10 @@ char *msg_str_take(msg_str *s);
 /** Free and reset, the sticky failure too. */
 void msg_str_clear(msg_str *s);
 
+/** Compare like strcasecmp and strncasecmp, but fold only A to Z, whatever the host's locale. */
+int msg_strcasecmp(const char *a, const char *b);
+int msg_strncasecmp(const char *a, const char *b, size_t n);
+
 /** Bytes of the well-formed UTF-8 sequence (not NUL) at s, which has n bytes left; 0: malformed.
  *  Overlong forms, surrogates and anything above U+10FFFF are malformed. */
 size_t msg_utf8_sequence(const char *s, size_t n);

@@ -1,10 +1,10 @@
 /* The parsers avoid strtod and strptime, which depend on the host program's locale. */
 #include "model/coerce.h"
+#include "base/str.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
-#include <strings.h>
 
 #define SPACES " \t\r\n"
 #define DIGITS "0123456789"
@@ -170,9 +170,9 @@ int msg_coerce_check_unit(const char *name, int64_t number, msg_err *err) {
 }
 
 void msg_coerce_bool(msg_value *v) {
-  if (v->type == MSG_TEXT && v->n == 4 && strcasecmp(v->p, "true") == 0)
+  if (v->type == MSG_TEXT && v->n == 4 && msg_strcasecmp(v->p, "true") == 0)
     *v = msg_value_int(1);
-  if (v->type == MSG_TEXT && v->n == 5 && strcasecmp(v->p, "false") == 0)
+  if (v->type == MSG_TEXT && v->n == 5 && msg_strcasecmp(v->p, "false") == 0)
     *v = msg_value_int(0);
   msg_coerce_int("", v);
 }

@@ -3,7 +3,6 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
-#include <strings.h>
 
 #include "base/mem.h"
 #include "base/str.h"
@@ -274,7 +273,7 @@ static int check_word(size_t i, const char *text, const char **out, msg_err *err
   msg_str list = MSG_STR_INIT;
   const char *const *words = RULES[i].words;
   for (size_t w = 0; words[w]; w++) {
-    if (strcasecmp(text, words[w]) == 0) {
+    if (msg_strcasecmp(text, words[w]) == 0) {
       *out = words[w];
       return MSG_OK;
     }

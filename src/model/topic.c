@@ -2,7 +2,6 @@
 
 #include <stdint.h>
 #include <string.h>
-#include <strings.h>
 
 #include "base/str.h"
 
@@ -94,7 +93,7 @@ int msg_node_name_check(const char *name, msg_err *err) {
     return msg_err_set(err, MSG_INVALID,
                        "sender id '%s' begins with '~', which is reserved: choose another name",
                        msg_show(name).s);
-  if (strcasecmp(name, "self") == 0)
+  if (msg_strcasecmp(name, "self") == 0)
     return msg_err_set(err, MSG_INVALID,
                        "sender id '%s' is reserved by Morphium: choose another name",
                        msg_show(name).s);

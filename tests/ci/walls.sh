@@ -116,6 +116,7 @@ forbidden_words() { # FILE...
     my %rules = (output => q{(?:v?f?d?printf|f?puts|putchar|perror|abort|_?exit)\s*\(|std(?:err|out)\b});
     $rules{memory} = q{(?:malloc|free|calloc|realloc|reallocarray|strdup|strndup|v?asprintf)\s*\(}
       if $ARGV ne "src/base/mem.c";
+    $rules{locale} = q{(?:strn?casecmp|strcasestr|tolower|toupper)\s*\(};
     $rules{thread} = q{pthread_\w+} if $ARGV ne "src/base/thread.c";
     $rules{sqlite} = q{sqlite3_\w+} if $ARGV !~ m{^(ext|src/store/local)/};
     s{/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\])*"|\x27(?:\\.|[^\x27\\])*\x27}{ }gs;

@@ -68,6 +68,7 @@ plant thread src/base/planted_mutex.c 'void f(void *m) { pthread_mutex_lock(m); 
 plant memory src/base/planted_malloc.c 'void *f(void) { return malloc (1); }'
 plant memory ext/planted_free.c 'void f(void *p) { free(p); }'
 plant memory src/store/local/planted_strdup.c 'char *f(void) { return strdup("x"); }'
+plant locale src/model/planted_case.c 'int f(char *s) { return strcasecmp(s, s); }'
 plant output src/engine/planted_printf.c 'void f(void) { printf("x"); }'
 plant output ext/planted_stderr.c 'void f(void) { g(stderr); }'
 plant output src/base/planted_abort.c 'void f(void) { abort(); }'

@@ -205,11 +205,22 @@ static void shows_the_head_of_what_is_long(void **state) {
   assert_string_equal(msg_show(text).s, want);
 }
 
+static void folds_only_ascii_letters(void **state) {
+  (void)state;
+  assert_int_equal(msg_strcasecmp("INTEGER_AZ", "integer_az"), 0);
+  assert_int_equal(msg_strncasecmp("MSG_x", "msg_y", 4), 0);
+  assert_true(msg_strncasecmp("ms", "msg_", 4) < 0);
+  assert_true(msg_strcasecmp("topics", "TOPIC") > 0);
+  assert_true(msg_strcasecmp("[", "{") < 0);
+  assert_true(msg_strcasecmp("\xdd", "i") > 0); /* the dotted capital I of ISO 8859-9 */
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(appends),
       cmocka_unit_test(empty_append_makes_a_text),
       cmocka_unit_test(formats),
+      cmocka_unit_test(folds_only_ascii_letters),
       cmocka_unit_test(take_hands_over),
       cmocka_unit_test(base64_vectors),
       cmocka_unit_test(base64_appends),
