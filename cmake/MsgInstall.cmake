@@ -3,8 +3,8 @@
 install(TARGETS msg LIBRARY DESTINATION lib/sqlite3)
 install(DIRECTORY sql/ DESTINATION ${CMAKE_INSTALL_DATADIR}/sqlite-msg USE_SOURCE_PERMISSIONS)
 install(FILES README.md CHANGELOG.md LICENSE DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg)
-install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg PATTERN msg.7 EXCLUDE)
-install(FILES docs/msg.7 DESTINATION ${CMAKE_INSTALL_MANDIR}/man7)
+install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg)
+install(FILES man/msg.7 DESTINATION ${CMAKE_INSTALL_MANDIR}/man7)
 
 # The Python wheel installs this component and nothing else.
 install(TARGETS msg LIBRARY DESTINATION sqlite_msg COMPONENT python EXCLUDE_FROM_ALL)
