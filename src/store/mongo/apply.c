@@ -271,9 +271,10 @@ int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, m
   if (rc == MSG_BACKEND && unit->receipt && err && err->native == CACHE_FULL)
     err->retry = true; /* A batch is far smaller than the cache, so other work has filled it. */
   if (rc == MSG_UNAVAILABLE && unit->put_count > MANY_PUTS && !unit->receipt && err) {
-    size_t n = strlen(err->text);
-    snprintf(err->text + n, sizeof err->text - n,
-             "; if the server is up, send fewer messages at once");
+    bool retry = err->retry;
+    msg_err_native(err, rc, err->domain, err->native,
+                   "%s; if the server is up, send fewer messages at once", err->text);
+    err->retry = retry;
   }
   if (rc == MSG_OK)
     msg_mongo_note_puts_due(s, unit->puts, unit->put_count);
