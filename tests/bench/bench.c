@@ -248,6 +248,7 @@ static const struct {
                {"mongo", "mongo_callers", MONGO(bench_mongo_callers)},
                {"mongo", "mongo_send", MONGO(bench_mongo_send)},
                {"mongo", "mongo_threads", MONGO(bench_mongo_threads)},
+               {"mongo", "mongo_outbox", MONGO(bench_mongo_outbox)},
                {"mongo", "mongo_claim", MONGO(bench_mongo_claim)},
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
                {"mongo", "mongo_idle", MONGO(bench_mongo_idle)},

@@ -79,6 +79,7 @@ void bench_mongo_request(void);
 void bench_mongo_callers(void);
 void bench_mongo_send(void);
 void bench_mongo_threads(void);
+void bench_mongo_outbox(void);
 void bench_mongo_claim(void);
 void bench_mongo_calls(void);
 void bench_mongo_idle(void);

@@ -17,10 +17,14 @@ static const char *uri_of(const char *database, const char *options, char out[60
 /* ---- the product ---- */
 
 sqlite3 *mongo_node(const char *database, const char *options) {
-  char uri[600], id[200];
   sqlite3 *db = NULL;
   if (sqlite3_open(":memory:", &db) != SQLITE_OK)
     bench_die("open", sqlite3_errmsg(db));
+  return mongo_open(db, database, options);
+}
+
+sqlite3 *mongo_open(sqlite3 *db, const char *database, const char *options) {
+  char uri[600], id[200];
   bench_load(db);
   sqlite3_stmt *open = bench_prepare(db, "SELECT msg_open(?1, ?2)");
   sqlite3_bind_text(open, 1, uri_of(database, "", uri), -1, SQLITE_STATIC);

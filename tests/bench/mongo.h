@@ -13,6 +13,8 @@
 /** A connection in memory whose node is in `database`; options: JSON of msg_open, NULL none. Any
  *  thread. */
 sqlite3 *mongo_node(const char *database, const char *options);
+/** The same on a connection that exists; returns it. */
+sqlite3 *mongo_open(sqlite3 *db, const char *database, const char *options);
 /** Step to the first row, copy column 0 into out, reset; false: no row, or NULL. */
 bool mongo_text(sqlite3_stmt *stmt, char *out, size_t size);
 /** The sum of a counter of msg_stats over connections of this process. */

@@ -216,6 +216,17 @@ static void a_commit_delivers_once_and_cleans_up_later(void **state) {
   assert_int_equal(stored_rows(), 0);
 }
 
+static void connections_in_a_row_share_one_receipt(void **state) {
+  (void)state;
+  for (int i = 1; i <= 3; i++) {
+    sqlite3 *db = open_node(0, "");
+    send_with_row(db, i);
+    host_close(db);
+  }
+  assert_string_equal(delivered(), "1 2 3");
+  assert_true(msg_oid_is_zero(&remote.receipts[1].writer));
+}
+
 static int veto(void *arg) {
   (void)arg;
   return 1;
@@ -422,6 +433,7 @@ static void version_1_records_stay_readable(void **state) {
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test_setup(a_commit_delivers_once_and_cleans_up_later, setup),
+      cmocka_unit_test_setup(connections_in_a_row_share_one_receipt, setup),
       cmocka_unit_test_setup(a_failed_commit_delivers_nothing, setup),
       cmocka_unit_test_setup(a_busy_commit_is_recorded_once, setup),
       cmocka_unit_test_setup(a_large_insert_goes_in_parts, setup),

@@ -8,6 +8,7 @@
 
 /* A live process delivers its own rows well within this time. */
 #define ABANDONED_MS   1000
+#define SPARE_WRITERS  16
 #define BATCHES_PER_MS 1000
 
 /* A writer's batches are committed, loaded and delivered in order, so two numbers describe them. */
@@ -114,6 +115,38 @@ static enum state state_of(const msg_backlog *b, const msg_outbox_row *row) {
 
 /* --- life ---------------------------------------------------------------------------------- */
 
+/* Each writer leaves a receipt in the store for good. A writer whose batches are all delivered is
+ * therefore reused, so that a host with a connection per request does not leave one per request.
+ * Guarded by the global lock. */
+static struct {
+  int generation; /* msg_fork_generation(); a child must not continue its parent's writers */
+  size_t n;
+  msg_writer at[SPARE_WRITERS];
+} spare;
+
+static msg_writer take_writer(void) {
+  msg_writer writer = {.id = msg_oid_new()};
+  int generation = msg_fork_generation();
+  msg_global_lock();
+  if (spare.generation != generation)
+    spare.n = 0;
+  spare.generation = generation;
+  if (spare.n > 0)
+    writer = spare.at[--spare.n];
+  msg_global_unlock();
+  return writer;
+}
+
+static void return_writer(const msg_backlog *b) {
+  const msg_writer *writer = find_writer_locked(b, &b->writer);
+  if (!writer || writer->refusals || writer->delivered != b->last_batch)
+    return;
+  msg_global_lock();
+  if (spare.n < SPARE_WRITERS)
+    spare.at[spare.n++] = *writer;
+  msg_global_unlock();
+}
+
 int msg_backlog_init(msg_backlog *b, const msg_outbox_ops *ops, const msg_outbox_file *file,
                      const char *destination, msg_err *err) {
   b->ops = ops;
@@ -121,15 +154,21 @@ int msg_backlog_init(msg_backlog *b, const msg_outbox_ops *ops, const msg_outbox
   b->file.path = msg_strdup(file->path);
   b->file.vfs = msg_strdup(file->vfs);
   b->destination = msg_strdup(destination);
-  b->writer = msg_oid_new();
   b->mtx = msg_mutex_new();
   b->changed = msg_cond_new();
   if (!b->file.path || !b->file.vfs || !b->destination || !b->mtx || !b->changed)
     return msg_err_nomem(err);
-  return add_writer_locked(b, &b->writer, err);
+  msg_writer writer = take_writer();
+  b->writer = writer.id;
+  b->last_batch = writer.delivered;
+  int rc = add_writer_locked(b, &writer.id, err);
+  if (rc == MSG_OK)
+    b->writers[0] = writer;
+  return rc;
 }
 
 void msg_backlog_clear(msg_backlog *b) {
+  return_writer(b);
   for (size_t i = 0; i < b->writer_count; i++) {
     while (b->writers[i].refusals) {
       msg_refusal *refusal = b->writers[i].refusals;

@@ -7,13 +7,13 @@
 
 /* Without the outbox a commit is one transaction of the store, which has to end within
  * write_timeout_ms. More writes than this are refused without trying. */
-#define DIRECT_WRITES_PER_MS 20
+#define DIRECT_WRITES_PER_MS 10
 
 /* The writes of the transaction to one queue. */
 typedef struct plan {
   msg_channel *channel; /* of those that wrote, the one with the strictest settings */
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
-  bool grouped;
+  bool grouped, given_ids;
   bool offline;            /* every writing node is */
   msg_channel_file *file;  /* where the writes are recorded */
   msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
@@ -107,6 +107,7 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
     p->count++;
     p->bytes += w->size;
     p->grouped = p->grouped || w->record.message.group;
+    p->given_ids = p->given_ids || w->record.message.id_given;
     p->offline = p->offline && settings->offline;
   }
   return MSG_OK;
@@ -130,6 +131,9 @@ static int check(const plan *p, msg_err *err) {
   msg_channel *channel = p->channel;
   msg_unit_builder builder = {0};
   int rc = msg_relay_check_outage(p->file->relay, err);
+  /* The store can only tell that an id is taken once the earlier commits have reached it. */
+  if (rc == MSG_OK && p->given_ids)
+    rc = msg_channel_drain(channel, NULL, err);
   if (rc != MSG_OK)
     return rc;
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);

@@ -8,16 +8,17 @@
 #include "engine/node_int.h"
 #include "engine/outbox/record.h"
 
-#define POLL_MS           1000 /* between checks for rows that a dead process has left */
-#define PAUSE_MIN_MS      5
-#define PAUSE_MAX_MS      2000
-#define INTERRUPT_MS      50   /* between probes for an interrupt */
-#define PROBE_MS          100  /* a COMMIT waits this long for the end of a known outage */
-#define CLOSE_MS          1000 /* a close waits this long for the backlog to drain */
-#define STOP_MS           100  /* and this long for a delivery under way */
-#define REJECTIONS        3    /* in a row, after which a batch counts as refused */
-#define LASTING_FAILURES  5
-#define TIMEOUT_DOUBLINGS 4
+#define POLL_MS            1000 /* between checks for rows that a dead process has left */
+#define PAUSE_MIN_MS       5
+#define PAUSE_MAX_MS       2000
+#define INTERRUPT_MS       50   /* between probes for an interrupt */
+#define PROBE_MS           100  /* a COMMIT waits this long for the end of a known outage */
+#define CLOSE_MS           1000 /* a close waits this long for the backlog to drain */
+#define STOP_MS            100  /* and this long for a delivery under way */
+#define REJECTIONS         3    /* in a row, after which a batch counts as refused */
+#define UNCLEAR_REJECTIONS 10   /* the same for an unknown error, which may pass: about 7 s */
+#define LASTING_FAILURES   5
+#define TIMEOUT_DOUBLINGS  4
 
 struct msg_relay {
   /* immutable after the start */
@@ -138,7 +139,8 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_
   if (is_rejection(err) && merged)
     r->single_until = d->last_serial;
   r->rejections = is_rejection(err) && !merged ? r->rejections + 1 : 0;
-  if (r->rejections < REJECTIONS)
+  bool unclear = err->rc == MSG_BACKEND && !d->receipt.retry;
+  if (r->rejections < (unclear ? UNCLEAR_REJECTIONS : REJECTIONS))
     return err->rc;
   /* The store records the refusal, or another process would take the batch for delivered. */
   *outcome = (msg_receipt_state){.refused = true, .error = d->error};

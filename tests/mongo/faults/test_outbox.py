@@ -1,0 +1,302 @@
+"""The outbox against a real server: a kill at each step of a commit, outages, refusals, old files."""
+import json
+import resource
+import shutil
+import signal
+import sqlite3
+import time
+
+from harness import Background, OwnServer, main, support, until
+
+LAYOUTS = ("standard", "multi", "dual")
+PATIENT = {"write_timeout_ms": 30000}
+OFFLINE = {**PATIENT, "offline": True}
+
+
+def values(db, topic):
+    return db.column("SELECT value FROM msg_messages WHERE topic = ? ORDER BY value", topic)
+
+
+def doctor(db):
+    return dict(db.rows("SELECT item, value FROM msg_doctor"))
+
+
+def commit(db, *statements):
+    for sql in ("BEGIN IMMEDIATE", "INSERT INTO app VALUES (1)", *statements, "COMMIT"):
+        db.rows(sql)
+
+
+class OutboxCase(OwnServer):
+    def setUp(self):
+        super().setUp()
+        self.plain().executescript("PRAGMA journal_mode = WAL; CREATE TABLE app(x)")
+
+    def elsewhere(self, **options):
+        """A node of the same queue that does not share the file."""
+        return self.db(None, {**PATIENT, **options}, path=self.path + ".other")
+
+    def stall(self, command):
+        """Makes the command fail in a way that is retried. Returns a wait for the first failure."""
+        self.addCleanup(self.fail_point, "off")
+        count = self.admin.run("admin", {
+            "configureFailPoint": "failCommand", "mode": "alwaysOn",
+            "data": {"failCommands": [command], "errorCode": 50}})["count"]
+        return lambda: self.admin.run("admin", {
+            "waitForFailPoint": "failCommand", "timesEntered": count + 1, "maxTimeMS": 20000})
+
+
+class Crashes(OutboxCase):
+    def kill_at(self, step, worker):
+        if step == "check":
+            self.cluster.nodes[0].suspend()
+            worker.start("COMMIT")
+            time.sleep(0.1)
+            worker.kill()
+            self.cluster.nodes[0].resume()
+        elif step == "record":
+            # The outbox rows are inserted, and SQLite's first write to the disk ends the process.
+            resource.prlimit(worker.pid, resource.RLIMIT_CORE, (0, 0))
+            resource.prlimit(worker.pid, resource.RLIMIT_FSIZE, (0, 0))
+            self.assertRaises(EOFError, worker.rows, "COMMIT")
+        elif step == "delivered":
+            worker.rows("COMMIT")
+        elif step != "buffered":
+            reached = self.stall(step)
+            worker.start("COMMIT")
+            reached()
+        worker.kill()
+        self.fail_point("off")
+
+    def test_a_kill_at_each_step(self):
+        # The relay writes its receipt by "update", then messages by "insert", and then commits.
+        steps = {"buffered": False, "check": False, "record": False,
+                 "update": True, "insert": True, "commitTransaction": True, "delivered": True}
+        for layout in LAYOUTS:
+            options = {**PATIENT, "layout": layout, "queue": layout, "indexes": "lean"}
+            other = self.elsewhere(**options)
+            for step, commits in steps.items():
+                with self.subTest(layout=layout, step=step):
+                    job = other.enqueue("in", step)
+                    worker = self.worker(None, options)
+                    worker.rows({"default_signal": signal.SIGXFSZ})
+                    commit(worker, "SELECT msg_enqueue('out', 'warm')")
+                    worker.rows("SELECT msg_purge('out'), msg_claim('in', 1, 600000)")
+                    worker.rows("BEGIN")
+                    worker.rows("INSERT INTO app VALUES (?)", job)
+                    worker.rows("SELECT msg_ack(?), msg_enqueue('out', ?)", job, step)
+                    self.kill_at(step, worker)
+                    # A replay must add nothing even if the message is gone by then.
+                    got = values(other, "out")
+                    other.rows("SELECT msg_purge('out')")
+                    heir = self.db(None, options)
+                    self.assertEqual(heir.one("SELECT count(*) FROM app WHERE x = ?", job), commits)
+                    self.assertEqual(got + values(other, "out"), [step] * commits)
+                    self.assertEqual(other.state(job), None if commits else "claimed")
+                    heir.close()
+
+    def test_an_ack_holds_after_its_lease_ended(self):
+        other = self.elsewhere()
+        for case in ("ready", "claimed again", "id reused", "node already open"):
+            with self.subTest(case):
+                job = other.enqueue("in", case)
+                worker = self.worker(None, PATIENT)
+                worker.rows("SELECT msg_claim('in')")
+                heir = None
+                if case == "node already open":
+                    heir = self.db(None, PATIENT)
+                worker.rows("BEGIN IMMEDIATE")
+                worker.rows("SELECT msg_ack(?)", job)
+                self.kill_at("update", worker)
+                other.rows("DELETE FROM msg_locks WHERE id = ?", job)
+                if case == "claimed again":
+                    self.assertEqual(other.claim("in")["id"], job)
+                if case == "id reused":
+                    other.rows("DELETE FROM msg_messages WHERE id = ?", job)
+                    other.enqueue("in", "new", id=job)
+                heir = heir or self.db(None, PATIENT)
+                got = [m["value"] for m in heir.claims("in")]
+                self.assertEqual(got, ["new"] if case == "id reused" else [])
+                self.assertEqual(other.one("SELECT msg_ack(?)", job), 0)
+                self.assertEqual(other.state(job), "claimed" if got else None)
+                heir.close()
+
+    def test_a_restored_file_repeats_nothing_and_drops_nothing(self):
+        db = self.db(None, PATIENT)
+        commit(db, "SELECT msg_enqueue('t', 1)")
+        db.rows("VACUUM INTO ?", self.path + ".backup")
+        commit(db, "SELECT msg_enqueue('t', 2)")
+        db.rows("SELECT msg_purge('t')")
+        for copy in (3, 4):
+            path = shutil.copy(self.path + ".backup", f"{self.path}.{copy}")
+            restored = self.db(None, PATIENT, path=path)
+            self.assertEqual(restored.one("SELECT count(*) FROM msg_store_outbox"), 1)
+            commit(restored, f"SELECT msg_enqueue('t', {copy})")
+        self.assertEqual(values(db, "t"), [3, 4])
+        self.assertEqual(self.find({"until": {"$exists": True}}, "msg_keys"), [])
+
+
+class Commits(OutboxCase):
+    def test_what_the_server_would_refuse_fails_the_commit(self):
+        db = self.db(None, PATIENT)
+        for id, times in (db.enqueue("t", 0), 1), ("%024x" % 1, 2):
+            send = f"SELECT msg_enqueue('t', 1, json_object('id', '{id}'))"
+            self.assertFails("msg: EXISTS", commit, db, *[send] * times)
+        self.assertEqual((db.rows("SELECT * FROM app"), values(db, "t")), ([], [0]))
+
+    def test_an_id_that_is_still_being_relayed_is_taken(self):
+        first, second = self.db(None, PATIENT), self.db(None, PATIENT)
+        send = "SELECT msg_enqueue('t', 1, json_object('id', printf('%024d', 1)))"
+        self.fail_point({"times": 1}, failCommands=["insert"], blockConnection=True, blockTimeMS=500)
+        relaying = Background(commit, first, send)
+        until(lambda: second.rows("SELECT * FROM app"))
+        self.assertFails("msg: EXISTS", commit, second, send)
+        relaying.result()
+
+    def test_a_refused_batch_waits_for_a_flush(self):
+        db = self.db(None, PATIENT)
+        db.enqueue("t", "a")
+        self.admin.run(self.database, {"collMod": "msg", "validator": {"value": {"$ne": "b"}}})
+        commit(db, "SELECT msg_enqueue('t', 'b')")
+        commit(db, "SELECT msg_enqueue('t', 'c')")
+        db.close()
+        db = self.db(None, PATIENT)
+        [entry] = db.dicts("SELECT * FROM msg_pending")
+        self.assertEqual((entry["state"], entry["value"]), ("refused", "b"))
+        self.assertIn("validation", entry["last_error"])
+        self.assertIn("1 refused", doctor(db)["outbox backlog"])
+        self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (1, ["a", "c"]))
+        self.admin.run(self.database, {"collMod": "msg", "validator": {}})
+        self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (0, ["a", "b", "c"]))
+
+    def test_a_direct_send_does_not_overtake_its_group(self):
+        db = self.db(None, PATIENT)
+        db.enqueue("t", 0, group="g")
+        self.stall("update")
+        commit(db, "SELECT msg_enqueue('t', 1, json_object('group', 'g'))")
+        self.assertFails("wait in the outbox", lambda: db.enqueue("t", "early", group="g"))
+        self.fail_point("off")
+        db.one("SELECT msg_flush()")
+        db.enqueue("t", 2, group="g")
+        for expected in range(3):
+            job = db.claim("t", wait_ms=20000)
+            self.assertEqual(job["value"], expected)
+            commit(db, f"SELECT msg_ack('{job['id']}')")
+
+    def test_where_the_outbox_goes(self):
+        def outboxes(db):
+            return db.column("SELECT schema FROM pragma_table_list('msg_store_outbox')")
+
+        off = self.db("off", {**PATIENT, "outbox": False})
+        commit(off, "SELECT msg_enqueue('t', 0)")
+        self.assertEqual((outboxes(off), doctor(off)["outbox"]), ([], "off"))
+        db = self.db(None, PATIENT)
+        db.rows("ATTACH ? AS shop", self.path + ".shop")
+        db.rows("CREATE TABLE shop.orders AS SELECT msg_enqueue('t', 1)")
+        self.assertEqual(outboxes(db), ["shop"])
+        for verdict in sqlite3.SQLITE_DENY, sqlite3.SQLITE_IGNORE:
+            for action in sqlite3.SQLITE_CREATE_TABLE, sqlite3.SQLITE_INSERT:
+                db.con.set_authorizer(lambda *asked, verdict=verdict, action=action:
+                                      verdict if asked[:2] == (action, "msg_store_outbox") else 0)
+                commit(db, "SELECT msg_enqueue('t', 2)")
+                self.assertIn("sending directly", doctor(db)["outbox"])
+                db.rows("DROP TABLE IF EXISTS main.msg_store_outbox")
+        self.assertEqual(values(db, "t"), [0, 1, 2, 2, 2, 2])
+
+    def test_limits_are_met_before_anything_is_sent(self):
+        many = "INSERT INTO msg_messages(topic) SELECT 't' FROM json_each(?)"
+        small = self.db(None, {"outbox_max_bytes": 10000})
+        self.assertFails("outbox_max_bytes", small.rows, many, str([0] * 100))
+        direct = self.db(None, {"outbox": False})
+        self.assertFails("more than the 50000", direct.rows, many, str([0] * 50001))
+        self.assertEqual(self.find(), [])
+
+    def test_a_forked_child_has_its_own_relay(self):
+        db = self.db(None, PATIENT)
+        commit(db, "SELECT msg_enqueue('t', 1)")
+
+        def child():
+            own = self.elsewhere()
+            own.rows("CREATE TABLE sent AS SELECT msg_enqueue('t', 2)")
+            db.rows("SELECT msg_flush()")
+
+        self.assertRegex(self.in_child(child), "^msg: FORKED")
+        commit(db, "SELECT msg_enqueue('t', 3)")
+        self.assertEqual(values(db, "t"), [1, 2, 3])
+
+    def test_a_slow_server_does_not_hold_the_write_lock(self):
+        dbs = [self.db(None, PATIENT) for _ in range(16)]
+        dbs[0].enqueue("t", 0)
+        # Sixteen of these writes under the lock would exceed the busy timeout of five seconds.
+        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=500)
+        for thread in [Background(commit, db, "SELECT msg_enqueue('t', 1)") for db in dbs]:
+            thread.result()
+        self.assertEqual(values(dbs[0], "t"), [0] + [1] * 16)
+
+
+class Offline(OutboxCase):
+    def test_messages_wait_in_the_file_until_the_server_returns(self):
+        server = self.cluster.nodes[0]
+        server.suspend()
+        self.addCleanup(server.resume)
+        first = self.worker(None, OFFLINE)
+        first.rows("SELECT msg_enqueue('t', 1, json_object('group', 'g'))")
+        commit(first, "SELECT msg_enqueue('t', 2, json_object('group', 'g'))")
+        first.rows("SELECT msg_send('news', 'x', json_object('ttl_ms', 60000, 'delay_ms', 1))")
+        first.rows("SELECT msg_enqueue('twice', value, json_object('key', 'k')) FROM json_each('[1, 2]')")
+        first.rows("SELECT msg_config('key_window_ms', 1)")
+        for value in 1, 2:
+            first.rows("SELECT msg_enqueue('apart', ?, json_object('key', 'k'))", value)
+            time.sleep(0.01)
+        first.kill()
+
+        db = self.db(None, OFFLINE)
+        db.rows("""INSERT INTO msg_jobs(topic, value, "group") VALUES ('t', 3, 'g'), ('t', 4, 'g')""")
+        self.assertEqual(db.column("SELECT value FROM msg_pending WHERE topic = 't'"), [1, 2, 3, 4])
+        db.rows("DELETE FROM msg_pending WHERE value = 3")
+        db.rows("SELECT msg_config('outbox_max_bytes', 500)")
+        self.assertFails("msg: TOOBIG: the outbox is full", db.enqueue, "t", 5)
+        self.assertEqual(db.one("SELECT msg_flush(0)"), 8)
+        self.assertEqual(self.db(None, {**OFFLINE, "queue": "other"}).one("SELECT msg_flush(0)"), 0)
+
+        returned_ms = int(time.time() * 1000)
+        server.resume()
+        until(lambda: not db.rows("SELECT id FROM msg_pending"))
+        for expected in 1, 2, 4:
+            job = db.claim("t", wait_ms=20000)
+            self.assertEqual((job["value"], db.one("SELECT msg_ack(?)", job["id"])), (expected, 1))
+        self.assertEqual([values(db, topic) for topic in ("t", "twice", "apart")], [[], [1], [1, 2]])
+        self.assertGreaterEqual(db.one("SELECT delete_at FROM msg_messages WHERE topic = 'news'"),
+                                returned_ms + 60000)
+
+    def test_a_message_arrives_as_a_direct_one_does(self):
+        options = {"msg": "m", "map": {"a": 1}, "additional": [2], "priority": -5, "ttl_ms": 90000}
+        offline, direct = self.db(None, OFFLINE), self.elsewhere()
+        columns = ("SELECT value, typeof(value), msg, map, additional, priority, ttl, recipients"
+                   " FROM msg_messages WHERE id = ?")
+        for value in None, 0, -2**63, 0.1, "", "ä\0b", b"", b"\0\xff":
+            ids = [db.send("t", value, recipients=["a", "b"], **options) for db in (offline, direct)]
+            self.assertEqual(offline.one("SELECT msg_flush()"), 0)
+            self.assertEqual(*[direct.rows(columns, id) for id in ids])
+
+    def test_it_needs_a_file_and_the_outbox(self):
+        self.assertFails("leave setting outbox on", self.db, None, {**OFFLINE, "outbox": False})
+        memory = support.connect(":memory:")
+        self.addCleanup(memory.close)
+        self.assertFails("open a file", memory.execute, "SELECT msg_open(?, ?)",
+                         (support.target_of(self.path), json.dumps(OFFLINE)))
+
+
+class Standalone(OutboxCase):
+    how = {"standalone": True}
+
+    def test_a_batch_without_its_receipt_is_completed_by_id(self):
+        db = self.db(None, PATIENT)
+        self.stall("update")
+        commit(db, "SELECT msg_enqueue('t', 1), msg_enqueue('t', 2, json_object('key', 'k'))")
+        self.assertEqual(db.one("SELECT msg_flush(0)"), 2)
+        self.fail_point("off")
+        self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (0, [1, 2]))
+
+
+if __name__ == "__main__":
+    main()
