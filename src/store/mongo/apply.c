@@ -20,6 +20,7 @@
 #include "store/mongo/producer/put.h"
 
 #define RECLAIM_MS 10000 /* the lease under which a late ack is applied */
+#define NOT_VALID  121   /* the server's DocumentValidationFailure */
 #define CACHE_FULL 388   /* the server's TransactionTooLargeForCache */
 #define MANY_PUTS  1000  /* with more, their number may be why time ran out */
 
@@ -268,6 +269,8 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
 int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   int rc = apply_now(base, actor, unit, err);
+  if (rc == MSG_BACKEND && unit->receipt && err && err->native == NOT_VALID)
+    rc = err->rc = MSG_INVALID;
   if (rc == MSG_BACKEND && unit->receipt && err && err->native == CACHE_FULL)
     err->retry = true; /* A batch is far smaller than the cache, so other work has filled it. */
   if (rc == MSG_UNAVAILABLE && unit->put_count > MANY_PUTS && !unit->receipt && err) {
