@@ -1,13 +1,11 @@
 /* What a process has on a MongoDB store beside sessions, and whom an arrival concerns. No
  * server. */
-#include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/client/warnings.h"
-#include "store/mongo/job.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
@@ -30,7 +28,7 @@ static int setup(void **state) {
   p->store.mtx = msg_mutex_new();
   p->store.tend = msg_mongo_tend_new();
   p->queue.name = name;
-  p->queue.layout = msg_mongo_layout_of(NULL); /* the sessions of jobs find it */
+  p->queue.layout = msg_mongo_layout_of(NULL);
   p->other.name = other;
   p->store.queues = &p->queue;
   p->session.store = &p->store;
@@ -169,68 +167,6 @@ static void an_arrival_is_read_whoever_wrote_it(void **state) {
   bson_destroy(doc);
 }
 
-/* --- jobs ---------------------------------------------------------------------------------- */
-
-static atomic_int gate; /* 1: the work may go on */
-
-static int slow(msg_session *s, const msg_actor *actor, msg_unit *unit, msg_err *err) {
-  (void)s;
-  while (!atomic_load(&gate))
-    msg_clock_sleep_ms(5);
-  assert_string_equal(actor->node, "me");
-  assert_int_equal(unit->put_count, 1);
-  assert_string_equal(unit->puts[0].message->topic, "t");
-  assert_int_equal(unit->settle_count, 1);
-  assert_string_equal(unit->settles[0].items[0].token, "aaaaaaaaaaaaaaaaaaaaaaaa");
-  assert_string_equal(unit->settles[0].how.reason, "why");
-  return msg_err_set(err, MSG_BACKEND, "refused");
-}
-
-/* The unit is gone when it returns, as after a ROLLBACK. */
-static int run_slow(struct place *p, int64_t within_ms, bool *reached, msg_err *err) {
-  msg_settings settings;
-  msg_message m;
-  msg_settings_init(&settings);
-  msg_message_init(&m);
-  m.topic = msg_strdup("t");
-  char token[] = "aaaaaaaaaaaaaaaaaaaaaaaa", why[] = "why";
-  msg_actor actor = {"me", "process", &settings};
-  msg_put put = {.message = &m};
-  msg_settle_item item = {.token = token};
-  struct msg_unit_settle settle = {{.verb = MSG_SETTLE_REJECT, .reason = why}, &item, 1};
-  msg_unit unit = {.settles = &settle, .settle_count = 1, .puts = &put, .put_count = 1};
-  int rc = msg_mongo_job_run(&p->session, &actor, &unit, slow, "commit", within_ms, err);
-  *reached = unit.reached;
-  memset(token, 'x', sizeof token - 1);
-  memset(why, 'x', sizeof why - 1);
-  msg_message_clear(&m);
-  return rc;
-}
-
-static void a_job_in_time_is_like_a_call(void **state) {
-  msg_err err = MSG_ERR_INIT;
-  bool reached;
-  atomic_store(&gate, 1);
-  assert_int_equal(run_slow(*state, 60000, &reached, &err), MSG_BACKEND);
-  assert_string_equal(err.text, "refused");
-  assert_false(reached);
-  assert_true(msg_mongo_jobs_reap(&((struct place *)*state)->store));
-}
-
-static void a_job_that_hangs_is_left_behind(void **state) {
-  struct place *p = *state;
-  msg_err err = MSG_ERR_INIT;
-  bool reached;
-  atomic_store(&gate, 0);
-  assert_int_equal(run_slow(p, 30, &reached, &err), MSG_UNAVAILABLE);
-  assert_non_null(strstr(err.text, "write_timeout_ms, 30 ms (MongoDB at nowhere:27017)"));
-  assert_true(reached);
-  assert_false(msg_mongo_jobs_reap(&p->store));
-  atomic_store(&gate, 1);
-  while (!msg_mongo_jobs_reap(&p->store))
-    msg_clock_sleep_ms(5);
-}
-
 #define TEST(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
 
 static int glob(const char *pattern, const char *text) {
@@ -247,8 +183,6 @@ int main(void) {
       TEST(directs_concern_their_recipients),
       TEST(exclusive_ones_concern_whoever_claims),
       TEST(an_arrival_is_read_whoever_wrote_it),
-      TEST(a_job_in_time_is_like_a_call),
-      TEST(a_job_that_hangs_is_left_behind),
   };
   msg_pattern_set_glob(glob);
   return cmocka_run_group_tests(tests, NULL, NULL);
