@@ -64,11 +64,11 @@ build)
   ;;
 test)
   [[ $(<"$root/src/.checkout") == "$source" ]] || { echo "another checkout was built meanwhile" >&2 && exit 1; }
-  # The tests of `make test` whose result a newer library or server can change, then the loops that
-  # fail each of SQLite's allocations and I/O calls.
+  # The tests of `make test` whose result a newer library or server can change, then the slow tests
+  # that depend most on them.
   inside 'run() { ctest --test-dir build --output-on-failure --no-tests=error -j $(($(nproc) < 4 ? 3 * $(nproc) : 12)) "$@"; }
     run -LE "^slow$" -E "^(ci\.(walls|new_files)|sql\.links|mongo\.(layouts|golden_layouts|ambiguous))"
-    run -L "^sequential$" -E "^engine\."'
+    run -L "^slow$" -R "^(unit\.|ext\.|mongo\.(plans|lag|driver)$)"'
   ;;
 *) echo "usage: sid.sh build|test" >&2 && exit 2 ;;
 esac

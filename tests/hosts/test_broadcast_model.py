@@ -1,5 +1,6 @@
 """Broadcasts and directs under overlapping patterns against a model: each once, one by one in delivery order, whatever
 was sent late or early, made due, or given another priority or time in between. The seeds are fixed."""
+# test-labels: slow-on-mongodb
 import fnmatch
 import random
 import time

@@ -1,6 +1,7 @@
 """What the server did for each verb, by its profiler: every query goes by an index, none sorts in
 memory, and a claim reads as little with many waiting as with few. Counted, not timed.
 """
+# test-labels: slow
 from harness import Case, java_message, main, oid, until
 
 MANY = 5000
