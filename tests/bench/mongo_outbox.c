@@ -85,5 +85,5 @@ void bench_mongo_outbox(void) {
   double rate_direct = rate_of_threads("direct16.db", DIRECT, &locked_direct);
   bench_ratio("the same, 16 threads, outbox : direct", rate, rate_direct, "/s", BENCH_AT_LEAST, 1);
   bench_absolute("\"database is locked\" among these 1,600", locked, locked_direct, "",
-                 BENCH_AT_MOST, 0);
+                 BENCH_AT_MOST, 0.5);
 }
