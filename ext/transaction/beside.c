@@ -35,6 +35,15 @@ static int lock(msg_session *s, msg_err *err) {
   return target(s)->ops->transaction.lock(target(s), err);
 }
 
+static int atomically(msg_session *s, msg_atomic_fn fn, void *arg, msg_err *err) {
+  STEPPING(transaction.atomically, fn, arg);
+}
+
+static bool blocks_writers(msg_session *s) {
+  msg_session *host = ((beside *)s)->o->session;
+  return host->ops->transaction.blocks_writers(host);
+}
+
 static int put(msg_session *s, const msg_actor *a, msg_put *items, size_t n, msg_err *err) {
   STEPPING(put, a, items, n);
 }
@@ -179,6 +188,8 @@ static const struct msg_session_ops OPS = {
     .settle = settle,
     .deadline = deadline,
     .transaction.lock = lock,
+    .transaction.atomically = atomically,
+    .transaction.blocks_writers = blocks_writers,
     .membership.listen = listen,
     .membership.unlisten = unlisten,
     .membership.listeners = listeners,

@@ -22,6 +22,7 @@ static const char *const NAMES[] = {
     [MSG_SHUTDOWN] = "SHUTDOWN",
     [MSG_FORKED] = "FORKED",
     [MSG_BACKEND] = "BACKEND",
+    [MSG_FULL] = "FULL",
     [MSG_NOTFOUND] = "NOTFOUND",
     [MSG_TIMEOUT] = "TIMEOUT",
     [MSG_LOCKED] = "LOCKED",

@@ -23,6 +23,7 @@ enum msg_rc {
   MSG_SHUTDOWN,    /* the node or engine is closing */
   MSG_FORKED,      /* called in a child of the process that opened it */
   MSG_BACKEND,     /* the store refused */
+  MSG_FULL,        /* the topic has reached its high_water */
   /* outcomes: SQL NULL or 0, never an error of a verb */
   MSG_NOTFOUND,
   MSG_TIMEOUT,

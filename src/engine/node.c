@@ -26,6 +26,7 @@ static const char *const STAT_NAMES[MSG_STAT_COUNT] = {
     [MSG_STAT_REPLIES] = "replies",
     [MSG_STAT_STORE_CALLS] = "store_calls",
     [MSG_STAT_WAKES] = "wakes",
+    [MSG_STAT_POLICY_READS] = "policy_reads",
 };
 
 /* --- making and freeing -------------------------------------------------------------------- */
@@ -53,6 +54,7 @@ static void free_node(msg_node *node) {
   msg_recent_clear(&node->recent);
   msg_claims_clear(&node->claims);
   msg_audience_clear(&node->audience);
+  msg_policies_release(node->policies.set);
   msg_inbox_clear(&node->inbox);
   msg_free(node->listens);
   msg_free(node->reserved);

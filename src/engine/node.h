@@ -164,8 +164,9 @@ enum msg_stat {
   MSG_STAT_ANSWERS,
   MSG_STAT_TIMEOUTS,
   MSG_STAT_REPLIES,
-  MSG_STAT_STORE_CALLS, /* calls of store verbs */
-  MSG_STAT_WAKES,       /* wakes of waiters by the cursor thread, or by a change of this process */
+  MSG_STAT_STORE_CALLS,  /* calls of store verbs */
+  MSG_STAT_WAKES,        /* wakes of waiters by the cursor thread, or by a change of this process */
+  MSG_STAT_POLICY_READS, /* periodic reads of msg_policies; not among the store calls */
   MSG_STAT_COUNT
 };
 const char *msg_stat_name(enum msg_stat s);

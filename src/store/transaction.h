@@ -1,5 +1,5 @@
 /* transaction.h - how a session takes part in the host's transaction. A store either joins that
- * transaction (MSG_CAP_HOST_TXN: session_release, lock) or receives its writes at the commit. The
+ * transaction (MSG_CAP_HOST_TXN: the first four slots) or receives its writes at the commit. The
  * slots of the other kind are NULL. */
 #ifndef MSG_STORE_TRANSACTION_H
 #define MSG_STORE_TRANSACTION_H
@@ -8,6 +8,9 @@
 #include "store/types.h"
 
 typedef struct msg_session msg_session;
+
+/* Calls operations on the session that it is given. It may run again after a rollback. */
+typedef int (*msg_atomic_fn)(msg_session *, void *arg, msg_err *);
 
 struct msg_transaction_ops {
   /** Drop kept statements and other things on the lent host that would keep it from closing. They
@@ -18,6 +21,13 @@ struct msg_transaction_ops {
    *  could grow stale. Only with MSG_CAP_HOST_TXN; does nothing where nothing read before would
    *  matter. */
   int (*lock)(msg_session *, msg_err *);
+
+  /** Run `fn` under the write lock, as one transaction or as part of the host's. An error undoes
+   *  its writes. Inside a writing statement of the host, that needs the statement to fail too. */
+  int (*atomically)(msg_session *, msg_atomic_fn fn, void *arg, msg_err *);
+
+  /** Would other writers stay locked out after a write of this session has returned? */
+  bool (*blocks_writers)(msg_session *);
 
   /** What a transaction of the host did, as the last step before its commit. Stores without
    *  MSG_CAP_HOST_TXN; NULL else. All or nothing: MSG_LOCKED (text names it) if an item of a settle

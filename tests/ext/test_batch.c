@@ -220,7 +220,14 @@ static const struct msg_find_ops FIND_OPS = {
     .find_close = find_close,
 };
 
+static int no_records(msg_session *s, const msg_record_range *range, msg_record_fn fn, void *arg,
+                      msg_err *err) {
+  (void)s, (void)range, (void)fn, (void)arg, (void)err;
+  return MSG_OK;
+}
+
 static const struct msg_session_ops SESSION_OPS = {
+    .records.list = no_records,
     .session_close = close_session,
     .put = put,
     .unseen = unseen,

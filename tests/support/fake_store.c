@@ -542,7 +542,14 @@ static const struct msg_watch_ops WATCH_OPS = {
     .watch_close = fake_watch_close,
 };
 
+static int no_records(msg_session *s, const msg_record_range *range, msg_record_fn fn, void *arg,
+                      msg_err *err) {
+  (void)s, (void)range, (void)fn, (void)arg, (void)err;
+  return MSG_OK;
+}
+
 static const struct msg_session_ops SESSION_OPS = {
+    .records.list = no_records,
     .session_close = fake_session_close,
     .put = fake_put,
     .get = fake_get,

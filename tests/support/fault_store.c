@@ -176,7 +176,16 @@ static int fault_seen_soon(msg_session *s, const msg_actor *a, const msg_list *l
     return INNER(s)->ops->slot(INNER(s), __VA_ARGS__);                                             \
   }
 
-PASS(lock, transaction.lock, (msg_session * s, msg_err *err), err)
+static int pass_lock(msg_session *s, msg_err *err) {
+  return INNER(s)->ops->transaction.lock ? INNER(s)->ops->transaction.lock(INNER(s), err) : MSG_OK;
+}
+
+static bool pass_blocks_writers(msg_session *s) {
+  return INNER(s)->ops->transaction.blocks_writers(INNER(s));
+}
+
+PASS(atomically, transaction.atomically,
+     (msg_session * s, msg_atomic_fn fn, void *arg, msg_err *err), fn, arg, err)
 PASS(find, admin.find, (msg_session * s, const msg_filter *f, msg_find **out, msg_err *err), f, out,
      err)
 PASS(listeners, membership.listeners,
@@ -385,6 +394,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .deadline = fault_deadline,
     .transaction.session_release = fault_session_release,
     .transaction.lock = pass_lock,
+    .transaction.atomically = pass_atomically,
+    .transaction.blocks_writers = pass_blocks_writers,
     .membership.listen = fault_listen,
     .membership.unlisten = fault_unlisten,
     .membership.listeners = pass_listeners,

@@ -5,6 +5,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/queue.h"
@@ -138,6 +139,12 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.queues = msg_mongo_queues,
     .admin.warning = msg_mongo_warning,
     .admin.describe = msg_mongo_describe,
+    .records.get = msg_mongo_record_get,
+    .records.list = msg_mongo_record_list,
+    .records.put = msg_mongo_record_put,
+    .records.remove = msg_mongo_record_remove,
+    .records.remove_range = msg_mongo_record_remove_range,
+    .records.now_ms = msg_mongo_record_now_ms,
 };
 
 const struct msg_store_ops msg_mongo_ops = {

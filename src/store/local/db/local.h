@@ -37,6 +37,8 @@ int msg_local_connect(msg_local_store *store, bool writable, sqlite3 **out, msg_
  * watch.c    watch_*                  write.c   lock
  * session.c  session_*                local.c   the rest */
 int msg_local_lock_now(msg_session *, msg_err *);
+int msg_local_atomically(msg_session *, msg_atomic_fn, void *, msg_err *);
+bool msg_local_blocks_writers(msg_session *);
 int msg_local_put(msg_session *, const msg_actor *, msg_put *, size_t, msg_err *);
 int msg_local_claim(msg_session *, const msg_actor *, const msg_claim *, msg_list *, msg_err *);
 int msg_local_claimable(msg_session *, const msg_actor *, const msg_claim *, bool *, msg_err *);

@@ -218,7 +218,8 @@ static int attempt_many(msg_local_session *s, msg_local_work work, void *arg, ms
 
 static int attempt(msg_local_session *s, bool many, msg_local_work work, void *arg, msg_patience *p,
                    msg_err *err) {
-  int rc = s->own ? msg_local_habits_keep(s, err) : MSG_OK;
+  /* SQLite refuses to change PRAGMA synchronous inside a transaction. */
+  int rc = s->own && sqlite3_get_autocommit(s->db) ? msg_local_habits_keep(s, err) : MSG_OK;
   if (rc == MSG_OK && (many || !s->schema_known))
     return attempt_many(s, work, arg, p, err);
   if (rc == MSG_OK)
@@ -280,6 +281,37 @@ int msg_local_lock(msg_local_session *s, const char *what, msg_err *err) {
   if (!msg_local_pinned(s) || sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE)
     return MSG_OK;
   return msg_local_write(s, what, true, NULL, NULL, err);
+}
+
+struct atomic_call {
+  msg_atomic_fn fn;
+  void *arg;
+};
+
+static int run_atomic_call(msg_local_session *s, void *arg, msg_err *err) {
+  const struct atomic_call *call = arg;
+  err->rc = call->fn(&s->base, call->arg, err);
+  return err->rc;
+}
+
+int msg_local_atomically(msg_session *base, msg_atomic_fn fn, void *arg, msg_err *err) {
+  struct atomic_call call = {fn, arg};
+  return msg_local_write((msg_local_session *)base, "write", true, run_atomic_call, &call, err);
+}
+
+/* With a rollback journal, a statement that is still reading keeps others from committing. */
+bool msg_local_blocks_writers(msg_session *base) {
+  msg_local_session *s = (msg_local_session *)base;
+  if (msg_local_pinned(s))
+    return true;
+  if (sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_NONE)
+    return false;
+  sqlite3_stmt *stmt = NULL;
+  bool wal = msg_local_stmt(s, "PRAGMA @.journal_mode", &stmt, NULL) == MSG_OK &&
+             sqlite3_step(stmt) == SQLITE_ROW &&
+             sqlite3_stricmp((const char *)sqlite3_column_text(stmt, 0), "wal") == 0;
+  msg_local_done(s, stmt);
+  return !wal;
 }
 
 int msg_local_lock_now(msg_session *base, msg_err *err) {

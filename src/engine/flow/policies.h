@@ -1,0 +1,58 @@
+/* policies.h - the topic policies of a queue: storing them, and finding the one for a topic.
+ *
+ * Each node keeps a copy, which a call reads again when it is a second old or this process has
+ * changed a policy. An idle node reads nothing. Any thread may call these functions. */
+#ifndef MSG_ENGINE_FLOW_POLICIES_H
+#define MSG_ENGINE_FLOW_POLICIES_H
+
+#include <stdatomic.h>
+
+#include "engine/node.h"
+#include "model/topic_policy.h"
+
+#define MSG_POLICY_KIND "policy" /* The name of such a record is its topic or pattern. */
+enum { MSG_POLICIES_MAX = 1000, MSG_POLICIES_REFRESH_MS = 1000 };
+
+/* An immutable, reference-counted set of policies. NULL is the empty set. */
+typedef struct msg_policies {
+  atomic_int refs;
+  struct msg_policy_row {
+    msg_pattern *pattern;
+    msg_topic_policy policy;
+  } * rows; /* The `names` exact topics come first and are sorted. Patterns follow by precedence. */
+  size_t n, cap, names;
+  bool pauses, limits_claims; /* These say whether any row does so. */
+} msg_policies;
+
+/* A node's copy. The node's mutex guards all writes, and taking a reference to `set`. */
+typedef struct msg_policy_cache {
+  msg_policies *_Atomic set;
+  _Atomic int64_t due_ms; /* The monotonic time of the next read; 0 before the first. */
+  atomic_uint generation;
+  _Atomic int64_t unreachable_until_ms; /* Monotonic; see msg_policies_offline. */
+} msg_policy_cache;
+
+/** Get the node's policies for a call that is about to write. Release *out afterwards. A buffered
+ *  call gets the last known set if the server is unreachable or the node is offline. */
+int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err);
+/** Whether this call is buffered and must not wait for the server. */
+bool msg_policies_offline(const msg_node *node, const msg_call *call);
+/** Read the policies from the store, without the cache. Release *out afterwards. */
+int msg_policies_load(msg_session *session, msg_policies **out, msg_err *err);
+void msg_policies_release(msg_policies *set);
+
+/** Return the most specific row that matches the topic, or NULL. */
+const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic);
+/** Return that row's policy, or msg_topic_policy_none. */
+const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *topic);
+/** Acquire, find and release in one step. */
+int msg_policies_lookup(msg_node *node, const msg_call *call, const char *topic,
+                        msg_topic_policy *out, msg_err *err);
+
+/** Store the policy of a valid topic or pattern. A NULL policy removes it. */
+int msg_policies_write(msg_session *session, const char *topic, const msg_topic_policy *policy,
+                       msg_err *err);
+/** Make all nodes of this process read their policies again, as after a commit or a rollback. */
+void msg_policies_invalidate(void);
+
+#endif

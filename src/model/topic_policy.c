@@ -1,0 +1,175 @@
+#include "model/topic_policy.h"
+
+#include <string.h>
+
+#include "base/real.h"
+#include "base/str.h"
+#include "model/coerce.h"
+#include "model/fields.h"
+#include "model/options.h"
+
+#define COUNT_MAX INT64_C(1000000000000)
+#define RATE_MIN  1e-6
+#define RATE_MAX  1e9
+
+const msg_topic_policy msg_topic_policy_none = {
+    .high_water = MSG_POLICY_UNSET,
+    .low_water = MSG_POLICY_UNSET,
+    .wait_ms = MSG_POLICY_UNSET,
+    .max_claimed = MSG_POLICY_UNSET,
+    .rate_per_s = MSG_POLICY_UNSET,
+    .max_attempts = MSG_POLICY_UNSET,
+    .backoff_ms = MSG_POLICY_UNSET,
+    .backoff_max_ms = MSG_POLICY_UNSET,
+};
+
+static const char *const ON_FULL[] = {"reject", "wait", "drop_oldest"};
+
+#define FIELD(name) #name, offsetof(msg_topic_policy, name)
+static const struct column {
+  const char *name;
+  size_t offset;
+  enum { INTEGER, BOOLEAN, ACTION, RATE } type;
+  int64_t min, max;
+} COLUMNS[MSG_POLICY_COLUMNS] = {
+    {FIELD(high_water), INTEGER, 1, COUNT_MAX},
+    {FIELD(low_water), INTEGER, 0, COUNT_MAX},
+    {FIELD(on_full), ACTION, 0, MSG_ON_FULL_DROP_OLDEST},
+    {FIELD(wait_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
+    {FIELD(fair), BOOLEAN, 0, 1},
+    {FIELD(paused), BOOLEAN, 0, 1},
+    {FIELD(max_claimed), INTEGER, 1, COUNT_MAX},
+    {FIELD(rate_per_s), RATE, 0, 0},
+    {FIELD(max_attempts), INTEGER, 1, INT32_MAX},
+    {FIELD(backoff_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
+    {FIELD(backoff_max_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
+};
+
+static int64_t get_integer(const msg_topic_policy *policy, const struct column *c) {
+  int64_t value;
+  memcpy(&value, (const char *)policy + c->offset, sizeof value);
+  return value;
+}
+
+/* Both setters return false and change nothing if the value is out of range. */
+static bool set_integer(msg_topic_policy *policy, const struct column *c, int64_t value) {
+  bool valid = value >= c->min && value <= c->max;
+  if (valid)
+    memcpy((char *)policy + c->offset, &value, sizeof value);
+  return valid;
+}
+
+static bool set_rate(msg_topic_policy *policy, double rate) {
+  bool valid = rate >= RATE_MIN && rate <= RATE_MAX;
+  if (valid)
+    policy->rate_per_s = rate;
+  return valid;
+}
+
+/* Returns 0 for a value that is not a number. */
+static double to_real(const msg_value *v) {
+  if (v->type == MSG_TEXT) {
+    char *end = NULL;
+    double real = msg_real_parse(v->p, &end);
+    return end == v->p + v->n ? real : 0;
+  }
+  if (v->type == MSG_INT)
+    return (double)v->i;
+  return v->type == MSG_REAL ? v->r : 0;
+}
+
+static int invalid(const char *topic, const char *column, const char *problem, msg_err *err) {
+  return msg_err_set(err, MSG_INVALID, "policy '%s': %s %s", msg_show(topic).s, column, problem);
+}
+
+static int set_column(const char *topic, const struct column *c, msg_value v, msg_topic_policy *out,
+                      msg_err *err) {
+  switch (c->type) {
+  case RATE:
+    if (set_rate(out, to_real(&v)))
+      return MSG_OK;
+    return invalid(topic, c->name, "must be a number from 0.000001 to 1000000000, or NULL", err);
+  case ACTION:
+    for (int64_t i = 0; v.type == MSG_TEXT && i <= c->max; i++)
+      if (v.n == strlen(ON_FULL[i]) && strcmp(v.p, ON_FULL[i]) == 0 && set_integer(out, c, i))
+        return MSG_OK;
+    return invalid(topic, c->name, "must be 'reject', 'wait' or 'drop_oldest'", err);
+  case BOOLEAN: msg_coerce_bool(&v); break;
+  case INTEGER: msg_coerce_int(c->name, &v); break;
+  }
+  if (v.type == MSG_INT && set_integer(out, c, v.i))
+    return MSG_OK;
+  return msg_err_set(err, MSG_INVALID,
+                     "policy '%s': %s must be an integer from %lld to %lld, or NULL%s",
+                     msg_show(topic).s, c->name, (long long)c->min, (long long)c->max,
+                     msg_coerce_hint(c->name, &v));
+}
+
+int msg_topic_policy_from_row(const char *topic, const msg_value row[MSG_POLICY_COLUMNS],
+                              msg_topic_policy *out, msg_err *err) {
+  msg_topic_policy p = msg_topic_policy_none;
+  for (int i = 0; i < MSG_POLICY_COLUMNS; i++) {
+    int rc =
+        msg_coerce_is_unset(&row[i]) ? MSG_OK : set_column(topic, &COLUMNS[i], row[i], &p, err);
+    if (rc != MSG_OK)
+      return rc;
+  }
+  if (p.high_water < 0 && (p.low_water >= 0 || p.on_full != MSG_ON_FULL_REJECT || p.fair))
+    return invalid(topic, "high_water", "is needed for low_water, on_full and fair", err);
+  if (p.high_water > 0 && p.low_water >= p.high_water)
+    return invalid(topic, "low_water", "must be below high_water", err);
+  if (p.backoff_max_ms >= 0 && p.backoff_max_ms < p.backoff_ms)
+    return invalid(topic, "backoff_max_ms", "must not be below backoff_ms", err);
+  *out = p;
+  return MSG_OK;
+}
+
+msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column) {
+  const struct column *c = &COLUMNS[column];
+  if (c->type == RATE)
+    return (msg_value){.type = policy->rate_per_s > 0 ? MSG_REAL : MSG_NULL,
+                       .r = policy->rate_per_s};
+  if (c->type == ACTION)
+    return msg_value_text(ON_FULL[policy->on_full]);
+  int64_t value = get_integer(policy, c);
+  return value == MSG_POLICY_UNSET ? (msg_value){0} : msg_value_int(value);
+}
+
+char *msg_topic_policy_encode(const msg_topic_policy *policy) {
+  msg_str body = MSG_STR_INIT;
+  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
+    if (c->type != RATE && get_integer(policy, c) != get_integer(&msg_topic_policy_none, c))
+      msg_str_appendf(&body, "%s=%lld ", c->name, (long long)get_integer(policy, c));
+  if (policy->rate_per_s > 0)
+    msg_str_appendf(&body, "rate_per_s=%s", msg_real_format(policy->rate_per_s).s);
+  return msg_str_take(&body);
+}
+
+msg_topic_policy msg_topic_policy_decode(const char *body) {
+  msg_topic_policy policy = msg_topic_policy_none;
+  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
+    if (c->type != RATE)
+      set_integer(&policy, c, msg_fields_int(body, c->name, MSG_POLICY_UNSET));
+  set_rate(&policy, msg_fields_real(body, "rate_per_s", 0));
+  return policy;
+}
+
+size_t msg_topic_policy_specificity(const msg_pattern *pattern) {
+  if (msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT)
+    return SIZE_MAX;
+  bool regex = msg_pattern_kind_of(pattern) == MSG_PATTERN_REGEX;
+  const char *text = msg_pattern_text(pattern), *end = text + strlen(text) - regex;
+  size_t literals = 0;
+  for (const char *at = text + regex; at < end; at++) {
+    if (*at == '[' || (regex && *at == '{')) {
+      at += strcspn(at, *at == '[' ? "]" : "}");
+    } else if (regex && *at == '\\') {
+      at++;
+      literals++;
+    } else if (!strchr(regex ? "^$.*+?()|" : "*?", *at)) {
+      literals++;
+    }
+  }
+  /* Among equals, a pattern without '*' is narrower. */
+  return 2 * literals + !strchr(text, '*');
+}

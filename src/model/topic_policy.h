@@ -1,0 +1,37 @@
+/* topic_policy.h - one row of msg_policies without its topic: validation and the stored form. */
+#ifndef MSG_MODEL_TOPIC_POLICY_H
+#define MSG_MODEL_TOPIC_POLICY_H
+
+#include "model/topic.h"
+#include "model/value.h"
+
+enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 11 };
+/* These numbers are stored. */
+enum msg_on_full { MSG_ON_FULL_REJECT = 0, MSG_ON_FULL_WAIT = 1, MSG_ON_FULL_DROP_OLDEST = 2 };
+
+/* A NULL column is MSG_POLICY_UNSET, except that on_full, fair and paused default to 0. */
+typedef struct msg_topic_policy {
+  int64_t high_water, low_water, on_full, wait_ms, fair;
+  int64_t paused, max_claimed;
+  double rate_per_s;
+  int64_t max_attempts, backoff_ms, backoff_max_ms;
+} msg_topic_policy;
+
+/* The policy of a topic that no row matches. */
+extern const msg_topic_policy msg_topic_policy_none;
+
+/** Validate and convert a row, given in the order of the struct. Errors: MSG_INVALID. */
+int msg_topic_policy_from_row(const char *topic, const msg_value row[MSG_POLICY_COLUMNS],
+                              msg_topic_policy *out, msg_err *err);
+/** Return one column. A text value is static. */
+msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column);
+
+/** Return the stored form, which the caller frees with msg_free, or NULL if memory is out. */
+char *msg_topic_policy_encode(const msg_topic_policy *policy);
+/** A stored value that is out of range counts as unset. */
+msg_topic_policy msg_topic_policy_decode(const char *body);
+
+/** Rank a policy's topic: a name is above all patterns, which rank by their literal characters. */
+size_t msg_topic_policy_specificity(const msg_pattern *pattern);
+
+#endif
