@@ -5,10 +5,7 @@
 #include "base/mem.h"
 #include "ext/host/values.h"
 
-typedef struct snapshot_table {
-  msg_table table;
-  const msg_snapshot_def *def;
-} snapshot_table;
+typedef msg_snapshot_table snapshot_table;
 
 typedef struct snapshot_cursor {
   sqlite3_vtab_cursor base;
@@ -214,6 +211,10 @@ static int snapshot_begin(sqlite3_vtab *table) {
 
 static const sqlite3_module READ_ONLY = MODULE(NULL, NULL);
 static const sqlite3_module WRITABLE = MODULE(snapshot_update, snapshot_begin);
+
+sqlite3_module msg_snapshot_module(void) {
+  return READ_ONLY;
+}
 
 static void registration_free(void *p) {
   registration *r = p;

@@ -40,6 +40,14 @@ typedef struct msg_snapshot_def {
 /** def is static. Returns an SQLite code. */
 int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def);
 
+/* A table that needs its own writes and transactions begins with this struct. It takes the reading
+ * methods from msg_snapshot_module() and replaces xCreate and xConnect. */
+typedef struct msg_snapshot_table {
+  msg_table table;
+  const msg_snapshot_def *def;
+} msg_snapshot_table;
+sqlite3_module msg_snapshot_module(void);
+
 /* ---- the tables, for status.c ---- */
 extern const msg_snapshot_def msg_process_tables[]; /* process.c: this process' own */
 extern const size_t msg_process_table_count;

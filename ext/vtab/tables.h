@@ -13,6 +13,8 @@
 int msg_table_acks_register(msg_connection *c);
 /* messages.c: msg_messages, msg_jobs */
 int msg_table_messages_register(msg_connection *c);
+/* policies.c: msg_policies */
+int msg_table_policies_register(msg_connection *c);
 /* queue.c: CREATE VIRTUAL TABLE ... USING msg_queue(...) */
 int msg_table_queue_register(msg_connection *c);
 /* receive.c: msg_await, msg_claim, msg_request; DIRECTONLY */
