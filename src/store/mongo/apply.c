@@ -14,6 +14,7 @@
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/timers.h"
+#include "store/mongo/lifecycle/transaction.h"
 #include "store/mongo/producer/check.h"
 #include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
@@ -89,8 +90,8 @@ static int reclaim(msg_mongo_txn *t, const struct applying *a, const struct msg_
       BCON_NEW("exclusive", BCON_BOOL(true), "sq.state", "{", "$ne", "done", "}", "$or", "[", "{",
                "sq.sent", "{", "$lte", BCON_INT64(settled_ms), "}", "}", "{", "sq.sent", BCON_NULL,
                "timestamp", "{", "$lte", BCON_INT64(settled_ms), "}", "}", "]");
-  bson_t *change = msg_mongo_change_claim(a->actor->node, part->token, RECLAIM_MS,
-                                          settle->max_attempts, true, false);
+  bson_t *change =
+      msg_mongo_change_claim(a->actor->node, part->token, RECLAIM_MS, settle->max_attempts, true);
   bool plain = false;
   msg_mongo_append_ids(filter, "_id", "$in", parts->ids + part->first, part->n);
   int rc = msg_mongo_leases_break(t, "relay", filter, &plain, NULL, NULL, err);
@@ -130,12 +131,7 @@ static int settle_piece(msg_mongo_txn *t, struct applying *a, const struct msg_u
   msg_mongo_session at = msg_mongo_session_at(t->s, piece->place), *s = t->s;
   msg_mongo_parts parts = {0};
   t->s = &at;
-  size_t left = piece->n;
-  int rc = MSG_OK;
-  if (settle->how.verb == MSG_SETTLE_ACK)
-    rc = msg_mongo_leases_ack(t, "commit", a->actor->node, piece, NULL, &left, err);
-  if (rc == MSG_OK && left)
-    rc = msg_mongo_parts_of(piece->items, left, &parts, err);
+  int rc = msg_mongo_parts_of(piece->items, piece->n, &parts, err);
   for (size_t i = 0; rc == MSG_OK && i < parts.n; i++)
     rc = settle_part(t, a, settle, &parts, &parts.at[i], err);
   msg_mongo_parts_clear(&parts);

@@ -14,7 +14,6 @@
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/lifecycle/deadline.h"
-#include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/sweep.h"
@@ -48,7 +47,6 @@ static void store_close(msg_store *base) {
   msg_mongo_cluster_release(store->cluster, MSG_MONGO_LINGER_MS);
   for (msg_mongo_place *p = store->places; p; p = p->next) {
     msg_mongo_send_queue_free(p);
-    msg_mongo_leases_forget(p);
     msg_mongo_sweep_timers_free(p);
     msg_mongo_seers_free(p);
   }

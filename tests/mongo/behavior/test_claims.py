@@ -1,7 +1,7 @@
 """Claims of one process: they do not race for the same message. And of many at once."""
 import json
 
-from harness import Background, OwnServer, date, java_message, main, now_ms, until
+from harness import Background, OwnServer, java_message, main, until
 
 CLAIMERS, HELD_MS = 12, 300
 
@@ -98,36 +98,33 @@ class Many(OwnServer):
     def fill(self, count, **fields):
         self.insert(*[java_message("work", exclusive=True, ttl_ms=0, **fields) for _ in range(count)])
 
-    def test_processes_that_have_met_take_turns_and_keep_their_leases(self):
-        """Each mark is held back until both could have picked the same."""
-        workers = [self.worker("w-%d" % i) for i in range(2)]
-        self.fill(14 * 40)
-        self.fail_point("alwaysOn", failCommands=["update"], blockConnection=True, blockTimeMS=50,
-                        namespace=self.database + ".msg")
-
-        def claim_together():
-            """How many marks were in vain, in part or whole: each leaves a lease open, or a short batch."""
-            before = len(self.find({"done": None}, "msg_leases"))
-            workers.reverse()
-            for w in workers:
-                w.start("SELECT id FROM msg_claim('work', 40)")
-            batches = [[row[0] for row in w.result()] for w in workers]
-            for w, ids in zip(workers, batches):
-                self.assertEqual(w.one("SELECT msg_ack(?)", json.dumps(ids)), len(ids))
-            return len(self.find({"done": None}, "msg_leases")) - before + sum(len(b) < 40 for b in batches)
-
-        self.assertIn(0, (claim_together() for _ in range(7)))
-
-    def test_a_sweep_waits_for_the_baton_of_the_dead_only_shortly(self):
+    def test_a_batch_is_marked_and_acked_in_transactions(self):
         n = self.db("n")
-        for what, left_ms, stays in ("held", 60000, 1), ("over", -1000, 0):
-            self.admin.update(self.database, "msg_leases", {"_id": {"in": "msg", "what": "sweep", "topics": "*"}},
-                              {"$set": {"holder": "dead", "until": date(now_ms() + left_ms)}}, upsert=True)
-            self.fill(40, value=what, processed_by=["~delayed"], sq={"state": "delayed", "until": date(1)})
-            got = []
-            until(lambda: got.extend(m["value"] for m in n.claims("work", 40)) or len(got) >= 40)
-            self.assertEqual(got, [what] * 40)
-            self.assertEqual(len(self.find({"holder": "dead"}, "msg_leases")), stays)
+        self.fill(40)
+        self.assertEqual(n.one("SELECT msg_ack(?)", json.dumps([m["id"] for m in n.claims("work", 40)])), 40)
+        entries = self.admin.find("local", "oplog.rs", {"o.applyOps": {"$elemMatch": {
+            "op": "u", "ns": self.database + ".msg"}}})
+        self.assertEqual([len(entry["o"]["applyOps"]) for entry in entries], [40, 40])
+        self.assertNotIn("msg_leases", self.admin.collections(self.database))
+
+    def test_a_batch_that_is_too_large_or_keeps_conflicting_is_marked_without_a_transaction(self):
+        n = self.db("n")
+        for code, times in (388, 1), (112, 16):
+            self.fill(40, value=str(code))
+            self.fail_point({"times": times}, failCommands=["update"], errorCode=code,
+                            namespace=self.database + ".msg")
+            self.assertEqual([(m["value"], m["attempts"]) for m in n.claims("work", 40)], [(str(code), 1)] * 40)
+        self.assertEqual(len(self.admin.find("local", "oplog.rs", {"op": "u", "ns": self.database + ".msg"})), 80)
+
+    def test_a_batch_whose_commit_is_unconfirmed_returns_to_the_queue(self):
+        n = self.db("n")
+        self.fill(40)
+        n.claim("other")
+        self.fail_point("alwaysOn", failCommands=["commitTransaction"],
+                        writeConcernError={"code": 100, "errmsg": "too few members"})
+        self.assertFails("claim", n.claims, "work", 40)
+        self.fail_point("off")
+        until(lambda: n.rows("SELECT ready FROM msg_topics") == [(40,)])
 
 
 if __name__ == "__main__":

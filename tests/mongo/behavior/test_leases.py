@@ -1,8 +1,8 @@
-"""A claim of many has a lease: one document, by which all of it is acked with one write."""
+"""Batch leases, which version 0.1.0 writes, are honoured. These tests write them as it does."""
 import json
 import time
 
-from harness import OwnServer, date, main, now_ms, support, until
+from harness import OwnServer, date, main, now_ms, oid, support, until
 
 N = 40
 
@@ -21,7 +21,17 @@ class Leases(OwnServer):
     def claim(self, lease_ms=30000):
         rows = self.n.claims("work", N, lease_ms)
         self.assertEqual(len(rows), N)
+        token = rows[0]["token"]
+        self.admin.run(self.database, {"createIndexes": "msg_leases", "indexes": [
+            {"name": "sq_over", "key": {"done": 1, "until": 1, "_id": 1}}]})
+        self.insert({"_id": token, "in": "msg", "ids": [oid(r["id"]) for r in rows],
+                     "until": date(now_ms() + lease_ms)}, collection="msg_leases")
+        self.admin.update(self.database, "msg", {"sq.token": token}, {"$set": {"sq.lease": True}}, multi=True)
         return rows
+
+    def ack_by_lease(self, rows):
+        self.assertEqual(self.admin.update(self.database, "msg_leases", {"_id": rows[0]["token"]},
+                                           {"$set": {"done": True, "at": date(now_ms()), "mark": "m"}}), 1)
 
     def ack(self, rows, db=None):
         return (db or self.n).one("SELECT msg_ack(?)", self.items(rows))
@@ -32,51 +42,20 @@ class Leases(OwnServer):
 
     def block(self, command):
         """The next such command on the leases takes two seconds."""
-        self.before = self.entered()
         self.fail_point({"times": 1}, failCommands=[command], blockConnection=True,
                         blockTimeMS=2000, namespace=self.database + ".msg_leases")
-
-    def entered(self):
-        """How often since the server started."""
-        return self.admin.run("admin", {"getParameter": 1, "failpoint.failCommand": 1})[
-            "failpoint.failCommand"]["timesEntered"]
-
-    def is_blocked(self):
-        return self.entered() > self.before
 
     def leases(self):
         return self.find(collection="msg_leases")
 
-    def profiled(self, fn, *args):
-        """What fn(*args) wrote, by collection."""
-        self.admin.run(self.database, {"profile": 2})
-        result = fn(*args)
-        self.admin.run(self.database, {"profile": 0})
-        wrote = self.find(collection="system.profile",
-                          filter={"op": {"$in": ["update", "insert", "remove"]}})
-        return result, [w["ns"].partition(".")[2] for w in wrote if "system" not in w["ns"]]
-
-    def test_an_ack_of_all_is_one_write(self):
+    def test_what_a_lease_acked_cannot_be_settled_again(self):
         rows = self.claim()
-        lease = self.leases()
-        self.assertEqual([(d["_id"], len(d["ids"]), d["in"]) for d in lease],
-                         [(rows[0]["token"], N, "msg")])
-        self.assertEqual(self.profiled(self.ack, rows), (N, ["msg_leases"]))
-        self.assertTrue(self.leases()[0]["done"])
-
-    def test_few_have_none(self):
-        self.n.claims("work", 10)
-        self.assertEqual(self.leases(), [])
-
-    def test_where_they_are_acked_singly_the_next_claims_have_none(self):
-        for row in self.claim():
-            self.n.one("SELECT msg_ack(?)", row["id"])
-        self.fill()
-        self.claim()
-        self.assertEqual(self.leases(), [])
+        self.ack_by_lease(rows)
+        self.assertEqual(self.n.one("SELECT msg_release(?)", self.items(rows)), 0)
+        self.assertEqual(self.n.one("SELECT count(*) FROM msg_messages"), 0)
 
     def test_its_documents_go_when_it_is_over(self):
-        self.assertEqual(self.ack(self.claim()), N)
+        self.ack_by_lease(self.claim())
         self.assertEqual(len(self.find()), N)  # until the lease's end
         past = date(now_ms() - 60000)
         self.admin.update(self.database, "msg_leases", {}, {"$set": {"until": past, "at": past}})
@@ -85,7 +64,7 @@ class Leases(OwnServer):
 
     def test_done_just_now_it_stays_for_ten_seconds(self):
         """So that what failed at a COMMIT whose end is unknown can be taken back."""
-        self.assertEqual(self.ack(self.claim()), N)
+        self.ack_by_lease(self.claim())
         self.admin.update(self.database, "msg", {}, {"$set": {"sq.until": date(now_ms() - 1)}},
                           multi=True)
         self.assertIsNone(self.n.claim("work"))
@@ -94,7 +73,7 @@ class Leases(OwnServer):
 
     def test_an_operator_hands_one_out_again(self):
         rows = self.claim()
-        self.assertEqual(self.ack(rows), N)
+        self.ack_by_lease(rows)
         self.update(rows[0]["id"], {"$set": {"processed_by": []}})
         self.assertEqual(self.n.claim("work")["id"], rows[0]["id"])
         self.assertEqual(self.n.one("SELECT msg_ack(?)", rows[0]["id"]), 1)
@@ -105,31 +84,12 @@ class Leases(OwnServer):
         self.assertEqual(self.ack(rows), N)
         self.assertEqual(self.n.one("SELECT count(*) FROM msg_messages"), 0)
 
-    def test_a_claim_that_fails_leaves_none(self):
+    def test_a_claim_that_fails_after_its_mark_returns_the_batch(self):
         self.fail_point({"times": 1}, failCommands=["aggregate"], errorCode=2,
                         namespace=self.database + ".msg_lck")
         self.assertRaises(support.sqlite3.Error, self.n.claims, "work", N)
-        until(lambda: not self.leases() and self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
+        until(lambda: self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
         self.claim()
-
-    def hold_up_marks(self, mode, **how):
-        self.fail_point(mode, failCommands=["update"], namespace=self.database + ".msg", **how)
-
-    def test_its_halves_are_marked_side_by_side(self):
-        self.hold_up_marks({"times": 1}, blockConnection=True, blockTimeMS=2000)
-        claim = support.Background(self.claim)
-        until(lambda: len(self.find({"sq.state": "claimed"})) == N // 2)
-        rows = claim.result()
-        self.assertEqual(len({r["token"] for r in rows}), 1)
-        self.assertEqual(self.ack(rows), N)
-
-    def test_a_half_that_fails_takes_the_other_with_it(self):
-        for first_or_second in {"times": 1}, {"skip": 1}:
-            self.hold_up_marks(first_or_second, errorCode=2)
-            self.assertFails("claim", self.n.claims, "work", N)
-            self.fail_point("off")
-            until(lambda: self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
-        self.assertEqual(self.ack(self.claim()), N)
 
     def test_a_commit_of_unknown_end_is_taken_back(self):
         """And nothing of it is done once another has them."""
@@ -177,20 +137,6 @@ class Leases(OwnServer):
         self.assertEqual(self.ack(rows), N - 1)
         self.assertEqual((self.leases(), self.n.one("SELECT count(*) FROM msg_locks")), ([], 0))
 
-    def test_one_that_won_nothing_acks_nothing(self):
-        """Another is faster, and gives them back; then they are claimed in pieces."""
-        other = self.worker("other")
-        self.block("update")
-        claim = support.Background(self.n.claims, "work", N)
-        until(self.is_blocked)
-        ids = [r[0] for r in other.rows("SELECT id FROM msg_claim('work', ?)", N)]
-        self.assertEqual((len(ids), claim.result()), (N, []))
-        self.assertEqual(other.one("SELECT msg_release(?)", json.dumps(ids)), N)
-        for _ in range(2):
-            self.assertEqual(len(self.n.claims("work", N // 2)), N // 2)
-        self.assertEqual(self.n.one("SELECT msg_ack(?)", json.dumps(ids)), N)
-        self.assertEqual(self.find({"sq.state": {"$ne": "done"}}), [])
-
     def test_what_is_released_beside_its_messages_may_be_anothers_at_once(self):
         rows, other = self.claim(), self.db("other")
         self.fill()
@@ -209,17 +155,6 @@ class Leases(OwnServer):
         self.assertEqual(self.leases(), [])
         self.assertEqual(self.ack(rows), N)
 
-    def test_whoever_meets_one_tidies_it_away(self):
-        worker = self.worker("worker")
-        got = worker.rows("SELECT id, token FROM msg_claim('work', ?)", N)
-        self.assertEqual(worker.one("SELECT msg_ack(?)", self.items(
-            [{"id": id, "token": token} for id, token in got])), N)
-        worker.kill()
-        past = date(now_ms() - 60000)
-        self.admin.update(self.database, "msg_leases", {}, {"$set": {"until": past, "at": past}})
-        self.admin.update(self.database, "msg", {}, {"$set": {"sq.until": past}}, multi=True)
-        until(lambda: [self.n.claim("work"), not self.find() and not self.leases()][1])
-
     def examined(self, fn):
         """The most documents or keys of leases that a command of fn() read."""
         self.admin.run(self.database, {"profile": 2})
@@ -236,12 +171,13 @@ class Leases(OwnServer):
                     collection="msg_leases")
         self.assertLessEqual(self.examined(lambda: self.n.state(rows[0]["id"])), 1)
         self.insert({"_id": "over", "in": "msg", "ids": [], "until": past}, collection="msg_leases")
+        self.ack(rows)  # A node tidies only after it has met a lease.
         is_there = {"_id": "over"}
         self.assertLessEqual(self.examined(lambda: until(lambda: [
             self.n.claim("work"), not self.find(is_there, "msg_leases")][1])), 10)
 
     def test_a_purge_leaves_out_what_was_acked(self):
-        self.assertEqual(self.ack(self.claim()), N)
+        self.ack_by_lease(self.claim())
         self.fill()
         self.claim()
         self.admin.update(self.database, "msg", {}, {"$set": {"sq.until": date(now_ms() - 1)}},
@@ -255,14 +191,6 @@ class Leases(OwnServer):
             self.assertEqual(self.ack(rows, db), N)
         self.n.rows("COMMIT")
         self.assertFails("have ended", same.rows, "COMMIT")
-
-    def test_groups_have_none(self):
-        self.n.enqueue("work", 1, group="g")
-        self.n.claim("work")
-        self.fill()
-        rows = self.n.claims("work", 2 * N)
-        self.assertEqual(self.leases(), [])
-        self.assertEqual(self.ack(rows), len(rows))
 
 
 if __name__ == "__main__":

@@ -202,8 +202,8 @@ static void changes_are_equal(void **state) {
   struct {
     const char *what;
     bson_t *change;
-  } all[] = {{"claim", msg_mongo_change_claim("a", "token", 5000, 3, false, false)},
-             {"claim of what expires", msg_mongo_change_claim("$a", "token", 5000, 3, true, false)},
+  } all[] = {{"claim", msg_mongo_change_claim("a", "token", 5000, 3, false)},
+             {"claim of what expires", msg_mongo_change_claim("$a", "token", 5000, 3, true)},
              {"ack", msg_mongo_change_ack("mark")},
              {"release", msg_mongo_change_release("mark", 0, "a", 3)},
              {"end of a lease", msg_mongo_change_release("mark", 0, NULL, 0)},

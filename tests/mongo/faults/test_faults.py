@@ -36,17 +36,7 @@ class Primary(Case):
 
 
 class PrimaryOfBatches(Primary):
-    """By leases."""
-
     kinds = (Batch, Bulk)
-
-    def tearDown(self):
-        """Some were acked whole. The oplog tells, for their documents are tidied away after 20 s."""
-        leases = support.database_of(self.path) + ".msg_leases"
-        acked = {"ns": leases, "$or": [{"o.done": True}, {"o.diff.i.done": True}]}
-        with self.cluster.primary().admin() as admin:
-            self.assertTrue(admin.find("local", "oplog.rs", {"$or": [acked, {"o.applyOps": {"$elemMatch": acked}}]},
-                                       limit=1, singleBatch=True))
 
 
 class Clients(Case):

@@ -117,8 +117,7 @@ class Races(Case):
             self.id().rpartition(".")[2], N, sum(len(j.owned) for j in nodes),
             sum(len(c.owned) for c in claimers), twice, N - len(set(ids))))
         self.assertEqual((len(set(ids)), twice), (N, 0))
-        acked = [lease["_id"] for lease in self.find({"done": True}, "msg_leases")]
-        self.assertEqual(self.find({"sq.state": "claimed", "sq.token": {"$nin": acked}}, home("t")), [])  # nor later
+        self.assertEqual(self.find({"sq.state": "claimed"}, home("t")), [])  # nor later
         self.assertTrue(all(r.owned for r in nodes + claimers), "somebody got nothing: no race")
 
     def test_two_java_nodes_and_two_processes(self):

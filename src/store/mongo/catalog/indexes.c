@@ -18,8 +18,8 @@
 
 enum { MORPHIUM = 1, UNIQUE = 2, TTL = 4, NARROW = 8, WIDE = 16 };
 /* Of who needs it: made then, and what is not there costs nobody. */
-enum { OF_GROUPS = 32, OF_DIRECTS = 64, OF_ANSWERS = 128, OF_LEASES = 256 };
-enum { ON_DEMAND = OF_GROUPS | OF_DIRECTS | OF_ANSWERS | OF_LEASES };
+enum { OF_GROUPS = 32, OF_DIRECTS = 64, OF_ANSWERS = 128 };
+enum { ON_DEMAND = OF_GROUPS | OF_DIRECTS | OF_ANSWERS };
 /* The index gets one more key, on a field that no document has. */
 enum { PADDED = 512 };
 
@@ -68,9 +68,6 @@ static const struct index of_locks[] = {
     {"lock_id_1", {"lock_id"}, MORPHIUM, NULL},
 };
 static const struct index of_keys[] = {{"until_1", {"until"}, TTL, NULL}};
-static const struct index of_leases[] = {
-    {"sq_over", {"done", "until", "_id"}, OF_LEASES, NULL},
-};
 
 /* ---- what there is ---- */
 
@@ -353,10 +350,6 @@ void msg_mongo_need_answers(msg_mongo_session *s) {
   need(s, OF_ANSWERS);
 }
 
-void msg_mongo_need_leases(msg_mongo_session *s) {
-  need(s, OF_LEASES);
-}
-
 void msg_mongo_forget_indexes(msg_mongo_session *s) {
   msg_mutex_lock(s->store->mtx);
   s->place->indexed = false;
@@ -381,8 +374,6 @@ int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
     rc = ensure(s, u, s->names.locks, of_locks, COUNT(of_locks), err);
   if (rc == MSG_OK)
     rc = ensure(s, u, s->names.keys, of_keys, COUNT(of_keys), err);
-  if (rc == MSG_OK)
-    rc = ensure(s, u, s->names.leases, of_leases, COUNT(of_leases), err);
   if (rc == MSG_OK) {
     msg_mutex_lock(s->store->mtx);
     s->place->indexed = true;

@@ -30,10 +30,8 @@ typedef struct msg_mongo_place {
   msg_texts topics;      /* of a topic's: those met in it */
   /* Each of the following belongs to one module, which creates it at first use. */
   struct msg_mongo_send_queue *send_queue;     /* producer/put_combine.c */
-  struct msg_mongo_lease_cache *lease_cache;   /* lifecycle/lease.c */
   struct msg_mongo_sweep_timers *sweep_timers; /* lifecycle/sweep.c */
   struct msg_mongo_seer *seers;                /* lifecycle/seen_marks.c */
-  int64_t contested_until_ms;                  /* lifecycle/baton.c; monotonic */
   msg_mongo_ids claiming;                      /* consumer/claim_hold.c; sorted ids being claimed */
 } msg_mongo_place;
 

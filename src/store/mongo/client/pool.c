@@ -134,20 +134,6 @@ int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_us
   return take(store, CURSORS, what, MSG_MONGO_WRITE_MS, out, err);
 }
 
-bool msg_mongo_take_spare(const msg_mongo_use *u, msg_mongo_use *out) {
-  mongoc_client_t *client = mongoc_client_pool_try_pop(u->pool);
-  if (!client)
-    return false;
-  msg_mongo_boundable_client(client);
-  mongoc_client_set_write_concern(client, mongoc_client_get_write_concern(u->client));
-  *out = (msg_mongo_use){.store = u->store,
-                         .pool = u->pool,
-                         .client = client,
-                         .until_ms = u->until_ms,
-                         .bounded = u->bounded};
-  return true;
-}
-
 void msg_mongo_bound(const msg_mongo_use *u) {
   if (u->bounded)
     msg_mongo_bound_client(u->client, u->until_ms);

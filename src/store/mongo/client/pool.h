@@ -27,9 +27,6 @@ int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use
 /** The same from the pool for cursor threads. */
 int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_use *out,
                           msg_err *err);
-/** A second client for the call that has `u`, with the same limits, for another thread to use.
- *  Never waits, since callers that hold one would wait for each other. False: none is free. */
-bool msg_mongo_take_spare(const msg_mongo_use *u, msg_mongo_use *out);
 /** Before a command on it: what is left of its time, if that is bounded, bounds the answer. */
 void msg_mongo_bound(const msg_mongo_use *u);
 /** Give it back. A use of zeroes is allowed. */

@@ -8,7 +8,6 @@
 
 #define PAUSE_MS 50
 #define GONE_MAX 20
-#define SOON     "writeConcern", "{", "w", BCON_INT32(1), "j", BCON_BOOL(false), "}"
 
 /* The code where a collection went under a command: lanes come and go. Run again, it finds
  * nothing there, or another of that name. */
@@ -31,16 +30,16 @@ static int64_t field(const bson_t *reply, const char *name) {
   return bson_iter_init_find(&it, reply, name) ? bson_iter_as_int64(&it) : 0;
 }
 
-/* Changes whatever matches `filter`; change NULL: removes it. `opts` may be NULL. */
-static int write_many(msg_mongo_use *u, const char *collection, const char *what,
-                      const bson_t *filter, const bson_t *change, const bson_t *opts,
-                      msg_mongo_result *out, msg_err *err) {
+/* Changes whatever matches `filter`; change NULL: removes it. */
+int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
+                     const bson_t *filter, const bson_t *change, msg_mongo_result *out,
+                     msg_err *err) {
   bson_error_t error;
   bson_t reply;
   bool ok;
   int rc = MSG_OK;
   for (;;) {
-    ok = msg_mongo_write(u, collection, filter, change, opts, &reply, &error);
+    ok = msg_mongo_write(u, collection, filter, change, NULL, &reply, &error);
     if (ok || !again(u, &error, &reply))
       break;
     bson_destroy(&reply);
@@ -55,31 +54,9 @@ static int write_many(msg_mongo_use *u, const char *collection, const char *what
   return rc;
 }
 
-int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
-                     const bson_t *filter, const bson_t *change, msg_mongo_result *out,
-                     msg_err *err) {
-  return write_many(u, collection, what, filter, change, NULL, out, err);
-}
-
-int msg_mongo_upsert_soon(msg_mongo_use *u, const char *collection, const char *what,
-                          const bson_t *filter, const bson_t *change, msg_err *err) {
-  bson_t *opts = BCON_NEW("upsert", BCON_BOOL(true), SOON);
-  int rc = write_many(u, collection, what, filter, change, opts, NULL, err);
-  bson_destroy(opts);
-  return rc;
-}
-
-int msg_mongo_delete_soon(msg_mongo_use *u, const char *collection, const char *what,
-                          const bson_t *filter, msg_err *err) {
-  bson_t *opts = BCON_NEW(SOON);
-  int rc = write_many(u, collection, what, filter, NULL, opts, NULL, err);
-  bson_destroy(opts);
-  return rc;
-}
-
 int msg_mongo_delete(msg_mongo_use *u, const char *collection, const char *what,
                      const bson_t *filter, msg_mongo_result *out, msg_err *err) {
-  return write_many(u, collection, what, filter, NULL, NULL, out, err);
+  return msg_mongo_update(u, collection, what, filter, NULL, out, err);
 }
 
 void msg_mongo_append_durable(const msg_mongo_store *store, bson_t *opts) {

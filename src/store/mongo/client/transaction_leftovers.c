@@ -50,7 +50,7 @@ static bson_t *question(void) {
 
 /* What fails is tried again by the next look. The pool for operations may be taken by those who
  * wait. */
-static void end_them(msg_mongo_store *store) {
+void msg_mongo_leftovers_end(msg_mongo_store *store) {
   msg_mongo_use u;
   bson_t *command = question(), reply, lsids;
   bson_iter_t it, found;
@@ -91,7 +91,7 @@ bool msg_mongo_leftovers_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   if (!any || store->worker.stop)
     return false;
   msg_mutex_unlock(store->mtx);
-  end_them(store);
+  msg_mongo_leftovers_end(store);
   msg_mutex_lock(store->mtx);
   return true;
 }

@@ -17,4 +17,8 @@ bool msg_mongo_leftovers_try_locked(msg_mongo_store *store, int64_t *next_ms);
 /** End these sessions, an array of {id}, and what they have open. */
 int msg_mongo_sessions_end(msg_mongo_use *u, const bson_t *lsids, msg_err *err);
 
+/** Looks for orphaned transactions now, and ends them. The worker does that for slow calls, but
+ *  cannot while it is blocked itself. */
+void msg_mongo_leftovers_end(msg_mongo_store *store);
+
 #endif

@@ -22,15 +22,13 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/lifecycle/baton.h"
 #include "store/mongo/lifecycle/group.h"
-#include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/watch_interest.h"
 
-#define ROUNDS    8
+#define ROUNDS    64   /* With many rivals, a claim loses several rounds in a row. */
 #define ROUND_MAX 5000 /* messages */
 #define AGAIN_MAX 100
 
@@ -169,21 +167,6 @@ static int pick(msg_mongo_claiming *c, size_t count, bool *tried, msg_err *err) 
   return rc;
 }
 
-/* Where other processes claim the same batches: waits for the baton, and picks what they left. */
-static int pick_in_turn(msg_mongo_claiming *c, msg_mongo_baton *baton, size_t count, bool *tried,
-                        msg_err *err) {
-  int rc = pick(c, count, tried, err);
-  if (rc != MSG_OK || !msg_mongo_baton_fits(c->s, c->picked_count))
-    return rc;
-  baton->s = &c->spots[c->picked[0].spot].s;
-  if (!msg_mongo_is_contested(baton->s))
-    return MSG_OK;
-  msg_mongo_claiming_let_go(c);
-  rc = msg_mongo_baton_take(baton, c->u, true, err);
-  c->now_ms = msg_mongo_now_ms(c->s->store);
-  return rc == MSG_OK ? pick(c, count, tried, err) : rc;
-}
-
 /* Marks those that were picked at one spot. */
 static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
   size_t before = c->got.n;
@@ -197,8 +180,6 @@ static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
   rc = msg_mongo_mark_claimed(c, err);
   if (rc == MSG_OK)
     rc = msg_mongo_read_back(c, err);
-  if (rc == MSG_OK && c->leased && c->got.n - before == c->ids.n)
-    rc = msg_mongo_lease_keep(c->s, c->actor->node, c->token, &c->ids, err);
   if (rc == MSG_OK)
     return MSG_OK;
   while (c->got.n > before)
@@ -214,14 +195,9 @@ static int play_round(msg_mongo_claiming *c, size_t count, msg_list *out, size_t
   c->now_ms = msg_mongo_now_ms(c->s->store);
   *won = 0;
   *tried = false;
-  msg_mongo_baton baton = {.what = "claim", .topics = msg_pattern_text(c->claim->pattern)};
-  int rc = pick_in_turn(c, &baton, count, tried, err);
+  int rc = pick(c, count, tried, err);
   for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++)
     rc = win_at(c, i, err);
-  if (rc == MSG_OK)
-    msg_mongo_baton_give(&baton, c->u);
-  if (rc == MSG_OK && baton.s && c->got.n < c->picked_count)
-    msg_mongo_note_contested(baton.s);
   msg_mongo_claiming_let_go(c);
   *won = c->got.n;
   return c->got.n ? hand_over(&c->got, out, err) : rc;

@@ -42,7 +42,6 @@ typedef struct msg_mongo_claiming {
   msg_mongo_ids shared; /* another's mark stands beside mine */
   msg_list got;         /* read back after the mark */
   char token[MSG_OID_HEX + 1];
-  bool leased; /* by a lease: lease.h */
 } msg_mongo_claiming;
 
 /* ---- claim.c ---- */
@@ -83,7 +82,7 @@ int msg_mongo_read_locks(msg_mongo_claiming *c, const msg_mongo_ids *ids, msg_mo
 /** A lock was met: from now on they are looked at before the mark, too. */
 void msg_mongo_note_locked(msg_mongo_session *s);
 /** Mark those of c->ids that are still free, under a new c->token. After an error any of them may
- *  bear it. Thread: may start one, which has ended on return. `err` is not NULL. */
+ *  bear it. `err` is not NULL. */
 int msg_mongo_mark_claimed(msg_mongo_claiming *c, msg_err *err);
 /** After the mark: those that are mine alone go to c->got, from the others I step back. */
 int msg_mongo_read_back(msg_mongo_claiming *c, msg_err *err);

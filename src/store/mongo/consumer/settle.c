@@ -16,8 +16,6 @@
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
 
-#define TOGETHER_MIN 10
-
 static const char *const WHAT[] = {[MSG_SETTLE_ACK] = "ack",
                                    [MSG_SETTLE_RELEASE] = "release",
                                    [MSG_SETTLE_EXTEND] = "extend",
@@ -29,8 +27,6 @@ struct settling {
   msg_mongo_use *u;
   const msg_actor *actor;
   const msg_settle *how;
-  msg_mongo_piece *piece;
-  size_t left; /* of the piece: not settled by their lease */
   msg_mongo_parts parts;
   bson_t *change;
   int64_t matched; /* by the last run */
@@ -66,24 +62,14 @@ static int run(msg_mongo_txn *t, void *arg, msg_err *err) {
   return rc;
 }
 
-/* Many by a transaction, which costs a call more: the others of the replica set are told of it as
- * a whole, and not of each message. */
 static int update(struct settling *w, msg_err *err) {
-  const msg_mongo_store *store = w->s->store;
-  bool together = w->parts.item_count >= TOGETHER_MIN && store->replicated && !store->sharded;
   w->change = msg_mongo_change_of(w->how, w->mark, w->actor);
-  int rc = together ? msg_mongo_transact(w->s, w->u, WHAT[w->how->verb], run, w, err)
-                    : msg_mongo_alone(w->s, w->u, run, w, err);
+  int rc = msg_mongo_write_batch(w->s, w->u, WHAT[w->how->verb], w->parts.item_count, run, w, err);
   bson_destroy(w->change);
   return rc;
 }
 
 /* ---- leases ---- */
-
-static int ack_leases(msg_mongo_txn *t, void *arg, msg_err *err) {
-  struct settling *w = arg;
-  return msg_mongo_leases_ack(t, "ack", w->actor->node, w->piece, w->mark, &w->left, err);
-}
 
 struct breaking {
   const struct settling *w;
@@ -201,14 +187,10 @@ static int settle(struct settling *w, msg_err *err) {
 
 static int settle_at(msg_mongo_session *at, msg_mongo_use *u, const msg_actor *actor,
                      const msg_settle *how, msg_mongo_piece *piece, msg_err *err) {
-  struct settling w = {
-      .s = at, .u = u, .actor = actor, .how = how, .piece = piece, .left = piece->n};
+  struct settling w = {.s = at, .u = u, .actor = actor, .how = how};
   msg_oid mark = msg_oid_new();
   msg_oid_hex(&mark, w.mark);
-  int rc = how->verb == MSG_SETTLE_ACK ? msg_mongo_alone(at, u, ack_leases, &w, err) : MSG_OK;
-  if (rc != MSG_OK || w.left == 0)
-    return rc;
-  rc = msg_mongo_parts_of(piece->items, w.left, &w.parts, err);
+  int rc = msg_mongo_parts_of(piece->items, piece->n, &w.parts, err);
   if (rc == MSG_OK)
     do
       rc = settle(&w, err);

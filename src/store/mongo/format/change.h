@@ -7,10 +7,9 @@
 
 #define MSG_MONGO_DONE_MS 60000 /* a message outlives a claim by so much, whatever its ttl */
 
-/** Claim it for `node`. `mortal`: some may have a delete_at, which the claim has to outlive.
- *  `leased`: by a lease (lease.h). */
+/** Claim it for `node`. `mortal`: some may have a delete_at, which the claim has to outlive. */
 bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t lease_ms,
-                               int64_t max_attempts, bool mortal, bool leased);
+                               int64_t max_attempts, bool mortal);
 /** Done: stays, for a retry to see, until the sweep after its lease's end. Touches no index, but
  *  for a group's head. */
 bson_t *msg_mongo_change_ack(const char *mark);

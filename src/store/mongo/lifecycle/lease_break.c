@@ -1,8 +1,27 @@
 /* lease_break.c - leases that are broken: what they held speaks for itself again. */
+#include <string.h>
+
+#include "store/mongo/catalog/place.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/lease.h"
+
+int msg_mongo_lease_ids(const bson_t *doc, msg_mongo_ids *to, msg_err *err) {
+  bson_iter_t field, it;
+  if (!bson_iter_init_find(&field, doc, "ids") || !BSON_ITER_HOLDS_ARRAY(&field) ||
+      !bson_iter_recurse(&field, &it))
+    return MSG_OK;
+  while (bson_iter_next(&it)) {
+    msg_oid id;
+    if (!BSON_ITER_HOLDS_OID(&it))
+      continue;
+    memcpy(id.b, bson_iter_oid(&it)->bytes, sizeof id.b);
+    if (msg_mongo_ids_add(to, &id) != MSG_OK)
+      return msg_err_nomem(err);
+  }
+  return MSG_OK;
+}
 
 struct breaking {
   msg_texts tokens;         /* of the messages' leases */
@@ -96,8 +115,6 @@ static int break_them(msg_mongo_txn *t, const char *what, struct breaking *w, ms
   w->plain = w->plain || open.n > 0;
   if (rc == MSG_OK && open.n)
     rc = unflag(t, what, w, &open, err);
-  if (rc == MSG_OK && open.n)
-    msg_mongo_leases_note_broken(t->s, &open);
   msg_texts_clear(&open);
   return rc;
 }
@@ -109,7 +126,9 @@ int msg_mongo_leases_break(msg_mongo_txn *t, const char *what, const bson_t *whi
       .done = done ? done : &own, .recent = recent, .now_ms = msg_mongo_now_ms(t->s->store)};
   int rc = read_tokens(t, what, which, &w, err);
   if (rc == MSG_OK && w.tokens.n) {
-    msg_mongo_leases_note(t->s);
+    msg_mutex_lock(t->s->store->mtx);
+    t->s->place->leased = true;
+    msg_mutex_unlock(t->s->store->mtx);
     rc = break_them(t, what, &w, err);
   }
   *plain = w.plain;

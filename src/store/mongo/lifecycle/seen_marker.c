@@ -1,13 +1,14 @@
 /* seen_marker.c - what the store's thread does behind the verbs: it writes marks after the
  * hand-out, all that have gathered by one call. */
 #include "base/clock.h"
-#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 #define BATCH        1000 /* of a node */
 #define PAUSE_MS     200  /* after a failure */
@@ -68,22 +69,36 @@ static bool add_part(msg_mongo_updates *updates, const msg_mongo_seen_by *by, bo
   return ok;
 }
 
-static int write_all(msg_mongo_use *u, const msg_mongo_seen_list *l, msg_err *err) {
+static int write_parts(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const msg_mongo_seen_list *l = arg;
   bson_error_t error = {0};
   bson_t reply = BSON_INITIALIZER;
   msg_mongo_updates updates;
   bool ok = true;
-  msg_mongo_updates_begin(&updates, u, l->place->at.messages, NULL);
+  msg_mongo_updates_begin(&updates, t->u, l->place->at.messages, &t->opts);
   for (size_t i = 0; ok && i < l->n; i++)
     ok = add_part(&updates, &l->at[i], l->place->kind == MSG_MONGO_LANES, &error);
   if (ok) {
     bson_destroy(&reply);
     ok = msg_mongo_updates_run(&updates, &reply, &error);
   }
-  int rc = ok ? MSG_OK : msg_mongo_fail(u->store, "await", &error, &reply, err);
+  int rc = ok ? MSG_OK : msg_mongo_txn_fail(t, "await", &error, &reply, err);
   bson_destroy(&reply);
   msg_mongo_updates_end(&updates);
   return rc;
+}
+
+static msg_mongo_session session_at(msg_mongo_store *store, msg_mongo_place *place) {
+  msg_mongo_session s = {.store = store, .queue = place->queue, .names = place->queue->names};
+  return msg_mongo_session_at(&s, place);
+}
+
+static int write_all(msg_mongo_use *u, const msg_mongo_seen_list *l, msg_err *err) {
+  msg_mongo_session s = session_at(u->store, l->place);
+  size_t n = 0;
+  for (size_t i = 0; i < l->n; i++)
+    n += l->at[i].ids.n;
+  return msg_mongo_write_batch(&s, u, "await", n, write_parts, (void *)l, err);
 }
 
 /* What fails here goes by its delete_at. */
@@ -99,8 +114,9 @@ static void remove_done(msg_mongo_use *u, const msg_mongo_seen_list *l) {
   BCON_APPEND(&filter, "$expr", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8("$delete_at"),
               BCON_NULL, "]", "}", "{", "$lte", "[", BCON_UTF8("$delete_at"), BCON_DOCUMENT(&now),
               "]", "}", "]", "}");
+  msg_mongo_session s = session_at(u->store, l->place);
   if (ids.n)
-    msg_mongo_delete(u, l->place->at.messages, "await", &filter, NULL, NULL);
+    msg_mongo_update_batch(&s, u, "await", ids.n, &filter, NULL, NULL);
   msg_mongo_ids_clear(&ids);
   bson_destroy(&now);
   bson_destroy(&filter);
@@ -158,6 +174,8 @@ bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   if (rc == MSG_OK)
     rc = mark_seen(&u, &l);
   msg_mongo_give(&u);
+  if (rc == MSG_UNAVAILABLE && store->replicated) /* A dead listener may hold these messages. */
+    msg_mongo_leftovers_end(store);
   msg_mutex_lock(store->mtx);
 
   /* Receipts are kept while the server is unreachable, and dropped if it keeps refusing them. */

@@ -10,11 +10,11 @@
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/lifecycle/baton.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/sweep_apart.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 #define PAUSE_MS  50
 #define PASS_MS   500  /* between looks for heads that Java nodes took, and ... */
@@ -111,7 +111,7 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_id
               BCON_UTF8("done"), "]", "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
   msg_mongo_append_there(&filter);
   append_past(&filter, "$sq.until", 0);
-  int rc = msg_mongo_update(u, s->names.messages, "sweep", &filter, change, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;
@@ -125,7 +125,7 @@ static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_i
   BCON_APPEND(&filter, "$expr", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8("$delete_at"),
               BCON_NULL, "]", "}", "{", "$lte", "[", BCON_UTF8("$delete_at"), BCON_DOCUMENT(&now),
               "]", "}", "]", "}");
-  int rc = msg_mongo_delete(u, s->names.messages, "sweep", &filter, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, NULL, err);
   bson_destroy(&now);
   bson_destroy(&filter);
   return rc;
@@ -137,7 +137,7 @@ static int remove_done(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_i
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   msg_mongo_append_done(&filter);
   append_past(&filter, "$sq.at", MSG_MONGO_KEPT_MS);
-  int rc = msg_mongo_delete(u, s->names.messages, "sweep", &filter, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, NULL, err);
   bson_destroy(&filter);
   return rc;
 }
@@ -148,7 +148,7 @@ static int put_off(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *
                             BCON_UTF8("$sq.at"), BCON_INT64(MSG_MONGO_KEPT_MS), "]", "}", "}", "}");
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BSON_APPEND_UTF8(&filter, "sq.state", "done");
-  int rc = msg_mongo_update(u, s->names.messages, "sweep", &filter, change, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;
@@ -185,7 +185,7 @@ static int put_off_leased(msg_mongo_session *s, msg_mongo_use *u, const struct d
   bson_t *change = BCON_NEW("0", "{", "$set", "{", "sq.until", BCON_DOCUMENT(&until), "}", "}");
   append_leased(&filter, d);
   msg_mongo_append_texts(&filter, "sq.token", "$in", d->just_acked.at, d->just_acked.n, false);
-  int rc = msg_mongo_update(u, s->names.messages, "sweep", &filter, change, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", d->leased.n, &filter, change, err);
   bson_destroy(change);
   bson_destroy(&until);
   bson_destroy(&filter);
@@ -198,7 +198,7 @@ static int remove_leased(msg_mongo_session *s, msg_mongo_use *u, const struct du
   append_leased(&filter, d);
   append_past(&filter, "$sq.until", 0);
   msg_mongo_append_texts(&filter, "sq.token", "$in", d->acked.at, d->acked.n, false);
-  int rc = msg_mongo_delete(u, s->names.messages, "sweep", &filter, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", d->leased.n, &filter, NULL, err);
   bson_destroy(&filter);
   return rc;
 }
@@ -223,7 +223,7 @@ static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("dead"), BCON_UTF8("blocked"), "]",
               "}");
-  int rc = msg_mongo_update(u, s->names.messages, "sweep", &filter, change, NULL, err);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;
@@ -248,26 +248,6 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
 
 static size_t count_of(const struct due *d) {
   return d->over.n + d->back.n + d->settled.n + d->done.n + d->recent.n + d->leased.n;
-}
-
-/* Every process finds the same due at the same time. One that need not see it moved leaves it to
- * the one that is at it, and forgets it. */
-static int move_in_turn(msg_mongo_session *s, msg_mongo_use *u, struct due *d, bool force,
-                        msg_err *err) {
-  msg_mongo_baton baton = {.s = s, .what = "sweep", .topics = "*"};
-  bool needed = d->back.n || (force && (d->leased.n || d->groups.n)); /* some may become ready */
-  int rc = msg_mongo_baton_take(&baton, u, needed, err);
-  if (!baton.held) { /* nobody waits for what is settled */
-    msg_mongo_ids_clear(&d->done);
-    msg_mongo_ids_clear(&d->recent);
-  }
-  if (!baton.held && !needed)
-    due_clear(d);
-  if (rc == MSG_OK)
-    rc = move(s, u, d, err);
-  if (rc == MSG_OK)
-    msg_mongo_baton_give(&baton, u);
-  return rc;
 }
 
 /* ---- when ---- */
@@ -403,9 +383,7 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *mov
   int rc = look(s, u, &d, err);
   size_t n = count_of(&d);
   if (rc == MSG_OK && n)
-    rc = msg_mongo_baton_fits(s, n) ? move_in_turn(s, u, &d, force, err) : move(s, u, &d, err);
-  if (count_of(&d) == 0) /* left to another */
-    n = 0;
+    rc = move(s, u, &d, err);
   if (rc == MSG_OK && d.groups.n)
     msg_mongo_note_grouped(s);
   due_clear(&d);

@@ -3,9 +3,13 @@
 #include "base/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/lifecycle/regret.h"
 
-#define PAUSE_MAX_MS 32
+#define PAUSE_MAX_MS        32
+#define BATCH_MIN           10 /* Fewer documents do not pay for the round trip of a commit. */
+#define BATCH_TRIES         16
+#define TOO_LARGE_FOR_CACHE 388
 
 /* Until its result is known. */
 static int commit(msg_mongo_txn *t, const char *what, msg_err *err) {
@@ -87,4 +91,58 @@ int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
   mongoc_client_session_destroy(t.session);
   bson_destroy(&t.opts);
   return rc;
+}
+
+struct batch {
+  msg_mongo_work work;
+  void *arg;
+  int failures;
+  bool falls_back;
+};
+
+/* A transaction aborts on any conflict and must fit into the server's cache. A plain write waits
+ * for each document and has no such limit, so it takes over when transactions keep failing. */
+static int try_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
+  struct batch *batch = arg;
+  int rc = batch->work(t, batch->arg, err);
+  if (rc == MSG_OK)
+    return rc;
+  batch->falls_back =
+      err->native == TOO_LARGE_FOR_CACHE || (t->again && ++batch->failures >= BATCH_TRIES);
+  if (batch->falls_back)
+    t->again = false;
+  return rc;
+}
+
+int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
+                          msg_mongo_work work, void *arg, msg_err *err) {
+  if (n >= BATCH_MIN && s->store->replicated && !s->store->sharded) {
+    struct batch batch = {.work = work, .arg = arg};
+    msg_err own = MSG_ERR_INIT;
+    int rc = msg_mongo_transact(s, u, what, try_batch, &batch, err ? err : &own);
+    if (!batch.falls_back)
+      return rc;
+    msg_mongo_leftovers_end(s->store);
+  }
+  return msg_mongo_alone(s, u, work, arg, err);
+}
+
+struct update {
+  const char *what;
+  const bson_t *filter, *change;
+};
+
+static int run_update(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const struct update *x = arg;
+  const char *messages = t->s->names.messages;
+  if (t->session)
+    return msg_mongo_txn_update(t, messages, x->what, x->filter, x->change, NULL, err);
+  /* This call also retries when a lane is dropped under it. */
+  return msg_mongo_update(t->u, messages, x->what, x->filter, x->change, NULL, err);
+}
+
+int msg_mongo_update_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
+                           const bson_t *filter, const bson_t *change, msg_err *err) {
+  struct update update = {what, filter, change};
+  return msg_mongo_write_batch(s, u, what, n, run_update, &update, err);
 }

@@ -10,4 +10,13 @@
 int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                        msg_mongo_work work, void *arg, msg_err *err);
 
+/** Runs an idempotent work that writes about `n` documents and need not be atomic. A large batch
+ *  uses a transaction for speed: the server then replicates and journals it once, instead of a few
+ *  documents at a time. */
+int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
+                          msg_mongo_work work, void *arg, msg_err *err);
+/** Updates about `n` of the session's messages in that way. A NULL `change` deletes them. */
+int msg_mongo_update_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
+                           const bson_t *filter, const bson_t *change, msg_err *err);
+
 #endif
