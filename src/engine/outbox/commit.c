@@ -1,4 +1,5 @@
 /* commit.c - what happens to the buffered writes when the host's transaction ends. */
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/mem.h"
@@ -42,6 +43,10 @@ static int open_table(const msg_channel *channel, const msg_channel_file *f, msg
 
 /* --- sending directly ---------------------------------------------------------------------- */
 
+static int compare_tokens(const void *a, const void *b) {
+  return strcmp(((const msg_settle_item *)a)->token, ((const msg_settle_item *)b)->token);
+}
+
 /* Applies the queue's writes from index `from` on, or takes back those that were applied. */
 static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *err) {
   msg_txn *txn = channel->txn;
@@ -50,6 +55,9 @@ static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *e
   msg_unit *unit = &builder.unit;
   msg_use use;
   int rc = build_unit(channel, from, undo, &builder, err);
+  /* The store undoes each run of items with the same token by one set of writes. */
+  for (size_t i = 0; rc == MSG_OK && undo && i < unit->settle_count; i++)
+    qsort(unit->settles[i].items, unit->settles[i].n, sizeof(msg_settle_item), compare_tokens);
   if (rc == MSG_OK && (rc = msg_use_begin(&use, channel->node, err)) == MSG_OK) {
     rc = undo ? MSG_STORE(&use, session, transaction.undo, &use.actor, unit, err)
               : MSG_STORE(&use, session, transaction.apply, &use.actor, unit, err);

@@ -100,7 +100,7 @@ static int describe_other(void *arg, const char *destination, int64_t rows) {
   for (const msg_channel *c = r->channel->txn->channels; c; c = c->next)
     if (strcmp(c->destination, destination) == 0)
       return MSG_OK;
-  snprintf(value, sizeof value, "%lld entries for %s", (long long)rows, destination);
+  snprintf(value, sizeof value, "up to %lld entries wait for %s", (long long)rows, destination);
   return r->fn(r->arg, "outbox of another queue", value,
                "only a node with these hosts, this database, layout and queue delivers them: open "
                "one on this file");

@@ -168,7 +168,6 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
                          .routes = &a->routes,
                          .stamp = true};
   int rc = MSG_OK;
-  a->worked = false;
   /* In a transaction the receipt goes first, to stop a replay early. Without one it goes last, so
    * that an interruption repeats the batch instead of losing it. */
   const msg_receipt *receipt = a->unit->receipt;
@@ -180,7 +179,7 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
     rc = msg_mongo_put_work(t, &p, err);
   if (rc == MSG_OK && receipt && !t->session)
     rc = msg_mongo_outbox_receipt_write(t, receipt, err);
-  a->worked = rc == MSG_OK;
+  a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */
   return rc;
 }
 

@@ -34,6 +34,13 @@ class PoppyDb(Case):
         self.admin.run(self.database, {"drop": "msg"})
         until(lambda: n.enqueue("t") and {"delete_at_1", "sq_head"} <= self.indexes())
 
+    def test_the_outbox_delivers_sends_and_acks(self):
+        n = self.node()
+        n.rows("CREATE TABLE app AS SELECT msg_enqueue('t', 1) AS x")
+        n.rows("INSERT INTO app VALUES (msg_ack(?)), (msg_enqueue('t', 2))", n.claim("t")["id"])
+        self.assertEqual(n.one("SELECT msg_flush()"), 0)
+        self.assertEqual(n.column("SELECT value FROM msg_messages"), [2])
+
     def test_a_connection_was_closed_as_idle(self):
         n = self.node()
         two = "INSERT INTO msg_messages(topic, value) VALUES ('t', 1), ('t', 2)"
