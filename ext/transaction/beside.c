@@ -115,6 +115,11 @@ static int record_remove_range(msg_session *s, const msg_record_range *range, ms
   STEPPING(records.remove_range, range);
 }
 
+/* The other flow operations get their session from `atomically`. */
+static int claimed(msg_session *s, const char *topic, int64_t *out, msg_err *err) {
+  STEPPING(flow.claimed, topic, out);
+}
+
 /* --- reading: wherever the session stands -------------------------------------------------- */
 
 static int find(msg_session *s, const msg_filter *f, msg_find **out, msg_err *err) {
@@ -206,6 +211,7 @@ static const struct msg_session_ops OPS = {
     .admin.topics = topics,
     .admin.queues = queues,
     .admin.describe = describe,
+    .flow.claimed = claimed,
     .records.get = record_get,
     .records.list = record_list,
     .records.put = record_put,

@@ -90,7 +90,7 @@ static int set_column(const char *topic, const struct column *c, msg_value v, ms
       return MSG_OK;
     return invalid(topic, c->name, "must be a number from 0.000001 to 1000000000, or NULL", err);
   case ACTION:
-    for (int64_t i = 0; v.type == MSG_TEXT && i <= c->max; i++)
+    for (int64_t i = 0; v.type == MSG_TEXT && i <= MSG_ON_FULL_DROP_OLDEST; i++)
       if (v.n == strlen(ON_FULL[i]) && strcmp(v.p, ON_FULL[i]) == 0 && set_integer(out, c, i))
         return MSG_OK;
     return invalid(topic, c->name, "must be 'reject', 'wait' or 'drop_oldest'", err);

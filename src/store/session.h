@@ -5,6 +5,7 @@
 #define MSG_STORE_SESSION_H
 
 #include "store/admin.h"
+#include "store/flow.h"
 #include "store/membership.h"
 #include "store/records.h"
 #include "store/transaction.h"
@@ -57,6 +58,7 @@ struct msg_session_ops {
   struct msg_membership_ops membership;
   struct msg_admin_ops admin;
   struct msg_record_ops records;
+  struct msg_flow_ops flow;
 };
 
 /* The first member of an adapter's session object. */

@@ -212,6 +212,8 @@ PASS(lanes, membership.lanes, (msg_session * s, msg_lane_fn fn, void *arg, msg_e
 PASS(lane_drop, membership.lane_drop, (msg_session * s, const char *lane, msg_err *err), lane, err)
 PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, msg_err *err), fn,
      arg, err)
+PASS(claimed, flow.claimed, (msg_session * s, const char *topic, int64_t *out, msg_err *err), topic,
+     out, err)
 PASS(record_get, records.get,
      (msg_session * s, const char *kind, const char *name, char **body, int64_t *version,
       msg_err *err),
@@ -412,6 +414,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.topics = pass_topics,
     .admin.queues = pass_queues,
     .admin.describe = pass_describe,
+    .flow.claimed = pass_claimed,
     .records.get = pass_record_get,
     .records.list = pass_record_list,
     .records.put = pass_record_put,

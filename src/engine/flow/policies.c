@@ -118,7 +118,7 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   unsigned seen = generation;
   int64_t began_ms = msg_clock_mono_ms();
   msg_policies *set = NULL;
-  msg_node_count(node, MSG_STAT_POLICY_READS, 1);
+  node->stats[MSG_STAT_POLICY_READS]++;
   rc = msg_policies_load(session, &set, err);
   int64_t now_ms = msg_clock_mono_ms();
 
@@ -129,7 +129,7 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
    * time to reach it, and if its user is only allowed to read the messages. */
   bool has_time = now_ms - began_ms < node->policy->settings.write_timeout_ms / 2;
   if (rc == MSG_UNAVAILABLE && call->buffered)
-    cache->unreachable_until_ms = now_ms + OUTAGE_PAUSE_MS;
+    msg_policies_note_outage(node);
   if (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && cache->due_ms))) {
     rc = MSG_OK;
   } else if (rc == MSG_OK || rc == MSG_AUTH) {
@@ -141,6 +141,10 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   msg_mutex_unlock(node->mtx);
   msg_policies_release(set);
   return rc;
+}
+
+void msg_policies_note_outage(msg_node *node) {
+  node->policies.unreachable_until_ms = msg_clock_mono_ms() + OUTAGE_PAUSE_MS;
 }
 
 bool msg_policies_offline(const msg_node *node, const msg_call *call) {

@@ -24,7 +24,7 @@ typedef struct msg_policies {
   bool pauses, limits_claims; /* These say whether any row does so. */
 } msg_policies;
 
-/* A node's copy. The node's mutex guards all writes, and taking a reference to `set`. */
+/* A node's copy. The node's mutex guards replacing `set` and taking a reference to it. */
 typedef struct msg_policy_cache {
   msg_policies *_Atomic set;
   _Atomic int64_t due_ms; /* The monotonic time of the next read; 0 before the first. */
@@ -37,6 +37,8 @@ typedef struct msg_policy_cache {
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err);
 /** Whether this call is buffered and must not wait for the server. */
 bool msg_policies_offline(const msg_node *node, const msg_call *call);
+/** A buffered call has failed to reach the server, so the next ones shall not try. */
+void msg_policies_note_outage(msg_node *node);
 /** Read the policies from the store, without the cache. Release *out afterwards. */
 int msg_policies_load(msg_session *session, msg_policies **out, msg_err *err);
 void msg_policies_release(msg_policies *set);

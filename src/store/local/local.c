@@ -4,6 +4,8 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/local/admin/depth.h"
+#include "store/local/admin/flow.h"
 #include "store/local/admin/records.h"
 #include "store/local/db/local.h"
 
@@ -198,6 +200,13 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.topics = msg_local_topics,
     .admin.queues = msg_local_queues,
     .admin.describe = msg_local_describe,
+    .flow.track = msg_local_flow_track,
+    .flow.untrack = msg_local_flow_untrack,
+    .flow.measure = msg_local_flow_measure,
+    .flow.senders = msg_local_flow_senders,
+    .flow.claimed = msg_local_flow_claimed,
+    .flow.oldest = msg_local_flow_oldest,
+    .flow.drop = msg_local_flow_drop,
     .records.get = msg_local_record_get,
     .records.list = msg_local_record_list,
     .records.put = msg_local_record_put,

@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/admin/count.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/queue.h"
@@ -40,7 +41,7 @@ static void append_all_took(bson_t *out, const bson_t *marked) {
 }
 
 /* "st" of each document: as msg_mongo_message tells it, less what takes a look elsewhere. */
-static void append_state(bson_t *set) {
+void msg_mongo_count_append_state(bson_t *set) {
   bson_t now, pending = BSON_INITIALIZER, marked = BSON_INITIALIZER, taken = BSON_INITIALIZER,
               all = BSON_INITIALIZER;
   msg_mongo_now_expr(&now, 0);
@@ -83,14 +84,10 @@ static void append_lease(bson_t *out) {
 }
 
 /* By name, state and lease, and one by one those that may be in several lanes. */
-static void append_rough(bson_t *group, bool by_topic) {
-  bson_t name = BSON_INITIALIZER, lease = BSON_INITIALIZER;
-  if (by_topic)
-    BCON_APPEND(&name, "$ifNull", "[", BCON_UTF8("$topic"), BCON_UTF8("$name"), "]");
-  else
-    BCON_APPEND(&name, "$literal", BCON_NULL);
+static void append_rough(bson_t *group, const bson_t *key) {
+  bson_t lease = BSON_INITIALIZER;
   append_lease(&lease);
-  BCON_APPEND(group, "_id", "{", "k", BCON_DOCUMENT(&name), "st", BCON_UTF8("$st"), "lease",
+  BCON_APPEND(group, "_id", "{", "k", BCON_DOCUMENT(key), "st", BCON_UTF8("$st"), "lease",
               BCON_DOCUMENT(&lease), "id", "{", "$cond", "[", "{", "$and", "[",
               BCON_UTF8(MSG_MONGO_PIPE_LANE), "{", "$ne", "[", "{", "$size", "{", "$cond", "[", "{",
               "$isArray", BCON_UTF8("$recipients"), "}", BCON_UTF8("$recipients"), "[", "]", "]",
@@ -100,7 +97,6 @@ static void append_rough(bson_t *group, bool by_topic) {
               BCON_UTF8("processed"), "]", "]", "}", BCON_NULL, "{", "$ifNull", "[",
               BCON_UTF8("$sq.sent"), BCON_UTF8("$timestamp"), "]", "}", "]", "}", "}");
   bson_destroy(&lease);
-  bson_destroy(&name);
 }
 
 static void append_group(bson_t *group) {
@@ -111,8 +107,9 @@ static void append_group(bson_t *group) {
     append_sum(group, states[i], states[i]);
 }
 
-static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
-                     bool by_topic, msg_mongo_row_fn row, void *arg, msg_err *err) {
+int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
+                       const bson_t *filter, const bson_t *key, msg_mongo_row_fn row, void *arg,
+                       msg_err *err) {
   if (places->n == 0)
     return MSG_OK;
   bson_t there = BSON_INITIALIZER;
@@ -120,9 +117,11 @@ static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_pla
   bson_t set = BSON_INITIALIZER, rough = BSON_INITIALIZER, group = BSON_INITIALIZER;
   bson_t lookup = BSON_INITIALIZER, unacked = BSON_INITIALIZER;
   msg_mongo_pipe pipe;
+  if (filter)
+    bson_concat(&there, filter);
   msg_mongo_append_there(&there);
-  append_state(&set);
-  append_rough(&rough, by_topic);
+  msg_mongo_count_append_state(&set);
+  append_rough(&rough, key);
   append_group(&group);
   msg_mongo_append_unacked(&lookup, &unacked, s, "_id.lease");
   msg_mongo_pipe_begin(&pipe, places, &there, NULL);
@@ -143,7 +142,19 @@ static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_pla
   return rc;
 }
 
-static void read_count(const bson_t *doc, msg_count *out) {
+static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
+                     bool by_topic, msg_mongo_row_fn row, void *arg, msg_err *err) {
+  bson_t name = BSON_INITIALIZER;
+  if (by_topic)
+    BCON_APPEND(&name, "$ifNull", "[", BCON_UTF8("$topic"), BCON_UTF8("$name"), "]");
+  else
+    BCON_APPEND(&name, "$literal", BCON_NULL);
+  int rc = msg_mongo_count_by(s, u, places, NULL, &name, row, arg, err);
+  bson_destroy(&name);
+  return rc;
+}
+
+void msg_mongo_count_read(const bson_t *doc, msg_count *out) {
   *out = (msg_count){.ready = msg_mongo_get_int(doc, "ready", 0),
                      .delayed = msg_mongo_get_int(doc, "delayed", 0),
                      .claimed = msg_mongo_get_int(doc, "claimed", 0),
@@ -227,7 +238,7 @@ static int give_topic(void *arg, const bson_t *doc, msg_err *err) {
   const char *topic = msg_mongo_get_text(doc, "_id");
   msg_count c;
   (void)err;
-  read_count(doc, &c);
+  msg_mongo_count_read(doc, &c);
   if (!topic || (c.depth == 0 && c.dead == 0))
     return MSG_OK;
   c.name = (char *)topic;
@@ -281,7 +292,7 @@ static int queue_names(msg_mongo_session *s, msg_mongo_use *u, msg_texts *out, m
 
 static int note_queue(void *arg, const bson_t *doc, msg_err *err) {
   (void)err;
-  read_count(doc, arg);
+  msg_mongo_count_read(doc, arg);
   return MSG_OK;
 }
 

@@ -1,0 +1,231 @@
+/* Java nodes and the server's TTL monitor remove messages unnoticed, so no counter could stay
+ * correct here. Every measurement counts the topic's documents instead. */
+#include "store/mongo/admin/flow.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "store/mongo/admin/count.h"
+#include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/seen_marks.h"
+
+#define CLOCK_MARGIN_MS 60000
+
+/* A borrowed client, the collections that can hold a topic's messages, and a filter for those. */
+typedef struct scope {
+  bson_t *filter;
+  msg_mongo_session *s;
+  msg_mongo_use u;
+  msg_mongo_places places;
+} scope;
+
+/* A NULL topic means all. Close the scope also after a failure. */
+static int scope_open(scope *c, msg_session *base, const char *topic, msg_err *err) {
+  *c = (scope){.filter = bson_new(), .s = (msg_mongo_session *)base};
+  msg_mongo_seen_flush(c->s);
+  int rc = msg_mongo_take(c->s->store, "count", &c->u, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_places_all(c->s, &c->u, &c->places, err);
+  if (rc != MSG_OK || !topic)
+    return rc;
+  BSON_APPEND_UTF8(c->filter, "topic", topic);
+  size_t kept = 0;
+  for (size_t i = 0; i < c->places.n; i++)
+    if (c->places.at[i]->kind != MSG_MONGO_TOPIC || msg_mongo_place_is_of(c->places.at[i], topic))
+      c->places.at[kept++] = c->places.at[i];
+  c->places.n = kept;
+  return MSG_OK;
+}
+
+static void scope_close(scope *c) {
+  msg_mongo_places_clear(&c->places);
+  msg_mongo_give(&c->u);
+  bson_destroy(c->filter);
+}
+
+/* --- counting ------------------------------------------------------------------------------ */
+
+typedef struct sender_listing {
+  msg_sender_fn fn;
+  void *arg;
+} sender_listing;
+
+static int list_sender(void *arg, const bson_t *doc, msg_err *err) {
+  const sender_listing *l = arg;
+  const char *topic = msg_mongo_get_text(doc, "_id.topic");
+  const char *sender = msg_mongo_get_text(doc, "_id.sender");
+  msg_count count;
+  msg_mongo_count_read(doc, &count);
+  return topic && count.depth ? l->fn(l->arg, topic, sender ? sender : "", count.depth, err)
+                              : MSG_OK;
+}
+
+int msg_mongo_flow_senders(msg_session *base, const char *topic, msg_sender_fn fn, void *arg,
+                           msg_err *err) {
+  sender_listing l = {fn, arg};
+  bson_t *key = BCON_NEW("topic", BCON_UTF8("$topic"), "sender", BCON_UTF8("$sender"));
+  scope c;
+  int rc = scope_open(&c, base, topic, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, key, list_sender, &l, err);
+  scope_close(&c);
+  bson_destroy(key);
+  return rc;
+}
+
+typedef struct measurement {
+  const char *sender;
+  msg_usage usage;
+} measurement;
+
+static int add_sender(void *arg, const char *topic, const char *sender, int64_t depth,
+                      msg_err *err) {
+  measurement *m = arg;
+  (void)topic, (void)err;
+  m->usage.depth += depth;
+  m->usage.senders++;
+  if (strcmp(sender, m->sender) == 0)
+    m->usage.own = depth;
+  return MSG_OK;
+}
+
+int msg_mongo_flow_measure(msg_session *base, const char *topic, const char *sender, msg_usage *out,
+                           msg_err *err) {
+  measurement m = {.sender = sender};
+  int rc = msg_mongo_flow_senders(base, topic, add_sender, &m, err);
+  if (rc == MSG_OK)
+    *out = m.usage;
+  return rc;
+}
+
+static int copy_count(void *count, const bson_t *doc, msg_err *err) {
+  (void)err;
+  msg_mongo_count_read(doc, count);
+  return MSG_OK;
+}
+
+int msg_mongo_flow_claimed(msg_session *base, const char *topic, int64_t *out, msg_err *err) {
+  msg_count count = {0};
+  bson_t *key = BCON_NEW("$literal", BCON_NULL);
+  scope c;
+  int rc = scope_open(&c, base, topic, err);
+  /* The bound lets the index sq_due skip the backlog. The server's clock judges each lease. */
+  BCON_APPEND(c.filter, "sq.state", BCON_UTF8("claimed"), "sq.until", "{", "$gt",
+              BCON_DATE_TIME(msg_mongo_now_ms(c.s->store) - CLOCK_MARGIN_MS), "}");
+  if (rc == MSG_OK)
+    rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, key, copy_count, &count, err);
+  scope_close(&c);
+  bson_destroy(key);
+  if (rc == MSG_OK)
+    *out = count.claimed;
+  return rc;
+}
+
+/* --- dropping ------------------------------------------------------------------------------ */
+
+static int exclude_claimed(scope *c, msg_err *err) {
+  msg_mongo_locks locks = {0};
+  int rc =
+      msg_mongo_locks_read(&c->u, &c->places, NULL, msg_mongo_now_ms(c->s->store), &locks, err);
+  BCON_APPEND(c->filter, "sq.state", "{", "$nin", "[", BCON_UTF8("claimed"), BCON_UTF8("done"),
+              BCON_UTF8("dead"), "]", "}");
+  msg_mongo_append_unlocked(c->filter, &locks);
+  msg_mongo_locks_clear(&locks);
+  return rc;
+}
+
+typedef struct id_list {
+  msg_oid *ids;
+  size_t n, max;
+} id_list;
+
+/* A message in several lanes comes once for each of them, in adjacent rows. */
+static int add_id(void *arg, const bson_t *doc, msg_err *err) {
+  id_list *l = arg;
+  msg_oid id;
+  (void)err;
+  if (l->n < l->max && msg_mongo_get_oid(doc, "_id", &id) &&
+      (l->n == 0 || msg_oid_cmp(&l->ids[l->n - 1], &id) != 0))
+    l->ids[l->n++] = id;
+  return MSG_OK;
+}
+
+static int find_oldest(scope *c, id_list *out, msg_err *err) {
+  bson_t *fields = BCON_NEW("sent", "{", "$ifNull", "[", BCON_UTF8("$sq.sent"),
+                            BCON_UTF8("$timestamp"), "]", "}");
+  bson_t *waiting =
+      BCON_NEW("st", "{", "$nin", "[", BCON_UTF8("expired"), BCON_UTF8("processed"), "]", "}");
+  bson_t *order = BCON_NEW("sent", BCON_INT32(1), "_id", BCON_INT32(1));
+  msg_mongo_pipe pipe;
+  char stage[16];
+  msg_mongo_count_append_state(fields);
+  msg_mongo_pipe_begin(&pipe, &c->places, c->filter, NULL);
+  msg_mongo_pipe_add(&pipe, "$addFields", fields);
+  msg_mongo_pipe_add(&pipe, "$match", waiting);
+  msg_mongo_pipe_add(&pipe, "$project", order);
+  msg_mongo_pipe_add(&pipe, "$sort", order);
+  snprintf(stage, sizeof stage, "%u", pipe.n++);
+  BCON_APPEND(&pipe.stages, stage, "{", "$limit", BCON_INT64((int64_t)out->max), "}");
+  int rc = msg_mongo_pipe_each(&pipe, &c->u, "drop", add_id, out, err);
+  bson_destroy(order);
+  bson_destroy(waiting);
+  bson_destroy(fields);
+  return rc;
+}
+
+int msg_mongo_flow_oldest(msg_session *base, const char *topic, const char *sender, msg_oid *ids,
+                          size_t *n, msg_err *err) {
+  id_list found = {.ids = ids, .max = *n};
+  scope c;
+  int rc = scope_open(&c, base, topic, err);
+  if (sender)
+    BSON_APPEND_UTF8(c.filter, "sender", sender);
+  if (rc == MSG_OK && c.places.n > 0)
+    rc = exclude_claimed(&c, err);
+  if (rc == MSG_OK && c.places.n > 0)
+    rc = find_oldest(&c, &found, err);
+  scope_close(&c);
+  *n = found.n;
+  return rc;
+}
+
+typedef struct removal {
+  const bson_t *filter;
+  int64_t deleted;
+} removal;
+
+static int drop_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
+  removal *r = arg;
+  msg_mongo_groups groups = {0};
+  msg_mongo_result result = {0};
+  int rc = msg_mongo_groups_find(at, u, r->filter, &groups, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_delete(u, at->names.messages, "drop", r->filter, &result, err);
+  r->deleted += result.deleted;
+  if (rc == MSG_OK)
+    rc = msg_mongo_groups_promote(at, u, &groups, err);
+  msg_mongo_groups_clear(&groups);
+  return rc;
+}
+
+int msg_mongo_flow_drop(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
+                        int64_t *dropped, msg_err *err) {
+  scope c;
+  int rc = scope_open(&c, base, topic, err);
+  if (rc == MSG_OK && c.places.n > 0)
+    rc = exclude_claimed(&c, err);
+  bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(c.filter), "]");
+  msg_mongo_append_ids(filter, "_id", "$in", ids, n);
+  removal r = {.filter = filter};
+  if (rc == MSG_OK)
+    rc = msg_mongo_places_each(c.s, &c.u, &c.places, drop_at, &r, err);
+  bson_destroy(filter);
+  scope_close(&c);
+  *dropped = r.deleted < (int64_t)n ? r.deleted : (int64_t)n; /* Lanes hold copies. */
+  return rc;
+}
