@@ -13,7 +13,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build run run-mongodb test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-test deps-lint
+.PHONY: build run run-mongodb test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-test deps-test-all deps-lint
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -30,6 +30,7 @@ run-mongodb: deps-test # the same demonstration on a temporary MongoDB server
 
 test: # build everything, run the tests that are not labelled slow
 test-all: # build everything, run every test
+test-all: deps-test-all
 test test-all: deps-test
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@cmake --build "$(BUILD)"
@@ -75,5 +76,5 @@ clean: # remove BUILD
 help: # this list
 	@sed -nE 's/^([a-z-]+):[^#]*# (.*)/make \1	\2/p' Makefile | expand -t 20
 
-deps-run deps-test deps-lint:
+deps-run deps-test deps-test-all deps-lint:
 	@tests/ci/install-deps.sh $(@:deps-%=%)

@@ -20,6 +20,7 @@ SQLITE_EXTENSION_INIT1
 #include "store/local/db/host.h"
 #ifdef MSG_HAVE_MONGODB
 #include "ext/functions/functions.h"
+#include "ext/monitor/monitor.h"
 #include "store/local/outbox/table.h"
 #include "store/mongo/destination.h"
 #include "store/mongo/open.h"
@@ -249,6 +250,7 @@ static int register_all(msg_connection *c) {
       msg_table_outbox_register,  msg_table_messages_register, msg_table_queue_register,
       msg_table_receive_register, msg_table_status_register,   msg_table_acks_register,
       msg_table_pending_register, msg_table_policies_register, msg_functions_register,
+      msg_monitor_register,       msg_sparkline_register,
   };
   int rc = SQLITE_OK;
   for (size_t i = 0; rc == SQLITE_OK && i < sizeof REGISTER / sizeof REGISTER[0]; i++)

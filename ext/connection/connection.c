@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/thread.h"
+#include "engine/monitor/monitor.h"
 #include "ext/connection/state.h"
 
 /* guarded by the global lock: the connections of this process */
@@ -75,6 +76,7 @@ int msg_connection_open_channel(msg_connection *c, msg_opened *o, const msg_outb
 }
 
 void msg_opened_free(msg_opened *o) {
+  msg_monitor_stop(o->monitor);
   msg_channel_close(o->channel);
   if (o->aside)
     o->aside->ops->session_close(o->aside);
@@ -140,6 +142,8 @@ static void withdraw(msg_opened *o) {
 }
 
 static void leave(msg_opened *o) {
+  msg_monitor_stop(o->monitor);
+  o->monitor = NULL;
   msg_channel_finish(o->channel);
   withdraw(o);
   if (o->aside)

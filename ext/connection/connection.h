@@ -23,6 +23,7 @@ typedef struct msg_opened {
   msg_session *aside;          /* a connection of our own, made when first needed; NULL */
   struct msg_beside *beside;   /* session with a way to aside; owned, NULL until needed */
   struct msg_channel *channel; /* owned; NULL if the store joins the host's transaction */
+  struct msg_monitor *monitor; /* owned; NULL unless msg_monitor started one */
   bool aside_refused;          /* it cannot be had (no file, encrypted): not tried again */
   bool attached;               /* msg_node_attach was called */
   bool announced;              /* as participant, as far as this connection knows */

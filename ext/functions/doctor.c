@@ -7,6 +7,7 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/cursors.h"
+#include "engine/monitor/monitor.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
@@ -157,6 +158,24 @@ static int tell_cursor(void *arg, const msg_cursor_info *row) {
   return tell(x, "cursor", text, row->last_error && row->last_error[0] ? row->last_error : NULL);
 }
 
+static int tell_lag(void *arg, const msg_lag *lag) {
+  char text[256];
+  if (lag->missed == 0)
+    return MSG_OK;
+  snprintf(text, sizeof text, "%s missed %lld on %s", msg_show(lag->node).s, (long long)lag->missed,
+           msg_show(lag->pattern).s);
+  return tell(arg, "missed broadcasts", text,
+              "they expired before this listener took them: await more often or in batches, "
+              "send with a longer ttl_ms, or use msg_enqueue");
+}
+
+static int tell_monitor(const struct examination *x) {
+  char text[64];
+  msg_err last;
+  snprintf(text, sizeof text, "every %lld ms", (long long)msg_monitor_status(x->o->monitor, &last));
+  return tell(x, "monitor", text, last.rc == MSG_OK ? NULL : last.text);
+}
+
 static int tell_store(struct examination *x, msg_err *err) {
   msg_call call;
   int rc = tell_node(x);
@@ -170,6 +189,10 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = call.session->ops->admin.topics(call.session, tell_vain, x, err);
   if (rc == MSG_OK)
     rc = tell_missed(x);
+  if (rc == MSG_OK)
+    rc = call.session->ops->counters.lag(call.session, false, tell_lag, x, err);
+  if (rc == MSG_OK && x->o->monitor)
+    rc = tell_monitor(x);
   /* The facts about the outbox matter most while the server is away. */
   if (rc == MSG_UNAVAILABLE && x->o->channel)
     rc = tell(x, "store", "not reachable", err ? err->text : NULL);

@@ -21,14 +21,6 @@ enum {
   DIRECT = SQLITE_DIRECTONLY /* a hostile schema must not consume, block or reconfigure */
 };
 
-typedef struct msg_function {
-  const char *name;
-  int lo, hi; /* arguments */
-  int flags;
-  int verb;
-  msg_function_run run;
-} msg_function;
-
 static const msg_function FUNCTIONS[] = {
     {"msg_open", 0, 2, DIRECT, 0, msg_run_open},
     {"msg_close", 0, 1, DIRECT, 0, msg_run_close},
@@ -105,10 +97,14 @@ static int register_arity(msg_connection *c, const msg_function *f, int argc) {
                                     run, NULL, NULL, registration_free);
 }
 
-int msg_functions_register(msg_connection *c) {
+int msg_functions_add(msg_connection *c, const msg_function *functions, size_t n) {
   int rc = SQLITE_OK;
-  for (size_t i = 0; rc == SQLITE_OK && i < sizeof FUNCTIONS / sizeof FUNCTIONS[0]; i++)
-    for (int argc = FUNCTIONS[i].lo; rc == SQLITE_OK && argc <= FUNCTIONS[i].hi; argc++)
-      rc = register_arity(c, &FUNCTIONS[i], argc);
+  for (size_t i = 0; rc == SQLITE_OK && i < n; i++)
+    for (int argc = functions[i].lo; rc == SQLITE_OK && argc <= functions[i].hi; argc++)
+      rc = register_arity(c, &functions[i], argc);
   return rc;
+}
+
+int msg_functions_register(msg_connection *c) {
+  return msg_functions_add(c, FUNCTIONS, sizeof FUNCTIONS / sizeof FUNCTIONS[0]);
 }

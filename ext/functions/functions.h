@@ -17,6 +17,14 @@ typedef struct msg_invocation {
 /** Sets the result on MSG_OK; any other code is reported as the error in *err. */
 typedef int (*msg_function_run)(msg_invocation *in, msg_err *err);
 
+typedef struct msg_function {
+  const char *name;
+  int lo, hi; /* arguments */
+  int flags;
+  int verb;
+  msg_function_run run;
+} msg_function;
+
 /* open.c */
 int msg_run_open(msg_invocation *in, msg_err *err);
 int msg_run_close(msg_invocation *in, msg_err *err);
@@ -64,5 +72,7 @@ int msg_in_call(const msg_invocation *in, const char *node, enum msg_call_kind k
 
 /** Registers every scalar function on the connection. Returns an SQLite result code. */
 int msg_functions_register(msg_connection *c);
+/** Registers a static table of functions from a folder above this one. */
+int msg_functions_add(msg_connection *c, const msg_function *functions, size_t n);
 
 #endif

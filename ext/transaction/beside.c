@@ -120,6 +120,14 @@ static int claimed(msg_session *s, const char *topic, int64_t *out, msg_err *err
   STEPPING(flow.claimed, topic, out);
 }
 
+static int counters_enable(msg_session *s, bool enabled, msg_err *err) {
+  STEPPING(counters.enable, enabled);
+}
+
+static int counters_sweep(msg_session *s, msg_err *err) {
+  return target(s)->ops->counters.sweep(target(s), err);
+}
+
 /* --- reading: wherever the session stands -------------------------------------------------- */
 
 static int find(msg_session *s, const msg_filter *f, msg_find **out, msg_err *err) {
@@ -178,6 +186,14 @@ static int record_list(msg_session *s, const msg_record_range *range, msg_record
   return target(s)->ops->records.list(target(s), range, fn, arg, err);
 }
 
+static int counters_read(msg_session *s, bool *enabled, msg_tally *out, msg_err *err) {
+  return target(s)->ops->counters.read(target(s), enabled, out, err);
+}
+
+static int counters_lag(msg_session *s, bool backlog, msg_lag_fn fn, void *arg, msg_err *err) {
+  return target(s)->ops->counters.lag(target(s), backlog, fn, arg, err);
+}
+
 static int64_t record_now_ms(msg_session *s) {
   return target(s)->ops->records.now_ms(target(s));
 }
@@ -212,6 +228,10 @@ static const struct msg_session_ops OPS = {
     .admin.queues = queues,
     .admin.describe = describe,
     .flow.claimed = claimed,
+    .counters.enable = counters_enable,
+    .counters.sweep = counters_sweep,
+    .counters.read = counters_read,
+    .counters.lag = counters_lag,
     .records.get = record_get,
     .records.list = record_list,
     .records.put = record_put,

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/thread.h"
 #include "ext/host/values.h"
 
 typedef msg_snapshot_table snapshot_table;
@@ -66,6 +67,7 @@ static int snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const 
 
 static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   (void)table;
+  info->idxNum = (int)(~info->colUsed & INT32_MAX);
   info->estimatedRows = 50;
   info->estimatedCost = 1000;
   return SQLITE_OK;
@@ -103,7 +105,8 @@ static int snapshot_filter(sqlite3_vtab_cursor *cursor, int number, const char *
                            sqlite3_value **argv) {
   snapshot_cursor *c = (snapshot_cursor *)cursor;
   msg_err err = MSG_ERR_INIT;
-  (void)number, (void)plan, (void)argc, (void)argv;
+  (void)plan, (void)argc, (void)argv;
+  c->rows.unused = (unsigned)number;
   c->at = 0;
   int rc = c->loaded ? MSG_OK : load(c, &err);
   err.rc = rc;
@@ -222,11 +225,34 @@ static void registration_free(void *p) {
   msg_free(r);
 }
 
+/* Every connection registers the same tables. The global lock guards their list. */
+enum { TABLES_MAX = 64 };
+static const msg_snapshot_def *registered[TABLES_MAX];
+
+/* Returns the table of this name, which becomes `def` if there is none yet. */
+static const msg_snapshot_def *find_or_add(const char *name, const msg_snapshot_def *def) {
+  size_t i = 0;
+  msg_global_lock();
+  while (i < TABLES_MAX && registered[i] && strcmp(registered[i]->name, name) != 0)
+    i++;
+  if (i < TABLES_MAX && registered[i])
+    def = registered[i];
+  else if (i < TABLES_MAX)
+    registered[i] = def;
+  msg_global_unlock();
+  return def;
+}
+
+const msg_snapshot_def *msg_snapshot_find(const char *name) {
+  return find_or_add(name, NULL);
+}
+
 int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def) {
   registration *r = msg_alloc(sizeof *r);
   if (!r)
     return SQLITE_NOMEM;
   *r = (registration){c, def};
+  find_or_add(def->name, def);
   msg_connection_ref(c);
   const sqlite3_module *module = def->remove || def->update ? &WRITABLE : &READ_ONLY;
   return sqlite3_create_module_v2(msg_connection_db(c), def->name, module, r, registration_free);

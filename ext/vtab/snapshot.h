@@ -13,6 +13,7 @@ typedef struct msg_rows {
   msg_value *cells; /* n * columns */
   size_t n, cap;
   bool nomem;
+  unsigned unused; /* Bit i is set if the statement does not read column i. */
 } msg_rows;
 
 /** A row of NULLs; NULL when memory is, or was, out. */
@@ -39,6 +40,8 @@ typedef struct msg_snapshot_def {
 
 /** def is static. Returns an SQLite code. */
 int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def);
+/** Returns the registered table of this name, or NULL. */
+const msg_snapshot_def *msg_snapshot_find(const char *name);
 
 /* A table that needs its own writes and transactions begins with this struct. It takes the reading
  * methods from msg_snapshot_module() and replaces xCreate and xConnect. */

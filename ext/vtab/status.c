@@ -255,6 +255,20 @@ static int find_locals(msg_table *t, msg_session *session, struct locals *l, msg
   return l->names.nomem ? msg_err_nomem(err) : rc;
 }
 
+enum { BACKLOG_COLUMN = 3, MISSED_COLUMN = 4 };
+
+static int add_lag(void *arg, const msg_lag *lag) {
+  msg_rows *rows = arg;
+  for (size_t i = 0; i < rows->n; i++) {
+    msg_value *row = &rows->cells[i * (size_t)rows->columns];
+    if (strcmp(row[0].p, lag->node) == 0 && strcmp(row[1].p, lag->pattern) == 0) {
+      row[BACKLOG_COLUMN] = msg_value_int(lag->backlog);
+      row[MISSED_COLUMN] = msg_value_int(lag->missed);
+    }
+  }
+  return MSG_OK;
+}
+
 static int load_listeners(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   struct locals locals = {{.columns = 1}};
@@ -267,6 +281,9 @@ static int load_listeners(msg_table *t, msg_rows *rows, msg_err *err) {
   l.here = false;
   if (rc == MSG_OK)
     rc = r.call.session->ops->membership.listeners(r.call.session, add_listener, &l, err);
+  bool backlog = !(rows->unused & 1U << BACKLOG_COLUMN);
+  if (rc == MSG_OK && (backlog || !(rows->unused & 1U << MISSED_COLUMN)))
+    rc = r.call.session->ops->counters.lag(r.call.session, backlog, add_lag, rows, err);
   msg_rows_clear(&locals.names);
   return rc;
 }
@@ -307,8 +324,9 @@ static const msg_snapshot_def TABLES[] = {
      .load = load_lanes,
      .remove = drop_lane},
     {.name = "msg_listeners",
-     .sql = "CREATE TABLE x(node TEXT, pattern TEXT, here INTEGER)",
-     .columns = 3,
+     .sql = "CREATE TABLE x(node TEXT, pattern TEXT, here INTEGER, backlog INTEGER HIDDEN,"
+            " missed INTEGER HIDDEN)",
+     .columns = 5,
      .load = load_listeners},
 };
 

@@ -2,6 +2,7 @@
 # run.sh: the main job on real input, through the sqlite3 shell, in a temp directory (`make run`).
 # MSG_SO: path of msg.so; SQLITE3: the shell; ISO_CODES: directory of Debian's iso-codes lists.
 # DEMO_TARGET: where the messages are kept; `local` (default), or an empty MongoDB database.
+# DEMO_REPORT: where the HTML report is written; queues.html beside msg.so by default.
 # Exits non-zero when a count is wrong.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -51,6 +52,7 @@ title "1. Send: every entry of Debian's iso-codes lists, and one message each, i
 note "Each row of the application remembers the id of its message. Nobody sees either before COMMIT."
 run main "
 PRAGMA journal_mode = WAL;
+SELECT msg_sample() > 0 AS monitoring;
 CREATE TABLE entry(list TEXT, code TEXT, name TEXT, message TEXT UNIQUE, PRIMARY KEY(list, code));
 BEGIN;
 INSERT INTO entry(list, code, name, message)
@@ -83,7 +85,10 @@ rounds=$(((total + batch_size - 1) / batch_size))
 worker() { # enough rounds for one worker to do it all: what finds nothing costs next to nothing
   {
     printf ".parameter set :worker %d\nSELECT msg_open('%s') IS NULL;\n" "$1" "$target"
-    for ((i = 0; i < rounds; i++)); do printf '%s\n' "$batch"; done
+    for ((i = 0; i < rounds; i++)); do
+      ((i % 10)) || echo 'SELECT msg_sample() IS NULL;'
+      printf '%s\n' "$batch"
+    done
   } | shell >"$work/worker$1.acks"
 }
 worker 1 & one=$!
@@ -143,6 +148,16 @@ SELECT * FROM msg_participants;
 .read '$here/../msg_views.sql'
 SELECT * FROM msg_check;"
 
+title "6. Look back: the workers recorded samples"
+report=${DEMO_REPORT:-$(cd "$(dirname "$msg_so")" && pwd)/queues.html}
+run main "
+SELECT msg_sample() > 0 AS sampled;
+SELECT topic, sum(sent) AS sent, sum(acked) AS acked, max(wait_p99_ms) AS wait_p99_ms FROM msg_history GROUP BY topic;"
+check "acknowledgements in the history" "$(value 'SELECT sum(acked) FROM msg_history')" "$total"
+value 'SELECT msg_report()' >"$report"
+
 title "$( ((failed)) && echo "FAILED" || echo "Done"): $total messages, each exactly once, in $((SECONDS - began)) s"
 note "Next: make shell FILE=..., and the scripts in sql/examples/, each in a new file."
+note "Depth of 'iso': $(value "SELECT msg_sparkline(depth, 60) FROM msg_history WHERE topic = 'iso'")"
+note "Report: $report"
 exit "$failed"

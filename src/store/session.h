@@ -5,6 +5,7 @@
 #define MSG_STORE_SESSION_H
 
 #include "store/admin.h"
+#include "store/counters.h"
 #include "store/flow.h"
 #include "store/membership.h"
 #include "store/records.h"
@@ -57,6 +58,7 @@ struct msg_session_ops {
   struct msg_transaction_ops transaction;
   struct msg_membership_ops membership;
   struct msg_admin_ops admin;
+  struct msg_counter_ops counters;
   struct msg_record_ops records;
   struct msg_flow_ops flow;
 };

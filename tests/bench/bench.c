@@ -244,6 +244,7 @@ static const struct {
                {"local", "local_depth", bench_local_depth},
                {"local", "local_await", bench_local_await},
                {"local", "local_wait", bench_local_wait},
+               {"local", "local_monitor", bench_local_monitor},
                {"mongo", "mongo_request", MONGO(bench_mongo_request)},
                {"mongo", "mongo_callers", MONGO(bench_mongo_callers)},
                {"mongo", "mongo_send", MONGO(bench_mongo_send)},
@@ -253,6 +254,7 @@ static const struct {
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
                {"mongo", "mongo_idle", MONGO(bench_mongo_idle)},
                {"mongo", "mongo_topics", MONGO(bench_mongo_topics)},
+               {"mongo", "mongo_monitor", MONGO(bench_mongo_monitor)},
                {"mongo", "mongo_depth", MONGO(bench_mongo_depth)}};
 
 static const struct {

@@ -70,6 +70,10 @@ void bench_local_claim(void);
 void bench_local_depth(void);
 void bench_local_await(void);
 void bench_local_wait(void);
+/** Compares two connections on empty queues, and closes them. */
+void bench_monitor(sqlite3 *monitored, sqlite3 *plain);
+void bench_local_monitor(void);
+void bench_mongo_monitor(void);
 int bench_role_waiter(int argc, char **argv);
 int bench_role_bare_waiter(int argc, char **argv);
 int bench_role_idle(int argc, char **argv);

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# install-deps.sh run|test|lint|dist|packages|ci: install from apt what is missing for a goal. With nothing missing apt is
+# install-deps.sh run|test|test-all|lint|dist|packages|ci: install from apt what is missing for a goal. With nothing missing apt is
 # not touched. Neither root nor password-less sudo: print the line to run, and exit 1 unless it is
 # only MongoDB that would be left out.
 set -euo pipefail
@@ -43,6 +43,11 @@ check_test() {
   want python3-venv mongod_found # the tests' server
   want openssl command -v openssl
 }
+check_test_all() {
+  check_test
+  need chromium command -v chromium
+  need prometheus command -v promtool
+}
 check_dist() {
   check_run
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
@@ -70,6 +75,7 @@ check_lint() {
   need npm command -v npm
 }
 check_ci() {
+  check_test_all
   check_lint
   check_packages
   need clang-14 compiles clang-14
@@ -82,8 +88,8 @@ check_ci() {
 }
 
 case $goal in
-run | test | lint | dist | packages | ci) "check_$goal" ;;
-*) echo "usage: install-deps.sh run|test|lint|dist|packages|ci" >&2 && exit 2 ;;
+run | test | test-all | lint | dist | packages | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|test|test-all|lint|dist|packages|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 
@@ -100,4 +106,12 @@ command -v apt-get >/dev/null || unable "missing (Debian's package names): ${mis
 ((${#root[@]} == 0)) || sudo -n true 2>/dev/null || unable "missing packages; run:  ${line# }"
 echo "installing: ${missing[*]} ${wanted[*]}"
 "${root[@]}" apt-get update -q
+if [[ " ${missing[*]} " == *" prometheus "* ]]; then
+  # Installing this package would start a server, so only promtool is taken from it.
+  read -ra missing <<<"${missing[*]/prometheus/}"
+  unpacked=$(mktemp -d)
+  trap 'rm -rf "$unpacked"' EXIT
+  (cd "$unpacked" && apt-get download -q prometheus && dpkg-deb -x prometheus_*.deb .)
+  "${root[@]}" install "$unpacked/usr/bin/promtool" /usr/local/bin/
+fi
 "${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends "${missing[@]}" "${wanted[@]}"

@@ -50,6 +50,7 @@ ext/convert     $EXT ext/connection
 ext/transaction $EXT ext/connection ext/convert
 ext/functions   $EXT ext/connection ext/convert ext/transaction
 ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/functions
+ext/monitor     $EXT ext/connection ext/transaction ext/functions ext/vtab
 ext/msg_ext.c   $EXT ext ext/* $L $L/db $L/outbox $M
 ext             $EXT ext/*
 TABLE

@@ -214,6 +214,12 @@ PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, 
      arg, err)
 PASS(claimed, flow.claimed, (msg_session * s, const char *topic, int64_t *out, msg_err *err), topic,
      out, err)
+PASS(counters_enable, counters.enable, (msg_session * s, bool on, msg_err *err), on, err)
+PASS(counters_sweep, counters.sweep, (msg_session * s, msg_err *err), err)
+PASS(counters_read, counters.read, (msg_session * s, bool *on, msg_tally *out, msg_err *err), on,
+     out, err)
+PASS(counters_lag, counters.lag,
+     (msg_session * s, bool backlog, msg_lag_fn fn, void *arg, msg_err *err), backlog, fn, arg, err)
 PASS(record_get, records.get,
      (msg_session * s, const char *kind, const char *name, char **body, int64_t *version,
       msg_err *err),
@@ -415,6 +421,10 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.queues = pass_queues,
     .admin.describe = pass_describe,
     .flow.claimed = pass_claimed,
+    .counters.enable = pass_counters_enable,
+    .counters.sweep = pass_counters_sweep,
+    .counters.read = pass_counters_read,
+    .counters.lag = pass_counters_lag,
     .records.get = pass_record_get,
     .records.list = pass_record_list,
     .records.put = pass_record_put,

@@ -8,6 +8,8 @@
 #include "store/local/admin/flow.h"
 #include "store/local/admin/records.h"
 #include "store/local/db/local.h"
+#include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/lag.h"
 
 static const struct msg_store_ops OPS;
 
@@ -207,6 +209,10 @@ static const struct msg_session_ops SESSION_OPS = {
     .flow.claimed = msg_local_flow_claimed,
     .flow.oldest = msg_local_flow_oldest,
     .flow.drop = msg_local_flow_drop,
+    .counters.enable = msg_local_counters_enable,
+    .counters.sweep = msg_local_counters_sweep,
+    .counters.read = msg_local_counters_read,
+    .counters.lag = msg_local_lag,
     .records.get = msg_local_record_get,
     .records.list = msg_local_record_list,
     .records.put = msg_local_record_put,

@@ -7,6 +7,7 @@
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/consumer/settle.h"
 #include "store/mongo/lifecycle/group.h"
@@ -254,8 +255,10 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
     rc = msg_mongo_transact(s, &u, "commit", work, &a, err);
     unit->reached = rc != MSG_OK && (a.worked || !s->store->replicated);
   }
-  if (rc == MSG_OK)
+  if (rc == MSG_OK) {
     look_after_groups(s, &u, &a);
+    msg_mongo_note_applied(s, unit);
+  }
   applying_clear(&a);
   msg_mongo_give(&u);
   return rc;

@@ -5,6 +5,7 @@
 
 #include "base/mem.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/admin/counters.h"
 #include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/place.h"
@@ -137,6 +138,10 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.queues = msg_mongo_queues,
     .admin.warning = msg_mongo_warning,
     .admin.describe = msg_mongo_describe,
+    .counters.enable = msg_mongo_counters_enable,
+    .counters.sweep = msg_mongo_counters_sweep,
+    .counters.read = msg_mongo_counters_read,
+    .counters.lag = msg_mongo_counters_lag,
     .records.get = msg_mongo_record_get,
     .records.list = msg_mongo_record_list,
     .records.put = msg_mongo_record_put,

@@ -45,6 +45,7 @@ typedef struct msg_local_session {
                                  recipients */
   int64_t marks_left;         /* seen: marks until the next compaction of floors; 0 at first */
   int compactions;
+  int64_t uncounted_at_ms; /* When a send last found that the file has no counters. */
   struct msg_local_horizon
       *horizon; /* horizon.h: how far there is nothing new, by node and pattern */
   size_t horizons;

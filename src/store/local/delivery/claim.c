@@ -11,6 +11,7 @@
 #include "base/str.h"
 #include "store/local/db/reading.h"
 #include "store/local/delivery/candidates.h"
+#include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 
@@ -321,7 +322,9 @@ static int claim_work(msg_local_session *s, void *arg, msg_err *err) {
     rc = drop_orphans(s, c, err);
   if (rc == MSG_OK)
     rc = bury_poison(s, c, err);
-  return rc == MSG_OK ? lease(s, c, err) : rc;
+  if (rc == MSG_OK)
+    rc = lease(s, c, err);
+  return rc == MSG_OK ? msg_local_count_waits(s, c->out, c->before, err) : rc;
 }
 
 /* ---- looking before locking ---- */

@@ -4,6 +4,7 @@
 #include "base/clock.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
+#include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/move.h"
 
 /* Of a plain message every column that is not given is empty, it is delivered when it was sent, and
@@ -311,12 +312,20 @@ static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err 
   return rc == MSG_OK && remembers ? remember_key(s, item, err) : rc;
 }
 
+/* Without counters, sends look for them only once per millisecond. */
+static int is_counted(msg_local_session *s, int64_t now_ms, bool *counted, msg_err *err) {
+  *counted = false;
+  return s->uncounted_at_ms == now_ms ? MSG_OK : msg_local_has_counters(s, counted, err);
+}
+
 static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   struct batch *b = arg;
-  int rc = MSG_OK;
+  bool counted;
+  int rc = is_counted(s, b->now_ms, &counted, err);
+  s->uncounted_at_ms = counted ? 0 : b->now_ms;
   for (size_t i = 0; rc == MSG_OK && i < b->n; i++)
     rc = put_one(s, &b->items[i], b->now_ms, err);
-  return rc;
+  return rc == MSG_OK && counted ? msg_local_count_sent(s, b->items, b->n, err) : rc;
 }
 
 int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, size_t n,
@@ -331,5 +340,7 @@ int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   const msg_message *first = items[0].message;
   bool many = n > 1 || first->key || needs_finish(first) ||
               (is_ready(first, state_of(first, b.now_ms)) && sqlite3_get_autocommit(s->db));
-  return msg_local_write(s, "send", many, put_work, &b, err);
+  if (!many && sqlite3_get_autocommit(s->db)) /* The count must commit with the message. */
+    rc = is_counted(s, b.now_ms, &many, err);
+  return rc == MSG_OK ? msg_local_write(s, "send", many, put_work, &b, err) : rc;
 }

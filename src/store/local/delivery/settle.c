@@ -9,6 +9,7 @@
 #include "base/sort.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
+#include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 
@@ -115,6 +116,8 @@ static int settle_item(msg_local_session *s, struct settling *w, msg_settle_item
   int rc = owned(s, w, item, &found, err);
   if (rc == MSG_OK)
     rc = settle_owned(s, w, item, &found, err);
+  if (rc == MSG_OK && w->how->verb == MSG_SETTLE_ACK)
+    rc = msg_local_count(s, found.queue, found.topic, MSG_FIGURE_ACKED, 1, err);
   item->done = rc == MSG_OK;
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
@@ -319,7 +322,9 @@ static void sort_rows(struct batch *b) {
 static int drop_run(msg_local_session *s, msg_local_seqs *run, msg_err *err) {
   static const char sql_one[] = "DELETE FROM @.msg_store_claim WHERE seq = ?1";
   static const char sql_run[] = "DELETE FROM @.msg_store_claim WHERE seq BETWEEN ?1 AND ?2";
-  int rc = msg_local_seqs_delete(s, run, err);
+  int rc = msg_local_count_acked(s, run->at[0], run->at[run->n - 1], err);
+  if (rc == MSG_OK)
+    rc = msg_local_seqs_delete(s, run, err);
   if (rc != MSG_OK)
     return rc;
   return run->n == 1 ? msg_local_exec(s, sql_one, NULL, err, "i", run->at[0])

@@ -24,11 +24,12 @@ static const char sql_unmark[] =
 static const char sql_floor[] = "SELECT floor FROM @.msg_store_floor WHERE queue = ?1 AND node = ?2"
                                 " AND topic = ?3 AND priority = ?4 AND pattern = ?5";
 #define LIVE "@.msg_store_message AS m INDEXED BY msg_store_message_live WHERE m.state = 8"
-/* Where the floor may go: one below the first that waits, else to the last there is. */
+/* Where the floor may go: one below the first that waits, else to the last there is.
+ * An expired broadcast holds it back until a sweep has counted that as missed (lag.c). */
 static const char sql_first[] =
     "SELECT coalesce((SELECT m.seq - 1 FROM " LIVE " AND m.queue = ?1 AND m.topic = ?3"
     " AND m.priority = ?4 AND m.seq > ?5 AND m.sender <> ?2"
-    " AND (m.delete_at IS NULL OR m.delete_at > ?6)"
+    " AND (m.delete_at IS NULL OR m.delete_at > ?6 OR m.delete_after IS NULL)"
     " AND NOT EXISTS (SELECT 1 FROM @.msg_store_seen AS s WHERE s.queue = ?1 AND s.node = ?2"
     " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?2) " ORDER BY m.seq LIMIT 1),"
     " (SELECT m.seq FROM " LIVE " AND m.queue = ?1"
@@ -38,7 +39,7 @@ static const char sql_set_floor[] =
     " VALUES(?1, ?2, ?3, ?4, ?5, ?6)"
     " ON CONFLICT(queue, node, topic, priority, pattern) DO UPDATE SET floor = excluded.floor";
 static const char sql_collect[] =
-    "DELETE FROM @.msg_store_floor WHERE queue = ?1 AND node = ?2 AND NOT EXISTS"
+    "DELETE FROM @.msg_store_floor WHERE queue = ?1 AND node = ?2 AND topic <> '' AND NOT EXISTS"
     " (SELECT 1 FROM " LIVE " AND m.queue = ?1 AND m.topic = msg_store_floor.topic"
     " AND m.priority = msg_store_floor.priority)";
 

@@ -7,6 +7,7 @@
 #include "base/mem.h"
 #include "base/sort.h"
 #include "store/local/db/reading.h"
+#include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
 
 enum msg_local_state msg_local_free_state(const msg_local_item *item, int64_t now_ms) {
@@ -327,6 +328,8 @@ int msg_local_item_bury(msg_local_session *s, const msg_local_item *item, const 
   int rc = leave(s, item, err);
   if (rc == MSG_OK)
     rc = msg_local_exec(s, sql, NULL, err, "iti", item->seq, reason, (int64_t)item->attempts);
+  if (rc == MSG_OK)
+    rc = msg_local_count(s, item->queue, item->topic, MSG_FIGURE_DEAD_LETTERED, 1, err);
   return rc == MSG_OK && is_head(item) ? promote(s, item, now_ms, err) : rc;
 }
 

@@ -5,6 +5,8 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "store/local/db/reading.h"
+#include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/lag.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 
@@ -15,6 +17,7 @@
 #define EXPIRED_MIN       64 /* share of ROWS_MAX that delays and leases leave to expired rows */
 #define KEYS_MAX          64
 #define HOLDERS_MAX       16
+#define SAMPLE_SWEEPS     40
 
 /* What a look found due. */
 struct due {
@@ -251,6 +254,8 @@ static int sweep_expired(msg_local_session *s, struct sweep *w, msg_err *err) {
   int64_t gone = 0, at_ms, seq;
   int rc = find_last(s, w, &at_ms, &seq, err);
   if (rc == MSG_OK)
+    rc = msg_local_count_expired(s, at_ms, seq, err);
+  if (rc == MSG_OK)
     rc = msg_local_exec(s, sql_plain, &gone, err, "ii", at_ms, seq);
   w->moved += (int)gone;
   w->left -= (int)gone;
@@ -374,4 +379,13 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
   *due = due_any(&found);
   due_clear(&found);
   return rc;
+}
+
+int msg_local_counters_sweep(msg_session *base, msg_err *err) {
+  int64_t now_ms = msg_clock_now_ms();
+  bool backlog = true;
+  int rc = MSG_OK;
+  for (int i = 0; rc == MSG_OK && backlog && i < SAMPLE_SWEEPS; i++)
+    rc = msg_local_sweep((msg_local_session *)base, now_ms, true, &backlog, err);
+  return rc == MSG_BUSY ? MSG_OK : rc;
 }

@@ -4,8 +4,10 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/queue.h"
+#include "store/mongo/client/events.h"
 
 static void queue_free(msg_mongo_queue *q) {
+  msg_mongo_event_log_free(q->events);
   msg_free(q->name);
   msg_free(q);
 }
@@ -28,7 +30,8 @@ static msg_mongo_queue *add_queue_locked(msg_mongo_store *store, const char *nam
   q->layout = layout;
   q->names = *names;
   q->name = msg_strdup(name);
-  if (!q->name || !make_main_locked(store, q)) {
+  q->events = msg_mongo_event_log_new();
+  if (!q->name || !q->events || !make_main_locked(store, q)) {
     queue_free(q);
     return NULL;
   }

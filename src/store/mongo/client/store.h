@@ -31,7 +31,8 @@ typedef struct msg_mongo_queue {
   char *name;
   const msg_mongo_layout *layout;
   msg_mongo_names names;
-  struct msg_mongo_place *main; /* NULL: there are as many as topics */
+  struct msg_mongo_event_log *events; /* events.h */
+  struct msg_mongo_place *main;       /* NULL: there are as many as topics */
   /* shared: atomic. Monotonic: when to ask who is there; 0 nobody here wants to know. registry.h */
   _Atomic int64_t registry_due_ms;
   atomic_bool registry_asked; /* whoever lives could answer since */

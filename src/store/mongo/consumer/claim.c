@@ -16,6 +16,7 @@
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/consumer/claiming.h"
@@ -87,12 +88,16 @@ int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, msg_err
 /* ---- the verb ---- */
 
 static int bury(msg_mongo_claiming *c, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_bury("claim", "max_attempts");
+  char mark[MSG_OID_HEX + 1];
+  msg_oid call = msg_oid_new();
+  msg_oid_hex(&call, mark);
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_bury(mark, "max_attempts");
   msg_mongo_append_ids(&filter, "_id", "$in", c->dying.at, c->dying.n);
   msg_mongo_append_untaken(&filter);
   int rc = msg_mongo_update(c->u, c->s->names.messages, "claim", &filter, change, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);
+  msg_mongo_note_returned(c->s, &c->dying);
   if (rc == MSG_OK && msg_mongo_is_grouped(c->s))
     rc = msg_mongo_groups_after(c->s, c->u, c->dying.at, c->dying.n, err);
   return rc;
@@ -364,6 +369,8 @@ int msg_mongo_claim(msg_session *base, const msg_actor *actor, const msg_claim *
   size_t before = out->n;
   msg_mongo_claiming c = {.actor = actor, .claim = claim};
   int rc = msg_mongo_claiming_run(base, &c, "claim", claim_with, out, err);
+  if (rc == MSG_OK)
+    msg_mongo_note_waits(s, out, before);
   for (size_t i = before; rc == MSG_OK && i < out->n; i++)
     msg_mongo_note_due(s->store, s->queue, out->at[i].until_ms);
   if (rc == MSG_OK && out->n == before)

@@ -4,6 +4,7 @@
 #include "store/mongo/consumer/settle.h"
 
 #include "store/mongo/catalog/settle_split.h"
+#include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
@@ -214,6 +215,8 @@ int msg_mongo_settle(msg_session *base, const msg_actor *actor, const msg_settle
   }
   msg_mongo_give(&u);
   msg_mongo_split_done(&split, items, n);
+  if (rc == MSG_OK)
+    msg_mongo_note_settled(s, how->verb, items, n);
   msg_mongo_split_clear(&split);
   if (rc == MSG_OK)
     msg_mongo_note_settle_due(s, how);

@@ -6,6 +6,7 @@
 #include "base/mem.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/change.h"
@@ -24,20 +25,22 @@
 #define BATCH     256
 
 struct due {
-  msg_mongo_ids over;    /* past their life */
-  msg_mongo_ids back;    /* delayed, claimed, or requeued after its ack: return */
-  msg_mongo_ids done;    /* settled long enough ago: go */
-  msg_mongo_ids recent;  /* settled just now: stay a moment */
-  msg_mongo_ids settled; /* heads that died or yielded: their group needs another */
-  msg_mongo_ids leased;  /* claimed by a lease */
-  msg_texts acked;       /* tokens of leases that are done, */
-  msg_texts just_acked;  /* of which these not long ago */
+  msg_mongo_ids over;          /* past their life */
+  msg_mongo_ids back;          /* delayed, claimed, or requeued after its ack: return */
+  msg_mongo_ids done;          /* settled long enough ago: go */
+  msg_mongo_ids recent;        /* settled just now: stay a moment */
+  msg_mongo_ids settled;       /* heads that died or yielded: their group needs another */
+  msg_mongo_ids leased;        /* claimed by a lease */
+  msg_texts acked;             /* tokens of leases that are done, */
+  msg_texts just_acked;        /* of which these not long ago */
+  msg_mongo_documents expired; /* The envelopes of `over`, for the counters. */
   msg_mongo_groups groups;
   int64_t now_ms;
 };
 
 static void due_clear(struct due *d) {
   msg_mongo_ids_clear(&d->over);
+  msg_mongo_documents_clear(&d->expired);
   msg_mongo_ids_clear(&d->back);
   msg_mongo_ids_clear(&d->done);
   msg_mongo_ids_clear(&d->recent);
@@ -61,8 +64,10 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   msg_oid id;
   if (!msg_mongo_get_oid(doc, "_id", &id))
     return MSG_OK;
-  if (msg_mongo_get_int(doc, "delete_at", MSG_NEVER) <= d->now_ms)
+  if (msg_mongo_get_int(doc, "delete_at", MSG_NEVER) <= d->now_ms) {
+    msg_mongo_documents_add(&d->expired, doc);
     return add(d, &d->over, &id, doc, err);
+  }
   if (!state || msg_mongo_get_int(doc, "sq.until", MSG_NEVER) > d->now_ms)
     return MSG_OK;
   if (strcmp(state, "claimed") == 0 && msg_mongo_get_int(doc, "sq.lease", 0) != 0)
@@ -81,10 +86,13 @@ static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   bson_t *filter =
       BCON_NEW("$or", "[", "{", "sq.until", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "{",
                "delete_at", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "]");
-  bson_t *opts = BCON_NEW("limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1),
-                          "delete_at", BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until",
-                          BCON_INT32(1), "sq.lease", BCON_INT32(1), "sq.at", BCON_INT32(1),
-                          "sq.group", BCON_INT32(1), "processed_by", BCON_INT32(1), "}");
+  bson_t *opts =
+      BCON_NEW("limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1), "delete_at",
+               BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until", BCON_INT32(1), "sq.lease",
+               BCON_INT32(1), "sq.at", BCON_INT32(1), "sq.group", BCON_INT32(1), "processed_by",
+               BCON_INT32(1), "name", BCON_INT32(1), "sender", BCON_INT32(1), "recipients",
+               BCON_INT32(1), "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "sq.sent",
+               BCON_INT32(1), "delete_after_processing", BCON_INT32(1), "}");
   int rc = msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note, d, err);
   bson_destroy(filter);
   bson_destroy(opts);
@@ -105,27 +113,47 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_id
                       msg_err *err) {
   if (s->place->kind == MSG_MONGO_APART)
     return msg_mongo_apart_out(s, u, ids, err);
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_release("sweep", 0, NULL, 0);
+  char mark[MSG_OID_HEX + 1];
+  msg_oid call = msg_oid_new();
+  msg_oid_hex(&call, mark);
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_release(mark, 0, NULL, 0);
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("claimed"), BCON_UTF8("delayed"),
               BCON_UTF8("done"), "]", "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
   msg_mongo_append_there(&filter);
   append_past(&filter, "$sq.until", 0);
   int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
+  msg_mongo_note_returned(s, ids);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;
 }
 
-static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
-                       msg_err *err) {
+struct removal {
+  const bson_t *filter;
+  msg_mongo_result result;
+};
+
+static int run_removal(msg_mongo_txn *t, void *arg, msg_err *err) {
+  struct removal *r = arg;
+  const char *messages = t->s->names.messages;
+  if (t->session)
+    return msg_mongo_txn_update(t, messages, "sweep", r->filter, NULL, &r->result.deleted, err);
+  return msg_mongo_delete(t->u, messages, "sweep", r->filter, &r->result, err);
+}
+
+static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const struct due *d, msg_err *err) {
+  const msg_mongo_ids *ids = &d->over;
   bson_t filter = BSON_INITIALIZER, now;
   msg_mongo_now_expr(&now, 0);
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BCON_APPEND(&filter, "$expr", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8("$delete_at"),
               BCON_NULL, "]", "}", "{", "$lte", "[", BCON_UTF8("$delete_at"), BCON_DOCUMENT(&now),
               "]", "}", "]", "}");
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, NULL, err);
+  struct removal removal = {.filter = &filter};
+  int rc = msg_mongo_write_batch(s, u, "sweep", ids->n, run_removal, &removal, err);
+  if (rc == MSG_OK)
+    msg_mongo_note_expired(s, &d->expired, removal.result.deleted);
   bson_destroy(&now);
   bson_destroy(&filter);
   return rc;
@@ -234,7 +262,7 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   if (rc == MSG_OK && d->back.n)
     rc = bring_back(s, u, &d->back, err);
   if (rc == MSG_OK && d->over.n)
-    rc = remove_over(s, u, &d->over, err);
+    rc = remove_over(s, u, d, err);
   if (rc == MSG_OK && d->groups.n)
     rc = msg_mongo_groups_promote(s, u, &d->groups, err);
   if (rc == MSG_OK && d->settled.n)

@@ -129,6 +129,7 @@ static int covered_since(struct beginning *b, bool *found_out, msg_err *err) {
   }
   if (first && (before = copy_ids(first->before, first->before_count))) {
     b->since_ms = first->since_ms;
+    b->youngest_ms = first->start_ms;
     b->before = (msg_mongo_ids){before, first->before_count, first->before_count + 1};
   }
   msg_mutex_unlock(t->mtx);
@@ -146,13 +147,17 @@ static bool is_heard_locked(const msg_mongo_tend *t, const msg_mongo_queue *queu
   return false;
 }
 
+static int64_t start_of(const struct beginning *b) {
+  return b->since_ms > b->youngest_ms ? b->since_ms : b->youngest_ms;
+}
+
 /* Takes `compiled` and b's ids over. MSG_EXISTS: another thread was faster. */
 static int add(msg_mongo_session *s, const char *node, msg_pattern *compiled, struct beginning *b,
                msg_err *err) {
   msg_mongo_tend *t = s->store->tend;
-  msg_mongo_heard h = {s->queue,   msg_strdup(node), msg_strdup(msg_pattern_text(compiled)),
-                       compiled,   b->since_ms,      b->before.at,
-                       b->before.n};
+  msg_mongo_heard h = {s->queue,    msg_strdup(node), msg_strdup(msg_pattern_text(compiled)),
+                       compiled,    b->since_ms,      b->before.at,
+                       b->before.n, start_of(b)};
   int rc = h.node && h.pattern ? MSG_OK : MSG_NOMEM;
   msg_mutex_lock(t->mtx);
   if (rc == MSG_OK && find_locked(t, s->queue, node, h.pattern) < t->heard_count)
@@ -203,7 +208,7 @@ int msg_mongo_listen_to(msg_session *base, const msg_actor *actor, const char *p
   if (rc == MSG_OK) {
     rc = add(s, actor->node, compiled, &b, err);
     if (rc == MSG_OK)
-      msg_mongo_presence_tell(s, actor->node, pattern, true);
+      msg_mongo_presence_tell(s, actor->node, pattern, true, start_of(&b));
     return rc;
   }
   msg_mongo_ids_clear(&b.before);
@@ -232,7 +237,7 @@ int msg_mongo_unlisten(msg_session *base, const msg_actor *actor, const char *pa
   msg_free(old.pattern);
   msg_free(old.before);
   msg_pattern_free(old.compiled);
-  msg_mongo_presence_tell(s, actor->node, pattern, false);
+  msg_mongo_presence_tell(s, actor->node, pattern, false, 0);
   return MSG_OK;
 }
 

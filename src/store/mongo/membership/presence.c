@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/hash.h"
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
@@ -42,9 +43,16 @@ int msg_mongo_presence_list(msg_session *base, msg_participant_fn fn, void *arg,
 
 /* --- writing ------------------------------------------------------------------------------- */
 
+msg_mongo_field msg_mongo_pattern_field(const char *prefix, const char *pattern) {
+  msg_mongo_field field;
+  snprintf(field.s, sizeof field.s, "%sp%016llx", prefix,
+           (unsigned long long)msg_hash_text(MSG_HASH_INIT, pattern));
+  return field;
+}
+
 static void append_listens(bson_t *sq, const msg_mongo_session *s, const char *node) {
   msg_mongo_tend *t = s->store->tend;
-  bson_t list;
+  bson_t list, starts = BSON_INITIALIZER;
   char key[16];
   int n = 0;
   BSON_APPEND_ARRAY_BEGIN(sq, "listens", &list);
@@ -54,9 +62,14 @@ static void append_listens(bson_t *sq, const msg_mongo_session *s, const char *n
       continue;
     snprintf(key, sizeof key, "%d", n++);
     BSON_APPEND_UTF8(&list, key, t->heard[i].pattern);
+    bson_append_int64(&starts, msg_mongo_pattern_field("", t->heard[i].pattern).s, -1,
+                      t->heard[i].start_ms);
   }
   msg_mutex_unlock(t->mtx);
   bson_append_array_end(sq, &list);
+  if (n > 0)
+    BSON_APPEND_DOCUMENT(sq, "starts", &starts);
+  bson_destroy(&starts);
 }
 
 /* As Morphium writes them: $set of the whole document, its _id too. */
@@ -244,7 +257,7 @@ int64_t msg_mongo_beat_ms(const msg_mongo_session *s) {
 
 /* Best effort: the next heartbeat says so, too. Who looks asks the primary. */
 void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char *pattern,
-                             bool listens) {
+                             bool listens, int64_t start_ms) {
   msg_mongo_use u;
   if (!msg_mongo_own_has(s->store, s->queue, node) ||
       msg_mongo_take_bounded(s, "listen", &u, NULL) != MSG_OK)
@@ -254,6 +267,12 @@ void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char 
   bson_t *filter = BCON_NEW("_id", BCON_UTF8(node));
   bson_t *change =
       BCON_NEW(listens ? "$addToSet" : "$pull", "{", "sq.listens", BCON_UTF8(pattern), "}");
+  msg_mongo_field start = msg_mongo_pattern_field("sq.starts.", pattern);
+  msg_mongo_field missed = msg_mongo_pattern_field("sq_missed.", pattern);
+  if (listens)
+    BCON_APPEND(change, "$set", "{", start.s, BCON_INT64(start_ms), "}");
+  else
+    BCON_APPEND(change, "$unset", "{", missed.s, BCON_INT32(1), "}");
   msg_mongo_bound(&u);
   mongoc_collection_update_one(c, filter, change, opts, NULL, NULL);
   bson_destroy(change);

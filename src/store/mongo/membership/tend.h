@@ -14,6 +14,7 @@ typedef struct msg_mongo_heard { /* one node's listening to one pattern */
   int64_t since_ms; /* as msg_mongo_listen, and so before */
   msg_oid *before;
   size_t before_count;
+  int64_t start_ms; /* since_ms and `before` as one time, for other processes. It is at least 0. */
 } msg_mongo_heard;
 
 typedef struct msg_mongo_own { /* a node announced by this process */

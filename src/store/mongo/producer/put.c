@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/lifecycle/group.h"
@@ -311,7 +312,9 @@ int msg_mongo_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   int rc = msg_mongo_regrets_recall(s, &(msg_unit){.puts = items, .put_count = n}, err);
   if (rc == MSG_OK && (rc = put(s, actor, items, n, err)) == MSG_UNAVAILABLE)
     msg_mongo_regret_puts(s, items, n);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK) {
     msg_mongo_note_puts_due(s, items, n);
+    msg_mongo_note_sent(s, items, n);
+  }
   return rc;
 }

@@ -502,6 +502,7 @@ void msg_mongo_watch_close(msg_watch *base) {
   msg_mongo_stream_close(&w->stream);
   clear_told(w);
   msg_free(w->told);
+  msg_mongo_upkeep_finish(&w->upkeep);
   msg_mongo_upkeep_clear(&w->upkeep);
   if (w->session)
     w->session->base.ops->session_close(&w->session->base);

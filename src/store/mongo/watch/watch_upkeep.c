@@ -1,8 +1,10 @@
 #include "store/mongo/watch/watch_upkeep.h"
 
 #include "base/clock.h"
+#include "store/mongo/admin/counters.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
@@ -20,6 +22,8 @@
 #define ASKED_MS   1000  /* that soon when a claim here found nothing */
 #define RETRY_MS   1000  /* what is due and could not be moved, or could not be asked for */
 #define BACKLOG    200   /* messages moved by one sweep */
+
+enum { PUBLISH_MS = 1000, PUBLISH_TIMEOUT_MS = 2000 };
 
 static int64_t now_of(const msg_mongo_upkeep *k) {
   return msg_mongo_now_ms(k->session->store);
@@ -155,6 +159,39 @@ static void keep_lanes(msg_mongo_upkeep *k) {
   k->lanes_ms = msg_clock_mono_ms() + (kept ? MSG_MONGO_RENEW_MS : RETRY_MS);
 }
 
+static void publish(msg_mongo_upkeep *k) {
+  msg_mongo_session hurried = *k->session;
+  if (hurried.write_timeout_ms > PUBLISH_TIMEOUT_MS)
+    hurried.write_timeout_ms = PUBLISH_TIMEOUT_MS;
+  (void)msg_mongo_counters_publish(&hurried, NULL);
+  k->publish_ms = msg_clock_mono_ms() + PUBLISH_MS;
+}
+
+/* The server's TTL monitor removes expired broadcasts once a minute, uncounted. A process with
+ * listeners tries to come first, and tries every second while broadcasts are being missed. */
+static void sweep_for_listeners(msg_mongo_upkeep *k) {
+  msg_mongo_tend *t = k->session->store->tend;
+  bool missing = atomic_exchange(&k->session->queue->events->found_missed, false);
+  msg_mutex_lock(t->mtx);
+  bool listens = t->heard_count > 0;
+  msg_mutex_unlock(t->mtx);
+  if (!listens || (!missing && msg_clock_mono_ms() < k->expiry_ms))
+    return;
+  msg_mongo_use u;
+  struct sweeping w = {.k = k, .end_ms = missing ? msg_clock_mono_ms() + MSG_MONGO_ROUND_MS : 0};
+  bson_t *expired = BCON_NEW("delete_at", "{", "$lte", BCON_DATE_TIME(now_of(k)), "}");
+  if (msg_mongo_take(k->session->store, "sweep", &u, NULL) == MSG_OK)
+    msg_mongo_wherever(k->session, &u, expired, sweep_at, &w, NULL);
+  msg_mongo_give(&u);
+  bson_destroy(expired);
+  k->expiry_ms = msg_clock_mono_ms() + REFRESH_MS;
+}
+
+void msg_mongo_upkeep_finish(msg_mongo_upkeep *k) {
+  if (k->session)
+    publish(k);
+}
+
 bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
   int64_t mono_ms = msg_clock_mono_ms();
   bool claims = msg_mongo_interest_claims(k->session);
@@ -163,6 +200,10 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
   if (atomic_exchange(&k->lanes_doubted, false) || mono_ms >= k->lanes_ms)
     keep_lanes(k);
   msg_mongo_registry_tend(k->session);
+  if (mono_ms >= k->publish_ms) {
+    sweep_for_listeners(k);
+    publish(k);
+  }
   at_latest(&k->due_ms, msg_mongo_take_due(k->session->store, k->session->queue));
   k->asked = msg_mongo_take_asked(k->session->store, k->session->queue) || k->asked;
   bool due = now_of(k) >= k->due_ms;
@@ -205,6 +246,8 @@ void msg_mongo_upkeep_begin(msg_mongo_upkeep *k, msg_mongo_session *session,
   k->session = session;
   k->settings = settings;
   k->stop = stop;
+  k->publish_ms = msg_clock_mono_ms() + PUBLISH_MS;
+  k->expiry_ms = msg_clock_mono_ms() + REFRESH_MS;
   k->due_ms = k->lanes_ms = MSG_NEVER;
   k->beat_ms = msg_clock_mono_ms() + msg_mongo_beat_ms(session);
   msg_mongo_upkeep_lanes(k);

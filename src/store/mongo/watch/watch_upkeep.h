@@ -21,6 +21,7 @@ typedef struct msg_mongo_upkeep {
   int64_t refresh_ms, asked_ms; /* and the next refresh, the last time the server was asked */
   bool asked;                   /* it shall be asked soon */
   int64_t lanes_ms;             /* monotonic: when to look whether our lanes are there; MSG_NEVER */
+  int64_t publish_ms, expiry_ms; /* When events are next published, and expiry is checked. */
   /* shared: atomic */
   atomic_bool lanes_doubted; /* they are to be looked at now */
 } msg_mongo_upkeep;
@@ -37,6 +38,9 @@ int64_t msg_mongo_upkeep_pause_ms(const msg_mongo_upkeep *k, int64_t deadline_mo
 
 /** Lanes of ours may be gone. Thread: any. */
 void msg_mongo_upkeep_lanes(msg_mongo_upkeep *k);
+
+/** Publish the last events of this process before its watch closes. */
+void msg_mongo_upkeep_finish(msg_mongo_upkeep *k);
 
 /** Accepts a zeroed one. */
 void msg_mongo_upkeep_clear(msg_mongo_upkeep *k);

@@ -1,0 +1,168 @@
+#include "engine/monitor/metrics.h"
+
+#include <string.h>
+
+#include "engine/monitor/history.h"
+
+/* The histogram shows one bucket per fourfold increase, from 4 ms to about 70 minutes. */
+enum { FIRST_BUCKET = 4, BUCKET_STEP = 8, LAST_BUCKET = 84 };
+
+static const struct counter {
+  int figure;
+  const char *name, *help;
+} COUNTERS[] = {
+    {MSG_FIGURE_SENT, "msg_sent_total", "Messages sent."},
+    {MSG_FIGURE_ACKED, "msg_acked_total", "Messages acknowledged."},
+    {MSG_FIGURE_EXPIRED, "msg_expired_total", "Messages that expired unprocessed."},
+    {MSG_FIGURE_DEAD_LETTERED, "msg_dead_lettered_total", "Messages that became dead letters."},
+    {MSG_FIGURE_MISSED, "msg_missed_total", "Broadcasts that expired before a listener took them."},
+};
+
+static void write_family(msg_str *out, const char *name, const char *type, const char *help) {
+  msg_str_appendf(out, "# HELP %s %s\n# TYPE %s %s\n", name, help, name, type);
+}
+
+/* `prefix` is the separator and the label's name. Other clients can store any bytes as a name. */
+static void write_label(msg_str *out, const char *prefix, const char *value) {
+  msg_str_appendf(out, "%s=\"", prefix);
+  for (const char *end = value + strlen(value); value < end;) {
+    size_t n = msg_utf8_sequence(value, (size_t)(end - value));
+    if (n == 0)
+      msg_str_appendf(out, "\\\\x%02x", (unsigned char)*value);
+    else if (strchr("\\\"\n", *value))
+      msg_str_appendf(out, "\\%c", *value == '\n' ? 'n' : *value);
+    else
+      msg_str_appendn(out, value, n);
+    value += n ? n : 1;
+  }
+  msg_str_append(out, "\"");
+}
+
+static void begin_series(msg_str *out, const char *name, const char *queue, const char *topic) {
+  msg_str_append(out, name);
+  write_label(out, "{queue", queue);
+  if (topic)
+    write_label(out, ",topic", topic);
+}
+
+static void end_series(msg_str *out, int64_t value) {
+  msg_str_appendf(out, "} %lld\n", (long long)value);
+}
+
+/* printf would write the decimal separator of the host's locale. */
+static void write_seconds(msg_str *out, const char *before, int64_t ms, const char *after) {
+  msg_str_appendf(out, "%s%lld.%03d%s", before, (long long)(ms / 1000), (int)(ms % 1000), after);
+}
+
+static void write_gauges(msg_str *out, const char *queue, const msg_tally *t) {
+  static const char *const STATES[] = {"ready", "delayed", "claimed", "blocked", "dead"};
+  write_family(out, "msg_messages", "gauge", "Messages in the queue, by state.");
+  for (size_t i = 0; i < t->n; i++) {
+    for (int figure = MSG_FIGURE_READY; figure <= MSG_FIGURE_DEAD; figure++) {
+      begin_series(out, "msg_messages", queue, t->rows[i]->topic);
+      write_label(out, ",state", STATES[figure - MSG_FIGURE_READY]);
+      end_series(out, t->rows[i]->figure[figure]);
+    }
+  }
+  write_family(out, "msg_oldest_age_seconds", "gauge", "Age of the oldest waiting message.");
+  for (size_t i = 0; i < t->n; i++) {
+    begin_series(out, "msg_oldest_age_seconds", queue, t->rows[i]->topic);
+    write_seconds(out, "} ", t->rows[i]->figure[MSG_FIGURE_OLDEST_AGE_MS], "\n");
+  }
+}
+
+static void write_histogram(msg_str *out, const char *queue, const msg_tally_row *row) {
+  int64_t waits = 0;
+  for (int bucket = 0; bucket < MSG_WAIT_BUCKETS; bucket++) {
+    waits += row->figure[MSG_FIGURE_BUCKET_0 + bucket];
+    if (bucket % BUCKET_STEP == FIRST_BUCKET && bucket <= LAST_BUCKET) {
+      begin_series(out, "msg_wait_seconds_bucket", queue, row->topic);
+      write_seconds(out, ",le=\"", msg_wait_bucket_limit_ms(bucket), "\"");
+      end_series(out, waits);
+    }
+  }
+  begin_series(out, "msg_wait_seconds_bucket", queue, row->topic);
+  write_label(out, ",le", "+Inf");
+  end_series(out, waits);
+  begin_series(out, "msg_wait_seconds_sum", queue, row->topic);
+  write_seconds(out, "} ", row->figure[MSG_FIGURE_WAIT_SUM_MS], "\n");
+  begin_series(out, "msg_wait_seconds_count", queue, row->topic);
+  end_series(out, waits);
+}
+
+static void write_counters(msg_str *out, const char *queue, const msg_tally *t) {
+  for (size_t k = 0; k < sizeof COUNTERS / sizeof COUNTERS[0]; k++) {
+    write_family(out, COUNTERS[k].name, "counter", COUNTERS[k].help);
+    for (size_t i = 0; i < t->n; i++) {
+      begin_series(out, COUNTERS[k].name, queue, t->rows[i]->topic);
+      end_series(out, t->rows[i]->figure[COUNTERS[k].figure]);
+    }
+  }
+  write_family(out, "msg_wait_seconds", "histogram", "Time from being due to the first claim.");
+  for (size_t i = 0; i < t->n; i++)
+    write_histogram(out, queue, t->rows[i]);
+}
+
+/* The lines of a family must stay together, so the second family is collected apart. */
+typedef struct listeners {
+  const char *queue;
+  msg_str *backlog, missed;
+} listeners;
+
+static void write_listener(msg_str *out, const char *name, const char *queue, const msg_lag *lag,
+                           int64_t value) {
+  begin_series(out, name, queue, NULL);
+  write_label(out, ",node", lag->node);
+  write_label(out, ",pattern", lag->pattern);
+  end_series(out, value);
+}
+
+static int add_listener(void *arg, const msg_lag *lag) {
+  listeners *l = arg;
+  write_listener(l->backlog, "msg_listener_backlog", l->queue, lag, lag->backlog);
+  write_listener(&l->missed, "msg_listener_missed_total", l->queue, lag, lag->missed);
+  return MSG_OK;
+}
+
+static int write_listeners(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
+  listeners l = {.queue = queue, .backlog = out};
+  write_family(out, "msg_listener_backlog", "gauge", "Broadcasts that a listener has yet to take.");
+  write_family(&l.missed, "msg_listener_missed_total", "counter",
+               "Broadcasts that expired before this listener took them.");
+  int rc = s->ops->counters.lag(s, true, add_listener, &l, err);
+  msg_str_append(out, l.missed.s);
+  out->nomem = out->nomem || l.missed.nomem;
+  msg_str_clear(&l.missed);
+  return rc;
+}
+
+static int count_alive(void *arg, const msg_participant *p) {
+  *(int64_t *)arg += p->alive;
+  return MSG_OK;
+}
+
+int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
+  msg_tally topics = {0};
+  bool enabled = false;
+  int64_t alive = 0;
+  int rc = s->ops->counters.read(s, &enabled, &topics, err);
+  if (rc == MSG_OK)
+    rc = msg_measure_depths(s, &topics, err);
+  if (rc == MSG_OK)
+    rc = s->ops->membership.presence_list(s, count_alive, &alive, err);
+  if (rc == MSG_OK) {
+    write_family(out, "msg_monitoring_enabled", "gauge",
+                 "Whether events are counted. msg_sample() switches that on.");
+    begin_series(out, "msg_monitoring_enabled", queue, NULL);
+    end_series(out, enabled);
+    write_family(out, "msg_participants", "gauge", "Nodes that are alive.");
+    begin_series(out, "msg_participants", queue, NULL);
+    end_series(out, alive);
+    write_gauges(out, queue, &topics);
+    if (enabled)
+      write_counters(out, queue, &topics);
+    rc = write_listeners(s, queue, out, err);
+  }
+  msg_tally_clear(&topics);
+  return rc;
+}

@@ -1,0 +1,117 @@
+#include "engine/monitor/monitor.h"
+
+#include <stdatomic.h>
+#include <stdlib.h>
+
+#include "base/mem.h"
+#include "base/thread.h"
+#include "engine/monitor/history.h"
+
+/* The lock that a sample waits for may belong to the connection that is stopping the monitor. */
+enum { BUSY_TIMEOUT_MS = 500, EXIT_WAIT_MS = 2000 };
+
+struct msg_monitor {
+  msg_session *session;
+  msg_thread *thread;
+  int64_t interval_ms;
+  msg_mutex *mtx; /* The mutex guards `stopping` and `last`. */
+  msg_cond *wake;
+  bool stopping;
+  msg_err last;
+};
+
+/* A process may exit without closing its connections. No sample may then run into the exit handlers
+ * of the libraries that it uses. */
+static atomic_bool exiting;
+static atomic_int sampling, sampling_generation;
+
+static void finish_samples(void) {
+  int64_t deadline_ms = msg_clock_mono_ms() + EXIT_WAIT_MS;
+  atomic_store(&exiting, true);
+  while (atomic_load(&sampling) > 0 && atomic_load(&sampling_generation) == msg_fork_generation() &&
+         msg_clock_mono_ms() < deadline_ms)
+    msg_clock_sleep_ms(1);
+}
+
+static void prepare_exit(void) {
+  atomic_store(&sampling, 0);
+  atomic_store(&sampling_generation, msg_fork_generation());
+  (void)atexit(finish_samples);
+}
+
+static void run(void *arg) {
+  msg_monitor *m = arg;
+  int64_t wait_ms = m->interval_ms + 1;
+  msg_mutex_lock(m->mtx);
+  for (;;) {
+    int64_t due_ms = msg_clock_mono_ms() + wait_ms;
+    while (!m->stopping && msg_cond_wait_until(m->wake, m->mtx, due_ms))
+      continue;
+    if (m->stopping)
+      break;
+    msg_mutex_unlock(m->mtx);
+    msg_err err = MSG_ERR_INIT;
+    atomic_fetch_add(&sampling, 1);
+    if (!atomic_load(&exiting))
+      err.rc = msg_history_tick(m->session, m->interval_ms, &wait_ms, &err);
+    atomic_fetch_sub(&sampling, 1);
+    msg_mutex_lock(m->mtx);
+    m->last = err;
+  }
+  msg_mutex_unlock(m->mtx);
+}
+
+static int open_session(msg_node *node, msg_session **out, msg_err *err) {
+  msg_store *store = msg_node_store(node);
+  msg_settings settings;
+  int rc = msg_node_settings(node, &settings, err);
+  if (rc != MSG_OK)
+    return rc;
+  settings.busy_timeout_ms = BUSY_TIMEOUT_MS;
+  rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, out, err);
+  msg_settings_clear(&settings);
+  return rc;
+}
+
+int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, msg_err *err) {
+  static int once;
+  msg_once_per_fork(&once, prepare_exit);
+  msg_monitor *m = msg_zalloc(sizeof *m);
+  if (!m)
+    return msg_err_nomem(err);
+  m->interval_ms = interval_ms;
+  m->mtx = msg_mutex_new();
+  m->wake = msg_cond_new();
+  int rc = m->mtx && m->wake ? open_session(node, &m->session, err) : msg_err_nomem(err);
+  if (rc == MSG_OK)
+    rc = msg_thread_start(&m->thread, "msg-monitor", run, m, err);
+  if (rc == MSG_OK)
+    *out = m;
+  else
+    msg_monitor_stop(m);
+  return rc;
+}
+
+void msg_monitor_stop(msg_monitor *monitor) {
+  if (!monitor)
+    return;
+  if (monitor->thread) {
+    msg_mutex_lock(monitor->mtx);
+    monitor->stopping = true;
+    msg_cond_broadcast(monitor->wake);
+    msg_mutex_unlock(monitor->mtx);
+    msg_thread_join(monitor->thread);
+  }
+  if (monitor->session)
+    monitor->session->ops->session_close(monitor->session);
+  msg_cond_free(monitor->wake);
+  msg_mutex_free(monitor->mtx);
+  msg_free(monitor);
+}
+
+int64_t msg_monitor_status(msg_monitor *monitor, msg_err *last) {
+  msg_mutex_lock(monitor->mtx);
+  *last = monitor->last;
+  msg_mutex_unlock(monitor->mtx);
+  return monitor->interval_ms;
+}
