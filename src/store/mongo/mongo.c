@@ -6,6 +6,7 @@
 #include "base/mem.h"
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/admin/counters.h"
+#include "store/mongo/admin/flow.h"
 #include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/place.h"
@@ -142,6 +143,11 @@ static const struct msg_session_ops SESSION_OPS = {
     .counters.sweep = msg_mongo_counters_sweep,
     .counters.read = msg_mongo_counters_read,
     .counters.lag = msg_mongo_counters_lag,
+    .flow.measure = msg_mongo_flow_measure,
+    .flow.senders = msg_mongo_flow_senders,
+    .flow.claimed = msg_mongo_flow_claimed,
+    .flow.oldest = msg_mongo_flow_oldest,
+    .flow.drop = msg_mongo_flow_drop,
     .records.get = msg_mongo_record_get,
     .records.list = msg_mongo_record_list,
     .records.put = msg_mongo_record_put,
