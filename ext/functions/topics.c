@@ -13,15 +13,16 @@
 /* The options of msg_listen. */
 struct listen_options {
   bool catch_up, catch_up_given;
-  char *node;
+  char *node, *match;
 };
 
 static int read_listen_option(void *arg, const char *key, const msg_value *v, bool is_bool,
                               msg_err *err) {
-  static const char *const KNOWN[] = {"catch_up", "node"};
+  static const char *const KNOWN[] = {"catch_up", "node", "match"};
   struct listen_options *o = arg;
+  char **text = strcmp(key, "node") == 0 ? &o->node : strcmp(key, "match") == 0 ? &o->match : NULL;
   (void)is_bool;
-  if (msg_coerce_is_unset(v) && (strcmp(key, "catch_up") == 0 || strcmp(key, "node") == 0))
+  if (msg_coerce_is_unset(v) && (strcmp(key, "catch_up") == 0 || text))
     return MSG_OK;
   if (strcmp(key, "catch_up") == 0) {
     msg_value flag = *v;
@@ -33,17 +34,17 @@ static int read_listen_option(void *arg, const char *key, const msg_value *v, bo
     o->catch_up_given = true;
     return MSG_OK;
   }
-  if (strcmp(key, "node") == 0) {
-    if (v->type != MSG_TEXT || v->json || o->node)
-      return msg_err_set(err, MSG_INVALID, "option 'node' takes one text");
-    o->node = msg_strdup(v->p);
-    return o->node ? MSG_OK : msg_err_nomem(err);
+  if (text) {
+    if (v->type != MSG_TEXT || v->json || *text)
+      return msg_err_set(err, MSG_INVALID, "option '%s' takes one text", key);
+    *text = msg_strdup(v->p);
+    return *text ? MSG_OK : msg_err_nomem(err);
   }
-  const char *nearest = msg_nearest(key, KNOWN, 2);
+  const char *nearest = msg_nearest(key, KNOWN, sizeof KNOWN / sizeof KNOWN[0]);
   if (nearest)
     return msg_err_set(err, MSG_INVALID, "unknown option '%s': did you mean '%s'?", msg_show(key).s,
                        nearest);
-  return msg_err_set(err, MSG_INVALID, "unknown option '%s': known are catch_up, node",
+  return msg_err_set(err, MSG_INVALID, "unknown option '%s': known are catch_up, node, match",
                      msg_show(key).s);
 }
 
@@ -58,8 +59,8 @@ static int listen(msg_invocation *in, const char *pattern, const struct listen_o
   int rc = msg_in_call(in, options->node, MSG_CALL_WRITE, &o, &call, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_node_listen(o->node, &call, pattern, options->catch_up_given ? &options->catch_up : NULL,
-                       err);
+  rc = msg_node_listen_matching(o->node, &call, pattern, options->match,
+                                options->catch_up_given ? &options->catch_up : NULL, err);
   if (rc != MSG_OK && rc != MSG_EXISTS)
     return rc;
   sqlite3_result_int(in->ctx, rc == MSG_OK);
@@ -75,6 +76,7 @@ int msg_run_listen(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = listen(in, pattern, &options, err);
   msg_free(options.node);
+  msg_free(options.match);
   return rc;
 }
 

@@ -6,6 +6,8 @@
 /* Threads of one node that look at once may take everything from under each other's eyes, but one
  * of them always wins. */
 #define LOST_LOOKS_MAX 100
+/* One look reads at most this many further messages because earlier ones did not match. */
+#define READ_AHEAD_MAX 1000
 
 /* --- what came of a mark ------------------------------------------------------------------- */
 
@@ -28,8 +30,25 @@ static void move_to(msg_list *found, msg_list *out) {
   found->n = 0;
 }
 
-static int mark_found(msg_look *l, const msg_list *found, bool soon, bool *won, msg_err *err) {
-  msg_session *session = l->call->session;
+/* Sets wanted[i] for the messages that the subscriptions accept, and returns their number. The list
+ * is cut before the first one that would exceed `max`. */
+static size_t select_wanted(const msg_look *l, msg_list *found, size_t max, bool *wanted) {
+  size_t n = 0, count = 0;
+  for (; n < found->n; n++) {
+    wanted[n] = msg_matches_accept(l->matches, &found->at[n]);
+    if (wanted[n] && count == max)
+      break;
+    count += wanted[n];
+    if (!wanted[n]) /* A skipped message must stay for the other subscribers. */
+      found->at[n].delete_after_processing = false;
+  }
+  while (found->n > n)
+    msg_message_clear(&found->at[--found->n]);
+  return count;
+}
+
+static int mark_found(msg_look *l, msg_session *session, const msg_list *found, bool soon,
+                      bool *won, msg_err *err) {
   int rc = soon && session->ops->seen_soon
                ? session->ops->seen_soon(session, &l->use->actor, found, won, err)
                : MSG_UNSUPPORTED;
@@ -39,8 +58,8 @@ static int mark_found(msg_look *l, const msg_list *found, bool soon, bool *won, 
 }
 
 /* Marks what was found, and moves what was won to *out. Whatever can fail comes before the mark. */
-static int mark(msg_look *l, msg_list *found, bool soon, msg_list *out, msg_err *err) {
-  bool *won = msg_zalloc(found->n * sizeof *won);
+static int mark(msg_look *l, msg_list *found, size_t max, bool soon, msg_list *out, msg_err *err) {
+  bool *won = msg_zalloc(2 * found->n * sizeof *won);
   int rc = won ? MSG_OK : MSG_NOMEM;
   if (rc == MSG_OK && out->n > 0)
     rc = msg_grow(&out->at, &out->cap, out->n + found->n, sizeof *out->at);
@@ -48,8 +67,18 @@ static int mark(msg_look *l, msg_list *found, bool soon, msg_list *out, msg_err 
     msg_free(won);
     return msg_err_nomem(err);
   }
-  rc = mark_found(l, found, soon, won, err);
+  bool *wanted = won + found->n;
+  /* Skipping alone must not lock the host's transaction, because the wait goes on. */
+  bool takes = select_wanted(l, found, max, wanted) > 0 || out->n > 0;
+  rc = mark_found(l, takes ? l->call->session : msg_call_looks(l->call), found, soon, won, err);
   if (rc == MSG_OK) {
+    for (size_t i = 0; i < found->n; i++) {
+      if (won[i] && !wanted[i]) {
+        won[i] = false;
+        l->skipped++;
+        l->skipped_at_ms = found->at[i].deliver_at_ms;
+      }
+    }
     msg_list_keep(found, is_won, won);
     if (found->n > 0)
       move_to(found, out);
@@ -130,7 +159,7 @@ static int mark_taken(msg_look *l, finding *f, bool soon, msg_list *out, msg_err
   for (size_t i = 0; ids && i < n; i++)
     ids[i] = f->found.at[i].id;
   if (rc == MSG_OK)
-    rc = mark(l, &f->found, soon, out, err);
+    rc = mark(l, &f->found, n, soon, out, err);
   msg_mutex_lock(node->mtx);
   for (size_t i = 0; i < n; i++)
     msg_inbox_took(&node->inbox, ids ? &ids[i] : &f->found.at[i].id, 1);
@@ -200,6 +229,8 @@ static int look_in_store(msg_look *l, const msg_unseen *query, finding *f, msg_e
   if (f->shares) {
     wide.max = share_of(l, wide.max);
     wide.max_bytes = LOOK_BYTES;
+  } else {
+    wide.max += l->skipped < READ_AHEAD_MAX ? l->skipped : READ_AHEAD_MAX;
   }
   int rc = ask_store(l, &wide, &f->found, err);
   if (rc != MSG_OK)
@@ -394,7 +425,8 @@ static int look_once(msg_look *l, const msg_unseen *query, size_t *found_n, msg_
   if (!inbox)
     rc = f.shares ? look_in_turn(l, query, &f, err) : look_in_store(l, query, &f, err);
   if (rc == MSG_OK && f.found.n > 0)
-    rc = inbox || f.shares ? mark_taken(l, &f, soon, out, err) : mark(l, &f.found, false, out, err);
+    rc = inbox || f.shares ? mark_taken(l, &f, soon, out, err)
+                           : mark(l, &f.found, query->max, false, out, err);
   *found_n = f.n;
   msg_list_clear(&f.found);
   return rc;
@@ -405,7 +437,7 @@ int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *
   const size_t window = (size_t)l->use->policy->settings.window_size;
   for (int lost = 0; lost < LOST_LOOKS_MAX;) {
     msg_unseen part = *query;
-    size_t found = 0, had = out->n;
+    size_t found = 0, had = out->n, skipped = l->skipped;
     part.max = query->max - (out->n - before);
     if (part.max > window && window > 0)
       part.max = window;
@@ -414,7 +446,7 @@ int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *
       return out->n > before ? MSG_OK : rc;
     bool all_lost = found > 0 && out->n == had;
     bool more = found == part.max || all_lost || l->looked.part;
-    if (out->n - before == query->max || !more)
+    if (out->n - before == query->max || !more || l->skipped > skipped)
       return MSG_OK;
     lost += all_lost;
   }

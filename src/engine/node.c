@@ -51,6 +51,7 @@ static void free_node(msg_node *node) {
     msg_pattern_free(node->vain[i]);
   if (node->cursor)
     msg_cursor_quit(node->cursor, node->changes);
+  msg_matches_unref(node->matches.current);
   msg_recent_clear(&node->recent);
   msg_claims_clear(&node->claims);
   msg_audience_clear(&node->audience);

@@ -113,6 +113,10 @@ int msg_node_reply(msg_node *node, msg_call *call, const msg_oid *id, const msg_
 /** catch_up NULL: as the settings say. MSG_EXISTS: it listened already, and goes on as it did. */
 int msg_node_listen(msg_node *node, msg_call *call, const char *pattern, const bool *catch_up,
                     msg_err *err);
+/** The same for the broadcasts whose text value contains a match of `regex`, or for all if it is
+ *  NULL. This replaces the match of an existing subscription, and then returns MSG_OK. */
+int msg_node_listen_matching(msg_node *node, msg_call *call, const char *pattern, const char *regex,
+                             const bool *catch_up, msg_err *err);
 int msg_node_unlisten(msg_node *node, msg_call *call, const char *pattern,
                       msg_err *err); /* MSG_NOTFOUND */
 /** Next messages not seen yet, marked seen. pattern NULL: everything listened to. Listens to it

@@ -13,6 +13,7 @@
 #include "engine/cursor.h"
 #include "engine/flow/policies.h"
 #include "engine/inbox.h"
+#include "engine/match.h"
 #include "engine/node.h"
 #include "engine/policy.h"
 #include "engine/recent.h"
@@ -52,6 +53,7 @@ struct msg_node {
   msg_policy *policy;
   msg_listening *listens;
   size_t listen_count, listen_cap;
+  msg_match_cache matches;
   msg_oid *reserved; /* requests that wait for their answers */
   size_t reserved_count, reserved_cap;
   bool reserved_looked; /* a look left their answers alone */
@@ -115,6 +117,8 @@ typedef struct msg_wait {
  *  MSG_SHUTDOWN. */
 int msg_wait_begin(msg_wait *w, msg_use *use, msg_call *call, const char *verb, const char *topic,
                    int64_t timeout_ms, msg_err *err);
+/** Errors: MSG_INTERRUPTED, MSG_SHUTDOWN. */
+int msg_wait_probe(const msg_wait *w, msg_err *err);
 /** Before each look. */
 void msg_wait_mark(msg_wait *w);
 /** After a look that found nothing: sleep until another may find more; the policy is fresh then.
@@ -137,6 +141,9 @@ typedef struct msg_look {
   bool owes;    /* but this process has put something since, which the store has in any case */
   bool asked;   /* the store, since this was cleared */
   msg_looked looked;
+  msg_matches *matches;  /* Broadcasts that these refuse are marked, but not handed out. */
+  size_t skipped;        /* Counts those broadcasts. */
+  int64_t skipped_at_ms; /* The delivery time of the last one. */
 } msg_look;
 
 /** Without memory of an earlier one: the first look is at the store. */
@@ -144,7 +151,7 @@ void msg_look_begin(msg_look *l, msg_use *u, msg_call *call);
 /** Nothing that it looks for can have come before now. */
 void msg_look_news(msg_look *l);
 /** Take up to query->max of what the node may be handed, marking it seen; appends to *out. Finding
- *  nothing is MSG_OK. */
+ *  nothing is MSG_OK. If l->skipped has grown, more messages may be waiting. */
 int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *err);
 void msg_look_end(msg_look *l);
 

@@ -43,6 +43,7 @@ static void forget_listen(msg_node *node, const char *pattern) {
   msg_pattern *old = NULL;
   msg_mutex_lock(node->mtx);
   msg_listening *l = find_listen_locked(node, pattern);
+  node->matches.changes++;
   if (l) {
     old = l->pattern;
     *l = node->listens[--node->listen_count];
@@ -59,36 +60,54 @@ void msg_node_forget(msg_node *node) {
   for (size_t i = 0; i < node->listen_count; i++)
     msg_pattern_free(node->listens[i].pattern);
   node->listen_count = 0;
+  node->matches.changes++;
   msg_inbox_lose(&node->inbox);
   msg_mutex_unlock(node->mtx);
 }
 
 static int listen(msg_use *u, msg_call *call, const char *pattern, bool catch_up, msg_err *err) {
   int rc = MSG_STORE(u, msg_call_looks(call), membership.listen, &u->actor, pattern, catch_up, err);
+  if (rc == MSG_OK) {
+    msg_mutex_lock(u->node->mtx);
+    u->node->matches.changes++;
+    msg_mutex_unlock(u->node->mtx);
+  }
   if (rc == MSG_OK || rc == MSG_EXISTS)
     remember_listen(u->node, pattern);
   return rc;
 }
 
 /* Refuses what no pattern can be, before the store hears of it. */
-static int check_pattern(const char *pattern, msg_err *err) {
-  msg_pattern *compiled;
-  int rc = msg_pattern_new(pattern, &compiled, err);
-  if (rc == MSG_OK)
-    msg_pattern_free(compiled);
+static int check_patterns(const char *pattern, const char *regex, msg_err *err) {
+  msg_pattern *topic = NULL, *value = NULL;
+  int rc = msg_pattern_new(pattern, &topic, err);
+  if (rc == MSG_OK && regex)
+    rc = msg_pattern_new_regex(regex, &value, err);
+  msg_pattern_free(topic);
+  msg_pattern_free(value);
   return rc;
 }
 
 int msg_node_listen(msg_node *node, msg_call *call, const char *pattern, const bool *catch_up,
                     msg_err *err) {
+  return msg_node_listen_matching(node, call, pattern, NULL, catch_up, err);
+}
+
+int msg_node_listen_matching(msg_node *node, msg_call *call, const char *pattern, const char *regex,
+                             const bool *catch_up, msg_err *err) {
   msg_use u;
-  int rc = check_pattern(pattern, err);
+  int rc = check_patterns(pattern, regex, err);
   if (rc == MSG_OK)
     rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
   rc = listen(&u, call, pattern, catch_up ? *catch_up : msg_settings_catch_up(&u.policy->settings),
               err);
+  if (rc == MSG_OK || rc == MSG_EXISTS) {
+    bool changed;
+    int set = msg_matches_set(&u, msg_call_looks(call), pattern, regex, &changed, err);
+    rc = set != MSG_OK || changed ? set : rc;
+  }
   msg_use_end(&u);
   if (rc == MSG_OK || rc == MSG_EXISTS)
     msg_gate_move(node->changes); /* for those that await everything listened to */
@@ -101,22 +120,49 @@ int msg_node_unlisten(msg_node *node, msg_call *call, const char *pattern, msg_e
   if (rc != MSG_OK)
     return rc;
   rc = MSG_STORE(&u, call->session, membership.unlisten, &u.actor, pattern, err);
-  if (rc == MSG_OK || rc == MSG_NOTFOUND)
+  if (rc == MSG_OK || rc == MSG_NOTFOUND) {
+    bool changed;
     forget_listen(node, pattern);
+    int set = msg_matches_set(&u, call->session, pattern, NULL, &changed, err);
+    rc = set != MSG_OK || changed ? set : rc;
+  }
   msg_use_end(&u);
   return rc;
 }
 
 /* --- awaiting ------------------------------------------------------------------------------ */
 
-static int look_for_await(msg_look *l, const msg_pattern *pattern, size_t max, msg_list *out,
-                          msg_err *err) {
+/* Skipping the backlog may outlast the timeout. New messages prolong it by at most this. */
+#define SKIP_GRACE_MS 100
+
+static int look_for_await(msg_look *l, msg_wait *w, const msg_pattern *pattern, size_t max,
+                          msg_list *out, msg_err *err) {
   const msg_policy *policy = l->use->policy;
   msg_unseen query = {.pattern = pattern,
                       .paused = (const msg_pattern *const *)policy->paused,
                       .paused_count = policy->paused_count,
                       .max = max};
-  return msg_look_take(l, &query, out, err);
+  const size_t before = out->n;
+  int rc = msg_matches_acquire(l->use, msg_call_looks(l->call), &l->matches, err);
+  while (rc == MSG_OK && query.max > 0) {
+    size_t skipped = l->skipped;
+    rc = msg_look_take(l, &query, out, err);
+    /* A side connection cannot see the receipts that the host's transaction now holds. */
+    if (rc != MSG_OK || l->skipped == skipped || (l->call->aside && out->n > before))
+      break;
+    query.max = max - (out->n - before);
+    int64_t now_ms = msg_clock_mono_ms();
+    bool past_backlog = l->skipped_at_ms > msg_clock_now_ms() - (now_ms - w->begin_ms);
+    int64_t end_ms = out->n > before ? w->begin_ms : w->deadline_ms;
+    if (past_backlog && now_ms - SKIP_GRACE_MS > end_ms) {
+      w->last = true;
+      break;
+    }
+    rc = msg_wait_probe(w, err);
+  }
+  msg_matches_unref(l->matches);
+  l->matches = NULL;
+  return out->n > before ? MSG_OK : rc; /* Marked messages must reach the caller. */
 }
 
 /* Looks until something came or the wait is over. */
@@ -125,20 +171,23 @@ static int await(msg_look *l, msg_wait *w, const msg_pattern *pattern, size_t ma
   const size_t before = out->n;
   msg_use *u = l->use;
   int rc = MSG_OK;
-  if (pattern && !knows_listen(u->node, msg_pattern_text(pattern)))
+  if (pattern && !knows_listen(u->node, msg_pattern_text(pattern))) {
     rc = listen(u, l->call, msg_pattern_text(pattern), msg_settings_catch_up(&u->policy->settings),
                 err);
+    if (rc == MSG_OK)
+      rc = msg_matches_add_implicit(u, msg_call_looks(l->call), msg_pattern_text(pattern), err);
+  }
   if (rc == MSG_EXISTS)
     rc = MSG_OK;
   l->goes_on = w->waits || l->call->goes_on;
   while (rc == MSG_OK) {
     msg_wait_mark(w);
     l->asked = false;
-    rc = look_for_await(l, pattern, max, out, err);
+    rc = look_for_await(l, w, pattern, max, out, err);
     if (rc == MSG_OK && out->n == before && w->last && !w->told && !l->asked) {
       l->goes_on = false;
       l->looked.epoch = 0;
-      rc = look_for_await(l, pattern, max, out, err);
+      rc = look_for_await(l, w, pattern, max, out, err);
     }
     if (rc != MSG_OK || out->n > before)
       break;

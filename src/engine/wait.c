@@ -10,7 +10,7 @@
 /* A watch that told nothing newer for so long may hang. */
 #define FRESH_MS 2000
 
-static int probe(const msg_wait *w, msg_err *err) {
+int msg_wait_probe(const msg_wait *w, msg_err *err) {
   if (atomic_load(&w->use->node->shut))
     return msg_err_set(err, MSG_SHUTDOWN, "%s on '%s': node closed: open it again with msg_open",
                        w->verb, msg_show(w->topic).s);
@@ -31,7 +31,7 @@ int msg_wait_begin(msg_wait *w, msg_use *use, msg_call *call, const char *verb, 
   w->look_ms = MSG_NEVER;
   w->begin_ms = msg_clock_mono_ms();
   w->deadline_ms = msg_clock_add(w->begin_ms, timeout_ms);
-  return probe(w, err);
+  return msg_wait_probe(w, err);
 }
 
 void msg_wait_mark(msg_wait *w) {
@@ -80,7 +80,7 @@ static int sleep_until_look(msg_wait *w, int64_t look_ms, msg_err *err) {
         msg_cursor_sleep(node->cursor, node->changes, w->mark, until_ms, &node->shut);
     if (wake == MSG_WAKE_GONE)
       return msg_cursor_gone(node->cursor, err);
-    int rc = probe(w, err);
+    int rc = msg_wait_probe(w, err);
     if (rc != MSG_OK)
       return rc;
     if (wake == MSG_WAKE_SHUT)

@@ -66,7 +66,7 @@ static void skip_bracket(struct sizer *z, const char *open) {
 /* Copies that the interval at p asks for: n of {n}, n+1 of {n,}, m of {n,m}; 0: no interval. */
 static uint64_t read_interval(const char *p, const char **end) {
   char *rest;
-  if (p[1] < '0' || p[1] > '9')
+  if (p[1] != ',' && (p[1] < '0' || p[1] > '9')) /* glibc reads {,m} as {0,m}. */
     return 0;
   uint64_t copies = strtoull(p + 1, &rest, 10);
   if (*rest == ',' && rest[1] == '}') {
@@ -202,12 +202,12 @@ static int check_glob(const char *text, msg_err *err) {
   return MSG_OK;
 }
 
-static int compile_regex(msg_pattern *p, msg_err *err) {
+static int compile_regex(msg_pattern *p, bool slashes, msg_err *err) {
   char why[128];
-  size_t n = strlen(p->text) - 2;
+  size_t n = strlen(p->text) - (slashes ? 2 : 0);
   if (n == 0)
     return msg_err_set(err, MSG_INVALID, "pattern '//' is empty: use '*' for every topic");
-  char *body = msg_strndup(p->text + 1, n);
+  char *body = msg_strndup(p->text + (slashes ? 1 : 0), n);
   if (!body)
     return msg_err_nomem(err);
   int rc = check_size(body, p->text, err);
@@ -218,17 +218,16 @@ static int compile_regex(msg_pattern *p, msg_err *err) {
     } else if (failed != 0) {
       regerror(failed, &p->regex, why, sizeof why);
       rc = msg_err_set(err, MSG_INVALID,
-                       "pattern '%s' is no extended regular expression (%s): correct it, or drop "
-                       "the slashes",
-                       msg_show(p->text).s, why);
+                       "pattern '%s' is no extended regular expression (%s): correct it%s",
+                       msg_show(p->text).s, why, slashes ? ", or drop the slashes" : "");
     }
   }
   msg_free(body);
   return rc;
 }
 
-int msg_pattern_new(const char *text, msg_pattern **out, msg_err *err) {
-  int rc = msg_name_check("pattern", text, MSG_PATTERN_MAX, err);
+static int compile(const char *text, bool bare_regex, msg_pattern **out, msg_err *err) {
+  int rc = msg_name_check(bare_regex ? "match" : "pattern", text, MSG_PATTERN_MAX, err);
   if (rc != MSG_OK)
     return rc;
   size_t n = strlen(text);
@@ -236,11 +235,11 @@ int msg_pattern_new(const char *text, msg_pattern **out, msg_err *err) {
   if (!p)
     return msg_err_nomem(err);
   memcpy(p->text, text, n + 1);
-  p->kind = kind_of(text);
+  p->kind = bare_regex ? MSG_PATTERN_REGEX : kind_of(text);
   switch (p->kind) {
   case MSG_PATTERN_EXACT: rc = msg_topic_check(text, err); break;
   case MSG_PATTERN_GLOB: rc = check_glob(text, err); break;
-  case MSG_PATTERN_REGEX: rc = compile_regex(p, err); break;
+  case MSG_PATTERN_REGEX: rc = compile_regex(p, !bare_regex, err); break;
   }
   if (rc != MSG_OK) {
     msg_free(p); /* not msg_pattern_free: a regex that failed must not be freed */
@@ -248,6 +247,24 @@ int msg_pattern_new(const char *text, msg_pattern **out, msg_err *err) {
   }
   *out = p;
   return MSG_OK;
+}
+
+int msg_pattern_new(const char *text, msg_pattern **out, msg_err *err) {
+  return compile(text, false, out, err);
+}
+
+int msg_pattern_new_regex(const char *regex, msg_pattern **out, msg_err *err) {
+  return compile(regex, true, out, err);
+}
+
+bool msg_pattern_search(const msg_pattern *p, const char *text, size_t n) {
+  for (size_t start = 0, end; start <= n; start = end + 1) {
+    end = start + strlen(text + start);
+    int flags = (start > 0 ? REG_NOTBOL : 0) | (end < n ? REG_NOTEOL : 0);
+    if (regexec(&p->regex, text + start, 0, NULL, flags) != REG_NOMATCH)
+      return true;
+  }
+  return false;
 }
 
 void msg_pattern_free(msg_pattern *p) {

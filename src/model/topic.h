@@ -45,6 +45,11 @@ typedef struct msg_pattern msg_pattern; /* immutable, shareable between threads 
  *  Errors: MSG_INVALID: bad name, a '[' never closed, regerror's text, a back-reference (not POSIX,
  *          and exponential in libc), repetitions that libc would blow up; MSG_NOMEM. */
 int msg_pattern_new(const char *text, msg_pattern **out, msg_err *err);
+/** Compile the option `match`: a regular expression without slashes, under the same limits. */
+int msg_pattern_new_regex(const char *regex, msg_pattern **out, msg_err *err);
+/** Do the n bytes of `text` contain a match of the regular expression? text[n] must be NUL. The
+ *  text may contain other NULs, which no match spans. */
+bool msg_pattern_search(const msg_pattern *p, const char *text, size_t n);
 void msg_pattern_free(msg_pattern *p);
 const char *msg_pattern_text(const msg_pattern *p);
 enum msg_pattern_kind msg_pattern_kind_of(const msg_pattern *p);

@@ -1,0 +1,109 @@
+"""Subscriptions by content: the option `match` of msg_listen."""
+import json
+import random
+import re
+
+from support import Case, local_only, main, until
+
+
+def listen(db, topic, match):
+    return db.one("SELECT msg_listen(?, ?)", topic, json.dumps({"match": match}))
+
+
+def publish(db, topic, *values):
+    db.rows("INSERT INTO msg_messages(topic, value, ttl_ms) SELECT ?, value, '1h' FROM json_each(?)",
+            topic, json.dumps(values))
+
+
+class Match(Case):
+    def test_each_receiver_gets_its_matches_once_and_in_order(self):
+        rng, sender = random.Random(1), self.db()
+        receivers = {regex: self.db() for regex in ("ab+c", "^(a|ü)/", "c{4}$", ".", "never")}
+        for regex, db in receivers.items():
+            listen(db, "t", regex)
+        values = ["".join(rng.choices("abcü/", k=6)) for _ in range(1200)] + ["cccc"]
+        publish(sender, "t", *values)
+        for regex, db in receivers.items():
+            expected = [value for value in values if re.search(regex, value)]
+            while expected:
+                most = rng.choice((1, 2, 7, 300))
+                self.assertEqual(db.values(rng.choice(("t", None)), 0, most), expected[:most], regex)
+                del expected[:most]
+            self.assertIsNone(db.wait("t"))
+
+    def test_what_a_match_applies_to(self):
+        sender, db, other = self.db(), self.db("reader"), self.db()
+        listen(db, "t", "^7|7$")
+        listen(other, "t", "once")
+        for value in 7, 7.5, b"7", None, "", "x7\0" + "7x", "7", "x\0" + "7":
+            sender.send("t", value)
+        sender.send("t", "once", delete_after_processing=True)
+        self.assertEqual(db.values("t"), ["7", "x\0" + "7"])
+        sender.send("t", "direct", recipient="reader")
+        self.assertEqual(db.values("t"), ["direct"])
+        sender.enqueue("t", "job")
+        self.assertEqual(db.claim("t")["value"], "job")
+        db.rows("SELECT processed_by FROM msg_messages")  # This waits for the receipts.
+        self.assertEqual(other.values("t"), ["once"])
+
+    def test_changes_overlaps_and_restarts(self):
+        sender, db = self.db(), self.db("reader")
+
+        def received(topic):
+            publish(sender, "t.x", "a", "b", "c")
+            return "".join(db.values(topic))
+
+        self.assertEqual([listen(db, "t.*", match) for match in "bba"], [1, 0, 1])
+        self.assertEqual([received(topic) for topic in ("t.*", "t.x", "*")], ["a"] * 3)
+        db.close()
+        db = self.db("reader")
+        self.assertEqual(received("t.*"), "a")
+        listen(db, "t.x", "c")
+        self.assertEqual(received(None), "ac")
+        self.assertEqual(listen(db, "t.x", None), 1)
+        self.assertEqual(received(None), "abc")
+        db.one("SELECT msg_unlisten('t.x')")
+        self.assertEqual(received(None), "a")
+        db.one("SELECT msg_unlisten('t.*')")
+        self.assertEqual(received("t.*"), "abc")
+
+    def test_a_wait_inside_begin_skips_without_blocking_senders(self):
+        sender, db = self.db(), self.db("reader")
+        listen(db, "t", "yes")
+        db.rows("BEGIN")
+        waiting = db.running("SELECT value FROM msg_await('t', 15000, 1)")
+        skipped = sender.send("t", "no")
+        until(lambda: "reader" in sender.one("SELECT processed_by FROM msg_messages WHERE id = ?", skipped))
+        sender.send("t", "yes")
+        self.assertEqual(waiting.result(), [("yes",)])
+        db.rows("COMMIT")
+
+    def test_a_bad_match_subscribes_to_nothing(self):
+        db = self.db()
+        for match, error in (("(", "no extended regular"), (r"(a)\1", "back-reference"), (5, "one text"),
+                             ("(a{99}){99}", "positions"), ("(a{,99}){,99}", "positions"), ("a" * 513, "512")):
+            self.assertFails(error, listen, db, "t", match)
+        self.assertEqual(db.rows("SELECT * FROM msg_listeners"), [])
+
+    @local_only("subscriptions on MongoDB are not part of a transaction")
+    def test_a_rollback_restores_the_match(self):
+        sender, db = self.db(), self.db()
+        listen(db, "t", "a")
+        db.rows("BEGIN")
+        listen(db, "t", "b")
+        db.rows("ROLLBACK")
+        publish(sender, "t", "a", "b")
+        self.assertEqual(db.values("t"), ["a"])
+
+    def test_only_matches_of_departed_automatic_nodes_are_removed(self):
+        gone, named, alive = self.db(), self.db("named"), self.db()
+        for db, match in (gone, "first-match"), (named, "second-match"), (alive, "third-match"):
+            listen(db, "t", match)
+        gone.one("SELECT msg_close()")
+        named.one("SELECT msg_close()")
+        listen(self.db(), "t", "x")
+        self.assertEqual(sorted(re.findall("(first|second|third)-match", alive.dump())), ["second", "third"])
+
+
+if __name__ == "__main__":
+    main()
