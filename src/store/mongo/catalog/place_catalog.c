@@ -131,14 +131,13 @@ static int note_place(void *arg, const bson_t *doc, msg_err *err) {
   return p ? msg_mongo_places_add(a->out, p, err) : MSG_OK;
 }
 
-/* Those of the places. */
-static int ask(msg_mongo_use *u, const msg_mongo_places *l, const bson_t *match,
-               msg_mongo_places *out, msg_err *err) {
+int msg_mongo_places_matching(msg_mongo_use *u, const char *what, const msg_mongo_places *l,
+                              const bson_t *match, msg_mongo_places *out, msg_err *err) {
   bson_t *project = BCON_NEW("_id", BCON_INT32(1));
   struct asking a = {l, out};
   msg_mongo_pipe pipe;
   msg_mongo_pipe_begin_one(&pipe, l, match, project);
-  int rc = msg_mongo_pipe_each(&pipe, u, "look for a deadline", note_place, &a, err);
+  int rc = msg_mongo_pipe_each(&pipe, u, what, note_place, &a, err);
   bson_destroy(project);
   return rc;
 }
@@ -150,7 +149,7 @@ int msg_mongo_wherever(const msg_mongo_session *s, msg_mongo_use *u, const bson_
   if (rc == MSG_OK && all.n == 1)
     rc = msg_mongo_places_add(&some, all.at[0], err);
   if (rc == MSG_OK && all.n > 1)
-    rc = ask(u, &all, match, &some, err);
+    rc = msg_mongo_places_matching(u, "look for a deadline", &all, match, &some, err);
   if (rc == MSG_OK)
     rc = msg_mongo_places_each(s, u, &some, fn, arg, err);
   msg_mongo_places_clear(&some);

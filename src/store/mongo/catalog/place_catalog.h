@@ -16,6 +16,9 @@ int msg_mongo_places_all(const msg_mongo_session *s, msg_mongo_use *u, msg_mongo
                          msg_err *err);
 /** The place of a collection that may be the queue's, NULL if it is none. */
 msg_mongo_place *msg_mongo_place_named(const msg_mongo_session *s, const char *collection);
+/** Adds to *out those of the places that hold a matching document, using one command. */
+int msg_mongo_places_matching(msg_mongo_use *u, const char *what, const msg_mongo_places *l,
+                              const bson_t *match, msg_mongo_places *out, msg_err *err);
 
 /* Works at one place. */
 typedef int (*msg_mongo_at_fn)(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err);

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/mem.h"
 #include "model/options.h"
 #include "store/mongo/catalog/indexes.h"
@@ -19,7 +20,9 @@
 #include "store/mongo/membership/listen.h"
 #include "store/mongo/membership/status_answers.h"
 
-#define MARKS_MAX 5000
+#define MARKS_MAX     5000
+#define MARKS_STEP_MS 50
+#define MANY_PLACES   8
 
 struct looking {
   msg_mongo_session *s; /* at the place that is looked at */
@@ -197,15 +200,20 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   return l->q->max_bytes && l->bytes > l->q->max_bytes ? MSG_NOTFOUND : MSG_OK;
 }
 
-/* So many marks under way, and the marker comes first: for half of the time that the look has. */
+/* With too many receipts unwritten, the call waits for the worker. Its timeout starts again
+ * whenever some are written, so that a busy server slows the listener down without failing it. */
 static int copy_marks(struct looking *l, msg_err *err) {
-  int rc = MSG_OK;
-  for (int i = 0; rc == MSG_OK && i < 2 && (i == 0 || l->marks.n > MARKS_MAX); i++) {
-    if (i > 0)
-      msg_mongo_seen_flush_within(l->s, l->s->write_timeout_ms / 2);
+  int rc;
+  for (size_t before = 0;; before = l->marks.n) {
     msg_mongo_ids_clear(&l->marks);
     rc = msg_mongo_marks_copy(l->s, l->actor->node, &l->marks, err);
+    if (l->marks.n < before)
+      l->u->until_ms = msg_clock_mono_ms() + l->s->write_timeout_ms;
+    if (rc != MSG_OK || l->marks.n <= MARKS_MAX || msg_clock_mono_ms() >= l->u->until_ms)
+      break;
+    msg_mongo_seen_flush_within(l->s, MARKS_STEP_MS);
   }
+  msg_mongo_bound(l->u);
   if (rc == MSG_OK && l->marks.n > MARKS_MAX)
     rc = msg_err_set(err, MSG_UNAVAILABLE,
                      "await: the marks of %zu messages that were handed out cannot be written "
@@ -330,6 +338,21 @@ static int places_of(msg_mongo_session *s, struct looking *l, msg_mongo_places *
   return rc == MSG_OK && s->queue->main ? msg_mongo_places_add(out, s->queue->main, err) : rc;
 }
 
+/* Keeps the collections that may have something for the node. That takes one command, whereas a
+ * look takes several for each collection. The term on `topic` only lets the server use sq_topic. */
+static int drop_idle_places(struct looking *l, msg_mongo_places *places, msg_err *err) {
+  msg_mongo_places busy = {0};
+  bson_t *match = BCON_NEW("topic", "{", "$lt", BCON_MAXKEY, "}");
+  l->now_ms = msg_mongo_now_ms(l->u->store);
+  BCON_APPEND(match, "exclusive", "{", "$in", "[", BCON_BOOL(false), BCON_NULL, "]", "}");
+  append_expr(l, match, NULL);
+  int rc = msg_mongo_places_matching(l->u, "await", places, match, &busy, err);
+  bson_destroy(match);
+  msg_mongo_places_clear(places);
+  *places = busy;
+  return rc;
+}
+
 static int unseen(msg_mongo_session *s, struct looking *l, msg_list *out, msg_err *err) {
   msg_mongo_places places = {0};
   int rc = l->q->answers_to
@@ -339,6 +362,8 @@ static int unseen(msg_mongo_session *s, struct looking *l, msg_list *out, msg_er
     rc = msg_mongo_sweep_apart(s, l->u, err);
   if (rc == MSG_OK)
     rc = places_of(s, l, &places, err);
+  if (rc == MSG_OK && places.n >= MANY_PLACES && !s->store->plain)
+    rc = drop_idle_places(l, &places, err);
   if (rc == MSG_OK)
     rc = msg_mongo_places_each(s, l->u, &places, unseen_at, l, err);
   msg_mongo_places_clear(&places);
