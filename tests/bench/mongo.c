@@ -14,6 +14,29 @@ static const char *uri_of(const char *database, const char *options, char out[60
   return out;
 }
 
+double mongo_seconds(void) {
+  const char *text = getenv("MSG_BENCH_SECONDS");
+  char *end = "";
+  double seconds = text ? strtod(text, &end) : 60;
+  if (*end || !(seconds >= 1 && seconds <= 86400))
+    bench_die("MSG_BENCH_SECONDS", "give a number from 1 to 86400");
+  return seconds;
+}
+
+void mongo_sustained(const char *figure, const mongo_way *ways, int n, double target) {
+  double cost[4] = {0}, end = bench_now() + mongo_seconds();
+  int rounds = 0, fastest = 1;
+  for (; bench_now() < end; rounds++)
+    for (int i = 0; i < n; i++) {
+      int k = (rounds + i) % n; /* Each round begins with another way. */
+      cost[k] += 1 / ways[k].turn(ways[k].arg);
+    }
+  for (int i = 2; i < n; i++)
+    if (cost[i] < cost[fastest])
+      fastest = i;
+  bench_ratio(figure, rounds / cost[0], rounds / cost[fastest], "/s", BENCH_AT_LEAST, target);
+}
+
 /* ---- the product ---- */
 
 sqlite3 *mongo_node(const char *database, const char *options) {
@@ -64,6 +87,7 @@ void bare_check(bool ok, const char *what, const bson_error_t *error) {
 static void connect_to(bare *b, const char *database) {
   char text[600];
   mongoc_init();
+  *b = (bare){0};
   snprintf(b->database, sizeof b->database, "%s", database);
   b->client = mongoc_client_new(uri_of(database, "w=majority&journal=true", text));
   if (!b->client)
@@ -71,10 +95,9 @@ static void connect_to(bare *b, const char *database) {
   mongoc_client_set_error_api(b->client, MONGOC_ERROR_API_VERSION_2);
   bson_init(&b->like);
   b->messages = mongoc_client_get_collection(b->client, database, "msg");
-  b->locks = mongoc_client_get_collection(b->client, database, "msg_lck");
 }
 
-static void drop(bare *b) {
+void bare_drop(bare *b) {
   bson_t *command = BCON_NEW("dropDatabase", BCON_INT32(1));
   bson_error_t error;
   bare_check(mongoc_client_command_simple(b->client, b->database, command, NULL, NULL, &error),
@@ -102,7 +125,7 @@ static void read_like(bare *b) {
 void bare_open(bare *b, const char *database, const char *topic, bool exclusive,
                const char *options) {
   connect_to(b, database);
-  drop(b);
+  bare_drop(b);
   sqlite3 *node = mongo_node(database, options);
   sqlite3_stmt *send =
       bench_prepare(node, exclusive ? "SELECT msg_enqueue(?1, ?2)" : "SELECT msg_send(?1, ?2)");
@@ -124,7 +147,6 @@ void bare_join(bare *b, const char *database, const bson_t *like) {
 void bare_close(bare *b) {
   bson_destroy(&b->like);
   mongoc_collection_destroy(b->messages);
-  mongoc_collection_destroy(b->locks);
   mongoc_client_destroy(b->client);
 }
 
@@ -143,6 +165,72 @@ void bare_message(const bare *b, const bson_oid_t *request, bson_t *doc, bson_oi
   }
   if (id)
     *id = own;
+}
+
+void bare_begin(bare *b) {
+  bson_error_t error;
+  b->opts = bson_new();
+  b->session = mongoc_client_start_session(b->client, NULL, &error);
+  bare_check(b->session && mongoc_client_session_append(b->session, b->opts, &error) &&
+                 mongoc_client_session_start_transaction(b->session, NULL, &error),
+             "begin", &error);
+}
+
+void bare_commit(bare *b) {
+  bson_error_t error;
+  bare_check(mongoc_client_session_commit_transaction(b->session, NULL, &error), "commit", &error);
+  mongoc_client_session_destroy(b->session);
+  bson_destroy(b->opts);
+  b->session = NULL;
+  b->opts = NULL;
+}
+
+int bare_find(bare *b, const bson_t *filter, const bson_t *opts, bson_t *ids) {
+  mongoc_cursor_t *cursor = mongoc_collection_find_with_opts(b->messages, filter, opts, NULL);
+  const bson_t *doc;
+  bson_error_t error;
+  bson_iter_t it;
+  int n = 0;
+  while (mongoc_cursor_next(cursor, &doc) && bson_iter_init_find(&it, doc, "_id")) {
+    char key[12];
+    snprintf(key, sizeof key, "%d", n++);
+    BSON_APPEND_OID(ids, key, bson_iter_oid(&it));
+  }
+  bare_check(!mongoc_cursor_error(cursor, &error), "find", &error);
+  mongoc_cursor_destroy(cursor);
+  return n;
+}
+
+struct writing {
+  bare *b;
+  const bson_t *filter, *change;
+};
+
+static bool write_once(mongoc_client_session_t *session, void *arg, bson_t **reply,
+                       bson_error_t *error) {
+  const struct writing *w = arg;
+  bson_t result, *opts = BCON_NEW("hint", "_id_");
+  bare_check(mongoc_client_session_append(session, opts, error), "session", error);
+  bool ok = w->change
+                ? mongoc_collection_update_many(w->b->messages, w->filter, w->change, opts, &result,
+                                                error)
+                : mongoc_collection_delete_many(w->b->messages, w->filter, opts, &result, error);
+  *reply = bson_copy(&result);
+  bson_destroy(&result);
+  bson_destroy(opts);
+  return ok;
+}
+
+void bare_write(bare *b, const bson_t *ids, const bson_t *change) {
+  bson_error_t error;
+  bson_t *filter = BCON_NEW("_id", "{", "$in", BCON_ARRAY(ids), "}");
+  struct writing w = {b, filter, change};
+  mongoc_client_session_t *session = mongoc_client_start_session(b->client, NULL, &error);
+  bare_check(session && mongoc_client_session_with_transaction(session, write_once, NULL, &w, NULL,
+                                                               &error),
+             "write", &error);
+  mongoc_client_session_destroy(session);
+  bson_destroy(filter);
 }
 
 static void insert_some(bare *b, int n, const bson_t *opts) {
@@ -164,7 +252,7 @@ static void insert(bare *b, int count, int batch, const bson_t *opts) {
 }
 
 void bare_insert(bare *b, int count, int batch) {
-  insert(b, count, batch, NULL);
+  insert(b, count, batch, b->opts);
 }
 
 /* The oplog is small: the others must keep up. And what is measured next has no work of this. */
@@ -182,10 +270,12 @@ void bare_fill(bare *b, int count) {
 }
 
 void bare_clear(bare *b) {
-  bson_t all = BSON_INITIALIZER;
-  bson_error_t error;
-  bare_check(mongoc_collection_delete_many(b->messages, &all, NULL, NULL, &error), "clear", &error);
-  bson_destroy(&all);
+  bson_t all = BSON_INITIALIZER, ids = BSON_INITIALIZER;
+  bson_t *opts = BCON_NEW("limit", BCON_INT64(1000), "projection", "{", "_id", BCON_INT32(1), "}");
+  for (; bare_find(b, &all, opts, &ids) > 0; bson_reinit(&ids))
+    bare_write(b, &ids, NULL);
+  bson_destroy(opts);
+  bson_destroy(&ids);
 }
 
 mongoc_change_stream_t *bare_watch(bare *b, const bson_t *match) {

@@ -1,11 +1,11 @@
 /* mongo_claim.c - exclusive messages: claim a hundred and acknowledge, and claims with a million
- * waiting. The floor of the first: find, insert locks, settle, unlock. */
+ * waiting. The floor of the first: find, then mark and delete in a transaction each. */
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "bench/mongo.h"
 
-enum { PAIRS = 25, HUNDREDS = 10, COUNT = 100 };
+enum { HUNDREDS = 20, COUNT = 100 };
 
 /* ---- claim 100 + ack ---- */
 
@@ -15,69 +15,62 @@ typedef struct side {
   sqlite3_stmt *claim, *ack;
 } side;
 
+/* Acknowledged jobs stay until their lease ends. This ends it now, and returns the seconds that
+ * the extension then needs to remove them. */
+static double remove_acked(side *s) {
+  bson_t all = BSON_INITIALIZER, ids = BSON_INITIALIZER;
+  bson_t *age =
+      BCON_NEW("$set", "{", "sq.until", BCON_DATE_TIME(1), "sq.at", BCON_DATE_TIME(1), "}");
+  bson_t *one = BCON_NEW("limit", BCON_INT64(1));
+  bare_find(&s->b, &all, NULL, &ids);
+  bare_write(&s->b, &ids, age);
+  double start = bench_now();
+  do {
+    bench_run(s->claim);
+    bson_reinit(&ids);
+  } while (bare_find(&s->b, &all, one, &ids) > 0);
+  bson_destroy(one);
+  bson_destroy(age);
+  bson_destroy(&ids);
+  return bench_now() - start;
+}
+
 static double claim_and_ack(void *arg) {
   side *s = arg;
   static char ids[COUNT * 40];
-  bare_clear(&s->b); /* neither side removes what is done within the round */
+  char acked[16];
   bare_fill(&s->b, HUNDREDS * COUNT);
   double t = bench_now();
   for (int i = 0; i < HUNDREDS; i++) {
     if (!mongo_text(s->claim, ids, sizeof ids))
       bench_die("claim", "nothing there");
     sqlite3_bind_text(s->ack, 1, ids, -1, SQLITE_STATIC);
-    bench_run(s->ack);
+    if (!mongo_text(s->ack, acked, sizeof acked) || atoi(acked) != COUNT)
+      bench_die("ack", "too few");
   }
-  return HUNDREDS * COUNT / (bench_now() - t);
-}
-
-static int find(bare *b, bson_t *ids, bson_t **locks) {
-  bson_t *filter = BCON_NEW("topic", "jobs", "exclusive", BCON_BOOL(true), "processed_by", "{",
-                            "$in", "[", BCON_NULL, "[", "]", "]", "}");
-  bson_t *opts = BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
-                          BCON_INT32(1), "}", "limit", BCON_INT64(COUNT), "hint", "sq_claim");
-  mongoc_cursor_t *cursor = mongoc_collection_find_with_opts(b->messages, filter, opts, NULL);
-  const bson_t *doc;
-  bson_iter_t it;
-  int n = 0;
-  for (; n < COUNT && mongoc_cursor_next(cursor, &doc) && bson_iter_init_find(&it, doc, "_id");
-       n++) {
-    char key[12];
-    snprintf(key, sizeof key, "%d", n);
-    BSON_APPEND_OID(ids, key, bson_iter_oid(&it));
-    locks[n] = BCON_NEW("_id", BCON_OID(bson_iter_oid(&it)), "lock_id", "bare", "delete_at",
-                        BCON_DATE_TIME(bench_epoch_ms() + 60000));
-  }
-  mongoc_cursor_destroy(cursor);
-  bson_destroy(opts);
-  bson_destroy(filter);
-  return n;
+  double seconds = bench_now() - t;
+  return HUNDREDS * COUNT / (seconds + remove_acked(s));
 }
 
 static void work(bare *b) {
-  bson_t ids = BSON_INITIALIZER, *locks[COUNT], *unordered = BCON_NEW("ordered", BCON_BOOL(false));
-  bson_error_t error;
-  if (find(b, &ids, locks) != COUNT)
-    bench_die("find", "too few");
-  bson_t *those = BCON_NEW("_id", "{", "$in", BCON_ARRAY(&ids), "}");
-  bson_t *mine = BCON_NEW("_id", "{", "$in", BCON_ARRAY(&ids), "}", "lock_id", "bare");
+  bson_t ids = BSON_INITIALIZER;
+  bson_t *filter = BCON_NEW("topic", "jobs", "recipients", BCON_NULL, "exclusive", BCON_BOOL(true),
+                            "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "]", "}");
+  bson_t *opts = BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
+                          BCON_INT32(1), "}", "limit", BCON_INT64(COUNT), "hint", "sq_claim");
   bson_t *mark = BCON_NEW("$addToSet", "{", "processed_by", "bare", "}");
-  bare_check(mongoc_collection_insert_many(b->locks, (const bson_t **)locks, COUNT, unordered, NULL,
-                                           &error) &&
-                 mongoc_collection_update_many(b->messages, those, mark, NULL, NULL, &error) &&
-                 mongoc_collection_delete_many(b->locks, mine, NULL, NULL, &error),
-             "bare claim", &error);
-  for (int i = 0; i < COUNT; i++)
-    bson_destroy(locks[i]);
+  if (bare_find(b, filter, opts, &ids) != COUNT)
+    bench_die("find", "too few");
+  bare_write(b, &ids, mark);
+  bare_write(b, &ids, NULL);
   bson_destroy(mark);
-  bson_destroy(mine);
-  bson_destroy(those);
+  bson_destroy(opts);
+  bson_destroy(filter);
   bson_destroy(&ids);
-  bson_destroy(unordered);
 }
 
 static double bare_claim_and_ack(void *arg) {
   side *s = arg;
-  bare_clear(&s->b);
   bare_fill(&s->b, HUNDREDS * COUNT);
   double t = bench_now();
   for (int i = 0; i < HUNDREDS; i++)
@@ -88,7 +81,8 @@ static double bare_claim_and_ack(void *arg) {
 static void open_side(side *s, const char *database, const char *options, int count) {
   bare_open(&s->b, database, "jobs", true, options);
   s->db = mongo_node(database, options);
-  s->claim = bench_prepare(s->db, "SELECT json_group_array(id) FROM msg_claim('jobs', ?1)");
+  s->claim =
+      bench_prepare(s->db, "SELECT json_group_array(id) FROM msg_claim('jobs', ?1, 3600000)");
   s->ack = bench_prepare(s->db, "SELECT msg_ack(?1)");
   sqlite3_bind_int(s->claim, 1, count);
 }
@@ -97,22 +91,23 @@ static void close_side(side *s) {
   sqlite3_finalize(s->claim);
   sqlite3_finalize(s->ack);
   bench_close(s->db);
-  bare_clear(&s->b);
+  bare_drop(&s->b);
   bare_close(&s->b);
 }
 
-void bench_mongo_claim(void) {
-  side ours, lean, floor;
-  bare_open(&floor.b, "bench_claim_bare", "jobs", true, NULL);
-  open_side(&ours, "bench_claim", NULL, COUNT);
-  bench_pair("claim 100 + ack", claim_and_ack, &ours, bare_claim_and_ack, &floor, PAIRS, "/s",
-             BENCH_AT_LEAST, 1.2);
+static void compare(const char *figure, const char *options) {
+  side ours, floor;
+  bare_open(&floor.b, "bench_claim_bare", "jobs", true, options);
+  open_side(&ours, "bench_claim", options, COUNT);
+  const mongo_way ways[] = {{claim_and_ack, &ours}, {bare_claim_and_ack, &floor}};
+  mongo_sustained(figure, ways, 2, 0.8);
   close_side(&ours);
-  open_side(&lean, "bench_claim_lean", MONGO_LEAN, COUNT);
-  bench_pair("claim 100 + ack, lean", claim_and_ack, &lean, bare_claim_and_ack, &floor, PAIRS, "/s",
-             BENCH_AT_LEAST, 1.8);
-  close_side(&lean);
   bare_close(&floor.b);
+}
+
+void bench_mongo_claim(void) {
+  compare("claim 100 + ack + removal", NULL);
+  compare("claim 100 + ack + removal, lean", MONGO_LEAN);
 }
 
 /* ---- a million waiting ---- */

@@ -6,7 +6,7 @@
 
 #include "bench/mongo.h"
 
-enum { BULK = 10000, BATCH = 1000, BULK_ROUNDS = 5, THREADS = 16, SINGLES = 100, ROUNDS = 5 };
+enum { BULK = 10000, BATCH = 1000, THREADS = 16, SINGLES = 100 };
 
 /* ---- one INSERT, end to end ---- */
 
@@ -22,7 +22,8 @@ int bench_role_mongo_receiver(int argc, char **argv) {
     got += bench_run(await);
     if (got < BULK)
       continue;
-    printf("%.9f\n", bench_now());
+    bench_exec(db, "SELECT id FROM msg_messages WHERE topic = 'none'"); /* Writes the receipts. */
+    puts("received");
     fflush(stdout);
     got -= BULK;
   }
@@ -31,17 +32,17 @@ int bench_role_mongo_receiver(int argc, char **argv) {
 typedef struct bulk {
   sqlite3_stmt *insert;
   FILE *receiver; /* NULL: none */
+  bool received;  /* The floor also reads its messages from a stream, and marks them. */
   bare b;
 } bulk;
 
-/* Until the receiver has marked all: that would slow what comes next. */
+/* Until the receiver has marked all. */
 static void until_marked(bare *b) {
   bson_t *filter = BCON_NEW("processed_by", "[", "]");
   bson_error_t error;
   while (mongoc_collection_count_documents(b->messages, filter, NULL, NULL, NULL, &error) > 0)
     usleep(50000);
   bson_destroy(filter);
-  bare_clear(b);
 }
 
 static double insert_select(void *arg) {
@@ -49,6 +50,8 @@ static double insert_select(void *arg) {
   char line[64] = "";
   double t = bench_now();
   bench_run(k->insert);
+  if (bench_int(sqlite3_db_handle(k->insert), "SELECT msg_flush(60000)") != 0)
+    bench_die("outbox", "messages were not delivered");
   double sent = bench_now() - t;
   if (!k->receiver) {
     bare_clear(&k->b);
@@ -56,18 +59,54 @@ static double insert_select(void *arg) {
   }
   if (!fgets(line, sizeof line, k->receiver))
     bench_die("receiver", "gone");
-  double rate = BULK / (strtod(line, NULL) - t);
   until_marked(&k->b);
+  double rate = BULK / (bench_now() - t);
+  bare_clear(&k->b);
+  return rate;
+}
+
+static void receive_batch(bare *b, mongoc_change_stream_t *stream) {
+  bson_t ids = BSON_INITIALIZER, *mark = BCON_NEW("$addToSet", "{", "processed_by", "bare", "}");
+  for (int i = 0; i < BATCH; i++) {
+    bson_t doc;
+    bson_iter_t it;
+    char key[12];
+    bare_next(stream, &doc);
+    snprintf(key, sizeof key, "%d", i);
+    if (bson_iter_init_find(&it, &doc, "_id"))
+      BSON_APPEND_OID(&ids, key, bson_iter_oid(&it));
+  }
+  bare_write(b, &ids, mark);
+  bson_destroy(mark);
+  bson_destroy(&ids);
+}
+
+static double bare_bulk(bulk *k, bool transactions) {
+  bson_t *inserts = BCON_NEW("operationType", "insert");
+  mongoc_change_stream_t *stream = k->received ? bare_watch(&k->b, inserts) : NULL;
+  double t = bench_now();
+  for (int i = 0; i < BULK; i += BATCH) {
+    if (transactions)
+      bare_begin(&k->b);
+    bare_insert(&k->b, BATCH, BATCH);
+    if (transactions)
+      bare_commit(&k->b);
+  }
+  for (int i = 0; stream && i < BULK; i += BATCH)
+    receive_batch(&k->b, stream);
+  double rate = BULK / (bench_now() - t);
+  mongoc_change_stream_destroy(stream);
+  bson_destroy(inserts);
+  bare_clear(&k->b);
   return rate;
 }
 
 static double insert_many(void *arg) {
-  bulk *k = arg;
-  double t = bench_now();
-  bare_insert(&k->b, BULK, BATCH);
-  double rate = BULK / (bench_now() - t);
-  bare_clear(&k->b);
-  return rate;
+  return bare_bulk(arg, false);
+}
+
+static double insert_in_transactions(void *arg) {
+  return bare_bulk(arg, true);
 }
 
 static int start_receiver(bulk *k, const char *database, const char *options) {
@@ -80,18 +119,19 @@ static int start_receiver(bulk *k, const char *database, const char *options) {
 }
 
 static void bulk_pair(const char *figure, const char *options, bool received, double target) {
-  bulk ours = {0}, floor = {0};
+  bulk ours = {0}, floor = {.received = received};
   bare_open(&floor.b, "bench_bulk_bare", "bulk", false, options);
   bare_open(&ours.b, "bench_bulk", "bulk", false, options);
   int pid = received ? start_receiver(&ours, "bench_bulk", options) : 0;
-  sqlite3 *db = mongo_node("bench_bulk", options);
+  sqlite3 *db = mongo_open(bench_open("bulk.db", "NORMAL", false), "bench_bulk", options);
   ours.insert = bench_prepare(
       db, "WITH RECURSIVE n(i) AS (VALUES(1) UNION ALL SELECT i + 1 FROM n WHERE i < ?1)"
-          " INSERT INTO msg_messages(topic, value) SELECT 'bulk', ?2 FROM n");
+          " INSERT INTO msg_messages(topic, value, ttl) SELECT 'bulk', ?2, 600000 FROM n");
   sqlite3_bind_int(ours.insert, 1, BULK);
   sqlite3_bind_text(ours.insert, 2, bench_payload(), -1, SQLITE_STATIC);
-  bench_pair(figure, insert_select, &ours, insert_many, &floor, BULK_ROUNDS, "/s", BENCH_AT_LEAST,
-             target);
+  const mongo_way ways[] = {
+      {insert_select, &ours}, {insert_many, &floor}, {insert_in_transactions, &floor}};
+  mongo_sustained(figure, ways, 3, target);
   if (received) {
     bench_stop(pid);
     fclose(ours.receiver);
@@ -157,8 +197,8 @@ void bench_mongo_threads(void) {
     ours[i].send = bench_prepare(db, "SELECT msg_send('single', ?1)");
     sqlite3_bind_text(ours[i].send, 1, bench_payload(), -1, SQLITE_STATIC);
   }
-  bench_pair("msg_send singly, 16 threads", rate, ours, rate, floor, ROUNDS, "/s", BENCH_AT_LEAST,
-             2);
+  const mongo_way ways[] = {{rate, ours}, {rate, floor}};
+  mongo_sustained("msg_send singly, 16 threads", ways, 2, 2);
   for (int i = 0; i < THREADS; i++) {
     sqlite3 *db = sqlite3_db_handle(ours[i].send);
     sqlite3_finalize(ours[i].send);
