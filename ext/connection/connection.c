@@ -84,6 +84,7 @@ void msg_opened_free(msg_opened *o) {
     o->session->ops->session_close(o->session);
   if (o->attached)
     msg_node_detach(o->node);
+  msg_cache_free(o->cache);
   if (o->node)
     msg_node_close(o->node);
   if (o->adapter->close)
@@ -128,13 +129,16 @@ static void withdraw(msg_opened *o) {
   msg_call call = {0};
   bool leaves = msg_node_automatic(o->node) ||
                 ((store->ops->caps(store) & MSG_CAP_TEND) && msg_node_is_last(o->node));
-  if (!o->announced || !leaves || !(store->ops->caps(store) & MSG_CAP_OWN) ||
+  leaves = leaves && o->announced;
+  if (!(leaves || o->cache) || !(store->ops->caps(store) & MSG_CAP_OWN) ||
       msg_node_settings(o->node, &settings, NULL) != MSG_OK)
     return;
   settings.busy_timeout_ms = 0;
   if (store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, &call.session,
                                NULL) == MSG_OK) {
-    msg_node_withdraw(o->node, &call, NULL);
+    msg_cache_withdraw(o->cache, &call);
+    if (leaves)
+      msg_node_withdraw(o->node, &call, NULL);
     call.session->ops->session_close(call.session);
   }
   o->announced = false;

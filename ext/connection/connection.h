@@ -7,6 +7,7 @@
 #ifndef MSG_EXT_CONNECTION_H
 #define MSG_EXT_CONNECTION_H
 
+#include "engine/cache.h"
 #include "engine/node.h"
 #include "ext/host/errors.h"
 #include "ext/host/sqlite.h"
@@ -24,6 +25,7 @@ typedef struct msg_opened {
   struct msg_beside *beside;   /* session with a way to aside; owned, NULL until needed */
   struct msg_channel *channel; /* owned; NULL if the store joins the host's transaction */
   struct msg_monitor *monitor; /* owned; NULL unless msg_monitor started one */
+  msg_cache *cache;            /* owned; NULL until a cache table is registered */
   bool aside_refused;          /* it cannot be had (no file, encrypted): not tried again */
   bool attached;               /* msg_node_attach was called */
   bool announced;              /* as participant, as far as this connection knows */

@@ -23,6 +23,7 @@ struct msg_connection {
   bool temp_up;        /* temp.msg_outbox is connected: the temp tables exist */
   uint64_t noisy;      /* hash of the last statement found unsafe for DDL */
   bool watches_import; /* see import.h */
+  bool evicting;       /* msg_cache_sync is deleting rows, so triggers send no notices */
   msg_opened *nodes;
   msg_opened *current;
   bool current_closed; /* by msg_close: no default is opened behind it */

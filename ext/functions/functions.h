@@ -36,6 +36,11 @@ int msg_run_doctor(msg_invocation *in, msg_err *err);
 int msg_run_send(msg_invocation *in, msg_err *err);
 int msg_run_reply(msg_invocation *in, msg_err *err);
 int msg_run_request(msg_invocation *in, msg_err *err);
+/* cache.c */
+int msg_run_cache_invalidate(msg_invocation *in, msg_err *err);
+int msg_run_cache_register(msg_invocation *in, msg_err *err);
+int msg_run_cache_unregister(msg_invocation *in, msg_err *err);
+int msg_run_cache_sync(msg_invocation *in, msg_err *err);
 /* flush.c */
 int msg_run_flush(msg_invocation *in, msg_err *err);
 /* take.c */

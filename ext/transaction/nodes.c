@@ -346,6 +346,8 @@ int msg_connection_close_node(msg_connection *c, const char *name, bool *closed,
         "node '%s' has sent or settled in this transaction: COMMIT or ROLLBACK first",
         msg_show(msg_node_id(o->node)).s);
   msg_call call = {.session = o->session, .interrupted = msg_nested_interrupted, .arg = c};
+  if (o->cache && check(o, NULL) == MSG_OK)
+    msg_cache_withdraw(o->cache, &call);
   if (o->announced && check(o, NULL) == MSG_OK) /* not from another's tables */
     msg_node_withdraw(o->node, &call, NULL);
   msg_channel_finish(o->channel);

@@ -63,6 +63,7 @@ static const msg_setting_info INFO[] = {
     {"offline", "", "MongoDB: open, send and commit without waiting for the server", "false",
      false},
     {"outbox_max_bytes", "bytes", "MongoDB: most that may wait in the outbox", "268435456", true},
+    {"cache_commit_messages", "", "answer every cache notice, not only ALL", "false", true},
 };
 #define COUNT (sizeof INFO / sizeof INFO[0])
 
@@ -102,6 +103,7 @@ static const struct rule RULES[COUNT] = {
     {KIND_BOOL, AT(outbox), 0, 0, NULL},
     {KIND_BOOL, AT(offline), 0, 0, NULL},
     {KIND_INT, AT(outbox_max_bytes), 1, INT64_C(1) << 40, NULL},
+    {KIND_BOOL, AT(cache_commit_messages), 0, 0, NULL},
 };
 
 void msg_settings_init(msg_settings *s) {

@@ -39,6 +39,7 @@ typedef struct msg_settings {
   bool outbox;                        /* MongoDB; true */
   bool offline;                       /* MongoDB; false */
   int64_t outbox_max_bytes;           /* MongoDB; 256 MiB */
+  bool cache_commit_messages;         /* false */
 } msg_settings;
 
 /* One row of the table. */
