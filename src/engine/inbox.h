@@ -28,7 +28,8 @@ typedef struct msg_looked {
   bool part;       /* only as far as `upto`: there may be more behind it */
   bool found;      /* something, the last of it at `upto` */
   msg_rank upto;
-  size_t fitted; /* how many it kept, if their size was what ended it; else 0 */
+  size_t fitted;   /* how many it kept, if their size was what ended it; else 0 */
+  int64_t full_ms; /* The monotonic time of the look, if it found a full page; else 0. */
 } msg_looked;
 
 typedef struct msg_inbox {

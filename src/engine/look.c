@@ -6,6 +6,8 @@
 /* Threads of one node that look at once may take everything from under each other's eyes, but one
  * of them always wins. */
 #define LOST_LOOKS_MAX 100
+/* For this long, a call that does not wait may take from a full page that an earlier call read. */
+#define PAGE_REUSE_MS 1000
 /* One look reads at most this many further messages because earlier ones did not match. */
 #define READ_AHEAD_MAX 1000
 
@@ -240,6 +242,7 @@ static int look_in_store(msg_look *l, const msg_unseen *query, finding *f, msg_e
   f->n = f->found.n;
   f->full = f->n >= wide.max || looked.fitted;
   looked.part = f->full;
+  looked.full_ms = f->full ? msg_clock_mono_ms() : 0;
   looked.found = f->n > 0;
   if (looked.found)
     looked.upto = msg_message_rank(&f->found.at[f->n - 1]);
@@ -352,6 +355,7 @@ static void remember(msg_look *l, const msg_unseen *query) {
   if (knew && l->looked.part) {
     at->found = true;
     at->upto = l->looked.upto;
+    at->full_ms = l->looked.full_ms;
   } else if (at) {
     *at = l->looked;
   }
@@ -414,14 +418,16 @@ static bool is_in_inbox(msg_look *l, const msg_unseen *query, finding *f, bool *
   return is_whole(l) || *rc != MSG_OK || f->n > 0;
 }
 
-static int look_once(msg_look *l, const msg_unseen *query, size_t *found_n, msg_list *out,
-                     msg_err *err) {
+static int look_once(msg_look *l, const msg_unseen *query, bool verify, size_t *found_n,
+                     msg_list *out, msg_err *err) {
   unsigned caps = l->use->node->store->ops->caps(l->use->node->store);
   finding f = {.found = MSG_LIST_INIT, .shares = !query->answers_to && (caps & MSG_CAP_PUSH)};
   int rc = MSG_OK;
   bool soon = f.shares, inbox;
   while (!(inbox = is_in_inbox(l, query, &f, &soon, &rc, err)) && f.shares && !begin_turn(l))
     ;
+  if (inbox && verify)
+    soon = false;
   if (!inbox)
     rc = f.shares ? look_in_turn(l, query, &f, err) : look_in_store(l, query, &f, err);
   if (rc == MSG_OK && f.found.n > 0)
@@ -432,7 +438,8 @@ static int look_once(msg_look *l, const msg_unseen *query, size_t *found_n, msg_
   return rc;
 }
 
-int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *err) {
+/* With `verify`, the store confirms that each message from the inbox still exists. */
+static int take(msg_look *l, const msg_unseen *query, bool verify, msg_list *out, msg_err *err) {
   const size_t before = out->n;
   const size_t window = (size_t)l->use->policy->settings.window_size;
   for (int lost = 0; lost < LOST_LOOKS_MAX;) {
@@ -441,7 +448,7 @@ int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *
     part.max = query->max - (out->n - before);
     if (part.max > window && window > 0)
       part.max = window;
-    int rc = look_once(l, &part, &found, out, err);
+    int rc = look_once(l, &part, verify, &found, out, err);
     if (rc != MSG_OK) /* what is marked must reach the caller; the failure will be met again */
       return out->n > before ? MSG_OK : rc;
     bool all_lost = found > 0 && out->n == had;
@@ -451,6 +458,30 @@ int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *
     lost += all_lost;
   }
   return MSG_OK;
+}
+
+static bool has_recent_page(msg_node *node, const msg_pattern *pattern) {
+  msg_mutex_lock(node->mtx);
+  const msg_looked *at = looked_locked(node, pattern);
+  bool has = at && at->epoch && at->full_ms && at->puts == node->puts &&
+             msg_clock_mono_ms() - at->full_ms < PAGE_REUSE_MS;
+  msg_mutex_unlock(node->mtx);
+  return has;
+}
+
+/* A query passes over every stored message that the node has already received. A poller that is
+ * behind therefore shares one query among many calls, or it could never catch up. */
+int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *err) {
+  if (!l->goes_on && !query->answers_to && has_recent_page(l->use->node, query->pattern)) {
+    const size_t before = out->n;
+    l->goes_on = true;
+    int rc = take(l, query, true, out, err);
+    l->goes_on = false;
+    if (rc != MSG_OK || out->n > before)
+      return rc;
+    l->looked.epoch = 0;
+  }
+  return take(l, query, false, out, err);
 }
 
 void msg_look_handed(msg_node *node, const msg_list *out, size_t from, enum msg_stat stat) {

@@ -1,0 +1,81 @@
+"""What a call costs behind each kind of backlog, in documents that the server examined."""
+
+import json
+
+from harness import Case, date, java_message, main, now_ms
+
+MANY = 1000
+PAGE = 100
+
+
+class Backlogs(Case):
+    def fill(self, topic, count=MANY, **fields):
+        now = now_ms() - count
+        self.insert(
+            *[
+                java_message(topic, ttl_ms=0, value=str(i), timestamp=now + i, **fields)
+                for i in range(count)
+            ]
+        )
+
+    def queries(self, call, *args):
+        """Returns the result of the call, and the profiler's rows for its queries."""
+        self.admin.run(self.database, {"create": "system.profile", "capped": True, "size": 1 << 26})
+        self.admin.run(self.database, {"profile": 2})
+        result = call(*args)
+        self.admin.run(self.database, {"profile": 0})
+        rows = self.find({"op": "query"}, "system.profile")
+        self.admin.run(self.database, {"drop": "system.profile"})
+        return result, rows
+
+    def test_a_call_reads_about_one_page(self):
+        node = self.db("me", {"use_change_stream": False})
+        node.enqueue("other", 1)
+        later = date(now_ms() + 600000)
+        backlogs = {
+            "broadcasts": {},
+            "directs": {"recipients": ["me"]},
+            "directs_of_others": {"recipients": ["other"]},
+            "jobs": {"exclusive": True},
+        }
+        for state in "claimed", "done", "delayed", "dead":
+            sq = {"state": state, "until": later}
+            backlogs[state] = {"exclusive": True, "processed_by": ["~" + state], "sq": sq}
+        if self.admin.run("admin", {"buildInfo": 1})["versionArray"] >= [6]:
+            backlogs["jobs_of_others"] = {"exclusive": True, "recipients": ["other"]}
+        for topic, fields in backlogs.items():
+            self.assertIsNone(node.wait(topic))
+            self.fill(topic, **fields)
+            for call, finds in (node.wait, ["broadcasts", "directs"]), (node.claim, ["jobs"]):
+                with self.subTest(backlog=topic, call=call.__name__):
+                    message, rows = self.queries(call, topic)
+                    self.assertEqual(message and message["value"], "0" if topic in finds else None)
+                    worst = max(rows, key=lambda row: row["docsExamined"])
+                    self.assertLess(worst["docsExamined"], 2 * PAGE, worst["planSummary"])
+
+    def test_a_poller_shares_a_query_among_calls_but_gets_nothing_deleted(self):
+        node = self.db("me", {"use_change_stream": False})
+        self.assertIsNone(node.wait("t"))
+        self.fill("t", processed_by=["me"], priority=1)
+        self.fill("t", 2 * MANY)
+        values, rows = self.queries(lambda: [node.wait("t")["value"] for _ in range(200)])
+        self.assertEqual(values, [str(i) for i in range(200)])
+        self.assertLess(sum(row["docsExamined"] for row in rows) / 200, 2 * PAGE)
+        self.admin.delete(self.database, "msg", {"value": {"$ne": "1999"}})
+        self.assertEqual(node.wait("t")["value"], "1999")
+        self.assertIsNone(node.wait("t"))
+
+    def test_an_await_on_multi_does_not_query_each_idle_topic(self):
+        node = self.db("me", {"layout": "multi", "use_change_stream": False})
+        for i in range(12):
+            self.insert(java_message(f"t{i}", processed_by=["me"]), collection=f"msg_t{i}")
+        self.assertIsNone(node.wait("t*"))
+        self.insert(java_message("t7", value="new"), collection="msg_t7")
+        message, rows = self.queries(node.wait, "t*")
+        self.assertEqual(message["value"], "new")
+        looks = {row["ns"] for row in rows if "$expr" in json.dumps(row["command"])}
+        self.assertEqual(looks, {self.database + ".msg_t7"})
+
+
+if __name__ == "__main__":
+    main()
