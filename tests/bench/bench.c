@@ -247,6 +247,7 @@ static const struct {
                {"local", "local_monitor", bench_local_monitor},
                {"mongo", "mongo_request", MONGO(bench_mongo_request)},
                {"mongo", "mongo_callers", MONGO(bench_mongo_callers)},
+               {"mongo", "mongo_ramp", MONGO(bench_mongo_ramp)},
                {"mongo", "mongo_send", MONGO(bench_mongo_send)},
                {"mongo", "mongo_threads", MONGO(bench_mongo_threads)},
                {"mongo", "mongo_outbox", MONGO(bench_mongo_outbox)},
@@ -267,6 +268,7 @@ static const struct {
              {"memory", bench_role_memory},
              {"mongo-answerer", MONGO(bench_role_mongo_answerer)},
              {"mongo-bare-answerer", MONGO(bench_role_mongo_bare_answerer)},
+             {"mongo-ramp-answerer", MONGO(bench_role_mongo_ramp_answerer)},
              {"mongo-receiver", MONGO(bench_role_mongo_receiver)},
              {"mongo-topics", MONGO(bench_role_mongo_topics)},
              {"mongo-bare-topics", MONGO(bench_role_mongo_bare_topics)}};
