@@ -6,9 +6,9 @@
 
 #include "base/mem.h"
 #include "base/thread.h"
-#include "engine/flow/policies.h"
+#include "engine/flow/level.h"
 #include "ext/host/values.h"
-#include "ext/vtab/snapshot.h"
+#include "ext/vtab/flow.h"
 
 typedef struct entry {
   char *topic;
@@ -135,8 +135,10 @@ static int read_row(sqlite3_value **columns, const entry *old, const char **topi
 /* A NULL policy removes the row. */
 static int store(policy_table *t, msg_opened *o, const msg_call *call, const char *topic,
                  const msg_topic_policy *policy, msg_err *err) {
-  if (o->schema)
-    return msg_policies_write(call->session, topic, policy, err);
+  if (o->schema) {
+    int rc = msg_policies_write(call->session, topic, policy, err);
+    return rc == MSG_OK ? msg_level_policy_changed(o->node, call->session, topic, err) : rc;
+  }
   entry edit = {.policy = policy ? *policy : msg_topic_policy_none,
                 .removed = !policy,
                 .opened = o,
@@ -279,5 +281,8 @@ static void init_module(void) {
 int msg_table_policies_register(msg_connection *c) {
   static int once;
   msg_once(&once, init_module);
-  return msg_table_register(c, TABLE.name, &module);
+  int rc = msg_table_register(c, TABLE.name, &module);
+  if (rc == SQLITE_OK)
+    rc = msg_snapshot_register(c, &msg_flow_table);
+  return rc == SQLITE_OK ? msg_snapshot_register(c, &msg_senders_table) : rc;
 }

@@ -56,6 +56,7 @@ static void free_node(msg_node *node) {
   msg_claims_clear(&node->claims);
   msg_audience_clear(&node->audience);
   msg_policies_release(node->policies.set);
+  msg_free(node->estimates.at);
   msg_inbox_clear(&node->inbox);
   msg_free(node->listens);
   msg_free(node->reserved);

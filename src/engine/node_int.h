@@ -11,6 +11,7 @@
 #include "engine/audience.h"
 #include "engine/claims.h"
 #include "engine/cursor.h"
+#include "engine/flow/admission.h"
 #include "engine/flow/policies.h"
 #include "engine/inbox.h"
 #include "engine/match.h"
@@ -70,6 +71,7 @@ struct msg_node {
   msg_claims claims; /* empty if automatic: no other process has that name */
   msg_audience audience;
   msg_policy_cache policies;
+  msg_estimates estimates;
 };
 
 /* ---- calls ---- */

@@ -3,6 +3,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/flow/throttle.h"
 #include "engine/offer.h"
 #include "engine/outbox/channel.h"
 
@@ -315,10 +316,8 @@ static int claim_offered(claiming *c, msg_list *out, msg_err *err) {
   return rc;
 }
 
-static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
+static int claim_unthrottled(claiming *c, msg_list *out, msg_err *err) {
   msg_use *u = c->use;
-  c->query->paused = (const msg_pattern *const *)u->policy->paused;
-  c->query->paused_count = u->policy->paused_count;
   bool offered = c->wait->waits && c->epoch != 0 && c->policy == u->policy &&
                  c->epoch == msg_cursor_epoch(u->node->cursor) && !msg_bid_look(&c->bid);
   if (!offered)
@@ -328,6 +327,26 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
   /* Before the wait times out, query the store, unless the watch is known to be up to date. */
   if (rc == MSG_OK && out->n == before && c->wait->last && !c->wait->told)
     rc = claim_by_look(c, out, err);
+  return rc;
+}
+
+/* Claims once, and sets the time of the next attempt. */
+static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
+  msg_use *u = c->use;
+  msg_policies *policies = NULL;
+  int64_t retry_ms = MSG_NEVER;
+  c->query->paused = (const msg_pattern *const *)u->policy->paused;
+  c->query->paused_count = u->policy->paused_count;
+  int rc = msg_policies_acquire(u->node, c->call, &policies, err);
+  if (rc == MSG_OK && msg_throttle_applies(policies, c->query->pattern)) {
+    c->epoch = 0; /* Offers only wake this claim. They pass to other claims when it ends. */
+    rc = msg_throttle_claim(u, c->call, policies, c->query, out, &retry_ms, err);
+  } else if (rc == MSG_OK) {
+    rc = claim_unthrottled(c, out, err);
+    retry_ms = c->wait->waits ? msg_bid_due(&c->bid) : MSG_NEVER;
+  }
+  msg_policies_release(policies);
+  msg_wait_until(c->wait, retry_ms);
   return rc;
 }
 
@@ -346,8 +365,6 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
     }
     if (rc != MSG_OK || out->n > before)
       break;
-    if (c->wait->waits)
-      msg_wait_until(c->wait, msg_bid_due(&c->bid));
     rc = msg_wait_again(c->wait, err);
   }
   return rc;

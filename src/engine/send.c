@@ -165,8 +165,7 @@ static int put(msg_use *u, const msg_call *call, msg_session *session, const msg
   if (grouped && call->channel && !call->buffered)
     rc = msg_channel_drain(call->channel, call, err);
   if (rc == MSG_OK)
-    rc = call->buffered ? msg_channel_put(call->channel, &u->actor, puts, n, err)
-                        : MSG_STORE(u, session, put, &u->actor, puts, n, err);
+    rc = msg_admission_put(u, call, session, puts, n, err);
   if (rc != MSG_OK)
     return rc;
   count_sent(u->node, puts, n);

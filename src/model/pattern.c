@@ -17,6 +17,8 @@
 struct msg_pattern {
   enum msg_pattern_kind kind;
   regex_t regex; /* MSG_PATTERN_REGEX */
+  bool (*test)(void *arg, const char *topic);
+  void *arg;
   char text[];
 };
 
@@ -267,6 +269,26 @@ bool msg_pattern_search(const msg_pattern *p, const char *text, size_t n) {
   return false;
 }
 
+int msg_pattern_new_exact(const char *topic, msg_pattern **out) {
+  size_t size = strlen(topic) + 1;
+  msg_pattern *p = msg_zalloc(sizeof *p + size);
+  if (!p)
+    return MSG_NOMEM;
+  p->kind = MSG_PATTERN_EXACT;
+  memcpy(p->text, topic, size);
+  *out = p;
+  return MSG_OK;
+}
+
+msg_pattern *msg_pattern_new_predicate(bool (*test)(void *arg, const char *topic), void *arg) {
+  msg_pattern *p = NULL;
+  if (msg_pattern_new_exact("", &p) == MSG_OK) {
+    p->test = test;
+    p->arg = arg;
+  }
+  return p;
+}
+
 void msg_pattern_free(msg_pattern *p) {
   if (p && p->kind == MSG_PATTERN_REGEX)
     regfree(&p->regex);
@@ -291,6 +313,8 @@ size_t msg_pattern_prefix(const msg_pattern *p) {
 
 bool msg_pattern_match(const msg_pattern *p, const char *topic) {
   glob_fn *glob;
+  if (p->test)
+    return p->test(p->arg, topic);
   switch (p->kind) {
   case MSG_PATTERN_EXACT: return strcmp(p->text, topic) == 0;
   case MSG_PATTERN_REGEX: return regexec(&p->regex, topic, 0, NULL, 0) == 0;

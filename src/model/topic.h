@@ -50,6 +50,10 @@ int msg_pattern_new_regex(const char *regex, msg_pattern **out, msg_err *err);
 /** Do the n bytes of `text` contain a match of the regular expression? text[n] must be NUL. The
  *  text may contain other NULs, which no match spans. */
 bool msg_pattern_search(const msg_pattern *p, const char *text, size_t n);
+/** An exact pattern for a stored topic, which may contain GLOB characters. Errors: MSG_NOMEM. */
+int msg_pattern_new_exact(const char *topic, msg_pattern **out);
+/** A pattern without a text, only for msg_pattern_match, which asks `test`. NULL: out of memory. */
+msg_pattern *msg_pattern_new_predicate(bool (*test)(void *arg, const char *topic), void *arg);
 void msg_pattern_free(msg_pattern *p);
 const char *msg_pattern_text(const msg_pattern *p);
 enum msg_pattern_kind msg_pattern_kind_of(const msg_pattern *p);

@@ -26,7 +26,8 @@ struct msg_transaction_ops {
    *  its writes. Inside a writing statement of the host, that needs the statement to fail too. */
   int (*atomically)(msg_session *, msg_atomic_fn fn, void *arg, msg_err *);
 
-  /** Would other writers stay locked out after a write of this session has returned? */
+  /** Does the session keep a lock or a snapshot between its writes? Other writers then wait for it,
+   *  or make its next write fail. */
   bool (*blocks_writers)(msg_session *);
 
   /** What a transaction of the host did, as the last step before its commit. Stores without

@@ -98,10 +98,17 @@ static void close_session(msg_session *s) {
   msg_free(s);
 }
 
+static int no_records(msg_session *s, const msg_record_range *range, msg_record_fn fn, void *arg,
+                      msg_err *err) {
+  (void)s, (void)range, (void)fn, (void)arg, (void)err;
+  return MSG_OK;
+}
+
 static int open_session(msg_store *store, msg_host *host, const char *queue,
                         const msg_settings *settings, msg_session **out, msg_err *err) {
   static const struct msg_session_ops OPS = {
       .session_close = close_session,
+      .records.list = no_records,
       .transaction = {.apply = apply, .check = check, .receipt = read_receipt},
       .membership.presence_put = announce};
   (void)store, (void)host, (void)queue, (void)settings;

@@ -145,6 +145,7 @@ void msg_channel_close(msg_channel *channel) {
     msg_free(f);
   }
   msg_settings_clear(&channel->settings);
+  msg_texts_clear(&channel->filled);
   msg_free(channel->destination);
   msg_free(channel);
 }

@@ -44,6 +44,7 @@ typedef struct msg_channel {
   char *destination;
   bool read_only; /* the channel shows the outbox, but delivers nothing */
   msg_channel_file *files;
+  msg_texts filled; /* the topics for msg_admission_delivered */
   msg_err fallback; /* why the last commit could not use the outbox; rc is MSG_OK if it could */
 } msg_channel;
 

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "engine/flow/admission.h"
 #include "engine/node_int.h"
 #include "engine/outbox/channel.h"
 
@@ -341,6 +342,8 @@ void msg_txn_commit(msg_txn *txn) {
     }
   }
   reset(txn);
+  for (msg_channel *c = txn->channels; c; c = c->next)
+    msg_admission_delivered(c);
 }
 
 void msg_txn_rollback_to(msg_txn *txn, size_t writes) {

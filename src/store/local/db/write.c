@@ -299,19 +299,9 @@ int msg_local_atomically(msg_session *base, msg_atomic_fn fn, void *arg, msg_err
   return msg_local_write((msg_local_session *)base, "write", true, run_atomic_call, &call, err);
 }
 
-/* With a rollback journal, a statement that is still reading keeps others from committing. */
 bool msg_local_blocks_writers(msg_session *base) {
   msg_local_session *s = (msg_local_session *)base;
-  if (msg_local_pinned(s))
-    return true;
-  if (sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_NONE)
-    return false;
-  sqlite3_stmt *stmt = NULL;
-  bool wal = msg_local_stmt(s, "PRAGMA @.journal_mode", &stmt, NULL) == MSG_OK &&
-             sqlite3_step(stmt) == SQLITE_ROW &&
-             sqlite3_stricmp((const char *)sqlite3_column_text(stmt, 0), "wal") == 0;
-  msg_local_done(s, stmt);
-  return !wal;
+  return msg_local_pinned(s) || sqlite3_txn_state(s->db, s->schema_raw) != SQLITE_TXN_NONE;
 }
 
 int msg_local_lock_now(msg_session *base, msg_err *err) {

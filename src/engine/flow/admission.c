@@ -1,0 +1,296 @@
+#include "engine/flow/admission.h"
+
+#include <string.h>
+
+#include "base/hash.h"
+#include "base/mem.h"
+#include "engine/flow/level.h"
+#include "engine/node_int.h"
+#include "engine/outbox/channel.h"
+
+enum {
+  DEFAULT_WAIT_MS = 5000,
+  POLL_MAX_MS = 32,
+  ESTIMATES_MAX = 1024,
+  COUNTS_PER_HIGH_WATER = 10,
+  /* Counting takes time in proportion to the depth, so a count stays valid in proportion too. */
+  ESTIMATE_MIN_MS = 1000,
+  ESTIMATE_MS_PER_1000 = 500,
+  REFUSAL_MS_PER_1000 = 20,
+};
+
+typedef struct msg_estimate {
+  uint64_t key; /* A hash of the topic and its policy. */
+  msg_level level;
+  int64_t unstored; /* The messages that were on their way to the store at the count. */
+  int64_t admitted; /* The messages that this node has admitted since. */
+  int64_t counted_ms;
+  bool refused;
+} estimate;
+
+/* One attempt to send a batch. */
+typedef struct attempt {
+  msg_use *use;
+  const msg_call *call;
+  msg_put *puts;
+  size_t n;
+  msg_policies *policies;
+  msg_texts filled;       /* The topics that need msg_level_enforce after the send. */
+  const char *full_topic; /* The topic that refused a message, or NULL. */
+} attempt;
+
+/* Answers are exempt, because a responder that cannot answer cannot drain its topic either. */
+static const msg_topic_policy *limit_of(const attempt *a, const msg_message *m) {
+  const msg_topic_policy *policy = msg_policies_find(a->policies, m->topic);
+  bool limited =
+      policy->high_water > 0 && msg_oid_is_zero(&m->in_answer_to) && m->state != MSG_STATE_DEAD;
+  return limited ? policy : NULL;
+}
+
+static int64_t depth_of(const estimate *e) {
+  return e->level.usage.depth + e->unstored + e->admitted;
+}
+
+static bool has_room(const msg_topic_policy *p, const estimate *e) {
+  int64_t most = e->level.full && p->low_water >= 0 ? p->low_water : p->high_water - 1;
+  if (p->on_full == MSG_ON_FULL_DROP_OLDEST || depth_of(e) <= most)
+    return true;
+  const msg_usage *usage = &e->level.usage;
+  int64_t share = msg_level_fair_share(p, usage->senders + (usage->own == 0));
+  /* Every new sender brings a new share, so fairness needs a ceiling of its own. */
+  return p->fair && usage->own + e->unstored + e->admitted < share &&
+         depth_of(e) < 2 * p->high_water;
+}
+
+/* --- reusing counts ------------------------------------------------------------------------ */
+
+static estimate *find_locked(const msg_estimates *all, uint64_t key) {
+  for (size_t i = 0; i < all->n; i++)
+    if (all->at[i].key == key)
+      return &all->at[i];
+  return NULL;
+}
+
+/* Decides by the last count, if that is still valid. An estimate alone never refuses a message. */
+static bool reuse_count(const msg_limited_topic *t, estimate *out) {
+  bool valid = false;
+  msg_mutex_lock(t->node->mtx);
+  estimate *e = find_locked(&t->node->estimates, out->key);
+  if (e) {
+    int64_t age_ms = msg_clock_mono_ms() - e->counted_ms, thousands = e->level.usage.depth / 1000;
+    if (e->refused)
+      valid = !e->unstored && age_ms < thousands * REFUSAL_MS_PER_1000;
+    else
+      valid = age_ms < ESTIMATE_MIN_MS + thousands * ESTIMATE_MS_PER_1000 &&
+              e->admitted < t->policy->high_water / COUNTS_PER_HIGH_WATER && has_room(t->policy, e);
+  }
+  if (valid) {
+    e->admitted += !e->refused;
+    *out = *e;
+  }
+  msg_mutex_unlock(t->node->mtx);
+  return valid;
+}
+
+static void remember_count(msg_node *node, const estimate *e) {
+  msg_estimates *all = &node->estimates;
+  msg_mutex_lock(node->mtx);
+  estimate *slot = find_locked(all, e->key);
+  if (!slot && all->n == ESTIMATES_MAX)
+    slot = &all->at[e->key % ESTIMATES_MAX];
+  if (!slot && msg_grow(&all->at, &all->cap, all->n + 1, sizeof *all->at) == MSG_OK)
+    slot = &all->at[all->n++];
+  if (slot)
+    *slot = *e;
+  msg_mutex_unlock(node->mtx);
+}
+
+/* --- deciding ------------------------------------------------------------------------------ */
+
+/* Counts the topic's messages that precede message `index` in its batch and its transaction. */
+static int64_t count_unstored(const attempt *a, size_t index) {
+  const char *topic = a->puts[index].message->topic;
+  int64_t n = 0;
+  for (size_t i = 0; i < index; i++)
+    n += strcmp(a->puts[i].message->topic, topic) == 0;
+  const msg_channel *channel = a->call->channel;
+  for (size_t i = 0; a->call->buffered && i < channel->txn->buffer.n; i++) {
+    const msg_write *w = channel->txn->buffer.at[i];
+    const char *other = w->record.message.topic;
+    if (w->store != channel->store || !other || strcmp(other, topic) != 0)
+      continue;
+    if (!w->record.settles)
+      n++;
+    else if (w->record.how.verb == MSG_SETTLE_ACK || w->record.how.verb == MSG_SETTLE_REJECT)
+      n--;
+  }
+  return n;
+}
+
+static bool is_exact(const msg_session *session) {
+  return session->ops->transaction.atomically != NULL;
+}
+
+/* A capped topic refuses a message only if claimed messages alone fill it. */
+static int refuse_if_all_claimed(const msg_limited_topic *t, estimate *e, msg_err *err) {
+  int rc = MSG_OK;
+  size_t droppable = 0;
+  int64_t claimed = 0;
+  if (is_exact(t->session) && e->level.usage.depth == t->policy->high_water) {
+    msg_oid id; /* In this usual case, finding one message is cheaper than counting the claims. */
+    droppable = 1;
+    rc = MSG_STORE(t, t->session, flow.oldest, t->topic, NULL, &id, &droppable, err);
+  }
+  if (rc == MSG_OK && droppable == 0)
+    rc = MSG_STORE(t, t->session, flow.claimed, t->topic, &claimed, err);
+  e->refused = claimed + (e->unstored < 0 ? e->unstored : 0) >= t->policy->high_water;
+  return rc;
+}
+
+static int admit(attempt *a, msg_session *session, size_t index, msg_err *err) {
+  const msg_message *m = a->puts[index].message;
+  const msg_topic_policy *p = limit_of(a, m);
+  if (!p)
+    return MSG_OK;
+  msg_limited_topic t = {a->use->node, session, m->topic, m->sender, p};
+  bool drops = p->on_full == MSG_ON_FULL_DROP_OLDEST, exact = is_exact(session);
+  estimate e = {.key = msg_hash_bytes(msg_hash_text(MSG_HASH_INIT, m->topic), p, sizeof *p)};
+  bool counts = exact || !reuse_count(&t, &e);
+  if (counts) {
+    int rc = msg_level_read(&t, &e.level, err);
+    e.unstored = count_unstored(a, index);
+    e.refused = !has_room(p, &e);
+    if (rc == MSG_OK && drops && e.level.full)
+      rc = refuse_if_all_claimed(&t, &e, err);
+    if (rc != MSG_OK)
+      return rc;
+    e.admitted = !e.refused;
+    e.counted_ms = msg_clock_mono_ms();
+    if (!exact)
+      remember_count(t.node, &e);
+  }
+  if (e.refused) {
+    a->full_topic = m->topic;
+    return MSG_OK;
+  }
+  bool fills = drops ? counts && depth_of(&e) > p->high_water
+                     : p->low_water >= 0 && !e.level.full && depth_of(&e) == p->high_water;
+  /* Nothing may be dropped for a buffered message before its transaction has committed. */
+  msg_texts *filled = a->call->buffered ? &a->call->channel->filled : &a->filled;
+  return !fills || msg_texts_note(filled, m->topic) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+}
+
+/* --- sending ------------------------------------------------------------------------------- */
+
+static int enforce(msg_node *node, msg_session *session, const msg_policies *policies,
+                   const msg_texts *topics, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < topics->n; i++) {
+    msg_limited_topic t = {node, session, topics->at[i], node->id,
+                           msg_policies_find(policies, topics->at[i])};
+    if (t.policy->high_water > 0)
+      rc = msg_level_enforce(&t, err);
+  }
+  return rc;
+}
+
+static int put(const attempt *a, msg_session *session, msg_err *err) {
+  const msg_actor *actor = &a->use->actor;
+  return a->call->buffered ? msg_channel_put(a->call->channel, actor, a->puts, a->n, err)
+                           : MSG_STORE(a->use, session, put, actor, a->puts, a->n, err);
+}
+
+/* A refusal is not an error here, so that what the measurement has recorded is committed. */
+static int admit_and_put(msg_session *session, void *arg, msg_err *err) {
+  attempt *a = arg;
+  int rc = MSG_OK;
+  a->full_topic = NULL;
+  for (size_t i = 0; rc == MSG_OK && !a->full_topic && i < a->n; i++)
+    rc = admit(a, session, i, err);
+  if (rc == MSG_UNAVAILABLE && a->call->buffered) {
+    msg_policies_note_outage(a->use->node);
+    rc = MSG_OK;
+  }
+  if (rc != MSG_OK || a->full_topic)
+    return rc;
+  rc = put(a, session, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = enforce(a->use->node, session, a->policies, &a->filled, err);
+  return is_exact(session) ? rc
+                           : MSG_OK; /* Without a transaction, the send cannot fail any more. */
+}
+
+static int try_to_send(attempt *a, msg_session *session, msg_err *err) {
+  bool limited = false;
+  for (size_t i = 0; a->policies && !limited && i < a->n; i++)
+    limited = limit_of(a, a->puts[i].message) != NULL;
+  if (!limited || msg_policies_offline(a->use->node, a->call))
+    return put(a, session, err);
+  int rc = is_exact(session) ? session->ops->transaction.atomically(session, admit_and_put, a, err)
+                             : admit_and_put(session, a, err);
+  msg_texts_clear(&a->filled);
+  return rc;
+}
+
+/* Sleeps before the next attempt, or fails if the refused send must not wait any longer. */
+static int wait_for_room(const attempt *a, msg_session *session, int64_t waited_ms, msg_err *err) {
+  const msg_topic_policy *p = msg_policies_find(a->policies, a->full_topic);
+  int64_t left_ms = (p->wait_ms >= 0 ? p->wait_ms : DEFAULT_WAIT_MS) - waited_ms;
+  const char *advice = NULL;
+  if (p->on_full == MSG_ON_FULL_REJECT)
+    advice = "send again when it has drained, or change msg_policies";
+  else if (p->on_full == MSG_ON_FULL_DROP_OLDEST)
+    advice = "its messages are claimed and cannot be dropped, so send again later";
+  else if (a->call->buffered ||
+           (is_exact(session) && session->ops->transaction.blocks_writers(session)))
+    advice = "waiting in this transaction or statement would block the consumers, so end it and "
+             "send again";
+  else if (left_ms <= 0)
+    advice = "it did not drain within wait_ms, so check its consumers";
+  if (advice) {
+    msg_err_set(err, MSG_FULL, "topic '%s' has reached its high_water of %lld%s: %s",
+                msg_show(a->full_topic).s, (long long)p->high_water,
+                p->fair ? ", and this sender its share" : "", advice);
+    if (err)
+      err->retry = true;
+    return MSG_FULL;
+  }
+  int64_t pause_ms = waited_ms < POLL_MAX_MS ? waited_ms + 1 : POLL_MAX_MS;
+  msg_clock_sleep_ms((int)(pause_ms < left_ms ? pause_ms : left_ms));
+  if (a->use->node->shut)
+    return msg_err_set(err, MSG_SHUTDOWN, "send to '%s': the node was closed",
+                       msg_show(a->full_topic).s);
+  if (a->call->interrupted && a->call->interrupted(a->call->arg))
+    return msg_err_set(err, MSG_INTERRUPTED, "send to '%s': interrupted",
+                       msg_show(a->full_topic).s);
+  return MSG_OK;
+}
+
+int msg_admission_put(msg_use *u, const msg_call *call, msg_session *session, msg_put *puts,
+                      size_t n, msg_err *err) {
+  for (int64_t refused_ms = 0;;) {
+    attempt a = {.use = u, .call = call, .puts = puts, .n = n};
+    int rc = msg_policies_acquire(u->node, call, &a.policies, err);
+    if (rc == MSG_OK)
+      rc = try_to_send(&a, session, err);
+    if (rc == MSG_OK && a.full_topic) {
+      refused_ms = refused_ms ? refused_ms : msg_clock_mono_ms();
+      rc = wait_for_room(&a, session, msg_clock_mono_ms() - refused_ms, err);
+    }
+    msg_policies_release(a.policies);
+    if (rc != MSG_OK || !a.full_topic)
+      return rc;
+  }
+}
+
+void msg_admission_delivered(msg_channel *channel) {
+  const msg_call call = {.session = channel->session};
+  msg_policies *policies = NULL;
+  msg_err ignored;
+  if (channel->filled.n > 0 &&
+      msg_policies_acquire(channel->node, &call, &policies, &ignored) == MSG_OK)
+    enforce(channel->node, channel->session, policies, &channel->filled, &ignored);
+  msg_policies_release(policies);
+  msg_texts_clear(&channel->filled);
+}

@@ -1,0 +1,42 @@
+/* level.h - how full a topic is, and the steps that follow from it: marking it as full between its
+ * two watermarks, and dropping its oldest messages. Both are kept in a record of kind "flow". */
+#ifndef MSG_ENGINE_FLOW_LEVEL_H
+#define MSG_ENGINE_FLOW_LEVEL_H
+
+#include "engine/flow/policies.h"
+
+/* A topic whose policy has a high_water, as one sender sees it. Everything is borrowed. */
+typedef struct msg_limited_topic {
+  msg_node *node;
+  msg_session *session; /* With MSG_CAP_HOST_TXN, it is inside transaction.atomically. */
+  const char *topic, *sender;
+  const msg_topic_policy *policy;
+} msg_limited_topic;
+
+typedef struct msg_level {
+  msg_usage usage;
+  bool full;
+} msg_level;
+
+/** Each of `senders` senders may keep this many messages in a full topic that is fair. */
+int64_t msg_level_fair_share(const msg_topic_policy *policy, int64_t senders);
+/** Measure the topic, and record it if the topic has become full or has drained. */
+int msg_level_read(const msg_limited_topic *t, msg_level *out, msg_err *err);
+/** After a send that may have filled the topic: mark it as full, or drop its excess. */
+int msg_level_enforce(const msg_limited_topic *t, msg_err *err);
+/** Start and stop the store's counters after the policy of `pattern` was written or removed. */
+int msg_level_policy_changed(msg_node *node, msg_session *session, const char *pattern,
+                             msg_err *err);
+
+typedef struct msg_level_row {
+  const char *topic;
+  const struct msg_policy_row *policy; /* NULL if none matches. */
+  int64_t depth, dropped;
+  bool full;
+} msg_level_row;
+typedef int (*msg_level_fn)(void *arg, const msg_level_row *row);
+
+/** List the topics that have messages or a record, by name. This writes nothing. */
+int msg_level_list(msg_session *session, msg_level_fn fn, void *arg, msg_err *err);
+
+#endif
