@@ -167,6 +167,19 @@ static void later_verbs(void **state) {
     each_allocation(FILLED, STATEMENTS[i]);
 }
 
+static void policies(void **state) {
+  static const char setup[] =
+      "INSERT INTO msg_policies(topic, high_water, on_full, fair, max_claimed, rate_per_s)"
+      " VALUES('t*', 2, 'drop_oldest', 1, 1, 1000); INSERT INTO msg_jobs(topic) VALUES('t'), ('t')";
+  (void)state;
+  on_fresh_connection(setup, "SELECT 1", 0, false);
+  each_allocation(setup, "SELECT msg_enqueue('t', 1)");
+  each_allocation(setup, "SELECT msg_claim('*')");
+  each_allocation(setup, "SELECT * FROM msg_policies, msg_flow, msg_senders");
+  each_allocation(setup, "DELETE FROM msg_policies");
+  each_allocation(FILLED, "REPLACE INTO msg_policies(topic, high_water) VALUES('w*', 1)");
+}
+
 static void loading(void **state) {
   (void)state;
   bool fired = true;
@@ -193,6 +206,7 @@ int main(void) {
       cmocka_unit_test(later_verbs),
       cmocka_unit_test(first_verbs),
       cmocka_unit_test(first_verbs_in_a_file),
+      cmocka_unit_test(policies),
       cmocka_unit_test(loading),
   };
   return cmocka_run_group_tests(tests, install, NULL);
