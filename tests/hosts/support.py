@@ -326,7 +326,25 @@ class Case(unittest.TestCase):
             self.addCleanup(self.drop_database)
 
     def drop_database(self):
-        self.class_admin().run(database_of(self.path), {"dropDatabase": 1})
+        timer = threading.Timer(2, self.end_orphaned_transactions)
+        timer.start()
+        try:
+            self.class_admin().run(database_of(self.path), {"dropDatabase": 1})
+        finally:
+            timer.cancel()
+            timer.join()
+
+    @staticmethod
+    def end_orphaned_transactions():
+        """A worker that was killed in a transaction would hold up the drop for a minute."""
+        with mongod.Admin(mongod.shared_uri()) as admin, contextlib.suppress(mongod.CommandError):
+            ops = admin.run("admin", {"aggregate": 1, "cursor": {"batchSize": 10000}, "pipeline": [
+                {"$currentOp": {"idleConnections": True, "localOps": True}},
+                {"$match": {"appName": {"$regex": "sqlite-msg$"}}}]})["cursor"]["firstBatch"]
+            connected = {op.get("connectionId") for op in ops if op["type"] != "idleSession"}
+            for op in ops:
+                if op["type"] == "idleSession" and op.get("connectionId") not in connected:
+                    admin.run("admin", {"killSessions": [{"id": op["lsid"]["id"]}]})
 
     @classmethod
     def class_admin(cls):

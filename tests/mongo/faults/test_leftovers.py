@@ -1,7 +1,7 @@
 """What a client leaves open when it dies before a commit, or is cut off, is in nobody's way."""
 import json
 
-from harness import Background, OwnServer, main, until
+from harness import Background, OwnServer, java_message, main, until
 
 N = 20
 
@@ -40,6 +40,18 @@ class Leftovers(OwnServer):
         self.assertEqual(self.n.claim("work")["value"], "more")
         until(lambda: got.extend(r["id"] for r in self.n.claims("work", N)) or len(got) == N)
         self.assertEqual(sorted(got), sorted(ids))
+
+    def test_a_batch_that_was_being_claimed_is_free(self):
+        self.insert(*[java_message("work", exclusive=True, ttl_ms=0) for _ in range(N)])
+        self.die_before_the_commit(self.worker("dead"), "SELECT id FROM msg_claim('work', ?)", N)
+        self.assertEqual([job["attempts"] for job in self.n.claims("work", N)], [1] * N)
+
+    def test_receipts_are_written_after_another_listener_died_over_its_own(self):
+        self.insert(*[java_message("news", ttl_ms=0) for _ in range(N)])
+        receive = "SELECT id FROM msg_await('news', 0, 100)"
+        self.die_before_the_commit(self.worker("dead"), receive)
+        self.assertEqual(len(self.n.rows(receive)), N)
+        until(lambda: len(self.find({"processed_by": "n"})) == N, timeout_s=40)
 
     def test_a_key_is_free(self):
         self.die_before_the_commit(self.worker("dead"), "SELECT msg_enqueue('t', 1, ?)", '{"key": "k"}')
