@@ -124,6 +124,10 @@ static int counters_enable(msg_session *s, bool enabled, msg_err *err) {
   STEPPING(counters.enable, enabled);
 }
 
+static int counters_add(msg_session *s, const msg_tally *t, msg_err *err) {
+  STEPPING(counters.add, t);
+}
+
 static int counters_sweep(msg_session *s, msg_err *err) {
   return target(s)->ops->counters.sweep(target(s), err);
 }
@@ -229,6 +233,7 @@ static const struct msg_session_ops OPS = {
     .admin.describe = describe,
     .flow.claimed = claimed,
     .counters.enable = counters_enable,
+    .counters.add = counters_add,
     .counters.sweep = counters_sweep,
     .counters.read = counters_read,
     .counters.lag = counters_lag,

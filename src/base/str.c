@@ -74,6 +74,20 @@ void msg_str_append_base64(msg_str *s, const void *bytes, size_t n) {
   s->s[s->n] = '\0';
 }
 
+void msg_str_append_json(msg_str *out, const char *text) {
+  msg_str_append(out, "\"");
+  for (; *text; text++) {
+    unsigned char c = (unsigned char)*text;
+    if (c == '"' || c == '\\')
+      msg_str_appendf(out, "\\%c", c);
+    else if (c < 0x20)
+      msg_str_appendf(out, "\\u%04x", c);
+    else
+      msg_str_appendn(out, text, 1);
+  }
+  msg_str_append(out, "\"");
+}
+
 char *msg_str_take(msg_str *s) {
   reserve(s, 0);
   char *text = s->nomem ? NULL : s->s;

@@ -21,6 +21,8 @@ void msg_str_appendn(msg_str *s, const void *bytes, size_t n);
 void msg_str_appendf(msg_str *s, const char *fmt, ...) __attribute__((format(printf, 2, 3)));
 /** Standard base64 with padding (RFC 4648 section 4). */
 void msg_str_append_base64(msg_str *s, const void *bytes, size_t n);
+/** Append a text as a quoted JSON string. */
+void msg_str_append_json(msg_str *out, const char *text);
 /** Give the text to the caller (msg_free) and reset; NULL when memory ran out. Empty gives "". */
 char *msg_str_take(msg_str *s);
 /** Free and reset, the sticky failure too. */

@@ -81,13 +81,46 @@ nomem:
 
 int msg_message_add_recipient(msg_message *m, const char *node) {
   char *copy = msg_strdup(node);
-  char **grown = copy ? msg_resize(m->recipients, (m->recipient_count + 1) * sizeof *grown) : NULL;
+  size_t cap = 1; /* Resizing to the same size costs nothing. */
+  while (cap <= m->recipient_count)
+    cap *= 2;
+  char **grown = copy ? msg_resize(m->recipients, cap * sizeof *grown) : NULL;
   if (!grown) {
     msg_free(copy);
     return MSG_NOMEM;
   }
   m->recipients = grown;
   m->recipients[m->recipient_count++] = copy;
+  return MSG_OK;
+}
+
+static int by_name_then_position(const void *a, const void *b) {
+  char **x = *(char **const *)a, **y = *(char **const *)b;
+  int order = strcmp(*x, *y);
+  return order ? order : (x > y) - (x < y);
+}
+
+int msg_message_unique_recipients(msg_message *m) {
+  const size_t n = m->recipient_count;
+  if (n < 2)
+    return MSG_OK;
+  char ***sorted = msg_alloc(n * sizeof *sorted);
+  if (!sorted)
+    return MSG_NOMEM;
+  for (size_t i = 0; i < n; i++)
+    sorted[i] = &m->recipients[i];
+  qsort(sorted, n, sizeof *sorted, by_name_then_position);
+  for (size_t i = n - 1; i > 0; i--) {
+    if (strcmp(*sorted[i], *sorted[i - 1]) == 0) {
+      msg_free(*sorted[i]);
+      *sorted[i] = NULL;
+    }
+  }
+  msg_free(sorted);
+  m->recipient_count = 0;
+  for (size_t i = 0; i < n; i++)
+    if (m->recipients[i])
+      m->recipients[m->recipient_count++] = m->recipients[i];
   return MSG_OK;
 }
 

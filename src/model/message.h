@@ -60,6 +60,7 @@ typedef struct msg_message {
   char *owner;                 /* claim: node, or NULL */
   char token[MSG_OID_HEX + 1]; /* claim: "" if none */
   int64_t since_ms, until_ms;  /* claim: start and lease end; 0 if none */
+  int32_t max_attempts;        /* To put a claimed job: the setting of its owner. */
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a
    * dead letter's state stay, and its key is remembered, but finds nothing. */
   bool copied;
@@ -77,6 +78,8 @@ void msg_message_clear(msg_message *m);
 int msg_message_copy(msg_message *out, const msg_message *m);
 /** Append one recipient (copied): MSG_OK, or MSG_NOMEM with m unchanged. */
 int msg_message_add_recipient(msg_message *m, const char *node);
+/** Keep the first of each recipient, in order: MSG_OK, or MSG_NOMEM with m unchanged. */
+int msg_message_unique_recipients(msg_message *m);
 bool msg_message_has_recipient(const msg_message *m, const char *node);
 /** About how much memory it takes. */
 size_t msg_message_bytes(const msg_message *m);

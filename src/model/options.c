@@ -398,7 +398,7 @@ int msg_options_add(msg_options *o, enum msg_verb verb, const char *key, const m
     rc = check_name(id, v->p, err);
   if (rc == MSG_OK && !given(o, id))
     rc = start_array(o, verb, id, err);
-  if (rc != MSG_OK || msg_message_has_recipient(&o->m, v->p))
+  if (rc != MSG_OK)
     return rc;
   return msg_message_add_recipient(&o->m, v->p) == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
@@ -423,5 +423,5 @@ int msg_options_finish(msg_options *o, enum msg_verb verb, msg_err *err) {
         "option 'delete_after_processing_ms' needs delete_after_processing: true: add it");
   if (verb == MSG_VERB_ENQUEUE)
     o->m.exclusive = true;
-  return MSG_OK;
+  return msg_message_unique_recipients(&o->m) == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }

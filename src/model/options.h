@@ -41,8 +41,8 @@ void msg_options_clear(msg_options *o);
  *          recipients; ttl_ms with timing_out false). MSG_NOMEM. Nothing set on error. */
 int msg_options_set(msg_options *o, enum msg_verb verb, const char *key, const msg_value *v,
                     bool is_bool, msg_err *err);
-/** One element of an array-valued key (only `recipients`). Duplicates collapse. Call it once with v
- *  NULL where the array starts, so that msg_options_finish can tell an empty array from none. */
+/** One element of an array-valued key (only `recipients`). Call it once with v NULL where the array
+ *  starts, so that msg_options_finish, which removes duplicates, can tell it from none. */
 int msg_options_add(msg_options *o, enum msg_verb verb, const char *key, const msg_value *v,
                     msg_err *err);
 /** True when the key takes an array, element by element. */

@@ -22,6 +22,8 @@ typedef int (*msg_lag_fn)(void *arg, const msg_lag *row);
 struct msg_counter_ops {
   /** Start counting, or stop and discard the totals. Doing either twice is no error. */
   int (*enable)(msg_session *, bool enabled, msg_err *);
+  /** Count events that happened outside the store. This does nothing while counting is disabled. */
+  int (*add)(msg_session *, const msg_tally *, msg_err *);
   /** Remove a bounded number of expired messages, so that they are counted. */
   int (*sweep)(msg_session *, msg_err *);
   /** Fill an empty tally with the totals, which include all that this process did. The caller

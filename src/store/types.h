@@ -20,7 +20,8 @@ typedef struct msg_actor {
   const msg_settings *settings;
 } msg_actor;
 
-/* One message to put. The engine has filled every field except seq, state and claim. */
+/* One message to put. The engine has filled every field except seq, state and claim. A job that
+ * was claimed before it was stored has MSG_STATE_CLAIMED and its claim, and no key or group. */
 typedef struct msg_put {
   const msg_message *message;
   int64_t key_until_ms; /* with message->key: remembered until then */

@@ -215,6 +215,7 @@ PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, 
 PASS(claimed, flow.claimed, (msg_session * s, const char *topic, int64_t *out, msg_err *err), topic,
      out, err)
 PASS(counters_enable, counters.enable, (msg_session * s, bool on, msg_err *err), on, err)
+PASS(counters_add, counters.add, (msg_session * s, const msg_tally *t, msg_err *err), t, err)
 PASS(counters_sweep, counters.sweep, (msg_session * s, msg_err *err), err)
 PASS(counters_read, counters.read, (msg_session * s, bool *on, msg_tally *out, msg_err *err), on,
      out, err)
@@ -422,6 +423,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.describe = pass_describe,
     .flow.claimed = pass_claimed,
     .counters.enable = pass_counters_enable,
+    .counters.add = pass_counters_add,
     .counters.sweep = pass_counters_sweep,
     .counters.read = pass_counters_read,
     .counters.lag = pass_counters_lag,

@@ -210,6 +210,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .flow.oldest = msg_local_flow_oldest,
     .flow.drop = msg_local_flow_drop,
     .counters.enable = msg_local_counters_enable,
+    .counters.add = msg_local_counters_add,
     .counters.sweep = msg_local_counters_sweep,
     .counters.read = msg_local_counters_read,
     .counters.lag = msg_local_lag,

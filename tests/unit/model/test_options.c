@@ -217,6 +217,7 @@ static void many_recipients(void **state) {
   add("n1");
   add("n2");
   add("n1");
+  finishes(SEND);
   assert_int_equal(o.m.recipient_count, 2);
   assert_string_equal(o.m.recipients[1], "n2");
   bad(SEND, "recipient", TEXT("n3"),

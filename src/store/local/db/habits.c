@@ -3,6 +3,7 @@
 
 #define UNKNOWN INT64_MIN /* left as it is */
 #define NORMAL  1         /* synchronous */
+#define FULL    2
 /* From so many pages on the host is asked at each commit; earlier where it checkpoints earlier. */
 #define ASK_PAGES 1000
 
@@ -66,8 +67,8 @@ static int after_commit(void *session, sqlite3 *db, const char *schema, int page
   msg_local_session *s = session;
   const int64_t *due = &s->habits.host[MSG_LOCAL_WAL_AUTOCHECKPOINT];
   s->habits.wal = true;
-  if (s->host && pages >= (*due > 0 && *due < ASK_PAGES ? *due : ASK_PAGES) &&
-      ask(s, NULL) == MSG_OK && *due > 0 && pages >= *due)
+  if (pages >= (*due > 0 && *due < ASK_PAGES ? *due : ASK_PAGES) &&
+      (!s->host || ask(s, NULL) == MSG_OK) && *due > 0 && pages >= *due)
     sqlite3_wal_checkpoint_v2(db, schema, SQLITE_CHECKPOINT_PASSIVE, NULL, NULL);
   return SQLITE_OK;
 }
@@ -84,6 +85,20 @@ int msg_local_habits_init(msg_local_session *s, msg_err *err) {
 
 void msg_local_act_for(msg_session *own, msg_host *host) {
   ((msg_local_session *)own)->host = host;
+}
+
+int msg_local_write_for(msg_session *own, msg_host *host, msg_err *err) {
+  msg_local_session *s = (msg_local_session *)own;
+  s->host = host;
+  /* These pragmas read the schema, and have no retry of their own. */
+  sqlite3_busy_timeout(s->db, (int)s->busy_timeout_ms);
+  int rc = ask(s, err);
+  int64_t level = s->habits.host[MSG_LOCAL_SYNCHRONOUS];
+  if (rc == MSG_OK)
+    rc = set_habit(s, MSG_LOCAL_SYNCHRONOUS, level > FULL ? level : FULL, err);
+  sqlite3_busy_timeout(s->db, 0);
+  s->host = NULL;
+  return rc;
 }
 
 int msg_local_habits_keep(msg_local_session *s, msg_err *err) {

@@ -29,6 +29,9 @@ int msg_local_open(msg_host *host, msg_store **out, msg_err *err);
  *  where the host would, leaves in the file what the host leaves, and is interrupted when the host
  *  is. `host` is borrowed until the session is closed. */
 void msg_local_act_for(msg_session *own, msg_host *host);
+/** Prepare a session of its own for a background thread. It checkpoints as the host does at this
+ *  moment, and commits with at least synchronous = FULL. `host` is not kept. */
+int msg_local_write_for(msg_session *own, msg_host *host, msg_err *err);
 
 /* What the host's authorizer says about our tables. */
 typedef struct msg_rights {

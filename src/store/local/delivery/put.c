@@ -2,9 +2,11 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/process.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 
 /* Of a plain message every column that is not given is empty, it is delivered when it was sent, and
@@ -37,24 +39,10 @@ struct batch {
 
 /* ---- recipients as JSON ---- */
 
-static void append_json_string(msg_str *out, const char *text) {
-  msg_str_append(out, "\"");
-  for (; *text; text++) {
-    unsigned char c = (unsigned char)*text;
-    if (c == '"' || c == '\\')
-      msg_str_appendf(out, "\\%c", c);
-    else if (c < 0x20)
-      msg_str_appendf(out, "\\u%04x", c);
-    else
-      msg_str_appendn(out, text, 1);
-  }
-  msg_str_append(out, "\"");
-}
-
 static void append_recipients(msg_str *out, const msg_message *m) {
   for (size_t i = 0; i < m->recipient_count; i++) {
     msg_str_append(out, i == 0 ? "[" : ",");
-    append_json_string(out, m->recipients[i]);
+    msg_str_append_json(out, m->recipients[i]);
   }
   msg_str_append(out, "]");
 }
@@ -235,7 +223,8 @@ static int finish(msg_local_session *s, const msg_message *m, enum msg_local_sta
 
 /* Is there more to do once its state is known? */
 static bool needs_finish(const msg_message *m) {
-  return !is_dead(m) && (has_recipients(m) || group_of(m) || m->processed_by);
+  return !is_dead(m) &&
+         (has_recipients(m) || group_of(m) || m->processed_by || m->state == MSG_STATE_CLAIMED);
 }
 
 /* READY, whatever else is in the store. */
@@ -261,6 +250,50 @@ static int insert_ready(msg_local_session *s, const msg_message *m, enum msg_loc
   }
   sqlite3_bind_int64(stmt, 5, sqlite3_last_insert_rowid(s->db));
   return msg_local_run(s, stmt, err);
+}
+
+/* ---- what was delivered before it was stored ---- */
+
+/* Leaves the rows that an insert and a claim would have left. */
+static int insert_claimed(msg_local_session *s, const msg_message *m, msg_err *err) {
+  static const char sql[] =
+      "INSERT INTO @.msg_store_claim(seq, lease, attempts) VALUES(?1, ?2, ?3)";
+  msg_message unclaimed = *m;
+  unclaimed.attempts--;
+  bool plain = !has_recipients(m) && m->delete_at_ms == MSG_NEVER;
+  int rc = insert(s, &unclaimed, plain ? MSG_LOCAL_READY : MSG_LOCAL_CLAIMED, err);
+  int64_t seq = sqlite3_last_insert_rowid(s->db);
+  msg_local_lease lease = {.since_ms = m->since_ms, .messages = 1, .first = seq, .last = seq};
+  msg_settings settings = {.max_attempts = m->max_attempts};
+  msg_actor owner = {m->owner, msg_process_self(), &settings};
+  if (rc == MSG_OK)
+    rc = msg_local_lease_new(s, &owner, m->token, m->until_ms, &lease, err);
+  return rc == MSG_OK
+             ? msg_local_exec(s, sql, NULL, err, "iii", seq, lease.number, (int64_t)m->attempts)
+             : rc;
+}
+
+/* A node that gets all its broadcasts before they are stored never compacts its receipts itself. */
+static int compact_receipts(msg_local_session *s, const struct batch *b, msg_err *err) {
+  static const char sql[] = "SELECT DISTINCT j.atom FROM json_tree(?1) AS j WHERE j.type = 'text'";
+  msg_str lists = MSG_STR_INIT;
+  for (size_t i = 0; i < b->n; i++) {
+    const msg_message *m = b->items[i].message;
+    if (m->processed_by && !m->copied && !has_recipients(m))
+      msg_str_appendf(&lists, "%s%s", lists.n ? "," : "[", m->processed_by);
+  }
+  if (lists.n == 0 && !lists.nomem)
+    return MSG_OK;
+  msg_str_append(&lists, "]");
+  sqlite3_stmt *stmt = NULL;
+  int rc = lists.nomem ? msg_err_nomem(err) : msg_local_bound(s, sql, &stmt, err, "t", lists.s);
+  while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    const char *node = (const char *)sqlite3_column_text(stmt, 0);
+    rc = node ? msg_local_compact(s, node, b->now_ms, NULL, err) : msg_err_nomem(err);
+  }
+  msg_local_done(s, stmt);
+  msg_str_clear(&lists);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 /* ---- de-duplication ---- */
@@ -305,6 +338,8 @@ static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err 
   if (found != MSG_NOTFOUND)
     return found;
   item->id = m->id;
+  if (m->state == MSG_STATE_CLAIMED)
+    return insert_claimed(s, m, err);
   enum msg_local_state state = state_of(m, now_ms);
   int rc = (is_ready(m, state) ? insert_ready : insert)(s, m, state, err);
   if (rc == MSG_OK && needs_finish(m))
@@ -325,6 +360,8 @@ static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   s->uncounted_at_ms = counted ? 0 : b->now_ms;
   for (size_t i = 0; rc == MSG_OK && i < b->n; i++)
     rc = put_one(s, &b->items[i], b->now_ms, err);
+  if (rc == MSG_OK)
+    rc = compact_receipts(s, b, err);
   return rc == MSG_OK && counted ? msg_local_count_sent(s, b->items, b->n, err) : rc;
 }
 

@@ -142,6 +142,15 @@ int msg_local_counters_enable(msg_session *base, bool enabled, msg_err *err) {
                          NULL, err);
 }
 
+static int add_tally(msg_local_session *s, void *tally, msg_err *err) {
+  return msg_local_count_tally(s, s->queue, tally, err);
+}
+
+int msg_local_counters_add(msg_session *base, const msg_tally *t, msg_err *err) {
+  msg_tally borrowed = *t;
+  return msg_local_write((msg_local_session *)base, "count", true, add_tally, &borrowed, err);
+}
+
 typedef struct totals {
   bool enabled;
   msg_tally *tally;

@@ -49,6 +49,15 @@ void msg_mongo_documents_clear(msg_mongo_documents *list) {
   *list = (msg_mongo_documents){0};
 }
 
+int msg_mongo_counters_add(msg_session *base, const msg_tally *t, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  (void)err;
+  msg_mutex_lock(s->store->mtx);
+  msg_tally_merge(&s->queue->events->noted.tally, t);
+  msg_mutex_unlock(s->store->mtx);
+  return MSG_OK;
+}
+
 void msg_mongo_note_sent(msg_mongo_session *s, const msg_put *items, size_t n) {
   msg_mutex_lock(s->store->mtx);
   for (size_t i = 0; i < n; i++)

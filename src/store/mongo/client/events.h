@@ -46,6 +46,8 @@ void msg_mongo_events_clear(msg_mongo_events *events);
 void msg_mongo_documents_add(msg_mongo_documents *list, const bson_t *doc);
 void msg_mongo_documents_clear(msg_mongo_documents *list);
 
+/** The operation counters.add of store/counters.h. */
+int msg_mongo_counters_add(msg_session *base, const msg_tally *t, msg_err *err);
 void msg_mongo_note_sent(msg_mongo_session *s, const msg_put *items, size_t n);
 void msg_mongo_note_waits(msg_mongo_session *s, const msg_list *claimed, size_t from);
 void msg_mongo_note_settled(msg_mongo_session *s, enum msg_settle_verb verb,

@@ -7,6 +7,7 @@
 #include "base/real.h"
 #include "base/str.h"
 #include "model/topic.h"
+#include "store/mongo/format/change.h"
 #include "store/mongo/format/document_json.h"
 
 /* ---- value ---- */
@@ -110,7 +111,7 @@ static int append_json(bson_t *doc, const char *key, const char *json, msg_err *
 /* ---- ours ---- */
 
 struct ours {
-  bool dead, delayed, hidden; /* hidden: recipients stand in sq.to */
+  bool claimed, dead, delayed, hidden; /* hidden: recipients stand in sq.to */
   int64_t deliver_at_ms;
 };
 
@@ -119,13 +120,27 @@ static bool needs_ours(const msg_message *m, const struct ours *o) {
          o->deliver_at_ms != m->timestamp_ms;
 }
 
+/* The fields that msg_mongo_change_claim would have set. */
+static void append_claim(bson_t *sq, const msg_message *m, int64_t shift_ms) {
+  BSON_APPEND_UTF8(sq, "state", "claimed");
+  BSON_APPEND_UTF8(sq, "token", m->token);
+  BSON_APPEND_UTF8(sq, "owner", m->owner);
+  BSON_APPEND_INT64(sq, "limit", m->max_attempts);
+  BSON_APPEND_DATE_TIME(sq, "since", m->since_ms + shift_ms);
+  BSON_APPEND_DATE_TIME(sq, "until", m->until_ms + shift_ms);
+  if (m->delete_at_ms != MSG_NEVER)
+    BSON_APPEND_DATE_TIME(sq, "life", m->delete_at_ms + shift_ms);
+}
+
 static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_standing *st,
                         const struct ours *o) {
   bson_t sq;
   if (!needs_ours(m, o))
     return;
   BSON_APPEND_DOCUMENT_BEGIN(doc, "sq", &sq);
-  if (o->dead)
+  if (o->claimed)
+    append_claim(&sq, m, st->shift_ms);
+  else if (o->dead)
     BSON_APPEND_UTF8(&sq, "state", "dead");
   else if (st->blocked)
     BSON_APPEND_UTF8(&sq, "state", "blocked");
@@ -163,6 +178,8 @@ static void append_times(bson_t *doc, const msg_message *m, const msg_mongo_stan
   BSON_APPEND_BOOL(doc, "timing_out", m->timing_out);
   if (m->delete_at_ms == MSG_NEVER)
     BSON_APPEND_NULL(doc, "delete_at");
+  else if (o->claimed && m->delete_at_ms < m->until_ms + MSG_MONGO_DONE_MS)
+    BSON_APPEND_DATE_TIME(doc, "delete_at", m->until_ms + MSG_MONGO_DONE_MS + st->shift_ms);
   else
     BSON_APPEND_DATE_TIME(doc, "delete_at", m->delete_at_ms + st->shift_ms);
   BSON_APPEND_BOOL(doc, "delete_after_processing", m->delete_after_processing);
@@ -172,7 +189,8 @@ static void append_times(bson_t *doc, const msg_message *m, const msg_mongo_stan
 /* Who has it: a pre-mark, or of a copy those who have seen it. */
 static int append_processed(bson_t *doc, const msg_message *m, const msg_mongo_standing *st,
                             const struct ours *o, msg_err *err) {
-  const char *mark = o->dead       ? MSG_MONGO_DEAD
+  const char *mark = o->claimed    ? m->owner
+                     : o->dead     ? MSG_MONGO_DEAD
                      : st->blocked ? MSG_MONGO_BLOCKED
                      : o->delayed  ? MSG_MONGO_DELAYED
                                    : NULL;
@@ -201,7 +219,8 @@ int msg_mongo_document(const msg_message *m, const msg_mongo_standing *st, bson_
                        msg_err *err) {
   struct ours o = {.deliver_at_ms = m->deliver_at_ms ? m->deliver_at_ms : m->timestamp_ms};
   o.dead = m->state == MSG_STATE_DEAD;
-  o.delayed = !o.dead && o.deliver_at_ms + st->shift_ms > st->now_ms;
+  o.claimed = m->state == MSG_STATE_CLAIMED;
+  o.delayed = !o.dead && !o.claimed && o.deliver_at_ms + st->shift_ms > st->now_ms;
   o.hidden = o.delayed && !m->exclusive;
   msg_mongo_append_oid(doc, "_id", &m->id);
   BSON_APPEND_UTF8(doc, "class_name", MSG_MONGO_CLASS);

@@ -46,6 +46,8 @@ void msg_mongo_note_puts_due(msg_mongo_session *s, const msg_put *items, size_t 
     const msg_message *m = items[i].message;
     if (m->deliver_at_ms > m->timestamp_ms)
       note_local_time(s, m->deliver_at_ms);
+    if (m->state == MSG_STATE_CLAIMED)
+      note_local_time(s, m->until_ms);
     /* When the head of a FIFO group expires, the next message becomes ready. */
     if (m->group && m->exclusive && m->delete_at_ms != MSG_NEVER)
       note_local_time(s, m->delete_at_ms);
