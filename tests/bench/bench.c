@@ -244,6 +244,7 @@ static const struct {
                {"local", "local_depth", bench_local_depth},
                {"local", "local_await", bench_local_await},
                {"local", "local_wait", bench_local_wait},
+               {"local", "local_match", bench_local_match},
                {"local", "local_monitor", bench_local_monitor},
                {"mongo", "mongo_request", MONGO(bench_mongo_request)},
                {"mongo", "mongo_callers", MONGO(bench_mongo_callers)},

@@ -70,6 +70,7 @@ void bench_local_claim(void);
 void bench_local_depth(void);
 void bench_local_await(void);
 void bench_local_wait(void);
+void bench_local_match(void);
 /** Compares two connections on empty queues, and closes them. */
 void bench_monitor(sqlite3 *monitored, sqlite3 *plain);
 void bench_local_monitor(void);
