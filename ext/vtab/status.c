@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "ext/vtab/snapshot.h"
+#include "store/matches.h"
 
 /* The current node, its session, and where rows go. */
 struct reading {
@@ -255,7 +256,7 @@ static int find_locals(msg_table *t, msg_session *session, struct locals *l, msg
   return l->names.nomem ? msg_err_nomem(err) : rc;
 }
 
-enum { BACKLOG_COLUMN = 3, MISSED_COLUMN = 4 };
+enum { BACKLOG_COLUMN = 3, MISSED_COLUMN = 4, MATCH_COLUMN = 5 };
 
 static int add_lag(void *arg, const msg_lag *lag) {
   msg_rows *rows = arg;
@@ -267,6 +268,19 @@ static int add_lag(void *arg, const msg_lag *lag) {
     }
   }
   return MSG_OK;
+}
+
+static int add_matches(msg_session *session, msg_rows *rows, msg_err *err) {
+  msg_matches *matches = NULL;
+  int rc = msg_matches_read(session, NULL, &matches, err);
+  for (size_t i = 0; rc == MSG_OK && i < rows->n; i++) {
+    msg_value *row = &rows->cells[i * (size_t)rows->columns];
+    const msg_match *one = msg_matches_find(matches, row[0].p, row[1].p);
+    if (one && one->regex)
+      msg_rows_text(rows, &row[MATCH_COLUMN], msg_pattern_text(one->regex));
+  }
+  msg_matches_unref(matches);
+  return rows->nomem ? msg_err_nomem(err) : rc;
 }
 
 static int load_listeners(msg_table *t, msg_rows *rows, msg_err *err) {
@@ -284,6 +298,8 @@ static int load_listeners(msg_table *t, msg_rows *rows, msg_err *err) {
   bool backlog = !(rows->unused & 1U << BACKLOG_COLUMN);
   if (rc == MSG_OK && (backlog || !(rows->unused & 1U << MISSED_COLUMN)))
     rc = r.call.session->ops->counters.lag(r.call.session, backlog, add_lag, rows, err);
+  if (rc == MSG_OK && !(rows->unused & 1U << MATCH_COLUMN))
+    rc = add_matches(r.call.session, rows, err);
   msg_rows_clear(&locals.names);
   return rc;
 }
@@ -325,8 +341,8 @@ static const msg_snapshot_def TABLES[] = {
      .remove = drop_lane},
     {.name = "msg_listeners",
      .sql = "CREATE TABLE x(node TEXT, pattern TEXT, here INTEGER, backlog INTEGER HIDDEN,"
-            " missed INTEGER HIDDEN)",
-     .columns = 5,
+            " missed INTEGER HIDDEN, match TEXT HIDDEN)",
+     .columns = 6,
      .load = load_listeners},
 };
 

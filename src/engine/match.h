@@ -3,19 +3,7 @@
 #ifndef MSG_ENGINE_MATCH_H
 #define MSG_ENGINE_MATCH_H
 
-#include "store/store.h"
-
-/* The compiled subscriptions of one node. They are immutable, so threads can share them. NULL is
- * allowed everywhere and stands for a node without a match. */
-typedef struct msg_matches msg_matches;
-
-/** Read and compile the subscriptions of any node. The caller owns one reference to *out. */
-int msg_matches_load(msg_session *session, const char *node, msg_matches **out, msg_err *err);
-void msg_matches_unref(msg_matches *matches);
-/** Return false if the node skips this message because of its value. */
-bool msg_matches_accept(const msg_matches *matches, const msg_message *m);
-/** Return the regular expression of the subscription to `pattern`, or NULL if it has none. */
-const char *msg_matches_text(const msg_matches *matches, const char *pattern);
+#include "store/matches.h"
 
 /* What a node keeps between calls. The node's mutex guards it. */
 typedef struct msg_match_cache {
@@ -27,7 +15,7 @@ typedef struct msg_match_cache {
 
 struct msg_use;
 
-/** Like msg_matches_load for the caller's node, but read the store only after a change. */
+/** Take a reference to the node's subscriptions. The store is read only after a change. */
 int msg_matches_acquire(struct msg_use *u, msg_session *session, msg_matches **out, msg_err *err);
 /** Set the match of a subscription after a listen or unlisten. A NULL `regex` removes it. */
 int msg_matches_set(struct msg_use *u, msg_session *session, const char *pattern, const char *regex,

@@ -78,6 +78,20 @@ class Match(Case):
         self.assertEqual(waiting.result(), [("yes",)])
         db.rows("COMMIT")
 
+    def test_only_matching_broadcasts_count_as_backlog_or_missed(self):
+        sender, db, plain = self.db(), self.db("a"), self.db("b")
+        listen(db, "t*", "7")
+        self.assertIsNone(db.wait("t"))
+        listen(plain, "t", None)
+        publish(sender, "t", "7", "x")
+        sender.rows("INSERT INTO msg_messages(topic, value, ttl_ms) SELECT 't', value, 1 FROM json_each(?)",
+                    json.dumps(["7", "77", 7, "x", None]))
+        lag = "SELECT match, backlog, missed FROM msg_listeners ORDER BY node, pattern"
+        expected = [(None, 1, 2), ("7", 1, 2), (None, 2, 5)]
+        until(lambda: sender.rows(lag) == expected)
+        until(lambda: sender.rows("SELECT msg_sample()") and sender.one("SELECT count(*) FROM msg_messages") == 2)
+        until(lambda: sender.rows(lag) == expected)
+
     def test_a_bad_match_subscribes_to_nothing(self):
         db = self.db()
         for match, error in (("(", "no extended regular"), (r"(a)\1", "back-reference"), (5, "one text"),

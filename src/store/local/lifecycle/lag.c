@@ -7,6 +7,7 @@
 #include "base/mem.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
+#include "store/matches.h"
 
 /* Node ?2 of queue ?1 has taken the broadcast m. */
 #define TAKEN                                                                                      \
@@ -29,6 +30,44 @@ static int read_floor(msg_local_session *s, const msg_local_listener *l, const c
   int rc =
       msg_local_bound(s, sql, &stmt, err, "tttit", s->queue, l->node, topic, priority, l->pattern);
   return rc == MSG_OK ? read_number(s, stmt, out, err) : rc;
+}
+
+/* The match of one subscription, which is compiled when it is first needed. */
+typedef struct filter {
+  bool loaded;
+  msg_matches *matches;
+  const msg_match *match;
+} filter;
+
+static int load_filter(msg_local_session *s, const msg_local_listener *l, filter *f, msg_err *err) {
+  if (f->loaded)
+    return MSG_OK;
+  const char *what = s->what;
+  int rc = msg_matches_read(&s->base, l->node, &f->matches, err);
+  s->what = what;
+  f->match = msg_matches_find(f->matches, l->node, l->pattern);
+  f->loaded = true;
+  return rc;
+}
+
+static int is_wanted(msg_local_session *s, const filter *f, int64_t seq, bool *wanted,
+                     msg_err *err) {
+  static const char sql[] =
+      "SELECT " MSG_LOCAL_FREE_COLUMNS " FROM @.msg_store_message AS m WHERE seq = ?1";
+  *wanted = true;
+  if (!f->match)
+    return MSG_OK;
+  sqlite3_stmt *stmt = NULL;
+  msg_message m = MSG_MESSAGE_INIT;
+  int rc = msg_local_bound(s, sql, &stmt, err, "i", seq);
+  if (rc == MSG_OK)
+    rc = msg_local_row(s, stmt, err);
+  if (rc == MSG_OK)
+    rc = msg_local_read_row(stmt, 0, &m, err);
+  *wanted = rc == MSG_OK && msg_match_accepts(f->matches, f->match, &m);
+  msg_local_done(s, stmt);
+  msg_message_clear(&m);
+  return rc;
 }
 
 /* ---- counting at expiry ---- */
@@ -87,7 +126,7 @@ static int was_taken(msg_local_session *s, const char *node, int64_t seq, int64_
 }
 
 /* A listener that keeps up costs one lookup per run of a topic, because its floor covers it. */
-static int count_missed(msg_local_session *s, const msg_local_listener *l, batch *b,
+static int count_missed(msg_local_session *s, const msg_local_listener *l, filter *f, batch *b,
                         msg_tally *tally, msg_err *err) {
   static const char sql[] =
       "INSERT INTO @.msg_store_floor(queue, node, topic, priority, pattern, floor)"
@@ -106,10 +145,13 @@ static int count_missed(msg_local_session *s, const msg_local_listener *l, batch
     int64_t taken = m->seq <= floor;
     if (rc == MSG_OK && !taken)
       rc = was_taken(s, l->node, m->seq, &taken, err);
+    bool wanted = false;
+    if (rc == MSG_OK && !taken && (rc = load_filter(s, l, f, err)) == MSG_OK)
+      rc = is_wanted(s, f, m->seq, &wanted, err);
     if (rc != MSG_OK)
       return rc;
     m->taken = m->taken || taken;
-    if (!taken && !m->once) {
+    if (wanted && !m->once) {
       missed++;
       msg_tally_add(tally, m->topic, MSG_FIGURE_MISSED, 1);
     }
@@ -122,8 +164,11 @@ static int count_queue(msg_local_session *s, batch *b, msg_err *err) {
   msg_local_audience listeners = MSG_LOCAL_AUDIENCE_INIT;
   msg_tally tally = {0};
   int rc = msg_local_audience_load(s, NULL, &listeners, err);
-  for (size_t i = 0; rc == MSG_OK && i < listeners.n; i++)
-    rc = count_missed(s, &listeners.at[i], b, &tally, err);
+  for (size_t i = 0; rc == MSG_OK && i < listeners.n; i++) {
+    filter f = {0};
+    rc = count_missed(s, &listeners.at[i], &f, b, &tally, err);
+    msg_matches_unref(f.matches);
+  }
   for (size_t i = 0; i < b->n; i++)
     if (b->at[i].queue == s->queue && !b->at[i].taken)
       msg_tally_add(&tally, b->at[i].topic, MSG_FIGURE_EXPIRED, 1);
@@ -157,34 +202,43 @@ typedef struct listing {
   void *arg;
 } listing;
 
-#define UNTAKEN(index, where)                                                                      \
+#define UNTAKEN_BY(group, index, where)                                                            \
   "SELECT topic, sum(delete_at IS NULL OR delete_at > ?4),"                                        \
-  " sum(delete_at <= ?4 AND delete_after IS NULL) FROM @.msg_store_message AS m"                   \
+  " sum(delete_at <= ?4 AND delete_after IS NULL), seq FROM @.msg_store_message AS m"              \
   " INDEXED BY msg_store_message_" index " WHERE queue = ?1" where                                 \
-  " AND m.seq > ?3 AND sender <> ?2 AND NOT " TAKEN " GROUP BY topic"
+  " AND m.seq > ?3 AND sender <> ?2 AND NOT " TAKEN " GROUP BY " group
+/* The second form is for a subscription with a match, which must test each message. */
+#define UNTAKEN(index, where)                                                                      \
+  { UNTAKEN_BY("topic", index, where), UNTAKEN_BY("seq", index, where) }
 
 /* Expired broadcasts that no sweep has removed yet are missed too. */
 static int add_untaken(msg_local_session *s, const msg_local_listener *l, bool backlog,
                        msg_lag *lag, msg_err *err) {
-  static const char sql_all[] = UNTAKEN("live", " AND state = 8");
-  static const char sql_topic[] = UNTAKEN("live", " AND state = 8 AND topic = ?5");
-  static const char sql_expired[] = UNTAKEN(
+  static const char *const sql_all[] = UNTAKEN("live", " AND state = 8");
+  static const char *const sql_topic[] = UNTAKEN("live", " AND state = 8 AND topic = ?5");
+  static const char *const sql_expired[] = UNTAKEN(
       "expiry", " AND delete_at IS NOT NULL AND state <> 6 AND +state = 8 AND delete_at <= ?4");
   bool exact = l->compiled && msg_pattern_kind_of(l->compiled) == MSG_PATTERN_EXACT;
-  const char *sql = exact ? sql_topic : sql_all;
+  const char *const *sql = exact ? sql_topic : sql_all;
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, backlog ? sql : sql_expired, &stmt, err,
-                           backlog && exact ? "ttiit" : "ttii", s->queue, l->node, l->start,
-                           msg_clock_now_ms(), l->pattern);
+  filter f = {0};
+  int rc = load_filter(s, l, &f, err);
+  if (rc == MSG_OK)
+    rc = msg_local_bound(s, (backlog ? sql : sql_expired)[f.match != NULL], &stmt, err,
+                         backlog && exact ? "ttiit" : "ttii", s->queue, l->node, l->start,
+                         msg_clock_now_ms(), l->pattern);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     const char *topic = (const char *)sqlite3_column_text(stmt, 0);
     if (!topic) {
       rc = msg_err_nomem(err);
     } else if (msg_local_listener_match(l, topic)) {
-      lag->backlog += sqlite3_column_int64(stmt, 1);
-      lag->missed += sqlite3_column_int64(stmt, 2);
+      bool wanted;
+      rc = is_wanted(s, &f, sqlite3_column_int64(stmt, 3), &wanted, err);
+      lag->backlog += wanted ? sqlite3_column_int64(stmt, 1) : 0;
+      lag->missed += wanted ? sqlite3_column_int64(stmt, 2) : 0;
     }
   }
+  msg_matches_unref(f.matches);
   msg_local_done(s, stmt);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }

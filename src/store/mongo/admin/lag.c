@@ -5,10 +5,12 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "store/matches.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/lifecycle/skipped.h"
 #include "store/mongo/membership/presence.h"
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/status_answers.h"
@@ -105,6 +107,7 @@ static bool has_missed(const subscription *one, const bson_t *doc) {
   return topic && msg_pattern_match(one->pattern, topic) && !was_taken(doc, one->lag.node) &&
          !msg_mongo_get_int(doc, "exclusive", 0) && !open_array(doc, "recipients", &recipients) &&
          !msg_mongo_get_int(doc, "delete_after_processing", 0) &&
+         !msg_mongo_was_skipped(doc, one->lag.node, one->lag.pattern) &&
          !(sender && strcmp(sender, one->lag.node) == 0) &&
          msg_mongo_get_int(doc, "sq.sent", msg_mongo_get_int(doc, "timestamp", 0)) > one->start_ms;
 }
@@ -170,9 +173,32 @@ static int add_group(void *arg, const bson_t *doc, msg_err *err) {
   return MSG_OK;
 }
 
+/* A subscription with a match is counted message by message. */
+typedef struct filtered {
+  subscription *one;
+  const msg_matches *matches;
+  const msg_match *match;
+  int64_t now_ms;
+} filtered;
+
+static int add_matching(void *arg, const bson_t *doc, msg_err *err) {
+  const filtered *f = arg;
+  msg_message m = MSG_MESSAGE_INIT;
+  int rc = msg_mongo_message(doc, f->now_ms, true, &m, err);
+  if (rc == MSG_OK && topic_of(doc) && msg_pattern_match(f->one->pattern, m.topic) &&
+      msg_match_accepts(f->matches, f->match, &m)) {
+    if (m.delete_at_ms > f->now_ms)
+      f->one->lag.backlog++;
+    else if (!m.delete_after_processing)
+      f->one->lag.missed++;
+  }
+  msg_message_clear(&m);
+  return rc == MSG_CORRUPT ? MSG_OK : rc;
+}
+
 /* Expired broadcasts that no sweep has removed yet are missed too. */
-static int add_untaken(msg_mongo_session *s, msg_mongo_use *u, subscription *one, bool backlog,
-                       msg_err *err) {
+static int add_untaken(msg_mongo_session *s, msg_mongo_use *u, subscription *one,
+                       const msg_matches *matches, bool backlog, msg_err *err) {
   msg_mongo_places places = {0};
   msg_mongo_pipe pipe;
   int64_t now_ms = msg_mongo_now_ms(s->store);
@@ -194,8 +220,13 @@ static int add_untaken(msg_mongo_session *s, msg_mongo_use *u, subscription *one
   int rc = msg_mongo_places_of(s, u, one->pattern, NULL, &places, err);
   if (rc == MSG_OK && places.n > 0) {
     msg_mongo_pipe_begin(&pipe, &places, match, NULL);
-    msg_mongo_pipe_add(&pipe, "$group", group);
-    rc = msg_mongo_pipe_each(&pipe, u, WHAT, add_group, one, err);
+    filtered f = {one, matches, msg_matches_find(matches, node, one->lag.pattern), now_ms};
+    if (f.match) {
+      rc = msg_mongo_pipe_each(&pipe, u, WHAT, add_matching, &f, err);
+    } else {
+      msg_mongo_pipe_add(&pipe, "$group", group);
+      rc = msg_mongo_pipe_each(&pipe, u, WHAT, add_group, one, err);
+    }
   }
   msg_mongo_places_clear(&places);
   bson_destroy(group);
@@ -206,12 +237,16 @@ static int add_untaken(msg_mongo_session *s, msg_mongo_use *u, subscription *one
 int msg_mongo_lag(msg_mongo_session *s, bool backlog, msg_lag_fn fn, void *arg, msg_err *err) {
   subscriptions all = {.s = s};
   msg_mongo_use u = {0};
-  int rc = msg_mongo_take(s->store, WHAT, &u, err);
+  msg_matches *matches = NULL;
+  int rc = msg_matches_read(&s->base, NULL, &matches, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_take(s->store, WHAT, &u, err);
   if (rc == MSG_OK)
     rc = subscriptions_load(&all, &u, err);
   for (size_t i = 0; rc == MSG_OK && i < all.n; i++)
-    if ((rc = add_untaken(s, &u, &all.at[i], backlog, err)) == MSG_OK)
+    if ((rc = add_untaken(s, &u, &all.at[i], matches, backlog, err)) == MSG_OK)
       rc = fn(arg, &all.at[i].lag);
+  msg_matches_unref(matches);
   msg_mongo_give(&u);
   subscriptions_clear(&all);
   return rc;

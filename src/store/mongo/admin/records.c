@@ -19,7 +19,7 @@ typedef struct collection_name {
  * "msg", "mmsg_" or "dm_". No node can therefore mistake this collection for one of those. */
 static collection_name collection_of(const msg_mongo_session *s) {
   collection_name name;
-  snprintf(name.s, sizeof name.s, "sq.records.%s", s->queue->name);
+  snprintf(name.s, sizeof name.s, MSG_MONGO_RECORDS "%s", s->queue->name);
   return name;
 }
 

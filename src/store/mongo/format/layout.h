@@ -13,6 +13,9 @@
 #include "model/message.h"
 #include "store/mongo/format/layout_names.h"
 
+/* The collection of a queue's records has this prefix before the name of the queue. */
+#define MSG_MONGO_RECORDS "sq.records."
+
 typedef struct msg_mongo_layout {
   const char *name;           /* of the setting */
   const char *implementation; /* announced, as Morphium registers it */

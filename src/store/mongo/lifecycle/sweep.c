@@ -13,6 +13,7 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
+#include "store/mongo/lifecycle/skipped.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/sweep_apart.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -150,6 +151,7 @@ static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const struct due 
   BCON_APPEND(&filter, "$expr", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8("$delete_at"),
               BCON_NULL, "]", "}", "{", "$lte", "[", BCON_UTF8("$delete_at"), BCON_DOCUMENT(&now),
               "]", "}", "]", "}");
+  (void)msg_mongo_note_skipped(s, u, &d->expired, NULL); /* Counting must not hold up expiry. */
   struct removal removal = {.filter = &filter};
   int rc = msg_mongo_write_batch(s, u, "sweep", ids->n, run_removal, &removal, err);
   if (rc == MSG_OK)
