@@ -41,6 +41,10 @@ int msg_run_cache_invalidate(msg_invocation *in, msg_err *err);
 int msg_run_cache_register(msg_invocation *in, msg_err *err);
 int msg_run_cache_unregister(msg_invocation *in, msg_err *err);
 int msg_run_cache_sync(msg_invocation *in, msg_err *err);
+/* coordination.c */
+int msg_run_lock(msg_invocation *in, msg_err *err);
+int msg_run_unlock(msg_invocation *in, msg_err *err);
+int msg_run_schedule_next(msg_invocation *in, msg_err *err);
 /* flush.c */
 int msg_run_flush(msg_invocation *in, msg_err *err);
 /* take.c */

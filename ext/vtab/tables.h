@@ -13,6 +13,10 @@
 int msg_table_acks_register(msg_connection *c);
 /* messages.c: msg_messages, msg_jobs */
 int msg_table_messages_register(msg_connection *c);
+/* named_locks.c: msg_named_locks */
+int msg_table_named_locks_register(msg_connection *c);
+/* schedules.c: msg_schedules */
+int msg_table_schedules_register(msg_connection *c);
 /* policies.c: msg_policies */
 int msg_table_policies_register(msg_connection *c);
 /* queue.c: CREATE VIRTUAL TABLE ... USING msg_queue(...) */

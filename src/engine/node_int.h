@@ -10,6 +10,7 @@
 #include "base/thread.h"
 #include "engine/audience.h"
 #include "engine/claims.h"
+#include "engine/coordination/scheduler.h"
 #include "engine/cursor.h"
 #include "engine/flow/admission.h"
 #include "engine/flow/policies.h"
@@ -47,6 +48,7 @@ struct msg_node {
   /* shared: atomic */
   atomic_bool shut;
   _Atomic int64_t stats[MSG_STAT_COUNT];
+  msg_scheduler scheduler;
 
   /* shared: guarded by mtx */
   int calls;    /* calls under way */

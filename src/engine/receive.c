@@ -354,6 +354,9 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
   const size_t before = out->n;
   int rc = MSG_OK;
   while (rc == MSG_OK) {
+    rc = msg_scheduler_run(c->wait, err);
+    if (rc != MSG_OK)
+      break;
     msg_wait_mark(c->wait);
     rc = look_for_claim(c, out, err);
     if (rc == MSG_OK && out->n > before && c->call->channel) {
@@ -365,6 +368,7 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
     }
     if (rc != MSG_OK || out->n > before)
       break;
+    msg_scheduler_limit_sleep(c->wait);
     rc = msg_wait_again(c->wait, err);
   }
   return rc;

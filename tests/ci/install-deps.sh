@@ -40,6 +40,7 @@ check_test() {
   need libcmocka-dev pkg-config --exists cmocka
   need git command -v git
   need python3 test -x /usr/bin/python3
+  need python3-croniter /usr/bin/python3 -c 'import croniter'
   want python3-venv mongod_found # the tests' server
   want openssl command -v openssl
 }

@@ -9,6 +9,7 @@ source=$(cd "$here/../.." && pwd)
 . "$here/debian.sh"
 root=$MSG_CACHE/sid
 packages=(gcc libc6-dev make cmake ninja-build pkgconf libsqlite3-dev sqlite3 libcmocka-dev python3 iso-codes
+  python3-croniter
   libmongoc-dev openssl) # for MongoDB, and its tests
 
 mkdir -p "$MSG_CACHE"

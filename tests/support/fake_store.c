@@ -548,8 +548,14 @@ static int no_records(msg_session *s, const msg_record_range *range, msg_record_
   return MSG_OK;
 }
 
+static int64_t store_time(msg_session *s) {
+  (void)s;
+  return msg_clock_now_ms();
+}
+
 static const struct msg_session_ops SESSION_OPS = {
     .records.list = no_records,
+    .records.now_ms = store_time,
     .session_close = fake_session_close,
     .put = fake_put,
     .get = fake_get,

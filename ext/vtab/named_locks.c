@@ -1,0 +1,58 @@
+/* msg_named_locks: the locks that are held now. DELETE frees one, whoever holds it. */
+#include "engine/coordination/named_lock.h"
+#include "ext/vtab/snapshot.h"
+
+enum { NAME, OWNER, FENCE, SINCE, UNTIL, COLUMNS };
+
+typedef struct listing {
+  msg_rows *rows;
+  int64_t now_ms;
+} listing;
+
+static int add_row(void *arg, const msg_named_record *record, msg_err *err) {
+  const listing *l = arg;
+  msg_named_lock lock;
+  int rc = msg_named_lock_decode(record, &lock, err);
+  if (rc != MSG_OK || lock.until_ms <= l->now_ms)
+    return rc;
+  msg_value *row = msg_rows_add(l->rows);
+  if (!row)
+    return msg_err_nomem(err);
+  msg_rows_text(l->rows, &row[NAME], record->name);
+  msg_rows_text(l->rows, &row[OWNER], lock.owner);
+  row[FENCE] = msg_value_int(lock.fence);
+  row[SINCE] = msg_value_int(lock.since_ms);
+  row[UNTIL] = msg_value_int(lock.until_ms);
+  return MSG_OK;
+}
+
+static int load(msg_table *table, msg_rows *rows, msg_err *err) {
+  const msg_record_range all = {.kind = MSG_NAMED_LOCK_KIND};
+  msg_opened *o;
+  msg_call call;
+  int rc = msg_table_call(table, NULL, MSG_CALL_READ, &o, &call, err);
+  if (rc != MSG_OK)
+    return rc;
+  listing l = {rows, call.session->ops->records.now_ms(call.session)};
+  return call.session->ops->records.list(call.session, &all, add_row, &l, err);
+}
+
+static int remove_row(msg_table *table, const char *name, msg_err *err) {
+  msg_opened *o;
+  msg_call call;
+  bool released;
+  int rc = msg_table_call(table, NULL, MSG_CALL_WRITE, &o, &call, err);
+  return rc == MSG_OK ? msg_named_lock_release(o->node, &call, name, true, &released, err) : rc;
+}
+
+int msg_table_named_locks_register(msg_connection *c) {
+  static const msg_snapshot_def table = {
+      .name = "msg_named_locks",
+      .sql = "CREATE TABLE x(name TEXT PRIMARY KEY NOT NULL, owner TEXT, fence INTEGER,"
+             " since INTEGER, until INTEGER) WITHOUT ROWID",
+      .columns = COLUMNS,
+      .load = load,
+      .remove = remove_row,
+  };
+  return msg_snapshot_register(c, &table);
+}

@@ -1,0 +1,43 @@
+/* record_table.h - writable tables whose rows are the records of one kind. The first column is the
+ * record's name.
+ *
+ * A store that joins the host's transaction is written at once. For any other store the table keeps
+ * the edits until the commit, so that a failed statement or a ROLLBACK changes nothing. */
+#ifndef MSG_EXT_RECORD_TABLE_H
+#define MSG_EXT_RECORD_TABLE_H
+
+#include "ext/vtab/snapshot.h"
+
+/* The row of an INSERT or UPDATE. */
+typedef struct msg_record_row {
+  msg_connection *c;
+  msg_node *node;
+  msg_session *session;
+  const char *name;
+  sqlite3_value **columns;
+  const char *old_body; /* The record that is updated or replaced, or NULL. */
+  bool updates;         /* Columns for which sqlite3_value_nochange is true keep their value. */
+  bool renames;
+} msg_record_row;
+
+typedef struct msg_record_table_def {
+  msg_snapshot_def snapshot; /* Its `load` must be msg_record_table_load. */
+  const char *kind;
+  const char *key_column; /* Names the first column in errors. */
+  size_t max_rows;
+  const char *too_many; /* Continues the error "a queue has at most N". */
+  /** Fill all columns but the first. */
+  void (*show)(const char *body, msg_rows *rows, msg_value *row);
+  /** Validate the row and its name, and allocate the body to store. */
+  int (*encode)(const msg_record_row *row, char **body, msg_err *err);
+  /** Called after a write, a commit or a rollback. */
+  void (*changed)(void);
+  /** Called after a write that joined the host's transaction. It may be NULL. */
+  int (*written)(msg_node *node, msg_session *session, const char *name, msg_err *err);
+} msg_record_table_def;
+
+int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err);
+/** `def` is static. Returns an SQLite code. */
+int msg_record_table_register(msg_connection *c, const msg_record_table_def *def);
+
+#endif

@@ -1,0 +1,111 @@
+#include "engine/coordination/schedule.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/hash.h"
+#include "base/mem.h"
+#include "base/str.h"
+#include "engine/outbox/record.h"
+
+static const char HEX[] = "0123456789abcdef";
+
+int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expression,
+                      const msg_schedule *previous, int64_t first_ms, int64_t now_ms,
+                      msg_err *err) {
+  int rc = msg_cron_parse(expression, &schedule->cron, err);
+  if (rc != MSG_OK)
+    return rc;
+  snprintf(schedule->expression, sizeof schedule->expression, "%s", expression);
+  if (first_ms != MSG_NEVER && !(previous && first_ms == previous->next_ms)) {
+    /* The old receipt may already cover the chosen time. */
+    schedule->series = msg_oid_new();
+    schedule->next_ms = first_ms;
+  } else if (previous && strcmp(previous->expression, expression) == 0) {
+    /* A program that declares its schedules at each start neither postpones nor loses a tick. */
+    schedule->series = previous->series;
+    schedule->next_ms = previous->next_ms;
+  } else {
+    /* Nodes that create the schedule at the same time must agree on its receipt. */
+    char hex[MSG_OID_HEX + 1];
+    snprintf(hex, sizeof hex, "%024llx", (unsigned long long)msg_hash_text(MSG_HASH_INIT, name));
+    msg_oid_parse(hex, &schedule->series);
+    schedule->next_ms = msg_cron_next(&schedule->cron, now_ms, now_ms);
+  }
+  return MSG_OK;
+}
+
+int msg_schedule_encode(const msg_schedule *schedule, char **body, msg_err *err) {
+  if (schedule->job.value.n + strlen(schedule->options) > MSG_SCHEDULE_MAX_BYTES)
+    return msg_err_set(
+        err, MSG_TOOBIG,
+        "its value and options exceed %d bytes: send a reference to the data instead",
+        MSG_SCHEDULE_MAX_BYTES);
+  const msg_record record = {.message = schedule->job};
+  size_t size = msg_record_encode(&record, NULL);
+  uint8_t *bytes = msg_alloc(size);
+  if (!bytes)
+    return msg_err_nomem(err);
+  msg_record_encode(&record, bytes);
+  char series[MSG_OID_HEX + 1];
+  msg_oid_hex(&schedule->series, series);
+  msg_str text = MSG_STR_INIT;
+  msg_str_appendf(&text, "%lld\n%s\n%s\n", (long long)schedule->next_ms, series,
+                  schedule->expression);
+  for (size_t i = 0; i < size; i++)
+    msg_str_appendn(&text, (char[]){HEX[bytes[i] / 16], HEX[bytes[i] % 16]}, 2);
+  msg_str_appendf(&text, "\n%s", schedule->options);
+  msg_free(bytes);
+  *body = msg_str_take(&text);
+  return *body ? MSG_OK : msg_err_nomem(err);
+}
+
+int64_t msg_schedule_peek(const char *body) {
+  return strtoll(body, NULL, 10);
+}
+
+static bool read_line(const char **at, char *line, size_t size) {
+  size_t length = strcspn(*at, "\n");
+  if (length >= size || !(*at)[length])
+    return false;
+  memcpy(line, *at, length);
+  line[length] = '\0';
+  *at += length + 1;
+  return true;
+}
+
+static int unreadable(msg_err *err) {
+  return msg_err_set(err, MSG_CORRUPT,
+                     "it is damaged or needs a newer version of msg: replace it in msg_schedules");
+}
+
+int msg_schedule_decode(const char *body, msg_schedule *out, msg_err *err) {
+  char next[MSG_OID_HEX + 1], series[MSG_OID_HEX + 1];
+  *out = (msg_schedule){.next_ms = msg_schedule_peek(body), .options = ""};
+  if (out->next_ms <= 0 || !read_line(&body, next, sizeof next) ||
+      !read_line(&body, series, sizeof series) ||
+      !read_line(&body, out->expression, sizeof out->expression) ||
+      !msg_oid_parse(series, &out->series) ||
+      msg_cron_parse(out->expression, &out->cron, NULL) != MSG_OK)
+    return unreadable(err);
+  size_t size = strspn(body, HEX) / 2;
+  if (body[2 * size] != '\n')
+    return unreadable(err);
+  uint8_t *bytes = msg_alloc(size);
+  if (!bytes)
+    return msg_err_nomem(err);
+  for (size_t i = 0; i < size; i++)
+    bytes[i] =
+        (uint8_t)((strchr(HEX, body[2 * i]) - HEX) * 16 + (strchr(HEX, body[2 * i + 1]) - HEX));
+  msg_record record;
+  int rc = msg_record_decode(bytes, size, &record, err);
+  msg_free(bytes);
+  if (rc != MSG_OK || record.settles || record.how.reason) {
+    msg_record_clear(&record);
+    return rc == MSG_NOMEM ? rc : unreadable(err);
+  }
+  out->job = record.message;
+  out->options = body + 2 * size + 1;
+  return MSG_OK;
+}

@@ -1,0 +1,220 @@
+#include "engine/coordination/scheduler.h"
+
+#include <stdio.h>
+
+#include "base/hash.h"
+#include "base/mem.h"
+#include "engine/coordination/schedule.h"
+#include "engine/node_int.h"
+
+enum {
+  REFRESH_MS = 1000,
+  UNUSED_REMOTE_REFRESH_MS = 5000,
+  LOST_RACE_MS = 50,
+  /* A claim returns to its own work after this long, even if more ticks are due. */
+  PASS_MS = 250,
+};
+
+static atomic_uint generation;
+
+void msg_scheduler_invalidate(void) {
+  generation++;
+}
+
+static bool is_local(const msg_session *session) {
+  return session->ops->transaction.atomically != NULL;
+}
+
+static int64_t earlier(int64_t a, int64_t b) {
+  return a < b ? a : b;
+}
+
+/* --- one tick ------------------------------------------------------------------------------ */
+
+typedef struct tick {
+  msg_use *use;
+  const char *name;
+  int64_t next_ms; /* Receives the time of the following tick. */
+} tick;
+
+/* The job and a receipt for all ticks up to *covered_ms are written in one transaction, so a rival
+ * or a retry after a crash sends nothing. If one exists already, *covered_ms receives its end. */
+static int send_with_receipt(const tick *t, msg_session *session, msg_schedule *s, msg_put *put,
+                             int64_t *covered_ms, msg_err *err) {
+  msg_receipt_state state;
+  int rc = MSG_STORE(t->use, session, transaction.receipt, &s->series, s->next_ms, &state, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (state.delivered >= s->next_ms) {
+    *covered_ms = state.delivered;
+    put->existed = true;
+    return MSG_OK;
+  }
+  /* A server without transactions recognizes the repeated job by its id. */
+  char hex[MSG_OID_HEX + 1];
+  snprintf(hex, sizeof hex, "%08x%016llx", (unsigned)(s->next_ms / 1000),
+           (unsigned long long)(msg_hash_text(msg_oid_hash(&s->series), t->use->node->queue) +
+                                (uint64_t)s->next_ms));
+  msg_oid_parse(hex, &s->job.id);
+  msg_receipt receipt = {.writer = s->series, .first = s->next_ms, .last = *covered_ms};
+  msg_unit unit = {.puts = put, .put_count = 1, .receipt = &receipt};
+  return MSG_STORE(t->use, session, transaction.apply, &t->use->actor, &unit, err);
+}
+
+static int send_job(const tick *t, msg_session *session, msg_schedule *s, int64_t *covered_ms,
+                    msg_err *err) {
+  msg_message *job = &s->job;
+  int64_t now_ms = msg_clock_now_ms();
+  job->id = msg_oid_at(now_ms);
+  job->deliver_at_ms = msg_clock_add(now_ms, job->deliver_at_ms - job->timestamp_ms);
+  job->delete_at_ms = job->timing_out ? msg_clock_add(job->deliver_at_ms, job->ttl_ms) : MSG_NEVER;
+  job->timestamp_ms = now_ms;
+  msg_put put = {.message = job,
+                 .key_until_ms = msg_clock_add(now_ms, t->use->policy->settings.key_window_ms)};
+  int rc = is_local(session) ? MSG_STORE(t->use, session, put, &t->use->actor, &put, 1, err)
+                             : send_with_receipt(t, session, s, &put, covered_ms, err);
+  if (rc == MSG_OK && !put.existed)
+    msg_node_count(t->use->node, MSG_STAT_SENT, 1);
+  return rc;
+}
+
+/* Sends one job for all the ticks that are due, and then advances the schedule past them. */
+static int run_tick(msg_session *session, void *arg, msg_err *err) {
+  tick *t = arg;
+  msg_named_record record = {.kind = MSG_SCHEDULE_KIND, .name = t->name};
+  char *body = NULL, *advanced = NULL;
+  int rc = MSG_STORE(t->use, session, records.get, record.kind, record.name, &body, &record.version,
+                     err);
+  if (rc != MSG_OK || !body)
+    return rc;
+  msg_schedule schedule;
+  int64_t covered_ms = session->ops->records.now_ms(session);
+  rc = msg_schedule_decode(body, &schedule, err);
+  if (rc == MSG_OK && schedule.next_ms <= covered_ms) {
+    rc = send_job(t, session, &schedule, &covered_ms, err);
+    schedule.next_ms = msg_cron_next(&schedule.cron, schedule.next_ms, covered_ms);
+    if (rc == MSG_OK)
+      rc = msg_schedule_encode(&schedule, &advanced, err);
+    record.body = advanced;
+    if (rc == MSG_OK)
+      rc = MSG_STORE(t->use, session, records.put, &record, err);
+  }
+  t->next_ms = schedule.next_ms;
+  msg_message_clear(&schedule.job);
+  msg_free(advanced);
+  msg_free(body);
+  return rc;
+}
+
+/* --- all schedules ------------------------------------------------------------------------- */
+
+/* One reading of the schedules. Its times are by the store's clock. */
+typedef struct pass {
+  int64_t now_ms, next_ms;
+  size_t schedules;
+  msg_texts due;
+} pass;
+
+static int note_schedule(void *arg, const msg_named_record *record, msg_err *err) {
+  pass *p = arg;
+  int64_t next_ms = msg_schedule_peek(record->body);
+  p->schedules++;
+  if (next_ms <= p->now_ms)
+    return msg_texts_add(&p->due, record->name) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  p->next_ms = earlier(p->next_ms, next_ms);
+  return MSG_OK;
+}
+
+/* A schedule that cannot be sent must stop neither the other schedules nor the claim. */
+static bool concerns_only_the_schedule(int rc) {
+  return rc == MSG_CORRUPT || rc == MSG_INVALID || rc == MSG_TOOBIG || rc == MSG_BACKEND ||
+         rc == MSG_AUTH;
+}
+
+static int run_due(const msg_wait *wait, msg_session *session, pass *p, msg_err *err) {
+  /* A random start spreads the nodes over the schedules, and lets none of these starve. */
+  msg_oid random = msg_oid_new();
+  size_t start = msg_oid_hash(&random) % p->due.n;
+  int64_t end_ms = msg_clock_mono_ms() + PASS_MS;
+  for (size_t i = 0; i < p->due.n; i++) {
+    if (i > 0 && msg_clock_mono_ms() >= end_ms) {
+      p->next_ms = p->now_ms;
+      break;
+    }
+    tick t = {wait->use, p->due.at[(start + i) % p->due.n], MSG_NEVER};
+    int rc = is_local(session) ? session->ops->transaction.atomically(session, run_tick, &t, err)
+                               : run_tick(session, &t, err);
+    if (rc == MSG_OK) {
+      p->next_ms = earlier(p->next_ms, t.next_ms);
+    } else if (rc == MSG_LOCKED || rc == MSG_EXISTS) {
+      p->next_ms = earlier(p->next_ms, session->ops->records.now_ms(session) + LOST_RACE_MS);
+    } else if (!concerns_only_the_schedule(rc)) {
+      return rc;
+    } else if (wait->call->warn) {
+      msg_err warning;
+      msg_err_set(&warning, rc, "schedule '%s' did not run: %s", msg_show(t.name).s, err->text);
+      wait->call->warn(warning.text);
+    }
+  }
+  return MSG_OK;
+}
+
+int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
+  msg_scheduler *scheduler = &wait->use->node->scheduler;
+  unsigned seen = generation;
+  int64_t began_ms = msg_clock_mono_ms();
+  if (began_ms < scheduler->due_ms && seen == scheduler->generation)
+    return MSG_OK;
+
+  msg_session *session = msg_call_looks(wait->call);
+  const msg_record_range all = {.kind = MSG_SCHEDULE_KIND};
+  msg_err own = MSG_ERR_INIT;
+  pass p = {.now_ms = session->ops->records.now_ms(session), .next_ms = MSG_NEVER};
+  /* A read inside BEGIN would fix a snapshot, from which the claim could not wait for the lock. */
+  int rc = is_local(session) && !wait->call->blind ? session->ops->transaction.lock(session, &own)
+                                                   : MSG_OK;
+  if (rc == MSG_OK)
+    rc = session->ops->records.list(session, &all, note_schedule, &p, &own);
+  if (rc == MSG_OK && p.due.n > 0)
+    rc = run_due(wait, session, &p, &own);
+  msg_texts_clear(&p.due);
+
+  bool unused = rc == MSG_OK && p.schedules == 0;
+  int64_t now_ms = msg_clock_mono_ms();
+  int64_t refresh_ms = unused && !is_local(session) ? UNUSED_REMOTE_REFRESH_MS : REFRESH_MS;
+  scheduler->due_ms =
+      now_ms + earlier(refresh_ms, p.next_ms - session->ops->records.now_ms(session));
+  scheduler->generation = seen;
+  scheduler->unused = unused;
+
+  /* The claim goes on after a passing failure, unless it would wait for the store a second time. */
+  bool has_time = wait->entered || now_ms - began_ms < PASS_MS;
+  if (rc == MSG_OK || concerns_only_the_schedule(rc) ||
+      (has_time && (rc == MSG_UNAVAILABLE || rc == MSG_BUSY)))
+    return MSG_OK;
+  if (err)
+    *err = own;
+  return rc;
+}
+
+static int report_existence(void *arg, const msg_named_record *record, msg_err *err) {
+  (void)arg, (void)record;
+  return msg_err_set(err, MSG_EXISTS, "the queue has a schedule");
+}
+
+void msg_scheduler_limit_sleep(msg_wait *wait) {
+  msg_scheduler *scheduler = &wait->use->node->scheduler;
+  msg_session *session = msg_call_looks(wait->call);
+  if (!wait->waits || wait->last)
+    return;
+  /* Every commit wakes a local waiter, so it needs no timer to learn of the first schedule. */
+  if (scheduler->unused && is_local(session)) {
+    const msg_record_range all = {.kind = MSG_SCHEDULE_KIND};
+    int rc = session->ops->records.list(session, &all, report_existence, NULL, NULL);
+    if (rc == MSG_OK)
+      return;
+    if (rc == MSG_EXISTS)
+      scheduler->due_ms = 0;
+  }
+  msg_wait_until(wait, earlier(wait->look_ms, scheduler->due_ms));
+}

@@ -1,0 +1,24 @@
+/* cron.h - schedule expressions: five-field cron in UTC, its @ aliases, and '@every DURATION'. */
+#ifndef MSG_MODEL_CRON_H
+#define MSG_MODEL_CRON_H
+
+#include <stdint.h>
+
+#include "base/err.h"
+
+enum { MSG_CRON_FIELDS = 5, MSG_CRON_TEXT_MAX = 512, MSG_CRON_EVERY_MIN_MS = 100 };
+
+typedef struct msg_cron {
+  int64_t every_ms; /* The interval of @every, which uses no other member; otherwise 0. */
+  uint64_t allowed[MSG_CRON_FIELDS]; /* Each field has one bit for each value. */
+  bool either_day; /* It is enough that the day of the month or the weekday matches. */
+} msg_cron;
+
+/** Errors: MSG_INVALID, also for a date that does not exist. */
+int msg_cron_parse(const char *text, msg_cron *out, msg_err *err);
+
+/** Return the first tick after `after_ms`, or MSG_NEVER if there is none before the year 10000.
+ *  Intervals count from `origin_ms`, where 0 <= origin_ms <= after_ms. */
+int64_t msg_cron_next(const msg_cron *cron, int64_t origin_ms, int64_t after_ms);
+
+#endif

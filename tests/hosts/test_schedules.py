@@ -1,0 +1,113 @@
+"""msg_schedules: each tick enqueues one job, whatever happens to the nodes."""
+
+import random
+import time
+import unittest
+
+import support
+
+HOUR_MS = 3_600_000
+ADD = "INSERT OR REPLACE INTO msg_schedules VALUES (?, ?, ?, ?, ?, ?)"
+IDLE = "SELECT msg_claim('idle', 1, 1000, 120000)"
+
+
+def hours_ago(hours):
+    return int(time.time() * 1000 - hours * HOUR_MS)
+
+
+class Schedules(support.Case):
+    def setUp(self):
+        super().setUp()
+        self.node = self.db(timeout=support.PATIENCE_S)
+        self.node.rows("PRAGMA journal_mode = wal")
+
+    def next_at(self):
+        return self.node.one("SELECT min(next_at) FROM msg_schedules")
+
+    def test_one_missed_tick_runs_even_if_the_schedule_is_declared_again(self):
+        first = hours_ago(5.5)
+        self.node.rows(ADD, "s", "@every 1h", "t", "old", None, first)
+        self.node.rows(ADD, "s", "@every 1h", "t", b"\0\xff", '{"priority": 5}', None)
+        self.assertEqual([(j["value"], j["priority"]) for j in self.node.claims("t")], [(b"\0\xff", 5)])
+        self.assertEqual(self.next_at(), first + 6 * HOUR_MS)
+        self.assertEqual(self.db().claims("t"), [])
+        self.node.rows("UPDATE msg_schedules SET next_at = ?, topic = 'u', value = 1", first)
+        self.node.rows("BEGIN IMMEDIATE")
+        job = self.node.claim("u")
+        self.assertEqual((job["value"], job["priority"]), (1, 5))
+        self.node.rows("ROLLBACK")
+        self.assertEqual(len(self.node.claims("u", wait_ms=15000)), 1)
+        self.assertEqual(self.node.one("SELECT count(*) FROM msg_jobs WHERE topic = 'u'"), 1)
+
+    def test_a_worker_that_already_waits_drives_a_new_schedule(self):
+        worker = self.worker()
+        worker.rows("SELECT msg_claim('t', 1, 1000, 1)")
+        claim = "SELECT value FROM msg_claim('t', 1, 120000, 120000)"
+        worker.start(claim)
+        self.node.rows(ADD, "s", "@every 200ms", "t", 7, '{"delay_ms": 50, "ttl_ms": "1h"}', None)
+        self.assertEqual([worker.result(), worker.rows(claim), worker.rows(claim)], [[[7]]] * 3)
+
+    def test_killed_and_competing_nodes_send_each_tick_once(self):
+        rng, count = random.Random(21), 80
+        workers = [self.worker(timeout=support.PATIENCE_S) for _ in range(6)]
+        self.node.rows("BEGIN")
+        for i in range(count):
+            self.node.rows(ADD, f"s{i}", "@every 1h", "t", i, None, hours_ago(0.5))
+        self.node.rows("COMMIT")
+        sent = "SELECT value FROM msg_jobs ORDER BY value"
+        for worker in workers[:3]:
+            goal = min(count, len(self.node.column(sent)) + rng.randint(1, 5))
+            worker.start(IDLE)
+            support.until(lambda goal=goal: len(self.node.column(sent)) >= goal, 60)
+            worker.kill()
+        for worker in workers[3:]:
+            worker.start(IDLE)
+        support.until(lambda: self.next_at() > hours_ago(0), 60)
+        self.assertEqual(self.node.column(sent), list(range(count)))
+
+    @unittest.skipUnless(support.MONGODB, "the local store sends and advances in one transaction")
+    def test_a_tick_that_was_sent_but_not_advanced_is_not_sent_again(self):
+        first = hours_ago(0.5)
+        self.node.rows(ADD, "s", "@every 1h", "t", 1, None, first)
+        self.node.rows("BEGIN")
+        self.node.rows("UPDATE msg_schedules SET value = 2")
+        other = self.db(path=self.path + "2")
+        other.rows("DELETE FROM msg_jobs WHERE id = ?", other.claim("t")["id"])
+        self.node.rows("COMMIT")
+        self.assertEqual(self.next_at(), first)
+        self.assertIsNone(other.claim("t"))
+        self.assertEqual(self.next_at(), first + HOUR_MS)
+
+    @support.local_only("it edits the store's table")
+    def test_a_damaged_schedule_stops_nothing_else(self):
+        self.node.rows(ADD, "bad", "@daily", "t", 1, None, None)
+        self.node.rows("UPDATE msg_store_record SET body = 'x' WHERE kind = 'schedule'")
+        self.node.rows(ADD, "good", "@daily", "t", 2, None, hours_ago(1))
+        self.assertEqual(self.node.claim("t")["value"], 2)
+        self.node.rows("DELETE FROM msg_schedules WHERE schedule IS NULL")
+        self.assertEqual(self.node.column("SELECT name FROM msg_schedules"), ["good"])
+
+    def test_bad_input_and_rollbacks_change_nothing(self):
+        row = ("it's ü", "@daily", "t", 0.1, '{"group": "g"}', hours_ago(-1))
+        self.node.rows(ADD, *row)
+        for column, value, text in [
+            ("name", "", "name"),
+            ("schedule", "61 * * * *", "the minute"),
+            ("schedule", None, "column schedule"),
+            ("topic", "a*", "topic"),
+            ("value", "x" * 65537, "65536 bytes"),
+            ("options", '{"priorty": 1}', "did you mean"),
+            ("options", '{"deliver_at": "2030-01-01"}', "single send"),
+            ("next_at", 1_800_000_000, "seconds"),
+        ]:
+            self.assertFails(text, self.node.rows, f"UPDATE msg_schedules SET {column} = ?", value)
+        self.assertFails("exists already", self.node.rows, ADD.replace("OR REPLACE", ""), *row)
+        self.node.con.executescript("BEGIN; DELETE FROM msg_schedules; ROLLBACK")
+        self.assertEqual(self.db().rows("SELECT * FROM msg_schedules"), [row])
+        self.node.rows("UPDATE msg_schedules SET name = 'new', schedule = '@yearly'")
+        expected = ("new", "@yearly", *row[2:5], self.node.one("SELECT msg_schedule_next('@yearly')"))
+        self.assertEqual(self.node.rows("SELECT * FROM msg_schedules"), [expected])
+
+
+if __name__ == "__main__":
+    support.main()
