@@ -32,8 +32,8 @@
 
 static unsigned caps(const msg_store *base) {
   const msg_mongo_store *store = (const msg_mongo_store *)base;
-  return MSG_CAP_OWN | MSG_CAP_WATCH | MSG_CAP_TEND |
-         (store->replicated ? MSG_CAP_PUSH | MSG_CAP_WHOLE : 0u);
+  return MSG_CAP_OWN | MSG_CAP_WATCH | MSG_CAP_TEND | (store->replicated ? MSG_CAP_WHOLE : 0u) |
+         (store->replicated && !store->sharded ? MSG_CAP_PUSH : 0u);
 }
 
 static const char *place(const msg_store *base) {

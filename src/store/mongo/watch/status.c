@@ -8,8 +8,11 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
 #include "store/mongo/consumer/consumer.h"
+#include "store/mongo/format/query.h"
 #include "store/mongo/membership/status_answers.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/producer/producer.h"
@@ -186,4 +189,55 @@ int msg_mongo_status_answer(msg_mongo_session *s, const msg_settings *settings, 
   msg_mongo_own_free(own, n);
   msg_message_clear(&request);
   return rc;
+}
+
+/* --- polling ------------------------------------------------------------------------------- */
+
+static int find_requests_at(msg_mongo_session *at, msg_mongo_use *u, void *ids, msg_err *err) {
+  bson_t *filter = BCON_NEW("topic", MSG_MONGO_STATUS_TOPIC, "in_answer_to", BCON_NULL);
+  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
+  msg_mongo_append_alive(filter, msg_mongo_now_ms(at->store));
+  int rc =
+      msg_mongo_each(u, at->names.messages, "watch", filter, opts, msg_mongo_note_id, ids, err);
+  bson_destroy(opts);
+  bson_destroy(filter);
+  return rc;
+}
+
+/* A request is in the collection of its topic or in the lane of its recipient. */
+static int find_requests(msg_mongo_session *s, msg_mongo_ids *out) {
+  msg_mongo_places places = {0};
+  msg_mongo_own *own = NULL;
+  size_t n = 0;
+  msg_mongo_use u;
+  int rc = s->queue->main ? msg_mongo_places_add(&places, s->queue->main, NULL)
+                          : msg_mongo_places_topic(s, MSG_MONGO_STATUS_TOPIC, &places, NULL);
+  if (rc == MSG_OK && s->queue->layout->lanes)
+    rc = msg_mongo_own_list(s->store, s->queue, &own, &n, NULL);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = msg_mongo_places_add(&places, msg_mongo_place_lane(s, own[i].row.node), NULL);
+  if (rc == MSG_OK && (rc = msg_mongo_take(s->store, "watch", &u, NULL)) == MSG_OK) {
+    rc = msg_mongo_places_each(s, &u, &places, find_requests_at, out, NULL);
+    msg_mongo_give(&u);
+  }
+  msg_mongo_own_free(own, n);
+  msg_mongo_places_clear(&places);
+  return rc;
+}
+
+void msg_mongo_status_poll(msg_mongo_session *s, const msg_settings *settings,
+                           msg_mongo_ids *known) {
+  msg_mongo_ids found = {0};
+  size_t handled = 0;
+  if (find_requests(s, &found) != MSG_OK) {
+    msg_mongo_ids_clear(&found);
+    return;
+  }
+  for (size_t i = 0; i < found.n; i++)
+    if (msg_mongo_ids_have(known, &found.at[i]) ||
+        msg_mongo_status_answer(s, settings, &found.at[i], NULL) == MSG_OK)
+      found.at[handled++] = found.at[i];
+  found.n = handled;
+  msg_mongo_ids_clear(known);
+  *known = found;
 }

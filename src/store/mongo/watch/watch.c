@@ -27,6 +27,11 @@
 #include "store/mongo/watch/watch_stream.h"
 #include "store/mongo/watch/watch_upkeep.h"
 
+/* The server counts a transaction's writes when they are made, and not again at the commit that
+ * shows them. So waiters keep polling for this long after the count has changed. */
+#define COMMIT_WINDOW_MS 1000
+#define STATUS_POLL_MS   1000
+
 typedef struct mongo_watch {
   msg_watch base;
   /* immutable after open */
@@ -47,7 +52,10 @@ typedef struct mongo_watch {
   bool begun;      /* the first event was given */
   msg_event *told; /* by the last round: those from told_next on are still to be given */
   size_t told_count, told_next, told_cap;
-  int64_t writes; /* polling: the server's count at the last look; -1 not known */
+  int64_t writes;                /* polling: the server's count at the last look; -1 not known */
+  int64_t commits_until_ms;      /* The end of the current COMMIT_WINDOW_MS, monotonic. */
+  int64_t status_poll_ms;        /* When to poll for status requests next, monotonic. */
+  msg_mongo_ids status_requests; /* The requests that the last such poll found. */
   /* shared */
   atomic_bool woken;
   _Atomic int64_t given_ms;   /* monotonic: what was durable before it was told and given, */
@@ -273,14 +281,6 @@ static int follow(mongo_watch *w, int64_t wait_ms, msg_err *err) {
 
 /* --- polling ------------------------------------------------------------------------------- */
 
-static bool find_number(const bson_t *doc, const char *path, int64_t *out) {
-  bson_iter_t it, at;
-  if (!bson_iter_init(&it, doc) || !bson_iter_find_descendant(&it, path, &at))
-    return false;
-  *out = bson_iter_as_int64(&at);
-  return true;
-}
-
 /* How often the collection was written to since its server started; 0: there is none yet. */
 static int count_writes(mongo_watch *w, int64_t *out, msg_err *err) {
   msg_mongo_use u;
@@ -298,7 +298,7 @@ static int count_writes(mongo_watch *w, int64_t *out, msg_err *err) {
   mongoc_cursor_t *cursor = mongoc_collection_aggregate(c, MONGOC_QUERY_NONE, pipeline, NULL, NULL);
   *out = 0;
   while ((rc = msg_mongo_next(&u, cursor, "watch", &doc, err)) == MSG_OK)
-    find_number(doc, "latencyStats.writes.ops", out);
+    *out += msg_mongo_get_int(doc, "latencyStats.writes.ops", 0); /* Each shard gives one row. */
   mongoc_cursor_destroy(cursor);
   bson_destroy(pipeline);
   mongoc_collection_destroy(c);
@@ -322,13 +322,20 @@ static int look_at_count(mongo_watch *w, int64_t wait_ms, msg_err *err) {
   msg_err own = MSG_ERR_INIT;
   nap(w, wait_ms < w->settings.poll_pause_ms ? wait_ms : w->settings.poll_pause_ms);
   int rc = count_writes(w, &writes, &own);
+  if (rc != MSG_UNAVAILABLE && !atomic_load(&w->woken) &&
+      msg_clock_mono_ms() >= w->status_poll_ms) {
+    msg_mongo_status_poll(w->session, &w->settings, &w->status_requests);
+    w->status_poll_ms = msg_clock_mono_ms() + STATUS_POLL_MS;
+  }
   clear_told(w);
   if (rc == MSG_AUTH || rc == MSG_UNSUPPORTED)
     return tell_change(w);
   bool changed = writes != w->writes;
   w->writes = writes;
+  if (changed && w->store->replicated)
+    w->commits_until_ms = msg_clock_mono_ms() + COMMIT_WINDOW_MS;
   if (rc == MSG_OK)
-    return changed ? tell_change(w) : MSG_OK;
+    return changed || msg_clock_mono_ms() < w->commits_until_ms ? tell_change(w) : MSG_OK;
   if (err)
     *err = own;
   return rc == MSG_UNAVAILABLE ? MSG_IO : rc;
@@ -339,8 +346,9 @@ static int say_polling(mongo_watch *w) {
   char text[MSG_MONGO_WARNING_MAX];
   snprintf(text, sizeof text, "queue '%s' is polled every %lld ms: %s", w->session->queue->name,
            (long long)w->settings.poll_pause_ms,
-           w->store->replicated || w->store->plain ? "use_change_stream is off"
-                                                   : "a standalone server has no change streams");
+           w->store->sharded ? "an idle shard would delay a change stream by seconds"
+           : w->store->replicated || w->store->plain ? "use_change_stream is off"
+                                                     : "a standalone server has no change streams");
   msg_mongo_warn(w->store, MSG_MONGO_WARN_POLLING, text);
   return MSG_OK;
 }
@@ -366,7 +374,8 @@ static int watch_new(msg_store *store, const msg_settings *settings, mongo_watch
   w->store = (msg_mongo_store *)store;
   w->first = w;
   w->writes = -1;
-  w->streams = (w->store->replicated || w->store->plain) && settings->use_change_stream;
+  w->streams = (w->store->replicated || w->store->plain) && !w->store->sharded &&
+               settings->use_change_stream;
   msg_settings_init(&w->settings);
   w->mtx = msg_mutex_new();
   w->bell = msg_cond_new();
@@ -482,9 +491,8 @@ static void add_info(const mongo_watch *lanes, msg_watch_info *out) {
 
 void msg_mongo_watch_info(const msg_watch *base, msg_watch_info *out) {
   const mongo_watch *w = (const mongo_watch *)base;
-  /* first; a router's answers go ahead of its events */
-  bool all =
-      atomic_load(&w->given_for) == msg_mongo_interest_version(w->store) && !w->store->sharded;
+  /* This must be read before given_ms. */
+  bool all = atomic_load(&w->given_for) == msg_mongo_interest_version(w->store);
   int64_t token_ms = w->streams ? atomic_load(&w->stream.token_ms) : 0;
   *out = (msg_watch_info){.what = w->session->queue->layout->lanes ? w->store->db
                                                                    : w->session->names.messages,
@@ -502,6 +510,7 @@ void msg_mongo_watch_close(msg_watch *base) {
   msg_mongo_stream_close(&w->stream);
   clear_told(w);
   msg_free(w->told);
+  msg_mongo_ids_clear(&w->status_requests);
   msg_mongo_upkeep_finish(&w->upkeep);
   msg_mongo_upkeep_clear(&w->upkeep);
   if (w->session)
