@@ -113,6 +113,7 @@ msg_pattern *contract_pattern(const char *text) {
 void contract_message(const contract_spec *spec, msg_message *out) {
   msg_message_init(out);
   out->id = msg_oid_is_zero(&spec->id) ? msg_oid_new() : spec->id;
+  out->id_given = !msg_oid_is_zero(&spec->id);
   out->topic = copy(spec->topic);
   if (spec->text) {
     msg_value text = msg_value_text(spec->text);

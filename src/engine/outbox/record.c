@@ -59,6 +59,7 @@ static const struct field {
     FIELD(36, NUMBER, how.delay_ms),
     FIELD(37, TEXT, how.reason),
     FIELD(38, NUMBER, max_attempts),
+    FIELD(39, FLAG, message.id_given),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/admin/shard_keys.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
@@ -142,7 +143,6 @@ static int tell_topology(const struct telling *t) {
                "replicaSet";
   } else if (t->s->store->sharded) {
     msg_str_append(&s, "sharded cluster");
-    advice = "shard queues by _id alone, and without groups";
   } else {
     msg_str_append(&s, "standalone");
     advice = t->s->store->plain
@@ -242,6 +242,8 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
       tell_clock,  tell_concern, tell_layout, tell_quarantine};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
+  if (rc == MSG_OK && s->store->sharded)
+    rc = msg_mongo_shard_keys_describe(s, &u, fn, arg, err);
   if (rc == MSG_OK)
     rc = msg_mongo_indexes_describe(s, &u, fn, arg, err);
   msg_mongo_give(&u);

@@ -94,6 +94,7 @@ static bool needs_its_name(const struct index *x) {
 struct listing {
   uint64_t there;      /* Bit i says that index i exists. */
   msg_shown lacks_ttl; /* The name of an index that stands in for the TTL index but has no TTL. */
+  bool unique;         /* The index that should be unique exists and is so. */
 };
 
 static int look(msg_mongo_use *u, const char *collection, const char *what,
@@ -110,6 +111,8 @@ static int look(msg_mongo_use *u, const char *collection, const char *what,
       if (strcmp(name, want[i].name) != 0 && (needs_its_name(&want[i]) || !has_keys(doc, &want[i])))
         continue;
       out->there |= (uint64_t)1 << i;
+      if (want[i].flags & UNIQUE)
+        out->unique = bson_has_field(doc, "unique");
       if (want[i].flags & TTL && !bson_has_field(doc, "expireAfterSeconds"))
         out->lacks_ttl = msg_show(name);
     }
@@ -172,8 +175,8 @@ static void append_index(bson_t *array, const char *key, const struct index *x) 
 }
 
 /* A node that is down must not hold it up: a majority of the voting ones builds, in bounded
- * time. *narrow: it can make such. Returns MSG_LOCKED if an existing index is in the way; the
- * server then makes none of them. */
+ * time. *narrow: it can make such. Returns MSG_LOCKED if an existing index or the shard key is in
+ * the way; the server then makes none of them. */
 static int create(msg_mongo_use *u, const char *collection, const struct index *want, size_t n,
                   uint64_t missing, bool *narrow, msg_err *err) {
   bson_t cmd = BSON_INITIALIZER, array, reply;
@@ -195,10 +198,11 @@ static int create(msg_mongo_use *u, const char *collection, const struct index *
   BSON_APPEND_INT32(&cmd, "maxTimeMS", CREATE_MS);
   bool ok =
       mongoc_client_write_command_with_opts(u->client, u->store->db, &cmd, NULL, &reply, &error);
-  *narrow = ok || error.code != 67;
+  bool by_shard_key = !ok && error.code == 67 && strstr(error.message, "shard key");
+  *narrow = ok || error.code != 67 || by_shard_key;
   int rc = MSG_OK;
-  if (!ok &&
-      (error.code == 85 || error.code == 86)) /* IndexOptionsConflict, IndexKeySpecsConflict */
+  /* The codes are IndexOptionsConflict and IndexKeySpecsConflict. */
+  if (by_shard_key || (!ok && (error.code == 85 || error.code == 86)))
     rc = MSG_LOCKED;
   else if (!ok)
     rc = msg_mongo_fail(u->store, "create indexes", &error, &reply, err);
@@ -254,6 +258,10 @@ static int ensure_as(msg_mongo_session *s, msg_mongo_use *u, const char *collect
     rc = create(u, collection, &one, 1, 1, narrow, err);
     if (rc == MSG_LOCKED && needs_its_name(&one)) {
       one.flags |= PADDED;
+      rc = create(u, collection, &one, 1, 1, narrow, err);
+    }
+    if (rc == MSG_LOCKED && one.flags & UNIQUE && s->store->sharded) {
+      one.flags = 0; /* The shard key forbids a unique index, but queries still name this one. */
       rc = create(u, collection, &one, 1, 1, narrow, err);
     }
     if (rc != MSG_OK && rc != MSG_LOCKED)
@@ -365,11 +373,39 @@ static bool is_trusted(msg_mongo_session *s) {
   return is;
 }
 
+/* Only a unique sq_head keeps a group from having two heads. */
+static int note_group_support(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  struct listing found;
+  int rc =
+      look(u, s->names.messages, "look at indexes", of_messages, COUNT(of_messages), &found, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_mutex_lock(s->store->mtx);
+  s->place->refuses_groups = !found.unique;
+  msg_mutex_unlock(s->store->mtx);
+  return MSG_OK;
+}
+
+int msg_mongo_check_groups(msg_mongo_session *s, msg_err *err) {
+  msg_mutex_lock(s->store->mtx);
+  bool refuses = s->place->refuses_groups;
+  msg_mutex_unlock(s->store->mtx);
+  if (!refuses)
+    return MSG_OK;
+  msg_mongo_forget_indexes(s); /* The next send notices a repair. */
+  return msg_err_set(err, MSG_UNSUPPORTED,
+                     "send: collection '%s' cannot keep groups in order, because its index sq_head "
+                     "is not unique: send without a group, or use a queue that is sharded by topic",
+                     s->names.messages);
+}
+
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   if (is_trusted(s))
     return MSG_OK;
   int64_t began_ms = msg_clock_mono_ms();
   int rc = ensure(s, u, s->names.messages, of_messages, COUNT(of_messages), err);
+  if (rc == MSG_OK && s->store->sharded)
+    rc = note_group_support(s, u, err);
   if (rc == MSG_OK)
     rc = ensure(s, u, s->names.locks, of_locks, COUNT(of_locks), err);
   if (rc == MSG_OK)

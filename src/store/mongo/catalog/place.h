@@ -22,6 +22,7 @@ typedef struct msg_mongo_place {
   bool building;         /* some that were seen could not be used */
   unsigned needs;        /* which of them somebody needed */
   bool grouped;          /* a message with a group was met */
+  bool refuses_groups;   /* The collection is sharded so that sq_head cannot be unique. */
   bool unnamed;          /* a message with `name` alone was met */
   int64_t locked_at_ms;  /* a lock of a Java node was met, monotonic; 0 never */
   msg_mongo_ids skipped; /* Sorted ids of documents that cannot be updated. */

@@ -21,7 +21,8 @@ int msg_mongo_sessions_end(msg_mongo_use *u, const bson_t *lsids, msg_err *err) 
 }
 
 /* Of this user's, which needs no right: transactions of ours that are silent for long, or whose
- * connection is gone. A row {lsids: [{id}]}, if any is idle. */
+ * connection is gone. A row {lsids: [{id}]}, if any is idle. Without localOps, mongos would ask the
+ * shards, which needs the privilege inprog. */
 static bson_t *question(void) {
   bson_t *idle = BCON_NEW(
       "$and", "[", "{", "$eq", "[", BCON_UTF8("$type"), BCON_UTF8("idleSession"), "]", "}", "{",
@@ -34,15 +35,16 @@ static bson_t *question(void) {
                BCON_UTF8("$connections"), "]", "}", "]", "}", "]");
   bson_t *command = BCON_NEW(
       "aggregate", BCON_INT32(1), "cursor", "{", "}", "pipeline", "[", "{", "$currentOp", "{",
-      "allUsers", BCON_BOOL(false), "idleConnections", BCON_BOOL(true), "idleSessions",
-      BCON_BOOL(true), "}", "}", "{", "$group", "{", "_id", BCON_NULL, "connections", "{",
-      "$addToSet", "{", "$cond", "[", "{", "$eq", "[", BCON_UTF8("$type"), BCON_UTF8("idleSession"),
-      "]", "}", BCON_NULL, BCON_UTF8("$connectionId"), "]", "}", "}", "idle", "{", "$push", "{",
-      "$cond", "[", BCON_DOCUMENT(idle), "{", "id", BCON_UTF8("$lsid.id"), "connection",
-      BCON_UTF8("$connectionId"), "us", BCON_UTF8("$transaction.timeInactiveMicros"), "}",
-      BCON_UTF8("$$REMOVE"), "]", "}", "}", "}", "}", "{", "$project", "{", "lsids", "{", "$map",
-      "{", "input", "{", "$filter", "{", "input", BCON_UTF8("$idle"), "cond", BCON_DOCUMENT(left),
-      "}", "}", "in", "{", "id", BCON_UTF8("$$this.id"), "}", "}", "}", "}", "}", "]");
+      "allUsers", BCON_BOOL(false), "localOps", BCON_BOOL(true), "idleConnections", BCON_BOOL(true),
+      "idleSessions", BCON_BOOL(true), "}", "}", "{", "$group", "{", "_id", BCON_NULL,
+      "connections", "{", "$addToSet", "{", "$cond", "[", "{", "$eq", "[", BCON_UTF8("$type"),
+      BCON_UTF8("idleSession"), "]", "}", BCON_NULL, BCON_UTF8("$connectionId"), "]", "}", "}",
+      "idle", "{", "$push", "{", "$cond", "[", BCON_DOCUMENT(idle), "{", "id",
+      BCON_UTF8("$lsid.id"), "connection", BCON_UTF8("$connectionId"), "us",
+      BCON_UTF8("$transaction.timeInactiveMicros"), "}", BCON_UTF8("$$REMOVE"), "]", "}", "}", "}",
+      "}", "{", "$project", "{", "lsids", "{", "$map", "{", "input", "{", "$filter", "{", "input",
+      BCON_UTF8("$idle"), "cond", BCON_DOCUMENT(left), "}", "}", "in", "{", "id",
+      BCON_UTF8("$$this.id"), "}", "}", "}", "}", "}", "]");
   bson_destroy(left);
   bson_destroy(idle);
   return command;

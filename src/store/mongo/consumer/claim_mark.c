@@ -1,4 +1,5 @@
 /* claim_mark.c - step 3 of a claim: a guarded update marks the candidates. */
+#include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/consumer/claiming.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
@@ -12,6 +13,10 @@ static int mark_part(const msg_mongo_claiming *c, const msg_oid *ids, size_t n, 
   bson_t *change = msg_mongo_change_claim(c->actor->node, c->token, c->claim->lease_ms,
                                           c->actor->settings->max_attempts, c->mortal);
   msg_mongo_append_ids(&filter, "_id", "$in", ids, n);
+  /* The topic routes the write to its shard, and spares a message with the same id on another. */
+  if (c->s->store->sharded && c->topics.n > 0)
+    msg_mongo_append_texts(&filter, "topic", "$in", c->topics.at, c->topics.n,
+                           msg_mongo_is_unnamed(c->s));
   msg_mongo_append_untaken(&filter);
   if (c->mortal)
     msg_mongo_append_alive_now(&filter);

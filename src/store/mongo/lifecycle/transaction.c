@@ -101,14 +101,15 @@ struct batch {
 };
 
 /* A transaction aborts on any conflict and must fit into the server's cache. A plain write waits
- * for each document and has no such limit, so it takes over when transactions keep failing. */
+ * for each document and has no such limit, so it takes over when transactions keep failing. On a
+ * sharded cluster, where a chunk move causes such failures, only the cache is a reason for that. */
 static int try_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
   struct batch *batch = arg;
   int rc = batch->work(t, batch->arg, err);
   if (rc == MSG_OK)
     return rc;
-  batch->falls_back =
-      err->native == TOO_LARGE_FOR_CACHE || (t->again && ++batch->failures >= BATCH_TRIES);
+  batch->falls_back = err->native == TOO_LARGE_FOR_CACHE ||
+                      (t->again && !t->s->store->sharded && ++batch->failures >= BATCH_TRIES);
   if (batch->falls_back)
     t->again = false;
   return rc;
@@ -116,7 +117,8 @@ static int try_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
 
 int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
                           msg_mongo_work work, void *arg, msg_err *err) {
-  if (n >= BATCH_MIN && s->store->replicated && !s->store->sharded) {
+  /* A plain write that goes to several shards can miss a document whose chunk is moving. */
+  if (s->store->sharded || (n >= BATCH_MIN && s->store->replicated)) {
     struct batch batch = {.work = work, .arg = arg};
     msg_err own = MSG_ERR_INIT;
     int rc = msg_mongo_transact(s, u, what, try_batch, &batch, err ? err : &own);

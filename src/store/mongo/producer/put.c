@@ -17,6 +17,7 @@
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/put_keys.h"
+#include "store/mongo/producer/unique_ids.h"
 
 #define BATCH_BYTES (12 * 1024 * 1024)
 #define BATCH_ROWS  1000
@@ -194,7 +195,9 @@ static int put_at(msg_mongo_txn *t, msg_mongo_putting *p, const msg_mongo_route 
   msg_mongo_session at = msg_mongo_session_at(t->s, route->place), *s = t->s;
   struct putting w = {.t = t, .p = p, .route = route};
   t->s = &at;
-  int rc = find_heads(&w, err);
+  int rc = msg_mongo_reserve_ids(t, route, err);
+  if (rc == MSG_OK)
+    rc = find_heads(&w, err);
   if (rc == MSG_OK)
     rc = insert_all(&w, err);
   t->s = s;
@@ -291,7 +294,8 @@ static int put(msg_mongo_session *s, const msg_actor *actor, msg_put *items, siz
     rc = msg_mongo_routes_of(s, items, n, &routes, err);
   if (rc != MSG_OK)
     return rc;
-  if (n == 1 && routes.n == 1 && msg_mongo_is_plain(items[0].message)) {
+  if (n == 1 && routes.n == 1 && msg_mongo_is_plain(items[0].message) &&
+      !msg_mongo_needs_reservation(s->store, items[0].message)) {
     items[0].id = items[0].message->id;
     items[0].existed = false;
     rc = put_one(s, &routes, err);

@@ -1,0 +1,77 @@
+#include "store/mongo/producer/unique_ids.h"
+
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/fail.h"
+#include "store/mongo/format/query.h"
+#include "store/mongo/producer/put_combine.h"
+
+#define RESERVATION_MS 120000 /* This is twice the server's default limit for a transaction. */
+
+bool msg_mongo_needs_reservation(const msg_mongo_store *store, const msg_message *m) {
+  return store->sharded && m->id_given;
+}
+
+/* Two open transactions do not see each other's messages. Both write the id's reservation, so one
+ * has a write conflict, runs again and then finds the message. Nobody reads a reservation. */
+static int write_reservations(msg_mongo_txn *t, const msg_mongo_ids *ids, msg_err *err) {
+  mongoc_collection_t *keys = msg_mongo_collection(t->u, t->s->names.keys);
+  mongoc_bulk_operation_t *bulk = mongoc_collection_create_bulk_operation_with_opts(keys, &t->opts);
+  int64_t until_ms = msg_mongo_now_ms(t->s->store) + RESERVATION_MS;
+  /* An update that changed nothing would not conflict, hence the counter. */
+  bson_t *change = BCON_NEW("$set", "{", "until", BCON_DATE_TIME(until_ms), "}", "$inc", "{",
+                            "sends", BCON_INT32(1), "}");
+  bson_t *upsert = BCON_NEW("upsert", BCON_BOOL(true));
+  bson_error_t error;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < ids->n; i++) {
+    bson_t filter = BSON_INITIALIZER;
+    msg_mongo_append_oid(&filter, "_id", &ids->at[i]);
+    if (!mongoc_bulk_operation_update_one_with_opts(bulk, &filter, change, upsert, &error))
+      rc = msg_mongo_txn_fail(t, "send", &error, NULL, err);
+    bson_destroy(&filter);
+  }
+  if (rc == MSG_OK) {
+    bson_t reply;
+    msg_mongo_bound(t->u);
+    if (!mongoc_bulk_operation_execute(bulk, &reply, &error)) {
+      rc = msg_mongo_txn_fail(t, "send", &error, &reply, err);
+      t->again = t->again || msg_mongo_is_duplicate(&error, &reply);
+    }
+    bson_destroy(&reply);
+  }
+  bson_destroy(upsert);
+  bson_destroy(change);
+  mongoc_bulk_operation_destroy(bulk);
+  mongoc_collection_destroy(keys);
+  return rc;
+}
+
+static int refuse_existing(void *arg, const bson_t *doc, msg_err *err) {
+  msg_oid id;
+  (void)arg;
+  return msg_mongo_get_oid(doc, "_id", &id) ? msg_mongo_taken(&id, err) : MSG_OK;
+}
+
+int msg_mongo_reserve_ids(msg_mongo_txn *t, const msg_mongo_route *route, msg_err *err) {
+  msg_mongo_ids ids = {0};
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < route->n; i++) {
+    const msg_put *item = route->items[i];
+    if (!item->existed && msg_mongo_needs_reservation(t->s->store, item->message) &&
+        msg_mongo_ids_add(&ids, &item->message->id) != MSG_OK)
+      rc = msg_err_nomem(err);
+  }
+  if (rc == MSG_OK && ids.n > 0)
+    rc = write_reservations(t, &ids, err);
+  if (rc == MSG_OK && ids.n > 0) {
+    bson_t filter = BSON_INITIALIZER;
+    bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}", "limit", BCON_INT64(1));
+    msg_mongo_append_ids(&filter, "_id", "$in", ids.at, ids.n);
+    rc = msg_mongo_txn_each(t, route->place->at.messages, "send", &filter, opts, refuse_existing,
+                            NULL, err);
+    bson_destroy(opts);
+    bson_destroy(&filter);
+  }
+  msg_mongo_ids_clear(&ids);
+  return rc;
+}
