@@ -1,5 +1,6 @@
 /* The contract on MongoDB: a database a test, on the server that the run shares. Other layouts:
- * test_mongo_multi.c, test_mongo_dual.c. */
+ * test_mongo_multi.c, test_mongo_dual.c. With MSG_TEST_MONGODB_DATABASE, every test uses that
+ * prepared database and empties it. */
 #include <mongoc/mongoc.h>
 #include <sqlite3.h>
 #include <unistd.h>
@@ -14,6 +15,7 @@
 #endif
 
 static mongoc_client_t *client;
+static const char *prepared;
 
 struct place {
   char database[64];
@@ -26,6 +28,8 @@ static void setup(void **place, msg_store **store) {
   struct place *p = calloc(1, sizeof *p);
   assert_non_null(p);
   snprintf(p->database, sizeof p->database, "contract_%ld_%d", (long)getpid(), number++);
+  if (prepared)
+    snprintf(p->database, sizeof p->database, "%s", prepared);
   mongod_database(p->database, NULL, uri, sizeof uri);
   contract_ok(msg_mongo_open(uri, store, &err), &err, __FILE__, __LINE__);
 #ifdef PLAIN
@@ -58,10 +62,30 @@ static void drop(const char *name) {
   mongoc_database_destroy(database);
 }
 
+static void empty(const char *name) {
+  bson_t all = BSON_INITIALIZER;
+  mongoc_database_t *database = mongoc_client_get_database(client, name);
+  char **names = mongoc_database_get_collection_names_with_opts(database, NULL, NULL);
+  assert_non_null(names);
+  for (char **at = names; *at; at++) {
+    mongoc_collection_t *c = mongoc_database_get_collection(database, *at);
+    if (strncmp(*at, "msg", 3) == 0)
+      assert_true(mongoc_collection_delete_many(c, &all, NULL, NULL, NULL));
+    else /* An empty collection of another queue would still be listed. */
+      assert_true(mongoc_collection_drop(c, NULL));
+    mongoc_collection_destroy(c);
+  }
+  bson_strfreev(names);
+  mongoc_database_destroy(database);
+}
+
 static void teardown(void *place, msg_store *store) {
   struct place *p = place;
   store->ops->store_close(store);
-  drop(p->database);
+  if (prepared)
+    empty(p->database);
+  else
+    drop(p->database);
   free(p);
 }
 
@@ -74,6 +98,7 @@ int main(void) {
                                          .teardown = teardown};
   const char *uri = mongod_uri();
   msg_pattern_set_glob(sqlite3_strglob);
+  prepared = getenv("MSG_TEST_MONGODB_DATABASE");
   mongoc_init();
   client = mongoc_client_new(uri);
   if (!client)

@@ -44,7 +44,7 @@ def install(version, folder):
     run(why, python, "-m", "pip", "install", "--quiet", "--only-binary=:all:", INSTALLER)
     run(why, python, os.path.join(os.path.dirname(os.path.abspath(__file__)), "conda.py"),
         everything, "mongodb %s.*" % version)
-    for part in ("bin/mongod", "lib"):  # no tools, no headers
+    for part in ("bin/mongod", "bin/mongos", "lib"):  # no tools, no headers
         os.renames(os.path.join(everything, part), os.path.join(folder, "server", part))
 
 
@@ -73,3 +73,17 @@ def binary():
         mongod = os.path.join(kept, "bin", "mongod")
     run("%s does not start" % mongod, mongod, "--version")
     return mongod
+
+
+def sharding_binaries():
+    """The paths of a mongod and a mongos of one release."""
+    mongod = binary()
+    folder = os.path.dirname(mongod)
+    if not os.path.exists(os.path.join(folder, "mongos")):
+        # Servers may be running from that folder, and today's mongos may need other libraries than
+        # it has. The folder therefore stays as it is, and a complete one is fetched beside it.
+        version = os.environ.get("MSG_TEST_MONGODB_VERSION") or VERSION
+        kept = os.path.join(cache(), "mongodb-%s-sharding" % version)
+        fetch(version, kept)
+        folder = os.path.join(kept, "bin")
+    return os.path.join(folder, "mongod"), os.path.join(folder, "mongos")
