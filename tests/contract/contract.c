@@ -87,6 +87,10 @@ msg_session *contract_session(contract *k, const char *queue) {
   return s;
 }
 
+int contract_scaled(int n) {
+  return current->sharded ? n / 10 : n;
+}
+
 void contract_needs(contract *k, unsigned caps) {
   if ((k->store->ops->caps(k->store) & caps) != caps)
     skip();

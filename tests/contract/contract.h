@@ -31,6 +31,7 @@ typedef struct contract_adapter {
   /** The store's clock goes, to `shift_ms` in all since setup; this process's has. Optional: NULL
    *  where the store goes by this process's clock. */
   void (*clock_shift)(void *place, msg_store *store, int64_t shift_ms);
+  bool sharded; /* Calls are expensive, and the watch repeats a change at each poll for a while. */
 } contract_adapter;
 
 enum { CONTRACT_SESSIONS = 16 };
@@ -56,6 +57,8 @@ int contract_run(const contract_adapter *adapter);
 void contract_ok(int rc, const msg_err *err, const char *file, int line);
 #define OK(call) contract_ok((call), &k->err, __FILE__, __LINE__)
 
+/** The size of a stress test: `n`, or a tenth of it on a sharded cluster. */
+int contract_scaled(int n);
 msg_session *contract_session(contract *k, const char *queue);
 /** Skips the test where the store lacks one of `caps`. */
 void contract_needs(contract *k, unsigned caps);

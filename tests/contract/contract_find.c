@@ -244,7 +244,7 @@ static void find_by_any_terms(void **state) {
   fill(k);
   load(k, &all);
   seed = 3;
-  for (int i = 0; i < 1500; i++) {
+  for (int i = 0; i < contract_scaled(1500); i++) {
     msg_filter f;
     msg_filter_init(&f);
     add_random_terms(&f, &all, next_random);

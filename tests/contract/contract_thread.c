@@ -4,7 +4,8 @@
 
 #include "contract/contract.h"
 
-enum { THREADS = 4, MESSAGES = 400 };
+enum { THREADS = 4, MESSAGES_MAX = 400 };
+#define MESSAGES contract_scaled(MESSAGES_MAX)
 
 struct worker {
   contract *k;
@@ -104,7 +105,7 @@ static void key_putter(void *arg) {
   struct worker *w = arg;
   msg_err err = MSG_ERR_INIT;
   msg_actor actor = contract_actor(w->k, "sender");
-  for (int i = 0; i < 100; i++) {
+  for (int i = 0; i < contract_scaled(100); i++) {
     char key[16];
     msg_message m;
     snprintf(key, sizeof key, "k%d", i);
@@ -125,8 +126,8 @@ static void one_message_a_key(void **state) {
   run_all(k, w, key_putter);
   for (int i = 0; i < THREADS; i++)
     added += w[i].got;
-  assert_int_equal(added, 100);
-  assert_int_equal(contract_count(k), 100);
+  assert_int_equal(added, contract_scaled(100));
+  assert_int_equal(contract_count(k), contract_scaled(100));
 }
 
 /* ---- unseen, seen ---- */
@@ -153,7 +154,7 @@ static void awaiter(void *arg) {
 static void a_node_of_many_threads_sees_each_once(void **state) {
   contract *k = *state;
   struct worker w[THREADS] = {{0}};
-  static int owners[THREADS][MESSAGES];
+  static int owners[THREADS][MESSAGES_MAX];
   memset(owners, 0, sizeof owners);
   contract_needs(k, MSG_CAP_OWN);
   contract_listen(k, "a", "*", false);
@@ -171,7 +172,7 @@ static void every_node_of_many_sees_each_once(void **state) {
   contract *k = *state;
   struct worker w[THREADS] = {{0}};
   static const char *const nodes[] = {"a", "b", "c", "d"};
-  static int owners[THREADS][MESSAGES];
+  static int owners[THREADS][MESSAGES_MAX];
   memset(owners, 0, sizeof owners);
   contract_needs(k, MSG_CAP_OWN);
   for (int i = 0; i < THREADS; i++) {
@@ -229,7 +230,7 @@ static void claims_have_one_winner(void **state) {
   contract *k = *state;
   struct worker w[THREADS] = {{0}};
   static const char *const nodes[] = {"a", "a", "b", "c"};
-  static int owners[THREADS][MESSAGES];
+  static int owners[THREADS][MESSAGES_MAX];
   memset(owners, 0, sizeof owners);
   contract_needs(k, MSG_CAP_OWN);
   put_numbered(k, MESSAGES, true, 0);
@@ -248,7 +249,7 @@ static void claims_have_one_winner(void **state) {
 static void groups_go_one_by_one(void **state) {
   contract *k = *state;
   struct worker w[THREADS] = {{0}};
-  static int owners[THREADS][MESSAGES];
+  static int owners[THREADS][MESSAGES_MAX];
   atomic_int held[5];
   memset(owners, 0, sizeof owners);
   contract_needs(k, MSG_CAP_OWN);

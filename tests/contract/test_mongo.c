@@ -1,5 +1,5 @@
 /* The contract on MongoDB: a database a test, on the server that the run shares. Other layouts:
- * test_mongo_multi.c, test_mongo_dual.c. With MSG_TEST_MONGODB_DATABASE, every test uses that
+ * test_mongo_multi.c, test_mongo_dual.c. With MSG_TEST_SHARDED_DATABASE, every test uses that
  * prepared database and empties it. */
 #include <mongoc/mongoc.h>
 #include <sqlite3.h>
@@ -90,15 +90,16 @@ static void teardown(void *place, msg_store *store) {
 }
 
 int main(void) {
-  static const contract_adapter mongo = {.name = "MongoDB, layout " LAYOUT,
-                                         .layout = LAYOUT,
-                                         .setup = setup,
-                                         .session = session,
-                                         .session_end = session_end,
-                                         .teardown = teardown};
+  static contract_adapter mongo = {.name = "MongoDB, layout " LAYOUT,
+                                   .layout = LAYOUT,
+                                   .setup = setup,
+                                   .session = session,
+                                   .session_end = session_end,
+                                   .teardown = teardown};
   const char *uri = mongod_uri();
   msg_pattern_set_glob(sqlite3_strglob);
-  prepared = getenv("MSG_TEST_MONGODB_DATABASE");
+  prepared = getenv("MSG_TEST_SHARDED_DATABASE");
+  mongo.sharded = prepared != NULL;
   mongoc_init();
   client = mongoc_client_new(uri);
   if (!client)
