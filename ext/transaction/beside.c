@@ -11,14 +11,19 @@ static msg_session *target(const msg_session *s) {
   return b->stepped && b->o->aside ? b->o->aside : b->o->session;
 }
 
+/* Does the host hold only a snapshot that it does not need, and is a side connection open? */
+static bool can_step(const beside *b) {
+  sqlite3 *db = msg_connection_db(b->c);
+  return sqlite3_get_autocommit(db) && sqlite3_txn_state(db, b->o->schema) == SQLITE_TXN_READ &&
+         !msg_aside_host_writes(b->c, b->o) && msg_aside_would_help(b->c, b->o) &&
+         msg_aside_allowed(b->o) && msg_aside_open(b->c, b->o, NULL) == MSG_OK && b->o->aside;
+}
+
 /* Shall a verb that failed so be run again, beside the host? Nothing of it was written. */
 static bool step(msg_session *s, int rc, const msg_err *err) {
   beside *b = (beside *)s;
-  sqlite3 *db = msg_connection_db(b->c);
   if (rc != MSG_BUSY || target(s) != b->o->session || err->domain != MSG_DOMAIN_SQLITE ||
-      !sqlite3_get_autocommit(db) || sqlite3_txn_state(db, b->o->schema) != SQLITE_TXN_READ ||
-      msg_aside_host_writes(b->c, b->o) || !msg_aside_would_help(b->c, b->o) ||
-      !msg_aside_allowed(b->o) || msg_aside_open(b->c, b->o, NULL) != MSG_OK || !b->o->aside)
+      !can_step(b))
     return false;
   b->stepped = true;
   return true;
@@ -40,8 +45,8 @@ static int atomically(msg_session *s, msg_atomic_fn fn, void *arg, msg_err *err)
 }
 
 static bool blocks_writers(msg_session *s) {
-  msg_session *host = ((beside *)s)->o->session;
-  return host->ops->transaction.blocks_writers(host);
+  const beside *b = (const beside *)s;
+  return b->o->session->ops->transaction.blocks_writers(b->o->session) && !can_step(b);
 }
 
 static int put(msg_session *s, const msg_actor *a, msg_put *items, size_t n, msg_err *err) {

@@ -110,7 +110,7 @@ class Watermarks(support.Case):
         if not support.MONGODB:
             a.rows("PRAGMA journal_mode = WAL")
             self.assertFails("would block the consumers", a.rows, "SELECT msg_enqueue('t', name) FROM sqlite_schema")
-        waiting, received = a.running("SELECT msg_enqueue('t', 2), msg_enqueue('t', 3), msg_enqueue('t', 4)"), []
+        waiting, received = a.running("SELECT msg_enqueue('t', n) FROM source"), []
         until(lambda: received.extend(drain(b, "t", 1)) or len(received) == 5 or waiting.error)
         waiting.result()
         self.assertEqual(received, [0, 1, 2, 3, 4])
