@@ -2,6 +2,7 @@
  * name of the table below. The MongoDB part starts three nodes, unless $MSG_TEST_MONGODB_URI has
  * some; they end with it. */
 #include "bench/bench.h"
+#include "bench/flow.h"
 
 #include "bench/bare.h"
 
@@ -242,6 +243,7 @@ static const struct {
 } benches[] = {{"local", "local_send", bench_local_send},
                {"local", "local_claim", bench_local_claim},
                {"local", "local_depth", bench_local_depth},
+               {"local", "local_flow", bench_local_flow},
                {"local", "local_await", bench_local_await},
                {"local", "local_wait", bench_local_wait},
                {"local", "local_match", bench_local_match},
@@ -254,6 +256,7 @@ static const struct {
                {"mongo", "mongo_outbox", MONGO(bench_mongo_outbox)},
                {"mongo", "mongo_claim", MONGO(bench_mongo_claim)},
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
+               {"mongo", "mongo_flow", MONGO(bench_mongo_flow)},
                {"mongo", "mongo_idle", MONGO(bench_mongo_idle)},
                {"mongo", "mongo_topics", MONGO(bench_mongo_topics)},
                {"mongo", "mongo_monitor", MONGO(bench_mongo_monitor)},

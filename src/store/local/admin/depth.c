@@ -129,7 +129,8 @@ int msg_local_flow_track(msg_session *base, const char *topic, msg_err *err) {
 int msg_local_flow_untrack(msg_session *base, msg_topic_test_fn keeps, void *arg, msg_err *err) {
   static const char sql_topics[] = "SELECT topic FROM @.msg_store_depth WHERE queue = ?1";
   static const char sql_empty[] =
-      "DELETE FROM @.msg_store_depth_message WHERE topic = " MSG_LOCAL_TRACKED;
+      "DELETE FROM @.msg_store_depth_message"
+      " INDEXED BY sqlite_autoindex_msg_store_depth_message_1 WHERE topic = " MSG_LOCAL_TRACKED;
   static const char sql_remove[] = "DELETE FROM @.msg_store_depth WHERE queue = ?1 AND topic = ?2";
   msg_local_session *s = (msg_local_session *)base;
   bool installed = false, needed = true;
