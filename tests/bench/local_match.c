@@ -43,10 +43,10 @@ static void *publish(void *arg) {
 static void *receive(void *arg) {
   node *self = arg;
   bool seen[MESSAGES] = {0};
-  sqlite3_stmt *await = bench_prepare(self->db, "SELECT value FROM msg_await(NULL, 60000, ?1)");
+  sqlite3_stmt *await =
+      bench_prepare(self->db, "SELECT value FROM msg_await(NULL, 60000, 1000) LIMIT 1000");
   for (int left = MESSAGES / self->nodes; left > 0;) {
     int before = left;
-    sqlite3_bind_int(await, 1, left < BATCH ? left : BATCH);
     for (; sqlite3_step(await) == SQLITE_ROW; left--) {
       char *rest;
       long number = strtol((const char *)sqlite3_column_text(await, 0), &rest, 10);

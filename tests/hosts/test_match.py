@@ -27,7 +27,8 @@ class Match(Case):
             expected = [value for value in values if re.search(regex, value)]
             while expected:
                 most = rng.choice((1, 2, 7, 300))
-                self.assertEqual(db.values(rng.choice(("t", None)), 0, most), expected[:most], regex)
+                batch = f"SELECT value FROM msg_await(?, 0, {most}) LIMIT {most}"
+                self.assertEqual(db.column(batch, rng.choice(("t", None))), expected[:most], regex)
                 del expected[:most]
             self.assertIsNone(db.wait("t"))
 
