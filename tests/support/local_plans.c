@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/str.h"
 #include "store/local/db/schema.h"
 #include "support/cmocka_compat.h"
 
@@ -39,6 +40,23 @@ static const char *const STATISTICS[KINDS] = {
     [ALIKE] = WRITE("'" MANY "'"),
 };
 
+/* The store writes its schema as @, and the outbox as "%w". */
+static char *in_main(const char *sql) {
+  char *text = msg_schema_expand("main", sql);
+  for (char *at = text; at && (at = strstr(at, "\"%w\""));)
+    memcpy(at, "main", 4);
+  return text;
+}
+
+static msg_str optional_tables;
+
+void local_plans_add_table(const char *create) {
+  char *sql = in_main(create);
+  assert_non_null(sql);
+  msg_str_appendf(&optional_tables, "%.*s;", (int)strcspn(sql, ";"), sql);
+  msg_free(sql);
+}
+
 static void open_store(int kind) {
   msg_err err = MSG_ERR_INIT;
   sqlite3 *db = NULL;
@@ -46,6 +64,8 @@ static void open_store(int kind) {
   store[kind] = db;
   if (msg_schema_make(db, "main", &err) != MSG_OK)
     fail_msg("%s", err.text);
+  if (optional_tables.s)
+    run(db, optional_tables.s);
   if (kind == NONE)
     return;
   run(db, "ANALYZE");
@@ -55,6 +75,7 @@ static void open_store(int kind) {
 }
 
 void local_plans_close(void) {
+  msg_str_clear(&optional_tables);
   for (int i = 0; i < KINDS; i++) {
     sqlite3_close(store[i]);
     store[i] = NULL;
@@ -98,6 +119,8 @@ static const struct allowed {
     {"SELECT x FROM (WITH RECURSIVE q", "USE TEMP B-TREE FOR ORDER BY"},
     {"SELECT node, (SELECT count(", "USE TEMP B-TREE FOR ORDER BY"},
     {"SELECT node, (SELECT count(", "UNION USING TEMP B-TREE"},
+    /* The doctor groups the expired broadcasts that no sweep has removed yet. */
+    {"+state = 8 AND delete_at <= ?4", "USE TEMP B-TREE FOR GROUP BY"},
     /* chosen where there are few: see candidates.c */
     {"INDEXED BY msg_store_message_mortal_end", "USE TEMP B-TREE FOR ORDER BY"},
 };
@@ -187,7 +210,7 @@ static void plan_read(int kind, const char *sql, struct plan *out) {
 
 void local_plans_check(const char *sql) {
   static struct plan plan[KINDS];
-  char *text = msg_schema_expand("main", sql);
+  char *text = in_main(sql);
   assert_non_null(text);
   for (int i = 0; i < KINDS; i++) {
     if (!store[i])

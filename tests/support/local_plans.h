@@ -10,5 +10,7 @@
 void local_plans_check(const char *sql);
 /** Once, at the end of what used it. */
 void local_plans_close(void);
+/** Adds a table that the store creates on demand. Call this before the first check. */
+void local_plans_add_table(const char *create);
 
 #endif

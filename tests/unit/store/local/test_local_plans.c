@@ -44,7 +44,8 @@ static int is_statement(const char *text) {
 
 /* A part of one must not look like something else. */
 static void check_rest(const char *text) {
-  static const char *const known[] = {"CREATE ", "EXPLAIN ", "INSERT INTO @.msg_store(version",
+  static const char *const known[] = {"CREATE ", "DROP TRIGGER ", "EXPLAIN ",
+                                      "INSERT INTO @.msg_store(version",
                                       "UPDATE @.msg_store SET version = %d", "SELECT m.seq AS seq,",
                                       /* parts of find.c's */
                                       "m.state ", " FROM @.msg_store_message AS w", NULL};
@@ -56,6 +57,11 @@ static void every_statement_goes_one_way(void **state) {
   (void)state;
   size_t n, found = 0;
   char *bytes = load(&n);
+  for (size_t i = 0; i < n; i += strlen(bytes + i) + 1) {
+    for (const char *at = bytes + i; (at = strstr(at, "CREATE TABLE IF NOT EXISTS ")); at++)
+      if (strstr(at, "msg_store_"))
+        local_plans_add_table(at);
+  }
   for (size_t i = 0, len; i < n; i += len + 1) {
     const char *text = bytes + i;
     len = strlen(text);
