@@ -91,10 +91,15 @@ static const msg_snapshot_def DEAD_LETTERS = {
 /* Tables are read through their definitions, because a user's table may hide ours from SQL. */
 static const struct section {
   const char *title, *table;
-} SECTIONS[] = {{"Topics", "msg_topics"},       {"Senders", "msg_senders"},
-                {"Listeners", "msg_listeners"}, {"Participants", "msg_participants"},
-                {"Locks", "msg_locks"},         {"Lanes", "msg_lanes"},
-                {"Dead letters", NULL},         {"Doctor", "msg_doctor"}};
+} SECTIONS[] = {{"Topics", "msg_topics"},
+                {"Flow control", "msg_flow"},
+                {"Senders", "msg_senders"},
+                {"Listeners", "msg_listeners"},
+                {"Participants", "msg_participants"},
+                {"Locks", "msg_locks"},
+                {"Lanes", "msg_lanes"},
+                {"Dead letters", NULL},
+                {"Doctor", "msg_doctor"}};
 
 typedef struct column {
   char name[COLUMN_NAME_MAX];
@@ -165,7 +170,8 @@ static int write_section(msg_connection *c, size_t index, msg_str *out, msg_err 
   const struct section *section = &SECTIONS[index];
   const msg_snapshot_def *def = section->table ? msg_snapshot_find(section->table) : &DEAD_LETTERS;
   if (!def)
-    return MSG_OK;
+    return msg_err_set(err, MSG_MISUSE, "msg_report: the table %s is not registered",
+                       section->table);
   msg_rows rows = {.columns = def->columns};
   int rc = def->load(&(msg_table){.c = c}, &rows, err);
   if (rows.nomem)

@@ -6,11 +6,15 @@
 #include "bench/bench.h"
 
 enum { ROUNDS = 5, DEEP = 1000000, FILL_BATCH = 1000 };
-#define ROUND_S 2.1
+/* A monitor measures a million local messages about every 7 s, which a deep round must include. On
+ * MongoDB it does so less often, so the figure leaves out that 2.5 % of a server thread. */
+#define ROUND_S      2.1
+#define DEEP_ROUND_S 10.0
 
 typedef struct workload {
   sqlite3 *db;
   int batch;
+  double seconds;
 } workload;
 
 static sqlite3_stmt *prepare_send(sqlite3 *db, const char *topic, int count) {
@@ -30,7 +34,7 @@ static double throughput(void *arg) {
            w->batch);
   sqlite3_stmt *send = prepare_send(w->db, "orders", w->batch), *ack = bench_prepare(w->db, take);
   double began = bench_now(), messages = 0;
-  while (bench_now() - began < ROUND_S) {
+  while (bench_now() - began < w->seconds) {
     bench_run(send);
     if (sqlite3_step(ack) != SQLITE_ROW)
       bench_die("claim and ack", sqlite3_errmsg(w->db));
@@ -42,8 +46,6 @@ static double throughput(void *arg) {
   return messages / (bench_now() - began);
 }
 
-/* Starting a monitor measures the depths, which is not part of the round. Its share of a long run
- * is at most 2.5 % of one thread. */
 static double monitored_throughput(void *arg) {
   const workload *w = arg;
   bench_exec(w->db, "SELECT msg_monitor(1000)");
@@ -57,10 +59,11 @@ static double monitored_throughput(void *arg) {
 
 static void compare(sqlite3 *monitored, sqlite3 *plain, int batch, int waiting) {
   char figure[96];
+  double seconds = waiting >= DEEP ? DEEP_ROUND_S : ROUND_S;
   snprintf(figure, sizeof figure, "monitored each second: batches of %d, %d waiting", batch,
            waiting);
-  bench_pair(figure, monitored_throughput, &(workload){monitored, batch}, throughput,
-             &(workload){plain, batch}, ROUNDS, "/s", BENCH_AT_LEAST, 0.95);
+  bench_pair(figure, monitored_throughput, &(workload){monitored, batch, seconds}, throughput,
+             &(workload){plain, batch, seconds}, ROUNDS, "/s", BENCH_AT_LEAST, 0.95);
 }
 
 static void fill(sqlite3 *db, int count) {

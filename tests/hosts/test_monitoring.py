@@ -21,6 +21,7 @@ def repeat(count, sql):
 
 def fill_with_awkward_text(case):
     db = case.db("<u>node")
+    db.rows("INSERT INTO msg_policies(topic, high_water) VALUES (?, 100)", AWKWARD)
     db.one("SELECT msg_sample()")
     db.one("SELECT msg_listen(?)", AWKWARD)
     for value in (PAYLOAD, b"\xff\x00<", "é" * 5000):
@@ -188,6 +189,18 @@ class Monitoring(support.Case):
         sender.send("news", "fresh")
         self.assertEqual(slow.values("news", 9000), ["fresh"])
         until(lambda: slow.one("SELECT missed FROM msg_listeners") == 600)
+
+    def test_drops_and_senders_are_shown(self):
+        db = self.db("flooder")
+        db.rows("INSERT INTO msg_policies(topic, high_water, on_full) VALUES ('a', 2, 'drop_oldest')")
+        for _ in range(5):
+            db.enqueue("a")
+        dropped = until(lambda: db.one("SELECT dropped FROM msg_flow"))
+        self.assertIn(f'msg_dropped_total{{queue="msg",topic="a"}} {dropped}\n',
+                      db.one("SELECT msg_metrics()"))
+        report = db.one("SELECT msg_report()")
+        self.assertIn("dropped", Page(report).texts)
+        self.assertIn("<td>a</td><td>flooder</td>", report)
 
     def test_text_stays_text(self):
         db = fill_with_awkward_text(self)

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "engine/flow/level.h"
 #include "engine/monitor/history.h"
 
 /* The histogram shows one bucket per fourfold increase, from 4 ms to about 70 minutes. */
@@ -136,6 +137,33 @@ static int write_listeners(msg_session *s, const char *queue, msg_str *out, msg_
   return rc;
 }
 
+typedef struct levels {
+  const char *queue;
+  msg_str *full, dropped;
+} levels;
+
+static int add_level(void *arg, const msg_level_row *level) {
+  levels *l = arg;
+  if (level->policy) {
+    begin_series(l->full, "msg_topic_full", l->queue, level->topic);
+    end_series(l->full, level->full);
+    begin_series(&l->dropped, "msg_dropped_total", l->queue, level->topic);
+    end_series(&l->dropped, level->dropped);
+  }
+  return MSG_OK;
+}
+
+static int write_levels(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
+  levels l = {.queue = queue, .full = out};
+  write_family(out, "msg_topic_full", "gauge", "Whether the topic is full under its policy.");
+  write_family(&l.dropped, "msg_dropped_total", "counter", "Messages dropped from a full topic.");
+  int rc = msg_level_list(s, add_level, &l, err);
+  msg_str_append(out, l.dropped.s);
+  out->nomem = out->nomem || l.dropped.nomem;
+  msg_str_clear(&l.dropped);
+  return rc;
+}
+
 static int count_alive(void *arg, const msg_participant *p) {
   *(int64_t *)arg += p->alive;
   return MSG_OK;
@@ -163,6 +191,8 @@ int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *
       write_counters(out, queue, &topics);
     rc = write_listeners(s, queue, out, err);
   }
+  if (rc == MSG_OK)
+    rc = write_levels(s, queue, out, err);
   msg_tally_clear(&topics);
   return rc;
 }
