@@ -117,7 +117,7 @@ static bool read_range(const char **at, const struct field *f, uint64_t *allowed
   if (from > to || (skip(at, '/') && !read_number(at, 1, f->max - f->min + 1, &step)))
     return false;
   for (unsigned value = from; value <= to; value += step)
-    *allowed |= UINT64_C(1) << value;
+    *allowed |= UINT64_C(1) << (value % 64);
   return true;
 }
 

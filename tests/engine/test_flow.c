@@ -6,8 +6,9 @@
 #include "support/timing.h"
 
 static void set_policy(peer *p, const char *body) {
-  msg_topic_policy policy = msg_topic_policy_decode(body);
-  assert_int_equal(msg_policies_write(p->session, "t", &policy, NULL), MSG_OK);
+  msg_named_record record = {MSG_POLICY_KIND, "t", body, MSG_RECORD_ANY};
+  assert_int_equal(p->session->ops->records.put(p->session, &record, NULL), MSG_OK);
+  msg_policies_invalidate();
 }
 
 static void ack_first(peer *p, msg_list *jobs) {

@@ -22,7 +22,7 @@ class NamedLocks(support.Case):
         self.assertEqual(a.one("SELECT msg_lock('l', 1)"), 3)
         support.until(lambda: not a.rows(shown))
         self.assertEqual([a.one(UNLOCK), a.one(LOCK)], [0, 4])
-        for arguments, text in [("'', 1", "name"), ("'l', 0", "lease_ms"), ("'l', NULL", "lease_ms"), ("'l', 1, -1", "wait_ms")]:
+        for arguments, text in [("'', 1", "name"), ("'l', 0", "lease"), ("'l', NULL", "lease"), ("'l', 1, -1", "wait")]:
             self.assertFails(text, a.one, f"SELECT msg_lock({arguments})")
 
     def test_a_wait_ends_by_expiry_interrupt_or_unlock(self):

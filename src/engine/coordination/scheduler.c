@@ -52,9 +52,9 @@ static int send_with_receipt(const tick *t, msg_session *session, msg_schedule *
   }
   /* A server without transactions recognizes the repeated job by its id. */
   char hex[MSG_OID_HEX + 1];
+  unsigned long long hash = msg_hash_text(msg_oid_hash(&s->series), t->use->node->queue);
   snprintf(hex, sizeof hex, "%08x%016llx", (unsigned)(s->next_ms / 1000),
-           (unsigned long long)(msg_hash_text(msg_oid_hash(&s->series), t->use->node->queue) +
-                                (uint64_t)s->next_ms));
+           hash + (uint64_t)s->next_ms);
   msg_oid_parse(hex, &s->job.id);
   msg_receipt receipt = {.writer = s->series, .first = s->next_ms, .last = *covered_ms};
   msg_unit unit = {.puts = put, .put_count = 1, .receipt = &receipt};

@@ -75,19 +75,6 @@ int msg_policies_load(msg_session *session, msg_policies **out, msg_err *err) {
   return MSG_OK;
 }
 
-int msg_policies_write(msg_session *session, const char *topic, const msg_topic_policy *policy,
-                       msg_err *err) {
-  char *body = policy ? msg_topic_policy_encode(policy) : NULL;
-  if (policy && !body)
-    return msg_err_nomem(err);
-  msg_named_record record = {MSG_POLICY_KIND, topic, body, MSG_RECORD_ANY};
-  int rc = body ? session->ops->records.put(session, &record, err)
-                : session->ops->records.remove(session, record.kind, topic, MSG_RECORD_ANY, err);
-  msg_free(body);
-  msg_policies_invalidate();
-  return rc == MSG_LOCKED ? MSG_OK : rc; /* The row to remove was gone already. */
-}
-
 const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic) {
   if (!set || !topic)
     return NULL;

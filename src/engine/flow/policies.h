@@ -51,9 +51,6 @@ const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *t
 int msg_policies_lookup(msg_node *node, const msg_call *call, const char *topic,
                         msg_topic_policy *out, msg_err *err);
 
-/** Store the policy of a valid topic or pattern. A NULL policy removes it. */
-int msg_policies_write(msg_session *session, const char *topic, const msg_topic_policy *policy,
-                       msg_err *err);
 /** Make all nodes of this process read their policies again, as after a commit or a rollback. */
 void msg_policies_invalidate(void);
 
