@@ -82,6 +82,9 @@ class Links(unittest.TestCase):
         linked = {link.partition("#")[0] for link in LINK.findall(self.texts["README.md"])}
         files = [os.path.relpath(path, SOURCE) for path in glob.glob(os.path.join(SOURCE, "docs", "**"), recursive=True)
                  if os.path.isfile(path)]
+        pictures = {os.path.normpath(os.path.join(os.path.dirname(page), link)) for page, text in self.texts.items()
+                    for link in LINK.findall(text) if link.endswith((".png", ".svg"))}
+        files = set(files) - pictures  # A picture needs a page that shows it.
         self.assertEqual(sorted(set(files) - linked), [])
         self.assertEqual(sorted(set(files) - set(self.texts)), [], "no page, so nothing checks it")
 
