@@ -90,7 +90,7 @@ static void puts_keep_each_senders_order(void **state) {
   contract_needs(k, MSG_CAP_OWN);
   contract_listen(k, "a", "t", false);
   run_all(k, w, putter);
-  contract_unseen(k, "a", "t", MESSAGES + 1, &list);
+  contract_unseen(k, "a", "t", (size_t)MESSAGES + 1, &list);
   assert_int_equal(list.n, MESSAGES);
   memset(last, -1, sizeof last);
   for (size_t i = 0; i < list.n; i++) {
