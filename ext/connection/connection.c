@@ -90,6 +90,7 @@ void msg_opened_free(msg_opened *o) {
   if (o->adapter->close)
     o->adapter->close(o);
   msg_free(o->beside);
+  msg_free(o->unfinished);
   msg_free(o);
 }
 

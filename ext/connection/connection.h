@@ -20,21 +20,23 @@ typedef struct msg_opened {
   struct msg_opened *next;
   const struct msg_adapter *adapter;
   msg_node *node;
-  msg_session *session;        /* on the lent host */
-  msg_session *aside;          /* a connection of our own, made when first needed; NULL */
-  struct msg_beside *beside;   /* session with a way to aside; owned, NULL until needed */
-  struct msg_channel *channel; /* owned; NULL if the store joins the host's transaction */
-  struct msg_monitor *monitor; /* owned; NULL unless msg_monitor started one */
-  msg_cache *cache;            /* owned; NULL until a cache table is registered */
-  bool aside_refused;          /* it cannot be had (no file, encrypted): not tried again */
-  bool attached;               /* msg_node_attach was called */
-  bool announced;              /* as participant, as far as this connection knows */
-  bool rights_known;           /* the authorizer could be asked */
-  bool all_rights;             /* it forbids us nothing, as far as that could be asked */
-  bool query_only;             /* PRAGMA query_only is on */
-  bool read_only;              /* by the setting of that name */
-  char *schema;                /* local: schema of the messages; NULL else. Owned */
-  struct msg_host *host;       /* the adapter's; NULL where nothing is lent */
+  msg_session *session;              /* on the lent host */
+  msg_session *aside;                /* a connection of our own, made when first needed; NULL */
+  struct msg_beside *beside;         /* session with a way to aside; owned, NULL until needed */
+  struct msg_channel *channel;       /* owned; NULL if the store joins the host's transaction */
+  struct msg_monitor *monitor;       /* owned; NULL unless msg_monitor started one */
+  msg_cache *cache;                  /* owned; NULL until a cache table is registered */
+  bool aside_refused;                /* it cannot be had (no file, encrypted): not tried again */
+  bool attached;                     /* msg_node_attach was called */
+  bool announced;                    /* as participant, as far as this connection knows */
+  bool rights_known;                 /* the authorizer could be asked */
+  bool all_rights;                   /* it forbids us nothing, as far as that could be asked */
+  bool query_only;                   /* PRAGMA query_only is on */
+  bool read_only;                    /* by the setting of that name */
+  char *schema;                      /* local: schema of the messages; NULL else. Owned */
+  struct msg_host *host;             /* the adapter's; NULL where nothing is lent */
+  msg_running_job *running;          /* while the handler of msg_work or msg_serve runs */
+  struct msg_unfinished *unfinished; /* owned; see transaction/unfinished.h */
   unsigned readers; /* cursors of tables that read through session: until they are closed the
                           * node stays; msg_connection_close_node is MSG_MISUSE */
 } msg_opened;

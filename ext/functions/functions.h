@@ -50,11 +50,17 @@ int msg_run_flush(msg_invocation *in, msg_err *err);
 /* take.c */
 int msg_run_await(msg_invocation *in, msg_err *err);
 int msg_run_claim(msg_invocation *in, msg_err *err);
+int msg_run_answers(msg_invocation *in, msg_err *err);
 /* settle.c */
 int msg_run_ack(msg_invocation *in, msg_err *err);
 int msg_run_release(msg_invocation *in, msg_err *err);
 int msg_run_extend(msg_invocation *in, msg_err *err);
 int msg_run_reject(msg_invocation *in, msg_err *err);
+int msg_run_retry(msg_invocation *in, msg_err *err);
+int msg_run_snooze(msg_invocation *in, msg_err *err);
+/* work.c */
+int msg_run_work(msg_invocation *in, msg_err *err);
+int msg_run_serve(msg_invocation *in, msg_err *err);
 /* topics.c */
 int msg_run_listen(msg_invocation *in, msg_err *err);
 int msg_run_unlisten(msg_invocation *in, msg_err *err);

@@ -1,4 +1,4 @@
-/* msg_ack, msg_release, msg_extend, msg_reject: of one id, or of a JSON array in one batch. */
+/* The functions that settle claims: of one id, or of a JSON array in one batch. */
 #include <stdio.h>
 #include <string.h>
 
@@ -238,5 +238,20 @@ int msg_run_reject(msg_invocation *in, msg_err *err) {
   int rc = msg_in_text(in, 1, "reason", &how.reason, err);
   if (rc == MSG_OK && !how.reason[0])
     rc = msg_err_set(err, MSG_INVALID, "%s: reason is empty: say why", in->name);
+  return run(in, rc, 2, &how, err);
+}
+
+int msg_run_retry(msg_invocation *in, msg_err *err) {
+  msg_settle how = {.verb = MSG_SETTLE_RELEASE, .backoff = true};
+  int rc = msg_in_text(in, 1, "error", &how.reason, err);
+  if (rc == MSG_OK && !how.reason[0]) /* Many exceptions have no text. */
+    how.reason = "unknown error";
+  return run(in, rc, 2, &how, err);
+}
+
+int msg_run_snooze(msg_invocation *in, msg_err *err) {
+  msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true};
+  int rc =
+      msg_arg_int(in->argv[1], "msg_snooze: delay_ms", 0, MSG_DURATION_MAX_MS, &how.delay_ms, err);
   return run(in, rc, 2, &how, err);
 }

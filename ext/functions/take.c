@@ -1,4 +1,4 @@
-/* msg_await and msg_claim in their scalar forms: one message as JSON. */
+/* msg_await, msg_claim and msg_answers in their scalar forms, which receive one message. */
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
@@ -76,4 +76,25 @@ int msg_run_claim(msg_invocation *in, msg_err *err) {
   rc = give(in, rc, &list, true, err);
   msg_list_clear(&list);
   return rc;
+}
+
+int msg_run_answers(msg_invocation *in, msg_err *err) {
+  int64_t timeout_ms = -1;
+  msg_oid id;
+  msg_opened *o;
+  msg_call call;
+  msg_list list = MSG_LIST_INIT;
+  int rc = msg_arg_oid(in->argv[0], "msg_answers: id", &id, err);
+  if (rc == MSG_OK)
+    rc = msg_in_int(in, 1, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
+  if (rc == MSG_OK)
+    rc = check_one(in, 2, "max", err);
+  if (rc == MSG_OK)
+    rc = msg_in_call(in, NULL, timeout_ms == 0 ? MSG_CALL_LOOK : MSG_CALL_WAIT, &o, &call, err);
+  if (rc == MSG_OK)
+    rc = msg_node_answers(o->node, &call, &id, timeout_ms, 1, 1, &list, err);
+  if (rc == MSG_OK)
+    msg_result_value(in->ctx, &list.at[0].value);
+  msg_list_clear(&list);
+  return rc == MSG_TIMEOUT ? MSG_OK : rc;
 }

@@ -8,6 +8,7 @@
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
 #include "ext/transaction/beside.h"
+#include "ext/transaction/unfinished.h"
 
 /* ---- undone by a ROLLBACK ---- */
 
@@ -206,6 +207,7 @@ static int place(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_
                      .interrupted = msg_nested_interrupted,
                      .arg = c,
                      .warn = warn,
+                     .running = o->running,
                      .channel = o->channel};
   if (!o->schema || kind == MSG_CALL_READ)
     return MSG_OK;
@@ -230,6 +232,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
     rc = msg_read_only_check(c, o, err);
   if (rc != MSG_OK)
     return rc;
+  msg_unfinished_resume(c, o);
   if (kind == MSG_CALL_OUTBOX ||
       (kind == MSG_CALL_SEND && o->channel && o->channel->settings.offline)) {
     rc = place(c, o, MSG_CALL_READ, out, err);

@@ -71,6 +71,7 @@ static const struct column {
     {MSG_FIELD_KEY, "key", KIND_TEXT},
     {MSG_FIELD_GROUP, "group", KIND_TEXT},
     {MSG_COLUMN_TTL_MS, "ttl_ms", KIND_INT},
+    {MSG_COLUMN_MAX_ATTEMPTS, "max_attempts", KIND_INT},
     {MSG_COLUMN_DELAY_MS, "delay_ms", KIND_INT},
     {MSG_COLUMN_RECIPIENT, "recipient", KIND_TEXT},
     {MSG_COLUMN_DELETE_AFTER_MS, "delete_after_processing_ms", KIND_INT},
@@ -193,6 +194,7 @@ static void take_field(msg_options *to, msg_options *from, int field) {
   msg_message *a = &to->m, *b = &from->m;
   switch (field) {
   case MSG_FIELD_ID: a->id = b->id; break;
+  case MSG_COLUMN_MAX_ATTEMPTS: a->max_attempts = b->max_attempts; break;
   case MSG_FIELD_MSG: take_text(&a->msg, &b->msg); break;
   case MSG_FIELD_MAP: take_text(&a->map, &b->map); break;
   case MSG_FIELD_ADDITIONAL: take_text(&a->additional, &b->additional); break;

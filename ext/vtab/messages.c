@@ -30,6 +30,7 @@ static const struct {
     [MSG_COLUMN_DELAY_MS] = {"delay_ms", "INTEGER"},
     [MSG_COLUMN_RECIPIENT] = {"recipient", "TEXT"},
     [MSG_COLUMN_DELETE_AFTER_MS] = {"delete_after_processing_ms", "INTEGER"},
+    [MSG_COLUMN_MAX_ATTEMPTS] = {"max_attempts", "INTEGER"},
 };
 
 static const unsigned char PUSH[MSG_COLUMN_COUNT] = {
@@ -179,6 +180,7 @@ static msg_value extra_value(const msg_opened *o, const msg_message *m, int colu
   switch (column) {
   case MSG_COLUMN_NODE: return msg_value_text(msg_node_id(o->node));
   case MSG_COLUMN_TTL_MS: return m->timing_out ? msg_value_int(m->ttl_ms) : null;
+  case MSG_COLUMN_MAX_ATTEMPTS: return m->max_attempts ? msg_value_int(m->max_attempts) : null;
   case MSG_COLUMN_RECIPIENT:
     return m->recipient_count == 1 ? msg_value_text(m->recipients[0]) : null;
   case MSG_COLUMN_DELETE_AFTER_MS:

@@ -65,8 +65,10 @@ static int connect(sqlite3 *db, msg_connection *c, const msg_receive_form *form,
     return SQLITE_NOMEM;
   int rc = msg_table_connect(db, c, sql, sizeof(msg_receive_table), MSG_TABLE_DIRECT, out);
   msg_free(sql);
-  if (rc == SQLITE_OK)
+  if (rc == SQLITE_OK) {
     ((msg_receive_table *)*out)->form = form;
+    ((msg_receive_table *)*out)->in_temp = sqlite3_stricmp(argv[1], "temp") == 0;
+  }
   return rc;
 }
 
@@ -83,6 +85,11 @@ static int claim_connect(sqlite3 *db, void *aux, int argc, const char *const *ar
 static int request_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                            sqlite3_vtab **out, char **text) {
   return connect(db, aux, &msg_receive_request, argc, argv, out, text);
+}
+
+static int answers_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
+                           sqlite3_vtab **out, char **text) {
+  return connect(db, aux, &msg_receive_answers, argc, argv, out, text);
 }
 
 /* --- planning ------------------------------------------------------------------------------ */
@@ -311,6 +318,9 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   if (bits & LATE_BIT)
     return fail(cursor->pVtab, too_late((msg_receive_table *)cursor->pVtab, &err), &err);
   int rc = msg_temp_tables_make(((msg_table *)cursor->pVtab)->c, &created, &err);
+  const msg_receive_table *t = (const msg_receive_table *)cursor->pVtab;
+  if (rc == MSG_OK && !created && t->form == &msg_receive_answers && !t->in_temp && argc > 0)
+    created = msg_temp_answers_make(t->table.c);
   if (rc == MSG_OK && created)
     return SQLITE_SCHEMA; /* compiled anew, it means the table in temp */
   if (rc == MSG_OK && run_new(bits, argc, argv, &r) != MSG_OK)
@@ -383,6 +393,7 @@ static int receive_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
 static const sqlite3_module AWAIT_MODULE = FORM(await_connect);
 static const sqlite3_module CLAIM_MODULE = FORM(claim_connect);
 static const sqlite3_module REQUEST_MODULE = FORM(request_connect);
+static const sqlite3_module ANSWERS_MODULE = FORM(answers_connect);
 
 int msg_table_receive_register(msg_connection *c) {
   int rc = msg_table_register(c, msg_receive_await.name, &AWAIT_MODULE);
@@ -390,5 +401,7 @@ int msg_table_receive_register(msg_connection *c) {
     rc = msg_table_register(c, msg_receive_claim.name, &CLAIM_MODULE);
   if (rc == SQLITE_OK)
     rc = msg_table_register(c, msg_receive_request.name, &REQUEST_MODULE);
+  if (rc == SQLITE_OK)
+    rc = msg_table_register(c, msg_receive_answers.name, &ANSWERS_MODULE);
   return rc;
 }

@@ -1,4 +1,4 @@
-/* receive.h - the three table forms that receive: what differs between them. */
+/* receive.h - the table forms that receive: what differs between them. */
 #ifndef MSG_EXT_RECEIVE_H
 #define MSG_EXT_RECEIVE_H
 
@@ -11,6 +11,7 @@ typedef struct msg_receive_form msg_receive_form;
 typedef struct msg_receive_table {
   msg_table table;
   const msg_receive_form *form;
+  bool in_temp;
 } msg_receive_table;
 
 /* The rows for one set of arguments. */
@@ -37,6 +38,7 @@ struct msg_receive_form {
   int (*more)(msg_receive_table *t, msg_receive_run *r, msg_err *err);
 };
 
-extern const msg_receive_form msg_receive_await, msg_receive_claim, msg_receive_request;
+extern const msg_receive_form msg_receive_await, msg_receive_claim, msg_receive_request,
+    msg_receive_answers;
 
 #endif

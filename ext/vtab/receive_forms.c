@@ -193,3 +193,32 @@ const msg_receive_form msg_receive_request = {
     false,
     request_start,
     NULL};
+
+/* --- msg_answers(request_id, timeout_ms, max, node) ---------------------------------------- */
+
+static int answers_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
+  int64_t timeout_ms = -1, max = ROWS_MAX;
+  const char *node;
+  msg_oid id;
+  msg_opened *o;
+  msg_call call;
+  if (!r->args[0])
+    return msg_err_set(err, MSG_INVALID, "msg_answers: id is missing: give the id of a send");
+  int rc = msg_arg_oid(r->args[0], "msg_answers: id", &id, err);
+  if (rc == MSG_OK)
+    rc = int_arg(t, r, 1, 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
+  if (rc == MSG_OK)
+    rc = int_arg(t, r, 2, 1, ROWS_MAX, &max, err);
+  if (rc == MSG_OK)
+    rc = node_arg(t, r, 3, &node, err);
+  if (rc != MSG_OK || r->limit == 0)
+    return rc;
+  rc = msg_table_call(&t->table, node, timeout_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
+  if (rc != MSG_OK)
+    return rc;
+  size_t n = at_most(max, r->limit);
+  return msg_node_answers(o->node, &call, &id, timeout_ms, r->args[2] ? n : 1, n, &r->rows, err);
+}
+
+const msg_receive_form msg_receive_answers = {
+    "msg_answers", {"request_id", "timeout_ms", "max", "node"}, 4, false, answers_start, NULL};

@@ -276,6 +276,8 @@ static bool is_meant(const void *arg, const msg_message *m) {
   const msg_unseen *q = meaning->query;
   if (q->answers_to)
     return msg_oid_cmp(&m->in_answer_to, q->answers_to) == 0;
+  if (q->skips_answers && !msg_oid_is_zero(&m->in_answer_to))
+    return false;
   if (q->pattern && !msg_pattern_match(q->pattern, m->topic))
     return false;
   for (size_t i = 0; i < q->paused_count; i++)

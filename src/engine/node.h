@@ -14,6 +14,13 @@
 
 typedef struct msg_node msg_node;
 
+/* The job that a SQL handler is running for, and whether the handler has settled it itself. */
+typedef struct msg_running_job {
+  msg_oid id;
+  bool settled;
+  enum msg_settle_verb verb;
+} msg_running_job;
+
 /* What a caller lends for one call. */
 typedef struct msg_call {
   /* Verbs run here. */
@@ -35,6 +42,13 @@ typedef struct msg_call {
   bool brief;
   /* A claim leases only the messages that pass this. */
   msg_selector selector;
+  /* Unless NULL, a claim calls this whenever it has found nothing. Any code but MSG_OK ends it. */
+  int (*on_empty)(void *arg, msg_err *err);
+  void *on_empty_arg;
+  /* An await leaves the answers that are addressed to the node. */
+  bool skips_answers;
+  /* Unless NULL, a settle of this job is noted here. */
+  msg_running_job *running;
   /* Probed every 90 ms or sooner while a verb waits; NULL: never. */
   bool (*interrupted)(void *arg);
   void *arg;
@@ -101,6 +115,10 @@ void msg_node_doubt(msg_node *node);
  *  Errors: MSG_MISUSE the host's transaction is on the messages already (text says the cure). */
 int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64_t timeout_ms,
                      size_t answers, msg_oid *id, msg_list *out, msg_err *err);
+/** Receive up to `max` answers to the earlier message `id`, waiting until `enough` have come. A
+ *  negative timeout_ms means the setting await_timeout_ms. Without an answer: MSG_TIMEOUT. */
+int msg_node_answers(msg_node *node, msg_call *call, const msg_oid *id, int64_t timeout_ms,
+                     size_t enough, size_t max, msg_list *out, msg_err *err);
 /** Answer message `id` (handed to this node among the last 1024, or still in the store): topic,
  *  msg, life copied from it as Morphium's factory does, priority - 10, recipient = its sender,
  *  in_answer_to = id; options override msg, map, additional, ttl, priority. MSG_NOTFOUND: unknown

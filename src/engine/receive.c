@@ -6,6 +6,7 @@
 #include "engine/flow/throttle.h"
 #include "engine/offer.h"
 #include "engine/outbox/channel.h"
+#include "engine/worker/retry.h"
 
 /* --- listening ----------------------------------------------------------------------------- */
 
@@ -142,6 +143,7 @@ static int look_for_await(msg_look *l, msg_wait *w, const msg_pattern *pattern, 
   msg_unseen query = {.pattern = pattern,
                       .paused = (const msg_pattern *const *)policy->paused,
                       .paused_count = policy->paused_count,
+                      .skips_answers = l->call->skips_answers,
                       .max = max};
   const size_t before = out->n;
   int rc = msg_matches_acquire(l->use, msg_call_looks(l->call), &l->matches, err);
@@ -279,6 +281,7 @@ typedef struct claiming {
   /* the last look at the store: what came since is offered */
   uint32_t epoch;
   const msg_policy *policy;
+  const msg_policies *policies; /* borrowed for one look */
 } claiming;
 
 /* A claim writes, so a waiter asks first whether there is something: fifty idle ones cost no
@@ -293,7 +296,7 @@ static int claim_by_look(claiming *c, msg_list *out, msg_err *err) {
   if (c->wait->waits && c->epoch == 0)
     rc = MSG_STORE(u, msg_call_looks(c->call), claimable, &u->actor, c->query, &there, err);
   if (rc == MSG_OK && there)
-    rc = MSG_STORE(u, c->call->session, claim, &u->actor, c->query, out, err);
+    rc = msg_retry_claim(u, c->policies, c->call->session, c->query, out, err);
   return rc;
 }
 
@@ -307,7 +310,7 @@ static int claim_offered(claiming *c, msg_list *out, msg_err *err) {
   int rc = MSG_OK;
   c->query->offered = ids;
   if (c->query->offered_count > 0)
-    rc = MSG_STORE(u, c->call->session, claim, &u->actor, c->query, out, err);
+    rc = msg_retry_claim(u, c->policies, c->call->session, c->query, out, err);
   if (rc != MSG_OK)
     msg_cursor_lose(u->node->cursor);
   c->query->offered = NULL;
@@ -338,6 +341,7 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
   c->query->paused = (const msg_pattern *const *)u->policy->paused;
   c->query->paused_count = u->policy->paused_count;
   int rc = msg_policies_acquire(u->node, c->call, &policies, err);
+  c->policies = policies;
   if (rc == MSG_OK && msg_throttle_applies(policies, c->query->pattern)) {
     c->epoch = 0; /* Offers only wake this claim. They pass to other claims when it ends. */
     rc = msg_throttle_claim(u, c->call, policies, c->query, out, &retry_ms, err);
@@ -366,6 +370,8 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
         continue;
       }
     }
+    if (rc == MSG_OK && out->n == before && c->call->on_empty)
+      rc = c->call->on_empty(c->call->on_empty_arg, err);
     if (rc != MSG_OK || out->n > before)
       break;
     msg_scheduler_limit_sleep(c->wait);

@@ -2,8 +2,8 @@
 
 /* A request under way: the answers that have come are in out, from index `before` on. */
 typedef struct quest {
-  msg_oid id; /* of the request */
-  size_t wanted, before;
+  msg_oid id;                    /* of the request */
+  size_t wanted, enough, before; /* The wait ends with `enough` answers. */
   msg_list *out;
   msg_look look;
 } quest;
@@ -40,7 +40,7 @@ static int collect(msg_wait *w, quest *q, msg_err *err) {
       q->look.looked.epoch = 0;
     msg_unseen query = {.answers_to = &q->id, .max = q->wanted - got(q)};
     rc = msg_look_take(&q->look, &query, q->out, err);
-    if (rc == MSG_OK && got(q) == q->wanted)
+    if (rc == MSG_OK && got(q) >= q->enough)
       return MSG_OK;
     if (rc == MSG_OK)
       rc = msg_wait_again(w, err);
@@ -92,7 +92,7 @@ int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64
                      size_t answers, msg_oid *id, msg_list *out, msg_err *err) {
   msg_use u;
   msg_wait w;
-  quest q = {.wanted = answers, .before = out->n, .out = out};
+  quest q = {.wanted = answers, .enough = answers, .before = out->n, .out = out};
   if (answers == 0)
     return msg_err_set(err, MSG_INVALID, "request: 0 answers wanted: give 1 or more");
   if (call->blind)
@@ -107,6 +107,36 @@ int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64
     rc = request_and_collect(&u, call, request, &w, &q, id, err);
     msg_look_end(&q.look);
     msg_wait_end(&w);
+  }
+  msg_use_end(&u);
+  return rc;
+}
+
+int msg_node_answers(msg_node *node, msg_call *call, const msg_oid *id, int64_t timeout_ms,
+                     size_t enough, size_t max, msg_list *out, msg_err *err) {
+  msg_use u;
+  msg_wait w;
+  quest q = {.id = *id, .wanted = max, .enough = enough, .before = out->n, .out = out};
+  char hex[MSG_OID_HEX + 1];
+  msg_oid_hex(id, hex);
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (timeout_ms < 0)
+    timeout_ms = u.policy->settings.await_timeout_ms;
+  rc = msg_wait_begin(&w, &u, call, "answers", hex, timeout_ms, err);
+  if (rc == MSG_OK)
+    rc = msg_reserve_add(node, id, err);
+  if (rc == MSG_OK) {
+    msg_look_begin(&q.look, &u, call);
+    rc = collect(&w, &q, err);
+    msg_look_end(&q.look);
+    msg_wait_end(&w);
+    msg_reserve_drop(node, id);
+  }
+  if (got(&q) > 0) { /* They are marked as received, so a later error must not drop them. */
+    msg_look_handed(node, out, q.before, MSG_STAT_ANSWERS);
+    rc = MSG_OK;
   }
   msg_use_end(&u);
   return rc;

@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "engine/node_int.h"
 #include "engine/outbox/channel.h"
+#include "engine/worker/retry.h"
 
 static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
                           size_t n) {
@@ -29,11 +30,22 @@ static int check_settle(const msg_settle *how, msg_err *err) {
   return MSG_OK;
 }
 
-static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
-                  size_t n, msg_err *err) {
+static int write_settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                        size_t n, msg_err *err) {
   if (call->buffered)
     return msg_channel_settle(call->channel, &u->actor, how, items, n, err);
   return MSG_STORE(u, call->session, settle, &u->actor, how, items, n, err);
+}
+
+static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                  size_t n, msg_err *err) {
+  int rc = how->verb == MSG_SETTLE_RELEASE
+               ? msg_retry_release(u, call, how, items, n, write_settle, err)
+               : write_settle(u, call, how, items, n, err);
+  for (size_t i = 0; rc == MSG_OK && call->running && how->verb != MSG_SETTLE_EXTEND && i < n; i++)
+    if (items[i].done && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
+      *call->running = (msg_running_job){items[i].id, true, how->verb};
+  return rc;
 }
 
 /* A rollback can restore an earlier claim of a message that the node claimed more than once.

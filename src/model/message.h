@@ -56,11 +56,12 @@ typedef struct msg_message {
   char *group;           /* FIFO, or NULL */
   enum msg_state state;
   int32_t attempts;            /* deliveries */
-  char *reason;                /* dead-letter reason or NULL */
+  int32_t max_attempts;        /* its own limit, which overrides any other; 0: none */
+  char *reason;                /* the last error or why it is dead, or NULL */
   char *owner;                 /* claim: node, or NULL */
   char token[MSG_OID_HEX + 1]; /* claim: "" if none */
   int64_t since_ms, until_ms;  /* claim: start and lease end; 0 if none */
-  int32_t max_attempts;        /* To put a claimed job: the setting of its owner. */
+  int32_t owner_max_attempts;  /* To put a claimed job: the setting of its owner. */
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a
    * dead letter's state stay, and its key is remembered, but finds nothing. */
   bool copied;

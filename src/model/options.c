@@ -33,6 +33,7 @@ enum key_id {
   KEY_DELETE_AFTER,
   KEY_DELETE_AFTER_MS,
   KEY_ID,
+  KEY_MAX_ATTEMPTS,
   KEY_ANSWERS,
   KEY_NODE,
   KEY_COUNT
@@ -74,6 +75,7 @@ static const struct key KEYS[KEY_COUNT] = {
     [KEY_DELETE_AFTER] = {"delete_after_processing", KIND_BOOL, ALL, 0, 0},
     [KEY_DELETE_AFTER_MS] = {"delete_after_processing_ms", KIND_INT, ALL, 0, INT32_MAX},
     [KEY_ID] = {"id", KIND_ID, ALL, 0, 0},
+    [KEY_MAX_ATTEMPTS] = {"max_attempts", KIND_INT, TO_ANY, 1, INT32_MAX},
     [KEY_ANSWERS] = {"answers", KIND_INT, REQUEST, 1, INT32_MAX},
     [KEY_NODE] = {"node", KIND_TEXT, ALL, 0, 0},
 };
@@ -313,6 +315,7 @@ static void apply_int(msg_options *o, enum key_id id, int64_t i) {
     o->has_deliver_at = true;
     break;
   case KEY_DELETE_AFTER_MS: o->m.delete_after_processing_ms = (int32_t)i; break;
+  case KEY_MAX_ATTEMPTS: o->m.max_attempts = (int32_t)i; break;
   default: o->answers = (int32_t)i; break;
   }
 }
@@ -417,6 +420,10 @@ int msg_options_finish(msg_options *o, enum msg_verb verb, msg_err *err) {
   if (o->m.group && verb != MSG_VERB_ENQUEUE && !o->m.exclusive)
     return msg_err_set(err, MSG_INVALID,
                        "option 'group' needs one owner: add exclusive: true, or use msg_enqueue");
+  if (o->m.max_attempts && verb != MSG_VERB_ENQUEUE && !o->m.exclusive)
+    return msg_err_set(
+        err, MSG_INVALID,
+        "option 'max_attempts' needs one owner: add exclusive: true, or use msg_enqueue");
   if (given(o, KEY_DELETE_AFTER_MS) && !o->m.delete_after_processing)
     return msg_err_set(
         err, MSG_INVALID,

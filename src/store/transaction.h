@@ -1,5 +1,5 @@
 /* transaction.h - how a session takes part in the host's transaction. A store either joins that
- * transaction (MSG_CAP_HOST_TXN: the first four slots) or receives its writes at the commit. The
+ * transaction (MSG_CAP_HOST_TXN: the first five slots) or receives its writes at the commit. The
  * slots of the other kind are NULL. */
 #ifndef MSG_STORE_TRANSACTION_H
 #define MSG_STORE_TRANSACTION_H
@@ -29,6 +29,10 @@ struct msg_transaction_ops {
   /** Does the session keep a lock or a snapshot between its writes? Other writers then wait for it,
    *  or make its next write fail. */
   bool (*blocks_writers)(msg_session *);
+
+  /** While `hold` is on, no lease ends for this session. The caller has the write lock, so nobody
+   *  else can end one either. */
+  void (*hold_leases)(msg_session *, bool hold);
 
   /** What a transaction of the host did, as the last step before its commit. Stores without
    *  MSG_CAP_HOST_TXN; NULL else. All or nothing: MSG_LOCKED (text names it) if an item of a settle

@@ -36,6 +36,7 @@ typedef struct msg_unseen {
   const msg_oid *answers_to; /* only answers to this request; NULL: any */
   const msg_oid *reserved;   /* answers to these requests belong to other waiters: leave them */
   size_t reserved_count;
+  bool skips_answers;               /* leave every answer that is addressed to the node */
   const msg_pattern *const *paused; /* topics to leave alone */
   size_t paused_count;
   size_t max; /* > 0 */
@@ -84,7 +85,10 @@ typedef struct msg_settle {
   enum msg_settle_verb verb; /* FREE: by an operator, whoever owns it; ready again at once */
   int64_t delay_ms;          /* RELEASE: >= 0 */
   int64_t lease_ms;          /* EXTEND: > 0, from now */
-  const char *reason;        /* REJECT */
+  const char *reason;        /* REJECT; RELEASE: the error to keep, or NULL */
+  bool refund;               /* RELEASE: this delivery does not count as an attempt */
+  bool backoff;              /* RELEASE: the engine chooses delay_ms; stores ignore this */
+  int64_t max_attempts;      /* RELEASE: unless 0, it replaces the limit of the claim */
   /* EXTEND on a store without MSG_CAP_HOST_TXN: unless 0, the exact end of the lease, which
    * lease_ms then only approximates. A rollback restores the earlier end with it. */
   int64_t until_ms;

@@ -48,7 +48,8 @@ ext/host        $EXT
 ext/connection  $EXT
 ext/convert     $EXT ext/connection
 ext/transaction $EXT ext/connection ext/convert
-ext/functions   $EXT ext/connection ext/convert ext/transaction
+ext/worker      $EXT ext/connection ext/transaction
+ext/functions   $EXT ext/connection ext/convert ext/transaction ext/worker
 ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/functions
 ext/monitor     $EXT ext/connection ext/transaction ext/functions ext/vtab
 ext/msg_ext.c   $EXT ext ext/* $L $L/db $L/outbox $M

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/patience.h"
 #include "base/real.h"
+#include "engine/worker/retry.h"
 #include "model/fields.h"
 
 #define KIND "throttle"
@@ -135,7 +136,7 @@ static int claim_in_transaction(msg_session *session, void *arg, msg_err *err) {
   discard_from(t->out, c->before);
   int rc = read_allowance(c, session, err);
   if (rc == MSG_OK && c->query.count > 0)
-    rc = MSG_STORE(t->use, session, claim, &t->use->actor, &c->query, t->out, err);
+    rc = msg_retry_claim(t->use, t->policies, session, &c->query, t->out, err);
   if (rc == MSG_OK && t->out->n > c->before && c->policy->rate_per_s > 0)
     rc = write_record(c, session, (double)(t->out->n - c->before), err);
   return rc;
@@ -169,7 +170,7 @@ static int claim_with_reservation(topic_claim *c, msg_session *session, msg_err 
   if (rc != MSG_OK || c->query.count == 0)
     return rc;
 
-  rc = MSG_STORE(t->use, session, claim, &t->use->actor, &c->query, t->out, err);
+  rc = msg_retry_claim(t->use, t->policies, session, &c->query, t->out, err);
   size_t unused = c->query.count - (t->out->n - c->before);
   if (rc == MSG_UNAVAILABLE || (!locks && unused == 0))
     return rc;
@@ -248,7 +249,7 @@ static int claim_in_turns(throttle *t, const msg_claim *query, msg_claim *others
     } else if (ready) {
       others->count = t->goal - t->out->n;
       t->reader = session;
-      rc = MSG_STORE(t->use, session, claim, &t->use->actor, others, t->out, err);
+      rc = msg_retry_claim(t->use, t->policies, session, others, t->out, err);
     }
   }
   return rc;

@@ -60,6 +60,9 @@ static const struct field {
     FIELD(37, TEXT, how.reason),
     FIELD(38, NUMBER, max_attempts),
     FIELD(39, FLAG, message.id_given),
+    FIELD(50, NUMBER, message.max_attempts),
+    FIELD(51, FLAG, how.refund),
+    FIELD(52, NUMBER, how.max_attempts),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 
@@ -207,6 +210,7 @@ int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *e
 static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) {
   const char *a = s->how.reason, *b = r->how.reason;
   return s->how.verb == r->how.verb && s->how.delay_ms == r->how.delay_ms &&
+         s->how.refund == r->how.refund && s->how.max_attempts == r->how.max_attempts &&
          (a && b ? strcmp(a, b) == 0 : a == b) && s->max_attempts == r->max_attempts &&
          strcmp(s->node, r->message.owner) == 0;
 }

@@ -185,6 +185,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .transaction.session_release = msg_local_session_release,
     .transaction.lock = msg_local_lock_now,
     .transaction.atomically = msg_local_atomically,
+    .transaction.hold_leases = msg_local_hold_leases,
     .transaction.blocks_writers = msg_local_blocks_writers,
     .membership.listen = msg_local_listen,
     .membership.unlisten = msg_local_unlisten,

@@ -39,6 +39,7 @@ int msg_local_connect(msg_local_store *store, bool writable, sqlite3 **out, msg_
 int msg_local_lock_now(msg_session *, msg_err *);
 int msg_local_atomically(msg_session *, msg_atomic_fn, void *, msg_err *);
 bool msg_local_blocks_writers(msg_session *);
+void msg_local_hold_leases(msg_session *, bool hold);
 int msg_local_put(msg_session *, const msg_actor *, msg_put *, size_t, msg_err *);
 int msg_local_claim(msg_session *, const msg_actor *, const msg_claim *, msg_list *, msg_err *);
 int msg_local_claimable(msg_session *, const msg_actor *, const msg_claim *, bool *, msg_err *);

@@ -31,7 +31,8 @@ enum column {
   MAP,
   ADDITIONAL,
   KEY,
-  REASON
+  REASON,
+  MAX_ATTEMPTS
 };
 
 static bool is_null(sqlite3_stmt *stmt, int i) {
@@ -132,6 +133,7 @@ static void read_numbers(sqlite3_stmt *stmt, msg_message *m) {
   m->seq = sqlite3_column_int64(stmt, SEQ);
   m->deliver_at_ms = sqlite3_column_int64(stmt, DELIVER_AT);
   m->attempts = sqlite3_column_int(stmt, ATTEMPTS);
+  m->max_attempts = sqlite3_column_int(stmt, MAX_ATTEMPTS);
 }
 
 static int corrupt(sqlite3_stmt *stmt, int64_t seq, msg_err *err) {
@@ -180,7 +182,8 @@ enum brief {
   B_SENDER,
   B_TTL,
   B_TIMING_OUT,
-  B_DELETE_AFTER
+  B_DELETE_AFTER,
+  B_MAX_ATTEMPTS
 };
 
 /* Consecutive messages of one sender share a copy. Searching all earlier senders would make a claim
@@ -205,6 +208,7 @@ int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_me
   m->priority = sqlite3_column_int(stmt, B_PRIORITY);
   m->deliver_at_ms = sqlite3_column_int64(stmt, B_DELIVER_AT);
   m->attempts = sqlite3_column_int(stmt, B_ATTEMPTS);
+  m->max_attempts = sqlite3_column_int(stmt, B_MAX_ATTEMPTS);
   m->timestamp_ms = sqlite3_column_int64(stmt, B_TIMESTAMP);
   m->ttl_ms = sqlite3_column_int64(stmt, B_TTL);
   m->timing_out = sqlite3_column_int(stmt, B_TIMING_OUT) != 0;

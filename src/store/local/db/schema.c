@@ -40,7 +40,7 @@ static const char *const VERSION_1[] = {
     " value,"
     " json INTEGER," /* 1: value carries the JSON subtype */
     " map TEXT, additional TEXT, key TEXT, reason TEXT,"
-    " redriven INTEGER)", /* how often; NULL: never */
+    " redriven INTEGER)", /* how often; NULL: never. See also MSG_LOCAL_MAX_ATTEMPTS. */
 
     "CREATE UNIQUE INDEX @.msg_store_message_id ON msg_store_message(id)",
     /* delete_at, so that what is expired and not yet swept is passed over in the index alone */

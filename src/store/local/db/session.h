@@ -41,6 +41,7 @@ typedef struct msg_local_session {
   int64_t sweep_pause_ms;     /* no look for so long after it, unless forced */
   int64_t liveness_at_ms;     /* last look at the processes of claims; 0 never */
   int swept;                  /* rows the last sweep moved */
+  bool leases_held;           /* see hold_leases in store/transaction.h */
   bool claim_dry, claim_wide; /* hints: the last claim found nothing; found messages with expiry or
                                  recipients */
   int64_t marks_left;         /* seen: marks until the next compaction of floors; 0 at first */
@@ -135,6 +136,9 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
 /* SQL: of the claim of a row of msg_store_message AS m. */
 #define MSG_LOCAL_HELD(column)                                                                     \
   "CASE WHEN m.state = 1 OR m.state = 6 THEN " MSG_LOCAL_CLAIM(column, "m.seq") " END"
+/* A message's own max_attempts is in the upper half of `redriven`. Version 0.1.0 only increments
+ * and compares that column, so it keeps the value, and files need no migration. */
+#define MSG_LOCAL_MAX_ATTEMPTS "redriven >> 32"
 /** Columns of msg_store_message in the order msg_local_read_row expects; use as "SELECT "
  * MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m ...". */
 #define MSG_LOCAL_COLUMNS                                                                          \
@@ -147,7 +151,7 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
   " sender_host, exclusive, timestamp, ttl, timing_out, delete_after, in_answer_to,"               \
   " CASE WHEN recipients IS NOT NULL THEN"                                                         \
   " (SELECT group_concat(value, char(10)) FROM json_each(recipients)) END,"                        \
-  " msg, value, json, map, additional, key, reason"
+  " msg, value, json, map, additional, key, reason, " MSG_LOCAL_MAX_ATTEMPTS
 /** Read one row (statement positioned on it) into *out, which it initialises. state is as shown at
  * `now`: ready when its delay is over, expired when delete_at <= now and not claimed; processed_by
  * stays NULL, and so does what its lease says (lease.h). Errors: MSG_NOMEM; MSG_CORRUPT a stored id
@@ -158,7 +162,7 @@ int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_message *out, msg
  * READY message. Its topic is borrowed from `topic`, and its sender from `list`. */
 #define MSG_LOCAL_BRIEF_COLUMNS                                                                    \
   "seq, id, priority, deliver_at, attempts, timestamp, msg, value, json, sender, ttl,"             \
-  " timing_out, delete_after"
+  " timing_out, delete_after, " MSG_LOCAL_MAX_ATTEMPTS
 int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_message *out,
                          msg_err *err);
 

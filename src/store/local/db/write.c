@@ -304,6 +304,10 @@ bool msg_local_blocks_writers(msg_session *base) {
   return msg_local_pinned(s) || sqlite3_txn_state(s->db, s->schema_raw) != SQLITE_TXN_NONE;
 }
 
+void msg_local_hold_leases(msg_session *base, bool hold) {
+  ((msg_local_session *)base)->leases_held = hold;
+}
+
 int msg_local_lock_now(msg_session *base, msg_err *err) {
   return msg_local_lock((msg_local_session *)base, "write", err);
 }

@@ -136,6 +136,10 @@ static int drop_orphans(msg_local_session *s, struct claiming *c, msg_err *err) 
 
 /* ---- attempts ---- */
 
+static int64_t max_attempts(const struct claiming *c, const msg_message *m) {
+  return m->max_attempts ? m->max_attempts : c->actor->settings->max_attempts;
+}
+
 static int find_life(msg_local_session *s, int64_t seq, int64_t *life, msg_err *err) {
   static const char sql[] = "SELECT redriven FROM @.msg_store_message WHERE seq = ?1";
   sqlite3_stmt *stmt = NULL;
@@ -160,8 +164,7 @@ static int add_undone(msg_local_session *s, struct claiming *c, msg_message *m, 
   int rc = find_life(s, m->seq, &life, err);
   if (rc != MSG_OK)
     return rc;
-  m->attempts =
-      msg_local_undone_attempts(u, &m->id, life, m->attempts, c->actor->settings->max_attempts);
+  m->attempts = msg_local_undone_attempts(u, &m->id, life, m->attempts, max_attempts(c, m));
   return MSG_OK;
 }
 
@@ -191,7 +194,7 @@ static int bury_poison(msg_local_session *s, struct claiming *c, msg_err *err) {
     msg_message *m = &c->out->at[i - 1];
     if (undone)
       rc = add_undone(s, c, m, err);
-    if (rc == MSG_OK && m->attempts >= c->actor->settings->max_attempts)
+    if (rc == MSG_OK && m->attempts >= max_attempts(c, m))
       rc = bury(s, c, i - 1, err);
   }
   return rc;

@@ -17,8 +17,9 @@
   " VALUES(?1, ?2, ?3, " state ", ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, " values ")"
 #define INSERT_ALL(state, moved)                                                                   \
   INSERT(", due, grp, delete_after, in_answer_to, recipients, msg, map, additional, key,"          \
-         " attempts, reason, moved",                                                               \
-         state, "?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21, ?22, ?23, ?24, ?25, ?26, " moved)
+         " attempts, reason, redriven, moved",                                                     \
+         state,                                                                                    \
+         "?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21, ?22, ?23, ?24, ?25, ?26, ?27 << 32, " moved)
 
 static const char SQL_INSERT_PLAIN[] = INSERT("", "?4", "?6, ?7 IS NOT NULL");
 static const char SQL_INSERT[] = INSERT_ALL("?4", "NULL");
@@ -113,7 +114,7 @@ static bool is_plain(const msg_message *m, enum msg_local_state state) {
   bool times = state == MSG_LOCAL_DELAYED || m->timestamp_ms != m->deliver_at_ms ||
                m->timing_out != (m->delete_at_ms != MSG_NEVER);
   return !texts && !times && !has_recipients(m) && !m->delete_after_processing && !m->attempts &&
-         msg_oid_is_zero(&m->in_answer_to);
+         !m->max_attempts && msg_oid_is_zero(&m->in_answer_to);
 }
 
 /* answered, recipients: storage until reset. */
@@ -137,6 +138,8 @@ static void bind_more(struct binder *b, const msg_message *m, enum msg_local_sta
   bind_text(b, 24, m->key);
   bind_int(b, 25, m->attempts);
   bind_text(b, 26, m->reason);
+  if (m->max_attempts)
+    bind_int(b, 27, m->max_attempts);
 }
 
 /* ---- the insert ---- */
@@ -264,7 +267,7 @@ static int insert_claimed(msg_local_session *s, const msg_message *m, msg_err *e
   int rc = insert(s, &unclaimed, plain ? MSG_LOCAL_READY : MSG_LOCAL_CLAIMED, err);
   int64_t seq = sqlite3_last_insert_rowid(s->db);
   msg_local_lease lease = {.since_ms = m->since_ms, .messages = 1, .first = seq, .last = seq};
-  msg_settings settings = {.max_attempts = m->max_attempts};
+  msg_settings settings = {.max_attempts = m->owner_max_attempts};
   msg_actor owner = {m->owner, msg_process_self(), &settings};
   if (rc == MSG_OK)
     rc = msg_local_lease_new(s, &owner, m->token, m->until_ms, &lease, err);

@@ -40,8 +40,8 @@ struct settling {
 /* A statement on one message of theirs, by THEIRS. */
 static int theirs(msg_local_session *s, const char *sql, const struct settling *w,
                   const msg_settle_item *item, sqlite3_stmt **out, msg_err *err) {
-  return msg_local_bound(s, sql, out, err, "dtitt", &item->id, s->queue, w->now_ms, item->token,
-                         w->actor->node);
+  return msg_local_bound(s, sql, out, err, "dtitt", &item->id, s->queue,
+                         s->leases_held ? 0 : w->now_ms, item->token, w->actor->node);
 }
 
 /* ---- one by one ---- */
@@ -86,12 +86,19 @@ static int extend(msg_local_session *s, struct settling *w, const msg_settle_ite
 }
 
 static int release(msg_local_session *s, struct settling *w, msg_local_item *item, msg_err *err) {
-  int64_t max_attempts;
-  int rc = msg_local_lease_max_attempts(s, item->lease, w->actor, &max_attempts, err);
+  static const char sql[] = "UPDATE @.msg_store_message SET reason = ?2 WHERE seq = ?1";
+  const char *error = w->how->reason;
+  int64_t max_attempts = item->max_attempts ? item->max_attempts : w->how->max_attempts;
+  int rc = max_attempts
+               ? MSG_OK
+               : msg_local_lease_max_attempts(s, item->lease, w->actor, &max_attempts, err);
+  if (rc == MSG_OK && error)
+    rc = msg_local_exec(s, sql, NULL, err, "it", item->seq, error);
   if (rc != MSG_OK)
     return rc;
+  item->attempts -= w->how->refund;
   if (item->attempts >= max_attempts)
-    return msg_local_item_bury(s, item, "max_attempts", w->now_ms, err);
+    return msg_local_item_bury(s, item, error ? error : "max_attempts", w->now_ms, err);
   if (w->how->delay_ms > 0)
     item->deliver_at_ms = msg_clock_add(w->now_ms, w->how->delay_ms);
   return msg_local_item_free(s, item, w->now_ms, err);

@@ -311,7 +311,7 @@ static int look_answers(msg_local_session *s, struct look *k, msg_err *err) {
 
 static int push_waiting(void *arg, const msg_local_waiting *row, bool *more, msg_err *err) {
   struct look *k = arg;
-  if (reserved(k->u, row->in_answer_to))
+  if ((k->u->skips_answers && row->in_answer_to) || reserved(k->u, row->in_answer_to))
     return MSG_OK;
   return msg_local_firsts_add(&k->first, &row->first, more, err);
 }

@@ -40,6 +40,7 @@ static int read_item(sqlite3_stmt *stmt, msg_local_item *out, msg_err *err) {
   out->grouped = sqlite3_column_int(stmt, 5) != 0;
   out->attempts = sqlite3_column_int(stmt, 6);
   out->deliver_at_ms = sqlite3_column_int64(stmt, 7);
+  out->max_attempts = sqlite3_column_int(stmt, 13);
   out->lease = sqlite3_column_int64(stmt, 11);
   if (sqlite3_column_type(stmt, 11) != SQLITE_NULL) {
     out->state = MSG_LOCAL_CLAIMED;

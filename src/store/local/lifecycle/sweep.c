@@ -80,7 +80,7 @@ static int look(msg_local_session *s, int64_t now_ms, bool liveness, struct due 
     out->delayed = is_over(stmt, 0, now_ms);
     out->expired = is_over(stmt, 1, now_ms);
     out->keys = is_over(stmt, 2, now_ms);
-    out->leases = is_over(stmt, 3, now_ms);
+    out->leases = !s->leases_held && is_over(stmt, 3, now_ms);
     held = sqlite3_column_type(stmt, 3) != SQLITE_NULL;
   }
   msg_local_done(s, stmt);
@@ -133,7 +133,7 @@ static int sweep_delayed(msg_local_session *s, struct sweep *w, msg_err *err) {
 }
 
 static int move_return(msg_local_session *s, struct sweep *w, msg_local_item *item, msg_err *err) {
-  if (item->attempts >= w->max_attempts)
+  if (item->attempts >= (item->max_attempts ? item->max_attempts : w->max_attempts))
     return msg_local_item_bury(s, item, "max_attempts", w->now_ms, err);
   return msg_local_item_free(s, item, w->now_ms, err);
 }

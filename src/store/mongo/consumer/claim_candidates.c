@@ -55,7 +55,8 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
     if (rc != MSG_OK)
       return rc;
   }
-  if (msg_mongo_get_int(doc, "sq.attempts", 0) >= c->actor->settings->max_attempts)
+  if (msg_mongo_get_int(doc, "sq.attempts", 0) >=
+      msg_mongo_get_int(doc, "sq.max_attempts", c->actor->settings->max_attempts))
     return msg_mongo_ids_add(&c->dying, &x.id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   if (msg_grow(&c->at, &c->cap, c->n + 1, sizeof *c->at) != MSG_OK)
     return msg_err_nomem(err);
@@ -101,8 +102,8 @@ static int query_candidates(msg_mongo_claiming *c, char *const *topics, size_t n
                         err);
   } else {
     BCON_APPEND(opts, "projection", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1),
-                "sq.attempts", BCON_INT32(1), "sq.group", BCON_INT32(1), "delete_at", BCON_INT32(1),
-                "}");
+                "sq.attempts", BCON_INT32(1), "sq.max_attempts", BCON_INT32(1), "sq.group",
+                BCON_INT32(1), "delete_at", BCON_INT32(1), "}");
     msg_mongo_append_limit(opts, limit);
     if (skip)
       BSON_APPEND_INT64(opts, "skip", skip);

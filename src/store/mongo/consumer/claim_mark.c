@@ -23,8 +23,8 @@ static int mark_part(const msg_mongo_claiming *c, const msg_oid *ids, size_t n, 
   else
     BSON_APPEND_NULL(&filter, "delete_at");
   if (c->claim->offered_count) /* which was not looked at before */
-    BCON_APPEND(&filter, "sq.attempts", "{", "$not", "{", "$gte",
-                BCON_INT64(c->actor->settings->max_attempts), "}", "}");
+    BCON_APPEND(&filter, "$nor", "[", "{", "sq.max_attempts", BCON_NULL, "sq.attempts", "{", "$gte",
+                BCON_INT64(c->actor->settings->max_attempts), "}", "}", "]");
   int rc = msg_mongo_update_batch(c->s, c->u, "claim", n, &filter, change, err);
   bson_destroy(change);
   bson_destroy(&filter);

@@ -81,6 +81,8 @@ static void append_common(const struct looking *l, bson_t *one, const msg_mongo_
   append_expr(l, one, others);
   if (q->answers_to)
     msg_mongo_append_oid(one, "in_answer_to", q->answers_to);
+  else if (q->skips_answers)
+    BSON_APPEND_NULL(one, "in_answer_to");
   else if (q->reserved_count)
     msg_mongo_append_ids(one, "in_answer_to", "$nin", q->reserved, q->reserved_count);
 }

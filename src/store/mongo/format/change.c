@@ -111,12 +111,17 @@ bson_t *msg_mongo_change_yield(void) {
 }
 
 /* `limit` is an expression for the attempts at which the message dies. It is destroyed here. */
-static bson_t *end_claim(const char *mark, int64_t delay_ms, bson_t *limit) {
+static bson_t *end_claim(const char *mark, const msg_settle *how, bson_t *limit) {
   bson_t now, until, others = BSON_INITIALIZER, dead = BSON_INITIALIZER, set = BSON_INITIALIZER;
-  bool delayed = delay_ms > 0;
+  bool delayed = how->delay_ms > 0;
   msg_mongo_now_expr(&now, 0);
-  msg_mongo_now_expr(&until, delay_ms);
+  msg_mongo_now_expr(&until, how->delay_ms);
   append_others(&others);
+  if (how->refund)
+    BCON_APPEND(&others, "sq.attempts", "{", "$add", "[", BCON_UTF8("$sq.attempts"), BCON_INT32(-1),
+                "]", "}");
+  if (how->reason)
+    BCON_APPEND(&others, "sq.reason", "{", "$literal", BCON_UTF8(how->reason), "}");
   /* only a claim makes an attempt: what was delayed before its first is never dead */
   BCON_APPEND(&dead, "$and", "[", "{", "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("claimed"),
               "]", "}", "{", "$gte", "[", BCON_UTF8("$sq.attempts"), BCON_DOCUMENT(limit), "]", "}",
@@ -127,12 +132,12 @@ static bson_t *end_claim(const char *mark, int64_t delay_ms, bson_t *limit) {
   BCON_APPEND(&set, "delete_at", "{", "$cond", "[", BCON_UTF8("$sq.dies"), BCON_NULL, "{",
               "$ifNull", "[", BCON_UTF8("$sq.life"), BCON_UTF8("$delete_at"), "]", "}", "]", "}",
               "sq.mark", BCON_UTF8(mark), "sq.reason", "{", "$cond", "[", BCON_UTF8("$sq.dies"),
-              BCON_UTF8("max_attempts"), BCON_UTF8("$sq.reason"), "]", "}", "sq.until", "{",
-              "$cond", "[", "{", "$and", "[", BCON_UTF8("$sq.dies"), BCON_UTF8("$sq.head"), "]",
-              "}", BCON_DOCUMENT(&now), BCON_UTF8("$$REMOVE"), "]", "}", "sq.head", "{", "$cond",
-              "[", BCON_UTF8("$sq.dies"), BCON_UTF8("$$REMOVE"), BCON_UTF8("$sq.head"), "]", "}",
-              "sq.state", "{", "$cond", "[", BCON_UTF8("$sq.dies"), BCON_UTF8("dead"),
-              BCON_UTF8("$$REMOVE"), "]", "}");
+              BCON_UTF8(how->reason ? "$sq.reason" : "max_attempts"), BCON_UTF8("$sq.reason"), "]",
+              "}", "sq.until", "{", "$cond", "[", "{", "$and", "[", BCON_UTF8("$sq.dies"),
+              BCON_UTF8("$sq.head"), "]", "}", BCON_DOCUMENT(&now), BCON_UTF8("$$REMOVE"), "]", "}",
+              "sq.head", "{", "$cond", "[", BCON_UTF8("$sq.dies"), BCON_UTF8("$$REMOVE"),
+              BCON_UTF8("$sq.head"), "]", "}", "sq.state", "{", "$cond", "[", BCON_UTF8("$sq.dies"),
+              BCON_UTF8("dead"), BCON_UTF8("$$REMOVE"), "]", "}");
   bson_t late = BSON_INITIALIZER, back = BSON_INITIALIZER;
   BCON_APPEND(&back, "$eq", "[", BCON_UTF8("$processed_by"), "[", "]", "]");
   if (delayed)
@@ -163,19 +168,26 @@ static bson_t *end_claim(const char *mark, int64_t delay_ms, bson_t *limit) {
 }
 
 bson_t *msg_mongo_change_free(const char *mark) {
-  return end_claim(mark, 0, BCON_NEW("$literal", BCON_INT64(INT64_MAX)));
+  return end_claim(mark, &(msg_settle){0}, BCON_NEW("$literal", BCON_INT64(INT64_MAX)));
 }
 
-bson_t *msg_mongo_change_release(const char *mark, int64_t delay_ms, const char *node,
+bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const char *node,
                                  int64_t max_attempts) {
   bson_t *recorded = BCON_NEW("$ifNull", "[", BCON_UTF8("$sq.limit"), BCON_INT64(INT64_MAX), "]");
-  if (!node)
-    return end_claim(mark, delay_ms, recorded);
-  bson_t *limit = BCON_NEW("$cond", "[", "{", "$eq", "[", BCON_UTF8("$sq.owner"), "{", "$literal",
-                           BCON_UTF8(node), "}", "]", "}", BCON_INT64(max_attempts),
-                           BCON_DOCUMENT(recorded), "]");
+  bson_t of_claim = BSON_INITIALIZER;
+  if (how->max_attempts)
+    BSON_APPEND_INT64(&of_claim, "$literal", how->max_attempts);
+  else if (node)
+    BCON_APPEND(&of_claim, "$cond", "[", "{", "$eq", "[", BCON_UTF8("$sq.owner"), "{", "$literal",
+                BCON_UTF8(node), "}", "]", "}", BCON_INT64(max_attempts), BCON_DOCUMENT(recorded),
+                "]");
+  else
+    bson_concat(&of_claim, recorded);
+  bson_t *limit =
+      BCON_NEW("$ifNull", "[", BCON_UTF8("$sq.max_attempts"), BCON_DOCUMENT(&of_claim), "]");
+  bson_destroy(&of_claim);
   bson_destroy(recorded);
-  return end_claim(mark, delay_ms, limit);
+  return end_claim(mark, how, limit);
 }
 
 bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms) {

@@ -4,6 +4,7 @@
 #define MSG_MONGO_CHANGE_H
 
 #include "store/mongo/format/query.h"
+#include "store/types.h"
 
 #define MSG_MONGO_DONE_MS 60000 /* a message outlives a claim by so much, whatever its ttl */
 
@@ -16,10 +17,11 @@ bson_t *msg_mongo_change_ack(const char *mark);
 /** Ready again, whatever its attempts. A delayed broadcast goes out. What a Java node has marked
  *  beside the owner stays that node's: done. */
 bson_t *msg_mongo_change_free(const char *mark);
-/** The same, but delayed by delay_ms > 0, and dead when its attempts have reached the limit. The
- *  limit is `max_attempts` if `node` owns the claim, and otherwise the one that the claim recorded.
+/** The same, but as `how` says, and dead when its attempts have reached the limit. The
+ *  limit is the message's own, else that of `how`, else `max_attempts` if `node` owns the claim,
+ *  and otherwise the one that the claim recorded.
  *  Without a recorded limit the next claim decides. `node` is NULL in a sweep. */
-bson_t *msg_mongo_change_release(const char *mark, int64_t delay_ms, const char *node,
+bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const char *node,
                                  int64_t max_attempts);
 /** The lease ends at until_ms or, if that is 0, lease_ms from now. */
 bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms);

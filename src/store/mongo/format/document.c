@@ -116,8 +116,8 @@ struct ours {
 };
 
 static bool needs_ours(const msg_message *m, const struct ours *o) {
-  return o->delayed || m->group || m->key || m->reason || m->attempts || type_of(&m->value) ||
-         o->deliver_at_ms != m->timestamp_ms;
+  return o->delayed || m->group || m->key || m->reason || m->attempts || m->max_attempts ||
+         type_of(&m->value) || o->deliver_at_ms != m->timestamp_ms;
 }
 
 /* The fields that msg_mongo_change_claim would have set. */
@@ -125,7 +125,7 @@ static void append_claim(bson_t *sq, const msg_message *m, int64_t shift_ms) {
   BSON_APPEND_UTF8(sq, "state", "claimed");
   BSON_APPEND_UTF8(sq, "token", m->token);
   BSON_APPEND_UTF8(sq, "owner", m->owner);
-  BSON_APPEND_INT64(sq, "limit", m->max_attempts);
+  BSON_APPEND_INT64(sq, "limit", m->owner_max_attempts);
   BSON_APPEND_DATE_TIME(sq, "since", m->since_ms + shift_ms);
   BSON_APPEND_DATE_TIME(sq, "until", m->until_ms + shift_ms);
   if (m->delete_at_ms != MSG_NEVER)
@@ -159,6 +159,8 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
     BSON_APPEND_UTF8(&sq, "key", m->key);
   if (m->attempts)
     BSON_APPEND_INT32(&sq, "attempts", m->attempts);
+  if (m->max_attempts)
+    BSON_APPEND_INT32(&sq, "max_attempts", m->max_attempts);
   if (m->reason)
     BSON_APPEND_UTF8(&sq, "reason", m->reason);
   if (m->group || o->deliver_at_ms != m->timestamp_ms)

@@ -326,6 +326,8 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
       m->until_ms = int_at(&it, 0);
     else if (strcmp(key, "attempts") == 0)
       m->attempts = clamp32(int_at(&it, 0));
+    else if (strcmp(key, "max_attempts") == 0)
+      m->max_attempts = clamp32(int_at(&it, 0));
     else if (strcmp(key, "sent") == 0)
       m->timestamp_ms = int_at(&it, m->timestamp_ms);
     else if (strcmp(key, "life") == 0)

@@ -117,7 +117,8 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_id
   char mark[MSG_OID_HEX + 1];
   msg_oid call = msg_oid_new();
   msg_oid_hex(&call, mark);
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_release(mark, 0, NULL, 0);
+  bson_t filter = BSON_INITIALIZER,
+         *change = msg_mongo_change_release(mark, &(msg_settle){0}, NULL, 0);
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("claimed"), BCON_UTF8("delayed"),
               BCON_UTF8("done"), "]", "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");

@@ -1,0 +1,162 @@
+/* work.c - msg_work and msg_serve: their arguments, and the loop that receives batches. */
+#include <string.h>
+
+#include "base/str.h"
+#include "engine/worker/renewal.h"
+#include "engine/worker/serve.h"
+#include "ext/connection/nested.h"
+#include "ext/convert/json.h"
+#include "ext/functions/functions.h"
+#include "ext/worker/batch.h"
+#include "model/coerce.h"
+
+enum { OUTAGE_PAUSE_MS = 90 };
+
+enum option { MAX, IDLE_MS, BATCH, LEASE_MS, OPTIONS };
+static const struct {
+  const char *name;
+  int64_t lo, hi;
+} RULES[OPTIONS] = {{"max", 0, INT64_MAX},
+                    {"idle_ms", 0, MSG_DURATION_MAX_MS},
+                    {"batch", 1, 1000},
+                    {"lease_ms", 1, MSG_DURATION_MAX_MS}};
+
+struct loop {
+  msg_worker worker;
+  const char *pattern;
+  int64_t option[OPTIONS];
+  msg_renewal *renewal; /* NULL on the local store, where the write lock protects the claims. */
+  bool jobs_first;
+};
+
+static int read_option(void *arg, const char *key, const msg_value *v, bool is_bool, msg_err *err) {
+  struct loop *l = arg;
+  int i = 0;
+  while (i < OPTIONS && strcmp(key, RULES[i].name) != 0)
+    i++;
+  if (i == OPTIONS)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s: unknown option '%s': known are max, idle_ms, batch, lease_ms",
+                       l->worker.function, msg_show(key).s);
+  if (msg_coerce_is_unset(v))
+    return MSG_OK;
+  msg_value number = *v;
+  msg_coerce_int(key, &number);
+  if (is_bool || number.type != MSG_INT || number.i < RULES[i].lo || number.i > RULES[i].hi)
+    return msg_err_set(err, MSG_INVALID, "%s: option '%s' takes an integer from %lld to %lld%s",
+                       l->worker.function, key, (long long)RULES[i].lo, (long long)RULES[i].hi,
+                       msg_coerce_hint(key, &number));
+  l->option[i] = number.i;
+  return MSG_OK;
+}
+
+/* A broadcast can itself be an answer. Two responders would answer each other's without end. */
+static bool is_request(void *arg, size_t i, const msg_message *m) {
+  (void)arg, (void)i;
+  return m->token[0] || msg_oid_is_zero(&m->in_answer_to);
+}
+
+static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out, msg_err *err) {
+  msg_worker *w = &l->worker;
+  msg_call call;
+  int rc = msg_connection_again(w->c, w->o, err);
+  if (rc == MSG_OK)
+    rc = msg_connection_call(w->c, w->o, MSG_CALL_WAIT, &call, err);
+  if (rc != MSG_OK)
+    return rc;
+  call.brief = !w->handler.reads_map;
+  if (!w->handler.result)
+    return msg_node_claim(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, out, err);
+  rc = msg_serve_receive(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, l->jobs_first,
+                         out, err);
+  l->jobs_first = !l->jobs_first;
+  msg_list_keep(out, is_request, NULL);
+  return rc;
+}
+
+static int run_loop(struct loop *l, msg_err *err) {
+  int64_t left = l->option[MAX], idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
+  bool outage = false;
+  while (left > 0) {
+    msg_list batch = MSG_LIST_INIT;
+    int64_t count = left < l->option[BATCH] ? left : l->option[BATCH];
+    int64_t wait_ms = idle_at_ms - msg_clock_mono_ms();
+    int rc = receive(l, (size_t)count, wait_ms > 0 ? wait_ms : 0, &batch, err);
+    if (rc == MSG_OK && batch.n > 0) {
+      msg_renewal_set(l->renewal, &batch);
+      rc = msg_worker_process(&l->worker, &batch, err);
+      msg_renewal_set(l->renewal, NULL);
+      left -= (int64_t)batch.n;
+      idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
+    }
+    msg_list_clear(&batch);
+    if (rc == MSG_TIMEOUT)
+      break;
+
+    /* A worker outlasts a locked file or an unreachable server for as long as it may be idle. */
+    bool temporary =
+        (rc == MSG_BUSY || rc == MSG_UNAVAILABLE) && left > 0 && msg_clock_mono_ms() < idle_at_ms;
+    if (rc != MSG_OK && !temporary)
+      return rc;
+    if (temporary && !outage)
+      sqlite3_log(SQLITE_WARNING, "msg: %s keeps trying: %s", l->worker.function, err->text);
+    outage = temporary;
+    if (outage && msg_nested_interrupted(l->worker.c))
+      return msg_err_set(err, MSG_INTERRUPTED, "%s: interrupted", l->worker.function);
+    if (outage)
+      msg_clock_sleep_ms(OUTAGE_PAUSE_MS);
+  }
+  return MSG_OK;
+}
+
+static int run(msg_invocation *in, bool answers, msg_err *err) {
+  struct loop l = {.worker = {.c = in->c, .function = in->name},
+                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS, [BATCH] = 1}};
+  msg_worker *w = &l.worker;
+  sqlite3 *db = msg_connection_db(in->c);
+  const char *sql;
+  msg_settings settings;
+  msg_call call;
+  int rc = msg_in_text(in, 0, "topic", &l.pattern, err);
+  if (rc == MSG_OK)
+    rc = msg_in_text(in, 1, "sql", &sql, err);
+  if (rc == MSG_OK && in->argc > 2)
+    rc = msg_json_options(in->c, in->argv[2], read_option, &l, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (!sqlite3_get_autocommit(db) || sqlite3_txn_state(db, NULL) != SQLITE_TXN_NONE)
+    return msg_err_set(err, MSG_MISUSE,
+                       "%s commits its own transactions: COMMIT first, finish other statements, "
+                       "and call it in a SELECT that reads no table",
+                       in->name);
+  rc = msg_in_call(in, NULL, MSG_CALL_WAIT, &w->o, &call, err);
+  if (rc == MSG_OK)
+    rc = msg_node_settings(w->o->node, &settings, err);
+  if (rc != MSG_OK)
+    return rc;
+  w->lease_ms = l.option[LEASE_MS] ? l.option[LEASE_MS] : settings.lease_ms;
+  msg_settings_clear(&settings);
+
+  w->o->readers++; /* The handler must not close the node. */
+  rc = msg_worker_prepare(w, sql, answers, err);
+  if (rc == MSG_OK && !w->o->session->ops->transaction.hold_leases)
+    rc = msg_renewal_start(w->o->node, w->lease_ms, &l.renewal, err);
+  if (rc == MSG_OK)
+    rc = run_loop(&l, err);
+  if (rc == MSG_OK)
+    sqlite3_result_int64(in->ctx, w->done);
+  if (answers)
+    msg_node_forget(w->o->node);
+  msg_renewal_stop(l.renewal);
+  msg_worker_clear(w);
+  w->o->readers--;
+  return rc;
+}
+
+int msg_run_work(msg_invocation *in, msg_err *err) {
+  return run(in, false, err);
+}
+
+int msg_run_serve(msg_invocation *in, msg_err *err) {
+  return run(in, true, err);
+}

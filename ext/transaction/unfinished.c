@@ -1,0 +1,65 @@
+#include "ext/transaction/unfinished.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+
+/* The tokens that the items point to follow them in the same allocation. */
+struct msg_unfinished {
+  size_t n;
+  msg_settle_item items[];
+};
+
+static int release(msg_opened *o, msg_session *session, struct msg_unfinished *claims) {
+  msg_call call = {.session = session};
+  msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true};
+  msg_err err = MSG_ERR_INIT;
+  return msg_node_settle(o->node, &call, &how, claims->items, claims->n, &err);
+}
+
+static int release_on_new_session(msg_opened *o, struct msg_unfinished *claims) {
+  msg_store *store = msg_node_store(o->node);
+  msg_session *session;
+  msg_settings settings;
+  if (!(store->ops->caps(store) & MSG_CAP_OWN) ||
+      msg_node_settings(o->node, &settings, NULL) != MSG_OK)
+    return MSG_UNSUPPORTED;
+  if (!o->attached) /* The host locks the file for itself, so waiting would be useless. */
+    settings.busy_timeout_ms = 0;
+  int rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, &session,
+                                    NULL);
+  if (rc == MSG_OK) {
+    rc = release(o, session, claims);
+    session->ops->session_close(session);
+  }
+  msg_settings_clear(&settings);
+  return rc;
+}
+
+void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n) {
+  if (n == 0 || !jobs->token[0])
+    return;
+  struct msg_unfinished *claims =
+      msg_alloc(sizeof *claims + n * (sizeof *claims->items + sizeof jobs->token));
+  if (!claims)
+    return;
+  claims->n = n;
+  char *token = (char *)(claims->items + n);
+  for (size_t i = 0; i < n; i++, token += sizeof jobs->token) {
+    memcpy(token, jobs[i].token, sizeof jobs->token);
+    claims->items[i] = (msg_settle_item){.id = jobs[i].id, .token = token};
+  }
+  if (release_on_new_session(o, claims) != MSG_OK && o->schema && !o->unfinished)
+    o->unfinished = claims;
+  else
+    msg_free(claims);
+}
+
+void msg_unfinished_resume(msg_connection *c, msg_opened *o) {
+  struct msg_unfinished *claims = o->unfinished;
+  if (!claims || !sqlite3_get_autocommit(msg_connection_db(c)))
+    return;
+  o->unfinished = NULL;
+  release(o, o->session, claims);
+  msg_free(claims);
+}

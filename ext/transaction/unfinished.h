@@ -1,0 +1,13 @@
+/* unfinished.h - gives back the claims of a stopped worker, without using up an attempt. */
+#ifndef MSG_EXT_TRANSACTION_UNFINISHED_H
+#define MSG_EXT_TRANSACTION_UNFINISHED_H
+
+#include "ext/connection/connection.h"
+
+/** Release `jobs` if claimed. An interrupted connection runs no statement, so this uses a new
+ *  one. Where that fails, as for a database in memory, the claims are kept for the next call. */
+void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n);
+/** Release the kept claims, if no transaction is open. If that fails too, their leases end. */
+void msg_unfinished_resume(msg_connection *c, msg_opened *o);
+
+#endif

@@ -1,0 +1,262 @@
+#include "ext/worker/batch.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/patience.h"
+#include "base/str.h"
+#include "ext/connection/state.h"
+#include "ext/transaction/calls.h"
+#include "ext/transaction/unfinished.h"
+
+enum control { BEGIN, BEGIN_IMMEDIATE, COMMIT, ROLLBACK, SAVEPOINT, RELEASE, ROLLBACK_TO };
+static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
+    "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
+    "RELEASE msg_job", "ROLLBACK TO msg_job"};
+enum { ROLLBACK_TRIES = 8 };
+
+/* One message of the batch. A broadcast request has no claim, and is never settled. */
+typedef struct job {
+  const msg_message *m;
+  char *error; /* Once this is set, the handler does not run for the message again. */
+  msg_running_job run;
+} job;
+
+/* --- the transaction ----------------------------------------------------------------------- */
+
+int msg_worker_prepare(msg_worker *w, const char *sql, bool answers, msg_err *err) {
+  int rc = msg_handler_compile(w->c, w->function, sql, answers, &w->handler, err);
+  for (int i = 0; rc == MSG_OK && i < MSG_WORKER_CONTROLS; i++)
+    rc = msg_nested_prepare(w->c, CONTROL_SQL[i], &w->control[i], err);
+  return rc;
+}
+
+void msg_worker_clear(msg_worker *w) {
+  msg_handler_clear(&w->handler);
+  for (int i = 0; i < MSG_WORKER_CONTROLS; i++)
+    sqlite3_finalize(w->control[i]);
+}
+
+static int execute(const msg_worker *w, enum control which, msg_err *err) {
+  int code = sqlite3_step(w->control[which]);
+  int rc = code == SQLITE_DONE ? MSG_OK : msg_sqlite_fail(w->c->db, code, w->function, err);
+  sqlite3_reset(w->control[which]);
+  return rc;
+}
+
+/* Waits for the file's lock until the host interrupts. */
+static int execute_waiting(const msg_worker *w, enum control which, msg_err *err) {
+  msg_patience backoff = msg_patience_of(MSG_DURATION_MAX_MS);
+  for (;;) {
+    int rc = execute(w, which, err);
+    if (rc != MSG_BUSY || (which == COMMIT && sqlite3_get_autocommit(w->c->db)))
+      return rc;
+    rc = msg_patience_wait(&backoff, msg_nested_interrupted(w->c), w->function, err);
+    if (rc != MSG_OK)
+      return rc;
+  }
+}
+
+/* While an interrupt is pending, SQLite runs no statement, but it rolls back when it refuses one
+ * that would write. It then compiles only a single word, and VACUUM never runs in a transaction. */
+static void roll_back(const msg_worker *w) {
+  sqlite3 *db = w->c->db;
+  for (int i = 0; i < ROLLBACK_TRIES && !sqlite3_get_autocommit(db); i++) {
+    execute(w, ROLLBACK, NULL);
+    if (!sqlite3_get_autocommit(db))
+      execute(w, BEGIN_IMMEDIATE, NULL);
+    if (!sqlite3_get_autocommit(db))
+      sqlite3_exec(db, "VACUUM;", NULL, NULL, NULL);
+  }
+}
+
+/* --- one job ------------------------------------------------------------------------------- */
+
+/* These errors are not the job's fault, and would fail every other job too. */
+static bool stops_worker(int rc) {
+  return rc == MSG_INTERRUPTED || rc == MSG_NOMEM || rc == MSG_IO || rc == MSG_CORRUPT ||
+         rc == MSG_READONLY || rc == MSG_SHUTDOWN || rc == MSG_UNAVAILABLE;
+}
+
+static int fail(const msg_worker *w, job *j, const char *text, msg_err *err) {
+  char *error = msg_strdup(text[0] ? text : "the handler failed");
+  if (!error)
+    return msg_err_nomem(err);
+  /* The text may quote a blob or be cut inside a character, and MongoDB stores only UTF-8. */
+  for (size_t i = 0, n = strlen(error); i < n;) {
+    size_t length = msg_utf8_sequence(error + i, n - i);
+    if (length == 0)
+      error[i++] = '?';
+    i += length;
+  }
+  char id[MSG_OID_HEX + 1];
+  msg_oid_hex(&j->m->id, id);
+  sqlite3_log(SQLITE_WARNING, "msg: %s: message %s failed: %s", w->function, id, error);
+  j->error = error;
+  return MSG_OK;
+}
+
+static int reply(const msg_worker *w, const msg_message *request, const msg_value *value,
+                 msg_err *err) {
+  msg_call call;
+  msg_oid id;
+  msg_options options;
+  msg_options_init(&options);
+  /* An answer inherits the request's lifetime, so this one would otherwise stay forever. */
+  options.m.delete_after_processing = !request->timing_out;
+  int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
+  return rc == MSG_OK ? msg_node_reply(w->o->node, &call, &request->id, value, &options, &id, err)
+                      : rc;
+}
+
+static bool succeeded(const job *j) {
+  return !j->error && (!j->run.settled || j->run.verb == MSG_SETTLE_ACK);
+}
+
+/* Runs the handler in a savepoint. MSG_LOCKED means that its failure ended the transaction. */
+static int handle(const msg_worker *w, job *j, msg_err *err) {
+  sqlite3 *db = w->c->db;
+  msg_value answer = {0};
+  int violations = 0, unused;
+  int rc = execute(w, SAVEPOINT, err);
+  if (rc != MSG_OK)
+    return rc;
+  j->run = (msg_running_job){.id = j->m->id};
+  w->o->running = &j->run;
+  rc = msg_handler_run(&w->handler, j->m, &answer, err);
+  w->o->running = NULL;
+  sqlite3_db_status(db, SQLITE_DBSTATUS_DEFERRED_FKS, &violations, &unused, 0);
+  if (rc == MSG_OK && violations)
+    rc = msg_err_set(err, MSG_BACKEND, "FOREIGN KEY constraint failed");
+  if (rc == MSG_OK && sqlite3_get_autocommit(db)) {
+    msg_value_clear(&answer);
+    return msg_err_set(err, MSG_MISUSE,
+                       "%s: a function in the handler ended the transaction: remove its COMMIT or "
+                       "ROLLBACK",
+                       w->function);
+  }
+  if (rc == MSG_OK && w->handler.result && succeeded(j))
+    rc = reply(w, j->m, &answer, err);
+  msg_value_clear(&answer);
+  if (rc != MSG_OK && !stops_worker(rc) && (rc = fail(w, j, err->text, err)) == MSG_OK)
+    rc = sqlite3_get_autocommit(db) ? MSG_LOCKED : execute(w, ROLLBACK_TO, err);
+  return rc == MSG_OK ? execute(w, RELEASE, err) : rc;
+}
+
+/* --- the batch ----------------------------------------------------------------------------- */
+
+static bool is_open(const job *j) {
+  return j->m->token[0] && !j->error && !j->run.settled;
+}
+
+/* Acknowledges or extends the open jobs. Those whose claim is gone fail, and give MSG_LOCKED. */
+static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs, size_t n,
+                       msg_err *err) {
+  msg_settle_item *items = msg_zalloc(n * sizeof *items);
+  if (!items)
+    return msg_err_nomem(err);
+  size_t count = 0;
+  for (size_t i = 0; i < n; i++)
+    if (is_open(&jobs[i]))
+      items[count++] = (msg_settle_item){.id = jobs[i].m->id, .token = jobs[i].m->token};
+  msg_call call;
+  msg_settle how = {.verb = verb, .lease_ms = w->lease_ms};
+  int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
+  if (rc == MSG_OK)
+    rc = msg_node_settle(w->o->node, &call, &how, items, count, err);
+  bool lost = false;
+  for (size_t i = 0, k = 0; rc == MSG_OK && i < n; i++) {
+    if (is_open(&jobs[i]) && !items[k++].done) {
+      lost = true;
+      rc = fail(w, &jobs[i], "the job was removed or its claim ended before the commit", err);
+    }
+  }
+  msg_free(items);
+  return rc == MSG_OK && lost ? MSG_LOCKED : rc;
+}
+
+static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err *err) {
+  int rc = MSG_OK;
+  for (const job *j = jobs; rc == MSG_OK && j < jobs + n; j++) {
+    if (!j->error || !j->m->token[0])
+      continue;
+    msg_call call;
+    msg_settle how = {.verb = MSG_SETTLE_RELEASE, .backoff = true, .reason = j->error};
+    msg_settle_item item = {.id = j->m->id, .token = j->m->token};
+    rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
+    if (rc == MSG_OK)
+      rc = msg_node_settle(w->o->node, &call, &how, &item, 1, err);
+  }
+  return rc;
+}
+
+/* Begins a transaction and does everything in it but the commit. MSG_LOCKED means that one more
+ * job has failed, and that the transaction must be repeated without it. */
+static int run_jobs(const msg_worker *w, job *jobs, size_t n, msg_err *err) {
+  msg_session *session = w->o->session;
+  bool local = session->ops->transaction.hold_leases != NULL;
+  for (size_t i = 0; i < n; i++)
+    jobs[i].run.settled = false;
+  int rc = execute_waiting(w, local || w->handler.writes ? BEGIN_IMMEDIATE : BEGIN, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (local)
+    session->ops->transaction.hold_leases(session, true);
+  /* Another worker may have taken the jobs while this one waited for the lock. */
+  if (local && jobs->m->token[0] && jobs->m->until_ms <= msg_clock_now_ms())
+    rc = settle_open(w, MSG_SETTLE_EXTEND, jobs, n, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    if (!jobs[i].error)
+      rc = handle(w, &jobs[i], err);
+  if (rc == MSG_OK)
+    rc = settle_open(w, MSG_SETTLE_ACK, jobs, n, err);
+  if (rc == MSG_OK)
+    rc = retry_failed(w, jobs, n, err);
+  if (local)
+    session->ops->transaction.hold_leases(session, false);
+  return rc;
+}
+
+int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
+  const size_t n = messages->n;
+  job *jobs = msg_zalloc(n * sizeof *jobs);
+  if (!jobs)
+    return msg_err_nomem(err);
+  for (size_t i = 0; i < n; i++)
+    jobs[i].m = &messages->at[i];
+
+  int rc = MSG_OK;
+  size_t finished = 0, size = n;
+  while (rc == MSG_OK && finished < n) {
+    job *first = &jobs[finished];
+    rc = run_jobs(w, first, size, err);
+    bool committing = rc == MSG_OK;
+    if (committing)
+      rc = execute_waiting(w, COMMIT, err);
+    if (rc == MSG_OK) {
+      for (size_t i = 0; i < size; i++)
+        w->done += succeeded(&first[i]);
+      finished += size;
+      continue;
+    }
+    roll_back(w);
+    /* A refused commit does not name the job at fault, so each job gets its own transaction. */
+    bool refused = committing && !stops_worker(rc);
+    if (refused && size > 1) {
+      size = 1;
+      rc = MSG_OK;
+    } else if (refused && !first->error) {
+      rc = fail(w, first, err->text, err);
+    } else if (refused) {
+      rc = retry_failed(w, first, 1, err);
+      finished++;
+    } else if (rc == MSG_LOCKED) {
+      rc = MSG_OK;
+    }
+  }
+  msg_unfinished_give_back(w->o, messages->at + finished, n - finished);
+  for (size_t i = 0; i < n; i++)
+    msg_free(jobs[i].error);
+  msg_free(jobs);
+  return rc;
+}

@@ -1,0 +1,29 @@
+/* batch.h - runs a handler for a batch of messages, and settles them in the same transaction.
+ *
+ * The claims are committed before that transaction begins, so that a job that kills its worker
+ * still uses up its attempts. */
+#ifndef MSG_EXT_WORKER_BATCH_H
+#define MSG_EXT_WORKER_BATCH_H
+
+#include "ext/worker/handler.h"
+
+enum { MSG_WORKER_CONTROLS = 7 };
+
+typedef struct msg_worker {
+  msg_connection *c;
+  msg_opened *o;
+  const char *function; /* "msg_work" or "msg_serve" */
+  int64_t lease_ms;
+  msg_handler handler;
+  sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
+  int64_t done;                               /* messages whose success is committed */
+} msg_worker;
+
+/** Compile the handler and the control statements. Clear the worker also after a failure. */
+int msg_worker_prepare(msg_worker *w, const char *sql, bool answers, msg_err *err);
+/** Process the messages. A failing handler is not an error. After an error no transaction is open,
+ *  and the unfinished jobs have been given back. */
+int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err);
+void msg_worker_clear(msg_worker *w);
+
+#endif

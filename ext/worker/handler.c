@@ -1,0 +1,179 @@
+#include "ext/worker/handler.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/str.h"
+#include "ext/connection/nested.h"
+#include "ext/host/values.h"
+
+enum parameter { ID, TOPIC, VALUE, SENDER, ATTEMPTS, MSG, MAP, PARAMETERS };
+static const char *const NAMES[PARAMETERS] = {":id",       ":topic", ":value", ":sender",
+                                              ":attempts", ":msg",   ":map"};
+
+struct msg_handler_statement {
+  sqlite3_stmt *stmt;
+  int index[PARAMETERS]; /* 0 for a parameter that the statement does not use */
+};
+
+/* --- compiling ----------------------------------------------------------------------------- */
+
+/* Skips white space, comments, byte order marks and empty statements. */
+static const char *next_statement(const char *sql) {
+  for (;;) {
+    sql += strspn(sql, " \t\n\f\r;");
+    if (strncmp(sql, "\xEF\xBB\xBF", 3) == 0) {
+      sql += 3;
+    } else if (strncmp(sql, "--", 2) == 0) {
+      sql += strcspn(sql, "\n");
+    } else if (strncmp(sql, "/*", 2) == 0) {
+      const char *end = strstr(sql + 2, "*/");
+      sql = end ? end + 2 : sql + strlen(sql);
+    } else {
+      return sql;
+    }
+  }
+}
+
+/* Other statements could end the transaction, and a PRAGMA acts as soon as it is compiled. */
+static bool is_allowed(const char *sql) {
+  static const char *const KEYWORDS[] = {"SELECT",  "INSERT", "UPDATE", "DELETE",
+                                         "REPLACE", "VALUES", "WITH"};
+  for (size_t i = 0; i < sizeof KEYWORDS / sizeof *KEYWORDS; i++)
+    if (msg_strncasecmp(sql, KEYWORDS[i], strlen(KEYWORDS[i])) == 0)
+      return true;
+  return false;
+}
+
+/* Fills s->index, and returns the first unknown parameter or NULL. */
+static const char *find_parameters(struct msg_handler_statement *s) {
+  for (int i = 1; i <= sqlite3_bind_parameter_count(s->stmt); i++) {
+    const char *name = sqlite3_bind_parameter_name(s->stmt, i);
+    if (!name)
+      return "?";
+    int p = 0;
+    while (p < PARAMETERS && strcmp(name, NAMES[p]) != 0)
+      p++;
+    if (p == PARAMETERS)
+      return name;
+    s->index[p] = i;
+  }
+  return NULL;
+}
+
+int msg_handler_compile(msg_connection *c, const char *function, const char *sql, bool answers,
+                        msg_handler *handler, msg_err *err) {
+  for (sql = next_statement(sql); *sql; sql = next_statement(sql)) {
+    if (msg_grow(&handler->statements, &handler->cap, handler->n + 1,
+                 sizeof *handler->statements) != MSG_OK)
+      return msg_err_nomem(err);
+    struct msg_handler_statement *s = &handler->statements[handler->n++];
+    *s = (struct msg_handler_statement){0};
+    if (!is_allowed(sql))
+      return msg_err_set(err, MSG_INVALID,
+                         "%s: statement %zu of the handler is '%s': use SELECT, INSERT, UPDATE or "
+                         "DELETE",
+                         function, handler->n, msg_show(sql).s);
+    int rc = msg_nested_prepare(c, sql, &s->stmt, err);
+    if (rc == MSG_BACKEND)
+      return msg_err_set(err, MSG_INVALID, "%s: statement %zu of the handler does not compile: %s",
+                         function, handler->n, sqlite3_errmsg(msg_connection_db(c)));
+    if (rc != MSG_OK)
+      return rc;
+    const char *unknown = find_parameters(s), *compiled = sqlite3_sql(s->stmt);
+    if (unknown)
+      return msg_err_set(err, MSG_INVALID,
+                         "%s: statement %zu of the handler has the unknown parameter '%s': use "
+                         ":id, :topic, :value, :sender, :attempts, :msg or :map",
+                         function, handler->n, msg_show(unknown).s);
+    if (!compiled)
+      return msg_err_nomem(err);
+    sql += strlen(compiled);
+    handler->writes = handler->writes || !sqlite3_stmt_readonly(s->stmt);
+    handler->reads_map = handler->reads_map || s->index[MAP];
+    if (answers && sqlite3_column_count(s->stmt) > 0)
+      handler->result = s->stmt;
+  }
+  if (handler->n == 0)
+    return msg_err_set(err, MSG_INVALID, "%s: the handler is empty: give it a SQL statement",
+                       function);
+  if (answers && sqlite3_column_count(handler->result) != 1)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s: the handler returns %d columns, but an answer is one value: end it "
+                       "with a SELECT of one column, such as json_object(...)",
+                       function, sqlite3_column_count(handler->result));
+  return MSG_OK;
+}
+
+void msg_handler_clear(msg_handler *handler) {
+  for (size_t i = 0; i < handler->n; i++)
+    sqlite3_finalize(handler->statements[i].stmt);
+  msg_free(handler->statements);
+  *handler = (msg_handler){0};
+}
+
+/* --- running ------------------------------------------------------------------------------- */
+
+static int bind_value(sqlite3_stmt *stmt, int i, const msg_value *v) {
+  switch (v->type) {
+  case MSG_INT: return sqlite3_bind_int64(stmt, i, v->i);
+  case MSG_REAL: return sqlite3_bind_double(stmt, i, v->r);
+  case MSG_TEXT:
+    return sqlite3_bind_text64(stmt, i, v->n ? v->p : "", v->n, SQLITE_STATIC, SQLITE_UTF8);
+  case MSG_BLOB: return sqlite3_bind_blob64(stmt, i, v->n ? v->p : "", v->n, SQLITE_STATIC);
+  default: return sqlite3_bind_null(stmt, i);
+  }
+}
+
+static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *m) {
+  char id[MSG_OID_HEX + 1];
+  switch (p) {
+  case ID:
+    msg_oid_hex(&m->id, id);
+    return sqlite3_bind_text(stmt, i, id, MSG_OID_HEX, SQLITE_TRANSIENT);
+  case TOPIC: return sqlite3_bind_text(stmt, i, m->topic, -1, SQLITE_STATIC);
+  case SENDER: return sqlite3_bind_text(stmt, i, m->sender, -1, SQLITE_STATIC);
+  case MSG: return sqlite3_bind_text(stmt, i, m->msg, -1, SQLITE_STATIC);
+  case MAP: return sqlite3_bind_text(stmt, i, m->map, -1, SQLITE_STATIC);
+  case ATTEMPTS: return sqlite3_bind_int(stmt, i, m->token[0] ? m->attempts : 1);
+  default: return bind_value(stmt, i, &m->value);
+  }
+}
+
+/* Steps to the end, because any row may have an effect. `answer` may be NULL. */
+static int run_statement(const struct msg_handler_statement *s, const msg_message *m,
+                         msg_value *answer, msg_err *err) {
+  int code = SQLITE_OK, rc = MSG_OK;
+  for (enum parameter p = ID; code == SQLITE_OK && p < PARAMETERS; p++)
+    if (s->index[p])
+      code = bind(s->stmt, s->index[p], p, m);
+  if (code == SQLITE_OK)
+    code = sqlite3_step(s->stmt);
+  if (code == SQLITE_ROW && answer) {
+    msg_value borrowed;
+    rc = msg_value_read(sqlite3_column_value(s->stmt, 0), &borrowed, err);
+    if (rc == MSG_OK && msg_value_copy(answer, &borrowed) != MSG_OK)
+      rc = msg_err_nomem(err);
+  }
+  while (code == SQLITE_ROW)
+    code = sqlite3_step(s->stmt);
+  if (code != SQLITE_DONE) {
+    sqlite3 *db = sqlite3_db_handle(s->stmt);
+    rc = msg_sqlite_fail(db, code, "handler", err);
+    snprintf(err->text, sizeof err->text, "%s", sqlite3_errmsg(db));
+  }
+  sqlite3_reset(s->stmt);
+  sqlite3_clear_bindings(s->stmt);
+  return rc;
+}
+
+int msg_handler_run(const msg_handler *handler, const msg_message *m, msg_value *answer,
+                    msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < handler->n; i++) {
+    const struct msg_handler_statement *s = &handler->statements[i];
+    rc = run_statement(s, m, s->stmt == handler->result ? answer : NULL, err);
+  }
+  return rc;
+}

@@ -1,0 +1,24 @@
+/* handler.h - the SQL that msg_work and msg_serve run for each message. */
+#ifndef MSG_EXT_WORKER_HANDLER_H
+#define MSG_EXT_WORKER_HANDLER_H
+
+#include "ext/connection/connection.h"
+
+typedef struct msg_handler {
+  struct msg_handler_statement *statements;
+  size_t n, cap;
+  sqlite3_stmt *result; /* The statement that gives the answer; NULL for msg_work. */
+  bool writes, reads_map;
+} msg_handler;
+
+/** Compile and check `sql` without running any of it. `function` begins error texts. Clear the
+ *  zeroed *handler afterwards, also after a failure. */
+int msg_handler_compile(msg_connection *c, const char *function, const char *sql, bool answers,
+                        msg_handler *handler, msg_err *err);
+/** Run all statements for `m`. The caller clears *answer, which stays NULL without a result row.
+ *  The text of an error is SQLite's own. */
+int msg_handler_run(const msg_handler *handler, const msg_message *m, msg_value *answer,
+                    msg_err *err);
+void msg_handler_clear(msg_handler *handler);
+
+#endif

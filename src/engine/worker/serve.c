@@ -1,0 +1,56 @@
+#include "engine/worker/serve.h"
+
+#include "engine/node_int.h"
+
+struct awaiting {
+  msg_node *node;
+  msg_call call;
+  const char *pattern;
+  size_t count;
+  msg_list found;
+};
+
+/* Returns MSG_EXISTS if it received something, which ends the claim's wait. */
+static int await_once(void *arg, msg_err *err) {
+  struct awaiting *a = arg;
+  int rc = msg_node_await(a->node, &a->call, a->pattern, 0, a->count, &a->found, err);
+  if (rc == MSG_OK)
+    return MSG_EXISTS;
+  return rc == MSG_TIMEOUT ? MSG_OK : rc;
+}
+
+int msg_serve_receive(msg_node *node, const msg_call *call, const char *pattern, size_t count,
+                      int64_t lease_ms, int64_t wait_ms, bool jobs_first, msg_list *out,
+                      msg_err *err) {
+  struct awaiting a = {.node = node, .call = *call, .pattern = pattern, .count = count};
+  a.call.skips_answers = true;
+  a.call.goes_on = wait_ms > 0;
+  msg_call claim = *call;
+  claim.on_empty = await_once;
+  claim.on_empty_arg = &a;
+
+  msg_use use;
+  msg_look look; /* While it is open, the watch keeps filling the node's inbox. */
+  int rc = msg_use_begin(&use, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_look_begin(&look, &use, &a.call);
+  if (!jobs_first)
+    rc = await_once(&a, err);
+  if (rc == MSG_OK)
+    rc = msg_node_claim(node, &claim, pattern, count, lease_ms, wait_ms, out, err);
+  if (rc == MSG_TIMEOUT && a.call.goes_on) { /* The watch may be behind the store. */
+    a.call.goes_on = false;
+    rc = await_once(&a, err);
+    rc = rc == MSG_OK ? MSG_TIMEOUT : rc;
+  }
+  msg_look_end(&look);
+  msg_use_end(&use);
+  if (rc != MSG_EXISTS) {
+    msg_list_clear(&a.found);
+    return rc;
+  }
+  msg_list_clear(out);
+  *out = a.found;
+  return MSG_OK;
+}

@@ -1,0 +1,77 @@
+/* test_worker.c - the renewal thread, the responder's wait, and the bounds of the backoff. */
+#include "engine/worker/renewal.h"
+#include "engine/worker/retry.h"
+#include "engine/worker/serve.h"
+#include "support/cmocka_compat.h"
+#include "support/rig.h"
+
+enum { TIMEOUT_MS = 30000 };
+
+static void leases_are_renewed_until_the_jobs_are_unset(void **state) {
+  rig r;
+  peer sender, worker;
+  msg_list jobs = MSG_LIST_INIT;
+  msg_renewal *renewal = NULL;
+  rig_open_pair(&r, RIG_KIND(state), &sender, "sender", &worker, "worker");
+  assert_int_equal(msg_renewal_start(worker.node, 30, &renewal, NULL), MSG_OK);
+  for (int round = 0; round < 3; round++) {
+    int64_t before = msg_node_stat(worker.node, MSG_STAT_EXTENDED);
+    peer_enqueue(&sender, "t", "job");
+    assert_int_equal(peer_claim(&worker, "t", 0, 1, &jobs), MSG_OK);
+    msg_renewal_set(renewal, &jobs);
+    for (int ms = 0; msg_node_stat(worker.node, MSG_STAT_EXTENDED) == before; ms++) {
+      assert_true(ms < TIMEOUT_MS);
+      rig_sleep(1);
+    }
+    msg_renewal_set(renewal, NULL);
+    msg_list_clear(&jobs);
+  }
+  int64_t calls = msg_node_stat(worker.node, MSG_STAT_STORE_CALLS);
+  rig_sleep(40);
+  msg_renewal_stop(renewal);
+  assert_int_equal(msg_node_stat(worker.node, MSG_STAT_STORE_CALLS), calls);
+  rig_close(&r);
+}
+
+static void receive(void *arg) {
+  rig_wait *w = arg;
+  w->rc = msg_serve_receive(w->p->node, &w->p->call, "t", 1, 0, MSG_DURATION_MAX_MS, true, &w->list,
+                            &w->err);
+}
+
+static void a_job_or_a_broadcast_wakes_a_responder(void **state) {
+  rig r;
+  peer sender, server;
+  rig_open_pair(&r, RIG_KIND(state), &sender, "sender", &server, "server");
+  for (int round = 0; round < 4; round++) {
+    rig_wait w = {.p = &server};
+    assert_int_equal(msg_thread_start(&w.thread, "server", receive, &w, NULL), MSG_OK);
+    rig_until_waiters(&r, 1);
+    (round % 2 ? peer_enqueue : peer_send)(&sender, "t", "question");
+    rig_wait_expect(&w, "question");
+  }
+  rig_close(&r);
+}
+
+static void the_backoff_stays_within_its_bounds(void **state) {
+  (void)state;
+  msg_topic_policy policy = msg_topic_policy_none;
+  assert_int_equal(msg_retry_delay(&policy, 1, 0), 1000);
+  assert_int_equal(msg_retry_delay(&policy, 3, 2000), 2000);
+  assert_int_equal(msg_retry_delay(&policy, 3, 2001), 4000);
+  assert_int_equal(msg_retry_delay(&policy, INT32_MAX, 0), 3600000);
+  policy.backoff_ms = MSG_DURATION_MAX_MS;
+  assert_int_equal(msg_retry_delay(&policy, INT32_MAX, 0), MSG_DURATION_MAX_MS);
+  policy.backoff_ms = 0;
+  assert_int_equal(msg_retry_delay(&policy, INT32_MAX, UINT64_MAX), 0);
+}
+
+int main(void) {
+  const struct CMUnitTest tests[] = {
+      RIG_TEST(leases_are_renewed_until_the_jobs_are_unset, file),
+      RIG_TEST(a_job_or_a_broadcast_wakes_a_responder, file),
+      RIG_TEST(a_job_or_a_broadcast_wakes_a_responder, push),
+      cmocka_unit_test(the_backoff_stays_within_its_bounds),
+  };
+  return cmocka_run_group_tests(tests, NULL, NULL);
+}
