@@ -22,6 +22,7 @@ export interface SendOptions {
   group?: string | number | bigint;
   recipient?: string;
   exclusive?: boolean;
+  maxAttempts?: number;
   [option: string]: unknown;
 }
 
@@ -48,8 +49,6 @@ export type Handler = (job: Job) => unknown;
 export interface WorkerOptions {
   /** The lease, which is renewed while the handler runs. The default is the node's setting. */
   leaseMs?: number;
-  /** The delay before a failed job is delivered again. The default is 5000. */
-  retryDelayMs?: number;
   /** Return after this long without a job. By default the worker runs until it is stopped. */
   idleMs?: number;
   /** Stop on SIGINT and SIGTERM. The default is true. */
@@ -89,6 +88,29 @@ export function request(
   timeoutMs: number,
   options?: SendOptions,
 ): Promise<Value>;
+
+/** Collects the answers to an earlier send. Waits for `count` of them, or else for the first. */
+export function answers(db: Database, id: string, timeoutMs?: number, count?: number): Promise<Value[]>;
+
+/** The options of msg_work and msg_serve. Both block the thread, so `idleMs` is 0 unless given. */
+export type SqlWorkerOptions = {
+  max?: number;
+  batch?: number;
+  idleMs?: number | string;
+  leaseMs?: number | string;
+};
+
+/** Runs `sql` for each job, and returns the number of jobs done. */
+export function work(db: Database, topic: string, sql: string, options?: SqlWorkerOptions): number;
+
+/** Answers each request with the result of `sql`, and returns the number of answers. */
+export function serve(db: Database, topic: string, sql: string, options?: SqlWorkerOptions): number;
+
+/** A handler throws this to undo its writes and postpone its job without losing an attempt. */
+export class Snooze extends Error {
+  constructor(delayMs: number | string);
+  delayMs: number | string;
+}
 
 /** Runs a handler for each job of a topic or pattern, one job at a time. */
 export class Worker {

@@ -1,7 +1,7 @@
 // The public interface, which index.d.ts documents.
 "use strict";
 const { getLoadablePath, load } = require("./connection.js");
-const { enqueue, enqueueMany, reply, request, send } = require("./messages.js");
-const { Worker } = require("./worker.js");
+const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
+const { serve, Snooze, work, Worker } = require("./worker.js");
 
-module.exports = { getLoadablePath, load, enqueue, enqueueMany, reply, request, send, Worker };
+module.exports = { answers, serve, Snooze, work, getLoadablePath, load, enqueue, enqueueMany, reply, request, send, Worker };

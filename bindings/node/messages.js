@@ -1,7 +1,10 @@
 // Sending: jobs, broadcasts, requests and replies.
 "use strict";
+const { setTimeout: sleep } = require("node:timers/promises");
 const { queryInPool } = require("./background.js");
 const { encodeOptions, query } = require("./connection.js");
+
+const MAX_POLL_MS = 100;
 
 /**
  * Returns the SQL placeholder and the parameter of a payload.
@@ -59,4 +62,30 @@ async function request(db, topic, value, timeoutMs, options) {
   return answer.value;
 }
 
-module.exports = { enqueue, enqueueMany, reply, request, send };
+/**
+ * Polls on `db`, because the answers are addressed to its node and a wait would block the thread.
+ * @type {typeof import("./index.js").answers}
+ */
+async function answers(db, id, timeoutMs = 0, count = undefined) {
+  if (typeof timeoutMs !== "number" || !(timeoutMs >= 0)) {
+    throw new RangeError(`timeoutMs must be a number of milliseconds, not ${timeoutMs}.`);
+  }
+  const deadline = performance.now() + timeoutMs;
+  /** @type {import("./index.js").Value[]} */
+  const values = [];
+  for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
+    const missing = count === undefined ? null : count - values.length;
+    try {
+      const rows = query(db, "SELECT value FROM msg_answers(?, 0, ?)", id, missing);
+      for (const row of rows) values.push(row.value);
+    } catch (error) {
+      if (values.length === 0) throw error;
+      return values; // These cannot be received again.
+    }
+    const leftMs = deadline - performance.now();
+    if (values.length >= (count ?? 1) || leftMs <= 0) return values;
+    await sleep(Math.min(pauseMs, leftMs));
+  }
+}
+
+module.exports = { answers, enqueue, enqueueMany, reply, request, send };

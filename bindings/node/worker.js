@@ -1,14 +1,16 @@
 // The worker loop: claim a job, run its handler, and acknowledge in the handler's transaction.
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
+const { format } = require("node:util");
 const { isAsyncFunction } = require("node:util/types");
 const { Background } = require("./background.js");
-const { query, storeOf } = require("./connection.js");
+const { encodeOptions, query, storeOf } = require("./connection.js");
 /** @typedef {import("./index.js").Job} Job */
 
 // A new job ends a wait at once. This limit only decides how soon an idle worker notices stop().
 const WAIT_MS = 500;
 const POLL_MS = 20;
+const REASON_LENGTH = 2000;
 const MAX_TIMER_MS = 2 ** 31 - 1;
 const TEMPORARY_ERROR = /msg: (BUSY|UNAVAILABLE)|database is locked/;
 const CLAIM =
@@ -20,6 +22,29 @@ function printError(error, job) {
   const what = job ? `Job ${job.id} on '${job.topic}' (attempt ${job.attempts})` : "A claim";
   console.error("sqlite-msg: %s failed:", what, error);
 }
+
+class Snooze extends Error {
+  /** @param {number | string} delayMs */
+  constructor(delayMs) {
+    super(`The job is postponed by ${delayMs}.`);
+    this.delayMs = delayMs;
+  }
+}
+
+/**
+ * Wraps a SQL function that runs a handler written in SQL.
+ * @param {string} name
+ * @returns {typeof import("./index.js").work}
+ */
+function handlerFunction(name) {
+  return (db, topic, sql, options) => {
+    const call = `SELECT ${name}(?, ?, json_insert(?, '$.idle_ms', 0)) AS done`;
+    return query(db, call, topic, sql, encodeOptions(options ?? {}))[0].done;
+  };
+}
+
+const work = handlerFunction("msg_work");
+const serve = handlerFunction("msg_serve");
 
 class Worker {
   #db;
@@ -35,13 +60,13 @@ class Worker {
    * @param {import("./index.js").WorkerOptions} [options]
    */
   constructor(db, topic, handler, options = {}) {
-    const { leaseMs, retryDelayMs = 5000, idleMs, handleSignals = true } = options;
+    const { leaseMs, idleMs, handleSignals = true } = options;
     const onError = options.onError ?? printError;
-    this.#options = { leaseMs, retryDelayMs, idleMs, handleSignals, onError };
+    this.#options = { leaseMs, idleMs, handleSignals, onError };
     const known = Object.keys(this.#options);
     const unknown = Object.keys(options).find((name) => !known.includes(name));
     if (unknown) throw new TypeError(`'${unknown}' is not an option. Use ${known.join(", ")}.`);
-    for (const [name, value] of Object.entries({ leaseMs, retryDelayMs, idleMs })) {
+    for (const [name, value] of Object.entries({ leaseMs, idleMs })) {
       if (value !== undefined && !(Number.isSafeInteger(value) && value >= 0)) {
         throw new RangeError(`${name} must be a whole number of milliseconds, not ${value}.`);
       }
@@ -151,11 +176,15 @@ class Worker {
       } while (!(await this.#outsideTransaction(() => commit.immediate())));
       return true;
     } catch (error) {
-      const { retryDelayMs, onError } = this.#options;
+      const { onError } = this.#options;
+      const text = error instanceof Error ? String(error) : format("%s", error);
+      const reason = Buffer.from(text.slice(0, REASON_LENGTH)).toString().replaceAll("\0", "?");
+      const [name, argument] =
+        error instanceof Snooze ? ["msg_snooze", error.delayMs] : ["msg_retry", reason];
       await this.#outsideTransaction(() =>
-        query(this.#db, "SELECT msg_release(?, ?, ?)", job.id, job.token, retryDelayMs),
+        query(this.#db, `SELECT ${name}(?, ?, ?)`, job.id, argument, job.token),
       ).catch((failure) => onError(failure, job)); // The job returns when its lease ends.
-      onError(error, job);
+      if (!(error instanceof Snooze)) onError(error, job);
       return false;
     }
   }
@@ -188,4 +217,4 @@ class Worker {
   }
 }
 
-module.exports = { Worker };
+module.exports = { serve, Snooze, work, Worker };

@@ -63,10 +63,12 @@ for (const [kind, handler] of Object.entries({
   "promise-returning": (job) => sleep(1).then(() => () => recordUnlessBad(job)),
 })) {
   test(`a failure undoes the writes and delays the job: ${kind} handler`, async () => {
+    db.prepare("INSERT INTO msg_policies(topic, backoff_ms) VALUES (?, '1h')").run(topic);
     msg.enqueueMany(db, topic, ["bad", "good"]);
-    assert.equal(await worker(handler, { retryDelayMs: PATIENCE_MS }).run(), 1);
+    assert.equal(await worker(handler).run(), 1);
     assert.deepEqual(errors.map((error) => error.message), ["out of milk"]);
     assertState(["good"], ["delayed"]);
+    assert.deepEqual(column("SELECT reason FROM msg_jobs WHERE topic = ?", topic), ["Error: out of milk"]);
   });
 }
 
@@ -124,6 +126,22 @@ test("requests and their worker share one event loop", async () => {
   assert.deepEqual(column("SELECT value FROM msg_messages WHERE topic = ?", topic), ["moved"]);
 });
 
+test("a snooze costs no attempt", async () => {
+  msg.enqueue(db, topic, 1, { maxAttempts: 1 });
+  assert.equal(await worker(() => Promise.reject(new msg.Snooze("1h"))).run(), 0);
+  assert.deepEqual(errors, []);
+  assertState([], ["delayed"]);
+});
+
+test("handlers in SQL and later answers", async () => {
+  const [first, second] = [1, 2].map((value) => msg.enqueue(db, topic, value));
+  const waiting = msg.answers(db, second, PATIENCE_MS);
+  assert.equal(msg.work(db, topic, "INSERT INTO done VALUES (:value)", { max: 1 }), 1);
+  assert.equal(msg.serve(db, topic, "SELECT :value * 2"), 1);
+  assert.deepEqual([await msg.answers(db, first), await waiting], [[], [4]]);
+  assertState([1], []);
+});
+
 test("a database in memory", async () => {
   db.close();
   db = new Database(":memory:");
@@ -134,7 +152,7 @@ test("a database in memory", async () => {
 
 test("misuse is refused before a claim", async () => {
   assert.throws(() => worker(record, { lease: 5 }), /leaseMs/);
-  assert.throws(() => worker(record, { retryDelayMs: -1 }), /retryDelayMs/);
+  assert.throws(() => worker(record, { idleMs: -1 }), /idleMs/);
   db.exec("BEGIN");
   await assert.rejects(worker(record).run(), /Commit first/);
   db.exec("COMMIT");

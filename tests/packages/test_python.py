@@ -79,14 +79,35 @@ class Local(Case):
             if job.value == "bad":
                 raise ValueError("out of milk")
 
+        self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES (?, '1h')", [self.topic])
         for level in ("", None):
             self.db.isolation_level = level
             self.enqueue("bad", "good")
             with self.assertLogs("sqlite_msg") as logs:
-                self.assertEqual(self.worker(handler, retry_delay_ms=PATIENCE_MS).run(), 1)
+                self.assertEqual(self.worker(handler).run(), 1)
             self.assertIn("out of milk", logs.output[0])
             self.assertEqual(self.db.isolation_level, level)
         self.assert_state(["good", "good"], ["delayed", "delayed"])
+        reasons = column(self.db, "SELECT DISTINCT reason FROM msg_jobs WHERE topic = ?", self.topic)
+        self.assertEqual(reasons, ["ValueError: out of milk"])
+
+    def test_a_snooze_costs_no_attempt(self):
+        def handler(job):
+            self.record(job)
+            raise msg.Snooze("1h")
+
+        with self.db:
+            msg.enqueue(self.db, self.topic, 1, max_attempts=1)
+        self.assertEqual(self.worker(handler).run(), 0)
+        self.assert_state([], ["delayed"])
+
+    def test_handlers_in_sql_and_later_answers(self):
+        with self.db:
+            ids = [msg.enqueue(self.db, self.topic, value) for value in (1, 2)]
+        self.assertEqual(msg.work(self.db, self.topic, "INSERT INTO done VALUES (:value)", max=1), 1)
+        self.assertEqual(msg.serve(self.db, self.topic, "SELECT :value * 2"), 1)
+        self.assertEqual([msg.answers(self.db, sent) for sent in ids], [[], [4]])
+        self.assert_state([1], [])
 
     def test_the_lease_is_renewed_in_the_connections_queue(self):
         def handler(job):
@@ -195,8 +216,8 @@ class Local(Case):
         self.db.commit()
         with self.assertRaisesRegex(TypeError, "run_async"):
             self.worker(asyncio.sleep).run()
-        with self.assertRaisesRegex(ValueError, "retry_delay_ms"):
-            self.worker(self.record, retry_delay_ms=-1)
+        with self.assertRaisesRegex(ValueError, "idle_ms"):
+            self.worker(self.record, idle_ms=-1)
         self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)
         column(self.db, "SELECT msg_open(?)", MONGODB if self.target == "local" else "local")
         with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):

@@ -1,14 +1,26 @@
 """Work queues, broadcasts and requests on the application's own sqlite3 connection."""
 
 from ._connection import load, loadable_path
-from ._messages import Payload, Value, enqueue, enqueue_many, reply, request, request_async, send
-from ._worker import Job, Worker
+from ._messages import (
+    Payload,
+    Value,
+    answers,
+    enqueue,
+    enqueue_many,
+    reply,
+    request,
+    request_async,
+    send,
+)
+from ._worker import Job, Snooze, Worker, serve, work
 
 __all__ = [
     "Job",
     "Payload",
+    "Snooze",
     "Value",
     "Worker",
+    "answers",
     "enqueue",
     "enqueue_many",
     "load",
@@ -17,4 +29,6 @@ __all__ = [
     "request",
     "request_async",
     "send",
+    "serve",
+    "work",
 ]

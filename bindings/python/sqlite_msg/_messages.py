@@ -71,6 +71,14 @@ async def request_async(
             background.close()
 
 
+def answers(
+    db: sqlite3.Connection, message_id: str, timeout_ms: int = 0, count: int | None = None
+) -> list[Value]:
+    """Collect the answers to an earlier send. Wait for `count` of them, or else for the first."""
+    rows = query(db, "SELECT value FROM msg_answers(?, ?, ?)", message_id, timeout_ms, count)
+    return [row[0] for row in rows]
+
+
 def _write(
     db: sqlite3.Connection, function: str, address: str, value: Payload, options: dict[str, object]
 ) -> str:

@@ -13,7 +13,7 @@ from dataclasses import KW_ONLY, dataclass, field, fields
 from typing import Any
 
 from ._connection import LEGACY_TRANSACTION_CONTROL, Background, query
-from ._messages import Value
+from ._messages import Value, _encode_options
 from ._signals import on_shutdown_signal
 
 _log = logging.getLogger("sqlite_msg")
@@ -21,6 +21,7 @@ _log = logging.getLogger("sqlite_msg")
 # A new job ends a wait at once. This limit only decides how soon an idle worker notices stop().
 _WAIT_MS = 500
 _POLL_S = 0.02
+_REASON_LENGTH = 2000
 _TEMPORARY_ERRORS = ("msg: BUSY", "msg: UNAVAILABLE", "database is locked")
 
 
@@ -45,12 +46,32 @@ class Job:
 _COLUMNS = ", ".join(f'"{column.name}"' for column in fields(Job))
 
 
+class Snooze(Exception):
+    """A handler raises this to undo its writes and postpone its job without losing an attempt."""
+
+    def __init__(self, delay_ms: int | str) -> None:
+        super().__init__(delay_ms)
+        self.delay_ms = delay_ms
+
+
+def work(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
+    """Run msg_work and return the number of jobs done. `idle_ms` is 0 unless given."""
+    encoded = _encode_options({"idle_ms": 0, **options})
+    return int(query(db, "SELECT msg_work(?, ?, ?)", topic, sql, encoded)[0][0])
+
+
+def serve(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
+    """Run msg_serve and return the number of answers. `idle_ms` is 0 unless given."""
+    encoded = _encode_options({"idle_ms": 0, **options})
+    return int(query(db, "SELECT msg_serve(?, ?, ?)", topic, sql, encoded)[0][0])
+
+
 @dataclass(eq=False)
 class Worker:
     """Runs `handler(job)` for each job of a topic or pattern, one job at a time.
 
     The handler's writes on `db` commit together with the acknowledgement. If the handler raises,
-    they are rolled back and the job is delivered again after `retry_delay_ms`.
+    they are rolled back and the job is retried with the backoff of its topic's policy.
 
     lease_ms: the lease, which is renewed while the handler runs. The default is the node's setting.
     idle_ms: return after this long without a job. By default the worker runs until it is stopped.
@@ -63,7 +84,6 @@ class Worker:
     handler: Callable[[Job], object]
     _: KW_ONLY
     lease_ms: int | None = None
-    retry_delay_ms: int = 5000
     idle_ms: int | None = None
     transaction: Callable[[], AbstractContextManager[object]] | None = None
     handle_signals: bool = True
@@ -72,7 +92,7 @@ class Worker:
     def __post_init__(self) -> None:
         if not callable(self.handler):
             raise TypeError("The handler must be a function that takes a job.")
-        for name, least in (("lease_ms", 1), ("retry_delay_ms", 0), ("idle_ms", 0)):
+        for name, least in (("lease_ms", 1), ("idle_ms", 0)):
             value = getattr(self, name)
             if value is not None and (not isinstance(value, int) or value < least):
                 raise ValueError(f"{name} must be an integer of at least {least}, not {value!r}.")
@@ -167,7 +187,7 @@ class Worker:
             # The claim may still succeed. Nobody will handle that job, so give it back.
             self.stop()
             if not claim.cancel():
-                background.submit(lambda db: _release(db, j, 0) if (j := claim.result()) else None)
+                background.submit(lambda db: _release(db, j) if (j := claim.result()) else None)
             raise
 
     @contextmanager
@@ -181,11 +201,14 @@ class Worker:
                 yield
                 self._acknowledge(job)
             self._done += 1
-        except Exception:
+        except Snooze as snooze:
+            _release(self.db, job, "msg_snooze", snooze.delay_ms)
+        except Exception as error:
             _log.exception("Job %s on %r failed in attempt %d.", job.id, job.topic, job.attempts)
-            _release(self.db, job, self.retry_delay_ms)
+            reason = f"{type(error).__name__}: {error}"[:_REASON_LENGTH].replace("\0", "?")
+            _release(self.db, job, "msg_retry", reason.encode(errors="replace").decode())
         except BaseException:
-            _release(self.db, job, 0)
+            _release(self.db, job)
             raise
         finally:
             finished.set()
@@ -212,9 +235,11 @@ class Worker:
             query(self.db, sql, *again[0])
 
 
-def _release(db: sqlite3.Connection, job: Job, delay_ms: int) -> None:
+def _release(
+    db: sqlite3.Connection, job: Job, function: str = "msg_snooze", argument: int | str = 0
+) -> None:
     try:
-        query(db, "SELECT msg_release(?, ?, ?)", job.id, job.token, delay_ms)
+        query(db, f"SELECT {function}(?, ?, ?)", job.id, argument, job.token)
     except sqlite3.Error as error:
         _log.warning("Job %s was not released and returns when its lease ends: %s", job.id, error)
 
