@@ -31,7 +31,7 @@ COMMIT;
 -- What is to go, and what is there already.
 DROP TABLE IF EXISTS temp.migrate_row;
 CREATE TEMP TABLE migrate_row AS
-  SELECT *, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json,
+  SELECT *, max_attempts, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json,
          state = 'dead' AND reason = 'migrate: in transit' AS in_transit
   FROM msg_messages
   WHERE node = 'old' AND id IN
@@ -47,14 +47,14 @@ CREATE TEMP TABLE migrate_there AS
 BEGIN IMMEDIATE;
 INSERT INTO msg_messages(id, topic, value, msg, map, additional, sender, sender_host, recipients, in_answer_to, exclusive,
                          priority, timestamp, ttl, timing_out, delete_after_processing, delete_after_processing_time, key,
-                         "group", processed_by, deliver_at, delete_at, attempts, reason, node)
+                         "group", processed_by, deliver_at, delete_at, attempts, reason, max_attempts, node)
   SELECT id, topic, CASE WHEN json THEN json(value) ELSE value END, msg, map, additional, sender, sender_host, recipients,
          in_answer_to, exclusive, priority, timestamp, ttl, timing_out, delete_after_processing, delete_after_processing_time,
          key, "group", CASE WHEN NOT exclusive THEN processed_by END,
          deliver_at + CASE WHEN exclusive AND (state <> 'dead' OR in_transit) AND deliver_at < 20000000000000
                       THEN 200000000000000 ELSE 0 END,
          CASE WHEN NOT in_transit THEN delete_at WHEN timing_out AND ttl THEN max(deliver_at, timestamp) + ttl END,
-         attempts - in_transit, CASE WHEN state = 'dead' AND NOT in_transit THEN reason END, 'new'
+         attempts - in_transit, CASE WHEN state = 'dead' AND NOT in_transit THEN reason END, max_attempts, 'new'
   FROM migrate_row INDEXED BY migrate_row_order WHERE id NOT IN (SELECT id FROM migrate_there) ORDER BY timestamp, seq;
 -- What is removed once taken leaves no trace: remembered here.
 INSERT OR IGNORE INTO main.migrate_copied SELECT id, delete_at FROM migrate_row WHERE NOT exclusive AND delete_after_processing;

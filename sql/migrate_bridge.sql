@@ -76,23 +76,23 @@ CREATE TEMP TABLE migrate_go AS
       (SELECT 1 FROM json_each(m.recipients) AS r JOIN temp.migrate_home AS h ON h.node = r.value));
 DROP TABLE IF EXISTS temp.migrate_row;
 CREATE TEMP TABLE migrate_row AS
-  SELECT *, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json, 'new' AS target
+  SELECT *, max_attempts, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json, 'new' AS target
   FROM msg_messages WHERE node = 'old' AND id IN (SELECT id FROM migrate_go WHERE target = 'new')
   UNION ALL
-  SELECT *, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END, 'old'
+  SELECT *, max_attempts, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END, 'old'
   FROM msg_messages WHERE node = 'new' AND id IN (SELECT id FROM migrate_go WHERE target = 'old');
 CREATE INDEX temp.migrate_row_order ON migrate_row(timestamp, seq); -- for a sorter would forget which values are JSON
 
 BEGIN IMMEDIATE;
 INSERT INTO msg_messages(id, topic, value, msg, map, additional, sender, sender_host, recipients, in_answer_to, exclusive,
                          priority, timestamp, ttl, timing_out, delete_after_processing, delete_after_processing_time, key,
-                         "group", processed_by, deliver_at, delete_at, attempts, node)
+                         "group", processed_by, deliver_at, delete_at, attempts, max_attempts, node)
   SELECT id, topic, CASE WHEN json THEN json(value) ELSE value END, msg, map, additional, sender, sender_host, recipients,
          in_answer_to, exclusive, priority, timestamp, ttl, timing_out, delete_after_processing, delete_after_processing_time,
          key, "group", CASE WHEN NOT exclusive THEN processed_by END,
          deliver_at + CASE WHEN exclusive AND deliver_at < 20000000000000 THEN 200000000000000 ELSE 0 END,
          CASE WHEN NOT exclusive THEN delete_at WHEN timing_out AND ttl THEN max(deliver_at, timestamp) + ttl END,
-         max(attempts - exclusive, 0), target
+         max(attempts - exclusive, 0), max_attempts, target
   FROM migrate_row INDEXED BY migrate_row_order
   WHERE NOT exclusive OR id NOT IN (SELECT id FROM migrate_side WHERE side = 'new') ORDER BY timestamp, seq;
 -- What is removed once taken leaves no trace: remembered here.
