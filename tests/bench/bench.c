@@ -242,6 +242,7 @@ static const struct {
   void (*run)(void); /* NULL: built without */
 } benches[] = {{"local", "local_send", bench_local_send},
                {"local", "local_claim", bench_local_claim},
+               {"local", "local_work", bench_local_work},
                {"local", "local_depth", bench_local_depth},
                {"local", "local_flow", bench_local_flow},
                {"local", "local_await", bench_local_await},

@@ -17,6 +17,7 @@
 double bench_now(void); /* monotonic seconds */
 double bench_cpu(void); /* CPU seconds of this process, user and system */
 int64_t bench_epoch_ms(void);
+double bench_resident_mib(void); /* the memory of this process */
 
 /* ---- databases (a fresh file each; WAL) ---- */
 /** Open `name` in the run's directory. product: load msg.so and open the node; else bare. Dies with
@@ -67,6 +68,7 @@ void bench_pair(const char *figure, bench_work ours, void *a, bench_work bare, v
 /* ---- the benchmarks ---- */
 void bench_local_send(void);
 void bench_local_claim(void);
+void bench_local_work(void);
 void bench_local_depth(void);
 void bench_local_await(void);
 void bench_local_wait(void);

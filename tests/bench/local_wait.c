@@ -134,7 +134,7 @@ int bench_role_bare_idle(int argc, char **argv) {
   return 0;
 }
 
-static double resident_mib(void) {
+double bench_resident_mib(void) {
   long pages = 0;
   FILE *f = fopen("/proc/self/statm", "r");
   if (!f || fscanf(f, "%*d %ld", &pages) != 1)
@@ -155,7 +155,7 @@ int bench_role_memory(int argc, char **argv) {
     bench_exec(db, "SELECT count(*) FROM msg_store_message; SELECT * FROM msg_store_node");
     bench_exec(db, "BEGIN IMMEDIATE; UPDATE msg_store SET version = version; COMMIT");
   }
-  printf("%.6f\n", resident_mib());
+  printf("%.6f\n", bench_resident_mib());
   bench_close(db);
   return 0;
 }
