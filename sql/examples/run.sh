@@ -69,25 +69,22 @@ SELECT topic, depth, ready FROM msg_topics;"
 total=$(value 'SELECT count(*) FROM entry')
 check "messages waiting, one an entry" "$(value "SELECT depth FROM msg_topics WHERE topic = 'iso'")" "$total"
 
-title "2. Claim and acknowledge: two other processes at the same time, $batch_size messages a batch"
+title "2. Work: two other processes at the same time, $batch_size messages a batch"
 note "A claim is a lease of 30 s; what is written down and what is acknowledged commit together."
 value 'CREATE TABLE got(worker INTEGER, message TEXT, name TEXT)' # note: no UNIQUE, so that a double would show
-batch="
-CREATE TEMP TABLE batch AS SELECT id, token, value FROM msg_claim('iso', $batch_size);
-BEGIN IMMEDIATE;
-INSERT INTO got SELECT :worker, id, value ->> 'name' FROM batch;
-SELECT msg_ack(json_group_array(json_object('id', id, 'token', token))) FROM batch;
-COMMIT;
-DROP TABLE batch;"
-show "worker 1, 2" "SELECT msg_open('$target');"
-show "worker 1, 2" "$batch"
-rounds=$(((total + batch_size - 1) / batch_size))
-worker() { # enough rounds for one worker to do it all: what finds nothing costs next to nothing
+work_sql() { # work_sql WORKER
+  echo "SELECT msg_work('iso', 'INSERT INTO got VALUES ($1, :id, :value ->> ''name'')',"
+  echo "                json_object('batch', $batch_size, 'max', $per_sample, 'idle_ms', 0));"
+}
+per_sample=500
+show "worker 1" "SELECT msg_open('$target');"
+show "worker 1" "$(work_sql 1)"
+worker() { # It takes a sample between calls, and makes enough calls to do all the work alone.
   {
-    printf ".parameter set :worker %d\nSELECT msg_open('%s') IS NULL;\n" "$1" "$target"
-    for ((i = 0; i < rounds; i++)); do
-      ((i % 10)) || echo 'SELECT msg_sample() IS NULL;'
-      printf '%s\n' "$batch"
+    echo "SELECT msg_open('$target') IS NULL;"
+    for ((i = 0; i < total; i += per_sample)); do
+      echo 'SELECT msg_sample() IS NULL;'
+      work_sql "$1"
     done
   } | shell >"$work/worker$1.acks"
 }
@@ -108,16 +105,15 @@ check "acknowledged" "$acks" "$total"
 check "still waiting" "$(value "SELECT count(*) FROM msg_messages WHERE topic = 'iso'")" 0
 
 title "3. Ask and answer: one process knows the names of countries, another asks"
+questions=(DEU JPN BRA XXX) # The last one has no name, so its answer is NULL.
 answer="
-CREATE TEMP TABLE asked AS SELECT id, value FROM msg_await('country.name', 10000);
-SELECT msg_reply(id, (SELECT name FROM entry WHERE list = '3166-1' AND code = value)) FROM asked;
-DROP TABLE asked;"
+SELECT msg_serve('country.name', 'SELECT name FROM entry WHERE list = ''3166-1'' AND code = :value',
+                 json_object('max', ${#questions[@]}, 'idle_ms', '10s'));"
 show atlas "SELECT msg_open('$target', '{\"sender_id\":\"atlas\"}');"
 show atlas "$answer"
-questions=(DEU JPN BRA XXX) # the last one has no name: the answer is NULL
 {
   echo "SELECT msg_open('$target', '{\"sender_id\":\"atlas\"}');"
-  for _ in "${questions[@]}"; do printf '%s\n' "$answer"; done
+  echo "$answer"
   echo 'SELECT msg_close();'
 } | shell >"$work/atlas.out" & atlas=$!
 answers=()

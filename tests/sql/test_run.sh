@@ -18,7 +18,7 @@ seconds=$(sed -nE 's/^Done: .* in ([0-9]+) s$/\1/p' out)
 # A shell in which the workers write down a wrong message: a count must say so.
 cat >doubling <<END
 #!/usr/bin/env bash
-sed 's/SELECT :worker, id,/SELECT :worker, substr(id, 1, 23),/' | exec "$SQLITE3" "\$@"
+sed 's/, :id,/, substr(:id, 1, 23),/' | exec "$SQLITE3" "\$@"
 END
 chmod +x doubling
 if SQLITE3=$work/doubling bash "$run" >out 2>&1; then
