@@ -90,7 +90,7 @@ static void defaults(void **state) {
 
 static void table_tells_the_truth(void **state) {
   (void)state;
-  assert_int_equal(msg_settings_count(), 27);
+  assert_int_equal(msg_settings_count(), 28);
   for (size_t i = 0; i < msg_settings_count(); i++) {
     const msg_setting_info *info = msg_settings_info(i);
     msg_value v = get(info->name);
@@ -100,6 +100,7 @@ static void table_tells_the_truth(void **state) {
     bool is_s = n > 2 && strcmp(info->name + n - 2, "_s") == 0;
     assert_string_equal(info->unit, is_ms                               ? "ms"
                                     : is_s                              ? "s"
+                                    : strstr(info->name, "_bytes")      ? "bytes"
                                     : strcmp(info->name, "window_size") ? ""
                                                                         : "messages");
     char text[32];
@@ -114,7 +115,7 @@ static void table_tells_the_truth(void **state) {
       assert_int_equal(info->runtime, !of_session);
     } else {
       bool is_check = strncmp(info->name, "registry_check_", 15) == 0;
-      assert_int_equal(info->runtime, is_check);
+      assert_int_equal(info->runtime, is_check || strcmp(info->name, "cache_commit_messages") == 0);
     }
   }
   assert_null(msg_settings_info(msg_settings_count()));
