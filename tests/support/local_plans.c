@@ -121,6 +121,15 @@ static const struct allowed {
     {"SELECT node, (SELECT count(", "UNION USING TEMP B-TREE"},
     /* The doctor groups the expired broadcasts that no sweep has removed yet. */
     {"+state = 8 AND delete_at <= ?4", "USE TEMP B-TREE FOR GROUP BY"},
+    /* SQLite's schema has no index, and the test for any tracked topic stops at the first row. */
+    {"sqlite_schema WHERE name = 'msg_store_", "SCAN main.sqlite_schema"},
+    {"SELECT 1 FROM main.msg_store_depth", "SCAN main.msg_store_depth"},
+    /* Starting the depth counters and max_claimed read the claims, but not the backlog. */
+    {"INSERT OR IGNORE INTO main.msg_store_depth_message", "SCAN c"},
+    {"msg_store_claim AS c WHERE c.lease >= ?3", "SCAN c"},
+    /* msg_senders scans the queue, because an index on the sender would slow every send. */
+    {"SELECT topic, sender, count(*)", "SCAN m"},
+    {"SELECT topic, sender, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
     /* chosen where there are few: see candidates.c */
     {"INDEXED BY msg_store_message_mortal_end", "USE TEMP B-TREE FOR ORDER BY"},
 };

@@ -155,6 +155,6 @@ int msg_local_flow_untrack(msg_session *base, msg_topic_test_fn keeps, void *arg
   }
   msg_texts_clear(&unwanted);
   if (rc == MSG_OK)
-    rc = has_row(s, "SELECT 1 FROM @.msg_store_depth", &needed, err);
+    rc = has_row(s, "SELECT 1 FROM @.msg_store_depth NOT INDEXED", &needed, err);
   return rc == MSG_OK && !needed ? run_script(s, SQL_DROP_TRIGGERS, err) : rc;
 }
