@@ -109,9 +109,10 @@ class Many(OwnServer):
 
     def test_a_batch_that_is_too_large_or_keeps_conflicting_is_marked_without_a_transaction(self):
         n = self.db("n")
-        for code, times in (388, 1), (112, 16):
+        for code, ms in (388, 0), (112, 400):
             self.fill(40, value=str(code))
-            self.fail_point({"times": times}, failCommands=["update"], errorCode=code,
+            self.fail_point({"times": 1}, failCommands=["update"], errorCode=code,
+                            blockConnection=True, blockTimeMS=ms,
                             namespace=self.database + ".msg")
             self.assertEqual([(m["value"], m["attempts"]) for m in n.claims("work", 40)], [(str(code), 1)] * 40)
         self.assertEqual(len(self.admin.find("local", "oplog.rs", {"op": "u", "ns": self.database + ".msg"})), 80)

@@ -7,8 +7,8 @@
 #include "store/mongo/lifecycle/regret.h"
 
 #define PAUSE_MAX_MS        32
-#define BATCH_MIN           10 /* Fewer documents do not pay for the round trip of a commit. */
-#define BATCH_TRIES         16
+#define BATCH_MIN           10  /* Fewer documents do not pay for the round trip of a commit. */
+#define BATCH_RETRY_MS      300 /* This is long enough to recognize an orphaned transaction. */
 #define TOO_LARGE_FOR_CACHE 388
 
 /* Until its result is known. */
@@ -96,7 +96,7 @@ int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
 struct batch {
   msg_mongo_work work;
   void *arg;
-  int failures;
+  int64_t retry_until_ms;
   bool falls_back;
 };
 
@@ -108,8 +108,9 @@ static int try_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
   int rc = batch->work(t, batch->arg, err);
   if (rc == MSG_OK)
     return rc;
-  batch->falls_back = err->native == TOO_LARGE_FOR_CACHE ||
-                      (t->again && !t->s->store->sharded && ++batch->failures >= BATCH_TRIES);
+  batch->falls_back =
+      err->native == TOO_LARGE_FOR_CACHE ||
+      (t->again && !t->s->store->sharded && msg_clock_mono_ms() >= batch->retry_until_ms);
   if (batch->falls_back)
     t->again = false;
   return rc;
@@ -119,7 +120,8 @@ int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *wh
                           msg_mongo_work work, void *arg, msg_err *err) {
   /* A plain write that goes to several shards can miss a document whose chunk is moving. */
   if (s->store->sharded || (n >= BATCH_MIN && s->store->replicated)) {
-    struct batch batch = {.work = work, .arg = arg};
+    struct batch batch = {
+        .work = work, .arg = arg, .retry_until_ms = msg_clock_mono_ms() + BATCH_RETRY_MS};
     msg_err own = MSG_ERR_INIT;
     int rc = msg_mongo_transact(s, u, what, try_batch, &batch, err ? err : &own);
     if (!batch.falls_back)
