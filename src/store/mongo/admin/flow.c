@@ -196,36 +196,51 @@ int msg_mongo_flow_oldest(msg_session *base, const char *topic, const char *send
 
 typedef struct removal {
   const bson_t *filter;
-  int64_t deleted;
+  size_t n;
+  int64_t deleted, deleted_here;
 } removal;
+
+static int delete_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
+  removal *r = arg;
+  return msg_mongo_txn_delete(t, t->s->names.messages, "drop", r->filter, &r->deleted_here, err);
+}
 
 static int drop_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   removal *r = arg;
   msg_mongo_groups groups = {0};
-  msg_mongo_result result = {0};
   int rc = msg_mongo_groups_find(at, u, r->filter, &groups, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_delete(u, at->names.messages, "drop", r->filter, &result, err);
-  r->deleted += result.deleted;
+    rc = msg_mongo_write_batch(at, u, "drop", r->n, delete_batch, r, err);
+  r->deleted += rc == MSG_OK ? r->deleted_here : 0;
   if (rc == MSG_OK)
     rc = msg_mongo_groups_promote(at, u, &groups, err);
   msg_mongo_groups_clear(&groups);
   return rc;
 }
 
-int msg_mongo_flow_drop(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
-                        int64_t *dropped, msg_err *err) {
+static int drop_batch(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
+                      int64_t *dropped, msg_err *err) {
   scope c;
   int rc = scope_open(&c, base, topic, err);
   if (rc == MSG_OK && c.places.n > 0)
     rc = exclude_claimed(&c, err);
   bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(c.filter), "]");
   msg_mongo_append_ids(filter, "_id", "$in", ids, n);
-  removal r = {.filter = filter};
+  removal r = {.filter = filter, .n = n};
   if (rc == MSG_OK)
     rc = msg_mongo_places_each(c.s, &c.u, &c.places, drop_at, &r, err);
   bson_destroy(filter);
   scope_close(&c);
-  *dropped = r.deleted < (int64_t)n ? r.deleted : (int64_t)n; /* Lanes hold copies. */
+  *dropped += r.deleted < (int64_t)n ? r.deleted : (int64_t)n; /* Lanes hold copies. */
   return rc;
+}
+
+int msg_mongo_flow_drop(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
+                        int64_t *dropped, msg_err *err) {
+  enum { BATCH = 1000 };
+  int rc = MSG_OK;
+  *dropped = 0;
+  for (size_t i = 0; rc == MSG_OK && i < n; i += BATCH)
+    rc = drop_batch(base, topic, ids + i, n - i < BATCH ? n - i : BATCH, dropped, err);
+  return *dropped > 0 ? MSG_OK : rc; /* The caller must count what is gone. */
 }
