@@ -162,11 +162,17 @@ typedef int (*finder)(msg_local_session *s, struct search *f, const char *topic,
 static int each_topic(msg_local_session *s, const char *sql, struct search *f, finder find,
                       msg_err *err) {
   sqlite3_stmt *stmt = NULL;
+  const char *text = msg_pattern_text(f->claim->pattern);
+  size_t prefix = msg_pattern_prefix(f->claim->pattern);
   int rc = msg_local_bound(s, sql, &stmt, err, "t", s->queue);
+  if (rc == MSG_OK && sqlite3_bind_text(stmt, 2, text, (int)prefix, SQLITE_STATIC) != SQLITE_OK)
+    rc = msg_err_nomem(err);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     const char *topic = (const char *)sqlite3_column_text(stmt, 0);
     if (!topic)
       rc = msg_err_nomem(err);
+    else if (strncmp(topic, text, prefix) != 0)
+      break;
     else if (msg_local_claim_wants(f->claim, topic))
       rc = find(s, f, topic, err);
   }

@@ -8,9 +8,10 @@
 
 /* Text of a statement that gives the topics of queue ?1 with rows in a table, or a partial index of
  * messages, on (queue, topic, ...): skips from one to the next, one seek a topic. */
+/* If ?2 is bound, the topics begin there. */
 #define MSG_LOCAL_TOPICS_IN(table, where)                                                          \
   "WITH RECURSIVE topics(x) AS ("                                                                  \
-  " SELECT min(topic) FROM " table " WHERE " where "queue = ?1"                                    \
+  " SELECT min(topic) FROM " table " WHERE " where "queue = ?1 AND topic >= coalesce(?2, '')"      \
   " UNION ALL SELECT (SELECT min(topic) FROM " table " WHERE " where                               \
   "queue = ?1 AND topic > t.x) FROM topics AS t WHERE t.x IS NOT NULL)"                            \
   " SELECT x FROM topics WHERE x IS NOT NULL"

@@ -10,7 +10,8 @@
 #include "store/local/delivery/lane.h"
 
 #define SINCE_MAX  1000 /* messages read one by one rather than topic by topic */
-#define TOPICS_FEW 4    /* topics looked at one by one rather than by number */
+#define TOPICS_FEW 4    /* with fewer topics, */
+#define SINCE_FEW  8    /* this replaces SINCE_MAX */
 
 #define LIVE "@.msg_store_message AS m INDEXED BY msg_store_message_live"
 
@@ -83,9 +84,10 @@ struct look {
   const msg_unseen *u;
   int64_t now_ms;
   msg_list *out;
-  size_t before;  /* out->n before the call */
-  bool committed; /* the snapshot holds nothing that may be rolled back */
-  bool all_heard; /* no topic was skipped, and there was nothing new in any */
+  size_t before;   /* out->n before the call */
+  bool committed;  /* the snapshot holds nothing that may be rolled back */
+  bool all_heard;  /* no topic was skipped, and there was nothing new in any */
+  int64_t horizon; /* no broadcast up to this number is new; -1: unknown */
   msg_local_firsts first;
 };
 
@@ -109,7 +111,7 @@ static int bind_topic(msg_local_session *s, const char *sql, const struct look *
                       msg_err *err) {
   int64_t limit = k->u->max > INT32_MAX ? INT32_MAX : (int64_t)k->u->max;
   return msg_local_bound(s, sql, out, err, "ttttiii", s->queue, topic, k->actor->node, l->pattern,
-                         l->start, k->now_ms, limit);
+                         l->start > k->horizon ? l->start : k->horizon, k->now_ms, limit);
 }
 
 static int push_rows(msg_local_session *s, struct look *k, sqlite3_stmt *stmt, bool *wanted,
@@ -220,6 +222,8 @@ static int look_since(msg_local_session *s, struct look *k, const msg_local_audi
     sqlite3_bind_int64(stmt, 3, seq);
     if ((rc = msg_local_row(s, stmt, err)) == MSG_OK)
       rc = push_heard(k, mine, only, stmt, err);
+    if (k->all_heard)
+      k->horizon = seq;
     sqlite3_reset(stmt);
     if (rc == MSG_NOTFOUND)
       rc = MSG_OK;
@@ -254,7 +258,7 @@ static int look_each(msg_local_session *s, struct look *k, const msg_local_audie
 
 /* As look_each, but from the horizon on where that is known and near. */
 static int look_beyond(msg_local_session *s, struct look *k, const msg_local_audience *mine,
-                       const char *only, msg_err *err) {
+                       const char *only, int64_t since_max, msg_err *err) {
   int64_t starts = 0, last = 0;
   for (size_t i = 0; i < mine->n; i++)
     if (mine->at[i].start < 0)
@@ -263,11 +267,13 @@ static int look_beyond(msg_local_session *s, struct look *k, const msg_local_aud
   int rc = last_seq(s, &last, err);
   if (rc != MSG_OK)
     return rc;
-  bool near = horizon >= 0 && last >= horizon && last - horizon <= SINCE_MAX;
+  k->horizon = last >= horizon ? horizon : -1;
+  bool near = k->horizon >= 0 && last - horizon <= since_max;
   k->all_heard = true;
   rc = near ? look_since(s, k, mine, only, horizon, last, err) : look_each(s, k, mine, only, err);
-  if (rc == MSG_OK && k->committed && k->all_heard)
-    msg_local_horizon_set(s, k->actor->node, only ? only : "", starts, last);
+  if (rc == MSG_OK && k->committed)
+    msg_local_horizon_set(s, k->actor->node, only ? only : "", starts,
+                          k->all_heard ? last : k->horizon);
   return rc;
 }
 
@@ -279,9 +285,8 @@ static int look_broadcasts(msg_local_session *s, struct look *k, msg_err *err) {
   for (size_t i = 0; rc == MSG_OK && i < mine.n; i++)
     if (!only || strcmp(only, mine.at[i].pattern) == 0)
       costly += is_exact(&mine.at[i]) ? 1 : TOPICS_FEW;
-  if (rc == MSG_OK)
-    rc = costly < TOPICS_FEW ? look_each(s, k, &mine, only, err)
-                             : look_beyond(s, k, &mine, only, err);
+  if (rc == MSG_OK && costly > 0)
+    rc = look_beyond(s, k, &mine, only, costly < TOPICS_FEW ? SINCE_FEW : SINCE_MAX, err);
   msg_local_audience_clear(&mine);
   return rc;
 }
