@@ -14,13 +14,13 @@ SQLITE_EXTENSION_INIT1
 #include "ext/connection/import.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/temp.h"
+#include "ext/functions/functions.h"
+#include "ext/monitor/monitor.h"
 #include "ext/transaction/aside.h"
 #include "ext/vtab/pending.h"
 #include "ext/vtab/tables.h"
 #include "store/local/db/host.h"
 #ifdef MSG_HAVE_MONGODB
-#include "ext/functions/functions.h"
-#include "ext/monitor/monitor.h"
 #include "store/local/outbox/table.h"
 #include "store/mongo/destination.h"
 #include "store/mongo/open.h"
@@ -209,10 +209,10 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
 
 static const msg_adapter ADAPTERS[] = {
     {"local", open_local, check_local, rights_local, host_writes, allows_aside_local,
-     bind_aside_local, close_local},
+     bind_aside_local, close_local, msg_local_write_for},
 #ifdef MSG_HAVE_MONGODB
-    {"mongodb", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL},
-    {"mongodb+srv", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL},
+    {"mongodb", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL, NULL},
+    {"mongodb+srv", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL, NULL},
 #endif
 };
 

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/thread.h"
+#include "engine/dispatch/producer.h"
 #include "engine/monitor/monitor.h"
 #include "ext/connection/state.h"
 
@@ -76,6 +77,10 @@ int msg_connection_open_channel(msg_connection *c, msg_opened *o, const msg_outb
 }
 
 void msg_opened_free(msg_opened *o) {
+  msg_err lost = MSG_ERR_INIT;
+  if (o->producer && msg_producer_drain(o->producer, NULL, &lost) != MSG_OK)
+    warn(lost.text);
+  msg_producer_close(o->producer);
   msg_monitor_stop(o->monitor);
   msg_channel_close(o->channel);
   if (o->aside)

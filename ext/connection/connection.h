@@ -26,6 +26,8 @@ typedef struct msg_opened {
   struct msg_channel *channel;       /* owned; NULL if the store joins the host's transaction */
   struct msg_monitor *monitor;       /* owned; NULL unless msg_monitor started one */
   msg_cache *cache;                  /* owned; NULL until a cache table is registered */
+  struct msg_producer *producer;     /* owned; NULL before the first concurrent send */
+  bool concurrent;                   /* the settings ask for concurrent dispatch */
   bool aside_refused;                /* it cannot be had (no file, encrypted): not tried again */
   bool attached;                     /* msg_node_attach was called */
   bool announced;                    /* as participant, as far as this connection knows */
@@ -63,6 +65,8 @@ typedef struct msg_adapter {
   void (*bind_aside)(msg_opened *o);
   /** Free host and schema; session and node are gone by then. Accepts half-filled. */
   void (*close)(msg_opened *o);
+  /** Prepare a session of our own for the background writer. NULL: nothing to do. */
+  int (*bind_writer)(msg_session *own, struct msg_host *host, msg_err *err);
 } msg_adapter;
 
 /* ---- life ---- */

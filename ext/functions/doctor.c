@@ -11,6 +11,7 @@
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
+#include "ext/transaction/dispatch.h"
 
 /* One listing under way. */
 struct examination {
@@ -179,6 +180,8 @@ static int tell_monitor(const struct examination *x) {
 static int tell_store(struct examination *x, msg_err *err) {
   msg_call call;
   int rc = tell_node(x);
+  if (rc == MSG_OK)
+    rc = msg_dispatch_describe(x->c, x->o, x->fn, x->arg, err);
   if (rc == MSG_OK && x->o->channel)
     rc = msg_channel_describe(x->o->channel, x->fn, x->arg, err);
   if (rc == MSG_OK)

@@ -1,19 +1,26 @@
-/* flush.c - msg_flush([timeout_ms]): deliver the outbox now, and count what remains. */
+/* flush.c - msg_flush([timeout_ms]): deliver concurrent sends and the outbox; count the rest. */
+#include "engine/dispatch/producer.h"
 #include "engine/outbox/channel.h"
 #include "ext/functions/functions.h"
 
 int msg_run_flush(msg_invocation *in, msg_err *err) {
   msg_opened *o;
   msg_call call;
-  int64_t timeout_ms = -1, remaining = 0;
+  int64_t timeout_ms = -1, buffered = 0, remaining = 0;
   int rc = msg_in_int(in, 0, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
   if (rc == MSG_OK)
     rc = msg_in_call(in, NULL, MSG_CALL_OUTBOX, &o, &call, err);
+  int64_t began_ms = msg_clock_mono_ms();
+  if (rc == MSG_OK)
+    rc = msg_dispatch_flush(o->node, &call, timeout_ms, &buffered, err);
+  int64_t spent_ms = msg_clock_mono_ms() - began_ms;
+  if (timeout_ms > 0)
+    timeout_ms = spent_ms < timeout_ms ? timeout_ms - spent_ms : 0;
   if (rc == MSG_OK && o->channel)
     rc = msg_channel_flush(o->channel, &call,
                            timeout_ms < 0 ? o->channel->settings.write_timeout_ms : timeout_ms,
                            &remaining, err);
   if (rc == MSG_OK)
-    sqlite3_result_int64(in->ctx, remaining);
+    sqlite3_result_int64(in->ctx, buffered + remaining);
   return rc;
 }

@@ -1,6 +1,7 @@
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
+#include "ext/transaction/dispatch.h"
 
 /* A send being made up: from arguments to a filled message. */
 struct sending {
@@ -37,6 +38,8 @@ int msg_run_send(msg_invocation *in, msg_err *err) {
   int rc = read_arguments(in, 2, &s, err);
   if (rc == MSG_OK)
     rc = msg_in_call(in, s.options.node, MSG_CALL_SEND, &s.o, &s.call, err);
+  if (rc == MSG_OK)
+    rc = msg_dispatch_allow(in->c, s.o, &s.call, err);
   if (rc == MSG_OK)
     rc = msg_node_send_one(s.o->node, &s.call, &s.options.m, &s.options, &id, err);
   if (rc == MSG_OK)

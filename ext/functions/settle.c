@@ -189,7 +189,7 @@ static int read_ids(msg_invocation *in, int token_at, struct batch *b, msg_err *
 static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, msg_err *err) {
   msg_opened *o;
   msg_call call;
-  int done = 0, rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
+  int done = 0, rc = msg_in_call(in, NULL, MSG_CALL_SETTLE, &o, &call, err);
   link_tokens(b);
   if (rc == MSG_OK && b->n > 0)
     rc = how->verb == MSG_SETTLE_EXTEND && call.buffered

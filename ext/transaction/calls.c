@@ -8,6 +8,7 @@
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
 #include "ext/transaction/beside.h"
+#include "ext/transaction/dispatch.h"
 #include "ext/transaction/unfinished.h"
 
 /* ---- undone by a ROLLBACK ---- */
@@ -223,8 +224,8 @@ static int place_again(msg_connection *c, msg_opened *o, enum msg_call_kind kind
   return rc == MSG_OK && beside && !o->all_rights ? place(c, o, kind, call, err) : rc;
 }
 
-int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *out,
-                        msg_err *err) {
+static int make_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *out,
+                     msg_err *err) {
   msg_call call;
   msg_aside_yield(c);
   int rc = msg_connection_rights(c, o, err);
@@ -239,7 +240,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
     out->buffered = o->channel != NULL;
     return rc;
   }
-  kind = kind == MSG_CALL_SEND ? MSG_CALL_WRITE : kind;
+  kind = kind == MSG_CALL_SEND || kind == MSG_CALL_SETTLE ? MSG_CALL_WRITE : kind;
   msg_store *store = msg_node_store(o->node);
   if (store->ops->connect && (rc = store->ops->connect(store, err)) != MSG_OK)
     return rc;
@@ -258,6 +259,12 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   if (rc == MSG_OK)
     *out = call;
   return rc;
+}
+
+int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *out,
+                        msg_err *err) {
+  int rc = make_call(c, o, kind, out, err);
+  return rc == MSG_OK ? msg_dispatch_prepare(c, o, kind, out, err) : rc;
 }
 
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err) {

@@ -9,6 +9,7 @@ enum msg_call_kind {
   MSG_CALL_READ,
   MSG_CALL_WRITE,
   MSG_CALL_SEND,   /* a write that an offline node makes without the server */
+  MSG_CALL_SETTLE, /* a write that may concern a job that is not stored yet */
   MSG_CALL_OUTBOX, /* a write that never needs the server */
   MSG_CALL_LOOK,   /* await, claim that look once: time-out 0 */
   MSG_CALL_WAIT,   /* await, claim that may wait */

@@ -11,6 +11,7 @@
 #include "ext/connection/temp.h"
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
+#include "ext/transaction/dispatch.h"
 
 /* immutable once connections exist */
 static const msg_adapter *adapters;
@@ -154,6 +155,8 @@ static int note_read_only(msg_opened *o, bool asked, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   o->read_only = asked || settings.read_only;
+  o->concurrent =
+      msg_settings_concurrent(&settings, true) || msg_settings_concurrent(&settings, false);
   msg_settings_clear(&settings);
   return MSG_OK;
 }
@@ -345,6 +348,9 @@ int msg_connection_close_node(msg_connection *c, const char *name, bool *closed,
         err, MSG_MISUSE,
         "node '%s' has sent or settled in this transaction: COMMIT or ROLLBACK first",
         msg_show(msg_node_id(o->node)).s);
+  rc = msg_dispatch_close(c, o, err);
+  if (rc != MSG_OK)
+    return rc;
   msg_call call = {.session = o->session, .interrupted = msg_nested_interrupted, .arg = c};
   if (o->cache && check(o, NULL) == MSG_OK)
     msg_cache_withdraw(o->cache, &call);

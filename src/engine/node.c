@@ -26,6 +26,8 @@ static const char *const STAT_NAMES[MSG_STAT_COUNT] = {
     [MSG_STAT_REPLIES] = "replies",
     [MSG_STAT_STORE_CALLS] = "store_calls",
     [MSG_STAT_WAKES] = "wakes",
+    [MSG_STAT_WRITES_ELIDED] = "writes_elided",
+    [MSG_STAT_WRITES_FAILED] = "writes_failed",
     [MSG_STAT_POLICY_READS] = "policy_reads",
 };
 

@@ -33,6 +33,14 @@ typedef struct msg_call {
   struct msg_channel *channel;
   /* Sends and settles go to the channel, and take effect when the host commits. */
   bool buffered;
+  /* The connection's handle for concurrent dispatch, or NULL: see dispatch/producer.h. */
+  struct msg_producer *producer;
+  /* No transaction can undo the call, so it may act on messages that are only in memory. */
+  bool autocommit;
+  /* The host's transaction keeps the background writer out of the store's file. */
+  bool holds_file;
+  /* This send may return before it is stored. */
+  bool may_defer;
   /* A wait could see nothing new (the host's transaction already holds a snapshot): waiting verbs
    * with a time-out above 0 that find nothing at once return MSG_MISUSE with the cure. */
   bool blind;
@@ -189,6 +197,8 @@ enum msg_stat {
   MSG_STAT_STORE_CALLS,  /* calls of store verbs */
   MSG_STAT_WAKES,        /* wakes of waiters by the cursor thread, or by a change of this process */
   MSG_STAT_POLICY_READS, /* periodic reads of msg_policies; not among the store calls */
+  MSG_STAT_WRITES_ELIDED, /* concurrent sends that were acked before their write */
+  MSG_STAT_WRITES_FAILED, /* concurrent sends that the store refused */
   MSG_STAT_COUNT
 };
 const char *msg_stat_name(enum msg_stat s);

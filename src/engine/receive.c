@@ -3,6 +3,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/dispatch/handoff.h"
 #include "engine/flow/throttle.h"
 #include "engine/offer.h"
 #include "engine/outbox/channel.h"
@@ -183,10 +184,20 @@ static int await(msg_look *l, msg_wait *w, const msg_pattern *pattern, size_t ma
   if (rc == MSG_EXISTS)
     rc = MSG_OK;
   l->goes_on = w->waits || l->call->goes_on;
+  unsigned handoff_epoch = msg_handoff_epoch();
   while (rc == MSG_OK) {
     msg_wait_mark(w);
     l->asked = false;
     rc = look_for_await(l, w, pattern, max, out, err);
+    if (rc == MSG_OK && out->n == before) {
+      rc = msg_handoff_await(u, l->call, pattern, max, handoff_epoch, out, err);
+      if (rc == MSG_LOCKED) {
+        rc = MSG_OK;
+        handoff_epoch = msg_handoff_epoch();
+        l->looked.epoch = 0; /* The watch may not have delivered them yet. */
+        continue;
+      }
+    }
     if (rc == MSG_OK && out->n == before && w->last && !w->told && !l->asked) {
       l->goes_on = false;
       l->looked.epoch = 0;
@@ -355,6 +366,7 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
 }
 
 static int claim_until(claiming *c, msg_list *out, msg_err *err) {
+  unsigned handoff_epoch = msg_handoff_epoch();
   const size_t before = out->n;
   int rc = MSG_OK;
   while (rc == MSG_OK) {
@@ -363,6 +375,15 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
       break;
     msg_wait_mark(c->wait);
     rc = look_for_claim(c, out, err);
+    if (rc == MSG_OK && out->n == before) {
+      rc = msg_handoff_claim(c->use, c->call, c->query, handoff_epoch, out, err);
+      if (rc == MSG_LOCKED) {
+        rc = MSG_OK;
+        handoff_epoch = msg_handoff_epoch();
+        c->epoch = 0;
+        continue;
+      }
+    }
     if (rc == MSG_OK && out->n > before && c->call->channel) {
       rc = msg_channel_drop_acked(c->call->channel, c->call, out, before, err);
       if (rc == MSG_OK && out->n == before) {

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "engine/dispatch/handoff.h"
 #include "engine/node_int.h"
 #include "engine/outbox/channel.h"
 #include "engine/worker/retry.h"
@@ -39,9 +40,12 @@ static int write_settle(msg_use *u, msg_call *call, const msg_settle *how, msg_s
 
 static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                   size_t n, msg_err *err) {
-  int rc = how->verb == MSG_SETTLE_RELEASE
-               ? msg_retry_release(u, call, how, items, n, write_settle, err)
-               : write_settle(u, call, how, items, n, err);
+  bool settled;
+  int rc = msg_handoff_settle(u, call, how, items, n, &settled, err);
+  if (rc == MSG_OK && !settled)
+    rc = how->verb == MSG_SETTLE_RELEASE
+             ? msg_retry_release(u, call, how, items, n, write_settle, err)
+             : write_settle(u, call, how, items, n, err);
   for (size_t i = 0; rc == MSG_OK && call->running && how->verb != MSG_SETTLE_EXTEND && i < n; i++)
     if (items[i].done && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
       *call->running = (msg_running_job){items[i].id, true, how->verb};

@@ -10,7 +10,7 @@
 #include "model/options.h"
 #include "model/topic.h"
 
-enum kind { KIND_INT, KIND_TEXT, KIND_WORD, KIND_BOOL, KIND_AUTO };
+enum kind { KIND_INT, KIND_TEXT, KIND_WORD, KIND_BOOL, KIND_AUTO, KIND_MEMBERS };
 
 /* Where a setting lives and what it may be; same order as INFO. */
 struct rule {
@@ -64,6 +64,17 @@ static const msg_setting_info INFO[] = {
      false},
     {"outbox_max_bytes", "bytes", "MongoDB: most that may wait in the outbox", "268435456", true},
     {"cache_commit_messages", "", "answer every cache notice, not only ALL", "false", true},
+    {"dispatch", "", "stored, or concurrent: a send returns before it is durable", "stored", false},
+    {"dispatch_jobs", "", "dispatch for jobs alone; null: as dispatch", "null", false},
+    {"dispatch_broadcasts", "", "dispatch for broadcasts and direct messages; null: as dispatch",
+     "null", false},
+    {"dispatch_delay_ms", "ms", "how long a concurrent send waits for its batch or a consumer", "5",
+     true},
+    {"dispatch_max_bytes", "bytes", "buffered concurrent sends at which a sender blocks", "8388608",
+     true},
+    {"write_concern", "", "MongoDB: members that confirm a send: majority, or a number", "majority",
+     false},
+    {"journal", "", "MongoDB: a send waits for the servers' journals", "true", false},
 };
 #define COUNT (sizeof INFO / sizeof INFO[0])
 
@@ -72,6 +83,7 @@ static const msg_setting_info INFO[] = {
 static const char *const JOURNAL_MODES[] = {"wal", "delete", "truncate", "persist", NULL};
 static const char *const INDEXES[] = {"full", "lean", NULL};
 static const char *const LAYOUTS[] = {"standard", "multi", "dual", NULL};
+static const char *const DISPATCHES[] = {"stored", "concurrent", NULL};
 static const char *const CHECKS[] = {"warn", "throw", "ignore", NULL};
 static const char *const REGISTRY_CHECKS[] = {"ignore", "warn", "throw", NULL};
 
@@ -104,12 +116,22 @@ static const struct rule RULES[COUNT] = {
     {KIND_BOOL, AT(offline), 0, 0, NULL},
     {KIND_INT, AT(outbox_max_bytes), 1, INT64_C(1) << 40, NULL},
     {KIND_BOOL, AT(cache_commit_messages), 0, 0, NULL},
+    {KIND_WORD, AT(dispatch), 0, 0, DISPATCHES},
+    {KIND_WORD, AT(dispatch_jobs), 0, 0, DISPATCHES},
+    {KIND_WORD, AT(dispatch_broadcasts), 0, 0, DISPATCHES},
+    {KIND_INT, AT(dispatch_delay_ms), 0, 60000, NULL},
+    {KIND_INT, AT(dispatch_max_bytes), 1, INT64_C(1) << 40, NULL},
+    {KIND_MEMBERS, AT(write_concern), 1, 50, NULL},
+    {KIND_BOOL, AT(journal), 0, 0, NULL},
 };
 
 void msg_settings_init(msg_settings *s) {
   *s = (msg_settings){
       .use_change_stream = true,
       .outbox = true,
+      .dispatch_delay_ms = 5,
+      .dispatch_max_bytes = INT64_C(8) << 20,
+      .journal = true,
       .outbox_max_bytes = INT64_C(256) << 20,
       .busy_timeout_ms = 5000,
       .default_ttl_ms = MSG_TTL_DEFAULT_MS,
@@ -212,6 +234,12 @@ bool msg_settings_catch_up(const msg_settings *s) {
   return s->catch_up_set ? s->catch_up : s->sender_id != NULL;
 }
 
+bool msg_settings_concurrent(const msg_settings *s, bool exclusive) {
+  const char *own = exclusive ? s->dispatch_jobs : s->dispatch_broadcasts;
+  const char *word = own ? own : s->dispatch;
+  return word && strcmp(word, DISPATCHES[1]) == 0;
+}
+
 size_t msg_settings_count(void) {
   return COUNT;
 }
@@ -246,11 +274,9 @@ static int unknown_setting(const char *name, msg_err *err) {
 
 static int wrong_type(size_t i, const msg_value *v, bool is_bool, msg_err *err) {
   static const char *const TAKES[] = {
-      [KIND_INT] = "an integer",
-      [KIND_TEXT] = "text",
-      [KIND_WORD] = "text",
-      [KIND_BOOL] = "true or false",
-      [KIND_AUTO] = "true, false or 'auto'",
+      [KIND_INT] = "an integer",     [KIND_MEMBERS] = "'majority' or an integer",
+      [KIND_TEXT] = "text",          [KIND_WORD] = "text",
+      [KIND_BOOL] = "true or false", [KIND_AUTO] = "true, false or 'auto'",
   };
   return msg_err_set(err, MSG_INVALID, "setting '%s' takes %s, not %s (default %s)%s", INFO[i].name,
                      TAKES[RULES[i].kind], is_bool ? "boolean" : msg_type_name(v->type),
@@ -328,6 +354,13 @@ static int set_auto(msg_settings *s, size_t i, const msg_value *v, bool is_bool,
   return MSG_OK;
 }
 
+static int set_members(msg_settings *s, size_t i, const msg_value *v, bool is_bool, msg_err *err) {
+  if (v->type != MSG_TEXT || v->n != strlen("majority") || msg_strcasecmp(v->p, "majority") != 0)
+    return set_int(s, i, v, is_bool, err);
+  s->write_concern = MSG_WRITE_MAJORITY;
+  return MSG_OK;
+}
+
 int msg_settings_set(msg_settings *s, const char *name, const msg_value *v, bool is_bool,
                      bool running, msg_err *err) {
   size_t i;
@@ -338,7 +371,7 @@ int msg_settings_set(msg_settings *s, const char *name, const msg_value *v, bool
                        "setting '%s' is fixed while the node is open: give it to msg_open",
                        INFO[i].name);
   msg_value value = *v;
-  if (RULES[i].kind == KIND_INT)
+  if (RULES[i].kind == KIND_INT || RULES[i].kind == KIND_MEMBERS)
     msg_coerce_int(name, &value);
   else if (!is_text(RULES[i].kind))
     msg_coerce_bool(&value);
@@ -348,6 +381,7 @@ int msg_settings_set(msg_settings *s, const char *name, const msg_value *v, bool
   case KIND_TEXT:
   case KIND_WORD: return set_text(s, i, v, err);
   case KIND_BOOL: return set_bool(s, i, v, is_bool, err);
+  case KIND_MEMBERS: return set_members(s, i, v, is_bool, err);
   case KIND_AUTO: break;
   }
   return set_auto(s, i, v, is_bool, err);
@@ -366,6 +400,10 @@ bool msg_settings_get(const msg_settings *s, const char *name, msg_value *out) {
   switch (RULES[i].kind) {
   case KIND_INT: *out = msg_value_int(*(const int64_t *)field_of(s, i)); break;
   case KIND_BOOL: *out = msg_value_int(*(const bool *)field_of(s, i)); break;
+  case KIND_MEMBERS:
+    *out = s->write_concern == MSG_WRITE_MAJORITY ? msg_value_text(INFO[i].dflt)
+                                                  : msg_value_int(s->write_concern);
+    break;
   case KIND_AUTO: *out = msg_value_int(msg_settings_catch_up(s)); break;
   default: *out = msg_value_text(shown_text(s, i));
   }

@@ -9,6 +9,8 @@
 #include "base/err.h"
 #include "model/value.h"
 
+enum { MSG_WRITE_MAJORITY = 0 };
+
 /* Values in force. Text fields are owned. */
 typedef struct msg_settings {
   char *queue;                     /* NULL: "msg"; see msg_settings_queue */
@@ -40,6 +42,13 @@ typedef struct msg_settings {
   bool offline;                       /* MongoDB; false */
   int64_t outbox_max_bytes;           /* MongoDB; 256 MiB */
   bool cache_commit_messages;         /* false */
+  char *dispatch;                     /* NULL: "stored", or "concurrent" */
+  char *dispatch_jobs;                /* NULL: as dispatch */
+  char *dispatch_broadcasts;          /* NULL: as dispatch */
+  int64_t dispatch_delay_ms;          /* 5 */
+  int64_t dispatch_max_bytes;         /* 8 MiB */
+  int64_t write_concern;              /* MongoDB: MSG_WRITE_MAJORITY, or a number of members */
+  bool journal;                       /* MongoDB; true */
 } msg_settings;
 
 /* One row of the table. */
@@ -59,6 +68,8 @@ int msg_settings_copy(msg_settings *out, const msg_settings *s);
 const char *msg_settings_queue(const msg_settings *s);
 /** Is catch-up in force: as set, else whether a sender_id was given. */
 bool msg_settings_catch_up(const msg_settings *s);
+/** Is dispatch concurrent for jobs (`exclusive`), or for the other messages? */
+bool msg_settings_concurrent(const msg_settings *s, bool exclusive);
 /** The table; info is static, NULL past the end. */
 size_t msg_settings_count(void);
 const msg_setting_info *msg_settings_info(size_t i);

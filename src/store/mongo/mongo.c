@@ -13,6 +13,7 @@
 #include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/cluster.h"
+#include "store/mongo/client/events.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/lifecycle/deadline.h"
@@ -89,6 +90,8 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
   }
   s->participant_timeout_ms = settings->participant_timeout_ms;
   s->write_timeout_ms = settings->write_timeout_ms;
+  s->send_w = (int32_t)settings->write_concern;
+  s->send_unjournaled = !settings->journal;
   s->update_ms = 1000 * settings->registry_update_interval_s;
   s->registry = settings->registry_enabled;
   s->sweeps = settings->dm_cleanup_orphans_on_startup;
@@ -140,6 +143,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.warning = msg_mongo_warning,
     .admin.describe = msg_mongo_describe,
     .counters.enable = msg_mongo_counters_enable,
+    .counters.add = msg_mongo_counters_add,
     .counters.sweep = msg_mongo_counters_sweep,
     .counters.read = msg_mongo_counters_read,
     .counters.lag = msg_mongo_counters_lag,

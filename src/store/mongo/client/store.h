@@ -113,6 +113,8 @@ typedef struct msg_mongo_session {
   msg_mongo_names names;          /* messages and locks: of the place */
   int64_t participant_timeout_ms; /* from the settings of session_open, as the rest */
   int64_t write_timeout_ms;
+  int32_t send_w;        /* write_concern */
+  bool send_unjournaled; /* journal is false */
   int64_t update_ms;     /* registry_update_interval_s */
   bool registry, sweeps; /* registry_enabled; and dm_cleanup_orphans_on_startup */
   bool lean;             /* only the indexes that we need */

@@ -26,6 +26,7 @@ struct msg_mongo_waiting {
   struct msg_mongo_waiting *next;
   const msg_message *message;
   const bson_t *doc;
+  const msg_mongo_session *session;
   int64_t timeout_ms; /* the write_timeout_ms of its session */
   int64_t until_ms;   /* monotonic: its end */
   /* guarded by the store's mtx until taken, then the inserting thread's until done */
@@ -129,10 +130,25 @@ static bool share_errors(struct batch *b, const bson_t *reply) {
   return any && !bson_has_field(reply, "writeConcernErrors");
 }
 
+/* Only this insert takes the senders' write concern. The client keeps the majority. */
+static void set_write_concern(mongoc_collection_t *c, const msg_mongo_session *sender) {
+  if (sender->send_w == MSG_WRITE_MAJORITY && !sender->send_unjournaled)
+    return;
+  mongoc_write_concern_t *concern =
+      mongoc_write_concern_copy(mongoc_collection_get_write_concern(c));
+  if (sender->send_w != MSG_WRITE_MAJORITY)
+    mongoc_write_concern_set_w(concern, sender->send_w);
+  if (sender->send_unjournaled)
+    mongoc_write_concern_set_journal(concern, false);
+  mongoc_collection_set_write_concern(c, concern);
+  mongoc_write_concern_destroy(concern);
+}
+
 static void insert(struct batch *b) {
   mongoc_collection_t *c = msg_mongo_collection(b->u, b->s->names.messages);
   bson_t *opts = BCON_NEW("ordered", BCON_BOOL(false));
   bool again = false;
+  set_write_concern(c, b->at[0]->session);
   for (;;) {
     bson_error_t error;
     bson_t reply;
@@ -213,7 +229,8 @@ static waiting *take_first_locked(send_queue *p) {
 
 /* Who is in a hurry ends nobody else's time, and a topic may be refused its collection. */
 static bool goes_with(const msg_mongo_place *p, const waiting *first, const waiting *w) {
-  return first->timeout_ms == w->timeout_ms &&
+  return first->timeout_ms == w->timeout_ms && first->session->send_w == w->session->send_w &&
+         first->session->send_unjournaled == w->session->send_unjournaled &&
          (p->kind != MSG_MONGO_TOPIC || strcmp(first->message->topic, w->message->topic) == 0);
 }
 
@@ -297,8 +314,11 @@ static void lead(msg_mongo_session *s, send_queue *p, const waiting *w) {
 int msg_mongo_combine(msg_mongo_session *s, const msg_message *m, const bson_t *doc, msg_err *err) {
   int64_t begin_ms = msg_clock_mono_ms(), timeout_ms = s->write_timeout_ms;
   int64_t late_ms = begin_ms + timeout_ms - timeout_ms / LATE_PART;
-  waiting w = {
-      .message = m, .doc = doc, .timeout_ms = timeout_ms, .until_ms = begin_ms + timeout_ms};
+  waiting w = {.message = m,
+               .doc = doc,
+               .session = s,
+               .timeout_ms = timeout_ms,
+               .until_ms = begin_ms + timeout_ms};
   msg_mutex_lock(s->store->mtx);
   send_queue *p = send_queue_locked(s->place);
   if (!p) {

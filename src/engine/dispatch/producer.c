@@ -1,0 +1,225 @@
+#include "engine/dispatch/producer.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "engine/dispatch/dispatcher.h"
+#include "engine/offer.h"
+
+int msg_producer_open(msg_node *node, msg_session *session, msg_producer **out, msg_err *err) {
+  msg_dispatcher *d = NULL;
+  int rc = msg_dispatcher_acquire(node, session, &d, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_producer *producer = msg_zalloc(sizeof *producer);
+  if (!producer) {
+    msg_dispatcher_release(d);
+    return msg_err_nomem(err);
+  }
+  *producer = (msg_producer){.dispatcher = d, .node = node, .bypassed = true};
+  *out = producer;
+  return MSG_OK;
+}
+
+void msg_producer_close(msg_producer *producer) {
+  if (!producer)
+    return;
+  msg_dispatcher *d = producer->dispatcher;
+  msg_mutex_lock(d->mtx);
+  for (msg_deferred *e = d->first; e && e->serial <= producer->last; e = e->next)
+    if (e->producer == producer)
+      e->producer = NULL;
+  msg_mutex_unlock(d->mtx);
+  msg_dispatcher_release(d);
+  msg_free(producer);
+}
+
+/* --- sending ------------------------------------------------------------------------------- */
+
+static size_t bytes_of(const msg_message *m) {
+  return sizeof(msg_deferred) - sizeof *m + msg_message_bytes(m);
+}
+
+/* A send whose result depends on the contents of the store must go there at once. */
+static int is_eligible(msg_use *u, const msg_call *call, const msg_message *m, bool *eligible,
+                       msg_err *err) {
+  const msg_settings *settings = &u->policy->settings;
+  *eligible = call->may_defer && msg_settings_concurrent(settings, m->exclusive) && !m->key &&
+              !m->group && !m->id_given && msg_oid_is_zero(&m->in_answer_to) &&
+              (int64_t)bytes_of(m) <= settings->dispatch_max_bytes;
+  if (!*eligible)
+    return MSG_OK;
+  msg_topic_policy policy;
+  int rc = msg_policies_lookup(u->node, call, m->topic, &policy, err);
+  *eligible = rc == MSG_OK && policy.high_water == MSG_POLICY_UNSET;
+  return rc;
+}
+
+/* Takes over the entry and sets *appended, unless it fails or the process is exiting. */
+static int append(const msg_call *call, const msg_settings *settings, msg_deferred *entry,
+                  bool *appended, msg_err *err) {
+  msg_producer *producer = call->producer;
+  msg_dispatcher *d = producer->dispatcher;
+  int rc = MSG_OK;
+  msg_mutex_lock(d->mtx);
+  while (rc == MSG_OK && (int64_t)(d->bytes + entry->bytes) > settings->dispatch_max_bytes) {
+    int64_t oldest = d->first->serial;
+    msg_mutex_unlock(d->mtx);
+    rc = msg_writer_sync(d, call, oldest, err);
+    msg_mutex_lock(d->mtx);
+  }
+  *appended = rc == MSG_OK && !d->exiting;
+  if (*appended) {
+    if (producer->bypassed)
+      msg_dispatch_changes++;
+    producer->bypassed = false;
+    if (!d->first)
+      d->failure.rc = MSG_OK;
+    producer->waiting++;
+    producer->last = entry->serial = ++d->serial;
+    entry->prev = d->last;
+    *(d->last ? &d->last->next : &d->first) = entry;
+    d->last = entry;
+    d->bytes += entry->bytes;
+    if (++d->n == MSG_DISPATCH_WINDOW || entry->due_ms < d->wake_ms)
+      msg_cond_broadcast(d->work);
+  }
+  msg_mutex_unlock(d->mtx);
+  return rc;
+}
+
+struct arrival {
+  const char *queue;
+  const msg_message *message;
+};
+
+static void wake_consumers(msg_node *node, void *arg) {
+  const struct arrival *arrival = arg;
+  const msg_message *m = arrival->message;
+  bool waits = false;
+  if (strcmp(node->queue, arrival->queue) != 0)
+    return;
+  msg_mutex_lock(node->mtx);
+  if (m->exclusive) {
+    for (const msg_bid *bid = node->bids; bid && !waits; bid = bid->next)
+      waits = msg_pattern_match(bid->pattern, m->topic);
+  } else if (node->looks > 0) {
+    waits = m->recipient_count > 0;
+    for (size_t i = 0; i < node->listen_count && !waits; i++)
+      waits = msg_pattern_match(node->listens[i].pattern, m->topic);
+  }
+  msg_mutex_unlock(node->mtx);
+  if (waits)
+    msg_gate_move(node->changes);
+}
+
+static int defer(msg_use *u, const msg_call *call, const msg_message *m, bool *deferred,
+                 msg_err *err) {
+  const msg_settings *settings = &u->policy->settings;
+  msg_deferred *entry = msg_alloc(sizeof *entry);
+  if (!entry)
+    return msg_err_nomem(err);
+  *entry = (msg_deferred){.producer = call->producer,
+                          .bytes = bytes_of(m),
+                          .due_ms = msg_clock_mono_ms() + settings->dispatch_delay_ms};
+  int rc = msg_message_copy(&entry->message, m) == MSG_OK
+               ? append(call, settings, entry, deferred, err)
+               : msg_err_nomem(err);
+  if (*deferred) {
+    msg_nodes_each(u->node->store, wake_consumers, &(struct arrival){u->node->queue, m});
+  } else {
+    msg_message_clear(&entry->message);
+    msg_free(entry);
+  }
+  return rc;
+}
+
+int msg_producer_send(msg_use *u, const msg_call *call, const msg_message *messages, size_t n,
+                      bool *deferred, msg_err *err) {
+  bool eligible = false;
+  *deferred = false;
+  int rc = n == 1 ? is_eligible(u, call, messages, &eligible, err) : MSG_OK;
+  if (eligible)
+    rc = defer(u, call, messages, deferred, err);
+  if (rc != MSG_OK || *deferred)
+    return rc;
+  call->producer->bypassed = true;
+  return msg_producer_sync(call, err);
+}
+
+/* --- draining ------------------------------------------------------------------------------ */
+
+static bool has_waiting(const msg_producer *producer) {
+  msg_mutex_lock(producer->dispatcher->mtx);
+  bool waiting = producer->waiting > 0;
+  msg_mutex_unlock(producer->dispatcher->mtx);
+  return waiting;
+}
+
+int msg_producer_sync(const msg_call *call, msg_err *err) {
+  const msg_producer *producer = call->producer;
+  return producer && has_waiting(producer)
+             ? msg_writer_sync(producer->dispatcher, call, producer->last, err)
+             : MSG_OK;
+}
+
+static int report_refused(msg_producer *producer, msg_err *err) {
+  const msg_err *why = &producer->refusal;
+  int rc = MSG_OK;
+  msg_mutex_lock(producer->dispatcher->mtx);
+  if (producer->refused > 0)
+    rc = msg_err_native(err, why->rc, why->domain, why->native,
+                        "the store refused %lld concurrent sends, which are lost; the first was %s",
+                        (long long)producer->refused, why->text);
+  producer->refused = 0;
+  msg_mutex_unlock(producer->dispatcher->mtx);
+  return rc;
+}
+
+static int file_is_held(msg_err *err) {
+  return msg_err_set(err, MSG_MISUSE,
+                     "concurrent sends cannot be made durable while this connection's transaction "
+                     "holds the file: COMMIT or ROLLBACK first");
+}
+
+int msg_producer_drain(msg_producer *producer, const msg_call *call, msg_err *err) {
+  int rc = MSG_OK;
+  if (has_waiting(producer))
+    rc = call && call->holds_file
+             ? file_is_held(err)
+             : msg_writer_sync(producer->dispatcher, call, producer->last, err);
+  return rc == MSG_OK ? report_refused(producer, err) : rc;
+}
+
+int msg_dispatch_flush(msg_node *node, const msg_call *call, int64_t timeout_ms, int64_t *remaining,
+                       msg_err *err) {
+  msg_dispatcher *d = msg_dispatcher_find(node);
+  *remaining = 0;
+  if (!d)
+    return MSG_OK;
+  /* The writer can do nothing while the caller holds the file, so the call then only counts. */
+  if (call->holds_file)
+    timeout_ms = 0;
+  int rc = msg_writer_wait(d, call, INT64_MAX,
+                           timeout_ms < 0 ? d->settings.write_timeout_ms : timeout_ms,
+                           timeout_ms < 0, err);
+  if (rc == MSG_TIMEOUT || (rc == MSG_BUSY && call->holds_file)) {
+    *remaining = (int64_t)msg_dispatch_status_of(node).messages;
+    rc = MSG_OK;
+  }
+  msg_dispatcher_release(d);
+  return rc == MSG_OK && call->producer ? report_refused(call->producer, err) : rc;
+}
+
+msg_dispatch_status msg_dispatch_status_of(const msg_node *node) {
+  msg_dispatch_status status = {0};
+  msg_dispatcher *d = msg_dispatcher_find(node);
+  if (!d)
+    return status;
+  msg_mutex_lock(d->mtx);
+  if (d->first)
+    status = (msg_dispatch_status){d->n, d->bytes, d->failure};
+  msg_mutex_unlock(d->mtx);
+  msg_dispatcher_release(d);
+  return status;
+}
