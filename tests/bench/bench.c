@@ -215,16 +215,16 @@ double bench_median(double *at, int n) {
 
 void bench_pair(const char *figure, bench_work ours, void *a, bench_work bare, void *b, int rounds,
                 const char *unit, enum bench_sense sense, double target) {
-  double floor[32], ratio[32];
+  double floor[32], measured[32];
   ours(a);
   bare(b);
   for (int i = 0; i < rounds; i++) {
     double x = i % 2 ? 0 : ours(a); /* each is as often first */
     floor[i] = bare(b);
-    ratio[i] = (i % 2 ? ours(a) : x) / floor[i];
+    measured[i] = i % 2 ? ours(a) : x;
   }
-  double f = bench_median(floor, rounds);
-  bench_ratio(figure, bench_median(ratio, rounds) * f, f, unit, sense, target);
+  bench_ratio(figure, bench_median(measured, rounds), bench_median(floor, rounds), unit, sense,
+              target);
 }
 
 /* ---- which ---- */
@@ -241,6 +241,8 @@ static const struct {
   const char *store, *name;
   void (*run)(void); /* NULL: built without */
 } benches[] = {{"local", "local_send", bench_local_send},
+               {"local", "local_plain", bench_local_plain},
+               {"local", "local_dispatch", bench_local_dispatch},
                {"local", "local_claim", bench_local_claim},
                {"local", "local_work", bench_local_work},
                {"local", "local_depth", bench_local_depth},
@@ -255,6 +257,7 @@ static const struct {
                {"mongo", "mongo_send", MONGO(bench_mongo_send)},
                {"mongo", "mongo_threads", MONGO(bench_mongo_threads)},
                {"mongo", "mongo_outbox", MONGO(bench_mongo_outbox)},
+               {"mongo", "mongo_dispatch", MONGO(bench_mongo_dispatch)},
                {"mongo", "mongo_claim", MONGO(bench_mongo_claim)},
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
                {"mongo", "mongo_flow", MONGO(bench_mongo_flow)},
@@ -375,13 +378,14 @@ static void run_mongo(int argc, char **argv) {
 }
 
 static void head(const char *where, const char *floor) {
-  printf("\nsqlite-msg %s; %d-byte payloads; floor: %s, same run\n\n", where, BENCH_PAYLOAD, floor);
-  printf("%-58s %12s %12s %-6s %7s  %s\n", "figure", "ours", "floor", "", "ratio", "to reach");
+  printf("\nsqlite-msg %s; %d-byte payloads\nbaseline, unless the figure names another: %s\n\n",
+         where, BENCH_PAYLOAD, floor);
+  printf("%-58s %12s %12s %-6s %7s  %s\n", "figure", "ours", "baseline", "", "ratio", "to reach");
 }
 
 static void run_wanted(int argc, char **argv) {
   if (any_wanted("local", argc, argv)) {
-    head("on SQLite " SQLITE_VERSION, "bare statements (bare.h)");
+    head("on SQLite " SQLITE_VERSION, "bare SQL on the extension's columns and indexes");
     run("local", argc, argv);
   }
   if (any_wanted("mongo", argc, argv)) {

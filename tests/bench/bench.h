@@ -59,14 +59,16 @@ void bench_absolute(const char *figure, double ours, double floor, const char *u
                     enum bench_sense, double target);
 double bench_median(double *at, int n);
 /** The two in turn, once to warm up and then `rounds` (at most 32) times, each as often first: the
- *  line of the median
- *  ratio and the floor's median. */
+ *  line of their two medians. */
 typedef double (*bench_work)(void *arg);
 void bench_pair(const char *figure, bench_work ours, void *a, bench_work bare, void *b, int rounds,
                 const char *unit, enum bench_sense, double target);
 
 /* ---- the benchmarks ---- */
 void bench_local_send(void);
+void bench_local_plain(void);
+void bench_local_dispatch(void);
+void bench_mongo_dispatch(void);
 void bench_local_claim(void);
 void bench_local_work(void);
 void bench_local_depth(void);

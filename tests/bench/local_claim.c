@@ -117,7 +117,7 @@ static double inserts(sqlite3 *db, int count) {
 }
 
 static void single_pair(const char *synchronous, const char *statement, const char *form) {
-  double a[ROUNDS], b[ROUNDS], ratio[ROUNDS];
+  double a[ROUNDS], b[ROUNDS];
   char figure[96];
   side ours, bare;
   snprintf(figure, sizeof figure, "claim-%s-%s.db", form, synchronous);
@@ -129,17 +129,16 @@ static void single_pair(const char *synchronous, const char *statement, const ch
   for (int i = 0; i < ROUNDS; i++) {
     a[i] = singles(&ours, SINGLES);
     b[i] = singles(&bare, SINGLES);
-    ratio[i] = a[i] / b[i];
   }
   double floor = bench_median(b, ROUNDS);
   snprintf(figure, sizeof figure, "claim + ack singly (%s), synchronous=%s", form, synchronous);
-  bench_ratio(figure, bench_median(ratio, ROUNDS) * floor, floor, "/s", BENCH_AT_LEAST, 0.7);
+  bench_ratio(figure, bench_median(a, ROUNDS), floor, "/s", BENCH_AT_LEAST, 0.7);
   close_side(&ours);
   close_side(&bare);
 }
 
 static void batch_pair(const char *synchronous) {
-  double b[ROUNDS], ratio[ROUNDS];
+  double a[ROUNDS], b[ROUNDS];
   char figure[96];
   side ours, bare;
   snprintf(figure, sizeof figure, "claim100-%s.db", synchronous);
@@ -149,15 +148,13 @@ static void batch_pair(const char *synchronous) {
   hundreds(&ours, HUNDREDS);
   inserts(bare.db, HUNDREDS * 100);
   for (int i = 0; i < ROUNDS; i++) {
-    double rate = hundreds(&ours, HUNDREDS);
+    a[i] = hundreds(&ours, HUNDREDS);
     b[i] = inserts(bare.db, HUNDREDS * 100);
-    ratio[i] = rate / b[i];
   }
   double floor = bench_median(b, ROUNDS);
   snprintf(figure, sizeof figure, "claim + ack by 100, synchronous=%s (floor: inserts)",
            synchronous);
-  bench_ratio(figure, bench_median(ratio, ROUNDS) * floor, floor, "/s", BENCH_AT_LEAST,
-              50.0 / 80.0);
+  bench_ratio(figure, bench_median(a, ROUNDS), floor, "/s", BENCH_AT_LEAST, 50.0 / 80.0);
   close_side(&ours);
   close_side(&bare);
 }

@@ -64,18 +64,17 @@ static void pair(const char *synchronous, int exclusive, int batch, double targe
   bare.send = bench_prepare(bare.db, BARE_INSERT);
   bare.ready = exclusive ? bench_prepare(bare.db, BARE_READY) : NULL;
   int transactions = batch > 1 ? HUNDREDS : SINGLES;
-  double a[ROUNDS], b[ROUNDS], ratio[ROUNDS];
+  double a[ROUNDS], b[ROUNDS];
   rate(&ours, exclusive, transactions, batch);
   rate(&bare, exclusive, transactions, batch);
   for (int i = 0; i < ROUNDS; i++) {
     a[i] = rate(&ours, exclusive, transactions, batch);
     b[i] = rate(&bare, exclusive, transactions, batch);
-    ratio[i] = a[i] / b[i];
   }
   snprintf(figure, sizeof figure, "%s, %d a transaction, synchronous=%s",
            exclusive ? "msg_enqueue" : "msg_send", batch, synchronous);
-  double median = bench_median(ratio, ROUNDS), floor = bench_median(b, ROUNDS);
-  bench_ratio(figure, median * floor, floor, "/s", BENCH_AT_LEAST, target);
+  bench_ratio(figure, bench_median(a, ROUNDS), bench_median(b, ROUNDS), "/s", BENCH_AT_LEAST,
+              target);
   sqlite3_finalize(ours.send);
   sqlite3_finalize(bare.send);
   sqlite3_finalize(bare.ready);

@@ -268,10 +268,10 @@ static void scatter(crowd *c) {
 }
 
 /* Dual beside standard, each as often first as second, for what a turn leaves to be done costs the
- * next: of each value the median of the ratios, and of standard's. */
+ * next: of each value the two medians. */
 static void compare(const char *figure, const char *id, int calls, double target) {
   char name[100];
-  double of_standard[VALUES][TURNS], ratios[VALUES][TURNS], ours[VALUES], theirs[VALUES];
+  double of_standard[VALUES][TURNS], of_dual[VALUES][TURNS], ours[VALUES], theirs[VALUES];
   crowd dual, standard;
   gather(&dual, "bench_callers_dual", "dualmany", id);
   gather(&standard, "bench_callers_standard", "many", id);
@@ -283,13 +283,13 @@ static void compare(const char *figure, const char *id, int calls, double target
     take_turn(i % 2 ? &dual : &standard, i % 2 ? ours : theirs);
     for (int k = 0; k < VALUES; k++) {
       of_standard[k][i] = theirs[k];
-      ratios[k][i] = ours[k] / theirs[k];
+      of_dual[k][i] = ours[k];
     }
   }
   for (int k = 0; k < VALUES; k++) {
     double floor = bench_median(of_standard[k], TURNS);
     snprintf(name, sizeof name, "%s%s (floor: standard)", figure, k == RATE ? "" : ", p95");
-    bench_ratio(name, bench_median(ratios[k], TURNS) * floor, floor, k == RATE ? "/s" : "ms",
+    bench_ratio(name, bench_median(of_dual[k], TURNS), floor, k == RATE ? "/s" : "ms",
                 k == RATE ? BENCH_AT_LEAST : BENCH_AT_MOST, target);
   }
   scatter(&dual);
