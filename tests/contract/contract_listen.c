@@ -312,7 +312,7 @@ static void seen_is_won_once_however_late(void **state) {
   for (int i = 0; i < 5; i++)
     PUT(.topic = "t");
   contract_unseen(k, "a", NULL, 5, &old);
-  for (int i = 0; i < 300; i++) {
+  for (int i = 0; i < contract_scaled(300); i++) {
     PUT(.topic = i % 3 ? "t" : "u");
     contract_await(k, "a", NULL, 2);
   }
@@ -386,7 +386,7 @@ static void many_are_each_seen_once(void **state) {
   char text[16];
   int64_t sum = 0;
   OK(listen_rc(k, "a", "t?", false));
-  for (int i = 1; i <= 400; i++) {
+  for (int i = 1; i <= contract_scaled(400); i++) {
     snprintf(text, sizeof text, "%d", i);
     PUT(.topic = i % 3 ? "t1" : "t2", .text = text, .priority = i % 5 + 1);
   }
@@ -397,7 +397,7 @@ static void many_are_each_seen_once(void **state) {
     for (const char *at = texts; at; at = strchr(at, ' '), at = at ? at + 1 : at)
       sum += atoi(at);
   }
-  assert_int_equal(sum, 400 * 401 / 2);
+  assert_int_equal(sum, contract_scaled(400) * (contract_scaled(400) + 1) / 2);
 }
 
 static void deleted_after_processing(void **state) {

@@ -314,7 +314,7 @@ static void no_message_is_slept_through(void **state) {
   struct watcher t;
   contract_listen(k, "a", "t", false);
   drain(k, w);
-  for (int i = 0; i < 200; i++) {
+  for (int i = 0; i < contract_scaled(200); i++) {
     memset(&t, 0, sizeof t);
     t.w = w;
     t.deadline_ms = msg_clock_mono_ms() + 10000;
