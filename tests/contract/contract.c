@@ -166,7 +166,10 @@ void contract_claim(contract *k, msg_session *s, const char *node, const char *p
 bool contract_settle(contract *k, const char *node, enum msg_settle_verb verb, const msg_oid *id,
                      const char *token, int64_t ms) {
   msg_actor actor = contract_actor(k, node);
-  msg_settle how = {.verb = verb, .delay_ms = ms, .lease_ms = ms, .reason = "refused"};
+  msg_settle how = {.verb = verb,
+                    .delay_ms = ms,
+                    .lease_ms = ms,
+                    .reason = verb == MSG_SETTLE_REJECT ? "refused" : NULL};
   msg_settle_item item = {.id = *id, .token = token, .done = false};
   OK(k->s->ops->settle(k->s, &actor, &how, &item, 1, &k->err));
   return item.done;
