@@ -194,7 +194,8 @@ static bool settle(local_rig *r, const msg_settle *how, const msg_oid *id, const
 }
 
 bool local_settle(local_rig *r, enum msg_settle_verb verb, const msg_oid *id, const char *token) {
-  msg_settle how = {.verb = verb, .lease_ms = 60000, .reason = "refused"};
+  msg_settle how = {
+      .verb = verb, .lease_ms = 60000, .reason = verb == MSG_SETTLE_REJECT ? "refused" : NULL};
   return settle(r, &how, id, token);
 }
 

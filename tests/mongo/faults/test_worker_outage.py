@@ -1,0 +1,46 @@
+"""msg_work when the server fails or a claim is lost."""
+# test-labels: slow
+
+import time
+
+from harness import OwnServer, support
+
+
+class Worker(OwnServer):
+    def test_a_worker_outlasts_an_outage_in_the_middle_of_a_job(self):
+        db, calls = self.db("worker", {"write_timeout_ms": 1000}), []
+
+        def step():
+            if not calls:
+                self.fail_point("alwaysOn", failCommands=["find", "aggregate"], closeConnection=True)
+            calls.append(1)
+
+        db.con.create_function("step", 0, step)
+        db.rows("CREATE TABLE done(value)")
+        db.enqueue("t", 7)
+        running = db.running("""SELECT msg_work('t', 'SELECT step(); INSERT INTO done VALUES (:value)',
+            '{"max":2, "lease_ms":3000}')""")
+        support.until(lambda: calls)
+        time.sleep(5)  # The acknowledgement and several claims fail meanwhile.
+        self.fail_point("off")
+        self.assertEqual(running.result(60), [(1,)])
+        self.assertEqual(db.column("SELECT value FROM done"), [7])
+
+    def test_the_writes_for_a_job_that_another_worker_took_are_undone(self):
+        db, other = self.db("worker"), self.db("other", path=self.path + "2")
+
+        def take():
+            other.rows("DELETE FROM msg_locks WHERE id = ?", ids[1])
+            other.claim("t")
+
+        db.con.create_function("take", 0, take)
+        db.rows("CREATE TABLE done(value)")
+        ids = [db.enqueue("t", value) for value in (1, 2)]
+        sql = "INSERT INTO done VALUES (:value); SELECT take() WHERE :value = 2"
+        self.assertEqual(db.one("""SELECT msg_work('t', ?, '{"max":2, "batch":2}')""", sql), 1)
+        self.assertEqual(db.column("SELECT value FROM done"), [1])
+        self.assertEqual(db.rows("SELECT value, owner FROM msg_jobs"), [(2, "other")])
+
+
+if __name__ == "__main__":
+    support.main()
