@@ -130,6 +130,13 @@ static const struct allowed {
     /* msg_senders scans the queue, because an index on the sender would slow every send. */
     {"SELECT topic, sender, count(*)", "SCAN m"},
     {"SELECT topic, sender, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
+    /* The backlog of a subscription with a match is counted by testing each of its messages. */
+    {" GROUP BY seq", "USE TEMP B-TREE FOR GROUP BY"},
+    /* The outbox is read from one end in key order, and the doctor counts it by destination. */
+    {"SELECT seq, writer, batch, created_at FROM", "SCAN main.msg_store_outbox"},
+    {"msg_store_outbox WHERE 0", "SCAN main.msg_store_outbox"},
+    {"SELECT destination, count(*)", "SCAN main.msg_store_outbox"},
+    {"SELECT destination, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
     /* chosen where there are few: see candidates.c */
     {"INDEXED BY msg_store_message_mortal_end", "USE TEMP B-TREE FOR ORDER BY"},
 };

@@ -21,6 +21,7 @@ class Groups(Case):
         self.assertEqual(self.claimed(), [2])
 
     def test_a_head_whose_ack_is_taken_back_is_first_again(self):
+        self.n = self.db("direct", {"use_change_stream": False, "outbox": False})
         self.send(self.n)
         reader = self.plain()
         self.n.con.executescript("PRAGMA journal_mode = DELETE; PRAGMA busy_timeout = 0; CREATE TABLE own(x)")
@@ -31,6 +32,19 @@ class Groups(Case):
             self.assertRaisesRegex(Exception, "locked", self.n.rows, "COMMIT")
             self.n.rows("ROLLBACK")
             self.assertEqual(self.claimed(), [0])
+
+    def test_a_head_whose_commit_fails_stays_claimed_with_the_outbox(self):
+        self.send(self.n)
+        reader = self.plain()
+        self.n.con.executescript("PRAGMA journal_mode = DELETE; PRAGMA busy_timeout = 0; CREATE TABLE own(x)")
+        reader.executescript("BEGIN; SELECT * FROM own")
+        self.assertEqual(self.claimed(), [0])
+        self.n.con.executescript("BEGIN; INSERT INTO own VALUES (1); SELECT msg_ack(id) FROM msg_locks")
+        self.assertRaisesRegex(Exception, "locked", self.n.rows, "COMMIT")
+        self.n.rows("ROLLBACK")
+        self.assertEqual(self.claimed(), [])
+        self.assertEqual(self.n.one("SELECT msg_release(id) FROM msg_locks"), 1)
+        self.assertEqual(self.claimed(), [0])
 
     def test_a_redriven_head_waits_for_the_one_that_a_java_node_has_locked(self):
         _, second = self.send(self.n)

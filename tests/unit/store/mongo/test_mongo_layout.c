@@ -64,7 +64,6 @@ static void topics_of_multi(void **state) {
       {"msg", "x/y-z", "msg_xyz", "msg_lck_xyz"},
       {"msg", "order_created", "msg_order_created", "msg_lck_order_created"},
       {"msg", "\xC3\x9Cml\xC3\xA4ut", "msg_\xC3\x9Cml\xC3\xA4ut", "msg_lck_\xC3\x9Cml\xC3\xA4ut"},
-      {"msg", "a$b", "msg_a$b", "msg_lck_a$b"},
       {"msg", "morphium.status_info", "msg_morphium_status_info", "msg_lck_morphium_status_info"},
       {"my.Queue", "t", "my_Queue_t", "my_Queue_lck_t"},
       {"my-Queue", "t", "myQueue_t", "myQueue_lck_t"},
@@ -92,6 +91,7 @@ static void topics_that_are_none(void **state) {
                {"msg", "keys", "beside"},
                {"msg", "listeners", "beside"},
                {"msg", "delayed", "waits for its time"},
+               {"msg", "a$b", "cannot contain '$'"},
                {"dm", "x", "a lane"}};
   (void)state;
   for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
