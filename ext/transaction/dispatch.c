@@ -46,8 +46,10 @@ int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind ki
   /* The first buffer of the process may appear during a wait. */
   if (kind != MSG_CALL_WAIT && !msg_dispatch_active())
     return MSG_OK;
-  /* The writer's connection would keep the host from locking the file for good. */
-  int rc = o->producer && msg_aside_exclusive(c, o) ? msg_dispatch_close(c, o, err) : MSG_OK;
+  /* The writer's connection would keep the host from locking the file for good. In that case
+   * msg_aside_yield has just closed the side connection, which is cheaper to test. */
+  int rc = o->producer && !o->aside && msg_aside_exclusive(c, o) ? msg_dispatch_close(c, o, err)
+                                                                 : MSG_OK;
   note_state(c, o, call);
   if (rc != MSG_OK || !o->producer)
     return rc;
