@@ -74,6 +74,7 @@ static const struct column {
     {MSG_COLUMN_MAX_ATTEMPTS, "max_attempts", KIND_INT},
     {MSG_COLUMN_DELAY_MS, "delay_ms", KIND_INT},
     {MSG_COLUMN_RECIPIENT, "recipient", KIND_TEXT},
+    {MSG_COLUMN_ON_DUPLICATE, "on_duplicate", KIND_TEXT},
     {MSG_COLUMN_DELETE_AFTER_MS, "delete_after_processing_ms", KIND_INT},
 };
 
@@ -202,6 +203,7 @@ static void take_field(msg_options *to, msg_options *from, int field) {
   case MSG_FIELD_RECIPIENTS: take_recipients(a, b); break;
   case MSG_FIELD_IN_ANSWER_TO: a->in_answer_to = b->in_answer_to; break;
   case MSG_FIELD_KEY: take_text(&a->key, &b->key); break;
+  case MSG_COLUMN_ON_DUPLICATE: a->replaces = b->replaces; break;
   case MSG_FIELD_GROUP: take_text(&a->group, &b->group); break;
   case MSG_FIELD_EXCLUSIVE:
     a->exclusive = b->exclusive;

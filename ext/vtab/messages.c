@@ -29,6 +29,7 @@ static const struct {
     [MSG_COLUMN_TTL_MS] = {"ttl_ms", "INTEGER"},
     [MSG_COLUMN_DELAY_MS] = {"delay_ms", "INTEGER"},
     [MSG_COLUMN_RECIPIENT] = {"recipient", "TEXT"},
+    [MSG_COLUMN_ON_DUPLICATE] = {"on_duplicate", "TEXT"},
     [MSG_COLUMN_DELETE_AFTER_MS] = {"delete_after_processing_ms", "INTEGER"},
     [MSG_COLUMN_MAX_ATTEMPTS] = {"max_attempts", "INTEGER"},
 };

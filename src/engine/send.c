@@ -34,6 +34,11 @@ static int check(const msg_message *m, const msg_options *o, msg_err *err) {
     rc = msg_key_check("group", m->group, err);
   if (rc != MSG_OK)
     return rc;
+  if (m->replaces && !m->key)
+    return msg_err_set(
+        err, MSG_INVALID,
+        "on_duplicate is 'replace', but the message on topic '%s' has no key: give it one",
+        msg_show(m->topic).s);
   if (m->group && !m->exclusive)
     return msg_err_set(err, MSG_INVALID,
                        "group '%s' on topic '%s': only exclusive messages are in order by group: "

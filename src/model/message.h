@@ -65,6 +65,7 @@ typedef struct msg_message {
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a
    * dead letter's state stay, and its key is remembered, but finds nothing. */
   bool copied;
+  bool replaces; /* it supersedes the waiting messages of its topic and key */
   bool id_given; /* the user chose the id, so it may be taken */
   bool lent;     /* topic, sender and sender_host are others', who outlive it: clear leaves them */
 } msg_message;

@@ -36,6 +36,7 @@ enum key_id {
   KEY_MAX_ATTEMPTS,
   KEY_ANSWERS,
   KEY_NODE,
+  KEY_ON_DUPLICATE,
   KEY_COUNT
 };
 
@@ -78,6 +79,7 @@ static const struct key KEYS[KEY_COUNT] = {
     [KEY_MAX_ATTEMPTS] = {"max_attempts", KIND_INT, TO_ANY, 1, INT32_MAX},
     [KEY_ANSWERS] = {"answers", KIND_INT, REQUEST, 1, INT32_MAX},
     [KEY_NODE] = {"node", KIND_TEXT, ALL, 0, 0},
+    [KEY_ON_DUPLICATE] = {"on_duplicate", KIND_TEXT, SEND | ENQUEUE, 0, 0},
 };
 
 void msg_options_init(msg_options *o) {
@@ -229,6 +231,12 @@ static int check_name(enum key_id id, const char *text, msg_err *err) {
   case KEY_NODE: return check_node(&KEYS[id], text, err);
   case KEY_KEY:
   case KEY_GROUP: return msg_key_check(KEYS[id].name, text, err);
+  case KEY_ON_DUPLICATE:
+    if (strcmp(text, "ignore") == 0 || strcmp(text, "replace") == 0)
+      return MSG_OK;
+    return msg_err_set(err, MSG_INVALID,
+                       "option 'on_duplicate' is '%s': give 'ignore' or 'replace'",
+                       msg_show(text).s);
   default: return MSG_OK;
   }
 }
@@ -332,6 +340,10 @@ static char **text_field(msg_options *o, enum key_id id) {
 }
 
 static int apply_text(msg_options *o, enum key_id id, const char *text, msg_err *err) {
+  if (id == KEY_ON_DUPLICATE) {
+    o->m.replaces = strcmp(text, "replace") == 0;
+    return MSG_OK;
+  }
   if (id == KEY_RECIPIENT)
     return msg_message_add_recipient(&o->m, text) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   char *copy = msg_strdup(text);

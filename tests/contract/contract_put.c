@@ -259,7 +259,13 @@ static void put_remembers_a_key_after_the_message(void **state) {
   msg_actor actor = contract_actor(k, "a");
   int64_t now_ms = msg_clock_now_ms();
   assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
-  OK(k->s->ops->admin.remove(k->s, &actor, &first, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &first, &k->err)); /* This frees the key. */
+  assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
+  msg_pattern *topic = NULL;
+  int64_t purged = 0;
+  OK(msg_pattern_new("t", &topic, &k->err));
+  OK(k->s->ops->admin.purge(k->s, &actor, topic, &purged, &k->err));
+  msg_pattern_free(topic);
   assert_true(put_key(k, "t", "k", now_ms + 100000, &id));
   assert_memory_equal(&first, &id, sizeof id);
   assert_int_equal(contract_count(k), 0);

@@ -63,6 +63,7 @@ static const struct field {
     FIELD(50, NUMBER, message.max_attempts),
     FIELD(51, FLAG, how.refund),
     FIELD(52, NUMBER, how.max_attempts),
+    FIELD(60, FLAG, message.replaces),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 

@@ -58,7 +58,7 @@ int msg_channel_put(msg_channel *channel, const msg_actor *actor, msg_put *puts,
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *m = puts[i].message;
     const msg_write *same_key = msg_buffer_find_key(buffer, channel->store, m);
-    puts[i].existed = same_key && !m->copied;
+    puts[i].existed = same_key && !m->copied && !m->replaces;
     puts[i].id = puts[i].existed ? same_key->record.message.id : m->id;
     if (puts[i].existed)
       continue;

@@ -4,6 +4,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/texts.h"
+#include "store/in_transit.h"
 #include "store/local/db/reading.h"
 #include "store/local/delivery/candidates.h"
 #include "store/local/lifecycle/move.h"
@@ -18,9 +19,15 @@ struct removing {
 };
 
 static int remove_work(msg_local_session *s, void *arg, msg_err *err) {
+  static const char sql_free_key[] =
+      "DELETE FROM @.msg_store_key WHERE (queue, topic, key, id) ="
+      " (SELECT m.queue, m.topic, m.key, m.id FROM @.msg_store_message AS m WHERE m.seq = ?1"
+      " AND m.reason IS NOT '" MSG_REASON_IN_TRANSIT "')";
   const struct removing *r = arg;
   msg_local_item item;
   int rc = msg_local_item_find(s, r->id, &item, err);
+  if (rc == MSG_OK)
+    rc = msg_local_exec(s, sql_free_key, NULL, err, "i", item.seq);
   return rc == MSG_OK ? msg_local_item_drop(s, &item, r->now_ms, err) : rc;
 }
 

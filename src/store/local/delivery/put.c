@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
@@ -327,13 +328,39 @@ static int remember_key(msg_local_session *s, const msg_put *item, msg_err *err)
                         item->key_until_ms);
 }
 
+/* Removes the waiting messages that `m`, which is stored already, supersedes. The index is created
+ * at first use, so that other sends do not pay for it. */
+static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t now_ms, msg_err *err) {
+  static const char sql_index[] =
+      "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"
+      " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL";
+  static const char sql[] =
+      "SELECT seq FROM @.msg_store_message INDEXED BY msg_store_message_key"
+      " WHERE queue = ?1 AND topic = ?2 AND key = ?3 AND state < 6 AND id <> ?4";
+  sqlite3_stmt *stmt = NULL;
+  msg_local_seqs seqs = {0};
+  int rc = msg_local_exec(s, sql_index, NULL, err, "");
+  if (rc == MSG_OK)
+    rc = msg_local_bound(s, sql, &stmt, err, "tttd", s->queue, m->topic, m->key, &m->id);
+  if (rc == MSG_OK)
+    rc = msg_local_seqs_read(s, stmt, &seqs, err);
+  for (size_t i = 0; rc == MSG_OK && i < seqs.n; i++) {
+    msg_local_item item;
+    rc = msg_local_item_load(s, seqs.at[i], &item, err);
+    if (rc == MSG_OK && !item.lease)
+      rc = msg_local_item_drop(s, &item, now_ms, err);
+  }
+  msg_free(seqs.at);
+  return rc;
+}
+
 /* ---- the verb ---- */
 
 /* The insert goes first: where it fails because the id is taken, nothing was written even if a
  * statement of the host's is the transaction and cannot be undone alone. */
 static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err *err) {
   const msg_message *m = item->message;
-  int found = m->key ? find_key(s, m, now_ms, &item->id, err) : MSG_NOTFOUND;
+  int found = m->key && !m->replaces ? find_key(s, m, now_ms, &item->id, err) : MSG_NOTFOUND;
   bool remembers = m->key && found == MSG_NOTFOUND && item->key_until_ms > now_ms;
   if (found == MSG_OK && m->copied)
     found = MSG_NOTFOUND;
@@ -347,6 +374,8 @@ static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err 
   int rc = (is_ready(m, state) ? insert_ready : insert)(s, m, state, err);
   if (rc == MSG_OK && needs_finish(m))
     rc = finish(s, m, state, err);
+  if (rc == MSG_OK && m->replaces)
+    rc = drop_replaced(s, m, now_ms, err);
   return rc == MSG_OK && remembers ? remember_key(s, item, err) : rc;
 }
 

@@ -1,6 +1,7 @@
 /* update.c - changing and removing one message. */
 #include <string.h>
 
+#include "store/in_transit.h"
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_where.h"
 #include "store/mongo/client/clock.h"
@@ -243,6 +244,7 @@ int msg_mongo_change(msg_session *base, const msg_actor *actor, const msg_oid *i
 /* ---- removing ---- */
 
 struct removing {
+  bson_t *key; /* The filter for the entry of its key, or NULL. */
   msg_mongo_groups groups;
   bool there, leased;
 };
@@ -251,6 +253,14 @@ static int note_gone(void *arg, const bson_t *doc, msg_err *err) {
   struct removing *w = arg;
   w->there = true;
   w->leased = msg_mongo_get_int(doc, "sq.lease", 0) != 0;
+  const char *topic = msg_mongo_get_text(doc, "topic"), *key = msg_mongo_get_text(doc, "sq.key");
+  msg_oid id;
+  const char *reason = msg_mongo_get_text(doc, "sq.reason");
+  bool moved = reason && strcmp(reason, MSG_REASON_IN_TRANSIT) == 0;
+  if (topic && key && !moved && !w->key && msg_mongo_get_oid(doc, "_id", &id)) {
+    w->key = BCON_NEW("_id", "{", "t", BCON_UTF8(topic), "k", BCON_UTF8(key), "}");
+    msg_mongo_append_oid(w->key, "msg", &id);
+  }
   return msg_mongo_groups_add_of(&w->groups, doc, err);
 }
 
@@ -259,8 +269,9 @@ static int try_remove(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id,
                       struct removing *w, msg_err *err) {
   msg_mongo_result result = {0};
   bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1),
-                          "sq.lease", BCON_INT32(1), "}");
+  bson_t *opts =
+      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "sq.lease",
+               BCON_INT32(1), "sq.key", BCON_INT32(1), "sq.reason", BCON_INT32(1), "}");
   bool acked = false;
   w->there = false;
   msg_mongo_append_oid(&filter, "_id", id);
@@ -270,6 +281,9 @@ static int try_remove(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id,
     rc = break_lease(s, u, id, &acked, err);
   append_unleased(&filter);
   *gone = !w->there || acked;
+  /* The key goes first, because a key without its message would swallow the next send. */
+  if (rc == MSG_OK && !*gone && w->key)
+    rc = msg_mongo_delete(u, s->names.keys, "delete", w->key, NULL, err);
   if (rc == MSG_OK && !*gone)
     rc = msg_mongo_delete(u, s->names.messages, "delete", &filter, &result, err);
   bson_destroy(opts);
@@ -283,6 +297,7 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   int rc = MSG_NOTFOUND;
   for (int i = 0; i < TRIES && rc == MSG_NOTFOUND && !gone; i++)
     rc = try_remove(s, u, arg, &gone, &w, err);
+  bson_destroy(w.key);
   if (rc == MSG_OK)
     rc = msg_mongo_groups_promote(s, u, &w.groups, err);
   msg_mongo_groups_clear(&w.groups);

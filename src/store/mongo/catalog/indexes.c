@@ -18,8 +18,8 @@
 
 enum { MORPHIUM = 1, UNIQUE = 2, TTL = 4, NARROW = 8, WIDE = 16 };
 /* Of who needs it: made then, and what is not there costs nobody. */
-enum { OF_GROUPS = 32, OF_DIRECTS = 64, OF_ANSWERS = 128 };
-enum { ON_DEMAND = OF_GROUPS | OF_DIRECTS | OF_ANSWERS };
+enum { OF_GROUPS = 32, OF_DIRECTS = 64, OF_ANSWERS = 128, OF_KEYS = 256 };
+enum { ON_DEMAND = OF_GROUPS | OF_DIRECTS | OF_ANSWERS | OF_KEYS };
 /* The index gets one more key, on a field that no document has. */
 enum { PADDED = 512 };
 
@@ -62,6 +62,7 @@ static const struct index of_messages[] = {
     {"sq_group", {"topic", "sq.group", "sq.sent", "sq.turn", "_id"}, OF_GROUPS, "sq.group"},
     {"sq_direct", {"recipients", "priority", "timestamp", "_id"}, OF_DIRECTS, "recipients"},
     {"sq_answer", {"in_answer_to"}, OF_ANSWERS, "in_answer_to"},
+    {"sq_key", {"topic", "sq.key"}, OF_KEYS, "sq.key"},
 };
 static const struct index of_locks[] = {
     {"delete_at_1", {"delete_at"}, TTL, NULL},
@@ -348,6 +349,10 @@ static void need(msg_mongo_session *s, unsigned what) {
 
 void msg_mongo_need_groups(msg_mongo_session *s) {
   need(s, OF_GROUPS);
+}
+
+void msg_mongo_need_keys(msg_mongo_session *s) {
+  need(s, OF_KEYS);
 }
 
 void msg_mongo_need_directs(msg_mongo_session *s) {

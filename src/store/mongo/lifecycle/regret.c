@@ -62,6 +62,8 @@ static msg_mongo_regret *regret_new(void) {
 }
 
 static bool add_put(msg_mongo_session *s, msg_mongo_regret *r, const msg_message *m) {
+  if (m->replaces) /* It stays, because the message that it may have replaced cannot come back. */
+    return true;
   int64_t sent_ms = m->timestamp_ms + msg_mongo_clock_offset_ms(s->store);
   r->from_ms = sent_ms < r->from_ms ? sent_ms : r->from_ms;
   r->to_ms = msg_mongo_now_ms(s->store);

@@ -211,9 +211,13 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
     p->items[i].existed = false;
     p->items[i].id = p->items[i].message->id;
   }
-  int rc = msg_mongo_keys_enter(t, p->items, p->n, err);
+  msg_mongo_replaced replaced = {0};
+  int rc = msg_mongo_keys_enter(t, p->items, p->n, &replaced, err);
   for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++)
     rc = put_at(t, p, &p->routes->at[i], err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_replaced_delete(t, &replaced, err);
+  msg_mongo_replaced_clear(&replaced);
   return rc;
 }
 

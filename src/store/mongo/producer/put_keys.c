@@ -72,18 +72,23 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
   return MSG_OK;
 }
 
-static int find_known(msg_mongo_txn *t, struct entering *e, msg_err *err) {
-  bson_t filter = BSON_INITIALIZER, in, array;
+static void append_keys(bson_t *filter, const struct entering *e) {
+  bson_t in, array;
   char buffer[16];
   const char *k;
-  BSON_APPEND_DOCUMENT_BEGIN(&filter, "_id", &in);
+  BSON_APPEND_DOCUMENT_BEGIN(filter, "_id", &in);
   BSON_APPEND_ARRAY_BEGIN(&in, "$in", &array);
   for (size_t i = 0; i < e->n; i++) {
     bson_uint32_to_string((uint32_t)i, &k, buffer, sizeof buffer);
     append_key(&array, k, e->at[i]->message);
   }
   bson_append_array_end(&in, &array);
-  bson_append_document_end(&filter, &in);
+  bson_append_document_end(filter, &in);
+}
+
+static int find_known(msg_mongo_txn *t, struct entering *e, msg_err *err) {
+  bson_t filter = BSON_INITIALIZER;
+  append_keys(&filter, e);
   int rc = msg_mongo_txn_each(t, t->s->names.keys, "send", &filter, NULL, note_known, e, err);
   bson_destroy(&filter);
   return rc;
@@ -164,7 +169,46 @@ static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
   return rc == MSG_OK ? insert_new(t, e, err) : rc;
 }
 
-int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *err) {
+/* The last replacing item of each key moves to `winners`. It replaces the earlier items that would
+ * wait, and later ones are its duplicates. What still needs the usual check stays in `e`. */
+static void pick_winners(struct entering *e, struct entering *winners) {
+  size_t kept = 0;
+  for (size_t start = 0, end = 0; start < e->n; start = end) {
+    msg_put *winner = NULL;
+    for (; end < e->n && (end == start || !is_first(e, end)); end++)
+      if (e->at[end]->message->replaces)
+        winner = e->at[end];
+    for (size_t i = start; i < end; i++) {
+      msg_put *item = e->at[i];
+      const msg_message *m = item->message;
+      bool waits =
+          m->state != MSG_STATE_DEAD && (m->exclusive || m->deliver_at_ms > m->timestamp_ms);
+      if (item == winner) {
+        winners->at[winners->n++] = item;
+      } else if (winner && (item < winner ? waits : !m->copied)) {
+        item->existed = true;
+        item->id = winner->id;
+      } else if (!m->replaces) {
+        e->at[kept++] = item;
+      }
+    }
+  }
+  e->n = kept;
+}
+
+/* These writes also make concurrent transactions that replace the same key conflict. */
+static int overwrite(msg_mongo_txn *t, const struct entering *winners, msg_err *err) {
+  bson_t filter = BSON_INITIALIZER;
+  append_keys(&filter, winners);
+  int rc = msg_mongo_txn_delete(t, t->s->names.keys, "send", &filter, NULL, err);
+  bson_destroy(&filter);
+  if (rc == MSG_OK)
+    rc = insert_new(t, winners, err);
+  return rc == MSG_EXISTS && !t->session ? MSG_OK : rc; /* A rival has entered the key again. */
+}
+
+int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_replaced *replaced,
+                         msg_err *err) {
   struct entering e = {.now_ms = msg_mongo_now_ms(t->s->store),
                        .offset_ms = msg_mongo_clock_offset_ms(t->s->store),
                        .resumes = !t->session};
@@ -173,7 +217,7 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *er
     keys += items[i].message->key != NULL;
   if (keys == 0)
     return MSG_OK;
-  e.at = msg_alloc(keys * sizeof *e.at);
+  e.at = msg_alloc(2 * keys * sizeof *e.at);
   e.known = msg_zalloc(2 * keys * sizeof *e.known);
   int rc = e.at && e.known ? MSG_OK : msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
@@ -182,7 +226,16 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *er
   if (rc == MSG_OK) {
     e.left = e.known + keys;
     qsort(e.at, e.n, sizeof *e.at, by_key);
-    rc = enter(t, &e, err);
+    struct entering winners = {.at = e.at + keys};
+    pick_winners(&e, &winners);
+    winners.known = e.known + e.n;
+    winners.left = e.left + e.n;
+    if (e.n > 0)
+      rc = enter(t, &e, err);
+    if (rc == MSG_OK && winners.n > 0)
+      rc = overwrite(t, &winners, err);
+    if (rc == MSG_OK)
+      rc = msg_mongo_replaced_find(t, winners.at, winners.n, replaced, err);
   }
   msg_free(e.at);
   msg_free(e.known);

@@ -4,9 +4,12 @@
 
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/transaction.h"
+#include "store/mongo/producer/put_replace.h"
 
 /** Enter the keys of the batch within the transaction. An item whose key is remembered, or came
- *  earlier in the batch, is marked existed with the first message's id. */
-int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *err);
+ *  earlier in the batch, is marked existed with the first message's id. So is an item that a later
+ *  one replaces. The stored messages that the batch replaces are added to *replaced. */
+int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_replaced *replaced,
+                         msg_err *err);
 
 #endif

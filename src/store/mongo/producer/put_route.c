@@ -83,6 +83,9 @@ int msg_mongo_routes_ready(const msg_mongo_session *s, msg_mongo_use *u, const m
     bool grouped = has_groups(&r->at[i]);
     if (grouped)
       msg_mongo_need_groups(&at);
+    for (size_t k = 0; k < r->at[i].n; k++)
+      if (r->at[i].items[k]->message->replaces)
+        msg_mongo_need_keys(&at);
     rc = msg_mongo_indexes(&at, u, err);
     if (rc == MSG_OK && grouped)
       rc = msg_mongo_check_groups(&at, err);

@@ -61,6 +61,9 @@ static void every_statement_goes_one_way(void **state) {
     for (const char *at = bytes + i; (at = strstr(at, "CREATE TABLE IF NOT EXISTS ")); at++)
       if (strstr(at, "msg_store_"))
         local_plans_add_table(at);
+    const char *index = strstr(bytes + i, "CREATE INDEX IF NOT EXISTS @.msg_store_message_");
+    if (index)
+      local_plans_add_table(index);
   }
   for (size_t i = 0, len; i < n; i += len + 1) {
     const char *text = bytes + i;

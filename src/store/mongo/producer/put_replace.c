@@ -1,0 +1,72 @@
+#include "store/mongo/producer/put_replace.h"
+
+#include <string.h>
+
+#include "store/mongo/format/query.h"
+
+static bson_t *waiting_filter(void) {
+  return BCON_NEW("$or", "[", "{", "sq.state", "{", "$in", "[", "delayed", "blocked", "]", "}", "}",
+                  "{", "exclusive", BCON_BOOL(true), "processed_by.0", "{", "$exists",
+                  BCON_BOOL(false), "}", "}", "]");
+}
+
+static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_mongo_replaced *out,
+                         msg_err *err) {
+  msg_mongo_places places = {0};
+  msg_mongo_ids own = {
+      0}; /* An interrupted attempt without a transaction may have inserted these. */
+  msg_texts keys = {0};
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    const msg_message *m = items[i]->message;
+    rc = msg_mongo_places_put(t->s, m, false, &places, err);
+    if (rc == MSG_OK)
+      rc = msg_mongo_places_put(t->s, m, true, &places, err);
+    if (msg_texts_add(&keys, m->key) != MSG_OK || msg_mongo_ids_add(&own, &m->id) != MSG_OK)
+      rc = msg_err_nomem(err);
+  }
+  bson_t *filter = waiting_filter(), *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
+  BSON_APPEND_UTF8(filter, "topic", items[0]->message->topic);
+  msg_mongo_append_texts(filter, "sq.key", "$in", keys.at, keys.n, false);
+  msg_mongo_append_ids(filter, "_id", "$nin", own.at, own.n);
+  for (size_t i = 0; rc == MSG_OK && i < places.n; i++) {
+    size_t before = out->ids.n;
+    rc = msg_mongo_txn_each(t, places.at[i]->at.messages, "send", filter, opts, msg_mongo_note_id,
+                            &out->ids, err);
+    if (rc == MSG_OK && out->ids.n > before)
+      rc = msg_mongo_places_add(&out->places, places.at[i], err);
+  }
+  bson_destroy(opts);
+  bson_destroy(filter);
+  msg_texts_clear(&keys);
+  msg_mongo_ids_clear(&own);
+  msg_mongo_places_clear(&places);
+  return rc;
+}
+
+int msg_mongo_replaced_find(msg_mongo_txn *t, msg_put *const *items, size_t n,
+                            msg_mongo_replaced *out, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t start = 0, end = 0; rc == MSG_OK && start < n; start = end) {
+    while (end < n && strcmp(items[end]->message->topic, items[start]->message->topic) == 0)
+      end++;
+    rc = find_in_topic(t, items + start, end - start, out, err);
+  }
+  return rc;
+}
+
+int msg_mongo_replaced_delete(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < replaced->places.n; i++) {
+    bson_t *filter = waiting_filter();
+    msg_mongo_append_ids(filter, "_id", "$in", replaced->ids.at, replaced->ids.n);
+    rc = msg_mongo_txn_delete(t, replaced->places.at[i]->at.messages, "send", filter, NULL, err);
+    bson_destroy(filter);
+  }
+  return rc;
+}
+
+void msg_mongo_replaced_clear(msg_mongo_replaced *replaced) {
+  msg_mongo_places_clear(&replaced->places);
+  msg_mongo_ids_clear(&replaced->ids);
+}

@@ -1,0 +1,23 @@
+/* put_replace.h - removes the waiting messages that sends with on_duplicate 'replace' supersede.
+ *
+ * They are found before the new messages are inserted, and deleted afterwards. Even without a
+ * transaction, neither a crash nor a concurrent replacement can then lose both messages. */
+#ifndef MSG_MONGO_PUT_REPLACE_H
+#define MSG_MONGO_PUT_REPLACE_H
+
+#include "store/mongo/catalog/place.h"
+#include "store/mongo/client/work.h"
+
+typedef struct msg_mongo_replaced {
+  msg_mongo_places places;
+  msg_mongo_ids ids;
+} msg_mongo_replaced;
+
+/** Add the messages that the items replace to *out. The items are sorted by topic. */
+int msg_mongo_replaced_find(msg_mongo_txn *t, msg_put *const *items, size_t n,
+                            msg_mongo_replaced *out, msg_err *err);
+/** Delete those of them that are still waiting. */
+int msg_mongo_replaced_delete(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg_err *err);
+void msg_mongo_replaced_clear(msg_mongo_replaced *replaced);
+
+#endif
