@@ -19,6 +19,7 @@ export interface SendOptions {
   deliverAt?: Date | number | string;
   ttlMs?: number | string;
   key?: string | number | bigint;
+  onDuplicate?: "ignore" | "replace";
   group?: string | number | bigint;
   recipient?: string;
   exclusive?: boolean;
@@ -111,6 +112,30 @@ export class Snooze extends Error {
   constructor(delayMs: number | string);
   delayMs: number | string;
 }
+
+/** Creates or replaces a recurring job. It is part of the open transaction. */
+export function schedule(
+  db: Database,
+  name: string,
+  when: string,
+  topic: string,
+  value: Payload,
+  options?: SendOptions,
+): void;
+
+/** Removes a schedule and returns whether it existed. It is part of the open transaction. */
+export function unschedule(db: Database, name: string): boolean;
+
+/** Takes or renews a lock. Resolves to its fencing number, or null if another node holds it. */
+export function lock(
+  db: Database,
+  name: string,
+  leaseMs: number,
+  waitMs?: number,
+): Promise<number | null>;
+
+/** Frees a lock and returns whether this node still held it. */
+export function unlock(db: Database, name: string): boolean;
 
 /** Runs a handler for each job of a topic or pattern, one job at a time. */
 export class Worker {

@@ -1,7 +1,25 @@
 // The public interface, which index.d.ts documents.
 "use strict";
 const { getLoadablePath, load } = require("./connection.js");
+const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
 const { serve, Snooze, work, Worker } = require("./worker.js");
 
-module.exports = { answers, serve, Snooze, work, getLoadablePath, load, enqueue, enqueueMany, reply, request, send, Worker };
+module.exports = {
+  answers,
+  serve,
+  Snooze,
+  work,
+  getLoadablePath,
+  load,
+  enqueue,
+  enqueueMany,
+  reply,
+  request,
+  send,
+  Worker,
+  lock,
+  unlock,
+  schedule,
+  unschedule,
+};

@@ -88,4 +88,4 @@ async function answers(db, id, timeoutMs = 0, count = undefined) {
   }
 }
 
-module.exports = { answers, enqueue, enqueueMany, reply, request, send };
+module.exports = { bind, answers, enqueue, enqueueMany, reply, request, send };

@@ -1,5 +1,6 @@
 """msg_schedules: each tick enqueues one job, whatever happens to the nodes."""
 
+# test-labels: slow-on-mongodb
 import random
 import time
 import unittest

@@ -42,6 +42,26 @@ test("values keep their type", async () => {
   assert.deepEqual(jobs.map((job) => job.value), values);
 });
 
+test("schedules and replacements", async () => {
+  msg.enqueueMany(db, topic, [1, 2], { key: "k", onDuplicate: "replace" });
+  msg.schedule(db, "s", "@every 1h", topic, { a: 1 }, { priority: 1 });
+  db.exec("UPDATE msg_schedules SET next_at = next_at - 3600000");
+  await worker(record).run();
+  assertState(['{"a":1}', 2], []);
+  assert.deepEqual([msg.unschedule(db, "s"), msg.unschedule(db, "s")], [true, false]);
+});
+
+test("waiting for a lock leaves the event loop free", async () => {
+  const other = new Database(`${topic}.db`);
+  msg.load(other, target, { queue: "other" });
+  assert.equal(await msg.lock(db, topic, PATIENCE_MS), 1);
+  assert.equal(await msg.lock(other, topic, PATIENCE_MS), null);
+  const waiting = msg.lock(other, topic, PATIENCE_MS, PATIENCE_MS);
+  assert.equal(msg.unlock(db, topic), true);
+  assert.equal(await waiting, 2);
+  other.close();
+});
+
 test("options are converted, and bad input sends nothing", () => {
   msg.enqueue(db, topic, 1, { delayMs: PATIENCE_MS, key: 7n });
   msg.enqueue(db, topic, 2, { deliver_at: new Date(Date.now() + PATIENCE_MS) });

@@ -37,6 +37,22 @@ class Local(Case):
         self.assertEqual(column(other, "SELECT value FROM done"), done)
         self.assertEqual(column(other, "SELECT state FROM msg_jobs WHERE topic = ?", self.topic), left)
 
+    def test_schedules_and_replacements(self):
+        self.enqueue(1, 2, key="k", on_duplicate="replace")
+        with self.db:
+            msg.schedule(self.db, "s", "@every 1h", self.topic, {"a": 1}, priority=1)
+            self.db.execute("UPDATE msg_schedules SET next_at = next_at - 3600000")
+        self.worker(self.record).run()
+        self.assert_state(['{"a":1}', 2], [])
+        with self.db:
+            self.assertEqual([msg.unschedule(self.db, "s") for _ in range(2)], [True, False])
+
+    def test_locks(self):
+        other = self.connect()
+        self.assertEqual(msg.lock(self.db, self.topic, PATIENCE_MS), 1)
+        self.assertIsNone(msg.lock(other, self.topic, PATIENCE_MS, wait_ms=10))
+        self.assertEqual([msg.unlock(db, self.topic) for db in (other, self.db)], [False, True])
+
     def test_values_keep_their_type(self):
         values = [None, 2**62 + 1, 0.1, "it's ü", b"\0\xff", "[1]"]
         self.db.row_factory = lambda _, row: {"row": row}

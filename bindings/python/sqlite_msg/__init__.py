@@ -1,6 +1,7 @@
 """Work queues, broadcasts and requests on the application's own sqlite3 connection."""
 
 from ._connection import load, loadable_path
+from ._coordination import lock, schedule, unlock, unschedule
 from ._messages import (
     Payload,
     Value,
@@ -25,10 +26,14 @@ __all__ = [
     "enqueue_many",
     "load",
     "loadable_path",
+    "lock",
     "reply",
     "request",
     "request_async",
+    "schedule",
     "send",
     "serve",
     "work",
+    "unlock",
+    "unschedule",
 ]

@@ -1,0 +1,34 @@
+"""Schedules and named locks."""
+
+import sqlite3
+from typing import cast
+
+from ._connection import query
+from ._messages import Payload, _bind, _encode_options
+
+
+def schedule(
+    db: sqlite3.Connection, name: str, when: str, topic: str, value: Payload, **options: object
+) -> None:
+    """Create or replace a recurring job. Like an INSERT, it needs a commit."""
+    placeholder, parameter = _bind(value)
+    db.execute(
+        "INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value, options) "
+        f"VALUES (?, ?, ?, {placeholder}, ?)",
+        (name, when, topic, parameter, _encode_options(options)),
+    )
+
+
+def unschedule(db: sqlite3.Connection, name: str) -> bool:
+    """Remove a schedule and return whether it existed. Like a DELETE, it needs a commit."""
+    return db.execute("DELETE FROM msg_schedules WHERE name = ?", (name,)).rowcount > 0
+
+
+def lock(db: sqlite3.Connection, name: str, lease_ms: int, wait_ms: int = 0) -> int | None:
+    """Take or renew a lock. Return its fencing number, or None if another node holds it."""
+    return cast(int | None, query(db, "SELECT msg_lock(?, ?, ?)", name, lease_ms, wait_ms)[0][0])
+
+
+def unlock(db: sqlite3.Connection, name: str) -> bool:
+    """Free a lock and return whether this node still held it."""
+    return bool(query(db, "SELECT msg_unlock(?)", name)[0][0])
