@@ -258,6 +258,12 @@ static int read_element(void *arg, const char *key, const msg_value *v, bool is_
 
 static int read_option(void *arg, const char *key, const msg_value *v, bool is_bool, msg_err *err) {
   struct options_reader *r = arg;
+  /* Taking an empty name as not set would hand a private message to anybody. Only a column may be
+   * empty, because CSV has no NULL. */
+  if (v->type == MSG_TEXT && v->n == 0 &&
+      (strcmp(key, "recipient") == 0 || strcmp(key, "recipients") == 0))
+    return msg_err_set(err, MSG_INVALID,
+                       "option '%s' is empty: name a node, or leave it out for everybody", key);
   if (!msg_options_is_array(key) || !v->json || v->p[0] != '[')
     return msg_options_set(r->o, r->verb, key, v, is_bool, err);
   r->key = key;

@@ -57,9 +57,17 @@ class InputForms(Case):
             self.refused(db, "key", key, "takes text")
         for empty in (None, ""):
             self.assertEqual(self.stored(db, "priority", empty), 1000)
-            for name in ("key", "group", "ttl_ms", "recipient", "recipients", "map"):
+            for name in ("key", "group", "ttl_ms", "map"):
                 self.assertIsNone(self.stored(db, name, empty))
             self.assertFails("unknown option", db.one, "SELECT msg_send('t', 1, json_object('kye', ?))", empty)
+
+    def test_only_a_column_takes_an_empty_recipient(self):
+        db = self.db()
+        for name in ("recipient", "recipients"):
+            self.assertIsNone(self.stored(db, name, None))
+            self.assertFails("is empty", db.one, "SELECT msg_enqueue('t', 1, json_object(?, ''))", name)
+            db.rows(f"INSERT INTO msg_jobs(topic, {name}) VALUES ('t', '')")
+            self.assertEqual(db.column("SELECT recipient FROM msg_jobs WHERE topic = 't'"), [None])
 
     def test_times(self):
         db, rng = self.db(), random.Random(1)
