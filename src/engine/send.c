@@ -240,7 +240,12 @@ static int find_request(msg_use *u, msg_call *call, const msg_oid *id, msg_messa
   msg_mutex_unlock(node->mtx);
   if (rc == MSG_NOMEM)
     return msg_err_nomem(err);
-  return rc == MSG_OK ? MSG_OK : MSG_STORE(u, call->session, get, id, out, err);
+  if (rc == MSG_OK)
+    return MSG_OK;
+  /* A read inside BEGIN would fix a snapshot, from which the answer could not wait for the lock. */
+  msg_session *session = call->session;
+  rc = session->ops->transaction.lock ? session->ops->transaction.lock(session, err) : MSG_OK;
+  return rc == MSG_OK ? MSG_STORE(u, session, get, id, out, err) : rc;
 }
 
 static int copy_text(char **to, const char *from, msg_err *err) {

@@ -29,6 +29,18 @@ class InsideBegin(Case):
             db.rows("COMMIT")
             self.assertEqual(worker.result(), wanted)
 
+    def test_a_reply_to_a_message_of_another_node_waits_for_the_write_lock(self):
+        db, replier = self.db(), self.db()
+        db.con.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(x)")
+        question = db.enqueue("t", "job")
+        replier.enqueue("other", "opens the node")
+        db.con.executescript("BEGIN; INSERT INTO done VALUES (0)")
+        worker = Background(replier.con.executescript, f"BEGIN; SELECT msg_reply('{question}', 7); COMMIT")
+        time.sleep(0.2)  # There is no event for a connection that meets the lock.
+        db.rows("COMMIT")
+        worker.result()
+        self.assertEqual(db.column("SELECT value FROM msg_messages WHERE in_answer_to = ?", question), [7])
+
     def test_loading_leaves_a_new_database_configurable(self):
         con = connect(self.path)
         self.addCleanup(con.close)
