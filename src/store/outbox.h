@@ -70,6 +70,10 @@ typedef struct msg_outbox_ops {
   int (*remove)(msg_outbox_table *table, int64_t seq, int64_t batch, msg_err *err);
   /** Counts the rows of every other destination in the table. */
   int (*others)(msg_outbox_table *table, msg_outbox_destination_fn fn, void *arg, msg_err *err);
+  /** Tells whether the host's count of changed rows, which `insert` sets to 1, is above 0. */
+  bool (*changed_rows)(void *host);
+  /** Sets that count to 0. SQLite cannot set it to another number without writing as many rows. */
+  int (*reset_changes)(msg_outbox_table *table, msg_err *err);
 } msg_outbox_ops;
 
 #endif

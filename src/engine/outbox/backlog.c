@@ -139,7 +139,10 @@ static msg_writer take_writer(void) {
 
 static void return_writer(const msg_backlog *b) {
   const msg_writer *writer = find_writer_locked(b, &b->writer);
-  if (!writer || writer->refusals || writer->delivered != b->last_batch)
+  /* Loading stops at the newest known row, so the rows of a reused writer would hide any refused
+   * rows before them. */
+  if (!writer || writer->refusals || b->refused.first || b->waiting.first ||
+      writer->delivered != b->last_batch)
     return;
   msg_global_lock();
   if (spare.n < SPARE_WRITERS)

@@ -191,19 +191,19 @@ static int begin_recording(plan *p, msg_err *err) {
 static int record(const plan *p, msg_err *err) {
   msg_txn *txn = p->channel->txn;
   msg_backlog *b = msg_relay_backlog(p->file->relay);
-  msg_outbox_row row = {
-      .writer = b->writer, .batch = msg_backlog_next_batch(b), .created_ms = msg_clock_now_ms()};
-  size_t count = 0, bytes = 0;
+  msg_outbox_row row = {.writer = b->writer, .created_ms = msg_clock_now_ms()};
   txn->recorded = true;
   /* Deleting delivered rows here saves them a transaction of their own. */
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
-  /* Settles go first, because their leases are running. */
+  /* Settles go first, because their leases are running. They get batches of their own, so that
+   * a refused send cannot hold back an ack and make its finished job run again. */
   for (int settles = 1; settles >= 0; settles--) {
+    size_t count = 0, bytes = 0;
     for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {
       const msg_write *w = txn->buffer.at[i];
       if (!belongs(w, p->channel->store, false) || w->record.settles != settles)
         continue;
-      if (count >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES) {
+      if (count == 0 || count >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES) {
         row.batch = msg_backlog_next_batch(b);
         count = bytes = 0;
       }
@@ -284,6 +284,7 @@ int msg_txn_prepare(msg_txn *txn, msg_err *err) {
   int rc = MSG_OK;
   if (txn->buffer.n == 0 && !txn->recorded)
     return MSG_OK;
+  bool changed_rows = txn->ops->changed_rows(txn->host);
   for (const msg_channel *c = txn->channels; rc == MSG_OK && c; c = c->next, channels++) {
     rc = msg_node_check(c->node, err);
     for (msg_channel_file *f = c->files; rc == MSG_OK && f; f = f->next) {
@@ -308,6 +309,9 @@ int msg_txn_prepare(msg_txn *txn, msg_err *err) {
     if (plans[i].table)
       rc = fall_back(&plans[i], record(&plans[i], err), err);
   for (size_t i = 0; i < n; i++) {
+    /* The host may still ask whether its last statement matched a row. */
+    if (rc == MSG_OK && plans[i].table && !changed_rows)
+      rc = txn->ops->reset_changes(plans[i].table, err);
     if (plans[i].table)
       txn->ops->close(plans[i].table);
     else if (rc == MSG_OK)

@@ -206,6 +206,17 @@ int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *e
   return msg_err_nomem(err);
 }
 
+bool msg_record_settled_id(const void *body, size_t size, msg_oid *id) {
+  /* A settle starts with the first two FIELDS: its flag and its id. */
+  const size_t id_field = 1 + FIELD_HEADER + FIELDS[0].size;
+  const uint8_t *bytes = body;
+  if (size < id_field + FIELD_HEADER + sizeof *id || bytes[0] != FORMAT_VERSION ||
+      bytes[1] != FIELDS[0].tag || bytes[id_field] != FIELDS[1].tag)
+    return false;
+  memcpy(id, bytes + id_field + FIELD_HEADER, sizeof *id);
+  return true;
+}
+
 /* --- units --------------------------------------------------------------------------------- */
 
 static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) {

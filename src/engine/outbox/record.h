@@ -23,6 +23,8 @@ void msg_record_clear(msg_record *record);
 size_t msg_record_encode(const msg_record *record, void *out);
 /** Errors: MSG_UNSUPPORTED for a newer format; MSG_CORRUPT; MSG_NOMEM. *out is empty after one. */
 int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err);
+/** Reads only the id of a stored settle. Returns false for a send or a damaged record. */
+bool msg_record_settled_id(const void *body, size_t size, msg_oid *id);
 
 /* Collects records into a unit for the store. The unit borrows from them. Start with zeroes. */
 typedef struct msg_unit_builder {

@@ -147,6 +147,30 @@ static bool is_settled(const msg_channel *channel, const msg_oid *id) {
   return msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) != NULL;
 }
 
+/* The store still shows a claim whose settle is committed but not delivered. Waiting for that
+ * delivery keeps the claim from being settled, and its work from being recorded, a second time. */
+static int await_earlier_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
+                                 msg_err *err) {
+  int rc = MSG_OK;
+  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
+    const msg_backlog *b = msg_relay_backlog(f->relay);
+    bool found = false;
+    msg_mutex_lock(b->mtx);
+    for (const msg_entry *entry = b->waiting.first; entry && !found; entry = entry->next) {
+      msg_oid id;
+      if (!msg_record_settled_id(entry->body, entry->row.size, &id))
+        continue;
+      for (size_t i = 0; i < n && !found; i++)
+        found = msg_oid_cmp(&id, &items[i].id) == 0;
+    }
+    msg_mutex_unlock(b->mtx);
+    if (found)
+      rc = msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, NULL,
+                          err);
+  }
+  return rc;
+}
+
 /* An extension has to protect the transaction that is still running, so it is never buffered. */
 static int extend_now(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
                       msg_settle_item *items, size_t n, msg_err *err) {
@@ -189,7 +213,9 @@ int msg_channel_settle(msg_channel *channel, const msg_actor *actor, const msg_s
     return extend_now(channel, actor, how, items, n, err);
   size_t first = channel->txn->buffer.n;
   msg_list claims = MSG_LIST_INIT;
-  int rc = read_claims(channel, items, n, &claims, err);
+  int rc = await_earlier_settles(channel, items, n, err);
+  if (rc == MSG_OK)
+    rc = read_claims(channel, items, n, &claims, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *claim = find_claim(&claims, &items[i], how->verb, actor->node);
     items[i].done = claim && !is_settled(channel, &claim->id);
@@ -260,14 +286,20 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
   size_t first = from;
   while (first < claimed->n && claimed->at[first].attempts <= 1)
     first++;
-  if (first == claimed->n || !channel->settings.outbox ||
-      msg_channel_refresh(channel, MSG_REFRESH_ADDED, NULL) == MSG_NOTFOUND)
+  if (first == claimed->n || !channel->settings.outbox)
     return MSG_OK;
+  int rc = msg_channel_refresh(channel, MSG_REFRESH_ADDED, err);
+  if (rc == MSG_NOTFOUND)
+    return MSG_OK;
+  /* A locked file may hold an ack. A file that this node can never read must not stop its jobs. */
+  if (rc != MSG_BUSY)
+    rc = MSG_OK;
 
   struct redelivery r = {.from = from};
   size_t n = claimed->n - first;
   msg_settle_item *items = msg_zalloc(n * sizeof *items);
-  int rc = items ? MSG_OK : msg_err_nomem(err);
+  if (!items)
+    rc = msg_err_nomem(err);
   for (size_t i = 0; items && i < n; i++)
     items[i].id = claimed->at[first + i].id;
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next)

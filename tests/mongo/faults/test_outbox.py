@@ -120,6 +120,27 @@ class Crashes(OutboxCase):
                 self.assertEqual(other.state(job), "claimed" if got else None)
                 heir.close()
 
+    def test_a_locked_file_does_not_hide_an_ack(self):
+        self.path += ".journal"  # In WAL mode no writer keeps a reader out.
+        locker, other = self.plain(), self.elsewhere()
+        locker.execute("CREATE TABLE app(x)")
+        job = other.enqueue("in", 1)
+        worker = self.worker(None, PATIENT)
+        worker.rows("SELECT msg_claim('in')")
+        worker.rows("BEGIN IMMEDIATE")
+        worker.rows("SELECT msg_ack(?)", job)
+        heir = self.db(None, {**PATIENT, "busy_timeout_ms": 50})
+        self.assertIsNone(heir.claim("in"))
+        self.kill_at("update", worker)
+        locker.execute("BEGIN EXCLUSIVE")
+        other.rows("DELETE FROM msg_locks WHERE id = ?", job)
+        try:
+            self.assertIsNone(heir.claim("in"))  # On a slow machine the heir has read the ack by now.
+        except sqlite3.OperationalError as error:
+            self.assertIn("msg: BUSY", str(error))
+        locker.execute("COMMIT")
+        self.assertEqual((heir.one("SELECT msg_flush(30000)"), other.state(job)), (0, None))
+
     def test_a_restored_file_repeats_nothing_and_drops_nothing(self):
         db = self.db(None, PATIENT)
         commit(db, "SELECT msg_enqueue('t', 1)")
@@ -167,6 +188,41 @@ class Commits(OutboxCase):
         self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (1, ["a", "c"]))
         self.admin.run(self.database, {"collMod": "msg", "validator": {}})
         self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (0, ["a", "b", "c"]))
+
+    def test_a_refused_send_does_not_hold_back_its_ack(self):
+        db = self.db(None, PATIENT)
+        job = db.enqueue("t", "a")
+        self.admin.run(self.database, {"collMod": "msg", "validator": {"value": {"$ne": "b"}}})
+        db.claim("t")
+        commit(db, "SELECT msg_enqueue('t', 'b')", f"SELECT msg_ack('{job}')")
+        self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (1, []))
+
+    def test_a_refused_send_of_another_process_stays_visible(self):
+        worker = self.worker(None, PATIENT)
+        worker.rows("SELECT msg_enqueue('t', 'a')")
+        self.admin.run(self.database, {"collMod": "msg", "validator": {"value": {"$ne": "b"}}})
+        commit(worker, "SELECT msg_enqueue('t', 'b')")
+        db = self.db(None, PATIENT)
+        commit(db, "SELECT msg_enqueue('t', 'c')")
+        worker.rows("BEGIN IMMEDIATE")  # Closing cannot delete the delivered row now.
+        db.close()
+        worker.kill()
+        self.assertEqual(self.db(None, PATIENT).one("SELECT msg_flush()"), 1)
+
+    def test_changes_tells_after_the_commit_whether_a_row_matched(self):
+        db = self.db(None, PATIENT)
+        for rowid in (0, 1):
+            commit(db, "SELECT msg_enqueue('t', 1)", f"UPDATE app SET x = 2 WHERE rowid = {rowid}")
+            self.assertEqual(db.one("SELECT changes()"), rowid)
+
+    def test_a_job_is_not_acknowledged_again_while_its_ack_waits(self):
+        db = self.db(None, OFFLINE)
+        self.elsewhere().enqueue("t", 1)
+        job = db.claim("t", wait_ms=20000)
+        ack = f"INSERT INTO msg_acks VALUES ('{job['id']}', '{job['token']}')"
+        self.fail_point({"times": 1}, failCommands=["commitTransaction"], blockConnection=True, blockTimeMS=500)
+        commit(db, ack)
+        self.assertFails("msg: LOCKED", commit, db, ack)
 
     def test_a_direct_send_does_not_overtake_its_group(self):
         db = self.db(None, PATIENT)

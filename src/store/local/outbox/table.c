@@ -347,6 +347,14 @@ static int others(msg_outbox_table *t, msg_outbox_destination_fn fn, void *arg, 
   return rc;
 }
 
+static bool changed_rows(void *host) {
+  return sqlite3_changes64(host) > 0;
+}
+
+static int reset_changes(msg_outbox_table *t, msg_err *err) {
+  return run(t, LOCK, err);
+}
+
 const msg_outbox_ops msg_local_outbox_ops = {
     .file = describe_file,
     .identify = identify,
@@ -357,4 +365,6 @@ const msg_outbox_ops msg_local_outbox_ops = {
     .insert = insert,
     .remove = remove_row,
     .others = others,
+    .changed_rows = changed_rows,
+    .reset_changes = reset_changes,
 };
