@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "engine/dispatch/producer.h"
 #include "engine/node_int.h"
 #include "engine/outbox/channel.h"
 #include "model/options.h"
@@ -165,6 +166,19 @@ static int put(msg_use *u, const msg_call *call, msg_session *session, const msg
     grouped = grouped || m->group;
     if (m->key)
       puts[i].key_until_ms = msg_clock_add(m->timestamp_ms, window_ms);
+  }
+  bool deferred = false;
+  if (call->producer)
+    rc = msg_producer_send(u, call, messages, n, &deferred, err);
+  if (deferred)
+    count_sent(u->node, puts, n);
+  if (deferred || rc != MSG_OK)
+    return rc;
+  /* The buffered sends got their time when they were stored, and this one must sort after them. */
+  msg_message restamped;
+  if (call->producer && n == 1) {
+    restamped = msg_dispatch_restamped(messages);
+    puts[0].message = &restamped;
   }
   /* A direct send must not overtake messages of its group that wait in the outbox. */
   if (grouped && call->channel && !call->buffered)

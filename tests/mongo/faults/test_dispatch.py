@@ -1,0 +1,56 @@
+"""Concurrent dispatch when the server fails, and the settings write_concern and journal."""
+# test-labels: one-layout
+from harness import OwnServer, main
+
+HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000, "write_timeout_ms": 2000}
+
+
+class Dispatch(OwnServer):
+    def test_a_failed_write_is_reported_and_then_stored_once(self):
+        db = self.db(None, HELD)
+        db.enqueue("t", "first", key="k")
+        faults = ({"failCommands": ["insert"], "errorCode": 13},
+                  {"failCommands": ["commitTransaction"],
+                   "writeConcernError": {"code": 64, "errmsg": "timed out"}})
+        db.enqueue("t", "a")
+        self.fail_point("alwaysOn", **faults[0])
+        self.assertFails("1 concurrent sends are not stored yet", db.one, "SELECT msg_close()")
+        self.fail_point("off")
+        self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
+        # This commit takes effect, but the writer learns that only from its receipt.
+        self.fail_point("alwaysOn", **faults[1])
+        db.enqueue("t", "b")
+        self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
+        self.assertEqual(sorted(d["value"] for d in self.find()), ["a", "b", "first"])
+
+    def test_a_refused_message_is_named_and_the_others_arrive(self):
+        self.admin.run(self.database, {"create": "msg", "validator": {"value": {"$ne": "c"}}})
+        db = self.db(None, HELD)
+        ids = [db.enqueue("t", value) for value in "abcde"]
+        self.assertFails(ids[2], db.one, "SELECT msg_flush(20000)")
+        self.assertEqual(sorted(d["value"] for d in self.find()), list("abde"))
+        self.assertEqual(db.one("SELECT msg_flush()"), 0)
+
+    def test_only_the_sends_of_that_node_take_its_write_concern(self):
+        quick, safe = self.db("quick", {"write_concern": 1, "journal": False}), self.db("safe")
+        self.admin.run(self.database, {"profile": 2})
+        quick.enqueue("t", 1)
+        safe.enqueue("t", 2)
+        self.admin.run(self.database, {"profile": 0})
+        inserts = self.find({"command.insert": "msg"}, collection="system.profile")
+        concerns = [entry["command"]["writeConcern"] for entry in inserts]
+        self.assertEqual([(c["w"], c["j"]) for c in concerns], [(1, False), ("majority", True)])
+        # One server cannot satisfy this concern, so a claim or an ack that used it would fail.
+        strict = self.db("strict", {"write_concern": 3})
+        self.assertEqual(strict.one("SELECT msg_ack(?)", strict.claim("t")["id"]), 1)
+
+        risks = ("SELECT count(*) FROM msg_doctor"
+                 " WHERE item IN ('write_concern', 'journal') AND advice LIKE '%can lose%'")
+        self.assertEqual([quick.one(risks), safe.one(risks)], [2, 0])
+        self.assertEqual(safe.one("SELECT msg_config('write_concern')"), "majority")
+        for bad in (0, 51, "all", True):
+            self.assertFails("write_concern", safe.open, "bad", {"write_concern": bad})
+
+
+if __name__ == "__main__":
+    main()
