@@ -135,8 +135,13 @@ void msg_policies_note_outage(msg_node *node) {
 }
 
 bool msg_policies_offline(const msg_node *node, const msg_call *call) {
-  return call->buffered && (call->channel->settings.offline ||
-                            msg_clock_mono_ms() < node->policies.unreachable_until_ms);
+  if (!call->buffered)
+    return false;
+  msg_relay_status relay = {0};
+  for (const msg_channel_file *f = call->channel->files; f && !relay.outage; f = f->next)
+    msg_relay_get_status(f->relay, &relay);
+  return relay.outage || call->channel->settings.offline ||
+         msg_clock_mono_ms() < node->policies.unreachable_until_ms;
 }
 
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {

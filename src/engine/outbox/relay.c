@@ -272,7 +272,7 @@ msg_backlog *msg_relay_backlog(msg_relay *relay) {
 void msg_relay_get_status(msg_relay *relay, msg_relay_status *out) {
   const msg_backlog *b = &relay->backlog;
   msg_mutex_lock(b->mtx);
-  *out = (msg_relay_status){b->count, b->bytes, relay->failures, relay->error};
+  *out = (msg_relay_status){b->count, b->bytes, relay->failures, relay->error, relay->outage};
   msg_mutex_unlock(b->mtx);
 }
 

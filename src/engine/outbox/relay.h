@@ -14,6 +14,7 @@ typedef struct msg_relay_status {
   size_t count, bytes; /* of the backlog */
   int64_t attempts;    /* failures since the last progress */
   msg_err error;       /* the last of them */
+  bool outage;         /* The store is known to be unreachable. */
 } msg_relay_status;
 
 /** Finds or starts the relay and takes a reference. The first caller's settings stay in force. */

@@ -224,6 +224,18 @@ class Commits(OutboxCase):
         commit(db, ack)
         self.assertFails("msg: LOCKED", commit, db, ack)
 
+    def test_a_send_does_not_read_policies_during_a_known_outage(self):
+        db = self.db(None, {"write_timeout_ms": 2000})
+        reads = "SELECT sum(value) FROM msg_stats WHERE name = 'policy_reads'"
+        db.rows("BEGIN IMMEDIATE")
+        db.enqueue("t", 1)
+        self.cluster.nodes[0].suspend()
+        self.addCleanup(self.cluster.nodes[0].resume)
+        self.assertFails("msg: UNAVAILABLE", db.rows, "COMMIT")
+        before = db.one(reads)
+        self.assertFails("still unreachable", commit, db, "SELECT msg_enqueue('t', 2)")
+        self.assertEqual(db.one(reads) - before, 0)
+
     def test_a_direct_send_does_not_overtake_its_group(self):
         db = self.db(None, PATIENT)
         db.enqueue("t", 0, group="g")
