@@ -7,7 +7,7 @@
 #include "bench/mongo.h"
 #endif
 
-enum { ROUNDS = 5, STORED_SENDS = 300, CONCURRENT_SENDS = 20000 };
+enum { ROUNDS = 5, STORED_SENDS = 200, CONCURRENT_SENDS = 10000 };
 
 #define CONCURRENT "{\"dispatch\": \"concurrent\", \"sender_id\": \"concurrent\"}"
 
