@@ -76,7 +76,9 @@ async function answers(db, id, timeoutMs = 0, count = undefined) {
   for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
     const missing = count === undefined ? null : count - values.length;
     try {
-      const rows = query(db, "SELECT value FROM msg_answers(?, 0, ?)", id, missing);
+      // A table in temp holds no read lock, so the call can wait for another writer.
+      db.exec("CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers");
+      const rows = query(db, "SELECT value FROM _msg_answers(?, 0, ?)", id, missing);
       for (const row of rows) values.push(row.value);
     } catch (error) {
       if (values.length === 0) throw error;

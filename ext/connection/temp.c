@@ -86,16 +86,6 @@ int msg_temp_tables_make(msg_connection *c, bool *created, msg_err *err) {
   return MSG_OK;
 }
 
-bool msg_temp_answers_make(msg_connection *c) {
-  char taken[2];
-  return is_quiet(c, true) &&
-         msg_nested_text(c, "PRAGMA table_list(msg_answers)", taken, sizeof taken, NULL) ==
-             MSG_OK &&
-         !taken[0] &&
-         msg_nested_exec(c, "CREATE VIRTUAL TABLE temp.msg_answers USING msg_answers", NULL) ==
-             MSG_OK;
-}
-
 /* Reading a new or encrypted database by SQL would preempt its PRAGMA encoding or PRAGMA key. */
 static bool has_plain_header(sqlite3 *db) {
   static const char MAGIC[] = "SQLite format 3";

@@ -16,8 +16,4 @@ int msg_temp_tables_make(msg_connection *c, bool *created, msg_err *err);
  *  ignored, because the first call tries again. */
 bool msg_temp_tables_preload(msg_connection *c);
 
-/** Copy msg_answers to temp, where its waits do not lock main. This happens only when a statement
- *  calls it, and never over a user's table. True means that the statement must be run again. */
-bool msg_temp_answers_make(msg_connection *c);
-
 #endif

@@ -318,9 +318,6 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   if (bits & LATE_BIT)
     return fail(cursor->pVtab, too_late((msg_receive_table *)cursor->pVtab, &err), &err);
   int rc = msg_temp_tables_make(((msg_table *)cursor->pVtab)->c, &created, &err);
-  const msg_receive_table *t = (const msg_receive_table *)cursor->pVtab;
-  if (rc == MSG_OK && !created && t->form == &msg_receive_answers && !t->in_temp && argc > 0)
-    created = msg_temp_answers_make(t->table.c);
   if (rc == MSG_OK && created)
     return SQLITE_SCHEMA; /* compiled anew, it means the table in temp */
   if (rc == MSG_OK && run_new(bits, argc, argv, &r) != MSG_OK)

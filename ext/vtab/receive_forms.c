@@ -1,7 +1,11 @@
 /* What msg_await, msg_claim and msg_request do with their arguments in FROM. */
+#include <string.h>
+
 #include "base/mem.h"
+#include "ext/connection/nested.h"
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
+#include "ext/transaction/aside.h"
 #include "ext/vtab/receive.h"
 
 enum { ROWS_MAX = 1000000 };
@@ -196,6 +200,23 @@ const msg_receive_form msg_receive_request = {
 
 /* --- msg_answers(request_id, timeout_ms, max, node) ---------------------------------------- */
 
+/* A copy of msg_answers in temp would hide a user's table, so its statement reads main. With WAL
+ * that snapshot cannot take a later answer, and the side connection takes it instead. With a
+ * rollback journal the read lock would keep a responder from committing, on any store. */
+static int adapt_to_read_lock(msg_connection *c, const msg_opened *o, msg_call *call,
+                              msg_err *err) {
+  if (call->aside && sqlite3_get_autocommit(msg_connection_db(c)) && !msg_aside_host_writes(c, o)) {
+    call->session = call->aside;
+    call->aside = NULL;
+  }
+  if (o->schema)
+    return MSG_OK;
+  char mode[16];
+  int rc = msg_nested_text(c, "PRAGMA main.journal_mode", mode, sizeof mode, err);
+  call->blind = rc == MSG_OK && strcmp(mode, "wal") != 0 && strcmp(mode, "memory") != 0;
+  return rc;
+}
+
 static int answers_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   int64_t timeout_ms = -1, max = ROWS_MAX;
   const char *node;
@@ -214,10 +235,22 @@ static int answers_start(msg_receive_table *t, msg_receive_run *r, msg_err *err)
   if (rc != MSG_OK || r->limit == 0)
     return rc;
   rc = msg_table_call(&t->table, node, timeout_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
+  if (rc == MSG_OK && timeout_ms && !t->in_temp)
+    rc = adapt_to_read_lock(t->table.c, o, &call, err);
   if (rc != MSG_OK)
     return rc;
-  size_t n = at_most(max, r->limit);
-  return msg_node_answers(o->node, &call, &id, timeout_ms, r->args[2] ? n : 1, n, &r->rows, err);
+  size_t n = at_most(max, r->limit), enough = r->args[2] ? n : 1;
+  bool cannot_wait = timeout_ms && call.blind && !t->in_temp;
+  /* Returning some of the answers at once would look as if the others had not come in time. */
+  rc = cannot_wait && enough > 1
+           ? MSG_MISUSE
+           : msg_node_answers(o->node, &call, &id, timeout_ms, enough, n, &r->rows, err);
+  if (rc == MSG_MISUSE && cannot_wait)
+    return msg_err_set(err, rc,
+                       "msg_answers in FROM locks the file, so it can wait only in WAL mode and "
+                       "outside a transaction: use SELECT msg_answers(...), or CREATE VIRTUAL "
+                       "TABLE temp.answers USING msg_answers and select from answers(...)");
+  return rc;
 }
 
 const msg_receive_form msg_receive_answers = {

@@ -29,7 +29,9 @@ class TableNames(Case):
         db.rows("ATTACH ':memory:' AS other")
         for name in self.names(db):
             if later:
-                db.enqueue("t")
+                request = db.enqueue("t")
+                arguments = f"('{request}', 0)" if name == "msg_answers" else ""
+                db.rows(f"SELECT * FROM {name}{arguments}")
                 self.assertTrue(db.rows(f"PRAGMA table_xinfo({name})"))
             db.rows(f"CREATE {kind} IF NOT EXISTS {schema}.{name} AS SELECT 7 AS mine")
         db.enqueue("t")

@@ -197,7 +197,8 @@ class Requests(Case):
         for options in ({}, {"exclusive": True}, {"recipient": "server"}) * 2:
             ask = "SELECT json_array(msg_request('q', 7, 15000, ?))"
             self.assertEqual(support.woken(self.me.one, ask, json.dumps(options)), "[[7]]")
-        collect = "SELECT value FROM msg_answers(?, ?)"
+        self.me.rows("CREATE VIRTUAL TABLE temp.answers USING msg_answers")
+        collect = "SELECT value FROM answers(?, ?)"
         self.assertEqual(self.me.column(collect, self.me.send("q", 0), 15000), [None])
         self.assertEqual(server.result(), [[7]])
         self.assertEqual(self.me.column(collect, unanswered, 10), [])
@@ -212,7 +213,21 @@ class Requests(Case):
         sql = "SELECT total(a.value = 2 * q.value) FROM asked AS q, msg_answers(q.id, 0) AS a"
         self.assertEqual([later.one(sql), later.one(sql)], [count, 0])
 
+    def test_with_a_rollback_journal_only_a_temp_table_waits_for_answers(self):
+        me, other = (self.db(node, path=f"{self.path}.rollback") for node in "ab")
+        self.assertEqual(me.one("PRAGMA journal_mode"), "delete")
+        request = me.send("q", ttl_ms=HOUR_MS)
+        collect = "SELECT value FROM msg_answers(?, 15000, ?)"
+        self.assertFails("temp.answers", me.rows, collect, request, 1)
+        other.rows("SELECT msg_reply(?, 1)", request)
+        self.assertFails("temp.answers", me.rows, collect, request, 2)
+        me.rows("CREATE VIRTUAL TABLE temp.answers USING msg_answers")
+        waiting = me.running(f"SELECT value FROM answers('{request}', 15000, 2)")
+        other.rows("SELECT msg_reply(?, 2)", request)
+        self.assertEqual(waiting.result(support.WAKE_S), [(1,), (2,)])
+
     def test_max_waits_for_that_many_answers(self):
+        self.me.rows("PRAGMA journal_mode = WAL")
         request, other = self.me.send("q", ttl_ms=HOUR_MS), self.db("other")
         reply = "SELECT msg_reply(?, ?)"
         other.rows(reply, request, 1)

@@ -75,7 +75,9 @@ def answers(
     db: sqlite3.Connection, message_id: str, timeout_ms: int = 0, count: int | None = None
 ) -> list[Value]:
     """Collect the answers to an earlier send. Wait for `count` of them, or else for the first."""
-    rows = query(db, "SELECT value FROM msg_answers(?, ?, ?)", message_id, timeout_ms, count)
+    # A table in temp does not lock the main database while it waits.
+    query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
+    rows = query(db, "SELECT value FROM _msg_answers(?, ?, ?)", message_id, timeout_ms, count)
     return [row[0] for row in rows]
 
 
