@@ -13,7 +13,7 @@ enum control { BEGIN, BEGIN_IMMEDIATE, COMMIT, ROLLBACK, SAVEPOINT, RELEASE, ROL
 static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
     "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
     "RELEASE msg_job", "ROLLBACK TO msg_job"};
-enum { ROLLBACK_TRIES = 8 };
+enum { ROLLBACK_TRIES = 8, FULL_PAUSE_MS = 10 };
 
 /* One message of the batch. A broadcast request has no claim, and is never settled. */
 typedef struct job {
@@ -181,7 +181,10 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
     if (!j->error || !j->m->token[0])
       continue;
     msg_call call;
-    msg_settle how = {.verb = MSG_SETTLE_RELEASE, .backoff = true, .reason = j->error};
+    msg_settle how = {.verb = MSG_SETTLE_RELEASE,
+                      .backoff = true,
+                      .refund = j->run.needs_room,
+                      .reason = j->error};
     msg_settle_item item = {.id = j->m->id, .token = j->m->token};
     rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
     if (rc == MSG_OK)
@@ -255,8 +258,13 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
     }
   }
   msg_unfinished_give_back(w->o, messages->at + finished, n - finished);
-  for (size_t i = 0; i < n; i++)
+  bool needs_room = false;
+  for (size_t i = 0; i < n; i++) {
+    needs_room |= jobs[i].run.needs_room;
     msg_free(jobs[i].error);
+  }
   msg_free(jobs);
+  if (needs_room) /* The full topic's consumers need their turn at the write lock. */
+    msg_clock_sleep_ms(FULL_PAUSE_MS);
   return rc;
 }

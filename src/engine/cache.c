@@ -6,9 +6,10 @@
 
 #include "base/mem.h"
 #include "engine/node_int.h"
+#include "model/topic.h"
 
-#define TYPE_TOPIC   "cacheSyncType"
-#define RECORD_TOPIC "cacheSyncRecord"
+#define TYPE_TOPIC   MSG_CACHE_TYPE_TOPIC
+#define RECORD_TOPIC MSG_CACHE_RECORD_TOPIC
 #define ANSWER_TOPIC "clearCacheAnswer"
 #define ALL          "ALL"
 #define COUNTER_KIND "cache"
@@ -235,9 +236,8 @@ typedef struct sync_run {
 static bool is_foreign_notice(void *arg, size_t i, const msg_message *m) {
   const msg_cache *cache = arg;
   (void)i;
-  return (strcmp(m->topic, TYPE_TOPIC) == 0 || strcmp(m->topic, RECORD_TOPIC) == 0) &&
-         msg_oid_is_zero(&m->in_answer_to) && m->value.type == MSG_TEXT &&
-         !(m->sender && strcmp(m->sender, cache->node->id) == 0);
+  return msg_topic_is_cache_notice(m->topic) && msg_oid_is_zero(&m->in_answer_to) &&
+         m->value.type == MSG_TEXT && !(m->sender && strcmp(m->sender, cache->node->id) == 0);
 }
 
 static bool clears_all(const msg_message *notice) {

@@ -19,6 +19,7 @@ typedef struct msg_running_job {
   msg_oid id;
   bool settled;
   enum msg_settle_verb verb;
+  bool needs_room; /* A send of the handler met a full topic whose on_full is 'wait'. */
 } msg_running_job;
 
 /* What a caller lends for one call. */

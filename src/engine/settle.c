@@ -48,7 +48,7 @@ static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_
              : write_settle(u, call, how, items, n, err);
   for (size_t i = 0; rc == MSG_OK && call->running && how->verb != MSG_SETTLE_EXTEND && i < n; i++)
     if (items[i].done && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
-      *call->running = (msg_running_job){items[i].id, true, how->verb};
+      *call->running = (msg_running_job){.id = items[i].id, .settled = true, .verb = how->verb};
   return rc;
 }
 

@@ -116,3 +116,7 @@ int msg_queue_check(const char *queue, msg_err *err) {
 int msg_key_check(const char *what, const char *key, msg_err *err) {
   return check_text(what, key, MSG_KEY_MAX, err);
 }
+
+bool msg_topic_is_cache_notice(const char *topic) {
+  return strcmp(topic, MSG_CACHE_TYPE_TOPIC) == 0 || strcmp(topic, MSG_CACHE_RECORD_TOPIC) == 0;
+}

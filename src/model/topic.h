@@ -63,4 +63,9 @@ size_t msg_pattern_prefix(const msg_pattern *p);
 /** Thread: any, any number at once. */
 bool msg_pattern_match(const msg_pattern *p, const char *topic);
 
+/* The topics of Morphium's cache notices. */
+#define MSG_CACHE_TYPE_TOPIC   "cacheSyncType"
+#define MSG_CACHE_RECORD_TOPIC "cacheSyncRecord"
+bool msg_topic_is_cache_notice(const char *topic);
+
 #endif

@@ -98,7 +98,7 @@ class Watermarks(support.Case):
 
         a.rows("UPDATE msg_policies SET wait_ms = '1m'")
         self.assertFails("would block the consumers", a.rows, INSERT_MANY, 1, "t")
-        a.rows("BEGIN")
+        a.rows("BEGIN IMMEDIATE" if support.MONGODB else "BEGIN")
         self.assertFails("would block the consumers", a.enqueue, "t")
         a.rows("ROLLBACK")
 
@@ -114,6 +114,53 @@ class Watermarks(support.Case):
         until(lambda: received.extend(drain(b, "t", 1)) or len(received) == 5 or waiting.error)
         waiting.result()
         self.assertEqual(received, [0, 1, 2, 3, 4])
+
+    def test_an_insert_that_locks_no_file_waits(self):
+        if not support.MONGODB:
+            self.skipTest("A local INSERT always locks the file.")
+        a, b = self.db("a"), self.db("b")
+        limit(a, "t", high_water=2, on_full="wait", wait_ms="1m")
+        a.rows("CREATE VIRTUAL TABLE temp.msg_jobs USING msg_jobs")
+        self.assertFails("this transaction alone", a.rows, INSERT_MANY, 3, "t")
+        a.rows(INSERT_MANY, 2, "t")
+        waiting = a.running("INSERT INTO msg_jobs(topic, value) VALUES('t', 3), ('t', 4)")
+        self.assertEqual(drain(b, "t", 2), [1, 2])
+        waiting.result()
+        self.assertEqual(drain(b, "t", 9), [3, 4])
+
+    def test_a_job_that_waits_for_room_loses_no_attempt(self):
+        db = self.db("a")
+        limit(db, "in", max_attempts=1, backoff_ms=0)
+        limit(db, "out", high_water=1, on_full="wait", wait_ms="1h")
+        db.rows(INSERT_MANY, 3, "in")
+        work = ("SELECT msg_work('in', ?, ?)", "SELECT msg_enqueue('out', :value)", '{"max":6, "idle_ms":100}')
+        left = "SELECT state = 'dead', attempts, substr(reason, 1, 9) FROM msg_jobs WHERE topic = 'in'"
+        self.assertEqual(db.one(*work), 1)
+        self.assertEqual(db.rows(left), [(0, 0, "msg: FULL")] * 2)
+        self.assertEqual(drain(db, "out", 9), [1])
+        limit(db, "out", high_water=1, on_full="reject")
+        self.assertEqual(db.one(*work), 1)
+        self.assertEqual(db.rows(left), [(1, 1, "msg: FULL")])
+
+    def test_a_schedule_keeps_to_the_cap_of_its_topic(self):
+        db = self.db("a")
+        limit(db, "t", high_water=2, on_full="drop_oldest")
+        db.rows(INSERT_MANY, 2, "t")
+        db.rows("INSERT INTO msg_schedules(name, schedule, topic, value) VALUES('s', '@yearly', 't', 'tick')")
+        db.rows("UPDATE msg_schedules SET next_at = datetime('now', '-1 minute')")
+        self.assertEqual(db.claims("other"), [])
+        self.assertEqual(drain(db, "t", 9), [2, "tick"])
+        self.assertEqual(flow(db, "t", "dropped"), 1)
+
+    def test_a_cap_on_all_topics_drops_no_cache_notice(self):
+        reader, writer = self.db("a"), self.db("b")
+        limit(writer, "*", high_water=1, on_full="drop_oldest")
+        reader.con.executescript("""CREATE TEMP TABLE cache(id); SELECT msg_cache_register('T', 'cache', 'id');
+            INSERT INTO cache VALUES(1), (2), (3)""")
+        for key in (1, 2):
+            writer.rows("SELECT msg_cache_invalidate('T', ?)", key)
+        until(lambda: reader.one("SELECT msg_cache_sync(100)") and 2 not in reader.column("SELECT id FROM cache"))
+        self.assertEqual(reader.column("SELECT id FROM cache"), [3])
 
     def test_a_capped_topic_drops_its_oldest_unclaimed_messages(self):
         db = self.db("a")

@@ -5,6 +5,7 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "engine/coordination/schedule.h"
+#include "engine/flow/admission.h"
 #include "engine/node_int.h"
 
 enum {
@@ -99,6 +100,8 @@ static int run_tick(msg_session *session, void *arg, msg_err *err) {
     if (rc == MSG_OK)
       rc = MSG_STORE(t->use, session, records.put, &record, err);
   }
+  if (rc == MSG_OK && advanced)
+    msg_admission_enforce(t->use->node, session, &(msg_texts){.at = &schedule.job.topic, .n = 1});
   t->next_ms = schedule.next_ms;
   msg_message_clear(&schedule.job);
   msg_free(advanced);

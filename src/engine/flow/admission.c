@@ -7,6 +7,7 @@
 #include "engine/flow/level.h"
 #include "engine/node_int.h"
 #include "engine/outbox/channel.h"
+#include "model/topic.h"
 
 enum {
   DEFAULT_WAIT_MS = 5000,
@@ -37,11 +38,15 @@ typedef struct attempt {
   msg_policies *policies;
   msg_texts filled;       /* The topics that need msg_level_enforce after the send. */
   const char *full_topic; /* The topic that refused a message, or NULL. */
+  int64_t unstored;       /* The uncommitted messages of the caller in full_topic. */
 } attempt;
 
-/* Answers are exempt, because a responder that cannot answer cannot drain its topic either. */
+/* Answers are exempt, because a responder that cannot answer cannot drain its topic either.
+ * Cache notices are never dropped, because their readers would keep stale rows. */
 static const msg_topic_policy *limit_of(const attempt *a, const msg_message *m) {
   const msg_topic_policy *policy = msg_policies_find(a->policies, m->topic);
+  if (policy->on_full == MSG_ON_FULL_DROP_OLDEST && msg_topic_is_cache_notice(m->topic))
+    return NULL;
   bool limited =
       policy->high_water > 0 && msg_oid_is_zero(&m->in_answer_to) && m->state != MSG_STATE_DEAD;
   return limited ? policy : NULL;
@@ -171,6 +176,7 @@ static int admit(attempt *a, msg_session *session, size_t index, msg_err *err) {
   }
   if (e.refused) {
     a->full_topic = m->topic;
+    a->unstored = e.unstored;
     return MSG_OK;
   }
   bool fills = drops ? counts && depth_of(&e) > p->high_water
@@ -233,6 +239,18 @@ static int try_to_send(attempt *a, msg_session *session, msg_err *err) {
   return rc;
 }
 
+/* Consumers of a remote store may also write to the host's files, if only to their outbox. */
+static bool blocks_consumers(const msg_call *call, msg_session *session) {
+  if (!call->buffered)
+    return is_exact(session) && session->ops->transaction.blocks_writers(session);
+  const msg_txn *txn = call->channel->txn;
+  msg_outbox_file file;
+  for (int i = 0; txn->ops->file(txn->host, i, &file); i++)
+    if (file.path[0] && file.written)
+      return true;
+  return false;
+}
+
 /* Sleeps before the next attempt, or fails if the refused send must not wait any longer. */
 static int wait_for_room(const attempt *a, msg_session *session, int64_t waited_ms, msg_err *err) {
   const msg_topic_policy *p = msg_policies_find(a->policies, a->full_topic);
@@ -242,13 +260,18 @@ static int wait_for_room(const attempt *a, msg_session *session, int64_t waited_
     advice = "send again when it has drained, or change msg_policies";
   else if (p->on_full == MSG_ON_FULL_DROP_OLDEST)
     advice = "its messages are claimed and cannot be dropped, so send again later";
-  else if (a->call->buffered ||
-           (is_exact(session) && session->ops->transaction.blocks_writers(session)))
+  else if (a->unstored >= p->high_water)
+    advice = "this transaction alone fills it, so send fewer messages at a time";
+  else if (a->call->running)
+    advice = "a handler cannot wait for room, so check the topic's consumers";
+  else if (blocks_consumers(a->call, session))
     advice = "waiting in this transaction or statement would block the consumers, so end it and "
-             "send again";
+             "send again; SELECT msg_enqueue(...) and msg_send(...) can wait";
   else if (left_ms <= 0)
     advice = "it did not drain within wait_ms, so check its consumers";
   if (advice) {
+    if (a->call->running)
+      a->call->running->needs_room = p->on_full == MSG_ON_FULL_WAIT;
     msg_err_set(err, MSG_FULL, "topic '%s' has reached its high_water of %lld%s: %s",
                 msg_show(a->full_topic).s, (long long)p->high_water,
                 p->fair ? ", and this sender its share" : "", advice);
@@ -284,13 +307,16 @@ int msg_admission_put(msg_use *u, const msg_call *call, msg_session *session, ms
   }
 }
 
-void msg_admission_delivered(msg_channel *channel) {
-  const msg_call call = {.session = channel->session};
+void msg_admission_enforce(msg_node *node, msg_session *session, const msg_texts *topics) {
+  const msg_call call = {.session = session};
   msg_policies *policies = NULL;
   msg_err ignored;
-  if (channel->filled.n > 0 &&
-      msg_policies_acquire(channel->node, &call, &policies, &ignored) == MSG_OK)
-    enforce(channel->node, channel->session, policies, &channel->filled, &ignored);
+  if (topics->n > 0 && msg_policies_acquire(node, &call, &policies, &ignored) == MSG_OK)
+    enforce(node, session, policies, topics, &ignored);
   msg_policies_release(policies);
+}
+
+void msg_admission_delivered(msg_channel *channel) {
+  msg_admission_enforce(channel->node, channel->session, &channel->filled);
   msg_texts_clear(&channel->filled);
 }

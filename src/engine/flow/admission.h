@@ -21,8 +21,11 @@ typedef struct msg_estimates {
  *  Errors: MSG_FULL, MSG_INTERRUPTED, MSG_SHUTDOWN, and those of the store. */
 int msg_admission_put(struct msg_use *u, const msg_call *call, msg_session *session, msg_put *puts,
                       size_t n, msg_err *err);
+/** Enforce the limits of topics after messages were stored in them. After a failure a later send
+ *  does it. On a store with transaction.atomically, call this inside it. */
+void msg_admission_enforce(msg_node *node, msg_session *session, const msg_texts *topics);
 /** The channel's buffered sends have been delivered: enforce the limits of the topics that they
- *  may have filled. After a failure a later send does it. */
+ *  may have filled. */
 void msg_admission_delivered(struct msg_channel *channel);
 
 #endif
