@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "base/sort.h"
 
 int msg_mongo_ids_add(msg_mongo_ids *l, const msg_oid *id) {
   if (msg_grow(&l->at, &l->cap, l->n + 1, sizeof *l->at) != MSG_OK)
@@ -19,18 +18,6 @@ bool msg_mongo_ids_have(const msg_mongo_ids *l, const msg_oid *id) {
 void msg_mongo_ids_clear(msg_mongo_ids *l) {
   msg_free(l->at);
   *l = (msg_mongo_ids){0};
-}
-
-static int by_id(const void *a, const void *b) {
-  return msg_oid_cmp(a, b);
-}
-
-int msg_mongo_ids_order(msg_mongo_ids *l, const msg_oid *ids, size_t n) {
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    rc = msg_mongo_ids_add(l, &ids[i]);
-  msg_sort(l->at, l->n, sizeof *l->at, by_id);
-  return rc;
 }
 
 bool msg_mongo_ids_hold(const msg_mongo_ids *l, const msg_oid *id) {

@@ -14,9 +14,7 @@ typedef struct msg_mongo_ids {
 int msg_mongo_ids_add(msg_mongo_ids *l, const msg_oid *id); /* MSG_OK or MSG_NOMEM */
 bool msg_mongo_ids_have(const msg_mongo_ids *l, const msg_oid *id);
 void msg_mongo_ids_clear(msg_mongo_ids *l);
-/** Add copies, in the order of msg_oid_cmp. MSG_OK or MSG_NOMEM. */
-int msg_mongo_ids_order(msg_mongo_ids *l, const msg_oid *ids, size_t n);
-/** Has a list in that order it? */
+/** Returns whether a list that is sorted by msg_oid_cmp contains the id. */
 bool msg_mongo_ids_hold(const msg_mongo_ids *l, const msg_oid *id);
 /** Of a list in that order: add one that is not there. False: it is, or memory is
  *  out. */
