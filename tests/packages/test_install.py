@@ -27,6 +27,14 @@ class Install(Case):
             self.assertIn("sqlite_msg.libs/libmongoc", " ".join(paths))
             self.assertLessEqual(system, {"libc", "libm", "libz", "libresolv", "libstdc++", "libgcc_s"})
 
+    def test_each_bundled_library_has_its_licence(self):
+        node = self.run_program("node", "-p", "require('sqlite-msg').getLoadablePath()").strip()
+        for extension in (sqlite_msg.loadable_path(), node):
+            bundle = Path(extension).parents[1] / "sqlite_msg.libs"
+            libraries = {p.name.split(".")[0].rpartition("-")[0] for p in bundle.glob("*.so*")}
+            self.assertEqual({p.stem for p in bundle.glob("licenses/*.txt")}, libraries)
+            self.assertTrue((bundle / "licenses/common-licenses/Apache-2.0").exists())
+
     def test_the_packages_are_typed(self):
         self.assertTrue(Path(sqlite_msg.__file__).with_name("py.typed").exists())
         package = WORK / "built/node_modules/sqlite-msg"
