@@ -34,6 +34,15 @@ class Differences(Case):
             self.a.rows("ROLLBACK")
             self.assertEqual(self.b.one("SELECT count(*) FROM msg_messages"), 0)
 
+    def test_a_delete_does_not_see_the_sends_of_its_transaction(self):
+        for on_duplicate, kept in (("ignore", 1), ("replace", 2)):
+            self.a.rows("BEGIN")
+            self.a.enqueue(on_duplicate, 1, key="k")
+            self.a.rows("DELETE FROM msg_jobs")
+            self.a.enqueue(on_duplicate, 2, key="k", on_duplicate=on_duplicate)
+            self.a.rows("COMMIT")
+            self.assertEqual(self.b.rows("SELECT value FROM msg_jobs"), [(kept,)])
+
     def test_a_key_sent_before_adds_nothing_at_commit(self):
         first = self.a.enqueue("work", 1, key="k")
         self.assertEqual(self.a.enqueue("work", 2, key="k"), first)
