@@ -98,6 +98,19 @@ class Monitoring(support.Case):
         self.assert_totals(db, "a", (50, 40, 1, 2, 0))
         self.assert_totals(db, "earlier", (0, 0, 0, 0, 0))
 
+    def test_a_retried_job_counts_as_one_dead_letter(self):
+        db = self.db()
+        db.one("SELECT msg_sample()")
+        db.rows("INSERT INTO msg_policies(topic, backoff_ms) VALUES('*', 0)")
+        for topic, attempts in ("retried", 1), ("handled", 1), ("rejected", 2):
+            db.enqueue(topic, max_attempts=attempts)
+        db.one("SELECT msg_retry(id, 'failed') FROM msg_claim('retried')")
+        db.one("SELECT msg_work('handled', 'SELECT json(:topic)', json_object('max', 1))")
+        db.one("SELECT msg_retry(id, 'failed') FROM msg_claim('rejected')")
+        db.one("SELECT msg_reject(id, 'no') FROM msg_claim('rejected')")
+        for topic in "retried", "handled", "rejected":
+            self.assert_totals(db, topic, (1, 0, 0, 1, 0))
+
     def test_only_committed_work_counts(self):
         db = self.db()
         db.one("SELECT msg_sample()")

@@ -121,7 +121,8 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, bson_t *limit)
     BCON_APPEND(&others, "sq.attempts", "{", "$add", "[", BCON_UTF8("$sq.attempts"), BCON_INT32(-1),
                 "]", "}");
   if (how->reason)
-    BCON_APPEND(&others, "sq.reason", "{", "$literal", BCON_UTF8(how->reason), "}");
+    BCON_APPEND(&others, "sq.reason", "{", "$literal", BCON_UTF8(how->reason), "}", "sq.retry",
+                BCON_UTF8(mark));
   /* only a claim makes an attempt: what was delayed before its first is never dead */
   BCON_APPEND(&dead, "$and", "[", "{", "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("claimed"),
               "]", "}", "{", "$gte", "[", BCON_UTF8("$sq.attempts"), BCON_DOCUMENT(limit), "]", "}",

@@ -4,6 +4,7 @@
  * from plain messages:
  *   sq.state     "delayed", "claimed", "blocked" (behind its group's head), "done", "dead"
  *   sq.token, owner, since, until   the claim; until is also the end of a delay
+ *   sq.retry     the mark of the last msg_retry, which tells its dead letter from a rejection
  *   sq.limit     the max_attempts under which the claim was made; version 0.1.0 writes none
  *   sq.attempts, reason, key, group
  *   sq.head      true: the one of its group that may be claimed
