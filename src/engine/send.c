@@ -185,11 +185,12 @@ static int put(msg_use *u, const msg_call *call, msg_session *session, const msg
     rc = msg_channel_drain(call->channel, call, err);
   if (rc == MSG_OK)
     rc = msg_admission_put(u, call, session, puts, n, err);
-  if (rc != MSG_OK)
-    return rc;
-  count_sent(u->node, puts, n);
-  if (!call->buffered)
+  if (rc == MSG_OK)
+    count_sent(u->node, puts, n);
+  if (rc == MSG_OK && !call->buffered)
     msg_deliver_put(u->node->store, puts, n);
+  if (n == 1)
+    puts[0].message = messages; /* The restamped copy ends with this call. */
   return rc;
 }
 
