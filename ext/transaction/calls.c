@@ -264,7 +264,10 @@ static int make_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, 
 int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *out,
                         msg_err *err) {
   int rc = make_call(c, o, kind, out, err);
-  return rc == MSG_OK ? msg_dispatch_prepare(c, o, kind, out, err) : rc;
+  if (rc != MSG_OK)
+    return rc;
+  out->offline = out->buffered && msg_channel_offline(o->channel);
+  return msg_dispatch_prepare(c, o, kind, out, err);
 }
 
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err) {

@@ -34,6 +34,8 @@ typedef struct msg_call {
   struct msg_channel *channel;
   /* Sends and settles go to the channel, and take effect when the host commits. */
   bool buffered;
+  /* A buffered call must not wait for the store: see msg_channel_offline. */
+  bool offline;
   /* The connection's handle for concurrent dispatch, or NULL: see dispatch/producer.h. */
   struct msg_producer *producer;
   /* No transaction can undo the call, so it may act on messages that are only in memory. */

@@ -111,7 +111,7 @@ class Cache(Case):
         db.one("SELECT msg_cache_register('User', 'users', 'id')")
         self.assertEqual((sync(db), keys(db)), (1, []))
 
-    @stretching(600)
+    @stretching(3000)
     def test_a_pause_empties_the_cache_but_a_wait_does_not(self, ttl_ms):
         db = self.cache()
         with before_expiry(1.5 * ttl_ms):

@@ -5,7 +5,6 @@
 
 #include "base/mem.h"
 #include "engine/node_int.h"
-#include "engine/outbox/channel.h"
 
 /* After a failed read, buffered sends leave the server alone for this long. */
 #define OUTAGE_PAUSE_MS 10000
@@ -135,13 +134,8 @@ void msg_policies_note_outage(msg_node *node) {
 }
 
 bool msg_policies_offline(const msg_node *node, const msg_call *call) {
-  if (!call->buffered)
-    return false;
-  msg_relay_status relay = {0};
-  for (const msg_channel_file *f = call->channel->files; f && !relay.outage; f = f->next)
-    msg_relay_get_status(f->relay, &relay);
-  return relay.outage || call->channel->settings.offline ||
-         msg_clock_mono_ms() < node->policies.unreachable_until_ms;
+  return call->buffered &&
+         (call->offline || msg_clock_mono_ms() < node->policies.unreachable_until_ms);
 }
 
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {

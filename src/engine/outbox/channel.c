@@ -70,6 +70,13 @@ static int catch_up(msg_channel *channel, enum msg_relay_wait how, int64_t timeo
   return rc;
 }
 
+bool msg_channel_offline(const msg_channel *channel) {
+  msg_relay_status relay = {0};
+  for (const msg_channel_file *f = channel->files; f && !relay.outage; f = f->next)
+    msg_relay_get_status(f->relay, &relay);
+  return relay.outage || channel->settings.offline;
+}
+
 int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err) {
   return catch_up(channel, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
 }

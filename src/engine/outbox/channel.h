@@ -64,6 +64,8 @@ int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_ch
                        msg_err *err);
 /** Catches up with every file of the host. Returns MSG_NOTFOUND if none has an outbox table. */
 int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *err);
+/** Is the setting `offline` on, or is the store known to be unreachable? */
+bool msg_channel_offline(const msg_channel *channel);
 /** Waits until the store has everything that was committed to the host's files. */
 int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
 

@@ -123,10 +123,10 @@ class Topics(Registry):
 
     def test_who_does_not_answer_is_waited_for_as_long_as_for_a_write(self):
         self.announce("Java_1")
-        n = self.node("n", registry_check_topics="throw", write_timeout_ms=1000)
+        n = self.node("n", registry_check_topics="throw", write_timeout_ms=3000)
         begin = time.monotonic()
         self.refused("nobody", n, "news")
-        self.assertGreaterEqual(time.monotonic() - begin, 0.9)
+        self.assertGreaterEqual(time.monotonic() - begin, 2.9)
 
     def test_it_can_be_interrupted(self):
         self.announce("Java_1")
