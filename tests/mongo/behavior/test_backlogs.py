@@ -2,7 +2,7 @@
 
 import json
 
-from harness import Case, date, java_message, main, now_ms
+from harness import Case, date, java_message, main, now_ms, until
 
 MANY = 1000
 PAGE = 100
@@ -75,6 +75,18 @@ class Backlogs(Case):
         self.assertEqual(message["value"], "new")
         looks = {row["ns"] for row in rows if "$expr" in json.dumps(row["command"])}
         self.assertEqual(looks, {self.database + ".msg_t7"})
+
+    def test_a_claim_on_multi_does_not_query_each_idle_topic(self):
+        node = self.db("me", {"layout": "multi", "use_change_stream": False})
+        for i in range(12):
+            self.insert(java_message(f"t{i}"), collection=f"msg_t{i}")
+        job, rows = self.queries(node.claim, "t*")
+        self.assertIsNone(job)
+        self.assertEqual([row["ns"] for row in rows if ".msg_t" in row["ns"]], [])
+        node.enqueue("t7", "new", delay_ms=50)
+        for attempt in 1, 2:
+            job = until(lambda: node.claim("t*", lease_ms=50))
+            self.assertEqual((job["value"], job["attempts"]), ("new", attempt))
 
 
 if __name__ == "__main__":

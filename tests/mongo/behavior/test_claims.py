@@ -95,6 +95,27 @@ class Many(OwnServer):
         until(claim_all)
         self.assertEqual((len(got), len(set(got))), (600, 600))
 
+    def test_no_claim_is_empty_while_jobs_remain(self):
+        """Slow marks make all eight go for the same jobs, and lose for most of their timeout."""
+        self.fill(400)
+        self.db("n", {"write_timeout_ms": 60000}).claim("other")
+        workers = [self.worker("w-%d" % i) for i in range(8)]
+        for w in workers:
+            w.rows("SELECT id FROM msg_claim('other')")
+        self.fail_point("alwaysOn", failCommands=["update"], blockConnection=True, blockTimeMS=700,
+                        namespace=self.database + ".msg")
+        for w in workers:
+            w.start("SELECT id FROM msg_claim('work', 20)")
+        batches = [[row[0] for row in w.result()] for w in workers]
+        self.assertTrue(all(batches), [len(batch) for batch in batches])
+        ids = sum(batches, [])
+        self.assertEqual(len(ids), len(set(ids)))
+
+    def test_a_claim_gets_past_many_jobs_without_attempts_left(self):
+        self.fill(70, priority=1, sq={"attempts": 1, "max_attempts": 1})
+        self.fill(1, value="good")
+        self.assertEqual(self.db("n").claim("work")["value"], "good")
+
     def fill(self, count, **fields):
         self.insert(*[java_message("work", exclusive=True, ttl_ms=0, **fields) for _ in range(count)])
 

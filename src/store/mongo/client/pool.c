@@ -139,6 +139,11 @@ void msg_mongo_bound(const msg_mongo_use *u) {
     msg_mongo_bound_client(u->client, u->until_ms);
 }
 
+void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u) {
+  u->until_ms = msg_clock_mono_ms() + s->write_timeout_ms;
+  msg_mongo_bound(u);
+}
+
 void msg_mongo_give(msg_mongo_use *u) {
   forget(u);
   if (u->bounded)

@@ -11,6 +11,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "base/process.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
@@ -29,9 +30,14 @@
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/watch_interest.h"
 
-#define ROUNDS    64   /* With many rivals, a claim loses several rounds in a row. */
-#define ROUND_MAX 5000 /* messages */
-#define AGAIN_MAX 100
+#define ROUND_MAX   5000 /* messages */
+#define MANY_PLACES 8
+
+/* A claim that loses keeps to the delivery order for this long, or for this many rounds. */
+#define IN_ORDER_MS     500
+#define IN_ORDER_LOSSES 32
+#define SPREAD_BATCHES  16  /* It then chooses among this many batches, */
+#define LOSSES_MAX      256 /* and fails after this many rounds. */
 
 void msg_mongo_claiming_go(msg_mongo_claiming *c, size_t spot) {
   c->s = &c->spots[spot].s;
@@ -74,9 +80,24 @@ static int add_spot(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err 
   return rc;
 }
 
-int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, msg_err *err) {
+/* Keeps the collections that hold a job in any state, so that due leases and groups are still swept.
+ * That takes one command for all of them. The term on `topic` only lets the server use sq_topic. */
+static int drop_idle_places(msg_mongo_claiming *c, msg_mongo_places *places, msg_err *err) {
+  msg_mongo_places busy = {0};
+  bson_t *match = BCON_NEW("topic", "{", "$lt", BCON_MAXKEY, "}", "exclusive", BCON_BOOL(true));
+  int rc = msg_mongo_places_matching(c->u, "claim", places, match, &busy, err);
+  bson_destroy(match);
+  msg_mongo_places_clear(places);
+  *places = busy;
+  return rc;
+}
+
+int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, bool skip_idle,
+                            msg_err *err) {
   msg_mongo_places places = {0};
   int rc = msg_mongo_places_of(s, c->u, c->claim->pattern, c->actor->node, &places, err);
+  if (rc == MSG_OK && skip_idle && places.n >= MANY_PLACES && !s->store->plain)
+    rc = drop_idle_places(c, &places, err);
   if (rc == MSG_OK && !(c->spots = msg_zalloc((places.n + 1) * sizeof *c->spots)))
     rc = msg_err_nomem(err);
   if (rc == MSG_OK)
@@ -158,17 +179,30 @@ static int pick_everywhere(msg_mongo_claiming *c, size_t count, bool *tried, msg
   return rc;
 }
 
-/* *tried: there is something that others of this process are not at. */
+/* Moves a random batch of the candidates to the front, so that rivals stop colliding. */
+static void prefer_random_batch(msg_mongo_claiming *c, size_t count) {
+  uint32_t random;
+  if (count == 0 || c->picked_count <= count)
+    return;
+  msg_process_random(&random, sizeof random);
+  size_t first = random % (c->picked_count / count) * count;
+  for (size_t i = 0; i < count; i++) {
+    msg_mongo_candidate front = c->picked[i];
+    c->picked[i] = c->picked[first + i];
+    c->picked[first + i] = front;
+  }
+}
+
+/* *tried: there may be something that others of this process are not at. */
 static int pick(msg_mongo_claiming *c, size_t count, bool *tried, msg_err *err) {
-  size_t asked, found;
-  int rc, again = 0;
-  do {
-    asked = msg_mongo_claiming_ask(c, count);
-    rc = pick_everywhere(c, asked, tried, err);
-    found = c->picked_count;
-    msg_mongo_claiming_hold(c, count);
-  } while (rc == MSG_OK && c->picked_count == 0 && found >= asked && again++ < AGAIN_MAX);
-  *tried = *tried && (found == 0 || c->picked_count > 0);
+  size_t later = c->spreads ? (SPREAD_BATCHES - 1) * count : 0;
+  size_t asked = msg_mongo_claiming_ask(c, count + (later < ROUND_MAX ? later : ROUND_MAX));
+  int rc = pick_everywhere(c, asked, tried, err);
+  size_t found = c->picked_count;
+  if (c->spreads)
+    prefer_random_batch(c, count);
+  msg_mongo_claiming_hold(c, count);
+  *tried = *tried && (found == 0 || found >= asked || c->picked_count > 0);
   return rc;
 }
 
@@ -203,6 +237,7 @@ static int play_round(msg_mongo_claiming *c, size_t count, msg_list *out, size_t
   int rc = pick(c, count, tried, err);
   for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++)
     rc = win_at(c, i, err);
+  c->losses += c->picked_count > 0 && c->got.n == 0;
   msg_mongo_claiming_let_go(c);
   *won = c->got.n;
   return c->got.n ? hand_over(&c->got, out, err) : rc;
@@ -229,18 +264,14 @@ static int look_closer(msg_mongo_claiming *c, bool *more, msg_err *err) {
   return rc;
 }
 
-/* Rounds in vain have half of the call's time: used up, it would be an error of a server that
- * answers. */
-static bool is_late(const msg_mongo_claiming *c) {
-  return 2 * (c->u->until_ms - msg_clock_mono_ms()) < c->s->write_timeout_ms;
-}
-
-/* Where others are faster it tries again, some times. */
+/* The result is empty only if a round finds no candidate. A lost round shows that the server answers
+ * and the queue moves, so the timeout starts again. */
 static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
   const size_t count = c->claim->count;
   bool looked = false;
   size_t got = 0;
-  for (int vain = 0; vain < ROUNDS && got < count;) {
+  const int64_t spread_at_ms = msg_clock_mono_ms() + IN_ORDER_MS;
+  while (got < count) {
     size_t won, ask = count - got < ROUND_MAX ? count - got : ROUND_MAX;
     bool tried, more = false;
     int rc = play_round(c, ask, out, &won, &tried, err);
@@ -251,10 +282,21 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
       continue;
     if (got) /* what is left is for the next claim */
       return MSG_OK;
-    vain++;
-    if (tried && !is_late(c))
+    if (tried && c->losses >= LOSSES_MAX) {
+      msg_err_set(
+          err, MSG_UNAVAILABLE,
+          "claim: jobs remain, but other workers were faster %d times in a row: claim again",
+          LOSSES_MAX);
+      err->retry = true;
+      return MSG_UNAVAILABLE;
+    }
+    if (tried) {
+      c->spreads =
+          c->losses >= IN_ORDER_LOSSES || (c->losses > 1 && msg_clock_mono_ms() >= spread_at_ms);
+      msg_mongo_restart_timeout(c->s, c->u);
       continue;
-    if (tried || looked)
+    }
+    if (looked)
       return MSG_OK;
     looked = true;
     rc = look_closer(c, &more, err);
@@ -330,7 +372,7 @@ static int claim_with(msg_mongo_session *s, msg_mongo_claiming *c, void *out, ms
   }
   int rc = msg_mongo_sweep_apart(s, c->u, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_claiming_find(s, c, err);
+    rc = msg_mongo_claiming_find(s, c, true, err);
   if (rc == MSG_OK)
     rc = ready(c, err);
   return rc == MSG_OK && c->spot_count ? play(c, out, err) : rc;

@@ -1,15 +1,13 @@
 /* claim_hold.c - claims of one process do not race: what one is at, the others leave alone. */
 #include "store/mongo/consumer/claiming.h"
 
-#define OTHERS_MAX 1000
-
 size_t msg_mongo_claiming_ask(msg_mongo_claiming *c, size_t count) {
   size_t n = 0;
   msg_mutex_lock(c->s->store->mtx);
   for (size_t i = 0; i < c->spot_count; i++)
     n += c->spots[i].s.place->claiming.n;
   msg_mutex_unlock(c->s->store->mtx);
-  return count + (n < OTHERS_MAX ? n : OTHERS_MAX);
+  return count + n;
 }
 
 void msg_mongo_claiming_hold(msg_mongo_claiming *c, size_t count) {

@@ -82,7 +82,7 @@ static int any_at(msg_mongo_claiming *c, bool *found, msg_err *err) {
 static int any_of_all(msg_mongo_session *s, msg_mongo_claiming *c, void *found, msg_err *err) {
   bool *any = found;
   c->now_ms = msg_mongo_now_ms(s->store);
-  int rc = msg_mongo_claiming_find(s, c, err);
+  int rc = msg_mongo_claiming_find(s, c, false, err);
   for (size_t i = 0; rc == MSG_OK && !*any && i < c->spot_count; i++) {
     msg_mongo_claiming_go(c, i);
     rc = any_at(c, any, err);

@@ -27,6 +27,8 @@ typedef struct msg_mongo_claiming {
   size_t spot_count;
   msg_mongo_candidate *picked; /* of a round, in order of delivery */
   size_t picked_count, picked_cap;
+  int losses;   /* rounds that tried to mark jobs and won none */
+  bool spreads; /* The claim has lost for so long that it also tries later jobs. */
   /* the one at work: borrowed from its spot */
   msg_mongo_session *s;
   msg_texts topics;
@@ -47,8 +49,9 @@ typedef struct msg_mongo_claiming {
 /* ---- claim.c ---- */
 
 /** Find where: the topics' places, and the node's lane, in which somebody may have put an exclusive
- *  message for it. */
-int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, msg_err *err);
+ *  message for it. With `skip_idle`, collections without any job may be left out. */
+int msg_mongo_claiming_find(msg_mongo_session *s, msg_mongo_claiming *c, bool skip_idle,
+                            msg_err *err);
 /** To work at one of the spots. */
 void msg_mongo_claiming_go(msg_mongo_claiming *c, size_t spot);
 typedef int (*msg_mongo_claiming_fn)(msg_mongo_session *s, msg_mongo_claiming *c, void *arg,

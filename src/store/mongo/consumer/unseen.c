@@ -210,7 +210,7 @@ static int copy_marks(struct looking *l, msg_err *err) {
     msg_mongo_ids_clear(&l->marks);
     rc = msg_mongo_marks_copy(l->s, l->actor->node, &l->marks, err);
     if (l->marks.n < before)
-      l->u->until_ms = msg_clock_mono_ms() + l->s->write_timeout_ms;
+      msg_mongo_restart_timeout(l->s, l->u);
     if (rc != MSG_OK || l->marks.n <= MARKS_MAX || msg_clock_mono_ms() >= l->u->until_ms)
       break;
     msg_mongo_seen_flush_within(l->s, MARKS_STEP_MS);
