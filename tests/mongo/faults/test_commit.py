@@ -58,6 +58,23 @@ class Commit(OwnServer):
         self.assertFails("send fewer messages at once", self.n.rows,
                          "INSERT INTO msg_messages(topic) SELECT 'work' FROM json_each(?)", str([0] * 1001))
 
+    KEYED = """INSERT INTO msg_messages(topic, exclusive, key)
+               SELECT 'work', 1, 'k' || value FROM json_each(?)"""
+
+    def test_a_direct_commit_that_advances_may_outlast_the_timeout(self):
+        self.without_outbox()
+        self.n.enqueue("work", 0, key="k999")
+        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=400)
+        self.n.rows(self.KEYED, str([*range(2100), *range(0, 2100, 3)]))
+        self.assertEqual(self.admin.run(self.database, {"count": "msg", "query": {"topic": "work"}})["n"], 2100)
+
+    def test_a_direct_commit_that_is_always_aborted_ends(self):
+        self.without_outbox()
+        self.fail_point("alwaysOn", failCommands=["insert"], errorCode=112,
+                        namespace=self.database + ".msg")
+        self.assertFails("send fewer messages at once", self.n.rows, self.KEYED, str([*range(1001)]))
+        self.assertEqual(self.sent(), [])
+
     def test_a_retryable_error_is_tried_again(self):
         self.begin()
         self.n.enqueue("work", "x")

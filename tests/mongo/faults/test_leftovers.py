@@ -53,6 +53,29 @@ class Leftovers(OwnServer):
         self.assertEqual(len(self.n.rows(receive)), N)
         until(lambda: len(self.find({"processed_by": "n"})) == N, timeout_s=40)
 
+    def test_single_claims_and_sends_go_on_within_the_default_timeout(self):
+        n = self.db("default")
+        self.insert(*[java_message("work", exclusive=True, ttl_ms=0, value=str(i), priority=i)
+                      for i in range(N)])
+        self.die_before_the_commit(self.worker("dead"), "SELECT id FROM msg_claim('work', ?)", N)
+        n.enqueue("work", "more")
+        self.assertEqual([n.claim("work")["value"] for _ in range(N + 1)], [*map(str, range(N)), "more"])
+
+    def test_a_blocked_receipt_does_not_keep_a_claim_blocked(self):
+        """The thread that ends orphaned transactions also writes the receipts."""
+        n = self.db("default")
+        n.claim("work")
+        n.wait("news")
+        self.insert(*[java_message("news", ttl_ms=0) for _ in range(N)])
+        self.insert(*[java_message("work", exclusive=True, ttl_ms=0) for _ in range(N)])
+        self.die_before_the_commit(self.worker("listener"), "SELECT id FROM msg_await('news', 0, 100)")
+        self.die_before_the_commit(self.worker("dead"), "SELECT id FROM msg_claim('work', ?)", N)
+        self.assertTrue(n.wait("news"))
+        until(lambda: self.find({"processed_by": "default"}) or self.admin.run(
+            "admin", {"currentOp": 1, "op": "update", "ns": self.database + ".msg"})["inprog"])
+        self.assertEqual(n.claim("work")["attempts"], 1)
+        until(lambda: self.find({"topic": "news", "processed_by": "default"}))
+
     def test_a_key_is_free(self):
         self.die_before_the_commit(self.worker("dead"), "SELECT msg_enqueue('t', 1, ?)", '{"key": "k"}')
         self.n.enqueue("t", 2, key="k")

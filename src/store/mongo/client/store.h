@@ -66,6 +66,7 @@ typedef struct msg_mongo_receipts {
   int64_t first_ms; /* when the oldest unwritten receipt was added */
   int64_t due_ms;   /* the worker collects receipts until then */
   bool behind;      /* the last batch was full, so the next one does not wait */
+  bool failed;      /* the last write failed */
   int refusals;     /* writes that the server refused since the last success */
 } msg_mongo_receipts;
 

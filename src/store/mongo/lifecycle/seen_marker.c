@@ -12,6 +12,7 @@
 
 #define BATCH        1000 /* of a node */
 #define PAUSE_MS     200  /* after a failure */
+#define FIRST_TRY_MS 1000 /* for a few receipts */
 #define FORGET_TRIES 3000 /* then they are handed out once more: ten minutes */
 
 /* ---- the marks of one place ---- */
@@ -93,12 +94,16 @@ static msg_mongo_session session_at(msg_mongo_store *store, msg_mongo_place *pla
   return msg_mongo_session_at(&s, place);
 }
 
-static int write_all(msg_mongo_use *u, const msg_mongo_seen_list *l, msg_err *err) {
-  msg_mongo_session s = session_at(u->store, l->place);
+static size_t count_of(const msg_mongo_seen_list *l) {
   size_t n = 0;
   for (size_t i = 0; i < l->n; i++)
     n += l->at[i].ids.n;
-  return msg_mongo_write_batch(&s, u, "await", n, write_parts, (void *)l, err);
+  return n;
+}
+
+static int write_all(msg_mongo_use *u, const msg_mongo_seen_list *l, msg_err *err) {
+  msg_mongo_session s = session_at(u->store, l->place);
+  return msg_mongo_write_batch(&s, u, "await", count_of(l), write_parts, (void *)l, err);
 }
 
 /* What fails here goes by its delete_at. */
@@ -168,9 +173,16 @@ bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   if (!l.place)
     return false;
 
+  /* A few receipts are a plain write, which waits behind an orphaned transaction. This thread is the
+   * one that ends those for the whole process, so its first try is short. */
+  bool brief = store->replicated && !r->failed && count_of(&l) < MSG_MONGO_BATCH_MIN;
   msg_mongo_use u;
   msg_mutex_unlock(store->mtx);
   int rc = msg_mongo_take(store, "mark", &u, NULL);
+  if (rc == MSG_OK && brief) {
+    u.bounded = true;
+    u.until_ms = msg_clock_mono_ms() + FIRST_TRY_MS;
+  }
   if (rc == MSG_OK)
     rc = mark_seen(&u, &l);
   msg_mongo_give(&u);
@@ -179,6 +191,7 @@ bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   msg_mutex_lock(store->mtx);
 
   /* Receipts are kept while the server is unreachable, and dropped if it keeps refusing them. */
+  r->failed = rc != MSG_OK;
   r->refusals = rc == MSG_OK ? 0 : r->refusals + (rc != MSG_UNAVAILABLE);
   msg_mongo_marks_written_locked(&l, rc == MSG_OK || r->refusals > FORGET_TRIES);
   msg_cond_broadcast(store->worker.changed);

@@ -7,7 +7,6 @@
 #include "store/mongo/lifecycle/regret.h"
 
 #define PAUSE_MAX_MS        32
-#define BATCH_MIN           10  /* Fewer documents do not pay for the round trip of a commit. */
 #define BATCH_RETRY_MS      300 /* This is long enough to recognize an orphaned transaction. */
 #define TOO_LARGE_FOR_CACHE 388
 
@@ -40,18 +39,25 @@ static int start(msg_mongo_txn *t, const char *what, msg_err *err) {
   return MSG_OK;
 }
 
+/* A large work restarts the timeout as it advances. Runs are repeated only within the first timeout,
+ * or a transaction that the server always aborts halfway would never end. */
 static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *arg, msg_err *err) {
+  const int64_t retry_until_ms = t->u->until_ms;
   int64_t pause_ms = 1;
   for (;;) {
+    int64_t began_ms = msg_clock_mono_ms();
     int rc = start(t, what, err);
     if (rc == MSG_OK) {
       rc = work(t, arg, err);
+      /* The commit of a large work shows no progress, and replicates all of that work. */
+      if (rc == MSG_OK && t->u->until_ms > retry_until_ms)
+        t->u->until_ms += msg_clock_mono_ms() - began_ms;
       if (rc == MSG_OK)
         rc = commit(t, what, err);
       else
         mongoc_client_session_abort_transaction(t->session, NULL);
     }
-    if (rc == MSG_OK || !t->again || msg_clock_mono_ms() >= t->u->until_ms)
+    if (rc == MSG_OK || !t->again || msg_clock_mono_ms() >= retry_until_ms)
       return rc;
     msg_clock_sleep_ms(pause_ms);
     pause_ms = pause_ms < PAUSE_MAX_MS ? 2 * pause_ms : PAUSE_MAX_MS;
@@ -119,7 +125,7 @@ static int try_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
 int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
                           msg_mongo_work work, void *arg, msg_err *err) {
   /* A plain write that goes to several shards can miss a document whose chunk is moving. */
-  if (s->store->sharded || (n >= BATCH_MIN && s->store->replicated)) {
+  if (s->store->sharded || (n >= MSG_MONGO_BATCH_MIN && s->store->replicated)) {
     struct batch batch = {
         .work = work, .arg = arg, .retry_until_ms = msg_clock_mono_ms() + BATCH_RETRY_MS};
     msg_err own = MSG_ERR_INIT;

@@ -5,6 +5,8 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/work.h"
 
+#define MSG_MONGO_BATCH_MIN 10 /* Fewer documents do not pay for the round trip of a commit. */
+
 /** Run the work, and again while it meets others, until u->until_ms. A commit whose result
  *  is unknown is repeated. */
 int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,

@@ -178,6 +178,8 @@ static int insert_all(struct putting *w, msg_err *err) {
     rc = next_batch(w, &i, docs, &n, err);
     if (rc == MSG_OK && n)
       rc = insert_batch(w, docs, n, err);
+    if (rc == MSG_OK && (i < w->route->n || w->p->n > BATCH_ROWS))
+      msg_mongo_restart_timeout(w->t->s, w->t->u);
     if (rc == MSG_EXISTS && w->lone_head && w->t->again) { /* once more, as a follower */
       w->t->again = false;
       rc = MSG_OK;

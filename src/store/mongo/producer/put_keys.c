@@ -9,6 +9,8 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 
+#define BATCH_KEYS 1000
+
 struct entering {
   msg_put **at; /* those with a key, by topic, key and place */
   bool *known;  /* a document is there, though its time is over */
@@ -197,7 +199,7 @@ static void pick_winners(struct entering *e, struct entering *winners) {
 }
 
 /* These writes also make concurrent transactions that replace the same key conflict. */
-static int overwrite(msg_mongo_txn *t, const struct entering *winners, msg_err *err) {
+static int overwrite(msg_mongo_txn *t, struct entering *winners, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   append_keys(&filter, winners);
   int rc = msg_mongo_txn_delete(t, t->s->names.keys, "send", &filter, NULL, err);
@@ -205,6 +207,26 @@ static int overwrite(msg_mongo_txn *t, const struct entering *winners, msg_err *
   if (rc == MSG_OK)
     rc = insert_new(t, winners, err);
   return rc == MSG_EXISTS && !t->session ? MSG_OK : rc; /* A rival has entered the key again. */
+}
+
+typedef int (*batch_fn)(msg_mongo_txn *t, struct entering *batch, msg_err *err);
+
+/* Equal keys stay in one batch. If there are several batches, each one counts as progress. */
+static int in_batches(msg_mongo_txn *t, const struct entering *e, batch_fn fn, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t start = 0, end = 0; rc == MSG_OK && start < e->n; start = end) {
+    while (end < e->n && (end - start < BATCH_KEYS || !is_first(e, end)))
+      end++;
+    struct entering batch = *e;
+    batch.at += start;
+    batch.known += start;
+    batch.left += start;
+    batch.n = end - start;
+    rc = fn(t, &batch, err);
+    if (rc == MSG_OK && batch.n < e->n)
+      msg_mongo_restart_timeout(t->s, t->u);
+  }
+  return rc;
 }
 
 int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_replaced *replaced,
@@ -230,10 +252,9 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_r
     pick_winners(&e, &winners);
     winners.known = e.known + e.n;
     winners.left = e.left + e.n;
-    if (e.n > 0)
-      rc = enter(t, &e, err);
-    if (rc == MSG_OK && winners.n > 0)
-      rc = overwrite(t, &winners, err);
+    rc = in_batches(t, &e, enter, err);
+    if (rc == MSG_OK)
+      rc = in_batches(t, &winners, overwrite, err);
     if (rc == MSG_OK)
       rc = msg_mongo_replaced_find(t, winners.at, winners.n, replaced, err);
   }
