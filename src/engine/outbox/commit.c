@@ -7,10 +7,6 @@
 #include "engine/node_int.h"
 #include "engine/outbox/channel.h"
 
-/* Without the outbox a commit is one transaction of the store, which has to end within
- * write_timeout_ms. More writes than this are refused without trying. */
-#define DIRECT_WRITES_PER_MS 10
-
 /* The writes of the transaction to one queue. */
 typedef struct plan {
   msg_channel *channel; /* of those that wrote, the one with the strictest settings */
@@ -76,13 +72,6 @@ static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *e
 }
 
 static int send_directly(const plan *p, msg_err *err) {
-  int64_t limit = DIRECT_WRITES_PER_MS * p->channel->settings.write_timeout_ms;
-  if (p->count > (uint64_t)limit)
-    return msg_err_set(err, MSG_TOOBIG,
-                       "commit: %zu messages are more than the %lld that one transaction can send "
-                       "without the outbox: send fewer messages at once, use a database file with "
-                       "the outbox on, or raise write_timeout_ms",
-                       p->count, (long long)limit);
   int rc = p->grouped ? msg_channel_drain(p->channel, NULL, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = run_directly(p->channel, 0, false, err);

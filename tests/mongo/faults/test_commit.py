@@ -68,6 +68,12 @@ class Commit(OwnServer):
         self.n.rows(self.KEYED, str([*range(2100), *range(0, 2100, 3)]))
         self.assertEqual(self.admin.run(self.database, {"count": "msg", "query": {"topic": "work"}})["n"], 2100)
 
+    def test_only_the_server_limits_the_size_of_a_direct_commit(self):
+        self.without_outbox(5000)
+        self.fail_point("alwaysOn", failCommands=["insert"], errorCode=388)
+        self.assertFails("enlarge the server's cache", self.n.rows, self.KEYED, str([*range(50001)]))
+        self.assertEqual(self.sent(), [])
+
     def test_a_direct_commit_that_is_always_aborted_ends(self):
         self.without_outbox()
         self.fail_point("alwaysOn", failCommands=["insert"], errorCode=112,

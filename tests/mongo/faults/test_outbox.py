@@ -274,8 +274,6 @@ class Commits(OutboxCase):
         many = "INSERT INTO msg_messages(topic) SELECT 't' FROM json_each(?)"
         small = self.db(None, {"outbox_max_bytes": 10000})
         self.assertFails("outbox_max_bytes", small.rows, many, str([0] * 100))
-        direct = self.db(None, {"outbox": False})
-        self.assertFails("more than the 50000", direct.rows, many, str([0] * 50001))
         self.assertEqual(self.find(), [])
 
     def test_a_forked_child_has_its_own_relay(self):
