@@ -80,7 +80,7 @@ static int add_spot(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err 
   return rc;
 }
 
-/* Keeps the collections that hold a job in any state, so that due leases and groups are still swept.
+/* Keeps the collections that hold a job in any state, so that due leases and groups are swept.
  * That takes one command for all of them. The term on `topic` only lets the server use sq_topic. */
 static int drop_idle_places(msg_mongo_claiming *c, msg_mongo_places *places, msg_err *err) {
   msg_mongo_places busy = {0};
@@ -264,7 +264,7 @@ static int look_closer(msg_mongo_claiming *c, bool *more, msg_err *err) {
   return rc;
 }
 
-/* The result is empty only if a round finds no candidate. A lost round shows that the server answers
+/* The result is empty only if no candidate is left. A lost round shows that the server answers
  * and the queue moves, so the timeout starts again. */
 static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
   const size_t count = c->claim->count;

@@ -173,8 +173,8 @@ bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   if (!l.place)
     return false;
 
-  /* A few receipts are a plain write, which waits behind an orphaned transaction. This thread is the
-   * one that ends those for the whole process, so its first try is short. */
+  /* A few receipts are a plain write, which waits behind an orphaned transaction. This thread
+   * ends those for the whole process, so its first try is short. */
   bool brief = store->replicated && !r->failed && count_of(&l) < MSG_MONGO_BATCH_MIN;
   msg_mongo_use u;
   msg_mutex_unlock(store->mtx);

@@ -39,7 +39,7 @@ static int start(msg_mongo_txn *t, const char *what, msg_err *err) {
   return MSG_OK;
 }
 
-/* A large work restarts the timeout as it advances. Runs are repeated only within the first timeout,
+/* A large work restarts the timeout as it advances. Runs repeat only within the first timeout,
  * or a transaction that the server always aborts halfway would never end. */
 static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *arg, msg_err *err) {
   const int64_t retry_until_ms = t->u->until_ms;
