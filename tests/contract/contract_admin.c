@@ -122,7 +122,7 @@ static void an_update_of_a_broadcast_changes_its_place(void **state) {
   msg_update five = {.has_priority = true, .priority = 5};
   msg_update one = {.has_priority = true, .priority = 1};
   msg_update fifty = {.has_priority = true, .priority = 50};
-  msg_update back = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() - 1000};
+  msg_update back = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() - 600000};
   OK(update_rc(k, &moved, &five));
   OK(update_rc(k, &seen, &fifty));
   OK(update_rc(k, &first, &one));

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/mem.h"
 #include "ext/transaction/nodes.h"
 #include "store/local/db/host.h"
@@ -220,6 +221,11 @@ static const struct msg_find_ops FIND_OPS = {
     .find_close = find_close,
 };
 
+static int64_t store_time(msg_session *s) {
+  (void)s;
+  return msg_clock_now_ms();
+}
+
 static int no_records(msg_session *s, const msg_record_range *range, msg_record_fn fn, void *arg,
                       msg_err *err) {
   (void)s, (void)range, (void)fn, (void)arg, (void)err;
@@ -228,6 +234,7 @@ static int no_records(msg_session *s, const msg_record_range *range, msg_record_
 
 static const struct msg_session_ops SESSION_OPS = {
     .records.list = no_records,
+    .records.now_ms = store_time,
     .session_close = close_session,
     .put = put,
     .unseen = unseen,

@@ -1,7 +1,6 @@
 """Queues that are larger than what the server takes in one pipeline or one command."""
 # test-labels: slow
 import json
-import sqlite3
 
 from harness import OwnServer, home, java_message, lane, locks, main, oid, until
 
@@ -108,13 +107,13 @@ class LargeBacklog(OwnServer):
 
 
 class LargeClaim(OwnServer):
-    ROUND = 5000  # messages that are marked at once, by two updates
+    ROUND = 5000  # messages that are marked at once, by one update
 
     def test_what_was_claimed_before_a_failure_is_handed_out(self):
         node = self.db("a", {"indexes": "lean", "write_timeout_ms": 60000})
         node.rows("INSERT INTO msg_messages(topic, value, exclusive) "
                   "SELECT 't', value, 1 FROM json_each(?)", json.dumps([0] * (self.ROUND + 1)))
-        self.fail_point({"skip": 2}, failCommands=["update"], errorCode=8,
+        self.fail_point({"skip": 1}, failCommands=["update"], errorCode=8,
                         namespace=self.database + ".msg")
         self.assertEqual(node.one("SELECT count(*) FROM msg_claim('t', 9000)"), self.ROUND)
         self.fail_point("off")
@@ -134,14 +133,14 @@ class ManyOfOneSecond(OwnServer):
             self.assertLess(self.returned() - before, 15 * n)
         self.assertEqual(self.find(), [])
 
-    def test_ids_that_share_a_row_number_are_deleted_by_id(self):
+    def test_ids_that_differ_only_in_the_middle_are_separate_rows(self):
         node = self.db("a")
-        ids = ["60000000%010x000001" % process for process in (1, 2)]
+        ids = ["60000000%010x000001" % process for process in (1, 2, 3)]
         self.insert(*(java_message("t", _id=oid(id)) for id in ids))
-        with self.assertRaisesRegex(sqlite3.Error, "share row number"):
-            node.rows("DELETE FROM msg_messages")
         node.rows("DELETE FROM msg_messages WHERE id = ?", ids[1])
-        self.assertEqual(node.rows("SELECT id FROM msg_messages"), [(ids[0],)])
+        self.assertEqual(node.rows("SELECT id FROM msg_messages ORDER BY id"), [(ids[0],), (ids[2],)])
+        node.rows("DELETE FROM msg_messages")
+        self.assertEqual(self.find(), [])
 
 
 if __name__ == "__main__":
