@@ -128,9 +128,7 @@ class Request(support.Case):
         askers = [self.db("asker-%d" % i) for i in range(4)]
         pending = [support.Background(db.one, "SELECT msg_request('ask', ?, 15000)", i)
                    for i, db in enumerate(askers)]
-        requests = []
-        while len(requests) < 4:
-            requests += self.b.dicts("SELECT id, value FROM msg_await('ask', 5000, 10)")
+        requests = self.b.dicts("SELECT id, value FROM msg_await('ask', 15000, 4)")
         for request in reversed(requests):
             self.b.one("SELECT msg_reply(?, ?)", request["id"], "answer %d" % request["value"])
         self.assertEqual([p.result() for p in pending], ["answer %d" % i for i in range(4)])
@@ -139,9 +137,7 @@ class Request(support.Case):
         other = self.db("a")  # the same node on a second connection
         pending = [support.Background(db.one, "SELECT msg_request('ask', ?, 15000)", i)
                    for i, db in enumerate((self.a, other))]
-        requests = []
-        while len(requests) < 2:
-            requests += self.b.dicts("SELECT id, value FROM msg_await('ask', 5000, 10)")
+        requests = self.b.dicts("SELECT id, value FROM msg_await('ask', 15000, 2)")
         for request in reversed(requests):
             self.b.one("SELECT msg_reply(?, ?)", request["id"], request["value"] * 10)
         self.assertEqual([p.result() for p in pending], [0, 10])
