@@ -183,6 +183,10 @@ int msg_thread_start(msg_thread **out, const char *name, void (*run)(void *), vo
   return MSG_OK;
 }
 
+void msg_thread_detach(msg_thread *t) {
+  pthread_detach(t->id);
+}
+
 void msg_thread_join(msg_thread *t) {
   if (!t)
     return;

@@ -39,6 +39,8 @@ int msg_thread_start(msg_thread **out, const char *name, void (*run)(void *), vo
                      msg_err *err);
 /** Join and free. NULL allowed. Never from the thread itself. */
 void msg_thread_join(msg_thread *t);
+/** Give up a thread at process exit. It must not be joined afterwards, and `t` is not freed. */
+void msg_thread_detach(msg_thread *t);
 
 /** Run f at most once per `flag` in this process; returns when it has run. flag: zeroed static.
  *  A child made by fork() counts as the same process, unless f was still running at the fork.

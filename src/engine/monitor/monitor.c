@@ -33,9 +33,12 @@ static void finish_samples(void) {
     msg_clock_sleep_ms(1);
 }
 
-static void prepare_exit(void) {
+static void reset_samples(void) {
   atomic_store(&sampling, 0);
   atomic_store(&sampling_generation, msg_fork_generation());
+}
+
+static void register_exit(void) {
   (void)atexit(finish_samples);
 }
 
@@ -74,8 +77,8 @@ static int open_session(msg_node *node, msg_session **out, msg_err *err) {
 }
 
 int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, msg_err *err) {
-  static int once;
-  msg_once_per_fork(&once, prepare_exit);
+  static int reset_once, local_once, remote_once;
+  msg_once_per_fork(&reset_once, reset_samples);
   msg_monitor *m = msg_zalloc(sizeof *m);
   if (!m)
     return msg_err_nomem(err);
@@ -83,8 +86,11 @@ int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, ms
   m->mtx = msg_mutex_new();
   m->wake = msg_cond_new();
   int rc = m->mtx && m->wake ? open_session(node, &m->session, err) : msg_err_nomem(err);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK) {
+    /* Exit handlers run in reverse order, and ours must precede that of a remote store's driver. */
+    msg_once(m->session->ops->transaction.apply ? &remote_once : &local_once, register_exit);
     rc = msg_thread_start(&m->thread, "msg-monitor", run, m, err);
+  }
   if (rc == MSG_OK)
     *out = m;
   else

@@ -410,6 +410,7 @@ static void stop_at_exit(void) {
     int64_t left_ms = deadline_ms - msg_clock_mono_ms();
     msg_relay_wait(r, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0, NULL, NULL);
     stop_thread(r, STOP_MS);
+    msg_thread_detach(r->thread); /* The reference stays, so nobody will join it. */
     msg_global_lock();
   }
   msg_global_unlock();

@@ -28,6 +28,7 @@ typedef struct entry {
   uint32_t users;
   int64_t close_at_ms; /* Monotonic; applies while there are no users. */
   bool retired, closed;
+  bool detached; /* The process is exiting, and nobody will join the closer. */
 } entry;
 
 static entry *entries; /* The global lock guards this list. */
@@ -75,13 +76,18 @@ static void collect(bool exiting) {
   msg_global_lock();
   for (entry **link = &entries; *link;) {
     entry *e = *link;
-    if (e->generation == generation && (e->closed || (exiting && e->tls && e->users == 0))) {
+    bool ours = e->generation == generation && !e->detached;
+    if (ours && (e->closed || (exiting && e->tls && e->users == 0))) {
       e->retired = true;
       msg_gate_move(e->changed);
       *link = e->next;
       e->next = done;
       done = e;
     } else {
+      if (ours && exiting) {
+        msg_thread_detach(e->closer);
+        e->detached = true;
+      }
       link = &e->next;
     }
   }
