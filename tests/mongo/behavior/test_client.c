@@ -227,6 +227,11 @@ static void host_log(mongoc_log_level_t level, const char *domain, const char *t
   host_log_lines += strcmp(domain, "host") == 0;
 }
 
+static void start_driver_as_a_host(void) {
+  mongoc_log_set_handler(host_log, NULL);
+  mongoc_init();
+}
+
 static void the_hosts_log_handler_stays(void **state) {
   (void)state;
   close_store(open_store(NULL));
@@ -246,8 +251,7 @@ int main(void) {
       cmocka_unit_test(the_hosts_log_handler_stays),
   };
   mongod_uri(); /* This skips the tests if there is no server. */
-  mongoc_log_set_handler(host_log, NULL);
-  mongoc_init();
+  start_driver_as_a_host();
   host_close(host_open_static(":memory:")); /* This selects the allocator for all tests. */
   return cmocka_run_group_tests(tests, NULL, NULL);
 }
