@@ -77,7 +77,7 @@ async function answers(db, id, timeoutMs = 0, count = undefined) {
     const missing = count === undefined ? null : count - values.length;
     try {
       // A table in temp holds no read lock, so the call can wait for another writer.
-      db.exec("CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers");
+      db.prepare("CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers").run();
       const rows = query(db, "SELECT value FROM _msg_answers(?, 0, ?)", id, missing);
       for (const row of rows) values.push(row.value);
     } catch (error) {
