@@ -400,7 +400,7 @@ static void a_delayed_broadcast_is_above_every_floor(void **state) {
   listen(&a, "t*", false);
   msg_message m = local_message("t", "late");
   m.exclusive = false;
-  m.deliver_at_ms += 5000;
+  m.deliver_at_ms += 600000;
   local_put(&b, &m);
   msg_message_clear(&m);
   for (int i = 0; i < 100; i++) {
@@ -408,7 +408,7 @@ static void a_delayed_broadcast_is_above_every_floor(void **state) {
     assert_int_equal(await(&a, "t*", 9), 1);
   }
   assert_int_equal(await(&a, "t*", 9), 0);
-  msg_clock_shift(6000);
+  msg_clock_shift(601000);
   assert_int_equal(await(&a, "t*", 9), 1);
 }
 
