@@ -20,6 +20,14 @@ class Request(support.Case):
                     for value in values]
         return support.Background(run)
 
+    def take_requests(self, count):
+        requests = []
+        while len(requests) < count:
+            more = self.b.dicts("SELECT id, value FROM msg_await('ask', 15000, 10)")
+            self.assertTrue(more, "a request did not arrive")
+            requests += more
+        return requests
+
     def test_the_first_answer_is_the_value(self):
         b = self.answer(self.b, "forty-two")
         self.assertEqual(self.a.one("SELECT msg_request('ask', 'what?', 15000)"), "forty-two")
@@ -128,7 +136,7 @@ class Request(support.Case):
         askers = [self.db("asker-%d" % i) for i in range(4)]
         pending = [support.Background(db.one, "SELECT msg_request('ask', ?, 15000)", i)
                    for i, db in enumerate(askers)]
-        requests = self.b.dicts("SELECT id, value FROM msg_await('ask', 15000, 4)")
+        requests = self.take_requests(4)
         for request in reversed(requests):
             self.b.one("SELECT msg_reply(?, ?)", request["id"], "answer %d" % request["value"])
         self.assertEqual([p.result() for p in pending], ["answer %d" % i for i in range(4)])
@@ -137,7 +145,7 @@ class Request(support.Case):
         other = self.db("a")  # the same node on a second connection
         pending = [support.Background(db.one, "SELECT msg_request('ask', ?, 15000)", i)
                    for i, db in enumerate((self.a, other))]
-        requests = self.b.dicts("SELECT id, value FROM msg_await('ask', 15000, 2)")
+        requests = self.take_requests(2)
         for request in reversed(requests):
             self.b.one("SELECT msg_reply(?, ?)", request["id"], request["value"] * 10)
         self.assertEqual([p.result() for p in pending], [0, 10])
