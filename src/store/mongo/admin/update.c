@@ -260,6 +260,7 @@ static int note_gone(void *arg, const bson_t *doc, msg_err *err) {
   if (topic && key && !moved && !w->key && msg_mongo_get_oid(doc, "_id", &id)) {
     w->key = BCON_NEW("_id", "{", "t", BCON_UTF8(topic), "k", BCON_UTF8(key), "}");
     msg_mongo_append_oid(w->key, "msg", &id);
+    BSON_APPEND_NULL(w->key, "copied"); /* A copy in another layout still needs the key. */
   }
   return msg_mongo_groups_add_of(&w->groups, doc, err);
 }

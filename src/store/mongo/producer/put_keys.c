@@ -8,6 +8,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/format/query.h"
 
 #define BATCH_KEYS 1000
 
@@ -112,7 +113,8 @@ static int take_over(msg_mongo_txn *t, const struct entering *e, const msg_put *
   BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
   msg_mongo_append_oid(&set, "msg", &item->message->id);
   BSON_APPEND_DATE_TIME(&set, "until", item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
-  bson_t *change = BCON_NEW("$set", BCON_DOCUMENT(&set));
+  bson_t *change =
+      BCON_NEW("$set", BCON_DOCUMENT(&set), "$unset", "{", "copied", BCON_INT32(1), "}");
   int rc = msg_mongo_txn_update(t, t->s->names.keys, "send", &filter, change, &matched, err);
   if (rc == MSG_OK && matched == 0) {
     t->again = true;
@@ -158,11 +160,36 @@ static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) 
   return rc;
 }
 
+/* Layouts of one queue share its keys. A key that a copy finds under its own id is marked, so
+ * that it stays when the original is deleted. */
+static int mark_copied(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
+  msg_mongo_ids copies = {0};
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < e->n; i++)
+    if (e->left[i] && e->at[i]->message->copied &&
+        msg_mongo_ids_add(&copies, &e->at[i]->message->id) != MSG_OK)
+      rc = msg_err_nomem(err);
+  if (rc == MSG_OK && copies.n > 0) {
+    bson_t filter = BSON_INITIALIZER;
+    bson_t *change = BCON_NEW("$set", "{", "copied", BCON_BOOL(true), "}");
+    int64_t matched = 0;
+    append_keys(&filter, e);
+    msg_mongo_append_ids(&filter, "msg", "$in", copies.at, copies.n);
+    rc = msg_mongo_txn_update(t, t->s->names.keys, "send", &filter, change, &matched, err);
+    bson_destroy(change);
+    bson_destroy(&filter);
+  }
+  msg_mongo_ids_clear(&copies);
+  return rc;
+}
+
 static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
   for (size_t i = 0; i < e->n; i++)
     e->left[i] = e->at[i]->message->copied &&
                  e->at[i]->key_until_ms + msg_mongo_clock_offset_ms(t->s->store) <= e->now_ms;
   int rc = find_known(t, e, err);
+  if (rc == MSG_OK)
+    rc = mark_copied(t, e, err);
   if (rc == MSG_OK)
     find_repeated(e);
   for (size_t i = 0; rc == MSG_OK && i < e->n; i++)
