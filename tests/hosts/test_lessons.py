@@ -68,7 +68,7 @@ class Threads(support.Case):
         for i in range(30):
             peer.send("news", i)
         for thread in threads:
-            thread.result()
+            thread.result(6 * support.PATIENCE_S)  # The threads make 400 calls, one at a time.
         seen.extend(a.values("news"))
         done.extend(a.column("SELECT value FROM msg_claim('work', 100)"))
         self.assertEqual(sorted(seen), list(range(30)))
