@@ -20,6 +20,6 @@ INSERT INTO printed SELECT invoice FROM job;
 INSERT INTO msg_acks(id, token) SELECT id, token FROM job;
 COMMIT;
 
--- A worker that cannot finish gives the job back, here for a retry in 10 s.
-SELECT msg_release(id, token, 10000) AS released FROM msg_claim('invoice.print');
+-- A worker that cannot finish gives the job back, here for a retry in a minute.
+SELECT msg_release(id, token, 60000) AS released FROM msg_claim('invoice.print');
 SELECT topic, ready, claimed, delayed FROM msg_topics;
