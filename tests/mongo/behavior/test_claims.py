@@ -36,6 +36,15 @@ class Claims(OwnServer):
         self.assertEqual(n.one("SELECT msg_ack(?, ?)", late["id"], late["token"]), 0)
         self.assertEqual(n.one("SELECT msg_ack(?, ?)", again["id"], again["token"]), 1)
 
+    def test_a_claim_that_outlasts_its_lease_uses_one_attempt(self):
+        n, sweeper = self.db("n", {"write_timeout_ms": 30000}), self.db("sweeper")
+        n.enqueue("work", 1)
+        self.fail_point("alwaysOn", failCommands=["aggregate"], blockConnection=True,
+                        blockTimeMS=HELD_MS, namespace=self.database + ".msg_lck")
+        claim = Background(n.claim, "work", 1)
+        until(lambda: sweeper.claim("other") or claim.seconds)  # An empty claim sweeps.
+        self.assertEqual(claim.result()["attempts"], 1)
+
 
 class Gone(OwnServer):
     """Lanes and topics come and go: what is dropped under a step of a claim has nothing."""
@@ -45,7 +54,7 @@ class Gone(OwnServer):
              ("aggregate", NAMESPACE_NOT_FOUND), ("aggregate", QUERY_PLAN_KILLED)]
 
     def test_each_step_is_taken_again(self):
-        n = self.db("n", {"write_timeout_ms": 1000})
+        n, hasty = self.db("n", {"write_timeout_ms": 30000}), self.db("hasty", {"write_timeout_ms": 1000})
         for i, (command, code) in enumerate(self.STEPS):
             topic = "work-%d" % i
             n.enqueue(topic, 1)
@@ -53,7 +62,7 @@ class Gone(OwnServer):
             self.fail_point({"times": 2}, failCommands=[command], errorCode=code)
             self.assertEqual(n.claim(topic)["value"], 1)
             self.fail_point("alwaysOn", failCommands=[command], errorCode=code)
-            self.assertFails("msg: ", n.claim, topic)  # it was asked
+            self.assertFails("msg: ", hasty.claim, topic)  # it was asked
             self.fail_point("off")
 
 

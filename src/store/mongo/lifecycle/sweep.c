@@ -100,6 +100,18 @@ static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   return rc;
 }
 
+/* A lease can end while its claim still waits for the server. If the sweep returned that job, the
+ * claim would take it again and again, and use up its attempts without ever delivering it. */
+static void skip_running_claims(msg_mongo_session *s, msg_mongo_ids *ids) {
+  size_t kept = 0;
+  msg_mutex_lock(s->store->mtx);
+  for (size_t i = 0; i < ids->n; i++)
+    if (!msg_mongo_ids_hold(&s->place->claiming, &ids->at[i]))
+      ids->at[kept++] = ids->at[i];
+  msg_mutex_unlock(s->store->mtx);
+  ids->n = kept;
+}
+
 /* ---- moves, each guarded by the server's own time ---- */
 
 /* `field` is `ms` ago, or longer. */
@@ -412,6 +424,7 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *mov
   if (!is_turn(s, &timers->swept, PAUSE_MS, force))
     return MSG_OK;
   int rc = look(s, u, &d, err);
+  skip_running_claims(s, &d.back);
   size_t n = count_of(&d);
   if (rc == MSG_OK && n)
     rc = move(s, u, &d, err);
