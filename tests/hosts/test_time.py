@@ -132,7 +132,7 @@ class Sleepers(support.Case):
     def test_for_a_lease_that_ends(self):
         a, b = self.db("a"), self.db("b")
         a.enqueue("work", 1)
-        b.claim("work", 200)
+        self.assertEqual(b.one("SELECT msg_extend(id, 200, token) FROM msg_claim('work')"), 1)
         self.assertEqual(support.woken(a.claim, "work", 1000, 15000)["attempts"], 2)
 
     def test_for_a_delay_that_another_process_commits_during_the_wait(self):

@@ -85,8 +85,9 @@ class Backlogs(Case):
         self.assertEqual([row["ns"] for row in rows if ".msg_t" in row["ns"]], [])
         node.enqueue("t7", "new", delay_ms=50)
         for attempt in 1, 2:
-            job = until(lambda: node.claim("t*", lease_ms=50))
+            job = until(lambda: node.claim("t*"))
             self.assertEqual((job["value"], job["attempts"]), ("new", attempt))
+            self.assertEqual(node.one("SELECT msg_extend(?, 50)", job["id"]), 1)
 
 
 if __name__ == "__main__":

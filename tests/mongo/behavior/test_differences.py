@@ -1,7 +1,7 @@
 """What is otherwise on MongoDB than on the local store (README.md, docs/mongodb.md), where no other test shows it."""
 import json
 
-from harness import Case, date, main, now_ms, until
+from harness import Case, date, main, now_ms, support, until
 
 
 class Differences(Case):
@@ -92,20 +92,22 @@ class Differences(Case):
     def at(self, id, what):
         return self.document(id, exact=False)["sq"][what]["$date"]
 
-    def done_after_its_lease(self, **how):
+    def done_after_its_lease(self, ms, **how):
         """What was acknowledged just before its lease ended."""
         id = self.a.enqueue("work", 1, **how)
-        token = self.a.claim("work", 1000)["token"]
-        self.assertEqual(self.a.one("SELECT msg_ack(?, ?)", id, token), 1)
+        with support.before_expiry(ms):
+            token = self.a.claim("work", ms)["token"]
+            self.assertEqual(self.a.one("SELECT msg_ack(?, ?)", id, token), 1)
         since = self.at(id, "since")
-        until(lambda: since + 1000 < now_ms())
+        until(lambda: since + ms < now_ms())
         return id
 
-    def test_what_is_done_stays_for_ten_seconds(self):
+    @support.stretching(1000)
+    def test_what_is_done_stays_for_ten_seconds(self, ms):
         """So that an ack that is tried again counts the same, however short the lease was."""
-        ids = [self.done_after_its_lease(), self.done_after_its_lease(group="g")]
-        self.assertIsNone(self.a.claim("work"))  # it sweeps
-        for id in ids:
+        for how in {}, {"group": "g"}:
+            id = self.done_after_its_lease(ms, **how)
+            self.assertIsNone(self.a.claim("work"))  # it sweeps
             self.assertEqual(self.document(id, exact=False)["sq"]["state"], "done")
             self.update(id, {"$set": {"sq.at": date(self.at(id, "at") - 10000), "sq.until": date(now_ms())}})
         until(lambda: [self.a.claim("work"), not self.find({"topic": "work"})][1])

@@ -10,7 +10,7 @@ N = 40
 class Leases(OwnServer):
     def setUp(self):
         super().setUp()
-        self.n = self.db("n", {"write_timeout_ms": 3000})
+        self.n = self.db("n", {"write_timeout_ms": 30000})
         self.fill()
 
     def fill(self, db=None):
@@ -96,6 +96,7 @@ class Leases(OwnServer):
         rows, other = self.claim(lease_ms=60000), self.db("other")
         self.fill()
         rows = [r for two in zip(rows, self.claim(lease_ms=60000)) for r in two]
+        self.n = self.db("hasty", {"write_timeout_ms": 3000})
         self.n.rows("BEGIN")
         self.assertEqual(self.ack(rows), 2 * N)
         self.fail_point("alwaysOn", failCommands=["commitTransaction"],

@@ -11,9 +11,9 @@ class Commit(OwnServer):
 
     def setUp(self):
         super().setUp()
-        self.n = self.db("c-node", {"write_timeout_ms": 2000})
+        self.n = self.db("c-node", {"write_timeout_ms": 60000})
         self.n.rows("CREATE TABLE t(x)")
-        self.db("patient", {"write_timeout_ms": 60000}).enqueue("warm", "up")  # makes the indexes
+        self.n.enqueue("warm", "up")  # makes the indexes
 
     def without_outbox(self, write_timeout_ms=2000):
         """Only then does a refused write fail the COMMIT. test_outbox.py has the other case."""

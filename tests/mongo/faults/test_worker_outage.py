@@ -17,7 +17,7 @@ class Worker(OwnServer):
 
         db.con.create_function("step", 0, step)
         db.rows("CREATE TABLE done(value)")
-        db.enqueue("t", 7)
+        self.db("sender", {"write_timeout_ms": 30000}).enqueue("t", 7)  # This creates the indexes.
         running = db.running("""SELECT msg_work('t', 'SELECT step(); INSERT INTO done VALUES (:value)',
             '{"max":2, "lease_ms":3000}')""")
         support.until(lambda: calls)
