@@ -52,6 +52,18 @@ int msg_value_holds(const msg_value *now, sqlite3_value *v, bool *out, msg_err *
   return rc;
 }
 
+int msg_bind_value(sqlite3_stmt *stmt, int index, const msg_value *v,
+                   sqlite3_destructor_type lifetime) {
+  const char *bytes = v->p ? v->p : ""; /* A null pointer would bind NULL. */
+  switch (v->type) {
+  case MSG_INT: return sqlite3_bind_int64(stmt, index, v->i);
+  case MSG_REAL: return sqlite3_bind_double(stmt, index, v->r);
+  case MSG_TEXT: return sqlite3_bind_text64(stmt, index, bytes, v->n, lifetime, SQLITE_UTF8);
+  case MSG_BLOB: return sqlite3_bind_blob64(stmt, index, bytes, v->n, lifetime);
+  default: return sqlite3_bind_null(stmt, index);
+  }
+}
+
 void msg_result_value(sqlite3_context *ctx, const msg_value *v) {
   switch (v->type) {
   case MSG_INT: sqlite3_result_int64(ctx, v->i); break;

@@ -10,6 +10,9 @@
 int msg_value_read(sqlite3_value *v, msg_value *out, msg_err *err);
 /** Is v what `now` is already? Their JSON subtypes do not matter. Errors: MSG_NOMEM. */
 int msg_value_holds(const msg_value *now, sqlite3_value *v, bool *out, msg_err *err);
+/** Returns SQLite's result code. `lifetime` is SQLITE_STATIC or SQLITE_TRANSIENT. */
+int msg_bind_value(sqlite3_stmt *stmt, int index, const msg_value *v,
+                   sqlite3_destructor_type lifetime);
 /** Copies; sets the JSON subtype when json. */
 void msg_result_value(sqlite3_context *ctx, const msg_value *v);
 /** Copies; NULL gives NULL. */

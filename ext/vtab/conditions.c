@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/hash.h"
 #include "base/mem.h"
 #include "ext/host/values.h"
 
@@ -70,12 +71,6 @@ struct term {
   bool numeric; /* One of the values is a number. */
 };
 
-/* FNV-1a. */
-static void hash_bytes(uint64_t *hash, const void *bytes, size_t n) {
-  for (size_t i = 0; i < n; i++)
-    *hash = (*hash ^ ((const unsigned char *)bytes)[i]) * UINT64_C(1099511628211);
-}
-
 static int read_values(struct term *t, sqlite3_value *operand, uint64_t *hash) {
   sqlite3_value *next = operand;
   int rc = t->op == OP_IN ? sqlite3_vtab_in_first(operand, &next) : SQLITE_OK;
@@ -86,24 +81,13 @@ static int read_values(struct term *t, sqlite3_value *operand, uint64_t *hash) {
         msg_value_copy(&t->values[t->n++], &v) != MSG_OK)
       return SQLITE_NOMEM;
     t->numeric = t->numeric || v.type == MSG_INT || v.type == MSG_REAL;
-    hash_bytes(hash, &v.type, sizeof v.type);
-    hash_bytes(hash, &v.i, sizeof v.i);
-    hash_bytes(hash, &v.r, sizeof v.r);
-    hash_bytes(hash, v.p, v.n);
+    *hash = msg_hash_bytes(*hash, &v.type, sizeof v.type);
+    *hash = msg_hash_bytes(*hash, &v.i, sizeof v.i);
+    *hash = msg_hash_bytes(*hash, &v.r, sizeof v.r);
+    *hash = msg_hash_bytes(*hash, v.p, v.n);
     rc = t->op == OP_IN ? sqlite3_vtab_in_next(operand, &next) : SQLITE_DONE;
   }
   return rc == SQLITE_DONE ? SQLITE_OK : rc;
-}
-
-static int bind_value(sqlite3_stmt *stmt, int at, const msg_value *v) {
-  const char *bytes = v->p ? v->p : "";
-  switch (v->type) {
-  case MSG_INT: return sqlite3_bind_int64(stmt, at, v->i);
-  case MSG_REAL: return sqlite3_bind_double(stmt, at, v->r);
-  case MSG_TEXT: return sqlite3_bind_text64(stmt, at, bytes, v->n, SQLITE_TRANSIENT, SQLITE_UTF8);
-  case MSG_BLOB: return sqlite3_bind_blob64(stmt, at, bytes, v->n, SQLITE_TRANSIENT);
-  default: return sqlite3_bind_null(stmt, at);
-  }
 }
 
 /* The CAST gives the field's value the affinity of a column of that type. */
@@ -133,7 +117,7 @@ static int compile_term(sqlite3 *db, const struct term *t, sqlite3_stmt **out) {
   int rc = text ? sqlite3_prepare_v2(db, text, -1, out, NULL) : SQLITE_NOMEM;
   sqlite3_free(text);
   for (size_t i = 0; rc == SQLITE_OK && i < t->n; i++)
-    rc = bind_value(*out, (int)i + 2, &t->values[i]);
+    rc = msg_bind_value(*out, (int)i + 2, &t->values[i], SQLITE_TRANSIENT);
   return rc;
 }
 
@@ -141,7 +125,7 @@ int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **
                            msg_conditions *out, msg_err *err) {
   sqlite3 *db = msg_connection_db(c);
   int rc = SQLITE_OK;
-  *out = (msg_conditions){.c = c};
+  *out = (msg_conditions){.c = c, .hash = MSG_HASH_INIT};
   for (; rc == SQLITE_OK && plan && *plan; plan += strcspn(plan, "\n") + 1) {
     char *rest;
     struct term t = {.field = (enum msg_field)strtol(plan, &rest, 10)};
@@ -177,7 +161,7 @@ int msg_conditions_test(void *conditions, const msg_message *m, bool *passes, ms
       return rc;
     if (all->at[i].field == MSG_FIELD_ATTEMPTS)
       v.i++; /* The claimed row will count this delivery. */
-    int step = bind_value(test, 1, &v);
+    int step = msg_bind_value(test, 1, &v, SQLITE_TRANSIENT);
     if (step == SQLITE_OK)
       step = sqlite3_step(test);
     *passes = step == SQLITE_ROW && sqlite3_column_int(test, 0) != 0;

@@ -115,17 +115,6 @@ void msg_handler_clear(msg_handler *handler) {
 
 /* --- running ------------------------------------------------------------------------------- */
 
-static int bind_value(sqlite3_stmt *stmt, int i, const msg_value *v) {
-  switch (v->type) {
-  case MSG_INT: return sqlite3_bind_int64(stmt, i, v->i);
-  case MSG_REAL: return sqlite3_bind_double(stmt, i, v->r);
-  case MSG_TEXT:
-    return sqlite3_bind_text64(stmt, i, v->n ? v->p : "", v->n, SQLITE_STATIC, SQLITE_UTF8);
-  case MSG_BLOB: return sqlite3_bind_blob64(stmt, i, v->n ? v->p : "", v->n, SQLITE_STATIC);
-  default: return sqlite3_bind_null(stmt, i);
-  }
-}
-
 static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *m) {
   char id[MSG_OID_HEX + 1];
   switch (p) {
@@ -137,7 +126,7 @@ static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *
   case MSG: return sqlite3_bind_text(stmt, i, m->msg, -1, SQLITE_STATIC);
   case MAP: return sqlite3_bind_text(stmt, i, m->map, -1, SQLITE_STATIC);
   case ATTEMPTS: return sqlite3_bind_int(stmt, i, m->token[0] ? m->attempts : 1);
-  default: return bind_value(stmt, i, &m->value);
+  default: return msg_bind_value(stmt, i, &m->value, SQLITE_STATIC);
   }
 }
 
