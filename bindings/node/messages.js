@@ -16,6 +16,13 @@ function bind(value) {
     throw new TypeError(`The value of the message is ${value}. Use null to send no value.`);
   }
   const isObject = typeof value === "object" && value !== null && !(value instanceof Uint8Array);
+  // JSON.stringify writes {} for a Map, a promise or an error, and so would lose the content.
+  const kind = Object.prototype.toString.call(value).slice("[object ".length, -1);
+  if (isObject && kind !== "Object" && kind !== "Array" && !("toJSON" in value)) {
+    throw new TypeError(
+      `The value of the message is of type ${kind}. Send a plain object, an array or a Buffer.`,
+    );
+  }
   return isObject || typeof value === "boolean" ? ["json(?)", JSON.stringify(value)] : ["?", value];
 }
 
@@ -38,6 +45,9 @@ const reply = sendFunction("msg_reply");
 
 /** @type {typeof import("./index.js").enqueueMany} */
 function enqueueMany(db, topic, values, options) {
+  if (typeof values === "string" || values instanceof Uint8Array) {
+    throw new TypeError("enqueueMany() needs an array of values. Use enqueue() for a single job.");
+  }
   const encoded = encodeOptions(options);
   db.transaction(() => {
     for (const value of values) {
@@ -56,7 +66,7 @@ async function request(db, topic, value, timeoutMs, options) {
     parameters: [topic, parameter, timeoutMs, encodeOptions(options)],
   });
   if (!answer) {
-    const error = new Error(`The request on '${topic}' got no answer within ${timeoutMs} ms.`);
+    const error = new Error(`The request on '${topic}' got no answer (timeoutMs: ${timeoutMs}).`);
     throw Object.assign(error, { code: "MSG_TIMEOUT" });
   }
   return answer.value;

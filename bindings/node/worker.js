@@ -2,7 +2,7 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { format } = require("node:util");
-const { isAsyncFunction } = require("node:util/types");
+const { isAsyncFunction, isGeneratorFunction } = require("node:util/types");
 const { Background } = require("./background.js");
 const { encodeOptions, query, storeOf } = require("./connection.js");
 /** @typedef {import("./index.js").Job} Job */
@@ -74,6 +74,9 @@ class Worker {
     if (typeof handler !== "function") {
       throw new TypeError("The handler must be a function that takes a job.");
     }
+    if (isGeneratorFunction(handler)) {
+      throw new TypeError("The handler is a generator, which would never run. Remove its `*`.");
+    }
     this.#db = db;
     this.#topic = topic;
     this.#handler = handler;
@@ -109,7 +112,7 @@ class Worker {
           const parameters = [job.id, leaseMs, job.token];
           const intervalMs = Math.min(leaseMs / 3, MAX_TIMER_MS);
           background?.repeat({ sql: "SELECT msg_extend(?, ?, ?)", parameters }, intervalMs);
-          if (await this.#process(job)) done++;
+          if (await this.#process(job, performance.now() + leaseMs)) done++;
           idleAt = performance.now() + idleMs;
           // A signal that came during a synchronous handler is seen in the next poll phase, which
           // lies between two turns of the event loop.
@@ -153,8 +156,9 @@ class Worker {
   /**
    * Runs the handler, then acknowledges the job or gives it back. Returns whether it is done.
    * @param {Job} job
+   * @param {number} leaseEnd
    */
-  async #process(job) {
+  async #process(job, leaseEnd) {
     /** @type {any} The handler, then a promise or a function that it returned. */
     let step = this.#handler;
     const commit = this.#db.transaction(() => {
@@ -166,7 +170,7 @@ class Worker {
         step.catch(() => {});
         return false;
       }
-      this.#acknowledge(job);
+      this.#acknowledge(job, leaseEnd);
       return true;
     });
     try {
@@ -189,14 +193,19 @@ class Worker {
     }
   }
 
-  /** @param {Job} job */
-  #acknowledge(job) {
+  /**
+   * @param {Job} job
+   * @param {number} leaseEnd When the lease ends unless it is renewed.
+   */
+  #acknowledge(job, leaseEnd) {
     if (!this.#db.inTransaction) throw new Error("The handler ended the worker's transaction.");
     try {
       query(this.#db, ACK, job.id, job.token);
     } catch (error) {
       const { code } = /** @type {NodeJS.ErrnoException} */ (error);
       if (!code?.startsWith("SQLITE_CONSTRAINT")) throw error;
+      // A job that was given back on purpose must not count as done.
+      if (performance.now() < leaseEnd) throw error;
       // A handler that holds the file's write lock blocks the renewals, but it also blocks every
       // other worker. If the job can be claimed again, nobody else has done it.
       const sql = "SELECT token FROM msg_claim(?) WHERE id = ?";

@@ -68,6 +68,10 @@ test("options are converted, and bad input sends nothing", () => {
   assert.throws(() => msg.enqueue(db, topic, 3, { dealyMs: 5 }), /did you mean 'delay_ms'/);
   assert.throws(() => msg.enqueue(db, topic, 4, { deliverAt: new Date("never") }), /finite/);
   assert.throws(() => msg.enqueueMany(db, topic, [5, undefined]), /undefined/);
+  assert.throws(() => msg.enqueueMany(db, topic, "abc"), /array of values/);
+  for (const value of [new Map([[1, 2]]), Promise.resolve(1), new ArrayBuffer(1), new Error("x")]) {
+    assert.throws(() => msg.enqueue(db, topic, value), new RegExp(value.constructor.name));
+  }
   assertState([], ["delayed", "delayed"]);
   const id = msg.send(db, topic, 6);
   assert.deepEqual(column("SELECT exclusive FROM msg_messages WHERE id = ?", id), [0]);
@@ -118,6 +122,14 @@ test("a job that another worker took is rolled back", async () => {
   }).run();
   assert.match(errors[0].code, /SQLITE_CONSTRAINT/);
   assertState([], ["claimed"]);
+});
+
+test("a job that its handler released is not acknowledged", async () => {
+  db.prepare("INSERT INTO msg_policies(topic, backoff_ms) VALUES (?, '1h')").run(topic);
+  msg.enqueue(db, topic, 1);
+  const handler = (job) => record(job) && column("SELECT msg_release(?, ?)", job.id, job.token);
+  assert.equal(await worker(handler, { leaseMs: PATIENCE_MS }).run(), 0);
+  assertState([], ["delayed"]);
 });
 
 test("a signal lets the current job finish", async () => {
@@ -173,6 +185,7 @@ test("a database in memory", async () => {
 test("misuse is refused before a claim", async () => {
   assert.throws(() => worker(record, { lease: 5 }), /leaseMs/);
   assert.throws(() => worker(record, { idleMs: -1 }), /idleMs/);
+  assert.throws(() => worker(function* () {}), /generator/);
   db.exec("BEGIN");
   await assert.rejects(worker(record).run(), /Commit first/);
   db.exec("COMMIT");

@@ -87,7 +87,50 @@ class Local(Case):
         self.enqueue(2, deliver_at=datetime.now(timezone.utc) + timedelta(hours=1))
         with self.assertRaisesRegex(sqlite3.Error, "did you mean 'delay_ms'"):
             self.enqueue(3, dealy_ms=5)
+        with self.assertRaisesRegex(ValueError, "NaN"):
+            self.enqueue(float("nan"))
+        with self.assertRaisesRegex(TypeError, "list of values"):
+            msg.enqueue_many(self.db, self.topic, "abc")
         self.assert_state([], ["delayed", "delayed"])
+
+    def test_every_duration_may_be_a_timedelta(self):
+        short = timedelta(milliseconds=5)
+        msg.load(self.db, self.target, lease_ms=timedelta(minutes=1))
+        self.assertEqual(column(self.db, "SELECT msg_config('lease_ms')"), [60000])
+        self.assertEqual(msg.lock(self.db, self.topic, short, short), 1)
+        self.assertEqual(msg.answers(self.db, "1" * 24, short), [])
+        with self.assertRaisesRegex(TimeoutError, "timeout_ms=5"):
+            msg.request(self.db, self.topic, 1, short)
+
+    def test_loading_stays_as_the_application_set_it(self):
+        self.db.enable_load_extension(False)
+        msg.load(self.db)
+        with self.assertRaisesRegex(sqlite3.OperationalError, "not authorized"):
+            self.db.load_extension(msg.loadable_path())
+        self.db.enable_load_extension(True)
+        msg.load(self.db)
+        self.db.load_extension(msg.loadable_path())
+
+    def test_text_that_is_not_utf8_reaches_the_handler(self):
+        with self.db:
+            self.db.execute("INSERT INTO msg_jobs VALUES (?, CAST(x'4dfc' AS TEXT))", [self.topic])
+        jobs = []
+        self.assertEqual(self.worker(jobs.append).run(), 1)
+        self.assertEqual(jobs[0].value.encode(errors="surrogateescape"), b"M\xfc")
+        self.assertIs(self.db.text_factory, str)
+
+    def test_a_job_that_its_handler_released_is_not_acknowledged(self):
+        def handler(job):
+            self.record(job)
+            column(self.db, "SELECT msg_release(?, ?)", job.id, job.token)
+            worker.stop()
+
+        self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES (?, '1h')", [self.topic])
+        self.enqueue(1)
+        worker = self.worker(handler, lease_ms=PATIENCE_MS)
+        with self.assertLogs("sqlite_msg"):
+            self.assertEqual(worker.run(), 0)
+        self.assert_state([], ["delayed"])
 
     def test_a_failure_undoes_the_writes_and_delays_the_job(self):
         def handler(job):
@@ -110,7 +153,7 @@ class Local(Case):
     def test_a_snooze_costs_no_attempt(self):
         def handler(job):
             self.record(job)
-            raise msg.Snooze("1h")
+            raise msg.Snooze(timedelta(hours=1))
 
         with self.db:
             msg.enqueue(self.db, self.topic, 1, max_attempts=1)
@@ -150,10 +193,11 @@ class Local(Case):
             with self.db:
                 self.db.execute("DELETE FROM msg_locks WHERE id = ?", (job.id,))
             self.record(job)
+            time.sleep(1)
             worker.stop()
 
         self.enqueue("slow")
-        worker = self.worker(handler)
+        worker = self.worker(handler, lease_ms=1000)
         self.assertEqual(worker.run(), 1)
         self.assert_state(["slow"], ["ready"])
 
@@ -232,6 +276,10 @@ class Local(Case):
         self.db.commit()
         with self.assertRaisesRegex(TypeError, "run_async"):
             self.worker(asyncio.sleep).run()
+        with self.assertRaisesRegex(TypeError, "generator"):
+            self.worker(lambda job: (yield))
+        with self.assertRaisesRegex(sqlite3.ProgrammingError, "autocommit mode"):
+            asyncio.run(msg.Worker(self.connect(isolation_level=None), self.topic, str, idle_ms=0).run_async())
         with self.assertRaisesRegex(ValueError, "idle_ms"):
             self.worker(self.record, idle_ms=-1)
         self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)

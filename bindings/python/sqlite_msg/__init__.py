@@ -3,6 +3,7 @@
 from ._connection import load, loadable_path
 from ._coordination import lock, schedule, unlock, unschedule
 from ._messages import (
+    Duration,
     Payload,
     Value,
     answers,
@@ -16,6 +17,7 @@ from ._messages import (
 from ._worker import Job, Snooze, Worker, serve, work
 
 __all__ = [
+    "Duration",
     "Job",
     "Payload",
     "Snooze",

@@ -1,5 +1,6 @@
 """Loading the extension, and opening a second connection for waits and lease renewals."""
 
+import inspect
 import json
 import sqlite3
 import sys
@@ -7,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -37,6 +39,11 @@ def loadable_path() -> str:
 
 def load(db: sqlite3.Connection, target: str | None = None, **settings: object) -> None:
     """Load the extension into `db`. A target and settings are passed to msg_open."""
+    if inspect.iscoroutinefunction(getattr(db, "load_extension", None)):
+        raise TypeError(
+            "load() needs a sqlite3.Connection. With an async driver, run "
+            "`await db.enable_load_extension(True)` and `await db.load_extension(loadable_path())`."
+        )
     if not hasattr(db, "enable_load_extension"):
         if not isinstance(db, sqlite3.Connection):
             raise TypeError(f"load() needs a sqlite3.Connection, not {type(db).__qualname__}.")
@@ -45,18 +52,39 @@ def load(db: sqlite3.Connection, target: str | None = None, **settings: object) 
             "Linux distribution, or build Python with --enable-loadable-sqlite-extensions "
             "(with pyenv, set PYTHON_CONFIGURE_OPTS to that option and install it again)."
         )
-    db.enable_load_extension(True)
     try:
         db.load_extension(loadable_path())
-    finally:
-        db.enable_load_extension(False)
+    except sqlite3.OperationalError as error:
+        if str(error) != "not authorized":
+            raise
+        # Loading is enabled only for this call, unless the application has enabled it itself.
+        db.enable_load_extension(True)
+        try:
+            db.load_extension(loadable_path())
+        finally:
+            db.enable_load_extension(False)
     if target is not None or settings:
-        query(db, "SELECT msg_open(?, ?)", target, json.dumps(settings))
+        query(db, "SELECT msg_open(?, ?)", target, encode_options(settings))
     elif id(db) in _opened:
         return
     opened = _opened[id(db)] = _Opened(target)
     # The connection owns this function, which keeps the entry alive until the connection closes.
     db.create_function("sqlite_msg_loaded", 0, lambda: opened is not None)
+
+
+def milliseconds(value: object) -> object:
+    """Convert a timedelta or a datetime. The extension checks every other value."""
+    if isinstance(value, timedelta):
+        return round(value.total_seconds() * 1000)
+    if isinstance(value, datetime):
+        return round(value.timestamp() * 1000)
+    return value
+
+
+def encode_options(options: dict[str, object]) -> str:
+    """Return options or settings as the JSON that the extension reads."""
+    converted = {name: milliseconds(value) for name, value in options.items()}
+    return json.dumps(converted, allow_nan=False)
 
 
 def query(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:

@@ -3,8 +3,8 @@
 import sqlite3
 from typing import cast
 
-from ._connection import query
-from ._messages import Payload, _bind, _encode_options
+from ._connection import encode_options, milliseconds, query
+from ._messages import Duration, Payload, _bind
 
 
 def schedule(
@@ -15,7 +15,7 @@ def schedule(
     db.execute(
         "INSERT OR REPLACE INTO msg_schedules(name, schedule, topic, value, options) "
         f"VALUES (?, ?, ?, {placeholder}, ?)",
-        (name, when, topic, parameter, _encode_options(options)),
+        (name, when, topic, parameter, encode_options(options)),
     )
 
 
@@ -24,9 +24,10 @@ def unschedule(db: sqlite3.Connection, name: str) -> bool:
     return db.execute("DELETE FROM msg_schedules WHERE name = ?", (name,)).rowcount > 0
 
 
-def lock(db: sqlite3.Connection, name: str, lease_ms: int, wait_ms: int = 0) -> int | None:
+def lock(db: sqlite3.Connection, name: str, lease_ms: Duration, wait_ms: Duration = 0) -> int | None:
     """Take or renew a lock. Return its fencing number, or None if another node holds it."""
-    return cast(int | None, query(db, "SELECT msg_lock(?, ?, ?)", name, lease_ms, wait_ms)[0][0])
+    rows = query(db, "SELECT msg_lock(?, ?, ?)", name, *map(milliseconds, (lease_ms, wait_ms)))
+    return cast(int | None, rows[0][0])
 
 
 def unlock(db: sqlite3.Connection, name: str) -> bool:

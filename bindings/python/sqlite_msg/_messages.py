@@ -2,16 +2,18 @@
 
 import asyncio
 import json
+import math
 import sqlite3
-from collections.abc import Iterable
-from datetime import datetime, timedelta
+from collections.abc import Iterable, Mapping
+from datetime import timedelta
 from itertools import groupby
 from typing import Any, cast
 
-from ._connection import LEGACY_TRANSACTION_CONTROL, Background, query
+from ._connection import LEGACY_TRANSACTION_CONTROL, Background, encode_options, milliseconds, query
 
 Value = str | int | float | bytes | None
 Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]
+Duration = int | str | timedelta
 
 
 def enqueue(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
@@ -23,7 +25,12 @@ def enqueue_many(
     db: sqlite3.Connection, topic: str, values: Iterable[Payload], **options: object
 ) -> None:
     """Add one job for each value. Like executemany, it needs a commit."""
-    encoded = _encode_options(options)
+    if isinstance(values, str | bytes | bytearray | Mapping):
+        raise TypeError(
+            f"enqueue_many() needs a list of values, not one {type(values).__name__}. "
+            "Use enqueue() for a single job."
+        )
+    encoded = encode_options(options)
     for placeholder, run in groupby(map(_bind, values), key=lambda bound: bound[0]):
         db.executemany(
             f"INSERT INTO msg_jobs(topic, value, options) VALUES (?, {placeholder}, ?)",
@@ -42,19 +49,20 @@ def reply(db: sqlite3.Connection, message_id: str, value: Payload, **options: ob
 
 
 def request(
-    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: int, **options: object
+    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duration, **options: object
 ) -> Value:
     """Send a request at once and return the first answer. Raise TimeoutError if none comes."""
     placeholder, parameter = _bind(value)
     sql = f"SELECT value FROM msg_request(?, {placeholder}, ?, ?)"
-    answers = query(db, sql, topic, parameter, timeout_ms, _encode_options(options))
+    timeout = milliseconds(timeout_ms)
+    answers = query(db, sql, topic, parameter, timeout, encode_options(options))
     if not answers:
-        raise TimeoutError(f"The request on {topic!r} got no answer within {timeout_ms} ms.")
+        raise TimeoutError(f"The request on {topic!r} got no answer (timeout_ms={timeout!r}).")
     return cast(Value, answers[0][0])
 
 
 async def request_async(
-    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: int, **options: object
+    db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duration, **options: object
 ) -> Value:
     """Do what request() does on a second connection, so that the event loop and `db` stay free."""
     background = Background(db)
@@ -72,13 +80,13 @@ async def request_async(
 
 
 def answers(
-    db: sqlite3.Connection, message_id: str, timeout_ms: int = 0, count: int | None = None
+    db: sqlite3.Connection, message_id: str, timeout_ms: Duration = 0, count: int | None = None
 ) -> list[Value]:
     """Collect the answers to an earlier send. Wait for `count` of them, or else for the first."""
     # A table in temp does not lock the main database while it waits.
     query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
-    rows = query(db, "SELECT value FROM _msg_answers(?, ?, ?)", message_id, timeout_ms, count)
-    return [row[0] for row in rows]
+    sql = "SELECT value FROM _msg_answers(?, ?, ?)"
+    return [row[0] for row in query(db, sql, message_id, milliseconds(timeout_ms), count)]
 
 
 def _write(
@@ -88,7 +96,7 @@ def _write(
     # so open the one that it would open before an INSERT. It is IMMEDIATE because a function may
     # read before it writes, and could then no longer wait for another writer.
     placeholder, parameter = _bind(value)
-    encoded = _encode_options(options)
+    encoded = encode_options(options)
     implicit = getattr(db, "autocommit", LEGACY_TRANSACTION_CONTROL) == LEGACY_TRANSACTION_CONTROL
     if implicit and db.isolation_level is not None and not db.in_transaction:
         db.execute("BEGIN IMMEDIATE")
@@ -100,15 +108,6 @@ def _bind(value: Payload) -> tuple[str, Value]:
     """Return the SQL placeholder and the parameter of a payload."""
     if isinstance(value, dict | list | tuple):
         return "json(?)", json.dumps(value, ensure_ascii=False, allow_nan=False)
+    if isinstance(value, float) and math.isnan(value):
+        raise ValueError("The value of the message is NaN. Use None to send no value.")
     return "?", value
-
-
-def _encode_options(options: dict[str, object]) -> str:
-    def convert(value: object) -> object:
-        if isinstance(value, timedelta):
-            return round(value.total_seconds() * 1000)
-        if isinstance(value, datetime):
-            return round(value.timestamp() * 1000)
-        return value
-
-    return json.dumps({name: convert(value) for name, value in options.items()}, allow_nan=False)

@@ -12,8 +12,8 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import KW_ONLY, dataclass, field, fields
 from typing import Any
 
-from ._connection import LEGACY_TRANSACTION_CONTROL, Background, query
-from ._messages import Value, _encode_options
+from ._connection import LEGACY_TRANSACTION_CONTROL, Background, encode_options, milliseconds, query
+from ._messages import Duration, Value
 from ._signals import on_shutdown_signal
 
 _log = logging.getLogger("sqlite_msg")
@@ -49,20 +49,20 @@ _COLUMNS = ", ".join(f'"{column.name}"' for column in fields(Job))
 class Snooze(Exception):
     """A handler raises this to undo its writes and postpone its job without losing an attempt."""
 
-    def __init__(self, delay_ms: int | str) -> None:
+    def __init__(self, delay_ms: Duration) -> None:
         super().__init__(delay_ms)
         self.delay_ms = delay_ms
 
 
 def work(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
     """Run msg_work and return the number of jobs done. `idle_ms` is 0 unless given."""
-    encoded = _encode_options({"idle_ms": 0, **options})
+    encoded = encode_options({"idle_ms": 0, **options})
     return int(query(db, "SELECT msg_work(?, ?, ?)", topic, sql, encoded)[0][0])
 
 
 def serve(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
     """Run msg_serve and return the number of answers. `idle_ms` is 0 unless given."""
-    encoded = _encode_options({"idle_ms": 0, **options})
+    encoded = encode_options({"idle_ms": 0, **options})
     return int(query(db, "SELECT msg_serve(?, ?, ?)", topic, sql, encoded)[0][0])
 
 
@@ -92,6 +92,8 @@ class Worker:
     def __post_init__(self) -> None:
         if not callable(self.handler):
             raise TypeError("The handler must be a function that takes a job.")
+        if inspect.isgeneratorfunction(self.handler) or inspect.isasyncgenfunction(self.handler):
+            raise TypeError("The handler is a generator, which would never run. Remove its `yield`.")
         for name, least in (("lease_ms", 1), ("idle_ms", 0)):
             value = getattr(self, name)
             if value is not None and (not isinstance(value, int) or value < least):
@@ -122,6 +124,7 @@ class Worker:
 
         A transaction belongs to the whole connection, so a handler writes after its last `await`.
         """
+        _refuse_autocommit(self.db)
         with self._running() as background:
             while not self._stopped:
                 if job := await self._claim_async(background):
@@ -161,7 +164,8 @@ class Worker:
         wait_ms = min(wait_ms, self._idle_left_ms())
         while not self._stopped:
             try:
-                rows = query(db, sql, self.topic, self._lease_ms, wait_ms)
+                with _lenient_text(db):
+                    rows = query(db, sql, self.topic, self._lease_ms, wait_ms)
                 return Job(*rows[0]) if rows else None
             except sqlite3.OperationalError as error:
                 if not str(error).startswith(_TEMPORARY_ERRORS):
@@ -194,15 +198,16 @@ class Worker:
     def _processing(self, job: Job, background: Background) -> Iterator[None]:
         """Keep the lease while the body runs, then acknowledge the job or give it back."""
         finished = threading.Event()
+        lease_end = time.monotonic() + self._lease_ms / 1000
         if not background.in_memory:
             background.submit(lambda db: self._renew(db, job, finished))
         try:
             with self.transaction() if self.transaction else _implicit_transaction(self.db):
                 yield
-                self._acknowledge(job)
+                self._acknowledge(job, lease_end)
             self._done += 1
         except Snooze as snooze:
-            _release(self.db, job, "msg_snooze", snooze.delay_ms)
+            _release(self.db, job, "msg_snooze", milliseconds(snooze.delay_ms))
         except Exception as error:
             _log.exception("Job %s on %r failed in attempt %d.", job.id, job.topic, job.attempts)
             reason = f"{type(error).__name__}: {error}"[:_REASON_LENGTH].replace("\0", "?")
@@ -221,11 +226,13 @@ class Worker:
             except sqlite3.Error as error:
                 _log.warning("The lease of job %s was not renewed: %s", job.id, error)
 
-    def _acknowledge(self, job: Job) -> None:
+    def _acknowledge(self, job: Job, lease_end: float) -> None:
         sql = "INSERT INTO msg_acks(id, token) VALUES (?, ?)"
         try:
             query(self.db, sql, job.id, job.token)
         except sqlite3.IntegrityError:
+            if time.monotonic() < lease_end:
+                raise  # The job was given back on purpose, so it must not count as done.
             # A handler that holds the file's write lock blocks the renewals, but it also blocks
             # every other worker. If the job can be claimed again, nobody else has done it.
             claim = "SELECT id, token FROM msg_claim(?) WHERE id = ?"
@@ -236,12 +243,33 @@ class Worker:
 
 
 def _release(
-    db: sqlite3.Connection, job: Job, function: str = "msg_snooze", argument: int | str = 0
+    db: sqlite3.Connection, job: Job, function: str = "msg_snooze", argument: object = 0
 ) -> None:
     try:
         query(db, f"SELECT {function}(?, ?, ?)", job.id, argument, job.token)
     except sqlite3.Error as error:
         _log.warning("Job %s was not released and returns when its lease ends: %s", job.id, error)
+
+
+@contextmanager
+def _lenient_text(db: sqlite3.Connection) -> Iterator[None]:
+    """Let text that is not UTF-8 reach the handler. A failed claim would end the worker."""
+    factory = db.text_factory
+    db.text_factory = lambda data: data.decode(errors="surrogateescape")
+    try:
+        yield
+    finally:
+        db.text_factory = factory
+
+
+def _refuse_autocommit(db: sqlite3.Connection) -> None:
+    """While a handler awaits, its transaction would take in the writes of every other task."""
+    if db.isolation_level is None or getattr(db, "autocommit", None) is True:
+        raise sqlite3.ProgrammingError(
+            "run_async() cannot use a connection in autocommit mode, because a failed job would "
+            "undo the writes of other tasks. Give the worker a connection that was opened "
+            "without isolation_level=None and autocommit=True."
+        )
 
 
 @contextmanager
