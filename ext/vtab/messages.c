@@ -328,7 +328,9 @@ static int read_topic(msg_options *o, sqlite3_value *v, msg_err *err) {
 
 static int read_node(sqlite3_value *v, const char **out, msg_err *err) {
   *out = NULL;
-  return sqlite3_value_type(v) == SQLITE_NULL ? MSG_OK : msg_arg_text(v, "column node", out, err);
+  int type = sqlite3_value_type(v);
+  bool is_unset = type == SQLITE_NULL || (type == SQLITE_TEXT && sqlite3_value_bytes(v) == 0);
+  return is_unset ? MSG_OK : msg_arg_text(v, "column node", out, err);
 }
 
 static int insert(msg_browse_table *t, sqlite3_value **columns, msg_err *err) {

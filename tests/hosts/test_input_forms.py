@@ -60,6 +60,8 @@ class InputForms(Case):
             for name in ("key", "group", "ttl_ms", "map"):
                 self.assertIsNone(self.stored(db, name, empty))
             self.assertFails("unknown option", db.one, "SELECT msg_send('t', 1, json_object('kye', ?))", empty)
+            db.rows("INSERT INTO msg_jobs(topic, node, options) VALUES ('current node', ?1, ?1)", empty)
+            self.assertTrue(db.claim("current node"))
 
     def test_only_a_column_takes_an_empty_recipient(self):
         db = self.db()
