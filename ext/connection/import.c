@@ -5,30 +5,47 @@
 #include "base/process.h"
 #include "ext/connection/state.h"
 
+/* The tables whose INSERT sends. Each has one bit in watches_import. */
+static const char *const TABLES[] = {"msg_jobs", "msg_messages"};
+enum { TABLE_COUNT = sizeof TABLES / sizeof TABLES[0] };
+
 /* This looks at the cached schema, so it starts no read transaction. */
-static bool has_table(sqlite3 *db) {
-  return sqlite3_table_column_metadata(db, "main", "msg_jobs", NULL, NULL, NULL, NULL, NULL,
-                                       NULL) == SQLITE_OK;
+static bool has_table(sqlite3 *db, const char *name) {
+  return sqlite3_table_column_metadata(db, "main", name, NULL, NULL, NULL, NULL, NULL, NULL) ==
+         SQLITE_OK;
 }
 
 void msg_import_watch(msg_connection *c, bool has_schema) {
-  c->watches_import =
-      strcmp(msg_process_program(), "sqlite3") == 0 && !(has_schema && has_table(c->db));
+  if (strcmp(msg_process_program(), "sqlite3") != 0)
+    return;
+  for (unsigned i = 0; i < TABLE_COUNT; i++)
+    if (!has_schema || !has_table(c->db, TABLES[i]))
+      c->watches_import |= 1U << i;
 }
 
-int msg_import_check(msg_connection *c, msg_err *err) {
-  /* The shell's way of spelling the definition tells its table from one that a user wrote. */
-  static const char SQL[] =
-      "SELECT 1 FROM main.sqlite_schema WHERE sql LIKE 'CREATE TABLE \"msg_jobs\"(\n\"%'";
-  char found[2];
-  if (!c->watches_import || !has_table(c->db))
-    return MSG_OK;
-  c->watches_import = false;
-  int rc = msg_nested_text(c, SQL, found, sizeof found, err);
+/* The shell's way of spelling the definition tells its table from one that a user wrote. */
+static int check_table(msg_connection *c, const char *name, msg_err *err) {
+  char sql[128], found[2];
+  sqlite3_snprintf((int)sizeof sql, sql,
+                   "SELECT 1 FROM main.sqlite_schema WHERE sql LIKE 'CREATE TABLE \"%s\"(\n\"%%'",
+                   name);
+  int rc = msg_nested_text(c, sql, found, sizeof found, err);
   if (rc != MSG_OK || !found[0])
     return rc;
   return msg_err_set(err, MSG_MISUSE,
-                     ".import created an ordinary table msg_jobs and enqueued nothing: run DROP "
-                     "TABLE main.msg_jobs; CREATE VIRTUAL TABLE temp.msg_jobs USING msg_jobs; and "
-                     "import again");
+                     ".import created an ordinary table %s and enqueued nothing: run DROP TABLE "
+                     "main.%s; CREATE VIRTUAL TABLE IF NOT EXISTS temp.%s USING %s; and import "
+                     "again",
+                     name, name, name, name);
+}
+
+int msg_import_check(msg_connection *c, msg_err *err) {
+  int rc = MSG_OK;
+  for (unsigned i = 0; rc == MSG_OK && i < TABLE_COUNT; i++) {
+    if ((c->watches_import & 1U << i) && has_table(c->db, TABLES[i])) {
+      c->watches_import &= ~(1U << i);
+      rc = check_table(c, TABLES[i], err);
+    }
+  }
+  return rc;
 }

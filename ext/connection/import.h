@@ -1,7 +1,8 @@
-/* import.h - notices when the sqlite3 shell's .import has created an ordinary table msg_jobs.
+/* import.h - notices when the sqlite3 shell's .import has created an ordinary table named
+ * msg_jobs or msg_messages.
  *
- * Newer shells do not see eponymous tables, so they create a table of that name. It takes
- * precedence over ours, and neither its rows nor later INSERTs are enqueued. */
+ * Newer shells do not see eponymous tables, so they create a table of that name. Its rows are
+ * not sent, and a table msg_jobs also takes the later INSERTs. */
 #ifndef MSG_EXT_IMPORT_H
 #define MSG_EXT_IMPORT_H
 

@@ -17,13 +17,13 @@ struct msg_connection {
   struct msg_connection *next; /* guarded by the global lock */
   /* the rest: the thread inside the connection */
   int refs;
-  int depth;           /* verbs running inside one another */
-  int up;              /* connected tables of ours, eponymous ones included */
-  bool owner_up;       /* msg_owner is connected: statements may be kept */
-  bool temp_up;        /* temp.msg_outbox is connected: the temp tables exist */
-  uint64_t noisy;      /* hash of the last statement found unsafe for DDL */
-  bool watches_import; /* see import.h */
-  bool evicting;       /* msg_cache_sync is deleting rows, so triggers send no notices */
+  int depth;               /* verbs running inside one another */
+  int up;                  /* connected tables of ours, eponymous ones included */
+  bool owner_up;           /* msg_owner is connected: statements may be kept */
+  bool temp_up;            /* temp.msg_outbox is connected: the temp tables exist */
+  uint64_t noisy;          /* hash of the last statement found unsafe for DDL */
+  unsigned watches_import; /* see import.h */
+  bool evicting;           /* msg_cache_sync is deleting rows, so triggers send no notices */
   msg_opened *nodes;
   msg_opened *current;
   bool current_closed; /* by msg_close: no default is opened behind it */

@@ -79,6 +79,7 @@ class Import(Case):
 
     def test_only_a_table_that_the_shell_just_made_is_an_error(self):
         call, imported = "SELECT * FROM msg_topics", 'CREATE TABLE "msg_jobs"(\n"t", "a")'
+        self.assertIn("main.msg_messages", self.shell("", imported.replace("jobs", "messages"), call))
         self.assertEqual(self.shell("", "CREATE TABLE msg_jobs(x)", call, "DROP TABLE msg_jobs"), "")
         self.assertIn("enqueued nothing", self.shell("", imported, call))
         self.assertEqual(self.shell("", call), "")
