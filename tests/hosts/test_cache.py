@@ -2,7 +2,7 @@
 import json
 import time
 
-from support import Case, before_expiry, local_only, main, stretching
+from support import Background, Case, TooSlow, before_expiry, local_only, main, stretching
 
 
 def sync(db, timeout_ms=0):
@@ -20,7 +20,7 @@ def keys(db):
 class Cache(Case):
     def setUp(self):
         super().setUp()
-        self.sender = self.db("sender")
+        self.sender = self.db("sender", {"write_timeout_ms": 30000})
 
     def cache(self, schema="temp", **options):
         db = self.db("reader", options)
@@ -87,6 +87,7 @@ class Cache(Case):
         self.sender.rows("BEGIN")
         self.sender.rows("SELECT msg_cache_invalidate('User', value) FROM json_each(?)", str([*range(1102, 2, -1)]))
         self.sender.rows("COMMIT")
+        self.assertEqual(self.sender.one("SELECT msg_flush()"), 0)
         db.rows("BEGIN")
         self.assertEqual(sync(db, 5000), 1100)
         db.rows("COMMIT")
@@ -111,13 +112,24 @@ class Cache(Case):
         db.one("SELECT msg_cache_register('User', 'users', 'id')")
         self.assertEqual((sync(db), keys(db)), (1, []))
 
+    def query_ms(self):
+        begin = time.monotonic()
+        time.sleep(0.05)
+        self.sender.rows("SELECT * FROM msg_topics")
+        return 1000 * (time.monotonic() - begin)
+
     @stretching(3000)
     def test_a_pause_empties_the_cache_but_a_wait_does_not(self, ttl_ms):
         db = self.cache()
         with before_expiry(1.5 * ttl_ms):
             sync(db)
             db.one("SELECT msg_config('default_ttl_ms', ?)", ttl_ms)
-            count = sync(db, ttl_ms)
+            waiting, slowest_ms = Background(sync, db, ttl_ms), 0
+            while waiting.thread.is_alive():
+                slowest_ms = max(slowest_ms, self.query_ms())
+        count = waiting.result()
+        if count and slowest_ms > ttl_ms / 4:
+            raise TooSlow("the store stalled during the wait, which is a real pause")
         self.assertEqual((count, keys(db)), (0, [1, 2, 3]))
         time.sleep(ttl_ms / 1000)
         self.assertEqual((sync(db), keys(db)), (1, []))
