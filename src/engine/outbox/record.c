@@ -249,7 +249,8 @@ int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, ms
   if (msg_grow(&s->items, &builder->item_cap, s->n + 1, sizeof *s->items) != MSG_OK)
     return msg_err_nomem(err);
   s->items[s->n++] = (msg_settle_item){.id = m->id, .token = m->token};
-  s->settled_ms = m->timestamp_ms;
+  if (m->timestamp_ms > s->last_sent_ms)
+    s->last_sent_ms = m->timestamp_ms;
   return MSG_OK;
 }
 

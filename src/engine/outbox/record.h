@@ -11,7 +11,7 @@
 /* A send or a settled claim. The record owns all its texts. */
 typedef struct msg_record {
   bool settles;
-  /* A settle uses id, topic, token, owner (the settling node) and timestamp_ms. */
+  /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node. */
   msg_message message;
   int64_t key_until_ms; /* of a send */
   msg_settle how;       /* of a settle */

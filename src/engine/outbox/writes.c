@@ -193,7 +193,7 @@ static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg
       .store = channel->store};
   msg_message *m = &w.record.message;
   m->id = claim->id;
-  m->timestamp_ms = msg_clock_now_ms();
+  m->timestamp_ms = claim->timestamp_ms;
   m->topic = msg_strdup(claim->topic);
   m->owner = msg_strdup(actor->node);
   memcpy(m->token, claim->token, sizeof m->token);

@@ -83,14 +83,15 @@ static int free_locks(msg_mongo_txn *t, const msg_mongo_parts *parts, const msg_
 
 /* The host has committed the work, so an ack from the outbox holds even after its lease has ended.
  * This takes the jobs back under their old token, whoever has them now. A message that was sent
- * after the ack merely reuses the id, and is left alone. */
+ * later than they were merely reuses an id, and is left alone. The time of the ack cannot tell
+ * that, because a sender's clock may be ahead. */
 static int reclaim(msg_mongo_txn *t, const struct applying *a, const struct msg_unit_settle *settle,
                    const msg_mongo_parts *parts, const msg_mongo_part *part, msg_err *err) {
-  int64_t settled_ms = settle->settled_ms + msg_mongo_clock_offset_ms(t->s->store);
+  int64_t later_ms = msg_clock_add(settle->last_sent_ms, 1); /* A stored time may be a double. */
   bson_t *filter =
       BCON_NEW("exclusive", BCON_BOOL(true), "sq.state", "{", "$ne", "done", "}", "$or", "[", "{",
-               "sq.sent", "{", "$lte", BCON_INT64(settled_ms), "}", "}", "{", "sq.sent", BCON_NULL,
-               "timestamp", "{", "$lte", BCON_INT64(settled_ms), "}", "}", "]");
+               "sq.sent", "{", "$lt", BCON_INT64(later_ms), "}", "}", "{", "sq.sent", BCON_NULL,
+               "timestamp", "{", "$lt", BCON_INT64(later_ms), "}", "}", "]");
   bson_t *change =
       msg_mongo_change_claim(a->actor->node, part->token, RECLAIM_MS, settle->max_attempts, true);
   bool plain = false;

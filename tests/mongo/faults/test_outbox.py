@@ -96,9 +96,11 @@ class Crashes(OutboxCase):
 
     def test_an_ack_holds_after_its_lease_ended(self):
         other = self.elsewhere()
-        for case in ("ready", "claimed again", "id reused", "node already open"):
+        for case in ("ready", "claimed again", "id reused", "node already open", "sender's clock ahead"):
             with self.subTest(case):
                 job = other.enqueue("in", case)
+                if case == "sender's clock ahead":
+                    self.update(job, {"$inc": {"timestamp": 60000.5}})
                 worker = self.worker(None, PATIENT)
                 worker.rows("SELECT msg_claim('in')")
                 heir = None
