@@ -118,7 +118,7 @@ typedef struct msg_unit {
     const char *node;     /* who settled them */
     int64_t max_attempts; /* that node's setting */
     int64_t last_sent_ms; /* when the newest of the messages was sent, as the store has it */
-  } * settles; /* these first */
+  } * settles;            /* these first */
   size_t settle_count;
   msg_put *puts; /* in order */
   size_t put_count;

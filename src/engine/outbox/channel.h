@@ -79,6 +79,10 @@ int msg_channel_settle(msg_channel *channel, const msg_actor *actor, const msg_s
 /** Removes an entry of the outbox when the transaction commits. */
 int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
                         msg_err *err);
+/** Waits for the delivery of earlier commits that settled one of the items, or a message that the
+ *  open transaction has settled. */
+int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
+                              msg_err *err);
 /** Confirms that the settled claims still hold, and extends the leases that are about to end.
  *  Errors: MSG_LOCKED. */
 int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settle,

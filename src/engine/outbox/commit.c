@@ -132,6 +132,8 @@ static int check(const plan *p, msg_err *err) {
   /* The store can only tell that an id is taken once the earlier commits have reached it. */
   if (rc == MSG_OK && p->given_ids)
     rc = msg_channel_drain(channel, NULL, err);
+  if (rc == MSG_OK)
+    rc = msg_channel_await_settles(channel, NULL, 0, err);
   if (rc != MSG_OK)
     return rc;
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
@@ -159,20 +161,19 @@ static int fall_back(plan *p, int rc, const msg_err *err) {
   return MSG_OK;
 }
 
-/* Checks the writes, locks the file and loads what was committed to it before. */
+/* Locks the file, loads what was committed to it before, and then checks the writes against it. */
 static int begin_recording(plan *p, msg_err *err) {
   msg_outbox_file file;
   if (!choose_file(p, &file))
     return MSG_OK;
   int rc = msg_channel_attach(p->channel, &file, &p->file, err);
-  if (rc == MSG_OK && !p->offline)
-    rc = check(p, err);
   if (rc != MSG_OK)
     return rc;
   rc = open_table(p->channel, p->file, &p->table, err);
   if (rc == MSG_OK)
     rc = msg_backlog_load(msg_relay_backlog(p->file->relay), p->table, err);
-  return fall_back(p, rc, err);
+  rc = fall_back(p, rc, err);
+  return rc == MSG_OK && !p->offline ? check(p, err) : rc;
 }
 
 /* --- recording ----------------------------------------------------------------------------- */

@@ -148,9 +148,10 @@ static bool is_settled(const msg_channel *channel, const msg_oid *id) {
 }
 
 /* The store still shows a claim whose settle is committed but not delivered. Waiting for that
- * delivery keeps the claim from being settled, and its work from being recorded, a second time. */
-static int await_earlier_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
-                                 msg_err *err) {
+ * delivery keeps the claim from being settled, and its work from being recorded, a second time.
+ * This covers the items and every claim that the transaction has settled. */
+int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
+                              msg_err *err) {
   int rc = MSG_OK;
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
     const msg_backlog *b = msg_relay_backlog(f->relay);
@@ -160,6 +161,7 @@ static int await_earlier_settles(const msg_channel *channel, const msg_settle_it
       msg_oid id;
       if (!msg_record_settled_id(entry->body, entry->row.size, &id))
         continue;
+      found = is_settled(channel, &id);
       for (size_t i = 0; i < n && !found; i++)
         found = msg_oid_cmp(&id, &items[i].id) == 0;
     }
@@ -213,7 +215,10 @@ int msg_channel_settle(msg_channel *channel, const msg_actor *actor, const msg_s
     return extend_now(channel, actor, how, items, n, err);
   size_t first = channel->txn->buffer.n;
   msg_list claims = MSG_LIST_INIT;
-  int rc = await_earlier_settles(channel, items, n, err);
+  /* The COMMIT of an offline node checks nothing, so other processes' settles are loaded here. */
+  if (channel->settings.offline)
+    msg_channel_refresh(channel, MSG_REFRESH_ADDED, NULL);
+  int rc = msg_channel_await_settles(channel, items, n, err);
   if (rc == MSG_OK)
     rc = read_claims(channel, items, n, &claims, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {

@@ -122,6 +122,21 @@ class Crashes(OutboxCase):
                 self.assertEqual(other.state(job), "claimed" if got else None)
                 heir.close()
 
+    def test_a_second_process_cannot_record_the_same_job(self):
+        other = self.elsewhere()
+        for options in PATIENT, OFFLINE:
+            with self.subTest(options):
+                other.enqueue("in", 1)
+                worker, rival = self.worker(None, PATIENT), self.db(None, options)
+                rival.claim("none")
+                [claim] = worker.rows("SELECT id, token FROM msg_claim('in')")
+                ack = "INSERT INTO msg_acks VALUES ('{}', '{}')".format(*claim)
+                worker.rows("BEGIN IMMEDIATE")
+                worker.rows(ack)
+                self.kill_at("update", worker)
+                self.assertFails("msg: LOCKED", commit, rival, ack)
+                rival.close()
+
     def test_a_locked_file_does_not_hide_an_ack(self):
         self.path += ".journal"  # In WAL mode no writer keeps a reader out.
         locker, other = self.plain(), self.elsewhere()
