@@ -4,6 +4,7 @@ import resource
 import shutil
 import signal
 import sqlite3
+import subprocess
 import time
 
 from harness import Background, OwnServer, main, support, until
@@ -286,6 +287,11 @@ class Commits(OutboxCase):
                 self.assertIn("sending directly", doctor(db)["outbox"])
                 db.rows("DROP TABLE IF EXISTS main.msg_store_outbox")
         self.assertEqual(values(db, "t"), [0, 1, 2, 2, 2, 2])
+
+    def test_a_file_without_an_outbox_leaves_the_error_log_empty(self):
+        script = [".log stderr", f".load {support.MSG_SO}", "SELECT msg_flush()"]
+        done = subprocess.run([support.SQLITE3, self.path, *script], capture_output=True, text=True)
+        self.assertEqual((done.stdout, done.stderr), ("0\n", ""))
 
     def test_limits_are_met_before_anything_is_sent(self):
         many = "INSERT INTO msg_messages(topic) SELECT 't' FROM json_each(?)"

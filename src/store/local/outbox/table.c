@@ -210,6 +210,13 @@ static bool holds_file(msg_outbox_table *t) {
   return exclusive;
 }
 
+/* A statement on a missing table would write to the host's error log, at every poll. */
+static int find_table(const msg_outbox_table *t, msg_err *err) {
+  int code = sqlite3_table_column_metadata(t->db, t->schema, "msg_store_outbox", NULL, NULL, NULL,
+                                           NULL, NULL, NULL);
+  return code == SQLITE_OK ? MSG_OK : fail(t, code, err);
+}
+
 static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access access,
                     msg_err *err) {
   const char *schema = schema_of(host, t->file->path);
@@ -229,6 +236,8 @@ static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access a
   int rc = use_own(t, access == MSG_OUTBOX_PEEK, err);
   if (rc == MSG_OK && access == MSG_OUTBOX_PEEK && is_wal(t))
     rc = use_own(t, false, err);
+  if (rc == MSG_OK)
+    rc = find_table(t, err);
   if (rc == MSG_OK)
     rc = run(t, access == MSG_OUTBOX_WRITE ? LOCK : PROBE, err);
   if (rc == MSG_CORRUPT && access == MSG_OUTBOX_READ && schema && sqlite3_get_autocommit(host) &&
