@@ -96,10 +96,29 @@ static int tell_hidden_tables(const struct examination *x, msg_err *err) {
       "an INSERT into this table does not reach the queue: rename it if that is not intended");
 }
 
+/* A node on MongoDB reports the outbox itself. Any other node would hide what waits there. */
+static int tell_unattended_outbox(const struct examination *x, msg_err *err) {
+  char text[512];
+  if ((x->o && x->o->channel) ||
+      sqlite3_table_column_metadata(x->c->db, "main", "msg_store_outbox", NULL, NULL, NULL, NULL,
+                                    NULL, NULL) != SQLITE_OK)
+    return MSG_OK;
+  int rc = msg_nested_text(x->c,
+                           "SELECT 'up to ' || count(*) || ' entries wait for ' ||"
+                           " group_concat(DISTINCT destination) FROM main.msg_store_outbox",
+                           text, sizeof text, err);
+  if (rc != MSG_OK || !text[0])
+    return rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
+  return tell(x, "outbox of another queue", text,
+              "only a node on that MongoDB queue shows and delivers them: open one on this file");
+}
+
 static int tell_connection(const struct examination *x, msg_err *err) {
   int rc = tell_trust(x, err);
   if (rc == MSG_OK)
     rc = tell_hidden_tables(x, err);
+  if (rc == MSG_OK)
+    rc = tell_unattended_outbox(x, err);
   if (rc != MSG_OK)
     return rc;
   return tell(x, "temp tables", x->c->temp_up ? "made" : "not made yet",

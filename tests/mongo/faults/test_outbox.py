@@ -337,6 +337,11 @@ class Offline(OutboxCase):
             first.rows("SELECT msg_enqueue('apart', ?, json_object('key', 'k'))", value)
             time.sleep(0.01)
         first.kill()
+        local = support.connect(self.path)
+        local.execute("SELECT msg_open('local')").fetchall()
+        facts = dict(local.execute("SELECT item, value FROM msg_doctor"))
+        self.assertIn("up to 7 entries", facts["outbox of another queue"])
+        local.close()
 
         db = self.db(None, OFFLINE)
         db.rows("""INSERT INTO msg_jobs(topic, value, "group") VALUES ('t', 3, 'g'), ('t', 4, 'g')""")
