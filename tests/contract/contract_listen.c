@@ -268,6 +268,47 @@ static void seen_is_won_once(void **state) {
   msg_list_clear(&list);
 }
 
+/* A store may record a long batch at once. Each round disturbs the batch in another way. */
+static void a_long_batch_is_won_exactly(void **state) {
+  enum { LENGTH = 40, ODD = 35 };
+  enum { UNDISTURBED, REMOVED, EXPIRED, TAKEN, LEFT_OUT, ROUNDS };
+  contract *k = *state;
+  msg_actor actor = contract_actor(k, "a");
+  OK(listen_rc(k, "a", "t", false));
+  for (int round = 0; round < ROUNDS; round++) {
+    msg_list list = MSG_LIST_INIT;
+    msg_message messages[LENGTH];
+    msg_put puts[LENGTH];
+    bool won[LENGTH];
+    for (int i = 0; i < LENGTH; i++) {
+      int64_t ttl_ms = round == EXPIRED && i == ODD ? 60000 : 0;
+      contract_message(&(contract_spec){.topic = "t", .text = "x", .ttl_ms = ttl_ms}, &messages[i]);
+      puts[i] = (msg_put){.message = &messages[i], .id = messages[i].id};
+    }
+    OK(k->s->ops->put(k->s, &actor, puts, LENGTH, &k->err));
+    contract_unseen(k, "a", "t", 99, &list);
+    assert_int_equal(list.n, LENGTH);
+    if (round == REMOVED)
+      OK(k->s->ops->admin.remove(k->s, &actor, &list.at[ODD].id, &k->err));
+    if (round == EXPIRED)
+      contract_pass(k, 60000);
+    if (round == TAKEN)
+      OK(k->s->ops->seen(k->s, &actor, &(msg_list){.at = &list.at[ODD], .n = 1}, won, &k->err));
+    size_t skipped = round == LEFT_OUT;
+    msg_list batch = {.at = list.at + skipped, .n = LENGTH - skipped};
+    OK(k->s->ops->seen(k->s, &actor, &batch, won, &k->err));
+    for (size_t i = 0; i < batch.n; i++)
+      assert_int_equal(won[i], i != ODD || round == UNDISTURBED || round == LEFT_OUT);
+    OK(k->s->ops->seen(k->s, &actor, &batch, won, &k->err));
+    for (size_t i = 0; i < batch.n; i++)
+      assert_false(won[i]);
+    assert_string_equal(contract_await(k, "a", "t", 99), skipped ? "x" : "");
+    for (int i = 0; i < LENGTH; i++)
+      msg_message_clear(&messages[i]);
+    msg_list_clear(&list);
+  }
+}
+
 static void still_unseen_is_what_seen_would_win(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT, ids = MSG_LIST_INIT;
@@ -436,6 +477,7 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(not_after_their_life),
     cmocka_unit_test(seen_loses_to_the_end_of_life),
     cmocka_unit_test(seen_is_won_once),
+    cmocka_unit_test(a_long_batch_is_won_exactly),
     cmocka_unit_test(still_unseen_is_what_seen_would_win),
     cmocka_unit_test(seen_is_won_once_however_late),
     cmocka_unit_test(one_message_once_for_many_patterns),

@@ -76,6 +76,11 @@ bool msg_local_listener_match(const msg_local_listener *l, const char *topic);
  *  msg_local_write. *left (may be NULL): marks that stay. */
 int msg_local_compact(msg_local_session *s, const char *node, int64_t now_ms, int64_t *left,
                       msg_err *err);
+/** Record the receipt of the first *count messages of a non-empty list by one write to a floor, in
+ *  place of a mark each. *count is 0 unless they are the next broadcasts above that floor. Call it
+ *  inside a msg_local_write. */
+int msg_local_advance_floor(msg_local_session *s, const char *node, const msg_list *list,
+                            int64_t now_ms, size_t *count, msg_err *err);
 /** A pattern's listener is gone: so are its floors, and marks nobody needs. Inside a
  *  msg_local_write. */
 int msg_local_forget_pattern(msg_local_session *s, const char *node, const char *pattern,

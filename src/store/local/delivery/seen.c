@@ -55,15 +55,20 @@ static int mark(msg_local_session *s, const struct marking *k, const msg_message
 
 static int seen_work(msg_local_session *s, void *arg, msg_err *err) {
   struct marking *k = arg;
+  size_t passed = 0;
+  int rc = MSG_OK;
   k->marks = 0;
-  for (size_t i = 0; i < k->list->n; i++) {
-    int rc = mark(s, k, &k->list->at[i], &k->won[i], err);
-    if (rc != MSG_OK)
-      return rc;
+  /* The marks of a batch this large would be replaced by a floor in the same transaction. */
+  if (k->list->n >= COMPACT_EVERY)
+    rc = msg_local_advance_floor(s, k->actor->node, k->list, k->now_ms, &passed, err);
+  for (size_t i = 0; i < passed; i++)
+    k->won[i] = true;
+  for (size_t i = passed; rc == MSG_OK && i < k->list->n; i++) {
+    rc = mark(s, k, &k->list->at[i], &k->won[i], err);
     k->marks += k->won[i] && k->list->at[i].recipient_count == 0;
   }
-  if (!k->compact)
-    return MSG_OK;
+  if (rc != MSG_OK || !k->compact)
+    return rc;
   return msg_local_compact(s, k->actor->node, k->now_ms, &k->left, err);
 }
 

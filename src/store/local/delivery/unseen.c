@@ -25,13 +25,14 @@ static const char sql_live_topics[] =
     "NOT NULL)"
     " SELECT x FROM t WHERE x IS NOT NULL";
 
-/* Of one topic for one pattern: what its floors have not passed, nor the node has seen. */
+/* Of one topic for one pattern: what its floors have not passed, nor the node has seen.
+ * ?9 is true if the node has no other pattern whose floors could have passed a message. */
 #define LEFT_OF(priority)                                                                          \
   " AND m.seq > max(?5, coalesce((SELECT f.floor FROM @.msg_store_floor AS f WHERE f.queue = ?1"   \
   " AND f.node = ?3 AND f.topic = ?2 AND f.priority = " priority " AND f.pattern = ?4), 0))"       \
   " AND m.sender <> ?3 AND (m.delete_at IS NULL OR m.delete_at > ?6)"                              \
   " AND NOT EXISTS (SELECT 1 FROM @.msg_store_seen AS s WHERE s.queue = ?1 AND s.node = ?3"        \
-  " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?3)
+  " AND s.seq = m.seq) AND (?9 OR NOT " MSG_LOCAL_PASSED(?1, ?3) ")"
 
 /* Priority by priority (loose scan again), */
 static const char sql_priorities[] =
@@ -74,7 +75,7 @@ static const char sql_answers[] =
     " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?2) " END";
 
 static const char sql_row[] =
-    "SELECT " MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m WHERE m.seq = ?1";
+    "SELECT " MSG_LOCAL_FREE_COLUMNS " FROM @.msg_store_message AS m WHERE m.seq = ?1";
 
 /* How often one call sweeps for more (256 rows each). */
 #define ROUNDS_MAX 16
@@ -87,6 +88,7 @@ struct look {
   size_t before;   /* out->n before the call */
   bool committed;  /* the snapshot holds nothing that may be rolled back */
   bool all_heard;  /* no topic was skipped, and there was nothing new in any */
+  bool only_one;   /* The node has a single subscription. */
   int64_t horizon; /* no broadcast up to this number is new; -1: unknown */
   msg_local_firsts first;
 };
@@ -110,8 +112,9 @@ static int bind_topic(msg_local_session *s, const char *sql, const struct look *
                       const msg_local_listener *l, const char *topic, sqlite3_stmt **out,
                       msg_err *err) {
   int64_t limit = k->u->max > INT32_MAX ? INT32_MAX : (int64_t)k->u->max;
-  return msg_local_bound(s, sql, out, err, "ttttiii", s->queue, topic, k->actor->node, l->pattern,
-                         l->start > k->horizon ? l->start : k->horizon, k->now_ms, limit);
+  return msg_local_bound(s, sql, out, err, "ttttiiiii", s->queue, topic, k->actor->node, l->pattern,
+                         l->start > k->horizon ? l->start : k->horizon, k->now_ms, limit,
+                         INT64_C(0), (int64_t)k->only_one);
 }
 
 static int push_rows(msg_local_session *s, struct look *k, sqlite3_stmt *stmt, bool *wanted,
@@ -281,6 +284,7 @@ static int look_broadcasts(msg_local_session *s, struct look *k, msg_err *err) {
   msg_local_audience mine = MSG_LOCAL_AUDIENCE_INIT;
   const char *only = k->u->pattern ? msg_pattern_text(k->u->pattern) : NULL;
   int rc = msg_local_audience_load(s, k->actor->node, &mine, err);
+  k->only_one = mine.n == 1;
   size_t costly = 0; /* one topic is one seek */
   for (size_t i = 0; rc == MSG_OK && i < mine.n; i++)
     if (!only || strcmp(only, mine.at[i].pattern) == 0)

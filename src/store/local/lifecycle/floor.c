@@ -103,18 +103,27 @@ static int one_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t dflt, in
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
+/* The number up to which a pattern has nothing left to receive in a topic and priority. */
+static int read_floor(msg_local_session *s, const msg_local_listener *l, const char *topic,
+                      int32_t priority, int64_t *out, msg_err *err) {
+  sqlite3_stmt *stmt = NULL;
+  int64_t stored = 0;
+  int rc = msg_local_bound(s, sql_floor, &stmt, err, "tttit", s->queue, l->node, topic,
+                           (int64_t)priority, l->pattern);
+  if (rc == MSG_OK)
+    rc = one_number(s, stmt, 0, &stored, err);
+  *out = stored > l->start ? stored : l->start < 0 ? 0 : l->start;
+  return rc;
+}
+
 /* Move the floor of one pattern; *passed: everything up to there is done with for it. */
 static int raise_floor(msg_local_session *s, const msg_local_listener *l, const struct mark *m,
                        int64_t now_ms, int64_t *passed, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  int64_t old = 0, next = 0;
-  int rc = msg_local_bound(s, sql_floor, &stmt, err, "tttit", s->queue, l->node, m->topic,
-                           (int64_t)m->priority, l->pattern);
-  if (rc == MSG_OK)
-    rc = one_number(s, stmt, 0, &old, err);
+  int64_t from = 0, next = 0;
+  int rc = read_floor(s, l, m->topic, m->priority, &from, err);
   if (rc != MSG_OK)
     return rc;
-  int64_t from = old > l->start ? old : l->start < 0 ? 0 : l->start;
   rc = msg_local_bound(s, sql_first, &stmt, err, "tttiii", s->queue, l->node, m->topic,
                        (int64_t)m->priority, from, now_ms);
   if (rc == MSG_OK)
@@ -190,6 +199,58 @@ int msg_local_compact(msg_local_session *s, const char *node, int64_t now_ms, in
   marks_clear(&marks);
   if (rc == MSG_OK && left)
     *left = stay;
+  return rc;
+}
+
+/* Counts the messages at the front of `list` that follow `floor` without a gap, and that the node
+ * has not marked. The index holds only broadcasts of the first message's topic and priority. */
+static int count_consecutive(msg_local_session *s, const char *node, const msg_list *list,
+                             int64_t floor, int64_t now_ms, size_t *count, msg_err *err) {
+  static const char sql[] =
+      "SELECT m.seq FROM " LIVE " AND m.queue = ?1 AND m.topic = ?3 AND m.priority = ?4"
+      " AND m.seq > ?5 AND m.seq < coalesce((SELECT min(s.seq) FROM @.msg_store_seen AS s"
+      " WHERE s.queue = ?1 AND s.node = ?2 AND s.seq > ?5), 9223372036854775807) ORDER BY m.seq";
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "tttii", s->queue, node, list->at[0].topic,
+                           (int64_t)list->at[0].priority, floor);
+  while (rc == MSG_OK && *count < list->n && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    const msg_message *m = &list->at[*count];
+    if (m->seq != sqlite3_column_int64(stmt, 0) || m->delete_at_ms <= now_ms ||
+        m->delete_after_processing)
+      break;
+    ++*count;
+  }
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+/* Returns the subscription that matches the topic, or NULL if none or several do. */
+static const msg_local_listener *only_listener(const msg_local_audience *mine, const char *topic) {
+  const msg_local_listener *found = NULL;
+  for (size_t i = 0; i < mine->n; i++) {
+    if (!msg_local_listener_match(&mine->at[i], topic))
+      continue;
+    if (found)
+      return NULL;
+    found = &mine->at[i];
+  }
+  return found;
+}
+
+int msg_local_advance_floor(msg_local_session *s, const char *node, const msg_list *list,
+                            int64_t now_ms, size_t *count, msg_err *err) {
+  msg_local_audience mine = MSG_LOCAL_AUDIENCE_INIT;
+  const msg_message *first = &list->at[0];
+  int64_t floor = 0;
+  *count = 0;
+  int rc = msg_local_audience_load(s, node, &mine, err);
+  const msg_local_listener *l = rc == MSG_OK ? only_listener(&mine, first->topic) : NULL;
+  if (l && (rc = read_floor(s, l, first->topic, first->priority, &floor, err)) == MSG_OK)
+    rc = count_consecutive(s, node, list, floor, now_ms, count, err);
+  if (l && rc == MSG_OK && *count > 0)
+    rc = msg_local_exec(s, sql_set_floor, NULL, err, "tttiti", s->queue, node, first->topic,
+                        (int64_t)first->priority, l->pattern, list->at[*count - 1].seq);
+  msg_local_audience_clear(&mine);
   return rc;
 }
 
