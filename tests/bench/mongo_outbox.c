@@ -1,13 +1,17 @@
 /* mongo_outbox.c - a row, an enqueue and a COMMIT: the outbox against direct sending, and the
  * offline setting against the local store. */
+#include <netinet/in.h>
 #include <pthread.h>
 #include <stdio.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
 #include "bench/mongo.h"
 
 enum { COMMITS = 100, ROUNDS = 7, THREADS = 16 };
 
-#define DIRECT "{\"outbox\": false}"
+#define DIRECT  "{\"outbox\": false}"
+#define OFFLINE "{\"offline\": true}"
 
 typedef struct shop {
   sqlite3 *db;
@@ -40,20 +44,44 @@ static void *place_orders(void *arg) {
 }
 
 static double us_per_commit(void *arg) {
-  const shop *s = arg;
   double start = bench_now();
   place_orders(arg);
-  double us = (bench_now() - start) * 1e6 / COMMITS;
+  return (bench_now() - start) * 1e6 / COMMITS;
+}
+
+/* The delivery is not timed, but it ends before the other side's turn. */
+static double us_per_delivered_commit(void *arg) {
+  const shop *s = arg;
+  double us = us_per_commit(arg);
   if (bench_int(s->db, "SELECT msg_flush(60000)") != 0)
     bench_die("outbox", "messages were not delivered");
   return us;
 }
 
-static void compare(const char *figure, shop ours, shop baseline, double target) {
-  bench_pair(figure, us_per_commit, &ours, us_per_commit, &baseline, ROUNDS, "us", BENCH_AT_MOST,
-             target);
+static void compare(const char *figure, bench_work work, shop ours, shop baseline, double target) {
+  bench_pair(figure, work, &ours, work, &baseline, ROUNDS, "us", BENCH_AT_MOST, target);
   bench_close(ours.db);
   bench_close(baseline.db);
+}
+
+/* A port that is bound but does not listen stands for a server that is away. */
+static void compare_during_outage(void) {
+  struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+  socklen_t size = sizeof address;
+  int fd = socket(AF_INET, SOCK_STREAM, 0);
+  if (fd < 0 || bind(fd, (struct sockaddr *)&address, size) != 0 ||
+      getsockname(fd, (struct sockaddr *)&address, &size) != 0)
+    bench_die("outbox", "cannot reserve a port");
+  shop away = {.db = bench_open("away.db", "FULL", false)};
+  char *sql = sqlite3_mprintf("SELECT msg_open('mongodb://127.0.0.1:%d/away', '" OFFLINE "');"
+                              "CREATE TABLE orders(item)",
+                              ntohs(address.sin_port));
+  bench_load(away.db);
+  bench_exec(away.db, sql);
+  sqlite3_free(sql);
+  compare("row + enqueue + COMMIT, offline, server away : local", us_per_commit, away,
+          open_shop("embedded.db", NULL), 1.25);
+  close(fd);
 }
 
 static double rate_of_threads(const char *file, const char *options, int *locked) {
@@ -76,10 +104,11 @@ static double rate_of_threads(const char *file, const char *options, int *locked
 }
 
 void bench_mongo_outbox(void) {
-  compare("row + enqueue + COMMIT, outbox : direct", open_shop("outbox.db", "{}"),
-          open_shop("direct.db", DIRECT), 1.5);
-  compare("row + enqueue + COMMIT, offline : local", open_shop("offline.db", "{\"offline\": true}"),
-          open_shop("embedded.db", NULL), 1.25);
+  compare("row + enqueue + COMMIT, outbox : direct", us_per_delivered_commit,
+          open_shop("outbox.db", "{}"), open_shop("direct.db", DIRECT), 1.5);
+  compare("row + enqueue + COMMIT, offline, server up : local", us_per_delivered_commit,
+          open_shop("offline.db", OFFLINE), open_shop("embedded.db", NULL), 1.25);
+  compare_during_outage();
   int locked = 0, locked_direct = 0;
   double rate = rate_of_threads("outbox16.db", "{}", &locked);
   double rate_direct = rate_of_threads("direct16.db", DIRECT, &locked_direct);
