@@ -15,6 +15,7 @@ const placeOrder = db.transaction((item) => {
   enqueue(db, "orders.new", item);
 });
 
+/** @param {import("sqlite-msg").Job} job */
 function ship(job) {
   db.prepare("INSERT INTO shipments VALUES (?)").run(job.value);
   console.log("shipped", job.value);

@@ -5,7 +5,7 @@
 set -euo pipefail
 released=38603b4
 python_tools=(ruff==0.17.8 mypy==2.5.0)
-node_tools=(typescript@5.6.3 @types/node@20.16.11)
+node_tools=(typescript@5.6.3 @types/node@20.16.11 @types/better-sqlite3@7.6.13)
 
 root=$(cd "$(dirname "$0")/../.." && pwd)
 files=$(cd "$root" && tests/ci/new-files.sh "$released")
