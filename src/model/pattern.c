@@ -1,11 +1,16 @@
+#include <locale.h>
 #include <regex.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
+#ifdef __APPLE__
+#include <xlocale.h>
+#endif
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "base/thread.h"
 #include "model/topic.h"
 
 /* libc expands repetitions, and x+ to xx*, before it matches, and relates each position to each
@@ -255,18 +260,62 @@ int msg_pattern_new(const char *text, msg_pattern **out, msg_err *err) {
   return compile(text, false, out, err);
 }
 
+/* Other processes test a match too, to count a backlog, so the host's locale must not decide its
+ * meaning. On a system without C.UTF-8 this stays zero, for which uselocale changes nothing. */
+static locale_t utf8_locale;
+
+static void load_utf8_locale(void) {
+  utf8_locale = newlocale(LC_CTYPE_MASK, "C.UTF-8", (locale_t)0);
+}
+
+/* Returns the locale that the thread had. */
+static locale_t enter_utf8_locale(void) {
+  static int once;
+  msg_once(&once, load_utf8_locale);
+  return uselocale(utf8_locale);
+}
+
+/* The C library reads an escape that it does not know, such as \d, as a plain letter. Between
+ * brackets it knows none. A subscription would then skip the messages that its author wants. */
+static int check_escapes(const char *regex, msg_err *err) {
+  struct sizer bracket = {.at = regex}; /* Its `at` is the end of the latest bracket expression. */
+  for (const char *p = regex; *p; p++) {
+    bool inside = p < bracket.at;
+    if (*p == '[' && !inside)
+      skip_bracket(&bracket, p);
+    if (*p != '\\' || !p[1])
+      continue;
+    p++;
+    bool letter = (*p >= 'a' && *p <= 'z') || (*p >= 'A' && *p <= 'Z');
+    if (letter && (inside || !strchr("bBsSwW", *p)))
+      return msg_err_set(err, MSG_INVALID,
+                         "match '%s' has \\%c%s, which extended regular expressions do not know: "
+                         "write a class such as [0-9], [[:alnum:]_] or [[:space:]]",
+                         msg_show(regex).s, *p, inside ? " between brackets" : "");
+  }
+  return MSG_OK;
+}
+
 int msg_pattern_new_regex(const char *regex, msg_pattern **out, msg_err *err) {
-  return compile(regex, true, out, err);
+  int rc = check_escapes(regex, err);
+  if (rc != MSG_OK)
+    return rc;
+  locale_t previous = enter_utf8_locale();
+  rc = compile(regex, true, out, err);
+  uselocale(previous);
+  return rc;
 }
 
 bool msg_pattern_search(const msg_pattern *p, const char *text, size_t n) {
-  for (size_t start = 0, end; start <= n; start = end + 1) {
+  locale_t previous = enter_utf8_locale();
+  bool found = false;
+  for (size_t start = 0, end; !found && start <= n; start = end + 1) {
     end = start + strlen(text + start);
     int flags = (start > 0 ? REG_NOTBOL : 0) | (end < n ? REG_NOTEOL : 0);
-    if (regexec(&p->regex, text + start, 0, NULL, flags) != REG_NOMATCH)
-      return true;
+    found = regexec(&p->regex, text + start, 0, NULL, flags) != REG_NOMATCH;
   }
-  return false;
+  uselocale(previous);
+  return found;
 }
 
 int msg_pattern_new_exact(const char *topic, msg_pattern **out) {

@@ -45,7 +45,8 @@ typedef struct msg_pattern msg_pattern; /* immutable, shareable between threads 
  *  Errors: MSG_INVALID: bad name, a '[' never closed, regerror's text, a back-reference (not POSIX,
  *          and exponential in libc), repetitions that libc would blow up; MSG_NOMEM. */
 int msg_pattern_new(const char *text, msg_pattern **out, msg_err *err);
-/** Compile the option `match`: a regular expression without slashes, under the same limits. */
+/** Compile the option `match`: a regular expression without slashes, under the same limits. It
+ *  reads UTF-8 in every locale, and escapes that the C library would misread are refused. */
 int msg_pattern_new_regex(const char *regex, msg_pattern **out, msg_err *err);
 /** Do the n bytes of `text` contain a match of the regular expression? text[n] must be NUL. The
  *  text may contain other NULs, which no match spans. */

@@ -1,5 +1,6 @@
 """Subscriptions by content: the option `match` of msg_listen."""
 import json
+import locale
 import random
 import re
 
@@ -46,6 +47,14 @@ class Match(Case):
         self.assertEqual(db.claim("t")["value"], "job")
         db.rows("SELECT processed_by FROM msg_messages")  # This waits for the receipts.
         self.assertEqual(other.values("t"), ["once"])
+
+    def test_a_match_reads_utf8_in_the_c_locale(self):
+        self.addCleanup(locale.setlocale, locale.LC_CTYPE, locale.setlocale(locale.LC_CTYPE))
+        locale.setlocale(locale.LC_CTYPE, "C")
+        sender, db = self.db(), self.db()
+        listen(db, "t", r"^[äö]|^.!$|^[\]\w\s\\d")
+        publish(sender, "t", "ü", "ä", "€!", r"\x \d")
+        self.assertEqual(db.values("t"), ["ä", "€!", r"\x \d"])
 
     def test_changes_overlaps_and_restarts(self):
         sender, db = self.db(), self.db("reader")
@@ -96,7 +105,8 @@ class Match(Case):
     def test_a_bad_match_subscribes_to_nothing(self):
         db = self.db()
         for match, error in (("(", "no extended regular"), (r"(a)\1", "back-reference"), (5, "one text"),
-                             ("(a{99}){99}", "positions"), ("(a{,99}){,99}", "positions"), ("a" * 513, "512")):
+                             ("(a{99}){99}", "positions"), ("(a{,99}){,99}", "positions"), ("a" * 513, "512"),
+                             (r"id=\d+", r"has \d, which"), (r"[]\w-]", r"\w between brackets")):
             self.assertFails(error, listen, db, "t", match)
         self.assertEqual(db.rows("SELECT * FROM msg_listeners"), [])
 
