@@ -192,6 +192,9 @@ static int table_sync(sqlite3_vtab *table) {
   for (size_t i = 0; err.rc == MSG_OK && i < t->edits.n; i++) {
     const entry *e = &t->edits.at[i];
     err.rc = write_record(t, e->opened->session, e->name, e->body, &err);
+    msg_err ignored; /* The row is stored, so the commit must not fail any more. */
+    if (err.rc == MSG_OK && e->body && t->def->written)
+      t->def->written(e->opened->node, e->opened->session, e->name, &ignored);
   }
   return err.rc == MSG_OK ? SQLITE_OK : msg_vtab_error(table, &err);
 }

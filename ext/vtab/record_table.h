@@ -32,7 +32,8 @@ typedef struct msg_record_table_def {
   int (*encode)(const msg_record_row *row, char **body, msg_err *err);
   /** Called after a write, a commit or a rollback. */
   void (*changed)(void);
-  /** Called after a write that joined the host's transaction. It may be NULL. */
+  /** Called after a write, unless it is NULL. In a store that does not join the host's transaction,
+   *  removals are left out and errors are ignored. */
   int (*written)(msg_node *node, msg_session *session, const char *name, msg_err *err);
 } msg_record_table_def;
 

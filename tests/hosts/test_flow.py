@@ -60,6 +60,21 @@ class Watermarks(support.Case):
         self.assertEqual(fill(a, "t", 3), 3)
         self.assertEqual(a.rows("SELECT name FROM sqlite_schema WHERE name = 'msg_store_depth_insert'"), [])
 
+    def test_a_new_limit_finds_a_topic_full(self):
+        db = self.db("a")
+        db.rows(INSERT_MANY, 5, "t")
+        limit(db, "t*", high_water=4, low_water=1)
+        drain(db, "t", 3)
+        self.assertEqual((flow(db, "t", "is_full"), fill(db, "t")), (1, 0))
+
+    @support.stretching(1500)
+    def test_a_deep_topic_at_its_limit_is_not_counted_for_every_send(self, _retry_ms):
+        db = self.db("a")
+        db.rows(INSERT_MANY, 1000, "t")
+        limit(db, "t", high_water=1001)
+        with support.before_expiry(1500):  # A count of 1,000 messages is valid for this long.
+            self.assertEqual(fill(db, "t"), 10 if support.MONGODB else 1)
+
     def test_the_most_specific_policy_limits_each_topic(self):
         db = self.db("a")
         db.enqueue("x")

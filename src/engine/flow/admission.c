@@ -18,6 +18,8 @@ enum {
   ESTIMATE_MIN_MS = 1000,
   ESTIMATE_MS_PER_1000 = 500,
   REFUSAL_MS_PER_1000 = 20,
+  /* A deep topic that stays just below its limit would otherwise be counted for every send. */
+  MIN_SENDS_PER_1000 = 10,
 };
 
 typedef struct msg_estimate {
@@ -87,7 +89,8 @@ static bool reuse_count(const msg_limited_topic *t, estimate *out) {
       valid = !e->unstored && age_ms < thousands * REFUSAL_MS_PER_1000;
     else
       valid = age_ms < ESTIMATE_MIN_MS + thousands * ESTIMATE_MS_PER_1000 &&
-              e->admitted < t->policy->high_water / COUNTS_PER_HIGH_WATER && has_room(t->policy, e);
+              e->admitted < t->policy->high_water / COUNTS_PER_HIGH_WATER &&
+              (has_room(t->policy, e) || e->admitted < thousands * MIN_SENDS_PER_1000);
   }
   if (valid) {
     e->admitted += !e->refused;

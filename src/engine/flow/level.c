@@ -210,19 +210,21 @@ static void clear_topics(topic_list *l) {
   msg_free(l->at);
 }
 
-/* A send would start the counters too, but a refused INSERT rolls that work back every time. */
-static int update_counters(msg_session *session, void *arg, msg_err *err) {
+/* Measures the topics of a changed policy, which starts their counters and marks the full ones. A
+ * send would do so too, but a refused INSERT rolls that back, and the topic may drain before it. */
+static int measure_topics(msg_session *session, void *arg, msg_err *err) {
   msg_limited_topic t = *(const msg_limited_topic *)arg;
   msg_policies *policies = NULL;
   const struct msg_policy_row *changed = NULL;
   topic_list topics = {0};
   int rc = msg_policies_load(session, &policies, err);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && session->ops->flow.untrack)
     rc = session->ops->flow.untrack(session, is_limited, policies, err);
   for (size_t i = 0; policies && i < policies->n; i++)
     if (strcmp(msg_pattern_text(policies->rows[i].pattern), t.topic) == 0)
       changed = &policies->rows[i];
-  if (rc == MSG_OK && changed && changed->policy.high_water > 0) {
+  if (rc == MSG_OK && changed && changed->policy.high_water > 0 &&
+      (session->ops->flow.track || has_low_water(&changed->policy))) {
     t.policy = &changed->policy;
     rc = msg_pattern_kind_of(changed->pattern) == MSG_PATTERN_EXACT
              ? add_topic(&topics, t.topic, 0, (flow_state){0})
@@ -244,7 +246,8 @@ int msg_level_policy_changed(msg_node *node, msg_session *session, const char *p
                              msg_err *err) {
   msg_limited_topic t = {.node = node, .topic = pattern, .sender = node->id};
   const struct msg_transaction_ops *ops = &session->ops->transaction;
-  return ops->atomically ? ops->atomically(session, update_counters, &t, err) : MSG_OK;
+  return ops->atomically ? ops->atomically(session, measure_topics, &t, err)
+                         : measure_topics(session, &t, err);
 }
 
 static int compare_topics(const void *a, const void *b) {

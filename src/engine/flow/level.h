@@ -24,7 +24,8 @@ int64_t msg_level_fair_share(const msg_topic_policy *policy, int64_t senders);
 int msg_level_read(const msg_limited_topic *t, msg_level *out, msg_err *err);
 /** After a send that may have filled the topic: mark it as full, or drop its excess. */
 int msg_level_enforce(const msg_limited_topic *t, msg_err *err);
-/** Start and stop the store's counters after the policy of `pattern` was written or removed. */
+/** After the policy of `pattern` was written or removed, start and stop the store's counters, and
+ *  mark the topics that are full under it. */
 int msg_level_policy_changed(msg_node *node, msg_session *session, const char *pattern,
                              msg_err *err);
 
