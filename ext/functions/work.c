@@ -10,7 +10,11 @@
 #include "ext/worker/batch.h"
 #include "model/coerce.h"
 
-enum { OUTAGE_PAUSE_MS = 90 };
+enum {
+  OUTAGE_PAUSE_MS = 90,
+  YIELD_PERIOD_MS = 2000,
+  YIELD_MS = 110, /* SQLite's busy handler sleeps for up to 100 ms between its attempts. */
+};
 
 enum option { MAX, IDLE_MS, BATCH, LEASE_MS, OPTIONS };
 static const struct {
@@ -27,6 +31,9 @@ struct loop {
   int64_t option[OPTIONS];
   msg_renewal *renewal; /* NULL on the local store, where the write lock protects the claims. */
   bool jobs_first;
+  bool was_idle;         /* A receive has found nothing since the last batch. */
+  int64_t busy_since_ms; /* monotonic */
+  int64_t period;        /* The yield period in which the last batch ended. */
 };
 
 static int read_option(void *arg, const char *key, const msg_value *v, bool is_bool, msg_err *err) {
@@ -56,6 +63,25 @@ static bool is_request(void *arg, size_t i, const msg_message *m) {
   return m->token[0] || msg_oid_is_zero(&m->in_answer_to);
 }
 
+static int note_idle(void *arg, msg_err *err) {
+  (void)err;
+  ((struct loop *)arg)->was_idle = true;
+  return MSG_OK;
+}
+
+/* SQLite does not queue the connections that wait for a lock, so a worker with a backlog would keep
+ * them out until they time out. It pauses by the clock, and thus together with other workers. */
+static void yield_to_other_connections(struct loop *l, int64_t batch_began_ms) {
+  int64_t now_ms = msg_clock_mono_ms();
+  if (l->was_idle)
+    l->busy_since_ms = batch_began_ms;
+  l->was_idle = false;
+  int64_t period = now_ms / YIELD_PERIOD_MS;
+  if (period != l->period && now_ms - l->busy_since_ms >= YIELD_PERIOD_MS / 2)
+    msg_clock_sleep_ms(YIELD_MS);
+  l->period = period;
+}
+
 static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out, msg_err *err) {
   msg_worker *w = &l->worker;
   msg_call call;
@@ -65,6 +91,8 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
   if (rc != MSG_OK)
     return rc;
   call.brief = !w->handler.reads_map;
+  call.on_empty = note_idle;
+  call.on_empty_arg = l;
   if (!w->handler.result)
     return msg_node_claim(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, out, err);
   rc = msg_serve_receive(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, l->jobs_first,
@@ -83,10 +111,13 @@ static int run_loop(struct loop *l, msg_err *err) {
     int64_t wait_ms = idle_at_ms - msg_clock_mono_ms();
     int rc = receive(l, (size_t)count, wait_ms > 0 ? wait_ms : 0, &batch, err);
     if (rc == MSG_OK && batch.n > 0) {
+      int64_t began_ms = msg_clock_mono_ms();
       msg_renewal_set(l->renewal, &batch);
       rc = msg_worker_process(&l->worker, &batch, err);
       msg_renewal_set(l->renewal, NULL);
       left -= (int64_t)batch.n;
+      if (rc == MSG_OK && left > 0 && msg_worker_locks(&l->worker))
+        yield_to_other_connections(l, began_ms);
       idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
     }
     msg_list_clear(&batch);
@@ -102,7 +133,7 @@ static int run_loop(struct loop *l, msg_err *err) {
       sqlite3_log(SQLITE_WARNING, "msg: %s keeps trying: %s", l->worker.function, err->text);
     outage = temporary;
     if (outage && msg_nested_interrupted(l->worker.c))
-      return msg_err_set(err, MSG_INTERRUPTED, "%s: interrupted", l->worker.function);
+      return MSG_INTERRUPTED;
     if (outage)
       msg_clock_sleep_ms(OUTAGE_PAUSE_MS);
   }
@@ -111,7 +142,8 @@ static int run_loop(struct loop *l, msg_err *err) {
 
 static int run(msg_invocation *in, bool answers, msg_err *err) {
   struct loop l = {.worker = {.c = in->c, .function = in->name},
-                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS, [BATCH] = 1}};
+                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS, [BATCH] = 1},
+                   .was_idle = true};
   msg_worker *w = &l.worker;
   sqlite3 *db = msg_connection_db(in->c);
   const char *sql;
@@ -129,7 +161,8 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
                        "%s commits its own transactions: COMMIT first, finish other statements, "
                        "and call it in a SELECT that reads no table",
                        in->name);
-  rc = msg_in_call(in, NULL, MSG_CALL_WAIT, &w->o, &call, err);
+  /* Nothing is written before the loop, which outlasts a locked file. */
+  rc = msg_in_call(in, NULL, MSG_CALL_READ, &w->o, &call, err);
   if (rc == MSG_OK)
     rc = msg_node_settings(w->o->node, &settings, err);
   if (rc != MSG_OK)
@@ -145,6 +178,8 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
     rc = run_loop(&l, err);
   if (rc == MSG_OK)
     sqlite3_result_int64(in->ctx, w->done);
+  if (rc == MSG_INTERRUPTED)
+    msg_err_set(err, rc, "%s was interrupted; messages done: %lld", in->name, (long long)w->done);
   if (answers)
     msg_node_forget(w->o->node);
   msg_renewal_stop(l.renewal);

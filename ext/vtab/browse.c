@@ -140,6 +140,16 @@ int msg_browse_target(msg_browse_table *t, sqlite3_value *rowid, msg_target *tar
   return id ? read_bare(target->call.session, id, &target->m, err) : MSG_NOTFOUND;
 }
 
+/* The worker undoes the writes for a job that is gone, but MongoDB would not bring the job back. */
+static int check_not_running(const msg_target *target, msg_err *err) {
+  const msg_running_job *running = target->call.running;
+  if (!running || !target->m.exclusive || msg_oid_cmp(&running->id, &target->m.id) != 0)
+    return MSG_OK;
+  return msg_err_set(err, MSG_MISUSE,
+                     "a handler cannot delete its own job: leave out the DELETE, because the "
+                     "worker acknowledges the job");
+}
+
 int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
   msg_target target;
   msg_settings settings;
@@ -148,7 +158,9 @@ int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   msg_settings_init(&settings);
-  rc = msg_opened_actor(target.opened, &settings, &actor, err);
+  rc = check_not_running(&target, err);
+  if (rc == MSG_OK)
+    rc = msg_opened_actor(target.opened, &settings, &actor, err);
   if (rc == MSG_OK)
     rc = target.call.session->ops->admin.remove(target.call.session, &actor, &target.m.id, err);
   if (rc == MSG_OK)

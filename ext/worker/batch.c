@@ -13,7 +13,7 @@ enum control { BEGIN, BEGIN_IMMEDIATE, COMMIT, ROLLBACK, SAVEPOINT, RELEASE, ROL
 static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
     "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
     "RELEASE msg_job", "ROLLBACK TO msg_job"};
-enum { ROLLBACK_TRIES = 8, FULL_PAUSE_MS = 10 };
+enum { ROLLBACK_TRIES = 8, FULL_PAUSE_MS = 10, BUSY_PAUSE_MS = 10 };
 
 /* One message of the batch. A broadcast request has no claim, and is never settled. */
 typedef struct job {
@@ -35,6 +35,10 @@ void msg_worker_clear(msg_worker *w) {
   msg_handler_clear(&w->handler);
   for (int i = 0; i < MSG_WORKER_CONTROLS; i++)
     sqlite3_finalize(w->control[i]);
+}
+
+bool msg_worker_locks(const msg_worker *w) {
+  return w->o->session->ops->transaction.hold_leases || w->handler.writes;
 }
 
 static int execute(const msg_worker *w, enum control which, msg_err *err) {
@@ -113,7 +117,8 @@ static bool succeeded(const job *j) {
   return !j->error && (!j->run.settled || j->run.verb == MSG_SETTLE_ACK);
 }
 
-/* Runs the handler in a savepoint. MSG_LOCKED means that its failure ended the transaction. */
+/* Runs the handler in a savepoint. MSG_LOCKED means that the transaction must be repeated,
+ * because the handler's failure ended it, or because another connection has locked the file. */
 static int handle(const msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
   msg_value answer = {0};
@@ -125,6 +130,11 @@ static int handle(const msg_worker *w, job *j, msg_err *err) {
   w->o->running = &j->run;
   rc = msg_handler_run(&w->handler, j->m, &answer, err);
   w->o->running = NULL;
+  if (rc == MSG_BUSY && (err->native & 0xFF) == SQLITE_BUSY && !msg_worker_locks(w)) {
+    msg_value_clear(&answer);
+    msg_clock_sleep_ms(BUSY_PAUSE_MS);
+    return MSG_LOCKED;
+  }
   sqlite3_db_status(db, SQLITE_DBSTATUS_DEFERRED_FKS, &violations, &unused, 0);
   if (rc == MSG_OK && violations)
     rc = msg_err_set(err, MSG_BACKEND, "FOREIGN KEY constraint failed");
@@ -193,14 +203,14 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
   return rc;
 }
 
-/* Begins a transaction and does everything in it but the commit. MSG_LOCKED means that one more
- * job has failed, and that the transaction must be repeated without it. */
+/* Begins a transaction and does everything in it but the commit. MSG_LOCKED means that the
+ * transaction must be repeated, without the jobs that have failed so far. */
 static int run_jobs(const msg_worker *w, job *jobs, size_t n, msg_err *err) {
   msg_session *session = w->o->session;
   bool local = session->ops->transaction.hold_leases != NULL;
   for (size_t i = 0; i < n; i++)
     jobs[i].run.settled = false;
-  int rc = execute_waiting(w, local || w->handler.writes ? BEGIN_IMMEDIATE : BEGIN, err);
+  int rc = execute_waiting(w, msg_worker_locks(w) ? BEGIN_IMMEDIATE : BEGIN, err);
   if (rc != MSG_OK)
     return rc;
   if (local)

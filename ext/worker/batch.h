@@ -21,6 +21,8 @@ typedef struct msg_worker {
 
 /** Compile the handler and the control statements. Clear the worker also after a failure. */
 int msg_worker_prepare(msg_worker *w, const char *sql, bool answers, msg_err *err);
+/** Return whether a batch takes the file's write lock when it begins. */
+bool msg_worker_locks(const msg_worker *w);
 /** Process the messages. A failing handler is not an error. After an error no transaction is open,
  *  and the unfinished jobs have been given back. */
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err);

@@ -4,6 +4,7 @@ import json
 import sqlite3
 import threading
 import time
+from unittest import mock
 
 import support
 from support import Background, until
@@ -66,6 +67,7 @@ class Handlers(Case):
             ("bytes", "SELECT json_extract('1', CAST(x'ff' AS TEXT))", "'?'"),
             ("nested", "SELECT msg_work('other', 'SELECT 1')", "MISUSE"),
             ("close", "SELECT msg_close()", "MISUSE"),
+            ("delete", "DELETE FROM msg_jobs WHERE id = :id AND :value = 2; SELECT 1", "its own job"),
         ):
             with self.subTest(topic):
                 fill(db, topic, [1, 2, 3])
@@ -134,10 +136,51 @@ class Handlers(Case):
         running = Background(lambda: work(db, "t", sql, batch=2))
         until(entered.is_set)
         db.interrupt()
-        self.assertFails("interrupted", running.result)
+        self.assertFails("interrupted; messages done: 2", running.result)
         self.assertFalse(db.con.in_transaction)
         self.assertEqual(jobs(self.db(), "t"), [(3, "ready", 0, None), (4, "ready", 0, None)])
         self.assertEqual(self.take_done(), [1, 2])
+
+    @support.local_only("the loop is the same, and on MongoDB each claim frees the file anyway")
+    def test_a_worker_with_a_backlog_lets_others_write(self):
+        db, entered = self.me, threading.Event()
+        db.rows("PRAGMA journal_mode = wal")
+        db.con.create_function("step", 0, lambda: entered.set() or time.sleep(0.2))
+        fill(db, "t", range(1000))
+        running = Background(work, db, "t", "SELECT step()")
+        until(entered.is_set)
+        self.plain(timeout=support.PATIENCE_S).execute("INSERT INTO done VALUES (1)")
+        db.interrupt()
+        self.assertFails("interrupted", running.result)
+        self.assertEqual(self.take_done(), [1])
+
+    def test_a_locked_file_costs_no_attempt(self):
+        path = f"{self.path}.rollback"
+        db, locker = self.db(path=path, timeout=0), support.connect(path, load=False)
+        self.addCleanup(locker.close)
+        db.rows("CREATE TABLE stock AS SELECT 7 AS kg")
+        request, runs = db.enqueue("t", max_attempts=1), []
+
+        def step():  # Only on MongoDB does a handler of SELECTs run without a lock on the file.
+            runs.append(1)
+            if support.MONGODB and len(runs) < 3:
+                locker.execute("COMMIT" if locker.in_transaction else "BEGIN EXCLUSIVE")
+
+        db.con.create_function("step", 0, step)
+        self.assertEqual(work(db, "t", "SELECT step(); SELECT kg FROM stock", "msg_serve"), 1)
+        self.assertEqual(db.one("SELECT msg_answers(?, 15000)", request), 7)
+
+    @support.local_only("on MongoDB a worker starts without writing to the file")
+    def test_a_worker_waits_for_a_file_that_is_locked_at_its_start(self):
+        self.me.rows("PRAGMA journal_mode = wal")
+        self.me.enqueue("t", 1)
+        self.enterContext(mock.patch.dict("os.environ", MSG_OPTIONS='{"busy_timeout_ms": 1}'))
+        db = self.db(timeout=0)  # Its node opens inside the call.
+        self.me.rows("BEGIN IMMEDIATE")
+        running = db.running("""SELECT msg_work('t', 'SELECT 1', '{"max":1}')""")
+        time.sleep(0.1)  # Its busy timeout passes.
+        self.me.rows("COMMIT")
+        self.assertEqual(running.result(), [(1,)])
 
 
 class Retries(Case):

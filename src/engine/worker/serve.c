@@ -19,6 +19,12 @@ static int await_once(void *arg, msg_err *err) {
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
 }
 
+static int on_no_job(void *arg, msg_err *err) {
+  const struct awaiting *a = arg;
+  int rc = await_once(arg, err);
+  return rc == MSG_OK && a->call.on_empty ? a->call.on_empty(a->call.on_empty_arg, err) : rc;
+}
+
 int msg_serve_receive(msg_node *node, const msg_call *call, const char *pattern, size_t count,
                       int64_t lease_ms, int64_t wait_ms, bool jobs_first, msg_list *out,
                       msg_err *err) {
@@ -26,7 +32,7 @@ int msg_serve_receive(msg_node *node, const msg_call *call, const char *pattern,
   a.call.skips_answers = true;
   a.call.goes_on = wait_ms > 0;
   msg_call claim = *call;
-  claim.on_empty = await_once;
+  claim.on_empty = on_no_job;
   claim.on_empty_arg = &a;
 
   msg_use use;

@@ -337,6 +337,16 @@ class Requests(Case):
         until(lambda: java.answers.get(id))
         self.assertEqual([(m["value"], m["sender"]) for m in java.answers[id]], [("a", "c-node")])
 
+    def test_msg_serve_answers_every_kind_of_java_request(self):
+        n, java = self.db("c-node"), self.java("Java_1").start()
+        n.one("SELECT msg_listen('ask')")
+        served = Background(n.one, "SELECT msg_serve('ask', 'SELECT :value + 1', '{\"max\": 3}')")
+        ids = [java.send("ask", value="41", **kind)
+               for kind in ({}, {"exclusive": True}, {"recipients": ["c-node"]})]
+        self.assertEqual(served.result(), 3)
+        until(lambda: all(java.answers.get(id) for id in ids))
+        self.assertEqual([[m["value"] for m in java.answers[id]] for id in ids], [["42"]] * 3)
+
     def test_an_answer_is_marked(self):
         self.java("Java_1", topics=["ask"], answer=lambda m: "a").start()
         n = self.db("c-node")
