@@ -239,6 +239,14 @@ class Dispatch(support.Case):
             ids = [db.enqueue(call, i) for i in range(6)]
             self.assertIn(ids[3], self.assertFails("not three", db.one, f"SELECT {call}()"))
             self.assertEqual(stored(db, call), [0, 1, 2, 4, 5])
+        db.rows("CREATE TRIGGER broken BEFORE INSERT ON msg_store_message BEGIN SELECT nope(); END")
+        db.enqueue("kept", 1)  # This error is not about the message.
+        self.assertEqual(db.one("SELECT msg_flush(0)"), 1)
+        until(lambda: db.one("SELECT count(*) FROM msg_doctor WHERE item = 'dispatch writer'"))
+        self.assertFails("not stored yet", db.one, "SELECT msg_flush(500)")
+        db.rows("DROP TRIGGER broken")
+        self.assertEqual(db.one("SELECT msg_flush()"), 0)
+        self.assertEqual(stored(db, "kept"), [1])
         self.assertEqual(stat(db, "writes_failed"), 2)
         self.assertEqual(db.one("SELECT msg_close()"), 1)
 

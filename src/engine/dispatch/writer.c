@@ -14,7 +14,8 @@ enum {
   RETRY_MS = 100,
   REFUSALS = 3, /* A message is dropped when the store has refused it this often. */
   PROBE_MS = 90,
-  TALLY_MS = 1000
+  TALLY_MS = 1000,
+  CONSTRAINT_FAILED = 19 /* This is SQLITE_CONSTRAINT, which a trigger's RAISE gives too. */
 };
 
 atomic_uint msg_dispatch_changes;
@@ -186,10 +187,12 @@ typedef struct writer {
   int refusals;
 } writer;
 
-/* Is the error about a message, and not about the state of the store? */
+/* Is the error certainly about a message? An unknown error may be about the state of the store,
+ * such as a full disk or a quota, and would then drop every message in turn. */
 static bool is_refusal(const msg_err *e) {
-  return !e->retry && (e->rc == MSG_INVALID || e->rc == MSG_TOOBIG || e->rc == MSG_UNSUPPORTED ||
-                       e->rc == MSG_BACKEND || e->rc == MSG_EXISTS);
+  if (e->rc == MSG_BACKEND)
+    return e->domain == MSG_DOMAIN_SQLITE && (e->native & 0xff) == CONSTRAINT_FAILED;
+  return !e->retry && (e->rc == MSG_INVALID || e->rc == MSG_TOOBIG || e->rc == MSG_EXISTS);
 }
 
 static void blame_locked(const msg_deferred *entry, const msg_err *why) {
@@ -219,9 +222,7 @@ static void write_next_locked(msg_dispatcher *d, writer *w) {
 
   bool refused = b->last > 0 && b->n > 0 && is_refusal(&outcome);
   bool alone = refused && d->first->serial == b->last;
-  if (alone && outcome.rc == MSG_EXISTS) /* We made the id, so an earlier attempt has stored it. */
-    outcome.rc = MSG_OK;
-  w->refusals = alone && outcome.rc != MSG_OK ? w->refusals + 1 : 0;
+  w->refusals = alone ? w->refusals + 1 : 0;
   if (w->refusals == REFUSALS) {
     blame_locked(d->first, &outcome);
     w->refusals = 0;

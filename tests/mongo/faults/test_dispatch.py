@@ -1,6 +1,6 @@
 """Concurrent dispatch when the server fails, and the settings write_concern and journal."""
 # test-labels: one-layout
-from harness import OwnServer, main
+from harness import OwnServer, java_message, main
 
 HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000, "write_timeout_ms": 2000}
 
@@ -9,7 +9,7 @@ class Dispatch(OwnServer):
     def test_a_failed_write_is_reported_and_then_stored_once(self):
         db = self.db(None, HELD)
         db.enqueue("t", "first", key="k")
-        faults = ({"failCommands": ["insert"], "errorCode": 13},
+        faults = ({"failCommands": ["insert"], "errorCode": 14031},  # OutOfDiskSpace
                   {"failCommands": ["commitTransaction"],
                    "writeConcernError": {"code": 64, "errmsg": "timed out"}})
         db.enqueue("t", "a")
@@ -30,6 +30,13 @@ class Dispatch(OwnServer):
         self.assertFails(ids[2], db.one, "SELECT msg_flush(20000)")
         self.assertEqual(sorted(d["value"] for d in self.find()), list("abde"))
         self.assertEqual(db.one("SELECT msg_flush()"), 0)
+
+    def test_a_message_that_violates_a_unique_index_is_not_taken_for_stored(self):
+        index = {"key": {"value": 1}, "name": "once", "unique": True}
+        self.admin.run(self.database, {"createIndexes": "msg", "indexes": [index]})
+        db = self.db(None, {**HELD, "write_timeout_ms": 500})
+        self.insert(java_message("t", value="a"))
+        self.assertFails(db.enqueue("t", "a"), db.one, "SELECT msg_flush(20000)")
 
     def test_only_the_sends_of_that_node_take_its_write_concern(self):
         quick, safe = self.db("quick", {"write_concern": 1, "journal": False}), self.db("safe")
