@@ -11,8 +11,7 @@
 
 static void note_state(msg_connection *c, msg_opened *o, msg_call *call) {
   call->producer = o->producer;
-  call->holds_file = o->schema && sqlite3_txn_state(c->db, o->schema) != SQLITE_TXN_NONE &&
-                     o->session->ops->transaction.blocks_writers(o->session);
+  call->holds_file = o->schema && sqlite3_txn_state(c->db, o->schema) > SQLITE_TXN_NONE;
   call->autocommit = !call->holds_file && !call->buffered && sqlite3_get_autocommit(c->db) &&
                      !msg_aside_host_writes(c, o) && msg_aside_allowed(o);
 }
@@ -41,6 +40,19 @@ static int sync_for_read(msg_connection *c, msg_opened *o, const msg_call *call,
   return msg_producer_sync(call, err) == MSG_INTERRUPTED ? MSG_INTERRUPTED : MSG_OK;
 }
 
+/* A worker may send as one node and acknowledge as another, for example on another queue. */
+static int sync_other_nodes(msg_connection *c, const msg_opened *acting, msg_err *err) {
+  int rc = MSG_OK;
+  for (msg_opened *o = c->nodes; o && rc == MSG_OK; o = o->next) {
+    if (o == acting || !o->producer || (o->adapter->check && o->adapter->check(o, NULL) != MSG_OK))
+      continue;
+    msg_call call = {.session = o->session, .interrupted = msg_nested_interrupted, .arg = c};
+    note_state(c, o, &call);
+    rc = msg_producer_sync(&call, err);
+  }
+  return rc;
+}
+
 int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *call,
                          msg_err *err) {
   /* The first buffer of the process may appear during a wait. */
@@ -50,6 +62,8 @@ int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind ki
    * msg_aside_yield has just closed the side connection, which is cheaper to test. */
   int rc = o->producer && !o->aside && msg_aside_exclusive(c, o) ? msg_dispatch_close(c, o, err)
                                                                  : MSG_OK;
+  if (rc == MSG_OK && (kind == MSG_CALL_SETTLE || kind == MSG_CALL_WRITE))
+    rc = sync_other_nodes(c, o, err);
   note_state(c, o, call);
   if (rc != MSG_OK || !o->producer)
     return rc;

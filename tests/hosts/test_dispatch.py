@@ -117,6 +117,24 @@ class Dispatch(support.Case):
                 self.assertEqual(stored(db, f"earlier{i}"), [0])
                 self.assertEqual(self.other.one("SELECT msg_ack(?)", job), len(left))
 
+    def test_an_ack_is_never_stored_before_the_sends_that_followed_from_its_job(self):
+        first, second = self.db("first", HELD), self.db("second", HELD)
+        jobs = [self.other.enqueue("step1", i) for i in range(2)]
+        self.assertEqual(len(first.claims("step1")), 2)
+        elided = first.enqueue("step2", 1)
+        second.claim("step2", wait_ms=WAIT)
+        second.enqueue("step3", 1)
+        self.assertEqual(second.one("SELECT msg_ack(?)", elided), 1)
+        self.assertEqual(stored(self.other, "step3"), [])
+        self.assertEqual(first.one("SELECT msg_ack(?)", jobs[0]), 1)
+        self.assertEqual(stored(self.other, "step3"), [1])
+
+        first.open("output", HELD)
+        first.enqueue("step3", 2)
+        first.open("first", HELD)
+        self.assertEqual(first.one("SELECT msg_ack(?)", jobs[1]), 1)
+        self.assertEqual(stored(self.other, "step3"), [1, 2])
+
     def test_handoff_obeys_order_delays_recipients_and_policies(self):
         db = self.db("sender", HELD)
         db.rows("INSERT INTO msg_policies(topic, paused, max_claimed)"

@@ -61,6 +61,7 @@ struct msg_producer {
   bool bypassed; /* Its latest send did not go through the buffer. */
   /* The dispatcher's mutex guards these. */
   int64_t waiting;
+  bool passed_on;  /* A job of it was elided, and lives on only in what its worker has sent. */
   int64_t refused; /* The dropped messages that have not been reported yet. */
   msg_err refusal;
 };

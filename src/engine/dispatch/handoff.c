@@ -190,7 +190,8 @@ static bool holds_lease(const msg_message *m, const char *node, const char *toke
          m->until_ms > msg_clock_now_ms();
 }
 
-static void elide_locked(msg_dispatcher *d, msg_settle_item *items, size_t n) {
+static void elide_locked(msg_dispatcher *d, const msg_producer *worker, msg_settle_item *items,
+                         size_t n) {
   if (d->tally.n == 0)
     msg_cond_broadcast(d->work);
   for (size_t i = 0; i < n; i++) {
@@ -200,6 +201,8 @@ static void elide_locked(msg_dispatcher *d, msg_settle_item *items, size_t n) {
       continue;
     if (e->producer)
       msg_node_count(e->producer->node, MSG_STAT_WRITES_ELIDED, 1);
+    if (e->producer && worker && worker != e->producer)
+      e->producer->passed_on = true;
     msg_tally_add(&d->tally, e->message.topic, MSG_FIGURE_SENT, 1);
     msg_tally_add(&d->tally, e->message.topic, MSG_FIGURE_ACKED, 1);
     msg_writer_remove_locked(d, e);
@@ -225,7 +228,7 @@ int msg_handoff_settle(msg_use *u, const msg_call *call, const msg_settle *how,
                holds_lease(&e->message, u->node->id, items[i].token);
   }
   if (*settled)
-    elide_locked(d, items, n);
+    elide_locked(d, call->producer, items, n);
   msg_mutex_unlock(d->mtx);
   int rc = *settled ? MSG_OK : msg_writer_sync(d, call, newest, err);
   msg_dispatcher_release(d);

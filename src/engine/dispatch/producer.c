@@ -156,11 +156,31 @@ static bool has_waiting(const msg_producer *producer) {
   return waiting;
 }
 
+static bool exchange_passed_on(msg_producer *producer, bool value) {
+  msg_mutex_lock(producer->dispatcher->mtx);
+  bool before = producer->passed_on;
+  producer->passed_on = value;
+  msg_mutex_unlock(producer->dispatcher->mtx);
+  return before;
+}
+
+/* Nobody tracks which entries stem from an elided job, so all of them are stored. */
+static int sync_successors(const msg_call *call, msg_err *err) {
+  if (!exchange_passed_on(call->producer, false))
+    return MSG_OK;
+  int rc = msg_writer_sync(call->producer->dispatcher, call, INT64_MAX, err);
+  if (rc != MSG_OK || call->holds_file) /* The host's transaction may still roll back. */
+    exchange_passed_on(call->producer, true);
+  return rc;
+}
+
 int msg_producer_sync(const msg_call *call, msg_err *err) {
   const msg_producer *producer = call->producer;
-  return producer && has_waiting(producer)
-             ? msg_writer_sync(producer->dispatcher, call, producer->last, err)
-             : MSG_OK;
+  if (!producer)
+    return MSG_OK;
+  int rc = has_waiting(producer) ? msg_writer_sync(producer->dispatcher, call, producer->last, err)
+                                 : MSG_OK;
+  return rc == MSG_OK ? sync_successors(call, err) : rc;
 }
 
 static int report_refused(msg_producer *producer, msg_err *err) {

@@ -29,7 +29,8 @@ static inline msg_message msg_dispatch_restamped(const msg_message *m) {
     copy.deliver_at_ms = copy.timestamp_ms = msg_clock_now_ms();
   return copy;
 }
-/** Make the sends of call->producer, if there is one, visible to the call's session. */
+/** Make the sends of call->producer, if there is one, visible to the call's session. For a job that
+ *  was elided, that applies to what its worker has sent. */
 int msg_producer_sync(const msg_call *call, msg_err *err);
 /** Wait for the producer's sends while the writer makes progress. `call` may be NULL.
  *  Errors: that of a write that keeps failing; that of a refused message, once. */
