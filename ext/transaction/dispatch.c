@@ -9,11 +9,16 @@
 /* The writer tries again after this time, so it only bounds how long stopping it takes. */
 #define WRITER_BUSY_MS 1000
 
+/* Can no transaction undo the call? A running SELECT may still hold the file. */
+static bool commits_at_once(msg_connection *c, msg_opened *o, const msg_call *call) {
+  return !call->buffered && sqlite3_get_autocommit(c->db) && !msg_aside_host_writes(c, o) &&
+         msg_aside_allowed(o);
+}
+
 static void note_state(msg_connection *c, msg_opened *o, msg_call *call) {
   call->producer = o->producer;
   call->holds_file = o->schema && sqlite3_txn_state(c->db, o->schema) > SQLITE_TXN_NONE;
-  call->autocommit = !call->holds_file && !call->buffered && sqlite3_get_autocommit(c->db) &&
-                     !msg_aside_host_writes(c, o) && msg_aside_allowed(o);
+  call->autocommit = !call->holds_file && commits_at_once(c, o, call);
 }
 
 int msg_dispatch_close(msg_connection *c, msg_opened *o, msg_err *err) {
@@ -109,7 +114,7 @@ int msg_dispatch_allow(msg_connection *c, msg_opened *o, msg_call *call, msg_err
       rc = open_producer(c, o, err);
     call->producer = o->producer;
   }
-  call->may_defer = call->producer && call->autocommit;
+  call->may_defer = call->producer && (call->autocommit || commits_at_once(c, o, call));
   return rc;
 }
 

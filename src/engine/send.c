@@ -149,6 +149,22 @@ static void count_sent(msg_node *node, const msg_put *puts, size_t n) {
     msg_node_count(node, MSG_STAT_DEDUPLICATED, old);
 }
 
+static int store_now(msg_use *u, const msg_call *call, msg_session *session, msg_put *puts,
+                     size_t n, msg_err *err) {
+  /* The buffered sends got their time when they were stored, and this one must sort after them. */
+  const msg_message *first = puts[0].message;
+  msg_message restamped;
+  if (call->producer && n == 1) {
+    restamped = msg_dispatch_restamped(first);
+    puts[0].message = &restamped;
+  }
+  int rc = msg_admission_put(u, call, session, puts, n, err);
+  if (rc == MSG_OK && !call->buffered)
+    msg_deliver_put(u->node->store, puts, n);
+  puts[0].message = first; /* The restamped copy ends with this call. */
+  return rc;
+}
+
 static int put(msg_use *u, const msg_call *call, msg_session *session, const msg_message *messages,
                msg_put *puts, size_t n, msg_err *err) {
   int rc = MSG_OK;
@@ -170,27 +186,15 @@ static int put(msg_use *u, const msg_call *call, msg_session *session, const msg
   bool deferred = false;
   if (call->producer)
     rc = msg_producer_send(u, call, messages, n, &deferred, err);
-  if (deferred)
-    count_sent(u->node, puts, n);
-  if (deferred || rc != MSG_OK)
-    return rc;
-  /* The buffered sends got their time when they were stored, and this one must sort after them. */
-  msg_message restamped;
-  if (call->producer && n == 1) {
-    restamped = msg_dispatch_restamped(messages);
-    puts[0].message = &restamped;
-  }
   /* A direct send must not overtake messages of its group that wait in the outbox. */
-  if (grouped && call->channel && !call->buffered)
+  if (rc == MSG_OK && grouped && call->channel && !call->buffered)
     rc = msg_channel_drain(call->channel, call, err);
-  if (rc == MSG_OK)
-    rc = msg_admission_put(u, call, session, puts, n, err);
+  if (rc == MSG_OK && !deferred)
+    rc = store_now(u, call, session, puts, n, err);
+  if (rc == MSG_BUSY && call->holds_file && n == 1)
+    rc = msg_producer_send_blocked(u, call, messages, &deferred, err);
   if (rc == MSG_OK)
     count_sent(u->node, puts, n);
-  if (rc == MSG_OK && !call->buffered)
-    msg_deliver_put(u->node->store, puts, n);
-  if (n == 1)
-    puts[0].message = messages; /* The restamped copy ends with this call. */
   return rc;
 }
 

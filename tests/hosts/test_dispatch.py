@@ -269,6 +269,18 @@ class Dispatch(support.Case):
         self.assertEqual(db.one("SELECT msg_close()"), 1)
 
     @local_only("it is about the file")
+    def test_sends_go_on_when_the_writer_commits_during_a_select(self):
+        db = self.db(None, {**HELD, "dispatch_max_bytes": 2000})
+        db.con.executescript("INSERT INTO app VALUES " + ", ".join(f"({i})" for i in range(1, 11)))
+        db.enqueue("t", 0)
+        reading = db.con.execute("SELECT x FROM app")
+        self.assertEqual(self.other.one("SELECT msg_flush()"), 0)
+        self.assertFails("BUSY", lambda: db.enqueue("t", 0, key="k"))
+        for (x,) in reading:
+            db.enqueue("t", x)
+        self.assertEqual(stored(db, "t"), list(range(11)))
+
+    @local_only("it is about the file")
     def test_other_kinds_of_database(self):
         for path, pragma in ((":memory:", "foreign_keys"), (self.path + "1", "journal_mode"),
                              (self.path + "2", "locking_mode = EXCLUSIVE")):

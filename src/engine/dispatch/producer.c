@@ -138,13 +138,22 @@ int msg_producer_send(msg_use *u, const msg_call *call, const msg_message *messa
                       bool *deferred, msg_err *err) {
   bool eligible = false;
   *deferred = false;
-  int rc = n == 1 ? is_eligible(u, call, messages, &eligible, err) : MSG_OK;
+  int rc = n == 1 && !call->holds_file ? is_eligible(u, call, messages, &eligible, err) : MSG_OK;
   if (eligible)
     rc = defer(u, call, messages, deferred, err);
   if (rc != MSG_OK || *deferred)
     return rc;
   call->producer->bypassed = true;
   return msg_producer_sync(call, err);
+}
+
+int msg_producer_send_blocked(msg_use *u, const msg_call *call, const msg_message *m,
+                              bool *deferred, msg_err *err) {
+  bool eligible = false;
+  msg_call waiting = *call;
+  waiting.holds_file = false; /* The host cannot write, so only the writer can make room. */
+  int rc = is_eligible(u, call, m, &eligible, NULL);
+  return rc == MSG_OK && eligible ? defer(u, &waiting, m, deferred, err) : MSG_BUSY;
 }
 
 /* --- draining ------------------------------------------------------------------------------ */
