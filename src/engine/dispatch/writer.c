@@ -13,6 +13,7 @@ enum {
   BATCH_BYTES = 4 * 1024 * 1024,
   RETRY_MS = 100,
   REFUSALS = 3, /* A message is dropped when the store has refused it this often. */
+  TIMEOUT_DOUBLINGS = 4,
   PROBE_MS = 90,
   TALLY_MS = 1000,
   CONSTRAINT_FAILED = 19 /* This is SQLITE_CONSTRAINT, which a trigger's RAISE gives too. */
@@ -153,8 +154,27 @@ static int join_transaction(msg_session *s, void *arg, msg_err *err) {
 
 /* --- a remote store ------------------------------------------------------------------------ */
 
+/* An overloaded server gets more time after each failure, so that a full batch goes through. */
+static int apply_batch(const batch *b, int failures, msg_err *err) {
+  msg_dispatcher *d = b->d;
+  msg_session *s = d->session;
+  msg_settings settings = d->settings;
+  settings.write_timeout_ms <<= failures;
+  int rc = failures == 0 ? MSG_OK
+                         : d->store->ops->session_open(
+                               d->store, NULL, msg_settings_queue(&settings), &settings, &s, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_actor actor = actor_of(b);
+  msg_unit unit = {.puts = b->puts, .put_count = b->n, .receipt = &d->receipt};
+  rc = s->ops->transaction.apply(s, &actor, &unit, err);
+  if (s != d->session)
+    s->ops->session_close(s);
+  return rc;
+}
+
 /* After a failure the same batch comes again, and its receipt tells whether it had arrived. */
-static int write_remote(batch *b, bool repeated, msg_err *err) {
+static int write_remote(batch *b, int failures, msg_err *err) {
   msg_dispatcher *d = b->d;
   msg_session *s = d->session;
   msg_mutex_lock(d->mtx);
@@ -163,13 +183,10 @@ static int write_remote(batch *b, bool repeated, msg_err *err) {
   if (rc != MSG_OK || b->n == 0)
     return rc;
   msg_receipt_state state = {0};
-  if (repeated)
+  if (failures > 0)
     rc = s->ops->transaction.receipt(s, &d->receipt.writer, d->receipt.first, &state, err);
-  if (rc == MSG_OK && state.delivered < d->receipt.first) {
-    msg_actor actor = actor_of(b);
-    msg_unit unit = {.puts = b->puts, .put_count = b->n, .receipt = &d->receipt};
-    rc = s->ops->transaction.apply(s, &actor, &unit, err);
-  }
+  if (rc == MSG_OK && state.delivered < d->receipt.first)
+    rc = apply_batch(b, failures, err);
   if (rc == MSG_LOCKED)
     return msg_err_set(err, MSG_UNAVAILABLE, "a majority has not confirmed the last write yet");
   if (rc == MSG_OK) {
@@ -185,6 +202,7 @@ typedef struct writer {
   batch batch;
   int64_t retry_ms, tally_ms; /* Neither step happens before these monotonic times. */
   int refusals;
+  int failures; /* This counts the failed writes in a row, up to TIMEOUT_DOUBLINGS. */
 } writer;
 
 /* Is the error certainly about a message? An unknown error may be about the state of the store,
@@ -212,12 +230,11 @@ static void write_next_locked(msg_dispatcher *d, writer *w) {
   batch *b = &w->batch;
   msg_session *s = d->session;
   msg_err outcome = MSG_ERR_INIT;
-  bool repeated = d->failure.rc != MSG_OK;
   b->last = 0;
   msg_mutex_unlock(d->mtx);
   outcome.rc = s->ops->transaction.atomically
                    ? s->ops->transaction.atomically(s, write_local, b, &outcome)
-                   : write_remote(b, repeated, &outcome);
+                   : write_remote(b, w->failures, &outcome);
   msg_mutex_lock(d->mtx);
 
   bool refused = b->last > 0 && b->n > 0 && is_refusal(&outcome);
@@ -239,6 +256,7 @@ static void write_next_locked(msg_dispatcher *d, writer *w) {
     b->upto = b->last > 0 ? b->last : b->upto;
     w->retry_ms = msg_clock_mono_ms() + RETRY_MS;
   }
+  w->failures = outcome.rc == MSG_OK ? 0 : w->failures + (w->failures < TIMEOUT_DOUBLINGS);
   d->failure = outcome;
   d->writing = false;
   msg_cond_broadcast(d->progress);

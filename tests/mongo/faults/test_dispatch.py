@@ -23,6 +23,14 @@ class Dispatch(OwnServer):
         self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
         self.assertEqual(sorted(d["value"] for d in self.find()), ["a", "b", "first"])
 
+    def test_a_batch_that_takes_longer_than_the_timeout_is_stored(self):
+        self.db().enqueue("t", "first")
+        db = self.db(None, {**HELD, "write_timeout_ms": 500})
+        db.enqueue("t", "slow")
+        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=600)
+        self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
+        self.assertEqual(sorted(d["value"] for d in self.find()), ["first", "slow"])
+
     def test_a_refused_message_is_named_and_the_others_arrive(self):
         self.admin.run(self.database, {"create": "msg", "validator": {"value": {"$ne": "c"}}})
         db = self.db(None, HELD)
