@@ -42,7 +42,7 @@ class Dispatch(OwnServer):
     def test_a_message_that_violates_a_unique_index_is_not_taken_for_stored(self):
         index = {"key": {"value": 1}, "name": "once", "unique": True}
         self.admin.run(self.database, {"createIndexes": "msg", "indexes": [index]})
-        db = self.db(None, {**HELD, "write_timeout_ms": 500})
+        db = self.db(None, HELD)
         self.insert(java_message("t", value="a"))
         self.assertFails(db.enqueue("t", "a"), db.one, "SELECT msg_flush(20000)")
 

@@ -112,7 +112,8 @@ static int refused(struct putting *w, const bson_t *reply, const bson_error_t *e
   const char *message = error->message;
   (void)reply;
   if (!strstr(message, "index: _id_") && !strstr(message, "_id_ dup key")) {
-    w->t->again = true; /* another was faster to be the group's head */
+    /* Another sender became a group's head first. Without groups, the index is the user's own. */
+    w->t->again = w->groups.n > 0;
     return msg_mongo_fail(w->t->u->store, "send", error, NULL, err);
   }
   for (size_t i = 0; i < w->route->n; i++) {
