@@ -95,13 +95,13 @@ static int compare_ids(const void *a, const void *b) {
   return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);
 }
 
-/* Reads the items' messages that are claimed now, without their values, sorted by id. */
-static int read_claims(msg_channel *channel, const msg_settle_item *items, size_t n, msg_list *out,
-                       msg_err *err) {
+/* Reads the items' messages that are in one of `states`, without their values, sorted by id. */
+static int read_messages(msg_channel *channel, const msg_settle_item *items, size_t n,
+                         unsigned states, msg_list *out, msg_err *err) {
   msg_filter filter;
   msg_find *find = NULL;
   msg_filter_init(&filter);
-  filter.states = 1U << MSG_STATE_CLAIMED;
+  filter.states = states;
   filter.bare = true;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
@@ -113,12 +113,13 @@ static int read_claims(msg_channel *channel, const msg_settle_item *items, size_
     return rc;
   msg_message m;
   while (rc == MSG_OK && (rc = find->ops->find_next(find, &m, err)) == MSG_OK) {
-    msg_message *slot = m.state == MSG_STATE_CLAIMED ? msg_list_add(out) : NULL;
+    bool wanted = (states & 1U << m.state) != 0;
+    msg_message *slot = wanted ? msg_list_add(out) : NULL;
     if (slot) {
       *slot = m;
       continue;
     }
-    rc = m.state == MSG_STATE_CLAIMED ? msg_err_nomem(err) : MSG_OK;
+    rc = wanted ? msg_err_nomem(err) : MSG_OK;
     msg_message_clear(&m);
   }
   find->ops->find_close(find);
@@ -127,13 +128,21 @@ static int read_claims(msg_channel *channel, const msg_settle_item *items, size_
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
+static int read_claims(msg_channel *channel, const msg_settle_item *items, size_t n, msg_list *out,
+                       msg_err *err) {
+  return read_messages(channel, items, n, 1U << MSG_STATE_CLAIMED, out, err);
+}
+
+static const msg_message *find_message(const msg_list *sorted, const msg_oid *id) {
+  msg_message key = {.id = *id};
+  return sorted->n ? bsearch(&key, sorted->at, sorted->n, sizeof key, compare_ids) : NULL;
+}
+
 /* Returns the claim that `node` may settle with the item, or NULL. A claim without a token is the
  * lock of a Java node, which only an operator may free. */
 static const msg_message *find_claim(const msg_list *claims, const msg_settle_item *item,
                                      enum msg_settle_verb verb, const char *node) {
-  msg_message key = {.id = item->id};
-  const msg_message *m =
-      claims->n ? bsearch(&key, claims->at, claims->n, sizeof key, compare_ids) : NULL;
+  const msg_message *m = find_message(claims, &item->id);
   if (!m || verb == MSG_SETTLE_FREE)
     return m;
   bool matches =
@@ -275,13 +284,19 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
 
 struct redelivery {
   size_t from;
-  msg_list claims;
+  msg_list stored;
 };
 
-static bool is_still_claimed(void *arg, size_t i, const msg_message *m) {
+/* A job whose lease has merely ended is delivered, as it is on its first attempt. Claiming it
+ * again instead would use up all its attempts if the lease is shorter than a write. */
+enum { UNACKED = 1U << MSG_STATE_CLAIMED | 1U << MSG_STATE_READY | 1U << MSG_STATE_DEAD };
+
+static bool is_deliverable(void *arg, size_t i, const msg_message *m) {
   const struct redelivery *r = arg;
-  msg_settle_item item = {.id = m->id, .token = m->token};
-  return i < r->from || m->attempts <= 1 || find_claim(&r->claims, &item, MSG_SETTLE_ACK, "");
+  if (i < r->from || m->attempts <= 1)
+    return true;
+  const msg_message *now = find_message(&r->stored, &m->id);
+  return now && (now->state != MSG_STATE_CLAIMED || strcmp(now->token, m->token) == 0);
 }
 
 /* Only a job that was delivered before can have an ack, so most claims never read the file.
@@ -311,10 +326,10 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
     rc =
         msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
   if (rc == MSG_OK)
-    rc = read_claims(channel, items, n, &r.claims, err);
+    rc = read_messages(channel, items, n, UNACKED, &r.stored, err);
   /* After a failure the doubtful jobs come back when their leases end. */
-  msg_list_keep(claimed, is_still_claimed, &r);
-  msg_list_clear(&r.claims);
+  msg_list_keep(claimed, is_deliverable, &r);
+  msg_list_clear(&r.stored);
   msg_free(items);
   return claimed->n > from ? MSG_OK : rc;
 }

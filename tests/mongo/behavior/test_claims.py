@@ -38,12 +38,13 @@ class Claims(OwnServer):
 
     def test_a_claim_that_outlasts_its_lease_uses_one_attempt(self):
         n, sweeper = self.db("n", {"write_timeout_ms": 30000}), self.db("sweeper")
-        n.enqueue("work", 1)
+        n.rows("CREATE TABLE sent AS SELECT msg_enqueue('work', 1)")  # This creates the outbox.
         self.fail_point("alwaysOn", failCommands=["aggregate"], blockConnection=True,
                         blockTimeMS=HELD_MS, namespace=self.database + ".msg_lck")
-        claim = Background(n.claim, "work", 1)
-        until(lambda: sweeper.claim("other") or claim.seconds)  # An empty claim sweeps.
-        self.assertEqual(claim.result()["attempts"], 1)
+        for attempt in 1, 2:  # Only a redelivery also consults the outbox.
+            claim = Background(n.claim, "work", 1)
+            until(lambda c=claim: sweeper.claim("other") or c.seconds)  # An empty claim sweeps.
+            self.assertEqual(claim.result()["attempts"], attempt)
 
 
 class Gone(OwnServer):
