@@ -277,6 +277,7 @@ static const struct {
              {"mongo-answerer", MONGO(bench_role_mongo_answerer)},
              {"mongo-bare-answerer", MONGO(bench_role_mongo_bare_answerer)},
              {"mongo-ramp-answerer", MONGO(bench_role_mongo_ramp_answerer)},
+             {"mongo-committer", MONGO(bench_role_mongo_committer)},
              {"mongo-receiver", MONGO(bench_role_mongo_receiver)},
              {"mongo-topics", MONGO(bench_role_mongo_topics)},
              {"mongo-bare-topics", MONGO(bench_role_mongo_bare_topics)}};

@@ -99,6 +99,7 @@ int bench_role_mongo_answerer(int argc, char **argv);
 int bench_role_mongo_bare_answerer(int argc, char **argv);
 int bench_role_mongo_ramp_answerer(int argc, char **argv);
 int bench_role_mongo_receiver(int argc, char **argv);
+int bench_role_mongo_committer(int argc, char **argv);
 int bench_role_mongo_topics(int argc, char **argv);
 int bench_role_mongo_bare_topics(int argc, char **argv);
 

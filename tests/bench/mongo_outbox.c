@@ -3,12 +3,13 @@
 #include <netinet/in.h>
 #include <pthread.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "bench/mongo.h"
 
-enum { COMMITS = 100, ROUNDS = 7, THREADS = 16 };
+enum { COMMITS = 100, ROUNDS = 7, THREADS = 16, PROCESSES = 8 };
 
 #define DIRECT  "{\"outbox\": false}"
 #define OFFLINE "{\"offline\": true}"
@@ -103,6 +104,33 @@ static double rate_of_threads(const char *file, const char *options, int *locked
   return (THREADS * COMMITS - *locked) / seconds;
 }
 
+/* The arguments are the file and the options. It prints how many transactions it committed. */
+int bench_role_mongo_committer(int argc, char **argv) {
+  (void)argc;
+  shop s = open_shop(argv[0], argv[1]);
+  place_orders(&s);
+  printf("%d\n", COMMITS - s.locked);
+  bench_close(s.db);
+  return 0;
+}
+
+static double rate_of_processes(const char *file, const char *options) {
+  int pids[PROCESSES], fds[PROCESSES];
+  long commits = 0;
+  bench_close(open_shop(file, options).db);
+  double start = bench_now();
+  for (int i = 0; i < PROCESSES; i++)
+    pids[i] = bench_spawn(&fds[i], "mongo-committer", bench_path(file), options);
+  for (int i = 0; i < PROCESSES; i++) {
+    char line[16] = "";
+    bench_wait(pids[i]);
+    if (read(fds[i], line, sizeof line - 1) > 0)
+      commits += strtol(line, NULL, 10);
+    close(fds[i]);
+  }
+  return (double)commits / (bench_now() - start);
+}
+
 void bench_mongo_outbox(void) {
   compare("row + enqueue + COMMIT, outbox : direct", us_per_delivered_commit,
           open_shop("outbox.db", "{}"), open_shop("direct.db", DIRECT), 1.5);
@@ -115,4 +143,8 @@ void bench_mongo_outbox(void) {
   bench_ratio("the same, 16 threads, outbox : direct", rate, rate_direct, "/s", BENCH_AT_LEAST, 1);
   bench_absolute("\"database is locked\" among these 1,600", locked, locked_direct, "",
                  BENCH_AT_MOST, 0.5);
+  rate = rate_of_processes("outbox8.db", "{}");
+  rate_direct = rate_of_processes("direct8.db", DIRECT);
+  bench_ratio("row + enqueue + COMMIT, 8 processes, outbox : direct", rate, rate_direct, "/s",
+              BENCH_AT_LEAST, 1 / 1.5);
 }

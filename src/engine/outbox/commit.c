@@ -129,6 +129,8 @@ static int check(const plan *p, msg_err *err) {
   msg_channel *channel = p->channel;
   msg_unit_builder builder = {0};
   int rc = msg_relay_check_outage(p->file->relay, err);
+  if (rc == MSG_OK)
+    msg_relay_await_others(p->file->relay);
   /* The store can only tell that an id is taken once the earlier commits have reached it. */
   if (rc == MSG_OK && p->given_ids)
     rc = msg_channel_drain(channel, NULL, err);

@@ -13,6 +13,7 @@
 #define PAUSE_MAX_MS       2000
 #define INTERRUPT_MS       50   /* between probes for an interrupt */
 #define PROBE_MS           100  /* a COMMIT waits this long for the end of a known outage */
+#define OTHERS_MS          250  /* another process gets this long to deliver its own batch */
 #define CLOSE_MS           1000 /* a close waits this long for the backlog to drain */
 #define STOP_MS            100  /* and this long for a delivery under way */
 #define REJECTIONS         3    /* in a row, after which a batch counts as refused */
@@ -115,8 +116,9 @@ static bool is_rejection(const msg_err *e) {
 static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_state *outcome,
                    msg_err *err) {
   /* In a transaction, writing the receipt detects a replay. Asking first is only cheaper there. */
+  bool foreign = msg_oid_cmp(&d->first.writer, &r->backlog.writer) != 0;
   if (r->in_doubt || !(r->store->ops->caps(r->store) & MSG_CAP_WHOLE) || d->receipt.retry ||
-      msg_oid_cmp(&d->first.writer, &r->backlog.writer) != 0) {
+      foreign) {
     int rc =
         session->ops->transaction.receipt(session, &d->first.writer, d->first.batch, outcome, err);
     if (rc != MSG_OK || outcome->delivered >= d->first.batch ||
@@ -124,6 +126,9 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_
       return rc;
     d->receipt.retry = outcome->refused;
   }
+  int64_t age_ms = msg_clock_now_ms() - d->first.created_ms;
+  if (foreign && age_ms >= 0 && age_ms < OTHERS_MS)
+    return msg_err_set(err, MSG_LOCKED, "relay: the batch is left to the process that wrote it");
   if (r->backlog.file.read_only)
     return msg_err_set(err, MSG_READONLY,
                        "relay: this node is read-only: open the file with one that may write");
@@ -249,11 +254,14 @@ static void run(void *arg) {
     r->rounds++;
     if (rc == MSG_OK) {
       r->failures = 0;
-    } else if (rc != MSG_LOCKED) { /* MSG_LOCKED: another process has delivered the batch. */
+    } else if (rc != MSG_LOCKED) { /* MSG_LOCKED: another process delivers the batch. */
       r->failures++;
       r->error = err;
     }
-    pause_ms = rc == MSG_OK ? 0 : 2 * pause_ms + PAUSE_MIN_MS;
+    if (rc == MSG_LOCKED)
+      pause_ms++;
+    else
+      pause_ms = rc == MSG_OK ? 0 : 2 * pause_ms + PAUSE_MIN_MS;
     pause_ms = pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS;
     due_ms = msg_clock_mono_ms() + pause_ms;
     msg_cond_broadcast(b->changed);
@@ -340,6 +348,15 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
   }
   msg_mutex_unlock(b->mtx);
   return rc;
+}
+
+void msg_relay_await_others(msg_relay *relay) {
+  const msg_backlog *b = &relay->backlog;
+  msg_mutex_lock(b->mtx);
+  bool others = b->waiting.first && msg_oid_cmp(&b->waiting.last->row.writer, &b->writer) != 0;
+  msg_mutex_unlock(b->mtx);
+  if (others)
+    msg_relay_wait(relay, MSG_RELAY_BRIEFLY, OTHERS_MS, NULL, NULL);
 }
 
 /* --- starting and stopping ----------------------------------------------------------------- */

@@ -34,6 +34,11 @@ void msg_relay_report_outage(msg_relay *relay, const msg_err *error);
 /** Returns MSG_UNAVAILABLE, with the reason, while the store is known to be unreachable. */
 int msg_relay_check_outage(msg_relay *relay, msg_err *err);
 
+/** Waits briefly until the batches of other processes are delivered. A commit calls this with the
+ *  file's write lock, so that the next committers queue for that lock instead of all relaying the
+ *  same batches and aborting each other's transactions. */
+void msg_relay_await_others(msg_relay *relay);
+
 enum msg_relay_wait {
   MSG_RELAY_PROGRESS, /* the timeout restarts with each delivery; lasting failures end the wait */
   MSG_RELAY_BRIEFLY,  /* the timeout is fixed; lasting failures end the wait */
