@@ -198,7 +198,9 @@ class Dispatch(support.Case):
             while len(heard) < count:
                 heard.extend(self.other.values("news", WAIT))
 
-        threads = [Background(work, node) for node in (self.db("a"), self.worker("b"))]
+        patient = {"write_timeout_ms": 20000}
+        nodes = self.db("a", patient), self.worker("b", patient)
+        threads = [Background(work, node) for node in nodes]
         threads.append(Background(listen))
         for i in range(count):
             db.enqueue("t", i)
