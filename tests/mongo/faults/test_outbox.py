@@ -312,6 +312,28 @@ class Commits(OutboxCase):
         commit(db, "SELECT msg_enqueue('t', 3)")
         self.assertEqual(values(db, "t"), [1, 2, 3])
 
+    def test_processes_on_one_file_do_not_relay_against_each_other(self):
+        workers = [self.worker(None, PATIENT) for _ in range(4)]
+        for worker in workers:
+            worker.rows("PRAGMA busy_timeout = 60000")
+
+        def aborted():
+            return self.admin.run("admin", {"serverStatus": 1})["transactions"]["totalAborted"]
+
+        def send(worker):
+            for _ in range(5):
+                commit(worker, "SELECT msg_enqueue('t', last_insert_rowid())")
+
+        def round_without_conflicts():  # A process that stalls loses its turn to the others.
+            before = aborted()
+            for thread in [Background(send, worker) for worker in workers]:
+                thread.result(60)
+            return aborted() - before < len(workers)
+
+        until(round_without_conflicts, 60)
+        rows = workers[0].one("SELECT count(*) FROM app")
+        self.assertEqual([int(m["value"]) for m in self.find()], list(range(1, rows + 1)))
+
     def test_a_slow_server_does_not_hold_the_write_lock(self):
         dbs = [self.db(None, PATIENT) for _ in range(16)]
         dbs[0].enqueue("t", 0)
