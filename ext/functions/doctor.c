@@ -104,8 +104,9 @@ static int tell_unattended_outbox(const struct examination *x, msg_err *err) {
                                     NULL, NULL) != SQLITE_OK)
     return MSG_OK;
   int rc = msg_nested_text(x->c,
-                           "SELECT 'up to ' || count(*) || ' entries wait for ' ||"
-                           " group_concat(DISTINCT destination) FROM main.msg_store_outbox",
+                           "SELECT 'up to ' || sum(n) || ' entries wait for ' ||"
+                           " group_concat(destination) FROM (SELECT destination, count(*) AS n"
+                           " FROM main.msg_store_outbox GROUP BY 1)",
                            text, sizeof text, err);
   if (rc != MSG_OK || !text[0])
     return rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
