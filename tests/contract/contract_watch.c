@@ -194,10 +194,21 @@ static void wakes_for_a_head_that_expires(void **state) {
   contract *k = *state;
   struct watcher t;
   msg_watch *w = open_watch(k);
-  PUT(.topic = "t", .text = "1", .exclusive = true, .group = "g", .ttl_ms = 4000,
-      .delay_ms = -1500);
-  PUT(.topic = "t", .text = "2", .exclusive = true, .group = "g");
-  drain(k, w);
+  msg_actor actor = contract_actor(k, "a");
+  /* On a busy machine the head may expire before the wait begins. The set-up is then repeated. */
+  for (int attempt = 0;; attempt++) {
+    int64_t began_ms = msg_clock_mono_ms();
+    msg_oid head = PUT(.topic = "t", .text = "1", .exclusive = true, .group = "g", .ttl_ms = 4000,
+                       .delay_ms = -1500);
+    msg_oid follower = PUT(.topic = "t", .text = "2", .exclusive = true, .group = "g");
+    drain(k, w);
+    if (msg_clock_mono_ms() - began_ms < 2000)
+      break;
+    assert_true(attempt < 10);
+    OK(k->s->ops->admin.remove(k->s, &actor, &follower, &k->err));
+    int rc = k->s->ops->admin.remove(k->s, &actor, &head, &k->err);
+    assert_true(rc == MSG_OK || rc == MSG_NOTFOUND);
+  }
   start(k, &t, w);
   ends(&t, MSG_OK);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "2");
