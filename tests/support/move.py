@@ -192,7 +192,8 @@ class Traffic:
         if n % 5 == 0:
             db.send("news", value, ttl_ms=600000)
             self.said.append(value)
-        time.sleep(0.03)
+        # A slow machine would otherwise build a backlog that takes minutes to work off.
+        time.sleep(0.03 if len(self.sent) - len(self.done) < 100 else 0.5)
 
     def take(self, db, node, n):
         for id, token, value, group in db.rows(
@@ -219,6 +220,16 @@ class Traffic:
 
     def lost(self):
         return sorted(set(self.sent) - set(self.done))
+
+    def await_jobs(self):
+        """Waits until every job is done. The backlog depends on the machine's speed, so the timeout
+        applies to the time without progress."""
+        while left := self.lost():
+            try:
+                until(lambda: len(self.lost()) < len(left), 60)
+            except TimeoutError:
+                errors = {node: thread.error for node, (_, thread) in self.running.items() if thread.error}
+                raise AssertionError("these jobs are not done: %s; errors: %s" % (left, errors)) from None
 
     def twice(self):
         return sorted({v for v in self.done if self.done.count(v) > 1})
@@ -364,7 +375,7 @@ class Moves:
             process.stdin.close()
             process.wait()
         until(lambda: self.mover().big_bang()["left"] == 0, PATIENCE_S)
-        until(lambda: not t.lost(), PATIENCE_S)
+        t.await_jobs()
         t.stop("worker.new")
         self.report("big bang", t, len([v for g, node, v in t.order if node == "worker.new"]), kills)
         self.assert_in_order(t, "worker.new")
@@ -405,7 +416,7 @@ class Moves:
             until(lambda: len(t.sent) > sent + 60, PATIENCE_S)
             t.stop("asker.old", "asker.new")
             t.stop("sender.old", "sender.new")
-            until(lambda: not t.lost(), PATIENCE_S)
+            t.await_jobs()
             said = set(t.said)
             until(lambda: all(said <= set(t.heard.get(ear, ())) for ear in ("ear.old", "ear.new", "ear.roams")),
                   PATIENCE_S)
