@@ -27,6 +27,9 @@ function(msg_test_properties name)
     MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONDONTWRITEBYTECODE=1
     PYTHONPATH=${PROJECT_SOURCE_DIR}/tests/mongo)
   set_tests_properties(${name} PROPERTIES LABELS "${ARGN}" TIMEOUT 900 ENVIRONMENT "${environment}")
+  if(sequential IN_LIST ARGN) # An exhaustive fault loop can take ten minutes under a sanitizer.
+    set_tests_properties(${name} PROPERTIES TIMEOUT 1800)
+  endif()
   # Long tests start early, so that they do not run alone at the end.
   if(sequential IN_LIST ARGN OR name MATCHES "\\.local_(file|watch)$")
     set_tests_properties(${name} PROPERTIES COST 50)
