@@ -167,7 +167,7 @@ static int sweep_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err 
   int rc = MSG_OK, moved = FULL_SWEEP;
   (void)arg;
   for (int i = 0; rc == MSG_OK && moved >= FULL_SWEEP && i < SWEEPS_MAX; i++)
-    rc = msg_mongo_sweep(at, u, true, &moved, err);
+    rc = msg_mongo_sweep(at, u, &moved, err);
   return rc;
 }
 

@@ -226,7 +226,7 @@ static int change_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
   w->u = u;
   int rc = run(w, err);
   if (rc == MSG_OK && at->place->kind == MSG_MONGO_APART && w->update->has_deliver_at)
-    rc = msg_mongo_sweep(at, u, true, NULL, err);
+    rc = msg_mongo_sweep(at, u, NULL, err);
   return rc;
 }
 

@@ -248,7 +248,7 @@ static int play_round(msg_mongo_claiming *c, size_t count, msg_list *out, size_t
 static int look_closer_at(msg_mongo_claiming *c, bool *more, msg_err *err) {
   int moved = 0;
   bool unnamed = msg_mongo_is_unnamed(c->s);
-  int rc = msg_mongo_sweep(c->s, c->u, true, &moved, err);
+  int rc = msg_mongo_sweep(c->s, c->u, &moved, err);
   if (rc == MSG_OK && !unnamed)
     rc = msg_mongo_look_unnamed(c->s, c->u, err);
   *more = *more || (rc == MSG_OK && (moved > 0 || (!unnamed && msg_mongo_is_unnamed(c->s))));
@@ -259,6 +259,7 @@ static int look_closer(msg_mongo_claiming *c, bool *more, msg_err *err) {
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++) {
     msg_mongo_claiming_go(c, i);
+    *more = *more || !c->spots[i].swept;
     rc = look_closer_at(c, more, err);
   }
   return rc;
@@ -312,7 +313,7 @@ static int ready(msg_mongo_claiming *c, msg_err *err) {
     msg_mongo_claiming_go(c, i);
     rc = msg_mongo_indexes(c->s, c->u, err);
     if (rc == MSG_OK)
-      rc = msg_mongo_sweep(c->s, c->u, false, NULL, err);
+      rc = msg_mongo_sweep_throttled(c->s, c->u, &c->spots[i].swept, err);
   }
   return rc;
 }

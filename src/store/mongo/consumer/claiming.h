@@ -17,6 +17,7 @@ typedef struct msg_mongo_claim_spot {
   msg_mongo_session s;
   msg_texts topics;
   bool mortal; /* some of its candidates have a delete_at */
+  bool swept;  /* This claim swept the place before its first query. */
 } msg_mongo_claim_spot;
 
 typedef struct msg_mongo_claiming {

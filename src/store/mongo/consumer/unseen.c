@@ -261,13 +261,13 @@ static int hand_over(struct looking *l, msg_list *out, msg_err *err) {
 }
 
 /* Nothing came: is something due, or did an old node write? */
-static int look_closer(struct looking *l, bool *more, msg_err *err) {
+static int look_closer(struct looking *l, bool swept, bool *more, msg_err *err) {
   int moved = 0;
   bool unnamed = msg_mongo_is_unnamed(l->s);
-  int rc = msg_mongo_sweep(l->s, l->u, true, &moved, err);
+  int rc = msg_mongo_sweep(l->s, l->u, &moved, err);
   if (rc == MSG_OK && !unnamed)
     rc = msg_mongo_look_unnamed(l->s, l->u, err);
-  *more = rc == MSG_OK && (moved > 0 || (!unnamed && msg_mongo_is_unnamed(l->s)));
+  *more = rc == MSG_OK && (!swept || moved > 0 || (!unnamed && msg_mongo_is_unnamed(l->s)));
   return rc;
 }
 
@@ -299,7 +299,7 @@ static int ready(msg_mongo_session *at, msg_mongo_use *u, const struct looking *
 static int unseen_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   struct looking *l = arg;
   size_t before = l->got.n;
-  bool more = false;
+  bool swept = false, more = false;
   l->s = at;
   l->u = u;
   int rc = ready(at, u, l, err);
@@ -307,11 +307,12 @@ static int unseen_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
     return rc;
   if (l->q->answers_to)
     return before < l->q->max ? look_at(l, err) : MSG_OK;
-  rc = msg_mongo_sweep(at, u, false, NULL, err);
+  rc = msg_mongo_sweep_throttled(at, u, &swept, err);
   if (rc == MSG_OK)
     rc = look_at(l, err);
   if (rc == MSG_OK)
-    rc = l->got.n == before ? look_closer(l, &more, err) : look_for_unnamed(l, before, &more, err);
+    rc = l->got.n == before ? look_closer(l, swept, &more, err)
+                            : look_for_unnamed(l, before, &more, err);
   return rc == MSG_OK && more ? look_at(l, err) : rc;
 }
 

@@ -110,6 +110,12 @@ bson_t *msg_mongo_change_yield(void) {
   return p;
 }
 
+bson_t *msg_mongo_change_demote(void) {
+  return BCON_NEW("0", "{", "$set", "{", "processed_by", "[", BCON_UTF8(MSG_MONGO_BLOCKED), "]",
+                  "sq.state", BCON_UTF8("blocked"), "}", "}", "1", "{", "$unset", "[", UNSET_CLAIM,
+                  BCON_UTF8("sq.head"), "]", "}");
+}
+
 /* `limit` is an expression for the attempts at which the message dies. It is destroyed here. */
 static bson_t *end_claim(const char *mark, const msg_settle *how, bson_t *limit) {
   bson_t now, until, others = BSON_INITIALIZER, dead = BSON_INITIALIZER, set = BSON_INITIALIZER;

@@ -30,6 +30,8 @@ bson_t *msg_mongo_change_bury(const char *mark, const char *reason);
 bson_t *msg_mongo_change_promote(void);
 /** A head becomes a follower: now, or if it is claimed, when it is free again. */
 bson_t *msg_mongo_change_yield(void);
+/** An expired head becomes a follower, which no claim takes and no sweep promotes. */
+bson_t *msg_mongo_change_demote(void);
 /** From the dead: ready or delayed; in a group, a follower. */
 bson_t *msg_mongo_change_redrive(void);
 

@@ -27,6 +27,7 @@
 
 struct due {
   msg_mongo_ids over;          /* past their life */
+  msg_mongo_ids heads;         /* The heads of groups among `over`. */
   msg_mongo_ids back;          /* delayed, claimed, or requeued after its ack: return */
   msg_mongo_ids done;          /* settled long enough ago: go */
   msg_mongo_ids recent;        /* settled just now: stay a moment */
@@ -41,6 +42,7 @@ struct due {
 
 static void due_clear(struct due *d) {
   msg_mongo_ids_clear(&d->over);
+  msg_mongo_ids_clear(&d->heads);
   msg_mongo_documents_clear(&d->expired);
   msg_mongo_ids_clear(&d->back);
   msg_mongo_ids_clear(&d->done);
@@ -66,6 +68,8 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   if (!msg_mongo_get_oid(doc, "_id", &id))
     return MSG_OK;
   if (msg_mongo_get_int(doc, "delete_at", MSG_NEVER) <= d->now_ms) {
+    if (msg_mongo_get_int(doc, "sq.head", 0) && msg_mongo_ids_add(&d->heads, &id) != MSG_OK)
+      return msg_err_nomem(err);
     msg_mongo_documents_add(&d->expired, doc);
     return add(d, &d->over, &id, doc, err);
   }
@@ -87,13 +91,13 @@ static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   bson_t *filter =
       BCON_NEW("$or", "[", "{", "sq.until", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "{",
                "delete_at", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "]");
-  bson_t *opts =
-      BCON_NEW("limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1), "delete_at",
-               BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until", BCON_INT32(1), "sq.lease",
-               BCON_INT32(1), "sq.at", BCON_INT32(1), "sq.group", BCON_INT32(1), "processed_by",
-               BCON_INT32(1), "name", BCON_INT32(1), "sender", BCON_INT32(1), "recipients",
-               BCON_INT32(1), "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "sq.sent",
-               BCON_INT32(1), "delete_after_processing", BCON_INT32(1), "}");
+  bson_t *opts = BCON_NEW(
+      "limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1), "delete_at",
+      BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until", BCON_INT32(1), "sq.lease",
+      BCON_INT32(1), "sq.at", BCON_INT32(1), "sq.group", BCON_INT32(1), "processed_by",
+      BCON_INT32(1), "name", BCON_INT32(1), "sender", BCON_INT32(1), "recipients", BCON_INT32(1),
+      "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "sq.sent", BCON_INT32(1),
+      "delete_after_processing", BCON_INT32(1), "sq.head", BCON_INT32(1), "}");
   int rc = msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note, d, err);
   bson_destroy(filter);
   bson_destroy(opts);
@@ -156,20 +160,38 @@ static int run_removal(msg_mongo_txn *t, void *arg, msg_err *err) {
   return msg_mongo_delete(t->u, messages, "sweep", r->filter, &r->result, err);
 }
 
-static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const struct due *d, msg_err *err) {
-  const msg_mongo_ids *ids = &d->over;
-  bson_t filter = BSON_INITIALIZER, now;
+static void append_expired(bson_t *filter, const msg_mongo_ids *ids) {
+  bson_t now;
   msg_mongo_now_expr(&now, 0);
-  msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  BCON_APPEND(&filter, "$expr", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8("$delete_at"),
+  msg_mongo_append_ids(filter, "_id", "$in", ids->at, ids->n);
+  BCON_APPEND(filter, "$expr", "{", "$and", "[", "{", "$gt", "[", BCON_UTF8("$delete_at"),
               BCON_NULL, "]", "}", "{", "$lte", "[", BCON_UTF8("$delete_at"), BCON_DOCUMENT(&now),
               "]", "}", "]", "}");
+  bson_destroy(&now);
+}
+
+/* An expired head is demoted first, and removed only after the promotion. Until then its document
+ * tells every other sweep that the group needs a new head. */
+static int demote_heads(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
+                        msg_err *err) {
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_demote();
+  append_expired(&filter, ids);
+  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
+  bson_destroy(change);
+  bson_destroy(&filter);
+  return rc;
+}
+
+static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const struct due *d, msg_err *err) {
+  const msg_mongo_ids *ids = &d->over;
+  bson_t filter = BSON_INITIALIZER;
+  append_expired(&filter, ids);
+  BCON_APPEND(&filter, "sq.head", "{", "$ne", BCON_BOOL(true), "}");
   (void)msg_mongo_note_skipped(s, u, &d->expired, NULL); /* Counting must not hold up expiry. */
   struct removal removal = {.filter = &filter};
   int rc = msg_mongo_write_batch(s, u, "sweep", ids->n, run_removal, &removal, err);
   if (rc == MSG_OK)
     msg_mongo_note_expired(s, &d->expired, removal.result.deleted);
-  bson_destroy(&now);
   bson_destroy(&filter);
   return rc;
 }
@@ -276,10 +298,12 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   int rc = d->leased.n ? end_leases(s, u, d, err) : MSG_OK;
   if (rc == MSG_OK && d->back.n)
     rc = bring_back(s, u, &d->back, err);
-  if (rc == MSG_OK && d->over.n)
-    rc = remove_over(s, u, d, err);
+  if (rc == MSG_OK && d->heads.n)
+    rc = demote_heads(s, u, &d->heads, err);
   if (rc == MSG_OK && d->groups.n)
     rc = msg_mongo_groups_promote(s, u, &d->groups, err);
+  if (rc == MSG_OK && d->over.n)
+    rc = remove_over(s, u, d, err);
   if (rc == MSG_OK && d->settled.n)
     rc = note_settled(s, u, &d->settled, err);
   if (rc == MSG_OK && d->done.n)
@@ -413,16 +437,10 @@ static int tidy(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_turn *turn, ms
   return rc;
 }
 
-int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *moved, msg_err *err) {
+static int sweep(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, int *moved,
+                 msg_err *err) {
   struct due d = {.now_ms = msg_mongo_now_ms(s->store)};
   int passed = 0;
-  if (moved)
-    *moved = 0;
-  sweep_timers *timers = timers_of(s);
-  if (!timers)
-    return msg_err_nomem(err);
-  if (!is_turn(s, &timers->swept, PAUSE_MS, force))
-    return MSG_OK;
   int rc = look(s, u, &d, err);
   skip_running_claims(s, &d.back);
   size_t n = count_of(&d);
@@ -440,6 +458,24 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *mov
   return rc;
 }
 
+int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err) {
+  if (moved)
+    *moved = 0;
+  sweep_timers *timers = timers_of(s);
+  if (!timers)
+    return msg_err_nomem(err);
+  (void)is_turn(s, &timers->swept, PAUSE_MS, true);
+  return sweep(s, u, timers, moved, err);
+}
+
+int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, bool *swept, msg_err *err) {
+  sweep_timers *timers = timers_of(s);
+  if (!timers)
+    return msg_err_nomem(err);
+  *swept = is_turn(s, &timers->swept, PAUSE_MS, false);
+  return *swept ? sweep(s, u, timers, NULL, err) : MSG_OK;
+}
+
 int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   msg_mongo_at where;
   if (!s->queue->layout->apart)
@@ -449,5 +485,5 @@ int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err 
   if (!p)
     return msg_err_nomem(err);
   msg_mongo_session at = msg_mongo_session_at(s, p);
-  return msg_mongo_sweep(&at, u, true, NULL, err);
+  return msg_mongo_sweep(&at, u, NULL, err);
 }

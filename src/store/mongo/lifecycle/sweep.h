@@ -5,9 +5,12 @@
 #include "store/mongo/client/pool.h"
 
 /** Return, bury or remove at most 256 messages that are due: delays over, leases over, lives over.
- *  Looks at most once in 50 ms a process and queue unless `force`. One call when nothing is due.
- *  *moved (may be NULL): how many. */
-int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, bool force, int *moved, msg_err *err);
+ *  One call when nothing is due. *moved (may be NULL): how many. */
+int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err);
+/** Sweeps unless this process began a sweep of the collection in the last 50 ms. If *swept is
+ *  false, the next query can miss a due message, and a sweep after that query cannot tell: another
+ *  sweep may move the message in between. So an empty result needs a sweep and a second query. */
+int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, bool *swept, msg_err *err);
 /** Before a look at a queue: what is due of what waits goes out. Nothing where nothing waits
  *  apart. */
 int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err);

@@ -98,7 +98,7 @@ static int sweep_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err 
   struct sweeping *w = arg;
   int moved, rc = MSG_OK;
   for (bool more = true; more && !atomic_load(w->k->stop);) {
-    rc = msg_mongo_sweep(at, u, true, &moved, err);
+    rc = msg_mongo_sweep(at, u, &moved, err);
     w->moved = w->moved || moved > 0;
     more = moved >= BACKLOG && msg_clock_mono_ms() < w->end_ms;
   }

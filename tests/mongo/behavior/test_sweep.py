@@ -1,0 +1,46 @@
+"""A call finds what was due when it began, even while another sweep is moving that message."""
+from harness import Background, OwnServer, date, main, now_ms, oid, until
+
+ROUNDS = 40
+
+
+class Sweeps(OwnServer):
+    def poll_for_delayed_messages(self, topic, send, take):
+        """The node's background thread sweeps each message when it is due, and races the polls."""
+        for value in range(ROUNDS):
+            due_ms = now_ms() + 40
+            send(topic, value, deliver_at=due_ms)
+            while True:
+                began_ms = now_ms()
+                if message := take(topic):
+                    break
+                self.assertLessEqual(began_ms, due_ms, "round %d missed a due message" % value)
+            self.assertEqual(message["value"], value)
+
+    def test_a_claim_finds_a_job_whose_delay_has_ended(self):
+        node = self.db("n")
+        self.poll_for_delayed_messages("work", node.enqueue, node.claim)
+
+    def test_an_await_finds_a_broadcast_whose_delay_has_ended(self):
+        node, sender = self.db("n", {"use_change_stream": False}), self.db("sender")
+        self.assertIsNone(node.wait("news"))
+        self.poll_for_delayed_messages("news", sender.send, node.wait)
+
+    def test_a_claim_finds_the_follower_of_a_head_that_another_sweep_is_removing(self):
+        node, sweeper = self.db("n"), self.worker("sweeper")
+        head = node.enqueue("work", 0, group="g", ttl_ms=600000)
+        node.enqueue("work", 1, group="g")
+        for claimer in sweeper, node:  # The periodic repair of groups is not due after this.
+            self.assertIsNone(claimer.one("SELECT msg_claim('other')"))
+        self.fail_point({"times": 1}, failCommands=["aggregate"], blockConnection=True,
+                        blockTimeMS=1500, namespace=self.database + ".msg")
+        self.update(head, {"$set": {"delete_at": date(now_ms() - 1000)}})
+        sweep = Background(sweeper.one, "SELECT msg_claim('other')")
+        until(lambda: not self.find({"_id": oid(head), "sq.head": True}))
+        self.assertEqual(node.claims("work")[0]["value"], 1)
+        self.assertIsNone(sweep.result())
+        self.assertIsNone(self.document(head))
+
+
+if __name__ == "__main__":
+    main()
