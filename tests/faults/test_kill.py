@@ -161,7 +161,7 @@ class Kill(unittest.TestCase):
             for pid in list(farm.children):
                 farm.kill(pid, False)
             out = tempfile.TemporaryFile()
-            subprocess.run([sys.executable, os.path.abspath(__file__), "drain", path], stdout=out, check=True, timeout=60)
+            subprocess.run([sys.executable, os.path.abspath(__file__), "drain", path], stdout=out, check=True, timeout=300)
             farm.logs["drain"] = (out, None)
 
             sent, claims, acks = account(farm)

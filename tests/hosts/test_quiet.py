@@ -6,6 +6,7 @@ import os
 import sqlite3
 import tempfile
 import threading
+import time
 import unittest
 
 
@@ -21,7 +22,10 @@ class Quiet(unittest.TestCase):
                 self.assertIsNone(db.execute("SELECT msg_await('quiet', 3)").fetchone()[0])
                 for j in range(10):
                     db.execute("INSERT INTO t VALUES(?)", (j,))
-            self.assertEqual(db.execute("SELECT state FROM msg_cursors").fetchone()[0], "running")
+            state, end = "SELECT state FROM msg_cursors", time.monotonic() + 20
+            while db.execute(state).fetchone()[0] == "starting" and time.monotonic() < end:
+                db.execute("SELECT msg_await('quiet', 10)").fetchall()
+            self.assertEqual(db.execute(state).fetchone()[0], "running")
             self.assertEqual(db.execute("SELECT count(*) FROM t").fetchone()[0], 1200)
             db.close()
 

@@ -6,7 +6,7 @@ import support
 
 class Registry(support.Case):
     def node(self, id=None, **options):
-        return self.db(id, dict({"registry_enabled": True}, **options))
+        return self.db(id, dict({"registry_enabled": True, "default_ttl_ms": 3600000}, **options))
 
     def refused(self, text, n, topic, **options):
         return self.assertFails("msg: MISUSE: send on '%s': %s" % (topic, text), lambda: n.send(topic, "x", **options))

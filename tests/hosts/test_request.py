@@ -28,6 +28,11 @@ class Request(support.Case):
             requests += more
         return requests
 
+    def create_indexes(self, *topics):
+        """On MongoDB the first send to a topic can take seconds. No await receives these jobs."""
+        for topic in topics:
+            self.b.enqueue(topic)
+
     def test_the_first_answer_is_the_value(self):
         b = self.answer(self.b, "forty-two")
         self.assertEqual(self.a.one("SELECT msg_request('ask', 'what?', 15000)"), "forty-two")
@@ -39,6 +44,7 @@ class Request(support.Case):
             for topic in "heard", "unheard":
                 time.sleep(0.2)  # the caller waits again
                 self.b.send(topic, topic, in_answer_to=id)
+        self.create_indexes("ask", "heard", "unheard")
         self.a.wait("heard", 200)
         if support.LAYOUT == "multi":  # where only an open stream brings them
             with support.mongod.Admin(support.mongod.shared_uri()) as admin:
@@ -69,15 +75,18 @@ class Request(support.Case):
         for answer in answers:
             answer.result()
 
-    def test_fewer_answers_than_wanted_are_given_at_the_time_out(self):
-        answer = self.answer(self.b, "only one")
-        begin = time.monotonic()
-        got = self.a.column("""SELECT value FROM msg_request('ask', 'who?', 3000, '{"answers":3}')""")
-        self.assertEqual(got, ["only one"])
-        self.assertGreaterEqual(time.monotonic() - begin, 2.99)
-        answer.result()
+    @support.stretching(2000)
+    def test_fewer_answers_than_wanted_are_given_at_the_time_out(self, ms):
+        self.create_indexes("ask")
+        with support.before_expiry(ms):
+            asking = support.Background(
+                self.a.column, """SELECT value FROM msg_request('ask', 'who?', ?, '{"answers":3}')""", ms)
+            self.answer(self.b, "only one").result()
+        self.assertEqual(asking.result(ms / 1000 + support.PATIENCE_S), ["only one"])
+        self.assertGreaterEqual(asking.seconds, ms / 1000 - 0.01)
 
     def test_a_time_out_gives_null_and_no_rows(self):
+        self.create_indexes("nobody")
         begin = time.monotonic()
         self.assertEqual(self.a.rows("SELECT msg_request('nobody', 1, 120)"), [(None,)])
         self.assertTrue(0.11 < time.monotonic() - begin < support.WAKE_S)

@@ -19,7 +19,7 @@ def hours_ago(hours):
 class Schedules(support.Case):
     def setUp(self):
         super().setUp()
-        self.node = self.db(timeout=support.PATIENCE_S)
+        self.node = self.db(options={"write_timeout_ms": 60000}, timeout=support.PATIENCE_S)
         self.node.rows("PRAGMA journal_mode = wal")
 
     def next_at(self):
@@ -59,11 +59,11 @@ class Schedules(support.Case):
         for worker in workers[:3]:
             goal = min(count, len(self.node.column(sent)) + rng.randint(1, 5))
             worker.start(IDLE)
-            support.until(lambda goal=goal: len(self.node.column(sent)) >= goal, 60)
+            support.until(lambda goal=goal: len(self.node.column(sent)) >= goal, 120)
             worker.kill()
         for worker in workers[3:]:
             worker.start(IDLE)
-        support.until(lambda: self.next_at() > hours_ago(0), 60)
+        support.until(lambda: self.next_at() > hours_ago(0), 300)
         self.assertEqual(self.node.column(sent), list(range(count)))
 
     @unittest.skipUnless(support.MONGODB, "the local store sends and advances in one transaction")

@@ -155,7 +155,8 @@ class Store(support.Case):
         self.model = Model(1000 if self.undo else 3)
         self.gone = ["%024x" % 1]
         path = "%s-%d" % (self.path, seed)
-        self.nodes = {node: self.db(node, {"max_attempts": self.model.max_attempts}, path=path) for node in NODES}
+        options = {"max_attempts": self.model.max_attempts, "default_ttl_ms": FAR_MS}
+        self.nodes = {node: self.db(node, options, path=path) for node in NODES}
         for db in self.nodes.values():
             db.rows("PRAGMA synchronous = OFF")
         if self.random.random() < .5:

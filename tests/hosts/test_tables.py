@@ -4,6 +4,9 @@ import random
 
 import support
 
+# On MongoDB a heartbeat changes the node's row, and one COMMIT may have to create many collections.
+STEADY = {"registry_update_interval_s": 3600, "participant_timeout_ms": 10800000, "write_timeout_ms": 60000}
+
 
 class Differential(support.Case):
     """msg_messages against a plain copy of it, statement by statement."""
@@ -11,7 +14,7 @@ class Differential(support.Case):
     @classmethod
     def setUpClass(cls):
         cls.directory_of_class = support.tempfile.mkdtemp(prefix="msg-test-")
-        db = cls.database = support.Db(support.os.path.join(cls.directory_of_class, "t.db"), "a")
+        db = cls.database = support.Db(support.os.path.join(cls.directory_of_class, "t.db"), "a", STEADY)
         rng = random.Random(7)
         db.rows("BEGIN")
         for i in range(120):
@@ -223,7 +226,7 @@ class Writes(support.Case):
         self.assertEqual(a.rows("SELECT * FROM msg_messages"), [])
 
     def test_update_of_any_other_column_is_an_error(self):
-        a = self.db("a")
+        a = self.db("a", STEADY)
         a.enqueue("work", 1)
         columns = [d[0] for d in a.con.execute("SELECT * FROM msg_messages").description]
         before = a.dump()
@@ -273,9 +276,9 @@ class Writes(support.Case):
         self.assertEqual(a.claim("work")["id"], id)
 
     def test_read_only_tables_say_so(self):
-        a = self.db("a")
+        a = self.db("a", STEADY)
         a.enqueue("work", 1)
-        a.claim("work")
+        a.claim("work", 3600000)
         before = a.dump()
         for table in ("msg_queues", "msg_topics", "msg_locks", "msg_participants", "msg_lanes", "msg_listeners",
                       "msg_cursors", "msg_stats"):

@@ -13,13 +13,13 @@ class Life(support.Case):
         self.assertEqual(self.life(a, a.send("news", 1)), 30000)
 
     def test_the_default_is_a_setting(self):
-        a = self.db("a", {"default_ttl_ms": 1234})
-        self.assertEqual(self.life(a, a.send("news", 1)), 1234)
+        a = self.db("a", {"default_ttl_ms": 123456})
+        self.assertEqual(self.life(a, a.send("news", 1)), 123456)
 
     def test_ttl_of_one_message(self):
         a = self.db("a")
-        self.assertEqual(self.life(a, a.send("news", 1, ttl_ms=77)), 77)
-        self.assertEqual(self.life(a, a.enqueue("work", 1, ttl_ms=78)), 78)
+        self.assertEqual(self.life(a, a.send("news", 1, ttl_ms=77001)), 77001)
+        self.assertEqual(self.life(a, a.enqueue("work", 1, ttl_ms=78001)), 78001)
 
     def test_exclusive_messages_live_until_done(self):
         a = self.db("a")
@@ -91,13 +91,13 @@ class Expiry(support.Case):
         self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, got["token"]), 1)
 
     def test_what_is_past_its_delay_shows_as_ready_before_it_is_swept(self):
-        a = self.db("a")
+        a = self.db("a", {"default_ttl_ms": 3600000, "write_timeout_ms": 60000})
         for options in ({}, {"recipients": ["x", "y"]}):
             a.send("t", 1, delay_ms=200, **options)
             a.enqueue("t", 1, delay_ms=200, **options)
         a.enqueue("t", 1, delay_ms=200, group="g")
         a.enqueue("t", 1, group="g")
-        a.enqueue("t", 1, delay_ms=100000)
+        a.enqueue("t", 1, delay_ms=3600000)
         time.sleep(.3)
         self.assertEqual(a.rows("SELECT state, count(*) FROM msg_messages GROUP BY state"),
                          [("blocked", 1), ("delayed", 1), ("ready", 5)])
@@ -133,7 +133,7 @@ class Sleepers(support.Case):
         a, b = self.db("a"), self.db("b")
         a.enqueue("work", 1)
         self.assertEqual(b.one("SELECT msg_extend(id, 200, token) FROM msg_claim('work')"), 1)
-        self.assertEqual(support.woken(a.claim, "work", 1000, 15000)["attempts"], 2)
+        self.assertEqual(support.woken(a.claim, "work", 30000, 15000)["attempts"], 2)
 
     def test_for_a_delay_that_another_process_commits_during_the_wait(self):
         a, w = self.db("a"), self.worker("w")

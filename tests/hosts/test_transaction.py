@@ -11,7 +11,7 @@ ELSEWHERE = "on MongoDB messages are no part of the host's snapshot"
 class Commit(support.Case):
     def setUp(self):
         super().setUp()
-        self.a, self.b = self.db("a"), self.db("b")
+        self.a, self.b = self.db("a", {"write_timeout_ms": 1000 * support.PATIENCE_S}), self.db("b")
         self.a.rows("PRAGMA journal_mode = WAL")
         self.a.rows("CREATE TABLE app(id INTEGER PRIMARY KEY, note TEXT NOT NULL UNIQUE)")
         self.b.one("SELECT msg_listen('news')")
@@ -633,10 +633,10 @@ class InsideBegin(support.Case):
 
     def test_a_wait_in_an_untouched_begin_holds_no_lock(self):
         path = self.path + ".delete"  # a rollback journal: a lock held would keep the other process from committing
-        a, w = self.db("a", path=path), self.worker("w", path=path, timeout=1)
+        a, w = self.db("a", path=path), self.worker("w", path=path, timeout=support.WAKE_S)
         w.rows("CREATE TABLE other(x)")
         a.rows("BEGIN")
-        waiting = support.Background(a.claim, "work", 1000, 15000)
+        waiting = support.Background(a.claim, "work", 30000, 60000)
         for i in range(20):
             w.rows("INSERT INTO other VALUES (?)", i)
         w.rows("SELECT msg_enqueue('work', 1)")

@@ -13,7 +13,7 @@ VALUES = (None, 0, -1, 9223372036854775807, -9223372036854775808, 0.0, -2.5, 1e3
 
 class Types(support.Case):
     def test_tables_keep_type_and_value(self):
-        a, b = self.db("a"), self.db("b")
+        a, b = self.db("a", {"default_ttl_ms": 3600000}), self.db("b")
         b.one("SELECT msg_listen('news')")
         for value in VALUES:
             a.enqueue("work", value)
@@ -27,7 +27,7 @@ class Types(support.Case):
         a = self.db("a")
         for value in VALUES:
             a.enqueue("work", value)
-            got = a.claim("work")["value"]
+            got = a.claim("work", 3600000)["value"]
             if isinstance(value, bytes):
                 value = {"$binary": base64.b64encode(value).decode()}
             self.assertEqual(got, value)

@@ -1,4 +1,5 @@
 """Waiting: two connections, threads, processes; interrupt; close; what a wait costs others."""
+import itertools
 import os
 import signal
 import sqlite3
@@ -16,12 +17,16 @@ class Wake(support.Case):
         self.a.one("SELECT msg_listen('news')")
 
     def test_a_time_out_gives_null_and_no_rows(self):
-        begin = time.monotonic()
-        self.assertEqual(self.a.rows("SELECT msg_await('news', 100)"), [(None,)])
-        self.assertEqual(self.a.rows("SELECT msg_claim('work', 1, 1000, 100)"), [(None,)])
-        self.assertEqual(self.a.rows("SELECT * FROM msg_await('news', 100)"), [])
-        self.assertEqual(self.a.rows("SELECT * FROM msg_claim('work', 1, 1000, 100)"), [])
-        self.assertTrue(0.39 < time.monotonic() - begin < support.WAKE_S)
+        def punctual():
+            begin = time.monotonic()
+            self.assertEqual(self.a.rows("SELECT msg_await('news', 100)"), [(None,)])
+            self.assertEqual(self.a.rows("SELECT msg_claim('work', 1, 1000, 100)"), [(None,)])
+            self.assertEqual(self.a.rows("SELECT * FROM msg_await('news', 100)"), [])
+            self.assertEqual(self.a.rows("SELECT * FROM msg_claim('work', 1, 1000, 100)"), [])
+            seconds = time.monotonic() - begin
+            self.assertGreater(seconds, 0.39)
+            return seconds < support.WAKE_S
+        support.until(punctual)
 
     def times_out(self, sql, least_s, most_s):
         """It never ends early. A busy machine may end it late, so one punctual run is enough."""
@@ -30,7 +35,7 @@ class Wake(support.Case):
             self.assertEqual(call.result(), [(None,)])
             self.assertGreater(call.seconds, least_s)
             return call.seconds < most_s
-        support.until(punctual)
+        support.until(punctual, 60)
 
     def test_await_waits_1_s_by_default(self):
         self.times_out("SELECT msg_await('news')", 0.95, 4)
@@ -85,7 +90,7 @@ class Wake(support.Case):
     def test_a_released_message_wakes_a_claim(self):
         id = self.b.enqueue("work", 1)
         self.b.claim("work")
-        waiting = support.Background(self.a.claim, "work", 1000, 15000)
+        waiting = support.Background(self.a.claim, "work", 30000, 15000)
         time.sleep(0.1)
         self.b.one("SELECT msg_release(?)", id)
         self.assertEqual(waiting.result(support.WAKE_S)["attempts"], 2)
@@ -100,7 +105,8 @@ class Wake(support.Case):
         self.assertEqual(waiting.result(support.WAKE_S)["value"], 2)
 
     def test_many_threads_wait_and_each_gets_one(self):
-        waiters = [support.Background(self.db().claim, "work", 30000, 15000) for _ in range(6)]
+        nodes = [self.db() for _ in range(6)]
+        waiters = [support.Background(db.claim, "work", 60000, 60000) for db in nodes]
         time.sleep(0.1)
         for i in range(6):
             self.b.enqueue("work", i)
@@ -158,9 +164,9 @@ class Interrupt(support.Case):
              "SELECT * FROM msg_claim('work', 5, 1000, 60000)",
              "SELECT * FROM msg_request('ask', 1, 60000)")
 
-    def latency(self, db, sql):
+    def latency(self, db, sql, pause_s=0.06):
         waiting = db.running(sql)
-        time.sleep(0.06)
+        time.sleep(pause_s)
         begin = time.monotonic()
         db.con.interrupt()
         waiting.thread.join(support.PATIENCE_S)
@@ -174,7 +180,9 @@ class Interrupt(support.Case):
         a.one("SELECT msg_listen('news')")
         for sql in self.CALLS:  # one punctual run is enough: other tests run beside this one
             with self.subTest(sql):
-                support.until(lambda: self.latency(a, sql) < 0.1)
+                # A server command cannot be interrupted, so later runs get more time to begin their wait.
+                pauses = (min(0.06 * 1.5 ** n, 2) for n in itertools.count())
+                support.until(lambda: self.latency(a, sql, next(pauses)) < 0.1, 60)
 
     def test_also_inside_begin_which_goes_on(self):
         a = self.db("a")
@@ -199,11 +207,11 @@ class Interrupt(support.Case):
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         self.addCleanup(shell.stdout.close)
         self.addCleanup(shell.kill)
-        shell.stdin.write("SELECT msg_listen('news');\nSELECT msg_await('news', 60000);\n")
+        started = self.path + ".started"  # The statement that waits creates this file first.
+        shell.stdin.write("SELECT msg_listen('news');\n"
+                          "SELECT writefile('%s', 'x'), msg_await('news', 60000);\n" % started)
         shell.stdin.close()
-        other = self.db()
-        support.until(lambda: other.one("SELECT max(listeners) FROM msg_topics") or
-                      other.one("SELECT max(alive) FROM msg_participants WHERE pid = ?", shell.pid))
+        support.until(lambda: os.path.exists(started))
         time.sleep(0.2)
         self.assertIsNone(shell.poll())
         shell.send_signal(signal.SIGINT)

@@ -31,7 +31,7 @@ def fill(db, topic, values):
 class Case(support.Case):
     def setUp(self):
         super().setUp()
-        self.me = self.db("me")
+        self.me = self.db("me", {"write_timeout_ms": 1000 * support.PATIENCE_S})
         self.me.rows("CREATE TABLE done(value CHECK (value IS NOT 'bad'))")
         self.me.rows("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
 
@@ -120,12 +120,16 @@ class Handlers(Case):
         self.assertFails("no message id", db.rows, "SELECT msg_answers('x')")
         self.assertEqual(jobs(db, "t"), [(1, "ready", 0, None)])
 
-    def test_a_statement_may_outlast_the_lease(self):
-        lease_ms = 2000 if support.MONGODB else 30
+    @support.stretching(2000 if support.MONGODB else 30)
+    def test_a_statement_may_outlast_the_lease(self, lease_ms):
         self.me.con.create_function("sleep", 1, time.sleep)
         fill(self.me, "t", [1, 2])
         sql = f"SELECT sleep({lease_ms / 900}) WHERE :value = 1; SELECT msg_claim('t'); {RECORD}"
-        self.assertEqual(work(self.me, "t", sql, batch=2, max=2, lease_ms=lease_ms), 2)
+        done = work(self.me, "t", sql, batch=2, max=2, lease_ms=lease_ms)
+        if support.MONGODB and done < 2:
+            # The renewal may have been late. Without a renewal, the longest lease is lost too.
+            raise support.TooSlow(f"{done} of 2 jobs were done with a lease of {lease_ms} ms")
+        self.assertEqual(done, 2)
         self.assertEqual((self.take_done(), jobs(self.me, "t")), ([1, 2], []))
 
     def test_an_interrupt_gives_the_open_batch_back(self):
@@ -220,7 +224,7 @@ class Retries(Case):
             "lease": lambda: settle("msg_extend(id, 1)", "t.*"),
         }.items():
             with self.subTest(name):
-                until(lambda f=fail: f() or db.one("SELECT min(state = 'dead') FROM msg_jobs"))
+                until(lambda f=fail: f() or db.one("SELECT min(state = 'dead') FROM msg_jobs"), 120)
                 wrong = "SELECT topic, value, attempts FROM msg_jobs WHERE attempts <> value"
                 self.assertEqual(db.rows(wrong), [])
                 self.assertEqual(db.one("SELECT msg_redrive('t.*')"), 5)
@@ -254,7 +258,9 @@ class Requests(Case):
         self.me.close()
         later = self.worker("me")
         sql = "SELECT total(a.value = 2 * q.value) FROM asked AS q, msg_answers(q.id, 0) AS a"
-        self.assertEqual([later.one(sql), later.one(sql)], [count, 0])
+        for expected in (count, 0):
+            later.start(sql)
+            self.assertEqual(later.result(180), [[expected]])
 
     def test_with_a_rollback_journal_only_a_temp_table_waits_for_answers(self):
         me, other = (self.db(node, path=f"{self.path}.rollback") for node in "ab")

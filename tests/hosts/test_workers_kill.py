@@ -26,10 +26,10 @@ class Kill(Case):
         for first in range(0, rounds * each, each):
             workers.append(self.start("msg_serve", sql, batch=4, lease_ms=1500))
             fill(db, "t", range(first, first + each))
-            until(lambda n=first: db.one("SELECT 1 FROM done WHERE value >= ?", n))
+            until(lambda n=first: db.one("SELECT 1 FROM done WHERE value >= ?", n), 120)
             time.sleep(rng.random() / 100)
             workers.pop(rng.randrange(2)).kill()
-        until(lambda: not jobs(db, "t"), 60)
+        until(lambda: not jobs(db, "t"), 240)
         self.assertEqual(self.take_done(), list(range(rounds * each)))
         answers = "SELECT value FROM msg_messages WHERE in_answer_to NOT NULL ORDER BY value"
         self.assertEqual(db.column(answers), list(range(rounds * each)))

@@ -25,8 +25,8 @@ expect "healthy" "SELECT trouble FROM msg_check WHERE trouble NOT IN ('participa
 expect "participants" "SELECT node, pid > 0 FROM msg_check_participants" "gone 1"
 # The views look back a minute; the messages here are made old by hand.
 shell t.db <<<"
-SELECT msg_send('private', 1, '{\"recipient\":\"gone\"}');
-SELECT msg_send('nobody.listens', 1);
+SELECT msg_send('private', 1, '{\"recipient\":\"gone\",\"ttl_ms\":3600000}');
+SELECT msg_send('nobody.listens', 1, '{\"ttl_ms\":3600000}');
 SELECT msg_enqueue('old', 1);
 SELECT msg_enqueue('dead', 1);
 SELECT msg_reject(id, 'no reason', token) FROM msg_claim('dead');
