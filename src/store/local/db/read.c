@@ -18,6 +18,13 @@ int msg_local_row(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err) {
   return rc;
 }
 
+int msg_local_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg_err *err) {
+  int rc = msg_local_row(s, stmt, err);
+  *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : 0;
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
 /* ---- parameters ---- */
 
 static int bind_all(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err, const char *types,

@@ -17,6 +17,8 @@ int msg_local_exists(msg_local_session *s, const char *what, bool *exists, msg_e
 
 /** Step `stmt` and count it done: MSG_NOTFOUND when there is no row. */
 int msg_local_row(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err);
+/** Reads the number in the statement's first row, or 0 without a row, and gives the statement back. */
+int msg_local_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg_err *err);
 
 /** A statement as msg_local_stmt gives it, with its parameters 1.. bound as `types` says, one
  *  letter each: t text (NULL allowed), i int64_t, d msg_oid *. Texts are borrowed until the
@@ -81,6 +83,9 @@ int msg_local_compact(msg_local_session *s, const char *node, int64_t now_ms, in
  *  inside a msg_local_write. */
 int msg_local_advance_floor(msg_local_session *s, const char *node, const msg_list *list,
                             int64_t now_ms, size_t *count, msg_err *err);
+/** Reads a subscription's stored floor for one topic and priority, or 0 if it has none. */
+int msg_local_stored_floor(msg_local_session *s, const msg_local_listener *l, const char *topic,
+                           int64_t priority, int64_t *out, msg_err *err);
 /** A pattern's listener is gone: so are its floors, and marks nobody needs. Inside a
  *  msg_local_write. */
 int msg_local_forget_pattern(msg_local_session *s, const char *node, const char *pattern,

@@ -26,13 +26,13 @@ static const char sql_live_topics[] =
     " SELECT x FROM t WHERE x IS NOT NULL";
 
 /* Of one topic for one pattern: what its floors have not passed, nor the node has seen.
- * ?9 is true if the node has no other pattern whose floors could have passed a message. */
+ * ?8 is true if the node has no other pattern whose floors could have passed a message. */
 #define LEFT_OF(priority)                                                                          \
   " AND m.seq > max(?5, coalesce((SELECT f.floor FROM @.msg_store_floor AS f WHERE f.queue = ?1"   \
   " AND f.node = ?3 AND f.topic = ?2 AND f.priority = " priority " AND f.pattern = ?4), 0))"       \
   " AND m.sender <> ?3 AND (m.delete_at IS NULL OR m.delete_at > ?6)"                              \
   " AND NOT EXISTS (SELECT 1 FROM @.msg_store_seen AS s WHERE s.queue = ?1 AND s.node = ?3"        \
-  " AND s.seq = m.seq) AND (?9 OR NOT " MSG_LOCAL_PASSED(?1, ?3) ")"
+  " AND s.seq = m.seq) AND (?8 OR NOT " MSG_LOCAL_PASSED(?1, ?3) ")"
 
 /* Priority by priority (loose scan again), */
 static const char sql_priorities[] =
@@ -45,8 +45,8 @@ static const char sql_priorities[] =
 /* each from its floor on. (A join might build a filter of all its rows first.) */
 static const char sql_broadcasts[] =
     "SELECT m.priority, m.deliver_at, m.seq FROM " LIVE
-    " WHERE m.state = 8 AND m.queue = ?1 AND m.topic = ?2 AND m.priority = ?8"
-    " AND m.moved IS NULL" LEFT_OF("?8") " ORDER BY m.seq LIMIT ?7";
+    " WHERE m.state = 8 AND m.queue = ?1 AND m.topic = ?2 AND m.priority = ?9"
+    " AND m.moved IS NULL" LEFT_OF("?9") " ORDER BY m.seq LIMIT ?7";
 /* Those which are not in their place by number. Few: sent or changed with another time. */
 static const char sql_moved[] =
     "SELECT m.priority, m.deliver_at, m.seq FROM @.msg_store_message AS m INDEXED BY"
@@ -112,9 +112,9 @@ static int bind_topic(msg_local_session *s, const char *sql, const struct look *
                       const msg_local_listener *l, const char *topic, sqlite3_stmt **out,
                       msg_err *err) {
   int64_t limit = k->u->max > INT32_MAX ? INT32_MAX : (int64_t)k->u->max;
-  return msg_local_bound(s, sql, out, err, "ttttiiiii", s->queue, topic, k->actor->node, l->pattern,
+  return msg_local_bound(s, sql, out, err, "ttttiiii", s->queue, topic, k->actor->node, l->pattern,
                          l->start > k->horizon ? l->start : k->horizon, k->now_ms, limit,
-                         INT64_C(0), (int64_t)k->only_one);
+                         (int64_t)k->only_one);
 }
 
 static int push_rows(msg_local_session *s, struct look *k, sqlite3_stmt *stmt, bool *wanted,
@@ -146,7 +146,7 @@ static int look_in_order(msg_local_session *s, struct look *k, const msg_local_l
   if (rc == MSG_OK)
     rc = bind_topic(s, sql_broadcasts, k, l, topic, &stmt, err);
   while (rc == MSG_OK && wanted && (rc = msg_local_row(s, priorities, err)) == MSG_OK) {
-    sqlite3_bind_int64(stmt, 8, sqlite3_column_int64(priorities, 0));
+    sqlite3_bind_int64(stmt, 9, sqlite3_column_int64(priorities, 0));
     rc = push_rows(s, k, stmt, &wanted, err);
     sqlite3_reset(stmt);
   }

@@ -94,24 +94,19 @@ static int by_topic(const void *a, const void *b) {
   return (x->seq > y->seq) - (x->seq < y->seq);
 }
 
-/* One number, or `dflt` when there is no row. */
-static int one_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t dflt, int64_t *out,
-                      msg_err *err) {
-  int rc = msg_local_row(s, stmt, err);
-  *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : dflt;
-  msg_local_done(s, stmt);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+int msg_local_stored_floor(msg_local_session *s, const msg_local_listener *l, const char *topic,
+                           int64_t priority, int64_t *out, msg_err *err) {
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql_floor, &stmt, err, "tttit", s->queue, l->node, topic, priority,
+                           l->pattern);
+  return rc == MSG_OK ? msg_local_number(s, stmt, out, err) : rc;
 }
 
 /* The number up to which a pattern has nothing left to receive in a topic and priority. */
 static int read_floor(msg_local_session *s, const msg_local_listener *l, const char *topic,
                       int32_t priority, int64_t *out, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
   int64_t stored = 0;
-  int rc = msg_local_bound(s, sql_floor, &stmt, err, "tttit", s->queue, l->node, topic,
-                           (int64_t)priority, l->pattern);
-  if (rc == MSG_OK)
-    rc = one_number(s, stmt, 0, &stored, err);
+  int rc = msg_local_stored_floor(s, l, topic, priority, &stored, err);
   *out = stored > l->start ? stored : l->start < 0 ? 0 : l->start;
   return rc;
 }
@@ -127,7 +122,7 @@ static int raise_floor(msg_local_session *s, const msg_local_listener *l, const 
   rc = msg_local_bound(s, sql_first, &stmt, err, "tttiii", s->queue, l->node, m->topic,
                        (int64_t)m->priority, from, now_ms);
   if (rc == MSG_OK)
-    rc = one_number(s, stmt, 0, &next, err);
+    rc = msg_local_number(s, stmt, &next, err);
   if (rc == MSG_OK && next > from)
     rc = msg_local_exec(s, sql_set_floor, NULL, err, "tttiti", s->queue, l->node, m->topic,
                         (int64_t)m->priority, l->pattern, next);

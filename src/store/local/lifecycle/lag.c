@@ -14,24 +14,6 @@
   "(" MSG_LOCAL_PASSED(?1, ?2) " OR EXISTS (SELECT 1 FROM @.msg_store_seen AS s"                   \
   " WHERE s.queue = ?1 AND s.node = ?2 AND s.seq = m.seq))"
 
-/* Reads the number in the statement's first row, or 0, and returns the statement. */
-static int read_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg_err *err) {
-  int rc = msg_local_row(s, stmt, err);
-  *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : 0;
-  msg_local_done(s, stmt);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
-}
-
-static int read_floor(msg_local_session *s, const msg_local_listener *l, const char *topic,
-                      int64_t priority, int64_t *out, msg_err *err) {
-  static const char sql[] = "SELECT floor FROM @.msg_store_floor WHERE queue = ?1 AND node = ?2"
-                            " AND topic = ?3 AND priority = ?4 AND pattern = ?5";
-  sqlite3_stmt *stmt = NULL;
-  int rc =
-      msg_local_bound(s, sql, &stmt, err, "tttit", s->queue, l->node, topic, priority, l->pattern);
-  return rc == MSG_OK ? read_number(s, stmt, out, err) : rc;
-}
-
 /* The match of one subscription, which is compiled when it is first needed. */
 typedef struct filter {
   bool loaded;
@@ -122,7 +104,7 @@ static int was_taken(msg_local_session *s, const char *node, int64_t seq, int64_
   static const char sql[] = "SELECT " TAKEN " FROM @.msg_store_message AS m WHERE m.seq = ?3";
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql, &stmt, err, "tti", s->queue, node, seq);
-  return rc == MSG_OK ? read_number(s, stmt, taken, err) : rc;
+  return rc == MSG_OK ? msg_local_number(s, stmt, taken, err) : rc;
 }
 
 /* A listener that keeps up costs one lookup per run of a topic, because its floor covers it. */
@@ -140,7 +122,7 @@ static int count_missed(msg_local_session *s, const msg_local_listener *l, filte
       continue;
     int rc = MSG_OK;
     if (!run || run->topic != m->topic || run->priority != m->priority)
-      rc = read_floor(s, l, m->topic, m->priority, &floor, err);
+      rc = msg_local_stored_floor(s, l, m->topic, m->priority, &floor, err);
     run = m;
     int64_t taken = m->seq <= floor;
     if (rc == MSG_OK && !taken)
@@ -250,7 +232,7 @@ static int list_lag(msg_local_session *s, void *arg, msg_err *err) {
   for (size_t i = 0; rc == MSG_OK && i < listeners.n; i++) {
     const msg_local_listener *l = &listeners.at[i];
     msg_lag lag = {.node = l->node, .pattern = l->pattern};
-    rc = read_floor(s, l, "", 0, &lag.missed, err);
+    rc = msg_local_stored_floor(s, l, "", 0, &lag.missed, err);
     if (rc == MSG_OK)
       rc = add_untaken(s, l, out->backlog, &lag, err);
     if (rc == MSG_OK)
