@@ -234,6 +234,11 @@ bool msg_settings_catch_up(const msg_settings *s) {
   return s->catch_up_set ? s->catch_up : s->sender_id != NULL;
 }
 
+int64_t msg_settings_retry_timeout_ms(const msg_settings *s, int64_t failures) {
+  enum { DOUBLINGS = 4 };
+  return s->write_timeout_ms << (failures < DOUBLINGS ? failures : DOUBLINGS);
+}
+
 bool msg_settings_concurrent(const msg_settings *s, bool exclusive) {
   const char *own = exclusive ? s->dispatch_jobs : s->dispatch_broadcasts;
   const char *word = own ? own : s->dispatch;

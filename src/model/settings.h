@@ -70,6 +70,9 @@ const char *msg_settings_queue(const msg_settings *s);
 bool msg_settings_catch_up(const msg_settings *s);
 /** Is dispatch concurrent for jobs (`exclusive`), or for the other messages? */
 bool msg_settings_concurrent(const msg_settings *s, bool exclusive);
+/** Returns the write timeout for an attempt after `failures` failed ones in a row. It doubles up to
+ *  four times, so that a full batch gets through to an overloaded server at last. */
+int64_t msg_settings_retry_timeout_ms(const msg_settings *s, int64_t failures);
 /** The table; info is static, NULL past the end. */
 size_t msg_settings_count(void);
 const msg_setting_info *msg_settings_info(size_t i);

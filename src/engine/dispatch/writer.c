@@ -13,7 +13,6 @@ enum {
   BATCH_BYTES = 4 * 1024 * 1024,
   RETRY_MS = 100,
   REFUSALS = 3, /* A message is dropped when the store has refused it this often. */
-  TIMEOUT_DOUBLINGS = 4,
   PROBE_MS = 90,
   TALLY_MS = 1000,
   CONSTRAINT_FAILED = 19 /* This is SQLITE_CONSTRAINT, which a trigger's RAISE gives too. */
@@ -154,12 +153,11 @@ static int join_transaction(msg_session *s, void *arg, msg_err *err) {
 
 /* --- a remote store ------------------------------------------------------------------------ */
 
-/* An overloaded server gets more time after each failure, so that a full batch goes through. */
-static int apply_batch(const batch *b, int failures, msg_err *err) {
+static int apply_batch(const batch *b, int64_t failures, msg_err *err) {
   msg_dispatcher *d = b->d;
   msg_session *s = d->session;
   msg_settings settings = d->settings;
-  settings.write_timeout_ms <<= failures;
+  settings.write_timeout_ms = msg_settings_retry_timeout_ms(&d->settings, failures);
   int rc = failures == 0 ? MSG_OK
                          : d->store->ops->session_open(
                                d->store, NULL, msg_settings_queue(&settings), &settings, &s, err);
@@ -174,7 +172,7 @@ static int apply_batch(const batch *b, int failures, msg_err *err) {
 }
 
 /* After a failure the same batch comes again, and its receipt tells whether it had arrived. */
-static int write_remote(batch *b, int failures, msg_err *err) {
+static int write_remote(batch *b, int64_t failures, msg_err *err) {
   msg_dispatcher *d = b->d;
   msg_session *s = d->session;
   msg_mutex_lock(d->mtx);
@@ -202,7 +200,7 @@ typedef struct writer {
   batch batch;
   int64_t retry_ms, tally_ms; /* Neither step happens before these monotonic times. */
   int refusals;
-  int failures; /* This counts the failed writes in a row, up to TIMEOUT_DOUBLINGS. */
+  int64_t failures; /* This counts the failed writes in a row. */
 } writer;
 
 /* Is the error certainly about a message? An unknown error may be about the state of the store,
@@ -256,7 +254,7 @@ static void write_next_locked(msg_dispatcher *d, writer *w) {
     b->upto = b->last > 0 ? b->last : b->upto;
     w->retry_ms = msg_clock_mono_ms() + RETRY_MS;
   }
-  w->failures = outcome.rc == MSG_OK ? 0 : w->failures + (w->failures < TIMEOUT_DOUBLINGS);
+  w->failures = outcome.rc == MSG_OK ? 0 : w->failures + 1;
   d->failure = outcome;
   d->writing = false;
   msg_cond_broadcast(d->progress);

@@ -19,7 +19,6 @@
 #define REJECTIONS         3    /* in a row, after which a batch counts as refused */
 #define UNCLEAR_REJECTIONS 10   /* the same for an unknown error, which may pass: about 7 s */
 #define LASTING_FAILURES   5
-#define TIMEOUT_DOUBLINGS  4
 
 struct msg_relay {
   /* immutable after the start */
@@ -188,8 +187,8 @@ static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) 
   msg_store *store = r->store;
   msg_session *session = NULL;
   msg_settings settings = r->settings;
-  if (!outage) /* An overloaded server gets more time, so that a full batch goes through at last. */
-    settings.write_timeout_ms <<= failures < TIMEOUT_DOUBLINGS ? failures : TIMEOUT_DOUBLINGS;
+  if (!outage)
+    settings.write_timeout_ms = msg_settings_retry_timeout_ms(&r->settings, failures);
   int64_t start_ms = msg_clock_mono_ms();
   bool probes = failures > 0 || outage;
   int rc = store->ops->connect ? store->ops->connect(store, err) : MSG_OK;
