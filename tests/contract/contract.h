@@ -3,7 +3,8 @@
  *
  * A test has an empty place with one store and one session (k->s); more sessions come by
  * contract_session and end with the test. The wall clock is the tests' to shift: it is restored
- * afterwards. */
+ * afterwards. It also keeps running, and a few calls to a busy server can take 10 s. So give a
+ * lease, delay or ttl that must last a minute or more, and end it with contract_pass. */
 #ifndef MSG_TESTS_CONTRACT_H
 #define MSG_TESTS_CONTRACT_H
 
@@ -32,6 +33,8 @@ typedef struct contract_adapter {
    *  where the store goes by this process's clock. */
   void (*clock_shift)(void *place, msg_store *store, int64_t shift_ms);
   bool sharded; /* Calls are expensive, and the watch repeats a change at each poll for a while. */
+  /** A claim that has lost to others for this long may skip ahead. 0: it never does. */
+  int64_t in_order_ms;
 } contract_adapter;
 
 enum { CONTRACT_SESSIONS = 16 };

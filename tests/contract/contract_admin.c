@@ -142,9 +142,9 @@ static void an_update_makes_a_delayed_broadcast_the_first(void **state) {
   contract *k = *state;
   contract_listen(k, "n", "t", false);
   msg_oid id = PUT(.topic = "t", .text = "1", .delay_ms = 1000000);
+  msg_update u = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() - 1000};
   PUT(.topic = "t", .text = "2");
   PUT(.topic = "t", .text = "3");
-  msg_update u = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() - 1000};
   OK(update_rc(k, &id, &u));
   for (int i = 1; i <= 3; i++)
     assert_int_equal(contract_await(k, "n", "t", 1)[0], '0' + i);
@@ -154,11 +154,11 @@ static void update_of_delivery_time(void **state) {
   contract *k = *state;
   contract_listen(k, "n", "b", false);
   msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true);
-  msg_update u = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() + 10000};
+  msg_update u = {.has_deliver_at = true, .deliver_at_ms = msg_clock_now_ms() + 100000};
   OK(update_rc(k, &id, &u));
   assert_int_equal(contract_state(k, &id), MSG_STATE_DELAYED);
   assert_string_equal(contract_claimed(k, "n", "t", 9), "");
-  contract_pass(k, 10001);
+  contract_pass(k, 100001);
   assert_string_equal(contract_claimed(k, "n", "t", 9), "1");
   u.deliver_at_ms = msg_clock_now_ms() + 5;
   assert_int_equal(update_rc(k, &id, &u), MSG_MISUSE); /* claimed */
@@ -171,16 +171,16 @@ static void update_of_delivery_time(void **state) {
 static void update_of_life(void **state) {
   contract *k = *state;
   msg_message m;
-  msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 10000);
+  msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 100000);
   int64_t now_ms = msg_clock_now_ms();
-  msg_update u = {.has_ttl = true, .ttl_ms = 50000};
+  msg_update u = {.has_ttl = true, .ttl_ms = 500000};
   OK(update_rc(k, &id, &u));
   OK(k->s->ops->get(k->s, &id, &m, &k->err));
-  assert_true(m.delete_at_ms >= now_ms + 50000 && m.delete_at_ms <= msg_clock_now_ms() + 50000);
+  assert_true(m.delete_at_ms >= now_ms + 500000 && m.delete_at_ms <= msg_clock_now_ms() + 500000);
   assert_true(m.timing_out);
-  assert_int_equal(m.ttl_ms, 50000);
+  assert_int_equal(m.ttl_ms, 500000);
   msg_message_clear(&m);
-  contract_pass(k, 20000);
+  contract_pass(k, 200000);
   assert_int_equal(contract_state(k, &id), MSG_STATE_READY);
   u.ttl_ms = 0;
   OK(update_rc(k, &id, &u));
@@ -225,8 +225,8 @@ static void purge_all_but_claims(void **state) {
   contract_claimed(k, "a", "t", 1);
   PUT(.topic = "t", .exclusive = true, .group = "g");
   PUT(.topic = "t", .exclusive = true);
-  PUT(.topic = "t", .exclusive = true, .delay_ms = 10000);
-  PUT(.topic = "t", .exclusive = true, .ttl_ms = 10000);
+  PUT(.topic = "t", .exclusive = true, .delay_ms = 100000);
+  PUT(.topic = "t", .exclusive = true, .ttl_ms = 100000);
   PUT(.topic = "t", .exclusive = true, .to = "n");
   PUT(.topic = "t", .to = "n");
   PUT(.topic = "t");

@@ -133,12 +133,12 @@ static void a_lease_that_ends_returns_it(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT;
   msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true);
-  assert_string_equal(claimed_by(k, "a", "t", 9, 100000), "1");
-  contract_pass(k, 90000);
-  assert_string_equal(claimed_by(k, "b", "t", 9, 100000), "");
-  contract_pass(k, 10000);
+  assert_string_equal(claimed_by(k, "a", "t", 9, 1000000), "1");
+  contract_pass(k, 900000);
+  assert_string_equal(claimed_by(k, "b", "t", 9, 1000000), "");
+  contract_pass(k, 100000);
   assert_true(claimable(k, "b", "t"));
-  contract_claim(k, k->s, "b", "t", 9, 10000, &list);
+  contract_claim(k, k->s, "b", "t", 9, 100000, &list);
   assert_int_equal(list.n, 1);
   assert_int_equal(list.at[0].attempts, 2);
   assert_string_equal(list.at[0].owner, "b");
@@ -188,19 +188,19 @@ static void undone_claims_count(void **state) {
 
 static void not_after_its_life(void **state) {
   contract *k = *state;
-  PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 10000);
-  PUT(.topic = "t", .text = "2", .exclusive = true, .ttl_ms = 20000);
-  contract_pass(k, 10000);
+  PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 100000);
+  PUT(.topic = "t", .text = "2", .exclusive = true, .ttl_ms = 200000);
+  contract_pass(k, 100000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "2");
-  contract_pass(k, 50000);
+  contract_pass(k, 150000);
   assert_false(claimable(k, "a", "t"));
 }
 
 static void a_claim_outlives_the_message(void **state) {
   contract *k = *state;
-  msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 10000);
-  assert_string_equal(claimed_by(k, "a", "t", 9, 50000), "1");
-  contract_pass(k, 20000);
+  msg_oid id = PUT(.topic = "t", .text = "1", .exclusive = true, .ttl_ms = 100000);
+  assert_string_equal(claimed_by(k, "a", "t", 9, 500000), "1");
+  contract_pass(k, 200000);
   assert_string_equal(contract_claimed(k, "b", "t", 9), "");
   assert_int_equal(contract_state(k, &id), MSG_STATE_CLAIMED);
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &id, NULL, 0));
@@ -226,7 +226,7 @@ static void a_group_goes_one_by_one(void **state) {
   PUT(.topic = "t", .text = "x", .exclusive = true);
   PUT(.topic = "t", .text = "g3", .exclusive = true, .group = "g", .priority = 1);
   msg_list list = MSG_LIST_INIT;
-  contract_claim(k, k->s, "a", "t", 9, 10000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 100000, &list);
   assert_string_equal(contract_texts(&list), "g1 h1 x");
   assert_string_equal(contract_claimed(k, "b", "t", 9), "");
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &list.at[0].id, NULL, 0));
@@ -246,10 +246,10 @@ static void a_group_waits_for_what_comes_back(void **state) {
 
 static void a_delayed_head_blocks_its_group(void **state) {
   contract *k = *state;
-  PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g", .delay_ms = 10000);
+  PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g", .delay_ms = 100000);
   PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g");
   assert_string_equal(contract_claimed(k, "a", "t", 9), "");
-  contract_pass(k, 10000);
+  contract_pass(k, 100000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g1");
 }
 
@@ -268,13 +268,13 @@ static void a_dead_or_expired_head_lets_go(void **state) {
 static void a_group_in_the_middle_expires(void **state) {
   contract *k = *state;
   msg_oid head = PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g");
-  PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g", .ttl_ms = 10000);
-  PUT(.topic = "t", .text = "g3", .exclusive = true, .group = "g", .delay_ms = 30000);
+  PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g", .ttl_ms = 100000);
+  PUT(.topic = "t", .text = "g3", .exclusive = true, .group = "g", .delay_ms = 300000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g1");
-  contract_pass(k, 15000);
+  contract_pass(k, 150000);
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &head, NULL, 0));
   assert_string_equal(contract_claimed(k, "a", "t", 9), "");
-  contract_pass(k, 15000);
+  contract_pass(k, 150000);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "g3");
 }
 
@@ -302,7 +302,7 @@ static void paused_topics_are_left_alone(void **state) {
   const msg_pattern *paused[] = {t1};
   msg_actor actor = contract_actor(k, "a");
   msg_claim claim = {
-      .pattern = all, .paused = paused, .paused_count = 1, .count = 9, .lease_ms = 10000};
+      .pattern = all, .paused = paused, .paused_count = 1, .count = 9, .lease_ms = 100000};
   OK(k->s->ops->claim(k->s, &actor, &claim, &list, &k->err));
   assert_string_equal(contract_texts(&list), "2");
   OK(k->s->ops->claimable(k->s, &actor, &claim, &can, &k->err));

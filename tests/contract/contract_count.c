@@ -52,11 +52,11 @@ static void topics_count(void **state) {
   assert_string_equal(contract_claimed(k, "a", "t", 1), "c");
   PUT(.topic = "t", .exclusive = true, .group = "g");
   PUT(.topic = "t", .exclusive = true);
-  PUT(.topic = "t", .exclusive = true, .ttl_ms = 90000);
+  PUT(.topic = "t", .exclusive = true, .ttl_ms = 900000);
   PUT(.topic = "t", .exclusive = true, .to = "n");
-  PUT(.topic = "t", .exclusive = true, .delay_ms = 20000);
-  PUT(.topic = "t", .delay_ms = 20000);
-  PUT(.topic = "t", .ttl_ms = 90000);
+  PUT(.topic = "t", .exclusive = true, .delay_ms = 200000);
+  PUT(.topic = "t", .delay_ms = 200000);
+  PUT(.topic = "t", .ttl_ms = 900000);
   PUT(.topic = "t", .to = "n", .to_also = "m");
   PUT(.topic = "t", .to = "p");
   contract_await(k, "p", NULL, 9); /* processed: counted nowhere */
@@ -120,7 +120,7 @@ static void queues_count(void **state) {
   PUT(.topic = "t", .exclusive = true);
   PUT(.topic = "u", .exclusive = true);
   PUT(.topic = "u", .to = "a");
-  contract_put(k, other, &(contract_spec){.topic = "t", .delay_ms = 20000});
+  contract_put(k, other, &(contract_spec){.topic = "t", .delay_ms = 200000});
   announce(k, k->s, "a", msg_process_self());
   announce(k, third, "b", msg_process_self());
   contract_listen(k, "a", "t", false);
@@ -146,15 +146,15 @@ static void deadline_is_the_next_of_all(void **state) {
   assert_true(deadline(k) == MSG_NEVER);
   PUT(.topic = "t", .exclusive = true);
   assert_true(deadline(k) == MSG_NEVER);
-  msg_oid id = PUT(.topic = "t", .ttl_ms = 50000);
+  msg_oid id = PUT(.topic = "t", .ttl_ms = 500000);
   OK(k->s->ops->get(k->s, &id, &m, &k->err));
   assert_true(deadline(k) == m.delete_at_ms);
   msg_message_clear(&m);
-  id = PUT(.topic = "t", .exclusive = true, .delay_ms = 40000);
+  id = PUT(.topic = "t", .exclusive = true, .delay_ms = 400000);
   OK(k->s->ops->get(k->s, &id, &m, &k->err));
   assert_true(deadline(k) == m.deliver_at_ms);
   msg_message_clear(&m);
-  contract_claim(k, k->s, "a", "t", 1, 30000, &list);
+  contract_claim(k, k->s, "a", "t", 1, 300000, &list);
   assert_true(deadline(k) == list.at[0].until_ms);
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &list.at[0].id, NULL, 0));
   assert_true(deadline(k) > list.at[0].until_ms);

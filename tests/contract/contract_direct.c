@@ -91,9 +91,9 @@ static void with_broadcasts_in_order(void **state) {
 
 static void not_before_their_time(void **state) {
   contract *k = *state;
-  PUT(.topic = "t", .text = "1", .to = "a", .delay_ms = 10000);
+  PUT(.topic = "t", .text = "1", .to = "a", .delay_ms = 100000);
   assert_string_equal(contract_await(k, "a", NULL, 9), "");
-  contract_pass(k, 10000);
+  contract_pass(k, 100000);
   assert_string_equal(contract_await(k, "a", NULL, 9), "1");
 }
 

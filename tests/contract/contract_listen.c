@@ -89,9 +89,9 @@ static void broadcasts_sent_out_of_order(void **state) {
   contract *k = *state;
   contract_listen(k, "one", "t", false);
   contract_listen(k, "all", "t", false);
-  PUT(.topic = "t", .text = "due", .delay_ms = 10000);
+  PUT(.topic = "t", .text = "due", .delay_ms = 50000);
   PUT(.topic = "t", .text = "4");
-  contract_pass(k, 10100); /* nobody has looked when the next is sent */
+  contract_pass(k, 50100); /* nobody has looked when the next is sent */
   PUT(.topic = "t", .text = "6");
   PUT(.topic = "t", .text = "7");
   PUT(.topic = "t", .text = "2", .delay_ms = -200000);
@@ -205,14 +205,18 @@ static void by_priority_then_order(void **state) {
 static void not_before_their_time(void **state) {
   contract *k = *state;
   OK(listen_rc(k, "a", "t", false));
-  PUT(.topic = "t", .text = "late", .delay_ms = 20000);
-  PUT(.topic = "t", .text = "soon", .delay_ms = 10000);
+  PUT(.topic = "t", .text = "late", .delay_ms = 200000);
+  PUT(.topic = "t", .text = "soon", .delay_ms = 100000);
   PUT(.topic = "t", .text = "now");
   assert_string_equal(contract_await(k, "a", "t", 9), "now");
+  /* On MongoDB a new listener misses delayed broadcasts sent more than a second earlier. Setting
+   * the clock back keeps slow calls from using up that second. */
+  contract_pass(k, -100000);
   OK(listen_rc(k, "b", "t", false));
+  contract_pass(k, 100000);
   PUT(.topic = "t", .text = "then");
   assert_string_equal(contract_await(k, "a", "t", 9), "then");
-  contract_pass(k, 20001);
+  contract_pass(k, 200001);
   assert_string_equal(contract_await(k, "a", "t", 9), "soon late");
   assert_string_equal(contract_await(k, "b", "t", 1), "then");
   assert_string_equal(contract_await(k, "b", "t", 9),
@@ -237,11 +241,11 @@ static void seen_loses_to_the_end_of_life(void **state) {
   msg_actor actor = contract_actor(k, "a");
   bool won[2] = {true, true};
   OK(listen_rc(k, "a", "t", false));
-  PUT(.topic = "t", .ttl_ms = 10000);
-  PUT(.topic = "t", .to = "a", .ttl_ms = 10000);
+  PUT(.topic = "t", .ttl_ms = 100000);
+  PUT(.topic = "t", .to = "a", .ttl_ms = 100000);
   contract_unseen(k, "a", NULL, 9, &list);
   assert_int_equal(list.n, 2);
-  contract_pass(k, 10000);
+  contract_pass(k, 100000);
   OK(k->s->ops->seen(k->s, &actor, &list, won, &k->err));
   assert_false(won[0]);
   assert_false(won[1]);
@@ -446,7 +450,7 @@ static void deleted_after_processing(void **state) {
   OK(listen_rc(k, "a", "t", false));
   OK(listen_rc(k, "b", "t", false));
   msg_oid now = PUT(.topic = "t", .text = "1", .delete_after = true);
-  msg_oid later = PUT(.topic = "t", .text = "2", .delete_after = true, .delete_after_ms = 20000);
+  msg_oid later = PUT(.topic = "t", .text = "2", .delete_after = true, .delete_after_ms = 200000);
   msg_oid direct = PUT(.topic = "t", .text = "3", .to = "a", .to_also = "b", .delete_after = true);
   assert_string_equal(contract_await(k, "a", "t", 9), "1 2 3");
   assert_int_equal(contract_state(k, &now), -1);
@@ -454,7 +458,7 @@ static void deleted_after_processing(void **state) {
   assert_int_equal(contract_state(k, &direct), MSG_STATE_READY);
   assert_string_equal(contract_await(k, "b", "t", 9), "2 3");
   assert_int_equal(contract_state(k, &direct), -1);
-  contract_pass(k, 20001);
+  contract_pass(k, 200001);
   assert_true(contract_state(k, &later) == MSG_STATE_EXPIRED || contract_state(k, &later) == -1);
 }
 

@@ -6,7 +6,7 @@
 static int put_many(contract *k, msg_message *m, size_t n, msg_put *puts) {
   msg_actor actor = contract_actor(k, "sender");
   for (size_t i = 0; i < n; i++)
-    puts[i] = (msg_put){.message = &m[i], .key_until_ms = msg_clock_now_ms() + 10000};
+    puts[i] = (msg_put){.message = &m[i], .key_until_ms = msg_clock_now_ms() + 100000};
   return k->s->ops->put(k->s, &actor, puts, n, &k->err);
 }
 
@@ -65,7 +65,7 @@ static void put_keeps_every_field(void **state) {
                                     .text = "it's \"text\"",
                                     .sender = "n1",
                                     .priority = -7,
-                                    .delay_ms = 5000,
+                                    .delay_ms = 500000,
                                     .ttl_ms = 600000,
                                     .to = "a \"b\" \\",
                                     .to_also = "\xe2\x82\xac",
@@ -275,14 +275,14 @@ static void put_forgets_a_key_after_its_window(void **state) {
   contract *k = *state;
   msg_oid first, id;
   int64_t now_ms = msg_clock_now_ms();
-  assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
-  contract_pass(k, 90000);
-  assert_true(put_key(k, "t", "k", now_ms + 900000, &id)); /* does not prolong it */
-  contract_pass(k, 10001);
-  assert_false(put_key(k, "t", "k", now_ms + 900000, &id));
+  assert_false(put_key(k, "t", "k", now_ms + 1000000, &first));
+  contract_pass(k, 900000);
+  assert_true(put_key(k, "t", "k", now_ms + 9000000, &id)); /* does not prolong it */
+  contract_pass(k, 100001);
+  assert_false(put_key(k, "t", "k", now_ms + 9000000, &id));
   assert_memory_not_equal(&first, &id, sizeof id);
-  contract_pass(k, 90000);
-  assert_true(put_key(k, "t", "k", now_ms + 900000, &first));
+  contract_pass(k, 900000);
+  assert_true(put_key(k, "t", "k", now_ms + 9000000, &first));
   assert_memory_equal(&first, &id, sizeof id);
 }
 

@@ -28,7 +28,7 @@ static void same_claim(contract *k, const msg_message *want) {
 
 static void ack_removes(void **state) {
   contract *k = *state;
-  msg_message m = claimed_one(k, "a", 10000);
+  msg_message m = claimed_one(k, "a", 100000);
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &m.id, m.token, 0));
   assert_int_equal(contract_state(k, &m.id), -1);
   assert_false(contract_settle(k, "a", MSG_SETTLE_ACK, &m.id, m.token, 0));
@@ -37,7 +37,7 @@ static void ack_removes(void **state) {
 
 static void without_token_by_name(void **state) {
   contract *k = *state;
-  msg_message m = claimed_one(k, "a", 10000);
+  msg_message m = claimed_one(k, "a", 100000);
   assert_false(contract_settle(k, "b", MSG_SETTLE_ACK, &m.id, NULL, 0));
   same_claim(k, &m);
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &m.id, NULL, 0));
@@ -46,7 +46,7 @@ static void without_token_by_name(void **state) {
 
 static void with_token_by_anybody(void **state) {
   contract *k = *state;
-  msg_message m = claimed_one(k, "a", 10000);
+  msg_message m = claimed_one(k, "a", 100000);
   assert_true(contract_settle(k, "b", MSG_SETTLE_ACK, &m.id, m.token, 0));
   msg_message_clear(&m);
 }
@@ -56,12 +56,12 @@ static void late_changes_nothing(void **state) {
   const enum msg_settle_verb verbs[] = {MSG_SETTLE_ACK, MSG_SETTLE_RELEASE, MSG_SETTLE_EXTEND,
                                         MSG_SETTLE_REJECT};
   for (size_t i = 0; i < 4; i++) {
-    msg_message m = claimed_one(k, "a", 10000);
-    contract_pass(k, 10000); /* over, though nobody noticed yet */
+    msg_message m = claimed_one(k, "a", 100000);
+    contract_pass(k, 100000); /* over, though nobody noticed yet */
     assert_false(contract_settle(k, "a", verbs[i], &m.id, m.token, 50000));
     assert_false(contract_settle(k, "a", verbs[i], &m.id, NULL, 50000));
     msg_list list = MSG_LIST_INIT;
-    contract_claim(k, k->s, "b", "t", 1, 10000, &list);
+    contract_claim(k, k->s, "b", "t", 1, 100000, &list);
     assert_int_equal(list.n, 1);
     assert_memory_equal(&list.at[0].id, &m.id, sizeof m.id);
     assert_false(contract_settle(k, "a", verbs[i], &m.id, m.token, 50000));
@@ -76,8 +76,8 @@ static void late_changes_nothing(void **state) {
 /* The same node again: the name fits, the token of the first claim does not. */
 static void a_token_fences_within_a_node(void **state) {
   contract *k = *state;
-  msg_message m = claimed_one(k, "a", 10000);
-  contract_pass(k, 10000);
+  msg_message m = claimed_one(k, "a", 100000);
+  contract_pass(k, 100000);
   assert_string_equal(contract_claimed(k, "a", "t", 1), "1");
   assert_false(contract_settle(k, "a", MSG_SETTLE_ACK, &m.id, m.token, 0));
   assert_true(contract_settle(k, "a", MSG_SETTLE_ACK, &m.id, NULL, 0));
@@ -99,7 +99,7 @@ static void in_one_batch(void **state) {
   for (int i = 0; i < 4; i++)
     PUT(.topic = "t", .exclusive = true, .group = i == 3 ? "g" : NULL);
   PUT(.topic = "t", .text = "next", .exclusive = true, .group = "g");
-  contract_claim(k, k->s, "a", "t", 9, 10000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 100000, &list);
   assert_int_equal(list.n, 4);
   msg_settle_item items[5] = {{.id = list.at[0].id},
                               {.id = list.at[1].id, .token = list.at[2].token},
@@ -180,10 +180,10 @@ static void an_id_given_with_other_tokens_too(void **state) {
 static void release_gives_back(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT;
-  msg_message m = claimed_one(k, "a", 10000);
+  msg_message m = claimed_one(k, "a", 100000);
   assert_true(contract_settle(k, "a", MSG_SETTLE_RELEASE, &m.id, m.token, 0));
   assert_int_equal(contract_state(k, &m.id), MSG_STATE_READY);
-  contract_claim(k, k->s, "b", "t", 1, 10000, &list);
+  contract_claim(k, k->s, "b", "t", 1, 100000, &list);
   assert_int_equal(list.n, 1);
   assert_int_equal(list.at[0].attempts, 2);
   msg_list_clear(&list);
@@ -197,7 +197,7 @@ static void release_gives_back(void **state) {
 
 static void release_goes_back_to_its_place(void **state) {
   contract *k = *state;
-  msg_message m = claimed_one(k, "a", 10000);
+  msg_message m = claimed_one(k, "a", 100000);
   PUT(.topic = "t", .text = "2", .exclusive = true);
   assert_true(contract_settle(k, "a", MSG_SETTLE_RELEASE, &m.id, NULL, 0));
   assert_string_equal(contract_claimed(k, "a", "t", 9), "1 2");
@@ -206,7 +206,7 @@ static void release_goes_back_to_its_place(void **state) {
 
 static void release_of_the_last_attempt_is_death(void **state) {
   contract *k = *state;
-  msg_message m = claimed_one(k, "a", 10000), got;
+  msg_message m = claimed_one(k, "a", 100000), got;
   k->settings.max_attempts = 1;
   assert_true(contract_settle(k, "a", MSG_SETTLE_RELEASE, &m.id, NULL, 0));
   OK(k->s->ops->get(k->s, &m.id, &got, &k->err));
@@ -222,7 +222,7 @@ static void release_to_recipients_and_groups(void **state) {
   PUT(.topic = "t", .text = "1", .exclusive = true, .to = "a", .ttl_ms = 900000);
   PUT(.topic = "t", .text = "g1", .exclusive = true, .group = "g");
   PUT(.topic = "t", .text = "g2", .exclusive = true, .group = "g");
-  contract_claim(k, k->s, "a", "t", 9, 10000, &list);
+  contract_claim(k, k->s, "a", "t", 9, 100000, &list);
   assert_string_equal(contract_texts(&list), "1 g1");
   for (size_t i = 0; i < 2; i++)
     assert_true(contract_settle(k, "a", MSG_SETTLE_RELEASE, &list.at[i].id, NULL, 0));
@@ -253,8 +253,8 @@ static void reject_is_death_with_a_reason(void **state) {
   contract *k = *state;
   msg_message got;
   msg_list list = MSG_LIST_INIT;
-  msg_oid id = PUT(.topic = "t", .exclusive = true, .ttl_ms = 10000);
-  contract_claim(k, k->s, "a", "t", 1, 10000, &list);
+  msg_oid id = PUT(.topic = "t", .exclusive = true, .ttl_ms = 100000);
+  contract_claim(k, k->s, "a", "t", 1, 100000, &list);
   assert_true(contract_settle(k, "a", MSG_SETTLE_REJECT, &id, list.at[0].token, 0));
   contract_pass(k, 1000000); /* dead letters do not expire */
   OK(k->s->ops->get(k->s, &id, &got, &k->err));

@@ -5,6 +5,8 @@
 #include "contract/contract.h"
 #include "support/timing.h"
 
+enum { PATIENCE_MS = 60000, LONG_MS = 600000 };
+
 /* A watch in a thread of its own, as the engine's cursor thread has it. */
 struct watcher {
   contract *k;
@@ -33,12 +35,17 @@ static int next(contract *k, msg_watch *w, int64_t wait_ms) {
   return rc;
 }
 
-/* Until it has nothing more to tell. */
+/* Until it has nothing more to tell. On a sharded cluster, slow upkeep can use up one wait before
+ * the watch has polled, so a second wait must confirm the silence. */
 static void drain(contract *k, msg_watch *w) {
-  int rc;
-  for (int i = 0; (rc = next(k, w, 250)) == MSG_OK; i++)
-    assert_true(i < 50);
-  assert_int_equal(rc, MSG_TIMEOUT);
+  for (int told = 0, silent = 0; silent < (k->adapter->sharded ? 2 : 1);) {
+    int rc = next(k, w, 250);
+    if (rc == MSG_OK)
+      assert_true(told++ < 50);
+    else
+      assert_int_equal(rc, MSG_TIMEOUT);
+    silent = rc == MSG_OK ? 0 : silent + 1;
+  }
 }
 
 static void run(void *arg) {
@@ -65,20 +72,21 @@ static void start(contract *k, struct watcher *t, msg_watch *w) {
   memset(t, 0, sizeof *t);
   t->k = k;
   t->w = w;
-  t->deadline_ms = msg_clock_mono_ms() + 7000; /* before MongoDB's watcher polls by itself */
+  t->deadline_ms = msg_clock_mono_ms() + PATIENCE_MS;
   OK(msg_thread_start(&t->thread, "watch", run, t, &k->err));
   while (!atomic_load(&t->waiting))
     nap(k, 1);
   nap(k, 20);
 }
 
-/* Joins; the wait has ended with rc, before its deadline. */
+/* Joins; the wait ends with rc, and soon. The time that its cause took does not count. */
 static void ends(struct watcher *t, int rc) {
+  int64_t latest_ms = msg_clock_mono_ms() + 7000; /* before MongoDB's watcher polls by itself */
   msg_thread_join(t->thread);
   if (t->rc != rc)
     print_error("watch: %s\n", t->err.text);
   assert_int_equal(t->rc, rc);
-  assert_true(t->back_ms < t->deadline_ms);
+  assert_true(t->back_ms < latest_ms);
   if (rc == MSG_OK)
     msg_message_clear(&t->event.message);
 }
@@ -163,28 +171,39 @@ static void tells_what_came_before(void **state) {
   w->ops->watch_close(w);
 }
 
+/* Moves the clock to shortly before due_ms, and expects an event once that time has come. Earlier
+ * events do not count, because a busy server may report the set-up late. */
+static void wakes_at(contract *k, msg_watch *w, int64_t due_ms) {
+  drain(k, w);
+  contract_pass(k, due_ms - 1000 - msg_clock_now_ms());
+  int64_t deadline_ms = msg_clock_mono_ms() + WAKE_MS;
+  for (int told = 0; told == 0 || msg_clock_now_ms() < due_ms; told++) {
+    assert_true(told < 50);
+    OK(next(k, w, deadline_ms - msg_clock_mono_ms()));
+  }
+  assert_true(msg_clock_mono_ms() < deadline_ms);
+}
+
 static void wakes_for_a_delay_that_ends(void **state) {
   contract *k = *state;
-  struct watcher t;
+  msg_message m;
   msg_watch *w = open_watch(k);
-  PUT(.topic = "t", .exclusive = true, .delay_ms = 2500);
-  drain(k, w);
-  start(k, &t, w);
-  ends(&t, MSG_OK);
+  msg_oid id = PUT(.topic = "t", .exclusive = true, .delay_ms = LONG_MS);
+  OK(k->s->ops->get(k->s, &id, &m, &k->err));
+  wakes_at(k, w, m.deliver_at_ms);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "?");
+  msg_message_clear(&m);
   w->ops->watch_close(w);
 }
 
 static void wakes_for_a_lease_that_ends(void **state) {
   contract *k = *state;
-  struct watcher t;
   msg_list list = MSG_LIST_INIT;
   msg_watch *w = open_watch(k);
   PUT(.topic = "t", .text = "1", .exclusive = true);
-  contract_claim(k, k->s, "a", "t", 9, 2500, &list);
-  drain(k, w);
-  start(k, &t, w);
-  ends(&t, MSG_OK);
+  contract_claim(k, k->s, "a", "t", 9, LONG_MS, &list);
+  assert_int_equal(list.n, 1);
+  wakes_at(k, w, list.at[0].until_ms);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "1");
   msg_list_clear(&list);
   w->ops->watch_close(w);
@@ -192,26 +211,14 @@ static void wakes_for_a_lease_that_ends(void **state) {
 
 static void wakes_for_a_head_that_expires(void **state) {
   contract *k = *state;
-  struct watcher t;
+  msg_message m;
   msg_watch *w = open_watch(k);
-  msg_actor actor = contract_actor(k, "a");
-  /* On a busy machine the head may expire before the wait begins. The set-up is then repeated. */
-  for (int attempt = 0;; attempt++) {
-    int64_t began_ms = msg_clock_mono_ms();
-    msg_oid head = PUT(.topic = "t", .text = "1", .exclusive = true, .group = "g", .ttl_ms = 4000,
-                       .delay_ms = -1500);
-    msg_oid follower = PUT(.topic = "t", .text = "2", .exclusive = true, .group = "g");
-    drain(k, w);
-    if (msg_clock_mono_ms() - began_ms < 2000)
-      break;
-    assert_true(attempt < 10);
-    OK(k->s->ops->admin.remove(k->s, &actor, &follower, &k->err));
-    int rc = k->s->ops->admin.remove(k->s, &actor, &head, &k->err);
-    assert_true(rc == MSG_OK || rc == MSG_NOTFOUND);
-  }
-  start(k, &t, w);
-  ends(&t, MSG_OK);
+  msg_oid head = PUT(.topic = "t", .text = "1", .exclusive = true, .group = "g", .ttl_ms = LONG_MS);
+  PUT(.topic = "t", .text = "2", .exclusive = true, .group = "g");
+  OK(k->s->ops->get(k->s, &head, &m, &k->err));
+  wakes_at(k, w, m.delete_at_ms);
   assert_string_equal(contract_claimed(k, "a", "t", 9), "2");
+  msg_message_clear(&m);
   w->ops->watch_close(w);
 }
 
@@ -328,7 +335,7 @@ static void no_message_is_slept_through(void **state) {
   for (int i = 0; i < contract_scaled(200); i++) {
     memset(&t, 0, sizeof t);
     t.w = w;
-    t.deadline_ms = msg_clock_mono_ms() + 10000;
+    t.deadline_ms = msg_clock_mono_ms() + PATIENCE_MS;
     OK(msg_thread_start(&t.thread, "watch", run, &t, &k->err));
     if (i % 3 == 0)
       nap(k, i % 7);

@@ -95,7 +95,8 @@ int main(void) {
                                    .setup = setup,
                                    .session = session,
                                    .session_end = session_end,
-                                   .teardown = teardown};
+                                   .teardown = teardown,
+                                   .in_order_ms = 500};
   const char *uri = mongod_uri();
   msg_pattern_set_glob(sqlite3_strglob);
   prepared = getenv("MSG_TEST_SHARDED_DATABASE");
