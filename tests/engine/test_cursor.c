@@ -147,6 +147,7 @@ static void a_store_that_refuses_to_be_watched_is_polled(void **state) {
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
   fault_store_fail(r.store, FAULT_WATCH_OPEN, MSG_UNSUPPORTED, 0, -1);
   expect_delivery(&a, &b, "one");
+  rig_until_state(&r, "off");
   expect_delivery(&a, &b, "two");
   assert_int_equal(fault_store_calls(r.store, FAULT_WATCH_OPEN), 1);
   assert_string_equal(rig_cursor(&r, NULL).state, "off");

@@ -32,6 +32,14 @@ static void put(peer *p, const char *topic, const char *text, bool exclusive) {
   msg_settings_clear(&settings);
 }
 
+/* A wait that begins after this call is not woken for a look by the start of the watch. */
+static void start_watch(rig *r, peer *p) {
+  msg_list none = MSG_LIST_INIT;
+  assert_int_equal(peer_claim(p, "none", 1, 1, &none), MSG_TIMEOUT);
+  rig_until_state(r, "running");
+  fault_store_until_idle(r->store);
+}
+
 /* The watch runs, and who waited before has looked once more. */
 static void settle(rig *r) {
   rig_until_state(r, "running");
@@ -50,6 +58,7 @@ static void pass_on(peer *a, peer *b, const char *text) {
 /* The same once the watch is at work. */
 static void pass_settled(rig *r, peer *a, peer *b) {
   rig_wait w = {.p = b, .topic = "t", .timeout_ms = 10000};
+  start_watch(r, a);
   rig_wait_begin(&w);
   settle(r);
   put(a, "t", "first", false);
@@ -368,6 +377,7 @@ static void one_claim_takes_what_was_pushed(void **state) {
   (void)state;
   rig_open(&r, RIG_PUSH);
   peer_open(&r, &a, "a");
+  start_watch(&r, &a);
   for (int i = 0; i < 4; i++) {
     char name[16];
     snprintf(name, sizeof name, "b%d", i);
@@ -376,12 +386,11 @@ static void one_claim_takes_what_was_pushed(void **state) {
     rig_wait_start(&w[i]);
   }
   rig_until_waiters(&r, 4);
-  settle(&r);
   long before = calls(&r, FAULT_CLAIM);
   long asked = calls(&r, FAULT_CLAIMABLE);
   for (int i = 0; i < 4; i++) {
     put(&a, "t", "work", true);
-    rig_sleep(20);
+    rig_until_waiters(&r, 3 - i);
   }
   for (int i = 0; i < 4; i++)
     rig_wait_expect(&w[i], "work");

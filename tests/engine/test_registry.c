@@ -114,6 +114,8 @@ static void wait_and_leave(const leaving *l) {
     peer_await(&p[0], "t", 60, 1, &list);
   }
   rig_until_waiters(&r, l->waiters);
+  if (l->open_delay_ms)
+    assert_eventually(fault_store_calls(r.store, FAULT_WATCH_OPEN) > 0);
   exit(7);
 }
 

@@ -50,7 +50,7 @@ static void hooks_see_what_the_host_commits(void **state) {
       "SELECT msg_enqueue('work', 1)",
       "SELECT msg_claim('work')",
       "INSERT INTO msg_messages(topic, value) VALUES ('news', 1)",
-      "SELECT msg_extend(id, 1000) FROM work",
+      "SELECT msg_extend(id, 600000) FROM work",
       "SELECT msg_ack(id) FROM work",
       "SELECT msg_ack(id) FROM msg_locks",
   };

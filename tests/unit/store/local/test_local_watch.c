@@ -18,6 +18,7 @@
 #include "support/child.h"
 #include "support/cmocka_compat.h"
 #include "support/deny.h"
+#include "support/scratch.h"
 #include "support/timing.h"
 
 enum { SKIPPED = 77 };
@@ -72,7 +73,7 @@ static void close_all(struct fixture *f) {
 static int setup(void **state) {
   struct fixture *f = calloc(1, sizeof *f);
   assert_non_null(f);
-  strcpy(f->dir, "/tmp/msg-watch-XXXXXX");
+  snprintf(f->dir, sizeof f->dir, "%s/msg-watch-XXXXXX", scratch_folder());
   assert_non_null(mkdtemp(f->dir));
   snprintf(f->path, sizeof f->path, "%s/file.db", f->dir);
   msg_settings_init(&f->settings);
