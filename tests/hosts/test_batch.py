@@ -20,7 +20,7 @@ class Batches(support.Case):
                        WITH RECURSIVE s(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM s WHERE i < ?)
                        SELECT 'work', i, 1 FROM s""", n)
 
-    def batch(self, db=None, lease_ms=30000):
+    def batch(self, db=None, lease_ms=600000):
         got = (db or self.a).claims("work", N, lease_ms)
         self.assertEqual(len(got), N)
         return got

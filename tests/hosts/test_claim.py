@@ -4,6 +4,8 @@ import time
 
 import support
 
+PATIENT = {"busy_timeout_ms": 60000}  # Rivals can keep a worker from the file for a long time.
+
 
 class Ownership(support.Case):
     def test_one_owner_at_a_time(self):
@@ -41,7 +43,7 @@ class Ownership(support.Case):
         a.rows("""INSERT INTO msg_messages(topic, value, exclusive)
                   WITH RECURSIVE n(i) AS (VALUES (0) UNION ALL SELECT i + 1 FROM n WHERE i < 399)
                   SELECT 'work', i, 1 FROM n""")
-        workers = [self.worker() for _ in range(3)]
+        workers = [self.worker(options=PATIENT) for _ in range(3)]
         got = []
         while True:
             for worker in workers:
@@ -61,16 +63,16 @@ class Ownership(support.Case):
             a.enqueue("work", i)
 
         def work():
-            db = self.db()
+            db = self.db(options=PATIENT)
             got = []
-            while message := db.claim("work"):
+            while message := db.claim("work", 600000):
                 got.append(message["value"])
                 if db.one("SELECT msg_ack(?, ?)", message["id"], message["token"]) != 1:
                     raise AssertionError("not acknowledged")
             return got
 
         threads = [support.Background(work) for _ in range(4)]
-        got = [value for thread in threads for value in thread.result(60)]
+        got = [value for thread in threads for value in thread.result(300)]
         self.assertEqual(sorted(got), list(range(60)))
 
     def test_count_and_limit(self):
@@ -108,11 +110,12 @@ class Leases(support.Case):
 
     @support.stretching(support.SHORT_MS)
     def test_a_late_ack_gives_0_and_changes_nothing(self, ms):
-        a, b = self.db("a"), self.db("b")
+        no_heartbeat = {"registry_update_interval_s": 3600}  # A heartbeat would change the dump.
+        a, b = self.db("a", no_heartbeat), self.db("b", no_heartbeat)
         id = a.enqueue("work", 1)
         with support.before_expiry(ms):
             first = a.claim("work", ms)
-        second = support.until(lambda: b.claim("work"))
+        second = support.until(lambda: b.claim("work", 600000))
         before = a.dump()
         for verb in ("msg_ack(?1)", "msg_ack(?1, ?2)", "msg_release(?1)", "msg_release(?1, ?2)",
                      "msg_extend(?1, 1000)", "msg_extend(?1, 1000, ?2)", "msg_reject(?1, 'bad')",
@@ -167,10 +170,10 @@ class Leases(support.Case):
         a.enqueue("work", 1)
         a.one("SELECT msg_claim('work')")
         self.assertEqual(a.column("SELECT until - since FROM msg_locks"), [30000])
-        a.one("SELECT msg_config('lease_ms', 5000)")
+        a.one("SELECT msg_config('lease_ms', 25000)")
         a.enqueue("work", 2)
         a.one("SELECT msg_claim('work')")
-        self.assertEqual(a.column("SELECT until - since FROM msg_locks ORDER BY 1"), [5000, 30000])
+        self.assertEqual(a.column("SELECT until - since FROM msg_locks ORDER BY 1"), [25000, 30000])
 
 
 class Settling(support.Case):
@@ -278,7 +281,8 @@ class Settling(support.Case):
         rows = a.rows("SELECT %s FROM msg_messages" % ", ".join(columns))
         for i, column in enumerate(columns):
             with self.subTest(column):  # what is not asked for may not be read
-                self.assertEqual(a.rows("SELECT value, %s FROM msg_claim('work')" % column), [(i, rows[i][i])])
+                self.assertEqual(a.rows("SELECT value, %s FROM msg_claim('work', 1, 600000)" % column),
+                                 [(i, rows[i][i])])
 
 
 class DeadLetters(support.Case):

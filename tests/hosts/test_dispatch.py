@@ -70,7 +70,8 @@ class Dispatch(support.Case):
     def test_a_job_acked_before_its_write_is_never_written(self):
         db = self.db("sender", HELD)
         db.one("SELECT msg_sample()")
-        waiting = self.other.running(f"SELECT id, attempts FROM msg_claim('t', 1, 60000, {WAIT})")
+        waiting = self.other.running(f"SELECT id, attempts FROM msg_claim('t', 1, 60000, {4 * WAIT})")
+        until(lambda: waiting.error or db.one("SELECT sum(waiters) FROM msg_cursors"), 40)
         job = db.enqueue("t", "secret-body")
         self.assertEqual(waiting.result(support.WAKE_S), [(job, 1)])
         self.assertIsNone(self.db("rival").claim("t", wait_ms=20))
@@ -154,7 +155,7 @@ class Dispatch(support.Case):
             self.assertIsNone(self.other.claim(topic, wait_ms=20))
 
     def test_each_listener_gets_a_broadcast_once(self):
-        db, far = self.db("sender", HELD), self.worker("far")
+        db, far = self.db("sender", {**HELD, "default_ttl_ms": 600000}), self.worker("far")
         near = [self.other, self.db('a "name"')]
         for node in (db, far, *near):
             node.one("SELECT msg_listen('t')")
@@ -198,7 +199,7 @@ class Dispatch(support.Case):
             while len(heard) < count:
                 heard.extend(self.other.values("news", WAIT))
 
-        patient = {"write_timeout_ms": 20000}
+        patient = {"busy_timeout_ms": 20000, "write_timeout_ms": 20000}
         nodes = self.db("a", patient), self.worker("b", patient)
         threads = [Background(work, node) for node in nodes]
         threads.append(Background(listen))
@@ -207,7 +208,7 @@ class Dispatch(support.Case):
             db.send("news", i, ttl_ms=600000)
             db.wait("pause", 1)
         for thread in threads:
-            thread.result(60)
+            thread.result(300)
         self.assertEqual(db.one("SELECT msg_flush()"), 0)
         self.assertEqual(sorted(done), list(range(count)))
         self.assertEqual(heard + self.other.values("news"), list(range(count)))

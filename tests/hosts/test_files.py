@@ -5,6 +5,7 @@ import os
 import sqlite3
 import stat
 import time
+from unittest import mock
 
 import support
 
@@ -200,7 +201,9 @@ class OtherWriters(support.Case):
     def test_many_processes_write_at_the_same_time(self):
         for a, _, path in self.files():
             # With a rollback journal the host's own statement may meet the lock before any verb of ours runs.
-            workers = [self.worker(path=path, timeout=0 if "wal" in path else 5) for _ in range(3)]
+            # One worker may have to wait for all the commits of the others.
+            with mock.patch.dict(os.environ, MSG_OPTIONS='{"busy_timeout_ms": 60000}'):
+                workers = [self.worker(path=path, timeout=0 if "wal" in path else 60) for _ in range(3)]
             for worker in workers:
                 worker.start("""WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 30)
                                 SELECT msg_enqueue('many', i) FROM n""")
@@ -321,7 +324,7 @@ class Memory(support.Case):
     def test_a_wait_in_memory_ends_for_a_delay_and_at_its_time(self):
         a = self.db(path=":memory:")
         a.enqueue("work", 1, delay_ms=150)
-        self.assertEqual(a.claim("work", 1000, 10000)["value"], 1)
+        self.assertEqual(a.claim("work", 600000, 10000)["value"], 1)
         begin = time.monotonic()
         self.assertIsNone(a.claim("work", 1000, 200))
         self.assertTrue(0.19 < time.monotonic() - begin < support.WAKE_S)

@@ -1,6 +1,7 @@
 """Flow control: high_water, low_water, on_full and fair."""
 import random
 import sqlite3
+import time
 
 import support
 from support import until
@@ -71,9 +72,14 @@ class Watermarks(support.Case):
     def test_a_deep_topic_at_its_limit_is_not_counted_for_every_send(self, _retry_ms):
         db = self.db("a")
         db.rows(INSERT_MANY, 1000, "t")
+        self.assertEqual(db.one("SELECT msg_flush(60000)"), 0)
         limit(db, "t", high_water=1001)
-        with support.before_expiry(1500):  # A count of 1,000 messages is valid for this long.
-            self.assertEqual(fill(db, "t"), 10 if support.MONGODB else 1)
+        db.rows("BEGIN")  # The sends of a transaction do not wait for the server, unless they count.
+        begin = time.monotonic()
+        sent, expected = fill(db, "t"), 10 if support.MONGODB else 1
+        if sent < expected and time.monotonic() - begin > 1.49:
+            raise support.TooSlow("a count of 1,000 messages is valid for only 1.5 s")
+        self.assertEqual(sent, expected)
 
     def test_the_most_specific_policy_limits_each_topic(self):
         db = self.db("a")
@@ -96,12 +102,12 @@ class Watermarks(support.Case):
         limit(db, "early", high_water=1)
         until(lambda: fill(senders[0], "early", 1) == 0)
 
-        sent = sum(run.result() for run in [support.Background(fill, sender, "t") for sender in senders])
+        sent = sum(run.result(300) for run in [support.Background(fill, sender, "t") for sender in senders])
         self.assertEqual(flow(db, "t", "depth"), sent)
         self.assertIn(sent - 50, range(3 * 5 + 1) if support.MONGODB else [0])
 
         for run in [support.Background(fill, sender, "capped", 20) for sender in senders]:
-            self.assertEqual(run.result(), 20)
+            self.assertEqual(run.result(300), 20)
         self.assertIn(flow(db, "capped", "depth") - 20, range(3 * 2 + 1) if support.MONGODB else [0])
         self.assertEqual(flow(db, "capped", "depth + dropped"), 60)
 
@@ -126,7 +132,7 @@ class Watermarks(support.Case):
             a.rows("PRAGMA journal_mode = WAL")
             self.assertFails("would block the consumers", a.rows, "SELECT msg_enqueue('t', name) FROM sqlite_schema")
         waiting, received = a.running("SELECT msg_enqueue('t', n) FROM source"), []
-        until(lambda: received.extend(drain(b, "t", 1)) or len(received) == 5 or waiting.error)
+        until(lambda: received.extend(drain(b, "t", 1)) or len(received) == 5 or waiting.error, 60)
         waiting.result()
         self.assertEqual(received, [0, 1, 2, 3, 4])
 
@@ -181,7 +187,7 @@ class Watermarks(support.Case):
         db = self.db("a")
         limit(db, "*", high_water=3, on_full="drop_oldest")
         claimed = db.enqueue("t", "claimed", key="k")
-        db.claim("t")
+        db.claim("t", 600000)
         db.rows(INSERT_MANY, 4, "t")
         db.enqueue("t", 5)
         db.con.executescript("BEGIN; SELECT msg_enqueue('t', 'undone'); ROLLBACK")

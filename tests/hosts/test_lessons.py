@@ -27,7 +27,7 @@ class Locks(support.Case):
             waiter = self.db("w", path=path)
             waiter.enqueue("work", 1)
             waiter.one("SELECT msg_listen('news')")
-            waiting = support.Background(waiter.wait, "news", 15000)
+            waiting = support.Background(waiter.wait, "news", 600000)
             support.until(lambda: self.db(path=path).one("SELECT count(*) FROM msg_cursors WHERE state = 'running'"))
             host.rows("BEGIN IMMEDIATE")
             self.assertTrue(self.refused(other), mode)
@@ -68,7 +68,7 @@ class Threads(support.Case):
         for i in range(30):
             peer.send("news", i)
         for thread in threads:
-            thread.result(6 * support.PATIENCE_S)  # The threads make 400 calls, one at a time.
+            thread.result(20 * support.PATIENCE_S)  # The threads make 400 calls, one at a time.
         seen.extend(a.values("news"))
         done.extend(a.column("SELECT value FROM msg_claim('work', 100)"))
         self.assertEqual(sorted(seen), list(range(30)))

@@ -81,7 +81,7 @@ class Match(Case):
         sender, db = self.db(), self.db("reader")
         listen(db, "t", "yes")
         db.rows("BEGIN")
-        waiting = db.running("SELECT value FROM msg_await('t', 15000, 1)")
+        waiting = db.running("SELECT value FROM msg_await('t', 600000, 1)")
         skipped = sender.send("t", "no")
         until(lambda: "reader" in sender.one("SELECT processed_by FROM msg_messages WHERE id = ?", skipped))
         sender.send("t", "yes")

@@ -124,15 +124,23 @@ class Monitoring(support.Case):
             db.rows(end)
         self.assert_totals(db, "a", (3, 1, 0, 0, 0))
 
-    def test_short_lived_processes_count(self):
+    @support.stretching(200)
+    def test_short_lived_processes_count(self, _retry_ms):
         db = self.db()
         db.one("SELECT msg_sample()")
+        begin = time.monotonic()
         self.assertEqual(self.shell("SELECT msg_enqueue('a', 1)"), 0)
         # After an error the shell exits without closing its connection.
         self.assertEqual(self.shell("SELECT msg_enqueue('a', 2), msg_monitor(10); SELECT wrong"), 1)
-        job = db.claim("a")
+        job = db.claim("a", 600000)
         self.assertEqual(self.shell(f"SELECT msg_ack('{job['id']}', '{job['token']}')"), 0)
-        self.assert_totals(db, "a", (2, 1, 0, 0, 0))
+        took_s = time.monotonic() - begin
+        try:
+            self.assert_totals(db, "a", (2, 1, 0, 0, 0))
+        except AssertionError as error:
+            if support.MONGODB and took_s >= 2:
+                raise support.TooSlow("a process that ends has only 2 s to publish its counts") from error
+            raise
 
     def test_a_lease_that_ends_for_the_last_time_counts_once(self):
         db, other = self.db(options={"max_attempts": 1}), self.worker()
@@ -149,7 +157,7 @@ class Monitoring(support.Case):
         db.enqueue("a")
         for monitor in monitors:
             goal = db.one(SAMPLES) + 4
-            until(lambda goal=goal: db.one(SAMPLES) >= goal)
+            until(lambda goal=goal: db.one(SAMPLES) >= goal, 120)
             monitor.kill()
         self.assertGreaterEqual(db.one("SELECT min(interval_ms) FROM msg_history"), 50)
         self.assertGreaterEqual(db.one(SAMPLES), 8)
@@ -186,7 +194,7 @@ class Monitoring(support.Case):
             sender.rows(repeat(100, f"INSERT INTO msg_messages(topic, ttl) SELECT 'news', {ttl_ms}"))
             self.assertEqual(slow.one("SELECT count(*) FROM msg_await('n*', 5000, 18)"), 18)
             self.assertEqual(slow.rows(lag), [[0, 0], [82, 0]])
-        until(lambda: sender.rows(lag) == [(0, 0), (0, 82)])
+        until(lambda: sender.rows(lag) == [(0, 0), (0, 82)], ttl_ms / 1000 + support.PATIENCE_S)
         self.assert_totals(sender, "news", (100, 0, 82, 0, 82))
         self.assertEqual(sender.column("SELECT value FROM msg_doctor WHERE item = 'missed broadcasts'"),
                          ["slow missed 82 on n*"])

@@ -4,7 +4,7 @@
 import support
 
 LOCK = "SELECT msg_lock('l', '1h')"
-WAIT = "SELECT msg_lock('l', '1h', '2m')"
+WAIT = "SELECT msg_lock('l', '1h', '5m')"
 UNLOCK = "SELECT msg_unlock('l')"
 
 
@@ -46,13 +46,14 @@ class NamedLocks(support.Case):
 
         def compete(worker):
             for _ in range(10):
-                events.append(worker.one(WAIT))
+                worker.start(WAIT)
+                events.append(worker.result(300)[0][0])  # The others may take all their turns first.
                 events.append(worker.one(LOCK))
                 self.assertEqual(worker.one(UNLOCK), 1)
 
-        workers = [self.worker() for _ in range(4)]
+        workers = [self.worker(options={"busy_timeout_ms": 60000}) for _ in range(4)]
         for thread in [support.Background(compete, worker) for worker in workers]:
-            thread.result(60)
+            thread.result(300)
         self.assertEqual(events, sorted(2 * list(range(1, 41))))
 
     @support.local_only("on MongoDB a lock takes effect at once")

@@ -115,7 +115,7 @@ class Delay(support.Case):
 
     def test_life_counts_from_delivery(self):
         a = self.db("a")
-        id = a.send("news", 1, delay_ms=5000, ttl_ms=1000)
+        id = a.send("news", 1, delay_ms=600000, ttl_ms=1000)
         self.assertEqual(
             a.one("SELECT delete_at - deliver_at FROM msg_messages WHERE id = ?", id), 1000)
 
