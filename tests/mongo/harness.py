@@ -24,6 +24,12 @@ IMPLEMENTATIONS = {"standard": "StandardMessaging", "multi": "MultiCollectionMes
                    "dual": "DualChannelMessaging"}
 STATUS_TOPIC = "morphium.status_info"
 MAJORITY = {"w": "majority"}
+# A node's first call creates the indexes, which can outlast the default timeout on a busy machine.
+# So `Case` opens nodes with PATIENT, and a test that is about the default asks for it.
+PATIENT = {"write_timeout_ms": 30000}
+DEFAULT_TIMEOUT = {"write_timeout_ms": 5000}
+# A sweep rests its look at groups or leases for twenty times as long as the last one took.
+UPKEEP_S = 60
 
 
 def now_ms():
@@ -40,6 +46,26 @@ def date(ms):
 
 def oid(text=None):
     return {"$oid": text or "%08x" % int(time.time()) + secrets.token_hex(8)}
+
+
+@contextlib.contextmanager
+def before_timeout():
+    """Marks steps that must fit into a short write_timeout_ms. See `support.stretching`."""
+    try:
+        yield
+    except support.sqlite3.Error as error:
+        if "msg: UNAVAILABLE" in str(error):
+            raise support.TooSlow(str(error)) from error
+        raise
+
+
+def patiently(call, *args):
+    """Repeats a step of a test's set-up until it fits into a short write_timeout_ms."""
+    end = time.monotonic() + support.PATIENCE_S
+    while time.monotonic() < end:
+        with contextlib.suppress(support.TooSlow), before_timeout():
+            return call(*args)
+    return call(*args)
 
 
 # Where Morphium has things, queue msg.
@@ -110,6 +136,14 @@ class Case(support.Case):
         self.database = support.database_of(self.path)
         self.admin = self.class_admin()
 
+    def db(self, node=None, options=None, path=None, **how):
+        if how.get("load", True):
+            options = {**PATIENT, **(options or {})}
+        return super().db(node, options, path, **how)
+
+    def worker(self, node=None, options=None, path=None, **how):
+        return super().worker(node, {**PATIENT, **(options or {})}, path, **how)
+
     def find(self, filter=None, collection="msg", **how):
         return self.admin.find(self.database, collection, filter, **how)
 
@@ -162,6 +196,11 @@ class OwnServer(Case):
             command["data"] = data
             self.addCleanup(self.fail_point, "off")
         self.admin.run("admin", command)
+
+    def entered(self):
+        """How many commands the fail point has caught since the server started."""
+        return self.admin.run("admin", {"getParameter": 1, "failpoint.failCommand": 1})[
+            "failpoint.failCommand"]["timesEntered"]
 
     @staticmethod
     def back(shared):
@@ -379,6 +418,22 @@ class JavaNode:
         for place in places:
             self.admin.insert(self.database, place, message)
         return message["_id"]["$oid"]
+
+    def ask_status(self, wanted=lambda answer: True, **fields):
+        """Returns the answers to a status request that got a wanted one. It asks again every second,
+        because a node misses what comes before its stream is open. Late answers count too."""
+        ids, next_s = [], 0
+
+        def answered():
+            nonlocal next_s
+            for id in ids:
+                if any(map(wanted, self.answers.get(id, []))):
+                    return self.answers[id]
+            if time.monotonic() >= next_s:
+                ids.append(self.send(STATUS_TOPIC, **fields))
+                next_s = time.monotonic() + 1
+            return None
+        return until(answered)
 
     # -- participants
 

@@ -96,7 +96,7 @@ class Documents(Case):
             got.extend(row["value"] for row in rows if row["value"] in wanted)
             return len(got) >= len(wanted)
 
-        until(step)
+        until(step, 120)
         self.assertCountEqual(got, wanted)
 
     def test_every_bson_type_reads_as_json(self):

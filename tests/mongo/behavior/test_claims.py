@@ -1,7 +1,7 @@
 """Claims of one process: they do not race for the same message. And of many at once."""
 import json
 
-from harness import Background, OwnServer, java_message, main, until
+from harness import DEFAULT_TIMEOUT, Background, OwnServer, java_message, main, patiently, support, until
 
 CLAIMERS, HELD_MS = 12, 300
 
@@ -55,7 +55,7 @@ class Gone(OwnServer):
              ("aggregate", NAMESPACE_NOT_FOUND), ("aggregate", QUERY_PLAN_KILLED)]
 
     def test_each_step_is_taken_again(self):
-        n, hasty = self.db("n", {"write_timeout_ms": 30000}), self.db("hasty", {"write_timeout_ms": 1000})
+        n, hasty = self.db("n"), patiently(self.db, "hasty", {"write_timeout_ms": 1000})
         for i, (command, code) in enumerate(self.STEPS):
             topic = "work-%d" % i
             n.enqueue(topic, 1)
@@ -68,18 +68,20 @@ class Gone(OwnServer):
 
 
 class BesideJava(OwnServer):
-    def test_a_java_node_is_done_between_our_mark_and_our_look_at_its_lock(self):
+    @support.stretching(2000)
+    def test_a_java_node_is_done_between_our_mark_and_our_look_at_its_lock(self, ms):
         """Its mark beside ours tells: ours goes at once, not when the lease ends."""
         n, java = self.db("n"), self.java("Java_1")
         n.enqueue("work", 1)
         message = self.find()[0]
         self.assertTrue(java.lock(message))
         self.fail_point("alwaysOn", failCommands=["aggregate"], blockConnection=True,
-                        blockTimeMS=2000)
-        claim = Background(n.claim, "work")
-        until(lambda: self.find()[0]["processed_by"] == ["n"])
-        self.assertTrue(java.mark("msg", message["_id"]))
-        java.unlock(message)
+                        blockTimeMS=ms)
+        with support.before_expiry(ms):
+            claim = Background(n.claim, "work")
+            until(lambda: self.find()[0]["processed_by"] == ["n"])
+            self.assertTrue(java.mark("msg", message["_id"]))
+            java.unlock(message)
         self.fail_point("off")
         self.assertIsNone(claim.result())
         after = self.find()[0]
@@ -97,26 +99,26 @@ class Many(OwnServer):
 
         def claim_all():
             for w in workers:
-                w.start("SELECT id FROM msg_claim('work', 40)")
+                w.start("SELECT id FROM msg_claim('work', 40, 600000)")
             for w in workers:
                 got.extend(row[0] for row in w.result())
             return len(got) >= 600
 
-        until(claim_all)
+        until(claim_all, 120)
         self.assertEqual((len(got), len(set(got))), (600, 600))
 
     def test_no_claim_is_empty_while_jobs_remain(self):
         """Slow marks make all eight go for the same jobs, and lose for most of their timeout."""
         self.fill(400)
         self.db("n", {"write_timeout_ms": 60000}).claim("other")
-        workers = [self.worker("w-%d" % i) for i in range(8)]
+        workers = [self.worker("w-%d" % i, DEFAULT_TIMEOUT) for i in range(8)]
         for w in workers:
-            w.rows("SELECT id FROM msg_claim('other')")
+            patiently(w.rows, "SELECT id FROM msg_claim('other')")
         self.fail_point("alwaysOn", failCommands=["update"], blockConnection=True, blockTimeMS=700,
                         namespace=self.database + ".msg")
         for w in workers:
-            w.start("SELECT id FROM msg_claim('work', 20)")
-        batches = [[row[0] for row in w.result()] for w in workers]
+            w.start("SELECT id FROM msg_claim('work', 20, 600000)")
+        batches = [[row[0] for row in w.result(120)] for w in workers]
         self.assertTrue(all(batches), [len(batch) for batch in batches])
         ids = sum(batches, [])
         self.assertEqual(len(ids), len(set(ids)))

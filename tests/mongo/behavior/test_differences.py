@@ -69,12 +69,14 @@ class Differences(Case):
         self.assertEqual(self.a.one("SELECT count(DISTINCT id) FROM sent"), 2)
         self.assertEqual(self.a.one("SELECT count(*) FROM msg_messages"), 1)
 
-    def test_a_killed_workers_claim_comes_back_when_its_lease_ends(self):
+    @support.stretching(3000)
+    def test_a_killed_workers_claim_comes_back_when_its_lease_ends(self, ms):
         id = self.a.enqueue("work", 1)
         worker = self.worker("w")
-        worker.rows("SELECT * FROM msg_claim('work', 1, 3000)")
-        worker.kill()
-        self.assertIsNone(self.b.claim("work"))
+        with support.before_expiry(ms):
+            worker.rows("SELECT * FROM msg_claim('work', 1, ?)", ms)
+            worker.kill()
+            self.assertIsNone(self.b.claim("work"))
         self.assertEqual(self.b.claim("work", wait_ms=20000)["id"], id)
 
     def test_every_delivery_counts(self):

@@ -1,6 +1,6 @@
 """FIFO groups where a local file has nothing like it: a commit that is taken back, the locks of Java
 nodes, and processes that have not met a group yet."""
-from harness import Case, home, main, oid, until
+from harness import UPKEEP_S, Case, home, main, oid, until
 
 
 class Groups(Case):
@@ -48,14 +48,14 @@ class Groups(Case):
 
     def test_a_redriven_head_waits_for_the_one_that_a_java_node_has_locked(self):
         _, second = self.send(self.n)
-        self.n.one("SELECT msg_reject(id, 'bad') FROM msg_claim('t')")
+        self.n.one("SELECT msg_reject(id, 'bad') FROM msg_claim('t', 1, 600000)")
         java, message = self.java("Java_Node"), {"_id": oid(second), "topic": "t"}
         self.assertTrue(java.lock(message))
         self.n.one("SELECT msg_redrive('t')")
         self.assertEqual(self.claimed(), [])
         java.mark(home("t"), message["_id"])
         java.unlock(message)
-        self.assertEqual(until(self.claimed), [0])
+        self.assertEqual(until(self.claimed, UPKEEP_S), [0])
         self.n.one("SELECT msg_ack(id) FROM msg_locks")
         self.assertEqual(self.claimed(), [])
 
@@ -64,18 +64,18 @@ class Groups(Case):
         head, _ = self.send(sender)
         sender.kill()
         self.admin.delete(self.database, home("t"), {"_id": oid(head)})
-        self.assertEqual(until(self.claimed, timeout_s=10), [1])
+        self.assertEqual(until(self.claimed, UPKEEP_S), [1])
 
     def test_a_group_goes_on_whose_head_is_freed_after_a_redrive(self):
         self.assertEqual(self.claimed(), [])
-        worker = self.worker("worker")
+        worker = self.worker("worker", {"lease_ms": 600000})  # No lease may end and wake the group.
         self.send(worker)
         worker.one("SELECT msg_reject(id, 'bad') FROM msg_claim('t')")
         worker.one("SELECT msg_claim('t')")
         worker.one("SELECT msg_redrive('t')")
         worker.kill()
         self.n.rows("DELETE FROM msg_locks")
-        self.assertEqual(until(self.claimed, timeout_s=10), [0])
+        self.assertEqual(until(self.claimed, UPKEEP_S), [0])
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 import json
 import time
 
-from harness import OwnServer, date, main, now_ms, oid, support, until
+from harness import UPKEEP_S, OwnServer, before_timeout, date, main, now_ms, oid, patiently, support, until
 
 N = 40
 
@@ -60,7 +60,7 @@ class Leases(OwnServer):
         past = date(now_ms() - 60000)
         self.admin.update(self.database, "msg_leases", {}, {"$set": {"until": past, "at": past}})
         self.admin.update(self.database, "msg", {}, {"$set": {"sq.until": past}}, multi=True)
-        until(lambda: [self.n.claim("work"), not self.find() and not self.leases()][1])
+        until(lambda: [self.n.claim("work"), not self.find() and not self.leases()][1], UPKEEP_S)
 
     def test_done_just_now_it_stays_for_ten_seconds(self):
         """So that what failed at a COMMIT whose end is unknown can be taken back."""
@@ -91,19 +91,24 @@ class Leases(OwnServer):
         until(lambda: self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
         self.claim()
 
-    def test_a_commit_of_unknown_end_is_taken_back(self):
+    @support.stretching(3000)
+    def test_a_commit_of_unknown_end_is_taken_back(self, ms):
         """And nothing of it is done once another has them."""
         rows, other = self.claim(lease_ms=60000), self.db("other")
         self.fill()
         rows = [r for two in zip(rows, self.claim(lease_ms=60000)) for r in two]
-        self.n = self.db("hasty", {"write_timeout_ms": 3000})
+        self.n = patiently(self.db, "hasty", {"write_timeout_ms": ms})
         self.n.rows("BEGIN")
-        self.assertEqual(self.ack(rows), 2 * N)
+        with before_timeout():
+            self.assertEqual(self.ack(rows), 2 * N)
+        entered = self.entered()
         self.fail_point("alwaysOn", failCommands=["commitTransaction"],
                         writeConcernError={"code": 64, "errmsg": "slow"})
         self.assertRaises(support.sqlite3.Error, self.n.rows, "COMMIT")
         if self.n.con.in_transaction:
             self.n.rows("ROLLBACK")
+        if self.entered() == entered:
+            raise support.TooSlow("the COMMIT failed before the server's commit")
         self.fail_point("off")
         again = []
         until(lambda: again.extend(other.claims("work", N)) or len(again) == 2 * N)
@@ -122,18 +127,20 @@ class Leases(OwnServer):
             self.n.rows("ROLLBACK")
         self.assertEqual(self.n.rows("SELECT claimed, ready FROM msg_topics"), [(N - 1, 1)])
 
-    def test_where_another_was_faster_with_some_they_are_acked_one_by_one(self):
+    @support.stretching(2000)
+    def test_where_another_was_faster_with_some_they_are_acked_one_by_one(self, ms):
         """A Java node is done with one of them between our mark and our look at its lock."""
         java, first = self.java("Java_1"), self.find({}, sort={"_id": 1})[0]
         self.assertTrue(java.lock(first))
         self.fail_point("alwaysOn", failCommands=["aggregate"], blockConnection=True,
-                        blockTimeMS=2000)
-        claim = support.Background(self.n.claims, "work", N)
-        until(lambda: self.find({"_id": first["_id"], "sq.state": "claimed"}))
-        self.assertTrue(java.mark("msg", first["_id"]))
-        java.unlock(first)
-        rows = claim.result()
+                        blockTimeMS=ms)
+        with support.before_expiry(ms):
+            claim = support.Background(self.n.claims, "work", N)
+            until(lambda: self.find({"_id": first["_id"], "sq.state": "claimed"}))
+            self.assertTrue(java.mark("msg", first["_id"]))
+            java.unlock(first)
         self.fail_point("off")
+        rows = claim.result()
         self.assertEqual(len(rows), N - 1)
         self.assertEqual(self.ack(rows), N - 1)
         self.assertEqual((self.leases(), self.n.one("SELECT count(*) FROM msg_locks")), ([], 0))
@@ -175,7 +182,7 @@ class Leases(OwnServer):
         self.ack(rows)  # A node tidies only after it has met a lease.
         is_there = {"_id": "over"}
         self.assertLessEqual(self.examined(lambda: until(lambda: [
-            self.n.claim("work"), not self.find(is_there, "msg_leases")][1])), 10)
+            self.n.claim("work"), not self.find(is_there, "msg_leases")][1], UPKEEP_S)), 10)
 
     def test_a_purge_leaves_out_what_was_acked(self):
         self.ack_by_lease(self.claim())

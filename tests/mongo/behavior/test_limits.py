@@ -2,7 +2,7 @@
 # test-labels: slow
 import json
 
-from harness import OwnServer, home, java_message, lane, locks, main, oid, until
+from harness import UPKEEP_S, OwnServer, home, java_message, lane, locks, main, oid, until
 
 
 class ManyCollections(OwnServer):
@@ -63,12 +63,12 @@ class ManyGroups(OwnServer):
         node = self.db("a")
         for value in 1, 2:
             node.enqueue("t", value, group="g")
-        head = node.claim("t")
+        head = node.claim("t", 600000)  # The end of this lease would promote the next one too.
         self.fail_point("alwaysOn", failCommands=["aggregate"], errorCode=8)
         self.assertEqual(node.one("SELECT msg_ack(?)", head["id"]), 1)
         node.enqueue("t", 3, group="g")
         self.fail_point("off")
-        self.assertEqual(until(lambda: node.claim("t"))["value"], 2)
+        self.assertEqual(until(lambda: node.claim("t"), UPKEEP_S)["value"], 2)
 
 
 class LargeBacklog(OwnServer):
@@ -126,7 +126,7 @@ class ManyOfOneSecond(OwnServer):
 
     def test_a_row_is_written_without_reading_the_others(self):
         node, n = self.db("a"), 100
-        self.insert(*(java_message("t", _id=oid("6%023x" % i)) for i in range(n)))
+        self.insert(*(java_message("t", _id=oid("6%023x" % i), ttl_ms=600000) for i in range(n)))
         for sql in "UPDATE msg_messages SET priority = 1", "DELETE FROM msg_messages WHERE priority = 1":
             before = self.returned()
             node.rows(sql)

@@ -78,7 +78,7 @@ class SameMessages(Base):
         db = move.Traffic(self, self.old, self.new).open("old", "shop")
         for n in range(3):
             db.enqueue("work", n)
-            db.send("news", n)
+            db.send("news", n, ttl_ms=600000)
         mover = move.Mover(self.directory, self.old, self.new)
         row = mover.big_bang()
         self.assertEqual((row["moved"], row["left"], row["same_messages"]), (0, 0, 1))

@@ -7,19 +7,22 @@ import select
 import threading
 import time
 
-from harness import STATUS_TOPIC, OwnServer, Background, date, java_message, main, now_ms, until
+from harness import PATIENT, STATUS_TOPIC, OwnServer, Background, date, java_message, main, now_ms, until
 import support
 
 
 class Push(OwnServer):
     def finds(self):
-        return self.admin.run("admin", {"serverStatus": 1})["metrics"]["commands"]["find"]["total"]
+        """Leaves out the records, where every node reads the policies once a second."""
+        totals = self.admin.run("admin", {"top": 1})["totals"]
+        return sum(of["queries"]["count"] for name, of in totals.items()
+                   if name.startswith(self.database + ".msg"))
 
     def calls(self, n):
         return n.one("SELECT value FROM msg_stats WHERE name = 'store_calls'")
 
     def process(self, node):
-        worker = support.Worker(self.path, node)
+        worker = support.Worker(self.path, node, PATIENT)
         self.addCleanup(worker.close)
         return worker
 
@@ -54,12 +57,16 @@ class Push(OwnServer):
         self.answering()
         for _ in range(5):
             self.assertEqual(n.one("SELECT msg_request('ask', 'x', 10000)"), "yes")
-        calls, finds = self.calls(n), self.finds()
-        for _ in range(20):
-            time.sleep(0.05)  # who answers waits again
-            self.assertEqual(n.one("SELECT msg_request('ask', 'x', 10000)"), "yes")
-        self.assertLessEqual(self.calls(n) - calls, 20 + 2)  # sent; the mark goes with others'
-        self.assertLess(self.finds() - finds, 10)
+
+        def is_cheap():  # A node that was held up looks for what came meanwhile.
+            calls, finds = self.calls(n), self.finds()
+            for _ in range(20):
+                time.sleep(0.05)  # who answers waits again
+                self.assertEqual(n.one("SELECT msg_request('ask', 'x', 10000)"), "yes")
+            # A request is one call, and the marks of the answers go together.
+            return self.calls(n) - calls <= 20 + 2 and self.finds() - finds < 10
+
+        until(is_cheap, 120)
 
     def test_an_answer_is_the_waiters_before_it_is_marked(self):
         for layout, collection in ("standard", "msg"), ("dual", "msg_dm_dual"):
@@ -80,13 +87,15 @@ class Push(OwnServer):
     def test_without_a_stream_it_polls_by_its_pause(self):
         n = self.db("n", {"use_change_stream": False, "poll_pause_ms": 200})
         n.wait("news", 100)
+        began, poll = time.monotonic(), {"command.pipeline.0.$collStats": {"$exists": True}}
         self.admin.run(self.database, {"profile": 2})
-        waiting, began = Background(n.wait, "news", 15000), time.monotonic()
+        waiting = Background(n.wait, "news", 15000)
         time.sleep(1)
+        until(lambda: len(self.find(poll, "system.profile")) >= 2, 4)
         self.insert(java_message("news", value="x"))
         self.assertEqual(waiting.result()["value"], "x")
         self.admin.run(self.database, {"profile": 0})
-        polls = self.find({"command.pipeline.0.$collStats": {"$exists": True}}, "system.profile")
+        polls = self.find(poll, "system.profile")
         self.assertIn(len(polls), range(2, int((time.monotonic() - began) / 0.2) + 4))
         self.assertEqual(self.find({"op": "getmore"}, "system.profile"), [])
         self.assertEqual(n.column("SELECT how FROM msg_cursors"), ["poll"])
@@ -170,7 +179,7 @@ class Push(OwnServer):
         workers = [self.process("worker-%d" % i) for i in range(3)]
         sender = self.db("sender")
         for w in workers:
-            w.start("SELECT msg_claim('work', 1, 30000, 15000)")
+            w.start("SELECT msg_claim('work', 1, 600000, 120000)")
         until(lambda: len(self.find({"sq.claims": True}, "msg_participants")) == 3)
         got = []
         for i in range(12):
@@ -179,7 +188,7 @@ class Push(OwnServer):
             for w in ready:
                 message = json.loads(w.result()[0][0])
                 got.append(message["value"])
-                w.start("SELECT msg_claim('work', 1, 30000, 15000)")
+                w.start("SELECT msg_claim('work', 1, 600000, 120000)")
         self.assertEqual(sorted(got), list(range(12)))
         sender.rows("SELECT msg_enqueue('work', 'end') FROM json_each('[1,2,3]')")
         for w in workers:

@@ -7,7 +7,7 @@ import subprocess
 import tempfile
 import unittest
 
-from harness import Background, OwnServer, main, mongod, until
+from harness import PATIENT, Background, OwnServer, main, mongod, until
 
 USER, PASSWORD = "shop", "s3cret"
 
@@ -44,7 +44,7 @@ class Rights(OwnServer):
         os.environ["SHOP"] = "mongodb://%s:%s@%s/%s?replicaSet=rs0" % (
             USER, PASSWORD, self.cluster.nodes[0].name, self.database)
         self.addCleanup(os.environ.pop, "SHOP", None)
-        db.one("SELECT msg_open('env:SHOP', ?)", json.dumps({"sender_id": node, **options}))
+        db.one("SELECT msg_open('env:SHOP', ?)", json.dumps({"sender_id": node, **PATIENT, **options}))
         return db
 
     def test_read_write_on_the_database_is_enough(self):

@@ -1,7 +1,7 @@
 """What was handed out is marked behind it: what comes again, and what does not."""
 import json
 
-from harness import OwnServer, main, until
+from harness import OwnServer, before_timeout, main, support, until
 
 ALL = "SELECT value FROM msg_await('news', ?, 1000)"
 
@@ -93,27 +93,30 @@ class Seen(OwnServer):
             self.assertIsNone(n.wait("news", 500))
             self.admin.delete(self.database, "msg", {})
 
-    def test_so_many_without_a_mark_that_a_look_waits(self):
+    @support.stretching(2000)
+    def test_so_many_without_a_mark_that_a_look_waits(self, ms):
         count = 6500
+        self.sender.wait("other")  # This creates the indexes while the collection is empty.
         self.send(count)
-        reader = self.reader("reader", write_timeout_ms=2000)
-        self.no_marks()
-        got = []
-        with self.assertRaisesRegex(Exception, "cannot be written"):
-            while len(got) < count:
-                got += self.values(reader)
-        self.assertLess(len(got), count)
-        self.fail_point("off")
-        until(lambda: [got.extend(self.quietly(reader)), len(got) >= count][1])
+        with before_timeout():
+            reader = self.reader("reader", write_timeout_ms=ms)
+            self.no_marks()
+            got = []
+            while len(got) < count and (values := self.quietly(reader)) is not None:
+                got += values
+            self.assertLess(len(got), count)
+            self.fail_point("off")
+            until(lambda: [got.extend(self.quietly(reader) or []), len(got) >= count][1], 60)
         self.assertEqual(sorted(got), list(range(count)))
 
     def quietly(self, reader):
-        """What is there, while the marker may still have its way."""
+        """What is there, or None if the look waited for the marks in vain."""
         try:
             return self.values(reader)
-        except Exception as e:
-            self.assertIn("cannot be written", str(e))
-            return []
+        except support.sqlite3.Error as e:
+            if "cannot be written" not in str(e):
+                raise
+            return None
 
 
 if __name__ == "__main__":

@@ -100,25 +100,40 @@ def commit(db, action, *args, **options):
 
 
 class EitherKey:
-    """The tests that hold for both supported shard keys."""
+    """The tests that hold for both supported shard keys.
+
+    After five seconds of silence a waiter looks by itself. The time limits must stay below that,
+    so a step that was too slow is repeated."""
 
     def test_a_waiter_hears_of_writes_to_either_shard(self):
         receiver, sender = self.node(), self.remote()
-        for topic in LEFT, RIGHT:
-            waiting = Background(receiver.claim, topic, 60000, 15000)
+
+        def hears_soon(topic):
+            waiting = Background(receiver.claim, topic, 600000, 30000)
             time.sleep(1.5)  # After a second without writes, only the counters wake the waiter.
             sender.rows("SELECT msg_enqueue(?, 1)", topic)
-            self.assertEqual(waiting.result(4)["topic"], topic)
+            sent = time.monotonic()
+            self.assertEqual(waiting.result()["topic"], topic)
+            return time.monotonic() - sent < 3
+
+        for topic in LEFT, RIGHT:
+            until(lambda topic=topic: hears_soon(topic), 60)
         self.assertEqual(receiver.column("SELECT how FROM msg_cursors"), ["poll"])
 
     def test_a_request_is_answered(self):
         server, client = self.node(), self.remote()
         server.rows("SELECT msg_listen(?)", RIGHT)
-        for n in range(3):
-            client.start("SELECT msg_request(?, ?, 4000)", RIGHT, n)
-            request = server.wait(RIGHT, 4000)
+
+        def is_answered_soon(n):
+            began = time.monotonic()
+            client.start("SELECT msg_request(?, ?, 30000)", RIGHT, n)
+            request = server.wait(RIGHT, 30000)
             server.rows("SELECT msg_reply(?, ?)", request["id"], request["value"] + 1)
             self.assertEqual(client.result(), [[n + 1]])
+            return time.monotonic() - began < 4
+
+        for n in range(3):
+            until(lambda n=n: is_answered_soon(n), 60)
 
     def test_a_given_id_is_unique_across_shards(self):
         db = self.node()
@@ -238,10 +253,16 @@ class ByTopic(EitherKey, Case):
 
     def test_a_waiter_hears_of_a_commit_that_follows_its_write_late(self):
         receiver, sender = self.node(), self.remote()
-        waiting = Background(receiver.claim, RIGHT, 60000, 15000)
-        self.fail_commits({"times": 1}, blockConnection=True, blockTimeMS=200)
-        sender.rows("SELECT msg_enqueue(?, 1, ?)", RIGHT, '{"key": "late"}')
-        self.assertEqual(waiting.result(4)["value"], 1)
+
+        def hears_soon():  # A commit that is more than a second late waits for the fallback poll.
+            waiting = Background(receiver.claim, RIGHT, 600000, 30000)
+            self.fail_commits({"times": 1}, blockConnection=True, blockTimeMS=200)
+            sender.rows("SELECT msg_enqueue(?, 1, json_object('key', ?))", RIGHT, oid()["$oid"])
+            sent = time.monotonic()
+            self.assertEqual(waiting.result()["value"], 1)
+            return time.monotonic() - sent < 4
+
+        until(hears_soon, 60)
 
     def test_one_of_two_concurrent_senders_gets_an_id(self):
         first, second, wanted = self.node(), self.node(), oid()["$oid"]

@@ -3,7 +3,7 @@ own fail points make them. Nothing is lost by them, nothing is owned or handed o
 """
 import time
 
-from harness import OwnServer, java_message, main, until
+from harness import OwnServer, java_message, main, patiently, until
 import support
 
 
@@ -33,7 +33,7 @@ class Ambiguous(OwnServer):
 
     def hasty(self):
         """A node whose writes take a second at most."""
-        n = self.db("c-hasty", {"write_timeout_ms": 1000})
+        n = patiently(self.db, "c-hasty", {"write_timeout_ms": 1000})
         self.patiently(lambda: [n.one("SELECT msg_listen('news')")])
         return n
 
@@ -87,9 +87,14 @@ class Ambiguous(OwnServer):
     def test_a_send_that_arrives_after_its_call(self):
         n = self.hasty()
         self.patiently(n.enqueue, "work", "warm")
-        before = self.insert_commands()
+        before, entered = self.insert_commands(), self.entered()
         self.hang("insert", ms=3000)
-        self.assertRaises(support.sqlite3.Error, n.enqueue, "late", "x")
+
+        def insert_hangs():  # The call can also time out before it gets to its insert.
+            self.assertRaises(support.sqlite3.Error, n.enqueue, "late", "x")
+            return self.entered() > entered
+
+        until(insert_hangs)
         until(lambda: self.insert_commands() > before)
         until(lambda: not self.find({"topic": "late"}))
 

@@ -3,7 +3,7 @@ within write_timeout_ms. Refusals are made by the server's own fail points.
 """
 import json
 
-from harness import OwnServer, main, until
+from harness import OwnServer, before_timeout, main, patiently, support, until
 
 
 class Commit(OwnServer):
@@ -17,7 +17,7 @@ class Commit(OwnServer):
 
     def without_outbox(self, write_timeout_ms=2000):
         """Only then does a refused write fail the COMMIT. test_outbox.py has the other case."""
-        self.n = self.db("direct", {"write_timeout_ms": write_timeout_ms, "outbox": False})
+        self.n = patiently(self.db, "direct", {"write_timeout_ms": write_timeout_ms, "outbox": False})
 
     def sent(self, topic="work"):
         return self.find({"topic": topic})
@@ -61,15 +61,17 @@ class Commit(OwnServer):
     KEYED = """INSERT INTO msg_messages(topic, exclusive, key)
                SELECT 'work', 1, 'k' || value FROM json_each(?)"""
 
-    def test_a_direct_commit_that_advances_may_outlast_the_timeout(self):
-        self.without_outbox()
+    @support.stretching(2000)
+    def test_a_direct_commit_that_advances_may_outlast_the_timeout(self, ms):
         self.n.enqueue("work", 0, key="k999")
-        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=400)
-        self.n.rows(self.KEYED, str([*range(2100), *range(0, 2100, 3)]))
+        self.without_outbox(ms)
+        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=ms // 5)
+        with before_timeout():
+            self.n.rows(self.KEYED, str([*range(2100), *range(0, 2100, 3)]))
         self.assertEqual(self.admin.run(self.database, {"count": "msg", "query": {"topic": "work"}})["n"], 2100)
 
     def test_only_the_server_limits_the_size_of_a_direct_commit(self):
-        self.without_outbox(5000)
+        self.without_outbox(30000)
         self.fail_point("alwaysOn", failCommands=["insert"], errorCode=388)
         self.assertFails("enlarge the server's cache", self.n.rows, self.KEYED, str([*range(50001)]))
         self.assertEqual(self.sent(), [])

@@ -1,32 +1,32 @@
 """Concurrent dispatch when the server fails, and the settings write_concern and journal."""
 # test-labels: one-layout
-from harness import OwnServer, java_message, main
+from harness import OwnServer, java_message, main, patiently
 
-HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000, "write_timeout_ms": 2000}
+HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000}
 
 
 class Dispatch(OwnServer):
     def test_a_failed_write_is_reported_and_then_stored_once(self):
-        db = self.db(None, HELD)
-        db.enqueue("t", "first", key="k")
+        self.db().enqueue("t", "first", key="k")  # This creates the indexes.
+        db = patiently(self.db, None, {**HELD, "write_timeout_ms": 2000})
         faults = ({"failCommands": ["insert"], "errorCode": 14031},  # OutOfDiskSpace
                   {"failCommands": ["commitTransaction"],
                    "writeConcernError": {"code": 64, "errmsg": "timed out"}})
-        db.enqueue("t", "a")
+        patiently(db.enqueue, "t", "a")
         self.fail_point("alwaysOn", **faults[0])
         self.assertFails("1 concurrent sends are not stored yet", db.one, "SELECT msg_close()")
         self.fail_point("off")
         self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
         # This commit takes effect, but the writer learns that only from its receipt.
         self.fail_point("alwaysOn", **faults[1])
-        db.enqueue("t", "b")
+        patiently(db.enqueue, "t", "b")
         self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
         self.assertEqual(sorted(d["value"] for d in self.find()), ["a", "b", "first"])
 
     def test_a_batch_that_takes_longer_than_the_timeout_is_stored(self):
         self.db().enqueue("t", "first")
-        db = self.db(None, {**HELD, "write_timeout_ms": 500})
-        db.enqueue("t", "slow")
+        db = patiently(self.db, None, {**HELD, "write_timeout_ms": 500})
+        patiently(db.enqueue, "t", "slow")
         self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=600)
         self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
         self.assertEqual(sorted(d["value"] for d in self.find()), ["first", "slow"])

@@ -4,7 +4,7 @@ What takes longer is in test_outages.py."""
 import struct
 import time
 
-from harness import Between, OwnServer, home, main, mongod, until  # first: it says where the messages are
+from harness import Between, OwnServer, home, main, mongod, patiently, until  # first: it says where the messages are
 import support
 from load import CAST, TOPIC, Batch, Bulk, Case, Consumer, Load, Sender
 
@@ -82,10 +82,10 @@ class Hanging(OwnServer):
     bound_s = 10  # write_timeout_ms of 1 s, the search for a server, and some room
 
     def test_each_verb_ends_and_all_goes_on(self):
-        n = self.db("c-node", {"write_timeout_ms": 1000})
-        n.one("SELECT msg_listen('news')")
-        n.enqueue("work", "first")
-        claimed = n.claim("work")
+        self.db("sender").enqueue("work", "first")  # This creates the indexes.
+        n = patiently(self.db, "c-node", {"write_timeout_ms": 1000})
+        patiently(n.one, "SELECT msg_listen('news')")
+        claimed = until(lambda: patiently(n.claim, "work"))
         verbs = [("SELECT msg_ack(?, ?)", claimed["id"], claimed["token"]),
                  ("SELECT msg_enqueue('work', 'x')",), ("SELECT msg_send('news', 'x')",),
                  ("SELECT msg_claim('work')",), ("SELECT msg_await('news', 1)",),

@@ -1,5 +1,5 @@
 """Policies beside Java nodes, with the outbox, and when a worker is killed inside a claim."""
-from harness import OwnServer, date, java_message, main, now_ms, until
+from harness import OwnServer, date, java_message, main, now_ms, patiently, until
 
 VALUES = "SELECT value FROM msg_messages ORDER BY value"
 
@@ -30,7 +30,8 @@ class Limits(OwnServer):
         db = self.db("a")
         db.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES('t', 2)")
         db.rows("INSERT INTO msg_jobs(topic, value) VALUES('t', 1), ('t', 2), ('t', 3)")
-        victim = self.worker("victim", {"write_timeout_ms": 2000})
+        victim = patiently(self.worker, "victim", {"write_timeout_ms": 2000})
+        patiently(victim.rows, "SELECT msg_claim('other')")  # This checks the indexes.
         self.addCleanup(self.fail_point, "off")
         self.fail_point("alwaysOn", failCommands=["update", "findAndModify"], errorCode=50,
                         blockConnection=True, blockTimeMS=1000)

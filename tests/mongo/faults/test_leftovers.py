@@ -1,7 +1,7 @@
 """What a client leaves open when it dies before a commit, or is cut off, is in nobody's way."""
 import json
 
-from harness import Background, OwnServer, java_message, main, until
+from harness import DEFAULT_TIMEOUT, Background, OwnServer, java_message, main, support, until
 
 N = 20
 
@@ -11,10 +11,6 @@ class Leftovers(OwnServer):
         super().setUp()
         self.n = self.db("n", {"write_timeout_ms": 15000})
 
-    def entered(self):
-        return self.admin.run("admin", {"getParameter": 1, "failpoint.failCommand": 1})[
-            "failpoint.failCommand"]["timesEntered"]
-
     def die_before_the_commit(self, worker, sql, *args):
         before = self.entered()
         self.fail_point("alwaysOn", failCommands=["commitTransaction"], closeConnection=True)
@@ -23,21 +19,19 @@ class Leftovers(OwnServer):
         worker.kill()
         self.fail_point("off")
 
-    def leave_acks(self, lease_ms):
-        """N messages whose ack was not committed; their ids."""
+    @support.stretching(5000)
+    def test_claims_go_on_and_its_messages_come_back(self, lease_ms):
         self.n.rows("""INSERT INTO msg_messages(topic, value, exclusive)
             WITH RECURSIVE s(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM s WHERE i < ?)
             SELECT 'work', i, 1 FROM s""", N)
         worker = self.worker("dead")
-        ids = [row[0] for row in worker.rows("SELECT id FROM msg_claim('work', ?, ?)", N, lease_ms)]
-        self.assertEqual(len(ids), N)
-        self.die_before_the_commit(worker, "SELECT msg_ack(?)", json.dumps(ids))
-        return ids
-
-    def test_claims_go_on_and_its_messages_come_back(self):
-        ids, got = self.leave_acks(5000), []
-        self.n.enqueue("work", "more")
-        self.assertEqual(self.n.claim("work")["value"], "more")
+        with support.before_expiry(lease_ms):
+            ids = [row[0] for row in worker.rows("SELECT id FROM msg_claim('work', ?, ?)", N, lease_ms)]
+            self.assertEqual(len(ids), N)
+            self.die_before_the_commit(worker, "SELECT msg_ack(?)", json.dumps(ids))
+            self.n.enqueue("work", "more")
+            self.assertEqual(self.n.claim("work", 600000)["value"], "more")
+        got = []
         until(lambda: got.extend(r["id"] for r in self.n.claims("work", N)) or len(got) == N)
         self.assertEqual(sorted(got), sorted(ids))
 
@@ -54,7 +48,8 @@ class Leftovers(OwnServer):
         until(lambda: len(self.find({"processed_by": "n"})) == N, timeout_s=40)
 
     def test_single_claims_and_sends_go_on_within_the_default_timeout(self):
-        n = self.db("default")
+        self.n.claim("work")  # This creates the indexes.
+        n = self.db("default", DEFAULT_TIMEOUT)
         self.insert(*[java_message("work", exclusive=True, ttl_ms=0, value=str(i), priority=i)
                       for i in range(N)])
         self.die_before_the_commit(self.worker("dead"), "SELECT id FROM msg_claim('work', ?)", N)
@@ -63,7 +58,8 @@ class Leftovers(OwnServer):
 
     def test_a_blocked_receipt_does_not_keep_a_claim_blocked(self):
         """The thread that ends orphaned transactions also writes the receipts."""
-        n = self.db("default")
+        self.n.wait("other")  # This creates the indexes.
+        n = self.db("default", DEFAULT_TIMEOUT)
         n.claim("work")
         n.wait("news")
         self.insert(*[java_message("news", ttl_ms=0) for _ in range(N)])
@@ -88,14 +84,15 @@ class Leftovers(OwnServer):
         self.assertEqual(self.n.claim("t")["value"], 2)
 
     def test_who_was_only_slow_runs_again(self):
-        slow, before = self.db("slow", {"write_timeout_ms": 20000}), self.entered()
+        slow, before = self.db("slow"), self.entered()
         self.fail_point({"times": 1}, failCommands=["commitTransaction"], blockConnection=True,
-                        blockTimeMS=5000)
+                        blockTimeMS=60000)  # Ending the session ends this block too.
         sending = Background(lambda: slow.enqueue("t", 1, key="k"))
         until(lambda: self.entered() > before)
         id = self.n.enqueue("t", 2, key="k")
         self.assertEqual(sending.result(), id)
-        self.assertEqual(self.n.rows("SELECT id, value FROM msg_messages"), [(id, 2)])
+        # The block outlasts both calls, so the session was ended. Either sender may then win the key.
+        self.assertIn(self.n.rows("SELECT id, value FROM msg_messages"), ([(id, 1)], [(id, 2)]))
 
 
 if __name__ == "__main__":

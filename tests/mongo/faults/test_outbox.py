@@ -7,10 +7,9 @@ import sqlite3
 import subprocess
 import time
 
-from harness import Background, OwnServer, main, support, until
+from harness import PATIENT, Background, OwnServer, main, patiently, support, until
 
 LAYOUTS = ("standard", "multi", "dual")
-PATIENT = {"write_timeout_ms": 30000}
 OFFLINE = {**PATIENT, "offline": True}
 
 
@@ -36,18 +35,18 @@ class OutboxCase(OwnServer):
         """A node of the same queue that does not share the file."""
         return self.db(None, {**PATIENT, **options}, path=self.path + ".other")
 
-    def stall(self, command):
+    def stall(self, command, **only):
         """Makes the command fail in a way that is retried. Returns a wait for the first failure."""
         self.addCleanup(self.fail_point, "off")
         count = self.admin.run("admin", {
             "configureFailPoint": "failCommand", "mode": "alwaysOn",
-            "data": {"failCommands": [command], "errorCode": 50}})["count"]
+            "data": {"failCommands": [command], "errorCode": 50, **only}})["count"]
         return lambda: self.admin.run("admin", {
             "waitForFailPoint": "failCommand", "timesEntered": count + 1, "maxTimeMS": 20000})
 
 
 class Crashes(OutboxCase):
-    def kill_at(self, step, worker):
+    def kill_at(self, step, worker, receipts="msg_keys"):
         if step == "check":
             self.cluster.nodes[0].suspend()
             worker.start("COMMIT")
@@ -62,7 +61,9 @@ class Crashes(OutboxCase):
         elif step == "delivered":
             worker.rows("COMMIT")
         elif step != "buffered":
-            reached = self.stall(step)
+            # Heartbeats and sweeps are updates too, and must not be taken for the receipt.
+            only = {"namespace": f"{self.database}.{receipts}"} if step == "update" else {}
+            reached = self.stall(step, **only)
             worker.start("COMMIT")
             reached()
         worker.kill()
@@ -85,7 +86,7 @@ class Crashes(OutboxCase):
                     worker.rows("BEGIN")
                     worker.rows("INSERT INTO app VALUES (?)", job)
                     worker.rows("SELECT msg_ack(?), msg_enqueue('out', ?)", job, step)
-                    self.kill_at(step, worker)
+                    self.kill_at(step, worker, f"mmsg_{layout}_keys")
                     # A replay must add nothing even if the message is gone by then.
                     got = values(other, "out")
                     other.rows("SELECT msg_purge('out')")
@@ -243,7 +244,7 @@ class Commits(OutboxCase):
         self.assertFails("msg: LOCKED", commit, db, ack)
 
     def test_a_send_does_not_read_policies_during_a_known_outage(self):
-        db = self.db(None, {"write_timeout_ms": 2000})
+        db = patiently(self.db, None, {"write_timeout_ms": 2000})
         reads = "SELECT sum(value) FROM msg_stats WHERE name = 'policy_reads'"
         db.rows("BEGIN IMMEDIATE")
         db.enqueue("t", 1)
@@ -321,26 +322,40 @@ class Commits(OutboxCase):
             return self.admin.run("admin", {"serverStatus": 1})["transactions"]["totalAborted"]
 
         def send(worker):
-            for _ in range(5):
-                commit(worker, "SELECT msg_enqueue('t', last_insert_rowid())")
+            """Returns whether a COMMIT took so long that the others may deliver its batch."""
+            late = False
+            for _ in range(3):
+                worker.rows("BEGIN IMMEDIATE")
+                worker.rows("INSERT INTO app VALUES (1)")
+                worker.rows("SELECT msg_enqueue('t', last_insert_rowid())")
+                began = time.monotonic()
+                worker.rows("COMMIT")
+                late |= time.monotonic() - began > 0.25
+            return late
 
-        def round_without_conflicts():  # A process that stalls loses its turn to the others.
+        def round_counts():
             before = aborted()
-            for thread in [Background(send, worker) for worker in workers]:
-                thread.result(60)
-            return aborted() - before < len(workers)
+            late = [thread.result(60) for thread in [Background(send, worker) for worker in workers]]
+            count = aborted() - before
+            if not (count and any(late)):
+                conflicts.append(count)
+            return len(conflicts) == 3
 
-        until(round_without_conflicts, 60)
+        conflicts = []
+        until(round_counts, 300)
+        self.assertLess(sum(conflicts), len(workers))
         rows = workers[0].one("SELECT count(*) FROM app")
         self.assertEqual([int(m["value"]) for m in self.find()], list(range(1, rows + 1)))
 
-    def test_a_slow_server_does_not_hold_the_write_lock(self):
-        dbs = [self.db(None, PATIENT) for _ in range(16)]
+    @support.stretching(5000)
+    def test_a_slow_server_does_not_hold_the_write_lock(self, busy_ms):
+        dbs = [self.db(None, PATIENT, timeout=busy_ms / 1000) for _ in range(16)]
         dbs[0].enqueue("t", 0)
-        # Sixteen of these writes under the lock would exceed the busy timeout of five seconds.
-        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=500)
-        for thread in [Background(commit, db, "SELECT msg_enqueue('t', 1)") for db in dbs]:
-            thread.result()
+        # Sixteen of these writes under the lock would exceed the busy timeout.
+        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=busy_ms // 10)
+        with support.before_expiry(busy_ms):
+            for thread in [Background(commit, db, "SELECT msg_enqueue('t', 1)") for db in dbs]:
+                thread.result()
         self.assertEqual(values(dbs[0], "t"), [0] + [1] * 16)
 
 

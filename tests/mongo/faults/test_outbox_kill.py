@@ -8,10 +8,9 @@ import subprocess
 import sys
 import time
 
-from harness import Background, Case, main, support
+from harness import DEFAULT_TIMEOUT, PATIENT, Background, Case, main, support
 
 KILLS = {"standard": 100, "multi": 50, "dual": 50}
-PATIENT = {"write_timeout_ms": 30000}
 
 
 def send(db):
@@ -82,12 +81,14 @@ class Kills(Case):
             self.assertGreater(db.one("SELECT count(*) FROM done"), 0)
 
     def test_one_insert_of_100000(self):
-        db = self.db()
+        patient = self.db(path=self.path + ".other")
+        patient.enqueue("warm", key="k")  # This creates the indexes.
+        db = self.db(None, DEFAULT_TIMEOUT)
         db.rows("INSERT INTO msg_messages(topic, value, exclusive, key)"
                 " SELECT 't', value, 1, iif(value < 35000, 'k' || value, NULL) FROM json_each(?)",
                 str(list(range(100000))))
         self.assertEqual(db.one("SELECT msg_flush(300000)"), 0)
-        self.assertEqual(db.one("SELECT depth FROM msg_topics WHERE topic = 't'"), 100000)
+        self.assertEqual(patient.one("SELECT depth FROM msg_topics WHERE topic = 't'"), 100000)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,4 @@
 """msg_listeners: nodes elsewhere, by their answers to status requests."""
-import time
-
 from harness import Case, date, golden, long, main, now_ms, oid, until
 
 ROWS = "SELECT pattern FROM msg_listeners WHERE node = ? AND NOT here ORDER BY 1"
@@ -47,19 +45,8 @@ class Listeners(Case):
         w = self.worker("elsewhere")
         w.one("SELECT msg_listen('there')")
         w.one("SELECT msg_send('warm', 'up')")
-        until(lambda: self.answers_of(java, "elsewhere"))  # its thread may just have begun
+        java.ask_status(lambda answer: answer["sender"] == "elsewhere", msg="status", value="ALL")
         self.assertEqual(n.column(ROWS, "elsewhere"), ["there"])
-
-    def answers_of(self, java, node):
-        """To one more request, if they come within a second."""
-        id = java.send("morphium.status_info", msg="status", value="ALL")
-        end = time.monotonic() + 1
-        while time.monotonic() < end:
-            answers = [m for m in java.answers.get(id, []) if m["sender"] == node]
-            if answers:
-                return answers
-            time.sleep(0.02)
-        return []
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ import os
 import subprocess
 import threading
 
-from harness import Case, long, main, now_ms, support, until
+from harness import Background, Case, long, main, now_ms, support, until
 
 NAMES = {"standard": "StandardMessaging", "multi": "MultiCollectionMessaging", "dual": "DualChannelMessaging"}
 OTHERS = [*NAMES.values(), "SomethingMessaging"]
@@ -195,11 +195,15 @@ class Requests(Mixed):
         n = self.node("standard", implementation_check="ignore")
         self.assertIsNone(n.one("SELECT msg_request('ask', 'q', 1)"))
 
-    def test_what_came_is_given_though_more_cannot_come(self):
+    @support.stretching(3000)
+    def test_what_came_is_given_though_more_cannot_come(self, ms):
         self.java(NAMES["dual"], "Java_2")
         a = self.node("standard")
         with _Answering(self, "standard"):
-            rows = a.column("SELECT value FROM msg_request('ask', 'q', 3000, '{\"answers\":2}')")
+            with support.before_expiry(ms):
+                asked = Background(a.column, "SELECT value FROM msg_request('ask', 'q', ?, ?)", ms, '{"answers":2}')
+                until(lambda: self.find({"value": "yes"}, readConcern={"level": "majority"}))
+            rows = asked.result()
         self.assertEqual(rows, ["yes"])
 
     def test_dual_takes_what_standard_sends(self):

@@ -3,8 +3,8 @@ import json
 import threading
 import time
 
-from harness import (Background, Case, OwnServer, STATUS_TOPIC, date, golden, java_message, long,
-                     main, mongod, now_ms, oid, support, until)
+from harness import (Background, Case, OwnServer, STATUS_TOPIC, UPKEEP_S, before_timeout, date, golden,
+                     java_message, long, main, mongod, now_ms, oid, patiently, support, until)
 
 
 class Messages(Case):
@@ -217,19 +217,22 @@ class Slow(OwnServer):
                 java.lock(m)
                 java.mark("msg", m["_id"])
 
-    def test_a_claim_that_loses_race_after_race_gives_none_and_no_error(self):
+    @support.stretching(2000)
+    def test_a_claim_that_loses_race_after_race_gives_none_and_no_error(self, ms):
         """Where each command takes its time, so that all its rounds would take too long."""
         n = self.db()
-        n.one("SELECT msg_open(?, ?)", mongod.with_database(mongod.shared_uri(), self.database) + "&appName=slow",
-              '{"sender_id": "c-node", "write_timeout_ms": 2000}')
-        n.claim("t")
-        self.insert(*[java_message("t", exclusive=True) for _ in range(20)])
+        n.claim("t")  # This creates the indexes.
+        uri = mongod.with_database(mongod.shared_uri(), self.database) + "&appName=slow"
+        patiently(n.one, "SELECT msg_open(?, ?)", uri, json.dumps({"sender_id": "c-node", "write_timeout_ms": ms}))
+        patiently(n.claim, "t")
+        self.insert(*[java_message("t", exclusive=True, ttl_ms=600000) for _ in range(20)])
         end = threading.Event()
         self.addCleanup(end.set)
         racing = Background(self.take_what_is_claimed, "c-node", end)
         self.fail_point("alwaysOn", failCommands=["find", "update"], appName="slow sqlite-msg", blockConnection=True,
-                        blockTimeMS=80)
-        until(lambda: not n.claim("t") and not self.find({"processed_by": []}), 60)
+                        blockTimeMS=ms // 25)
+        with before_timeout():
+            until(lambda: not n.claim("t") and not self.find({"processed_by": []}), 120)
         end.set()
         racing.result()
 
@@ -277,7 +280,7 @@ class Hidden(Case):
         for i in range(3):
             self.n.enqueue("t", "g%d" % i, group="g")
         self.java1.poll()
-        got = [self.n.claim("t", wait_ms=15000)["value"]]
+        got = [self.n.claim("t", wait_ms=1000 * UPKEEP_S)["value"]]
         self.assertEqual(got, ["g1"])
 
     def test_a_group_goes_on_while_our_only_node_idles(self):
@@ -285,9 +288,9 @@ class Hidden(Case):
         ids = [self.n.enqueue("t", "g%d" % i, group="g") for i in range(3)]
         self.n.wait("#none")  # its cursor runs
         self.java1.poll()
-        until(lambda: self.document(ids[1])["processed_by"] == [])
+        until(lambda: self.document(ids[1])["processed_by"] == [], UPKEEP_S)
         self.admin.delete(self.database, "msg", {"_id": oid(ids[1])})
-        until(lambda: self.document(ids[2])["processed_by"] == [])
+        until(lambda: self.document(ids[2])["processed_by"] == [], UPKEEP_S)
 
     def test_a_group_goes_on_where_others_sent_it(self):
         ids = [self.n.enqueue("t", "g%d" % i, group="g") for i in range(2)]
@@ -295,7 +298,7 @@ class Hidden(Case):
         idle = self.worker("c-idle")
         idle.rows("SELECT msg_await('#none', 1)")
         self.java1.poll()
-        until(lambda: self.document(ids[1])["processed_by"] == [])
+        until(lambda: self.document(ids[1])["processed_by"] == [], UPKEEP_S)
 
 
 class Requests(Case):
@@ -319,12 +322,14 @@ class Requests(Case):
         values = n.column("SELECT value FROM msg_request('ask', 'q', 10000, '{\"answers\": 3}')")
         self.assertEqual(sorted(values), ["yes0", "yes1", "yes2"])
 
-    def test_an_answer_to_everybody_on_a_topic_that_nobody_listens_to(self):
+    @support.stretching(3000)
+    def test_an_answer_to_everybody_on_a_topic_that_nobody_listens_to(self, ms):
         n = self.db("c-node")
-        asked = Background(n.one, "SELECT msg_request('ask', 'q', 3000)")
-        until(lambda: self.find({"topic": "ask"}))
-        time.sleep(0.3)  # its first look is over
-        self.insert(java_message("other", value="a", in_answer_to=self.find({"topic": "ask"})[0]["_id"]))
+        with support.before_expiry(ms):
+            asked = Background(n.one, "SELECT msg_request('ask', 'q', ?)", ms)
+            until(lambda: self.find({"topic": "ask"}))
+            time.sleep(0.3)  # its first look is over
+            self.insert(java_message("other", value="a", in_answer_to=self.find({"topic": "ask"})[0]["_id"]))
         self.assertEqual(asked.result(), "a")
 
     def test_we_answer_java(self):
@@ -412,10 +417,9 @@ class Status(Case):
         n.one("SELECT msg_listen('t')")
         n.send("warm", "up")
         java = self.java("Java_1").start()
-        id = java.send(STATUS_TOPIC, msg="status", value=level)
-        until(lambda: java.answers.get(id))
-        self.assertEqual([m["sender"] for m in java.answers[id]], ["c-node"])
-        return java.answers[id][0]
+        answers = java.ask_status(msg="status", value=level)
+        self.assertEqual([m["sender"] for m in answers], ["c-node"])
+        return answers[0]
 
     def test_ping(self):
         answer = self.ask("PING")

@@ -3,7 +3,7 @@ import json
 import threading
 import time
 
-from harness import Background, Between, Case, date, locks, main, mongod, now_ms, oid, until
+from harness import PATIENT, Background, Between, Case, date, locks, main, mongod, now_ms, oid, until
 import support
 
 
@@ -20,7 +20,7 @@ class PoppyDb(Case):
         n = self.db(load=False)
         n.con.enable_load_extension(True)
         n.con.load_extension(support.MSG_SO)
-        n.one("SELECT msg_open(?, ?)", self.target, json.dumps(options))
+        n.one("SELECT msg_open(?, ?)", self.target, json.dumps({**PATIENT, **options}))
         return n
 
     def indexes(self):
@@ -61,7 +61,7 @@ class PoppyDb(Case):
                 together.wait()
                 n.rows(two, "g%d" % group)
         for sender in [Background(send, n) for n in nodes]:
-            sender.result()
+            sender.result(120)
         self.assertEqual(len(self.find()), 2 * len(nodes) * groups)
         self.assertEqual(len(self.find({"sq.head": True})), groups)
 

@@ -35,7 +35,7 @@ class Registry(Case):
     def answer(self, sender, *topics, collection="msg"):
         """To a status request of somebody's."""
         document = golden("status_answer_messaging_only")
-        document.update({"_id": oid(), "sender": sender, "delete_at": date(now_ms() + 30000)})
+        document.update({"_id": oid(), "sender": sender, "delete_at": date(now_ms() + 600000)})
         document["map_value"]["message_listeners_by_name"] = {t: ["Listener"] for t in [STATUS_TOPIC, *topics]}
         self.insert(document, collection=collection)
 
@@ -122,6 +122,7 @@ class Topics(Registry):
         self.assertEqual(n.one("SELECT value IS NULL FROM msg_request('morphium.status_info', 'PING', 20000)"), 0)
 
     def test_who_does_not_answer_is_waited_for_as_long_as_for_a_write(self):
+        self.db("warm").one("SELECT msg_request('warm', 'up', 1)")  # This creates the indexes.
         self.announce("Java_1")
         n = self.node("n", registry_check_topics="throw", write_timeout_ms=3000)
         begin = time.monotonic()
@@ -169,15 +170,9 @@ class Topics(Registry):
         w = self.elsewhere("w", "news")
         self.assertIsNone(w.one("SELECT msg_claim('jobs')"))
         java = self.java("Java_1")
-
-        def told():
-            id = java.send(STATUS_TOPIC, msg="status_request", value="all")
-            end = time.monotonic() + 1
-            while time.monotonic() < end and id not in java.answers:
-                time.sleep(0.02)
-            return [set(m["map_value"]["message_listeners_by_name"]) for m in java.answers.get(id, [])]
-
-        until(lambda: {STATUS_TOPIC, "news", "jobs"} in told())
+        told = {STATUS_TOPIC, "news", "jobs"}
+        java.ask_status(lambda answer: set(answer["map_value"]["message_listeners_by_name"]) == told,
+                        msg="status_request", value="all")
 
 
 class Recipients(Registry):
@@ -271,8 +266,8 @@ class Sweep(Lanes):
         self.announce("beats", implementation="DualChannelMessaging")
         self.announce("Node_A1", implementation="DualChannelMessaging")
         self.announce("gone", age_ms=100000, implementation="DualChannelMessaging")
+        self.answer("answers", collection="msg_dm_n")  # The first sweep must already find this.
         n = self.node("n")
-        self.answer("answers", collection="msg_dm_n")
         self.swept()
         self.swept()
         left = self.collections()
