@@ -140,7 +140,7 @@ void msg_mongo_bound(const msg_mongo_use *u) {
 }
 
 void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u) {
-  u->until_ms = msg_clock_mono_ms() + s->write_timeout_ms;
+  u->until_ms = msg_clock_mono_ms() + (u->bounded ? s->write_timeout_ms : MSG_MONGO_WRITE_MS);
   msg_mongo_bound(u);
 }
 

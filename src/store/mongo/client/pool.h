@@ -29,7 +29,7 @@ int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_us
                           msg_err *err);
 /** Before a command on it: what is left of its time, if that is bounded, bounds the answer. */
 void msg_mongo_bound(const msg_mongo_use *u);
-/** Starts the session's write_timeout_ms again, because the call has made progress. */
+/** Starts the timeout of `u` again, because the call has made progress. */
 void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u);
 /** Give it back. A use of zeroes is allowed. */
 void msg_mongo_give(msg_mongo_use *u);

@@ -265,8 +265,11 @@ int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
   int rc = g->n ? msg_mongo_alone(s, u, find_heads, g, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = copy_headless(g, &headless, err);
-  for (size_t i = 0; rc == MSG_OK && i < headless.n; i += AT_ONCE)
+  for (size_t i = 0; rc == MSG_OK && i < headless.n; i += AT_ONCE) {
     rc = oldest(s, u, &headless, i, &ids, err);
+    if (rc == MSG_OK && headless.n > AT_ONCE)
+      msg_mongo_restart_timeout(s, u);
+  }
   if (rc == MSG_OK && ids.n)
     rc = crown(s, u, &ids, err);
   msg_mongo_ids_clear(&ids);

@@ -446,6 +446,8 @@ static int sweep(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, i
   size_t n = count_of(&d);
   if (rc == MSG_OK && n)
     rc = move(s, u, &d, err);
+  if (rc == MSG_OK && n)
+    msg_mongo_restart_timeout(s, u);
   if (rc == MSG_OK && d.groups.n)
     msg_mongo_note_grouped(s);
   due_clear(&d);
