@@ -48,7 +48,7 @@ function(msg_mongodb_properties name)
   set_property(TEST ${name} APPEND PROPERTY LABELS mongo)
   set_property(TEST ${name} APPEND PROPERTY ENVIRONMENT "MSG_MONGODB_FILE=${MSG_MONGODB_FILE}")
   set_tests_properties(${name} PROPERTIES FIXTURES_REQUIRED mongod SKIP_RETURN_CODE 77)
-  if(name MATCHES "[._](outages|faults|races)") # These keep several processes busy.
+  if(name MATCHES "[._](outages|faults|races)|^mongo\\.(limits|run)$") # These keep several processes busy.
     set_tests_properties(${name} PROPERTIES PROCESSORS 3)
   endif()
   # The longest begin first, so that none is left to run alone at the end.

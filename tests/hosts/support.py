@@ -80,6 +80,8 @@ class Db:
     def open(self, node=None, options=None):
         """msg_open on the store under test; the sender id."""
         options = dict(options or {})
+        if MONGODB:  # A server that other tests keep busy can stall for longer than the default.
+            options.setdefault("write_timeout_ms", 30000)
         if LAYOUT:
             options.setdefault("layout", LAYOUT)
         if node:

@@ -21,6 +21,8 @@ from support import Background, until  # noqa: E402
 BRIDGE = os.path.join(support.SOURCE, "sql", "migrate_bridge.sql")
 BIG_BANG = os.path.join(support.SOURCE, "sql", "migrate_big_bang.sql")
 PATIENCE_S = 120  # under load
+# The mover holds the file's write lock while it waits for MongoDB.
+PATIENT = {"write_timeout_ms": 60000, "busy_timeout_ms": 60000}
 FIELDS = ("id", "topic", "value", "typeof(value)", "CASE typeof(value) WHEN 'text' THEN json_quote(value) END", "msg",
           "map", "additional", "sender", "sender_host", "recipients", "in_answer_to", "exclusive", "priority",
           "timestamp", "ttl", "timing_out", "delete_at", "delete_after_processing", "delete_after_processing_time",
@@ -37,7 +39,7 @@ class Side:
 
     def attach(self, name):
         """The statements by which the mover opens it as node `name`."""
-        options = json.dumps(dict(self.options, sender_id=name, write_timeout_ms=60000))
+        options = json.dumps(dict(PATIENT, **self.options, sender_id=name))
         if self.target != "local":
             return "SELECT msg_open('%s', '%s') IS NULL;\n" % (self.target, options)
         return "ATTACH '%s' AS %s;\nSELECT msg_open('local:%s', '%s') IS NULL;\n" % (
@@ -49,7 +51,7 @@ class Mover:
 
     def __init__(self, directory, old, new):
         self.file = os.path.join(directory, "mover.db")
-        self.opening = ".timeout 10000\n" + new.attach("new") + old.attach("old")
+        self.opening = ".timeout 60000\n" + new.attach("new") + old.attach("old")
 
     def command(self):
         return [support.SQLITE3, "-batch", "-bail", "-json", "-cmd", ".load '%s'" % support.MSG_SO, self.file]
@@ -163,7 +165,7 @@ class Traffic:
     def open(self, side, node):
         where = self.sides[side]
         db = self.case.db(path=where.path)
-        db.one("SELECT msg_open(?, ?)", where.target, json.dumps(dict(where.options, sender_id=node)))
+        db.one("SELECT msg_open(?, ?)", where.target, json.dumps(dict(PATIENT, **where.options, sender_id=node)))
         return db
 
     def start(self, work, side, node):
