@@ -35,6 +35,15 @@ class Driver(OwnServer):
                     sent = [n.enqueue("t", 1), n.enqueue("t", 2, key=f"{code}{command}")]
                     self.assertEqual([m["id"] for m in n.claims("t", lease_ms=600000)], sent)
 
+    def test_an_interrupted_read_and_an_unconfirmed_abort_are_retried(self):
+        n = self.node(outbox=False)
+        for command, code in ("find", 11601), ("aggregate", 11601), ("commitTransaction", 251):
+            with self.subTest(command=command):
+                sent = [n.enqueue("t", i) for i in range(10)]  # So many are claimed in a transaction.
+                self.fail_point({"times": 3}, failCommands=[command], errorCode=code, errorLabels=[])
+                self.assertEqual([m["id"] for m in n.claims("t", lease_ms=600000)], sent)
+                self.fail_point("off")
+
     def test_a_transaction_too_large_for_the_cache_is_not_retried(self):
         # The fail point leaves the transaction open, which would hold up dropDatabase.
         self.addCleanup(self.admin.run, "admin", {"killAllSessions": []})

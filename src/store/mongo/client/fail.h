@@ -4,6 +4,11 @@
 
 #include "store/mongo/client/store.h"
 
+/* Codes of the server after which a new run may help. */
+enum {
+  MSG_MONGO_INTERRUPTED = 11601 /* ended as left over (transaction_leftovers.h), unless committed */
+};
+
 /** Map a driver's error; `reply` may be NULL. Text: "<what>: <cause> (MongoDB at <hosts>)".
  *  Returns AUTH, UNAVAILABLE (err->retry: repeating is safe), EXISTS (11000), TOOBIG, UNSUPPORTED,
  *  else BACKEND. err->native is the server's or the driver's code. */

@@ -118,9 +118,11 @@ static int first_of(msg_mongo_use *u, const char *collection, const char *what, 
     rc = msg_mongo_next(u, *cursor, what, first, &own);
     if (rc == MSG_OK || rc == MSG_NOTFOUND || own.domain != MSG_DOMAIN_SERVER)
       break;
+    /* Whoever ends a stalled transaction can hit the next read of its pooled session instead. */
+    bool retry = own.retry || own.native == MSG_MONGO_INTERRUPTED;
     if (is_gone(own.native))
       gone++;
-    else if (own.retry && msg_clock_mono_ms() + PAUSE_MS < u->until_ms)
+    else if (retry && msg_clock_mono_ms() + PAUSE_MS < u->until_ms)
       msg_clock_sleep_ms(PAUSE_MS);
     else
       break;

@@ -6,11 +6,6 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
 
-/* Codes of the server after which a new run may help. */
-enum {
-  MSG_MONGO_INTERRUPTED = 11601 /* ended as left over (transaction_leftovers.h), unless committed */
-};
-
 /* One run of a work. */
 typedef struct msg_mongo_txn {
   msg_mongo_session *s;

@@ -8,6 +8,7 @@
 
 #define PAUSE_MAX_MS        32
 #define BATCH_RETRY_MS      300 /* This is long enough to recognize an orphaned transaction. */
+#define NO_SUCH_TRANSACTION 251
 #define TOO_LARGE_FOR_CACHE 388
 
 /* Until its result is known. */
@@ -20,8 +21,10 @@ static int commit(msg_mongo_txn *t, const char *what, msg_err *err) {
       bson_destroy(&reply);
       return MSG_OK;
     }
+    /* An abort is certain only if the server also labels the error as transient. */
     bool unknown = msg_mongo_has_label(&reply, "UnknownTransactionCommitResult") ||
-                   error.code == MSG_MONGO_INTERRUPTED || msg_mongo_is_passing(&error, &reply);
+                   error.code == NO_SUCH_TRANSACTION || error.code == MSG_MONGO_INTERRUPTED ||
+                   msg_mongo_is_passing(&error, &reply);
     int rc = msg_mongo_txn_fail(t, what, &error, &reply, err);
     t->again = msg_mongo_has_label(&reply, "TransientTransactionError");
     bson_destroy(&reply);
