@@ -26,6 +26,17 @@ class Sweeps(OwnServer):
         self.assertIsNone(node.wait("news"))
         self.poll_for_delayed_messages("news", sender.send, node.wait)
 
+    def test_a_claim_finds_the_follower_of_a_head_that_expired_while_it_was_claimed(self):
+        node = self.db("n")
+        for group in range(5):
+            head = node.enqueue("work", "head", group=str(group), ttl_ms=600000)
+            follower = node.enqueue("work", "follower", group=str(group))
+            self.assertEqual(node.claim("work", 600000)["id"], head)
+            self.assertIsNone(node.claim("other"))  # The next claim then skips its first sweep.
+            past = date(now_ms() - 1000)
+            self.update(head, {"$set": {"sq.until": past, "sq.life": past}})
+            self.assertEqual([m["id"] for m in node.claims("work", 1, 600000)], [follower])
+
     def test_a_claim_finds_the_follower_of_a_head_that_another_sweep_is_removing(self):
         node, sweeper = self.db("n"), self.worker("sweeper")
         head = node.enqueue("work", 0, group="g", ttl_ms=600000)

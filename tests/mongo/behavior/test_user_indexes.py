@@ -3,13 +3,14 @@ from harness import Background, Case, main
 
 
 class UniqueIndex(Case):
-    def test_a_grouped_send_that_violates_it_is_not_retried(self):
+    def test_a_send_that_violates_it_is_told_the_index_and_is_not_retried(self):
         index = {"key": {"value": 1}, "name": "once", "unique": True}
         self.admin.run(self.database, {"createIndexes": "msg", "indexes": [index]})
         node = self.db("n", {"outbox": False, "write_timeout_ms": 60000})
         node.enqueue("work", "a", group="g")
-        second = Background(lambda: node.enqueue("work", "a", group="h"))
-        self.assertFails("once", second.result)
+        for options in {}, {"group": "h"}, {"key": "k"}:
+            second = Background(lambda how=options: node.enqueue("work", "a", **how))
+            self.assertFails("index: once", second.result)
         self.assertEqual(len(self.find()), 1)
 
 

@@ -17,7 +17,7 @@ int msg_local_exists(msg_local_session *s, const char *what, bool *exists, msg_e
 
 /** Step `stmt` and count it done: MSG_NOTFOUND when there is no row. */
 int msg_local_row(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err);
-/** Reads the number in the statement's first row, or 0 without a row, and gives the statement back. */
+/** Reads the number in the statement's first row, or 0, and gives the statement back. */
 int msg_local_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg_err *err);
 
 /** A statement as msg_local_stmt gives it, with its parameters 1.. bound as `types` says, one

@@ -18,6 +18,11 @@ bool msg_mongo_is_duplicate(const bson_error_t *error, const bson_t *reply) {
   return error->code == DUPLICATE_KEY || error->code == 11001 || error->code == 12582;
 }
 
+bool msg_mongo_is_duplicate_id(const bson_error_t *error) {
+  return msg_mongo_is_duplicate(error, NULL) &&
+         (strstr(error->message, "index: _id_") || strstr(error->message, "_id_ dup key"));
+}
+
 static bool is_of_server(const bson_error_t *error) {
   return error->domain == MONGOC_ERROR_SERVER || error->domain == MONGOC_ERROR_WRITE_CONCERN ||
          error->domain == MONGOC_ERROR_QUERY || error->domain == MONGOC_ERROR_COMMAND;

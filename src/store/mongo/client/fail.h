@@ -14,6 +14,8 @@ enum {
  *  else BACKEND. err->native is the server's or the driver's code. */
 int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_error_t *error,
                    const bson_t *reply, msg_err *err);
+/** Returns whether the error is a duplicate `_id`, rather than a key of another unique index. */
+bool msg_mongo_is_duplicate_id(const bson_error_t *error);
 /** Is it a duplicate key (11000)? */
 bool msg_mongo_is_duplicate(const bson_error_t *error, const bson_t *reply);
 /** Is the outcome of the write unknown, or was it refused before it began: may an idempotent one

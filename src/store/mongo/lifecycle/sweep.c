@@ -38,6 +38,7 @@ struct due {
   msg_mongo_documents expired; /* The envelopes of `over`, for the counters. */
   msg_mongo_groups groups;
   int64_t now_ms;
+  bool head_expires; /* A head outlived its ttl while it was claimed, and expires as it returns. */
 };
 
 static void due_clear(struct due *d) {
@@ -75,6 +76,9 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   }
   if (!state || msg_mongo_get_int(doc, "sq.until", MSG_NEVER) > d->now_ms)
     return MSG_OK;
+  if (msg_mongo_get_int(doc, "sq.head", 0) &&
+      msg_mongo_get_int(doc, "sq.life", MSG_NEVER) <= d->now_ms)
+    d->head_expires = true;
   if (strcmp(state, "claimed") == 0 && msg_mongo_get_int(doc, "sq.lease", 0) != 0)
     return add(d, &d->leased, &id, doc, err);
   if (strcmp(state, "claimed") == 0 || strcmp(state, "delayed") == 0)
@@ -91,13 +95,14 @@ static int look(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   bson_t *filter =
       BCON_NEW("$or", "[", "{", "sq.until", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "{",
                "delete_at", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}", "}", "]");
-  bson_t *opts = BCON_NEW(
-      "limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1), "delete_at",
-      BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until", BCON_INT32(1), "sq.lease",
-      BCON_INT32(1), "sq.at", BCON_INT32(1), "sq.group", BCON_INT32(1), "processed_by",
-      BCON_INT32(1), "name", BCON_INT32(1), "sender", BCON_INT32(1), "recipients", BCON_INT32(1),
-      "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "sq.sent", BCON_INT32(1),
-      "delete_after_processing", BCON_INT32(1), "sq.head", BCON_INT32(1), "}");
+  bson_t *opts =
+      BCON_NEW("limit", BCON_INT64(BATCH), "projection", "{", "topic", BCON_INT32(1), "delete_at",
+               BCON_INT32(1), "sq.state", BCON_INT32(1), "sq.until", BCON_INT32(1), "sq.lease",
+               BCON_INT32(1), "sq.at", BCON_INT32(1), "sq.group", BCON_INT32(1), "processed_by",
+               BCON_INT32(1), "name", BCON_INT32(1), "sender", BCON_INT32(1), "recipients",
+               BCON_INT32(1), "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "sq.sent",
+               BCON_INT32(1), "delete_after_processing", BCON_INT32(1), "sq.head", BCON_INT32(1),
+               "sq.life", BCON_INT32(1), "}");
   int rc = msg_mongo_each(u, s->names.messages, "sweep", filter, opts, note, d, err);
   bson_destroy(filter);
   bson_destroy(opts);
@@ -437,20 +442,32 @@ static int tidy(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_turn *turn, ms
   return rc;
 }
 
-static int sweep(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, int *moved,
-                 msg_err *err) {
+/* Adds the number of due messages to *n. Sets *again if moving them makes another one due. */
+static int move_due(msg_mongo_session *s, msg_mongo_use *u, size_t *n, bool *again, msg_err *err) {
   struct due d = {.now_ms = msg_mongo_now_ms(s->store)};
-  int passed = 0;
   int rc = look(s, u, &d, err);
   skip_running_claims(s, &d.back);
-  size_t n = count_of(&d);
-  if (rc == MSG_OK && n)
+  size_t count = count_of(&d);
+  if (rc == MSG_OK && count)
     rc = move(s, u, &d, err);
-  if (rc == MSG_OK && n)
+  if (rc == MSG_OK && count)
     msg_mongo_restart_timeout(s, u);
   if (rc == MSG_OK && d.groups.n)
     msg_mongo_note_grouped(s);
+  *n += count;
+  *again = d.head_expires;
   due_clear(&d);
+  return rc;
+}
+
+static int sweep(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, int *moved,
+                 msg_err *err) {
+  size_t n = 0;
+  int passed = 0;
+  bool again;
+  int rc = move_due(s, u, &n, &again, err);
+  if (rc == MSG_OK && again)
+    rc = move_due(s, u, &n, &again, err);
   if (rc == MSG_OK && is_leased(s))
     rc = tidy(s, u, &timers->tidied, err);
   if (rc == MSG_OK && msg_mongo_is_grouped(s))

@@ -111,7 +111,7 @@ static int refused(struct putting *w, const bson_t *reply, const bson_error_t *e
                    msg_err *err) {
   const char *message = error->message;
   (void)reply;
-  if (!strstr(message, "index: _id_") && !strstr(message, "_id_ dup key")) {
+  if (!msg_mongo_is_duplicate_id(error)) {
     /* Another sender became a group's head first, unless the error names an index of the user's. */
     w->t->again = w->groups.n > 0 && (strstr(message, "sq_head") || !strstr(message, "index: "));
     return msg_mongo_fail(w->t->u->store, "send", error, NULL, err);

@@ -113,7 +113,7 @@ static void note_error(struct batch *b, const bson_iter_t *element) {
     return;
   waiting *w = b->at[index];
   bson_strncpy(error.message, text ? text : "refused", sizeof error.message);
-  w->rc = msg_mongo_is_duplicate(&error, NULL)
+  w->rc = msg_mongo_is_duplicate_id(&error)
               ? msg_mongo_taken(&w->message->id, &w->err)
               : msg_mongo_fail(b->s->store, "send", &error, NULL, &w->err);
 }
