@@ -52,10 +52,10 @@ static void fill_others(contract *k) {
   msg_list_clear(&list);
   contract_await(k, "n1", NULL, 4); /* directs: processed */
   for (int i = 0; i < 20; i++)
-    PUT(.topic = topics[i % 5], .exclusive = i % 2, .ttl_ms = 50, .to = i % 3 ? NULL : "n1");
+    PUT(.topic = topics[i % 5], .exclusive = i % 2, .ttl_ms = 100000, .to = i % 3 ? NULL : "n1");
   for (int i = 0; i < 20; i++)
-    PUT(.topic = topics[i % 5], .exclusive = i % 2, .delay_ms = 40, .to = i % 3 ? NULL : "n1");
-  contract_pass(k, 51); /* expired; due, and not swept */
+    PUT(.topic = topics[i % 5], .exclusive = i % 2, .delay_ms = 90000, .to = i % 3 ? NULL : "n1");
+  contract_pass(k, 100001); /* expired; due, and not swept */
 }
 
 static void fill(contract *k) {
