@@ -225,14 +225,15 @@ static void wakes_for_a_head_that_expires(void **state) {
 /* What is due and not swept by anybody does not keep the thread busy. */
 static void tells_a_deadline_once(void **state) {
   contract *k = *state;
-  int told = 0;
+  int told = 1;
   msg_watch *w = open_watch(k);
   PUT(.topic = "t", .exclusive = true, .delay_ms = 100);
+  OK(next(k, w, WAKE_MS));
   int64_t until_ms = msg_clock_mono_ms() + 1500;
   while (msg_clock_mono_ms() < until_ms)
     told += next(k, w, 300) == MSG_OK;
   int64_t repeats = k->adapter->sharded ? 1500 / k->settings.poll_pause_ms : 0;
-  assert_true(told >= 1 && told < 10 + repeats);
+  assert_true(told < 10 + repeats);
   if (repeats)
     drain(k, w); /* The repetition ends. */
   w->ops->watch_close(w);
