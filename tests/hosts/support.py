@@ -36,6 +36,7 @@ PATIENCE_S = 20  # only for what must happen: a test that passes never waits so 
 # The timeout for a wait that an event must end. It is shorter than what would end the wait without
 # the event: the 15 s that the tests pass to it, and MongoDB's fallback poll every 10 s.
 WAKE_S = 9
+WRITE_TIMEOUT_MS = 30000  # A busy MongoDB can stall for longer than the default.
 
 
 def connect(path, timeout=5.0, isolation_level=None, load=True, uri=False):
@@ -80,8 +81,8 @@ class Db:
     def open(self, node=None, options=None):
         """msg_open on the store under test; the sender id."""
         options = dict(options or {})
-        if MONGODB:  # A server that other tests keep busy can stall for longer than the default.
-            options.setdefault("write_timeout_ms", 30000)
+        if MONGODB:
+            options.setdefault("write_timeout_ms", WRITE_TIMEOUT_MS)
         if LAYOUT:
             options.setdefault("layout", LAYOUT)
         if node:

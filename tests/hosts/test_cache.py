@@ -20,7 +20,7 @@ def keys(db):
 class Cache(Case):
     def setUp(self):
         super().setUp()
-        self.sender = self.db("sender", {"write_timeout_ms": 30000})
+        self.sender = self.db("sender")
 
     def cache(self, schema="temp", **options):
         db = self.db("reader", options)

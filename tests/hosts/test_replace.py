@@ -6,13 +6,11 @@ import support
 
 REPLACE = "INSERT INTO msg_jobs(topic, value, key, on_duplicate) VALUES ('t', ?, 'k', 'replace')"
 
-PATIENT = {"write_timeout_ms": 1000 * support.PATIENCE_S}
-
 
 class Replace(support.Case):
     def setUp(self):
         super().setUp()
-        self.node = self.db(options=PATIENT, timeout=support.PATIENCE_S)
+        self.node = self.db(timeout=support.PATIENCE_S)
         self.node.con.executescript("PRAGMA journal_mode = wal; CREATE TABLE edits(value)")
 
     def replace(self, value, topic="t", **options):
@@ -90,7 +88,7 @@ class Replace(support.Case):
             self.assertEqual(self.stored(), expected)
 
     def test_competing_and_killed_senders_leave_one_message(self):
-        workers = [self.worker(options=PATIENT, timeout=support.PATIENCE_S) for _ in range(3)]
+        workers = [self.worker(timeout=support.PATIENCE_S) for _ in range(3)]
         for i in range(15):
             for worker in workers:
                 worker.start(REPLACE, i)

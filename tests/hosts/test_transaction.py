@@ -11,7 +11,7 @@ ELSEWHERE = "on MongoDB messages are no part of the host's snapshot"
 class Commit(support.Case):
     def setUp(self):
         super().setUp()
-        self.a, self.b = self.db("a", {"write_timeout_ms": 1000 * support.PATIENCE_S}), self.db("b")
+        self.a, self.b = self.db("a"), self.db("b")
         self.a.rows("PRAGMA journal_mode = WAL")
         self.a.rows("CREATE TABLE app(id INTEGER PRIMARY KEY, note TEXT NOT NULL UNIQUE)")
         self.b.one("SELECT msg_listen('news')")

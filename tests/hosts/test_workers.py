@@ -31,7 +31,7 @@ def fill(db, topic, values):
 class Case(support.Case):
     def setUp(self):
         super().setUp()
-        self.me = self.db("me", {"write_timeout_ms": 1000 * support.PATIENCE_S})
+        self.me = self.db("me")
         self.me.rows("CREATE TABLE done(value CHECK (value IS NOT 'bad'))")
         self.me.rows("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
 

@@ -24,9 +24,8 @@ IMPLEMENTATIONS = {"standard": "StandardMessaging", "multi": "MultiCollectionMes
                    "dual": "DualChannelMessaging"}
 STATUS_TOPIC = "morphium.status_info"
 MAJORITY = {"w": "majority"}
-# A node's first call creates the indexes, which can outlast the default timeout on a busy machine.
-# So `Case` opens nodes with PATIENT, and a test that is about the default asks for it.
-PATIENT = {"write_timeout_ms": 30000}
+# The tests open nodes with PATIENT, and a test that is about the default timeout asks for it.
+PATIENT = {"write_timeout_ms": support.WRITE_TIMEOUT_MS}
 DEFAULT_TIMEOUT = {"write_timeout_ms": 5000}
 # A sweep rests its look at groups or leases for twenty times as long as the last one took.
 UPKEEP_S = 60
@@ -135,14 +134,6 @@ class Case(support.Case):
         super().setUp()
         self.database = support.database_of(self.path)
         self.admin = self.class_admin()
-
-    def db(self, node=None, options=None, path=None, **how):
-        if how.get("load", True):
-            options = {**PATIENT, **(options or {})}
-        return super().db(node, options, path, **how)
-
-    def worker(self, node=None, options=None, path=None, **how):
-        return super().worker(node, {**PATIENT, **(options or {})}, path, **how)
 
     def find(self, filter=None, collection="msg", **how):
         return self.admin.find(self.database, collection, filter, **how)
