@@ -33,28 +33,17 @@ target_link_libraries(msg_common PRIVATE msg_mongodb)
 set_target_properties(msg_common PROPERTIES C_VISIBILITY_PRESET hidden)
 
 msg_glob(msg_sources src/store/local src/store/local/* ext ext/*)
-list(APPEND msg_sources $<TARGET_OBJECTS:msg_common>)
 
 # The extension: reaches SQLite through the host's API table only.
-add_library(msg MODULE ${msg_sources})
-msg_setup(msg)
-msg_sqlite_headers(msg)
-target_link_libraries(msg PRIVATE msg_mongodb m)
-set_target_properties(msg PROPERTIES PREFIX "" C_VISIBILITY_PRESET hidden)
-if(APPLE)
-  set_target_properties(msg PROPERTIES SUFFIX .dylib)
-  target_link_options(msg PRIVATE -Wl,-undefined,dynamic_lookup)
-elseif(NOT MSG_SANITIZE AND NOT MSG_FUZZ)
-  target_link_options(msg PRIVATE -Wl,-z,nodelete -Wl,-z,defs)
-else()
-  target_link_options(msg PRIVATE -Wl,-z,nodelete) # the sanitizer runtime is the host's
-endif()
-if(NOT APPLE)
-  target_link_options(msg PRIVATE -Wl,--exclude-libs,ALL) # a static libmongoc stays inside
-endif()
+add_library(msg_loadable OBJECT ${msg_sources})
+msg_setup(msg_loadable)
+msg_sqlite_headers(msg_loadable)
+target_link_libraries(msg_loadable PRIVATE msg_mongodb)
+set_target_properties(msg_loadable PROPERTIES C_VISIBILITY_PRESET hidden)
+msg_add_extension(msg $<TARGET_OBJECTS:msg_loadable> $<TARGET_OBJECTS:msg_common>)
 
 # The same sources for C tests and the static library, on the system's SQLite.
-add_library(msg_core STATIC ${msg_sources})
+add_library(msg_core STATIC ${msg_sources} $<TARGET_OBJECTS:msg_common>)
 msg_setup(msg_core)
 target_compile_definitions(msg_core PUBLIC SQLITE_CORE)
 target_link_libraries(msg_core PUBLIC PkgConfig::SQLITE3 msg_mongodb m)

@@ -35,3 +35,21 @@ endfunction()
 function(msg_sqlite_headers target)
   target_include_directories(${target} SYSTEM PRIVATE ${SQLITE3_INCLUDE_DIRS})
 endfunction()
+
+# msg_add_extension(TARGET SOURCE...) links a loadable msg.so.
+function(msg_add_extension target)
+  add_library(${target} MODULE ${ARGN})
+  msg_setup(${target})
+  target_link_libraries(${target} PRIVATE msg_mongodb m)
+  set_target_properties(${target} PROPERTIES PREFIX "" OUTPUT_NAME msg C_VISIBILITY_PRESET hidden)
+  if(APPLE)
+    set_target_properties(${target} PROPERTIES SUFFIX .dylib)
+    target_link_options(${target} PRIVATE -Wl,-undefined,dynamic_lookup)
+    return()
+  endif()
+  target_link_options(${target} PRIVATE -Wl,-z,nodelete)
+  target_link_options(${target} PRIVATE -Wl,--exclude-libs,ALL) # a static libmongoc stays inside
+  if(NOT MSG_SANITIZE AND NOT MSG_FUZZ) # the sanitizer runtime is the host's
+    target_link_options(${target} PRIVATE -Wl,-z,defs)
+  endif()
+endfunction()

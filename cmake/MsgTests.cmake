@@ -22,8 +22,12 @@ endfunction()
 
 # msg_test_properties(NAME LABEL...). The timeout only ends a test that hangs.
 function(msg_test_properties name)
+  set(extension msg)
+  if("script" IN_LIST ARGN AND name MATCHES "^(hosts|faults|mongo)\\.")
+    set(extension msg_test_build)
+  endif()
   # libmongoc's counters in /dev/shm outlive who is killed; who gets its process id prints a warning.
-  set(environment MONGOC_DISABLE_SHM=1 MSG_SO=$<TARGET_FILE:msg> MSG_BUILD=${PROJECT_BINARY_DIR}
+  set(environment MONGOC_DISABLE_SHM=1 MSG_SO=$<TARGET_FILE:${extension}> MSG_BUILD=${PROJECT_BINARY_DIR}
     MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONDONTWRITEBYTECODE=1
     PYTHONPATH=${PROJECT_SOURCE_DIR}/tests/mongo)
   set_tests_properties(${name} PROPERTIES LABELS "${ARGN}" TIMEOUT 900 ENVIRONMENT "${environment}")
@@ -137,6 +141,22 @@ function(msg_add_program target dir)
   target_compile_definitions(${target} PRIVATE MSG_SO_PATH="$<TARGET_FILE:msg>")
   target_link_libraries(${target} PRIVATE PkgConfig::SQLITE3 ${CMAKE_DL_LIBS} m)
   add_dependencies(${target} msg)
+endfunction()
+
+# BUILD/tests/msg.so has the objects of the extension, and clocks that the Python tests control.
+function(msg_add_test_build)
+  set(common $<TARGET_OBJECTS:msg_common>)
+  if(MSG_HAVE_MONGODB)
+    # The estimate of the server's time would take a pause for a step of the wall clock. That file is
+    # therefore compiled again, to read the real monotonic clock.
+    set(server_clock src/store/mongo/client/clock.c)
+    set(common $<FILTER:${common},EXCLUDE,${server_clock}> ${PROJECT_SOURCE_DIR}/${server_clock})
+  endif()
+  msg_add_extension(msg_test_build clock/shared_clock.c $<TARGET_OBJECTS:msg_loadable> ${common})
+  target_compile_definitions(msg_test_build PRIVATE msg_clock_mono_ms=__real_msg_clock_mono_ms)
+  foreach(name msg_clock_now_ms msg_clock_shifted msg_clock_mono_ms msg_gate_sleep pthread_cond_timedwait)
+    target_link_options(msg_test_build PRIVATE -Wl,--wrap=${name})
+  endforeach()
 endfunction()
 
 # tests/support/*.c, linked to every C test.

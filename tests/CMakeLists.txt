@@ -47,6 +47,7 @@ endif()
 
 # Scripts load msg.so into programs without a sanitizer, so they belong to the plain build.
 if(NOT MSG_SANITIZE)
+  msg_add_test_build()
   foreach(label sql hosts faults mongo)
     file(GLOB_RECURSE scripts CONFIGURE_DEPENDS ${label}/test_*.sh ${label}/test_*.py)
     foreach(script IN LISTS scripts)

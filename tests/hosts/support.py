@@ -24,19 +24,21 @@ import unittest
 
 SOURCE = os.environ.get("MSG_SOURCE") or os.path.dirname(
     os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-MSG_SO = os.environ.get("MSG_SO") or os.path.join(SOURCE, "build", "msg.so")
+MSG_SO = os.environ.get("MSG_SO") or os.path.join(SOURCE, "build", "tests", "msg.so")
 SQLITE3 = os.environ.get("SQLITE3") or "sqlite3"
 MONGODB = os.environ.get("MSG_TEST_STORE") == "mongodb"
 SHORT_MS = 400 if MONGODB else 30  # a lease that shall end soon, but not before it is taken
 LAYOUT = os.environ.get("MSG_TEST_LAYOUT")
 SKIPPED = 77
 sys.path.insert(1, os.path.join(SOURCE, "tests", "support"))
+import clock  # noqa: E402
+import databases  # noqa: E402
 import mongod  # noqa: E402
 PATIENCE_S = 20  # only for what must happen: a test that passes never waits so long
 # The timeout for a wait that an event must end. It is shorter than what would end the wait without
 # the event: the 15 s that the tests pass to it, and MongoDB's fallback poll every 10 s.
 WAKE_S = 9
-WRITE_TIMEOUT_MS = 30000  # A busy MongoDB can stall for longer than the default.
+HOUR_MS = 3600000  # A lease, lifetime or delay this long ends only when a test advances the clock.
 
 
 def connect(path, timeout=5.0, isolation_level=None, load=True, uri=False):
@@ -53,7 +55,7 @@ def connect(path, timeout=5.0, isolation_level=None, load=True, uri=False):
 
 def database_of(path):
     """The MongoDB database of the tests whose file is `path`."""
-    return "hosts_" + re.sub(r"\W", "_", os.path.basename(os.path.dirname(path)))
+    return re.sub(r"\W", "_", os.path.basename(os.path.dirname(path)))
 
 
 def target_of(path):
@@ -69,6 +71,13 @@ def local_only(why):
     return unittest.skipIf(MONGODB, why)
 
 
+def fresh_database(test):
+    """Gives a case, or each case of a class, a MongoDB database that no other case uses before or after it.
+    Tests of indexes, of collections and of first calls need one."""
+    test.fresh_database = True
+    return test
+
+
 class Db:
     """A connection whose statements are always run to their end."""
 
@@ -81,8 +90,6 @@ class Db:
     def open(self, node=None, options=None):
         """msg_open on the store under test; the sender id."""
         options = dict(options or {})
-        if MONGODB:
-            options.setdefault("write_timeout_ms", WRITE_TIMEOUT_MS)
         if LAYOUT:
             options.setdefault("layout", LAYOUT)
         if node:
@@ -317,37 +324,28 @@ class Case(unittest.TestCase):
     longMessage = True
     maxDiff = None
     admins = {}
+    fresh_database = False
 
     def setUp(self):
-        self.directory = tempfile.mkdtemp(prefix="msg-test-", dir=mongod.roomy())
-        self.addCleanup(shutil.rmtree, self.directory, True)
+        test = getattr(self, self._testMethodName, None)
+        self.fresh_database = self.fresh_database or getattr(test, "fresh_database", False)
+        reuses = MONGODB and not self.fresh_database
+        name = databases.take(mongod.shared_uri()) if reuses else databases.new_name()
+        root = tempfile.mkdtemp(prefix="msg-test-", dir=mongod.roomy())
+        self.addCleanup(shutil.rmtree, root, True)
+        self.directory = os.path.join(root, name)
+        os.mkdir(self.directory)
         self.path = os.path.join(self.directory, "t.db")
         self.dbs = []
+        self.addCleanup(clock.reset)
         if MONGODB:
             os.environ["MSG_TARGET"] = target_of(self.path)  # of hosts that open nothing
             self.addCleanup(os.environ.pop, "MSG_TARGET")
-            self.addCleanup(self.drop_database)
+            self.addCleanup(self.release_database, name)
 
-    def drop_database(self):
-        timer = threading.Timer(2, self.end_orphaned_transactions)
-        timer.start()
-        try:
-            self.class_admin().run(database_of(self.path), {"dropDatabase": 1})
-        finally:
-            timer.cancel()
-            timer.join()
-
-    @staticmethod
-    def end_orphaned_transactions():
-        """A worker that was killed in a transaction would hold up the drop for a minute."""
-        with mongod.Admin(mongod.shared_uri()) as admin, contextlib.suppress(mongod.CommandError):
-            ops = admin.run("admin", {"aggregate": 1, "cursor": {"batchSize": 10000}, "pipeline": [
-                {"$currentOp": {"idleConnections": True, "localOps": True}},
-                {"$match": {"appName": {"$regex": "sqlite-msg$"}}}]})["cursor"]["firstBatch"]
-            connected = {op.get("connectionId") for op in ops if op["type"] != "idleSession"}
-            for op in ops:
-                if op["type"] == "idleSession" and op.get("connectionId") not in connected:
-                    admin.run("admin", {"killSessions": [{"id": op["lsid"]["id"]}]})
+    def release_database(self, name):
+        release = databases.drop if self.fresh_database else databases.recycle
+        release(self.class_admin(), mongod.shared_uri(), name)
 
     @classmethod
     def class_admin(cls):
@@ -435,6 +433,8 @@ def main():
     if MONGODB and not mongod.shared_uri():
         print("SKIPPED: no MongoDB")
         sys.exit(SKIPPED)
+    if MONGODB:
+        databases.drop_last_at_exit(mongod.shared_uri())
     unittest.main(verbosity=1)
 
 

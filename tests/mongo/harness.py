@@ -16,7 +16,7 @@ os.environ["MSG_TEST_STORE"] = "mongodb"
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(1, os.path.join(os.path.dirname(HERE), "hosts"))
 import support  # noqa: E402
-from support import mongod, until, main, Background  # noqa: E402,F401
+from support import HOUR_MS, clock, mongod, until, main, Background  # noqa: E402,F401
 
 LAYOUT = support.LAYOUT or "standard"
 CLASS = "de.caluga.morphium.messaging.Msg"
@@ -24,15 +24,13 @@ IMPLEMENTATIONS = {"standard": "StandardMessaging", "multi": "MultiCollectionMes
                    "dual": "DualChannelMessaging"}
 STATUS_TOPIC = "morphium.status_info"
 MAJORITY = {"w": "majority"}
-# The tests open nodes with PATIENT, and a test that is about the default timeout asks for it.
-PATIENT = {"write_timeout_ms": support.WRITE_TIMEOUT_MS}
-DEFAULT_TIMEOUT = {"write_timeout_ms": 5000}
+PATIENT = {}
+DEFAULT_TIMEOUT = {}
 # A sweep rests its look at groups or leases for twenty times as long as the last one took.
 UPKEEP_S = 60
 
 
-def now_ms():
-    return int(time.time() * 1000)
+now_ms = clock.now_ms
 
 
 def long(n):
@@ -185,6 +183,7 @@ class OwnServer(Case):
         command = {"configureFailPoint": "failCommand", "mode": mode}
         if data:
             command["data"] = data
+            self.fresh_database = True  # A command that it holds up must not reach the next case.
             self.addCleanup(self.fail_point, "off")
         self.admin.run("admin", command)
 

@@ -1,0 +1,54 @@
+"""The extension's clocks in this process and in every process that it starts.
+
+Only the test build, BUILD/tests/msg.so, obeys this module; see tests/clock/shared_clock.c. Import it
+before the extension is loaded.
+"""
+
+import contextlib
+import ctypes
+import mmap
+import os
+import time
+
+
+class Shared(ctypes.Structure):
+    _fields_ = [("shift_ms", ctypes.c_int64), ("paused_at_ms", ctypes.c_int64)]
+
+
+if "MSG_TEST_CLOCK" not in os.environ:
+    descriptor = os.memfd_create("msg-test-clock")
+    os.ftruncate(descriptor, ctypes.sizeof(Shared))
+    os.environ["MSG_TEST_CLOCK"] = f"/proc/{os.getpid()}/fd/{descriptor}"
+with open(os.environ["MSG_TEST_CLOCK"], "r+b") as file:
+    shared = Shared.from_buffer(mmap.mmap(file.fileno(), 0))
+
+
+def now_ms():
+    """Returns the wall clock as the extension sees it."""
+    return time.time_ns() // 1_000_000 + shared.shift_ms
+
+
+def advance(ms):
+    """Moves the wall clock forward, which ends leases, lifetimes and delays on both stores.
+
+    A call that is already waiting does not notice the step, and no timeout elapses by it.
+    """
+    shared.shift_ms += ms
+
+
+def reset():
+    shared.shift_ms = 0
+
+
+@contextlib.contextmanager
+def paused():
+    """Stops the monotonic clock, so that no timeout, backoff or cache interval elapses in the block.
+
+    The wall clock goes on, and so do the timeouts of SQLite, libmongoc and the server. At the end of
+    the block the monotonic clock catches up.
+    """
+    shared.paused_at_ms = time.monotonic_ns() // 1_000_000
+    try:
+        yield
+    finally:
+        shared.paused_at_ms = 0
