@@ -1,6 +1,6 @@
-/* The contract on MongoDB: a database a test, on the server that the run shares. Other layouts:
- * test_mongo_multi.c, test_mongo_dual.c. With MSG_TEST_SHARDED_DATABASE, every test uses that
- * prepared database and empties it. */
+/* The contract on MongoDB, on the server that the run shares. Other layouts: test_mongo_multi.c,
+ * test_mongo_dual.c. All tests use one database, which is emptied after each of them.
+ * MSG_TEST_SHARDED_DATABASE names a prepared one. */
 #include <mongoc/mongoc.h>
 #include <sqlite3.h>
 #include <unistd.h>
@@ -15,28 +15,18 @@
 #endif
 
 static mongoc_client_t *client;
-static const char *prepared;
-
-struct place {
-  char database[64];
-};
+static char database_name[64];
 
 static void setup(void **place, msg_store **store) {
-  static int number;
   char uri[1200];
   msg_err err = MSG_ERR_INIT;
-  struct place *p = calloc(1, sizeof *p);
-  assert_non_null(p);
-  snprintf(p->database, sizeof p->database, "contract_%ld_%d", (long)getpid(), number++);
-  if (prepared)
-    snprintf(p->database, sizeof p->database, "%s", prepared);
-  mongod_database(p->database, NULL, uri, sizeof uri);
+  mongod_database(database_name, NULL, uri, sizeof uri);
   contract_ok(msg_mongo_open(uri, store, &err), &err, __FILE__, __LINE__);
 #ifdef PLAIN
   ((msg_mongo_store *)*store)->plain = true;
   ((msg_mongo_store *)*store)->replicated = false;
 #endif
-  *place = p;
+  *place = NULL;
 }
 
 static msg_session *session(void *place, msg_store *store, const char *queue,
@@ -69,9 +59,9 @@ static void empty(const char *name) {
   assert_non_null(names);
   for (char **at = names; *at; at++) {
     mongoc_collection_t *c = mongoc_database_get_collection(database, *at);
-    if (strncmp(*at, "msg", 3) == 0)
+    if (strncmp(*at, "msg", 3) == 0 && !strstr(*at, "_dm_"))
       assert_true(mongoc_collection_delete_many(c, &all, NULL, NULL, NULL));
-    else /* An empty collection of another queue would still be listed. */
+    else /* An empty lane, or a collection of another queue, would still be listed. */
       assert_true(mongoc_collection_drop(c, NULL));
     mongoc_collection_destroy(c);
   }
@@ -80,13 +70,9 @@ static void empty(const char *name) {
 }
 
 static void teardown(void *place, msg_store *store) {
-  struct place *p = place;
+  (void)place;
   store->ops->store_close(store);
-  if (prepared)
-    empty(p->database);
-  else
-    drop(p->database);
-  free(p);
+  empty(database_name);
 }
 
 int main(void) {
@@ -99,13 +85,19 @@ int main(void) {
                                    .in_order_ms = 500};
   const char *uri = mongod_uri();
   msg_pattern_set_glob(sqlite3_strglob);
-  prepared = getenv("MSG_TEST_SHARDED_DATABASE");
+  const char *prepared = getenv("MSG_TEST_SHARDED_DATABASE");
+  if (prepared)
+    snprintf(database_name, sizeof database_name, "%s", prepared);
+  else
+    snprintf(database_name, sizeof database_name, "contract_%ld", (long)getpid());
   mongo.sharded = prepared != NULL;
   mongoc_init();
   client = mongoc_client_new(uri);
   if (!client)
     return 1;
   int failed = contract_run(&mongo);
+  if (!prepared)
+    drop(database_name);
   mongoc_client_destroy(client);
   return failed;
 }
