@@ -4,9 +4,8 @@ BUILD ?= build
 SQLITE3 ?= sqlite3
 FILE ?= msg.db
 PREFIX ?= /usr/local
-# Tests spend much of their time waiting, so three run on each core. All share one MongoDB server.
-JOBS ?= $(shell n=$$(getconf _NPROCESSORS_ONLN); echo $$((n < 4 ? 3 * n : 12)))
 CLANG_FORMAT ?= clang-format
+export CMAKE_C_COMPILER_LAUNCHER ?= $(shell command -v ccache)
 
 MSG_SO = $(abspath $(BUILD))/msg.$(if $(filter Darwin,$(shell uname -s)),dylib,so)
 CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="$(SQLITE3)" \
@@ -34,8 +33,7 @@ test-all: deps-test-all
 test test-all: deps-test
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@cmake --build "$(BUILD)"
-	@ctest --test-dir "$(BUILD)" --output-on-failure --no-tests=error -j $(JOBS) \
-	  $(if $(filter test,$@),-LE '^slow$$')
+	@tests/ci/run-tests.sh "$(BUILD)" $(if $(filter test,$@),-LE '^slow$$')
 	@sed -n '/^NO MONGODB/,/^$$/p' "$(BUILD)/Testing/Temporary/LastTest.log" # what was left out
 
 shell: deps-run # sqlite3 on FILE with the extension loaded

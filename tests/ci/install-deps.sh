@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# install-deps.sh run|test|test-all|lint|dist|packages|ci: install from apt what is missing for a goal. With nothing missing apt is
+# install-deps.sh GOAL: install from apt what is missing for a goal. With nothing missing apt is
 # not touched. Neither root nor password-less sudo: print the line to run, and exit 1 unless it is
 # only MongoDB that would be left out.
 set -euo pipefail
@@ -56,11 +56,17 @@ check_dist() {
   need dpkg-dev command -v dpkg-shlibdeps
   need file command -v file
 }
-check_packages() {
-  check_dist
-  need git command -v git
+check_bindings() {
+  check_run
+  need python3-venv /usr/bin/python3 -c 'import ensurepip'
+  need npm command -v npm
   need ccache command -v ccache
   need g++ command -v g++
+}
+check_packages() {
+  check_dist
+  check_bindings
+  need git command -v git
   need golang-go command -v go
   need cargo command -v cargo
   need default-jdk-headless command -v javac
@@ -75,22 +81,23 @@ check_lint() {
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
   need npm command -v npm
 }
+check_sid() {
+  need debootstrap test -e /usr/sbin/debootstrap
+  need util-linux command -v unshare
+}
 check_ci() {
-  check_test_all
   check_lint
-  check_packages
+  check_bindings
   need clang-14 compiles clang-14
   need libclang-rt-14-dev links clang-14 -fsanitize=address
   need clang-format-14 formats
-  need debootstrap test -e /usr/sbin/debootstrap
   need dpkg-dev command -v dpkg-source
   need tcl command -v tclsh
-  need util-linux command -v unshare
 }
 
 case $goal in
-run | test | test-all | lint | dist | packages | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|test|test-all|lint|dist|packages|ci" >&2 && exit 2 ;;
+run | test | test-all | lint | dist | bindings | packages | sid | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|test|test-all|lint|dist|bindings|packages|sid|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

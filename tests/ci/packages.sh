@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # packages.sh [STEP...]: builds the packages, installs them outside the checkout as a user would, and
 # runs tests/packages/ on both stores. Without arguments it runs `prepare test`. The steps of
-# `prepare` can be repeated singly. Third-party builds and the results are kept in $MSG_CACHE.
+# `prepare` can be repeated singly. The step `bindings` builds no package: it tests the code of the
+# Python and Node.js packages with build/msg.so. Third-party builds and the results are kept
+# in $MSG_CACHE.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export MSG_CACHE=${MSG_CACHE:-/var/cache/sqlite-msg}
@@ -10,7 +12,7 @@ work=$cache/work-$(cksum <<<"$PWD" | cut -d ' ' -f 1)
 jdbc=3.50.3.0
 
 # make dist, pip and npm compile the same sources in folders below $work. ccache makes that one job.
-export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$cache/ccache
+export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$MSG_CACHE/ccache
 export CC=gcc CMAKE_GENERATOR=Ninja # The commands must be the same, and pip and npm choose differently.
 export npm_config_audit=false npm_config_fund=false npm_config_update_notifier=false
 
@@ -25,8 +27,8 @@ step_snapshot() {
   git -C "$work/source" -c user.name=test -c user.email=test@localhost commit --quiet -m Snapshot
 }
 
-# The drivers use the system's SQLite where they can. better-sqlite3 compiles its own, unoptimised.
-step_drivers() {
+# What the Python and Node.js tests import. better-sqlite3 compiles its own SQLite, unoptimised.
+step_frameworks() {
   [[ -x $cache/venv/bin/pip ]] || /usr/bin/python3 -m venv "$cache/venv"
   "$cache/venv/bin/pip" install --quiet --no-compile 'django~=5.2' 'sqlalchemy~=2.0' 'alembic~=1.13'
   mkdir -p "$cache/node"
@@ -36,6 +38,10 @@ step_drivers() {
       npm_config_nodedir=$(node -p 'path.resolve(process.execPath, "../..")') \
       npm install --prefix "$cache/node" better-sqlite3@12
   fi
+}
+
+# The other drivers use the system's SQLite where they can.
+step_drivers() {
   [[ -e $cache/sqlite-jdbc-$jdbc.jar ]] || mvn --batch-mode --quiet dependency:copy \
     -Dartifact="org.xerial:sqlite-jdbc:$jdbc" -DoutputDirectory="$cache"
   ln -sf "$cache/sqlite-jdbc-$jdbc.jar" "$work/bin/sqlite-jdbc.jar"
@@ -54,9 +60,13 @@ install_packages() {
   TMPDIR=$work/tmp SKBUILD_BUILD_DIR=build-pip \
     "$cache/venv/bin/pip" --python "$app/venv/bin/python" install --quiet "$2"
   npm install --prefix "$app" --cache "$work/tmp/npm" "$3"
-  ln -s "$cache/node/node_modules/better-sqlite3" "$app/node_modules/"
+  link_frameworks "$app"
+}
+
+link_frameworks() {
+  ln -s "$cache/node/node_modules/better-sqlite3" "$1/node_modules/"
   "$cache/venv/bin/python" -c 'import site; print(site.getsitepackages()[0])' \
-    >"$(echo "$app"/venv/lib/*/site-packages)/frameworks.pth"
+    >"$(echo "$1"/venv/lib/*/site-packages)/frameworks.pth"
 }
 
 step_dist() {
@@ -83,7 +93,14 @@ step_aarch64() {
 
 step_prepare() {
   tests/ci/install-deps.sh packages
-  run snapshot drivers dist git aarch64
+  run snapshot frameworks drivers dist git aarch64
+}
+
+# run_tests BUILD NAME_PART...: BUILD is the folder that has tests/bin/host_admin for mongod.py.
+run_tests() {
+  local parts=("${@:2}")
+  MSG_PACKAGES=$work MSG_BUILD=$1 MONGOC_DISABLE_SHM=1 /usr/bin/python3 tests/support/mongod.py run -- \
+    "$work/built/venv/bin/python" -m unittest discover -v -s tests/packages "${parts[@]/#/-k}"
 }
 
 # $MSG_PACKAGE_TESTS selects tests by a part of their name.
@@ -92,9 +109,26 @@ step_test() {
   read -ra mongoc < <(pkg-config --silence-errors --cflags --libs mongoc2 ||
     pkg-config --cflags --libs libmongoc-1.0)
   mkdir -p "$work/tests/bin"
-  cc tests/mongo/host_admin.c -o "$work/tests/bin/host_admin" "${mongoc[@]}" # mongod.py needs it.
-  MSG_PACKAGES=$work MSG_BUILD=$work MONGOC_DISABLE_SHM=1 /usr/bin/python3 tests/support/mongod.py run -- \
-    "$work/built/venv/bin/python" -m unittest discover -v -s tests/packages -k "${MSG_PACKAGE_TESTS:-test}"
+  cc tests/mongo/host_admin.c -o "$work/tests/bin/host_admin" "${mongoc[@]}"
+  run_tests "$work" "${MSG_PACKAGE_TESTS:-test}"
+}
+
+# Copies the code of both packages and the built library to where pip and npm would put them.
+step_bindings() {
+  tests/ci/install-deps.sh bindings
+  run frameworks
+  local work=$cache/bindings-${work##*-} python node
+  rm -rf "$work"
+  /usr/bin/python3 -m venv --without-pip "$work/built/venv"
+  python=$(echo "$work"/built/venv/lib/*/site-packages)
+  cp -R bindings/python/sqlite_msg "$python"
+  cp build/msg.so "$python/sqlite_msg"
+  node=$work/built/node_modules/sqlite-msg
+  mkdir -p "$node"
+  cp -R --parents package.json bindings/node "$node"
+  install -D build/msg.so "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
+  link_frameworks "$work/built"
+  run_tests "$PWD/build" test_python. test_node. test_django test_sqlalchemy blocks_of_the_manual
 }
 
 run() {

@@ -9,7 +9,7 @@ source=$(cd "$here/../.." && pwd)
 . "$here/debian.sh"
 root=$MSG_CACHE/sid
 packages=(gcc libc6-dev make cmake ninja-build pkgconf libsqlite3-dev sqlite3 libcmocka-dev python3 iso-codes
-  python3-croniter
+  python3-croniter ccache
   libmongoc-dev openssl) # for MongoDB, and its tests
 
 mkdir -p "$MSG_CACHE"
@@ -44,7 +44,8 @@ inside() {
     mount --rbind /sys "$root/sys"
     mount -t tmpfs tmpfs "$root/tmp"
     exec chroot "$root" env -i -C /src PATH=/opt/mongodb/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
-      HOME=/root LANG=C.UTF-8 MSG_REQUIRE_MONGODB="${MSG_REQUIRE_MONGODB:-}" bash -euc "$3"
+      HOME=/root LANG=C.UTF-8 CMAKE_C_COMPILER_LAUNCHER=ccache MSG_REQUIRE_MONGODB="${MSG_REQUIRE_MONGODB:-}" \
+      bash -euc "$3"
   ' bash "$root" "$mongod" "$1"
 }
 
@@ -67,7 +68,7 @@ test)
   [[ $(<"$root/src/.checkout") == "$source" ]] || { echo "another checkout was built meanwhile" >&2 && exit 1; }
   # The tests of `make test` whose result a newer library or server can change, then the slow tests
   # that depend most on them.
-  inside 'run() { ctest --test-dir build --output-on-failure --no-tests=error -j $(($(nproc) < 4 ? 3 * $(nproc) : 12)) "$@"; }
+  inside 'run() { tests/ci/run-tests.sh build "$@"; }
     run -LE "^slow$" -E "^(ci\.(walls|new_files)|sql\.links|mongo\.(layouts|golden_layouts|ambiguous))"
     run -L "^slow$" -R "^(unit\.|ext\.|mongo\.(plans|lag|driver)$)"'
   ;;
