@@ -152,6 +152,31 @@ class Case(support.Case):
         return node
 
 
+# The points for delete and commitTransaction ignore the collection.
+HOLD_POINTS = {
+    "insert": "hangDuringBatchInsert",
+    "update": "hangDuringBatchUpdate",
+    "delete": "hangDuringBatchRemove",
+    "commitTransaction": "hangBeforeCommitingTxn",
+}
+
+
+class Hold:
+    """A fail point at which commands wait. See `OwnServer.hold`."""
+
+    def __init__(self, admin, point, data):
+        self.admin, self.point = admin, point
+        self.count = admin.run("admin", {"configureFailPoint": point, "mode": "alwaysOn", "data": data})["count"]
+
+    def arrived(self):
+        """Returns once a command has reached the fail point."""
+        wait = {"waitForFailPoint": self.point, "timesEntered": self.count + 1}
+        self.admin.run("admin", {**wait, "maxTimeMS": 1000 * support.PATIENCE_S})
+
+    def release(self):
+        self.admin.run("admin", {"configureFailPoint": self.point, "mode": "off"})
+
+
 class OwnServer(Case):
     """Tests that need a server to themselves, for fail points or counters. The classes of a file share
     one, and undo what they change. A class that sets `how` gets new servers."""
@@ -186,6 +211,22 @@ class OwnServer(Case):
             self.fresh_database = True  # A command that it holds up must not reach the next case.
             self.addCleanup(self.fail_point, "off")
         self.admin.run("admin", command)
+
+    def hold(self, command, collection="msg", reply=False):
+        """Holds every such command on a collection until `release()` or the end of the test.
+
+        The commands in HOLD_POINTS wait before they take effect. With `reply`, any command takes
+        effect and then its reply waits. Only one hold can use a fail point at a time.
+        """
+        namespace = f"{self.database}.{collection}"
+        if reply:
+            point, data = "waitAfterCommandFinishesExecution", {"ns": namespace, "commands": [command]}
+        else:
+            point, data = HOLD_POINTS[command], {"nss": namespace}
+        self.fresh_database = True
+        held = Hold(self.admin, point, data)
+        self.addCleanup(held.release)
+        return held
 
     def entered(self):
         """How many commands the fail point has caught since the server started."""
