@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "contract/contract.h"
+#include "support/planned_clock.h"
 
 enum { THREADS = 4, MESSAGES_MAX = 400 };
 #define MESSAGES contract_scaled(MESSAGES_MAX)
@@ -197,13 +198,12 @@ static void claimer(void *arg) {
   MUST(msg_pattern_new("t", &p, &err), w, &err);
   msg_claim claim = {.pattern = p, .count = 3, .lease_ms = 600000};
   int last = -1;
-  int64_t in_order_ms = w->k->adapter->in_order_ms;
   for (int idle = 0; idle < 3 && !w->failed;) {
     msg_list list = MSG_LIST_INIT;
-    int64_t began_ms = msg_clock_mono_ms();
+    if (w->k->adapter->in_order_ms) /* On the planned clock, no claim lasts that long. */
+      planned_clock_start();
     int rc = w->s->ops->claim(w->s, &actor, &claim, &list, &err);
-    bool may_have_skipped = in_order_ms && msg_clock_mono_ms() - began_ms >= in_order_ms;
-    int last_before = last;
+    planned_clock_stop();
     if (rc != MSG_OK)
       fail_at(w, __LINE__, rc, &err);
     idle = list.n ? 0 : idle + 1;
@@ -216,8 +216,6 @@ static void claimer(void *arg) {
       if (w->held)
         w->order_broken += atomic_fetch_add(&w->held[atoi(list.at[i].group)], 1) != 0;
     }
-    if (may_have_skipped)
-      last = last_before;
     for (size_t i = 0; i < list.n && !w->failed; i++) {
       msg_settle ack = {.verb = MSG_SETTLE_ACK};
       msg_settle_item item = {.id = list.at[i].id, .token = list.at[i].token};

@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "support/cmocka_compat.h"
+#include "support/fake_store.h"
 #include "support/rig.h"
 #include "support/timing.h"
 
@@ -244,11 +245,19 @@ static void a_slow_watch_holds_nobody_up(void **state) {
   expect_delivery(&a, &b, "polled again");
   fault_store_delay(r.store, FAULT_WATCH_OPEN, 0);
   msg_list none = MSG_LIST_INIT; /* a wait notices that the slow thread has ended */
-  assert_eventually(peer_await(&b, "t", 10, 1, &none) == MSG_TIMEOUT &&
-                    strcmp(rig_cursor(&r, NULL).state, "stopping") != 0);
+  assert_eventually((assert_int_equal(peer_await(&b, "t", 10, 1, &none), MSG_TIMEOUT),
+                     strcmp(rig_cursor(&r, NULL).state, "stopping") != 0));
   expect_delivery(&a, &b, "restarted");
   rig_until_state(&r, "running");
   rig_close(&r);
+}
+
+/* Adding a store to the registry closes the abandoned stores whose threads have ended. */
+static int alive_after_cleanup(void) {
+  msg_store *next = NULL;
+  assert_int_equal(msg_registry_add("next", fake_store_new(0), &next, NULL), MSG_OK);
+  msg_registry_unref(next);
+  return fault_store_alive();
 }
 
 static void a_store_outlives_a_slow_thread(void **state) {
@@ -262,14 +271,9 @@ static void a_store_outlives_a_slow_thread(void **state) {
   assert_eventually(fault_store_calls(r.store, FAULT_WATCH_OPEN) > 0);
   peer_close(&a);
   msg_registry_unref(r.store);
-  assert_int_equal(fault_store_alive(), r.others + 1); /* its thread is still inside */
+  assert_int_equal(alive_after_cleanup(), r.others + 1); /* its thread is still inside */
   fault_store_delay(r.store, FAULT_WATCH_OPEN, 0);
-  rig_sleep(2500);
-  rig next;
-  rig_open(&next, RIG_FAKE); /* whoever registers next cleans up */
-  assert_int_equal(fault_store_alive(), r.others + 1);
-  next.others = r.others;
-  rig_close(&next);
+  assert_eventually(alive_after_cleanup() == r.others);
 }
 
 int main(void) {

@@ -3,12 +3,14 @@
 
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "support/cmocka_compat.h"
 #include "support/fake_store.h"
+#include "support/planned_clock.h"
 #include "support/rig.h"
 #include "support/timing.h"
 
@@ -85,6 +87,7 @@ typedef struct leaving {
 
 static peer p[2];
 static rig_wait w[2];
+static const char *state_after_exit;
 
 /* Runs after the engine's own handler, which has ended the waits. */
 static void join_waits(void) {
@@ -95,12 +98,16 @@ static void join_waits(void) {
     if (w[i].rc != MSG_SHUTDOWN)
       _exit(8);
   }
+  if (strcmp(rig_cursor(NULL, NULL).state, state_after_exit) != 0)
+    _exit(9);
 }
 
 /* Leaves by exit() in the midst of waits, closing nothing. */
 static void wait_and_leave(const leaving *l) {
   rig r;
   msg_list list = MSG_LIST_INIT;
+  state_after_exit = l->open_delay_ms ? "stopping" : "off";
+  alarm(30);
   atexit(join_waits);
   rig_open(&r, RIG_FAKE);
   fault_store_delay(r.store, FAULT_WATCH_OPEN, l->open_delay_ms);
@@ -114,8 +121,12 @@ static void wait_and_leave(const leaving *l) {
     peer_await(&p[0], "t", 60, 1, &list);
   }
   rig_until_waiters(&r, l->waiters);
-  if (l->open_delay_ms)
-    assert_eventually(fault_store_calls(r.store, FAULT_WATCH_OPEN) > 0);
+  assert_eventually(fault_store_calls(r.store, FAULT_WATCH_OPEN) > 0);
+  if (!l->open_delay_ms) {
+    /* The bound of the exit is now an hour away, so only the end of the thread lets it finish. */
+    planned_clock_start();
+    planned_clock_pass(3600000);
+  }
   exit(7);
 }
 
@@ -135,8 +146,8 @@ static int64_t leave(leaving l) {
 
 static void exit_is_orderly_and_bounded(void **state) {
   (void)state;
-  assert_eventually(leave((leaving){.waiters = 0}) < 1500);
-  assert_eventually(leave((leaving){.waiters = 2}) < 1500);
+  leave((leaving){.waiters = 0});
+  leave((leaving){.waiters = 2});
   assert_in_range(leave((leaving){.waiters = 1, .open_delay_ms = 60000}), 1500, WAKE_MS);
 }
 

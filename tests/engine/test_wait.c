@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "engine/cursor.h"
 #include "support/cmocka_compat.h"
+#include "support/planned_clock.h"
 #include "support/rig.h"
 #include "support/timing.h"
 
@@ -35,16 +36,13 @@ static void a_send_wakes_a_claim(void **state) {
   rig_close(&r);
 }
 
-/* How long a wait for nothing took. It must never end early. */
-static int64_t time_out(peer *a, bool claims, int64_t timeout_ms) {
+static void time_out(peer *a, bool claims, int64_t timeout_ms) {
   msg_list list = MSG_LIST_INIT;
-  int64_t began = msg_clock_mono_ms();
+  planned_clock_start();
   int rc =
       claims ? peer_claim(a, "t", timeout_ms, 1, &list) : peer_await(a, "t", timeout_ms, 1, &list);
-  int64_t took = msg_clock_mono_ms() - began;
+  assert_int_equal(planned_clock_stop(), timeout_ms);
   assert_int_equal(rc, MSG_TIMEOUT);
-  assert_true(took >= timeout_ms);
-  return took;
 }
 
 static void a_time_out_is_kept(void **state) {
@@ -53,8 +51,8 @@ static void a_time_out_is_kept(void **state) {
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
   for (int claims = 0; claims < 2; claims++) {
-    assert_eventually(time_out(&a, claims, 130) <= 1000);
-    assert_eventually(time_out(&a, claims, 0) < 100);
+    time_out(&a, claims, 130);
+    time_out(&a, claims, 0);
   }
   rig_close(&r);
 }
@@ -74,30 +72,28 @@ static void what_is_there_needs_no_wait(void **state) {
   rig_close(&r);
 }
 
-/* Interrupted when it has just gone to sleep: how long it takes from there. */
-static int64_t interrupt_one(peer *a, bool claims) {
-  rig_wait w = {.p = a, .topic = "t", .timeout_ms = 60000, .claims = claims};
-  rig_wait_begin(&w);
-  rig_sleep(5);
-  int64_t at = msg_clock_mono_ms();
-  atomic_store(&a->interrupt, true);
-  rig_wait_join(&w);
-  int64_t took_ms = msg_clock_mono_ms() - at;
-  assert_int_equal(w.rc, MSG_INTERRUPTED);
-  assert_string_equal(w.err.text,
-                      claims ? "claim on 't': interrupted" : "await on 't': interrupted");
-  atomic_store(&a->interrupt, false);
-  return took_ms;
+static void interrupt(void *arg) {
+  atomic_store(&((peer *)arg)->interrupt, true);
 }
 
-/* The best of some: a busy machine lets threads wait for the processor besides. */
 static void an_interrupt_ends_a_wait_within_100_ms(void **state) {
   rig r;
   peer a;
+  msg_list list = MSG_LIST_INIT;
+  msg_err err = MSG_ERR_INIT;
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
-  for (int claims = 0; claims < 2; claims++)
-    assert_eventually(interrupt_one(&a, claims) <= RIG_PROMPT_MS);
+  for (int claims = 0; claims < 2; claims++) {
+    planned_clock_start();
+    planned_clock_alarm(100, interrupt, &a);
+    int rc = claims ? msg_node_claim(a.node, &a.call, "t", 1, 0, WAKE_MS, &list, &err)
+                    : msg_node_await(a.node, &a.call, "t", WAKE_MS, 1, &list, &err);
+    assert_in_range(planned_clock_stop(), 0, 100);
+    assert_int_equal(rc, MSG_INTERRUPTED);
+    assert_string_equal(err.text,
+                        claims ? "claim on 't': interrupted" : "await on 't': interrupted");
+    atomic_store(&a.interrupt, false);
+  }
   rig_close(&r);
 }
 
@@ -116,32 +112,30 @@ static void an_interrupt_comes_before_the_first_look(void **state) {
   rig_close(&r);
 }
 
-/* How long the wait went on. */
-static int64_t shut_one_of_two(enum rig_kind kind) {
+static void shut(void *node) {
+  msg_node_shut(node);
+}
+
+static void shutting_a_node_ends_its_waits_only(void **state) {
   rig r;
   peer a, b;
-  rig_open_pair(&r, kind, &a, "a", &b, "b");
-  rig_wait w = {.p = &a, .topic = "t", .timeout_ms = 60000};
+  msg_list list = MSG_LIST_INIT;
+  msg_err err = MSG_ERR_INIT;
+  rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
   rig_wait other = {.p = &b, .topic = "t", .timeout_ms = 60000};
-  rig_wait_begin(&w);
-  rig_wait_start(&other);
-  rig_until_waiters(&r, 2);
-  int64_t at = msg_clock_mono_ms();
-  msg_node_shut(a.node);
-  rig_wait_join(&w);
-  int64_t took_ms = msg_clock_mono_ms() - at;
-  assert_int_equal(w.rc, MSG_SHUTDOWN);
-  assert_string_equal(w.err.text, "await on 't': node closed: open it again with msg_open");
+  rig_wait_begin(&other);
+  planned_clock_start();
+  planned_clock_alarm(1, shut, a.node);
+  int rc = msg_node_await(a.node, &a.call, "t", WAKE_MS, 1, &list, &err);
+  assert_in_range(planned_clock_stop(), 0, 100);
+  assert_int_equal(rc, MSG_SHUTDOWN);
+  assert_string_equal(err.text, "await on 't': node closed: open it again with msg_open");
   rig_sleep(120);
   assert_false(atomic_load(&other.done));
   msg_node_shut(b.node);
   rig_wait_join(&other);
+  assert_int_equal(other.rc, MSG_SHUTDOWN);
   rig_close(&r);
-  return took_ms;
-}
-
-static void shutting_a_node_ends_its_waits_only(void **state) {
-  assert_eventually(shut_one_of_two(RIG_KIND(state)) <= RIG_PROMPT_MS);
 }
 
 /* The last reference goes while a call is under way: the node outlives the call. */
@@ -253,15 +247,6 @@ static void polling_knows_the_deadline(void **state) {
   rig_close(&r);
 }
 
-/* A busy machine may poll less often than every 100 ms, but never more often. */
-static long polls_in_a_second(rig *r, peer *a) {
-  long before = fault_store_calls(r->store, FAULT_UNSEEN);
-  time_out(a, false, 1000);
-  long polls = fault_store_calls(r->store, FAULT_UNSEEN) - before;
-  assert_true(polls <= 13);
-  return polls;
-}
-
 static void polling_pauses_as_set(void **state) {
   rig r;
   peer a;
@@ -269,7 +254,8 @@ static void polling_pauses_as_set(void **state) {
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
   assert_int_equal(msg_node_configure(a.node, "poll_pause_ms", &pause, false, NULL), MSG_OK);
-  assert_eventually(polls_in_a_second(&r, &a) >= 5);
+  time_out(&a, false, 1000);
+  assert_int_equal(fault_store_calls(r.store, FAULT_UNSEEN), 1 + 1000 / 100);
   assert_int_equal(fault_store_calls(r.store, FAULT_WATCH_OPEN), 0);
   rig_close(&r);
 }

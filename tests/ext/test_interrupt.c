@@ -2,52 +2,27 @@
 #include "support/cmocka_compat.h"
 
 #include <pthread.h>
-#include <stdatomic.h>
 #include <string.h>
 
 #include "support/host.h"
+#include "support/planned_clock.h"
 #include "support/timing.h"
 
-/* A thread that interrupts after a while, once. */
-struct interrupter {
-  sqlite3 *db;
-  int after_ms;
-  int64_t at_ms; /* when it did */
-  atomic_bool ended;
-};
-
-static void *interrupt_later(void *arg) {
-  struct interrupter *i = arg;
-  host_sleep_ms(i->after_ms);
-  i->at_ms = host_now_ms();
-  for (int round = 0; !i->ended; round++) {
-    if (round % 200 == 0) /* SQLite ignores an interrupt that comes before the statement */
-      sqlite3_interrupt(i->db);
-    host_sleep_ms(5);
-  }
-  return NULL;
+static void interrupt(void *db) {
+  sqlite3_interrupt(db);
 }
 
-/* How long after the interrupt the statement ended. */
-static int64_t interrupt_once(sqlite3 *db, const char *sql) {
+/* The planned clock needs a connection from host_open_static. */
+static void expect_interrupted(sqlite3 *db, const char *sql) {
   int autocommit = sqlite3_get_autocommit(db);
-  struct interrupter i = {.db = db, .after_ms = 60};
-  pthread_t thread;
-  pthread_create(&thread, NULL, interrupt_later, &i);
+  planned_clock_start();
+  planned_clock_alarm(60, interrupt, db);
   const char *result = host_text(db, "%s", sql);
-  int64_t end_ms = host_now_ms();
-  i.ended = true;
-  pthread_join(thread, NULL);
-  if (strncmp(result, "error 9: ", 9) != 0)
-    fail_msg("%s: %s", sql, result);
+  int64_t took_ms = planned_clock_stop();
+  if (strncmp(result, "error 9: ", 9) != 0 || took_ms > 100)
+    fail_msg("%s: %s after %lld ms", sql, result, (long long)took_ms);
   if (sqlite3_get_autocommit(db) != autocommit)
     fail_msg("%s: a transaction is left open, or closed", sql);
-  return end_ms - i.at_ms;
-}
-
-/* The best of some: a busy machine lets threads wait for the processor besides. */
-static void expect_interrupted(sqlite3 *db, const char *sql) {
-  assert_eventually(interrupt_once(db, sql) <= 100);
 }
 
 static const char *const WAITS[] = {
@@ -65,7 +40,7 @@ static void any_wait(void **state) {
   static const char *const MODES[] = {"wal", "delete"};
   (void)state;
   for (int m = 0; m < 2; m++) {
-    sqlite3 *db = host_open(host_path());
+    sqlite3 *db = host_open_static(host_path());
     host_run(db, "PRAGMA journal_mode = %s; SELECT msg_listen('news')", MODES[m]);
     for (int i = 0; i < WAIT_COUNT; i++)
       expect_interrupted(db, WAITS[i]);
@@ -77,7 +52,7 @@ static void any_wait(void **state) {
 
 static void a_wait_in_memory(void **state) {
   (void)state;
-  sqlite3 *db = host_open(":memory:");
+  sqlite3 *db = host_open_static(":memory:");
   for (int i = 0; i < 5; i++)
     expect_interrupted(db, WAITS[i]);
   host_close(db);
@@ -85,7 +60,7 @@ static void a_wait_in_memory(void **state) {
 
 static void a_wait_inside_begin_keeps_the_transaction(void **state) {
   (void)state;
-  sqlite3 *db = host_open(host_path());
+  sqlite3 *db = host_open_static(host_path());
   host_run(db, "PRAGMA journal_mode = wal; CREATE TEMP TABLE mine(x); SELECT msg_listen('news')");
   host_run(db, "BEGIN; INSERT INTO mine VALUES (1)");
   for (int i = 0; i < WAIT_COUNT; i++)
@@ -99,7 +74,7 @@ static void a_wait_inside_begin_keeps_the_transaction(void **state) {
 static void a_wait_for_a_lock(void **state) {
   (void)state;
   const char *path = host_path();
-  sqlite3 *a = host_open(path), *b = host_plain(path, 0);
+  sqlite3 *a = host_open_static(path), *b = host_plain(path, 0);
   host_run(a,
            "PRAGMA journal_mode = wal; SELECT msg_open('local', '{\"busy_timeout_ms\": 60000}')");
   host_run(b, "BEGIN IMMEDIATE");
@@ -241,7 +216,7 @@ static void many_threads(void **state) {
     host_run(db[i], "SELECT msg_listen('news')");
     pthread_create(&thread[i], NULL, wait_for_one, db[i]);
   }
-  host_sleep_ms(100);
+  assert_eventually(host_int(sender, "SELECT sum(waiters) FROM msg_cursors") == N);
   host_run(sender, "SELECT msg_send('news', 42)");
   for (int i = 0; i < N; i++) {
     void *value;

@@ -101,18 +101,6 @@ void rig_until_state(rig *r, const char *state);
 msg_cursor_info rig_cursor(rig *r, char error[512]);
 void rig_sleep(int64_t ms);
 
-/* "At once": within 100 ms, and what a sanitizer on a busy machine makes of it. */
-#if defined(__SANITIZE_THREAD__) || defined(__SANITIZE_ADDRESS__)
-#define RIG_PROMPT_MS 1000
-#elif defined(__has_feature)
-#if __has_feature(thread_sanitizer) || __has_feature(address_sanitizer)
-#define RIG_PROMPT_MS 1000
-#endif
-#endif
-#ifndef RIG_PROMPT_MS
-#define RIG_PROMPT_MS 100
-#endif
-
 /* Tests that run on several kinds of stores: the kind is the initial state. */
 extern enum rig_kind rig_fake, rig_push, rig_no_watch, rig_file, rig_memory;
 #define RIG_TEST(f, kind)                                                                          \

@@ -18,8 +18,25 @@
 #include "support/child.h"
 #include "support/cmocka_compat.h"
 #include "support/deny.h"
+#include "support/planned_clock.h"
 #include "support/scratch.h"
 #include "support/timing.h"
+
+#define msg_local_notify_wait real_notify_wait
+#include "store/local/watch/notify.c" /* NOLINT(bugprone-suspicious-include) */
+#undef msg_local_notify_wait
+
+static bool really_sleeps;
+
+/* The kernel queues a notification during the write that causes it, and no test writes while it
+ * waits. A wait that has nothing to report at once can therefore skip to its end. */
+unsigned msg_local_notify_wait(msg_local_notify *n, int64_t timeout_us, bool deaf);
+unsigned msg_local_notify_wait(msg_local_notify *n, int64_t timeout_us, bool deaf) {
+  unsigned heard = real_notify_wait(n, really_sleeps ? timeout_us : 0, deaf);
+  if (!heard)
+    planned_clock_pass((timeout_us + 999) / 1000);
+  return heard;
+}
 
 enum { SKIPPED = 77 };
 
@@ -77,6 +94,7 @@ static int setup(void **state) {
   assert_non_null(mkdtemp(f->dir));
   snprintf(f->path, sizeof f->path, "%s/file.db", f->dir);
   msg_settings_init(&f->settings);
+  planned_clock_start();
   open_all(f);
   *state = f;
   return 0;
@@ -86,6 +104,7 @@ static int teardown(void **state) {
   struct fixture *f = *state;
   char command[160];
   close_all(f);
+  planned_clock_stop();
   msg_settings_clear(&f->settings);
   snprintf(command, sizeof command, "rm -rf '%s'", f->dir);
   assert_int_equal(system(command), 0);
@@ -118,9 +137,10 @@ static int next(struct fixture *f, int64_t wait_ms) {
   return f->watch->ops->watch_next(f->watch, msg_clock_mono_ms() + wait_ms, &e, &f->err);
 }
 
+/* The silence outlasts the 500 ms for which the watch keeps looking after a notification. */
 static void drain(struct fixture *f) {
   int rc;
-  while ((rc = next(f, 300)) == MSG_OK)
+  while ((rc = next(f, 700)) == MSG_OK)
     ;
   assert_int_equal(rc, MSG_TIMEOUT);
 }
@@ -141,13 +161,11 @@ static void stays_quiet_behind_a_lock(struct fixture *f) {
   assert_int_equal(rc, polls ? MSG_OK : MSG_TIMEOUT);
 }
 
-/* Whether a send was reported well before the fallback poll would have found it. */
-static bool send_is_notified(struct fixture *f, bool exclusive) {
+/* The watch reports a send long before its fallback poll, every 2 s, would find it. */
+static void expect_notified(struct fixture *f, bool exclusive) {
   drain(f);
-  int64_t before_ms = msg_clock_mono_ms();
   send(f, exclusive);
-  assert_int_equal(next(f, WAKE_MS), MSG_OK);
-  return msg_clock_mono_ms() - before_ms < 500;
+  assert_int_equal(next(f, 100), MSG_OK);
 }
 
 /* ---- journal modes ---- */
@@ -171,7 +189,7 @@ static void hears_in_every_journal_mode(void **state) {
       sql(f, text);
     }
     for (int n = 0; n < 3; n++)
-      assert_eventually(send_is_notified(f, n == 1));
+      expect_notified(f, n == 1);
   }
 }
 
@@ -182,14 +200,10 @@ static void hears_of_a_wal_that_comes_later(void **state) {
   watch(f);
   drain(f);
   sql(f, "PRAGMA journal_mode = wal");
-  drain(f);
-  send(f, false);
-  assert_int_equal(next(f, 5000), MSG_OK);
+  expect_notified(f, false);
   drain(f);
   sql(f, "PRAGMA wal_checkpoint(truncate)");
-  drain(f);
-  send(f, false);
-  assert_int_equal(next(f, 5000), MSG_OK);
+  expect_notified(f, false);
 }
 
 /* Writes that commit nothing are no change: spilled pages, checkpoints. */
@@ -368,7 +382,9 @@ static void idles_cheaply(void **state) {
     watch(f);
     drain(f);
     long before = sleeps();
+    really_sleeps = true;
     assert_int_equal(next(f, 3000), MSG_TIMEOUT);
+    really_sleeps = false;
     long times = sleeps() - before;
     print_message("%s: slept %ld times in 3 s\n", modes[i], times);
     assert_in_range(times, 1, SLEEPS_MAX);
