@@ -26,7 +26,6 @@ static int setup(void **state) {
   msg_clock_shift(0);
   msg_settings_init(&k->settings);
   k->settings.busy_timeout_ms = 20000;
-  k->settings.write_timeout_ms = 20000;
   k->settings.layout = copy(current->layout);
   current->setup(&k->place, &k->store);
   contract_pass(k, AHEAD_MS);

@@ -9,6 +9,7 @@
 #include "support/host.h"
 
 enum { SENDERS = 2, WORKERS = 2, EACH = 200, JOBS = SENDERS * EACH, PATIENCE_MS = 120000 };
+enum { DEFAULT_TIMEOUT_MS = 5000 };
 
 static atomic_int next_job, next_worker, finished, errors, runs[JOBS];
 
@@ -71,7 +72,7 @@ static void every_message_arrives_once(void **state) {
   sqlite3 *listener = host_open_static(path), *dbs[SENDERS + WORKERS];
   msg_thread *threads[SENDERS + WORKERS];
   for (int i = 0; i < SENDERS + WORKERS; i++) {
-    dbs[i] = open_node(path, 3, 10000, PATIENCE_MS);
+    dbs[i] = open_node(path, 3, 10000, DEFAULT_TIMEOUT_MS);
     host_run(dbs[i], "SELECT msg_config('default_ttl_ms', 600000)");
   }
   sqlite3_busy_timeout(listener, PATIENCE_MS);
@@ -111,7 +112,7 @@ static void a_locked_file_fills_the_buffer_and_loses_nothing(void **state) {
 static void a_body_leaves_memory_once_it_is_stored(void **state) {
   (void)state;
   enum { BODY = 4000000 };
-  sqlite3 *db = open_node(host_path(), 60000, 2 * BODY, PATIENCE_MS);
+  sqlite3 *db = open_node(host_path(), 60000, 2 * BODY, DEFAULT_TIMEOUT_MS);
   host_run(db, "SELECT msg_enqueue('t', zeroblob(%d)), msg_flush()", BODY); /* Fills the caches. */
   host_run(db, "SELECT msg_enqueue('t', zeroblob(%d))", BODY);
   int64_t buffered = sqlite3_memory_used();

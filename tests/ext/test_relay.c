@@ -15,7 +15,7 @@
 
 enum { MOST = 4096, WRITERS = 16, THREADS = 4, EACH = 50, PATIENCE_MS = 30000, POISON = 666 };
 
-#define OFFLINE ", \"offline\": true"
+#define OFFLINE "\"offline\": true"
 
 /* --- the store ----------------------------------------------------------------------------- */
 
@@ -177,8 +177,7 @@ static sqlite3 *open_node(int process, const char *options) {
   msg_connection_set_adapters(&ADAPTER, 1);
   sqlite3_busy_timeout(db, PATIENCE_MS);
   host_run(db, "PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS app(x)");
-  host_run(db, "SELECT msg_open('list:%d', '{\"write_timeout_ms\": %d%s}')", process, PATIENCE_MS,
-           options);
+  host_run(db, "SELECT msg_open('list:%d', '{%s}')", process, options);
   return db;
 }
 
@@ -383,7 +382,7 @@ static void a_read_only_node_delivers_nothing(void **state) {
   send_with_row(db, 1);
   host_close(db);
   away = false;
-  db = open_node(1, ", \"read_only\": true");
+  db = open_node(1, "\"read_only\": true");
   assert_int_equal(host_int(db, "SELECT count(*) FROM msg_pending"), 1);
   host_close(db);
   assert_string_equal(delivered(), "");
@@ -392,7 +391,8 @@ static void a_read_only_node_delivers_nothing(void **state) {
 static void close_does_not_wait_for_a_store_that_hangs(void **state) {
   (void)state;
   hangs = true;
-  sqlite3 *db = open_node(0, OFFLINE);
+  /* A close that waited for the write timeout would hang. */
+  sqlite3 *db = open_node(0, OFFLINE ", \"write_timeout_ms\": 86400000");
   send_with_row(db, 1);
   UNTIL(applies > 0);
   host_close(db);

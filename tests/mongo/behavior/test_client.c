@@ -180,8 +180,8 @@ static void broadcasts_survive_clock_steps(void **state) {
   wall_error_s = HOUR_S;
   msg_mongo_store *store = open_store("appName=clock");
   sqlite3 *sender = host_open_static(":memory:"), *listener = host_open_static(":memory:");
-  host_run(sender, "SELECT msg_open('%s', '{\"write_timeout_ms\": 60000}')", uri);
-  host_run(listener, "SELECT msg_open('%s', '{\"write_timeout_ms\": 60000}')", uri);
+  host_run(sender, "SELECT msg_open('%s')", uri);
+  host_run(listener, "SELECT msg_open('%s')", uri);
   host_run(listener, "SELECT msg_listen('t')");
   const int errors_s[] = {HOUR_S, 0, -HOUR_S, 0};
   for (size_t i = 0; i < sizeof errors_s / sizeof errors_s[0]; i++) {

@@ -25,7 +25,7 @@ static sqlite3 *open_node(const char *sender_id, const char *dispatch) {
   host_run(db,
            "PRAGMA journal_mode = wal; PRAGMA synchronous = OFF;"
            "SELECT msg_open('%s', json_object('sender_id', '%s', 'dispatch', '%s',"
-           " 'write_timeout_ms', 60000, 'busy_timeout_ms', 60000, 'default_ttl_ms', 600000))",
+           " 'busy_timeout_ms', 60000, 'default_ttl_ms', 600000))",
            uri, sender_id, dispatch);
   return db;
 }

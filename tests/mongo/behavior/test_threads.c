@@ -41,7 +41,7 @@ static void open_node(sqlite3 *db, const char *id) {
   snprintf(
       sql, sizeof sql,
       "SELECT msg_open('%s', '{\"sender_id\": \"%s\", \"layout\": \"%s\", \"registry_enabled\": "
-      "true, \"registry_update_interval_s\": 1, \"write_timeout_ms\": 60000}')",
+      "true, \"registry_update_interval_s\": 1}')",
       run.uri, id, run.layout);
   count(db, sql);
 }
