@@ -198,7 +198,7 @@ void bench_ratio(const char *figure, double ours, double floor, const char *unit
 void bench_absolute(const char *figure, double ours, double floor, const char *unit,
                     enum bench_sense sense, double target) {
   char want[64];
-  snprintf(want, sizeof want, "%s %.3g %s  %s", sense == BENCH_AT_LEAST ? ">=" : "<=", target, unit,
+  snprintf(want, sizeof want, "%s %.4g %s  %s", sense == BENCH_AT_LEAST ? ">=" : "<=", target, unit,
            verdict(ours, sense, target));
   line(figure, ours, floor, unit, floor > 0 ? ours / floor : 0, want);
 }
@@ -211,6 +211,14 @@ static int compare(const void *a, const void *b) {
 double bench_median(double *at, int n) {
   qsort(at, (size_t)n, sizeof *at, compare);
   return n % 2 ? at[n / 2] : (at[n / 2 - 1] + at[n / 2]) / 2;
+}
+
+void bench_latency(const char *figure, double *ms, int n, double target) {
+  char name[100];
+  snprintf(name, sizeof name, "%s, p50", figure);
+  bench_ratio(name, bench_median(ms, n), 0, "ms", BENCH_AT_MOST, 0);
+  snprintf(name, sizeof name, "%s, max", figure);
+  bench_absolute(name, ms[n - 1], 0, "ms", BENCH_AT_MOST, target);
 }
 
 void bench_pair(const char *figure, bench_work ours, void *a, bench_work bare, void *b, int rounds,
@@ -249,6 +257,7 @@ static const struct {
                {"local", "local_flow", bench_local_flow},
                {"local", "local_await", bench_local_await},
                {"local", "local_wait", bench_local_wait},
+               {"local", "local_wait_end", bench_local_wait_end},
                {"local", "local_match", bench_local_match},
                {"local", "local_monitor", bench_local_monitor},
                {"mongo", "mongo_request", MONGO(bench_mongo_request)},
@@ -262,9 +271,11 @@ static const struct {
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
                {"mongo", "mongo_flow", MONGO(bench_mongo_flow)},
                {"mongo", "mongo_idle", MONGO(bench_mongo_idle)},
+               {"mongo", "mongo_wait_end", MONGO(bench_mongo_wait_end)},
                {"mongo", "mongo_topics", MONGO(bench_mongo_topics)},
                {"mongo", "mongo_monitor", MONGO(bench_mongo_monitor)},
-               {"mongo", "mongo_depth", MONGO(bench_mongo_depth)}};
+               {"mongo", "mongo_depth", MONGO(bench_mongo_depth)},
+               {"sharded", "sharded_wake", MONGO(bench_sharded_wake)}};
 
 static const struct {
   const char *name;
@@ -280,7 +291,8 @@ static const struct {
              {"mongo-committer", MONGO(bench_role_mongo_committer)},
              {"mongo-receiver", MONGO(bench_role_mongo_receiver)},
              {"mongo-topics", MONGO(bench_role_mongo_topics)},
-             {"mongo-bare-topics", MONGO(bench_role_mongo_bare_topics)}};
+             {"mongo-bare-topics", MONGO(bench_role_mongo_bare_topics)},
+             {"sharded-waiter", MONGO(bench_role_sharded_waiter)}};
 
 static int play(int argc, char **argv) {
   for (size_t i = 0; i < sizeof roles / sizeof *roles; i++)
@@ -310,7 +322,7 @@ static const char *unknown(int argc, char **argv) {
 }
 
 static int refuse(const char *name) {
-  fprintf(stderr, "no bench '%s': there are local, mongo", name);
+  fprintf(stderr, "no bench '%s': there are local, mongo, sharded", name);
   for (size_t i = 0; i < sizeof benches / sizeof *benches; i++)
     fprintf(stderr, ", %s", benches[i].name);
   fputs("\n", stderr);
@@ -332,17 +344,17 @@ static void run(const char *store, int argc, char **argv) {
 
 /* ---- the servers ---- */
 
-static void leave_out(const char *why, int argc, char **argv) {
+static void leave_out(const char *store, const char *why, int argc, char **argv) {
   printf("left out, %s:", why);
   for (size_t i = 0; i < sizeof benches / sizeof *benches; i++)
-    if (!strcmp(benches[i].store, "mongo") && is_wanted(i, argc, argv))
+    if (!strcmp(benches[i].store, store) && is_wanted(i, argc, argv))
       printf(" %s", benches[i].name);
   puts("");
 }
 
-/* Three nodes, which end with this process, on the disk as a user's are. Their URI goes into the
- * environment; false: none. */
-static bool start_servers(int *pid) {
+/* Starts three nodes on the disk, as a user's are, or a sharded cluster. The servers end with this
+ * process. Their URI goes into the environment, and the result is false if there are none. */
+static bool start_servers(bool sharded, int *pid) {
   int ends[2];
   char uri[512] = "";
   if (pipe(ends) != 0 || (*pid = fork()) < 0)
@@ -353,8 +365,8 @@ static bool start_servers(int *pid) {
     close(ends[0]);
     close(ends[1]);
     setenv("MSG_BUILD", BENCH_BUILD, 1);
-    execl(BENCH_PYTHON, BENCH_PYTHON, BENCH_MONGOD, "serve", "--nodes", "3", "--data", directory,
-          (char *)NULL);
+    execl(BENCH_PYTHON, BENCH_PYTHON, BENCH_MONGOD, "serve", sharded ? "--sharded" : "--nodes=3",
+          "--data", directory, (char *)NULL);
     _exit(127);
   }
   close(ends[1]);
@@ -364,16 +376,15 @@ static bool start_servers(int *pid) {
   return up && setenv("MSG_TEST_MONGODB_URI", uri, 1) == 0;
 }
 
-static void run_mongo(int argc, char **argv) {
+static void run_mongo(const char *store, int argc, char **argv) {
   int pid = 0;
+  bool sharded = !strcmp(store, "sharded");
   if (!HAVE_MONGODB)
-    leave_out("built without libmongoc", argc, argv);
-  else if (getenv("MSG_TEST_MONGODB_URI"))
-    run("mongo", argc, argv);
-  else if (!start_servers(&pid))
-    leave_out("no mongod", argc, argv);
+    leave_out(store, "built without libmongoc", argc, argv);
+  else if ((!sharded && getenv("MSG_TEST_MONGODB_URI")) || start_servers(sharded, &pid))
+    run(store, argc, argv);
   else
-    run("mongo", argc, argv);
+    leave_out(store, "no mongod", argc, argv);
   if (pid)
     bench_stop(pid);
 }
@@ -391,7 +402,11 @@ static void run_wanted(int argc, char **argv) {
   }
   if (any_wanted("mongo", argc, argv)) {
     head("on MongoDB, 3 nodes", "bare libmongoc with the same documents and indexes");
-    run_mongo(argc, argv);
+    run_mongo("mongo", argc, argv);
+  }
+  if (any_wanted("sharded", argc, argv)) {
+    head("on MongoDB, a mongos and 2 shards", "none");
+    run_mongo("sharded", argc, argv);
   }
 }
 

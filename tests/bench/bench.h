@@ -58,6 +58,8 @@ void bench_ratio(const char *figure, double ours, double floor, const char *unit
 void bench_absolute(const char *figure, double ours, double floor, const char *unit,
                     enum bench_sense, double target);
 double bench_median(double *at, int n);
+/** Prints the median and the maximum of `n` times in ms. The target is for the maximum. */
+void bench_latency(const char *figure, double *ms, int n, double target);
 /** The two in turn, once to warm up and then `rounds` (at most 32) times, each as often first: the
  *  line of their two medians. */
 typedef double (*bench_work)(void *arg);
@@ -74,6 +76,12 @@ void bench_local_work(void);
 void bench_local_depth(void);
 void bench_local_await(void);
 void bench_local_wait(void);
+/** Opens a node in the file or database `name`, with the options of msg_open. */
+typedef sqlite3 *(*bench_opener)(const char *name, const char *options);
+void bench_wait_end(bench_opener open);
+void bench_local_wait_end(void);
+void bench_mongo_wait_end(void);
+void bench_sharded_wake(void);
 void bench_local_match(void);
 /** Compares two connections on empty queues, and closes them. */
 void bench_monitor(sqlite3 *monitored, sqlite3 *plain);
@@ -102,5 +110,6 @@ int bench_role_mongo_receiver(int argc, char **argv);
 int bench_role_mongo_committer(int argc, char **argv);
 int bench_role_mongo_topics(int argc, char **argv);
 int bench_role_mongo_bare_topics(int argc, char **argv);
+int bench_role_sharded_waiter(int argc, char **argv);
 
 #endif

@@ -3,6 +3,7 @@
   mongod.py fetch                        print the path of a mongod, fetched when there is none
   mongod.py run [CLUSTER] -- COMMAND...  run COMMAND with MSG_TEST_MONGODB_URI set
   mongod.py serve [CLUSTER] [--port N]   print the URI; serve until interrupted
+  mongod.py serve --sharded              the same for a mongos with two shards, as the user root
   mongod.py fixture-start FILE           one node for the caller's life; its URI into FILE
   mongod.py fixture-stop FILE
   mongod.py available FILE TEST...       without URI in FILE: 77, and the tests that did not run;
@@ -25,6 +26,7 @@ import time
 
 from mongod_cluster import HERE, Admin, Cluster, CommandError, free_ports, plain, roomy  # noqa: F401
 from mongod_fetch import Unavailable, binary
+from mongos import ShardedCluster
 
 SKIPPED = 77
 
@@ -162,6 +164,7 @@ def main():
     parser.add_argument("verb")
     parser.add_argument("--nodes", type=int, default=1)
     parser.add_argument("--standalone", action="store_true")
+    parser.add_argument("--sharded", action="store_true")
     parser.add_argument("--port", type=int)
     parser.add_argument("--data")
     parser.add_argument("rest", nargs="*")
@@ -170,7 +173,7 @@ def main():
     a = parser.parse_args(words[:end])
     try:
         if a.verb in ("run", "serve"):
-            cluster = Cluster(a.nodes, a.standalone, a.port, data=a.data)
+            cluster = ShardedCluster() if a.sharded else Cluster(a.nodes, a.standalone, a.port, data=a.data)
             return run(cluster, words[end + 1:]) if a.verb == "run" else serve(cluster)
         if a.verb == "fetch":
             return print(binary())

@@ -66,5 +66,5 @@ class ShardedCluster(ExitStack):
     def add_user(self, name, roles):
         self.admin.run("admin", {"createUser": name, "pwd": self.password, "roles": roles})
 
-    def uri(self, user, database=""):
+    def uri(self, user="root", database=""):
         return f"mongodb://{user}:{self.password}@{self.router.name}/{database}?authSource=admin"
