@@ -1,11 +1,12 @@
 """Batches: what is claimed together is settled together or one by one, with the same result."""
 import json
 import random
-import time
 
 import support
+from support import clock
 
 N = 40
+LEASE_MS = 600000
 
 
 class Batches(support.Case):
@@ -20,8 +21,8 @@ class Batches(support.Case):
                        WITH RECURSIVE s(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM s WHERE i < ?)
                        SELECT 'work', i, 1 FROM s""", n)
 
-    def batch(self, db=None, lease_ms=600000):
-        got = (db or self.a).claims("work", N, lease_ms)
+    def batch(self, db=None):
+        got = (db or self.a).claims("work", N, LEASE_MS)
         self.assertEqual(len(got), N)
         return got
 
@@ -105,12 +106,10 @@ class Batches(support.Case):
         self.assertEqual(self.settle("ack", rows), N - 2)
         self.assertEqual(self.counts(), ((1, 0, 1), {"ready": 1}))
 
-    @support.stretching(support.SHORT_MS)
-    def test_a_lease_that_ends(self, ms):
-        with support.before_expiry(ms):
-            rows = self.batch(lease_ms=ms)
-        again = []
-        support.until(lambda: again.extend(self.b.claims("work", N)) or len(again) == N)
+    def test_a_lease_that_ends(self):
+        rows = self.batch()
+        clock.advance(LEASE_MS)
+        again = self.batch(self.b)
         self.assertEqual(sorted(r["id"] for r in again), sorted(r["id"] for r in rows))
         self.assertEqual({r["attempts"] for r in again}, {2})
         self.assertEqual(self.settle("ack", rows), 0)
@@ -118,15 +117,15 @@ class Batches(support.Case):
         self.assertEqual(self.settle("ack", again, db=self.b), N)
         self.assertEqual(self.counts(), ((0, 0, 0), {}))
 
-    @support.stretching(1000)
-    def test_what_was_acked_does_not_come_back_when_its_lease_ends(self, ms):
-        with support.before_expiry(ms):
-            self.assertEqual(self.settle("ack", self.batch(lease_ms=ms)), N)
-        end = time.monotonic() + ms / 1000 + 0.2
-        while time.monotonic() < end:
+    def test_what_was_acked_does_not_come_back_when_its_lease_ends(self):
+        rows = self.batch()
+        # MongoDB keeps an acknowledged document for 10 s. The lease shall end within that time.
+        clock.advance(self.a.one("SELECT min(until) FROM msg_locks") - clock.now_ms() - 9000)
+        self.assertEqual(self.settle("ack", rows), N)
+        for step_ms in (0, 9000, LEASE_MS):
+            clock.advance(step_ms)
             self.assertIsNone(self.b.claim("work"))
-            time.sleep(0.1)
-        self.assertEqual(self.counts(), ((0, 0, 0), {}))
+            self.assertEqual(self.counts(), ((0, 0, 0), {}))
         self.assertEqual(self.a.one("SELECT msg_purge('work')"), 0)
 
     def test_in_a_transaction(self):

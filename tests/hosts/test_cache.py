@@ -1,8 +1,7 @@
 """Cache synchronisation between nodes of this extension."""
 import json
-import time
 
-from support import Case, TooSlow, local_only, main, stretching
+from support import Case, clock, local_only, main
 
 
 def sync(db, timeout_ms=0):
@@ -112,16 +111,12 @@ class Cache(Case):
         db.one("SELECT msg_cache_register('User', 'users', 'id')")
         self.assertEqual((sync(db), keys(db)), (1, []))
 
-    @stretching(2000)
-    def test_a_pause_empties_the_cache_but_a_wait_does_not(self, ttl_ms):
+    def test_a_pause_empties_the_cache_but_a_wait_does_not(self):
         db = self.cache()
         sync(db)
-        db.one("SELECT msg_config('default_ttl_ms', ?)", ttl_ms)
-        # A stall of the store is a real pause. A wait that counts as one fails with every lifetime.
-        if sync(db, ttl_ms):
-            raise TooSlow("a wait of %d ms emptied the cache" % ttl_ms)
-        self.assertEqual(keys(db), [1, 2, 3])
-        time.sleep(ttl_ms / 1000)
+        db.one("SELECT msg_config('default_ttl_ms', 6000)")  # A pause of more than 5 s now empties the cache.
+        self.assertEqual((sync(db, 5100), keys(db)), (0, [1, 2, 3]))
+        clock.advance(5100)
         self.assertEqual((sync(db), keys(db)), (1, []))
 
     @local_only("on MongoDB the lifetime of a notice begins after the commit")
@@ -129,7 +124,7 @@ class Cache(Case):
         db = self.cache()
         self.sender.rows("BEGIN")
         self.sender.rows("UPDATE msg_messages SET ttl = 1 WHERE id = ?", self.invalidate(1))
-        time.sleep(0.01)
+        clock.advance(10)
         self.sender.rows("COMMIT")
         self.assertEqual((sync(db), keys(db), sync(db)), (1, [], 0))
 

@@ -1,10 +1,11 @@
 """Claim owns: one owner at a time, a lease that ends returns the message, dead letters with a reason."""
 import json
-import time
 
 import support
+from support import clock
 
-PATIENT = {"busy_timeout_ms": 60000}  # Rivals can keep a worker from the file for a long time.
+PERIOD_MS = 600000  # A lease or lifetime of this length ends only when the test advances the clock.
+CONTENDED = {"busy_timeout_ms": 60000}  # Rivals can keep a worker from the file for a long time.
 
 
 class Ownership(support.Case):
@@ -43,7 +44,7 @@ class Ownership(support.Case):
         a.rows("""INSERT INTO msg_messages(topic, value, exclusive)
                   WITH RECURSIVE n(i) AS (VALUES (0) UNION ALL SELECT i + 1 FROM n WHERE i < 399)
                   SELECT 'work', i, 1 FROM n""")
-        workers = [self.worker(options=PATIENT) for _ in range(3)]
+        workers = [self.worker(options=CONTENDED) for _ in range(3)]
         got = []
         while True:
             for worker in workers:
@@ -63,7 +64,7 @@ class Ownership(support.Case):
             a.enqueue("work", i)
 
         def work():
-            db = self.db(options=PATIENT)
+            db = self.db(options=CONTENDED)
             got = []
             while message := db.claim("work", 600000):
                 got.append(message["value"])
@@ -86,11 +87,11 @@ class Ownership(support.Case):
     def test_locks_show_owner_since_until_and_delete_frees(self):
         a, b = self.db("a"), self.db("b")
         id = a.enqueue("work", 1)
-        before = time.time() * 1000
+        before = clock.now_ms()
         got = a.claim("work", 60000)
         lock = b.dicts("SELECT * FROM msg_locks")[0]
         self.assertEqual((lock["id"], lock["topic"], lock["owner"]), (id, "work", "a"))
-        self.assertTrue(before - 2000 < lock["since"] < time.time() * 1000 + 2000)  # the server's clock
+        self.assertTrue(before - 2000 < lock["since"] < clock.now_ms() + 2000)  # the server's clock
         self.assertEqual(lock["until"] - lock["since"], 60000)
         b.rows("DELETE FROM msg_locks WHERE id = ?", id)
         self.assertEqual(b.rows("SELECT * FROM msg_locks"), [])
@@ -99,23 +100,23 @@ class Ownership(support.Case):
 
 
 class Leases(support.Case):
-    @support.stretching(support.SHORT_MS)
-    def test_a_lease_that_ends_returns_the_message(self, ms):
+    def test_a_lease_that_ends_returns_the_message(self):
         a, b = self.db("a"), self.db("b")
         id = a.enqueue("work", 1)
-        with support.before_expiry(ms):
-            a.claim("work", ms)
-        again = support.until(lambda: b.claim("work"))
+        a.claim("work", PERIOD_MS)
+        clock.advance(PERIOD_MS // 2)
+        self.assertIsNone(b.claim("work"))
+        clock.advance(PERIOD_MS // 2)
+        again = b.claim("work")
         self.assertEqual((again["id"], again["attempts"]), (id, 2))
 
-    @support.stretching(support.SHORT_MS)
-    def test_a_late_ack_gives_0_and_changes_nothing(self, ms):
+    def test_a_late_ack_gives_0_and_changes_nothing(self):
         no_heartbeat = {"registry_update_interval_s": 3600}  # A heartbeat would change the dump.
         a, b = self.db("a", no_heartbeat), self.db("b", no_heartbeat)
         id = a.enqueue("work", 1)
-        with support.before_expiry(ms):
-            first = a.claim("work", ms)
-        second = support.until(lambda: b.claim("work", 600000))
+        first = a.claim("work", PERIOD_MS)
+        clock.advance(PERIOD_MS)
+        second = b.claim("work", PERIOD_MS)
         before = a.dump()
         for verb in ("msg_ack(?1)", "msg_ack(?1, ?2)", "msg_release(?1)", "msg_release(?1, ?2)",
                      "msg_extend(?1, 1000)", "msg_extend(?1, 1000, ?2)", "msg_reject(?1, 'bad')",
@@ -125,24 +126,21 @@ class Leases(support.Case):
         self.assertEqual(a.dump(), before)
         self.assertEqual(b.one("SELECT msg_ack(?, ?)", id, second["token"]), 1)
 
-    @support.stretching(support.SHORT_MS)
-    def test_an_ack_after_the_lease_gives_0_also_when_nobody_else_came(self, ms):
+    def test_an_ack_after_the_lease_gives_0_also_when_nobody_else_came(self):
         a = self.db("a")
         id = a.enqueue("work", 1)
-        with support.before_expiry(ms):
-            got = a.claim("work", ms)
-        time.sleep(ms / 1000 + 0.02)
+        got = a.claim("work", PERIOD_MS)
+        clock.advance(PERIOD_MS)
         self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, got["token"]), 0)
         self.assertEqual(a.one("SELECT msg_ack(?)", id), 0)
         self.assertEqual(a.claim("work")["id"], id)
 
-    @support.stretching(support.SHORT_MS)
-    def test_the_token_of_an_earlier_claim_of_the_same_node_does_not_settle(self, ms):
+    def test_the_token_of_an_earlier_claim_of_the_same_node_does_not_settle(self):
         a = self.db("a")
         id = a.enqueue("work", 1)
-        with support.before_expiry(ms):
-            first = a.claim("work", ms)
-        second = support.until(lambda: a.claim("work"))
+        first = a.claim("work", PERIOD_MS)
+        clock.advance(PERIOD_MS)
+        second = a.claim("work")
         self.assertNotEqual(first["token"], second["token"])
         self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, first["token"]), 0)
         self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, second["token"]), 1)
@@ -154,14 +152,12 @@ class Leases(support.Case):
         self.assertEqual(b.one("SELECT msg_ack(?)", id), 0)
         self.assertEqual(b.one("SELECT msg_ack(?, ?)", id, got["token"]), 1)
 
-    @support.stretching(500)
-    def test_extend_moves_the_end(self, ms):
+    def test_extend_moves_the_end(self):
         a, b = self.db("a"), self.db("b")
         id = a.enqueue("work", 1)
-        with support.before_expiry(ms):
-            a.claim("work", ms)
-            self.assertEqual(a.one("SELECT msg_extend(?, 60000)", id), 1)
-        time.sleep(ms / 1000 + 0.05)
+        a.claim("work", PERIOD_MS)
+        self.assertEqual(a.one("SELECT msg_extend(?, ?)", id, 2 * PERIOD_MS), 1)
+        clock.advance(PERIOD_MS)
         self.assertIsNone(b.claim("work"))
         self.assertEqual(a.one("SELECT msg_ack(?)", id), 1)
 
@@ -192,10 +188,10 @@ class Settling(support.Case):
         self.assertEqual(a.one("SELECT msg_release(?, ?, 60000)", id, got["token"]), 1)
         self.assertEqual(a.state(id), "delayed")
         self.assertIsNone(a.claim("work"))
-        a.rows("UPDATE msg_messages SET deliver_at = ?", int(time.time() * 1000) + 100)
-        again = support.until(lambda: a.claim("work"))
+        clock.advance(60000)
+        again = a.claim("work")
         self.assertEqual(again["attempts"], 2)
-        self.assertGreaterEqual(time.time() * 1000, again["deliver_at"])
+        self.assertGreaterEqual(clock.now_ms(), again["deliver_at"])
 
     def test_a_null_token_is_no_token(self):
         a = self.db("a")
@@ -319,18 +315,12 @@ class DeadLetters(support.Case):
         self.assertEqual(a.rows("SELECT state, reason, attempts FROM msg_messages"),
                          [("dead", "max_attempts", 20)])
 
-    @support.stretching(support.SHORT_MS)
-    def test_max_attempts_by_leases_that_end(self, ms):
+    def test_max_attempts_by_leases_that_end(self):
         a = self.db("a", {"max_attempts": 2})
         a.enqueue("work", "poison")
-
-        def claim():
-            with support.before_expiry(ms):
-                return a.claim("work", ms)
         for attempt in (1, 2):
-            got = support.until(claim)
-            self.assertEqual(got["attempts"], attempt)
-        time.sleep(ms / 1000 + 0.02)
+            self.assertEqual(a.claim("work", PERIOD_MS)["attempts"], attempt)
+            clock.advance(PERIOD_MS)
         self.assertIsNone(a.claim("work"))
         self.assertEqual(a.rows("SELECT state, reason FROM msg_messages"), [("dead", "max_attempts")])
 
@@ -364,19 +354,16 @@ class DeadLetters(support.Case):
         self.assertIsNone(a.claim("work"))
         self.assertEqual(a.rows("SELECT state, reason FROM msg_messages"), [("dead", "max_attempts")])
 
-    @support.stretching(1000)
-    def test_dead_letters_do_not_expire(self, ms):
+    def test_dead_letters_do_not_expire(self):
         a = self.db("a")
-        with support.before_expiry(ms):
-            id = a.enqueue("work", 1, ttl_ms=ms)
-            a.claim("work")
+        id = a.enqueue("work", 1, ttl_ms=PERIOD_MS)
+        a.claim("work")
         a.one("SELECT msg_reject(?, 'bad')", id)
-        time.sleep(ms / 1000 + 0.05)
+        clock.advance(PERIOD_MS)
         a.claim("work")
         self.assertEqual(a.state(id), "dead")
-        with support.before_expiry(ms):
-            self.assertEqual(a.one("SELECT msg_redrive('work')"), 1)
-            self.assertEqual(a.claim("work")["id"], id)  # with a new life
+        self.assertEqual(a.one("SELECT msg_redrive('work')"), 1)
+        self.assertEqual(a.claim("work")["id"], id)  # with a new life
 
 
 class Administration(support.Case):

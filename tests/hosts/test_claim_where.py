@@ -1,6 +1,6 @@
 """A WHERE clause on msg_claim selects the messages before they are leased."""
 
-from support import Background, Case, main, until
+from support import Background, Case, clock, main, until
 
 CLAIM = "msg_claim('t', 100, 600000)"
 CONDITIONS = """
@@ -53,14 +53,17 @@ class ClaimWhere(Case):
 
     def test_a_wait_lasts_until_a_match_arrives(self):
         worker, db = self.db(), self.db()
-        sql = "SELECT id FROM msg_claim('t', 1, 2000, 600000) WHERE value = 'mine'"
+        sql = "SELECT id FROM msg_claim('t', 1, 300000, 600000) WHERE value = 'mine'"
         waiting = Background(worker.one, sql)
         until(lambda: db.one("SELECT sum(waiters) FROM msg_cursors"))
         db.enqueue("t", "other")
         mine = db.enqueue("t", "mine")
         self.assertEqual(waiting.result(), mine)
         # The job comes back when its lease ends.
-        again = "SELECT id FROM msg_claim('t', 1, 30000, 20000) WHERE id = ?"
+        again = "SELECT id FROM msg_claim('t', 1, 30000) WHERE id = ?"
+        clock.advance(200000)
+        self.assertIsNone(worker.one(again, mine))
+        clock.advance(100000)
         self.assertEqual(worker.one(again, mine), mine)
         self.assertEqual(db.one("SELECT attempts FROM msg_jobs WHERE value = 'other'"), 0)
 

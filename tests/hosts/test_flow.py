@@ -1,10 +1,9 @@
 """Flow control: high_water, low_water, on_full and fair."""
 import random
 import sqlite3
-import time
 
 import support
-from support import until
+from support import clock, until
 
 SERIES = "WITH RECURSIVE n(i) AS (VALUES(1) UNION ALL SELECT i + 1 FROM n WHERE i < ?) "
 INSERT_MANY = SERIES + "INSERT INTO msg_jobs(topic, value) SELECT ?, i FROM n"
@@ -68,18 +67,13 @@ class Watermarks(support.Case):
         drain(db, "t", 3)
         self.assertEqual((flow(db, "t", "is_full"), fill(db, "t")), (1, 0))
 
-    @support.stretching(1500)
-    def test_a_deep_topic_at_its_limit_is_not_counted_for_every_send(self, _retry_ms):
+    def test_a_deep_topic_at_its_limit_is_not_counted_for_every_send(self):
         db = self.db("a")
         db.rows(INSERT_MANY, 1000, "t")
         self.assertEqual(db.one("SELECT msg_flush(60000)"), 0)
         limit(db, "t", high_water=1001)
-        db.rows("BEGIN")  # The sends of a transaction do not wait for the server, unless they count.
-        begin = time.monotonic()
-        sent, expected = fill(db, "t"), 10 if support.MONGODB else 1
-        if sent < expected and time.monotonic() - begin > 1.49:
-            raise support.TooSlow("a count of 1,000 messages is valid for only 1.5 s")
-        self.assertEqual(sent, expected)
+        with clock.paused():  # A count of 1,000 messages is valid for only 1.5 s.
+            self.assertEqual(fill(db, "t"), 10 if support.MONGODB else 1)
 
     def test_the_most_specific_policy_limits_each_topic(self):
         db = self.db("a")

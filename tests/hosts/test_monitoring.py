@@ -6,7 +6,7 @@ import subprocess
 import time
 
 import support
-from support import until
+from support import clock, until
 
 TOTALS = ("SELECT sum(sent), sum(acked), sum(expired), sum(dead_lettered), sum(missed)"
           " FROM msg_history WHERE topic = ?")
@@ -75,7 +75,7 @@ class Monitoring(support.Case):
         db.enqueue("earlier")
         first = db.one("SELECT msg_sample()")
         db.rows(repeat(45, "INSERT INTO msg_jobs(topic, value) SELECT 'a', i"))
-        time.sleep(0.05)
+        clock.advance(50)
         ids = [job["id"] for job in db.claims("a", 40)]
         self.assertEqual(db.one("SELECT msg_ack(?)", json.dumps(ids)), 40)
         db.one("SELECT msg_reject(id, 'no') FROM msg_claim('a')")
@@ -86,7 +86,7 @@ class Monitoring(support.Case):
             db.enqueue("a", group="g")
             db.enqueue("a", key="once")
         db.enqueue("a", ttl_ms=1)
-        time.sleep(0.05)
+        clock.advance(50)
         second = db.one("SELECT msg_sample()")
         row, = db.dicts("SELECT * FROM msg_history WHERE topic = 'a'")
         for name in ("wait_p50_ms", "wait_p99_ms", "oldest_age_ms"):
@@ -124,29 +124,22 @@ class Monitoring(support.Case):
             db.rows(end)
         self.assert_totals(db, "a", (3, 1, 0, 0, 0))
 
-    @support.stretching(200)
-    def test_short_lived_processes_count(self, _retry_ms):
+    def test_short_lived_processes_count(self):
         db = self.db()
         db.one("SELECT msg_sample()")
-        begin = time.monotonic()
         self.assertEqual(self.shell("SELECT msg_enqueue('a', 1)"), 0)
         # After an error the shell exits without closing its connection.
         self.assertEqual(self.shell("SELECT msg_enqueue('a', 2), msg_monitor(10); SELECT wrong"), 1)
         job = db.claim("a", 600000)
         self.assertEqual(self.shell(f"SELECT msg_ack('{job['id']}', '{job['token']}')"), 0)
-        took_s = time.monotonic() - begin
-        try:
-            self.assert_totals(db, "a", (2, 1, 0, 0, 0))
-        except AssertionError as error:
-            if support.MONGODB and took_s >= 2:
-                raise support.TooSlow("a process that ends has only 2 s to publish its counts") from error
-            raise
+        self.assert_totals(db, "a", (2, 1, 0, 0, 0))
 
     def test_a_lease_that_ends_for_the_last_time_counts_once(self):
         db, other = self.db(options={"max_attempts": 1}), self.worker()
         other.one("SELECT msg_sample()")
         job = db.enqueue("a")
-        db.claim("a", support.SHORT_MS)
+        db.claim("a", 30000)
+        clock.advance(30000)
         until(lambda: other.one("SELECT msg_sample()") and db.state(job) == "dead")
         self.assert_totals(db, "a", (1, 0, 0, 1, 0))
 
@@ -171,7 +164,7 @@ class Monitoring(support.Case):
             self.assertFails("INVALID", db.one, f"SELECT msg_monitor({arguments})")
         doctor = "SELECT value FROM msg_doctor WHERE item = 'monitor'"
         self.assertEqual(db.one(doctor), "every 3600000 ms")
-        time.sleep(0.05)
+        clock.advance(50)
         db.one("SELECT msg_monitor(0, 10)")
         self.assertEqual((db.one(SAMPLES), db.one(doctor)), (1, None))
         db.enqueue("a")
@@ -182,19 +175,18 @@ class Monitoring(support.Case):
         self.assertIn("no history yet", db.one("SELECT msg_report()"))
         self.assert_totals(db, "a", (0, 0, 0, 0, 0))
 
-    @support.stretching(700)
-    def test_a_slow_listener_shows_its_backlog_and_its_losses(self, ttl_ms):
+    def test_a_slow_listener_shows_its_backlog_and_its_losses(self):
         sender, slow = self.db("sender"), self.worker("slow", {"catch_up": False})
         lag = "SELECT backlog, missed FROM msg_listeners ORDER BY node"
         sender.send("news", "too early", ttl_ms=600000)
         sender.one("SELECT msg_listen('news')")
         slow.one("SELECT msg_listen('n*')")
         sender.one("SELECT msg_sample()")
-        with support.before_expiry(ttl_ms):
-            sender.rows(repeat(100, f"INSERT INTO msg_messages(topic, ttl) SELECT 'news', {ttl_ms}"))
-            self.assertEqual(slow.one("SELECT count(*) FROM msg_await('n*', 5000, 18)"), 18)
-            self.assertEqual(slow.rows(lag), [[0, 0], [82, 0]])
-        until(lambda: sender.rows(lag) == [(0, 0), (0, 82)], ttl_ms / 1000 + support.PATIENCE_S)
+        sender.rows(repeat(100, "INSERT INTO msg_messages(topic, ttl) SELECT 'news', 30000"))
+        self.assertEqual(slow.one("SELECT count(*) FROM msg_await('n*', 5000, 18)"), 18)
+        self.assertEqual(slow.rows(lag), [[0, 0], [82, 0]])
+        clock.advance(30000)
+        until(lambda: sender.rows(lag) == [(0, 0), (0, 82)])
         self.assert_totals(sender, "news", (100, 0, 82, 0, 82))
         self.assertEqual(sender.column("SELECT value FROM msg_doctor WHERE item = 'missed broadcasts'"),
                          ["slow missed 82 on n*"])
@@ -206,7 +198,7 @@ class Monitoring(support.Case):
         sender, slow = self.db("sender"), self.db("slow")
         slow.one("SELECT msg_listen('news')")
         sender.rows(repeat(600, "INSERT INTO msg_messages(topic, ttl) SELECT 'news', 1"))
-        time.sleep(0.05)
+        clock.advance(50)
         sender.send("news", "fresh")
         self.assertEqual(slow.values("news", 9000), ["fresh"])
         until(lambda: slow.one("SELECT missed FROM msg_listeners") == 600)

@@ -2,6 +2,9 @@
 import time
 
 import support
+from support import clock
+
+PERIOD_MS = 600000  # A period of this length ends only when the test advances the clock.
 
 
 class Order(support.Case):
@@ -208,8 +211,9 @@ class Groups(support.Case):
         a = self.db("a")
         for i in range(2):
             a.enqueue("work", i, group="g")
-        a.claim("work", support.SHORT_MS)
-        self.assertEqual(support.until(lambda: a.claim("work"))["value"], 0)
+        a.claim("work", PERIOD_MS)
+        clock.advance(PERIOD_MS)
+        self.assertEqual(a.claim("work")["value"], 0)
 
     def test_a_delayed_head_blocks_its_group(self):
         a = self.db("a")
@@ -255,9 +259,9 @@ class Groups(support.Case):
 
     def test_an_expired_head_lets_the_group_go_on(self):
         a = self.db("a")
-        a.enqueue("work", 0, group="g", ttl_ms=60)
+        a.enqueue("work", 0, group="g", ttl_ms=PERIOD_MS)
         a.enqueue("work", 1, group="g")
-        time.sleep(0.08)
+        clock.advance(PERIOD_MS)
         self.assertEqual(a.claim("work")["value"], 1)
 
     def test_a_claimed_head_outlasts_a_life_that_is_cut_short(self):
@@ -266,10 +270,10 @@ class Groups(support.Case):
             a.enqueue("work", i, group="g")
         head = a.claim("work")["id"]
         a.rows("UPDATE msg_messages SET ttl = 1 WHERE id = ?", head)
-        time.sleep(0.08)
+        clock.advance(80)
         self.assertIsNone(a.claim("work"))
         self.assertEqual(a.one("SELECT msg_release(?)", head), 1)
-        self.assertEqual(support.until(lambda: a.claim("work"))["value"], 1)
+        self.assertEqual(a.claim("work")["value"], 1)
 
     def test_a_removed_head_lets_the_group_go_on(self):
         a = self.db("a")
@@ -331,15 +335,13 @@ class Keys(support.Case):
         self.assertEqual(a.enqueue("work", 2, key="k"), first)
         self.assertIsNone(a.claim("work"))
 
-    @support.stretching(1000)
-    def test_after_the_window_it_is_new(self, ms):
-        a = self.db("a", {"key_window_ms": ms})
+    def test_after_the_window_it_is_new(self):
+        a = self.db("a", {"key_window_ms": 60000})
         first = a.enqueue("work", 1, key="k")
-        time.sleep(ms / 1000 + 0.05)
-        with support.before_expiry(ms):
-            second = a.enqueue("work", 2, key="k")
-            self.assertNotEqual(second, first)
-            self.assertEqual(a.enqueue("work", 3, key="k"), second)
+        clock.advance(60000)
+        second = a.enqueue("work", 2, key="k")
+        self.assertNotEqual(second, first)
+        self.assertEqual(a.enqueue("work", 3, key="k"), second)
         self.assertEqual([m["value"] for m in a.claims("work")], [1, 2])
 
     def test_the_window_is_5_minutes_by_default(self):

@@ -115,7 +115,7 @@ class MaxAttempts(support.Case):
                 worker.close()
                 call = "msg_extend(?, 1, ?)" if end == "expiry" else "msg_release(?, ?)"
                 self.assertEqual(bystander.one(f"SELECT {call}", job, token), 1)
-                time.sleep(0.01)  # The lease of 1 ms ends.
+                support.clock.advance(10)  # The lease of 1 ms ends.
                 bystander.claim("elsewhere")
                 bystander.close()
                 # In the multi layout only a claim on the topic itself is sure to end the lease.

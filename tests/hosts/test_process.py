@@ -5,11 +5,12 @@ import sqlite3
 import time
 
 import support
+from support import clock
 
 SOURCE = os.environ.get("MSG_SOURCE") or os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 # On MongoDB a killed worker's claims come back when their lease ends.
-LEASE_MS = 3000 if support.MONGODB else 3600000
+LEASE_MS = 3600000
 
 
 class Killed(support.Case):
@@ -29,6 +30,8 @@ class Killed(support.Case):
         a, w = self.db("a"), self.worker("w")
         a.enqueue("work", 1)
         w.one("SELECT msg_claim('work', 1, ?)", LEASE_MS)
+        if support.MONGODB:
+            clock.advance(a.one("SELECT until FROM msg_locks") - clock.now_ms() - 500)
         waiting = support.Background(a.claim, "work", 30000, 15000)
         time.sleep(0.2)
         w.kill()
@@ -41,7 +44,9 @@ class Killed(support.Case):
         w.one("SELECT msg_claim('work', 1, ?)", LEASE_MS)
         w.one("SELECT msg_enqueue('more', 1)")
         w.kill()
-        self.assertEqual(support.until(lambda: a.claim("work"))["value"], 1)
+        if support.MONGODB:
+            clock.advance(LEASE_MS)
+        self.assertEqual(a.claim("work")["value"], 1)
         self.assertIsNone(a.claim("more"))
         self.assertEqual(a.one("PRAGMA integrity_check"), "ok")
 

@@ -75,15 +75,15 @@ class Request(support.Case):
         for answer in answers:
             answer.result()
 
-    @support.stretching(2000)
-    def test_fewer_answers_than_wanted_are_given_at_the_time_out(self, ms):
-        self.create_indexes("ask")
-        with support.before_expiry(ms):
-            asking = support.Background(
-                self.a.column, """SELECT value FROM msg_request('ask', 'who?', ?, '{"answers":3}')""", ms)
+    def test_fewer_answers_than_wanted_are_given_at_the_time_out(self):
+        sql = """SELECT value FROM msg_request('ask', 'who?', 2100, '{"answers":3,"ttl_ms":600000}')"""
+        # The request cannot time out before its answer is stored. After a timeout of more than 2 s,
+        # its last look does not rely on what the change stream brought during the pause.
+        with support.clock.paused():
+            asking = support.Background(self.a.column, sql)
             self.answer(self.b, "only one").result()
-        self.assertEqual(asking.result(ms / 1000 + support.PATIENCE_S), ["only one"])
-        self.assertGreaterEqual(asking.seconds, ms / 1000 - 0.01)
+        self.assertEqual(asking.result(), ["only one"])
+        self.assertGreaterEqual(asking.seconds, 2)
 
     def test_a_time_out_gives_null_and_no_rows(self):
         self.create_indexes("nobody")

@@ -1,7 +1,8 @@
 """Time: how long messages live, that expired ones are never handed out, and waits that end without a commit."""
-import time
-
 import support
+from support import HOUR_MS, clock
+
+PERIOD_MS = 600000  # A lifetime or delay of this length ends only when the test advances the clock.
 
 
 class Life(support.Case):
@@ -33,32 +34,33 @@ class Life(support.Case):
 
     def test_ttl_can_be_changed(self):
         a = self.db("a")
+        before = clock.now_ms()
         id = a.send("news", 1)
         a.rows("UPDATE msg_messages SET ttl = 60000 WHERE id = ?", id)
-        left = a.one("SELECT delete_at FROM msg_messages WHERE id = ?", id) - time.time() * 1000
-        self.assertTrue(50000 < left <= 60000, left)
+        delete_at = a.one("SELECT delete_at FROM msg_messages WHERE id = ?", id)
+        self.assertIn(delete_at - 60000, range(before, clock.now_ms() + 1))
 
 
 class Expiry(support.Case):
     def test_an_expired_broadcast_is_never_handed_out(self):
         a, b = self.db("a"), self.db("b")
         a.one("SELECT msg_listen('news')")
-        id = b.send("news", 1, ttl_ms=40)
-        time.sleep(0.06)
+        id = b.send("news", 1, ttl_ms=PERIOD_MS)
+        clock.advance(PERIOD_MS)
         self.assertEqual(a.values("news"), [])
         self.assertIn(a.state(id), (None, "expired"))
 
     def test_an_expired_direct_message_is_never_handed_out(self):
         a, b = self.db("a"), self.db("b")
-        b.send("private", 1, recipient="a", ttl_ms=40)
-        time.sleep(0.06)
+        b.send("private", 1, recipient="a", ttl_ms=PERIOD_MS)
+        clock.advance(PERIOD_MS)
         self.assertEqual(a.values(), [])
 
     def test_an_expired_exclusive_message_is_never_claimed(self):
         a = self.db("a")
-        a.enqueue("work", 1, ttl_ms=40)
-        a.enqueue("work", 2, ttl_ms=60000)
-        time.sleep(0.06)
+        a.enqueue("work", 1, ttl_ms=PERIOD_MS)
+        a.enqueue("work", 2, ttl_ms=HOUR_MS)
+        clock.advance(PERIOD_MS)
         self.assertEqual([m["value"] for m in a.claims("work")], [2])
 
     def test_more_expired_ones_than_one_sweep_takes_are_not_handed_out_either(self):
@@ -66,10 +68,10 @@ class Expiry(support.Case):
         a.one("SELECT msg_listen('*')")
         b.rows("""INSERT INTO msg_messages(topic, value, exclusive, ttl)
                   WITH RECURSIVE n(i) AS (VALUES (0) UNION ALL SELECT i + 1 FROM n WHERE i < 999)
-                  SELECT 't', i, i % 2, 50 FROM n""")
-        b.enqueue("t", "claim me", ttl_ms=60000)
-        b.send("t", "await me", ttl_ms=60000)
-        time.sleep(0.07)
+                  SELECT 't', i, i % 2, ? FROM n""", PERIOD_MS)
+        b.enqueue("t", "claim me", ttl_ms=HOUR_MS)
+        b.send("t", "await me", ttl_ms=HOUR_MS)
+        clock.advance(PERIOD_MS)
         self.assertEqual(a.values(), ["await me"])
         self.assertEqual([m["value"] for m in a.claims("t")], ["claim me"])
 
@@ -78,27 +80,24 @@ class Expiry(support.Case):
             return a.one("SELECT count(*) FROM msg_messages") == 2
         support.until(swept)
 
-    @support.stretching(1000)
-    def test_a_claimed_message_does_not_expire_under_its_owner(self, ms):
+    def test_a_claimed_message_does_not_expire_under_its_owner(self):
         a = self.db("a")
-        a.claim("work")  # MongoDB makes its indexes: not within that short life
-        with support.before_expiry(ms):
-            id = a.enqueue("work", 1, ttl_ms=ms)
-            got = a.claim("work")
-        time.sleep(ms / 1000 + 0.05)
+        id = a.enqueue("work", 1, ttl_ms=PERIOD_MS)
+        got = a.claim("work", HOUR_MS)
+        clock.advance(PERIOD_MS)
         self.db("b").claim("work")
         self.assertEqual(a.state(id), "claimed")
         self.assertEqual(a.one("SELECT msg_ack(?, ?)", id, got["token"]), 1)
 
     def test_what_is_past_its_delay_shows_as_ready_before_it_is_swept(self):
-        a = self.db("a", {"default_ttl_ms": 3600000, "write_timeout_ms": 60000})
+        a = self.db("a", {"default_ttl_ms": 3600000})
         for options in ({}, {"recipients": ["x", "y"]}):
-            a.send("t", 1, delay_ms=200, **options)
-            a.enqueue("t", 1, delay_ms=200, **options)
-        a.enqueue("t", 1, delay_ms=200, group="g")
+            a.send("t", 1, delay_ms=PERIOD_MS, **options)
+            a.enqueue("t", 1, delay_ms=PERIOD_MS, **options)
+        a.enqueue("t", 1, delay_ms=PERIOD_MS, group="g")
         a.enqueue("t", 1, group="g")
         a.enqueue("t", 1, delay_ms=3600000)
-        time.sleep(.3)
+        clock.advance(PERIOD_MS)
         self.assertEqual(a.rows("SELECT state, count(*) FROM msg_messages GROUP BY state"),
                          [("blocked", 1), ("delayed", 1), ("ready", 5)])
         for state, n in (("ready", 5), ("delayed", 1), ("blocked", 1)):
@@ -109,8 +108,8 @@ class Expiry(support.Case):
 
     def test_expired_shows_as_state(self):
         a = self.db("a")
-        id = a.enqueue("work", 1, ttl_ms=20)
-        time.sleep(0.03)
+        id = a.enqueue("work", 1, ttl_ms=PERIOD_MS)
+        clock.advance(PERIOD_MS)
         self.assertIn(a.state(id), ("expired", None))
         self.assertEqual(a.rows("SELECT id FROM msg_messages WHERE state = 'ready'"), [])
 
@@ -121,7 +120,7 @@ class Sleepers(support.Case):
     def test_for_a_delay_that_ends(self):
         a = self.db("a")
         a.enqueue("work", 1, delay_ms=200)
-        self.assertEqual(support.woken(a.claim, "work", 1000, 15000)["value"], 1)
+        self.assertEqual(support.woken(a.claim, "work", 30000, 15000)["value"], 1)
 
     def test_for_a_delayed_broadcast(self):
         a, b = self.db("a"), self.db("b")
@@ -137,22 +136,20 @@ class Sleepers(support.Case):
 
     def test_for_a_delay_that_another_process_commits_during_the_wait(self):
         a, w = self.db("a"), self.worker("w")
-        waiting = support.Background(a.claim, "work", 1000, 15000)
-        time.sleep(0.1)
+        waiting = support.Background(a.claim, "work", 30000, 15000)
+        observer = self.db()
+        support.until(lambda: observer.one("SELECT sum(waiters) FROM msg_cursors"))
         w.rows("""SELECT msg_enqueue('work', 1, '{"delay_ms":200}')""")
         self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
-    @support.stretching(1000)
-    def test_for_the_end_of_a_group_head(self, ms):
+    def test_for_the_end_of_a_group_head(self):
         a, b = self.db("a"), self.db("b")
-        a.claim("work")  # MongoDB makes its indexes: not within that short life
-        with support.before_expiry(ms):
-            a.enqueue("work", 0, group="g", ttl_ms=ms)
-            a.enqueue("work", 1, group="g")
-            a.enqueue("work", 2, recipient="nobody")
-            self.assertEqual(b.claim("work", ms + 200)["value"], 0)
-        waiting = support.Background(a.claim, "work", 1000, 60000)
-        self.assertEqual(waiting.result(ms / 1000 + 7)["value"], 1)  # the head expires with its lease
+        a.enqueue("work", 0, group="g", ttl_ms=PERIOD_MS)
+        a.enqueue("work", 1, group="g")
+        a.enqueue("work", 2, recipient="nobody")
+        self.assertEqual(b.claim("work", PERIOD_MS)["value"], 0)
+        clock.advance(b.one("SELECT until FROM msg_locks") - clock.now_ms() - 200)
+        self.assertEqual(support.woken(a.claim, "work", 30000, 15000)["value"], 1)  # the head expires with its lease
 
 
 if __name__ == "__main__":

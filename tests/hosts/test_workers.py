@@ -7,11 +7,10 @@ import time
 from unittest import mock
 
 import support
-from support import Background, until
+from support import HOUR_MS, Background, clock, until
 
 RECORD = "INSERT INTO done VALUES (:value)"
 ENDLESS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
-HOUR_MS = 3_600_000
 
 
 def work(db, topic, sql, function="msg_work", **options):
@@ -120,16 +119,24 @@ class Handlers(Case):
         self.assertFails("no message id", db.rows, "SELECT msg_answers('x')")
         self.assertEqual(jobs(db, "t"), [(1, "ready", 0, None)])
 
-    @support.stretching(2000 if support.MONGODB else 30)
-    def test_a_statement_may_outlast_the_lease(self, lease_ms):
-        self.me.con.create_function("sleep", 1, time.sleep)
+    def test_a_statement_may_outlast_the_lease(self):
+        observer, lease_ms = self.db(), 9000
+        lease_end = "SELECT min(until) FROM msg_locks"
+
+        def outlast():
+            if support.MONGODB:
+                # The renewal comes after a third of the lease. With this step it extends the lease by half.
+                first_end = observer.one(lease_end)
+                clock.advance(lease_ms // 6)
+                until(lambda: observer.one(lease_end) > first_end)
+                clock.advance(max(0, first_end - clock.now_ms()) + 1)
+            else:
+                clock.advance(lease_ms + 1)
+
+        self.me.con.create_function("outlast", 0, outlast)
         fill(self.me, "t", [1, 2])
-        sql = f"SELECT sleep({lease_ms / 900}) WHERE :value = 1; SELECT msg_claim('t'); {RECORD}"
-        done = work(self.me, "t", sql, batch=2, max=2, lease_ms=lease_ms)
-        if support.MONGODB and done < 2:
-            # The renewal may have been late. Without a renewal, the longest lease is lost too.
-            raise support.TooSlow(f"{done} of 2 jobs were done with a lease of {lease_ms} ms")
-        self.assertEqual(done, 2)
+        sql = f"SELECT outlast() WHERE :value = 1; SELECT msg_claim('t'); {RECORD}"
+        self.assertEqual(work(self.me, "t", sql, batch=2, max=2, lease_ms=lease_ms), 2)
         self.assertEqual((self.take_done(), jobs(self.me, "t")), ([1, 2], []))
 
     def test_an_interrupt_gives_the_open_batch_back(self):

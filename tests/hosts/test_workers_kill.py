@@ -6,7 +6,7 @@ import random
 import time
 
 import support
-from support import until
+from support import HOUR_MS, clock, until
 from test_workers import ENDLESS, RECORD, Case, fill, jobs, work
 
 
@@ -39,9 +39,11 @@ class Kill(Case):
         db.rows("PRAGMA journal_mode = wal")
         db.enqueue("t", 1, max_attempts=2)
         for attempt in (1, 2):
-            worker = self.start("msg_work", f"{RECORD}; {ENDLESS}", lease_ms=1000)
+            worker = self.start("msg_work", f"{RECORD}; {ENDLESS}", lease_ms=HOUR_MS)
             until(lambda n=attempt: jobs(db, "t")[0][2] >= n)
             worker.kill()
+            if support.MONGODB:  # There, only the end of a lease reveals that its worker has died.
+                clock.advance(HOUR_MS)
         until(lambda: work(db, "t", RECORD) or jobs(db, "t")[0][1] == "dead")
         self.assertEqual((jobs(db, "t"), self.take_done()), ([(1, "dead", 2, "max_attempts")], []))
 
