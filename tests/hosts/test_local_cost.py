@@ -62,8 +62,14 @@ class Cost(support.Case):
                 f" SELECT {add} FROM n")
         if afterwards:
             db.rows(afterwards)
-        # The cheapest of three runs leaves out the work that is done once or periodically.
-        return [min(steps(db, "SELECT " + call) for _ in range(3)) for call in CALLS]
+        with support.clock.paused():
+            return [self.cost(db, "SELECT " + call) for call in CALLS]
+
+    def cost(self, db, sql):
+        """The first run does the work that is needed only once. The step makes the periodic sweep due."""
+        db.rows(sql)
+        support.clock.advance(100)
+        return steps(db, sql)
 
     def test_no_backlog_makes_a_call_more_expensive(self):
         for name, backlog in BACKLOGS.items():

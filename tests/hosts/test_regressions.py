@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """Faults that were found and mended: circles, scans that feed themselves, followers of buried heads, listening undone
 with its transaction."""
+import ctypes
 import os
 import sqlite3
 import time
@@ -82,8 +83,8 @@ class Regressions(support.Case):
     def test_a_due_message_behind_a_lock_is_an_error_not_nothing(self):
         db, other = self.connect('{"busy_timeout_ms":200}'), self.connect()
         self.assertEqual(db.execute("SELECT * FROM msg_claim('late')").fetchall(), [])
-        db.execute("SELECT msg_enqueue('late', 1, '{\"delay_ms\":30}')")
-        time.sleep(0.05)
+        db.execute("SELECT msg_enqueue('late', 1, '{\"delay_ms\":60000}')")
+        support.clock.advance(60000)
         other.execute("BEGIN IMMEDIATE")
         with self.assertRaisesRegex(sqlite3.OperationalError, "msg: BUSY: "):
             db.execute("SELECT * FROM msg_claim('late')").fetchall()
@@ -92,15 +93,29 @@ class Regressions(support.Case):
 
     @support.local_only("on MongoDB the host's lock is in nobody's way")
     def test_the_hosts_busy_time_out_is_not_added_for_each_statement(self):
-        db, other = self.connect('{"busy_timeout_ms":100}', 1), self.connect()
-        other.execute("BEGIN IMMEDIATE")
+        other, waits = self.connect(), []
 
-        def seconds_until_refused():
-            began = time.monotonic()
-            with self.assertRaisesRegex(sqlite3.OperationalError, "msg: BUSY: "):
-                db.execute("SELECT msg_enqueue('x', 1)").fetchall()
-            return time.monotonic() - began
-        support.until(lambda: seconds_until_refused() < 2.9)  # three of the host's timeouts never fit
+        @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_int)
+        def time_out(_argument, _count):
+            """This busy handler acts as a busy timeout that is longer than busy_timeout_ms."""
+            waits.append(1)
+            time.sleep(0.15)
+            return 0
+
+        # Python's sqlite3 module cannot install a busy handler.
+        sqlite, db, error = ctypes.CDLL("libsqlite3.so.0"), ctypes.c_void_p(), ctypes.c_char_p()
+        self.assertEqual(sqlite.sqlite3_open(self.path.encode(), ctypes.byref(db)), sqlite3.SQLITE_OK)
+        self.addCleanup(sqlite.sqlite3_close, db)
+        sqlite.sqlite3_enable_load_extension(db, 1)
+        sqlite.sqlite3_load_extension(db, support.MSG_SO.encode(), None, None)
+        opening = b"""SELECT msg_open('local', '{"busy_timeout_ms":100}')"""
+        self.assertEqual(sqlite.sqlite3_exec(db, opening, None, None, None), sqlite3.SQLITE_OK)
+        sqlite.sqlite3_busy_handler(db, time_out, None)
+        other.execute("BEGIN IMMEDIATE")
+        sqlite.sqlite3_exec(db, b"SELECT msg_enqueue('x', 1)", None, None, ctypes.byref(error))
+        self.addCleanup(sqlite.sqlite3_free, error)
+        self.assertIn(b"msg: BUSY: ", error.value)
+        self.assertEqual(len(waits), 1)
         other.execute("COMMIT")
 
 

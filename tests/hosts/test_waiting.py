@@ -1,5 +1,4 @@
 """Waiting: two connections, threads, processes; interrupt; close; what a wait costs others."""
-import itertools
 import os
 import signal
 import sqlite3
@@ -7,6 +6,12 @@ import subprocess
 import time
 
 import support
+from support import clock
+
+
+def await_waiters(observer, count=1):
+    """Returns once `count` calls of this process are waiting. The observer is an idle connection."""
+    support.until(lambda: observer.one("SELECT total(waiters) FROM msg_cursors") >= count)
 
 
 class Wake(support.Case):
@@ -16,44 +21,40 @@ class Wake(support.Case):
         self.a.rows("PRAGMA journal_mode = WAL")
         self.a.one("SELECT msg_listen('news')")
 
-    def test_a_time_out_gives_null_and_no_rows(self):
-        def punctual():
-            begin = time.monotonic()
-            self.assertEqual(self.a.rows("SELECT msg_await('news', 100)"), [(None,)])
-            self.assertEqual(self.a.rows("SELECT msg_claim('work', 1, 1000, 100)"), [(None,)])
-            self.assertEqual(self.a.rows("SELECT * FROM msg_await('news', 100)"), [])
-            self.assertEqual(self.a.rows("SELECT * FROM msg_claim('work', 1, 1000, 100)"), [])
-            seconds = time.monotonic() - begin
-            self.assertGreater(seconds, 0.39)
-            return seconds < support.WAKE_S
-        support.until(punctual)
+    def times_out(self, sql, least_s, rows):
+        call = support.Background(self.a.rows, sql)
+        self.assertEqual(call.result(support.WAKE_S), rows, sql)
+        self.assertGreater(call.seconds, least_s, sql)
 
-    def times_out(self, sql, least_s, most_s):
-        """It never ends early. A busy machine may end it late, so one punctual run is enough."""
-        def punctual():
-            call = support.Background(self.a.rows, sql)
-            self.assertEqual(call.result(), [(None,)])
-            self.assertGreater(call.seconds, least_s)
-            return call.seconds < most_s
-        support.until(punctual, 60)
+    def does_not_wait(self, sql):
+        with clock.paused():  # No wait would end in this block.
+            self.assertEqual(support.woken(self.a.rows, sql), [(None,)])
+
+    def test_a_time_out_gives_null_and_no_rows(self):
+        for call in ("msg_await('news', 100)", "msg_claim('work', 1, 1000, 100)"):
+            self.times_out(f"SELECT {call}", 0.095, [(None,)])
+            self.times_out(f"SELECT * FROM {call}", 0.095, [])
 
     def test_await_waits_1_s_by_default(self):
-        self.times_out("SELECT msg_await('news')", 0.95, 4)
+        self.assertEqual(self.a.one("SELECT msg_config('await_timeout_ms')"), 1000)
+        self.times_out("SELECT msg_await('news')", 0.95, [(None,)])
         self.a.one("SELECT msg_config('await_timeout_ms', 50)")
-        self.times_out("SELECT msg_await('news')", 0.045, 0.9)
+        self.times_out("SELECT msg_await('news')", 0.045, [(None,)])
+        self.a.one("SELECT msg_config('await_timeout_ms', 0)")
+        self.does_not_wait("SELECT msg_await('news')")
 
     def test_claim_does_not_wait_by_default(self):
-        self.times_out("SELECT msg_claim('work')", 0, 0.9)
+        self.does_not_wait("SELECT msg_claim('work')")
 
     def test_another_thread_wakes_an_await(self):
         waiting = support.Background(self.a.wait, "news", 15000)
-        time.sleep(0.1)
+        await_waiters(self.b)
         self.b.send("news", 1)
         self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
     def test_another_thread_wakes_a_claim(self):
-        waiting = support.Background(self.a.claim, "work", 1000, 15000)
-        time.sleep(0.1)
+        waiting = support.Background(self.a.claim, "work", 30000, 15000)
+        await_waiters(self.b)
         self.b.enqueue("work", 1)
         self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
@@ -65,9 +66,9 @@ class Wake(support.Case):
             a.one("SELECT msg_listen('news')")
             w = self.worker(path=path)
             for wait, sql in ((lambda: a.wait("news", 15000), "SELECT msg_send('news', 1)"),
-                              (lambda: a.claim("work", 1000, 15000), "SELECT msg_enqueue('work', 1)")):
+                              (lambda: a.claim("work", 30000, 15000), "SELECT msg_enqueue('work', 1)")):
                 waiting = support.Background(wait)
-                time.sleep(0.1)
+                await_waiters(self.b)
                 w.one(sql)
                 self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
 
@@ -91,7 +92,7 @@ class Wake(support.Case):
         id = self.b.enqueue("work", 1)
         self.b.claim("work")
         waiting = support.Background(self.a.claim, "work", 30000, 15000)
-        time.sleep(0.1)
+        await_waiters(self.b)
         self.b.one("SELECT msg_release(?)", id)
         self.assertEqual(waiting.result(support.WAKE_S)["attempts"], 2)
 
@@ -99,15 +100,15 @@ class Wake(support.Case):
         self.b.enqueue("work", 1, group="g")
         self.b.enqueue("work", 2, group="g")
         head = self.b.claim("work")
-        waiting = support.Background(self.a.claim, "work", 1000, 15000)
-        time.sleep(0.1)
+        waiting = support.Background(self.a.claim, "work", 30000, 15000)
+        await_waiters(self.b)
         self.b.one("SELECT msg_ack(?)", head["id"])
         self.assertEqual(waiting.result(support.WAKE_S)["value"], 2)
 
     def test_many_threads_wait_and_each_gets_one(self):
         nodes = [self.db() for _ in range(6)]
         waiters = [support.Background(db.claim, "work", 60000, 60000) for db in nodes]
-        time.sleep(0.1)
+        await_waiters(self.b, 6)
         for i in range(6):
             self.b.enqueue("work", i)
         self.assertEqual(sorted(w.result()["value"] for w in waiters), list(range(6)))
@@ -117,7 +118,7 @@ class Wake(support.Case):
         for db in nodes:
             db.one("SELECT msg_listen('news')")
         waiters = [support.Background(db.wait, "news", 15000) for db in nodes]
-        time.sleep(0.1)
+        await_waiters(self.b, 6)
         self.b.send("news", "all")
         self.assertEqual([w.result()["value"] for w in waiters], ["all"] * 6)
 
@@ -126,7 +127,7 @@ class Wake(support.Case):
         self.b.send("news", 1)
         other = self.db("a")
         waiting = support.Background(self.a.wait, "news", 15000)
-        time.sleep(0.1)
+        await_waiters(self.b)
         self.assertTrue(waiting.thread.is_alive())
         other.one("SELECT msg_resume('news')")
         self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
@@ -137,7 +138,7 @@ class Wake(support.Case):
         for sql in ("SELECT msg_await('news', 15000)", "SELECT * FROM msg_await('news', 15000)",
                     "SELECT * FROM msg_claim('news', 1, 1000, 15000)"):
             waiting = support.Background(self.a.rows, sql)
-            time.sleep(0.1)
+            await_waiters(self.b)
             w.rows("CREATE TABLE IF NOT EXISTS other(x)")
             w.rows("INSERT INTO other VALUES (1)")
             # its looks are short reads: a checkpoint gets through between them
@@ -164,31 +165,25 @@ class Interrupt(support.Case):
              "SELECT * FROM msg_claim('work', 5, 1000, 60000)",
              "SELECT * FROM msg_request('ask', 1, 60000)")
 
-    def latency(self, db, sql, pause_s=0.06):
+    def interrupt(self, db, sql):
+        observer = self.db()
         waiting = db.running(sql)
-        time.sleep(pause_s)
-        begin = time.monotonic()
+        await_waiters(observer)
         db.con.interrupt()
-        waiting.thread.join(support.PATIENCE_S)
-        seconds = time.monotonic() - begin
-        self.assertIsInstance(waiting.error, sqlite3.OperationalError, sql)
-        self.assertIn("interrupt", str(waiting.error))
-        return seconds
+        self.assertFails("interrupt", waiting.result, support.WAKE_S, kind=sqlite3.OperationalError)
 
-    def test_within_100_ms(self):
+    def test_it_ends_every_kind_of_wait(self):
         a = self.db("a")
         a.one("SELECT msg_listen('news')")
-        for sql in self.CALLS:  # one punctual run is enough: other tests run beside this one
+        for sql in self.CALLS:
             with self.subTest(sql):
-                # A server command cannot be interrupted, so later runs get more time to begin their wait.
-                pauses = (min(0.06 * 1.5 ** n, 2) for n in itertools.count())
-                support.until(lambda: self.latency(a, sql, next(pauses)) < 0.1, 60)
+                self.interrupt(a, sql)
 
     def test_also_inside_begin_which_goes_on(self):
         a = self.db("a")
         a.rows("CREATE TABLE app(x)")
         a.rows("BEGIN")
-        self.latency(a, "SELECT msg_await('news', 60000)")
+        self.interrupt(a, "SELECT msg_await('news', 60000)")
         self.assertTrue(a.con.in_transaction)
         a.rows("INSERT INTO app VALUES (1)")
         a.rows("COMMIT")
@@ -197,7 +192,7 @@ class Interrupt(support.Case):
     def test_nothing_is_lost_by_it(self):
         a, b = self.db("a"), self.db("b")
         a.one("SELECT msg_listen('news')")
-        self.latency(a, "SELECT msg_await('news', 60000)")
+        self.interrupt(a, "SELECT msg_await('news', 60000)")
         b.send("news", 1)
         self.assertEqual(a.values("news"), [1])
 
@@ -243,7 +238,7 @@ class Closing(support.Case):
         one, two, b = support.Db(self.path, "shared"), self.db("shared"), self.db("b")
         two.one("SELECT msg_listen('news')")
         waiting = support.Background(two.wait, "news", 15000)
-        time.sleep(0.1)
+        await_waiters(b)
         one.close()
         b.send("news", 1)
         self.assertEqual(waiting.result(support.WAKE_S)["value"], 1)
