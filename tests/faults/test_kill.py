@@ -6,6 +6,7 @@ acknowledge it. Whatever is killed: every acknowledged order is delivered, no me
 holds, the application's table and the messages agree, and the file is sound. Prints acknowledged / lost / duplicated /
 recovered.
 """
+import json
 import os
 import random
 import signal
@@ -19,10 +20,12 @@ from collections import defaultdict
 
 SECONDS = float(os.environ.get("MSG_KILL_SECONDS", "8"))
 LEASE_MS = 60000  # longer than the run: only the death of an owner may free a claim
+BUSY_S = 120  # SQLite's lock is not fair, so rivals can keep a process from the file for the whole run.
+os.environ["MSG_OPTIONS"] = json.dumps({"busy_timeout_ms": 1000 * BUSY_S})
 
 
 def connect(path):
-    db = sqlite3.connect(path, isolation_level=None, timeout=30)
+    db = sqlite3.connect(path, isolation_level=None, timeout=BUSY_S)
     db.enable_load_extension(True)
     db.execute("SELECT load_extension(?, 'sqlite3_msg_init')", (os.environ["MSG_SO"],))
     return db
@@ -32,31 +35,15 @@ def log(fd, *words):
     os.write(fd, (" ".join(map(str, words)) + "\n").encode())
 
 
-def retry(db, sql, args=()):
-    """Another process may hold the lock longer than the host's time-out when it was just killed."""
-    while True:
-        try:
-            return db.execute(sql, args).fetchone()
-        except sqlite3.OperationalError as e:
-            if "locked" not in str(e) and "BUSY" not in str(e):
-                raise
-
-
 def send(path, fd, name):
     db, n = connect(path), 0
     while True:
         n += 1
         order = "%s-%d-%d" % (name, os.getpid(), n)
-        retry(db, "BEGIN IMMEDIATE")
+        db.execute("BEGIN IMMEDIATE")
         db.execute("INSERT INTO orders(name) VALUES(?)", (order,))
         db.execute("SELECT msg_enqueue('work', ?)", (order,)).fetchone()
-        while True:
-            try:
-                db.execute("COMMIT")
-                break
-            except sqlite3.OperationalError as e:
-                if "locked" not in str(e):
-                    raise
+        db.execute("COMMIT")
         log(fd, "sent", order)
         if random.random() < 0.3:
             time.sleep(random.random() * 0.01)  # as workers do: a fast disk else leaves them behind by far
@@ -65,7 +52,7 @@ def send(path, fd, name):
 def work(path, fd, drain):
     db = connect(path)
     while True:
-        row = retry(db, "SELECT id, value FROM msg_claim('work', 1, %d, %d)" % (LEASE_MS, 0 if drain else 200))
+        row = db.execute("SELECT id, value FROM msg_claim('work', 1, ?, ?)", (LEASE_MS, 0 if drain else 200)).fetchone()
         if row is None:
             if drain:
                 return
@@ -74,7 +61,7 @@ def work(path, fd, drain):
         if not drain and random.random() < 0.3:
             time.sleep(random.random() * 0.01)
         held_until = time.monotonic_ns()  # taken before the settle: afterwards another may own it
-        done = retry(db, "SELECT msg_ack(?)", (row[0],))[0]
+        done = db.execute("SELECT msg_ack(?)", (row[0],)).fetchone()[0]
         log(fd, "ack", row[1], held_until, done)
 
 

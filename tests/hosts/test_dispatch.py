@@ -7,7 +7,7 @@ import sys
 import support
 from support import Background, local_only, until
 
-FAST = {"dispatch": "concurrent", "write_timeout_ms": 20000}
+FAST = {"dispatch": "concurrent"}
 HELD = {**FAST, "dispatch_delay_ms": 60000}  # Nothing is written until something asks for it.
 WAIT = 15000
 
@@ -199,8 +199,8 @@ class Dispatch(support.Case):
             while len(heard) < count:
                 heard.extend(self.other.values("news", WAIT))
 
-        patient = {"busy_timeout_ms": 20000, "write_timeout_ms": 20000}
-        nodes = self.db("a", patient), self.worker("b", patient)
+        contended = {"busy_timeout_ms": 20000}
+        nodes = self.db("a", contended), self.worker("b", contended)
         threads = [Background(work, node) for node in nodes]
         threads.append(Background(listen))
         for i in range(count):

@@ -19,7 +19,7 @@ def hours_ago(hours):
 class Schedules(support.Case):
     def setUp(self):
         super().setUp()
-        self.node = self.db(options={"write_timeout_ms": 60000}, timeout=support.PATIENCE_S)
+        self.node = self.db(timeout=support.PATIENCE_S)
         self.node.rows("PRAGMA journal_mode = wal")
 
     def next_at(self):

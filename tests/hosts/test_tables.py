@@ -4,8 +4,8 @@ import random
 
 import support
 
-# On MongoDB a heartbeat changes the node's row, and one COMMIT may have to create many collections.
-STEADY = {"registry_update_interval_s": 3600, "participant_timeout_ms": 10800000, "write_timeout_ms": 60000}
+# On MongoDB a heartbeat changes the node's row.
+STEADY = {"registry_update_interval_s": 3600, "participant_timeout_ms": 10800000}
 
 
 class Differential(support.Case):

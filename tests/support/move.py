@@ -22,7 +22,7 @@ BRIDGE = os.path.join(support.SOURCE, "sql", "migrate_bridge.sql")
 BIG_BANG = os.path.join(support.SOURCE, "sql", "migrate_big_bang.sql")
 PATIENCE_S = 120  # under load
 # The mover holds the file's write lock while it waits for MongoDB.
-PATIENT = {"write_timeout_ms": 60000, "busy_timeout_ms": 60000}
+CONTENDED = {"busy_timeout_ms": 60000}
 FIELDS = ("id", "topic", "value", "typeof(value)", "CASE typeof(value) WHEN 'text' THEN json_quote(value) END", "msg",
           "map", "additional", "sender", "sender_host", "recipients", "in_answer_to", "exclusive", "priority",
           "timestamp", "ttl", "timing_out", "delete_at", "delete_after_processing", "delete_after_processing_time",
@@ -39,7 +39,7 @@ class Side:
 
     def attach(self, name):
         """The statements by which the mover opens it as node `name`."""
-        options = json.dumps(dict(PATIENT, **self.options, sender_id=name))
+        options = json.dumps(dict(CONTENDED, **self.options, sender_id=name))
         if self.target != "local":
             return "SELECT msg_open('%s', '%s') IS NULL;\n" % (self.target, options)
         return "ATTACH '%s' AS %s;\nSELECT msg_open('local:%s', '%s') IS NULL;\n" % (
@@ -165,7 +165,7 @@ class Traffic:
     def open(self, side, node):
         where = self.sides[side]
         db = self.case.db(path=where.path)
-        db.one("SELECT msg_open(?, ?)", where.target, json.dumps(dict(PATIENT, **where.options, sender_id=node)))
+        db.one("SELECT msg_open(?, ?)", where.target, json.dumps(dict(CONTENDED, **where.options, sender_id=node)))
         return db
 
     def start(self, work, side, node):
