@@ -70,6 +70,7 @@ def anonymous(text):
     return re.sub(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}:", "another-boot:", text)
 
 
+@support.fresh_database
 class Record(support.Case):
     def test_record(self):
         shop = released_worker(self, "shop", SETTINGS)

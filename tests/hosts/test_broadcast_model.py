@@ -54,6 +54,7 @@ class Model:
         return order[:most]
 
 
+@support.fresh_database
 class Broadcasts(support.Case):
     WINDOWS = (2, 5)
 
@@ -79,7 +80,7 @@ class Broadcasts(support.Case):
         for db in self.nodes.values():
             db.close()
         if support.MONGODB:  # layout multi: the lanes are those of all queues
-            self.drop_database()
+            self.release_database(support.database_of(self.path))
 
     def now(self):
         return int(time.time() * 1000)

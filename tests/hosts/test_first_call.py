@@ -5,9 +5,10 @@ import subprocess
 import time
 from pathlib import Path
 
-from support import MSG_SO, SQLITE3, Background, Case, connect, main
+from support import MSG_SO, SQLITE3, Background, Case, connect, fresh_database, main
 
 
+@fresh_database
 class InsideBegin(Case):
     def test_a_table_form_waits_for_the_write_lock(self):
         def work(con, form):
@@ -48,6 +49,7 @@ class InsideBegin(Case):
         self.assertEqual(con.execute("PRAGMA encoding").fetchall(), [("UTF-16le",)])
 
 
+@fresh_database
 class Import(Case):
     def shell(self, csv, *commands):
         Path(self.directory, "in.csv").write_bytes(csv.encode("utf-8-sig"))

@@ -4,7 +4,7 @@ import json
 import os
 from unittest import mock
 
-from support import Case, connect, main, target_of
+from support import Case, connect, fresh_database, main, target_of
 
 CHANGES = """
     SELECT msg_purge('*'); SELECT msg_redrive('*'); SELECT msg_send('t', 1);
@@ -41,6 +41,7 @@ class ReadOnly(Case):
         by_pragma.rows("PRAGMA query_only = 0")
         self.assertEqual(by_pragma.one("SELECT msg_purge('*')"), 1)
 
+    @fresh_database
     def test_sql_cannot_lift_the_environment_and_nothing_is_created(self):
         with environment(read_only=True):
             db = self.db()

@@ -7,6 +7,7 @@ from record_released import BATCH
 from released import dump
 
 
+@support.fresh_database
 class ReleasedData(support.Case):
     def work_off(self, db, topic):
         """Claims and acknowledges everything that is or becomes ready. Returns the values."""

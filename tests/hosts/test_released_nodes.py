@@ -33,6 +33,7 @@ def ack(node, jobs):
     return done
 
 
+@support.fresh_database
 class MixedVersions(support.Case):
     def test_the_released_node_creates_the_queue(self):
         self.check_all(released_worker(self, "a"), lambda: self.worker("b"))
