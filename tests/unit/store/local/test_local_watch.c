@@ -94,6 +94,7 @@ static int setup(void **state) {
   assert_non_null(mkdtemp(f->dir));
   snprintf(f->path, sizeof f->path, "%s/file.db", f->dir);
   msg_settings_init(&f->settings);
+  really_sleeps = false;
   planned_clock_start();
   open_all(f);
   *state = f;
@@ -376,15 +377,15 @@ static long sleeps(void) {
 static void idles_cheaply(void **state) {
   struct fixture *f = *state;
   static const char *const modes[] = {"PRAGMA journal_mode = delete", "PRAGMA journal_mode = wal"};
+  really_sleeps = true;
+  planned_clock_stop();
   for (int i = 0; i < 2; i++) {
     sql(f, modes[i]);
     send(f, true);
     watch(f);
     drain(f);
     long before = sleeps();
-    really_sleeps = true;
     assert_int_equal(next(f, 3000), MSG_TIMEOUT);
-    really_sleeps = false;
     long times = sleeps() - before;
     print_message("%s: slept %ld times in 3 s\n", modes[i], times);
     assert_in_range(times, 1, SLEEPS_MAX);
