@@ -1,7 +1,8 @@
 """Claims of one process: they do not race for the same message. And of many at once."""
 import json
 
-from harness import DEFAULT_TIMEOUT, Background, OwnServer, java_message, main, patiently, support, until
+from harness import Background, OwnServer, java_message, main, support, until
+from intercept import intercepted
 
 CLAIMERS, HELD_MS = 12, 300
 
@@ -37,7 +38,7 @@ class Claims(OwnServer):
         self.assertEqual(n.one("SELECT msg_ack(?, ?)", again["id"], again["token"]), 1)
 
     def test_a_claim_that_outlasts_its_lease_uses_one_attempt(self):
-        n, sweeper = self.db("n", {"write_timeout_ms": 30000}), self.db("sweeper")
+        n, sweeper = self.db("n"), self.db("sweeper")
         n.rows("CREATE TABLE sent AS SELECT msg_enqueue('work', 1)")  # This creates the outbox.
         self.fail_point("alwaysOn", failCommands=["aggregate"], blockConnection=True,
                         blockTimeMS=HELD_MS, namespace=self.database + ".msg_lck")
@@ -55,7 +56,7 @@ class Gone(OwnServer):
              ("aggregate", NAMESPACE_NOT_FOUND), ("aggregate", QUERY_PLAN_KILLED)]
 
     def test_each_step_is_taken_again(self):
-        n, hasty = self.db("n"), patiently(self.db, "hasty", {"write_timeout_ms": 1000})
+        n = self.db("n")
         for i, (command, code) in enumerate(self.STEPS):
             topic = "work-%d" % i
             n.enqueue(topic, 1)
@@ -63,27 +64,27 @@ class Gone(OwnServer):
             self.fail_point({"times": 2}, failCommands=[command], errorCode=code)
             self.assertEqual(n.claim(topic)["value"], 1)
             self.fail_point("alwaysOn", failCommands=[command], errorCode=code)
-            self.assertFails("msg: ", hasty.claim, topic)  # it was asked
+            self.assertFails("msg: ", n.claim, topic)  # it was asked
             self.fail_point("off")
 
 
 class BesideJava(OwnServer):
-    @support.stretching(2000)
-    def test_a_java_node_is_done_between_our_mark_and_our_look_at_its_lock(self, ms):
+    def test_a_java_node_is_done_between_our_mark_and_our_look_at_its_lock(self):
         """Its mark beside ours tells: ours goes at once, not when the lease ends."""
-        n, java = self.db("n"), self.java("Java_1")
+        java, seen = self.java("Java_1"), []
+
+        def finish():
+            seen.append(self.find()[0]["processed_by"])
+            java.mark("msg", message["_id"])
+            java.unlock(message)
+
+        with intercepted(self, "aggregate", "msg_lck", finish):
+            n = self.db("n")
         n.enqueue("work", 1)
         message = self.find()[0]
         self.assertTrue(java.lock(message))
-        self.fail_point("alwaysOn", failCommands=["aggregate"], blockConnection=True,
-                        blockTimeMS=ms)
-        with support.before_expiry(ms):
-            claim = Background(n.claim, "work")
-            until(lambda: self.find()[0]["processed_by"] == ["n"])
-            self.assertTrue(java.mark("msg", message["_id"]))
-            java.unlock(message)
-        self.fail_point("off")
-        self.assertIsNone(claim.result())
+        self.assertIsNone(n.claim("work"))
+        self.assertEqual(seen, [["n"]])
         after = self.find()[0]
         self.assertEqual(after["processed_by"], ["Java_1"])
         self.assertNotIn("state", after["sq"])
@@ -110,10 +111,10 @@ class Many(OwnServer):
     def test_no_claim_is_empty_while_jobs_remain(self):
         """Slow marks make all eight go for the same jobs, and lose for most of their timeout."""
         self.fill(400)
-        self.db("n", {"write_timeout_ms": 60000}).claim("other")
-        workers = [self.worker("w-%d" % i, DEFAULT_TIMEOUT) for i in range(8)]
+        self.db("n").claim("other")
+        workers = [self.worker("w-%d" % i) for i in range(8)]
         for w in workers:
-            patiently(w.rows, "SELECT id FROM msg_claim('other')")
+            w.rows("SELECT id FROM msg_claim('other')")
         self.fail_point("alwaysOn", failCommands=["update"], blockConnection=True, blockTimeMS=700,
                         namespace=self.database + ".msg")
         for w in workers:
@@ -131,6 +132,7 @@ class Many(OwnServer):
     def fill(self, count, **fields):
         self.insert(*[java_message("work", exclusive=True, ttl_ms=0, **fields) for _ in range(count)])
 
+    @support.fresh_database
     def test_a_batch_is_marked_and_acked_in_transactions(self):
         n = self.db("n")
         self.fill(40)
@@ -140,6 +142,7 @@ class Many(OwnServer):
         self.assertEqual([len(entry["o"]["applyOps"]) for entry in entries], [40, 40])
         self.assertNotIn("msg_leases", self.admin.collections(self.database))
 
+    @support.fresh_database
     def test_a_batch_that_is_too_large_or_keeps_conflicting_is_marked_without_a_transaction(self):
         n = self.db("n")
         for code, ms in (388, 0), (112, 400):

@@ -1,41 +1,50 @@
 """Single sends of many threads share inserts: while one is under way the others gather."""
-import threading
+import time
 
 from harness import Background, OwnServer, main, until
 import support
 
-SENDERS, HELD_MS, BOUND_MS = 12, 3000, 3000
+SENDERS, WRITE_TIMEOUT_S = 12, 5
 
 
 class Combine(OwnServer):
     def setUp(self):
         super().setUp()
-        self.senders = [self.db("sender-%d" % i) for i in range(SENDERS)]
-        for s in self.senders:
-            s.one("SELECT msg_send('warm', 'up')")
+        self.senders = self.nodes("sender-%d")
+
+    def nodes(self, name, options=None):
+        """Opens nodes that have sent before. `observer` shares them, to read their counters."""
+        nodes = [self.db(name % i, options) for i in range(SENDERS)]
+        self.observer = self.db(name % 0, options)
+        for i, node in enumerate(nodes):
+            node.send("warm", "up")
+            self.observer.open(name % i, options)
+        return nodes
 
     def inserts(self):
         status = self.admin.run("admin", {"serverStatus": 1})
         return status["metrics"]["commands"]["insert"]["total"]
 
-    def held(self, collection="msg"):
-        """Inserts under way."""
-        running = self.admin.run("admin", {"currentOp": 1, "command.insert": collection})
-        return len(running["inprog"])
+    def gather(self, sends):
+        """Starts the sends, which are (node, topic), and returns once each has called the store or ended."""
 
-    def hold(self, mode, ms):
-        self.fail_point(mode, failCommands=["insert"], blockConnection=True, blockTimeMS=ms)
+        def calls():
+            return self.observer.one("SELECT total(value) FROM msg_stats WHERE name = 'store_calls'")
+
+        before = calls()
+        threads = [Background(node.send, topic, "x") for node, topic in sends]
+        until(lambda: calls() >= before + sum(send.thread.is_alive() for send in threads))
+        time.sleep(0.2)  # No counter shows the few instructions from that call to the batch.
+        return threads
 
     def test_what_comes_meanwhile_goes_with_the_next(self):
-        self.hold({"times": 1}, HELD_MS)
-        before = self.inserts()
-        threads = [threading.Thread(target=s.send, args=("news", "x")) for s in self.senders]
-        threads[0].start()
-        until(lambda: self.held() == 1)
-        for t in threads[1:]:
-            t.start()
-        for t in threads:
-            t.join()
+        held, before = self.hold("insert"), self.inserts()
+        sends = [Background(self.senders[0].send, "news", "x")]
+        held.arrived()
+        sends += self.gather([(s, "news") for s in self.senders[1:]])
+        held.release()
+        for send in sends:
+            send.result()
         self.assertEqual(self.inserts() - before, 2)
         self.assertEqual(len(self.find({"topic": "news"})), SENDERS)
 
@@ -50,29 +59,24 @@ class Combine(OwnServer):
         self.assertEqual(len(self.find({"topic": "news"})), len(many) * rounds)
 
     def test_behind_a_batch_that_hangs_each_waits_for_its_own_time(self):
-        hasty = [self.db("hasty-%d" % i, {"write_timeout_ms": BOUND_MS}) for i in range(3)]
-        for n in hasty:
-            n.send("warm", "up")
-        self.hold("alwaysOn", 2 * BOUND_MS)
-        first = Background(hasty[0].send, "news", "x")
-        until(lambda: self.held() == 1)
-        others = [Background(n.send, "news", "x") for n in hasty[1:]]
+        held = self.hold("insert")
+        first = Background(self.senders[0].send, "news", "x")
+        held.arrived()
+        others = [Background(n.send, "news", "x") for n in self.senders[1:3]]
         for b in [first, *others]:
             self.assertRaises(support.sqlite3.Error, b.result)
-        self.fail_point("off")
-        self.assertLess(max(b.seconds for b in others) * 1000, BOUND_MS * 1.8)  # not two timeouts
+        held.release()
+        self.assertLess(max(b.seconds for b in others), WRITE_TIMEOUT_S * 1.8)  # not two timeouts
         until(lambda: not self.find({"topic": "news"}))
 
     def test_topics_of_one_collection_do_not_go_together(self):
         """It is refused to the later one, whoever leads."""
-        nodes = [self.db("multi-%d" % i, {"layout": "multi"}) for i in range(SENDERS)]
-        for n in nodes:
-            n.send("warm", "up")
-        self.hold({"times": 1}, HELD_MS)
+        nodes = self.nodes("multi-%d", {"layout": "multi"})
+        held = self.hold("insert", "msg_a_b")
         sends = [Background(nodes[0].send, "a.b", "x")]
-        until(lambda: self.held("msg_a_b") == 1)
-        sends += [Background(n.send, "a_b" if i % 2 else "a.b", "x")
-                  for i, n in enumerate(nodes[1:])]
+        held.arrived()
+        sends += self.gather([(n, "a_b" if i % 2 else "a.b") for i, n in enumerate(nodes[1:])])
+        held.release()
         for i, b in enumerate(sends):
             if i > 0 and (i - 1) % 2:
                 self.assertRaisesRegex(support.sqlite3.Error, "'a_b' and 'a.b'", b.result)

@@ -4,7 +4,9 @@ import sqlite3
 import threading
 import time
 
-from harness import Background, Case, OwnServer, date, java_message, long, main, now_ms, oid, until
+from harness import (HOUR_MS, Background, Case, OwnServer, clock, date, java_message, long, main, now_ms, oid,
+                     support, until)
+from intercept import intercepted
 
 KEEPER = oid("0" * 24)
 
@@ -32,6 +34,7 @@ class Layout(Case):
 class Places(Layout):
     """Collections as Morphium names them."""
 
+    @support.fresh_database
     def test_dual(self):
         a, b = self.node("dual", "Node_A1"), self.node("dual", "FooBar")
         broadcast = a.send("order.created", "1")
@@ -46,6 +49,7 @@ class Places(Layout):
                          '["FooBar","Node_A1"]')
         self.assertEqual(b.one("SELECT count(*) FROM msg_messages WHERE id = ?", direct), 1)
 
+    @support.fresh_database
     def test_multi(self):
         a, b = self.node("multi", "Node_A1"), self.node("multi", "FooBar")
         broadcast = a.send("order.created", "1")
@@ -98,8 +102,9 @@ class Places(Layout):
     def test_what_is_delayed_comes_out_in_multi(self):
         n, sender = self.node("multi", "n"), self.node("multi")
         n.one("SELECT msg_listen('t')")
-        sender.send("t", "all", delay_ms=500)
-        sender.send("t", "mine", recipient="n", delay_ms=500)
+        sender.send("t", "all", delay_ms=HOUR_MS)
+        sender.send("t", "mine", recipient="n", delay_ms=HOUR_MS)
+        clock.advance(HOUR_MS - 200)
         got = [json.loads(n.one("SELECT msg_await(NULL, 10000)"))["value"] for _ in "12"]
         self.assertEqual(sorted(got), ["all", "mine"])
         self.assertEqual(self.find({}, "msg_delayed"), [])
@@ -193,10 +198,8 @@ class Lanes(Layout):
             ids = [sender.send("t", "x", recipients=["a", "b"]) for _ in range(3)]
             got = a.column("SELECT id FROM msg_await(NULL, 0, 1)")  # the others wait in its inbox
             self.assertEqual(b.column("SELECT id FROM msg_await(NULL, 0, 10)"), ids)
-            begun = time.monotonic()
-            got += [json.loads(a.one("SELECT msg_await(NULL, 20000)"))["id"] for _ in "12"]
+            got += [support.woken(a.wait, None, 20000)["id"] for _ in "12"]
             self.assertEqual(got, ids)
-            self.assertLess(time.monotonic() - begun, 15)  # not only at the end of the wait
 
     def test_lanes_come_and_go_under_looks(self):
         n, end, looks = self.node("dual", "n"), threading.Event(), 0
@@ -291,20 +294,29 @@ class LaneStream(OwnServer, Layout):
         got = Background(n.wait, "t", 15000)
         time.sleep(0.3)  # its first look is over
         self.insert(java_message("t", value="x", **fields), collection=collection)
-        self.assertEqual(got.result(4)["value"], "x")
+        # A thread that is held up would give up after the socket timeout of 10 s.
+        self.assertEqual(got.result(7)["value"], "x")
 
     def test_a_lane_is_heard_while_the_main_thread_is_held_up(self):
         for layout, main, lane in ("dual", "msg", "msg_dm_n"), ("multi", "msg_t", "dm_n"):
-            n = self.waiting(layout)
-            self.fail_point({"times": 1}, failCommands=["delete"], blockConnection=True,
-                            blockTimeMS=6000, namespace="%s.%s" % (self.database, main))
+            arrived, released = threading.Event(), threading.Event()
+
+            def hold_first(arrived=arrived, released=released):
+                if not arrived.is_set():  # The waiter's own sweeps pass.
+                    arrived.set()
+                    released.wait()
+
+            with intercepted(self, "delete", main, hold_first):
+                n = self.waiting(layout)
+            self.addCleanup(released.set)
             due = {"state": "done", "at": date(1), "until": date(now_ms())}  # for its sweep
             self.insert(java_message("t", exclusive=True, processed_by=["w"], sq=due), collection=main)
-            until(lambda: self.admin.run("admin", {"currentOp": 1, "command.delete": main})["inprog"])
+            until(arrived.is_set)
             self.assertHeard(n, lane, recipients=["n"])
             if layout == "dual":  # without its stream, waiters look by themselves at once
                 self.kill_stream("$cmd.aggregate")
                 self.assertHeard(n, lane, recipients=["n"])
+            released.set()
             until(lambda: not self.find({}, main))
             n.one("SELECT msg_close()")
 
@@ -359,14 +371,14 @@ class _Sending:
         while not self.stop.is_set():
             try:
                 self.sent.append(n.send("t", "x", recipient="gone", timing_out=False))
-            except sqlite3.OperationalError as error:  # then it counts as not sent
+            except sqlite3.OperationalError as error:
                 self.errors.append(str(error))
             self.stop.wait(self.pause_s)
         n.close()
 
     def join(self):
         self.thread.join()
-        self.case.assertEqual([e for e in self.errors if "UNAVAILABLE" not in e], [])
+        self.case.assertEqual(self.errors, [])
         return self.sent
 
 

@@ -2,7 +2,8 @@
 import json
 import time
 
-from harness import UPKEEP_S, OwnServer, before_timeout, date, main, now_ms, oid, patiently, support, until
+from harness import HOUR_MS, OwnServer, clock, date, main, now_ms, oid, support, until
+from intercept import intercepted
 
 N = 40
 
@@ -10,7 +11,7 @@ N = 40
 class Leases(OwnServer):
     def setUp(self):
         super().setUp()
-        self.n = self.db("n", {"write_timeout_ms": 30000})
+        self.n = self.db("n")
         self.fill()
 
     def fill(self, db=None):
@@ -40,11 +41,6 @@ class Leases(OwnServer):
     def items(rows):
         return json.dumps([{"id": r["id"], "token": r["token"]} for r in rows])
 
-    def block(self, command):
-        """The next such command on the leases takes two seconds."""
-        self.fail_point({"times": 1}, failCommands=[command], blockConnection=True,
-                        blockTimeMS=2000, namespace=self.database + ".msg_leases")
-
     def leases(self):
         return self.find(collection="msg_leases")
 
@@ -57,10 +53,8 @@ class Leases(OwnServer):
     def test_its_documents_go_when_it_is_over(self):
         self.ack_by_lease(self.claim())
         self.assertEqual(len(self.find()), N)  # until the lease's end
-        past = date(now_ms() - 60000)
-        self.admin.update(self.database, "msg_leases", {}, {"$set": {"until": past, "at": past}})
-        self.admin.update(self.database, "msg", {}, {"$set": {"sq.until": past}}, multi=True)
-        until(lambda: [self.n.claim("work"), not self.find() and not self.leases()][1], UPKEEP_S)
+        clock.advance(HOUR_MS)
+        until(lambda: [self.n.claim("work"), not self.find() and not self.leases()][1])
 
     def test_done_just_now_it_stays_for_ten_seconds(self):
         """So that what failed at a COMMIT whose end is unknown can be taken back."""
@@ -91,24 +85,21 @@ class Leases(OwnServer):
         until(lambda: self.n.rows("SELECT ready FROM msg_topics") == [(N,)])
         self.claim()
 
-    @support.stretching(3000)
-    def test_a_commit_of_unknown_end_is_taken_back(self, ms):
+    def test_a_commit_of_unknown_end_is_taken_back(self):
         """And nothing of it is done once another has them."""
-        rows, other = self.claim(lease_ms=60000), self.db("other")
+        rows, other = self.claim(lease_ms=HOUR_MS), self.db("other")
         self.fill()
-        rows = [r for two in zip(rows, self.claim(lease_ms=60000)) for r in two]
-        self.n = patiently(self.db, "hasty", {"write_timeout_ms": ms})
+        rows = [r for two in zip(rows, self.claim(lease_ms=HOUR_MS)) for r in two]
+        self.n = self.db("committer")
         self.n.rows("BEGIN")
-        with before_timeout():
-            self.assertEqual(self.ack(rows), 2 * N)
+        self.assertEqual(self.ack(rows), 2 * N)
         entered = self.entered()
         self.fail_point("alwaysOn", failCommands=["commitTransaction"],
                         writeConcernError={"code": 64, "errmsg": "slow"})
         self.assertRaises(support.sqlite3.Error, self.n.rows, "COMMIT")
         if self.n.con.in_transaction:
             self.n.rows("ROLLBACK")
-        if self.entered() == entered:
-            raise support.TooSlow("the COMMIT failed before the server's commit")
+        self.assertGreater(self.entered(), entered)
         self.fail_point("off")
         again = []
         until(lambda: again.extend(other.claims("work", N)) or len(again) == 2 * N)
@@ -127,20 +118,21 @@ class Leases(OwnServer):
             self.n.rows("ROLLBACK")
         self.assertEqual(self.n.rows("SELECT claimed, ready FROM msg_topics"), [(N - 1, 1)])
 
-    @support.stretching(2000)
-    def test_where_another_was_faster_with_some_they_are_acked_one_by_one(self, ms):
+    def test_where_another_was_faster_with_some_they_are_acked_one_by_one(self):
         """A Java node is done with one of them between our mark and our look at its lock."""
         java, first = self.java("Java_1"), self.find({}, sort={"_id": 1})[0]
         self.assertTrue(java.lock(first))
-        self.fail_point("alwaysOn", failCommands=["aggregate"], blockConnection=True,
-                        blockTimeMS=ms)
-        with support.before_expiry(ms):
-            claim = support.Background(self.n.claims, "work", N)
-            until(lambda: self.find({"_id": first["_id"], "sq.state": "claimed"}))
-            self.assertTrue(java.mark("msg", first["_id"]))
+        seen = []
+
+        def finish():
+            seen.extend(m["processed_by"] for m in self.find({"_id": first["_id"]}))
+            java.mark("msg", first["_id"])
             java.unlock(first)
-        self.fail_point("off")
-        rows = claim.result()
+
+        with intercepted(self, "aggregate", "msg_lck", finish):
+            self.n = self.db("slow")
+        rows = self.n.claims("work", N)
+        self.assertEqual(seen, [["slow"]])
         self.assertEqual(len(rows), N - 1)
         self.assertEqual(self.ack(rows), N - 1)
         self.assertEqual((self.leases(), self.n.one("SELECT count(*) FROM msg_locks")), ([], 0))
@@ -150,10 +142,12 @@ class Leases(OwnServer):
         self.fill()
         rows += self.n.claims("work", N // 2)
         self.n.claims("work", N // 2)  # what is freed is all there is
-        self.block("delete")
+        held = self.hold("delete", "msg_leases")
         release = support.Background(self.n.one, "SELECT msg_release(?)", self.items(rows))
+        held.arrived()
         theirs = []
         until(lambda: theirs.extend(other.claims("work", N // 2)) or len(theirs) == N // 2)
+        held.release()
         self.assertEqual(release.result(), len(rows))
         self.assertEqual(self.ack(theirs, other), N // 2)
 
@@ -173,16 +167,19 @@ class Leases(OwnServer):
         return max(max(r.get("keysExamined", 0), r.get("docsExamined", 0)) for r in rows)
 
     def test_among_many_they_are_found_by_an_index(self):
-        rows, later, past = self.claim(), date(now_ms() + 600000), date(now_ms() - 60000)
+        rows, later, past = self.claim(2 * HOUR_MS), date(now_ms() + 2 * HOUR_MS), date(now_ms() - 60000)
         self.insert(*[{"_id": "%024x" % i, "in": "msg", "ids": [], "until": later,
                        **({"done": True} if i % 2 else {})} for i in range(1000)],
                     collection="msg_leases")
         self.assertLessEqual(self.examined(lambda: self.n.state(rows[0]["id"])), 1)
-        self.insert({"_id": "over", "in": "msg", "ids": [], "until": past}, collection="msg_leases")
         self.ack(rows)  # A node tidies only after it has met a lease.
-        is_there = {"_id": "over"}
-        self.assertLessEqual(self.examined(lambda: until(lambda: [
-            self.n.claim("work"), not self.find(is_there, "msg_leases")][1], UPKEEP_S)), 10)
+
+        def tidy():
+            self.insert({"_id": "over", "in": "msg", "ids": [], "until": past}, collection="msg_leases")
+            clock.advance(HOUR_MS)  # This ends the pause after the last tidying.
+            until(lambda: [self.n.claim("work"), not self.find({"_id": "over"}, "msg_leases")][1])
+
+        self.assertLessEqual(self.examined(tidy), 10)
 
     def test_a_purge_leaves_out_what_was_acked(self):
         self.ack_by_lease(self.claim())

@@ -1,7 +1,7 @@
 """What was handed out is marked behind it: what comes again, and what does not."""
 import json
 
-from harness import OwnServer, before_timeout, main, support, until
+from harness import OwnServer, main, support, until
 
 ALL = "SELECT value FROM msg_await('news', ?, 1000)"
 
@@ -9,15 +9,15 @@ ALL = "SELECT value FROM msg_await('news', ?, 1000)"
 class Seen(OwnServer):
     def setUp(self):
         super().setUp()
-        self.sender = self.db("sender", {"write_timeout_ms": 60000})  # thousands at once
+        self.sender = self.db("sender")
 
     def send(self, n, life_ms=600000):
         self.sender.rows("""INSERT INTO msg_messages(topic, value, ttl) WITH RECURSIVE c(i) AS
                             (SELECT 0 UNION ALL SELECT i + 1 FROM c WHERE i < ? - 1)
                             SELECT 'news', i, ? FROM c""", n, life_ms)
 
-    def reader(self, node, **options):
-        worker = self.worker(node, options)
+    def reader(self, node):
+        worker = self.worker(node)
         worker.one("SELECT msg_listen('news')")
         return worker
 
@@ -93,30 +93,21 @@ class Seen(OwnServer):
             self.assertIsNone(n.wait("news", 500))
             self.admin.delete(self.database, "msg", {})
 
-    @support.stretching(2000)
-    def test_so_many_without_a_mark_that_a_look_waits(self, ms):
+    def test_so_many_without_a_mark_that_a_look_waits(self):
         count = 6500
         self.sender.wait("other")  # This creates the indexes while the collection is empty.
         self.send(count)
-        with before_timeout():
-            reader = self.reader("reader", write_timeout_ms=ms)
-            self.no_marks()
-            got = []
-            while len(got) < count and (values := self.quietly(reader)) is not None:
-                got += values
-            self.assertLess(len(got), count)
-            self.fail_point("off")
-            until(lambda: [got.extend(self.quietly(reader) or []), len(got) >= count][1], 60)
+        reader, got = self.reader("reader"), []
+        self.no_marks()
+        with self.assertRaisesRegex(support.sqlite3.Error, "cannot be written"):
+            # A call that reads several windows would return the first ones instead of the error.
+            while rows := reader.rows("SELECT value FROM msg_await('news', 0, 100)"):
+                got += [value for (value,) in rows]
+        self.assertLess(len(got), count)
+        self.fail_point("off")
+        while values := self.values(reader):
+            got += values
         self.assertEqual(sorted(got), list(range(count)))
-
-    def quietly(self, reader):
-        """What is there, or None if the look waited for the marks in vain."""
-        try:
-            return self.values(reader)
-        except support.sqlite3.Error as e:
-            if "cannot be written" not in str(e):
-                raise
-            return None
 
 
 if __name__ == "__main__":

@@ -1,5 +1,8 @@
 """A call finds what was due when it began, even while another sweep is moving that message."""
-from harness import Background, OwnServer, date, main, now_ms, oid, until
+import threading
+
+from harness import Background, OwnServer, clock, date, main, now_ms, oid, until
+from intercept import intercepted
 
 ROUNDS = 40
 
@@ -38,18 +41,23 @@ class Sweeps(OwnServer):
             self.assertEqual([m["id"] for m in node.claims("work", 1, 600000)], [follower])
 
     def test_a_claim_finds_the_follower_of_a_head_that_another_sweep_is_removing(self):
-        node, sweeper = self.db("n"), self.worker("sweeper")
+        node, may_promote = self.db("n"), threading.Event()
+        may_promote.set()
+        with intercepted(self, "aggregate", "msg", may_promote.wait):
+            sweeper = self.worker("sweeper")
+        self.addCleanup(may_promote.set)
         head = node.enqueue("work", 0, group="g", ttl_ms=600000)
         node.enqueue("work", 1, group="g")
         for claimer in sweeper, node:  # The periodic repair of groups is not due after this.
             self.assertIsNone(claimer.one("SELECT msg_claim('other')"))
-        self.fail_point({"times": 1}, failCommands=["aggregate"], blockConnection=True,
-                        blockTimeMS=1500, namespace=self.database + ".msg")
-        self.update(head, {"$set": {"delete_at": date(now_ms() - 1000)}})
-        sweep = Background(sweeper.one, "SELECT msg_claim('other')")
-        until(lambda: not self.find({"_id": oid(head), "sq.head": True}))
-        self.assertEqual(node.claims("work")[0]["value"], 1)
-        self.assertIsNone(sweep.result())
+        with clock.paused():  # Neither the sweeper times out, nor does a background sweep fall due.
+            may_promote.clear()
+            self.update(head, {"$set": {"delete_at": date(now_ms() - 1000)}})
+            sweep = Background(sweeper.one, "SELECT msg_claim('other')")
+            until(lambda: not self.find({"_id": oid(head), "sq.head": True}))
+            self.assertEqual(node.claims("work")[0]["value"], 1)
+            may_promote.set()
+            self.assertIsNone(sweep.result())
         self.assertIsNone(self.document(head))
 
 

@@ -1,10 +1,10 @@
 """Nodes of ours and of Java on one queue. Java's are played by threads (harness.JavaNode)."""
 import json
-import threading
 import time
 
-from harness import (Background, Case, OwnServer, STATUS_TOPIC, UPKEEP_S, before_timeout, date, golden,
-                     java_message, long, main, mongod, now_ms, oid, patiently, support, until)
+from harness import (HOUR_MS, Background, Case, STATUS_TOPIC, clock, date, golden, java_message,
+                     long, main, now_ms, oid, until)
+from intercept import intercepted
 
 
 class Messages(Case):
@@ -119,20 +119,17 @@ class Messages(Case):
             self.update(id, {"$set": {"processed_by": []}})
             self.assertEqual(n.claim("t", wait_ms=10000)["id"], id)
 
-    @support.stretching(300)
-    def test_what_java_marked_beside_us_stays_done(self, ms):
+    def test_what_java_marked_beside_us_stays_done(self):
         """However our claim ends: it had the lock before us."""
         java, n = self.java("Java_1"), self.db("c-node", {"max_attempts": 1})
-        ends = [lambda m: None,  # the lease's end
+        ends = [lambda m: clock.advance(HOUR_MS),  # the lease's end
                 lambda m: n.one("SELECT msg_release(?, ?)", m["id"], m["token"]),
                 lambda m: n.one("SELECT msg_release(?, ?, 1)", m["id"], m["token"]),
                 lambda m: n.rows("DELETE FROM msg_locks WHERE id = ?", m["id"])]
         for i, end in enumerate(ends):
             id = n.enqueue("t", i)
-            lease_ms = ms if i == 0 else 60000
-            with support.before_expiry(lease_ms):
-                m = n.claim("t", lease_ms)
-                self.assertTrue(java.mark("msg", {"$oid": id}))
+            m = n.claim("t", HOUR_MS)
+            self.assertTrue(java.mark("msg", {"$oid": id}))
             end(m)
             until(lambda: "state" not in self.document(id)["sq"])
             self.assertEqual(self.document(id)["processed_by"], ["Java_1"])
@@ -208,33 +205,25 @@ class Requeued(Case):
         self.assertEqual(n.claim("t")["id"], id)
 
 
-class Slow(OwnServer):
-    def take_what_is_claimed(self, n, end):
-        """Java had locked whatever n has just marked."""
-        java = self.java("Java_1")
-        while not end.is_set():
-            for m in self.find({"sq.state": "claimed", "processed_by": [n]}):
+class Slow(Case):
+    def test_a_claim_that_loses_race_after_race_gives_none_and_no_error(self):
+        """Each round takes a second, so that all rounds together outlast write_timeout_ms."""
+        java, lost = self.java("Java_1"), []
+
+        def take_what_is_claimed():
+            for m in self.find({"sq.state": "claimed", "processed_by": ["c-node"]}):
                 java.lock(m)
                 java.mark("msg", m["_id"])
+                lost.append(m["_id"])
+                time.sleep(1)
 
-    @support.stretching(2000)
-    def test_a_claim_that_loses_race_after_race_gives_none_and_no_error(self, ms):
-        """Where each command takes its time, so that all its rounds would take too long."""
-        n = self.db()
-        n.claim("t")  # This creates the indexes.
-        uri = mongod.with_database(mongod.shared_uri(), self.database) + "&appName=slow"
-        patiently(n.one, "SELECT msg_open(?, ?)", uri, json.dumps({"sender_id": "c-node", "write_timeout_ms": ms}))
-        patiently(n.claim, "t")
-        self.insert(*[java_message("t", exclusive=True, ttl_ms=600000) for _ in range(20)])
-        end = threading.Event()
-        self.addCleanup(end.set)
-        racing = Background(self.take_what_is_claimed, "c-node", end)
-        self.fail_point("alwaysOn", failCommands=["find", "update"], appName="slow sqlite-msg", blockConnection=True,
-                        blockTimeMS=ms // 25)
-        with before_timeout():
-            until(lambda: not n.claim("t") and not self.find({"processed_by": []}), 120)
-        end.set()
-        racing.result()
+        with intercepted(self, "aggregate", "msg_lck", take_what_is_claimed):
+            n = self.db("c-node")
+        jobs = [java_message("t", exclusive=True, ttl_ms=600000) for _ in range(6)]
+        self.insert(*jobs)
+        self.assertIsNone(n.claim("t"))
+        self.assertCountEqual(lost, [job["_id"] for job in jobs])
+        self.assertEqual([m["processed_by"] for m in self.find()], [["Java_1"]] * len(jobs))
 
 
 class Hidden(Case):
@@ -245,20 +234,23 @@ class Hidden(Case):
         self.n = self.db("c-node")
         self.java1 = self.java("Java_1", topics=["t"])
 
-    @support.stretching(600)
-    def test_a_delayed_message_until_it_is_due(self, ms):
-        with support.before_expiry(ms):
-            id = self.n.enqueue("t", "later", delay_ms=ms)
-            self.assertEqual(self.java1.poll(), 0)
+    @staticmethod
+    def end_sweep_pause():
+        """A sweep examines the groups again only after a pause, which follows the wall clock."""
+        clock.advance(HOUR_MS)
+
+    def test_a_delayed_message_until_it_is_due(self):
+        id = self.n.enqueue("t", "later", delay_ms=HOUR_MS)
+        self.assertEqual(self.java1.poll(), 0)
+        clock.advance(HOUR_MS)
         until(lambda: self.n.one("SELECT count(*) FROM msg_messages WHERE state = 'ready'") == 1
               and self.java1.poll() == 1)
         self.assertEqual([m["_id"]["$oid"] for m in self.java1.owned], [id])
 
-    @support.stretching(600)
-    def test_a_delayed_broadcast_until_it_is_due(self, ms):
-        with support.before_expiry(ms):
-            self.n.send("t", "later", delay_ms=ms)
-            self.assertEqual(self.java1.poll(), 0)
+    def test_a_delayed_broadcast_until_it_is_due(self):
+        self.n.send("t", "later", delay_ms=HOUR_MS)
+        self.assertEqual(self.java1.poll(), 0)
+        clock.advance(HOUR_MS)
         until(lambda: (self.n.rows("SELECT count(*) FROM msg_messages"), self.java1.poll(),
                        self.java1.got)[-1])
         self.assertEqual([m["value"] for m in self.java1.got], ["later"])
@@ -280,7 +272,8 @@ class Hidden(Case):
         for i in range(3):
             self.n.enqueue("t", "g%d" % i, group="g")
         self.java1.poll()
-        got = [self.n.claim("t", wait_ms=1000 * UPKEEP_S)["value"]]
+        self.end_sweep_pause()
+        got = [self.n.claim("t", wait_ms=15000)["value"]]
         self.assertEqual(got, ["g1"])
 
     def test_a_group_goes_on_while_our_only_node_idles(self):
@@ -288,9 +281,11 @@ class Hidden(Case):
         ids = [self.n.enqueue("t", "g%d" % i, group="g") for i in range(3)]
         self.n.wait("#none")  # its cursor runs
         self.java1.poll()
-        until(lambda: self.document(ids[1])["processed_by"] == [], UPKEEP_S)
+        self.end_sweep_pause()
+        until(lambda: self.document(ids[1])["processed_by"] == [])
         self.admin.delete(self.database, "msg", {"_id": oid(ids[1])})
-        until(lambda: self.document(ids[2])["processed_by"] == [], UPKEEP_S)
+        self.end_sweep_pause()
+        until(lambda: self.document(ids[2])["processed_by"] == [])
 
     def test_a_group_goes_on_where_others_sent_it(self):
         ids = [self.n.enqueue("t", "g%d" % i, group="g") for i in range(2)]
@@ -298,7 +293,8 @@ class Hidden(Case):
         idle = self.worker("c-idle")
         idle.rows("SELECT msg_await('#none', 1)")
         self.java1.poll()
-        until(lambda: self.document(ids[1])["processed_by"] == [], UPKEEP_S)
+        self.end_sweep_pause()
+        until(lambda: self.document(ids[1])["processed_by"] == [])
 
 
 class Requests(Case):
@@ -322,11 +318,10 @@ class Requests(Case):
         values = n.column("SELECT value FROM msg_request('ask', 'q', 10000, '{\"answers\": 3}')")
         self.assertEqual(sorted(values), ["yes0", "yes1", "yes2"])
 
-    @support.stretching(3000)
-    def test_an_answer_to_everybody_on_a_topic_that_nobody_listens_to(self, ms):
+    def test_an_answer_to_everybody_on_a_topic_that_nobody_listens_to(self):
         n = self.db("c-node")
-        with support.before_expiry(ms):
-            asked = Background(n.one, "SELECT msg_request('ask', 'q', ?)", ms)
+        with clock.paused():  # The request times out only after the answer is stored.
+            asked = Background(n.one, "SELECT msg_request('ask', 'q', 500)")
             until(lambda: self.find({"topic": "ask"}))
             time.sleep(0.3)  # its first look is over
             self.insert(java_message("other", value="a", in_answer_to=self.find({"topic": "ask"})[0]["_id"]))

@@ -1,12 +1,12 @@
 """The registry: who listens and who lives, as our nodes and Java's tell it; sends that are checked by it; lanes of the
 gone."""
-import os
 import sqlite3
+import threading
 import time
-from unittest import mock
 
 import harness
-from harness import STATUS_TOPIC, Between, Case, OwnServer, date, golden, java_message, long, main, now_ms, oid, until
+from harness import STATUS_TOPIC, Case, OwnServer, date, golden, java_message, long, main, now_ms, oid, support, until
+from intercept import intercepted
 
 
 class Registry(Case):
@@ -131,6 +131,7 @@ class Topics(Registry):
 
     def test_it_can_be_interrupted(self):
         self.announce("Java_1")
+        # The timeouts are raised so that only the interrupt ends the send.
         n = self.node("n", registry_check_topics="throw", write_timeout_ms=60000, registry_update_interval_s=60)
         call = harness.Background(n.send, "news", "1")
         until(lambda: self.find({"topic": STATUS_TOPIC, "sender": "n", "delete_at": {"$gt": date(now_ms() + 60000)}}))
@@ -279,13 +280,15 @@ class Sweep(Lanes):
 
     def test_not_without_the_registry_nor_where_it_is_off(self):
         lane = self.lane("gone")
-        for options in ({"registry_enabled": False}, {"dm_cleanup_orphans_on_startup": False}, {"layout": "multi"}):
-            options.setdefault("implementation_check", "ignore")
-            n = self.node(**options)
-            for _ in range(3):  # some beats of its
-                seen = self.find({}, "msg_participants", sort={"last_seen": -1})[0]["last_seen"]
-                until(lambda: self.find({"last_seen": {"$gt": long(seen)}}, "msg_participants"))
-            n.close()
+        common = {"layout": "dual", "registry_enabled": True, "registry_update_interval_s": 1,
+                  "implementation_check": "ignore"}
+        changes = {"off": {"registry_enabled": False}, "keeps": {"dm_cleanup_orphans_on_startup": False},
+                   "multi": {"layout": "multi"}}
+        for id, change in changes.items():
+            self.worker(id, common | change)
+        for _ in range(3):  # Each node beats three times.
+            later = {"_id": {"$in": list(changes)}, "last_seen": {"$gt": long(now_ms())}}
+            until(lambda later=later: len(self.find(later, "msg_participants")) == len(changes))
         self.assertIn(lane, self.collections())
 
     def test_races_with_owners_that_come(self):
@@ -307,16 +310,27 @@ class Sweep(Lanes):
         print("opened %d, lost 0" % opened)
 
 
+@support.fresh_database
 class Slow(Lanes, OwnServer):
     """The owner comes, and is sent something, between the sweeper's look at him and its rename of his lane."""
 
-    def sweep_slowly(self):
+    def sweep_slowly(self, swaps=None):
         """Until the sweeper has seen an orphan, and is about to rename it; the lane."""
-        lane = self.lane("owner")
-        self.fail_point({"times": 1}, failCommands=["renameCollection"], blockConnection=True, blockTimeMS=4000)
+        lane, arrived, self.may_rename = self.lane("owner"), threading.Event(), threading.Event()
+
+        def hold():
+            arrived.set()
+            self.may_rename.wait()
+
+        self.enterContext(intercepted(self, "renameCollection", f"{self.database}.{lane}", hold, swaps))
         self.node("sweeper")
-        until(self.renames)
+        self.addCleanup(self.may_rename.set)
+        until(arrived.is_set)
         return lane
+
+    def let_rename(self, lane):
+        self.may_rename.set()
+        until(lambda: self.admin.find("local", "oplog.rs", {"o.renameCollection": f"{self.database}.{lane}"}))
 
     def test_a_java_nodes_lane_goes_back(self):
         lane = self.sweep_slowly()
@@ -324,7 +338,7 @@ class Slow(Lanes, OwnServer):
         self.announce("owner", implementation="DualChannelMessaging")
         message = java_message("t", recipients=["owner"])
         self.insert(message, collection=lane)
-        until(lambda: not self.renames())
+        self.let_rename(lane)
         until(lambda: self.uuid(lane) == uuid)
         self.assertEqual([m["_id"] for m in self.find({}, lane)], [message["_id"]])
 
@@ -332,31 +346,25 @@ class Slow(Lanes, OwnServer):
         lane = self.sweep_slowly()
         owner, sender = self.node("owner", registry_enabled=False), self.node("sender", registry_enabled=False)
         id = sender.send("t", "x", recipient="owner")
-        until(lambda: not self.renames())
+        self.let_rename(lane)
         self.assertEqual(owner.wait(None, 20000)["id"], id)
         until(lambda: lane in self.collections() and "delete_at_1" in self.indexes(lane))
 
     def test_by_copies_where_a_rename_replaces(self):
         """PoppyDB, as which this server poses to the sweeper: nothing is renamed to where new messages may be."""
-        with Between(self.cluster.nodes[0].name, {b"setName\0": b"poppyDB\0"}) as host:
-            with mock.patch.dict(os.environ, MSG_TEST_MONGODB_URI="mongodb://%s/?directConnection=true" % host):
-                lane = self.sweep_slowly()
-            uuid = self.uuid(lane)
-            self.announce("owner", implementation="DualChannelMessaging")
-            message = java_message("t", recipients=["owner"])
-            self.insert(message, collection=lane)
-            until(lambda: not self.renames())
-            until(lambda: [m["_id"] for m in self.find({}, lane)] == [message["_id"]])
-            self.assertNotEqual(self.uuid(lane), uuid)
-            until(lambda: not any("dropped" in c for c in self.collections()))
+        lane = self.sweep_slowly({b"setName\0": b"poppyDB\0"})
+        uuid = self.uuid(lane)
+        self.announce("owner", implementation="DualChannelMessaging")
+        message = java_message("t", recipients=["owner"])
+        self.insert(message, collection=lane)
+        self.let_rename(lane)
+        until(lambda: [m["_id"] for m in self.find({}, lane)] == [message["_id"]])
+        self.assertNotEqual(self.uuid(lane), uuid)
+        until(lambda: not any("dropped" in c for c in self.collections()))
 
     def uuid(self, collection):
         reply = self.admin.run(self.database, {"listCollections": 1, "filter": {"name": collection}})
         return [c["info"]["uuid"] for c in reply["cursor"]["firstBatch"]]
-
-    def renames(self):
-        reply = self.admin.run("admin", {"currentOp": 1, "$all": True, "command.renameCollection": {"$exists": True}})
-        return reply["inprog"]
 
 
 if __name__ == "__main__":

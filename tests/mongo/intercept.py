@@ -1,0 +1,36 @@
+"""A proxy that lets a test act between two commands of a node, where the server has no fail point."""
+
+import contextlib
+import os
+import socket
+import struct
+from unittest import mock
+
+from harness import Between, mongod
+
+
+class Interceptor(Between):
+    def __init__(self, host, marker, action, swaps):
+        super().__init__(host, swaps)
+        self.marker, self.action = marker, action
+
+    def pump(self, source, sink):
+        with contextlib.suppress(OSError), source, sink:
+            while piece := source.recv(65536):
+                if self.marker in piece:
+                    self.action()
+                for word, other in self.swaps.items():
+                    piece = piece.replace(word, other)
+                sink.sendall(piece)
+            sink.shutdown(socket.SHUT_RDWR)
+
+
+@contextlib.contextmanager
+def intercepted(case, command, target, action, swaps=None):
+    """Nodes that are opened in this block use a proxy until the end of the test. It calls `action`
+    before it passes on each {command: target}, and that command waits until `action` returns."""
+    marker = b"\x02%s\0%s%s\0" % (command.encode(), struct.pack("<i", len(target) + 1), target.encode())
+    host = mongod.shared_uri().partition("://")[2].partition("/")[0]
+    proxy = case.enterContext(Interceptor(host, marker, action, swaps or {}))
+    with mock.patch.dict(os.environ, MSG_TEST_MONGODB_URI=f"mongodb://{proxy}/?directConnection=true"):
+        yield
