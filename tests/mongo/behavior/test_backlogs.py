@@ -1,14 +1,14 @@
 """What a call costs behind each kind of backlog, in documents that the server examined."""
 
 import json
-import time
 
-from harness import Case, date, java_message, main, now_ms, until
+from harness import HOUR_MS, Case, clock, date, java_message, main, now_ms, support
 
 MANY = 1000
 PAGE = 100
 
 
+@support.fresh_database
 class Backlogs(Case):
     def fill(self, topic, count=MANY, **fields):
         now = now_ms() - count
@@ -59,17 +59,16 @@ class Backlogs(Case):
         self.assertIsNone(node.wait("t"))
         self.fill("t", processed_by=["me"], priority=1)
         self.fill("t", 2 * MANY)
-        began = time.monotonic()
-        values, rows = self.queries(lambda: [node.wait("t")["value"] for _ in range(200)])
-        again = int(time.monotonic() - began) * 3 * MANY  # A query is shared for one second.
+        with clock.paused():  # A query is shared for one second.
+            values, rows = self.queries(lambda: [node.wait("t")["value"] for _ in range(200)])
         self.assertEqual(values, [str(i) for i in range(200)])
-        self.assertLess((sum(row["docsExamined"] for row in rows) - again) / 200, 2 * PAGE)
+        self.assertLess(sum(row["docsExamined"] for row in rows) / 200, 2 * PAGE)
         self.admin.delete(self.database, "msg", {"value": {"$ne": "1999"}})
         self.assertEqual(node.wait("t")["value"], "1999")
         self.assertIsNone(node.wait("t"))
 
     def test_an_await_on_multi_does_not_query_each_idle_topic(self):
-        node = self.db("me", {"layout": "multi", "use_change_stream": False, "write_timeout_ms": 120000})
+        node = self.db("me", {"layout": "multi", "use_change_stream": False})
         for i in range(12):
             self.insert(java_message(f"t{i}", ttl_ms=600000, processed_by=["me"]), collection=f"msg_t{i}")
         self.assertIsNone(node.wait("t*"))
@@ -80,17 +79,18 @@ class Backlogs(Case):
         self.assertEqual(looks, {self.database + ".msg_t7"})
 
     def test_a_claim_on_multi_does_not_query_each_idle_topic(self):
-        node = self.db("me", {"layout": "multi", "use_change_stream": False, "write_timeout_ms": 120000})
+        node = self.db("me", {"layout": "multi", "use_change_stream": False})
         for i in range(12):
             self.insert(java_message(f"t{i}"), collection=f"msg_t{i}")
         job, rows = self.queries(node.claim, "t*")
         self.assertIsNone(job)
         self.assertEqual([row["ns"] for row in rows if ".msg_t" in row["ns"]], [])
-        node.enqueue("t7", "new", delay_ms=50)
+        node.enqueue("t7", "new", delay_ms=HOUR_MS)
         for attempt in 1, 2:
-            job = until(lambda: node.claim("t*"))
+            clock.advance(HOUR_MS + 1000)
+            job = node.claim("t*")
             self.assertEqual((job["value"], job["attempts"]), ("new", attempt))
-            self.assertEqual(node.one("SELECT msg_extend(?, 50)", job["id"]), 1)
+            self.assertEqual(node.one("SELECT msg_extend(?, ?)", job["id"], HOUR_MS), 1)
 
 
 if __name__ == "__main__":

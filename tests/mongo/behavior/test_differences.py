@@ -1,7 +1,7 @@
 """What is otherwise on MongoDB than on the local store (README.md, docs/mongodb.md), where no other test shows it."""
 import json
 
-from harness import Case, date, main, now_ms, support, until
+from harness import HOUR_MS, Case, clock, main, now_ms, until
 
 
 class Differences(Case):
@@ -69,14 +69,13 @@ class Differences(Case):
         self.assertEqual(self.a.one("SELECT count(DISTINCT id) FROM sent"), 2)
         self.assertEqual(self.a.one("SELECT count(*) FROM msg_messages"), 1)
 
-    @support.stretching(3000)
-    def test_a_killed_workers_claim_comes_back_when_its_lease_ends(self, ms):
+    def test_a_killed_workers_claim_comes_back_when_its_lease_ends(self):
         id = self.a.enqueue("work", 1)
         worker = self.worker("w")
-        with support.before_expiry(ms):
-            worker.rows("SELECT * FROM msg_claim('work', 1, ?)", ms)
-            worker.kill()
-            self.assertIsNone(self.b.claim("work"))
+        worker.rows("SELECT * FROM msg_claim('work', 1, ?)", HOUR_MS)
+        worker.kill()
+        self.assertIsNone(self.b.claim("work"))
+        clock.advance(self.at(id, "until") - now_ms() - 200)
         self.assertEqual(self.b.claim("work", wait_ms=20000)["id"], id)
 
     def test_every_delivery_counts(self):
@@ -87,32 +86,32 @@ class Differences(Case):
         self.a.rows("ROLLBACK")
         worker = self.worker("w")
         worker.rows("BEGIN")
-        self.assertEqual(worker.one("SELECT attempts FROM msg_claim('work', 1, 3000, 5000)"), 2)
+        self.assertEqual(worker.one("SELECT attempts FROM msg_claim('work', 1, ?, 5000)", HOUR_MS), 2)
         worker.kill()
+        clock.advance(HOUR_MS)
         self.assertEqual(self.b.claim("work", wait_ms=20000)["attempts"], 3)
 
     def at(self, id, what):
         return self.document(id, exact=False)["sq"][what]["$date"]
 
-    def done_after_its_lease(self, ms, **how):
+    def done_after_its_lease(self, **how):
         """What was acknowledged just before its lease ended."""
         id = self.a.enqueue("work", 1, **how)
-        with support.before_expiry(ms):
-            token = self.a.claim("work", ms)["token"]
-            self.assertEqual(self.a.one("SELECT msg_ack(?, ?)", id, token), 1)
-        since = self.at(id, "since")
-        until(lambda: since + ms < now_ms())
+        token = self.a.claim("work", HOUR_MS)["token"]
+        end_ms = self.at(id, "until")
+        clock.advance(end_ms - now_ms() - 5000)
+        self.assertEqual(self.a.one("SELECT msg_ack(?, ?)", id, token), 1)
+        clock.advance(end_ms - now_ms() + 300)
         return id
 
-    @support.stretching(1000)
-    def test_what_is_done_stays_for_ten_seconds(self, ms):
+    def test_what_is_done_stays_for_ten_seconds(self):
         """So that an ack that is tried again counts the same, however short the lease was."""
         for how in {}, {"group": "g"}:
-            id = self.done_after_its_lease(ms, **how)
+            id = self.done_after_its_lease(**how)
             self.assertIsNone(self.a.claim("work"))  # it sweeps
             self.assertEqual(self.document(id, exact=False)["sq"]["state"], "done")
-            self.update(id, {"$set": {"sq.at": date(self.at(id, "at") - 10000), "sq.until": date(now_ms())}})
-        until(lambda: [self.a.claim("work"), not self.find({"topic": "work"})][1])
+            clock.advance(10000)
+            until(lambda: [self.a.claim("work"), not self.find({"topic": "work"})][1])
 
     def test_a_participant_leaves_with_its_process(self):
         worker = self.worker("w")

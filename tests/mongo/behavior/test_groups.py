@@ -1,6 +1,6 @@
 """FIFO groups where a local file has nothing like it: a commit that is taken back, the locks of Java
 nodes, and processes that have not met a group yet."""
-from harness import UPKEEP_S, Case, home, main, oid, until
+from harness import HOUR_MS, Case, clock, home, main, oid, until
 
 
 class Groups(Case):
@@ -13,6 +13,10 @@ class Groups(Case):
 
     def claimed(self):
         return [m["value"] for m in self.n.claims("t")]
+
+    def claimed_after_repair(self):
+        clock.advance(HOUR_MS)  # This ends the pause between two repairs of the groups.
+        return until(self.claimed)
 
     def test_copies_of_one_millisecond_go_by_their_ids(self):
         self.n.rows("INSERT INTO msg_messages(topic, exclusive, \"group\", timestamp, value, id) "
@@ -48,14 +52,14 @@ class Groups(Case):
 
     def test_a_redriven_head_waits_for_the_one_that_a_java_node_has_locked(self):
         _, second = self.send(self.n)
-        self.n.one("SELECT msg_reject(id, 'bad') FROM msg_claim('t', 1, 600000)")
+        self.n.one("SELECT msg_reject(id, 'bad') FROM msg_claim('t', 1, ?)", 2 * HOUR_MS)
         java, message = self.java("Java_Node"), {"_id": oid(second), "topic": "t"}
         self.assertTrue(java.lock(message))
         self.n.one("SELECT msg_redrive('t')")
         self.assertEqual(self.claimed(), [])
         java.mark(home("t"), message["_id"])
         java.unlock(message)
-        self.assertEqual(until(self.claimed, UPKEEP_S), [0])
+        self.assertEqual(self.claimed_after_repair(), [0])
         self.n.one("SELECT msg_ack(id) FROM msg_locks")
         self.assertEqual(self.claimed(), [])
 
@@ -64,18 +68,18 @@ class Groups(Case):
         head, _ = self.send(sender)
         sender.kill()
         self.admin.delete(self.database, home("t"), {"_id": oid(head)})
-        self.assertEqual(until(self.claimed, UPKEEP_S), [1])
+        self.assertEqual(self.claimed_after_repair(), [1])
 
     def test_a_group_goes_on_whose_head_is_freed_after_a_redrive(self):
         self.assertEqual(self.claimed(), [])
-        worker = self.worker("worker", {"lease_ms": 600000})  # No lease may end and wake the group.
+        worker = self.worker("worker", {"lease_ms": 2 * HOUR_MS})  # No lease may end and wake the group.
         self.send(worker)
         worker.one("SELECT msg_reject(id, 'bad') FROM msg_claim('t')")
         worker.one("SELECT msg_claim('t')")
         worker.one("SELECT msg_redrive('t')")
         worker.kill()
         self.n.rows("DELETE FROM msg_locks")
-        self.assertEqual(until(self.claimed, UPKEEP_S), [0])
+        self.assertEqual(self.claimed_after_repair(), [0])
 
 
 if __name__ == "__main__":

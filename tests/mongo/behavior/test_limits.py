@@ -2,14 +2,15 @@
 # test-labels: slow
 import json
 
-from harness import UPKEEP_S, OwnServer, home, java_message, lane, locks, main, oid, until
+from harness import HOUR_MS, OwnServer, clock, home, java_message, lane, locks, main, oid, support, until
 
 
+@support.fresh_database
 class ManyCollections(OwnServer):
     N = 1010  # a pipeline has at most 1,000 stages
 
     def test_the_tables_show_all_topics_and_lanes(self):
-        node = self.db("a", {"layout": "multi", "indexes": "lean", "write_timeout_ms": 60000})
+        node = self.db("a", {"layout": "multi", "indexes": "lean"})
         ids = []
         for i in range(self.N // 2):
             job = java_message("t%d" % i, exclusive=True, ttl_ms=0)
@@ -37,8 +38,9 @@ class ManyCollections(OwnServer):
 class ManyGroups(OwnServer):
     N = 1500
 
+    @support.fresh_database
     def test_they_are_sent_and_acked_at_once(self):
-        node = self.db("a", {"indexes": "lean", "write_timeout_ms": 15000})
+        node = self.db("a", {"indexes": "lean"})
         for turn in range(2):
             node.rows("BEGIN")
             for i in range(self.N):
@@ -63,14 +65,16 @@ class ManyGroups(OwnServer):
         node = self.db("a")
         for value in 1, 2:
             node.enqueue("t", value, group="g")
-        head = node.claim("t", 600000)  # The end of this lease would promote the next one too.
+        head = node.claim("t", 2 * HOUR_MS)  # The end of this lease would promote the next one too.
         self.fail_point("alwaysOn", failCommands=["aggregate"], errorCode=8)
         self.assertEqual(node.one("SELECT msg_ack(?)", head["id"]), 1)
         node.enqueue("t", 3, group="g")
         self.fail_point("off")
-        self.assertEqual(until(lambda: node.claim("t"), UPKEEP_S)["value"], 2)
+        clock.advance(HOUR_MS)  # This ends the pause between two repairs of the groups.
+        self.assertEqual(until(lambda: node.claim("t"))["value"], 2)
 
 
+@support.fresh_database
 class LargeBacklog(OwnServer):
     def send(self, layout, sizes):
         """The ids, and a node that has them all still to read."""
@@ -106,11 +110,12 @@ class LargeBacklog(OwnServer):
         self.assertEqual(self.read(node), ids)
 
 
+@support.fresh_database
 class LargeClaim(OwnServer):
     ROUND = 5000  # messages that are marked at once, by one update
 
     def test_what_was_claimed_before_a_failure_is_handed_out(self):
-        node = self.db("a", {"indexes": "lean", "write_timeout_ms": 60000})
+        node = self.db("a", {"indexes": "lean"})
         node.rows("INSERT INTO msg_messages(topic, value, exclusive) "
                   "SELECT 't', value, 1 FROM json_each(?)", json.dumps([0] * (self.ROUND + 1)))
         self.fail_point({"skip": 1}, failCommands=["update"], errorCode=8,

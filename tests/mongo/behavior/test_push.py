@@ -2,13 +2,14 @@
 the stream, one process at a time for an exclusive message.
 """
 import json
-import sqlite3
 import select
 import threading
 import time
 
-from harness import PATIENT, STATUS_TOPIC, OwnServer, Background, date, java_message, main, now_ms, until
+from harness import STATUS_TOPIC, OwnServer, Background, clock, date, java_message, main, now_ms, until
 import support
+
+IS_FOLLOWING = "SELECT count(*) FROM msg_cursors WHERE state = 'running'"
 
 
 class Push(OwnServer):
@@ -22,7 +23,7 @@ class Push(OwnServer):
         return n.one("SELECT value FROM msg_stats WHERE name = 'store_calls'")
 
     def process(self, node):
-        worker = support.Worker(self.path, node, PATIENT)
+        worker = support.Worker(self.path, node)
         self.addCleanup(worker.close)
         return worker
 
@@ -30,6 +31,7 @@ class Push(OwnServer):
         """Another process that answers what it is asked."""
         worker, stop = self.process("answerer"), threading.Event()
         worker.one("SELECT msg_listen('ask')")
+        until(lambda: worker.one(IS_FOLLOWING))
 
         def answer():
             while not stop.is_set():
@@ -55,18 +57,18 @@ class Push(OwnServer):
     def test_an_answer_costs_no_find(self):
         n = self.db("asker")
         self.answering()
-        for _ in range(5):
-            self.assertEqual(n.one("SELECT msg_request('ask', 'x', 10000)"), "yes")
+        until(lambda: n.one(IS_FOLLOWING))
 
-        def is_cheap():  # A node that was held up looks for what came meanwhile.
+        def ask(times):
+            return [n.one("SELECT msg_request('ask', 'x', 10000)") for _ in range(times)]
+
+        self.assertEqual(ask(5), ["yes"] * 5)
+        with clock.paused():  # A node that was idle for five seconds would query again.
             calls, finds = self.calls(n), self.finds()
-            for _ in range(20):
-                time.sleep(0.05)  # who answers waits again
-                self.assertEqual(n.one("SELECT msg_request('ask', 'x', 10000)"), "yes")
+            self.assertEqual(Background(ask, 20).result(), ["yes"] * 20)
             # A request is one call, and the marks of the answers go together.
-            return self.calls(n) - calls <= 20 + 2 and self.finds() - finds < 10
-
-        until(is_cheap, 120)
+            self.assertLessEqual(self.calls(n) - calls, 20 + 2)
+            self.assertLess(self.finds() - finds, 10)
 
     def test_an_answer_is_the_waiters_before_it_is_marked(self):
         for layout, collection in ("standard", "msg"), ("dual", "msg_dm_dual"):
@@ -90,24 +92,19 @@ class Push(OwnServer):
         began, poll = time.monotonic(), {"command.pipeline.0.$collStats": {"$exists": True}}
         self.admin.run(self.database, {"profile": 2})
         waiting = Background(n.wait, "news", 15000)
-        time.sleep(1)
-        until(lambda: len(self.find(poll, "system.profile")) >= 2, 4)
+        until(lambda: len(self.find(poll, "system.profile")) >= 5, support.WAKE_S)
         self.insert(java_message("news", value="x"))
         self.assertEqual(waiting.result()["value"], "x")
         self.admin.run(self.database, {"profile": 0})
         polls = self.find(poll, "system.profile")
-        self.assertIn(len(polls), range(2, int((time.monotonic() - began) / 0.2) + 4))
+        self.assertIn(len(polls), range(5, int((time.monotonic() - began) / 0.2) + 4))
         self.assertEqual(self.find({"op": "getmore"}, "system.profile"), [])
         self.assertEqual(n.column("SELECT how FROM msg_cursors"), ["poll"])
 
     def collect(self, n, count):
         got = []
         while len(got) < count:
-            try:
-                message = n.wait("news", 10000)
-            except sqlite3.OperationalError as error:  # it was a find that the server failed, not the stream
-                self.assertIn("failpoint", str(error))
-                continue
+            message = n.wait("news", 10000)
             self.assertIsNotNone(message, "%d of %d" % (len(got), count))
             got.append(message["value"])
         self.assertIsNone(n.wait("news", 300))
@@ -131,8 +128,9 @@ class Push(OwnServer):
         claim = Background(lambda: n.claim("work", wait_ms=15000))
         until(lambda: looker.one("SELECT waiters FROM msg_cursors WHERE state = 'running'"))
         time.sleep(0.2)  # its first look is over
-        self.update(message["_id"]["$oid"], dict(message, processed_by=[]))
-        self.assertEqual(claim.result(7)["value"], "again")  # before the poll that comes every 10 s
+        with clock.paused():  # The poll that comes every 10 s must not find the message.
+            self.update(message["_id"]["$oid"], dict(message, processed_by=[]))
+            self.assertEqual(claim.result()["value"], "again")
         self.assertEqual(n.rows("SELECT state, how, restarts, last_error, token_age_ms < 5000 FROM msg_cursors"),
                          [("running", "change stream", 0, None, 1)])
 
@@ -142,10 +140,10 @@ class Push(OwnServer):
         self.fail_point("alwaysOn", failCommands=["delete"], blockConnection=True, blockTimeMS=60)
         self.insert(*[java_message("work", exclusive=True, processed_by=["w"],
                                    sq={"state": "done", "at": date(1), "until": date(now_ms() + 50 * i)})
-                      for i in range(300)])
-        until(lambda: len(self.find(projection={"_id": 1})) < 300)
+                      for i in range(1200)])  # They fall due for longer than `until` waits.
+        until(lambda: len(self.find(projection={"_id": 1})) < 1200)
         id = self.java("Java_1").send(STATUS_TOPIC, msg="status", value="PING")
-        until(lambda: self.find({"in_answer_to": {"$oid": id}}), timeout_s=8)
+        until(lambda: self.find({"in_answer_to": {"$oid": id}}))
 
     def test_what_was_removed_or_ended_is_not_handed_out(self):
         """Though it was pushed before, or is on its way."""
@@ -158,7 +156,7 @@ class Push(OwnServer):
             second = sender.send("news", "second", ttl_ms=600000)
             self.assertEqual(n.wait("news", 10000)["value"], "first")
             sender.rows(ways[i % 2], second)
-            time.sleep(0.02)  # a life counts from its UPDATE
+            clock.advance(20)  # a life counts from its UPDATE
             self.assertIsNone(n.wait("news", 50), ways[i % 2])
         sender.rows("SELECT msg_send('news', 'purged') FROM json_each('[1,2,3]')")
         self.assertEqual(n.wait("news", 10000)["value"], "purged")

@@ -1,6 +1,7 @@
 """Queues on a cluster of two shards. All tests share it, and nodes have only the role readWrite."""
 
 # test-labels: slow
+import functools
 import json
 import os
 import sqlite3
@@ -10,7 +11,7 @@ import threading
 import time
 import unittest
 
-from harness import STATUS_TOPIC, Background, java_message, main, mongod, oid, support, until
+from harness import STATUS_TOPIC, Background, clock, java_message, main, mongod, oid, support, until
 from mongos import SHARDS, ShardedCluster
 
 SPLIT = "t."  # The topics before it start on the left shard, and the others on the right one.
@@ -47,7 +48,6 @@ def open_node(database, path=":memory:", user="app", **options):
     db = support.Db(path, load=False)
     db.con.enable_load_extension(True)
     db.con.load_extension(support.MSG_SO)
-    options = {"write_timeout_ms": 18000, **options}
     db.one("SELECT msg_open(?, ?)", cluster.uri(user, database), json.dumps(options))
     return db
 
@@ -75,7 +75,7 @@ class Case(support.Case):
         worker = self.worker(path=f"{self.directory}/remote.db")
         worker.rows("SELECT msg_close()")
         uri = cluster.uri("app", self.database)
-        worker.rows("SELECT msg_open(?, ?)", uri, '{"write_timeout_ms": 18000}')
+        worker.rows("SELECT msg_open(?)", uri)
         return worker
 
     def fail_commits(self, mode, **data):
@@ -99,41 +99,42 @@ def commit(db, action, *args, **options):
         return action(*args, **options)
 
 
-class EitherKey:
-    """The tests that hold for both supported shard keys.
+def results_in_slow_motion(*calls):
+    """Runs the calls and returns their results, while the extension's monotonic clock advances by at
+    most two seconds in all. Polls go on, but the fallback query of every 10 s does not fall due."""
+    with clock.paused():
+        threads = [Background(call) for call in calls]
 
-    After five seconds of silence a waiter looks by itself. The time limits must stay below that,
-    so a step that was too slow is repeated."""
+        def have_ended():
+            clock.shared.paused_at_ms += 1  # `until` sleeps 10 ms between two of these steps.
+            return not any(thread.thread.is_alive() for thread in threads)
+
+        until(have_ended)
+    return [thread.result() for thread in threads]
+
+
+class EitherKey:
+    """The tests that hold for both supported shard keys."""
 
     def test_a_waiter_hears_of_writes_to_either_shard(self):
-        receiver, sender = self.node(), self.remote()
-
-        def hears_soon(topic):
+        sender, receiver = self.remote(), self.node(poll_pause_ms=20)
+        for topic in LEFT, RIGHT:
             waiting = Background(receiver.claim, topic, 600000, 30000)
             time.sleep(1.5)  # After a second without writes, only the counters wake the waiter.
-            sender.rows("SELECT msg_enqueue(?, 1)", topic)
-            sent = time.monotonic()
-            self.assertEqual(waiting.result()["topic"], topic)
-            return time.monotonic() - sent < 3
-
-        for topic in LEFT, RIGHT:
-            until(lambda topic=topic: hears_soon(topic), 60)
+            send = functools.partial(sender.rows, "SELECT msg_enqueue(?, 1)", topic)
+            job, _ = results_in_slow_motion(waiting.result, send)
+            self.assertEqual(job["topic"], topic)
         self.assertEqual(receiver.column("SELECT how FROM msg_cursors"), ["poll"])
 
     def test_a_request_is_answered(self):
+        """These waits have no fallback query, so only the counters end them before their timeout."""
         server, client = self.node(), self.remote()
         server.rows("SELECT msg_listen(?)", RIGHT)
-
-        def is_answered_soon(n):
-            began = time.monotonic()
-            client.start("SELECT msg_request(?, ?, 30000)", RIGHT, n)
-            request = server.wait(RIGHT, 30000)
-            server.rows("SELECT msg_reply(?, ?)", request["id"], request["value"] + 1)
-            self.assertEqual(client.result(), [[n + 1]])
-            return time.monotonic() - began < 4
-
         for n in range(3):
-            until(lambda n=n: is_answered_soon(n), 60)
+            client.start("SELECT msg_request(?, ?, 30000)", RIGHT, n)
+            request = support.woken(server.wait, RIGHT, 30000)
+            server.rows("SELECT msg_reply(?, ?)", request["id"], request["value"] + 1)
+            self.assertEqual(client.result(support.WAKE_S), [[n + 1]])
 
     def test_a_given_id_is_unique_across_shards(self):
         db = self.node()
@@ -252,17 +253,15 @@ class ByTopic(EitherKey, Case):
             db.rows("SELECT msg_ack(?)", json.dumps([job["id"] for job in jobs]))
 
     def test_a_waiter_hears_of_a_commit_that_follows_its_write_late(self):
-        receiver, sender = self.node(), self.remote()
-
-        def hears_soon():  # A commit that is more than a second late waits for the fallback poll.
-            waiting = Background(receiver.claim, RIGHT, 600000, 30000)
-            self.fail_commits({"times": 1}, blockConnection=True, blockTimeMS=200)
-            sender.rows("SELECT msg_enqueue(?, 1, json_object('key', ?))", RIGHT, oid()["$oid"])
-            sent = time.monotonic()
-            self.assertEqual(waiting.result()["value"], 1)
-            return time.monotonic() - sent < 4
-
-        until(hears_soon, 60)
+        """A waiter keeps querying for a second after a write. In slow motion that outlasts the commit."""
+        sender, receiver = self.remote(), self.node(poll_pause_ms=10)
+        waiting = Background(receiver.claim, RIGHT, 600000, 30000)
+        time.sleep(1.5)  # The second after the first poll must be over.
+        self.fail_commits({"times": 1}, blockConnection=True, blockTimeMS=500)
+        options = json.dumps({"key": oid()["$oid"]})  # A send with a key uses a transaction.
+        send = functools.partial(sender.rows, "SELECT msg_enqueue(?, 1, ?)", RIGHT, options)
+        job, _ = results_in_slow_motion(waiting.result, send)
+        self.assertEqual(job["value"], 1)
 
     def test_one_of_two_concurrent_senders_gets_an_id(self):
         first, second, wanted = self.node(), self.node(), oid()["$oid"]

@@ -1,9 +1,7 @@
 """Documents of real Morphium 6.3.6 nodes of layouts multi and dual, read and written, each in its
 place; golden/LAYOUT/ was taken from them. Layout standard: test_golden.py."""
-import time
-
 from harness import (OURS, Background, Case, golden, home, kind, lane, locks, long, main, now_ms,
-                     oid, until)
+                     oid, support, until)
 
 
 class Layout:
@@ -157,20 +155,12 @@ class Layout:
 
     def test_a_ping_is_answered(self):
         n = self.node()
-        n.one("SELECT msg_await('quiet', 0)")
-        answer = until(self.ping)[0]
-        self.check(answer, "status_answer_ping")
-        self.assertEqual(answer["map_value"], {})
-
-    def ping(self):
-        """Its answer, if there is one soon: not before the cursor thread reads."""
+        until(lambda: n.column("SELECT state FROM msg_cursors") == ["running"])
         request = self.put("status_request_ping", self.home("morphium.status_info"), _id=oid(),
                            processed_by=[])
-        for _ in range(100):
-            found = self.find({"in_answer_to": request["_id"]}, self.lane("Node_A1"), exact=True)
-            if found:
-                return found
-            time.sleep(0.01)
+        (answer,) = until(lambda: self.find({"in_answer_to": request["_id"]}, self.lane("Node_A1"), exact=True))
+        self.check(answer, "status_answer_ping")
+        self.assertEqual(answer["map_value"], {})
 
     def test_the_participant_is_written_as_theirs(self):
         self.node()
@@ -179,6 +169,7 @@ class Layout:
         self.assertEqual({f: kind(ours[f]) for f in model}, {f: kind(model[f]) for f in model})
         self.assertEqual(ours["implementation"], model["implementation"])
 
+    @support.fresh_database
     def test_the_indexes_have_their_names(self):
         """Where Java nodes look, that is: not in a lane of ours."""
         n, b = self.node("Node_A1"), self.node("Node_B2")

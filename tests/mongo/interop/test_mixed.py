@@ -5,7 +5,7 @@ import os
 import subprocess
 import threading
 
-from harness import Background, Case, long, main, now_ms, support, until
+from harness import Background, Case, clock, long, main, now_ms, support, until
 
 NAMES = {"standard": "StandardMessaging", "multi": "MultiCollectionMessaging", "dual": "DualChannelMessaging"}
 OTHERS = [*NAMES.values(), "SomethingMessaging"]
@@ -98,7 +98,7 @@ class Check(Mixed):
         for id in "ab":
             script += "SELECT msg_open('%s', '%s'); SELECT length(msg_send('t', 1));\n" % (
                 support.target_of(self.path), json.dumps({"layout": layout, "sender_id": id}))
-        shell = subprocess.run([os.environ["SQLITE3"]], input=script, capture_output=True, text=True, check=True)
+        shell = subprocess.run([support.SQLITE3], input=script, capture_output=True, text=True, check=True)
         self.assertEqual(shell.stdout.split(), ["a", "24", "b", "24"])
         return [line for line in shell.stderr.splitlines() if line.startswith("(28) msg: ")]  # SQLITE_WARNING
 
@@ -195,13 +195,12 @@ class Requests(Mixed):
         n = self.node("standard", implementation_check="ignore")
         self.assertIsNone(n.one("SELECT msg_request('ask', 'q', 1)"))
 
-    @support.stretching(3000)
-    def test_what_came_is_given_though_more_cannot_come(self, ms):
+    def test_what_came_is_given_though_more_cannot_come(self):
         self.java(NAMES["dual"], "Java_2")
         a = self.node("standard")
         with _Answering(self, "standard"):
-            with support.before_expiry(ms):
-                asked = Background(a.column, "SELECT value FROM msg_request('ask', 'q', ?, ?)", ms, '{"answers":2}')
+            with clock.paused():  # The request times out only after the answer is stored.
+                asked = Background(a.column, "SELECT value FROM msg_request('ask', 'q', 500, ?)", '{"answers":2}')
                 until(lambda: self.find({"value": "yes"}, readConcern={"level": "majority"}))
             rows = asked.result()
         self.assertEqual(rows, ["yes"])

@@ -3,7 +3,7 @@ import json
 import threading
 import time
 
-from harness import PATIENT, Background, Between, Case, date, locks, main, mongod, now_ms, oid, until
+from harness import Background, Between, Case, clock, date, locks, main, mongod, now_ms, oid, until
 import support
 
 
@@ -20,13 +20,14 @@ class PoppyDb(Case):
         n = self.db(load=False)
         n.con.enable_load_extension(True)
         n.con.load_extension(support.MSG_SO)
-        n.one("SELECT msg_open(?, ?)", self.target, json.dumps({**PATIENT, **options}))
+        n.one("SELECT msg_open(?, ?)", self.target, json.dumps(options))
         return n
 
     def indexes(self):
         listed = self.admin.run(self.database, {"listIndexes": "msg"})["cursor"]["firstBatch"]
         return {index["name"] for index in listed}
 
+    @support.fresh_database
     def test_indexes_come_back(self):
         """As after a restart."""
         n = self.node()
@@ -73,8 +74,9 @@ class PoppyDb(Case):
         claim = Background(n.claim, "t", 30000, 15000)
         time.sleep(2)  # its first looks are over
         self.assertTrue(claim.thread.is_alive())
-        self.admin.delete(self.database, locks("t", layout), lock)
-        self.assertEqual(claim.result(6)["value"], "x")  # else it looks every 10 s
+        with clock.paused():  # The poll that comes every 10 s must not find the job.
+            self.admin.delete(self.database, locks("t", layout), lock)
+            self.assertEqual(claim.result()["value"], "x")
 
     def test_unlock_wakes_on_standard(self):
         if not self.real:
