@@ -3,9 +3,10 @@ still building, which the server lists as if they were there.
 """
 import re
 
-from harness import Background, Case, OwnServer, java_message, main, until
+from harness import Background, Case, OwnServer, java_message, main, support, until
 
 
+@support.fresh_database
 class Listing(Case):
     def listed(self):
         """Name: keys."""
@@ -48,6 +49,7 @@ class OnDemand(Listing):
         self.assertEqual(keys, [(1, 2 if wide else 1), (0, 0)])
 
 
+@support.fresh_database
 class Lost(Case):
     def test_a_group_keeps_one_head(self):
         """A process that only sends does not learn of the loss."""

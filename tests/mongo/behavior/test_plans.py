@@ -2,13 +2,14 @@
 memory, and a claim reads as little with many waiting as with few. Counted, not timed.
 """
 # test-labels: slow
-from harness import Case, java_message, main, oid, until
+from harness import Case, java_message, main, oid, support, until
 
 MANY = 5000
 SHOWN = ("op", "ns", "planSummary", "keysExamined", "docsExamined", "command")
 SMALL = ("msg_participants", "msg_listeners")  # a document a node
 
 
+@support.fresh_database
 class Profiled(Case):
     def fill(self, topic, **fields):
         for _ in range(MANY // 500):
@@ -63,7 +64,7 @@ class Plans(Profiled):
         self.check(lambda: self.claim_and_ack("t", 100), 1000)
 
     def test_a_group_costs_the_same_however_many_wait_in_it(self):
-        sender = self.db("sender", {"write_timeout_ms": 60000, "indexes": self.indexes})
+        sender = self.db("sender", {"indexes": self.indexes})
         sender.rows("INSERT INTO msg_messages(topic, exclusive, options) SELECT 'fifo', 1, "
                     "json_object('group', 'g' || (value % 2)) FROM json_each(?)", str(list(range(2000))))
 
@@ -83,7 +84,7 @@ class Plans(Profiled):
         self.assertLess(most["docsExamined"], 50, most["command"])
 
     def test_a_commit_that_acks_and_sends_makes_no_call_for_each_group(self):
-        n = self.db("sender", {"write_timeout_ms": 60000, "indexes": self.indexes})
+        n = self.db("sender", {"indexes": self.indexes})
         send = ("INSERT INTO msg_messages(topic, exclusive, options) SELECT 'fifo', 1, "
                 "json_object('group', 'g' || (value % ?)) FROM json_each(?)")
         n.rows(send, 20, str(list(range(800))))

@@ -3,7 +3,6 @@
 # test-labels: slow
 set -euo pipefail
 
-export MSG_OPTIONS='{"write_timeout_ms": 60000}' # Other tests keep the machine busy.
 output=$(bash "$MSG_SOURCE/sql/examples/run-mongodb.sh" 2>&1) || { echo "$output" && exit 1; }
 grep '^Done: [0-9]* messages, each exactly once' <<<"$output"
 grep -F "msg_open('env:MSG_TARGET')" <<<"$output"

@@ -7,11 +7,12 @@ import subprocess
 import tempfile
 import unittest
 
-from harness import PATIENT, Background, OwnServer, main, mongod, until
+from harness import Background, OwnServer, main, mongod, support, until
 
 USER, PASSWORD = "shop", "s3cret"
 
 
+@support.fresh_database
 class Rights(OwnServer):
     """As there: the user is known to the database that holds the messages."""
 
@@ -34,7 +35,7 @@ class Rights(OwnServer):
         self.admin.run(self.database, {"createUser": USER, "pwd": PASSWORD,
                                        "roles": [{"role": "readWrite", "db": self.database}]})
 
-    def drop_database(self):
+    def release_database(self, name):
         """It goes with the server; our own user may not."""
 
     def open(self, node, **options):
@@ -44,7 +45,7 @@ class Rights(OwnServer):
         os.environ["SHOP"] = "mongodb://%s:%s@%s/%s?replicaSet=rs0" % (
             USER, PASSWORD, self.cluster.nodes[0].name, self.database)
         self.addCleanup(os.environ.pop, "SHOP", None)
-        db.one("SELECT msg_open('env:SHOP', ?)", json.dumps({"sender_id": node, **PATIENT, **options}))
+        db.one("SELECT msg_open('env:SHOP', ?)", json.dumps({"sender_id": node, **options}))
         return db
 
     def test_read_write_on_the_database_is_enough(self):
@@ -67,6 +68,7 @@ class Rights(OwnServer):
         until(lambda: b.one("SELECT count(*) FROM msg_cursors WHERE state = 'running'"))
 
     def test_a_transaction_left_open_is_ended(self):
+        # The timeouts are raised, because the server holds a transaction until it counts as abandoned.
         a, b = self.open("a", write_timeout_ms=60000), self.open("b", write_timeout_ms=15000)
         self.fail_point({"times": 1}, failCommands=["commitTransaction"], blockConnection=True,
                         blockTimeMS=30000)

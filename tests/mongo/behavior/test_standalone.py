@@ -3,7 +3,7 @@ import contextlib
 import json
 import sqlite3
 
-from harness import Background, JavaNode, OwnServer, date, main, until
+from harness import Background, JavaNode, OwnServer, date, main, support, until
 
 
 class Standalone(OwnServer):
@@ -49,6 +49,7 @@ class Standalone(OwnServer):
         n.rows("ROLLBACK")
         self.assertEqual(len(self.find()), 1)
 
+    @support.fresh_database
     def test_a_delayed_message_survives_a_move_that_fails_half_way(self):
         n = self.db("a", {"layout": "multi", "indexes": "lean"})
 

@@ -1,7 +1,7 @@
 """Documents of a real Morphium 6.3.6, read and written; golden/ was taken from its nodes."""
 import json
 
-from harness import OURS, Case, date, golden, java_message, kind, long, main, now_ms, until
+from harness import OURS, Case, date, golden, java_message, kind, long, main, now_ms, support, until
 
 
 class Reading(Case):
@@ -156,6 +156,7 @@ class Writing(Case):
         self.assertIs(document["delete_after_processing"], True)
         self.assertEqual((document["msg"], document["additional"]), ("text", ["x"]))
 
+    @support.fresh_database
     def test_the_indexes_have_morphiums_names_and_keys(self):
         n = self.db("c-node")
         n.send("t", "value")
