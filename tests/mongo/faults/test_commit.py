@@ -3,7 +3,8 @@ within write_timeout_ms. Refusals are made by the server's own fail points.
 """
 import json
 
-from harness import OwnServer, before_timeout, main, patiently, support, until
+from harness import OwnServer, main, until
+from stepped import SteppedWorker
 
 
 class Commit(OwnServer):
@@ -11,13 +12,13 @@ class Commit(OwnServer):
 
     def setUp(self):
         super().setUp()
-        self.n = self.db("c-node", {"write_timeout_ms": 60000})
+        self.n = self.db("c-node")
         self.n.rows("CREATE TABLE t(x)")
         self.n.enqueue("warm", "up")  # makes the indexes
 
-    def without_outbox(self, write_timeout_ms=2000):
+    def without_outbox(self):
         """Only then does a refused write fail the COMMIT. test_outbox.py has the other case."""
-        self.n = patiently(self.db, "direct", {"write_timeout_ms": write_timeout_ms, "outbox": False})
+        self.n = self.db("direct", {"outbox": False})
 
     def sent(self, topic="work"):
         return self.find({"topic": topic})
@@ -45,33 +46,30 @@ class Commit(OwnServer):
         self.without_outbox()
         self.begin()
         self.n.enqueue("work", "x")
-        self.fail_point("alwaysOn", failCommands=["insert", "commitTransaction"],
-                        blockConnection=True, blockTimeMS=6000)
-        self.commit_fails()
+        insert = self.hold("insert")
+        self.commit_fails("msg: UNAVAILABLE")
+        insert.release()
+        until(lambda: not self.admin.run("admin", {"currentOp": 1, "command.insert": "msg"})["inprog"])
         # the insert that hung may still arrive: then it was taken back
         until(lambda: not self.sent())
 
     def test_a_transaction_that_the_server_has_no_room_for_names_the_cure(self):
         self.without_outbox()
-        self.fail_point("alwaysOn", failCommands=["insert"], errorCode=112,
-                        blockConnection=True, blockTimeMS=6000)
+        self.hold("insert")
         self.assertFails("send fewer messages at once", self.n.rows,
                          "INSERT INTO msg_messages(topic) SELECT 'work' FROM json_each(?)", str([0] * 1001))
 
     KEYED = """INSERT INTO msg_messages(topic, exclusive, key)
                SELECT 'work', 1, 'k' || value FROM json_each(?)"""
 
-    @support.stretching(2000)
-    def test_a_direct_commit_that_advances_may_outlast_the_timeout(self, ms):
+    def test_a_direct_commit_that_advances_may_outlast_the_timeout(self):
         self.n.enqueue("work", 0, key="k999")
-        self.without_outbox(ms)
-        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=ms // 5)
-        with before_timeout():
-            self.n.rows(self.KEYED, str([*range(2100), *range(0, 2100, 3)]))
+        worker = SteppedWorker(self, "direct", {"outbox": False})
+        worker.run_slowly("insert", 3, self.KEYED, str([*range(2100), *range(0, 2100, 3)]))
         self.assertEqual(self.admin.run(self.database, {"count": "msg", "query": {"topic": "work"}})["n"], 2100)
 
     def test_only_the_server_limits_the_size_of_a_direct_commit(self):
-        self.without_outbox(30000)
+        self.without_outbox()
         self.fail_point("alwaysOn", failCommands=["insert"], errorCode=388)
         self.assertFails("enlarge the server's cache", self.n.rows, self.KEYED, str([*range(50001)]))
         self.assertEqual(self.sent(), [])
@@ -153,7 +151,7 @@ class Commit(OwnServer):
         many = """WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 3000)
                   INSERT INTO msg_messages(topic, value, exclusive)
                   SELECT 'work', hex(zeroblob(10000)), 1 FROM s"""  # more than one command may hold
-        self.without_outbox(60000)
+        self.without_outbox()
         self.begin()
         self.n.rows(many)
         self.fail_point({"skip": 1}, failCommands=["insert"], errorCode=2)

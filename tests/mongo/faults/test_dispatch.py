@@ -1,6 +1,7 @@
 """Concurrent dispatch when the server fails, and the settings write_concern and journal."""
 # test-labels: one-layout
-from harness import OwnServer, java_message, main, patiently
+from harness import OwnServer, java_message, main, support
+from stepped import WRITE_TIMEOUT_MS, SteppedWorker
 
 HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000}
 
@@ -8,29 +9,36 @@ HELD = {"dispatch": "concurrent", "dispatch_delay_ms": 60000}
 class Dispatch(OwnServer):
     def test_a_failed_write_is_reported_and_then_stored_once(self):
         self.db().enqueue("t", "first", key="k")  # This creates the indexes.
-        db = patiently(self.db, None, {**HELD, "write_timeout_ms": 2000})
+        db = self.db(None, HELD)
         faults = ({"failCommands": ["insert"], "errorCode": 14031},  # OutOfDiskSpace
                   {"failCommands": ["commitTransaction"],
                    "writeConcernError": {"code": 64, "errmsg": "timed out"}})
-        patiently(db.enqueue, "t", "a")
+        db.enqueue("t", "a")
         self.fail_point("alwaysOn", **faults[0])
         self.assertFails("1 concurrent sends are not stored yet", db.one, "SELECT msg_close()")
         self.fail_point("off")
         self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
         # This commit takes effect, but the writer learns that only from its receipt.
         self.fail_point("alwaysOn", **faults[1])
-        patiently(db.enqueue, "t", "b")
+        db.enqueue("t", "b")
         self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
         self.assertEqual(sorted(d["value"] for d in self.find()), ["a", "b", "first"])
 
     def test_a_batch_that_takes_longer_than_the_timeout_is_stored(self):
         self.db().enqueue("t", "first")
-        db = patiently(self.db, None, {**HELD, "write_timeout_ms": 500})
-        patiently(db.enqueue, "t", "slow")
-        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=600)
-        self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
+        worker = SteppedWorker(self, None, HELD)
+        worker.rows("SELECT msg_enqueue('t', 'slow')")
+        # The first attempt fails as a timeout does. The second one must get more time.
+        self.fail_point({"times": 1}, failCommands=["insert"], errorCode=50, namespace=self.database + ".msg")
+        insert = self.hold("insert")
+        worker.start("SELECT msg_flush(20000)")
+        insert.arrived()
+        worker.elapse(WRITE_TIMEOUT_MS + 1)
+        insert.release()
+        self.assertEqual(worker.result(), [[0]])
         self.assertEqual(sorted(d["value"] for d in self.find()), ["first", "slow"])
 
+    @support.fresh_database
     def test_a_refused_message_is_named_and_the_others_arrive(self):
         self.admin.run(self.database, {"create": "msg", "validator": {"value": {"$ne": "c"}}})
         db = self.db(None, HELD)
@@ -39,6 +47,7 @@ class Dispatch(OwnServer):
         self.assertEqual(sorted(d["value"] for d in self.find()), list("abde"))
         self.assertEqual(db.one("SELECT msg_flush()"), 0)
 
+    @support.fresh_database
     def test_a_message_that_violates_a_unique_index_is_not_taken_for_stored(self):
         index = {"key": {"value": 1}, "name": "once", "unique": True}
         self.admin.run(self.database, {"createIndexes": "msg", "indexes": [index]})

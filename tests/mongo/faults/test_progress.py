@@ -1,27 +1,30 @@
 """A call may take longer than write_timeout_ms if each of its steps makes progress."""
-from harness import OwnServer, before_timeout, date, java_message, main, now_ms, patiently, support
+from harness import OwnServer, date, java_message, main, now_ms, support
+from stepped import STEP_MS, SteppedWorker
 
 
 class Progress(OwnServer):
-    def delay(self, command, ms):
-        self.fail_point("alwaysOn", failCommands=[command], blockConnection=True, blockTimeMS=int(ms))
-
-    @support.stretching(2000)
-    def test_a_first_send_creates_the_indexes_of_three_collections(self, ms):
-        node = patiently(self.db, "n", {"write_timeout_ms": ms, "outbox": False})
-        self.delay("createIndexes", 0.4 * ms)
-        with before_timeout():
-            node.enqueue("work", 1)
+    @support.fresh_database
+    def test_a_first_send_creates_the_indexes_of_three_collections(self):
+        worker = SteppedWorker(self, "n", {"outbox": False})
+        holds = [self.hold("createIndexes", reply=True), self.hold("insert")]
+        # The key needs a transaction, so a commit follows the second slow command.
+        worker.start("SELECT msg_enqueue('work', 1, json_object('key', 'k'))")
+        for held in holds:
+            held.arrived()
+            worker.elapse(STEP_MS)
+            held.release()
+        worker.result()
         self.assertEqual(len(self.find()), 1)
 
-    @support.stretching(2000)
-    def test_a_claim_sweeps_two_batches(self, ms):
-        node = patiently(self.db, "n", {"write_timeout_ms": ms})
-        patiently(node.claim, "work")
+    def test_a_claim_sweeps_two_batches(self):
+        # Another node creates the indexes, because a node that has just swept skips its next sweep.
+        other = self.db()
+        other.claim("work")
+        other.close()
+        worker = SteppedWorker(self, "n")
         self.insert(*(java_message("old", delete_at=date(now_ms() - 1000)) for _ in range(512)))
-        self.delay("delete", 0.55 * ms)
-        with before_timeout():
-            self.assertIsNone(node.claim("work"))
+        self.assertEqual(worker.run_slowly("delete", 2, "SELECT msg_claim('work')"), [[None]])
         self.assertLess(len(self.find()), 512)
 
 

@@ -1,0 +1,46 @@
+"""A worker process whose timeouts elapse only when the test says so."""
+
+import ctypes
+import mmap
+import os
+import time
+from unittest import mock
+
+from harness import clock
+
+WRITE_TIMEOUT_MS = 5000  # This is the default.
+STEP_MS = 2750  # One such step fits into the timeout, but two do not.
+
+
+class SteppedWorker:
+    """The worker has a clock of its own, so that other nodes never see their clock jump."""
+
+    def __init__(self, case, node, options=None):
+        self.case = case
+        descriptor = os.memfd_create("msg-stepped-clock")
+        case.addCleanup(os.close, descriptor)
+        os.ftruncate(descriptor, ctypes.sizeof(clock.Shared))
+        self.clock = clock.Shared.from_buffer(mmap.mmap(descriptor, 0))
+        with mock.patch.dict(os.environ, MSG_TEST_CLOCK=f"/proc/{os.getpid()}/fd/{descriptor}"):
+            worker = case.worker(node, options)
+        self.rows, self.start, self.result = worker.rows, worker.start, worker.result
+
+    def elapse(self, ms):
+        """Moves the worker's monotonic clock forward, and leaves it stopped."""
+        self.clock.paused_at_ms = (self.clock.paused_at_ms or time.monotonic_ns() // 1_000_000) + ms
+
+    def run_slowly(self, command, times, sql, *args):
+        """Runs a statement in which each of the first `times` such commands takes STEP_MS."""
+        request = self.case.hold(command)
+        self.start(sql, *args)
+        # One of the two holds is always in place, so no command passes unseen.
+        for _ in range(times):
+            request.arrived()
+            reply = self.case.hold(command, reply=True)
+            request.release()
+            reply.arrived()
+            self.elapse(STEP_MS)
+            request = self.case.hold(command)
+            reply.release()
+        request.release()
+        return self.result()
