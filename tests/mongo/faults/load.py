@@ -7,7 +7,7 @@ import os
 import threading
 import time
 
-from harness import DEFAULT_TIMEOUT, LAYOUT, home, mongod, oid  # first: it says that the messages are in MongoDB
+from harness import LAYOUT, home, mongod, oid  # first: it says that the messages are in MongoDB
 import support
 
 TOPIC, CAST = "work", "cast"
@@ -23,7 +23,7 @@ class Part:
 
     def __init__(self, path, node):
         self.path, self.node = path, node
-        self.worker = support.Worker(path, node, DEFAULT_TIMEOUT)
+        self.worker = support.Worker(path, node)
         self.errors, self.done_at, self.longest_s = [], [], 0.0
         self.stopping = threading.Event()
         self.broken = None  # an error of the test itself
@@ -355,7 +355,7 @@ class Case(support.Case):
         if shared:
             os.environ["MSG_TEST_MONGODB_URI"] = shared
 
-    def drop_database(self):
+    def release_database(self, name):
         """The cluster goes as a whole."""
 
     def documents(self, values):

@@ -3,7 +3,7 @@ own fail points make them. Nothing is lost by them, nothing is owned or handed o
 """
 import time
 
-from harness import OwnServer, java_message, main, patiently, until
+from harness import OwnServer, clock, java_message, main, until
 import support
 
 
@@ -25,30 +25,6 @@ class Ambiguous(OwnServer):
         self.assertRaises(support.sqlite3.Error, self.n.claim, "work")
         self.assertEqual(self.n.claim("work", wait_ms=10000)["value"], "x")
         self.assertIsNone(self.n.claim("work"))
-
-    def hang(self, *commands, ms):
-        """The next one is carried out when the client has gone."""
-        self.fail_point({"times": 1}, failCommands=list(commands), blockConnection=True,
-                        blockTimeMS=ms)
-
-    def hasty(self):
-        """A node whose writes take a second at most."""
-        n = patiently(self.db, "c-hasty", {"write_timeout_ms": 1000})
-        self.patiently(lambda: [n.one("SELECT msg_listen('news')")])
-        return n
-
-    def patiently(self, call, *args, **how):
-        """Until it gives something: a second may be too short for a busy machine."""
-        def tried():
-            try:
-                return call(*args, **how)
-            except support.sqlite3.Error:
-                return None
-        return until(tried)
-
-    def insert_commands(self):
-        metrics = self.admin.run("admin", {"serverStatus": 1})["metrics"]
-        return metrics["commands"]["insert"]["total"]
 
     def stays(self, topic):
         """For two seconds: longer than an undo takes."""
@@ -73,10 +49,9 @@ class Ambiguous(OwnServer):
             until(lambda: not self.find({"topic": "work"}))
 
     def test_a_send_by_key_or_in_a_group(self):
-        n = self.hasty()
         for how in ({"key": "k"}, {"group": "g"}):
             self.unknown("commitTransaction", times=1000)
-            self.assertRaises(support.sqlite3.Error, n.enqueue, "work", "x", **how)
+            self.assertRaises(support.sqlite3.Error, self.n.enqueue, "work", "x", **how)
             self.fail_point("off")
             until(lambda: not self.find({"topic": "work"}))
             self.sender.enqueue("work", "y", **how)
@@ -85,17 +60,12 @@ class Ambiguous(OwnServer):
             self.admin.delete(self.database, "msg", {"topic": "work"})
 
     def test_a_send_that_arrives_after_its_call(self):
-        n = self.hasty()
-        self.patiently(n.enqueue, "work", "warm")
-        before, entered = self.insert_commands(), self.entered()
-        self.hang("insert", ms=3000)
-
-        def insert_hangs():  # The call can also time out before it gets to its insert.
-            self.assertRaises(support.sqlite3.Error, n.enqueue, "late", "x")
-            return self.entered() > entered
-
-        until(insert_hangs)
-        until(lambda: self.insert_commands() > before)
+        self.n.enqueue("work", "warm")
+        insert = self.hold("insert")
+        self.assertFails("msg: UNAVAILABLE", self.n.enqueue, "late", "x")
+        insert.release()
+        inserted = {"op": "i", "ns": self.database + ".msg", "o.topic": "late"}
+        until(lambda: self.admin.find("local", "oplog.rs", inserted))
         until(lambda: not self.find({"topic": "late"}))
 
     def test_an_id_sent_again(self):
@@ -133,15 +103,22 @@ class Ambiguous(OwnServer):
 
     def test_an_ack_in_a_transaction(self):
         """It is undone whenever it arrives, or never does; what is done after that stays."""
-        n = self.hasty()
-        for how in ({"writeConcernError": {"code": 64, "errmsg": "slow"}},
-                    {"blockConnection": True, "blockTimeMS": 3000}):
+        for hangs in (False, True):
             id = self.sender.enqueue("work", "x")
-            claimed = self.patiently(n.claim, "work", 5000)
-            self.fail_point("alwaysOn", failCommands=["commitTransaction"], **how)
-            self.assertRaises(support.sqlite3.Error, self.acks_in_a_transaction, n, claimed)
+            claimed = self.n.claim("work", 60000)
+            if hangs:
+                commit = self.hold("commitTransaction")
+            else:
+                self.unknown("commitTransaction", times=1000)
+            self.assertRaises(support.sqlite3.Error, self.acks_in_a_transaction, self.n, claimed)
+            if hangs:
+                commit.release()
             self.fail_point("off")
-            again = self.patiently(self.sender.claim, "work", wait_ms=100)
+            until(lambda: self.open_transactions() == 0)
+            # An ack that took effect is given back. An aborted one leaves the claim to its lease.
+            until(lambda id=id: self.sender.state(id) in ("ready", "claimed"))
+            clock.advance(60000)
+            again = self.sender.claim("work", wait_ms=10000)
             self.assertEqual(again["id"], id)
             self.assertEqual(self.acks_in_a_transaction(self.sender, again), 1)
             end = time.monotonic() + 2
@@ -153,15 +130,14 @@ class Ambiguous(OwnServer):
 
     def test_a_transaction_that_stayed_open(self):
         """Its messages are nobody's for as long as the server keeps it, a minute."""
-        n = self.hasty()
         id = self.sender.enqueue("work", "x")
-        claimed = self.patiently(n.claim, "work")
+        claimed = self.n.claim("work", 600000)
         self.fail_point("alwaysOn", failCommands=["commitTransaction", "abortTransaction"],
                         closeConnection=True)
-        self.assertRaises(support.sqlite3.Error, self.acks_in_a_transaction, n, claimed)
+        self.assertRaises(support.sqlite3.Error, self.acks_in_a_transaction, self.n, claimed)
         until(lambda: self.open_transactions() == 0)
         self.fail_point("off")
-        self.patiently(n.one, "SELECT msg_ack(?, ?)", id, claimed["token"])
+        self.assertEqual(self.n.one("SELECT msg_ack(?, ?)", id, claimed["token"]), 1)
 
 
 if __name__ == "__main__":

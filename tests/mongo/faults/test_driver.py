@@ -9,9 +9,10 @@ def doctor(db, item):
     return db.rows("SELECT value, advice FROM msg_doctor WHERE item = ?", item)
 
 
+@support.fresh_database
 class Driver(OwnServer):
     def node(self, name=None, **options):
-        return self.db(name, {"write_timeout_ms": 60000, "indexes": "lean", **options})
+        return self.db(name, {"indexes": "lean", **options})
 
     def test_a_send_with_an_unknown_outcome_is_taken_back(self):
         n = self.node()
@@ -65,7 +66,7 @@ class Driver(OwnServer):
         foreign.append({"name": "my_topic", "key": {"topic": 1}})
         self.admin.run(self.database, {"drop": "msg"})
         self.admin.run(self.database, {"createIndexes": "msg", "indexes": foreign})
-        n = self.db("n", {"write_timeout_ms": 60000})
+        n = self.db("n")
         for value in "12":
             n.enqueue("t", value, group="g")
         self.assertEqual([m["value"] for m in n.claims("t")], ["1"])
@@ -141,7 +142,7 @@ class Driver(OwnServer):
         with WithArbiter(nodes=3) as cluster:
             n = self.db()
             n.one("SELECT msg_close()")
-            n.one("SELECT msg_open(?, '{\"write_timeout_ms\": 60000}')", cluster.uri("app"))
+            n.one("SELECT msg_open(?)", cluster.uri("app"))
             [(concern, advice)] = doctor(n, "default write concern")
             self.assertEqual(concern, "w: 1")
             self.assertIn("setDefaultRWConcern", advice)

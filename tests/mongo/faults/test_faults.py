@@ -4,7 +4,7 @@ What takes longer is in test_outages.py."""
 import struct
 import time
 
-from harness import Between, OwnServer, home, main, mongod, patiently, until  # first: it says where the messages are
+from harness import Background, Between, OwnServer, home, main, mongod  # first: it says where the messages are
 import support
 from load import CAST, TOPIC, Batch, Bulk, Case, Consumer, Load, Sender
 
@@ -79,35 +79,30 @@ class Dropped(Case):
 class Hanging(OwnServer):
     """A server that takes connections and answers nothing."""
 
-    bound_s = 10  # write_timeout_ms of 1 s, the search for a server, and some room
-
+    @support.fresh_database
     def test_each_verb_ends_and_all_goes_on(self):
         self.db("sender").enqueue("work", "first")  # This creates the indexes.
-        n = patiently(self.db, "c-node", {"write_timeout_ms": 1000})
-        patiently(n.one, "SELECT msg_listen('news')")
-        claimed = until(lambda: patiently(n.claim, "work"))
+        n = self.db("c-node")
+        n.one("SELECT msg_listen('news')")
+        claimed = n.claim("work")
         verbs = [("SELECT msg_ack(?, ?)", claimed["id"], claimed["token"]),
                  ("SELECT msg_enqueue('work', 'x')",), ("SELECT msg_send('news', 'x')",),
                  ("SELECT msg_claim('work')",), ("SELECT msg_await('news', 1)",),
                  ("UPDATE msg_messages SET priority = 1 WHERE id = ?", claimed["id"])]
+        connections = [self.db("c-node") for _ in verbs]
         self.cluster.nodes[0].suspend()
         try:
-            for sql, *args in verbs:
-                began = time.monotonic()
-                self.assertFails("msg: ", n.rows, sql, *args)
-                took_s = time.monotonic() - began
-                print("%-55s failed after %.1f s" % (sql, took_s))
-                self.assertLess(took_s, self.bound_s, sql)
+            # The first calls hang on open sockets. By the second ones the driver has lost the server.
+            for _ in range(2):
+                calls = [Background(db.rows, *verb) for db, verb in zip(connections, verbs)]
+                for call, verb in zip(calls, verbs):
+                    self.assertFails("msg: ", call.result)
+                    print("%-55s failed after %.1f s" % (verb[0], call.seconds))
         finally:
             self.cluster.nodes[0].resume()
-        until(lambda: self.goes_on(n))
-
-    def goes_on(self, n):
-        try:
-            n.one("SELECT msg_enqueue('later', 'x')")
-            return n.claim("later")
-        except support.sqlite3.Error:
-            return False
+        for db in connections:
+            id = db.enqueue("later", "x")
+            self.assertEqual(db.claim("later")["id"], id)
 
 
 class Opening(support.Case):

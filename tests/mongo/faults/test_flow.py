@@ -1,5 +1,5 @@
 """Policies beside Java nodes, with the outbox, and when a worker is killed inside a claim."""
-from harness import OwnServer, date, java_message, main, now_ms, patiently, until
+from harness import OwnServer, clock, date, java_message, main, now_ms, until
 
 VALUES = "SELECT value FROM msg_messages ORDER BY value"
 
@@ -30,15 +30,18 @@ class Limits(OwnServer):
         db = self.db("a")
         db.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES('t', 2)")
         db.rows("INSERT INTO msg_jobs(topic, value) VALUES('t', 1), ('t', 2), ('t', 3)")
-        victim = patiently(self.worker, "victim", {"write_timeout_ms": 2000})
-        patiently(victim.rows, "SELECT msg_claim('other')")  # This checks the indexes.
-        self.addCleanup(self.fail_point, "off")
-        self.fail_point("alwaysOn", failCommands=["update", "findAndModify"], errorCode=50,
-                        blockConnection=True, blockTimeMS=1000)
+        # The victim repeats its refused write for this long, so it is still inside the claim when it dies.
+        timeout_ms = 60000
+        victim = self.worker("victim", {"write_timeout_ms": timeout_ms})
+        self.fail_point("alwaysOn", failCommands=["update", "findAndModify"], errorCode=9001,
+                        namespace=self.database + ".msg")
+        entered = self.entered()
         victim.start("SELECT * FROM msg_claim('t', 9)")
-        until(lambda: self.find({"_id": "throttle/t"}, collection="sq.records.msg"))
+        until(lambda: self.entered() > entered)
         victim.kill()
+        self.assertTrue(self.find({"_id": "throttle/t"}, collection="sq.records.msg"))
         self.fail_point("off")
+        clock.advance(2 * timeout_ms)
         self.assertEqual(len(db.claims("t", wait_ms=15000)), 2)
         self.assertEqual(db.claims("t"), [])
 

@@ -4,7 +4,7 @@ until it has it, and then nobody waits for it any longer.
 # test-labels: slow
 import contextlib
 
-from harness import DEFAULT_TIMEOUT, LAYOUT, OwnServer, Background, home, java_message, lane, main, oid, until
+from harness import LAYOUT, OwnServer, Background, home, java_message, lane, main, oid, until
 
 
 class Lag(OwnServer):
@@ -21,7 +21,7 @@ class Lag(OwnServer):
 
     def setUp(self):
         super().setUp()
-        self.n, self.same, self.other = self.db("n"), self.db("n"), self.db("other", DEFAULT_TIMEOUT)
+        self.n, self.same, self.other = self.db("n"), self.db("n"), self.db("other")
         self.n.one("SELECT msg_listen('news')")
 
     @contextlib.contextmanager

@@ -1,7 +1,7 @@
 """What a client leaves open when it dies before a commit, or is cut off, is in nobody's way."""
 import json
 
-from harness import DEFAULT_TIMEOUT, Background, OwnServer, java_message, main, support, until
+from harness import Background, OwnServer, clock, java_message, main, until
 
 N = 20
 
@@ -9,7 +9,7 @@ N = 20
 class Leftovers(OwnServer):
     def setUp(self):
         super().setUp()
-        self.n = self.db("n", {"write_timeout_ms": 15000})
+        self.n = self.db("n")
 
     def die_before_the_commit(self, worker, sql, *args):
         before = self.entered()
@@ -19,18 +19,17 @@ class Leftovers(OwnServer):
         worker.kill()
         self.fail_point("off")
 
-    @support.stretching(5000)
-    def test_claims_go_on_and_its_messages_come_back(self, lease_ms):
+    def test_claims_go_on_and_its_messages_come_back(self):
         self.n.rows("""INSERT INTO msg_messages(topic, value, exclusive)
             WITH RECURSIVE s(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM s WHERE i < ?)
             SELECT 'work', i, 1 FROM s""", N)
         worker = self.worker("dead")
-        with support.before_expiry(lease_ms):
-            ids = [row[0] for row in worker.rows("SELECT id FROM msg_claim('work', ?, ?)", N, lease_ms)]
-            self.assertEqual(len(ids), N)
-            self.die_before_the_commit(worker, "SELECT msg_ack(?)", json.dumps(ids))
-            self.n.enqueue("work", "more")
-            self.assertEqual(self.n.claim("work", 600000)["value"], "more")
+        ids = [row[0] for row in worker.rows("SELECT id FROM msg_claim('work', ?, 60000)", N)]
+        self.assertEqual(len(ids), N)
+        self.die_before_the_commit(worker, "SELECT msg_ack(?)", json.dumps(ids))
+        self.n.enqueue("work", "more")
+        self.assertEqual(self.n.claim("work", 600000)["value"], "more")
+        clock.advance(60000)
         got = []
         until(lambda: got.extend(r["id"] for r in self.n.claims("work", N)) or len(got) == N)
         self.assertEqual(sorted(got), sorted(ids))
@@ -49,7 +48,7 @@ class Leftovers(OwnServer):
 
     def test_single_claims_and_sends_go_on_within_the_default_timeout(self):
         self.n.claim("work")  # This creates the indexes.
-        n = self.db("default", DEFAULT_TIMEOUT)
+        n = self.db("default")
         self.insert(*[java_message("work", exclusive=True, ttl_ms=0, value=str(i), priority=i)
                       for i in range(N)])
         self.die_before_the_commit(self.worker("dead"), "SELECT id FROM msg_claim('work', ?)", N)
@@ -59,7 +58,7 @@ class Leftovers(OwnServer):
     def test_a_blocked_receipt_does_not_keep_a_claim_blocked(self):
         """The thread that ends orphaned transactions also writes the receipts."""
         self.n.wait("other")  # This creates the indexes.
-        n = self.db("default", DEFAULT_TIMEOUT)
+        n = self.db("default")
         n.claim("work")
         n.wait("news")
         self.insert(*[java_message("news", ttl_ms=0) for _ in range(N)])

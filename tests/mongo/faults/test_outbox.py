@@ -7,10 +7,10 @@ import sqlite3
 import subprocess
 import time
 
-from harness import PATIENT, Background, OwnServer, main, patiently, support, until
+from harness import Background, OwnServer, clock, main, support, until
 
 LAYOUTS = ("standard", "multi", "dual")
-OFFLINE = {**PATIENT, "offline": True}
+OFFLINE = {"offline": True}
 
 
 def values(db, topic):
@@ -33,7 +33,7 @@ class OutboxCase(OwnServer):
 
     def elsewhere(self, **options):
         """A node of the same queue that does not share the file."""
-        return self.db(None, {**PATIENT, **options}, path=self.path + ".other")
+        return self.db(None, options, path=self.path + ".other")
 
     def stall(self, command, **only):
         """Makes the command fail in a way that is retried. Returns a wait for the first failure."""
@@ -69,12 +69,13 @@ class Crashes(OutboxCase):
         worker.kill()
         self.fail_point("off")
 
+    @support.fresh_database
     def test_a_kill_at_each_step(self):
         # The relay writes its receipt by "update", then messages by "insert", and then commits.
         steps = {"buffered": False, "check": False, "record": False,
                  "update": True, "insert": True, "commitTransaction": True, "delivered": True}
         for layout in LAYOUTS:
-            options = {**PATIENT, "layout": layout, "queue": layout, "indexes": "lean"}
+            options = {"layout": layout, "queue": layout, "indexes": "lean"}
             other = self.elsewhere(**options)
             for step, commits in steps.items():
                 with self.subTest(layout=layout, step=step):
@@ -103,11 +104,11 @@ class Crashes(OutboxCase):
                 job = other.enqueue("in", case)
                 if case == "sender's clock ahead":
                     self.update(job, {"$inc": {"timestamp": 60000.5}})
-                worker = self.worker(None, PATIENT)
+                worker = self.worker()
                 worker.rows("SELECT msg_claim('in')")
                 heir = None
                 if case == "node already open":
-                    heir = self.db(None, PATIENT)
+                    heir = self.db()
                 worker.rows("BEGIN IMMEDIATE")
                 worker.rows("SELECT msg_ack(?)", job)
                 self.kill_at("update", worker)
@@ -117,7 +118,7 @@ class Crashes(OutboxCase):
                 if case == "id reused":
                     other.rows("DELETE FROM msg_messages WHERE id = ?", job)
                     other.enqueue("in", "new", id=job)
-                heir = heir or self.db(None, PATIENT)
+                heir = heir or self.db()
                 got = [m["value"] for m in heir.claims("in")]
                 self.assertEqual(got, ["new"] if case == "id reused" else [])
                 self.assertEqual(other.one("SELECT msg_ack(?)", job), 0)
@@ -126,10 +127,10 @@ class Crashes(OutboxCase):
 
     def test_a_second_process_cannot_record_the_same_job(self):
         other = self.elsewhere()
-        for options in PATIENT, OFFLINE:
+        for options in {}, OFFLINE:
             with self.subTest(options):
                 other.enqueue("in", 1)
-                worker, rival = self.worker(None, PATIENT), self.db(None, options)
+                worker, rival = self.worker(), self.db(None, options)
                 rival.claim("none")
                 [claim] = worker.rows("SELECT id, token FROM msg_claim('in')")
                 ack = "INSERT INTO msg_acks VALUES ('{}', '{}')".format(*claim)
@@ -144,31 +145,29 @@ class Crashes(OutboxCase):
         locker, other = self.plain(), self.elsewhere()
         locker.execute("CREATE TABLE app(x)")
         job = other.enqueue("in", 1)
-        worker = self.worker(None, PATIENT)
+        worker = self.worker()
         worker.rows("SELECT msg_claim('in')")
         worker.rows("BEGIN IMMEDIATE")
         worker.rows("SELECT msg_ack(?)", job)
-        heir = self.db(None, {**PATIENT, "busy_timeout_ms": 50})
-        self.assertIsNone(heir.claim("in"))
-        self.kill_at("update", worker)
-        locker.execute("BEGIN EXCLUSIVE")
+        with clock.paused():  # The heir's relay must not read the ack before the file is locked.
+            heir = self.db(None, {"busy_timeout_ms": 50})
+            self.assertIsNone(heir.claim("in"))
+            self.kill_at("update", worker)
+            locker.execute("BEGIN EXCLUSIVE")
         other.rows("DELETE FROM msg_locks WHERE id = ?", job)
-        try:
-            self.assertIsNone(heir.claim("in"))  # On a slow machine the heir has read the ack by now.
-        except sqlite3.OperationalError as error:
-            self.assertIn("msg: BUSY", str(error))
+        self.assertFails("msg: BUSY", heir.claim, "in")
         locker.execute("COMMIT")
         self.assertEqual((heir.one("SELECT msg_flush(30000)"), other.state(job)), (0, None))
 
     def test_a_restored_file_repeats_nothing_and_drops_nothing(self):
-        db = self.db(None, PATIENT)
+        db = self.db()
         commit(db, "SELECT msg_enqueue('t', 1)")
         db.rows("VACUUM INTO ?", self.path + ".backup")
         commit(db, "SELECT msg_enqueue('t', 2)")
         db.rows("SELECT msg_purge('t')")
         for copy in (3, 4):
             path = shutil.copy(self.path + ".backup", f"{self.path}.{copy}")
-            restored = self.db(None, PATIENT, path=path)
+            restored = self.db(path=path)
             self.assertEqual(restored.one("SELECT count(*) FROM msg_store_outbox"), 1)
             commit(restored, f"SELECT msg_enqueue('t', {copy})")
         self.assertEqual(values(db, "t"), [3, 4])
@@ -176,30 +175,38 @@ class Crashes(OutboxCase):
 
 
 class Commits(OutboxCase):
+    def assertCommitFails(self, text, held, db, statement):
+        """Commits while a delivery is held. The commit may wait for that delivery before it fails."""
+        committing = Background(commit, db, statement)
+        committing.thread.join(0.2)  # A commit that overlooks the delivery succeeds meanwhile.
+        held.release()
+        self.assertFails(text, committing.result)
+
     def test_what_the_server_would_refuse_fails_the_commit(self):
-        db = self.db(None, PATIENT)
+        db = self.db()
         for id, times in (db.enqueue("t", 0), 1), ("%024x" % 1, 2):
             send = f"SELECT msg_enqueue('t', 1, json_object('id', '{id}'))"
             self.assertFails("msg: EXISTS", commit, db, *[send] * times)
         self.assertEqual((db.rows("SELECT * FROM app"), values(db, "t")), ([], [0]))
 
     def test_an_id_that_is_still_being_relayed_is_taken(self):
-        first, second = self.db(None, PATIENT), self.db(None, PATIENT)
+        first, second = self.db(), self.db()
         send = "SELECT msg_enqueue('t', 1, json_object('id', printf('%024d', 1)))"
-        self.fail_point({"times": 1}, failCommands=["insert"], blockConnection=True, blockTimeMS=500)
+        insert = self.hold("insert")
         relaying = Background(commit, first, send)
-        until(lambda: second.rows("SELECT * FROM app"))
-        self.assertFails("msg: EXISTS", commit, second, send)
+        insert.arrived()
+        self.assertCommitFails("msg: EXISTS", insert, second, send)
         relaying.result()
 
+    @support.fresh_database
     def test_a_refused_batch_waits_for_a_flush(self):
-        db = self.db(None, PATIENT)
+        db = self.db()
         db.enqueue("t", "a")
         self.admin.run(self.database, {"collMod": "msg", "validator": {"value": {"$ne": "b"}}})
         commit(db, "SELECT msg_enqueue('t', 'b')")
         commit(db, "SELECT msg_enqueue('t', 'c')")
         db.close()
-        db = self.db(None, PATIENT)
+        db = self.db()
         [entry] = db.dicts("SELECT * FROM msg_pending")
         self.assertEqual((entry["state"], entry["value"]), ("refused", "b"))
         self.assertIn("validation", entry["last_error"])
@@ -208,28 +215,30 @@ class Commits(OutboxCase):
         self.admin.run(self.database, {"collMod": "msg", "validator": {}})
         self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (0, ["a", "b", "c"]))
 
+    @support.fresh_database
     def test_a_refused_send_does_not_hold_back_its_ack(self):
-        db = self.db(None, PATIENT)
+        db = self.db()
         job = db.enqueue("t", "a")
         self.admin.run(self.database, {"collMod": "msg", "validator": {"value": {"$ne": "b"}}})
         db.claim("t")
         commit(db, "SELECT msg_enqueue('t', 'b')", f"SELECT msg_ack('{job}')")
         self.assertEqual((db.one("SELECT msg_flush()"), values(db, "t")), (1, []))
 
+    @support.fresh_database
     def test_a_refused_send_of_another_process_stays_visible(self):
-        worker = self.worker(None, PATIENT)
+        worker = self.worker()
         worker.rows("SELECT msg_enqueue('t', 'a')")
         self.admin.run(self.database, {"collMod": "msg", "validator": {"value": {"$ne": "b"}}})
         commit(worker, "SELECT msg_enqueue('t', 'b')")
-        db = self.db(None, PATIENT)
+        db = self.db()
         commit(db, "SELECT msg_enqueue('t', 'c')")
         worker.rows("BEGIN IMMEDIATE")  # Closing cannot delete the delivered row now.
         db.close()
         worker.kill()
-        self.assertEqual(self.db(None, PATIENT).one("SELECT msg_flush()"), 1)
+        self.assertEqual(self.db().one("SELECT msg_flush()"), 1)
 
     def test_changes_tells_after_the_commit_whether_a_row_matched(self):
-        db = self.db(None, PATIENT)
+        db = self.db()
         for rowid in (0, 1):
             commit(db, "SELECT msg_enqueue('t', 1)", f"UPDATE app SET x = 2 WHERE rowid = {rowid}")
             self.assertEqual(db.one("SELECT changes()"), rowid)
@@ -239,12 +248,13 @@ class Commits(OutboxCase):
         self.elsewhere().enqueue("t", 1)
         job = db.claim("t", wait_ms=20000)
         ack = f"INSERT INTO msg_acks VALUES ('{job['id']}', '{job['token']}')"
-        self.fail_point({"times": 1}, failCommands=["commitTransaction"], blockConnection=True, blockTimeMS=500)
+        delivery = self.hold("commitTransaction")
         commit(db, ack)
-        self.assertFails("msg: LOCKED", commit, db, ack)
+        delivery.arrived()
+        self.assertCommitFails("msg: LOCKED", delivery, db, ack)
 
     def test_a_send_does_not_read_policies_during_a_known_outage(self):
-        db = patiently(self.db, None, {"write_timeout_ms": 2000})
+        db = self.db()
         reads = "SELECT sum(value) FROM msg_stats WHERE name = 'policy_reads'"
         db.rows("BEGIN IMMEDIATE")
         db.enqueue("t", 1)
@@ -256,7 +266,7 @@ class Commits(OutboxCase):
         self.assertEqual(db.one(reads) - before, 0)
 
     def test_a_direct_send_does_not_overtake_its_group(self):
-        db = self.db(None, PATIENT)
+        db = self.db()
         db.enqueue("t", 0, group="g")
         self.stall("update")
         commit(db, "SELECT msg_enqueue('t', 1, json_object('group', 'g'))")
@@ -273,10 +283,10 @@ class Commits(OutboxCase):
         def outboxes(db):
             return db.column("SELECT schema FROM pragma_table_list('msg_store_outbox')")
 
-        off = self.db("off", {**PATIENT, "outbox": False})
+        off = self.db("off", {"outbox": False})
         commit(off, "SELECT msg_enqueue('t', 0)")
         self.assertEqual((outboxes(off), doctor(off)["outbox"]), ([], "off"))
-        db = self.db(None, PATIENT)
+        db = self.db()
         db.rows("ATTACH ? AS shop", self.path + ".shop")
         db.rows("CREATE TABLE shop.orders AS SELECT msg_enqueue('t', 1)")
         self.assertEqual(outboxes(db), ["shop"])
@@ -301,7 +311,7 @@ class Commits(OutboxCase):
         self.assertEqual(self.find(), [])
 
     def test_a_forked_child_has_its_own_relay(self):
-        db = self.db(None, PATIENT)
+        db = self.db()
         commit(db, "SELECT msg_enqueue('t', 1)")
 
         def child():
@@ -314,48 +324,57 @@ class Commits(OutboxCase):
         self.assertEqual(values(db, "t"), [1, 2, 3])
 
     def test_processes_on_one_file_do_not_relay_against_each_other(self):
-        workers = [self.worker(None, PATIENT) for _ in range(4)]
+        workers = [self.worker() for _ in range(4)]
         for worker in workers:
             worker.rows("PRAGMA busy_timeout = 60000")
 
         def aborted():
             return self.admin.run("admin", {"serverStatus": 1})["transactions"]["totalAborted"]
 
-        def send(worker):
-            """Returns whether a COMMIT took so long that the others may deliver its batch."""
-            late = False
-            for _ in range(3):
-                worker.rows("BEGIN IMMEDIATE")
-                worker.rows("INSERT INTO app VALUES (1)")
-                worker.rows("SELECT msg_enqueue('t', last_insert_rowid())")
-                began = time.monotonic()
+        def prepare(worker):
+            worker.rows("BEGIN IMMEDIATE")
+            worker.rows("INSERT INTO app VALUES (1)")
+            worker.rows("SELECT msg_enqueue('t', last_insert_rowid())")
+
+        def send(worker, times=1):
+            for _ in range(times):
+                prepare(worker)
                 worker.rows("COMMIT")
-                late |= time.monotonic() - began > 0.25
-            return late
 
-        def round_counts():
-            before = aborted()
-            late = [thread.result(60) for thread in [Background(send, worker) for worker in workers]]
-            count = aborted() - before
-            if not (count and any(late)):
-                conflicts.append(count)
-            return len(conflicts) == 3
+        # Each worker finds the delivered rows of the others in the file, and does not replay them.
+        send(workers[0])
+        before = aborted()
+        for worker in workers * 2:
+            send(worker)
+        self.assertEqual(aborted(), before)
 
-        conflicts = []
-        until(round_counts, 300)
-        self.assertLess(sum(conflicts), len(workers))
+        # A batch that is under way is left to its writer for 250 ms. Only then does a conflict arise.
+        insert = self.hold("insert")
+        prepare(workers[0])
+        began_ms = clock.now_ms()
+        workers[0].start("COMMIT")
+        rival = Background(send, workers[1])
+        until(lambda: aborted() > before)
+        self.assertGreaterEqual(clock.now_ms() - began_ms, 250)
+        insert.release()
+        workers[0].result()
+        rival.result()
+
+        for thread in [Background(send, worker, 9) for worker in workers]:
+            thread.result(60)
         rows = workers[0].one("SELECT count(*) FROM app")
         self.assertEqual([int(m["value"]) for m in self.find()], list(range(1, rows + 1)))
 
-    @support.stretching(5000)
-    def test_a_slow_server_does_not_hold_the_write_lock(self, busy_ms):
-        dbs = [self.db(None, PATIENT, timeout=busy_ms / 1000) for _ in range(16)]
+    def test_a_slow_server_does_not_hold_the_write_lock(self):
+        dbs, reader = [self.db() for _ in range(16)], self.plain()
         dbs[0].enqueue("t", 0)
-        # Sixteen of these writes under the lock would exceed the busy timeout.
-        self.fail_point("alwaysOn", failCommands=["insert"], blockConnection=True, blockTimeMS=busy_ms // 10)
-        with support.before_expiry(busy_ms):
-            for thread in [Background(commit, db, "SELECT msg_enqueue('t', 1)") for db in dbs]:
-                thread.result()
+        insert = self.hold("insert")
+        threads = [Background(commit, db, "SELECT msg_enqueue('t', 1)") for db in dbs]
+        until(lambda: reader.execute("SELECT count(*) FROM app").fetchall() == [(16,)])
+        self.assertEqual(len(self.find()), 1)
+        insert.release()
+        for thread in threads:
+            thread.result()
         self.assertEqual(values(dbs[0], "t"), [0] + [1] * 16)
 
 
@@ -372,7 +391,7 @@ class Offline(OutboxCase):
         first.rows("SELECT msg_config('key_window_ms', 1)")
         for value in 1, 2:
             first.rows("SELECT msg_enqueue('apart', ?, json_object('key', 'k'))", value)
-            time.sleep(0.01)
+            clock.advance(10)
         first.kill()
         local = support.connect(self.path)
         local.execute("SELECT msg_open('local')").fetchall()
@@ -389,7 +408,7 @@ class Offline(OutboxCase):
         self.assertEqual(db.one("SELECT msg_flush(0)"), 8)
         self.assertEqual(self.db(None, {**OFFLINE, "queue": "other"}).one("SELECT msg_flush(0)"), 0)
 
-        returned_ms = int(time.time() * 1000)
+        returned_ms = clock.now_ms()
         server.resume()
         until(lambda: not db.rows("SELECT id FROM msg_pending"))
         for expected in 1, 2, 4:
@@ -421,7 +440,7 @@ class Standalone(OutboxCase):
     how = {"standalone": True}
 
     def test_a_batch_without_its_receipt_is_completed_by_id(self):
-        db = self.db(None, PATIENT)
+        db = self.db()
         self.stall("update")
         commit(db, "SELECT msg_enqueue('t', 1), msg_enqueue('t', 2, json_object('key', 'k'))")
         self.assertEqual(db.one("SELECT msg_flush(0)"), 2)

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 
-from harness import DEFAULT_TIMEOUT, PATIENT, Background, Case, main, support
+from harness import Background, Case, main, support
 
 KILLS = {"standard": 100, "multi": 50, "dual": 50}
 
@@ -57,7 +57,7 @@ class Kills(Case):
 
     def test_random_kills(self):
         for layout, kills in KILLS.items():
-            path, options = self.path + layout, {**PATIENT, "layout": layout, "queue": layout}
+            path, options = self.path + layout, {"layout": layout, "queue": layout}
             plain = support.connect(path, load=False)
             plain.executescript(f"""PRAGMA journal_mode = {"delete" if layout == "dual" else "wal"};
                 CREATE TABLE orders(id PRIMARY KEY); CREATE TABLE done(id, visible, follow_up)""")
@@ -81,14 +81,14 @@ class Kills(Case):
             self.assertGreater(db.one("SELECT count(*) FROM done"), 0)
 
     def test_one_insert_of_100000(self):
-        patient = self.db(path=self.path + ".other")
-        patient.enqueue("warm", key="k")  # This creates the indexes.
-        db = self.db(None, DEFAULT_TIMEOUT)
+        other = self.db(path=self.path + ".other")
+        other.enqueue("warm", key="k")  # This creates the indexes.
+        db = self.db()
         db.rows("INSERT INTO msg_messages(topic, value, exclusive, key)"
                 " SELECT 't', value, 1, iif(value < 35000, 'k' || value, NULL) FROM json_each(?)",
                 str(list(range(100000))))
         self.assertEqual(db.one("SELECT msg_flush(300000)"), 0)
-        self.assertEqual(patient.one("SELECT depth FROM msg_topics WHERE topic = 't'"), 100000)
+        self.assertEqual(other.one("SELECT depth FROM msg_topics WHERE topic = 't'"), 100000)
 
 
 if __name__ == "__main__":

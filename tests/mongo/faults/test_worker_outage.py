@@ -1,34 +1,42 @@
 """msg_work when the server fails or a claim is lost."""
 # test-labels: slow
 
-import time
+import contextlib
 
-from harness import OwnServer, patiently, support
+from harness import OwnServer, clock, support
 
 
 class Worker(OwnServer):
-    @support.stretching(1000)
-    def test_a_worker_outlasts_an_outage_in_the_middle_of_a_job(self, ms):
-        db, calls = patiently(self.db, "worker", {"write_timeout_ms": ms}), []
+    def test_a_worker_outlasts_an_outage_in_the_middle_of_a_job(self):
+        db, observer, calls = self.db("worker"), self.db("worker", path=self.path + "2"), []
+        reads = ["find", "aggregate"]
+
+        def store_calls():
+            return observer.one("SELECT value FROM msg_stats WHERE name = 'store_calls'")
 
         def step():
-            if not calls:
-                self.fail_point("alwaysOn", failCommands=["find", "aggregate"], closeConnection=True)
-            calls.append(time.monotonic())
+            if calls:
+                # A COMMIT waits only 100 ms for the relay to notice the end of an outage.
+                stack.enter_context(clock.paused())
+            else:
+                self.fail_point("alwaysOn", failCommands=reads, closeConnection=True)
+            calls.append(store_calls())
 
         db.con.create_function("step", 0, step)
         db.rows("CREATE TABLE done(value)")
-        self.db("sender", {"write_timeout_ms": 30000}).enqueue("t", 7)  # This creates the indexes.
-        running = db.running("""SELECT msg_work('t', 'SELECT step(); INSERT INTO done VALUES (:value)',
-            '{"max":2, "lease_ms":%d}')""" % (3 * ms))
-        support.until(lambda: calls)
-        time.sleep(5 * ms / 1000)  # The acknowledgement and several claims fail meanwhile.
-        self.fail_point("off")
-        result = running.result(60)
-        # A COMMIT waits only 100 ms for the relay to notice the end of an outage.
-        if result == [(0,)] and len(calls) == 2 and time.monotonic() - calls[1] >= 0.1:
-            raise support.TooSlow("the second delivery timed out")
-        self.assertEqual(result, [(1,)])
+        db.enqueue("t", 7)
+        with contextlib.ExitStack() as stack:
+            running = db.running("""SELECT msg_work('t', 'SELECT step(); INSERT INTO done VALUES (:value)',
+                '{"max":2, "lease_ms":600000}')""")
+            support.until(lambda: calls and not db.con.in_transaction)  # The acknowledgement has failed.
+            # With this error a claim fails at once, instead of after its timeout.
+            self.fail_point("alwaysOn", failCommands=reads, errorCode=50)
+            before = store_calls()
+            support.until(lambda: store_calls() >= before + 5)
+            self.assertEqual(len(calls), 1)
+            clock.advance(600000)
+            self.fail_point("off")
+            self.assertEqual(running.result(), [(1,)])
         self.assertEqual(db.column("SELECT value FROM done"), [7])
 
     def test_the_writes_for_a_job_that_another_worker_took_are_undone(self):
