@@ -40,7 +40,7 @@ shell: deps-run # sqlite3 on FILE with the extension loaded
 	@$(MAKE) --no-print-directory build
 	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' "$(FILE)"
 
-bench: deps-test # every figure beside its floor; MSG_BENCH: local, mongo, or names of benches
+bench: deps-test # every figure beside its floor; MSG_BENCH: local, mongo, sharded, or names of benches
 	@$(CONFIGURE) -DMSG_TESTS=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo
 	@cmake --build "$(BUILD)" --target msg bench
 	@"$(BUILD)/bench/bench" $(MSG_BENCH)

@@ -1,13 +1,11 @@
 """What the host tests share: connections with msg.so, threads, and worker processes driven line by line.
 
-Waiting is bounded polling (`until`); a fixed sleep is used only where nothing could be polled for: to let time pass
-that a rule speaks of. Run as a program, this file is the worker: one JSON request a line, one JSON answer a line.
+Waiting is bounded polling (`until`), and time passes by `clock.advance`.
+Run as a program, this file is the worker: one JSON request a line, one JSON answer a line.
 
-With MSG_TEST_STORE=mongodb the messages are in MongoDB, in a database a test, laid out as MSG_TEST_LAYOUT says, and the
+With MSG_TEST_STORE=mongodb the messages are in MongoDB, in an empty database, laid out as MSG_TEST_LAYOUT says, and the
 file is the host's alone.
 """
-import contextlib
-import functools
 import json
 import os
 import re
@@ -27,7 +25,6 @@ SOURCE = os.environ.get("MSG_SOURCE") or os.path.dirname(
 MSG_SO = os.environ.get("MSG_SO") or os.path.join(SOURCE, "build", "tests", "msg.so")
 SQLITE3 = os.environ.get("SQLITE3") or "sqlite3"
 MONGODB = os.environ.get("MSG_TEST_STORE") == "mongodb"
-SHORT_MS = 400 if MONGODB else 30  # a lease that shall end soon, but not before it is taken
 LAYOUT = os.environ.get("MSG_TEST_LAYOUT")
 SKIPPED = 77
 sys.path.insert(1, os.path.join(SOURCE, "tests", "support"))
@@ -283,39 +280,6 @@ def until(fn, timeout_s=PATIENCE_S):
 def woken(fn, *args):
     """The result of a waiting call that an event must end, not its own timeout."""
     return Background(fn, *args).result(WAKE_S)
-
-
-class TooSlow(AssertionError):
-    """The machine was too slow to set up the situation that a test is about."""
-
-
-@contextlib.contextmanager
-def before_expiry(ms):
-    """Marks steps that only make sense while a lease, ttl or delay of `ms` lasts. See `stretching`."""
-    end = time.monotonic() + (ms - 2) / 1000  # the stores round to milliseconds
-    try:
-        yield
-    finally:
-        if time.monotonic() >= end:
-            raise TooSlow("these steps took more than %d ms" % ms)
-
-
-def stretching(ms):
-    """Passes `ms` to a test, and starts it afresh with three times as much if `before_expiry` was
-    overrun. No other failure is retried."""
-    def decorate(test):
-        @functools.wraps(test)
-        def run(self):
-            period = ms
-            while 3 * period < 1000 * PATIENCE_S:
-                with contextlib.suppress(TooSlow):
-                    return test(self, period)
-                self.doCleanups()
-                self.setUp()
-                period *= 3
-            return test(self, period)
-        return run
-    return decorate
 
 
 class Case(unittest.TestCase):

@@ -24,12 +24,6 @@ IMPLEMENTATIONS = {"standard": "StandardMessaging", "multi": "MultiCollectionMes
                    "dual": "DualChannelMessaging"}
 STATUS_TOPIC = "morphium.status_info"
 MAJORITY = {"w": "majority"}
-PATIENT = {}
-DEFAULT_TIMEOUT = {}
-# A sweep rests its look at groups or leases for twenty times as long as the last one took.
-UPKEEP_S = 60
-
-
 now_ms = clock.now_ms
 
 
@@ -43,26 +37,6 @@ def date(ms):
 
 def oid(text=None):
     return {"$oid": text or "%08x" % int(time.time()) + secrets.token_hex(8)}
-
-
-@contextlib.contextmanager
-def before_timeout():
-    """Marks steps that must fit into a short write_timeout_ms. See `support.stretching`."""
-    try:
-        yield
-    except support.sqlite3.Error as error:
-        if "msg: UNAVAILABLE" in str(error):
-            raise support.TooSlow(str(error)) from error
-        raise
-
-
-def patiently(call, *args):
-    """Repeats a step of a test's set-up until it fits into a short write_timeout_ms."""
-    end = time.monotonic() + support.PATIENCE_S
-    while time.monotonic() < end:
-        with contextlib.suppress(support.TooSlow), before_timeout():
-            return call(*args)
-    return call(*args)
 
 
 # Where Morphium has things, queue msg.
@@ -270,11 +244,14 @@ class Between:
                 for source, sink in (client, server), (server, client):
                     threading.Thread(target=self.pump, args=(source, sink), daemon=True).start()
 
+    def observe(self, source, piece):
+        if b"\x02insert\0" in piece:
+            self.inserters.add(source)
+
     def pump(self, source, sink):
         with contextlib.suppress(OSError), source, sink:
             while (piece := source.recv(65536)):
-                if b"\x02insert\0" in piece:
-                    self.inserters.add(source)
+                self.observe(source, piece)
                 for word, other in self.swaps.items():
                     piece = piece.replace(word, other)
                 sink.sendall(piece)

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import socket
 import struct
 from unittest import mock
 
@@ -14,15 +13,9 @@ class Interceptor(Between):
         super().__init__(host, swaps)
         self.marker, self.action = marker, action
 
-    def pump(self, source, sink):
-        with contextlib.suppress(OSError), source, sink:
-            while piece := source.recv(65536):
-                if self.marker in piece:
-                    self.action()
-                for word, other in self.swaps.items():
-                    piece = piece.replace(word, other)
-                sink.sendall(piece)
-            sink.shutdown(socket.SHUT_RDWR)
+    def observe(self, source, piece):
+        if self.marker in piece:
+            self.action()
 
 
 @contextlib.contextmanager

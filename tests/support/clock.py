@@ -14,13 +14,26 @@ import time
 class Shared(ctypes.Structure):
     _fields_ = [("shift_ms", ctypes.c_int64), ("paused_at_ms", ctypes.c_int64)]
 
+    def elapse(self, ms):
+        """Moves the monotonic clock forward, and leaves it stopped."""
+        self.paused_at_ms = (self.paused_at_ms or time.monotonic_ns() // 1_000_000) + ms
 
-if "MSG_TEST_CLOCK" not in os.environ:
+
+def create():
+    """Returns a value for MSG_TEST_CLOCK that names a new clock. It lasts as long as this process."""
     descriptor = os.memfd_create("msg-test-clock")
     os.ftruncate(descriptor, ctypes.sizeof(Shared))
-    os.environ["MSG_TEST_CLOCK"] = f"/proc/{os.getpid()}/fd/{descriptor}"
-with open(os.environ["MSG_TEST_CLOCK"], "r+b") as file:
-    shared = Shared.from_buffer(mmap.mmap(file.fileno(), 0))
+    return f"/proc/{os.getpid()}/fd/{descriptor}"
+
+
+def attach(path):
+    with open(path, "r+b") as file:
+        return Shared.from_buffer(mmap.mmap(file.fileno(), 0))
+
+
+if "MSG_TEST_CLOCK" not in os.environ:
+    os.environ["MSG_TEST_CLOCK"] = create()
+shared = attach(os.environ["MSG_TEST_CLOCK"])
 
 
 def now_ms():
@@ -47,7 +60,7 @@ def paused():
     The wall clock goes on, and so do the timeouts of SQLite, libmongoc and the server. At the end of
     the block the monotonic clock catches up.
     """
-    shared.paused_at_ms = time.monotonic_ns() // 1_000_000
+    shared.elapse(0)
     try:
         yield
     finally:

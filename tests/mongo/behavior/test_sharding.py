@@ -106,7 +106,7 @@ def results_in_slow_motion(*calls):
         threads = [Background(call) for call in calls]
 
         def have_ended():
-            clock.shared.paused_at_ms += 1  # `until` sleeps 10 ms between two of these steps.
+            clock.shared.elapse(1)  # `until` sleeps 10 ms between two of these steps.
             return not any(thread.thread.is_alive() for thread in threads)
 
         until(have_ended)

@@ -1,9 +1,6 @@
 """A worker process whose timeouts elapse only when the test says so."""
 
-import ctypes
-import mmap
 import os
-import time
 from unittest import mock
 
 from harness import clock
@@ -17,17 +14,11 @@ class SteppedWorker:
 
     def __init__(self, case, node, options=None):
         self.case = case
-        descriptor = os.memfd_create("msg-stepped-clock")
-        case.addCleanup(os.close, descriptor)
-        os.ftruncate(descriptor, ctypes.sizeof(clock.Shared))
-        self.clock = clock.Shared.from_buffer(mmap.mmap(descriptor, 0))
-        with mock.patch.dict(os.environ, MSG_TEST_CLOCK=f"/proc/{os.getpid()}/fd/{descriptor}"):
+        path = clock.create()
+        with mock.patch.dict(os.environ, MSG_TEST_CLOCK=path):
             worker = case.worker(node, options)
         self.rows, self.start, self.result = worker.rows, worker.start, worker.result
-
-    def elapse(self, ms):
-        """Moves the worker's monotonic clock forward, and leaves it stopped."""
-        self.clock.paused_at_ms = (self.clock.paused_at_ms or time.monotonic_ns() // 1_000_000) + ms
+        self.elapse = clock.attach(path).elapse
 
     def run_slowly(self, command, times, sql, *args):
         """Runs a statement in which each of the first `times` such commands takes STEP_MS."""
