@@ -427,21 +427,15 @@ class JavaNode:
             self.admin.insert(self.database, place, message)
         return message["_id"]["$oid"]
 
-    def ask_status(self, wanted=lambda answer: True, **fields):
-        """Returns the answers to a status request that got a wanted one. It asks again every second,
-        because a node misses what comes before its stream is open. Late answers count too."""
-        ids, next_s = [], 0
-
-        def answered():
-            nonlocal next_s
-            for id in ids:
-                if any(map(wanted, self.answers.get(id, []))):
-                    return self.answers[id]
-            if time.monotonic() >= next_s:
-                ids.append(self.send(STATUS_TOPIC, **fields))
-                next_s = time.monotonic() + 1
-            return None
-        return until(answered)
+    def ask_status(self, listened, **fields):
+        """Sends one status request and returns its answers. A node misses a request while it opens its
+        change stream, so this first waits for a stream that follows the topic `listened`."""
+        streams = {"aggregate": 1, "cursor": {}, "pipeline": [
+            {"$currentOp": {"idleCursors": True}},
+            {"$match": {"ns": {"$regex": "^%s[.]" % self.database}, "cursor.tailable": True}}]}
+        until(lambda: json.dumps(listened) in json.dumps(self.admin.run("admin", streams)))
+        id = self.send(STATUS_TOPIC, **fields)
+        return until(lambda: self.answers.get(id))
 
     # -- participants
 

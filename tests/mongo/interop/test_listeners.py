@@ -45,7 +45,8 @@ class Listeners(Case):
         w = self.worker("elsewhere")
         w.one("SELECT msg_listen('there')")
         w.one("SELECT msg_send('warm', 'up')")
-        java.ask_status(lambda answer: answer["sender"] == "elsewhere", msg="status", value="ALL")
+        answers = java.ask_status("there", msg="status", value="ALL")
+        until(lambda: "elsewhere" in [answer["sender"] for answer in answers])
         self.assertEqual(n.column(ROWS, "elsewhere"), ["there"])
 
 

@@ -412,7 +412,7 @@ class Status(Case):
         n.one("SELECT msg_listen('t')")
         n.send("warm", "up")
         java = self.java("Java_1").start()
-        answers = java.ask_status(msg="status", value=level)
+        answers = java.ask_status("t", msg="status", value=level)
         self.assertEqual([m["sender"] for m in answers], ["c-node"])
         return answers[0]
 

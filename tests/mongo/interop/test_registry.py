@@ -171,9 +171,8 @@ class Topics(Registry):
         w = self.elsewhere("w", "news")
         self.assertIsNone(w.one("SELECT msg_claim('jobs')"))
         java = self.java("Java_1")
-        told = {STATUS_TOPIC, "news", "jobs"}
-        java.ask_status(lambda answer: set(answer["map_value"]["message_listeners_by_name"]) == told,
-                        msg="status_request", value="all")
+        (answer,) = java.ask_status("news", msg="status_request", value="all")
+        self.assertEqual(set(answer["map_value"]["message_listeners_by_name"]), {STATUS_TOPIC, "news", "jobs"})
 
 
 class Recipients(Registry):
