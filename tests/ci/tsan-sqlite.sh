@@ -6,7 +6,7 @@ set -euo pipefail
 . "$(dirname "$0")/debian.sh"
 cc=${CC:-gcc}
 version=$(dpkg-query -W -f '${source:Version}' libsqlite3-dev)
-prefix=$MSG_CACHE/sqlite-tsan-$version-$("$cc" -dumpversion)
+prefix=$MSG_CACHE/sqlite-tsan-$version-$("$cc" -dumpversion)-$(cksum <"$0" | cut -d ' ' -f 1)
 
 if [[ ! -e $prefix/sqlite3.pc ]]; then
   work=$(mktemp -d)
@@ -23,6 +23,7 @@ if [[ ! -e $prefix/sqlite3.pc ]]; then
     mkdir amalgamation && cd amalgamation
     ../configure --disable-tcl && make sqlite3.c sqlite3.h
     mapfile -t options < <(sqlite3 :memory: 'PRAGMA compile_options' | grep -E '^(ENABLE_|THREADSAFE=|MAX_|SECURE_DELETE)' | sed 's/^/-DSQLITE_/')
+    options+=(-DHAVE_USLEEP) # Without it, every wait of a busy handler lasts a whole second.
     "$cc" -g -O1 -fno-omit-frame-pointer -fsanitize=thread -fPIC -shared "${options[@]}" -Wl,-soname,libsqlite3.so.0 \
       sqlite3.c -o "$prefix.new/libsqlite3.so.0" -lm -lpthread -ldl
     cp sqlite3.h ../src/sqlite3ext.h "$prefix.new"

@@ -369,7 +369,7 @@ static void vanished_schema_is_made_again(void **state) {
 
 static void two_connections_make_it_together(void **state) {
   (void)state;
-  set_patience(&b, 2000);
+  set_patience(&b, 60000);
   local_sql(&a, "BEGIN");
   local_send(&a, "t", "x");
   struct holder h = {.r = &a};
@@ -627,7 +627,7 @@ static void own_claim_waits_for_a_writer(void **state) {
   local_send(&a, "t", "x");
   assert_int_equal(
       a.store->ops->session_open(a.store, NULL, "msg", &a.settings, &mine.session, &a.err), MSG_OK);
-  set_patience(&mine, 5000);
+  set_patience(&mine, 60000);
   msg_local_act_for(mine.session, &a.host);
   local_sql(&b, "BEGIN EXCLUSIVE");
   assert_int_equal(msg_thread_start(&thread, "holder", hold_100_ms, &h, NULL), MSG_OK);
