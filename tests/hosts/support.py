@@ -52,7 +52,7 @@ def connect(path, timeout=5.0, isolation_level=None, load=True, uri=False):
 
 def database_of(path):
     """The MongoDB database of the tests whose file is `path`."""
-    return re.sub(r"\W", "_", os.path.basename(os.path.dirname(path)))
+    return re.sub(r"\W", "_", os.path.basename(os.path.dirname(path))) or "hosts"  # :memory: has no folder.
 
 
 def target_of(path):
