@@ -4,6 +4,7 @@
 #include "engine/worker/serve.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
+#include "support/timing.h"
 
 enum { TIMEOUT_MS = 30000 };
 
@@ -23,6 +24,8 @@ static void leases_are_renewed_until_the_jobs_are_unset(void **state) {
       assert_true(ms < TIMEOUT_MS);
       rig_sleep(1);
     }
+    long renewals = fault_store_calls(r.store, FAULT_SETTLE);
+    assert_eventually(fault_store_calls(r.store, FAULT_SETTLE) >= renewals + 2);
     msg_renewal_set(renewal, NULL);
     msg_list_clear(&jobs);
   }

@@ -97,7 +97,8 @@ class Dispatch(support.Case):
                 self.assertEqual(self.other.claim("t")["attempts"], 2)
                 self.assertEqual(self.other.one("SELECT msg_ack(?)", job), 1)
         job = db.enqueue("t", 1)
-        self.other.claim("t", lease_ms=20, wait_ms=WAIT)
+        self.other.claim("t", lease_ms=60000, wait_ms=WAIT)
+        support.clock.advance(60000)
         self.assertEqual(rival.rows("SELECT id, attempts FROM msg_claim('t', 1, 60000, ?)", WAIT),
                          [[job, 2]])
         self.assertEqual(self.other.one("SELECT msg_ack(?)", job), 0)

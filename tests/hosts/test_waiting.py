@@ -21,10 +21,15 @@ class Wake(support.Case):
         self.a.rows("PRAGMA journal_mode = WAL")
         self.a.one("SELECT msg_listen('news')")
 
-    def times_out(self, sql, least_s, rows):
-        call = support.Background(self.a.rows, sql)
-        self.assertEqual(call.result(support.WAKE_S), rows, sql)
-        self.assertGreater(call.seconds, least_s, sql)
+    def times_out(self, sql, ms, rows):
+        with clock.paused():
+            call = support.Background(self.a.rows, sql)
+            await_waiters(self.b)
+            clock.shared.elapse(ms - 1)
+            call.thread.join(ms / 1000)
+            self.assertTrue(call.thread.is_alive(), sql)
+            clock.shared.elapse(1)
+            self.assertEqual(call.result(), rows, sql)
 
     def does_not_wait(self, sql):
         with clock.paused():  # No wait would end in this block.
@@ -32,14 +37,14 @@ class Wake(support.Case):
 
     def test_a_time_out_gives_null_and_no_rows(self):
         for call in ("msg_await('news', 100)", "msg_claim('work', 1, 1000, 100)"):
-            self.times_out(f"SELECT {call}", 0.095, [(None,)])
-            self.times_out(f"SELECT * FROM {call}", 0.095, [])
+            self.times_out(f"SELECT {call}", 100, [(None,)])
+            self.times_out(f"SELECT * FROM {call}", 100, [])
 
     def test_await_waits_1_s_by_default(self):
         self.assertEqual(self.a.one("SELECT msg_config('await_timeout_ms')"), 1000)
-        self.times_out("SELECT msg_await('news')", 0.95, [(None,)])
+        self.times_out("SELECT msg_await('news')", 1000, [(None,)])
         self.a.one("SELECT msg_config('await_timeout_ms', 50)")
-        self.times_out("SELECT msg_await('news')", 0.045, [(None,)])
+        self.times_out("SELECT msg_await('news')", 50, [(None,)])
         self.a.one("SELECT msg_config('await_timeout_ms', 0)")
         self.does_not_wait("SELECT msg_await('news')")
 

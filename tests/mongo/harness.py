@@ -27,6 +27,12 @@ MAJORITY = {"w": "majority"}
 now_ms = clock.now_ms
 
 
+def end_sweep_pause():
+    """A sweep examines groups and batch leases again only after a pause, which is twenty times as long
+    as it took. The step is no longer than that needs, so that a test notices an excessive pause."""
+    clock.advance(60000)
+
+
 def long(n):
     return {"$numberLong": str(n)}
 

@@ -64,4 +64,5 @@ def paused():
     try:
         yield
     finally:
+        time.sleep(max(0, shared.paused_at_ms / 1000 - time.monotonic()))  # The clock must not go back.
         shared.paused_at_ms = 0

@@ -1,6 +1,6 @@
 """FIFO groups where a local file has nothing like it: a commit that is taken back, the locks of Java
 nodes, and processes that have not met a group yet."""
-from harness import HOUR_MS, Case, clock, home, main, oid, until
+from harness import HOUR_MS, Case, end_sweep_pause, home, main, oid, until
 
 
 class Groups(Case):
@@ -15,7 +15,7 @@ class Groups(Case):
         return [m["value"] for m in self.n.claims("t")]
 
     def claimed_after_repair(self):
-        clock.advance(HOUR_MS)  # This ends the pause between two repairs of the groups.
+        end_sweep_pause()
         return until(self.claimed)
 
     def test_copies_of_one_millisecond_go_by_their_ids(self):

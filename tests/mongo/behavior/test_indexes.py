@@ -33,6 +33,8 @@ class OnDemand(Listing):
         self.assertEqual(self.ours(), few | {"sq_direct", "sq_group"})
         n.one("SELECT msg_request('t', 'x', 50)")
         self.assertEqual(self.ours(), few | {"sq_direct", "sq_group", "sq_answer"})
+        n.enqueue("t", "x", key="k", on_duplicate="replace")
+        self.assertEqual(self.ours(), few | {"sq_direct", "sq_group", "sq_answer", "sq_key"})
 
     def test_a_mark_and_an_ack_touch_few(self):
         n = self.db("n", {"indexes": "lean"})

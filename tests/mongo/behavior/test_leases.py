@@ -2,7 +2,7 @@
 import json
 import time
 
-from harness import HOUR_MS, OwnServer, clock, date, main, now_ms, oid, support, until
+from harness import HOUR_MS, OwnServer, clock, date, end_sweep_pause, main, now_ms, oid, support, until
 from intercept import intercepted
 
 N = 40
@@ -176,7 +176,7 @@ class Leases(OwnServer):
 
         def tidy():
             self.insert({"_id": "over", "in": "msg", "ids": [], "until": past}, collection="msg_leases")
-            clock.advance(HOUR_MS)  # This ends the pause after the last tidying.
+            end_sweep_pause()
             until(lambda: [self.n.claim("work"), not self.find({"_id": "over"}, "msg_leases")][1])
 
         self.assertLessEqual(self.examined(tidy), 10)

@@ -2,7 +2,7 @@
 # test-labels: slow
 import json
 
-from harness import HOUR_MS, OwnServer, clock, home, java_message, lane, locks, main, oid, support, until
+from harness import HOUR_MS, OwnServer, end_sweep_pause, home, java_message, lane, locks, main, oid, support, until
 
 
 @support.fresh_database
@@ -70,7 +70,7 @@ class ManyGroups(OwnServer):
         self.assertEqual(node.one("SELECT msg_ack(?)", head["id"]), 1)
         node.enqueue("t", 3, group="g")
         self.fail_point("off")
-        clock.advance(HOUR_MS)  # This ends the pause between two repairs of the groups.
+        end_sweep_pause()
         self.assertEqual(until(lambda: node.claim("t"))["value"], 2)
 
 

@@ -1,5 +1,5 @@
-"""A call may take longer than write_timeout_ms if each of its steps makes progress."""
-from harness import OwnServer, date, java_message, main, now_ms, support
+"""A call ends after write_timeout_ms, but may take longer if each of its steps makes progress."""
+from harness import OwnServer, date, java_message, main, now_ms, support, until
 from stepped import STEP_MS, SteppedWorker
 
 
@@ -26,6 +26,35 @@ class Progress(OwnServer):
         self.insert(*(java_message("old", delete_at=date(now_ms() - 1000)) for _ in range(512)))
         self.assertEqual(worker.run_slowly("delete", 2, "SELECT msg_claim('work')"), [[None]])
         self.assertLess(len(self.find()), 512)
+
+    def test_a_call_without_progress_ends_at_its_timeout(self):
+        """The timeout is below the default, and the worker's clock moves only as far as the timeout."""
+        timeout_ms, other = 4000, self.db()
+        other.enqueue("work", 1)
+        other.enqueue("work", 2)
+        job = other.claim("work", support.HOUR_MS)
+        other.close()
+        calls = {
+            "SELECT msg_enqueue('sent', 1)": "insert",
+            "SELECT msg_claim('work')": "update",
+            f"SELECT msg_ack('{job['id']}', '{job['token']}')": "update",
+            "COMMIT": "insert",
+        }
+        for sql, command in calls.items():
+            with self.subTest(sql):
+                worker = SteppedWorker(self, None, {"write_timeout_ms": timeout_ms, "outbox": False})
+                worker.rows("SELECT msg_enqueue('warm', 1)")
+                if sql == "COMMIT":
+                    worker.rows("BEGIN")
+                    worker.rows("SELECT msg_enqueue('sent', 1)")
+                worker.elapse(0)
+                before = self.entered()
+                self.fail_point("alwaysOn", failCommands=[command], errorCode=262, namespace=self.database + ".msg")
+                worker.start(sql)
+                until(lambda before=before: self.entered() > before + 2)  # The call is being retried.
+                worker.elapse(timeout_ms)
+                self.assertFails("msg: UNAVAILABLE", worker.result)
+                self.fail_point("off")
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 import json
 import time
 
-from harness import (HOUR_MS, Background, Case, STATUS_TOPIC, clock, date, golden, java_message,
+from harness import (HOUR_MS, Background, Case, STATUS_TOPIC, clock, date, end_sweep_pause, golden, java_message,
                      long, main, now_ms, oid, until)
 from intercept import intercepted
 
@@ -234,11 +234,6 @@ class Hidden(Case):
         self.n = self.db("c-node")
         self.java1 = self.java("Java_1", topics=["t"])
 
-    @staticmethod
-    def end_sweep_pause():
-        """A sweep examines the groups again only after a pause, which follows the wall clock."""
-        clock.advance(HOUR_MS)
-
     def test_a_delayed_message_until_it_is_due(self):
         id = self.n.enqueue("t", "later", delay_ms=HOUR_MS)
         self.assertEqual(self.java1.poll(), 0)
@@ -272,7 +267,7 @@ class Hidden(Case):
         for i in range(3):
             self.n.enqueue("t", "g%d" % i, group="g")
         self.java1.poll()
-        self.end_sweep_pause()
+        end_sweep_pause()
         got = [self.n.claim("t", wait_ms=15000)["value"]]
         self.assertEqual(got, ["g1"])
 
@@ -281,10 +276,10 @@ class Hidden(Case):
         ids = [self.n.enqueue("t", "g%d" % i, group="g") for i in range(3)]
         self.n.wait("#none")  # its cursor runs
         self.java1.poll()
-        self.end_sweep_pause()
+        end_sweep_pause()
         until(lambda: self.document(ids[1])["processed_by"] == [])
         self.admin.delete(self.database, "msg", {"_id": oid(ids[1])})
-        self.end_sweep_pause()
+        end_sweep_pause()
         until(lambda: self.document(ids[2])["processed_by"] == [])
 
     def test_a_group_goes_on_where_others_sent_it(self):
@@ -293,7 +288,7 @@ class Hidden(Case):
         idle = self.worker("c-idle")
         idle.rows("SELECT msg_await('#none', 1)")
         self.java1.poll()
-        self.end_sweep_pause()
+        end_sweep_pause()
         until(lambda: self.document(ids[1])["processed_by"] == [])
 
 
