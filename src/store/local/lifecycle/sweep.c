@@ -350,9 +350,11 @@ static int sweep_now(msg_local_session *s, int64_t now_ms, bool force, bool *bac
 }
 
 /* True when there is nothing to look at: no store, or it has just been rolled back. */
-static int nothing_there(msg_local_session *s, bool *nothing, msg_err *err) {
+static int nothing_there(msg_local_session *s, bool force, bool *nothing, msg_err *err) {
   bool exists = true;
-  int rc = s->schema_known ? MSG_OK : msg_local_readable(s, &exists, err);
+  int rc = MSG_OK;
+  if (!s->schema_known) /* A forced sweep reports a lock, so it must wait for it here too. */
+    rc = force ? msg_local_exists(s, "look", &exists, err) : msg_local_readable(s, &exists, err);
   *nothing = !exists;
   return rc;
 }
@@ -363,7 +365,7 @@ int msg_local_sweep(msg_local_session *s, int64_t now_ms, bool force, bool *back
   s->swept = 0;
   if ((!force && just(s->swept_at_ms, now_ms, s->sweep_pause_ms)) || !allowed(s))
     return MSG_OK;
-  int rc = nothing_there(s, &nothing, err);
+  int rc = nothing_there(s, force, &nothing, err);
   if (rc == MSG_OK && !nothing)
     rc = sweep_now(s, now_ms, force, backlog, err);
   if (rc != MSG_OK && s->vanished) {

@@ -124,6 +124,23 @@ static void waits_for_a_writer(void **state) {
   assert_int_equal(messages(&a), 3);
 }
 
+/* A session that has never written checks for the tables first. That read must wait too. */
+static void a_forced_sweep_waits_for_a_writer(void **state) {
+  (void)state;
+  struct holder h = {.r = &b};
+  msg_thread *thread = NULL;
+  bool backlog;
+  local_send(&b, "t", "x");
+  assert_int_equal(messages(&a), 1);
+  set_patience(&a, 60000);
+  local_sql(&b, "BEGIN EXCLUSIVE");
+  assert_int_equal(msg_thread_start(&thread, "holder", hold_100_ms, &h, NULL), MSG_OK);
+  int rc =
+      msg_local_sweep((msg_local_session *)a.session, msg_clock_now_ms(), true, &backlog, &a.err);
+  msg_thread_join(thread);
+  assert_int_equal(rc, MSG_OK);
+}
+
 /* In a rollback journal the commit waits for readers. */
 static void waits_for_a_reader_at_commit(void **state) {
   (void)state;
@@ -688,6 +705,7 @@ int main(void) {
       TEST_DELETE(locked_store_is_busy_and_then_works),
       TEST(waits_for_a_writer),
       TEST_DELETE(waits_for_a_writer),
+      TEST_DELETE(a_forced_sweep_waits_for_a_writer),
       TEST_DELETE(waits_for_a_reader_at_commit),
       TEST_DELETE(a_reader_that_stays_leaves_nothing_behind),
       TEST(interrupt_ends_the_wait),
