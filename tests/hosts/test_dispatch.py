@@ -97,8 +97,9 @@ class Dispatch(support.Case):
                 self.assertEqual(self.other.claim("t")["attempts"], 2)
                 self.assertEqual(self.other.one("SELECT msg_ack(?)", job), 1)
         job = db.enqueue("t", 1)
-        self.other.claim("t", lease_ms=60000, wait_ms=WAIT)
-        support.clock.advance(60000)
+        # This claim is served from the buffer, so its short lease races no store. The writer must
+        # store the job when that lease ends, which it times by the monotonic clock.
+        self.other.claim("t", lease_ms=20, wait_ms=WAIT)
         self.assertEqual(rival.rows("SELECT id, attempts FROM msg_claim('t', 1, 60000, ?)", WAIT),
                          [[job, 2]])
         self.assertEqual(self.other.one("SELECT msg_ack(?)", job), 0)
