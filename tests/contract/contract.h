@@ -33,8 +33,8 @@ typedef struct contract_adapter {
    *  where the store goes by this process's clock. */
   void (*clock_shift)(void *place, msg_store *store, int64_t shift_ms);
   bool sharded; /* Calls are expensive, and the watch repeats a change at each poll for a while. */
-  /** A claim that has lost to others for this long may skip ahead. 0: it never does. */
-  int64_t in_order_ms;
+  /* A claim that has lasted long may skip ahead of the delivery order. */
+  bool slow_claims_skip;
 } contract_adapter;
 
 enum { CONTRACT_SESSIONS = 16 };

@@ -200,7 +200,7 @@ static void claimer(void *arg) {
   int last = -1;
   for (int idle = 0; idle < 3 && !w->failed;) {
     msg_list list = MSG_LIST_INIT;
-    if (w->k->adapter->in_order_ms) /* On the planned clock, no claim lasts that long. */
+    if (w->k->adapter->slow_claims_skip) /* On the planned clock, no claim is slow. */
       planned_clock_start();
     int rc = w->s->ops->claim(w->s, &actor, &claim, &list, &err);
     planned_clock_stop();
