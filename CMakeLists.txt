@@ -22,7 +22,7 @@ pkg_check_modules(SQLITE3 REQUIRED IMPORTED_TARGET sqlite3)
 include(MsgMongodb)
 
 # What knows nothing of SQLite is compiled once, for both libraries below.
-set(msg_common_rooms src/base src/model src/store src/engine src/engine/*)
+set(msg_common_rooms src/base src/model src/store src/engine/*)
 if(MSG_HAVE_MONGODB)
   list(APPEND msg_common_rooms src/store/mongo src/store/mongo/*)
 endif()

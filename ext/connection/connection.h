@@ -7,8 +7,8 @@
 #ifndef MSG_EXT_CONNECTION_H
 #define MSG_EXT_CONNECTION_H
 
-#include "engine/cache.h"
-#include "engine/node.h"
+#include "engine/cache/cache.h"
+#include "engine/node/node.h"
 #include "ext/host/errors.h"
 #include "ext/host/sqlite.h"
 #include "model/options.h"

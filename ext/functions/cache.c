@@ -1,5 +1,5 @@
 /* cache.c - the msg_cache functions: their arguments, and the SQL on the application's tables. */
-#include "engine/cache.h"
+#include "engine/cache/cache.h"
 
 #include <string.h>
 

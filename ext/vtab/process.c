@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "engine/cursors.h"
+#include "engine/node/cursors.h"
 #include "ext/functions/doctor.h"
 #include "ext/host/values.h"
 #include "ext/vtab/snapshot.h"

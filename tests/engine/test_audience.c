@@ -1,6 +1,6 @@
 /* test_audience.c - sends that are checked before they are put: who is told what, what is asked,
  * what is remembered. */
-#include "engine/audience.h"
+#include "engine/node/audience.h"
 
 #include <stdio.h>
 #include <string.h>

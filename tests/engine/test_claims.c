@@ -1,5 +1,5 @@
 /* The table of a node's own claims stays bounded and forgets settled claims first. */
-#include "engine/claims.h"
+#include "engine/node/claims.h"
 #include "support/cmocka_compat.h"
 
 static msg_oid claim(msg_claims *claims) {

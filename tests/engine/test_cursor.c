@@ -1,5 +1,5 @@
 /* test_cursor.c - the cursor thread: its life, its failures, what it tells. */
-#include "engine/cursor.h"
+#include "engine/node/cursor.h"
 
 #include <stdio.h>
 #include <string.h>

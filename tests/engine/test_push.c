@@ -5,8 +5,8 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "engine/cursor.h"
-#include "engine/node_int.h"
+#include "engine/node/cursor.h"
+#include "engine/node/node_int.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
 

@@ -1,5 +1,5 @@
 /* test_recent.c - what was handed out lately is known by its id, until others came behind it. */
-#include "engine/recent.h"
+#include "engine/node/recent.h"
 
 #include "base/mem.h"
 #include "support/cmocka_compat.h"

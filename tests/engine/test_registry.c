@@ -1,5 +1,5 @@
 /* test_registry.c - stores by key: one each, counted, forgotten; what happens at exit. */
-#include "engine/registry.h"
+#include "engine/node/registry.h"
 
 #include <stdio.h>
 #include <stdlib.h>

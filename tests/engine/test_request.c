@@ -3,7 +3,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
 #include "support/timing.h"

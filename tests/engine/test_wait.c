@@ -3,7 +3,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "engine/cursor.h"
+#include "engine/node/cursor.h"
 #include "support/cmocka_compat.h"
 #include "support/planned_clock.h"
 #include "support/rig.h"

@@ -1,7 +1,7 @@
 /* test_worker.c - the renewal thread, the responder's wait, and the bounds of the backoff. */
 #include "engine/worker/renewal.h"
-#include "engine/worker/retry.h"
 #include "engine/worker/serve.h"
+#include "engine/write/retry.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
 #include "support/timing.h"

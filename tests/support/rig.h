@@ -6,8 +6,8 @@
 #include <stdatomic.h>
 
 #include "base/thread.h"
-#include "engine/cursors.h"
-#include "engine/node.h"
+#include "engine/node/cursors.h"
+#include "engine/node/node.h"
 #include "support/fault_store.h"
 
 struct sqlite3;

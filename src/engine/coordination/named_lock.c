@@ -7,7 +7,7 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "base/process.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 #include "model/coerce.h"
 
 /* A remote store does not announce a release, so its waiters poll. */

@@ -5,7 +5,7 @@
 #ifndef MSG_ENGINE_COORDINATION_NAMED_LOCK_H
 #define MSG_ENGINE_COORDINATION_NAMED_LOCK_H
 
-#include "engine/node.h"
+#include "engine/node/node.h"
 
 #define MSG_NAMED_LOCK_KIND "lock"
 

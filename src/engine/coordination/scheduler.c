@@ -6,7 +6,7 @@
 #include "base/mem.h"
 #include "engine/coordination/schedule.h"
 #include "engine/flow/admission.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 
 enum {
   REFRESH_MS = 1000,

@@ -4,7 +4,7 @@
 #define MSG_ENGINE_DISPATCH_DISPATCHER_H
 
 #include "engine/dispatch/producer.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 #include "model/tally.h"
 
 /* A batch holds at most this many entries. Consumers see no more than that either, which bounds

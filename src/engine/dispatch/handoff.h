@@ -5,7 +5,7 @@
 #ifndef MSG_ENGINE_DISPATCH_HANDOFF_H
 #define MSG_ENGINE_DISPATCH_HANDOFF_H
 
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 
 unsigned msg_handoff_epoch(void);
 /** Lease buffered jobs and append them. Finding none is MSG_OK. */

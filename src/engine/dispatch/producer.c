@@ -4,7 +4,7 @@
 
 #include "base/mem.h"
 #include "engine/dispatch/dispatcher.h"
-#include "engine/offer.h"
+#include "engine/node/offer.h"
 
 int msg_producer_open(msg_node *node, msg_session *session, msg_producer **out, msg_err *err) {
   msg_dispatcher *d = NULL;

@@ -5,7 +5,7 @@
 #ifndef MSG_ENGINE_DISPATCH_PRODUCER_H
 #define MSG_ENGINE_DISPATCH_PRODUCER_H
 
-#include "engine/node.h"
+#include "engine/node/node.h"
 
 typedef struct msg_producer msg_producer;
 struct msg_use;

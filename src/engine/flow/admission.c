@@ -5,7 +5,7 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "engine/flow/level.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 #include "engine/outbox/channel.h"
 #include "model/topic.h"
 

@@ -6,7 +6,7 @@
 #ifndef MSG_ENGINE_FLOW_ADMISSION_H
 #define MSG_ENGINE_FLOW_ADMISSION_H
 
-#include "engine/node.h"
+#include "engine/node/node.h"
 
 struct msg_use;
 

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 #include "model/fields.h"
 
 #define KIND "flow"

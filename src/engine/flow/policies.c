@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 
 /* After a failed read, buffered sends leave the server alone for this long. */
 #define OUTAGE_PAUSE_MS 10000

@@ -7,7 +7,7 @@
 
 #include <stdatomic.h>
 
-#include "engine/node.h"
+#include "engine/node/node.h"
 #include "model/topic_policy.h"
 
 #define MSG_POLICY_KIND "policy" /* The name of such a record is its topic or pattern. */

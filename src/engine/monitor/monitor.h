@@ -2,7 +2,7 @@
 #ifndef MSG_ENGINE_MONITOR_MONITOR_H
 #define MSG_ENGINE_MONITOR_MONITOR_H
 
-#include "engine/node.h"
+#include "engine/node/node.h"
 
 typedef struct msg_monitor msg_monitor;
 

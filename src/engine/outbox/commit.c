@@ -4,7 +4,7 @@
 
 #include "base/mem.h"
 #include "engine/flow/admission.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 #include "engine/outbox/channel.h"
 
 /* The writes of the transaction to one queue. */

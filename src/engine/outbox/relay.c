@@ -5,7 +5,7 @@
 
 #include "base/mem.h"
 #include "base/process.h"
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 #include "engine/outbox/record.h"
 
 #define POLL_MS            1000 /* between checks for rows that a dead process has left */

@@ -5,7 +5,7 @@
 #ifndef MSG_ENGINE_OUTBOX_RELAY_H
 #define MSG_ENGINE_OUTBOX_RELAY_H
 
-#include "engine/node.h"
+#include "engine/node/node.h"
 #include "engine/outbox/backlog.h"
 
 typedef struct msg_relay msg_relay;

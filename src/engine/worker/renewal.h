@@ -3,7 +3,7 @@
 #ifndef MSG_ENGINE_WORKER_RENEWAL_H
 #define MSG_ENGINE_WORKER_RENEWAL_H
 
-#include "engine/node.h"
+#include "engine/node/node.h"
 
 typedef struct msg_renewal msg_renewal;
 

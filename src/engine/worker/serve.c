@@ -1,6 +1,6 @@
 #include "engine/worker/serve.h"
 
-#include "engine/node_int.h"
+#include "engine/node/node_int.h"
 
 struct awaiting {
   msg_node *node;

@@ -2,7 +2,7 @@
 #ifndef MSG_ENGINE_WORKER_SERVE_H
 #define MSG_ENGINE_WORKER_SERVE_H
 
-#include "engine/node.h"
+#include "engine/node/node.h"
 
 /** As msg_node_claim, but the empty list *out may be filled as by msg_node_await instead.
  *  A caller alternates `jobs_first`, so that neither kind starves the other. Answers to the node

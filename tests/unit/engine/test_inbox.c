@@ -1,5 +1,5 @@
 /* test_inbox.c - a node's inbox: its order, its bounds, and what of it needs no look. */
-#include "engine/inbox.h"
+#include "engine/node/inbox.h"
 
 #include <string.h>
 

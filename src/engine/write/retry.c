@@ -1,0 +1,115 @@
+#include "engine/write/retry.h"
+
+int64_t msg_retry_delay(const msg_topic_policy *policy, int32_t attempts, uint64_t random) {
+  int64_t delay = policy->backoff_ms, cap = policy->backoff_max_ms;
+  if (delay == MSG_POLICY_UNSET)
+    delay = MSG_BACKOFF_DEFAULT_MS;
+  if (cap == MSG_POLICY_UNSET)
+    cap = delay > MSG_BACKOFF_MAX_DEFAULT_MS ? delay : MSG_BACKOFF_MAX_DEFAULT_MS;
+  for (int32_t i = 1; i < attempts && delay > 0 && delay < cap; i++)
+    delay *= 2;
+  if (delay > cap)
+    delay = cap;
+  return delay - (int64_t)(random % (uint64_t)(delay / 2 + 1));
+}
+
+/* Returns 0 if no policy limits attempts. */
+static int64_t highest_limit(const msg_policies *set) {
+  int64_t highest = 0;
+  for (size_t i = 0; set && i < set->n; i++)
+    if (set->rows[i].policy.max_attempts > highest)
+      highest = set->rows[i].policy.max_attempts;
+  return highest;
+}
+
+static int64_t topic_limit(const msg_policies *set, const char *topic, int64_t otherwise) {
+  int64_t limit = msg_policies_find(set, topic)->max_attempts;
+  return limit == MSG_POLICY_UNSET ? otherwise : limit;
+}
+
+int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                      size_t n, msg_settle_fn settle, msg_err *err) {
+  msg_session *session = call->session;
+  msg_policies *set = NULL;
+  int rc = msg_policies_acquire(u->node, call, &set, err);
+  bool by_topic = how->backoff || highest_limit(set) > 0;
+  if (rc == MSG_OK && by_topic && session->ops->transaction.lock)
+    rc = session->ops->transaction.lock(session, err);
+
+  /* Consecutive items with the same limit and delay share one store call. */
+  msg_settle run = *how;
+  size_t first = 0;
+  for (size_t i = 0; rc == MSG_OK && by_topic && i < n; i++) {
+    msg_message job;
+    rc = MSG_STORE(u, session, get, &items[i].id, &job, err);
+    if (rc != MSG_OK) {
+      rc = rc == MSG_NOTFOUND ? MSG_OK : rc;
+      continue;
+    }
+    msg_settle next = *how;
+    next.max_attempts = topic_limit(set, job.topic, 0);
+    if (how->backoff) {
+      msg_oid unique = msg_oid_new();
+      next.delay_ms =
+          msg_retry_delay(msg_policies_find(set, job.topic), job.attempts, msg_oid_hash(&unique));
+      /* Without a delay or a lost attempt, the job could stay ahead of all others forever. */
+      if (how->refund && next.delay_ms == 0)
+        next.delay_ms = 1;
+    }
+    msg_message_clear(&job);
+    if (i > first && (next.max_attempts != run.max_attempts || next.delay_ms != run.delay_ms)) {
+      rc = settle(u, call, &run, items + first, i - first, err);
+      first = i;
+    }
+    run = next;
+  }
+  msg_policies_release(set);
+  return rc == MSG_OK ? settle(u, call, &run, items + first, n - first, err) : rc;
+}
+
+struct limiting {
+  msg_use *use;
+  const msg_policies *set;
+  msg_session *session;
+  size_t from;
+};
+
+/* Dead-letters a job that was claimed beyond its topic's limit. If that fails, the job's lease ends
+ * and the next claim tries again. */
+static bool keep_within_limit(void *arg, size_t i, const msg_message *job) {
+  const struct limiting *l = arg;
+  int64_t limit = topic_limit(l->set, job->topic, l->use->actor.settings->max_attempts);
+  if (i < l->from || job->max_attempts || job->attempts <= limit)
+    return true;
+  msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true, .max_attempts = limit};
+  msg_settle_item item = {.id = job->id, .token = job->token};
+  msg_err ignored = MSG_ERR_INIT;
+  MSG_STORE(l->use, l->session, settle, &l->use->actor, &how, &item, 1, &ignored);
+  return false;
+}
+
+int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
+                    const msg_claim *query, msg_list *out, msg_err *err) {
+  int64_t highest = highest_limit(set);
+  if (highest == 0)
+    return MSG_STORE(u, session, claim, &u->actor, query, out, err);
+
+  /* A claim has one limit. For a pattern it is the highest that any of its topics can have. */
+  msg_settings settings = *u->actor.settings;
+  msg_actor actor = u->actor;
+  actor.settings = &settings;
+  if (msg_pattern_kind_of(query->pattern) == MSG_PATTERN_EXACT)
+    settings.max_attempts =
+        topic_limit(set, msg_pattern_text(query->pattern), settings.max_attempts);
+  else if (highest > settings.max_attempts)
+    settings.max_attempts = highest;
+
+  struct limiting l = {u, set, session, out->n};
+  do {
+    int rc = MSG_STORE(u, session, claim, &actor, query, out, err);
+    if (rc != MSG_OK || out->n == l.from)
+      return rc;
+    msg_list_keep(out, keep_within_limit, &l);
+  } while (out->n == l.from);
+  return MSG_OK;
+}

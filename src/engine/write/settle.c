@@ -1,0 +1,151 @@
+/* settle.c - what becomes of claims. */
+#include <string.h>
+
+#include "base/mem.h"
+#include "engine/dispatch/handoff.h"
+#include "engine/node/node_int.h"
+#include "engine/outbox/channel.h"
+#include "engine/write/retry.h"
+
+static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
+                          size_t n) {
+  static const enum msg_stat STATS[] = {
+      [MSG_SETTLE_ACK] = MSG_STAT_ACKED,       [MSG_SETTLE_RELEASE] = MSG_STAT_RELEASED,
+      [MSG_SETTLE_EXTEND] = MSG_STAT_EXTENDED, [MSG_SETTLE_REJECT] = MSG_STAT_REJECTED,
+      [MSG_SETTLE_FREE] = MSG_STAT_RELEASED,
+  };
+  int64_t done = 0;
+  for (size_t i = 0; i < n; i++)
+    done += items[i].done;
+  msg_node_count(node, STATS[verb], done);
+  msg_node_count(node, MSG_STAT_LATE, (int64_t)n - done);
+}
+
+static int check_settle(const msg_settle *how, msg_err *err) {
+  if (how->verb == MSG_SETTLE_RELEASE && how->delay_ms < 0)
+    return msg_err_set(err, MSG_INVALID, "release: a delay of %lld ms is negative",
+                       (long long)how->delay_ms);
+  if (how->verb == MSG_SETTLE_EXTEND && how->lease_ms <= 0)
+    return msg_err_set(err, MSG_INVALID, "extend: a lease of %lld ms: give 1 or more",
+                       (long long)how->lease_ms);
+  return MSG_OK;
+}
+
+static int write_settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                        size_t n, msg_err *err) {
+  if (call->buffered)
+    return msg_channel_settle(call->channel, &u->actor, how, items, n, err);
+  return MSG_STORE(u, call->session, settle, &u->actor, how, items, n, err);
+}
+
+static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                  size_t n, msg_err *err) {
+  bool settled;
+  int rc = msg_handoff_settle(u, call, how, items, n, &settled, err);
+  if (rc == MSG_OK && !settled)
+    rc = how->verb == MSG_SETTLE_RELEASE
+             ? msg_retry_release(u, call, how, items, n, write_settle, err)
+             : write_settle(u, call, how, items, n, err);
+  for (size_t i = 0; rc == MSG_OK && call->running && how->verb != MSG_SETTLE_EXTEND && i < n; i++)
+    if (items[i].done && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
+      *call->running = (msg_running_job){.id = items[i].id, .settled = true, .verb = how->verb};
+  return rc;
+}
+
+/* A rollback can restore an earlier claim of a message that the node claimed more than once.
+ * Settles `item` if the store shows such a claim, which its token identifies as this process's. */
+static int settle_earlier_claim(msg_use *u, msg_call *call, const msg_settle *how,
+                                msg_settle_item *item, msg_err *err) {
+  msg_message m;
+  msg_oid stored, remembered;
+  int rc = MSG_STORE(u, call->session, get, &item->id, &m, err);
+  if (rc != MSG_OK)
+    return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  if (m.owner && strcmp(m.owner, u->actor.node) == 0 && strcmp(m.token, item->token) != 0 &&
+      msg_oid_parse(m.token, &stored) && msg_oid_parse(item->token, &remembered) &&
+      msg_oid_same_process(&stored, &remembered)) {
+    msg_settle_item earlier = {.id = item->id, .token = m.token};
+    rc = settle(u, call, how, &earlier, 1, err);
+    item->done = earlier.done;
+  }
+  msg_message_clear(&m);
+  return rc;
+}
+
+/* Settles the items, with the remembered token for each that came without one (claims.h). */
+static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                      size_t n, msg_err *err) {
+  msg_node *node = u->node;
+  if (node->automatic)
+    return settle(u, call, how, items, n, err);
+  msg_own_claim *own = msg_zalloc(n * sizeof *own);
+  if (!own)
+    return msg_err_nomem(err);
+
+  msg_mutex_lock(node->mtx);
+  for (size_t i = 0; i < n; i++) {
+    const msg_own_claim *claim =
+        items[i].token ? NULL : msg_claims_find(&node->claims, &items[i].id);
+    if (claim && how->verb != MSG_SETTLE_FREE) {
+      own[i] = *claim;
+      items[i].token = own[i].token;
+    }
+  }
+  msg_mutex_unlock(node->mtx);
+
+  int rc = settle(u, call, how, items, n, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    if (!items[i].done && own[i].repeated)
+      rc = settle_earlier_claim(u, call, how, &items[i], err);
+
+  msg_mutex_lock(node->mtx);
+  for (size_t i = 0; i < n; i++) {
+    if (rc == MSG_OK && items[i].done && how->verb != MSG_SETTLE_EXTEND)
+      msg_claims_settled(&node->claims, &items[i].id);
+    if (items[i].token == own[i].token)
+      items[i].token = NULL;
+  }
+  msg_mutex_unlock(node->mtx);
+  msg_free(own);
+  return rc;
+}
+
+int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                    size_t n, msg_err *err) {
+  msg_use u;
+  int rc = check_settle(how, err);
+  if (rc == MSG_OK && how->reason && call->session->ops->validate_reason)
+    rc = call->session->ops->validate_reason(call->session, how->reason, err);
+  if (rc == MSG_OK)
+    rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (n > 0)
+    rc = settle_own(&u, call, how, items, n, err);
+  if (rc == MSG_OK)
+    count_settled(node, how->verb, items, n);
+  msg_use_end(&u);
+  return rc;
+}
+
+void msg_node_give_back(msg_node *node, msg_session *session, const msg_oid *ids, size_t n) {
+  msg_use u;
+  msg_call call = {.session = session};
+  msg_settle how = {.verb = MSG_SETTLE_RELEASE};
+  msg_settle_item *items = msg_zalloc(n * sizeof *items);
+  if (items && msg_use_begin(&u, node, NULL) == MSG_OK) {
+    for (size_t i = 0; i < n; i++)
+      items[i].id = ids[i];
+    msg_node_count(node, MSG_STAT_UNDONE, (int64_t)n);
+    settle_own(&u, &call, &how, items, n, NULL);
+    msg_use_end(&u);
+  }
+  msg_free(items);
+}
+
+void msg_node_undone(msg_node *node, const msg_oid *ids, size_t n) {
+  if (n == 0 || msg_node_check(node, NULL) != MSG_OK)
+    return;
+  node->store->ops->claims_undone(node->store, ids, n);
+  msg_node_count(node, MSG_STAT_UNDONE, (int64_t)n);
+}
