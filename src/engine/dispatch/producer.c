@@ -74,7 +74,7 @@ static int append(const msg_call *call, const msg_settings *settings, msg_deferr
       msg_dispatch_changes++;
     producer->bypassed = false;
     if (!d->first)
-      d->failure.rc = MSG_OK;
+      d->retry = (msg_retry){0};
     producer->waiting++;
     producer->last = entry->serial = ++d->serial;
     entry->prev = d->last;
@@ -247,7 +247,7 @@ msg_dispatch_status msg_dispatch_status_of(const msg_node *node) {
     return status;
   msg_mutex_lock(d->mtx);
   if (d->first)
-    status = (msg_dispatch_status){d->n, d->bytes, d->failure};
+    status = (msg_dispatch_status){d->n, d->bytes, d->retry.error};
   msg_mutex_unlock(d->mtx);
   msg_dispatcher_release(d);
   return status;

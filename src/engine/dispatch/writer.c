@@ -5,18 +5,12 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "engine/dispatch/dispatcher.h"
+#include "engine/outbox/record.h"
 
 /* The record's body is the last serial that a host's transaction has stored for the dispatcher. */
 #define RECORD_KIND "dispatch"
 
-enum {
-  BATCH_BYTES = 4 * 1024 * 1024,
-  RETRY_MS = 100,
-  REFUSALS = 3, /* A message is dropped when the store has refused it this often. */
-  PROBE_MS = 90,
-  TALLY_MS = 1000,
-  CONSTRAINT_FAILED = 19 /* This is SQLITE_CONSTRAINT, which a trigger's RAISE gives too. */
-};
+enum { PROBE_MS = 90, TALLY_MS = 1000 };
 
 atomic_uint msg_dispatch_changes;
 
@@ -53,7 +47,7 @@ static int seal_locked(batch *b, int64_t stored, msg_err *err) {
   if (msg_grow(&b->puts, &b->cap, MSG_DISPATCH_WINDOW, sizeof *b->puts) != MSG_OK)
     return msg_err_nomem(err);
   for (const msg_deferred *e = d->first;
-       e && e->serial <= b->upto && b->n < MSG_DISPATCH_WINDOW && bytes < BATCH_BYTES;
+       e && e->serial <= b->upto && b->n < MSG_DISPATCH_WINDOW && bytes < MSG_BATCH_BYTES;
        e = e->next) {
     b->last = e->serial;
     if (e->serial <= stored)
@@ -153,38 +147,25 @@ static int join_transaction(msg_session *s, void *arg, msg_err *err) {
 
 /* --- a remote store ------------------------------------------------------------------------ */
 
-static int apply_batch(const batch *b, int64_t failures, msg_err *err) {
-  msg_dispatcher *d = b->d;
-  msg_session *s = d->session;
-  msg_settings settings = d->settings;
-  settings.write_timeout_ms = msg_settings_retry_timeout_ms(&d->settings, failures);
-  int rc = failures == 0 ? MSG_OK
-                         : d->store->ops->session_open(
-                               d->store, NULL, msg_settings_queue(&settings), &settings, &s, err);
-  if (rc != MSG_OK)
-    return rc;
-  msg_actor actor = actor_of(b);
-  msg_unit unit = {.puts = b->puts, .put_count = b->n, .receipt = &d->receipt};
-  rc = s->ops->transaction.apply(s, &actor, &unit, err);
-  if (s != d->session)
-    s->ops->session_close(s);
-  return rc;
-}
-
 /* After a failure the same batch comes again, and its receipt tells whether it had arrived. */
 static int write_remote(batch *b, int64_t failures, msg_err *err) {
   msg_dispatcher *d = b->d;
-  msg_session *s = d->session;
+  msg_session *s = NULL;
   msg_mutex_lock(d->mtx);
   int rc = seal_locked(b, 0, err);
   msg_mutex_unlock(d->mtx);
+  if (rc == MSG_OK && b->n > 0)
+    rc = msg_retry_open(d->store, &d->settings, failures, &s, err);
   if (rc != MSG_OK || b->n == 0)
     return rc;
+  msg_actor actor = actor_of(b);
+  msg_unit unit = {.puts = b->puts, .put_count = b->n, .receipt = &d->receipt};
   msg_receipt_state state = {0};
   if (failures > 0)
     rc = s->ops->transaction.receipt(s, &d->receipt.writer, d->receipt.first, &state, err);
   if (rc == MSG_OK && state.delivered < d->receipt.first)
-    rc = apply_batch(b, failures, err);
+    rc = s->ops->transaction.apply(s, &actor, &unit, err);
+  s->ops->session_close(s);
   if (rc == MSG_LOCKED)
     return msg_err_set(err, MSG_UNAVAILABLE, "a majority has not confirmed the last write yet");
   if (rc == MSG_OK) {
@@ -195,21 +176,6 @@ static int write_remote(batch *b, int64_t failures, msg_err *err) {
 }
 
 /* --- the thread ---------------------------------------------------------------------------- */
-
-typedef struct writer {
-  batch batch;
-  int64_t retry_ms, tally_ms; /* Neither step happens before these monotonic times. */
-  int refusals;
-  int64_t failures; /* This counts the failed writes in a row. */
-} writer;
-
-/* Is the error certainly about a message? An unknown error may be about the state of the store,
- * such as a full disk or a quota, and would then drop every message in turn. */
-static bool is_refusal(const msg_err *e) {
-  if (e->rc == MSG_BACKEND)
-    return e->domain == MSG_DOMAIN_SQLITE && (e->native & 0xff) == CONSTRAINT_FAILED;
-  return !e->retry && (e->rc == MSG_INVALID || e->rc == MSG_TOOBIG || e->rc == MSG_EXISTS);
-}
 
 static void blame_locked(const msg_deferred *entry, const msg_err *why) {
   msg_producer *producer = entry->producer;
@@ -224,38 +190,37 @@ static void blame_locked(const msg_deferred *entry, const msg_err *why) {
 }
 
 /* Releases the mutex during the write. A refused batch is halved until the culprit is alone. */
-static void write_next_locked(msg_dispatcher *d, writer *w) {
-  batch *b = &w->batch;
+static void write_next_locked(msg_dispatcher *d, batch *b) {
+  int64_t failures = d->retry.failures;
   msg_session *s = d->session;
   msg_err outcome = MSG_ERR_INIT;
   b->last = 0;
   msg_mutex_unlock(d->mtx);
   outcome.rc = s->ops->transaction.atomically
                    ? s->ops->transaction.atomically(s, write_local, b, &outcome)
-                   : write_remote(b, w->failures, &outcome);
+                   : write_remote(b, failures, &outcome);
   msg_mutex_lock(d->mtx);
 
-  bool refused = b->last > 0 && b->n > 0 && is_refusal(&outcome);
-  bool alone = refused && d->first->serial == b->last;
-  w->refusals = alone ? w->refusals + 1 : 0;
-  if (w->refusals == REFUSALS) {
+  enum msg_verdict verdict = MSG_VERDICT_REPEAT;
+  if (outcome.rc != MSG_OK && b->last > 0 && b->n > 0)
+    verdict =
+        msg_retry_judge(&d->retry, &outcome, d->first->serial != b->last, MSG_REFUSED_DROPPED);
+  if (verdict == MSG_VERDICT_REFUSE) {
     blame_locked(d->first, &outcome);
-    w->refusals = 0;
     outcome.rc = MSG_OK;
   }
+  msg_retry_note(&d->retry, &outcome);
   if (outcome.rc == MSG_OK) {
     msg_dispatch_changes++;
     while (holds_locked(d, b->last))
       msg_writer_remove_locked(d, d->first);
     b->upto = INT64_MAX;
-  } else if (refused && !alone) {
+  } else if (verdict == MSG_VERDICT_SPLIT) {
     b->upto = (d->first->serial + b->last) / 2;
-  } else {
-    b->upto = b->last > 0 ? b->last : b->upto;
-    w->retry_ms = msg_clock_mono_ms() + RETRY_MS;
+    d->retry.due_ms = d->retry.pause_ms = 0;
+  } else if (b->last > 0) {
+    b->upto = b->last;
   }
-  w->failures = outcome.rc == MSG_OK ? 0 : w->failures + 1;
-  d->failure = outcome;
   d->writing = false;
   msg_cond_broadcast(d->progress);
 }
@@ -272,28 +237,29 @@ static void write_tally_locked(msg_dispatcher *d) {
   msg_tally_clear(&tally);
 }
 
-static int64_t next_write_locked(const msg_dispatcher *d, const writer *w) {
+static int64_t next_write_locked(const msg_dispatcher *d) {
   if (d->n >= MSG_DISPATCH_WINDOW || holds_locked(d, d->urgent) || holds_locked(d, d->sealed))
-    return w->retry_ms;
+    return d->retry.due_ms;
   int64_t due_ms = MSG_NEVER;
   for (const msg_deferred *e = d->first; e; e = e->next)
     due_ms = e->due_ms < due_ms ? e->due_ms : due_ms;
-  return due_ms > w->retry_ms ? due_ms : w->retry_ms;
+  return due_ms > d->retry.due_ms ? due_ms : d->retry.due_ms;
 }
 
 void msg_writer_run(void *dispatcher) {
   msg_dispatcher *d = dispatcher;
-  writer w = {.batch = {.d = d, .upto = INT64_MAX}};
+  batch b = {.d = d, .upto = INT64_MAX};
+  int64_t next_tally_ms = 0;
   msg_mutex_lock(d->mtx);
   while (!d->stop) {
     int64_t now_ms = msg_clock_mono_ms();
-    int64_t write_ms = next_write_locked(d, &w);
-    int64_t tally_ms = d->tally.n > 0 ? w.tally_ms : MSG_NEVER;
+    int64_t write_ms = next_write_locked(d);
+    int64_t tally_ms = d->tally.n > 0 ? next_tally_ms : MSG_NEVER;
     if (tally_ms <= now_ms) {
       write_tally_locked(d);
-      w.tally_ms = msg_clock_mono_ms() + TALLY_MS;
+      next_tally_ms = msg_clock_mono_ms() + TALLY_MS;
     } else if (write_ms <= now_ms) {
-      write_next_locked(d, &w);
+      write_next_locked(d, &b);
     } else {
       d->wake_ms = write_ms < tally_ms ? write_ms : tally_ms;
       msg_cond_wait_until(d->work, d->mtx, d->wake_ms);
@@ -303,13 +269,13 @@ void msg_writer_run(void *dispatcher) {
   if (d->tally.n > 0)
     write_tally_locked(d);
   msg_mutex_unlock(d->mtx);
-  msg_free(w.batch.puts);
+  msg_free(b.puts);
 }
 
 /* --- waiting for it ------------------------------------------------------------------------ */
 
 static int timed_out_locked(const msg_dispatcher *d, msg_err *err) {
-  const msg_err *why = &d->failure;
+  const msg_err *why = &d->retry.error;
   if (why->rc == MSG_OK)
     return msg_err_set(err, MSG_TIMEOUT,
                        "%zu concurrent sends are not stored yet, because the store does not "
@@ -329,21 +295,23 @@ int msg_writer_wait(msg_dispatcher *d, const msg_call *call, int64_t serial, int
   msg_mutex_lock(d->mtx);
   if (serial > d->serial)
     serial = d->serial;
-  if (serial > d->urgent && holds_locked(d, serial)) {
-    d->urgent = serial;
-    msg_cond_broadcast(d->work);
-  }
+  bool hurry = true;
   while (rc == MSG_OK && holds_locked(d, serial)) {
     int64_t now_ms = msg_clock_mono_ms();
     if (oldest == 0 || (renew && d->first->serial != oldest))
       deadline_ms = msg_clock_add(now_ms, timeout_ms);
     oldest = d->first->serial;
+    if (hurry) { /* While somebody waits, the writer pauses for PROBE_MS at most. */
+      d->urgent = serial > d->urgent ? serial : d->urgent;
+      d->retry.due_ms = 0;
+      msg_cond_broadcast(d->work);
+    }
     if (now_ms >= deadline_ms || d->stop) {
       rc = timed_out_locked(d, err);
       break;
     }
-    msg_cond_wait_until(d->progress, d->mtx,
-                        deadline_ms - now_ms < PROBE_MS ? deadline_ms : now_ms + PROBE_MS);
+    hurry = !msg_cond_wait_until(d->progress, d->mtx,
+                                 deadline_ms - now_ms < PROBE_MS ? deadline_ms : now_ms + PROBE_MS);
     msg_mutex_unlock(d->mtx);
     if (call && call->interrupted && call->interrupted(call->arg))
       rc =

@@ -7,18 +7,15 @@
 #include "base/process.h"
 #include "engine/node/node_int.h"
 #include "engine/outbox/record.h"
+#include "engine/outbox/retry.h"
 
-#define POLL_MS            1000 /* between checks for rows that a dead process has left */
-#define PAUSE_MIN_MS       5
-#define PAUSE_MAX_MS       2000
-#define INTERRUPT_MS       50   /* between probes for an interrupt */
-#define PROBE_MS           100  /* a COMMIT waits this long for the end of a known outage */
-#define OTHERS_MS          250  /* another process gets this long to deliver its own batch */
-#define CLOSE_MS           1000 /* a close waits this long for the backlog to drain */
-#define STOP_MS            100  /* and this long for a delivery under way */
-#define REJECTIONS         3    /* in a row, after which a batch counts as refused */
-#define UNCLEAR_REJECTIONS 10   /* the same for an unknown error, which may pass: about 7 s */
-#define LASTING_FAILURES   5
+#define POLL_MS          1000 /* between checks for rows that a dead process has left */
+#define INTERRUPT_MS     50   /* between probes for an interrupt */
+#define PROBE_MS         100  /* a COMMIT waits this long for the end of a known outage */
+#define OTHERS_MS        250  /* another process gets this long to deliver its own batch */
+#define CLOSE_MS         1000 /* a close waits this long for the backlog to drain */
+#define STOP_MS          100  /* and this long for a delivery under way */
+#define LASTING_FAILURES 5
 
 struct msg_relay {
   /* immutable after the start */
@@ -37,11 +34,9 @@ struct msg_relay {
   bool hurry;         /* somebody waits, so the current pause is cut short */
   bool retry_refused; /* msg_flush was called */
   uint64_t rounds, deliveries;
-  int64_t failures; /* since the last progress */
-  msg_err error;
+  msg_retry retry; /* only the thread changes its counters */
   /* the thread's own */
   bool in_doubt;         /* the next batch may have a receipt already */
-  int rejections;        /* of the next batch, in a row */
   uint64_t single_until; /* entries up to this serial are delivered one batch at a time */
 };
 
@@ -105,12 +100,6 @@ static int apply(msg_relay *r, msg_session *session, const delivery *d, size_t n
   return rc;
 }
 
-/* Is the error about the batch, and not about the network, the server's state or our rights? */
-static bool is_rejection(const msg_err *e) {
-  return !e->retry && (e->rc == MSG_EXISTS || e->rc == MSG_INVALID || e->rc == MSG_TOOBIG ||
-                       e->rc == MSG_UNSUPPORTED || e->rc == MSG_CORRUPT || e->rc == MSG_BACKEND);
-}
-
 /* On MSG_OK, *outcome tells what the store has recorded about the first batch. */
 static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_state *outcome,
                    msg_err *err) {
@@ -139,12 +128,12 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_
   }
 
   *err = d->error;
-  bool merged = d->receipt.last != d->receipt.first;
-  if (is_rejection(err) && merged)
+  enum msg_verdict verdict =
+      msg_retry_judge(&r->retry, err, d->receipt.last != d->receipt.first,
+                      d->receipt.retry ? MSG_REFUSED_BEFORE : MSG_REFUSED_KEPT);
+  if (verdict == MSG_VERDICT_SPLIT)
     r->single_until = d->last_serial;
-  r->rejections = is_rejection(err) && !merged ? r->rejections + 1 : 0;
-  bool unclear = err->rc == MSG_BACKEND && !d->receipt.retry;
-  if (r->rejections < (unclear ? UNCLEAR_REJECTIONS : REJECTIONS))
+  if (verdict != MSG_VERDICT_REFUSE)
     return err->rc;
   /* The store records the refusal, or another process would take the batch for delivered. */
   *outcome = (msg_receipt_state){.refused = true, .error = d->error};
@@ -171,11 +160,10 @@ static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
   r->in_doubt = rc != MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  r->rejections = 0;
   msg_mutex_lock(b->mtx);
   if (!outcome.refused)
     msg_backlog_delivered_locked(b, &d.first, outcome.delivered);
-  else if (msg_backlog_refused_locked(b, &d.first, r->failures + 1, &outcome.error) != MSG_OK)
+  else if (msg_backlog_refused_locked(b, &d.first, r->retry.failures + 1, &outcome.error) != MSG_OK)
     rc = msg_err_nomem(err);
   r->deliveries++;
   msg_mutex_unlock(b->mtx);
@@ -186,15 +174,11 @@ static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
 static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) {
   msg_store *store = r->store;
   msg_session *session = NULL;
-  msg_settings settings = r->settings;
-  if (!outage)
-    settings.write_timeout_ms = msg_settings_retry_timeout_ms(&r->settings, failures);
   int64_t start_ms = msg_clock_mono_ms();
   bool probes = failures > 0 || outage;
   int rc = store->ops->connect ? store->ops->connect(store, err) : MSG_OK;
   if (rc == MSG_OK)
-    rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, &session,
-                                  err);
+    rc = msg_retry_open(store, &r->settings, outage ? 0 : failures, &session, err);
   if (rc == MSG_OK && probes)
     rc = session->ops->transaction.check(session, &(msg_unit){0}, err);
 
@@ -202,7 +186,7 @@ static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) 
   if (probes || rc != MSG_OK) {
     r->outage = rc == MSG_UNAVAILABLE;
     if (r->outage)
-      r->error = *err;
+      r->retry.error = *err;
     msg_cond_broadcast(r->backlog.changed);
   }
   bool stop = r->stop;
@@ -221,7 +205,7 @@ static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) 
 static void run(void *arg) {
   msg_relay *r = arg;
   msg_backlog *b = &r->backlog;
-  int64_t pause_ms = 0, due_ms = 0, poll_ms = msg_clock_mono_ms() + POLL_MS;
+  int64_t poll_ms = msg_clock_mono_ms() + POLL_MS;
   msg_mutex_lock(b->mtx);
   while (!r->stop) {
     if (r->retry_refused) {
@@ -238,31 +222,20 @@ static void run(void *arg) {
       msg_mutex_lock(b->mtx);
       continue;
     }
-    if (!r->hurry && msg_cond_wait_until(b->changed, b->mtx, due_ms))
+    if (!r->hurry && msg_cond_wait_until(b->changed, b->mtx, r->retry.due_ms))
       continue;
 
     msg_err err = MSG_ERR_INIT;
-    int64_t failures = r->failures;
+    int64_t failures = r->retry.failures;
     bool outage = r->outage;
     r->hurry = false;
     r->delivering = true;
     msg_mutex_unlock(b->mtx);
-    int rc = run_round(r, failures, outage, &err);
+    err.rc = run_round(r, failures, outage, &err);
     msg_mutex_lock(b->mtx);
     r->delivering = false;
     r->rounds++;
-    if (rc == MSG_OK) {
-      r->failures = 0;
-    } else if (rc != MSG_LOCKED) { /* MSG_LOCKED: another process delivers the batch. */
-      r->failures++;
-      r->error = err;
-    }
-    if (rc == MSG_LOCKED)
-      pause_ms++;
-    else
-      pause_ms = rc == MSG_OK ? 0 : 2 * pause_ms + PAUSE_MIN_MS;
-    pause_ms = pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS;
-    due_ms = msg_clock_mono_ms() + pause_ms;
+    msg_retry_note(&r->retry, &err);
     msg_cond_broadcast(b->changed);
   }
   r->stopped = true;
@@ -279,14 +252,15 @@ msg_backlog *msg_relay_backlog(msg_relay *relay) {
 void msg_relay_get_status(msg_relay *relay, msg_relay_status *out) {
   const msg_backlog *b = &relay->backlog;
   msg_mutex_lock(b->mtx);
-  *out = (msg_relay_status){b->count, b->bytes, relay->failures, relay->error, relay->outage};
+  *out = (msg_relay_status){b->count, b->bytes, relay->retry.failures, relay->retry.error,
+                            relay->outage};
   msg_mutex_unlock(b->mtx);
 }
 
 void msg_relay_report_outage(msg_relay *relay, const msg_err *error) {
   msg_mutex_lock(relay->backlog.mtx);
   relay->outage = true;
-  relay->error = *error;
+  relay->retry.error = *error;
   msg_cond_broadcast(relay->backlog.changed);
   msg_mutex_unlock(relay->backlog.mtx);
 }
@@ -302,7 +276,7 @@ int msg_relay_check_outage(msg_relay *relay, msg_err *err) {
   while (relay->outage && msg_cond_wait_until(b->changed, b->mtx, deadline_ms))
     continue;
   int rc = relay->outage ? msg_err_set(err, MSG_UNAVAILABLE, "the server is still unreachable: %s",
-                                       relay->error.text)
+                                       relay->retry.error.text)
                          : MSG_OK;
   msg_mutex_unlock(b->mtx);
   return rc;
@@ -317,7 +291,7 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
   uint64_t serial = b->last_serial, rounds = relay->rounds, deliveries = relay->deliveries;
   if (how == MSG_RELAY_FLUSH && b->refused.first)
     relay->retry_refused = true;
-  if (relay->retry_refused || relay->failures > 0) {
+  if (relay->retry_refused || relay->retry.failures > 0) {
     relay->hurry = true;
     msg_cond_broadcast(b->changed);
   }
@@ -328,11 +302,11 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
       deadline_ms = msg_clock_add(now_ms, timeout_ms);
     deliveries = relay->deliveries;
     bool failing =
-        relay->rounds != rounds && (relay->outage || relay->failures >= LASTING_FAILURES);
+        relay->rounds != rounds && (relay->outage || relay->retry.failures >= LASTING_FAILURES);
     if (now_ms >= deadline_ms || relay->stop || (failing && how != MSG_RELAY_FLUSH)) {
-      rc = msg_err_set(err, MSG_UNAVAILABLE,
-                       "committed messages still wait in the outbox (see msg_pending): %s",
-                       relay->failures ? relay->error.text : "the server has not answered yet");
+      rc = msg_err_set(
+          err, MSG_UNAVAILABLE, "committed messages still wait in the outbox (see msg_pending): %s",
+          relay->retry.failures ? relay->retry.error.text : "the server has not answered yet");
       break;
     }
     msg_cond_wait_until(b->changed, b->mtx,

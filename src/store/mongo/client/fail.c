@@ -102,6 +102,7 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
                    const bson_t *reply, msg_err *err) {
   int rc = rc_of(error);
   bool passing = msg_mongo_is_passing(error, reply) ||
+                 msg_mongo_has_label(reply, "TransientTransactionError") ||
                  error->domain == MONGOC_ERROR_SERVER_SELECTION || error->code == 112;
   const char *advice =
       error->code == TOO_LARGE_FOR_CACHE
