@@ -22,7 +22,8 @@ struct msg_watch_ops {
   int (*watch_next)(msg_watch *, int64_t deadline_mono_ms, msg_event *out, msg_err *);
   void (*watch_wake)(msg_watch *); /* any thread: end the current and every later watch_next */
   /** While muted, the watch touches nothing of the store: a reader of an embedded file can be in
-   *  its writer's way. Returns when it touches nothing any more. A watch is born unmuted. Optional.
+   *  its writer's way. Returns when it touches nothing any more. A watch is born unmuted, but takes
+   *  no lock before its first watch_next. Optional.
    *  Thread: any. Blocks: for the length of one look. */
   void (*watch_mute)(msg_watch *, bool muted);
   void (*watch_info)(const msg_watch *, msg_watch_info *out); /* any thread */

@@ -232,12 +232,15 @@ static int watch_round(local_watch *w, int64_t deadline_ms, bool *changed, msg_e
   return rc;
 }
 
-/* What is known to change without a commit, for the next rounds. */
+/* What is known to change without a commit, for the next rounds. The first data_version is read
+ * here, because a watch that is still being opened cannot be muted. */
 static int renew(local_watch *w, msg_err *err) {
-  bool waited;
+  bool waited, ignored;
   if (!touch(w, &waited))
     return asked_to_stop(err);
-  int rc = refresh(w, err);
+  int rc = w->fresh ? look(w, &ignored, err) : MSG_OK;
+  if (rc == MSG_OK)
+    rc = refresh(w, err);
   untouch(w);
   return rc;
 }
@@ -300,7 +303,6 @@ int msg_local_watch_open(msg_store *base, const msg_settings *settings, msg_watc
   w->fresh = true;
   w->mtx = msg_mutex_new();
   w->turn = msg_cond_new();
-  bool ignored;
   int rc = w->mtx && w->turn ? MSG_OK : msg_err_nomem(err);
   if (rc == MSG_OK)
     rc = msg_local_notify_new(store->path, &w->notify, err);
@@ -308,8 +310,6 @@ int msg_local_watch_open(msg_store *base, const msg_settings *settings, msg_watc
     rc = msg_local_connect(store, false, &w->db, err);
   if (rc == MSG_OK)
     rc = still_there(w, err);
-  if (rc == MSG_OK)
-    rc = look(w, &ignored, err);
   if (rc != MSG_OK) {
     msg_local_watch_close(&w->base);
     return rc;

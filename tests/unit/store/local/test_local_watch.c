@@ -270,6 +270,43 @@ static void holds_no_lock(void **state) {
   assert_int_equal(busy, 0);
 }
 
+static const sqlite3_io_methods *real_methods;
+static int locks_taken;
+
+static int count_lock(sqlite3_file *file, int level) {
+  locks_taken++;
+  return real_methods->xLock(file, level);
+}
+
+/* As an automatic extension, this makes a new connection count its file locks. */
+static int count_locks(sqlite3 *db, char **error, const void *api) {
+  static sqlite3_io_methods counting;
+  sqlite3_file *file = NULL;
+  (void)error;
+  (void)api;
+  assert_int_equal(sqlite3_file_control(db, "main", SQLITE_FCNTL_FILE_POINTER, &file), SQLITE_OK);
+  real_methods = file->pMethods;
+  counting = *real_methods;
+  counting.xLock = count_lock;
+  file->pMethods = &counting;
+  return SQLITE_OK;
+}
+
+/* A watch cannot be muted before it is open, and the wait that started its thread may be over by
+ * then. A read lock at that time would make a commit of the host fail. */
+static void takes_no_lock_while_it_opens(void **state) {
+  struct fixture *f = *state;
+  send(f, false);
+  locks_taken = 0;
+  assert_int_equal(sqlite3_auto_extension((void (*)(void))count_locks), SQLITE_OK);
+  watch(f);
+  sqlite3_reset_auto_extension();
+  assert_int_equal(locks_taken, 0);
+  assert_int_equal(next(f, 0), MSG_OK);
+  assert_true(locks_taken > 0);
+  assert_int_equal(next(f, 5000), MSG_TIMEOUT); /* The first event has covered the earlier send. */
+}
+
 /* ---- the file itself ---- */
 
 static void says_when_the_file_is_removed(void **state) {
@@ -442,6 +479,7 @@ int main(void) {
   static const struct CMUnitTest tests[] = {
       cmocka_unit_test(works_without_words), /* forks: nothing is open yet */
       ANY_WAY,
+      TEST(takes_no_lock_while_it_opens),
       TEST(idles_cheaply),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
