@@ -1,4 +1,4 @@
-"""The released extension, built from this repository's history and kept in $MSG_CACHE."""
+"""The released extensions, built from this repository's history and kept in $MSG_CACHE."""
 
 import fcntl
 import hashlib
@@ -11,10 +11,13 @@ from unittest import mock
 
 import support
 
-COMMIT = "38603b4a9e3b9afd94306db11abb01318d529f96"  # version 0.1.0
+COMMITS = {
+    "0.1.0": "38603b4a9e3b9afd94306db11abb01318d529f96",
+    "e213b4c": "e213b4ccd05c8aee57d7d73359cbef6e1e59338c",
+}
 
 
-def cached_path():
+def cached_path(commit):
     """A build is valid only for the libmongoc that it was linked against."""
     from mongod_fetch import cache
 
@@ -23,29 +26,30 @@ def cached_path():
         for name in ("mongoc2", "libmongoc-1.0")
     )
     libraries = hashlib.sha256(versions).hexdigest()[:8]
-    return Path(cache(), f"released-{COMMIT[:7]}-{os.uname().machine}-{libraries}", "msg.so")
+    return Path(cache(), f"released-{commit[:7]}-{os.uname().machine}-{libraries}", "msg.so")
 
 
-def sources():
+def sources(commit):
     """The release as a tar archive. Only a source tree without .git may skip the test."""
     if not Path(support.SOURCE, ".git").exists():
         raise unittest.SkipTest("the released extension is built from git history, which is absent")
-    command = ["git", "-C", support.SOURCE, "archive", COMMIT]
+    command = ["git", "-C", support.SOURCE, "archive", commit]
     done = subprocess.run(command, stdout=subprocess.PIPE, check=False)
     if done.returncode:
-        raise RuntimeError(f"cannot read {COMMIT}; in a shallow clone, run git fetch --unshallow")
+        raise RuntimeError(f"cannot read {commit}; in a shallow clone, run git fetch --unshallow")
     return done.stdout
 
 
-def extension():
-    """The path of the released msg.so, which is built on first use."""
-    path = cached_path()
+def extension(release):
+    """The path of the msg.so of a release in COMMITS, which is built on first use."""
+    commit = COMMITS[release]
+    path = cached_path(commit)
     path.parent.mkdir(exist_ok=True)
     with path.with_name("lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not path.exists():
             with tempfile.TemporaryDirectory(dir=path.parent) as folder:
-                subprocess.run(["tar", "-xm"], input=sources(), cwd=folder, check=True)
+                subprocess.run(["tar", "-xm"], input=sources(commit), cwd=folder, check=True)
                 for command in (
                     ["cmake", "-Bbuild", "-GNinja", "-DMSG_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None"],
                     ["ninja", "--quiet", "-C", "build", "msg"],
@@ -55,7 +59,7 @@ def extension():
     return path
 
 
-def released_worker(case, node=None, options=None):
-    """A process with the released extension on the queue of a support.Case."""
-    with mock.patch.dict(os.environ, MSG_SO=str(extension())):
+def released_worker(case, node=None, options=None, release="0.1.0"):
+    """A process with a released extension on the queue of a support.Case."""
+    with mock.patch.dict(os.environ, MSG_SO=str(extension(release))):
         return case.worker(node, options)
