@@ -20,6 +20,11 @@ find_package(Threads REQUIRED)
 find_package(PkgConfig REQUIRED)
 pkg_check_modules(SQLITE3 REQUIRED IMPORTED_TARGET sqlite3)
 include(MsgMongodb)
+pkg_check_modules(PCRE2 IMPORTED_TARGET libpcre2-8>=10.40) # It added properties such as Alphabetic.
+if(NOT PCRE2_FOUND)
+  message(FATAL_ERROR "Regular expressions need PCRE2 10.40 or newer, which was not found. "
+    "Install libpcre2-dev (Debian, Ubuntu) or pcre2-devel (Fedora).")
+endif()
 
 # What knows nothing of SQLite is compiled once, for both libraries below.
 set(msg_common_rooms src/base src/model src/store src/engine/*)
@@ -29,7 +34,7 @@ endif()
 msg_glob(msg_common_sources ${msg_common_rooms})
 add_library(msg_common OBJECT ${msg_common_sources})
 msg_setup(msg_common)
-target_link_libraries(msg_common PRIVATE msg_mongodb)
+target_link_libraries(msg_common PRIVATE PkgConfig::PCRE2 msg_mongodb)
 set_target_properties(msg_common PROPERTIES C_VISIBILITY_PRESET hidden)
 
 msg_glob(msg_sources src/store/local src/store/local/* ext ext/*)
@@ -46,7 +51,7 @@ msg_add_extension(msg $<TARGET_OBJECTS:msg_loadable> $<TARGET_OBJECTS:msg_common
 add_library(msg_core STATIC ${msg_sources} $<TARGET_OBJECTS:msg_common>)
 msg_setup(msg_core)
 target_compile_definitions(msg_core PUBLIC SQLITE_CORE)
-target_link_libraries(msg_core PUBLIC PkgConfig::SQLITE3 msg_mongodb m)
+target_link_libraries(msg_core PUBLIC PkgConfig::SQLITE3 PkgConfig::PCRE2 msg_mongodb m)
 
 if(MSG_TESTS)
   enable_testing()

@@ -234,12 +234,17 @@ static int glob(const char *pattern, const char *text) {
   return sqlite3_strglob(pattern, text);
 }
 
+static void warn(const char *text) {
+  sqlite3_log(SQLITE_WARNING, "msg: %s", text);
+}
+
 static int setup_once;
 
 static void setup(void) {
   static const msg_mem_hooks HOOKS = {host_alloc, host_resize, host_release};
   msg_mem_set(&HOOKS);
   msg_pattern_set_glob(glob);
+  msg_pattern_set_warn(warn);
   msg_connection_set_adapters(ADAPTERS, sizeof ADAPTERS / sizeof ADAPTERS[0]);
 }
 

@@ -6,6 +6,7 @@
 #include <stddef.h>
 
 #include "base/err.h"
+#include "model/regex.h"
 
 #define MSG_TOPIC_MAX   255 /* bytes */
 #define MSG_NODE_MAX    128 /* bytes of a sender id */
@@ -34,23 +35,26 @@ bool msg_utf8_valid(const char *s, unsigned long n);
 
 /** SQLite's GLOB, given by ext/ at load: 0 means match. Before that no GLOB pattern matches. */
 void msg_pattern_set_glob(int (*glob)(const char *pattern, const char *text));
+/** Set where a pattern reports the first topic that exceeds its match limit. Call it at load. */
+void msg_pattern_set_warn(void (*warn)(const char *text));
 
 enum msg_pattern_kind { MSG_PATTERN_EXACT, MSG_PATTERN_GLOB, MSG_PATTERN_REGEX };
 
 typedef struct msg_pattern msg_pattern; /* immutable, shareable between threads */
 
-/** Compile: exact name, GLOB if it has * ? or [, POSIX extended regular expression (libc, host's
- *  locale) if between slashes (matches anywhere unless anchored).
+/** Compile: exact name, GLOB if it has * ? or [, regular expression if between slashes (matches
+ *  anywhere unless anchored).
  *  Owns:   on OK *out is the caller's (msg_pattern_free).
- *  Errors: MSG_INVALID: bad name, a '[' never closed, regerror's text, a back-reference (not POSIX,
- *          and exponential in libc), repetitions that libc would blow up; MSG_NOMEM. */
+ *  Errors: MSG_INVALID: bad name, a '[' never closed, a bad regular expression; MSG_NOMEM. */
 int msg_pattern_new(const char *text, msg_pattern **out, msg_err *err);
-/** Compile the option `match`: a regular expression without slashes, under the same limits. It
- *  reads UTF-8 in every locale, and escapes that the C library would misread are refused. */
+/** Compile the option `match`: a regular expression without slashes. Escaped letters that have no
+ *  meaning are refused. */
 int msg_pattern_new_regex(const char *regex, msg_pattern **out, msg_err *err);
-/** Do the n bytes of `text` contain a match of the regular expression? text[n] must be NUL. The
- *  text may contain other NULs, which no match spans. */
-bool msg_pattern_search(const msg_pattern *p, const char *text, size_t n);
+/** Search the n bytes of a value for a match of the regular expression. */
+enum msg_regex_result msg_pattern_search(const msg_pattern *p, const char *text, size_t n);
+/** Make the pattern match the topics that exceed its match limit, which it otherwise does not.
+ *  A pause needs this, so that no claim takes a paused topic. Call it before sharing the pattern. */
+void msg_pattern_include_undecided(msg_pattern *p);
 /** An exact pattern for a stored topic, which may contain GLOB characters. Errors: MSG_NOMEM. */
 int msg_pattern_new_exact(const char *topic, msg_pattern **out);
 /** A pattern without a text, only for msg_pattern_match, which asks `test`. NULL: out of memory. */

@@ -69,29 +69,41 @@ msg_match *msg_matches_find(const msg_matches *set, const char *node, const char
   return NULL;
 }
 
-static bool value_matches(const msg_pattern *regex, const msg_value *value) {
-  return value->type == MSG_TEXT && msg_pattern_search(regex, value->p, value->n);
+static enum msg_regex_result search_value(const msg_pattern *regex, const msg_value *value) {
+  return value->type == MSG_TEXT ? msg_pattern_search(regex, value->p, value->n)
+                                 : MSG_REGEX_NO_MATCH;
 }
 
-static bool node_accepts(const msg_matches *set, const char *node, const msg_message *m) {
-  bool refused = false;
+static enum msg_regex_result search_for_node(const msg_matches *set, const char *node,
+                                             const msg_message *m) {
+  bool refused = false, undecided = false;
   for (size_t i = 0; i < set->n; i++) {
     const msg_match *one = &set->at[i];
     bool implicit = one->recorded && !one->regex;
     if (one->inactive || implicit || (node && strcmp(one->node, node) != 0) ||
         !msg_pattern_match(one->topic, m->topic))
       continue;
-    if (!one->regex || value_matches(one->regex, &m->value))
-      return true;
+    enum msg_regex_result result =
+        one->regex ? search_value(one->regex, &m->value) : MSG_REGEX_MATCH;
+    if (result == MSG_REGEX_MATCH)
+      return result;
     refused = true;
+    undecided |= result == MSG_REGEX_UNDECIDED;
   }
-  return !refused;
+  if (undecided)
+    return MSG_REGEX_UNDECIDED;
+  return refused ? MSG_REGEX_NO_MATCH : MSG_REGEX_MATCH;
+}
+
+enum msg_regex_result msg_matches_search(const msg_matches *set, const msg_message *m) {
+  return !set || m->recipient_count > 0 ? MSG_REGEX_MATCH : search_for_node(set, NULL, m);
 }
 
 bool msg_matches_accept(const msg_matches *set, const msg_message *m) {
-  return !set || m->recipient_count > 0 || node_accepts(set, NULL, m);
+  return msg_matches_search(set, m) != MSG_REGEX_NO_MATCH;
 }
 
 bool msg_match_accepts(const msg_matches *set, const msg_match *one, const msg_message *m) {
-  return one->regex ? value_matches(one->regex, &m->value) : node_accepts(set, one->node, m);
+  return (one->regex ? search_value(one->regex, &m->value) : search_for_node(set, one->node, m)) !=
+         MSG_REGEX_NO_MATCH;
 }

@@ -34,6 +34,7 @@ int msg_matches_read(msg_session *session, const char *node, msg_matches **set, 
 void msg_matches_unref(msg_matches *set);
 
 msg_match *msg_matches_find(const msg_matches *set, const char *node, const char *pattern);
+enum msg_regex_result msg_matches_search(const msg_matches *set, const msg_message *m);
 /** Return false if the node of a one-node set skips this message because of its value. */
 bool msg_matches_accept(const msg_matches *set, const msg_message *m);
 /** The same for one entry of any set, and a broadcast on its topic. */

@@ -40,6 +40,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
   if (rc == MSG_OK) {
     must(strcmp(msg_pattern_text(p), text) == 0);
     msg_pattern_match(p, topic);
+    if (msg_pattern_kind_of(p) == MSG_PATTERN_REGEX)
+      msg_pattern_search(p, topic, n);
   } else {
     must(rc == MSG_INVALID && !p && err.text[0]);
   }

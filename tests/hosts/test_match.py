@@ -56,6 +56,32 @@ class Match(Case):
         publish(sender, "t", "ü", "ä", "€!", r"\x \d")
         self.assertEqual(db.values("t"), ["ä", "€!", r"\x \d"])
 
+    def test_topic_patterns_read_utf8_in_the_c_locale(self):
+        self.addCleanup(locale.setlocale, locale.LC_CTYPE, locale.setlocale(locale.LC_CTYPE))
+        locale.setlocale(locale.LC_CTYPE, "C")
+        db = self.db()
+        for topic in "ü.1", "ä.1", "ä.€":
+            db.enqueue(topic, 1)
+        self.assertEqual(db.column("SELECT topic FROM msg_claim('/^[äö][.].$/', 5)"), ["ä.1", "ä.€"])
+
+    def test_backslash_d_is_a_digit_in_topics_policies_and_values(self):
+        sender, db = self.db(), self.db()
+        db.rows(r"INSERT INTO msg_policies(topic, paused) VALUES ('/^shard\d\d$/', 1)")
+        for topic in "shard7", "shardd", "shard77":
+            db.enqueue(topic, 1)
+        self.assertEqual(db.column(r"SELECT topic FROM msg_claim('/^shard\d+$/', 5)"), ["shard7"])
+        listen(db, r"/^t\d$/", r"id=\d")
+        publish(sender, "td", "id=1")
+        publish(sender, "t1", "id=d", "id=2")
+        self.assertEqual(db.values(None), ["id=2"])
+
+    def test_a_value_that_is_not_utf8_is_searched(self):
+        sender, db = self.db(), self.db()
+        listen(db, "t", "a.b")
+        for value in b"a\xffb", b"\xffa-b\xc3":
+            sender.one("SELECT msg_send('t', CAST(? AS TEXT))", value)
+        self.assertEqual(db.column("SELECT CAST(value AS BLOB) FROM msg_await('t', 0, 5)"), [b"\xffa-b\xc3"])
+
     def test_changes_overlaps_and_restarts(self):
         sender, db = self.db(), self.db("reader")
 
@@ -105,8 +131,8 @@ class Match(Case):
     def test_a_bad_match_subscribes_to_nothing(self):
         db = self.db()
         for match, error in (("(", "no extended regular"), (r"(a)\1", "back-reference"), (5, "one text"),
-                             ("(a{99}){99}", "positions"), ("(a{,99}){,99}", "positions"), ("a" * 513, "512"),
-                             (r"id=\d+", r"has \d, which"), (r"[]\w-]", r"\w between brackets")):
+                             ("((a{999}){999}){999}", "too large"), ("a" * 513, "512"),
+                             (r"\yid", r"\y is not a known escape"), (r"[]\w-]", r"\w between brackets")):
             self.assertFails(error, listen, db, "t", match)
         self.assertEqual(db.rows("SELECT * FROM msg_listeners"), [])
 

@@ -124,16 +124,32 @@ static void regex(void **state) {
           "123e4567-e89b-12d3-a456-426614174000", true);
 }
 
-static void regex_that_libc_refuses(void **state) {
+static void regex_that_is_refused(void **state) {
   (void)state;
   msg_err err = MSG_ERR_INIT;
   msg_pattern *p = NULL;
-  static const char *const BAD[] = {"/(/",          "/[a/",    "/a{2/", "/a{3,2}/",
-                                    "/[[:nope:]]/", "/[z-a]/", "/\\/"};
+  static const char *const BAD[] = {"/(/",
+                                    "/[a/",
+                                    "/a{2/",
+                                    "/a{3,2}/",
+                                    "/[[:nope:]]/",
+                                    "/[z-a]/",
+                                    "/\\/",
+                                    "/[[.ab.]]/",
+                                    "/[[./",
+                                    "/[a-/",
+                                    "/(a)\\1/",
+                                    "/(a){2}*/",
+                                    "/a++/",
+                                    "/(?R)/",
+                                    "/(*ACCEPT)/",
+                                    "/a{99999999999999999999}/",
+                                    "/(((){250}){250})/",
+                                    "/((a{999}){999}){999}/"};
   for (size_t i = 0; i < sizeof BAD / sizeof BAD[0]; i++) {
     assert_int_equal(msg_pattern_new(BAD[i], &p, &err), MSG_INVALID);
     assert_null(p);
-    char head[64];
+    char head[100];
     snprintf(head, sizeof head, "pattern '%s' is no extended regular expression (", BAD[i]);
     assert_memory_equal(err.text, head, strlen(head));
     assert_non_null(strstr(err.text, "): correct it, or drop the slashes"));
@@ -141,42 +157,26 @@ static void regex_that_libc_refuses(void **state) {
   bad("//", "pattern '//' is empty: use '*' for every topic");
 }
 
-static void regex_that_would_take_the_machine_down(void **state) {
+static int warnings;
+
+static void count_warning(const char *text) {
+  assert_non_null(strstr(text, "exceeds the match limit"));
+  warnings++;
+}
+
+static void a_topic_over_the_match_limit_matches_only_a_pause(void **state) {
   (void)state;
-  static const char *const LARGE[] = {
-      "/(a{200}){200}/",
-      "/((((((((((((((((((((a+)+)+)+)+)+)+)+)+)+)+)+)+)+)+)+)+)+)+)+/",
-      "/a{1000}/",
-      "/a{99999999999999999999}/",
-      "/a{1,99999999999999999999}/",
-      "/(((a{1,15}){1,15}){1,15})/",
-      "/(a{,9}b{1000,})/",
-      "/(|a{1000}b)/",
-      "/(((a?){9}b?){9}c?){9}/",
-      "/(((){250}){250})/",
-  };
-  char want[200];
-  for (size_t i = 0; i < sizeof LARGE / sizeof LARGE[0]; i++) {
-    snprintf(want, sizeof want,
-             "pattern '%s' expands to more than 1000 positions: repeat less with {n} and +",
-             LARGE[i]);
-    bad(LARGE[i], want);
-  }
-  char deep[100] = "/";
-  for (int i = 0; i < 33; i++)
-    strcat(deep, "(");
-  strcat(deep, "/");
-  snprintf(want, sizeof want, "pattern '%s' nests more than 32 groups: use fewer parentheses",
-           deep);
-  bad(deep, want);
-  bad("/a+?/", "pattern '/a+?/' repeats a repetition: drop one of the two, or put the first in "
-               "parentheses");
-  bad("/(a){2}*/",
-      "pattern '/(a){2}*/' repeats a repetition: drop one of the two, or put the first "
-      "in parentheses");
-  bad("/(a)\\1/",
-      "pattern '/(a)\\1/' holds a back-reference, which extended regular expressions do "
-      "not have: spell it out");
+  char topic[MSG_TOPIC_MAX + 1] = "";
+  memset(topic, 'a', MSG_TOPIC_MAX);
+  msg_pattern_set_warn(count_warning);
+  msg_pattern *p = compiled("/((a?){30}){30}[bc]/", MSG_PATTERN_REGEX);
+  assert_false(msg_pattern_match(p, topic));
+  msg_pattern_include_undecided(p);
+  assert_true(msg_pattern_match(p, topic));
+  assert_false(msg_pattern_match(p, "x"));
+  assert_int_equal(warnings, 1);
+  msg_pattern_free(p);
+  msg_pattern_set_warn(NULL);
 }
 
 static void regex_that_only_looks_large(void **state) {
@@ -219,13 +219,13 @@ static int compile(void *arg) {
 
 static void allocation_failures(void **state) {
   (void)state;
-  char name[] = "a", star[] = "a*", re[] = "/a/";
+  char name[] = "a", star[] = "a*", re[] = "/[a[:alpha:]]/";
   fail_alloc_install();
   assert_int_equal(fail_alloc_each(compile, name), 1);
   assert_int_equal(fail_alloc_each(compile, star), 1);
-  assert_int_equal(fail_alloc_each(compile, re), 2);
+  assert_true(fail_alloc_each(compile, re) > 2);
   for (int i = 0; i < 2; i++) { /* no leak on refusals either */
-    assert_int_equal(msg_pattern_new(i ? "/(/" : "/a{9999}/", &(msg_pattern *){NULL}, NULL),
+    assert_int_equal(msg_pattern_new(i ? "/(/" : "/[a[:alpha:]/", &(msg_pattern *){NULL}, NULL),
                      MSG_INVALID);
     assert_int_equal(fail_alloc_live(), 0);
   }
@@ -270,8 +270,8 @@ int main(void) {
       cmocka_unit_test(glob_without_sqlite_matches_nothing),
       cmocka_unit_test(unclosed_brackets),
       cmocka_unit_test(regex),
-      cmocka_unit_test(regex_that_libc_refuses),
-      cmocka_unit_test(regex_that_would_take_the_machine_down),
+      cmocka_unit_test(regex_that_is_refused),
+      cmocka_unit_test(a_topic_over_the_match_limit_matches_only_a_pause),
       cmocka_unit_test(regex_that_only_looks_large),
       cmocka_unit_test(names_are_checked),
       cmocka_unit_test(allocation_failures),
