@@ -19,12 +19,12 @@ set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 find_package(Threads REQUIRED)
 find_package(PkgConfig REQUIRED)
 pkg_check_modules(SQLITE3 REQUIRED IMPORTED_TARGET sqlite3)
-include(MsgMongodb)
 pkg_check_modules(PCRE2 IMPORTED_TARGET libpcre2-8>=10.40) # It added properties such as Alphabetic.
 if(NOT PCRE2_FOUND)
   message(FATAL_ERROR "Regular expressions need PCRE2 10.40 or newer, which was not found. "
     "Install libpcre2-dev (Debian, Ubuntu) or pcre2-devel (Fedora).")
 endif()
+include(MsgMongodb)
 
 # What knows nothing of SQLite is compiled once, for both libraries below.
 set(msg_common_rooms src/base src/model src/store src/engine/*)

@@ -13,7 +13,7 @@ tools=${MSG_CACHE:-$PWD/.cache}/dist-tools
 PATH=$tools/bin:$PATH
 pip install --quiet --no-compile auditwheel patchelf wheel 'scikit-build-core>=0.11'
 
-# auditwheel copies libmongoc and the libraries that it needs into the wheel.
+# auditwheel copies PCRE2, libmongoc and the libraries that they need into the wheel.
 pip wheel --quiet --no-build-isolation --config-settings build-dir="$build" --wheel-dir "$work" .
 auditwheel repair --wheel-dir "$work/repaired" "$work"/*.whl
 wheel unpack --dest "$work/unpacked" "$work"/repaired/*.whl

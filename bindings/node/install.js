@@ -43,7 +43,7 @@ function compile() {
 if (!isPrebuilt() && !compile()) {
   console.error(
     "sqlite-msg could not be compiled. On Debian and Ubuntu it needs these packages: " +
-      "gcc make cmake pkg-config libsqlite3-dev libmongoc-dev",
+      "gcc make cmake pkg-config libsqlite3-dev libpcre2-dev libmongoc-dev",
   );
   process.exitCode = 1;
 }

@@ -53,7 +53,7 @@ int msg_pattern_new_regex(const char *regex, msg_pattern **out, msg_err *err);
 /** Search the n bytes of a value for a match of the regular expression. */
 enum msg_regex_result msg_pattern_search(const msg_pattern *p, const char *text, size_t n);
 /** Make the pattern match the topics that exceed its match limit, which it otherwise does not.
- *  A pause needs this, so that no claim takes a paused topic. Call it before sharing the pattern. */
+ *  A pause needs this, so that no claim takes a paused topic. Call it before sharing `p`. */
 void msg_pattern_include_undecided(msg_pattern *p);
 /** An exact pattern for a stored topic, which may contain GLOB characters. Errors: MSG_NOMEM. */
 int msg_pattern_new_exact(const char *topic, msg_pattern **out);

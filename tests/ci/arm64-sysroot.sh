@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Unpacks Debian's arm64 builds of SQLite and libmongoc into $MSG_CACHE and prints the folder.
+# Unpacks Debian's arm64 builds of SQLite, PCRE2 and libmongoc into $MSG_CACHE and prints the folder.
 # apt runs with a private state, so the packages of this machine are not touched.
 set -euo pipefail
-sysroot=${MSG_CACHE:-/var/cache/sqlite-msg}/sysroot-arm64
+packages=(libmongoc-dev libpcre2-dev libsqlite3-dev sqlite3)
+sysroot=${MSG_CACHE:-/var/cache/sqlite-msg}/sysroot-arm64-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)
 
 if [[ ! -d $sysroot ]]; then
   work=$(mktemp -d)
@@ -13,7 +14,7 @@ if [[ ! -d $sysroot ]]; then
     -o Dir::State::Lists="$work/lists" -o Dir::State::status="$work/status" -o Dir::Cache="$work"
     -o Acquire::Languages=none -o APT::Sandbox::User="$(id -un)")
   "${apt[@]}" update >&2
-  "${apt[@]}" install --download-only --no-install-recommends libmongoc-dev libsqlite3-dev sqlite3 >&2
+  "${apt[@]}" install --download-only --no-install-recommends "${packages[@]}" >&2
   for package in "$work"/archives/*.deb; do
     dpkg-deb --extract "$package" "$sysroot.new"
   done

@@ -32,6 +32,7 @@ check_run() {
   need pkg-config command -v pkg-config
   need sqlite3 command -v "${SQLITE3:-sqlite3}"
   need libsqlite3-dev pkg-config --exists sqlite3
+  need libpcre2-dev pkg-config --exists libpcre2-8
   need iso-codes test -e /usr/share/iso-codes/json
   want libmongoc-dev mongoc_found
 }

@@ -9,7 +9,7 @@ source=$(cd "$here/../.." && pwd)
 . "$here/debian.sh"
 root=$MSG_CACHE/sid
 packages=(gcc libc6-dev make cmake ninja-build pkgconf libsqlite3-dev sqlite3 libcmocka-dev python3 iso-codes
-  python3-croniter ccache
+  python3-croniter ccache libpcre2-dev
   libmongoc-dev openssl) # for MongoDB, and its tests
 
 mkdir -p "$MSG_CACHE"
@@ -60,7 +60,7 @@ build)
   find "$source" -mindepth 1 -maxdepth 1 ! -name .git ! -name 'build*' -exec cp -Rt "$root/src" {} +
   echo "$source" >"$root/src/.checkout"
   inside 'gcc --version | head -1; cmake --version | head -1
-    for library in sqlite3 cmocka mongoc2; do echo "$library $(pkg-config --modversion $library)"; done
+    for library in sqlite3 libpcre2-8 cmocka mongoc2; do echo "$library $(pkg-config --modversion $library)"; done
     cmake -B build -G Ninja --log-level=NOTICE -DCMAKE_BUILD_TYPE=None -DCMAKE_C_FLAGS=-O1 >/dev/null
     ninja --quiet -C build -j "$(nproc)"'
   ;;

@@ -25,6 +25,7 @@ class Install(Case):
             paths = re.findall(r"=> (\S+)", self.run_program("ldd", extension))
             system = {Path(p).name.split(".")[0] for p in paths if "sqlite_msg.libs" not in p}
             self.assertIn("sqlite_msg.libs/libmongoc", " ".join(paths))
+            self.assertIn("sqlite_msg.libs/libpcre2-8", " ".join(paths))
             self.assertLessEqual(system, {"libc", "libm", "libz", "libresolv", "libstdc++", "libgcc_s"})
 
     def test_each_bundled_library_has_its_licence(self):
@@ -42,26 +43,38 @@ class Install(Case):
         exported = self.run_program("node", "-p", "Object.keys(require('sqlite-msg')).join(' ')")
         self.assertCountEqual(re.findall(r"export (?:function|class) (\w+)", types), exported.split())
 
-    def test_the_deb_depends_on_libmongoc(self):
+    def test_the_deb_depends_on_its_libraries(self):
         [deb] = WORK.glob("source/dist/*.deb")
-        self.assertIn("libmongoc", self.run_program("dpkg-deb", "--field", deb, "Depends"))
+        depends = self.run_program("dpkg-deb", "--field", deb, "Depends")
+        self.assertIn("libmongoc", depends)
+        self.assertIn("libpcre2-8", depends)
 
     def test_the_static_library_exports_only_the_entry_point(self):
         archive = WORK / "deb/usr/lib/libsqlite_msg.a"
         symbols = self.run_program("nm", "--extern-only", "--defined-only", archive)
         self.assertEqual(re.findall(r" \w (\S+)", symbols), ["sqlite3_msg_init"])
 
-    def test_a_source_install_without_libmongoc_names_the_package(self):
-        folder = self.run_program("pkg-config", "--variable=pcfiledir", "sqlite3").strip()
-        shutil.copy(f"{folder}/sqlite3.pc", self.folder)
+    def failed_source_installs(self, *libraries):
+        """Yields the output of pip and of npm where pkg-config finds only these libraries."""
+        for library in libraries:
+            folder = self.run_program("pkg-config", "--variable=pcfiledir", library).strip()
+            shutil.copy(f"{folder}/{library}.pc", self.folder)
         for command in (
             [sys.executable, "-m", "pip", "install", "--target", "."],
             ["npm", "install", "--prefix", "."],
         ):
             url = f"git+file://{WORK}/source"
-            output = self.run_program(*command, url, fails=True, PKG_CONFIG_LIBDIR=self.folder)
+            yield self.run_program(*command, url, fails=True, PKG_CONFIG_LIBDIR=self.folder)
+
+    def test_a_source_install_without_libmongoc_names_the_package(self):
+        for output in self.failed_source_installs("sqlite3", "libpcre2-8"):
             self.assertIn("libmongoc-dev", output)
             self.assertIn("MSG_MONGODB=OFF", output)
+
+    def test_a_source_install_without_pcre2_names_the_package(self):
+        for output in self.failed_source_installs("sqlite3"):
+            self.assertIn("libpcre2-dev", output)
+            self.assertIn("pcre2-devel", output)
 
     def test_a_python_without_extensions_gets_the_remedy(self):
         class Restricted(sqlite3.Connection):
