@@ -1,6 +1,6 @@
 /* test_flow.c - the waits of flow control, with threads that share a node and its policies. */
 #include "base/mem.h"
-#include "engine/flow/policies.h"
+#include "engine/node/policies.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
 #include "support/timing.h"

@@ -3,7 +3,7 @@
 #ifndef MSG_ENGINE_FLOW_LEVEL_H
 #define MSG_ENGINE_FLOW_LEVEL_H
 
-#include "engine/flow/policies.h"
+#include "engine/node/policies.h"
 
 /* A topic whose policy has a high_water, as one sender sees it. Everything is borrowed. */
 typedef struct msg_limited_topic {

@@ -10,7 +10,7 @@
 #include "base/thread.h"
 #include "engine/coordination/scheduler.h"
 #include "engine/flow/admission.h"
-#include "engine/flow/policies.h"
+#include "engine/node/policies.h"
 #include "engine/node/audience.h"
 #include "engine/node/claims.h"
 #include "engine/node/cursor.h"

@@ -1,4 +1,4 @@
-#include "engine/flow/policies.h"
+#include "engine/node/policies.h"
 
 #include <stdlib.h>
 #include <string.h>
