@@ -167,7 +167,7 @@ static void leave(msg_opened *o) {
 void msg_connection_drop_kept(msg_connection *c) {
   msg_nested_release(c);
   for (msg_opened *o = c->nodes; o; o = o->next)
-    if (o->session->ops->transaction.session_release)
+    if (msg_session_is_local(o->session))
       o->session->ops->transaction.session_release(o->session);
 }
 

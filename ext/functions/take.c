@@ -48,7 +48,7 @@ int msg_run_await(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = await_timeout(o, &timeout_ms, err);
   if (rc == MSG_OK)
-    rc = msg_connection_await(in->c, o, &call, pattern, timeout_ms, 1, &list, err);
+    rc = msg_connection_await(in->c, o, &call, pattern, timeout_ms, 1, NULL, &list, err);
   rc = give(in, rc, &list, false, err);
   msg_list_clear(&list);
   return rc;
@@ -70,7 +70,7 @@ int msg_run_claim(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_in_call(in, NULL, wait_ms == 0 ? MSG_CALL_LOOK : MSG_CALL_WAIT, &o, &call, err);
   if (rc == MSG_OK)
-    rc = msg_node_claim(o->node, &call, pattern, 1, lease_ms, wait_ms, &list, err);
+    rc = msg_node_claim(o->node, &call, pattern, 1, lease_ms, wait_ms, NULL, &list, err);
   if (rc == MSG_OK)
     rc = msg_connection_claimed(in->c, o, &list, err);
   rc = give(in, rc, &list, true, err);

@@ -90,13 +90,13 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
     rc = msg_connection_call(w->c, w->o, MSG_CALL_WAIT, &call, err);
   if (rc != MSG_OK)
     return rc;
-  call.brief = !w->handler.reads_map;
-  call.on_empty = note_idle;
-  call.on_empty_arg = l;
+  const msg_claim_options options = {
+      .brief = !w->handler.reads_map, .on_empty = note_idle, .on_empty_arg = l};
   if (!w->handler.result)
-    return msg_node_claim(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, out, err);
-  rc = msg_serve_receive(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, l->jobs_first,
-                         out, err);
+    return msg_node_claim(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, &options, out,
+                          err);
+  rc = msg_serve_receive(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, &options,
+                         l->jobs_first, out, err);
   l->jobs_first = !l->jobs_first;
   msg_list_keep(out, is_request, NULL);
   return rc;
@@ -172,7 +172,7 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
 
   w->o->readers++; /* The handler must not close the node. */
   rc = msg_worker_prepare(w, sql, answers, err);
-  if (rc == MSG_OK && !w->o->session->ops->transaction.hold_leases)
+  if (rc == MSG_OK && !msg_session_is_local(w->o->session))
     rc = msg_renewal_start(w->o->node, w->lease_ms, &l.renewal, err);
   if (rc == MSG_OK)
     rc = run_loop(&l, err);

@@ -196,7 +196,7 @@ static void warn(const char *text) {
 
 static void pass_warnings(msg_opened *o) {
   char text[256];
-  while (o->session->ops->admin.warning &&
+  while (msg_store_has(o->session->store, MSG_CAP_SERVER) &&
          o->session->ops->admin.warning(o->session, text, sizeof text))
     warn(text);
 }
@@ -242,7 +242,7 @@ static int make_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, 
   }
   kind = kind == MSG_CALL_SEND || kind == MSG_CALL_SETTLE ? MSG_CALL_WRITE : kind;
   msg_store *store = msg_node_store(o->node);
-  if (store->ops->connect && (rc = store->ops->connect(store, err)) != MSG_OK)
+  if (msg_store_has(store, MSG_CAP_SERVER) && (rc = store->ops->connect(store, err)) != MSG_OK)
     return rc;
   if ((waits(kind) || (kind != MSG_CALL_READ && !o->schema)) && !o->attached &&
       !msg_aside_exclusive(c, o)) {
@@ -290,8 +290,9 @@ int msg_connection_changed(msg_connection *c, msg_opened *o, msg_err *err) {
 }
 
 int msg_connection_await(msg_connection *c, msg_opened *o, msg_call *call, const char *pattern,
-                         int64_t timeout_ms, size_t max, msg_list *out, msg_err *err) {
-  int rc = msg_node_await(o->node, call, pattern, timeout_ms, max, out, err);
+                         int64_t timeout_ms, size_t max, const msg_await_options *options,
+                         msg_list *out, msg_err *err) {
+  int rc = msg_node_await(o->node, call, pattern, timeout_ms, max, options, out, err);
   if (rc != MSG_OK && rc != MSG_TIMEOUT)
     return rc;
   int noted = msg_connection_changed(c, o, err);

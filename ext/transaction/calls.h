@@ -27,7 +27,8 @@ int msg_connection_rights(msg_connection *c, msg_opened *o, msg_err *err);
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err);
 /** msg_node_await; its listening may be part of a transaction of the host, which is noted. */
 int msg_connection_await(msg_connection *c, msg_opened *o, msg_call *call, const char *pattern,
-                         int64_t timeout_ms, size_t max, msg_list *out, msg_err *err);
+                         int64_t timeout_ms, size_t max, const msg_await_options *options,
+                         msg_list *out, msg_err *err);
 /** After a verb that changed what the engine remembers of the node (listen, unlisten). */
 int msg_connection_changed(msg_connection *c, msg_opened *o, msg_err *err);
 

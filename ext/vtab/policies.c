@@ -49,7 +49,6 @@ static const msg_record_table_def TABLE = {
     .too_many = "policies: cover similar topics with a pattern",
     .show = show,
     .encode = encode,
-    .changed = msg_policies_invalidate,
     .written = msg_level_policy_changed,
 };
 

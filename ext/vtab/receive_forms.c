@@ -63,8 +63,9 @@ static int await_rows(msg_receive_table *t, msg_receive_run *r, size_t n, int64_
         msg_table_call(&t->table, node, timeout_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
   if (rc != MSG_OK)
     return rc;
-  call.goes_on = goes_on;
-  return msg_connection_await(t->table.c, o, &call, pattern, timeout_ms, n, &r->rows, err);
+  const msg_await_options options = {.goes_on = goes_on};
+  return msg_connection_await(t->table.c, o, &call, pattern, timeout_ms, n, &options, &r->rows,
+                              err);
 }
 
 /* What the node's settings say where the arguments do not. */
@@ -131,10 +132,10 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   if (r->started)
     wait_ms = 0;
   rc = msg_table_call(&t->table, node, wait_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
-  call.brief = rc == MSG_OK && r->brief;
-  call.selector = r->selector;
+  const msg_claim_options options = {.brief = r->brief, .selector = r->selector};
   if (rc == MSG_OK)
-    rc = msg_node_claim(o->node, &call, pattern, missing, lease_ms, wait_ms, &r->rows, err);
+    rc = msg_node_claim(o->node, &call, pattern, missing, lease_ms, wait_ms, &options, &r->rows,
+                        err);
   if (rc != MSG_OK)
     return rc;
   const msg_list added = {.at = r->rows.at + before, .n = r->rows.n - before};

@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/thread.h"
+#include "engine/node/policies.h"
 #include "ext/host/values.h"
 
 typedef struct entry {
@@ -115,7 +116,7 @@ static int write_record(const record_table *t, msg_session *session, const char 
   msg_named_record record = {t->def->kind, name, body, MSG_RECORD_ANY};
   int rc = body ? session->ops->records.put(session, &record, err)
                 : session->ops->records.remove(session, record.kind, name, MSG_RECORD_ANY, err);
-  t->def->changed();
+  msg_records_generation++;
   return rc == MSG_LOCKED ? MSG_OK : rc; /* The row to remove was gone already. */
 }
 
@@ -203,7 +204,7 @@ static int table_end(sqlite3_vtab *table) {
   record_table *t = (record_table *)table;
   clear(&t->edits);
   t->savepoints = 0;
-  t->def->changed();
+  msg_records_generation++;
   return SQLITE_OK;
 }
 
@@ -225,7 +226,7 @@ static int table_rollback_to(sqlite3_vtab *table, int number) {
   t->savepoints = number + 1;
   while (t->edits.n > 0 && t->edits.at[t->edits.n - 1].savepoints > number)
     pop(&t->edits);
-  t->def->changed();
+  msg_records_generation++;
   return SQLITE_OK;
 }
 

@@ -30,8 +30,6 @@ typedef struct msg_record_table_def {
   void (*show)(const char *body, msg_rows *rows, msg_value *row);
   /** Validate the row and its name, and allocate the body to store. */
   int (*encode)(const msg_record_row *row, char **body, msg_err *err);
-  /** Called after a write, a commit or a rollback. */
-  void (*changed)(void);
   /** Called after a write, unless it is NULL. In a store that does not join the host's transaction,
    *  removals are left out and errors are ignored. */
   int (*written)(msg_node *node, msg_session *session, const char *name, msg_err *err);

@@ -3,7 +3,6 @@
 
 #include "base/mem.h"
 #include "engine/coordination/schedule.h"
-#include "engine/coordination/scheduler.h"
 #include "ext/convert/json.h"
 #include "ext/vtab/record_table.h"
 #include "model/coerce.h"
@@ -92,7 +91,7 @@ static int merge(const msg_record_row *row, const msg_schedule *old, char **body
   s.job.value = old->job.value;
   if (rc == MSG_OK && is_given(row, VALUE))
     rc = msg_value_read(row->columns[VALUE], &s.job.value, err);
-  if (rc == MSG_OK && row->session->ops->validate)
+  if (rc == MSG_OK && msg_store_has(row->session->store, MSG_CAP_SERVER))
     rc = row->session->ops->validate(row->session, &s.job, err);
   if (rc == MSG_OK)
     rc = msg_schedule_encode(&s, body, err);
@@ -129,7 +128,6 @@ static const msg_record_table_def TABLE = {
     .too_many = "schedules: let one scheduled job enqueue the others",
     .show = show,
     .encode = encode,
-    .changed = msg_scheduler_invalidate,
 };
 
 int msg_table_schedules_register(msg_connection *c) {

@@ -78,8 +78,8 @@ int msg_table_begin_on(msg_table *t, const char *node) {
   msg_aside_yield(t->c);
   if (rc == MSG_OK)
     rc = msg_connection_rights(t->c, o, &err);
-  if (rc == MSG_OK && !o->read_only && o->session->ops->transaction.lock)
-    rc = o->session->ops->transaction.lock(o->session, &err);
+  if (rc == MSG_OK && !o->read_only)
+    rc = msg_session_lock(o->session, &err);
   if (rc == MSG_OK || rc == MSG_READONLY || rc == MSG_AUTH)
     return SQLITE_OK; /* what cannot be written is the write's own to report */
   err.rc = rc;

@@ -38,7 +38,7 @@ void msg_worker_clear(msg_worker *w) {
 }
 
 bool msg_worker_locks(const msg_worker *w) {
-  return w->o->session->ops->transaction.hold_leases || w->handler.writes;
+  return msg_session_is_local(w->o->session) || w->handler.writes;
 }
 
 static int execute(const msg_worker *w, enum control which, msg_err *err) {
@@ -207,7 +207,7 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
  * transaction must be repeated, without the jobs that have failed so far. */
 static int run_jobs(const msg_worker *w, job *jobs, size_t n, msg_err *err) {
   msg_session *session = w->o->session;
-  bool local = session->ops->transaction.hold_leases != NULL;
+  bool local = msg_session_is_local(session);
   for (size_t i = 0; i < n; i++)
     jobs[i].run.settled = false;
   int rc = execute_waiting(w, msg_worker_locks(w) ? BEGIN_IMMEDIATE : BEGIN, err);

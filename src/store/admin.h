@@ -32,7 +32,7 @@ struct msg_admin_ops {
   int (*topics)(msg_session *, msg_count_fn, void *arg, msg_err *);
   int (*queues)(msg_session *, msg_count_fn, void *arg, msg_err *); /* every queue of the place */
   /** Something about the place that users should read, such as nodes of another layout: each once.
-   *  False: nothing new. No I/O. NULL: never. */
+   *  False: nothing new. No I/O. Only with MSG_CAP_SERVER. */
   bool (*warning)(msg_session *, char *out, size_t size);
   /** Facts for msg_doctor: (item, value, advice or NULL). */
   int (*describe)(msg_session *, msg_describe_fn, void *arg, msg_err *);

@@ -21,8 +21,8 @@ typedef int (*msg_sender_fn)(void *arg, const char *topic, const char *sender, i
 typedef bool (*msg_topic_test_fn)(void *arg, const char *topic);
 
 struct msg_flow_ops {
-  /** Keep counters for a topic, so that `measure` takes constant time. This slot and the next are
-   *  NULL on a store that counts the messages for each measurement. */
+  /** Keep counters for a topic, so that `measure` takes constant time. This slot and the next need
+   *  MSG_CAP_HOST_TXN. Any other store counts the messages for each measurement. */
   int (*track)(msg_session *, const char *topic, msg_err *);
   /** Drop the counters of the topics for which `keeps` is false. */
   int (*untrack)(msg_session *, msg_topic_test_fn keeps, void *arg, msg_err *);

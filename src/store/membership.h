@@ -22,7 +22,7 @@ struct msg_membership_ops {
   int (*listeners)(msg_session *, msg_listener_fn, void *arg, msg_err *); /* of the whole queue */
   /** Ask nodes that live and whose listening the store does not know by itself; `listeners` and
    *  `presence_list` give what they answered. `id`: of the question. `first`: put it; else only
-   *  see how many are still to answer: *silent. NULL: the store knows by itself. */
+   *  see how many are still to answer: *silent. Only with MSG_CAP_ASK_LISTENERS. */
   int (*ask_listeners)(msg_session *, const msg_actor *, const msg_oid *id, bool first,
                        size_t *silent, msg_err *);
 
@@ -35,7 +35,7 @@ struct msg_membership_ops {
   /** Drop an empty lane whose owner is not alive; else MSG_MISUSE with the reason. MSG_NOTFOUND. */
   int (*lane_drop)(msg_session *, const char *lane, msg_err *);
   /** A request was not answered in time: can answers of somebody who lives not come? MSG_MISUSE:
-   *  text names one. NULL: all can. */
+   *  text names one. Only with MSG_CAP_SERVER. */
   int (*unanswered)(msg_session *, const msg_actor *, const msg_message *request, msg_err *);
 };
 

@@ -14,7 +14,7 @@
 struct msg_session_ops {
   void (*session_close)(msg_session *);
   /** Refuse a message, or the reason of a reject, that the store could not keep. These do no I/O.
-   *  NULL: the store has no such limits. Errors: MSG_INVALID, MSG_TOOBIG, MSG_NOMEM. */
+   *  Only with MSG_CAP_SERVER. Errors: MSG_INVALID, MSG_TOOBIG, MSG_NOMEM. */
   int (*validate)(msg_session *, const msg_message *, msg_err *);
   int (*validate_reason)(msg_session *, const char *reason, msg_err *);
   /** All or nothing, atomic, in order; durable on return (within a host transaction: with it).
@@ -33,11 +33,11 @@ struct msg_session_ops {
    *  may win the same. */
   int (*seen)(msg_session *, const msg_actor *, const msg_list *, bool *won, msg_err *);
   /** The same, without I/O, for what came lately, pushed or given by `unseen`, and was handed to
-   *  nobody of this process: it is taken for granted that it is still there. Stores with
-   *  MSG_CAP_PUSH; NULL: never. Errors: MSG_UNSUPPORTED: nothing is done, `seen` does it. */
+   *  nobody of this process: it is taken for granted that it is still there. Only with
+   *  MSG_CAP_SEEN_SOON. Errors: MSG_UNSUPPORTED: nothing is done, `seen` does it. */
   int (*seen_soon)(msg_session *, const msg_actor *, const msg_list *, bool *won, msg_err *);
   /** Which of those that were pushed or given by `unseen` would `seen` win? Needs their ids alone,
-   *  marks nothing. Stores with seen_soon; NULL: never. */
+   *  marks nothing. Only with MSG_CAP_SEEN_SOON. */
   int (*still_unseen)(msg_session *, const msg_actor *, const msg_list *, bool *still, msg_err *);
 
   /** Lease up to count ready messages in delivery order; appends them with owner, token, attempts,
@@ -66,6 +66,7 @@ struct msg_session_ops {
 /* The first member of an adapter's session object. */
 struct msg_session {
   const struct msg_session_ops *ops;
+  const struct msg_store *store; /* Its capabilities say which of the operations exist. */
 };
 
 #endif

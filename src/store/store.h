@@ -36,14 +36,19 @@ enum {
   MSG_CAP_TEND = 1u << 4,
   /* `put` and `apply` are all or nothing, also beside others; else what was done before a failure
    * may stay */
-  MSG_CAP_WHOLE = 1u << 5
+  MSG_CAP_WHOLE = 1u << 5,
+  /* The store is a server. It has connect, validate, validate_reason, admin.warning and
+   * membership.unanswered. */
+  MSG_CAP_SERVER = 1u << 6,
+  MSG_CAP_SEEN_SOON = 1u << 7,    /* Its sessions have seen_soon and still_unseen. */
+  MSG_CAP_ASK_LISTENERS = 1u << 8 /* Its sessions have membership.ask_listeners. */
 };
 
 /* Any thread may call these operations. */
 struct msg_store_ops {
   void (*store_close)(msg_store *); /* after every session and watch of it was closed */
   /** Connects a store that was opened without the network. It must succeed before any other I/O,
-   *  costs nothing afterwards, and may add capabilities. NULL: the store needs no connecting. */
+   *  costs nothing afterwards, and may add capabilities. Only with MSG_CAP_SERVER. */
   int (*connect)(msg_store *, msg_err *);
   unsigned (*caps)(const msg_store *);
   const char *(*place)(const msg_store *); /* for texts: file name or hosts; never a credential */
@@ -61,5 +66,25 @@ struct msg_store_ops {
 struct msg_store {
   const struct msg_store_ops *ops;
 };
+
+static inline bool msg_store_has(const msg_store *store, unsigned capability) {
+  return (store->ops->caps(store) & capability) != 0;
+}
+
+/** Does the session's store join the host's transaction? */
+static inline bool msg_session_is_local(const msg_session *s) {
+  return msg_store_has(s->store, MSG_CAP_HOST_TXN);
+}
+
+/** Call transaction.lock if the store has such a lock. */
+static inline int msg_session_lock(msg_session *s, msg_err *err) {
+  return msg_session_is_local(s) ? s->ops->transaction.lock(s, err) : MSG_OK;
+}
+
+/** Run `fn` inside transaction.atomically if the store has it. Otherwise just call it. */
+static inline int msg_session_run(msg_session *s, msg_atomic_fn fn, void *arg, msg_err *err) {
+  return msg_session_is_local(s) ? s->ops->transaction.atomically(s, fn, arg, err)
+                                 : fn(s, arg, err);
+}
 
 #endif

@@ -18,7 +18,9 @@ complain() { # RULE FILE TEXT
 # include. The names are shell patterns, and the first row that matches a file or its folder counts.
 S="src/base src/model src/store" L=src/store/local M=src/store/mongo
 CORE="$M/format $M/client $M/catalog $M/lifecycle"
-EXT="$S src/engine src/engine/* ext/host"
+E=src/engine
+WRITE="$S $E/node $E/outbox $E/flow $E/dispatch $E/write"
+EXT="$S $E/* ext/host"
 mapfile -t RULES <<TABLE
 src/base
 src/model       src/base
@@ -42,8 +44,16 @@ $M/consumer     $S $CORE $M/membership
 $M/admin        $S $CORE $M/membership
 $M/watch        $S $CORE $M/membership $M/producer $M/consumer $M/admin
 $M              $S $CORE $M/membership $M/producer $M/consumer $M/admin $M/watch
-src/engine      $S src/engine/*
-src/engine/*    $S src/engine src/engine/*
+$E/node         $S
+$E/outbox       $S $E/node
+$E/flow         $S $E/node $E/outbox
+$E/dispatch     $S $E/node $E/outbox
+$E/write        $WRITE
+$E/coordination $WRITE
+$E/receive      $WRITE $E/coordination
+$E/cache        $S $E/node
+$E/worker       $S $E/node
+$E/monitor      $S $E/node $E/flow
 ext/host        $EXT
 ext/connection  $EXT
 ext/convert     $EXT ext/connection

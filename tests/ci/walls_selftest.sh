@@ -7,7 +7,7 @@ tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 cd "$tree"
 mkdir -p src/{base,model,store/local,store/mongo,engine,stray} ext tests/{unit,odd}
-mkdir -p src/store/mongo/{client,producer,consumer,stray} src/engine/part ext/{host,vtab}
+mkdir -p src/store/mongo/{client,producer,consumer,stray} src/engine/{node,write} ext/{host,vtab}
 
 expected=()
 plant() { # RULE FILE LINE...
@@ -18,17 +18,17 @@ header() { # FILE LINE...: a sound header, to be included by what is planted
   printf '#ifndef %s\n#define %s\n%s\n#endif\n' "P_${1//[^a-zA-Z]/_}" "P_${1//[^a-zA-Z]/_}" "${*:2}" >"$1"
 }
 
-for room in base model store store/local store/mongo engine; do header src/$room/planted.h; done
+for room in base model store store/local store/mongo engine/node; do header src/$room/planted.h; done
 header ext/planted.h
 header ext/vtab/planted.h
 header src/store/mongo/producer/planted.h
-header src/engine/part/planted.h '#include "engine/planted.h"'
+header src/engine/write/planted.h '#include "engine/node/planted.h"'
 # What must not be reported: comments, literals, members, look-alikes, and every room from above.
-cat >src/engine/planted_ok.c <<'C'
+cat >src/engine/node/planted_ok.c <<'C'
 #include "base/planted.h"
 #include "model/planted.h"
 #include "store/planted.h"
-#include "engine/planted.h" /* #include <pthread.h> */
+#include "engine/node/planted.h" /* #include <pthread.h> */
 // malloc(1); fprintf(stderr); sqlite3_open(); pthread_create();
 /* abort(); */
 struct ops { void (*free)(void *); };
@@ -42,26 +42,27 @@ printf '#include "store/local/planted.h"\n#include "store/mongo/planted.h"\n' >e
 
 plant room src/base/planted_model.c '#include "model/planted.h"'
 plant room src/model/planted_store.c '#include "store/planted.h"'
-plant room src/store/planted_engine.c '#include "engine/planted.h"'
+plant room src/store/planted_engine.c '#include "engine/node/planted.h"'
 plant room src/store/planted_local.c '#include "store/local/planted.h"'
 plant room src/store/local/planted_mongo.c '#include "store/mongo/planted.h"'
 plant room src/store/mongo/planted_local.c '#include "store/local/planted.h"'
-plant room src/store/local/planted_engine.c '#include "engine/planted.h"'
-plant room src/engine/planted_local.c '#include "store/local/planted.h"'
-plant room src/engine/planted_ext.c '  #  include "ext/planted.h"'
+plant room src/store/local/planted_engine.c '#include "engine/node/planted.h"'
+plant room src/engine/node/planted_local.c '#include "store/local/planted.h"'
+plant room src/engine/node/planted_ext.c '  #  include "ext/planted.h"'
 plant room ext/planted_local.c '#include "store/local/planted.h"'
 plant room ext/planted_mongo.c '#include "store/mongo/planted.h"'
 plant room src/store/mongo/client/planted_up.c '#include "store/mongo/producer/planted.h"'
 plant room src/store/mongo/consumer/planted_peer.c '#include "store/mongo/producer/planted.h"'
-plant room src/engine/part/planted_local.c '#include "store/local/planted.h"'
+plant room src/engine/node/planted_up.c '#include "engine/write/planted.h"'
+plant place src/engine/loose.c 'int x;'
 plant room ext/host/planted_up.c '#include "ext/vtab/planted.h"'
 plant place src/store/mongo/stray/planted.c 'int x;'
 plant path src/model/planted_path.c '#include "planted.h"'
 plant path src/model/planted_dots.c '#include "../base/planted.h"'
-plant sqlite src/engine/planted_sqlite.c '#include <sqlite3.h>'
+plant sqlite src/engine/node/planted_sqlite.c '#include <sqlite3.h>'
 plant sqlite src/store/mongo/planted_sqlite.c '#include "sqlite3ext.h"'
 plant sqlite src/model/planted_call.c 'void f(void) { sqlite3_free(0); }'
-plant mongo src/engine/planted_mongoc.c '#include <mongoc/mongoc.h>'
+plant mongo src/engine/node/planted_mongoc.c '#include <mongoc/mongoc.h>'
 plant mongo src/store/local/planted_bson.c '#include <bson.h>'
 plant thread ext/planted_pthread.c '#include <pthread.h>'
 plant thread src/base/planted_mutex.c 'void f(void *m) { pthread_mutex_lock(m); }'
@@ -69,12 +70,12 @@ plant memory src/base/planted_malloc.c 'void *f(void) { return malloc (1); }'
 plant memory ext/planted_free.c 'void f(void *p) { free(p); }'
 plant memory src/store/local/planted_strdup.c 'char *f(void) { return strdup("x"); }'
 plant locale src/model/planted_case.c 'int f(char *s) { return strcasecmp(s, s); }'
-plant output src/engine/planted_printf.c 'void f(void) { printf("x"); }'
+plant output src/engine/node/planted_printf.c 'void f(void) { printf("x"); }'
 plant output ext/planted_stderr.c 'void f(void) { g(stderr); }'
 plant output src/base/planted_abort.c 'void f(void) { abort(); }'
-plant circle src/engine/planted_one.c 'void msg_planted_one(int n) {' '  msg_planted_two(n);' '}'
-plant circle src/engine/planted_two.c 'int *msg_planted_two(int n)' '{' '  msg_planted_three(n);' '}'
-plant circle src/engine/planted_three.c 'void msg_planted_three(int n) { msg_planted_one(n); }'
+plant circle src/engine/node/planted_one.c 'void msg_planted_one(int n) {' '  msg_planted_two(n);' '}'
+plant circle src/engine/node/planted_two.c 'int *msg_planted_two(int n)' '{' '  msg_planted_three(n);' '}'
+plant circle src/engine/node/planted_three.c 'void msg_planted_three(int n) { msg_planted_one(n); }'
 plant header src/model/planted_alone.h '#ifndef A' '#define A' 'size_t planted(void);' '#endif'
 plant header src/model/planted_twice.h 'struct planted { int x; };'
 plant place src/stray/planted.c 'int x;'

@@ -66,6 +66,7 @@ static void let_it_ask(int silent) {
   the.ops = *the.n.session->ops;
   the.ops.membership.ask_listeners = ask;
   the.n.session->ops = &the.ops;
+  fault_store_with(the.r.store, MSG_CAP_ASK_LISTENERS);
   silent_at_first = silent;
   asked = 0;
 }

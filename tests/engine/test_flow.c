@@ -8,7 +8,7 @@
 static void set_policy(peer *p, const char *body) {
   msg_named_record record = {MSG_POLICY_KIND, "t", body, MSG_RECORD_ANY};
   assert_int_equal(p->session->ops->records.put(p->session, &record, NULL), MSG_OK);
-  msg_policies_invalidate();
+  msg_records_generation++;
 }
 
 static void ack_first(peer *p, msg_list *jobs) {

@@ -95,9 +95,9 @@ static void a_shut_node_refuses_and_makes_room(void **state) {
   peer_open(&r, &a, "n");
   msg_node_shut(a.node);
   msg_node_shut(a.node);
-  assert_int_equal(msg_node_await(a.node, &a.call, "t", 0, 1, &list, &err), MSG_MISUSE);
+  assert_int_equal(msg_node_await(a.node, &a.call, "t", 0, 1, NULL, &list, &err), MSG_MISUSE);
   assert_string_equal(err.text, "node 'n' is closed: open it again with msg_open");
-  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 0, &list, &err), MSG_MISUSE);
+  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 0, NULL, &list, &err), MSG_MISUSE);
   assert_int_equal(msg_node_announce(a.node, &a.call, &err), MSG_MISUSE);
   assert_false(msg_node_is_paused(a.node, "t"));
   peer_open(&r, &b, "n");
@@ -198,9 +198,9 @@ static int use_parents_node(void *arg) {
   msg_settings s;
   bool changed;
   int bad = 0;
-  bad += msg_node_await(p->node, &p->call, "t", 0, 1, &list, &err) != MSG_FORKED;
+  bad += msg_node_await(p->node, &p->call, "t", 0, 1, NULL, &list, &err) != MSG_FORKED;
   bad += strstr(err.text, "open the connection") == NULL;
-  bad += msg_node_claim(p->node, &p->call, "t", 1, 0, 0, &list, &err) != MSG_FORKED;
+  bad += msg_node_claim(p->node, &p->call, "t", 1, 0, 0, NULL, &list, &err) != MSG_FORKED;
   bad += msg_node_announce(p->node, &p->call, &err) != MSG_FORKED;
   bad += msg_node_withdraw(p->node, &p->call, &err) != MSG_FORKED;
   bad += msg_node_settings(p->node, &s, &err) != MSG_FORKED;

@@ -138,7 +138,7 @@ static int reply(scene *s, msg_err *err) {
 static int await_and_reply(scene *s, msg_err *err) {
   msg_value v = msg_value_text("answer");
   msg_oid out;
-  int rc = msg_node_await(s->b.node, &s->b.call, "t", 0, 1, &s->list, err);
+  int rc = msg_node_await(s->b.node, &s->b.call, "t", 0, 1, NULL, &s->list, err);
   if (rc != MSG_OK)
     return rc;
   assert_int_equal(s->list.n, 1);
@@ -159,13 +159,13 @@ static int unlisten(scene *s, msg_err *err) {
 }
 
 static int await_all(scene *s, msg_err *err) {
-  int rc = msg_node_await(s->b.node, &s->b.call, NULL, 0, 5, &s->list, err);
+  int rc = msg_node_await(s->b.node, &s->b.call, NULL, 0, 5, NULL, &s->list, err);
   assert_int_equal(s->list.n, rc == MSG_OK);
   return rc;
 }
 
 static int await_new_pattern(scene *s, msg_err *err) {
-  int rc = msg_node_await(s->b.node, &s->b.call, "t*", 0, 5, &s->list, err);
+  int rc = msg_node_await(s->b.node, &s->b.call, "t*", 0, 5, NULL, &s->list, err);
   assert_int_equal(s->list.n, rc == MSG_OK);
   return rc;
 }
@@ -175,24 +175,24 @@ static int await_appends(scene *s, msg_err *err) {
   msg_message *old = s->list.n == 0 ? msg_list_add(&s->list) : &s->list.at[0];
   if (!old)
     return msg_err_nomem(err);
-  int rc = msg_node_await(s->b.node, &s->b.call, "t", 0, 5, &s->list, err);
+  int rc = msg_node_await(s->b.node, &s->b.call, "t", 0, 5, NULL, &s->list, err);
   assert_int_equal(s->list.n, rc == MSG_OK ? 2 : 1);
   return rc;
 }
 
 static int await_sleeps(scene *s, msg_err *err) {
-  int rc = msg_node_await(s->b.node, &s->b.call, "nothing", 20, 5, &s->list, err);
+  int rc = msg_node_await(s->b.node, &s->b.call, "nothing", 20, 5, NULL, &s->list, err);
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
 }
 
 static int claim(scene *s, msg_err *err) {
-  int rc = msg_node_claim(s->b.node, &s->b.call, "t", 5, 0, 0, &s->list, err);
+  int rc = msg_node_claim(s->b.node, &s->b.call, "t", 5, 0, 0, NULL, &s->list, err);
   assert_int_equal(s->list.n, rc == MSG_OK);
   return rc;
 }
 
 static int claim_in_vain(scene *s, msg_err *err) {
-  int rc = msg_node_claim(s->b.node, &s->b.call, "none", 5, 0, 20, &s->list, err);
+  int rc = msg_node_claim(s->b.node, &s->b.call, "none", 5, 0, 20, NULL, &s->list, err);
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
 }
 

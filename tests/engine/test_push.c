@@ -113,7 +113,7 @@ static void a_backlog_needs_few_looks(void **state) {
   for (int i = 0; i < N; i++)
     put(&a, "t", "x", false);
   long unseen = calls(&r, FAULT_UNSEEN);
-  b.call.goes_on = true;
+  b.await.goes_on = true;
   for (int i = 0; i < N; i++)
     assert_int_equal(peer_await(&b, "t", 0, 1, &list), MSG_OK);
   assert_int_equal(list.n, N);
@@ -136,7 +136,7 @@ static void what_one_look_left_does_not_come_before_what_another_finds(void **st
   put(&a, "u", "second", false);
   for (int i = 0; i < 200; i++) /* more than one look finds */
     put(&a, "t", "later", false);
-  b.call.goes_on = true;
+  b.await.goes_on = true;
   assert_int_equal(peer_await(&b, "t", 0, 1, &list), MSG_OK);
   assert_int_equal(peer_await(&b, NULL, 0, 1, &list), MSG_OK);
   assert_string_equal(list.at[0].value.p, "first");
@@ -160,7 +160,7 @@ static void what_a_look_left_stays_at_hand(void **state) {
   assert_int_equal(peer_await(&b, "t", 0, 1, &list), MSG_OK);
   long unseen = calls(&r, FAULT_UNSEEN);
   msg_cursor_lose(b.node->cursor);
-  b.call.goes_on = true;
+  b.await.goes_on = true;
   for (int i = 1; i < N; i++)
     assert_int_equal(peer_await(&b, "t", 0, 1, &list), MSG_OK);
   assert_int_equal(list.n, N);
@@ -188,7 +188,7 @@ static void a_burst_before_a_look_needs_few_calls(void **state) {
   put(&a, "u", "found", false);
   assert_int_equal(peer_await(&b, "u", 0, 1, &list), MSG_OK);
   long seen = calls(&r, FAULT_SEEN), asked = calls(&r, FAULT_STILL_UNSEEN);
-  b.call.goes_on = true;
+  b.await.goes_on = true;
   for (int i = 0; i < N; i++)
     assert_int_equal(peer_await(&b, "t", 10000, 1, &list), MSG_OK);
   assert_int_equal(list.n, N + 1);

@@ -122,14 +122,14 @@ static void bad_arguments(void **state) {
   msg_list l = MSG_LIST_INIT;
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
-  assert_int_equal(msg_node_await(a.node, &a.call, "t", 0, 0, &l, &err), MSG_INVALID);
-  assert_int_equal(msg_node_await(a.node, &a.call, "t", -1, 1, &l, &err), MSG_INVALID);
+  assert_int_equal(msg_node_await(a.node, &a.call, "t", 0, 0, NULL, &l, &err), MSG_INVALID);
+  assert_int_equal(msg_node_await(a.node, &a.call, "t", -1, 1, NULL, &l, &err), MSG_INVALID);
   assert_string_equal(err.text,
                       "await on 't': a time-out of -1 ms is negative: give 0 to look once");
-  assert_int_equal(msg_node_await(a.node, &a.call, "/(/", 0, 1, &l, &err), MSG_INVALID);
-  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 0, 0, 0, &l, &err), MSG_INVALID);
-  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, -5, 0, &l, &err), MSG_INVALID);
-  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, -5, &l, &err), MSG_INVALID);
+  assert_int_equal(msg_node_await(a.node, &a.call, "/(/", 0, 1, NULL, &l, &err), MSG_INVALID);
+  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 0, 0, 0, NULL, &l, &err), MSG_INVALID);
+  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, -5, 0, NULL, &l, &err), MSG_INVALID);
+  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, -5, NULL, &l, &err), MSG_INVALID);
   msg_settle bad[] = {{.verb = MSG_SETTLE_RELEASE, .delay_ms = -1}, {.verb = MSG_SETTLE_EXTEND}};
   msg_settle_item item = {.id = msg_oid_new()};
   for (int i = 0; i < 2; i++)
@@ -189,7 +189,7 @@ static void a_failed_look_marks_nothing(void **state) {
   peer_send(&a, "t", "one");
   for (int i = 0; i < 3; i++) {
     fault_store_fail(r.store, VERBS[i], MSG_IO, 0, 1);
-    assert_int_equal(msg_node_await(b.node, &b.call, "t", 1000, 1, &list, &err), MSG_IO);
+    assert_int_equal(msg_node_await(b.node, &b.call, "t", 1000, 1, NULL, &list, &err), MSG_IO);
     assert_int_equal(list.n, 0);
     assert_int_equal(err.rc, MSG_IO);
   }

@@ -86,8 +86,8 @@ static void an_interrupt_ends_a_wait_within_100_ms(void **state) {
   for (int claims = 0; claims < 2; claims++) {
     planned_clock_start();
     planned_clock_alarm(100, interrupt, &a);
-    int rc = claims ? msg_node_claim(a.node, &a.call, "t", 1, 0, WAKE_MS, &list, &err)
-                    : msg_node_await(a.node, &a.call, "t", WAKE_MS, 1, &list, &err);
+    int rc = claims ? msg_node_claim(a.node, &a.call, "t", 1, 0, WAKE_MS, NULL, &list, &err)
+                    : msg_node_await(a.node, &a.call, "t", WAKE_MS, 1, NULL, &list, &err);
     assert_in_range(planned_clock_stop(), 0, 100);
     assert_int_equal(rc, MSG_INTERRUPTED);
     assert_string_equal(err.text,
@@ -126,7 +126,7 @@ static void shutting_a_node_ends_its_waits_only(void **state) {
   rig_wait_begin(&other);
   planned_clock_start();
   planned_clock_alarm(1, shut, a.node);
-  int rc = msg_node_await(a.node, &a.call, "t", WAKE_MS, 1, &list, &err);
+  int rc = msg_node_await(a.node, &a.call, "t", WAKE_MS, 1, NULL, &list, &err);
   assert_in_range(planned_clock_stop(), 0, 100);
   assert_int_equal(rc, MSG_SHUTDOWN);
   assert_string_equal(err.text, "await on 't': node closed: open it again with msg_open");
@@ -160,15 +160,16 @@ static void a_blind_wait_is_refused(void **state) {
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
   peer_send(&b, "t", "x");
   a.call.blind = true;
-  assert_int_equal(msg_node_await(a.node, &a.call, "t", 1000, 1, &list, &err), MSG_OK);
-  assert_int_equal(msg_node_await(a.node, &a.call, "t", 0, 1, &list, &err), MSG_TIMEOUT);
+  assert_int_equal(msg_node_await(a.node, &a.call, "t", 1000, 1, NULL, &list, &err), MSG_OK);
+  assert_int_equal(msg_node_await(a.node, &a.call, "t", 0, 1, NULL, &list, &err), MSG_TIMEOUT);
   int64_t began = msg_clock_mono_ms();
-  assert_int_equal(msg_node_await(a.node, &a.call, "t", 60000, 1, &list, &err), MSG_MISUSE);
+  assert_int_equal(msg_node_await(a.node, &a.call, "t", 60000, 1, NULL, &list, &err), MSG_MISUSE);
   assert_string_equal(err.text,
                       "await on 't': inside this transaction nothing new can arrive: COMMIT "
                       "first, or collect into a TEMP table, then wait");
-  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 60000, &list, &err), MSG_MISUSE);
-  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 0, &list, &err), MSG_TIMEOUT);
+  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 60000, NULL, &list, &err),
+                   MSG_MISUSE);
+  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, 0, NULL, &list, &err), MSG_TIMEOUT);
   assert_true(msg_clock_mono_ms() - began < WAKE_MS);
   msg_list_clear(&list);
   rig_close(&r);
@@ -217,7 +218,7 @@ static void the_end_of_a_lease_wakes(void **state) {
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
   peer_enqueue(&a, "t", "work");
   int64_t claimed = msg_clock_mono_ms();
-  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 400, 0, &list, NULL), MSG_OK);
+  assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 400, 0, NULL, &list, NULL), MSG_OK);
   rig_wait w = {.p = &b, .topic = "t", .timeout_ms = 20000, .claims = true};
   rig_wait_start(&w);
   rig_wait_expect(&w, "work");

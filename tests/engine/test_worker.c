@@ -38,8 +38,8 @@ static void leases_are_renewed_until_the_jobs_are_unset(void **state) {
 
 static void receive(void *arg) {
   rig_wait *w = arg;
-  w->rc = msg_serve_receive(w->p->node, &w->p->call, "t", 1, 0, MSG_DURATION_MAX_MS, true, &w->list,
-                            &w->err);
+  w->rc = msg_serve_receive(w->p->node, &w->p->call, "t", 1, 0, MSG_DURATION_MAX_MS,
+                            &(msg_claim_options){0}, true, &w->list, &w->err);
 }
 
 static void a_job_or_a_broadcast_wakes_a_responder(void **state) {

@@ -507,7 +507,7 @@ static void fake_close(msg_store *store) {
 }
 
 static unsigned fake_caps(const msg_store *store) {
-  return ((const fake *)store)->caps | MSG_CAP_OWN;
+  return ((const fake *)store)->caps | MSG_CAP_OWN | MSG_CAP_SEEN_SOON;
 }
 
 static const char *fake_place(const msg_store *store) {
@@ -521,7 +521,7 @@ static int fake_session_open(msg_store *store, msg_host *host, const char *queue
   fake_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base.ops = &SESSION_OPS;
+  s->base = (msg_session){&SESSION_OPS, store};
   s->f = (fake *)store;
   *out = &s->base;
   return MSG_OK;

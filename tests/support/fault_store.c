@@ -19,7 +19,7 @@ typedef struct fault {
 typedef struct fault_store {
   msg_store base;
   msg_store *inner;
-  unsigned without;
+  unsigned with, without;
   msg_mutex *mtx;
   msg_cond *delay_changed;
   /* guarded by mtx */
@@ -246,7 +246,7 @@ static int fault_session_open(msg_store *store, msg_host *host, const char *queu
   fault_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base.ops = &SESSION_OPS;
+  s->base = (msg_session){&SESSION_OPS, store};
   s->f = f;
   int rc = f->inner->ops->session_open(f->inner, host, queue, settings, &s->inner, err);
   if (rc == MSG_OK)
@@ -369,7 +369,7 @@ static void fault_close(msg_store *store) {
 
 static unsigned fault_caps(const msg_store *store) {
   const fault_store *f = (const fault_store *)store;
-  return f->inner->ops->caps(f->inner) & ~f->without;
+  return (f->inner->ops->caps(f->inner) | f->with) & ~f->without;
 }
 
 static const char *fault_place(const msg_store *store) {
@@ -507,6 +507,10 @@ void fault_store_lose_seen(msg_store *store, int n) {
 
 void fault_store_told(msg_store *store, int64_t told_ms) {
   atomic_store(&((fault_store *)store)->told_ms, told_ms);
+}
+
+void fault_store_with(msg_store *store, unsigned caps) {
+  ((fault_store *)store)->with = caps;
 }
 
 void fault_store_without(msg_store *store, unsigned caps) {

@@ -46,6 +46,8 @@ void fault_store_told(msg_store *store, int64_t told_ms);
 void fault_store_lose_seen(msg_store *store, int n);
 /** Before the registry knows the store: take these capabilities away. */
 void fault_store_without(msg_store *store, unsigned caps);
+/** Report these capabilities too. The test supplies their operations. */
+void fault_store_with(msg_store *store, unsigned caps);
 /** Calls of the verb so far. */
 long fault_store_calls(msg_store *store, enum fault_verb verb);
 /** Wait until the watch has delivered every event so far. */

@@ -182,11 +182,11 @@ msg_oid peer_enqueue(peer *p, const char *topic, const char *text) {
 }
 
 int peer_await(peer *p, const char *topic, int64_t timeout_ms, size_t max, msg_list *out) {
-  return msg_node_await(p->node, &p->call, topic, timeout_ms, max, out, NULL);
+  return msg_node_await(p->node, &p->call, topic, timeout_ms, max, &p->await, out, NULL);
 }
 
 int peer_claim(peer *p, const char *topic, int64_t wait_ms, size_t count, msg_list *out) {
-  return msg_node_claim(p->node, &p->call, topic, count, 0, wait_ms, out, NULL);
+  return msg_node_claim(p->node, &p->call, topic, count, 0, wait_ms, NULL, out, NULL);
 }
 
 /* --- waits --------------------------------------------------------------------------------- */
@@ -195,11 +195,11 @@ static void run_wait(void *arg) {
   rig_wait *w = arg;
   int64_t began = msg_clock_mono_ms();
   if (w->claims)
-    w->rc = msg_node_claim(w->p->node, &w->p->call, w->topic, w->max, 0, w->timeout_ms, &w->list,
-                           &w->err);
+    w->rc = msg_node_claim(w->p->node, &w->p->call, w->topic, w->max, 0, w->timeout_ms, NULL,
+                           &w->list, &w->err);
   else
-    w->rc =
-        msg_node_await(w->p->node, &w->p->call, w->topic, w->timeout_ms, w->max, &w->list, &w->err);
+    w->rc = msg_node_await(w->p->node, &w->p->call, w->topic, w->timeout_ms, w->max, &w->p->await,
+                           &w->list, &w->err);
   w->took_ms = msg_clock_mono_ms() - began;
   atomic_store(&w->done, true);
 }

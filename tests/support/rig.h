@@ -49,6 +49,7 @@ struct peer {
   msg_session *session;
   msg_node *node;
   msg_call call;
+  msg_await_options await;
   atomic_bool interrupt;
 };
 

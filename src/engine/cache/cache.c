@@ -45,7 +45,7 @@ static instant now(void) {
  * Senders therefore count their notices there, once a receiver has created the counter. */
 
 static bool has_counter(const msg_node *node) {
-  return (node->store->ops->caps(node->store) & MSG_CAP_HOST_TXN) != 0;
+  return msg_store_has(node->store, MSG_CAP_HOST_TXN);
 }
 
 /* *value is -1 if the counter does not exist. */
@@ -300,7 +300,7 @@ static int answer(const sync_run *run, msg_message *notice, bool known, msg_err 
 static int apply_batch(sync_run *run, msg_call *call, int64_t timeout_ms, msg_err *err) {
   msg_cache *cache = run->cache;
   msg_list notices = MSG_LIST_INIT;
-  int rc = msg_node_await(cache->receiver, call, NULL, timeout_ms, BATCH, &notices, err);
+  int rc = msg_node_await(cache->receiver, call, NULL, timeout_ms, BATCH, NULL, &notices, err);
   run->received += (int64_t)notices.n;
   cache->accounted = msg_clock_add(cache->accounted, (int64_t)notices.n);
   if (notices.n > 0)

@@ -77,15 +77,9 @@ static int compare_and_set(msg_session *session, void *arg, msg_err *err) {
              c->node->id);
     msg_named_record record = {MSG_NAMED_LOCK_KIND, c->name, body, c->version};
     rc = MSG_STORE(c, session, records.put, &record, err);
-    if (rc != MSG_LOCKED || session->ops->transaction.atomically)
+    if (rc != MSG_LOCKED || msg_session_is_local(session))
       return rc;
   }
-}
-
-static int apply(msg_session *session, change *c, msg_err *err) {
-  return session->ops->transaction.atomically
-             ? session->ops->transaction.atomically(session, compare_and_set, c, err)
-             : compare_and_set(session, c, err);
 }
 
 /* A local waiter reads first: holding the write lock would keep the holder from unlocking. */
@@ -93,7 +87,7 @@ static int try_locally(msg_call *call, change *c, msg_err *err) {
   int rc = read_lock(msg_call_looks(call), c, err);
   if (rc != MSG_OK || !c->allowed)
     return rc;
-  rc = apply(call->session, c, err);
+  rc = msg_session_run(call->session, compare_and_set, c, err);
   if (rc == MSG_OK && !c->allowed && call->session->ops->transaction.blocks_writers(call->session))
     call->blind = true;
   return rc;
@@ -104,14 +98,15 @@ int msg_named_lock_acquire(msg_node *node, msg_call *call, const char *name, int
   msg_use use;
   msg_wait wait;
   change c = {.node = node, .name = name, .lease_ms = lease_ms};
-  bool local = call->session->ops->transaction.atomically != NULL;
+  bool local = msg_session_is_local(call->session);
   int rc = msg_use_begin(&use, node, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_wait_begin(&wait, &use, call, "lock", name, wait_ms, err);
   while (rc == MSG_OK) {
     msg_wait_mark(&wait);
-    rc = local ? try_locally(call, &c, err) : apply(call->session, &c, err);
+    rc = local ? try_locally(call, &c, err)
+               : msg_session_run(call->session, compare_and_set, &c, err);
     if (rc != MSG_OK || c.allowed)
       break;
     int64_t now_ms = msg_clock_mono_ms();
@@ -129,7 +124,7 @@ int msg_named_lock_acquire(msg_node *node, msg_call *call, const char *name, int
 int msg_named_lock_release(msg_node *node, const msg_call *call, const char *name, bool force,
                            bool *released, msg_err *err) {
   change c = {.node = node, .name = name, .force = force};
-  int rc = apply(call->session, &c, err);
+  int rc = msg_session_run(call->session, compare_and_set, &c, err);
   if (rc == MSG_OK)
     *released = c.allowed;
   return rc;

@@ -16,16 +16,6 @@ enum {
   PASS_MS = 250,
 };
 
-static atomic_uint generation;
-
-void msg_scheduler_invalidate(void) {
-  generation++;
-}
-
-static bool is_local(const msg_session *session) {
-  return session->ops->transaction.atomically != NULL;
-}
-
 static int64_t earlier(int64_t a, int64_t b) {
   return a < b ? a : b;
 }
@@ -72,8 +62,9 @@ static int send_job(const tick *t, msg_session *session, msg_schedule *s, int64_
   job->timestamp_ms = now_ms;
   msg_put put = {.message = job,
                  .key_until_ms = msg_clock_add(now_ms, t->use->policy->settings.key_window_ms)};
-  int rc = is_local(session) ? MSG_STORE(t->use, session, put, &t->use->actor, &put, 1, err)
-                             : send_with_receipt(t, session, s, &put, covered_ms, err);
+  int rc = msg_session_is_local(session)
+               ? MSG_STORE(t->use, session, put, &t->use->actor, &put, 1, err)
+               : send_with_receipt(t, session, s, &put, covered_ms, err);
   if (rc == MSG_OK && !put.existed)
     msg_node_count(t->use->node, MSG_STAT_SENT, 1);
   return rc;
@@ -145,8 +136,7 @@ static int run_due(const msg_wait *wait, msg_session *session, pass *p, msg_err 
       break;
     }
     tick t = {wait->use, p->due.at[(start + i) % p->due.n], MSG_NEVER};
-    int rc = is_local(session) ? session->ops->transaction.atomically(session, run_tick, &t, err)
-                               : run_tick(session, &t, err);
+    int rc = msg_session_run(session, run_tick, &t, err);
     if (rc == MSG_OK) {
       p->next_ms = earlier(p->next_ms, t.next_ms);
     } else if (rc == MSG_LOCKED || rc == MSG_EXISTS) {
@@ -164,7 +154,7 @@ static int run_due(const msg_wait *wait, msg_session *session, pass *p, msg_err 
 
 int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
   msg_scheduler *scheduler = &wait->use->node->scheduler;
-  unsigned seen = generation;
+  unsigned seen = msg_records_generation;
   int64_t began_ms = msg_clock_mono_ms();
   if (began_ms < scheduler->due_ms && seen == scheduler->generation)
     return MSG_OK;
@@ -174,8 +164,7 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
   msg_err own = MSG_ERR_INIT;
   pass p = {.now_ms = session->ops->records.now_ms(session), .next_ms = MSG_NEVER};
   /* A read inside BEGIN would fix a snapshot, from which the claim could not wait for the lock. */
-  int rc = is_local(session) && !wait->call->blind ? session->ops->transaction.lock(session, &own)
-                                                   : MSG_OK;
+  int rc = wait->call->blind ? MSG_OK : msg_session_lock(session, &own);
   if (rc == MSG_OK)
     rc = session->ops->records.list(session, &all, note_schedule, &p, &own);
   if (rc == MSG_OK && p.due.n > 0)
@@ -184,7 +173,8 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
 
   bool unused = rc == MSG_OK && p.schedules == 0;
   int64_t now_ms = msg_clock_mono_ms();
-  int64_t refresh_ms = unused && !is_local(session) ? UNUSED_REMOTE_REFRESH_MS : REFRESH_MS;
+  int64_t refresh_ms =
+      unused && !msg_session_is_local(session) ? UNUSED_REMOTE_REFRESH_MS : REFRESH_MS;
   scheduler->due_ms =
       now_ms + earlier(refresh_ms, p.next_ms - session->ops->records.now_ms(session));
   scheduler->generation = seen;
@@ -211,7 +201,7 @@ void msg_scheduler_limit_sleep(msg_wait *wait) {
   if (!wait->waits || wait->last)
     return;
   /* Every commit wakes a local waiter, so it needs no timer to learn of the first schedule. */
-  if (scheduler->unused && is_local(session)) {
+  if (scheduler->unused && msg_session_is_local(session)) {
     const msg_record_range all = {.kind = MSG_SCHEDULE_KIND};
     int rc = session->ops->records.list(session, &all, report_existence, NULL, NULL);
     if (rc == MSG_OK)

@@ -3,25 +3,13 @@
 #ifndef MSG_ENGINE_COORDINATION_SCHEDULER_H
 #define MSG_ENGINE_COORDINATION_SCHEDULER_H
 
-#include <stdatomic.h>
-#include <stdint.h>
-
 #include "base/err.h"
 
 struct msg_wait;
-
-/* A node remembers only when to read the schedules again. */
-typedef struct msg_scheduler {
-  _Atomic int64_t due_ms; /* Monotonic. */
-  atomic_uint generation;
-  atomic_bool unused; /* The last read found no schedule. */
-} msg_scheduler;
 
 /** Enqueue what is due, before a claim looks for jobs. Usually this only reads the clock. */
 int msg_scheduler_run(const struct msg_wait *wait, msg_err *err);
 /** Shorten the claim's next sleep, so that it ends when the scheduler has to run. */
 void msg_scheduler_limit_sleep(struct msg_wait *wait);
-/** Make all nodes of this process read the schedules at their next claim. */
-void msg_scheduler_invalidate(void);
 
 #endif

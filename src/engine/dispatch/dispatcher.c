@@ -120,7 +120,7 @@ int msg_dispatcher_acquire(msg_node *node, msg_session *session, msg_dispatcher 
   }
   /* Exit handlers run in reverse order, and ours must precede that of a remote store's driver. */
   static int local_once, remote_once;
-  msg_once(session->ops->transaction.apply ? &remote_once : &local_once, register_exit);
+  msg_once(msg_session_is_local(session) ? &local_once : &remote_once, register_exit);
 
   msg_registry_ref(node->store);
   *d = (msg_dispatcher){.store = node->store,

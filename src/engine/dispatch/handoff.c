@@ -146,7 +146,7 @@ static int take(consumer *c, const msg_call *call, msg_list *out, msg_err *err) 
     msg_str_append_json(&c->name, node->id);
   }
   /* Conditions on the payload are too slow to be evaluated under the mutex. */
-  if (rc == MSG_OK && !c->name.nomem && !c->matches && !call->selector.test) {
+  if (rc == MSG_OK && !c->name.nomem && !c->matches && !(c->claim && c->claim->selector.test)) {
     msg_mutex_lock(d->mtx);
     rc = take_locked(d, c, out);
     msg_mutex_unlock(d->mtx);

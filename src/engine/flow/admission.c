@@ -135,16 +135,12 @@ static int64_t count_unstored(const attempt *a, size_t index) {
   return n;
 }
 
-static bool is_exact(const msg_session *session) {
-  return session->ops->transaction.atomically != NULL;
-}
-
 /* A capped topic refuses a message only if claimed messages alone fill it. */
 static int refuse_if_all_claimed(const msg_limited_topic *t, estimate *e, msg_err *err) {
   int rc = MSG_OK;
   size_t droppable = 0;
   int64_t claimed = 0;
-  if (is_exact(t->session) && e->level.usage.depth == t->policy->high_water) {
+  if (msg_session_is_local(t->session) && e->level.usage.depth == t->policy->high_water) {
     msg_oid id; /* In this usual case, finding one message is cheaper than counting the claims. */
     droppable = 1;
     rc = MSG_STORE(t, t->session, flow.oldest, t->topic, NULL, &id, &droppable, err);
@@ -161,7 +157,7 @@ static int admit(attempt *a, msg_session *session, size_t index, msg_err *err) {
   if (!p)
     return MSG_OK;
   msg_limited_topic t = {a->use->node, session, m->topic, m->sender, p};
-  bool drops = p->on_full == MSG_ON_FULL_DROP_OLDEST, exact = is_exact(session);
+  bool drops = p->on_full == MSG_ON_FULL_DROP_OLDEST, exact = msg_session_is_local(session);
   estimate e = {.key = msg_hash_bytes(msg_hash_text(MSG_HASH_INIT, m->topic), p, sizeof *p)};
   bool counts = exact || !reuse_count(&t, &e);
   if (counts) {
@@ -226,8 +222,9 @@ static int admit_and_put(msg_session *session, void *arg, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   rc = enforce(a->use->node, session, a->policies, &a->filled, err);
-  return is_exact(session) ? rc
-                           : MSG_OK; /* Without a transaction, the send cannot fail any more. */
+  return msg_session_is_local(session)
+             ? rc
+             : MSG_OK; /* Without a transaction, the send cannot fail any more. */
 }
 
 static int try_to_send(attempt *a, msg_session *session, msg_err *err) {
@@ -236,8 +233,9 @@ static int try_to_send(attempt *a, msg_session *session, msg_err *err) {
     limited = limit_of(a, a->puts[i].message) != NULL;
   if (!limited || msg_policies_offline(a->use->node, a->call))
     return put(a, session, err);
-  int rc = is_exact(session) ? session->ops->transaction.atomically(session, admit_and_put, a, err)
-                             : admit_and_put(session, a, err);
+  int rc = msg_session_is_local(session)
+               ? session->ops->transaction.atomically(session, admit_and_put, a, err)
+               : admit_and_put(session, a, err);
   msg_texts_clear(&a->filled);
   return rc;
 }
@@ -245,7 +243,7 @@ static int try_to_send(attempt *a, msg_session *session, msg_err *err) {
 /* Consumers of a remote store may also write to the host's files, if only to their outbox. */
 static bool blocks_consumers(const msg_call *call, msg_session *session) {
   if (!call->buffered)
-    return is_exact(session) && session->ops->transaction.blocks_writers(session);
+    return msg_session_is_local(session) && session->ops->transaction.blocks_writers(session);
   const msg_txn *txn = call->channel->txn;
   msg_outbox_file file;
   for (int i = 0; txn->ops->file(txn->host, i, &file); i++)

@@ -10,12 +10,6 @@
 
 struct msg_use;
 
-/* A node's latest counts, guarded by the node's mutex. The node frees `at`. */
-typedef struct msg_estimates {
-  struct msg_estimate *at;
-  size_t n, cap;
-} msg_estimates;
-
 /** Put the messages through `session`, or into the channel of a buffered call, if their policies
  *  admit all of them. This blocks where on_full is 'wait'.
  *  Errors: MSG_FULL, MSG_INTERRUPTED, MSG_SHUTDOWN, and those of the store. */

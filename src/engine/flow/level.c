@@ -154,7 +154,7 @@ static int drop_excess(const msg_limited_topic *t, msg_usage usage, msg_err *err
     rc = choose_drops(t, usage.senders, ids, &n, err);
     /* Without a lock, count again after choosing. Concurrent senders then drop the same messages,
      * instead of each dropping the whole excess. */
-    if (rc == MSG_OK && !t->session->ops->transaction.atomically)
+    if (rc == MSG_OK && !msg_session_is_local(t->session))
       rc = measure(t, &usage, err);
     n = at_most(n, usage.depth - high_water);
     if (rc == MSG_OK && n > 0)
@@ -218,13 +218,13 @@ static int measure_topics(msg_session *session, void *arg, msg_err *err) {
   const struct msg_policy_row *changed = NULL;
   topic_list topics = {0};
   int rc = msg_policies_load(session, &policies, err);
-  if (rc == MSG_OK && session->ops->flow.untrack)
+  if (rc == MSG_OK && msg_session_is_local(session))
     rc = session->ops->flow.untrack(session, is_limited, policies, err);
   for (size_t i = 0; policies && i < policies->n; i++)
     if (strcmp(msg_pattern_text(policies->rows[i].pattern), t.topic) == 0)
       changed = &policies->rows[i];
   if (rc == MSG_OK && changed && changed->policy.high_water > 0 &&
-      (session->ops->flow.track || has_low_water(&changed->policy))) {
+      (msg_session_is_local(session) || has_low_water(&changed->policy))) {
     t.policy = &changed->policy;
     rc = msg_pattern_kind_of(changed->pattern) == MSG_PATTERN_EXACT
              ? add_topic(&topics, t.topic, 0, (flow_state){0})
@@ -245,9 +245,7 @@ static int measure_topics(msg_session *session, void *arg, msg_err *err) {
 int msg_level_policy_changed(msg_node *node, msg_session *session, const char *pattern,
                              msg_err *err) {
   msg_limited_topic t = {.node = node, .topic = pattern, .sender = node->id};
-  const struct msg_transaction_ops *ops = &session->ops->transaction;
-  return ops->atomically ? ops->atomically(session, measure_topics, &t, err)
-                         : measure_topics(session, &t, err);
+  return msg_session_run(session, measure_topics, &t, err);
 }
 
 static int compare_topics(const void *a, const void *b) {

@@ -303,9 +303,7 @@ static int advance(msg_session *s, const head *last, bool background, int64_t ke
   int rc = measure(s, last, background, &next, err);
   /* Where it is possible, one transaction saves waiting for the write lock twice. */
   if (rc == MSG_OK)
-    rc = s->ops->transaction.atomically
-             ? s->ops->transaction.atomically(s, replace_head, &step, err)
-             : replace_head(s, &step, err);
+    rc = msg_session_run(s, replace_head, &step, err);
   *at_ms = next.sample.at_ms;
   head_clear(&next);
   return rc;
@@ -313,7 +311,7 @@ static int advance(msg_session *s, const head *last, bool background, int64_t ke
 
 int msg_history_sample(msg_session *s, int64_t keep_ms, int64_t *at_ms, msg_err *err) {
   int conflicts = 0;
-  int rc = s->ops->transaction.lock ? s->ops->transaction.lock(s, err) : MSG_OK;
+  int rc = msg_session_lock(s, err);
   if (rc != MSG_OK)
     return rc;
   do {

@@ -2,7 +2,7 @@
 #ifndef MSG_ENGINE_MONITOR_HISTORY_H
 #define MSG_ENGINE_MONITOR_HISTORY_H
 
-#include "store/session.h"
+#include "store/store.h"
 
 #define MSG_HISTORY_KEEP_MS INT64_C(86400000)
 #define MSG_HISTORY_ROWS    100000

@@ -88,7 +88,7 @@ int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, ms
   int rc = m->mtx && m->wake ? open_session(node, &m->session, err) : msg_err_nomem(err);
   if (rc == MSG_OK) {
     /* Exit handlers run in reverse order, and ours must precede that of a remote store's driver. */
-    msg_once(m->session->ops->transaction.apply ? &remote_once : &local_once, register_exit);
+    msg_once(msg_session_is_local(m->session) ? &local_once : &remote_once, register_exit);
     rc = msg_thread_start(&m->thread, "msg-monitor", run, m, err);
   }
   if (rc == MSG_OK)

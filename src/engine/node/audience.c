@@ -49,7 +49,7 @@ static bool note_locked(msg_whom *list, size_t n, size_t *next, const struct che
 /* A store that has to ask others is not asked again for a while. */
 static bool is_granted(const struct checking *c) {
   msg_node *node = c->u->node;
-  if (!c->session->ops->membership.ask_listeners)
+  if (!msg_store_has(c->session->store, MSG_CAP_ASK_LISTENERS))
     return false;
   msg_mutex_lock(node->mtx);
   const msg_whom *known = find_locked(node->audience.reached, MSG_REACHED_MAX, c->name, c->topic);
@@ -68,7 +68,7 @@ static void note_reached(const struct checking *c) {
     msg_free(missed->name);
     missed->name = NULL;
   }
-  if (c->session->ops->membership.ask_listeners)
+  if (msg_store_has(c->session->store, MSG_CAP_ASK_LISTENERS))
     note_locked(a->reached, MSG_REACHED_MAX, &a->reached_next, c, msg_clock_mono_ms() + for_ms);
   msg_mutex_unlock(node->mtx);
 }
@@ -209,7 +209,7 @@ static int check(struct checking *c, const char *name, bool topic, const char *h
   if (is_granted(c))
     return MSG_OK;
   int rc = look(c, err);
-  if (rc == MSG_OK && !c->reached && c->session->ops->membership.ask_listeners)
+  if (rc == MSG_OK && !c->reached && msg_store_has(c->session->store, MSG_CAP_ASK_LISTENERS))
     rc = ask(c, err);
   if (rc != MSG_OK)
     return rc;
@@ -243,8 +243,7 @@ int msg_audience_check(msg_use *u, const msg_call *call, msg_session *session,
   struct checking c = {.u = u, .call = call, .session = session};
   if (!s->registry_enabled || (s->offline && call->buffered))
     return MSG_OK;
-  int rc =
-      c.session->ops->transaction.lock ? c.session->ops->transaction.lock(c.session, err) : MSG_OK;
+  int rc = msg_session_lock(session, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     c.m = &messages[i];
     rc = check_message(&c, s, err);

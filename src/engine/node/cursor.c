@@ -23,8 +23,8 @@ msg_cursor *msg_cursor_new(msg_store *store) {
   if (!c)
     return NULL;
   c->store = store;
-  c->watchable = (store->ops->caps(store) & MSG_CAP_WATCH) != 0;
-  c->tends = (store->ops->caps(store) & MSG_CAP_TEND) != 0;
+  c->watchable = msg_store_has(store, MSG_CAP_WATCH);
+  c->tends = msg_store_has(store, MSG_CAP_TEND);
   c->mtx = msg_mutex_new();
   atomic_init(&c->epoch, 1);
   c->control = msg_cond_new();

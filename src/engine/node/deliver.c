@@ -5,6 +5,14 @@
 #include "base/clock.h"
 #include "engine/node/offer.h"
 
+#define INBOX_WINDOWS 100
+#define INBOX_MAX     10000
+
+size_t msg_look_inbox_max(const msg_policy *policy) {
+  int64_t window = policy->settings.window_size;
+  return window < INBOX_MAX / INBOX_WINDOWS ? (size_t)window * INBOX_WINDOWS : INBOX_MAX;
+}
+
 /* So long after the last look, what comes is kept for the next. */
 #define KEPT_MS 5000
 /* So long the word of a message may come behind a look that gave it. */
@@ -87,7 +95,7 @@ static void note_put(msg_node *node, void *arg) {
 
 void msg_deliver_put(msg_store *store, const msg_put *puts, size_t n) {
   putting p = {puts, n};
-  if (store->ops->caps(store) & MSG_CAP_PUSH)
+  if (msg_store_has(store, MSG_CAP_PUSH))
     msg_nodes_each(store, note_put, &p);
 }
 
@@ -99,7 +107,7 @@ static void doubt(msg_node *node, void *arg) {
 }
 
 void msg_deliver_doubt(msg_store *store) {
-  if (store->ops->caps(store) & MSG_CAP_PUSH)
+  if (msg_store_has(store, MSG_CAP_PUSH))
     msg_nodes_each(store, doubt, NULL);
 }
 

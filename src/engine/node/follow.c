@@ -6,7 +6,7 @@
 
 /* A store that was opened offline learns this only when it connects. */
 static bool pushes(const msg_cursor *c) {
-  return (c->store->ops->caps(c->store) & MSG_CAP_PUSH) != 0;
+  return msg_store_has(c->store, MSG_CAP_PUSH);
 }
 
 /* Makes the open watch known. False: meanwhile asked to stop. What happened before it was open is

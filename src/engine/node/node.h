@@ -47,17 +47,6 @@ typedef struct msg_call {
   /* A wait could see nothing new (the host's transaction already holds a snapshot): waiting verbs
    * with a time-out above 0 that find nothing at once return MSG_MISUSE with the cure. */
   bool blind;
-  /* An await that goes on where another ended: what is known since is enough. */
-  bool goes_on;
-  /* A claim for which msg_claim.brief is enough. */
-  bool brief;
-  /* A claim leases only the messages that pass this. */
-  msg_selector selector;
-  /* Unless NULL, a claim calls this whenever it has found nothing. Any code but MSG_OK ends it. */
-  int (*on_empty)(void *arg, msg_err *err);
-  void *on_empty_arg;
-  /* An await leaves the answers that are addressed to the node. */
-  bool skips_answers;
   /* Unless NULL, a settle of this job is noted here. */
   msg_running_job *running;
   /* Probed every 90 ms or sooner while a verb waits; NULL: never. */
@@ -66,6 +55,19 @@ typedef struct msg_call {
   /* Told what users should read; NULL: nobody is. */
   void (*warn)(const char *text);
 } msg_call;
+
+typedef struct msg_await_options {
+  bool goes_on;       /* The await goes on where another ended: what is known since is enough. */
+  bool skips_answers; /* It leaves the answers that are addressed to the node. */
+} msg_await_options;
+
+typedef struct msg_claim_options {
+  bool brief;            /* msg_claim.brief is enough. */
+  msg_selector selector; /* The claim leases only the messages that pass this. */
+  /* Unless NULL, the claim calls this whenever it has found nothing. An error ends it. */
+  int (*on_empty)(void *arg, msg_err *err);
+  void *on_empty_arg;
+} msg_claim_options;
 
 /** The node (settings->sender_id, settings->queue) on `store`, made if this process has none; an
  *  automatic id `<host>-<program>-<pid>-<n>` if none is given. Takes its own reference to the
@@ -137,7 +139,7 @@ int msg_node_answers(msg_node *node, msg_call *call, const msg_oid *id, int64_t 
 int msg_node_reply(msg_node *node, msg_call *call, const msg_oid *id, const msg_value *value,
                    const msg_options *options, msg_oid *out, msg_err *err);
 
-/* ---- receiving ---- */
+/* ---- receiving: `options` may be NULL ---- */
 
 /** catch_up NULL: as the settings say. MSG_EXISTS: it listened already, and goes on as it did. */
 int msg_node_listen(msg_node *node, msg_call *call, const char *pattern, const bool *catch_up,
@@ -151,10 +153,11 @@ int msg_node_unlisten(msg_node *node, msg_call *call, const char *pattern,
 /** Next messages not seen yet, marked seen. pattern NULL: everything listened to. Listens to it
  *  from the first call on. timeout_ms 0: look once. Nothing came: MSG_TIMEOUT. */
 int msg_node_await(msg_node *node, msg_call *call, const char *pattern, int64_t timeout_ms,
-                   size_t max, msg_list *out, msg_err *err);
+                   size_t max, const msg_await_options *options, msg_list *out, msg_err *err);
 /** Lease. wait_ms 0: look once. None: MSG_TIMEOUT. lease_ms 0: the node's setting. */
 int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t count,
-                   int64_t lease_ms, int64_t wait_ms, msg_list *out, msg_err *err);
+                   int64_t lease_ms, int64_t wait_ms, const msg_claim_options *options,
+                   msg_list *out, msg_err *err);
 /** An item without a token settles the claim that this node made in this process. If the node never
  *  claimed that message, it settles any claim under the node's name. */
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,

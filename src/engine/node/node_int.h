@@ -8,15 +8,13 @@
 #include <stdatomic.h>
 
 #include "base/thread.h"
-#include "engine/coordination/scheduler.h"
-#include "engine/flow/admission.h"
-#include "engine/node/policies.h"
 #include "engine/node/audience.h"
 #include "engine/node/claims.h"
 #include "engine/node/cursor.h"
 #include "engine/node/inbox.h"
 #include "engine/node/match.h"
 #include "engine/node/node.h"
+#include "engine/node/policies.h"
 #include "engine/node/policy.h"
 #include "engine/node/recent.h"
 
@@ -28,6 +26,19 @@ typedef struct msg_listening {
   msg_looked looked;
   int64_t since_ms; /* monotonic: what was durable before may have come before the listener */
 } msg_listening;
+
+/* A node remembers only when to read the schedules again. */
+typedef struct msg_scheduler {
+  _Atomic int64_t due_ms; /* Monotonic. */
+  atomic_uint generation;
+  atomic_bool unused; /* The last read found no schedule. */
+} msg_scheduler;
+
+/* A node's latest counts of limited topics, for flow/admission.c. */
+typedef struct msg_estimates {
+  struct msg_estimate *at;
+  size_t n, cap;
+} msg_estimates;
 
 struct msg_node {
   /* immutable after open */
@@ -142,8 +153,9 @@ typedef struct msg_look {
   msg_use *use;
   msg_call *call;
   bool goes_on; /* what others of the node found and left, and what was pushed, is as good */
-  bool owes;    /* but this process has put something since, which the store has in any case */
-  bool asked;   /* the store, since this was cleared */
+  bool skips_answers;
+  bool owes;  /* but this process has put something since, which the store has in any case */
+  bool asked; /* the store, since this was cleared */
   msg_looked looked;
   msg_matches *matches;  /* Broadcasts that these refuse are marked, but not handed out. */
   size_t skipped;        /* Counts those broadcasts. */
@@ -159,14 +171,13 @@ void msg_look_news(msg_look *l);
 int msg_look_take(msg_look *l, const msg_unseen *query, msg_list *out, msg_err *err);
 void msg_look_end(msg_look *l);
 
-/** How many messages an inbox holds. */
-size_t msg_look_inbox_max(const msg_policy *policy);
-
 /** Messages from index `from` on are about to reach the caller: remember and count them. */
 void msg_look_handed(msg_node *node, const msg_list *out, size_t from, enum msg_stat stat);
 
 /* ---- what comes: deliver.c ---- */
 
+/** How many messages an inbox holds. */
+size_t msg_look_inbox_max(const msg_policy *policy);
 /** These were put by this process: a call that begins now finds them, told by the watch or not. */
 void msg_deliver_put(msg_store *store, const msg_put *puts, size_t n);
 /** Some of the store's messages were removed or changed by this process. */

@@ -9,11 +9,7 @@
 /* After a failed read, buffered sends leave the server alone for this long. */
 #define OUTAGE_PAUSE_MS 10000
 
-static atomic_uint generation;
-
-void msg_policies_invalidate(void) {
-  generation++;
-}
+atomic_uint msg_records_generation;
 
 void msg_policies_release(msg_policies *set) {
   if (!set || --set->refs > 0)
@@ -96,12 +92,10 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   msg_policy_cache *cache = &node->policies;
   msg_session *session = msg_call_looks(call);
   /* A read inside BEGIN would fix a snapshot, from which the write could not wait for the lock. */
-  int rc = session->ops->transaction.lock && !call->blind
-               ? session->ops->transaction.lock(session, err)
-               : MSG_OK;
+  int rc = call->blind ? MSG_OK : msg_session_lock(session, err);
   if (rc != MSG_OK)
     return rc;
-  unsigned seen = generation;
+  unsigned seen = msg_records_generation;
   int64_t began_ms = msg_clock_mono_ms();
   msg_policies *set = NULL;
   node->stats[MSG_STAT_POLICY_READS]++;
@@ -140,7 +134,7 @@ bool msg_policies_offline(const msg_node *node, const msg_call *call) {
 
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {
   msg_policy_cache *cache = &node->policies;
-  bool stale = cache->generation != generation || msg_clock_mono_ms() >= cache->due_ms;
+  bool stale = cache->generation != msg_records_generation || msg_clock_mono_ms() >= cache->due_ms;
   int rc = stale && !msg_policies_offline(node, call) ? refresh(node, call, err) : MSG_OK;
   *out = NULL;
   if (rc != MSG_OK || !cache->set)

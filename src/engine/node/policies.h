@@ -51,7 +51,7 @@ const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *t
 int msg_policies_lookup(msg_node *node, const msg_call *call, const char *topic,
                         msg_topic_policy *out, msg_err *err);
 
-/** Make all nodes of this process read their policies again, as after a commit or a rollback. */
-void msg_policies_invalidate(void);
+/* Incrementing this makes all nodes of the process read their policies and schedules again. */
+extern atomic_uint msg_records_generation;
 
 #endif

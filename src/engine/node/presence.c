@@ -22,7 +22,7 @@ int msg_node_announce(msg_node *node, msg_call *call, msg_err *err) {
       .last_seen_ms = msg_clock_now_ms(),
   };
   rc = MSG_STORE(&u, msg_call_looks(call), membership.presence_put, &me, err);
-  if (rc == MSG_OK && (node->store->ops->caps(node->store) & MSG_CAP_TEND))
+  if (rc == MSG_OK && msg_store_has(node->store, MSG_CAP_TEND))
     msg_cursor_rouse(node->cursor, &u.policy->settings, msg_follow);
   msg_use_end(&u);
   return rc;

@@ -51,7 +51,7 @@ static size_t select_wanted(const msg_look *l, msg_list *found, size_t max, bool
 
 static int mark_found(msg_look *l, msg_session *session, const msg_list *found, bool soon,
                       bool *won, msg_err *err) {
-  int rc = soon && session->ops->seen_soon
+  int rc = soon && msg_store_has(session->store, MSG_CAP_SEEN_SOON)
                ? session->ops->seen_soon(session, &l->use->actor, found, won, err)
                : MSG_UNSUPPORTED;
   if (rc != MSG_UNSUPPORTED)
@@ -91,15 +91,8 @@ static int mark(msg_look *l, msg_list *found, size_t max, bool soon, msg_list *o
 
 /* --- two places to look -------------------------------------------------------------------- */
 
-#define INBOX_WINDOWS 100
-#define LOOK_WINDOWS  10
-#define INBOX_MAX     10000
-#define LOOK_BYTES    (MSG_INBOX_MAX_BYTES / 4 * 3) /* leaves room for what is pushed */
-
-size_t msg_look_inbox_max(const msg_policy *policy) {
-  int64_t window = policy->settings.window_size;
-  return window < INBOX_MAX / INBOX_WINDOWS ? (size_t)window * INBOX_WINDOWS : INBOX_MAX;
-}
+#define LOOK_WINDOWS 10
+#define LOOK_BYTES   (MSG_INBOX_MAX_BYTES / 4 * 3) /* leaves room for what is pushed */
 
 #define LEFT_BITS 33 /* of an epoch: those of the inbox */
 
@@ -313,7 +306,7 @@ static void ask_for_unsure(msg_look *l, const msg_unseen *query) {
 static int look_in_inbox(msg_look *l, const msg_unseen *query, finding *f, bool *soon,
                          msg_err *err) {
   msg_node *node = l->use->node;
-  if (f->shares && l->call->session->ops->still_unseen)
+  if (f->shares && msg_store_has(node->store, MSG_CAP_SEEN_SOON))
     ask_for_unsure(l, query);
   msg_mutex_lock(node->mtx);
   int rc = msg_inbox_take(&node->inbox, is_meant, &(struct meaning){query, node}, query->max,

@@ -3,6 +3,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/coordination/scheduler.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/node/offer.h"
 #include "engine/outbox/channel.h"
@@ -144,7 +145,7 @@ static int look_for_await(msg_look *l, msg_wait *w, const msg_pattern *pattern, 
   msg_unseen query = {.pattern = pattern,
                       .paused = (const msg_pattern *const *)policy->paused,
                       .paused_count = policy->paused_count,
-                      .skips_answers = l->call->skips_answers,
+                      .skips_answers = l->skips_answers,
                       .max = max};
   const size_t before = out->n;
   int rc = msg_matches_acquire(l->use, msg_call_looks(l->call), &l->matches, err);
@@ -183,7 +184,6 @@ static int await(msg_look *l, msg_wait *w, const msg_pattern *pattern, size_t ma
   }
   if (rc == MSG_EXISTS)
     rc = MSG_OK;
-  l->goes_on = w->waits || l->call->goes_on;
   unsigned handoff_epoch = msg_handoff_epoch();
   while (rc == MSG_OK) {
     msg_wait_mark(w);
@@ -213,7 +213,7 @@ static int await(msg_look *l, msg_wait *w, const msg_pattern *pattern, size_t ma
 }
 
 int msg_node_await(msg_node *node, msg_call *call, const char *pattern, int64_t timeout_ms,
-                   size_t max, msg_list *out, msg_err *err) {
+                   size_t max, const msg_await_options *options, msg_list *out, msg_err *err) {
   msg_use u;
   msg_wait w;
   msg_look look;
@@ -229,6 +229,8 @@ int msg_node_await(msg_node *node, msg_call *call, const char *pattern, int64_t 
     rc = msg_wait_begin(&w, &u, call, "await", pattern, timeout_ms, err);
   if (rc == MSG_OK) {
     msg_look_begin(&look, &u, call);
+    look.goes_on = w.waits || (options && options->goes_on);
+    look.skips_answers = options && options->skips_answers;
     rc = await(&look, &w, compiled, max, out, err);
     msg_look_end(&look);
     msg_wait_end(&w);
@@ -288,6 +290,7 @@ typedef struct claiming {
   msg_call *call;
   msg_wait *wait;
   msg_claim *query;
+  msg_claim_options options;
   msg_bid bid; /* while it waits */
   /* the last look at the store: what came since is offered */
   uint32_t epoch;
@@ -391,8 +394,8 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
         continue;
       }
     }
-    if (rc == MSG_OK && out->n == before && c->call->on_empty)
-      rc = c->call->on_empty(c->call->on_empty_arg, err);
+    if (rc == MSG_OK && out->n == before && c->options.on_empty)
+      rc = c->options.on_empty(c->options.on_empty_arg, err);
     if (rc != MSG_OK || out->n > before)
       break;
     msg_scheduler_limit_sleep(c->wait);
@@ -401,19 +404,18 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
   return rc;
 }
 
-static int claim(msg_use *u, msg_call *call, msg_wait *w, msg_claim *query, msg_list *out,
-                 msg_err *err) {
+static int claim(claiming *c, msg_list *out, msg_err *err) {
   const size_t before = out->n;
-  claiming c = {.use = u, .call = call, .wait = w, .query = query};
-  query->waits = w->waits;
+  msg_claim *query = c->query;
+  query->waits = c->wait->waits;
   /* Offers lack the payload, so a claim with a selector takes none and queries the store. */
-  if (w->waits)
-    msg_bid_open(&c.bid, u->node, query->pattern, query->selector.test ? 0 : query->count);
-  int rc = claim_until(&c, out, err);
-  if (w->waits)
-    msg_bid_close(&c.bid, out, before);
+  if (query->waits)
+    msg_bid_open(&c->bid, c->use->node, query->pattern, query->selector.test ? 0 : query->count);
+  int rc = claim_until(c, out, err);
+  if (query->waits)
+    msg_bid_close(&c->bid, out, before);
   if (rc == MSG_OK)
-    msg_look_handed(u->node, out, before, MSG_STAT_CLAIMED);
+    msg_look_handed(c->use->node, out, before, MSG_STAT_CLAIMED);
   return rc;
 }
 
@@ -429,17 +431,21 @@ static int check_claim(const msg_claim *query, const char *pattern, msg_err *err
 }
 
 int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t count,
-                   int64_t lease_ms, int64_t wait_ms, msg_list *out, msg_err *err) {
+                   int64_t lease_ms, int64_t wait_ms, const msg_claim_options *options,
+                   msg_list *out, msg_err *err) {
   msg_use u;
   msg_wait w;
   msg_pattern *compiled = NULL;
   int rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
+  claiming c = {.use = &u, .call = call, .wait = &w};
+  if (options)
+    c.options = *options;
   msg_claim query = {.count = count,
-                     .selector = call->selector,
+                     .selector = c.options.selector,
                      .lease_ms = lease_ms ? lease_ms : u.policy->settings.lease_ms,
-                     .brief = call->brief};
+                     .brief = c.options.brief};
   rc = check_claim(&query, pattern, err);
   if (rc == MSG_OK)
     rc = msg_pattern_new(pattern, &compiled, err);
@@ -447,7 +453,8 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
     rc = msg_wait_begin(&w, &u, call, "claim", pattern, wait_ms, err);
   if (rc == MSG_OK) {
     query.pattern = compiled;
-    rc = claim(&u, call, &w, &query, out, err);
+    c.query = &query;
+    rc = claim(&c, out, err);
     msg_wait_end(&w);
   }
   if (rc == MSG_OK || rc == MSG_TIMEOUT)

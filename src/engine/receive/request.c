@@ -60,7 +60,7 @@ static void give_up(quest *q) {
 static int why_unanswered(const msg_use *u, const msg_call *call, const msg_message *request,
                           msg_err *err) {
   msg_session *session = msg_call_looks(call);
-  int rc = session->ops->membership.unanswered
+  int rc = msg_store_has(session->store, MSG_CAP_SERVER)
                ? MSG_STORE(u, session, membership.unanswered, &u->actor, request, err)
                : MSG_OK;
   return rc == MSG_OK ? MSG_TIMEOUT : rc;

@@ -185,7 +185,7 @@ static int claim_with_reservation(topic_claim *c, msg_session *session, msg_err 
 
 static int claim_limited(throttle *t, const msg_claim *query, const char *topic, msg_err *err) {
   msg_session *session = t->call->session;
-  const struct msg_transaction_ops *transaction = &session->ops->transaction;
+  bool local = msg_session_is_local(session);
   topic_claim c = {.t = t,
                    .topic = topic,
                    .policy = msg_policies_find(t->policies, topic),
@@ -199,15 +199,15 @@ static int claim_limited(throttle *t, const msg_claim *query, const char *topic,
   /* Read first, so that idle or throttled workers write nothing. */
   bool ready = true;
   int rc = MSG_OK;
-  if (query->waits || t->reader != session || !transaction->atomically) {
+  if (query->waits || t->reader != session || !local) {
     rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, &c.query, &ready, err);
-    if (rc == MSG_OK && ready && transaction->atomically)
+    if (rc == MSG_OK && ready && local)
       rc = read_allowance(&c, t->reader, err);
   }
   if (rc == MSG_OK && ready && c.query.count > 0) {
     t->reader = session;
-    rc = transaction->atomically ? transaction->atomically(session, claim_in_transaction, &c, err)
-                                 : claim_with_reservation(&c, session, err);
+    rc = local ? session->ops->transaction.atomically(session, claim_in_transaction, &c, err)
+               : claim_with_reservation(&c, session, err);
   }
   if (rc != MSG_OK)
     discard_from(t->out, c.before);
@@ -234,8 +234,8 @@ static int claim_in_turns(throttle *t, const msg_claim *query, msg_claim *others
   msg_session *session = t->call->session;
   bool ready = true;
   int rc = MSG_OK;
-  if (!query->waits && t->reader == session && session->ops->transaction.lock)
-    rc = session->ops->transaction.lock(session, err);
+  if (!query->waits && t->reader == session)
+    rc = msg_session_lock(session, err);
   if (rc == MSG_OK && (query->waits || t->policies->limits_claims))
     rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, others, &ready, err);
   msg_oid random = msg_oid_new();
@@ -304,7 +304,7 @@ int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *pol
   if (rc == MSG_OK && out->n == before && pinned)
     return msg_err_set(err, MSG_TIMEOUT, "claim on '%s': nothing came", msg_show(topic).s);
   /* Without the host's transaction, the claims of earlier turns hold even if a later one fails. */
-  if (rc != MSG_OK && (out->n == before || transaction->atomically)) {
+  if (rc != MSG_OK && (out->n == before || msg_session_is_local(call->session))) {
     discard_from(out, before);
     return rc;
   }

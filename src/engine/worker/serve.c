@@ -4,7 +4,9 @@
 
 struct awaiting {
   msg_node *node;
-  msg_call call;
+  msg_call *call;
+  msg_await_options options;
+  const msg_claim_options *claim;
   const char *pattern;
   size_t count;
   msg_list found;
@@ -13,7 +15,7 @@ struct awaiting {
 /* Returns MSG_EXISTS if it received something, which ends the claim's wait. */
 static int await_once(void *arg, msg_err *err) {
   struct awaiting *a = arg;
-  int rc = msg_node_await(a->node, &a->call, a->pattern, 0, a->count, &a->found, err);
+  int rc = msg_node_await(a->node, a->call, a->pattern, 0, a->count, &a->options, &a->found, err);
   if (rc == MSG_OK)
     return MSG_EXISTS;
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
@@ -22,16 +24,16 @@ static int await_once(void *arg, msg_err *err) {
 static int on_no_job(void *arg, msg_err *err) {
   const struct awaiting *a = arg;
   int rc = await_once(arg, err);
-  return rc == MSG_OK && a->call.on_empty ? a->call.on_empty(a->call.on_empty_arg, err) : rc;
+  return rc == MSG_OK && a->claim->on_empty ? a->claim->on_empty(a->claim->on_empty_arg, err) : rc;
 }
 
-int msg_serve_receive(msg_node *node, const msg_call *call, const char *pattern, size_t count,
-                      int64_t lease_ms, int64_t wait_ms, bool jobs_first, msg_list *out,
-                      msg_err *err) {
-  struct awaiting a = {.node = node, .call = *call, .pattern = pattern, .count = count};
-  a.call.skips_answers = true;
-  a.call.goes_on = wait_ms > 0;
-  msg_call claim = *call;
+int msg_serve_receive(msg_node *node, msg_call *call, const char *pattern, size_t count,
+                      int64_t lease_ms, int64_t wait_ms, const msg_claim_options *options,
+                      bool jobs_first, msg_list *out, msg_err *err) {
+  struct awaiting a = {
+      .node = node, .call = call, .claim = options, .pattern = pattern, .count = count};
+  a.options = (msg_await_options){.goes_on = wait_ms > 0, .skips_answers = true};
+  msg_claim_options claim = *options;
   claim.on_empty = on_no_job;
   claim.on_empty_arg = &a;
 
@@ -40,13 +42,13 @@ int msg_serve_receive(msg_node *node, const msg_call *call, const char *pattern,
   int rc = msg_use_begin(&use, node, err);
   if (rc != MSG_OK)
     return rc;
-  msg_look_begin(&look, &use, &a.call);
+  msg_look_begin(&look, &use, call);
   if (!jobs_first)
     rc = await_once(&a, err);
   if (rc == MSG_OK)
-    rc = msg_node_claim(node, &claim, pattern, count, lease_ms, wait_ms, out, err);
-  if (rc == MSG_TIMEOUT && a.call.goes_on) { /* The watch may be behind the store. */
-    a.call.goes_on = false;
+    rc = msg_node_claim(node, call, pattern, count, lease_ms, wait_ms, &claim, out, err);
+  if (rc == MSG_TIMEOUT && a.options.goes_on) { /* The watch may be behind the store. */
+    a.options.goes_on = false;
     rc = await_once(&a, err);
     rc = rc == MSG_OK ? MSG_TIMEOUT : rc;
   }

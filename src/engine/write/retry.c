@@ -33,8 +33,8 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
   msg_policies *set = NULL;
   int rc = msg_policies_acquire(u->node, call, &set, err);
   bool by_topic = how->backoff || highest_limit(set) > 0;
-  if (rc == MSG_OK && by_topic && session->ops->transaction.lock)
-    rc = session->ops->transaction.lock(session, err);
+  if (rc == MSG_OK && by_topic)
+    rc = msg_session_lock(session, err);
 
   /* Consecutive items with the same limit and delay share one store call. */
   msg_settle run = *how;

@@ -5,6 +5,7 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/dispatch/producer.h"
+#include "engine/flow/admission.h"
 #include "engine/node/node_int.h"
 #include "engine/outbox/channel.h"
 #include "model/options.h"
@@ -168,7 +169,7 @@ static int store_now(msg_use *u, const msg_call *call, msg_session *session, msg
 static int put(msg_use *u, const msg_call *call, msg_session *session, const msg_message *messages,
                msg_put *puts, size_t n, msg_err *err) {
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && call->session->ops->validate && i < n; i++)
+  for (size_t i = 0; rc == MSG_OK && msg_store_has(session->store, MSG_CAP_SERVER) && i < n; i++)
     rc = call->session->ops->validate(call->session, &messages[i], err);
   if (rc == MSG_OK)
     rc = msg_audience_check(u, call, session, messages, n, err);
@@ -263,7 +264,7 @@ static int find_request(msg_use *u, msg_call *call, const msg_oid *id, msg_messa
     return MSG_OK;
   /* A read inside BEGIN would fix a snapshot, from which the answer could not wait for the lock. */
   msg_session *session = call->session;
-  rc = session->ops->transaction.lock ? session->ops->transaction.lock(session, err) : MSG_OK;
+  rc = msg_session_lock(session, err);
   return rc == MSG_OK ? MSG_STORE(u, session, get, id, out, err) : rc;
 }
 

@@ -114,7 +114,7 @@ int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_s
                     size_t n, msg_err *err) {
   msg_use u;
   int rc = check_settle(how, err);
-  if (rc == MSG_OK && how->reason && call->session->ops->validate_reason)
+  if (rc == MSG_OK && how->reason && msg_store_has(node->store, MSG_CAP_SERVER))
     rc = call->session->ops->validate_reason(call->session, how->reason, err);
   if (rc == MSG_OK)
     rc = msg_use_begin(&u, node, err);

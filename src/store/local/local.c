@@ -227,7 +227,7 @@ static int session_open(msg_store *store, msg_host *host, const char *queue,
                         const msg_settings *settings, msg_session **out, msg_err *err) {
   int rc = msg_local_session_open(store, host, queue, settings, out, err);
   if (rc == MSG_OK)
-    (*out)->ops = &SESSION_OPS;
+    **out = (msg_session){&SESSION_OPS, store};
   return rc;
 }
 
