@@ -103,6 +103,10 @@ static const struct allowed {
     {"min(due)", "SEARCH m USING INDEX msg_store_message_delayed"},
     {"min(due)", "SEARCH main.msg_store_message USING INDEX msg_store_message_delayed"},
     {"min(until)", "SEARCH main.msg_store_key USING INDEX msg_store_key_until"},
+    /* The greatest seq of the subscriptions is read only while the sequence has none. */
+    {"max(floor)", "SEARCH main.msg_store_listener USING PRIMARY KEY"},
+    {"max(floor)", "SEARCH main.msg_store_floor USING PRIMARY KEY"},
+    {"max(floor)", "SEARCH main.msg_store_seen USING PRIMARY KEY"},
     /* the doctor counts */
     {"SELECT count(*) FROM ", "SCAN msg_store_message USING INDEX msg_store_message_id"},
     {"SELECT count(*) FROM ", "SCAN m USING INDEX msg_store_message_dead"},

@@ -48,6 +48,10 @@ int msg_local_rights(sqlite3 *db, const char *schema, msg_rights *out, msg_err *
  *  was set, among other things. False at first, and after session_release. */
 bool msg_local_unchanged(msg_session *lent);
 
+/** Tells whether the node's participant row is gone, as it is after the tables were emptied. It
+ *  returns false if that cannot be read now. */
+bool msg_local_participant_missing(msg_session *session, const char *node);
+
 /** Is a writing statement of the connection active, which our nested writes are part of? */
 bool msg_local_host_writes(sqlite3 *db);
 

@@ -8,7 +8,7 @@
 #include "base/patience.h"
 
 /* One row; while it stays open, every statement of the verb reads the same snapshot. */
-static const char sql_pin[] = "SELECT version FROM @.msg_store";
+static const char sql_pin[] = MSG_LOCAL_SQL_VERSION;
 
 int msg_local_row(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err) {
   bool row = false;

@@ -179,7 +179,7 @@ static char *expand(const char *schema, const char *sql) {
 /* The version row; false: no store. */
 static int read_version(sqlite3 *db, const char *schema, bool *exists, sqlite3_int64 *version,
                         msg_err *err) {
-  char *sql = expand(schema, "SELECT version FROM @.msg_store");
+  char *sql = expand(schema, MSG_LOCAL_SQL_VERSION);
   if (!sql)
     return msg_err_nomem(err);
   sqlite3_stmt *stmt = NULL;
@@ -195,9 +195,6 @@ static int read_version(sqlite3 *db, const char *schema, bool *exists, sqlite3_i
   *exists = true;
   if (rc == SQLITE_ROW)
     *version = sqlite3_column_int64(stmt, 0);
-  else if (rc == SQLITE_DONE)
-    result = msg_err_set(err, MSG_CORRUPT, "table msg_store of %s is empty: restore it from a copy",
-                         place_of(schema).s);
   else
     result = msg_local_error(db, schema, place_of(schema).s, rc, "open", err);
   sqlite3_finalize(stmt);

@@ -217,15 +217,11 @@ char *msg_local_column_dup(sqlite3_stmt *stmt, int i, bool *nomem) {
 int msg_local_schema_state(msg_local_session *s, enum msg_schema_state *out, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
   bool row = false;
-  int rc = msg_local_stmt(s, "SELECT version FROM @.msg_store", &stmt, err);
+  int rc = msg_local_stmt(s, MSG_LOCAL_SQL_VERSION, &stmt, err);
   if (rc == MSG_OK)
     rc = msg_local_step(s, stmt, &row, err);
-  if (rc == MSG_OK && row)
+  if (rc == MSG_OK)
     rc = msg_schema_judge(sqlite3_column_int64(stmt, 0), out, err);
-  else if (rc == MSG_OK)
-    rc = msg_err_set(err, MSG_CORRUPT,
-                     "table msg_store of schema %s is empty: restore it from a copy",
-                     msg_show(s->schema_raw).s);
   msg_local_done(s, stmt);
   if (rc != MSG_OK && s->vanished) {
     s->vanished = false;

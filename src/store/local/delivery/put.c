@@ -6,6 +6,7 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
+#include "store/local/db/reset.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
@@ -388,7 +389,10 @@ static int is_counted(msg_local_session *s, int64_t now_ms, bool *counted, msg_e
 static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   struct batch *b = arg;
   bool counted;
-  int rc = is_counted(s, b->now_ms, &counted, err);
+  int rc = msg_local_restore_sequence(s, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = is_counted(s, b->now_ms, &counted, err);
   s->uncounted_at_ms = counted ? 0 : b->now_ms;
   for (size_t i = 0; rc == MSG_OK && i < b->n; i++)
     rc = put_one(s, &b->items[i], b->now_ms, err);
@@ -407,9 +411,9 @@ int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   if (rc != MSG_OK)
     return rc;
   const msg_message *first = items[0].message;
-  bool many = n > 1 || first->key || needs_finish(first) ||
-              (is_ready(first, state_of(first, b.now_ms)) && sqlite3_get_autocommit(s->db));
-  if (!many && sqlite3_get_autocommit(s->db)) /* The count must commit with the message. */
-    rc = is_counted(s, b.now_ms, &many, err);
-  return rc == MSG_OK ? msg_local_write(s, "send", many, put_work, &b, err) : rc;
+  /* The sequence is read before the insert, so the write lock has to come first. */
+  bool locked =
+      !sqlite3_get_autocommit(s->db) && sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE;
+  bool many = !locked || n > 1 || first->key || needs_finish(first);
+  return msg_local_write(s, "send", many, put_work, &b, err);
 }

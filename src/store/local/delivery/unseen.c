@@ -4,8 +4,10 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/hash.h"
 #include "store/local/db/horizon.h"
 #include "store/local/db/reading.h"
+#include "store/local/db/reset.h"
 #include "store/local/delivery/firsts.h"
 #include "store/local/delivery/lane.h"
 
@@ -60,7 +62,7 @@ static const char sql_since[] =
     " AND (m.delete_at IS NULL OR m.delete_at > ?4)"
     " AND NOT EXISTS (SELECT 1 FROM @.msg_store_seen AS s WHERE s.queue = ?1 AND s.node = ?2"
     " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?2);
-static const char sql_last[] = "SELECT seq FROM @.sqlite_sequence WHERE name = 'msg_store_message'";
+static const char sql_last[] = "SELECT " MSG_LOCAL_LAST_SEQ ", store_id FROM @.msg_store";
 
 /* Those in the node's lane, and those of others to everybody, whatever it listens to. */
 static const char sql_answers[] =
@@ -237,12 +239,15 @@ static int look_since(msg_local_session *s, struct look *k, const msg_local_audi
 
 /* ---- broadcasts ---- */
 
-static int last_seq(msg_local_session *s, int64_t *out, msg_err *err) {
+/* *out is 0 if the last seq is unknown. *store becomes a hash of the store id. */
+static int last_seq(msg_local_session *s, int64_t *out, int64_t *store, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql_last, &stmt, err, "");
   if (rc == MSG_OK)
     rc = msg_local_row(s, stmt, err);
-  *out = rc == MSG_OK ? sqlite3_column_int64(stmt, 0) : 0;
+  const char *id = rc == MSG_OK ? (const char *)sqlite3_column_text(stmt, 1) : NULL;
+  *out = id ? sqlite3_column_int64(stmt, 0) : 0;
+  *store = id ? (int64_t)msg_hash_text(MSG_HASH_INIT, id) : 0;
   msg_local_done(s, stmt);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
@@ -262,15 +267,15 @@ static int look_each(msg_local_session *s, struct look *k, const msg_local_audie
 /* As look_each, but from the horizon on where that is known and near. */
 static int look_beyond(msg_local_session *s, struct look *k, const msg_local_audience *mine,
                        const char *only, int64_t since_max, msg_err *err) {
-  int64_t starts = 0, last = 0;
+  int64_t starts, last;
+  int rc = last_seq(s, &last, &starts, err);
+  if (rc != MSG_OK)
+    return rc;
   for (size_t i = 0; i < mine->n; i++)
     if (mine->at[i].start < 0)
       starts ^= mine->at[i].start;
   int64_t horizon = msg_local_horizon_get(s, k->actor->node, only ? only : "", starts);
-  int rc = last_seq(s, &last, err);
-  if (rc != MSG_OK)
-    return rc;
-  k->horizon = last >= horizon ? horizon : -1;
+  k->horizon = last > 0 && last >= horizon ? horizon : -1;
   bool near = k->horizon >= 0 && last - horizon <= since_max;
   k->all_heard = true;
   rc = near ? look_since(s, k, mine, only, horizon, last, err) : look_each(s, k, mine, only, err);

@@ -7,6 +7,7 @@
 #include "base/mem.h"
 #include "base/sort.h"
 #include "store/local/db/reading.h"
+#include "store/local/db/reset.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
 
@@ -165,17 +166,11 @@ int msg_local_next_seq(msg_local_session *s, int64_t *out, msg_err *err) {
   static const char sql[] = "UPDATE @.sqlite_sequence SET seq = seq + 1"
                             " WHERE name = 'msg_store_message' RETURNING seq";
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_stmt(s, sql, &stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  if (rc == MSG_OK)
-    *out = sqlite3_column_int64(stmt, 0);
-  msg_local_done(s, stmt);
-  if (rc == MSG_NOTFOUND)
-    return msg_err_set(err, MSG_CORRUPT,
-                       "sqlite_sequence has no row for msg_store_message: insert one with the "
-                       "greatest seq of that table");
-  return rc;
+  int rc = msg_local_restore_sequence(s, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_local_stmt(s, sql, &stmt, err);
+  return rc == MSG_OK ? msg_local_number(s, stmt, out, err) : rc;
 }
 
 /* ---- states ---- */

@@ -2,6 +2,7 @@
 #include "base/clock.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
+#include "store/local/db/reset.h"
 
 static const char sql_known[] =
     "SELECT 1 FROM @.msg_store_listener WHERE queue = ?1 AND node = ?2 AND pattern = ?3";
@@ -10,7 +11,7 @@ static const char sql_known[] =
 static const char sql_listen[] =
     "INSERT OR IGNORE INTO @.msg_store_listener(queue, node, pattern, start) VALUES(?1, ?2, ?3,"
     " CASE WHEN ?4 THEN -1 - (random() & 4611686018427387903) ELSE"
-    " coalesce(?5, (SELECT seq FROM @.sqlite_sequence WHERE name = 'msg_store_message'), 0) END)";
+    " coalesce(?5, " MSG_LOCAL_LAST_SEQ ", " MSG_LOCAL_GREATEST_SEQ ") END)";
 static const char sql_unlisten[] =
     "DELETE FROM @.msg_store_listener WHERE queue = ?1 AND node = ?2 AND pattern = ?3";
 

@@ -7,6 +7,7 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
+#include "store/local/db/reset.h"
 
 static const char sql_put[] =
     "INSERT INTO @.msg_store_node(queue, node, host, pid, process, implementation, layout,"
@@ -39,6 +40,9 @@ static bool is_alive(const msg_local_session *s, const char *process, int64_t la
 
 static int put_work(msg_local_session *s, void *arg, msg_err *err) {
   const msg_participant *p = arg;
+  int rc = msg_local_restore_version_row(s, err);
+  if (rc != MSG_OK)
+    return rc;
   return msg_local_exec(s, sql_put, NULL, err, "tttitttiii", s->queue, p->node,
                         p->host ? p->host : "", (int64_t)p->pid, p->process, p->implementation,
                         p->layout ? p->layout : "local", (int64_t)p->automatic, p->started_at_ms,
@@ -47,7 +51,24 @@ static int put_work(msg_local_session *s, void *arg, msg_err *err) {
 
 int msg_local_presence_put(msg_session *base, const msg_participant *p, msg_err *err) {
   msg_participant copy = *p;
-  return msg_local_write((msg_local_session *)base, "announce", false, put_work, &copy, err);
+  return msg_local_write((msg_local_session *)base, "announce", true, put_work, &copy, err);
+}
+
+/* An open snapshot may be older than the row. A transaction that has no lock yet must not read
+ * first, because it could then no longer wait for another writer. */
+bool msg_local_participant_missing(msg_session *base, const char *node) {
+  msg_local_session *s = (msg_local_session *)base;
+  int state = sqlite3_txn_state(s->db, s->schema_raw);
+  if (state == SQLITE_TXN_READ || (state == SQLITE_TXN_NONE && msg_local_pinned(s)))
+    return false;
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql_one, &stmt, NULL, "tt", s->queue, node);
+  if (rc == MSG_OK)
+    rc = msg_local_row(s, stmt, NULL);
+  msg_local_done(s, stmt);
+  bool missing = rc == MSG_NOTFOUND || s->vanished;
+  s->vanished = false;
+  return missing;
 }
 
 struct people {

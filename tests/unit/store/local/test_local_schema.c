@@ -78,8 +78,9 @@ static void broken_version_row_is_corrupt(void **state) {
   local_send(&rig, "t", "x");
   local_sql(&rig, "UPDATE msg_store SET version = 0");
   assert_int_equal(look_into(&found), MSG_CORRUPT);
-  local_sql(&rig, "DELETE FROM msg_store");
-  assert_int_equal(look_into(&found), MSG_CORRUPT);
+  local_sql(&rig, "DELETE FROM msg_store"); /* A missing row only means that it was emptied. */
+  assert_int_equal(look_into(&found), MSG_OK);
+  assert_int_equal(found, MSG_SCHEMA_CURRENT);
 }
 
 static void names_that_are_taken_are_left_alone(void **state) {
