@@ -171,6 +171,16 @@ static int tell_missed(const struct examination *x) {
   return rc;
 }
 
+static int tell_match_limit(const struct examination *x) {
+  char text[24];
+  int64_t count = msg_node_stat(x->o->node, MSG_STAT_MATCH_LIMIT);
+  if (count == 0)
+    return MSG_OK;
+  snprintf(text, sizeof text, "%lld", (long long)count);
+  return tell(x, "match limit exceeded", text,
+              "these broadcasts were delivered although they may not match: simplify the match");
+}
+
 static int tell_cursor(void *arg, const msg_cursor_info *row) {
   struct examination *x = arg;
   char text[600];
@@ -212,6 +222,8 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = call.session->ops->admin.topics(call.session, tell_vain, x, err);
   if (rc == MSG_OK)
     rc = tell_missed(x);
+  if (rc == MSG_OK)
+    rc = tell_match_limit(x);
   if (rc == MSG_OK)
     rc = call.session->ops->counters.lag(call.session, false, tell_lag, x, err);
   if (rc == MSG_OK && x->o->monitor)

@@ -177,3 +177,14 @@ bool msg_pattern_match(const msg_pattern *p, const char *topic) {
   glob = atomic_load_explicit(&glob_in_use, memory_order_acquire);
   return glob && glob(p->text, topic) == 0;
 }
+
+bool msg_pattern_match_text(const char *pattern, const char *topic) {
+  msg_pattern *p = NULL;
+  if (strcmp(pattern, topic) == 0)
+    return true;
+  if (msg_pattern_new(pattern, &p, NULL) != MSG_OK)
+    return false;
+  bool matches = msg_pattern_match(p, topic);
+  msg_pattern_free(p);
+  return matches;
+}

@@ -67,6 +67,8 @@ enum msg_pattern_kind msg_pattern_kind_of(const msg_pattern *p);
 size_t msg_pattern_prefix(const msg_pattern *p);
 /** Thread: any, any number at once. */
 bool msg_pattern_match(const msg_pattern *p, const char *topic);
+/** Compile a pattern for one match. A pattern that cannot be compiled matches only its own text. */
+bool msg_pattern_match_text(const char *pattern, const char *topic);
 
 /* The topics of Morphium's cache notices. */
 #define MSG_CACHE_TYPE_TOPIC   "cacheSyncType"

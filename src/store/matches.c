@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/str.h"
 
 int msg_matches_add(msg_matches **set, const char *pattern, msg_match one, msg_err *err) {
   if (!*set && (*set = msg_zalloc(sizeof **set)))
@@ -99,8 +100,15 @@ enum msg_regex_result msg_matches_search(const msg_matches *set, const msg_messa
   return !set || m->recipient_count > 0 ? MSG_REGEX_MATCH : search_for_node(set, NULL, m);
 }
 
-bool msg_matches_accept(const msg_matches *set, const msg_message *m) {
-  return msg_matches_search(set, m) != MSG_REGEX_NO_MATCH;
+void msg_matches_warn_undecided(const msg_message *m, void (*warn)(const char *text)) {
+  if (!warn)
+    return;
+  char id[MSG_OID_HEX + 1], text[256];
+  msg_oid_hex(&m->id, id);
+  snprintf(text, sizeof text,
+           "message %s exceeds the match limit and is delivered: simplify the match for topic '%s'",
+           id, msg_show(m->topic).s);
+  warn(text);
 }
 
 bool msg_match_accepts(const msg_matches *set, const msg_match *one, const msg_message *m) {

@@ -34,10 +34,11 @@ int msg_matches_read(msg_session *session, const char *node, msg_matches **set, 
 void msg_matches_unref(msg_matches *set);
 
 msg_match *msg_matches_find(const msg_matches *set, const char *node, const char *pattern);
+/** Test a message for the node of a one-node set. The node skips it only on MSG_REGEX_NO_MATCH. */
 enum msg_regex_result msg_matches_search(const msg_matches *set, const msg_message *m);
-/** Return false if the node of a one-node set skips this message because of its value. */
-bool msg_matches_accept(const msg_matches *set, const msg_message *m);
-/** The same for one entry of any set, and a broadcast on its topic. */
+/** Report that a message is delivered after MSG_REGEX_UNDECIDED. `warn` may be NULL. */
+void msg_matches_warn_undecided(const msg_message *m, void (*warn)(const char *text));
+/** Return false if one entry of any set skips a broadcast on its topic because of its value. */
 bool msg_match_accepts(const msg_matches *set, const msg_match *one, const msg_message *m);
 
 #endif

@@ -3,8 +3,12 @@ import json
 import locale
 import random
 import re
+import subprocess
 
-from support import Case, local_only, main, until
+from support import LAYOUT, MSG_SO, SQLITE3, Case, local_only, main, target_of, until
+
+# No search can decide this pattern on this topic within the match limit.
+EXTREME_PATTERN, LONG_TOPIC = "/((a?){30}){30}[bc]/", "a" * 100
 
 
 def listen(db, topic, match):
@@ -81,6 +85,42 @@ class Match(Case):
         for value in b"a\xffb", b"\xffa-b\xc3":
             sender.one("SELECT msg_send('t', CAST(? AS TEXT))", value)
         self.assertEqual(db.column("SELECT CAST(value AS BLOB) FROM msg_await('t', 0, 5)"), [b"\xffa-b\xc3"])
+
+    def test_a_value_over_the_match_limit_is_delivered_and_counted(self):
+        sender, db, costly = self.db(), self.db("reader"), "a" * 60
+        listen(db, "t", "^(a+)+[bc]")
+        publish(sender, "t", "aa", costly, "ab")
+        self.assertEqual(db.values("t"), [costly, "ab"])
+        self.assertEqual(db.one("SELECT sum(value) FROM msg_stats WHERE name = 'match_limit_exceeded'"), 1)
+        self.assertEqual(db.one("SELECT value FROM msg_doctor WHERE item = 'match limit exceeded'"), "1")
+
+    def test_the_log_names_what_exceeds_the_match_limit(self):
+        sender, db = self.db(), self.db("reader")
+        listen(db, "t", "^(a+)+[bc]")
+        message = sender.send("t", "a" * 60)
+        sender.enqueue(LONG_TOPIC, 1)
+        db.close()
+        options = json.dumps({"sender_id": "reader", "layout": LAYOUT})
+        script = f""".log stderr
+.load {MSG_SO}
+            SELECT msg_open('{target_of(self.path)}', '{options}');
+            SELECT msg_await('t', 0), msg_claim('{EXTREME_PATTERN}');"""
+        log = subprocess.run([SQLITE3, "-bail", self.path], input=script, capture_output=True, text=True, check=True)
+        self.assertIn(f"message {message} exceeds the match limit", log.stderr)
+        self.assertIn(f"simplify pattern '{EXTREME_PATTERN}'", log.stderr)
+
+    def test_a_topic_over_the_match_limit_is_not_claimed_and_stays_paused(self):
+        db = self.db()
+        db.enqueue(LONG_TOPIC, 1)
+        self.assertIsNone(db.claim(EXTREME_PATTERN))
+        self.assertEqual(db.one("SELECT msg_purge(?)", EXTREME_PATTERN), 0)
+        db.one("SELECT msg_pause(?)", EXTREME_PATTERN)
+        self.assertIsNone(db.claim("*"))
+        db.one("SELECT msg_resume(?)", EXTREME_PATTERN)
+        db.rows("INSERT INTO msg_policies(topic, paused) VALUES (?, 1)", EXTREME_PATTERN)
+        self.assertIsNone(db.claim("*"))
+        db.rows("DELETE FROM msg_policies")
+        self.assertEqual(db.claim("/^(a+)+[bc]|a$/")["topic"], LONG_TOPIC)
 
     def test_changes_overlaps_and_restarts(self):
         sender, db = self.db(), self.db("reader")

@@ -98,22 +98,11 @@ bool msg_node_missed(msg_node *node, size_t i, char *name, size_t size, bool *to
 
 /* --- what the store knows ------------------------------------------------------------------ */
 
-static bool matches(const char *pattern, const char *topic) {
-  msg_pattern *p;
-  if (strcmp(pattern, topic) == 0)
-    return true;
-  if (msg_pattern_new(pattern, &p, NULL) != MSG_OK)
-    return false;
-  bool is = msg_pattern_match(p, topic);
-  msg_pattern_free(p);
-  return is;
-}
-
 /* Nobody is handed his own broadcasts. A code that is not MSG_OK ends the listing. */
 static int note_listener(void *arg, const msg_listener *row) {
   struct checking *c = arg;
-  c->reached =
-      row->alive && strcmp(row->node, c->u->node->id) != 0 && matches(row->pattern, c->name);
+  c->reached = row->alive && strcmp(row->node, c->u->node->id) != 0 &&
+               msg_pattern_match_text(row->pattern, c->name);
   return c->reached ? MSG_EXISTS : MSG_OK;
 }
 

@@ -29,6 +29,7 @@ static const char *const STAT_NAMES[MSG_STAT_COUNT] = {
     [MSG_STAT_WRITES_ELIDED] = "writes_elided",
     [MSG_STAT_WRITES_FAILED] = "writes_failed",
     [MSG_STAT_POLICY_READS] = "policy_reads",
+    [MSG_STAT_MATCH_LIMIT] = "match_limit_exceeded",
 };
 
 /* --- making and freeing -------------------------------------------------------------------- */

@@ -205,6 +205,7 @@ enum msg_stat {
   MSG_STAT_POLICY_READS, /* periodic reads of msg_policies; not among the store calls */
   MSG_STAT_WRITES_ELIDED, /* concurrent sends that were acked before their write */
   MSG_STAT_WRITES_FAILED, /* concurrent sends that the store refused */
+  MSG_STAT_MATCH_LIMIT,   /* values that were delivered because they exceeded the match limit */
   MSG_STAT_COUNT
 };
 const char *msg_stat_name(enum msg_stat s);

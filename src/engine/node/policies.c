@@ -34,8 +34,10 @@ static int add_row(void *arg, const msg_named_record *record, msg_err *err) {
     return msg_err_nomem(err);
   struct msg_policy_row row = {.policy = msg_topic_policy_decode(record->body)};
   int rc = msg_pattern_new(record->name, &row.pattern, NULL);
-  if (rc != MSG_OK) /* A regular expression that only another C library accepts matches nothing. */
+  if (rc != MSG_OK) /* A pattern that only another version accepts matches nothing. */
     return rc == MSG_NOMEM ? msg_err_nomem(err) : MSG_OK;
+  if (row.policy.paused)
+    msg_pattern_include_undecided(row.pattern);
   set->rows[set->n++] = row;
   set->names += msg_pattern_kind_of(row.pattern) == MSG_PATTERN_EXACT;
   set->pauses |= row.policy.paused != 0;

@@ -12,7 +12,7 @@ static int add_pause(msg_policy *p, const char *pattern, msg_err *err) {
   p->paused = grown;
   int rc = msg_pattern_new(pattern, &p->paused[n], err);
   if (rc == MSG_OK)
-    p->paused_count++;
+    msg_pattern_include_undecided(p->paused[p->paused_count++]);
   return rc;
 }
 

@@ -37,10 +37,15 @@ static void move_to(msg_list *found, msg_list *out) {
 static size_t select_wanted(const msg_look *l, msg_list *found, size_t max, bool *wanted) {
   size_t n = 0, count = 0;
   for (; n < found->n; n++) {
-    wanted[n] = msg_matches_accept(l->matches, &found->at[n]);
+    enum msg_regex_result result = msg_matches_search(l->matches, &found->at[n]);
+    wanted[n] = result != MSG_REGEX_NO_MATCH;
     if (wanted[n] && count == max)
       break;
     count += wanted[n];
+    if (result == MSG_REGEX_UNDECIDED) {
+      msg_node_count(l->use->node, MSG_STAT_MATCH_LIMIT, 1);
+      msg_matches_warn_undecided(&found->at[n], l->call->warn);
+    }
     if (!wanted[n]) /* A skipped message must stay for the other subscribers. */
       found->at[n].delete_after_processing = false;
   }

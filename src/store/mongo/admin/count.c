@@ -203,23 +203,14 @@ static int audience_load(msg_mongo_session *s, struct audience *a, msg_err *err)
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 
-static bool is_match(const char *pattern, const char *topic) {
-  msg_pattern *p;
-  if (msg_pattern_new(pattern, &p, NULL) != MSG_OK)
-    return false;
-  bool is = msg_pattern_match(p, topic);
-  msg_pattern_free(p);
-  return is;
-}
-
 /* Nodes that listen to the topic; NULL: to anything. Each counts once. */
 static int64_t audience_of(const struct audience *a, const char *topic) {
   int64_t n = 0;
   for (size_t i = 0; i < a->nodes.n; i++) {
-    bool counted = false, listens = !topic || is_match(a->patterns.at[i], topic);
+    bool counted = false, listens = !topic || msg_pattern_match_text(a->patterns.at[i], topic);
     for (size_t j = 0; j < i && listens && !counted; j++)
       counted = strcmp(a->nodes.at[j], a->nodes.at[i]) == 0 &&
-                (!topic || is_match(a->patterns.at[j], topic));
+                (!topic || msg_pattern_match_text(a->patterns.at[j], topic));
     n += listens && !counted;
   }
   return n;
