@@ -48,16 +48,8 @@ static void unlist(msg_connection *c) {
   msg_global_unlock();
 }
 
-static bool forked(const msg_connection *c) {
+bool msg_connection_forked(const msg_connection *c) {
   return c->generation != msg_fork_generation();
-}
-
-int msg_connection_check_fork(msg_connection *c, msg_err *err) {
-  if (!forked(c))
-    return MSG_OK;
-  return msg_err_set(err, MSG_FORKED,
-                     "this connection was opened before fork: open the database again in the "
-                     "child");
 }
 
 void msg_connection_ref(msg_connection *c) {
@@ -101,7 +93,7 @@ void msg_opened_free(msg_opened *o) {
 
 static void connection_free(msg_connection *c) {
   unlist(c);
-  if (forked(c))
+  if (msg_connection_forked(c))
     return; /* threads, locks and files behind it are the parent's */
   msg_outbox_clear(c);
   msg_nested_close(c);
@@ -173,7 +165,7 @@ void msg_connection_drop_kept(msg_connection *c) {
 
 void msg_connection_release(msg_connection *c) {
   msg_connection_drop_kept(c);
-  for (msg_opened *o = c->nodes; o && !forked(c); o = o->next)
+  for (msg_opened *o = c->nodes; o && !msg_connection_forked(c); o = o->next)
     leave(o);
 }
 

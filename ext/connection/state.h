@@ -13,9 +13,9 @@ enum { MSG_CLOSED_NAMES = 8 };
 struct msg_connection {
   /* immutable after new */
   sqlite3 *db;
-  int generation;              /* msg_fork_generation() of the process that made it */
   struct msg_connection *next; /* guarded by the global lock */
   /* the rest: the thread inside the connection */
+  int generation; /* msg_fork_generation() of the process that it belongs to */
   int refs;
   int depth;               /* verbs running inside one another */
   int up;                  /* connected tables of ours, eponymous ones included */
@@ -36,7 +36,12 @@ struct msg_connection {
 
 /** What was filled of a node, half-built ones too. */
 void msg_opened_free(msg_opened *o);
-/** MSG_OK, or MSG_FORKED. */
+/** Tells whether the connection still belongs to the parent of this process. */
+bool msg_connection_forked(const msg_connection *c);
+/** Lets a child take the connection over if its databases and messages are all in memory.
+ *  Errors: MSG_FORKED. */
 int msg_connection_check_fork(msg_connection *c, msg_err *err);
+/** In a child, removes the nodes that keep it from taking the connection over. It frees nothing. */
+void msg_connection_abandon_inherited(msg_connection *c);
 
 #endif

@@ -165,6 +165,7 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
                         msg_opening *out, msg_err *err) {
   const msg_adapter *adapter = NULL;
   msg_settings effective = *settings; /* borrows the texts */
+  msg_connection_abandon_inherited(c);
   int rc = msg_connection_check_fork(c, err);
   if (rc == MSG_OK)
     rc = resolve(target, &target, err);

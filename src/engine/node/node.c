@@ -114,14 +114,6 @@ static msg_node *find_locked(const msg_store *store, const char *id, const char 
   return NULL;
 }
 
-static msg_node *find(const msg_store *store, const char *id, const char *queue) {
-  int process = msg_fork_generation();
-  msg_global_lock();
-  msg_node *found = find_locked(store, id, queue, process);
-  msg_global_unlock();
-  return found;
-}
-
 /* Links it, unless another thread was faster with the same name: then that one is the result. */
 static msg_node *link_node(msg_node *node) {
   msg_global_lock();
@@ -143,7 +135,11 @@ int msg_node_open(msg_store *store, const msg_settings *settings, msg_node **out
     rc = msg_settings_check(settings, err);
   if (rc != MSG_OK)
     return rc;
-  msg_node *node = settings->sender_id ? find(store, settings->sender_id, queue) : NULL;
+  int process = msg_fork_generation();
+  msg_global_lock();
+  msg_node *node =
+      settings->sender_id ? find_locked(store, settings->sender_id, queue, process) : NULL;
+  msg_global_unlock();
   if (node) {
     *out = node;
     return MSG_OK;
@@ -207,6 +203,14 @@ void msg_node_shut(msg_node *node) {
 
 bool msg_node_is_shut(const msg_node *node) {
   return atomic_load(&node->shut);
+}
+
+void msg_node_inherit(msg_node *node) {
+  int process = msg_fork_generation();
+  msg_global_lock();
+  msg_registry_inherit_locked(node->store, node->process, process);
+  node->process = process;
+  msg_global_unlock();
 }
 
 void msg_node_attach(msg_node *node) {

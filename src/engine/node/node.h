@@ -81,6 +81,8 @@ void msg_node_close(msg_node *node);
  *  MSG_MISUSE, and msg_node_open makes a new node of the name. msg_close() uses it. */
 void msg_node_shut(msg_node *node);
 bool msg_node_is_shut(const msg_node *node);
+/** Makes a node of the parent process usable in the child. Its store must lack MSG_CAP_OWN. */
+void msg_node_inherit(msg_node *node);
 
 /** Does nobody else in this process have the node open? */
 bool msg_node_is_last(const msg_node *node);

@@ -179,6 +179,12 @@ void msg_registry_unref(msg_store *store) {
     close_entry(e, msg_clock_mono_ms() + MSG_CURSOR_STOP_MS);
 }
 
+void msg_registry_inherit_locked(const msg_store *store, int parent, int child) {
+  entry *e = find_store_locked(store, parent);
+  if (e)
+    e->process = child;
+}
+
 void msg_registry_forget(msg_store *store) {
   int process = msg_fork_generation();
   char *key = NULL;

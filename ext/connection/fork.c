@@ -1,0 +1,75 @@
+/* fork.c - what a child process may do with a connection of its parent. A database in memory cannot
+ * be opened again, so the child continues with its copy. */
+#include <string.h>
+
+#include "base/thread.h"
+#include "ext/connection/state.h"
+
+static bool has_open_file(sqlite3 *db, const char *schema) {
+  sqlite3_file *file = NULL;
+  sqlite3_vfs *vfs = NULL;
+  sqlite3_file_control(db, schema, SQLITE_FCNTL_FILE_POINTER, (void *)&file);
+  sqlite3_file_control(db, schema, SQLITE_FCNTL_VFS_POINTER, (void *)&vfs);
+  return file && file->pMethods && vfs && strcmp(vfs->zName, "memdb") != 0;
+}
+
+/* Main is checked first, so that no SQL runs on an ordinary connection of the parent. */
+static bool is_in_memory(sqlite3 *db) {
+  sqlite3_stmt *stmt = NULL;
+  if (has_open_file(db, "main") ||
+      sqlite3_prepare_v2(db, "PRAGMA database_list", -1, &stmt, NULL) != SQLITE_OK)
+    return false;
+  int step = sqlite3_step(stmt);
+  while (step == SQLITE_ROW && !has_open_file(db, (const char *)sqlite3_column_text(stmt, 1)))
+    step = sqlite3_step(stmt);
+  sqlite3_finalize(stmt);
+  return step == SQLITE_DONE;
+}
+
+/* Such a node may have threads, sockets or files, which stay with the parent. */
+static bool belongs_to_parent(const msg_opened *o) {
+  return msg_store_has(msg_node_store(o->node), MSG_CAP_OWN);
+}
+
+int msg_connection_check_fork(msg_connection *c, msg_err *err) {
+  if (!msg_connection_forked(c))
+    return MSG_OK;
+  if (!is_in_memory(c->db))
+    return msg_err_set(err, MSG_FORKED,
+                       "this connection was opened before fork: open the database again in the "
+                       "child");
+  for (const msg_opened *o = c->nodes; o; o = o->next)
+    if (belongs_to_parent(o))
+      return msg_err_set(err, MSG_FORKED,
+                         "a node of this connection was opened before fork: end its transaction "
+                         "and statements, and call msg_open again in the child");
+  for (msg_opened *o = c->nodes; o; o = o->next) {
+    msg_node_inherit(o->node);
+    o->announced = false;
+  }
+  c->generation = msg_fork_generation();
+  return MSG_OK;
+}
+
+void msg_connection_abandon_inherited(msg_connection *c) {
+  if (!msg_connection_forked(c) || !is_in_memory(c->db))
+    return;
+  for (const msg_opened *o = c->nodes; o; o = o->next)
+    if (o->readers > 0 || msg_channel_is_busy(o->channel))
+      return;
+  msg_connection_drop_kept(c);
+  c->txn.channels = NULL;
+  for (msg_opened **link = &c->nodes; *link;) {
+    msg_opened *o = *link;
+    if (!belongs_to_parent(o)) {
+      link = &o->next;
+      continue;
+    }
+    *link = o->next;
+    msg_outbox_forget(c, o);
+    if (c->current == o) {
+      c->current = NULL;
+      c->current_closed = true;
+    }
+  }
+}
