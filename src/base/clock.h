@@ -6,6 +6,9 @@
 
 /* "no such time": later than every other. */
 #define MSG_NEVER INT64_MAX
+/* The clocks of a queue's processes are expected to agree within this time. If something was stored
+ * further ahead of now than that, a clock has been set back. */
+#define MSG_CLOCK_SKEW_MS 1000
 
 /** Wall clock, ms. Tests may shift it. Thread: any. */
 int64_t msg_clock_now_ms(void);

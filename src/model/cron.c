@@ -3,6 +3,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "base/clock.h"
 #include "base/str.h"
 #include "model/coerce.h"
 #include "model/options.h"
@@ -73,6 +74,10 @@ int64_t msg_cron_next(const msg_cron *cron, int64_t origin_ms, int64_t after_ms)
                         ? after_ms + cron->every_ms - (after_ms - origin_ms) % cron->every_ms
                         : next_in_calendar(cron, after_ms);
   return next_ms <= MSG_TIME_MAX_MS ? next_ms : MSG_NEVER;
+}
+
+bool msg_cron_is_stalled(int64_t planned_ms, int64_t next_ms, int64_t now_ms) {
+  return planned_ms > now_ms && planned_ms - now_ms - MSG_CLOCK_SKEW_MS > next_ms - planned_ms;
 }
 
 /* --- parsing ------------------------------------------------------------------------------- */

@@ -21,4 +21,8 @@ int msg_cron_parse(const char *text, msg_cron *out, msg_err *err);
  *  Intervals count from `origin_ms`, where 0 <= origin_ms <= after_ms. */
 int64_t msg_cron_next(const msg_cron *cron, int64_t origin_ms, int64_t after_ms);
 
+/** Return whether the clock went back, after `next_ms` was computed at `planned_ms`, by more
+ *  than the wait for that tick. A smaller step is waited out, so that it repeats no tick. */
+bool msg_cron_is_stalled(int64_t planned_ms, int64_t next_ms, int64_t now_ms);
+
 #endif

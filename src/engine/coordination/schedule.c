@@ -10,6 +10,8 @@
 #include "engine/outbox/record.h"
 
 static const char HEX[] = "0123456789abcdef";
+/* Older versions read 24 bytes of the first line, so a later tick leaves no room for planned_ms. */
+static const int64_t YEAR_2286_MS = 10000000000000;
 
 int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expression,
                       const msg_schedule *previous, int64_t first_ms, int64_t now_ms,
@@ -22,16 +24,19 @@ int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expr
     /* The old receipt may already cover the chosen time. */
     schedule->series = msg_oid_new();
     schedule->next_ms = first_ms;
+    schedule->planned_ms = 0;
   } else if (previous && strcmp(previous->expression, expression) == 0) {
     /* A program that declares its schedules at each start neither postpones nor loses a tick. */
     schedule->series = previous->series;
     schedule->next_ms = previous->next_ms;
+    schedule->planned_ms = previous->planned_ms;
   } else {
     /* Nodes that create the schedule at the same time must agree on its receipt. */
     char hex[MSG_OID_HEX + 1];
     snprintf(hex, sizeof hex, "%024llx", (unsigned long long)msg_hash_text(MSG_HASH_INIT, name));
     msg_oid_parse(hex, &schedule->series);
     schedule->next_ms = msg_cron_next(&schedule->cron, now_ms, now_ms);
+    schedule->planned_ms = now_ms;
   }
   return MSG_OK;
 }
@@ -51,8 +56,9 @@ int msg_schedule_encode(const msg_schedule *schedule, char **body, msg_err *err)
   char series[MSG_OID_HEX + 1];
   msg_oid_hex(&schedule->series, series);
   msg_str text = MSG_STR_INIT;
-  msg_str_appendf(&text, "%lld\n%s\n%s\n", (long long)schedule->next_ms, series,
-                  schedule->expression);
+  msg_str_appendf(&text, "%lld %lld\n%s\n%s\n", (long long)schedule->next_ms,
+                  schedule->next_ms < YEAR_2286_MS ? (long long)schedule->planned_ms / 1000 : 0,
+                  series, schedule->expression);
   for (size_t i = 0; i < size; i++)
     msg_str_appendn(&text, (char[]){HEX[bytes[i] / 16], HEX[bytes[i] % 16]}, 2);
   msg_str_appendf(&text, "\n%s", schedule->options);
@@ -61,8 +67,12 @@ int msg_schedule_encode(const msg_schedule *schedule, char **body, msg_err *err)
   return *body ? MSG_OK : msg_err_nomem(err);
 }
 
-int64_t msg_schedule_peek(const char *body) {
-  return strtoll(body, NULL, 10);
+msg_schedule msg_schedule_peek(const char *body) {
+  char *end = NULL;
+  int64_t next_ms = strtoll(body, &end, 10), planned_s = *end == ' ' ? strtoll(end, NULL, 10) : 0;
+  bool valid = planned_s > 0 && planned_s <= next_ms / 1000;
+  return (msg_schedule){
+      .next_ms = next_ms, .planned_ms = valid ? planned_s * 1000 : 0, .options = ""};
 }
 
 static bool read_line(const char **at, char *line, size_t size) {
@@ -82,7 +92,7 @@ static int unreadable(msg_err *err) {
 
 int msg_schedule_decode(const char *body, msg_schedule *out, msg_err *err) {
   char next[MSG_OID_HEX + 1], series[MSG_OID_HEX + 1];
-  *out = (msg_schedule){.next_ms = msg_schedule_peek(body), .options = ""};
+  *out = msg_schedule_peek(body);
   if (out->next_ms <= 0 || !read_line(&body, next, sizeof next) ||
       !read_line(&body, series, sizeof series) ||
       !read_line(&body, out->expression, sizeof out->expression) ||

@@ -9,8 +9,9 @@
 enum { MSG_SCHEDULES_MAX = 1000, MSG_SCHEDULE_MAX_BYTES = 65536 };
 
 typedef struct msg_schedule {
-  int64_t next_ms; /* By the store's clock. */
-  msg_oid series;  /* Identifies the receipt that says which ticks have been sent. */
+  int64_t next_ms;    /* By the store's clock. */
+  int64_t planned_ms; /* When next_ms was computed, or 0 if the user chose it. */
+  msg_oid series;     /* Identifies the receipt that says which ticks have been sent. */
   char expression[MSG_CRON_TEXT_MAX + 1];
   msg_cron cron;
   msg_message job;     /* Filled and owned. Each tick gives it a new id and shifts its times. */
@@ -26,7 +27,7 @@ int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expr
 int msg_schedule_encode(const msg_schedule *schedule, char **body, msg_err *err);
 /** The caller clears out->job, which is empty after an error. Errors: MSG_CORRUPT, MSG_NOMEM. */
 int msg_schedule_decode(const char *body, msg_schedule *out, msg_err *err);
-/** Read only the next tick of a stored schedule. */
-int64_t msg_schedule_peek(const char *body);
+/** Read only next_ms and planned_ms of a stored schedule. */
+msg_schedule msg_schedule_peek(const char *body);
 
 #endif

@@ -70,7 +70,8 @@ static int send_job(const tick *t, msg_session *session, msg_schedule *s, int64_
   return rc;
 }
 
-/* Sends one job for all the ticks that are due, and then advances the schedule past them. */
+/* Sends one job for all the ticks that are due, and then advances the schedule past them. A stalled
+ * schedule sends nothing and starts again from now. */
 static int run_tick(msg_session *session, void *arg, msg_err *err) {
   tick *t = arg;
   msg_named_record record = {.kind = MSG_SCHEDULE_KIND, .name = t->name};
@@ -82,8 +83,15 @@ static int run_tick(msg_session *session, void *arg, msg_err *err) {
   msg_schedule schedule;
   int64_t covered_ms = session->ops->records.now_ms(session);
   rc = msg_schedule_decode(body, &schedule, err);
-  if (rc == MSG_OK && schedule.next_ms <= covered_ms) {
-    rc = send_job(t, session, &schedule, &covered_ms, err);
+  bool stalled = msg_cron_is_stalled(schedule.planned_ms, schedule.next_ms, covered_ms);
+  if (rc == MSG_OK && (stalled || schedule.next_ms <= covered_ms)) {
+    if (stalled) {
+      schedule.series = msg_oid_new(); /* The old receipt covers the coming ticks. */
+      schedule.next_ms = covered_ms;
+    } else {
+      rc = send_job(t, session, &schedule, &covered_ms, err);
+    }
+    schedule.planned_ms = covered_ms;
     schedule.next_ms = msg_cron_next(&schedule.cron, schedule.next_ms, covered_ms);
     if (rc == MSG_OK)
       rc = msg_schedule_encode(&schedule, &advanced, err);
@@ -111,11 +119,11 @@ typedef struct pass {
 
 static int note_schedule(void *arg, const msg_named_record *record, msg_err *err) {
   pass *p = arg;
-  int64_t next_ms = msg_schedule_peek(record->body);
+  const msg_schedule s = msg_schedule_peek(record->body);
   p->schedules++;
-  if (next_ms <= p->now_ms)
+  if (s.next_ms <= p->now_ms || msg_cron_is_stalled(s.planned_ms, s.next_ms, p->now_ms))
     return msg_texts_add(&p->due, record->name) == MSG_OK ? MSG_OK : msg_err_nomem(err);
-  p->next_ms = earlier(p->next_ms, next_ms);
+  p->next_ms = earlier(p->next_ms, s.next_ms);
   return MSG_OK;
 }
 

@@ -13,7 +13,6 @@ enum {
   CLAIMED_POLL_MS = 100,
   POLICY_POLL_MS = MSG_POLICIES_REFRESH_MS / 4,
   CONTENTION_MS = 1000, /* A claim competes for the record this long before it finds nothing. */
-  CLOCK_SKEW_MS = 1000,
   REFUND_TRIES = 3,
 };
 
@@ -73,7 +72,7 @@ static int read_record(topic_claim *c, msg_session *session, msg_err *err) {
   c->at_ms = msg_fields_int(body, "at", now_ms);
   c->locked_until_ms = msg_fields_int(body, "locked_until", 0);
   msg_free(body);
-  bool clock_went_back = c->at_ms > now_ms + CLOCK_SKEW_MS;
+  bool clock_went_back = c->at_ms > now_ms + MSG_CLOCK_SKEW_MS;
   if (now_ms > c->at_ms || clock_went_back) {
     c->tokens += clock_went_back ? capacity : rate * (double)(now_ms - c->at_ms) / 1000;
     c->at_ms = now_ms;
