@@ -97,6 +97,7 @@ typedef struct scan {
   void *arg;
   int outdated;
   int64_t last_outdated_ms;
+  int64_t next_number; /* A later sample with a lower number was taken by a clock that ran ahead. */
 } scan;
 
 static int scan_record(void *arg, const msg_named_record *record, msg_err *err) {
@@ -107,7 +108,8 @@ static int scan_record(void *arg, const msg_named_record *record, msg_err *err) 
       rows_through(state->newest) - sample.rows_before > MSG_HISTORY_ROWS) {
     state->outdated++;
     state->last_outdated_ms = sample.at_ms;
-  } else if (rc == MSG_OK && state->fn) {
+  } else if (rc == MSG_OK && state->fn && sample.number >= state->next_number) {
+    state->next_number = sample.number + 1;
     rc = state->fn(state->arg, &sample);
   }
   msg_tally_clear(&sample.topics);
@@ -192,7 +194,7 @@ int64_t msg_row_depth(const msg_tally_row *row) {
 static int add_depths(msg_session *s, const msg_sample *last, bool background, msg_sample *next,
                       msg_err *err) {
   next->depth_due_ms = last->depth_due_ms;
-  if (!background || next->at_ms >= last->depth_due_ms) {
+  if (!background || next->at_ms >= last->depth_due_ms || next->at_ms < last->at_ms) {
     int64_t began_ms = msg_clock_mono_ms();
     int rc = msg_measure_depths(s, &next->topics, err);
     int64_t took_ms = msg_clock_mono_ms() - began_ms;
@@ -264,9 +266,10 @@ static int measure(msg_session *s, const head *last, bool background, head *next
     return rc;
 
   int64_t now_ms = s->ops->records.now_ms(s);
-  sample->at_ms = now_ms > last->sample.at_ms ? now_ms : last->sample.at_ms + 1;
+  bool went_back = last->sample.at_ms > now_ms + MSG_CLOCK_SKEW_MS;
+  sample->at_ms = now_ms > last->sample.at_ms || went_back ? now_ms : last->sample.at_ms + 1;
   if (last->version != MSG_RECORD_ABSENT) {
-    sample->interval_ms = sample->at_ms - last->sample.at_ms;
+    sample->interval_ms = went_back ? 0 : sample->at_ms - last->sample.at_ms;
     sample->number = last->sample.number + 1;
     sample->rows_before = rows_through(&last->sample);
   }
