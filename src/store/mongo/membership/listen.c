@@ -19,10 +19,8 @@
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/membership/watch_interest.h"
 
-/* Senders' clocks agree within this. What is younger and there already when a node begins to listen
- * is remembered, so that nothing is lost that becomes visible later. */
-#define SKEW_MS 1000
-/* Of so many at most; where there are more, the youngest's time counts. */
+/* A new listener remembers the broadcasts of the last MSG_CLOCK_SKEW_MS that exist already, so that
+ * it loses none that become visible later. Above this number, the youngest's time counts. */
 #define BEFORE_MAX 256
 
 static size_t find_locked(const msg_mongo_tend *t, const msg_mongo_queue *queue, const char *node,
@@ -43,7 +41,7 @@ struct beginning {
   msg_mongo_session *s;
   const char *node;
   const msg_pattern *pattern;
-  int64_t since_ms, youngest_ms;
+  int64_t since_ms, youngest_ms, epoch_ms;
   msg_mongo_ids before;
 };
 
@@ -56,7 +54,8 @@ static int note_visible(void *arg, const bson_t *doc, msg_err *err) {
     topic = msg_mongo_get_text(doc, "name");
   if (!topic || !msg_pattern_match(b->pattern, topic) || !msg_mongo_get_oid(doc, "_id", &id))
     return MSG_OK;
-  if (at_ms > b->youngest_ms)
+  /* A broadcast from a clock that ran ahead must not move the start into the future. */
+  if (at_ms > b->youngest_ms && at_ms <= msg_mongo_now_ms(b->s->store) + MSG_CLOCK_SKEW_MS)
     b->youngest_ms = at_ms;
   if (b->before.n > BEFORE_MAX)
     return MSG_OK;
@@ -84,18 +83,24 @@ static int look_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *
   return rc;
 }
 
+static int64_t start_of(const struct beginning *b) {
+  return b->since_ms > b->youngest_ms ? b->since_ms : b->youngest_ms;
+}
+
 static int begin_now(struct beginning *b, msg_err *err) {
   msg_mongo_use u;
   int rc = msg_mongo_take_bounded(b->s, "listen", &u, err);
   if (rc != MSG_OK)
     return rc;
   msg_mongo_places places = {0};
-  b->since_ms = msg_mongo_now_ms(b->s->store) - SKEW_MS;
+  int64_t now_ms = msg_mongo_now_ms(b->s->store);
+  b->since_ms = now_ms - MSG_CLOCK_SKEW_MS;
+  b->epoch_ms = now_ms - msg_clock_mono_ms();
   rc = msg_mongo_places_of(b->s, &u, b->pattern, NULL, &places, err);
   if (rc == MSG_OK)
     rc = msg_mongo_places_each(b->s, &u, &places, look_at, b, err);
   if (rc == MSG_OK && b->before.n > BEFORE_MAX) {
-    b->since_ms = b->youngest_ms;
+    b->since_ms = start_of(b);
     msg_mongo_ids_clear(&b->before);
   }
   msg_mongo_places_clear(&places);
@@ -130,6 +135,7 @@ static int covered_since(struct beginning *b, bool *found_out, msg_err *err) {
   if (first && (before = copy_ids(first->before, first->before_count))) {
     b->since_ms = first->since_ms;
     b->youngest_ms = first->start_ms;
+    b->epoch_ms = first->epoch_ms;
     b->before = (msg_mongo_ids){before, first->before_count, first->before_count + 1};
   }
   msg_mutex_unlock(t->mtx);
@@ -147,17 +153,13 @@ static bool is_heard_locked(const msg_mongo_tend *t, const msg_mongo_queue *queu
   return false;
 }
 
-static int64_t start_of(const struct beginning *b) {
-  return b->since_ms > b->youngest_ms ? b->since_ms : b->youngest_ms;
-}
-
 /* Takes `compiled` and b's ids over. MSG_EXISTS: another thread was faster. */
 static int add(msg_mongo_session *s, const char *node, msg_pattern *compiled, struct beginning *b,
                msg_err *err) {
   msg_mongo_tend *t = s->store->tend;
   msg_mongo_heard h = {s->queue,    msg_strdup(node), msg_strdup(msg_pattern_text(compiled)),
                        compiled,    b->since_ms,      b->before.at,
-                       b->before.n, start_of(b)};
+                       b->before.n, start_of(b),      b->epoch_ms};
   int rc = h.node && h.pattern ? MSG_OK : MSG_NOMEM;
   msg_mutex_lock(t->mtx);
   if (rc == MSG_OK && find_locked(t, s->queue, node, h.pattern) < t->heard_count)
@@ -243,6 +245,16 @@ int msg_mongo_unlisten(msg_session *base, const msg_actor *actor, const char *pa
 
 /* --- looking ------------------------------------------------------------------------------- */
 
+/* If the server's clock was set back, the listener's start moves back with it. Otherwise new
+ * broadcasts would seem to be older than the listener. */
+static int64_t corrected_since_ms(const msg_mongo_session *s, const msg_mongo_heard *h) {
+  if (h->since_ms == INT64_MIN)
+    return INT64_MIN;
+  int64_t expected_ms = h->epoch_ms + msg_clock_mono_ms();
+  int64_t back_ms = expected_ms - msg_mongo_now_ms(s->store);
+  return back_ms > MSG_CLOCK_SKEW_MS / 2 ? h->since_ms - back_ms : h->since_ms;
+}
+
 int msg_mongo_listens(msg_mongo_session *s, msg_mongo_use *u, const char *node,
                       msg_mongo_listen **out, size_t *n, msg_err *err) {
   msg_mongo_tend *t = s->store->tend;
@@ -255,7 +267,7 @@ int msg_mongo_listens(msg_mongo_session *s, msg_mongo_use *u, const char *node,
     const msg_mongo_heard *h = &t->heard[i];
     if (h->queue != s->queue || strcmp(h->node, node) != 0)
       continue;
-    list[count] = (msg_mongo_listen){msg_strdup(h->pattern), h->since_ms,
+    list[count] = (msg_mongo_listen){msg_strdup(h->pattern), corrected_since_ms(s, h),
                                      copy_ids(h->before, h->before_count), h->before_count};
     ok = list[count].pattern && list[count].before;
     count++;
