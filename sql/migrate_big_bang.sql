@@ -83,7 +83,9 @@ CREATE TEMP TABLE migrate_left AS
   WHERE node = 'old' AND state IN ('ready', 'delayed', 'blocked', 'dead', 'claimed') AND (SELECT same FROM migrate_same) = 0;
 BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND deliver_at >= 200000000000000 AND id IN (SELECT id FROM migrate_left);
-UPDATE msg_messages SET deliver_at = deliver_at - 200000000000000 WHERE node = 'new' AND deliver_at >= 200000000000000;
+-- The time is given as text, because some small numbers would be refused as being in another unit.
+UPDATE msg_messages SET deliver_at = strftime('%Y-%m-%d %H:%M:%f', (deliver_at - 200000000000000) / 1000.0, 'unixepoch')
+  WHERE node = 'new' AND deliver_at >= 200000000000000;
 COMMIT;
 
 SELECT (SELECT count(*) FROM migrate_row WHERE id NOT IN (SELECT id FROM migrate_left)) AS moved,

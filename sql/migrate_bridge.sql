@@ -105,7 +105,9 @@ DELETE FROM msg_messages WHERE node = 'old' AND state = 'dead' AND reason = 'mig
   AND id IN (SELECT id FROM migrate_go WHERE moves);
 COMMIT;
 BEGIN IMMEDIATE;
-UPDATE msg_messages SET deliver_at = deliver_at - 200000000000000 WHERE node = 'new' AND deliver_at >= 200000000000000;
+-- The time is given as text, because some small numbers would be refused as being in another unit.
+UPDATE msg_messages SET deliver_at = strftime('%Y-%m-%d %H:%M:%f', (deliver_at - 200000000000000) / 1000.0, 'unixepoch')
+  WHERE node = 'new' AND deliver_at >= 200000000000000;
 COMMIT;
 
 -- Who has seen what on the other side: each told once.

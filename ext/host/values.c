@@ -112,10 +112,24 @@ int msg_arg_text(sqlite3_value *v, const char *what, const char **out, msg_err *
   return MSG_OK;
 }
 
+int msg_value_integer_affinity(sqlite3_value *v, const char *name, msg_err *err) {
+  msg_value value;
+  int rc = msg_value_read(v, &value, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_coerce_int(name, &value);
+  if (value.type == MSG_TEXT)
+    sqlite3_value_numeric_type(v);
+  return MSG_OK;
+}
+
 int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int64_t *out,
                 msg_err *err) {
   msg_value value;
   int rc = msg_value_read(v, &value, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_coerce_check_unit(what, &value, err);
   if (rc != MSG_OK)
     return rc;
   msg_coerce_int(what, &value);
@@ -125,10 +139,8 @@ int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int6
   if (value.i < lo || value.i > hi)
     return msg_err_set(err, MSG_INVALID, "%s is %" PRId64 ": give it %" PRId64 " to %" PRId64, what,
                        value.i, lo, hi);
-  rc = msg_coerce_check_unit(what, value.i, err);
-  if (rc == MSG_OK)
-    *out = value.i;
-  return rc;
+  *out = value.i;
+  return MSG_OK;
 }
 
 int msg_arg_oid(sqlite3_value *v, const char *what, msg_oid *out, msg_err *err) {

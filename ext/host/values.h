@@ -24,6 +24,9 @@ void msg_result_oid(sqlite3_context *ctx, const msg_oid *id);
  * MSG_NOMEM. */
 /** Text without NUL; SQL NULL and other types are refused. Borrowed from v. */
 int msg_arg_text(sqlite3_value *v, const char *what, const char **out, msg_err *err);
+/** Convert text that an ordinary INTEGER column would take as a number, such as '1e3'. Text that
+ *  msg_coerce_int understands stays as it is, so that '20300131' is still a date. */
+int msg_value_integer_affinity(sqlite3_value *v, const char *name, msg_err *err);
 /** An integer, or what msg_coerce_int converts to one; `what` must end in the name. */
 int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int64_t *out,
                 msg_err *err);

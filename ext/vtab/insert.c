@@ -156,14 +156,9 @@ static int set_column(msg_connection *c, msg_options *o, const struct column *co
   case KIND_RECIPIENTS: return set_recipients(c, o, v, err);
   case KIND_JSON: return set_json(c, o, col, v, err);
   case KIND_INT:
-    rc = msg_value_read(v, &value, err);
+    rc = col->field < MSG_FIELD_COUNT ? msg_value_integer_affinity(v, col->key, err) : MSG_OK;
     if (rc == MSG_OK)
-      msg_coerce_int(col->key, &value);
-    /* The fields also take whatever an ordinary INTEGER column would, such as '1e3'. */
-    if (rc == MSG_OK && value.type == MSG_TEXT && col->field < MSG_FIELD_COUNT) {
-      sqlite3_value_numeric_type(v);
       rc = msg_value_read(v, &value, err);
-    }
     break;
   default:
     rc = msg_value_read(v, &value, err);
@@ -356,11 +351,17 @@ static bool is_idle(int f, sqlite3_value **fields) {
   return f == MSG_FIELD_TTL && is_zero(fields[f]) && is_zero(fields[MSG_FIELD_TIMING_OUT]);
 }
 
-/* A copy keeps its stored delivery time, even one that looks like seconds. */
-static bool is_copied_time(sqlite3_value **fields) {
-  sqlite3_value *v = fields[MSG_FIELD_DELIVER_AT];
-  return !is_null(fields[MSG_FIELD_TIMESTAMP]) && sqlite3_value_type(v) == SQLITE_INTEGER &&
-         msg_coerce_check_unit("deliver_at", sqlite3_value_int64(v), NULL) != MSG_OK;
+/* A copy keeps its stored delivery time, even one that a send would refuse for its unit. */
+static bool read_copied_time(sqlite3_value **fields, int64_t *out) {
+  msg_value time;
+  if (is_null(fields[MSG_FIELD_TIMESTAMP]) ||
+      msg_value_read(fields[MSG_FIELD_DELIVER_AT], &time, NULL) != MSG_OK ||
+      msg_coerce_check_unit("deliver_at", &time, NULL) == MSG_OK)
+    return false;
+  msg_coerce_int("deliver_at", &time);
+  if (time.type == MSG_INT)
+    *out = time.i;
+  return time.type == MSG_INT;
 }
 
 /* The row's own columns, checked among themselves, then laid over what the options say. */
@@ -373,9 +374,7 @@ static int set_columns(msg_connection *c, enum msg_verb verb, msg_options *o,
     int f = COLUMNS[i].field;
     if ((f == MSG_FIELD_MSG ? is_null(fields[f]) : is_unset(fields[f])) || is_idle(f, fields))
       continue;
-    if (f == MSG_FIELD_DELIVER_AT && is_copied_time(fields))
-      row.m.deliver_at_ms = sqlite3_value_int64(fields[f]);
-    else
+    if (f != MSG_FIELD_DELIVER_AT || !read_copied_time(fields, &row.m.deliver_at_ms))
       rc = set_column(c, &row, &COLUMNS[i], fields[f], err);
     if (rc == MSG_OK)
       take_field(o, &row, f);

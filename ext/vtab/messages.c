@@ -238,8 +238,9 @@ static int check_unchanged(msg_connection *c, const msg_message *m, int f, sqlit
 
 static int set_change(msg_update *u, int f, sqlite3_value *v, msg_err *err) {
   int64_t i = 0;
-  int rc;
-  sqlite3_value_numeric_type(v);
+  int rc = msg_value_integer_affinity(v, msg_field_name((enum msg_field)f), err);
+  if (rc != MSG_OK)
+    return rc;
   if (f == MSG_FIELD_PRIORITY) {
     rc = msg_arg_int(v, "column priority", INT32_MIN, INT32_MAX, &i, err);
     u->has_priority = true;

@@ -36,9 +36,6 @@ static int read_timing(const msg_record_row *row, const msg_schedule *old, msg_s
   int rc = is_given(row, NEXT_AT) ? msg_value_read(row->columns[NEXT_AT], &next, err) : MSG_OK;
   if (rc == MSG_OK && !msg_coerce_is_unset(&next))
     rc = msg_arg_int(row->columns[NEXT_AT], "column next_at", 1, MSG_TIME_MAX_MS, &first_ms, err);
-  if (rc == MSG_OK && msg_coerce_check_unit("deliver_at", first_ms, NULL) != MSG_OK)
-    rc = msg_err_set(err, MSG_INVALID,
-                     "column next_at looks like seconds: give milliseconds since 1970");
   if (rc == MSG_OK && is_given(row, SCHEDULE))
     rc = msg_arg_text(row->columns[SCHEDULE], "column schedule", &expression, err);
   if (rc != MSG_OK)

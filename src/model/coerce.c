@@ -158,15 +158,46 @@ const char *msg_coerce_hint(const char *name, const msg_value *v) {
                            : "";
 }
 
-/* As seconds the range covers the years 2001 to 5138, and as milliseconds 1970 to 1973. */
-int msg_coerce_check_unit(const char *name, int64_t number, msg_err *err) {
-  if (number < INT64_C(1000000000) || number >= INT64_C(100000000000) ||
-      !ends_with(name, "deliver_at"))
+/* Reads the whole part of a number. A spreadsheet gives the time of day as a fraction. */
+static bool read_whole_part(const msg_value *v, int64_t *out) {
+  if (v->type == MSG_INT || v->type == MSG_REAL) {
+    *out = v->type == MSG_INT ? v->i : v->r > 0 && v->r < 0x1p63 ? (int64_t)v->r : 0;
+    return true;
+  }
+  if (v->type != MSG_TEXT || parse_time(after_spaces(v->p), out))
+    return false;
+  const char *p = after_spaces(v->p);
+  skip(&p, "+");
+  if (!read_digits(&p, strspn(p, DIGITS), INT64_MAX, out))
+    return false;
+  if (skip(&p, ".") || skip(&p, ","))
+    p += strspn(p, DIGITS);
+  return !*after_spaces(p);
+}
+
+/* As milliseconds, all of these numbers are times before March 1973. */
+static const char *mistaken_unit(int64_t number) {
+  char digits[MSG_DIGITS_SIZE];
+  int64_t ms = 0;
+  if (number >= 20000 && number <= 80000) /* the years 1954 to 2119 */
+    return "a spreadsheet's date number: export the date as text, such as '2030-01-31 08:00:00'";
+  if (number >= INT64_C(1000000000) && number < INT64_C(100000000000)) /* 2001 to 5138 */
+    return "seconds: multiply it by 1000, or give a time such as datetime('now', '+1 hour')";
+  if (snprintf(digits, sizeof digits, "%" PRId64, number) == 8 && parse_time(digits, &ms))
+    return "a date written as YYYYMMDD: give the date as text, such as '2030-01-31'";
+  return NULL;
+}
+
+int msg_coerce_check_unit(const char *name, const msg_value *given, msg_err *err) {
+  int64_t number = 0;
+  if (!(ends_with(name, "deliver_at") || ends_with(name, "next_at")) ||
+      !read_whole_part(given, &number))
     return MSG_OK;
-  return msg_err_set(err, MSG_INVALID,
-                     "%s is %" PRId64 ", which looks like seconds: multiply it by 1000, or give "
-                     "a time such as datetime('now', '+1 hour')",
-                     name, number);
+  const char *unit = mistaken_unit(number);
+  if (!unit)
+    return MSG_OK;
+  return msg_err_set(err, MSG_INVALID, "%s is %" PRId64 ", which looks like %s", name, number,
+                     unit);
 }
 
 void msg_coerce_bool(msg_value *v) {

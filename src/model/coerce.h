@@ -15,8 +15,10 @@ void msg_coerce_int(const char *name, msg_value *v);
 /** What to append to the error about a value that msg_coerce_int did not convert; may be "". */
 const char *msg_coerce_hint(const char *name, const msg_value *v);
 
-/** Errors: MSG_INVALID if `name` ends in "deliver_at" and `number` is a Unix time in seconds. */
-int msg_coerce_check_unit(const char *name, int64_t number, msg_err *err);
+/** Check a delivery time as it was given, before msg_coerce_int converts it. Only names that end in
+ *  "deliver_at" or "next_at" are checked, and an ISO 8601 time always passes.
+ *  Errors: MSG_INVALID if the number looks like seconds, a spreadsheet's date or YYYYMMDD. */
+int msg_coerce_check_unit(const char *name, const msg_value *given, msg_err *err);
 
 /** As msg_coerce_int for a plain number; 'true' and 'false' in any case become 1 and 0. */
 void msg_coerce_bool(msg_value *v);

@@ -184,7 +184,7 @@ static int check_utf8(const struct key *k, const msg_value *v, msg_err *err) {
 
 static int check_int(const struct key *k, int64_t i, msg_err *err) {
   if (i >= k->lo && i <= k->hi)
-    return msg_coerce_check_unit(k->name, i, err);
+    return MSG_OK;
   return msg_err_set(err, MSG_INVALID,
                      "option '%s' is %" PRId64 ": give it %" PRId64 " to %" PRId64, k->name, i,
                      k->lo, k->hi);
@@ -381,6 +381,9 @@ int msg_options_set(msg_options *o, enum msg_verb verb, const char *key, const m
     msg_coerce_bool(&value);
   else if ((id == KEY_KEY || id == KEY_GROUP) && !is_bool)
     msg_coerce_text(&value, digits);
+  rc = msg_coerce_check_unit(key, v, err);
+  if (rc != MSG_OK)
+    return rc;
   rc = check_value(id, &value, is_bool, err);
   if (rc == MSG_OK)
     rc = check_against(o, verb, id, &value, err);

@@ -93,6 +93,50 @@ class InputForms(Case):
         db.rows("INSERT INTO msg_jobs(topic, timestamp, deliver_at) VALUES ('copy', 17e11, 1700000000)")
         self.assertTrue(db.claim("copy"))
 
+    def test_a_date_as_a_number_is_refused_with_the_cause(self):
+        db = self.db()
+        db.rows("CREATE VIRTUAL TABLE q USING msg_queue(topic='q', n INTEGER)")
+        db.enqueue("later", deliver_at=4 * 10**12)
+        db.rows("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('s', '@yearly', 't')")
+        for cause, numbers in {
+            "a spreadsheet's date number": (20000, 80000, 47514.0, 47514.375, " 47514", "47514.375", "47514,375"),
+            "YYYYMMDD": (20300131, 20280229, 20300131.0, "20300131.0", 99991231),
+            "looks like seconds": (1900000000.5,),
+        }.items():
+            for number in numbers:
+                with self.subTest(number):
+                    self.refused(db, "deliver_at", number, cause)
+                    for sql in (
+                        "SELECT msg_send('t', 1, json_object('deliver_at', ?))",
+                        "INSERT INTO msg_messages(topic, deliver_at) VALUES ('t', ?)",
+                        "INSERT INTO q(n, msg_deliver_at) VALUES (1, ?)",
+                        "UPDATE msg_jobs SET deliver_at = ?",
+                        "INSERT INTO msg_schedules(name, schedule, topic, next_at) VALUES ('n', '@yearly', 't', ?)",
+                        "UPDATE msg_schedules SET next_at = ?",
+                    ):
+                        self.assertFails(cause, db.rows, sql, number)
+        self.assertEqual(db.rows("SELECT topic, deliver_at FROM msg_messages"), [("later", 4 * 10**12)])
+
+    def test_other_early_times_and_dates_as_text_are_accepted(self):
+        db = self.db()
+        for number in (1, 19999, 80001, 20300132, 20301301, 20300229, 2030013, 203001311):
+            self.assertEqual(self.stored(db, "deliver_at", number), number)
+        for text, ms in (("24000229", 13574563200000), ("1970-01-01 00:00:47.514", 47514)):
+            self.assertEqual(self.stored(db, "deliver_at", text), ms)
+            db.rows("UPDATE msg_jobs SET deliver_at = 1")
+            db.rows("UPDATE msg_jobs SET deliver_at = ?", text)
+            self.assertEqual(db.column("SELECT deliver_at FROM msg_jobs"), [ms, ms])
+
+    def test_a_copied_or_stored_time_is_never_refused(self):
+        db = self.db()
+        db.rows("BEGIN")
+        for time in (47514, 47514.0, "47514", 20300131):
+            db.rows("INSERT INTO msg_jobs(topic, timestamp, deliver_at) VALUES ('t', 17e11, ?)", time)
+        db.rows("COMMIT")
+        db.rows("UPDATE msg_jobs SET priority = 1, deliver_at = deliver_at")
+        db.rows("UPDATE msg_jobs SET priority = p FROM (SELECT 2 AS p)")
+        self.assertEqual([job["deliver_at"] for job in db.claims("t")], [47514, 47514, 47514, 20300131])
+
     def test_json_in_other_encodings(self):
         db = self.db()
 

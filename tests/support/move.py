@@ -256,7 +256,7 @@ class Moves:
             {"map": {"a": [1]}, "additional": [1, "b"], "msg": "words", "priority": 3, "ttl_ms": 600000}))
         db.enqueue("kinds", "keyed", key="k" + self.round)
         db.enqueue("kinds", "later", delay_ms=600000, ttl_ms=60000)
-        db.enqueue("kinds", "for two", recipients=["x", "y"])
+        db.enqueue("kinds", "for two", recipients=["x", "y"], deliver_at="1970-01-01 00:00:47.514")  # 47514 would be refused.
         for n in range(4):
             db.enqueue("fifo", n, group="g", priority=9 - n)
         db.enqueue("fifo", "head", group="later", delay_ms=600000)
