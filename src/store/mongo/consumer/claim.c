@@ -243,28 +243,6 @@ static int play_round(msg_mongo_claiming *c, size_t count, msg_list *out, size_t
   return c->got.n ? hand_over(&c->got, out, err) : rc;
 }
 
-/* What came back short may have missed what only a look finds: what is due, and what old nodes
- * wrote. *more: there may be more now. */
-static int look_closer_at(msg_mongo_claiming *c, bool *more, msg_err *err) {
-  int moved = 0;
-  bool unnamed = msg_mongo_is_unnamed(c->s);
-  int rc = msg_mongo_sweep(c->s, c->u, &moved, err);
-  if (rc == MSG_OK && !unnamed)
-    rc = msg_mongo_look_unnamed(c->s, c->u, err);
-  *more = *more || (rc == MSG_OK && (moved > 0 || (!unnamed && msg_mongo_is_unnamed(c->s))));
-  return rc;
-}
-
-static int look_closer(msg_mongo_claiming *c, bool *more, msg_err *err) {
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++) {
-    msg_mongo_claiming_go(c, i);
-    *more = *more || !c->spots[i].swept;
-    rc = look_closer_at(c, more, err);
-  }
-  return rc;
-}
-
 /* The result is empty only if no candidate is left. A lost round shows that the server answers
  * and the queue moves, so the timeout starts again. */
 static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
@@ -300,7 +278,8 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
     if (looked)
       return MSG_OK;
     looked = true;
-    rc = look_closer(c, &more, err);
+    for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++)
+      rc = msg_mongo_sweep_after_miss(&c->spots[i].s, c->u, c->spots[i].swept, &more, err);
     if (rc != MSG_OK || !more)
       return rc;
   }

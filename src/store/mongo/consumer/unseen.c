@@ -260,17 +260,6 @@ static int hand_over(struct looking *l, msg_list *out, msg_err *err) {
   return MSG_OK;
 }
 
-/* Nothing came: is something due, or did an old node write? */
-static int look_closer(struct looking *l, bool swept, bool *more, msg_err *err) {
-  int moved = 0;
-  bool unnamed = msg_mongo_is_unnamed(l->s);
-  int rc = msg_mongo_sweep(l->s, l->u, &moved, err);
-  if (rc == MSG_OK && !unnamed)
-    rc = msg_mongo_look_unnamed(l->s, l->u, err);
-  *more = rc == MSG_OK && (!swept || moved > 0 || (!unnamed && msg_mongo_is_unnamed(l->s)));
-  return rc;
-}
-
 /* Some came, but not as many as were asked for: what a stream tells from now on is taken for all
  * there is besides. Did an old node write before? Then it begins anew. */
 static int look_for_unnamed(struct looking *l, size_t before, bool *more, msg_err *err) {
@@ -311,7 +300,7 @@ static int unseen_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
   if (rc == MSG_OK)
     rc = look_at(l, err);
   if (rc == MSG_OK)
-    rc = l->got.n == before ? look_closer(l, swept, &more, err)
+    rc = l->got.n == before ? msg_mongo_sweep_after_miss(at, u, swept, &more, err)
                             : look_for_unnamed(l, before, &more, err);
   return rc == MSG_OK && more ? look_at(l, err) : rc;
 }

@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/catalog/place.h"
+#include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
@@ -493,6 +494,18 @@ int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, bool *swep
     return msg_err_nomem(err);
   *swept = is_turn(s, &timers->swept, PAUSE_MS, false);
   return *swept ? sweep(s, u, timers, NULL, err) : MSG_OK;
+}
+
+int msg_mongo_sweep_after_miss(msg_mongo_session *s, msg_mongo_use *u, bool swept, bool *again,
+                               msg_err *err) {
+  int moved = 0;
+  bool unnamed = msg_mongo_is_unnamed(s);
+  int rc = msg_mongo_sweep(s, u, &moved, err);
+  if (rc == MSG_OK && !unnamed)
+    rc = msg_mongo_look_unnamed(s, u, err);
+  if (!swept || moved > 0 || (!unnamed && msg_mongo_is_unnamed(s)))
+    *again = true;
+  return rc;
 }
 
 int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {

@@ -11,6 +11,11 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err 
  *  false, the next query can miss a due message, and a sweep after that query cannot tell: another
  *  sweep may move the message in between. So an empty result needs a sweep and a second query. */
 int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, bool *swept, msg_err *err);
+/** Call this after a query found nothing. It sweeps, and checks for documents of old Java nodes,
+ *  which have a `name` but no `topic`. It sets *again if a second query could find more, and never
+ *  clears it. `swept` is the result of msg_mongo_sweep_throttled before the first query. */
+int msg_mongo_sweep_after_miss(msg_mongo_session *s, msg_mongo_use *u, bool swept, bool *again,
+                               msg_err *err);
 /** Before a look at a queue: what is due of what waits goes out. Nothing where nothing waits
  *  apart. */
 int msg_mongo_sweep_apart(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
