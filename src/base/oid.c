@@ -38,6 +38,10 @@ msg_oid msg_oid_new(void) {
   return msg_oid_at(msg_clock_now_ms());
 }
 
+int64_t msg_oid_seconds(const msg_oid *id) {
+  return (int64_t)id->b[0] << 24 | id->b[1] << 16 | id->b[2] << 8 | id->b[3];
+}
+
 void msg_oid_hex(const msg_oid *id, char out[MSG_OID_HEX + 1]) {
   static const char DIGITS[] = "0123456789abcdef";
   for (size_t i = 0; i < sizeof id->b; i++) {

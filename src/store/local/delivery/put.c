@@ -89,6 +89,7 @@ static enum msg_local_state state_of(const msg_message *m, int64_t now_ms) {
   item.has_recipients = has_recipients(m);
   item.mortal = m->delete_at_ms != MSG_NEVER;
   item.deliver_at_ms = m->deliver_at_ms;
+  item.sent_ms = m->copied ? now_ms : m->timestamp_ms; /* A copy may be dated ahead on purpose. */
   return msg_local_free_state(&item, now_ms);
 }
 
@@ -303,21 +304,36 @@ static int compact_receipts(msg_local_session *s, const struct batch *b, msg_err
 
 /* ---- de-duplication ---- */
 
-/* MSG_OK: the key was used within its window, by *out. MSG_NOTFOUND: it is free. */
-static int find_key(msg_local_session *s, const msg_message *m, int64_t now_ms, msg_oid *out,
-                    msg_err *err) {
-  static const char sql[] = "SELECT id FROM @.msg_store_key WHERE queue = ?1 AND topic = ?2"
+/* A window that began under a clock that ran ahead starts again now. The time in the id of the
+ * key's message tells such a window from a longer one that another node has set. */
+static int restart_window(msg_local_session *s, const msg_put *item, int64_t until_ms,
+                          msg_err *err) {
+  const msg_message *m = item->message;
+  int64_t began_ms = until_ms - (item->key_until_ms - m->timestamp_ms);
+  if (m->copied || began_ms <= m->timestamp_ms + MSG_CLOCK_SKEW_MS ||
+      began_ms / 1000 != msg_oid_seconds(&item->id))
+    return MSG_OK;
+  return msg_local_exec(
+      s, "UPDATE @.msg_store_key SET until = ?4 WHERE queue = ?1 AND topic = ?2 AND key = ?3", NULL,
+      err, "ttti", s->queue, m->topic, m->key, item->key_until_ms);
+}
+
+/* MSG_OK: the key was used within its window, by item->id. MSG_NOTFOUND: it is free. */
+static int find_key(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err *err) {
+  static const char sql[] = "SELECT id, until FROM @.msg_store_key WHERE queue = ?1 AND topic = ?2"
                             " AND key = ?3 AND until > ?4";
+  const msg_message *m = item->message;
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql, &stmt, err, "ttti", s->queue, m->topic, m->key, now_ms);
   if (rc == MSG_OK)
     rc = msg_local_row(s, stmt, err);
-  if (rc == MSG_OK && !msg_oid_parse((const char *)sqlite3_column_text(stmt, 0), out))
+  if (rc == MSG_OK && !msg_oid_parse((const char *)sqlite3_column_text(stmt, 0), &item->id))
     rc = msg_err_set(err, MSG_CORRUPT,
                      "send: the row of key '%s' in msg_store_key holds no id: delete that row",
                      msg_show(m->key).s);
+  int64_t until_ms = rc == MSG_OK ? sqlite3_column_int64(stmt, 1) : 0;
   msg_local_done(s, stmt);
-  return rc;
+  return rc == MSG_OK ? restart_window(s, item, until_ms, err) : rc;
 }
 
 static int remember_key(msg_local_session *s, const msg_put *item, msg_err *err) {
@@ -361,7 +377,7 @@ static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t now
  * statement of the host's is the transaction and cannot be undone alone. */
 static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err *err) {
   const msg_message *m = item->message;
-  int found = m->key && !m->replaces ? find_key(s, m, now_ms, &item->id, err) : MSG_NOTFOUND;
+  int found = m->key && !m->replaces ? find_key(s, item, now_ms, err) : MSG_NOTFOUND;
   bool remembers = m->key && found == MSG_NOTFOUND && item->key_until_ms > now_ms;
   if (found == MSG_OK && m->copied)
     found = MSG_NOTFOUND;

@@ -12,7 +12,8 @@
 #include "store/local/lifecycle/lease.h"
 
 enum msg_local_state msg_local_free_state(const msg_local_item *item, int64_t now_ms) {
-  if (item->deliver_at_ms > now_ms)
+  /* A message without a delay is due even if the clock was set back after it was sent. */
+  if (item->deliver_at_ms > now_ms && item->deliver_at_ms != item->sent_ms)
     return MSG_LOCAL_DELAYED;
   if (!item->exclusive)
     return item->has_recipients ? MSG_LOCAL_DIRECT : MSG_LOCAL_LIVE;
@@ -42,6 +43,7 @@ static int read_item(sqlite3_stmt *stmt, msg_local_item *out, msg_err *err) {
   out->attempts = sqlite3_column_int(stmt, 6);
   out->deliver_at_ms = sqlite3_column_int64(stmt, 7);
   out->max_attempts = sqlite3_column_int(stmt, 13);
+  out->sent_ms = sqlite3_column_int64(stmt, 14);
   out->lease = sqlite3_column_int64(stmt, 11);
   if (sqlite3_column_type(stmt, 11) != SQLITE_NULL) {
     out->state = MSG_LOCAL_CLAIMED;

@@ -457,6 +457,5 @@ int msg_mongo_message(const bson_t *doc, int64_t now_ms, bool bare, msg_message 
 }
 
 int64_t msg_mongo_seq(const msg_oid *id) {
-  int64_t seconds = (int64_t)id->b[0] << 24 | id->b[1] << 16 | id->b[2] << 8 | id->b[3];
-  return seconds << 24 | (int64_t)(id->b[9] << 16 | id->b[10] << 8 | id->b[11]);
+  return msg_oid_seconds(id) << 24 | (int64_t)(id->b[9] << 16 | id->b[10] << 8 | id->b[11]);
 }
