@@ -4,6 +4,7 @@
 #include <dirent.h>
 #include <pthread.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -13,6 +14,8 @@
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/pool_bounded.h"
+#include "store/mongo/client/updates.h"
+#include "store/mongo/format/document.h"
 #include "store/mongo/format/uri.h"
 #include "store/mongo/open.h"
 #include "support/host.h"
@@ -233,6 +236,64 @@ static void start_driver_as_a_host(void) {
   mongoc_init();
 }
 
+static void a_time_limit_stays_within_its_range(void **state) {
+  msg_mongo_use u;
+  (void)state;
+  msg_mongo_store *store = open_store(NULL);
+  assert_int_equal(msg_mongo_take(store, "test", &u, NULL), MSG_OK);
+  assert_int_equal(msg_mongo_get_int(msg_mongo_write_opts(&u, NULL), "maxTimeMS", 0),
+                   MSG_MONGO_SOCKET_MS);
+  u.bounded = true;
+  u.until_ms = msg_clock_mono_ms();
+  assert_int_equal(msg_mongo_get_int(msg_mongo_write_opts(&u, NULL), "maxTimeMS", 0), 1000);
+  u.until_ms += INT64_C(2) * INT32_MAX;
+  assert_int_equal(msg_mongo_get_int(msg_mongo_write_opts(&u, NULL), "maxTimeMS", 0), INT32_MAX);
+  msg_mongo_give(&u);
+  close_store(store);
+}
+
+/* Together these updates exceed the size of one command. */
+static void large_updates_are_split_and_report_their_errors(void **state) {
+  enum { UPDATES = 18, TEXT_BYTES = 1024 * 1024, IMMUTABLE_FIELD = 66 };
+  static char text[TEXT_BYTES];
+  msg_mongo_use u;
+  msg_mongo_txn t = {.u = &u, .opts = BSON_INITIALIZER};
+  msg_mongo_updates updates;
+  msg_err err = MSG_ERR_INIT;
+  (void)state;
+  msg_mongo_store *store = open_store(NULL);
+  assert_int_equal(msg_mongo_take(store, "test", &u, NULL), MSG_OK);
+  memset(text, 'x', sizeof text - 1);
+  bson_t *one = BCON_NEW("_id", BCON_INT32(1));
+  bson_t *large = BCON_NEW("_id", BCON_INT32(1), "text", "{", "$ne", BCON_UTF8(text), "}");
+  bson_t *absent = BCON_NEW("_id", BCON_INT32(1), "n", BCON_INT32(-1));
+  bson_t *count = BCON_NEW("$inc", "{", "n", BCON_INT32(1), "}");
+  bson_t *invalid = BCON_NEW("$set", "{", "_id", BCON_INT32(2), "}");
+
+  msg_mongo_updates_begin(&updates, &t, "updates", "test");
+  msg_mongo_updates_add(&updates, one, count, MSG_MONGO_UPSERT);
+  msg_mongo_updates_add(&updates, absent, count, MSG_MONGO_UPSERT);
+  for (int i = 0; i < UPDATES; i++)
+    msg_mongo_updates_add(&updates, large, count, MSG_MONGO_WRITE_MANY);
+  assert_int_equal(msg_mongo_updates_finish(&updates, &err), MSG_EXISTS);
+  assert_int_equal(updates.matched, 1 + UPDATES);
+
+  msg_mongo_updates_begin(&updates, &t, "updates", "test");
+  msg_mongo_updates_add(&updates, absent, count, MSG_MONGO_UPSERT);
+  msg_mongo_updates_add(&updates, one, invalid, MSG_MONGO_WRITE_ONE);
+  msg_mongo_updates_add(&updates, absent, count, MSG_MONGO_UPSERT);
+  assert_int_equal(msg_mongo_updates_finish(&updates, &err), MSG_BACKEND);
+  assert_int_equal(err.native, IMMUTABLE_FIELD);
+
+  bson_destroy(invalid);
+  bson_destroy(count);
+  bson_destroy(absent);
+  bson_destroy(large);
+  bson_destroy(one);
+  msg_mongo_give(&u);
+  close_store(store);
+}
+
 static void the_hosts_log_handler_stays(void **state) {
   (void)state;
   close_store(open_store(NULL));
@@ -249,6 +310,8 @@ int main(void) {
       cmocka_unit_test(unknown_options_are_named_without_secrets),
       cmocka_unit_test(broadcasts_survive_clock_steps),
       cmocka_unit_test(a_deadline_replaces_a_shorter_socket_timeout),
+      cmocka_unit_test(a_time_limit_stays_within_its_range),
+      cmocka_unit_test(large_updates_are_split_and_report_their_errors),
       cmocka_unit_test(the_hosts_log_handler_stays),
   };
   mongod_uri(); /* This skips the tests if there is no server. */

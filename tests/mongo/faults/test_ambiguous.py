@@ -1,9 +1,11 @@
 """Writes whose outcome the client does not learn: done, but answered with an error. The server's
 own fail points make them. Nothing is lost by them, nothing is owned or handed out twice.
 """
+import threading
 import time
 
 from harness import OwnServer, clock, java_message, main, until
+from intercept import intercepted
 import support
 
 
@@ -60,10 +62,12 @@ class Ambiguous(OwnServer):
             self.admin.delete(self.database, "msg", {"topic": "work"})
 
     def test_a_send_that_arrives_after_its_call(self):
-        self.n.enqueue("work", "warm")
-        insert = self.hold("insert")
-        self.assertFails("msg: UNAVAILABLE", self.n.enqueue, "late", "x")
-        insert.release()
+        """The network delays it, because the server's time limit starts only when it arrives."""
+        failed = threading.Event()
+        with intercepted(self, "insert", "msg", failed.wait):
+            late = self.db("late")
+        self.assertFails("msg: UNAVAILABLE", late.enqueue, "late", "x")
+        failed.set()
         inserted = {"op": "i", "ns": self.database + ".msg", "o.topic": "late"}
         until(lambda: self.admin.find("local", "oplog.rs", inserted))
         until(lambda: not self.find({"topic": "late"}))

@@ -9,6 +9,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/lifecycle/skipped.h"
 #include "store/mongo/membership/presence.h"
@@ -126,14 +127,14 @@ static void count_missed(msg_mongo_session *s, msg_mongo_use *u, const subscript
     return;
   atomic_store(&s->queue->events->found_missed, true);
   msg_mongo_field field = msg_mongo_pattern_field("sq_missed.", one->lag.pattern);
-  mongoc_collection_t *participants = msg_mongo_collection(u, s->names.participants);
   bson_t *filter = BCON_NEW("_id", BCON_UTF8(one->lag.node));
   bson_t *change = BCON_NEW("$inc", "{", field.s, BCON_INT64(missed), "}");
-  msg_mongo_bound(u);
-  mongoc_collection_update_one(participants, filter, change, NULL, NULL, NULL);
+  bson_t reply;
+  bson_error_t error;
+  msg_mongo_write(u, s->names.participants, filter, change, NULL, &reply, &error);
+  bson_destroy(&reply);
   bson_destroy(change);
   bson_destroy(filter);
-  mongoc_collection_destroy(participants);
 }
 
 int msg_mongo_count_expired(msg_mongo_session *s, msg_mongo_events *events, msg_err *err) {

@@ -10,6 +10,8 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/statement.h"
+#include "store/mongo/format/document.h"
 
 typedef struct collection_name {
   char s[MSG_MONGO_NAME_MAX];
@@ -125,6 +127,30 @@ int msg_mongo_record_list(msg_session *base, const msg_record_range *range, msg_
   return rc;
 }
 
+/* Updates one record, or deletes it if `change` is NULL. A compare-and-set must not simply be sent
+ * again. findAndModify is the only such command that both carries a maxTimeMS and is retried by the
+ * driver without being applied twice. PoppyDB has no retryable writes. */
+static bool change_record(msg_mongo_use *u, const char *collection, msg_mongo_statement one,
+                          bool *matched, bson_t *reply, bson_error_t *error) {
+  if (u->store->plain) {
+    bool ok = msg_mongo_statement_run(u, collection, one, NULL, reply, error);
+    *matched = msg_mongo_get_int(reply, "n", 0) > 0;
+    return ok;
+  }
+  bson_t *command = BCON_NEW("findAndModify", BCON_UTF8(collection), "query",
+                             BCON_DOCUMENT(one.filter), "fields", "{", "_id", BCON_INT32(1), "}");
+  if (one.change)
+    BCON_APPEND(command, "update", BCON_DOCUMENT(one.change), "upsert",
+                BCON_BOOL(one.kind == MSG_MONGO_UPSERT));
+  else
+    BSON_APPEND_BOOL(command, "remove", true);
+  bool ok = mongoc_client_write_command_with_opts(u->client, u->store->db, command,
+                                                  msg_mongo_write_opts(u, NULL), reply, error);
+  *matched = msg_mongo_get_int(reply, "lastErrorObject.n", 0) > 0;
+  bson_destroy(command);
+  return ok;
+}
+
 /* Stores the record under `version`, or removes it if it has no body. */
 static int write_record(msg_mongo_session *s, const msg_named_record *r, int64_t version,
                         msg_err *err) {
@@ -136,22 +162,22 @@ static int write_record(msg_mongo_session *s, const msg_named_record *r, int64_t
   bool inserts = r->body && r->version == MSG_RECORD_ABSENT, ok, written;
   bson_t *doc = record_filter(r->kind, r->name, inserts ? version : r->version), reply;
   bson_error_t error;
-  msg_mongo_bound(&u);
   if (inserts) {
     BSON_APPEND_UTF8(doc, "body", r->body);
-    written = mongoc_collection_insert_one(c, doc, NULL, &reply, &error);
+    written = mongoc_collection_insert_one(c, doc, msg_mongo_write_opts(&u, NULL), &reply, &error);
     ok = written || msg_mongo_is_duplicate(&error, &reply);
   } else if (r->body) {
     bson_t *change =
         BCON_NEW("$set", "{", "version", BCON_INT64(version), "body", BCON_UTF8(r->body), "}");
-    bson_t *opts = BCON_NEW("upsert", BCON_BOOL(r->version == MSG_RECORD_ANY));
-    ok = mongoc_collection_update_one(c, doc, change, opts, &reply, &error);
-    written = r->version == MSG_RECORD_ANY || integer_field(&reply, "matchedCount") > 0;
-    bson_destroy(opts);
+    bool upserts = r->version == MSG_RECORD_ANY;
+    msg_mongo_statement update = {doc, change, upserts ? MSG_MONGO_UPSERT : MSG_MONGO_WRITE_ONE,
+                                  NULL};
+    ok = change_record(&u, collection_of(s).s, update, &written, &reply, &error);
+    written = written || upserts;
     bson_destroy(change);
   } else {
-    ok = mongoc_collection_delete_one(c, doc, NULL, &reply, &error);
-    written = integer_field(&reply, "deletedCount") > 0;
+    msg_mongo_statement removal = {.filter = doc, .kind = MSG_MONGO_WRITE_ONE};
+    ok = change_record(&u, collection_of(s).s, removal, &written, &reply, &error);
   }
   if (!ok)
     rc = msg_mongo_fail(s->store, r->kind, &error, &reply, err);

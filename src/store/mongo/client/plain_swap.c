@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "store/mongo/client/plain.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/client/statement.h"
 #include "store/mongo/eval/plain_match.h"
 #include "store/mongo/eval/plain_order.h"
 
@@ -182,18 +183,16 @@ static bson_t *change_of(const struct swapping *w, const msg_mongo_scope *s, con
 }
 
 /* *missed: others changed it meanwhile. */
-static bool write_one(struct swapping *w, mongoc_collection_t *c, const msg_mongo_scope *s,
-                      const bson_t *doc, bool *missed, bson_t *reply, bson_error_t *error) {
+static bool write_one(struct swapping *w, const msg_mongo_scope *s, const bson_t *doc, bool *missed,
+                      bson_t *reply, bson_error_t *error) {
   bson_t guard = BSON_INITIALIZER, *change = change_of(w, s, doc);
   bool ok = true, hit = change && bson_empty(change);
   append_guard(w->fields, doc, &guard);
   if (!hit && !s->unknown[0]) {
-    msg_mongo_bound(w->u);
+    msg_mongo_statement one = {&guard, change ? change : w->change, MSG_MONGO_WRITE_ONE, NULL};
     bson_destroy(reply);
-    ok = w->change ? mongoc_collection_update_one(c, &guard, change ? change : w->change, NULL,
-                                                  reply, error)
-                   : mongoc_collection_delete_one(c, &guard, NULL, reply, error);
-    hit = count(reply, w->change ? "matchedCount" : "deletedCount") > 0;
+    ok = msg_mongo_statement_run(w->u, w->collection, one, NULL, reply, error);
+    hit = count(reply, "n") > 0;
   }
   if (hit)
     count_one(w, doc);
@@ -206,16 +205,14 @@ static bool write_one(struct swapping *w, mongoc_collection_t *c, const msg_mong
 
 static bool write_docs(struct swapping *w, const msg_mongo_scope *s, const msg_mongo_docs *docs,
                        bool *missed, bson_t *reply, bson_error_t *error) {
-  mongoc_collection_t *c = msg_mongo_collection(w->u, w->collection);
   bool ok = true;
   for (size_t i = 0; ok && !s->unknown[0] && i < docs->n; i++)
     if (!is_done(w, docs->at[i]))
-      ok = write_one(w, c, s, docs->at[i], missed, reply, error);
+      ok = write_one(w, s, docs->at[i], missed, reply, error);
   if (ok && s->unknown[0]) {
     bson_set_error(error, MONGOC_ERROR_QUERY, 1, "%s is not known for this server", s->unknown);
     ok = false;
   }
-  mongoc_collection_destroy(c);
   return ok;
 }
 
@@ -247,11 +244,8 @@ static bool just_write(msg_mongo_use *u, const char *collection, const bson_t *f
                        const bson_t *change, bson_t *reply, bson_error_t *error) {
   bson_t same = BSON_INITIALIZER;
   msg_mongo_weaken(filter, &same);
-  mongoc_collection_t *c = msg_mongo_collection(u, collection);
-  msg_mongo_bound(u);
-  bool ok = change ? mongoc_collection_update_many(c, &same, change, NULL, reply, error)
-                   : mongoc_collection_delete_many(c, &same, NULL, reply, error);
-  mongoc_collection_destroy(c);
+  msg_mongo_statement all = {&same, change, MSG_MONGO_WRITE_MANY, NULL};
+  bool ok = msg_mongo_statement_run(u, collection, all, NULL, reply, error);
   bson_destroy(&same);
   return ok;
 }
@@ -273,8 +267,8 @@ bool msg_mongo_swap(msg_mongo_use *u, const char *collection, const bson_t *filt
   if (ok) {
     bson_destroy(reply);
     bson_init(reply);
-    BSON_APPEND_INT64(reply, change ? "matchedCount" : "deletedCount", w.matched);
-    BSON_APPEND_INT64(reply, "modifiedCount", change ? w.matched : 0);
+    BSON_APPEND_INT64(reply, "n", w.matched);
+    BSON_APPEND_INT64(reply, "nModified", change ? w.matched : 0);
   }
   bson_destroy(&w.done);
   bson_destroy(fields);

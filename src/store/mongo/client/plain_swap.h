@@ -7,7 +7,7 @@
 
 #include "store/mongo/client/pool.h"
 
-/** As mongoc_collection_update_many and _delete_many. What still matches after its change may be
+/** As msg_mongo_write, for a server like PoppyDB. What still matches after its change may be
  *  changed again: a second run has to be harmless. */
 bool msg_mongo_swap(msg_mongo_use *u, const char *collection, const bson_t *filter,
                     const bson_t *change, bson_t *reply, bson_error_t *error);

@@ -8,6 +8,13 @@
 
 #define LONG_MS 300 /* who takes longer may wait for a leftover; and after 600, 1200, ... */
 
+/* A write that is sent with the last of a call's time often tidies up after that call. */
+#define WRITE_LIMIT_MIN_MS 1000
+/* A compensation that was stopped as early as the write it undoes might never succeed on a slow
+ * server. */
+#define COMPENSATION_LIMIT_MS   60000
+#define TRANSACTION_LIFETIME_MS 60000 /* This is the server's default. */
+
 /* ---- who has one: for transaction_leftovers.c ---- */
 
 static void note(msg_mongo_use *u) {
@@ -139,6 +146,30 @@ void msg_mongo_bound(const msg_mongo_use *u) {
     msg_mongo_bound_client(u->client, u->until_ms);
 }
 
+/* Returns how long the client will wait for the next reply, within the range of maxTimeMS. */
+static int32_t time_limit_ms(const msg_mongo_use *u, int64_t extra_ms, int32_t min_ms) {
+  int64_t ms = (u->bounded ? u->until_ms - msg_clock_mono_ms() : MSG_MONGO_SOCKET_MS) + extra_ms;
+  if (ms < min_ms)
+    return min_ms;
+  return ms < INT32_MAX ? (int32_t)ms : INT32_MAX;
+}
+
+const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts) {
+  bson_destroy(u->write_opts);
+  u->write_opts = opts ? bson_copy(opts) : bson_new();
+  int32_t min_ms = u->compensates ? COMPENSATION_LIMIT_MS : WRITE_LIMIT_MIN_MS;
+  BSON_APPEND_INT32(u->write_opts, "maxTimeMS", time_limit_ms(u, 0, min_ms));
+  msg_mongo_bound(u);
+  return u->write_opts;
+}
+
+/* The driver fixes this limit when the transaction starts, but the commit of a large transaction
+ * also gets as long as its writes took. A commit that times out is stopped sooner, by ending its
+ * session (regret.h). */
+int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u) {
+  return time_limit_ms(u, TRANSACTION_LIFETIME_MS, WRITE_LIMIT_MIN_MS);
+}
+
 void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u) {
   u->until_ms = msg_clock_mono_ms() + (u->bounded ? s->write_timeout_ms : MSG_MONGO_WRITE_MS);
   msg_mongo_bound(u);
@@ -146,6 +177,7 @@ void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u) {
 
 void msg_mongo_give(msg_mongo_use *u) {
   forget(u);
+  bson_destroy(u->write_opts);
   if (u->bounded)
     msg_mongo_unbound_client(u->client);
   if (u->client)

@@ -9,8 +9,10 @@ typedef struct msg_mongo_use {
   msg_mongo_store *store;
   mongoc_client_pool_t *pool;
   mongoc_client_t *client;
-  int64_t until_ms; /* monotonic: nothing is tried again after it */
-  bool bounded;     /* and no answer is waited for */
+  int64_t until_ms;   /* monotonic: nothing is tried again after it */
+  bool bounded;       /* and no answer is waited for */
+  bool compensates;   /* The server may finish these writes long after the client's timeout. */
+  bson_t *write_opts; /* This is the last result of msg_mongo_write_opts. */
   /* guarded by the store's mtx */
   struct msg_mongo_use *next, **link; /* link: NULL not in the list */
   int64_t since_ms, look_ms;          /* monotonic */
@@ -29,6 +31,12 @@ int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_us
                           msg_err *err);
 /** Before a command on it: what is left of its time, if that is bounded, bounds the answer. */
 void msg_mongo_bound(const msg_mongo_use *u);
+/** Every write command takes its options from here. They are `opts`, which may be NULL, and a
+ *  maxTimeMS that stops the write on the server when the client no longer waits for it. The result
+ *  is valid until the next call or the give. This also calls msg_mongo_bound. */
+const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts);
+/** Returns the maxTimeMS for the commit of a transaction that starts now. */
+int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u);
 /** Starts the timeout of `u` again, because the call has made progress. */
 void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u);
 /** Give it back. A use of zeroes is allowed. */

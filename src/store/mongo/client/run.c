@@ -47,9 +47,9 @@ int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
   if (!ok)
     rc = msg_mongo_fail(u->store, what, &error, &reply, err);
   else if (out) /* what a command does not count is 0 */
-    *out = (msg_mongo_result){.matched = field(&reply, "matchedCount"),
-                              .modified = field(&reply, "modifiedCount"),
-                              .deleted = field(&reply, "deletedCount")};
+    *out = (msg_mongo_result){.matched = change ? field(&reply, "n") : 0,
+                              .modified = field(&reply, "nModified"),
+                              .deleted = change ? 0 : field(&reply, "n")};
   bson_destroy(&reply);
   return rc;
 }

@@ -41,7 +41,6 @@ int msg_mongo_txn_each(msg_mongo_txn *t, const char *collection, const char *wha
 int msg_mongo_txn_update(msg_mongo_txn *t, const char *collection, const char *what,
                          const bson_t *filter, const bson_t *change, int64_t *matched,
                          msg_err *err) {
-  const char *counter = change ? "matchedCount" : "deletedCount"; /* NULL deletes. */
   bson_error_t error;
   bson_t reply;
   bson_iter_t it;
@@ -49,7 +48,7 @@ int msg_mongo_txn_update(msg_mongo_txn *t, const char *collection, const char *w
   if (!msg_mongo_write(t->u, collection, filter, change, &t->opts, &reply, &error))
     rc = msg_mongo_txn_fail(t, what, &error, &reply, err);
   else if (matched)
-    *matched = bson_iter_init_find(&it, &reply, counter) ? bson_iter_as_int64(&it) : 0;
+    *matched = bson_iter_init_find(&it, &reply, "n") ? bson_iter_as_int64(&it) : 0;
   bson_destroy(&reply);
   return rc;
 }

@@ -4,32 +4,12 @@
 
 #include "store/mongo/client/pool.h"
 
-/** update_many; delete_many where `change` is NULL. `opts` may be NULL; what a plain server has no
- *  use for: a session, a concern. */
+/** Update all matching documents, or delete them if `change` is NULL. The reply counts them in `n`.
+ *  `opts` may be NULL. PoppyDB gets none of them, and only filters that it can evaluate. */
 bool msg_mongo_write(msg_mongo_use *u, const char *collection, const bson_t *filter,
                      const bson_t *change, const bson_t *opts, bson_t *reply, bson_error_t *error);
 
-/* Several updates as one command, in no order. */
-typedef struct msg_mongo_updates {
-  msg_mongo_use *u;
-  const char *collection;
-  mongoc_collection_t *c;
-  mongoc_bulk_operation_t *bulk;
-  /* on a server that computes nothing each is made at once */
-  int64_t matched;
-  bool failed;
-  bson_t reply;
-  bson_error_t error; /* of the first that failed */
-} msg_mongo_updates;
-
-/** `session`: options of a transaction; NULL: none. To be ended. */
-void msg_mongo_updates_begin(msg_mongo_updates *l, msg_mongo_use *u, const char *collection,
-                             const bson_t *session);
-/** `one`: the filter matches one at most. False: it is none that can be sent. */
-bool msg_mongo_updates_add(msg_mongo_updates *l, const bson_t *filter, const bson_t *change,
-                           bool one, bson_error_t *error);
-/** reply: {nMatched, ...}, to be destroyed. */
-bool msg_mongo_updates_run(msg_mongo_updates *l, bson_t *reply, bson_error_t *error);
-void msg_mongo_updates_end(msg_mongo_updates *l);
+/** Returns the index that a write with this filter should use, or NULL. */
+const char *msg_mongo_write_hint(const bson_t *filter);
 
 #endif

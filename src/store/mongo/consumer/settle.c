@@ -5,10 +5,9 @@
 
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/events.h"
-#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
-#include "store/mongo/client/write.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/group.h"
@@ -39,27 +38,16 @@ struct settling {
 /* All parts by one command. */
 static int run(msg_mongo_txn *t, void *arg, msg_err *err) {
   struct settling *w = arg;
-  const char *what = WHAT[w->how->verb];
   msg_mongo_updates updates;
-  bson_t reply;
-  bson_error_t error;
-  bson_iter_t it;
-  int rc = MSG_OK;
-  msg_mongo_updates_begin(&updates, w->u, w->s->names.messages, &t->opts);
-  for (size_t i = 0; rc == MSG_OK && i < w->parts.n; i++) {
+  msg_mongo_updates_begin(&updates, t, w->s->names.messages, WHAT[w->how->verb]);
+  for (size_t i = 0; i < w->parts.n; i++) {
     bson_t filter = BSON_INITIALIZER;
     msg_mongo_append_theirs(&filter, &w->parts, &w->parts.at[i], w->actor->node, w->how->verb);
-    if (!msg_mongo_updates_add(&updates, &filter, w->change, false, &error))
-      rc = msg_mongo_fail(w->s->store, what, &error, NULL, err);
+    msg_mongo_updates_add(&updates, &filter, w->change, MSG_MONGO_WRITE_MANY);
     bson_destroy(&filter);
   }
-  if (rc == MSG_OK) {
-    if (!msg_mongo_updates_run(&updates, &reply, &error))
-      rc = msg_mongo_txn_fail(t, what, &error, &reply, err);
-    w->matched = bson_iter_init_find(&it, &reply, "nMatched") ? bson_iter_as_int64(&it) : 0;
-    bson_destroy(&reply);
-  }
-  msg_mongo_updates_end(&updates);
+  int rc = msg_mongo_updates_finish(&updates, err);
+  w->matched = updates.matched;
   return rc;
 }
 

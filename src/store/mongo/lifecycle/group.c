@@ -1,6 +1,6 @@
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/catalog/place.h"
-#include "store/mongo/client/write.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/locks.h"
@@ -9,7 +9,6 @@
 
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/fail.h"
 #include "store/mongo/client/run.h"
 
 #define REPAIR_MAX 256
@@ -232,27 +231,24 @@ static int oldest(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups
 }
 
 /* A group that has a head refuses a second one (11000). */
-static int crown(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids, msg_err *err) {
-  bson_t *change = msg_mongo_change_promote(), reply;
+static int crown(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const msg_mongo_ids *ids = arg;
+  bson_t *change = msg_mongo_change_promote();
   msg_mongo_updates updates;
-  bson_error_t error;
-  int rc = MSG_OK;
-  msg_mongo_updates_begin(&updates, u, s->names.messages, NULL);
+  msg_mongo_updates_begin(&updates, t, t->s->names.messages, "promote in groups");
   for (size_t i = 0; i < ids->n; i++) {
     bson_t filter = BSON_INITIALIZER;
     msg_mongo_append_oid(&filter, "_id", &ids->at[i]);
     BSON_APPEND_UTF8(&filter, "sq.state", "blocked");
-    if (!msg_mongo_updates_add(&updates, &filter, change, true, &error))
-      rc = msg_mongo_fail(s->store, "promote in groups", &error, NULL, err);
+    msg_mongo_updates_add(&updates, &filter, change, MSG_MONGO_WRITE_ONE);
     bson_destroy(&filter);
   }
-  if (rc == MSG_OK) {
-    if (!msg_mongo_updates_run(&updates, &reply, &error) && !msg_mongo_is_duplicate(&error, &reply))
-      rc = msg_mongo_fail(s->store, "promote in groups", &error, &reply, err);
-    bson_destroy(&reply);
-  }
-  msg_mongo_updates_end(&updates);
   bson_destroy(change);
+  int rc = msg_mongo_updates_finish(&updates, NULL);
+  if (rc == MSG_OK || rc == MSG_EXISTS)
+    return MSG_OK;
+  if (err)
+    *err = updates.failure;
   return rc;
 }
 
@@ -271,7 +267,7 @@ int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
       msg_mongo_restart_timeout(s, u);
   }
   if (rc == MSG_OK && ids.n)
-    rc = crown(s, u, &ids, err);
+    rc = msg_mongo_alone(s, u, crown, &ids, err);
   msg_mongo_ids_clear(&ids);
   msg_mongo_groups_clear(&headless);
   return rc;

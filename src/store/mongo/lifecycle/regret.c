@@ -206,6 +206,7 @@ static int undo_now(msg_mongo_session *s, const msg_mongo_regret *r, msg_err *er
   int rc = msg_mongo_take_bounded(s, "undo", &u, err);
   if (rc != MSG_OK)
     return rc;
+  u.compensates = true;
   rc = r->lsid ? end_session(&u, r->lsid, err) : msg_mongo_everywhere(s, &u, undo, (void *)r, err);
   msg_mongo_give(&u);
   return rc;

@@ -4,7 +4,7 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/client/transaction_leftovers.h"
-#include "store/mongo/client/write.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/seen_marks.h"
@@ -52,8 +52,7 @@ static void append_deletion(bson_t *pipeline, bool in_lane) {
   bson_destroy(&now);
 }
 
-static bool add_part(msg_mongo_updates *updates, const msg_mongo_seen_by *by, bool in_lane,
-                     bson_error_t *error) {
+static void add_part(msg_mongo_updates *updates, const msg_mongo_seen_by *by, bool in_lane) {
   bson_t filter = BSON_INITIALIZER, set = BSON_INITIALIZER, names;
   msg_mongo_append_ids(&filter, "_id", "$in", by->ids.at, by->ids.n);
   BSON_APPEND_DOCUMENT_BEGIN(&filter, "processed_by", &names);
@@ -63,30 +62,19 @@ static bool add_part(msg_mongo_updates *updates, const msg_mongo_seen_by *by, bo
   bson_t *change = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&set), "}");
   if (by->deletes)
     append_deletion(change, in_lane);
-  bool ok = msg_mongo_updates_add(updates, &filter, change, false, error);
+  msg_mongo_updates_add(updates, &filter, change, MSG_MONGO_WRITE_MANY);
   bson_destroy(change);
   bson_destroy(&set);
   bson_destroy(&filter);
-  return ok;
 }
 
 static int write_parts(msg_mongo_txn *t, void *arg, msg_err *err) {
   const msg_mongo_seen_list *l = arg;
-  bson_error_t error = {0};
-  bson_t reply = BSON_INITIALIZER;
   msg_mongo_updates updates;
-  bool ok = true;
-  msg_mongo_updates_begin(&updates, t->u, l->place->at.messages, &t->opts);
-  for (size_t i = 0; ok && i < l->n; i++)
-    ok = add_part(&updates, &l->at[i], l->place->kind == MSG_MONGO_LANES, &error);
-  if (ok) {
-    bson_destroy(&reply);
-    ok = msg_mongo_updates_run(&updates, &reply, &error);
-  }
-  int rc = ok ? MSG_OK : msg_mongo_txn_fail(t, "await", &error, &reply, err);
-  bson_destroy(&reply);
-  msg_mongo_updates_end(&updates);
-  return rc;
+  msg_mongo_updates_begin(&updates, t, l->place->at.messages, "await");
+  for (size_t i = 0; i < l->n; i++)
+    add_part(&updates, &l->at[i], l->place->kind == MSG_MONGO_LANES);
+  return msg_mongo_updates_finish(&updates, err);
 }
 
 static msg_mongo_session session_at(msg_mongo_store *store, msg_mongo_place *place) {

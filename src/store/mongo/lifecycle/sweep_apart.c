@@ -8,6 +8,7 @@
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/statement.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -84,12 +85,11 @@ static bson_t *shown(const bson_t *doc) {
 static int delete_it(msg_mongo_txn *t, const bson_t *filter, msg_err *err) {
   bson_error_t error;
   bson_t reply;
-  mongoc_collection_t *c = msg_mongo_collection(t->u, t->s->names.messages);
+  msg_mongo_statement one = {.filter = filter, .kind = MSG_MONGO_WRITE_ONE};
   int rc = MSG_OK;
-  if (!mongoc_collection_delete_one(c, filter, &t->opts, &reply, &error))
+  if (!msg_mongo_statement_run(t->u, t->s->names.messages, one, &t->opts, &reply, &error))
     rc = msg_mongo_txn_fail(t, "sweep", &error, &reply, err);
   bson_destroy(&reply);
-  mongoc_collection_destroy(c);
   return rc;
 }
 
@@ -98,7 +98,7 @@ static int insert_at(msg_mongo_txn *t, const msg_mongo_place *p, const bson_t *d
   bson_t reply;
   mongoc_collection_t *c = msg_mongo_collection(t->u, p->at.messages);
   int rc = MSG_OK;
-  if (!mongoc_collection_insert_one(c, doc, &t->opts, &reply, &error))
+  if (!mongoc_collection_insert_one(c, doc, msg_mongo_write_opts(t->u, &t->opts), &reply, &error))
     rc = msg_mongo_txn_fail(t, "sweep", &error, &reply, err);
   bson_destroy(&reply);
   mongoc_collection_destroy(c);

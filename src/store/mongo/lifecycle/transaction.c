@@ -74,6 +74,7 @@ static mongoc_client_session_t *session_new(msg_mongo_use *u, bson_error_t *erro
   mongoc_read_concern_t *r = mongoc_read_concern_new();
   mongoc_read_concern_set_level(r, MONGOC_READ_CONCERN_LEVEL_SNAPSHOT);
   mongoc_transaction_opts_set_read_concern(opts, r);
+  mongoc_transaction_opts_set_max_commit_time_ms(opts, msg_mongo_commit_limit_ms(u));
   mongoc_session_opts_set_default_transaction_opts(session_opts, opts);
   mongoc_client_session_t *session = mongoc_client_start_session(u->client, session_opts, error);
   mongoc_read_concern_destroy(r);

@@ -8,6 +8,8 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/statement.h"
+#include "store/mongo/client/work.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/membership/presence_people.h"
 #include "store/mongo/membership/status_answers.h"
@@ -24,10 +26,11 @@ static const msg_oid KEEPER_ID; /* no message has the id of zeroes */
 
 /* It looks like a message that is settled, so no verb and no Java node takes or shows it. Its end
  * moves in steps, so that mostly nothing is written. */
-static int put_keeper(msg_mongo_session *at, msg_mongo_use *u, msg_err *err) {
-  mongoc_collection_t *c = msg_mongo_collection(u, at->names.messages);
+static int put_keeper(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const msg_mongo_session *at = t->s;
+  (void)arg;
   bson_t filter = BSON_INITIALIZER, reply;
-  bson_t *opts = BCON_NEW("upsert", BCON_BOOL(true), "writeConcern", "{", "w", BCON_INT32(1), "}");
+  bson_t *opts = BCON_NEW("writeConcern", "{", "w", BCON_INT32(1), "}");
   int64_t step = msg_mongo_now_ms(at->store) / MSG_MONGO_RENEW_MS;
   bson_t *change = BCON_NEW("$set", "{", "recipients", "[", KEEPER, "]", "processed_by", "[",
                             KEEPER, "]", "sq", "{", "state", "done", "}", "delete_at",
@@ -35,14 +38,14 @@ static int put_keeper(msg_mongo_session *at, msg_mongo_use *u, msg_err *err) {
   bson_error_t error;
   int rc = MSG_OK;
   msg_mongo_append_oid(&filter, "_id", &KEEPER_ID);
-  if (!mongoc_collection_update_one(c, &filter, change, opts, &reply, &error) &&
+  msg_mongo_statement upsert = {&filter, change, MSG_MONGO_UPSERT, NULL};
+  if (!msg_mongo_statement_run(t->u, at->names.messages, upsert, opts, &reply, &error) &&
       !msg_mongo_is_duplicate(&error, &reply))
-    rc = msg_mongo_fail(at->store, "make lane", &error, &reply, err);
+    rc = msg_mongo_txn_fail(t, "make lane", &error, &reply, err);
   bson_destroy(&reply);
   bson_destroy(change);
   bson_destroy(opts);
   bson_destroy(&filter);
-  mongoc_collection_destroy(c);
   return rc;
 }
 
@@ -60,7 +63,8 @@ int msg_mongo_lane_make(msg_mongo_session *s, msg_mongo_use *u, const char *node
   msg_mongo_session at = msg_mongo_session_at(s, p);
   msg_mongo_forget_indexes(&at); /* another process may have dropped it */
   int rc = msg_mongo_indexes(&at, u, err);
-  return rc == MSG_OK && !s->queue->layout->topics ? put_keeper(&at, u, err) : rc;
+  return rc == MSG_OK && !s->queue->layout->topics ? msg_mongo_alone(&at, u, put_keeper, NULL, err)
+                                                   : rc;
 }
 
 /* Its owner may close meanwhile, and drop it just before it is made again. */
@@ -94,7 +98,8 @@ static int drop(msg_mongo_session *s, msg_mongo_use *u, const char *collection, 
   mongoc_collection_t *c = msg_mongo_collection(u, collection);
   bson_error_t error;
   int rc = MSG_OK;
-  if (!mongoc_collection_drop(c, &error) && error.code != NOT_FOUND)
+  if (!mongoc_collection_drop_with_opts(c, msg_mongo_write_opts(u, NULL), &error) &&
+      error.code != NOT_FOUND)
     rc = msg_mongo_fail(s->store, "drop lane", &error, NULL, err);
   mongoc_collection_destroy(c);
   return rc;
@@ -107,7 +112,8 @@ static int rename_lane(msg_mongo_session *s, msg_mongo_use *u, const char *from,
   mongoc_collection_t *c = msg_mongo_collection(u, from);
   bson_error_t error;
   int rc = MSG_OK;
-  if (!mongoc_collection_rename(c, s->store->db, to, false, &error))
+  if (!mongoc_collection_rename_with_opts(c, s->store->db, to, false, msg_mongo_write_opts(u, NULL),
+                                          &error))
     rc = error.code == NOT_FOUND || error.code == NO_CODE ? MSG_NOTFOUND
          : error.code == EXISTS || error.code == INDEX_BUILD
              ? MSG_BUSY
@@ -139,7 +145,7 @@ static int restore(void *arg, const bson_t *doc, msg_err *err) {
   bson_error_t error;
   bson_t reply;
   int rc = MSG_OK;
-  if (!mongoc_collection_insert_one(c, doc, NULL, &reply, &error) &&
+  if (!mongoc_collection_insert_one(c, doc, msg_mongo_write_opts(w->u, NULL), &reply, &error) &&
       !msg_mongo_is_duplicate(&error, &reply))
     rc = msg_mongo_fail(w->s->store, "drop lane", &error, &reply, err);
   bson_destroy(&reply);

@@ -9,9 +9,9 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/lane.h"
@@ -89,46 +89,24 @@ static bson_t *document_of(const msg_mongo_session *s, const msg_participant *p,
   return change;
 }
 
-static bool add_upsert(msg_mongo_session *s, mongoc_bulk_operation_t *bulk,
-                       const msg_participant *p, int64_t last_seen_ms, bson_error_t *error) {
-  bson_t *filter = BCON_NEW("_id", BCON_UTF8(p->node));
-  bson_t *change = document_of(s, p, last_seen_ms);
-  bson_t *opts = BCON_NEW("upsert", BCON_BOOL(true));
-  bool ok = mongoc_bulk_operation_update_one_with_opts(bulk, filter, change, opts, error);
-  bson_destroy(filter);
-  bson_destroy(change);
-  bson_destroy(opts);
-  return ok;
-}
+typedef struct heartbeats {
+  const msg_mongo_own *nodes;
+  size_t n;
+  int64_t last_seen_ms;
+} heartbeats;
 
-static bool add_prune(mongoc_bulk_operation_t *bulk, int64_t before_ms, bson_error_t *error) {
-  bson_t *filter = BCON_NEW("last_seen", "{", "$lt", BCON_INT64(before_ms), "}");
-  bool ok = mongoc_bulk_operation_remove_many_with_opts(bulk, filter, NULL, error);
-  bson_destroy(filter);
-  return ok;
-}
-
-/* Idempotent: the driver tries it again by itself. */
-static int run_bulk(msg_mongo_session *s, mongoc_bulk_operation_t *bulk, bool ok,
-                    bson_error_t *error, msg_err *err) {
-  bson_t reply = BSON_INITIALIZER;
-  if (ok) {
-    bson_destroy(&reply);
-    ok = mongoc_bulk_operation_execute(bulk, &reply, error) != 0;
+static int write_heartbeats(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const heartbeats *all = arg;
+  msg_mongo_updates updates;
+  msg_mongo_updates_begin(&updates, t, t->s->names.participants, "announce");
+  for (size_t i = 0; i < all->n; i++) {
+    bson_t *filter = BCON_NEW("_id", BCON_UTF8(all->nodes[i].row.node));
+    bson_t *change = document_of(t->s, &all->nodes[i].row, all->last_seen_ms);
+    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    bson_destroy(change);
+    bson_destroy(filter);
   }
-  int rc = ok ? MSG_OK : msg_mongo_fail(s->store, "announce", error, &reply, err);
-  bson_destroy(&reply);
-  mongoc_bulk_operation_destroy(bulk);
-  return rc;
-}
-
-static mongoc_bulk_operation_t *new_bulk(msg_mongo_session *s, msg_mongo_use *u) {
-  bson_t *opts = BCON_NEW("ordered", BCON_BOOL(false));
-  mongoc_collection_t *c = msg_mongo_collection(u, s->names.participants);
-  mongoc_bulk_operation_t *bulk = mongoc_collection_create_bulk_operation_with_opts(c, opts);
-  mongoc_collection_destroy(c);
-  bson_destroy(opts);
-  return bulk;
+  return msg_mongo_updates_finish(&updates, err);
 }
 
 /* --- the verbs ----------------------------------------------------------------------------- */
@@ -165,14 +143,13 @@ static int check_lane(msg_mongo_session *s, msg_mongo_use *u, const msg_particip
 
 /* Its lane comes last: from then on whoever would drop it sees that its owner lives. */
 static int put(msg_mongo_session *s, msg_mongo_use *u, const msg_participant *p, msg_err *err) {
-  bson_error_t error = {0};
   int64_t gone;
   int rc = check_lane(s, u, p, err);
   if (rc != MSG_OK)
     return rc;
-  mongoc_bulk_operation_t *bulk = new_bulk(s, u);
-  int64_t last_seen_ms = p->last_seen_ms + msg_mongo_clock_offset_ms(s->store);
-  rc = run_bulk(s, bulk, add_upsert(s, bulk, p, last_seen_ms, &error), &error, err);
+  const msg_mongo_own node = {.row = *p};
+  heartbeats one = {&node, 1, p->last_seen_ms + msg_mongo_clock_offset_ms(s->store)};
+  rc = msg_mongo_alone(s, u, write_heartbeats, &one, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_foreign_check(s, u, p->node, err);
@@ -217,13 +194,15 @@ static uint64_t heard_version(const msg_mongo_session *s) {
 
 static int beat(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_own *own, size_t n,
                 msg_err *err) {
-  bson_error_t error = {0};
-  int64_t now_ms = msg_mongo_now_ms(s->store);
-  mongoc_bulk_operation_t *bulk = new_bulk(s, u);
-  bool ok = add_prune(bulk, now_ms - PRUNE_TIMEOUTS * s->participant_timeout_ms, &error);
-  for (size_t i = 0; ok && i < n; i++)
-    ok = add_upsert(s, bulk, &own[i].row, now_ms, &error);
-  return run_bulk(s, bulk, ok, &error, err);
+  heartbeats all = {own, n, msg_mongo_now_ms(s->store)};
+  int rc = msg_mongo_alone(s, u, write_heartbeats, &all, err);
+  if (rc != MSG_OK)
+    return rc;
+  int64_t before_ms = all.last_seen_ms - PRUNE_TIMEOUTS * s->participant_timeout_ms;
+  bson_t *stale = BCON_NEW("last_seen", "{", "$lt", BCON_INT64(before_ms), "}");
+  rc = msg_mongo_delete(u, s->names.participants, "announce", stale, NULL, err);
+  bson_destroy(stale);
+  return rc;
 }
 
 /* What somebody began to listen to meanwhile may be overwritten: again. */
@@ -262,7 +241,6 @@ void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char 
   if (!msg_mongo_own_has(s->store, s->queue, node) ||
       msg_mongo_take_bounded(s, "listen", &u, NULL) != MSG_OK)
     return;
-  mongoc_collection_t *c = msg_mongo_collection(&u, s->names.participants);
   bson_t *opts = BCON_NEW("writeConcern", "{", "w", BCON_INT32(1), "}");
   bson_t *filter = BCON_NEW("_id", BCON_UTF8(node));
   bson_t *change =
@@ -273,12 +251,14 @@ void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char 
     BCON_APPEND(change, "$set", "{", start.s, BCON_INT64(start_ms), "}");
   else
     BCON_APPEND(change, "$unset", "{", missed.s, BCON_INT32(1), "}");
-  msg_mongo_bound(&u);
-  mongoc_collection_update_one(c, filter, change, opts, NULL, NULL);
+  msg_mongo_statement one = {filter, change, MSG_MONGO_WRITE_ONE, NULL};
+  bson_t reply;
+  bson_error_t error;
+  msg_mongo_statement_run(&u, s->names.participants, one, opts, &reply, &error);
+  bson_destroy(&reply);
   bson_destroy(change);
   bson_destroy(filter);
   bson_destroy(opts);
-  mongoc_collection_destroy(c);
   msg_mongo_give(&u);
 }
 

@@ -14,7 +14,7 @@ msg_mongo_field msg_mongo_pattern_field(const char *prefix, const char *pattern)
 /** A node of this process listens, or does not any more: its participant says so. */
 void msg_mongo_presence_tell(msg_mongo_session *s, const char *node, const char *pattern,
                              bool listens, int64_t start_ms);
-/** The own nodes live on, those long dead are removed: one bulk write. Then the implementation
+/** The own nodes live on, and those long dead are removed. Then the implementation
  *  check of what the others say. */
 int msg_mongo_heartbeat(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** How often, by the settings of the process's nodes. */

@@ -44,8 +44,8 @@ static int insert(msg_mongo_txn *t, const char *id, int64_t batch, const char *r
   bson_error_t error;
   bson_t reply;
   int rc = MSG_OK;
-  msg_mongo_bound(t->u);
-  if (!mongoc_collection_insert_one(collection, doc, &t->opts, &reply, &error))
+  if (!mongoc_collection_insert_one(collection, doc, msg_mongo_write_opts(t->u, &t->opts), &reply,
+                                    &error))
     rc = msg_mongo_txn_fail(t, "relay", &error, &reply, err);
   bson_destroy(&reply);
   mongoc_collection_destroy(collection);

@@ -10,6 +10,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/statement.h"
 #include "store/mongo/format/query.h"
 
 #define AT_ONCE    2  /* batches under way, */
@@ -95,38 +96,27 @@ static void forgive_ours(struct batch *b) {
   bson_destroy(&filter);
 }
 
-/* One error of the reply's list. */
-static void note_error(struct batch *b, const bson_iter_t *element) {
-  bson_t doc;
-  uint32_t len;
-  const uint8_t *data;
-  if (!BSON_ITER_HOLDS_DOCUMENT(element))
-    return;
-  bson_iter_document(element, &len, &data);
-  if (!bson_init_static(&doc, data, len))
-    return;
-  int64_t index = msg_mongo_get_int(&doc, "index", -1);
-  const char *text = msg_mongo_get_text(&doc, "errmsg");
-  bson_error_t error = {.domain = MONGOC_ERROR_SERVER,
-                        .code = (uint32_t)msg_mongo_get_int(&doc, "code", 0)};
-  if (index < 0 || index >= (int64_t)b->n)
-    return;
-  waiting *w = b->at[index];
-  bson_strncpy(error.message, text ? text : "refused", sizeof error.message);
-  w->rc = msg_mongo_is_duplicate_id(&error)
-              ? msg_mongo_taken(&w->message->id, &w->err)
-              : msg_mongo_fail(b->s->store, "send", &error, NULL, &w->err);
-}
-
-/* Each error to whose it is. False: it is of the whole batch. */
-static bool share_errors(struct batch *b, const bson_t *reply) {
-  bson_iter_t it, element;
-  if (!bson_iter_init_find(&it, reply, "writeErrors") || !BSON_ITER_HOLDS_ARRAY(&it) ||
-      !bson_iter_recurse(&it, &element))
+/* Gives each error to its sender. Returns false if *error concerns the whole batch. So does a time
+ * limit, because the server need not list the documents that it did not get to. */
+static bool share_errors(struct batch *b, const bson_t *reply, bson_error_t *error) {
+  enum { MAX_TIME_EXPIRED = 50 };
+  bson_iter_t element;
+  if (!msg_mongo_write_errors(reply, &element))
     return false;
   bool any = false;
-  for (; bson_iter_next(&element); any = true)
-    note_error(b, &element);
+  bson_error_t one;
+  for (int64_t index; msg_mongo_next_write_error(&element, &index, &one); any = true) {
+    if (one.code == MAX_TIME_EXPIRED) {
+      *error = one;
+      return false;
+    }
+    if (index < 0 || index >= (int64_t)b->n)
+      continue;
+    waiting *w = b->at[index];
+    w->rc = msg_mongo_is_duplicate_id(&one)
+                ? msg_mongo_taken(&w->message->id, &w->err)
+                : msg_mongo_fail(b->s->store, "send", &one, NULL, &w->err);
+  }
   return any && !bson_has_field(reply, "writeConcernErrors");
 }
 
@@ -154,9 +144,9 @@ static void insert(struct batch *b) {
     bson_t reply;
     msg_err err = MSG_ERR_INIT;
     fail_all(b, MSG_OK, &err);
-    msg_mongo_bound(b->u);
-    bool ok = mongoc_collection_insert_many(c, b->docs, b->n, opts, &reply, &error);
-    bool shared = ok || share_errors(b, &reply);
+    bool ok = mongoc_collection_insert_many(c, b->docs, b->n, msg_mongo_write_opts(b->u, opts),
+                                            &reply, &error);
+    bool shared = ok || share_errors(b, &reply, &error);
     bool passing = !shared && msg_mongo_is_passing(&error, &reply);
     if (!shared)
       fail_all(b, msg_mongo_fail(b->s->store, "send", &error, &reply, &err), &err);

@@ -128,35 +128,36 @@ static int take_over(msg_mongo_txn *t, const struct entering *e, const msg_put *
 }
 
 static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
-  mongoc_collection_t *c = msg_mongo_collection(t->u, t->s->names.keys);
-  mongoc_bulk_operation_t *bulk = mongoc_collection_create_bulk_operation_with_opts(c, &t->opts);
-  bson_error_t error;
-  bson_t reply;
+  bson_t **docs = msg_alloc(e->n * sizeof(bson_t *));
+  if (!docs)
+    return msg_err_nomem(err);
   size_t n = 0;
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < e->n; i++) {
+  for (size_t i = 0; i < e->n; i++) {
     const msg_put *item = e->at[i];
-    bson_t doc = BSON_INITIALIZER;
     if (item->existed || e->known[i] || e->left[i])
       continue;
-    append_key(&doc, "_id", item->message);
-    msg_mongo_append_oid(&doc, "msg", &item->message->id);
-    BSON_APPEND_DATE_TIME(&doc, "until",
+    bson_t *doc = docs[n++] = bson_new();
+    append_key(doc, "_id", item->message);
+    msg_mongo_append_oid(doc, "msg", &item->message->id);
+    BSON_APPEND_DATE_TIME(doc, "until",
                           item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
-    if (!mongoc_bulk_operation_insert_with_opts(bulk, &doc, NULL, &error))
-      rc = msg_mongo_txn_fail(t, "send", &error, NULL, err);
-    bson_destroy(&doc);
-    n++;
   }
-  if (rc == MSG_OK && n) {
-    if (!mongoc_bulk_operation_execute(bulk, &reply, &error)) {
+  int rc = MSG_OK;
+  if (n > 0) {
+    mongoc_collection_t *c = msg_mongo_collection(t->u, t->s->names.keys);
+    const bson_t *opts = msg_mongo_write_opts(t->u, &t->opts);
+    bson_error_t error;
+    bson_t reply;
+    if (!mongoc_collection_insert_many(c, (const bson_t **)docs, n, opts, &reply, &error)) {
       rc = msg_mongo_txn_fail(t, "send", &error, &reply, err);
       t->again = t->again || msg_mongo_is_duplicate(&error, &reply); /* another was faster */
     }
     bson_destroy(&reply);
+    mongoc_collection_destroy(c);
   }
-  mongoc_bulk_operation_destroy(bulk);
-  mongoc_collection_destroy(c);
+  while (n > 0)
+    bson_destroy(docs[--n]);
+  msg_free(docs);
   return rc;
 }
 

@@ -1,7 +1,7 @@
 #include "store/mongo/producer/unique_ids.h"
 
 #include "store/mongo/client/clock.h"
-#include "store/mongo/client/fail.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/put_combine.h"
 
@@ -14,35 +14,21 @@ bool msg_mongo_needs_reservation(const msg_mongo_store *store, const msg_message
 /* Two open transactions do not see each other's messages. Both write the id's reservation, so one
  * has a write conflict, runs again and then finds the message. Nobody reads a reservation. */
 static int write_reservations(msg_mongo_txn *t, const msg_mongo_ids *ids, msg_err *err) {
-  mongoc_collection_t *keys = msg_mongo_collection(t->u, t->s->names.keys);
-  mongoc_bulk_operation_t *bulk = mongoc_collection_create_bulk_operation_with_opts(keys, &t->opts);
   int64_t until_ms = msg_mongo_now_ms(t->s->store) + RESERVATION_MS;
   /* An update that changed nothing would not conflict, hence the counter. */
   bson_t *change = BCON_NEW("$set", "{", "until", BCON_DATE_TIME(until_ms), "}", "$inc", "{",
                             "sends", BCON_INT32(1), "}");
-  bson_t *upsert = BCON_NEW("upsert", BCON_BOOL(true));
-  bson_error_t error;
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < ids->n; i++) {
+  msg_mongo_updates updates;
+  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "send");
+  for (size_t i = 0; i < ids->n; i++) {
     bson_t filter = BSON_INITIALIZER;
     msg_mongo_append_oid(&filter, "_id", &ids->at[i]);
-    if (!mongoc_bulk_operation_update_one_with_opts(bulk, &filter, change, upsert, &error))
-      rc = msg_mongo_txn_fail(t, "send", &error, NULL, err);
+    msg_mongo_updates_add(&updates, &filter, change, MSG_MONGO_UPSERT);
     bson_destroy(&filter);
   }
-  if (rc == MSG_OK) {
-    bson_t reply;
-    msg_mongo_bound(t->u);
-    if (!mongoc_bulk_operation_execute(bulk, &reply, &error)) {
-      rc = msg_mongo_txn_fail(t, "send", &error, &reply, err);
-      t->again = t->again || msg_mongo_is_duplicate(&error, &reply);
-    }
-    bson_destroy(&reply);
-  }
-  bson_destroy(upsert);
   bson_destroy(change);
-  mongoc_bulk_operation_destroy(bulk);
-  mongoc_collection_destroy(keys);
+  int rc = msg_mongo_updates_finish(&updates, err);
+  t->again = t->again || rc == MSG_EXISTS;
   return rc;
 }
 
