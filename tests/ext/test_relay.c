@@ -111,11 +111,11 @@ static int open_session(msg_store *store, msg_host *host, const char *queue,
       .records.list = no_records,
       .transaction = {.apply = apply, .check = check, .receipt = read_receipt},
       .membership.presence_put = announce};
-  (void)store, (void)host, (void)queue, (void)settings;
+  (void)host, (void)queue, (void)settings;
   *out = msg_alloc(sizeof **out);
   if (!*out)
     return msg_err_nomem(err);
-  (*out)->ops = &OPS;
+  **out = (msg_session){.ops = &OPS, .store = store};
   return MSG_OK;
 }
 
