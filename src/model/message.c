@@ -201,6 +201,25 @@ static int cmp_i64(int64_t a, int64_t b) {
   return (a > b) - (a < b);
 }
 
+int64_t msg_message_correct_times(msg_message *m, int64_t ahead_ms, int64_t now_ms) {
+  int64_t sent_ms = m->timestamp_ms;
+  if (sent_ms - now_ms > ahead_ms)
+    ahead_ms = sent_ms - now_ms;
+  if (m->copied || ahead_ms == 0)
+    return 0;
+  m->timestamp_ms -= ahead_ms;
+  /* The clock may have been right at the send and wrong only later, so `ahead_ms` could end a delay
+   * early. Only a timestamp in the future proves that the send's own clock was ahead. */
+  if (m->deliver_at_ms == sent_ms)
+    m->deliver_at_ms = m->timestamp_ms;
+  else if (m->delay_ms > 0 && sent_ms > now_ms)
+    m->deliver_at_ms = msg_clock_add(now_ms, m->delay_ms);
+  if (m->delete_at_ms != MSG_NEVER)
+    m->delete_at_ms = msg_clock_add(
+        m->deliver_at_ms > m->timestamp_ms ? m->deliver_at_ms : m->timestamp_ms, m->ttl_ms);
+  return ahead_ms;
+}
+
 msg_rank msg_message_rank(const msg_message *m) {
   return (msg_rank){m->priority, m->deliver_at_ms, m->seq, m->id};
 }

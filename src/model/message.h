@@ -52,6 +52,7 @@ typedef struct msg_message {
   /* ours */
   int64_t seq;           /* store order; 0 where the store has none */
   int64_t deliver_at_ms; /* 0: at once */
+  int64_t delay_ms;      /* To put: the delay that gave deliver_at_ms; 0 if a time was given. */
   char *key;             /* de-duplication, or NULL */
   char *group;           /* FIFO, or NULL */
   enum msg_state state;
@@ -113,6 +114,11 @@ void msg_list_keep(msg_list *l, bool (*keeps)(void *arg, size_t i, const msg_mes
 void msg_list_sort(msg_list *l);
 /** Is a message of this id among those from `from` on? */
 bool msg_list_has(const msg_list *l, size_t from, const msg_oid *id);
+
+/** Corrects the times of a message that is not stored yet, after the clock went back by `ahead_ms`.
+ *  The delay then ends no later than if it began now, and a given deliver_at stays. Returns how far
+ *  the timestamp went back. */
+int64_t msg_message_correct_times(msg_message *m, int64_t ahead_ms, int64_t now_ms);
 
 /* A place in delivery order. */
 typedef struct msg_rank {

@@ -211,6 +211,10 @@ static void append_locked(msg_backlog *b, msg_entries *list) {
       msg_free(entry);
       continue;
     }
+    if (entry->row.created_ms < b->last_created_ms)
+      b->set_back_ms += b->last_created_ms - entry->row.created_ms;
+    b->last_created_ms = entry->row.created_ms;
+    entry->set_back_ms = b->set_back_ms;
     entry->serial = ++b->last_serial;
     b->count++;
     b->bytes += entry->row.size;

@@ -11,8 +11,9 @@
 
 typedef struct msg_entry {
   struct msg_entry *next;
-  uint64_t serial;    /* the order in which entries joined the backlog */
-  msg_outbox_row row; /* its body points to `body` */
+  uint64_t serial;     /* the order in which entries joined the backlog */
+  int64_t set_back_ms; /* the backlog's value when the entry joined */
+  msg_outbox_row row;  /* its body points to `body` */
   unsigned char body[];
 } msg_entry;
 
@@ -48,6 +49,8 @@ typedef struct msg_backlog {
   size_t count, bytes; /* of both lists */
   uint64_t last_serial;
   int64_t last_batch;
+  int64_t last_created_ms;
+  int64_t set_back_ms; /* the sum of the steps by which the clock went back from row to row */
   struct msg_writer *writers; /* sorted by id */
   size_t writer_count, writer_cap;
 } msg_backlog;

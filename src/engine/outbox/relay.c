@@ -63,12 +63,15 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
   bool single = d->receipt.retry || entry->serial <= r->single_until;
   /* A unit keeps only the first send of a key, so it must not reach past a key's window. */
   int64_t keys_until_ms = MSG_NEVER;
+  int64_t now_ms = msg_clock_now_ms(), newest_ms = r->backlog.last_created_ms;
+  int64_t set_back_ms = r->backlog.set_back_ms + (newest_ms > now_ms ? newest_ms - now_ms : 0);
   size_t bytes = 0;
   for (; entry && msg_oid_cmp(&entry->row.writer, &d->first.writer) == 0; entry = entry->next) {
     const msg_outbox_row *row = &entry->row;
+    int64_t ahead_ms = set_back_ms - entry->set_back_ms; /* The clock went back by this since. */
     if (row->batch != d->receipt.last &&
         (single || d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
-         row->created_ms >= keys_until_ms))
+         row->created_ms - ahead_ms >= keys_until_ms))
       return;
     d->receipt.last = row->batch;
     d->last_serial = entry->serial;
@@ -80,6 +83,8 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
     if (msg_record_decode(row->body, row->size, record, &d->error) != MSG_OK)
       return;
     bytes += row->size;
+    if (!record->settles)
+      record->key_until_ms -= msg_message_correct_times(&record->message, ahead_ms, now_ms);
     if (record->message.key && record->key_until_ms < keys_until_ms)
       keys_until_ms = record->key_until_ms;
   }
