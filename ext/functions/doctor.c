@@ -207,6 +207,35 @@ static int tell_monitor(const struct examination *x) {
   return tell(x, "monitor", text, last.rc == MSG_OK ? NULL : last.text);
 }
 
+/* SQLite commits several files atomically only if each has a rollback journal on disk. */
+static int tell_outbox_file(const struct examination *x, msg_err *err) {
+  const msg_settings *settings = &x->o->channel->settings;
+  if (!settings->outbox)
+    return MSG_OK;
+  if (settings->outbox_file && sqlite3_txn_state(x->c->db, settings->outbox_file) < 0)
+    return tell(x, "outbox file", settings->outbox_file,
+                "this schema is not attached: attach it, or correct the setting outbox_file");
+  if (settings->outbox_file)
+    return MSG_OK;
+  char names[256];
+  int rc = msg_nested_text(
+      x->c,
+      "SELECT 'the first that is changed of ' || group_concat(name, ', ') FROM pragma_database_list"
+      " LEFT JOIN pragma_journal_mode ON schema = name WHERE file <> '' HAVING count(*) > 1"
+      " AND total(journal_mode IN ('delete', 'truncate', 'persist')) < count(*)",
+      names, sizeof names, err);
+  if (rc == MSG_AUTH)
+    return tell(
+        x, "outbox file", "the first that is locked",
+        "the authorizer forbids the pragmas that tell which file a transaction has changed: "
+        "if you attach files, name the one with your rows in the setting outbox_file");
+  if (rc != MSG_OK || !names[0])
+    return rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
+  return tell(x, "outbox file", names,
+              "these files do not commit together: if a transaction changes several, name the one "
+              "that its messages belong to in the setting outbox_file");
+}
+
 static int tell_store(struct examination *x, msg_err *err) {
   msg_call call;
   int rc = tell_node(x);
@@ -214,6 +243,8 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = msg_dispatch_describe(x->c, x->o, x->fn, x->arg, err);
   if (rc == MSG_OK && x->o->channel)
     rc = msg_channel_describe(x->o->channel, x->fn, x->arg, err);
+  if (rc == MSG_OK && x->o->channel)
+    rc = tell_outbox_file(x, err);
   if (rc == MSG_OK)
     rc = msg_connection_call(x->c, x->o, MSG_CALL_READ, &call, err);
   if (rc == MSG_OK)

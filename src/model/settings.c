@@ -63,6 +63,8 @@ static const msg_setting_info INFO[] = {
     {"offline", "", "MongoDB: open, send and commit without waiting for the server", "false",
      false},
     {"outbox_max_bytes", "bytes", "MongoDB: most that may wait in the outbox", "268435456", true},
+    {"outbox_file", "", "MongoDB: schema of the outbox; null: the first file that is changed",
+     "null", false},
     {"cache_commit_messages", "", "answer every cache notice, not only ALL", "false", true},
     {"dispatch", "", "stored, or concurrent: a send returns before it is durable", "stored", false},
     {"dispatch_jobs", "", "dispatch for jobs alone; null: as dispatch", "null", false},
@@ -115,6 +117,7 @@ static const struct rule RULES[COUNT] = {
     {KIND_BOOL, AT(outbox), 0, 0, NULL},
     {KIND_BOOL, AT(offline), 0, 0, NULL},
     {KIND_INT, AT(outbox_max_bytes), 1, INT64_C(1) << 40, NULL},
+    {KIND_TEXT, AT(outbox_file), 0, 0, NULL},
     {KIND_BOOL, AT(cache_commit_messages), 0, 0, NULL},
     {KIND_WORD, AT(dispatch), 0, 0, DISPATCHES},
     {KIND_WORD, AT(dispatch_jobs), 0, 0, DISPATCHES},
@@ -329,7 +332,8 @@ static int set_text(msg_settings *s, size_t i, const msg_value *v, msg_err *err)
   char **at = field(s, i);
   int rc = at == &s->queue       ? msg_queue_check(text, err)
            : at == &s->sender_id ? msg_node_name_check(text, err)
-                                 : check_word(i, v->p, &text, err);
+           : RULES[i].words      ? check_word(i, v->p, &text, err)
+                                 : MSG_OK;
   if (rc != MSG_OK)
     return rc;
   char *copy = msg_strdup(text);

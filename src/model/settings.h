@@ -41,6 +41,7 @@ typedef struct msg_settings {
   bool outbox;                        /* MongoDB; true */
   bool offline;                       /* MongoDB; false */
   int64_t outbox_max_bytes;           /* MongoDB; 256 MiB */
+  char *outbox_file;                  /* MongoDB; NULL: the first file that a transaction changes */
   bool cache_commit_messages;         /* false */
   char *dispatch;                     /* NULL: "stored", or "concurrent" */
   char *dispatch_jobs;                /* NULL: as dispatch */

@@ -52,6 +52,13 @@ typedef struct msg_outbox_ops {
   /** Describes database number `index` of the host; 0 is main. Returns false past the last one.
    *  The texts are valid until the database is detached. */
   bool (*file)(void *host, int index, msg_outbox_file *out);
+  /** Finds the file whose commit decides the host's transaction: the schema `preferred` (or NULL)
+   *  if the transaction holds its write lock, else the first file that the transaction has changed,
+   *  else the first that it has locked. Returns MSG_NOTFOUND if it has locked none. Any other error
+   *  must fail the commit. */
+  int (*written_file)(void *host, const char *preferred, msg_outbox_file *out, msg_err *err);
+  /** Tells whether the identified file is still a database of the host. */
+  bool (*is_attached)(void *host, const msg_outbox_file *file);
   /** Notes which file the path names now. `open` refuses another file under that path. */
   void (*identify)(msg_outbox_file *file);
   /** Opens the rows of one destination. `host` may be NULL. The arguments must outlive the table.

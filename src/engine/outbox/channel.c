@@ -6,14 +6,37 @@
 #include "base/mem.h"
 #include "base/str.h"
 
+/* Stops the relays of detached files, once they have delivered everything. */
+static void release_detached(msg_channel *channel) {
+  const msg_txn *txn = channel->txn;
+  for (msg_channel_file **link = &channel->files; *link;) {
+    msg_channel_file *f = *link;
+    msg_relay_status status;
+    msg_relay_get_status(f->relay, &status);
+    bool needed = status.count > 0 || txn->recorded ||
+                  txn->ops->is_attached(txn->host, &msg_relay_backlog(f->relay)->file);
+    for (size_t i = 0; !needed && i < txn->buffer.n; i++)
+      needed = txn->buffer.at[i]->discard_file == f;
+    if (needed) {
+      link = &f->next;
+      continue;
+    }
+    *link = f->next;
+    msg_relay_release(f->relay);
+    msg_free(f);
+  }
+}
+
 int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_channel_file **out,
                        msg_err *err) {
   msg_outbox_file wanted = *file;
   wanted.read_only = file->read_only || channel->read_only;
+  release_detached(channel);
   msg_channel_file **link = &channel->files;
   for (; *link; link = &(*link)->next) {
     const msg_outbox_file *known = &msg_relay_backlog((*link)->relay)->file;
-    if (known->read_only == wanted.read_only && strcmp(known->path, wanted.path) == 0)
+    if (known->read_only == wanted.read_only && strcmp(known->path, wanted.path) == 0 &&
+        channel->txn->ops->is_attached(channel->txn->host, known))
       break;
   }
   if (!*link) {
@@ -41,6 +64,7 @@ int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *er
   /* After a busy COMMIT the host would show rows that are not committed. */
   if (txn->recorded)
     return MSG_OK;
+  release_detached(channel);
   for (int i = 0; txn->ops->file(txn->host, i, &file); i++) {
     msg_channel_file *f;
     if (!file.path[0])

@@ -7,6 +7,7 @@
 #include "base/patience.h"
 #include "base/str.h"
 #include "store/local/db/local.h"
+#include "store/local/outbox/changes.h"
 
 #define TABLE "\"%w\".msg_store_outbox"
 #define ROWS  "SELECT seq, writer, batch, created_at FROM " TABLE " WHERE destination = ?1"
@@ -16,6 +17,7 @@
 
 enum statement {
   CREATE,
+  INDEX,
   LOCK,
   PROBE,
   LOCKING_MODE,
@@ -33,6 +35,7 @@ static const char *const SQL[STATEMENTS] = {
     [CREATE] = "CREATE TABLE IF NOT EXISTS " TABLE "(seq INTEGER PRIMARY KEY,"
                " destination TEXT NOT NULL, writer BLOB NOT NULL, batch INTEGER NOT NULL,"
                " created_at INTEGER NOT NULL, body BLOB NOT NULL)",
+    [INDEX] = "CREATE INDEX IF NOT EXISTS " TABLE "_destination ON msg_store_outbox(destination)",
     [LOCK] = "DELETE FROM " TABLE " WHERE 0",
     [PROBE] = "SELECT 1 FROM " TABLE " WHERE 0",
     [LOCKING_MODE] = "PRAGMA \"%w\".locking_mode",
@@ -85,12 +88,51 @@ static void identify(msg_outbox_file *file) {
   file->identity = stat(file->path, &status) == 0 ? (uint64_t)status.st_ino : 0;
 }
 
-static const char *schema_of(sqlite3 *host, const char *path) {
-  msg_outbox_file file;
-  for (int i = 0; host && describe_file(host, i, &file); i++)
-    if (strcmp(file.path, path) == 0)
-      return schema_at(host, i);
+static int written_file(void *host, const char *preferred, msg_outbox_file *out, msg_err *err) {
+  int first = -1, locked = 0;
+  for (int i = 0; describe_file(host, i, out); i++) {
+    if (!out->written || !out->path[0])
+      continue;
+    if (preferred && sqlite3_stricmp(schema_at(host, i), preferred) == 0)
+      return MSG_OK;
+    if (locked++ == 0)
+      first = i;
+  }
+  /* BEGIN IMMEDIATE locks every file, and a write to one of our virtual tables may lock main. */
+  for (int i = first; locked > 1 && describe_file(host, i, out); i++) {
+    const char *schema = schema_at(host, i);
+    bool changed = false;
+    int code =
+        out->written && out->path[0] ? msg_local_schema_changed(host, schema, &changed) : SQLITE_OK;
+    if (code != SQLITE_OK)
+      return msg_local_error(host, schema, msg_show(out->path).s, code, "outbox", err);
+    if (changed)
+      return MSG_OK;
+  }
+  return locked > 0 && describe_file(host, first, out) ? MSG_OK : MSG_NOTFOUND;
+}
+
+/* Tells whether the schema, which has the path of `file`, is another file that replaced it. */
+static bool is_successor(sqlite3 *host, const char *schema, const msg_outbox_file *file) {
+  msg_outbox_file now = *file;
+  int moved = 0; /* If the host's own file was moved away, the path says nothing about it. */
+  identify(&now);
+  if (now.identity == file->identity)
+    return false;
+  sqlite3_file_control(host, schema, SQLITE_FCNTL_HAS_MOVED, &moved);
+  return !moved;
+}
+
+static const char *schema_of(sqlite3 *host, const msg_outbox_file *file) {
+  msg_outbox_file found;
+  for (int i = 0; host && describe_file(host, i, &found); i++)
+    if (strcmp(found.path, file->path) == 0)
+      return i > 0 && is_successor(host, schema_at(host, i), file) ? NULL : schema_at(host, i);
   return NULL;
+}
+
+static bool is_attached(void *host, const msg_outbox_file *file) {
+  return schema_of(host, file) != NULL;
 }
 
 /* --- statements ---------------------------------------------------------------------------- */
@@ -188,13 +230,16 @@ static int use_own(msg_outbox_table *t, bool without_locks, msg_err *err) {
   return code == SQLITE_OK ? MSG_OK : fail(t, code, err);
 }
 
-static bool is_wal(const msg_outbox_table *t) {
+/* Without its WAL file a database is complete, and opening it with locks would create that file. */
+static bool uses_wal(const msg_outbox_table *t) {
+  struct stat status;
   sqlite3_file *file = NULL;
   unsigned char version = 0;
   sqlite3_file_control(t->db, t->schema, SQLITE_FCNTL_FILE_POINTER, (void *)&file);
   return file && file->pMethods &&
          file->pMethods->xRead(file, &version, 1, WRITE_VERSION_OFFSET) == SQLITE_OK &&
-         version == 2;
+         version == 2 &&
+         stat(sqlite3_filename_wal(sqlite3_db_filename(t->db, t->schema)), &status) == 0;
 }
 
 static bool holds_file(msg_outbox_table *t) {
@@ -219,7 +264,7 @@ static int find_table(const msg_outbox_table *t, msg_err *err) {
 
 static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access access,
                     msg_err *err) {
-  const char *schema = schema_of(host, t->file->path);
+  const char *schema = schema_of(host, t->file);
   use_host(t, host, schema);
   if (host && access == MSG_OUTBOX_WRITE) {
     if (!schema)
@@ -228,13 +273,16 @@ static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access a
     int rc = run(t, LOCK, err);
     if (rc == MSG_NOTFOUND && (rc = run(t, CREATE, err)) == MSG_OK)
       rc = run(t, LOCK, err);
+    /* Older versions create the table without the index, which only saves time. */
+    if (rc == MSG_OK && (rc = run(t, INDEX, err)) == MSG_AUTH)
+      rc = MSG_OK;
     return rc == MSG_NOTFOUND ? ignored(err) : rc;
   }
   if (schema && holds_file(t))
     return run(t, PROBE, err);
 
   int rc = use_own(t, access == MSG_OUTBOX_PEEK, err);
-  if (rc == MSG_OK && access == MSG_OUTBOX_PEEK && is_wal(t))
+  if (rc == MSG_OK && access == MSG_OUTBOX_PEEK && uses_wal(t))
     rc = use_own(t, false, err);
   if (rc == MSG_OK)
     rc = find_table(t, err);
@@ -366,6 +414,8 @@ static int reset_changes(msg_outbox_table *t, msg_err *err) {
 
 const msg_outbox_ops msg_local_outbox_ops = {
     .file = describe_file,
+    .written_file = written_file,
+    .is_attached = is_attached,
     .identify = identify,
     .open = open_table,
     .close = close_table,
