@@ -81,9 +81,13 @@ typedef struct msg_settle_item {
   bool done;         /* out: false when the lease is no longer theirs */
 } msg_settle_item;
 
+/* A release with a delay of 0 leaves the job in its place. With this delay the job is also ready at
+ * once, but its delivery time becomes the present, so that it follows the jobs that are waiting. */
+enum { MSG_DELAY_REQUEUE = -1 };
+
 typedef struct msg_settle {
   enum msg_settle_verb verb; /* FREE: by an operator, whoever owns it; ready again at once */
-  int64_t delay_ms;          /* RELEASE: >= 0 */
+  int64_t delay_ms;          /* RELEASE: >= 0, or MSG_DELAY_REQUEUE */
   int64_t lease_ms;          /* EXTEND: > 0, from now */
   const char *reason;        /* REJECT; RELEASE: the error to keep, or NULL */
   bool refund;               /* RELEASE: this delivery does not count as an attempt */

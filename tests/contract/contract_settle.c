@@ -204,6 +204,20 @@ static void release_goes_back_to_its_place(void **state) {
   msg_message_clear(&m);
 }
 
+static void a_requeued_job_follows_others_but_leads_its_group(void **state) {
+  contract *k = *state;
+  msg_list list = MSG_LIST_INIT;
+  PUT(.topic = "t", .text = "1", .exclusive = true, .group = "g");
+  PUT(.topic = "t", .text = "2", .exclusive = true, .group = "g");
+  PUT(.topic = "t", .text = "3", .exclusive = true);
+  contract_claim(k, k->s, "a", "t", 1, 100000, &list);
+  contract_pass(k, 10000);
+  assert_true(contract_settle(k, "a", MSG_SETTLE_RELEASE, &list.at[0].id, NULL, MSG_DELAY_REQUEUE));
+  assert_int_equal(contract_state(k, &list.at[0].id), MSG_STATE_READY);
+  assert_string_equal(contract_claimed(k, "a", "t", 9), "3 1");
+  msg_list_clear(&list);
+}
+
 static void release_of_the_last_attempt_is_death(void **state) {
   contract *k = *state;
   msg_message m = claimed_one(k, "a", 100000), got;
@@ -291,6 +305,7 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(an_id_given_with_other_tokens_too),
     cmocka_unit_test(release_gives_back),
     cmocka_unit_test(release_goes_back_to_its_place),
+    cmocka_unit_test(a_requeued_job_follows_others_but_leads_its_group),
     cmocka_unit_test(release_of_the_last_attempt_is_death),
     cmocka_unit_test(release_to_recipients_and_groups),
     cmocka_unit_test(extend_moves_the_end),

@@ -99,7 +99,9 @@ static int release(msg_local_session *s, struct settling *w, msg_local_item *ite
   item->attempts -= w->how->refund;
   if (item->attempts >= max_attempts)
     return msg_local_item_bury(s, item, error ? error : "max_attempts", w->now_ms, err);
-  if (w->how->delay_ms > 0)
+  if (w->how->delay_ms == MSG_DELAY_REQUEUE)
+    item->deliver_at_ms = w->now_ms;
+  else if (w->how->delay_ms > 0)
     item->deliver_at_ms = msg_clock_add(w->now_ms, w->how->delay_ms);
   return msg_local_item_free(s, item, w->now_ms, err);
 }

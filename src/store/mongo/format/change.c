@@ -119,9 +119,9 @@ bson_t *msg_mongo_change_demote(void) {
 /* `limit` is an expression for the attempts at which the message dies. It is destroyed here. */
 static bson_t *end_claim(const char *mark, const msg_settle *how, bson_t *limit) {
   bson_t now, until, others = BSON_INITIALIZER, dead = BSON_INITIALIZER, set = BSON_INITIALIZER;
-  bool delayed = how->delay_ms > 0;
+  bool delayed = how->delay_ms > 0, moves = delayed || how->delay_ms == MSG_DELAY_REQUEUE;
   msg_mongo_now_expr(&now, 0);
-  msg_mongo_now_expr(&until, how->delay_ms);
+  msg_mongo_now_expr(&until, delayed ? how->delay_ms : 0);
   append_others(&others);
   if (how->refund)
     BCON_APPEND(&others, "sq.attempts", "{", "$add", "[", BCON_UTF8("$sq.attempts"), BCON_INT32(-1),
@@ -147,23 +147,24 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, bson_t *limit)
               BCON_UTF8("dead"), BCON_UTF8("$$REMOVE"), "]", "}");
   bson_t late = BSON_INITIALIZER, back = BSON_INITIALIZER;
   BCON_APPEND(&back, "$eq", "[", BCON_UTF8("$processed_by"), "[", "]", "]");
+  if (moves)
+    BCON_APPEND(&late, "timestamp", "{", "$cond", "[", BCON_DOCUMENT(&back), "{", "$toLong",
+                BCON_DOCUMENT(&until), "}", BCON_UTF8("$timestamp"), "]", "}", "sq.sent", "{",
+                "$ifNull", "[", BCON_UTF8("$sq.sent"), BCON_UTF8("$timestamp"), "]", "}");
   if (delayed)
     BCON_APPEND(&late, "processed_by", "{", "$cond", "[", BCON_DOCUMENT(&back), "[",
-                BCON_UTF8(MSG_MONGO_DELAYED), "]", BCON_UTF8("$processed_by"), "]", "}",
-                "timestamp", "{", "$cond", "[", BCON_DOCUMENT(&back), "{", "$toLong",
-                BCON_DOCUMENT(&until), "}", BCON_UTF8("$timestamp"), "]", "}", "sq.sent", "{",
-                "$ifNull", "[", BCON_UTF8("$sq.sent"), BCON_UTF8("$timestamp"), "]", "}",
-                "sq.until", "{", "$cond", "[", BCON_DOCUMENT(&back), BCON_DOCUMENT(&until),
+                BCON_UTF8(MSG_MONGO_DELAYED), "]", BCON_UTF8("$processed_by"), "]", "}", "sq.until",
+                "{", "$cond", "[", BCON_DOCUMENT(&back), BCON_DOCUMENT(&until),
                 BCON_UTF8("$sq.until"), "]", "}", "sq.state", "{", "$cond", "[",
                 BCON_DOCUMENT(&back), BCON_UTF8("delayed"), BCON_UTF8("$sq.state"), "]", "}");
   bson_t *p =
       BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&others), "}", "1", "{", "$set", "{", "sq.dies",
                BCON_DOCUMENT(&dead), "}", "}", "2", "{", "$set", BCON_DOCUMENT(&set), "}");
-  if (delayed)
+  if (moves)
     BCON_APPEND(p, "3", "{", "$set", BCON_DOCUMENT(&late), "}");
-  BCON_APPEND(p, delayed ? "4" : "3", "{", "$unset", "[", UNSET_CLAIM, BCON_UTF8("sq.dies"),
+  BCON_APPEND(p, moves ? "4" : "3", "{", "$unset", "[", UNSET_CLAIM, BCON_UTF8("sq.dies"),
               BCON_UTF8("sq.by"), BCON_UTF8("sq.to"), "]", "}");
-  append_yielding(p, delayed ? "5" : "4");
+  append_yielding(p, moves ? "5" : "4");
   bson_destroy(&back);
   bson_destroy(&others);
   bson_destroy(&late);
