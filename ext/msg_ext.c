@@ -11,6 +11,7 @@ SQLITE_EXTENSION_INIT1
 #include "base/mem.h"
 #include "base/str.h"
 #include "base/thread.h"
+#include "engine/node/cursors.h"
 #include "ext/connection/import.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/temp.h"
@@ -209,10 +210,10 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
 
 static const msg_adapter ADAPTERS[] = {
     {"local", open_local, check_local, rights_local, host_writes, allows_aside_local,
-     bind_aside_local, close_local, msg_local_write_for},
+     bind_aside_local, close_local, msg_local_write_for, msg_local_keep_leases},
 #ifdef MSG_HAVE_MONGODB
-    {"mongodb", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL, NULL},
-    {"mongodb+srv", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL, NULL},
+    {"mongodb", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL, NULL, NULL},
+    {"mongodb+srv", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL, NULL, NULL},
 #endif
 };
 
@@ -238,6 +239,18 @@ static void warn(const char *text) {
   sqlite3_log(SQLITE_WARNING, "msg: %s", text);
 }
 
+static int keep_leases_of(void *arg, const msg_cursor_info *row) {
+  (void)arg;
+  if (msg_store_has(row->object, MSG_CAP_HOST_TXN))
+    msg_local_keep_leases_at_exit(row->object);
+  return MSG_OK;
+}
+
+/* Many programs exit without closing their connections. A forked child sees only its own stores. */
+static void keep_leases_at_exit(void) {
+  msg_engine_cursors(keep_leases_of, NULL, NULL);
+}
+
 static int setup_once;
 
 static void setup(void) {
@@ -246,6 +259,8 @@ static void setup(void) {
   msg_pattern_set_glob(glob);
   msg_pattern_set_warn(warn);
   msg_connection_set_adapters(ADAPTERS, sizeof ADAPTERS / sizeof ADAPTERS[0]);
+  /* The first handler runs last, and so after the dispatch buffer has stored its claimed jobs. */
+  (void)atexit(keep_leases_at_exit);
 }
 
 /* --- a connection -------------------------------------------------------------------------- */

@@ -67,6 +67,8 @@ typedef struct msg_adapter {
   void (*close)(msg_opened *o);
   /** Prepare a session of our own for the background writer. NULL: nothing to do. */
   int (*bind_writer)(msg_session *own, struct msg_host *host, msg_err *err);
+  /** msg_close() calls this with the node's session while the host is still open. May be NULL. */
+  void (*before_close)(msg_session *session);
 } msg_adapter;
 
 /* ---- life ---- */

@@ -357,6 +357,8 @@ int msg_connection_close_node(msg_connection *c, const char *name, bool *closed,
     msg_cache_withdraw(o->cache, &call);
   if (o->announced && check(o, NULL) == MSG_OK) /* not from another's tables */
     msg_node_withdraw(o->node, &call, NULL);
+  if (o->adapter->before_close && check(o, NULL) == MSG_OK)
+    o->adapter->before_close(o->session);
   msg_channel_finish(o->channel);
   msg_node_shut(o->node);
   remember_closed(c, msg_node_id(o->node));

@@ -41,6 +41,14 @@ class MixedVersions(support.Case):
     def test_the_new_node_creates_the_queue(self):
         self.check_all(self.worker("a"), lambda: released_worker(self, "b"))
 
+    def test_a_released_node_respects_the_lease_of_a_process_that_has_exited(self):
+        new, old = self.worker("a"), released_worker(self, "b")
+        new.rows("SELECT msg_enqueue('t', 1)")
+        jobs = claim(new, "t")
+        new.close()
+        self.assertEqual(claim(old, "t", wait_ms=0), [])
+        self.assertEqual(old.one("SELECT msg_ack(?)", json.dumps(jobs)), 1)
+
     def check_all(self, a, start_b):
         a.rows("PRAGMA journal_mode = wal")
         a.rows("CREATE TABLE log(topic)")

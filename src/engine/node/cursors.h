@@ -17,8 +17,8 @@ typedef struct msg_cursor_info {
   const char *last_error; /* "" none */
   int waiters;            /* waits going on now */
 
-  uint64_t id;                    /* This number identifies the store within the process. */
-  const struct msg_store *object; /* Callers only compare this pointer. */
+  uint64_t id;              /* This number identifies the store within the process. */
+  struct msg_store *object; /* The store stays open while the row is borrowed. */
 } msg_cursor_info;
 typedef int (*msg_cursor_fn)(void *arg, const msg_cursor_info *row);
 /** One row a store of this process. The row is borrowed; a non-zero return ends the walk with that

@@ -9,6 +9,7 @@
 #include "store/local/admin/records.h"
 #include "store/local/db/local.h"
 #include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/holder.h"
 #include "store/local/lifecycle/lag.h"
 
 static const struct msg_store_ops OPS;
@@ -172,8 +173,16 @@ static void claims_undone(msg_store *store, const msg_oid *ids, size_t n) {
 
 /* ---- the port ---- */
 
+static void session_close(msg_session *session) {
+  const msg_local_session *s = (msg_local_session *)session;
+  msg_local_store *store = s && !s->own ? s->store : NULL;
+  msg_local_session_close(session);
+  if (store)
+    msg_local_holder_session_closed(store);
+}
+
 static const struct msg_session_ops SESSION_OPS = {
-    .session_close = msg_local_session_close,
+    .session_close = session_close,
     .put = msg_local_put,
     .get = msg_local_get,
     .unseen = msg_local_unseen,
@@ -226,9 +235,12 @@ static const struct msg_session_ops SESSION_OPS = {
 static int session_open(msg_store *store, msg_host *host, const char *queue,
                         const msg_settings *settings, msg_session **out, msg_err *err) {
   int rc = msg_local_session_open(store, host, queue, settings, out, err);
-  if (rc == MSG_OK)
-    **out = (msg_session){&SESSION_OPS, store};
-  return rc;
+  if (rc != MSG_OK)
+    return rc;
+  **out = (msg_session){&SESSION_OPS, store};
+  if (host)
+    msg_local_holder_session_opened((msg_local_store *)store);
+  return MSG_OK;
 }
 
 static const struct msg_store_ops OPS = {

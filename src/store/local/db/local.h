@@ -3,6 +3,8 @@
 #ifndef MSG_LOCAL_LOCAL_H
 #define MSG_LOCAL_LOCAL_H
 
+#include <stdatomic.h>
+
 #include "store/local/db/session.h"
 #include "store/local/db/undone.h"
 
@@ -18,6 +20,10 @@ struct msg_local_store {
   sqlite3_file *file;     /* SQLite's handle; identity without a path, not to be used */
   /* shared */
   msg_local_undone *undone;
+  /* These belong to lifecycle/holder.c. */
+  atomic_int host_sessions;
+  atomic_bool has_claimed; /* This process may have a row in msg_store_holder. */
+  _Atomic int64_t claim_busy_timeout_ms;
 };
 
 /* ---- connect.c ---- */

@@ -4,11 +4,11 @@
 #include <string.h>
 
 #include "store/local/db/reading.h"
+#include "store/local/lifecycle/holder.h"
 
-#define BITS         MSG_LOCAL_LEASE_BITS
-#define MASK         ((INT64_C(1) << BITS) - 1)
-#define END_MAX_MS   (INT64_MAX >> BITS)
-#define HOLDERS_MANY 64
+#define BITS       MSG_LOCAL_LEASE_BITS
+#define MASK       ((INT64_C(1) << BITS) - 1)
+#define END_MAX_MS (INT64_MAX >> BITS)
 
 /* ---- numbers ---- */
 
@@ -33,22 +33,6 @@ static int64_t first_number(int64_t end_ms, int64_t first) {
 
 /* ---- making ---- */
 
-/* Those that hold nothing go when there are many: of some it is never known whether they have
- * ended (before a boot, in another container). */
-static int put_holder(msg_local_session *s, const char *process, msg_err *err) {
-  static const char sql_put[] =
-      "INSERT INTO @.msg_store_holder(process) VALUES(?1) ON CONFLICT(process) DO NOTHING";
-  static const char sql_trim[] =
-      "DELETE FROM @.msg_store_holder WHERE process <> ?1"
-      " AND (SELECT count(*) FROM @.msg_store_holder) > ?2"
-      " AND process NOT IN (SELECT holder FROM @.msg_store_claim WHERE holder NOT NULL)";
-  int64_t is_new = 0;
-  int rc = msg_local_exec(s, sql_put, &is_new, err, "t", process);
-  if (rc != MSG_OK || is_new == 0)
-    return rc;
-  return msg_local_exec(s, sql_trim, NULL, err, "ti", process, (int64_t)HOLDERS_MANY);
-}
-
 #define INTO                                                                                       \
   "INSERT INTO @.msg_store_claim(seq, owner, token, holder, since, messages, first, last,"         \
   " attempts) "
@@ -70,7 +54,7 @@ int msg_local_lease_new(msg_local_session *s, const msg_actor *actor, const char
                         int64_t end_ms, msg_local_lease *lease, msg_err *err) {
   static const char sql[] = INTO "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)" IF_FREE;
   int64_t *number = &lease->number, count = 0;
-  int rc = put_holder(s, actor->process, err);
+  int rc = msg_local_holder_add(s, actor->process, err);
   *number = first_number(end_ms, lease->first);
   for (int64_t end = *number + MASK; rc == MSG_OK && count == 0 && *number < end; ++*number)
     rc = msg_local_exec(s, sql, &count, err, "itttiiiii", *number, actor->node, token,

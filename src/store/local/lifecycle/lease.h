@@ -8,8 +8,7 @@
  * token. A lease goes with its last message. In a lease's row, `attempts` holds the max_attempts
  * under which the claim was made; version 0.1.0 leaves it NULL.
  *
- * The process that holds a lease has a row in msg_store_holder, at least as long as it does: what
- * it leaves behind is looked for once it is dead, and not before. */
+ * A lease also ends when its process is killed; see holder.h. */
 #ifndef MSG_LOCAL_LEASE_H
 #define MSG_LOCAL_LEASE_H
 
