@@ -2,6 +2,7 @@
 --
 -- They are TEMP views, made anew by each connection that wants them: a view kept in the file would break ALTER TABLE in
 -- programs that do not load msg. All times are milliseconds since the epoch, all ages are in milliseconds.
+-- The age of a message counts from when it was due, but not from before it was sent.
 --
 --   msg_check              every trouble found now, one row a kind: start here
 --   msg_check_unclaimed    ready for more than a minute, and nobody takes it
@@ -13,15 +14,15 @@
 --   msg_check_participants participants that are not alive
 --   msg_check_lanes        direct messages for a node that is not alive
 --   msg_dashboard          one row a topic
---   msg_dashboard_ages     how old what waits is, by topic
+--   msg_dashboard_ages     how long the due messages have waited, by topic
 
 CREATE TEMP VIEW IF NOT EXISTS msg_now AS
   SELECT CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER) AS now;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_check_unclaimed AS
-  SELECT topic, id, now - deliver_at AS age_ms, priority, sender, attempts
+  SELECT topic, id, now - max(timestamp, deliver_at) AS age_ms, priority, sender, attempts
   FROM msg_messages, msg_now
-  WHERE state = 'ready' AND exclusive AND deliver_at < now - 60000
+  WHERE state = 'ready' AND exclusive AND max(timestamp, deliver_at) < now - 60000
   ORDER BY age_ms DESC;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_check_long_claims AS
@@ -55,7 +56,7 @@ CREATE TEMP VIEW IF NOT EXISTS msg_check_blocked AS
   ORDER BY waiting DESC;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_check_deaf AS
-  SELECT m.topic, count(*) AS messages, max(now - m.timestamp) AS oldest_age_ms
+  SELECT m.topic, count(*) AS messages, max(now - max(m.timestamp, m.deliver_at)) AS oldest_age_ms
   FROM msg_now, msg_messages AS m LEFT JOIN msg_topics AS t ON t.topic = m.topic
   WHERE m.state = 'ready' AND NOT m.exclusive AND m.recipients IS NULL AND m.processed_by = '[]'
     AND coalesce(t.listeners, 0) = 0
@@ -110,7 +111,7 @@ CREATE TEMP VIEW IF NOT EXISTS msg_dashboard_ages AS
   SELECT topic, count(*) AS waiting,
          sum(age < 1000) AS "under 1 s", sum(age >= 1000 AND age < 60000) AS "under 1 min",
          sum(age >= 60000 AND age < 3600000) AS "under 1 h", sum(age >= 3600000) AS "older"
-  FROM (SELECT topic, now - timestamp AS age FROM msg_messages, msg_now
-        WHERE state IN ('ready', 'delayed', 'claimed', 'blocked'))
+  FROM (SELECT topic, now - max(timestamp, deliver_at) AS age FROM msg_messages, msg_now
+        WHERE state IN ('ready', 'claimed') OR (state = 'blocked' AND deliver_at <= now))
   GROUP BY topic
   ORDER BY waiting DESC;

@@ -113,7 +113,9 @@ static int add_sample(void *arg, const msg_sample *sample) {
     *cell++ = msg_value_int(msg_row_depth(topic));
     for (int state = MSG_FIGURE_READY; state <= MSG_FIGURE_DEAD; state++)
       *cell++ = msg_value_int(figure[state]);
-    *cell++ = known(msg_row_depth(topic) > 0, figure[MSG_FIGURE_OLDEST_AGE_MS]);
+    int64_t age_ms = figure[MSG_FIGURE_OLDEST_AGE_MS];
+    *cell++ =
+        known(age_ms > 0 || figure[MSG_FIGURE_READY] > 0 || figure[MSG_FIGURE_CLAIMED] > 0, age_ms);
     for (int event = MSG_FIGURE_SENT; event <= MSG_FIGURE_MISSED; event++)
       *cell++ = msg_value_int(figure[event]);
     *cell++ = known(figure[MSG_FIGURE_WAITS] > 0, figure[MSG_FIGURE_WAIT_P50_MS]);

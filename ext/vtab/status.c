@@ -12,11 +12,10 @@ struct reading {
   msg_rows *rows;
   msg_opened *o;
   msg_call call;
-  int64_t now_ms;
 };
 
 static int begin(msg_table *t, msg_rows *rows, struct reading *r, msg_err *err) {
-  *r = (struct reading){.rows = rows, .now_ms = msg_clock_now_ms()};
+  *r = (struct reading){.rows = rows};
   return msg_table_call(t, NULL, MSG_CALL_READ, &r->o, &r->call, err);
 }
 
@@ -25,7 +24,9 @@ static int begin_write(msg_table *t, msg_opened **o, msg_call *call, msg_err *er
   return msg_table_call(t, NULL, MSG_CALL_WRITE, o, call, err);
 }
 
-static msg_value age(int64_t now_ms, int64_t then_ms) {
+/* Stored times follow the store's clock, which on MongoDB is the server's. */
+static msg_value age(const struct reading *r, int64_t then_ms) {
+  int64_t now_ms = r->call.session->ops->records.now_ms(r->call.session);
   if (then_ms == 0)
     return (msg_value){0};
   return msg_value_int(now_ms > then_ms ? now_ms - then_ms : 0);
@@ -49,7 +50,7 @@ static msg_value *add_count(struct reading *r, const msg_count *count) {
                              count->blocked, count->dead,  count->broadcasts};
   for (int i = 0; i < 7; i++)
     row[1 + i] = msg_value_int(numbers[i]);
-  row[8] = age(r->now_ms, count->oldest_ms);
+  row[8] = age(r, count->oldest_ms);
   row[9] = msg_value_int(count->listeners);
   return row;
 }
@@ -149,7 +150,7 @@ static int add_participant(void *arg, const msg_participant *p) {
   msg_rows_text(r->rows, &row[4], p->layout);
   row[5] = time_of(p->started_at_ms);
   row[6] = time_of(p->last_seen_ms);
-  row[7] = age(r->now_ms, p->last_seen_ms);
+  row[7] = age(r, p->last_seen_ms);
   row[8] = msg_value_int(p->alive);
   row[9] = msg_value_int(p->automatic);
   return msg_rows_status(r->rows);
@@ -182,7 +183,7 @@ static int add_lane(void *arg, const msg_lane *lane) {
   msg_rows_text(r->rows, &row[0], lane->lane);
   msg_rows_text(r->rows, &row[1], lane->owner);
   row[2] = msg_value_int(lane->depth);
-  row[3] = age(r->now_ms, lane->oldest_ms);
+  row[3] = age(r, lane->oldest_ms);
   row[4] = msg_value_int(lane->owner_alive);
   row[5] = msg_value_int(lane->orphan);
   row[6] = msg_value_int(lane->indexed);

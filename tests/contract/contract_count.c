@@ -96,6 +96,18 @@ static void topics_know_the_oldest(void **state) {
   assert_true(t.oldest_ms >= before_ms && t.oldest_ms < before_ms + 4000);
 }
 
+static void the_oldest_counts_from_when_it_was_due(void **state) {
+  contract *k = *state;
+  struct table early = {.text = ""}, due = {.text = ""};
+  int64_t before_ms = msg_clock_now_ms();
+  PUT(.topic = "t", .exclusive = true, .delay_ms = 600000);
+  OK(k->s->ops->admin.topics(k->s, note, &early, &k->err));
+  assert_int_equal(early.oldest_ms, 0);
+  contract_pass(k, 700000);
+  OK(k->s->ops->admin.topics(k->s, note, &due, &k->err));
+  assert_true(due.oldest_ms >= before_ms + 599000 && due.oldest_ms < before_ms + 700000);
+}
+
 static void topics_know_who_listens(void **state) {
   contract *k = *state;
   PUT(.topic = "t");
@@ -181,9 +193,14 @@ static void describe_gives_facts(void **state) {
 }
 
 static const struct CMUnitTest tests[] = {
-    cmocka_unit_test(topics_of_an_empty_place),          cmocka_unit_test(topics_count),
-    cmocka_unit_test(topics_count_what_is_due_as_ready), cmocka_unit_test(topics_know_the_oldest),
-    cmocka_unit_test(topics_know_who_listens),           cmocka_unit_test(queues_count),
-    cmocka_unit_test(deadline_is_the_next_of_all),       cmocka_unit_test(describe_gives_facts),
+    cmocka_unit_test(topics_of_an_empty_place),
+    cmocka_unit_test(topics_count),
+    cmocka_unit_test(topics_count_what_is_due_as_ready),
+    cmocka_unit_test(topics_know_the_oldest),
+    cmocka_unit_test(the_oldest_counts_from_when_it_was_due),
+    cmocka_unit_test(topics_know_who_listens),
+    cmocka_unit_test(queues_count),
+    cmocka_unit_test(deadline_is_the_next_of_all),
+    cmocka_unit_test(describe_gives_facts),
 };
 const contract_group contract_counts = {"count", tests, sizeof tests / sizeof *tests};

@@ -35,7 +35,10 @@ SELECT msg_release(id, token) FROM msg_claim('retried');
 SELECT msg_release(id, token) FROM msg_claim('retried');
 SELECT msg_release(id, token) FROM msg_claim('retried');
 SELECT msg_claim('work', 1, 3600000);
-UPDATE msg_messages SET deliver_at = 1000 WHERE topic = 'old';
+SELECT msg_enqueue('backdated', 1);
+SELECT msg_enqueue('next week', 1, '{\"delay_ms\":\"7d\"}');
+UPDATE msg_messages SET deliver_at = 1000 WHERE topic IN ('old', 'backdated');
+UPDATE msg_store_message SET timestamp = 1000 WHERE topic IN ('old', 'next week');
 UPDATE msg_store_claim SET since = since - 100000 WHERE seq IN (SELECT lease FROM msg_store_claim JOIN msg_store_message USING (seq) WHERE topic = 'work');
 " >/dev/null
 expect "lanes" "SELECT owner, depth FROM msg_check_lanes" "gone 1"
@@ -52,6 +55,7 @@ unclaimed 1"
 expect "dashboard" "SELECT topic, depth, dead FROM msg_dashboard WHERE topic IN ('dead', 'retried')" "retried 1 0
 dead 0 1"
 expect "ages" "SELECT topic, waiting FROM msg_dashboard_ages WHERE topic = 'retried'" "retried 1"
+expect "not due" "SELECT topic, older FROM msg_dashboard_ages WHERE topic IN ('backdated', 'next week')" "backdated 0"
 
 # Held claims and blocked groups, of a live owner.
 shell t.db <<<".read '$views'

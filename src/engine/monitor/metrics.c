@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/texts.h"
 #include "engine/flow/level.h"
 #include "engine/monitor/history.h"
 
@@ -50,6 +51,12 @@ static void end_series(msg_str *out, int64_t value) {
   msg_str_appendf(out, "} %lld\n", (long long)value);
 }
 
+static void write_series(msg_str *out, const char *name, const char *queue, const char *topic,
+                         int64_t value) {
+  begin_series(out, name, queue, topic);
+  end_series(out, value);
+}
+
 /* printf would write the decimal separator of the host's locale. */
 static void write_seconds(msg_str *out, const char *before, int64_t ms, const char *after) {
   msg_str_appendf(out, "%s%lld.%03d%s", before, (long long)(ms / 1000), (int)(ms % 1000), after);
@@ -65,7 +72,7 @@ static void write_gauges(msg_str *out, const char *queue, const msg_tally *t) {
       end_series(out, t->rows[i]->figure[figure]);
     }
   }
-  write_family(out, "msg_oldest_age_seconds", "gauge", "Age of the oldest waiting message.");
+  write_family(out, "msg_oldest_age_seconds", "gauge", "Longest wait of a due message.");
   for (size_t i = 0; i < t->n; i++) {
     begin_series(out, "msg_oldest_age_seconds", queue, t->rows[i]->topic);
     write_seconds(out, "} ", t->rows[i]->figure[MSG_FIGURE_OLDEST_AGE_MS], "\n");
@@ -87,28 +94,33 @@ static void write_histogram(msg_str *out, const char *queue, const msg_tally_row
   end_series(out, waits);
   begin_series(out, "msg_wait_seconds_sum", queue, row->topic);
   write_seconds(out, "} ", row->figure[MSG_FIGURE_WAIT_SUM_MS], "\n");
-  begin_series(out, "msg_wait_seconds_count", queue, row->topic);
-  end_series(out, waits);
+  write_series(out, "msg_wait_seconds_count", queue, row->topic, waits);
 }
 
 static void write_counters(msg_str *out, const char *queue, const msg_tally *t) {
   for (size_t k = 0; k < sizeof COUNTERS / sizeof COUNTERS[0]; k++) {
     write_family(out, COUNTERS[k].name, "counter", COUNTERS[k].help);
-    for (size_t i = 0; i < t->n; i++) {
-      begin_series(out, COUNTERS[k].name, queue, t->rows[i]->topic);
-      end_series(out, t->rows[i]->figure[COUNTERS[k].figure]);
-    }
+    for (size_t i = 0; i < t->n; i++)
+      write_series(out, COUNTERS[k].name, queue, t->rows[i]->topic,
+                   t->rows[i]->figure[COUNTERS[k].figure]);
   }
   write_family(out, "msg_wait_seconds", "histogram", "Time from being due to the first claim.");
   for (size_t i = 0; i < t->n; i++)
     write_histogram(out, queue, t->rows[i]);
 }
 
-/* The lines of a family must stay together, so the second family is collected apart. */
-typedef struct listeners {
+/* The lines of a family must stay together, so a listing collects its second family apart. */
+typedef struct listing {
   const char *queue;
-  msg_str *backlog, missed;
-} listeners;
+  msg_texts alive;
+  msg_str *out, second;
+} listing;
+
+static void append_second_family(listing *l) {
+  msg_str_append(l->out, l->second.s);
+  l->out->nomem = l->out->nomem || l->second.nomem;
+  msg_str_clear(&l->second);
+}
 
 static void write_listener(msg_str *out, const char *name, const char *queue, const msg_lag *lag,
                            int64_t value) {
@@ -119,80 +131,78 @@ static void write_listener(msg_str *out, const char *name, const char *queue, co
 }
 
 static int add_listener(void *arg, const msg_lag *lag) {
-  listeners *l = arg;
-  write_listener(l->backlog, "msg_listener_backlog", l->queue, lag, lag->backlog);
-  write_listener(&l->missed, "msg_listener_missed_total", l->queue, lag, lag->missed);
+  listing *l = arg;
+  if (msg_texts_have(&l->alive, lag->node)) {
+    write_listener(l->out, "msg_listener_backlog", l->queue, lag, lag->backlog);
+    write_listener(&l->second, "msg_listener_missed_total", l->queue, lag, lag->missed);
+  }
   return MSG_OK;
 }
 
-static int write_listeners(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
-  listeners l = {.queue = queue, .backlog = out};
-  write_family(out, "msg_listener_backlog", "gauge", "Broadcasts that a listener has yet to take.");
-  write_family(&l.missed, "msg_listener_missed_total", "counter",
+static int write_listeners(msg_session *s, listing *l, msg_err *err) {
+  write_family(l->out, "msg_listener_backlog", "gauge",
+               "Broadcasts that a listener has yet to take.");
+  write_family(&l->second, "msg_listener_missed_total", "counter",
                "Broadcasts that expired before this listener took them.");
-  int rc = s->ops->counters.lag(s, true, add_listener, &l, err);
-  msg_str_append(out, l.missed.s);
-  out->nomem = out->nomem || l.missed.nomem;
-  msg_str_clear(&l.missed);
+  int rc = s->ops->counters.lag(s, true, add_listener, l, err);
+  append_second_family(l);
   return rc;
 }
-
-typedef struct levels {
-  const char *queue;
-  msg_str *full, dropped;
-} levels;
 
 static int add_level(void *arg, const msg_level_row *level) {
-  levels *l = arg;
+  listing *l = arg;
   if (level->policy) {
-    begin_series(l->full, "msg_topic_full", l->queue, level->topic);
-    end_series(l->full, level->full);
-    begin_series(&l->dropped, "msg_dropped_total", l->queue, level->topic);
-    end_series(&l->dropped, level->dropped);
+    write_series(l->out, "msg_topic_full", l->queue, level->topic, level->full);
+    write_series(&l->second, "msg_dropped_total", l->queue, level->topic, level->dropped);
   }
   return MSG_OK;
 }
 
-static int write_levels(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
-  levels l = {.queue = queue, .full = out};
-  write_family(out, "msg_topic_full", "gauge", "Whether the topic is full under its policy.");
-  write_family(&l.dropped, "msg_dropped_total", "counter", "Messages dropped from a full topic.");
-  int rc = msg_level_list(s, add_level, &l, err);
-  msg_str_append(out, l.dropped.s);
-  out->nomem = out->nomem || l.dropped.nomem;
-  msg_str_clear(&l.dropped);
+static int write_levels(msg_session *s, listing *l, msg_err *err) {
+  write_family(l->out, "msg_topic_full", "gauge", "Whether the topic is full under its policy.");
+  write_family(&l->second, "msg_dropped_total", "counter", "Messages dropped from a full topic.");
+  int rc = msg_level_list(s, add_level, l, err);
+  append_second_family(l);
   return rc;
 }
 
-static int count_alive(void *arg, const msg_participant *p) {
-  *(int64_t *)arg += p->alive;
-  return MSG_OK;
+static int add_alive(void *alive, const msg_participant *p) {
+  return p->alive ? msg_texts_add(alive, p->node) : MSG_OK;
 }
 
+/* The topics of `other` get series of zeroes, as far as there is room. */
+static void add_empty_rows(msg_tally *t, const msg_tally *other) {
+  for (size_t i = 0; i < other->n && t->n < MSG_TALLY_TOPICS; i++)
+    msg_tally_row_of(t, other->rows[i]->topic);
+}
+
+/* The totals keep their topics for good, so that no counter drops or jumps. The gauges have a tally
+ * of their own, in which topics that have messages come first. */
 int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
-  msg_tally topics = {0};
+  msg_tally totals = {0}, gauges = {0};
+  listing l = {.queue = queue, .out = out};
   bool enabled = false;
-  int64_t alive = 0;
-  int rc = s->ops->counters.read(s, &enabled, &topics, err);
-  if (rc == MSG_OK)
-    rc = msg_measure_depths(s, &topics, err);
-  if (rc == MSG_OK)
-    rc = s->ops->membership.presence_list(s, count_alive, &alive, err);
-  if (rc == MSG_OK) {
-    write_family(out, "msg_monitoring_enabled", "gauge",
-                 "Whether events are counted. msg_sample() switches that on.");
-    begin_series(out, "msg_monitoring_enabled", queue, NULL);
-    end_series(out, enabled);
-    write_family(out, "msg_participants", "gauge", "Nodes that are alive.");
-    begin_series(out, "msg_participants", queue, NULL);
-    end_series(out, alive);
-    write_gauges(out, queue, &topics);
-    if (enabled)
-      write_counters(out, queue, &topics);
-    rc = write_listeners(s, queue, out, err);
-  }
-  if (rc == MSG_OK)
-    rc = write_levels(s, queue, out, err);
-  msg_tally_clear(&topics);
-  return rc;
+  int rc;
+  if ((rc = s->ops->counters.read(s, &enabled, &totals, err)) != MSG_OK ||
+      (rc = msg_measure_depths(s, &gauges, err)) != MSG_OK ||
+      (rc = s->ops->membership.presence_list(s, add_alive, &l.alive, err)) != MSG_OK)
+    goto done;
+  add_empty_rows(&gauges, &totals);
+  add_empty_rows(&totals, &gauges);
+  out->nomem = out->nomem || gauges.nomem || totals.nomem;
+  write_family(out, "msg_monitoring_enabled", "gauge",
+               "Whether events are counted. msg_sample() switches that on.");
+  write_series(out, "msg_monitoring_enabled", queue, NULL, enabled);
+  write_family(out, "msg_participants", "gauge", "Nodes that are alive.");
+  write_series(out, "msg_participants", queue, NULL, (int64_t)l.alive.n);
+  write_gauges(out, queue, &gauges);
+  if (enabled)
+    write_counters(out, queue, &totals);
+  if ((rc = write_listeners(s, &l, err)) == MSG_OK)
+    rc = write_levels(s, &l, err);
+done:
+  msg_texts_clear(&l.alive);
+  msg_tally_clear(&gauges);
+  msg_tally_clear(&totals);
+  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }

@@ -13,39 +13,48 @@
 #define WAITING   MSG_LOCAL_WAITING("m.seq")
 #define OF(index) " FROM @.msg_store_message AS m INDEXED BY msg_store_message_" index " WHERE "
 
-/* DELAYED, but its time has come and nobody has swept. */
-#define DUE "state = 4 AND due <= ?2 AND (delete_at IS NULL OR delete_at > ?2) AND queue = ?1"
+#define SINCE     MSG_LOCAL_WAITING_SINCE
+#define UNEXPIRED "(delete_at IS NULL OR delete_at > ?2)"
 
-/* One arm a stored state, each on an index alone that is ordered by topic. What is past its life or
- * due, and not swept yet, is taken off again; `first` is the lowest number, whose time is that of
- * the oldest. */
+/* DELAYED, but its time has come and nobody has swept. */
+#define DUE "state = 4 AND due <= ?2 AND " UNEXPIRED " AND queue = ?1"
+
+/* This counts ready jobs on an index that has deliver_at. The job that was due first has waited
+ * longest, unless its deliver_at precedes its sending. Only then are the topic's other rows read. */
+#define READY_JOBS(from)                                                                           \
+  "SELECT topic, 'r' AS kind, 0 AS live, n, CASE WHEN earliest >="                                 \
+  " (SELECT timestamp FROM @.msg_store_message WHERE seq = first) THEN earliest ELSE"              \
+  " (SELECT min((SELECT " SINCE " FROM @.msg_store_message AS w WHERE w.seq = m.seq))" from        \
+  " AND topic = t.topic) END AS since FROM (SELECT topic, count(*) AS n,"                          \
+  " min(deliver_at) AS earliest, seq AS first" from " GROUP BY topic) AS t"
+
+/* Each arm counts one stored state on an index that is ordered by topic. The last arms correct the
+ * counts for messages that have expired or become due, but have not been swept yet. */
 /* clang-format off */
 static const char sql_topics[] =
-    "SELECT topic, r, d, c, b, x, live,"
-    " coalesce((SELECT m.timestamp FROM @.msg_store_message AS m WHERE m.seq = first), 0) FROM ("
     "SELECT topic, sum(n * (kind = 'r')) AS r, sum(n * (kind = 'd')) AS d,"
     " sum(n * (kind = 'c')) AS c, sum(n * (kind = 'b')) AS b, sum(n * (kind = 'x')) AS x,"
-    " sum(n * live) AS live, min(first) AS first FROM ("
-    "SELECT topic, 'r' AS kind, 0 AS live, count(*) AS n, min(seq) AS first"
-    " FROM @.msg_store_ready WHERE queue = ?1 GROUP BY topic"
-    " UNION ALL SELECT topic, 'r', 0, count(*), min(seq)" OF("mortal")
-    "state = 2 AND queue = ?1 GROUP BY topic"
-    " UNION ALL SELECT topic, 'r', 1, count(*), min(seq)" OF("live")
-    "state = 8 AND queue = ?1 GROUP BY topic"
-    " UNION ALL SELECT topic, " KIND ", state = 9, count(*), min(seq)" OF("other") MSG_LOCAL_OTHER
+    " sum(n * live), min(since) FROM ("
+    READY_JOBS(" FROM @.msg_store_ready AS m WHERE queue = ?1")
+    " UNION ALL " READY_JOBS(OF("mortal") "state = 2 AND queue = ?1 AND " UNEXPIRED)
+    " UNION ALL SELECT topic, 'r', 1, count(*), min(" SINCE ") FILTER (WHERE " UNEXPIRED ")"
+    OF("live") "state = 8 AND queue = ?1 GROUP BY topic"
+    " UNION ALL SELECT topic, " KIND ", state = 9, count(*), min(" SINCE ") FILTER (WHERE"
+    " state <> 4 AND (state <> 5 OR deliver_at <= ?2) AND " UNEXPIRED ")" OF("other") MSG_LOCAL_OTHER
     " AND queue = ?1 AND (state <> 9 OR " WAITING ") GROUP BY topic, state"
-    " UNION ALL SELECT " MSG_LOCAL_MESSAGE("topic", "c.seq") " AS of, 'c', 0, count(*), min(seq)"
+    " UNION ALL SELECT " MSG_LOCAL_MESSAGE("topic", "c.seq") " AS of, 'c', 0, count(*),"
+    " min((SELECT " SINCE " FROM @.msg_store_message AS w WHERE w.seq = c.seq))"
     " FROM @.msg_store_claim AS c WHERE c.lease NOT NULL AND " MSG_LOCAL_MESSAGE("queue", "c.seq")
     " = ?1 GROUP BY of"
     " UNION ALL SELECT topic, 'x', 0, count(*), NULL" OF("dead")
     "state = 7 AND queue = ?1 GROUP BY topic"
     " UNION ALL SELECT topic, " KIND ", state IN (8, 9), -count(*), NULL" OF("expiry")
-    "delete_at IS NOT NULL AND state <> 6 AND delete_at <= ?2 AND queue = ?1"
+    "delete_at IS NOT NULL AND state <> 6 AND state <> 2 AND delete_at <= ?2 AND queue = ?1"
     " AND (state <> 9 OR " WAITING ") GROUP BY topic, state"
     " UNION ALL SELECT topic, 'd', 0, -count(*), NULL" OF("delayed") DUE " GROUP BY topic"
-    " UNION ALL SELECT topic, 'r', NOT exclusive, count(*), NULL" OF("delayed") DUE
+    " UNION ALL SELECT topic, 'r', NOT exclusive, count(*), min(" SINCE ")" OF("delayed") DUE
     " GROUP BY topic, exclusive"
-    ") GROUP BY topic HAVING max(abs(r), abs(d), abs(c), abs(b), abs(x)) > 0) ORDER BY topic";
+    ") GROUP BY topic HAVING max(abs(r), abs(d), abs(c), abs(b), abs(x)) > 0 ORDER BY topic";
 /* clang-format on */
 
 /* The queues in a table (or partial index), by skipping through it. */

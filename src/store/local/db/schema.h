@@ -55,6 +55,9 @@ enum msg_local_state {
 #define MSG_LOCAL_MESSAGE(column, seq)                                                             \
   "(SELECT w." column " FROM @.msg_store_message AS w WHERE w.seq = " seq ")"
 
+/* A message has been waiting since it was due, but not since before it was sent. */
+#define MSG_LOCAL_WAITING_SINCE "max(timestamp, deliver_at)"
+
 enum msg_schema_state { MSG_SCHEMA_NONE, MSG_SCHEMA_CURRENT, MSG_SCHEMA_OLD };
 
 /** A schema's name as an SQL identifier, in its quotes; the caller's (msg_free). NULL when

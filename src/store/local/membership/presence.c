@@ -226,9 +226,10 @@ int msg_local_presence_withdraw(msg_session *base, const char *node, bool only_d
 static const char sql_lanes[] = "SELECT node, (SELECT count(" ALIVE(
     "1", "?2") ")" OF_LANE "x.node),"
                " coalesce((SELECT min(" ALIVE(
-                   "m.timestamp", "?2") ")" OF_LANE "x.node), 0)"
-                                        " FROM (SELECT node FROM @.msg_store_node WHERE queue = ?1"
-                                        " UNION SELECT node" OF_QUEUE ") AS x ORDER BY node";
+                   MSG_LOCAL_WAITING_SINCE,
+                   "?2") ")" OF_LANE "x.node), 0)"
+                         " FROM (SELECT node FROM @.msg_store_node WHERE queue = ?1"
+                         " UNION SELECT node" OF_QUEUE ") AS x ORDER BY node";
 static const char sql_lane_depth[] = "SELECT count(*), count(" ALIVE("1", "?3") ")" OF_LANE "?2";
 static const char sql_lane_empty[] =
     "DELETE FROM @.msg_store_lane INDEXED BY msg_store_lane_topic WHERE queue = ?1 AND node = ?2";

@@ -85,7 +85,7 @@ static void append_lease(bson_t *out) {
 
 /* By name, state and lease, and one by one those that may be in several lanes. */
 static void append_rough(bson_t *group, const bson_t *key) {
-  bson_t lease = BSON_INITIALIZER;
+  bson_t lease = BSON_INITIALIZER, *since = msg_mongo_waiting_since_expr();
   append_lease(&lease);
   BCON_APPEND(group, "_id", "{", "k", BCON_DOCUMENT(key), "st", BCON_UTF8("$st"), "lease",
               BCON_DOCUMENT(&lease), "id", "{", "$cond", "[", "{", "$and", "[",
@@ -94,8 +94,9 @@ static void append_rough(bson_t *group, const bson_t *key) {
               "}", "}", BCON_INT32(1), "]", "}", "]", "}", BCON_UTF8("$_id"), BCON_NULL, "]", "}",
               "}", "n", "{", "$sum", BCON_INT32(1), "}", "oldest", "{", "$min", "{", "$cond", "[",
               "{", "$in", "[", BCON_UTF8("$st"), "[", BCON_UTF8("dead"), BCON_UTF8("expired"),
-              BCON_UTF8("processed"), "]", "]", "}", BCON_NULL, "{", "$ifNull", "[",
-              BCON_UTF8("$sq.sent"), BCON_UTF8("$timestamp"), "]", "}", "]", "}", "}");
+              BCON_UTF8("processed"), "]", "]", "}", BCON_NULL, BCON_DOCUMENT(since), "]", "}",
+              "}");
+  bson_destroy(since);
   bson_destroy(&lease);
 }
 

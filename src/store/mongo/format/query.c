@@ -84,6 +84,19 @@ void msg_mongo_now_expr(bson_t *out, int64_t plus_ms) {
   bson_append_array_end(out, &terms);
 }
 
+bson_t *msg_mongo_waiting_since_expr(void) {
+  bson_t now;
+  msg_mongo_now_expr(&now, 0);
+  bson_t *not_due = BCON_NEW("$and", "[", "{", "$in", "[", BCON_UTF8("$sq.state"), "[", "delayed",
+                             "blocked", "]", "]", "}", "{", "$gt", "[", BCON_UTF8("$timestamp"),
+                             "{", "$toLong", BCON_DOCUMENT(&now), "}", "]", "}", "]");
+  bson_t *since = BCON_NEW("$cond", "[", BCON_DOCUMENT(not_due), BCON_NULL, "{", "$max", "[",
+                           BCON_UTF8("$timestamp"), BCON_UTF8("$sq.sent"), "]", "}", "]");
+  bson_destroy(not_due);
+  bson_destroy(&now);
+  return since;
+}
+
 void msg_mongo_append_quoted(msg_str *regex, const char *text) {
   for (; *text; text++) {
     if (strchr("\\^$.|?*+()[]{}-", *text))

@@ -28,6 +28,9 @@ void msg_mongo_append_done(bson_t *doc);
 void msg_mongo_append_there(bson_t *doc);
 /** {$add: ["$$NOW", plus]}, to be destroyed. */
 void msg_mongo_now_expr(bson_t *out, int64_t plus_ms);
+/** Returns an expression for the time since which a message has been waiting. That is when it was
+ *  due, but not before it was sent, and null if it is not due yet. The caller destroys it. */
+bson_t *msg_mongo_waiting_since_expr(void);
 /** A text as a regular expression that means itself. */
 void msg_mongo_append_quoted(msg_str *regex, const char *text);
 

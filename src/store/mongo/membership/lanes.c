@@ -110,7 +110,7 @@ static int add_waiting(void *arg, const bson_t *doc, msg_err *err) {
   if (!lane)
     return msg_err_nomem(err);
   lane->depth += msg_mongo_get_int(doc, "n", 0);
-  if (lane->oldest_ms == 0 || oldest_ms < lane->oldest_ms)
+  if (oldest_ms && (lane->oldest_ms == 0 || oldest_ms < lane->oldest_ms))
     lane->oldest_ms = oldest_ms;
   return MSG_OK;
 }
@@ -119,9 +119,9 @@ static int load_waiting(struct lanes *l, msg_mongo_use *u, const msg_mongo_place
                         msg_err *err) {
   struct waiting w = {l, places};
   bson_t match = BSON_INITIALIZER;
-  bson_t *project =
-      BCON_NEW("recipients", BCON_INT32(1), "timestamp", BCON_INT32(1), "processed_by",
-               BCON_INT32(1), "exclusive", BCON_INT32(1), "sq.state", BCON_INT32(1));
+  bson_t *project = BCON_NEW("recipients", BCON_INT32(1), "timestamp", BCON_INT32(1),
+                             "processed_by", BCON_INT32(1), "exclusive", BCON_INT32(1), "sq.state",
+                             BCON_INT32(1), "sq.sent", BCON_INT32(1));
   bson_t *unwind = BCON_NEW("path", BCON_UTF8("$recipients"));
   bson_t *waits = BCON_NEW("$expr", "{", "$or", "[", "{", "$in", "[", "$sq.state", "[", "delayed",
                            "claimed", "blocked", "]", "]", "}", "{", "$cond", "[", "{", "$or", "[",
@@ -130,8 +130,9 @@ static int load_waiting(struct lanes *l, msg_mongo_use *u, const msg_mongo_place
                            "]", "}", "}", BCON_INT32(0), "]", "}", "{", "$not", "[", "{", "$in",
                            "[", "$recipients", "{", "$ifNull", "[", "$processed_by", "[", "]", "]",
                            "}", "]", "}", "]", "}", "]", "}", "]", "}");
+  bson_t *since = msg_mongo_waiting_since_expr();
   bson_t *group = BCON_NEW("_id", "{", "to", "$recipients", "at", "$at", "}", "n", "{", "$sum",
-                           BCON_INT32(1), "}", "oldest", "{", "$min", "$timestamp", "}");
+                           BCON_INT32(1), "}", "oldest", "{", "$min", BCON_DOCUMENT(since), "}");
   msg_mongo_pipe pipe;
   append_match(&match, l->s);
   msg_mongo_pipe_begin(&pipe, places, &match, project);
@@ -140,6 +141,7 @@ static int load_waiting(struct lanes *l, msg_mongo_use *u, const msg_mongo_place
   msg_mongo_pipe_add(&pipe, "$group", group);
   int rc = msg_mongo_pipe_each(&pipe, u, "lanes", add_waiting, &w, err);
   bson_destroy(group);
+  bson_destroy(since);
   bson_destroy(waits);
   bson_destroy(unwind);
   bson_destroy(project);
