@@ -59,7 +59,7 @@ def extension(release):
     return path
 
 
-def released_worker(case, node=None, options=None, release="0.1.0"):
+def released_worker(case, node=None, options=None, release="0.1.0", path=None):
     """A process with a released extension on the queue of a support.Case."""
     with mock.patch.dict(os.environ, MSG_SO=str(extension(release))):
-        return case.worker(node, options)
+        return case.worker(node, options, path)

@@ -1,23 +1,35 @@
 """Saves and restores the store of a test as text, without the help of any msg.so."""
 
 import json
+from contextlib import closing
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import support
 
-DATA = Path(__file__).parent / "0.1.0"
 STORE = (support.LAYOUT or "standard") if support.MONGODB else "local"
-DUMP = DATA / (f"{STORE}.jsonl" if support.MONGODB else "local.sql")
-ROWS = DATA / f"{STORE}.rows.jsonl"
-SURFACE = DATA / "surface.jsonl"
+DUMP = f"{STORE}.jsonl" if support.MONGODB else "local.sql"
+ROWS = f"{STORE}.rows.jsonl"
+TABLES = f"{STORE}.tables.jsonl"
+OUTBOXES = f"{STORE}.outboxes.jsonl"
+SURFACE = "surface.jsonl"
+PLACEHOLDER = "example:27017/shop"  # Stands for the hosts and the database in a recorded outbox.
+
+
+def folder(release):
+    return Path(__file__).parent / release
 
 
 def to_lines(items):
     return "".join(json.dumps(item, ensure_ascii=False) + "\n" for item in items)
 
 
-def read_lines(path):
-    return [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines()]
+def read(release, name):
+    return (folder(release) / name).read_text(encoding="utf-8")
+
+
+def read_lines(release, name):
+    return [json.loads(line) for line in read(release, name).splitlines()]
 
 
 def save(case):
@@ -35,21 +47,48 @@ def save(case):
     return to_lines(commands)
 
 
-def restore(case):
+def restore(case, release):
     if not support.MONGODB:
-        case.plain().executescript(DUMP.read_text(encoding="utf-8"))
+        case.plain().executescript(read(release, DUMP))
         return
     with support.mongod.Admin(support.mongod.shared_uri()) as admin:
-        for command in read_lines(DUMP):
+        for command in read_lines(release, DUMP):
             reply = admin.run(support.database_of(case.path), command)
             case.assertNotIn("writeErrors", reply)
 
 
+def address(case):
+    """The hosts and the database of a test, as the outbox names them."""
+    hosts = urlsplit(support.mongod.shared_uri()).netloc.rpartition("@")[2].split(",")
+    return f"{','.join(sorted(hosts))}/{support.database_of(case.path)}"
+
+
+def save_outbox(case, path):
+    """SQL for a host file that has an outbox."""
+    with closing(support.connect(path, load=False)) as file:
+        return "\n".join(file.iterdump()).replace(address(case), PLACEHOLDER)
+
+
+def restore_outbox(case, path, sql):
+    with closing(support.connect(path, load=False)) as file:
+        file.executescript(sql.replace(PLACEHOLDER, address(case)))
+
+
+def literals(db, columns, source):
+    """The rows of a FROM clause as SQL literals by column."""
+    quoted = ", ".join(f'quote("{name}")' for name in columns)
+    return [dict(zip(columns, row, strict=True)) for row in db.rows(f"SELECT {quoted} FROM {source}")]
+
+
 def messages(db, columns):
-    """The messages as SQL literals by column, without those that a sweep may change at any time."""
-    literals = ", ".join(f'quote("{name}")' for name in columns)
-    rows = db.rows(f"SELECT {literals} FROM msg_messages WHERE topic <> 'swept' ORDER BY id")
-    return [dict(zip(columns, row, strict=True)) for row in rows]
+    """The messages, without those that a sweep may change at any time."""
+    return literals(db, columns, "msg_messages WHERE topic <> 'swept' ORDER BY id")
+
+
+def table(db, name, columns):
+    """The rows of a table. msg_flow also lists the topics without a policy, which a sweep may change."""
+    where = "WHERE policy NOTNULL" if name == "msg_flow" else ""
+    return literals(db, columns, f"{name} {where} ORDER BY 1, 2")
 
 
 def surface(db):
