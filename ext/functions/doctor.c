@@ -10,6 +10,7 @@
 #include "engine/node/cursors.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
+#include "ext/functions/doctor_topics.h"
 #include "ext/functions/functions.h"
 #include "ext/transaction/dispatch.h"
 
@@ -147,17 +148,6 @@ static int tell_node(const struct examination *x) {
   return rc;
 }
 
-/* A claim that finds only broadcasts will never find anything. */
-static int tell_vain(void *arg, const msg_count *row) {
-  struct examination *x = arg;
-  if (!msg_node_claimed_in_vain(x->o->node, row->name) || row->ready == 0 ||
-      row->broadcasts != row->ready)
-    return MSG_OK;
-  return tell(x, "claimed in vain", row->name,
-              "only broadcasts wait on this topic, which msg_await takes: send with msg_enqueue, "
-              "or await");
-}
-
 /* What a check of the registry warned of. */
 static int tell_missed(const struct examination *x) {
   char name[256];
@@ -250,7 +240,7 @@ static int tell_store(struct examination *x, msg_err *err) {
   if (rc == MSG_OK)
     rc = call.session->ops->admin.describe(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
-    rc = call.session->ops->admin.topics(call.session, tell_vain, x, err);
+    rc = msg_doctor_topics(x->o->node, call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = tell_missed(x);
   if (rc == MSG_OK)

@@ -146,7 +146,8 @@ typedef struct msg_count {
   int64_t depth, ready, delayed, claimed, blocked, dead;
   int64_t broadcasts; /* live broadcasts and directs, part of ready */
   int64_t listeners;  /* nodes alive that listen (a queue: to anything) */
-  int64_t oldest_ms;  /* timestamp of the oldest waiting; 0 if none */
+  int64_t oldest_ms;  /* The due message that has waited longest did so since then; 0 if none. */
+  int64_t claimed_since_ms; /* A topic's oldest claim began then; 0 if it has none. */
 } msg_count;
 
 typedef struct msg_participant {

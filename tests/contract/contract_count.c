@@ -5,7 +5,7 @@
 
 struct table {
   char text[2048];
-  int64_t oldest_ms;
+  int64_t oldest_ms, claimed_since_ms;
 };
 
 static int note(void *arg, const msg_count *c) {
@@ -18,6 +18,7 @@ static int note(void *arg, const msg_count *c) {
       (int)c->dead, (int)c->broadcasts, (int)c->listeners);
   if (c->oldest_ms && (!t->oldest_ms || c->oldest_ms < t->oldest_ms))
     t->oldest_ms = c->oldest_ms;
+  t->claimed_since_ms = c->claimed_since_ms;
   return MSG_OK;
 }
 
@@ -106,6 +107,23 @@ static void the_oldest_counts_from_when_it_was_due(void **state) {
   contract_pass(k, 700000);
   OK(k->s->ops->admin.topics(k->s, note, &due, &k->err));
   assert_true(due.oldest_ms >= before_ms + 599000 && due.oldest_ms < before_ms + 700000);
+}
+
+static void topics_know_their_oldest_claim(void **state) {
+  contract *k = *state;
+  struct table t = {.text = ""};
+  PUT(.topic = "t", .text = "first", .exclusive = true, .priority = 1);
+  PUT(.topic = "t", .text = "second", .exclusive = true);
+  OK(k->s->ops->admin.topics(k->s, note, &t, &k->err));
+  assert_int_equal(t.claimed_since_ms, 0);
+  contract_pass(k, 600000);
+  int64_t before_ms = msg_clock_now_ms();
+  assert_string_equal(contract_claimed(k, "a", "t", 1), "first");
+  int64_t after_ms = msg_clock_now_ms();
+  contract_pass(k, 5000);
+  assert_string_equal(contract_claimed(k, "a", "t", 1), "second");
+  OK(k->s->ops->admin.topics(k->s, note, &t, &k->err));
+  assert_in_range(t.claimed_since_ms, before_ms - 1000, after_ms + 1000);
 }
 
 static void topics_know_who_listens(void **state) {
@@ -197,6 +215,7 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(topics_count),
     cmocka_unit_test(topics_count_what_is_due_as_ready),
     cmocka_unit_test(topics_know_the_oldest),
+    cmocka_unit_test(topics_know_their_oldest_claim),
     cmocka_unit_test(the_oldest_counts_from_when_it_was_due),
     cmocka_unit_test(topics_know_who_listens),
     cmocka_unit_test(queues_count),

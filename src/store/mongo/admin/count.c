@@ -96,6 +96,9 @@ static void append_rough(bson_t *group, const bson_t *key) {
               "{", "$in", "[", BCON_UTF8("$st"), "[", BCON_UTF8("dead"), BCON_UTF8("expired"),
               BCON_UTF8("processed"), "]", "]", "}", BCON_NULL, BCON_DOCUMENT(since), "]", "}",
               "}");
+  BCON_APPEND(group, "claimed_since", "{", "$min", "{", "$cond", "[", "{", "$eq", "[",
+              BCON_UTF8("$st"), BCON_UTF8("claimed"), "]", "}", BCON_UTF8("$sq.since"), BCON_NULL,
+              "]", "}", "}");
   bson_destroy(since);
   bson_destroy(&lease);
 }
@@ -103,7 +106,8 @@ static void append_rough(bson_t *group, const bson_t *key) {
 static void append_group(bson_t *group) {
   static const char *const states[] = {"ready",   "broadcast", "delayed",
                                        "claimed", "blocked",   "dead"};
-  BCON_APPEND(group, "_id", BCON_UTF8("$_id.k"), "oldest", "{", "$min", BCON_UTF8("$oldest"), "}");
+  BCON_APPEND(group, "_id", BCON_UTF8("$_id.k"), "oldest", "{", "$min", BCON_UTF8("$oldest"), "}",
+              "claimed_since", "{", "$min", BCON_UTF8("$claimed_since"), "}");
   for (size_t i = 0; i < sizeof states / sizeof states[0]; i++)
     append_sum(group, states[i], states[i]);
 }
@@ -162,7 +166,8 @@ void msg_mongo_count_read(const bson_t *doc, msg_count *out) {
                      .blocked = msg_mongo_get_int(doc, "blocked", 0),
                      .dead = msg_mongo_get_int(doc, "dead", 0),
                      .broadcasts = msg_mongo_get_int(doc, "broadcast", 0),
-                     .oldest_ms = msg_mongo_get_int(doc, "oldest", 0)};
+                     .oldest_ms = msg_mongo_get_int(doc, "oldest", 0),
+                     .claimed_since_ms = msg_mongo_get_int(doc, "claimed_since", 0)};
   out->ready += out->broadcasts;
   out->depth = out->ready + out->delayed + out->claimed + out->blocked;
 }

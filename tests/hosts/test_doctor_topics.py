@@ -1,0 +1,82 @@
+"""The doctor names full topics, paused topics and jobs that have been claimed for long."""
+
+import support
+from support import HOUR_MS, clock
+
+MINUTE_MS = 60000
+
+
+class DoctorTopics(support.Case):
+    def setUp(self):
+        super().setUp()
+        self.n = self.db("worker")
+
+    def found(self, item):
+        return self.n.column("SELECT value FROM msg_doctor WHERE item = ?", item)
+
+    def advice(self, item):
+        return self.n.one("SELECT advice FROM msg_doctor WHERE item = ?", item)
+
+    def test_a_topic_is_full_until_it_has_drained(self):
+        self.n.rows("INSERT INTO msg_policies(topic, high_water, low_water) VALUES ('mail.*', 3, 1)")
+        for topic in ("mail.in", "mail.out", "mail.out", "other", "other", "other"):
+            self.n.enqueue(topic)
+        self.assertEqual(self.found("full topic"), [])
+        self.n.enqueue("mail.out")
+        self.assertIn("sends are refused", self.advice("full topic"))
+        for depth in (3, 2):
+            self.assertEqual(self.found("full topic"), [f"mail.out: depth {depth}, high_water 3 in the policy 'mail.*'"])
+            self.n.one("SELECT msg_ack(id, token) FROM msg_claim('mail.out')")
+        self.assertEqual(self.found("full topic"), [])
+
+    def test_the_advice_for_a_full_topic_follows_its_policy(self):
+        self.n.enqueue("t")
+        for on_full, effect in ("wait", "sends wait"), ("drop_oldest", "drops the oldest"):
+            self.n.rows("INSERT OR REPLACE INTO msg_policies(topic, high_water, on_full) VALUES ('t', 1, ?)", on_full)
+            self.assertIn(effect, self.advice("full topic"))
+
+    def test_a_policy_pauses_topics(self):
+        self.n.rows("INSERT INTO msg_policies(topic, paused) VALUES ('mail.*', 1), ('mail.urgent', 0), ('empty', 1)")
+        self.n.enqueue("mail.out")
+        self.n.enqueue("mail.urgent")
+        self.assertEqual(self.found("paused topic"), ["mail.out: 1 ready, paused by the policy 'mail.*'",
+                                                      "empty: 0 ready, paused by the policy 'empty'"])
+        self.assertIn("paused = 0", self.advice("paused topic"))
+        self.n.rows("UPDATE msg_policies SET paused = 0")
+        self.assertEqual(self.found("paused topic"), [])
+
+    def test_a_node_pauses_a_topic(self):
+        self.n.enqueue("mail.out")
+        self.n.one("SELECT msg_pause('mail.*')")
+        self.assertEqual(self.found("paused topic"), ["mail.out: 1 ready, paused on this node"])
+        self.assertIn("msg_resume", self.advice("paused topic"))
+        self.n.one("SELECT msg_resume('mail.*')")
+        self.assertEqual(self.found("paused topic"), [])
+
+    def test_a_claim_is_long_after_an_hour_even_if_it_was_extended(self):
+        self.n.enqueue("t", priority=2)
+        job = self.n.enqueue("t", priority=1)
+        clock.advance(5 * HOUR_MS)
+        token = self.n.claim("t", HOUR_MS)["token"]
+        clock.advance(50 * MINUTE_MS)
+        self.assertEqual(self.n.one("SELECT msg_extend(?, ?, ?)", job, HOUR_MS, token), 1)
+        self.n.claim("t", HOUR_MS)
+        self.assertEqual(self.found("long claim"), [])
+        clock.advance(20 * MINUTE_MS)
+        (finding,) = self.found("long claim")
+        self.assertRegex(finding, rf"^t: job {job}, claimed by worker for 7\d minutes$")
+        self.assertIn("DELETE FROM msg_locks", self.advice("long claim"))
+        self.n.rows("DELETE FROM msg_locks WHERE id = ?", job)
+        self.assertEqual(self.found("long claim"), [])
+
+    def test_each_finding_names_at_most_ten_topics(self):
+        self.n.rows("INSERT INTO msg_jobs(topic) SELECT 't.' || value FROM json_each(?)", str([*range(12)] * 2))
+        self.assertEqual(len(self.n.claims("t.*", 24, 3 * HOUR_MS)), 24)
+        self.n.rows("INSERT INTO msg_policies(topic, high_water, paused) VALUES ('t.*', 2, 1)")
+        clock.advance(2 * HOUR_MS)
+        for item in ("full topic", "paused topic", "long claim"):
+            self.assertEqual(self.found(item)[10:], ["and 2 more"], item)
+
+
+if __name__ == "__main__":
+    support.main()
