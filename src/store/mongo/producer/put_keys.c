@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/mongo/client/clock.h"
@@ -19,6 +20,7 @@ struct entering {
   size_t n;
   int64_t now_ms, offset_ms;
   bool resumes; /* without a transaction, an interrupted send may have entered its key already */
+  bool ahead;   /* One of the keys was entered under a clock that ran ahead. */
 };
 
 static int cmp_key(const msg_message *a, const char *topic, const char *key) {
@@ -60,6 +62,8 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
   if (!topic || !key || !msg_mongo_get_oid(doc, "msg", &id))
     return MSG_OK;
   int64_t until_ms = msg_mongo_get_int(doc, "until", 0);
+  if (msg_mongo_get_int(doc, "since", 0) > e->now_ms + MSG_CLOCK_SKEW_MS)
+    e->ahead = true;
   for (size_t i = 0; i < e->n; i++) {
     const msg_message *m = e->at[i]->message;
     if (cmp_key(m, topic, key) != 0)
@@ -97,6 +101,25 @@ static int find_known(msg_mongo_txn *t, struct entering *e, msg_err *err) {
   return rc;
 }
 
+/* A window that began under a clock that ran ahead starts again now, with the same length. */
+static int restart_windows(msg_mongo_txn *t, const struct entering *e, msg_err *err) {
+  int64_t now_ms = msg_mongo_now_ms(t->s->store);
+  bson_t *filter = BCON_NEW("since", "{", "$gt", BCON_DATE_TIME(now_ms + MSG_CLOCK_SKEW_MS), "}");
+  bson_t *change = BCON_NEW("0", "{", "$set", "{", "since", BCON_DATE_TIME(now_ms), "until", "{",
+                            "$add", "[", BCON_DATE_TIME(now_ms), "{", "$subtract", "[",
+                            BCON_UTF8("$until"), BCON_UTF8("$since"), "]", "}", "]", "}", "}", "}");
+  append_keys(filter, e);
+  int rc = msg_mongo_txn_update(t, t->s->names.keys, "send", filter, change, NULL, err);
+  bson_destroy(change);
+  bson_destroy(filter);
+  return rc;
+}
+
+static void append_window(bson_t *doc, const msg_mongo_txn *t, const msg_put *item) {
+  BSON_APPEND_DATE_TIME(doc, "since", msg_mongo_now_ms(t->s->store));
+  BSON_APPEND_DATE_TIME(doc, "until", item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
+}
+
 /* Of equal keys in the batch the first counts. */
 static void find_repeated(struct entering *e) {
   for (size_t i = 1; i < e->n; i++)
@@ -112,7 +135,7 @@ static int take_over(msg_mongo_txn *t, const struct entering *e, const msg_put *
   append_key(&filter, "_id", item->message);
   BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
   msg_mongo_append_oid(&set, "msg", &item->message->id);
-  BSON_APPEND_DATE_TIME(&set, "until", item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
+  append_window(&set, t, item);
   bson_t *change =
       BCON_NEW("$set", BCON_DOCUMENT(&set), "$unset", "{", "copied", BCON_INT32(1), "}");
   int rc = msg_mongo_txn_update(t, t->s->names.keys, "send", &filter, change, &matched, err);
@@ -139,8 +162,7 @@ static int insert_new(msg_mongo_txn *t, const struct entering *e, msg_err *err) 
     bson_t *doc = docs[n++] = bson_new();
     append_key(doc, "_id", item->message);
     msg_mongo_append_oid(doc, "msg", &item->message->id);
-    BSON_APPEND_DATE_TIME(doc, "until",
-                          item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
+    append_window(doc, t, item);
   }
   int rc = MSG_OK;
   if (n > 0) {
@@ -189,6 +211,8 @@ static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
     e->left[i] = e->at[i]->message->copied &&
                  e->at[i]->key_until_ms + msg_mongo_clock_offset_ms(t->s->store) <= e->now_ms;
   int rc = find_known(t, e, err);
+  if (rc == MSG_OK && e->ahead)
+    rc = restart_windows(t, e, err);
   if (rc == MSG_OK)
     rc = mark_copied(t, e, err);
   if (rc == MSG_OK)
