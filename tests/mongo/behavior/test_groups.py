@@ -1,6 +1,6 @@
 """FIFO groups where a local file has nothing like it: a commit that is taken back, the locks of Java
 nodes, and processes that have not met a group yet."""
-from harness import HOUR_MS, Case, end_sweep_pause, home, main, oid, until
+from harness import HOUR_MS, Case, clock, end_sweep_pause, home, java_message, long, main, oid, until
 
 
 class Groups(Case):
@@ -23,6 +23,35 @@ class Groups(Case):
                     "SELECT 't', 1, 'g', 1000, value, printf('%024x', value) FROM json_each('[1, 3, 2]')")
         self.n.one("SELECT msg_ack(id) FROM msg_claim('t')")
         self.assertEqual(self.claimed(), [2])
+
+    def test_a_new_job_goes_behind_those_of_a_released_sender_whose_clock_is_ahead(self):
+        self.n.enqueue("t", "head", group="g")
+        ahead = long(clock.now_ms() + HOUR_MS)
+        for turn in (1000002, 1000001):
+            sq = {"state": "blocked", "group": "g", "turn": long(turn), "sent": ahead}
+            fields = {"value": str(turn), "exclusive": True, "processed_by": ["~fifo"], "timestamp": ahead}
+            self.insert(java_message("t", ttl_ms=0, sq=sq, **fields), collection=home("t"))
+        last = self.n.enqueue("t", "new", group="g")
+        # Released nodes choose the next head by this order too.
+        stored = self.find(collection=home("t"), sort={"sq.sent": 1, "sq.turn": 1, "_id": 1})
+        self.assertEqual(stored[-1]["_id"], oid(last))
+        for value in ("head", "1000001", "1000002", "new"):
+            self.assertEqual(self.claimed(), [value])
+            self.n.one("SELECT msg_ack(id) FROM msg_locks")
+
+    def test_a_failed_send_behind_a_job_from_the_future_is_taken_back(self):
+        self.n = self.db("direct", {"use_change_stream": False, "outbox": False})
+        clock.advance(HOUR_MS)
+        self.n.enqueue("t", 0, group="g")
+        clock.reset()
+        reader = self.plain()
+        self.n.con.executescript("PRAGMA journal_mode = DELETE; PRAGMA busy_timeout = 0; CREATE TABLE own(x)")
+        reader.executescript("BEGIN; SELECT * FROM own")
+        self.n.con.executescript("BEGIN; INSERT INTO own VALUES (1)")
+        self.n.enqueue("t", 1, group="g")
+        self.assertRaisesRegex(Exception, "locked", self.n.rows, "COMMIT")
+        self.n.rows("ROLLBACK")
+        self.assertEqual(self.n.column("SELECT value FROM msg_messages"), [0])
 
     def test_a_head_whose_ack_is_taken_back_is_first_again(self):
         self.n = self.db("direct", {"use_change_stream": False, "outbox": False})

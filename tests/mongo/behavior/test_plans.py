@@ -2,7 +2,7 @@
 memory, and a claim reads as little with many waiting as with few. Counted, not timed.
 """
 # test-labels: slow
-from harness import Case, java_message, main, oid, support, until
+from harness import HOUR_MS, Case, clock, java_message, main, oid, support, until
 
 MANY = 5000
 SHOWN = ("op", "ns", "planSummary", "keysExamined", "docsExamined", "command")
@@ -65,8 +65,10 @@ class Plans(Profiled):
 
     def test_a_group_costs_the_same_however_many_wait_in_it(self):
         sender = self.db("sender", {"indexes": self.indexes})
+        clock.advance(HOUR_MS)  # Later sends then have to find the end of their group.
         sender.rows("INSERT INTO msg_messages(topic, exclusive, options) SELECT 'fifo', 1, "
                     "json_object('group', 'g' || (value % 2)) FROM json_each(?)", str(list(range(2000))))
+        clock.reset()
 
         def work():
             heads = self.n.claims("fifo", 2)

@@ -242,11 +242,13 @@ class ByTopic(EitherKey, Case):
         answers = until(lambda: cluster.admin.find(self.database, "msg", query))
         self.assertEqual([answer["sender"] for answer in answers], ["here"])
 
-    def test_groups_keep_their_order(self):
+    def test_groups_keep_their_order_while_the_clock_goes_back(self):
         db = self.node()
+        clock.advance(3 * support.HOUR_MS)
         for n in range(3):
-            for topic in LEFT, RIGHT:
-                db.enqueue(topic, n, group="g")
+            clock.advance(-support.HOUR_MS)
+            db.enqueue(LEFT, n, group="g")
+            commit(db, db.enqueue, RIGHT, n, group="g")
         for n in range(3):
             jobs = db.claims("*")
             self.assertEqual([job["value"] for job in jobs], [n, n])

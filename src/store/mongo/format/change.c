@@ -235,17 +235,23 @@ static bson_t *milliseconds(const char *field) {
                   "}", "]", "}", BCON_UTF8(field), BCON_INT32(0), "]");
 }
 
-/* Ready; or delayed, if its time has not come. */
+/* Ready; or delayed, if its time has not come. A message without a delay is ready even if the clock
+ * that dated it was ahead. */
 static void append_placed(bson_t *set, const bson_t *now) {
   bson_t *timestamp = milliseconds("$timestamp");
   bson_t *at = BCON_NEW("$toDate", "{", "$toLong", BCON_DOCUMENT(timestamp), "}");
-  bson_t *late = BCON_NEW("$gt", "[", BCON_DOCUMENT(at), BCON_DOCUMENT(now), "]");
+  bson_t *sent = BCON_NEW("$ifNull", "[", BCON_UTF8("$sq.clock"), "{", "$ifNull", "[",
+                          BCON_UTF8("$sq.sent"), BCON_UTF8("$timestamp"), "]", "}", "]");
+  bson_t *late =
+      BCON_NEW("$and", "[", "{", "$gt", "[", BCON_DOCUMENT(at), BCON_DOCUMENT(now), "]", "}", "{",
+               "$ne", "[", BCON_UTF8("$timestamp"), BCON_DOCUMENT(sent), "]", "}", "]");
   BCON_APPEND(set, "processed_by", "{", "$cond", "[", BCON_DOCUMENT(late), "[",
               BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", "]", "]", "}", "sq.state", "{", "$cond", "[",
               BCON_DOCUMENT(late), BCON_UTF8("delayed"), BCON_UTF8("$$REMOVE"), "]", "}",
               "sq.until", "{", "$cond", "[", BCON_DOCUMENT(late), BCON_DOCUMENT(at),
               BCON_UTF8("$$REMOVE"), "]", "}");
   bson_destroy(late);
+  bson_destroy(sent);
   bson_destroy(at);
   bson_destroy(timestamp);
 }

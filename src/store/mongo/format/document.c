@@ -164,7 +164,9 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
   if (m->reason)
     BSON_APPEND_UTF8(&sq, "reason", m->reason);
   if (m->group || o->deliver_at_ms != m->timestamp_ms)
-    BSON_APPEND_INT64(&sq, "sent", m->timestamp_ms + st->shift_ms);
+    BSON_APPEND_INT64(&sq, "sent", st->sent_ms ? st->sent_ms : m->timestamp_ms + st->shift_ms);
+  if (st->sent_ms)
+    BSON_APPEND_INT64(&sq, "clock", m->timestamp_ms + st->shift_ms);
   if (o->hidden)
     append_recipients(&sq, "to", m);
   if (type_of(&m->value))

@@ -9,7 +9,9 @@
  *   sq.attempts, reason, key, group
  *   sq.head      true: the one of its group that may be claimed
  *   sq.yields    true: a head that older ones came back to; once free it is a follower
- *   sq.sent      when it was sent, where that is not `timestamp`; always in a group
+ *   sq.sent      when it was sent, where that is not `timestamp`; always in a group, where it
+ *                is also later than that of every message that the group had at the time
+ *   sq.clock     when it was sent by the sender's clock, if sq.sent had to be later than that
  *   sq.turn      orders the messages of a group that one process sent in one millisecond
  *   sq.to        recipients of a delayed broadcast or direct (null: everybody)
  *   sq.life      delete_at before a claim moved it
@@ -38,6 +40,7 @@
 typedef struct msg_mongo_standing {
   bool head, blocked; /* of a group; at most one */
   int64_t turn;       /* sq.turn; 0: none */
+  int64_t sent_ms;    /* sq.sent, if that is later than the message's own time; otherwise 0 */
   int64_t now_ms;     /* later delivery: delayed */
   int64_t shift_ms;   /* server's clock minus the sender's: added to every time */
 } msg_mongo_standing;

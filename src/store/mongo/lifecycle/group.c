@@ -7,6 +7,7 @@
 
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
@@ -42,7 +43,7 @@ struct msg_mongo_group *msg_mongo_groups_add(msg_mongo_groups *g, const char *to
   size_t i = position(g, topic, group);
   if (i < g->n && compare(&g->at[i], topic, group) == 0)
     return &g->at[i];
-  struct msg_mongo_group one = {msg_strdup(topic), msg_strdup(group), false};
+  struct msg_mongo_group one = {.topic = msg_strdup(topic), .group = msg_strdup(group)};
   if (!one.topic || !one.group || msg_grow(&g->at, &g->cap, g->n + 1, sizeof *g->at) != MSG_OK) {
     msg_free(one.topic);
     msg_free(one.group);
@@ -145,12 +146,10 @@ static int copy_headless(const msg_mongo_groups *g, msg_mongo_groups *out, msg_e
   return MSG_OK;
 }
 
-static void append_followers(bson_t *filter, const msg_mongo_session *s,
-                             const msg_mongo_groups *g) {
+static bson_t *new_follower_filter(const msg_mongo_session *s) {
   bson_t *waits = BCON_NEW("sq.state", BCON_UTF8("blocked"));
   msg_mongo_append_alive(waits, msg_mongo_now_ms(s->store));
-  append_groups(filter, g, waits);
-  bson_destroy(waits);
+  return waits;
 }
 
 /* Sets `head` of some of the groups that have only followers. */
@@ -161,7 +160,9 @@ static int find_followed(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err) {
   msg_mongo_groups headless = {0};
   int rc = copy_headless(g, &headless, err);
   if (rc == MSG_OK) {
-    append_followers(&filter, t->s, &headless);
+    bson_t *waits = new_follower_filter(t->s);
+    append_groups(&filter, &headless, waits);
+    bson_destroy(waits);
     rc = msg_mongo_txn_each(t, t->s->names.messages, "look at groups", &filter, opts, note_head, g,
                             err);
   }
@@ -194,41 +195,98 @@ int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *er
   return rc;
 }
 
-/* ---- promotion ---- */
+/* ---- the first or last message of each group ---- */
 
-/* The stages that find a group's oldest follower by sq_group, however many wait behind it. */
-static bson_t *new_oldest(const msg_mongo_session *s, struct msg_mongo_group *one) {
+enum { OLDEST = 1, NEWEST = -1 };
+
+/* Selects, in each group, the oldest or the newest of the messages that match `filter`. */
+struct end_query {
+  bson_t *filter;
+  int direction;
+  msg_mongo_row_fn row;
+  void *arg;
+};
+
+/* The stages use sq_group, so their cost does not depend on the length of the group. */
+static bson_t *new_end_stages(const struct end_query *q, struct msg_mongo_group *one) {
   bson_t match = BSON_INITIALIZER;
-  append_followers(&match, s, &(msg_mongo_groups){.at = one, .n = 1});
-  bson_t *stages = BCON_NEW("0", "{", "$match", BCON_DOCUMENT(&match), "}", "1", "{", "$sort", "{",
-                            "sq.sent", BCON_INT32(1), "sq.turn", BCON_INT32(1), "_id",
-                            BCON_INT32(1), "}", "}", "2", "{", "$limit", BCON_INT32(1), "}", "3",
-                            "{", "$project", "{", "_id", BCON_INT32(1), "}", "}");
+  append_groups(&match, &(msg_mongo_groups){.at = one, .n = 1}, q->filter);
+  bson_t *stages =
+      BCON_NEW("0", "{", "$match", BCON_DOCUMENT(&match), "}", "1", "{", "$sort", "{", "sq.sent",
+               BCON_INT32(q->direction), "sq.turn", BCON_INT32(q->direction), "_id",
+               BCON_INT32(q->direction), "}", "}", "2", "{", "$limit", BCON_INT32(1), "}", "3", "{",
+               "$project", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "sq.sent",
+               BCON_INT32(1), "}", "}");
   bson_destroy(&match);
   return stages;
 }
 
-/* The oldest follower of each of AT_ONCE groups, from number `from` on. */
-static int oldest(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g, size_t from,
-                  msg_mongo_ids *out, msg_err *err) {
-  bson_t *stages = new_oldest(s, &g->at[from]);
+/* Runs the query for AT_ONCE groups, from number `from` on. */
+static int query_some_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
+                           size_t from, const struct end_query *q, msg_err *err) {
+  bson_t *stages = new_end_stages(q, &g->at[from]);
   uint32_t n = bson_count_keys(stages);
   for (size_t i = from + 1; i < g->n && i < from + AT_ONCE; i++) {
     char buffer[16];
     const char *key;
-    bson_t *its = new_oldest(s, &g->at[i]);
+    bson_t *its = new_end_stages(q, &g->at[i]);
     bson_uint32_to_string(n++, &key, buffer, sizeof buffer);
     BCON_APPEND(stages, key, "{", "$unionWith", "{", "coll", BCON_UTF8(s->names.messages),
                 "pipeline", BCON_ARRAY(its), "}", "}");
     bson_destroy(its);
   }
   bson_t *pipeline = BCON_NEW("pipeline", BCON_ARRAY(stages));
-  int rc = msg_mongo_aggregate_each(u, s->names.messages, "look at groups", pipeline,
-                                    msg_mongo_note_id, out, err);
+  int rc = msg_mongo_aggregate_each(u, s->names.messages, "look at groups", pipeline, q->row,
+                                    q->arg, err);
   bson_destroy(pipeline);
   bson_destroy(stages);
   return rc;
 }
+
+static int query_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_groups *g,
+                      const struct end_query *q, msg_err *err) {
+  for (size_t i = 0; i < g->n; i += AT_ONCE) {
+    int rc = query_some_ends(s, u, g, i, q, err);
+    if (rc != MSG_OK)
+      return rc;
+    if (g->n > AT_ONCE)
+      msg_mongo_restart_timeout(s, u);
+  }
+  return MSG_OK;
+}
+
+static int note_newest(void *arg, const bson_t *doc, msg_err *err) {
+  const char *topic = msg_mongo_get_text(doc, "topic"),
+             *group = msg_mongo_get_text(doc, "sq.group");
+  if (!topic || !group)
+    return MSG_OK;
+  struct msg_mongo_group *g = msg_mongo_groups_add(arg, topic, group);
+  if (!g)
+    return msg_err_nomem(err);
+  g->not_before_ms = msg_clock_add(msg_mongo_get_int(doc, "sq.sent", 0), 1);
+  return MSG_OK;
+}
+
+/* Dead letters and acknowledged messages count too, because both can return to their group. */
+int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                               int64_t from_ms, msg_err *err) {
+  struct end_query later = {BCON_NEW("sq.sent", "{", "$gte", BCON_INT64(from_ms), "}"), NEWEST,
+                            note_newest, g};
+  bson_t filter = BSON_INITIALIZER;
+  bool any = false;
+  for (size_t i = 0; i < g->n; i++)
+    g->at[i].not_before_ms = from_ms;
+  /* While the clocks agree there is seldom a later message, and one query settles all groups. */
+  append_groups(&filter, g, later.filter);
+  int rc = msg_mongo_any(u, s->names.messages, "look at groups", &filter, NULL, 0, &any, err);
+  if (any)
+    rc = query_ends(s, u, g, &later, err);
+  bson_destroy(&filter);
+  bson_destroy(later.filter);
+  return rc;
+}
+
+/* ---- promotion ---- */
 
 /* A group that has a head refuses a second one (11000). */
 static int crown(msg_mongo_txn *t, void *arg, msg_err *err) {
@@ -261,11 +319,10 @@ int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_g
   int rc = g->n ? msg_mongo_alone(s, u, find_heads, g, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = copy_headless(g, &headless, err);
-  for (size_t i = 0; rc == MSG_OK && i < headless.n; i += AT_ONCE) {
-    rc = oldest(s, u, &headless, i, &ids, err);
-    if (rc == MSG_OK && headless.n > AT_ONCE)
-      msg_mongo_restart_timeout(s, u);
-  }
+  struct end_query next = {new_follower_filter(s), OLDEST, msg_mongo_note_id, &ids};
+  if (rc == MSG_OK)
+    rc = query_ends(s, u, &headless, &next, err);
+  bson_destroy(next.filter);
   if (rc == MSG_OK && ids.n)
     rc = msg_mongo_alone(s, u, crown, &ids, err);
   msg_mongo_ids_clear(&ids);

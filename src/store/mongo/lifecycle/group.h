@@ -10,8 +10,9 @@
 typedef struct msg_mongo_groups {
   struct msg_mongo_group {
     char *topic, *group;
-    bool head; /* it has one, as far as was looked */
-  } * at;      /* sorted by topic, then group */
+    bool head;             /* it has one, as far as was looked */
+    int64_t not_before_ms; /* The least sq.sent that puts a new message at its end. */
+  } * at;                  /* sorted by topic, then group */
   size_t n, cap;
 } msg_mongo_groups;
 
@@ -29,6 +30,10 @@ int msg_mongo_groups_find(msg_mongo_session *s, msg_mongo_use *u, const bson_t *
  *  that have a head, or followers of which one is to be it; maybe others too. Promote them
  *  after the insert. */
 int msg_mongo_groups_occupied(msg_mongo_txn *t, msg_mongo_groups *g, msg_err *err);
+/** Set `not_before_ms` of the groups (at least one) to `from_ms` or later. This reads outside of
+ *  any transaction, whose snapshot could lack what was committed through another mongos. */
+int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
+                               int64_t from_ms, msg_err *err);
 /** Make the oldest waiting message of each group its head where it has none; sets `head` of the
  *  others. One call if all have a head, else two and one for each 100 without. */
 int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,

@@ -102,9 +102,11 @@ static void append_untouched(bson_t *filter, const msg_mongo_regret *r) {
   msg_mongo_append_ids(filter, "_id", "$in", r->put.at, r->put.n);
   BCON_APPEND(filter, "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "[",
               BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", BCON_UTF8(MSG_MONGO_BLOCKED), "]", "]", "}");
-  BCON_APPEND(filter, "$or", "[", "{", "sq.sent", "{", "$gte", BCON_INT64(r->from_ms), "$lte",
-              BCON_INT64(r->to_ms), "}", "}", "{", "sq.sent", BCON_NULL, "timestamp", "{", "$gte",
-              BCON_INT64(r->from_ms), "$lte", BCON_INT64(r->to_ms), "}", "}", "]");
+  bson_t *then = BCON_NEW("$gte", BCON_INT64(r->from_ms), "$lte", BCON_INT64(r->to_ms));
+  BCON_APPEND(filter, "$or", "[", "{", "sq.clock", BCON_DOCUMENT(then), "}", "{", "sq.clock",
+              BCON_NULL, "sq.sent", BCON_DOCUMENT(then), "}", "{", "sq.sent", BCON_NULL,
+              "timestamp", BCON_DOCUMENT(then), "}", "]");
+  bson_destroy(then);
 }
 
 static int remove_keys(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *of,

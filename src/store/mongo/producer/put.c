@@ -44,20 +44,32 @@ msg_message msg_mongo_stamped(const msg_message *m, int64_t now_ms) {
   return copy;
 }
 
-/* `now_ms`: server's time by which it was routed. */
-static int build(msg_mongo_session *s, const msg_message *m, int64_t now_ms, bool stamp, bool head,
-                 bson_t *doc, msg_err *err) {
+/* A group is ordered by sq.sent and then sq.turn. Whatever its clock says, a sender chooses an
+ * sq.sent at the group's end. Copies keep their times, and equal ones go by their ids. */
+static void join_group(msg_mongo_session *s, const msg_message *m, struct msg_mongo_group *group,
+                       msg_mongo_standing *standing) {
+  int64_t sent_ms = m->timestamp_ms + standing->shift_ms;
+  standing->head = !group->head;
+  standing->blocked = group->head;
+  group->head = true;
+  if (sent_ms >= group->not_before_ms)
+    group->not_before_ms = sent_ms;
+  else if (!m->copied)
+    standing->sent_ms = group->not_before_ms;
+  if (!m->copied)
+    standing->turn = atomic_fetch_add(&s->store->turns, 1) + 1;
+}
+
+/* `now_ms`: server's time by which it was routed. `group` is NULL unless m stands in one. */
+static int build(msg_mongo_session *s, const msg_message *m, int64_t now_ms, bool stamp,
+                 struct msg_mongo_group *group, bson_t *doc, msg_err *err) {
   bool later = msg_mongo_is_later(s, m, now_ms);
-  msg_mongo_standing standing = {.head = head,
-                                 .blocked = in_order(m) && !head,
-                                 .now_ms = later ? now_ms : INT64_MAX,
+  msg_mongo_standing standing = {.now_ms = later ? now_ms : INT64_MAX,
                                  .shift_ms = msg_mongo_clock_offset_ms(s->store)};
-  if (in_order(m) && !m->copied) /* copies come in any order, and go by their ids */
-    standing.turn = atomic_fetch_add(&s->store->turns, 1) + 1;
-  if (!stamp)
-    return msg_mongo_document(m, &standing, doc, err);
-  msg_message now = msg_mongo_stamped(m, msg_clock_now_ms());
-  return msg_mongo_document(&now, &standing, doc, err);
+  msg_message sent = stamp ? msg_mongo_stamped(m, msg_clock_now_ms()) : *m;
+  if (group)
+    join_group(s, &sent, group, &standing);
+  return msg_mongo_document(&sent, &standing, doc, err);
 }
 
 /* ---- one alone ---- */
@@ -66,7 +78,7 @@ static int put_one(msg_mongo_session *s, const msg_mongo_routes *r, msg_err *err
   bson_t doc = BSON_INITIALIZER;
   msg_mongo_session at = msg_mongo_session_at(s, r->at[0].place);
   const msg_message *m = r->at[0].items[0]->message;
-  int rc = build(&at, m, r->now_ms, false, false, &doc, err);
+  int rc = build(&at, m, r->now_ms, false, NULL, &doc, err);
   if (rc == MSG_OK)
     rc = msg_mongo_combine(&at, m, &doc, err);
   bson_destroy(&doc);
@@ -84,26 +96,29 @@ struct putting {
   bool lone_head;          /* the batch is one head, outside a transaction */
 };
 
-/* Which of the batch's groups have a head, or a follower that is about to be it. */
-static int find_heads(struct putting *w, msg_err *err) {
+/* Finds where the batch's groups end, and which have a head or are about to get one. */
+static int read_groups(struct putting *w, msg_err *err) {
+  int64_t from_ms = msg_mongo_now_ms(w->t->s->store);
+  int64_t offset_ms = msg_mongo_clock_offset_ms(w->t->s->store);
   for (size_t i = 0; i < w->route->n; i++) {
     const msg_message *m = w->route->items[i]->message;
-    if (m->group && !w->route->items[i]->existed &&
-        !msg_mongo_groups_add(&w->groups, m->topic, m->group))
+    if (!m->group || w->route->items[i]->existed)
+      continue;
+    if (!msg_mongo_groups_add(&w->groups, m->topic, m->group))
       return msg_err_nomem(err);
+    if (!w->p->stamp && !m->copied && m->timestamp_ms + offset_ms < from_ms)
+      from_ms = m->timestamp_ms + offset_ms;
   }
   if (w->groups.n == 0)
     return MSG_OK;
   msg_mongo_note_grouped(w->t->s);
-  return msg_mongo_groups_occupied(w->t, &w->groups, err);
+  int rc = msg_mongo_groups_find_ends(w->t->s, w->t->u, &w->groups, from_ms, err);
+  return rc == MSG_OK ? msg_mongo_groups_occupied(w->t, &w->groups, err) : rc;
 }
 
-/* The message's group, if that has no head: the message becomes it. */
-static struct msg_mongo_group *headless(struct putting *w, const msg_message *m) {
-  if (!in_order(m))
-    return NULL;
-  struct msg_mongo_group *g = msg_mongo_groups_add(&w->groups, m->topic, m->group);
-  return g && !g->head ? g : NULL;
+/* Returns the entry that read_groups has made, or NULL if the message stands in no group. */
+static struct msg_mongo_group *group_of(struct putting *w, const msg_message *m) {
+  return in_order(m) ? msg_mongo_groups_add(&w->groups, m->topic, m->group) : NULL;
 }
 
 /* Whose id was refused: the text of the first error holds it. */
@@ -156,15 +171,13 @@ static int next_batch(struct putting *w, size_t *i, bson_t **docs, size_t *n, ms
     const msg_put *item = w->route->items[*i];
     if (item->existed)
       continue;
-    struct msg_mongo_group *g = headless(w, item->message);
-    bool alone = g && !w->t->session;
+    struct msg_mongo_group *g = group_of(w, item->message);
+    bool alone = g && !g->head && !w->t->session;
     if (alone && *n)
       break;
     w->lone_head = alone;
-    if (g)
-      g->head = true;
     docs[*n] = bson_new();
-    rc = build(w->t->s, item->message, w->p->routes->now_ms, w->p->stamp, g != NULL, docs[*n], err);
+    rc = build(w->t->s, item->message, w->p->routes->now_ms, w->p->stamp, g, docs[*n], err);
     bytes += docs[(*n)++]->len;
   }
   return rc;
@@ -200,7 +213,7 @@ static int put_at(msg_mongo_txn *t, msg_mongo_putting *p, const msg_mongo_route 
   t->s = &at;
   int rc = msg_mongo_reserve_ids(t, route, err);
   if (rc == MSG_OK)
-    rc = find_heads(&w, err);
+    rc = read_groups(&w, err);
   if (rc == MSG_OK)
     rc = insert_all(&w, err);
   t->s = s;
