@@ -1,4 +1,4 @@
-"""Nodes of the released version and of this one work on one queue."""
+"""Nodes of a released version and of this one work on one queue."""
 # test-labels: slow
 
 import json
@@ -35,14 +35,19 @@ def ack(node, jobs):
 
 @support.fresh_database
 class MixedVersions(support.Case):
+    release = "0.1.0"
+
+    def released(self, node):
+        return released_worker(self, node, release=self.release)
+
     def test_the_released_node_creates_the_queue(self):
-        self.check_all(released_worker(self, "a"), lambda: self.worker("b"))
+        self.check_all(self.released("a"), lambda: self.worker("b"))
 
     def test_the_new_node_creates_the_queue(self):
-        self.check_all(self.worker("a"), lambda: released_worker(self, "b"))
+        self.check_all(self.worker("a"), lambda: self.released("b"))
 
     def test_a_released_node_respects_the_lease_of_a_process_that_has_exited(self):
-        new, old = self.worker("a"), released_worker(self, "b")
+        new, old = self.worker("a"), self.released("b")
         new.rows("SELECT msg_enqueue('t', 1)")
         jobs = claim(new, "t")
         new.close()
@@ -65,6 +70,7 @@ class MixedVersions(support.Case):
         ):
             with self.subTest(check.__name__):
                 check(a, b)
+        return b
 
     def values(self, a, b):
         options = json.dumps({"map": {"a": [1, None]}, "additional": [2.5], "delay_ms": 1})
@@ -127,6 +133,30 @@ class MixedVersions(support.Case):
 
         support.until(claim_at_once, 120)
         self.assertCountEqual(done, [[job, 1] for job in sent])
+
+
+class MixedVersionsWithRecords(MixedVersions):
+    """This release also has policies, schedules and named locks."""
+
+    release = "e213b4c"
+
+    def check_all(self, a, start_b):
+        a.rows("PRAGMA journal_mode = wal")
+        a.rows("INSERT INTO msg_policies(topic, high_water) VALUES ('bounded', 1)")
+        a.rows("SELECT msg_enqueue('bounded', 1)")
+        a.rows("INSERT INTO msg_schedules(name, schedule, topic, value) VALUES ('s', '@every 1h', 'tick', 7)")
+        b = super().check_all(a, start_b)
+
+        self.assertFails("FULL", b.rows, "SELECT msg_enqueue('bounded', 2)")
+
+        a.rows("UPDATE msg_schedules SET next_at = datetime('now')")
+        self.assertEqual([job["value"] for job in claim(b, "tick", 10)], [7])
+        self.assertEqual(claim(a, "tick", wait_ms=0), [])
+
+        lock = "SELECT msg_lock('import', '1h')"
+        self.assertEqual([a.one(lock), b.one(lock)], [1, None])
+        self.assertEqual(a.one("SELECT msg_unlock('import')"), 1)
+        self.assertEqual([b.one(lock), a.one(lock)], [2, None])
 
 
 if __name__ == "__main__":
