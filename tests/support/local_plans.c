@@ -114,12 +114,12 @@ static const struct allowed {
     {"SELECT 1 FROM msg_store_message INDEXED BY msg_store_message_grp WHERE grp IS NOT NULL",
      "SCAN msg_store_message USING INDEX msg_store_message_grp"},
     /* what is claimed, of every queue */
-    {"SELECT topic, r, d, c,", "SCAN c"},
+    {"SELECT topic, sum(n * (kind", "SCAN c"},
     {"SELECT x FROM (WITH RECURSIVE q", "SCAN c"},
     {"FROM \"main\".msg_store_claim AS c WHERE (SELECT w.queue FROM", "SCAN c"},
     /* by topic and state, a row each; queues; lanes */
-    {"SELECT topic, r, d, c,", "USE TEMP B-TREE FOR GROUP BY"},
-    {"SELECT topic, r, d, c,", "USE TEMP B-TREE FOR ORDER BY"},
+    {"SELECT topic, sum(n * (kind", "USE TEMP B-TREE FOR GROUP BY"},
+    {"SELECT topic, sum(n * (kind", "USE TEMP B-TREE FOR ORDER BY"},
     {"SELECT x FROM (WITH RECURSIVE q", "USE TEMP B-TREE FOR ORDER BY"},
     {"SELECT node, (SELECT count(", "USE TEMP B-TREE FOR ORDER BY"},
     {"SELECT node, (SELECT count(", "UNION USING TEMP B-TREE"},
