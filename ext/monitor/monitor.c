@@ -110,7 +110,8 @@ static int add_sample(void *arg, const msg_sample *sample) {
       break;
     *cell++ = msg_value_int(sample->at_ms);
     msg_rows_text(rows, cell++, topic->topic);
-    *cell++ = msg_value_int(msg_row_depth(topic));
+    *cell++ = msg_value_int(figure[MSG_FIGURE_READY] + figure[MSG_FIGURE_DELAYED] +
+                            figure[MSG_FIGURE_CLAIMED] + figure[MSG_FIGURE_BLOCKED]);
     for (int state = MSG_FIGURE_READY; state <= MSG_FIGURE_DEAD; state++)
       *cell++ = msg_value_int(figure[state]);
     int64_t age_ms = figure[MSG_FIGURE_OLDEST_AGE_MS];

@@ -185,11 +185,6 @@ int msg_measure_depths(msg_session *s, msg_tally *out, msg_err *err) {
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 
-int64_t msg_row_depth(const msg_tally_row *row) {
-  return row->figure[MSG_FIGURE_READY] + row->figure[MSG_FIGURE_DELAYED] +
-         row->figure[MSG_FIGURE_CLAIMED] + row->figure[MSG_FIGURE_BLOCKED];
-}
-
 /* A monitor repeats the last depths while measuring them is too costly, or fails. */
 static int add_depths(msg_session *s, const msg_sample *last, bool background, msg_sample *next,
                       msg_err *err) {

@@ -33,6 +33,5 @@ int msg_history_list(msg_session *s, msg_sample_fn fn, void *arg, msg_err *err);
 
 /** Add the current depths and ages of all topics to a tally. */
 int msg_measure_depths(msg_session *s, msg_tally *out, msg_err *err);
-int64_t msg_row_depth(const msg_tally_row *row);
 
 #endif

@@ -113,14 +113,8 @@ static void write_counters(msg_str *out, const char *queue, const msg_tally *t) 
 typedef struct listing {
   const char *queue;
   msg_texts alive;
-  msg_str *out, second;
+  msg_str *out, missed, dropped;
 } listing;
-
-static void append_second_family(listing *l) {
-  msg_str_append(l->out, l->second.s);
-  l->out->nomem = l->out->nomem || l->second.nomem;
-  msg_str_clear(&l->second);
-}
 
 static void write_listener(msg_str *out, const char *name, const char *queue, const msg_lag *lag,
                            int64_t value) {
@@ -134,35 +128,33 @@ static int add_listener(void *arg, const msg_lag *lag) {
   listing *l = arg;
   if (msg_texts_have(&l->alive, lag->node)) {
     write_listener(l->out, "msg_listener_backlog", l->queue, lag, lag->backlog);
-    write_listener(&l->second, "msg_listener_missed_total", l->queue, lag, lag->missed);
+    write_listener(&l->missed, "msg_listener_missed_total", l->queue, lag, lag->missed);
   }
   return MSG_OK;
-}
-
-static int write_listeners(msg_session *s, listing *l, msg_err *err) {
-  write_family(l->out, "msg_listener_backlog", "gauge",
-               "Broadcasts that a listener has yet to take.");
-  write_family(&l->second, "msg_listener_missed_total", "counter",
-               "Broadcasts that expired before this listener took them.");
-  int rc = s->ops->counters.lag(s, true, add_listener, l, err);
-  append_second_family(l);
-  return rc;
 }
 
 static int add_level(void *arg, const msg_level_row *level) {
   listing *l = arg;
   if (level->policy) {
     write_series(l->out, "msg_topic_full", l->queue, level->topic, level->full);
-    write_series(&l->second, "msg_dropped_total", l->queue, level->topic, level->dropped);
+    write_series(&l->dropped, "msg_dropped_total", l->queue, level->topic, level->dropped);
   }
   return MSG_OK;
 }
 
-static int write_levels(msg_session *s, listing *l, msg_err *err) {
+static int write_listings(msg_session *s, listing *l, msg_err *err) {
+  write_family(l->out, "msg_listener_backlog", "gauge",
+               "Broadcasts that a listener has yet to take.");
+  write_family(&l->missed, "msg_listener_missed_total", "counter",
+               "Broadcasts that expired before this listener took them.");
+  int rc = s->ops->counters.lag(s, true, add_listener, l, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_str_append(l->out, l->missed.s);
   write_family(l->out, "msg_topic_full", "gauge", "Whether the topic is full under its policy.");
-  write_family(&l->second, "msg_dropped_total", "counter", "Messages dropped from a full topic.");
-  int rc = msg_level_list(s, add_level, l, err);
-  append_second_family(l);
+  write_family(&l->dropped, "msg_dropped_total", "counter", "Messages dropped from a full topic.");
+  rc = msg_level_list(s, add_level, l, err);
+  msg_str_append(l->out, l->dropped.s);
   return rc;
 }
 
@@ -189,7 +181,6 @@ int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *
     goto done;
   add_empty_rows(&gauges, &totals);
   add_empty_rows(&totals, &gauges);
-  out->nomem = out->nomem || gauges.nomem || totals.nomem;
   write_family(out, "msg_monitoring_enabled", "gauge",
                "Whether events are counted. msg_sample() switches that on.");
   write_series(out, "msg_monitoring_enabled", queue, NULL, enabled);
@@ -198,9 +189,11 @@ int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *
   write_gauges(out, queue, &gauges);
   if (enabled)
     write_counters(out, queue, &totals);
-  if ((rc = write_listeners(s, &l, err)) == MSG_OK)
-    rc = write_levels(s, &l, err);
+  rc = write_listings(s, &l, err);
+  out->nomem = out->nomem || gauges.nomem || totals.nomem || l.missed.nomem || l.dropped.nomem;
 done:
+  msg_str_clear(&l.dropped);
+  msg_str_clear(&l.missed);
   msg_texts_clear(&l.alive);
   msg_tally_clear(&gauges);
   msg_tally_clear(&totals);

@@ -28,13 +28,15 @@
   " AND topic = t.topic) END AS since FROM (SELECT topic, count(*) AS n,"                          \
   " min(deliver_at) AS earliest, seq AS first" from " GROUP BY topic) AS t"
 
-#define CLAIMS_BY_TOPIC                                                                            \
-  " FROM @.msg_store_claim AS c CROSS JOIN @.msg_store_message AS m NOT INDEXED ON m.seq = c.seq"  \
-  " WHERE c.lease NOT NULL AND queue = ?1 GROUP BY topic"
+/* With a join instead of subqueries, outdated statistics could make SQLite scan the messages. */
+/* clang-format off */
+#define CLAIMS(kind, n, since)                                                                     \
+  "SELECT " MSG_LOCAL_MESSAGE("topic", "c.seq") " AS of, " kind ", 0, " n ", min((" since "))"     \
+  " FROM @.msg_store_claim AS c WHERE c.lease NOT NULL AND " MSG_LOCAL_MESSAGE("queue", "c.seq")   \
+  " = ?1 GROUP BY of"
 
 /* Each arm counts one stored state on an index that is ordered by topic. The last arms correct the
  * counts for messages that have expired or become due, but have not been swept yet. */
-/* clang-format off */
 static const char sql_topics[] =
     "SELECT topic, sum(n * (kind = 'r')) AS r, sum(n * (kind = 'd')) AS d,"
     " sum(n * (kind = 'c')) AS c, sum(n * (kind = 'b')) AS b, sum(n * (kind = 'x')) AS x,"
@@ -47,9 +49,9 @@ static const char sql_topics[] =
     " UNION ALL SELECT topic, " KIND ", state = 9, count(*), min(" SINCE ") FILTER (WHERE"
     " state <> 4 AND (state <> 5 OR deliver_at <= ?2) AND " UNEXPIRED ")" OF("other") MSG_LOCAL_OTHER
     " AND queue = ?1 AND (state <> 9 OR " WAITING ") GROUP BY topic, state"
-    " UNION ALL SELECT topic, 'c', 0, count(*), min(" SINCE ")" CLAIMS_BY_TOPIC
-    " UNION ALL SELECT topic, 'lease', 0, 0,"
-    " min((SELECT since FROM @.msg_store_claim WHERE seq = c.lease))" CLAIMS_BY_TOPIC
+    " UNION ALL " CLAIMS("'c'", "count(*)",
+                         "SELECT " SINCE " FROM @.msg_store_message WHERE seq = c.seq")
+    " UNION ALL " CLAIMS("'lease'", "0", "SELECT since FROM @.msg_store_claim WHERE seq = c.lease")
     " UNION ALL SELECT topic, 'x', 0, count(*), NULL" OF("dead")
     "state = 7 AND queue = ?1 GROUP BY topic"
     " UNION ALL SELECT topic, " KIND ", state IN (8, 9), -count(*), NULL" OF("expiry")
