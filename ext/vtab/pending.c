@@ -31,11 +31,17 @@ static int add_row(void *arg, const msg_pending *entry) {
   snprintf(text, sizeof text, "%lld:%lld:%lld", (long long)entry->file, (long long)entry->row->seq,
            (long long)entry->row->batch);
   msg_rows_text(rows, &row[ENTRY], text);
-  row[AGE_MS] = msg_value_int(msg_clock_now_ms() - entry->row->created_ms);
+  int64_t age_ms = msg_clock_now_ms() - entry->row->created_ms;
+  row[AGE_MS] = msg_value_int(age_ms > 0 ? age_ms : 0); /* The clock may have gone back. */
   row[ATTEMPTS] = msg_value_int(entry->attempts);
   msg_rows_text(rows, &row[LAST_ERROR], entry->error);
   msg_rows_text(rows, &row[STATE], entry->refused ? "refused" : "waiting");
-  if (entry->record) {
+  if (entry->record && entry->record->change.kind) {
+    const msg_change *change = &entry->record->change;
+    snprintf(text, sizeof text, "%s %s", change->body ? "set" : "delete", change->kind);
+    msg_rows_text(rows, &row[OPERATION], text);
+    msg_rows_text(rows, &row[VALUE], change->name);
+  } else if (entry->record) {
     const msg_message *m = &entry->record->message;
     msg_oid_hex(&m->id, text);
     msg_rows_text(rows, &row[ID], text);

@@ -1,5 +1,5 @@
 /* msg_policies: one row for each topic or pattern. */
-#include "engine/flow/level.h"
+#include "engine/node/policies.h"
 #include "ext/host/values.h"
 #include "ext/vtab/flow.h"
 #include "ext/vtab/record_table.h"
@@ -49,7 +49,6 @@ static const msg_record_table_def TABLE = {
     .too_many = "policies: cover similar topics with a pattern",
     .show = show,
     .encode = encode,
-    .written = msg_level_policy_changed,
 };
 
 int msg_table_policies_register(msg_connection *c) {

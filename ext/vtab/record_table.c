@@ -5,180 +5,184 @@
 #include "base/mem.h"
 #include "base/thread.h"
 #include "engine/node/policies.h"
+#include "engine/outbox/channel.h"
 #include "ext/host/values.h"
-
-typedef struct entry {
-  char *name;
-  char *body; /* NULL in an edit that removes the row. */
-  /* Only pending edits use the remaining fields. */
-  msg_opened *opened; /* The edit counts among its readers, which keeps the node open. */
-  int savepoints; /* The edit was made inside this many of the savepoints that are still open. */
-} entry;
-
-typedef struct entries {
-  entry *at;
-  size_t n, cap;
-} entries;
 
 typedef struct record_table {
   msg_snapshot_table base;
   const msg_record_table_def *def;
-  entries edits;
-  int savepoints;
+  bool writing;                /* The host's open transaction writes to the table. */
+  const msg_opened *delivered; /* That transaction has delivered this node's earlier changes. */
 } record_table;
 
-static void pop(entries *list) {
-  entry *last = &list->at[--list->n];
-  if (last->opened)
-    last->opened->readers--;
-  msg_free(last->name);
-  msg_free(last->body);
-}
+/* One call's view of the table: the stored records, with the changes that wait for the commit. */
+typedef struct view {
+  const msg_record_table_def *def;
+  msg_node *node;
+  msg_call call;
+  const msg_buffer *buffer;
+  msg_rows *rows;
+} view;
 
-static int append(entries *list, const char *name, const char *body, entry e, msg_err *err) {
-  if (msg_grow(&list->at, &list->cap, list->n + 1, sizeof *list->at) != MSG_OK)
-    return msg_err_nomem(err);
-  e.name = msg_strdup(name);
-  e.body = msg_strdup(body);
-  list->at[list->n++] = e;
-  if (e.opened)
-    e.opened->readers++;
-  if (e.name && (e.body || !body))
+/* A statement that writes must see the earlier commits, or a DELETE would miss a pending INSERT. */
+static int open_view(record_table *t, enum msg_call_kind kind, view *v, msg_err *err) {
+  static const msg_buffer empty;
+  msg_opened *o;
+  int rc = msg_table_call(&t->base.table, NULL, kind, &o, &v->call, err);
+  if (rc != MSG_OK)
+    return rc;
+  v->def = t->def;
+  v->node = o->node;
+  v->buffer = o->channel ? &o->channel->txn->buffer : &empty;
+  if (!o->channel || !t->writing || t->delivered == o)
     return MSG_OK;
-  pop(list);
-  return msg_err_nomem(err);
+  rc = msg_channel_deliver_changes(o->channel, &v->call, err);
+  t->delivered = rc == MSG_OK ? o : NULL;
+  return rc;
 }
 
-static void clear(entries *list) {
-  while (list->n > 0)
-    pop(list);
-  msg_free(list->at);
-  *list = (entries){0};
+static const msg_change *find_change(const view *v, const char *name) {
+  return msg_buffer_find_change(v->buffer, msg_node_store(v->node), v->def->kind, name);
 }
 
-static entry *find(const entries *list, const char *name) {
-  for (size_t i = 0; name && i < list->n; i++)
-    if (strcmp(list->at[i].name, name) == 0)
-      return &list->at[i];
-  return NULL;
+/* Returns NULL unless write `i` of the transaction is a change of this table. */
+static const msg_change *change_at(const view *v, size_t i) {
+  const msg_write *w = v->buffer->at[i];
+  const msg_change *c = &w->record.change;
+  return c->kind && w->store == msg_node_store(v->node) && strcmp(c->kind, v->def->kind) == 0
+             ? c
+             : NULL;
 }
 
 /* --- reading ------------------------------------------------------------------------------- */
 
-static int append_record(void *list, const msg_named_record *record, msg_err *err) {
-  return append(list, record->name, record->body, (entry){0}, err);
+static void add_row(const view *v, const char *name, const char *body) {
+  msg_value *row = msg_rows_add(v->rows);
+  if (!row)
+    return;
+  msg_rows_text(v->rows, &row[0], name);
+  v->def->show(body, v->rows, row);
 }
 
-/* Reads the stored rows and applies the pending edits to them. */
-static int read_entries(const record_table *t, const msg_opened *o, msg_session *session,
-                        entries *out, msg_err *err) {
-  const msg_record_range all = {.kind = t->def->kind};
-  int rc = session->ops->records.list(session, &all, append_record, out, err);
-  for (size_t i = 0; rc == MSG_OK && i < t->edits.n; i++) {
-    const entry *edit = &t->edits.at[i];
-    if (edit->opened != o)
-      continue;
-    entry *old = find(out, edit->name);
-    if (old) {
-      msg_free(old->name);
-      msg_free(old->body);
-      *old = out->at[--out->n];
-    }
-    if (edit->body)
-      rc = append(out, edit->name, edit->body, (entry){0}, err);
-  }
-  return rc;
+static int add_unchanged(void *arg, const msg_named_record *record, msg_err *err) {
+  const view *v = arg;
+  if (!find_change(v, record->name))
+    add_row(v, record->name, record->body);
+  return v->rows->nomem ? msg_err_nomem(err) : MSG_OK;
 }
 
 int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err) {
-  const record_table *t = (record_table *)table;
-  entries list = {0};
-  msg_opened *o;
-  msg_call call;
-  int rc = msg_table_call(table, NULL, MSG_CALL_READ, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = read_entries(t, o, call.session, &list, err);
-  for (size_t i = 0; rc == MSG_OK && i < list.n; i++) {
-    msg_value *row = msg_rows_add(rows);
-    if (!row)
-      break;
-    msg_rows_text(rows, &row[0], list.at[i].name);
-    t->def->show(list.at[i].body, rows, row);
+  view v = {.rows = rows};
+  int rc = open_view((record_table *)table, MSG_CALL_READ, &v, err);
+  if (rc != MSG_OK)
+    return rc;
+  const msg_record_range all = {.kind = v.def->kind};
+  rc = v.call.session->ops->records.list(v.call.session, &all, add_unchanged, &v, err);
+  for (size_t i = 0; rc == MSG_OK && i < v.buffer->n; i++) {
+    const msg_change *c = change_at(&v, i);
+    if (c && c->body && c == find_change(&v, c->name))
+      add_row(&v, c->name, c->body);
   }
-  clear(&list);
   return rc;
+}
+
+/* Leaves *body NULL if there is no such row. */
+static int read_body(const view *v, const char *name, char **body, msg_err *err) {
+  const msg_change *c = find_change(v, name);
+  int64_t version;
+  if (!c)
+    return v->call.session->ops->records.get(v->call.session, v->def->kind, name, body, &version,
+                                             err);
+  *body = msg_strdup(c->body);
+  return *body || !c->body ? MSG_OK : msg_err_nomem(err);
 }
 
 /* --- writing ------------------------------------------------------------------------------- */
 
-static int write_record(const record_table *t, msg_session *session, const char *name,
-                        const char *body, msg_err *err) {
-  msg_named_record record = {t->def->kind, name, body, MSG_RECORD_ANY};
-  int rc = body ? session->ops->records.put(session, &record, err)
-                : session->ops->records.remove(session, record.kind, name, MSG_RECORD_ANY, err);
-  msg_records_generation++;
-  return rc == MSG_LOCKED ? MSG_OK : rc; /* The row to remove was gone already. */
+static int report_existence(void *arg, const msg_named_record *record, msg_err *err) {
+  (void)arg, (void)record, (void)err;
+  return MSG_EXISTS;
 }
 
-/* A NULL body removes the row. */
-static int store(record_table *t, msg_opened *o, msg_session *session, const char *name,
-                 const char *body, msg_err *err) {
-  if (o->schema) {
-    int rc = write_record(t, session, name, body, err);
-    return rc == MSG_OK && t->def->written ? t->def->written(o->node, session, name, err) : rc;
+/* Asks the store only for the record that would fill the table, so that it sends no others. */
+static int check_room(const view *v, const char *name, msg_err *err) {
+  int64_t room = (int64_t)v->def->max_rows;
+  for (size_t i = 0; i < v->buffer->n; i++) {
+    const msg_change *c = change_at(v, i);
+    room -= c ? (c->body != NULL) - (c->previous != NULL) : 0;
   }
-  return append(&t->edits, name, body, (entry){.opened = o, .savepoints = t->savepoints}, err);
+  const msg_record_range last = {.kind = v->def->kind, .skip = (size_t)room - 1, .limit = 1};
+  msg_session *session = v->call.session;
+  int rc = room > 0 ? session->ops->records.list(session, &last, report_existence, NULL, err)
+                    : MSG_EXISTS;
+  if (rc != MSG_EXISTS)
+    return rc;
+  return msg_err_set(err, MSG_INVALID, "%s '%s': a queue has at most %zu %s", v->def->kind,
+                     msg_show(name).s, v->def->max_rows, v->def->too_many);
 }
 
-static int put_row(record_table *t, msg_opened *o, const char *old_name, msg_record_row *row,
-                   msg_err *err) {
-  const msg_record_table_def *def = t->def;
+/* `old` removes the row that is updated. It has no name for an INSERT. */
+static int put_row(const view *v, const msg_change *old, msg_record_row *row, msg_err *err) {
+  const msg_record_table_def *def = v->def;
   bool replaces = sqlite3_vtab_on_conflict(msg_connection_db(row->c)) == SQLITE_REPLACE;
-  entries list = {0};
-  char *body = NULL;
-  int rc = read_entries(t, o, row->session, &list, err);
-  const entry *old = find(&list, old_name), *taken = find(&list, row->name);
-  row->updates = old != NULL;
-  row->renames = old && taken != old;
-  if (old || taken)
-    row->old_body = old ? old->body : taken->body;
-  if (rc == MSG_OK)
-    rc = old_name && !old ? MSG_NOTFOUND : def->encode(row, &body, err);
-  if (rc == MSG_OK && taken && taken != old && !replaces)
+  char *taken = NULL, *body = NULL;
+  row->updates = old->name != NULL;
+  row->renames = row->updates && strcmp(old->name, row->name) != 0;
+  /* The store is not asked for a name that `encode` is going to refuse. */
+  bool may_collide =
+      (!row->updates || row->renames) && msg_key_check("name", row->name, NULL) == MSG_OK;
+  int rc = may_collide ? read_body(v, row->name, &taken, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  row->old_body = row->updates ? old->previous : taken;
+  rc = def->encode(row, &body, err);
+  if (rc == MSG_OK && taken && !replaces)
     rc = msg_err_set(err, MSG_EXISTS, "%s '%s' exists already: use UPDATE or INSERT OR REPLACE",
                      def->kind, msg_show(row->name).s);
-  if (rc == MSG_OK && !row->old_body && list.n >= def->max_rows)
-    rc = msg_err_set(err, MSG_INVALID, "%s '%s': a queue has at most %zu %s", def->kind,
-                     msg_show(row->name).s, def->max_rows, def->too_many);
-  if (rc == MSG_OK)
-    rc = store(t, o, row->session, row->name, body, err);
-  if (rc == MSG_OK && row->renames)
-    rc = store(t, o, row->session, old_name, NULL, err);
+  if (rc == MSG_OK && !row->old_body)
+    rc = check_room(v, row->name, err);
+  if (rc == MSG_OK) {
+    msg_change changes[] = {{def->kind, row->name, body, row->renames ? taken : row->old_body},
+                            *old};
+    msg_unit unit = {.changes = changes, .change_count = row->renames ? 2 : 1};
+    rc = msg_node_write(v->node, &v->call, &unit, err);
+  }
   msg_free(body);
-  clear(&list);
+  msg_free(taken);
   return rc;
 }
 
 static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err) {
   record_table *t = (record_table *)table;
-  const char *old_name = NULL;
-  msg_opened *o;
-  msg_call call;
-  int rc = msg_table_call(&t->base.table, NULL, MSG_CALL_WRITE, &o, &call, err);
+  const char *key_column = t->def->key_column;
+  view v;
+  msg_change old = {.kind = t->def->kind};
+  char *old_body = NULL;
+  int rc = open_view(t, MSG_CALL_WRITE, &v, err);
   if (rc == MSG_OK && sqlite3_value_type(argv[0]) != SQLITE_NULL)
-    rc = msg_arg_text(argv[0], t->def->key_column, &old_name, err);
+    rc = msg_arg_text(argv[0], key_column, &old.name, err);
+  if (rc == MSG_OK && old.name)
+    rc = read_body(&v, old.name, &old_body, err);
   if (rc != MSG_OK)
     return rc;
-  if (argc == 1)
-    return store(t, o, call.session, old_name, NULL, err);
-  msg_record_row row = {.c = t->base.table.c,
-                        .node = o->node,
-                        .session = call.session,
-                        .name = old_name,
-                        .columns = argv + 2};
-  if (!old_name || !sqlite3_value_nochange(row.columns[0]))
-    rc = msg_arg_text(row.columns[0], t->def->key_column, &row.name, err);
-  return rc == MSG_OK ? put_row(t, o, old_name, &row, err) : rc;
+  if (old.name && !old_body)
+    return MSG_NOTFOUND;
+  old.previous = old_body;
+  if (argc == 1) {
+    rc = msg_node_write(v.node, &v.call, &(msg_unit){.changes = &old, .change_count = 1}, err);
+  } else {
+    msg_record_row row = {.c = t->base.table.c,
+                          .node = v.node,
+                          .session = v.call.session,
+                          .name = old.name,
+                          .columns = argv + 2};
+    if (!old.name || !sqlite3_value_nochange(row.columns[0]))
+      rc = msg_arg_text(row.columns[0], key_column, &row.name, err);
+    if (rc == MSG_OK)
+      rc = put_row(&v, &old, &row, err);
+  }
+  msg_free(old_body);
+  return rc;
 }
 
 static int table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid) {
@@ -187,45 +191,29 @@ static int table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sql
 
 /* --- the host's transaction ---------------------------------------------------------------- */
 
-static int table_sync(sqlite3_vtab *table) {
-  record_table *t = (record_table *)table;
-  msg_err err = MSG_ERR_INIT;
-  for (size_t i = 0; err.rc == MSG_OK && i < t->edits.n; i++) {
-    const entry *e = &t->edits.at[i];
-    err.rc = write_record(t, e->opened->session, e->name, e->body, &err);
-    msg_err ignored; /* The row is stored, so the commit must not fail any more. */
-    if (err.rc == MSG_OK && e->body && t->def->written)
-      t->def->written(e->opened->node, e->opened->session, e->name, &ignored);
-  }
-  return err.rc == MSG_OK ? SQLITE_OK : msg_vtab_error(table, &err);
+static int table_begin(sqlite3_vtab *table) {
+  int rc = msg_table_begin(table);
+  ((record_table *)table)->writing = rc == SQLITE_OK;
+  return rc;
 }
 
+/* Other connections see a local change only now, or this one has cached a change that is undone. */
 static int table_end(sqlite3_vtab *table) {
   record_table *t = (record_table *)table;
-  clear(&t->edits);
-  t->savepoints = 0;
+  t->writing = false;
+  t->delivered = NULL;
   msg_records_generation++;
   return SQLITE_OK;
 }
 
+/* SQLite reports the rollback to a savepoint only to a table that has this method too. */
 static int table_savepoint(sqlite3_vtab *table, int number) {
-  ((record_table *)table)->savepoints = number + 1;
-  return SQLITE_OK;
-}
-
-static int table_release(sqlite3_vtab *table, int number) {
-  record_table *t = (record_table *)table;
-  t->savepoints = number;
-  for (size_t i = t->edits.n; i > 0 && t->edits.at[i - 1].savepoints > number; i--)
-    t->edits.at[i - 1].savepoints = number;
+  (void)table, (void)number;
   return SQLITE_OK;
 }
 
 static int table_rollback_to(sqlite3_vtab *table, int number) {
-  record_table *t = (record_table *)table;
-  t->savepoints = number + 1;
-  while (t->edits.n > 0 && t->edits.at[t->edits.n - 1].savepoints > number)
-    pop(&t->edits);
+  (void)table, (void)number;
   msg_records_generation++;
   return SQLITE_OK;
 }
@@ -253,24 +241,16 @@ static int table_connect(sqlite3 *db, void *aux, int argc, const char *const *ar
   return rc;
 }
 
-static int table_disconnect(sqlite3_vtab *table) {
-  clear(&((record_table *)table)->edits);
-  return msg_table_disconnect(table);
-}
-
 static sqlite3_module module;
 
 static void init_module(void) {
   module = msg_snapshot_module();
   module.iVersion = 2;
   module.xCreate = module.xConnect = table_connect;
-  module.xDestroy = module.xDisconnect = table_disconnect;
   module.xUpdate = table_update;
-  module.xBegin = msg_table_begin;
-  module.xSync = table_sync;
+  module.xBegin = table_begin;
   module.xCommit = module.xRollback = table_end;
   module.xSavepoint = table_savepoint;
-  module.xRelease = table_release;
   module.xRollbackTo = table_rollback_to;
 }
 

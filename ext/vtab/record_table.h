@@ -1,8 +1,5 @@
 /* record_table.h - writable tables whose rows are the records of one kind. The first column is the
- * record's name.
- *
- * A store that joins the host's transaction is written at once. For any other store the table keeps
- * the edits until the commit, so that a failed statement or a ROLLBACK changes nothing. */
+ * record's name. The engine writes the changes, so they commit and roll back like sends. */
 #ifndef MSG_EXT_RECORD_TABLE_H
 #define MSG_EXT_RECORD_TABLE_H
 
@@ -30,9 +27,6 @@ typedef struct msg_record_table_def {
   void (*show)(const char *body, msg_rows *rows, msg_value *row);
   /** Validate the row and its name, and allocate the body to store. */
   int (*encode)(const msg_record_row *row, char **body, msg_err *err);
-  /** Called after a write, unless it is NULL. In a store that does not join the host's transaction,
-   *  removals are left out and errors are ignored. */
-  int (*written)(msg_node *node, msg_session *session, const char *name, msg_err *err);
 } msg_record_table_def;
 
 int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err);

@@ -33,7 +33,8 @@ typedef struct msg_named_record {
 typedef struct msg_record_range {
   const char *kind;
   const char *from, *to; /* NULL leaves that end open. */
-  bool descending;       /* Only `list` reads this field and the next. */
+  bool descending;       /* Only `list` reads this field and the next two. */
+  size_t skip;           /* The number of records to leave out at the start. */
   size_t limit;          /* 0 means all. */
 } msg_record_range;
 

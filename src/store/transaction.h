@@ -45,9 +45,10 @@ struct msg_transaction_ops {
   int (*apply)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
   /** Take back what apply did or may have done, as far as nobody has acted on it since: messages
    *  that nobody has taken are removed, what was settled is ready again. Where the store is out of
-   *  reach it goes on trying in the background. Bounded like apply. */
+   *  reach it goes on trying in the background. Bounded like apply. Changed records get their
+   *  previous bodies, but only while the store can be reached. */
   int (*undo)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
-  /** Would apply accept the puts now? Makes no message visible. An empty unit only probes the
+  /** Would apply accept the unit now? Makes no message visible. An empty unit only probes the
    *  server. Errors: MSG_UNAVAILABLE; MSG_EXISTS if an id that the user gave is taken. */
   int (*check)(msg_session *, const msg_unit *, msg_err *);
   /** Reads what is durably recorded about an outbox batch. */

@@ -113,7 +113,14 @@ typedef struct msg_receipt_state {
   msg_err error; /* of the refusal */
 } msg_receipt_state;
 
-/* What a transaction of the host did, to go out as one. */
+/* Sets or removes a named record (records.h), whatever its version. */
+typedef struct msg_change {
+  const char *kind, *name;
+  const char *body;     /* NULL removes the record. */
+  const char *previous; /* The body that an undo restores. NULL means that there was no record. */
+} msg_change;
+
+/* Settlements, record changes and sends that are written as one, in that order. */
 typedef struct msg_unit {
   struct msg_unit_settle {
     msg_settle how;
@@ -124,6 +131,8 @@ typedef struct msg_unit {
     int64_t last_sent_ms; /* when the newest of the messages was sent, as the store has it */
   } * settles;            /* these first */
   size_t settle_count;
+  msg_change *changes; /* in order */
+  size_t change_count;
   msg_put *puts; /* in order */
   size_t put_count;
   const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */

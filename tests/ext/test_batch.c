@@ -56,16 +56,12 @@ static int open_session(msg_store *store, msg_host *host, const char *queue,
   if (!*out)
     return msg_err_nomem(err);
   (void)store;
-  (*out)->ops = &SESSION_OPS;
+  **out = (msg_session){&SESSION_OPS, &the_store};
   return MSG_OK;
 }
 
 static void close_session(msg_session *s) {
   msg_free(s);
-}
-
-static void release_session(msg_session *s) {
-  (void)s;
 }
 
 static void note_put(const msg_put *p) {
@@ -241,7 +237,6 @@ static const struct msg_session_ops SESSION_OPS = {
     .seen = seen,
     .claim = claim,
     .settle = settle,
-    .transaction.session_release = release_session,
     .transaction.apply = apply,
     .transaction.undo = undo,
     .membership.listen = listen,

@@ -67,6 +67,21 @@ class Policies(support.Case):
         db.rows("COMMIT")
         self.assertEqual(other.rows(LIMITS), [("a", 1)])
 
+    def test_the_limit_counts_stored_and_uncommitted_rows(self):
+        db = self.db()
+        many = "INSERT INTO msg_policies(topic) SELECT 't' || value FROM json_each(?)"
+        db.rows(many, str(list(range(600))))
+        db.rows("BEGIN")
+        db.rows(many, str(list(range(600, 1000))))
+        self.assertFails("at most 1000 policies", db.rows, INSERT + "('more', 1)")
+        db.rows("UPDATE msg_policies SET topic = 'renamed' WHERE topic = 't700'")
+        db.rows("UPDATE OR REPLACE msg_policies SET topic = 't1' WHERE topic = 't0'")
+        db.rows(INSERT + "('more', 1)")
+        self.assertFails("at most 1000 policies", db.rows, INSERT + "('too many', 1)")
+        db.rows("COMMIT")
+        self.assertFails("at most 1000 policies", db.rows, INSERT + "('too many', 1)")
+        self.assertEqual(db.one("SELECT count(*) FROM msg_policies"), 1000)
+
 
 if __name__ == "__main__":
     support.main()

@@ -6,7 +6,7 @@
 #include "base/mem.h"
 #include "engine/coordination/schedule.h"
 #include "engine/flow/admission.h"
-#include "engine/node/node_int.h"
+#include "engine/write/route.h"
 
 enum {
   REFRESH_MS = 1000,
@@ -48,8 +48,8 @@ static int send_with_receipt(const tick *t, msg_session *session, msg_schedule *
            hash + (uint64_t)s->next_ms);
   msg_oid_parse(hex, &s->job.id);
   msg_receipt receipt = {.writer = s->series, .first = s->next_ms, .last = *covered_ms};
-  msg_unit unit = {.puts = put, .put_count = 1, .receipt = &receipt};
-  return MSG_STORE(t->use, session, transaction.apply, &t->use->actor, &unit, err);
+  return msg_route_store(t->use, session,
+                         &(msg_unit){.puts = put, .put_count = 1, .receipt = &receipt}, err);
 }
 
 static int send_job(const tick *t, msg_session *session, msg_schedule *s, int64_t *covered_ms,
@@ -63,7 +63,7 @@ static int send_job(const tick *t, msg_session *session, msg_schedule *s, int64_
   msg_put put = {.message = job,
                  .key_until_ms = msg_clock_add(now_ms, t->use->policy->settings.key_window_ms)};
   int rc = msg_session_is_local(session)
-               ? MSG_STORE(t->use, session, put, &t->use->actor, &put, 1, err)
+               ? msg_route_store(t->use, session, &(msg_unit){.puts = &put, .put_count = 1}, err)
                : send_with_receipt(t, session, s, &put, covered_ms, err);
   if (rc == MSG_OK && !put.existed)
     msg_node_count(t->use->node, MSG_STAT_SENT, 1);
@@ -100,7 +100,8 @@ static int run_tick(msg_session *session, void *arg, msg_err *err) {
       rc = MSG_STORE(t->use, session, records.put, &record, err);
   }
   if (rc == MSG_OK && advanced)
-    msg_admission_enforce(t->use->node, session, &(msg_texts){.at = &schedule.job.topic, .n = 1});
+    msg_admission_enforce(t->use->node, session, &(msg_texts){.at = &schedule.job.topic, .n = 1},
+                          NULL);
   t->next_ms = schedule.next_ms;
   msg_message_clear(&schedule.job);
   msg_free(advanced);

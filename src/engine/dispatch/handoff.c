@@ -210,28 +210,29 @@ static void elide_locked(msg_dispatcher *d, const msg_producer *worker, msg_sett
   msg_cond_broadcast(d->progress);
 }
 
-int msg_handoff_settle(msg_use *u, const msg_call *call, const msg_settle *how,
-                       msg_settle_item *items, size_t n, bool *settled, msg_err *err) {
+int msg_handoff_settle(msg_use *u, const msg_call *call, msg_settle_item *items, size_t n,
+                       bool *elided, msg_err *err) {
   msg_dispatcher *d = msg_dispatcher_find(u->node);
-  *settled = d && how->verb == MSG_SETTLE_ACK && call->autocommit;
   if (!d)
     return MSG_OK;
   int64_t newest = 0;
+  bool elides = elided != NULL;
   msg_mutex_lock(d->mtx);
   for (size_t i = 0; i < n; i++) {
     const msg_deferred *e = find_claimed_locked(d, &items[i].id);
     if (e && e->serial > newest)
       newest = e->serial;
     /* A flush that waits for the job also relies on what its worker has sent meanwhile. */
-    *settled = *settled && e && e->serial > d->sealed &&
-               (e->serial > d->urgent || !call->producer) &&
-               holds_lease(&e->message, u->node->id, items[i].token);
+    elides = elides && e && e->serial > d->sealed && (e->serial > d->urgent || !call->producer) &&
+             holds_lease(&e->message, u->node->id, items[i].token);
   }
-  if (*settled)
+  if (elides) {
     elide_locked(d, call->producer, items, n);
+    *elided = true;
+  }
   msg_mutex_unlock(d->mtx);
-  int rc = *settled ? MSG_OK : msg_writer_sync(d, call, newest, err);
+  int rc = elides ? MSG_OK : msg_writer_sync(d, call, newest, err);
   msg_dispatcher_release(d);
   /* What a worker has sent must be stored before its job is gone from the store. */
-  return rc == MSG_OK && !*settled ? msg_producer_sync(call, err) : rc;
+  return rc == MSG_OK && !elides ? msg_producer_sync(call, err) : rc;
 }

@@ -36,25 +36,6 @@ void msg_producer_close(msg_producer *producer) {
 
 /* --- sending ------------------------------------------------------------------------------- */
 
-static size_t bytes_of(const msg_message *m) {
-  return sizeof(msg_deferred) - sizeof *m + msg_message_bytes(m);
-}
-
-/* A send whose result depends on the contents of the store must go there at once. */
-static int is_eligible(msg_use *u, const msg_call *call, const msg_message *m, bool *eligible,
-                       msg_err *err) {
-  const msg_settings *settings = &u->policy->settings;
-  *eligible = call->may_defer && msg_settings_concurrent(settings, m->exclusive) && !m->key &&
-              !m->group && !m->id_given && msg_oid_is_zero(&m->in_answer_to) &&
-              (int64_t)bytes_of(m) <= settings->dispatch_max_bytes;
-  if (!*eligible)
-    return MSG_OK;
-  msg_topic_policy policy;
-  int rc = msg_policies_lookup(u->node, call, m->topic, &policy, err);
-  *eligible = rc == MSG_OK && policy.high_water == MSG_POLICY_UNSET;
-  return rc;
-}
-
 /* Takes over the entry and sets *appended, unless it fails or the process is exiting. */
 static int append(const msg_call *call, const msg_settings *settings, msg_deferred *entry,
                   bool *appended, msg_err *err) {
@@ -113,14 +94,17 @@ static void wake_consumers(msg_node *node, void *arg) {
     msg_gate_move(node->changes);
 }
 
-static int defer(msg_use *u, const msg_call *call, const msg_message *m, bool *deferred,
-                 msg_err *err) {
+int msg_producer_defer(msg_use *u, const msg_call *call, const msg_message *m, bool *deferred,
+                       msg_err *err) {
   const msg_settings *settings = &u->policy->settings;
+  size_t bytes = sizeof(msg_deferred) - sizeof *m + msg_message_bytes(m);
+  if ((int64_t)bytes > settings->dispatch_max_bytes)
+    return MSG_OK;
   msg_deferred *entry = msg_alloc(sizeof *entry);
   if (!entry)
     return msg_err_nomem(err);
   *entry = (msg_deferred){.producer = call->producer,
-                          .bytes = bytes_of(m),
+                          .bytes = bytes,
                           .due_ms = msg_clock_mono_ms() + settings->dispatch_delay_ms};
   int rc = msg_message_copy(&entry->message, m) == MSG_OK
                ? append(call, settings, entry, deferred, err)
@@ -134,26 +118,10 @@ static int defer(msg_use *u, const msg_call *call, const msg_message *m, bool *d
   return rc;
 }
 
-int msg_producer_send(msg_use *u, const msg_call *call, const msg_message *messages, size_t n,
-                      bool *deferred, msg_err *err) {
-  bool eligible = false;
-  *deferred = false;
-  int rc = n == 1 && !call->holds_file ? is_eligible(u, call, messages, &eligible, err) : MSG_OK;
-  if (eligible)
-    rc = defer(u, call, messages, deferred, err);
-  if (rc != MSG_OK || *deferred)
-    return rc;
-  call->producer->bypassed = true;
+int msg_producer_bypass(const msg_call *call, msg_err *err) {
+  if (call->producer)
+    call->producer->bypassed = true;
   return msg_producer_sync(call, err);
-}
-
-int msg_producer_send_blocked(msg_use *u, const msg_call *call, const msg_message *m,
-                              bool *deferred, msg_err *err) {
-  bool eligible = false;
-  msg_call waiting = *call;
-  waiting.holds_file = false; /* The host cannot write, so only the writer can make room. */
-  int rc = is_eligible(u, call, m, &eligible, NULL);
-  return rc == MSG_OK && eligible ? defer(u, &waiting, m, deferred, err) : MSG_BUSY;
 }
 
 /* --- draining ------------------------------------------------------------------------------ */

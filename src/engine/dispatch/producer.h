@@ -18,15 +18,12 @@ int msg_producer_open(msg_node *node, msg_session *session, msg_producer **out, 
 /** Free the producer without waiting for its messages. NULL is allowed. */
 void msg_producer_close(msg_producer *producer);
 
-/** Buffer the send if it is eligible, blocking while the buffer is full. Otherwise clear *deferred
- *  and store the producer's earlier sends, which this one must not overtake. */
-int msg_producer_send(struct msg_use *u, const msg_call *call, const msg_message *messages,
-                      size_t n, bool *deferred, msg_err *err);
-/** A send during the host's SELECT stores first, so that the writer does not outdate that snapshot.
- *  If it got MSG_BUSY because a writer has done so anyway, this buffers it after all.
- *  Errors: MSG_BUSY, with *err unchanged, if the send is not eligible. */
-int msg_producer_send_blocked(struct msg_use *u, const msg_call *call, const msg_message *m,
-                              bool *deferred, msg_err *err);
+/** Buffer the send and set *deferred, blocking while the buffer is full. A message that is larger
+ *  than the buffer, or comes while the process exits, is left to the caller. */
+int msg_producer_defer(struct msg_use *u, const msg_call *call, const msg_message *m,
+                       bool *deferred, msg_err *err);
+/** Store the earlier sends of call->producer, if any, before a send that it has not taken. */
+int msg_producer_bypass(const msg_call *call, msg_err *err);
 /** Return a shallow copy that is sent now, unless the message has a delivery time of its own. */
 static inline msg_message msg_dispatch_restamped(const msg_message *m) {
   msg_message copy = *m;

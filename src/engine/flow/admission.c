@@ -31,21 +31,9 @@ typedef struct msg_estimate {
   bool refused;
 } estimate;
 
-/* One attempt to send a batch. */
-typedef struct attempt {
-  msg_use *use;
-  const msg_call *call;
-  msg_put *puts;
-  size_t n;
-  msg_policies *policies;
-  msg_texts filled;       /* The topics that need msg_level_enforce after the send. */
-  const char *full_topic; /* The topic that refused a message, or NULL. */
-  int64_t unstored;       /* The uncommitted messages of the caller in full_topic. */
-} attempt;
-
 /* Answers are exempt, because a responder that cannot answer cannot drain its topic either.
  * Cache notices are never dropped, because their readers would keep stale rows. */
-static const msg_topic_policy *limit_of(const attempt *a, const msg_message *m) {
+static const msg_topic_policy *limit_of(const msg_admission *a, const msg_message *m) {
   const msg_topic_policy *policy = msg_policies_find(a->policies, m->topic);
   if (policy->on_full == MSG_ON_FULL_DROP_OLDEST && msg_topic_is_cache_notice(m->topic))
     return NULL;
@@ -116,7 +104,7 @@ static void remember_count(msg_node *node, const estimate *e) {
 /* --- deciding ------------------------------------------------------------------------------ */
 
 /* Counts the topic's messages that precede message `index` in its batch and its transaction. */
-static int64_t count_unstored(const attempt *a, size_t index) {
+static int64_t count_unstored(const msg_admission *a, size_t index) {
   const char *topic = a->puts[index].message->topic;
   int64_t n = 0;
   for (size_t i = 0; i < index; i++)
@@ -151,12 +139,12 @@ static int refuse_if_all_claimed(const msg_limited_topic *t, estimate *e, msg_er
   return rc;
 }
 
-static int admit(attempt *a, msg_session *session, size_t index, msg_err *err) {
+static int admit(msg_admission *a, msg_session *session, size_t index, msg_err *err) {
   const msg_message *m = a->puts[index].message;
   const msg_topic_policy *p = limit_of(a, m);
   if (!p)
     return MSG_OK;
-  msg_limited_topic t = {a->use->node, session, m->topic, m->sender, p};
+  msg_limited_topic t = {a->node, session, m->topic, m->sender, p, false};
   bool drops = p->on_full == MSG_ON_FULL_DROP_OLDEST, exact = msg_session_is_local(session);
   estimate e = {.key = msg_hash_bytes(msg_hash_text(MSG_HASH_INIT, m->topic), p, sizeof *p)};
   bool counts = exact || !reuse_count(&t, &e);
@@ -185,60 +173,30 @@ static int admit(attempt *a, msg_session *session, size_t index, msg_err *err) {
   return !fills || msg_texts_note(filled, m->topic) == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
-/* --- sending ------------------------------------------------------------------------------- */
-
-static int enforce(msg_node *node, msg_session *session, const msg_policies *policies,
-                   const msg_texts *topics, msg_err *err) {
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < topics->n; i++) {
-    msg_limited_topic t = {node, session, topics->at[i], node->id,
-                           msg_policies_find(policies, topics->at[i])};
-    if (t.policy->high_water > 0)
-      rc = msg_level_enforce(&t, err);
-  }
+int msg_admission_begin(msg_admission *a, msg_err *err) {
+  int rc = a->n > 0 ? msg_policies_acquire(a->node, a->call, &a->policies, err) : MSG_OK;
+  for (size_t i = 0; a->policies && !a->limited && i < a->n; i++)
+    a->limited = limit_of(a, a->puts[i].message) && !msg_policies_offline(a->node, a->call);
   return rc;
 }
 
-static int put(const attempt *a, msg_session *session, msg_err *err) {
-  const msg_actor *actor = &a->use->actor;
-  return a->call->buffered ? msg_channel_put(a->call->channel, actor, a->puts, a->n, err)
-                           : MSG_STORE(a->use, session, put, actor, a->puts, a->n, err);
-}
-
-/* A refusal is not an error here, so that what the measurement has recorded is committed. */
-static int admit_and_put(msg_session *session, void *arg, msg_err *err) {
-  attempt *a = arg;
+int msg_admission_decide(msg_admission *a, msg_session *session, msg_err *err) {
   int rc = MSG_OK;
   a->full_topic = NULL;
-  for (size_t i = 0; rc == MSG_OK && !a->full_topic && i < a->n; i++)
+  for (size_t i = 0; rc == MSG_OK && a->limited && !a->full_topic && i < a->n; i++)
     rc = admit(a, session, i, err);
-  if (rc == MSG_UNAVAILABLE && a->call->buffered) {
-    msg_policies_note_outage(a->use->node);
-    rc = MSG_OK;
-  }
-  if (rc != MSG_OK || a->full_topic)
+  if (rc != MSG_UNAVAILABLE || !a->call->buffered)
     return rc;
-  rc = put(a, session, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = enforce(a->use->node, session, a->policies, &a->filled, err);
-  return msg_session_is_local(session)
-             ? rc
-             : MSG_OK; /* Without a transaction, the send cannot fail any more. */
+  msg_policies_note_outage(a->node);
+  return MSG_OK;
 }
 
-static int try_to_send(attempt *a, msg_session *session, msg_err *err) {
-  bool limited = false;
-  for (size_t i = 0; a->policies && !limited && i < a->n; i++)
-    limited = limit_of(a, a->puts[i].message) != NULL;
-  if (!limited || msg_policies_offline(a->use->node, a->call))
-    return put(a, session, err);
-  int rc = msg_session_is_local(session)
-               ? session->ops->transaction.atomically(session, admit_and_put, a, err)
-               : admit_and_put(session, a, err);
+void msg_admission_end(msg_admission *a) {
   msg_texts_clear(&a->filled);
-  return rc;
+  msg_policies_release(a->policies);
 }
+
+/* --- waiting and enforcing ----------------------------------------------------------------- */
 
 /* Consumers of a remote store may also write to the host's files, if only to their outbox. */
 static bool blocks_consumers(const msg_call *call, msg_session *session) {
@@ -252,8 +210,8 @@ static bool blocks_consumers(const msg_call *call, msg_session *session) {
   return false;
 }
 
-/* Sleeps before the next attempt, or fails if the refused send must not wait any longer. */
-static int wait_for_room(const attempt *a, msg_session *session, int64_t waited_ms, msg_err *err) {
+int msg_admission_wait(const msg_admission *a, msg_session *session, int64_t waited_ms,
+                       msg_err *err) {
   const msg_topic_policy *p = msg_policies_find(a->policies, a->full_topic);
   int64_t left_ms = (p->wait_ms >= 0 ? p->wait_ms : DEFAULT_WAIT_MS) - waited_ms;
   const char *advice = NULL;
@@ -282,7 +240,7 @@ static int wait_for_room(const attempt *a, msg_session *session, int64_t waited_
   }
   int64_t pause_ms = waited_ms < POLL_MAX_MS ? waited_ms + 1 : POLL_MAX_MS;
   msg_clock_sleep_ms((int)(pause_ms < left_ms ? pause_ms : left_ms));
-  if (a->use->node->shut)
+  if (a->node->shut)
     return msg_err_set(err, MSG_SHUTDOWN, "send to '%s': the node was closed",
                        msg_show(a->full_topic).s);
   if (a->call->interrupted && a->call->interrupted(a->call->arg))
@@ -291,33 +249,18 @@ static int wait_for_room(const attempt *a, msg_session *session, int64_t waited_
   return MSG_OK;
 }
 
-int msg_admission_put(msg_use *u, const msg_call *call, msg_session *session, msg_put *puts,
-                      size_t n, msg_err *err) {
-  for (int64_t refused_ms = 0;;) {
-    attempt a = {.use = u, .call = call, .puts = puts, .n = n};
-    int rc = msg_policies_acquire(u->node, call, &a.policies, err);
-    if (rc == MSG_OK)
-      rc = try_to_send(&a, session, err);
-    if (rc == MSG_OK && a.full_topic) {
-      refused_ms = refused_ms ? refused_ms : msg_clock_mono_ms();
-      rc = wait_for_room(&a, session, msg_clock_mono_ms() - refused_ms, err);
-    }
-    msg_policies_release(a.policies);
-    if (rc != MSG_OK || !a.full_topic)
-      return rc;
-  }
-}
-
-void msg_admission_enforce(msg_node *node, msg_session *session, const msg_texts *topics) {
-  const msg_call call = {.session = session};
+int msg_admission_enforce(msg_node *node, msg_session *session, const msg_texts *topics,
+                          msg_err *err) {
+  if (topics->n == 0)
+    return MSG_OK;
   msg_policies *policies = NULL;
-  msg_err ignored;
-  if (topics->n > 0 && msg_policies_acquire(node, &call, &policies, &ignored) == MSG_OK)
-    enforce(node, session, policies, topics, &ignored);
+  int rc = msg_policies_acquire(node, &(msg_call){.session = session}, &policies, err);
+  for (size_t i = 0; rc == MSG_OK && i < topics->n; i++) {
+    msg_limited_topic t = {
+        node, session, topics->at[i], node->id, msg_policies_find(policies, topics->at[i]), false};
+    if (t.policy->high_water > 0)
+      rc = msg_level_enforce(&t, err);
+  }
   msg_policies_release(policies);
-}
-
-void msg_admission_delivered(msg_channel *channel) {
-  msg_admission_enforce(channel->node, channel->session, &channel->filled);
-  msg_texts_clear(&channel->filled);
+  return rc;
 }

@@ -66,8 +66,8 @@ static int measure(const msg_limited_topic *t, msg_usage *out, msg_err *err) {
     return rc;
   /* A policy that was just removed, but is still cached, must not start the counters again. */
   msg_policies *current = NULL;
-  rc = msg_policies_load(t->session, &current, err);
-  bool limited = is_limited(current, t->topic);
+  rc = t->policy_is_new ? MSG_OK : msg_policies_load(t->session, &current, err);
+  bool limited = t->policy_is_new || is_limited(current, t->topic);
   msg_policies_release(current);
   if (rc != MSG_OK || !limited)
     return rc;
@@ -177,6 +177,73 @@ int msg_level_enforce(const msg_limited_topic *t, msg_err *err) {
   return rc;
 }
 
+/* --- a changed policy ---------------------------------------------------------------------- */
+
+typedef struct changed_policy {
+  msg_limited_topic limit; /* Its topic is the policy's pattern. */
+  msg_pattern *pattern;
+  msg_texts topics; /* The topics that the pattern matches. */
+  bool nomem;
+} changed_policy;
+
+static bool note_topic(void *arg, const char *topic) {
+  changed_policy *c = arg;
+  if (msg_pattern_match(c->pattern, topic) && msg_texts_add(&c->topics, topic) != MSG_OK)
+    c->nomem = true;
+  return true;
+}
+
+static int note_count(void *arg, const msg_count *count) {
+  note_topic(arg, count->name);
+  return MSG_OK;
+}
+
+/* Measures the topics of a policy with a limit, which starts their counters and marks the full
+ * ones. A send would do so too, but a refused INSERT rolls that back, and the topic may drain
+ * before it. The other policies are read only if one of them may take precedence for a topic. */
+static int update_topics(changed_policy *c, msg_err *err) {
+  msg_limited_topic t = c->limit;
+  msg_session *session = t.session;
+  msg_policies *all = NULL;
+  bool limits = t.policy->high_water > 0;
+  bool governs = limits && msg_pattern_kind_of(c->pattern) == MSG_PATTERN_EXACT;
+  int rc = MSG_OK;
+  if (governs)
+    note_topic(c, t.topic);
+  else
+    rc = limits ? session->ops->admin.topics(session, note_count, c, err)
+                : session->ops->flow.untrack(session, note_topic, c, err);
+  if (rc == MSG_OK && c->topics.n > 0 && !governs)
+    rc = msg_policies_load(session, &all, err);
+  if (rc == MSG_OK && c->topics.n > 0 && !limits)
+    rc = session->ops->flow.untrack(session, is_limited, all, err);
+  for (size_t i = 0; rc == MSG_OK && limits && i < c->topics.n; i++) {
+    const struct msg_policy_row *row = msg_policies_match(all, c->topics.at[i]);
+    msg_level level;
+    t.topic = c->topics.at[i];
+    if (governs || (row && strcmp(msg_pattern_text(row->pattern), c->limit.topic) == 0))
+      rc = msg_level_read(&t, &level, err);
+  }
+  msg_texts_clear(&c->topics);
+  msg_policies_release(all);
+  return rc == MSG_OK && c->nomem ? msg_err_nomem(err) : rc;
+}
+
+int msg_level_policy_changed(msg_node *node, msg_session *session, const msg_change *change,
+                             msg_err *err) {
+  const msg_topic_policy policy = msg_topic_policy_decode(change->body ? change->body : "");
+  changed_policy c = {.limit = {node, session, change->name, node->id, &policy, true}};
+  bool same = change->body && change->previous && strcmp(change->body, change->previous) == 0;
+  if (same || !(msg_session_is_local(session) || (policy.high_water > 0 && has_low_water(&policy))))
+    return MSG_OK;
+  int rc = msg_pattern_new(change->name, &c.pattern, NULL);
+  if (rc != MSG_OK) /* A stored pattern that is invalid matches nothing, and can be removed. */
+    return rc == MSG_NOMEM ? msg_err_nomem(err) : MSG_OK;
+  rc = update_topics(&c, err);
+  msg_pattern_free(c.pattern);
+  return rc;
+}
+
 /* --- all topics ---------------------------------------------------------------------------- */
 
 typedef struct topic_list {
@@ -208,44 +275,6 @@ static void clear_topics(topic_list *l) {
   for (size_t i = 0; i < l->n; i++)
     msg_free(l->at[i].name);
   msg_free(l->at);
-}
-
-/* Measures the topics of a changed policy, which starts their counters and marks the full ones. A
- * send would do so too, but a refused INSERT rolls that back, and the topic may drain before it. */
-static int measure_topics(msg_session *session, void *arg, msg_err *err) {
-  msg_limited_topic t = *(const msg_limited_topic *)arg;
-  msg_policies *policies = NULL;
-  const struct msg_policy_row *changed = NULL;
-  topic_list topics = {0};
-  int rc = msg_policies_load(session, &policies, err);
-  if (rc == MSG_OK && msg_session_is_local(session))
-    rc = session->ops->flow.untrack(session, is_limited, policies, err);
-  for (size_t i = 0; policies && i < policies->n; i++)
-    if (strcmp(msg_pattern_text(policies->rows[i].pattern), t.topic) == 0)
-      changed = &policies->rows[i];
-  if (rc == MSG_OK && changed && changed->policy.high_water > 0 &&
-      (msg_session_is_local(session) || has_low_water(&changed->policy))) {
-    t.policy = &changed->policy;
-    rc = msg_pattern_kind_of(changed->pattern) == MSG_PATTERN_EXACT
-             ? add_topic(&topics, t.topic, 0, (flow_state){0})
-             : session->ops->admin.topics(session, add_count, &topics, err);
-  }
-  t.session = session;
-  for (size_t i = 0; rc == MSG_OK && i < topics.n; i++) {
-    msg_level level;
-    t.topic = topics.at[i].name;
-    if (msg_policies_match(policies, t.topic) == changed)
-      rc = msg_level_read(&t, &level, err);
-  }
-  clear_topics(&topics);
-  msg_policies_release(policies);
-  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
-}
-
-int msg_level_policy_changed(msg_node *node, msg_session *session, const char *pattern,
-                             msg_err *err) {
-  msg_limited_topic t = {.node = node, .topic = pattern, .sender = node->id};
-  return msg_session_run(session, measure_topics, &t, err);
 }
 
 static int compare_topics(const void *a, const void *b) {

@@ -11,6 +11,7 @@ typedef struct msg_limited_topic {
   msg_session *session; /* With MSG_CAP_HOST_TXN, it is inside transaction.atomically. */
   const char *topic, *sender;
   const msg_topic_policy *policy;
+  bool policy_is_new; /* The policy was just written, and does not come from a cache. */
 } msg_limited_topic;
 
 typedef struct msg_level {
@@ -24,9 +25,9 @@ int64_t msg_level_fair_share(const msg_topic_policy *policy, int64_t senders);
 int msg_level_read(const msg_limited_topic *t, msg_level *out, msg_err *err);
 /** After a send that may have filled the topic: mark it as full, or drop its excess. */
 int msg_level_enforce(const msg_limited_topic *t, msg_err *err);
-/** After the policy of `pattern` was written or removed, start and stop the store's counters, and
- *  mark the topics that are full under it. */
-int msg_level_policy_changed(msg_node *node, msg_session *session, const char *pattern,
+/** After a policy was written or removed, start and stop the store's counters, and mark the topics
+ *  that are full under it. With MSG_CAP_HOST_TXN, call this inside transaction.atomically. */
+int msg_level_policy_changed(msg_node *node, msg_session *session, const msg_change *change,
                              msg_err *err);
 
 typedef struct msg_level_row {

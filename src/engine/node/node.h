@@ -107,6 +107,9 @@ int msg_node_withdraw(msg_node *node, msg_call *call, msg_err *err);
  *  and is told again at the next await. */
 void msg_node_forget(msg_node *node);
 
+/** Write a unit as one: see msg_route_write. Its messages must be filled. */
+int msg_node_write(msg_node *node, const msg_call *call, msg_unit *unit, msg_err *err);
+
 /* ---- sending ---- */
 
 /** Fill in what a send leaves open: id, sender, sender_host, timestamp, ttl / timing_out /

@@ -11,17 +11,24 @@ static msg_write **id_bucket(const msg_buffer *b, const msg_oid *id) {
   return &b->buckets[msg_hash_bytes(MSG_HASH_INIT, id, sizeof *id) % b->cap];
 }
 
-static msg_write **key_bucket(const msg_buffer *b, const msg_message *m) {
-  uint64_t hash = msg_hash_bytes(MSG_HASH_INIT, m->topic, strlen(m->topic));
-  return &b->buckets[b->cap + msg_hash_bytes(hash, m->key, strlen(m->key)) % b->cap];
+/* A send is listed by its topic and key, and a change by its kind and name. */
+static msg_write **key_bucket(const msg_buffer *b, const char *scope, const char *key) {
+  return &b->buckets[b->cap + msg_hash_text(msg_hash_text(MSG_HASH_INIT, scope), key) % b->cap];
 }
 
 /* Returns NULL if the index does not list the write. */
 static msg_write **bucket_of(const msg_buffer *b, const msg_write *w, int index) {
   const msg_message *m = &w->record.message;
-  if (index == MSG_BY_KEY)
-    return m->key ? key_bucket(b, m) : NULL;
-  return w->discard_file ? NULL : id_bucket(b, &m->id);
+  const msg_change *c = &w->record.change;
+  if (index == MSG_BY_ID)
+    return w->discard_file || c->kind ? NULL : id_bucket(b, &m->id);
+  if (c->kind)
+    return key_bucket(b, c->kind, c->name);
+  return m->key ? key_bucket(b, m->topic, m->key) : NULL;
+}
+
+static bool equals(const char *text, const char *wanted) {
+  return text && strcmp(text, wanted) == 0;
 }
 
 static void link_write(const msg_buffer *b, msg_write *w) {
@@ -78,11 +85,20 @@ const msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *
                                      const msg_message *m) {
   if (!m->key || !buffer->cap)
     return NULL;
-  const msg_write *w = *key_bucket(buffer, m);
-  while (w && (w->store != store || strcmp(w->record.message.key, m->key) != 0 ||
-               strcmp(w->record.message.topic, m->topic) != 0))
+  const msg_write *w = *key_bucket(buffer, m->topic, m->key);
+  while (w && (w->store != store || !equals(w->record.message.key, m->key) ||
+               !equals(w->record.message.topic, m->topic)))
     w = w->chain[MSG_BY_KEY];
   return w;
+}
+
+const msg_change *msg_buffer_find_change(const msg_buffer *buffer, const msg_store *store,
+                                         const char *kind, const char *name) {
+  const msg_write *w = buffer->cap ? *key_bucket(buffer, kind, name) : NULL;
+  while (w && (w->store != store || !equals(w->record.change.name, name) ||
+               !equals(w->record.change.kind, kind)))
+    w = w->chain[MSG_BY_KEY];
+  return w ? &w->record.change : NULL;
 }
 
 void msg_buffer_truncate(msg_buffer *buffer, size_t n) {

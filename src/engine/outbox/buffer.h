@@ -36,6 +36,9 @@ const msg_write *msg_buffer_find_id(const msg_buffer *buffer, const msg_store *s
 /** Finds the send with the topic and key of `m`. Returns NULL if there is none. */
 const msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *store,
                                      const msg_message *m);
+/** Finds the newest change of a named record. Returns NULL if there is none. */
+const msg_change *msg_buffer_find_change(const msg_buffer *buffer, const msg_store *store,
+                                         const char *kind, const char *name);
 /** Keeps the first `n` writes. With 0 it frees all memory. */
 void msg_buffer_truncate(msg_buffer *buffer, size_t n);
 

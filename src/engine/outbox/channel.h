@@ -30,6 +30,7 @@ typedef struct msg_channel_file {
   struct msg_channel_file *next;
   msg_relay *relay;
   int64_t first_batch; /* 0 if nothing was recorded */
+  bool awaited;        /* the commit waits for their delivery */
   msg_entries added;
   msg_row_keys discarded;
 } msg_channel_file;
@@ -44,7 +45,7 @@ typedef struct msg_channel {
   char *destination;
   bool read_only; /* the channel shows the outbox, but delivers nothing */
   msg_channel_file *files;
-  msg_texts filled; /* the topics for msg_admission_delivered */
+  msg_texts filled; /* the topics whose limits are enforced after the commit */
   msg_err fallback; /* why the last commit could not use the outbox; rc is MSG_OK if it could */
 } msg_channel;
 
@@ -71,11 +72,8 @@ int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
 
 /* ---- writes.c ---- */
 
-/** Like the store's put and settle, but they take effect when the transaction commits. */
-int msg_channel_put(msg_channel *channel, const msg_actor *actor, msg_put *puts, size_t n,
-                    msg_err *err);
-int msg_channel_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
-                       msg_settle_item *items, size_t n, msg_err *err);
+/** Buffers the unit, which takes effect when the transaction commits. */
+int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *unit, msg_err *err);
 /** Removes an entry of the outbox when the transaction commits. */
 int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
                         msg_err *err);
@@ -91,7 +89,7 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
 int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list *claimed,
                            size_t from, msg_err *err);
 
-/* ---- commit.c ---- */
+/* ---- write/commit.c ---- */
 
 /** The last step before the host commits. It runs again if a busy COMMIT is retried. */
 int msg_txn_prepare(msg_txn *txn, msg_err *err);
@@ -118,6 +116,9 @@ int msg_channel_pending(msg_channel *channel, msg_pending_fn fn, void *arg, msg_
 /** Delivers now, for at most `timeout_ms`, and counts the entries that remain. */
 int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeout_ms,
                       int64_t *remaining, msg_err *err);
+/** Delivers the record changes that earlier commits have left in the outbox, also refused ones.
+ *  Errors: MSG_UNAVAILABLE if one remains; MSG_INTERRUPTED; MSG_NOMEM. */
+int msg_channel_deliver_changes(msg_channel *channel, const msg_call *call, msg_err *err);
 /** Lists facts for msg_doctor. Needs no network. */
 int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg, msg_err *err);
 

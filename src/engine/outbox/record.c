@@ -57,6 +57,7 @@ static const struct field {
     FIELD(34, NUMBER, key_until_ms),
     FIELD(35, NUMBER, how.verb),
     FIELD(36, NUMBER, how.delay_ms),
+    FIELD(36, NUMBER, message.delay_ms), /* Older versions ignore this tag in a send. */
     FIELD(37, TEXT, how.reason),
     FIELD(38, NUMBER, max_attempts),
     FIELD(39, FLAG, message.id_given),
@@ -64,12 +65,19 @@ static const struct field {
     FIELD(51, FLAG, how.refund),
     FIELD(52, NUMBER, how.max_attempts),
     FIELD(60, FLAG, message.replaces),
+    FIELD(80, TEXT, change.kind),
+    FIELD(81, TEXT, change.name),
+    FIELD(82, TEXT, change.body),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 
 void msg_record_clear(msg_record *record) {
   msg_message_clear(&record->message);
   msg_free((char *)record->how.reason);
+  msg_free((char *)record->change.kind);
+  msg_free((char *)record->change.name);
+  msg_free((char *)record->change.body);
+  msg_free((char *)record->change.previous);
   *record = (msg_record){0};
 }
 
@@ -164,6 +172,8 @@ static bool is_complete(const msg_record *record) {
   if (m->token[MSG_OID_HEX] || (unsigned)m->value.type > MSG_BLOB ||
       (m->value.type == MSG_TEXT && !m->value.p) || (unsigned)m->state >= MSG_STATE_COUNT)
     return false;
+  if (record->change.kind)
+    return record->change.name && !record->settles;
   return record->settles ? m->owner && (unsigned)record->how.verb <= MSG_SETTLE_FREE
                          : m->topic && m->sender && m->timestamp_ms >= 0;
 }
@@ -194,6 +204,7 @@ static int read_fields(const uint8_t *bytes, size_t size, msg_record *record) {
 int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err) {
   *out = (msg_record){0};
   int rc = read_fields(body, size, out);
+  out->message.delay_ms = out->how.delay_ms; /* They share a tag. */
   if (rc == MSG_OK)
     return MSG_OK;
   msg_record_clear(out);
@@ -230,6 +241,13 @@ static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err) {
   msg_unit *u = &builder->unit;
   const msg_message *m = &record->message;
+  if (record->change.kind) {
+    if (msg_grow(&u->changes, &builder->change_cap, u->change_count + 1, sizeof *u->changes) !=
+        MSG_OK)
+      return msg_err_nomem(err);
+    u->changes[u->change_count++] = record->change;
+    return MSG_OK;
+  }
   if (!record->settles) {
     if (msg_grow(&u->puts, &builder->put_cap, u->put_count + 1, sizeof *u->puts) != MSG_OK)
       return msg_err_nomem(err);
@@ -258,6 +276,17 @@ void msg_unit_builder_clear(msg_unit_builder *builder) {
   for (size_t i = 0; i < builder->unit.settle_count; i++)
     msg_free(builder->unit.settles[i].items);
   msg_free(builder->unit.settles);
+  msg_free(builder->unit.changes);
   msg_free(builder->unit.puts);
   *builder = (msg_unit_builder){0};
+}
+
+int msg_unit_check_settled(const msg_unit *unit, msg_err *err) {
+  for (size_t i = 0; msg_unit_is_compound(unit) && i < unit->settle_count; i++)
+    for (size_t k = 0; k < unit->settles[i].n; k++)
+      if (!unit->settles[i].items[k].done)
+        return msg_err_set(err, MSG_LOCKED,
+                           "a claim has ended before it was settled, so nothing was written: claim "
+                           "again, with a longer lease");
+  return MSG_OK;
 }

@@ -8,7 +8,7 @@
 #define MSG_BATCH_RECORDS 1000
 #define MSG_BATCH_BYTES   ((size_t)4 * 1024 * 1024)
 
-/* A send or a settled claim. The record owns all its texts. */
+/* A send, a settled claim or a change of a named record. The record owns all its texts. */
 typedef struct msg_record {
   bool settles;
   /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node. */
@@ -16,7 +16,17 @@ typedef struct msg_record {
   int64_t key_until_ms; /* of a send */
   msg_settle how;       /* of a settle */
   int64_t max_attempts; /* the setting of the settling node */
+  msg_change change;    /* Its kind is NULL in the other records. `previous` is not stored. */
 } msg_record;
+
+/* The kinds are in the order in which a transaction's records are delivered. */
+enum msg_record_kind { MSG_RECORD_SETTLE, MSG_RECORD_CHANGE, MSG_RECORD_SEND, MSG_RECORD_KINDS };
+
+static inline enum msg_record_kind msg_record_kind(const msg_record *record) {
+  return record->settles       ? MSG_RECORD_SETTLE
+         : record->change.kind ? MSG_RECORD_CHANGE
+                               : MSG_RECORD_SEND;
+}
 
 void msg_record_clear(msg_record *record);
 /** Writes the stored form to `out` and returns its size. With `out` NULL it only measures. */
@@ -29,10 +39,17 @@ bool msg_record_settled_id(const void *body, size_t size, msg_oid *id);
 /* Collects records into a unit for the store. The unit borrows from them. Start with zeroes. */
 typedef struct msg_unit_builder {
   msg_unit unit;
-  size_t put_cap, settle_cap, item_cap;
+  size_t put_cap, change_cap, settle_cap, item_cap;
 } msg_unit_builder;
 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err);
 void msg_unit_builder_clear(msg_unit_builder *builder);
+
+/** Does the unit need a transaction, because it is more than only sends or only settlements? */
+static inline bool msg_unit_is_compound(const msg_unit *unit) {
+  return unit->change_count > 0 || (unit->settle_count > 0 && unit->put_count > 0);
+}
+/** Returns MSG_LOCKED if a compound unit has a settlement that was not done. */
+int msg_unit_check_settled(const msg_unit *unit, msg_err *err);
 
 #endif

@@ -1,4 +1,4 @@
-/* writes.c - buffering sends and settles, and asking the store whose a claim is. */
+/* writes.c - buffering units of writes, and asking the store whose a claim is. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -20,7 +20,7 @@ static int end_call(msg_txn *txn, size_t first, int rc, msg_err *err) {
   return rc;
 }
 
-/* --- sends --------------------------------------------------------------------------------- */
+/* --- sends and changes --------------------------------------------------------------------- */
 
 static size_t backlog_bytes(const msg_channel *channel) {
   size_t bytes = 0;
@@ -50,10 +50,8 @@ static int check_room(msg_channel *channel, int64_t limit, msg_err *err) {
                      waiting, own, (long long)limit);
 }
 
-int msg_channel_put(msg_channel *channel, const msg_actor *actor, msg_put *puts, size_t n,
-                    msg_err *err) {
+static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *err) {
   msg_buffer *buffer = &channel->txn->buffer;
-  size_t first = buffer->n;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *m = puts[i].message;
@@ -69,9 +67,17 @@ int msg_channel_put(msg_channel *channel, const msg_actor *actor, msg_put *puts,
     rc = msg_message_copy(&w.record.message, m) == MSG_OK ? msg_buffer_add(buffer, &w, err)
                                                           : msg_err_nomem(err);
   }
-  if (rc == MSG_OK)
-    rc = check_room(channel, actor->settings->outbox_max_bytes, err);
-  return end_call(channel->txn, first, rc, err);
+  return rc;
+}
+
+static int buffer_change(msg_channel *channel, const msg_change *c, msg_err *err) {
+  const msg_change copy = {msg_strdup(c->kind), msg_strdup(c->name), msg_strdup(c->body),
+                           msg_strdup(c->previous)};
+  msg_write w = {.record.change = copy, .channel = channel, .store = channel->store};
+  if (copy.kind && copy.name && (copy.body || !c->body) && (copy.previous || !c->previous))
+    return msg_buffer_add(&channel->txn->buffer, &w, err);
+  msg_record_clear(&w.record);
+  return msg_err_nomem(err);
 }
 
 int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
@@ -215,14 +221,13 @@ static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg
   return msg_err_nomem(err);
 }
 
-int msg_channel_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
-                       msg_settle_item *items, size_t n, msg_err *err) {
+static int buffer_settles(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
+                          msg_settle_item *items, size_t n, msg_err *err) {
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
   for (size_t i = 0; i < n; i++)
     items[i].done = false;
   if (how->verb == MSG_SETTLE_EXTEND)
     return extend_now(channel, actor, how, items, n, err);
-  size_t first = channel->txn->buffer.n;
   msg_list claims = MSG_LIST_INIT;
   /* The COMMIT of an offline node checks nothing, so other processes' settles are loaded here. */
   if (channel->settings.offline)
@@ -237,6 +242,25 @@ int msg_channel_settle(msg_channel *channel, const msg_actor *actor, const msg_s
       rc = buffer_settle(channel, actor, how, claim, err);
   }
   msg_list_clear(&claims);
+  return rc;
+}
+
+int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *unit, msg_err *err) {
+  size_t first = channel->txn->buffer.n;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++) {
+    struct msg_unit_settle *s = &unit->settles[i];
+    rc = buffer_settles(channel, actor, &s->how, s->items, s->n, err);
+  }
+  if (rc == MSG_OK)
+    rc = msg_unit_check_settled(unit, err);
+  for (size_t i = 0; rc == MSG_OK && i < unit->change_count; i++)
+    rc = buffer_change(channel, &unit->changes[i], err);
+  if (rc == MSG_OK)
+    rc = buffer_puts(channel, unit->puts, unit->put_count, err);
+  /* A full outbox must not keep an operator from pausing a topic, or a worker from settling. */
+  if (rc == MSG_OK && unit->put_count > 0)
+    rc = check_room(channel, actor->settings->outbox_max_bytes, err);
   return end_call(channel->txn, first, rc, err);
 }
 

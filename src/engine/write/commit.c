@@ -4,15 +4,14 @@
 
 #include "base/mem.h"
 #include "engine/flow/admission.h"
-#include "engine/node/node_int.h"
-#include "engine/outbox/channel.h"
+#include "engine/write/route.h"
 
 /* The writes of the transaction to one queue. */
 typedef struct plan {
   msg_channel *channel; /* of those that wrote, the one with the strictest settings */
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
   bool grouped, given_ids;
-  bool offline;            /* every writing node is */
+  bool offline;            /* every writing node is, and no record is changed */
   msg_channel_file *file;  /* where the writes are recorded */
   msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
 } plan;
@@ -106,22 +105,9 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
     p->bytes += w->size;
     p->grouped = p->grouped || w->record.message.group;
     p->given_ids = p->given_ids || w->record.message.id_given;
-    p->offline = p->offline && settings->offline;
+    p->offline = p->offline && settings->offline && !w->record.change.kind;
   }
   return MSG_OK;
-}
-
-/* The outbox goes into the first file that the transaction wrote. If it wrote none, there is
- * nothing to be atomic with, and main is used only for what cannot be sent directly. */
-static bool choose_file(const plan *p, msg_outbox_file *file) {
-  const msg_txn *txn = p->channel->txn;
-  if (!p->channel->settings.outbox)
-    return false;
-  for (int i = 0; txn->ops->file(txn->host, i, file); i++)
-    if (file->written && file->path[0])
-      return true;
-  bool large = p->count > MSG_BATCH_RECORDS || (p->count > 1 && p->bytes > MSG_BATCH_BYTES);
-  return (p->offline || large) && txn->ops->file(txn->host, 0, file) && file->path[0];
 }
 
 /* Fails the commit for what the store would refuse. Nothing becomes visible to consumers. */
@@ -166,9 +152,11 @@ static int fall_back(plan *p, int rc, const msg_err *err) {
 /* Locks the file, loads what was committed to it before, and then checks the writes against it. */
 static int begin_recording(plan *p, msg_err *err) {
   msg_outbox_file file;
-  if (!choose_file(p, &file))
-    return MSG_OK;
-  int rc = msg_channel_attach(p->channel, &file, &p->file, err);
+  bool large = p->count > MSG_BATCH_RECORDS || (p->count > 1 && p->bytes > MSG_BATCH_BYTES);
+  int rc = msg_route_outbox_file(p->channel, p->offline || large, &file, err);
+  if (rc != MSG_OK)
+    return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  rc = msg_channel_attach(p->channel, &file, &p->file, err);
   if (rc != MSG_OK)
     return rc;
   rc = open_table(p->channel, p->file, &p->table, err);
@@ -185,15 +173,17 @@ static int record(const plan *p, msg_err *err) {
   msg_backlog *b = msg_relay_backlog(p->file->relay);
   msg_outbox_row row = {.writer = b->writer, .created_ms = msg_clock_now_ms()};
   txn->recorded = true;
+  p->file->awaited = !p->offline;
   /* Deleting delivered rows here saves them a transaction of their own. */
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
-  /* Settles go first, because their leases are running. They get batches of their own, so that
-   * a refused send cannot hold back an ack and make its finished job run again. */
-  for (int settles = 1; settles >= 0; settles--) {
+  /* Settles go first, because their leases are running. Each kind gets batches of its own, so that
+   * a refused send cannot hold back an ack and make its finished job run again, and so that an
+   * older version, which refuses changes, holds back no job. */
+  for (unsigned kind = 0; kind < MSG_RECORD_KINDS; kind++) {
     size_t count = 0, bytes = 0;
     for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {
       const msg_write *w = txn->buffer.at[i];
-      if (!belongs(w, p->channel->store, false) || w->record.settles != settles)
+      if (!belongs(w, p->channel->store, false) || msg_record_kind(&w->record) != kind)
         continue;
       if (count == 0 || count >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES) {
         row.batch = msg_backlog_next_batch(b);
@@ -326,20 +316,31 @@ static void reset(msg_txn *txn) {
 }
 
 void msg_txn_commit(msg_txn *txn) {
-  msg_buffer_truncate(&txn->buffer, 0);
+  msg_err err = MSG_ERR_INIT;
+  bool delivered = true;
   for (const msg_channel *c = txn->channels; txn->recorded && c; c = c->next) {
     for (msg_channel_file *f = c->files; f; f = f->next) {
-      msg_err err = MSG_ERR_INIT;
-      bool waits = f->added.first && !c->settings.offline;
+      bool waits = f->added.first && f->awaited;
       msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
       if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms, NULL,
-                                  &err) != MSG_OK)
+                                  &err) != MSG_OK) {
         txn->warn(err.text);
+        delivered = false;
+      }
     }
   }
+  /* The commit cannot fail any more. What these steps leave undone, later calls make up for. */
+  for (size_t i = 0; delivered && i < txn->buffer.n; i++) {
+    const msg_write *w = txn->buffer.at[i];
+    if (w->record.change.kind)
+      delivered = msg_route_changed(w->channel->node, w->channel->session, &w->record.change,
+                                    &err) == MSG_OK;
+  }
   reset(txn);
-  for (msg_channel *c = txn->channels; c; c = c->next)
-    msg_admission_delivered(c);
+  for (msg_channel *c = txn->channels; c; c = c->next) {
+    msg_admission_enforce(c->node, c->session, &c->filled, &err);
+    msg_texts_clear(&c->filled);
+  }
 }
 
 void msg_txn_rollback_to(msg_txn *txn, size_t writes) {

@@ -1,5 +1,8 @@
 #include "engine/write/retry.h"
 
+#include "engine/dispatch/handoff.h"
+#include "engine/write/route.h"
+
 int64_t msg_retry_delay(const msg_topic_policy *policy, int32_t attempts, uint64_t random) {
   int64_t delay = policy->backoff_ms, cap = policy->backoff_max_ms;
   if (delay == MSG_POLICY_UNSET)
@@ -28,11 +31,13 @@ static int64_t topic_limit(const msg_policies *set, const char *topic, int64_t o
 }
 
 int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
-                      size_t n, msg_settle_fn settle, msg_err *err) {
+                      size_t n, msg_err *err) {
   msg_session *session = call->session;
   msg_policies *set = NULL;
   int rc = msg_policies_acquire(u->node, call, &set, err);
   bool by_topic = how->backoff || highest_limit(set) > 0;
+  if (rc == MSG_OK && by_topic) /* Jobs in the dispatch buffer must be stored to be read. */
+    rc = msg_handoff_settle(u, call, items, n, NULL, err);
   if (rc == MSG_OK && by_topic)
     rc = msg_session_lock(session, err);
 
@@ -58,13 +63,13 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
     }
     msg_message_clear(&job);
     if (i > first && (next.max_attempts != run.max_attempts || next.delay_ms != run.delay_ms)) {
-      rc = settle(u, call, &run, items + first, i - first, err);
+      rc = msg_route_settle(u, call, &run, items + first, i - first, err);
       first = i;
     }
     run = next;
   }
   msg_policies_release(set);
-  return rc == MSG_OK ? settle(u, call, &run, items + first, n - first, err) : rc;
+  return rc == MSG_OK ? msg_route_settle(u, call, &run, items + first, n - first, err) : rc;
 }
 
 struct limiting {
@@ -84,7 +89,8 @@ static bool keep_within_limit(void *arg, size_t i, const msg_message *job) {
   msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true, .max_attempts = limit};
   msg_settle_item item = {.id = job->id, .token = job->token};
   msg_err ignored = MSG_ERR_INIT;
-  MSG_STORE(l->use, l->session, settle, &l->use->actor, &how, &item, 1, &ignored);
+  struct msg_unit_settle settle = {.how = how, .items = &item, .n = 1};
+  msg_route_store(l->use, l->session, &(msg_unit){.settles = &settle, .settle_count = 1}, &ignored);
   return false;
 }
 

@@ -12,11 +12,9 @@ enum { MSG_BACKOFF_DEFAULT_MS = 1000, MSG_BACKOFF_MAX_DEFAULT_MS = 3600000 };
 /** The delay after `attempts` failed deliveries: half to all of the capped exponential backoff. */
 int64_t msg_retry_delay(const msg_topic_policy *policy, int32_t attempts, uint64_t random);
 
-typedef int (*msg_settle_fn)(msg_use *u, msg_call *call, const msg_settle *how,
-                             msg_settle_item *items, size_t n, msg_err *err);
-/** Release the items through `settle`, each with the limit and the backoff of its topic. */
+/** Release the items, each with the limit and the backoff of its topic. */
 int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
-                      size_t n, msg_settle_fn settle, msg_err *err);
+                      size_t n, msg_err *err);
 
 /** Call the store's claim under the limits of the policies. */
 int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,

@@ -4,10 +4,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
-#include "engine/dispatch/producer.h"
-#include "engine/flow/admission.h"
-#include "engine/node/node_int.h"
-#include "engine/outbox/channel.h"
+#include "engine/write/route.h"
 #include "model/options.h"
 
 /* Messages of one batch that need no allocation. */
@@ -56,6 +53,7 @@ static int check(const msg_message *m, const msg_options *o, msg_err *err) {
 static void fill_times(msg_message *m, const msg_options *o, int64_t now_ms) {
   if (!m->copied)
     m->timestamp_ms = now_ms;
+  m->delay_ms = o && o->has_delay ? o->delay_ms : 0;
   if (o && o->has_delay)
     m->deliver_at_ms = msg_clock_add(m->timestamp_ms, o->delay_ms);
   else if (!o || !o->has_deliver_at)
@@ -150,22 +148,6 @@ static void count_sent(msg_node *node, const msg_put *puts, size_t n) {
     msg_node_count(node, MSG_STAT_DEDUPLICATED, old);
 }
 
-static int store_now(msg_use *u, const msg_call *call, msg_session *session, msg_put *puts,
-                     size_t n, msg_err *err) {
-  /* The buffered sends got their time when they were stored, and this one must sort after them. */
-  const msg_message *first = puts[0].message;
-  msg_message restamped;
-  if (call->producer && n == 1) {
-    restamped = msg_dispatch_restamped(first);
-    puts[0].message = &restamped;
-  }
-  int rc = msg_admission_put(u, call, session, puts, n, err);
-  if (rc == MSG_OK && !call->buffered)
-    msg_deliver_put(u->node->store, puts, n);
-  puts[0].message = first; /* The restamped copy ends with this call. */
-  return rc;
-}
-
 static int put(msg_use *u, const msg_call *call, msg_session *session, const msg_message *messages,
                msg_put *puts, size_t n, msg_err *err) {
   int rc = MSG_OK;
@@ -175,25 +157,14 @@ static int put(msg_use *u, const msg_call *call, msg_session *session, const msg
     rc = msg_audience_check(u, call, session, messages, n, err);
   if (rc != MSG_OK)
     return rc;
-  bool grouped = false;
   int64_t window_ms = u->policy->settings.key_window_ms;
   for (size_t i = 0; i < n; i++) {
     const msg_message *m = &messages[i];
     puts[i] = (msg_put){.message = m, .id = m->id};
-    grouped = grouped || m->group;
     if (m->key)
       puts[i].key_until_ms = msg_clock_add(m->timestamp_ms, window_ms);
   }
-  bool deferred = false;
-  if (call->producer)
-    rc = msg_producer_send(u, call, messages, n, &deferred, err);
-  /* A direct send must not overtake messages of its group that wait in the outbox. */
-  if (rc == MSG_OK && grouped && call->channel && !call->buffered)
-    rc = msg_channel_drain(call->channel, call, err);
-  if (rc == MSG_OK && !deferred)
-    rc = store_now(u, call, session, puts, n, err);
-  if (rc == MSG_BUSY && call->holds_file && n == 1)
-    rc = msg_producer_send_blocked(u, call, messages, &deferred, err);
+  rc = msg_route_write(u, call, session, &(msg_unit){.puts = puts, .put_count = n}, err);
   if (rc == MSG_OK)
     count_sent(u->node, puts, n);
   return rc;

@@ -2,10 +2,8 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "engine/dispatch/handoff.h"
-#include "engine/node/node_int.h"
-#include "engine/outbox/channel.h"
 #include "engine/write/retry.h"
+#include "engine/write/route.h"
 
 static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
                           size_t n) {
@@ -31,21 +29,10 @@ static int check_settle(const msg_settle *how, msg_err *err) {
   return MSG_OK;
 }
 
-static int write_settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
-                        size_t n, msg_err *err) {
-  if (call->buffered)
-    return msg_channel_settle(call->channel, &u->actor, how, items, n, err);
-  return MSG_STORE(u, call->session, settle, &u->actor, how, items, n, err);
-}
-
 static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                   size_t n, msg_err *err) {
-  bool settled;
-  int rc = msg_handoff_settle(u, call, how, items, n, &settled, err);
-  if (rc == MSG_OK && !settled)
-    rc = how->verb == MSG_SETTLE_RELEASE
-             ? msg_retry_release(u, call, how, items, n, write_settle, err)
-             : write_settle(u, call, how, items, n, err);
+  int rc = how->verb == MSG_SETTLE_RELEASE ? msg_retry_release(u, call, how, items, n, err)
+                                           : msg_route_settle(u, call, how, items, n, err);
   for (size_t i = 0; rc == MSG_OK && call->running && how->verb != MSG_SETTLE_EXTEND && i < n; i++)
     if (items[i].done && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
       *call->running = (msg_running_job){.id = items[i].id, .settled = true, .verb = how->verb};

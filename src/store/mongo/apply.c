@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/admin/records.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/clock.h"
@@ -177,6 +178,8 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
     rc = msg_mongo_outbox_receipt_write(t, receipt, err);
   for (size_t i = 0; rc == MSG_OK && i < a->unit->settle_count; i++)
     rc = settle_all(t, a, i, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_records_change(t, a->unit->changes, a->unit->change_count, false, err);
   if (rc == MSG_OK && p.n > 0)
     rc = msg_mongo_put_work(t, &p, err);
   if (rc == MSG_OK && receipt && !t->session)
@@ -243,7 +246,7 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
   msg_mongo_use u;
   msg_oid_hex(&nobody, a.nobody);
   unit->reached = false;
-  if (!unit->receipt && unit->settle_count == 0 && unit->put_count == 1 &&
+  if (!unit->receipt && unit->settle_count + unit->change_count == 0 && unit->put_count == 1 &&
       msg_mongo_is_plain(unit->puts[0].message))
     return put_alone(s, actor, unit, err);
   int rc = msg_mongo_regrets_recall(s, unit, err);
@@ -285,6 +288,47 @@ int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, m
   return rc;
 }
 
+/* --- record changes outside a transaction --------------------------------------------------- */
+
+static int restore_records(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const msg_unit *unit = arg;
+  return msg_mongo_records_change(t, unit->changes, unit->change_count, true, err);
+}
+
+static int probe_records(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const msg_change probe[] = {{"probe", arg, "", NULL}, {"probe", arg, NULL, NULL}};
+  return msg_mongo_records_change(t, probe, 2, false, err);
+}
+
+static int run_alone(msg_mongo_session *s, msg_mongo_work run, void *arg, msg_err *err) {
+  msg_mongo_use u;
+  int rc = msg_mongo_take_bounded(s, "commit", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_mongo_alone(s, &u, run, arg, err);
+  msg_mongo_give(&u);
+  return rc;
+}
+
 int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
-  return msg_mongo_undo_now(base, actor, unit, err);
+  int rc = msg_mongo_undo_now(base, actor, unit, err);
+  if (rc != MSG_OK || unit->change_count == 0)
+    return rc;
+  return run_alone((msg_mongo_session *)base, restore_records, unit, err);
+}
+
+/* A change that the user may not make would stay in the outbox and block every job behind it.
+ * Writing and removing a record proves the rights. It also creates the collection, which a
+ * transaction that spans shards could not do. */
+int msg_mongo_check_unit(msg_session *base, const msg_unit *unit, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  int rc = msg_mongo_check(base, unit, err);
+  if (rc != MSG_OK || unit->change_count == 0 || s->changes_records)
+    return rc;
+  char name[MSG_OID_HEX + 1];
+  msg_oid unique = msg_oid_new();
+  msg_oid_hex(&unique, name);
+  rc = run_alone(s, probe_records, name, err);
+  s->changes_records = rc == MSG_OK;
+  return rc;
 }

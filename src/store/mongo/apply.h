@@ -7,5 +7,6 @@
 
 int msg_mongo_apply(msg_session *, const msg_actor *, msg_unit *, msg_err *);
 int msg_mongo_undo(msg_session *, const msg_actor *, msg_unit *, msg_err *);
+int msg_mongo_check_unit(msg_session *, const msg_unit *, msg_err *);
 
 #endif

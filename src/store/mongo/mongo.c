@@ -24,7 +24,6 @@
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/open.h"
 #include "store/mongo/ops.h"
-#include "store/mongo/producer/check.h"
 #include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
@@ -122,7 +121,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .deadline = msg_mongo_deadline,
     .transaction.apply = msg_mongo_apply,
     .transaction.undo = msg_mongo_undo,
-    .transaction.check = msg_mongo_check,
+    .transaction.check = msg_mongo_check_unit,
     .transaction.receipt = msg_mongo_outbox_receipt_read,
     .membership.listen = msg_mongo_listen_to,
     .membership.unlisten = msg_mongo_unlisten,

@@ -14,13 +14,14 @@ static const char SQL_CREATE[] =
 static const char SQL_EXISTS[] = "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_record'";
 
 /* All statements share their parameters: ?1 is the queue, ?2 the kind, ?3 the name or the start of
- * a range, ?4 its end, ?5 the expected version, ?6 the new version and ?7 the body. */
+ * a range, ?4 its end, ?5 the expected version or the records to skip, ?6 the new version and ?7
+ * the body. */
 #define ONE    " WHERE queue = ?1 AND kind = ?2 AND name = ?3"
 #define RANGE  " WHERE queue = ?1 AND kind = ?2 AND name >= ?3 AND name < ?4"
 #define SELECT "SELECT name, version, body FROM @.msg_store_record"
 static const char SQL_GET[] = SELECT ONE;
-static const char SQL_ASCENDING[] = SELECT RANGE " ORDER BY name";
-static const char SQL_DESCENDING[] = SELECT RANGE " ORDER BY name DESC";
+static const char SQL_ASCENDING[] = SELECT RANGE " ORDER BY name LIMIT -1 OFFSET ?5";
+static const char SQL_DESCENDING[] = SELECT RANGE " ORDER BY name DESC LIMIT -1 OFFSET ?5";
 static const char SQL_INSERT[] =
     "INSERT INTO @.msg_store_record(queue, kind, name, version, body) VALUES(?1, ?2, ?3, ?6, ?7)"
     " ON CONFLICT DO UPDATE SET version = ?6, body = ?7 WHERE ?5 < 0";
@@ -60,7 +61,7 @@ static int prepare(msg_local_session *s, const request *r, sqlite3_stmt **stmt, 
   if (bound == SQLITE_OK && parameters >= 4)
     bound = sqlite3_bind_blob64(*stmt, 4, to, strlen(to), SQLITE_STATIC);
   if (bound == SQLITE_OK && parameters >= 5)
-    bound = sqlite3_bind_int64(*stmt, 5, r->expected);
+    bound = sqlite3_bind_int64(*stmt, 5, r->fn ? (int64_t)r->range.skip : r->expected);
   if (bound == SQLITE_OK && r->body)
     bound = sqlite3_bind_int64(*stmt, 6, r->version);
   if (bound == SQLITE_OK && r->body)

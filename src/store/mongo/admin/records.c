@@ -11,6 +11,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/client/statement.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/format/document.h"
 
 typedef struct collection_name {
@@ -119,12 +120,18 @@ int msg_mongo_record_list(msg_session *base, const msg_record_range *range, msg_
   listing l = {.kind = range->kind, .fn = fn, .arg = arg};
   bson_t *filter = range_filter(range);
   bson_t *opts = BCON_NEW("sort", "{", "_id", BCON_INT32(range->descending ? -1 : 1), "}");
+  if (range->skip)
+    BSON_APPEND_INT64(opts, "skip", (int64_t)range->skip);
   if (range->limit)
     msg_mongo_append_limit(opts, (int64_t)range->limit);
   int rc = read_records((msg_mongo_session *)base, filter, opts, &l, err);
   bson_destroy(opts);
   bson_destroy(filter);
   return rc;
+}
+
+static bson_t *set_body(const char *body, int64_t version) {
+  return BCON_NEW("$set", "{", "version", BCON_INT64(version), "body", BCON_UTF8(body), "}");
 }
 
 /* Updates one record, or deletes it if `change` is NULL. A compare-and-set must not simply be sent
@@ -167,8 +174,7 @@ static int write_record(msg_mongo_session *s, const msg_named_record *r, int64_t
     written = mongoc_collection_insert_one(c, doc, msg_mongo_write_opts(&u, NULL), &reply, &error);
     ok = written || msg_mongo_is_duplicate(&error, &reply);
   } else if (r->body) {
-    bson_t *change =
-        BCON_NEW("$set", "{", "version", BCON_INT64(version), "body", BCON_UTF8(r->body), "}");
+    bson_t *change = set_body(r->body, version);
     bool upserts = r->version == MSG_RECORD_ANY;
     msg_mongo_statement update = {doc, change, upserts ? MSG_MONGO_UPSERT : MSG_MONGO_WRITE_ONE,
                                   NULL};
@@ -202,6 +208,32 @@ int msg_mongo_record_remove(msg_session *base, const char *kind, const char *nam
                             msg_err *err) {
   msg_named_record record = {kind, name, NULL, version};
   return write_record((msg_mongo_session *)base, &record, MSG_RECORD_ABSENT, err);
+}
+
+int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t n, bool undo,
+                             msg_err *err) {
+  collection_name collection = collection_of(t->s);
+  msg_mongo_updates updates;
+  int rc = MSG_OK;
+  msg_mongo_updates_begin(&updates, t, collection.s, "commit");
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    const msg_change *c = &changes[undo ? n - 1 - i : i];
+    const char *body = undo ? c->previous : c->body;
+    bson_t *filter = record_filter(c->kind, c->name, MSG_RECORD_ANY);
+    if (body) {
+      bson_t *change = set_body(body, msg_record_new_version());
+      msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+      bson_destroy(change);
+    } else { /* The updates before a removal may concern the same record, so they go first. */
+      rc = msg_mongo_updates_finish(&updates, err);
+      msg_mongo_updates_begin(&updates, t, collection.s, "commit");
+      if (rc == MSG_OK)
+        rc = msg_mongo_txn_delete(t, collection.s, "commit", filter, NULL, err);
+    }
+    bson_destroy(filter);
+  }
+  int finished = msg_mongo_updates_finish(&updates, rc == MSG_OK ? err : NULL);
+  return rc == MSG_OK ? finished : rc;
 }
 
 int msg_mongo_record_remove_range(msg_session *base, const msg_record_range *range, msg_err *err) {

@@ -120,6 +120,8 @@ typedef struct msg_mongo_session {
   bool registry, sweeps; /* registry_enabled; and dm_cleanup_orphans_on_startup */
   bool lean;             /* only the indexes that we need */
   char check;            /* implementation_check: 'w', 't', 'i' */
+  /* the owner's */
+  bool changes_records; /* A commit has proved that the user may write records. */
 } msg_mongo_session;
 
 #endif
