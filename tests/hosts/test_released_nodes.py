@@ -152,6 +152,7 @@ class MixedVersionsWithRecords(MixedVersions):
         a.rows("UPDATE msg_schedules SET next_at = datetime('now')")
         self.assertEqual([job["value"] for job in claim(b, "tick", 10)], [7])
         self.assertEqual(claim(a, "tick", wait_ms=0), [])
+        self.assertEqual([node.one("SELECT schedule FROM msg_schedules") for node in (a, b)], ["@every 1h"] * 2)
 
         lock = "SELECT msg_lock('import', '1h')"
         self.assertEqual([a.one(lock), b.one(lock)], [1, None])

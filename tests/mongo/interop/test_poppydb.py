@@ -42,6 +42,20 @@ class PoppyDb(Case):
         self.assertEqual(n.one("SELECT msg_flush()"), 0)
         self.assertEqual(n.column("SELECT value FROM msg_messages"), [2])
 
+    def test_groups_and_keys_go_on_after_the_clock_was_set_back(self):
+        n = self.node()
+        clock.advance(24 * support.HOUR_MS)
+        first = n.enqueue("t", 0, group="g", key="k")
+        n.enqueue("t", 1, group="g")
+        clock.reset()
+        self.assertEqual(n.enqueue("t", key="k"), first)
+        clock.advance(support.HOUR_MS)
+        n.enqueue("t", 2, group="g", key="k")
+        for value in range(3):
+            job = n.claim("t")
+            self.assertEqual(job["value"], value)
+            n.one("SELECT msg_ack(?)", job["id"])
+
     def test_a_connection_was_closed_as_idle(self):
         n = self.node()
         two = "INSERT INTO msg_messages(topic, value) VALUES ('t', 1), ('t', 2)"
