@@ -222,6 +222,8 @@ int msg_run_ack(msg_invocation *in, msg_err *err) {
 int msg_run_release(msg_invocation *in, msg_err *err) {
   msg_settle how = {.verb = MSG_SETTLE_RELEASE};
   int rc = msg_in_int(in, 2, "delay_ms", 0, MSG_DURATION_MAX_MS, &how.delay_ms, err);
+  if (how.delay_ms == 0 && msg_in_has(in, 2))
+    how.delay_ms = MSG_DELAY_REQUEUE;
   return run(in, rc, 1, &how, err);
 }
 
@@ -253,5 +255,7 @@ int msg_run_snooze(msg_invocation *in, msg_err *err) {
   msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true};
   int rc =
       msg_arg_int(in->argv[1], "msg_snooze: delay_ms", 0, MSG_DURATION_MAX_MS, &how.delay_ms, err);
+  if (how.delay_ms == 0)
+    how.delay_ms = MSG_DELAY_REQUEUE;
   return run(in, rc, 2, &how, err);
 }

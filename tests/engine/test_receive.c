@@ -130,7 +130,7 @@ static void bad_arguments(void **state) {
   assert_int_equal(msg_node_claim(a.node, &a.call, "t", 0, 0, 0, NULL, &l, &err), MSG_INVALID);
   assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, -5, 0, NULL, &l, &err), MSG_INVALID);
   assert_int_equal(msg_node_claim(a.node, &a.call, "t", 1, 0, -5, NULL, &l, &err), MSG_INVALID);
-  msg_settle bad[] = {{.verb = MSG_SETTLE_RELEASE, .delay_ms = -1}, {.verb = MSG_SETTLE_EXTEND}};
+  msg_settle bad[] = {{.verb = MSG_SETTLE_RELEASE, .delay_ms = -2}, {.verb = MSG_SETTLE_EXTEND}};
   msg_settle_item item = {.id = msg_oid_new()};
   for (int i = 0; i < 2; i++)
     assert_int_equal(msg_node_settle(a.node, &a.call, &bad[i], &item, 1, &err), MSG_INVALID);

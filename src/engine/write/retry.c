@@ -57,9 +57,8 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
       msg_oid unique = msg_oid_new();
       next.delay_ms =
           msg_retry_delay(msg_policies_find(set, job.topic), job.attempts, msg_oid_hash(&unique));
-      /* Without a delay or a lost attempt, the job could stay ahead of all others forever. */
-      if (how->refund && next.delay_ms == 0)
-        next.delay_ms = 1;
+      if (next.delay_ms == 0)
+        next.delay_ms = MSG_DELAY_REQUEUE;
     }
     msg_message_clear(&job);
     if (i > first && (next.max_attempts != run.max_attempts || next.delay_ms != run.delay_ms)) {

@@ -20,7 +20,7 @@ static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_s
 }
 
 static int check_settle(const msg_settle *how, msg_err *err) {
-  if (how->verb == MSG_SETTLE_RELEASE && how->delay_ms < 0)
+  if (how->verb == MSG_SETTLE_RELEASE && how->delay_ms < MSG_DELAY_REQUEUE)
     return msg_err_set(err, MSG_INVALID, "release: a delay of %lld ms is negative",
                        (long long)how->delay_ms);
   if (how->verb == MSG_SETTLE_EXTEND && how->lease_ms <= 0)
