@@ -7,6 +7,7 @@
 /* The tokens that the items point to follow them in the same allocation. */
 struct msg_unfinished {
   size_t n;
+  bool requeue_last;
   msg_settle_item items[];
 };
 
@@ -14,7 +15,12 @@ static int release(msg_opened *o, msg_session *session, struct msg_unfinished *c
   msg_call call = {.session = session};
   msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true};
   msg_err err = MSG_ERR_INIT;
-  return msg_node_settle(o->node, &call, &how, claims->items, claims->n, &err);
+  size_t in_place = claims->n - claims->requeue_last;
+  int rc = msg_node_settle(o->node, &call, &how, claims->items, in_place, &err);
+  if (rc != MSG_OK || !claims->requeue_last)
+    return rc;
+  how.delay_ms = MSG_DELAY_REQUEUE;
+  return msg_node_settle(o->node, &call, &how, claims->items + in_place, 1, &err);
 }
 
 static int release_on_new_session(msg_opened *o, struct msg_unfinished *claims) {
@@ -36,7 +42,7 @@ static int release_on_new_session(msg_opened *o, struct msg_unfinished *claims) 
   return rc;
 }
 
-void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n) {
+void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n, size_t suspect) {
   if (n == 0 || !jobs->token[0])
     return;
   struct msg_unfinished *claims =
@@ -44,10 +50,12 @@ void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n) 
   if (!claims)
     return;
   claims->n = n;
+  claims->requeue_last = suspect < n;
   char *token = (char *)(claims->items + n);
   for (size_t i = 0; i < n; i++, token += sizeof jobs->token) {
     memcpy(token, jobs[i].token, sizeof jobs->token);
-    claims->items[i] = (msg_settle_item){.id = jobs[i].id, .token = token};
+    size_t at = i == suspect ? n - 1 : i - (i > suspect);
+    claims->items[at] = (msg_settle_item){.id = jobs[i].id, .token = token};
   }
   if (release_on_new_session(o, claims) != MSG_OK && o->schema && !o->unfinished)
     o->unfinished = claims;

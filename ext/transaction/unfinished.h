@@ -5,8 +5,10 @@
 #include "ext/connection/connection.h"
 
 /** Release `jobs` if claimed. An interrupted connection runs no statement, so this uses a new
- *  one. Where that fails, as for a database in memory, the claims are kept for the next call. */
-void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n);
+ *  one. Where that fails, as for a database in memory, the claims are kept for the next call.
+ *  The job at index `suspect`, unless that is n, may have stopped the worker. It goes behind the
+ *  other jobs of its topic, so that a restarted worker reaches them. */
+void msg_unfinished_give_back(msg_opened *o, const msg_message *jobs, size_t n, size_t suspect);
 /** Release the kept claims, if no transaction is open. If that fails too, their leases end. */
 void msg_unfinished_resume(msg_connection *c, msg_opened *o);
 

@@ -18,7 +18,8 @@ enum { ROLLBACK_TRIES = 8, FULL_PAUSE_MS = 10, BUSY_PAUSE_MS = 10 };
 /* One message of the batch. A broadcast request has no claim, and is never settled. */
 typedef struct job {
   const msg_message *m;
-  char *error; /* Once this is set, the handler does not run for the message again. */
+  char *error;         /* Once this is set, the handler does not run for the message again. */
+  bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
   msg_running_job run;
 } job;
 
@@ -43,7 +44,7 @@ bool msg_worker_locks(const msg_worker *w) {
 
 static int execute(const msg_worker *w, enum control which, msg_err *err) {
   int code = sqlite3_step(w->control[which]);
-  int rc = code == SQLITE_DONE ? MSG_OK : msg_sqlite_fail(w->c->db, code, w->function, err);
+  int rc = code == SQLITE_DONE ? MSG_OK : msg_handler_fail(w->c->db, code, w->function, err);
   sqlite3_reset(w->control[which]);
   return rc;
 }
@@ -76,10 +77,15 @@ static void roll_back(const msg_worker *w) {
 
 /* --- one job ------------------------------------------------------------------------------- */
 
-/* These errors are not the job's fault, and would fail every other job too. */
+/* One job can cause these errors, by a huge value for example, but so can the machine. */
+static bool is_resource_error(int rc) {
+  return rc == MSG_NOMEM || rc == MSG_IO || rc == MSG_CORRUPT || rc == MSG_READONLY;
+}
+
+/* These errors may fail every other job too, so they must not use up attempts. */
 static bool stops_worker(int rc) {
-  return rc == MSG_INTERRUPTED || rc == MSG_NOMEM || rc == MSG_IO || rc == MSG_CORRUPT ||
-         rc == MSG_READONLY || rc == MSG_SHUTDOWN || rc == MSG_UNAVAILABLE;
+  return is_resource_error(rc) || rc == MSG_INTERRUPTED || rc == MSG_SHUTDOWN ||
+         rc == MSG_UNAVAILABLE;
 }
 
 static int fail(const msg_worker *w, job *j, const char *text, msg_err *err) {
@@ -148,8 +154,19 @@ static int handle(const msg_worker *w, job *j, msg_err *err) {
   if (rc == MSG_OK && w->handler.result && succeeded(j))
     rc = reply(w, j->m, &answer, err);
   msg_value_clear(&answer);
-  if (rc != MSG_OK && !stops_worker(rc) && (rc = fail(w, j, err->text, err)) == MSG_OK)
-    rc = sqlite3_get_autocommit(db) ? MSG_LOCKED : execute(w, ROLLBACK_TO, err);
+  /* A virtual table may write only now. If that fails, the savepoint is already gone. */
+  bool can_undo = rc != MSG_OK;
+  if (rc == MSG_OK)
+    rc = execute(w, RELEASE, err);
+  j->stopped_worker = is_resource_error(rc);
+  if (rc == MSG_OK || stops_worker(rc))
+    return rc;
+  /* After a plain SQLITE_CORRUPT, SQLite refuses all further writes of the transaction. */
+  can_undo = can_undo && !sqlite3_get_autocommit(db) && err->native != SQLITE_CORRUPT;
+  rc = fail(w, j, err->text, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = can_undo ? execute(w, ROLLBACK_TO, err) : MSG_LOCKED;
   return rc == MSG_OK ? execute(w, RELEASE, err) : rc;
 }
 
@@ -253,9 +270,11 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       continue;
     }
     roll_back(w);
-    /* A refused commit does not name the job at fault, so each job gets its own transaction. */
+    /* Each job gets its own transaction, because a refused commit does not name the job at fault,
+     * and one job that stops the worker must not hold back those before it. After SQLITE_NOMEM the
+     * connection runs no statement until this call has ended. */
     bool refused = committing && !stops_worker(rc);
-    if (refused && size > 1) {
+    if (size > 1 && (refused || (is_resource_error(rc) && rc != MSG_NOMEM))) {
       size = 1;
       rc = MSG_OK;
     } else if (refused && !first->error) {
@@ -265,9 +284,14 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       finished++;
     } else if (rc == MSG_LOCKED) {
       rc = MSG_OK;
+    } else if (committing) {
+      first->stopped_worker = is_resource_error(rc);
     }
   }
-  msg_unfinished_give_back(w->o, messages->at + finished, n - finished);
+  size_t suspect = finished;
+  while (suspect < n && !jobs[suspect].stopped_worker)
+    suspect++;
+  msg_unfinished_give_back(w->o, messages->at + finished, n - finished, suspect - finished);
   bool needs_room = false;
   for (size_t i = 0; i < n; i++) {
     needs_room |= jobs[i].run.needs_room;

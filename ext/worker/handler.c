@@ -130,6 +130,21 @@ static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *
   }
 }
 
+int msg_handler_fail(sqlite3 *db, int code, const char *what, msg_err *err) {
+  int rc = msg_sqlite_fail(db, code, what, err);
+  if (!err || (rc != MSG_IO && rc != MSG_CORRUPT && rc != MSG_READONLY))
+    return rc;
+  /* An extended code, such as FTS5's SQLITE_CORRUPT_VTAB, is about one table or index. */
+  bool one_table = rc == MSG_CORRUPT && err->native > 0xFF;
+  /* SQLite reports trouble with its own files by the standard text of the code. Another text comes
+   * from an application's function or virtual table, and is about what that one was given. */
+  const char *text = sqlite3_errmsg(db);
+  bool foreign = strcmp(text, sqlite3_errstr(code)) != 0 && strncmp(text, "msg: ", 5) != 0;
+  if (one_table || foreign)
+    err->rc = MSG_BACKEND;
+  return err->rc;
+}
+
 /* Steps to the end, because any row may have an effect. `answer` may be NULL. */
 static int run_statement(const struct msg_handler_statement *s, const msg_message *m,
                          msg_value *answer, msg_err *err) {
@@ -149,7 +164,7 @@ static int run_statement(const struct msg_handler_statement *s, const msg_messag
     code = sqlite3_step(s->stmt);
   if (code != SQLITE_DONE) {
     sqlite3 *db = sqlite3_db_handle(s->stmt);
-    rc = msg_sqlite_fail(db, code, "handler", err);
+    rc = msg_handler_fail(db, code, "handler", err);
     snprintf(err->text, sizeof err->text, "%s", sqlite3_errmsg(db));
   }
   sqlite3_reset(s->stmt);

@@ -21,4 +21,8 @@ int msg_handler_run(const msg_handler *handler, const msg_message *m, msg_value 
                     msg_err *err);
 void msg_handler_clear(msg_handler *handler);
 
+/** As msg_sqlite_fail, for a handler's statement or the commit of its writes. The result is MSG_IO,
+ *  MSG_CORRUPT or MSG_READONLY only if the error is about a database file as a whole. */
+int msg_handler_fail(sqlite3 *db, int code, const char *what, msg_err *err);
+
 #endif

@@ -13,7 +13,8 @@ static const char SERVE[] = "SELECT msg_serve('t', 'INSERT INTO done VALUES (:va
 static void finish(sqlite3 *db) {
   assert_true(sqlite3_get_autocommit(db));
   host_run(db, SERVE);
-  assert_string_equal(host_text(db, "SELECT group_concat(value) FROM done"), "1,3");
+  assert_string_equal(
+      host_text(db, "SELECT group_concat(value) FROM (SELECT * FROM done ORDER BY 1)"), "1,3");
   assert_string_equal(host_text(db, "SELECT group_concat(value || state) FROM msg_jobs"), "2dead");
   assert_int_equal(host_int(db, "SELECT count(*) FROM msg_messages WHERE value = 7"), 2);
   host_close(db);
@@ -58,10 +59,118 @@ static void a_failed_allocation(void **state) {
   }
 }
 
+/* fail_with(code, text) fails with that code, and with the code's standard text if `text` is NULL. */
+static void fail_with(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
+  (void)argc;
+  if (sqlite3_value_type(argv[1]) == SQLITE_TEXT)
+    sqlite3_result_error(ctx, (const char *)sqlite3_value_text(argv[1]), -1);
+  sqlite3_result_error_code(ctx, sqlite3_value_int(argv[0]));
+}
+
+/* Job 2 of three fails. If that stops the worker, a restarted one must still reach job 3. */
+static void check_failure(sqlite3 *db, int code, const char *text, bool stops) {
+  host_run(db,
+           "DELETE FROM done; DELETE FROM msg_jobs; INSERT INTO msg_jobs(topic, value, deliver_at,"
+           " max_attempts) VALUES ('t', 1, 1, 1), ('t', 2, 1, 1), ('t', 3, 1, 1)");
+  char *work = sqlite3_mprintf(
+      "SELECT msg_work('t', 'INSERT INTO done VALUES (:value); SELECT fail_with(%d, %q)"
+      " WHERE :value = 2', '{\"batch\": %d, \"idle_ms\": 0}')",
+      code, text, code == SQLITE_NOMEM ? 1 : 3);
+  for (int start = 0; start < (stops ? 2 : 1); start++)
+    if ((sqlite3_exec(db, work, NULL, NULL, NULL) != SQLITE_OK) != stops)
+      fail_msg("code %d with text %s: %s", code, text, sqlite3_errmsg(db));
+  sqlite3_free(work);
+  assert_string_equal(host_text(db, "SELECT group_concat(value) FROM done"), "1,3");
+  assert_string_equal(
+      host_text(db, "SELECT group_concat(value || state || attempts) FROM msg_jobs"),
+      stops ? "2ready0" : "2dead1");
+}
+
+static void no_result_code_blocks_a_topic(void **state) {
+  (void)state;
+  sqlite3 *db = host_open_static(":memory:");
+  sqlite3_create_function(db, "fail_with", 2, SQLITE_UTF8, NULL, fail_with, NULL, NULL);
+  host_run(db, "CREATE TABLE done(value)");
+  for (int code = SQLITE_ERROR; code <= SQLITE_WARNING; code++) {
+    if (code == SQLITE_INTERRUPT)
+      continue;
+    bool of_file = code == SQLITE_READONLY || code == SQLITE_IOERR || code == SQLITE_CORRUPT ||
+                   code == SQLITE_FULL || code == SQLITE_CANTOPEN || code == SQLITE_NOTADB;
+    check_failure(db, code, "NULL", of_file || code == SQLITE_NOMEM);
+    check_failure(db, code, "'bad input'", code == SQLITE_NOMEM);
+  }
+  check_failure(db, SQLITE_CORRUPT_VTAB, "NULL", false);
+  check_failure(db, SQLITE_CORRUPT_INDEX, "NULL", false);
+  check_failure(db, SQLITE_CORRUPT_SEQUENCE, "NULL", false);
+  check_failure(db, SQLITE_IOERR_WRITE, "NULL", true);
+  check_failure(db, SQLITE_FULL, "'msg: IO: send: the disk is full'", true);
+  host_close(db);
+}
+
+/* Like FTS5, this table writes only when a savepoint or the transaction ends. It refuses a 2. */
+static bool bad_row_pending;
+
+static int late_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
+                        sqlite3_vtab **out, char **error) {
+  static sqlite3_vtab table;
+  (void)aux, (void)argc, (void)argv, (void)error;
+  *out = &table;
+  return sqlite3_declare_vtab(db, "CREATE TABLE x(value)");
+}
+
+static int late_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid) {
+  (void)table, (void)argc;
+  *rowid = sqlite3_value_int(argv[2]);
+  bad_row_pending |= *rowid == 2;
+  return SQLITE_OK;
+}
+
+static int late_discard(sqlite3_vtab *table) {
+  (void)table;
+  bad_row_pending = false;
+  return SQLITE_OK;
+}
+
+static int late_sync(sqlite3_vtab *table) {
+  (void)table;
+  return bad_row_pending ? SQLITE_CORRUPT_VTAB : SQLITE_OK;
+}
+
+static int late_release(sqlite3_vtab *table, int savepoint) {
+  (void)savepoint;
+  return late_sync(table);
+}
+
+static void a_table_that_fails_after_the_statement_fails_that_job(void **state) {
+  (void)state;
+  for (int version = 1; version <= 2; version++) { /* Version 1 has no savepoints. */
+    const sqlite3_module late = {.iVersion = version,
+                                 .xConnect = late_connect,
+                                 .xDisconnect = late_discard,
+                                 .xUpdate = late_update,
+                                 .xBegin = late_discard,
+                                 .xSync = late_sync,
+                                 .xRollback = late_discard,
+                                 .xSavepoint = late_release,
+                                 .xRelease = late_release};
+    sqlite3 *db = host_open_static(":memory:");
+    sqlite3_create_module(db, "late", &late, NULL);
+    host_run(db, SETUP);
+    assert_int_equal(host_int(db, "SELECT msg_work('t', 'INSERT INTO late VALUES (:value)',"
+                                  " '{\"batch\": 3, \"idle_ms\": 0}')"),
+                     2);
+    assert_string_equal(host_text(db, "SELECT group_concat(value || state) FROM msg_jobs"),
+                        "2dead");
+    host_close(db);
+  }
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(an_interrupt_after_any_statement),
       cmocka_unit_test(a_failed_allocation),
+      cmocka_unit_test(no_result_code_blocks_a_topic),
+      cmocka_unit_test(a_table_that_fails_after_the_statement_fails_that_job),
   };
   fail_alloc_install_sqlite();
   return cmocka_run_group_tests(tests, NULL, NULL);

@@ -78,6 +78,39 @@ class Handlers(Case):
                 self.assertEqual(failed[:3], (2, "delayed", 1))
                 self.assertIn(reason, failed[3])
 
+    def test_a_row_that_an_fts5_index_lacks_fails_its_job_alone(self):
+        db = self.me
+        db.con.executescript("""CREATE TABLE note(id INTEGER PRIMARY KEY, body);
+            INSERT INTO note VALUES (2, 'This row is older than the index.');
+            CREATE VIRTUAL TABLE words USING fts5(body, content=note, content_rowid=id)""")
+        for function in ("msg_work", "msg_serve"):
+            fill(db, function, [1, 2, 3])
+            sql = f"{RECORD}; DELETE FROM words WHERE rowid = :value; SELECT 1"
+            self.assertEqual(work(db, function, sql, function, batch=3), 2)
+            self.assertEqual(self.take_done(), [1, 3])
+            self.assertEqual(jobs(db, function), [(2, "delayed", 1, "database disk image is malformed")])
+
+    def test_a_job_that_fills_the_file_does_not_block_a_restarted_worker(self):
+        db = self.me
+        db.rows("INSERT INTO msg_jobs(topic, value, deliver_at) VALUES ('t', 1, 1), ('t', 9e6, 2), ('t', 3, 3)")
+        db.rows("PRAGMA max_page_count = 500")
+        for done in ([1], [3]):
+            with self.assertRaisesRegex(sqlite3.OperationalError, "full"):
+                work(db, "t", "INSERT INTO done VALUES (zeroblob(:value))", batch=3)
+            self.assertEqual([len(blob) for blob in self.take_done()], done)
+        self.assertEqual(jobs(db, "t"), [(9e6, "ready", 0, None)])
+
+    def test_a_delay_of_0_ms_puts_a_job_behind_others_but_not_in_its_group(self):
+        db = self.me
+        db.rows("UPDATE msg_policies SET backoff_ms = 0")
+        for settle in ("msg_snooze(:id, 0)", "msg_release(:id, NULL, 0)", "msg_retry(:id, 'not yet')"):
+            for value, group in ((1, "g"), (2, "g"), (3, None)):
+                db.enqueue("t", value, group=group, deliver_at=value)
+            sql = f"{RECORD}; SELECT {settle} WHERE (SELECT count(*) FROM done) = 1"
+            self.assertEqual(work(db, "t", sql), 3)
+            self.assertEqual(db.column("SELECT value FROM done ORDER BY rowid"), [1, 3, 1, 2], settle)
+            self.take_done()
+
     def test_a_handler_may_settle_its_job(self):
         fill(self.me, "t", [1, 2, 3, 4])
         sql = f"""{RECORD}; SELECT CASE :value WHEN 1 THEN msg_reject(:id, 'no')
