@@ -23,6 +23,13 @@ function printError(error, job) {
   console.error("sqlite-msg: %s failed:", what, error);
 }
 
+/**
+ * A lease outlasts a normal exit, so these functions release the jobs that are being handled.
+ * @type {Set<() => void>}
+ */
+const exitReleases = new Set();
+process.prependListener("exit", () => exitReleases.forEach((release) => release()));
+
 class Snooze extends Error {
   /** @param {number | string} delayMs */
   constructor(delayMs) {
@@ -161,8 +168,19 @@ class Worker {
   async #process(job, leaseEnd) {
     /** @type {any} The handler, then a promise or a function that it returned. */
     let step = this.#handler;
+    let inHandler = false;
+    const release = () => {
+      try {
+        if (inHandler && this.#db.inTransaction) query(this.#db, "ROLLBACK");
+        query(this.#db, "SELECT msg_release(?, ?)", job.id, job.token);
+      } catch (error) {
+        this.#options.onError(error, job); // The job returns when its lease ends.
+      }
+    };
     const commit = this.#db.transaction(() => {
+      inHandler = true;
       while (typeof step === "function" && !isAsyncFunction(step)) step = step(job);
+      inHandler = false;
       if (typeof step === "function") return false;
       if (typeof step?.then === "function") {
         // If this commit fails, nobody awaits the promise.
@@ -173,6 +191,7 @@ class Worker {
       this.#acknowledge(job, leaseEnd);
       return true;
     });
+    exitReleases.add(release);
     try {
       // No transaction stays open across an await, where it would take in the application's writes.
       do {
@@ -180,6 +199,7 @@ class Worker {
       } while (!(await this.#outsideTransaction(() => commit.immediate())));
       return true;
     } catch (error) {
+      inHandler = false;
       const { onError } = this.#options;
       const text = error instanceof Error ? String(error) : format("%s", error);
       const reason = Buffer.from(text.slice(0, REASON_LENGTH)).toString().replaceAll("\0", "?");
@@ -190,6 +210,8 @@ class Worker {
       ).catch((failure) => onError(failure, job)); // The job returns when its lease ends.
       if (!(error instanceof Snooze)) onError(error, job);
       return false;
+    } finally {
+      exitReleases.delete(release);
     }
   }
 

@@ -1,6 +1,7 @@
 // The npm package. The arguments are the target under test and a different one.
 "use strict";
 const assert = require("node:assert/strict");
+const { execFileSync } = require("node:child_process");
 const { randomUUID } = require("node:crypto");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -163,6 +164,32 @@ test("a snooze costs no attempt", async () => {
   assert.equal(await worker(() => Promise.reject(new msg.Snooze("1h"))).run(), 0);
   assert.deepEqual(errors, []);
   assertState([], ["delayed"]);
+});
+
+test("a snooze of 0 ms lets the other jobs run", async () => {
+  msg.enqueueMany(db, topic, [1, 2], { deliverAt: 1 });
+  const seen = [];
+  const handler = (job) => {
+    if (seen.push(job.value) === 1) throw new msg.Snooze(0);
+  };
+  assert.equal(await worker(handler).run(), 2);
+  assert.deepEqual(seen, [1, 2, 1]);
+});
+
+test("an exit during a job releases it", () => {
+  msg.enqueue(db, topic, 1);
+  for (const handler of [
+    "() => { db.exec('INSERT INTO done VALUES (1)'); process.exit(); }",
+    "async () => process.exit()",
+  ]) {
+    const program = `const [target, topic] = process.argv.slice(1), msg = require("sqlite-msg");
+      const db = new (require("better-sqlite3"))(topic + ".db");
+      msg.load(db, target, { queue: "other" });
+      new msg.Worker(db, topic, ${handler}, { leaseMs: 3600000, idleMs: 0 }).run();`;
+    execFileSync(process.execPath, ["-e", program, target, topic]);
+    assertState([], ["ready"]);
+  }
+  assert.deepEqual(column("SELECT attempts FROM msg_jobs WHERE topic = ?", topic), [2]);
 });
 
 test("handlers in SQL and later answers", async () => {

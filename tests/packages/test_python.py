@@ -160,6 +160,37 @@ class Local(Case):
         self.assertEqual(self.worker(handler).run(), 0)
         self.assert_state([], ["delayed"])
 
+    def test_a_snooze_of_0_ms_lets_the_other_jobs_run(self):
+        seen = []
+
+        def handler(job):
+            seen.append(job.value)
+            if len(seen) == 1:
+                raise msg.Snooze(0)
+
+        self.enqueue(1, 2, deliver_at=1)
+        self.assertEqual(self.worker(handler).run(), 2)
+        self.assertEqual(seen, [1, 2, 1])
+
+    def test_an_error_of_one_job_does_not_stop_the_worker(self):
+        class UnprintableError(Exception):
+            def __str__(self):
+                raise ValueError
+
+        errors = [asyncio.CancelledError(), UnprintableError(), MemoryError(), msg.Snooze(10**30)]
+
+        def handler(job):
+            if job.value < len(errors):
+                raise errors[job.value]
+
+        for run in (msg.Worker.run, lambda worker: asyncio.run(worker.run_async())):
+            self.enqueue(*range(5), max_attempts=1)
+            with self.assertLogs("sqlite_msg"):
+                self.assertEqual(run(self.worker(handler, lease_ms=PATIENCE_MS)), 1)
+        sql = "SELECT DISTINCT reason FROM msg_jobs WHERE topic = ? AND state = 'dead' ORDER BY 1"
+        reasons = ["CancelledError: ", "MemoryError: ", "UnprintableError"]
+        self.assertEqual(column(self.db, sql, self.topic), reasons)
+
     def test_handlers_in_sql_and_later_answers(self):
         with self.db:
             ids = [msg.enqueue(self.db, self.topic, value) for value in (1, 2)]

@@ -8,7 +8,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, field, fields
 from typing import Any
 
@@ -208,13 +208,12 @@ class Worker:
             self._done += 1
         except Snooze as snooze:
             _release(self.db, job, "msg_snooze", milliseconds(snooze.delay_ms))
-        except Exception as error:
+        except BaseException as error:
+            if _stops_worker(error):
+                _release(self.db, job)
+                raise
             _log.exception("Job %s on %r failed in attempt %d.", job.id, job.topic, job.attempts)
-            reason = f"{type(error).__name__}: {error}"[:_REASON_LENGTH].replace("\0", "?")
-            _release(self.db, job, "msg_retry", reason.encode(errors="replace").decode())
-        except BaseException:
-            _release(self.db, job)
-            raise
+            _release(self.db, job, "msg_retry", _reason(error))
         finally:
             finished.set()
             self._idle_since = time.monotonic()
@@ -242,12 +241,31 @@ class Worker:
             query(self.db, sql, *again[0])
 
 
+def _stops_worker(error: BaseException) -> bool:
+    """A handler that awaits another cancelled task gets CancelledError too, which fails its job."""
+    if not isinstance(error, asyncio.CancelledError):
+        return not isinstance(error, Exception)
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # No event loop is running, so nothing can have cancelled the worker.
+        return False
+    cancelling = getattr(task, "cancelling", None)  # Python 3.10 cannot tell the two cases apart.
+    return cancelling is None or cancelling() > 0
+
+
+def _reason(error: BaseException) -> str:
+    reason = type(error).__name__
+    with suppress(Exception):  # The error's __str__ may fail.
+        reason += f": {error}"
+    return reason[:_REASON_LENGTH].replace("\0", "?").encode(errors="replace").decode()
+
+
 def _release(
     db: sqlite3.Connection, job: Job, function: str = "msg_snooze", argument: object = 0
 ) -> None:
     try:
         query(db, f"SELECT {function}(?, ?, ?)", job.id, argument, job.token)
-    except sqlite3.Error as error:
+    except (sqlite3.Error, OverflowError) as error:
         _log.warning("Job %s was not released and returns when its lease ends: %s", job.id, error)
 
 
