@@ -1,4 +1,4 @@
-/* retry.h - the rules by which the relay and the dispatch writer repeat or refuse a failed batch. */
+/* retry.h - how the relay and the dispatch writer repeat or refuse a failed batch. */
 #ifndef MSG_ENGINE_OUTBOX_RETRY_H
 #define MSG_ENGINE_OUTBOX_RETRY_H
 
@@ -16,7 +16,7 @@ enum msg_verdict { MSG_VERDICT_REPEAT, MSG_VERDICT_SPLIT, MSG_VERDICT_REFUSE };
 /* This says what a refusal does to the batch: it is lost, kept, or was set aside already. */
 enum msg_refused { MSG_REFUSED_DROPPED, MSG_REFUSED_KEPT, MSG_REFUSED_BEFORE };
 
-/** Decides what follows a failed write. A rejected batch is split for as long as it is divisible. */
+/** Decides what follows a failed write. A rejected batch is split while it is divisible. */
 enum msg_verdict msg_retry_judge(msg_retry *retry, const msg_err *error, bool divisible,
                                  enum msg_refused fate);
 /** Counts an attempt, whether it failed or not, and schedules the next one. */
