@@ -25,7 +25,8 @@ class DoctorTopics(support.Case):
         self.n.enqueue("mail.out")
         self.assertIn("sends are refused", self.advice("full topic"))
         for depth in (3, 2):
-            self.assertEqual(self.found("full topic"), [f"mail.out: depth {depth}, high_water 3 in the policy 'mail.*'"])
+            finding = f"mail.out: depth {depth}, high_water 3 in the policy 'mail.*'"
+            self.assertEqual(self.found("full topic"), [finding])
             self.n.one("SELECT msg_ack(id, token) FROM msg_claim('mail.out')")
         self.assertEqual(self.found("full topic"), [])
 

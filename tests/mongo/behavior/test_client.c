@@ -208,6 +208,19 @@ static void broadcasts_survive_clock_steps(void **state) {
   close_store(store);
 }
 
+static void ages_follow_the_servers_clock(void **state) {
+  char uri[URI_MAX];
+  (void)state;
+  uri_of("appName=ages", uri);
+  wall_error_s = HOUR_S;
+  sqlite3 *db = host_open_static(":memory:");
+  host_run(db, "SELECT msg_open('%s'), msg_enqueue('ages', 1)", uri);
+  assert_true(host_int(db, "SELECT oldest_age_ms FROM msg_topics WHERE topic = 'ages'") <
+              HOUR_MS / 2);
+  host_close(db);
+  wall_error_s = 0;
+}
+
 static void a_deadline_replaces_a_shorter_socket_timeout(void **state) {
   char text[URI_MAX];
   (void)state;
@@ -309,6 +322,7 @@ int main(void) {
       cmocka_unit_test(only_equal_credentials_and_options_share),
       cmocka_unit_test(unknown_options_are_named_without_secrets),
       cmocka_unit_test(broadcasts_survive_clock_steps),
+      cmocka_unit_test(ages_follow_the_servers_clock),
       cmocka_unit_test(a_deadline_replaces_a_shorter_socket_timeout),
       cmocka_unit_test(a_time_limit_stays_within_its_range),
       cmocka_unit_test(large_updates_are_split_and_report_their_errors),

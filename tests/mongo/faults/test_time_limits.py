@@ -102,6 +102,16 @@ class TimeLimits(OwnServer):
         held.release()
         self.assertEqual(n.state(job), "claimed")
 
+    def test_a_record_change_is_retried_after_a_failover(self):
+        n = self.db("n")
+        n.one("SELECT msg_sample()")
+        before = self.entered()
+        self.fail_point({"times": 1}, failCommands=["findAndModify"], errorLabels=["RetryableWriteError"],
+                        writeConcernError={"code": 91, "errmsg": "shutting down"})
+        n.one("SELECT msg_monitor(0, 0)")
+        self.assertEqual(self.entered(), before + 1)
+        self.assertEqual(self.find(collection="sq.records.msg"), [])
+
     def unconfirmed(self, command):
         """The next such command on the messages is applied, and then reported as out of time."""
         self.fail_point({"times": 1}, failCommands=[command], namespace=self.database + ".msg",
