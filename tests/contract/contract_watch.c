@@ -262,13 +262,10 @@ static void wake_before_the_wait(void **state) {
   w->ops->watch_close(w);
 }
 
-/* Muting is optional. It has told what came before. */
+/* Only a store in the host's file can be muted. It has told what came before. */
 static msg_watch *open_mutable_watch(contract *k) {
+  contract_needs(k, MSG_CAP_HOST_TXN);
   msg_watch *w = open_watch(k);
-  if (!w->ops->watch_mute) {
-    w->ops->watch_close(w);
-    skip();
-  }
   drain(k, w);
   return w;
 }

@@ -9,7 +9,7 @@
 
 #include "store/store.h"
 
-/** caps: any of MSG_CAP_WATCH, MSG_CAP_PUSH, MSG_CAP_HOST_TXN; MSG_CAP_OWN always. NULL when
+/** caps: any of MSG_CAP_WATCH, MSG_CAP_PUSH, MSG_CAP_TEND; MSG_CAP_OWN always. NULL when
  *  memory is out. */
 msg_store *fake_store_new(unsigned caps);
 /** Rows of the participants' table. */

@@ -342,6 +342,11 @@ static void fault_watch_wake(msg_watch *watch) {
   w->inner->ops->watch_wake(w->inner);
 }
 
+/* The inner watch stays unmuted, so that tests can drive it with events while nobody waits. */
+static void fault_watch_mute(msg_watch *watch, bool muted) {
+  (void)watch, (void)muted;
+}
+
 static void fault_watch_info(const msg_watch *watch, msg_watch_info *out) {
   const fault_watch *w = (const fault_watch *)watch;
   w->inner->ops->watch_info(w->inner, out);
@@ -385,6 +390,7 @@ static void fault_undone(msg_store *store, const msg_oid *ids, size_t n) {
 static const struct msg_watch_ops WATCH_OPS = {
     .watch_next = fault_watch_next,
     .watch_wake = fault_watch_wake,
+    .watch_mute = fault_watch_mute,
     .watch_info = fault_watch_info,
     .watch_close = fault_watch_close,
 };

@@ -196,9 +196,8 @@ static void write_next_locked(msg_dispatcher *d, batch *b) {
   msg_err outcome = MSG_ERR_INIT;
   b->last = 0;
   msg_mutex_unlock(d->mtx);
-  outcome.rc = s->ops->transaction.atomically
-                   ? s->ops->transaction.atomically(s, write_local, b, &outcome)
-                   : write_remote(b, failures, &outcome);
+  outcome.rc = msg_session_is_local(s) ? s->ops->transaction.atomically(s, write_local, b, &outcome)
+                                       : write_remote(b, failures, &outcome);
   msg_mutex_lock(d->mtx);
 
   enum msg_verdict verdict = MSG_VERDICT_REPEAT;

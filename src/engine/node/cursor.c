@@ -201,7 +201,7 @@ void msg_cursor_mute_if_idle(msg_cursor *c) {
     msg_mutex_unlock(c->mtx);
     if (!watch)
       return;
-    if (watch->ops->watch_mute)
+    if (msg_store_has(c->store, MSG_CAP_HOST_TXN))
       watch->ops->watch_mute(watch, idle);
     msg_mutex_lock(c->mtx);
     settled = idle == (c->waiters == 0);

@@ -139,7 +139,7 @@ static void follow_split(msg_watch *watch, msg_watch *lanes, msg_cursor *c, msg_
 
 static int open_watch(msg_cursor *c, msg_watch **watch, msg_watch **lanes, msg_err *err) {
   int rc = c->store->ops->watch_open(c->store, &c->settings, watch, err);
-  if (rc != MSG_OK || !(*watch)->ops->watch_split)
+  if (rc != MSG_OK || !msg_store_has(c->store, MSG_CAP_SERVER))
     return rc;
   rc = (*watch)->ops->watch_split(*watch, lanes, err);
   if (rc != MSG_OK)

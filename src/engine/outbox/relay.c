@@ -181,7 +181,7 @@ static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) 
   msg_session *session = NULL;
   int64_t start_ms = msg_clock_mono_ms();
   bool probes = failures > 0 || outage;
-  int rc = store->ops->connect ? store->ops->connect(store, err) : MSG_OK;
+  int rc = msg_store_has(store, MSG_CAP_SERVER) ? store->ops->connect(store, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = msg_retry_open(store, &r->settings, outage ? 0 : failures, &session, err);
   if (rc == MSG_OK && probes)
