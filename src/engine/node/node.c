@@ -336,28 +336,14 @@ static bool replace_policy(msg_use *u, msg_policy *made) {
   return fresh;
 }
 
-/* A change of the policy: configure, pause or resume. */
-typedef struct change {
-  int (*pauses)(const msg_policy *, const char *, msg_policy **, msg_err *); /* NULL: configure */
-  const char *name; /* setting or pattern */
-  const msg_value *value;
-  bool is_bool;
-} change;
-
-static int make_policy(const msg_policy *p, const change *ch, msg_policy **out, msg_err *err) {
-  if (ch->pauses)
-    return ch->pauses(p, ch->name, out, err);
-  return msg_policy_configured(p, ch->name, ch->value, ch->is_bool, out, err);
-}
-
-static int change_policy(msg_node *node, const change *ch, bool *changed, msg_err *err) {
+static int change_policy(msg_node *node, const msg_policy_change *ch, bool *changed, msg_err *err) {
   msg_use u;
   int rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
   msg_policy *made = NULL;
   for (;;) {
-    rc = make_policy(u.policy, ch, &made, err);
+    rc = msg_policy_changed(u.policy, ch, &made, err);
     if (rc != MSG_OK || !made || replace_policy(&u, made))
       break;
     msg_policy_free(made);
@@ -373,18 +359,16 @@ static int change_policy(msg_node *node, const change *ch, bool *changed, msg_er
 
 int msg_node_configure(msg_node *node, const char *name, const msg_value *v, bool is_bool,
                        msg_err *err) {
-  change ch = {.name = name, .value = v, .is_bool = is_bool};
+  msg_policy_change ch = {.setting = name, .value = v, .is_bool = is_bool};
   return change_policy(node, &ch, NULL, err);
 }
 
 int msg_node_pause(msg_node *node, const char *pattern, bool *changed, msg_err *err) {
-  change ch = {.pauses = msg_policy_paused, .name = pattern};
-  return change_policy(node, &ch, changed, err);
+  return change_policy(node, &(msg_policy_change){.pause = pattern}, changed, err);
 }
 
 int msg_node_resume(msg_node *node, const char *pattern, bool *changed, msg_err *err) {
-  change ch = {.pauses = msg_policy_resumed, .name = pattern};
-  return change_policy(node, &ch, changed, err);
+  return change_policy(node, &(msg_policy_change){.resume = pattern}, changed, err);
 }
 
 bool msg_node_is_paused(msg_node *node, const char *topic) {

@@ -16,35 +16,19 @@ static int add_pause(msg_policy *p, const char *pattern, msg_err *err) {
   return rc;
 }
 
-/* Patterns have one owner, so a copy compiles them anew: pausing is rare. */
-static int add_pauses_but(msg_policy *p, const msg_policy *of, const char *without, msg_err *err) {
-  int rc = MSG_OK;
-  for (size_t i = 0; i < of->paused_count && rc == MSG_OK; i++) {
-    const char *text = msg_pattern_text(of->paused[i]);
-    if (!without || strcmp(text, without) != 0)
-      rc = add_pause(p, text, err);
-  }
-  return rc;
-}
-
-static int copy(const msg_policy *p, const char *without_pause, msg_policy **out, msg_err *err) {
-  msg_policy *c;
-  int rc = msg_policy_new(&p->settings, &c, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = add_pauses_but(c, p, without_pause, err);
-  if (rc == MSG_OK)
-    *out = c;
-  else
-    msg_policy_free(c);
-  return rc;
-}
-
 static bool has_pause(const msg_policy *p, const char *pattern) {
   for (size_t i = 0; i < p->paused_count; i++)
     if (strcmp(msg_pattern_text(p->paused[i]), pattern) == 0)
       return true;
   return false;
+}
+
+/* Adds the change's pause or setting to a policy that nobody shares yet. */
+static int extend(msg_policy *p, const msg_policy_change *c, msg_err *err) {
+  if (!c->setting)
+    return c->pause ? add_pause(p, c->pause, err) : MSG_OK;
+  int rc = msg_settings_set(&p->settings, c->setting, c->value, c->is_bool, true, err);
+  return rc == MSG_OK ? msg_settings_check(&p->settings, err) : rc;
 }
 
 int msg_policy_new(const msg_settings *settings, msg_policy **out, msg_err *err) {
@@ -60,44 +44,29 @@ int msg_policy_new(const msg_settings *settings, msg_policy **out, msg_err *err)
   return MSG_OK;
 }
 
-int msg_policy_configured(const msg_policy *p, const char *name, const msg_value *v, bool is_bool,
-                          msg_policy **out, msg_err *err) {
-  msg_policy *c;
-  int rc = copy(p, NULL, &c, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = msg_settings_set(&c->settings, name, v, is_bool, true, err);
-  if (rc == MSG_OK)
-    rc = msg_settings_check(&c->settings, err);
-  if (rc == MSG_OK)
-    *out = c;
-  else
-    msg_policy_free(c);
-  return rc;
-}
-
-int msg_policy_paused(const msg_policy *p, const char *pattern, msg_policy **out, msg_err *err) {
-  if (has_pause(p, pattern)) {
-    *out = NULL;
-    return MSG_OK;
-  }
-  msg_policy *c;
-  int rc = copy(p, NULL, &c, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = add_pause(c, pattern, err);
-  if (rc == MSG_OK)
-    *out = c;
-  else
-    msg_policy_free(c);
-  return rc;
-}
-
-int msg_policy_resumed(const msg_policy *p, const char *pattern, msg_policy **out, msg_err *err) {
-  if (has_pause(p, pattern))
-    return copy(p, pattern, out, err);
+int msg_policy_changed(const msg_policy *p, const msg_policy_change *change, msg_policy **out,
+                       msg_err *err) {
   *out = NULL;
-  return MSG_OK;
+  if ((change->pause && has_pause(p, change->pause)) ||
+      (change->resume && !has_pause(p, change->resume)))
+    return MSG_OK;
+  msg_policy *copy;
+  int rc = msg_policy_new(&p->settings, &copy, err);
+  if (rc != MSG_OK)
+    return rc;
+  /* Patterns have one owner, so a copy compiles them anew: pausing is rare. */
+  for (size_t i = 0; i < p->paused_count && rc == MSG_OK; i++) {
+    const char *text = msg_pattern_text(p->paused[i]);
+    if (!change->resume || strcmp(text, change->resume) != 0)
+      rc = add_pause(copy, text, err);
+  }
+  if (rc == MSG_OK)
+    rc = extend(copy, change, err);
+  if (rc == MSG_OK)
+    *out = copy;
+  else
+    msg_policy_free(copy);
+  return rc;
 }
 
 bool msg_policy_pauses(const msg_policy *p, const char *topic) {

@@ -14,16 +14,20 @@ typedef struct msg_policy {
   size_t paused_count;
 } msg_policy;
 
+/* Exactly one of the three texts is set. */
+typedef struct msg_policy_change {
+  const char *pause, *resume, *setting;
+  const msg_value *value; /* This is the setting's new value. */
+  bool is_bool;
+} msg_policy_change;
+
 /** Owns: *out, one reference. Errors: MSG_NOMEM. */
 int msg_policy_new(const msg_settings *settings, msg_policy **out, msg_err *err);
-/** A copy with one setting changed. Errors: as msg_settings_set for a running node, and
- *  as msg_settings_check. */
-int msg_policy_configured(const msg_policy *p, const char *name, const msg_value *v, bool is_bool,
-                          msg_policy **out, msg_err *err);
-/** A copy with one pause more or less; *out NULL: that would change nothing. Errors: MSG_INVALID
- *  the pattern, MSG_NOMEM. */
-int msg_policy_paused(const msg_policy *p, const char *pattern, msg_policy **out, msg_err *err);
-int msg_policy_resumed(const msg_policy *p, const char *pattern, msg_policy **out, msg_err *err);
+/** Make a copy with the change. *out is NULL if a pause or resume would change nothing.
+ *  Errors: MSG_INVALID for a pattern; those of msg_settings_set for a running node and of
+ *  msg_settings_check; MSG_NOMEM. */
+int msg_policy_changed(const msg_policy *p, const msg_policy_change *change, msg_policy **out,
+                       msg_err *err);
 bool msg_policy_pauses(const msg_policy *p, const char *topic);
 /** Free one without references. NULL allowed. */
 void msg_policy_free(msg_policy *p);
