@@ -59,8 +59,8 @@ static int listen(msg_invocation *in, const char *pattern, const struct listen_o
   int rc = msg_in_call(in, options->node, MSG_CALL_WRITE, &o, &call, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_node_listen_matching(o->node, &call, pattern, options->match,
-                                options->catch_up_given ? &options->catch_up : NULL, err);
+  rc = msg_node_listen(o->node, &call, pattern, options->match,
+                       options->catch_up_given ? &options->catch_up : NULL, err);
   if (rc != MSG_OK && rc != MSG_EXISTS)
     return rc;
   sqlite3_result_int(in->ctx, rc == MSG_OK);

@@ -72,7 +72,8 @@ static void let_it_ask(int silent) {
 }
 
 static void listen_to(const char *topic) {
-  assert_int_equal(msg_node_listen(the.other.node, &the.other.call, topic, NULL, NULL), MSG_OK);
+  assert_int_equal(msg_node_listen(the.other.node, &the.other.call, topic, NULL, NULL, NULL),
+                   MSG_OK);
 }
 
 static void unlisten(const char *topic) {
@@ -86,7 +87,7 @@ static int send_to(const char *topic, const char *recipient, msg_err *err) {
   if (recipient)
     assert_int_equal(msg_message_add_recipient(&m, recipient), MSG_OK);
   assert_int_equal(msg_node_fill(the.n.node, &m, NULL, NULL), MSG_OK);
-  int rc = msg_node_send(the.n.node, &the.n.call, &m, 1, NULL, NULL, err);
+  int rc = msg_node_send(the.n.node, &the.n.call, &m, &(msg_oid){0}, err);
   msg_message_clear(&m);
   return rc;
 }

@@ -205,9 +205,9 @@ static int use_parents_node(void *arg) {
   bad += msg_node_withdraw(p->node, &p->call, &err) != MSG_FORKED;
   bad += msg_node_settings(p->node, &s, &err) != MSG_FORKED;
   bad += msg_node_pause(p->node, "t", &changed, &err) != MSG_FORKED;
-  bad += msg_node_listen(p->node, &p->call, "t", NULL, &err) != MSG_FORKED;
+  bad += msg_node_listen(p->node, &p->call, "t", NULL, NULL, &err) != MSG_FORKED;
   bad += msg_node_unlisten(p->node, &p->call, "t", &err) != MSG_FORKED;
-  bad += msg_node_send(p->node, &p->call, NULL, 0, NULL, NULL, &err) != MSG_FORKED;
+  bad += msg_node_send(p->node, &p->call, NULL, NULL, &err) != MSG_FORKED;
   bad += msg_node_reply(p->node, &p->call, &id, NULL, NULL, &id, &err) != MSG_FORKED;
   bad += msg_node_claimed_in_vain(p->node, "t");
   msg_node_undone(p->node, &id, 1);

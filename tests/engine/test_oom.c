@@ -22,7 +22,7 @@ static void set_up(scene *s, enum rig_kind kind) {
   rig_open(&s->r, kind);
   peer_open(&s->r, &s->a, "a");
   peer_open(&s->r, &s->b, "b");
-  assert_int_equal(msg_node_listen(s->b.node, &s->b.call, "t", NULL, NULL), MSG_OK);
+  assert_int_equal(msg_node_listen(s->b.node, &s->b.call, "t", NULL, NULL, NULL), MSG_OK);
   s->id = peer_send(&s->a, "t", "broadcast");
   peer_enqueue(&s->a, "t", "exclusive");
 }
@@ -97,14 +97,16 @@ static int build(msg_message *m, msg_err *err) {
 static int send(scene *s, msg_err *err) {
   enum { N = 12 };
   msg_message m[N];
+  msg_put puts[N];
   int rc = MSG_OK, n = 0;
   for (; n < N && rc == MSG_OK; n++) {
     rc = build(&m[n], err);
     if (rc == MSG_OK)
       rc = msg_node_fill(s->a.node, &m[n], NULL, err);
+    puts[n] = (msg_put){.message = &m[n], .id = m[n].id};
   }
   if (rc == MSG_OK)
-    rc = msg_node_send(s->a.node, &s->a.call, m, N, NULL, NULL, err);
+    rc = msg_node_write(s->a.node, &s->a.call, &(msg_unit){.puts = puts, .put_count = N}, err);
   while (n > 0)
     msg_message_clear(&m[--n]);
   return rc;
@@ -150,7 +152,7 @@ static int await_and_reply(scene *s, msg_err *err) {
 }
 
 static int listen_new(scene *s, msg_err *err) {
-  return msg_node_listen(s->b.node, &s->b.call, "/^u/", NULL, err);
+  return msg_node_listen(s->b.node, &s->b.call, "/^u/", NULL, NULL, err);
 }
 
 static int unlisten(scene *s, msg_err *err) {

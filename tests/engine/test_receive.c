@@ -56,7 +56,7 @@ static void a_given_name_catches_up(void **state) {
   peer_open(&r, &told, NULL);
   take(&given, "t", "old");
   take(&automatic, "t", NULL);
-  assert_int_equal(msg_node_listen(told.node, &told.call, "t", &yes, NULL), MSG_OK);
+  assert_int_equal(msg_node_listen(told.node, &told.call, "t", NULL, &yes, NULL), MSG_OK);
   take(&told, "t", "old");
   rig_close(&r);
 }
@@ -95,8 +95,8 @@ static void listening_is_told_once(void **state) {
   assert_int_equal(msg_node_unlisten(a.node, &a.call, "t", &err), MSG_NOTFOUND);
   take(&a, "t", NULL);
   assert_int_equal(fault_store_calls(r.store, FAULT_LISTEN), 3);
-  assert_int_equal(msg_node_listen(a.node, &a.call, "t", NULL, &err), MSG_EXISTS);
-  assert_int_equal(msg_node_listen(a.node, &a.call, "/(/", NULL, &err), MSG_INVALID);
+  assert_int_equal(msg_node_listen(a.node, &a.call, "t", NULL, NULL, &err), MSG_EXISTS);
+  assert_int_equal(msg_node_listen(a.node, &a.call, "/(/", NULL, NULL, &err), MSG_INVALID);
   rig_close(&r);
 }
 

@@ -53,7 +53,7 @@ static void answer_next(peer *p, const char *topic, const char *text) {
 }
 
 static void listen_to(peer *p, const char *topic) {
-  assert_int_equal(msg_node_listen(p->node, &p->call, topic, NULL, NULL), MSG_OK);
+  assert_int_equal(msg_node_listen(p->node, &p->call, topic, NULL, NULL, NULL), MSG_OK);
 }
 
 static void the_first_answer_is_enough(void **state) {
@@ -175,7 +175,7 @@ static void an_answer_under_a_look_is_its_requests(void **state) {
   while (fault_store_calls(r.store, FAULT_UNSEEN) == looks)
     rig_sleep(1);
   assert_int_equal(msg_reserve_add(a.node, &request, NULL), MSG_OK);
-  assert_int_equal(msg_node_send(b.node, &b.call, &answer, 1, NULL, NULL, NULL), MSG_OK);
+  assert_int_equal(msg_node_send(b.node, &b.call, &answer, &(msg_oid){0}, NULL), MSG_OK);
   rig_sleep(600);
   assert_false(atomic_load(&w.done));
   fault_store_delay(r.store, FAULT_UNSEEN, 0);

@@ -161,26 +161,26 @@ static void a_batch_goes_in_one_call(void **state) {
   rig r;
   peer a, b;
   msg_message m[N];
-  msg_oid ids[N];
-  bool existed[N];
+  msg_put puts[N];
   msg_list list = MSG_LIST_INIT;
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
   for (int i = 0; i < N; i++) {
     begin(&m[i], "t");
     m[i].exclusive = true;
     fill_ok(&a, &m[i], NULL);
+    puts[i] = (msg_put){.message = &m[i], .id = m[i].id};
   }
-  assert_int_equal(msg_node_send(a.node, &a.call, m, N, ids, existed, NULL), MSG_OK);
+  msg_unit unit = {.puts = puts, .put_count = N};
+  assert_int_equal(msg_node_write(a.node, &a.call, &unit, NULL), MSG_OK);
   assert_int_equal(fault_store_calls(r.store, FAULT_PUT), 1);
-  assert_int_equal(msg_node_send(a.node, &a.call, m, 0, NULL, NULL, NULL), MSG_OK);
+  assert_int_equal(msg_node_write(a.node, &a.call, &(msg_unit){0}, NULL), MSG_OK);
   assert_int_equal(fault_store_calls(r.store, FAULT_PUT), 1);
-  assert_int_equal(msg_node_stat(a.node, MSG_STAT_SENT), N);
   assert_int_equal(peer_claim(&b, "t", 0, N + 1, &list), MSG_OK);
   assert_int_equal(list.n, N);
   for (int i = 0; i < N; i++) {
-    assert_int_equal(msg_oid_cmp(&ids[i], &m[i].id), 0);
-    assert_int_equal(msg_oid_cmp(&ids[i], &list.at[i].id), 0);
-    assert_false(existed[i]);
+    assert_int_equal(msg_oid_cmp(&puts[i].id, &m[i].id), 0);
+    assert_int_equal(msg_oid_cmp(&puts[i].id, &list.at[i].id), 0);
+    assert_false(puts[i].existed);
     msg_message_clear(&m[i]);
   }
   msg_list_clear(&list);
@@ -193,7 +193,6 @@ static void a_key_is_put_once(void **state) {
   peer a;
   msg_message m, again;
   msg_oid first, second;
-  bool existed;
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
   begin(&m, "t");
@@ -202,10 +201,9 @@ static void a_key_is_put_once(void **state) {
   again.key = msg_strdup("k");
   fill_ok(&a, &m, NULL);
   fill_ok(&a, &again, NULL);
-  assert_int_equal(msg_node_send(a.node, &a.call, &m, 1, &first, &existed, NULL), MSG_OK);
-  assert_false(existed);
-  assert_int_equal(msg_node_send(a.node, &a.call, &again, 1, &second, &existed, NULL), MSG_OK);
-  assert_true(existed);
+  assert_int_equal(msg_node_send(a.node, &a.call, &m, &first, NULL), MSG_OK);
+  assert_int_equal(msg_node_stat(a.node, MSG_STAT_DEDUPLICATED), 0);
+  assert_int_equal(msg_node_send(a.node, &a.call, &again, &second, NULL), MSG_OK);
   assert_int_equal(msg_oid_cmp(&first, &second), 0);
   assert_int_equal(msg_node_stat(a.node, MSG_STAT_SENT), 1);
   assert_int_equal(msg_node_stat(a.node, MSG_STAT_DEDUPLICATED), 1);
@@ -220,7 +218,7 @@ static msg_oid send_with(peer *p, msg_message *m, const msg_options *o) {
   msg_oid id;
   msg_err err = MSG_ERR_INIT;
   fill_ok(p, m, o);
-  if (msg_node_send(p->node, &p->call, m, 1, &id, NULL, &err) != MSG_OK)
+  if (msg_node_send(p->node, &p->call, m, &id, &err) != MSG_OK)
     fail_msg("%s", err.text);
   msg_message_clear(m);
   return id;
@@ -343,10 +341,9 @@ static void only_the_last_1024_are_remembered(void **state) {
     begin(&m[i], "ask");
     m[i].exclusive = true;
     fill_ok(&a, &m[i], NULL);
+    assert_int_equal(msg_node_send(a.node, &a.call, &m[i], &last, NULL), MSG_OK);
   }
-  assert_int_equal(msg_node_send(a.node, &a.call, m, N, NULL, NULL, NULL), MSG_OK);
   first = m[0].id;
-  last = m[N - 1].id;
   assert_int_equal(peer_claim(&b, "ask", 0, N, &list), MSG_OK);
   assert_int_equal(list.n, N);
   assert_int_equal(msg_node_reply(b.node, &b.call, &last, &v, NULL, &reply, NULL), MSG_OK);

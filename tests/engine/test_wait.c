@@ -188,7 +188,7 @@ static msg_oid send_delayed(peer *p, const char *topic, bool exclusive, int64_t 
   m.topic = msg_strdup(topic);
   m.exclusive = exclusive;
   assert_int_equal(msg_node_fill(p->node, &m, &o, NULL), MSG_OK);
-  assert_int_equal(msg_node_send(p->node, &p->call, &m, 1, &id, NULL, NULL), MSG_OK);
+  assert_int_equal(msg_node_send(p->node, &p->call, &m, &id, NULL), MSG_OK);
   msg_message_clear(&m);
   msg_options_clear(&o);
   return id;

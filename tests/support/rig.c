@@ -166,7 +166,7 @@ static msg_oid send_text(peer *p, const char *topic, const char *text, bool excl
   assert_int_equal(msg_value_copy(&m.value, &v), MSG_OK);
   int rc = msg_node_fill(p->node, &m, NULL, &err);
   if (rc == MSG_OK)
-    rc = msg_node_send(p->node, &p->call, &m, 1, &id, NULL, &err);
+    rc = msg_node_send(p->node, &p->call, &m, &id, &err);
   msg_message_clear(&m);
   if (rc != MSG_OK)
     fail_msg("%s", err.text);

@@ -168,17 +168,18 @@ void msg_cache_mark_stale(msg_cache *cache) {
 /* Subscribe, or confirm that no rollback or operator has removed the subscription. */
 static int subscribe(msg_cache *cache, msg_call *call, msg_err *err) {
   const bool catch_up = false;
-  int rc = cache->subscribed ? msg_node_listen(cache->receiver, call, TYPE_TOPIC, &catch_up, err)
-                             : MSG_OK;
+  int rc = cache->subscribed
+               ? msg_node_listen(cache->receiver, call, TYPE_TOPIC, NULL, &catch_up, err)
+               : MSG_OK;
   if (rc != MSG_OK)
     return rc == MSG_EXISTS ? MSG_OK : rc;
   msg_cache_mark_stale(cache);
   cache->synced = now();
   rc = msg_node_announce(cache->receiver, call, err);
   if (rc == MSG_OK)
-    rc = msg_node_listen(cache->receiver, call, TYPE_TOPIC, &catch_up, err);
+    rc = msg_node_listen(cache->receiver, call, TYPE_TOPIC, NULL, &catch_up, err);
   if (rc == MSG_OK || rc == MSG_EXISTS)
-    rc = msg_node_listen(cache->receiver, call, RECORD_TOPIC, &catch_up, err);
+    rc = msg_node_listen(cache->receiver, call, RECORD_TOPIC, NULL, &catch_up, err);
   if (rc == MSG_EXISTS)
     rc = MSG_OK;
   if (rc == MSG_OK && has_counter(cache->node)) {

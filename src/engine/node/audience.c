@@ -211,31 +211,21 @@ static int check(struct checking *c, const char *name, bool topic, const char *h
   return MSG_OK;
 }
 
-static int check_message(struct checking *c, const msg_settings *s, msg_err *err) {
-  const msg_message *m = c->m;
-  int rc = MSG_OK;
-  if (strcmp(m->topic, MSG_TOPIC_STATUS) == 0)
-    return MSG_OK;
-  if (m->recipient_count == 0 && !m->exclusive && msg_oid_is_zero(&m->in_answer_to))
-    rc = check(c, m->topic, true, msg_settings_registry_check_topics(s), err);
-  for (size_t i = 0; rc == MSG_OK && i < m->recipient_count; i++)
-    if (strcmp(m->recipients[i], c->u->node->id) != 0)
-      rc = check(c, m->recipients[i], false, msg_settings_registry_check_recipients(s), err);
-  return rc;
-}
-
 /* An offline send cannot ask the store. Within a transaction of the host's the write comes
  * first, so that what is read is not stale when it follows. */
-int msg_audience_check(msg_use *u, const msg_call *call, msg_session *session,
-                       const msg_message *messages, size_t n, msg_err *err) {
+int msg_audience_check(msg_use *u, const msg_call *call, msg_session *session, const msg_message *m,
+                       msg_err *err) {
   const msg_settings *s = &u->policy->settings;
-  struct checking c = {.u = u, .call = call, .session = session};
+  struct checking c = {.u = u, .call = call, .session = session, .m = m};
   if (!s->registry_enabled || (s->offline && call->buffered))
     return MSG_OK;
   int rc = msg_session_lock(session, err);
-  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
-    c.m = &messages[i];
-    rc = check_message(&c, s, err);
-  }
+  if (rc != MSG_OK || strcmp(m->topic, MSG_TOPIC_STATUS) == 0)
+    return rc;
+  if (m->recipient_count == 0 && !m->exclusive && msg_oid_is_zero(&m->in_answer_to))
+    rc = check(&c, m->topic, true, msg_settings_registry_check_topics(s), err);
+  for (size_t i = 0; rc == MSG_OK && i < m->recipient_count; i++)
+    if (strcmp(m->recipients[i], u->node->id) != 0)
+      rc = check(&c, m->recipients[i], false, msg_settings_registry_check_recipients(s), err);
   return rc;
 }

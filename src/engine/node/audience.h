@@ -27,14 +27,14 @@ typedef struct msg_audience {
 struct msg_use;
 struct msg_call;
 
-/** Before these are put by `session`: does somebody else alive listen to each broadcast's topic,
+/** Before `m` is put by `session`: does somebody else alive listen to a broadcast's topic,
  *  and is each recipient alive? An exclusive message without recipients waits for whoever claims
  *  it, an answer for who asked: they have no topic to be checked.
  *  Blocks: where the store has to ask, for registry_update_interval_s or write_timeout_ms, the
  *          shorter. Hold none.
  *  Errors: MSG_MISUSE `throw`; MSG_INTERRUPTED, MSG_SHUTDOWN; the store's. */
 int msg_audience_check(struct msg_use *u, const struct msg_call *call, msg_session *session,
-                       const msg_message *messages, size_t n, msg_err *err);
+                       const msg_message *m, msg_err *err);
 void msg_audience_clear(msg_audience *a);
 
 #endif

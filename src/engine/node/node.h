@@ -121,9 +121,8 @@ int msg_node_fill(msg_node *node, msg_message *m, const msg_options *options, ms
 /** Fill one and put it. *id as in msg_put. */
 int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_options *options,
                       msg_oid *id, msg_err *err);
-/** Put filled messages as one batch. ids[i], existed[i] (either may be NULL) as in msg_put. */
-int msg_node_send(msg_node *node, msg_call *call, const msg_message *messages, size_t n,
-                  msg_oid *ids, bool *existed, msg_err *err);
+/** Put a filled message. *id as in msg_put. */
+int msg_node_send(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id, msg_err *err);
 /** Messages were removed or changed without the functions here: what was pushed to this process is
  *  looked for in the store before it is handed out. */
 void msg_node_doubt(msg_node *node);
@@ -146,13 +145,11 @@ int msg_node_reply(msg_node *node, msg_call *call, const msg_oid *id, const msg_
 
 /* ---- receiving: `options` may be NULL ---- */
 
-/** catch_up NULL: as the settings say. MSG_EXISTS: it listened already, and goes on as it did. */
-int msg_node_listen(msg_node *node, msg_call *call, const char *pattern, const bool *catch_up,
-                    msg_err *err);
-/** The same for the broadcasts whose text value contains a match of `regex`, or for all if it is
- *  NULL. This replaces the match of an existing subscription, and then returns MSG_OK. */
-int msg_node_listen_matching(msg_node *node, msg_call *call, const char *pattern, const char *regex,
-                             const bool *catch_up, msg_err *err);
+/** Subscribe to the broadcasts whose text value contains a match of `regex`, or to all if it is
+ *  NULL. catch_up NULL: as the settings say. MSG_EXISTS: it listened already, and goes on as it
+ *  did. Another `regex` replaces the match of that subscription, which gives MSG_OK. */
+int msg_node_listen(msg_node *node, msg_call *call, const char *pattern, const char *regex,
+                    const bool *catch_up, msg_err *err);
 int msg_node_unlisten(msg_node *node, msg_call *call, const char *pattern,
                       msg_err *err); /* MSG_NOTFOUND */
 /** Next messages not seen yet, marked seen. pattern NULL: everything listened to. Listens to it

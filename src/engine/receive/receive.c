@@ -92,13 +92,8 @@ static int check_patterns(const char *pattern, const char *regex, msg_err *err) 
   return rc;
 }
 
-int msg_node_listen(msg_node *node, msg_call *call, const char *pattern, const bool *catch_up,
-                    msg_err *err) {
-  return msg_node_listen_matching(node, call, pattern, NULL, catch_up, err);
-}
-
-int msg_node_listen_matching(msg_node *node, msg_call *call, const char *pattern, const char *regex,
-                             const bool *catch_up, msg_err *err) {
+int msg_node_listen(msg_node *node, msg_call *call, const char *pattern, const char *regex,
+                    const bool *catch_up, msg_err *err) {
   msg_use u;
   int rc = check_patterns(pattern, regex, err);
   if (rc == MSG_OK)

@@ -7,8 +7,6 @@
 #include "engine/write/route.h"
 #include "model/options.h"
 
-/* Messages of one batch that need no allocation. */
-#define PUTS_ON_STACK 8
 /* Morphium's answer factory: an answer is a little more urgent than its request. */
 #define ANSWER_PRIORITY_STEP 10
 
@@ -139,37 +137,6 @@ int msg_node_fill(msg_node *node, msg_message *m, const msg_options *options, ms
 
 /* --- putting ------------------------------------------------------------------------------- */
 
-static void count_sent(msg_node *node, const msg_put *puts, size_t n) {
-  int64_t old = 0;
-  for (size_t i = 0; i < n; i++)
-    old += puts[i].existed;
-  msg_node_count(node, MSG_STAT_SENT, (int64_t)n - old);
-  if (old)
-    msg_node_count(node, MSG_STAT_DEDUPLICATED, old);
-}
-
-static int put(msg_use *u, const msg_call *call, msg_session *session, const msg_message *messages,
-               msg_put *puts, size_t n, msg_err *err) {
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && msg_store_has(session->store, MSG_CAP_SERVER) && i < n; i++)
-    rc = call->session->ops->validate(call->session, &messages[i], err);
-  if (rc == MSG_OK)
-    rc = msg_audience_check(u, call, session, messages, n, err);
-  if (rc != MSG_OK)
-    return rc;
-  int64_t window_ms = u->policy->settings.key_window_ms;
-  for (size_t i = 0; i < n; i++) {
-    const msg_message *m = &messages[i];
-    puts[i] = (msg_put){.message = m, .id = m->id};
-    if (m->key)
-      puts[i].key_until_ms = msg_clock_add(m->timestamp_ms, window_ms);
-  }
-  rc = msg_route_write(u, call, session, &(msg_unit){.puts = puts, .put_count = n}, err);
-  if (rc == MSG_OK)
-    count_sent(u->node, puts, n);
-  return rc;
-}
-
 void msg_node_doubt(msg_node *node) {
   if (msg_node_check(node, NULL) == MSG_OK)
     msg_deliver_doubt(node->store);
@@ -177,11 +144,22 @@ void msg_node_doubt(msg_node *node) {
 
 int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const msg_message *m,
                  msg_oid *id, msg_err *err) {
-  msg_put one;
-  int rc = put(u, call, session, m, &one, 1, err);
+  int rc = msg_store_has(session->store, MSG_CAP_SERVER)
+               ? call->session->ops->validate(call->session, m, err)
+               : MSG_OK;
   if (rc == MSG_OK)
-    *id = one.id;
-  return rc;
+    rc = msg_audience_check(u, call, session, m, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_put put = {.message = m, .id = m->id};
+  if (m->key)
+    put.key_until_ms = msg_clock_add(m->timestamp_ms, u->policy->settings.key_window_ms);
+  rc = msg_route_write(u, call, session, &(msg_unit){.puts = &put, .put_count = 1}, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_node_count(u->node, put.existed ? MSG_STAT_DEDUPLICATED : MSG_STAT_SENT, 1);
+  *id = put.id;
+  return MSG_OK;
 }
 
 int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_options *options,
@@ -197,25 +175,12 @@ int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_
   return rc;
 }
 
-int msg_node_send(msg_node *node, msg_call *call, const msg_message *messages, size_t n,
-                  msg_oid *ids, bool *existed, msg_err *err) {
+int msg_node_send(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id, msg_err *err) {
   msg_use u;
-  msg_put few[PUTS_ON_STACK], *many = NULL;
   int rc = msg_use_begin(&u, node, err);
   if (rc != MSG_OK)
     return rc;
-  if (n > PUTS_ON_STACK && !(many = msg_alloc(n * sizeof *many)))
-    rc = msg_err_nomem(err);
-  msg_put *puts = many ? many : few;
-  if (rc == MSG_OK && n > 0)
-    rc = put(&u, call, call->session, messages, puts, n, err);
-  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
-    if (ids)
-      ids[i] = puts[i].id;
-    if (existed)
-      existed[i] = puts[i].existed;
-  }
-  msg_free(many);
+  rc = msg_send_one(&u, call, call->session, m, id, err);
   msg_use_end(&u);
   return rc;
 }
@@ -239,32 +204,16 @@ static int find_request(msg_use *u, msg_call *call, const msg_oid *id, msg_messa
   return rc == MSG_OK ? MSG_STORE(u, session, get, id, out, err) : rc;
 }
 
-static int copy_text(char **to, const char *from, msg_err *err) {
-  if (*to || !from)
-    return MSG_OK;
-  *to = msg_strdup(from);
-  return *to ? MSG_OK : msg_err_nomem(err);
-}
-
-/* Morphium's answer factory, with what the options say on top. `o` is changed to what then counts
- * as given. */
-static int build_answer(const msg_message *request, const msg_value *value, msg_options *o,
-                        msg_message *a, msg_err *err) {
-  for (size_t i = 0; i < a->recipient_count; i++)
-    msg_free(a->recipients[i]);
-  a->recipient_count = 0;
-  msg_free(a->topic);
-  a->topic = NULL;
-  msg_value_clear(&a->value);
-  int rc = copy_text(&a->topic, request->topic, err);
-  if (rc == MSG_OK)
-    rc = copy_text(&a->msg, request->msg, err);
-  if (rc == MSG_OK && (msg_value_copy(&a->value, value) != MSG_OK ||
-                       msg_message_add_recipient(a, request->sender) != MSG_OK))
-    rc = msg_err_nomem(err);
-  if (rc != MSG_OK)
-    return rc;
-
+/* Morphium's answer factory, with what the options say on top. o->m becomes the answer, which
+ * borrows all its texts, and the flags of `o` are changed to what then counts as given. */
+static void build_answer(msg_message *request, const msg_value *value, msg_options *o) {
+  msg_message *a = &o->m;
+  a->lent = true;
+  a->topic = request->topic;
+  a->msg = a->msg ? a->msg : request->msg;
+  a->value = *value;
+  a->recipients = &request->sender;
+  a->recipient_count = 1;
   a->in_answer_to = request->id;
   a->exclusive = false;
   if (!o->has_priority)
@@ -281,26 +230,6 @@ static int build_answer(const msg_message *request, const msg_value *value, msg_
     o->has_timing_out = true;
     o->has_ttl = a->timing_out && a->ttl_ms > 0;
   }
-  return MSG_OK;
-}
-
-static int answer(msg_use *u, msg_call *call, const msg_message *request, const msg_value *value,
-                  const msg_options *options, msg_oid *out, msg_err *err) {
-  msg_options given = {0}; /* only its flags are looked at */
-  msg_message a;
-  msg_message_init(&a);
-  if (options) {
-    given = *options;
-    if (msg_message_copy(&a, &options->m) != MSG_OK)
-      return msg_err_nomem(err);
-  }
-  int rc = build_answer(request, value, &given, &a, err);
-  if (rc == MSG_OK)
-    rc = fill(u, &a, &given, err);
-  if (rc == MSG_OK)
-    rc = msg_send_one(u, call, call->session, &a, out, err);
-  msg_message_clear(&a);
-  return rc;
 }
 
 int msg_node_reply(msg_node *node, msg_call *call, const msg_oid *id, const msg_value *value,
@@ -312,7 +241,11 @@ int msg_node_reply(msg_node *node, msg_call *call, const msg_oid *id, const msg_
     return rc;
   rc = find_request(&u, call, id, &request, err);
   if (rc == MSG_OK) {
-    rc = answer(&u, call, &request, value, options, out, err);
+    msg_options answer = options ? *options : (msg_options){.m = MSG_MESSAGE_INIT};
+    build_answer(&request, value, &answer);
+    rc = fill(&u, &answer.m, &answer, err);
+    if (rc == MSG_OK)
+      rc = msg_send_one(&u, call, call->session, &answer.m, out, err);
     msg_message_clear(&request);
   }
   if (rc == MSG_OK)
