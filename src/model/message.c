@@ -176,9 +176,13 @@ char *msg_list_lend(msg_list *l, const char *text) {
   return msg_texts_keep(&l->lends, text);
 }
 
+void msg_list_truncate(msg_list *l, size_t n) {
+  while (l->n > n)
+    msg_message_clear(&l->at[--l->n]);
+}
+
 void msg_list_clear(msg_list *l) {
-  for (size_t i = 0; i < l->n; i++)
-    msg_message_clear(&l->at[i]);
+  msg_list_truncate(l, 0);
   msg_free(l->at);
   msg_texts_clear(&l->lends);
   *l = (msg_list)MSG_LIST_INIT;

@@ -105,6 +105,8 @@ msg_message *msg_list_add(msg_list *l);
 int msg_list_reserve(msg_list *l, size_t n);
 /** The list's copy of a text, which lives until clear; NULL when memory is out. For a few texts. */
 char *msg_list_lend(msg_list *l, const char *text);
+/** Free the messages after the first `n`. */
+void msg_list_truncate(msg_list *l, size_t n);
 /** Free the messages and the list; it can be used again. */
 void msg_list_clear(msg_list *l);
 /** Keep those, each at[i], of which `keeps` says so; the others are cleared. */

@@ -276,14 +276,12 @@ void msg_inbox_looked(msg_inbox *b, msg_list *found) {
 
 void msg_inbox_keep(msg_inbox *b, msg_list *found, size_t from, size_t max) {
   bool all = true;
-  for (size_t i = from; i < found->n; i++) {
-    msg_parcel *p = all ? msg_parcel_new(&found->at[i], 0) : NULL;
-    if (!p)
-      msg_message_clear(&found->at[i]);
+  for (size_t i = from; all && i < found->n; i++) {
+    msg_parcel *p = msg_parcel_new(&found->at[i], 0);
     all = p && put(b, p, max, true);
     msg_parcel_unref(p);
   }
-  found->n = from < found->n ? from : found->n;
+  msg_list_truncate(found, from);
   if (!all)
     msg_inbox_lose(b);
 }

@@ -49,8 +49,7 @@ static size_t select_wanted(const msg_look *l, msg_list *found, size_t max, bool
     if (!wanted[n]) /* A skipped message must stay for the other subscribers. */
       found->at[n].delete_after_processing = false;
   }
-  while (found->n > n)
-    msg_message_clear(&found->at[--found->n]);
+  msg_list_truncate(found, n);
   return count;
 }
 
@@ -203,8 +202,7 @@ static bool cut_to_fit(msg_list *found, size_t max_bytes) {
   size_t n = 0, bytes = 0;
   while (n < found->n && (bytes += msg_message_bytes(&found->at[n])) <= max_bytes)
     n++;
-  while (found->n > n && found->n > 1)
-    msg_message_clear(&found->at[--found->n]);
+  msg_list_truncate(found, n > 1 ? n : 1);
   return bytes > max_bytes;
 }
 

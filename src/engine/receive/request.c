@@ -50,8 +50,7 @@ static int collect(msg_wait *w, quest *q, msg_err *err) {
 
 /* Leaves the list as it was. */
 static void give_up(quest *q) {
-  while (got(q) > 0)
-    msg_message_clear(&q->out->at[--q->out->n]);
+  msg_list_truncate(q->out, q->before);
   if (q->before == 0)
     msg_list_clear(q->out);
 }

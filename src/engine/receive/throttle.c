@@ -124,15 +124,10 @@ static int read_allowance(topic_claim *c, msg_session *session, msg_err *err) {
   return rc;
 }
 
-static void discard_from(msg_list *list, size_t n) {
-  while (list->n > n)
-    msg_message_clear(&list->at[--list->n]);
-}
-
 static int claim_in_transaction(msg_session *session, void *arg, msg_err *err) {
   topic_claim *c = arg;
   throttle *t = c->t;
-  discard_from(t->out, c->before);
+  msg_list_truncate(t->out, c->before);
   int rc = read_allowance(c, session, err);
   if (rc == MSG_OK && c->query.count > 0)
     rc = msg_retry_claim(t->use, t->policies, session, &c->query, t->out, err);
@@ -209,7 +204,7 @@ static int claim_limited(throttle *t, const msg_claim *query, const char *topic,
                : claim_with_reservation(&c, session, err);
   }
   if (rc != MSG_OK)
-    discard_from(t->out, c.before);
+    msg_list_truncate(t->out, c.before);
   msg_pattern_free(exact);
   return rc;
 }
@@ -304,7 +299,7 @@ int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *pol
     return msg_err_set(err, MSG_TIMEOUT, "claim on '%s': nothing came", msg_show(topic).s);
   /* Without the host's transaction, the claims of earlier turns hold even if a later one fails. */
   if (rc != MSG_OK && (out->n == before || msg_session_is_local(call->session))) {
-    discard_from(out, before);
+    msg_list_truncate(out, before);
     return rc;
   }
   if (out->n > before)

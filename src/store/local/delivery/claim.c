@@ -73,11 +73,6 @@ static bool is_narrow(const struct claiming *c) {
   return c->found.unchecked;
 }
 
-static void list_cut(msg_list *l, size_t n) {
-  while (l->n > n)
-    msg_message_clear(&l->at[--l->n]);
-}
-
 static void list_remove(msg_list *l, size_t i) {
   msg_message_clear(&l->at[i]);
   memmove(&l->at[i], &l->at[i + 1], (l->n - i - 1) * sizeof *l->at);
@@ -313,7 +308,7 @@ static int lease(msg_local_session *s, struct claiming *c, msg_err *err) {
 
 static int claim_work(msg_local_session *s, void *arg, msg_err *err) {
   struct claiming *c = arg;
-  list_cut(c->out, c->before);
+  msg_list_truncate(c->out, c->before);
   c->gaps = false;
   c->spent_n = 0;
   int rc = find(s, c, err);
@@ -388,7 +383,7 @@ static int take(msg_local_session *s, struct claiming *c, msg_err *err) {
   if (rc == MSG_OK && !c->may_roll_back)
     forget_spent(s, c);
   if (rc != MSG_OK)
-    list_cut(c->out, c->before);
+    msg_list_truncate(c->out, c->before);
   return rc;
 }
 
@@ -445,7 +440,7 @@ int msg_local_claim(msg_session *base, const msg_actor *actor, const msg_claim *
   if (rc != MSG_OK && some && !c.may_roll_back)
     rc = MSG_OK;
   if (rc != MSG_OK) {
-    list_cut(out, c.base);
+    msg_list_truncate(out, c.base);
     return rc;
   }
   s->claim_dry = !some;

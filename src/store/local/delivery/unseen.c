@@ -360,8 +360,7 @@ static int read_rows(msg_local_session *s, struct look *k, msg_err *err) {
 }
 
 static void forget(struct look *k) {
-  while (k->out->n > k->before)
-    msg_message_clear(&k->out->at[--k->out->n]);
+  msg_list_truncate(k->out, k->before);
 }
 
 static int unseen_work(msg_local_session *s, void *arg, msg_err *err) {

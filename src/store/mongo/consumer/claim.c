@@ -221,8 +221,7 @@ static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
     rc = msg_mongo_read_back(c, err);
   if (rc == MSG_OK)
     return MSG_OK;
-  while (c->got.n > before)
-    msg_message_clear(&c->got.at[--c->got.n]);
+  msg_list_truncate(&c->got, before);
   return give_up(c, rc);
 }
 
