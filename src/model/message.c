@@ -182,7 +182,8 @@ void msg_list_truncate(msg_list *l, size_t n) {
 }
 
 void msg_list_clear(msg_list *l) {
-  msg_list_truncate(l, 0);
+  for (size_t i = 0; i < l->n; i++)
+    msg_message_clear(&l->at[i]);
   msg_free(l->at);
   msg_texts_clear(&l->lends);
   *l = (msg_list)MSG_LIST_INIT;

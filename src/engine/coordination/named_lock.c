@@ -111,7 +111,7 @@ int msg_named_lock_acquire(msg_node *node, msg_call *call, const char *name, int
       break;
     int64_t now_ms = msg_clock_mono_ms();
     wait.last = now_ms >= wait.deadline_ms;
-    msg_wait_until(&wait, msg_clock_add(now_ms, local ? c.lock.until_ms - c.now_ms : POLL_MS));
+    wait.look_ms = msg_clock_add(now_ms, local ? c.lock.until_ms - c.now_ms : POLL_MS);
     rc = msg_wait_again(&wait, err);
   }
   msg_wait_end(&wait);

@@ -218,5 +218,5 @@ void msg_scheduler_limit_sleep(msg_wait *wait) {
     if (rc == MSG_EXISTS)
       scheduler->due_ms = 0;
   }
-  msg_wait_until(wait, earlier(wait->look_ms, scheduler->due_ms));
+  wait->look_ms = earlier(wait->look_ms, scheduler->due_ms);
 }

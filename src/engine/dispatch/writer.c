@@ -170,7 +170,7 @@ static int write_remote(batch *b, int64_t failures, msg_err *err) {
     return msg_err_set(err, MSG_UNAVAILABLE, "a majority has not confirmed the last write yet");
   if (rc == MSG_OK) {
     d->receipt.last = ++d->receipt.first;
-    msg_deliver_put(d->store, b->puts, b->n);
+    msg_deliver_put(d->store, &unit);
   }
   return rc;
 }
@@ -312,7 +312,7 @@ int msg_writer_wait(msg_dispatcher *d, const msg_call *call, int64_t serial, int
     hurry = !msg_cond_wait_until(d->progress, d->mtx,
                                  deadline_ms - now_ms < PROBE_MS ? deadline_ms : now_ms + PROBE_MS);
     msg_mutex_unlock(d->mtx);
-    if (call && call->interrupted && call->interrupted(call->arg))
+    if (msg_call_interrupted(call))
       rc =
           msg_err_set(err, MSG_INTERRUPTED, "interrupted while concurrent sends were being stored");
     msg_mutex_lock(d->mtx);

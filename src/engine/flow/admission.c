@@ -243,7 +243,7 @@ int msg_admission_wait(const msg_admission *a, msg_session *session, int64_t wai
   if (a->node->shut)
     return msg_err_set(err, MSG_SHUTDOWN, "send to '%s': the node was closed",
                        msg_show(a->full_topic).s);
-  if (a->call->interrupted && a->call->interrupted(a->call->arg))
+  if (msg_call_interrupted(a->call))
     return msg_err_set(err, MSG_INTERRUPTED, "send to '%s': interrupted",
                        msg_show(a->full_topic).s);
   return MSG_OK;

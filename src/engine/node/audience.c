@@ -131,7 +131,7 @@ static int pause(const struct checking *c, msg_err *err) {
   if (atomic_load(&c->u->node->shut))
     return msg_err_set(err, MSG_SHUTDOWN, "send on '%s': node closed: open it again with msg_open",
                        msg_show(c->m->topic).s);
-  if (c->call->interrupted && c->call->interrupted(c->call->arg))
+  if (msg_call_interrupted(c->call))
     return msg_err_set(err, MSG_INTERRUPTED, "send on '%s': interrupted before anything was sent",
                        msg_show(c->m->topic).s);
   return MSG_OK;

@@ -15,10 +15,9 @@ static uint32_t *find_slot(const msg_claims *claims, const msg_oid *id) {
   return &claims->slots[i];
 }
 
-/* The position of `id` in the table, or claims->n if it is unknown. */
-static size_t position_of(const msg_claims *claims, const msg_oid *id) {
+msg_own_claim *msg_claims_find(const msg_claims *claims, const msg_oid *id) {
   uint32_t slot = claims->n ? *find_slot(claims, id) : 0;
-  return slot ? slot - 1 : claims->n;
+  return slot ? &claims->at[slot - 1] : NULL;
 }
 
 static void append(msg_claims *claims, const msg_own_claim *claim) {
@@ -61,24 +60,19 @@ static bool make_room(msg_claims *claims) {
 }
 
 void msg_claims_add(msg_claims *claims, const msg_message *m) {
-  size_t i = position_of(claims, &m->id);
-  msg_own_claim claim = {.id = m->id, .repeated = i < claims->n};
+  msg_own_claim *earlier = msg_claims_find(claims, &m->id);
+  msg_own_claim claim = {.id = m->id, .repeated = earlier != NULL};
   memcpy(claim.token, m->token, sizeof claim.token);
-  if (claim.repeated)
-    claims->at[i] = claim;
+  if (earlier)
+    *earlier = claim;
   else if (claims->n < claims->cap || make_room(claims))
     append(claims, &claim);
 }
 
-const msg_own_claim *msg_claims_find(const msg_claims *claims, const msg_oid *id) {
-  size_t i = position_of(claims, id);
-  return i < claims->n ? &claims->at[i] : NULL;
-}
-
 void msg_claims_settled(msg_claims *claims, const msg_oid *id) {
-  size_t i = position_of(claims, id);
-  if (i < claims->n)
-    claims->at[i].settled_at = ++claims->settles;
+  msg_own_claim *claim = msg_claims_find(claims, id);
+  if (claim)
+    claim->settled_at = ++claims->settles;
 }
 
 void msg_claims_clear(msg_claims *claims) {

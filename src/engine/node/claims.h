@@ -31,7 +31,7 @@ typedef struct msg_claims {
 /** Remember the claim of `m`. Without memory the message stays unknown. */
 void msg_claims_add(msg_claims *claims, const msg_message *m);
 /** The claim of a message, valid until the next msg_claims_add, or NULL if it is unknown. */
-const msg_own_claim *msg_claims_find(const msg_claims *claims, const msg_oid *id);
+msg_own_claim *msg_claims_find(const msg_claims *claims, const msg_oid *id);
 /** Note that a claim was settled, so that it can be forgotten soon. */
 void msg_claims_settled(msg_claims *claims, const msg_oid *id);
 void msg_claims_clear(msg_claims *claims);

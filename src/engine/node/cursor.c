@@ -210,7 +210,7 @@ void msg_cursor_mute_if_idle(msg_cursor *c) {
   }
 }
 
-static void count_waiter(msg_cursor *c, int n) {
+void msg_cursor_count_waiter(msg_cursor *c, int n) {
   msg_mutex_lock(c->mtx);
   int before = c->waiters;
   c->waiters += n;
@@ -218,14 +218,6 @@ static void count_waiter(msg_cursor *c, int n) {
   msg_mutex_unlock(c->mtx);
   if (turned)
     msg_cursor_mute_if_idle(c);
-}
-
-void msg_cursor_enter(msg_cursor *c) {
-  count_waiter(c, 1);
-}
-
-void msg_cursor_leave(msg_cursor *c) {
-  count_waiter(c, -1);
 }
 
 bool msg_cursor_rouse(msg_cursor *c, const msg_settings *settings, void (*follow)(void *)) {

@@ -57,9 +57,8 @@ uint32_t msg_cursor_epoch(msg_cursor *c);
 /** What was pushed was lost: every waiter looks at the store. */
 void msg_cursor_lose(msg_cursor *c);
 
-/** A wait begins / is over. */
-void msg_cursor_enter(msg_cursor *c);
-void msg_cursor_leave(msg_cursor *c);
+/** Count a wait that begins (1) or is over (-1). */
+void msg_cursor_count_waiter(msg_cursor *c, int n);
 
 /** Start the thread if it may run and does not. True: it follows a watch, so that sleeping for its
  *  wake is enough. False: look again before long.

@@ -18,11 +18,6 @@ size_t msg_look_inbox_max(const msg_policy *policy) {
 /* So long the word of a message may come behind a look that gave it. */
 #define LATE_MS 60000
 
-typedef struct delivery {
-  msg_parcel *parcel;
-  int64_t told_ms;
-} delivery;
-
 enum whose { OTHERS, OURS, UNSURE };
 
 /* UNSURE: it may be from before the node began to listen, which the store can tell. */
@@ -52,51 +47,43 @@ static bool is_late_locked(const msg_node *node, const msg_oid *id) {
 }
 
 static void deliver_to(msg_node *node, void *arg) {
-  const delivery *d = arg;
+  msg_parcel *parcel = arg;
   msg_mutex_lock(node->mtx);
-  const msg_message *m = msg_parcel_message(d->parcel);
-  enum whose whose = whose_locked(node, m, d->told_ms);
+  const msg_message *m = &parcel->message;
+  enum whose whose = whose_locked(node, m, parcel->told_ms);
   if (whose == OURS && is_late_locked(node, &m->id))
     whose = OTHERS;
   if (whose == OURS && looks_locked(node))
-    msg_inbox_push(&node->inbox, d->parcel, msg_look_inbox_max(node->policy));
+    msg_inbox_push(&node->inbox, parcel, msg_look_inbox_max(node->policy));
   else if (whose != OTHERS)
     msg_inbox_lose(&node->inbox);
   msg_mutex_unlock(node->mtx);
 }
 
 bool msg_deliver(msg_store *store, msg_event *event) {
-  bool exclusive = event->message.exclusive;
-  delivery d = {.told_ms = event->told_ms};
-  d.parcel = msg_parcel_new(&event->message, d.told_ms);
-  if (!d.parcel)
+  msg_parcel *parcel = msg_parcel_new(&event->message, event->told_ms);
+  if (!parcel)
     return false;
-  if (exclusive)
-    msg_offer(store, d.parcel, msg_clock_mono_ms() + event->turn_ms);
+  if (parcel->message.exclusive)
+    msg_offer(store, parcel, msg_clock_mono_ms() + event->turn_ms);
   else
-    msg_nodes_each(store, deliver_to, &d);
-  msg_parcel_unref(d.parcel);
+    msg_nodes_each(store, deliver_to, parcel);
+  msg_parcel_unref(parcel);
   return true;
 }
 
-typedef struct putting {
-  const msg_put *puts;
-  size_t n;
-} putting;
-
 static void note_put(msg_node *node, void *arg) {
-  const putting *p = arg;
+  const msg_unit *unit = arg;
   msg_mutex_lock(node->mtx);
-  for (size_t i = 0; i < p->n; i++)
-    if (!p->puts[i].message->exclusive && whose_locked(node, p->puts[i].message, 0) != OTHERS)
+  for (size_t i = 0; i < unit->put_count; i++)
+    if (!unit->puts[i].message->exclusive && whose_locked(node, unit->puts[i].message, 0) != OTHERS)
       node->puts++;
   msg_mutex_unlock(node->mtx);
 }
 
-void msg_deliver_put(msg_store *store, const msg_put *puts, size_t n) {
-  putting p = {puts, n};
+void msg_deliver_put(msg_store *store, msg_unit *unit) {
   if (msg_store_has(store, MSG_CAP_PUSH))
-    msg_nodes_each(store, note_put, &p);
+    msg_nodes_each(store, note_put, unit);
 }
 
 static void doubt(msg_node *node, void *arg) {

@@ -1,6 +1,5 @@
 #include "engine/node/inbox.h"
 
-#include <stdatomic.h>
 #include <string.h>
 
 #include "base/clock.h"
@@ -10,13 +9,6 @@
 #define SOON_MS 5000
 /* How long nothing is, nor kept, once that was in doubt: what is on its way comes first. */
 #define DOUBT_MS (2 * SOON_MS)
-
-struct msg_parcel {
-  msg_message message; /* immutable */
-  size_t bytes;
-  int64_t told_ms;
-  atomic_int refs;
-};
 
 /* --- parcels ------------------------------------------------------------------------------- */
 
@@ -43,10 +35,6 @@ void msg_parcel_unref(msg_parcel *p) {
     return;
   msg_message_clear(&p->message);
   msg_free(p);
-}
-
-const msg_message *msg_parcel_message(const msg_parcel *p) {
-  return &p->message;
 }
 
 /* --- the inbox ----------------------------------------------------------------------------- */
@@ -184,7 +172,7 @@ int msg_inbox_take(msg_inbox *b, msg_inbox_fn wants, const void *arg, size_t max
   b->n -= i - kept;
   if (rc != MSG_OK) {
     for (size_t k = 0; k < out->n; k++)
-      msg_inbox_took(b, &out->at[k].id, 1);
+      msg_inbox_took(b, &out->at[k].id);
     msg_inbox_lose(b);
   }
   return rc;
@@ -234,15 +222,13 @@ int msg_inbox_taking(msg_inbox *b, const msg_list *list) {
   return MSG_OK;
 }
 
-void msg_inbox_took(msg_inbox *b, const msg_oid *ids, size_t n) {
-  for (size_t i = 0; i < n; i++) {
-    size_t k = msg_oid_index(b->taking, b->taking_count, &ids[i]);
-    if (k == b->taking_count)
-      continue;
-    b->taking[k] = b->taking[--b->taking_count];
-    b->taking[b->taking_count] = ids[i];
-    b->taken_count += b->looking; /* else there are none */
-  }
+void msg_inbox_took(msg_inbox *b, const msg_oid *id) {
+  size_t k = msg_oid_index(b->taking, b->taking_count, id);
+  if (k == b->taking_count)
+    return;
+  b->taking[k] = b->taking[--b->taking_count];
+  b->taking[b->taking_count] = *id;
+  b->taken_count += b->looking; /* else there are none */
 }
 
 /* --- looks at the store -------------------------------------------------------------------- */

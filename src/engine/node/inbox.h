@@ -6,19 +6,25 @@
 #ifndef MSG_ENGINE_INBOX_H
 #define MSG_ENGINE_INBOX_H
 
+#include <stdatomic.h>
+
 #include "model/message.h"
 
 #define MSG_INBOX_MAX_BYTES (16 * 1024 * 1024) /* but one message always fits */
 
 /* A pushed message, shared by the inboxes it is in. */
-typedef struct msg_parcel msg_parcel;
+typedef struct msg_parcel {
+  msg_message message; /* immutable */
+  size_t bytes;
+  int64_t told_ms;
+  atomic_int refs;
+} msg_parcel;
 
 /** Owns: *m, which is emptied, also on failure. `told_ms` as in msg_event. NULL: no memory. */
 msg_parcel *msg_parcel_new(msg_message *m, int64_t told_ms);
 /** Any thread; unref: NULL allowed. */
 void msg_parcel_ref(msg_parcel *p);
 void msg_parcel_unref(msg_parcel *p);
-const msg_message *msg_parcel_message(const msg_parcel *p);
 
 /* How far the store was looked at for something: what it had then is handed out or in the inbox. */
 typedef struct msg_looked {
@@ -75,8 +81,8 @@ int msg_inbox_unsure(const msg_inbox *b, msg_inbox_fn wants, const void *arg, si
 void msg_inbox_asked(msg_inbox *b, const msg_list *list, const bool *still, uint64_t upto);
 /** These are being taken, too. Errors: MSG_NOMEM, none is. */
 int msg_inbox_taking(msg_inbox *b, const msg_list *list);
-/** The mark of these is done. */
-void msg_inbox_took(msg_inbox *b, const msg_oid *ids, size_t n);
+/** The mark of this one is done. */
+void msg_inbox_took(msg_inbox *b, const msg_oid *id);
 /** A look at the store begins. False: there is one. */
 bool msg_inbox_look(msg_inbox *b);
 void msg_inbox_look_end(msg_inbox *b);

@@ -148,14 +148,11 @@ int msg_node_open(msg_store *store, const msg_settings *settings, msg_node **out
   if (!node)
     return msg_err_nomem(err);
   rc = build(node, store, settings, err);
-  if (rc != MSG_OK) {
+  if (rc == MSG_OK)
+    *out = link_node(node);
+  if (rc != MSG_OK || *out != node)
     free_node(node);
-    return rc;
-  }
-  *out = link_node(node);
-  if (*out != node)
-    free_node(node);
-  return MSG_OK;
+  return rc;
 }
 
 void msg_nodes_each(const msg_store *store, void (*fn)(msg_node *node, void *arg), void *arg) {

@@ -56,6 +56,11 @@ typedef struct msg_call {
   void (*warn)(const char *text);
 } msg_call;
 
+/** Ask the call's probe. `call` may be NULL. Hold no lock. */
+static inline bool msg_call_interrupted(const msg_call *call) {
+  return call && call->interrupted && call->interrupted(call->arg);
+}
+
 typedef struct msg_await_options {
   bool goes_on;       /* The await goes on where another ended: what is known since is enough. */
   bool skips_answers; /* It leaves the answers that are addressed to the node. */

@@ -140,8 +140,6 @@ void msg_wait_mark(msg_wait *w);
  *  Errors: MSG_TIMEOUT, MSG_MISUSE (blind), MSG_INTERRUPTED, MSG_SHUTDOWN, MSG_UNAVAILABLE. */
 int msg_wait_again(msg_wait *w, msg_err *err);
 void msg_wait_end(msg_wait *w);
-/** The next sleep ends at the monotonic `at_ms` at the latest. */
-void msg_wait_until(msg_wait *w, int64_t at_ms);
 /** What a blind call gets. Returns MSG_MISUSE. */
 int msg_wait_blind(const char *verb, const char *topic, msg_err *err);
 
@@ -178,8 +176,8 @@ void msg_look_handed(msg_node *node, const msg_list *out, size_t from, enum msg_
 
 /** How many messages an inbox holds. */
 size_t msg_look_inbox_max(const msg_policy *policy);
-/** These were put by this process: a call that begins now finds them, told by the watch or not. */
-void msg_deliver_put(msg_store *store, const msg_put *puts, size_t n);
+/** This process stored the unit: a later call finds its sends, told by the watch or not. */
+void msg_deliver_put(msg_store *store, msg_unit *unit);
 /** Some of the store's messages were removed or changed by this process. */
 void msg_deliver_doubt(msg_store *store);
 

@@ -24,7 +24,7 @@ void msg_bid_close(msg_bid *b, const msg_list *got, size_t from) {
   *link = b->next;
   msg_mutex_unlock(node->mtx);
   for (size_t i = 0; i < b->n; i++) {
-    if (!msg_list_has(got, from, &msg_parcel_message(b->at[i].parcel)->id))
+    if (!msg_list_has(got, from, &b->at[i].parcel->message.id))
       msg_offer(node->store, b->at[i].parcel, b->at[i].at_ms);
     msg_parcel_unref(b->at[i].parcel);
   }
@@ -59,7 +59,7 @@ int msg_bid_take(msg_bid *b, int64_t now_ms, msg_oid **ids, size_t *n) {
       continue;
     }
     if (out)
-      out[taken++] = msg_parcel_message(b->at[i].parcel)->id;
+      out[taken++] = b->at[i].parcel->message.id;
     msg_parcel_unref(b->at[i].parcel);
   }
   b->n = kept;
@@ -99,7 +99,7 @@ static void offer_to(msg_node *node, void *arg) {
     return;
   msg_mutex_lock(node->mtx);
   for (msg_bid *b = node->bids; b && !o->taken; b = b->next) {
-    if (!wants_locked(node, b, msg_parcel_message(o->parcel)))
+    if (!wants_locked(node, b, &o->parcel->message))
       continue;
     o->taken = put_locked(b, o);
     b->look = b->look || !o->taken;

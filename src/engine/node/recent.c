@@ -80,23 +80,17 @@ void msg_recent_add(msg_recent *r, const msg_list *list, size_t from) {
 }
 
 static int copy_out(const msg_recent_item *i, msg_message *out) {
-  msg_message m;
-  msg_message_init(&m);
+  msg_message m = MSG_MESSAGE_INIT;
   m.id = i->id;
   m.timing_out = i->timing_out;
   m.delete_after_processing = i->delete_after_processing;
   m.delete_after_processing_ms = i->delete_after_processing_ms;
   m.priority = i->priority;
   m.ttl_ms = i->ttl_ms;
-  m.topic = msg_strdup(i->texts);
-  m.sender = msg_strdup(i->texts + i->sender);
-  m.msg = i->has_msg ? msg_strdup(i->texts + i->msg) : NULL;
-  if (!m.topic || !m.sender || (i->has_msg && !m.msg)) {
-    msg_message_clear(&m);
-    return MSG_NOMEM;
-  }
-  *out = m;
-  return MSG_OK;
+  m.topic = (char *)i->texts;
+  m.sender = m.topic + i->sender;
+  m.msg = i->has_msg ? m.topic + i->msg : NULL;
+  return msg_message_copy(out, &m);
 }
 
 static const msg_recent_item *find(const msg_recent *r, const msg_oid *id) {

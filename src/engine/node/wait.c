@@ -14,7 +14,7 @@ int msg_wait_probe(const msg_wait *w, msg_err *err) {
   if (atomic_load(&w->use->node->shut))
     return msg_err_set(err, MSG_SHUTDOWN, "%s on '%s': node closed: open it again with msg_open",
                        w->verb, msg_show(w->topic).s);
-  if (w->call->interrupted && w->call->interrupted(w->call->arg))
+  if (msg_call_interrupted(w->call))
     return msg_err_set(err, MSG_INTERRUPTED, "%s on '%s': interrupted", w->verb,
                        msg_show(w->topic).s);
   return MSG_OK;
@@ -106,7 +106,7 @@ int msg_wait_again(msg_wait *w, msg_err *err) {
     return msg_err_set(err, MSG_TIMEOUT, "%s on '%s': nothing came", w->verb, msg_show(w->topic).s);
   if (!w->entered) {
     w->entered = true;
-    msg_cursor_enter(node->cursor);
+    msg_cursor_count_waiter(node->cursor, 1);
   }
   bool watched = msg_cursor_rouse(node->cursor, &w->use->policy->settings, msg_follow);
   int64_t look_ms = watched ? MSG_NEVER : next_poll(w);
@@ -116,12 +116,8 @@ int msg_wait_again(msg_wait *w, msg_err *err) {
   return rc;
 }
 
-void msg_wait_until(msg_wait *w, int64_t at_ms) {
-  w->look_ms = at_ms;
-}
-
 void msg_wait_end(msg_wait *w) {
   if (w->entered)
-    msg_cursor_leave(w->use->node->cursor);
+    msg_cursor_count_waiter(w->use->node->cursor, -1);
   w->entered = false;
 }

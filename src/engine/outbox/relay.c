@@ -100,7 +100,7 @@ static int apply(msg_relay *r, msg_session *session, const delivery *d, size_t n
   if (rc == MSG_OK)
     rc = session->ops->transaction.apply(session, &actor, &builder.unit, err);
   if (rc == MSG_OK)
-    msg_deliver_put(r->store, builder.unit.puts, builder.unit.put_count);
+    msg_deliver_put(r->store, &builder.unit);
   msg_unit_builder_clear(&builder);
   return rc;
 }
@@ -316,13 +316,10 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
     }
     msg_cond_wait_until(b->changed, b->mtx,
                         deadline_ms - now_ms < INTERRUPT_MS ? deadline_ms : now_ms + INTERRUPT_MS);
-    if (call && call->interrupted) {
-      msg_mutex_unlock(b->mtx);
-      if (call->interrupted(call->arg))
-        rc =
-            msg_err_set(err, MSG_INTERRUPTED, "outbox: the wait was interrupted; delivery goes on");
-      msg_mutex_lock(b->mtx);
-    }
+    msg_mutex_unlock(b->mtx);
+    if (msg_call_interrupted(call))
+      rc = msg_err_set(err, MSG_INTERRUPTED, "outbox: the wait was interrupted; delivery goes on");
+    msg_mutex_lock(b->mtx);
   }
   msg_mutex_unlock(b->mtx);
   return rc;

@@ -66,17 +66,14 @@ static int mark_found(msg_look *l, msg_session *session, const msg_list *found, 
 /* Marks what was found, and moves what was won to *out. Whatever can fail comes before the mark. */
 static int mark(msg_look *l, msg_list *found, size_t max, bool soon, msg_list *out, msg_err *err) {
   bool *won = msg_zalloc(2 * found->n * sizeof *won);
-  int rc = won ? MSG_OK : MSG_NOMEM;
-  if (rc == MSG_OK && out->n > 0)
-    rc = msg_grow(&out->at, &out->cap, out->n + found->n, sizeof *out->at);
-  if (rc != MSG_OK) {
+  if (!won || (out->n > 0 && msg_list_reserve(out, found->n) != MSG_OK)) {
     msg_free(won);
     return msg_err_nomem(err);
   }
   bool *wanted = won + found->n;
   /* Skipping alone must not lock the host's transaction, because the wait goes on. */
   bool takes = select_wanted(l, found, max, wanted) > 0 || out->n > 0;
-  rc = mark_found(l, takes ? l->call->session : msg_call_looks(l->call), found, soon, won, err);
+  int rc = mark_found(l, takes ? l->call->session : msg_call_looks(l->call), found, soon, won, err);
   if (rc == MSG_OK) {
     for (size_t i = 0; i < found->n; i++) {
       if (won[i] && !wanted[i]) {
@@ -161,7 +158,7 @@ static int mark_taken(msg_look *l, finding *f, bool soon, msg_list *out, msg_err
     rc = mark(l, &f->found, n, soon, out, err);
   msg_mutex_lock(node->mtx);
   for (size_t i = 0; i < n; i++)
-    msg_inbox_took(&node->inbox, ids ? &ids[i] : &f->found.at[i].id, 1);
+    msg_inbox_took(&node->inbox, ids ? &ids[i] : &f->found.at[i].id);
   if (rc != MSG_OK)
     msg_inbox_lose(&node->inbox);
   msg_mutex_unlock(node->mtx);

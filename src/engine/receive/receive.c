@@ -359,7 +359,7 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
     retry_ms = c->wait->waits ? msg_bid_due(&c->bid) : MSG_NEVER;
   }
   msg_policies_release(policies);
-  msg_wait_until(c->wait, retry_ms);
+  c->wait->look_ms = retry_ms;
   return rc;
 }
 

@@ -154,8 +154,7 @@ static int claim_with_reservation(topic_claim *c, msg_session *session, msg_err 
     }
     if (rc != MSG_LOCKED)
       break;
-    rc = msg_patience_wait(&patience, call->interrupted && call->interrupted(call->arg), "claim",
-                           err);
+    rc = msg_patience_wait(&patience, msg_call_interrupted(call), "claim", err);
     if (rc != MSG_OK) {
       retry_in(t, CLAIMED_POLL_MS);
       return rc == MSG_BUSY ? MSG_OK : rc;

@@ -60,7 +60,7 @@ static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *e
     msg_use_end(&use);
   }
   if (!undo && rc == MSG_OK)
-    msg_deliver_put(channel->store, unit->puts, unit->put_count);
+    msg_deliver_put(channel->store, unit);
   if (!undo)
     txn->in_doubt = rc != MSG_OK && unit->reached;
   for (size_t i = from; i < txn->buffer.n; i++)

@@ -47,7 +47,7 @@ int msg_route_store(msg_use *u, msg_session *session, msg_unit *unit, msg_err *e
     return rc;
   rc = MSG_STORE(u, session, put, &u->actor, unit->puts, unit->put_count, err);
   if (rc == MSG_OK)
-    msg_deliver_put(u->node->store, unit->puts, unit->put_count);
+    msg_deliver_put(u->node->store, unit);
   return rc;
 }
 

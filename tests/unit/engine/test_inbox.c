@@ -174,7 +174,7 @@ static void what_is_being_taken_is_nobody_elses(void **state) {
   msg_list_add(&found)->id = id;
   msg_inbox_looked(&b, &found);
   assert_int_equal(found.n, 0);
-  msg_inbox_took(&b, &id, 1);
+  msg_inbox_took(&b, &id);
   msg_list_add(&found)->id = id;
   msg_inbox_looked(&b, &found);
   assert_int_equal(found.n, 1);
