@@ -5,6 +5,7 @@
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 #include <unistd.h>
@@ -194,6 +195,16 @@ void msg_thread_join(msg_thread *t) {
   msg_free(t);
 }
 
+void msg_thread_stop(msg_thread *t, msg_mutex *m, msg_cond *c, bool *stop) {
+  if (!t)
+    return;
+  msg_mutex_lock(m);
+  *stop = true;
+  msg_cond_broadcast(c);
+  msg_mutex_unlock(m);
+  msg_thread_join(t);
+}
+
 /* --- fork ---------------------------------------------------------------------------------- */
 
 /* Fork while nobody holds our static locks, so that the child can use them, and what they guard is
@@ -261,4 +272,10 @@ void msg_once_per_fork(int *flag, void (*f)(void)) {
   int generation = msg_fork_generation();
   if (__atomic_load_n(flag, __ATOMIC_ACQUIRE) != 2 * generation + 2)
     run_once(flag, generation, true, f);
+}
+
+void msg_atexit_once(bool *flag, void (*f)(void)) {
+  msg_global_lock();
+  *flag = *flag || atexit(f) == 0;
+  msg_global_unlock();
 }

@@ -39,6 +39,8 @@ int msg_thread_start(msg_thread **out, const char *name, void (*run)(void *), vo
                      msg_err *err);
 /** Join and free. NULL allowed. Never from the thread itself. */
 void msg_thread_join(msg_thread *t);
+/** Set *stop under `m`, wake the waiters of `c`, and join the thread. NULL does nothing. */
+void msg_thread_stop(msg_thread *t, msg_mutex *m, msg_cond *c, bool *stop);
 /** Give up a thread at process exit. It must not be joined afterwards, and `t` is not freed. */
 void msg_thread_detach(msg_thread *t);
 
@@ -48,6 +50,8 @@ void msg_thread_detach(msg_thread *t);
 void msg_once(int *flag, void (*f)(void));
 /** The same, but f runs again in a forked child: for identities and seeds. */
 void msg_once_per_fork(int *flag, void (*f)(void));
+/** Call atexit(f) once per `flag`, which is a zeroed static. This takes the global lock. */
+void msg_atexit_once(bool *flag, void (*f)(void));
 /** A number that a child made by fork() does not share with its parent. The first call installs the
  *  atfork handlers. Thread: any; cheap. */
 int msg_fork_generation(void);

@@ -1,7 +1,6 @@
 /* dispatcher.c - starts, shares and stops the dispatchers of a process. */
 #include "engine/dispatch/dispatcher.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/mem.h"
@@ -38,13 +37,7 @@ static void stop_thread(msg_dispatcher *d) {
   msg_thread *thread = d->thread;
   d->thread = NULL;
   msg_global_unlock();
-  if (!thread)
-    return;
-  msg_mutex_lock(d->mtx);
-  d->stop = true;
-  msg_cond_broadcast(d->work);
-  msg_mutex_unlock(d->mtx);
-  msg_thread_join(thread);
+  msg_thread_stop(thread, d->mtx, d->work, &d->stop);
 }
 
 static void destroy(msg_dispatcher *d) {
@@ -84,10 +77,6 @@ static void drain_at_exit(void) {
   msg_global_unlock();
 }
 
-static void register_exit(void) {
-  (void)atexit(drain_at_exit);
-}
-
 /* Takes a reference to the queue's dispatcher. If there is none, `made` (or NULL) becomes it. */
 static msg_dispatcher *share(const msg_node *node, msg_dispatcher *made) {
   msg_global_lock();
@@ -119,8 +108,8 @@ int msg_dispatcher_acquire(msg_node *node, msg_session *session, msg_dispatcher 
     return *out ? MSG_OK : msg_err_nomem(err);
   }
   /* Exit handlers run in reverse order, and ours must precede that of a remote store's driver. */
-  static int local_once, remote_once;
-  msg_once(msg_session_is_local(session) ? &local_once : &remote_once, register_exit);
+  static bool local_once, remote_once;
+  msg_atexit_once(msg_session_is_local(session) ? &local_once : &remote_once, drain_at_exit);
 
   msg_registry_ref(node->store);
   *d = (msg_dispatcher){.store = node->store,

@@ -1,7 +1,6 @@
 #include "engine/monitor/monitor.h"
 
 #include <stdatomic.h>
-#include <stdlib.h>
 
 #include "base/mem.h"
 #include "base/thread.h"
@@ -36,10 +35,6 @@ static void finish_samples(void) {
 static void reset_samples(void) {
   atomic_store(&sampling, 0);
   atomic_store(&sampling_generation, msg_fork_generation());
-}
-
-static void register_exit(void) {
-  (void)atexit(finish_samples);
 }
 
 static void run(void *arg) {
@@ -77,7 +72,8 @@ static int open_session(msg_node *node, msg_session **out, msg_err *err) {
 }
 
 int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, msg_err *err) {
-  static int reset_once, local_once, remote_once;
+  static int reset_once;
+  static bool local_once, remote_once;
   msg_once_per_fork(&reset_once, reset_samples);
   msg_monitor *m = msg_zalloc(sizeof *m);
   if (!m)
@@ -88,7 +84,7 @@ int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, ms
   int rc = m->mtx && m->wake ? open_session(node, &m->session, err) : msg_err_nomem(err);
   if (rc == MSG_OK) {
     /* Exit handlers run in reverse order, and ours must precede that of a remote store's driver. */
-    msg_once(msg_session_is_local(m->session) ? &local_once : &remote_once, register_exit);
+    msg_atexit_once(msg_session_is_local(m->session) ? &local_once : &remote_once, finish_samples);
     rc = msg_thread_start(&m->thread, "msg-monitor", run, m, err);
   }
   if (rc == MSG_OK)
@@ -101,13 +97,7 @@ int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, ms
 void msg_monitor_stop(msg_monitor *monitor) {
   if (!monitor)
     return;
-  if (monitor->thread) {
-    msg_mutex_lock(monitor->mtx);
-    monitor->stopping = true;
-    msg_cond_broadcast(monitor->wake);
-    msg_mutex_unlock(monitor->mtx);
-    msg_thread_join(monitor->thread);
-  }
+  msg_thread_stop(monitor->thread, monitor->mtx, monitor->wake, &monitor->stopping);
   if (monitor->session)
     monitor->session->ops->session_close(monitor->session);
   msg_cond_free(monitor->wake);

@@ -1,6 +1,5 @@
 #include "engine/outbox/relay.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/mem.h"
@@ -409,10 +408,6 @@ static void stop_at_exit(void) {
   reap(STOP_MS);
 }
 
-static void register_exit(void) {
-  (void)atexit(stop_at_exit);
-}
-
 /* Takes a reference to the matching relay. If there is none, `made` (or NULL) becomes it. */
 static msg_relay *share(const msg_store *store, const msg_outbox_file *file, msg_relay *made) {
   int generation = msg_fork_generation();
@@ -437,14 +432,14 @@ static msg_relay *share(const msg_store *store, const msg_outbox_file *file, msg
 int msg_relay_acquire(msg_store *store, const msg_settings *settings, const msg_outbox_ops *ops,
                       const msg_outbox_file *file, const char *destination, msg_relay **out,
                       msg_err *err) {
-  static int exit_once;
+  static bool exit_once;
   msg_outbox_file identified = *file;
   ops->identify(&identified);
   *out = share(store, &identified, NULL);
   if (*out)
     return MSG_OK;
 
-  msg_once(&exit_once, register_exit);
+  msg_atexit_once(&exit_once, stop_at_exit);
   msg_relay *r = msg_zalloc(sizeof *r);
   if (!r)
     return msg_err_nomem(err);

@@ -93,13 +93,7 @@ void msg_renewal_set(msg_renewal *renewal, const msg_list *jobs) {
 void msg_renewal_stop(msg_renewal *renewal) {
   if (!renewal)
     return;
-  if (renewal->thread) {
-    msg_mutex_lock(renewal->mutex);
-    renewal->stopping = true;
-    msg_cond_broadcast(renewal->changed);
-    msg_mutex_unlock(renewal->mutex);
-    msg_thread_join(renewal->thread);
-  }
+  msg_thread_stop(renewal->thread, renewal->mutex, renewal->changed, &renewal->stopping);
   if (renewal->session)
     renewal->session->ops->session_close(renewal->session);
   msg_cond_free(renewal->changed);
