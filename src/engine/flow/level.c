@@ -271,12 +271,6 @@ static int add_record(void *list, const msg_named_record *record, msg_err *err) 
   return add_topic(list, record->name, 0, decode(record->body, record->version));
 }
 
-static void clear_topics(topic_list *l) {
-  for (size_t i = 0; i < l->n; i++)
-    msg_free(l->at[i].name);
-  msg_free(l->at);
-}
-
 static int compare_topics(const void *a, const void *b) {
   return strcmp(((const struct topic_entry *)a)->name, ((const struct topic_entry *)b)->name);
 }
@@ -304,7 +298,9 @@ int msg_level_list(msg_session *session, msg_level_fn fn, void *arg, msg_err *er
     row.full = row.policy && is_full(&row.policy->policy, row.depth, full_at);
     rc = fn(arg, &row);
   }
-  clear_topics(&topics);
+  for (size_t i = 0; i < topics.n; i++)
+    msg_free(topics.at[i].name);
+  msg_free(topics.at);
   msg_policies_release(policies);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }

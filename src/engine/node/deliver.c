@@ -1,5 +1,4 @@
-#include "engine/node/deliver.h"
-
+/* deliver.c - puts what a store's watch pushes into the inboxes of this process's nodes. */
 #include <string.h>
 
 #include "base/clock.h"

@@ -2,7 +2,7 @@
 
 #include "base/clock.h"
 #include "engine/node/cursor_int.h"
-#include "engine/node/deliver.h"
+#include "engine/node/node_int.h"
 
 /* A store that was opened offline learns this only when it connects. */
 static bool pushes(const msg_cursor *c) {

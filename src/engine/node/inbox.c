@@ -233,17 +233,6 @@ void msg_inbox_took(msg_inbox *b, const msg_oid *id) {
 
 /* --- looks at the store -------------------------------------------------------------------- */
 
-bool msg_inbox_look(msg_inbox *b) {
-  bool first = !b->looking;
-  b->looking = true;
-  return first;
-}
-
-void msg_inbox_look_end(msg_inbox *b) {
-  b->looking = false;
-  b->taken_count = 0;
-}
-
 /* Nobody else has it. */
 static bool is_free(void *inbox, size_t i, const msg_message *m) {
   (void)i;

@@ -83,9 +83,6 @@ void msg_inbox_asked(msg_inbox *b, const msg_list *list, const bool *still, uint
 int msg_inbox_taking(msg_inbox *b, const msg_list *list);
 /** The mark of this one is done. */
 void msg_inbox_took(msg_inbox *b, const msg_oid *id);
-/** A look at the store begins. False: there is one. */
-bool msg_inbox_look(msg_inbox *b);
-void msg_inbox_look_end(msg_inbox *b);
 /** A look gave these: they go from the inbox, and those that another thread takes or took meanwhile
  *  go from the list. */
 void msg_inbox_looked(msg_inbox *b, msg_list *found);

@@ -5,7 +5,6 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/node/node_int.h"
-#include "engine/node/registry_int.h"
 
 static msg_node *nodes; /* guarded by the registry's lock */
 

@@ -174,12 +174,25 @@ void msg_look_handed(msg_node *node, const msg_list *out, size_t from, enum msg_
 
 /* ---- what comes: deliver.c ---- */
 
+/** To every node that wants it; an exclusive one to a claim that waits. Owns: event->message, which
+ *  is emptied. False: no memory, everybody shall look at the store. Thread: the cursor's. */
+bool msg_deliver(msg_store *store, msg_event *event);
+/** Wake the waits of the nodes that got something. */
+void msg_deliver_ring(msg_store *store);
 /** How many messages an inbox holds. */
 size_t msg_look_inbox_max(const msg_policy *policy);
 /** This process stored the unit: a later call finds its sends, told by the watch or not. */
 void msg_deliver_put(msg_store *store, msg_unit *unit);
 /** Some of the store's messages were removed or changed by this process. */
 void msg_deliver_doubt(msg_store *store);
+
+/* ---- stores: registry.c ---- */
+
+/** The cursor of a registered store, with one more reference to the store. NULL: not registered, or
+ *  by another process. */
+msg_cursor *msg_registry_cursor(msg_store *store);
+/** Moves a store from one fork generation to another. The caller holds the global lock. */
+void msg_registry_inherit_locked(const msg_store *store, int parent, int child);
 
 /* ---- nodes: node.c ---- */
 

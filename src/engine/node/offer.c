@@ -4,11 +4,9 @@
 
 #include "base/mem.h"
 
-#define OFFERS_MAX 100
-
 void msg_bid_open(msg_bid *b, msg_node *node, const msg_pattern *pattern, size_t count) {
   *b = (msg_bid){.node = node, .pattern = pattern};
-  b->most = count < OFFERS_MAX ? count : OFFERS_MAX;
+  b->most = count < MSG_OFFERS_MAX ? count : MSG_OFFERS_MAX;
   msg_mutex_lock(node->mtx);
   b->next = node->bids;
   node->bids = b;
@@ -48,26 +46,20 @@ int64_t msg_bid_due(msg_bid *b) {
   return at_ms;
 }
 
-int msg_bid_take(msg_bid *b, int64_t now_ms, msg_oid **ids, size_t *n) {
+size_t msg_bid_take(msg_bid *b, int64_t now_ms, msg_oid ids[MSG_OFFERS_MAX]) {
   size_t kept = 0, taken = 0;
   msg_mutex_lock(b->node->mtx);
-  msg_oid *out = b->n > 0 ? msg_alloc(b->n * sizeof *out) : NULL;
-  bool nomem = b->n > 0 && !out;
   for (size_t i = 0; i < b->n; i++) {
-    if (!nomem && b->at[i].at_ms > now_ms) {
+    if (b->at[i].at_ms > now_ms) {
       b->at[kept++] = b->at[i];
       continue;
     }
-    if (out)
-      out[taken++] = b->at[i].parcel->message.id;
+    ids[taken++] = b->at[i].parcel->message.id;
     msg_parcel_unref(b->at[i].parcel);
   }
   b->n = kept;
-  b->look = b->look || nomem;
   msg_mutex_unlock(b->node->mtx);
-  *ids = out;
-  *n = taken;
-  return nomem ? MSG_NOMEM : MSG_OK;
+  return taken;
 }
 
 /* --- offering ------------------------------------------------------------------------------ */

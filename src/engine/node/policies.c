@@ -148,13 +148,3 @@ int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **ou
   msg_mutex_unlock(node->mtx);
   return MSG_OK;
 }
-
-int msg_policies_lookup(msg_node *node, const msg_call *call, const char *topic,
-                        msg_topic_policy *out, msg_err *err) {
-  msg_policies *set = NULL;
-  int rc = msg_policies_acquire(node, call, &set, err);
-  if (rc == MSG_OK)
-    *out = *msg_policies_find(set, topic);
-  msg_policies_release(set);
-  return rc;
-}

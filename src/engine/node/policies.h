@@ -47,9 +47,6 @@ void msg_policies_release(msg_policies *set);
 const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic);
 /** Return that row's policy, or msg_topic_policy_none. */
 const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *topic);
-/** Acquire, find and release in one step. */
-int msg_policies_lookup(msg_node *node, const msg_call *call, const char *topic,
-                        msg_topic_policy *out, msg_err *err);
 
 /* Incrementing this makes all nodes of the process read their policies and schedules again. */
 extern atomic_uint msg_records_generation;

@@ -6,8 +6,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/thread.h"
-#include "engine/node/cursors.h"
-#include "engine/node/registry_int.h"
+#include "engine/node/node_int.h"
 
 typedef struct entry {
   /* immutable after add */

@@ -11,9 +11,7 @@ static void release_detached(msg_channel *channel) {
   const msg_txn *txn = channel->txn;
   for (msg_channel_file **link = &channel->files; *link;) {
     msg_channel_file *f = *link;
-    msg_relay_status status;
-    msg_relay_get_status(f->relay, &status);
-    bool needed = status.count > 0 || txn->recorded ||
+    bool needed = msg_relay_get_status(f->relay).count > 0 || txn->recorded ||
                   txn->ops->is_attached(txn->host, &msg_relay_backlog(f->relay)->file);
     for (size_t i = 0; !needed && i < txn->buffer.n; i++)
       needed = txn->buffer.at[i]->discard_file == f;
@@ -95,10 +93,10 @@ static int catch_up(msg_channel *channel, enum msg_relay_wait how, int64_t timeo
 }
 
 bool msg_channel_offline(const msg_channel *channel) {
-  msg_relay_status relay = {0};
-  for (const msg_channel_file *f = channel->files; f && !relay.outage; f = f->next)
-    msg_relay_get_status(f->relay, &relay);
-  return relay.outage || channel->settings.offline;
+  for (const msg_channel_file *f = channel->files; f; f = f->next)
+    if (msg_relay_get_status(f->relay).outage)
+      return true;
+  return channel->settings.offline;
 }
 
 int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err) {

@@ -38,10 +38,9 @@ int msg_channel_pending(msg_channel *channel, msg_pending_fn fn, void *arg, msg_
   int64_t number = 0;
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
     const msg_backlog *b = msg_relay_backlog(f->relay);
-    msg_relay_status status;
     /* Rows of another process may be delivered already, which only their receipts can tell. */
     msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, NULL, NULL);
-    msg_relay_get_status(f->relay, &status);
+    msg_relay_status status = msg_relay_get_status(f->relay);
     msg_pending common = {.file = number++,
                           .attempts = status.attempts,
                           .error = status.attempts ? status.error.text : NULL};
@@ -60,13 +59,11 @@ int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeou
   int rc = refresh(channel, err);
   *remaining = 0;
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
-    msg_relay_status status;
     int64_t left_ms = deadline_ms - msg_clock_mono_ms();
     if (msg_relay_wait(f->relay, MSG_RELAY_FLUSH, left_ms > 0 ? left_ms : 0, call, err) ==
         MSG_INTERRUPTED)
       return MSG_INTERRUPTED;
-    msg_relay_get_status(f->relay, &status);
-    *remaining += (int64_t)status.count;
+    *remaining += (int64_t)msg_relay_get_status(f->relay).count;
   }
   return rc;
 }

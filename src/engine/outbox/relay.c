@@ -253,12 +253,13 @@ msg_backlog *msg_relay_backlog(msg_relay *relay) {
   return &relay->backlog;
 }
 
-void msg_relay_get_status(msg_relay *relay, msg_relay_status *out) {
+msg_relay_status msg_relay_get_status(msg_relay *relay) {
   const msg_backlog *b = &relay->backlog;
   msg_mutex_lock(b->mtx);
-  *out = (msg_relay_status){b->count, b->bytes, relay->retry.failures, relay->retry.error,
-                            relay->outage};
+  msg_relay_status status = {b->count, b->bytes, relay->retry.failures, relay->retry.error,
+                             relay->outage};
   msg_mutex_unlock(b->mtx);
+  return status;
 }
 
 void msg_relay_report_outage(msg_relay *relay, const msg_err *error) {

@@ -27,7 +27,7 @@ void msg_relay_release(msg_relay *relay);
 void msg_relay_finish(msg_relay *relay);
 
 msg_backlog *msg_relay_backlog(msg_relay *relay);
-void msg_relay_get_status(msg_relay *relay, msg_relay_status *out);
+msg_relay_status msg_relay_get_status(msg_relay *relay);
 
 /** Reports that the store did not answer. The relay probes it until it does. */
 void msg_relay_report_outage(msg_relay *relay, const msg_err *error);

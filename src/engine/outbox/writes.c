@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/process.h"
+#include "base/sort.h"
 #include "base/str.h"
 #include "engine/outbox/channel.h"
 
@@ -24,11 +25,8 @@ static int end_call(msg_txn *txn, size_t first, int rc, msg_err *err) {
 
 static size_t backlog_bytes(const msg_channel *channel) {
   size_t bytes = 0;
-  for (const msg_channel_file *f = channel->files; f; f = f->next) {
-    msg_relay_status status;
-    msg_relay_get_status(f->relay, &status);
-    bytes += status.bytes;
-  }
+  for (const msg_channel_file *f = channel->files; f; f = f->next)
+    bytes += msg_relay_get_status(f->relay).bytes;
   return bytes;
 }
 
@@ -97,6 +95,8 @@ int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t
 
 /* --- claims in the store ------------------------------------------------------------------- */
 
+enum { CLAIMED = 1U << MSG_STATE_CLAIMED };
+
 static int compare_ids(const void *a, const void *b) {
   return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);
 }
@@ -129,14 +129,8 @@ static int read_messages(msg_channel *channel, const msg_settle_item *items, siz
     msg_message_clear(&m);
   }
   find->ops->find_close(find);
-  if (out->n > 0)
-    qsort(out->at, out->n, sizeof *out->at, compare_ids);
+  msg_sort(out->at, out->n, sizeof *out->at, compare_ids);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
-}
-
-static int read_claims(msg_channel *channel, const msg_settle_item *items, size_t n, msg_list *out,
-                       msg_err *err) {
-  return read_messages(channel, items, n, 1U << MSG_STATE_CLAIMED, out, err);
 }
 
 static const msg_message *find_message(const msg_list *sorted, const msg_oid *id) {
@@ -234,7 +228,7 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
     msg_channel_refresh(channel, MSG_REFRESH_ADDED, NULL);
   int rc = msg_channel_await_settles(channel, items, n, err);
   if (rc == MSG_OK)
-    rc = read_claims(channel, items, n, &claims, err);
+    rc = read_messages(channel, items, n, CLAIMED, &claims, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *claim = find_claim(&claims, &items[i], how->verb, actor->node);
     items[i].done = claim && !is_settled(channel, &claim->id);
@@ -282,7 +276,7 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
     return msg_err_nomem(err);
   size_t n = 0;
   msg_list claims = MSG_LIST_INIT;
-  int rc = read_claims(channel, settle->items, settle->n, &claims, err);
+  int rc = read_messages(channel, settle->items, settle->n, CLAIMED, &claims, err);
   int64_t soon_ms = msg_clock_now_ms() + LEASE_MARGIN_MS;
   for (size_t i = 0; rc == MSG_OK && i < settle->n; i++) {
     const msg_message *claim =
@@ -313,7 +307,7 @@ struct redelivery {
 
 /* A job whose lease has merely ended is delivered, as it is on its first attempt. Claiming it
  * again instead would use up all its attempts if the lease is shorter than a write. */
-enum { UNACKED = 1U << MSG_STATE_CLAIMED | 1U << MSG_STATE_READY | 1U << MSG_STATE_DEAD };
+enum { UNACKED = CLAIMED | 1U << MSG_STATE_READY | 1U << MSG_STATE_DEAD };
 
 static bool is_deliverable(void *arg, size_t i, const msg_message *m) {
   const struct redelivery *r = arg;

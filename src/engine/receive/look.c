@@ -360,21 +360,20 @@ static void remember(msg_look *l, const msg_unseen *query) {
 /* One look at a time: what it finds is for all. False: another's is over now, which may do. */
 static bool begin_turn(msg_look *l) {
   msg_node *node = l->use->node;
-  bool first;
   msg_mutex_lock(node->mtx);
-  first = msg_inbox_look(&node->inbox);
-  while (!first && node->inbox.looking)
+  bool ours = !node->inbox.looking || !l->goes_on;
+  while (node->inbox.looking)
     msg_cond_wait_until(node->looked_on, node->mtx, MSG_NEVER);
-  if (!first && !l->goes_on)
-    first = msg_inbox_look(&node->inbox);
+  node->inbox.looking = ours;
   msg_mutex_unlock(node->mtx);
-  return first;
+  return ours;
 }
 
 static void end_turn(msg_look *l) {
   msg_node *node = l->use->node;
   msg_mutex_lock(node->mtx);
-  msg_inbox_look_end(&node->inbox);
+  node->inbox.looking = false;
+  node->inbox.taken_count = 0;
   bool more = node->inbox.n > 0;
   msg_cond_broadcast(node->looked_on);
   msg_mutex_unlock(node->mtx);

@@ -44,17 +44,15 @@ static void remember_listen(msg_node *node, const char *pattern) {
 }
 
 static void forget_listen(msg_node *node, const char *pattern) {
-  msg_pattern *old = NULL;
   msg_mutex_lock(node->mtx);
   msg_listening *l = find_listen_locked(node, pattern);
   node->matches.changes++;
   if (l) {
-    old = l->pattern;
+    msg_pattern_free(l->pattern);
     *l = node->listens[--node->listen_count];
   }
   msg_inbox_lose(&node->inbox); /* what came by it is not wanted any more */
   msg_mutex_unlock(node->mtx);
-  msg_pattern_free(old);
 }
 
 void msg_node_forget(msg_node *node) {
@@ -237,33 +235,24 @@ int msg_node_await(msg_node *node, msg_call *call, const char *pattern, int64_t 
 
 /* --- claims that found nothing ------------------------------------------------------------- */
 
-/* Takes the pattern of the same text out; NULL if there is none. */
-static msg_pattern *take_vain_locked(msg_node *node, const char *text) {
-  for (size_t i = 0; i < node->vain_count; i++) {
-    msg_pattern *p = node->vain[i];
-    if (strcmp(msg_pattern_text(p), text) != 0)
-      continue;
-    node->vain_count--;
-    memmove(&node->vain[i], &node->vain[i + 1], (node->vain_count - i) * sizeof node->vain[0]);
-    return p;
-  }
-  return NULL;
-}
-
 /* Remembers `p` (taken) as claimed in vain, the latest; or forgets its text. */
 static void note_vain(msg_node *node, msg_pattern *p, bool vain) {
-  msg_pattern *old, *oldest = NULL;
+  size_t i = 0;
   msg_mutex_lock(node->mtx);
-  old = node->vain_count > 0 ? take_vain_locked(node, msg_pattern_text(p)) : NULL;
-  if (vain && node->vain_count == MSG_VAIN_MAX)
-    oldest = take_vain_locked(node, msg_pattern_text(node->vain[0]));
+  while (i < node->vain_count && strcmp(msg_pattern_text(node->vain[i]), msg_pattern_text(p)) != 0)
+    i++;
+  if (vain && i == MSG_VAIN_MAX) /* The text is new, and the oldest one makes room for it. */
+    i = 0;
+  if (i < node->vain_count) {
+    msg_pattern_free(node->vain[i]);
+    node->vain_count--;
+    memmove(&node->vain[i], &node->vain[i + 1], (node->vain_count - i) * sizeof node->vain[0]);
+  }
   if (vain)
     node->vain[node->vain_count++] = p;
-  msg_mutex_unlock(node->mtx);
-  msg_pattern_free(old);
-  msg_pattern_free(oldest);
-  if (!vain)
+  else
     msg_pattern_free(p);
+  msg_mutex_unlock(node->mtx);
 }
 
 bool msg_node_claimed_in_vain(msg_node *node, const char *topic) {
@@ -301,7 +290,6 @@ static int claim_by_look(claiming *c, msg_list *out, msg_err *err) {
   int rc = MSG_OK;
   c->epoch = msg_cursor_epoch(u->node->cursor);
   c->policy = u->policy;
-  c->query->offered_count = 0;
   if (c->wait->waits && c->epoch == 0)
     rc = MSG_STORE(u, msg_call_looks(c->call), claimable, &u->actor, c->query, &there, err);
   if (rc == MSG_OK && there)
@@ -312,19 +300,15 @@ static int claim_by_look(claiming *c, msg_list *out, msg_err *err) {
 /* What goes wrong with them is for whoever looks. */
 static int claim_offered(claiming *c, msg_list *out, msg_err *err) {
   msg_use *u = c->use;
-  msg_oid *ids = NULL;
-  int64_t now_ms = c->wait->last ? MSG_NEVER : msg_clock_mono_ms();
-  if (msg_bid_take(&c->bid, now_ms, &ids, &c->query->offered_count) != MSG_OK)
-    return claim_by_look(c, out, err);
-  int rc = MSG_OK;
-  c->query->offered = ids;
-  if (c->query->offered_count > 0)
-    rc = msg_retry_claim(u, c->policies, c->call->session, c->query, out, err);
+  msg_oid ids[MSG_OFFERS_MAX];
+  msg_claim query = *c->query;
+  query.offered = ids;
+  query.offered_count = msg_bid_take(&c->bid, c->wait->last ? MSG_NEVER : msg_clock_mono_ms(), ids);
+  if (query.offered_count == 0)
+    return MSG_OK;
+  int rc = msg_retry_claim(u, c->policies, c->call->session, &query, out, err);
   if (rc != MSG_OK)
     msg_cursor_lose(u->node->cursor);
-  c->query->offered = NULL;
-  c->query->offered_count = 0;
-  msg_free(ids);
   return rc;
 }
 

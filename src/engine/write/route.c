@@ -77,9 +77,11 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
   if (!msg_settings_concurrent(&u->policy->settings, m->exclusive) || m->key || m->group ||
       m->id_given || !msg_oid_is_zero(&m->in_answer_to))
     return MSG_OK;
-  msg_topic_policy policy;
-  int rc = msg_policies_lookup(u->node, call, m->topic, &policy, err);
-  if (rc != MSG_OK || policy.high_water != MSG_POLICY_UNSET)
+  msg_policies *policies = NULL;
+  int rc = msg_policies_acquire(u->node, call, &policies, err);
+  bool limited = msg_policies_find(policies, m->topic)->high_water != MSG_POLICY_UNSET;
+  msg_policies_release(policies);
+  if (rc != MSG_OK || limited)
     return rc;
   return msg_producer_defer(u, call, m, deferred, err);
 }

@@ -12,19 +12,10 @@
 
 /* --- filling ------------------------------------------------------------------------------- */
 
-static int check_recipients(const msg_message *m, msg_err *err) {
-  for (size_t i = 0; i < m->recipient_count; i++) {
-    int rc = msg_node_name_check(m->recipients[i], err);
-    if (rc != MSG_OK)
-      return rc;
-  }
-  return MSG_OK;
-}
-
 static int check(const msg_message *m, const msg_options *o, msg_err *err) {
   int rc = msg_topic_check(m->topic, err);
-  if (rc == MSG_OK)
-    rc = check_recipients(m, err);
+  for (size_t i = 0; rc == MSG_OK && i < m->recipient_count; i++)
+    rc = msg_node_name_check(m->recipients[i], err);
   if (rc == MSG_OK && m->key)
     rc = msg_key_check("key", m->key, err);
   if (rc == MSG_OK && m->group)
@@ -95,17 +86,11 @@ static int fill_sender(msg_use *u, msg_message *m, msg_err *err) {
     m->sender_host = (char *)(uintptr_t)msg_process_host();
     return MSG_OK;
   }
-  char *sender = msg_strdup(u->node->id), *host = msg_strdup(msg_process_host());
-  if (!sender || !host) {
-    msg_free(sender);
-    msg_free(host);
-    return msg_err_nomem(err);
-  }
   msg_free(m->sender);
   msg_free(m->sender_host);
-  m->sender = sender;
-  m->sender_host = host;
-  return MSG_OK;
+  m->sender = msg_strdup(u->node->id);
+  m->sender_host = msg_strdup(msg_process_host());
+  return m->sender && m->sender_host ? MSG_OK : msg_err_nomem(err);
 }
 
 static int fill(msg_use *u, msg_message *m, const msg_options *o, msg_err *err) {
