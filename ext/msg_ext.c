@@ -20,6 +20,7 @@ SQLITE_EXTENSION_INIT1
 #include "ext/transaction/aside.h"
 #include "ext/vtab/pending.h"
 #include "ext/vtab/tables.h"
+#include "store/local/db/connect.h"
 #include "store/local/db/host.h"
 #ifdef MSG_HAVE_MONGODB
 #include "store/local/outbox/table.h"
@@ -143,6 +144,10 @@ static bool allows_aside_local(msg_opened *o) {
   return sqlite3_db_readonly(o->host->db, o->schema) == 0 && o->all_rights && !o->query_only;
 }
 
+static const char *refusal_local(const msg_opened *o, bool closing) {
+  return msg_local_refusal(o->host->db, o->schema, closing);
+}
+
 static void bind_aside_local(msg_opened *o) {
   msg_local_act_for(o->aside, o->host);
 }
@@ -150,6 +155,38 @@ static void bind_aside_local(msg_opened *o) {
 static void close_local(msg_opened *o) {
   msg_free(o->host);
   msg_free(o->schema);
+}
+
+/* msg_file(schema) tells the packages whether and how a second connection may open a database. */
+static int run_file(msg_invocation *in, msg_err *err) {
+  sqlite3 *db = msg_connection_db(in->c);
+  const char *schema;
+  int rc = msg_in_text(in, 0, "schema", &schema, err);
+  if (rc != MSG_OK)
+    return rc;
+  const char *refusal = msg_local_refusal(db, schema, false), *vfs = msg_local_vfs(db, schema);
+  msg_str name = MSG_STR_INIT, json = MSG_STR_INIT;
+  if (refusal)
+    msg_str_append(&name, refusal);
+  else if (sqlite3_vfs_find(vfs) == sqlite3_vfs_find(NULL)) /* Not every driver accepts a URI. */
+    msg_str_append(&name, sqlite3_db_filename(db, schema));
+  else
+    msg_local_append_uri(&name, sqlite3_db_filename(db, schema), vfs);
+  msg_str_append(&json, refusal ? "{\"refusal\":" : "{\"filename\":");
+  msg_str_append_json(&json, name.nomem ? "" : name.s);
+  msg_str_append(&json, "}");
+  if (name.nomem || json.nomem)
+    rc = msg_err_nomem(err);
+  else
+    sqlite3_result_text64(in->ctx, json.s, json.n, SQLITE_TRANSIENT, SQLITE_UTF8);
+  msg_str_clear(&name);
+  msg_str_clear(&json);
+  return rc;
+}
+
+static int register_file(msg_connection *c) {
+  static const msg_function function = {"msg_file", 1, 1, SQLITE_DIRECTONLY, 0, run_file};
+  return msg_functions_add(c, &function, 1);
 }
 
 /* --- the MongoDB store --------------------------------------------------------------------- */
@@ -209,11 +246,12 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
 #endif
 
 static const msg_adapter ADAPTERS[] = {
-    {"local", open_local, check_local, rights_local, host_writes, allows_aside_local,
-     bind_aside_local, close_local, msg_local_write_for, msg_local_keep_leases},
+    {"local", open_local, check_local, rights_local, host_writes, allows_aside_local, refusal_local,
+     msg_local_participant_missing, bind_aside_local, close_local, msg_local_write_for,
+     msg_local_keep_leases},
 #ifdef MSG_HAVE_MONGODB
-    {"mongodb", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL, NULL, NULL},
-    {"mongodb+srv", open_mongo, NULL, NULL, host_writes, NULL, NULL, NULL, NULL, NULL},
+    {.scheme = "mongodb", .open = open_mongo, .host_writes = host_writes},
+    {.scheme = "mongodb+srv", .open = open_mongo, .host_writes = host_writes},
 #endif
 };
 
@@ -267,11 +305,13 @@ static void setup(void) {
 
 static int register_all(msg_connection *c) {
   static int (*const REGISTER[])(msg_connection *) = {
-      msg_table_outbox_register,      msg_table_messages_register, msg_table_queue_register,
-      msg_table_receive_register,     msg_table_status_register,   msg_table_acks_register,
-      msg_table_pending_register,     msg_table_policies_register, msg_table_schedules_register,
-      msg_table_named_locks_register, msg_functions_register,      msg_monitor_register,
-      msg_sparkline_register,
+      msg_table_outbox_register,    msg_table_messages_register,
+      msg_table_queue_register,     msg_table_receive_register,
+      msg_table_status_register,    msg_table_acks_register,
+      msg_table_pending_register,   msg_table_policies_register,
+      msg_table_schedules_register, msg_table_named_locks_register,
+      msg_functions_register,       msg_monitor_register,
+      msg_sparkline_register,       register_file,
   };
   int rc = SQLITE_OK;
   for (size_t i = 0; rc == SQLITE_OK && i < sizeof REGISTER / sizeof REGISTER[0]; i++)

@@ -68,6 +68,17 @@ int msg_connection_open_channel(msg_connection *c, msg_opened *o, const msg_outb
   return msg_channel_open(&c->txn, o->node, o->session, cluster, read_only, &o->channel, err);
 }
 
+static const char *refusal(const msg_opened *o, bool closing) {
+  const char *reason = o->adapter->refusal ? o->adapter->refusal(o, closing) : NULL;
+  if (reason || msg_store_has(msg_node_store(o->node), MSG_CAP_OWN))
+    return reason;
+  return "the database has no file on disk";
+}
+
+const char *msg_opened_refusal(const msg_opened *o) {
+  return refusal(o, false);
+}
+
 void msg_opened_free(msg_opened *o) {
   msg_err lost = MSG_ERR_INIT;
   if (o->producer && msg_producer_drain(o->producer, NULL, &lost) != MSG_OK)
@@ -128,7 +139,7 @@ static void withdraw(msg_opened *o) {
   bool leaves = msg_node_automatic(o->node) ||
                 ((store->ops->caps(store) & MSG_CAP_TEND) && msg_node_is_last(o->node));
   leaves = leaves && o->announced;
-  if (!(leaves || o->cache) || !(store->ops->caps(store) & MSG_CAP_OWN) ||
+  if (!(leaves || o->cache) || refusal(o, true) ||
       msg_node_settings(o->node, &settings, NULL) != MSG_OK)
     return;
   settings.busy_timeout_ms = 0;

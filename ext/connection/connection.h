@@ -61,6 +61,10 @@ typedef struct msg_adapter {
   /** May a connection of our own act for the host's? Not where the host's own may not write, or its
    *  authorizer would refuse. NULL: always. */
   bool (*allows_aside)(msg_opened *o);
+  /** Say why no connection of our own may open the node's file now. NULL: the store has no file. */
+  const char *(*refusal)(const msg_opened *o, bool closing);
+  /** Has the store lost the node's participant row? NULL: the store restores it by itself. */
+  bool (*participant_missing)(msg_session *session, const char *node);
   /** Make o->aside act for the host. Called once it is open. NULL: nothing to do. */
   void (*bind_aside)(msg_opened *o);
   /** Free host and schema; session and node are gone by then. Accepts half-filled. */
@@ -80,6 +84,9 @@ void msg_connection_ref(msg_connection *c);
 /** A destructor of SQLite's registrations too, hence void *. NULL allowed. */
 void msg_connection_unref(void *connection);
 sqlite3 *msg_connection_db(msg_connection *c);
+
+/** Returns a static text that says why the node can have no session of its own now, or NULL. */
+const char *msg_opened_refusal(const msg_opened *o);
 
 struct msg_outbox_ops;
 /** For the adapter of a remote store, once node and session are open: fills o->channel. */

@@ -145,7 +145,11 @@ static int tell_node(const struct examination *x) {
     rc = tell(x, "own connection", "refused",
               "waits inside BEGIN see nothing new: COMMIT before msg_await, msg_claim with a wait "
               "and msg_request");
-  return rc;
+  const char *refusal = msg_opened_refusal(x->o);
+  if (rc != MSG_OK || !refusal)
+    return rc;
+  snprintf(text, sizeof text, "none, because %s", refusal);
+  return tell(x, "own connection", text, NULL);
 }
 
 /* What a check of the registry warned of. */
@@ -230,7 +234,7 @@ static int tell_store(struct examination *x, msg_err *err) {
   msg_call call;
   int rc = tell_node(x);
   if (rc == MSG_OK)
-    rc = msg_dispatch_describe(x->c, x->o, x->fn, x->arg, err);
+    rc = msg_dispatch_describe(x->o, x->fn, x->arg, err);
   if (rc == MSG_OK && x->o->channel)
     rc = msg_channel_describe(x->o->channel, x->fn, x->arg, err);
   if (rc == MSG_OK && x->o->channel)

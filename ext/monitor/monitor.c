@@ -55,11 +55,11 @@ static int run_monitor(msg_invocation *in, msg_err *err) {
                 : msg_connection_node(in->c, NULL, &o, err);
   if (rc != MSG_OK)
     return rc;
-  const msg_store *store = msg_node_store(o->node);
-  if (interval_ms > 0 && !(store->ops->caps(store) & MSG_CAP_OWN))
+  const char *refusal = msg_opened_refusal(o);
+  if (interval_ms > 0 && refusal)
     return msg_err_set(err, MSG_UNSUPPORTED,
-                       "msg_monitor: a background thread cannot reach a database in memory: use a "
-                       "file, or call msg_sample()");
+                       "msg_monitor needs a second connection, but %s: call msg_sample() instead",
+                       refusal);
   if (interval_ms > 0 || keep_ms > 0)
     rc = msg_history_sample(call.session, keep_ms > 0 ? keep_ms : 0, &at_ms, err);
   if (rc == MSG_OK && interval_ms > 0)

@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "engine/monitor/monitor.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/host/program.h"
@@ -22,18 +23,19 @@ static void close_aside(msg_opened *o) {
   o->aside = NULL;
 }
 
-bool msg_aside_exclusive(msg_connection *c, const msg_opened *o) {
-  char mode[16];
-  return o->schema && msg_aside_pragma(c, o, "locking_mode", mode, sizeof mode, NULL) == MSG_OK &&
-         strcmp(mode, "normal") != 0;
-}
-
 /* Not inside a write, which a verb may have begun that uses them. */
 void msg_aside_yield(msg_connection *c) {
   for (msg_opened *o = c->nodes; o; o = o->next) {
-    if ((!o->aside && !o->attached) || sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE ||
-        !msg_aside_exclusive(c, o))
+    if ((!o->aside && !o->attached && !o->monitor) ||
+        sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE)
       continue;
+    const char *refusal = msg_opened_refusal(o);
+    if (!refusal)
+      continue;
+    if (o->monitor)
+      sqlite3_log(SQLITE_WARNING, "msg: msg_monitor was stopped, because %s", refusal);
+    msg_monitor_stop(o->monitor);
+    o->monitor = NULL;
     close_aside(o);
     if (o->attached)
       msg_node_detach(o->node);
@@ -67,15 +69,10 @@ static int open_aside(msg_opened *o, msg_err *err) {
   return rc == MSG_OK ? try_aside(o, err) : rc;
 }
 
-int msg_aside_open(msg_connection *c, msg_opened *o, msg_err *err) {
-  char mode[16];
-  if (o->aside_refused ||
-      !(msg_node_store(o->node)->ops->caps(msg_node_store(o->node)) & MSG_CAP_OWN) || o->aside)
+int msg_aside_open(msg_opened *o, msg_err *err) {
+  if (o->aside || o->aside_refused || msg_opened_refusal(o))
     return MSG_OK;
-  int rc = msg_aside_pragma(c, o, "locking_mode", mode, sizeof mode, err);
-  if (rc != MSG_OK || strcmp(mode, "normal") != 0)
-    return rc;
-  rc = open_aside(o, err);
+  int rc = open_aside(o, err);
   if (rc == MSG_OK)
     return MSG_OK;
   close_aside(o);

@@ -16,7 +16,7 @@ static bool can_step(const beside *b) {
   sqlite3 *db = msg_connection_db(b->c);
   return sqlite3_get_autocommit(db) && sqlite3_txn_state(db, b->o->schema) == SQLITE_TXN_READ &&
          !msg_aside_host_writes(b->c, b->o) && msg_aside_would_help(b->c, b->o) &&
-         msg_aside_allowed(b->o) && msg_aside_open(b->c, b->o, NULL) == MSG_OK && b->o->aside;
+         msg_aside_allowed(b->o) && msg_aside_open(b->o, NULL) == MSG_OK && b->o->aside;
 }
 
 /* Shall a verb that failed so be run again, beside the host? Nothing of it was written. */

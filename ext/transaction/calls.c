@@ -85,7 +85,7 @@ static int look_aside(msg_connection *c, msg_opened *o, enum msg_call_kind kind,
     return may_not_wait(o, err);
   if (!msg_aside_allowed(o))
     return MSG_OK;
-  int rc = msg_aside_open(c, o, err);
+  int rc = msg_aside_open(o, err);
   if (rc != MSG_OK)
     return rc;
   call->aside = o->aside;
@@ -176,6 +176,17 @@ static int announce(msg_connection *c, msg_opened *o, const msg_call *call, msg_
   return rc;
 }
 
+/* When the tables are emptied, the node loses its participant row and its subscriptions. It then
+ * continues like a new node. */
+static void notice_reset(msg_opened *o, const msg_call *call) {
+  bool beside = call->aside || call->session == o->aside;
+  if (!o->announced || !o->adapter->participant_missing ||
+      !o->adapter->participant_missing(beside ? o->aside : o->session, msg_node_id(o->node)))
+    return;
+  o->announced = false;
+  msg_node_forget(o->node);
+}
+
 /* Does the authorizer let us do what we say we do? What was kept under one that does not goes with
  * it: SQLite keeps it even when the authorizer is taken away. */
 int msg_connection_rights(msg_connection *c, msg_opened *o, msg_err *err) {
@@ -245,11 +256,13 @@ static int make_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, 
   if (msg_store_has(store, MSG_CAP_SERVER) && (rc = store->ops->connect(store, err)) != MSG_OK)
     return rc;
   if ((waits(kind) || (kind != MSG_CALL_READ && !o->schema)) && !o->attached &&
-      !msg_aside_exclusive(c, o)) {
+      !msg_opened_refusal(o)) {
     msg_node_attach(o->node);
     o->attached = true;
   }
   rc = place(c, o, kind, &call, err);
+  if (rc == MSG_OK && (kind == MSG_CALL_LOOK || waits(kind)))
+    notice_reset(o, &call);
   if (rc == MSG_OK && kind != MSG_CALL_READ && !call.blind && !o->announced)
     rc = announce(c, o, &call, err);
   pass_warnings(o);

@@ -65,8 +65,8 @@ int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind ki
     return MSG_OK;
   /* The writer's connection would keep the host from locking the file for good. In that case
    * msg_aside_yield has just closed the side connection, which is cheaper to test. */
-  int rc = o->producer && !o->aside && msg_aside_exclusive(c, o) ? msg_dispatch_close(c, o, err)
-                                                                 : MSG_OK;
+  int rc =
+      o->producer && !o->aside && msg_opened_refusal(o) ? msg_dispatch_close(c, o, err) : MSG_OK;
   if (rc == MSG_OK && (kind == MSG_CALL_SETTLE || kind == MSG_CALL_WRITE))
     rc = sync_other_nodes(c, o, err);
   note_state(c, o, call);
@@ -82,12 +82,12 @@ int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind ki
   }
 }
 
-static int open_producer(msg_connection *c, msg_opened *o, msg_err *err) {
+static int open_producer(msg_opened *o, msg_err *err) {
   msg_store *store = msg_node_store(o->node);
   msg_session *session = NULL;
   msg_settings settings;
   /* The side connection shows whether a second connection can use the file at all. */
-  int rc = o->schema ? msg_aside_open(c, o, err) : MSG_OK;
+  int rc = o->schema ? msg_aside_open(o, err) : MSG_OK;
   if (rc != MSG_OK || (o->schema && !o->aside))
     return rc;
   rc = msg_node_settings(o->node, &settings, err);
@@ -111,7 +111,7 @@ int msg_dispatch_allow(msg_connection *c, msg_opened *o, msg_call *call, msg_err
   if (o->concurrent && !o->producer) {
     note_state(c, o, call);
     if (call->autocommit)
-      rc = open_producer(c, o, err);
+      rc = open_producer(o, err);
     call->producer = o->producer;
   }
   call->may_defer = call->producer && (call->autocommit || commits_at_once(c, o, call));
@@ -120,12 +120,9 @@ int msg_dispatch_allow(msg_connection *c, msg_opened *o, msg_call *call, msg_err
 
 /* --- the doctor ---------------------------------------------------------------------------- */
 
-static int describe_buffer(msg_connection *c, msg_opened *o, const msg_settings *settings,
-                           msg_describe_fn fn, void *arg) {
-  const msg_store *store = msg_node_store(o->node);
-  if (o->channel ? settings->offline
-                 : !(store->ops->caps(store) & MSG_CAP_OWN) || o->aside_refused ||
-                       msg_aside_exclusive(c, o))
+static int describe_buffer(msg_opened *o, const msg_settings *settings, msg_describe_fn fn,
+                           void *arg) {
+  if (o->channel ? settings->offline : o->aside_refused || msg_opened_refusal(o))
     return fn(arg, "dispatch", "stored",
               "concurrent dispatch has no effect on an offline node, or on a database that a "
               "second connection cannot open");
@@ -143,14 +140,13 @@ static int describe_buffer(msg_connection *c, msg_opened *o, const msg_settings 
   return rc;
 }
 
-int msg_dispatch_describe(msg_connection *c, msg_opened *o, msg_describe_fn fn, void *arg,
-                          msg_err *err) {
+int msg_dispatch_describe(msg_opened *o, msg_describe_fn fn, void *arg, msg_err *err) {
   msg_settings settings;
   int rc = msg_node_settings(o->node, &settings, err);
   if (rc != MSG_OK)
     return rc;
   if (o->concurrent)
-    rc = describe_buffer(c, o, &settings, fn, arg);
+    rc = describe_buffer(o, &settings, fn, arg);
   if (rc == MSG_OK && o->channel && settings.write_concern != MSG_WRITE_MAJORITY) {
     char members[24];
     (void)snprintf(members, sizeof members, "%lld", (long long)settings.write_concern);

@@ -13,7 +13,6 @@ int msg_dispatch_allow(msg_connection *c, msg_opened *o, msg_call *call, msg_err
 /** Store the connection's buffered sends and close its producer, which stays open on an error. */
 int msg_dispatch_close(msg_connection *c, msg_opened *o, msg_err *err);
 /** List for msg_doctor the settings that give up durability. This needs no network. */
-int msg_dispatch_describe(msg_connection *c, msg_opened *o, msg_describe_fn fn, void *arg,
-                          msg_err *err);
+int msg_dispatch_describe(msg_opened *o, msg_describe_fn fn, void *arg, msg_err *err);
 
 #endif

@@ -27,8 +27,7 @@ static int release_on_new_session(msg_opened *o, struct msg_unfinished *claims) 
   msg_store *store = msg_node_store(o->node);
   msg_session *session;
   msg_settings settings;
-  if (!(store->ops->caps(store) & MSG_CAP_OWN) ||
-      msg_node_settings(o->node, &settings, NULL) != MSG_OK)
+  if (msg_opened_refusal(o) || msg_node_settings(o->node, &settings, NULL) != MSG_OK)
     return MSG_UNSUPPORTED;
   if (!o->attached) /* The host locks the file for itself, so waiting would be useless. */
     settings.busy_timeout_ms = 0;

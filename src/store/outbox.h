@@ -3,6 +3,7 @@
 #ifndef MSG_STORE_OUTBOX_H
 #define MSG_STORE_OUTBOX_H
 
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -27,6 +28,10 @@ typedef struct msg_outbox_file {
   uint64_t identity; /* set by `identify` */
   bool written;      /* the host's transaction holds the write lock */
   bool read_only;
+  /* `open` needs this flag. With a host it records whether a second connection is ruled out, and
+   * without one it obeys that record. */
+  atomic_bool *host_only;
+  bool lockless; /* the way in which the host opened the file rules out a second connection */
 } msg_outbox_file;
 
 enum msg_outbox_access {
@@ -59,10 +64,12 @@ typedef struct msg_outbox_ops {
   int (*written_file)(void *host, const char *preferred, msg_outbox_file *out, msg_err *err);
   /** Tells whether the identified file is still a database of the host. */
   bool (*is_attached)(void *host, const msg_outbox_file *file);
-  /** Notes which file the path names now. `open` refuses another file under that path. */
+  /** Notes which file the path names now, and how the host locks it.
+   *  `open` refuses another file under that path. */
   void (*identify)(msg_outbox_file *file);
   /** Opens the rows of one destination. `host` may be NULL. The arguments must outlive the table.
-   *  Errors: MSG_NOTFOUND without a table; MSG_BUSY after `busy_ms`; MSG_AUTH; MSG_READONLY. */
+   *  Errors: MSG_NOTFOUND without a table; MSG_BUSY after `busy_ms`; MSG_AUTH; MSG_READONLY;
+   *  MSG_UNSUPPORTED if only the host may open the file, and none is given. */
   int (*open)(void *host, const msg_outbox_file *file, const char *destination,
               enum msg_outbox_access access, int64_t busy_ms, msg_outbox_table **out, msg_err *err);
   void (*close)(msg_outbox_table *table);

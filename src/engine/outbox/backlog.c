@@ -154,6 +154,7 @@ int msg_backlog_init(msg_backlog *b, const msg_outbox_ops *ops, const msg_outbox
                      const char *destination, msg_err *err) {
   b->ops = ops;
   b->file = *file;
+  b->file.host_only = &b->host_only;
   b->file.path = msg_strdup(file->path);
   b->file.vfs = msg_strdup(file->vfs);
   b->destination = msg_strdup(destination);

@@ -40,6 +40,7 @@ typedef struct msg_backlog {
   /* immutable after msg_backlog_init */
   const msg_outbox_ops *ops;
   msg_outbox_file file;
+  atomic_bool host_only; /* `file` points to it, and the adapter changes it */
   char *destination;
   msg_oid writer; /* of the rows that this backlog's connections write */
   msg_mutex *mtx; /* guards the members below; never held during I/O */

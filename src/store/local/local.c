@@ -7,6 +7,7 @@
 #include "store/local/admin/depth.h"
 #include "store/local/admin/flow.h"
 #include "store/local/admin/records.h"
+#include "store/local/db/connect.h"
 #include "store/local/db/local.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/holder.h"
@@ -56,12 +57,14 @@ static int has_moved(msg_host *host, msg_err *err) {
                      msg_show(host->schema).s);
 }
 
-/* Does the store's own file lie there, by that name? */
+/* Does the store's own file lie there, by that name, and is it locked in the same way? */
 static bool is_own_file(const msg_local_store *s, msg_host *host, const char *name) {
   struct stat st;
   if (s->path[0])
     return identity_of(name, &st) && (uint64_t)st.st_dev == s->device &&
-           (uint64_t)st.st_ino == s->inode;
+           (uint64_t)st.st_ino == s->inode &&
+           strcmp(msg_local_vfs(host->db, host->schema), s->vfs) == 0 &&
+           !msg_local_lasting_refusal(host->db, host->schema) == !s->refusal;
   sqlite3_file *file = NULL;
   sqlite3_file_control(host->db, host->schema, SQLITE_FCNTL_FILE_POINTER, &file);
   return file == s->file;
@@ -103,8 +106,10 @@ int msg_local_identify(msg_host *host, char *out, msg_err *err) {
     return rc;
   struct stat st;
   if (identity_of(name, &st)) {
-    sqlite3_snprintf(96, out, "local:%llu:%llu", (unsigned long long)st.st_dev,
-                     (unsigned long long)st.st_ino);
+    sqlite3_snprintf(96, out, "local:%llu:%llu:%d:%s", (unsigned long long)st.st_dev,
+                     (unsigned long long)st.st_ino,
+                     msg_local_lasting_refusal(host->db, host->schema) != NULL,
+                     msg_local_vfs(host->db, host->schema));
     return MSG_OK;
   }
   sqlite3_file *file = NULL;
@@ -128,11 +133,9 @@ static void store_free(msg_store *store) {
 int msg_local_open(msg_host *host, msg_store **out, msg_err *err) {
   const char *name = NULL;
   struct stat st;
-  sqlite3_vfs *vfs = NULL;
   int rc = file_name(host, &name, err);
   if (rc != MSG_OK)
     return rc;
-  sqlite3_file_control(host->db, host->schema, SQLITE_FCNTL_VFS_POINTER, &vfs);
   msg_local_store *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
@@ -142,15 +145,13 @@ int msg_local_open(msg_host *host, msg_store **out, msg_err *err) {
   s->device = on_disk ? (uint64_t)st.st_dev : 0;
   s->inode = on_disk ? (uint64_t)st.st_ino : 0;
   sqlite3_file_control(host->db, host->schema, SQLITE_FCNTL_FILE_POINTER, &s->file);
-  s->vfs = msg_strdup(vfs && vfs->zName ? vfs->zName : "");
+  s->vfs = msg_strdup(msg_local_vfs(host->db, host->schema));
+  s->refusal =
+      on_disk ? msg_local_lasting_refusal(host->db, host->schema) : "the database is in memory";
   s->undone = msg_local_undone_new();
-  if (!s->path || !s->vfs || !s->undone)
-    rc = msg_err_nomem(err);
-  else
-    rc = msg_local_identify(host, s->key, err);
-  if (rc != MSG_OK) {
+  if (!s->path || !s->vfs || !s->undone) {
     store_free(&s->base);
-    return rc;
+    return msg_err_nomem(err);
   }
   *out = &s->base;
   return MSG_OK;
@@ -159,7 +160,7 @@ int msg_local_open(msg_host *host, msg_store **out, msg_err *err) {
 static unsigned caps(const msg_store *store) {
   const msg_local_store *s = (const msg_local_store *)store;
   unsigned always = MSG_CAP_HOST_TXN | MSG_CAP_WHOLE;
-  return s->path[0] ? always | MSG_CAP_WATCH | MSG_CAP_OWN : always;
+  return s->refusal ? always : always | MSG_CAP_WATCH | MSG_CAP_OWN;
 }
 
 static const char *place(const msg_store *store) {

@@ -16,8 +16,9 @@ struct msg_host {
   void *arg;
 };
 
-/** Identity of the file behind host: "local:<device>:<inode>", or "local:memory:<pointer>" for a
- * database without a file (one per connection and schema). out: at least 96 bytes. Errors:
+/** Identity of the file behind host: "local:<device>:<inode>:<locking>", or
+ * "local:memory:<pointer>" for a database without a file (one per connection and schema). Hosts
+ * that lock one file in different ways get different stores. out: at least 96 bytes. Errors:
  * MSG_INVALID no such schema, or temp. */
 int msg_local_identify(msg_host *host, char *out, msg_err *err);
 

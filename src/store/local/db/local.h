@@ -13,9 +13,9 @@
 struct msg_local_store {
   msg_store base;
   /* immutable after open */
-  char *path; /* file name, "" without a file */
-  char *vfs;  /* VFS name for our own connections */
-  char key[96];
+  char *path;             /* file name, "" without a file */
+  char *vfs;              /* VFS name for our own connections */
+  const char *refusal;    /* why there can be no connection of our own; NULL if there can */
   uint64_t device, inode; /* of path */
   sqlite3_file *file;     /* SQLite's handle; identity without a path, not to be used */
   /* shared */

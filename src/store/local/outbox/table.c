@@ -3,9 +3,11 @@
 #include <string.h>
 #include <sys/stat.h>
 
+#include "base/hash.h"
 #include "base/mem.h"
 #include "base/patience.h"
 #include "base/str.h"
+#include "store/local/db/connect.h"
 #include "store/local/db/local.h"
 #include "store/local/outbox/changes.h"
 
@@ -20,7 +22,6 @@ enum statement {
   INDEX,
   LOCK,
   PROBE,
-  LOCKING_MODE,
   OLDEST,
   NEWEST,
   BODY,
@@ -38,7 +39,6 @@ static const char *const SQL[STATEMENTS] = {
     [INDEX] = "CREATE INDEX IF NOT EXISTS " TABLE "_destination ON msg_store_outbox(destination)",
     [LOCK] = "DELETE FROM " TABLE " WHERE 0",
     [PROBE] = "SELECT 1 FROM " TABLE " WHERE 0",
-    [LOCKING_MODE] = "PRAGMA \"%w\".locking_mode",
     [OLDEST] = ROWS " ORDER BY seq",
     [NEWEST] = ROWS " ORDER BY seq DESC",
     [BODY] = "SELECT body FROM " TABLE " WHERE seq = ?2",
@@ -72,12 +72,10 @@ static bool describe_file(void *host, int index, msg_outbox_file *out) {
   const char *schema = schema_at(host, index);
   if (!schema)
     return false;
-  const char *path = sqlite3_db_filename(host, schema);
-  sqlite3_vfs *vfs = NULL;
-  if (path && path[0])
-    sqlite3_file_control(host, schema, SQLITE_FCNTL_VFS_POINTER, (void *)&vfs);
-  *out = (msg_outbox_file){.path = vfs && strcmp(vfs->zName, "memdb") != 0 ? path : "",
-                           .vfs = vfs ? vfs->zName : "",
+  const char *path = sqlite3_db_filename(host, schema), *vfs = msg_local_vfs(host, schema);
+  *out = (msg_outbox_file){.path = path && strcmp(vfs, "memdb") != 0 ? path : "",
+                           .vfs = vfs,
+                           .lockless = msg_local_lasting_refusal(host, schema) != NULL,
                            .written = sqlite3_txn_state(host, schema) == SQLITE_TXN_WRITE,
                            .read_only = sqlite3_db_readonly(host, schema) == 1};
   return true;
@@ -85,7 +83,9 @@ static bool describe_file(void *host, int index, msg_outbox_file *out) {
 
 static void identify(msg_outbox_file *file) {
   struct stat status;
-  file->identity = stat(file->path, &status) == 0 ? (uint64_t)status.st_ino : 0;
+  uint64_t inode = stat(file->path, &status) == 0 ? (uint64_t)status.st_ino : 0;
+  uint64_t locking = msg_hash_text(MSG_HASH_INIT, file->lockless ? "" : file->vfs);
+  file->identity = msg_hash_bytes(locking, &inode, sizeof inode);
 }
 
 static int written_file(void *host, const char *preferred, msg_outbox_file *out, msg_err *err) {
@@ -126,7 +126,7 @@ static bool is_successor(sqlite3 *host, const char *schema, const msg_outbox_fil
 static const char *schema_of(sqlite3 *host, const msg_outbox_file *file) {
   msg_outbox_file found;
   for (int i = 0; host && describe_file(host, i, &found); i++)
-    if (strcmp(found.path, file->path) == 0)
+    if (strcmp(found.path, file->path) == 0 && strcmp(found.vfs, file->vfs) == 0)
       return i > 0 && is_successor(host, schema_at(host, i), file) ? NULL : schema_at(host, i);
   return NULL;
 }
@@ -210,18 +210,10 @@ static int use_own(msg_outbox_table *t, bool without_locks, msg_err *err) {
   if (now.identity != t->file->identity)
     return msg_err_set(err, MSG_UNAVAILABLE, "outbox: %s was moved or replaced: open it again",
                        msg_show(now.path).s);
-  msg_str uri = MSG_STR_INIT;
-  msg_str_append(&uri, "file:");
-  for (const char *p = now.path; *p; p++)
-    msg_str_appendf(&uri, "%%%02x", (unsigned char)*p);
-  msg_str_append(&uri, without_locks ? "?immutable=1" : "");
-  int flags = SQLITE_OPEN_URI | SQLITE_OPEN_NOMUTEX | SQLITE_OPEN_PRIVATECACHE |
-              (now.read_only ? SQLITE_OPEN_READONLY : SQLITE_OPEN_READWRITE);
   disconnect(t);
   t->own = true;
   t->schema = "main";
-  int code = uri.nomem ? SQLITE_NOMEM : sqlite3_open_v2(uri.s, &t->db, flags, now.vfs);
-  msg_str_clear(&uri);
+  int code = msg_local_open_file(now.path, now.vfs, !now.read_only, without_locks, &t->db);
   if (code == SQLITE_OK)
     code = sqlite3_db_config(t->db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
   if (code == SQLITE_OK)
@@ -242,19 +234,6 @@ static bool uses_wal(const msg_outbox_table *t) {
          stat(sqlite3_filename_wal(sqlite3_db_filename(t->db, t->schema)), &status) == 0;
 }
 
-static bool holds_file(msg_outbox_table *t) {
-  sqlite3_stmt *stmt;
-  if (sqlite3_txn_state(t->db, t->schema) == SQLITE_TXN_WRITE)
-    return true;
-  if (prepare(t, LOCKING_MODE, &stmt, NULL) != MSG_OK)
-    return false;
-  const unsigned char *mode =
-      sqlite3_step(stmt) == SQLITE_ROW ? sqlite3_column_text(stmt, 0) : NULL;
-  bool exclusive = mode && strcmp((const char *)mode, "exclusive") == 0;
-  sqlite3_reset(stmt);
-  return exclusive;
-}
-
 /* A statement on a missing table would write to the host's error log, at every poll. */
 static int find_table(const msg_outbox_table *t, msg_err *err) {
   int code = sqlite3_table_column_metadata(t->db, t->schema, "msg_store_outbox", NULL, NULL, NULL,
@@ -266,6 +245,10 @@ static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access a
                     msg_err *err) {
   const char *schema = schema_of(host, t->file);
   use_host(t, host, schema);
+  bool host_only = schema ? msg_local_refusal(host, schema, false) != NULL
+                          : t->file->lockless || *t->file->host_only;
+  if (schema)
+    *t->file->host_only = host_only;
   if (host && access == MSG_OUTBOX_WRITE) {
     if (!schema)
       return msg_err_set(err, MSG_UNAVAILABLE, "outbox: %s is no longer attached",
@@ -278,8 +261,11 @@ static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access a
       rc = MSG_OK;
     return rc == MSG_NOTFOUND ? ignored(err) : rc;
   }
-  if (schema && holds_file(t))
+  if (schema && (host_only || sqlite3_txn_state(host, schema) == SQLITE_TXN_WRITE))
     return run(t, PROBE, err);
+  if (host_only)
+    return msg_err_set(err, MSG_UNSUPPORTED, "outbox: %s allows no second connection",
+                       msg_show(t->file->path).s);
 
   int rc = use_own(t, access == MSG_OUTBOX_PEEK, err);
   if (rc == MSG_OK && access == MSG_OUTBOX_PEEK && uses_wal(t))

@@ -112,14 +112,11 @@ static int refresh(local_watch *w, msg_err *err) {
 
 static int still_there(local_watch *w, msg_err *err) {
   struct stat st;
-  char key[sizeof w->store->key];
   int moved = 0;
   if (stat(w->store->path, &st) == 0) {
-    sqlite3_snprintf((int)sizeof key, key, "local:%llu:%llu", (unsigned long long)st.st_dev,
-                     (unsigned long long)st.st_ino);
     if (sqlite3_file_control(w->db, "main", SQLITE_FCNTL_HAS_MOVED, &moved) != SQLITE_OK)
       moved = 0;
-    if (!moved && strcmp(key, w->store->key) == 0)
+    if (!moved && (uint64_t)st.st_dev == w->store->device && (uint64_t)st.st_ino == w->store->inode)
       return MSG_OK;
   }
   return msg_err_set(err, MSG_UNAVAILABLE,
