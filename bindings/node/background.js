@@ -3,7 +3,7 @@
 const { once } = require("node:events");
 const path = require("node:path");
 const threads = require("node:worker_threads");
-const { query, storeOf, targets } = require("./connection.js");
+const { filesOf, query, storeOf, targets } = require("./connection.js");
 /** @typedef {import("./index.js").Database} Database */
 /** @typedef {{sql: string, parameters: unknown[]}} Statement */
 
@@ -25,11 +25,12 @@ function driverOf(db) {
  */
 function describe(db) {
   const settings = query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'");
+  const files = filesOf(db);
   return {
-    files: query(db, "PRAGMA database_list").filter((row) => row.name !== "temp"),
+    files: Object.fromEntries(files.filter((f) => f.filename).map((f) => [f.name, f.filename])),
     target: targets.get(db),
     settings: Object.fromEntries(settings.map((row) => [row.name, row.value])),
-    store: storeOf(db),
+    store: storeOf(db, files),
   };
 }
 

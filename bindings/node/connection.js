@@ -77,13 +77,27 @@ function encodeOptions(options = {}) {
 }
 
 /**
- * Identifies the connection's store. No second connection can open one that is in memory.
+ * Lists the connection's databases. Each has the filename by which a second connection may open it,
+ * or else the extension's reason for a refusal.
  * @param {Database} db
- * @returns {{id: number, inMemory: boolean}}
+ * @returns {Array<{name: string, file: string, filename?: string, refusal?: string}>}
  */
-function storeOf(db) {
-  const [row] = query(db, "SELECT store_id, store FROM msg_cursors WHERE is_current");
-  return { id: row.store_id, inMemory: row.store === ":memory:" };
+function filesOf(db) {
+  return query(db, "PRAGMA database_list").map(({ name, file }) => {
+    const [{ json }] = query(db, "SELECT msg_file(?) AS json", name);
+    return { name, file, ...JSON.parse(json) };
+  });
 }
 
-module.exports = { encodeOptions, getLoadablePath, load, query, storeOf, targets };
+/**
+ * Identifies the connection's store, and says why no second connection can reach it, if none can.
+ * @param {Database} db
+ * @returns {{id: number, refusal?: string}}
+ */
+function storeOf(db, files = filesOf(db)) {
+  const [row] = query(db, "SELECT store_id, store FROM msg_cursors WHERE is_current");
+  if (row.store === ":memory:") return { id: row.store_id, refusal: "the database is in memory" };
+  return { id: row.store_id, refusal: files.find(({ file }) => file === row.store)?.refusal };
+}
+
+module.exports = { encodeOptions, filesOf, getLoadablePath, load, query, storeOf, targets };

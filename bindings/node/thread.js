@@ -10,14 +10,18 @@ let connection;
 let timer;
 
 function connect() {
-  if (workerData.store.inMemory) {
-    throw new Error("A second connection cannot reach messages in memory. Use a database file.");
+  if (workerData.store.refusal) {
+    throw new Error(
+      `This call needs a second connection, but ${workerData.store.refusal}. ` +
+        "Use a database file with ordinary locking.",
+    );
   }
-  const [main, ...attached] = workerData.files;
-  const db = new (require(workerData.driver))(main.file || ":memory:");
+  const { main, ...attached } = workerData.files;
+  const db = new (require(workerData.driver))(main ?? ":memory:");
   try {
-    for (const { name, file } of attached) query(db, "ATTACH ? AS ?", file, name);
-    load(db, workerData.target, workerData.settings);
+    for (const [name, file] of Object.entries(attached)) query(db, "ATTACH ? AS ?", file, name);
+    // The setting offline needs the outbox in the main file.
+    load(db, workerData.target, main ? workerData.settings : { ...workerData.settings, offline: false });
     if (storeOf(db).id !== workerData.store.id) {
       throw new Error(
         "This connection's store was opened in SQL, so a second connection cannot find it. " +

@@ -98,7 +98,7 @@ class Worker {
     if (db.inTransaction) throw new Error("A worker cannot start inside a transaction. Commit first.");
     const { idleMs = Infinity, handleSignals } = this.#options;
     const leaseMs = this.#options.leaseMs ?? query(db, "SELECT msg_config('lease_ms') AS ms")[0].ms;
-    const background = storeOf(db).inMemory ? undefined : new Background(db);
+    const background = storeOf(db).refusal ? undefined : new Background(db);
 
     // After the first signal the listeners are gone, so a second one has its usual effect.
     const signals = handleSignals ? ["SIGINT", "SIGTERM"] : [];
@@ -138,7 +138,7 @@ class Worker {
 
   /**
    * Returns the next job, if there is one. It outlasts a locked file or an outage.
-   * @param {Background | undefined} background A database in memory has none, and is polled.
+   * @param {Background | undefined} background Without one, the worker polls.
    * @param {number} leaseMs
    * @param {number} waitMs
    * @returns {Promise<Job | undefined>}

@@ -209,6 +209,34 @@ test("a database in memory", async () => {
   assert.equal(await worker(() => {}).run(), 1);
 });
 
+function openUri(name, parameters) {
+  db.close();
+  db = new Database(`file:${name}.db?${parameters}`);
+  db.exec("CREATE TABLE done(value)");
+  msg.load(db, target);
+}
+
+test("a file without shared locks gets no second connection", async () => {
+  for (const [reason, parameters, mode] of [["nolock", "nolock=1", "normal"], ["exclusive", "", "exclusive"]]) {
+    openUri(topic + reason, parameters);
+    db.pragma(`locking_mode = ${mode}`);
+    msg.enqueue(db, topic, 1);
+    assert.equal(await worker(record).run(), 1);
+    assertState([1], []);
+    await assert.rejects(msg.request(db, "nobody", 1, 1), RegExp(target === "local" ? reason : "no answer"));
+  }
+});
+
+test("the second connection uses the same VFS", async () => {
+  openUri(`${topic}-dotfile`, "vfs=unix-dotfile");
+  msg.enqueue(db, topic, 1);
+  const ordinary = new Database(`${topic}-dotfile.db`);
+  ordinary.exec("BEGIN EXCLUSIVE"); // This blocks only connections with the default VFS.
+  const blocked = worker(record, { onError: () => blocked.stop() });
+  assert.equal(await blocked.run(), 1);
+  ordinary.close();
+});
+
 test("misuse is refused before a claim", async () => {
   assert.throws(() => worker(record, { lease: 5 }), /leaseMs/);
   assert.throws(() => worker(record, { idleMs: -1 }), /idleMs/);

@@ -10,5 +10,5 @@ class Node(Case):
         tests = shutil.copy(SOURCE / "tests/packages/node.test.js", self.folder)
         for target, other in (("local", MONGODB), (MONGODB, "local")):
             with self.subTest(target=target):
-                output = self.run_program("node", "--test-reporter=tap", tests, target, other)
+                output = self.run_program("node", "--test-reporter=tap", tests, target, other, SQLITE_USE_URI="1")
                 self.assertRegex(output, r"# pass [1-9]")

@@ -7,6 +7,7 @@ import threading
 import time
 from contextlib import closing
 from datetime import datetime, timedelta, timezone
+from unittest import mock
 
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, Case, column
@@ -299,6 +300,36 @@ class Local(Case):
             self.assertEqual(self.worker(str).run(), 1)
             self.enqueue(2)
             self.assertEqual(asyncio.run(self.worker(str).run_async()), 1)
+
+    def open_uri(self, name, parameters):
+        self.db = sqlite3.connect(f"file:{self.folder / name}?{parameters}", uri=True)
+        self.addCleanup(self.db.close)
+        self.db.execute("CREATE TABLE done(value)")
+        msg.load(self.db, self.target)
+
+    def test_a_file_without_shared_locks_gets_no_second_connection(self):
+        for reason, parameters, mode in (("nolock", "nolock=1", "normal"), ("exclusive", "", "exclusive")):
+            self.open_uri(reason, parameters)
+            column(self.db, f"PRAGMA locking_mode = {mode}")
+            with mock.patch("sqlite3.connect", wraps=sqlite3.connect) as connect:
+                self.enqueue(1)
+                self.assertEqual(self.worker(self.record).run(), 1)
+                self.enqueue(2)
+                self.assertEqual(asyncio.run(self.worker(self.record).run_async()), 1)
+                local = self.target == "local"
+                failure = (sqlite3.NotSupportedError, reason) if local else (TimeoutError, "no answer")
+                with self.assertRaisesRegex(*failure):
+                    asyncio.run(msg.request_async(self.db, "nobody", 1, 1))
+            self.assertEqual({call.args[0] for call in connect.mock_calls}, set() if local else {":memory:"})
+            self.assertEqual(column(self.db, "SELECT value FROM done"), [1, 2])
+
+    def test_the_second_connection_uses_the_same_vfs(self):
+        self.open_uri("dotfile", "vfs=unix-dotfile")
+        self.enqueue(1)
+        with closing(sqlite3.connect(self.folder / "dotfile")) as ordinary:
+            ordinary.execute("BEGIN EXCLUSIVE")  # This blocks only connections with the default VFS.
+            work = self.worker(self.record).run_async()
+            self.assertEqual(asyncio.run(asyncio.wait_for(work, PATIENCE_S)), 1)
 
     def test_misuse_is_refused_before_a_claim(self):
         msg.enqueue(self.db, self.topic, 1)

@@ -95,17 +95,28 @@ def query(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:
 
 
 class Background:
-    """A thread with its own connection to the files, the store and the queue of `db`."""
+    """A thread with its own connection to the files, the store and the queue of `db`.
+
+    It leaves out the files that the extension allows no second connection to open. If the messages
+    are in such a file, `refusal` gives the reason, and every submitted call fails.
+    """
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._target = _opened.get(id(db), _Opened()).target
         [(self._store_id, place)] = query(db, _STORE)
-        # No second connection can open messages that are in memory.
-        self.in_memory: bool = place == ":memory:"
-        self._files = {name: path for _, name, path in query(db, "PRAGMA database_list") if path}
+        self.refusal = "the database is in memory" if place == ":memory:" else None
+        self._files: dict[str, str] = {}
+        for _, name, path in query(db, "PRAGMA database_list"):
+            file = json.loads(query(db, "SELECT msg_file(?)", name)[0][0])
+            if "filename" in file:
+                self._files[name] = file["filename"]
+            elif path == place:
+                self.refusal = file["refusal"]
         self._settings: dict[str, object] = dict(
             query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'")
         )
+        if "main" not in self._files:
+            self._settings["offline"] = False  # That setting needs the outbox in the main file.
         self._db: sqlite3.Connection | None = None
         self._thread = ThreadPoolExecutor(1, "sqlite-msg")
 
@@ -126,13 +137,14 @@ class Background:
         return closed
 
     def _connect(self) -> sqlite3.Connection:
-        if self.in_memory:
+        if self.refusal:
             raise sqlite3.NotSupportedError(
-                "A second connection cannot reach messages in memory. Use a database file."
+                f"This call needs a second connection, but {self.refusal}. "
+                "Use a database file with ordinary locking."
             )
-        db = sqlite3.connect(self._files.get("main", ":memory:"), isolation_level=None)
+        db = sqlite3.connect(self._files.get("main", ":memory:"), isolation_level=None, uri=True)
         try:
-            for name in self._files.keys() - {"main", "temp"}:
+            for name in self._files.keys() - {"main"}:
                 query(db, "ATTACH ? AS ?", self._files[name], name)
             load(db, self._target, **self._settings)
             if query(db, _STORE)[0][0] != self._store_id:

@@ -108,7 +108,7 @@ class Worker:
         if inspect.iscoroutinefunction(self.handler):
             raise TypeError("An async handler needs `await worker.run_async()`.")
         with self._running() as background:
-            if not background.in_memory:
+            if not background.refusal:
                 background.submit(lambda _: None).result()  # Fail before claiming, if at all.
             while not self._stopped:
                 if job := self._claim(self.db, _WAIT_MS):
@@ -175,7 +175,7 @@ class Worker:
         return None
 
     async def _claim_async(self, background: Background) -> Job | None:
-        if background.in_memory:
+        if background.refusal:
             await asyncio.sleep(0)
             job = None if self.db.in_transaction else self._claim(self.db, 0)
             if not job:
@@ -199,7 +199,7 @@ class Worker:
         """Keep the lease while the body runs, then acknowledge the job or give it back."""
         finished = threading.Event()
         lease_end = time.monotonic() + self._lease_ms / 1000
-        if not background.in_memory:
+        if not background.refusal:
             background.submit(lambda db: self._renew(db, job, finished))
         try:
             with self.transaction() if self.transaction else _implicit_transaction(self.db):
