@@ -134,24 +134,19 @@ sqlite3 *msg_connection_db(msg_connection *c) {
  * lived connection of our own that does not wait: the host is closing. */
 static void withdraw(msg_opened *o) {
   msg_store *store = msg_node_store(o->node);
-  msg_settings settings;
   msg_call call = {0};
   bool leaves = msg_node_automatic(o->node) ||
                 ((store->ops->caps(store) & MSG_CAP_TEND) && msg_node_is_last(o->node));
   leaves = leaves && o->announced;
-  if (!(leaves || o->cache) || refusal(o, true) ||
-      msg_node_settings(o->node, &settings, NULL) != MSG_OK)
+  if (!(leaves || o->cache) || refusal(o, true))
     return;
-  settings.busy_timeout_ms = 0;
-  if (store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, &call.session,
-                               NULL) == MSG_OK) {
+  if (msg_node_open_session(o->node, 0, &call.session, NULL) == MSG_OK) {
     msg_cache_withdraw(o->cache, &call);
     if (leaves)
       msg_node_withdraw(o->node, &call, NULL);
     call.session->ops->session_close(call.session);
   }
   o->announced = false;
-  msg_settings_clear(&settings);
 }
 
 static void leave(msg_opened *o) {

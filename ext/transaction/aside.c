@@ -56,14 +56,7 @@ bool msg_aside_allowed(msg_opened *o) {
 }
 
 static int open_aside(msg_opened *o, msg_err *err) {
-  msg_store *store = msg_node_store(o->node);
-  msg_settings settings;
-  int rc = msg_node_settings(o->node, &settings, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, &o->aside,
-                                err);
-  msg_settings_clear(&settings);
+  int rc = msg_node_open_session(o->node, -1, &o->aside, err);
   if (rc == MSG_OK && o->adapter->bind_aside)
     o->adapter->bind_aside(o);
   return rc == MSG_OK ? try_aside(o, err) : rc;

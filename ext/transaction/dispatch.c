@@ -83,20 +83,12 @@ int msg_dispatch_prepare(msg_connection *c, msg_opened *o, enum msg_call_kind ki
 }
 
 static int open_producer(msg_opened *o, msg_err *err) {
-  msg_store *store = msg_node_store(o->node);
   msg_session *session = NULL;
-  msg_settings settings;
   /* The side connection shows whether a second connection can use the file at all. */
   int rc = o->schema ? msg_aside_open(o, err) : MSG_OK;
   if (rc != MSG_OK || (o->schema && !o->aside))
     return rc;
-  rc = msg_node_settings(o->node, &settings, err);
-  if (rc != MSG_OK)
-    return rc;
-  settings.busy_timeout_ms = WRITER_BUSY_MS;
-  rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, &session,
-                                err);
-  msg_settings_clear(&settings);
+  rc = msg_node_open_session(o->node, WRITER_BUSY_MS, &session, err);
   if (rc == MSG_OK && o->adapter->bind_writer)
     rc = o->adapter->bind_writer(session, o->host, err);
   if (rc == MSG_OK)

@@ -24,20 +24,15 @@ static int release(msg_opened *o, msg_session *session, struct msg_unfinished *c
 }
 
 static int release_on_new_session(msg_opened *o, struct msg_unfinished *claims) {
-  msg_store *store = msg_node_store(o->node);
   msg_session *session;
-  msg_settings settings;
-  if (msg_opened_refusal(o) || msg_node_settings(o->node, &settings, NULL) != MSG_OK)
+  if (msg_opened_refusal(o))
     return MSG_UNSUPPORTED;
-  if (!o->attached) /* The host locks the file for itself, so waiting would be useless. */
-    settings.busy_timeout_ms = 0;
-  int rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, &session,
-                                    NULL);
-  if (rc == MSG_OK) {
-    rc = release(o, session, claims);
-    session->ops->session_close(session);
-  }
-  msg_settings_clear(&settings);
+  /* A host that is not attached locks the file for itself, so waiting would be useless. */
+  int rc = msg_node_open_session(o->node, o->attached ? -1 : 0, &session, NULL);
+  if (rc != MSG_OK)
+    return rc;
+  rc = release(o, session, claims);
+  session->ops->session_close(session);
   return rc;
 }
 

@@ -59,18 +59,6 @@ static void run(void *arg) {
   msg_mutex_unlock(m->mtx);
 }
 
-static int open_session(msg_node *node, msg_session **out, msg_err *err) {
-  msg_store *store = msg_node_store(node);
-  msg_settings settings;
-  int rc = msg_node_settings(node, &settings, err);
-  if (rc != MSG_OK)
-    return rc;
-  settings.busy_timeout_ms = BUSY_TIMEOUT_MS;
-  rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings, out, err);
-  msg_settings_clear(&settings);
-  return rc;
-}
-
 int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, msg_err *err) {
   static int reset_once;
   static bool local_once, remote_once;
@@ -81,7 +69,8 @@ int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, ms
   m->interval_ms = interval_ms;
   m->mtx = msg_mutex_new();
   m->wake = msg_cond_new();
-  int rc = m->mtx && m->wake ? open_session(node, &m->session, err) : msg_err_nomem(err);
+  int rc = m->mtx && m->wake ? msg_node_open_session(node, BUSY_TIMEOUT_MS, &m->session, err)
+                             : msg_err_nomem(err);
   if (rc == MSG_OK) {
     /* Exit handlers run in reverse order, and ours must precede that of a remote store's driver. */
     msg_atexit_once(msg_session_is_local(m->session) ? &local_once : &remote_once, finish_samples);

@@ -317,6 +317,20 @@ int msg_node_settings(msg_node *node, msg_settings *out, msg_err *err) {
   return rc;
 }
 
+int msg_node_open_session(msg_node *node, int64_t busy_timeout_ms, msg_session **out,
+                          msg_err *err) {
+  msg_use u;
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_settings settings = u.policy->settings;
+  if (busy_timeout_ms >= 0)
+    settings.busy_timeout_ms = busy_timeout_ms;
+  rc = node->store->ops->session_open(node->store, NULL, node->queue, &settings, out, err);
+  msg_use_end(&u);
+  return rc;
+}
+
 /* Puts `made` in the place of the policy it was made from. False: another thread changed it
  * meanwhile. */
 static bool replace_policy(msg_use *u, msg_policy *made) {

@@ -96,6 +96,9 @@ bool msg_node_automatic(const msg_node *node);
 msg_store *msg_node_store(const msg_node *node);
 /** A copy of the settings in force (msg_settings_clear it). */
 int msg_node_settings(msg_node *node, msg_settings *out, msg_err *err);
+/** Open a session without a host on the node's queue, with the node's settings. Unless it is
+ *  negative, busy_timeout_ms replaces that setting. */
+int msg_node_open_session(msg_node *node, int64_t busy_timeout_ms, msg_session **out, msg_err *err);
 int msg_node_configure(msg_node *node, const char *name, const msg_value *v, bool is_bool,
                        msg_err *err);
 

@@ -59,14 +59,8 @@ int msg_renewal_start(msg_node *node, int64_t lease_ms, msg_renewal **out, msg_e
                      .interval_ms = (lease_ms + 2) / 3,
                      .changed = msg_cond_new(),
                      .mutex = msg_mutex_new()};
-  msg_store *store = msg_node_store(node);
-  msg_settings settings;
-  int rc = r->changed && r->mutex ? msg_node_settings(node, &settings, err) : msg_err_nomem(err);
-  if (rc == MSG_OK) {
-    rc = store->ops->session_open(store, NULL, msg_settings_queue(&settings), &settings,
-                                  &r->session, err);
-    msg_settings_clear(&settings);
-  }
+  int rc = r->changed && r->mutex ? msg_node_open_session(node, -1, &r->session, err)
+                                  : msg_err_nomem(err);
   if (rc == MSG_OK)
     rc = msg_thread_start(&r->thread, "msg-renew", run, r, err);
   if (rc == MSG_OK)
