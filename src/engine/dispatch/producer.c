@@ -173,18 +173,13 @@ static int report_refused(msg_producer *producer, msg_err *err) {
   return rc;
 }
 
-static int file_is_held(msg_err *err) {
-  return msg_err_set(err, MSG_MISUSE,
-                     "concurrent sends cannot be made durable while this connection's transaction "
-                     "holds the file: COMMIT or ROLLBACK first");
-}
-
 int msg_producer_drain(msg_producer *producer, const msg_call *call, msg_err *err) {
-  int rc = MSG_OK;
-  if (has_waiting(producer))
-    rc = call && call->holds_file
-             ? file_is_held(err)
-             : msg_writer_sync(producer->dispatcher, call, producer->last, err);
+  bool waiting = has_waiting(producer);
+  if (waiting && call && call->holds_file)
+    return msg_err_set(err, MSG_MISUSE,
+                       "concurrent sends cannot be made durable while this connection's "
+                       "transaction holds the file: COMMIT or ROLLBACK first");
+  int rc = waiting ? msg_writer_sync(producer->dispatcher, call, producer->last, err) : MSG_OK;
   return rc == MSG_OK ? report_refused(producer, err) : rc;
 }
 

@@ -52,8 +52,6 @@ static void unlink_locked(const entry *e) {
 
 /* Without its store. */
 static void free_entry(entry *e) {
-  if (!e)
-    return;
   msg_cursor_free(e->cursor);
   msg_free(e->key);
   msg_free(e);
