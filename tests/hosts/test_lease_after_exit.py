@@ -38,7 +38,7 @@ class Leases(support.Case):
         db.close()
         command = [sys.executable, "-c", PRELUDE + program, path]
         environment = {**os.environ, "PYTHONPATH": os.path.dirname(support.__file__)}
-        status = subprocess.run(command, env=environment, check=False).returncode
+        status = subprocess.run(command, env=environment, check=False, timeout=support.PATIENCE_S).returncode
         self.assertEqual(status, -signal.SIGKILL if "kill()" in program else 0)
         return len(self.db(path=path).claims("t"))
 
@@ -63,6 +63,7 @@ class Leases(support.Case):
             "b = connect(queue='other'); a.close(); b.close(); kill()",
             "b = connect(queue='other'); a.close(); exit_without_close()",
             "a.rows('BEGIN IMMEDIATE'); a.close(); kill()",
+            "a.rows('PRAGMA locking_mode = exclusive'); a.enqueue('u'); a.close(); kill()",
             "a.rows('BEGIN IMMEDIATE'); a.rows('SELECT msg_close()'); a.rows('COMMIT'); kill()",
             "a.rows('PRAGMA locking_mode = exclusive'); a.enqueue('u'); a.rows('SELECT msg_close()'); kill()",
         ):
@@ -92,6 +93,10 @@ class Leases(support.Case):
         program = "a = connect(dispatch='concurrent'); claim(a); a.enqueue('t'); claim(a); "
         for end in ("exit_without_close()", "a.close(); kill()"):
             self.assertEqual(self.free_after(program + end), 0, end)
+
+    def test_an_exit_does_not_wait_for_the_programs_own_exclusive_lock(self):
+        program = "a = connect(busy_timeout_ms=60000); a.rows('PRAGMA locking_mode = exclusive'); claim(a)"
+        self.assertEqual(self.free_after(program + "; exit_without_close()"), 1)
 
     def test_a_close_waits_for_a_locked_file(self):
         db, worker = self.db(), self.worker(options={"busy_timeout_ms": support.PATIENCE_S * 1000})

@@ -23,6 +23,7 @@ struct msg_local_store {
   /* These belong to lifecycle/holder.c. */
   atomic_int host_sessions;
   atomic_bool has_claimed; /* This process may have a row in msg_store_holder. */
+  atomic_bool host_is_exclusive;
   _Atomic int64_t claim_busy_timeout_ms;
 };
 

@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 
 #include "base/process.h"
+#include "store/local/db/connect.h"
 #include "store/local/db/reading.h"
 
 enum { HOLDERS_MANY = 64 };
@@ -19,7 +20,9 @@ int msg_local_holder_add(msg_local_session *s, const char *process, msg_err *err
       " AND process NOT IN (SELECT holder FROM @.msg_store_claim WHERE holder NOT NULL)";
   int64_t is_new = 0;
   s->store->claim_busy_timeout_ms = s->busy_timeout_ms;
-  s->store->has_claimed = true;
+  /* The host cannot be asked for its locking mode at exit, so the first claim asks. */
+  if (!atomic_exchange(&s->store->has_claimed, true))
+    s->store->host_is_exclusive = !s->own && msg_local_refusal(s->db, s->schema_raw, false);
   int rc = msg_local_exec(s, sql_put, &is_new, err, "t", process);
   if (rc != MSG_OK || is_new == 0)
     return rc;
@@ -85,5 +88,7 @@ void msg_local_keep_leases(msg_session *lent) {
 }
 
 void msg_local_keep_leases_at_exit(msg_store *store) {
-  keep_leases_by_new_connection((msg_local_store *)store, INT_MAX);
+  msg_local_store *local = (msg_local_store *)store;
+  if (!local->host_is_exclusive)
+    keep_leases_by_new_connection(local, INT_MAX);
 }
