@@ -14,6 +14,18 @@ static msg_connection *connections;
 
 /* --- life ---------------------------------------------------------------------------------- */
 
+/* Our threads allocate through SQLite. If one of them held the allocator's mutex at a fork, every
+ * call of SQLite would hang in the child. Without a connection, SQLite may have been unloaded. */
+static void hold_allocator(bool before_fork) {
+  if (!connections)
+    return;
+  sqlite3_mutex *mutex = sqlite3_mutex_alloc(SQLITE_MUTEX_STATIC_MEM);
+  if (before_fork)
+    sqlite3_mutex_enter(mutex);
+  else
+    sqlite3_mutex_leave(mutex);
+}
+
 int msg_connection_new(sqlite3 *db, msg_connection **out, msg_err *err) {
   msg_connection *c = msg_zalloc(sizeof *c);
   if (!c)
@@ -24,6 +36,7 @@ int msg_connection_new(sqlite3 *db, msg_connection **out, msg_err *err) {
   msg_global_lock();
   c->next = connections;
   connections = c;
+  msg_fork_set_hook_locked(hold_allocator);
   msg_global_unlock();
   *out = c;
   return MSG_OK;

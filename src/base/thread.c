@@ -40,6 +40,7 @@ static pthread_cond_t once_cnd = PTHREAD_COND_INITIALIZER;   /* some flag's func
 static pthread_once_t atfork_once = PTHREAD_ONCE_INIT;
 static bool atfork_installed; /* immutable after atfork_once */
 static _Atomic int forks;
+static void (*fork_hook)(bool before); /* guarded by global_mtx */
 
 /* --- mutex and condition ------------------------------------------------------------------- */
 
@@ -212,9 +213,13 @@ void msg_thread_stop(msg_thread *t, msg_mutex *m, msg_cond *c, bool *stop) {
 static void before_fork(void) {
   pthread_mutex_lock(&global_mtx);
   pthread_mutex_lock(&once_mtx);
+  if (fork_hook)
+    fork_hook(true);
 }
 
-static void after_fork_in_parent(void) {
+static void after_fork(void) {
+  if (fork_hook)
+    fork_hook(false);
   pthread_mutex_unlock(&once_mtx);
   pthread_mutex_unlock(&global_mtx);
 }
@@ -223,13 +228,16 @@ static void after_fork_in_child(void) {
   atomic_fetch_add_explicit(&forks, 1, memory_order_relaxed);
   /* Its waiters stayed in the parent; a broadcast would wait for them. */
   pthread_cond_init(&once_cnd, NULL);
-  pthread_mutex_unlock(&once_mtx);
-  pthread_mutex_unlock(&global_mtx);
+  after_fork();
+}
+
+void msg_fork_set_hook_locked(void (*hook)(bool before)) {
+  fork_hook = hook;
 }
 
 /* Handlers stay for good; the library is never unloaded (-z nodelete). */
 static void install_atfork(void) {
-  atfork_installed = pthread_atfork(before_fork, after_fork_in_parent, after_fork_in_child) == 0;
+  atfork_installed = pthread_atfork(before_fork, after_fork, after_fork_in_child) == 0;
 }
 
 int msg_fork_generation(void) {

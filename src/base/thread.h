@@ -55,5 +55,8 @@ void msg_atexit_once(bool *flag, void (*f)(void));
 /** A number that a child made by fork() does not share with its parent. The first call installs the
  *  atfork handlers. Thread: any; cheap. */
 int msg_fork_generation(void);
+/** Sets a function that runs before each fork, and after it in both processes. It runs under the
+ *  global lock, which the caller holds too. */
+void msg_fork_set_hook_locked(void (*hook)(bool before));
 
 #endif

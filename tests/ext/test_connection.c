@@ -1,10 +1,12 @@
 /* The life of a connection: loading, what is kept on it, closing, the tables in temp, forks. */
 #include "support/cmocka_compat.h"
 
+#include <stdatomic.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/thread.h"
 #include "support/host.h"
 
 static void use(sqlite3 *db) {
@@ -291,6 +293,32 @@ static void a_child_gets_the_error(void **state) {
   host_close(db);
 }
 
+static void hold_the_allocator(void *held) {
+  sqlite3_mutex *mutex = sqlite3_mutex_alloc(SQLITE_MUTEX_STATIC_MEM);
+  sqlite3_mutex_enter(mutex);
+  atomic_store((atomic_bool *)held, true);
+  sqlite3_sleep(100);
+  sqlite3_mutex_leave(mutex);
+}
+
+static void a_child_can_allocate_although_a_thread_was_allocating(void **state) {
+  (void)state;
+  sqlite3 *db = host_open(":memory:");
+  atomic_bool held = false;
+  msg_thread *thread;
+  assert_int_equal(msg_thread_start(&thread, "allocator", hold_the_allocator, &held, NULL), MSG_OK);
+  while (!atomic_load(&held))
+    sqlite3_sleep(1);
+  pid_t pid = fork();
+  if (pid == 0)
+    _exit(sqlite3_mutex_try(sqlite3_mutex_alloc(SQLITE_MUTEX_STATIC_MEM)));
+  int status;
+  waitpid(pid, &status, 0);
+  msg_thread_join(thread);
+  assert_int_equal(status, 0);
+  host_close(db);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(loading_touches_no_file),
@@ -309,6 +337,7 @@ int main(void) {
       cmocka_unit_test(temp_tables_come_back_after_rollback),
       cmocka_unit_test(another_schema_change_is_survived),
       cmocka_unit_test(a_child_gets_the_error),
+      cmocka_unit_test(a_child_can_allocate_although_a_thread_was_allocating),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }
