@@ -59,7 +59,7 @@ static void a_failed_allocation(void **state) {
   }
 }
 
-/* fail_with(code, text) fails with that code, and with the code's standard text if `text` is NULL. */
+/* fail_with(code, text) fails with that code. A NULL text stands for the code's standard text. */
 static void fail_with(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
   (void)argc;
   if (sqlite3_value_type(argv[1]) == SQLITE_TEXT)

@@ -192,6 +192,15 @@ class OwnServer(Case):
             self.addCleanup(self.fail_point, "off")
         self.admin.run("admin", command)
 
+    def stall(self, command, **only):
+        """Makes the command fail in a way that is retried. Returns a wait for the first failure."""
+        self.addCleanup(self.fail_point, "off")
+        count = self.admin.run("admin", {
+            "configureFailPoint": "failCommand", "mode": "alwaysOn",
+            "data": {"failCommands": [command], "errorCode": 50, **only}})["count"]
+        return lambda: self.admin.run("admin", {
+            "waitForFailPoint": "failCommand", "timesEntered": count + 1, "maxTimeMS": 20000})
+
     def hold(self, command, collection="msg", reply=False):
         """Holds every such command on a collection until `release()` or the end of the test.
 

@@ -11,11 +11,9 @@ class ReleasedRelay(OwnServer):
         worker.rows("BEGIN")
         worker.rows("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('s', '@yearly', 't')")
         worker.rows("SELECT msg_enqueue('t', 1), msg_enqueue('t', 2, '{\"delay_ms\": 60000}')")
-        self.addCleanup(self.fail_point, "off")
-        data = {"failCommands": ["commitTransaction"], "errorCode": 50}
-        count = self.admin.run("admin", {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data})["count"]
+        reached = self.stall("commitTransaction")
         worker.start("COMMIT")
-        self.admin.run("admin", {"waitForFailPoint": "failCommand", "timesEntered": count + 1, "maxTimeMS": 20000})
+        reached()
         worker.kill()
         self.fail_point("off")
         self.admin.run("admin", {"killAllSessions": []})  # The killed relay has left its transaction open.

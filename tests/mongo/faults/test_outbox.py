@@ -35,15 +35,6 @@ class OutboxCase(OwnServer):
         """A node of the same queue that does not share the file."""
         return self.db(None, options, path=self.path + ".other")
 
-    def stall(self, command, **only):
-        """Makes the command fail in a way that is retried. Returns a wait for the first failure."""
-        self.addCleanup(self.fail_point, "off")
-        count = self.admin.run("admin", {
-            "configureFailPoint": "failCommand", "mode": "alwaysOn",
-            "data": {"failCommands": [command], "errorCode": 50, **only}})["count"]
-        return lambda: self.admin.run("admin", {
-            "waitForFailPoint": "failCommand", "timesEntered": count + 1, "maxTimeMS": 20000})
-
 
 class Crashes(OutboxCase):
     def kill_at(self, step, worker, receipts="msg_keys"):

@@ -18,14 +18,6 @@ class Changes(OwnServer):
         self.plain().execute("CREATE TABLE app(x)")
         self.other = self.db(path=self.path + ".other")
 
-    def stall_the_relay(self):
-        """Makes every MongoDB transaction fail in a way that is retried. Returns a wait for the first."""
-        self.addCleanup(self.fail_point, "off")
-        data = {"failCommands": ["commitTransaction"], "errorCode": 50}
-        count = self.admin.run("admin", {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data})["count"]
-        wait = {"waitForFailPoint": "failCommand", "timesEntered": count + 1, "maxTimeMS": 20000}
-        return lambda: self.admin.run("admin", wait)
-
     def refuse_schedules(self, refuses=True):
         validator = {"_id": {"$not": {"$regex": "^schedule/"}}} if refuses else {}
         self.admin.run(self.database, {"collMod": "sq.records.msg", "validator": validator})
@@ -62,7 +54,7 @@ class Changes(OwnServer):
         for sql in ("BEGIN", "INSERT INTO app VALUES (1)", POLICY, "SELECT msg_enqueue('mail', 1)"):
             worker.rows(sql)
         worker.rows(SCHEDULE, "s")
-        reached = self.stall_the_relay()
+        reached = self.stall("commitTransaction")
         worker.start("COMMIT")
         reached()
         worker.kill()
@@ -106,10 +98,8 @@ class Changes(OwnServer):
     def test_a_commit_fails_if_the_server_forbids_the_change(self):
         db = self.db()
         db.enqueue("t", 0)
-        self.addCleanup(self.fail_point, "off")
-        data = {"failCommands": ["update", "findAndModify"], "errorCode": 13}
-        data["namespace"] = f"{self.database}.sq.records.msg"
-        self.admin.run("admin", {"configureFailPoint": "failCommand", "mode": "alwaysOn", "data": data})
+        records = f"{self.database}.sq.records.msg"
+        self.fail_point("alwaysOn", failCommands=["update"], errorCode=13, namespace=records)
         self.assertFails("AUTH", db.rows, POLICY)
         self.assertEqual(db.rows("SELECT * FROM msg_pending"), [])  # It would block every later job.
 

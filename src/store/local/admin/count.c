@@ -20,7 +20,7 @@
 #define DUE "state = 4 AND due <= ?2 AND " UNEXPIRED " AND queue = ?1"
 
 /* This counts ready jobs on an index that has deliver_at. The job that was due first has waited
- * longest, unless its deliver_at precedes its sending. Only then are the topic's other rows read. */
+ * longest, unless its deliver_at precedes its sending. Only then are other rows read. */
 #define READY_JOBS(from)                                                                           \
   "SELECT topic, 'r' AS kind, 0 AS live, n, CASE WHEN earliest >="                                 \
   " (SELECT timestamp FROM @.msg_store_message WHERE seq = first) THEN earliest ELSE"              \
@@ -47,7 +47,8 @@ static const char sql_topics[] =
     " UNION ALL SELECT topic, 'r', 1, count(*), min(" SINCE ") FILTER (WHERE " UNEXPIRED ")"
     OF("live") "state = 8 AND queue = ?1 GROUP BY topic"
     " UNION ALL SELECT topic, " KIND ", state = 9, count(*), min(" SINCE ") FILTER (WHERE"
-    " state <> 4 AND (state <> 5 OR deliver_at <= ?2) AND " UNEXPIRED ")" OF("other") MSG_LOCAL_OTHER
+    " state <> 4 AND (state <> 5 OR deliver_at <= ?2)"
+    " AND " UNEXPIRED ")" OF("other") MSG_LOCAL_OTHER
     " AND queue = ?1 AND (state <> 9 OR " WAITING ") GROUP BY topic, state"
     " UNION ALL " CLAIMS("'c'", "count(*)",
                          "SELECT " SINCE " FROM @.msg_store_message WHERE seq = c.seq")

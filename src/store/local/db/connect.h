@@ -1,5 +1,5 @@
 /* connect.h - decides whether a second connection may open a database of the host, and opens it.
- * Every connection of ours to a user's file is opened here, and the packages ask through msg_file. */
+ * All our connections to a user's file are opened here, and the packages ask through msg_file. */
 #ifndef MSG_LOCAL_CONNECT_H
 #define MSG_LOCAL_CONNECT_H
 

@@ -34,8 +34,8 @@ void msg_local_act_for(msg_session *own, msg_host *host);
  *  moment, and commits with at least synchronous = FULL. `host` is not kept. */
 int msg_local_write_for(msg_session *own, msg_host *host, msg_err *err);
 
-/** Let the leases of this process outlast it, if `lent` is its last session on the file and is about
- *  to close. Closing does that too, but by a new connection, which the host may be locking out. */
+/** Let the leases of this process outlast it, if `lent` is its last session on the file and will
+ *  close. Closing does that too, but by a new connection, which the host may be locking out. */
 void msg_local_keep_leases(msg_session *lent);
 /** The same for a process that exits with open sessions. It waits for the write lock. */
 void msg_local_keep_leases_at_exit(msg_store *store);

@@ -25,7 +25,7 @@
 #include "store/local/db/sqlite.h"
 
 #define MSG_LOCAL_VERSION 1
-/* This query always returns one row. Tables that were emptied still have the layout of version 1. */
+/* This query always returns one row. Emptied tables still have the layout of version 1. */
 #define MSG_LOCAL_SQL_VERSION "SELECT coalesce((SELECT version FROM @.msg_store), 1)"
 
 /* msg_store_message.state. Partial indexes name these numbers: never renumber. */
