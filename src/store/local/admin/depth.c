@@ -36,7 +36,8 @@ static const char SQL_CREATE_COUNTERS[] =
 
     TRIGGER "down AFTER DELETE ON msg_store_depth_message BEGIN"
     " UPDATE msg_store_depth SET depth = depth - 1, senders = senders -"
-    " (SELECT depth = 1 FROM msg_store_depth_sender" SENDER("old") ") WHERE id = old.topic;"
+    " EXISTS (SELECT 1 FROM msg_store_depth_sender" SENDER("old") " AND depth = 1)"
+    " WHERE id = old.topic;"
     " DELETE FROM msg_store_depth_sender" SENDER("old") " AND depth = 1;"
     " UPDATE msg_store_depth_sender SET depth = depth - 1" SENDER("old") "; END;";
 
