@@ -120,6 +120,19 @@ class Dispatch(support.Case):
                 self.assertEqual(stored(db, f"earlier{i}"), [0])
                 self.assertEqual(self.other.one("SELECT msg_ack(?)", job), len(left))
 
+    def test_a_release_inside_begin_stores_its_job_before_it_takes_the_lock(self):
+        db = self.db("sender", HELD)
+        for i, release in enumerate(("msg_release(?)", "msg_retry(?, 'failed')", "msg_snooze(?, 0)")):
+            with self.subTest(release):
+                job = db.enqueue(f"t{i}", 1)
+                self.other.claim(f"t{i}", wait_ms=WAIT)
+                # A commit to a record table makes the release read the policies, under the lock.
+                self.db(path=self.path + "-apart").rows("DELETE FROM msg_policies")
+                self.other.rows("BEGIN")
+                self.assertEqual(self.other.one("SELECT " + release, job), 1)
+                self.other.rows("COMMIT")
+                self.assertIn(self.other.state(job), ("ready", "delayed"))
+
     def test_an_ack_is_never_stored_before_the_sends_that_followed_from_its_job(self):
         first, second = self.db("first", HELD), self.db("second", HELD)
         jobs = [self.other.enqueue("step1", i) for i in range(2)]

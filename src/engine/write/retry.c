@@ -34,10 +34,11 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
                       size_t n, msg_err *err) {
   msg_session *session = call->session;
   msg_policies *set = NULL;
-  int rc = msg_policies_acquire(u->node, call, &set, err);
+  /* Buffered jobs are stored first, because the reads below take the lock that the writer needs. */
+  int rc = msg_handoff_settle(u, call, items, n, NULL, err);
+  if (rc == MSG_OK)
+    rc = msg_policies_acquire(u->node, call, &set, err);
   bool by_topic = how->backoff || highest_limit(set) > 0;
-  if (rc == MSG_OK && by_topic) /* Jobs in the dispatch buffer must be stored to be read. */
-    rc = msg_handoff_settle(u, call, items, n, NULL, err);
   if (rc == MSG_OK && by_topic)
     rc = msg_session_lock(session, err);
 
