@@ -442,6 +442,18 @@ class HostSettings(support.Case):
         fresh.con.set_authorizer(None)
         self.assertEqual(a.dump(), before)
 
+    @support.local_only("the authorizer is asked about the host's tables")
+    def test_an_authorizer_that_hides_sqlite_sequence_lets_sends_pass(self):
+        a = self.db("a")
+        a.enqueue("work", 1)
+
+        def forbid(_, table, *__):
+            return sqlite3.SQLITE_DENY if table == "sqlite_sequence" else sqlite3.SQLITE_OK
+
+        a.con.set_authorizer(forbid)
+        a.enqueue("work", 2)
+        self.assertEqual([job["value"] for job in a.claims("work")], [1, 2])
+
     def test_pragmas_that_change_what_a_statement_does_or_gives_do_not_matter(self):
         """Within BEGIN, where every statement runs on the host's connection."""
         for n, pragmas in enumerate((

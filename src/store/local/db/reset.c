@@ -32,6 +32,8 @@ static int write_sequence(msg_local_session *s, int64_t seq, msg_err *err) {
 int msg_local_restore_sequence(msg_local_session *s, msg_err *err) {
   int64_t seq;
   int rc = read_number(s, "SELECT " MSG_LOCAL_LAST_SEQ, &seq, err);
+  if (rc == MSG_AUTH) /* An authorizer that allows only our own tables must not stop sends. */
+    return MSG_OK;
   if (rc != MSG_OK || seq > 0)
     return rc;
   rc = msg_local_restore_version_row(s, err);
