@@ -190,6 +190,18 @@ class Schedules(Case):
         self.assertEqual(self.ticks_at(clock.now_ms() - AHEAD_MS), 0)
         self.assertEqual(self.ticks_at(clock.now_ms() + HOUR_MS + 1000), 1)
 
+    def test_a_new_expression_skips_no_tick(self):
+        for restarted in (False, True):
+            with self.subTest(restarted=restarted):
+                start_ms = clock.now_ms()
+                self.declare("@every 1h")
+                self.assertEqual(self.ticks_at(start_ms + AHEAD_MS), 1)
+                clock.advance(start_ms - clock.now_ms())
+                if restarted:
+                    self.assertEqual(self.ticks_at(start_ms), 0)
+                self.declare("@every 2h")
+                self.assertEqual(self.ticks_at(self.next_at() + 1000), 1)
+
     def test_a_small_step_repeats_no_tick(self):
         self.declare("@daily")
         tick_ms = self.next_at()
