@@ -60,11 +60,11 @@ static bool make_room(msg_claims *claims) {
 }
 
 void msg_claims_add(msg_claims *claims, const msg_message *m) {
-  msg_own_claim *earlier = msg_claims_find(claims, &m->id);
-  msg_own_claim claim = {.id = m->id, .repeated = earlier != NULL};
+  uint32_t slot = claims->n ? *find_slot(claims, &m->id) : 0;
+  msg_own_claim claim = {.id = m->id, .repeated = slot != 0};
   memcpy(claim.token, m->token, sizeof claim.token);
-  if (earlier)
-    *earlier = claim;
+  if (claim.repeated)
+    claims->at[slot - 1] = claim;
   else if (claims->n < claims->cap || make_room(claims))
     append(claims, &claim);
 }
