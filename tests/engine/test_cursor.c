@@ -1,5 +1,5 @@
 /* test_cursor.c - the cursor thread: its life, its failures, what it tells. */
-#include "engine/node/cursor.h"
+#include "engine/node/cursor_int.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -92,7 +92,8 @@ static void a_failed_watch_is_opened_again_after_pauses(void **state) {
   rig r;
   peer a, b;
   char error[512];
-  msg_cursor_tune(20, 80, 0);
+  const struct msg_cursor_tuning defaults = msg_cursor_tuned;
+  msg_cursor_tuned = (struct msg_cursor_tuning){20, 80, defaults.silence_ms};
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
   fault_store_fail(r.store, FAULT_WATCH_OPEN, MSG_IO, 0, -1);
   expect_delivery(&a, &b, "polled"); /* waiters look on their own meanwhile */
@@ -122,14 +123,15 @@ static void a_failed_watch_is_opened_again_after_pauses(void **state) {
   peer_close(&b);
   assert_int_equal(fault_store_watches(r.store), 0);
   rig_close(&r);
-  msg_cursor_tune(0, 0, 0);
+  msg_cursor_tuned = defaults;
 }
 
 static void a_stop_cuts_a_pause_short(void **state) {
   rig r;
   peer a;
   msg_list list = MSG_LIST_INIT;
-  msg_cursor_tune(60000, 60000, 0);
+  const struct msg_cursor_tuning defaults = msg_cursor_tuned;
+  msg_cursor_tuned = (struct msg_cursor_tuning){60000, 60000, defaults.silence_ms};
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "a");
   fault_store_fail(r.store, FAULT_WATCH_OPEN, MSG_IO, 0, -1);
@@ -138,7 +140,7 @@ static void a_stop_cuts_a_pause_short(void **state) {
   peer_close(&a);
   rig_until_state(&r, "off");
   rig_close(&r);
-  msg_cursor_tune(0, 0, 0);
+  msg_cursor_tuned = defaults;
 }
 
 /* What failed while the thread was off for good is not carried over. */
@@ -217,14 +219,15 @@ static void lost_events_are_made_up_for(void **state) {
   rig r;
   peer a, b;
   msg_list list = MSG_LIST_INIT;
-  msg_cursor_tune(0, 0, 300);
+  const struct msg_cursor_tuning defaults = msg_cursor_tuned;
+  msg_cursor_tuned.silence_ms = 300;
   rig_open_pair(&r, RIG_KIND(state), &a, "a", &b, "b");
   assert_int_equal(peer_await(&b, "t", 60, 1, &list), MSG_TIMEOUT);
   rig_until_state(&r, "running");
   fault_store_lose_events(r.store, -1);
   expect_delivery(&a, &b, "found");
   rig_close(&r);
-  msg_cursor_tune(0, 0, 0);
+  msg_cursor_tuned = defaults;
 }
 
 /* A watch that takes its time to open: waiters poll, a stop is bounded, and what is left is used

@@ -10,12 +10,6 @@
 static atomic_bool exiting;
 struct msg_cursor_tuning msg_cursor_tuned = {BACKOFF_FIRST_MS, BACKOFF_CAP_MS, SILENCE_MS};
 
-void msg_cursor_tune(int64_t backoff_first_ms, int64_t backoff_cap_ms, int64_t silence_ms) {
-  msg_cursor_tuned.backoff_first_ms = backoff_first_ms ? backoff_first_ms : BACKOFF_FIRST_MS;
-  msg_cursor_tuned.backoff_cap_ms = backoff_cap_ms ? backoff_cap_ms : BACKOFF_CAP_MS;
-  msg_cursor_tuned.silence_ms = silence_ms ? silence_ms : SILENCE_MS;
-}
-
 /* --- life ---------------------------------------------------------------------------------- */
 
 msg_cursor *msg_cursor_new(msg_store *store) {

@@ -86,8 +86,4 @@ void msg_cursor_handed(msg_cursor *c);
  *  store. */
 void msg_cursor_look(msg_cursor *c, msg_cursor_info *info, msg_err *error);
 
-/** Tests, before any thread runs: first and longest pause after a failure, and the silence after
- *  which waiters look all the same. Zeros restore the defaults. */
-void msg_cursor_tune(int64_t backoff_first_ms, int64_t backoff_cap_ms, int64_t silence_ms);
-
 #endif

@@ -56,7 +56,8 @@ void msg_cursor_turn_locked(msg_cursor *c, bool pushing);
 /** The watch is muted while nobody waits, so that it is not in the way of the host. */
 void msg_cursor_mute_if_idle(msg_cursor *c);
 
-/* Changed by tests alone, before any thread runs: msg_cursor_tune. */
+/* The first and the longest pause after a failure, and the silence after which waiters look all the
+ * same. Only tests change them, before any thread runs. */
 extern struct msg_cursor_tuning {
   int64_t backoff_first_ms, backoff_cap_ms, silence_ms;
 } msg_cursor_tuned;
