@@ -154,8 +154,15 @@ static int translate_bracket(translator *t) {
   } while (rc == MSG_OK && !skip(t, "]"));
 
   const char *listed = members.s ? members.s : "";
-  if (alternatives.s)
-    msg_str_appendf(&t->out->pcre, "(?:(?%c[%s]%s).)", negated ? '!' : '=', listed, alternatives.s);
+  char test = negated ? '!' : '=';
+  size_t name = t->out->pcre.n;
+  /* PCRE2 copies a group for each count of a repetition, until the code is too large. A call of the
+   * group is much smaller. */
+  if (alternatives.s && *t->at == '{')
+    msg_str_appendf(&t->out->pcre, "(?<c%zu>(?%c[%s]%s).){0}(?&c%zu)", name, test, listed,
+                    alternatives.s, name);
+  else if (alternatives.s)
+    msg_str_appendf(&t->out->pcre, "(?:(?%c[%s]%s).)", test, listed, alternatives.s);
   else
     msg_str_appendf(&t->out->pcre, "[%s%s]", negated ? "^" : "", listed);
   t->out->pcre.nomem |= members.nomem || alternatives.nomem;

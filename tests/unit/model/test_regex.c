@@ -54,6 +54,8 @@ static void posix_syntax_keeps_its_meaning(void **state) {
   check("^\\m\\y\\0\\é$", "my0é", "my");
   check("\\bनमस्ते\\b", "नमस्ते!", "नमस्तेक");
   check("^[[:alpha:]]{1,255}-[[:alpha:]]{1,200}$", "a-é", "a-1");
+  check("^[[:alpha:][:punct:] ]{1,990}$", "Hello, é!", "Hello, 1!");
+  check("^([^[:punct:]]{2}-){2}$", "ab-c1-", "ab-c.-");
 }
 
 static void perl_syntax_is_understood(void **state) {
@@ -67,6 +69,7 @@ static void perl_syntax_is_understood(void **state) {
   check("^\\Q(a.\\E+$", "(a..", "(ab");
   check("(?i)^(?:é|b)$", "É", "e");
   check("^(?!test)(?=t).*(?<!x)(?<=.)$", "tea", "test");
+  check("(?<=[[:alpha:]]{2})!", "ab!", "a1!");
   check("^a.+?b$", "axb", "ab");
   check("^[à-ü]$", "é", "e");
 }
