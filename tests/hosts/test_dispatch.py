@@ -133,6 +133,12 @@ class Dispatch(support.Case):
                 self.other.rows("COMMIT")
                 self.assertIn(self.other.state(job), ("ready", "delayed"))
 
+    def test_a_checked_send_inside_begin_stores_earlier_ones_before_it_takes_the_lock(self):
+        db = self.db("sender", {**HELD, "registry_enabled": True})
+        db.enqueue("t", 1)
+        db.con.executescript("BEGIN; SELECT msg_enqueue('t', 2); COMMIT")
+        self.assertEqual(stored(self.other, "t"), [1, 2])
+
     def test_an_ack_is_never_stored_before_the_sends_that_followed_from_its_job(self):
         first, second = self.db("first", HELD), self.db("second", HELD)
         jobs = [self.other.enqueue("step1", i) for i in range(2)]
