@@ -35,10 +35,9 @@ int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expr
     char hex[MSG_OID_HEX + 1];
     snprintf(hex, sizeof hex, "%024llx", (unsigned long long)msg_hash_text(MSG_HASH_INIT, name));
     msg_oid_parse(hex, &schedule->series);
+    bool stalled = previous && msg_cron_is_stalled(previous->planned_ms, previous->next_ms, now_ms);
     if (previous) /* The receipt of a stalled schedule covers the coming ticks. */
-      schedule->series = msg_cron_is_stalled(previous->planned_ms, previous->next_ms, now_ms)
-                             ? msg_oid_new()
-                             : previous->series;
+      schedule->series = stalled ? msg_oid_new() : previous->series;
     schedule->next_ms = msg_cron_next(&schedule->cron, now_ms, now_ms);
     schedule->planned_ms = now_ms;
   }

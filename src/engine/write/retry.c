@@ -32,7 +32,6 @@ static int64_t topic_limit(const msg_policies *set, const char *topic, int64_t o
 
 int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                       size_t n, msg_err *err) {
-  msg_session *session = call->session;
   msg_policies *set = NULL;
   /* Buffered jobs are stored first, because the reads below take the lock that the writer needs. */
   int rc = msg_handoff_settle(u, call, items, n, NULL, err);
@@ -40,14 +39,14 @@ int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_set
     rc = msg_policies_acquire(u->node, call, &set, err);
   bool by_topic = how->backoff || highest_limit(set) > 0;
   if (rc == MSG_OK && by_topic)
-    rc = msg_session_lock(session, err);
+    rc = msg_session_lock(call->session, err);
 
   /* Consecutive items with the same limit and delay share one store call. */
   msg_settle run = *how;
   size_t first = 0;
   for (size_t i = 0; rc == MSG_OK && by_topic && i < n; i++) {
     msg_message job;
-    rc = MSG_STORE(u, session, get, &items[i].id, &job, err);
+    rc = MSG_STORE(u, call->session, get, &items[i].id, &job, err);
     if (rc != MSG_OK) {
       rc = rc == MSG_NOTFOUND ? MSG_OK : rc;
       continue;
