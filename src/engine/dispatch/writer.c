@@ -237,7 +237,9 @@ static void write_tally_locked(msg_dispatcher *d) {
 }
 
 static int64_t next_write_locked(const msg_dispatcher *d) {
-  if (d->n >= MSG_DISPATCH_WINDOW || holds_locked(d, d->urgent) || holds_locked(d, d->sealed))
+  /* What a host has sealed waits until it is due, because that host may still be using the file. */
+  bool unfinished = d->sealed > d->joined && holds_locked(d, d->sealed);
+  if (d->n >= MSG_DISPATCH_WINDOW || holds_locked(d, d->urgent) || unfinished)
     return d->retry.due_ms;
   int64_t due_ms = MSG_NEVER;
   for (const msg_deferred *e = d->first; e; e = e->next)
