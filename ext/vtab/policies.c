@@ -42,7 +42,8 @@ static const msg_record_table_def TABLE = {
              " rate_per_s REAL, max_attempts INTEGER, backoff_ms INTEGER, backoff_max_ms INTEGER)"
              " WITHOUT ROWID",
          .columns = 1 + MSG_POLICY_COLUMNS,
-         .load = msg_record_table_load},
+         .load = msg_record_table_load,
+         .can_load_one = true},
     .kind = MSG_POLICY_KIND,
     .key_column = "msg_policies: column topic",
     .max_rows = MSG_POLICIES_MAX,

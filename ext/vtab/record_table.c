@@ -71,21 +71,6 @@ static int add_unchanged(void *arg, const msg_named_record *record, msg_err *err
   return v->rows->nomem ? msg_err_nomem(err) : MSG_OK;
 }
 
-int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err) {
-  view v = {.rows = rows};
-  int rc = open_view((record_table *)table, MSG_CALL_READ, &v, err);
-  if (rc != MSG_OK)
-    return rc;
-  const msg_record_range all = {.kind = v.def->kind};
-  rc = v.call.session->ops->records.list(v.call.session, &all, add_unchanged, &v, err);
-  for (size_t i = 0; rc == MSG_OK && i < v.buffer->n; i++) {
-    const msg_change *c = change_at(&v, i);
-    if (c && c->body && c == find_change(&v, c->name))
-      add_row(&v, c->name, c->body);
-  }
-  return rc;
-}
-
 /* Leaves *body NULL if there is no such row. */
 static int read_body(const view *v, const char *name, char **body, msg_err *err) {
   const msg_change *c = find_change(v, name);
@@ -95,6 +80,32 @@ static int read_body(const view *v, const char *name, char **body, msg_err *err)
                                              err);
   *body = msg_strdup(c->body);
   return *body || !c->body ? MSG_OK : msg_err_nomem(err);
+}
+
+static int load_one(const view *v, const char *name, msg_err *err) {
+  char *body = NULL;
+  int rc = read_body(v, name, &body, err);
+  if (rc == MSG_OK && body)
+    add_row(v, name, body);
+  msg_free(body);
+  return rc;
+}
+
+int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err) {
+  view v = {.rows = rows};
+  int rc = open_view((record_table *)table, MSG_CALL_READ, &v, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (rows->key && msg_key_check("name", rows->key, NULL) == MSG_OK)
+    return load_one(&v, rows->key, err);
+  const msg_record_range all = {.kind = v.def->kind};
+  rc = v.call.session->ops->records.list(v.call.session, &all, add_unchanged, &v, err);
+  for (size_t i = 0; rc == MSG_OK && i < v.buffer->n; i++) {
+    const msg_change *c = change_at(&v, i);
+    if (c && c->body && c == find_change(&v, c->name))
+      add_row(&v, c->name, c->body);
+  }
+  return rc;
 }
 
 /* --- writing ------------------------------------------------------------------------------- */

@@ -118,7 +118,8 @@ static const msg_record_table_def TABLE = {
                  .sql = "CREATE TABLE x(name TEXT PRIMARY KEY NOT NULL, schedule TEXT, topic TEXT,"
                         " value, options TEXT, next_at INTEGER) WITHOUT ROWID",
                  .columns = COLUMNS,
-                 .load = msg_record_table_load},
+                 .load = msg_record_table_load,
+                 .can_load_one = true},
     .kind = MSG_SCHEDULE_KIND,
     .key_column = "msg_schedules: column name",
     .max_rows = MSG_SCHEDULES_MAX,

@@ -11,7 +11,8 @@ typedef msg_snapshot_table snapshot_table;
 typedef struct snapshot_cursor {
   sqlite3_vtab_cursor base;
   msg_rows rows;
-  bool loaded;
+  bool loaded; /* `rows` has all rows of the table. */
+  bool has_run;
   size_t at;
 } snapshot_cursor;
 
@@ -66,10 +67,21 @@ static int snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const 
 }
 
 static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
-  (void)table;
   info->idxNum = (int)(~info->colUsed & INT32_MAX);
   info->estimatedRows = 50;
   info->estimatedCost = 1000;
+  if (!((snapshot_table *)table)->def->can_load_one)
+    return SQLITE_OK;
+  /* SQLite still tests the term, so the cursor may return other rows as well. */
+  for (int i = 0; i < info->nConstraint; i++) {
+    const struct sqlite3_index_constraint *term = &info->aConstraint[i];
+    if (term->usable && term->iColumn == 0 && term->op == SQLITE_INDEX_CONSTRAINT_EQ &&
+        !sqlite3_vtab_in(info, i, -1) &&
+        sqlite3_stricmp(sqlite3_vtab_collation(info, i), "BINARY") == 0) {
+      info->aConstraintUsage[i].argvIndex = 1;
+      break;
+    }
+  }
   return SQLITE_OK;
 }
 
@@ -90,12 +102,16 @@ static int snapshot_close(sqlite3_vtab_cursor *cursor) {
   return SQLITE_OK;
 }
 
-static int load(snapshot_cursor *c, msg_err *err) {
+static int load(snapshot_cursor *c, sqlite3_value *key, msg_err *err) {
   snapshot_table *t = (snapshot_table *)c->base.pVtab;
+  if (key && sqlite3_value_type(key) == SQLITE_TEXT &&
+      !(c->rows.key = (const char *)sqlite3_value_text(key)))
+    return msg_err_nomem(err);
   int rc = t->def->load(&t->table, &c->rows, err);
   if (c->rows.nomem)
     rc = msg_err_nomem(err);
-  c->loaded = rc == MSG_OK;
+  c->loaded = rc == MSG_OK && !c->rows.key;
+  c->rows.key = NULL;
   if (rc != MSG_OK)
     msg_rows_clear(&c->rows);
   return rc;
@@ -105,11 +121,16 @@ static int snapshot_filter(sqlite3_vtab_cursor *cursor, int number, const char *
                            sqlite3_value **argv) {
   snapshot_cursor *c = (snapshot_cursor *)cursor;
   msg_err err = MSG_ERR_INIT;
-  (void)plan, (void)argc, (void)argv;
-  c->rows.unused = (unsigned)number;
+  (void)plan;
   c->at = 0;
-  int rc = c->loaded ? MSG_OK : load(c, &err);
-  err.rc = rc;
+  if (c->loaded)
+    return SQLITE_OK;
+  /* A join runs the cursor many times, so the second run reads all rows for the later ones. */
+  sqlite3_value *key = argc > 0 && !c->has_run ? argv[0] : NULL;
+  c->has_run = true;
+  msg_rows_clear(&c->rows);
+  c->rows.unused = (unsigned)number;
+  int rc = err.rc = load(c, key, &err);
   return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
 }
 

@@ -1,7 +1,7 @@
 /* snapshot.h - tables whose rows are gathered at once: the inspection tables.
  *
  * A cursor reads when it is first run and shows the same rows from then on, however often it is
- * run. */
+ * run. In a table with `can_load_one`, a first run that asks for one key reads only that row. */
 #ifndef MSG_EXT_SNAPSHOT_H
 #define MSG_EXT_SNAPSHOT_H
 
@@ -14,6 +14,7 @@ typedef struct msg_rows {
   size_t n, cap;
   bool nomem;
   unsigned unused; /* Bit i is set if the statement does not read column i. */
+  const char *key; /* If this is not NULL, the statement needs only the row with this key. */
 } msg_rows;
 
 /** A row of NULLs; NULL when memory is, or was, out. */
@@ -36,6 +37,7 @@ typedef struct msg_snapshot_def {
   /** UPDATE of `value`, column `changing`, the only one that may be; NULL: none may. */
   int (*update)(msg_table *t, const char *key, sqlite3_value *value, msg_err *err);
   int changing;
+  bool can_load_one; /* `load` observes rows->key. The key is the first column, and is text. */
 } msg_snapshot_def;
 
 /** def is static. Returns an SQLite code. */

@@ -40,6 +40,26 @@ class Schedules(support.Case):
         self.assertEqual(len(self.node.claims("u", wait_ms=15000)), 1)
         self.assertEqual(self.node.one("SELECT count(*) FROM msg_jobs WHERE topic = 'u'"), 1)
 
+    def test_conditions_on_the_name_select_what_they_do_in_an_ordinary_table(self):
+        for name in ("a", "A", "b", "7"):
+            self.node.rows(ADD, name, "@yearly", "t", 0, None, None)
+        self.node.rows("BEGIN")
+        self.node.rows("DELETE FROM msg_schedules WHERE name = 'b'")
+        self.node.rows(ADD, "c", "@yearly", "t", 0, None, None)
+        self.node.rows("CREATE TEMP TABLE plain AS SELECT name FROM msg_schedules")
+        self.assertEqual(self.node.column("SELECT name FROM plain ORDER BY 1"), ["7", "A", "a", "c"])
+        keys = ("'a'", "'b'", "'c'", "''", "7", "NULL", "x'61'", "'a' || char(0)", "'a' COLLATE NOCASE")
+        names = "(SELECT 'c' AS k UNION ALL SELECT 'b' UNION ALL SELECT 'a' UNION ALL SELECT 'c')"
+        for query in [f"SELECT name FROM {{}} WHERE name = {key}" for key in keys] + [
+            "SELECT name FROM {} WHERE name IN ('a', 'b', 'c')",
+            "SELECT name FROM {} WHERE name = 'a' OR name = 'c'",
+            f"SELECT name FROM {names} LEFT JOIN {{}} ON name = k",
+            f"SELECT (SELECT name FROM {{}} WHERE name = k) FROM {names}",
+        ]:
+            found, expected = (self.node.rows(query.format(t) + " ORDER BY 1") for t in ("msg_schedules", "plain"))
+            self.assertEqual(found, expected, query)
+        self.node.rows("COMMIT")
+
     def test_a_worker_that_already_waits_drives_a_new_schedule(self):
         worker = self.worker()
         worker.rows("SELECT msg_claim('t', 1, 1000, 1)")
