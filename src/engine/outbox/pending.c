@@ -74,7 +74,7 @@ static int fail_on_change(void *err, const msg_pending *entry) {
              ? MSG_OK
              : msg_err_set(err, MSG_UNAVAILABLE,
                            "an earlier change of the %s '%s' still waits in the outbox: "
-                           "try again, or delete it from msg_pending: %s",
+                           "try again, or delete it from msg_pending and commit: %s",
                            c->kind, msg_show(c->name).s,
                            entry->error ? entry->error : "the server has not answered yet");
 }
