@@ -101,11 +101,11 @@ static int open_local(msg_connection *c, const char *target, const msg_settings 
     return rc;
   if (settings->journal_mode)
     rc = set_journal_mode(c, schema, settings->journal_mode, err);
+  if (rc == MSG_OK) /* The node comes first, because it keeps the store for the session. */
+    rc = msg_node_open(store, settings, &o->node, err);
   if (rc == MSG_OK)
     rc = store->ops->session_open(store, o->host, msg_settings_queue(settings), settings,
                                   &o->session, err);
-  if (rc == MSG_OK)
-    rc = msg_node_open(store, settings, &o->node, err);
   msg_registry_unref(store);
   return rc;
 }
@@ -230,9 +230,9 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
   int rc = find_mongo(target, settings, &store, err);
   if (rc != MSG_OK)
     return rc;
-  rc = store->ops->session_open(store, NULL, queue, settings, &o->session, err);
+  rc = msg_node_open(store, settings, &o->node, err);
   if (rc == MSG_OK)
-    rc = msg_node_open(store, settings, &o->node, err);
+    rc = store->ops->session_open(store, NULL, queue, settings, &o->session, err);
   char *cluster = msg_mongo_destination(store);
   if (rc == MSG_OK)
     rc = cluster ? msg_connection_open_channel(c, o, &msg_local_outbox_ops, cluster,
