@@ -6,6 +6,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/thread.h"
 #include "support/host.h"
 
@@ -297,7 +298,7 @@ static void hold_the_allocator(void *held) {
   sqlite3_mutex *mutex = sqlite3_mutex_alloc(SQLITE_MUTEX_STATIC_MEM);
   sqlite3_mutex_enter(mutex);
   atomic_store((atomic_bool *)held, true);
-  sqlite3_sleep(100);
+  msg_clock_sleep_ms(100); /* sqlite3_sleep would take another mutex under this one. */
   sqlite3_mutex_leave(mutex);
 }
 
