@@ -300,6 +300,9 @@ static void hold_the_allocator(void *held) {
   atomic_store((atomic_bool *)held, true);
   msg_clock_sleep_ms(100); /* sqlite3_sleep would take another mutex under this one. */
   sqlite3_mutex_leave(mutex);
+  /* If this thread ended before the fork, ThreadSanitizer would report a leak in the child. */
+  while (atomic_load((atomic_bool *)held))
+    msg_clock_sleep_ms(1);
 }
 
 static void a_child_can_allocate_although_a_thread_was_allocating(void **state) {
@@ -315,6 +318,7 @@ static void a_child_can_allocate_although_a_thread_was_allocating(void **state) 
     _exit(sqlite3_mutex_try(sqlite3_mutex_alloc(SQLITE_MUTEX_STATIC_MEM)));
   int status;
   waitpid(pid, &status, 0);
+  atomic_store(&held, false);
   msg_thread_join(thread);
   assert_int_equal(status, 0);
   host_close(db);
