@@ -273,10 +273,6 @@ static int glob(const char *pattern, const char *text) {
   return sqlite3_strglob(pattern, text);
 }
 
-static void warn(const char *text) {
-  sqlite3_log(SQLITE_WARNING, "msg: %s", text);
-}
-
 static int keep_leases_of(void *arg, const msg_cursor_info *row) {
   (void)arg;
   if (msg_store_has(row->object, MSG_CAP_HOST_TXN))
@@ -295,7 +291,7 @@ static void setup(void) {
   static const msg_mem_hooks HOOKS = {host_alloc, host_resize, host_release};
   msg_mem_set(&HOOKS);
   msg_pattern_set_glob(glob);
-  msg_pattern_set_warn(warn);
+  msg_pattern_set_warn(msg_log_warning);
   msg_connection_set_adapters(ADAPTERS, sizeof ADAPTERS / sizeof ADAPTERS[0]);
   /* The first handler runs last, and so after the dispatch buffer has stored its claimed jobs. */
   (void)atexit(keep_leases_at_exit);

@@ -69,15 +69,11 @@ void msg_connection_ref(msg_connection *c) {
   c->refs++;
 }
 
-static void warn(const char *text) {
-  sqlite3_log(SQLITE_WARNING, "msg: %s", text);
-}
-
 int msg_connection_open_channel(msg_connection *c, msg_opened *o, const msg_outbox_ops *ops,
                                 const char *cluster, bool read_only, msg_err *err) {
   if (!c->txn.ops)
-    c->txn =
-        (msg_txn){.ops = ops, .host = c->db, .enlist = msg_outbox_enlist, .arg = c, .warn = warn};
+    c->txn = (msg_txn){
+        .ops = ops, .host = c->db, .enlist = msg_outbox_enlist, .arg = c, .warn = msg_log_warning};
   return msg_channel_open(&c->txn, o->node, o->session, cluster, read_only, &o->channel, err);
 }
 
@@ -95,7 +91,7 @@ const char *msg_opened_refusal(const msg_opened *o) {
 void msg_opened_free(msg_opened *o) {
   msg_err lost = MSG_ERR_INIT;
   if (o->producer && msg_producer_drain(o->producer, NULL, &lost) != MSG_OK)
-    warn(lost.text);
+    msg_log_warning(lost.text);
   msg_producer_close(o->producer);
   msg_monitor_stop(o->monitor);
   msg_channel_close(o->channel);

@@ -77,3 +77,7 @@ int msg_sqlite_fail(sqlite3 *db, int sqlite_rc, const char *what, msg_err *err) 
     err->retry = rc == MSG_BUSY;
   return rc;
 }
+
+void msg_log_warning(const char *text) {
+  sqlite3_log(SQLITE_WARNING, "msg: %s", text);
+}

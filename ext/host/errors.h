@@ -12,4 +12,7 @@ int msg_vtab_error(sqlite3_vtab *vtab, const msg_err *err);
 /** The error of a nested statement on the host. `what` begins the text. Returns err->rc. */
 int msg_sqlite_fail(sqlite3 *db, int sqlite_rc, const char *what, msg_err *err);
 
+/** Write a warning to SQLite's error log, because an extension has no terminal. */
+void msg_log_warning(const char *text);
+
 #endif

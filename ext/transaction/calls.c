@@ -200,16 +200,11 @@ int msg_connection_rights(msg_connection *c, msg_opened *o, msg_err *err) {
   return rc == MSG_BUSY ? MSG_OK : rc; /* a locked schema is the verb's own to wait for */
 }
 
-/* Through SQLite's own log: an extension has no terminal. */
-static void warn(const char *text) {
-  sqlite3_log(SQLITE_WARNING, "msg: %s", text);
-}
-
 static void pass_warnings(msg_opened *o) {
   char text[256];
   while (msg_store_has(o->session->store, MSG_CAP_SERVER) &&
          o->session->ops->admin.warning(o->session, text, sizeof text))
-    warn(text);
+    msg_log_warning(text);
 }
 
 /* Where the verb runs. */
@@ -218,7 +213,7 @@ static int place(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_
   *call = (msg_call){.session = o->session,
                      .interrupted = msg_nested_interrupted,
                      .arg = c,
-                     .warn = warn,
+                     .warn = msg_log_warning,
                      .running = o->running,
                      .channel = o->channel};
   if (!o->schema || kind == MSG_CALL_READ)

@@ -110,11 +110,6 @@ int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err) {
 
 /* --- writing ------------------------------------------------------------------------------- */
 
-static int report_existence(void *arg, const msg_named_record *record, msg_err *err) {
-  (void)arg, (void)record, (void)err;
-  return MSG_EXISTS;
-}
-
 /* Asks the store only for the record that would fill the table, so that it sends no others. */
 static int check_room(const view *v, const char *name, msg_err *err) {
   int64_t room = (int64_t)v->def->max_rows;
@@ -124,8 +119,9 @@ static int check_room(const view *v, const char *name, msg_err *err) {
   }
   const msg_record_range last = {.kind = v->def->kind, .skip = (size_t)room - 1, .limit = 1};
   msg_session *session = v->call.session;
-  int rc = room > 0 ? session->ops->records.list(session, &last, report_existence, NULL, err)
-                    : MSG_EXISTS;
+  int rc = room > 0
+               ? session->ops->records.list(session, &last, msg_record_report_existence, NULL, err)
+               : MSG_EXISTS;
   if (rc != MSG_EXISTS)
     return rc;
   return msg_err_set(err, MSG_INVALID, "%s '%s': a queue has at most %zu %s", v->def->kind,

@@ -60,6 +60,13 @@ struct msg_record_ops {
   int64_t (*now_ms)(msg_session *);
 };
 
+/** A msg_record_fn that ends a listing with MSG_EXISTS at its first record. It sets no text. */
+static inline int msg_record_report_existence(void *arg, const msg_named_record *record,
+                                              msg_err *err) {
+  (void)arg, (void)record, (void)err;
+  return MSG_EXISTS;
+}
+
 /** For adapters: return the version for a write. */
 static inline int64_t msg_record_new_version(void) {
   msg_oid id = msg_oid_new();

@@ -199,11 +199,6 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
   return rc;
 }
 
-static int report_existence(void *arg, const msg_named_record *record, msg_err *err) {
-  (void)arg, (void)record;
-  return msg_err_set(err, MSG_EXISTS, "the queue has a schedule");
-}
-
 void msg_scheduler_limit_sleep(msg_wait *wait) {
   msg_scheduler *scheduler = &wait->use->node->scheduler;
   msg_session *session = msg_call_looks(wait->call);
@@ -212,7 +207,7 @@ void msg_scheduler_limit_sleep(msg_wait *wait) {
   /* Every commit wakes a local waiter, so it needs no timer to learn of the first schedule. */
   if (scheduler->unused && msg_session_is_local(session)) {
     const msg_record_range all = {.kind = MSG_SCHEDULE_KIND};
-    int rc = session->ops->records.list(session, &all, report_existence, NULL, NULL);
+    int rc = session->ops->records.list(session, &all, msg_record_report_existence, NULL, NULL);
     if (rc == MSG_OK)
       return;
     if (rc == MSG_EXISTS)

@@ -338,7 +338,7 @@ int msg_writer_sync(msg_dispatcher *d, const msg_call *call, int64_t serial, msg
   int rc = msg_writer_wait(d, call, serial, d->settings.write_timeout_ms, true, err);
   if (rc != MSG_TIMEOUT)
     return rc;
-  rc = d->store->ops->caps(d->store) & MSG_CAP_HOST_TXN ? MSG_BUSY : MSG_UNAVAILABLE;
+  rc = msg_store_has(d->store, MSG_CAP_HOST_TXN) ? MSG_BUSY : MSG_UNAVAILABLE;
   if (err) {
     err->rc = rc;
     err->retry = true;

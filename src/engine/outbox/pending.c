@@ -69,28 +69,30 @@ int msg_channel_flush(msg_channel *channel, const msg_call *call, int64_t timeou
 }
 
 static int fail_on_change(void *err, const msg_pending *entry) {
-  const msg_change *c = entry->record ? &entry->record->change : NULL;
-  return !c || !c->kind
-             ? MSG_OK
-             : msg_err_set(err, MSG_UNAVAILABLE,
-                           "an earlier change of the %s '%s' still waits in the outbox: "
-                           "try again, or delete it from msg_pending and commit: %s",
-                           c->kind, msg_show(c->name).s,
-                           entry->error ? entry->error : "the server has not answered yet");
+  if (!entry->record || !entry->record->change.kind)
+    return MSG_OK;
+  const msg_change *c = &entry->record->change;
+  return msg_err_set(err, MSG_UNAVAILABLE,
+                     "an earlier change of the %s '%s' still waits in the outbox: "
+                     "try again, or delete it from msg_pending and commit: %s",
+                     c->kind, msg_show(c->name).s,
+                     entry->error ? entry->error : "the server has not answered yet");
 }
 
 int msg_channel_deliver_changes(msg_channel *channel, const msg_call *call, msg_err *err) {
-  int64_t remaining;
-  int rc =
-      channel->settings.outbox ? msg_channel_pending(channel, fail_on_change, err, err) : MSG_OK;
-  if (rc == MSG_UNAVAILABLE &&
-      (rc = msg_channel_flush(channel, call, channel->settings.write_timeout_ms, &remaining,
-                              err)) == MSG_OK)
-    rc = msg_channel_pending(channel, fail_on_change, err, err);
+  if (!channel->settings.outbox)
+    return MSG_OK;
+  int rc = msg_channel_pending(channel, fail_on_change, err, err);
+  if (rc == MSG_UNAVAILABLE) {
+    int64_t remaining;
+    rc = msg_channel_flush(channel, call, channel->settings.write_timeout_ms, &remaining, err);
+    if (rc == MSG_OK)
+      rc = msg_channel_pending(channel, fail_on_change, err, err);
+  }
   /* A file that this node can never read must not keep it from changing records. */
-  return rc == MSG_UNAVAILABLE || rc == MSG_INTERRUPTED || rc == MSG_NOMEM || rc == MSG_BUSY
-             ? rc
-             : MSG_OK;
+  bool temporary =
+      rc == MSG_UNAVAILABLE || rc == MSG_INTERRUPTED || rc == MSG_NOMEM || rc == MSG_BUSY;
+  return temporary ? rc : MSG_OK;
 }
 
 /* --- the doctor ---------------------------------------------------------------------------- */

@@ -109,8 +109,7 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_
                    msg_err *err) {
   /* In a transaction, writing the receipt detects a replay. Asking first is only cheaper there. */
   bool foreign = msg_oid_cmp(&d->first.writer, &r->backlog.writer) != 0;
-  if (r->in_doubt || !(r->store->ops->caps(r->store) & MSG_CAP_WHOLE) || d->receipt.retry ||
-      foreign) {
+  if (r->in_doubt || !msg_store_has(r->store, MSG_CAP_WHOLE) || d->receipt.retry || foreign) {
     int rc =
         session->ops->transaction.receipt(session, &d->first.writer, d->first.batch, outcome, err);
     if (rc != MSG_OK || outcome->delivered >= d->first.batch ||

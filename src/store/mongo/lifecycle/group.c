@@ -114,16 +114,24 @@ static void append_heads(bson_t *filter, const msg_mongo_groups *g) {
 
 /* ---- which have a head ---- */
 
-static int note_head(void *arg, const bson_t *doc, msg_err *err) {
+/* Finds or adds the group of a document. *out is NULL unless the document stands in one. */
+static int group_of_document(msg_mongo_groups *groups, const bson_t *doc,
+                             struct msg_mongo_group **out, msg_err *err) {
   const char *topic = msg_mongo_get_text(doc, "topic"),
              *group = msg_mongo_get_text(doc, "sq.group");
+  *out = NULL;
   if (!topic || !group)
     return MSG_OK;
-  struct msg_mongo_group *g = msg_mongo_groups_add(arg, topic, group);
-  if (!g)
-    return msg_err_nomem(err);
-  g->head = true;
-  return MSG_OK;
+  *out = msg_mongo_groups_add(groups, topic, group);
+  return *out ? MSG_OK : msg_err_nomem(err);
+}
+
+static int note_head(void *arg, const bson_t *doc, msg_err *err) {
+  struct msg_mongo_group *g;
+  int rc = group_of_document(arg, doc, &g, err);
+  if (g)
+    g->head = true;
+  return rc;
 }
 
 /* Sets `head` of a list that is not empty. */
@@ -256,15 +264,11 @@ static int query_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_gr
 }
 
 static int note_newest(void *arg, const bson_t *doc, msg_err *err) {
-  const char *topic = msg_mongo_get_text(doc, "topic"),
-             *group = msg_mongo_get_text(doc, "sq.group");
-  if (!topic || !group)
-    return MSG_OK;
-  struct msg_mongo_group *g = msg_mongo_groups_add(arg, topic, group);
-  if (!g)
-    return msg_err_nomem(err);
-  g->not_before_ms = msg_clock_add(msg_mongo_get_int(doc, "sq.sent", 0), 1);
-  return MSG_OK;
+  struct msg_mongo_group *g;
+  int rc = group_of_document(arg, doc, &g, err);
+  if (g)
+    g->not_before_ms = msg_clock_add(msg_mongo_get_int(doc, "sq.sent", 0), 1);
+  return rc;
 }
 
 /* Dead letters and acknowledged messages count too, because both can return to their group. */
