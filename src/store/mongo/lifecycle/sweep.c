@@ -328,6 +328,7 @@ static size_t count_of(const struct due *d) {
 /* A look that is not taken again for a while. */
 typedef struct msg_mongo_turn {
   int64_t at_ms, pause_ms; /* the last, 0 never; what follows it */
+  int64_t began_mono_ms;   /* A step of the wall clock must not count as time that it took. */
 } msg_mongo_turn;
 
 /* When each periodic query of one collection last ran. Guarded by the store's mtx. */
@@ -362,7 +363,7 @@ static bool is_turn(msg_mongo_session *s, msg_mongo_turn *turn, int64_t pause_ms
   msg_mutex_lock(s->store->mtx);
   bool is = force || is_time(turn, now_ms);
   if (is)
-    *turn = (msg_mongo_turn){now_ms, pause_ms};
+    *turn = (msg_mongo_turn){now_ms, pause_ms, msg_clock_mono_ms()};
   msg_mutex_unlock(s->store->mtx);
   return is;
 }
@@ -370,8 +371,8 @@ static bool is_turn(msg_mongo_session *s, msg_mongo_turn *turn, int64_t pause_ms
 /* What takes long is done seldom. */
 static void end_turn(msg_mongo_session *s, msg_mongo_turn *turn) {
   msg_mutex_lock(s->store->mtx);
-  int64_t took_ms = msg_clock_now_ms() - turn->at_ms;
-  if (took_ms > MSG_MONGO_SOCKET_MS) /* The wall clock may have stepped meanwhile. */
+  int64_t took_ms = msg_clock_mono_ms() - turn->began_mono_ms;
+  if (took_ms > MSG_MONGO_SOCKET_MS)
     took_ms = MSG_MONGO_SOCKET_MS;
   if (took_ms * SHARE > turn->pause_ms)
     turn->pause_ms = took_ms * SHARE;
