@@ -24,6 +24,8 @@ static void free_texts(char **at, size_t n) {
 void msg_filter_clear(msg_filter *f) {
   free_texts(f->topics, f->topic_count);
   free_texts(f->senders, f->sender_count);
+  msg_free(f->part_of);
+  msg_free(f->wait_for);
   msg_free(f->ids);
   msg_filter_init(f);
 }
@@ -96,6 +98,8 @@ bool msg_filter_match(const msg_filter *f, const msg_message *m) {
   return !f->none && id_ok(f, &m->id) && (f->states == 0 || (f->states >> m->state & 1) != 0) &&
          in_range(&f->priority, m->priority) && in_range(&f->timestamp_ms, m->timestamp_ms) &&
          in_range(&f->deliver_at_ms, m->deliver_at_ms) && in_range(&f->seq, m->seq) &&
+         (!f->part_of || in_texts(&f->part_of, 1, m->part_of)) &&
+         (!f->wait_for || in_texts(&f->wait_for, 1, m->wait_for)) &&
          in_texts(f->topics, f->topic_count, m->topic) &&
          in_texts(f->senders, f->sender_count, m->sender);
 }

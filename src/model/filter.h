@@ -22,6 +22,7 @@ typedef struct msg_filter {
   size_t topic_count; /* any of; NULL: all */
   char **senders;
   size_t sender_count;
+  char *part_of, *wait_for; /* The job is a member of that set, or waits for it. NULL: any. */
   msg_oid *ids;
   size_t id_count;
   bool has_id_lo, has_id_hi; /* closed range on id */

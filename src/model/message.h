@@ -17,7 +17,7 @@ enum msg_state {
   MSG_STATE_READY = 0,
   MSG_STATE_DELAYED,
   MSG_STATE_CLAIMED,
-  MSG_STATE_BLOCKED,   /* waits behind the head of its group */
+  MSG_STATE_BLOCKED,   /* waits behind the head of its group, or for a set */
   MSG_STATE_PROCESSED, /* every recipient took it, or settled and not yet removed */
   MSG_STATE_DEAD,
   MSG_STATE_EXPIRED /* past delete_at and not yet swept */
@@ -55,6 +55,10 @@ typedef struct msg_message {
   int64_t delay_ms;      /* To put: the delay that gave deliver_at_ms; 0 if a time was given. */
   char *key;             /* de-duplication, or NULL */
   char *group;           /* FIFO, or NULL */
+  char *part_of;         /* The set of which this job is a member, or NULL. */
+  char *wait_for;        /* The set that must finish first, or NULL. It stays after the release. */
+  bool runs_on_failure;  /* on_failure is 'run': a dead member of `wait_for` does not kill it. */
+  bool waiting;          /* From get and find: `wait_for` has neither released nor killed it. */
   enum msg_state state;
   int32_t attempts;            /* deliveries */
   int32_t max_attempts;        /* its own limit, which overrides any other; 0: none */

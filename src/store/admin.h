@@ -3,6 +3,7 @@
 #define MSG_STORE_ADMIN_H
 
 #include "base/err.h"
+#include "model/dependency.h"
 #include "model/filter.h"
 #include "store/types.h"
 
@@ -12,6 +13,7 @@ typedef struct msg_find msg_find; /* an open browse */
 /* Receives one row; a non-zero return stops the listing, which then returns that code. The row is
  * borrowed. */
 typedef int (*msg_count_fn)(void *arg, const msg_count *row);
+typedef int (*msg_set_fn)(void *arg, const msg_set *row);
 typedef int (*msg_describe_fn)(void *arg, const char *item, const char *value, const char *advice);
 
 struct msg_admin_ops {
@@ -31,6 +33,9 @@ struct msg_admin_ops {
 
   int (*topics)(msg_session *, msg_count_fn, void *arg, msg_err *);
   int (*queues)(msg_session *, msg_count_fn, void *arg, msg_err *); /* every queue of the place */
+  /** List the sets that have a member, a waiting job or a hold, in the order of their names. Unless
+   *  `name` is NULL, list only that set. */
+  int (*sets)(msg_session *, const char *name, msg_set_fn, void *arg, msg_err *);
   /** Something about the place that users should read, such as nodes of another layout: each once.
    *  False: nothing new. No I/O. Only with MSG_CAP_SERVER. */
   bool (*warning)(msg_session *, char *out, size_t size);
