@@ -1,0 +1,98 @@
+"""What a task layer needs besides a worker: arguments as JSON, a history, and dependencies."""
+
+import asyncio
+import json
+import sqlite3
+from collections.abc import Awaitable, Iterator
+from contextlib import contextmanager
+from typing import TypeVar
+
+from ._connection import query
+from ._worker import Job
+
+T = TypeVar("T")
+
+_KEEP = "7d"
+_POLL_S = 0.02
+
+
+def json_copy(value: T, what: str) -> T:
+    """Return `value` as a worker would read it. Refuse what JSON cannot hold or would change."""
+    try:
+        copy: T = json.loads(json.dumps(value, ensure_ascii=False, allow_nan=False).encode())
+        _refuse_other_keys(value)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise TypeError(
+            f"JSON cannot hold {what}: {error}. Use strings, finite numbers, booleans, None, "
+            "lists, and dicts with string keys."
+        ) from None
+    return copy
+
+
+def _refuse_other_keys(value: object) -> None:
+    if isinstance(value, dict):
+        for key in value:
+            if not isinstance(key, str):
+                raise TypeError(f"the key {key!r} would arrive as a string")
+        value = list(value.values())
+    if isinstance(value, list | tuple):
+        for item in value:
+            _refuse_other_keys(item)
+
+
+def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:
+    """Keep the runs of `topic` for seven days, unless a policy gives it a keep_ms.
+
+    One row for `pattern`, which matches the topic, serves all of its topics. The topic gets a row of
+    its own if other policies set keep_ms, since the pattern's row might override them.
+    """
+    policies = query(
+        db,
+        "SELECT CASE WHEN topic GLOB '/?*/' THEN ?1 REGEXP substr(topic, 2, length(topic) - 2) "
+        "ELSE ?1 GLOB topic END FROM msg_policies WHERE keep_ms IS NOT NULL",
+        topic,
+    )
+    if (1,) in policies:
+        return
+    row = topic if policies else pattern
+    query(db, "UPDATE msg_policies SET keep_ms = ? WHERE topic = ? AND keep_ms IS NULL", _KEEP, row)
+    query(db, "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", row, _KEEP)
+
+
+@contextmanager
+def all_or_nothing(db: sqlite3.Connection) -> Iterator[None]:
+    """Undo the body's sends if it fails. They commit when a single send would have committed."""
+    implicit = db.isolation_level is not None and getattr(db, "autocommit", None) is not True
+    if not db.in_transaction:
+        query(db, "BEGIN IMMEDIATE")
+        if not implicit:
+            try:
+                yield
+                query(db, "COMMIT")
+            finally:
+                if db.in_transaction:
+                    query(db, "ROLLBACK")
+            return
+    query(db, "SAVEPOINT sqlite_msg")
+    try:
+        yield
+    except BaseException:
+        if db.in_transaction:
+            query(db, "ROLLBACK TO sqlite_msg")
+        raise
+    finally:
+        if db.in_transaction:
+            query(db, "RELEASE sqlite_msg")
+
+
+def run_awaitable(job: Job, awaitable: Awaitable[T]) -> T:
+    """Run an async task from a worker's run(), and cancel it when its job is cancelled."""
+
+    async def watch() -> T:
+        task = asyncio.ensure_future(awaitable)
+        while not task.done() and not job.cancelled:
+            await asyncio.wait([task], timeout=_POLL_S)
+        task.cancel()
+        return await task
+
+    return asyncio.run(watch())

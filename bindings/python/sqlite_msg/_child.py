@@ -1,0 +1,130 @@
+"""A worker process of the supervisor: it reports its jobs, and ends when the supervisor does."""
+
+import io
+import logging
+import os
+import signal
+import sys
+import threading
+import time
+from contextlib import suppress
+from multiprocessing.connection import Connection
+from typing import Literal, NamedTuple
+
+from ._worker import Job, Worker
+
+_log = logging.getLogger("sqlite_msg")
+
+
+class Running(NamedTuple):
+    """The report that the process has started a job."""
+
+    id: str
+    token: str
+    name: str
+    attempts: int
+    timeout_ms: int | None
+
+
+Report = Running | Literal["idle", "finished", "failed"]
+
+
+class SupervisedWorker(Worker):
+    """A worker that logs a line for each job, and tells its supervisor what it is running."""
+
+    _pipe: Connection | None = None
+
+    def _name_of(self, job: Job) -> str:
+        """Return what the log calls the job. This must not raise."""
+        return job.topic
+
+    def _started(self, job: Job, timeout_ms: int | None) -> None:
+        self._started_at = time.monotonic()
+        if self._pipe:
+            self._pipe.send(Running(job.id, job.token, self._name_of(job), job.attempts, timeout_ms))
+
+    def _ended(self, job: Job, outcome: str, error: BaseException | None) -> None:
+        if self._pipe:
+            self._pipe.send("idle")
+        failed = outcome in ("failed", "lost")
+        _log.log(
+            logging.ERROR if failed else logging.INFO,
+            "%s %s: %s after %.3f s (attempt %d)",
+            *(self._name_of(job), job.id, outcome, time.monotonic() - self._started_at, job.attempts),
+            exc_info=error if failed else None,
+        )
+
+
+class Child:
+    """The connection of a worker process to its supervisor."""
+
+    def __init__(self, pipe: Connection, burst: bool) -> None:
+        self._pipe = pipe
+        self._burst = burst
+        self._stopped = False
+        self._worker: Worker | None = None
+
+    def run(self, worker: SupervisedWorker) -> None:
+        """Run `worker` until the supervisor stops it, or in a burst until no job is ready."""
+        configure_logging()
+        if self._burst:
+            worker.idle_ms = 0
+        worker._pipe = self._pipe
+        self._worker = worker
+        if not self._stopped:
+            worker.run()
+
+    def _listen(self) -> None:
+        with suppress(EOFError, OSError):
+            while self._pipe.recv():
+                self._stopped = True
+                if self._worker:
+                    self._worker.stop()
+        kill_group(os.getpid())
+
+
+def main(pipe: Connection) -> None:
+    """Run the supervisor's `work` function. This is the main program of a worker process."""
+    os.set_inheritable(pipe.fileno(), False)
+    _end_with_supervisor()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # A kill would lose buffered output.
+    child = Child(pipe, pipe.recv())
+    work = pipe.recv()
+    threading.Thread(target=child._listen, name="sqlite-msg-supervisor", daemon=True).start()
+    ending: Report = "failed"
+    try:
+        work(child)
+        ending = "finished"
+    finally:
+        pipe.send(ending)
+
+
+def _end_with_supervisor() -> None:
+    """On Linux, let the kernel kill this process group when the supervisor's end of stdin closes.
+
+    Child._listen does the same on every system, but cannot run while a job holds the GIL.
+    """
+    if sys.platform == "linux":
+        import fcntl
+
+        watched = os.dup(0)
+        fcntl.fcntl(watched, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(watched, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(watched, fcntl.F_SETFL, os.O_ASYNC)
+    with open(os.devnull, "rb") as nothing:
+        os.dup2(nothing.fileno(), 0)
+
+
+def kill_group(pid: int) -> None:
+    """Kill a worker process and the programs that it has started."""
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(pid, signal.SIGKILL)
+
+
+def configure_logging() -> None:
+    """Show the line for each job on stderr, unless the application has configured logging."""
+    if not _log.hasHandlers():
+        logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
+    if _log.level == logging.NOTSET:
+        _log.setLevel(logging.INFO)
