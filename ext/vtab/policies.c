@@ -39,8 +39,8 @@ static const msg_record_table_def TABLE = {
              "CREATE TABLE x(topic TEXT PRIMARY KEY NOT NULL, high_water INTEGER, low_water "
              "INTEGER,"
              " on_full TEXT, wait_ms INTEGER, fair INTEGER, paused INTEGER, max_claimed INTEGER,"
-             " rate_per_s REAL, max_attempts INTEGER, backoff_ms INTEGER, backoff_max_ms INTEGER)"
-             " WITHOUT ROWID",
+             " rate_per_s REAL, max_attempts INTEGER, backoff_ms INTEGER, backoff_max_ms INTEGER,"
+             " keep_ms INTEGER HIDDEN) WITHOUT ROWID",
          .columns = 1 + MSG_POLICY_COLUMNS,
          .load = msg_record_table_load,
          .can_load_one = true},

@@ -21,6 +21,7 @@ const msg_topic_policy msg_topic_policy_none = {
     .max_attempts = MSG_POLICY_UNSET,
     .backoff_ms = MSG_POLICY_UNSET,
     .backoff_max_ms = MSG_POLICY_UNSET,
+    .keep_ms = MSG_POLICY_UNSET,
 };
 
 static const char *const ON_FULL[] = {"reject", "wait", "drop_oldest"};
@@ -43,6 +44,7 @@ static const struct column {
     {FIELD(max_attempts), INTEGER, 1, INT32_MAX},
     {FIELD(backoff_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
     {FIELD(backoff_max_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
+    {FIELD(keep_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
 };
 
 static int64_t get_integer(const msg_topic_policy *policy, const struct column *c) {
@@ -133,6 +135,13 @@ msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column) {
     return msg_value_text(ON_FULL[policy->on_full]);
   int64_t value = get_integer(policy, c);
   return value == MSG_POLICY_UNSET ? (msg_value){0} : msg_value_int(value);
+}
+
+bool msg_topic_policy_only_keeps(const msg_topic_policy *policy) {
+  int set = policy->rate_per_s > 0;
+  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
+    set += c->type != RATE && get_integer(policy, c) != get_integer(&msg_topic_policy_none, c);
+  return set == 1 && policy->keep_ms != MSG_POLICY_UNSET;
 }
 
 char *msg_topic_policy_encode(const msg_topic_policy *policy) {

@@ -5,7 +5,7 @@
 #include "model/topic.h"
 #include "model/value.h"
 
-enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 11 };
+enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 12 };
 /* These numbers are stored. */
 enum msg_on_full { MSG_ON_FULL_REJECT = 0, MSG_ON_FULL_WAIT = 1, MSG_ON_FULL_DROP_OLDEST = 2 };
 
@@ -15,6 +15,7 @@ typedef struct msg_topic_policy {
   int64_t paused, max_claimed;
   double rate_per_s;
   int64_t max_attempts, backoff_ms, backoff_max_ms;
+  int64_t keep_ms; /* 0 turns off the history that a less specific row turns on. */
 } msg_topic_policy;
 
 /* The policy of a topic that no row matches. */
@@ -25,6 +26,9 @@ int msg_topic_policy_from_row(const char *topic, const msg_value row[MSG_POLICY_
                               msg_topic_policy *out, msg_err *err);
 /** Return one column. A text value is static. */
 msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column);
+
+/** Report whether the policy sets keep_ms, and has the default in every other column. */
+bool msg_topic_policy_only_keeps(const msg_topic_policy *policy);
 
 /** Return the stored form, which the caller frees with msg_free, or NULL if memory is out. */
 char *msg_topic_policy_encode(const msg_topic_policy *policy);

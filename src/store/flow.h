@@ -39,9 +39,10 @@ struct msg_flow_ops {
    *  *n to their number. A NULL sender means any. */
   int (*oldest)(msg_session *, const char *topic, const char *sender, msg_oid *ids, size_t *n,
                 msg_err *);
-  /** Remove those of the topic's messages that are neither claimed nor dead by now. */
-  int (*drop)(msg_session *, const char *topic, const msg_oid *ids, size_t n, int64_t *dropped,
-              msg_err *);
+  /** Remove those of the topic's messages that are neither claimed nor dead by now. `keep_ms` is
+   *  how long the topic keeps history, or 0. */
+  int (*drop)(msg_session *, const char *topic, const msg_oid *ids, size_t n, int64_t keep_ms,
+              int64_t *dropped, msg_err *);
 };
 
 #endif

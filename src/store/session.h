@@ -7,6 +7,7 @@
 #include "store/admin.h"
 #include "store/counters.h"
 #include "store/flow.h"
+#include "store/history.h"
 #include "store/membership.h"
 #include "store/records.h"
 #include "store/transaction.h"
@@ -61,6 +62,7 @@ struct msg_session_ops {
   struct msg_counter_ops counters;
   struct msg_record_ops records;
   struct msg_flow_ops flow;
+  struct msg_history_ops history;
 };
 
 /* The first member of an adapter's session object. */

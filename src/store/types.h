@@ -18,6 +18,9 @@ typedef struct msg_actor {
   const char *node;    /* sender id */
   const char *process; /* msg_process_self() */
   const msg_settings *settings;
+  /* For settle, admin.remove and admin.purge: the policies that say which topics keep history. If
+   * it is NULL, none does. See history.h. */
+  const struct msg_policies *policies;
 } msg_actor;
 
 /* One message to put. The engine has filled every field except seq, state and claim. A job that
@@ -27,6 +30,7 @@ typedef struct msg_put {
   int64_t key_until_ms; /* with message->key: remembered until then */
   msg_oid id;           /* out: the id in the store: of the first send, when the key was seen */
   bool existed;         /* out: key seen within its window: nothing was added */
+  int64_t keep_ms;      /* With message->replaces: how long its topic keeps history, or 0. */
 } msg_put;
 
 /* What one node may be handed now. */
@@ -77,8 +81,10 @@ enum msg_settle_verb {
 
 typedef struct msg_settle_item {
   msg_oid id;
-  const char *token; /* NULL: this node's own claim */
-  bool done;         /* out: false when the lease is no longer theirs */
+  const char *token;       /* NULL: this node's own claim */
+  bool done;               /* out: false when the lease is no longer theirs */
+  const msg_value *result; /* ACK: the result for the job's run, or NULL. */
+  int64_t keep_ms;         /* In transaction.apply: how long the run is kept; 0 if there is none. */
 } msg_settle_item;
 
 /* A release with a delay of 0 leaves the job in its place. With this delay the job is also ready at
@@ -96,6 +102,8 @@ typedef struct msg_settle {
   /* EXTEND on a store without MSG_CAP_HOST_TXN: unless 0, the exact end of the lease, which
    * lease_ms then only approximates. A rollback restores the earlier end with it. */
   int64_t until_ms;
+  bool failed;        /* RELEASE: the attempt failed, which a snooze or plain release does not. */
+  const char *detail; /* RELEASE, REJECT: a traceback for the run, or NULL. */
 } msg_settle;
 
 /* Consecutive outbox batches of one writer. The store records that it has handled them. */

@@ -56,7 +56,7 @@ static void flow_drops_only_unclaimed_messages(void **state) {
   assert_memory_equal(found, &sent[2], sizeof *found);
 
   int64_t dropped = 0;
-  OK(k->s->ops->flow.drop(k->s, "t", sent, 2, &dropped, &k->err));
+  OK(k->s->ops->flow.drop(k->s, "t", sent, 2, 0, &dropped, &k->err));
   assert_int_equal(dropped, 1);
   assert_int_equal(contract_state(k, &sent[0]), MSG_STATE_CLAIMED);
   assert_string_equal(contract_claimed(k, "w", "t", 9), "3");

@@ -61,7 +61,7 @@ static int seal_locked(batch *b, int64_t stored, msg_err *err) {
 }
 
 static msg_actor actor_of(const batch *b) {
-  return (msg_actor){b->puts[0].message->sender, msg_process_self(), &b->d->settings};
+  return (msg_actor){b->puts[0].message->sender, msg_process_self(), &b->d->settings, NULL};
 }
 
 /* --- a store in the host's file ------------------------------------------------------------ */

@@ -158,7 +158,7 @@ static int drop_excess(const msg_limited_topic *t, msg_usage usage, msg_err *err
       rc = measure(t, &usage, err);
     n = at_most(n, usage.depth - high_water);
     if (rc == MSG_OK && n > 0)
-      rc = MSG_STORE(t, t->session, flow.drop, t->topic, ids, n, &dropped, err);
+      rc = MSG_STORE(t, t->session, flow.drop, t->topic, ids, n, 0, &dropped, err);
     if (rc != MSG_OK || dropped == 0)
       break;
     msg_deliver_doubt(t->node->store);

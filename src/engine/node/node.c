@@ -260,6 +260,7 @@ int msg_use_begin(msg_use *u, msg_node *node, msg_err *err) {
   u->node = node;
   u->actor.node = node->id;
   u->actor.process = msg_process_self();
+  u->actor.policies = NULL;
   msg_mutex_lock(node->mtx);
   node->calls++;
   take_policy_locked(u);

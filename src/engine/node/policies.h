@@ -1,4 +1,4 @@
-/* policies.h - the topic policies of a queue: storing them, and finding the one for a topic.
+/* policies.h - a node's copy of the topic policies of its queue.
  *
  * Each node keeps a copy, which a call reads again when it is a second old or this process has
  * changed a policy. An idle node reads nothing. Any thread may call these functions. */
@@ -8,21 +8,9 @@
 #include <stdatomic.h>
 
 #include "engine/node/node.h"
-#include "model/topic_policy.h"
+#include "store/policy_set.h"
 
-#define MSG_POLICY_KIND "policy" /* The name of such a record is its topic or pattern. */
 enum { MSG_POLICIES_MAX = 1000, MSG_POLICIES_REFRESH_MS = 1000 };
-
-/* An immutable, reference-counted set of policies. NULL is the empty set. */
-typedef struct msg_policies {
-  atomic_int refs;
-  struct msg_policy_row {
-    msg_pattern *pattern;
-    msg_topic_policy policy;
-  } * rows; /* The `names` exact topics come first and are sorted. Patterns follow by precedence. */
-  size_t n, cap, names;
-  bool pauses, limits_claims; /* These say whether any row does so. */
-} msg_policies;
 
 /* A node's copy. The node's mutex guards replacing `set` and taking a reference to it. */
 typedef struct msg_policy_cache {
@@ -39,14 +27,6 @@ int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **ou
 bool msg_policies_offline(const msg_node *node, const msg_call *call);
 /** A buffered call has failed to reach the server, so the next ones shall not try. */
 void msg_policies_note_outage(msg_node *node);
-/** Read the policies from the store, without the cache. Release *out afterwards. */
-int msg_policies_load(msg_session *session, msg_policies **out, msg_err *err);
-void msg_policies_release(msg_policies *set);
-
-/** Return the most specific row that matches the topic, or NULL. */
-const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic);
-/** Return that row's policy, or msg_topic_policy_none. */
-const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *topic);
 
 /* Incrementing this makes all nodes of the process read their policies and schedules again. */
 extern atomic_uint msg_records_generation;

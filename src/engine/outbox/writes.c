@@ -286,7 +286,7 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
     else if (claim->until_ms < soon_ms)
       ending[n++] = settle->items[i];
   }
-  msg_actor actor = {settle->node, msg_process_self(), &channel->settings};
+  msg_actor actor = {settle->node, msg_process_self(), &channel->settings, NULL};
   msg_settle extend = {.verb = MSG_SETTLE_EXTEND, .lease_ms = LEASE_EXTENSION_MS};
   if (rc == MSG_OK && n > 0)
     rc = channel->session->ops->settle(channel->session, &actor, &extend, ending, n, err);

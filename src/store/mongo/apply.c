@@ -148,7 +148,7 @@ static int settle_all(msg_mongo_txn *t, struct applying *a, size_t number, msg_e
   const msg_actor *committer = a->actor;
   msg_settings settings = *committer->settings;
   settings.max_attempts = settle->max_attempts;
-  a->actor = &(msg_actor){settle->node, committer->process, &settings};
+  a->actor = &(msg_actor){settle->node, committer->process, &settings, NULL};
   size_t found = 0;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < split->n; i++) {

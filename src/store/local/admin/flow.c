@@ -144,7 +144,8 @@ int msg_local_flow_oldest(msg_session *base, const char *topic, const char *send
 }
 
 int msg_local_flow_drop(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
-                        int64_t *dropped, msg_err *err) {
+                        int64_t keep_ms, int64_t *dropped, msg_err *err) {
+  (void)keep_ms;
   msg_local_session *s = (msg_local_session *)base;
   (void)topic;
   *dropped = 0;

@@ -12,6 +12,6 @@ int msg_local_flow_claimed(msg_session *base, const char *topic, int64_t *out, m
 int msg_local_flow_oldest(msg_session *base, const char *topic, const char *sender, msg_oid *ids,
                           size_t *n, msg_err *err);
 int msg_local_flow_drop(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
-                        int64_t *dropped, msg_err *err);
+                        int64_t keep_ms, int64_t *dropped, msg_err *err);
 
 #endif

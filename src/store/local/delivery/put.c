@@ -271,7 +271,7 @@ static int insert_claimed(msg_local_session *s, const msg_message *m, msg_err *e
   int64_t seq = sqlite3_last_insert_rowid(s->db);
   msg_local_lease lease = {.since_ms = m->since_ms, .messages = 1, .first = seq, .last = seq};
   msg_settings settings = {.max_attempts = m->owner_max_attempts};
-  msg_actor owner = {m->owner, msg_process_self(), &settings};
+  msg_actor owner = {m->owner, msg_process_self(), &settings, NULL};
   if (rc == MSG_OK)
     rc = msg_local_lease_new(s, &owner, m->token, m->until_ms, &lease, err);
   return rc == MSG_OK

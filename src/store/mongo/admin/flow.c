@@ -236,7 +236,8 @@ static int drop_batch(msg_session *base, const char *topic, const msg_oid *ids, 
 }
 
 int msg_mongo_flow_drop(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
-                        int64_t *dropped, msg_err *err) {
+                        int64_t keep_ms, int64_t *dropped, msg_err *err) {
+  (void)keep_ms;
   enum { BATCH = 1000 };
   int rc = MSG_OK;
   *dropped = 0;

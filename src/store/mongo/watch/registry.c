@@ -110,7 +110,7 @@ static void ask(msg_mongo_session *s, const msg_mongo_own *own) {
   msg_settings settings;
   msg_settings_init(&settings);
   settings.write_timeout_ms = s->write_timeout_ms;
-  msg_actor actor = {own->row.node, own->row.process, &settings};
+  msg_actor actor = {own->row.node, own->row.process, &settings, NULL};
   msg_oid id = msg_oid_new();
   put_question(s, &actor, &id, NULL);
 }

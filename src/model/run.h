@@ -1,0 +1,58 @@
+/* run.h - a run is one attempt of a job that has ended, or the job's cancellation. */
+#ifndef MSG_MODEL_RUN_H
+#define MSG_MODEL_RUN_H
+
+#include "base/oid.h"
+#include "model/value.h"
+
+/* These numbers are stored. */
+enum msg_outcome {
+  MSG_OUTCOME_NONE = 0, /* The ending leaves no run. */
+  MSG_OUTCOME_DONE = 1,
+  MSG_OUTCOME_FAILED = 2,
+  MSG_OUTCOME_LOST = 3,
+  MSG_OUTCOME_DEAD = 4,
+  MSG_OUTCOME_CANCELLED = 5
+};
+
+/* The errors of the runs that no worker ends. A DELETE has no error, and the error of a dead run is
+ * the dead letter's reason. */
+#define MSG_RUN_LEASE_ENDED "the lease ended"
+#define MSG_RUN_WORKER_DIED "the worker's process ended"
+#define MSG_RUN_FREED       "an operator freed the lock"
+#define MSG_RUN_PURGED      "purged"
+#define MSG_RUN_DROPPED     "dropped"
+#define MSG_RUN_REPLACED    "replaced"
+#define MSG_RUN_EXPIRED     "expired"
+
+/* A value, result, error or detail is cut to this many bytes. */
+enum { MSG_RUN_FIELD_MAX = 1 << 20 };
+
+/* A run borrows its texts. */
+typedef struct msg_run {
+  msg_oid id;      /* The job's id. */
+  const char *key; /* The store chooses it, to tell apart the runs of one id. */
+  const char *topic;
+  const char *node; /* The owner of the claim, or NULL if the job ended without one. */
+  int32_t attempt;
+  enum msg_outcome outcome;
+  int64_t sent_ms;
+  int64_t started_ms; /* 0 if the job ended without a claim. */
+  int64_t finished_ms;
+  msg_value value, result;
+  const char *error, *detail; /* Either may be NULL. */
+} msg_run;
+
+/** Return "done", "failed" and so on, or NULL for a number that is no outcome. */
+const char *msg_outcome_name(enum msg_outcome outcome);
+/** Return MSG_OUTCOME_NONE for any other text. */
+enum msg_outcome msg_outcome_parse(const char *name);
+
+/** If *v is a text or blob of more than `max` (at least 64) bytes, replace it by an owned one of at
+ *  most `max` that ends with "[truncated from N bytes]". Call msg_value_clear afterwards. Cut JSON
+ *  becomes plain text. Errors: MSG_NOMEM, which leaves *v as it was. */
+int msg_run_truncate(msg_value *v, size_t max, msg_err *err);
+/** Report whether a value ends with the mark of msg_run_truncate. */
+bool msg_run_is_truncated(const msg_value *v);
+
+#endif

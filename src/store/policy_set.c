@@ -1,0 +1,109 @@
+#include "store/policy_set.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/mem.h"
+#include "store/session.h"
+
+void msg_policies_release(msg_policies *set) {
+  if (!set || --set->refs > 0)
+    return;
+  for (size_t i = 0; i < set->n; i++)
+    msg_pattern_free(set->rows[i].pattern);
+  msg_free(set->rows);
+  msg_free(set);
+}
+
+int msg_policies_add_record(void *set_out, const msg_named_record *record, msg_err *err) {
+  msg_policies **out = set_out;
+  if (!*out)
+    *out = msg_zalloc(sizeof **out);
+  msg_policies *set = *out;
+  if (!set)
+    return msg_err_nomem(err);
+  set->refs = 1;
+  if (msg_grow(&set->rows, &set->cap, set->n + 1, sizeof *set->rows) != MSG_OK)
+    return msg_err_nomem(err);
+  struct msg_policy_row row = {.policy = msg_topic_policy_decode(record->body)};
+  int rc = msg_pattern_new(record->name, &row.pattern, NULL);
+  if (rc != MSG_OK) /* A pattern that only another version accepts matches nothing. */
+    return rc == MSG_NOMEM ? msg_err_nomem(err) : MSG_OK;
+  if (row.policy.paused)
+    msg_pattern_include_undecided(row.pattern);
+  row.only_history = msg_topic_policy_only_keeps(&row.policy);
+  set->rows[set->n++] = row;
+  set->names += msg_pattern_kind_of(row.pattern) == MSG_PATTERN_EXACT;
+  set->pauses |= row.policy.paused != 0;
+  set->limits_claims |= row.policy.max_claimed > 0 || row.policy.rate_per_s > 0;
+  set->keeps_history |= row.policy.keep_ms > 0;
+  return MSG_OK;
+}
+
+static int compare_name(const void *topic, const void *row) {
+  return strcmp(topic, msg_pattern_text(((const struct msg_policy_row *)row)->pattern));
+}
+
+static int compare_precedence(const void *a, const void *b) {
+  const struct msg_policy_row *x = a, *y = b;
+  size_t rank_x = msg_topic_policy_specificity(x->pattern);
+  size_t rank_y = msg_topic_policy_specificity(y->pattern);
+  if (rank_x != rank_y)
+    return rank_x > rank_y ? -1 : 1;
+  return compare_name(msg_pattern_text(x->pattern), y);
+}
+
+void msg_policies_sort(msg_policies *set) {
+  if (set)
+    qsort(set->rows, set->n, sizeof *set->rows, compare_precedence);
+}
+
+int msg_policies_load(msg_session *session, msg_policies **out, msg_err *err) {
+  const msg_record_range all = {.kind = MSG_POLICY_KIND};
+  msg_policies *set = NULL;
+  int rc = session->ops->records.list(session, &all, msg_policies_add_record, &set, err);
+  if (rc != MSG_OK) {
+    msg_policies_release(set);
+    return rc;
+  }
+  msg_policies_sort(set);
+  *out = set;
+  return MSG_OK;
+}
+
+static bool sets_limits(const struct msg_policy_row *row) {
+  return !row->only_history;
+}
+
+static bool sets_keep_ms(const struct msg_policy_row *row) {
+  return row->policy.keep_ms != MSG_POLICY_UNSET;
+}
+
+static const struct msg_policy_row *most_specific(const msg_policies *set, const char *topic,
+                                                  bool (*counts)(const struct msg_policy_row *)) {
+  if (!set || !topic)
+    return NULL;
+  const struct msg_policy_row *row =
+      bsearch(topic, set->rows, set->names, sizeof *set->rows, compare_name);
+  if (row && counts(row))
+    return row;
+  for (row = set->rows + set->names; row < set->rows + set->n; row++)
+    if (counts(row) && msg_pattern_match(row->pattern, topic))
+      return row;
+  return NULL;
+}
+
+int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic) {
+  const struct msg_policy_row *row =
+      msg_policies_keep_history(set) ? most_specific(set, topic, sets_keep_ms) : NULL;
+  return row ? row->policy.keep_ms : 0;
+}
+
+const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic) {
+  return most_specific(set, topic, sets_limits);
+}
+
+const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *topic) {
+  const struct msg_policy_row *row = msg_policies_match(set, topic);
+  return row ? &row->policy : &msg_topic_policy_none;
+}
