@@ -1,5 +1,7 @@
 /* msg_lock, msg_unlock and msg_schedule_next. */
+#include "base/mem.h"
 #include "engine/coordination/named_lock.h"
+#include "engine/coordination/zone_file.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "model/cron.h"
@@ -47,14 +49,16 @@ int msg_run_schedule_next(msg_invocation *in, msg_err *err) {
   const char *expression = NULL;
   int64_t after_ms = msg_clock_now_ms();
   msg_cron cron;
+  msg_zone *zone = NULL;
   int rc = msg_in_text(in, 0, "schedule", &expression, err);
   if (rc == MSG_OK)
     rc = msg_in_int(in, 1, "start_at", 0, MSG_TIME_MAX_MS, &after_ms, err);
   if (rc == MSG_OK)
     rc = msg_cron_parse(expression, &cron, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_zone_file_load(&cron, &zone, err)) != MSG_OK)
     return rc;
-  int64_t next_ms = msg_cron_next(&cron, after_ms, after_ms);
+  int64_t next_ms = msg_cron_next(&cron, zone, after_ms, after_ms);
+  msg_free(zone);
   if (next_ms != MSG_NEVER)
     sqlite3_result_int64(in->ctx, next_ms);
   return MSG_OK;

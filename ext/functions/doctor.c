@@ -10,6 +10,7 @@
 #include "engine/node/cursors.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
+#include "ext/functions/doctor_schedules.h"
 #include "ext/functions/doctor_topics.h"
 #include "ext/functions/functions.h"
 #include "ext/transaction/dispatch.h"
@@ -245,6 +246,8 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = call.session->ops->admin.describe(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_topics(x->o->node, call.session, x->fn, x->arg, err);
+  if (rc == MSG_OK)
+    rc = msg_doctor_schedules(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = tell_missed(x);
   if (rc == MSG_OK)

@@ -8,27 +8,33 @@
 #include "model/coerce.h"
 #include "model/options.h"
 
-#define BLANKS " \t"
+#define BLANKS          " \t"
+#define ZONE_CHARACTERS "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789/_+-."
 
 enum { MINUTE, HOUR, DAY, MONTH, WEEKDAY };
 enum {
   MINUTE_MS = 60000,
   DAY_MINUTES = 24 * 60,
   NAME_LENGTH = 3,
-  /* The rarest date, 29 February on a given weekday, recurs within 40 years. */
-  SEARCH_DAYS = 41 * 366,
+  /* Bit 0 of the day of the month stands for L. */
+  LAST_DAY = 0,
+  /* Bit 7 * N + D of the weekday stands for D#N, and with this N for DL. */
+  LAST_WEEK = 6,
 };
+/* The rarest date, 29 February on a given weekday, recurs within 40 years. */
+static const int64_t SEARCH_MS = INT64_C(41) * 366 * DAY_MINUTES * MINUTE_MS;
 
 static const struct field {
   const char *title;
   unsigned min, max;
   const char *names; /* Three letters for each value from `min` on. */
+  const char *examples;
 } FIELDS[MSG_CRON_FIELDS] = {
-    {"minute", 0, 59, ""},
-    {"hour", 0, 23, ""},
-    {"day of the month", 1, 31, ""},
-    {"month", 1, 12, "janfebmaraprmayjunjulaugsepoctnovdec"},
-    {"weekday", 0, 7, "sunmontuewedthufrisat"},
+    {"minute", 0, 59, "", "5, 1-5, 1,3 or */2"},
+    {"hour", 0, 23, "", "5, 1-5, 1,3 or */2"},
+    {"day of the month", 1, 31, "", "5, 1-5, 1,3, */2 or L"},
+    {"month", 1, 12, "janfebmaraprmayjunjulaugsepoctnovdec", "5, 1-5, 1,3 or */2"},
+    {"weekday", 0, 7, "sunmontuewedthufrisat", "5, 1-5, 1,3, */2, mon#2 or friL"},
 };
 
 static const struct {
@@ -45,34 +51,75 @@ static bool allows(const msg_cron *cron, int field, int64_t value) {
   return (cron->allowed[field] >> (unsigned)value) & 1U;
 }
 
-static bool allows_day(const msg_cron *cron, int64_t day) {
+static int64_t floor_div(int64_t a, int64_t b) {
+  return a / b - (a % b < 0);
+}
+
+static struct tm date_of(int64_t day) {
   time_t noon = (time_t)(day * DAY_MINUTES + DAY_MINUTES / 2) * 60;
-  struct tm date;
-  if (!gmtime_r(&noon, &date) || !allows(cron, MONTH, date.tm_mon + 1))
+  struct tm date = {0};
+  gmtime_r(&noon, &date);
+  return date;
+}
+
+static bool allows_day(const msg_cron *cron, int64_t day) {
+  struct tm date = date_of(day);
+  if (!allows(cron, MONTH, date.tm_mon + 1))
     return false;
-  bool by_date = allows(cron, DAY, date.tm_mday), by_weekday = allows(cron, WEEKDAY, date.tm_wday);
+  bool by_date = allows(cron, DAY, date.tm_mday) ||
+                 (allows(cron, DAY, LAST_DAY) && date_of(day + 1).tm_mon != date.tm_mon);
+  bool by_weekday = allows(cron, WEEKDAY, date.tm_wday) ||
+                    allows(cron, WEEKDAY, 7 * ((date.tm_mday + 6) / 7) + date.tm_wday) ||
+                    (allows(cron, WEEKDAY, 7 * LAST_WEEK + date.tm_wday) &&
+                     date_of(day + 7).tm_mon != date.tm_mon);
   return cron->either_day ? by_date || by_weekday : by_date && by_weekday;
 }
 
-static int64_t next_in_calendar(const msg_cron *cron, int64_t after_ms) {
-  int64_t first = after_ms / MINUTE_MS + 1, first_day = first / DAY_MINUTES;
-  for (int64_t day = first_day; day < first_day + SEARCH_DAYS; day++) {
+/* Returns the first local time with from_ms <= time < until_ms that matches, or MSG_NEVER. */
+static int64_t first_match(const msg_cron *cron, int64_t from_ms, int64_t until_ms) {
+  int64_t minute = floor_div(from_ms + MINUTE_MS - 1, MINUTE_MS);
+  for (int64_t day = floor_div(minute, DAY_MINUTES); minute * MINUTE_MS < until_ms; day++) {
+    int64_t midnight = day * DAY_MINUTES;
     if (!allows_day(cron, day))
-      continue;
-    for (int64_t minute = day == first_day ? first % DAY_MINUTES : 0; minute < DAY_MINUTES;
-         minute++)
-      if (allows(cron, HOUR, minute / 60) && allows(cron, MINUTE, minute % 60))
-        return (day * DAY_MINUTES + minute) * MINUTE_MS;
+      minute = midnight + DAY_MINUTES;
+    for (; minute < midnight + DAY_MINUTES && minute * MINUTE_MS < until_ms; minute++)
+      if (allows(cron, HOUR, (minute - midnight) / 60) &&
+          allows(cron, MINUTE, (minute - midnight) % 60))
+        return minute * MINUTE_MS;
   }
   return MSG_NEVER;
 }
 
-int64_t msg_cron_next(const msg_cron *cron, int64_t origin_ms, int64_t after_ms) {
+/* Searches one period of constant offset after another. The search begins before `after_ms` to
+ * learn which local times the clock has shown already. */
+static int64_t next_in_calendar(const msg_cron *cron, const msg_zone *zone, int64_t after_ms) {
+  int64_t start_ms = after_ms - 2 * MSG_ZONE_OFFSET_MAX_MS, end_ms, limit_ms = after_ms + SEARCH_MS;
+  int64_t shown_ms = INT64_MIN; /* Earlier periods have covered the local times before this one. */
+  for (; start_ms < limit_ms; start_ms = end_ms) {
+    int64_t offset_ms = msg_zone_offset_ms(zone, start_ms, &end_ms);
+    if (end_ms > limit_ms)
+      end_ms = limit_ms;
+    int64_t from_ms = (start_ms > after_ms ? start_ms : after_ms + 1) + offset_ms;
+    bool skipped = from_ms > shown_ms && start_ms > after_ms;
+    bool repeated = from_ms < shown_ms;
+    if (skipped || (repeated && !cron->wildcard_hour))
+      from_ms = shown_ms;
+    int64_t local_ms = first_match(cron, from_ms, end_ms + offset_ms);
+    if (local_ms != MSG_NEVER) /* A skipped time runs when the period starts. */
+      return local_ms - offset_ms > start_ms ? local_ms - offset_ms : start_ms;
+    if (end_ms + offset_ms > shown_ms)
+      shown_ms = end_ms + offset_ms;
+  }
+  return MSG_NEVER;
+}
+
+int64_t msg_cron_next(const msg_cron *cron, const msg_zone *zone, int64_t origin_ms,
+                      int64_t after_ms) {
   if (after_ms >= MSG_TIME_MAX_MS)
     return MSG_NEVER;
   int64_t next_ms = cron->every_ms
                         ? after_ms + cron->every_ms - (after_ms - origin_ms) % cron->every_ms
-                        : next_in_calendar(cron, after_ms);
+                        : next_in_calendar(cron, zone, after_ms);
   return next_ms <= MSG_TIME_MAX_MS ? next_ms : MSG_NEVER;
 }
 
@@ -106,10 +153,28 @@ static bool read_value(const char **at, const struct field *f, unsigned *out) {
   return read_number(at, f->min, f->max, out);
 }
 
+/* Reads L as a day of the month, or a weekday with #N or L. Any other text stays unread. */
+static bool read_relative_day(const char **at, const struct field *f, uint64_t *allowed) {
+  const char *end = *at;
+  unsigned weekday = 0, week = LAST_WEEK;
+  bool is_weekday = f == &FIELDS[WEEKDAY];
+  if (is_weekday ? !read_value(&end, f, &weekday) : f != &FIELDS[DAY])
+    return false;
+  if (!skip(&end, 'L') && !skip(&end, 'l') &&
+      !(is_weekday && skip(&end, '#') && read_number(&end, 1, 5, &week)))
+    return false;
+  *allowed |= UINT64_C(1) << (is_weekday ? 7 * week + weekday % 7 : LAST_DAY);
+  *at = end;
+  return true;
+}
+
 /* Reads one element of a list: an asterisk, a value or a range, each with an optional step. */
 static bool read_range(const char **at, const struct field *f, uint64_t *allowed) {
   unsigned from = f->min, to = f->max, step = 1;
-  if (!skip(at, '*')) {
+  if (read_relative_day(at, f, allowed))
+    return true;
+  bool is_day = f == &FIELDS[DAY] || f == &FIELDS[WEEKDAY];
+  if (!skip(at, '*') && !(is_day && skip(at, '?'))) {
     if (!read_value(at, f, &from))
       return false;
     if (**at != '/')
@@ -122,7 +187,7 @@ static bool read_range(const char **at, const struct field *f, uint64_t *allowed
   if (from > to || (skip(at, '/') && !read_number(at, 1, f->max - f->min + 1, &step)))
     return false;
   for (unsigned value = from; value <= to; value += step)
-    *allowed |= UINT64_C(1) << (value % 64);
+    *allowed |= UINT64_C(1) << (value % (f == &FIELDS[WEEKDAY] ? 7 : 64)); /* 7 is Sunday too. */
   return true;
 }
 
@@ -140,7 +205,13 @@ static int parse_fields(const char *text, msg_cron *out, msg_err *err) {
     starts[i] = at + strspn(at, BLANKS);
     at = starts[i] + strcspn(starts[i], BLANKS);
   }
-  if (*at || !*starts[WEEKDAY])
+  if (*at)
+    return msg_err_set(
+        err, MSG_INVALID,
+        "'%s' has six or more fields, but there is none for seconds or years: give five fields "
+        "(minute, hour, day, month, weekday), or an interval such as '@every 30s'",
+        msg_show(text).s);
+  if (!*starts[WEEKDAY])
     return unknown_form(text, err);
   for (int i = 0; i < MSG_CRON_FIELDS; i++) {
     at = starts[i];
@@ -149,13 +220,12 @@ static int parse_fields(const char *text, msg_cron *out, msg_err *err) {
       valid = read_range(&at, &FIELDS[i], &out->allowed[i]);
     if (!valid || strcspn(at, BLANKS) > 0)
       return msg_err_set(
-          err, MSG_INVALID,
-          "the %s in '%s' is not valid: give * or values from %u to %u, as in 5, 1-5, 1,3 or */2",
-          FIELDS[i].title, msg_show(text).s, FIELDS[i].min, FIELDS[i].max);
+          err, MSG_INVALID, "the %s in '%s' is not valid: give * or values from %u to %u, as in %s",
+          FIELDS[i].title, msg_show(text).s, FIELDS[i].min, FIELDS[i].max, FIELDS[i].examples);
   }
-  out->allowed[WEEKDAY] |= out->allowed[WEEKDAY] >> 7U; /* Both 0 and 7 are Sunday. */
-  out->either_day = *starts[DAY] != '*' && *starts[WEEKDAY] != '*';
-  if (next_in_calendar(out, 0) == MSG_NEVER)
+  out->either_day = !strchr("*?", *starts[DAY]) && !strchr("*?", *starts[WEEKDAY]);
+  out->wildcard_hour = *starts[HOUR] == '*' || out->allowed[HOUR] == (UINT64_C(1) << 24U) - 1;
+  if (first_match(out, 0, SEARCH_MS) == MSG_NEVER)
     return msg_err_set(err, MSG_INVALID, "'%s' would never run: choose a day that the month has",
                        msg_show(text).s);
   return MSG_OK;
@@ -175,6 +245,25 @@ static int parse_interval(const char *text, msg_cron *out, msg_err *err) {
   return MSG_OK;
 }
 
+/* Reads the prefix CRON_TZ=ZONE or TZ=ZONE, if there is one, and the blanks after it. */
+static int parse_zone(const char **at, msg_cron *out, msg_err *err) {
+  if (msg_strncasecmp(*at, "CRON_TZ=", strlen("CRON_TZ=")) != 0 &&
+      msg_strncasecmp(*at, "TZ=", strlen("TZ=")) != 0)
+    return MSG_OK;
+  const char *name = strchr(*at, '=') + 1;
+  size_t length = strcspn(name, BLANKS);
+  memcpy(out->zone, name, length < MSG_CRON_ZONE_MAX ? length : MSG_CRON_ZONE_MAX);
+  /* The file localtime is a link to each machine's own zone, on which the nodes may not agree. */
+  if (length == 0 || strspn(out->zone, ZONE_CHARACTERS) < length || strchr("/.", *name) ||
+      strstr(out->zone, "..") || strcmp(out->zone, "localtime") == 0)
+    return msg_err_set(err, MSG_INVALID,
+                       "'%s' is not the name of a time zone: give one as in "
+                       "'CRON_TZ=Europe/Berlin 30 6 * * *'",
+                       msg_show(out->zone).s);
+  *at = name + length + strspn(name + length, BLANKS);
+  return MSG_OK;
+}
+
 int msg_cron_parse(const char *text, msg_cron *out, msg_err *err) {
   char trimmed[MSG_CRON_TEXT_MAX + 1] = "";
   if (strlen(text) > MSG_CRON_TEXT_MAX)
@@ -187,11 +276,15 @@ int msg_cron_parse(const char *text, msg_cron *out, msg_err *err) {
   memcpy(trimmed, text, length);
 
   *out = (msg_cron){0};
-  size_t word = strcspn(trimmed, BLANKS);
-  if (word == strlen("@every") && msg_strncasecmp(trimmed, "@every", word) == 0)
-    return parse_interval(trimmed + word + strspn(trimmed + word, BLANKS), out, err);
+  text = trimmed;
+  int rc = parse_zone(&text, out, err);
+  if (rc != MSG_OK)
+    return rc;
+  size_t word = strcspn(text, BLANKS);
+  if (word == strlen("@every") && msg_strncasecmp(text, "@every", word) == 0)
+    return parse_interval(text + word + strspn(text + word, BLANKS), out, err);
   for (size_t i = 0; i < sizeof ALIASES / sizeof ALIASES[0]; i++)
-    if (msg_strcasecmp(trimmed, ALIASES[i].name) == 0)
+    if (msg_strcasecmp(text, ALIASES[i].name) == 0)
       return parse_fields(ALIASES[i].fields, out, err);
-  return parse_fields(trimmed, out, err);
+  return parse_fields(text, out, err);
 }

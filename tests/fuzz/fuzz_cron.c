@@ -15,12 +15,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
   msg_err err = MSG_ERR_INIT;
   if (msg_cron_parse(text, &cron, &err) == MSG_OK) {
     must(!strchr(text, '\n')); /* A stored schedule keeps the text on one line. */
-    int64_t next_ms = msg_cron_next(&cron, 0, after_ms);
+    must(cron.zone[0] != '/' && !strstr(cron.zone, ".."));
+    int64_t next_ms = msg_cron_next(&cron, NULL, 0, after_ms);
     must(next_ms > after_ms);
     if (next_ms == MSG_NEVER)
       must(after_ms > MSG_TIME_MAX_MS - MSG_DURATION_MAX_MS);
     else
-      must(msg_cron_next(&cron, 0, after_ms + (next_ms - after_ms) / 2) == next_ms);
+      must(msg_cron_next(&cron, NULL, 0, after_ms + (next_ms - after_ms) / 2) == next_ms);
   } else {
     must(err.rc == MSG_INVALID && err.text[0]);
   }

@@ -2,7 +2,8 @@
 
 # test-labels: local-only
 import random
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
+from itertools import groupby
 
 import support
 from croniter import croniter
@@ -46,6 +47,21 @@ class Cron(support.Case):
                 self.assertEqual(self.next(schedule, at * 1000), expected * 1000, (schedule, at))
                 at = expected
 
+    def test_numbered_and_last_days_agree_with_the_calendar(self):
+        days = [datetime(2027, 1, 1, tzinfo=timezone.utc) + timedelta(n) for n in range(731)]
+        months = [list(month) for _, month in groupby(days, lambda day: day.month)]
+        cases = {"L * *": [month[-1] for month in months]}
+        for number, name in [*enumerate(WEEKDAYS), (7, "sun")]:
+            chosen = [[day for day in month if day.isoweekday() % 7 == number % 7] for month in months]
+            for weekday in (number, name):
+                cases[f"* * {weekday}L"] = [month[-1] for month in chosen]
+                for n in range(1, 6):
+                    cases[f"? * {weekday}#{n}"] = [month[n - 1] for month in chosen if len(month) >= n]
+        for fields, dates in cases.items():
+            ticks = [int(date.timestamp()) * 1000 for date in dates]
+            starts = ["2026-12-31", *ticks[:-1]]
+            self.assertEqual([self.next(f"0 0 {fields}", at) for at in starts], ticks, fields)
+
     def test_edges_of_the_calendar_and_the_syntax(self):
         for schedule, after, expected in [
             ("0 0 29 2 *", "2096-03-01", "2104-02-29 00:00"),
@@ -54,6 +70,13 @@ class Cron(support.Case):
             ("0 0 30 2 sat", "2027-01-01", "2027-02-06 00:00"),
             ("0 0 * * 7", "2027-01-01", "2027-01-03 00:00"),
             ("0 0 * * fri-sun", "2027-01-02", "2027-01-03 00:00"),
+            ("0 0 L * ?", "2028-02-01", "2028-02-29 00:00"),
+            ("0 0 15,l 2 *", "2100-02-15", "2100-02-28 00:00"),
+            ("0 0 L * mon", "2027-01-26", "2027-01-31 00:00"),
+            ("0 0 ? * mon", "2027-01-01", "2027-01-04 00:00"),
+            ("0 0 13 * ?", "2027-01-01", "2027-01-13 00:00"),
+            ("0 0 ? 2 mon#5", "2073-01-01", "2112-02-29 00:00"),
+            ("0 0 * * MON#2,friL,sat", "2027-01-09", "2027-01-11 00:00"),
             (" 5/20\t* * * * ", "2027-01-01T00:06:00", "2027-01-01 00:25"),
             ("@every 1h30m", "2027-01-01", "2027-01-01 01:30"),
         ]:
@@ -63,12 +86,13 @@ class Cron(support.Case):
 
     def test_errors_name_the_fault(self):
         for text, schedules in {
-            "five fields": ["", "* * * *", "* * * * * *", "@reboot"],
+            "five fields": ["", "* * * *", "* * * * * *", "@reboot", "CRON_TZ=UTC"],
+            "none for seconds": ["0 30 6 * * ?", "0 30 6 * * ? 2030", "CRON_TZ=UTC 0 30 6 * * *"],
             "the minute": ["60 * * * *", "*/0 * * * *", "*/90 * * * *", "5-1 * * * *", "1, * * * *"],
-            "the hour": ["* 4294967297 * * *"],
-            "the day of the month": ["* * 0 * *", "* * L * *"],
-            "the weekday": ["* * * * 8", "* * * * 1#2"],
-            "never run": ["0 0 30 2 *"],
+            "the hour": ["* 4294967297 * * *", "* ? * * *", "* L * * *"],
+            "the day of the month": ["* * 0 * *", "* * 1L * *", "* * L/2 * *", "* * L-1 * *", "* * 1#2 * *"],
+            "the weekday": ["* * * * 8", "* * * * 1#0", "* * * * 1#6", "* * * * 1#", "* * * * 1-2#1", "* * * * L"],
+            "never run": ["0 0 30 2 *", "0 0 */31 * mon#2"],
             "with a unit": ["@every", "@every 300", "@every 0s", "@every -1s", "@every 99ms"],
             "longer than": ["1," * 300 + "1 * * * *"],
         }.items():

@@ -7,6 +7,7 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/coordination/zone_file.h"
 #include "engine/outbox/record.h"
 
 static const char HEX[] = "0123456789abcdef";
@@ -16,8 +17,9 @@ static const int64_t YEAR_2286_MS = 10000000000000;
 int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expression,
                       const msg_schedule *previous, int64_t first_ms, int64_t now_ms,
                       msg_err *err) {
+  msg_zone *zone = NULL;
   int rc = msg_cron_parse(expression, &schedule->cron, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_zone_file_load(&schedule->cron, &zone, err)) != MSG_OK)
     return rc;
   snprintf(schedule->expression, sizeof schedule->expression, "%s", expression);
   if (first_ms != MSG_NEVER && !(previous && first_ms == previous->next_ms)) {
@@ -38,9 +40,10 @@ int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expr
     bool stalled = previous && msg_cron_is_stalled(previous->planned_ms, previous->next_ms, now_ms);
     if (previous) /* The receipt of a stalled schedule covers the coming ticks. */
       schedule->series = stalled ? msg_oid_new() : previous->series;
-    schedule->next_ms = msg_cron_next(&schedule->cron, now_ms, now_ms);
+    schedule->next_ms = msg_cron_next(&schedule->cron, zone, now_ms, now_ms);
     schedule->planned_ms = now_ms;
   }
+  msg_free(zone);
   return MSG_OK;
 }
 

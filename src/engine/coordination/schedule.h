@@ -25,7 +25,8 @@ int msg_schedule_plan(msg_schedule *schedule, const char *name, const char *expr
 
 /** The caller frees *body. Errors: MSG_TOOBIG, MSG_NOMEM. */
 int msg_schedule_encode(const msg_schedule *schedule, char **body, msg_err *err);
-/** The caller clears out->job, which is empty after an error. Errors: MSG_CORRUPT, MSG_NOMEM. */
+/** The caller clears out->job, which is empty after an error. The zone is not looked up, so that
+ *  a node without its file still shows the schedule. Errors: MSG_CORRUPT, MSG_NOMEM. */
 int msg_schedule_decode(const char *body, msg_schedule *out, msg_err *err);
 /** Read only next_ms and planned_ms of a stored schedule. */
 msg_schedule msg_schedule_peek(const char *body);

@@ -5,6 +5,7 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "engine/coordination/schedule.h"
+#include "engine/coordination/zone_file.h"
 #include "engine/flow/admission.h"
 #include "engine/write/route.h"
 
@@ -81,8 +82,12 @@ static int run_tick(msg_session *session, void *arg, msg_err *err) {
   if (rc != MSG_OK || !body)
     return rc;
   msg_schedule schedule;
+  msg_zone *zone = NULL;
   int64_t covered_ms = session->ops->records.now_ms(session);
   rc = msg_schedule_decode(body, &schedule, err);
+  /* A node that cannot compute the following tick leaves this one to the other nodes. */
+  if (rc == MSG_OK)
+    rc = msg_zone_file_load(&schedule.cron, &zone, err);
   bool stalled = msg_cron_is_stalled(schedule.planned_ms, schedule.next_ms, covered_ms);
   if (rc == MSG_OK && (stalled || schedule.next_ms <= covered_ms)) {
     if (stalled) {
@@ -92,7 +97,7 @@ static int run_tick(msg_session *session, void *arg, msg_err *err) {
       rc = send_job(t, session, &schedule, &covered_ms, err);
     }
     schedule.planned_ms = covered_ms;
-    schedule.next_ms = msg_cron_next(&schedule.cron, schedule.next_ms, covered_ms);
+    schedule.next_ms = msg_cron_next(&schedule.cron, zone, schedule.next_ms, covered_ms);
     if (rc == MSG_OK)
       rc = msg_schedule_encode(&schedule, &advanced, err);
     record.body = advanced;
@@ -104,6 +109,7 @@ static int run_tick(msg_session *session, void *arg, msg_err *err) {
                           NULL);
   t->next_ms = schedule.next_ms;
   msg_message_clear(&schedule.job);
+  msg_free(zone);
   msg_free(advanced);
   msg_free(body);
   return rc;
