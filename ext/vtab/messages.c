@@ -1,5 +1,5 @@
 /* msg_messages: every message of the queue. INSERT sends, DELETE removes, UPDATE changes priority,
- * deliver_at and ttl, and adds to processed_by. Hidden columns: options (INSERT: the options of a
+ * deliver_at, ttl and state, and adds to processed_by. Hidden columns: options (INSERT: the options of a
  * send, as JSON) and node (whose queue; default the current node's), and the options by name.
  *
  * msg_jobs has the same columns, of which topic and value are visible. It shows only the unfinished
@@ -207,6 +207,10 @@ static int messages_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, in
 /* --- writing ------------------------------------------------------------------------------- */
 
 static int refuse_change(const char *column, msg_err *err) {
+  if (strcmp(column, "state") == 0)
+    return msg_err_set(err, MSG_INVALID,
+                       "column state of a message cannot be changed to anything but 'ready': "
+                       "DELETE cancels a job");
   return msg_err_set(err, MSG_INVALID,
                      "column %s of a message cannot be changed: only priority, deliver_at, ttl and "
                      "processed_by can",
@@ -265,6 +269,11 @@ static int read_change(msg_connection *c, const msg_message *m, int f, sqlite3_v
                        msg_update *u, msg_err *err) {
   bool is_same = false, from = !sqlite3_value_nochange(columns[MSG_FIELD_ID]);
   int rc = MSG_OK;
+  const char *state = f == MSG_FIELD_STATE ? (const char *)sqlite3_value_text(columns[f]) : NULL;
+  if (state && strcmp(state, msg_state_name(MSG_STATE_READY)) == 0) {
+    u->makes_ready = m->state == MSG_STATE_DEAD || m->state == MSG_STATE_DELAYED;
+    return MSG_OK;
+  }
   if (!may_change(f))
     return check_unchanged(c, m, f, columns[f], err);
   if (f != MSG_FIELD_TTL || from)
@@ -309,7 +318,7 @@ static int change(msg_browse_table *t, sqlite3_value **argv, msg_err *err) {
     rc = msg_opened_actor(target.opened, &settings, &actor, err);
   if (rc == MSG_OK && !sqlite3_value_nochange(seen_by))
     rc = msg_marks_add(t->table.c, &target, &actor, seen_by, err);
-  if (rc == MSG_OK && (u.has_priority || u.has_deliver_at || u.has_ttl))
+  if (rc == MSG_OK && (u.has_priority || u.has_deliver_at || u.has_ttl || u.makes_ready))
     rc = target.call.session->ops->admin.update(target.call.session, &actor, &target.m.id, &u, err);
   if (rc == MSG_OK)
     msg_node_doubt(target.opened->node);

@@ -30,6 +30,7 @@ typedef struct msg_put {
   int64_t key_until_ms; /* with message->key: remembered until then */
   msg_oid id;           /* out: the id in the store: of the first send, when the key was seen */
   bool existed;         /* out: key seen within its window: nothing was added */
+  bool claimed;         /* out, on a local store: a claimed job has made `keeps` add nothing */
   int64_t keep_ms;      /* With message->replaces: how long its topic keeps history, or 0. */
 } msg_put;
 
@@ -151,6 +152,9 @@ typedef struct msg_unit {
 /* Change of one message; only what is set. */
 typedef struct msg_update {
   bool has_priority, has_deliver_at, has_ttl;
+  /* A dead letter is redriven, and a delayed message becomes due unless it is given a delivery
+   * time. Any other message keeps its state. */
+  bool makes_ready;
   int32_t priority;
   int64_t deliver_at_ms;
   int64_t ttl_ms; /* new life from now; 0: no expiry */

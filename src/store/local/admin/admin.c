@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/texts.h"
 #include "store/in_transit.h"
+#include "store/local/admin/redrive.h"
 #include "store/local/db/reading.h"
 #include "store/local/delivery/candidates.h"
 #include "store/local/lifecycle/move.h"
@@ -193,7 +194,7 @@ static int end_life(msg_local_session *s, int64_t seq, msg_err *err) {
 }
 
 /* It starts anew: its attempts and its time to live. */
-static int redrive_one(msg_local_session *s, struct pass *p, int64_t seq, msg_err *err) {
+int msg_local_redrive_one(msg_local_session *s, int64_t seq, int64_t now_ms, msg_err *err) {
   static const char sql[] =
       "UPDATE @.msg_store_message SET attempts = 0, redriven = coalesce(redriven, 0) + 1,"
       " reason = NULL, delete_at = CASE"
@@ -202,12 +203,11 @@ static int redrive_one(msg_local_session *s, struct pass *p, int64_t seq, msg_er
   msg_local_item item;
   int rc = end_life(s, seq, err);
   if (rc == MSG_OK)
-    rc = msg_local_exec(s, sql, NULL, err, "ii", seq, p->now_ms);
+    rc = msg_local_exec(s, sql, NULL, err, "ii", seq, now_ms);
   if (rc == MSG_OK)
     rc = msg_local_item_load(s, seq, &item, err);
   if (rc == MSG_OK)
-    rc = msg_local_item_free(s, &item, p->now_ms, err);
-  p->count += rc == MSG_OK;
+    rc = msg_local_item_free(s, &item, now_ms, err);
   return rc;
 }
 
@@ -222,7 +222,8 @@ static int redrive_topic(msg_local_session *s, struct pass *p, const char *sql, 
     if (rc == MSG_OK)
       rc = msg_local_seqs_read(s, stmt, &seqs, err);
     for (size_t i = 0; rc == MSG_OK && i < seqs.n; i++)
-      rc = redrive_one(s, p, seqs.at[i], err);
+      rc = msg_local_redrive_one(s, seqs.at[i], p->now_ms, err);
+    p->count += (int64_t)seqs.n;
   } while (rc == MSG_OK && seqs.n > 0);
   msg_free(seqs.at);
   return rc;

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "store/local/admin/redrive.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/move.h"
 
@@ -136,11 +137,28 @@ static bool is_exclusive_free(const msg_local_item *item) {
          item->state == MSG_LOCAL_ADDRESSED || item->state == MSG_LOCAL_DELAYED;
 }
 
+/* Redrives a dead letter, and turns what is left of `makes_ready` into a delivery time. */
+static int make_ready(msg_local_session *s, msg_local_item *item, msg_update *u, int64_t now_ms,
+                      msg_err *err) {
+  if (item->state == MSG_LOCAL_DEAD) {
+    int rc = msg_local_redrive_one(s, item->seq, now_ms, err);
+    if (rc != MSG_OK || (rc = msg_local_item_load(s, item->seq, item, err)) != MSG_OK)
+      return rc;
+  }
+  if (item->state == MSG_LOCAL_DELAYED && !u->has_deliver_at) {
+    u->has_deliver_at = true;
+    u->deliver_at_ms = now_ms;
+  }
+  return MSG_OK;
+}
+
 static int update_work(msg_local_session *s, void *arg, msg_err *err) {
   const struct updating *w = arg;
-  const msg_update *u = w->update;
+  msg_update update = *w->update, *u = &update;
   msg_local_item item;
   int rc = msg_local_item_find(s, w->id, &item, err);
+  if (rc == MSG_OK && u->makes_ready)
+    rc = make_ready(s, &item, u, w->now_ms, err);
   if (rc == MSG_OK && item.state == MSG_LOCAL_READY)
     rc = msg_local_ready_remove(s, &item, err);
   if (rc == MSG_OK && u->has_deliver_at)

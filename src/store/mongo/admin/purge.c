@@ -75,29 +75,23 @@ static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics
 
 /* ---- redrive ---- */
 
-static void append_dead(bson_t *filter, const msg_texts *topics, size_t from, size_t n) {
-  msg_mongo_append_texts(filter, "topic", "$in", topics->at + from, n, false);
-  BSON_APPEND_UTF8(filter, "sq.state", "dead");
-}
-
-static int redrive_part(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics,
-                        size_t from, size_t n, int64_t *count, msg_err *err) {
+int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, bson_t *filter,
+                               int64_t *count, msg_err *err) {
   msg_mongo_groups groups = {0};
   msg_mongo_result result = {0};
-  bson_t dead = BSON_INITIALIZER, *change = msg_mongo_change_redrive();
+  bson_t *change = msg_mongo_change_redrive();
   if (s->place->kind == MSG_MONGO_APART) /* Only a delayed message is moved on from here. */
     BCON_APPEND(change, "3", "{", "$set", "{", "sq.state", BCON_UTF8("delayed"), "sq.until",
                 BCON_UTF8("$$NOW"), "}", "}");
-  append_dead(&dead, topics, from, n);
-  int rc = msg_mongo_groups_find(s, u, &dead, &groups, err);
+  BSON_APPEND_UTF8(filter, "sq.state", "dead");
+  int rc = msg_mongo_groups_find(s, u, filter, &groups, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_update(u, s->names.messages, "redrive", &dead, change, &result, err);
+    rc = msg_mongo_update(u, s->names.messages, "redrive", filter, change, &result, err);
   *count += result.matched;
   if (rc == MSG_OK)
     rc = msg_mongo_groups_reorder(s, u, &groups, err);
   msg_mongo_groups_clear(&groups);
   bson_destroy(change);
-  bson_destroy(&dead);
   return rc;
 }
 
@@ -106,7 +100,10 @@ static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topi
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
-    rc = redrive_part(s, u, topics, i, n, count, err);
+    bson_t filter = BSON_INITIALIZER;
+    msg_mongo_append_texts(&filter, "topic", "$in", topics->at + i, n, false);
+    rc = msg_mongo_redrive_matching(s, u, &filter, count, err);
+    bson_destroy(&filter);
   }
   return rc;
 }

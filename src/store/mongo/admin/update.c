@@ -1,6 +1,7 @@
 /* update.c - changing and removing one message. */
 #include <string.h>
 
+#include "base/clock.h"
 #include "store/in_transit.h"
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_where.h"
@@ -20,8 +21,9 @@ struct changing {
   msg_mongo_session *s;
   msg_mongo_use *u;
   const msg_oid *id;
-  const msg_update *update;
-  msg_message m; /* as it is */
+  const msg_update *given;
+  msg_update update; /* This is what `given` means for the message as it was read. */
+  msg_message m;     /* as it is */
   bool there, leased;
   char state[16]; /* sq.state, "" none */
 };
@@ -53,7 +55,7 @@ static int read_it(struct changing *w, msg_err *err) {
 }
 
 static int check(const struct changing *w, msg_err *err) {
-  const msg_update *u = w->update;
+  const msg_update *u = &w->update;
   if (!u->has_deliver_at)
     return MSG_OK;
   if (w->m.state == MSG_STATE_CLAIMED)
@@ -74,11 +76,11 @@ static int check(const struct changing *w, msg_err *err) {
 
 /* A claimed message outlasts its lease: the end of its life waits in sq.life. */
 static bool is_life_deferred(const struct changing *w) {
-  return w->update->ttl_ms > 0 && w->m.state == MSG_STATE_CLAIMED;
+  return w->update.ttl_ms > 0 && w->m.state == MSG_STATE_CLAIMED;
 }
 
 static void append_life(const struct changing *w, bson_t *set) {
-  int64_t ttl_ms = w->update->ttl_ms;
+  int64_t ttl_ms = w->update.ttl_ms;
   bson_t gone;
   msg_mongo_now_expr(&gone, ttl_ms);
   BSON_APPEND_INT64(set, "ttl", ttl_ms);
@@ -96,7 +98,7 @@ static void append_life(const struct changing *w, bson_t *set) {
 
 /* Where it stands with its new time: delayed, or out. */
 static void append_standing(const struct changing *w, bson_t *set, bool *goes_out) {
-  int64_t at_ms = w->update->deliver_at_ms + msg_mongo_clock_offset_ms(w->s->store);
+  int64_t at_ms = w->update.deliver_at_ms + msg_mongo_clock_offset_ms(w->s->store);
   bool apart = w->s->place->kind == MSG_MONGO_APART; /* the sweep moves it */
   bool late = apart || at_ms > msg_mongo_now_ms(w->s->store);
   /* what listeners had keeps their marks */
@@ -120,7 +122,7 @@ static void append_standing(const struct changing *w, bson_t *set, bool *goes_ou
 }
 
 static bson_t *change_of(const struct changing *w) {
-  const msg_update *u = w->update;
+  const msg_update *u = &w->update;
   bson_t set = BSON_INITIALIZER;
   bool goes_out = false;
   if (u->has_priority)
@@ -181,16 +183,16 @@ static void append_guard(const struct changing *w, bson_t *filter) {
     BSON_APPEND_UTF8(filter, "sq.state", w->state);
   else
     BSON_APPEND_NULL(filter, "sq.state");
-  if (w->update->has_ttl)
+  if (w->update.has_ttl)
     append_unleased(filter);
-  if (w->m.exclusive && w->update->has_deliver_at && w->m.state == MSG_STATE_READY && !w->state[0])
+  if (w->m.exclusive && w->update.has_deliver_at && w->m.state == MSG_STATE_READY && !w->state[0])
     msg_mongo_append_untaken(filter);
 }
 
 static int change(struct changing *w, int64_t *matched, msg_err *err) {
   bool done;
   *matched = 0;
-  int rc = w->leased && w->update->has_ttl ? break_lease(w->s, w->u, w->id, &done, err) : MSG_OK;
+  int rc = w->leased && w->update.has_ttl ? break_lease(w->s, w->u, w->id, &done, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
   bson_t filter = BSON_INITIALIZER, *how = change_of(w);
@@ -203,15 +205,36 @@ static int change(struct changing *w, int64_t *matched, msg_err *err) {
   return rc;
 }
 
+static int redrive(const struct changing *w, int64_t *count, msg_err *err) {
+  bson_t filter = BSON_INITIALIZER;
+  msg_mongo_append_oid(&filter, "_id", w->id);
+  int rc = msg_mongo_redrive_matching(w->s, w->u, &filter, count, err);
+  bson_destroy(&filter);
+  return rc;
+}
+
 static int run(struct changing *w, msg_err *err) {
+  int64_t redriven = 0;
   for (int i = 0; i < TRIES; i++) {
-    int64_t matched = 0;
     int rc = read_it(w, err);
-    if (rc != MSG_OK)
-      return rc;
+    if (rc != MSG_OK) /* A worker may have finished the redriven job already. */
+      return rc == MSG_NOTFOUND && redriven ? MSG_OK : rc;
+    msg_update *u = &w->update;
+    *u = *w->given;
+    if (u->makes_ready && !u->has_deliver_at && w->m.state == MSG_STATE_DELAYED) {
+      u->has_deliver_at = true;
+      u->deliver_at_ms = msg_clock_now_ms();
+    }
+    int64_t matched = !u->has_priority && !u->has_deliver_at && !u->has_ttl;
     rc = check(w, err);
-    if (rc == MSG_OK)
+    if (rc == MSG_OK && !matched)
       rc = change(w, &matched, err);
+    /* The other changes come first, because a redriven job can be claimed at once. A job that comes
+     * back delayed needs another round. */
+    if (rc == MSG_OK && matched && u->makes_ready && w->m.state == MSG_STATE_DEAD && !redriven) {
+      rc = redrive(w, &redriven, err);
+      matched = u->has_deliver_at || w->m.deliver_at_ms <= msg_clock_now_ms();
+    }
     msg_message_clear(&w->m);
     if (rc != MSG_OK || matched)
       return rc;
@@ -225,7 +248,8 @@ static int change_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
   w->s = at;
   w->u = u;
   int rc = run(w, err);
-  if (rc == MSG_OK && at->place->kind == MSG_MONGO_APART && w->update->has_deliver_at)
+  if (rc == MSG_OK && at->place->kind == MSG_MONGO_APART &&
+      (w->given->has_deliver_at || w->given->makes_ready))
     rc = msg_mongo_sweep(at, u, NULL, err);
   return rc;
 }
@@ -233,11 +257,11 @@ static int change_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
 int msg_mongo_change(msg_session *base, const msg_actor *actor, const msg_oid *id,
                      const msg_update *update, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
-  struct changing w = {.id = id, .update = update};
+  struct changing w = {.id = id, .given = update};
   (void)actor;
   int rc = msg_mongo_where_each(s, "update", id, change_at, &w, err);
   if (rc == MSG_OK)
-    msg_mongo_note_update_due(s, update);
+    msg_mongo_note_update_due(s, &w.update);
   return rc;
 }
 
