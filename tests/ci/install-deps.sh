@@ -42,6 +42,7 @@ check_test() {
   need git command -v git
   need python3 test -x /usr/bin/python3
   need python3-croniter /usr/bin/python3 -c 'import croniter'
+  need tzdata test -e /usr/share/zoneinfo/Europe/Berlin
   want python3-venv mongod_found # the tests' server
   want openssl command -v openssl
 }

@@ -9,7 +9,7 @@ source=$(cd "$here/../.." && pwd)
 . "$here/debian.sh"
 root=$MSG_CACHE/sid
 packages=(gcc libc6-dev make cmake ninja-build pkgconf libsqlite3-dev sqlite3 libcmocka-dev python3 iso-codes
-  python3-croniter ccache libpcre2-dev
+  python3-croniter tzdata ccache libpcre2-dev
   libmongoc-dev openssl) # for MongoDB, and its tests
 
 mkdir -p "$MSG_CACHE"
