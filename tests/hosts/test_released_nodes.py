@@ -140,6 +140,18 @@ class MixedVersionsWithRecords(MixedVersions):
 
     release = "e213b4c"
 
+    def test_a_released_node_leaves_a_schedule_with_newer_syntax_to_the_others(self):
+        new, old = self.worker("a"), self.released("b")
+        schedules = ["@yearly", "CRON_TZ=Europe/Berlin @yearly", "0 0 L 1 ?", "0 0 * 1 mon#2"]
+        for i, schedule in enumerate(schedules):
+            new.rows("INSERT INTO msg_schedules VALUES (?1, ?1, 't', ?2, NULL, '2020-01-01')", schedule, i)
+        self.assertEqual([job["value"] for job in claim(old, "t", 10)], [0])
+        self.assertEqual(old.rows("SELECT count(*), count(schedule) FROM msg_schedules"), [[4, 1]])
+        values = []
+        while len(values) < 3 and (jobs := claim(new, "t", 10)):
+            values += [job["value"] for job in jobs]
+        self.assertCountEqual(values, [1, 2, 3])
+
     def check_all(self, a, start_b):
         a.rows("PRAGMA journal_mode = wal")
         a.rows("INSERT INTO msg_policies(topic, high_water) VALUES ('bounded', 1)")
