@@ -265,7 +265,7 @@ static int parse_zone(const char **at, msg_cron *out, msg_err *err) {
 }
 
 int msg_cron_parse(const char *text, msg_cron *out, msg_err *err) {
-  char trimmed[MSG_CRON_TEXT_MAX + 1] = "";
+  char trimmed[MSG_CRON_TEXT_MAX + 1];
   if (strlen(text) > MSG_CRON_TEXT_MAX)
     return msg_err_set(err, MSG_INVALID, "'%s' is longer than %d bytes: use ranges and steps",
                        msg_show(text).s, MSG_CRON_TEXT_MAX);
@@ -274,6 +274,7 @@ int msg_cron_parse(const char *text, msg_cron *out, msg_err *err) {
   while (length > 0 && strchr(BLANKS, text[length - 1]))
     length--;
   memcpy(trimmed, text, length);
+  trimmed[length] = '\0';
 
   *out = (msg_cron){0};
   text = trimmed;

@@ -213,7 +213,8 @@ class OwnFiles(Case):
         (self.folder / "Folder").mkdir()
         (self.folder / "Link").symlink_to("Own")
         os.mkfifo(self.folder / "Pipe")
-        for name in ("", outside, f"../{outside.name}", f"Folder/../../{outside.name}", "localtime", "Own\n", "A" * 128):
+        above = f"../{outside.name}"
+        for name in ("", outside, above, f"Folder/../{above}", "localtime", "Own\n", "A" * 128):
             self.assertFails("not the name of a time zone", self.next, name, "@daily", 0)
         for name in ("Europe/Berlin", "Folder", "Pipe", "Own/x"):
             self.assertFails(f"unknown time zone '{name}'", self.next, name, "@daily", 0)
