@@ -35,7 +35,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_claim", 1, 4, DIRECT | GIVES_JSON, 0, msg_run_claim},
     {"msg_ack", 1, 2, 0, MSG_SETTLE_ACK, msg_run_ack},
     {"msg_release", 1, 3, 0, MSG_SETTLE_RELEASE, msg_run_release},
-    {"msg_extend", 2, 3, 0, MSG_SETTLE_EXTEND, msg_run_extend},
+    {"msg_extend", 2, 4, 0, MSG_SETTLE_EXTEND, msg_run_extend},
     {"msg_reject", 2, 3, 0, MSG_SETTLE_REJECT, msg_run_reject},
     {"msg_retry", 2, 3, 0, MSG_SETTLE_RELEASE, msg_run_retry},
     {"msg_snooze", 2, 3, 0, MSG_SETTLE_RELEASE, msg_run_snooze},

@@ -232,6 +232,8 @@ int msg_run_extend(msg_invocation *in, msg_err *err) {
   int rc = msg_in_int(in, 1, "lease_ms", 1, MSG_DURATION_MAX_MS, &how.lease_ms, err);
   if (rc == MSG_OK && how.lease_ms == 0)
     rc = msg_err_set(err, MSG_INVALID, "%s: lease_ms is null: give it an integer", in->name);
+  if (rc == MSG_OK && in->argc > 3)
+    rc = msg_arg_bool(in->argv[3], "msg_extend: allow_lapsed", &how.allow_lapsed, err);
   return run(in, rc, 2, &how, err);
 }
 

@@ -143,6 +143,19 @@ int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int6
   return MSG_OK;
 }
 
+int msg_arg_bool(sqlite3_value *v, const char *what, bool *out, msg_err *err) {
+  msg_value value;
+  int rc = msg_value_read(v, &value, err);
+  *out = false;
+  if (rc != MSG_OK || msg_coerce_is_unset(&value))
+    return rc;
+  msg_coerce_bool(&value);
+  if (value.type != MSG_INT || (value.i != 0 && value.i != 1))
+    return msg_err_set(err, MSG_INVALID, "%s is not a boolean: give it 0 or 1", what);
+  *out = value.i == 1;
+  return MSG_OK;
+}
+
 int msg_arg_oid(sqlite3_value *v, const char *what, msg_oid *out, msg_err *err) {
   const char *text;
   int rc = msg_arg_text(v, what, &text, err);

@@ -30,6 +30,8 @@ int msg_value_integer_affinity(sqlite3_value *v, const char *name, msg_err *err)
 /** An integer, or what msg_coerce_int converts to one; `what` must end in the name. */
 int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int64_t *out,
                 msg_err *err);
+/** 0, 1, 'true' or 'false'. SQL NULL is false. */
+int msg_arg_bool(sqlite3_value *v, const char *what, bool *out, msg_err *err);
 /** 24 hex digits. */
 int msg_arg_oid(sqlite3_value *v, const char *what, msg_oid *out, msg_err *err);
 

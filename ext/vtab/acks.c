@@ -7,15 +7,16 @@
 #include "ext/host/values.h"
 #include "ext/vtab/tables.h"
 
-enum { COLUMN_ID, COLUMN_TOKEN, COLUMN_NODE };
+enum { COLUMN_ID, COLUMN_TOKEN, COLUMN_NODE, COLUMN_ALLOW_LAPSED };
 
 static int acks_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                         sqlite3_vtab **out, char **text) {
   msg_err err = MSG_ERR_INIT;
   if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
     return msg_table_refuse(text, &err);
-  return msg_table_connect(db, aux, "CREATE TABLE x(id TEXT, token TEXT, node TEXT HIDDEN)",
-                           sizeof(msg_table), MSG_TABLE_CONSTRAINT, out);
+  return msg_table_connect(
+      db, aux, "CREATE TABLE x(id TEXT, token TEXT, node TEXT HIDDEN, allow_lapsed INTEGER HIDDEN)",
+      sizeof(msg_table), MSG_TABLE_CONSTRAINT, out);
 }
 
 static int read_token(sqlite3_value *v, char out[MSG_OID_HEX + 1], msg_err *err) {
@@ -33,7 +34,7 @@ static int read_token(sqlite3_value *v, char out[MSG_OID_HEX + 1], msg_err *err)
 }
 
 static int acknowledge(msg_table *t, sqlite3_value **columns, msg_err *err) {
-  const msg_settle how = {.verb = MSG_SETTLE_ACK};
+  msg_settle how = {.verb = MSG_SETTLE_ACK};
   char id[MSG_OID_HEX + 1], token[MSG_OID_HEX + 1];
   msg_settle_item item = {0};
   const char *node = NULL;
@@ -46,6 +47,8 @@ static int acknowledge(msg_table *t, sqlite3_value **columns, msg_err *err) {
   }
   if (rc == MSG_OK && sqlite3_value_type(columns[COLUMN_NODE]) != SQLITE_NULL)
     rc = msg_arg_text(columns[COLUMN_NODE], "column node", &node, err);
+  if (rc == MSG_OK)
+    rc = msg_arg_bool(columns[COLUMN_ALLOW_LAPSED], "column allow_lapsed", &how.allow_lapsed, err);
   if (rc == MSG_OK)
     rc = msg_table_call(t, node, MSG_CALL_WRITE, &o, &call, err);
   if (rc == MSG_OK)

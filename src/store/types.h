@@ -103,6 +103,11 @@ typedef struct msg_settle {
   /* EXTEND on a store without MSG_CAP_HOST_TXN: unless 0, the exact end of the lease, which
    * lease_ms then only approximates. A rollback restores the earlier end with it. */
   int64_t until_ms;
+  /* EXTEND: a lease that has ended is extended too, under its old token and attempt, unless its job
+   * has since been released, removed, buried or claimed again. A lease that an operator has freed
+   * counts from the time when it would have ended.
+   * ACK: the engine extends such a lease first. A store must not end that lease in this call. */
+  bool allow_lapsed;
   bool failed;        /* RELEASE: the attempt failed, which a snooze or plain release does not. */
   const char *detail; /* RELEASE, REJECT: a traceback for the run, or NULL. */
 } msg_settle;

@@ -10,6 +10,7 @@
 #include "base/str.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 
@@ -41,7 +42,8 @@ struct settling {
 static int theirs(msg_local_session *s, const char *sql, const struct settling *w,
                   const msg_settle_item *item, sqlite3_stmt **out, msg_err *err) {
   return msg_local_bound(s, sql, out, err, "dtitt", &item->id, s->queue,
-                         s->leases_held ? 0 : w->now_ms, item->token, w->actor->node);
+                         s->leases_held || w->how->allow_lapsed ? 0 : w->now_ms, item->token,
+                         w->actor->node);
 }
 
 /* ---- one by one ---- */
@@ -112,7 +114,7 @@ static int settle_owned(msg_local_session *s, struct settling *w, const msg_sett
   case MSG_SETTLE_ACK: return msg_local_item_drop(s, item, w->now_ms, err);
   case MSG_SETTLE_RELEASE: return release(s, w, item, err);
   case MSG_SETTLE_REJECT: return msg_local_item_bury(s, item, w->how->reason, w->now_ms, err);
-  case MSG_SETTLE_FREE: return msg_local_item_free(s, item, w->now_ms, err);
+  case MSG_SETTLE_FREE: return msg_local_item_lapse(s, item, w->now_ms, err);
   case MSG_SETTLE_EXTEND: return extend(s, w, named, item, err);
   }
   return msg_err_set(err, MSG_INVALID, "unknown way to settle: %d", (int)w->how->verb);
@@ -125,6 +127,9 @@ static int settle_item(msg_local_session *s, struct settling *w, msg_settle_item
   int rc = owned(s, w, item, &found, err);
   if (rc == MSG_OK)
     rc = settle_owned(s, w, item, &found, err);
+  else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_EXTEND && w->how->allow_lapsed)
+    rc = msg_local_lapsed_restore(s, w->actor, item, w->now_ms,
+                                  msg_clock_add(w->now_ms, w->how->lease_ms), err);
   if (rc == MSG_OK && w->how->verb == MSG_SETTLE_ACK)
     rc = msg_local_count(s, found.queue, found.topic, MSG_FIGURE_ACKED, 1, err);
   item->done = rc == MSG_OK;
@@ -412,6 +417,6 @@ int msg_local_settle(msg_session *base, const msg_actor *actor, const msg_settle
   struct settling w = {
       .actor = actor, .how = how, .items = items, .n = n, .now_ms = msg_clock_now_ms()};
   bool backlog;
-  int rc = msg_local_sweep(s, w.now_ms, false, &backlog, err);
+  int rc = how->allow_lapsed ? MSG_OK : msg_local_sweep(s, w.now_ms, false, &backlog, err);
   return rc == MSG_OK ? msg_local_write(s, WHAT[how->verb], true, settle_work, &w, err) : rc;
 }

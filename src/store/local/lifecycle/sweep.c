@@ -7,6 +7,7 @@
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lag.h"
+#include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 
@@ -135,7 +136,7 @@ static int sweep_delayed(msg_local_session *s, struct sweep *w, msg_err *err) {
 static int move_return(msg_local_session *s, struct sweep *w, msg_local_item *item, msg_err *err) {
   if (item->attempts >= (item->max_attempts ? item->max_attempts : w->max_attempts))
     return msg_local_item_bury(s, item, "max_attempts", w->now_ms, err);
-  return msg_local_item_free(s, item, w->now_ms, err);
+  return msg_local_item_lapse(s, item, w->now_ms, err);
 }
 
 static void read_lease(sqlite3_stmt *stmt, msg_local_lease *out) {

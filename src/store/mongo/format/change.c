@@ -116,13 +116,23 @@ bson_t *msg_mongo_change_demote(void) {
                   BCON_UTF8("sq.head"), "]", "}");
 }
 
+/* Remembers a claim that ends without its worker, for consumer/lapsed.c. */
+static void append_lapsed(bson_t *set, const char *mark) {
+  BCON_APPEND(set, "sq.lapsed", "{", "$cond", "[", "{", "$eq", "[", "$sq.state", "claimed", "]",
+              "}", "{", "token", "$sq.token", "owner", "$sq.owner", "since", "$sq.since", "until",
+              "$sq.until", "limit", "$sq.limit", "mark", BCON_UTF8(mark), "}", "$$REMOVE", "]",
+              "}");
+}
+
 /* `limit` is an expression for the attempts at which the message dies. It is destroyed here. */
-static bson_t *end_claim(const char *mark, const msg_settle *how, bson_t *limit) {
+static bson_t *end_claim(const char *mark, const msg_settle *how, bool lapses, bson_t *limit) {
   bson_t now, until, others = BSON_INITIALIZER, dead = BSON_INITIALIZER, set = BSON_INITIALIZER;
   bool delayed = how->delay_ms > 0, moves = delayed || how->delay_ms == MSG_DELAY_REQUEUE;
   msg_mongo_now_expr(&now, 0);
   msg_mongo_now_expr(&until, delayed ? how->delay_ms : 0);
   append_others(&others);
+  if (lapses)
+    append_lapsed(&others, mark);
   if (how->refund)
     BCON_APPEND(&others, "sq.attempts", "{", "$add", "[", BCON_UTF8("$sq.attempts"), BCON_INT32(-1),
                 "]", "}");
@@ -176,7 +186,7 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, bson_t *limit)
 }
 
 bson_t *msg_mongo_change_free(const char *mark) {
-  return end_claim(mark, &(msg_settle){0}, BCON_NEW("$literal", BCON_INT64(INT64_MAX)));
+  return end_claim(mark, &(msg_settle){0}, true, BCON_NEW("$literal", BCON_INT64(INT64_MAX)));
 }
 
 bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const char *node,
@@ -195,7 +205,7 @@ bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const 
       BCON_NEW("$ifNull", "[", BCON_UTF8("$sq.max_attempts"), BCON_DOCUMENT(&of_claim), "]");
   bson_destroy(&of_claim);
   bson_destroy(recorded);
-  return end_claim(mark, how, limit);
+  return end_claim(mark, how, !node, limit);
 }
 
 bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms) {

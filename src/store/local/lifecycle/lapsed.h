@@ -1,0 +1,22 @@
+/* lapsed.h - claims whose job has returned to the queue without its worker giving it back.
+ *
+ * msg_store_lapsed remembers such a claim for at least a day, under the end of its lease. The job's
+ * `due` holds that end too. Every version clears `due` when it releases, delays or buries a job, so
+ * a row applies only while nothing else has happened to its job.
+ *
+ * Both functions run inside a msg_local_write with `many`. */
+#ifndef MSG_LOCAL_LAPSED_H
+#define MSG_LOCAL_LAPSED_H
+
+#include "store/local/lifecycle/move.h"
+
+/** Do what msg_local_item_free does to a claimed job, and remember its claim. */
+int msg_local_item_lapse(msg_local_session *s, msg_local_item *item, int64_t now_ms, msg_err *err);
+
+/** Restore the remembered claim that `named` refers to, with a lease until end_ms.
+ *  Errors: MSG_NOTFOUND if there is none, or its job is no longer ready. */
+int msg_local_lapsed_restore(msg_local_session *s, const msg_actor *actor,
+                             const msg_settle_item *named, int64_t now_ms, int64_t end_ms,
+                             msg_err *err);
+
+#endif

@@ -1,0 +1,14 @@
+/* lapsed.h - extending a lease that has already ended (msg_settle.allow_lapsed). */
+#ifndef MSG_MONGO_LAPSED_H
+#define MSG_MONGO_LAPSED_H
+
+#include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
+
+/** Extend the item's lapsed lease, and set item->done if that was possible. `s` is at the item's
+ *  place. A job that a sweep has returned is taken back if nothing has happened to it since. */
+int msg_mongo_lapsed_extend(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
+                            const msg_settle *how, const char *mark, msg_settle_item *item,
+                            msg_err *err);
+
+#endif
