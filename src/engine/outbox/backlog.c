@@ -5,6 +5,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "engine/outbox/record.h"
 
 /* A live process delivers its own rows well within this time. */
 #define ABANDONED_MS   1000
@@ -183,6 +184,7 @@ void msg_backlog_clear(msg_backlog *b) {
   msg_free(b->writers);
   msg_entries_clear(&b->waiting);
   msg_entries_clear(&b->refused);
+  msg_entries_clear(&b->discarded);
   msg_cond_free(b->changed);
   msg_mutex_free(b->mtx);
   msg_free(b->destination);
@@ -203,6 +205,11 @@ int64_t msg_backlog_next_batch(msg_backlog *b) {
   return batch;
 }
 
+static bool is_member(const msg_entry *entry) {
+  char set[MSG_KEY_MAX + 1];
+  return msg_record_part_of(entry->body, entry->row.size, set);
+}
+
 /* Another thread may have loaded the same rows from the file meanwhile. */
 static void append_locked(msg_backlog *b, msg_entries *list) {
   const msg_entry *first_new = NULL;
@@ -217,6 +224,8 @@ static void append_locked(msg_backlog *b, msg_entries *list) {
     b->last_created_ms = entry->row.created_ms;
     entry->set_back_ms = b->set_back_ms;
     entry->serial = ++b->last_serial;
+    if (is_member(entry))
+      b->member_serial = entry->serial;
     b->count++;
     b->bytes += entry->row.size;
     msg_entries_push(&b->waiting, entry);
@@ -234,6 +243,19 @@ static void free_entry_locked(msg_backlog *b, msg_entry *entry) {
   msg_free(entry);
 }
 
+static void discard_locked(msg_backlog *b, msg_entry *entry) {
+  const msg_outbox_row *last = b->discarded.first ? &b->discarded.last->row : NULL;
+  if (!is_member(entry) || b->file.read_only ||
+      (last && last->batch == entry->row.batch &&
+       msg_oid_cmp(&last->writer, &entry->row.writer) == 0)) {
+    free_entry_locked(b, entry);
+    return;
+  }
+  b->count--;
+  b->bytes -= entry->row.size;
+  msg_entries_push(&b->discarded, entry);
+}
+
 /* Of the entries up to `serial`, drops those that are listed, or else those that are not. */
 static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed, uint64_t serial) {
   msg_entries *lists[] = {&b->waiting, &b->refused};
@@ -242,7 +264,7 @@ static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed,
     while (lists[i]->first) {
       msg_entry *entry = pop(lists[i]);
       if (entry->serial <= serial && has_row(sorted, &entry->row) == listed)
-        free_entry_locked(b, entry);
+        discard_locked(b, entry);
       else
         msg_entries_push(&kept, entry);
     }
@@ -251,14 +273,16 @@ static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed,
   msg_cond_broadcast(b->changed);
 }
 
-void msg_backlog_committed(msg_backlog *b, msg_entries *added, msg_row_keys *discarded) {
+bool msg_backlog_committed(msg_backlog *b, msg_entries *added, msg_row_keys *discarded) {
   if (discarded->n > 0)
     qsort(discarded->at, discarded->n, sizeof *discarded->at, compare_keys);
   msg_mutex_lock(b->mtx);
   if (discarded->n > 0)
     drop_locked(b, discarded, true, b->last_serial);
   append_locked(b, added);
+  bool ends_holds = discarded->n > 0 && b->discarded.first;
   msg_mutex_unlock(b->mtx);
+  return ends_holds;
 }
 
 void msg_backlog_delivered_locked(msg_backlog *b, const msg_outbox_row *first, int64_t last) {

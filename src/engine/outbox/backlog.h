@@ -47,8 +47,10 @@ typedef struct msg_backlog {
   msg_cond *changed;
   /* guarded by mtx */
   msg_entries waiting, refused;
-  size_t count, bytes; /* of both lists */
+  size_t count, bytes;   /* of both lists */
+  msg_entries discarded; /* This has a discarded member of each batch whose hold may have to end. */
   uint64_t last_serial;
+  uint64_t member_serial; /* This is the serial of the last entry that adds to a set. */
   int64_t last_batch;
   int64_t last_created_ms;
   int64_t set_back_ms; /* the sum of the steps by which the clock went back from row to row */
@@ -69,8 +71,9 @@ void msg_backlog_clear(msg_backlog *b);
 
 /** Numbers a new batch. The caller holds the file's write lock, so numbers follow commit order. */
 int64_t msg_backlog_next_batch(msg_backlog *b);
-/** Takes over the entries of a transaction that has committed, and drops those it discarded. */
-void msg_backlog_committed(msg_backlog *b, msg_entries *added, msg_row_keys *discarded);
+/** Takes over the entries of a transaction that has committed, and drops those it discarded.
+ *  Returns whether the relay now has to end holds of discarded members. */
+bool msg_backlog_committed(msg_backlog *b, msg_entries *added, msg_row_keys *discarded);
 /** Adds the table's rows that are not known yet. The table must show no uncommitted row. */
 int msg_backlog_load(msg_backlog *b, msg_outbox_table *table, msg_err *err);
 /** Deletes up to `most` delivered rows from the table. */

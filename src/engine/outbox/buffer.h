@@ -14,6 +14,7 @@ typedef struct msg_write {
   const msg_store *store; /* identifies the queue */
   size_t size;            /* of the encoded record */
   bool repeats_id;        /* an earlier send of the transaction has the same id */
+  bool settles_member;    /* The settled job is a member of a set. */
   bool applied;           /* it was sent directly, so a rollback has to undo it */
   /* If this is set there is no record: the write discards a row of that outbox. */
   struct msg_channel_file *discard_file;

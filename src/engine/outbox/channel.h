@@ -81,6 +81,10 @@ int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t
  *  open transaction has settled. */
 int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
                               msg_err *err);
+/** Before a direct settlement: if an item is a member, waits for the delivery of the members that
+ *  earlier commits added. Its handler may have sent them, and they count for its set. */
+int msg_channel_await_members(msg_channel *channel, const msg_call *call,
+                              const msg_settle_item *items, size_t n, msg_err *err);
 /** Confirms that the settled claims still hold, and extends the leases that are about to end.
  *  Errors: MSG_LOCKED. */
 int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settle,

@@ -7,6 +7,7 @@
 #define FORMAT_VERSION 1
 #define LENGTH_BYTES   4
 #define FIELD_HEADER   (1 + LENGTH_BYTES)
+#define PART_OF_TAG    100
 
 enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
 
@@ -68,6 +69,9 @@ static const struct field {
     FIELD(80, TEXT, change.kind),
     FIELD(81, TEXT, change.name),
     FIELD(82, TEXT, change.body),
+    FIELD(PART_OF_TAG, TEXT, message.part_of),
+    FIELD(101, TEXT, message.wait_for),
+    FIELD(102, FLAG, message.runs_on_failure),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 
@@ -226,6 +230,23 @@ bool msg_record_settled_id(const void *body, size_t size, msg_oid *id) {
     return false;
   memcpy(id, bytes + id_field + FIELD_HEADER, sizeof *id);
   return true;
+}
+
+bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]) {
+  const uint8_t *bytes = body;
+  for (size_t at = 1; at + FIELD_HEADER <= size;) {
+    uint32_t length = 0;
+    copy_number(&length, bytes + at + 1, LENGTH_BYTES);
+    if (length > size - at - FIELD_HEADER)
+      return false;
+    if (bytes[at] == PART_OF_TAG && length <= MSG_KEY_MAX) {
+      memcpy(set, bytes + at + FIELD_HEADER, length);
+      set[length] = '\0';
+      return msg_utf8_valid(set, length);
+    }
+    at += FIELD_HEADER + (size_t)length;
+  }
+  return false;
 }
 
 /* --- units --------------------------------------------------------------------------------- */

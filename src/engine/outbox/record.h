@@ -35,6 +35,8 @@ size_t msg_record_encode(const msg_record *record, void *out);
 int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err);
 /** Reads only the id of a stored settle. Returns false for a send or a damaged record. */
 bool msg_record_settled_id(const void *body, size_t size, msg_oid *id);
+/** Reads only the set that a stored send adds to. Returns false if the record is no member. */
+bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
 
 /* Collects records into a unit for the store. The unit borrows from them. Start with zeroes. */
 typedef struct msg_unit_builder {

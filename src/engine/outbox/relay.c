@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "engine/node/node_int.h"
+#include "engine/outbox/holds.h"
 #include "engine/outbox/record.h"
 #include "engine/outbox/retry.h"
 
@@ -37,6 +38,7 @@ struct msg_relay {
   /* the thread's own */
   bool in_doubt;         /* the next batch may have a receipt already */
   uint64_t single_until; /* entries up to this serial are delivered one batch at a time */
+  uint64_t held_serial;  /* The members up to this serial are stored or have their holds. */
 };
 
 static msg_relay *relays; /* guarded by the global lock */
@@ -50,6 +52,7 @@ typedef struct delivery {
   uint64_t last_serial;
   msg_record *records;
   size_t n, cap;
+  msg_holds holds;
   msg_err error; /* why the batches could not be decoded or applied */
 } delivery;
 
@@ -93,13 +96,15 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
 static int apply(msg_relay *r, msg_session *session, const delivery *d, size_t n, msg_err *err) {
   msg_unit_builder builder = {.unit.receipt = &d->receipt};
   msg_actor actor = {.node = "", .process = msg_process_self(), .settings = &r->settings};
-  int rc = MSG_OK;
+  int rc = msg_holds_add_changes(&d->holds, &builder, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     rc = msg_unit_builder_add(&builder, &d->records[i], err);
   if (rc == MSG_OK)
     rc = session->ops->transaction.apply(session, &actor, &builder.unit, err);
   if (rc == MSG_OK)
     msg_deliver_put(r->store, &builder.unit);
+  if (rc == MSG_OK && d->holds.last_serial > r->held_serial)
+    r->held_serial = d->holds.last_serial;
   msg_unit_builder_clear(&builder);
   return rc;
 }
@@ -152,11 +157,15 @@ static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
   bool any = b->waiting.first && !r->stop;
   if (any)
     gather_locked(r, b->waiting.first, &d);
+  int rc = MSG_OK;
+  if (any && b->waiting.first->serial <= b->member_serial)
+    rc = msg_holds_gather_locked(&d.holds, b->waiting.first, &d.receipt, r->held_serial);
   msg_mutex_unlock(b->mtx);
   if (!any)
     return MSG_OK;
 
-  int rc = deliver(r, session, &d, &outcome, err);
+  rc = rc == MSG_OK ? deliver(r, session, &d, &outcome, err) : msg_err_nomem(err);
+  msg_holds_clear(&d.holds);
   for (size_t i = 0; i < d.n; i++)
     msg_record_clear(&d.records[i]);
   msg_free(d.records);
@@ -200,6 +209,8 @@ static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) 
     msg_backlog_refresh(&r->backlog, NULL, MSG_REFRESH_ALL, PROBE_MS, NULL);
   if (rc == MSG_OK)
     rc = deliver_next(r, session, err);
+  if (rc == MSG_OK && !stop)
+    rc = msg_holds_remove_discarded(&r->backlog, session, err);
   if (session)
     session->ops->session_close(session);
   return rc;
@@ -216,7 +227,7 @@ static void run(void *arg) {
       r->retry_refused = false;
       msg_cond_broadcast(b->changed);
     }
-    if (!b->waiting.first && !r->outage) {
+    if (!b->waiting.first && !b->discarded.first && !r->outage) {
       if (msg_cond_wait_until(b->changed, b->mtx, poll_ms) || r->stop)
         continue;
       msg_mutex_unlock(b->mtx);
@@ -299,8 +310,8 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
     relay->hurry = true;
     msg_cond_broadcast(b->changed);
   }
-  while (rc == MSG_OK &&
-         (relay->retry_refused || (b->waiting.first && b->waiting.first->serial <= serial))) {
+  while (rc == MSG_OK && (relay->retry_refused || b->discarded.first ||
+                          (b->waiting.first && b->waiting.first->serial <= serial))) {
     int64_t now_ms = msg_clock_mono_ms();
     if (how == MSG_RELAY_PROGRESS && relay->deliveries != deliveries)
       deadline_ms = msg_clock_add(now_ms, timeout_ms);

@@ -182,6 +182,25 @@ int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item 
   return rc;
 }
 
+int msg_channel_await_members(msg_channel *channel, const msg_call *call,
+                              const msg_settle_item *items, size_t n, msg_err *err) {
+  bool members_wait = false, settles_member = false;
+  for (const msg_channel_file *f = channel->files; f && !members_wait; f = f->next) {
+    const msg_backlog *b = msg_relay_backlog(f->relay);
+    msg_mutex_lock(b->mtx);
+    members_wait = b->waiting.first && b->waiting.first->serial <= b->member_serial;
+    msg_mutex_unlock(b->mtx);
+  }
+  if (!members_wait)
+    return MSG_OK;
+  msg_list claims = MSG_LIST_INIT;
+  int rc = read_messages(channel, items, n, CLAIMED, &claims, err);
+  for (size_t i = 0; i < claims.n; i++)
+    settles_member = settles_member || claims.at[i].part_of;
+  msg_list_clear(&claims);
+  return rc == MSG_OK && settles_member ? msg_channel_drain(channel, call, err) : rc;
+}
+
 /* An extension has to protect the transaction that is still running, so it is never buffered. */
 static int extend_now(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
                       msg_settle_item *items, size_t n, msg_err *err) {
@@ -201,7 +220,8 @@ static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg
   msg_write w = {
       .record = {.settles = true, .how = *how, .max_attempts = actor->settings->max_attempts},
       .channel = channel,
-      .store = channel->store};
+      .store = channel->store,
+      .settles_member = claim->part_of != NULL};
   msg_message *m = &w.record.message;
   m->id = claim->id;
   m->timestamp_ms = claim->timestamp_ms;

@@ -6,11 +6,14 @@
 #include "engine/flow/admission.h"
 #include "engine/write/route.h"
 
+#define DISCARD_MS 1000 /* A commit waits this long for the holds of discarded members to end. */
+
 /* The writes of the transaction to one queue. */
 typedef struct plan {
   msg_channel *channel; /* of those that wrote, the one with the strictest settings */
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
-  bool grouped, given_ids;
+  bool ordered;         /* A write must not overtake the outbox. */
+  bool given_ids;
   bool offline;            /* every writing node is, and no record is changed */
   msg_channel_file *file;  /* where the writes are recorded */
   msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
@@ -71,7 +74,7 @@ static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *e
 }
 
 static int send_directly(const plan *p, msg_err *err) {
-  int rc = p->grouped ? msg_channel_drain(p->channel, NULL, err) : MSG_OK;
+  int rc = p->ordered ? msg_channel_drain(p->channel, NULL, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = run_directly(p->channel, 0, false, err);
   return rc == MSG_BUSY ? MSG_UNAVAILABLE : rc; /* On BUSY the host would retry the commit. */
@@ -103,7 +106,7 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
       p->channel = w->channel;
     p->count++;
     p->bytes += w->size;
-    p->grouped = p->grouped || w->record.message.group;
+    p->ordered = p->ordered || msg_route_is_ordered(&w->record.message) || w->settles_member;
     p->given_ids = p->given_ids || w->record.message.id_given;
     p->offline = p->offline && settings->offline && !w->record.change.kind;
   }
@@ -321,7 +324,10 @@ void msg_txn_commit(msg_txn *txn) {
   for (const msg_channel *c = txn->channels; txn->recorded && c; c = c->next) {
     for (msg_channel_file *f = c->files; f; f = f->next) {
       bool waits = f->added.first && f->awaited;
-      msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
+      bool ends_holds =
+          msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
+      if (ends_holds && !c->settings.offline)
+        msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, DISCARD_MS, NULL, NULL);
       if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms, NULL,
                                   &err) != MSG_OK) {
         txn->warn(err.text);

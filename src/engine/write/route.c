@@ -74,8 +74,8 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
   if (!call->may_defer || unit->put_count != 1 || msg_unit_is_compound(unit))
     return MSG_OK;
   const msg_message *m = unit->puts[0].message;
-  if (!msg_settings_concurrent(&u->policy->settings, m->exclusive) || m->key || m->group ||
-      m->id_given || !msg_oid_is_zero(&m->in_answer_to))
+  if (!msg_settings_concurrent(&u->policy->settings, m->exclusive) || m->key ||
+      msg_route_is_ordered(m) || m->id_given || !msg_oid_is_zero(&m->in_answer_to))
     return MSG_OK;
   msg_policies *policies = NULL;
   int rc = msg_policies_acquire(u->node, call, &policies, err);
@@ -96,6 +96,9 @@ static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *u
     bool may_elide = s->how.verb == MSG_SETTLE_ACK && call->autocommit && unit->settle_count == 1 &&
                      !msg_unit_is_compound(unit);
     rc = msg_handoff_settle(u, call, s->items, s->n, may_elide ? taken : NULL, err);
+    if (rc == MSG_OK && !*taken && call->channel && !call->buffered &&
+        s->how.verb != MSG_SETTLE_EXTEND)
+      rc = msg_channel_await_members(call->channel, call, s->items, s->n, err);
   }
   if (rc == MSG_OK && !call->holds_file)
     rc = defer_send(u, call, unit, taken, err);
@@ -103,7 +106,7 @@ static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *u
     return rc;
   rc = msg_producer_bypass(call, err);
   for (size_t i = 0; rc == MSG_OK && call->channel && !call->buffered && i < unit->put_count; i++)
-    if (unit->puts[i].message->group)
+    if (msg_route_is_ordered(unit->puts[i].message))
       return msg_channel_drain(call->channel, call, err);
   return rc;
 }

@@ -18,6 +18,12 @@ int msg_route_settle(msg_use *u, const msg_call *call, const msg_settle *how,
 /** Write what the engine itself has decided to the session now, without flow control. */
 int msg_route_store(msg_use *u, msg_session *session, msg_unit *unit, msg_err *err);
 
+/** Does the meaning of the send depend on earlier ones? It then bypasses the dispatch buffer and
+ *  does not overtake the outbox. */
+static inline bool msg_route_is_ordered(const msg_message *m) {
+  return m->group || msg_message_uses_sets(m);
+}
+
 /** Choose the file whose outbox takes the channel's buffered writes at the commit. `needs_outbox`
  *  says that the server cannot take them now. MSG_NOTFOUND means that they go straight to it. */
 int msg_route_outbox_file(const msg_channel *channel, bool needs_outbox, msg_outbox_file *file,

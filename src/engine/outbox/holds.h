@@ -1,0 +1,35 @@
+/* holds.h - which holds (store/hold.h) the relay writes and removes.
+ *
+ * A batch with members has a hold from the moment that an earlier part of its transaction reaches
+ * the store, or that the store refuses it. The hold ends when the batch is stored or its members
+ * are discarded. Holds are derived from the rows, so the outbox has no rows for them. */
+#ifndef MSG_ENGINE_OUTBOX_HOLDS_H
+#define MSG_ENGINE_OUTBOX_HOLDS_H
+
+#include "engine/outbox/backlog.h"
+#include "engine/outbox/record.h"
+#include "store/session.h"
+
+/* The holds that concern one delivery. Start with zeroes. */
+typedef struct msg_holds {
+  struct msg_hold {
+    int64_t batch;
+    char *name;
+    msg_texts sets;
+    msg_str body;
+  } * at;
+  size_t n, cap;
+  uint64_t last_serial; /* The entries up to this one were examined. */
+} msg_holds;
+
+/** Collects the holds for a delivery that starts at `first`. The entries up to `held_serial` have
+ *  theirs already. The caller holds the backlog's mutex. Returns MSG_OK or MSG_NOMEM. */
+int msg_holds_gather_locked(msg_holds *holds, const msg_entry *first, const msg_receipt *receipt,
+                            uint64_t held_serial);
+/** Adds the record changes that belong into one transaction with the unit's receipt. */
+int msg_holds_add_changes(const msg_holds *holds, msg_unit_builder *builder, msg_err *err);
+void msg_holds_clear(msg_holds *holds);
+/** Removes the holds of the batches whose members were all discarded. */
+int msg_holds_remove_discarded(msg_backlog *b, msg_session *session, msg_err *err);
+
+#endif
