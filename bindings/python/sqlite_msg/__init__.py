@@ -3,7 +3,6 @@
 from ._connection import load, loadable_path
 from ._coordination import lock, schedule, unlock, unschedule
 from ._messages import (
-    Duration,
     Payload,
     Value,
     answers,
@@ -14,16 +13,24 @@ from ._messages import (
     request_async,
     send,
 )
+from ._options import Duration
+from ._results import JobCancelled, JobFailed, cancel, result, result_async, status
+from ._subscription import Message, Subscription, subscribe
 from ._worker import Job, Snooze, Worker, serve, work
 
 __all__ = [
     "Duration",
     "Job",
+    "JobCancelled",
+    "JobFailed",
+    "Message",
     "Payload",
     "Snooze",
+    "Subscription",
     "Value",
     "Worker",
     "answers",
+    "cancel",
     "enqueue",
     "enqueue_many",
     "load",
@@ -32,10 +39,14 @@ __all__ = [
     "reply",
     "request",
     "request_async",
+    "result",
+    "result_async",
     "schedule",
     "send",
     "serve",
-    "work",
+    "status",
+    "subscribe",
     "unlock",
     "unschedule",
+    "work",
 ]

@@ -3,8 +3,9 @@
 import sqlite3
 from typing import cast
 
-from ._connection import encode_options, milliseconds, query
-from ._messages import Duration, Payload, _bind
+from ._connection import query
+from ._messages import Payload, _bind
+from ._options import Duration, encode_options, milliseconds
 
 
 def schedule(
@@ -26,7 +27,8 @@ def unschedule(db: sqlite3.Connection, name: str) -> bool:
 
 def lock(db: sqlite3.Connection, name: str, lease_ms: Duration, wait_ms: Duration = 0) -> int | None:
     """Take or renew a lock. Return its fencing number, or None if another node holds it."""
-    rows = query(db, "SELECT msg_lock(?, ?, ?)", name, *map(milliseconds, (lease_ms, wait_ms)))
+    durations = milliseconds("lease_ms", lease_ms), milliseconds("wait_ms", wait_ms)
+    rows = query(db, "SELECT msg_lock(?, ?, ?)", name, *durations)
     return cast(int | None, rows[0][0])
 
 

@@ -1,19 +1,18 @@
 """Sending. Keyword arguments are the options of a send, which the extension checks."""
 
-import asyncio
 import json
 import math
 import sqlite3
 from collections.abc import Iterable, Mapping
-from datetime import timedelta
 from itertools import groupby
 from typing import Any, cast
 
-from ._connection import LEGACY_TRANSACTION_CONTROL, Background, encode_options, milliseconds, query
+from ._background import in_background
+from ._connection import LEGACY_TRANSACTION_CONTROL, query
+from ._options import Duration, encode_options, milliseconds
 
 Value = str | int | float | bytes | None
 Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]
-Duration = int | str | timedelta
 
 
 def enqueue(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
@@ -54,7 +53,7 @@ def request(
     """Send a request at once and return the first answer. Raise TimeoutError if none comes."""
     placeholder, parameter = _bind(value)
     sql = f"SELECT value FROM msg_request(?, {placeholder}, ?, ?)"
-    timeout = milliseconds(timeout_ms)
+    timeout = milliseconds("timeout_ms", timeout_ms)
     answers = query(db, sql, topic, parameter, timeout, encode_options(options))
     if not answers:
         raise TimeoutError(f"The request on {topic!r} got no answer (timeout_ms={timeout!r}).")
@@ -65,18 +64,7 @@ async def request_async(
     db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duration, **options: object
 ) -> Value:
     """Do what request() does on a second connection, so that the event loop and `db` stay free."""
-    background = Background(db)
-    answer = background.submit(lambda other: request(other, topic, value, timeout_ms, **options))
-    try:
-        return await asyncio.wrap_future(answer)
-    finally:
-        try:
-            # After a cancellation, an interrupt has no effect until the statement has started.
-            while not answer.done():
-                background.interrupt()
-                await asyncio.sleep(0.02)
-        finally:
-            background.close()
+    return await in_background(db, lambda other: request(other, topic, value, timeout_ms, **options))
 
 
 def answers(
@@ -86,7 +74,7 @@ def answers(
     # A table in temp does not lock the main database while it waits.
     query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
     sql = "SELECT value FROM _msg_answers(?, ?, ?)"
-    return [row[0] for row in query(db, sql, message_id, milliseconds(timeout_ms), count)]
+    return [row[0] for row in query(db, sql, message_id, milliseconds("timeout_ms", timeout_ms), count)]
 
 
 def _write(

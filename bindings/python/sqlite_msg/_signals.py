@@ -1,5 +1,6 @@
 """Stopping all workers of the main thread on SIGINT and SIGTERM."""
 
+import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -9,6 +10,7 @@ from typing import Any
 # Only the main thread uses these two.
 _callbacks: list[Callable[[], None]] = []
 _previous: dict[signal.Signals, Any] = {}
+_fork = threading.local()  # `mask` is the signal mask of a thread that is forking.
 
 
 @contextmanager
@@ -24,7 +26,8 @@ def on_shutdown_signal(callback: Callable[[], None]) -> Iterator[None]:
     try:
         yield
     finally:
-        _callbacks.remove(callback)
+        if callback in _callbacks:  # A forked child has no callbacks.
+            _callbacks.remove(callback)
         if not _callbacks:
             _restore()
 
@@ -39,3 +42,23 @@ def _restore() -> None:
     while _previous:
         number, handler = _previous.popitem()
         signal.signal(number, handler or signal.SIG_DFL)
+
+
+def _before_fork() -> None:
+    """Block the signals, because one that reached the child's inherited handler would be lost."""
+    _fork.mask = signal.pthread_sigmask(signal.SIG_BLOCK, list(_previous)) if _previous else None
+
+
+def _after_fork() -> None:
+    if (mask := getattr(_fork, "mask", None)) is not None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _after_fork_in_child() -> None:
+    """A child runs no worker, so SIGTERM must end it as it would outside a handler."""
+    _callbacks.clear()
+    _restore()
+    _after_fork()
+
+
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)

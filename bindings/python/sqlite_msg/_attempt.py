@@ -1,0 +1,178 @@
+"""A job as its handler sees it, and what the worker knows about one attempt at it."""
+
+import inspect
+import json
+import sqlite3
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, fields
+from datetime import date, timedelta
+from typing import Any, TypeVar
+
+from ._connection import query
+from ._messages import Value, _bind
+from ._options import Duration, duration_ms
+
+Callback = TypeVar("Callback", bound=Callable[[], object])
+
+_REASON_LENGTH = 2000
+_DETAIL_LENGTH = 30_000
+_ACK = "INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, coalesce(1, {}))"
+
+
+class _Claimed:
+    """The slot keeps the attempt out of a job's fields and out of vars(job)."""
+
+    __slots__ = ("_attempt",)
+    _attempt: "Attempt"
+
+
+@dataclass(frozen=True)
+class Job(_Claimed):
+    """A claimed message. The fields are columns of msg_claim."""
+
+    id: str
+    token: str
+    topic: str
+    value: Value
+    sender: str
+    attempts: int
+    key: str | None
+    group: str | None
+
+    def json(self) -> Any:
+        """Parse a value that was sent as a dict, a list or JSON text."""
+        return json.loads(self.value) if isinstance(self.value, str | bytes) else self.value
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the job has timed out, was cancelled or has lost its lease. If so, stop working."""
+        attempt: Attempt | None = getattr(self, "_attempt", None)
+        if attempt and (attempt.lost or attempt.timed_out()):
+            attempt.told = True
+        return bool(attempt and attempt.told)
+
+    def before_commit(self, callback: Callback) -> Callback:
+        """Call `callback()` in the acknowledgement's transaction, if the handler succeeds."""
+        if not callable(callback) or inspect.iscoroutinefunction(callback):
+            raise TypeError("before_commit() needs a function that takes no argument and is not async.")
+        attempt: Attempt | None = getattr(self, "_attempt", None)
+        if not attempt or attempt.callbacks is None:
+            raise RuntimeError(
+                "before_commit() works only while the handler runs, on the job that the worker passed to it."
+            )
+        attempt.callbacks.append(callback)
+        return callback
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self)
+
+
+JOB_COLUMNS = ", ".join(f'"{column.name}"' for column in fields(Job))
+
+
+class Snooze(Exception):
+    """A handler raises this to undo its writes and postpone its job without losing an attempt."""
+
+    def __init__(self, delay_ms: Duration | date) -> None:
+        super().__init__(delay_ms)
+        self.delay_ms = delay_ms
+
+
+class Attempt:
+    """One delivery of a job. Times are those of time.monotonic()."""
+
+    def __init__(self, job: Job) -> None:
+        object.__setattr__(job, "_attempt", self)
+        self.job = job
+        self.claimed_at = time.monotonic()
+        # The second connection's thread writes these three.
+        self.renewed_at = self.checked_at = self.claimed_at
+        self.lost = False
+        self.told = False  # The handler has seen job.cancelled, so its work may be incomplete.
+        self.running = False
+        self.timeout_ms: int | None = None
+        self.callbacks: list[Callable[[], object]] | None = None
+        self.result: Any = None
+        self._deadline: float | None = None
+
+    def start(self, timeout_ms: int | None) -> None:
+        """Note that the handler begins. A batch that was rolled back starts its attempts again."""
+        self.running, self.timeout_ms, self.callbacks = True, timeout_ms, []
+        self._deadline = None if timeout_ms is None else time.monotonic() + timeout_ms / 1000
+
+    def expire(self) -> None:
+        """Let the timeout end now. An event loop may fire its timer slightly early."""
+        self._deadline = 0
+
+    def finish(self) -> None:
+        """Note that the handler has ended. The wait for the commit is not part of the timeout."""
+        self.running = False
+        if not self.timed_out():
+            self._deadline = None
+
+    def timed_out(self) -> bool:
+        deadline = self._deadline
+        return deadline is not None and time.monotonic() >= deadline
+
+    def acknowledge(self, db: sqlite3.Connection) -> None:
+        """Acknowledge the job. A result that cannot be stored is left out."""
+        job = self.job
+        if self.result is not None:
+            unstorable = (TypeError, ValueError, OverflowError, RecursionError, sqlite3.DataError)
+            with suppress(*unstorable):
+                placeholder, parameter = _bind_result(self.result)
+                query(db, _ACK.format(placeholder), job.id, job.token, parameter)
+                return
+        query(db, _ACK.format("NULL"), job.id, job.token)
+
+
+def timeout_reason(timeout_ms: int | None) -> str:
+    """Return the `reason` of an attempt that timed out."""
+    return reason_of(timeout_error(timeout_ms))
+
+
+def timeout_error(timeout_ms: int | None) -> TimeoutError:
+    return TimeoutError(f"The handler exceeded its timeout of {timeout_ms} ms.")
+
+
+def snooze_ms(snooze: Snooze) -> int:
+    """Return the delay as a number. A delay that was computed and is already over means 0."""
+    delay = snooze.delay_ms
+    if isinstance(delay, timedelta):
+        delay = max(delay, timedelta())
+    elif isinstance(delay, int | float):
+        delay = max(delay, 0)
+    return duration_ms("delay_ms", delay)
+
+
+def reason_of(error: BaseException) -> str:
+    reason = type(error).__name__
+    with suppress(Exception):  # The error's __str__ may fail.
+        reason += f": {error}"
+    return _storable(reason[:_REASON_LENGTH])
+
+
+def detail_of(error: BaseException) -> str | None:
+    """Return the traceback with its causes. A long one keeps the first cause and the last error."""
+    try:
+        text = "".join(traceback.format_exception(error))
+    except Exception:  # Formatting reads attributes of the error, which may fail.
+        return None
+    if len(text) > _DETAIL_LENGTH:
+        text = f"{text[: _DETAIL_LENGTH // 2]}\n[cut]\n{text[-_DETAIL_LENGTH // 2 :]}"
+    return _storable(text)
+
+
+def _storable(text: str) -> str:
+    return text.replace("\0", "?").encode(errors="replace").decode()
+
+
+def _bind_result(result: Any) -> tuple[str, Value]:
+    if isinstance(result, bool):
+        return "json(?)", json.dumps(result)
+    if not isinstance(result, str | int | float | bytes | bytearray | dict | list | tuple):
+        raise TypeError("The result is neither a value of SQLite nor JSON.")
+    return _bind(bytes(result) if isinstance(result, bytearray) else result)

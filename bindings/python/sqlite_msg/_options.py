@@ -1,0 +1,67 @@
+"""Converting times and durations by what their option means. The extension checks the rest."""
+
+import json
+import math
+import re
+import time
+from collections.abc import Mapping
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from numbers import Real
+
+Duration = int | float | str | timedelta
+
+MAX_DURATION_MS = 100 * 365 * 86_400_000
+_UNITS_MS = {"ms": 1, "s": 1000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_TERM = rf"([0-9]+(?:\.[0-9]+)?) *({'|'.join(_UNITS_MS)}) *"
+
+
+def milliseconds(name: str, value: object) -> object:
+    """Return the value of the option or argument `name` in a form that the extension reads."""
+    if isinstance(value, date):
+        moment = value if isinstance(value, datetime) else datetime(*value.timetuple()[:3])
+        if name == "delay_ms":
+            return max(0, math.ceil((moment.timestamp() - time.time()) * 1000))
+        if name.endswith("_at") or name in ("key", "group"):
+            return round(moment.timestamp() * 1000)
+        advice = "a timedelta or milliseconds" if name.endswith("_ms") else "a number or text"
+        raise TypeError(f"{name} is not a point in time, so it cannot be {value!r}. Give it {advice}.")
+    if isinstance(value, timedelta):
+        if name.endswith("_at"):
+            return round((time.time() + value.total_seconds()) * 1000)
+        if not name.endswith("_ms") and name not in ("key", "group"):
+            raise TypeError(f"{name} is not a duration, so it cannot be {value!r}.")
+        return _whole(value.total_seconds() * 1000)
+    if name.endswith(("_ms", "_at")) and isinstance(value, Real | Decimal) and not isinstance(value, bool):
+        if isinstance(value, int):
+            return value
+        if not math.isfinite(value):
+            raise ValueError(f"{name} must be a finite number of milliseconds, not {value!r}.")
+        return _whole(float(value))
+    return value
+
+
+def duration_ms(name: str, value: object, least: int = 0) -> int:
+    """Return a duration that the package itself measures, such as '30s', as a number."""
+    number = milliseconds(name, value)
+    if isinstance(number, str) and re.fullmatch(rf" *({_TERM})+", number):
+        number = _whole(sum(float(n) * _UNITS_MS[unit] for n, unit in re.findall(_TERM, number)))
+    elif isinstance(number, str) and re.fullmatch("[0-9]+", number):
+        number = int(number)
+    if not isinstance(number, int) or isinstance(number, bool) or number < least:
+        raise ValueError(
+            f"{name} must be an integer of at least {least}, a timedelta or a duration such as "
+            f"'30s', not {value!r}."
+        )
+    return min(number, MAX_DURATION_MS)
+
+
+def encode_options(options: Mapping[str, object]) -> str:
+    """Return options or settings as the JSON that the extension reads."""
+    converted = {name: milliseconds(name, value) for name, value in options.items()}
+    return json.dumps(converted, allow_nan=False)
+
+
+def _whole(ms: float) -> int:
+    """Round, but not down to 0, which many options read as "never" or "at once"."""
+    return max(1, round(ms)) if ms > 0 else round(ms)

@@ -1,0 +1,178 @@
+"""The transaction of a connection that the worker shares with handlers, frameworks and other tasks."""
+
+import itertools
+import sqlite3
+import types
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from typing import Any
+from weakref import WeakValueDictionary
+
+from ._connection import LEGACY_TRANSACTION_CONTROL, query
+
+_numbers = itertools.count(1)
+
+
+def commit(db: sqlite3.Connection) -> None:
+    if db.in_transaction:
+        query(db, "COMMIT")
+
+
+def rollback(db: sqlite3.Connection) -> None:
+    if db.in_transaction:
+        query(db, "ROLLBACK")
+
+
+def is_autocommit(db: sqlite3.Connection) -> bool:
+    return db.isolation_level is None or getattr(db, "autocommit", None) is True
+
+
+def implicit_transactions(db: sqlite3.Connection) -> AbstractContextManager[object]:
+    """Begin at the first write, also in autocommit mode, so that slow work holds no lock."""
+    return _leave_autocommit(db) if is_autocommit(db) else nullcontext()
+
+
+@contextmanager
+def _leave_autocommit(db: sqlite3.Connection) -> Iterator[None]:
+    with ExitStack() as stack:
+        for name, autocommit, implicit in (
+            ("autocommit", True, LEGACY_TRANSACTION_CONTROL),
+            ("isolation_level", None, "DEFERRED"),
+        ):
+            if getattr(db, name, implicit) is autocommit:
+                setattr(db, name, implicit)
+                stack.callback(setattr, db, name, autocommit)
+        stack.callback(rollback, db)  # Returning to autocommit would commit an open transaction.
+        yield
+
+
+class Marker:
+    """A temporary row that tells whether others have rolled back the transaction that wrote it.
+
+    The sqlite3 module has no rollback hook. Create a marker outside a transaction.
+    """
+
+    def __init__(self, db: sqlite3.Connection, slot: int) -> None:
+        query(db, "CREATE TEMP TABLE IF NOT EXISTS _msg_markers(slot INTEGER PRIMARY KEY, number) WITHOUT ROWID")
+        self._db, self._slot, self._number = db, slot, 0
+
+    def set(self) -> None:
+        self._number = next(_numbers)
+        query(self._db, "REPLACE INTO temp._msg_markers VALUES (?, ?)", self._slot, self._number)
+
+    def is_present(self) -> bool:
+        sql = "SELECT 1 FROM temp._msg_markers WHERE slot = ? AND number = ?"
+        return bool(query(self._db, sql, self._slot, self._number))
+
+
+class _Shared:
+    """The async handlers of one connection, and its state when one of them last looked."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self.handlers: list[AsyncWrites] = []
+        self.changes, self.was_open = db.total_changes, db.in_transaction
+
+
+# The key is id(connection).
+_shared: "WeakValueDictionary[int, _Shared]" = WeakValueDictionary()
+
+
+class AsyncWrites:
+    """Follows the uncommitted writes of an async handler, whose transaction any task can end.
+
+    A write during a step of the handler is its own. A write between the steps may come from a task
+    that it started, so it counts as a possible write of every handler on the connection.
+    """
+
+    def __init__(self, db: sqlite3.Connection, slot: int) -> None:
+        self._db = db
+        self._marker = Marker(db, slot)
+        self._shared = _shared.setdefault(id(db), _Shared(db))
+        self._certain = False  # The open transaction has a write from one of the handler's steps.
+        self.running = True
+        self.pending = False  # The open transaction may have writes of this handler.
+        self.undone = False
+
+    def __enter__(self) -> "AsyncWrites":
+        self.look()
+        self._shared.handlers.append(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._shared.handlers.remove(self)
+
+    @contextmanager
+    def step(self) -> Iterator[None]:
+        self.look()
+        try:
+            yield
+        finally:
+            # What the handler has rolled back itself is not lost, but its marker may be.
+            self._certain = self._db.in_transaction and (self._certain or self._has_changed())
+            self.pending = self._db.in_transaction and (self._certain or self.pending)
+            if self.pending:
+                self._marker.set()
+            self._note_state()
+
+    def look(self) -> None:
+        """Take note of what other tasks have written, committed or rolled back."""
+        changed = self._db.in_transaction and self._has_changed()
+        for handler in self._shared.handlers:
+            if handler.pending and not handler._marker.is_present():
+                handler.undone, handler.pending, handler._certain = True, False, False
+            if not self._db.in_transaction:
+                handler.pending = handler._certain = False
+            elif changed:
+                handler.pending = True
+                handler._marker.set()
+        self._note_state()
+
+    def others_are_writing(self) -> bool:
+        """Tell whether a commit would include writes of a handler that may still fail."""
+        self.look()
+        return any(handler.running and handler._certain for handler in self._shared.handlers)
+
+    def _has_changed(self) -> bool:
+        return self._db.total_changes != self._shared.changes or not self._shared.was_open
+
+    def _note_state(self) -> None:
+        self._shared.changes, self._shared.was_open = self._db.total_changes, self._db.in_transaction
+
+
+@contextmanager
+def refusing_writes(db: sqlite3.Connection) -> Iterator[None]:
+    """Fail the step of a concurrent handler if it leaves a write uncommitted."""
+    was_open, changes = db.in_transaction, db.total_changes
+    try:
+        yield
+    finally:
+        wrote = db.in_transaction and (not was_open or db.total_changes != changes)
+        if not was_open:
+            rollback(db)
+    if wrote:
+        raise sqlite3.ProgrammingError(
+            "Concurrent handlers share the connection's transaction, so they cannot write on it. "
+            "Pass a function with the writes to job.before_commit()."
+        )
+
+
+@types.coroutine
+def stepwise(
+    coroutine: Coroutine[Any, Any, Any], step: Callable[[], AbstractContextManager[object]]
+) -> Generator[Any, Any, Any]:
+    """Await `coroutine`, and run each stretch between two of its suspensions inside `step()`."""
+    resume: Callable[[Any], Any] = coroutine.send
+    value: Any = None
+    try:
+        while True:
+            with step():
+                try:
+                    waiting_for = resume(value)
+                except StopIteration as returned:
+                    return returned.value
+            try:
+                resume, value = coroutine.send, (yield waiting_for)
+            except BaseException as error:
+                resume, value = coroutine.throw, error
+    finally:
+        coroutine.close()
