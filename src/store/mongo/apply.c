@@ -60,12 +60,17 @@ static int update_part(msg_mongo_txn *t, const struct applying *a,
                        const msg_mongo_part *part, int64_t *matched, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   int64_t n = 0;
-  bson_t *change =
-      msg_mongo_change_of(&settle->how, mark_of(a, &settle->how, part->token), a->actor);
+  const char *mark = mark_of(a, &settle->how, part->token);
+  bson_t *change = msg_mongo_change_of(&settle->how, mark, a->actor);
   msg_mongo_append_theirs(&filter, parts, part, a->actor->node, settle->how.verb);
   if (settle->how.verb == MSG_SETTLE_FREE && a->unit->receipt) /* It spares a later claim. */
     BSON_APPEND_UTF8(&filter, "sq.token", part->token);
-  int rc = msg_mongo_txn_update(t, t->s->names.messages, "commit", &filter, change, &n, err);
+  msg_mongo_ending ending = msg_mongo_ending_of(parts, part, &settle->how);
+  ending.what = "commit";
+  ending.filter = &filter;
+  ending.change = change;
+  ending.mark = mark;
+  int rc = msg_mongo_end(t, &ending, &n, err);
   bson_destroy(change);
   bson_destroy(&filter);
   *matched += n;

@@ -8,6 +8,7 @@
 #include "store/mongo/admin/counters.h"
 #include "store/mongo/admin/flow.h"
 #include "store/mongo/admin/records.h"
+#include "store/mongo/admin/runs.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/queue.h"
@@ -152,6 +153,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .flow.claimed = msg_mongo_flow_claimed,
     .flow.oldest = msg_mongo_flow_oldest,
     .flow.drop = msg_mongo_flow_drop,
+    .history.find = msg_mongo_runs_find,
+    .history.remove = msg_mongo_runs_remove,
     .records.get = msg_mongo_record_get,
     .records.list = msg_mongo_record_list,
     .records.put = msg_mongo_record_put,

@@ -10,6 +10,7 @@
 #include "store/mongo/catalog/place_pipe.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/seen_marks.h"
@@ -195,23 +196,19 @@ int msg_mongo_flow_oldest(msg_session *base, const char *topic, const char *send
 }
 
 typedef struct removal {
-  const bson_t *filter;
+  msg_mongo_ending ending;
   size_t n;
-  int64_t deleted, deleted_here;
+  int64_t deleted;
 } removal;
-
-static int delete_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
-  removal *r = arg;
-  return msg_mongo_txn_delete(t, t->s->names.messages, "drop", r->filter, &r->deleted_here, err);
-}
 
 static int drop_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   removal *r = arg;
   msg_mongo_groups groups = {0};
-  int rc = msg_mongo_groups_find(at, u, r->filter, &groups, err);
+  int64_t deleted = 0;
+  int rc = msg_mongo_groups_find(at, u, r->ending.filter, &groups, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_write_batch(at, u, "drop", r->n, delete_batch, r, err);
-  r->deleted += rc == MSG_OK ? r->deleted_here : 0;
+    rc = msg_mongo_end_all(at, u, &r->ending, r->n, &deleted, err);
+  r->deleted += deleted;
   if (rc == MSG_OK)
     rc = msg_mongo_groups_promote(at, u, &groups, err);
   msg_mongo_groups_clear(&groups);
@@ -219,14 +216,14 @@ static int drop_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *
 }
 
 static int drop_batch(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
-                      int64_t *dropped, msg_err *err) {
+                      int64_t keep_ms, int64_t *dropped, msg_err *err) {
   scope c;
   int rc = scope_open(&c, base, topic, err);
   if (rc == MSG_OK && c.places.n > 0)
     rc = exclude_claimed(&c, err);
   bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(c.filter), "]");
   msg_mongo_append_ids(filter, "_id", "$in", ids, n);
-  removal r = {.filter = filter, .n = n};
+  removal r = {.ending = {"drop", filter, .error = MSG_RUN_DROPPED, .keep_ms = keep_ms}, .n = n};
   if (rc == MSG_OK)
     rc = msg_mongo_places_each(c.s, &c.u, &c.places, drop_at, &r, err);
   bson_destroy(filter);
@@ -237,11 +234,10 @@ static int drop_batch(msg_session *base, const char *topic, const msg_oid *ids, 
 
 int msg_mongo_flow_drop(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
                         int64_t keep_ms, int64_t *dropped, msg_err *err) {
-  (void)keep_ms;
   enum { BATCH = 1000 };
   int rc = MSG_OK;
   *dropped = 0;
   for (size_t i = 0; rc == MSG_OK && i < n; i += BATCH)
-    rc = drop_batch(base, topic, ids + i, n - i < BATCH ? n - i : BATCH, dropped, err);
+    rc = drop_batch(base, topic, ids + i, n - i < BATCH ? n - i : BATCH, keep_ms, dropped, err);
   return *dropped > 0 ? MSG_OK : rc; /* The caller must count what is gone. */
 }

@@ -10,6 +10,7 @@
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
@@ -50,23 +51,27 @@ static void append_purged(bson_t *filter, const msg_texts *topics, size_t from, 
   msg_mongo_append_unlocked(filter, locks);
 }
 
-static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics, int64_t *count,
-                 msg_err *err) {
+static int purge(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
+                 const msg_texts *topics, int64_t *count, msg_err *err) {
   int64_t now_ms = msg_mongo_now_ms(s->store);
   msg_mongo_locks locks = {0};
   msg_mongo_places place = {&s->place, 1, 1};
   int rc = msg_mongo_locks_read(u, &place, NULL, now_ms, &locks, err);
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
-    msg_mongo_result result = {0};
+    int64_t deleted = 0;
     struct over over = {topics, i, n, now_ms};
     rc = msg_mongo_alone(s, u, break_over, &over, err);
     if (rc != MSG_OK)
       break;
     bson_t filter = BSON_INITIALIZER;
     append_purged(&filter, topics, i, n, &locks, now_ms);
-    rc = msg_mongo_delete(u, s->names.messages, "purge", &filter, &result, err);
-    *count += result.deleted;
+    msg_mongo_ending ending = {"purge", &filter, .error = MSG_RUN_PURGED};
+    for (size_t k = i; k < i + n; k++) /* Without history, a single command deletes them all. */
+      if (msg_policies_keep_ms(actor->policies, topics->at[k]) > 0)
+        ending.policies = actor->policies;
+    rc = msg_mongo_end_all(s, u, &ending, 0, &deleted, err);
+    *count += deleted;
     bson_destroy(&filter);
   }
   msg_mongo_locks_clear(&locks);
@@ -95,8 +100,9 @@ int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, bson_t *f
   return rc;
 }
 
-static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics, int64_t *count,
-                   msg_err *err) {
+static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
+                   const msg_texts *topics, int64_t *count, msg_err *err) {
+  (void)actor;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = topics->n - i < MSG_MONGO_TOPICS_MAX ? topics->n - i : MSG_MONGO_TOPICS_MAX;
@@ -110,10 +116,11 @@ static int redrive(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topi
 
 /* ---- the verbs ---- */
 
-typedef int (*on_topics)(msg_mongo_session *s, msg_mongo_use *u, const msg_texts *topics,
-                         int64_t *count, msg_err *err);
+typedef int (*on_topics)(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
+                         const msg_texts *topics, int64_t *count, msg_err *err);
 
 struct acting {
+  const msg_actor *actor;
   const msg_pattern *pattern;
   on_topics act;
   int64_t n;
@@ -124,15 +131,15 @@ static int act_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *e
   msg_texts topics = {0};
   int rc = msg_mongo_topics_of(at, u, w->pattern, NULL, 0, &topics, err);
   if (rc == MSG_OK && topics.n)
-    rc = w->act(at, u, &topics, &w->n, err);
+    rc = w->act(at, u, w->actor, &topics, &w->n, err);
   msg_texts_clear(&topics);
   return rc;
 }
 
-static int run(msg_session *base, const char *what, const msg_pattern *pattern, on_topics act,
-               int64_t *count, msg_err *err) {
+static int run(msg_session *base, const msg_actor *actor, const char *what,
+               const msg_pattern *pattern, on_topics act, int64_t *count, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
-  struct acting w = {.pattern = pattern, .act = act};
+  struct acting w = {.actor = actor, .pattern = pattern, .act = act};
   msg_mongo_use u;
   int rc = msg_mongo_take(s->store, what, &u, err);
   if (rc != MSG_OK)
@@ -146,12 +153,10 @@ static int run(msg_session *base, const char *what, const msg_pattern *pattern, 
 
 int msg_mongo_purge(msg_session *base, const msg_actor *actor, const msg_pattern *pattern,
                     int64_t *count, msg_err *err) {
-  (void)actor;
-  return run(base, "purge", pattern, purge, count, err);
+  return run(base, actor, "purge", pattern, purge, count, err);
 }
 
 int msg_mongo_redrive(msg_session *base, const msg_actor *actor, const msg_pattern *pattern,
                       int64_t *count, msg_err *err) {
-  (void)actor;
-  return run(base, "redrive", pattern, redrive, count, err);
+  return run(base, actor, "redrive", pattern, redrive, count, err);
 }

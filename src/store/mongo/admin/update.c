@@ -9,6 +9,7 @@
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/lease_acked.h"
@@ -268,6 +269,8 @@ int msg_mongo_change(msg_session *base, const msg_actor *actor, const msg_oid *i
 /* ---- removing ---- */
 
 struct removing {
+  const msg_oid *id;
+  const msg_policies *policies;
   bson_t *key; /* The filter for the entry of its key, or NULL. */
   msg_mongo_groups groups;
   bool there, leased;
@@ -290,9 +293,10 @@ static int note_gone(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 /* *gone: for others; else it is another's lease now. */
-static int try_remove(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id, bool *gone,
-                      struct removing *w, msg_err *err) {
-  msg_mongo_result result = {0};
+static int try_remove(msg_mongo_session *s, msg_mongo_use *u, bool *gone, struct removing *w,
+                      msg_err *err) {
+  const msg_oid *id = w->id;
+  int64_t deleted = 0;
   bson_t filter = BSON_INITIALIZER;
   bson_t *opts =
       BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "sq.lease",
@@ -309,19 +313,20 @@ static int try_remove(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id,
   /* The key goes first, because a key without its message would swallow the next send. */
   if (rc == MSG_OK && !*gone && w->key)
     rc = msg_mongo_delete(u, s->names.keys, "delete", w->key, NULL, err);
+  msg_mongo_ending ending = {"delete", &filter, .policies = w->policies};
   if (rc == MSG_OK && !*gone)
-    rc = msg_mongo_delete(u, s->names.messages, "delete", &filter, &result, err);
+    rc = msg_mongo_end_all(s, u, &ending, 0, &deleted, err);
   bson_destroy(opts);
   bson_destroy(&filter);
-  return rc == MSG_OK && result.deleted == 0 ? MSG_NOTFOUND : rc;
+  return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }
 
 static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
-  struct removing w = {0};
+  struct removing w = *(const struct removing *)arg;
   bool gone = false;
   int rc = MSG_NOTFOUND;
   for (int i = 0; i < TRIES && rc == MSG_NOTFOUND && !gone; i++)
-    rc = try_remove(s, u, arg, &gone, &w, err);
+    rc = try_remove(s, u, &gone, &w, err);
   bson_destroy(w.key);
   if (rc == MSG_OK)
     rc = msg_mongo_groups_promote(s, u, &w.groups, err);
@@ -330,6 +335,6 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
 }
 
 int msg_mongo_remove(msg_session *base, const msg_actor *actor, const msg_oid *id, msg_err *err) {
-  (void)actor;
-  return msg_mongo_where_each((msg_mongo_session *)base, "delete", id, remove_at, (void *)id, err);
+  struct removing w = {.id = id, .policies = actor->policies};
+  return msg_mongo_where_each((msg_mongo_session *)base, "delete", id, remove_at, &w, err);
 }

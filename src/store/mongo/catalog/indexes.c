@@ -69,6 +69,10 @@ static const struct index of_locks[] = {
     {"lock_id_1", {"lock_id"}, MORPHIUM, NULL},
 };
 static const struct index of_keys[] = {{"until_1", {"until"}, TTL, NULL}};
+static const struct index of_runs[] = {
+    {"delete_at_1", {"delete_at"}, TTL, NULL},
+    {"topic_1_finished_at_1", {"topic", "finished_at"}, 0, NULL},
+};
 
 /* ---- what there is ---- */
 
@@ -404,6 +408,10 @@ int msg_mongo_check_groups(msg_mongo_session *s, msg_err *err) {
                      "send: collection '%s' cannot keep groups in order, because its index sq_head "
                      "is not unique: send without a group, or use a queue that is sharded by topic",
                      s->names.messages);
+}
+
+int msg_mongo_run_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  return ensure(s, u, s->queue->runs, of_runs, COUNT(of_runs), err);
 }
 
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {

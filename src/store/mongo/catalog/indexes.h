@@ -8,6 +8,8 @@
 /** Make what is missing of the indexes at the session's place, once a process and place; on a
  *  plain server again and again. Called by verbs that write. */
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+/** Create the queue's collection of runs and its indexes, if they are missing. */
+int msg_mongo_run_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** From now on they are made for groups, for directs, for answers, too. */
 void msg_mongo_need_groups(msg_mongo_session *s);
 void msg_mongo_need_directs(msg_mongo_session *s);

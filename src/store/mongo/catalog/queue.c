@@ -1,4 +1,5 @@
 /* queue.c - the queues that this process has open on a store, and whose a session is. */
+#include <stdio.h>
 #include <string.h>
 
 #include "base/mem.h"
@@ -29,6 +30,7 @@ static msg_mongo_queue *add_queue_locked(msg_mongo_store *store, const char *nam
     return NULL;
   q->layout = layout;
   q->names = *names;
+  snprintf(q->runs, sizeof q->runs, MSG_MONGO_RUNS "%s", name);
   q->name = msg_strdup(name);
   q->events = msg_mongo_event_log_new();
   if (!q->name || !q->events || !make_main_locked(store, q)) {

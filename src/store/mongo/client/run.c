@@ -149,6 +149,12 @@ int msg_mongo_each(msg_mongo_use *u, const char *collection, const char *what, c
   return each(u, collection, what, false, filter, opts, row, arg, err);
 }
 
+int msg_mongo_query_first(msg_mongo_use *u, const char *collection, const char *what,
+                          const bson_t *filter, const bson_t *opts, mongoc_cursor_t **cursor,
+                          const bson_t **first, msg_err *err) {
+  return first_of(u, collection, what, false, filter, opts, cursor, first, err);
+}
+
 int msg_mongo_aggregate(msg_mongo_use *u, const char *collection, const char *what,
                         const bson_t *pipeline, const bson_t *opts, mongoc_cursor_t **cursor,
                         const bson_t **first, msg_err *err) {

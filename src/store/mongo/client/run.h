@@ -36,7 +36,11 @@ int msg_mongo_next(msg_mongo_use *u, mongoc_cursor_t *cursor, const char *what, 
 typedef int (*msg_mongo_row_fn)(void *arg, const bson_t *doc, msg_err *err);
 int msg_mongo_each(msg_mongo_use *u, const char *collection, const char *what, const bson_t *filter,
                    const bson_t *opts, msg_mongo_row_fn row, void *arg, msg_err *err);
-/** The same of an aggregation ({pipeline: [...]}), by one reply if that is large enough. */
+/** Run a query until it gives its first row, as msg_mongo_aggregate does. */
+int msg_mongo_query_first(msg_mongo_use *u, const char *collection, const char *what,
+                          const bson_t *filter, const bson_t *opts, mongoc_cursor_t **cursor,
+                          const bson_t **first, msg_err *err);
+/** msg_mongo_each of an aggregation ({pipeline: [...]}), by one reply if that is large enough. */
 int msg_mongo_aggregate_each(msg_mongo_use *u, const char *collection, const char *what,
                              const bson_t *pipeline, msg_mongo_row_fn row, void *arg, msg_err *err);
 /** Run an aggregation until it gives its first row. *cursor is the caller's, also on an error;

@@ -31,11 +31,13 @@ typedef struct msg_mongo_queue {
   char *name;
   const msg_mongo_layout *layout;
   msg_mongo_names names;
+  char runs[MSG_MONGO_NAME_MAX];      /* The name of the collection of runs. */
   struct msg_mongo_event_log *events; /* events.h */
   struct msg_mongo_place *main;       /* NULL: there are as many as topics */
   /* shared: atomic. Monotonic: when to ask who is there; 0 nobody here wants to know. registry.h */
   _Atomic int64_t registry_due_ms;
-  atomic_bool registry_asked; /* whoever lives could answer since */
+  atomic_bool registry_asked;         /* whoever lives could answer since */
+  _Atomic int64_t run_indexes_due_ms; /* Monotonic: when to check the indexes of runs again. */
   /* shared: guarded by the store's mtx */
   struct msg_mongo_regret *regrets; /* regret.h */
   struct {                          /* lifecycle/timers.c */

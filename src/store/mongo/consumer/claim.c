@@ -24,6 +24,7 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/sweep.h"
@@ -115,7 +116,8 @@ static int bury(msg_mongo_claiming *c, msg_err *err) {
   bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_bury(mark, "max_attempts");
   msg_mongo_append_ids(&filter, "_id", "$in", c->dying.at, c->dying.n);
   msg_mongo_append_untaken(&filter);
-  int rc = msg_mongo_update(c->u, c->s->names.messages, "claim", &filter, change, NULL, err);
+  msg_mongo_ending ending = {"claim", &filter, change, .mark = mark};
+  int rc = msg_mongo_end_by_policy(c->s, c->u, &ending, 0, NULL, err);
   bson_destroy(change);
   bson_destroy(&filter);
   msg_mongo_note_returned(c->s, &c->dying);

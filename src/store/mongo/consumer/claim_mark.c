@@ -34,7 +34,7 @@ static int mark_part(const msg_mongo_claiming *c, const msg_oid *ids, size_t n, 
   msg_mongo_restart_timeout(c->s, c->u);
   if (n == 1) {
     msg_err cause = *err;
-    return msg_mongo_quarantine(c->u, c->s->place, ids, cause.text, err);
+    return msg_mongo_quarantine(c->s, c->u, ids, cause.text, err);
   }
   rc = mark_part(c, ids, n / 2, err);
   return rc == MSG_OK ? mark_part(c, ids + n / 2, n - n / 2, err) : rc;

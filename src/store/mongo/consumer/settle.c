@@ -52,9 +52,33 @@ static int run(msg_mongo_txn *t, void *arg, msg_err *err) {
   return rc;
 }
 
+static int run_with_history(msg_mongo_txn *t, void *arg, msg_err *err) {
+  struct settling *w = arg;
+  int rc = MSG_OK;
+  w->matched = 0;
+  for (size_t i = 0; rc == MSG_OK && i < w->parts.n; i++) {
+    bson_t filter = BSON_INITIALIZER;
+    int64_t matched = 0;
+    msg_mongo_append_theirs(&filter, &w->parts, &w->parts.at[i], w->actor->node, w->how->verb);
+    msg_mongo_ending ending = msg_mongo_ending_of(&w->parts, &w->parts.at[i], w->how);
+    ending.what = WHAT[w->how->verb];
+    ending.filter = &filter;
+    ending.change = w->change;
+    ending.mark = w->mark;
+    ending.policies = w->actor->policies;
+    rc = msg_mongo_end(t, &ending, &matched, err);
+    w->matched += matched;
+    bson_destroy(&filter);
+  }
+  return rc;
+}
+
 static int update(struct settling *w, msg_err *err) {
+  const char *what = WHAT[w->how->verb];
   w->change = msg_mongo_change_of(w->how, w->mark, w->actor);
-  int rc = msg_mongo_write_batch(w->s, w->u, WHAT[w->how->verb], w->parts.item_count, run, w, err);
+  int rc = w->how->verb != MSG_SETTLE_EXTEND && msg_policies_keep_history(w->actor->policies)
+               ? msg_mongo_write_atomically(w->s, w->u, what, run_with_history, w, err)
+               : msg_mongo_write_batch(w->s, w->u, what, w->parts.item_count, run, w, err);
   bson_destroy(w->change);
   return rc;
 }

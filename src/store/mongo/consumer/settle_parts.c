@@ -120,6 +120,14 @@ void msg_mongo_append_theirs(bson_t *filter, const msg_mongo_parts *p, const msg
   BCON_APPEND(filter, "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
 }
 
+msg_mongo_ending msg_mongo_ending_of(const msg_mongo_parts *p, const msg_mongo_part *part,
+                                     const msg_settle *how) {
+  return (msg_mongo_ending){.how = how,
+                            .error = how->verb == MSG_SETTLE_FREE ? MSG_RUN_FREED : NULL,
+                            .items = p->items + part->first,
+                            .item_count = part->n};
+}
+
 bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, const msg_actor *actor) {
   switch (how->verb) {
   case MSG_SETTLE_ACK: return msg_mongo_change_ack(mark);

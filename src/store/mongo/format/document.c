@@ -17,7 +17,7 @@ static bool is_bytes(const msg_value *v) {
   return v->type == MSG_TEXT && v->n > 0 && !msg_utf8_valid(v->p, v->n);
 }
 
-static const char *type_of(const msg_value *v) {
+const char *msg_mongo_value_type(const msg_value *v) {
   switch (v->type) {
   case MSG_INT: return "integer";
   case MSG_REAL: return "real";
@@ -28,12 +28,12 @@ static const char *type_of(const msg_value *v) {
   return NULL;
 }
 
-static int append_base64(bson_t *doc, const msg_value *v, msg_err *err) {
+static int append_base64(bson_t *doc, const char *key, const msg_value *v, msg_err *err) {
   msg_str s = MSG_STR_INIT;
   msg_str_append_base64(&s, v->p, v->n);
   int rc = s.nomem ? msg_err_nomem(err) : MSG_OK;
   if (rc == MSG_OK)
-    bson_append_utf8(doc, "value", -1, s.n ? s.s : "", (int)s.n);
+    bson_append_utf8(doc, key, -1, s.n ? s.s : "", (int)s.n);
   msg_str_clear(&s);
   return rc;
 }
@@ -45,26 +45,26 @@ static void format_real(double r, char *out, size_t size) {
     out[n - 2] = '\0';
 }
 
-static int append_value(bson_t *doc, const msg_value *v, msg_err *err) {
+int msg_mongo_append_value(bson_t *doc, const char *key, const msg_value *v, msg_err *err) {
   char number[40];
   if (v->type == MSG_TEXT || v->type == MSG_BLOB) {
     if (v->n > MSG_MONGO_DOCUMENT_MAX)
       return msg_err_set(err, MSG_TOOBIG, "a value of %zu bytes: MongoDB keeps at most %u", v->n,
                          (unsigned)MSG_MONGO_DOCUMENT_MAX);
     if (v->type == MSG_BLOB || is_bytes(v))
-      return append_base64(doc, v, err);
-    bson_append_utf8(doc, "value", -1, v->n ? v->p : "", (int)v->n);
+      return append_base64(doc, key, v, err);
+    bson_append_utf8(doc, key, -1, v->n ? v->p : "", (int)v->n);
     return MSG_OK;
   }
   if (v->type == MSG_NULL) {
-    BSON_APPEND_NULL(doc, "value");
+    BSON_APPEND_NULL(doc, key);
     return MSG_OK;
   }
   if (v->type == MSG_INT)
     snprintf(number, sizeof number, "%lld", (long long)v->i);
   else
     format_real(v->r, number, sizeof number);
-  BSON_APPEND_UTF8(doc, "value", number);
+  BSON_APPEND_UTF8(doc, key, number);
   return MSG_OK;
 }
 
@@ -117,7 +117,7 @@ struct ours {
 
 static bool needs_ours(const msg_message *m, const struct ours *o) {
   return o->delayed || m->group || m->key || m->reason || m->attempts || m->max_attempts ||
-         type_of(&m->value) || o->deliver_at_ms != m->timestamp_ms;
+         msg_mongo_value_type(&m->value) || o->deliver_at_ms != m->timestamp_ms;
 }
 
 /* The fields that msg_mongo_change_claim would have set. */
@@ -169,8 +169,8 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
     BSON_APPEND_INT64(&sq, "clock", m->timestamp_ms + st->shift_ms);
   if (o->hidden)
     append_recipients(&sq, "to", m);
-  if (type_of(&m->value))
-    BSON_APPEND_UTF8(&sq, "type", type_of(&m->value));
+  if (msg_mongo_value_type(&m->value))
+    BSON_APPEND_UTF8(&sq, "type", msg_mongo_value_type(&m->value));
   bson_append_document_end(doc, &sq);
 }
 
@@ -231,7 +231,7 @@ int msg_mongo_document(const msg_message *m, const msg_mongo_standing *st, bson_
   BSON_APPEND_UTF8(doc, "topic", m->topic);
   BSON_APPEND_UTF8(doc, "name", m->topic);
   append_text(doc, "msg", m->msg);
-  int rc = append_value(doc, &m->value, err);
+  int rc = msg_mongo_append_value(doc, "value", &m->value, err);
   if (rc == MSG_OK)
     rc = append_json(doc, "map_value", m->map, err);
   if (rc == MSG_OK)

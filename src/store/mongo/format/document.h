@@ -55,6 +55,13 @@ int msg_mongo_document(const msg_message *m, const msg_mongo_standing *standing,
  *  Errors: MSG_NOMEM; MSG_CORRUPT no ObjectId as _id. */
 int msg_mongo_message(const bson_t *doc, int64_t now_ms, bool bare, msg_message *out, msg_err *err);
 
+/** Append a value as the field `key`. Errors: MSG_TOOBIG, MSG_NOMEM. */
+int msg_mongo_append_value(bson_t *doc, const char *key, const msg_value *v, msg_err *err);
+/** Return the type that must be stored beside that field, or NULL for plain text and NULL. */
+const char *msg_mongo_value_type(const msg_value *v);
+/** Read such a field into *v, which must be empty. Returns false when memory is out. */
+bool msg_mongo_read_value(const bson_iter_t *it, const char *type, msg_value *v);
+
 /** Store order of an id: seconds and counter. Ids of one process follow each other. */
 int64_t msg_mongo_seq(const msg_oid *id);
 

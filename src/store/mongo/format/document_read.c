@@ -182,7 +182,7 @@ static bool read_json_value(const bson_iter_t *it, msg_value *v) {
 }
 
 /* Morphium's is a string; others may have written what they like. */
-static bool read_value(const bson_iter_t *it, const char *type, msg_value *v) {
+bool msg_mongo_read_value(const bson_iter_t *it, const char *type, msg_value *v) {
   uint32_t n;
   const uint8_t *bytes;
   switch (bson_iter_type(it)) {
@@ -440,7 +440,7 @@ int msg_mongo_message(const bson_t *doc, int64_t now_ms, bool bare, msg_message 
   if (ok && last.ours.present)
     ok = read_ours(&last.ours.it, out, &state, &type);
   if (ok && last.value.present)
-    ok = read_value(&last.value.it, type, &out->value);
+    ok = msg_mongo_read_value(&last.value.it, type, &out->value);
   settle_life(out, state);
   bool claimed = state && strcmp(state, "claimed") == 0;
   if (ok && last.marks.present)

@@ -13,8 +13,9 @@
 #include "model/message.h"
 #include "store/mongo/format/layout_names.h"
 
-/* The collection of a queue's records has this prefix before the name of the queue. */
+/* The collections of a queue's records and runs have these prefixes before the queue's name. */
 #define MSG_MONGO_RECORDS "sq.records."
+#define MSG_MONGO_RUNS    "sq.runs."
 
 typedef struct msg_mongo_layout {
   const char *name;           /* of the setting */

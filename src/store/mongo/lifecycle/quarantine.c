@@ -8,6 +8,7 @@
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/ending.h"
 
 /* Only known codes count: an outage or a missing right must not empty a queue into dead letters. */
 bool msg_mongo_is_document_error(const msg_err *err) {
@@ -53,17 +54,19 @@ static void report_document(msg_mongo_store *store, const msg_mongo_place *place
   report(store, text);
 }
 
-int msg_mongo_quarantine(msg_mongo_use *u, msg_mongo_place *place, const msg_oid *id,
+int msg_mongo_quarantine(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id,
                          const char *cause, msg_err *err) {
   msg_err failure = MSG_ERR_INIT;
-  msg_mongo_result result = {0};
+  msg_mongo_place *place = s->place;
+  int64_t matched = 0;
   char *reason = bson_strdup_printf("undeliverable: %s", cause);
   trim_to_utf8(reason);
   bson_t *filter = bson_new(), *change = msg_mongo_change_bury("quarantine", reason);
   msg_mongo_append_oid(filter, "_id", id);
   if (place->kind != MSG_MONGO_APART) /* Nobody takes a message from there. */
     msg_mongo_append_untaken(filter);
-  int rc = msg_mongo_update(u, place->at.messages, "quarantine", filter, change, &result, &failure);
+  msg_mongo_ending ending = {"quarantine", filter, change, .mark = "quarantine"};
+  int rc = msg_mongo_end_by_policy(s, u, &ending, 0, &matched, &failure);
   bson_destroy(change);
   bson_destroy(filter);
   bson_free(reason);
@@ -71,7 +74,7 @@ int msg_mongo_quarantine(msg_mongo_use *u, msg_mongo_place *place, const msg_oid
     return msg_mongo_quarantine_skip(u->store, place, id, cause, err);
   if (rc != MSG_OK && err)
     *err = failure;
-  if (result.matched)
+  if (matched)
     report_document(u->store, place, id, "became a dead letter", cause);
   return rc;
 }

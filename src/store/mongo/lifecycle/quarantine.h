@@ -13,7 +13,7 @@ bool msg_mongo_is_document_error(const msg_err *err);
 
 /** Make the document a dead letter unless somebody has taken it; skip it if that update fails.
  *  Errors: those of the update that are not the document's fault. */
-int msg_mongo_quarantine(msg_mongo_use *u, msg_mongo_place *place, const msg_oid *id,
+int msg_mongo_quarantine(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id,
                          const char *cause, msg_err *err);
 /** Leave the document unchanged, and skip it while the store is open. Errors: MSG_NOMEM. */
 int msg_mongo_quarantine_skip(msg_mongo_store *store, msg_mongo_place *place, const msg_oid *id,

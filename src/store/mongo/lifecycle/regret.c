@@ -14,6 +14,7 @@
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/format/run_document.h"
 #include "store/mongo/lifecycle/group.h"
 
 #define PAUSE_MS   500    /* after a failure, and at least between looks */
@@ -28,6 +29,7 @@ struct msg_mongo_regret {
   /* guarded by the store's mtx; unchanged while busy */
   msg_mongo_ids put, settled, claimed;
   char (*tokens)[MSG_OID_HEX + 1]; /* of settled; owned */
+  bool has_runs;                   /* Some of the settlements record a run. */
   int64_t from_ms, to_ms;          /* store's clock: when put was sent; what is of other times is
                                       not ours, whatever its id */
   msg_mongo_regret *next;
@@ -86,6 +88,7 @@ static msg_mongo_regret *regret_of(msg_mongo_session *s, const msg_unit *unit) {
       continue;
     for (size_t k = 0; ok && k < settle->n; k++) {
       memcpy(r->tokens[r->settled.n], settle->items[k].token, sizeof r->tokens[0]);
+      r->has_runs = r->has_runs || settle->items[k].keep_ms > 0;
       ok = msg_mongo_ids_add(&r->settled, &settle->items[k].id) == MSG_OK;
     }
   }
@@ -137,6 +140,31 @@ static int remove_put(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_re
   return rc;
 }
 
+/* Only the jobs that are about to be revived lose their run, because a sweep may have recorded the
+ * end of another's claim. The runs go first, so that an interrupted undo finds its jobs again. */
+static int remove_runs(msg_mongo_session *s, msg_mongo_use *u, const bson_t *settled,
+                       const char *token, msg_err *err) {
+  msg_mongo_ids ids = {0};
+  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}"), keys = BSON_INITIALIZER;
+  int rc =
+      msg_mongo_each(u, s->names.messages, "undo", settled, opts, msg_mongo_note_id, &ids, err);
+  for (size_t i = 0; i < ids.n; i++) {
+    char index[24];
+    bson_snprintf(index, sizeof index, "%zu", i);
+    msg_mongo_append_run_id(&keys, index, &ids.at[i], token);
+  }
+  bson_t *runs = BCON_NEW("_id", "{", "$in", BCON_ARRAY(&keys), "}");
+  /* A user who may not remove runs must still get the jobs back. */
+  if (rc == MSG_OK && ids.n > 0 &&
+      msg_mongo_delete(u, s->queue->runs, "undo", runs, NULL, err) == MSG_UNAVAILABLE)
+    rc = MSG_UNAVAILABLE;
+  bson_destroy(runs);
+  bson_destroy(&keys);
+  bson_destroy(opts);
+  msg_mongo_ids_clear(&ids);
+  return rc;
+}
+
 static int revive_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_regret *r,
                           msg_err *err) {
   bson_t *change = msg_mongo_change_redrive();
@@ -148,7 +176,10 @@ static int revive_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mong
     msg_mongo_append_ids(&filter, "_id", "$in", r->settled.at + i, n);
     BCON_APPEND(&filter, "sq.mark", BCON_UTF8(r->tokens[i]), "sq.state", "{", "$in", "[", "done",
                 "dead", "]", "}");
-    rc = msg_mongo_update(u, s->names.messages, "undo", &filter, change, NULL, err);
+    if (r->has_runs)
+      rc = remove_runs(s, u, &filter, r->tokens[i], err);
+    if (rc == MSG_OK)
+      rc = msg_mongo_update(u, s->names.messages, "undo", &filter, change, NULL, err);
     bson_destroy(&filter);
   }
   bson_destroy(change);

@@ -12,6 +12,7 @@
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/skipped.h"
@@ -40,6 +41,7 @@ struct due {
   msg_mongo_groups groups;
   int64_t now_ms;
   bool head_expires; /* A head outlived its ttl while it was claimed, and expires as it returns. */
+  bool ends_claims, expires_jobs; /* Only these have runs, and need the policies. */
 };
 
 static void due_clear(struct due *d) {
@@ -72,6 +74,8 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   if (msg_mongo_get_int(doc, "delete_at", MSG_NEVER) <= d->now_ms) {
     if (msg_mongo_get_int(doc, "sq.head", 0) && msg_mongo_ids_add(&d->heads, &id) != MSG_OK)
       return msg_err_nomem(err);
+    bool finished = state ? strcmp(state, "done") == 0 : bson_has_field(doc, "processed_by.0");
+    d->expires_jobs |= !finished && msg_mongo_get_int(doc, "exclusive", 0) != 0;
     msg_mongo_documents_add(&d->expired, doc);
     return add(d, &d->over, &id, doc, err);
   }
@@ -80,6 +84,7 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   if (msg_mongo_get_int(doc, "sq.head", 0) &&
       msg_mongo_get_int(doc, "sq.life", MSG_NEVER) <= d->now_ms)
     d->head_expires = true;
+  d->ends_claims |= strcmp(state, "claimed") == 0;
   if (strcmp(state, "claimed") == 0 && msg_mongo_get_int(doc, "sq.lease", 0) != 0)
     return add(d, &d->leased, &id, doc, err);
   if (strcmp(state, "claimed") == 0 || strcmp(state, "delayed") == 0)
@@ -132,8 +137,9 @@ static void append_past(bson_t *filter, const char *field, int64_t ms) {
   bson_destroy(&then);
 }
 
-static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
-                      msg_err *err) {
+static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const struct due *d, msg_err *err) {
+  static const msg_settle LOST = {.verb = MSG_SETTLE_FREE};
+  const msg_mongo_ids *ids = &d->back;
   if (s->place->kind == MSG_MONGO_APART)
     return msg_mongo_apart_out(s, u, ids, err);
   char mark[MSG_OID_HEX + 1];
@@ -146,24 +152,13 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_id
               BCON_UTF8("done"), "]", "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
   msg_mongo_append_there(&filter);
   append_past(&filter, "$sq.until", 0);
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, change, err);
+  msg_mongo_ending ending = {"sweep", &filter, change, mark, &LOST, .error = MSG_RUN_LEASE_ENDED};
+  int rc = (d->ends_claims ? msg_mongo_end_by_policy : msg_mongo_end_all)(s, u, &ending, ids->n,
+                                                                          NULL, err);
   msg_mongo_note_returned(s, ids);
   bson_destroy(change);
   bson_destroy(&filter);
   return rc;
-}
-
-struct removal {
-  const bson_t *filter;
-  msg_mongo_result result;
-};
-
-static int run_removal(msg_mongo_txn *t, void *arg, msg_err *err) {
-  struct removal *r = arg;
-  const char *messages = t->s->names.messages;
-  if (t->session)
-    return msg_mongo_txn_update(t, messages, "sweep", r->filter, NULL, &r->result.deleted, err);
-  return msg_mongo_delete(t->u, messages, "sweep", r->filter, &r->result, err);
 }
 
 static void append_expired(bson_t *filter, const msg_mongo_ids *ids) {
@@ -194,10 +189,12 @@ static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const struct due 
   append_expired(&filter, ids);
   BCON_APPEND(&filter, "sq.head", "{", "$ne", BCON_BOOL(true), "}");
   (void)msg_mongo_note_skipped(s, u, &d->expired, NULL); /* Counting must not hold up expiry. */
-  struct removal removal = {.filter = &filter};
-  int rc = msg_mongo_write_batch(s, u, "sweep", ids->n, run_removal, &removal, err);
+  msg_mongo_ending ending = {"sweep", &filter, .error = MSG_RUN_EXPIRED};
+  int64_t deleted = 0;
+  int rc = (d->expires_jobs ? msg_mongo_end_by_policy : msg_mongo_end_all)(s, u, &ending, ids->n,
+                                                                           &deleted, err);
   if (rc == MSG_OK)
-    msg_mongo_note_expired(s, &d->expired, removal.result.deleted);
+    msg_mongo_note_expired(s, &d->expired, deleted);
   bson_destroy(&filter);
   return rc;
 }
@@ -303,7 +300,7 @@ static int note_settled(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_
 static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *err) {
   int rc = d->leased.n ? end_leases(s, u, d, err) : MSG_OK;
   if (rc == MSG_OK && d->back.n)
-    rc = bring_back(s, u, &d->back, err);
+    rc = bring_back(s, u, d, err);
   if (rc == MSG_OK && d->heads.n)
     rc = demote_heads(s, u, &d->heads, err);
   if (rc == MSG_OK && d->groups.n)

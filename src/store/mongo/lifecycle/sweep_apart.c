@@ -165,7 +165,7 @@ static int move_or_quarantine(msg_mongo_session *at, msg_mongo_use *u, struct le
   if (rc == MSG_OK)
     return rc;
   if (rc == MSG_INVALID || rc == MSG_EXISTS || msg_mongo_is_document_error(&failure))
-    return msg_mongo_quarantine(u, at->place, &l->id, failure.text, err);
+    return msg_mongo_quarantine(at, u, &l->id, failure.text, err);
   if (err)
     *err = failure;
   return rc;

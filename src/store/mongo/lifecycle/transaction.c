@@ -45,7 +45,7 @@ static int start(msg_mongo_txn *t, const char *what, msg_err *err) {
 /* A large work restarts the timeout as it advances. Runs repeat only within the first timeout,
  * or a transaction that the server always aborts halfway would never end. */
 static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *arg, msg_err *err) {
-  const int64_t retry_until_ms = t->u->until_ms;
+  int64_t retry_until_ms = t->u->until_ms;
   int64_t pause_ms = 1;
   for (;;) {
     int64_t began_ms = msg_clock_mono_ms();
@@ -59,6 +59,11 @@ static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *ar
         rc = commit(t, what, err);
       else
         mongoc_client_session_abort_transaction(t->session, NULL);
+    }
+    if (t->restarts && t->again) {
+      t->restarts = false;
+      msg_mongo_restart_timeout(t->s, t->u);
+      retry_until_ms = t->u->until_ms;
     }
     if (rc == MSG_OK || !t->again || msg_clock_mono_ms() >= retry_until_ms)
       return rc;
@@ -119,26 +124,37 @@ static int try_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
   if (rc == MSG_OK)
     return rc;
   batch->falls_back =
-      err->native == TOO_LARGE_FOR_CACHE ||
+      (err->native == TOO_LARGE_FOR_CACHE && !t->restarts) ||
       (t->again && !t->s->store->sharded && msg_clock_mono_ms() >= batch->retry_until_ms);
   if (batch->falls_back)
     t->again = false;
   return rc;
 }
 
-int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
-                          msg_mongo_work work, void *arg, msg_err *err) {
-  /* A plain write that goes to several shards can miss a document whose chunk is moving. */
-  if (s->store->sharded || (n >= MSG_MONGO_BATCH_MIN && s->store->replicated)) {
-    struct batch batch = {
-        .work = work, .arg = arg, .retry_until_ms = msg_clock_mono_ms() + BATCH_RETRY_MS};
+static int run_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, struct batch batch,
+                     msg_err *err) {
+  if (s->store->replicated) {
     msg_err own = MSG_ERR_INIT;
     int rc = msg_mongo_transact(s, u, what, try_batch, &batch, err ? err : &own);
     if (!batch.falls_back)
       return rc;
     msg_mongo_leftovers_end(s->store);
   }
-  return msg_mongo_alone(s, u, work, arg, err);
+  return msg_mongo_alone(s, u, batch.work, batch.arg, err);
+}
+
+int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
+                          msg_mongo_work work, void *arg, msg_err *err) {
+  /* A plain write that goes to several shards can miss a document whose chunk is moving. */
+  if (!s->store->sharded && n < MSG_MONGO_BATCH_MIN)
+    return msg_mongo_alone(s, u, work, arg, err);
+  struct batch batch = {work, arg, msg_clock_mono_ms() + BATCH_RETRY_MS, false};
+  return run_batch(s, u, what, batch, err);
+}
+
+int msg_mongo_write_atomically(msg_mongo_session *s, msg_mongo_use *u, const char *what,
+                               msg_mongo_work work, void *arg, msg_err *err) {
+  return run_batch(s, u, what, (struct batch){work, arg, MSG_NEVER, false}, err);
 }
 
 struct update {

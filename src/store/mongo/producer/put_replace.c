@@ -2,7 +2,9 @@
 
 #include <string.h>
 
+#include "base/mem.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/ending.h"
 
 static bson_t *waiting_filter(void) {
   return BCON_NEW("$or", "[", "{", "sq.state", "{", "$in", "[", "delayed", "blocked", "]", "}", "}",
@@ -35,6 +37,11 @@ static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_
                             &out->ids, err);
     if (rc == MSG_OK && out->ids.n > before)
       rc = msg_mongo_places_add(&out->places, places.at[i], err);
+    if (rc == MSG_OK &&
+        msg_grow(&out->keep_ms, &out->keep_cap, out->ids.n, sizeof(int64_t)) != MSG_OK)
+      rc = msg_err_nomem(err);
+    for (size_t k = before; rc == MSG_OK && k < out->ids.n; k++)
+      out->keep_ms[k] = items[0]->keep_ms;
   }
   bson_destroy(opts);
   bson_destroy(filter);
@@ -55,13 +62,29 @@ int msg_mongo_replaced_find(msg_mongo_txn *t, msg_put *const *items, size_t n,
   return rc;
 }
 
+static int delete_here(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t start = 0, end = 0; rc == MSG_OK && start < replaced->ids.n; start = end) {
+    while (end < replaced->ids.n && replaced->keep_ms[end] == replaced->keep_ms[start])
+      end++;
+    bson_t *filter = waiting_filter();
+    msg_mongo_append_ids(filter, "_id", "$in", replaced->ids.at + start, end - start);
+    msg_mongo_ending ending = {"send", filter, .error = MSG_RUN_REPLACED,
+                               .keep_ms = replaced->keep_ms[start]};
+    rc = msg_mongo_end(t, &ending, NULL, err);
+    bson_destroy(filter);
+  }
+  return rc;
+}
+
 int msg_mongo_replaced_delete(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg_err *err) {
+  msg_mongo_session *s = t->s;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < replaced->places.n; i++) {
-    bson_t *filter = waiting_filter();
-    msg_mongo_append_ids(filter, "_id", "$in", replaced->ids.at, replaced->ids.n);
-    rc = msg_mongo_txn_delete(t, replaced->places.at[i]->at.messages, "send", filter, NULL, err);
-    bson_destroy(filter);
+    msg_mongo_session at = msg_mongo_session_at(s, replaced->places.at[i]);
+    t->s = &at;
+    rc = delete_here(t, replaced, err);
+    t->s = s;
   }
   return rc;
 }
@@ -69,4 +92,5 @@ int msg_mongo_replaced_delete(msg_mongo_txn *t, const msg_mongo_replaced *replac
 void msg_mongo_replaced_clear(msg_mongo_replaced *replaced) {
   msg_mongo_places_clear(&replaced->places);
   msg_mongo_ids_clear(&replaced->ids);
+  msg_free(replaced->keep_ms);
 }

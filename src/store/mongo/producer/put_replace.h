@@ -11,6 +11,8 @@
 typedef struct msg_mongo_replaced {
   msg_mongo_places places;
   msg_mongo_ids ids;
+  int64_t *keep_ms; /* For each id, how long its topic keeps history. */
+  size_t keep_cap;
 } msg_mongo_replaced;
 
 /** Add the messages that the items replace to *out. The items are sorted by topic. */

@@ -1,0 +1,104 @@
+#include "store/mongo/admin/runs.h"
+
+#include "base/mem.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
+#include "store/mongo/format/run_document.h"
+
+typedef struct listing {
+  msg_runs base;
+  msg_mongo_use u;
+  mongoc_cursor_t *cursor; /* NULL after the last document. */
+  const bson_t *first;     /* The document that opening has read, until it is handed out. */
+  msg_mongo_run current;
+} listing;
+
+static void end_cursor(listing *l) {
+  if (l->cursor)
+    mongoc_cursor_destroy(l->cursor);
+  l->cursor = NULL;
+  msg_mongo_give(&l->u);
+}
+
+static int listing_next(msg_runs *base, msg_run *out, msg_err *err) {
+  listing *l = (listing *)base;
+  int rc = MSG_CORRUPT; /* A document that is no run is skipped. */
+  while (rc == MSG_CORRUPT && l->cursor) {
+    const bson_t *doc = l->first;
+    l->first = NULL;
+    msg_mongo_run_clear(&l->current);
+    rc = doc ? MSG_OK : msg_mongo_next(&l->u, l->cursor, "runs", &doc, err);
+    if (rc == MSG_OK)
+      rc = msg_mongo_run_read(doc, &l->current, err);
+    else
+      end_cursor(l);
+  }
+  if (rc == MSG_OK)
+    *out = l->current.run;
+  return rc == MSG_CORRUPT ? MSG_NOTFOUND : rc;
+}
+
+static void listing_close(msg_runs *base) {
+  listing *l = (listing *)base;
+  msg_mongo_run_clear(&l->current);
+  end_cursor(l);
+  msg_free(l);
+}
+
+static const struct msg_runs_ops LISTING_OPS = {listing_next, listing_close};
+
+int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_runs **out,
+                        msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  listing *l = msg_zalloc(sizeof *l);
+  if (!l)
+    return msg_err_nomem(err);
+  l->base.ops = &LISTING_OPS;
+  int rc = msg_mongo_take(s->store, "runs", &l->u, err);
+  if (rc != MSG_OK) {
+    msg_free(l);
+    return rc;
+  }
+  /* The server removes old runs only once a minute. $nor keeps it from searching the TTL index. */
+  bson_t opts = BSON_INITIALIZER, ids;
+  bson_t *query = BCON_NEW("finished_at", "{", "$gte", BCON_DATE_TIME(filter->from_ms), "$lte",
+                           BCON_DATE_TIME(filter->to_ms), "}", "$nor", "[", "{", "delete_at", "{",
+                           "$lte", BCON_DATE_TIME(msg_mongo_now_ms(s->store)), "}", "}", "]");
+  if (filter->topic)
+    BSON_APPEND_UTF8(query, "topic", filter->topic);
+  if (filter->id) {
+    BSON_APPEND_DOCUMENT_BEGIN(query, "_id", &ids);
+    msg_mongo_append_run_id(&ids, "$gte", filter->id, "");
+    msg_mongo_append_run_id(&ids, "$lt", filter->id, "~");
+    bson_append_document_end(query, &ids);
+    BCON_APPEND(&opts, "sort", "{", "finished_at", BCON_INT32(1), "attempt", BCON_INT32(1), "}",
+                "allowDiskUse", BCON_BOOL(true));
+  }
+  rc = msg_mongo_query_first(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first,
+                             err);
+  bson_destroy(query);
+  bson_destroy(&opts);
+  if (rc != MSG_OK)
+    end_cursor(l);
+  if (rc != MSG_OK && rc != MSG_NOTFOUND) {
+    msg_free(l);
+    return rc;
+  }
+  *out = &l->base;
+  return MSG_OK;
+}
+
+int msg_mongo_runs_remove(msg_session *base, const msg_oid *id, const char *key, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_use u;
+  int rc = msg_mongo_take_bounded(s, "delete", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_mongo_result result = {0};
+  bson_t filter = BSON_INITIALIZER;
+  msg_mongo_append_run_id(&filter, "_id", id, key);
+  rc = msg_mongo_delete(&u, s->queue->runs, "delete", &filter, &result, err);
+  bson_destroy(&filter);
+  msg_mongo_give(&u);
+  return rc == MSG_OK && result.deleted == 0 ? MSG_NOTFOUND : rc;
+}

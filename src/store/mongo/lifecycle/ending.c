@@ -1,0 +1,467 @@
+#include "store/mongo/lifecycle/ending.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/mem.h"
+#include "store/in_transit.h"
+#include "store/mongo/catalog/indexes.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/updates.h"
+#include "store/mongo/client/warnings.h"
+#include "store/mongo/format/query.h"
+#include "store/mongo/format/run_document.h"
+#include "store/mongo/lifecycle/transaction.h"
+
+enum {
+  TRANSACTION_JOBS = 500, /* msg_mongo_end_all ends this many in one transaction. */
+  STEP_BYTES = 4 << 20,   /* Reading or writing this much is progress, and restarts the timeout. */
+  SHORT_FIELD_BYTES = 1024,
+  INDEX_CHECK_MS = 60000
+};
+
+/* How runs are written. Each refusal by the server moves msg_mongo_txn.run_refusals one step on. An
+ * insert is refused if the claim already has a run, as when its lease ended before a late ack. */
+enum { INSERT, REPLACE, REPLACE_SHORT, OMIT };
+
+typedef struct job {
+  msg_message m; /* This is the job before its ending, but `reason` is that of a burial. */
+  int64_t now_ms;
+  bool ended, dies;
+} job;
+
+typedef struct jobs {
+  msg_mongo_txn *t;
+  const msg_mongo_ending *ending;
+  job *at;
+  size_t n, cap;
+  size_t bytes; /* These were read or written since the timeout started. */
+} jobs;
+
+static void count_bytes(jobs *l, size_t bytes) {
+  l->bytes += bytes;
+  if (l->bytes < STEP_BYTES)
+    return;
+  l->bytes = 0;
+  msg_mongo_restart_timeout(l->t->s, l->t->u);
+}
+
+/* --- changing the jobs ----------------------------------------------------------------------- */
+
+/* The server's own time keeps the runs of a job in order, whichever machines write them. */
+static void append_projection(bson_t *opts, const char *name) {
+  bson_t now;
+  msg_mongo_now_expr(&now, 0);
+  BCON_APPEND(opts, name, "{", "topic", BCON_INT32(1), "name", BCON_INT32(1), "value",
+              BCON_INT32(1), "exclusive", BCON_INT32(1), "timestamp", BCON_INT32(1), "processed_by",
+              BCON_INT32(1), "sq", BCON_INT32(1), "sq_now", BCON_DOCUMENT(&now), "}");
+  bson_destroy(&now);
+}
+
+static int add_job(void *arg, const bson_t *doc, msg_err *err) {
+  jobs *l = arg;
+  if (msg_grow(&l->at, &l->cap, l->n + 1, sizeof *l->at) != MSG_OK)
+    return msg_err_nomem(err);
+  job *j = &l->at[l->n];
+  *j = (job){.now_ms = msg_mongo_get_int(doc, "sq_now", msg_mongo_now_ms(l->t->s->store))};
+  int rc = msg_mongo_message(doc, 0, true, &j->m, err); /* At time 0 no claim has ended. */
+  if (rc != MSG_OK)
+    return rc == MSG_CORRUPT ? MSG_OK : rc;
+  l->n++;
+  count_bytes(l, doc->len);
+  return msg_run_truncate(&j->m.value, MSG_RUN_FIELD_MAX, err);
+}
+
+static int compare_jobs(const void *a, const void *b) {
+  return msg_oid_cmp(&((const job *)a)->m.id, &((const job *)b)->m.id);
+}
+
+static int note_changed(void *arg, const bson_t *doc, msg_err *err) {
+  const jobs *l = arg;
+  job key = {0};
+  job *j = msg_mongo_get_oid(doc, "_id", &key.m.id)
+               ? bsearch(&key, l->at, l->n, sizeof key, compare_jobs)
+               : NULL;
+  if (!j)
+    return MSG_OK;
+  const char *state = msg_mongo_get_text(doc, "sq.state");
+  const char *reason = msg_mongo_get_text(doc, "sq.reason");
+  j->ended = l->ending->change != NULL;
+  j->dies = state && strcmp(state, "dead") == 0;
+  msg_free(j->m.reason);
+  j->m.reason = msg_strdup(reason);
+  return reason && !j->m.reason ? msg_err_nomem(err) : MSG_OK;
+}
+
+static int append_job_ids(const jobs *l, bson_t *filter, msg_err *err) {
+  msg_mongo_ids ids = {0};
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < l->n; i++)
+    rc = msg_mongo_ids_add(&ids, &l->at[i].m.id);
+  msg_mongo_append_ids(filter, "_id", "$in", ids.at, ids.n);
+  msg_mongo_ids_clear(&ids);
+  return rc == MSG_OK ? rc : msg_err_nomem(err);
+}
+
+/* Finds out which jobs have ended and which have died. Only the server knows whether a release
+ * kills a job, and a lease can end between the read and the write. */
+static int read_outcomes(jobs *l, int64_t matched, msg_err *err) {
+  const msg_mongo_ending *e = l->ending;
+  bool certain =
+      matched == (int64_t)l->n && (!e->change || (e->how && e->how->verb == MSG_SETTLE_ACK));
+  for (size_t i = 0; i < l->n; i++)
+    l->at[i].ended = matched > 0 && (certain || !e->change);
+  if (certain || matched == 0)
+    return MSG_OK;
+  bson_t filter = BSON_INITIALIZER;
+  bson_t *opts = BCON_NEW("projection", "{", "sq", BCON_INT32(1), "}");
+  if (e->change)
+    BSON_APPEND_UTF8(&filter, "sq.mark", e->mark);
+  qsort(l->at, l->n, sizeof *l->at, compare_jobs);
+  int rc = append_job_ids(l, &filter, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_txn_each(l->t, l->t->s->names.messages, e->what, &filter, opts, note_changed, l,
+                            err);
+  bson_destroy(opts);
+  bson_destroy(&filter);
+  return rc;
+}
+
+/* Reads and changes one job with a single command. */
+static int change_one(jobs *l, int64_t *matched, msg_err *err) {
+  msg_mongo_txn *t = l->t;
+  const msg_mongo_ending *e = l->ending;
+  bson_t *command =
+      BCON_NEW("findAndModify", BCON_UTF8(t->s->names.messages), "query", BCON_DOCUMENT(e->filter),
+               "update", BCON_ARRAY(e->change), "hint", "_id_");
+  bson_t reply, doc;
+  bson_iter_t it;
+  bson_error_t error;
+  int rc = MSG_OK;
+  append_projection(command, "fields");
+  if (!mongoc_client_write_command_with_opts(t->u->client, t->u->store->db, command,
+                                             msg_mongo_write_opts(t->u, &t->opts), &reply,
+                                             &error)) {
+    rc = msg_mongo_txn_fail(t, e->what, &error, &reply, err);
+  } else if (bson_iter_init_find(&it, &reply, "value") && BSON_ITER_HOLDS_DOCUMENT(&it)) {
+    uint32_t length;
+    const uint8_t *data;
+    bson_iter_document(&it, &length, &data);
+    if (bson_init_static(&doc, data, length))
+      rc = add_job(l, &doc, err);
+  }
+  *matched = (int64_t)l->n;
+  bson_destroy(&reply);
+  bson_destroy(command);
+  return rc;
+}
+
+static int change_many(jobs *l, int64_t limit, int64_t *matched, msg_err *err) {
+  msg_mongo_txn *t = l->t;
+  const msg_mongo_ending *e = l->ending;
+  bson_t opts = BSON_INITIALIZER;
+  bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(e->filter), "]");
+  if (limit)
+    msg_mongo_append_limit(&opts, limit);
+  else
+    BSON_APPEND_INT32(&opts, "batchSize", INT32_MAX);
+  if (!t->s->store->plain)
+    append_projection(&opts, "projection");
+  if (!t->s->store->plain && bson_has_field(e->filter, "_id"))
+    BSON_APPEND_UTF8(&opts, "hint", "_id_");
+  int rc = msg_mongo_txn_each(t, t->s->names.messages, e->what, e->filter, &opts, add_job, l, err);
+  if (rc == MSG_OK)
+    rc = append_job_ids(l, filter, err);
+  if (rc == MSG_OK && l->n > 0)
+    rc = msg_mongo_txn_update(t, t->s->names.messages, e->what, filter, e->change, matched, err);
+  bson_destroy(filter);
+  bson_destroy(&opts);
+  return rc;
+}
+
+/* --- writing their runs ---------------------------------------------------------------------- */
+
+static int compare_item(const void *id, const void *item) {
+  return msg_oid_cmp(id, &(*(msg_settle_item *const *)item)->id);
+}
+
+/* A settlement from the outbox knows its claim better than the document does, which a late ack
+ * claims once more. It keeps its own time, unless its run must follow those of later attempts. */
+static void take_from_item(const job *j, const msg_settle_item *item, msg_run *run) {
+  if (item->result)
+    run->result = *item->result;
+  if (!item->attempts)
+    return;
+  run->attempt = item->attempts;
+  run->started_ms = item->started_ms;
+  bool overtaken = j->m.attempts < item->attempts || j->m.attempts - 1 > item->attempts;
+  if (!overtaken && item->settled_ms < j->now_ms)
+    run->finished_ms = item->settled_ms;
+}
+
+/* Fills in the job's run, and returns how long it is kept. Returns 0 if the job gets none. */
+static int64_t run_of(const msg_mongo_ending *e, const job *j, msg_run *run) {
+  const msg_message *m = &j->m;
+  bool claimed = m->state == MSG_STATE_CLAIMED;
+  bool moves =
+      (j->dies || !e->change) && m->reason && strcmp(m->reason, MSG_REASON_IN_TRANSIT) == 0;
+  if (!j->ended || !m->exclusive || m->state == MSG_STATE_PROCESSED || moves)
+    return 0;
+  *run = (msg_run){.id = m->id,
+                   .topic = m->topic,
+                   .node = m->owner,
+                   .attempt = m->attempts,
+                   .sent_ms = m->timestamp_ms,
+                   .started_ms = m->since_ms,
+                   .finished_ms = j->now_ms,
+                   .value = m->value,
+                   .error = e->error};
+  if (!e->change) {
+    run->outcome = MSG_OUTCOME_CANCELLED;
+  } else if (claimed && e->how) {
+    run->outcome = msg_history_outcome(e->how, j->dies);
+    run->error = e->how->verb == MSG_SETTLE_RELEASE ? e->how->reason : e->error;
+    run->detail = e->how->detail;
+  }
+  if (j->dies) {
+    run->outcome = MSG_OUTCOME_DEAD;
+    run->error = m->reason;
+  }
+  msg_settle_item *const *item =
+      e->items ? bsearch(&m->id, e->items, e->item_count, sizeof *e->items, compare_item) : NULL;
+  if (item)
+    take_from_item(j, *item, run);
+  if (run->finished_ms < run->started_ms)
+    run->finished_ms = run->started_ms;
+  if (run->outcome == MSG_OUTCOME_NONE)
+    return 0;
+  int64_t keep_ms = item && (*item)->keep_ms ? (*item)->keep_ms : e->keep_ms;
+  return keep_ms ? keep_ms : msg_policies_keep_ms(e->policies, m->topic);
+}
+
+/* Without a transaction, two processes can both think that they have deleted a job. They then
+ * choose the same key, because it is the time of sending. */
+static void append_run_id(bson_t *doc, const job *j) {
+  char key[MSG_OID_HEX + 1];
+  msg_oid unique = msg_oid_new();
+  if (j->dies)
+    msg_oid_hex(&unique, key);
+  else
+    snprintf(key, sizeof key, "%lld", (long long)j->m.timestamp_ms);
+  msg_mongo_append_run_id(doc, "_id", &j->m.id, j->m.token[0] ? j->m.token : key);
+}
+
+static int insert_runs(msg_mongo_txn *t, const char *what, const bson_t **docs, size_t n,
+                       msg_err *err) {
+  mongoc_collection_t *c = msg_mongo_collection(t->u, t->s->queue->runs);
+  bson_error_t error;
+  bson_t reply;
+  int rc = MSG_OK;
+  if (!mongoc_collection_insert_many(c, docs, n, msg_mongo_write_opts(t->u, &t->opts), &reply,
+                                     &error))
+    rc = msg_mongo_txn_fail(t, what, &error, &reply, err);
+  bson_destroy(&reply);
+  mongoc_collection_destroy(c);
+  return rc;
+}
+
+static int replace_runs(msg_mongo_txn *t, const char *what, const bson_t **docs, size_t n,
+                        msg_err *err) {
+  msg_mongo_updates updates;
+  msg_mongo_updates_begin(&updates, t, t->s->queue->runs, what);
+  for (size_t i = 0; i < n; i++) {
+    bson_t *filter = BCON_NEW("_id", BCON_UTF8(msg_mongo_get_text(docs[i], "_id")));
+    msg_mongo_updates_add(&updates, filter, docs[i], MSG_MONGO_UPSERT);
+    bson_destroy(filter);
+  }
+  return msg_mongo_updates_finish(&updates, err);
+}
+
+static int write_runs(jobs *l, msg_err *err) {
+  msg_mongo_txn *t = l->t;
+  size_t max_bytes = t->run_refusals == REPLACE_SHORT ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX;
+  bson_t *docs[TRANSACTION_JOBS];
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < l->n;) {
+    size_t n = 0, bytes = 0;
+    for (; rc == MSG_OK && i < l->n && n < TRANSACTION_JOBS && bytes < STEP_BYTES; i++) {
+      msg_run run;
+      int64_t keep_ms = run_of(l->ending, &l->at[i], &run);
+      if (keep_ms <= 0)
+        continue;
+      docs[n] = bson_new();
+      append_run_id(docs[n], &l->at[i]);
+      rc = msg_mongo_run_document(&run, keep_ms, max_bytes, docs[n], err);
+      bytes += docs[n++]->len;
+    }
+    if (rc == MSG_OK && n > 0)
+      rc = (t->run_refusals == INSERT ? insert_runs : replace_runs)(t, l->ending->what,
+                                                                    (const bson_t **)docs, n, err);
+    count_bytes(l, i < l->n ? STEP_BYTES : bytes);
+    while (n > 0)
+      bson_destroy(docs[--n]);
+  }
+  return rc;
+}
+
+static void warn(const msg_mongo_txn *t, const char *problem, const msg_err *cause) {
+  msg_err warning;
+  msg_err_set(&warning, cause->rc, "%s: %s", problem, cause->text);
+  msg_mongo_warn(t->s->store, MSG_MONGO_WARN_HISTORY, warning.text);
+}
+
+/* The check is repeated, because a collection that was dropped would grow without its TTL index. */
+static int check_indexes(msg_mongo_txn *t, msg_err *err) {
+  if (msg_clock_mono_ms() < t->s->queue->run_indexes_due_ms)
+    return MSG_OK;
+  msg_err cause = MSG_ERR_INIT;
+  int rc = msg_mongo_run_indexes(t->s, t->u, &cause);
+  if (rc == MSG_UNAVAILABLE) {
+    t->again = true;
+    if (err)
+      *err = cause;
+    return rc;
+  }
+  if (rc != MSG_OK)
+    warn(t, "old runs may never be removed", &cause);
+  t->s->queue->run_indexes_due_ms = msg_clock_mono_ms() + INDEX_CHECK_MS;
+  t->restarts = true; /* The server aborts a transaction that is older than the collection. */
+  return MSG_OK;
+}
+
+/* Handles an error in writing runs, and returns the result of the work so far. An error aborts a
+ * transaction, which then starts again. Without one, the ending has happened and cannot fail. */
+static int handle_refusal(msg_mongo_txn *t, const msg_err *cause, msg_err *err) {
+  if (t->session && err)
+    *err = *cause;
+  if (t->session && (t->again || cause->rc == MSG_UNAVAILABLE || cause->rc == MSG_NOMEM))
+    return cause->rc;
+  t->run_refusals = cause->rc == MSG_AUTH ? OMIT : t->run_refusals + 1;
+  if (t->run_refusals == OMIT)
+    warn(t, "a run was not recorded", cause);
+  t->again = t->restarts = t->session != NULL;
+  return t->session ? cause->rc : MSG_OK;
+}
+
+static int record(jobs *l, msg_err *err) {
+  msg_err cause = MSG_ERR_INIT;
+  int rc = MSG_OK;
+  while (rc == MSG_OK && l->t->run_refusals < OMIT && write_runs(l, &cause) != MSG_OK)
+    rc = handle_refusal(l->t, &cause, err);
+  return rc;
+}
+
+/* --- endings --------------------------------------------------------------------------------- */
+
+static bool may_have_runs(const msg_mongo_ending *e) {
+  for (size_t i = 0; i < e->item_count; i++)
+    if (e->items[i]->keep_ms > 0)
+      return true;
+  return e->keep_ms > 0 || msg_policies_keep_history(e->policies);
+}
+
+/* Ends at most `limit` jobs, or all if it is 0. *found is the number that matched when read. */
+static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, int64_t limit, size_t *found,
+                         int64_t *matched, msg_err *err) {
+  jobs l = {.t = t, .ending = e};
+  *matched = 0;
+  int rc = check_indexes(t, err);
+  if (rc != MSG_OK)
+    return rc;
+  /* On a sharded cluster, findAndModify would need the shard key. */
+  bool one = e->item_count == 1 && t->session && !t->s->store->sharded;
+  rc = one ? change_one(&l, matched, err) : change_many(&l, limit, matched, err);
+  if (rc == MSG_OK)
+    rc = read_outcomes(&l, *matched, err);
+  if (rc == MSG_OK)
+    rc = record(&l, err);
+  *found = l.n;
+  for (size_t i = 0; i < l.n; i++)
+    msg_message_clear(&l.at[i].m);
+  msg_free(l.at);
+  return rc;
+}
+
+int msg_mongo_end(msg_mongo_txn *t, const msg_mongo_ending *e, int64_t *matched, msg_err *err) {
+  if (!may_have_runs(e))
+    return msg_mongo_txn_update(t, t->s->names.messages, e->what, e->filter, e->change, matched,
+                                err);
+  size_t found;
+  int64_t ignored;
+  return end_with_runs(t, e, 0, &found, matched ? matched : &ignored, err);
+}
+
+typedef struct batch {
+  const msg_mongo_ending *ending;
+  size_t found;
+  int64_t matched;
+} batch;
+
+static int end_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
+  batch *b = arg;
+  const msg_mongo_ending *e = b->ending;
+  if (may_have_runs(e))
+    return end_with_runs(t, e, TRANSACTION_JOBS, &b->found, &b->matched, err);
+  if (t->session)
+    return msg_mongo_end(t, e, &b->matched, err);
+  /* This call also retries when a lane is dropped under it. */
+  msg_mongo_result result = {0};
+  int rc =
+      msg_mongo_update(t->u, t->s->names.messages, e->what, e->filter, e->change, &result, err);
+  b->matched = result.matched + result.deleted;
+  return rc;
+}
+
+int msg_mongo_end_all(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *e, size_t n,
+                      int64_t *matched, msg_err *err) {
+  for (int64_t total = 0;;) {
+    batch b = {.ending = e};
+    int rc = may_have_runs(e) ? msg_mongo_write_atomically(s, u, e->what, end_batch, &b, err)
+             : n > 0          ? msg_mongo_write_batch(s, u, e->what, n, end_batch, &b, err)
+                              : msg_mongo_alone(s, u, end_batch, &b, err);
+    total += rc == MSG_OK ? b.matched : 0;
+    if (matched)
+      *matched = total;
+    if (rc != MSG_OK || b.found < TRANSACTION_JOBS)
+      return rc;
+    msg_mongo_restart_timeout(s, u);
+  }
+}
+
+/* --- policies -------------------------------------------------------------------------------- */
+
+static int add_policy(void *set, const bson_t *doc, msg_err *err) {
+  const char *id = msg_mongo_get_text(doc, "_id"), *body = msg_mongo_get_text(doc, "body");
+  if (!id || !body)
+    return MSG_OK;
+  msg_named_record record = {.name = id + strlen(MSG_POLICY_KIND "/"), .body = body};
+  return msg_policies_add_record(set, &record, err);
+}
+
+/* The session's record operations would take a second client from the pool. */
+int msg_mongo_policies_load(msg_mongo_session *s, msg_mongo_use *u, msg_policies **out,
+                            msg_err *err) {
+  char records[MSG_MONGO_NAME_MAX];
+  snprintf(records, sizeof records, MSG_MONGO_RECORDS "%s", s->queue->name);
+  bson_t *filter = BCON_NEW("_id", "{", "$gte", BCON_UTF8(MSG_POLICY_KIND "/"), "$lt",
+                            BCON_UTF8(MSG_POLICY_KIND "0"), "}");
+  *out = NULL;
+  int rc = msg_mongo_each(u, records, "policy", filter, NULL, add_policy, out, err);
+  bson_destroy(filter);
+  msg_policies_sort(*out);
+  return rc == MSG_AUTH ? MSG_OK : rc;
+}
+
+int msg_mongo_end_by_policy(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *e,
+                            size_t n, int64_t *matched, msg_err *err) {
+  msg_policies *policies;
+  int rc = msg_mongo_policies_load(s, u, &policies, err);
+  msg_mongo_ending ending = *e;
+  ending.policies = policies;
+  if (rc == MSG_OK)
+    rc = msg_mongo_end_all(s, u, &ending, n, matched, err);
+  msg_policies_release(policies);
+  return rc;
+}

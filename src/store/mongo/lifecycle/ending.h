@@ -1,0 +1,41 @@
+/* ending.h - the writes that end an attempt or remove a job, and the runs that record them.
+ *
+ * Without history an ending is just its update or delete. With history one transaction reads the
+ * jobs, changes them and inserts their runs. A run never fails its ending: if the server refuses
+ * it, the ending is repeated without it, and msg_doctor says so. */
+#ifndef MSG_MONGO_LIFECYCLE_ENDING_H
+#define MSG_MONGO_LIFECYCLE_ENDING_H
+
+#include "store/mongo/client/work.h"
+
+typedef struct msg_mongo_ending {
+  const char *what;      /* This begins the text of an error. */
+  const bson_t *filter;  /* A job that has ended must no longer match it. */
+  const bson_t *change;  /* NULL deletes the jobs, which cancels them. */
+  const char *mark;      /* `change` sets sq.mark to this. */
+  const msg_settle *how; /* NULL unless a claim ends. A job that `change` buries is dead anyway. */
+  const char *error;     /* This is the error of a run that is lost or cancelled. */
+  /* How long a run is kept is said by its item, else by keep_ms, else by the policies. */
+  msg_settle_item *const *items; /* The items of a settlement, sorted by id. */
+  size_t item_count;
+  int64_t keep_ms;
+  const msg_policies *policies;
+} msg_mongo_ending;
+
+/** Write the ending to the collection of t->s, as a part of a work. `matched` may be NULL. */
+int msg_mongo_end(msg_mongo_txn *t, const msg_mongo_ending *ending, int64_t *matched, msg_err *err);
+/** Write it in transactions of its own, each of a limited size. Without history this is
+ *  msg_mongo_write_batch for `n` documents, or msg_mongo_update if n is 0. *matched is also set
+ *  after an error, and `matched` may be NULL. */
+int msg_mongo_end_all(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *ending,
+                      size_t n, int64_t *matched, msg_err *err);
+/** The same for an ending that no caller has asked for. This first reads the queue's policies. */
+int msg_mongo_end_by_policy(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *ending,
+                            size_t n, int64_t *matched, msg_err *err);
+
+/** Read the policies with the caller's client. Release *out afterwards, also after an error. It is
+ *  NULL if the user may not read them. */
+int msg_mongo_policies_load(msg_mongo_session *s, msg_mongo_use *u, msg_policies **out,
+                            msg_err *err);
+
+#endif
