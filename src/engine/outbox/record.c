@@ -69,6 +69,16 @@ static const struct field {
     FIELD(80, TEXT, change.kind),
     FIELD(81, TEXT, change.name),
     FIELD(82, TEXT, change.body),
+    FIELD(90, NUMBER, keep_ms),
+    FIELD(91, NUMBER, result.type),
+    FIELD(92, FLAG, result.json),
+    FIELD(93, NUMBER, result.i),
+    FIELD(94, NUMBER, result.r),
+    FIELD(95, PAYLOAD, result.p),
+    FIELD(96, FLAG, how.failed),
+    FIELD(97, TEXT, how.detail),
+    FIELD(98, NUMBER, message.since_ms),
+    FIELD(99, NUMBER, settled_ms),
     FIELD(PART_OF_TAG, TEXT, message.part_of),
     FIELD(101, TEXT, message.wait_for),
     FIELD(102, FLAG, message.runs_on_failure),
@@ -77,7 +87,9 @@ static const struct field {
 
 void msg_record_clear(msg_record *record) {
   msg_message_clear(&record->message);
+  msg_value_clear(&record->result);
   msg_free((char *)record->how.reason);
+  msg_free((char *)record->how.detail);
   msg_free((char *)record->change.kind);
   msg_free((char *)record->change.name);
   msg_free((char *)record->change.body);
@@ -91,6 +103,11 @@ static void copy_number(void *to, const void *from, size_t size) {
   bool little_endian = *(const uint8_t *)&one == 1;
   for (size_t i = 0; i < size; i++)
     ((uint8_t *)to)[i] = ((const uint8_t *)from)[little_endian ? i : size - 1 - i];
+}
+
+/* Returns the value whose bytes a PAYLOAD field holds. */
+static msg_value *value_of(const msg_record *record, const struct field *f) {
+  return (void *)((char *)record + f->offset - offsetof(msg_value, p));
 }
 
 /* --- encoding ------------------------------------------------------------------------------ */
@@ -128,7 +145,7 @@ size_t msg_record_encode(const msg_record *record, void *out) {
       const char *text = *(const char *const *)member;
       at = append(out, at, f, text, strlen(text));
     } else if (f->type == PAYLOAD) {
-      at = append(out, at, f, m->value.p, m->value.n);
+      at = append(out, at, f, value_of(record, f)->p, value_of(record, f)->n);
     } else if (f->type == RECIPIENTS) {
       for (size_t i = 0; i < m->recipient_count; i++)
         at = append(out, at, f, m->recipients[i], strlen(m->recipients[i]));
@@ -165,16 +182,20 @@ static int read_field(msg_record *record, const struct field *f, const uint8_t *
   msg_free(*(char **)member);
   *(char **)member = copy;
   if (f->type == PAYLOAD) {
-    record->message.value.n = size;
-    record->message.value.owned = true;
+    value_of(record, f)->n = size;
+    value_of(record, f)->owned = true;
   }
   return MSG_OK;
 }
 
+static bool is_value(const msg_value *v) {
+  return (unsigned)v->type <= MSG_BLOB && (v->type != MSG_TEXT || v->p);
+}
+
 static bool is_complete(const msg_record *record) {
   const msg_message *m = &record->message;
-  if (m->token[MSG_OID_HEX] || (unsigned)m->value.type > MSG_BLOB ||
-      (m->value.type == MSG_TEXT && !m->value.p) || (unsigned)m->state >= MSG_STATE_COUNT)
+  if (m->token[MSG_OID_HEX] || !is_value(&m->value) || !is_value(&record->result) ||
+      (unsigned)m->state >= MSG_STATE_COUNT)
     return false;
   if (record->change.kind)
     return record->change.name && !record->settles;
@@ -251,11 +272,15 @@ bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]
 
 /* --- units --------------------------------------------------------------------------------- */
 
+static bool same_text(const char *a, const char *b) {
+  return a && b ? strcmp(a, b) == 0 : a == b;
+}
+
 static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) {
-  const char *a = s->how.reason, *b = r->how.reason;
   return s->how.verb == r->how.verb && s->how.delay_ms == r->how.delay_ms &&
          s->how.refund == r->how.refund && s->how.max_attempts == r->how.max_attempts &&
-         (a && b ? strcmp(a, b) == 0 : a == b) && s->max_attempts == r->max_attempts &&
+         same_text(s->how.reason, r->how.reason) && s->how.failed == r->how.failed &&
+         same_text(s->how.detail, r->how.detail) && s->max_attempts == r->max_attempts &&
          strcmp(s->node, r->message.owner) == 0;
 }
 
@@ -272,8 +297,10 @@ int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, ms
   if (!record->settles) {
     if (msg_grow(&u->puts, &builder->put_cap, u->put_count + 1, sizeof *u->puts) != MSG_OK)
       return msg_err_nomem(err);
-    u->puts[u->put_count++] =
-        (msg_put){.message = m, .key_until_ms = record->key_until_ms, .id = m->id};
+    u->puts[u->put_count++] = (msg_put){.message = m,
+                                        .key_until_ms = record->key_until_ms,
+                                        .id = m->id,
+                                        .keep_ms = record->keep_ms};
     return MSG_OK;
   }
   if (u->settle_count == 0 || !settles_alike(&u->settles[u->settle_count - 1], record)) {
@@ -287,7 +314,13 @@ int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, ms
   struct msg_unit_settle *s = &u->settles[u->settle_count - 1];
   if (msg_grow(&s->items, &builder->item_cap, s->n + 1, sizeof *s->items) != MSG_OK)
     return msg_err_nomem(err);
-  s->items[s->n++] = (msg_settle_item){.id = m->id, .token = m->token};
+  s->items[s->n++] = (msg_settle_item){.id = m->id,
+                                       .token = m->token,
+                                       .result = &record->result,
+                                       .keep_ms = record->keep_ms,
+                                       .attempts = m->attempts,
+                                       .started_ms = m->since_ms,
+                                       .settled_ms = record->settled_ms};
   if (m->timestamp_ms > s->last_sent_ms)
     s->last_sent_ms = m->timestamp_ms;
   return MSG_OK;

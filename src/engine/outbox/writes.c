@@ -59,6 +59,7 @@ static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *e
     if (puts[i].existed)
       continue;
     msg_write w = {.record.key_until_ms = puts[i].key_until_ms,
+                   .record.keep_ms = m->replaces ? puts[i].keep_ms : 0,
                    .channel = channel,
                    .store = channel->store,
                    .repeats_id = msg_buffer_find_id(buffer, channel->store, &m->id, false) != NULL};
@@ -215,8 +216,24 @@ static int extend_now(msg_channel *channel, const msg_actor *actor, const msg_se
   return rc;
 }
 
+/* The record gets everything that its run needs, so that the relay reads no policy. Without history
+ * it gets nothing, so that earlier releases can deliver it. Returns false when memory is out. */
+static bool add_run(msg_session *session, const msg_actor *actor, const msg_settle *how,
+                    const msg_settle_item *item, const msg_message *claim, msg_record *record) {
+  record->keep_ms = claim->token[0] ? msg_history_keep_ms(actor, item, claim->topic) : 0;
+  record->how.failed = record->keep_ms > 0 && how->failed;
+  record->how.detail = record->keep_ms > 0 ? msg_strdup(how->detail) : NULL;
+  if (record->keep_ms == 0)
+    return true;
+  record->message.attempts = claim->attempts;
+  record->message.since_ms = claim->since_ms;
+  record->settled_ms = session->ops->records.now_ms(session);
+  return (record->how.detail || !how->detail) &&
+         (!item->result || msg_value_copy(&record->result, item->result) == MSG_OK);
+}
+
 static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg_settle *how,
-                         const msg_message *claim, msg_err *err) {
+                         const msg_settle_item *item, const msg_message *claim, msg_err *err) {
   msg_write w = {
       .record = {.settles = true, .how = *how, .max_attempts = actor->settings->max_attempts},
       .channel = channel,
@@ -229,7 +246,8 @@ static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg
   m->owner = msg_strdup(actor->node);
   memcpy(m->token, claim->token, sizeof m->token);
   w.record.how.reason = msg_strdup(how->reason);
-  if (m->owner && (m->topic || !claim->topic) && (w.record.how.reason || !how->reason))
+  if (add_run(channel->session, actor, how, item, claim, &w.record) && m->owner &&
+      (m->topic || !claim->topic) && (w.record.how.reason || !how->reason))
     return msg_buffer_add(&channel->txn->buffer, &w, err);
   msg_record_clear(&w.record);
   return msg_err_nomem(err);
@@ -253,7 +271,7 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
     const msg_message *claim = find_claim(&claims, &items[i], how->verb, actor->node);
     items[i].done = claim && !is_settled(channel, &claim->id);
     if (items[i].done)
-      rc = buffer_settle(channel, actor, how, claim, err);
+      rc = buffer_settle(channel, actor, how, &items[i], claim, err);
   }
   msg_list_clear(&claims);
   return rc;
