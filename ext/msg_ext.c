@@ -14,6 +14,7 @@ SQLITE_EXTENSION_INIT1
 #include "engine/node/cursors.h"
 #include "ext/connection/import.h"
 #include "ext/connection/nested.h"
+#include "ext/connection/state.h"
 #include "ext/connection/temp.h"
 #include "ext/functions/functions.h"
 #include "ext/monitor/monitor.h"
@@ -51,12 +52,16 @@ static const char *schema_of(const char *target) {
   return target[strlen("local")] == ':' ? target + strlen("local:") : "main";
 }
 
+static int enlist(void *connection, msg_err *err) {
+  return msg_outbox_enlist(connection, ((msg_connection *)connection)->txn.buffer.n, err);
+}
+
 static int lend(msg_connection *c, const char *schema, msg_opened *o, msg_err *err) {
   o->schema = msg_strdup(schema);
   o->host = msg_zalloc(sizeof *o->host);
   if (!o->schema || !o->host)
     return msg_err_nomem(err);
-  *o->host = (msg_host){msg_connection_db(c), o->schema, msg_nested_interrupted, c};
+  *o->host = (msg_host){msg_connection_db(c), o->schema, msg_nested_interrupted, c, enlist};
   return MSG_OK;
 }
 
@@ -248,7 +253,7 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
 static const msg_adapter ADAPTERS[] = {
     {"local", open_local, check_local, rights_local, host_writes, allows_aside_local, refusal_local,
      msg_local_participant_missing, bind_aside_local, close_local, msg_local_write_for,
-     msg_local_keep_leases},
+     msg_local_keep_leases, msg_local_prepare_commit},
 #ifdef MSG_HAVE_MONGODB
     {.scheme = "mongodb", .open = open_mongo, .host_writes = host_writes},
     {.scheme = "mongodb+srv", .open = open_mongo, .host_writes = host_writes},
@@ -301,13 +306,11 @@ static void setup(void) {
 
 static int register_all(msg_connection *c) {
   static int (*const REGISTER[])(msg_connection *) = {
-      msg_table_outbox_register,    msg_table_messages_register,
-      msg_table_queue_register,     msg_table_receive_register,
-      msg_table_status_register,    msg_table_acks_register,
-      msg_table_pending_register,   msg_table_policies_register,
-      msg_table_schedules_register, msg_table_named_locks_register,
-      msg_functions_register,       msg_monitor_register,
-      msg_sparkline_register,       register_file,
+      msg_table_outbox_register,      msg_table_messages_register, msg_table_queue_register,
+      msg_table_receive_register,     msg_table_status_register,   msg_table_acks_register,
+      msg_table_pending_register,     msg_table_policies_register, msg_table_schedules_register,
+      msg_table_named_locks_register, msg_table_sets_register,     msg_functions_register,
+      msg_monitor_register,           msg_sparkline_register,      register_file,
   };
   int rc = SQLITE_OK;
   for (size_t i = 0; rc == SQLITE_OK && i < sizeof REGISTER / sizeof REGISTER[0]; i++)

@@ -73,6 +73,9 @@ typedef struct msg_adapter {
   int (*bind_writer)(msg_session *own, struct msg_host *host, msg_err *err);
   /** msg_close() calls this with the node's session while the host is still open. May be NULL. */
   void (*before_close)(msg_session *session);
+  /** This is called with the node's session before the host commits a transaction that has a marker
+   *  (outbox.h). An error fails the commit. May be NULL. */
+  int (*before_commit)(msg_session *session, msg_err *err);
 } msg_adapter;
 
 /* ---- life ---- */

@@ -169,6 +169,10 @@ static int queues(msg_session *s, msg_count_fn fn, void *arg, msg_err *err) {
   return target(s)->ops->admin.queues(target(s), fn, arg, err);
 }
 
+static int sets(msg_session *s, const char *name, msg_set_fn fn, void *arg, msg_err *err) {
+  return target(s)->ops->admin.sets(target(s), name, fn, arg, err);
+}
+
 static int presence_list(msg_session *s, msg_participant_fn fn, void *arg, msg_err *err) {
   return target(s)->ops->membership.presence_list(target(s), fn, arg, err);
 }
@@ -235,6 +239,7 @@ static const struct msg_session_ops OPS = {
     .admin.redrive = redrive,
     .admin.topics = topics,
     .admin.queues = queues,
+    .admin.sets = sets,
     .admin.describe = describe,
     .flow.claimed = claimed,
     .counters.enable = counters_enable,

@@ -14,6 +14,8 @@
 
 /* An end given as a time: life is what remains of it from delivery on, as for ttl. */
 static int end_at(msg_message *m, int64_t delete_at_ms, msg_err *err) {
+  if (m->part_of)
+    return msg_dependency_refuse_lifetime(m->part_of, err);
   if (m->copied) { /* it has its ttl, and the end may be sooner by now */
     if (m->state != MSG_STATE_DEAD)
       m->delete_at_ms = delete_at_ms;
@@ -76,6 +78,9 @@ static const struct column {
     {MSG_COLUMN_DELAY_MS, "delay_ms", KIND_INT},
     {MSG_COLUMN_RECIPIENT, "recipient", KIND_TEXT},
     {MSG_COLUMN_ON_DUPLICATE, "on_duplicate", KIND_TEXT},
+    {MSG_COLUMN_PART_OF, "part_of", KIND_TEXT},
+    {MSG_COLUMN_WAIT_FOR, "wait_for", KIND_TEXT},
+    {MSG_COLUMN_ON_FAILURE, "on_failure", KIND_TEXT},
     {MSG_COLUMN_DELETE_AFTER_MS, "delete_after_processing_ms", KIND_INT},
 };
 
@@ -201,6 +206,12 @@ static void take_field(msg_options *to, msg_options *from, int field) {
   case MSG_FIELD_KEY: take_text(&a->key, &b->key); break;
   case MSG_COLUMN_ON_DUPLICATE: a->replaces = b->replaces; break;
   case MSG_FIELD_GROUP: take_text(&a->group, &b->group); break;
+  case MSG_COLUMN_PART_OF: take_text(&a->part_of, &b->part_of); break;
+  case MSG_COLUMN_WAIT_FOR: take_text(&a->wait_for, &b->wait_for); break;
+  case MSG_COLUMN_ON_FAILURE:
+    a->runs_on_failure = b->runs_on_failure;
+    to->has_on_failure = true;
+    break;
   case MSG_FIELD_EXCLUSIVE:
     a->exclusive = b->exclusive;
     to->has_exclusive = true;

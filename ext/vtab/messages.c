@@ -32,6 +32,9 @@ static const struct {
     [MSG_COLUMN_ON_DUPLICATE] = {"on_duplicate", "TEXT"},
     [MSG_COLUMN_DELETE_AFTER_MS] = {"delete_after_processing_ms", "INTEGER"},
     [MSG_COLUMN_MAX_ATTEMPTS] = {"max_attempts", "INTEGER"},
+    [MSG_COLUMN_PART_OF] = {"part_of", "TEXT"},
+    [MSG_COLUMN_WAIT_FOR] = {"wait_for", "TEXT"},
+    [MSG_COLUMN_ON_FAILURE] = {"on_failure", "TEXT"},
 };
 
 static const unsigned char PUSH[MSG_COLUMN_COUNT] = {
@@ -44,6 +47,8 @@ static const unsigned char PUSH[MSG_COLUMN_COUNT] = {
     [MSG_FIELD_PRIORITY] = MSG_PUSH_PRIORITY,
     [MSG_FIELD_SEQ] = MSG_PUSH_SEQ,
     [MSG_COLUMN_NODE] = MSG_PUSH_NODE,
+    [MSG_COLUMN_PART_OF] = MSG_PUSH_PART_OF,
+    [MSG_COLUMN_WAIT_FOR] = MSG_PUSH_WAIT_FOR,
 };
 
 /* --- life ---------------------------------------------------------------------------------- */
@@ -182,6 +187,10 @@ static msg_value extra_value(const msg_opened *o, const msg_message *m, int colu
   case MSG_COLUMN_NODE: return msg_value_text(msg_node_id(o->node));
   case MSG_COLUMN_TTL_MS: return m->timing_out ? msg_value_int(m->ttl_ms) : null;
   case MSG_COLUMN_MAX_ATTEMPTS: return m->max_attempts ? msg_value_int(m->max_attempts) : null;
+  case MSG_COLUMN_PART_OF: return msg_value_text(m->part_of);
+  case MSG_COLUMN_WAIT_FOR: return msg_value_text(m->wait_for);
+  case MSG_COLUMN_ON_FAILURE:
+    return m->wait_for ? msg_value_text(m->runs_on_failure ? "run" : "fail") : null;
   case MSG_COLUMN_RECIPIENT:
     return m->recipient_count == 1 ? msg_value_text(m->recipients[0]) : null;
   case MSG_COLUMN_DELETE_AFTER_MS:
@@ -298,6 +307,8 @@ static int read_changes(msg_connection *c, const msg_target *target, sqlite3_val
     if (rc == MSG_OK && !is_same)
       rc = refuse_change(column_name(column), err);
   }
+  if (rc == MSG_OK && u->ttl_ms > 0 && target->m.part_of)
+    return msg_dependency_refuse_lifetime(target->m.part_of, err);
   return rc;
 }
 

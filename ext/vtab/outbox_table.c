@@ -130,7 +130,12 @@ static int outbox_begin(sqlite3_vtab *vtab) {
 /* The last step before SQLite's own commit, which may still fail. */
 static int outbox_sync(sqlite3_vtab *vtab) {
   msg_err err = MSG_ERR_INIT;
-  err.rc = msg_txn_prepare(&((outbox_table *)vtab)->c->txn, &err);
+  msg_connection *c = ((outbox_table *)vtab)->c;
+  for (msg_opened *o = c->nodes; err.rc == MSG_OK && o; o = o->next)
+    if (o->adapter->before_commit)
+      err.rc = o->adapter->before_commit(o->session, &err);
+  if (err.rc == MSG_OK)
+    err.rc = msg_txn_prepare(&c->txn, &err);
   if (err.rc == MSG_OK)
     return SQLITE_OK;
   return msg_vtab_error(vtab, &err);

@@ -12,12 +12,18 @@ const char *const msg_push_names[MSG_PUSH_COUNT] = {
     [MSG_PUSH_DELIVER_AT] = "deliver_at",
     [MSG_PUSH_PRIORITY] = "priority",
     [MSG_PUSH_SEQ] = "seq",
+    [MSG_PUSH_PART_OF] = "part_of",
+    [MSG_PUSH_WAIT_FOR] = "wait_for",
     [MSG_PUSH_NODE] = "node",
 };
 
+/* The filter has room for a list of values of these columns. */
+static bool takes_list(enum msg_push p) {
+  return p == MSG_PUSH_ID || p == MSG_PUSH_TOPIC || p == MSG_PUSH_SENDER || p == MSG_PUSH_STATE;
+}
+
 bool msg_push_is_text(enum msg_push p) {
-  return p == MSG_PUSH_ID || p == MSG_PUSH_TOPIC || p == MSG_PUSH_SENDER || p == MSG_PUSH_STATE ||
-         p == MSG_PUSH_NODE;
+  return takes_list(p) || p == MSG_PUSH_PART_OF || p == MSG_PUSH_WAIT_FOR || p == MSG_PUSH_NODE;
 }
 
 /* --- xBestIndex ---------------------------------------------------------------------------- */
@@ -81,6 +87,8 @@ static double selectivity(enum msg_push push, unsigned char op, bool list) {
   case MSG_PUSH_SEQ: return list ? 1e-4 : 1e-6;
   case MSG_PUSH_TOPIC:
   case MSG_PUSH_SENDER: return list ? 0.1 : 0.05;
+  case MSG_PUSH_PART_OF:
+  case MSG_PUSH_WAIT_FOR: return 1e-3;
   case MSG_PUSH_NODE: return 1;
   default: return list ? 0.4 : 0.2;
   }
@@ -88,8 +96,8 @@ static double selectivity(enum msg_push push, unsigned char op, bool list) {
 
 static void add_term(struct best *b, int i, enum msg_push push) {
   unsigned char op = b->info->aConstraint[i].op;
-  bool list = msg_push_is_text(push) && push != MSG_PUSH_NODE && op == SQLITE_INDEX_CONSTRAINT_EQ &&
-              sqlite3_vtab_in(b->info, i, 1);
+  bool list =
+      takes_list(push) && op == SQLITE_INDEX_CONSTRAINT_EQ && sqlite3_vtab_in(b->info, i, 1);
   msg_str_appendf(&b->plan, "%s%s%s", b->argc ? " " : "", msg_push_names[push],
                   list ? "[]" : op_word(op));
   b->info->aConstraintUsage[i].argvIndex = ++b->argc;

@@ -22,6 +22,8 @@ enum msg_push {
   MSG_PUSH_DELIVER_AT,
   MSG_PUSH_PRIORITY,
   MSG_PUSH_SEQ,
+  MSG_PUSH_PART_OF,
+  MSG_PUSH_WAIT_FOR,
   MSG_PUSH_NODE, /* the hidden column that names the node to look through */
   MSG_PUSH_COUNT
 };

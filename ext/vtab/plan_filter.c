@@ -246,6 +246,18 @@ static int node_term(struct scan *s, sqlite3_value *v, msg_err *err) {
   return msg_arg_text(v, "column node", &s->node, err);
 }
 
+/* The store may return more than the jobs of the set, so the term is not exact. */
+static int set_term(struct scan *s, char **set, sqlite3_value *v, msg_err *err) {
+  const char *name = NULL;
+  enum fit fit = fit_text(v, &name);
+  s->exact = false;
+  s->f->none = s->f->none || fit == FIT_NEVER;
+  if (fit != FIT_OK || *set)
+    return MSG_OK;
+  *set = msg_strdup(name);
+  return *set ? MSG_OK : msg_err_nomem(err);
+}
+
 /* word: "topic=" and so on. */
 static int term(struct scan *s, const char *word, sqlite3_value *v, msg_err *err) {
   size_t n = strcspn(word, "=[<>");
@@ -256,6 +268,8 @@ static int term(struct scan *s, const char *word, sqlite3_value *v, msg_err *err
     push++;
   if (push == MSG_PUSH_NODE)
     return node_term(s, v, err);
+  if (push == MSG_PUSH_PART_OF || push == MSG_PUSH_WAIT_FOR)
+    return set_term(s, push == MSG_PUSH_PART_OF ? &s->f->part_of : &s->f->wait_for, v, err);
   if (!msg_push_is_text((enum msg_push)push))
     int_term(s, range_of(s->f, (enum msg_push)push), op, v);
   else if (op[0] == '=' || op[0] == '[')

@@ -17,6 +17,8 @@ int msg_table_messages_register(msg_connection *c);
 int msg_table_named_locks_register(msg_connection *c);
 /* schedules.c: msg_schedules */
 int msg_table_schedules_register(msg_connection *c);
+/* sets.c: msg_sets */
+int msg_table_sets_register(msg_connection *c);
 /* policies.c: msg_policies */
 int msg_table_policies_register(msg_connection *c);
 /* queue.c: CREATE VIRTUAL TABLE ... USING msg_queue(...) */

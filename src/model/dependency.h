@@ -26,6 +26,12 @@ enum msg_decision msg_dependency_decide(bool has_unfinished, bool has_dead, bool
  *  The result is NULL when memory is out. */
 char *msg_dependency_reason(const char *set, const msg_oid *member);
 
+/** Refuse a message whose part_of, wait_for or on_failure does not fit its other fields. Call it
+ *  after the lifetime is set. Errors: MSG_INVALID. */
+int msg_dependency_check(const msg_message *m, bool has_on_failure, msg_err *err);
+/** Report that a member of `set` cannot have a lifetime, and return MSG_INVALID. */
+int msg_dependency_refuse_lifetime(const char *set, msg_err *err);
+
 static inline bool msg_message_uses_sets(const msg_message *m) {
   return m->part_of || m->wait_for;
 }

@@ -37,6 +37,9 @@ enum key_id {
   KEY_ANSWERS,
   KEY_NODE,
   KEY_ON_DUPLICATE,
+  KEY_PART_OF,
+  KEY_WAIT_FOR,
+  KEY_ON_FAILURE,
   KEY_COUNT
 };
 
@@ -80,6 +83,9 @@ static const struct key KEYS[KEY_COUNT] = {
     [KEY_ANSWERS] = {"answers", KIND_INT, REQUEST, 1, INT32_MAX},
     [KEY_NODE] = {"node", KIND_TEXT, ALL, 0, 0},
     [KEY_ON_DUPLICATE] = {"on_duplicate", KIND_TEXT, SEND | ENQUEUE, 0, 0},
+    [KEY_PART_OF] = {"part_of", KIND_TEXT, SEND | ENQUEUE, 0, 0},
+    [KEY_WAIT_FOR] = {"wait_for", KIND_TEXT, SEND | ENQUEUE, 0, 0},
+    [KEY_ON_FAILURE] = {"on_failure", KIND_TEXT, SEND | ENQUEUE, 0, 0},
 };
 
 void msg_options_init(msg_options *o) {
@@ -230,7 +236,14 @@ static int check_name(enum key_id id, const char *text, msg_err *err) {
   case KEY_RECIPIENTS:
   case KEY_NODE: return check_node(&KEYS[id], text, err);
   case KEY_KEY:
+  case KEY_PART_OF:
+  case KEY_WAIT_FOR:
   case KEY_GROUP: return msg_key_check(KEYS[id].name, text, err);
+  case KEY_ON_FAILURE:
+    if (strcmp(text, "fail") == 0 || strcmp(text, "run") == 0)
+      return MSG_OK;
+    return msg_err_set(err, MSG_INVALID, "option 'on_failure' is '%s': give 'fail' or 'run'",
+                       msg_show(text).s);
   case KEY_ON_DUPLICATE:
     if (strcmp(text, "ignore") == 0 || strcmp(text, "replace") == 0)
       return MSG_OK;
@@ -332,6 +345,8 @@ static char **text_field(msg_options *o, enum key_id id) {
   switch (id) {
   case KEY_KEY: return &o->m.key;
   case KEY_GROUP: return &o->m.group;
+  case KEY_PART_OF: return &o->m.part_of;
+  case KEY_WAIT_FOR: return &o->m.wait_for;
   case KEY_MSG: return &o->m.msg;
   case KEY_MAP: return &o->m.map;
   case KEY_ADDITIONAL: return &o->m.additional;
@@ -342,6 +357,11 @@ static char **text_field(msg_options *o, enum key_id id) {
 static int apply_text(msg_options *o, enum key_id id, const char *text, msg_err *err) {
   if (id == KEY_ON_DUPLICATE) {
     o->m.replaces = strcmp(text, "replace") == 0;
+    return MSG_OK;
+  }
+  if (id == KEY_ON_FAILURE) {
+    o->m.runs_on_failure = strcmp(text, "run") == 0;
+    o->has_on_failure = true;
     return MSG_OK;
   }
   if (id == KEY_RECIPIENT)
@@ -379,7 +399,8 @@ int msg_options_set(msg_options *o, enum msg_verb verb, const char *key, const m
     msg_coerce_int(key, &value);
   else if (KEYS[id].kind == KIND_BOOL)
     msg_coerce_bool(&value);
-  else if ((id == KEY_KEY || id == KEY_GROUP) && !is_bool)
+  else if ((id == KEY_KEY || id == KEY_GROUP || id == KEY_PART_OF || id == KEY_WAIT_FOR) &&
+           !is_bool)
     msg_coerce_text(&value, digits);
   rc = msg_coerce_check_unit(key, v, err);
   if (rc != MSG_OK)

@@ -13,7 +13,8 @@
 /* What a send may be told beside topic and value. Unset: has_* false / NULL. */
 typedef struct msg_options {
   msg_message m; /* the fields set so far, on top of msg_message_init */
-  bool has_exclusive, has_priority, has_ttl, has_timing_out, has_delay, has_deliver_at;
+  bool has_exclusive, has_priority, has_ttl, has_timing_out, has_delay, has_deliver_at,
+      has_on_failure;
   int64_t delay_ms;
   int32_t answers; /* msg_request: answers wanted; 0 unset */
   char *node;      /* option `node`: act as this node of the connection */
@@ -34,7 +35,8 @@ void msg_options_clear(msg_options *o);
  *  Not reply:     exclusive (not false in enqueue), recipient (text), recipients (array of text, by
  *                 msg_options_add), group (text).
  *  Send, enqueue: delay_ms (0 to 100 years), deliver_at (ms since the epoch, to the year 9999),
- *                 key (text), in_answer_to (24 hex digits).
+ *                 key (text), in_answer_to (24 hex digits), part_of and wait_for (text),
+ *                 on_failure ('fail' or 'run').
  *  Request:       answers (1..2147483647).
  *  Errors: MSG_INVALID: unknown key (names the nearest known one), key of another verb, given
  *          twice, wrong type, out of range, contradiction (delay_ms and deliver_at; recipient and

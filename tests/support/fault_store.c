@@ -201,6 +201,8 @@ PASS(purge, admin.purge,
 PASS(redrive, admin.redrive,
      (msg_session * s, const msg_actor *a, const msg_pattern *p, int64_t *count, msg_err *err), a,
      p, count, err)
+PASS(sets, admin.sets, (msg_session * s, const char *name, msg_set_fn fn, void *arg, msg_err *err),
+     name, fn, arg, err)
 PASS(topics, admin.topics, (msg_session * s, msg_count_fn fn, void *arg, msg_err *err), fn, arg,
      err)
 PASS(queues, admin.queues, (msg_session * s, msg_count_fn fn, void *arg, msg_err *err), fn, arg,
@@ -425,6 +427,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.purge = pass_purge,
     .admin.redrive = pass_redrive,
     .admin.topics = pass_topics,
+    .admin.sets = pass_sets,
     .admin.queues = pass_queues,
     .admin.describe = pass_describe,
     .flow.claimed = pass_claimed,

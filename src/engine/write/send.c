@@ -107,7 +107,7 @@ static int fill(msg_use *u, msg_message *m, const msg_options *o, msg_err *err) 
   fill_times(m, o, now_ms);
   fill_life(m, o, u->policy->settings.default_ttl_ms);
   reset_store_fields(m);
-  return MSG_OK;
+  return msg_dependency_check(m, o && o->has_on_failure, err);
 }
 
 int msg_node_fill(msg_node *node, msg_message *m, const msg_options *options, msg_err *err) {

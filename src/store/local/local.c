@@ -12,6 +12,7 @@
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/holder.h"
 #include "store/local/lifecycle/lag.h"
+#include "store/local/lifecycle/sets.h"
 
 static const struct msg_store_ops OPS;
 
@@ -212,6 +213,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.redrive = msg_local_redrive,
     .admin.topics = msg_local_topics,
     .admin.queues = msg_local_queues,
+    .admin.sets = msg_local_sets_list,
     .admin.describe = msg_local_describe,
     .flow.track = msg_local_flow_track,
     .flow.untrack = msg_local_flow_untrack,
@@ -239,6 +241,7 @@ static int session_open(msg_store *store, msg_host *host, const char *queue,
   if (rc != MSG_OK)
     return rc;
   **out = (msg_session){&SESSION_OPS, store};
+  ((msg_local_session *)*out)->before_commit = msg_local_sets_decide;
   if (host)
     msg_local_holder_session_opened((msg_local_store *)store);
   return MSG_OK;

@@ -9,6 +9,7 @@
 #include "store/local/db/reading.h"
 #include "store/local/delivery/candidates.h"
 #include "store/local/lifecycle/move.h"
+#include "store/local/lifecycle/sets.h"
 
 #define REDRIVE_BATCH "256"
 
@@ -147,7 +148,11 @@ static int purge_work(msg_local_session *s, void *arg, msg_err *err) {
       "SELECT seq FROM " IN_TOPIC("other", MSG_LOCAL_OTHER) " AND state IN (3, 9)";
   struct pass *p = arg;
   p->count = 0;
-  int rc = each_topic(s, p, sql_topics, sql_lanes, purge_lanes, err);
+  bool has_sets;
+  int rc = msg_local_sets_exist(s, &has_sets, err);
+  if (rc != MSG_OK || (has_sets && (rc = msg_local_will_change_sets(s, err)) != MSG_OK))
+    return rc;
+  rc = each_topic(s, p, sql_topics, sql_lanes, purge_lanes, err);
   if (rc == MSG_OK)
     rc = each_topic(s, p, sql_topics_ready, sql_ready, purge_ready, err);
   for (size_t i = 0; rc == MSG_OK && i < sizeof PURGES / sizeof PURGES[0]; i++)

@@ -19,9 +19,10 @@
 #define ALIVE "(m.delete_at IS NULL OR m.delete_at > ?2)"
 #define OTHER                                                                                      \
   "m.state > 2 AND m.state <> 6 AND m.state <> 7 AND m.state <> 8 AND " /* MSG_LOCAL_OTHER */
-#define WAITING MSG_LOCAL_WAITING("m.seq")
-#define BIT(s)  (1u << MSG_STATE_##s)
-#define ANY     MSG_LOCAL_ANY_STATE
+#define WAITING    MSG_LOCAL_WAITING("m.seq")
+#define BIT(s)     (1u << MSG_STATE_##s)
+#define ANY        MSG_LOCAL_ANY_STATE
+#define AWAITS_SET "m.due >= " MSG_LOCAL_WAIT_OFFSET_SQL
 
 /* Messages whose state a table says are in the arm of that table, with what it says of them. */
 #define HELD MSG_LOCAL_CLAIM("lease", "m.seq")
@@ -44,9 +45,11 @@ static const struct arm {
     {BIT(READY), "live", "m.state = 8 AND " ALIVE, NULL},
     {BIT(READY), "other", OTHER "m.state BETWEEN 9 AND 9 AND " ALIVE " AND " WAITING, NULL},
     {BIT(READY), "delayed", "m.state = 4 AND m.due <= ?2 AND " ALIVE, NULL},
-    {BIT(DELAYED), "other", OTHER "m.state BETWEEN 4 AND 4 AND m.due > ?2 AND " ALIVE, NULL},
+    {BIT(DELAYED), "other",
+     OTHER "m.state BETWEEN 4 AND 4 AND m.due > ?2 AND NOT " AWAITS_SET " AND " ALIVE, NULL},
     {BIT(CLAIMED), NULL, "m.state IN (1, 6) AND " HELD " IS NOT NULL", &CLAIM_TABLE},
     {BIT(BLOCKED), "other", OTHER "m.state BETWEEN 5 AND 5 AND " ALIVE, NULL},
+    {BIT(BLOCKED), "other", OTHER "m.state BETWEEN 4 AND 4 AND " AWAITS_SET " AND " ALIVE, NULL},
     {BIT(PROCESSED), "other", OTHER "m.state BETWEEN 9 AND 9 AND " ALIVE " AND NOT " WAITING, NULL},
     {BIT(DEAD), "dead", "m.state = 7 AND " ALIVE, NULL},
     {BIT(EXPIRED), "expiry", "m.state <> 6 AND m.delete_at IS NOT NULL AND m.delete_at <= ?2",
@@ -68,9 +71,11 @@ struct parameter {
 
 struct text {
   const char *schema;
-  bool one; /* a seq that is given: SQLite needs no help */
+  bool one;      /* a seq that is given: SQLite needs no help */
+  bool may_wait; /* The current arm can have jobs whose deliver_at is raised while they wait. */
   msg_str sql;
   msg_str terms; /* what every arm repeats; "$column" for a column of the message */
+  msg_str sets;  /* These terms select by part_of and wait_for, and then lead the only arm. */
   struct parameter at[PARAMETER_MAX];
   int n;
   msg_str ids; /* JSON array */
@@ -139,9 +144,19 @@ static void term_id_range(struct text *t, const msg_filter *f) {
   }
 }
 
+static void term_set(struct text *t, const char *column, const char *index, const char *name) {
+  if (name)
+    msg_str_appendf(&t->sets,
+                    " AND m.seq IN (SELECT seq FROM @.msg_store_dependency INDEXED BY"
+                    " msg_store_dependency_%s WHERE queue = ?1 AND %s = ?%d)",
+                    index, column, add_text(t, name));
+}
+
 static void build_terms(struct text *t, const msg_filter *f) {
   term_ids(t, f);
   term_id_range(t, f);
+  term_set(t, "part_of", "member", f->part_of);
+  term_set(t, "wait_for", "waiter", f->wait_for);
   term_names(t, "topic", f->topics, f->topic_count);
   term_names(t, "sender", f->senders, f->sender_count);
   term_range(t, "seq", &f->seq);
@@ -157,7 +172,9 @@ static void put_column(struct text *t, const struct table *table, const char *na
   bool own = !table || (!key.nomem && strstr(table->columns, key.s));
   t->sql.nomem = t->sql.nomem || key.nomem;
   msg_str_clear(&key);
-  if (own) {
+  if (!table && t->may_wait && strncmp(name, "deliver_at", n) == 0) {
+    put(t, "(m.deliver_at % " MSG_LOCAL_WAIT_OFFSET_SQL ")");
+  } else if (own) {
     msg_str_appendf(&t->sql, "%s.%.*s", table ? table->as : "m", (int)n, name);
   } else {
     msg_str_appendf(&t->sql, "(SELECT w.%.*s", (int)n, name);
@@ -186,12 +203,15 @@ static void put_where(struct text *t, const struct table *table, const char *whe
   put(t, ")");
   if (t->terms.n)
     put_terms(t, table, t->terms.s);
+  if (t->sets.n)
+    put(t, t->sets.s);
 }
 
 /* index: the end of its name; NULL: by number, if that can be. */
 static void put_select(struct text *t, const char *index, const char *where) {
-  put(t, "SELECT m.seq AS seq, m.priority AS priority, m.deliver_at AS deliver_at"
-         " FROM @.msg_store_message AS m");
+  t->may_wait = !index || (strcmp(index, "mortal") != 0 && strcmp(index, "live") != 0);
+  put_terms(t, NULL, "SELECT $seq AS seq, $priority AS priority, $deliver_at AS deliver_at");
+  put(t, " FROM @.msg_store_message AS m");
   if (index)
     msg_str_appendf(&t->sql, " INDEXED BY msg_store_message_%s", index);
   else if (!t->one)
@@ -235,7 +255,7 @@ static void put_together(struct text *t, const char *index, unsigned states) {
 
 static void build(struct text *t, const msg_filter *f, bool limited) {
   const char *id = f->id_count || f->has_id_lo || f->has_id_hi ? "id" : NULL;
-  bool led = id || f->seq.lo != INT64_MIN || f->seq.hi != INT64_MAX;
+  bool led = id || f->part_of || f->wait_for || f->seq.lo != INT64_MIN || f->seq.hi != INT64_MAX;
   unsigned states = f->states & ANY ? f->states & ANY : ANY;
   t->one = f->seq.lo == f->seq.hi;
   build_terms(t, f);
@@ -278,13 +298,14 @@ int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int64_
   add_number(t, now_ms);
   build(t, filter, limited);
   int rc = SQLITE_NOMEM;
-  if (!t->sql.nomem && !t->terms.nomem && !t->ids.nomem) {
+  if (!t->sql.nomem && !t->terms.nomem && !t->sets.nomem && !t->ids.nomem) {
     rc = sqlite3_prepare_v3(s->db, t->sql.s, -1, 0, &stmt, NULL);
     if (rc == SQLITE_OK)
       rc = bind(t, stmt);
   }
   msg_str_clear(&t->sql);
   msg_str_clear(&t->terms);
+  msg_str_clear(&t->sets);
   msg_str_clear(&t->ids);
   msg_free(t);
   if (rc == SQLITE_OK) {

@@ -19,6 +19,10 @@
 /* DELAYED, but its time has come and nobody has swept. */
 #define DUE "state = 4 AND due <= ?2 AND " UNEXPIRED " AND queue = ?1"
 
+/* DELAYED, but only because it waits for a set. */
+#define AWAITS_SET                                                                                 \
+  "state = 4 AND due >= " MSG_LOCAL_WAIT_OFFSET_SQL " AND " UNEXPIRED " AND queue = ?1"
+
 /* This counts ready jobs on an index that has deliver_at. The job that was due first has waited
  * longest, unless its deliver_at precedes its sending. Only then are other rows read. */
 #define READY_JOBS(from)                                                                           \
@@ -58,6 +62,8 @@ static const char sql_topics[] =
     " UNION ALL SELECT topic, " KIND ", state IN (8, 9), -count(*), NULL" OF("expiry")
     "delete_at IS NOT NULL AND state <> 6 AND state <> 2 AND delete_at <= ?2 AND queue = ?1"
     " AND (state <> 9 OR " WAITING ") GROUP BY topic, state"
+    " UNION ALL SELECT topic, 'd', 0, -count(*), NULL" OF("delayed") AWAITS_SET " GROUP BY topic"
+    " UNION ALL SELECT topic, 'b', 0, count(*), NULL" OF("delayed") AWAITS_SET " GROUP BY topic"
     " UNION ALL SELECT topic, 'd', 0, -count(*), NULL" OF("delayed") DUE " GROUP BY topic"
     " UNION ALL SELECT topic, 'r', NOT exclusive, count(*), min(" SINCE ")" OF("delayed") DUE
     " GROUP BY topic, exclusive"
@@ -229,7 +235,8 @@ int msg_local_queues(msg_session *base, msg_count_fn fn, void *arg, msg_err *err
 
 /* clang-format off */
 static const char sql_deadline[] =
-    "SELECT min(at) FROM (SELECT min(due) AS at" OF("delayed") "state = 4"
+    "SELECT min(at) FROM (SELECT min(due) AS at" OF("delayed")
+    "state = 4 AND due < " MSG_LOCAL_WAIT_OFFSET_SQL
     " UNION ALL SELECT min(delete_at)" OF("expiry") "delete_at IS NOT NULL AND state <> 6"
     " UNION ALL SELECT " MSG_LOCAL_LEASE_END(MSG_LOCAL_FIRST_LEASE("@.msg_store_claim")) ")";
 /* clang-format on */

@@ -1,6 +1,5 @@
 #include "store/local/admin/depth.h"
 
-#include "base/mem.h"
 #include "base/texts.h"
 
 /* Each time this many topics have been added, the counters of empty topics are dropped. */
@@ -80,12 +79,7 @@ static const char SQL_COUNT_EXISTING[] =
 /* clang-format on */
 
 static int run_script(msg_local_session *s, const char *script, msg_err *err) {
-  char *sql = msg_schema_expand(s->schema, script);
-  if (!sql)
-    return msg_err_nomem(err);
-  int rc = sqlite3_exec(s->db, sql, NULL, NULL, NULL);
-  msg_free(sql);
-  return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, "set up the depth counters", err);
+  return msg_local_script(s, script, "set up the depth counters", err);
 }
 
 static int has_row(msg_local_session *s, const char *sql, bool *row, msg_err *err) {

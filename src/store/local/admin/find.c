@@ -7,6 +7,7 @@
 #include "store/local/admin/browse.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/lease.h"
+#include "store/local/lifecycle/sets.h"
 
 static const char sql_at[] =
     "SELECT " MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m WHERE m.seq = ?1 AND m.queue = ?2";
@@ -72,8 +73,8 @@ static bool same_range(const msg_range *a, const msg_range *b) {
 static bool is_look_up(const msg_filter *f) {
   msg_filter plain;
   msg_filter_init(&plain);
-  return !f->topic_count && !f->sender_count && !f->has_id_lo && !f->has_id_hi &&
-         !(f->states & MSG_LOCAL_ANY_STATE) && f->limit < 0 && f->offset == 0 &&
+  return !f->topic_count && !f->sender_count && !f->has_id_lo && !f->has_id_hi && !f->part_of &&
+         !f->wait_for && !(f->states & MSG_LOCAL_ANY_STATE) && f->limit < 0 && f->offset == 0 &&
          same_range(&f->priority, &plain.priority) &&
          same_range(&f->timestamp_ms, &plain.timestamp_ms) &&
          same_range(&f->deliver_at_ms, &plain.deliver_at_ms);
@@ -115,7 +116,13 @@ static int find_work(msg_local_session *s, void *arg, msg_err *err) {
   local_find *f = o->f;
   drop_stmt(f);
   f->top = INT64_MAX;
-  int rc = look_up(f, o->filter, &f->kept, err);
+  bool possible = true;
+  int rc = MSG_OK;
+  if (o->filter->part_of || o->filter->wait_for)
+    rc = msg_local_sets_exist(s, &possible, err);
+  if (rc != MSG_OK || !possible)
+    return rc;
+  rc = look_up(f, o->filter, &f->kept, err);
   if (rc == MSG_OK && !f->kept)
     rc = read_top(f, err);
   if (rc == MSG_OK && !f->kept)
@@ -163,6 +170,8 @@ static int read_row(msg_local_session *s, sqlite3_stmt *stmt, int64_t now_ms,
   if (rc != MSG_OK)
     return rc;
   rc = msg_local_takers_fill(s, takers, sqlite3_column_int(stmt, 3), &m, err);
+  if (rc == MSG_OK && msg_local_row_in_sets(stmt))
+    rc = msg_local_sets_fill(s, &m, err);
   if (rc == MSG_OK && m.state == MSG_STATE_CLAIMED)
     rc = msg_local_lease_show(s, sqlite3_column_int64(stmt, 6), &m, err);
   if (rc == MSG_OK)

@@ -4,6 +4,7 @@
 #include "store/local/admin/depth.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
+#include "store/local/lifecycle/sets.h"
 
 /* The counters include expired messages until a sweep removes them. */
 static int sweep_expired(msg_local_session *s, msg_err *err) {
@@ -120,20 +121,27 @@ int msg_local_flow_claimed(msg_session *base, const char *topic, int64_t *out, m
 }
 
 /* clang-format off */
-#define OLDEST(index, condition) \
+#define NO_MEMBER " AND (SELECT part_of FROM @.msg_store_dependency WHERE seq = d.seq) IS NULL"
+#define OLDEST(index, condition, spared) \
   "SELECT " MSG_LOCAL_MESSAGE("id", "d.seq") " FROM @.msg_store_depth_message AS d" \
   " INDEXED BY sqlite_autoindex_msg_store_depth_message_" index \
   " WHERE topic = " MSG_LOCAL_TRACKED " AND " condition \
-  " AND " MSG_LOCAL_CLAIM("lease", "d.seq") " IS NULL ORDER BY seq"
+  " AND " MSG_LOCAL_CLAIM("lease", "d.seq") " IS NULL" spared " ORDER BY seq"
 /* clang-format on */
 
 int msg_local_flow_oldest(msg_session *base, const char *topic, const char *sender, msg_oid *ids,
                           size_t *n, msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
-  const char *sql = sender ? OLDEST("2", "sender = ?3") : OLDEST("1", "?3 IS NULL");
+  static const char *const SQL[2][2] = {
+      {OLDEST("1", "?3 IS NULL", ""), OLDEST("2", "sender = ?3", "")},
+      {OLDEST("1", "?3 IS NULL", NO_MEMBER), OLDEST("2", "sender = ?3", NO_MEMBER)}};
   sqlite3_stmt *stmt = NULL;
   size_t found = 0;
-  int rc = msg_local_bound(s, sql, &stmt, err, "ttt", s->queue, topic, sender);
+  bool has_sets;
+  int rc = msg_local_sets_exist(s, &has_sets, err);
+  if (rc == MSG_OK)
+    rc = msg_local_bound(s, SQL[has_sets][sender != NULL], &stmt, err, "ttt", s->queue, topic,
+                         sender);
   while (rc == MSG_OK && found < *n && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     const char *hex = (const char *)sqlite3_column_text(stmt, 0);
     found += hex && msg_oid_parse(hex, &ids[found]);

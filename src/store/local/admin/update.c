@@ -111,7 +111,7 @@ static int set_deliver_at(msg_local_session *s, msg_local_item *item, int64_t de
   int rc = msg_local_exec(s,
                           "UPDATE @.msg_store_message SET deliver_at = ?2,"
                           " moved = CASE state WHEN 8 THEN 1 END WHERE seq = ?1",
-                          NULL, err, "ii", item->seq, deliver_at_ms);
+                          NULL, err, "ii", item->seq, msg_local_stored_deliver_at(item));
   if (rc == MSG_OK && item->has_recipients)
     rc = msg_local_exec(
         s,

@@ -14,6 +14,9 @@ struct msg_host {
   const char *schema;             /* "main" or an attached name */
   bool (*interrupted)(void *arg); /* probe between busy slices; NULL: never */
   void *arg;
+  /* This makes the host call msg_local_prepare_commit before its open transaction commits. If it
+   * is NULL, a later sweep does that work. */
+  int (*enlist)(void *arg, msg_err *err);
 };
 
 /** Identity of the file behind host: "local:<device>:<inode>:<locking>", or
@@ -33,6 +36,9 @@ void msg_local_act_for(msg_session *own, msg_host *host);
 /** Prepare a session of its own for a background thread. It checkpoints as the host does at this
  *  moment, and commits with at least synchronous = FULL. `host` is not kept. */
 int msg_local_write_for(msg_session *own, msg_host *host, msg_err *err);
+
+/** Do what a lent session has put off until the end of the host's transaction. */
+int msg_local_prepare_commit(msg_session *lent, msg_err *err);
 
 /** Let the leases of this process outlast it, if `lent` is its last session on the file and will
  *  close. Closing does that too, but by a new connection, which the host may be locking out. */

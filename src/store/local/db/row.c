@@ -32,7 +32,8 @@ enum column {
   ADDITIONAL,
   KEY,
   REASON,
-  MAX_ATTEMPTS
+  MAX_ATTEMPTS,
+  IN_SETS
 };
 
 static bool is_null(sqlite3_stmt *stmt, int i) {
@@ -145,6 +146,10 @@ static int corrupt(sqlite3_stmt *stmt, int64_t seq, msg_err *err) {
                      (long long)seq);
 }
 
+bool msg_local_row_in_sets(sqlite3_stmt *stmt) {
+  return sqlite3_column_int64(stmt, IN_SETS) != 0;
+}
+
 int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_message *out, msg_err *err) {
   msg_message m;
   bool nomem = false;
@@ -155,6 +160,11 @@ int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_message *out, msg
       !read_state(sqlite3_column_int(stmt, STATE), !is_null(stmt, LEASE), m.deliver_at_ms <= now_ms,
                   m.delete_at_ms <= now_ms, &m.state))
     return corrupt(stmt, m.seq, err);
+  if (m.deliver_at_ms >= MSG_LOCAL_WAIT_OFFSET && msg_local_row_in_sets(stmt)) {
+    m.deliver_at_ms -= MSG_LOCAL_WAIT_OFFSET;
+    if (m.state == MSG_STATE_DELAYED)
+      m.state = MSG_STATE_BLOCKED;
+  }
   read_texts(stmt, &m, &nomem);
   read_value(stmt, VALUE, JSON, &m.value, &nomem);
   read_recipients(stmt, &m, &nomem);

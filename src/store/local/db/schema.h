@@ -58,6 +58,13 @@ enum msg_local_state {
 /* A message has been waiting since it was due, but not since before it was sent. */
 #define MSG_LOCAL_WAITING_SINCE "max(timestamp, deliver_at)"
 
+/* This bit of `redriven` marks a job that has part_of or wait_for (lifecycle/sets.h). */
+#define MSG_LOCAL_IN_SETS_BIT INT64_C(0x80000000)
+#define MSG_LOCAL_IN_SETS     "redriven & 0x80000000"
+/* The stored deliver_at of a job that waits for a set is later than its own by this much. */
+#define MSG_LOCAL_WAIT_OFFSET     INT64_C(0x4000000000000000)
+#define MSG_LOCAL_WAIT_OFFSET_SQL "0x4000000000000000"
+
 enum msg_schema_state { MSG_SCHEMA_NONE, MSG_SCHEMA_CURRENT, MSG_SCHEMA_OLD };
 
 /** A schema's name as an SQL identifier, in its quotes; the caller's (msg_free). NULL when

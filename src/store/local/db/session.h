@@ -47,6 +47,9 @@ typedef struct msg_local_session {
   int64_t marks_left;         /* seen: marks until the next compaction of floors; 0 at first */
   int compactions;
   int64_t uncounted_at_ms; /* When a send last found that the file has no counters. */
+  bool owns_transaction;   /* A call further up the stack runs msg_local_prepare_commit. */
+  bool sets_changed;       /* `before_commit` has to run in this transaction. */
+  int (*before_commit)(struct msg_local_session *s, void *unused, msg_err *err);
   struct msg_local_horizon
       *horizon; /* horizon.h: how far there is nothing new, by node and pattern */
   size_t horizons;
@@ -110,6 +113,12 @@ bool msg_local_interrupted(const msg_local_session *s);
  * made again, once. */
 int msg_local_write(msg_local_session *s, const char *what, bool many, msg_local_work work,
                     void *arg, msg_err *err);
+/** Call this inside a write, before it changes a member of a set or a job that waits for one. The
+ *  waiting jobs are then decided when the transaction ends. Errors: MSG_UNSUPPORTED if the
+ *  connection runs no triggers. */
+int msg_local_will_change_sets(msg_local_session *s, msg_err *err);
+/** Run several statements that are not kept. Each "@" is the schema, and `what` names the work. */
+int msg_local_script(msg_local_session *s, const char *script, const char *what, msg_err *err);
 /** Does what is read now stay as it is until the host's transaction or writing statement ends? Then
  * the write lock must come before the first read. */
 bool msg_local_pinned(msg_local_session *s);
@@ -151,12 +160,15 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
   " sender_host, exclusive, timestamp, ttl, timing_out, delete_after, in_answer_to,"               \
   " CASE WHEN recipients IS NOT NULL THEN"                                                         \
   " (SELECT group_concat(value, char(10)) FROM json_each(recipients)) END,"                        \
-  " msg, value, json, map, additional, key, reason, " MSG_LOCAL_MAX_ATTEMPTS
+  " msg, value, json, map, additional, key, reason, " MSG_LOCAL_MAX_ATTEMPTS                       \
+  ", " MSG_LOCAL_IN_SETS
 /** Read one row (statement positioned on it) into *out, which it initialises. state is as shown at
  * `now`: ready when its delay is over, expired when delete_at <= now and not claimed; processed_by
  * stays NULL, and so does what its lease says (lease.h). Errors: MSG_NOMEM; MSG_CORRUPT a stored id
  * or state that cannot be. */
 int msg_local_read_row(sqlite3_stmt *stmt, int64_t now_ms, msg_message *out, msg_err *err);
+/** Tell whether that row has part_of or wait_for, which msg_local_read_row leaves NULL. */
+bool msg_local_row_in_sets(sqlite3_stmt *stmt);
 
 /** The same into *out, which is initialised, for what a brief claim (store/types.h) shows of a
  * READY message. Its topic is borrowed from `topic`, and its sender from `list`. */

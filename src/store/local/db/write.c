@@ -1,4 +1,5 @@
 /* write.c - reads and writes as the host's transaction allows them, and waiting for locks. */
+#include "base/mem.h"
 #include "base/patience.h"
 #include "store/local/db/session.h"
 
@@ -190,6 +191,44 @@ static int ensure_schema(msg_local_session *s, bool missing, msg_err *err) {
   return rc;
 }
 
+int msg_local_script(msg_local_session *s, const char *script, const char *what, msg_err *err) {
+  char *sql = msg_schema_expand(s->schema, script);
+  if (!sql)
+    return msg_err_nomem(err);
+  int rc = sqlite3_exec(s->db, sql, NULL, NULL, NULL);
+  msg_free(sql);
+  return rc == SQLITE_OK ? MSG_OK : msg_local_fail(s, rc, what, err);
+}
+
+int msg_local_will_change_sets(msg_local_session *s, msg_err *err) {
+  int triggers = 1;
+  sqlite3_db_config(s->db, SQLITE_DBCONFIG_ENABLE_TRIGGER, -1, &triggers);
+  if (!triggers)
+    return msg_err_set(err, MSG_UNSUPPORTED,
+                       "%s: jobs with part_of or wait_for need triggers: turn "
+                       "SQLITE_DBCONFIG_ENABLE_TRIGGER on",
+                       s->what);
+  s->sets_changed = true;
+  if (s->owns_transaction || s->own || !s->host->enlist)
+    return MSG_OK;
+  return s->host->enlist(s->host->arg, err);
+}
+
+/* The flag may be left from a transaction that was rolled back. */
+int msg_local_prepare_commit(msg_session *lent, msg_err *err) {
+  msg_local_session *s = (msg_local_session *)lent;
+  int rc = MSG_OK;
+  if (s->sets_changed && sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE) {
+    sqlite3_int64 rowid = sqlite3_last_insert_rowid(s->db);
+    s->owns_transaction = true; /* It is too late to enlist. */
+    rc = s->before_commit(s, NULL, err);
+    s->owns_transaction = false;
+    sqlite3_set_last_insert_rowid(s->db, rowid);
+  }
+  s->sets_changed = s->sets_changed && rc != MSG_OK;
+  return rc;
+}
+
 /* In a savepoint, the write lock taken first. */
 static int attempt_many(msg_local_session *s, msg_local_work work, void *arg, msg_patience *p,
                         msg_err *err) {
@@ -204,8 +243,13 @@ static int attempt_many(msg_local_session *s, msg_local_work work, void *arg, ms
     rc = ensure_schema(s, missing, err);
   if (rc == MSG_OK && !open)
     rc = mark(s, err);
+  bool commits = is_transaction && open;
+  s->owns_transaction |= commits;
   if (rc == MSG_OK && work)
     rc = work(s, arg, err);
+  if (rc == MSG_OK && commits)
+    rc = msg_local_prepare_commit(&s->base, err);
+  s->owns_transaction &= !commits;
   if (rc == MSG_OK && open)
     rc = release(s, p, err);
   if (rc != MSG_OK) {

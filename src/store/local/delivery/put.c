@@ -10,6 +10,7 @@
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
+#include "store/local/lifecycle/sets.h"
 
 /* Of a plain message every column that is not given is empty, it is delivered when it was sent, and
  * it times out if it is ever deleted. */
@@ -20,8 +21,7 @@
 #define INSERT_ALL(state, moved)                                                                   \
   INSERT(", due, grp, delete_after, in_answer_to, recipients, msg, map, additional, key,"          \
          " attempts, reason, redriven, moved",                                                     \
-         state,                                                                                    \
-         "?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21, ?22, ?23, ?24, ?25, ?26, ?27 << 32, " moved)
+         state, "?14, ?15, ?16, ?17, ?18, ?19, ?20, ?21, ?22, ?23, ?24, ?25, ?26, ?27, " moved)
 
 static const char SQL_INSERT_PLAIN[] = INSERT("", "?4", "?6, ?7 IS NOT NULL");
 static const char SQL_INSERT[] = INSERT_ALL("?4", "NULL");
@@ -86,11 +86,16 @@ static enum msg_local_state state_of(const msg_message *m, int64_t now_ms) {
     return MSG_LOCAL_DEAD;
   msg_local_item item; /* its names, which are large, stay unset */
   item.exclusive = m->exclusive;
+  item.waiting = m->wait_for != NULL;
   item.has_recipients = has_recipients(m);
   item.mortal = m->delete_at_ms != MSG_NEVER;
   item.deliver_at_ms = m->deliver_at_ms;
   item.sent_ms = m->copied ? now_ms : m->timestamp_ms; /* A copy may be dated ahead on purpose. */
   return msg_local_free_state(&item, now_ms);
+}
+
+static int64_t stored_deliver_at(const msg_message *m) {
+  return m->deliver_at_ms | (m->wait_for ? MSG_LOCAL_WAIT_OFFSET : 0);
 }
 
 static void bind_plain(struct binder *b, const char *queue, const msg_message *m,
@@ -99,7 +104,7 @@ static void bind_plain(struct binder *b, const char *queue, const msg_message *m
   bind_text(b, 3, m->topic);
   bind_int(b, 4, state);
   bind_int(b, 5, m->priority);
-  bind_int(b, 6, m->deliver_at_ms);
+  bind_int(b, 6, stored_deliver_at(m));
   if (m->delete_at_ms != MSG_NEVER)
     bind_int(b, 7, m->delete_at_ms);
   bind_text(b, 8, m->sender);
@@ -117,7 +122,7 @@ static bool is_plain(const msg_message *m, enum msg_local_state state) {
   bool times = state == MSG_LOCAL_DELAYED || m->timestamp_ms != m->deliver_at_ms ||
                m->timing_out != (m->delete_at_ms != MSG_NEVER);
   return !texts && !times && !has_recipients(m) && !m->delete_after_processing && !m->attempts &&
-         !m->max_attempts && msg_oid_is_zero(&m->in_answer_to);
+         !m->max_attempts && !msg_message_uses_sets(m) && msg_oid_is_zero(&m->in_answer_to);
 }
 
 /* answered, recipients: storage until reset. */
@@ -126,7 +131,7 @@ static void bind_more(struct binder *b, const msg_message *m, enum msg_local_sta
   bind_int(b, 14, m->timestamp_ms);
   bind_int(b, 15, m->timing_out);
   if (state == MSG_LOCAL_DELAYED && !group_of(m))
-    bind_int(b, 16, m->deliver_at_ms);
+    bind_int(b, 16, stored_deliver_at(m));
   bind_text(b, 17, group_of(m));
   if (m->delete_after_processing)
     bind_int(b, 18, m->delete_after_processing_ms);
@@ -141,8 +146,9 @@ static void bind_more(struct binder *b, const msg_message *m, enum msg_local_sta
   bind_text(b, 24, m->key);
   bind_int(b, 25, m->attempts);
   bind_text(b, 26, m->reason);
-  if (m->max_attempts)
-    bind_int(b, 27, m->max_attempts);
+  int64_t in_sets = msg_message_uses_sets(m) ? MSG_LOCAL_IN_SETS_BIT : 0;
+  if (m->max_attempts || in_sets)
+    bind_int(b, 27, (int64_t)m->max_attempts << 32 | in_sets);
 }
 
 /* ---- the insert ---- */
@@ -388,9 +394,14 @@ static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err 
   if (m->state == MSG_STATE_CLAIMED)
     return insert_claimed(s, m, err);
   enum msg_local_state state = state_of(m, now_ms);
-  int rc = (is_ready(m, state) ? insert_ready : insert)(s, m, state, err);
+  int rc = msg_message_uses_sets(m) ? msg_local_will_change_sets(s, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  rc = (is_ready(m, state) ? insert_ready : insert)(s, m, state, err);
   if (rc == MSG_OK && needs_finish(m))
     rc = finish(s, m, state, err);
+  if (rc == MSG_OK && msg_message_uses_sets(m))
+    rc = msg_local_sets_add(s, m, err);
   if (rc == MSG_OK && m->replaces)
     rc = drop_replaced(s, m, now_ms, err);
   return rc == MSG_OK && remembers ? remember_key(s, item, err) : rc;
@@ -430,6 +441,6 @@ int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   /* The sequence is read before the insert, so the write lock has to come first. */
   bool locked =
       !sqlite3_get_autocommit(s->db) && sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE;
-  bool many = !locked || n > 1 || first->key || needs_finish(first);
+  bool many = !locked || n > 1 || first->key || needs_finish(first) || msg_message_uses_sets(first);
   return msg_local_write(s, "send", many, put_work, &b, err);
 }

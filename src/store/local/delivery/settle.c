@@ -185,11 +185,13 @@ static void add_found(struct batch *b, struct wanted *x, int64_t seq, int64_t le
   b->at[b->n++] = (struct found){seq, lease, x->item};
 }
 
-/* MSG_NOTFOUND: not to settle by this way. Those of groups are left to settle_item. */
+/* Jobs of groups and sets are left to settle_item, because other jobs may wait for them. */
+#define INDEPENDENT " AND m.grp IS NULL AND m." MSG_LOCAL_IN_SETS " IS NOT TRUE"
+
+/* MSG_NOTFOUND: not to settle by this way. */
 static int find_one(msg_local_session *s, const struct settling *w, struct batch *b,
                     struct wanted *x, msg_err *err) {
-  static const char sql[] =
-      "SELECT m.seq, " MSG_LOCAL_CLAIM("lease", "m.seq") THEIRS " AND m.grp IS NULL";
+  static const char sql[] = "SELECT m.seq, " MSG_LOCAL_CLAIM("lease", "m.seq") THEIRS INDEPENDENT;
   sqlite3_stmt *stmt = NULL;
   int rc = theirs(s, sql, w, x->item, &stmt, err);
   if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
@@ -255,7 +257,7 @@ static void take_row(struct batch *b, const struct held *h, int64_t seq, const m
 static int take_run(msg_local_session *s, struct batch *b, const struct held *h, int64_t first,
                     int64_t last, size_t *next, msg_err *err) {
   static const char sql[] = "SELECT m.seq, m.id FROM @.msg_store_message AS m NOT INDEXED"
-                            " WHERE m.seq BETWEEN ?1 AND ?2 AND m.queue = ?3 AND m.grp IS NULL";
+                            " WHERE m.seq BETWEEN ?1 AND ?2 AND m.queue = ?3" INDEPENDENT;
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql, &stmt, err, "iit", first, last, s->queue);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {

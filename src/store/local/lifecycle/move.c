@@ -12,6 +12,8 @@
 #include "store/local/lifecycle/lease.h"
 
 enum msg_local_state msg_local_free_state(const msg_local_item *item, int64_t now_ms) {
+  if (item->waiting)
+    return MSG_LOCAL_DELAYED;
   /* A message without a delay is due even if the clock was set back after it was sent. */
   if (item->deliver_at_ms > now_ms && item->deliver_at_ms != item->sent_ms)
     return MSG_LOCAL_DELAYED;
@@ -44,6 +46,10 @@ static int read_item(sqlite3_stmt *stmt, msg_local_item *out, msg_err *err) {
   out->deliver_at_ms = sqlite3_column_int64(stmt, 7);
   out->max_attempts = sqlite3_column_int(stmt, 13);
   out->sent_ms = sqlite3_column_int64(stmt, 14);
+  out->in_sets = sqlite3_column_int64(stmt, 15) != 0;
+  out->waiting = out->in_sets && out->deliver_at_ms >= MSG_LOCAL_WAIT_OFFSET;
+  if (out->waiting)
+    out->deliver_at_ms -= MSG_LOCAL_WAIT_OFFSET;
   out->lease = sqlite3_column_int64(stmt, 11);
   if (sqlite3_column_type(stmt, 11) != SQLITE_NULL) {
     out->state = MSG_LOCAL_CLAIMED;
@@ -189,6 +195,9 @@ static int leave_claim(msg_local_session *s, const msg_local_item *item, msg_err
 
 /* What there is beside the row in this state goes. The row is as it was. */
 static int leave(msg_local_session *s, const msg_local_item *item, msg_err *err) {
+  int rc = item->in_sets ? msg_local_will_change_sets(s, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
   if (item->state == MSG_LOCAL_CLAIMED)
     return leave_claim(s, item, err);
   if (item->state == MSG_LOCAL_READY)
@@ -228,7 +237,8 @@ static int set_state(msg_local_session *s, msg_local_item *item, enum msg_local_
     rc = renumber(s, item, err);
   if (rc == MSG_OK)
     rc = msg_local_exec(s, state == MSG_LOCAL_DELAYED ? sql_due : sql_plain, NULL, err, "iiii",
-                        item->seq, (int64_t)state, item->deliver_at_ms, (int64_t)item->attempts);
+                        item->seq, (int64_t)state, msg_local_stored_deliver_at(item),
+                        (int64_t)item->attempts);
   if (rc != MSG_OK)
     return rc;
   item->state = state;

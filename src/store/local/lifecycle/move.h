@@ -14,6 +14,8 @@ typedef struct msg_local_item {
   int64_t seq;
   enum msg_local_state state;
   bool exclusive, has_recipients, mortal, grouped;
+  bool in_sets; /* It has part_of or wait_for. */
+  bool waiting; /* It waits for a set, or is dead and will wait again when it is revived. */
   int32_t attempts;
   int32_t max_attempts; /* its own limit, or 0 */
   int64_t deliver_at_ms;
@@ -21,6 +23,11 @@ typedef struct msg_local_item {
   int64_t lease;   /* while CLAIMED */
   char queue[MSG_QUEUE_MAX + 1], topic[MSG_TOPIC_MAX + 1], group[MSG_KEY_MAX + 1];
 } msg_local_item;
+
+/** Return the value of the column deliver_at, which hides a waiting job from claims. */
+static inline int64_t msg_local_stored_deliver_at(const msg_local_item *item) {
+  return item->deliver_at_ms + (item->waiting ? MSG_LOCAL_WAIT_OFFSET : 0);
+}
 
 /** Where a message belongs that is free to go at `now`. */
 enum msg_local_state msg_local_free_state(const msg_local_item *item, int64_t now_ms);
@@ -30,7 +37,7 @@ enum msg_local_state msg_local_free_state(const msg_local_item *item, int64_t no
   "m.seq, m.state, m.exclusive, m.recipients IS NOT NULL, m.delete_at IS NOT NULL,"                \
   " m.grp IS NOT NULL, m.attempts, m.deliver_at, m.queue, m.topic, m.grp,"                         \
   " " MSG_LOCAL_CLAIM("lease", "m.seq") ", " MSG_LOCAL_CLAIM(                                      \
-      "attempts", "m.seq") ", m." MSG_LOCAL_MAX_ATTEMPTS ", m.timestamp"
+      "attempts", "m.seq") ", m." MSG_LOCAL_MAX_ATTEMPTS ", m.timestamp, m." MSG_LOCAL_IN_SETS
 
 /** The row of a bound statement; gives it back.
  *  Errors: MSG_NOTFOUND (no text), MSG_CORRUPT names longer than any that is accepted. */

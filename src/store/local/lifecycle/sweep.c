@@ -10,6 +10,7 @@
 #include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
+#include "store/local/lifecycle/sets.h"
 
 #define LOOK_PAUSE_MS     5
 #define WORK_SHARE        4 /* after work of t ms, none for that many times t */
@@ -23,6 +24,7 @@
 /* What a look found due. */
 struct due {
   bool delayed, expired, keys, leases;
+  bool sets;               /* A set has changed, and its waiting jobs are not decided yet. */
   char *dead[HOLDERS_MAX]; /* processes whose claims are to return */
   size_t dead_n;
 };
@@ -35,7 +37,11 @@ static const char SQL_LOOK[] =
     " (SELECT min(delete_at) FROM @.msg_store_message"
     "  INDEXED BY msg_store_message_expiry WHERE delete_at IS NOT NULL AND state <> 6),"
     " (SELECT min(until) FROM @.msg_store_key INDEXED BY msg_store_key_until),"
-    " " MSG_LOCAL_LEASE_END(MSG_LOCAL_FIRST_LEASE("@.msg_store_claim"));
+    " " MSG_LOCAL_LEASE_END(MSG_LOCAL_FIRST_LEASE(
+        "@.msg_store_claim")) ","
+                              " (SELECT 1 FROM @.msg_store_message INDEXED BY "
+                              "msg_store_message_delayed"
+                              "  WHERE state = 4 AND due >= " MSG_LOCAL_WAIT_OFFSET_SQL ")";
 static const char SQL_HOLDERS[] = "SELECT process FROM @.msg_store_holder WHERE process <> ?1";
 
 /* ---- looking ---- */
@@ -47,7 +53,7 @@ static void due_clear(struct due *d) {
 }
 
 static bool due_any(const struct due *d) {
-  return d->delayed || d->expired || d->keys || d->leases || d->dead_n > 0;
+  return d->delayed || d->expired || d->keys || d->leases || d->sets || d->dead_n > 0;
 }
 
 static bool is_over(sqlite3_stmt *stmt, int i, int64_t now_ms) {
@@ -75,7 +81,7 @@ static int look_at_holders(msg_local_session *s, struct due *d, msg_err *err) {
 static int look(msg_local_session *s, int64_t now_ms, bool liveness, struct due *out,
                 msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  bool held = false;
+  bool held = false, waiting = false;
   int rc = msg_local_stmt(s, SQL_LOOK, &stmt, err);
   if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     out->delayed = is_over(stmt, 0, now_ms);
@@ -83,8 +89,11 @@ static int look(msg_local_session *s, int64_t now_ms, bool liveness, struct due 
     out->keys = is_over(stmt, 2, now_ms);
     out->leases = !s->leases_held && is_over(stmt, 3, now_ms);
     held = sqlite3_column_type(stmt, 3) != SQLITE_NULL;
+    waiting = sqlite3_column_int(stmt, 4) != 0;
   }
   msg_local_done(s, stmt);
+  if (waiting && !(s->sets_changed && msg_local_pinned(s)))
+    rc = msg_local_sets_undecided(s, &out->sets, err);
   return rc == MSG_OK && held && liveness ? look_at_holders(s, out, err) : rc;
 }
 
@@ -283,7 +292,11 @@ static int sweep_work(msg_local_session *s, void *arg, msg_err *err) {
   int rc = MSG_OK;
   w->left = ROWS_MAX;
   w->moved = 0;
-  if (w->due->delayed)
+  if (w->due->sets) {
+    rc = msg_local_will_change_sets(s, err);
+    w->moved += s->owns_transaction;
+  }
+  if (rc == MSG_OK && w->due->delayed)
     rc = sweep_delayed(s, w, err);
   if (rc == MSG_OK && w->due->leases)
     rc = sweep_ended(s, w, err);
