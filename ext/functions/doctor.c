@@ -11,6 +11,7 @@
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/functions/doctor_schedules.h"
+#include "ext/functions/doctor_sets.h"
 #include "ext/functions/doctor_topics.h"
 #include "ext/functions/functions.h"
 #include "ext/transaction/dispatch.h"
@@ -246,6 +247,8 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = call.session->ops->admin.describe(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_topics(x->o->node, call.session, x->fn, x->arg, err);
+  if (rc == MSG_OK && call.session->ops->admin.sets)
+    rc = msg_doctor_sets(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_schedules(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)

@@ -220,7 +220,7 @@ class OtherOptions(Sets):
             """ VALUES ('hourly', '@every 1h', 'w', '{"wait_for": "7", "on_failure": "run"}')"""
         )
         clock.advance(HOUR_MS + 1000)
-        self.q.one("SELECT msg_tick()")
+        self.assertIsNone(self.q.claim("w"))
         jobs = "SELECT state, wait_for, on_failure FROM msg_jobs WHERE topic = 'w'"
         self.assertEqual(until(lambda: self.q.rows(jobs)), [("blocked", "7", "run")])
 
