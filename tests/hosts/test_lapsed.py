@@ -21,7 +21,11 @@ class Lapsed(support.Case):
     def lapse(self, job, state="ready"):
         """Ends the lease, and has a sweep return the job."""
         clock.advance(HOUR_MS + 1000)
-        until(lambda: self.other.claim("none") is None and self.other.state(job["id"]) == state)
+        self.sweep(job, state)
+
+    def sweep(self, job, state):
+        finds_nothing = "SELECT id FROM msg_claim('t') WHERE value = 'none'"
+        until(lambda: not self.other.rows(finds_nothing) and self.other.state(job["id"]) == state)
 
     def ack(self, job):
         self.me.con.execute(ACK, job)
@@ -45,7 +49,7 @@ class Lapsed(support.Case):
         self.lapse(job)
         for value in (0, None, "false"):
             with self.assertRaises(sqlite3.IntegrityError):
-                self.me.rows("INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, ?)", job["id"], job["token"], value)
+                self.me.con.execute(ACK.replace("1)", ":value)"), {**job, "value": value})
         with self.assertRaisesRegex(sqlite3.OperationalError, "allow_lapsed is not a boolean"):
             self.me.rows("INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, 2)", job["id"], job["token"])
         self.assertEqual(self.me.column("SELECT name FROM pragma_table_info('msg_acks')"), ["id", "token"])
@@ -73,6 +77,19 @@ class Lapsed(support.Case):
         self.lapse(job)
         self.ack(job)
         self.assertEqual(self.me.rows("SELECT id, state FROM msg_jobs"), [(follower, "ready")])
+
+    def test_the_lease_may_end_before_the_commit(self):
+        self.me.rows("CREATE VIRTUAL TABLE temp.msg_acks USING msg_acks")  # Without a write, this skips the outbox.
+        for write in ("SELECT 1", "INSERT INTO done VALUES (1)"):
+            job = self.claim()
+            self.me.rows("BEGIN")
+            self.me.rows(write)
+            self.ack(job)
+            if support.MONGODB:
+                clock.advance(HOUR_MS + 1000)
+                self.sweep(job, "ready")
+            self.me.rows("COMMIT")
+            self.assert_empty()
 
     def test_a_rollback_keeps_the_job(self):
         job = self.claim()

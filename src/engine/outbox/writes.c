@@ -319,13 +319,15 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
   for (size_t i = 0; rc == MSG_OK && i < settle->n; i++) {
     const msg_message *claim =
         find_claim(&claims, &settle->items[i], settle->how.verb, settle->node);
-    if (!claim)
+    if (!claim && !settle->how.allow_lapsed)
       rc = lease_ended(&settle->items[i].id, err);
-    else if (claim->until_ms < soon_ms)
+    else if (!claim || claim->until_ms < soon_ms)
       ending[n++] = settle->items[i];
   }
   msg_actor actor = {settle->node, msg_process_self(), &channel->settings, NULL};
-  msg_settle extend = {.verb = MSG_SETTLE_EXTEND, .lease_ms = LEASE_EXTENSION_MS};
+  msg_settle extend = {.verb = MSG_SETTLE_EXTEND,
+                       .lease_ms = LEASE_EXTENSION_MS,
+                       .allow_lapsed = settle->how.allow_lapsed};
   if (rc == MSG_OK && n > 0)
     rc = channel->session->ops->settle(channel->session, &actor, &extend, ending, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)

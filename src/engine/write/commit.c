@@ -73,10 +73,29 @@ static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *e
   return rc;
 }
 
+/* After the store has found a lease ended, takes back those with allow_lapsed and sends again. */
+static int retry_lapsed(msg_channel *channel, msg_err *err) {
+  msg_unit_builder builder = {0};
+  bool any = false;
+  int rc = build_unit(channel, 0, false, &builder, err);
+  for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++) {
+    if (builder.unit.settles[i].how.allow_lapsed) {
+      any = true;
+      rc = msg_channel_check_leases(channel, &builder.unit.settles[i], err);
+    }
+  }
+  msg_unit_builder_clear(&builder);
+  if (rc != MSG_OK)
+    return rc;
+  return any ? run_directly(channel, 0, false, err) : MSG_LOCKED;
+}
+
 static int send_directly(const plan *p, msg_err *err) {
   int rc = p->ordered ? msg_channel_drain(p->channel, NULL, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = run_directly(p->channel, 0, false, err);
+  if (rc == MSG_LOCKED)
+    rc = retry_lapsed(p->channel, err);
   return rc == MSG_BUSY ? MSG_UNAVAILABLE : rc; /* On BUSY the host would retry the commit. */
 }
 
