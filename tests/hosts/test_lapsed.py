@@ -73,8 +73,8 @@ class Lapsed(support.Case):
     def test_a_policy_does_not_refuse_it_and_the_group_goes_on(self):
         job = self.claim(group="g")
         follower = self.me.enqueue("t", 2, group="g")
-        self.me.rows("INSERT INTO msg_policies(topic, paused) VALUES ('t', 1)")
         self.lapse(job)
+        self.me.rows("INSERT INTO msg_policies(topic, paused) VALUES ('t', 1)")
         self.ack(job)
         self.assertEqual(self.me.rows("SELECT id, state FROM msg_jobs"), [(follower, "ready")])
 
