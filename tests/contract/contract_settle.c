@@ -73,6 +73,35 @@ static void late_changes_nothing(void **state) {
   }
 }
 
+static bool extend_lapsed(contract *k, const char *node, const msg_oid *id, const char *token) {
+  msg_actor actor = contract_actor(k, node);
+  msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = 100000, .allow_lapsed = true};
+  msg_settle_item item = {.id = *id, .token = token};
+  OK(k->s->ops->settle(k->s, &actor, &how, &item, 1, &k->err));
+  return item.done;
+}
+
+static void a_lapsed_lease_is_extended_on_request(void **state) {
+  contract *k = *state;
+  msg_message m = claimed_one(k, "a", 100000), now;
+  contract_pass(k, 100000);
+  assert_true(extend_lapsed(k, "b", &m.id, m.token));
+  assert_true(contract_settle(k, "operator", MSG_SETTLE_FREE, &m.id, NULL, 0));
+  assert_false(extend_lapsed(k, "a", &m.id, m.token));
+  contract_pass(k, 101000);
+  assert_false(extend_lapsed(k, "b", &m.id, NULL));
+  assert_true(extend_lapsed(k, "a", &m.id, NULL));
+  OK(k->s->ops->get(k->s, &m.id, &now, &k->err));
+  assert_string_equal(now.token, m.token);
+  assert_int_equal(now.attempts, 1);
+  assert_int_equal(now.since_ms, m.since_ms);
+  assert_true(contract_settle(k, "a", MSG_SETTLE_RELEASE, &m.id, m.token, 0));
+  contract_pass(k, 101000);
+  assert_false(extend_lapsed(k, "a", &m.id, m.token));
+  msg_message_clear(&now);
+  msg_message_clear(&m);
+}
+
 /* The same node again: the name fits, the token of the first claim does not. */
 static void a_token_fences_within_a_node(void **state) {
   contract *k = *state;
@@ -298,6 +327,7 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(without_token_by_name),
     cmocka_unit_test(with_token_by_anybody),
     cmocka_unit_test(late_changes_nothing),
+    cmocka_unit_test(a_lapsed_lease_is_extended_on_request),
     cmocka_unit_test(a_token_fences_within_a_node),
     cmocka_unit_test(of_what_nobody_claimed),
     cmocka_unit_test(in_one_batch),

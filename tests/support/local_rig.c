@@ -233,9 +233,12 @@ void local_sweep(local_rig *r) {
 void local_check_plans(local_rig *r) {
   msg_local_session *s = (msg_local_session *)r->session;
   int n = 0;
+  for (size_t i = 0; i < MSG_LOCAL_SLOTS; i++)
+    if (s->slot[i] && strstr(s->slot_sql[i], "CREATE TABLE IF NOT EXISTS "))
+      local_plans_add_table(s->slot_sql[i]);
   for (size_t i = 0; i < MSG_LOCAL_SLOTS; i++) {
     const char *sql = s->slot[i] ? sqlite3_sql(s->slot[i]) : NULL;
-    if (!sql || !strstr(sql, "msg_store_") || strstr(sql, "SAVEPOINT"))
+    if (!sql || !strstr(sql, "msg_store_") || strstr(sql, "SAVEPOINT") || strstr(sql, "CREATE "))
       continue;
     local_plans_check(sql);
     n++;
