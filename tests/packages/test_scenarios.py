@@ -1,0 +1,120 @@
+"""Runs worker_scenarios.json against every kind of worker on both stores.
+
+The table checks "States and endings" in docs/workers.md. A scenario has:
+
+jobs        For each job's value, the steps of its handler. scenario_worker.py shows what they do.
+options     The worker's options.
+deliveries  The worker stops after this many. The default is the number of jobs.
+max_attempts, rate_per_s   The topic's policy.
+on_full     The policy of the topic that "send" sends to, which is then full.
+except      The workers that cannot run the scenario, and why.
+expect      What differs from NOTHING below. `left` has the state, the attempts and a pattern of
+            the reason of each unfinished job, and `runs` the outcomes in msg_runs.
+"""
+
+import json
+import shutil
+import sqlite3
+import subprocess
+import sys
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import sqlite_msg as msg
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column
+
+HERE = SOURCE / "tests/packages"
+SCENARIOS = json.loads((HERE / "worker_scenarios.json").read_text())
+NOTHING = {"exit": 0, "count": 0, "written": [], "sent": [], "left": {}, "runs": {}, "results": {}}
+SCHEMA = """
+PRAGMA journal_mode = wal;
+CREATE TABLE done(value);
+CREATE TABLE parent(id PRIMARY KEY);
+CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED);
+"""
+
+
+class Local(Case):
+    def test_c(self):
+        self.check_table("c", sys.executable, HERE / "scenario_worker.py", "c")
+
+    def test_python(self):
+        self.check_table("python", sys.executable, HERE / "scenario_worker.py", "python")
+
+    def test_asyncio(self):
+        self.check_table("asyncio", sys.executable, HERE / "scenario_worker.py", "asyncio")
+
+    def test_node(self):
+        self.check_table("node", "node", shutil.copy(HERE / "scenario_worker.js", self.folder))
+
+    def check_table(self, kind, *command):
+        chosen = {name: scenario for name, scenario in SCENARIOS.items() if kind not in scenario.get("except", {})}
+        with ThreadPoolExecutor(4) as pool:  # Most of a scenario's time is spent waiting.
+            checks = {name: pool.submit(self.check, scenario, command) for name, scenario in chosen.items()}
+        for name, check in checks.items():
+            with self.subTest(name):
+                check.result()
+
+    def check(self, scenario, command):
+        topic = f"t{uuid.uuid4().hex}"
+        file = self.folder / f"{topic}.db"
+        expected = {**NOTHING, **scenario["expect"]}
+        with closing(sqlite3.connect(file, isolation_level=None, timeout=PATIENCE_S)) as db:
+            db.executescript(SCHEMA)
+            msg.load(db, self.target)
+            self.prepare(db, topic, scenario)
+            spec = {"file": str(file), "target": self.target, "topic": topic, "jobs": scenario["jobs"]}
+            spec["options"] = scenario.get("options", {})
+            spec["deliveries"] = scenario.get("deliveries", len(scenario["jobs"]))
+            ended = subprocess.run(
+                [*command, json.dumps(spec)], cwd=self.folder, capture_output=True, text=True, timeout=PATIENCE_S
+            )
+            output = ended.stdout + ended.stderr
+            self.assertEqual(ended.returncode, expected["exit"], output)
+            if ended.returncode < 0:
+                self.wait_for_the_lease(db, topic)
+            found = {"exit": ended.returncode, "count": 0 if ended.returncode else int(ended.stdout.split()[-1])}
+            self.maxDiff = None
+            self.assertEqual(found | self.observe(db, topic, expected["left"]), expected, output)
+
+    def prepare(self, db, topic, scenario):
+        db.execute(
+            "INSERT INTO msg_policies(topic, keep_ms, backoff_ms, max_attempts, rate_per_s) "
+            "VALUES (?, '1h', '1h', ?, ?)",
+            [topic, scenario.get("max_attempts"), scenario.get("rate_per_s")],
+        )
+        if "on_full" in scenario:
+            sql = "INSERT INTO msg_policies(topic, high_water, on_full, wait_ms) VALUES (?, 1, ?, 10)"
+            db.execute(sql, [f"{topic}.out", scenario["on_full"]])
+            msg.enqueue(db, f"{topic}.out", None)
+        msg.enqueue_many(db, topic, list(scenario["jobs"]))
+
+    def wait_for_the_lease(self, db, topic):
+        deadline = time.monotonic() + PATIENCE_S
+        while not column(db, "SELECT id FROM msg_runs WHERE topic = ?", topic):
+            self.assertLess(time.monotonic(), deadline)
+            column(db, "SELECT msg_claim('none', 1, 1000, 50)")  # A claim sweeps.
+
+    def observe(self, db, topic, expected_left):
+        self.assertEqual(column(db, "SELECT msg_flush(?)", PATIENCE_S * 1000), [0])
+        left, runs, results = {}, {}, {}
+        sql = "SELECT value, state, attempts, reason FROM msg_jobs WHERE topic = ?"
+        for value, state, attempts, reason in db.execute(sql, [topic]).fetchall():
+            patterns = expected_left.get(value, [])[2:]
+            for pattern in patterns:
+                self.assertRegex(reason or "", pattern)
+            left[value] = ["waiting" if state in ("ready", "delayed") else state, attempts, *patterns]
+        sql = "SELECT value, outcome, result FROM msg_runs WHERE topic = ? ORDER BY finished_at"
+        for value, outcome, result in db.execute(sql, [topic]).fetchall():
+            runs.setdefault(value, []).append(outcome)
+            if result is not None:
+                results[value] = result
+        sql = "SELECT value FROM msg_jobs WHERE topic = ? AND value NOT NULL ORDER BY value"
+        written, sent = column(db, "SELECT value FROM done ORDER BY value"), column(db, sql, f"{topic}.out")
+        return {"written": written, "sent": sent, "left": left, "runs": runs, "results": results}
+
+
+class MongoDB(Local):
+    target = MONGODB

@@ -1,0 +1,497 @@
+"""What only the Python worker has. test_scenarios.py has the endings that all workers share."""
+
+import asyncio
+import copy
+import dataclasses
+import logging
+import multiprocessing
+import os
+import pickle
+import signal
+import sqlite3
+import sys
+import threading
+import time
+from contextlib import closing, contextmanager
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+
+import sqlite_msg as msg
+from installed import MONGODB, PATIENCE_S, Case, column
+
+PATIENCE_MS = PATIENCE_S * 1000
+
+
+async def until(condition):
+    deadline = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < deadline
+        await asyncio.sleep(0.01)
+
+
+class Queue(Case):
+    def setUp(self):
+        super().setUp()
+        self.topic = self._testMethodName
+        with closing(sqlite3.connect(self.folder / "shop.db")) as db:
+            db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
+        self.db, self.other = self.connect(), self.connect(isolation_level=None)
+        sql = "INSERT INTO msg_policies(topic, backoff_ms, keep_ms) VALUES (?, '1h', '1h')"
+        self.other.execute(sql, [f"{self.topic}*"])
+        handler = logging.NullHandler()
+        logging.getLogger("sqlite_msg").addHandler(handler)
+        self.addCleanup(logging.getLogger("sqlite_msg").removeHandler, handler)
+
+    def enqueue(self, *values, **options):
+        with self.db:
+            return [msg.enqueue(self.db, self.topic, value, **options) for value in values]
+
+    def record(self, job):
+        self.db.execute("INSERT INTO done VALUES (?)", (job.value,))
+
+    def worker(self, handler, topic="", **options):
+        return msg.Worker(self.db, self.topic + topic, handler, **{"idle_ms": 0, **options})
+
+    def written(self):
+        return column(self.other, "SELECT value FROM done ORDER BY value")
+
+    def left(self, columns="value, state, attempts"):
+        sql = f"SELECT {columns} FROM msg_jobs WHERE topic GLOB ? ORDER BY value"
+        return self.other.execute(sql, [f"{self.topic}*"]).fetchall()
+
+    def assert_failed(self, reasons):
+        found = dict(self.left("value, reason"))
+        self.assertEqual(found.keys(), reasons.keys())
+        for value, pattern in reasons.items():
+            self.assertRegex(found[value], pattern)
+
+
+class OnBothStores:
+    def test_a_handler_that_only_read_is_acknowledged_in_a_new_transaction(self):
+        @contextmanager
+        def atomic():
+            self.db.execute("BEGIN")
+            with self.db:
+                yield
+
+        def handler(job):
+            calls.append(column(self.db, "SELECT count(*) FROM done"))
+            self.other.execute("INSERT INTO done VALUES ('web')")
+            if job.value:
+                job.before_commit(lambda: calls.append(column(self.db, "SELECT count(*) FROM done")))
+                job.before_commit(lambda: self.record(job))
+
+        calls = []
+        self.enqueue(0, 1)
+        self.assertEqual(self.worker(handler, transaction=atomic).run(), 2)
+        self.assertEqual((calls, self.written(), self.left()), ([[0], [1], [2]], [1, "web", "web"], []))
+
+    def test_a_framework_that_rolls_back_fails_the_job_and_a_late_error_does_not(self):
+        @contextmanager
+        def atomic():
+            yield
+            if seen[-1] == "undone":
+                return self.db.rollback()
+            self.db.commit()
+            raise OSError("A hook has failed after the commit.")
+
+        seen = []
+        self.enqueue("kept", "undone")
+        worker = self.worker(lambda job: (seen.append(job.value), self.record(job)), transaction=atomic)
+        self.assertEqual(worker.run(), 1)
+        self.assertEqual(self.written(), ["kept"])
+        self.assert_failed({"undone": "rolled back"})
+
+    def test_commit_callbacks(self):
+        def handler(job):
+            jobs.append(job)
+            job.before_commit(lambda: self.record(job))
+            if job.value == "callback":
+                job.before_commit(lambda: 1 / 0)
+            if job.value == "async":
+                job.before_commit(lambda: asyncio.sleep(0))
+            if job.value == "handler":
+                raise KeyError(1)
+
+        jobs = []
+        self.enqueue("good", "callback", "async", "handler")
+        self.assertEqual(self.worker(handler).run(), 1)
+        self.assertEqual(self.written(), ["good"])
+        self.assert_failed({"callback": "ZeroDivision", "async": "must not be async", "handler": "KeyError"})
+        with self.assertRaisesRegex(RuntimeError, "only while the handler runs"):
+            jobs[0].before_commit(print)
+
+    def test_a_timeout_cancels_an_async_handler(self):
+        async def handler(job):
+            job.before_commit(lambda: calls.append(job.value))
+            try:
+                await asyncio.sleep(PATIENCE_S)
+            except asyncio.CancelledError:
+                calls.append(job.cancelled)
+                if job.value == "raises":
+                    raise
+
+        for concurrency in (1, 2):
+            calls = []
+            self.enqueue("raises", "swallows")
+            worker = self.worker(handler, timeout_ms="50ms", concurrency=concurrency)
+            self.assertEqual(asyncio.run(worker.run_async()), 0)
+            self.assertEqual(calls, [True, True])
+            self.assert_failed({"raises": "timeout of 50 ms", "swallows": "timeout of 50 ms"})
+            column(self.other, "SELECT msg_purge(?)", self.topic)
+
+    def test_a_hung_handler_does_not_keep_its_job(self):
+        def handler(job):
+            asyncio.run(until(lambda: self.left("state") != [("claimed",)]))
+
+        self.enqueue(1)
+        self.assertEqual(self.worker(handler, timeout_ms=50, lease_ms=1500).run(), 0)
+        self.assert_failed({1: "timeout of 50 ms"})
+
+    def test_concurrent_handlers_share_one_second_connection(self):
+        async def handler(job):
+            running.add(job.value)
+            most.append(len(running))
+            await until(lambda: len(most) >= 5)
+            threads.append(len({t for t in threading.enumerate() if t.name == "sqlite-msg"} - earlier))
+            running.remove(job.value)
+            job.before_commit(lambda: self.record(job))
+            if job.value == 3:
+                raise ValueError("boom")
+            if job.value == 4:
+                self.record(job)
+
+        running, most, threads, earlier = set(), [], [], set(threading.enumerate())
+        self.enqueue(*range(12))
+        self.assertEqual(asyncio.run(self.worker(handler, concurrency=5).run_async()), 10)
+        self.assertEqual((max(most), set(threads)), (5, {1}))
+        self.assertEqual(self.written(), [0, 1, 2, *range(5, 12)])
+        self.assert_failed({3: "boom", 4: "before_commit"})
+
+    def test_concurrent_leases_are_renewed_while_the_worker_waits_for_more(self):
+        async def handler(job):
+            sql = "SELECT until FROM msg_locks WHERE id = ?"
+            first = column(self.other, sql, job.id)
+            await until(lambda: column(self.other, sql, job.id) > first)
+            worker.stop()
+
+        self.enqueue(1, 2)
+        worker = self.worker(handler, concurrency=3, lease_ms=2000, idle_ms=None)
+        self.assertEqual(asyncio.run(worker.run_async()), 2)
+
+    def test_cancelling_a_concurrent_worker_refunds_its_jobs(self):
+        async def main():
+            running = asyncio.create_task(self.worker(handler, concurrency=2).run_async())
+            await until(lambda: len(started) == 2)
+            running.cancel()
+            await running
+
+        async def handler(job):
+            started.append(job)
+            await asyncio.sleep(PATIENCE_S)
+
+        started = []
+        self.enqueue(1, 2, 3)
+        with self.assertRaises(asyncio.CancelledError):
+            asyncio.run(main())
+        self.assertEqual(self.left(), [(1, "ready", 0), (2, "ready", 0), (3, "ready", 0)])
+
+    def test_an_exit_leaves_every_loop_after_costing_one_attempt(self):
+        def handler(job):
+            if job.value == 2:
+                sys.exit(3)
+            job.before_commit(lambda: self.record(job))
+
+        self.enqueue(1, 2, 3)
+        with self.assertRaises(SystemExit):
+            self.worker(handler, batch=10).run()
+        self.assertEqual(self.left(), [(2, "delayed", 1), (3, "ready", 0)])
+        self.enqueue(2)
+        with self.assertRaises(SystemExit):
+            asyncio.run(self.worker(handler, concurrency=2).run_async())
+        self.assertEqual((self.written(), self.left()), ([1, 3], [(2, "delayed", 1)] * 2))
+
+    def run_two_workers(self, first, second):
+        """Both handlers run at once on one connection. The second goes on once the first has written."""
+
+        async def writing(job):
+            await until(lambda: "second" in events)
+            self.record(job)
+            events.add("written")
+            await until(lambda: "ended" in events)
+            await asyncio.sleep(0.1)
+            first(job)
+
+        async def other(job):
+            events.add("second")
+            await until(lambda: "written" in events)
+            events.add("ended")
+            second(job)
+
+        async def main():
+            workers = self.worker(writing), self.worker(other, topic=".other")
+            return await asyncio.gather(*(worker.run_async() for worker in workers))
+
+        events = set()
+        self.enqueue("first")
+        msg.enqueue(self.other, f"{self.topic}.other", "second")
+        return asyncio.run(main())
+
+    def test_the_failure_of_another_worker_spares_a_handlers_writes(self):
+        self.assertEqual(self.run_two_workers(str, lambda job: 1 / 0), [1, 0])
+        self.assertEqual(self.written(), ["first"])
+        self.assert_failed({"second": "ZeroDivision"})
+
+    def test_the_success_of_another_worker_does_not_commit_a_handlers_writes(self):
+        self.assertEqual(self.run_two_workers(lambda job: 1 / 0, str), [0, 1])
+        self.assertEqual(self.written(), [])
+
+    def test_writes_that_another_worker_rolled_back_are_not_acknowledged(self):
+        self.assertEqual(self.run_two_workers(str, lambda job: (self.record(job), 1 / 0)), [0, 0])
+        self.assertEqual(self.written(), [])
+        self.assert_failed({"first": "rolled back", "second": "ZeroDivision"})
+
+    def test_a_handlers_own_tasks_and_savepoints_and_the_applications_rollback(self):
+        async def in_task(call):
+            call()
+
+        async def handler(job):
+            if job.value == "savepoint":
+                self.db.execute("BEGIN")
+                self.db.execute("SAVEPOINT a")
+                self.record(job)
+                await asyncio.sleep(0)
+                self.db.execute("ROLLBACK TO a")
+            await asyncio.create_task(in_task(lambda: self.record(job)))
+            if job.value == "undone":
+                await asyncio.create_task(in_task(self.db.rollback))
+            if job.value == "fails":
+                raise ValueError("boom")
+
+        self.enqueue("fails", "savepoint", "task", "undone")
+        self.assertEqual(asyncio.run(self.worker(handler).run_async()), 2)
+        self.assertEqual(self.written(), ["savepoint", "task"])
+        self.assert_failed({"fails": "boom", "undone": "rolled back"})
+
+    def test_a_batch_has_one_claim_and_one_commit_and_acknowledges_as_it_goes(self):
+        for level in ("", None):
+            self.db.isolation_level, statements = level, []
+            self.enqueue(1, 2, 3)
+            self.db.set_trace_callback(statements.append)
+            self.assertEqual(self.worker(self.record, batch=3).run(), 3)
+            self.db.set_trace_callback(None)
+            starts = ("SELECT \"id\"", "INSERT INTO done", "INSERT INTO msg_acks", "COMMIT")
+            order = [starts.index(start) for sql in statements for start in starts if sql.startswith(start)]
+            self.assertEqual(order, [0, 1, 2, 1, 2, 1, 2, 3, 0])
+            self.assertEqual(self.db.isolation_level, level)
+
+    def test_a_batch_survives_handlers_that_end_its_transaction(self):
+        def handler(job):
+            self.record(job)
+            if job.value == "commit":
+                self.db.commit()
+            elif job.value == "abort":
+                self.db.execute("INSERT OR ROLLBACK INTO parent VALUES (1), (1)")
+            elif job.value == "violate":
+                self.db.execute("INSERT INTO child VALUES (2)")
+
+        self.db.executescript(
+            "PRAGMA foreign_keys = on; CREATE TABLE parent(id PRIMARY KEY);"
+            "CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED)"
+        )
+        self.enqueue(1, "commit")
+        self.assertEqual(self.worker(handler, batch=10).run(), 2)
+        self.enqueue(2, "abort", 3, "violate", 4)
+        self.assertEqual(self.worker(handler, batch=10).run(), 3)
+        self.assertEqual(self.written(), [1, 2, 3, 4, "commit"])
+        self.assertEqual(self.left(), [("abort", "delayed", 1), ("violate", "delayed", 1)])
+
+    def test_results_keep_their_type(self):
+        results = [None, True, 2**62, 0.1, "[1]", b"\0\xff", {"$binary": "AA=="}, [1, {"a": None}]]
+        loop = []
+        loop.append(loop)
+        unstorable = [object(), {1}, 2**64, float("nan"), "\ud800", [b""], loop, self.db.cursor()]
+        ids = self.enqueue(*range(len(results + unstorable)))
+        self.assertEqual(self.worker(lambda job: (results + unstorable)[job.value]).run(), len(ids))
+        expected = results + [None] * len(unstorable)
+        self.assertEqual(repr([msg.result(self.other, id) for id in ids]), repr(expected))
+
+    def test_status_result_and_cancel(self):
+        def handler(job):
+            raise ValueError("outer") from KeyError("inner")
+
+        dead, cancelled = self.enqueue(1, 2, max_attempts=1)
+        self.assertEqual(msg.status(self.db, dead)["state"], "ready")
+        with self.assertRaisesRegex(TimeoutError, "still ready"):
+            msg.result(self.db, dead, "10ms")
+        with self.db:
+            self.assertTrue(msg.cancel(self.db, cancelled))
+        self.worker(handler).run()
+        with self.db:
+            self.assertEqual([msg.cancel(self.db, id) for id in (dead, cancelled)], [False, False])
+        with self.assertRaisesRegex(msg.JobFailed, "ValueError: outer") as failed:
+            msg.result(self.db, dead)
+        self.assertRegex(pickle.loads(pickle.dumps(failed.exception)).status["detail"], "(?s)inner.*in handler.*outer")
+        with self.assertRaises(msg.JobCancelled):
+            msg.result(self.db, cancelled)
+        self.assertIsNone(msg.status(self.db, "1" * 24))
+        with self.assertRaisesRegex(TimeoutError, "keep_ms"):
+            msg.result(self.db, "1" * 24)
+
+    def test_result_waits(self):
+        async def main():
+            waiting = asyncio.create_task(msg.result_async(self.db, id, PATIENCE_MS))
+            await asyncio.sleep(0.05)
+            await self.worker(lambda job: job.value * 2).run_async()
+            return await waiting
+
+        [id] = self.enqueue(21)
+        self.assertEqual(asyncio.run(main()), 42)
+
+    def test_subscribe(self):
+        async def read_async(subscription):
+            with self.assertRaises(asyncio.TimeoutError):
+                await asyncio.wait_for(subscription.__anext__(), 0.05)
+            with self.db:
+                msg.send(self.db, f"{self.topic}.b", {"n": 3})
+            async for message in subscription:
+                return message.json()
+
+        with msg.subscribe(self.db, f"{self.topic}.*") as subscription:
+            for topic, value in ((".a", 1), ("-other", 0), (".b", b"2")):
+                msg.send(self.other, self.topic + topic, value)
+            received = [next(subscription) for _ in range(2)]
+            self.assertEqual([(m.topic[-1], m.value) for m in received], [("a", 1), ("b", b"2")])
+            self.assertEqual(asyncio.run(read_async(subscription)), {"n": 3})
+        self.assertEqual(list(subscription), [])
+        self.assertEqual(list(msg.subscribe(self.db, f"{self.topic}-quiet", idle_ms=10)), [])
+        with self.assertRaisesRegex(sqlite3.Error, "unknown option"):
+            msg.subscribe(self.db, self.topic, mach="x")
+
+
+class Local(OnBothStores, Queue):
+    def test_a_job_keeps_its_constructor_equality_and_pickling(self):
+        def handler(job):
+            job.before_commit(lambda: None)
+            built = msg.Job(*dataclasses.astuple(job))
+            for same in (built, pickle.loads(pickle.dumps(job)), copy.deepcopy(job)):
+                self.assertEqual((same, hash(same), vars(same), same.cancelled), (job, hash(job), vars(job), False))
+
+        self.enqueue(1)
+        self.assertEqual(self.worker(handler).run(), 1)
+
+    def test_a_child_process_does_not_inherit_the_workers_signals_or_job(self):
+        def handler(job):
+            for _ in range(10):  # The signal may arrive before the child has run any code.
+                child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[PATIENCE_S])
+                child.start()
+                child.terminate()
+                child.join()
+                self.assertEqual(child.exitcode, -signal.SIGTERM)
+            if os.fork() == 0:
+                sys.exit(0)
+            os.wait()
+
+        self.enqueue(1)
+        pid = os.getpid()
+        try:
+            self.assertEqual(self.worker(handler).run(), 1)
+        finally:
+            if os.getpid() != pid:
+                os._exit(0)
+
+    def test_a_worker_outlives_the_main_thread(self):
+        program = """if True:
+            import asyncio, sqlite3, sys, threading, sqlite_msg
+            def work():
+                threading.main_thread().join()
+                db = sqlite3.connect("shop.db")
+                sqlite_msg.load(db)
+                print(asyncio.run(sqlite_msg.Worker(db, sys.argv[1], str, idle_ms=0).run_async()))
+            threading.Thread(target=work).start()"""
+        self.enqueue(1, 2)
+        self.assertEqual(self.run_program(sys.executable, "-c", program, self.topic), "2\n")
+
+    def test_a_transaction_that_cannot_begin_costs_no_attempt(self):
+        @contextmanager
+        def atomic():
+            if errors:
+                raise errors.pop()
+            with self.db:
+                yield
+
+        errors = [OSError("no connection"), sqlite3.OperationalError("database is locked")]
+        self.enqueue(1, max_attempts=1)
+        worker = self.worker(lambda job: worker.stop(), transaction=atomic, idle_ms=PATIENCE_MS)
+        self.assertEqual((worker.run(), errors), (1, []))
+
+    def test_a_finished_handler_waits_for_the_write_lock(self):
+        async def handler(job):
+            self.other.execute("BEGIN IMMEDIATE")
+            asyncio.get_running_loop().call_later(0.2, self.other.commit)
+
+        self.db.execute("PRAGMA busy_timeout = 0")
+        self.enqueue(1, max_attempts=1)
+        self.assertEqual(asyncio.run(self.worker(handler).run_async()), 1)
+
+    def test_any_text_factory(self):
+        self.db.text_factory = bytes
+        [id] = self.enqueue("ü")
+        self.assertEqual(self.worker(lambda job: job.value).run(), 1)
+        self.assertEqual((msg.result(self.db, id), self.db.text_factory), ("ü", bytes))
+
+    def test_a_subscription_to_a_database_in_memory(self):
+        with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+            msg.load(db, "local", sender_id="shop")
+            with msg.subscribe(db, "news", idle_ms=0) as subscription:
+                msg.send(db, "news", 1, recipient="shop")
+                self.assertEqual([message.value for message in subscription], [1])
+
+    def test_options_are_converted_by_their_meaning(self):
+        hour = timedelta(hours=1)
+        start_ms = time.time() * 1000
+        for delay in (datetime.now() + hour, 3_600_000.4, Decimal("3600000.4")):
+            self.enqueue(1, delay_ms=delay)
+        self.enqueue(1, deliver_at=hour)
+        for (at,) in self.left("deliver_at"):
+            self.assertAlmostEqual(at - start_ms, 3_600_000, delta=PATIENCE_MS)
+        self.enqueue(2, deliver_at=date(2100, 1, 2))
+        self.assertEqual(self.left("deliver_at")[-1], (datetime(2100, 1, 2).timestamp() * 1000,))
+        for options in ({"ttl_ms": datetime.now()}, {"priority": hour}, {"map": {"a": [{1}]}}):
+            with self.assertRaises(TypeError):
+                self.enqueue(3, **options)
+        with self.assertRaisesRegex(TypeError, "lease_ms is not a point in time"):
+            msg.lock(self.db, "name", datetime.now())
+        self.assertEqual(len(self.left()), 5)
+
+    def test_any_snooze_settles_its_job(self):
+        delays = [datetime.now() + timedelta(hours=1), "1.5h", 10**30, "soon", float("nan")]
+
+        def handler(job):
+            raise msg.Snooze(delays[job.value])
+
+        self.enqueue(*range(len(delays)))
+        self.worker(handler).run()
+        self.assertEqual(self.left("state, attempts"), [("delayed", 0)] * 3 + [("delayed", 1)] * 2)
+
+    def test_bad_options_are_refused(self):
+        for options, text in (
+            ({"batch": 2, "timeout_ms": 1}, "cannot be combined"),
+            ({"batch": 2, "concurrency": 2}, "cannot be combined"),
+            ({"concurrency": 2, "transaction": lambda: self.db}, "transaction="),
+            ({"batch": 0}, "from 1 to 1000"),
+            ({"concurrency": True}, "from 1 to 1000"),
+            ({"timeout_ms": 0}, "at least 1"),
+            ({"timeout_ms": "1 week"}, "'30s'"),
+        ):
+            with self.assertRaisesRegex(ValueError, text):
+                self.worker(str, **options)
+        with self.assertRaisesRegex(ValueError, "async handler"):
+            self.worker(asyncio.sleep, batch=2)
+        with self.assertRaisesRegex(ValueError, "run_async"):
+            self.worker(str, concurrency=2).run()
+        self.assertEqual(self.worker(str, timeout_ms="1m 1.5s").timeout_ms, 61_500)
+
+
+class MongoDB(OnBothStores, Queue):
+    target = MONGODB
