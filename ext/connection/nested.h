@@ -16,12 +16,13 @@ enum msg_nested_sql {
   MSG_NESTED_PROBE, /* SELECT 1 */
   MSG_NESTED_TEMP,  /* reads temp */
   /* on the scratch connection */
-  MSG_NESTED_EACH,  /* key, type, value of json_each(?1) */
-  MSG_NESTED_NUL,   /* escaped NULs of ?1 itself: in keys and texts, but for a member "value" */
-  MSG_NESTED_TYPE,  /* json_type of ?1, NULL if malformed */
-  MSG_NESTED_QUOTE, /* json_quote(?1) */
-  MSG_NESTED_JSON,  /* json(?1) */
-  MSG_NESTED_FACT,  /* a fact of the doctor as an object */
+  MSG_NESTED_EACH,   /* key, type, value of json_each(?1) */
+  MSG_NESTED_NUL,    /* escaped NULs of ?1 itself: in keys and texts, but for a member "value" */
+  MSG_NESTED_TYPE,   /* json_type of ?1, NULL if malformed */
+  MSG_NESTED_QUOTE,  /* json_quote(?1) */
+  MSG_NESTED_JSON,   /* json(?1) */
+  MSG_NESTED_FACT,   /* a fact of the doctor as an object */
+  MSG_NESTED_STATUS, /* The object that msg_status returns. */
   MSG_NESTED_COUNT
 };
 

@@ -44,6 +44,8 @@ int msg_settings_read_text(msg_connection *c, const msg_value *json, msg_setting
  *  {"$binary": base64}. */
 int msg_result_message(sqlite3_context *ctx, msg_connection *c, const msg_message *m, bool claimed,
                        msg_err *err);
+/** Replace a borrowed blob or real by the JSON text that stands for it. Clear *v afterwards. */
+int msg_json_adapt(msg_value *v, msg_err *err);
 /** Is `key` one of those? */
 bool msg_message_key(const char *key);
 

@@ -60,16 +60,18 @@ static int exact_real(msg_value *v, msg_err *err) {
   return MSG_OK;
 }
 
+int msg_json_adapt(msg_value *v, msg_err *err) {
+  if (v->type == MSG_BLOB)
+    return binary(v, v, err);
+  return v->type == MSG_REAL ? exact_real(v, err) : MSG_OK;
+}
+
 /* What JSON has no form for, and booleans, which SQL has none for. */
 static int adapt(enum msg_field f, msg_value *v, msg_err *err) {
   static char yes[] = "true", no[] = "false";
   if (f == MSG_FIELD_EXCLUSIVE)
     *v = v->i ? json_text(yes, sizeof yes - 1, false) : json_text(no, sizeof no - 1, false);
-  else if (f == MSG_FIELD_VALUE && v->type == MSG_BLOB)
-    return binary(v, v, err);
-  else if (f == MSG_FIELD_VALUE && v->type == MSG_REAL)
-    return exact_real(v, err);
-  return MSG_OK;
+  return f == MSG_FIELD_VALUE ? msg_json_adapt(v, err) : MSG_OK;
 }
 
 static int collect(msg_connection *c, const msg_message *m, bool claimed, struct object *o,

@@ -237,20 +237,34 @@ int msg_run_extend(msg_invocation *in, msg_err *err) {
   return run(in, rc, 2, &how, err);
 }
 
+/* A detail never fails its settlement, so any value is taken as text. */
+static int run_with_detail(msg_invocation *in, int rc, msg_settle *how, msg_err *err) {
+  if (rc != MSG_OK || !msg_in_has(in, 3))
+    return run(in, rc, 2, how, err);
+  msg_value detail = msg_value_text((const char *)sqlite3_value_text(in->argv[3]));
+  if (!detail.p && sqlite3_value_bytes(in->argv[3]) > 0)
+    return msg_err_nomem(err);
+  rc = msg_run_truncate(&detail, MSG_RUN_FIELD_MAX, err);
+  how->detail = detail.p;
+  rc = run(in, rc, 2, how, err);
+  msg_value_clear(&detail);
+  return rc;
+}
+
 int msg_run_reject(msg_invocation *in, msg_err *err) {
   msg_settle how = {.verb = MSG_SETTLE_REJECT};
   int rc = msg_in_text(in, 1, "reason", &how.reason, err);
   if (rc == MSG_OK && !how.reason[0])
     rc = msg_err_set(err, MSG_INVALID, "%s: reason is empty: say why", in->name);
-  return run(in, rc, 2, &how, err);
+  return run_with_detail(in, rc, &how, err);
 }
 
 int msg_run_retry(msg_invocation *in, msg_err *err) {
-  msg_settle how = {.verb = MSG_SETTLE_RELEASE, .backoff = true};
+  msg_settle how = {.verb = MSG_SETTLE_RELEASE, .backoff = true, .failed = true};
   int rc = msg_in_text(in, 1, "error", &how.reason, err);
   if (rc == MSG_OK && !how.reason[0]) /* Many exceptions have no text. */
     how.reason = "unknown error";
-  return run(in, rc, 2, &how, err);
+  return run_with_detail(in, rc, &how, err);
 }
 
 int msg_run_snooze(msg_invocation *in, msg_err *err) {

@@ -3,6 +3,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/node/policies.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
@@ -139,7 +140,12 @@ static int sweep(msg_invocation *in, const msg_pattern *pattern, bool purge, msg
   if (rc != MSG_OK)
     return rc;
   sweep_fn verb = purge ? call.session->ops->admin.purge : call.session->ops->admin.redrive;
-  rc = verb(call.session, &actor, pattern, &count, err);
+  msg_policies *policies = NULL;
+  rc = purge ? msg_policies_acquire(o->node, &call, &policies, err) : MSG_OK;
+  actor.policies = policies;
+  if (rc == MSG_OK)
+    rc = verb(call.session, &actor, pattern, &count, err);
+  msg_policies_release(policies);
   msg_settings_clear(&settings);
   if (rc != MSG_OK)
     return rc;

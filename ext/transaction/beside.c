@@ -125,6 +125,10 @@ static int claimed(msg_session *s, const char *topic, int64_t *out, msg_err *err
   STEPPING(flow.claimed, topic, out);
 }
 
+static int history_remove(msg_session *s, const msg_oid *id, const char *key, msg_err *err) {
+  STEPPING(history.remove, id, key);
+}
+
 static int counters_enable(msg_session *s, bool enabled, msg_err *err) {
   STEPPING(counters.enable, enabled);
 }
@@ -141,6 +145,10 @@ static int counters_sweep(msg_session *s, msg_err *err) {
 
 static int find(msg_session *s, const msg_filter *f, msg_find **out, msg_err *err) {
   return target(s)->ops->admin.find(target(s), f, out, err);
+}
+
+static int history_find(msg_session *s, const msg_run_filter *f, msg_runs **out, msg_err *err) {
+  return target(s)->ops->history.find(target(s), f, out, err);
 }
 
 static int get(msg_session *s, const msg_oid *id, msg_message *out, msg_err *err) {
@@ -242,6 +250,8 @@ static const struct msg_session_ops OPS = {
     .admin.sets = sets,
     .admin.describe = describe,
     .flow.claimed = claimed,
+    .history.find = history_find,
+    .history.remove = history_remove,
     .counters.enable = counters_enable,
     .counters.add = counters_add,
     .counters.sweep = counters_sweep,

@@ -235,6 +235,8 @@ static int make_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, 
   msg_call call;
   msg_aside_yield(c);
   int rc = msg_connection_rights(c, o, err);
+  if (rc == MSG_OK && (kind == MSG_CALL_PEEK || kind == MSG_CALL_POLL))
+    return place(c, o, kind == MSG_CALL_POLL ? MSG_CALL_WAIT : MSG_CALL_READ, out, err);
   if (rc == MSG_OK && kind != MSG_CALL_READ)
     rc = msg_read_only_check(c, o, err);
   if (rc != MSG_OK)
@@ -275,7 +277,8 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   if (rc != MSG_OK)
     return rc;
   out->offline = out->buffered && msg_channel_offline(o->channel);
-  return msg_dispatch_prepare(c, o, kind, out, err);
+  bool reads = kind == MSG_CALL_PEEK || kind == MSG_CALL_POLL;
+  return msg_dispatch_prepare(c, o, reads ? MSG_CALL_READ : kind, out, err);
 }
 
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err) {

@@ -7,6 +7,8 @@
 
 enum msg_call_kind {
   MSG_CALL_READ,
+  MSG_CALL_PEEK, /* A read that connects to the server itself, if it needs to. */
+  MSG_CALL_POLL, /* The same, but it may be repeated to see what others commit. */
   MSG_CALL_WRITE,
   MSG_CALL_SEND,   /* a write that an offline node makes without the server */
   MSG_CALL_SETTLE, /* a write that may concern a job that is not stored yet */

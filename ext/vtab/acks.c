@@ -7,7 +7,7 @@
 #include "ext/host/values.h"
 #include "ext/vtab/tables.h"
 
-enum { COLUMN_ID, COLUMN_TOKEN, COLUMN_NODE, COLUMN_ALLOW_LAPSED };
+enum { COLUMN_ID, COLUMN_TOKEN, COLUMN_NODE, COLUMN_ALLOW_LAPSED, COLUMN_RESULT };
 
 static int acks_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                         sqlite3_vtab **out, char **text) {
@@ -15,7 +15,9 @@ static int acks_connect(sqlite3 *db, void *aux, int argc, const char *const *arg
   if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
     return msg_table_refuse(text, &err);
   return msg_table_connect(
-      db, aux, "CREATE TABLE x(id TEXT, token TEXT, node TEXT HIDDEN, allow_lapsed INTEGER HIDDEN)",
+      db, aux,
+      "CREATE TABLE x(id TEXT, token TEXT, node TEXT HIDDEN, allow_lapsed INTEGER HIDDEN,"
+      " result HIDDEN)",
       sizeof(msg_table), MSG_TABLE_CONSTRAINT, out);
 }
 
@@ -36,7 +38,8 @@ static int read_token(sqlite3_value *v, char out[MSG_OID_HEX + 1], msg_err *err)
 static int acknowledge(msg_table *t, sqlite3_value **columns, msg_err *err) {
   msg_settle how = {.verb = MSG_SETTLE_ACK};
   char id[MSG_OID_HEX + 1], token[MSG_OID_HEX + 1];
-  msg_settle_item item = {0};
+  msg_value result = {0};
+  msg_settle_item item = {.result = &result};
   const char *node = NULL;
   msg_opened *o;
   msg_call call;
@@ -50,9 +53,14 @@ static int acknowledge(msg_table *t, sqlite3_value **columns, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_arg_bool(columns[COLUMN_ALLOW_LAPSED], "column allow_lapsed", &how.allow_lapsed, err);
   if (rc == MSG_OK)
+    rc = msg_value_read(columns[COLUMN_RESULT], &result, err);
+  if (rc == MSG_OK)
+    rc = msg_run_truncate(&result, MSG_RUN_FIELD_MAX, err);
+  if (rc == MSG_OK)
     rc = msg_table_call(t, node, MSG_CALL_WRITE, &o, &call, err);
   if (rc == MSG_OK)
     rc = msg_node_settle(o->node, &call, &how, &item, 1, err);
+  msg_value_clear(&result);
   if (rc != MSG_OK || item.done)
     return rc;
   msg_oid_hex(&item.id, id);

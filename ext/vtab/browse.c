@@ -1,6 +1,7 @@
 #include "ext/vtab/browse.h"
 
 #include "base/mem.h"
+#include "engine/node/policies.h"
 #include "ext/connection/state.h"
 
 int msg_browse_disconnect(sqlite3_vtab *table) {
@@ -161,8 +162,13 @@ int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
   rc = check_not_running(&target, err);
   if (rc == MSG_OK)
     rc = msg_opened_actor(target.opened, &settings, &actor, err);
+  msg_policies *policies = NULL;
+  if (rc == MSG_OK && target.m.exclusive)
+    rc = msg_policies_acquire(target.opened->node, &target.call, &policies, err);
+  actor.policies = policies;
   if (rc == MSG_OK)
     rc = target.call.session->ops->admin.remove(target.call.session, &actor, &target.m.id, err);
+  msg_policies_release(policies);
   if (rc == MSG_OK)
     msg_node_doubt(target.opened->node);
   msg_settings_clear(&settings);

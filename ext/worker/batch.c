@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/patience.h"
 #include "base/str.h"
+#include "engine/node/policies.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/calls.h"
 #include "ext/transaction/unfinished.h"
@@ -21,6 +22,7 @@ typedef struct job {
   char *error;         /* Once this is set, the handler does not run for the message again. */
   bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
   msg_running_job run;
+  msg_value result;
 } job;
 
 /* --- the transaction ----------------------------------------------------------------------- */
@@ -127,33 +129,32 @@ static bool succeeded(const job *j) {
  * because the handler's failure ended it, or because another connection has locked the file. */
 static int handle(const msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
-  msg_value answer = {0};
+  bool wants_result = w->handler.answers || msg_policies_known_to_keep(w->o->node);
   int violations = 0, unused;
   int rc = execute(w, SAVEPOINT, err);
   if (rc != MSG_OK)
     return rc;
   j->run = (msg_running_job){.id = j->m->id};
   w->o->running = &j->run;
-  rc = msg_handler_run(&w->handler, j->m, &answer, err);
+  msg_value_clear(&j->result);
+  rc = msg_handler_run(&w->handler, j->m, wants_result ? &j->result : NULL, err);
   w->o->running = NULL;
   if (rc == MSG_BUSY && (err->native & 0xFF) == SQLITE_BUSY && !msg_worker_locks(w)) {
-    msg_value_clear(&answer);
     msg_clock_sleep_ms(BUSY_PAUSE_MS);
     return MSG_LOCKED;
   }
   sqlite3_db_status(db, SQLITE_DBSTATUS_DEFERRED_FKS, &violations, &unused, 0);
   if (rc == MSG_OK && violations)
     rc = msg_err_set(err, MSG_BACKEND, "FOREIGN KEY constraint failed");
-  if (rc == MSG_OK && sqlite3_get_autocommit(db)) {
-    msg_value_clear(&answer);
+  if (rc == MSG_OK && sqlite3_get_autocommit(db))
     return msg_err_set(err, MSG_MISUSE,
                        "%s: a function in the handler ended the transaction: remove its COMMIT or "
                        "ROLLBACK",
                        w->function);
-  }
-  if (rc == MSG_OK && w->handler.result && succeeded(j))
-    rc = reply(w, j->m, &answer, err);
-  msg_value_clear(&answer);
+  if (rc == MSG_OK && w->handler.answers && succeeded(j))
+    rc = reply(w, j->m, &j->result, err);
+  if (rc == MSG_OK)
+    rc = msg_run_truncate(&j->result, MSG_RUN_FIELD_MAX, err);
   /* A virtual table may write only now. If that fails, the savepoint is already gone. */
   bool can_undo = rc != MSG_OK;
   if (rc == MSG_OK)
@@ -185,7 +186,8 @@ static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs
   size_t count = 0;
   for (size_t i = 0; i < n; i++)
     if (is_open(&jobs[i]))
-      items[count++] = (msg_settle_item){.id = jobs[i].m->id, .token = jobs[i].m->token};
+      items[count++] = (msg_settle_item){
+          .id = jobs[i].m->id, .token = jobs[i].m->token, .result = &jobs[i].result};
   msg_call call;
   msg_settle how = {.verb = verb, .lease_ms = w->lease_ms};
   int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
@@ -211,6 +213,7 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
     msg_settle how = {.verb = MSG_SETTLE_RELEASE,
                       .backoff = true,
                       .refund = j->run.needs_room,
+                      .failed = !j->run.needs_room,
                       .reason = j->error};
     msg_settle_item item = {.id = j->m->id, .token = j->m->token};
     rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
@@ -296,6 +299,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   for (size_t i = 0; i < n; i++) {
     needs_room |= jobs[i].run.needs_room;
     msg_free(jobs[i].error);
+    msg_value_clear(&jobs[i].result);
   }
   msg_free(jobs);
   if (needs_room) /* The full topic's consumers need their turn at the write lock. */

@@ -64,6 +64,7 @@ static const char *find_parameters(struct msg_handler_statement *s) {
 
 int msg_handler_compile(msg_connection *c, const char *function, const char *sql, bool answers,
                         msg_handler *handler, msg_err *err) {
+  handler->answers = answers;
   for (sql = next_statement(sql); *sql; sql = next_statement(sql)) {
     if (msg_grow(&handler->statements, &handler->cap, handler->n + 1,
                  sizeof *handler->statements) != MSG_OK)
@@ -92,7 +93,7 @@ int msg_handler_compile(msg_connection *c, const char *function, const char *sql
     sql += strlen(compiled);
     handler->writes = handler->writes || !sqlite3_stmt_readonly(s->stmt);
     handler->reads_map = handler->reads_map || s->index[MAP];
-    if (answers && sqlite3_column_count(s->stmt) > 0)
+    if (sqlite3_column_count(s->stmt) > 0)
       handler->result = s->stmt;
   }
   if (handler->n == 0)

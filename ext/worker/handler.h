@@ -7,7 +7,8 @@
 typedef struct msg_handler {
   struct msg_handler_statement *statements;
   size_t n, cap;
-  sqlite3_stmt *result; /* The statement that gives the answer; NULL for msg_work. */
+  sqlite3_stmt *result; /* The last statement that returns rows, or NULL. */
+  bool answers;         /* The result is sent as the answer to a request. */
   bool writes, reads_map;
 } msg_handler;
 
@@ -15,8 +16,8 @@ typedef struct msg_handler {
  *  zeroed *handler afterwards, also after a failure. */
 int msg_handler_compile(msg_connection *c, const char *function, const char *sql, bool answers,
                         msg_handler *handler, msg_err *err);
-/** Run all statements for `m`. The caller clears *answer, which stays NULL without a result row.
- *  The text of an error is SQLite's own. */
+/** Run all statements for `m`. Unless `answer` is NULL, it receives the first value of the result,
+ *  if there is a row, and the caller clears it. The text of an error is SQLite's own. */
 int msg_handler_run(const msg_handler *handler, const msg_message *m, msg_value *answer,
                     msg_err *err);
 void msg_handler_clear(msg_handler *handler);

@@ -25,8 +25,8 @@ enum msg_outcome {
 #define MSG_RUN_REPLACED    "replaced"
 #define MSG_RUN_EXPIRED     "expired"
 
-/* A value, result, error or detail is cut to this many bytes. */
-enum { MSG_RUN_FIELD_MAX = 1 << 20 };
+/* A value, result, error or detail is cut to the maximum, or to less if the store needs that. */
+enum { MSG_RUN_FIELD_MAX = 1 << 20, MSG_RUN_FIELD_MIN = 64 };
 
 /* A run borrows its texts. */
 typedef struct msg_run {
@@ -48,9 +48,9 @@ const char *msg_outcome_name(enum msg_outcome outcome);
 /** Return MSG_OUTCOME_NONE for any other text. */
 enum msg_outcome msg_outcome_parse(const char *name);
 
-/** If *v is a text or blob of more than `max` (at least 64) bytes, replace it by an owned one of at
- *  most `max` that ends with "[truncated from N bytes]". Call msg_value_clear afterwards. Cut JSON
- *  becomes plain text. Errors: MSG_NOMEM, which leaves *v as it was. */
+/** If *v is a text or blob of more than `max` (at least MSG_RUN_FIELD_MIN) bytes, replace it by
+ *  an owned one of at most `max` that ends with "[truncated from N bytes]". Call msg_value_clear
+ *  afterwards. Cut JSON becomes plain text. Errors: MSG_NOMEM, which leaves *v as it was. */
 int msg_run_truncate(msg_value *v, size_t max, msg_err *err);
 /** Report whether a value ends with the mark of msg_run_truncate. */
 bool msg_run_is_truncated(const msg_value *v);

@@ -216,6 +216,10 @@ PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, 
      arg, err)
 PASS(claimed, flow.claimed, (msg_session * s, const char *topic, int64_t *out, msg_err *err), topic,
      out, err)
+PASS(history_find, history.find,
+     (msg_session * s, const msg_run_filter *f, msg_runs **out, msg_err *err), f, out, err)
+PASS(history_remove, history.remove,
+     (msg_session * s, const msg_oid *id, const char *key, msg_err *err), id, key, err)
 PASS(counters_enable, counters.enable, (msg_session * s, bool on, msg_err *err), on, err)
 PASS(counters_add, counters.add, (msg_session * s, const msg_tally *t, msg_err *err), t, err)
 PASS(counters_sweep, counters.sweep, (msg_session * s, msg_err *err), err)
@@ -431,6 +435,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.queues = pass_queues,
     .admin.describe = pass_describe,
     .flow.claimed = pass_claimed,
+    .history.find = pass_history_find,
+    .history.remove = pass_history_remove,
     .counters.enable = pass_counters_enable,
     .counters.add = pass_counters_add,
     .counters.sweep = pass_counters_sweep,

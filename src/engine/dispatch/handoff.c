@@ -65,7 +65,8 @@ static int by_delivery_order(const void *a, const void *b) {
 /* The store must deliver what it may already have, and what is subject to rules that it applies. */
 static bool needs_store(const msg_dispatcher *d, const consumer *c, const msg_deferred *e) {
   return e->serial <= d->sealed || msg_policies_match(c->policies, e->message.topic) ||
-         (!c->claim && e->message.delete_after_processing);
+         (c->claim ? msg_policies_keep_ms(c->policies, e->message.topic) > 0
+                   : e->message.delete_after_processing);
 }
 
 /* Records the claim in the entry and appends a copy. Without memory it changes nothing. */
@@ -169,6 +170,21 @@ int msg_handoff_await(msg_use *u, const msg_call *call, const msg_pattern *patte
                       unsigned epoch, msg_list *out, msg_err *err) {
   consumer c = {.use = u, .pattern = pattern, .max = max, .epoch = epoch};
   return take(&c, call, out, err);
+}
+
+int msg_handoff_find(const msg_node *node, const msg_oid *id,
+                     int (*fn)(void *arg, const msg_message *m), void *arg) {
+  msg_dispatcher *d = msg_dispatcher_find(node);
+  if (!d)
+    return MSG_OK;
+  msg_mutex_lock(d->mtx);
+  const msg_deferred *e = d->first;
+  while (e && msg_oid_cmp(&e->message.id, id) != 0)
+    e = e->next;
+  int rc = e ? fn(arg, &e->message) : MSG_OK;
+  msg_mutex_unlock(d->mtx);
+  msg_dispatcher_release(d);
+  return rc;
 }
 
 /* --- settling ------------------------------------------------------------------------------ */

@@ -14,6 +14,9 @@ int msg_handoff_claim(msg_use *u, const msg_call *call, const msg_claim *query, 
 /** Append buffered broadcasts and mark them as seen. A NULL pattern means all subscriptions. */
 int msg_handoff_await(msg_use *u, const msg_call *call, const msg_pattern *pattern, size_t max,
                       unsigned epoch, msg_list *out, msg_err *err);
+/** If the message is buffered, return what `fn` returns. It runs under the buffer's mutex. */
+int msg_handoff_find(const msg_node *node, const msg_oid *id,
+                     int (*fn)(void *arg, const msg_message *m), void *arg);
 /** Unless `elided` is NULL, acknowledge the items in memory and set it, if that is possible for all
  *  of them. Otherwise store those that are buffered, and the caller's own sends. */
 int msg_handoff_settle(msg_use *u, const msg_call *call, msg_settle_item *items, size_t n,

@@ -144,7 +144,7 @@ static int admit(msg_admission *a, msg_session *session, size_t index, msg_err *
   const msg_topic_policy *p = limit_of(a, m);
   if (!p)
     return MSG_OK;
-  msg_limited_topic t = {a->node, session, m->topic, m->sender, p, false};
+  msg_limited_topic t = {a->node, session, m->topic, m->sender, p, false, 0};
   bool drops = p->on_full == MSG_ON_FULL_DROP_OLDEST, exact = msg_session_is_local(session);
   estimate e = {.key = msg_hash_bytes(msg_hash_text(MSG_HASH_INIT, m->topic), p, sizeof *p)};
   bool counts = exact || !reuse_count(&t, &e);
@@ -256,8 +256,13 @@ int msg_admission_enforce(msg_node *node, msg_session *session, const msg_texts 
   msg_policies *policies = NULL;
   int rc = msg_policies_acquire(node, &(msg_call){.session = session}, &policies, err);
   for (size_t i = 0; rc == MSG_OK && i < topics->n; i++) {
-    msg_limited_topic t = {
-        node, session, topics->at[i], node->id, msg_policies_find(policies, topics->at[i]), false};
+    msg_limited_topic t = {node,
+                           session,
+                           topics->at[i],
+                           node->id,
+                           msg_policies_find(policies, topics->at[i]),
+                           false,
+                           msg_policies_keep_ms(policies, topics->at[i])};
     if (t.policy->high_water > 0)
       rc = msg_level_enforce(&t, err);
   }

@@ -158,7 +158,7 @@ static int drop_excess(const msg_limited_topic *t, msg_usage usage, msg_err *err
       rc = measure(t, &usage, err);
     n = at_most(n, usage.depth - high_water);
     if (rc == MSG_OK && n > 0)
-      rc = MSG_STORE(t, t->session, flow.drop, t->topic, ids, n, 0, &dropped, err);
+      rc = MSG_STORE(t, t->session, flow.drop, t->topic, ids, n, t->keep_ms, &dropped, err);
     if (rc != MSG_OK || dropped == 0)
       break;
     msg_deliver_doubt(t->node->store);
@@ -232,7 +232,7 @@ static int update_topics(changed_policy *c, msg_err *err) {
 int msg_level_policy_changed(msg_node *node, msg_session *session, const msg_change *change,
                              msg_err *err) {
   const msg_topic_policy policy = msg_topic_policy_decode(change->body ? change->body : "");
-  changed_policy c = {.limit = {node, session, change->name, node->id, &policy, true}};
+  changed_policy c = {.limit = {node, session, change->name, node->id, &policy, true, 0}};
   bool same = change->body && change->previous && strcmp(change->body, change->previous) == 0;
   if (same || !(msg_session_is_local(session) || (policy.high_water > 0 && has_low_water(&policy))))
     return MSG_OK;

@@ -12,6 +12,7 @@ typedef struct msg_limited_topic {
   const char *topic, *sender;
   const msg_topic_policy *policy;
   bool policy_is_new; /* The policy was just written, and does not come from a cache. */
+  int64_t keep_ms;    /* msg_level_enforce records the jobs that it drops for this long. */
 } msg_limited_topic;
 
 typedef struct msg_level {

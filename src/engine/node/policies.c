@@ -1,5 +1,7 @@
 #include "engine/node/policies.h"
 
+#include <string.h>
+
 #include "engine/node/node_int.h"
 
 /* After a failed read, buffered sends leave the server alone for this long. */
@@ -34,6 +36,7 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   } else if (rc == MSG_OK || rc == MSG_AUTH) {
     rc = MSG_OK;
     cache->due_ms = now_ms + MSG_POLICIES_REFRESH_MS;
+    cache->read_ms = msg_clock_now_ms();
     cache->generation = seen;
     cache->unreachable_until_ms = 0;
   }
@@ -63,5 +66,46 @@ int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **ou
   if (*out)
     (*out)->refs++;
   msg_mutex_unlock(node->mtx);
+  return MSG_OK;
+}
+
+bool msg_policies_known_to_keep(msg_node *node) {
+  if (!node->policies.set)
+    return false;
+  msg_mutex_lock(node->mtx);
+  bool keeps = msg_policies_keep_history(node->policies.set);
+  msg_mutex_unlock(node->mtx);
+  return keeps;
+}
+
+/* Is the node's copy as new as the one that the claim used? A token begins with its time. */
+static bool is_known_since_claim(const msg_node *node, const msg_settle *how, const char *token) {
+  msg_oid id;
+  if (!token)
+    return node->automatic && how->verb != MSG_SETTLE_FREE;
+  return msg_oid_parse(token, &id) &&
+         msg_oid_seconds(&id) * 1000 <= node->policies.read_ms + MSG_POLICIES_REFRESH_MS;
+}
+
+int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_unit *unit,
+                              msg_policies **out, msg_err *err) {
+  const msg_policy_cache *cache = &node->policies;
+  *out = NULL;
+  for (size_t i = 0; i < unit->settle_count; i++) {
+    const struct msg_unit_settle *s = &unit->settles[i];
+    if (s->how.verb == MSG_SETTLE_EXTEND)
+      continue;
+    bool needed = !cache->due_ms || cache->generation != msg_records_generation ||
+                  msg_policies_known_to_keep(node);
+    const char *checked = NULL;
+    for (size_t k = 0; !needed && k < s->n; k++) {
+      const char *token = s->items[k].token;
+      if (!token || !checked || strcmp(token, checked) != 0)
+        needed = !is_known_since_claim(node, &s->how, token);
+      checked = token;
+    }
+    if (needed)
+      return msg_policies_acquire(node, call, out, err);
+  }
   return MSG_OK;
 }

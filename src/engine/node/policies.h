@@ -15,7 +15,8 @@ enum { MSG_POLICIES_MAX = 1000, MSG_POLICIES_REFRESH_MS = 1000 };
 /* A node's copy. The node's mutex guards replacing `set` and taking a reference to it. */
 typedef struct msg_policy_cache {
   msg_policies *_Atomic set;
-  _Atomic int64_t due_ms; /* The monotonic time of the next read; 0 before the first. */
+  _Atomic int64_t due_ms;  /* The monotonic time of the next read; 0 before the first. */
+  _Atomic int64_t read_ms; /* The wall-clock time of the last read. */
   atomic_uint generation;
   _Atomic int64_t unreachable_until_ms; /* Monotonic; see msg_policies_offline. */
 } msg_policy_cache;
@@ -23,6 +24,12 @@ typedef struct msg_policy_cache {
 /** Get the node's policies for a call that is about to write. Release *out afterwards. A buffered
  *  call gets the last known set if the server is unreachable or the node is offline. */
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err);
+/** Whether the last known policies keep history for any topic. This reads nothing. */
+bool msg_policies_known_to_keep(msg_node *node);
+/** Get the policies that decide whether a unit's settlements are recorded. If no history was kept
+ *  when the jobs were claimed, this reads nothing and *out is NULL. */
+int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_unit *unit,
+                              msg_policies **out, msg_err *err);
 /** Whether this call is buffered and must not wait for the server. */
 bool msg_policies_offline(const msg_node *node, const msg_call *call);
 /** A buffered call has failed to reach the server, so the next ones shall not try. */

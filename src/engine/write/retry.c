@@ -89,7 +89,9 @@ static bool keep_within_limit(void *arg, size_t i, const msg_message *job) {
   msg_settle_item item = {.id = job->id, .token = job->token};
   msg_err ignored = MSG_ERR_INIT;
   struct msg_unit_settle settle = {.how = how, .items = &item, .n = 1};
+  l->use->actor.policies = l->set;
   msg_route_store(l->use, l->session, &(msg_unit){.settles = &settle, .settle_count = 1}, &ignored);
+  l->use->actor.policies = NULL;
   return false;
 }
 

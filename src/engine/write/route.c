@@ -135,6 +135,9 @@ static int write_when_admitted(msg_use *u, const msg_call *call, msg_session *se
     writing w = {
         u, unit, {.node = u->node, .call = call, .puts = unit->puts, .n = unit->put_count}};
     int rc = msg_admission_begin(&w.admission, err);
+    for (msg_put *put = unit->puts; put && put < unit->puts + unit->put_count; put++)
+      if (put->message->replaces)
+        put->keep_ms = msg_policies_keep_ms(w.admission.policies, put->message->topic);
     if (rc == MSG_OK)
       rc = w.admission.limited || msg_unit_is_compound(unit)
                ? msg_session_run(session, admit_and_write, &w, err)
@@ -166,10 +169,16 @@ int msg_route_write(msg_use *u, const msg_call *call, msg_session *session, msg_
   routed.buffered = call->buffered || (call->channel && msg_unit_is_compound(unit));
   bool taken = false;
   int rc = dispatch_or_drain(u, &routed, unit, &taken, err);
+  msg_policies *policies = NULL;
+  if (rc == MSG_OK && !taken)
+    rc = msg_policies_for_settling(u->node, &routed, unit, &policies, err);
+  u->actor.policies = policies;
   if (rc == MSG_OK && !taken)
     rc = call->producer && unit->put_count == 1
              ? write_restamped(u, &routed, session, unit, err)
              : write_when_admitted(u, &routed, session, unit, err);
+  u->actor.policies = NULL;
+  msg_policies_release(policies);
   if (rc != MSG_BUSY || !call->holds_file)
     return rc;
 

@@ -6,6 +6,7 @@
 #include "base/str.h"
 #include "store/local/admin/depth.h"
 #include "store/local/admin/flow.h"
+#include "store/local/admin/history.h"
 #include "store/local/admin/records.h"
 #include "store/local/db/connect.h"
 #include "store/local/db/local.h"
@@ -222,6 +223,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .flow.claimed = msg_local_flow_claimed,
     .flow.oldest = msg_local_flow_oldest,
     .flow.drop = msg_local_flow_drop,
+    .history.find = msg_local_history_find,
+    .history.remove = msg_local_history_remove,
     .counters.enable = msg_local_counters_enable,
     .counters.add = msg_local_counters_add,
     .counters.sweep = msg_local_counters_sweep,

@@ -9,6 +9,7 @@
 #include "store/local/db/reading.h"
 #include "store/local/delivery/candidates.h"
 #include "store/local/lifecycle/move.h"
+#include "store/local/lifecycle/runs.h"
 #include "store/local/lifecycle/sets.h"
 
 #define REDRIVE_BATCH "256"
@@ -17,6 +18,7 @@
 
 struct removing {
   const msg_oid *id;
+  const msg_policies *policies;
   int64_t now_ms;
 };
 
@@ -30,14 +32,16 @@ static int remove_work(msg_local_session *s, void *arg, msg_err *err) {
   int rc = msg_local_item_find(s, r->id, &item, err);
   if (rc == MSG_OK)
     rc = msg_local_exec(s, sql_free_key, NULL, err, "i", item.seq);
-  return rc == MSG_OK ? msg_local_item_drop(s, &item, r->now_ms, err) : rc;
+  if (rc != MSG_OK)
+    return rc;
+  return msg_local_item_cancel(s, &item, NULL, msg_policies_keep_ms(r->policies, item.topic),
+                               r->now_ms, err);
 }
 
 int msg_local_remove(msg_session *base, const msg_actor *actor, const msg_oid *id, msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
-  struct removing r = {.id = id, .now_ms = msg_clock_now_ms()};
+  struct removing r = {.id = id, .policies = actor->policies, .now_ms = msg_clock_now_ms()};
   bool backlog;
-  (void)actor;
   int rc = msg_local_sweep(s, r.now_ms, false, &backlog, err);
   return rc == MSG_OK ? msg_local_write(s, "delete", true, remove_work, &r, err) : rc;
 }
@@ -47,6 +51,7 @@ int msg_local_remove(msg_session *base, const msg_actor *actor, const msg_oid *i
 /* What a verb does by topic. */
 struct pass {
   const msg_pattern *pattern;
+  const msg_policies *policies;
   int64_t now_ms;
   int64_t count;
 };
@@ -91,15 +96,46 @@ static int each_topic(msg_local_session *s, struct pass *p, const char *sql_topi
   "@.msg_store_message INDEXED BY msg_store_message_" index " WHERE " where                        \
   " AND queue = ?1 AND topic = ?2"
 
+#define READY_SEQS "SELECT seq FROM @.msg_store_ready WHERE queue = ?1 AND topic = ?2"
+#define PURGE(index, where)                                                                        \
+  {                                                                                                \
+    MSG_LOCAL_TOPICS(where, index), "SELECT seq FROM " IN_TOPIC(index, where),                     \
+        "DELETE FROM " IN_TOPIC(index, where)                                                      \
+  }
+
 /* By state: together they are all but READY and CLAIMED. */
 static const struct {
-  const char *topics, *remove;
-} PURGES[] = {
-    {MSG_LOCAL_TOPICS("state = 2", "mortal"), "DELETE FROM " IN_TOPIC("mortal", "state = 2")},
-    {MSG_LOCAL_TOPICS("state = 7", "dead"), "DELETE FROM " IN_TOPIC("dead", "state = 7")},
-    {MSG_LOCAL_TOPICS("state = 8", "live"), "DELETE FROM " IN_TOPIC("live", "state = 8")},
-    {MSG_LOCAL_TOPICS(MSG_LOCAL_OTHER, "other"), "DELETE FROM " IN_TOPIC("other", MSG_LOCAL_OTHER)},
-};
+  const char *topics, *seqs, *remove;
+} PURGES[] = {PURGE("mortal", "state = 2"), PURGE("dead", "state = 7"), PURGE("live", "state = 8"),
+              PURGE("other", MSG_LOCAL_OTHER)};
+
+static int record_topic(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
+                        msg_err *err) {
+  const msg_local_ending ending = {MSG_OUTCOME_CANCELLED, p->now_ms, MSG_RUN_PURGED,
+                                   .keep_ms = msg_policies_keep_ms(p->policies, topic)};
+  if (ending.keep_ms == 0)
+    return MSG_OK;
+  sqlite3_stmt *stmt = NULL;
+  msg_local_seqs seqs = {0};
+  int rc = msg_local_bound(s, sql, &stmt, err, "tt", s->queue, topic);
+  if (rc == MSG_OK)
+    rc = msg_local_seqs_read(s, stmt, &seqs, err);
+  for (size_t i = 0, n; rc == MSG_OK && i < seqs.n; i += n) {
+    n = msg_local_seqs_run(&seqs.at[i], seqs.n - i);
+    rc = msg_local_runs_add(s, &ending, seqs.at[i], seqs.at[i + n - 1], err);
+  }
+  msg_free(seqs.at);
+  return rc;
+}
+
+static int record_purge(msg_local_session *s, struct pass *p, msg_err *err) {
+  if (!msg_policies_keep_history(p->policies))
+    return MSG_OK;
+  int rc = each_topic(s, p, MSG_LOCAL_TOPICS_READY, READY_SEQS, record_topic, err);
+  for (size_t i = 0; rc == MSG_OK && i < sizeof PURGES / sizeof PURGES[0]; i++)
+    rc = each_topic(s, p, PURGES[i].topics, PURGES[i].seqs, record_topic, err);
+  return rc;
+}
 
 static int purge_lanes(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
                        msg_err *err) {
@@ -125,11 +161,9 @@ static int purge_topic(msg_local_session *s, struct pass *p, const char *sql, co
 
 static int purge_ready(msg_local_session *s, struct pass *p, const char *sql, const char *topic,
                        msg_err *err) {
-  static const char sql_seqs[] =
-      "SELECT seq FROM @.msg_store_ready WHERE queue = ?1 AND topic = ?2";
   sqlite3_stmt *stmt = NULL;
   msg_local_seqs seqs = {0};
-  int rc = msg_local_bound(s, sql_seqs, &stmt, err, "tt", s->queue, topic);
+  int rc = msg_local_bound(s, READY_SEQS, &stmt, err, "tt", s->queue, topic);
   if (rc == MSG_OK)
     rc = msg_local_seqs_read(s, stmt, &seqs, err);
   if (rc == MSG_OK)
@@ -152,7 +186,9 @@ static int purge_work(msg_local_session *s, void *arg, msg_err *err) {
   int rc = msg_local_sets_exist(s, &has_sets, err);
   if (rc != MSG_OK || (has_sets && (rc = msg_local_will_change_sets(s, err)) != MSG_OK))
     return rc;
-  rc = each_topic(s, p, sql_topics, sql_lanes, purge_lanes, err);
+  rc = record_purge(s, p, err);
+  if (rc == MSG_OK)
+    rc = each_topic(s, p, sql_topics, sql_lanes, purge_lanes, err);
   if (rc == MSG_OK)
     rc = each_topic(s, p, sql_topics_ready, sql_ready, purge_ready, err);
   for (size_t i = 0; rc == MSG_OK && i < sizeof PURGES / sizeof PURGES[0]; i++)
@@ -160,10 +196,10 @@ static int purge_work(msg_local_session *s, void *arg, msg_err *err) {
   return rc;
 }
 
-static int run_pass(msg_session *base, const char *what, msg_local_work work,
-                    const msg_pattern *pattern, int64_t *count, msg_err *err) {
+static int run_pass(msg_session *base, const msg_actor *actor, const char *what,
+                    msg_local_work work, const msg_pattern *pattern, int64_t *count, msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
-  struct pass p = {.pattern = pattern, .now_ms = msg_clock_now_ms()};
+  struct pass p = {.pattern = pattern, .policies = actor->policies, .now_ms = msg_clock_now_ms()};
   bool backlog;
   int rc = msg_local_sweep(s, p.now_ms, false, &backlog, err);
   if (rc == MSG_OK)
@@ -175,8 +211,7 @@ static int run_pass(msg_session *base, const char *what, msg_local_work work,
 
 int msg_local_purge(msg_session *base, const msg_actor *actor, const msg_pattern *pattern,
                     int64_t *count, msg_err *err) {
-  (void)actor;
-  return run_pass(base, "purge", purge_work, pattern, count, err);
+  return run_pass(base, actor, "purge", purge_work, pattern, count, err);
 }
 
 /* ---- redrive ---- */
@@ -245,6 +280,5 @@ static int redrive_work(msg_local_session *s, void *arg, msg_err *err) {
 
 int msg_local_redrive(msg_session *base, const msg_actor *actor, const msg_pattern *pattern,
                       int64_t *count, msg_err *err) {
-  (void)actor;
-  return run_pass(base, "redrive", redrive_work, pattern, count, err);
+  return run_pass(base, actor, "redrive", redrive_work, pattern, count, err);
 }

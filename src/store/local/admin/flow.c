@@ -153,7 +153,6 @@ int msg_local_flow_oldest(msg_session *base, const char *topic, const char *send
 
 int msg_local_flow_drop(msg_session *base, const char *topic, const msg_oid *ids, size_t n,
                         int64_t keep_ms, int64_t *dropped, msg_err *err) {
-  (void)keep_ms;
   msg_local_session *s = (msg_local_session *)base;
   (void)topic;
   *dropped = 0;
@@ -161,7 +160,7 @@ int msg_local_flow_drop(msg_session *base, const char *topic, const msg_oid *ids
     msg_local_item item;
     int rc = msg_local_item_find(s, &ids[i], &item, err);
     if (rc == MSG_OK && item.state != MSG_LOCAL_CLAIMED && item.state != MSG_LOCAL_DEAD) {
-      rc = msg_local_item_drop(s, &item, msg_clock_now_ms(), err);
+      rc = msg_local_item_cancel(s, &item, MSG_RUN_DROPPED, keep_ms, msg_clock_now_ms(), err);
       *dropped += rc == MSG_OK;
     }
     if (rc != MSG_OK && rc != MSG_NOTFOUND)

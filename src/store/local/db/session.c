@@ -204,6 +204,30 @@ int msg_local_bind_value(sqlite3_stmt *stmt, int i, const msg_value *v) {
   return sqlite3_bind_null(stmt, i);
 }
 
+int msg_local_column_value(sqlite3_stmt *stmt, int i, msg_value *out, msg_err *err) {
+  int type = sqlite3_column_type(stmt, i);
+  *out = (msg_value){0};
+  if (type == SQLITE_INTEGER)
+    *out = msg_value_int(sqlite3_column_int64(stmt, i));
+  if (type == SQLITE_FLOAT)
+    *out = (msg_value){.type = MSG_REAL, .r = sqlite3_column_double(stmt, i)};
+  if (type != SQLITE_TEXT && type != SQLITE_BLOB)
+    return MSG_OK;
+  out->type = type == SQLITE_TEXT ? MSG_TEXT : MSG_BLOB;
+  out->p =
+      (char *)(type == SQLITE_TEXT ? sqlite3_column_text(stmt, i) : sqlite3_column_blob(stmt, i));
+  bool nomem = !out->p && sqlite3_errcode(sqlite3_db_handle(stmt)) == SQLITE_NOMEM;
+  out->n = (size_t)sqlite3_column_bytes(stmt, i);
+  return nomem ? msg_err_nomem(err) : MSG_OK;
+}
+
+int msg_local_has_table(msg_local_session *s, const char *name, bool *out, msg_err *err) {
+  int rc =
+      sqlite3_table_column_metadata(s->db, s->schema_raw, name, NULL, NULL, NULL, NULL, NULL, NULL);
+  *out = rc == SQLITE_OK;
+  return rc == SQLITE_NOMEM ? msg_err_nomem(err) : MSG_OK;
+}
+
 char *msg_local_column_dup(sqlite3_stmt *stmt, int i, bool *nomem) {
   if (sqlite3_column_type(stmt, i) == SQLITE_NULL)
     return NULL;
@@ -275,12 +299,20 @@ void msg_local_session_release(msg_session *session) {
   s->schema_known = false;
 }
 
+void msg_local_forget_policies(msg_local_session *s) {
+  msg_policies_release(s->history.policies);
+  msg_free(s->history.queue);
+  s->history.policies = NULL;
+  s->history.queue = NULL;
+}
+
 void msg_local_session_close(msg_session *session) {
   msg_local_session *s = (msg_local_session *)session;
   if (!s)
     return;
   msg_local_session_release(session);
   msg_local_horizons_free(s);
+  msg_local_forget_policies(s);
   if (s->own)
     sqlite3_close_v2(s->db);
   msg_free(s->schema);

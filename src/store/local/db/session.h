@@ -53,7 +53,16 @@ typedef struct msg_local_session {
   struct msg_local_horizon
       *horizon; /* horizon.h: how far there is nothing new, by node and pattern */
   size_t horizons;
+  struct {       /* These belong to lifecycle/runs.c. */
+    char *queue; /* Unless it is NULL, this write has read `policies` for that queue. */
+    msg_policies *policies;
+    int added; /* The runs that were written since old ones were last removed. */
+    int64_t swept_at_ms;
+  } history;
 } msg_local_session;
+
+/** Drop the policies that an earlier write has read. */
+void msg_local_forget_policies(msg_local_session *s);
 
 /* ---- statements ---- */
 
@@ -90,8 +99,12 @@ int msg_local_bind_oid(sqlite3_stmt *stmt, int i, const msg_oid *id,
                        char hex[MSG_OID_HEX + 1]); /* hex: storage until reset */
 int msg_local_bind_value(sqlite3_stmt *stmt, int i, const msg_value *v);
 char *msg_local_column_dup(sqlite3_stmt *stmt, int i, bool *nomem); /* NULL for NULL */
+/** Borrow a column's value until the next step. Errors: MSG_NOMEM. */
+int msg_local_column_value(sqlite3_stmt *stmt, int i, msg_value *out, msg_err *err);
 
 /* ---- reading ---- */
+/** Look for a table in the schema as the connection last read it. This runs no statement. */
+int msg_local_has_table(msg_local_session *s, const char *name, bool *out, msg_err *err);
 /** For reading verbs: *exists false when the schema holds no store (then there is nothing to read).
  * Always asks: the host may have rolled the schema back. */
 int msg_local_readable(msg_local_session *s, bool *exists, msg_err *err);

@@ -220,6 +220,7 @@ int msg_local_prepare_commit(msg_session *lent, msg_err *err) {
   int rc = MSG_OK;
   if (s->sets_changed && sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE) {
     sqlite3_int64 rowid = sqlite3_last_insert_rowid(s->db);
+    msg_local_forget_policies(s);
     s->owns_transaction = true; /* It is too late to enlist. */
     rc = s->before_commit(s, NULL, err);
     s->owns_transaction = false;
@@ -262,6 +263,8 @@ static int attempt_many(msg_local_session *s, msg_local_work work, void *arg, ms
 
 static int attempt(msg_local_session *s, bool many, msg_local_work work, void *arg, msg_patience *p,
                    msg_err *err) {
+  if (s->history.queue)
+    msg_local_forget_policies(s);
   /* SQLite refuses to change PRAGMA synchronous inside a transaction. */
   int rc = s->own && sqlite3_get_autocommit(s->db) ? msg_local_habits_keep(s, err) : MSG_OK;
   if (rc == MSG_OK && (many || !s->schema_known))

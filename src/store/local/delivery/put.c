@@ -353,7 +353,8 @@ static int remember_key(msg_local_session *s, const msg_put *item, msg_err *err)
 
 /* Removes the waiting messages that `m`, which is stored already, supersedes. The index is created
  * at first use, so that other sends do not pay for it. */
-static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t now_ms, msg_err *err) {
+static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t keep_ms,
+                         int64_t now_ms, msg_err *err) {
   static const char sql_index[] =
       "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"
       " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL";
@@ -371,7 +372,7 @@ static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t now
     msg_local_item item;
     rc = msg_local_item_load(s, seqs.at[i], &item, err);
     if (rc == MSG_OK && !item.lease)
-      rc = msg_local_item_drop(s, &item, now_ms, err);
+      rc = msg_local_item_cancel(s, &item, MSG_RUN_REPLACED, keep_ms, now_ms, err);
   }
   msg_free(seqs.at);
   return rc;
@@ -403,7 +404,7 @@ static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err 
   if (rc == MSG_OK && msg_message_uses_sets(m))
     rc = msg_local_sets_add(s, m, err);
   if (rc == MSG_OK && m->replaces)
-    rc = drop_replaced(s, m, now_ms, err);
+    rc = drop_replaced(s, m, item->keep_ms, now_ms, err);
   return rc == MSG_OK && remembers ? remember_key(s, item, err) : rc;
 }
 

@@ -13,6 +13,7 @@
 #include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
+#include "store/local/lifecycle/runs.h"
 
 /* Theirs, while the lease holds: by token, else by the node's own name. (A join might scan the
  * leases when statistics found few.) */
@@ -87,6 +88,24 @@ static int extend(msg_local_session *s, struct settling *w, const msg_settle_ite
   return rc == MSG_OK ? msg_local_lease_left(s, item->lease, 1, err) : rc;
 }
 
+static int record(msg_local_session *s, const struct settling *w, const msg_local_item *item,
+                  bool dies, const char *error, const msg_value *result, msg_err *err) {
+  const msg_local_ending ending = {.outcome = msg_history_outcome(w->how, dies),
+                                   .now_ms = w->now_ms,
+                                   .error = error,
+                                   .detail = w->how->detail,
+                                   .results = &result,
+                                   .attempt = item->attempts,
+                                   .policies = w->actor->policies};
+  return msg_local_runs_add(s, &ending, item->seq, item->seq, err);
+}
+
+static int bury(msg_local_session *s, const struct settling *w, const msg_local_item *item,
+                const char *reason, msg_err *err) {
+  int rc = record(s, w, item, true, reason, NULL, err);
+  return rc == MSG_OK ? msg_local_item_set_dead(s, item, reason, w->now_ms, err) : rc;
+}
+
 static int release(msg_local_session *s, struct settling *w, msg_local_item *item, msg_err *err) {
   static const char sql[] = "UPDATE @.msg_store_message SET reason = ?2 WHERE seq = ?1";
   const char *error = w->how->reason;
@@ -100,7 +119,10 @@ static int release(msg_local_session *s, struct settling *w, msg_local_item *ite
     return rc;
   item->attempts -= w->how->refund;
   if (item->attempts >= max_attempts)
-    return msg_local_item_bury(s, item, error ? error : "max_attempts", w->now_ms, err);
+    return bury(s, w, item, error ? error : "max_attempts", err);
+  rc = record(s, w, item, false, error, NULL, err);
+  if (rc != MSG_OK)
+    return rc;
   if (w->how->delay_ms == MSG_DELAY_REQUEUE)
     item->deliver_at_ms = w->now_ms;
   else if (w->how->delay_ms > 0)
@@ -110,11 +132,16 @@ static int release(msg_local_session *s, struct settling *w, msg_local_item *ite
 
 static int settle_owned(msg_local_session *s, struct settling *w, const msg_settle_item *named,
                         msg_local_item *item, msg_err *err) {
+  int rc;
   switch (w->how->verb) {
-  case MSG_SETTLE_ACK: return msg_local_item_drop(s, item, w->now_ms, err);
+  case MSG_SETTLE_ACK:
+    rc = record(s, w, item, false, NULL, named->result, err);
+    return rc == MSG_OK ? msg_local_item_drop(s, item, w->now_ms, err) : rc;
   case MSG_SETTLE_RELEASE: return release(s, w, item, err);
-  case MSG_SETTLE_REJECT: return msg_local_item_bury(s, item, w->how->reason, w->now_ms, err);
-  case MSG_SETTLE_FREE: return msg_local_item_lapse(s, item, w->now_ms, err);
+  case MSG_SETTLE_REJECT: return bury(s, w, item, w->how->reason, err);
+  case MSG_SETTLE_FREE:
+    rc = record(s, w, item, false, MSG_RUN_FREED, NULL, err);
+    return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
   case MSG_SETTLE_EXTEND: return extend(s, w, named, item, err);
   }
   return msg_err_set(err, MSG_INVALID, "unknown way to settle: %d", (int)w->how->verb);
@@ -358,6 +385,27 @@ static int leave_leases(msg_local_session *s, const struct batch *b, msg_err *er
   return rc;
 }
 
+static int record_rows(msg_local_session *s, const struct settling *w, const struct batch *b,
+                       msg_err *err) {
+  if (b->n == 0 || !msg_policies_keep_history(w->actor->policies))
+    return MSG_OK;
+  const msg_value **results = msg_alloc(b->n * sizeof(const msg_value *));
+  if (!results)
+    return msg_err_nomem(err);
+  msg_local_ending ending = {MSG_OUTCOME_DONE, w->now_ms, .policies = w->actor->policies};
+  int rc = MSG_OK;
+  for (size_t i = 0, first = 0; rc == MSG_OK && i < b->n; i++) {
+    results[i] = b->at[i].item->result;
+    if (i + 1 < b->n && b->at[i + 1].seq == b->at[i].seq + 1)
+      continue;
+    ending.results = &results[first];
+    rc = msg_local_runs_add(s, &ending, b->at[first].seq, b->at[i].seq, err);
+    first = i + 1;
+  }
+  msg_free((void *)results);
+  return rc;
+}
+
 static int drop_rows(msg_local_session *s, const struct batch *b, msg_err *err) {
   int64_t *seqs = b->n > 0 ? msg_alloc(b->n * sizeof *seqs) : NULL;
   int rc = MSG_OK;
@@ -385,7 +433,8 @@ static int ack_found(msg_local_session *s, struct settling *w, struct batch *b, 
   if (rc != MSG_OK)
     return rc;
   sort_rows(b);
-  return drop_rows(s, b, err);
+  rc = record_rows(s, w, b, err);
+  return rc == MSG_OK ? drop_rows(s, b, err) : rc;
 }
 
 static int ack_batch(msg_local_session *s, struct settling *w, msg_err *err) {

@@ -20,10 +20,7 @@ static const char SQL_TOPICS[] =
     " AND topic = ?2) FROM @.msg_store_counter WHERE queue = ?1 AND figure = 0 AND topic = ''";
 
 int msg_local_has_counters(msg_local_session *s, bool *out, msg_err *err) {
-  int rc = sqlite3_table_column_metadata(s->db, s->schema_raw, "msg_store_counter", NULL, NULL,
-                                         NULL, NULL, NULL, NULL);
-  *out = rc == SQLITE_OK;
-  return rc == SQLITE_NOMEM ? msg_err_nomem(err) : MSG_OK;
+  return msg_local_has_table(s, "msg_store_counter", out, err);
 }
 
 static int upsert(msg_local_session *s, const char *queue, const char *topic, int figure, int64_t n,

@@ -10,6 +10,7 @@
 #include "store/local/db/reset.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
+#include "store/local/lifecycle/runs.h"
 
 enum msg_local_state msg_local_free_state(const msg_local_item *item, int64_t now_ms) {
   if (item->waiting)
@@ -329,8 +330,23 @@ int msg_local_item_free(msg_local_session *s, msg_local_item *item, int64_t now_
   return (item->grouped ? free_grouped : msg_local_item_place)(s, item, now_ms, err);
 }
 
+int msg_local_item_record(msg_local_session *s, const msg_local_item *item,
+                          enum msg_outcome outcome, const char *error, int64_t now_ms,
+                          msg_err *err) {
+  msg_local_ending ending = {outcome, now_ms, error, .attempt = item->attempts};
+  int rc =
+      item->exclusive ? msg_local_runs_policies(s, item->queue, &ending.policies, err) : MSG_OK;
+  return rc == MSG_OK ? msg_local_runs_add(s, &ending, item->seq, item->seq, err) : rc;
+}
+
 int msg_local_item_bury(msg_local_session *s, const msg_local_item *item, const char *reason,
                         int64_t now_ms, msg_err *err) {
+  int rc = msg_local_item_record(s, item, MSG_OUTCOME_DEAD, reason, now_ms, err);
+  return rc == MSG_OK ? msg_local_item_set_dead(s, item, reason, now_ms, err) : rc;
+}
+
+int msg_local_item_set_dead(msg_local_session *s, const msg_local_item *item, const char *reason,
+                            int64_t now_ms, msg_err *err) {
   static const char sql[] = "UPDATE @.msg_store_message SET state = 7, due = NULL, delete_at = "
                             "NULL, reason = ?2, attempts = ?3 WHERE seq = ?1";
   int rc = leave(s, item, err);
@@ -348,4 +364,11 @@ int msg_local_item_drop(msg_local_session *s, const msg_local_item *item, int64_
     rc = msg_local_exec(s, "DELETE FROM @.msg_store_message WHERE seq = ?1", NULL, err, "i",
                         item->seq);
   return rc == MSG_OK && is_head(item) ? promote(s, item, now_ms, err) : rc;
+}
+
+int msg_local_item_cancel(msg_local_session *s, const msg_local_item *item, const char *error,
+                          int64_t keep_ms, int64_t now_ms, msg_err *err) {
+  const msg_local_ending ending = {MSG_OUTCOME_CANCELLED, now_ms, error, .keep_ms = keep_ms};
+  int rc = msg_local_runs_add(s, &ending, item->seq, item->seq, err);
+  return rc == MSG_OK ? msg_local_item_drop(s, item, now_ms, err) : rc;
 }

@@ -52,9 +52,19 @@ int msg_local_item_find(msg_local_session *s, const msg_oid *id, msg_local_item 
 int msg_local_item_free(msg_local_session *s, msg_local_item *item, int64_t now_ms, msg_err *err);
 /** The same for one that keeps its place in the group. */
 int msg_local_item_place(msg_local_session *s, msg_local_item *item, int64_t now_ms, msg_err *err);
-/** Dead, for `reason`. Dead letters do not expire. */
+/** Record how an attempt or the job ends, if the stored policies keep history for its topic. */
+int msg_local_item_record(msg_local_session *s, const msg_local_item *item,
+                          enum msg_outcome outcome, const char *error, int64_t now_ms,
+                          msg_err *err);
+/** Record a dead run by msg_local_item_record, and call msg_local_item_set_dead. */
 int msg_local_item_bury(msg_local_session *s, const msg_local_item *item, const char *reason,
                         int64_t now_ms, msg_err *err);
+/** Dead, for `reason`. Dead letters do not expire. */
+int msg_local_item_set_dead(msg_local_session *s, const msg_local_item *item, const char *reason,
+                            int64_t now_ms, msg_err *err);
+/** Record the job as cancelled for keep_ms, unless that is 0, and call msg_local_item_drop. */
+int msg_local_item_cancel(msg_local_session *s, const msg_local_item *item, const char *error,
+                          int64_t keep_ms, int64_t now_ms, msg_err *err);
 /** Gone. */
 int msg_local_item_drop(msg_local_session *s, const msg_local_item *item, int64_t now_ms,
                         msg_err *err);

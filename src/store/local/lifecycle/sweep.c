@@ -10,6 +10,7 @@
 #include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
+#include "store/local/lifecycle/runs.h"
 #include "store/local/lifecycle/sets.h"
 
 #define LOOK_PAUSE_MS     5
@@ -103,6 +104,7 @@ struct sweep {
   const struct due *due;
   int64_t now_ms;
   int64_t max_attempts; /* of the lease being ended */
+  const char *cause;    /* Why that lease ends, for the runs of its jobs. */
   int left;             /* rows it may still move */
   int moved;            /* rows it moved */
 };
@@ -145,7 +147,8 @@ static int sweep_delayed(msg_local_session *s, struct sweep *w, msg_err *err) {
 static int move_return(msg_local_session *s, struct sweep *w, msg_local_item *item, msg_err *err) {
   if (item->attempts >= (item->max_attempts ? item->max_attempts : w->max_attempts))
     return msg_local_item_bury(s, item, "max_attempts", w->now_ms, err);
-  return msg_local_item_lapse(s, item, w->now_ms, err);
+  int rc = msg_local_item_record(s, item, MSG_OUTCOME_LOST, w->cause, w->now_ms, err);
+  return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
 }
 
 static void read_lease(sqlite3_stmt *stmt, msg_local_lease *out) {
@@ -191,6 +194,7 @@ static int first_lease(msg_local_session *s, msg_local_lease *out, msg_err *err)
 
 static int sweep_ended(msg_local_session *s, struct sweep *w, msg_err *err) {
   msg_local_lease lease;
+  w->cause = MSG_RUN_LEASE_ENDED;
   int rc = MSG_OK;
   while (rc == MSG_OK && w->left > EXPIRED_MIN) {
     rc = first_lease(s, &lease, err);
@@ -220,6 +224,7 @@ static int sweep_dead(msg_local_session *s, struct sweep *w, const char *process
   static const char sql[] = "DELETE FROM @.msg_store_holder WHERE process = ?1";
   msg_local_lease held[ROWS_MAX];
   size_t n = 0;
+  w->cause = MSG_RUN_WORKER_DIED;
   int rc = find_held(s, process, held, (size_t)(w->left - EXPIRED_MIN), &n, err);
   for (size_t i = 0; rc == MSG_OK && i < n && w->left > EXPIRED_MIN; i++)
     rc = sweep_lease(s, w, &held[i], err);
@@ -229,7 +234,8 @@ static int sweep_dead(msg_local_session *s, struct sweep *w, const char *process
 }
 
 static int move_drop(msg_local_session *s, struct sweep *w, msg_local_item *item, msg_err *err) {
-  return msg_local_item_drop(s, item, w->now_ms, err);
+  int rc = msg_local_item_record(s, item, MSG_OUTCOME_CANCELLED, MSG_RUN_EXPIRED, w->now_ms, err);
+  return rc == MSG_OK ? msg_local_item_drop(s, item, w->now_ms, err) : rc;
 }
 
 /* Up to the row that is the `left`th from the front of the expiry index, so that the statement
@@ -251,22 +257,25 @@ static int find_last(msg_local_session *s, const struct sweep *w, int64_t *at_ms
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-/* Those without group or lanes in one statement. */
+/* One statement removes those without a group or lanes, except jobs that may keep history. */
 static int sweep_expired(msg_local_session *s, struct sweep *w, msg_err *err) {
   static const char sql_plain[] =
       "DELETE FROM @.msg_store_message INDEXED BY msg_store_message_expiry"
       " WHERE delete_at IS NOT NULL AND state <> 6 AND (delete_at, seq) <= (?1, ?2)"
-      " AND grp IS NULL AND recipients IS NULL";
+      " AND grp IS NULL AND recipients IS NULL AND NOT (exclusive AND ?3)";
   static const char sql_rest[] =
       "SELECT seq FROM @.msg_store_message INDEXED BY msg_store_message_expiry"
       " WHERE delete_at IS NOT NULL AND state <> 6 AND delete_at <= ?1"
       " ORDER BY delete_at, seq LIMIT ?2";
   int64_t gone = 0, at_ms, seq;
+  bool has_policies = false;
   int rc = find_last(s, w, &at_ms, &seq, err);
+  if (rc == MSG_OK)
+    rc = msg_local_has_table(s, "msg_store_record", &has_policies, err);
   if (rc == MSG_OK)
     rc = msg_local_count_expired(s, at_ms, seq, err);
   if (rc == MSG_OK)
-    rc = msg_local_exec(s, sql_plain, &gone, err, "ii", at_ms, seq);
+    rc = msg_local_exec(s, sql_plain, &gone, err, "iii", at_ms, seq, (int64_t)has_policies);
   w->moved += (int)gone;
   w->left -= (int)gone;
   sqlite3_stmt *stmt = NULL;
@@ -382,6 +391,8 @@ int msg_local_sweep(msg_local_session *s, int64_t now_ms, bool force, bool *back
   int rc = nothing_there(s, force, &nothing, err);
   if (rc == MSG_OK && !nothing)
     rc = sweep_now(s, now_ms, force, backlog, err);
+  if (rc == MSG_OK && !nothing)
+    rc = msg_local_runs_sweep(s, now_ms, err);
   if (rc != MSG_OK && s->vanished) {
     s->vanished = false;
     rc = MSG_OK;

@@ -1,0 +1,79 @@
+/* msg_status: what has become of one job, as a JSON object. */
+#include "engine/receive/job_status.h"
+#include "ext/connection/nested.h"
+#include "ext/convert/json.h"
+#include "ext/functions/functions.h"
+
+static const char *result_type(const msg_value *result) {
+  return result->json ? "json" : msg_type_name(result->type);
+}
+
+static int result_status(msg_invocation *in, const msg_oid *id, const msg_job_status *s,
+                         msg_err *err) {
+  char hex[MSG_OID_HEX + 1];
+  msg_value result = s->result;
+  result.owned = false;
+  int rc = msg_json_adapt(&result, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_oid_hex(id, hex);
+  /* These are the parameters of MSG_NESTED_STATUS. */
+  const msg_value values[] = {msg_value_text(hex),
+                              msg_value_text(s->topic),
+                              msg_value_text(s->state),
+                              msg_value_int(s->attempts),
+                              result,
+                              msg_value_int(result.json),
+                              msg_value_text(result_type(&s->result)),
+                              msg_value_int(msg_run_is_truncated(&s->result)),
+                              msg_value_text(s->error),
+                              msg_value_text(s->detail),
+                              msg_value_text(s->node),
+                              msg_value_int(s->sent_ms),
+                              msg_value_int(s->started_ms),
+                              msg_value_int(s->finished_ms)};
+  sqlite3_stmt *stmt = NULL;
+  int code = SQLITE_OK;
+  rc = msg_nested_take(in->c, MSG_NESTED_STATUS, &stmt, err);
+  if (rc != MSG_OK)
+    goto done;
+  for (int i = 0; code == SQLITE_OK && i < (int)(sizeof values / sizeof *values); i++)
+    code = msg_bind_value(stmt, i + 1, &values[i], SQLITE_STATIC);
+  if (code == SQLITE_OK)
+    code = sqlite3_step(stmt);
+  if (code == SQLITE_ROW) {
+    sqlite3_result_value(in->ctx, sqlite3_column_value(stmt, 0));
+    sqlite3_result_subtype(in->ctx, 'J');
+  } else {
+    rc = msg_nested_fail(stmt, code, in->name, err);
+  }
+  msg_nested_give(in->c, stmt);
+done:
+  msg_value_clear(&result);
+  return rc;
+}
+
+int msg_run_status(msg_invocation *in, msg_err *err) {
+  const char *text;
+  msg_oid id;
+  int64_t timeout_ms = 0;
+  int rc = msg_in_int(in, 1, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
+  if (rc != MSG_OK || !msg_in_has(in, 0))
+    return rc;
+  rc = msg_in_text(in, 0, "id", &text, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (!msg_oid_parse(text, &id))
+    return msg_arg_oid(in->argv[0], "msg_status: id", &id, err);
+  msg_opened *o;
+  msg_call call;
+  rc = msg_in_call(in, NULL, timeout_ms > 0 ? MSG_CALL_POLL : MSG_CALL_PEEK, &o, &call, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_job_status status = {0};
+  rc = msg_node_job_status(o->node, &call, &id, timeout_ms, &status, err);
+  if (rc == MSG_OK && status.state)
+    rc = result_status(in, &id, &status, err);
+  msg_job_status_clear(&status);
+  return rc;
+}

@@ -1,0 +1,259 @@
+/* msg_runs: the history of the current node's queue. Rows can be read and deleted. */
+#include "base/mem.h"
+#include "ext/connection/state.h"
+#include "ext/host/values.h"
+#include "ext/vtab/tables.h"
+
+enum column {
+  ID,
+  TOPIC,
+  VALUE,
+  ATTEMPT,
+  NODE,
+  SENT_AT,
+  STARTED_AT,
+  FINISHED_AT,
+  OUTCOME,
+  RESULT,
+  ERROR,
+  DETAIL,
+  RUN_KEY /* The job's id, followed by the store's key of the run. */
+};
+
+static const char SCHEMA[] =
+    "CREATE TABLE x(id TEXT, topic TEXT, value, attempt INTEGER, node TEXT, sent_at INTEGER,"
+    " started_at INTEGER, finished_at INTEGER, outcome TEXT, result, error TEXT, detail TEXT,"
+    " run_key TEXT HIDDEN PRIMARY KEY NOT NULL) WITHOUT ROWID";
+
+typedef struct cursor {
+  sqlite3_vtab_cursor base;
+  msg_opened *opened; /* Its `readers` keep it open while there is a listing. */
+  msg_runs *runs;     /* NULL at the end. */
+  msg_run run;
+} cursor;
+
+static int runs_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
+                        sqlite3_vtab **out, char **text) {
+  msg_err err = MSG_ERR_INIT;
+  if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
+    return msg_table_refuse(text, &err);
+  return msg_table_connect(db, aux, SCHEMA, sizeof(msg_table), 0, out);
+}
+
+/* --- planning ------------------------------------------------------------------------------ */
+
+/* The conditions that go to the store, in the order of their arguments. SQLite checks them again,
+ * so the store may return more rows. A plan has one bit for each that it uses. */
+enum condition { BY_ID, BY_TOPIC, FROM, TO, AT, CONDITIONS };
+
+static enum condition condition_of(sqlite3_index_info *info, int i) {
+  const struct sqlite3_index_constraint *c = &info->aConstraint[i];
+  bool equals = c->op == SQLITE_INDEX_CONSTRAINT_EQ;
+  if (!c->usable)
+    return CONDITIONS;
+  if (equals && (c->iColumn == ID || c->iColumn == TOPIC) &&
+      sqlite3_stricmp(sqlite3_vtab_collation(info, i), "BINARY") == 0)
+    return c->iColumn == ID ? BY_ID : BY_TOPIC;
+  if (c->iColumn != FINISHED_AT)
+    return CONDITIONS;
+  if (c->op == SQLITE_INDEX_CONSTRAINT_GT || c->op == SQLITE_INDEX_CONSTRAINT_GE)
+    return FROM;
+  if (c->op == SQLITE_INDEX_CONSTRAINT_LT || c->op == SQLITE_INDEX_CONSTRAINT_LE)
+    return TO;
+  return equals ? AT : CONDITIONS;
+}
+
+static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
+  static const int64_t SELECTIVITY[CONDITIONS] = {500000, 10, 4, 4, 100};
+  int64_t rows = 1000000;
+  unsigned plan = 0;
+  int arguments = 0;
+  (void)table;
+  for (enum condition wanted = BY_ID; wanted < CONDITIONS; wanted++) {
+    int i = 0;
+    while (i < info->nConstraint && condition_of(info, i) != wanted)
+      i++;
+    if (i == info->nConstraint)
+      continue;
+    plan |= 1U << wanted;
+    info->aConstraintUsage[i].argvIndex = ++arguments;
+    rows = rows / SELECTIVITY[wanted] + 1;
+  }
+  info->idxNum = (int)plan;
+  info->estimatedRows = rows;
+  info->estimatedCost = (double)rows;
+  return SQLITE_OK;
+}
+
+/* Errors: MSG_NOTFOUND if no row can meet the condition. */
+static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition, sqlite3_value *arg,
+                  msg_err *err) {
+  msg_value v;
+  int rc = msg_value_read(arg, &v, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (v.type == MSG_NULL)
+    return MSG_NOTFOUND;
+  if (condition == BY_ID) {
+    filter->id = id;
+    return v.type == MSG_TEXT && msg_oid_parse(v.p, id) ? MSG_OK : MSG_NOTFOUND;
+  }
+  if (condition == BY_TOPIC) {
+    filter->topic = v.type == MSG_TEXT ? v.p : NULL;
+    return filter->topic && msg_topic_check(v.p, NULL) != MSG_OK ? MSG_NOTFOUND : MSG_OK;
+  }
+  int type = sqlite3_value_numeric_type(arg);
+  if (type != SQLITE_INTEGER && type != SQLITE_FLOAT)
+    return MSG_OK;
+  int64_t ms = sqlite3_value_int64(arg); /* Rounding a real loses no row: times are integers. */
+  if (condition != TO && ms > filter->from_ms)
+    filter->from_ms = ms;
+  if (condition != FROM && ms < filter->to_ms)
+    filter->to_ms = ms;
+  return filter->from_ms <= filter->to_ms ? MSG_OK : MSG_NOTFOUND;
+}
+
+/* --- reading ------------------------------------------------------------------------------- */
+
+static void stop(cursor *c) {
+  if (!c->runs)
+    return;
+  c->runs->ops->close(c->runs);
+  c->runs = NULL;
+  c->opened->readers--;
+}
+
+static int runs_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
+  (void)table;
+  *out = msg_zalloc(sizeof(cursor));
+  return *out ? SQLITE_OK : SQLITE_NOMEM;
+}
+
+static int runs_close(sqlite3_vtab_cursor *base) {
+  stop((cursor *)base);
+  msg_free(base);
+  return SQLITE_OK;
+}
+
+static int end_or_fail(cursor *c, msg_err *err) {
+  stop(c);
+  return err->rc == MSG_NOTFOUND ? SQLITE_OK : msg_vtab_error(c->base.pVtab, err);
+}
+
+static int runs_next(sqlite3_vtab_cursor *base) {
+  cursor *c = (cursor *)base;
+  msg_err err = MSG_ERR_INIT;
+  if (msg_connection_check_fork(((msg_table *)base->pVtab)->c, &err) != MSG_OK)
+    return msg_vtab_error(base->pVtab, &err);
+  err.rc = c->runs->ops->next(c->runs, &c->run, &err);
+  return err.rc == MSG_OK ? SQLITE_OK : end_or_fail(c, &err);
+}
+
+static int start(cursor *c, unsigned plan, sqlite3_value **argv, msg_err *err) {
+  msg_run_filter filter = MSG_RUN_FILTER_INIT;
+  msg_oid id;
+  msg_call call;
+  for (enum condition condition = BY_ID; condition < CONDITIONS; condition++) {
+    int rc = plan & 1U << condition ? narrow(&filter, &id, condition, *argv++, err) : MSG_OK;
+    if (rc != MSG_OK)
+      return rc;
+  }
+  int rc = msg_table_call((msg_table *)c->base.pVtab, NULL, MSG_CALL_READ, &c->opened, &call, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = call.session->ops->history.find(call.session, &filter, &c->runs, err);
+  c->opened->readers += rc == MSG_OK;
+  return rc;
+}
+
+static int runs_filter(sqlite3_vtab_cursor *base, int plan, const char *text, int argc,
+                       sqlite3_value **argv) {
+  cursor *c = (cursor *)base;
+  msg_err err = MSG_ERR_INIT;
+  (void)text, (void)argc;
+  stop(c);
+  err.rc = start(c, (unsigned)plan, argv, &err);
+  return err.rc == MSG_OK ? runs_next(base) : end_or_fail(c, &err);
+}
+
+static int runs_eof(sqlite3_vtab_cursor *base) {
+  return !((cursor *)base)->runs;
+}
+
+static int runs_column(sqlite3_vtab_cursor *base, sqlite3_context *ctx, int column) {
+  const msg_run *run = &((cursor *)base)->run;
+  char id[MSG_OID_HEX + 1];
+  switch ((enum column)column) {
+  case ID: msg_result_oid(ctx, &run->id); break;
+  case TOPIC: msg_result_text(ctx, run->topic); break;
+  case VALUE: msg_result_value(ctx, &run->value); break;
+  case ATTEMPT: sqlite3_result_int(ctx, run->attempt); break;
+  case NODE: msg_result_text(ctx, run->node); break;
+  case SENT_AT: sqlite3_result_int64(ctx, run->sent_ms); break;
+  case STARTED_AT:
+    if (run->started_ms)
+      sqlite3_result_int64(ctx, run->started_ms);
+    break;
+  case FINISHED_AT: sqlite3_result_int64(ctx, run->finished_ms); break;
+  case OUTCOME: msg_result_text(ctx, msg_outcome_name(run->outcome)); break;
+  case RESULT: msg_result_value(ctx, &run->result); break;
+  case ERROR: msg_result_text(ctx, run->error); break;
+  case DETAIL: msg_result_text(ctx, run->detail); break;
+  case RUN_KEY: {
+    msg_oid_hex(&run->id, id);
+    char *key = sqlite3_mprintf("%s%s", id, run->key);
+    if (!key)
+      return SQLITE_NOMEM;
+    sqlite3_result_text(ctx, key, -1, sqlite3_free);
+  }
+  }
+  return SQLITE_OK;
+}
+
+/* --- deleting ------------------------------------------------------------------------------ */
+
+static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err) {
+  if (argc > 1)
+    return msg_err_set(err, MSG_MISUSE,
+                       "msg_runs takes no INSERT or UPDATE: a run is written when its attempt "
+                       "ends, and DELETE removes it");
+  const char *key;
+  char hex[MSG_OID_HEX + 1];
+  msg_oid id;
+  msg_opened *o;
+  msg_call call;
+  int rc = msg_arg_text(argv[0], "msg_runs: run_key", &key, err);
+  if (rc != MSG_OK)
+    return rc;
+  sqlite3_snprintf(sizeof hex, hex, "%s", key);
+  if (!msg_oid_parse(hex, &id))
+    return MSG_NOTFOUND;
+  rc = msg_table_call((msg_table *)table, NULL, MSG_CALL_WRITE, &o, &call, err);
+  if (rc != MSG_OK)
+    return rc;
+  return call.session->ops->history.remove(call.session, &id, key + MSG_OID_HEX, err);
+}
+
+static int runs_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid) {
+  return msg_table_update(table, argc, argv, rowid, write_row);
+}
+
+static const sqlite3_module MODULE = {
+    .xCreate = runs_connect,
+    .xConnect = runs_connect,
+    .xBestIndex = runs_best_index,
+    .xDisconnect = msg_table_disconnect,
+    .xDestroy = msg_table_disconnect,
+    .xOpen = runs_open,
+    .xClose = runs_close,
+    .xFilter = runs_filter,
+    .xNext = runs_next,
+    .xEof = runs_eof,
+    .xColumn = runs_column,
+    .xUpdate = runs_update,
+    .xBegin = msg_table_begin,
+};
+
+int msg_table_runs_register(msg_connection *c) {
+  return msg_table_register(c, "msg_runs", &MODULE);
+}

@@ -1,0 +1,225 @@
+/* A job moves from a buffer or the outbox to the live messages, and from there to the runs. A look
+ * goes the same way, so it cannot miss a job that moves meanwhile. */
+#include "engine/receive/job_status.h"
+
+#include "base/mem.h"
+#include "engine/dispatch/handoff.h"
+#include "engine/outbox/channel.h"
+
+/* No watch reports the end of a job, so a wait polls after a tenth of the time that it has lasted.
+ * The longest pause lets an interrupt end the wait within 100 ms. */
+enum { PAUSE_SHARE = 10, PAUSE_MIN_MS = 2, PAUSE_MAX_MS = 90 };
+
+#define PENDING "pending"
+
+void msg_job_status_clear(msg_job_status *status) {
+  msg_free(status->topic);
+  msg_free(status->node);
+  msg_free(status->error);
+  msg_free(status->detail);
+  msg_value_clear(&status->result);
+  *status = (msg_job_status){0};
+}
+
+/* Replaces the status by a copy of the run's fields. */
+static int set_status(msg_job_status *out, const char *state, const msg_run *run, msg_err *err) {
+  msg_job_status_clear(out);
+  *out = (msg_job_status){.state = state,
+                          .topic = msg_strdup(run->topic),
+                          .node = msg_strdup(run->node),
+                          .error = msg_strdup(run->error),
+                          .detail = msg_strdup(run->detail),
+                          .attempts = run->attempt,
+                          .sent_ms = run->sent_ms,
+                          .started_ms = run->started_ms,
+                          .finished_ms = run->finished_ms};
+  bool copied = (out->topic || !run->topic) && (out->node || !run->node) &&
+                (out->error || !run->error) && (out->detail || !run->detail);
+  return copied && msg_value_copy(&out->result, &run->result) == MSG_OK ? MSG_OK
+                                                                        : msg_err_nomem(err);
+}
+
+static msg_run run_so_far(const msg_message *job) {
+  return (msg_run){.topic = job->topic,
+                   .node = job->owner,
+                   .attempt = job->attempts,
+                   .sent_ms = job->timestamp_ms,
+                   .started_ms = job->since_ms,
+                   .error = job->reason};
+}
+
+/* --- before the store ---------------------------------------------------------------------- */
+
+typedef struct search {
+  const msg_oid *id;
+  msg_job_status *out;
+  bool found; /* This can be true without a state: the job is done, and keeps no history. */
+  msg_err *err;
+} search;
+
+static int note_unstored(void *arg, const msg_message *job) {
+  search *s = arg;
+  const msg_run run = run_so_far(job);
+  s->found = true;
+  const char *state = job->state == MSG_STATE_CLAIMED ? msg_state_name(job->state) : PENDING;
+  return job->exclusive ? set_status(s->out, state, &run, s->err) : MSG_OK;
+}
+
+/* An acknowledgement in the outbox always takes effect. Any other settlement may come too late. */
+static int note_record(search *s, const msg_record *record) {
+  if (record->change.kind || msg_oid_cmp(&record->message.id, s->id) != 0)
+    return MSG_OK;
+  if (!record->settles)
+    return note_unstored(s, &record->message);
+  if (record->how.verb != MSG_SETTLE_ACK)
+    return MSG_OK;
+  s->found = true;
+  msg_run run = run_so_far(&record->message);
+  run.result = record->result;
+  run.finished_ms = record->settled_ms;
+  return record->keep_ms ? set_status(s->out, msg_outcome_name(MSG_OUTCOME_DONE), &run, s->err)
+                         : MSG_OK;
+}
+
+static int note_entry(void *arg, const msg_pending *entry) {
+  if (!entry->record || (entry->refused && entry->record->settles))
+    return MSG_OK;
+  return note_record(arg, entry->record);
+}
+
+static int look_at_channel(msg_channel *channel, search *s) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  const msg_write *own = msg_buffer_find_id(buffer, channel->store, s->id, false);
+  if (!own)
+    own = msg_buffer_find_id(buffer, channel->store, s->id, true);
+  int rc = own ? note_record(s, &own->record) : MSG_OK;
+  s->out->final = s->found && own && own->record.settles;
+  if (rc != MSG_OK || s->found || !channel->settings.outbox)
+    return rc;
+  return msg_channel_pending(channel, note_entry, s, s->err);
+}
+
+/* --- in the store -------------------------------------------------------------------------- */
+
+static bool removes_job(enum msg_outcome outcome) {
+  return outcome == MSG_OUTCOME_DONE || outcome == MSG_OUTCOME_CANCELLED;
+}
+
+/* The live job says most. Its latest failure adds the detail, and a dead letter's last attempt. */
+static int note_run(const msg_message *job, const msg_run *run, msg_job_status *out, msg_err *err) {
+  if (!job && removes_job(run->outcome))
+    return set_status(out, msg_outcome_name(run->outcome), run, err);
+  if (!job || !job->reason || removes_job(run->outcome) || run->outcome == MSG_OUTCOME_LOST)
+    return MSG_OK;
+  msg_run merged = run_so_far(job);
+  merged.detail = run->detail;
+  if (job->state == MSG_STATE_DEAD && run->outcome == MSG_OUTCOME_DEAD) {
+    merged.node = run->node;
+    merged.started_ms = run->started_ms;
+    merged.finished_ms = run->finished_ms;
+  }
+  return set_status(out, out->state, &merged, err);
+}
+
+static int look_at_runs(msg_use *u, msg_session *session, const msg_message *job, search *s) {
+  msg_run_filter filter = MSG_RUN_FILTER_INIT;
+  msg_runs *runs = NULL;
+  msg_run run;
+  filter.id = s->id;
+  int rc = MSG_STORE(u, session, history.find, &filter, &runs, s->err);
+  if (rc != MSG_OK)
+    return rc;
+  while (rc == MSG_OK && (rc = runs->ops->next(runs, &run, s->err)) == MSG_OK)
+    rc = note_run(job, &run, s->out, s->err);
+  runs->ops->close(runs);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+/* A job whose lifetime has ended looks as it will after the sweep. */
+static int note_expired(msg_session *session, const msg_message *job, search *s) {
+  msg_policies *policies = NULL;
+  int rc = msg_policies_load(session, &policies, s->err);
+  bool keeps = msg_policies_keep_ms(policies, job->topic) > 0;
+  msg_policies_release(policies);
+  if (!keeps)
+    return rc;
+  msg_run run = run_so_far(job);
+  run.error = MSG_RUN_EXPIRED;
+  run.finished_ms = job->delete_at_ms;
+  return set_status(s->out, msg_outcome_name(MSG_OUTCOME_CANCELLED), &run, s->err);
+}
+
+static int look_at_store(msg_use *u, msg_session *session, search *s) {
+  msg_message job = MSG_MESSAGE_INIT;
+  int rc = MSG_STORE(u, session, get, s->id, &job, s->err);
+  if (rc != MSG_OK && rc != MSG_NOTFOUND)
+    return rc;
+  bool live = false;
+  if (rc == MSG_NOTFOUND || !job.exclusive || job.state == MSG_STATE_PROCESSED) {
+    rc = look_at_runs(u, session, NULL, s);
+  } else if (job.state == MSG_STATE_EXPIRED) {
+    rc = note_expired(session, &job, s);
+  } else {
+    const msg_run run = run_so_far(&job);
+    live = true;
+    rc = set_status(s->out, msg_state_name(job.state), &run, s->err);
+    if (rc == MSG_OK && job.reason)
+      rc = look_at_runs(u, session, &job, s);
+  }
+  s->out->final = live ? job.state == MSG_STATE_DEAD : s->out->state != NULL;
+  msg_message_clear(&job);
+  return rc;
+}
+
+static int look(msg_use *u, const msg_call *call, search *s) {
+  msg_store *store = u->node->store;
+  msg_job_status_clear(s->out);
+  s->found = false;
+  int rc = msg_handoff_find(u->node, s->id, note_unstored, s);
+  if (rc == MSG_OK && !s->found && call->channel)
+    rc = look_at_channel(call->channel, s);
+  if (rc != MSG_OK || s->found)
+    return rc;
+  if (msg_store_has(store, MSG_CAP_SERVER) && (rc = store->ops->connect(store, s->err)) != MSG_OK)
+    return rc;
+  return look_at_store(u, msg_call_looks(call), s);
+}
+
+/* --- waiting ------------------------------------------------------------------------------- */
+
+/* A wait outlasts a locked file and an unreachable server. */
+static int look_until_final(const msg_wait *w, search *s) {
+  const msg_channel *channel = w->call->channel;
+  for (;;) {
+    int rc = look(w->use, w->call, s);
+    int64_t now_ms = msg_clock_mono_ms(), left_ms = w->deadline_ms - now_ms;
+    bool may_change = rc == MSG_OK ? !s->out->final : rc == MSG_BUSY || rc == MSG_UNAVAILABLE;
+    if (!may_change || left_ms <= 0)
+      return rc;
+    if (w->call->blind ||
+        (channel && msg_buffer_find_id(&channel->txn->buffer, channel->store, s->id, false)))
+      return msg_wait_blind(w->verb, w->topic, s->err);
+    int64_t pause_ms = PAUSE_MIN_MS + (now_ms - w->begin_ms) / PAUSE_SHARE;
+    pause_ms = pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS;
+    msg_clock_sleep_ms(pause_ms < left_ms ? pause_ms : left_ms);
+    rc = msg_wait_probe(w, s->err);
+    if (rc != MSG_OK)
+      return rc;
+  }
+}
+
+int msg_node_job_status(msg_node *node, msg_call *call, const msg_oid *id, int64_t timeout_ms,
+                        msg_job_status *out, msg_err *err) {
+  char hex[MSG_OID_HEX + 1];
+  msg_use u;
+  msg_wait wait;
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_oid_hex(id, hex);
+  rc = msg_wait_begin(&wait, &u, call, "msg_status", hex, timeout_ms, err);
+  if (rc == MSG_OK)
+    rc = look_until_final(&wait, &(search){.id = id, .out = out, .err = err});
+  msg_use_end(&u);
+  return rc;
+}

@@ -1,0 +1,230 @@
+#include "store/local/lifecycle/runs.h"
+
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/mem.h"
+#include "store/in_transit.h"
+#include "store/local/db/reading.h"
+#include "store/local/lifecycle/lease.h"
+
+#define EXPIRES_MAX_MS ((INT64_MAX >> MSG_LOCAL_RUN_BITS) - 1000000)
+
+/* Writers remove up to twice as many rows as they add, so they keep up at any rate. */
+enum { PRUNE_EVERY = 128, PRUNE_BATCH = 2 * PRUNE_EVERY, SWEEP_PAUSE_MS = 1000 };
+
+/* The indexes are constraints, because CREATE INDEX would expire the host's statements. NOT NULL
+ * would make SQLite keep a statement journal for each insert. */
+static const char SQL_CREATE[] =
+    "CREATE TABLE IF NOT EXISTS @.msg_store_run(seq INTEGER PRIMARY KEY, id TEXT, token TEXT,"
+    " queue TEXT, topic TEXT, outcome INTEGER, attempt INTEGER, node TEXT, sent_at INTEGER,"
+    " started_at INTEGER, finished_at INTEGER, json INTEGER, error TEXT, detail TEXT, result,"
+    " value, UNIQUE(id, token), UNIQUE(queue, topic, finished_at, seq))";
+
+/* --- removing old runs --------------------------------------------------------------------- */
+
+static int prune(msg_local_session *s, void *now_ms, msg_err *err) {
+  static const char sql[] =
+      "DELETE FROM @.msg_store_run NOT INDEXED WHERE seq < coalesce((SELECT seq"
+      " FROM @.msg_store_run NOT INDEXED WHERE seq < ?1 ORDER BY seq LIMIT 1 OFFSET ?2), ?1)";
+  int64_t end = (*(int64_t *)now_ms + 1) << MSG_LOCAL_RUN_BITS, removed = 0;
+  int rc = msg_local_exec(s, sql, &removed, err, "ii", end, (int64_t)PRUNE_BATCH);
+  s->history.added = 0;
+  if (removed == PRUNE_BATCH)
+    s->history.swept_at_ms = 0;
+  return rc;
+}
+
+int msg_local_runs_sweep(msg_local_session *s, int64_t now_ms, msg_err *err) {
+  static const char sql[] = "SELECT min(seq) FROM @.msg_store_run NOT INDEXED";
+  if (now_ms >= s->history.swept_at_ms && now_ms < s->history.swept_at_ms + SWEEP_PAUSE_MS)
+    return MSG_OK;
+  s->history.swept_at_ms = now_ms;
+  sqlite3_stmt *stmt = NULL;
+  bool exists = false;
+  int64_t first = 0;
+  int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
+  if (rc != MSG_OK || !exists)
+    return rc;
+  rc = msg_local_stmt(s, sql, &stmt, err);
+  if (rc == MSG_OK)
+    rc = msg_local_number(s, stmt, &first, err);
+  if (rc == MSG_OK && first > 0 && first >> MSG_LOCAL_RUN_BITS <= now_ms)
+    rc = msg_local_try_write(s, "sweep", true, prune, &now_ms, err);
+  return rc == MSG_BUSY || rc == MSG_AUTH ? MSG_OK : rc;
+}
+
+/* --- writing one run ----------------------------------------------------------------------- */
+
+/* What the consecutive runs of one call share. */
+typedef struct writer {
+  const msg_local_ending *ending;
+  int64_t expires_ms, seq; /* These belong to the previous run; seq is 0 before the first. */
+  int64_t lease;
+  msg_message claim; /* It has the owner, token and start of that lease. */
+} writer;
+
+static int choose_seq(msg_local_session *s, writer *w, int64_t keep_ms, msg_err *err) {
+  static const char sql[] = "SELECT max(seq) FROM @.msg_store_run NOT INDEXED WHERE seq < ?1";
+  int64_t expires_ms = msg_clock_add(w->ending->now_ms, keep_ms);
+  if (expires_ms > EXPIRES_MAX_MS)
+    expires_ms = EXPIRES_MAX_MS;
+  if (expires_ms == w->expires_ms && ++w->seq >> MSG_LOCAL_RUN_BITS == expires_ms)
+    return MSG_OK;
+  w->expires_ms = expires_ms;
+  for (;; expires_ms++) { /* A huge purge can use up the numbers of a millisecond. */
+    int64_t first = expires_ms << MSG_LOCAL_RUN_BITS, end = (expires_ms + 1) << MSG_LOCAL_RUN_BITS;
+    int64_t last = 0;
+    sqlite3_stmt *stmt = NULL;
+    int rc = msg_local_bound(s, sql, &stmt, err, "i", end);
+    if (rc == MSG_OK)
+      rc = msg_local_number(s, stmt, &last, err);
+    w->seq = last < first ? first : last + 1;
+    if (rc != MSG_OK || w->seq < end)
+      return rc;
+  }
+}
+
+static int read_claim(msg_local_session *s, writer *w, int64_t lease, msg_err *err) {
+  if (lease == w->lease)
+    return MSG_OK;
+  w->lease = lease;
+  msg_message_clear(&w->claim);
+  return lease ? msg_local_lease_show(s, lease, &w->claim, err) : MSG_OK;
+}
+
+/* The fields that may be cut, in the order of their parameters. */
+enum { ERROR, DETAIL, RESULT, VALUE, FIELDS };
+
+/* The columns that msg_local_runs_add selects. */
+enum { SEQ, ID, QUEUE, TOPIC, SENT_AT, LEASE, ATTEMPTS, IN_TRANSIT, JSON, STORED_VALUE };
+
+/* A later ending of the same claim replaces the run that said it was lost. */
+static int insert(msg_local_session *s, const writer *w, sqlite3_stmt *job,
+                  const msg_value fields[FIELDS], msg_err *err) {
+  static const char sql[] = "INSERT OR REPLACE INTO @.msg_store_run"
+                            " VALUES(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
+  const msg_local_ending *e = w->ending;
+  const char *id = (const char *)sqlite3_column_text(job, ID);
+  const char *queue = (const char *)sqlite3_column_text(job, QUEUE);
+  if (!id || !queue)
+    return msg_err_nomem(err);
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "ittttiitiiii", w->seq, id,
+                           w->claim.token[0] ? w->claim.token : NULL, queue,
+                           sqlite3_column_text(job, TOPIC), (int64_t)e->outcome,
+                           e->attempt ? (int64_t)e->attempt : sqlite3_column_int64(job, ATTEMPTS),
+                           w->claim.owner, sqlite3_column_int64(job, SENT_AT), w->claim.since_ms,
+                           e->now_ms, (int64_t)(fields[VALUE].json + 2 * fields[RESULT].json));
+  if (rc != MSG_OK)
+    return rc;
+  int first = sqlite3_bind_parameter_count(stmt) - FIELDS + 1, code = SQLITE_OK;
+  for (int i = 0; code == SQLITE_OK && i < FIELDS; i++)
+    code = msg_local_bind_value(stmt, first + i, &fields[i]);
+  if (code == SQLITE_OK)
+    return msg_local_run(s, stmt, err);
+  msg_local_done(s, stmt);
+  return msg_local_fail(s, code, s->what, err);
+}
+
+/* A row must stay within the host's SQLITE_LIMIT_LENGTH, even if the file stores UTF-16. */
+static size_t field_max(const msg_local_session *s) {
+  int max = sqlite3_limit(s->db, SQLITE_LIMIT_LENGTH, -1) / 16;
+  if (max < MSG_RUN_FIELD_MIN)
+    return MSG_RUN_FIELD_MIN;
+  return max < MSG_RUN_FIELD_MAX ? (size_t)max : MSG_RUN_FIELD_MAX;
+}
+
+static int add_run(msg_local_session *s, writer *w, sqlite3_stmt *job, int64_t keep_ms,
+                   const msg_value *result, msg_err *err) {
+  msg_value fields[FIELDS] = {msg_value_text(w->ending->error), msg_value_text(w->ending->detail)};
+  if (result)
+    fields[RESULT] = *result;
+  fields[RESULT].owned = false;
+  int rc = msg_local_column_value(job, STORED_VALUE, &fields[VALUE], err);
+  fields[VALUE].json = sqlite3_column_int(job, JSON) != 0;
+  size_t max = field_max(s);
+  for (int i = 0; rc == MSG_OK && i < FIELDS; i++)
+    rc = msg_run_truncate(&fields[i], max, err);
+  if (rc != MSG_OK)
+    goto done;
+  rc = read_claim(s, w, sqlite3_column_int64(job, LEASE), err);
+  if (rc != MSG_OK)
+    goto done;
+  rc = choose_seq(s, w, keep_ms, err);
+  if (rc != MSG_OK)
+    goto done;
+  rc = insert(s, w, job, fields, err);
+  if (rc == MSG_OK && ++s->history.added >= PRUNE_EVERY)
+    rc = prune(s, &(int64_t){w->ending->now_ms}, err);
+done:
+  for (int i = 0; i < FIELDS; i++)
+    msg_value_clear(&fields[i]);
+  return rc;
+}
+
+/* --- endings ------------------------------------------------------------------------------- */
+
+static int create_table(msg_local_session *s, msg_err *err) {
+  bool exists = false;
+  int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
+  return rc != MSG_OK || exists ? rc : msg_local_exec(s, SQL_CREATE, NULL, err, "");
+}
+
+int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int64_t first,
+                       int64_t last, msg_err *err) {
+  /* clang-format off */
+  static const char sql[] =
+      "SELECT seq, id, queue, topic, timestamp, " MSG_LOCAL_CLAIM("lease", "m.seq") ","
+      " coalesce(" MSG_LOCAL_CLAIM("attempts", "m.seq") ", attempts),"
+      " state = 7 AND reason IS '" MSG_REASON_IN_TRANSIT "', json, value"
+      " FROM @.msg_store_message AS m NOT INDEXED WHERE seq BETWEEN ?1 AND ?2 AND exclusive";
+  /* clang-format on */
+  if (ending->outcome == MSG_OUTCOME_NONE ||
+      (!ending->keep_ms && !msg_policies_keep_history(ending->policies)) ||
+      (ending->error && strcmp(ending->error, MSG_REASON_IN_TRANSIT) == 0))
+    return MSG_OK;
+  writer w = {.ending = ending, .claim = MSG_MESSAGE_INIT};
+  sqlite3_stmt *job = NULL;
+  int rc = create_table(s, err);
+  if (rc == MSG_OK)
+    rc = msg_local_bound(s, sql, &job, err, "ii", first, last);
+  while (rc == MSG_OK && (rc = msg_local_row(s, job, err)) == MSG_OK) {
+    const char *topic = (const char *)sqlite3_column_text(job, TOPIC);
+    int64_t keep_ms =
+        ending->keep_ms ? ending->keep_ms : msg_policies_keep_ms(ending->policies, topic);
+    int64_t at = sqlite3_column_int64(job, SEQ) - first;
+    if (!topic)
+      rc = msg_err_nomem(err);
+    else if (keep_ms > 0 && !sqlite3_column_int(job, IN_TRANSIT))
+      rc = add_run(s, &w, job, keep_ms, ending->results ? ending->results[at] : NULL, err);
+  }
+  msg_local_done(s, job);
+  msg_message_clear(&w.claim);
+  /* Turning history on must not stop a host whose authorizer does not know the table. */
+  return rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
+}
+
+int msg_local_runs_policies(msg_local_session *s, const char *queue, const msg_policies **out,
+                            msg_err *err) {
+  *out = s->history.policies;
+  if (s->history.queue && strcmp(s->history.queue, queue) == 0)
+    return MSG_OK;
+  *out = NULL;
+  msg_local_forget_policies(s);
+  bool exists = false;
+  int rc = msg_local_has_table(s, "msg_store_record", &exists, err);
+  if (rc != MSG_OK || !exists)
+    return rc;
+  char *own_queue = s->queue, *other_queue = msg_strdup(queue);
+  const char *what = s->what;
+  if (!other_queue)
+    return msg_err_nomem(err);
+  s->queue = other_queue;
+  rc = msg_policies_load(&s->base, &s->history.policies, err);
+  s->queue = own_queue;
+  s->what = what;
+  s->history.queue = other_queue;
+  *out = s->history.policies;
+  return rc == MSG_AUTH ? MSG_OK : rc;
+}
