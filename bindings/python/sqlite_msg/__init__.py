@@ -16,6 +16,7 @@ from ._messages import (
 from ._options import Duration
 from ._results import JobCancelled, JobFailed, cancel, result, result_async, status
 from ._subscription import Message, Subscription, subscribe
+from ._tasks import Task, TaskJob, Tasks
 from ._worker import Job, Snooze, Worker, serve, work
 
 __all__ = [
@@ -27,6 +28,9 @@ __all__ = [
     "Payload",
     "Snooze",
     "Subscription",
+    "Task",
+    "TaskJob",
+    "Tasks",
     "Value",
     "Worker",
     "answers",

@@ -4,10 +4,11 @@ import asyncio
 import json
 import sqlite3
 from collections.abc import Awaitable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TypeVar
 
-from ._connection import query
+from ._connection import load, query
+from ._transaction import commit, is_autocommit, rollback
 from ._worker import Job
 
 T = TypeVar("T")
@@ -46,32 +47,33 @@ def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:
     One row for `pattern`, which matches the topic, serves all of its topics. The topic gets a row of
     its own if other policies set keep_ms, since the pattern's row might override them.
     """
-    policies = query(
-        db,
-        "SELECT CASE WHEN topic GLOB '/?*/' THEN ?1 REGEXP substr(topic, 2, length(topic) - 2) "
-        "ELSE ?1 GLOB topic END FROM msg_policies WHERE keep_ms IS NOT NULL",
-        topic,
-    )
-    if (1,) in policies:
+    policies = query(db, "SELECT topic, ? GLOB topic FROM msg_policies WHERE keep_ms IS NOT NULL", topic)
+    if any(_matches_regex(topic, name) if name.startswith("/") else matches for name, matches in policies):
         return
     row = topic if policies else pattern
     query(db, "UPDATE msg_policies SET keep_ms = ? WHERE topic = ? AND keep_ms IS NULL", _KEEP, row)
     query(db, "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", row, _KEEP)
 
 
+def _matches_regex(topic: str, pattern: str) -> bool:
+    """Ask the extension on an empty queue, because Python's regular expressions differ."""
+    with closing(sqlite3.connect(":memory:")) as db:
+        load(db, "local", offline=False, journal_mode="memory")
+        query(db, "SELECT msg_enqueue(?, NULL)", topic)
+        return bool(query(db, "SELECT msg_purge(?)", pattern)[0][0])
+
+
 @contextmanager
 def all_or_nothing(db: sqlite3.Connection) -> Iterator[None]:
     """Undo the body's sends if it fails. They commit when a single send would have committed."""
-    implicit = db.isolation_level is not None and getattr(db, "autocommit", None) is not True
     if not db.in_transaction:
         query(db, "BEGIN IMMEDIATE")
-        if not implicit:
+        if is_autocommit(db):
             try:
                 yield
-                query(db, "COMMIT")
+                commit(db)
             finally:
-                if db.in_transaction:
-                    query(db, "ROLLBACK")
+                rollback(db)
             return
     query(db, "SAVEPOINT sqlite_msg")
     try:

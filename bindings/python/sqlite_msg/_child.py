@@ -7,17 +7,20 @@ import signal
 import sys
 import threading
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection
 from typing import Literal, NamedTuple
 
+from ._run import Outcome
 from ._worker import Job, Worker
 
 _log = logging.getLogger("sqlite_msg")
+_pid = os.getpid()
 
 
 class Running(NamedTuple):
-    """The report that the process has started a job."""
+    """The report of the process's job. It has a timeout only while the job's own code runs."""
 
     id: str
     token: str
@@ -33,6 +36,7 @@ class SupervisedWorker(Worker):
     """A worker that logs a line for each job, and tells its supervisor what it is running."""
 
     _pipe: Connection | None = None
+    _started_at = 0.0
 
     def _name_of(self, job: Job) -> str:
         """Return what the log calls the job. This must not raise."""
@@ -40,19 +44,33 @@ class SupervisedWorker(Worker):
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         self._started_at = time.monotonic()
-        if self._pipe:
-            self._pipe.send(Running(job.id, job.token, self._name_of(job), job.attempts, timeout_ms))
+        self._running = Running(job.id, job.token, self._name_of(job), job.attempts, timeout_ms)
 
-    def _ended(self, job: Job, outcome: str, error: BaseException | None) -> None:
-        if self._pipe:
-            self._pipe.send("idle")
+    @contextmanager
+    def _around(self, job: Job) -> Iterator[None]:
+        self._report(self._running)
+        try:
+            yield
+        finally:  # A wait for the write lock may be the fault of another process.
+            self._report(self._running._replace(timeout_ms=None))
+
+    def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
+        self._report("idle")
         failed = outcome in ("failed", "lost")
         _log.log(
             logging.ERROR if failed else logging.INFO,
-            "%s %s: %s after %.3f s (attempt %d)",
-            *(self._name_of(job), job.id, outcome, time.monotonic() - self._started_at, job.attempts),
+            "%s %s (attempt %d) %s after %.3f s",
+            self._name_of(job),
+            job.id,
+            job.attempts,
+            outcome,
+            time.monotonic() - self._started_at,
             exc_info=error if failed else None,
         )
+
+    def _report(self, report: Report) -> None:
+        if self._pipe and _is_original():
+            self._pipe.send(report)
 
 
 class Child:
@@ -97,7 +115,13 @@ def main(pipe: Connection) -> None:
         work(child)
         ending = "finished"
     finally:
-        pipe.send(ending)
+        if _is_original():
+            pipe.send(ending)
+
+
+def _is_original() -> bool:
+    """Tell the worker process from a copy that a job has forked, which must not report."""
+    return os.getpid() == _pid
 
 
 def _end_with_supervisor() -> None:

@@ -17,6 +17,7 @@ from contextlib import closing, suppress
 from multiprocessing import Pipe
 from multiprocessing.connection import wait
 
+from ._attempt import timeout_reason
 from ._child import Child, Report, Running, configure_logging, kill_group
 from ._connection import query
 from ._signals import on_shutdown_signal
@@ -66,16 +67,17 @@ def supervise(work: Work, connect: Connect, *, processes: int = 1, burst: bool =
     """
     configure_logging()
     slots = [_Slot(work, connect, burst) for _ in range(processes)]
-
-    def stop() -> None:
-        for slot in slots:
-            slot.stopping = True
-
+    signalled = threading.Event()
     try:
-        with on_shutdown_signal(stop):
-            while active := [slot for slot in slots if slot.step()]:
-                processes_now = [slot.process for slot in active if slot.process]
-                wait([each.pipe for each in processes_now if not each.pipe.closed], _POLL_S)
+        with on_shutdown_signal(signalled.set):
+            while [slot for slot in slots if slot.step()]:
+                pipes = [slot.process.pipe for slot in slots if slot.process]
+                wait([pipe for pipe in pipes if not pipe.closed], _POLL_S)
+                if signalled.is_set():
+                    signalled.clear()
+                    for slot in slots:
+                        slot.stop()
+                    _log.info("Stopping after the running jobs. A second signal kills them.")
     finally:
         for slot in slots:
             if slot.process:
@@ -91,7 +93,6 @@ class _Process:
         self.deadline: float | None = None
         self.finished = False  # Its worker has returned, as opposed to a job that called exit().
         self._stable_at = time.monotonic() + _STABLE_S
-        self._told_to_stop = False
         self.pipe, theirs = Pipe()
         with theirs:
             self.popen = subprocess.Popen(
@@ -115,9 +116,7 @@ class _Process:
 
     def stop(self) -> None:
         """Ask the process to finish its job. A signal could be its second one, which ends it."""
-        if not self._told_to_stop:
-            self._told_to_stop = True
-            self._send("stop")
+        self._send("stop")
 
     def close(self) -> int:
         """Kill what is left of the process group, and return the exit status of the process."""
@@ -148,7 +147,7 @@ class _Slot:
     def __init__(self, work: Work, connect: Connect, burst: bool) -> None:
         self._work, self._connect, self._burst = work, connect, burst
         self.process: _Process | None = None
-        self.stopping = False
+        self._stopping = False
         self.gave_up = False
         self._failed_starts = 0
         self._start_at = 0.0
@@ -160,50 +159,49 @@ class _Slot:
             self._watch(self.process)
         if self.process or (self._settling and self._settling.is_alive()):
             return True
-        if not self.stopping and time.monotonic() >= self._start_at:
+        if not self._stopping and time.monotonic() >= self._start_at:
             try:
                 self.process = _Process(self._work, self._burst)
             except OSError as error:
                 _log.error("A worker process could not be started: %s", error)
                 self._back_off()
             return True
-        return not self.stopping
+        return not self._stopping
+
+    def stop(self) -> None:
+        """Let the process finish its job, and do not replace it."""
+        self._stopping = True
+        if self.process:
+            self.process.stop()
 
     def _watch(self, process: _Process) -> None:
         ended = process.popen.poll() is not None
         process.read_reports()
         if not ended and (process.deadline is None or time.monotonic() < process.deadline):
-            if self.stopping:
-                process.stop()
             return
         self.process = None
         pid, how = process.popen.pid, _describe(process.close())
         if process.is_stable():
             self._failed_starts = 0
         if job := process.job:
-            error = None
-            if not ended:
-                error = (
-                    f"TimeoutError: The job exceeded its timeout of {job.timeout_ms} ms, "
-                    "so its worker process was killed."
-                )
-            cause = error or f"Its worker process {pid} {how}."
-            _log.error("%s %s: lost (attempt %d). %s", job.name, job.id, job.attempts, cause)
+            error = None if ended else f"{timeout_reason(job.timeout_ms)} Its process was killed."
+            ending = f"failed: {error}" if error else f"lost: Its process {pid} {how}."
+            _log.error("%s %s (attempt %d) %s", job.name, job.id, job.attempts, ending)
             # The file may be locked by another hung process, which this thread has yet to kill.
             self._settling = threading.Thread(target=self._settle, args=(job, error), daemon=True)
             self._settling.start()
-        elif process.finished and (self._burst or self.stopping):
-            self.stopping = True
+        elif process.finished and (self._burst or self._stopping):
+            self._stopping = True
         else:
             _log.warning("Worker process %d %s.", pid, how)
-            if not process.is_stable() and not self.stopping:
+            if not process.is_stable() and not self._stopping:
                 self._back_off()
 
     def _back_off(self) -> None:
         self._failed_starts += 1
         if self._burst and self._failed_starts >= _BURST_STARTS:
             _log.error("A worker process failed to start %d times. Giving up.", self._failed_starts)
-            self.stopping = self.gave_up = True
+            self._stopping = self.gave_up = True
             return
         delay = min(_BACKOFF_S * 2 ** min(self._failed_starts - 1, 16), _BACKOFF_MAX_S)
         self._start_at = time.monotonic() + delay

@@ -1,0 +1,8 @@
+"""`python -m sqlite_msg` is the command `sqlite-msg`."""
+
+import sys
+
+from ._command import main
+
+if __name__ == "__main__":
+    sys.exit(main())

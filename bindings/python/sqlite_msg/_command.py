@@ -1,0 +1,91 @@
+"""The command `sqlite-msg`. Each subcommand sets `run`, which returns the exit status."""
+
+import argparse
+import importlib
+import logging
+import os
+import sqlite3
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from functools import partial
+
+from ._child import Child, configure_logging
+from ._connection import is_temporary
+from ._supervisor import add_arguments, supervise
+from ._tasks import Tasks, _TaskWorker
+
+_log = logging.getLogger("sqlite_msg")
+
+
+class _UsageError(Exception):
+    """A mistake that one sentence explains better than a traceback."""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the command, and return its exit status."""
+    parser = argparse.ArgumentParser(prog="sqlite-msg", description="Job queues for SQLite.")
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    worker = commands.add_parser(
+        "worker",
+        help="run the jobs of an application's tasks",
+        description="Run tasks in supervised processes. SIGTERM or Ctrl-C lets running jobs finish.",
+    )
+    worker.add_argument("tasks", metavar="MODULE:NAME", help="the Tasks object, such as shop:tasks")
+    add_arguments(worker)
+    worker.set_defaults(run=_run_worker)
+    arguments = parser.parse_args(argv)
+    try:
+        return int(arguments.run(arguments))
+    except _UsageError as error:
+        print(f"sqlite-msg: {error}", file=sys.stderr)
+        return 2
+    except KeyboardInterrupt:
+        return 130
+
+
+def _run_worker(arguments: argparse.Namespace) -> int:
+    sys.path.insert(0, os.getcwd())  # A console script does not look there by itself.
+    tasks = _import_tasks(arguments.tasks)
+    configure_logging()
+    _declare(tasks, patient=not arguments.burst)
+    names = ", ".join(task.name for task in tasks._tasks.values())
+    _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
+    work = partial(_work, arguments.tasks)
+    return supervise(work, tasks.connect, processes=arguments.processes, burst=arguments.burst)
+
+
+def _declare(tasks: Tasks, patient: bool) -> None:
+    """Store the schedules. A patient caller outlasts a locked file or an unreachable server."""
+    while True:
+        try:
+            with closing(tasks.connect()) as db:
+                return tasks._declare(db)
+        except sqlite3.Error as error:
+            if not patient or not is_temporary(error):
+                raise _UsageError(f"{tasks.path}: {error}") from error
+            _log.warning("The workers cannot start yet: %s", error)
+            time.sleep(1)
+
+
+def _work(reference: str, child: Child) -> None:
+    tasks = _import_tasks(reference)
+    with closing(tasks.connect()) as db:
+        child.run(_TaskWorker(tasks, db))
+
+
+def _import_tasks(reference: str) -> Tasks:
+    module_name, _, name = reference.partition(":")
+    if not all(part.isidentifier() for part in (*module_name.split("."), name)):
+        raise _UsageError(f"{reference!r} is not MODULE:NAME. For tasks in shop.py, write shop:tasks.")
+    try:
+        module = importlib.import_module(module_name)
+    except ModuleNotFoundError as error:
+        if not f"{module_name}.".startswith(f"{error.name}."):
+            raise  # The application's own import failed, and the traceback shows where.
+        raise _UsageError(f"{error}. Start the command in its folder, or set PYTHONPATH.") from None
+    tasks = getattr(module, name, None)
+    if not isinstance(tasks, Tasks):
+        raise _UsageError(f"The module {module_name} has no sqlite_msg.Tasks named {name!r}.")
+    return tasks

@@ -1,0 +1,213 @@
+"""The command `sqlite-msg worker` and its supervisor."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+import uuid
+from contextlib import closing
+from pathlib import Path
+
+import sqlite_msg as msg
+from installed import MONGODB, PATIENCE_S, Case, column
+
+APPLICATION = """
+import os, re, subprocess, sys, time
+from pathlib import Path
+import sqlite_msg
+
+tasks = sqlite_msg.Tasks("shop.db", os.environ["TARGET"], queue=os.environ["QUEUE"], lease_ms=os.environ["LEASE"])
+if Path("broken").exists() and os.getpid() == os.getsid(0):
+    sys.exit(3)
+
+def announce(name, pid):
+    Path(name + ".tmp").write_text(str(pid))
+    os.rename(name + ".tmp", name)
+
+def write():
+    tasks.db.execute("INSERT INTO done VALUES (1)")
+
+@tasks.task
+def waits(name):
+    announce(name, os.getpid())
+    subprocess.run(["sh", "-c", "until [ -e go ]; do sleep 0.05; done"], check=True)
+    return name
+
+@tasks.task(max_attempts=1)
+def hangs(how):
+    if how == "callback":
+        return tasks.current_job.before_commit(lambda: time.sleep(9999))
+    if how == "lock":
+        write()
+    announce("program", subprocess.Popen(["sleep", "9999"]).pid)
+    announce("hung", os.getpid())
+    if how == "gil":
+        re.match("(a+)+$", "a" * 99 + "b")
+    time.sleep(9999)
+
+@tasks.task(max_attempts=2)
+def ends(how):
+    if tasks.current_job.attempts == 1:
+        {"crash": os.abort, "_exit": lambda: os._exit(0), "exit": sys.exit}[how]()
+    return how
+"""
+
+
+def until(condition):
+    deadline = time.monotonic() + PATIENCE_S
+    while not (found := condition()):
+        if time.monotonic() > deadline:
+            raise AssertionError("The condition never held.")
+        time.sleep(0.02)
+    return found
+
+
+def has_ended(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] in "ZX"
+    except OSError:
+        return True
+
+
+class Command(Case):
+    def setUp(self):
+        super().setUp()
+        queue = f"q{uuid.uuid4().hex}"
+        (self.folder / "shop.py").write_text(APPLICATION)
+        self.environment = {"TARGET": self.target, "QUEUE": queue, "LEASE": "1h"}
+        self.tasks = msg.Tasks(self.folder / "shop.db", self.target, queue=queue, journal_mode="wal")
+        self.db = self.enterContext(closing(self.tasks.connect()))
+        self.db.execute("CREATE TABLE done(value)")
+
+    def enqueue(self, name, *args, timeout_ms=None, **options):
+        with self.db:
+            value = {"args": args, "timeout_ms": timeout_ms}
+            return self.tasks.job(msg.enqueue(self.db, f"tasks.{name}", value, **options))
+
+    def start(self, *flags, tasks="shop:tasks"):
+        with open(self.folder / "log", "w") as log:
+            supervisor = subprocess.Popen(
+                [sys.executable, "-m", "sqlite_msg", "worker", tasks, *flags],
+                cwd=self.folder,
+                env={**os.environ, **self.environment},
+                stderr=log,
+                process_group=0,
+                preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+            )
+        self.addCleanup(supervisor.wait)
+        self.addCleanup(supervisor.kill)
+        return supervisor
+
+    def burst(self, *flags):
+        self.assertEqual(self.start("--burst", *flags).wait(PATIENCE_S), 0, self.log())
+
+    def log(self):
+        return (self.folder / "log").read_text()
+
+    def pid(self, name):
+        until((self.folder / name).exists)
+        return int((self.folder / name).read_text())
+
+    def runs(self, job):
+        return self.db.execute("SELECT outcome, error FROM msg_runs WHERE id = ?", (job.id,)).fetchall()
+
+
+class Local(Command):
+    def test_a_process_that_ends_is_replaced(self):
+        self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', 1)")
+        jobs = {how: self.enqueue("ends", how) for how in ("crash", "_exit", "exit")}
+        self.burst()
+        self.assertEqual([job.result(0) for job in jobs.values()], list(jobs))
+        self.assertEqual([self.runs(job)[0][0] for job in jobs.values()], ["lost", "lost", "failed"])
+        for job in jobs.values():
+            self.assertEqual(re.findall(rf"ends {job.id} \(attempt (\d)\)", self.log()), ["1", "2"])
+
+    def test_a_hung_job_is_killed_and_its_error_names_the_timeout(self):
+        jobs = [self.enqueue("hangs", how, timeout_ms=200, max_attempts=1) for how in ("gil", "callback")]
+        self.burst("--processes", "2")
+        for job in jobs:
+            self.assertRaisesRegex(msg.JobFailed, "timeout of 200 ms", job.result, 0)
+
+    def test_the_timeout_is_named_although_the_job_held_the_write_lock(self):
+        self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', 1)")
+        job = self.enqueue("hangs", "lock", timeout_ms=200, max_attempts=2)
+        supervisor = self.start("--processes", "2")
+        self.assertRaises(msg.JobFailed, job.result, PATIENCE_S * 1000)
+        supervisor.terminate()
+        self.assertEqual(supervisor.wait(PATIENCE_S), 0)
+        self.assertEqual(["timeout of 200 ms" in error for _, error in self.runs(job)], [True, True])
+        self.assertIn("timeout of 200 ms", job.status()["error"])
+        self.assertEqual(column(self.db, "SELECT value FROM done"), [])
+
+    def test_sigterm_finishes_the_running_jobs(self):
+        jobs = [self.enqueue("waits", name) for name in "abc"]
+        supervisor = self.start("--processes", "2")
+        pids = {self.pid("a"), self.pid("b")}
+        os.kill(self.pid("a"), signal.SIGTERM)  # A service manager signals every process.
+        self.stop_and_finish(supervisor, signal.SIGTERM)
+        self.assertEqual([job.status()["state"] for job in jobs[:2]], ["done", "done"])
+        self.assertEqual([has_ended(pid) for pid in pids], [True, True])
+
+    def stop_and_finish(self, supervisor, number):
+        os.killpg(supervisor.pid, number)
+        until(lambda: "Stopping" in self.log())
+        (self.folder / "go").touch()
+        self.assertEqual(supervisor.wait(PATIENCE_S), 0)
+        self.assertNotIn("Traceback", self.log())
+
+
+class MongoDB(Local):
+    target = MONGODB
+
+
+class Processes(Command):
+    """What does not depend on the store."""
+
+    stop_and_finish = Local.stop_and_finish
+
+    def test_ctrl_c_does_not_interrupt_the_programs_of_a_job(self):
+        job = self.enqueue("waits", "a")
+        supervisor = self.start()
+        self.pid("a")
+        self.stop_and_finish(supervisor, signal.SIGINT)
+        self.assertEqual(job.result(0), "a")
+
+    def test_no_orphan_remains(self):
+        for number, how in ((signal.SIGKILL, "gil"), (signal.SIGINT, "sleep"), (signal.SIGTERM, "sleep")):
+            with self.subTest(number):
+                self.setUp()
+                self.enqueue("hangs", how)
+                supervisor = self.start()
+                pids = [self.pid("hung"), self.pid("program")]
+                if number != signal.SIGKILL:
+                    supervisor.send_signal(number)
+                    until(lambda: "Stopping" in self.log())
+                supervisor.send_signal(number)
+                self.assertNotEqual(supervisor.wait(PATIENCE_S), 0)
+                until(lambda pids=pids: all(map(has_ended, pids)))
+
+    def test_a_process_that_cannot_start_is_retried_with_backoff(self):
+        (self.folder / "broken").touch()
+        self.assertEqual(self.start("--burst").wait(PATIENCE_S), 1)
+        self.assertEqual(self.log().count("exited with status 3"), 3)
+        self.start()
+        until(lambda: re.findall(r"starts in (\S+) s", self.log())[:3] == ["0.25", "0.5", "1"])
+        (self.folder / "broken").unlink()
+        (self.folder / "go").touch()
+        self.assertEqual(self.enqueue("waits", "a").result(PATIENCE_S * 1000), "a")
+
+    def test_mistakes_are_explained(self):
+        (self.folder / "cron.py").write_text("from shop import *\ntasks.task(name='a', schedule='x')(lambda: 1)")
+        for tasks, flags, message in (
+            ("shop", [], "is not MODULE:NAME"),
+            ("shoq:tasks", [], "No module named 'shoq'"),
+            ("shop:os", [], "no sqlite_msg.Tasks named 'os'"),
+            ("cron:tasks", [], "the task 'a'"),
+            ("shop:tasks", ["--processes", "0"], "from 1 to 256"),
+        ):
+            with self.subTest(message):
+                self.assertEqual(self.start(*flags, tasks=tasks).wait(PATIENCE_S), 2)
+                self.assertIn(message, self.log())
+                self.assertNotIn("Traceback", self.log())

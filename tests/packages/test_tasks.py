@@ -1,0 +1,264 @@
+"""Tasks in one process: enqueueing, drain(), results, schedules and dependencies."""
+
+import asyncio
+import sqlite3
+import time
+import uuid
+from contextlib import closing
+from datetime import date, timedelta
+
+import sqlite_msg as msg
+from installed import MONGODB, PATIENCE_S, Case, column
+
+WEEK_MS = 7 * 86_400_000
+
+
+class Local(Case):
+    def setUp(self):
+        super().setUp()
+        self.queue = f"q{uuid.uuid4().hex}"
+        self.tasks = self.new_tasks()
+        self.db = self.plain()
+        self.db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
+        self.calls = []
+
+        @self.tasks.task
+        def echo(value=None):
+            self.calls.append(value)
+            return value
+
+        self.echo = echo
+
+    def new_tasks(self, **options):
+        return msg.Tasks(self.folder / "shop.db", self.target, queue=self.queue, **options)
+
+    def plain(self, name="shop.db", **how):
+        return self.enterContext(closing(sqlite3.connect(self.folder / name, **how)))
+
+    def sql(self, sql, *parameters):
+        with closing(self.tasks.connect()) as db, db:
+            return db.execute(sql, parameters).fetchall()
+
+    def enqueue(self, task, *args, **kwargs):
+        with self.db:
+            return task.enqueue(self.db, *args, **kwargs)
+
+    def test_a_job_commits_and_rolls_back_with_the_application(self):
+        self.db.execute("INSERT INTO done VALUES ('undone')")
+        undone = self.echo.enqueue(self.db, "undone")
+        self.db.rollback()
+        kept = self.enqueue(self.echo, "kept")
+        self.assertEqual(kept.status()["state"], "ready")
+        with self.assertRaises(TimeoutError):
+            kept.result(timeout_ms=0)
+        self.assertEqual(self.tasks.drain(), 1)
+        self.assertEqual(self.calls, ["kept"])
+        self.assertEqual(self.tasks.job(kept.id).result(timeout_ms="10s"), "kept")
+        self.assertEqual(asyncio.run(kept.result_async()), "kept")
+        self.assertIsNone(undone.status())
+
+    def test_arguments_and_results_keep_their_type(self):
+        values = [None, True, 2**62, 0.1, 1.0, "7", "[1]", "ü\0", [], {"": {"$oid": [2**70, False]}}]
+        jobs = [self.enqueue(self.echo, value=value) for value in values]
+        self.tasks.drain()
+        self.assertEqual(repr(self.calls), repr(values))
+        self.assertEqual(repr([job.result() for job in jobs]), repr(values))
+
+    def test_a_task_may_have_arguments_that_are_named_like_ours(self):
+        task = self.tasks.task(name="any")(lambda **kwargs: kwargs)
+        with self.db:
+            job = task.enqueue(self.db, db=1, self=2, priority=3)
+        self.tasks.drain()
+        self.assertEqual(job.result(), {"db": 1, "self": 2, "priority": 3})
+
+    def test_bad_arguments_are_refused_at_the_call(self):
+        cycle = []
+        cycle.append(cycle)
+        for value in ({1}, b"x", date.today(), float("nan"), [{"a": {1: 2}}], object(), cycle, "\ud800"):
+            with self.subTest(value=value), self.assertRaisesRegex(TypeError, "JSON cannot hold.*'echo'"):
+                self.echo.enqueue(self.db, value)
+        with self.assertRaisesRegex(TypeError, "'echo' cannot be called this way"):
+            self.echo.enqueue(self.db, 1, 2)
+        with self.assertRaisesRegex(TypeError, "needs a sqlite3.Connection"):
+            self.echo.enqueue(7)
+        self.assertFalse(self.db.in_transaction)
+        with self.assertRaisesRegex(sqlite3.Error, "did you mean 'delay_ms'"):
+            self.enqueue(self.echo.using(dealy_ms=1))
+        self.assertEqual(self.sql("SELECT id FROM msg_jobs"), [])
+
+    def test_bad_declarations_are_refused(self):
+        task = self.tasks.task
+        for message, declare in {
+            "'echo' exists": lambda: task(name="echo")(lambda: 1),
+            "cannot name a task": lambda: task(lambda: 1),
+            "generator": lambda: task(name="a")(lambda: (yield)),
+            "timeout_ms must be": lambda: task(name="a", timeout_ms="soon")(lambda: 1),
+            "missing a required argument": lambda: task(name="a", schedule="@daily")(lambda day: 1),
+            "takes a function": lambda: task("a"),
+            "path of a database file": lambda: msg.Tasks(":memory:"),
+            "not enqueued yet": lambda: self.echo.after([self.tasks.job("0" * 24)]),
+        }.items():
+            with self.subTest(message), self.assertRaisesRegex((TypeError, ValueError), message):
+                declare()
+
+    def test_a_connection_to_another_queue_is_refused(self):
+        other_queue, other_store = self.plain(), self.plain("other.db")
+        msg.load(other_queue, self.target, queue="other")
+        msg.load(other_store, "local", queue=self.queue)
+        for db in (other_queue, other_store):
+            with self.assertRaisesRegex(sqlite3.ProgrammingError, "the workers of these tasks use"):
+                self.echo.enqueue(db)
+
+    def test_send_options(self):
+        urgent = self.tasks.task(name="urgent", priority=1, key="k")(self.calls.append)
+        later = self.enqueue(self.echo.using(delay_ms=timedelta(hours=1)), "later")
+        self.enqueue(self.echo, "plain")
+        self.assertEqual(self.enqueue(urgent, "urgent"), self.enqueue(urgent, "duplicate"))
+        self.enqueue(urgent.using(priority=2000, key=None), "last")
+        self.tasks.drain()
+        self.assertEqual(self.calls, ["urgent", "plain", "last"])
+        self.assertEqual(later.status()["state"], "delayed")
+
+    def test_cancel_before_any_worker_has_started(self):
+        job = self.enqueue(self.echo)
+        self.assertEqual([job.cancel(), job.cancel()], [True, False])
+        self.assertRaises(msg.JobCancelled, job.result)
+
+    def test_database_work_commits_with_the_job(self):
+        tasks = self.new_tasks(on_connect=lambda db: db.create_function("twice", 1, lambda n: 2 * n))
+
+        @tasks.task(max_attempts=1)
+        def write(n):
+            db = tasks.db
+            tasks.current_job.before_commit(lambda: tasks.db.execute("INSERT INTO done VALUES (twice(?))", (n,)))
+            db.execute("INSERT INTO done VALUES (?)", (n,))
+            self.echo.using(delay_ms="1h").enqueue(db, n)
+            return 1 / n
+
+        good, bad = self.enqueue(write, 4), self.enqueue(write, 0)
+        with self.assertLogs("sqlite_msg", "INFO") as logs:
+            self.assertEqual(tasks.drain(), 1)
+        self.assertEqual(len(logs.output), 2)
+        self.assertIn(f"write {good.id} (attempt 1) done", logs.output[0])
+        self.assertEqual(column(self.db, "SELECT value FROM done"), [4, 8])
+        self.assertEqual(self.sql("SELECT value ->> 'args' FROM msg_jobs WHERE state = 'delayed'"), [("[4]",)])
+        with self.assertRaisesRegex(msg.JobFailed, "ZeroDivisionError"):
+            bad.result()
+        self.assertIn("1 / n", bad.status()["detail"])
+        with self.assertRaisesRegex(RuntimeError, "only while a worker runs a task"):
+            write(1)
+
+    def test_unknown_tasks_and_bad_values_are_retried(self):
+        self.sql("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
+        self.sql("INSERT INTO msg_jobs(topic, value) VALUES ('tasks.os.getpid', '{}'), ('mail', '{}')")
+        for value in ("nonsense", b"\x80", None, "[1]", '{"args": 1}', '{"timeout_ms": []}', '{"to": 1}'):
+            self.sql("INSERT INTO msg_jobs(topic, value) VALUES ('tasks.echo', ?)", value)
+        with self.assertLogs("sqlite_msg", "ERROR"):
+            self.assertEqual(self.tasks.drain(), 0)
+        self.assertEqual(self.calls, [])
+        self.assertEqual(self.sql("SELECT topic, attempts FROM msg_jobs WHERE state <> 'delayed'"), [("mail", 0)])
+        [(reason,)] = self.sql("SELECT reason FROM msg_jobs WHERE topic = 'tasks.os.getpid'")
+        self.assertIn("no task named 'os.getpid'", reason)
+        deployed = self.new_tasks()
+        deployed.task(name="os.getpid")(lambda: None)
+        self.sql("UPDATE msg_jobs SET state = 'ready' WHERE topic = 'tasks.os.getpid'")
+        self.assertEqual(deployed.drain(), 1)
+
+    def test_timeouts_and_async_tasks(self):
+        @self.tasks.task(timeout_ms="1h", max_attempts=1)
+        async def nap(seconds):
+            await asyncio.sleep(seconds)
+            return self.tasks.current_job.id
+
+        @self.tasks.task(timeout_ms=20, max_attempts=1)
+        def polls():
+            while not self.tasks.current_job.cancelled:
+                time.sleep(0.01)
+
+        quick = self.enqueue(nap, 0)
+        late = [self.enqueue(nap.using(timeout_ms=20), 10 * PATIENCE_S), self.enqueue(polls)]
+        with self.assertLogs("sqlite_msg", "ERROR"):
+            self.tasks.drain()
+        self.assertEqual(quick.result(), quick.id)
+        for job in late:
+            self.assertRaisesRegex(msg.JobFailed, "timeout of 20 ms", job.result)
+
+    def test_history_is_kept_for_a_week_unless_a_policy_says_otherwise(self):
+        self.tasks.task(name="other")(lambda: None)
+        for before, added in (
+            ([], [("tasks.*", WEEK_MS, 0)]),
+            ([("*", None, 1)], [("tasks.*", WEEK_MS, 0)]),
+            ([("*", 0, 0)], []),
+            ([("/^tasks[[:punct:]]/", 5, 0)], []),
+            ([("*cho", 5, 0), ("/mail/", 5, 0)], [("tasks.other", WEEK_MS, 0)]),
+        ):
+            with self.subTest(before=before):
+                self.sql("DELETE FROM msg_policies")
+                for row in before:
+                    self.sql("INSERT INTO msg_policies(topic, keep_ms, paused) VALUES (?, ?, nullif(?, 0))", *row)
+                self.tasks.drain()
+                self.assertCountEqual(self.sql("SELECT topic, keep_ms, paused FROM msg_policies"), before + added)
+
+    def test_keeping_history_changes_no_limit(self):
+        job = self.enqueue(self.echo)
+        for paused in ("*", "tasks.*"):
+            self.sql("DELETE FROM msg_policies")
+            self.sql("INSERT INTO msg_policies(topic, paused) VALUES (?, 1)", paused)
+            self.assertEqual(self.tasks.drain(), 0)
+        self.sql("DELETE FROM msg_policies")
+        self.sql("INSERT INTO msg_policies(topic, paused) VALUES ('*', 1), ('tasks.*', 0)")
+        self.assertEqual(self.tasks.drain(), 1)
+        self.assertEqual(job.status()["state"], "done")
+
+    def test_schedules_follow_the_code(self):
+        cron = "CRON_TZ=Europe/Berlin 30 3 29 2 *"
+        self.tasks.task(name="nightly", schedule=cron, priority=7)(lambda: self.calls.append("night"))
+        self.assertEqual(self.tasks.drain(), 0)
+        self.assertEqual(self.sql("SELECT schedule, options ->> 'priority' FROM msg_schedules"), [(cron, 7)])
+        self.sql("UPDATE msg_schedules SET next_at = datetime('now', '-1 minute')")
+        self.assertEqual([self.tasks.drain(), self.tasks.drain()], [1, 0])
+        self.assertEqual(self.calls, ["night"])
+        later = self.new_tasks()
+        with self.assertLogs("sqlite_msg", "WARNING") as logs:
+            later.drain()
+        self.assertIn("'tasks.nightly' has no task", logs.output[0])
+        later.task(name="nightly")(lambda: None)
+        later.drain()
+        self.assertEqual(self.sql("SELECT name FROM msg_schedules"), [])
+        later.task(name="typo", schedule="61 * * * *")(lambda: None)
+        self.assertRaisesRegex(sqlite3.Error, "the task 'typo'", later.drain)
+
+    def test_after_all_of_these(self):
+        urgent = self.echo.using(priority=1)
+        middle = urgent.after(self.echo.call(n) for n in range(3)).call("middle")
+        last = self.enqueue(urgent.after([middle]), "last")
+        self.assertEqual(last.status()["state"], "blocked")
+        self.assertEqual(self.tasks.drain(), 5)
+        self.assertEqual(self.calls, [0, 1, 2, "middle", "last"])
+        self.assertEqual([job.result() for job in last.dependencies[0].dependencies], [0, 1, 2])
+        self.enqueue(self.echo.using(on_failure="run").after([]))
+        self.assertEqual(self.tasks.drain(), 1)
+
+    def test_after_a_failure(self):
+        fails = self.tasks.task(name="fails", max_attempts=1)(lambda: 1 / 0)
+        dead = self.enqueue(self.echo.after([fails.call()]), "never")
+        self.enqueue(self.echo.using(on_failure="run").after([fails.call()]), "anyway")
+        with self.assertLogs("sqlite_msg", "ERROR"):
+            self.tasks.drain()
+        self.assertEqual(self.calls, ["anyway"])
+        self.assertRaisesRegex(msg.JobFailed, dead.dependencies[0].id, dead.result, PATIENCE_S * 1000)
+
+    def test_after_adds_all_jobs_or_none(self):
+        waiting = self.echo.after([self.echo.call(1)])
+        for db in (self.db, self.plain(isolation_level=None)):
+            self.assertRaisesRegex(sqlite3.Error, "typo", waiting.using(typo=1).enqueue, db)
+            db.commit()
+        waiting.enqueue(self.db)
+        self.db.rollback()
+        self.assertEqual(self.sql("SELECT id FROM msg_jobs"), [])
+        waiting.enqueue(db)
+        self.assertEqual(self.tasks.drain(), 2)
+
+
+class MongoDB(Local):
+    target = MONGODB
