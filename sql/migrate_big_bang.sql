@@ -15,6 +15,9 @@
 -- life, key, group and its order, attempts; a dead letter with its reason; of a broadcast, who has seen it. An exclusive message
 -- is on the new side first with a delivery 6,338 years late, then gone on the old side, then due.
 -- Not kept: listeners, pauses, and the memory of keys whose message is done.
+--
+-- Jobs with part_of or wait_for stay on the old side, and so do their FIFO groups, because a set cannot span two queues. They count
+-- as left, and a row before the summary reports them. Let workers finish them there.
 .bail on
 .timeout 10000
 CREATE TABLE IF NOT EXISTS main.migrate_copied(id TEXT PRIMARY KEY, until INTEGER) WITHOUT ROWID;
@@ -28,6 +31,11 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
+DROP TABLE IF EXISTS temp.migrate_in_sets;
+CREATE TEMP TABLE migrate_in_sets AS
+  SELECT topic, "group", part_of, wait_for FROM msg_jobs
+  WHERE node = 'old' AND coalesce(part_of, wait_for) NOT NULL AND (SELECT same FROM migrate_same) = 0;
+
 -- What is to go, and what is there already.
 DROP TABLE IF EXISTS temp.migrate_row;
 CREATE TEMP TABLE migrate_row AS
@@ -38,6 +46,9 @@ CREATE TEMP TABLE migrate_row AS
     (SELECT id FROM msg_messages
      WHERE node = 'old' AND state IN ('ready', 'delayed', 'blocked', 'dead') AND (SELECT same FROM migrate_same) = 0
        AND id NOT IN (SELECT id FROM main.migrate_copied)
+       AND part_of IS NULL AND wait_for IS NULL
+       AND ("group" IS NULL OR reason IS 'migrate: in transit'
+            OR (topic, "group") NOT IN (SELECT topic, "group" FROM migrate_in_sets WHERE "group" NOT NULL))
      ORDER BY timestamp, seq LIMIT 20000);
 CREATE INDEX temp.migrate_row_order ON migrate_row(timestamp, seq); -- for a sorter would forget which values are JSON
 DROP TABLE IF EXISTS temp.migrate_there;
@@ -88,6 +99,8 @@ UPDATE msg_messages SET deliver_at = strftime('%Y-%m-%d %H:%M:%f', (deliver_at -
   WHERE node = 'new' AND deliver_at >= 200000000000000;
 COMMIT;
 
+SELECT 'jobs with part_of or wait_for stay on the old side' AS note, members, waiting
+  FROM (SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_in_sets) WHERE members + waiting > 0;
 SELECT (SELECT count(*) FROM migrate_row WHERE id NOT IN (SELECT id FROM migrate_left)) AS moved,
        (SELECT count(*) FROM migrate_left) AS "left",
        (SELECT count(*) FROM migrate_left WHERE state = 'claimed') AS claimed,

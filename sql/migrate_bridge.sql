@@ -14,6 +14,8 @@
 -- letter of reason 'migrate: in transit' on the old side, then also on the new side with a delivery 6,338 years late, then gone
 -- on the old side, then due. Within a group the order holds on the new side; while workers of both sides take from one group
 -- there is no order between them. What is delayed, dead or claimed stays until it is ready, or the last step comes.
+-- Jobs with part_of or wait_for stay on the old side, because a set cannot span two queues. A pass prints their number when it has
+-- changed. Keep workers on the old side until they are done.
 -- Broadcasts go both ways, directs and answers to where their recipient is, each once, as the same message (id, sender and
 -- times): so nobody gets one twice, and what was asked on one side is answered from the other. Who has seen what is told to
 -- the other side with every pass: a node that moves under its own name stays away for one pass.
@@ -39,20 +41,26 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_locks WHERE owner = 'old';
 COMMIT;
 
--- What is ready on the old side is nobody's from here on.
+-- What is ready on the old side is nobody's from here on. A claim tests a list of up to 1,000 ids before it leases a job, and the
+-- empty id makes it wait and sweep even if nothing is ready.
 DROP TABLE IF EXISTS temp.migrate_taken;
 CREATE TEMP TABLE migrate_taken AS
   SELECT msg_reject(json_group_array(json_object('id', id, 'token', token)), 'migrate: in transit') AS taken
-  FROM msg_claim(CASE (SELECT same FROM migrate_same) WHEN 0 THEN '*' ELSE 'migrate.probe' END, 500, 30000, 100, 'old');
+  FROM msg_claim(CASE (SELECT same FROM migrate_same) WHEN 0 THEN '*' ELSE 'migrate.probe' END, 500, 30000, 100, 'old')
+  WHERE id IN (SELECT '' UNION ALL SELECT * FROM
+    (SELECT id FROM msg_jobs
+     WHERE node = 'old' AND state = 'ready' AND part_of IS NULL AND wait_for IS NULL
+       AND (recipients IS NULL OR 'old' IN (SELECT value FROM json_each(recipients)))
+     ORDER BY priority, deliver_at, seq LIMIT 900));
 
 -- What each side has.
 DROP TABLE IF EXISTS temp.migrate_side;
 CREATE TEMP TABLE migrate_side AS
   SELECT node AS side, id, exclusive, state, reason, sender, recipients, processed_by, deliver_at, delete_at,
-         delete_after_processing FROM msg_messages WHERE node = 'old'
+         delete_after_processing, part_of, wait_for FROM msg_messages WHERE node = 'old'
   UNION ALL
   SELECT node, id, exclusive, state, reason, sender, recipients, processed_by, deliver_at, delete_at,
-         delete_after_processing FROM msg_messages WHERE node = 'new';
+         delete_after_processing, part_of, wait_for FROM msg_messages WHERE node = 'new';
 CREATE UNIQUE INDEX temp.migrate_side_id ON migrate_side(id, side);
 
 -- Who lives on the old side, as its own layout: two layouts of one database share the list.
@@ -132,6 +140,13 @@ INSERT INTO migrate_told SELECT id, side, seen_by FROM migrate_tell;
 DELETE FROM migrate_told WHERE id NOT IN (SELECT id FROM migrate_side);
 DELETE FROM main.migrate_copied WHERE until < (julianday('now') - 2440587.5) * 86400000 - 60000;
 
+CREATE TEMP TABLE IF NOT EXISTS migrate_reported AS SELECT 0 AS members, 0 AS waiting;
+CREATE TEMP VIEW IF NOT EXISTS migrate_staying AS
+  SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_side
+  WHERE side = 'old' AND state NOT IN ('processed', 'expired') AND NOT (SELECT same FROM migrate_same);
+SELECT 'jobs with part_of or wait_for stay on the old side' AS note, *
+  FROM (SELECT * FROM migrate_staying EXCEPT SELECT * FROM migrate_reported);
+UPDATE migrate_reported SET (members, waiting) = (SELECT * FROM migrate_staying);
 SELECT (SELECT count(*) FROM migrate_go WHERE moves) AS moved,
        (SELECT count(*) FROM migrate_row WHERE target = 'new' AND NOT exclusive) AS to_new,
        (SELECT count(*) FROM migrate_row WHERE target = 'old') AS to_old, (SELECT count(*) FROM migrate_tell) AS told,

@@ -60,10 +60,10 @@ static int run_group(const contract_group *g) {
 
 int contract_run(const contract_adapter *adapter) {
   static const contract_group *const groups[] = {
-      &contract_puts,      &contract_finds,   &contract_listens, &contract_directs,
-      &contract_claims,    &contract_settles, &contract_admins,  &contract_counts,
-      &contract_presences, &contract_watches, &contract_threads, &contract_records,
-      &contract_flows,     &contract_counters};
+      &contract_puts,      &contract_finds,    &contract_listens, &contract_directs,
+      &contract_claims,    &contract_settles,  &contract_admins,  &contract_counts,
+      &contract_presences, &contract_watches,  &contract_threads, &contract_records,
+      &contract_flows,     &contract_counters, &contract_sets};
   int failed = 0;
   current = adapter;
   for (size_t i = 0; i < sizeof groups / sizeof *groups; i++)
@@ -140,6 +140,9 @@ void contract_message(const contract_spec *spec, msg_message *out) {
     out->in_answer_to = *spec->answers;
   out->group = copy(spec->group);
   out->key = copy(spec->key);
+  out->part_of = copy(spec->part_of);
+  out->wait_for = copy(spec->wait_for);
+  out->runs_on_failure = spec->runs_on_failure;
   out->delete_after_processing = spec->delete_after;
   out->delete_after_processing_ms = spec->delete_after_ms;
 }

@@ -79,6 +79,8 @@ typedef struct contract_spec {
   const char *to, *to_also;
   const msg_oid *answers;
   const char *group, *key;
+  const char *part_of, *wait_for;
+  bool runs_on_failure;
   bool delete_after;
   int32_t delete_after_ms;
   msg_oid id;
@@ -118,6 +120,7 @@ typedef struct contract_group {
 } contract_group;
 extern const contract_group contract_puts, contract_finds, contract_listens, contract_directs,
     contract_claims, contract_settles, contract_admins, contract_counts, contract_presences,
-    contract_watches, contract_threads, contract_records, contract_counters, contract_flows;
+    contract_watches, contract_threads, contract_records, contract_counters, contract_flows,
+    contract_sets;
 
 #endif

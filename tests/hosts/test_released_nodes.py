@@ -140,6 +140,25 @@ class MixedVersionsWithRecords(MixedVersions):
 
     release = "e213b4c"
 
+    def test_a_released_node_does_not_claim_a_waiting_job(self):
+        new, old = self.worker("a"), self.released("b")
+        new.rows("CREATE TABLE log(topic)")
+        enqueue(new, "member", [0], part_of="s")
+        enqueue(new, "t", ["head"], group="g")
+        enqueue(new, "t", [1], wait_for="s", group="g")
+        enqueue(new, "t", [2], wait_for="s")
+        enqueue(new, "t", [3], wait_for="s", delay_ms=1)
+        head = claim(old, "t", 10)
+        self.assertEqual([job["value"] for job in head], ["head"])
+        self.assertEqual(ack(old, head), 1)
+        self.assertEqual(claim(old, "t", 10, wait_ms=200), [])
+
+        self.assertEqual(ack(old, claim(old, "member")), 1)
+        values = []
+        while len(values) < 3 and (jobs := claim(new, "t", 10)):
+            values += [job["value"] for job in jobs]
+        self.assertCountEqual(values, [1, 2, 3])
+
     def test_a_released_node_leaves_a_schedule_with_newer_syntax_to_the_others(self):
         new, old = self.worker("a"), self.released("b")
         schedules = ["@yearly", "CRON_TZ=Europe/Berlin @yearly", "0 0 L 1 ?", "0 0 * 1 mon#2"]

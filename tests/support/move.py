@@ -292,6 +292,23 @@ class Moves:
         self.side("new", "till").enqueue("kinds", "again", key="k" + self.round)
         self.assertEqual(len(self.rows(self.side("new", "till"))), len(wanted))
 
+    def test_both_scripts_leave_and_report_the_jobs_of_sets(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        db.enqueue("bad", part_of="failed")
+        db.rows("SELECT msg_reject(id, 'no good', token) FROM msg_claim('bad')")
+        db.enqueue("t", part_of="s")
+        db.enqueue("t", wait_for="s", group="g")
+        db.enqueue("t", "behind the waiting job", group="g")
+        staying = self.rows(db)
+        report = {"note": "jobs with part_of or wait_for stay on the old side", "members": 2, "waiting": 1}
+        for script, left in (BRIDGE, "left_on_old"), (BIG_BANG, "left"):
+            moving = db.enqueue("t", "plain")
+            note, summary = self.mover().run(".read '%s'\n" % script)
+            self.assertEqual(note, report)
+            self.assertEqual((summary["moved"], summary[left]), (1, 4))
+            self.assert_same_rows(self.rows(db), staying)
+            self.assertEqual(there.column("SELECT id FROM msg_claim('t', 9) WHERE msg_ack(id, token)"), [moving])
+
     def test_big_bang_that_dies_anywhere(self):
         """After each statement that writes: begun anew, it moves everything, and nothing is there twice."""
         db, there = self.side("old", "shop"), self.side("new", "till")
