@@ -28,6 +28,7 @@ static void cut(msg_outbox *box, size_t n, bool undone) {
 void msg_outbox_finish(msg_outbox *box, bool undone) {
   cut(box, 0, undone);
   box->mark_count = 0;
+  box->keeps = false;
 }
 
 void msg_outbox_forget(msg_connection *c, const msg_opened *o) {

@@ -31,6 +31,7 @@ typedef struct msg_outbox {
   size_t n, cap;
   msg_outbox_mark *marks;
   size_t mark_count, mark_cap;
+  bool keeps;         /* The transaction has remembered a send: see engine/write/keep.h. */
   bool joined;        /* a table of ours takes part in the transaction: savepoints are told */
   bool enlisting;     /* a marker for buffered writes is being inserted */
   size_t first_write; /* of those writes; open savepoints were made before it */

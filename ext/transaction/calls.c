@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/write/keep.h"
 #include "ext/connection/read_only.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
@@ -34,6 +35,42 @@ static void change_undone(const msg_batch *b) {
   if (b->opened)
     msg_node_forget(b->opened->node);
 }
+
+/* ---- sends that a claimed job has kept out ---- */
+
+/* The rollback frees the send. This function only tells these batches from the others. */
+static void kept_undone(const msg_batch *b) {
+  (void)b;
+}
+
+static int add_kept(void *arg, const msg_node *node, const msg_oid *job, msg_kept_send *send,
+                    msg_err *err) {
+  msg_connection *c = arg;
+  msg_opened *o = c->nodes;
+  while (o && o->node != node)
+    o = o->next;
+  int rc = MSG_OK;
+  if (o && !sqlite3_get_autocommit(c->db) &&
+      (rc = msg_outbox_enter(c, o, kept_undone, job, 1, err)) == MSG_OK) {
+    c->outbox.at[c->outbox.n - 1].data = send;
+    c->outbox.keeps = true;
+    return MSG_OK;
+  }
+  msg_free(send);
+  return rc;
+}
+
+static const msg_kept_send *find_kept(void *arg, const msg_store *store, const msg_oid *job) {
+  const msg_outbox *box = &((msg_connection *)arg)->outbox;
+  for (size_t i = 0; box->keeps && i < box->n; i++) {
+    const msg_batch *b = &box->at[i];
+    if (b->undone == kept_undone && b->store == store && msg_oid_cmp(b->ids, job) == 0)
+      return b->data;
+  }
+  return NULL;
+}
+
+static const msg_keep_journal KEPT = {add_kept, find_kept};
 
 /* ---- where a verb runs ---- */
 
@@ -215,6 +252,7 @@ static int place(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_
                      .arg = c,
                      .warn = msg_log_warning,
                      .running = o->running,
+                     .kept = o->schema ? &KEPT : NULL,
                      .channel = o->channel};
   if (!o->schema || kind == MSG_CALL_READ)
     return MSG_OK;

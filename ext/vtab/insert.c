@@ -204,7 +204,10 @@ static void take_field(msg_options *to, msg_options *from, int field) {
   case MSG_FIELD_RECIPIENTS: take_recipients(a, b); break;
   case MSG_FIELD_IN_ANSWER_TO: a->in_answer_to = b->in_answer_to; break;
   case MSG_FIELD_KEY: take_text(&a->key, &b->key); break;
-  case MSG_COLUMN_ON_DUPLICATE: a->replaces = b->replaces; break;
+  case MSG_COLUMN_ON_DUPLICATE:
+    a->replaces = b->replaces;
+    a->keeps = b->keeps;
+    break;
   case MSG_FIELD_GROUP: take_text(&a->group, &b->group); break;
   case MSG_COLUMN_PART_OF: take_text(&a->part_of, &b->part_of); break;
   case MSG_COLUMN_WAIT_FOR: take_text(&a->wait_for, &b->wait_for); break;

@@ -71,6 +71,7 @@ typedef struct msg_message {
    * dead letter's state stay, and its key is remembered, but finds nothing. */
   bool copied;
   bool replaces; /* it supersedes the waiting messages of its topic and key */
+  bool keeps;    /* It is not added while a job of its topic and key is unfinished. */
   bool id_given; /* the user chose the id, so it may be taken */
   bool lent;     /* topic, sender and sender_host are others', who outlive it: clear leaves them */
 } msg_message;

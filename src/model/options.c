@@ -245,10 +245,10 @@ static int check_name(enum key_id id, const char *text, msg_err *err) {
     return msg_err_set(err, MSG_INVALID, "option 'on_failure' is '%s': give 'fail' or 'run'",
                        msg_show(text).s);
   case KEY_ON_DUPLICATE:
-    if (strcmp(text, "ignore") == 0 || strcmp(text, "replace") == 0)
+    if (strcmp(text, "ignore") == 0 || strcmp(text, "replace") == 0 || strcmp(text, "keep") == 0)
       return MSG_OK;
     return msg_err_set(err, MSG_INVALID,
-                       "option 'on_duplicate' is '%s': give 'ignore' or 'replace'",
+                       "option 'on_duplicate' is '%s': give 'keep', 'ignore' or 'replace'",
                        msg_show(text).s);
   default: return MSG_OK;
   }
@@ -357,6 +357,7 @@ static char **text_field(msg_options *o, enum key_id id) {
 static int apply_text(msg_options *o, enum key_id id, const char *text, msg_err *err) {
   if (id == KEY_ON_DUPLICATE) {
     o->m.replaces = strcmp(text, "replace") == 0;
+    o->m.keeps = strcmp(text, "keep") == 0;
     return MSG_OK;
   }
   if (id == KEY_ON_FAILURE) {

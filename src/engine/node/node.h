@@ -49,6 +49,8 @@ typedef struct msg_call {
   bool blind;
   /* Unless NULL, a settle of this job is noted here. */
   msg_running_job *running;
+  /* Not NULL on a local store: see write/keep.h. */
+  const struct msg_keep_journal *kept;
   /* Probed every 90 ms or sooner while a verb waits; NULL: never. */
   bool (*interrupted)(void *arg);
   void *arg;

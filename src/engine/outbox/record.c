@@ -66,6 +66,7 @@ static const struct field {
     FIELD(51, FLAG, how.refund),
     FIELD(52, NUMBER, how.max_attempts),
     FIELD(60, FLAG, message.replaces),
+    FIELD(61, FLAG, message.keeps),
     FIELD(80, TEXT, change.kind),
     FIELD(81, TEXT, change.name),
     FIELD(82, TEXT, change.body),

@@ -54,7 +54,8 @@ static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *e
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *m = puts[i].message;
     const msg_write *same_key = msg_buffer_find_key(buffer, channel->store, m);
-    puts[i].existed = same_key && !m->copied && !m->replaces;
+    puts[i].existed = same_key && !m->copied && !m->replaces &&
+                      (!m->keeps || same_key->record.message.keeps); /* The store judges others. */
     puts[i].id = puts[i].existed ? same_key->record.message.id : m->id;
     if (puts[i].existed)
       continue;

@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "engine/write/keep.h"
 #include "engine/write/route.h"
 #include "model/options.h"
 
@@ -22,11 +23,16 @@ static int check(const msg_message *m, const msg_options *o, msg_err *err) {
     rc = msg_key_check("group", m->group, err);
   if (rc != MSG_OK)
     return rc;
-  if (m->replaces && !m->key)
+  if ((m->replaces || m->keeps) && !m->key)
     return msg_err_set(
         err, MSG_INVALID,
-        "on_duplicate is 'replace', but the message on topic '%s' has no key: give it one",
-        msg_show(m->topic).s);
+        "on_duplicate is '%s', but the message on topic '%s' has no key: give it one",
+        m->keeps ? "keep" : "replace", msg_show(m->topic).s);
+  if (m->keeps && (!m->exclusive || m->copied))
+    return msg_err_set(err, MSG_INVALID,
+                       "on_duplicate is 'keep', but the message on topic '%s' is not a new job: "
+                       "use msg_enqueue or msg_jobs, and leave out the columns of a copy",
+                       msg_show(m->topic).s);
   if (m->group && !m->exclusive)
     return msg_err_set(err, MSG_INVALID,
                        "group '%s' on topic '%s': only exclusive messages are in order by group: "
@@ -140,7 +146,7 @@ int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const m
   if (m->key)
     put.key_until_ms = msg_clock_add(m->timestamp_ms, u->policy->settings.key_window_ms);
   rc = msg_route_write(u, call, session, &(msg_unit){.puts = &put, .put_count = 1}, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_keep_remember(u, call, &put, err)) != MSG_OK)
     return rc;
   msg_node_count(u->node, put.existed ? MSG_STAT_DEDUPLICATED : MSG_STAT_SENT, 1);
   *id = put.id;

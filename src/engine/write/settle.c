@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "engine/write/keep.h"
 #include "engine/write/retry.h"
 #include "engine/write/route.h"
 
@@ -53,9 +54,13 @@ static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_
                                            : msg_route_settle(u, call, how, items, n, err);
   if (rc == MSG_OK && how->verb == MSG_SETTLE_ACK && how->allow_lapsed)
     rc = acknowledge_lapsed(u, call, how, items, n, err);
-  for (size_t i = 0; rc == MSG_OK && call->running && how->verb != MSG_SETTLE_EXTEND && i < n; i++)
-    if (items[i].done && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
+  for (size_t i = 0; rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && i < n; i++) {
+    if (!items[i].done)
+      continue;
+    if (call->running && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
       *call->running = (msg_running_job){.id = items[i].id, .settled = true, .verb = how->verb};
+    rc = msg_keep_repeat(u, call, &items[i].id, err);
+  }
   return rc;
 }
 

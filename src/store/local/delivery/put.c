@@ -351,19 +351,48 @@ static int remember_key(msg_local_session *s, const msg_put *item, msg_err *err)
                         item->key_until_ms);
 }
 
-/* Removes the waiting messages that `m`, which is stored already, supersedes. The index is created
- * at first use, so that other sends do not pay for it. */
+/* The index is created at first use, so that other sends do not pay for it. */
+static int index_keys(msg_local_session *s, msg_err *err) {
+  static const char sql[] = "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"
+                            " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL";
+  return msg_local_exec(s, sql, NULL, err, "");
+}
+
+/* Sets item->id to an unfinished job of the same topic and key, if possible an unclaimed one.
+ * Returns MSG_NOTFOUND if there is none. */
+static int find_unfinished(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err *err) {
+  static const char sql[] = "SELECT m.id, " MSG_LOCAL_CLAIM(
+      "lease",
+      "m.seq") " IS NOT NULL"
+               " FROM @.msg_store_message AS m INDEXED BY msg_store_message_key"
+               " WHERE queue = ?1 AND topic = ?2 AND key = ?3 AND state < 7 AND exclusive"
+               " AND (delete_at IS NULL OR delete_at > ?4 OR state = 6) ORDER BY 2 LIMIT 1";
+  const msg_message *m = item->message;
+  sqlite3_stmt *stmt = NULL;
+  int rc = index_keys(s, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_local_bound(s, sql, &stmt, err, "ttti", s->queue, m->topic, m->key, now_ms);
+  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    if (!msg_oid_parse((const char *)sqlite3_column_text(stmt, 0), &item->id))
+      rc = msg_err_set(err, MSG_CORRUPT,
+                       "send: the job of key '%s' in msg_store_message has no id: delete that row",
+                       msg_show(m->key).s);
+    item->claimed = sqlite3_column_int(stmt, 1) != 0;
+  }
+  msg_local_done(s, stmt);
+  return rc;
+}
+
+/* Removes the waiting messages that `m`, which is stored already, supersedes. */
 static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t keep_ms,
                          int64_t now_ms, msg_err *err) {
-  static const char sql_index[] =
-      "CREATE INDEX IF NOT EXISTS @.msg_store_message_key"
-      " ON msg_store_message(queue, topic, key, state) WHERE key IS NOT NULL";
   static const char sql[] =
       "SELECT seq FROM @.msg_store_message INDEXED BY msg_store_message_key"
       " WHERE queue = ?1 AND topic = ?2 AND key = ?3 AND state < 6 AND id <> ?4";
   sqlite3_stmt *stmt = NULL;
   msg_local_seqs seqs = {0};
-  int rc = msg_local_exec(s, sql_index, NULL, err, "");
+  int rc = index_keys(s, err);
   if (rc == MSG_OK)
     rc = msg_local_bound(s, sql, &stmt, err, "tttd", s->queue, m->topic, m->key, &m->id);
   if (rc == MSG_OK)
@@ -384,7 +413,9 @@ static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t kee
  * statement of the host's is the transaction and cannot be undone alone. */
 static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err *err) {
   const msg_message *m = item->message;
-  int found = m->key && !m->replaces ? find_key(s, item, now_ms, err) : MSG_NOTFOUND;
+  int found = MSG_NOTFOUND;
+  if (m->key && !m->replaces)
+    found = (m->keeps ? find_unfinished : find_key)(s, item, now_ms, err);
   bool remembers = m->key && found == MSG_NOTFOUND && item->key_until_ms > now_ms;
   if (found == MSG_OK && m->copied)
     found = MSG_NOTFOUND;

@@ -10,6 +10,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/producer/put_keep.h"
 
 #define BATCH_KEYS 1000
 
@@ -69,7 +70,8 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
     if (cmp_key(m, topic, key) != 0)
       continue;
     /* The window is judged by when the message was sent, which may be long before its relay. */
-    bool over = until_ms <= e->now_ms && (m->copied || until_ms <= m->timestamp_ms + e->offset_ms);
+    bool over = m->keeps || (until_ms <= e->now_ms &&
+                             (m->copied || until_ms <= m->timestamp_ms + e->offset_ms));
     e->known[i] = over;
     if (!over && (m->copied || msg_oid_cmp(&id, &m->id) != 0))
       repeats(e, i, &id);
@@ -120,11 +122,27 @@ static void append_window(bson_t *doc, const msg_mongo_txn *t, const msg_put *it
   BSON_APPEND_DATE_TIME(doc, "until", item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
 }
 
-/* Of equal keys in the batch the first counts. */
+/* Of equal keys in the batch the first counts. An item with `keeps` repeats only an added job. */
 static void find_repeated(struct entering *e) {
-  for (size_t i = 1; i < e->n; i++)
-    if (!is_first(e, i))
+  const msg_put *added = NULL;
+  bool entered = false;
+  for (size_t i = 0; i < e->n; i++) {
+    const msg_message *m = e->at[i]->message;
+    if (is_first(e, i)) {
+      added = NULL;
+      entered = false;
+    } else if (!m->keeps) {
       repeats(e, i, &e->at[i - 1]->id);
+    } else if (added) {
+      repeats(e, i, &added->id);
+    }
+    if (e->at[i]->existed)
+      continue;
+    if (m->exclusive && m->state != MSG_STATE_DEAD)
+      added = e->at[i];
+    e->left[i] = e->left[i] || entered; /* A key is entered once. */
+    entered = !e->left[i] || entered;
+  }
 }
 
 /* One whose time is over is taken over, unless another was faster. */
@@ -133,7 +151,8 @@ static int take_over(msg_mongo_txn *t, const struct entering *e, const msg_put *
   bson_t filter = BSON_INITIALIZER, set = BSON_INITIALIZER;
   int64_t matched = 0;
   append_key(&filter, "_id", item->message);
-  BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
+  if (!item->message->keeps)
+    BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
   msg_mongo_append_oid(&set, "msg", &item->message->id);
   append_window(&set, t, item);
   bson_t *change =
@@ -211,6 +230,8 @@ static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
     e->left[i] = e->at[i]->message->copied &&
                  e->at[i]->key_until_ms + msg_mongo_clock_offset_ms(t->s->store) <= e->now_ms;
   int rc = find_known(t, e, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_keep_find(t, e->at, e->n, err);
   if (rc == MSG_OK && e->ahead)
     rc = restart_windows(t, e, err);
   if (rc == MSG_OK)

@@ -84,7 +84,7 @@ int msg_mongo_routes_ready(const msg_mongo_session *s, msg_mongo_use *u, const m
     if (grouped)
       msg_mongo_need_groups(&at);
     for (size_t k = 0; k < r->at[i].n; k++)
-      if (r->at[i].items[k]->message->replaces)
+      if (r->at[i].items[k]->message->replaces || r->at[i].items[k]->message->keeps)
         msg_mongo_need_keys(&at);
     rc = msg_mongo_indexes(&at, u, err);
     if (rc == MSG_OK && grouped)

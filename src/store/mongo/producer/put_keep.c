@@ -1,0 +1,93 @@
+#include "store/mongo/producer/put_keep.h"
+
+#include <string.h>
+
+#include "store/mongo/catalog/place.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/locks.h"
+
+/* The query for the items of one topic. */
+struct search {
+  msg_put *const *items;
+  size_t n;
+  int64_t now_ms;
+  msg_mongo_locks locks;
+  msg_mongo_ids unfinished;
+  bool marks; /* The jobs in `unfinished` that are found again make their items duplicates. */
+};
+
+/* Morphium marks a job before its handler runs, so a marked job with a lock is unfinished too. */
+static int note_job(void *arg, const bson_t *doc, msg_err *err) {
+  struct search *w = arg;
+  msg_message job;
+  int rc = msg_mongo_message(doc, w->now_ms, true, &job, err);
+  if (rc != MSG_OK || (rc = msg_mongo_locks_apply(&w->locks, &job, err)) != MSG_OK)
+    return rc;
+  bool unfinished = job.key && job.state != MSG_STATE_PROCESSED && job.state != MSG_STATE_DEAD &&
+                    job.state != MSG_STATE_EXPIRED;
+  if (unfinished && msg_mongo_ids_add(&w->unfinished, &job.id) != MSG_OK)
+    rc = msg_err_nomem(err);
+  for (size_t i = 0; unfinished && w->marks && i < w->n; i++) {
+    msg_put *item = w->items[i];
+    if (item->message->keeps && strcmp(item->message->key, job.key) == 0) {
+      item->existed = true;
+      item->id = job.id;
+    }
+  }
+  msg_message_clear(&job);
+  return rc;
+}
+
+static int find_at(msg_mongo_txn *t, struct search *w, const msg_mongo_place *place,
+                   const msg_texts *keys, msg_err *err) {
+  bson_t *filter = BCON_NEW("topic", BCON_UTF8(w->items[0]->message->topic), "exclusive",
+                            BCON_BOOL(true), "sq.state", "{", "$ne", "dead", "}");
+  bson_t *opts = BCON_NEW("projection", "{", "value", BCON_INT32(0), "}");
+  msg_mongo_append_texts(filter, "sq.key", "$in", keys->at, keys->n, false);
+  msg_mongo_append_there(filter);
+  /* A snapshot may lack an ack that went through another mongos, so a second query confirms it. */
+  w->marks = !t->s->store->sharded;
+  int rc = msg_mongo_txn_each(t, place->at.messages, "send", filter, opts, note_job, w, err);
+  if (rc == MSG_OK && !w->marks && w->unfinished.n > 0) {
+    w->marks = true;
+    msg_mongo_append_ids(filter, "_id", "$in", w->unfinished.at, w->unfinished.n);
+    rc = msg_mongo_each(t->u, place->at.messages, "send", filter, opts, note_job, w, err);
+  }
+  msg_mongo_ids_clear(&w->unfinished);
+  bson_destroy(opts);
+  bson_destroy(filter);
+  return rc;
+}
+
+static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_err *err) {
+  struct search w = {.items = items, .n = n, .now_ms = msg_mongo_now_ms(t->s->store)};
+  msg_mongo_places places = {0};
+  msg_texts keys = {0};
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    const msg_message *m = items[i]->message;
+    if (m->keeps && msg_texts_add(&keys, m->key) != MSG_OK)
+      rc = msg_err_nomem(err);
+    for (int later = 0; rc == MSG_OK && m->keeps && later < 2; later++)
+      rc = msg_mongo_places_put(t->s, m, later, &places, err);
+  }
+  if (rc == MSG_OK && keys.n > 0)
+    rc = msg_mongo_locks_read(t->u, &places, NULL, w.now_ms, &w.locks, err);
+  for (size_t i = 0; rc == MSG_OK && i < places.n; i++)
+    rc = find_at(t, &w, places.at[i], &keys, err);
+  msg_mongo_locks_clear(&w.locks);
+  msg_texts_clear(&keys);
+  msg_mongo_places_clear(&places);
+  return rc;
+}
+
+int msg_mongo_keep_find(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t start = 0, end = 0; rc == MSG_OK && start < n; start = end) {
+    while (end < n && strcmp(items[end]->message->topic, items[start]->message->topic) == 0)
+      end++;
+    rc = find_in_topic(t, items + start, end - start, err);
+  }
+  return rc;
+}

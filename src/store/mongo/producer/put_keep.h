@@ -1,0 +1,12 @@
+/* put_keep.h - finds the unfinished jobs because of which on_duplicate 'keep' adds nothing. */
+#ifndef MSG_MONGO_PUT_KEEP_H
+#define MSG_MONGO_PUT_KEEP_H
+
+#include "store/mongo/client/work.h"
+
+/** Sets `existed` and `id` of each item with `keeps` whose topic and key have an unfinished job.
+ *  The items are sorted by topic and key. The caller must write the key of each other such item in
+ *  the same transaction, so that racing senders conflict. */
+int msg_mongo_keep_find(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_err *err);
+
+#endif
