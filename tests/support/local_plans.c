@@ -141,6 +141,10 @@ static const struct allowed {
     {"msg_store_outbox WHERE 0", "SCAN main.msg_store_outbox"},
     {"SELECT destination, count(*)", "SCAN main.msg_store_outbox"},
     {"SELECT destination, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
+    /* The first undecided set will do, and msg_sets groups the jobs that it has found by index. */
+    {"msg_store_undecided AS u LIMIT 1", "SCAN u"},
+    {"SELECT 1 FROM main.msg_store_undecided", "SCAN main.msg_store_undecided"},
+    {"SELECT name, sum(unfinished)", "USE TEMP B-TREE FOR GROUP BY"},
     /* chosen where there are few: see candidates.c */
     {"INDEXED BY msg_store_message_mortal_end", "USE TEMP B-TREE FOR ORDER BY"},
 };

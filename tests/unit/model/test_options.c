@@ -235,7 +235,8 @@ static void many_recipients(void **state) {
           "unknown option 'nonsens': known are exclusive, priority, ttl_ms, "
           "timing_out, delay_ms, deliver_at, recipient, recipients, key, group, "
           "msg, map, additional, in_answer_to, delete_after_processing, "
-          "delete_after_processing_ms, id, max_attempts, node, on_duplicate");
+          "delete_after_processing_ms, id, max_attempts, node, on_duplicate, part_of, wait_for, "
+          "on_failure");
   msg_err err = MSG_ERR_INIT;
   assert_int_equal(msg_options_add(&o, SEND, "recipients", NULL, &err), MSG_INVALID);
   assert_string_equal(err.text, "option 'recipients' is given twice: keep one");
@@ -367,7 +368,8 @@ static void unknown_keys(void **state) {
   bad(SEND, "answer\n", INT(1),
       "unknown option 'answer\\x0a': known are exclusive, priority, ttl_ms, timing_out, delay_ms, "
       "deliver_at, recipient, recipients, key, group, msg, map, additional, in_answer_to, "
-      "delete_after_processing, delete_after_processing_ms, id, max_attempts, node, on_duplicate");
+      "delete_after_processing, delete_after_processing_ms, id, max_attempts, node, on_duplicate, "
+      "part_of, wait_for, on_failure");
   bad(REPLY, "", INT(1),
       "unknown option '': known are priority, ttl_ms, timing_out, msg, map, "
       "additional, delete_after_processing, delete_after_processing_ms, id, node");

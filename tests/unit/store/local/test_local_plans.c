@@ -46,9 +46,10 @@ static int is_statement(const char *text) {
 static void check_rest(const char *text) {
   static const char *const known[] = {"CREATE ", "DROP TRIGGER ", "EXPLAIN ",
                                       "INSERT INTO @.msg_store(version",
-                                      "UPDATE @.msg_store SET version = %d", "SELECT m.seq AS seq,",
+                                      "UPDATE @.msg_store SET version = %d",
                                       /* parts of find.c's */
-                                      "m.state ", " FROM @.msg_store_message AS w", NULL};
+                                      "m.state ", " FROM @.msg_store_message AS w",
+                                      " FROM @.msg_store_message AS m", " AND m.seq IN (", NULL};
   if (strstr(text, "@.msg_store") && !begins(text, known))
     fail_msg("what is this? %s", text);
 }
@@ -61,6 +62,9 @@ static void every_statement_goes_one_way(void **state) {
     for (const char *at = bytes + i; (at = strstr(at, "CREATE TABLE IF NOT EXISTS ")); at++)
       if (strstr(at, "msg_store_"))
         local_plans_add_table(at);
+    for (const char *at = bytes + i;
+         (at = strstr(at, "CREATE INDEX IF NOT EXISTS @.msg_store_dependency_")); at++)
+      local_plans_add_table(at);
     const char *index = strstr(bytes + i, "CREATE INDEX IF NOT EXISTS @.msg_store_message_");
     if (index)
       local_plans_add_table(index);
