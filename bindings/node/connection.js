@@ -1,7 +1,9 @@
-// Loading the extension, and converting between JavaScript and SQL values.
+// Loading the extension, and running statements on the application's connection.
 "use strict";
 const fs = require("node:fs");
-const { LIBRARY } = require("./library.js");
+const path = require("node:path");
+const { encodeOptions } = require("./convert.js");
+const { BUILD_PACKAGES, LIBRARY } = require("./library.js");
 /** @typedef {import("./index.js").Database} Database */
 
 /**
@@ -15,9 +17,14 @@ const statements = new WeakMap();
 /** @type {typeof import("./index.js").getLoadablePath} */
 function getLoadablePath() {
   if (!fs.existsSync(LIBRARY)) {
+    const script = path.join(__dirname, "install.js").replaceAll("'", "'\\''");
     throw new Error(
-      "sqlite-msg has not been compiled for this platform. " +
-        "Allow its install script and run `npm rebuild sqlite-msg`.",
+      `The sqlite-msg extension is missing: ${LIBRARY}\n` +
+        "The package manager has probably skipped its install script. Build it with this command:\n" +
+        `  node '${script}'\n` +
+        "Or allow the script (pnpm: `pnpm approve-builds`), and run `npm rebuild sqlite-msg` or " +
+        "`pnpm rebuild sqlite-msg`.\n" +
+        `On Debian and Ubuntu the build needs these packages: ${BUILD_PACKAGES}`,
     );
   }
   return LIBRARY;
@@ -59,21 +66,33 @@ function query(db, sql, ...parameters) {
 }
 
 /**
- * Returns options as the JSON that the extension reads.
- * @param {Record<string, unknown>} [options]
+ * Tells whether an error comes from a locked file or an unreachable server, and so may pass.
+ * @param {unknown} error
  */
-function encodeOptions(options = {}) {
-  if (typeof options !== "object") throw new TypeError("The options must be an object.");
-  const entries = Object.entries(options ?? {}).map(([name, given]) => {
-    const value = given instanceof Date ? given.getTime() : given;
-    // JSON.stringify would write null, which means that the option is not set.
-    if (typeof value === "number" && !Number.isFinite(value)) {
-      throw new RangeError(`The option ${name} is ${given}. Give it a finite value.`);
-    }
-    const sqlName = name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
-    return [sqlName, typeof value === "bigint" ? String(value) : value];
-  });
-  return JSON.stringify(Object.fromEntries(entries));
+function isTemporary(error) {
+  return /msg: (BUSY|UNAVAILABLE)|database is locked/.test(String(error));
+}
+
+/**
+ * The driver shows an open iterator only by refusing to write.
+ * @param {Database} db
+ */
+function hasOpenIterator(db) {
+  try {
+    db.exec("");
+    return false;
+  } catch (error) {
+    if (!String(error).includes("busy executing a query")) throw error;
+    return true;
+  }
+}
+
+/**
+ * Tells whether the application has neither a transaction nor an iterator open.
+ * @param {Database} db
+ */
+function isFree(db) {
+  return !db.inTransaction && !hasOpenIterator(db);
 }
 
 /**
@@ -100,4 +119,14 @@ function storeOf(db, files = filesOf(db)) {
   return { id: row.store_id, refusal: files.find(({ file }) => file === row.store)?.refusal };
 }
 
-module.exports = { encodeOptions, filesOf, getLoadablePath, load, query, storeOf, targets };
+module.exports = {
+  filesOf,
+  getLoadablePath,
+  hasOpenIterator,
+  isFree,
+  isTemporary,
+  load,
+  query,
+  storeOf,
+  targets,
+};

@@ -1,8 +1,8 @@
 // Schedules and named locks.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
-const { encodeOptions, query } = require("./connection.js");
-const { bind } = require("./messages.js");
+const { query } = require("./connection.js");
+const { bind, convertOption, encodeOptions, milliseconds } = require("./convert.js");
 
 const LOCK_POLL_MS = 50;
 
@@ -21,13 +21,11 @@ function unschedule(db, name) {
 
 /** @type {typeof import("./index.js").lock} */
 async function lock(db, name, leaseMs, waitMs = 0) {
-  if (typeof waitMs !== "number" || !(waitMs >= 0)) {
-    throw new RangeError(`waitMs is ${waitMs}. Give it a number that is 0 or more.`);
-  }
+  const lease = convertOption("lease_ms", leaseMs);
   // A wait in SQL would block the event loop, and a second connection would be another holder.
-  const deadline = performance.now() + waitMs;
+  const deadline = performance.now() + milliseconds("waitMs", waitMs);
   for (;;) {
-    const [{ fence }] = query(db, "SELECT msg_lock(?, ?) AS fence", name, leaseMs);
+    const [{ fence }] = query(db, "SELECT msg_lock(?, ?) AS fence", name, lease);
     const leftMs = deadline - performance.now();
     if (fence !== null || leftMs <= 0) return fence;
     await sleep(Math.min(LOCK_POLL_MS, leftMs));

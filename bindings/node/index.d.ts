@@ -1,6 +1,8 @@
 /** The part of a better-sqlite3 connection that this package uses. */
 export interface Database {
   readonly inTransaction: boolean;
+  exec(sql: string): unknown;
+  unsafeMode(on: boolean): unknown;
   loadExtension(path: string): unknown;
   prepare(sql: string): any;
   transaction(body: () => any): { (): any; immediate(): any };
@@ -12,46 +14,75 @@ export type Value = string | number | bigint | Uint8Array | null;
 /** A value to send. Objects, arrays and booleans are sent as JSON. */
 export type Payload = Value | object | boolean;
 
+/** Milliseconds, or text such as "500ms", "30s" or "1h30m". */
+export type Duration = number | string;
+
 /** The options of a send, in camelCase or as SQL spells them. The extension checks them. */
 export interface SendOptions {
   priority?: number;
-  delayMs?: number | string;
+  /** A Date delays the message until that moment. */
+  delayMs?: Duration | Date;
   deliverAt?: Date | number | string;
-  ttlMs?: number | string;
+  ttlMs?: Duration;
   key?: string | number | bigint;
-  onDuplicate?: "ignore" | "replace";
+  onDuplicate?: "ignore" | "replace" | "keep";
   group?: string | number | bigint;
   recipient?: string;
   exclusive?: boolean;
   maxAttempts?: number;
+  /** The set that this job is a member of. */
+  partOf?: string | number | bigint;
+  /** The job is blocked until no member of this set is unfinished. */
+  waitFor?: string | number | bigint;
+  /** With "run", a waiting job also runs if a member is dead. */
+  onFailure?: string;
   [option: string]: unknown;
 }
 
-/** A claimed message. The fields are columns of msg_claim. */
-export interface Job {
+/** A received message. */
+export interface Message {
   id: string;
-  token: string;
   topic: string;
   value: Value;
   sender: string;
-  attempts: number;
-  key: string | null;
-  group: string | null;
   /** Parses a value that was sent as an object, an array or JSON text. */
   json(): any;
 }
 
+/** A claimed message. The fields are columns of msg_claim. */
+export interface Job extends Message {
+  token: string;
+  attempts: number;
+  key: string | null;
+  group: string | null;
+  /**
+   * Is aborted at the timeout, and when the job is cancelled or its lease is lost. The code of its
+   * reason is "MSG_TIMEOUT" or "MSG_LOST". Such a job is not acknowledged.
+   */
+  readonly signal: AbortSignal;
+}
+
 /**
  * A synchronous handler runs in the transaction that acknowledges the job. An async handler runs
- * outside of it, and may return a synchronous function that runs in it.
+ * outside of it, and may return a commit callback: a synchronous function that runs in it.
+ * The last return value is the job's result, or null if it cannot be stored.
  */
 export type Handler = (job: Job) => unknown;
 
 export interface WorkerOptions {
   /** The lease, which is renewed while the handler runs. The default is the node's setting. */
-  leaseMs?: number;
+  leaseMs?: Duration;
   /** Return after this long without a job. By default the worker runs until it is stopped. */
-  idleMs?: number;
+  idleMs?: Duration;
+  /** Abort `job.signal` after this long. The attempt then fails, whatever the handler returns. */
+  timeoutMs?: Duration;
+  /** How many async handlers run at once, up to 1,000. The default is 1. */
+  concurrency?: number;
+  /**
+   * How many jobs share a claim and a commit, up to 1,000. The default is 1. It needs a synchronous
+   * handler, and excludes `timeoutMs` and `concurrency`.
+   */
+  batch?: number;
   /** Stop on SIGINT and SIGTERM. The default is true. */
   handleSignals?: boolean;
   /** Receives the errors that the worker survives. By default they are printed to stderr. */
@@ -86,19 +117,78 @@ export function request(
   db: Database,
   topic: string,
   value: Payload,
-  timeoutMs: number,
+  timeoutMs: Duration,
   options?: SendOptions,
 ): Promise<Value>;
 
 /** Collects the answers to an earlier send. Waits for `count` of them, or else for the first. */
-export function answers(db: Database, id: string, timeoutMs?: number, count?: number): Promise<Value[]>;
+export function answers(db: Database, id: string, timeoutMs?: Duration, count?: number): Promise<Value[]>;
+
+export interface SubscribeOptions {
+  /** End the loop after this long without a message. By default it ends only with close(). */
+  idleMs?: Duration;
+  /** Receive only the broadcasts whose text matches this regular expression. */
+  match?: string;
+  /** Also receive the earlier broadcasts that are still alive. */
+  catchUp?: boolean;
+}
+
+/** `for await` waits in the background, and `for` blocks the thread. Leaving the loop closes it. */
+export interface Subscription extends Iterable<Message>, AsyncIterableIterator<Message> {
+  /** Ends the loop, and frees the subscription's thread and connection. */
+  close(): void;
+}
+
+/** Receives the broadcasts that are sent to a topic or pattern from now on. */
+export function subscribe(db: Database, pattern: string, options?: SubscribeOptions): Subscription;
+
+/** The fields of msg_status. */
+export interface Status {
+  id: string;
+  topic: string;
+  state: "pending" | "ready" | "delayed" | "blocked" | "claimed" | "done" | "dead" | "cancelled";
+  attempts: number;
+  /** JSON is parsed, and a blob is a Buffer. */
+  result: any;
+  result_type: "null" | "integer" | "real" | "text" | "json" | "blob";
+  /** The result was too large, and has been cut. */
+  truncated: boolean;
+  error: string | null;
+  /** The stack of the error and of its causes. */
+  detail: string | null;
+  node: string | null;
+  sent_at: number | null;
+  started_at: number | null;
+  finished_at: number | null;
+}
+
+/** Returns null for an unknown id. A finished job is known while a policy's keep_ms keeps it. */
+export function status(db: Database, id: string): Status | null;
+
+/**
+ * Waits for a job and resolves to its result. It rejects with JobFailed for a dead job, and with the
+ * code "MSG_TIMEOUT" after `timeoutMs`. Without a timeout it does not wait for an unknown id.
+ */
+export function result(db: Database, id: string, timeoutMs?: Duration): Promise<any>;
+
+/** Cancels an unfinished job and returns whether there was one. It spares dead letters. */
+export function cancel(db: Database, id: string): boolean;
+
+/** The job that result() waited for has ended without a result. */
+export class JobFailed extends Error {
+  constructor(id: string, status: Status);
+  id: string;
+  status: Status;
+}
+
+export class JobCancelled extends JobFailed {}
 
 /** The options of msg_work and msg_serve. Both block the thread, so `idleMs` is 0 unless given. */
 export type SqlWorkerOptions = {
   max?: number;
   batch?: number;
-  idleMs?: number | string;
-  leaseMs?: number | string;
+  idleMs?: Duration;
+  leaseMs?: Duration;
 };
 
 /** Runs `sql` for each job, and returns the number of jobs done. */
@@ -109,8 +199,8 @@ export function serve(db: Database, topic: string, sql: string, options?: SqlWor
 
 /** A handler throws this to undo its writes and postpone its job without losing an attempt. */
 export class Snooze extends Error {
-  constructor(delayMs: number | string);
-  delayMs: number | string;
+  constructor(delayMs: Duration | Date);
+  delayMs: Duration | Date;
 }
 
 /** Creates or replaces a recurring job. It is part of the open transaction. */
@@ -130,18 +220,18 @@ export function unschedule(db: Database, name: string): boolean;
 export function lock(
   db: Database,
   name: string,
-  leaseMs: number,
-  waitMs?: number,
+  leaseMs: Duration,
+  waitMs?: Duration,
 ): Promise<number | null>;
 
 /** Frees a lock and returns whether this node still held it. */
 export function unlock(db: Database, name: string): boolean;
 
-/** Runs a handler for each job of a topic or pattern, one job at a time. */
+/** Runs a handler for each job of a topic or pattern. */
 export class Worker {
   constructor(db: Database, topic: string, handler: Handler, options?: WorkerOptions);
   /** Works until stopped or idle, and resolves to the number of acknowledged jobs. */
   run(): Promise<number>;
-  /** Lets the worker finish its current job and return. */
+  /** Lets the worker finish its running jobs and return. */
   stop(): void;
 }

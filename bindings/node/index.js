@@ -1,9 +1,12 @@
 // The public interface, which index.d.ts documents.
 "use strict";
+const { Snooze } = require("./attempt.js");
 const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
-const { serve, Snooze, work, Worker } = require("./worker.js");
+const { cancel, JobCancelled, JobFailed, result, status } = require("./status.js");
+const { subscribe } = require("./subscription.js");
+const { serve, work, Worker } = require("./worker.js");
 
 module.exports = {
   answers,
@@ -22,4 +25,10 @@ module.exports = {
   unlock,
   schedule,
   unschedule,
+  status,
+  result,
+  cancel,
+  JobFailed,
+  JobCancelled,
+  subscribe,
 };

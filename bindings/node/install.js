@@ -4,7 +4,7 @@ const { spawnSync } = require("node:child_process");
 const fs = require("node:fs");
 const os = require("node:os");
 const path = require("node:path");
-const { LIBRARY } = require("./library.js");
+const { BUILD_PACKAGES, LIBRARY } = require("./library.js");
 
 const root = path.join(__dirname, "..", "..");
 
@@ -42,8 +42,7 @@ function compile() {
 
 if (!isPrebuilt() && !compile()) {
   console.error(
-    "sqlite-msg could not be compiled. On Debian and Ubuntu it needs these packages: " +
-      "gcc make cmake pkg-config libsqlite3-dev libpcre2-dev libmongoc-dev",
+    `sqlite-msg could not be compiled. On Debian and Ubuntu it needs these packages: ${BUILD_PACKAGES}`,
   );
   process.exitCode = 1;
 }

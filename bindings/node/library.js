@@ -6,3 +6,4 @@ const platform = `${process.platform}-${process.arch}`;
 const file = process.platform === "darwin" ? "msg.dylib" : "msg.so";
 
 exports.LIBRARY = path.join(__dirname, "native", platform, "lib", file);
+exports.BUILD_PACKAGES = "gcc make cmake pkg-config libsqlite3-dev libpcre2-dev libmongoc-dev";

@@ -2,29 +2,10 @@
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
 const { queryInPool } = require("./background.js");
-const { encodeOptions, query } = require("./connection.js");
+const { query } = require("./connection.js");
+const { bind, convertOption, encodeOptions, milliseconds } = require("./convert.js");
 
 const MAX_POLL_MS = 100;
-
-/**
- * Returns the SQL placeholder and the parameter of a payload.
- * @param {import("./index.js").Payload} value
- * @returns {[string, unknown]}
- */
-function bind(value) {
-  if (value === undefined || Number.isNaN(value)) {
-    throw new TypeError(`The value of the message is ${value}. Use null to send no value.`);
-  }
-  const isObject = typeof value === "object" && value !== null && !(value instanceof Uint8Array);
-  // JSON.stringify writes {} for a Map, a promise or an error, and so would lose the content.
-  const kind = Object.prototype.toString.call(value).slice("[object ".length, -1);
-  if (isObject && kind !== "Object" && kind !== "Array" && !("toJSON" in value)) {
-    throw new TypeError(
-      `The value of the message is of type ${kind}. Send a plain object, an array or a Buffer.`,
-    );
-  }
-  return isObject || typeof value === "boolean" ? ["json(?)", JSON.stringify(value)] : ["?", value];
-}
 
 /**
  * Wraps a SQL function that sends one message. Unlike an INSERT, it returns the message's id.
@@ -61,10 +42,9 @@ function enqueueMany(db, topic, values, options) {
 /** @type {typeof import("./index.js").request} */
 async function request(db, topic, value, timeoutMs, options) {
   const [placeholder, parameter] = bind(value);
-  const [answer] = await queryInPool(db, {
-    sql: `SELECT value FROM msg_request(?, ${placeholder}, ?, ?)`,
-    parameters: [topic, parameter, timeoutMs, encodeOptions(options)],
-  });
+  const sql = `SELECT value FROM msg_request(?, ${placeholder}, ?, ?)`;
+  const limit = convertOption("timeout_ms", timeoutMs);
+  const [answer] = await queryInPool(db, sql, topic, parameter, limit, encodeOptions(options));
   if (!answer) {
     const error = new Error(`The request on '${topic}' got no answer (timeoutMs: ${timeoutMs}).`);
     throw Object.assign(error, { code: "MSG_TIMEOUT" });
@@ -77,17 +57,17 @@ async function request(db, topic, value, timeoutMs, options) {
  * @type {typeof import("./index.js").answers}
  */
 async function answers(db, id, timeoutMs = 0, count = undefined) {
-  if (typeof timeoutMs !== "number" || !(timeoutMs >= 0)) {
-    throw new RangeError(`timeoutMs must be a number of milliseconds, not ${timeoutMs}.`);
-  }
-  const deadline = performance.now() + timeoutMs;
+  const deadline = performance.now() + milliseconds("timeoutMs", timeoutMs);
   /** @type {import("./index.js").Value[]} */
   const values = [];
   for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
     const missing = count === undefined ? null : count - values.length;
     try {
-      // A table in temp holds no read lock, so the call can wait for another writer.
-      db.prepare("CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers").run();
+      // A table in temp holds no read lock, so the call can wait for another writer. The driver
+      // refuses even CREATE ... IF NOT EXISTS while the application has an iterator open.
+      if (query(db, "SELECT 1 FROM temp.sqlite_schema WHERE name = '_msg_answers'").length === 0) {
+        db.exec("CREATE VIRTUAL TABLE temp._msg_answers USING msg_answers");
+      }
       const rows = query(db, "SELECT value FROM _msg_answers(?, 0, ?)", id, missing);
       for (const row of rows) values.push(row.value);
     } catch (error) {
@@ -100,4 +80,4 @@ async function answers(db, id, timeoutMs = 0, count = undefined) {
   }
 }
 
-module.exports = { bind, answers, enqueue, enqueueMany, reply, request, send };
+module.exports = { answers, enqueue, enqueueMany, reply, request, send };

@@ -1,14 +1,17 @@
-// The program of a background thread: it runs the statements that background.js sends.
+// The program of a background thread: it answers the calls that background.js sends.
 "use strict";
-const { parentPort, workerData } = require("node:worker_threads");
+const { workerData } = require("node:worker_threads");
+const { Claims } = require("./claims.js");
 const { load, query, storeOf } = require("./connection.js");
 
-const port = /** @type {import("node:worker_threads").MessagePort} */ (parentPort);
+/** @type {import("node:worker_threads").MessagePort} */
+const port = workerData.port;
 /** @type {(import("./index.js").Database & {close(): void}) | undefined} */
 let connection;
-/** @type {NodeJS.Timeout | undefined} */
-let timer;
+/** @type {Claims | undefined} */
+let claims;
 
+/** @returns {NonNullable<typeof connection>} */
 function connect() {
   if (workerData.store.refusal) {
     throw new Error(
@@ -35,25 +38,32 @@ function connect() {
   return db;
 }
 
-/** @param {import("./background.js").Statement} statement */
-function run({ sql, parameters }) {
+/**
+ * @param {"query" | "claim"} method
+ * @param {[any, any, any]} parameters
+ */
+function answer(method, parameters) {
   try {
-    return { rows: query((connection ??= connect()), sql, ...parameters) };
+    const db = (connection ??= connect());
+    if (method === "query") return { rows: query(db, ...parameters) };
+    claims ??= new Claims(db, workerData.leaseMs, (lost) => port.postMessage({ lost }));
+    return { rows: claims.claim(...parameters) };
   } catch (error) {
     const { message, code } = /** @type {NodeJS.ErrnoException} */ (error);
     return { error: { message, code } };
   }
 }
 
-port.on("message", (message) => {
-  clearInterval(timer);
-  if (message === null) {
+port.on("message", ({ method, parameters }) => {
+  if (method === "close") {
+    claims?.close();
     connection?.close();
     port.close();
-  } else if (message.intervalMs) {
-    // A renewal that fails is tried again. If the lease is lost, the acknowledgement reports it.
-    timer = setInterval(run, message.intervalMs, message);
+  } else if (method === "report") {
+    claims?.report(parameters[0], parameters[1]);
   } else {
-    port.postMessage(run(message));
+    port.postMessage(answer(method, parameters));
+    Atomics.add(workerData.replyCount, 0, 1);
+    Atomics.notify(workerData.replyCount, 0);
   }
 });

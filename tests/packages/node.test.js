@@ -3,6 +3,9 @@
 const assert = require("node:assert/strict");
 const { execFileSync } = require("node:child_process");
 const { randomUUID } = require("node:crypto");
+const { once } = require("node:events");
+const fs = require("node:fs");
+const path = require("node:path");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const Database = require("better-sqlite3");
@@ -27,6 +30,22 @@ const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 
 const worker = (handler, options) =>
   new msg.Worker(db, topic, handler, { idleMs: 0, onError: (e) => errors.push(e), ...options });
 
+const jobs = (what) => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDER BY value`, topic);
+const aborted = ({ signal }) => (signal.aborted ? undefined : once(signal, "abort"));
+
+function policy(row, name = topic) {
+  const sql = `INSERT INTO msg_policies(topic, ${Object.keys(row)})
+    VALUES (?, ${Object.keys(row).map(() => "?")})`;
+  db.prepare(sql).run(name, ...Object.values(row));
+}
+
+function connect(t, options) {
+  const other = new Database(`${topic}.db`, options);
+  t.after(() => other.close());
+  msg.load(other, target, { queue: "other" });
+  return other;
+}
+
 function assertState(done, left) {
   assert.deepEqual(column("SELECT value FROM done"), done, errors[0]);
   assert.deepEqual(column("SELECT state FROM msg_jobs WHERE topic = ?", topic), left);
@@ -37,10 +56,10 @@ test("values keep their type", async () => {
   msg.enqueueMany(db, topic, [...values, { a: [1, null] }]);
   const types = column("SELECT typeof(value) FROM msg_jobs WHERE topic = ? AND value = 7", topic);
   assert.deepEqual(types, ["integer"]);
-  const jobs = [];
-  assert.equal(await worker((job) => jobs.push(job)).run(), 7);
-  assert.deepEqual(jobs.pop().json(), { a: [1, null] });
-  assert.deepEqual(jobs.map((job) => job.value), values);
+  const seen = [];
+  assert.equal(await worker((job) => seen.push(job)).run(), 7);
+  assert.deepEqual(seen.pop().json(), { a: [1, null] });
+  assert.deepEqual(seen.map((job) => job.value), values);
 });
 
 test("schedules and replacements", async () => {
@@ -176,20 +195,25 @@ test("a snooze of 0 ms lets the other jobs run", async () => {
   assert.deepEqual(seen, [1, 2, 1]);
 });
 
-test("an exit during a job releases it", () => {
-  msg.enqueue(db, topic, 1);
-  for (const handler of [
-    "() => { db.exec('INSERT INTO done VALUES (1)'); process.exit(); }",
-    "async () => process.exit()",
-  ]) {
-    const program = `const [target, topic] = process.argv.slice(1), msg = require("sqlite-msg");
-      const db = new (require("better-sqlite3"))(topic + ".db");
-      msg.load(db, target, { queue: "other" });
-      new msg.Worker(db, topic, ${handler}, { leaseMs: 3600000, idleMs: 0 }).run();`;
-    execFileSync(process.execPath, ["-e", program, target, topic]);
-    assertState([], ["ready"]);
-  }
-  assert.deepEqual(column("SELECT attempts FROM msg_jobs WHERE topic = ?", topic), [2]);
+function runProgram(source) {
+  const program = `const [target, topic] = process.argv.slice(-2), msg = require("sqlite-msg");
+    const db = new (require("better-sqlite3"))(topic + ".db");
+    msg.load(db, target, { queue: "other" });
+    const record = (job) => db.prepare("INSERT INTO done VALUES (?)").run(job.value);
+    ${source}`;
+  return execFileSync(process.execPath, ["-e", program, target, topic], { encoding: "utf8" });
+}
+
+test("an exit during a job fails that job alone", () => {
+  policy({ backoff_ms: "1h" });
+  const run = (handler, batch) =>
+    runProgram(`new msg.Worker(db, topic, ${handler}, { batch: ${batch}, idleMs: 0 }).run();`);
+  msg.enqueueMany(db, topic, [0, 1, 2, 3]);
+  run("async () => process.exit()", 1);
+  run("(job) => record(job) && job.value === 2 && process.exit()", 10);
+  assert.deepEqual(column("SELECT value FROM done"), [1]);
+  assert.deepEqual(jobs("state || attempts"), ["delayed1", "delayed1", "ready0"]);
+  assert.match(jobs("reason")[1], /exited with code 0/);
 });
 
 test("handlers in SQL and later answers", async () => {
@@ -241,9 +265,271 @@ test("misuse is refused before a claim", async () => {
   assert.throws(() => worker(record, { lease: 5 }), /leaseMs/);
   assert.throws(() => worker(record, { idleMs: -1 }), /idleMs/);
   assert.throws(() => worker(function* () {}), /generator/);
+  for (const options of [{ timeoutMs: new Date() }, { timeoutMs: "soon" }, { concurrency: 0 }, { batch: 1.5 }]) {
+    assert.throws(() => worker(record, options), RegExp(Object.keys(options)[0]));
+  }
+  assert.throws(() => worker(record, { batch: 2, timeoutMs: "1s" }), /cannot be combined/);
+  assert.throws(() => worker(record, { batch: 2, concurrency: 2 }), /cannot be combined/);
+  assert.throws(() => worker(async () => {}, { batch: 2 }), /cannot be combined/);
   db.exec("BEGIN");
   await assert.rejects(worker(record).run(), /Commit first/);
   db.exec("COMMIT");
   column("SELECT msg_open(?)", otherTarget);
   await assert.rejects(worker(record).run(), /instead of msg_open/);
+});
+
+test("what JSON would lose is refused at any depth", () => {
+  for (const lost of [new Set([1]), new Map(), sleep(0), NaN, 1 / 0, new Date(NaN), /a/, Error(), () => {}]) {
+    assert.throws(() => msg.enqueue(db, topic, { a: [{ b: [lost] }] }), /JSON cannot hold '0'/);
+    assert.throws(() => msg.enqueue(db, topic, 1, { map: { a: [lost] } }), /JSON cannot hold '0'/);
+  }
+  assert.throws(() => msg.enqueue(db, topic, 1, new Map([["priority", 1]])), /plain object/);
+  msg.enqueue(db, topic, { at: new Date(0), unset: undefined, empty: {} });
+  assert.deepEqual(jobs("value"), ['{"at":"1970-01-01T00:00:00.000Z","empty":{}}']);
+});
+
+test("dates and fractions are converted by what the option means", async () => {
+  const inAnHour = new Date(Date.now() + 3_600_000);
+  assert.throws(() => msg.enqueue(db, topic, 0, { ttlMs: inAnHour }), /ttl_ms is a duration/);
+  msg.enqueue(db, topic, 0, { delayMs: inAnHour });
+  msg.enqueue(db, topic, 1, { delayMs: 3_600_000.5 });
+  msg.enqueueMany(db, topic, [2, 3, 4, 5, 6], { delayMs: new Date(0), maxAttempts: 1 });
+  const delays = { 2: [inAnHour], 3: [-1.5, 3_600_000.5], 4: ["1h"], 5: ["soon"], 6: [NaN] };
+  await worker((job) => Promise.reject(new msg.Snooze(delays[job.value].shift()))).run();
+  assert.deepEqual(jobs("state"), [...Array(5).fill("delayed"), "dead", "dead"]);
+  for (const at of jobs("deliver_at").slice(0, 5)) assert.ok(Math.abs(at - inAnHour) < PATIENCE_MS);
+  assert.equal(errors.length, 2);
+  for (const reason of jobs("reason").slice(5)) assert.match(reason, /delay_ms/);
+});
+
+test("anything that is thrown fails only its job", async () => {
+  const circular = new Error("circle");
+  circular.cause = circular;
+  const mute = Object.assign(new Error(), { toString: () => assert.fail() });
+  const thrown = [undefined, null, Symbol("s"), Object.create(null), "\0\ud800", circular, mute];
+  msg.enqueueMany(db, topic, thrown.keys(), { maxAttempts: 1 });
+  await worker((job) => {
+    throw thrown[job.value];
+  }).run();
+  assertState([], thrown.map(() => "dead"));
+  assert.equal(errors.length, thrown.length);
+});
+
+test("a worker waits for the application's iterator", async () => {
+  msg.enqueueMany(db, topic, [1, 2], { maxAttempts: 1 });
+  const handler = async (job) => {
+    const rows = db.prepare("VALUES (1), (2)").iterate();
+    rows.next();
+    setTimeout(() => rows.return(), 100);
+    if (job.value === 2) throw new Error("second");
+    return () => record(job);
+  };
+  assert.equal(await worker(handler).run(), 1);
+  assertState([1], ["dead"]);
+  assert.deepEqual(jobs("reason"), ["Error: second"]);
+});
+
+test("an iterator that a handler leaves open keeps no write lock", async (t) => {
+  const other = connect(t);
+  msg.enqueue(db, topic, 1);
+  const handler = (job) => {
+    record(job);
+    const rows = db.prepare("VALUES (1), (2)").iterate();
+    setImmediate(() => other.exec("INSERT INTO done VALUES (2)") && rows.return());
+  };
+  assert.equal(await worker(handler).run(), 1);
+  assertState([1, 2], []);
+});
+
+test("a locked file costs no attempt and repeats no work", async (t) => {
+  const other = connect(t);
+  db.pragma("busy_timeout = 10");
+  msg.enqueue(db, topic, 1, { maxAttempts: 1 });
+  const handler = async (job) => other.exec("BEGIN IMMEDIATE") && (() => record(job));
+  const onError = (error) => errors.push(error.code) && other.exec("COMMIT");
+  assert.equal(await worker(handler, { onError }).run(), 1);
+  assert.deepEqual(errors, ["SQLITE_BUSY"]);
+  assertState([1], []);
+});
+
+test("a job whose writes were rolled back is not acknowledged", async () => {
+  msg.enqueueMany(db, topic, ["ROLLBACK", "ROLLBACK; BEGIN"], { maxAttempts: 1 });
+  assert.equal(await worker((job) => record(job) && db.exec(job.value)).run(), 0);
+  assertState([], ["dead", "dead"]);
+  for (const reason of jobs("reason")) assert.match(reason, /ended the worker's transaction/);
+});
+
+test("a worker runs in a thread after the main program has ended", () => {
+  msg.enqueue(db, topic, 1);
+  const inThread = `const [target, topic] = process.argv.slice(-2), msg = require("sqlite-msg");
+    const db = new (require("better-sqlite3"))(topic + ".db");
+    msg.load(db, target, { queue: "other" });
+    new msg.Worker(db, topic, () => {}, { idleMs: 0 }).run().then(console.log);`;
+  const options = "{ eval: true, argv: [target, topic], execArgv: [] }";
+  const start = `new (require("worker_threads").Worker)(${JSON.stringify(inThread)}, ${options});`;
+  assert.equal(runProgram(start), "1\n");
+});
+
+for (const [kind, handler] of Object.entries({
+  "an async handler that stops": (job) => sleep(PATIENCE_MS, null, { signal: job.signal }),
+  "an async handler that goes on": async (job) => {
+    await aborted(job);
+    return () => errors.push("The commit callback ran.");
+  },
+  "a synchronous handler that polls": (job) => {
+    const { signal } = job;
+    while (!signal.aborted) block(5);
+    record(job);
+  },
+  "a synchronous handler that does not look": (job) => record(job) && block(100),
+})) {
+  test(`a timeout fails ${kind}`, async () => {
+    msg.enqueue(db, topic, 1, { maxAttempts: 1 });
+    assert.equal(await worker(handler, { timeoutMs: "0.05s" }).run(), 0);
+    assertState([], ["dead"]);
+    assert.deepEqual(errors.map((error) => error.code), ["MSG_TIMEOUT"]);
+    assert.deepEqual(jobs("reason"), ["TimeoutError: The handler exceeded its timeout of 50 ms."]);
+  });
+}
+
+test("after its timeout a hung handler keeps neither its job nor the worker", async () => {
+  msg.enqueueMany(db, topic, [1, 2], { maxAttempts: 1 });
+  const hang = () => new Promise(() => {});
+  assert.equal(await worker(hang, { timeoutMs: 1, leaseMs: 2000 }).run(), 0);
+  assertState([], ["dead", "dead"]);
+  assert.deepEqual(errors.map((error) => error.code), ["MSG_TIMEOUT", "MSG_TIMEOUT"]);
+});
+
+test("a cancellation reaches the handler long before a renewal", async () => {
+  msg.enqueue(db, topic, 1);
+  const handler = async (job) => {
+    assert.deepEqual([msg.cancel(db, job.id), msg.cancel(db, job.id)], [true, false]);
+    await aborted(job);
+    return () => errors.push("The commit callback ran.");
+  };
+  assert.equal(await worker(handler, { leaseMs: "1d" }).run(), 0);
+  assert.deepEqual(errors.map((error) => error.code), ["MSG_LOST"]);
+});
+
+test("concurrent jobs share one thread, and fail alone", async () => {
+  const values = [...Array(12).keys()];
+  msg.enqueueMany(db, topic, values, { maxAttempts: 1 });
+  let [threads, running, most] = [0, 0, 0];
+  const countThread = () => threads++;
+  const handler = async (job) => {
+    most = Math.max(most, ++running);
+    do await sleep(job.value);
+    while (most < 5);
+    running--;
+    return () => record(job) && assert.notEqual(job.value, 3);
+  };
+  process.on("worker", countThread);
+  assert.equal(await worker(handler, { concurrency: 5 }).run(), 11);
+  process.off("worker", countThread);
+  assert.deepEqual([threads, most, jobs("value")], [1, 5, [3]]);
+  assert.deepEqual(column("SELECT value FROM done ORDER BY 1"), values.filter((v) => v !== 3));
+});
+
+for (const file of ["a file", "memory"]) {
+  test(`concurrent jobs are renewed beside a waiting claim, and finish after a stop: ${file}`, async () => {
+    if (file === "memory") {
+      db.close();
+      db = new Database(":memory:");
+      msg.load(db, target);
+    }
+    msg.enqueueMany(db, topic, [1, 2]);
+    let renewed = 0;
+    const handler = async (job) => {
+      const until = () => column("SELECT until FROM msg_locks WHERE id = ?", job.id)[0];
+      for (const first = until(); until() === first; ) await sleep(50);
+      if (++renewed === 2) concurrent.stop();
+      while (renewed < 2) await sleep(50);
+    };
+    const concurrent = worker(handler, { concurrency: 3, leaseMs: 4000, idleMs: undefined });
+    assert.equal(await concurrent.run(), 2, errors[0]);
+  });
+}
+
+test("a batch shares one claim and one commit, and a stop refunds the rest", async (t) => {
+  const committed = connect(t).prepare("SELECT count(*) FROM done").pluck();
+  policy({ backoff_ms: "1h" });
+  msg.enqueueMany(db, topic, ["a", "bad", "c", "d"]);
+  const tokens = new Set();
+  const handler = (job) => {
+    tokens.add(job.token);
+    assert.equal(committed.get(), 0);
+    if (job.value === "c") batched.stop();
+    recordUnlessBad(job);
+  };
+  const batched = worker(handler, { batch: 10 });
+  assert.deepEqual([await batched.run(), tokens.size], [2, 1]);
+  assert.deepEqual(column("SELECT value FROM done"), ["a", "c"]);
+  assert.deepEqual(jobs("state || attempts"), ["delayed1", "ready0"]);
+});
+
+test("a batch survives a handler that loses its transaction or returns a promise", async () => {
+  msg.enqueueMany(db, topic, [1, 2, 3, 4], { maxAttempts: 1 });
+  const steps = { 2: () => sleep(1), 3: () => db.exec("ROLLBACK") };
+  assert.equal(await worker((job) => record(job) && steps[job.value]?.(), { batch: 4 }).run(), 2);
+  assertState([1, 4], ["dead", "dead"]);
+});
+
+test("results keep their type, and an error its causes", async () => {
+  policy({ keep_ms: "1h" });
+  const stored = [null, 7, 2n ** 62n + 1n, 0.1, "[1]", Buffer.from([0, 255]), { $binary: "" }, true];
+  const tooDeep = [...Array(2500)].reduce((inner) => [inner], []);
+  const values = [...stored, undefined, new Set([1]), NaN, 2n ** 70n, Symbol(), tooDeep];
+  const ids = values.map((_, i) => msg.enqueue(db, topic, i));
+  const results = Promise.all(ids.map((id) => msg.result(db, id)));
+  assert.equal(await worker(async (job) => () => values[job.value]).run(), values.length, errors[0]);
+  assert.deepEqual(await results, values.map((_, i) => stored[i] ?? null));
+
+  const id = msg.enqueue(db, topic, 1, { maxAttempts: 1 });
+  await assert.rejects(msg.result(db, id, "1ms"), { code: "MSG_TIMEOUT", message: /still ready/ });
+  const cause = Object.assign(new RangeError("inner"), { password: "secret" });
+  await worker(() => Promise.reject(new Error("outer", { cause }))).run();
+  await assert.rejects(msg.result(db, id), { name: "JobFailed", message: /dead: Error: outer/ });
+  const { detail } = msg.status(db, id);
+  assert.match(detail, /^Error: outer\n +at [^]*\nCaused by: RangeError: inner\n +at /);
+  assert.doesNotMatch(detail, /secret/);
+  assert.equal(msg.cancel(db, id), false);
+});
+
+test("the result of a cancelled or unknown job is an error", async () => {
+  policy({ keep_ms: "1h" });
+  const id = msg.enqueue(db, topic, 1);
+  assert.equal(msg.cancel(db, id), true);
+  await assert.rejects(msg.result(db, id), msg.JobCancelled);
+  assert.equal(msg.status(db, "1".repeat(24)), null);
+  await assert.rejects(msg.result(db, "1".repeat(24)), /keep_ms/);
+});
+
+test("each subscription receives the broadcasts from its start on", async () => {
+  const send = (value) => msg.send(db, `${topic}.news`, value, { ttlMs: PATIENCE_MS });
+  const [blocking, waiting] = [1, 2].map(() => msg.subscribe(db, `${topic}.*`));
+  const matching = msg.subscribe(db, `${topic}.*`, { match: "^b", idleMs: 0 });
+  const ids = [send("a"), send("b")];
+  const seen = [];
+  for (const message of blocking) if (seen.push(message.id) === 2) break;
+  assert.deepEqual(seen, ids);
+  assert.deepEqual([...matching].map((message) => message.value), ["b"]);
+
+  setTimeout(send, 50, { c: 1 });
+  for await (const message of waiting) {
+    if (seen.push(message) === 5) setTimeout(() => waiting.close(), 50);
+  }
+  assert.deepEqual([seen.length, seen[4].topic, seen[4].json()], [5, `${topic}.news`, { c: 1 }]);
+  assert.throws(() => msg.subscribe(db, "/(/"), /msg: INVALID/);
+  runProgram("msg.subscribe(db, topic);"); // An unused subscription lets the process end.
+});
+
+test("a missing library names the command that builds it", () => {
+  const copy = path.resolve(`${topic}'s copy`);
+  const filter = (file) => path.basename(file) !== "native";
+  fs.cpSync(path.dirname(require.resolve("sqlite-msg")), copy, { recursive: true, filter });
+  assert.throws(() => require(copy).load(db), ({ message }) => {
+    const [, script] = message.match(/^ {2}node (.*)$/m);
+    assert.equal(String(execFileSync("sh", ["-c", `ls ${script}`])), `${copy}/install.js\n`);
+    return message.includes("pnpm approve-builds");
+  });
 });

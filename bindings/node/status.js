@@ -1,0 +1,71 @@
+// What became of a job: its status, its result, and cancelling it.
+"use strict";
+const { setTimeout: sleep } = require("node:timers/promises");
+const { isTemporary, query } = require("./connection.js");
+const { milliseconds } = require("./convert.js");
+
+const MAX_POLL_MS = 100;
+
+class JobFailed extends Error {
+  name = "JobFailed";
+
+  /**
+   * @param {string} id
+   * @param {import("./index.js").Status} status
+   */
+  constructor(id, status) {
+    super(`Job ${id} is ${status.state}${status.error ? `: ${status.error}` : "."}`);
+    this.id = id;
+    this.status = status;
+  }
+}
+
+class JobCancelled extends JobFailed {
+  name = "JobCancelled";
+}
+
+/** @type {typeof import("./index.js").status} */
+function status(db, id) {
+  const [{ json }] = query(db, "SELECT msg_status(?) AS json", id);
+  const found = JSON.parse(json);
+  if (found?.result_type === "blob") found.result = Buffer.from(found.result.$binary, "base64");
+  if (found?.result_type === "integer" && !Number.isSafeInteger(found.result)) {
+    found.result = query(db, "SELECT ? ->> 'result' AS exact", json)[0].exact;
+  }
+  return found;
+}
+
+/**
+ * This polls, so that a server can wait for many results without a thread for each.
+ * @type {typeof import("./index.js").result}
+ */
+async function result(db, id, timeoutMs) {
+  const limitMs = timeoutMs === undefined ? Infinity : milliseconds("timeoutMs", timeoutMs);
+  const deadline = performance.now() + limitMs;
+  for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
+    const leftMs = deadline - performance.now();
+    let found;
+    try {
+      found = status(db, id);
+    } catch (error) {
+      if (!isTemporary(error) || leftMs <= 0) throw error;
+    }
+    if (found?.state === "done") return found.result;
+    if (found?.state === "dead") throw new JobFailed(id, found);
+    if (found?.state === "cancelled") throw new JobCancelled(id, found);
+    if (leftMs <= 0 || (found === null && timeoutMs === undefined)) {
+      const message = found
+        ? `Job ${id} is still ${found.state} after ${limitMs} ms.`
+        : `Job ${id} is unknown. A finished job is known only while a policy's keep_ms keeps it.`;
+      throw Object.assign(new Error(message), { code: "MSG_TIMEOUT" });
+    }
+    await sleep(Math.min(pauseMs, leftMs));
+  }
+}
+
+/** @type {typeof import("./index.js").cancel} */
+function cancel(db, id) {
+  return db.prepare("DELETE FROM msg_jobs WHERE id = ? AND state <> 'dead'").run(id).changes > 0;
+}
+
+module.exports = { cancel, JobCancelled, JobFailed, result, status };

@@ -1,0 +1,92 @@
+// Receiving broadcasts, as an iterator and as an async iterator.
+"use strict";
+const { setTimeout: sleep } = require("node:timers/promises");
+const { Background } = require("./background.js");
+const { isTemporary } = require("./connection.js");
+const { encodeOptions, milliseconds } = require("./convert.js");
+/** @typedef {import("./index.js").Message} Message */
+
+// A new message ends a wait at once. This limit only decides how soon the thread notices close().
+const WAIT_MS = 250;
+// A message counts as received once it is read, so none is read ahead.
+const AWAIT = "SELECT id, topic, value, sender FROM msg_await(?, ?, 1) LIMIT 1";
+
+/** @type {typeof import("./index.js").subscribe} */
+function subscribe(db, pattern, options) {
+  const { idleMs: givenIdleMs = Infinity, ...listenOptions } = options ?? {};
+  const idleMs = milliseconds("idleMs", givenIdleMs);
+  const encoded = encodeOptions(listenOptions);
+  const background = new Background(db);
+  let isClosed = false;
+  const close = () => {
+    if (!isClosed) background.close();
+    isClosed = true;
+  };
+  try {
+    background.callSync("query", "SELECT msg_listen(?, ?)", pattern, encoded);
+  } catch (error) {
+    close();
+    throw error;
+  }
+
+  /** Yields the length of each wait for one message, until the subscription is idle or closed. */
+  function* waits() {
+    const idleAt = performance.now() + idleMs;
+    for (let waitMs = -1; waitMs !== 0 && !isClosed; ) {
+      waitMs = Math.min(WAIT_MS, Math.max(0, Math.ceil(idleAt - performance.now())));
+      yield waitMs;
+    }
+  }
+
+  /** @type {(row?: any) => IteratorResult<Message, undefined>} Without a row, the loop ends. */
+  const step = (row) => {
+    if (row) return { done: false, value: { ...row, json: () => JSON.parse(row.value) } };
+    close();
+    return { done: true, value: undefined };
+  };
+
+  /** @type {(error: unknown, waitMs: number) => void} A locked file or an outage is waited out. */
+  const throwIfFinal = (error, waitMs) => {
+    if (isTemporary(error) && waitMs > 0) return;
+    close();
+    throw error;
+  };
+
+  function nextSync() {
+    for (const waitMs of waits()) {
+      try {
+        const [row] = background.callSync("query", AWAIT, pattern, waitMs);
+        if (row) return step(row);
+      } catch (error) {
+        throwIfFinal(error, waitMs);
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, waitMs);
+      }
+    }
+    return step();
+  }
+
+  async function next() {
+    for (const waitMs of waits()) {
+      try {
+        const [row] = await background.call("query", AWAIT, pattern, waitMs);
+        if (row) return step(row);
+      } catch (error) {
+        throwIfFinal(error, waitMs);
+        await sleep(waitMs);
+      }
+    }
+    return step();
+  }
+
+  /** @type {import("./index.js").Subscription} */
+  const subscription = {
+    close,
+    next,
+    return: async () => step(),
+    [Symbol.asyncIterator]: () => subscription,
+    [Symbol.iterator]: () => ({ next: nextSync, return: () => step() }),
+  };
+  return subscription;
+}
+
+module.exports = { subscribe };

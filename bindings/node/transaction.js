@@ -1,0 +1,138 @@
+// The transaction in which handlers write and their jobs are acknowledged.
+"use strict";
+const { nowMs, renew } = require("./claims.js");
+const { hasOpenIterator, query } = require("./connection.js");
+/** @typedef {import("./attempt.js").Attempt} Attempt */
+
+class Transaction {
+  /** @type {Transaction | undefined} The transaction whose handler is running, if there is one. */
+  static inHandler;
+  #db;
+  #attempts;
+  #leaseMs;
+
+  /**
+   * Begins the transaction. If this throws, no attempt has changed.
+   * @param {import("./index.js").Database} db
+   * @param {Attempt[]} attempts
+   * @param {number} leaseMs
+   */
+  constructor(db, attempts, leaseMs) {
+    this.#db = db;
+    this.#attempts = attempts;
+    this.#leaseMs = leaseMs;
+    query(db, "BEGIN IMMEDIATE");
+  }
+
+  /**
+   * Runs the synchronous steps of each attempt and commits. Returns false after a rollback.
+   * @param {{isBatch: boolean, isStopped: () => boolean}} worker
+   */
+  run({ isBatch, isStopped }) {
+    try {
+      for (const attempt of this.#attempts) {
+        if (attempt.state === "claimed" && isStopped()) break;
+        this.#renewIfDue(attempt);
+        this.#runInSavepoint(attempt, isBatch);
+      }
+      this.#commit();
+      return true;
+    } catch (error) {
+      this.#despiteIterators(() => this.#db.inTransaction && query(this.#db, "ROLLBACK"));
+      // A refused commit does not name the job at fault, so each job of a batch has to run alone.
+      for (const attempt of this.#attempts.filter(({ state }) => state !== "failed")) {
+        if (this.#attempts.length > 1) attempt.reset();
+        else attempt.fail(error);
+      }
+      return false;
+    }
+  }
+
+  /** Undoes the running handler's writes and commits the jobs before it, as the process exits. */
+  abandon() {
+    try {
+      this.#despiteIterators(() => query(this.#db, "ROLLBACK TO msg_job"));
+      this.#commit();
+    } catch {
+      this.#despiteIterators(() => this.#db.inTransaction && query(this.#db, "ROLLBACK"));
+      for (const attempt of this.#attempts) if (attempt.state === "acknowledged") attempt.reset();
+    }
+  }
+
+  /**
+   * A failure undoes only this attempt. It throws if the whole transaction is lost.
+   * @param {Attempt} attempt
+   * @param {boolean} isBatch
+   */
+  #runInSavepoint(attempt, isBatch) {
+    const db = this.#db;
+    this.#despiteIterators(() => query(db, "SAVEPOINT msg_job"));
+    try {
+      Transaction.inHandler = this;
+      attempt.runSync();
+      if (isBatch && attempt.isAsync) {
+        throw new TypeError("The handler of a batch returned a promise. Make it synchronous.");
+      }
+      const ended = "The handler ended the worker's transaction. Leave the commit to the worker.";
+      if (!db.inTransaction) throw new Error(ended);
+      this.#despiteIterators(() => {
+        if (!attempt.isAsync) attempt.acknowledge();
+        try {
+          query(db, "RELEASE msg_job");
+        } catch (error) {
+          // After a ROLLBACK and a new BEGIN, the savepoint is gone with the handler's writes.
+          throw String(error).includes("no such savepoint") ? new Error(ended) : error;
+        }
+      });
+    } catch (error) {
+      attempt.fail(error);
+      this.#despiteIterators(() => {
+        query(db, "ROLLBACK TO msg_job");
+        query(db, "RELEASE msg_job");
+      });
+    } finally {
+      Transaction.inHandler = undefined;
+    }
+  }
+
+  #commit() {
+    const open = this.#attempts.find(({ state }) => state !== "acknowledged");
+    if (open) this.#renewIfDue(open);
+    this.#despiteIterators(() => query(this.#db, "COMMIT"));
+  }
+
+  /**
+   * The write lock keeps the background connection from renewing leases in the same file, so the
+   * transaction renews them itself. That also finds the jobs that were lost while it waited.
+   * @param {Attempt} next
+   */
+  #renewIfDue(next) {
+    const now = nowMs();
+    if (now - next.renewedAt < this.#leaseMs / 3) return;
+    const open = this.#attempts.filter(({ state }) => state !== "acknowledged");
+    const jobs = open.map(({ job }) => job);
+    const lost = new Set(this.#despiteIterators(() => renew(this.#db, jobs, this.#leaseMs)));
+    for (const attempt of open) {
+      attempt.renewedAt = now;
+      if (lost.has(attempt.job)) attempt.lose();
+    }
+  }
+
+  /**
+   * The driver refuses to write while an iterator is open. If a handler has left one open, the
+   * transaction must end all the same, because it holds the write lock.
+   * @template T
+   * @param {() => T} action
+   */
+  #despiteIterators(action) {
+    if (!hasOpenIterator(this.#db)) return action();
+    this.#db.unsafeMode(true);
+    try {
+      return action();
+    } finally {
+      this.#db.unsafeMode(false);
+    }
+  }
+}
+
+module.exports = { Transaction };
