@@ -19,7 +19,7 @@ Callback = TypeVar("Callback", bound=Callable[[], object])
 
 _REASON_LENGTH = 2000
 _DETAIL_LENGTH = 30_000
-_ACK = "INSERT INTO msg_acks(id, token, allow_lapsed) VALUES (?, ?, coalesce(1, {}))"
+_ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {})"
 
 
 class _Claimed:

@@ -48,7 +48,7 @@ class Leases:
 
     def retry(self, db: sqlite3.Connection, attempt: Attempt, reason: str, detail: str | None) -> bool:
         """Count the attempt as failed. Return whether the job was still ours."""
-        return self._give_back(db, [attempt], "SELECT msg_retry(?, ?)", reason)
+        return self._give_back(db, [attempt], "SELECT msg_retry(?, ?, NULL, ?)", reason, detail)
 
     def snooze(self, db: sqlite3.Connection, attempts: Sequence[Attempt], delay_ms: int = 0) -> bool:
         """Give jobs back at no cost of an attempt. Return whether they were still ours."""
