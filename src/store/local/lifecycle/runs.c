@@ -205,6 +205,35 @@ int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int
   return rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
 }
 
+int msg_local_runs_amend(msg_local_session *s, const msg_settle_item *claim, const msg_settle *how,
+                         msg_err *err) {
+  static const char sql_run[] =
+      "UPDATE @.msg_store_run SET error = ?4, detail = ?5"
+      " WHERE id = ?1 AND token = ?2 AND queue = ?3 AND error IN (?6, ?7, 'max_attempts')";
+  static const char sql_job[] =
+      "UPDATE @.msg_store_message SET reason = ?3"
+      " WHERE id = ?1 AND queue = ?2 AND state = 7 AND reason = 'max_attempts'"
+      " AND (SELECT outcome FROM @.msg_store_run WHERE id = ?1 AND token = ?4) = ?5";
+  bool exists = false;
+  int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
+  if (rc != MSG_OK || !exists)
+    return rc;
+  msg_value error = msg_value_text(how->reason), detail = msg_value_text(how->detail);
+  int64_t changed = 0;
+  rc = msg_run_truncate(&error, field_max(s), err);
+  if (rc != MSG_OK || (rc = msg_run_truncate(&detail, field_max(s), err)) != MSG_OK)
+    goto done;
+  rc = msg_local_exec(s, sql_run, &changed, err, "dtttttt", &claim->id, claim->token, s->queue,
+                      error.p, detail.p, MSG_RUN_LEASE_ENDED, MSG_RUN_WORKER_DIED);
+  if (rc == MSG_OK && changed > 0)
+    rc = msg_local_exec(s, sql_job, NULL, err, "dttti", &claim->id, s->queue, error.p, claim->token,
+                        (int64_t)MSG_OUTCOME_DEAD);
+done:
+  msg_value_clear(&error);
+  msg_value_clear(&detail);
+  return rc == MSG_AUTH ? MSG_OK : rc;
+}
+
 int msg_local_runs_policies(msg_local_session *s, const char *queue, const msg_policies **out,
                             msg_err *err) {
   *out = s->history.policies;

@@ -25,6 +25,10 @@ typedef struct msg_local_ending {
  *  history. Without a keep_ms or a policy that has one, this runs no statement. */
 int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int64_t first,
                        int64_t last, msg_err *err);
+/** Store the error and detail of a failure that is reported after a sweep has ended its claim. They
+ *  replace the sweep's own error in that claim's run, and in the dead letter if the job is one. */
+int msg_local_runs_amend(msg_local_session *s, const msg_settle_item *claim, const msg_settle *how,
+                         msg_err *err);
 /** Lend the stored policies of any queue of the file, until the next call or the write's end. */
 int msg_local_runs_policies(msg_local_session *s, const char *queue, const msg_policies **out,
                             msg_err *err);
