@@ -186,11 +186,11 @@ class Local(Case):
     def test_history_is_kept_for_a_week_unless_a_policy_says_otherwise(self):
         self.tasks.task(name="other")(lambda: None)
         for before, added in (
-            ([], [("tasks.*", WEEK_MS, 0)]),
-            ([("*", None, 1)], [("tasks.*", WEEK_MS, 0)]),
+            ([], [("tasks.**", WEEK_MS, 0)]),
+            ([("tasks.*", None, 1)], [("tasks.**", WEEK_MS, 0)]),
             ([("*", 0, 0)], []),
             ([("/^tasks[[:punct:]]/", 5, 0)], []),
-            ([("*cho", 5, 0), ("/mail/", 5, 0)], [("tasks.other", WEEK_MS, 0)]),
+            ([("*cho", 5, 0), ("/mail/", 5, 0)], [("[t]asks.other", WEEK_MS, 0)]),
         ):
             with self.subTest(before=before):
                 self.sql("DELETE FROM msg_policies")
@@ -198,6 +198,13 @@ class Local(Case):
                     self.sql("INSERT INTO msg_policies(topic, keep_ms, paused) VALUES (?, ?, nullif(?, 0))", *row)
                 self.tasks.drain()
                 self.assertCountEqual(self.sql("SELECT topic, keep_ms, paused FROM msg_policies"), before + added)
+
+    def test_a_later_policy_decides_how_long_history_is_kept(self):
+        self.tasks.drain()
+        self.sql("INSERT INTO msg_policies(topic, keep_ms) VALUES ('tasks.*', 0)")
+        job = self.enqueue(self.echo)
+        self.assertEqual(self.tasks.drain(), 1)
+        self.assertEqual(self.sql("SELECT id FROM msg_runs WHERE id = ?", job.id), [])
 
     def test_keeping_history_changes_no_limit(self):
         job = self.enqueue(self.echo)

@@ -44,21 +44,21 @@ def _refuse_other_keys(value: object) -> None:
 def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:
     """Keep the runs of `topic` for seven days, unless a policy gives it a keep_ms.
 
-    One row for `pattern`, which matches the topic, serves all of its topics. The topic gets a row of
-    its own if other policies set keep_ms, since the pattern's row might override them.
+    One row serves all topics of `pattern`, which matches the topic and ends with "*". The topic gets
+    a row of its own if other policies set keep_ms, since the pattern's row might override them.
+    Both rows have an unusual spelling, which leaves the usual one to the application and loses to it.
     """
     policies = query(db, "SELECT topic, ? GLOB topic FROM msg_policies WHERE keep_ms IS NOT NULL", topic)
     if any(_matches_regex(topic, name) if name.startswith("/") else matches for name, matches in policies):
         return
-    row = topic if policies else pattern
-    query(db, "UPDATE msg_policies SET keep_ms = ? WHERE topic = ? AND keep_ms IS NULL", _KEEP, row)
+    row = f"[{topic[0]}]{topic[1:]}" if policies else f"{pattern}*"
     query(db, "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", row, _KEEP)
 
 
 def _matches_regex(topic: str, pattern: str) -> bool:
     """Ask the extension on an empty queue, because Python's regular expressions differ."""
     with closing(sqlite3.connect(":memory:")) as db:
-        load(db, "local", offline=False, journal_mode="memory")
+        load(db, "local", offline=False)
         query(db, "SELECT msg_enqueue(?, NULL)", topic)
         return bool(query(db, "SELECT msg_purge(?)", pattern)[0][0])
 

@@ -209,12 +209,17 @@ class _Slot:
 
     def _settle(self, job: Running, error: str | None) -> None:
         """Fail the attempt with `error`. Without one, end the lease, so that the run is lost."""
-        sql = "SELECT msg_retry(?, ?, ?)" if error else "SELECT msg_extend(?, ?, ?)"
         deadline = time.monotonic() + _RECORD_S
         while True:
             try:
                 with closing(self._connect()) as db:
-                    query(db, sql, job.id, error or 1, job.token)
+                    if error:
+                        # The hung job may have blocked the renewals. If a sweep was quicker than
+                        # these calls, msg_retry still puts the error into the lost run.
+                        query(db, "SELECT msg_extend(?, '1m', ?, 1)", job.id, job.token)
+                        query(db, "SELECT msg_retry(?, ?, ?)", job.id, error, job.token)
+                    else:
+                        query(db, "SELECT msg_extend(?, 1, ?)", job.id, job.token)
                 return
             except sqlite3.Error as failure:
                 if time.monotonic() >= deadline:
