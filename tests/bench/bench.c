@@ -268,6 +268,7 @@ static const struct {
                {"mongo", "mongo_outbox", MONGO(bench_mongo_outbox)},
                {"mongo", "mongo_dispatch", MONGO(bench_mongo_dispatch)},
                {"mongo", "mongo_claim", MONGO(bench_mongo_claim)},
+               {"mongo", "mongo_history", MONGO(bench_mongo_history)},
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
                {"mongo", "mongo_flow", MONGO(bench_mongo_flow)},
                {"mongo", "mongo_idle", MONGO(bench_mongo_idle)},

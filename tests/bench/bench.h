@@ -99,6 +99,7 @@ void bench_mongo_send(void);
 void bench_mongo_threads(void);
 void bench_mongo_outbox(void);
 void bench_mongo_claim(void);
+void bench_mongo_history(void);
 void bench_mongo_calls(void);
 void bench_mongo_idle(void);
 void bench_mongo_depth(void);

@@ -13,6 +13,7 @@ typedef struct side {
   bare b;
   sqlite3 *db; /* NULL: bare */
   sqlite3_stmt *claim, *ack;
+  int count; /* The number of jobs in one claim. */
 } side;
 
 /* Acknowledged jobs stay until their lease ends. This ends it now, and returns the seconds that
@@ -39,17 +40,17 @@ static double claim_and_ack(void *arg) {
   side *s = arg;
   static char ids[COUNT * 40];
   char acked[16];
-  bare_fill(&s->b, HUNDREDS * COUNT);
+  bare_fill(&s->b, HUNDREDS * s->count);
   double t = bench_now();
   for (int i = 0; i < HUNDREDS; i++) {
     if (!mongo_text(s->claim, ids, sizeof ids))
       bench_die("claim", "nothing there");
     sqlite3_bind_text(s->ack, 1, ids, -1, SQLITE_STATIC);
-    if (!mongo_text(s->ack, acked, sizeof acked) || atoi(acked) != COUNT)
+    if (!mongo_text(s->ack, acked, sizeof acked) || atoi(acked) != s->count)
       bench_die("ack", "too few");
   }
   double seconds = bench_now() - t;
-  return HUNDREDS * COUNT / (seconds + remove_acked(s));
+  return HUNDREDS * s->count / (seconds + remove_acked(s));
 }
 
 static void work(bare *b) {
@@ -84,6 +85,7 @@ static void open_side(side *s, const char *database, const char *options, int co
   s->claim =
       bench_prepare(s->db, "SELECT json_group_array(id) FROM msg_claim('jobs', ?1, 3600000)");
   s->ack = bench_prepare(s->db, "SELECT msg_ack(?1)");
+  s->count = count;
   sqlite3_bind_int(s->claim, 1, count);
 }
 
@@ -103,6 +105,22 @@ static void compare(const char *figure, const char *options) {
   mongo_sustained(figure, ways, 2, 0.8);
   close_side(&ours);
   bare_close(&floor.b);
+}
+
+static void compare_history(const char *figure, int count) {
+  side with, without;
+  open_side(&with, "bench_history", NULL, count);
+  open_side(&without, "bench_no_history", NULL, count);
+  bench_exec(with.db, "INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')");
+  const mongo_way ways[] = {{claim_and_ack, &with}, {claim_and_ack, &without}};
+  mongo_sustained(figure, ways, 2, 0.75);
+  close_side(&with);
+  close_side(&without);
+}
+
+void bench_mongo_history(void) {
+  compare_history("claim 1 + ack + removal: history on against off", 1);
+  compare_history("claim 100 + ack + removal: history on against off", COUNT);
 }
 
 void bench_mongo_claim(void) {

@@ -1,7 +1,8 @@
-"""A released process that cannot read a change of a schedule still delivers the jobs behind it."""
+"""A released process refuses outbox rows that it cannot read, and still delivers the jobs behind them."""
 
 # test-labels: slow one-layout
-from harness import OwnServer, main
+from endings import keep_history, runs
+from harness import HOUR_MS, OwnServer, main
 from released.build import released_worker
 
 
@@ -25,6 +26,35 @@ class ReleasedRelay(OwnServer):
         released.close()
         self.assertEqual(self.db().one("SELECT msg_flush(15000)"), 0)
         self.assertEqual(other.column("SELECT name FROM msg_schedules"), ["s"])
+
+    def test_it_refuses_an_ack_with_history_and_delivers_one_without(self):
+        other = self.db(path=self.path + ".other")
+        keep_history(other, "kept")
+        for topic, refused, recorded in ("plain", 0, []), ("kept", 1, [(1, "done", 42, None)]):
+            job = other.enqueue(topic)
+            worker = self.worker()
+            worker.rows("SELECT msg_claim(?, 1, ?)", topic, HOUR_MS)
+            worker.rows("BEGIN")
+            worker.rows(f"CREATE TABLE {topic}(x)")
+            worker.rows("INSERT INTO msg_acks(id, result) VALUES (?, 42)", job)
+            worker.rows("SELECT msg_enqueue('next', ?)", topic)
+            reached = self.stall("commitTransaction")
+            worker.start("COMMIT")
+            reached()
+            worker.kill()
+            self.fail_point("off")
+            self.admin.run("admin", {"killAllSessions": []})
+
+            released = released_worker(self, release="e213b4c")
+            self.assertEqual(released.one("SELECT msg_flush(15000)"), refused)
+            self.assertEqual(released.rows("SELECT state FROM msg_pending"), [["refused"]] * refused)
+            self.assertEqual(other.state(job), "claimed" if refused else None)
+            self.assertEqual(other.claim("next")["value"], topic)
+            released.close()
+            new = self.db()
+            self.assertEqual(new.one("SELECT msg_flush(15000)"), 0)
+            new.close()
+            self.assertEqual((other.state(job), runs(other, job)), (None, recorded))
 
 
 if __name__ == "__main__":

@@ -7,7 +7,8 @@ import subprocess
 import tempfile
 import unittest
 
-from harness import Background, OwnServer, main, mongod, support, until
+from endings import RUNS, check_endings, keep_history
+from harness import HOUR_MS, Background, OwnServer, clock, main, mongod, support, until
 
 USER, PASSWORD = "shop", "s3cret"
 
@@ -76,6 +77,30 @@ class Rights(OwnServer):
         until(lambda: self.admin.run("admin", {"aggregate": 1, "cursor": {}, "pipeline": [
             {"$currentOp": {"allUsers": True}}, {"$match": {"command.commitTransaction": 1}}]})["cursor"]["firstBatch"])
         self.assertEqual(b.enqueue("work", 2, key="k"), first.result())
+
+    def test_history_needs_no_more(self):
+        a = self.open("a")
+        keep_history(a)
+        check_endings(self, a, "work")
+
+    def test_jobs_end_without_the_rights_for_their_runs(self):
+        keep_history(self.open("operator"))
+        actions = ["find", "insert", "update", "remove", "createIndex", "listIndexes"]
+        names = ["msg", "msg_lck", "msg_keys", "msg_leases", "msg_participants", "sq.records.msg"]
+        privileges = [{"resource": {"db": self.database, "collection": name}, "actions": actions} for name in names]
+        self.admin.run(self.database, {"createRole": "narrow", "privileges": privileges, "roles": []})
+        self.admin.run(self.database, {"updateUser": USER, "roles": ["narrow"]})
+        a = self.open("a")
+        a.rows("CREATE TABLE app(x)")
+        for sql in "SELECT msg_ack(?)", "INSERT INTO app VALUES (msg_ack(?))", "DELETE FROM msg_jobs WHERE id = ?":
+            job = a.enqueue("work")
+            a.claim("work")
+            clock.advance(HOUR_MS)
+            self.assertEqual(a.claim("work")["attempts"], 2)
+            a.rows(sql, job)
+            self.assertIsNone(a.state(job))
+        self.assertEqual(self.find(collection=RUNS), [])
+        self.assertIn("not authorized", a.one("SELECT value FROM msg_doctor WHERE item = 'history'"))
 
     def test_a_poller_needs_no_more(self):
         a, b = self.open("a"), self.open("b", use_change_stream=False)

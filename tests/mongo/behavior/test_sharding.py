@@ -11,6 +11,7 @@ import threading
 import time
 import unittest
 
+from endings import check_endings, keep_history
 from harness import STATUS_TOPIC, Background, clock, java_message, main, mongod, oid, support, until
 from mongos import SHARDS, ShardedCluster
 
@@ -151,6 +152,13 @@ class EitherKey:
         for topic in RIGHT, LEFT:  # A reservation does not keep an id from being used again.
             db.rows("DELETE FROM msg_messages")
             self.assertEqual(db.enqueue(topic, 4, id=taken), taken)
+
+    def test_history_is_recorded_for_jobs_on_another_shard(self):
+        db = self.node()
+        keep_history(db, RIGHT)
+        self.addCleanup(db.rows, "DELETE FROM msg_policies")
+        self.addCleanup(clock.reset)
+        check_endings(self, db, RIGHT)
 
     def test_a_commit_whose_reply_is_lost_is_delivered_once(self):
         db = self.node()

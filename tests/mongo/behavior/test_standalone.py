@@ -3,6 +3,7 @@ import contextlib
 import json
 import sqlite3
 
+from endings import check_endings, keep_history
 from harness import Background, JavaNode, OwnServer, date, main, support, until
 
 
@@ -29,6 +30,11 @@ class Standalone(OwnServer):
         self.assertEqual(n.one("SELECT msg_redrive('t')"), 1)
         self.assertEqual(n.one("SELECT msg_ack(?)", n.claim("t")["id"]), 1)
         self.assertIsNone(n.claim("t"))
+
+    def test_history(self):
+        n = self.db("a")
+        keep_history(n)
+        check_endings(self, n, "t")
 
     def test_a_request(self):
         node = JavaNode(self.database, "Java_1", topics=["ask"], answer=lambda m: "a").start()

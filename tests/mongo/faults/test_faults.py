@@ -39,6 +39,24 @@ class PrimaryOfBatches(Primary):
     kinds = (Batch, Bulk)
 
 
+class History(Case):
+    def test_each_acknowledged_job_has_one_run_after_a_failover(self):
+        self.node_rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+        with Load(self, kinds=(Batch, Sender)) as load:
+            load.add(Consumer(self.path, "single"))
+            primary = self.cluster.primary()
+            load.fault()
+            primary.kill()
+            self.cluster.primary()
+            load.until_busy(50)
+            load.account("kill -9 of the primary, with history")
+        done = [value for (value,) in self.node_rows("SELECT value FROM msg_runs WHERE outcome = 'done'")]
+        unfinished = {value for (value,) in self.node_rows("SELECT value FROM msg_jobs")}
+        self.assertEqual(len(done), len(set(done)))
+        self.assertEqual(unfinished & set(done), set())
+        self.assertLessEqual({value for s in load.of(Sender) for value in s.sent}, unfinished | set(done))
+
+
 class Clients(Case):
     def test_kill_9_of_a_sender_and_of_a_consumer(self):
         with Load(self, consumers=3) as load:

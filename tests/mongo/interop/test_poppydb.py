@@ -3,6 +3,7 @@ import json
 import threading
 import time
 
+from endings import check_endings, keep_history
 from harness import Background, Between, Case, clock, date, locks, main, mongod, now_ms, oid, until
 import support
 
@@ -34,6 +35,11 @@ class PoppyDb(Case):
         n.enqueue("t")
         self.admin.run(self.database, {"drop": "msg"})
         until(lambda: n.enqueue("t") and {"delete_at_1", "sq_head"} <= self.indexes())
+
+    def test_history(self):
+        n = self.node()
+        keep_history(n)
+        check_endings(self, n, "t")
 
     def test_the_outbox_delivers_sends_and_acks(self):
         n = self.node()
