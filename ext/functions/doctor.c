@@ -247,7 +247,7 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = call.session->ops->admin.describe(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_topics(x->o->node, call.session, x->fn, x->arg, err);
-  if (rc == MSG_OK && call.session->ops->admin.sets)
+  if (rc == MSG_OK)
     rc = msg_doctor_sets(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_schedules(call.session, x->fn, x->arg, err);

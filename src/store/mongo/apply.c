@@ -15,6 +15,7 @@
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
 #include "store/mongo/producer/check.h"
@@ -193,12 +194,13 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
   return rc;
 }
 
-/* --- groups -------------------------------------------------------------------------------- */
+/* --- groups and sets ----------------------------------------------------------------------- */
 
 /* The next of a group is called when its head is done, and a first one that came while it went. The
- * sweeper does it too: no failure is worth telling. */
-static void look_after_groups(msg_mongo_session *s, msg_mongo_use *u, const struct applying *a) {
+ * sweeper does it too, and decides about sets: no failure is worth telling. */
+static void follow_up(msg_mongo_session *s, msg_mongo_use *u, const struct applying *a) {
   msg_mongo_put_groups(s, u, &a->routes);
+  msg_mongo_sets_after_put(s, u, a->unit->puts, a->unit->put_count);
   for (size_t i = 0; i < a->unit->settle_count; i++) {
     for (size_t k = 0; k < a->splits[i].n; k++) {
       const msg_mongo_piece *piece = &a->splits[i].at[k];
@@ -208,6 +210,7 @@ static void look_after_groups(msg_mongo_session *s, msg_mongo_use *u, const stru
         msg_mongo_ids_add(&ids, &piece->items[n].id);
       if (msg_mongo_is_grouped(&at))
         msg_mongo_groups_after(&at, u, ids.at, ids.n, NULL);
+      msg_mongo_sets_after_ending(&at, u, ids.at, ids.n);
       msg_mongo_ids_clear(&ids);
     }
   }
@@ -222,6 +225,15 @@ static int put_alone(msg_mongo_session *s, const msg_actor *actor, msg_unit *uni
   return rc;
 }
 
+static int probe_records(msg_mongo_txn *t, void *arg, msg_err *err) {
+  char name[MSG_OID_HEX + 1];
+  msg_oid unique = msg_oid_new();
+  (void)arg;
+  msg_oid_hex(&unique, name);
+  const msg_change probe[] = {{"probe", name, "", NULL}, {"probe", name, NULL, NULL}};
+  return msg_mongo_records_change(t, probe, 2, false, err);
+}
+
 /* Where everything is and goes, before the transaction. */
 static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, msg_err *err) {
   const msg_unit *unit = a->unit;
@@ -230,6 +242,10 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
     rc = msg_mongo_routes_ready(s, u, &a->routes, err);
   if (rc == MSG_OK && unit->receipt && !s->store->replicated)
     rc = msg_mongo_skip_existing(s, u, &a->routes, err);
+  /* The holds of an offline commit were not checked, so their collection may be missing. */
+  if (rc == MSG_OK && unit->receipt && s->store->sharded && unit->change_count > 0 &&
+      unit->changes[unit->change_count - 1].body)
+    rc = msg_mongo_alone(s, u, probe_records, NULL, err);
   if (rc == MSG_OK && !(a->splits = msg_zalloc((unit->settle_count + 1) * sizeof *a->splits)))
     rc = msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++)
@@ -265,7 +281,7 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
     unit->reached = rc != MSG_OK && (a.worked || !s->store->replicated);
   }
   if (rc == MSG_OK) {
-    look_after_groups(s, &u, &a);
+    follow_up(s, &u, &a);
     msg_mongo_note_applied(s, unit);
   }
   applying_clear(&a);
@@ -300,11 +316,6 @@ static int restore_records(msg_mongo_txn *t, void *arg, msg_err *err) {
   return msg_mongo_records_change(t, unit->changes, unit->change_count, true, err);
 }
 
-static int probe_records(msg_mongo_txn *t, void *arg, msg_err *err) {
-  const msg_change probe[] = {{"probe", arg, "", NULL}, {"probe", arg, NULL, NULL}};
-  return msg_mongo_records_change(t, probe, 2, false, err);
-}
-
 static int run_alone(msg_mongo_session *s, msg_mongo_work run, void *arg, msg_err *err) {
   msg_mongo_use u;
   int rc = msg_mongo_take_bounded(s, "commit", &u, err);
@@ -328,12 +339,12 @@ int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, ms
 int msg_mongo_check_unit(msg_session *base, const msg_unit *unit, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   int rc = msg_mongo_check(base, unit, err);
-  if (rc != MSG_OK || unit->change_count == 0 || s->changes_records)
+  bool changes = unit->change_count > 0;
+  for (size_t i = 0; !changes && i < unit->put_count; i++)
+    changes = unit->puts[i].message->part_of != NULL; /* The relay keeps holds in records. */
+  if (rc != MSG_OK || !changes || s->changes_records)
     return rc;
-  char name[MSG_OID_HEX + 1];
-  msg_oid unique = msg_oid_new();
-  msg_oid_hex(&unique, name);
-  rc = run_alone(s, probe_records, name, err);
+  rc = run_alone(s, probe_records, NULL, err);
   s->changes_records = rc == MSG_OK;
   return rc;
 }

@@ -9,6 +9,7 @@
 #include "store/mongo/admin/flow.h"
 #include "store/mongo/admin/records.h"
 #include "store/mongo/admin/runs.h"
+#include "store/mongo/admin/sets.h"
 #include "store/mongo/apply.h"
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/queue.h"
@@ -141,6 +142,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .admin.redrive = msg_mongo_redrive,
     .admin.topics = msg_mongo_topics,
     .admin.queues = msg_mongo_queues,
+    .admin.sets = msg_mongo_sets,
     .admin.warning = msg_mongo_warning,
     .admin.describe = msg_mongo_describe,
     .counters.enable = msg_mongo_counters_enable,

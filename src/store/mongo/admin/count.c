@@ -49,6 +49,8 @@ void msg_mongo_count_append_state(bson_t *set) {
   BCON_APPEND(&marked, "$cond", "[", "{", "$isArray", BCON_UTF8("$processed_by"), "}",
               BCON_UTF8("$processed_by"), "[", "]", "]");
   append_all_took(&all, &marked);
+  bson_t *later = BCON_NEW("$cond", "[", "{", "$gt", "[", "$sq.deliver_at", BCON_NULL, "]", "}",
+                           "blocked", "delayed", "]");
   /* exclusive: anybody's mark but of a claim that is over; direct: every recipient's */
   BCON_APPEND(&taken, "$cond", "[", "{", "$or", "[", BCON_UTF8("$exclusive"),
               BCON_UTF8(MSG_MONGO_PIPE_LANE), "]", "}", "{", "$and", "[", "{", "$gt", "[", "{",
@@ -63,11 +65,12 @@ void msg_mongo_count_append_state(bson_t *set) {
               BCON_UTF8("$sq.life"), BCON_UTF8("$delete_at"), "]", "}", BCON_DOCUMENT(&now), "]",
               "}", "]", "}", "then", BCON_UTF8("expired"), "}", "{", "case", "{", "$and", "[", "{",
               "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("delayed"), "]", "}",
-              BCON_DOCUMENT(&pending), "]", "}", "then", BCON_UTF8("delayed"), "}", "{", "case",
+              BCON_DOCUMENT(&pending), "]", "}", "then", BCON_DOCUMENT(later), "}", "{", "case",
               "{", "$eq", "[", BCON_UTF8("$sq.state"), BCON_UTF8("blocked"), "]", "}", "then",
               BCON_UTF8("blocked"), "}", "{", "case", BCON_DOCUMENT(&taken), "then",
               BCON_UTF8("processed"), "}", "{", "case", BCON_UTF8("$exclusive"), "then",
               BCON_UTF8("ready"), "}", "]", "default", BCON_UTF8("broadcast"), "}", "}");
+  bson_destroy(later);
   bson_destroy(&all);
   bson_destroy(&taken);
   bson_destroy(&marked);

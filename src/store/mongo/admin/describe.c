@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/admin/sets.h"
 #include "store/mongo/admin/shard_keys.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/client/clock.h"
@@ -256,6 +257,8 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
     rc = msg_mongo_shard_keys_describe(s, &u, fn, arg, err);
   if (rc == MSG_OK)
     rc = msg_mongo_indexes_describe(s, &u, fn, arg, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_holds_describe(s, &u, fn, arg, err);
   msg_mongo_give(&u);
   return rc;
 }

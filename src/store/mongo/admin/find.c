@@ -12,6 +12,7 @@
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_merge.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
@@ -42,9 +43,11 @@ struct msg_mongo_find {
 static int copy_filter(const msg_filter *f, msg_filter *out) {
   *out = *f;
   out->topics = out->senders = NULL;
+  out->part_of = msg_strdup(f->part_of);
+  out->wait_for = msg_strdup(f->wait_for);
   out->ids = NULL;
   out->topic_count = out->sender_count = out->id_count = 0;
-  int rc = MSG_OK;
+  int rc = (f->part_of && !out->part_of) || (f->wait_for && !out->wait_for) ? MSG_NOMEM : MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < f->topic_count; i++)
     rc = msg_filter_add_topic(out, f->topics[i]);
   for (size_t i = 0; rc == MSG_OK && i < f->sender_count; i++)
@@ -65,6 +68,10 @@ static void query_one(struct msg_mongo_find *f, const msg_mongo_place *p, const 
   bson_destroy(opts);
 }
 
+static bool sorts_waiting_jobs(const struct msg_mongo_find *f) {
+  return f->filter.ordered && f->s->queue->uses_sets;
+}
+
 static int query_many(struct msg_mongo_find *f, const msg_mongo_places *places,
                       const bson_t *filter, const bson_t *sort, msg_err *err) {
   bson_t *opts = BCON_NEW("allowDiskUse", BCON_BOOL(true));
@@ -72,6 +79,12 @@ static int query_many(struct msg_mongo_find *f, const msg_mongo_places *places,
   mongoc_cursor_t *cursor;
   const bson_t *first = NULL;
   msg_mongo_pipe_begin(&pipe, places, filter, NULL);
+  if (sorts_waiting_jobs(f)) {
+    bson_t *real =
+        BCON_NEW("timestamp", "{", "$ifNull", "[", "$sq.deliver_at", "$timestamp", "]", "}");
+    msg_mongo_pipe_add(&pipe, "$addFields", real);
+    bson_destroy(real);
+  }
   msg_mongo_pipe_add(&pipe, "$sort", sort);
   int rc = msg_mongo_pipe_run(&pipe, &f->u, "find", opts, &cursor, &first, err);
   msg_mongo_rows_begin_merged(&f->rows, cursor, rc == MSG_OK ? first : NULL);
@@ -134,6 +147,8 @@ static int read_row(struct msg_mongo_find *f, msg_message *out, msg_err *err) {
       rc = msg_mongo_locks_apply(&f->locks, out, err);
     if (rc != MSG_OK)
       return rc;
+    if (msg_message_uses_sets(out))
+      f->s->queue->uses_sets = true;
     if (msg_filter_match(&f->filter, out))
       return MSG_OK;
     msg_message_clear(out);
@@ -257,8 +272,8 @@ static int query(struct msg_mongo_find *f, const msg_mongo_places *places, msg_e
                ? msg_mongo_locks_read(&f->u, places, NULL, f->now_ms, &f->locks, err)
                : MSG_OK;
   if (rc == MSG_OK) {
-    msg_mongo_browse_append(&filter, &f->filter, f->locks.n > 0);
-    if (places->n > 1)
+    msg_mongo_browse_append(&filter, &f->filter, f->locks.n > 0, f->s->queue->uses_sets);
+    if (places->n > 1 || sorts_waiting_jobs(f))
       rc = query_many(f, places, &filter, sort, err);
     else
       query_one(f, places->at[0], &filter, sort);
@@ -271,6 +286,9 @@ static int query(struct msg_mongo_find *f, const msg_mongo_places *places, msg_e
 static int start(struct msg_mongo_find *f, msg_err *err) {
   msg_mongo_places places = {0};
   int rc = places_of(f, &places, err);
+  const msg_range *due = &f->filter.deliver_at_ms;
+  if (rc == MSG_OK && (f->filter.ordered || due->lo != INT64_MIN || due->hi != INT64_MAX))
+    rc = msg_mongo_sets_detect(f->s, &f->u, err);
   if (rc == MSG_OK && places.n)
     rc = query(f, &places, err);
   msg_mongo_places_clear(&places);

@@ -23,7 +23,8 @@ static void append_states(bson_t *filter, unsigned states, bool locked) {
   else if (has_only(states, bit(MSG_STATE_DELAYED)))
     BSON_APPEND_UTF8(filter, "sq.state", "delayed");
   else if (has_only(states, bit(MSG_STATE_BLOCKED)))
-    BSON_APPEND_UTF8(filter, "sq.state", "blocked");
+    BCON_APPEND(filter, "$nor", "[", "{", "sq.state", "{", "$ne", "blocked", "}", "sq.deliver_at",
+                BCON_NULL, "}", "]");
   else if (has_only(states, bit(MSG_STATE_CLAIMED)) && !locked)
     BSON_APPEND_UTF8(filter, "sq.state", "claimed");
   else
@@ -87,7 +88,7 @@ static void append_id_bounds(bson_t *filter, const msg_filter *f) {
   bson_append_array_end(filter, &and_);
 }
 
-void msg_mongo_browse_append(bson_t *filter, const msg_filter *f, bool locked) {
+void msg_mongo_browse_append(bson_t *filter, const msg_filter *f, bool locked, bool uses_sets) {
   if (f->topic_count && f->topic_count <= LIST_MAX)
     msg_mongo_append_topics(filter, f->topics, f->topic_count);
   if (f->sender_count && f->sender_count <= LIST_MAX)
@@ -96,7 +97,12 @@ void msg_mongo_browse_append(bson_t *filter, const msg_filter *f, bool locked) {
     msg_mongo_append_ids(filter, "_id", "$in", f->ids, f->id_count);
   append_id_bounds(filter, f);
   append_range(filter, "priority", &f->priority);
-  append_range(filter, "timestamp", &f->deliver_at_ms);
+  if (!uses_sets) /* The timestamp of a waiting job is not its deliver_at. */
+    append_range(filter, "timestamp", &f->deliver_at_ms);
+  if (f->part_of && msg_utf8_valid(f->part_of, strlen(f->part_of)))
+    BSON_APPEND_UTF8(filter, "sq.part_of", f->part_of);
+  if (f->wait_for && msg_utf8_valid(f->wait_for, strlen(f->wait_for)))
+    BSON_APPEND_UTF8(filter, "sq.wait_for", f->wait_for);
   append_states(filter, f->states, locked);
 }
 

@@ -7,7 +7,7 @@
 #include "store/mongo/format/driver.h"
 
 /** Append it. `locked`: Java nodes hold some messages, of which no field tells. */
-void msg_mongo_browse_append(bson_t *out, const msg_filter *f, bool locked);
+void msg_mongo_browse_append(bson_t *out, const msg_filter *f, bool locked, bool uses_sets);
 /** The filter's order, as far as the server can give it. To be destroyed. */
 bson_t *msg_mongo_browse_sort(const msg_filter *f);
 

@@ -129,12 +129,13 @@ int msg_mongo_flow_claimed(msg_session *base, const char *topic, int64_t *out, m
 
 /* --- dropping ------------------------------------------------------------------------------ */
 
-static int exclude_claimed(scope *c, msg_err *err) {
+static int exclude_spared(scope *c, msg_err *err) {
   msg_mongo_locks locks = {0};
   int rc =
       msg_mongo_locks_read(&c->u, &c->places, NULL, msg_mongo_now_ms(c->s->store), &locks, err);
   BCON_APPEND(c->filter, "sq.state", "{", "$nin", "[", BCON_UTF8("claimed"), BCON_UTF8("done"),
               BCON_UTF8("dead"), "]", "}");
+  BSON_APPEND_NULL(c->filter, "sq.part_of"); /* Dropping a member would pass for finishing it. */
   msg_mongo_append_unlocked(c->filter, &locks);
   msg_mongo_locks_clear(&locks);
   return rc;
@@ -187,7 +188,7 @@ int msg_mongo_flow_oldest(msg_session *base, const char *topic, const char *send
   if (sender)
     BSON_APPEND_UTF8(c.filter, "sender", sender);
   if (rc == MSG_OK && c.places.n > 0)
-    rc = exclude_claimed(&c, err);
+    rc = exclude_spared(&c, err);
   if (rc == MSG_OK && c.places.n > 0)
     rc = find_oldest(&c, &found, err);
   scope_close(&c);
@@ -220,7 +221,7 @@ static int drop_batch(msg_session *base, const char *topic, const msg_oid *ids, 
   scope c;
   int rc = scope_open(&c, base, topic, err);
   if (rc == MSG_OK && c.places.n > 0)
-    rc = exclude_claimed(&c, err);
+    rc = exclude_spared(&c, err);
   bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(c.filter), "]");
   msg_mongo_append_ids(filter, "_id", "$in", ids, n);
   removal r = {.ending = {"drop", filter, .error = MSG_RUN_DROPPED, .keep_ms = keep_ms}, .n = n};

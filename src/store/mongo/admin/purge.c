@@ -5,6 +5,7 @@
 #include "store/mongo/admin/admin.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
@@ -14,6 +15,7 @@
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/sets.h"
 
 /* ---- purge ---- */
 
@@ -86,8 +88,8 @@ int msg_mongo_redrive_matching(msg_mongo_session *s, msg_mongo_use *u, bson_t *f
   msg_mongo_result result = {0};
   bson_t *change = msg_mongo_change_redrive();
   if (s->place->kind == MSG_MONGO_APART) /* Only a delayed message is moved on from here. */
-    BCON_APPEND(change, "3", "{", "$set", "{", "sq.state", BCON_UTF8("delayed"), "sq.until",
-                BCON_UTF8("$$NOW"), "}", "}");
+    BCON_APPEND(change, "4", "{", "$set", "{", "sq.state", BCON_UTF8("delayed"), "sq.until", "{",
+                "$cond", "[", "$sq.wait_for", "$sq.until", "$$NOW", "]", "}", "}", "}");
   BSON_APPEND_UTF8(filter, "sq.state", "dead");
   int rc = msg_mongo_groups_find(s, u, filter, &groups, err);
   if (rc == MSG_OK)
@@ -124,14 +126,20 @@ struct acting {
   const msg_pattern *pattern;
   on_topics act;
   int64_t n;
+  msg_texts sets; /* They are decided at the end, when every topic has been changed. */
 };
 
 static int act_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   struct acting *w = arg;
   msg_texts topics = {0};
   int rc = msg_mongo_topics_of(at, u, w->pattern, NULL, 0, &topics, err);
-  if (rc == MSG_OK && topics.n)
+  if (rc == MSG_OK && topics.n) {
+    bson_t filter = BSON_INITIALIZER;
+    msg_mongo_append_texts(&filter, "topic", "$in", topics.at, topics.n, false);
+    msg_mongo_sets_find(at, u, &filter, &w->sets);
+    bson_destroy(&filter);
     rc = w->act(at, u, w->actor, &topics, &w->n, err);
+  }
   msg_texts_clear(&topics);
   return rc;
 }
@@ -144,7 +152,10 @@ static int run(msg_session *base, const msg_actor *actor, const char *what,
   int rc = msg_mongo_take(s->store, what, &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_mongo_everywhere(s, &u, act_at, &w, err);
+  rc = msg_mongo_sets_detect(s, &u, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_everywhere(s, &u, act_at, &w, err);
+  msg_mongo_sets_decide(s, &u, &w.sets);
   msg_mongo_give(&u);
   if (rc == MSG_OK)
     *count = w.n;

@@ -13,6 +13,7 @@
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/lease_acked.h"
+#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
 
@@ -26,6 +27,7 @@ struct changing {
   msg_update update; /* This is what `given` means for the message as it was read. */
   msg_message m;     /* as it is */
   bool there, leased;
+  bool waits;     /* Its real timestamp is in sq.deliver_at. It may have died waiting. */
   char state[16]; /* sq.state, "" none */
 };
 
@@ -40,7 +42,10 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
     return rc;
   snprintf(w->state, sizeof w->state, "%s", state ? state : "");
   w->leased = msg_mongo_get_int(doc, "sq.lease", 0) != 0;
+  w->waits = bson_has_field(doc, "sq.deliver_at");
   rc = msg_mongo_message(doc, msg_mongo_now_ms(w->s->store), true, &w->m, err);
+  if (rc == MSG_OK && msg_message_uses_sets(&w->m))
+    w->s->queue->uses_sets = true;
   w->there = rc == MSG_OK;
   return rc;
 }
@@ -100,6 +105,10 @@ static void append_life(const struct changing *w, bson_t *set) {
 /* Where it stands with its new time: delayed, or out. */
 static void append_standing(const struct changing *w, bson_t *set, bool *goes_out) {
   int64_t at_ms = w->update.deliver_at_ms + msg_mongo_clock_offset_ms(w->s->store);
+  if (w->waits) {
+    BSON_APPEND_INT64(set, "sq.deliver_at", at_ms);
+    return;
+  }
   bool apart = w->s->place->kind == MSG_MONGO_APART; /* the sweep moves it */
   bool late = apart || at_ms > msg_mongo_now_ms(w->s->store);
   /* what listeners had keeps their marks */
@@ -184,6 +193,8 @@ static void append_guard(const struct changing *w, bson_t *filter) {
     BSON_APPEND_UTF8(filter, "sq.state", w->state);
   else
     BSON_APPEND_NULL(filter, "sq.state");
+  if (w->m.wait_for)
+    BCON_APPEND(filter, "sq.deliver_at", "{", "$exists", BCON_BOOL(w->waits), "}");
   if (w->update.has_ttl)
     append_unleased(filter);
   if (w->m.exclusive && w->update.has_deliver_at && w->m.state == MSG_STATE_READY && !w->state[0])
@@ -209,7 +220,10 @@ static int change(struct changing *w, int64_t *matched, msg_err *err) {
 static int redrive(const struct changing *w, int64_t *count, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   msg_mongo_append_oid(&filter, "_id", w->id);
+  msg_texts sets = {0};
+  msg_mongo_sets_find(w->s, w->u, &filter, &sets);
   int rc = msg_mongo_redrive_matching(w->s, w->u, &filter, count, err);
+  msg_mongo_sets_decide(w->s, w->u, &sets);
   bson_destroy(&filter);
   return rc;
 }
@@ -273,6 +287,7 @@ struct removing {
   const msg_policies *policies;
   bson_t *key; /* The filter for the entry of its key, or NULL. */
   msg_mongo_groups groups;
+  msg_texts sets;
   bool there, leased;
 };
 
@@ -289,6 +304,9 @@ static int note_gone(void *arg, const bson_t *doc, msg_err *err) {
     msg_mongo_append_oid(w->key, "msg", &id);
     BSON_APPEND_NULL(w->key, "copied"); /* A copy in another layout still needs the key. */
   }
+  const char *set = msg_mongo_get_text(doc, "sq.part_of");
+  if (set && msg_texts_note(&w->sets, set) != MSG_OK)
+    return msg_err_nomem(err);
   return msg_mongo_groups_add_of(&w->groups, doc, err);
 }
 
@@ -298,9 +316,9 @@ static int try_remove(msg_mongo_session *s, msg_mongo_use *u, bool *gone, struct
   const msg_oid *id = w->id;
   int64_t deleted = 0;
   bson_t filter = BSON_INITIALIZER;
-  bson_t *opts =
-      BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1), "sq.lease",
-               BCON_INT32(1), "sq.key", BCON_INT32(1), "sq.reason", BCON_INT32(1), "}");
+  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1),
+                          "sq.lease", BCON_INT32(1), "sq.key", BCON_INT32(1), "sq.reason",
+                          BCON_INT32(1), "sq.part_of", BCON_INT32(1), "}");
   bool acked = false;
   w->there = false;
   msg_mongo_append_oid(&filter, "_id", id);
@@ -331,6 +349,7 @@ static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err 
   if (rc == MSG_OK)
     rc = msg_mongo_groups_promote(s, u, &w.groups, err);
   msg_mongo_groups_clear(&w.groups);
+  msg_mongo_sets_decide(s, u, &w.sets);
   return rc;
 }
 

@@ -18,8 +18,8 @@
 
 enum { MORPHIUM = 1, UNIQUE = 2, TTL = 4, NARROW = 8, WIDE = 16 };
 /* Of who needs it: made then, and what is not there costs nobody. */
-enum { OF_GROUPS = 32, OF_DIRECTS = 64, OF_ANSWERS = 128, OF_KEYS = 256 };
-enum { ON_DEMAND = OF_GROUPS | OF_DIRECTS | OF_ANSWERS | OF_KEYS };
+enum { OF_GROUPS = 32, OF_DIRECTS = 64, OF_ANSWERS = 128, OF_KEYS = 256, OF_SETS = 1024 };
+enum { ON_DEMAND = OF_GROUPS | OF_DIRECTS | OF_ANSWERS | OF_KEYS | OF_SETS };
 /* The index gets one more key, on a field that no document has. */
 enum { PADDED = 512 };
 
@@ -63,6 +63,8 @@ static const struct index of_messages[] = {
     {"sq_direct", {"recipients", "priority", "timestamp", "_id"}, OF_DIRECTS, "recipients"},
     {"sq_answer", {"in_answer_to"}, OF_ANSWERS, "in_answer_to"},
     {"sq_key", {"topic", "sq.key"}, OF_KEYS, "sq.key"},
+    {"sq_member", {"sq.part_of", "sq.state", "processed_by"}, OF_SETS, "sq.part_of"},
+    {"sq_waiting", {"sq.state", "sq.wait_for", "sq.on_failure"}, OF_SETS, "sq.deliver_at"},
 };
 static const struct index of_locks[] = {
     {"delete_at_1", {"delete_at"}, TTL, NULL},
@@ -287,6 +289,9 @@ static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection
     return MSG_OK;
   int rc = look(u, collection, "look at indexes", want, n, &found, err);
   uint64_t there = found.there;
+  for (size_t i = 0; i < n; i++)
+    if (want[i].flags & OF_SETS && there >> i & 1)
+      s->queue->uses_sets = true;
   if (rc == MSG_OK)
     rc = ensure_as(s, u, collection, want, n, there, &narrow, err);
   if (rc != MSG_OK && !narrow)
@@ -359,6 +364,11 @@ void msg_mongo_need_groups(msg_mongo_session *s) {
 
 void msg_mongo_need_keys(msg_mongo_session *s) {
   need(s, OF_KEYS);
+}
+
+void msg_mongo_need_sets(msg_mongo_session *s) {
+  s->queue->uses_sets = true;
+  need(s, OF_SETS);
 }
 
 void msg_mongo_need_directs(msg_mongo_session *s) {

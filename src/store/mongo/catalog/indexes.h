@@ -16,6 +16,8 @@ void msg_mongo_need_directs(msg_mongo_session *s);
 void msg_mongo_need_answers(msg_mongo_session *s);
 /** The same for replacing by key. */
 void msg_mongo_need_keys(msg_mongo_session *s);
+/** The same for members and waiting jobs. */
+void msg_mongo_need_sets(msg_mongo_session *s);
 /** After msg_mongo_indexes: returns MSG_UNSUPPORTED if the shard key does not allow groups. */
 int msg_mongo_check_groups(msg_mongo_session *s, msg_err *err);
 /** Has a collection, if it is there at all, an index of this name? */

@@ -38,6 +38,7 @@ typedef struct msg_mongo_queue {
   _Atomic int64_t registry_due_ms;
   atomic_bool registry_asked;         /* whoever lives could answer since */
   _Atomic int64_t run_indexes_due_ms; /* Monotonic: when to check the indexes of runs again. */
+  atomic_bool uses_sets;              /* This process has seen a sign of members or waiting jobs. */
   /* shared: guarded by the store's mtx */
   struct msg_mongo_regret *regrets; /* regret.h */
   struct {                          /* lifecycle/timers.c */
@@ -45,6 +46,10 @@ typedef struct msg_mongo_queue {
     int64_t at_ms; /* the earliest deadline, by the server's clock */
     bool asked;    /* the watcher should query the server for it */
   } timer;
+  struct {          /* lifecycle/sets.c */
+    int64_t due_ms; /* This is the monotonic time of the next turn. */
+    char last[MSG_KEY_MAX + 1];
+  } set_sweep;
 } msg_mongo_queue;
 
 struct msg_mongo_store;

@@ -27,6 +27,7 @@
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/watch_interest.h"
@@ -121,6 +122,8 @@ static int bury(msg_mongo_claiming *c, msg_err *err) {
   bson_destroy(change);
   bson_destroy(&filter);
   msg_mongo_note_returned(c->s, &c->dying);
+  if (rc == MSG_OK)
+    msg_mongo_sets_after_ending(c->s, c->u, c->dying.at, c->dying.n);
   if (rc == MSG_OK && msg_mongo_is_grouped(c->s))
     rc = msg_mongo_groups_after(c->s, c->u, c->dying.at, c->dying.n, err);
   return rc;
@@ -281,6 +284,8 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
     looked = true;
     for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++)
       rc = msg_mongo_sweep_after_miss(&c->spots[i].s, c->u, c->spots[i].swept, &more, err);
+    if (rc == MSG_OK && msg_mongo_sets_sweep(c->s, c->u))
+      more = true;
     if (rc != MSG_OK || !more)
       return rc;
   }
@@ -394,8 +399,11 @@ int msg_mongo_claim(msg_session *base, const msg_actor *actor, const msg_claim *
   int rc = msg_mongo_claiming_run(base, &c, "claim", claim_with, out, err);
   if (rc == MSG_OK)
     msg_mongo_note_waits(s, out, before);
-  for (size_t i = before; rc == MSG_OK && i < out->n; i++)
+  for (size_t i = before; rc == MSG_OK && i < out->n; i++) {
     msg_mongo_note_due(s->store, s->queue, out->at[i].until_ms);
+    if (msg_message_uses_sets(&out->at[i]))
+      s->queue->uses_sets = true;
+  }
   if (rc == MSG_OK && out->n == before)
     msg_mongo_ask_due(s->store, s->queue);
   return rc;

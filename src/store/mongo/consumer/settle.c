@@ -14,6 +14,7 @@
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
+#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
 
@@ -200,6 +201,8 @@ static int settle(struct settling *w, msg_err *err) {
   if (rc == MSG_OK && any_done(w) && w->how->verb != MSG_SETTLE_EXTEND &&
       msg_mongo_is_grouped(w->s))
     msg_mongo_groups_after(w->s, w->u, w->parts.ids, w->parts.item_count, NULL);
+  if (rc == MSG_OK && any_done(w) && w->how->verb != MSG_SETTLE_EXTEND)
+    msg_mongo_sets_after_ending(w->s, w->u, w->parts.ids, w->parts.item_count);
   return rc;
 }
 

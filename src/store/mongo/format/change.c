@@ -275,20 +275,53 @@ bson_t *msg_mongo_change_promote(void) {
   return finish(p, &now);
 }
 
+bson_t *msg_mongo_change_end_wait(bool apart) {
+  bson_t now, placed = BSON_INITIALIZER, blocked = BSON_INITIALIZER;
+  bson_t *follows = BCON_NEW("$and", "[", "$sq.group", "{", "$not", "[", "$sq.head", "]", "}", "]");
+  msg_mongo_now_expr(&now, 0);
+  if (apart)
+    BCON_APPEND(&placed, "sq.until", "{", "$toDate", "$timestamp", "}");
+  else
+    append_placed(&placed, &now);
+  append_blocked(&blocked, follows);
+  bson_t *p = BCON_NEW("0", "{", "$set", "{", "timestamp", "$sq.deliver_at", "sq.deliver_at",
+                       "$$REMOVE", "}", "}", "1", "{", "$set", BCON_DOCUMENT(&placed), "}", "2",
+                       "{", "$set", BCON_DOCUMENT(&blocked), "}");
+  bson_destroy(follows);
+  bson_destroy(&blocked);
+  bson_destroy(&placed);
+  return finish(p, &now);
+}
+
+/* A job with wait_for gets the timestamp of a waiting job, and keeps its own in sq.deliver_at. */
+static void append_waiting(bson_t *set, const bson_t *now) {
+  BCON_APPEND(set, "timestamp", "{", "$cond", "[", "$sq.wait_for", BCON_INT64(MSG_TIME_MAX_MS),
+              "$timestamp", "]", "}", "sq.deliver_at", "{", "$cond", "[", "$sq.wait_for", "{",
+              "$ifNull", "[", "$sq.deliver_at", "$timestamp", "]", "}", "$$REMOVE", "]", "}",
+              "sq.revived", "{", "$cond", "[", "$sq.wait_for", BCON_DOCUMENT(now), "$$REMOVE", "]",
+              "}");
+}
+
 bson_t *msg_mongo_change_redrive(void) {
-  bson_t now, placed = BSON_INITIALIZER, set = BSON_INITIALIZER;
+  bson_t now, waiting = BSON_INITIALIZER, placed = BSON_INITIALIZER, set = BSON_INITIALIZER;
   bson_t *ttl = milliseconds("$ttl");
   bson_t *grouped = BCON_NEW("$gt", "[", BCON_UTF8("$sq.group"), BCON_NULL, "]");
   msg_mongo_now_expr(&now, 0);
+  bson_t *due = BCON_NEW("$cond", "[", "$sq.wait_for", "{", "$max", "[", "{", "$toDate",
+                         "$sq.deliver_at", "}", BCON_DOCUMENT(&now), "]", "}", "{", "$ifNull", "[",
+                         "$sq.until", BCON_DOCUMENT(&now), "]", "}", "]");
+  append_waiting(&waiting, &now);
   append_placed(&placed, &now);
   append_blocked(&set, grouped);
   BCON_APPEND(&set, "delete_at", "{", "$cond", "[", "{", "$and", "[", BCON_UTF8("$timing_out"), "{",
               "$gt", "[", BCON_DOCUMENT(ttl), BCON_INT32(0), "]", "}", "]", "}", "{", "$add", "[",
-              "{", "$ifNull", "[", BCON_UTF8("$sq.until"), BCON_DOCUMENT(&now), "]", "}",
-              BCON_UTF8("$ttl"), "]", "}", BCON_NULL, "]", "}");
-  bson_t *p = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&placed), "}", "1", "{", "$set",
-                       BCON_DOCUMENT(&set), "}", "2", "{", "$unset", "[", UNSET_CLAIM,
-                       BCON_UTF8("sq.attempts"), BCON_UTF8("sq.reason"), "]", "}");
+              BCON_DOCUMENT(due), BCON_UTF8("$ttl"), "]", "}", BCON_NULL, "]", "}");
+  bson_t *p = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&waiting), "}", "1", "{", "$set",
+                       BCON_DOCUMENT(&placed), "}", "2", "{", "$set", BCON_DOCUMENT(&set), "}", "3",
+                       "{", "$unset", "[", UNSET_CLAIM, BCON_UTF8("sq.attempts"),
+                       BCON_UTF8("sq.reason"), "]", "}");
+  bson_destroy(due);
+  bson_destroy(&waiting);
   bson_destroy(grouped);
   bson_destroy(ttl);
   bson_destroy(&set);

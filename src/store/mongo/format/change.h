@@ -32,7 +32,9 @@ bson_t *msg_mongo_change_promote(void);
 bson_t *msg_mongo_change_yield(void);
 /** An expired head becomes a follower, which no claim takes and no sweep promotes. */
 bson_t *msg_mongo_change_demote(void);
-/** From the dead: ready or delayed; in a group, a follower. */
+/** From the dead: ready or delayed; in a group, a follower. A job with wait_for waits again. */
 bson_t *msg_mongo_change_redrive(void);
+/** A job stops waiting for its set. If it is `apart`, it stays delayed until the sweep moves it. */
+bson_t *msg_mongo_change_end_wait(bool apart);
 
 #endif

@@ -6,6 +6,8 @@
 #include "base/mem.h"
 #include "base/real.h"
 #include "base/str.h"
+#include "model/dependency.h"
+#include "model/options.h"
 #include "model/topic.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/document_json.h"
@@ -112,12 +114,13 @@ static int append_json(bson_t *doc, const char *key, const char *json, msg_err *
 
 struct ours {
   bool claimed, dead, delayed, hidden; /* hidden: recipients stand in sq.to */
+  bool waiting;
   int64_t deliver_at_ms;
 };
 
 static bool needs_ours(const msg_message *m, const struct ours *o) {
-  return o->delayed || m->group || m->key || m->reason || m->attempts || m->max_attempts ||
-         msg_mongo_value_type(&m->value) || o->deliver_at_ms != m->timestamp_ms;
+  return o->delayed || msg_message_uses_sets(m) || m->group || m->key || m->reason || m->attempts ||
+         m->max_attempts || msg_mongo_value_type(&m->value) || o->deliver_at_ms != m->timestamp_ms;
 }
 
 /* The fields that msg_mongo_change_claim would have set. */
@@ -130,6 +133,10 @@ static void append_claim(bson_t *sq, const msg_message *m, int64_t shift_ms) {
   BSON_APPEND_DATE_TIME(sq, "until", m->until_ms + shift_ms);
   if (m->delete_at_ms != MSG_NEVER)
     BSON_APPEND_DATE_TIME(sq, "life", m->delete_at_ms + shift_ms);
+}
+
+static int64_t stored_timestamp(const msg_mongo_standing *st, const struct ours *o) {
+  return o->waiting ? MSG_TIME_MAX_MS : o->deliver_at_ms + st->shift_ms;
 }
 
 static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_standing *st,
@@ -146,7 +153,7 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
     BSON_APPEND_UTF8(&sq, "state", "blocked");
   else if (o->delayed) {
     BSON_APPEND_UTF8(&sq, "state", "delayed");
-    BSON_APPEND_DATE_TIME(&sq, "until", o->deliver_at_ms + st->shift_ms);
+    BSON_APPEND_DATE_TIME(&sq, "until", stored_timestamp(st, o));
   }
   if (m->group) {
     BSON_APPEND_UTF8(&sq, "group", m->group);
@@ -157,13 +164,21 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
   }
   if (m->key)
     BSON_APPEND_UTF8(&sq, "key", m->key);
+  if (m->part_of)
+    BSON_APPEND_UTF8(&sq, "part_of", m->part_of);
+  if (m->wait_for)
+    BSON_APPEND_UTF8(&sq, "wait_for", m->wait_for);
+  if (m->runs_on_failure)
+    BSON_APPEND_UTF8(&sq, "on_failure", "run");
+  if (o->waiting)
+    BSON_APPEND_INT64(&sq, "deliver_at", o->deliver_at_ms + st->shift_ms);
   if (m->attempts)
     BSON_APPEND_INT32(&sq, "attempts", m->attempts);
   if (m->max_attempts)
     BSON_APPEND_INT32(&sq, "max_attempts", m->max_attempts);
   if (m->reason)
     BSON_APPEND_UTF8(&sq, "reason", m->reason);
-  if (m->group || o->deliver_at_ms != m->timestamp_ms)
+  if (m->group || m->wait_for || o->deliver_at_ms != m->timestamp_ms)
     BSON_APPEND_INT64(&sq, "sent", st->sent_ms ? st->sent_ms : m->timestamp_ms + st->shift_ms);
   if (st->sent_ms)
     BSON_APPEND_INT64(&sq, "clock", m->timestamp_ms + st->shift_ms);
@@ -177,7 +192,7 @@ static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_stand
 static void append_times(bson_t *doc, const msg_message *m, const msg_mongo_standing *st,
                          const struct ours *o) {
   BSON_APPEND_INT32(doc, "priority", m->priority);
-  BSON_APPEND_INT64(doc, "timestamp", o->deliver_at_ms + st->shift_ms);
+  BSON_APPEND_INT64(doc, "timestamp", stored_timestamp(st, o));
   BSON_APPEND_INT64(doc, "ttl", m->ttl_ms);
   BSON_APPEND_BOOL(doc, "timing_out", m->timing_out);
   if (m->delete_at_ms == MSG_NEVER)
@@ -224,7 +239,8 @@ int msg_mongo_document(const msg_message *m, const msg_mongo_standing *st, bson_
   struct ours o = {.deliver_at_ms = m->deliver_at_ms ? m->deliver_at_ms : m->timestamp_ms};
   o.dead = m->state == MSG_STATE_DEAD;
   o.claimed = m->state == MSG_STATE_CLAIMED;
-  o.delayed = !o.dead && !o.claimed && o.deliver_at_ms + st->shift_ms > st->now_ms;
+  o.waiting = m->wait_for && !o.dead && !o.claimed;
+  o.delayed = !o.dead && !o.claimed && stored_timestamp(st, &o) > st->now_ms;
   o.hidden = o.delayed && !m->exclusive;
   msg_mongo_append_oid(doc, "_id", &m->id);
   BSON_APPEND_UTF8(doc, "class_name", MSG_MONGO_CLASS);

@@ -13,6 +13,9 @@
  *                is also later than that of every message that the group had at the time
  *   sq.clock     when it was sent by the sender's clock, if sq.sent had to be later than that
  *   sq.turn      orders the messages of a group that one process sent in one millisecond
+ *   sq.part_of, wait_for, on_failure   the job's sets; on_failure is "run" or absent
+ *   sq.deliver_at   the real `timestamp` of a job that waits for a set, or that died waiting
+ *   sq.revived   when a job with wait_for was last redriven
  *   sq.to        recipients of a delayed broadcast or direct (null: everybody)
  *   sq.life      delete_at before a claim moved it
  *   sq.type      of a value that is no text: "integer", "real", "blob", "json", "bytes"
@@ -22,7 +25,10 @@
  * `timestamp` is the time from which it may be delivered: Java nodes count ttl from there.
  *
  * What Java nodes must not see is pre-marked: processed_by holds one name that no node can have.
- * A delayed message that is not exclusive has such a recipient, too. */
+ * A delayed message that is not exclusive has such a recipient, too.
+ *
+ * A job that waits for a set is delayed until MSG_TIME_MAX_MS, which is also its `timestamp`. So the
+ * claims, sweeps and group promotions of versions that know no sets leave it waiting. */
 #ifndef MSG_MONGO_DOCUMENT_H
 #define MSG_MONGO_DOCUMENT_H
 

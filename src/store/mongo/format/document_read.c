@@ -286,6 +286,8 @@ static enum msg_state state_of(const msg_message *m, const struct marks *marks, 
     return MSG_STATE_CLAIMED;
   if (m->delete_at_ms <= now_ms)
     return MSG_STATE_EXPIRED;
+  if (m->waiting)
+    return MSG_STATE_BLOCKED;
   if (ours && strcmp(ours, "delayed") == 0 && pending)
     return MSG_STATE_DELAYED;
   if (ours && strcmp(ours, "blocked") == 0)
@@ -296,6 +298,20 @@ static enum msg_state state_of(const msg_message *m, const struct marks *marks, 
 }
 
 /* ---- the document ---- */
+
+static bool read_dependency(const char *key, const bson_iter_t *it, msg_message *m) {
+  if (strcmp(key, "part_of") == 0)
+    return copy_text(it, &m->part_of);
+  if (strcmp(key, "wait_for") == 0)
+    return copy_text(it, &m->wait_for);
+  if (strcmp(key, "on_failure") == 0) {
+    m->runs_on_failure = true;
+  } else if (strcmp(key, "deliver_at") == 0) {
+    m->deliver_at_ms = int_at(it, m->deliver_at_ms);
+    m->waiting = true;
+  }
+  return true;
+}
 
 static bool read_ours(const bson_iter_t *field, msg_message *m, const char **state,
                       const char **type) {
@@ -334,7 +350,11 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
       m->delete_at_ms = int_at(&it, m->delete_at_ms);
     else if (strcmp(key, "to") == 0)
       ok = copy_recipients(&it, m);
+    else
+      ok = read_dependency(key, &it, m);
   }
+  m->waiting =
+      m->waiting && *state && (strcmp(*state, "delayed") == 0 || strcmp(*state, "blocked") == 0);
   return ok;
 }
 

@@ -1,6 +1,7 @@
 /* deadline.c - when something of a queue changes by itself next. */
 #include <string.h>
 
+#include "model/options.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
@@ -33,6 +34,10 @@ static int note_until(void *arg, const bson_t *doc, msg_err *err) {
   int rc = msg_mongo_is_acked(w->s, w->u, &w->acked, doc, &acked, err);
   w->rows++;
   w->last_ms = msg_mongo_get_int(doc, "sq.until", MSG_NEVER);
+  if (w->last_ms == MSG_TIME_MAX_MS && w->s->store->replicated) { /* The job waits for a set. */
+    w->s->queue->uses_sets = true;
+    w->last_ms = MSG_NEVER;
+  }
   if (w->last_ms < w->at_ms && !is_done(doc) && !acked)
     w->at_ms = w->last_ms;
   return rc;

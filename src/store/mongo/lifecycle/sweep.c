@@ -15,6 +15,7 @@
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
+#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/skipped.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/sweep_apart.h"
@@ -301,6 +302,8 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
   int rc = d->leased.n ? end_leases(s, u, d, err) : MSG_OK;
   if (rc == MSG_OK && d->back.n)
     rc = bring_back(s, u, d, err);
+  if (rc == MSG_OK && d->ends_claims) /* A member may have died. */
+    msg_mongo_sets_after_ending(s, u, d->back.at, d->back.n);
   if (rc == MSG_OK && d->heads.n)
     rc = demote_heads(s, u, &d->heads, err);
   if (rc == MSG_OK && d->groups.n)

@@ -7,12 +7,14 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
@@ -228,7 +230,9 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
     p->items[i].id = p->items[i].message->id;
   }
   msg_mongo_replaced replaced = {0};
-  int rc = msg_mongo_keys_enter(t, p->items, p->n, &replaced, err);
+  int rc = msg_mongo_set_places_add(t, p->items, p->n, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_keys_enter(t, p->items, p->n, &replaced, err);
   for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++)
     rc = put_at(t, p, &p->routes->at[i], err);
   if (rc == MSG_OK)
@@ -261,7 +265,7 @@ static int check_ids(msg_put *items, size_t n, msg_err *err) {
 }
 
 bool msg_mongo_is_plain(const msg_message *m) {
-  return !m->key && !(m->group && m->exclusive) && !m->copied;
+  return !m->key && !(m->group && m->exclusive) && !m->copied && !msg_message_uses_sets(m);
 }
 
 /* A follower that came while its head went: nobody else would call it. */
@@ -296,6 +300,8 @@ static int put_many(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p
     rc = msg_mongo_transact(s, u, "send", msg_mongo_put_work, p, err);
   if (rc == MSG_OK) /* they are sent, whatever comes of this: the sweeper repairs groups too */
     msg_mongo_put_groups(s, u, p->routes);
+  if (rc == MSG_OK)
+    msg_mongo_sets_after_put(s, u, p->items, p->n);
   return rc;
 }
 

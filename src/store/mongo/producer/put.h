@@ -21,7 +21,7 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *putting, msg_err *err);
 void msg_mongo_put_groups(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r);
 /** `now_ms` in place of when the call was made; a given delivery time stays. Borrows from m. */
 msg_message msg_mongo_stamped(const msg_message *m, int64_t now_ms);
-/** One insert is enough for it: no key, no group. */
+/** One insert is enough for it: no key, no group, no set. */
 bool msg_mongo_is_plain(const msg_message *m);
 
 #endif

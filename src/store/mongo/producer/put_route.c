@@ -6,10 +6,11 @@
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/producer/validate.h"
 
 bool msg_mongo_is_later(const msg_mongo_session *s, const msg_message *m, int64_t now_ms) {
-  return m->deliver_at_ms > m->timestamp_ms &&
-         m->deliver_at_ms + msg_mongo_clock_offset_ms(s->store) > now_ms;
+  return m->wait_for || (m->deliver_at_ms > m->timestamp_ms &&
+                         m->deliver_at_ms + msg_mongo_clock_offset_ms(s->store) > now_ms);
 }
 
 static msg_mongo_route *route_to(msg_mongo_routes *r, msg_mongo_place *p) {
@@ -86,7 +87,14 @@ int msg_mongo_routes_ready(const msg_mongo_session *s, msg_mongo_use *u, const m
     for (size_t k = 0; k < r->at[i].n; k++)
       if (r->at[i].items[k]->message->replaces || r->at[i].items[k]->message->keeps)
         msg_mongo_need_keys(&at);
-    rc = msg_mongo_indexes(&at, u, err);
+    for (size_t k = 0; rc == MSG_OK && k < r->at[i].n; k++) {
+      const msg_message *m = r->at[i].items[k]->message;
+      rc = msg_mongo_check_transactions(s->store, m, err);
+      if (rc == MSG_OK && msg_message_uses_sets(m))
+        msg_mongo_need_sets(&at);
+    }
+    if (rc == MSG_OK)
+      rc = msg_mongo_indexes(&at, u, err);
     if (rc == MSG_OK && grouped)
       rc = msg_mongo_check_groups(&at, err);
     if (rc == MSG_OK)

@@ -32,14 +32,39 @@ static int check_destination(const msg_mongo_session *s, const msg_message *m, m
   return rc;
 }
 
+int msg_mongo_check_transactions(const msg_mongo_store *store, const msg_message *m, msg_err *err) {
+  const char *option = m->part_of ? "part_of" : m->wait_for ? "wait_for" : NULL;
+  if (!option || !store->cluster || store->replicated)
+    return MSG_OK;
+  return msg_err_set(err, MSG_UNSUPPORTED,
+                     "send: %s needs transactions, which the server at %s does not have: use a "
+                     "MongoDB replica set, which may have a single member",
+                     option, store->hosts);
+}
+
+/* The job would wait in another collection than the rest of its group. */
+static int check_waiting_group(const msg_mongo_session *s, const msg_message *m, msg_err *err) {
+  if (!m->wait_for || !m->group || msg_mongo_goes(s->queue->layout, m, true) != MSG_MONGO_APART)
+    return MSG_OK;
+  return msg_err_set(err, MSG_UNSUPPORTED,
+                     "send: in layout '%s', a job for one recipient cannot have both wait_for and "
+                     "a group: leave one of them out",
+                     s->queue->layout->name);
+}
+
 int msg_mongo_validate(msg_session *base, const msg_message *m, msg_err *err) {
+  const msg_mongo_session *s = (const msg_mongo_session *)base;
+  int rc = msg_mongo_check_transactions(s->store, m, err);
+  if (rc == MSG_OK)
+    rc = check_waiting_group(s, m, err);
   /* The other texts are checked for every store when the options are read. */
-  int rc = check_utf8("reason", m->reason, err);
+  if (rc == MSG_OK)
+    rc = check_utf8("reason", m->reason, err);
   if (rc == MSG_OK)
     rc = check_utf8("sender_host", m->sender_host, err);
   if (rc == MSG_OK)
     rc = check_document(m, err);
-  return rc == MSG_OK ? check_destination((const msg_mongo_session *)base, m, err) : rc;
+  return rc == MSG_OK ? check_destination(s, m, err) : rc;
 }
 
 int msg_mongo_validate_reason(msg_session *base, const char *reason, msg_err *err) {

@@ -3,6 +3,7 @@
 #include "base/clock.h"
 #include "store/mongo/admin/counters.h"
 #include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
@@ -10,6 +11,7 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/membership/lane.h"
@@ -122,6 +124,18 @@ static bool tend_groups(msg_mongo_upkeep *k) {
   return moved > 0;
 }
 
+/* Returns whether a waiting job was moved. Only a refresh asks whether the queue has sets at all. */
+static bool tend_sets(msg_mongo_upkeep *k, bool refreshes) {
+  msg_mongo_use u;
+  if ((!refreshes && !k->session->queue->uses_sets) ||
+      msg_mongo_take(k->session->store, "look at sets", &u, NULL) != MSG_OK)
+    return false;
+  msg_mongo_sets_detect(k->session, &u, NULL);
+  bool moved = msg_mongo_sets_sweep(k->session, &u);
+  msg_mongo_give(&u);
+  return moved;
+}
+
 static int look_grouped(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
   (void)arg;
   return msg_mongo_is_grouped(at) ? MSG_OK : msg_mongo_look_grouped(at, u, err);
@@ -216,6 +230,7 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
     ask(k);
   }
   bool called = tend_groups(k) || (due && !streams); /* which tell what the sweep moved */
+  called = tend_sets(k, mono_ms >= k->refresh_ms) || called;
   if (mono_ms < k->refresh_ms)
     return called;
   refresh(k, streams);

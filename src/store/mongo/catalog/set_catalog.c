@@ -1,0 +1,76 @@
+#include "store/mongo/catalog/set_catalog.h"
+
+#include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/client/updates.h"
+
+#define CATALOG_ID "sets"
+
+int msg_mongo_set_places_add(msg_mongo_txn *t, const msg_put *items, size_t n, msg_err *err) {
+  msg_mongo_places places = {0};
+  msg_mongo_updates updates;
+  int rc = MSG_OK;
+  /* On the layout multi, a job for one recipient moves to that node's lane when it is due. */
+  for (size_t i = 0; rc == MSG_OK && i < 2 * n; i++)
+    if (msg_message_uses_sets(items[i / 2].message))
+      rc = msg_mongo_places_put(t->s, items[i / 2].message, i % 2, &places, err);
+  if (rc != MSG_OK || places.n == 0)
+    goto done;
+
+  /* An update that changes nothing conflicts with no other transaction. */
+  bson_t *filter = BCON_NEW("_id", CATALOG_ID);
+  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "send");
+  for (size_t i = 0; i < places.n; i++) {
+    bson_t *change =
+        BCON_NEW("$addToSet", "{", "collections", BCON_UTF8(places.at[i]->at.messages), "}");
+    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    bson_destroy(change);
+  }
+  bson_destroy(filter);
+  rc = msg_mongo_updates_finish(&updates, err);
+  t->again = t->again || rc == MSG_EXISTS;
+done:
+  msg_mongo_places_clear(&places);
+  return rc;
+}
+
+struct reading {
+  msg_mongo_session *s;
+  msg_mongo_places *out;
+};
+
+/* Nodes of another layout may have listed collections that are not ours. */
+static int read_places(void *arg, const bson_t *doc, msg_err *err) {
+  const struct reading *r = arg;
+  bson_iter_t field, name;
+  int rc = MSG_OK;
+  if (!bson_iter_init_find(&field, doc, "collections") || !bson_iter_recurse(&field, &name))
+    return MSG_OK;
+  while (rc == MSG_OK && bson_iter_next(&name) && BSON_ITER_HOLDS_UTF8(&name)) {
+    msg_mongo_place *place = msg_mongo_place_named(r->s, bson_iter_utf8(&name, NULL));
+    if (place)
+      rc = msg_mongo_places_add(r->out, place, err);
+  }
+  return rc;
+}
+
+int msg_mongo_set_places(msg_mongo_txn *t, msg_mongo_places *out, msg_err *err) {
+  if (t->s->queue->main) /* The lanes of the layout dual have no jobs. */
+    return msg_mongo_places_add(out, t->s->queue->main, err);
+  bson_t *filter = BCON_NEW("_id", CATALOG_ID);
+  int rc = msg_mongo_txn_each(t, t->s->names.keys, "look at sets", filter, NULL, read_places,
+                              &(struct reading){t->s, out}, err);
+  bson_destroy(filter);
+  return rc;
+}
+
+int msg_mongo_sets_detect(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  if (s->queue->uses_sets || !s->store->replicated)
+    return MSG_OK;
+  bool found = false;
+  bson_t *filter = BCON_NEW("_id", CATALOG_ID);
+  int rc = msg_mongo_any(u, s->names.keys, "look at sets", filter, NULL, 0, &found, err);
+  bson_destroy(filter);
+  if (found)
+    s->queue->uses_sets = true;
+  return rc;
+}

@@ -1,0 +1,32 @@
+/* sets.h - releases or kills the jobs that wait for a set (model/dependency.h).
+ *
+ * Every call comes after the write that may have finished a set has committed. That write stands
+ * whatever happens here, and the sweep repeats the decision, so these functions report no error.
+ * They do no I/O in a queue that is not known to use sets. */
+#ifndef MSG_MONGO_LIFECYCLE_SETS_H
+#define MSG_MONGO_LIFECYCLE_SETS_H
+
+#include "store/mongo/client/work.h"
+#include "store/mongo/format/query.h"
+
+/** Adds the sets that an ending or a revival of the matching messages concerns. */
+void msg_mongo_sets_find(msg_mongo_session *at, msg_mongo_use *u, const bson_t *filter,
+                         msg_texts *sets);
+/** Decides about the sets, and about those to which a death spreads. It clears the list. */
+void msg_mongo_sets_decide(msg_mongo_session *s, msg_mongo_use *u, msg_texts *sets);
+/** Does both for messages that may have ended. */
+void msg_mongo_sets_after_ending(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *ids,
+                                 size_t n);
+void msg_mongo_sets_after_put(msg_mongo_session *s, msg_mongo_use *u, const msg_put *items,
+                              size_t n);
+/** Decides about some sets that have waiting jobs, if the last such turn was long enough ago.
+ *  Returns whether it has released or killed a job. */
+bool msg_mongo_sets_sweep(msg_mongo_session *s, msg_mongo_use *u);
+
+/** Calls `row` with each hold of the queue (store/hold.h). */
+int msg_mongo_holds_each(msg_mongo_txn *t, msg_mongo_row_fn row, void *arg, msg_err *err);
+/** Adds the ids that Java nodes have locked in a collection. */
+int msg_mongo_locked_ids(msg_mongo_txn *t, const struct msg_mongo_place *place, msg_mongo_ids *out,
+                         msg_err *err);
+
+#endif
