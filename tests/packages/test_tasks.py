@@ -64,6 +64,13 @@ class Local(Case):
         self.assertEqual(repr(self.calls), repr(values))
         self.assertEqual(repr([job.result() for job in jobs]), repr(values))
 
+    def test_a_result_that_cannot_be_stored_is_logged(self):
+        job = self.enqueue(self.tasks.task(name="today")(lambda: [date.today()]))
+        with self.assertLogs("sqlite_msg", "WARNING") as logs:
+            self.assertEqual(self.tasks.drain(), 1)
+        self.assertIn("cannot be stored", logs.output[0])
+        self.assertIsNone(job.result())
+
     def test_a_task_may_have_arguments_that_are_named_like_ours(self):
         task = self.tasks.task(name="any")(lambda **kwargs: kwargs)
         with self.db:

@@ -48,11 +48,18 @@ def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:
     a row of its own if other policies set keep_ms, since the pattern's row might override them.
     Both rows have an unusual spelling, which leaves the usual one to the application and loses to it.
     """
-    policies = query(db, "SELECT topic, ? GLOB topic FROM msg_policies WHERE keep_ms IS NOT NULL", topic)
-    if any(_matches_regex(topic, name) if name.startswith("/") else matches for name, matches in policies):
+    # In this order, the row of a process that starts at the same time cannot count as another policy.
+    others = query(db, "SELECT 1 FROM msg_policies WHERE keep_ms IS NOT NULL")
+    if policy_sets(db, topic, "keep_ms"):
         return
-    row = f"[{topic[0]}]{topic[1:]}" if policies else f"{pattern}*"
+    row = f"[{topic[0]}]{topic[1:]}" if others else f"{pattern}*"
     query(db, "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", row, _KEEP)
+
+
+def policy_sets(db: sqlite3.Connection, topic: str, column: str) -> bool:
+    """Tell whether any policy that matches `topic` sets that column."""
+    policies = query(db, f"SELECT topic, ? GLOB topic FROM msg_policies WHERE {column} IS NOT NULL", topic)
+    return any(_matches_regex(topic, name) if name.startswith("/") else matches for name, matches in policies)
 
 
 def _matches_regex(topic: str, pattern: str) -> bool:
@@ -87,14 +94,10 @@ def all_or_nothing(db: sqlite3.Connection) -> Iterator[None]:
             query(db, "RELEASE sqlite_msg")
 
 
-def run_awaitable(job: Job, awaitable: Awaitable[T]) -> T:
-    """Run an async task from a worker's run(), and cancel it when its job is cancelled."""
-
-    async def watch() -> T:
-        task = asyncio.ensure_future(awaitable)
-        while not task.done() and not job.cancelled:
-            await asyncio.wait([task], timeout=_POLL_S)
-        task.cancel()
-        return await task
-
-    return asyncio.run(watch())
+async def until_cancelled(job: Job, awaitable: Awaitable[T]) -> T:
+    """Await an async task, and cancel it when its job has timed out or is cancelled."""
+    task = asyncio.ensure_future(awaitable)
+    while not task.done() and not job.cancelled:
+        await asyncio.wait([task], timeout=_POLL_S)
+    task.cancel()
+    return await task

@@ -1,6 +1,8 @@
 """Tasks: registered functions whose calls are jobs on the topic `tasks.NAME`."""
 
+import asyncio
 import inspect
+import json
 import logging
 import os
 import re
@@ -14,12 +16,12 @@ from dataclasses import dataclass, field
 from functools import update_wrapper
 from typing import Any, Generic, ParamSpec, TypeVar, overload
 
-from ._calls import all_or_nothing, json_copy, keep_history, run_awaitable
+from ._calls import all_or_nothing, json_copy, keep_history, until_cancelled
 from ._child import SupervisedWorker
 from ._connection import _opened, load, query
 from ._coordination import schedule, unschedule
-from ._messages import Duration, enqueue
-from ._options import duration_ms
+from ._messages import Value, enqueue
+from ._options import Duration, duration_ms
 from ._results import cancel, result, result_async, status
 from ._worker import Job
 
@@ -64,7 +66,7 @@ class Tasks:
 
     @overload
     def task(
-        self, *, name: str | None = None, schedule: str | None = None, **options: object
+        self, function: None = None, /, *, name: str | None = None, schedule: str | None = None, **options: object
     ) -> "Callable[[Callable[P, R]], Task[P, R]]": ...
 
     def task(
@@ -330,7 +332,14 @@ class _TaskWorker(SupervisedWorker):
             raise LookupError(f"This worker has no task named {self._name_of(job)!r}.")
         args, kwargs, _ = _parse(job)
         value = task(*args, **kwargs)
-        return run_awaitable(job, value) if inspect.isawaitable(value) else value
+        if inspect.isawaitable(value):
+            value = asyncio.run(until_cancelled(job, value))
+        try:
+            if not isinstance(value, Value):
+                json.dumps(value, allow_nan=False)
+        except (TypeError, ValueError, RecursionError) as error:  # A retry would repeat finished work.
+            _log.warning("The result of %s %s cannot be stored: %s", task.name, job.id, error)
+        return value
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:
