@@ -36,6 +36,10 @@ class Install(Case):
             self.assertEqual({p.stem for p in bundle.glob("licenses/*.txt")}, libraries)
             self.assertTrue((bundle / "licenses/common-licenses/Apache-2.0").exists())
 
+    def test_the_wheel_installs_the_command(self):
+        usage = self.run_program(Path(sys.executable).with_name("sqlite-msg"), "worker", "--help")
+        self.assertIn("--processes", usage)
+
     def test_the_packages_are_typed(self):
         self.assertTrue(Path(sqlite_msg.__file__).with_name("py.typed").exists())
         package = WORK / "built/node_modules/sqlite-msg"
