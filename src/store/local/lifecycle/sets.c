@@ -75,16 +75,15 @@ int msg_local_sets_add(msg_local_session *s, const msg_message *job, msg_err *er
       "INSERT OR REPLACE INTO @.msg_store_dependency SELECT seq, queue, ?2, ?3, ?4, state = 7,"
       " state <> 7 AND ?3 NOT NULL FROM @.msg_store_message INDEXED BY msg_store_message_id"
       " WHERE id = ?1";
-  /* The job's own set matters only if the job is the copy of a dead letter. OR IGNORE skips NULL. */
-  static const char sql_note[] =
-      "INSERT OR IGNORE INTO @.msg_store_undecided VALUES(?1, ?2), (?1, ?3)";
+  static const char sql_note[] = "INSERT OR IGNORE INTO @.msg_store_undecided VALUES(?1, ?2)";
+  /* A new member changes no decision, unless it is the copy of a dead letter. */
+  const char *changed = job->state == MSG_STATE_DEAD ? job->part_of : job->wait_for;
   int rc;
   if ((rc = create_tables(s, err)) != MSG_OK ||
       (rc = msg_local_exec(s, sql_add, NULL, err, "dtti", &job->id, job->part_of, job->wait_for,
                            (int64_t)job->runs_on_failure)) != MSG_OK)
     return rc;
-  return msg_local_exec(s, sql_note, NULL, err, "ttt", s->queue, job->wait_for,
-                        job->state == MSG_STATE_DEAD ? job->part_of : NULL);
+  return changed ? msg_local_exec(s, sql_note, NULL, err, "tt", s->queue, changed) : MSG_OK;
 }
 
 int msg_local_sets_fill(msg_local_session *s, msg_message *job, msg_err *err) {
