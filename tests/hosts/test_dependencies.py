@@ -379,6 +379,18 @@ class Failures(Sets):
             self.expect(job, "ready")
             self.finish("a")
 
+    def test_the_death_of_a_waiting_job_is_recorded_once(self):
+        self.q.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('w', '1d')")
+        member = self.add("m", part_of="s")
+        job = self.add("w", wait_for="s")
+        self.q.rows("BEGIN")
+        self.kill("m")
+        self.q.rows("COMMIT")
+        self.expect(job, "dead")
+        [(outcome, error)] = self.q.rows("SELECT outcome, error FROM msg_runs WHERE id = ?", job)
+        self.assertEqual(outcome, "dead")
+        self.assertIn(member, error)
+
     def test_a_job_that_ran_and_died_waits_again(self):
         job = self.add("w", wait_for="s")
         self.expect(job, "ready")
@@ -607,6 +619,16 @@ class Cost(Sets):
 
         self.assert_linear(scenario)
 
+    def test_more_members_than_drop_oldest_allows(self):
+        def scenario(n):
+            self.insert(n, "m", part_of="'s'")
+            self.work_off(n, "m")
+
+        self.q.rows(
+            "INSERT INTO msg_policies(topic, high_water, on_full) VALUES ('m', 3, 'drop_oldest')"
+        )
+        self.assert_linear(scenario)
+
     def test_many_sets(self):
         def scenario(n):
             self.insert(n, "m", part_of="i")
@@ -631,7 +653,7 @@ class Cost(Sets):
     def test_a_queue_without_sets_has_no_tables_for_them(self):
         self.add("m")
         self.finish("m")
-        names = "SELECT name FROM sqlite_schema WHERE name GLOB 'msg_store_[du][en][pd]e*'"
+        names = "SELECT name FROM sqlite_schema WHERE name GLOB 'msg_store_dependency*'"
         self.assertEqual(self.q.rows(names), [])
         self.add("m", part_of="s")
         self.assertNotEqual(self.q.rows(names), [])

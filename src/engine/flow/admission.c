@@ -166,7 +166,10 @@ static int admit(msg_admission *a, msg_session *session, size_t index, msg_err *
     a->unstored = e.unstored;
     return MSG_OK;
   }
-  bool fills = drops ? counts && depth_of(&e) > p->high_water
+  /* A topic stays above its limit only if nothing could be dropped, and a member does not change
+   * that. Searching again for each one would make the sending of a large set quadratic. */
+  bool futile = exact && m->part_of && e.level.usage.depth > p->high_water;
+  bool fills = drops ? counts && !futile && depth_of(&e) > p->high_water
                      : p->low_water >= 0 && !e.level.full && depth_of(&e) == p->high_water;
   /* Nothing may be dropped for a buffered message before its transaction has committed. */
   msg_texts *filled = a->call->buffered ? &a->call->channel->filled : &a->filled;
