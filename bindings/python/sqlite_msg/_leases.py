@@ -46,9 +46,10 @@ class Leases:
         """Renew leases, even lapsed ones, and return how many of the jobs are still ours."""
         return int(query(db, "SELECT msg_extend(?, ?, NULL, 1)", _claims(attempts), self._lease_ms)[0][0])
 
-    def retry(self, db: sqlite3.Connection, attempt: Attempt, reason: str, detail: str | None) -> bool:
-        """Count the attempt as failed. Return whether the job was still ours."""
-        return self._give_back(db, [attempt], "SELECT msg_retry(?, ?, NULL, ?)", reason, detail)
+    def retry(self, db: sqlite3.Connection, attempt: Attempt, reason: str, detail: str | None, final: bool) -> bool:
+        """Count the attempt as failed, and as the last if `final`. Return whether the job was still ours."""
+        function = "msg_reject" if final else "msg_retry"
+        return self._give_back(db, [attempt], f"SELECT {function}(?, ?, NULL, ?)", reason, detail)
 
     def snooze(self, db: sqlite3.Connection, attempts: Sequence[Attempt], delay_ms: int = 0) -> bool:
         """Give jobs back at no cost of an attempt. Return whether they were still ours."""

@@ -447,10 +447,10 @@ class Run:
                 invalid.__cause__, error, delay_ms = error, invalid, None
             if delay_ms is not None:
                 outcome = "snoozed" if self._leases.snooze(self._db, [attempt], delay_ms) else "lost"
-            elif self._leases.retry(self._db, attempt, reason_of(error), detail_of(error)) or attempt.timed_out():
-                outcome = "failed"
             else:
-                outcome = "lost"
+                final = self._worker._is_final(attempt.job, error)
+                was_ours = self._leases.retry(self._db, attempt, reason_of(error), detail_of(error), final)
+                outcome = "failed" if was_ours or attempt.timed_out() else "lost"
         if not isinstance(error, _NotStarted):
             self._idle_since = time.monotonic()
             self._worker._ended(attempt.job, outcome, error)

@@ -132,6 +132,10 @@ class Worker:
         """Enclose the handler, and later the commit callbacks, but not the waits for the write lock."""
         return nullcontext()
 
+    def _is_final(self, job: Job, error: BaseException) -> bool:
+        """Tell whether this failure makes the job a dead letter, whatever attempts it has left."""
+        return False
+
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
         """The job is settled, or is no longer this worker's."""
         if outcome in ("failed", "lost"):
