@@ -128,8 +128,8 @@ step_bindings() {
   cp -R --parents package.json bindings/node "$node"
   install -D build/msg.so "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
   link_frameworks "$work/built"
-  run_tests "$PWD/build" test_python. test_node. test_django test_sqlalchemy blocks_of_the_manual \
-    test_tasks. test_supervisor.
+  run_tests "$PWD/build" test_python. test_worker. test_scenarios. test_node. test_django test_sqlalchemy \
+    blocks_of_the_manual test_tasks. test_supervisor.
 }
 
 run() {

@@ -19,6 +19,7 @@ Callback = TypeVar("Callback", bound=Callable[[], object])
 
 _REASON_LENGTH = 2000
 _DETAIL_LENGTH = 30_000
+_STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
 _ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {})"
 
 
@@ -120,12 +121,15 @@ class Attempt:
     def acknowledge(self, db: sqlite3.Connection) -> None:
         """Acknowledge the job. A result that cannot be stored is left out."""
         job = self.job
-        if self.result is not None:
-            unstorable = (TypeError, ValueError, OverflowError, RecursionError, sqlite3.DataError)
-            with suppress(*unstorable):
-                placeholder, parameter = _bind_result(self.result)
-                query(db, _ACK.format(placeholder), job.id, job.token, parameter)
+        if bound := _bind_result(self.result):
+            try:
+                query(db, _ACK.format(bound[0]), job.id, job.token, bound[1])
                 return
+            except (ValueError, OverflowError, sqlite3.DataError, sqlite3.InterfaceError):
+                pass  # SQLite cannot take this text or number.
+            except sqlite3.OperationalError as error:
+                if "malformed JSON" not in str(error):  # SQLite limits the depth of JSON.
+                    raise
         query(db, _ACK.format("NULL"), job.id, job.token)
 
 
@@ -170,9 +174,11 @@ def _storable(text: str) -> str:
     return text.replace("\0", "?").encode(errors="replace").decode()
 
 
-def _bind_result(result: Any) -> tuple[str, Value]:
+def _bind_result(result: Any) -> tuple[str, Value] | None:
+    """Return the placeholder and the parameter, or None if this is neither a value nor JSON."""
     if isinstance(result, bool):
         return "json(?)", json.dumps(result)
-    if not isinstance(result, str | int | float | bytes | bytearray | dict | list | tuple):
-        raise TypeError("The result is neither a value of SQLite nor JSON.")
-    return _bind(bytes(result) if isinstance(result, bytearray) else result)
+    if isinstance(result, _STORABLE):
+        with suppress(Exception):  # Encoding runs the methods of the result's own classes.
+            return _bind(bytes(result) if isinstance(result, bytearray) else result)
+    return None

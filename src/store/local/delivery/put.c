@@ -466,7 +466,12 @@ int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   struct batch b = {.items = items, .n = n, .now_ms = msg_clock_now_ms()};
   bool backlog = false;
   (void)actor;
+  /* The transaction may be a handler's, whose write lock has blocked the renewal of its lease.
+   * Ending that lease here would bury a job in its last attempt just before it is acknowledged. */
+  bool leases_held = s->leases_held;
+  s->leases_held = leases_held || !sqlite3_get_autocommit(s->db);
   int rc = msg_local_sweep(s, b.now_ms, false, &backlog, err);
+  s->leases_held = leases_held;
   if (rc != MSG_OK)
     return rc;
   const msg_message *first = items[0].message;
