@@ -26,6 +26,8 @@ int msg_keep_repeat(msg_use *u, const msg_call *call, const msg_oid *job, msg_er
   /* Flow control has admitted the send already. */
   msg_put put = {.message = &record.message, .key_until_ms = record.key_until_ms};
   rc = msg_route_store(u, call->session, &(msg_unit){.puts = &put, .put_count = 1}, err);
+  if (rc == MSG_OK) /* The key may have a second claimed job. */
+    rc = msg_keep_remember(u, call, &put, err);
   msg_record_clear(&record);
   return rc;
 }
