@@ -135,7 +135,31 @@ SELECT topic, value, state, reason, attempts FROM msg_messages WHERE exclusive;
 SELECT name, value FROM msg_stats WHERE value > 0;"
 check "dead letters" "$(value 'SELECT sum(dead) FROM msg_topics')" 1
 
-title "5. Look inside"
+title "5. Follow a job: a summary waits for a set of counts, one of which fails at first"
+note "The history keeps each attempt with its result or error. The summary runs once, after the last count."
+count="SELECT CASE WHEN :value = ''639-3'' AND :attempts = 1 THEN json(''not json'')
+                   ELSE (SELECT count(*) FROM entry WHERE list = :value) END"
+run main "
+INSERT INTO msg_policies(topic, keep_ms, backoff_ms) VALUES ('lists.*', '7d', 0);
+CREATE TABLE summary(job TEXT);
+BEGIN;
+INSERT INTO msg_jobs(topic, value, part_of) SELECT DISTINCT 'lists.count', list, 'counts' FROM entry;
+INSERT INTO summary SELECT msg_enqueue('lists.sum', NULL, '{\"wait_for\":\"counts\"}');
+COMMIT;
+SELECT * FROM msg_sets;
+SELECT msg_status(job) ->> 'state' AS summary FROM summary;"
+check "the summary before the counts" "$(value "SELECT msg_status(job) ->> 'state' FROM summary")" blocked
+run worker "
+SELECT msg_work('lists.count', '$count', '{\"idle_ms\":0}') AS counted;
+SELECT msg_work('lists.sum', 'SELECT sum(result) FROM msg_runs WHERE topic = ''lists.count''',
+                '{\"max\":1, \"idle_ms\":\"30s\"}') AS summed;"
+run main "
+SELECT value, attempt, outcome, result, error FROM msg_runs WHERE topic = 'lists.count' AND value LIKE '639%';
+SELECT msg_status(job) ->> 'state' AS state, msg_status(job) ->> 'result' AS result FROM summary;"
+check "failed attempts" "$(value "SELECT count(*) FROM msg_runs WHERE outcome = 'failed'")" 1
+check "the summary's result" "$(value "SELECT msg_status(job) ->> 'result' FROM summary")" "$total"
+
+title "6. Look inside"
 run main "
 SELECT msg_open('$target', '{\"sender_id\":\"inspector\"}');
 SELECT * FROM msg_queues;
@@ -144,12 +168,12 @@ SELECT * FROM msg_participants;
 .read '$here/../msg_views.sql'
 SELECT * FROM msg_check;"
 
-title "6. Look back: the workers recorded samples"
+title "7. Look back: the workers recorded samples"
 report=${DEMO_REPORT:-$(cd "$(dirname "$msg_so")" && pwd)/queues.html}
 run main "
 SELECT msg_sample() > 0 AS sampled;
 SELECT topic, sum(sent) AS sent, sum(acked) AS acked, max(wait_p99_ms) AS wait_p99_ms FROM msg_history GROUP BY topic;"
-check "acknowledgements in the history" "$(value 'SELECT sum(acked) FROM msg_history')" "$total"
+check "acknowledgements in the history" "$(value "SELECT sum(acked) FROM msg_history WHERE topic = 'iso'")" "$total"
 value 'SELECT msg_report()' >"$report"
 
 title "$( ((failed)) && echo "FAILED" || echo "Done"): $total messages, each exactly once, in $((SECONDS - began)) s"
