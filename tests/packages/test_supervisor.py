@@ -18,7 +18,7 @@ import os, re, subprocess, sys, time
 from pathlib import Path
 import sqlite_msg
 
-tasks = sqlite_msg.Tasks("shop.db", os.environ["TARGET"], queue=os.environ["QUEUE"], lease_ms=os.environ["LEASE"])
+tasks = sqlite_msg.Tasks("shop.db", os.environ["TARGET"], queue=os.environ["QUEUE"], lease_ms="1h")
 if Path("broken").exists() and os.getpid() == os.getsid(0):
     sys.exit(3)
 
@@ -76,7 +76,7 @@ class Command(Case):
         super().setUp()
         queue = f"q{uuid.uuid4().hex}"
         (self.folder / "shop.py").write_text(APPLICATION)
-        self.environment = {"TARGET": self.target, "QUEUE": queue, "LEASE": "1h"}
+        self.environment = {"TARGET": self.target, "QUEUE": queue}
         self.tasks = msg.Tasks(self.folder / "shop.db", self.target, queue=queue, journal_mode="wal")
         self.db = self.enterContext(closing(self.tasks.connect()))
         self.db.execute("CREATE TABLE done(value)")

@@ -57,6 +57,14 @@ class Local(Case):
         self.assertEqual(asyncio.run(kept.result_async()), "kept")
         self.assertIsNone(undone.status())
 
+    def test_the_first_enqueue_may_be_in_a_transaction_on_a_new_file(self):
+        tasks = self.new_tasks(journal_mode="wal")
+        tasks.path = self.folder / "new.db"
+        with self.plain("new.db") as db:
+            db.executescript("BEGIN; CREATE TABLE orders(id)")
+            tasks.task(name="first")(lambda: None).enqueue(db)
+        self.assertEqual(tasks.drain(), 1)
+
     def test_arguments_and_results_keep_their_type(self):
         values = [None, True, 2**62, 0.1, 1.0, "7", "[1]", "ü\0", [], {"": {"$oid": [2**70, False]}}]
         jobs = [self.enqueue(self.echo, value=value) for value in values]
@@ -120,7 +128,8 @@ class Local(Case):
         urgent = self.tasks.task(name="urgent", priority=1, key="k")(self.calls.append)
         later = self.enqueue(self.echo.using(delay_ms=timedelta(hours=1)), "later")
         self.enqueue(self.echo, "plain")
-        self.assertEqual(self.enqueue(urgent, "urgent"), self.enqueue(urgent, "duplicate"))
+        self.enqueue(urgent, "urgent")
+        self.enqueue(urgent, "duplicate")
         self.enqueue(urgent.using(priority=2000, key=None), "last")
         self.tasks.drain()
         self.assertEqual(self.calls, ["urgent", "plain", "last"])

@@ -148,7 +148,10 @@ class Tasks:
     def _load(self, db: sqlite3.Connection) -> None:
         """Open the tasks' queue on `db`. Refuse a connection whose jobs no worker would see."""
         if id(db) not in _opened:
-            load(db, self.target, **self._settings)
+            settings = dict(self._settings)
+            if getattr(db, "in_transaction", False):
+                settings.pop("journal_mode", None)  # It cannot change now. The workers will set it.
+            load(db, self.target, **settings)
         [(store, queue)] = query(db, "SELECT store, msg_config('queue') FROM msg_cursors WHERE is_current")
         target = self.target or os.environ.get("MSG_TARGET") or "local"
         is_file = store == ":memory:" or os.path.isabs(store)
