@@ -111,6 +111,18 @@ class Storage(Case):
         ack(db, db.claim("t"), "x" * 20000)
         self.assertRegex(runs(db, job)[0][2], r"^x{900,}\[truncated from 20000 bytes\]$")
 
+    def test_large_values_do_not_make_a_transaction_large(self):
+        db = self.db(None, {"write_timeout_ms": 30000})
+        keep_history(db)
+        db.rows("CREATE TABLE app(x)")
+        # A call is divided into transactions. A commit cannot be, and cuts values after 16 MB.
+        for sql, whole in ("SELECT msg_ack(?)", 18), ("INSERT INTO app VALUES (msg_ack(?))", 17):
+            for _ in range(18):
+                db.enqueue("t", "x" * 1000000)
+            db.rows(sql, db.one("SELECT json_group_array(id) FROM msg_claim('t', 18, ?)", HOUR_MS))
+            self.assertEqual(db.rows("SELECT count(*), sum(length(value) = 1000000) FROM msg_runs"), [(18, whole)])
+            db.rows("DELETE FROM msg_runs")
+
 
 @support.fresh_database
 class Cost(Case):

@@ -15,6 +15,7 @@ typedef struct msg_mongo_txn {
   bool again;                       /* out: the run failed because of another one: run anew */
   bool restarts;                    /* out: a new run gets a new timeout */
   int run_refusals;                 /* See lifecycle/ending.c. A new run keeps this. */
+  size_t run_bytes; /* The size of the texts that this transaction adds to the history. */
 } msg_mongo_txn;
 
 /** Starts anew at each run. */

@@ -3,6 +3,7 @@
  * leaves alone what the first one did: that may be another's by then. */
 #include "store/mongo/consumer/settle.h"
 
+#include "base/mem.h"
 #include "store/mongo/catalog/settle_split.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
@@ -53,24 +54,25 @@ static int run(msg_mongo_txn *t, void *arg, msg_err *err) {
   return rc;
 }
 
-static int run_with_history(msg_mongo_txn *t, void *arg, msg_err *err) {
-  struct settling *w = arg;
-  int rc = MSG_OK;
-  w->matched = 0;
-  for (size_t i = 0; rc == MSG_OK && i < w->parts.n; i++) {
-    bson_t filter = BSON_INITIALIZER;
-    int64_t matched = 0;
-    msg_mongo_append_theirs(&filter, &w->parts, &w->parts.at[i], w->actor->node, w->how->verb);
-    msg_mongo_ending ending = msg_mongo_ending_of(&w->parts, &w->parts.at[i], w->how);
-    ending.what = WHAT[w->how->verb];
-    ending.filter = &filter;
-    ending.change = w->change;
-    ending.mark = w->mark;
-    ending.policies = w->actor->policies;
-    rc = msg_mongo_end(t, &ending, &matched, err);
-    w->matched += matched;
-    bson_destroy(&filter);
+static int update_with_history(struct settling *w, msg_err *err) {
+  const msg_mongo_parts *p = &w->parts;
+  msg_mongo_ending *endings = msg_alloc(p->n * sizeof *endings);
+  if (!endings)
+    return msg_err_nomem(err);
+  for (size_t i = 0; i < p->n; i++) {
+    bson_t *filter = bson_new();
+    msg_mongo_append_theirs(filter, p, &p->at[i], w->actor->node, w->how->verb);
+    endings[i] = msg_mongo_ending_of(p, &p->at[i], w->how);
+    endings[i].what = WHAT[w->how->verb];
+    endings[i].filter = filter;
+    endings[i].change = w->change;
+    endings[i].mark = w->mark;
+    endings[i].policies = w->actor->policies;
   }
+  int rc = msg_mongo_end_each(w->s, w->u, endings, p->n, &w->matched, err);
+  for (size_t i = 0; i < p->n; i++)
+    bson_destroy((bson_t *)endings[i].filter);
+  msg_free(endings);
   return rc;
 }
 
@@ -78,7 +80,7 @@ static int update(struct settling *w, msg_err *err) {
   const char *what = WHAT[w->how->verb];
   w->change = msg_mongo_change_of(w->how, w->mark, w->actor);
   int rc = w->how->verb != MSG_SETTLE_EXTEND && msg_policies_keep_history(w->actor->policies)
-               ? msg_mongo_write_atomically(w->s, w->u, what, run_with_history, w, err)
+               ? update_with_history(w, err)
                : msg_mongo_write_batch(w->s, w->u, what, w->parts.item_count, run, w, err);
   bson_destroy(w->change);
   return rc;

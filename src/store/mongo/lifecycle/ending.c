@@ -16,9 +16,12 @@
 #include "store/mongo/lifecycle/transaction.h"
 
 enum {
-  TRANSACTION_JOBS = 500, /* msg_mongo_end_all ends this many in one transaction. */
-  STEP_BYTES = 4 << 20,   /* Reading or writing this much is progress, and restarts the timeout. */
+  BATCH_JOBS = 500,
+  /* A transaction has to fit into the server's cache. One that can be divided takes jobs up to this
+   * size. Any other cuts the values after twice as much, and all texts after three times. */
+  BATCH_BYTES = 8 << 20,
   SHORT_FIELD_BYTES = 1024,
+  STEP_BYTES = 4 << 20, /* Reading or writing this much is progress, and restarts the timeout. */
   INDEX_CHECK_MS = 60000
 };
 
@@ -28,13 +31,16 @@ enum { INSERT, REPLACE, REPLACE_SHORT, OMIT };
 
 typedef struct job {
   msg_message m; /* This is the job before its ending, but `reason` is that of a burial. */
+  const msg_settle_item *item; /* NULL unless the job is settled. */
   int64_t now_ms;
-  bool ended, dies;
+  bool ended, dies, is_short;
 } job;
 
 typedef struct jobs {
   msg_mongo_txn *t;
   const msg_mongo_ending *ending;
+  bool partial; /* The caller accepts that only some of the jobs end, */
+  bool more;    /* and this says that others may remain. */
   job *at;
   size_t n, cap;
   size_t bytes; /* These were read or written since the timeout started. */
@@ -60,8 +66,34 @@ static void append_projection(bson_t *opts, const char *name) {
   bson_destroy(&now);
 }
 
+static int compare_item(const void *id, const void *item) {
+  return msg_oid_cmp(id, &(*(msg_settle_item *const *)item)->id);
+}
+
+static size_t length_of(const char *text) {
+  return text ? strlen(text) : 0;
+}
+
+static int fit_into_transaction(jobs *l, job *j, msg_err *err) {
+  msg_mongo_txn *t = l->t;
+  const msg_settle *how = l->ending->how;
+  bool cuts = t->session && !l->partial;
+  size_t max =
+      cuts && t->run_bytes > (size_t)2 * BATCH_BYTES ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX;
+  int rc = msg_run_truncate(&j->m.value, max, err);
+  j->is_short = cuts && t->run_bytes > (size_t)3 * BATCH_BYTES;
+  t->run_bytes += j->m.value.n + (j->item && j->item->result ? j->item->result->n : 0) +
+                  (how ? length_of(how->reason) + length_of(how->detail) : 0);
+  return rc;
+}
+
 static int add_job(void *arg, const bson_t *doc, msg_err *err) {
   jobs *l = arg;
+  const msg_mongo_ending *e = l->ending;
+  l->more = l->partial && l->n > 0 &&
+            (l->t->run_bytes >= BATCH_BYTES || (!e->items && l->n == BATCH_JOBS));
+  if (l->more)
+    return MSG_NOTFOUND;
   if (msg_grow(&l->at, &l->cap, l->n + 1, sizeof *l->at) != MSG_OK)
     return msg_err_nomem(err);
   job *j = &l->at[l->n];
@@ -71,7 +103,10 @@ static int add_job(void *arg, const bson_t *doc, msg_err *err) {
     return rc == MSG_CORRUPT ? MSG_OK : rc;
   l->n++;
   count_bytes(l, doc->len);
-  return msg_run_truncate(&j->m.value, MSG_RUN_FIELD_MAX, err);
+  msg_settle_item *const *item =
+      e->items ? bsearch(&j->m.id, e->items, e->item_count, sizeof *e->items, compare_item) : NULL;
+  j->item = item ? *item : NULL;
+  return fit_into_transaction(l, j, err);
 }
 
 static int compare_jobs(const void *a, const void *b) {
@@ -158,13 +193,13 @@ static int change_one(jobs *l, int64_t *matched, msg_err *err) {
   return rc;
 }
 
-static int change_many(jobs *l, int64_t limit, int64_t *matched, msg_err *err) {
+static int change_many(jobs *l, int64_t *matched, msg_err *err) {
   msg_mongo_txn *t = l->t;
   const msg_mongo_ending *e = l->ending;
   bson_t opts = BSON_INITIALIZER;
   bson_t *filter = BCON_NEW("$and", "[", BCON_DOCUMENT(e->filter), "]");
-  if (limit)
-    msg_mongo_append_limit(&opts, limit);
+  if (l->partial && !e->items)
+    msg_mongo_append_limit(&opts, BATCH_JOBS + 1);
   else
     BSON_APPEND_INT32(&opts, "batchSize", INT32_MAX);
   if (!t->s->store->plain)
@@ -172,7 +207,7 @@ static int change_many(jobs *l, int64_t limit, int64_t *matched, msg_err *err) {
   if (!t->s->store->plain && bson_has_field(e->filter, "_id"))
     BSON_APPEND_UTF8(&opts, "hint", "_id_");
   int rc = msg_mongo_txn_each(t, t->s->names.messages, e->what, e->filter, &opts, add_job, l, err);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK || l->more)
     rc = append_job_ids(l, filter, err);
   if (rc == MSG_OK && l->n > 0)
     rc = msg_mongo_txn_update(t, t->s->names.messages, e->what, filter, e->change, matched, err);
@@ -182,10 +217,6 @@ static int change_many(jobs *l, int64_t limit, int64_t *matched, msg_err *err) {
 }
 
 /* --- writing their runs ---------------------------------------------------------------------- */
-
-static int compare_item(const void *id, const void *item) {
-  return msg_oid_cmp(id, &(*(msg_settle_item *const *)item)->id);
-}
 
 /* A settlement from the outbox knows its claim better than the document does, which a late ack
  * claims once more. It keeps its own time, unless its run must follow those of later attempts. */
@@ -229,15 +260,13 @@ static int64_t run_of(const msg_mongo_ending *e, const job *j, msg_run *run) {
     run->outcome = MSG_OUTCOME_DEAD;
     run->error = m->reason;
   }
-  msg_settle_item *const *item =
-      e->items ? bsearch(&m->id, e->items, e->item_count, sizeof *e->items, compare_item) : NULL;
-  if (item)
-    take_from_item(j, *item, run);
+  if (j->item)
+    take_from_item(j, j->item, run);
   if (run->finished_ms < run->started_ms)
     run->finished_ms = run->started_ms;
   if (run->outcome == MSG_OUTCOME_NONE)
     return 0;
-  int64_t keep_ms = item && (*item)->keep_ms ? (*item)->keep_ms : e->keep_ms;
+  int64_t keep_ms = j->item && j->item->keep_ms ? j->item->keep_ms : e->keep_ms;
   return keep_ms ? keep_ms : msg_policies_keep_ms(e->policies, m->topic);
 }
 
@@ -281,19 +310,20 @@ static int replace_runs(msg_mongo_txn *t, const char *what, const bson_t **docs,
 
 static int write_runs(jobs *l, msg_err *err) {
   msg_mongo_txn *t = l->t;
-  size_t max_bytes = t->run_refusals == REPLACE_SHORT ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX;
-  bson_t *docs[TRANSACTION_JOBS];
+  bson_t *docs[BATCH_JOBS];
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < l->n;) {
     size_t n = 0, bytes = 0;
-    for (; rc == MSG_OK && i < l->n && n < TRANSACTION_JOBS && bytes < STEP_BYTES; i++) {
+    for (; rc == MSG_OK && i < l->n && n < BATCH_JOBS && bytes < STEP_BYTES; i++) {
       msg_run run;
       int64_t keep_ms = run_of(l->ending, &l->at[i], &run);
       if (keep_ms <= 0)
         continue;
       docs[n] = bson_new();
       append_run_id(docs[n], &l->at[i]);
-      rc = msg_mongo_run_document(&run, keep_ms, max_bytes, docs[n], err);
+      bool is_short = l->at[i].is_short || t->run_refusals == REPLACE_SHORT;
+      rc = msg_mongo_run_document(&run, keep_ms, is_short ? SHORT_FIELD_BYTES : MSG_RUN_FIELD_MAX,
+                                  docs[n], err);
       bytes += docs[n++]->len;
     }
     if (rc == MSG_OK && n > 0)
@@ -362,22 +392,23 @@ static bool may_have_runs(const msg_mongo_ending *e) {
   return e->keep_ms > 0 || msg_policies_keep_history(e->policies);
 }
 
-/* Ends at most `limit` jobs, or all if it is 0. *found is the number that matched when read. */
-static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, int64_t limit, size_t *found,
-                         int64_t *matched, msg_err *err) {
-  jobs l = {.t = t, .ending = e};
+/* Unless `more` is NULL, this may leave some jobs for another transaction, and then sets *more. */
+static int end_with_runs(msg_mongo_txn *t, const msg_mongo_ending *e, bool *more, int64_t *matched,
+                         msg_err *err) {
+  jobs l = {.t = t, .ending = e, .partial = more != NULL};
   *matched = 0;
   int rc = check_indexes(t, err);
   if (rc != MSG_OK)
     return rc;
   /* On a sharded cluster, findAndModify would need the shard key. */
   bool one = e->item_count == 1 && t->session && !t->s->store->sharded;
-  rc = one ? change_one(&l, matched, err) : change_many(&l, limit, matched, err);
+  rc = one ? change_one(&l, matched, err) : change_many(&l, matched, err);
   if (rc == MSG_OK)
     rc = read_outcomes(&l, *matched, err);
   if (rc == MSG_OK)
     rc = record(&l, err);
-  *found = l.n;
+  if (more)
+    *more = l.more;
   for (size_t i = 0; i < l.n; i++)
     msg_message_clear(&l.at[i].m);
   msg_free(l.at);
@@ -388,22 +419,49 @@ int msg_mongo_end(msg_mongo_txn *t, const msg_mongo_ending *e, int64_t *matched,
   if (!may_have_runs(e))
     return msg_mongo_txn_update(t, t->s->names.messages, e->what, e->filter, e->change, matched,
                                 err);
-  size_t found;
   int64_t ignored;
-  return end_with_runs(t, e, 0, &found, matched ? matched : &ignored, err);
+  return end_with_runs(t, e, NULL, matched ? matched : &ignored, err);
 }
 
 typedef struct batch {
-  const msg_mongo_ending *ending;
-  size_t found;
+  const msg_mongo_ending *endings;
+  size_t count, finished;
   int64_t matched;
 } batch;
 
 static int end_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
   batch *b = arg;
-  const msg_mongo_ending *e = b->ending;
-  if (may_have_runs(e))
-    return end_with_runs(t, e, TRANSACTION_JOBS, &b->found, &b->matched, err);
+  bool more = false;
+  b->matched = 0;
+  t->run_bytes = 0;
+  for (b->finished = 0; b->finished < b->count && t->run_bytes < BATCH_BYTES; b->finished++) {
+    int64_t matched = 0;
+    int rc = end_with_runs(t, &b->endings[b->finished], &more, &matched, err);
+    b->matched += matched;
+    if (rc != MSG_OK || more)
+      return rc;
+  }
+  return MSG_OK;
+}
+
+int msg_mongo_end_each(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *endings,
+                       size_t count, int64_t *matched, msg_err *err) {
+  *matched = 0;
+  for (size_t next = 0; next < count;) {
+    batch b = {.endings = endings + next, .count = count - next};
+    int rc = msg_mongo_write_atomically(s, u, endings->what, end_batch, &b, err);
+    if (rc != MSG_OK)
+      return rc;
+    *matched += b.matched;
+    next += b.finished;
+    msg_mongo_restart_timeout(s, u);
+  }
+  return MSG_OK;
+}
+
+static int end_without_runs(msg_mongo_txn *t, void *arg, msg_err *err) {
+  batch *b = arg;
+  const msg_mongo_ending *e = b->endings;
   if (t->session)
     return msg_mongo_end(t, e, &b->matched, err);
   /* This call also retries when a lane is dropped under it. */
@@ -416,18 +474,15 @@ static int end_batch(msg_mongo_txn *t, void *arg, msg_err *err) {
 
 int msg_mongo_end_all(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *e, size_t n,
                       int64_t *matched, msg_err *err) {
-  for (int64_t total = 0;;) {
-    batch b = {.ending = e};
-    int rc = may_have_runs(e) ? msg_mongo_write_atomically(s, u, e->what, end_batch, &b, err)
-             : n > 0          ? msg_mongo_write_batch(s, u, e->what, n, end_batch, &b, err)
-                              : msg_mongo_alone(s, u, end_batch, &b, err);
-    total += rc == MSG_OK ? b.matched : 0;
-    if (matched)
-      *matched = total;
-    if (rc != MSG_OK || b.found < TRANSACTION_JOBS)
-      return rc;
-    msg_mongo_restart_timeout(s, u);
-  }
+  int64_t ignored;
+  matched = matched ? matched : &ignored;
+  if (may_have_runs(e))
+    return msg_mongo_end_each(s, u, e, 1, matched, err);
+  batch b = {.endings = e};
+  int rc = n > 0 ? msg_mongo_write_batch(s, u, e->what, n, end_without_runs, &b, err)
+                 : msg_mongo_alone(s, u, end_without_runs, &b, err);
+  *matched = rc == MSG_OK ? b.matched : 0;
+  return rc;
 }
 
 /* --- policies -------------------------------------------------------------------------------- */

@@ -37,6 +37,7 @@ static int commit(msg_mongo_txn *t, const char *what, msg_err *err) {
 static int start(msg_mongo_txn *t, const char *what, msg_err *err) {
   bson_error_t error;
   t->again = false;
+  t->run_bytes = 0;
   if (!mongoc_client_session_start_transaction(t->session, NULL, &error))
     return msg_mongo_fail(t->u->store, what, &error, NULL, err);
   return MSG_OK;
