@@ -42,16 +42,18 @@ DELETE FROM msg_locks WHERE owner = 'old';
 COMMIT;
 
 -- What is ready on the old side is nobody's from here on. A claim tests a list of up to 1,000 ids before it leases a job, and the
--- empty id makes it wait and sweep even if nothing is ready.
+-- empty id makes it wait and sweep even if nothing is ready. The list is read first, or its snapshot would be too old to write on.
+DROP TABLE IF EXISTS temp.migrate_ready;
+CREATE TEMP TABLE migrate_ready AS
+  SELECT id FROM msg_jobs
+  WHERE node = 'old' AND state = 'ready' AND part_of IS NULL AND wait_for IS NULL
+    AND (recipients IS NULL OR 'old' IN (SELECT value FROM json_each(recipients)))
+  ORDER BY priority, deliver_at, seq LIMIT 900;
 DROP TABLE IF EXISTS temp.migrate_taken;
 CREATE TEMP TABLE migrate_taken AS
   SELECT msg_reject(json_group_array(json_object('id', id, 'token', token)), 'migrate: in transit') AS taken
   FROM msg_claim(CASE (SELECT same FROM migrate_same) WHEN 0 THEN '*' ELSE 'migrate.probe' END, 500, 30000, 100, 'old')
-  WHERE id IN (SELECT '' UNION ALL SELECT * FROM
-    (SELECT id FROM msg_jobs
-     WHERE node = 'old' AND state = 'ready' AND part_of IS NULL AND wait_for IS NULL
-       AND (recipients IS NULL OR 'old' IN (SELECT value FROM json_each(recipients)))
-     ORDER BY priority, deliver_at, seq LIMIT 900));
+  WHERE id IN (SELECT '' UNION ALL SELECT id FROM migrate_ready);
 
 -- What each side has.
 DROP TABLE IF EXISTS temp.migrate_side;
