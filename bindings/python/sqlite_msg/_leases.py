@@ -88,7 +88,7 @@ class Leases:
         now = time.monotonic()
         due = {a.job.id: a for a in self.held() if a.running and not a.lost and now >= a.checked_at + _CHECK_S}
         if due:
-            rows = query(db, f"SELECT id FROM msg_jobs WHERE id IN ({', '.join('?' * len(due))})", *due)
+            rows = query(db, f"SELECT id FROM msg_messages WHERE id IN ({', '.join('?' * len(due))})", *due)
             for job_id, attempt in due.items():
                 attempt.checked_at, attempt.lost = now, (job_id,) not in rows
 

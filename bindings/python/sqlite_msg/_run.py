@@ -35,6 +35,8 @@ _NEEDS_ROOM = re.compile("msg: FULL: .*(would block the consumers|did not drain 
 _FULL_DELAY_MS = 250
 _TAKE_WRITE_LOCK = "INSERT INTO msg_acks(id) SELECT NULL WHERE 0"
 _WARN_AFTER_S = 10
+_YIELD_PERIOD_S = 2
+_YIELD_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
 
 
 class Run:
@@ -89,6 +91,7 @@ class Run:
     async def _work_in_turn(self) -> None:
         worker = self._worker
         shares_commit = not worker.transaction and worker._handler_in_transaction
+        busy_since = time.monotonic()
         while not self._stopped:
             attempts = await self._claim(worker.batch)
             if not attempts and self._idle_left_ms() == 0:
@@ -96,6 +99,9 @@ class Run:
             if len(attempts) > 1 and shares_commit:
                 await self._wait_outside_transaction()
                 attempts = await self._process_batch(attempts)
+                busy_since = await self._yield_write_lock(busy_since)
+            else:
+                busy_since = time.monotonic()
             for attempt in attempts:
                 await self._wait_outside_transaction()
                 if not self._stopped:
@@ -392,6 +398,18 @@ class Run:
         for attempt, failure in failures:
             await self._give_back(attempt, failure)
         return repeat
+
+    async def _yield_write_lock(self, busy_since: float) -> float:
+        """Pause between batches as msg_work does, and return since when the worker counts as busy.
+
+        SQLite does not queue the connections that wait for a lock, so a backlog would keep them out
+        until they time out. All workers pause at the same time, because they go by the clock.
+        """
+        now = time.monotonic()
+        if now // _YIELD_PERIOD_S <= (busy_since + _YIELD_PERIOD_S / 2) // _YIELD_PERIOD_S:
+            return busy_since
+        await self._pause(_YIELD_S)
+        return now
 
     async def _process_in_batch(self, attempt: Attempt, is_first: bool) -> tuple[BaseException | None, bool]:
         """Return the job's error, and whether the batch's earlier transaction is still open.

@@ -6,7 +6,7 @@ import logging
 import sqlite3
 import time
 import weakref
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from typing import Any
 
@@ -96,7 +96,9 @@ class Subscription:
             if self._background.refusal:
                 message = _receive(self._db, self._pattern, wait_ms)
             else:
-                self._submit(wait_ms).exception()
+                pending = self._submit(wait_ms)
+                while self._close.alive and not pending.done():  # Another thread may close first.
+                    wait([pending], WAIT_MS / 1000)
                 message = self._take()
             if message:
                 return message
@@ -114,7 +116,9 @@ class Subscription:
                 if not message:
                     await asyncio.sleep(POLL_S)
             else:
-                await asyncio.shield(asyncio.wrap_future(self._submit(wait_ms)))
+                waiting = asyncio.wrap_future(self._submit(wait_ms))
+                while self._close.alive and not waiting.done():
+                    await asyncio.wait([waiting], timeout=WAIT_MS / 1000)
                 message = self._take()
             if message:
                 return message
@@ -129,7 +133,7 @@ class Subscription:
 
     def _submit(self, wait_ms: int) -> "Future[Message | None]":
         pattern = self._pattern
-        if not self._pending or (self._pending.done() and self._pending.exception()):
+        if not self._pending or (self._pending.done() and (self._pending.exception() or not self._pending.result())):
             self._pending = self._background.submit(lambda db: _receive(db, pattern, wait_ms))
         return self._pending
 
