@@ -102,6 +102,20 @@ static void a_lapsed_lease_is_extended_on_request(void **state) {
   msg_message_clear(&m);
 }
 
+static void a_later_claim_outdates_a_lapsed_lease_even_if_refunded(void **state) {
+  contract *k = *state;
+  msg_message m = claimed_one(k, "a", 100000);
+  contract_pass(k, 100000);
+  assert_string_equal(contract_claimed(k, "b", "t", 1), "1");
+  msg_actor actor = contract_actor(k, "b");
+  msg_settle refund = {.verb = MSG_SETTLE_RELEASE, .refund = true};
+  msg_settle_item item = {.id = m.id};
+  OK(k->s->ops->settle(k->s, &actor, &refund, &item, 1, &k->err));
+  assert_true(item.done);
+  assert_false(extend_lapsed(k, "a", &m.id, m.token));
+  msg_message_clear(&m);
+}
+
 /* The same node again: the name fits, the token of the first claim does not. */
 static void a_token_fences_within_a_node(void **state) {
   contract *k = *state;
@@ -328,6 +342,7 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(with_token_by_anybody),
     cmocka_unit_test(late_changes_nothing),
     cmocka_unit_test(a_lapsed_lease_is_extended_on_request),
+    cmocka_unit_test(a_later_claim_outdates_a_lapsed_lease_even_if_refunded),
     cmocka_unit_test(a_token_fences_within_a_node),
     cmocka_unit_test(of_what_nobody_claimed),
     cmocka_unit_test(in_one_batch),

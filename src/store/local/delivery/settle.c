@@ -117,6 +117,8 @@ static int release(msg_local_session *s, struct settling *w, msg_local_item *ite
     rc = msg_local_exec(s, sql, NULL, err, "it", item->seq, error);
   if (rc != MSG_OK)
     return rc;
+  if (w->how->refund && (rc = msg_local_lapsed_forget(s, item->seq, err)) != MSG_OK)
+    return rc;
   item->attempts -= w->how->refund;
   if (item->attempts >= max_attempts)
     return bury(s, w, item, error ? error : "max_attempts", err);

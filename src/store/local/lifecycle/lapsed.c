@@ -7,8 +7,8 @@
 
 static const char SQL_CREATE[] =
     "CREATE TABLE IF NOT EXISTS @.msg_store_lapsed(until INTEGER NOT NULL, seq INTEGER NOT NULL,"
-    " owner TEXT, token TEXT, since INTEGER, max_attempts INTEGER, PRIMARY KEY(until, seq))"
-    " WITHOUT ROWID";
+    " owner TEXT, token TEXT, since INTEGER, max_attempts INTEGER, attempts INTEGER,"
+    " deliver_at INTEGER, redriven INTEGER, PRIMARY KEY(until, seq), UNIQUE(seq)) WITHOUT ROWID";
 
 /* Returns MSG_NOTFOUND if no lease has lapsed in this file yet. */
 static int find_table(msg_local_session *s, msg_err *err) {
@@ -25,28 +25,34 @@ static int remember(msg_local_session *s, const msg_local_item *item, int64_t no
                     msg_err *err) {
   static const char sql_prune[] = "DELETE FROM @.msg_store_lapsed WHERE until < ?1";
   static const char sql_add[] =
-      "INSERT OR REPLACE INTO @.msg_store_lapsed(until, seq, owner, token, since, max_attempts)"
-      " SELECT ?1, ?2, owner, token, since, attempts FROM @.msg_store_claim WHERE seq = ?3";
+      "INSERT OR REPLACE INTO @.msg_store_lapsed(until, seq, owner, token, since, max_attempts,"
+      " attempts, deliver_at, redriven) SELECT ?1, ?2, owner, token, since, attempts, ?4, ?5,"
+      " (SELECT redriven FROM @.msg_store_message WHERE seq = ?2)"
+      " FROM @.msg_store_claim WHERE seq = ?3";
   int rc = msg_local_exec(s, SQL_CREATE, NULL, err, "");
   if (rc != MSG_OK || (rc = find_table(s, err)) != MSG_OK)
     return rc;
   rc = msg_local_exec(s, sql_prune, NULL, err, "i", now_ms - KEEP_MS);
   if (rc != MSG_OK)
     return rc;
-  return msg_local_exec(s, sql_add, NULL, err, "iii", msg_local_lease_end_ms(item->lease),
-                        item->seq, item->lease);
+  return msg_local_exec(s, sql_add, NULL, err, "iiiii", msg_local_lease_end_ms(item->lease),
+                        item->seq, item->lease, (int64_t)item->attempts, item->deliver_at_ms);
 }
 
 int msg_local_item_lapse(msg_local_session *s, msg_local_item *item, int64_t now_ms, msg_err *err) {
-  static const char sql[] =
-      "UPDATE @.msg_store_message SET due = ?2 WHERE seq = ?1 AND state BETWEEN 1 AND 3";
-  int64_t until_ms = msg_local_lease_end_ms(item->lease);
   int rc = remember(s, item, now_ms, err);
   /* The job must return even if the host's authorizer refuses the table. */
   if (rc != MSG_OK && rc != MSG_AUTH && rc != MSG_NOTFOUND)
     return rc;
-  rc = msg_local_item_free(s, item, now_ms, err);
-  return rc == MSG_OK ? msg_local_exec(s, sql, NULL, err, "ii", item->seq, until_ms) : rc;
+  return msg_local_item_free(s, item, now_ms, err);
+}
+
+int msg_local_lapsed_forget(msg_local_session *s, int64_t seq, msg_err *err) {
+  static const char sql[] = "DELETE FROM @.msg_store_lapsed WHERE seq = ?1";
+  int rc = find_table(s, err);
+  if (rc != MSG_OK)
+    return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return msg_local_exec(s, sql, NULL, err, "i", seq);
 }
 
 /* Makes the lease of the remembered claim. Returns MSG_NOTFOUND if there is no such claim. */
@@ -54,8 +60,8 @@ static int lease_again(msg_local_session *s, const msg_actor *actor, const msg_s
                        int64_t now_ms, int64_t end_ms, msg_local_lease *lease, msg_err *err) {
   static const char sql[] =
       "SELECT owner, token, since, max_attempts FROM @.msg_store_lapsed WHERE seq = ?1"
-      " AND until = (SELECT due FROM @.msg_store_message WHERE seq = ?1"
-      "  AND coalesce(delete_at > ?2, 1))"
+      " AND (attempts, deliver_at, redriven) IS (SELECT attempts, deliver_at, redriven"
+      "  FROM @.msg_store_message WHERE seq = ?1 AND coalesce(delete_at > ?2, 1))"
       " AND until <= ?2 AND (token = ?3 OR (?3 IS NULL AND owner = ?4))";
   sqlite3_stmt *stmt = NULL;
   msg_settings settings = *actor->settings;
@@ -92,7 +98,7 @@ int msg_local_lapsed_restore(msg_local_session *s, const msg_actor *actor,
     return MSG_NOTFOUND;
   msg_local_lease lease = {.messages = 1, .first = item.seq, .last = item.seq};
   rc = lease_again(s, actor, named, now_ms, end_ms, &lease, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_local_lapsed_forget(s, item.seq, err)) != MSG_OK)
     return rc;
   rc = msg_local_exec(s, sql_claim, NULL, err, "iii", item.seq, lease.number,
                       (int64_t)item.attempts);

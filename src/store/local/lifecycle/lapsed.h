@@ -1,10 +1,10 @@
 /* lapsed.h - claims whose job has returned to the queue without its worker giving it back.
  *
- * msg_store_lapsed remembers such a claim for at least a day, under the end of its lease. The job's
- * `due` holds that end too. Every version clears `due` when it releases, delays or buries a job, so
- * a row applies only while nothing else has happened to its job.
+ * msg_store_lapsed remembers such a claim for at least a day, with the job's attempts, delivery
+ * time and redrives. A row applies only while the job is ready and these are unchanged, so a claim
+ * need not touch the table. A refund may change none of them, so it deletes the row.
  *
- * Both functions run inside a msg_local_write with `many`. */
+ * These functions run inside a msg_local_write with `many`. */
 #ifndef MSG_LOCAL_LAPSED_H
 #define MSG_LOCAL_LAPSED_H
 
@@ -12,6 +12,9 @@
 
 /** Do what msg_local_item_free does to a claimed job, and remember its claim. */
 int msg_local_item_lapse(msg_local_session *s, msg_local_item *item, int64_t now_ms, msg_err *err);
+
+/** Forget the lapsed claim of a job, if there is one. */
+int msg_local_lapsed_forget(msg_local_session *s, int64_t seq, msg_err *err);
 
 /** Restore the remembered claim that `named` refers to, with a lease until end_ms.
  *  Errors: MSG_NOTFOUND if there is none, or its job is no longer ready. */
