@@ -65,7 +65,12 @@ static int compare_keys(const void *a, const void *b) {
   return (x->batch > y->batch) - (x->batch < y->batch);
 }
 
-static bool has_row(const msg_row_keys *sorted, const msg_outbox_row *row) {
+void msg_row_keys_sort(msg_row_keys *keys) {
+  if (keys->n > 0)
+    qsort(keys->at, keys->n, sizeof *keys->at, compare_keys);
+}
+
+bool msg_row_keys_have(const msg_row_keys *sorted, const msg_outbox_row *row) {
   struct msg_row_key key = {row->seq, row->batch};
   return sorted->n > 0 && bsearch(&key, sorted->at, sorted->n, sizeof key, compare_keys);
 }
@@ -184,7 +189,6 @@ void msg_backlog_clear(msg_backlog *b) {
   msg_free(b->writers);
   msg_entries_clear(&b->waiting);
   msg_entries_clear(&b->refused);
-  msg_entries_clear(&b->discarded);
   msg_cond_free(b->changed);
   msg_mutex_free(b->mtx);
   msg_free(b->destination);
@@ -205,11 +209,6 @@ int64_t msg_backlog_next_batch(msg_backlog *b) {
   return batch;
 }
 
-static bool is_member(const msg_entry *entry) {
-  char set[MSG_KEY_MAX + 1];
-  return msg_record_part_of(entry->body, entry->row.size, set);
-}
-
 /* Another thread may have loaded the same rows from the file meanwhile. */
 static void append_locked(msg_backlog *b, msg_entries *list) {
   const msg_entry *first_new = NULL;
@@ -224,7 +223,8 @@ static void append_locked(msg_backlog *b, msg_entries *list) {
     b->last_created_ms = entry->row.created_ms;
     entry->set_back_ms = b->set_back_ms;
     entry->serial = ++b->last_serial;
-    if (is_member(entry))
+    char set[MSG_KEY_MAX + 1];
+    if (msg_record_part_of(entry->body, entry->row.size, set))
       b->member_serial = entry->serial;
     b->count++;
     b->bytes += entry->row.size;
@@ -243,19 +243,6 @@ static void free_entry_locked(msg_backlog *b, msg_entry *entry) {
   msg_free(entry);
 }
 
-static void discard_locked(msg_backlog *b, msg_entry *entry) {
-  const msg_outbox_row *last = b->discarded.first ? &b->discarded.last->row : NULL;
-  if (!is_member(entry) || b->file.read_only ||
-      (last && last->batch == entry->row.batch &&
-       msg_oid_cmp(&last->writer, &entry->row.writer) == 0)) {
-    free_entry_locked(b, entry);
-    return;
-  }
-  b->count--;
-  b->bytes -= entry->row.size;
-  msg_entries_push(&b->discarded, entry);
-}
-
 /* Of the entries up to `serial`, drops those that are listed, or else those that are not. */
 static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed, uint64_t serial) {
   msg_entries *lists[] = {&b->waiting, &b->refused};
@@ -263,8 +250,8 @@ static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed,
     msg_entries kept = {0};
     while (lists[i]->first) {
       msg_entry *entry = pop(lists[i]);
-      if (entry->serial <= serial && has_row(sorted, &entry->row) == listed)
-        discard_locked(b, entry);
+      if (entry->serial <= serial && msg_row_keys_have(sorted, &entry->row) == listed)
+        free_entry_locked(b, entry);
       else
         msg_entries_push(&kept, entry);
     }
@@ -273,16 +260,12 @@ static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed,
   msg_cond_broadcast(b->changed);
 }
 
-bool msg_backlog_committed(msg_backlog *b, msg_entries *added, msg_row_keys *discarded) {
-  if (discarded->n > 0)
-    qsort(discarded->at, discarded->n, sizeof *discarded->at, compare_keys);
+void msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded) {
   msg_mutex_lock(b->mtx);
   if (discarded->n > 0)
     drop_locked(b, discarded, true, b->last_serial);
   append_locked(b, added);
-  bool ends_holds = discarded->n > 0 && b->discarded.first;
   msg_mutex_unlock(b->mtx);
-  return ends_holds;
 }
 
 void msg_backlog_delivered_locked(msg_backlog *b, const msg_outbox_row *first, int64_t last) {
@@ -404,7 +387,7 @@ static int note_key(void *arg, const msg_outbox_row *row) {
 }
 
 static bool lacks_any(const msg_row_keys *sorted, const msg_entry *entry, uint64_t serial) {
-  while (entry && (entry->serial > serial || has_row(sorted, &entry->row)))
+  while (entry && (entry->serial > serial || msg_row_keys_have(sorted, &entry->row)))
     entry = entry->next;
   return entry != NULL;
 }

@@ -47,8 +47,7 @@ typedef struct msg_backlog {
   msg_cond *changed;
   /* guarded by mtx */
   msg_entries waiting, refused;
-  size_t count, bytes;   /* of both lists */
-  msg_entries discarded; /* This has a discarded member of each batch whose hold may have to end. */
+  size_t count, bytes; /* of both lists */
   uint64_t last_serial;
   uint64_t member_serial; /* This is the serial of the last entry that adds to a set. */
   int64_t last_batch;
@@ -63,6 +62,8 @@ msg_entry *msg_entry_new(const msg_outbox_row *row);
 void msg_entries_push(msg_entries *list, msg_entry *entry);
 void msg_entries_clear(msg_entries *list);
 int msg_row_keys_add(msg_row_keys *keys, int64_t seq, int64_t batch, msg_err *err);
+void msg_row_keys_sort(msg_row_keys *keys);
+bool msg_row_keys_have(const msg_row_keys *sorted, const msg_outbox_row *row);
 
 /** Fills a zeroed backlog, which must be cleared after a failure too. Errors: MSG_NOMEM. */
 int msg_backlog_init(msg_backlog *b, const msg_outbox_ops *ops, const msg_outbox_file *file,
@@ -71,9 +72,9 @@ void msg_backlog_clear(msg_backlog *b);
 
 /** Numbers a new batch. The caller holds the file's write lock, so numbers follow commit order. */
 int64_t msg_backlog_next_batch(msg_backlog *b);
-/** Takes over the entries of a transaction that has committed, and drops those it discarded.
- *  Returns whether the relay now has to end holds of discarded members. */
-bool msg_backlog_committed(msg_backlog *b, msg_entries *added, msg_row_keys *discarded);
+/** Takes over the entries of a transaction that has committed, and drops those it discarded,
+ *  whose keys must be sorted. */
+void msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded);
 /** Adds the table's rows that are not known yet. The table must show no uncommitted row. */
 int msg_backlog_load(msg_backlog *b, msg_outbox_table *table, msg_err *err);
 /** Deletes up to `most` delivered rows from the table. */

@@ -74,6 +74,8 @@ int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
 
 /** Buffers the unit, which takes effect when the transaction commits. */
 int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *unit, msg_err *err);
+/** Appends a record change to the buffer of a transaction that is enlisted already. */
+int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err *err);
 /** Removes an entry of the outbox when the transaction commits. */
 int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
                         msg_err *err);

@@ -72,42 +72,41 @@ void msg_holds_clear(msg_holds *holds) {
   msg_free(holds->at);
 }
 
-static bool has_members(const msg_entry *entry, const msg_outbox_row *of) {
+static bool ends_batch(const msg_entry *entry) {
+  return !entry->next || entry->next->row.batch != entry->row.batch ||
+         msg_oid_cmp(&entry->next->row.writer, &entry->row.writer) != 0;
+}
+
+static int add_discarded(const msg_entry *entry, const msg_row_keys *discarded, msg_texts *names) {
   char set[MSG_KEY_MAX + 1];
-  for (; entry; entry = entry->next)
-    if (entry->row.batch == of->batch && msg_oid_cmp(&entry->row.writer, &of->writer) == 0 &&
-        msg_record_part_of(entry->body, entry->row.size, set))
-      return true;
-  return false;
-}
-
-static int remove_hold(msg_session *session, const msg_outbox_row *row, msg_err *err) {
-  char *name = hold_name(&row->writer, row->batch);
-  if (!name)
-    return msg_err_nomem(err);
-  int rc = session->ops->records.remove(session, MSG_HOLD_KIND, name, MSG_RECORD_ANY, err);
-  msg_free(name);
-  return rc == MSG_LOCKED ? MSG_OK : rc; /* MSG_LOCKED means that the batch had no hold. */
-}
-
-/* An entry stays in the list until its hold is gone, so that a waiting call waits for that. Only
- * the relay's thread removes entries from it. */
-int msg_holds_remove_discarded(msg_backlog *b, msg_session *session, msg_err *err) {
+  size_t members = 0, gone = 0;
   int rc = MSG_OK;
-  msg_mutex_lock(b->mtx);
-  while (rc == MSG_OK && b->discarded.first) {
-    msg_entry *entry = b->discarded.first;
-    if (!has_members(b->waiting.first, &entry->row) &&
-        !has_members(b->refused.first, &entry->row)) {
-      msg_mutex_unlock(b->mtx);
-      rc = remove_hold(session, &entry->row, err);
-      msg_mutex_lock(b->mtx);
+  for (; rc == MSG_OK && entry; entry = entry->next) {
+    if (msg_record_part_of(entry->body, entry->row.size, set)) {
+      members++;
+      gone += msg_row_keys_have(discarded, &entry->row);
     }
-    if (rc == MSG_OK) {
-      b->discarded.first = entry->next;
-      msg_free(entry);
+    if (!ends_batch(entry))
+      continue;
+    if (members > 0 && gone == members) {
+      char *name = hold_name(&entry->row.writer, entry->row.batch);
+      rc = name ? msg_texts_add(names, name) : MSG_NOMEM;
+      msg_free(name);
     }
+    members = gone = 0;
   }
-  msg_mutex_unlock(b->mtx);
   return rc;
+}
+
+int msg_holds_of_discarded(const msg_backlog *b, const msg_row_keys *discarded, msg_texts *names,
+                           msg_err *err) {
+  msg_mutex_lock(b->mtx);
+  bool added = add_discarded(b->refused.first, discarded, names) == MSG_OK &&
+               add_discarded(b->waiting.first, discarded, names) == MSG_OK;
+  msg_mutex_unlock(b->mtx);
+  return added ? MSG_OK : msg_err_nomem(err);
+}
+
+bool msg_record_ends_hold(const msg_record *record) {
+  return record->change.kind && strcmp(record->change.kind, MSG_HOLD_KIND) == 0;
 }

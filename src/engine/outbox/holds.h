@@ -2,13 +2,14 @@
  *
  * A batch with members has a hold from the moment that an earlier part of its transaction reaches
  * the store, or that the store refuses it. The hold ends when the batch is stored or its members
- * are discarded. Holds are derived from the rows, so the outbox has no rows for them. */
+ * are discarded. The relay derives holds from the rows of the members. Only a discard, which
+ * leaves no such row, records the removal as a row of its own. */
 #ifndef MSG_ENGINE_OUTBOX_HOLDS_H
 #define MSG_ENGINE_OUTBOX_HOLDS_H
 
+#include "base/str.h"
 #include "engine/outbox/backlog.h"
 #include "engine/outbox/record.h"
-#include "store/session.h"
 
 /* The holds that concern one delivery. Start with zeroes. */
 typedef struct msg_holds {
@@ -29,7 +30,10 @@ int msg_holds_gather_locked(msg_holds *holds, const msg_entry *first, const msg_
 /** Adds the record changes that belong into one transaction with the unit's receipt. */
 int msg_holds_add_changes(const msg_holds *holds, msg_unit_builder *builder, msg_err *err);
 void msg_holds_clear(msg_holds *holds);
-/** Removes the holds of the batches whose members were all discarded. */
-int msg_holds_remove_discarded(msg_backlog *b, msg_session *session, msg_err *err);
+/** Adds the names of the holds that end when the rows with these sorted keys are discarded. */
+int msg_holds_of_discarded(const msg_backlog *b, const msg_row_keys *discarded, msg_texts *names,
+                           msg_err *err);
+/** Returns whether the record removes the hold of discarded members. */
+bool msg_record_ends_hold(const msg_record *record);
 
 #endif

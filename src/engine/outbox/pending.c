@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "engine/outbox/channel.h"
+#include "engine/outbox/holds.h"
 
 #define FACT_MAX    1024
 #define RECEIPTS_MS 100
@@ -27,7 +28,11 @@ static int list_locked(const msg_backlog *b, const msg_entry *entry, const msg_p
       pending.attempts = refusal->attempts;
       pending.error = refusal->error.text;
     }
-    rc = decoded == MSG_NOMEM ? msg_err_nomem(err) : fn(arg, &pending);
+    if (decoded == MSG_NOMEM)
+      rc = msg_err_nomem(err);
+    else if (refusal ||
+             !msg_record_ends_hold(&record)) /* A discard must not discard its own row. */
+      rc = fn(arg, &pending);
     msg_record_clear(&record);
   }
   return rc;

@@ -209,8 +209,6 @@ static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) 
     msg_backlog_refresh(&r->backlog, NULL, MSG_REFRESH_ALL, PROBE_MS, NULL);
   if (rc == MSG_OK)
     rc = deliver_next(r, session, err);
-  if (rc == MSG_OK && !stop)
-    rc = msg_holds_remove_discarded(&r->backlog, session, err);
   if (session)
     session->ops->session_close(session);
   return rc;
@@ -227,7 +225,7 @@ static void run(void *arg) {
       r->retry_refused = false;
       msg_cond_broadcast(b->changed);
     }
-    if (!b->waiting.first && !b->discarded.first && !r->outage) {
+    if (!b->waiting.first && !r->outage) {
       if (msg_cond_wait_until(b->changed, b->mtx, poll_ms) || r->stop)
         continue;
       msg_mutex_unlock(b->mtx);
@@ -310,8 +308,8 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
     relay->hurry = true;
     msg_cond_broadcast(b->changed);
   }
-  while (rc == MSG_OK && (relay->retry_refused || b->discarded.first ||
-                          (b->waiting.first && b->waiting.first->serial <= serial))) {
+  while (rc == MSG_OK &&
+         (relay->retry_refused || (b->waiting.first && b->waiting.first->serial <= serial))) {
     int64_t now_ms = msg_clock_mono_ms();
     if (how == MSG_RELAY_PROGRESS && relay->deliveries != deliveries)
       deadline_ms = msg_clock_add(now_ms, timeout_ms);

@@ -70,7 +70,7 @@ static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *e
   return rc;
 }
 
-static int buffer_change(msg_channel *channel, const msg_change *c, msg_err *err) {
+int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err *err) {
   const msg_change copy = {msg_strdup(c->kind), msg_strdup(c->name), msg_strdup(c->body),
                            msg_strdup(c->previous)};
   msg_write w = {.record.change = copy, .channel = channel, .store = channel->store};
@@ -288,7 +288,7 @@ int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *un
   if (rc == MSG_OK)
     rc = msg_unit_check_settled(unit, err);
   for (size_t i = 0; rc == MSG_OK && i < unit->change_count; i++)
-    rc = buffer_change(channel, &unit->changes[i], err);
+    rc = msg_channel_buffer_change(channel, &unit->changes[i], err);
   if (rc == MSG_OK)
     rc = buffer_puts(channel, unit->puts, unit->put_count, err);
   /* A full outbox must not keep an operator from pausing a topic, or a worker from settling. */

@@ -4,9 +4,9 @@
 
 #include "base/mem.h"
 #include "engine/flow/admission.h"
+#include "engine/outbox/holds.h"
 #include "engine/write/route.h"
-
-#define DISCARD_MS 1000 /* A commit waits this long for the holds of discarded members to end. */
+#include "store/hold.h"
 
 /* The writes of the transaction to one queue. */
 typedef struct plan {
@@ -127,7 +127,8 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
     p->bytes += w->size;
     p->ordered = p->ordered || msg_route_is_ordered(&w->record.message) || w->settles_member;
     p->given_ids = p->given_ids || w->record.message.id_given;
-    p->offline = p->offline && settings->offline && !w->record.change.kind;
+    if (!msg_record_ends_hold(&w->record)) /* A discard also has to work during an outage. */
+      p->offline = p->offline && settings->offline && !w->record.change.kind;
   }
   return MSG_OK;
 }
@@ -195,7 +196,7 @@ static int record(const plan *p, msg_err *err) {
   msg_backlog *b = msg_relay_backlog(p->file->relay);
   msg_outbox_row row = {.writer = b->writer, .created_ms = msg_clock_now_ms()};
   txn->recorded = true;
-  p->file->awaited = !p->offline;
+  p->file->awaited = !p->offline || !p->channel->settings.offline;
   /* Deleting delivered rows here saves them a transaction of their own. */
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
   /* Settles go first, because their leases are running. Each kind gets batches of its own, so that
@@ -281,6 +282,21 @@ static int discard(const msg_channel *channel, const msg_channel_file *f, msg_er
   return rc;
 }
 
+/* Buffers the removal of each hold that the file's discarded rows end. If a retried COMMIT buffers
+ * it again, the second removal finds nothing. */
+static int end_holds(msg_channel *channel, msg_channel_file *f, msg_err *err) {
+  if (f->discarded.n == 0)
+    return MSG_OK;
+  msg_texts names = {0};
+  msg_row_keys_sort(&f->discarded);
+  int rc = msg_holds_of_discarded(msg_relay_backlog(f->relay), &f->discarded, &names, err);
+  for (size_t i = 0; rc == MSG_OK && i < names.n; i++)
+    rc = msg_channel_buffer_change(channel,
+                                   &(msg_change){.kind = MSG_HOLD_KIND, .name = names.at[i]}, err);
+  msg_texts_clear(&names);
+  return rc;
+}
+
 /* --- the host's transaction ---------------------------------------------------------------- */
 
 int msg_txn_prepare(msg_txn *txn, msg_err *err) {
@@ -289,13 +305,15 @@ int msg_txn_prepare(msg_txn *txn, msg_err *err) {
   if (txn->buffer.n == 0 && !txn->recorded)
     return MSG_OK;
   bool changed_rows = txn->ops->changed_rows(txn->host);
-  for (const msg_channel *c = txn->channels; rc == MSG_OK && c; c = c->next, channels++) {
+  for (msg_channel *c = txn->channels; rc == MSG_OK && c; c = c->next, channels++) {
     rc = msg_node_check(c->node, err);
     for (msg_channel_file *f = c->files; rc == MSG_OK && f; f = f->next) {
       f->discarded.n = 0;
       rc = erase_earlier_attempt(c, f, err);
       if (rc == MSG_OK)
         rc = discard(c, f, err);
+      if (rc == MSG_OK)
+        rc = end_holds(c, f, err);
     }
   }
   if (rc != MSG_OK)
@@ -343,10 +361,7 @@ void msg_txn_commit(msg_txn *txn) {
   for (const msg_channel *c = txn->channels; txn->recorded && c; c = c->next) {
     for (msg_channel_file *f = c->files; f; f = f->next) {
       bool waits = f->added.first && f->awaited;
-      bool ends_holds =
-          msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
-      if (ends_holds && !c->settings.offline)
-        msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, DISCARD_MS, NULL, NULL);
+      msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
       if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms, NULL,
                                   &err) != MSG_OK) {
         txn->warn(err.text);
