@@ -180,6 +180,17 @@ static void policies(void **state) {
   each_allocation(FILLED, "REPLACE INTO msg_policies(topic, high_water) VALUES('w*', 1)");
 }
 
+static void dependencies(void **state) {
+  static const char send[] = "INSERT INTO msg_jobs(topic, part_of, wait_for) VALUES"
+                             " ('m', 'a', NULL), ('w', 'b', 'a'), ('w', 'c', 'd'), ('w', 'd', 'c')";
+  (void)state;
+  each_allocation("SELECT msg_open()", send);
+  each_allocation(send, "SELECT msg_ack(id, token) FROM msg_claim('m')");
+  each_allocation(send, "BEGIN; SELECT msg_reject(id, 'no') FROM msg_claim('m'); COMMIT");
+  each_allocation(send, "SELECT * FROM msg_sets, msg_jobs WHERE wait_for = name");
+  each_allocation(send, "SELECT msg_doctor()");
+}
+
 static void loading(void **state) {
   (void)state;
   bool fired = true;
@@ -203,11 +214,9 @@ static void loading(void **state) {
 
 int main(void) {
   const struct CMUnitTest tests[] = {
-      cmocka_unit_test(later_verbs),
-      cmocka_unit_test(first_verbs),
-      cmocka_unit_test(first_verbs_in_a_file),
-      cmocka_unit_test(policies),
-      cmocka_unit_test(loading),
+      cmocka_unit_test(later_verbs),           cmocka_unit_test(first_verbs),
+      cmocka_unit_test(first_verbs_in_a_file), cmocka_unit_test(policies),
+      cmocka_unit_test(dependencies),          cmocka_unit_test(loading),
   };
   return cmocka_run_group_tests(tests, install, NULL);
 }

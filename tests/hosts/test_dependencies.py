@@ -1,7 +1,9 @@
 """Jobs that wait for a set of other jobs: part_of, wait_for, on_failure and msg_sets."""
 
+import itertools
 import json
 import random
+import sqlite3
 
 import support
 from support import HOUR_MS, MONGODB, Background, clock, local_only, until, woken
@@ -325,6 +327,32 @@ class Transactions(Sets):
         reader.execute("ROLLBACK")
         self.q.rows("COMMIT")
         self.expect(job, "ready")
+
+    @local_only("it stops SQLite's virtual machine")
+    def test_an_interrupt_never_separates_the_decision_from_its_cause(self):
+        self.q.rows("PRAGMA synchronous = off")
+        for script in (
+            "SELECT msg_ack('{}')",
+            "INSERT INTO msg_acks(id) VALUES ('{}')",
+            "BEGIN; SELECT msg_ack('{}'); COMMIT",
+        ):
+            for stop in itertools.count(0, 7):
+                self.add("m", part_of="s")
+                job = self.add("w", wait_for="s")
+                member = self.take("m")
+                steps = itertools.count()
+                self.q.con.set_progress_handler(lambda s=steps, n=stop: next(s) == n, 1)
+                try:
+                    self.q.con.executescript(script.format(member))
+                except sqlite3.OperationalError as error:
+                    self.assertIn("interrupt", str(error).lower())
+                self.q.con.set_progress_handler(None, 0)
+                self.q.con.rollback()
+                states = self.q.state(member), self.q.state(job)
+                self.assertIn(states, [("claimed", "blocked"), (None, "ready")], (script, stop))
+                self.q.rows("DELETE FROM msg_jobs")
+                if next(steps) <= stop:
+                    break
 
 
 class Failures(Sets):
