@@ -30,7 +30,8 @@ step_snapshot() {
 # What the Python and Node.js tests import. better-sqlite3 compiles its own SQLite, unoptimised.
 step_frameworks() {
   [[ -x $cache/venv/bin/pip ]] || /usr/bin/python3 -m venv "$cache/venv"
-  "$cache/venv/bin/pip" install --quiet --no-compile 'django~=5.2' 'sqlalchemy~=2.0' 'alembic~=1.13'
+  "$cache/venv/bin/pip" install --quiet --no-compile 'django~=5.2' 'django-tasks~=0.12' gunicorn \
+    'sqlalchemy~=2.0' 'alembic~=1.13'
   mkdir -p "$cache/node"
   if ! (cd "$cache/node" && node -e 'require("better-sqlite3")(":memory:")' 2>/dev/null); then
     rm -rf "$cache/node/node_modules"
@@ -128,7 +129,8 @@ step_bindings() {
   cp -R --parents package.json bindings/node "$node"
   install -D build/msg.so "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
   link_frameworks "$work/built"
-  run_tests "$PWD/build" test_python. test_worker. test_scenarios. test_node. test_django test_sqlalchemy \
+  run_tests "$PWD/build" test_python. test_worker. test_scenarios. test_node. test_sqlalchemy \
+    test_django.Local test_django.Settings test_django.MongoDB.test_the_contract \
     blocks_of_the_manual test_tasks. test_supervisor.
 }
 

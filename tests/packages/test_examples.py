@@ -32,9 +32,6 @@ class Local(Case):
     def test_python_from_git(self):
         self.check(WORK / "git/venv/bin/python", EXAMPLES / "python/orders.py")
 
-    def test_django(self):
-        self.check(sys.executable, EXAMPLES / "python/orders_django.py")
-
     def test_sqlalchemy(self):
         self.check(sys.executable, EXAMPLES / "python/orders_sqlalchemy.py")
 

@@ -1,0 +1,122 @@
+"""The task backend. A call of a task is a job on the topic `django.QUEUE_NAME`."""
+
+import json
+import sqlite3
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from django.apps import apps
+from django.core import checks
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.utils import timezone
+
+from .._connection import query
+from .._messages import enqueue
+from .._options import duration_ms
+from . import _api
+from ._database import is_testing, not_sqlite, queue_connection
+from ._results import PREFIX, new_result, read_result
+from ._task import Task, find_task
+
+_OPTIONS = ("database", "timeout_ms", "max_attempts")
+_DEFAULT_PRIORITY = 1000  # The queue hands out lower numbers first, and Django higher ones.
+
+
+class Backend(_api.BaseTaskBackend):
+    """Stores tasks in a SQLite database of the project, or in the MongoDB that MSG_TARGET names.
+
+    Its OPTIONS are `database`, an alias in DATABASES, and the tasks' default `timeout_ms` and
+    `max_attempts`.
+    """
+
+    task_class = Task
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        self._uncommitted: dict[str, str] = {}  # These are the values of jobs by their id.
+
+    @property
+    def database(self) -> str:
+        return str(self.options.get("database", DEFAULT_DB_ALIAS))
+
+    def enqueue(self, task: _api.Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _api.TaskResult:
+        """Add a job in the database's current transaction, or at once if there is none."""
+        self.validate_task(task)
+        try:
+            find_task(task.module_path)
+        except LookupError as error:
+            raise _api.InvalidTask(f"A worker could not find this task: {error}") from error
+        now = timezone.now()
+        topic, value, options = self._job_of(task, args, kwargs, enqueued_at=now.isoformat())
+        with queue_connection(self.database) as db:
+            _take_write_lock(db)
+            job_id = enqueue(db, topic, value, **options)
+        self._remember(job_id, value)
+        result = new_result(task, job_id, json.loads(value), self.alias, now)
+        _api.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> _api.TaskResult:
+        with queue_connection(self.database) as db:
+            return read_result(db, result_id, self._uncommitted)
+
+    def check(self, **_: object) -> Iterator[checks.CheckMessage]:
+        if not apps.is_installed("sqlite_msg.django"):
+            yield self._error(1, "Add 'sqlite_msg.django' to INSTALLED_APPS.")
+        if self.database not in connections or connections[self.database].vendor != "sqlite":
+            yield self._error(2, not_sqlite(self.database))
+        for name, value in self.options.items():
+            if name not in _OPTIONS:
+                known = f"The OPTIONS are {', '.join(_OPTIONS)}. MSG_TARGET and MSG_OPTIONS choose the queue."
+                yield self._error(3, f"The option {name!r} is unknown. {known}")
+            elif name == "max_attempts" and (type(value) is not int or value < 1):
+                yield self._error(3, f"max_attempts must be an integer of at least 1, not {value!r}.")
+            elif name == "timeout_ms" and value is not None:
+                try:
+                    duration_ms(name, value, 1)
+                except (TypeError, ValueError) as error:
+                    yield self._error(3, str(error))
+
+    def _remember(self, job_id: str, value: str) -> None:
+        """Keep a job's value for get_result() until the commit, before which MongoDB cannot show it."""
+        connection = connections[self.database]
+        if connection.in_atomic_block and not is_testing():  # A test has a local queue, and may count callbacks.
+            self._uncommitted[job_id] = value
+            connection.on_commit(self._uncommitted.clear)
+
+    def _error(self, number: int, text: str) -> checks.Error:
+        return checks.Error(text, obj=f"TASKS[{self.alias!r}]", id=f"sqlite_msg.E00{number}")
+
+    def _job_of(
+        self, task: _api.Task, args: Sequence[Any], kwargs: Mapping[str, Any], enqueued_at: str | None = None
+    ) -> tuple[str, str, dict[str, Any]]:
+        """Return the topic, the value and the send options of a call."""
+        options = {**self.options, **getattr(task, "options", {})}
+        options = {name: value for name, value in options.items() if name != "database" and value is not None}
+        timeout_ms = options.pop("timeout_ms", None)
+        options["priority"] = _DEFAULT_PRIORITY - int(task.priority)
+        if task.run_after:
+            options["delay_ms"] = task.run_after
+        call = {
+            "task": task.module_path,
+            "backend": self.alias,
+            "priority": task.priority,
+            "enqueued_at": enqueued_at,
+            "run_after": task.run_after and task.run_after.isoformat(),
+            "timeout_ms": None if timeout_ms is None else duration_ms("timeout_ms", timeout_ms, 1),
+            "max_attempts": options.get("max_attempts"),
+            "args": _api.normalize_json(args),  # The arguments come last, because history may cut them off.
+            "kwargs": _api.normalize_json(kwargs),
+        }
+        # The value is text, so that MongoDB converts none of the arguments.
+        return PREFIX + task.queue_name, json.dumps(call, allow_nan=False), options
+
+
+def _take_write_lock(db: sqlite3.Connection) -> None:
+    """msg_enqueue reads before it writes, and in a deferred transaction could then not wait for the lock."""
+    if db.in_transaction:
+        query(db, "INSERT INTO msg_jobs(topic) SELECT NULL WHERE 0")

@@ -1,0 +1,100 @@
+"""Django's connections: loading the extension, and keeping tests away from the real queue."""
+
+import os
+import re
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+from weakref import WeakSet
+
+from django.core import mail
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+
+from .._connection import load, target_of
+
+Connection = Any  # This is Django's DatabaseWrapper, whose `connection` is the sqlite3.Connection.
+
+
+def is_testing() -> bool:
+    """Every test runner calls setup_test_environment(), which creates this attribute."""
+    return hasattr(mail, "outbox")
+
+
+def prepare(connection: Connection, **_: object) -> None:
+    """Load the extension. The queue opens at its first use, so other requests do not depend on it."""
+    if connection.vendor != "sqlite":
+        return
+    if not is_testing() and not str(connection.settings_dict["NAME"]).startswith("file:memorydb_"):
+        load(connection.connection)
+    elif _is_test_database(connection):
+        load(connection.connection, "local")  # A target overrides MSG_TARGET and MSG_OPTIONS.
+    connection.sqlite_msg_pid = os.getpid()
+
+
+def close_inherited(**_: object) -> None:
+    """Close the connections that were opened before a fork, as under `gunicorn --preload`."""
+    for connection in connections.all(initialized_only=True):
+        if getattr(connection, "sqlite_msg_pid", os.getpid()) != os.getpid() and not connection.in_atomic_block:
+            connection.close()  # Django keeps a database in memory open, and the child may use its copy.
+
+
+@contextmanager
+def queue_connection(alias: str) -> Iterator[sqlite3.Connection]:
+    """Lend this thread's connection to a database, under the rules and with the errors of the ORM."""
+    connection = connections[alias]
+    if connection.vendor != "sqlite":
+        raise ImproperlyConfigured(not_sqlite(alias))
+    close_inherited()
+    connection.validate_no_broken_transaction()
+    if is_testing() and not _is_test_database(connection):
+        raise ImproperlyConfigured(
+            f"A test cannot use the tasks in the real database {alias!r}. Derive it from TestCase or "
+            f"TransactionTestCase, and list {alias!r} in its `databases`."
+        )
+    with connection.cursor(), connection.wrap_database_errors:
+        if not hasattr(connection, "sqlite_msg_pid"):
+            raise ImproperlyConfigured("Add 'sqlite_msg.django' to INSTALLED_APPS.")
+        if is_testing() and target_of(connection.connection) != "local":
+            prepare(connection)  # The database is in memory, and was open before the tests began.
+        yield connection.connection
+
+
+@contextmanager
+def closing_cursors(connection: Connection) -> Iterator[None]:
+    """Close the cursors that the body leaves unfinished, because each holds a read lock on the file."""
+    cursors: WeakSet[sqlite3.Cursor] = WeakSet()
+
+    def remember(execute: Callable[..., object], sql: str, parameters: object, many: bool, context: Any) -> object:
+        cursors.add(context["cursor"].cursor)
+        return execute(sql, parameters, many, context)
+
+    try:
+        with connection.execute_wrapper(remember):
+            yield
+    finally:
+        for cursor in cursors:
+            with suppress(sqlite3.ProgrammingError):  # The body has closed the connection.
+                cursor.close()
+
+
+def not_sqlite(alias: str) -> str:
+    return (
+        f"The tasks need a SQLite database, and DATABASES has none named {alias!r}. Add one, and "
+        "give its alias as 'database' in the OPTIONS of the task backend."
+    )
+
+
+def is_store_table(connection: Connection, table: str) -> bool:
+    """Tell the extension's tables from the project's."""
+    if connection.vendor != "sqlite" or not re.match("msg_store(_|$)", table):
+        return False
+    return table not in connection.introspection.django_table_names()
+
+
+def _is_test_database(connection: Connection) -> bool:
+    """A mirror has the name of another alias's test database, and --parallel adds a number to it."""
+    names = [os.path.splitext(each["TEST"]["NAME"] or "") for each in connections.settings.values()]
+    pattern = "|".join(rf"{re.escape(root)}(_\d+)?{re.escape(suffix)}" for root, suffix in names)
+    return bool(connection.is_in_memory_db() or re.fullmatch(pattern, str(connection.settings_dict["NAME"])))

@@ -1,0 +1,77 @@
+"""Django's Task, with a timeout, a schedule and the options of a send."""
+
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from importlib import import_module
+from typing import Any
+
+from .._options import duration_ms
+from . import _api
+
+_DJANGO_OPTIONS = ("priority", "queue_name", "run_after", "backend")
+
+# These are the tasks that have a schedule, by their module path.
+scheduled: dict[str, "Task"] = {}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Task(_api.Task):
+    """A task whose `options` are timeout_ms and the options of a send. Other backends ignore them."""
+
+    options: dict[str, Any] = field(default_factory=dict, compare=False)
+    schedule: str | None = field(default=None, compare=False)
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if self.options.get("timeout_ms") is not None:
+            duration_ms("timeout_ms", self.options["timeout_ms"], 1)
+
+    def using(self, **options: Any) -> "Task":
+        """Return this task with other options, which may be Django's or ours."""
+        task: Task = super().using(**{name: options.pop(name, None) for name in _DJANGO_OPTIONS})
+        return replace(task, options=self.options | options)
+
+
+def task(
+    function: Callable[..., Any] | None = None,
+    *,
+    priority: int = 0,
+    queue_name: str = "default",
+    backend: str = "default",
+    takes_context: bool = False,
+    schedule: str | None = None,
+    **options: object,
+) -> Any:
+    """Do what Django's decorator `task` does, and take more arguments.
+
+    schedule: a cron expression in TIME_ZONE. Workers call the function without arguments at each tick.
+    options: timeout_ms, and the options of a send.
+    """
+    if "run_after" in options:
+        raise TypeError("A task cannot be defined with run_after. Give it to using() instead.")
+
+    def define(function: Callable[..., Any]) -> Task:
+        fields: dict[str, Any] = {"priority": priority, "queue_name": queue_name, "backend": backend}
+        fields |= {"func": function, "takes_context": takes_context, "run_after": None}
+        defined = Task(**fields, options=options, schedule=schedule)
+        if schedule is not None:
+            scheduled[defined.module_path] = defined
+        return defined
+
+    return define if function is None else define(function)
+
+
+def find_task(path: str) -> _api.Task:
+    """Return the Task at a module path. Raise LookupError for anything else, without calling it."""
+    module_name, _, name = path.rpartition(".")
+    # Importing a package's __main__ would run it as a program.
+    if not module_name or ("__main__" in module_name.split(".") and module_name not in sys.modules):
+        raise LookupError(f"{path!r} is not the module path of a task.")
+    try:
+        found = getattr(import_module(module_name), name, None)
+    except ImportError as error:
+        raise LookupError(f"The module of the task {path!r} cannot be imported.") from error
+    if not isinstance(found, _api.Task):
+        raise LookupError(f"{path!r} is not a Task. Decorate a function of that name with @task.")
+    return found

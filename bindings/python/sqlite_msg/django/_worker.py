@@ -1,0 +1,236 @@
+"""Running tasks, in the processes of `manage.py msg_worker` or in a test."""
+
+import inspect
+import logging
+import re
+import sqlite3
+from collections.abc import Sequence
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from typing import Any
+
+import django
+from asgiref.sync import async_to_sync
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db import close_old_connections, connections, reset_queries, transaction
+from django.utils import timezone
+from django.utils.module_loading import autodiscover_modules
+
+from .._attempt import Attempt, Job, Snooze, detail_of, reason_of, snooze_ms
+from .._calls import keep_history, policy_sets, until_cancelled
+from .._child import Child, SupervisedWorker
+from .._connection import query
+from .._coordination import schedule, unschedule
+from .._leases import Leases
+from .._options import duration_ms
+from .._results import status
+from .._run import Outcome
+from . import _api
+from ._backend import Backend
+from ._database import closing_cursors, queue_connection
+from ._results import PREFIX, parse_call, result_of, storable_result, update
+from ._task import find_task, scheduled
+
+_log = logging.getLogger("sqlite_msg")
+
+_PATTERN = PREFIX + "*"
+_DRAIN_LEASE_MS = 86_400_000
+_running: ContextVar[Job] = ContextVar("running")
+
+
+def current_job() -> Job:
+    """Return the job of the running task, for its `cancelled` and `before_commit`."""
+    if job := _running.get(None):
+        return job
+    raise RuntimeError("current_job() works only while a worker runs a task. In a test, call drain().")
+
+
+class TaskWorker(SupervisedWorker):
+    """Runs each task outside a transaction, as Django runs a view, and acknowledges it afterwards."""
+
+    _handler_in_transaction = False
+
+    def __init__(self, backend: Backend, queues: Sequence[str]) -> None:
+        self._backend = backend
+        self._result: _api.TaskResult | None = None  # This belongs to the running task.
+        self._raised: BaseException | None = None  # So does this.
+        names = "|".join(map(re.escape, queues))
+        topic = f"/^{re.escape(PREFIX)}({names})$/" if queues else _PATTERN
+        atomic = partial(transaction.atomic, using=backend.database)
+        super().__init__(self._connect(), topic, self._handle, transaction=atomic)
+
+    def _connect(self) -> sqlite3.Connection:
+        with queue_connection(self._backend.database) as db:
+            connections[self._backend.database].close_at = None  # CONN_MAX_AGE would reopen it for each task.
+            return db
+
+    def _handle(self, job: Job) -> object:
+        """Run a task, and clean up the connections as Django does around a request."""
+        reset_queries()
+        close_old_connections()
+        connection = connections[self._backend.database]
+        try:
+            with closing_cursors(connection):
+                return self.call(job)
+        finally:
+            left_open = connection.in_atomic_block or (connection.connection and connection.connection.in_transaction)
+            if left_open:
+                connection.close()
+                connection.connect()
+            close_old_connections()
+            self.db = self._connect()  # The task may have closed the connection.
+            if left_open:
+                raise transaction.TransactionManagementError("The task left a transaction open, so it was rolled back.")
+
+    def call(self, job: Job) -> object:
+        """Call the task that `job` names, and return the job's result."""
+        self._result = self._raised = None
+        db = self.db = self._connect()
+        keep_history(db, job.topic, _PATTERN)
+        found = status(db, job.id)
+        if not found or found["state"] != "claimed":
+            raise sqlite3.IntegrityError("The job was cancelled or lost its lease before its task began.")
+        result = self._result = result_of(db, found, parse_call(job.value))
+        task = result.task
+        _api.task_started.send_robust(type(self._backend), task_result=result)
+        args = [_api.TaskContext(task_result=result)] * task.takes_context + result.args
+
+        async def call_async() -> object:
+            return await until_cancelled(job, task.acall(*args, **result.kwargs))
+
+        running = _running.set(job)
+        try:
+            is_async = inspect.iscoroutinefunction(task.func)
+            returned = async_to_sync(call_async)() if is_async else task.call(*args, **result.kwargs)
+            update(result, _return_value=_api.normalize_json(returned))
+            return storable_result(returned)
+        except BaseException as error:
+            self._raised = error
+            raise
+        finally:
+            _running.reset(running)
+
+    def _is_final(self, job: Job, error: BaseException) -> bool:
+        """Django's tasks need not be repeatable, so one that raises is retried only on request."""
+        if error is not self._raised or _field(job, "max_attempts"):
+            return False
+        with suppress(sqlite3.Error):
+            return not policy_sets(self.db, job.topic, "max_attempts")
+        return False
+
+    def _name_of(self, job: Job) -> str:
+        return str(_field(job, "task") or job.topic)
+
+    def _timeout_of(self, job: Job) -> int | None:
+        with suppress(TypeError, ValueError):
+            return duration_ms("timeout_ms", _field(job, "timeout_ms"), 1)
+        return None
+
+    def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
+        super()._ended(job, outcome, error)
+        result, self._result, self._raised = self._result, None, None
+        if not result:
+            return
+        try:
+            if outcome == "done":
+                update(result, status=_api.TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
+            else:
+                result.refresh()
+            if result.is_finished:
+                _api.task_finished.send_robust(type(self._backend), task_result=result)
+            self.db = self._connect()
+        except Exception as failure:
+            _log.warning("The signal task_finished was not sent for job %s: %r", job.id, failure)
+
+
+def _field(job: Job, name: str) -> Any:
+    with suppress(ValueError):
+        return parse_call(job.value).get(name)
+
+
+def our_backend(alias: str) -> Backend:
+    backend = _api.task_backends[alias]
+    if not isinstance(backend, Backend):
+        raise ImproperlyConfigured(f"The BACKEND of TASKS[{alias!r}] is not 'sqlite_msg.django.Backend'.")
+    return backend
+
+
+def declare(backend: Backend) -> None:
+    """Import each application's `tasks`. Store their schedules, and the policy that keeps results."""
+    autodiscover_modules("tasks")
+    with queue_connection(backend.database) as db:
+        for queue in sorted(backend.queues):
+            keep_history(db, PREFIX + queue, _PATTERN)
+        for path, task in scheduled.items():
+            if task.backend == backend.alias:
+                zone = "" if re.match(r"\s*(CRON_)?TZ=", str(task.schedule)) else f"CRON_TZ={settings.TIME_ZONE} "
+                topic, value, options = backend._job_of(task, (), {})
+                try:
+                    schedule(db, PREFIX + path, f"{zone}{task.schedule}", topic, value, **options)
+                except sqlite3.Error as error:
+                    error.args = (f"{error} (in the schedule of {path})",)
+                    raise
+        for (name,) in query(db, "SELECT name FROM msg_schedules WHERE name GLOB ?", _PATTERN):
+            try:
+                if not getattr(find_task(name.removeprefix(PREFIX)), "schedule", None):
+                    unschedule(db, name)
+            except LookupError:
+                # It may belong to a newer deployment, so only a person can decide to delete it.
+                _log.warning("The schedule %r has no task. Delete it from msg_schedules.", name)
+
+
+def work(alias: str, queues: Sequence[str], child: Child) -> None:
+    """This is the program of a worker process."""
+    for database in settings.DATABASES.values():
+        if database.get("ENGINE", "").endswith("sqlite3"):
+            # A deferred transaction that has read fails at once if another process writes.
+            database.setdefault("OPTIONS", {}).setdefault("transaction_mode", "IMMEDIATE")
+    django.setup()
+    autodiscover_modules("tasks")
+    log_to_stderr()
+    child.run(TaskWorker(our_backend(alias), queues))
+
+
+def log_to_stderr() -> None:
+    """Show the line for each job. A handler on the root logger would repeat Django's own lines."""
+    if not _log.hasHandlers():
+        handler = logging.StreamHandler()
+        handler.setFormatter(logging.Formatter("%(asctime)s [%(process)d] %(levelname)s %(message)s"))
+        _log.addHandler(handler)
+
+
+def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
+    """Run tasks in this thread until none is ready, and return how many succeeded.
+
+    This is for tests. Worker.run() commits, so it could not run in the transaction of a TestCase.
+    """
+    worker = TaskWorker(our_backend(backend), queues)
+    leases = Leases(worker.topic, _DRAIN_LEASE_MS)
+    done = 0
+    while attempts := leases.claim(worker._connect(), 1, 0):
+        done += _run_in_test(worker, leases, attempts[0])
+    return done
+
+
+def _run_in_test(worker: TaskWorker, leases: Leases, attempt: Attempt) -> bool:
+    job = attempt.job
+    worker._started(job, None)
+    attempt.start(None)
+    try:
+        attempt.result = worker.call(job)
+        with transaction.atomic(using=worker._backend.database):
+            for callback in attempt.callbacks or []:
+                callback()
+            attempt.acknowledge(worker._connect())
+    except Snooze as snooze:
+        leases.snooze(worker._connect(), [attempt], snooze_ms(snooze))
+        return False
+    except Exception as error:
+        leases.retry(worker._connect(), attempt, reason_of(error), detail_of(error), worker._is_final(job, error))
+        worker._ended(job, "failed", error)
+        return False
+    leases.forget(attempt)
+    worker._ended(job, "done", None)
+    return True

@@ -1,0 +1,20 @@
+"""The application, which loads the extension into Django's connections to SQLite."""
+
+from django.apps import AppConfig
+from django.core.signals import request_started
+from django.db import connections
+from django.db.backends.signals import connection_created
+
+from ._database import close_inherited, prepare
+
+
+class SqliteMsgConfig(AppConfig):
+    name = "sqlite_msg.django"
+    label = "sqlite_msg"
+
+    def ready(self) -> None:
+        connection_created.connect(prepare)
+        request_started.connect(close_inherited)
+        for connection in connections.all(initialized_only=True):
+            if connection.connection:  # An earlier application has already used the database.
+                prepare(connection)

@@ -1,0 +1,128 @@
+import asyncio
+import os
+import sqlite3
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import sqlite_msg
+import sqlite_msg.django
+from django.db import close_old_connections, connection, connections, transaction
+from sqlite_msg.django import current_job
+
+from .models import Note
+
+try:
+    from django.tasks import task
+except ImportError:
+    from django_tasks import task
+
+
+class Refused(Exception):
+    pass
+
+
+def not_a_task():
+    Path("called").touch()
+
+
+@task
+def echo(value=None, **more):
+    return more or value
+
+
+@task
+def note(text):
+    return Note.objects.create(text=text).pk
+
+
+@task
+def fail():
+    try:
+        {}["cause"]
+    except KeyError as error:
+        raise Refused("first line\nValueError: second line") from error
+
+
+@task
+def return_object():
+    return object()
+
+
+@task(takes_context=True)
+def succeed_at(context, attempt):
+    if context.attempt < attempt:
+        raise ValueError(context.attempt)
+    return [context.task_result.id, context.task_result.status, context.attempt]
+
+
+@task
+async def note_async(text):
+    await asyncio.sleep(0)
+    await Note.objects.acreate(text=text)
+    return (await echo.aenqueue(text)).id
+
+
+@task
+def snooze():
+    raise sqlite_msg.Snooze("1h")
+
+
+@task
+def note_at_commit(text, fails):
+    current_job().before_commit(lambda: Note.objects.create(text=text))
+    if fails:
+        raise ValueError
+
+
+@task
+def use_the_orm():
+    Note.objects.get_or_create(text="shared")
+    close_old_connections()
+    with transaction.atomic():
+        shared = Note.objects.get(text="shared")
+        shared.count += 1
+        shared.save()
+    connections.close_all()
+
+
+@task
+def let_another_write():
+    Note.objects.count()
+    Note.objects.create(text="before")
+    with closing(sqlite3.connect("shop.db", timeout=120)) as other, other:
+        other.execute("INSERT INTO app_note(text, count) VALUES ('between', 0)")
+    return Note.objects.filter(text="between").count()
+
+
+@task
+def leave_transaction_open():
+    transaction.atomic().__enter__()
+    Note.objects.create(text="uncommitted")
+
+
+@task
+def leave_iterator_open():
+    sys.rows = connection.cursor().execute("SELECT name FROM sqlite_master")
+    return bool(sys.rows.fetchone())
+
+
+@task
+def call_exit():
+    sys.exit(3)
+
+
+@task(takes_context=True)
+def crash_once(context):
+    if context.attempt == 1:
+        os._exit(1)
+
+
+@sqlite_msg.django.task(timeout_ms="100ms", max_attempts=1)
+async def hang_async():
+    await asyncio.sleep(3600)
+
+
+@sqlite_msg.django.task(schedule="0 9 * * *", queue_name="mail")
+def morning():
+    Note.objects.create(text="morning")

@@ -1,0 +1,318 @@
+"""Django's contract for a backend. These cases run outside Django's test runner, on the real queue."""
+
+import asyncio
+import json
+import logging
+import multiprocessing
+import sqlite3
+import subprocess
+import sys
+import threading
+import unittest
+from contextlib import closing
+from datetime import datetime, timedelta
+from io import StringIO
+from pathlib import Path
+
+import django
+
+django.setup()
+
+import sqlite_msg  # noqa: E402
+from app import tasks  # noqa: E402
+from app.models import Note  # noqa: E402
+from django.core.management import CommandError, call_command  # noqa: E402
+from django.db import DatabaseError, connection, transaction  # noqa: E402
+from django.test import override_settings  # noqa: E402
+from django.utils import timezone  # noqa: E402
+from sqlite_msg.django import _api, drain, task  # noqa: E402
+
+logging.disable()
+call_command("migrate", run_syncdb=True, verbosity=0)
+backend = _api.task_backends["default"]
+
+
+def sql(statement, *parameters):
+    with connection.cursor() as cursor:
+        return [row[0] for row in cursor.execute(statement, parameters or None).fetchall()]
+
+
+def notes():
+    return list(Note.objects.order_by("pk").values_list("text", flat=True))
+
+
+def summary(result):
+    result.refresh()
+    return [result.status, result.attempts, *(error.exception_class for error in result.errors)]
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        Note.objects.all().delete()
+        for table in ("msg_jobs", "msg_policies", "msg_schedules"):
+            sql(f"DELETE FROM {table}")
+
+    def run_again(self):
+        sql("UPDATE msg_jobs SET state = 'ready' WHERE state = 'delayed'")
+        return drain()
+
+
+class Contract(Case):
+    def test_a_result_from_enqueue_to_success(self):
+        result = tasks.echo.using(priority=5, queue_name="mail").enqueue(1, word=("a", b"b"))
+        self.assertEqual((result.args, result.kwargs), ([1], {"word": ["a", "b"]}))
+        self.assertEqual(tasks.echo.get_result(result.id), result)
+        self.assertEqual(summary(result), ["READY", 0])
+        self.assertEqual(drain(), 1)
+        self.assertEqual(summary(result), ["SUCCESSFUL", 1])
+        self.assertEqual(result.return_value, {"word": ["a", "b"]})
+        self.assertEqual(tasks.echo.get_result(result.id), result)
+        self.assertEqual(result.started_at, result.last_attempted_at)
+        self.assertLessEqual(result.started_at, result.finished_at)
+        self.assertLess(result.finished_at, timezone.now() + timedelta(minutes=1))
+
+    def test_values_arrive_and_return_unchanged(self):
+        values = [None, True, False, 0, 1.0, 0.1, "", "[1]", "a\0b", "\ud800", 2**70, -(2**63), [2**70, 1e300]]
+        values += [{"$date": 1, "a.b": {"$oid": "x"}}, {"$binary": "AA=="}, [], {}]
+        results = [tasks.echo.enqueue(value) for value in values]
+        drain()
+        for value, result in zip(values, results, strict=True):
+            result = backend.get_result(result.id)
+            self.assertEqual(repr((result.args, result.return_value)), repr(([value], value)))
+
+    def test_a_result_outlasts_arguments_that_history_cuts(self):
+        result = tasks.echo.enqueue("x" * 2**20, short=1)
+        drain()
+        self.assertEqual(backend.get_result(result.id).return_value, {"short": 1})
+
+    def test_bad_calls_are_refused(self):
+        self.assertRaises(TypeError, tasks.echo.enqueue, datetime.now())
+        self.assertRaises(ValueError, tasks.echo.enqueue, float("nan"))
+        self.assertRaises(ValueError, tasks.echo.using, timeout_ms="soon")
+        self.assertRaises(_api.InvalidTask, tasks.echo.using, queue_name="unknown")
+        self.assertRaises(_api.InvalidTask, task(tasks.not_a_task).enqueue)
+        self.assertRaisesRegex(DatabaseError, "max_attempts", tasks.echo.using(max_atempts=2).enqueue)
+        self.assertEqual(sql("SELECT id FROM msg_jobs"), [])
+
+    def test_unknown_ids(self):
+        [foreign] = sql("SELECT msg_enqueue('not.django', 1)")
+        for job_id in ("", "123", "0" * 24, None, foreign):
+            self.assertRaises(_api.TaskResultDoesNotExist, backend.get_result, job_id)
+
+    def test_an_exception_fails_the_task_at_once(self):
+        result, unstorable = tasks.fail.enqueue(), tasks.return_object.enqueue()
+        self.assertEqual(drain(), 0)
+        self.assertEqual(summary(result), ["FAILED", 1, tasks.Refused])
+        self.assertRegex(result.errors[0].traceback, "(?s)KeyError: 'cause'.*in fail.*first line")
+        self.assertIsNotNone(result.finished_at)
+        self.assertEqual(summary(unstorable), ["FAILED", 1, TypeError])
+
+    def test_retries_on_request(self):
+        recovers, fails = (tasks.succeed_at.using(max_attempts=2).enqueue(attempt) for attempt in (2, 3))
+        sql("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
+        drain()
+        self.assertEqual(summary(recovers), ["READY", 1, ValueError])
+        self.run_again()
+        self.assertEqual(summary(recovers), ["SUCCESSFUL", 2, ValueError])
+        self.assertEqual(recovers.return_value, [recovers.id, "RUNNING", 2])
+        self.assertEqual(summary(fails), ["FAILED", 2, ValueError, ValueError])
+
+    def test_a_policy_requests_retries(self):
+        sql("INSERT INTO msg_policies(topic, max_attempts, backoff_ms) VALUES ('django.mail', 2, '1h')")
+        retried, other = tasks.fail.using(queue_name="mail").enqueue(), tasks.fail.enqueue()
+        drain()
+        self.assertEqual([summary(retried)[0], summary(other)[0]], ["READY", "FAILED"])
+
+    def test_priorities_hold_across_queues(self):
+        for priority, queue in ((0, "default"), (-100, "mail"), (100, "mail"), (1, "default")):
+            tasks.note.using(priority=priority, queue_name=queue).enqueue(str(priority))
+        drain()
+        self.assertEqual(notes(), ["100", "1", "0", "-100"])
+
+    def test_run_after(self):
+        for use_tz in (True, False):
+            with override_settings(USE_TZ=use_tz):
+                hour = timedelta(hours=1)
+                later = tasks.echo.using(run_after=timezone.now() + hour).enqueue()
+                tasks.echo.using(run_after=timezone.now() - hour).enqueue()
+                self.assertEqual(drain(), 1)
+                self.assertEqual(backend.get_result(later.id), later)
+                [deliver_at] = sql("SELECT deliver_at FROM msg_jobs WHERE id = %s", later.id)
+                self.assertAlmostEqual(deliver_at / 1000, later.task.run_after.timestamp(), delta=600)
+
+    def test_enqueue_joins_the_transaction(self):
+        with transaction.atomic():
+            kept = tasks.note.enqueue("kept")
+            self.assertEqual(summary(kept), ["READY", 0])
+            with transaction.atomic():
+                undone = tasks.note.enqueue("undone")
+                transaction.set_rollback(True)
+        drain()
+        self.assertEqual(notes(), ["kept"])
+        self.assertRaises(_api.TaskResultDoesNotExist, undone.refresh)
+
+    def test_enqueue_waits_for_another_writer(self):
+        connection.close()
+        for _ in ("a new connection", "a used one"):
+            other = sqlite3.connect("shop.db", timeout=60, check_same_thread=False)
+            other.execute("BEGIN IMMEDIATE")
+            threading.Timer(0.2, other.close).start()
+            with transaction.atomic():
+                tasks.echo.enqueue()
+            self.assertEqual(drain(), 1)
+
+    def test_async(self):
+        result = asyncio.run(tasks.note_async.aenqueue("async"))
+        self.assertEqual(drain(), 2)
+        asyncio.run(result.arefresh())
+        self.assertEqual(asyncio.run(tasks.echo.aget_result(result.return_value)).return_value, "async")
+
+    def test_signals(self):
+        seen = []
+
+        def receive(signal, sender, task_result, **_):
+            seen.append((signal, sender, task_result.status, sys.exc_info()[0]))
+
+        for signal in (_api.task_enqueued, _api.task_started, _api.task_finished):
+            signal.connect(receive)
+        for each, ending, error in ((tasks.echo, "SUCCESSFUL", None), (tasks.fail, "FAILED", tasks.Refused)):
+            seen.clear()
+            each.enqueue()
+            drain()
+            sender = type(backend)
+            expected = [(_api.task_enqueued, sender, "READY", None), (_api.task_started, sender, "RUNNING", None)]
+            self.assertEqual(seen, [*expected, (_api.task_finished, sender, ending, error)])
+
+    def test_only_a_task_runs_and_others_are_retried(self):
+        sql("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
+        names = ["app.tasks.not_a_task", "app.tasks.missing", "missing.tasks.echo", "unittest.__main__.main", "x", "."]
+        for value in [*(json.dumps({"task": name}) for name in names), "[]", "text", None]:
+            sql("SELECT msg_enqueue('django.default', %s)", value)
+        self.assertEqual(drain(), 0)
+        self.assertFalse(Path("called").exists())
+        self.assertEqual(sql("SELECT state FROM msg_jobs"), ["delayed"] * 9)
+
+    def test_cancel_and_snooze(self):
+        result = tasks.snooze.enqueue()
+        drain()
+        self.assertEqual(summary(result), ["READY", 0])
+        self.assertTrue(sqlite_msg.cancel(connection.connection, result.id))
+        self.assertEqual(summary(result), ["FAILED", 0, sqlite_msg.JobCancelled])
+
+    def test_a_forked_child_enqueues(self):
+        tasks.note.enqueue("parent")
+        child = multiprocessing.get_context("fork").Process(target=tasks.note.enqueue, args=["child"])
+        child.start()
+        child.join()
+        drain()
+        self.assertEqual(notes(), ["parent", "child"])
+
+    def test_flush_empties_only_a_local_queue(self):
+        tasks.echo.enqueue()
+        Note.objects.create(text="flushed")
+        call_command("flush", interactive=False, database="other")
+        self.assertEqual(len(sql("SELECT id FROM msg_jobs")), 1)
+        call_command("flush", interactive=False)
+        [store] = sql("SELECT store FROM msg_cursors WHERE is_current")
+        self.assertEqual((notes(), drain()), ([], 0 if store.endswith("shop.db") else 1))
+        result = tasks.echo.enqueue()
+        drain()
+        self.assertEqual(summary(result), ["SUCCESSFUL", 1])
+
+    def test_other_commands_ignore_the_queue(self):
+        tasks.echo.enqueue()
+        Note.objects.create(text="dumped")
+        for command in ("inspectdb", "dumpdata"):
+            call_command(command, stdout=(output := StringIO()))
+            self.assertIn("note", output.getvalue())
+            self.assertNotIn("msg", output.getvalue())
+        call_command("migrate", run_syncdb=True, verbosity=0)
+        self.assertEqual(drain(), 1)
+
+
+class Command(Case):
+    def work(self, *flags):
+        command = [sys.executable, "-m", "django", "msg_worker", "--burst", *flags]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stderr
+
+    def test_tasks_use_the_orm_in_several_processes(self):
+        results = [tasks.use_the_orm.enqueue() for _ in range(10)]
+        results += [tasks.leave_iterator_open.enqueue(), tasks.note_async.enqueue("async")]
+        log = self.work("--processes", "2")
+        self.assertEqual([summary(result) for result in results], [["SUCCESSFUL", 1]] * 12, log)
+        self.assertEqual(Note.objects.get(text="shared").count, 10)
+        self.assertEqual(log.count(results[0].id), 1, log)
+
+    def test_endings(self):
+        expected = [
+            (tasks.let_another_write.enqueue(), ["SUCCESSFUL", 1]),
+            (tasks.note_at_commit.enqueue("committed", False), ["SUCCESSFUL", 1]),
+            (tasks.note_at_commit.enqueue("never", True), ["FAILED", 1, ValueError]),
+            (
+                tasks.leave_transaction_open.using(max_attempts=1).enqueue(),
+                ["FAILED", 1, transaction.TransactionManagementError],
+            ),
+            (tasks.hang_async.enqueue(), ["FAILED", 1, TimeoutError]),
+            (tasks.call_exit.enqueue(), ["FAILED", 1, SystemExit]),
+            (tasks.crash_once.enqueue(), ["SUCCESSFUL", 2, sqlite_msg.JobFailed]),
+        ]
+        log = self.work()
+        self.assertEqual([summary(result) for result, _ in expected], [ending for _, ending in expected], log)
+        self.assertEqual(notes(), ["before", "between", "committed"])
+
+    def test_queues_and_schedules(self):
+        sql("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('django.app.tasks.echo', '@yearly', 'x')")
+        sql("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('django.newer.task', '@yearly', 'x')")
+        for queue in backend.queues:
+            tasks.note.using(queue_name=queue).enqueue(queue)
+        self.assertIn("'django.newer.task' has no task", self.work("--queue-name", "mail.eu"))
+        self.assertEqual(notes(), ["mail.eu"])
+        self.assertEqual(
+            sql("SELECT name || ': ' || schedule FROM msg_schedules ORDER BY 1"),
+            ["django.app.tasks.morning: CRON_TZ=Asia/Tokyo 0 9 * * *", "django.newer.task: @yearly"],
+        )
+        sql("UPDATE msg_schedules SET next_at = datetime('now', '-1 minute') WHERE topic = 'django.mail'")
+        self.work("--queue-name", "mail", "--queue-name", "mail.eu")
+        self.assertEqual(sorted(notes()), ["mail", "mail.eu", "morning"])
+
+    def test_a_backend_on_another_database(self):
+        sql("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
+        with transaction.atomic():
+            result = tasks.echo.using(backend="other").enqueue(7)
+            transaction.set_rollback(True)
+        self.work("--backend", "other")
+        self.assertEqual((summary(result), result.return_value, result.backend), (["SUCCESSFUL", 1], 7, "other"))
+
+    def test_wrong_flags(self):
+        self.assertRaisesRegex(CommandError, "'post'", call_command, "msg_worker", "--queue-name", "post")
+        self.assertRaisesRegex(CommandError, "'absent'", call_command, "msg_worker", "--backend", "absent")
+
+
+class PlainWorker(Case):
+    def test_a_slow_handler_runs_once_and_blocks_no_writer(self):
+        def handle(job):
+            seen.append(notes())
+            with closing(sqlite3.connect("shop.db", timeout=60)) as other, other:
+                other.execute("INSERT INTO app_note(text, count) VALUES ('meanwhile', 0)")
+            job.before_commit(lambda: Note.objects.create(text=job.value))
+
+        seen = []
+        sql("SELECT msg_enqueue('mail', 'sent')")
+        worker = sqlite_msg.Worker(connection.connection, "mail", handle, transaction=transaction.atomic, idle_ms=0)
+        self.assertEqual((worker.run(), seen, notes()), (1, [[]], ["meanwhile", "sent"]))
+
+    def test_writes_commit_with_the_acknowledgement(self):
+        def handle(job):
+            Note.objects.create(text=job.value)
+            transaction.set_rollback(job.value == "undone")
+
+        for text in ("kept", "undone"):
+            sql("INSERT INTO msg_jobs(topic, value, max_attempts) VALUES ('mail', %s, 1)", text)
+        worker = sqlite_msg.Worker(connection.connection, "mail", handle, transaction=transaction.atomic, idle_ms=0)
+        self.assertEqual((worker.run(), notes(), sql("SELECT value FROM msg_jobs")), (1, ["kept"], ["undone"]))
+
+
+if __name__ == "__main__":
+    unittest.main()

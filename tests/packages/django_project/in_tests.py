@@ -1,0 +1,51 @@
+"""Tests as a project would write them. `manage.py test` runs them, and each must find an empty queue."""
+
+from app import tasks
+from app.models import Note
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError, call_command
+from django.db import connection, transaction
+from django.test import TestCase, TransactionTestCase
+from sqlite_msg.django import drain
+
+
+class Cases:
+    def setUp(self):
+        with connection.cursor() as cursor:
+            self.assertEqual(cursor.execute("SELECT count(*) FROM msg_jobs").fetchall(), [(0,)])
+            cursor.execute("INSERT INTO msg_jobs(topic, value) VALUES ('left.behind', 1)")
+
+    def test_a_view_enqueues(self):
+        job_id = self.client.get("/tea").content.decode()
+        self.assertEqual(drain(), 1)
+        self.assertEqual(tasks.echo.get_result(job_id).return_value, "tea")
+
+    def test_the_command_runs_tasks_here(self):
+        tasks.note_async.enqueue("async")
+        tasks.note_at_commit.enqueue("at commit", False)
+        failed = tasks.fail.enqueue()
+        with self.assertLogs(level="ERROR"):
+            call_command("msg_worker", "--burst")
+        self.assertEqual(Note.objects.count(), 2)
+        self.assertEqual(tasks.fail.get_result(failed.id).errors[0].exception_class, tasks.Refused)
+        self.assertRaisesRegex(CommandError, "--burst", call_command, "msg_worker")
+
+
+class InTransaction(Cases, TestCase):
+    databases = {"default", "other"}
+
+
+class Committing(Cases, TransactionTestCase):
+    databases = {"default", "other"}
+
+    def test_dependencies(self):
+        with transaction.atomic():
+            tasks.note.using(wait_for="set", priority=1).enqueue("last")
+            tasks.note.using(part_of="set").enqueue("first")
+        drain()
+        self.assertEqual(list(Note.objects.order_by("pk").values_list("text", flat=True)), ["first", "last"])
+
+
+class WithoutTheDatabase(TestCase):
+    def test_a_database_that_is_not_listed_is_refused(self):
+        self.assertRaises((ImproperlyConfigured, AssertionError), tasks.echo.using(backend="other").enqueue)

@@ -1,0 +1,174 @@
+"""The Django backend, in the project of django_project and in the example shop."""
+
+import json
+import re
+import signal
+import socket
+import subprocess
+import sys
+import time
+import uuid
+import zipfile
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from os import environ
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
+from zoneinfo import ZoneInfo
+
+import sqlite_msg
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column
+
+PROJECT = SOURCE / "tests/packages/django_project"
+SHOP = SOURCE / "examples/django_shop"
+MANAGE = (sys.executable, "-m", "django")
+
+
+class Project(Case):
+    def setUp(self):
+        super().setUp()
+        self.use(PROJECT)
+
+    def use(self, project):
+        self.environment = {"PYTHONPATH": str(project), "DJANGO_SETTINGS_MODULE": "settings"}
+
+    def python(self, *arguments, **how):
+        return self.run_program(sys.executable, *arguments, **self.environment, **how)
+
+    def manage(self, *arguments, **how):
+        return self.python("-m", "django", *arguments, **how)
+
+    def start(self, *command, pass_fds=(), **environment):
+        environment = {**environ, "MSG_TARGET": self.target, **self.environment, **environment}
+        with open(self.folder / "log", "a") as log:
+            process = subprocess.Popen(
+                command, cwd=self.folder, env=environment, pass_fds=pass_fds, stdout=log, stderr=log
+            )
+        self.addCleanup(process.wait, PATIENCE_S)
+        self.addCleanup(process.terminate)
+        return process
+
+    def serve(self, application, *flags, **environment):
+        """Start gunicorn, and return a function that requests a path from it."""
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            fd, port = listener.fileno(), listener.getsockname()[1]
+            command = (sys.executable, "-m", "gunicorn", "-w2", "-t0", "-b", f"fd://{fd}", *flags, application)
+            self.start(*command, pass_fds=[fd], HOME=self.folder, **environment)
+
+        def request(path, data=None):
+            with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/{path}", data, PATIENCE_S) as response:
+                return response.read().decode()
+
+        return request
+
+    def log(self):
+        return (self.folder / "log").read_text()
+
+
+class Local(Project):
+    def test_the_contract_of_a_backend(self):
+        self.python("-m", "in_production", "Contract")
+
+    def test_the_worker_command(self):
+        self.python("-m", "in_production", "Command")
+
+    def test_a_plain_worker_in_djangos_transaction(self):
+        wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
+        self.python("-m", "in_production", "PlainWorker", CHANGE_SETTINGS=wal)
+
+    def test_tests_never_touch_the_real_queue(self):
+        with self.connect() as db:
+            sqlite_msg.enqueue(db, "django.default", "real")
+        in_files = "for alias in DATABASES: DATABASES[alias]['TEST'] = {'NAME': f'test_{alias}.db'}"
+        for flags, change in (([], ""), (["--parallel=2"], ""), (["--parallel=2"], in_files)):
+            with self.subTest(flags=flags, change=change):
+                self.assertIn("Ran 6 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
+        self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
+        self.assertFalse((self.folder / "other.db").exists())
+
+    def test_gunicorn_enqueues_in_the_transaction_of_the_request(self):
+        self.manage("migrate", "--run-syncdb")
+        (self.folder / "preload.py").write_text(
+            "from django.core.wsgi import get_wsgi_application\napplication = get_wsgi_application()\nimport app.urls"
+        )
+        persistent = "DATABASES['default']['CONN_MAX_AGE'] = None"
+        request = self.serve("preload", "--preload", "--threads=2", PRELOAD="1", CHANGE_SETTINGS=persistent)
+        with self.assertRaises(HTTPError) as refused:
+            request("fail")
+        refused.exception.close()
+        with ThreadPoolExecutor(4) as pool:
+            ids = list(pool.map(request, range(20)))
+        self.manage("msg_worker", "--burst")
+        db = self.connect(timeout=PATIENCE_S)
+        self.assertEqual([sqlite_msg.result(db, job_id) for job_id in ids], [str(n) for n in range(20)])
+        self.assertCountEqual(column(db, "SELECT result FROM msg_runs"), ["preloaded", *map(str, range(20))])
+
+    def test_the_example_shop(self):
+        self.use(SHOP)
+        self.manage("migrate", "--run-syncdb")
+        request = self.serve("django.core.wsgi:get_wsgi_application()")
+        page = json.loads(request("orders", b"email=ada@example.com"))
+        self.assertEqual(list(page.values()), [["READY"]] * 5)
+        worker = self.start(*MANAGE, "msg_worker", "--processes", "3")
+        deadline = time.monotonic() + PATIENCE_S
+        while any(status in ("READY", "RUNNING") for status, *_ in page.values()):
+            self.assertLess(time.monotonic(), deadline, (page, self.log()))
+            time.sleep(0.1)
+            page = json.loads(request("orders/1"))
+        worker.send_signal(signal.SIGTERM)
+        self.assertEqual(worker.wait(PATIENCE_S), 0, self.log())
+        expected = {
+            "send_receipt": ["SUCCESSFUL"],
+            "charge_card": ["FAILED", "builtins.ConnectionError", "builtins.ConnectionError"],
+            "ask_supplier": ["FAILED", "builtins.TimeoutError"],
+            "print_label": ["SUCCESSFUL", "sqlite_msg.JobFailed"],
+            "zip_thumbnails": ["SUCCESSFUL"],
+        }
+        self.assertEqual(page, expected, self.log())
+        self.assertEqual(self.log().count("To: ada@example.com"), 1)
+        with zipfile.ZipFile(self.folder / "1.zip") as archive:
+            self.assertEqual(len(archive.namelist()), 20)
+        [next_at] = column(self.connect(timeout=PATIENCE_S), "SELECT next_at FROM msg_schedules")
+        local_time = datetime.fromtimestamp(next_at / 1000, ZoneInfo("Europe/Berlin")).strftime("%H:%M")
+        self.assertIn(local_time, ("02:30", "03:00"))  # The clock skips 02:30 once a year.
+
+
+class MongoDB(Local):
+    def setUp(self):
+        super().setUp()
+        self.target = MONGODB.replace("/p", f"/{uuid.uuid4().hex[:8]}", 1)
+
+
+class Settings(Project):
+    def test_the_project_of_the_manual(self):
+        (self.folder / "shop").mkdir()
+        (self.folder / "shop/__init__.py").touch()
+        for name, code in re.findall(r"```python\n# (\S+)\n(.*?)```", (SOURCE / "docs/django.md").read_text(), re.S):
+            (self.folder / name).write_text(code)
+        self.use(self.folder)
+        self.assertIn("Ran 1 test", self.manage("test"))
+
+    def test_the_system_checks(self):
+        change = (
+            "INSTALLED_APPS = ['app'] + ['django_tasks'] * (__import__('django').VERSION < (6,));"
+            "TASKS['other']['OPTIONS'] = {'database': 'absent', 'target': 'x', 'timeout_ms': 'y', 'max_attempts': 0}"
+        )
+        output = self.manage("check", fails=True, CHANGE_SETTINGS=change)
+        for text in ("to INSTALLED_APPS", "none named 'absent'", "'target' is unknown", "not 'y'", "not 0"):
+            self.assertIn(text, output)
+
+    def test_a_default_database_that_is_not_sqlite(self):
+        change = "DATABASES['default'] = {}; TASKS['default']['OPTIONS'] = {'database': 'other'}"
+        self.manage("shell", "-c", "from app.tasks import echo; echo.enqueue()", CHANGE_SETTINGS=change)
+        self.assertRegex(self.manage("msg_worker", "--burst", CHANGE_SETTINGS=change), "app.tasks.echo .* done")
+
+    def test_workers_refuse_a_queue_in_memory(self):
+        change = "DATABASES['default']['NAME'] = ':memory:'"
+        self.assertIn("is in memory", self.manage("msg_worker", "--burst", fails=True, CHANGE_SETTINGS=change))
+
+    def test_a_test_without_a_test_database_is_refused(self):
+        (self.folder / "plain.py").write_text(
+            "import unittest, app.tasks\nclass Plain(unittest.TestCase):\n  def test(self): app.tasks.echo.enqueue()"
+        )
+        self.assertIn("cannot use the tasks in the real database", self.manage("test", "plain", fails=True))
+        self.assertFalse((self.folder / "shop.db").exists())
