@@ -242,9 +242,12 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
     rc = msg_mongo_routes_ready(s, u, &a->routes, err);
   if (rc == MSG_OK && unit->receipt && !s->store->replicated)
     rc = msg_mongo_skip_existing(s, u, &a->routes, err);
-  /* The holds of an offline commit were not checked, so their collection may be missing. */
-  if (rc == MSG_OK && unit->receipt && s->store->sharded && unit->change_count > 0 &&
-      unit->changes[unit->change_count - 1].body)
+  /* A transaction that spans shards cannot create the collection for the holds of an offline
+   * commit, which msg_mongo_check_unit has not seen. */
+  bool writes_records = false;
+  for (size_t i = 0; i < unit->change_count; i++)
+    writes_records = writes_records || unit->changes[i].body;
+  if (rc == MSG_OK && unit->receipt && s->store->sharded && writes_records)
     rc = msg_mongo_alone(s, u, probe_records, NULL, err);
   if (rc == MSG_OK && !(a->splits = msg_zalloc((unit->settle_count + 1) * sizeof *a->splits)))
     rc = msg_err_nomem(err);

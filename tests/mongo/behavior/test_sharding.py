@@ -160,6 +160,20 @@ class EitherKey:
         self.addCleanup(clock.reset)
         check_endings(self, db, RIGHT)
 
+    def test_a_job_waits_for_members_on_both_shards(self):
+        db, worker = self.node(offline=True), self.node()
+        db.rows("BEGIN")
+        job = db.enqueue(RIGHT + ".zip", wait_for="s")
+        for i in range(1002):  # The outbox needs a hold for the second batch.
+            db.enqueue((LEFT, RIGHT)[i % 2], part_of="s")
+        db.rows("COMMIT")
+        self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
+        for topic in LEFT, RIGHT:
+            self.assertEqual(worker.state(job), "blocked")
+            claims = json.dumps(worker.claims(topic, 1000, 600000))
+            self.assertEqual(worker.one("SELECT msg_ack(?)", claims), 501)
+        self.assertEqual(worker.claim(RIGHT + ".zip", 600000, 15000)["id"], job)
+
     def test_a_commit_whose_reply_is_lost_is_delivered_once(self):
         db = self.node()
         db.enqueue(LEFT, "first")

@@ -36,6 +36,15 @@ class Standalone(OwnServer):
         keep_history(n)
         check_endings(self, n, "t")
 
+    def test_options_that_need_transactions_fail_at_the_call(self):
+        n = self.db("a", {"dispatch": "concurrent"})
+        for options in {"part_of": "s"}, {"wait_for": "s"}, {"key": "k", "on_duplicate": "keep"}:
+            for begin in "SELECT 1", "BEGIN":
+                n.rows(begin)
+                self.assertFails("msg: UNSUPPORTED", lambda o=options: n.enqueue("t", **o))
+                n.con.commit()
+        self.assertEqual((self.find(), n.rows("SELECT * FROM msg_sets")), ([], []))
+
     def test_a_request(self):
         node = JavaNode(self.database, "Java_1", topics=["ask"], answer=lambda m: "a").start()
         self.addCleanup(node.stop)
