@@ -254,6 +254,7 @@ static const struct {
                {"local", "local_claim", bench_local_claim},
                {"local", "local_work", bench_local_work},
                {"local", "local_depth", bench_local_depth},
+               {"local", "local_history", bench_local_history},
                {"local", "local_flow", bench_local_flow},
                {"local", "local_await", bench_local_await},
                {"local", "local_wait", bench_local_wait},
@@ -274,6 +275,7 @@ static const struct {
                {"mongo", "mongo_idle", MONGO(bench_mongo_idle)},
                {"mongo", "mongo_wait_end", MONGO(bench_mongo_wait_end)},
                {"mongo", "mongo_topics", MONGO(bench_mongo_topics)},
+               {"mongo", "mongo_history_depth", MONGO(bench_mongo_history_depth)},
                {"mongo", "mongo_monitor", MONGO(bench_mongo_monitor)},
                {"mongo", "mongo_depth", MONGO(bench_mongo_depth)},
                {"sharded", "sharded_wake", MONGO(bench_sharded_wake)}};

@@ -87,6 +87,10 @@ void bench_local_match(void);
 void bench_monitor(sqlite3 *monitored, sqlite3 *plain);
 void bench_local_monitor(void);
 void bench_mongo_monitor(void);
+/** Compares claims on two connections, of which the first has a million runs. */
+void bench_history_depth(sqlite3 *keeping, sqlite3 *plain);
+void bench_local_history(void);
+void bench_mongo_history_depth(void);
 int bench_role_waiter(int argc, char **argv);
 int bench_role_bare_waiter(int argc, char **argv);
 int bench_role_idle(int argc, char **argv);

@@ -26,13 +26,12 @@ enum column {
 #define SELECT(access, condition, order)                                                           \
   "SELECT seq, id, topic, node, error, detail, outcome, attempt, sent_at, started_at,"             \
   " finished_at, json, result, value FROM @.msg_store_run " access                                 \
-  " WHERE queue = ?1 AND seq >= ?2 AND finished_at BETWEEN ?3 AND ?4 AND " condition               \
+  " WHERE queue = ?1 AND +seq >= ?2 AND finished_at BETWEEN ?3 AND ?4 AND " condition              \
   " ORDER BY " order
 static const char SQL_BY_ID[] =
-    SELECT("INDEXED BY sqlite_autoindex_msg_store_run_1", "id = ?6 AND topic = coalesce(?5, topic)",
-           "finished_at, seq");
-static const char SQL_BY_TOPIC[] = SELECT("INDEXED BY sqlite_autoindex_msg_store_run_2",
-                                          "topic = ?5 AND ?6 IS NULL", "finished_at, seq");
+    SELECT(MSG_LOCAL_RUNS_BY_ID, "id = ?6 AND topic = coalesce(?5, topic)", "finished_at, seq");
+static const char SQL_BY_TOPIC[] =
+    SELECT(MSG_LOCAL_RUNS_BY_TOPIC, "topic = ?5 AND ?6 IS NULL", "finished_at, seq");
 static const char SQL_ALL[] = SELECT("NOT INDEXED", "?6 IS NULL", "seq");
 
 typedef struct listing {
@@ -148,7 +147,7 @@ int msg_local_history_find(msg_session *base, const msg_run_filter *filter, msg_
 }
 
 static int remove_run(msg_local_session *s, void *arg, msg_err *err) {
-  static const char sql[] = "DELETE FROM @.msg_store_run NOT INDEXED"
+  static const char sql[] = "DELETE FROM @.msg_store_run"
                             " WHERE seq = CAST(?1 AS INTEGER) AND id = ?2 AND queue = ?3";
   const msg_run *run = arg;
   int64_t removed = 0;

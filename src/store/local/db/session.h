@@ -58,6 +58,7 @@ typedef struct msg_local_session {
     msg_policies *policies;
     int added; /* The runs that were written since old ones were last removed. */
     int64_t swept_at_ms;
+    int64_t numbered, numbered_at_ms; /* So many runs got a number in that millisecond. */
   } history;
 } msg_local_session;
 

@@ -14,29 +14,37 @@
 enum { PRUNE_EVERY = 128, PRUNE_BATCH = 2 * PRUNE_EVERY, SWEEP_PAUSE_MS = 1000 };
 
 /* The indexes are constraints, because CREATE INDEX would expire the host's statements. NOT NULL
- * would make SQLite keep a statement journal for each insert. */
+ * would make SQLite keep a statement journal for each insert. A later ending of a claim replaces
+ * the run that said it was lost.
+ *
+ * No statement here asks for a range of seq. SQLite would scan the table for it, if an ANALYZE has
+ * seen only one or two rows. */
 static const char SQL_CREATE[] =
-    "CREATE TABLE IF NOT EXISTS @.msg_store_run(seq INTEGER PRIMARY KEY, id TEXT, token TEXT,"
-    " queue TEXT, topic TEXT, outcome INTEGER, attempt INTEGER, node TEXT, sent_at INTEGER,"
+    "CREATE TABLE IF NOT EXISTS @.msg_store_run(seq INTEGER PRIMARY KEY ON CONFLICT IGNORE,"
+    " id TEXT, token TEXT, queue TEXT, topic TEXT, outcome INTEGER, attempt INTEGER, node TEXT, "
+    "sent_at INTEGER,"
     " started_at INTEGER, finished_at INTEGER, json INTEGER, error TEXT, detail TEXT, result,"
-    " value, UNIQUE(id, token), UNIQUE(queue, topic, finished_at, seq))";
+    " value, UNIQUE(id, token) ON CONFLICT REPLACE, UNIQUE(queue, topic, finished_at, seq))";
 
 /* --- removing old runs --------------------------------------------------------------------- */
 
+#define SQL_FIRST "SELECT min(seq) FROM @.msg_store_run NOT INDEXED"
+
 static int prune(msg_local_session *s, void *now_ms, msg_err *err) {
-  static const char sql[] =
-      "DELETE FROM @.msg_store_run NOT INDEXED WHERE seq < coalesce((SELECT seq"
-      " FROM @.msg_store_run NOT INDEXED WHERE seq < ?1 ORDER BY seq LIMIT 1 OFFSET ?2), ?1)";
-  int64_t end = (*(int64_t *)now_ms + 1) << MSG_LOCAL_RUN_BITS, removed = 0;
-  int rc = msg_local_exec(s, sql, &removed, err, "ii", end, (int64_t)PRUNE_BATCH);
+  static const char sql[] = "DELETE FROM @.msg_store_run WHERE seq = (" SQL_FIRST ") AND +seq < ?1";
+  int64_t end = (*(int64_t *)now_ms + 1) << MSG_LOCAL_RUN_BITS;
   s->history.added = 0;
-  if (removed == PRUNE_BATCH)
-    s->history.swept_at_ms = 0;
-  return rc;
+  for (int i = 0; i < PRUNE_BATCH; i++) {
+    int64_t removed = 0;
+    int rc = msg_local_exec(s, sql, &removed, err, "i", end);
+    if (rc != MSG_OK || removed == 0)
+      return rc;
+  }
+  s->history.swept_at_ms = 0; /* The next sweep continues. */
+  return MSG_OK;
 }
 
 int msg_local_runs_sweep(msg_local_session *s, int64_t now_ms, msg_err *err) {
-  static const char sql[] = "SELECT min(seq) FROM @.msg_store_run NOT INDEXED";
   if (now_ms >= s->history.swept_at_ms && now_ms < s->history.swept_at_ms + SWEEP_PAUSE_MS)
     return MSG_OK;
   s->history.swept_at_ms = now_ms;
@@ -46,7 +54,7 @@ int msg_local_runs_sweep(msg_local_session *s, int64_t now_ms, msg_err *err) {
   int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
   if (rc != MSG_OK || !exists)
     return rc;
-  rc = msg_local_stmt(s, sql, &stmt, err);
+  rc = msg_local_stmt(s, SQL_FIRST, &stmt, err);
   if (rc == MSG_OK)
     rc = msg_local_number(s, stmt, &first, err);
   if (rc == MSG_OK && first > 0 && first >> MSG_LOCAL_RUN_BITS <= now_ms)
@@ -59,30 +67,18 @@ int msg_local_runs_sweep(msg_local_session *s, int64_t now_ms, msg_err *err) {
 /* What the consecutive runs of one call share. */
 typedef struct writer {
   const msg_local_ending *ending;
-  int64_t expires_ms, seq; /* These belong to the previous run; seq is 0 before the first. */
   int64_t lease;
   msg_message claim; /* It has the owner, token and start of that lease. */
 } writer;
 
-static int choose_seq(msg_local_session *s, writer *w, int64_t keep_ms, msg_err *err) {
-  static const char sql[] = "SELECT max(seq) FROM @.msg_store_run NOT INDEXED WHERE seq < ?1";
-  int64_t expires_ms = msg_clock_add(w->ending->now_ms, keep_ms);
-  if (expires_ms > EXPIRES_MAX_MS)
-    expires_ms = EXPIRES_MAX_MS;
-  if (expires_ms == w->expires_ms && ++w->seq >> MSG_LOCAL_RUN_BITS == expires_ms)
-    return MSG_OK;
-  w->expires_ms = expires_ms;
-  for (;; expires_ms++) { /* A huge purge can use up the numbers of a millisecond. */
-    int64_t first = expires_ms << MSG_LOCAL_RUN_BITS, end = (expires_ms + 1) << MSG_LOCAL_RUN_BITS;
-    int64_t last = 0;
-    sqlite3_stmt *stmt = NULL;
-    int rc = msg_local_bound(s, sql, &stmt, err, "i", end);
-    if (rc == MSG_OK)
-      rc = msg_local_number(s, stmt, &last, err);
-    w->seq = last < first ? first : last + 1;
-    if (rc != MSG_OK || w->seq < end)
-      return rc;
-  }
+/* Another session may have taken the number. A huge purge runs over into later milliseconds. */
+static int64_t next_seq(msg_local_session *s, int64_t now_ms, int64_t keep_ms) {
+  int64_t expires_ms = msg_clock_add(now_ms, keep_ms);
+  if (s->history.numbered_at_ms != now_ms)
+    s->history.numbered = 0;
+  s->history.numbered_at_ms = now_ms;
+  return ((expires_ms < EXPIRES_MAX_MS ? expires_ms : EXPIRES_MAX_MS) << MSG_LOCAL_RUN_BITS) +
+         s->history.numbered++;
 }
 
 static int read_claim(msg_local_session *s, writer *w, int64_t lease, msg_err *err) {
@@ -99,10 +95,10 @@ enum { ERROR, DETAIL, RESULT, VALUE, FIELDS };
 /* The columns that msg_local_runs_add selects. */
 enum { SEQ, ID, QUEUE, TOPIC, SENT_AT, LEASE, ATTEMPTS, IN_TRANSIT, JSON, STORED_VALUE };
 
-/* A later ending of the same claim replaces the run that said it was lost. */
-static int insert(msg_local_session *s, const writer *w, sqlite3_stmt *job,
+/* This changes no row if `seq` is taken. */
+static int insert(msg_local_session *s, const writer *w, int64_t seq, sqlite3_stmt *job,
                   const msg_value fields[FIELDS], msg_err *err) {
-  static const char sql[] = "INSERT OR REPLACE INTO @.msg_store_run"
+  static const char sql[] = "INSERT INTO @.msg_store_run"
                             " VALUES(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
   const msg_local_ending *e = w->ending;
   const char *id = (const char *)sqlite3_column_text(job, ID);
@@ -110,7 +106,7 @@ static int insert(msg_local_session *s, const writer *w, sqlite3_stmt *job,
   if (!id || !queue)
     return msg_err_nomem(err);
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "ittttiitiiii", w->seq, id,
+  int rc = msg_local_bound(s, sql, &stmt, err, "ittttiitiiii", seq, id,
                            w->claim.token[0] ? w->claim.token : NULL, queue,
                            sqlite3_column_text(job, TOPIC), (int64_t)e->outcome,
                            e->attempt ? (int64_t)e->attempt : sqlite3_column_int64(job, ATTEMPTS),
@@ -125,6 +121,20 @@ static int insert(msg_local_session *s, const writer *w, sqlite3_stmt *job,
     return msg_local_run(s, stmt, err);
   msg_local_done(s, stmt);
   return msg_local_fail(s, code, s->what, err);
+}
+
+/* An authorizer or a trigger of the host can also make SQLite skip the insert. */
+static int was_taken(msg_local_session *s, int64_t seq, bool *taken, msg_err *err) {
+  static const char sql[] = "SELECT 1 FROM @.msg_store_run WHERE seq = ?1";
+  *taken = false;
+  if (sqlite3_changes(s->db) > 0)
+    return MSG_OK;
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "i", seq);
+  if (rc == MSG_OK)
+    rc = msg_local_step(s, stmt, taken, err);
+  msg_local_done(s, stmt);
+  return rc;
 }
 
 /* A row must stay within the host's SQLITE_LIMIT_LENGTH, even if the file stores UTF-16. */
@@ -151,10 +161,12 @@ static int add_run(msg_local_session *s, writer *w, sqlite3_stmt *job, int64_t k
   rc = read_claim(s, w, sqlite3_column_int64(job, LEASE), err);
   if (rc != MSG_OK)
     goto done;
-  rc = choose_seq(s, w, keep_ms, err);
-  if (rc != MSG_OK)
-    goto done;
-  rc = insert(s, w, job, fields, err);
+  for (bool taken = true; rc == MSG_OK && taken;) {
+    int64_t seq = next_seq(s, w->ending->now_ms, keep_ms);
+    rc = insert(s, w, seq, job, fields, err);
+    if (rc == MSG_OK)
+      rc = was_taken(s, seq, &taken, err);
+  }
   if (rc == MSG_OK && ++s->history.added >= PRUNE_EVERY)
     rc = prune(s, &(int64_t){w->ending->now_ms}, err);
 done:
@@ -165,6 +177,16 @@ done:
 
 /* --- endings ------------------------------------------------------------------------------- */
 
+/* clang-format off */
+#define JOBS(condition) \
+  "SELECT seq, id, queue, topic, timestamp, " MSG_LOCAL_CLAIM("lease", "m.seq") "," \
+  " coalesce(" MSG_LOCAL_CLAIM("attempts", "m.seq") ", attempts)," \
+  " state = 7 AND reason IS '" MSG_REASON_IN_TRANSIT "', json, value" \
+  " FROM @.msg_store_message AS m " condition " AND exclusive"
+/* clang-format on */
+static const char SQL_JOB[] = JOBS("WHERE seq = ?2");
+static const char SQL_JOBS[] = JOBS("NOT INDEXED WHERE seq BETWEEN ?1 AND ?2");
+
 static int create_table(msg_local_session *s, msg_err *err) {
   bool exists = false;
   int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
@@ -173,13 +195,6 @@ static int create_table(msg_local_session *s, msg_err *err) {
 
 int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int64_t first,
                        int64_t last, msg_err *err) {
-  /* clang-format off */
-  static const char sql[] =
-      "SELECT seq, id, queue, topic, timestamp, " MSG_LOCAL_CLAIM("lease", "m.seq") ","
-      " coalesce(" MSG_LOCAL_CLAIM("attempts", "m.seq") ", attempts),"
-      " state = 7 AND reason IS '" MSG_REASON_IN_TRANSIT "', json, value"
-      " FROM @.msg_store_message AS m NOT INDEXED WHERE seq BETWEEN ?1 AND ?2 AND exclusive";
-  /* clang-format on */
   if (ending->outcome == MSG_OUTCOME_NONE ||
       (!ending->keep_ms && !msg_policies_keep_history(ending->policies)) ||
       (ending->error && strcmp(ending->error, MSG_REASON_IN_TRANSIT) == 0))
@@ -188,7 +203,7 @@ int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int
   sqlite3_stmt *job = NULL;
   int rc = create_table(s, err);
   if (rc == MSG_OK)
-    rc = msg_local_bound(s, sql, &job, err, "ii", first, last);
+    rc = msg_local_bound(s, first == last ? SQL_JOB : SQL_JOBS, &job, err, "ii", first, last);
   while (rc == MSG_OK && (rc = msg_local_row(s, job, err)) == MSG_OK) {
     const char *topic = (const char *)sqlite3_column_text(job, TOPIC);
     int64_t keep_ms =
@@ -208,12 +223,13 @@ int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int
 int msg_local_runs_amend(msg_local_session *s, const msg_settle_item *claim, const msg_settle *how,
                          msg_err *err) {
   static const char sql_run[] =
-      "UPDATE @.msg_store_run SET error = ?4, detail = ?5"
+      "UPDATE @.msg_store_run " MSG_LOCAL_RUNS_BY_ID " SET error = ?4, detail = ?5"
       " WHERE id = ?1 AND token = ?2 AND queue = ?3 AND error IN (?6, ?7, 'max_attempts')";
   static const char sql_job[] =
       "UPDATE @.msg_store_message SET reason = ?3"
       " WHERE id = ?1 AND queue = ?2 AND state = 7 AND reason = 'max_attempts'"
-      " AND (SELECT outcome FROM @.msg_store_run WHERE id = ?1 AND token = ?4) = ?5";
+      " AND (SELECT outcome FROM @.msg_store_run " MSG_LOCAL_RUNS_BY_ID
+      " WHERE id = ?1 AND token = ?4) = ?5";
   bool exists = false;
   int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
   if (rc != MSG_OK || !exists)

@@ -9,7 +9,9 @@
 #include "store/local/db/session.h"
 
 /* The low bits of a seq tell apart the runs that expire in the same millisecond. */
-#define MSG_LOCAL_RUN_BITS 20
+#define MSG_LOCAL_RUN_BITS      20
+#define MSG_LOCAL_RUNS_BY_ID    "INDEXED BY sqlite_autoindex_msg_store_run_1"
+#define MSG_LOCAL_RUNS_BY_TOPIC "INDEXED BY sqlite_autoindex_msg_store_run_2"
 
 typedef struct msg_local_ending {
   enum msg_outcome outcome;
