@@ -447,6 +447,17 @@ class Local(OnBothStores, Queue):
                 msg.send(db, "news", 1, recipient="shop")
                 self.assertEqual([message.value for message in subscription], [1])
 
+    def test_concurrent_leases_are_renewed_in_a_database_in_memory(self):
+        async def handler(job):
+            sql = "SELECT until FROM msg_locks WHERE token = ?"
+            first = column(self.db, sql, job.token)
+            await until(lambda: column(self.db, sql, job.token) > first)
+
+        with closing(sqlite3.connect(":memory:")) as self.db:
+            msg.load(self.db, "local")
+            self.enqueue(1)
+            self.assertEqual(asyncio.run(self.worker(handler, concurrency=2, lease_ms=1500).run_async()), 1)
+
     def test_options_are_converted_by_their_meaning(self):
         hour = timedelta(hours=1)
         start_ms = time.time() * 1000

@@ -174,7 +174,10 @@ class Run:
                     claim = self._background.submit(lambda db: self._leases.claim(db, count, wait_ms))
                     return await asyncio.wrap_future(claim)
                 await asyncio.sleep(0)
-                attempts = [] if self._db.in_transaction else self._leases.claim(self._db, count, 0)
+                attempts = []
+                if not self._db.in_transaction:
+                    self._leases.maintain(self._db)  # Otherwise this claim could take a running job again.
+                    attempts = self._leases.claim(self._db, count, 0)
                 await asyncio.sleep(0 if attempts else POLL_S)
                 return attempts
             except sqlite3.OperationalError as error:

@@ -62,7 +62,7 @@ static int lease_again(msg_local_session *s, const msg_actor *actor, const msg_s
       "SELECT owner, token, since, max_attempts FROM @.msg_store_lapsed WHERE seq = ?1"
       " AND (attempts, deliver_at, redriven) IS (SELECT attempts, deliver_at, redriven"
       "  FROM @.msg_store_message WHERE seq = ?1 AND coalesce(delete_at > ?2, 1))"
-      " AND until <= ?2 AND (token = ?3 OR (?3 IS NULL AND owner = ?4))";
+      " AND +until <= ?2 AND (token = ?3 OR (?3 IS NULL AND owner = ?4))";
   sqlite3_stmt *stmt = NULL;
   msg_settings settings = *actor->settings;
   msg_actor owner = *actor;
