@@ -14,7 +14,7 @@ typedef struct msg_set {
   const char *name;
   int64_t unfinished, dead; /* These count its members. */
   int64_t waiting;          /* This counts the jobs that still wait for it. */
-  int64_t holds;            /* This counts the transactions that have more members in an outbox. */
+  int64_t holds;            /* This counts the outbox batches that have more members. */
 } msg_set;
 
 enum msg_decision { MSG_DECISION_WAIT, MSG_DECISION_RELEASE, MSG_DECISION_FAIL };

@@ -59,6 +59,17 @@ class Sweep(Sets):
         self.admin.delete(self.database, home("m"), {"_id": oid(member)})
         self.assertEqual(support.woken(self.q.claim, "w", HOUR_MS, 15000)["id"], job)
 
+    def test_a_process_that_only_acknowledges_does_not_leave_the_release_to_it(self):
+        self.q.close()
+        sender = self.worker()
+        sender.rows("INSERT INTO msg_jobs(topic, part_of) VALUES ('m', 's')")
+        sender.rows("INSERT INTO msg_jobs(topic, wait_for) VALUES ('w', 's')")
+        [claim] = sender.rows("SELECT id, token FROM msg_claim('m', 1, 600000)")
+        sender.close()
+        self.assertEqual(self.worker().one("SELECT msg_ack(?, ?)", *claim), 1)
+        [job] = self.find({"topic": "w"}, home("w"))
+        self.assertEqual(job["processed_by"], [])
+
     def test_it_reaches_every_set(self):
         names = json.dumps(list(range(40)))
         for column, topic in ("part_of", "m"), ("wait_for", "w"):

@@ -235,6 +235,15 @@ static int tell_history(const struct telling *t) {
               "queue's collection sq.runs, and remove any validator from it");
 }
 
+static int tell_sets(const struct telling *t) {
+  char text[MSG_MONGO_WARNING_MAX];
+  msg_mongo_warning_text(t->s->store, MSG_MONGO_WARN_SETS, text, sizeof text);
+  if (!text[0])
+    return MSG_OK;
+  return tell(t, "last failed release of waiting jobs", text,
+              "give the user the role readWrite, and remove any validator that refuses the change");
+}
+
 int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
@@ -250,7 +259,7 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
   const struct telling t = {s, &u, fn, arg};
   static int (*const TELLERS[])(const struct telling *) = {
       tell_driver,  tell_options, tell_server,     tell_topology, tell_clock,
-      tell_concern, tell_layout,  tell_quarantine, tell_history};
+      tell_concern, tell_layout,  tell_quarantine, tell_history,  tell_sets};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
   if (rc == MSG_OK && s->store->sharded)

@@ -10,6 +10,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/updates.h"
+#include "store/mongo/client/warnings.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/set_query.h"
 #include "store/mongo/lifecycle/ending.h"
@@ -22,7 +23,7 @@
 #define BATCH          1000   /* One transaction moves about this many waiting jobs. */
 #define GUARD_MS       120000 /* This is twice the server's default limit for a transaction. */
 #define SWEEP_PAUSE_MS 400
-#define SWEEP_MS       50 /* A turn of the sweep starts no decision after this time. */
+#define SWEEP_MS       50 /* A turn of the sweep that moves no job ends after this time. */
 #define REVIVAL_MS     5000
 
 /* What one run has found and done. */
@@ -262,6 +263,8 @@ static bool decide(msg_mongo_session *s, msg_mongo_use *u, msg_texts *sets, bool
       moved = true;
       follow_up(s, u, &d);
     }
+    if (rc != MSG_OK && rc != MSG_UNAVAILABLE && !err.retry)
+      msg_mongo_warn(s->store, MSG_MONGO_WARN_SETS, err.text);
     for (size_t k = 0; rc == MSG_OK && k < d.failed_sets.n; k++)
       rc = msg_texts_add(sets, d.failed_sets.at[k]);
     i += d.moved.n < BATCH;
@@ -377,7 +380,7 @@ bool msg_mongo_sets_sweep(msg_mongo_session *s, msg_mongo_use *u) {
     if (!p.last[0] || msg_texts_add(&sets, p.last) != MSG_OK)
       break;
     moved = decide(s, u, &sets, true) || moved;
-    if (msg_clock_mono_ms() >= start_ms + SWEEP_MS)
+    if (msg_clock_mono_ms() >= start_ms + (moved ? SWEEP_PAUSE_MS : SWEEP_MS))
       break;
   }
   msg_mutex_lock(s->store->mtx);

@@ -8,6 +8,7 @@
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
+#include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
@@ -173,6 +174,8 @@ int msg_mongo_presence_put(msg_session *base, const msg_participant *p, msg_err 
   if (rc != MSG_OK)
     return rc;
   rc = put(s, &u, p, err);
+  if (rc == MSG_OK) /* A process that only acknowledges a member has no other sign of its set. */
+    (void)msg_mongo_sets_detect(s, &u, NULL);
   msg_mongo_give(&u);
   if (rc == MSG_OK && strcmp(p->process, msg_process_self()) == 0)
     rc = msg_mongo_own_put(s, p, err);
