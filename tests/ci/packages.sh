@@ -31,7 +31,7 @@ step_snapshot() {
 step_frameworks() {
   [[ -x $cache/venv/bin/pip ]] || /usr/bin/python3 -m venv "$cache/venv"
   "$cache/venv/bin/pip" install --quiet --no-compile 'django~=5.2' 'django-tasks~=0.12' gunicorn \
-    'sqlalchemy~=2.0' 'alembic~=1.13'
+    'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7'
   mkdir -p "$cache/node"
   if ! (cd "$cache/node" && node -e 'require("better-sqlite3")(":memory:")' 2>/dev/null); then
     rm -rf "$cache/node/node_modules"
@@ -131,7 +131,7 @@ step_bindings() {
   link_frameworks "$work/built"
   run_tests "$PWD/build" test_python. test_worker. test_scenarios. test_node. test_sqlalchemy \
     test_django.Local test_django.Settings test_django.MongoDB.test_the_contract \
-    blocks_of_the_manual test_tasks. test_supervisor.
+    blocks_of_the_manual test_tasks. test_supervisor. test_celery.
 }
 
 run() {
