@@ -20,6 +20,8 @@
 -- as left, and a row before the summary reports them. Let workers finish them there.
 .bail on
 .timeout 10000
+-- A job that moves is not cancelled. The WHERE keeps the statement from printing a row.
+SELECT 1 WHERE msg_config('record_deletes', 0) IS NULL;
 CREATE TABLE IF NOT EXISTS main.migrate_copied(id TEXT PRIMARY KEY, until INTEGER) WITHOUT ROWID;
 
 -- Do both sides show the same message? Then there is nothing to move: start the programs with the new layout.
@@ -99,6 +101,7 @@ UPDATE msg_messages SET deliver_at = strftime('%Y-%m-%d %H:%M:%f', (deliver_at -
   WHERE node = 'new' AND deliver_at >= 200000000000000;
 COMMIT;
 
+SELECT 1 WHERE msg_config('record_deletes', 1) IS NULL;
 SELECT 'jobs with part_of or wait_for stay on the old side' AS note, members, waiting
   FROM (SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_in_sets) WHERE members + waiting > 0;
 SELECT (SELECT count(*) FROM migrate_row WHERE id NOT IN (SELECT id FROM migrate_left)) AS moved,

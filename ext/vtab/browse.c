@@ -151,6 +151,20 @@ static int check_not_running(const msg_target *target, msg_err *err) {
                      "worker acknowledges the job");
 }
 
+/* The current node's setting counts, because a script cannot configure another node. */
+static int policies_for_delete(msg_connection *c, const msg_target *target, msg_policies **out,
+                               msg_err *err) {
+  if (!target->m.exclusive)
+    return MSG_OK;
+  msg_settings settings;
+  int rc = msg_node_settings((c->current ? c->current : target->opened)->node, &settings, err);
+  if (rc != MSG_OK)
+    return rc;
+  bool records = settings.record_deletes;
+  msg_settings_clear(&settings);
+  return records ? msg_policies_acquire(target->opened->node, &target->call, out, err) : MSG_OK;
+}
+
 int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
   msg_target target;
   msg_settings settings;
@@ -163,8 +177,8 @@ int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_opened_actor(target.opened, &settings, &actor, err);
   msg_policies *policies = NULL;
-  if (rc == MSG_OK && target.m.exclusive)
-    rc = msg_policies_acquire(target.opened->node, &target.call, &policies, err);
+  if (rc == MSG_OK)
+    rc = policies_for_delete(t->table.c, &target, &policies, err);
   actor.policies = policies;
   if (rc == MSG_OK)
     rc = target.call.session->ops->admin.remove(target.call.session, &actor, &target.m.id, err);

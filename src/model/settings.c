@@ -77,6 +77,7 @@ static const msg_setting_info INFO[] = {
     {"write_concern", "", "MongoDB: members that confirm a send: majority, or a number", "majority",
      false},
     {"journal", "", "MongoDB: a send waits for the servers' journals", "true", false},
+    {"record_deletes", "", "false: a DELETE of a job leaves no cancelled run", "true", true},
 };
 #define COUNT (sizeof INFO / sizeof INFO[0])
 
@@ -126,6 +127,7 @@ static const struct rule RULES[COUNT] = {
     {KIND_INT, AT(dispatch_max_bytes), 1, INT64_C(1) << 40, NULL},
     {KIND_MEMBERS, AT(write_concern), 1, 50, NULL},
     {KIND_BOOL, AT(journal), 0, 0, NULL},
+    {KIND_BOOL, AT(record_deletes), 0, 0, NULL},
 };
 
 void msg_settings_init(msg_settings *s) {
@@ -135,6 +137,7 @@ void msg_settings_init(msg_settings *s) {
       .dispatch_delay_ms = 5,
       .dispatch_max_bytes = INT64_C(8) << 20,
       .journal = true,
+      .record_deletes = true,
       .outbox_max_bytes = INT64_C(256) << 20,
       .busy_timeout_ms = 5000,
       .default_ttl_ms = MSG_TTL_DEFAULT_MS,

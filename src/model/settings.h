@@ -50,6 +50,7 @@ typedef struct msg_settings {
   int64_t dispatch_max_bytes;         /* 8 MiB */
   int64_t write_concern;              /* MongoDB: MSG_WRITE_MAJORITY, or a number of members */
   bool journal;                       /* MongoDB; true */
+  bool record_deletes;                /* true */
 } msg_settings;
 
 /* One row of the table. */

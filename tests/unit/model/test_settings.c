@@ -90,7 +90,7 @@ static void defaults(void **state) {
 
 static void table_tells_the_truth(void **state) {
   (void)state;
-  assert_int_equal(msg_settings_count(), 36);
+  assert_int_equal(msg_settings_count(), 37);
   for (size_t i = 0; i < msg_settings_count(); i++) {
     const msg_setting_info *info = msg_settings_info(i);
     msg_value v = get(info->name);
@@ -115,7 +115,9 @@ static void table_tells_the_truth(void **state) {
       assert_int_equal(info->runtime, !of_session);
     } else {
       bool is_check = strncmp(info->name, "registry_check_", 15) == 0;
-      assert_int_equal(info->runtime, is_check || strcmp(info->name, "cache_commit_messages") == 0);
+      assert_int_equal(info->runtime, is_check ||
+                                          strcmp(info->name, "cache_commit_messages") == 0 ||
+                                          strcmp(info->name, "record_deletes") == 0);
     }
   }
   assert_null(msg_settings_info(msg_settings_count()));

@@ -262,6 +262,8 @@ static int64_t run_of(const msg_mongo_ending *e, const job *j, msg_run *run) {
   }
   if (j->item)
     take_from_item(j, j->item, run);
+  if (claimed && e->how && e->how->refund)
+    run->attempt--;
   if (run->finished_ms < run->started_ms)
     run->finished_ms = run->started_ms;
   if (run->outcome == MSG_OUTCOME_NONE)
