@@ -13,12 +13,14 @@
 #include "ext/vtab/insert.h"
 #include "ext/vtab/marks.h"
 #include "ext/vtab/plan.h"
+#include "ext/vtab/revive.h"
 
 typedef struct messages_table {
   msg_browse_table browse;
   bool jobs;
   int visible;                 /* the number of leading columns that are not hidden */
   int order[MSG_COLUMN_COUNT]; /* the field or MSG_COLUMN_* at each declared position */
+  msg_postponed postponed;
 } messages_table;
 
 static const struct {
@@ -135,6 +137,14 @@ static int messages_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
 
 static int messages_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
   return msg_browse_open(table, sizeof(msg_browse), out);
+}
+
+/* The cursor of an UPDATE stays open until its last row is written. */
+static int messages_close(sqlite3_vtab_cursor *cursor) {
+  messages_table *t = (messages_table *)cursor->pVtab;
+  if (t->browse.cursors == 1)
+    msg_postponed_clear(&t->postponed);
+  return msg_browse_close(cursor);
 }
 
 static int start(msg_browse *b, const char *plan, int argc, sqlite3_value **argv, msg_err *err) {
@@ -330,7 +340,8 @@ static int change(msg_browse_table *t, sqlite3_value **argv, msg_err *err) {
   if (rc == MSG_OK && !sqlite3_value_nochange(seen_by))
     rc = msg_marks_add(t->table.c, &target, &actor, seen_by, err);
   if (rc == MSG_OK && (u.has_priority || u.has_deliver_at || u.has_ttl || u.makes_ready))
-    rc = target.call.session->ops->admin.update(target.call.session, &actor, &target.m.id, &u, err);
+    rc =
+        msg_revive_in_order(&((messages_table *)t)->postponed, &t->rowids, &target, &actor, u, err);
   if (rc == MSG_OK)
     msg_node_doubt(target.opened->node);
   msg_settings_clear(&settings);
@@ -397,7 +408,7 @@ static const sqlite3_module MODULE = {
     .xDisconnect = msg_browse_disconnect,
     .xDestroy = msg_browse_disconnect,
     .xOpen = messages_open,
-    .xClose = msg_browse_close,
+    .xClose = messages_close,
     .xFilter = messages_filter,
     .xNext = messages_next,
     .xEof = msg_browse_eof,

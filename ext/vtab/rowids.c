@@ -15,7 +15,9 @@ int64_t msg_rowid_of(const msg_message *m) {
   msg_oid process = {{0}};
   memcpy(process.b + 4, b + 4, 5);
   int64_t offset = (int64_t)(msg_oid_hash(&process) % ((1U << 31) - (1U << 24)));
-  return seconds << 31 | (offset + counter);
+  int64_t rowid = seconds << 31 | (offset + counter);
+  /* A DELETE goes by rowid. It must remove a waiting job before the members, or that would run. */
+  return m->wait_for ? -rowid : rowid;
 }
 
 /* The slot that holds `number`, or the empty one where it belongs. */

@@ -392,6 +392,26 @@ class Failures(Sets):
         self.assertIsNone(self.q.claim("m"))
         self.expect(job, "dead")
 
+    def test_one_update_revives_jobs_in_any_order_without_another_death(self):
+        self.q.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+        self.q.rows(
+            "INSERT INTO msg_jobs(topic, part_of, wait_for) VALUES ('a', NULL, 't'),"
+            " ('b', 't', 's'), ('c', 's', NULL), ('d', 's', NULL), ('e', NULL, 's')"
+        )
+        self.add("cleanup", wait_for="s", on_failure="run", priority=1)
+        for topic in ["c", "d"]:
+            self.kill(topic)
+        until(lambda: self.q.one("SELECT state FROM msg_jobs WHERE topic = 'cleanup'") == "ready")
+        self.kill("cleanup")
+        self.q.rows("UPDATE msg_jobs SET state = 'ready' WHERE state = 'dead'")
+        self.assertEqual(self.sets(), [("s", 2, 0, 3), ("t", 1, 0, 1)])
+        self.assertEqual(self.q.one("SELECT count(*) FROM msg_runs"), 6)
+
+    def test_one_delete_removes_the_waiting_jobs_of_a_chain_before_their_members(self):
+        chain = [self.add("c", part_of=str(i), wait_for=str(i - 1)) for i in range(1, 4)]
+        order = [row[0] for row in self.q.rows("SELECT id FROM msg_jobs ORDER BY rowid")]
+        self.assertEqual(order, chain[::-1] if MONGODB else chain)
+
     def test_a_death_runs_down_a_chain_and_one_redrive_revives_it(self):
         self.add("z", part_of="0")
         chain = [self.add("a", wait_for=str(i), part_of=str(i + 1)) for i in range(3)]
