@@ -191,6 +191,20 @@ static void dependencies(void **state) {
   each_allocation(send, "SELECT msg_doctor()");
 }
 
+static void history(void **state) {
+  static const char setup[] =
+      "INSERT INTO msg_policies(topic, keep_ms) VALUES('*', '1d');"
+      "INSERT INTO msg_jobs(topic, value) VALUES('t', 'a'), ('t', x'00'), ('t', 1.5);"
+      "INSERT INTO msg_acks(id, result) SELECT id, x'01' FROM msg_claim('t')";
+  (void)state;
+  on_fresh_connection(setup, "SELECT 1", 0, false);
+  each_allocation(setup, "INSERT INTO msg_acks(id, result) SELECT id, 'r' FROM msg_claim('t')");
+  each_allocation(setup, "SELECT msg_retry(id, 'no', token, 7) FROM msg_claim('t')");
+  each_allocation(setup, "SELECT msg_purge('*')");
+  each_allocation(setup, "SELECT *, msg_status(id) FROM msg_runs WHERE topic = 't'");
+  each_allocation(setup, "DELETE FROM msg_runs");
+}
+
 static void loading(void **state) {
   (void)state;
   bool fired = true;
@@ -214,9 +228,13 @@ static void loading(void **state) {
 
 int main(void) {
   const struct CMUnitTest tests[] = {
-      cmocka_unit_test(later_verbs),           cmocka_unit_test(first_verbs),
-      cmocka_unit_test(first_verbs_in_a_file), cmocka_unit_test(policies),
-      cmocka_unit_test(dependencies),          cmocka_unit_test(loading),
+      cmocka_unit_test(later_verbs),
+      cmocka_unit_test(first_verbs),
+      cmocka_unit_test(first_verbs_in_a_file),
+      cmocka_unit_test(policies),
+      cmocka_unit_test(dependencies),
+      cmocka_unit_test(history),
+      cmocka_unit_test(loading),
   };
   return cmocka_run_group_tests(tests, install, NULL);
 }
