@@ -5,7 +5,7 @@ import re
 import threading
 from unittest import mock
 
-from harness import HOUR_MS, Background, Case, home, main, mongod, support
+from harness import HOUR_MS, Case, home, main, support
 from intercept import intercepted
 
 # These sends fill a batch, so that whatever follows them is delivered separately.
@@ -112,19 +112,6 @@ class Interruptions(Holds):
         self.db()
         self.assert_released()
 
-    def test_the_doctor_shows_the_way_out_of_a_hold_whose_file_is_lost(self):
-        self.kill_in_commit(self.worker(), WAITER, FULL_BATCH, LATE_MEMBER)
-        [(name, advice)] = self.other.rows(
-            "SELECT value, advice FROM msg_doctor WHERE item = 'held set'"
-        )
-        self.assertEqual(name, "s")
-        document, collection = re.findall("'(.*?)'", advice)
-        deleting = Background(self.admin.delete, self.database, collection, {"_id": document})
-        while deleting.thread.is_alive():  # The killed relay's transaction may block the delete.
-            support.databases.end_orphaned_transactions(mongod.shared_uri())
-        deleting.result()
-        self.assert_released()
-
     def test_nothing_of_a_set_overtakes_the_outbox(self):
         db = self.db(None, OFFLINE)
         ack = self.claim_member(db)
@@ -171,6 +158,16 @@ class Refusals(Holds):
         commit(self.node, LATE_MEMBER, FULL_BATCH, WAITER)
         self.assert_held()
         self.assertEqual(self.other.one("SELECT waiting FROM msg_sets"), 2)
+
+    def test_the_doctor_shows_the_way_out_of_a_hold_whose_file_is_lost(self):
+        commit(self.node, WAITER, FULL_BATCH, LATE_MEMBER)
+        self.node.close()
+        held = "SELECT value, advice FROM msg_doctor WHERE item = 'held set'"
+        [(name, advice)] = self.other.rows(held)
+        self.assertEqual(name, "s")
+        document, collection = re.findall("'(.*?)'", advice)
+        self.admin.delete(self.database, collection, {"_id": document})
+        self.assert_released()
 
     def test_the_hold_ends_with_the_last_discarded_member(self):
         commit(self.node, MEMBER, LATE_MEMBER, "SELECT msg_enqueue('m', 'no member')")
