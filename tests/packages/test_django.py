@@ -150,7 +150,7 @@ class Settings(Project):
 
     def test_the_system_checks(self):
         change = (
-            "INSTALLED_APPS = ['app'] + ['django_tasks'] * (__import__('django').VERSION < (6,));"
+            "INSTALLED_APPS = ['app', 'django.tasks' if __import__('django').VERSION >= (6,) else 'django_tasks'];"
             "TASKS['other']['OPTIONS'] = {'database': 'absent', 'target': 'x', 'timeout_ms': 'y', 'max_attempts': 0}"
         )
         output = self.manage("check", fails=True, CHANGE_SETTINGS=change)
@@ -161,6 +161,24 @@ class Settings(Project):
         change = "DATABASES['default'] = {}; TASKS['default']['OPTIONS'] = {'database': 'other'}"
         self.manage("shell", "-c", "from app.tasks import echo; echo.enqueue()", CHANGE_SETTINGS=change)
         self.assertRegex(self.manage("msg_worker", "--burst", CHANGE_SETTINGS=change), "app.tasks.echo .* done")
+
+    def test_without_autocommit(self):
+        change = "DATABASES['default']['AUTOCOMMIT'] = False"
+        code = "import app.tasks, django.db; app.tasks.echo.enqueue(7); django.db.transaction.commit()"
+        self.manage("shell", "-c", code, CHANGE_SETTINGS=change)
+        self.manage("msg_worker", "--burst", CHANGE_SETTINGS=change)
+        self.assertEqual(column(self.connect(), "SELECT result FROM msg_runs, msg_schedules"), [7])
+
+    def test_a_job_in_the_outbox_has_a_result_and_survives_flush(self):
+        code = (
+            "import app.tasks, django.core.management as commands; result = app.tasks.echo.enqueue(7);"
+            "commands.call_command('flush', interactive=False); result = result.task.get_result(result.id);"
+            "print(result.status, result.args)"
+        )
+        with socket.socket() as unreachable:
+            unreachable.bind(("127.0.0.1", 0))
+            self.target = f"mongodb://127.0.0.1:{unreachable.getsockname()[1]}/shop"
+            self.assertIn("READY [7]", self.manage("shell", "-c", code, MSG_OPTIONS='{"offline": true}'))
 
     def test_workers_refuse_a_queue_in_memory(self):
         change = "DATABASES['default']['NAME'] = ':memory:'"

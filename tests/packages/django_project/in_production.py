@@ -21,13 +21,15 @@ django.setup()
 import sqlite_msg  # noqa: E402
 from app import tasks  # noqa: E402
 from app.models import Note  # noqa: E402
+from django.core import mail  # noqa: E402
 from django.core.management import CommandError, call_command  # noqa: E402
-from django.db import DatabaseError, connection, transaction  # noqa: E402
+from django.db import DatabaseError, IntegrityError, connection, transaction  # noqa: E402
 from django.test import override_settings  # noqa: E402
 from django.utils import timezone  # noqa: E402
 from sqlite_msg.django import _api, drain, task  # noqa: E402
 
 logging.disable()
+mail.outbox = []  # The mail backend "locmem" sets this outside tests too.
 call_command("migrate", run_syncdb=True, verbosity=0)
 backend = _api.task_backends["default"]
 
@@ -250,10 +252,8 @@ class Command(Case):
             (tasks.let_another_write.enqueue(), ["SUCCESSFUL", 1]),
             (tasks.note_at_commit.enqueue("committed", False), ["SUCCESSFUL", 1]),
             (tasks.note_at_commit.enqueue("never", True), ["FAILED", 1, ValueError]),
-            (
-                tasks.leave_transaction_open.using(max_attempts=1).enqueue(),
-                ["FAILED", 1, transaction.TransactionManagementError],
-            ),
+            (tasks.note_at_commit.enqueue("committed", False), ["FAILED", 1, IntegrityError]),
+            (tasks.leave_transaction_open.enqueue(), ["FAILED", 1, transaction.TransactionManagementError]),
             (tasks.hang_async.enqueue(), ["FAILED", 1, TimeoutError]),
             (tasks.call_exit.enqueue(), ["FAILED", 1, SystemExit]),
             (tasks.crash_once.enqueue(), ["SUCCESSFUL", 2, sqlite_msg.JobFailed]),

@@ -4,7 +4,7 @@ from app import tasks
 from app.models import Note
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
-from django.db import connection, transaction
+from django.db import IntegrityError, connection, transaction
 from django.test import TestCase, TransactionTestCase
 from sqlite_msg.django import drain
 
@@ -23,11 +23,12 @@ class Cases:
     def test_the_command_runs_tasks_here(self):
         tasks.note_async.enqueue("async")
         tasks.note_at_commit.enqueue("at commit", False)
-        failed = tasks.fail.enqueue()
+        failed = [tasks.fail.enqueue(), tasks.call_exit.enqueue(), tasks.note.enqueue("async")]
         with self.assertLogs(level="ERROR"):
             call_command("msg_worker", "--burst")
         self.assertEqual(Note.objects.count(), 2)
-        self.assertEqual(tasks.fail.get_result(failed.id).errors[0].exception_class, tasks.Refused)
+        for result, error in zip(failed, (tasks.Refused, SystemExit, IntegrityError), strict=True):
+            self.assertEqual(result.task.get_result(result.id).errors[0].exception_class, error)
         self.assertRaisesRegex(CommandError, "--burst", call_command, "msg_worker")
 
 

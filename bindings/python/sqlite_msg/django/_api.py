@@ -10,13 +10,15 @@ if find_spec("django.tasks"):
     from django.tasks.signals import task_enqueued, task_finished, task_started
     from django.utils.json import normalize_json
 elif find_spec("django_tasks"):
-    from django_tasks import task_backends
+    import django_tasks.checks  # noqa: F401 (This registers the checks, so INSTALLED_APPS need not list the package.)
+    from django_tasks import exceptions, task_backends
     from django_tasks.backends.base import BaseTaskBackend
     from django_tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
-    from django_tasks.exceptions import InvalidTaskError as InvalidTask
     from django_tasks.exceptions import TaskResultDoesNotExist
     from django_tasks.signals import task_enqueued, task_finished, task_started
     from django_tasks.utils import normalize_json
+
+    InvalidTask = getattr(exceptions, "InvalidTask", None) or exceptions.InvalidTaskError  # It is being renamed.
 else:
     raise ImportError(
         "sqlite_msg.django needs Django 6, or Django 5.2 with the package django-tasks. "

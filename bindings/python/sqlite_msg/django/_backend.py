@@ -51,6 +51,7 @@ class Backend(_api.BaseTaskBackend):
         except LookupError as error:
             raise _api.InvalidTask(f"A worker could not find this task: {error}") from error
         now = timezone.now()
+        now = now.replace(microsecond=now.microsecond // 1000 * 1000)  # The later times are in milliseconds too.
         topic, value, options = self._job_of(task, args, kwargs, enqueued_at=now.isoformat())
         with queue_connection(self.database) as db:
             _take_write_lock(db)

@@ -3,12 +3,12 @@
 import os
 import re
 import sqlite3
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 from weakref import WeakSet
 
-from django.core import mail
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
@@ -18,8 +18,9 @@ Connection = Any  # This is Django's DatabaseWrapper, whose `connection` is the 
 
 
 def is_testing() -> bool:
-    """Every test runner calls setup_test_environment(), which creates this attribute."""
-    return hasattr(mail, "outbox")
+    """Every test runner calls setup_test_environment(), and only this private attribute shows that."""
+    utils = sys.modules.get("django.test.utils")
+    return hasattr(getattr(utils, "_TestState", None), "saved_data")
 
 
 def prepare(connection: Connection, **_: object) -> None:

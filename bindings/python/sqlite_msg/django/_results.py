@@ -118,6 +118,8 @@ def _read_value(db: sqlite3.Connection, found: dict[str, Any]) -> object:
 
 def _read_runs(db: sqlite3.Connection, found: dict[str, Any]) -> list[tuple[Any, ...]]:
     """Return the job's attempts. Only the status has one that is running or was not recorded."""
+    if found["state"] == "pending":  # MongoDB has not seen the job, and may be unreachable.
+        return []
     runs = query(db, "SELECT node, started_at, outcome, error, detail FROM msg_runs WHERE id = ?", found["id"])
     latest = tuple(found[key] for key in ("node", "started_at", "state", "error", "detail"))
     if found["state"] == "claimed":

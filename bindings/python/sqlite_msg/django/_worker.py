@@ -4,8 +4,8 @@ import inspect
 import logging
 import re
 import sqlite3
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
@@ -29,7 +29,7 @@ from .._results import status
 from .._run import Outcome
 from . import _api
 from ._backend import Backend
-from ._database import closing_cursors, queue_connection
+from ._database import Connection, closing_cursors, queue_connection
 from ._results import PREFIX, parse_call, result_of, storable_result, update
 from ._task import find_task, scheduled
 
@@ -70,15 +70,14 @@ class TaskWorker(SupervisedWorker):
         """Run a task, and clean up the connections as Django does around a request."""
         reset_queries()
         close_old_connections()
-        connection = connections[self._backend.database]
         try:
-            with closing_cursors(connection):
+            with closing_cursors(connections[self._backend.database]):
                 return self.call(job)
         finally:
-            left_open = connection.in_atomic_block or (connection.connection and connection.connection.in_transaction)
-            if left_open:
-                connection.close()
-                connection.connect()
+            left_open = [each for each in connections.all(initialized_only=True) if _in_transaction(each)]
+            for each in left_open:
+                each.close()
+                each.connect()  # Only this ends an atomic block that was never left.
             close_old_connections()
             self.db = self._connect()  # The task may have closed the connection.
             if left_open:
@@ -89,6 +88,7 @@ class TaskWorker(SupervisedWorker):
         self._result = self._raised = None
         db = self.db = self._connect()
         keep_history(db, job.topic, _PATTERN)
+        _commit_unless_atomic(self._backend)
         found = status(db, job.id)
         if not found or found["state"] != "claimed":
             raise sqlite3.IntegrityError("The job was cancelled or lost its lease before its task began.")
@@ -106,11 +106,18 @@ class TaskWorker(SupervisedWorker):
             returned = async_to_sync(call_async)() if is_async else task.call(*args, **result.kwargs)
             update(result, _return_value=_api.normalize_json(returned))
             return storable_result(returned)
-        except BaseException as error:
-            self._raised = error
-            raise
         finally:
             _running.reset(running)
+
+    @contextmanager
+    def _around(self, job: Job) -> Iterator[None]:
+        """Note an error of the task or of its commit callbacks, as opposed to one of the worker."""
+        try:
+            with super()._around(job):
+                yield
+        except BaseException as error:
+            self._raised = error if self._result else None
+            raise
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Django's tasks need not be repeatable, so one that raises is retried only on request."""
@@ -143,6 +150,10 @@ class TaskWorker(SupervisedWorker):
             self.db = self._connect()
         except Exception as failure:
             _log.warning("The signal task_finished was not sent for job %s: %r", job.id, failure)
+
+
+def _in_transaction(connection: Connection) -> bool:
+    return bool(connection.in_atomic_block or getattr(connection.connection, "in_transaction", False))
 
 
 def _field(job: Job, name: str) -> Any:
@@ -179,6 +190,13 @@ def declare(backend: Backend) -> None:
             except LookupError:
                 # It may belong to a newer deployment, so only a person can decide to delete it.
                 _log.warning("The schedule %r has no task. Delete it from msg_schedules.", name)
+    _commit_unless_atomic(backend)
+
+
+def _commit_unless_atomic(backend: Backend) -> None:
+    """Commit our own writes in a project that has turned AUTOCOMMIT off."""
+    if not connections[backend.database].in_atomic_block:
+        connections[backend.database].commit()
 
 
 def work(alias: str, queues: Sequence[str], child: Child) -> None:
@@ -219,15 +237,20 @@ def _run_in_test(worker: TaskWorker, leases: Leases, attempt: Attempt) -> bool:
     worker._started(job, None)
     attempt.start(None)
     try:
-        attempt.result = worker.call(job)
-        with transaction.atomic(using=worker._backend.database):
-            for callback in attempt.callbacks or []:
-                callback()
-            attempt.acknowledge(worker._connect())
+        with worker._around(job):
+            attempt.result = worker.call(job)
+            with transaction.atomic(using=worker._backend.database):
+                for callback in attempt.callbacks or []:
+                    callback()
+                attempt.acknowledge(worker._connect())
     except Snooze as snooze:
         leases.snooze(worker._connect(), [attempt], snooze_ms(snooze))
         return False
-    except Exception as error:
+    except KeyboardInterrupt:
+        raise
+    except BaseException as error:
+        # The ORM marks a TestCase's transaction as broken after an error, but SQLite undoes only the statement.
+        connections[worker._backend.database].needs_rollback = False
         leases.retry(worker._connect(), attempt, reason_of(error), detail_of(error), worker._is_final(job, error))
         worker._ended(job, "failed", error)
         return False
