@@ -117,6 +117,7 @@ class Races(Sets):
         state = adding.result()
         worker.result()
         self.assertEqual(sender.one("SELECT state FROM msg_jobs WHERE topic = 'w'"), state)
+        worker.close()  # A kill could leave a transaction open behind the proxy.
 
     def test_concurrent_senders_all_add_their_members(self):
         def send(db):
