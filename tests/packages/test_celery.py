@@ -249,23 +249,25 @@ class Transport(BrokerCase):
 
     def test_an_unavailable_store_loses_nothing(self):
         options, begin, end = self.outage()
+        holder, reader, sender = (
+            self.enterContext(kombu.Connection(self.url, transport_options=options)).ensure_connection(max_retries=9)
+            for _ in range(3)
+        )
         got, other = [], self.channel()
-        connection = self.enterContext(kombu.Connection(self.url, transport_options=options))
-        connection.ensure_connection(timeout=PATIENCE_S)
         publish(other, 1), publish(other, 2)
-        consumer = connection.Consumer(kombu.Queue("q"), on_message=got.append, auto_declare=False)
-        with self.assertLogs("sqlite_msg") as logs, consumer:
-            connection.drain_events(timeout=PATIENCE_S)
-            begin()
-            self.assertRaises(TimeoutError, connection.drain_events, timeout=0)
-            self.assertRaises(Unavailable, publish, connection, 3)
-            self.assertIn(Unavailable, connection.connection_errors)
-            got[0].ack()
-            end()
-            connection.drain_events(timeout=PATIENCE_S)
-            until(lambda: self.states("q") == ["claimed"])
-        self.assertEqual(sorted(message.payload for message in got), [1, 2])
-        self.assertIn("will be repeated", logs.output[0])
+        with holder.Consumer(kombu.Queue("q"), on_message=got.append, auto_declare=False):
+            holder.drain_events(timeout=PATIENCE_S)
+        reader.Consumer(kombu.Queue("q"), on_message=got.append, auto_declare=False).consume()
+        begin()
+        with self.assertLogs("sqlite_msg"), ThreadPoolExecutor(3) as pool:
+            calls = [pool.submit(got[0].ack), pool.submit(reader.drain_events, timeout=0)]
+            calls.append(pool.submit(publish, sender, 3))
+        end()
+        self.assertEqual([type(call.exception()) for call in calls], [type(None), TimeoutError, Unavailable])
+        self.assertIn(Unavailable, sender.connection_errors)
+        reader.drain_events(timeout=PATIENCE_S)
+        until(lambda: self.states("q") == ["claimed"])
+        self.assertEqual([message.payload for message in got], [1, 2])
 
 
 class Proxy:
@@ -299,7 +301,7 @@ class TransportOnMongoDB(Transport):
 
     def outage(self):
         proxy = Proxy(self)
-        return self.options({"write_timeout_ms": 1000}, target=proxy.target), proxy.down.set, proxy.down.clear
+        return self.options(target=proxy.target), proxy.down.set, proxy.down.clear
 
 
 class Configuration(BrokerCase):
@@ -337,7 +339,7 @@ class Configuration(BrokerCase):
         app = self.enterContext(Celery(broker=self.url, set_as_current=False))
         app.conf.broker_transport_options = self.options({"busy_timeout_ms": 50})
         self.db.execute("BEGIN")
-        app.send_task("sent")
+        app.send_task("sent", retry_policy={"max_retries": 100})
         self.db.rollback()
         self.db.execute("BEGIN IMMEDIATE")
         with self.assertRaisesRegex(OperationalError, "BUSY|locked"):

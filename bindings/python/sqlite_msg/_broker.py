@@ -157,7 +157,7 @@ class Broker:
             if settled < len(batch) and self._extend(claims):
                 settled += self._query(settlement, claims)[0][0]
             if settled < len(batch):
-                _log.warning("One of these messages was removed or went to another consumer: %s", ", ".join(batch))
+                _log.warning("A claim had already ended, so its message may be delivered again: %s", ", ".join(batch))
             for job_id in batch:
                 del self._claims[job_id]
 
@@ -183,7 +183,6 @@ class Broker:
         while not stop.wait(min(1, leases_s / 4)):
             try:
                 with self._lock:
-                    self._retry_settlements()
                     now = time.monotonic()
                     if now >= leases_at + leases_s:
                         ids = list(self._claims)
@@ -194,8 +193,9 @@ class Broker:
                         for binding in self._temporary:
                             self._store(binding, ttl_ms=_TEMPORARY_BINDING_MS, msg=self._owner)
                         bindings_at = now
+                    self._retry_settlements()
             except sqlite3.Error as error:
-                _log.warning("Renewing the leases failed and will be repeated: %s", error)
+                _log.warning("Renewing or settling claims failed and will be repeated: %s", error)
 
     def _query(self, sql: str, *parameters: object) -> Rows:
         with self._lock:
@@ -214,6 +214,9 @@ class Broker:
             raise sqlite3.OperationalError(f"The broker file {self._path} cannot be opened: {error}") from None
         try:
             load(db, self._target, **self._settings)
+            # Python's own timeout would override a shorter setting.
+            [(timeout_ms,)] = query(db, "SELECT msg_config('busy_timeout_ms')")
+            query(db, f"PRAGMA busy_timeout = {timeout_ms:d}")
             if query(db, "SELECT store FROM msg_cursors WHERE is_current") == [(":memory:",)]:
                 raise ValueError("The broker URL needs a file, as in sqlitemsg:///shop.db, or a MongoDB target.")
         except BaseException:
