@@ -1,7 +1,7 @@
-/* Only a blocked job can be part of a cycle, so the search reads no others. A job's vertex has edges
- * to the set that it waits for and to the job before it in its group. A set is a chain of vertices,
- * one per member, each with edges to its job and to the next member. With two edges per vertex, the
- * graph stays small even if thousands of jobs wait for thousands of members. */
+/* Only a blocked job can be part of a cycle, so the search reads no others. A job's vertex has
+ * edges to the set that it waits for and to the job before it in its group. A set is a chain of
+ * vertices, one per member, each with edges to its job and to the next member. With two edges per
+ * vertex, the graph stays small even if thousands of jobs wait for thousands of members. */
 #include "ext/functions/doctor_sets.h"
 
 #include <stdio.h>

@@ -1,6 +1,7 @@
 /* msg_messages: every message of the queue. INSERT sends, DELETE removes, UPDATE changes priority,
- * deliver_at, ttl and state, and adds to processed_by. Hidden columns: options (INSERT: the options of a
- * send, as JSON) and node (whose queue; default the current node's), and the options by name.
+ * deliver_at, ttl and state, and adds to processed_by. Hidden columns: options (INSERT: the
+ * options of a send, as JSON) and node (whose queue; default the current node's), and the options
+ * by name.
  *
  * msg_jobs has the same columns, of which topic and value are visible. It shows only the unfinished
  * messages that have one owner, and its INSERT enqueues. */

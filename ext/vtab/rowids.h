@@ -19,7 +19,8 @@ typedef struct msg_rowids {
 } msg_rowids;
 
 /** The usual rowid of a message. In a local file it is seq. On MongoDB it follows the second of the
- *  id and, within one sending process, its counter. It is negative there for a job with wait_for. */
+ *  id and, within one sending process, its counter. There, a job with wait_for has a negative
+ *  rowid. */
 int64_t msg_rowid_of(const msg_message *m);
 /** Hand out the usual rowid, or a negative one if another message has that. Errors: MSG_NOMEM. */
 int msg_rowids_assign(msg_rowids *l, const msg_message *m, int64_t *out);

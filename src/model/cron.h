@@ -23,7 +23,8 @@ typedef struct msg_cron {
 int msg_cron_parse(const char *text, msg_cron *out, msg_err *err);
 
 /** Return the first tick after `after_ms`, or MSG_NEVER if there is none before the year 10000.
- *  `zone` is the one that `cron` names. Intervals count from `origin_ms`, where 0 <= origin_ms <= after_ms. */
+ *  `zone` is the one that `cron` names. Intervals count from `origin_ms`, where
+ *  0 <= origin_ms <= after_ms. */
 int64_t msg_cron_next(const msg_cron *cron, const msg_zone *zone, int64_t origin_ms,
                       int64_t after_ms);
 

@@ -86,8 +86,8 @@ typedef struct msg_settle_item {
   bool done;               /* out: false when the lease is no longer theirs */
   const msg_value *result; /* ACK: the result for the job's run, or NULL. */
   int64_t keep_ms;         /* In transaction.apply: how long the run is kept; 0 if there is none. */
-  /* In transaction.apply, unless `attempts` is 0: the claim, and when it was settled. The job may no
-   * longer show them when the unit arrives. */
+  /* In transaction.apply, unless `attempts` is 0: the claim, and when it was settled. The job may
+   * no longer show them when the unit arrives. */
   int32_t attempts;
   int64_t started_ms, settled_ms;
 } msg_settle_item;

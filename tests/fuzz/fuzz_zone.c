@@ -1,4 +1,4 @@
-/* A zone file is either refused, or its offsets are in range and its ticks advance without a gap. */
+/* A zone file is refused, or its offsets are in range and its ticks advance without a gap. */
 #include "base/mem.h"
 #include "fuzz/bytes.h"
 #include "model/cron.h"

@@ -17,8 +17,8 @@ typedef struct msg_record {
   msg_settle how;       /* of a settle */
   int64_t max_attempts; /* the setting of the settling node */
   msg_change change;    /* Its kind is NULL in the other records. `previous` is not stored. */
-  /* How long the topic keeps history, in a settle and in a send that replaces. While it is 0, so are
-   * the next two fields, how.failed, how.detail, and a settle's attempts and since_ms. */
+  /* How long the topic keeps history, in a settle and in a send that replaces. While it is 0, so
+   * are the next two fields, how.failed, how.detail, and a settle's attempts and since_ms. */
   int64_t keep_ms;
   msg_value result;
   int64_t settled_ms; /* The time of the settlement, by the store's clock. */

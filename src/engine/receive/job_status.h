@@ -16,7 +16,7 @@ typedef struct msg_job_status {
 
 /** Look until the status is final or the timeout has passed, and return the last one. This connects
  *  the store only if it needs to. Clear the zeroed *out afterwards, also after a failure.
- *  Errors: MSG_MISUSE if the call is blind; MSG_INTERRUPTED; MSG_SHUTDOWN; that of the last look. */
+ *  Errors: MSG_MISUSE if the call is blind; MSG_INTERRUPTED; MSG_SHUTDOWN; the last look's. */
 int msg_node_job_status(msg_node *node, msg_call *call, const msg_oid *id, int64_t timeout_ms,
                         msg_job_status *out, msg_err *err);
 void msg_job_status_clear(msg_job_status *status);

@@ -2,7 +2,7 @@
  *
  * A job that the transaction settles counts as finished, also if the send comes first, as it does
  * when a handler enqueues its own successor. The outbox delivers settlements first. On a local
- * store, a send that met a claimed job is instead repeated when the transaction settles that job. */
+ * store, a send that met a claimed job is instead repeated when the transaction settles it. */
 #ifndef MSG_ENGINE_WRITE_KEEP_H
 #define MSG_ENGINE_WRITE_KEEP_H
 

@@ -39,7 +39,7 @@ static int find_java_lock(msg_mongo_session *s, msg_mongo_use *u, const msg_oid 
   return rc;
 }
 
-/* Every version changes sq.mark when it ends a later claim, and removes sq.attempts in a redrive. */
+/* All versions change sq.mark when they end a later claim, and remove sq.attempts in a redrive. */
 static int take_back(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
                      const msg_settle *how, msg_settle_item *item, msg_err *err) {
   bson_t now;

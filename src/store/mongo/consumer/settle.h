@@ -33,7 +33,7 @@ void msg_mongo_append_held(bson_t *filter, const msg_mongo_parts *p, const msg_m
 /** Which of them it may change: those of no lease. */
 void msg_mongo_append_theirs(bson_t *filter, const msg_mongo_parts *p, const msg_mongo_part *part,
                              const char *node, enum msg_settle_verb verb);
-/** Describe the settlement of one part. The caller adds `what`, the filter, the change and its mark. */
+/** Describe one part's settlement. The caller adds `what`, the filter, the change and its mark. */
 msg_mongo_ending msg_mongo_ending_of(const msg_mongo_parts *p, const msg_mongo_part *part,
                                      const msg_settle *how);
 /** What happens to them. */

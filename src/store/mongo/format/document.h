@@ -27,8 +27,8 @@
  * What Java nodes must not see is pre-marked: processed_by holds one name that no node can have.
  * A delayed message that is not exclusive has such a recipient, too.
  *
- * A job that waits for a set is delayed until MSG_TIME_MAX_MS, which is also its `timestamp`. So the
- * claims, sweeps and group promotions of versions that know no sets leave it waiting. */
+ * A job that waits for a set is delayed until MSG_TIME_MAX_MS, which is also its `timestamp`. So
+ * the claims, sweeps and group promotions of versions that know no sets leave it waiting. */
 #ifndef MSG_MONGO_DOCUMENT_H
 #define MSG_MONGO_DOCUMENT_H
 

@@ -32,7 +32,8 @@ int msg_mongo_end_all(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_en
 /** Write several endings with history in that way. They share their transactions. */
 int msg_mongo_end_each(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *endings,
                        size_t count, int64_t *matched, msg_err *err);
-/** msg_mongo_end_all for an ending that no caller has asked for. This first reads the queue's policies. */
+/** msg_mongo_end_all for an ending that no caller has asked for. This first reads the queue's
+ *  policies. */
 int msg_mongo_end_by_policy(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ending *ending,
                             size_t n, int64_t *matched, msg_err *err);
 

@@ -17,10 +17,11 @@ int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
  *  documents at a time. */
 int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
                           msg_mongo_work work, void *arg, msg_err *err);
-/** Runs an idempotent work in a transaction, unless the server has none or its cache is too small. */
+/** Runs idempotent work in a transaction, unless the server has none or its cache is too small. */
 int msg_mongo_write_atomically(msg_mongo_session *s, msg_mongo_use *u, const char *what,
                                msg_mongo_work work, void *arg, msg_err *err);
-/** Updates about `n` of the session's messages by msg_mongo_write_batch. A NULL `change` deletes them. */
+/** Updates about `n` of the session's messages by msg_mongo_write_batch. A NULL `change` deletes
+ *  them. */
 int msg_mongo_update_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
                            const bson_t *filter, const bson_t *change, msg_err *err);
 

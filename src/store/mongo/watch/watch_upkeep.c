@@ -124,7 +124,7 @@ static bool tend_groups(msg_mongo_upkeep *k) {
   return moved > 0;
 }
 
-/* Returns whether a waiting job was moved. Only a refresh asks whether the queue has sets at all. */
+/* Returns whether a waiting job was moved. Only a refresh asks whether the queue has any sets. */
 static bool tend_sets(msg_mongo_upkeep *k, bool refreshes) {
   msg_mongo_use u;
   if ((!refreshes && !k->session->queue->uses_sets) ||
