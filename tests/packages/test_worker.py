@@ -211,6 +211,45 @@ class OnBothStores:
             asyncio.run(self.worker(handler, concurrency=2).run_async())
         self.assertEqual((self.written(), self.left()), ([1, 3], [(2, "delayed", 1)] * 2))
 
+    def test_only_a_signal_makes_keyboard_interrupt_free(self):
+        def handler(job):
+            if job.value == "raised":
+                raise KeyboardInterrupt
+            signal.raise_signal(signal.SIGINT)
+            signal.raise_signal(signal.SIGINT)
+
+        self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
+        for value in self.enqueue("raised", "signalled"):
+            with self.subTest(value), self.assertRaises(KeyboardInterrupt):
+                self.worker(handler).run()
+        self.assertEqual(self.left(), [("raised", "delayed", 1), ("signalled", "ready", 0)])
+
+    def test_an_open_cursor_does_not_stop_the_other_jobs(self):
+        def handler(job):
+            if job.value == "returning":
+                cursor.execute("INSERT INTO done VALUES (3), (4) RETURNING value").fetchone()
+            else:
+                cursor.execute("SELECT value FROM done").fetchone()
+                self.other.execute("UPDATE done SET value = value + 10")
+            if job.value == "callback":
+                job.before_commit(cursor.fetchall)
+            if job.value == "raises":
+                raise ValueError("boom")
+
+        cursor = self.db.cursor()
+        self.other.execute("INSERT INTO done VALUES (1), (2)")
+        self.enqueue("returning", "raises", "reads", "callback")
+        self.worker(handler).run()
+        reasons = {"returning": "in progress", "raises": "boom", "callback": "left a cursor open"}
+        self.assertEqual(self.written(), [31, 32])
+        self.assert_failed(reasons)
+
+    def test_the_cursor_of_a_workers_caller_stays_open(self):
+        self.enqueue(1)
+        cursor = self.db.execute("VALUES (1), (2), (3)")
+        self.worker(lambda job: 1 / 0).run()
+        self.assertEqual(cursor.fetchall(), [(1,), (2,), (3,)])
+
     def run_two_workers(self, first, second):
         """Both handlers run at once on one connection. The second goes on once the first has written."""
 

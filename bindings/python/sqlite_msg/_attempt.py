@@ -154,7 +154,7 @@ def snooze_ms(snooze: Snooze) -> int:
 
 def reason_of(error: BaseException) -> str:
     reason = type(error).__name__
-    with suppress(Exception):  # The error's __str__ may fail.
+    with suppress(BaseException):  # The error's __str__ may fail.
         reason += f": {error}"
     return _storable(reason[:_REASON_LENGTH])
 
@@ -163,7 +163,7 @@ def detail_of(error: BaseException) -> str | None:
     """Return the traceback with its causes. A long one keeps the first cause and the last error."""
     try:
         text = "".join(traceback.format_exception(error))
-    except Exception:  # Formatting reads attributes of the error, which may fail.
+    except BaseException:  # Formatting reads attributes of the error, which may fail.
         return None
     if len(text) > _DETAIL_LENGTH:
         text = f"{text[: _DETAIL_LENGTH // 2]}\n[cut]\n{text[-_DETAIL_LENGTH // 2 :]}"

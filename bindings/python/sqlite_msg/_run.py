@@ -13,15 +13,25 @@ import sqlite3
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from ._attempt import Attempt, Snooze, detail_of, reason_of, snooze_ms, timeout_error
 from ._background import POLL_S, WAIT_MS, Background
 from ._connection import is_temporary, query
 from ._leases import Leases
 from ._options import duration_ms
-from ._signals import on_shutdown_signal
-from ._transaction import AsyncWrites, Marker, commit, implicit_transactions, refusing_writes, rollback, stepwise
+from ._signals import can_be_interrupted, on_shutdown_signal
+from ._transaction import (
+    AsyncWrites,
+    Marker,
+    commit,
+    has_open_cursor,
+    implicit_transactions,
+    refusing_writes,
+    reset_cursors,
+    rollback,
+    stepwise,
+)
 
 if TYPE_CHECKING:
     from ._worker import Worker
@@ -50,7 +60,9 @@ class Run:
             )
         lease_ms = worker.lease_ms or query(worker.db, "SELECT msg_config('lease_ms')")[0][0]
         self._worker = worker
-        self._task = asyncio.current_task() if is_async else None
+        self._task = _current_task() if is_async else None
+        # The cursors of other asyncio tasks and of the worker's caller must stay open.
+        self._owns_cursors = not is_async and not has_open_cursor(worker.db)
         self._leases = Leases(worker.topic, duration_ms("lease_ms", lease_ms))
         self._idle_ms = None if worker.idle_ms is None else duration_ms("idle_ms", worker.idle_ms)
         self._idle_since = time.monotonic()
@@ -163,6 +175,13 @@ class Run:
                 warn_at = float("inf")
                 _log.warning("The worker on %r waits for a task that has left a transaction open.", self._worker.topic)
 
+    def _reset_cursors(self) -> bool:
+        """Free the lock or snapshot of a cursor that a handler has left open. Tell whether there was one."""
+        if not (self._owns_cursors and has_open_cursor(self._db)):
+            return False
+        reset_cursors(self._db)
+        return not has_open_cursor(self._db)
+
     async def _claim(self, count: int) -> list[Attempt]:
         """Return the next jobs, or none after a short wait. Outlast a locked file or an outage."""
         wait_ms = min(WAIT_MS, self._idle_left_ms())
@@ -181,7 +200,7 @@ class Run:
                 await asyncio.sleep(0 if attempts else POLL_S)
                 return attempts
             except sqlite3.OperationalError as error:
-                if not is_temporary(error):
+                if not self._reset_cursors() and not is_temporary(error):
                     raise
                 _log.warning("A claim on %r failed and will be repeated: %s", self._worker.topic, error)
                 await self._pause(WAIT_MS / 1000)
@@ -301,11 +320,10 @@ class Run:
     async def _await_handler(self, attempt: Attempt) -> None:
         if not self._task or self._worker.batch > 1:
             _refuse(attempt.result, "An async handler needs `await worker.run_async()` without batch.")
-        task = asyncio.current_task()
-        if task is None or attempt.timeout_ms is None:
+        if attempt.timeout_ms is None:
             attempt.result = await attempt.result
             return
-        fired = False
+        task, fired = _current_task(), False
 
         def cancel() -> None:
             nonlocal fired
@@ -315,13 +333,9 @@ class Run:
         timer = task.get_loop().call_later(attempt.timeout_ms / 1000, cancel)
         try:
             attempt.result = await attempt.result
-        except asyncio.CancelledError as error:
-            if fired and not hasattr(task, "uncancel"):  # Python 3.10 does not count cancellations.
-                raise timeout_error(attempt.timeout_ms) from error
-            raise
         finally:
             timer.cancel()
-            if fired and hasattr(task, "uncancel"):
+            if fired:
                 task.uncancel()
 
     async def _acknowledge(self, attempt: Attempt, changes: int) -> None:
@@ -343,6 +357,11 @@ class Run:
                     raise
             commit(db)  # The transaction has only read, and its snapshot may be too old for a write.
             if tries:
+                if self._reset_cursors() and callbacks:  # A callback might have read the remaining rows.
+                    raise sqlite3.OperationalError(
+                        "The handler left a cursor open, which keeps its job from committing. "
+                        "Fetch all its rows, or close it."
+                    )
                 await self._pause(POLL_S)
                 await self._wait_outside_transaction()
             tries += 1
@@ -457,6 +476,7 @@ class Run:
             raise error  # A child that the handler has forked is exiting, and the job is not its own.
         if self._ends_loop(error):
             self._exit = self._exit or error
+        self._reset_cursors()
         outcome: Outcome
         if self._stops_worker(error):
             outcome = "released"  # _close() gives the job back.
@@ -477,11 +497,10 @@ class Run:
             self._worker._ended(attempt.job, outcome, error)
 
     def _stops_worker(self, error: BaseException) -> bool:
-        """A handler that awaits another cancelled task gets CancelledError too, which fails its job."""
-        if not isinstance(error, asyncio.CancelledError):
-            return isinstance(error, KeyboardInterrupt)
-        cancelling = getattr(self._task, "cancelling", None)  # Python 3.10 cannot tell the two cases apart.
-        return self._task is not None and (cancelling is None or cancelling() > 0)
+        """A handler can raise these two errors by itself too, and they then fail its job."""
+        if isinstance(error, asyncio.CancelledError):
+            return self._task is not None and self._task.cancelling() > 0
+        return isinstance(error, KeyboardInterrupt) and can_be_interrupted()
 
     def _ends_loop(self, error: BaseException) -> bool:
         """SystemExit and its like leave the loop too, but only after they have cost an attempt."""
@@ -490,6 +509,21 @@ class Run:
 
 class _NotStarted(Snooze):
     """The job's transaction could not begin, so its handler did not run."""
+
+
+def _current_task() -> Any:
+    """Return the running task. On Python 3.10, give it the cancelling() and uncancel() of later versions."""
+    task: Any = asyncio.current_task()
+    if not hasattr(task, "uncancel"):
+        requests: list[object] = []
+        cancel = task.cancel
+
+        def counted(msg: object = None) -> object:
+            requests.append(msg)
+            return cancel(msg)
+
+        task.cancel, task.cancelling, task.uncancel = counted, requests.__len__, requests.pop
+    return task
 
 
 def _free_delay_ms(error: BaseException) -> int | None:

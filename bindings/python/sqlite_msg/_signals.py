@@ -32,6 +32,11 @@ def on_shutdown_signal(callback: Callable[[], None]) -> Iterator[None]:
             _restore()
 
 
+def can_be_interrupted() -> bool:
+    """Tell whether Ctrl-C could raise KeyboardInterrupt in this thread now."""
+    return threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGINT) is not _handle
+
+
 def _handle(*_: object) -> None:
     _restore()
     for callback in _callbacks:

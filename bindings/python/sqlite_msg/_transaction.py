@@ -1,10 +1,11 @@
 """The transaction of a connection that the worker shares with handlers, frameworks and other tasks."""
 
+import gc
 import itertools
 import sqlite3
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -21,6 +22,24 @@ def commit(db: sqlite3.Connection) -> None:
 def rollback(db: sqlite3.Connection) -> None:
     if db.in_transaction:
         query(db, "ROLLBACK")
+
+
+def has_open_cursor(db: sqlite3.Connection) -> bool:
+    """Tell whether a cursor has unread rows. SQLite then refuses to replace a collation."""
+    try:
+        for _ in range(2):
+            db.create_collation("sqlite_msg_probe", lambda *_: 0)
+    except sqlite3.Error as error:
+        return isinstance(error, sqlite3.OperationalError)  # A closed connection raises another error.
+    return False
+
+
+def reset_cursors(db: sqlite3.Connection) -> None:
+    """Discard the unread rows of all cursors, which stay usable. The sqlite3 module does not list them."""
+    for cursor in gc.get_referrers(db):
+        if isinstance(cursor, sqlite3.Cursor):
+            with suppress(sqlite3.Error):
+                sqlite3.Cursor.execute(cursor, "")
 
 
 def is_autocommit(db: sqlite3.Connection) -> bool:
