@@ -113,6 +113,7 @@ class Races(Sets):
 
         adding = Background(add_member)
         until(lambda: self.find({"topic": "m"}, home("m")))
+        adding.thread.join(0.25)  # A send that does not wait for the release would return now.
         proceed.set()
         state = adding.result()
         worker.result()
