@@ -11,6 +11,7 @@
 
 #include "support/host.h"
 #include "support/mongod.h"
+#include "support/workflow.h"
 
 enum { ROUNDS = 8, BATCH = 40, SENDERS = 3, ASKERS = 2, PATIENCE_MS = 120000 };
 enum { JOBS = SENDERS * ROUNDS * (BATCH + 2), NEWS = SENDERS * ROUNDS, ASKED = ASKERS * ROUNDS };
@@ -159,11 +160,22 @@ static void all_at_once(void **state) {
   assert_int_equal(run.answered, ASKED);
 }
 
+static void workflow(void **state) {
+  const char *layout = *state;
+  char database[64], uri[1200];
+  snprintf(database, sizeof database, "workflow_%ld_%s", (long)getpid(), layout);
+  mongod_database(database, NULL, uri, sizeof uri);
+  workflow_run(uri, layout);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       {.name = "standard", .test_func = all_at_once, .initial_state = "standard"},
       {.name = "multi", .test_func = all_at_once, .initial_state = "multi"},
       {.name = "dual", .test_func = all_at_once, .initial_state = "dual"},
+      {.name = "workflow_standard", .test_func = workflow, .initial_state = "standard"},
+      {.name = "workflow_multi", .test_func = workflow, .initial_state = "multi"},
+      {.name = "workflow_dual", .test_func = workflow, .initial_state = "dual"},
   };
   mongod_uri(); /* skipped without a server */
   return cmocka_run_group_tests(tests, NULL, NULL);

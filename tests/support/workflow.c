@@ -1,0 +1,145 @@
+#include "support/cmocka_compat.h"
+
+#include "support/workflow.h"
+
+#include <pthread.h>
+#include <stdio.h>
+
+#include "support/host.h"
+
+/* Each role runs on its own connection and thread. Its first value is compared afterwards. */
+typedef struct role {
+  const char *sql, *expected;
+  sqlite3 *db;
+  pthread_t thread;
+  char got[300];
+} role;
+
+#define ZIP_ID "'0123456789abcdef01234567'"
+#define KEEP                                                                                       \
+  "INSERT INTO msg_jobs(topic, key, on_duplicate) VALUES ('sync', 'k', 'keep');"                   \
+  "SELECT count(*) FROM msg_jobs WHERE topic = 'sync'"
+#define RESIZE                                                                                     \
+  "SELECT msg_work('resize', 'SELECT 2 * :value',"                                                 \
+  " '{\"max\": 10, \"batch\": 2, \"idle_ms\": 120000, \"lease_ms\": 600000}')"
+/* An outbox splits this transaction, so that its first batch has to hold the set. */
+#define ALBUM                                                                                      \
+  "BEGIN IMMEDIATE; CREATE TABLE album(x);"                                                        \
+  "INSERT INTO msg_jobs(id, topic, wait_for) VALUES (" ZIP_ID ", 'zip', 'album');"                 \
+  "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 1020)"                         \
+  " INSERT INTO msg_jobs(topic, value, part_of)"                                                   \
+  " SELECT iif(i > 1000, 'resize', 'filler'), i - 1000, iif(i > 1000, 'album', NULL) FROM n;"      \
+  "COMMIT"
+#define ZIP                                                                                        \
+  "SELECT msg_work('zip', 'SELECT sum(result) FROM msg_runs WHERE topic = ''resize''',"            \
+  " '{\"max\": 1, \"idle_ms\": 120000, \"lease_ms\": 600000}')"
+
+static sqlite3 *open_node(const char *path, const char *target, const char *layout) {
+  sqlite3 *db = host_open(path);
+  sqlite3_busy_timeout(db, 120000);
+  host_run(db, "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF");
+  host_run(db, "SELECT msg_open('%s', '{\"layout\": \"%s\"}')", target, layout);
+  return db;
+}
+
+static void *play(void *arg) {
+  role *r = arg;
+  snprintf(r->got, sizeof r->got, "%s", host_text(r->db, "%s", r->sql));
+  return NULL;
+}
+
+static void finish_a_set_from_several_threads(const char *path, const char *target,
+                                              const char *layout) {
+  role roles[] = {
+      {.sql = "SELECT msg_status(" ZIP_ID ", '2m') ->> 'result'", .expected = "420"},
+      {.sql = ZIP, .expected = "1"},
+      {.sql = RESIZE, .expected = "10"},
+      {.sql = RESIZE, .expected = "10"},
+      {.sql = KEEP, .expected = "1"},
+      {.sql = KEEP, .expected = "1"},
+      {.sql = ALBUM, .expected = "none"},
+  };
+  const size_t count = sizeof roles / sizeof *roles;
+  for (size_t i = 0; i < count; i++)
+    roles[i].db = open_node(path, target, layout);
+  for (size_t i = 0; i < count; i++)
+    assert_int_equal(pthread_create(&roles[i].thread, NULL, play, &roles[i]), 0);
+  for (size_t i = 0; i < count; i++)
+    pthread_join(roles[i].thread, NULL);
+  for (size_t i = 0; i < count; i++)
+    host_close(roles[i].db);
+  for (size_t i = 0; i < count; i++)
+    assert_string_equal(roles[i].got, roles[i].expected);
+}
+
+static void expect(sqlite3 *db, const char *sql, const char *expected) {
+  assert_string_equal(host_text(db, "%s", sql), expected);
+}
+
+static void enqueue_a_successor(sqlite3 *db) {
+  host_run(db, "CREATE TEMP TABLE held(id, token);"
+               "INSERT INTO held SELECT id, token FROM msg_claim('sync', 1, '1h', '1m');"
+               "BEGIN IMMEDIATE; INSERT INTO album VALUES (1);"
+               "INSERT INTO msg_jobs(topic, value, key, on_duplicate)"
+               " VALUES ('sync', 'next', 'k', 'keep');"
+               "INSERT INTO msg_acks(id, token, result) SELECT id, token, x'01' FROM held; COMMIT");
+  expect(db, "SELECT msg_status(id, '1m') ->> 'result_type' FROM held", "blob");
+  expect(db, "SELECT group_concat(value) FROM msg_jobs WHERE topic = 'sync'", "next");
+}
+
+static void fail_and_revive_a_set(sqlite3 *db) {
+  host_run(db, "INSERT INTO msg_jobs(topic, part_of, wait_for)"
+               " VALUES ('parse', 'file', NULL), ('report', NULL, 'file')");
+  expect(db, "SELECT msg_reject(id, 'bad', token, 'trace') FROM msg_claim('parse', 1, '1h', '1m')",
+         "1");
+  host_run(db, "CREATE TEMP TABLE report AS SELECT id FROM msg_jobs WHERE topic = 'report'");
+  expect(db, "SELECT msg_status(id, '1m') ->> 'state' FROM report", "dead");
+  host_run(db, "UPDATE msg_jobs SET state = 'ready' WHERE part_of = 'file';"
+               "UPDATE msg_jobs SET state = 'ready' WHERE wait_for = 'file'");
+  expect(db, "SELECT unfinished || dead || waiting FROM msg_sets WHERE name = 'file'", "101");
+  host_run(db, "DELETE FROM msg_jobs WHERE part_of = 'file'");
+  expect(db, "SELECT topic FROM msg_claim('report', 1, '1h', '1m')", "report");
+  expect(db, "SELECT detail FROM msg_runs WHERE topic = 'parse' AND outcome = 'dead'", "trace");
+}
+
+static void acknowledge_a_lapsed_lease(sqlite3 *db) {
+  host_run(db, "SELECT msg_enqueue('late', 1);"
+               "CREATE TEMP TABLE late AS SELECT id, token FROM msg_claim('late', 1, '1h', '1m')");
+  expect(db, "SELECT msg_extend(id, 1, token) FROM late", "1");
+  /* This claim waits until the lease has ended, and lets the store notice that. */
+  expect(db, "SELECT id FROM msg_claim('nothing', 1, '1h', 50)", "none");
+  host_run(db, "INSERT INTO msg_acks(id, token, result, allow_lapsed)"
+               " SELECT id, token, 7, 1 FROM late");
+  expect(db, "SELECT group_concat(outcome || result) FROM msg_runs WHERE topic = 'late'", "done7");
+  host_run(db, "DELETE FROM msg_runs WHERE topic = 'late'");
+  expect(db, "SELECT msg_status(id) FROM late", "null");
+}
+
+static void tick_in_a_time_zone(sqlite3 *db) {
+  host_run(db, "INSERT INTO msg_schedules(name, schedule, topic, next_at)"
+               " VALUES ('night', 'CRON_TZ=Europe/Berlin 30 2 L * ?', 'tick', 1000)");
+  expect(db, "SELECT topic FROM msg_claim('tick', 1, '1h', '1m')", "tick");
+  expect(db,
+         "SELECT datetime(msg_schedule_next(schedule, '2030-03-01') / 1000, 'unixepoch')"
+         " FROM msg_schedules",
+         "2030-03-31 01:00:00");
+}
+
+static void find_a_cycle(sqlite3 *db) {
+  host_run(db, "INSERT INTO msg_jobs(topic, part_of, wait_for)"
+               " VALUES ('t', 'a', 'b'), ('t', 'b', 'a')");
+  expect(db, "SELECT count(*) FROM msg_doctor WHERE item = 'dependency cycle'", "1");
+}
+
+void workflow_run(const char *target, const char *layout) {
+  const char *path = host_path();
+  sqlite3 *db = open_node(path, target, layout);
+  host_run(db, "INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')");
+  finish_a_set_from_several_threads(path, target, layout);
+  enqueue_a_successor(db);
+  fail_and_revive_a_set(db);
+  acknowledge_a_lapsed_lease(db);
+  tick_in_a_time_zone(db);
+  find_a_cycle(db);
+  host_close(db);
+}
