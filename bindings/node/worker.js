@@ -5,7 +5,7 @@ const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promi
 const { isAsyncFunction, isGeneratorFunction } = require("node:util/types");
 const { Attempt } = require("./attempt.js");
 const { BackgroundClaims } = require("./background.js");
-const { Claims, keyOf } = require("./claims.js");
+const { Claims, keyOf, nowMs } = require("./claims.js");
 const { isFree, isTemporary, query, storeOf } = require("./connection.js");
 const { encodeOptions, milliseconds } = require("./convert.js");
 const { Transaction } = require("./transaction.js");
@@ -15,6 +15,8 @@ const { Transaction } = require("./transaction.js");
 const WAIT_MS = 500;
 const POLL_MS = 20;
 const BLOCKED_WARNING_MS = 30_000;
+const YIELD_PERIOD_MS = 2000;
+const YIELD_MS = 110; // SQLite's busy handler sleeps for up to 100 ms between its attempts.
 const MAX_JOBS = 1000;
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
@@ -94,6 +96,20 @@ function readOptions(given, handler) {
     );
   }
   return options;
+}
+
+/**
+ * Pauses between batches as msg_work does, and returns since when the worker counts as busy.
+ * SQLite does not queue the connections that wait for a lock, so a backlog would keep them out
+ * until they time out. All workers pause at the same time, because they go by the clock.
+ * @param {number} busySince
+ */
+async function yieldWriteLock(busySince) {
+  const now = nowMs();
+  const period = Math.floor(now / YIELD_PERIOD_MS);
+  if (period <= Math.floor(busySince / YIELD_PERIOD_MS + 0.5)) return busySince;
+  await sleep(YIELD_MS);
+  return now;
 }
 
 class Worker {
@@ -193,6 +209,7 @@ class Worker {
     const errors = [];
     let done = 0;
     let idleAt = performance.now() + idleMs;
+    let busySince = nowMs();
     let onFreeSlot = () => {};
     /** @param {any[]} rows */
     const start = (rows) => {
@@ -214,12 +231,14 @@ class Worker {
           // lies between two turns of the event loop.
           await nextTurn();
           await nextTurn();
+          if (batch > 1) busySince = await yieldWriteLock(busySince);
           continue;
         }
         // The idle time starts when the last running job ends, which may be at any moment.
         const leftMs = running.size > 0 ? Math.max(idleMs, 5 * POLL_MS) : idleAt - performance.now();
         const waitMs = Math.min(WAIT_MS, Math.max(0, Math.ceil(leftMs)));
         const rows = await this.#claim(claims, batch * (concurrency - running.size), waitMs);
+        if (rows.length < 2) busySince = nowMs();
         for (let i = 0; i < rows.length; i += batch) start(rows.slice(i, i + batch));
         if (rows.length === 0 && waitMs === 0) break;
       }

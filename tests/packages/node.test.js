@@ -450,6 +450,21 @@ for (const file of ["a file", "memory"]) {
   });
 }
 
+test("a backlog of batches pauses for other writers", async (t) => {
+  const clock = process.hrtime.bigint;
+  let [skippedNs, paused] = [0n, false];
+  t.mock.method(process.hrtime, "bigint", () => clock() + skippedNs);
+  msg.enqueueMany(db, topic, [1, 2, 3]);
+  const handler = (job) => {
+    if (job.value === 2) {
+      skippedNs = 4_000_000_000n;
+      setTimeout(() => (paused = true), 100);
+    }
+    assert.equal(paused, job.value === 3);
+  };
+  assert.equal(await worker(handler, { batch: 2 }).run(), 3);
+});
+
 test("a batch shares one claim and one commit, and a stop refunds the rest", async (t) => {
   const committed = connect(t).prepare("SELECT count(*) FROM done").pluck();
   policy({ backoff_ms: "1h" });
