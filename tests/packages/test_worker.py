@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import dataclasses
+import gc
 import logging
 import multiprocessing
 import os
@@ -472,6 +473,34 @@ class Local(OnBothStores, Queue):
         self.db.execute("PRAGMA busy_timeout = 0")
         self.enqueue(1, max_attempts=1)
         self.assertEqual(asyncio.run(self.worker(handler).run_async()), 1)
+
+    def test_a_connection_that_a_handler_left_writing_does_not_block_the_worker(self):
+        def handler(job):
+            forgotten = sqlite3.connect(self.folder / "shop.db", timeout=PATIENCE_S)
+            forgotten.execute("INSERT INTO done VALUES (1)")
+            return 1 / job.value
+
+        self.addCleanup(gc.enable)
+        gc.disable()
+        self.enqueue(0, 1)
+        self.db = self.enterContext(closing(sqlite3.connect(self.folder / "shop.db", timeout=0)))
+        msg.load(self.db, "local", busy_timeout_ms=10)
+        self.assertEqual(self.worker(handler, lease_ms=PATIENCE_MS).run(), 1)
+        self.assert_failed({0: "ZeroDivisionError"})
+
+    def test_result_outlasts_a_locked_file(self):
+        [id] = self.enqueue(1)
+        self.worker(lambda job: 7).run()
+        path = self.folder / "copy.db"
+        self.db.execute("VACUUM INTO ?", [str(path)])
+        with closing(sqlite3.connect(path, 0)) as db, closing(sqlite3.connect(path, check_same_thread=False)) as other:
+            msg.load(db, "local", busy_timeout_ms=10)
+            other.execute("BEGIN EXCLUSIVE")
+            self.assertRaisesRegex(TimeoutError, "could not be read", msg.result, db, id, 0)
+            unlock = threading.Timer(0.2, other.commit)
+            unlock.start()
+            self.assertEqual(msg.result(db, id, PATIENCE_MS), 7)
+            unlock.join()
 
     def test_any_text_factory(self):
         self.db.text_factory = bytes

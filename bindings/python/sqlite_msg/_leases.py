@@ -7,11 +7,14 @@ import time
 from collections.abc import Sequence
 
 from ._attempt import JOB_COLUMNS, Attempt, Job, timeout_reason
-from ._connection import query, query_messages
+from ._connection import is_temporary, query, query_messages
 
 _log = logging.getLogger("sqlite_msg")
 
 _CHECK_S = 1.0  # A running handler learns of a cancellation within about this time.
+
+# Whether the jobs were still ours when we gave them back. It is None if the store was locked or unreachable.
+Ours = bool | None
 
 
 class Leases:
@@ -46,13 +49,13 @@ class Leases:
         """Renew leases, even lapsed ones, and return how many of the jobs are still ours."""
         return int(query(db, "SELECT msg_extend(?, ?, NULL, 1)", _claims(attempts), self._lease_ms)[0][0])
 
-    def retry(self, db: sqlite3.Connection, attempt: Attempt, reason: str, detail: str | None, final: bool) -> bool:
-        """Count the attempt as failed, and as the last if `final`. Return whether the job was still ours."""
+    def retry(self, db: sqlite3.Connection, attempt: Attempt, reason: str, detail: str | None, final: bool) -> Ours:
+        """Count the attempt as failed, and as the last if `final`."""
         function = "msg_reject" if final else "msg_retry"
         return self._give_back(db, [attempt], f"SELECT {function}(?, ?, NULL, ?)", reason, detail)
 
-    def snooze(self, db: sqlite3.Connection, attempts: Sequence[Attempt], delay_ms: int = 0) -> bool:
-        """Give jobs back at no cost of an attempt. Return whether they were still ours."""
+    def snooze(self, db: sqlite3.Connection, attempts: Sequence[Attempt], delay_ms: int = 0) -> Ours:
+        """Give jobs back at no cost of an attempt."""
         return not attempts or self._give_back(db, attempts, "SELECT msg_snooze(?, ?)", delay_ms)
 
     def maintain(self, db: sqlite3.Connection) -> float:
@@ -92,7 +95,7 @@ class Leases:
             for job_id, attempt in due.items():
                 attempt.checked_at, attempt.lost = now, (job_id,) not in rows
 
-    def _give_back(self, db: sqlite3.Connection, attempts: Sequence[Attempt], sql: str, *arguments: object) -> bool:
+    def _give_back(self, db: sqlite3.Connection, attempts: Sequence[Attempt], sql: str, *arguments: object) -> Ours:
         for attempt in attempts:
             self.forget(attempt)
         try:
@@ -102,8 +105,8 @@ class Leases:
             return self._settle(db, attempts, sql, *arguments)
         except sqlite3.Error as error:
             ids = ", ".join(attempt.job.id for attempt in attempts)
-            _log.warning("Job %s was not released and returns when its lease ends: %s", ids, error)
-            return False
+            _log.warning("Job %s was not released, and returns at the latest when its lease ends: %s", ids, error)
+            return None if is_temporary(error) else False
 
     @staticmethod
     def _settle(db: sqlite3.Connection, attempts: Sequence[Attempt], sql: str, *arguments: object) -> bool:

@@ -4,11 +4,12 @@ import base64
 import json
 import sqlite3
 import time
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
-from ._background import WAIT_MS, in_background
-from ._connection import query_messages
+from ._background import POLL_S, WAIT_MS, in_background
+from ._connection import is_temporary, query_messages
 from ._options import Duration, duration_ms
 
 
@@ -41,9 +42,26 @@ def result(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) 
     Raise JobFailed if it is dead, JobCancelled if it was cancelled, and TimeoutError if it has not
     ended in time. Without a timeout, an unknown id raises TimeoutError at once.
     """
+    return wait_for_result(lambda: db, id, timeout_ms)
+
+
+def wait_for_result(connection: Callable[[], sqlite3.Connection], id: str, timeout_ms: Duration | None) -> Any:
+    """Do what result() does. The wait outlasts a locked file or an outage, also in `connection()`."""
     limit_ms = None if timeout_ms is None else duration_ms("timeout_ms", timeout_ms)
     started = time.monotonic()
-    found = _status(db, id, 0)
+
+    def look(wait_ms: int) -> dict[str, Any] | None:
+        while True:
+            try:
+                return _status(connection(), id, wait_ms)
+            except sqlite3.OperationalError as error:
+                if not is_temporary(error):
+                    raise
+                if limit_ms is not None and (time.monotonic() - started) * 1000 >= limit_ms:
+                    raise TimeoutError(f"Job {id} could not be read (timeout_ms={limit_ms}): {error}") from error
+                time.sleep(POLL_S)
+
+    found = look(0)
     while not found or found["state"] not in ("done", "dead", "cancelled"):
         if limit_ms is None:
             left_ms = WAIT_MS if found else 0
@@ -55,7 +73,7 @@ def result(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) 
             raise TimeoutError(
                 f"Job {id} is unknown. Commit its transaction, and keep finished jobs with keep_ms in msg_policies."
             )
-        found = _status(db, id, min(WAIT_MS, left_ms))
+        found = look(min(WAIT_MS, left_ms))
     if found["state"] != "done":
         raise (JobFailed if found["state"] == "dead" else JobCancelled)(id, found)
     return found["result"]

@@ -5,12 +5,14 @@ and _claim() block instead, so they need no event loop.
 """
 
 import asyncio
+import gc
 import inspect
 import logging
 import os
 import re
 import sqlite3
 import time
+import traceback
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Literal
@@ -18,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from ._attempt import Attempt, Snooze, detail_of, reason_of, snooze_ms, timeout_error
 from ._background import POLL_S, WAIT_MS, Background
 from ._connection import is_temporary, query
-from ._leases import Leases
+from ._leases import Leases, Ours
 from ._options import duration_ms
 from ._signals import can_be_interrupted, on_shutdown_signal
 from ._transaction import (
@@ -164,6 +166,11 @@ class Run:
         else:
             time.sleep(seconds)
 
+    async def _pause_for_lock(self, seconds: float) -> None:
+        """Pause after a temporary error. Its cause may be a connection that a handler has left unclosed."""
+        gc.collect()  # Only the garbage collector closes such a connection, and ends its transaction.
+        await self._pause(seconds)
+
     async def _wait_outside_transaction(self) -> None:
         """Wait until other tasks have ended their transaction on the connection."""
         if not self._task:
@@ -203,7 +210,7 @@ class Run:
                 if not self._reset_cursors() and not is_temporary(error):
                     raise
                 _log.warning("A claim on %r failed and will be repeated: %s", self._worker.topic, error)
-                await self._pause(WAIT_MS / 1000)
+                await self._pause_for_lock(WAIT_MS / 1000)
         return []
 
     # --- One job ---
@@ -362,7 +369,7 @@ class Run:
                         "The handler left a cursor open, which keeps its job from committing. "
                         "Fetch all its rows, or close it."
                     )
-                await self._pause(POLL_S)
+                await self._pause_for_lock(_YIELD_S)
                 await self._wait_outside_transaction()
             tries += 1
         with self._worker._around(attempt.job):
@@ -481,20 +488,31 @@ class Run:
         if self._stops_worker(error):
             outcome = "released"  # _close() gives the job back.
         else:
-            await self._wait_outside_transaction()
             try:
                 delay_ms = _free_delay_ms(error)
             except (TypeError, ValueError) as invalid:
                 invalid.__cause__, error, delay_ms = error, invalid, None
             if delay_ms is not None:
-                outcome = "snoozed" if self._leases.snooze(self._db, [attempt], delay_ms) else "lost"
+                was_ours = await self._settle(lambda db: self._leases.snooze(db, [attempt], delay_ms), error)
+                outcome = "snoozed" if was_ours else "lost"
             else:
-                final = self._worker._is_final(attempt.job, error)
-                was_ours = self._leases.retry(self._db, attempt, reason_of(error), detail_of(error), final)
+                reason, detail, final = reason_of(error), detail_of(error), self._worker._is_final(attempt.job, error)
+                was_ours = await self._settle(lambda db: self._leases.retry(db, attempt, reason, detail, final), error)
                 outcome = "failed" if was_ours or attempt.timed_out() else "lost"
         if not isinstance(error, _NotStarted):
             self._idle_since = time.monotonic()
             self._worker._ended(attempt.job, outcome, error)
+
+    async def _settle(self, give_back: Callable[[sqlite3.Connection], Ours], error: BaseException) -> bool:
+        """Repeat `give_back` during a lock or an outage, for as long as the lease can last."""
+        deadline = time.monotonic() + 3 * self._leases.interval_s
+        while True:
+            await self._wait_outside_transaction()
+            was_ours = give_back(self._db)
+            if was_ours is not None or self._stopped or time.monotonic() >= deadline:
+                return bool(was_ours)
+            traceback.clear_frames(error.__traceback__)  # The handler's variables may hold the lock.
+            await self._pause_for_lock(_YIELD_S)
 
     def _stops_worker(self, error: BaseException) -> bool:
         """A handler can raise these two errors by itself too, and they then fail its job."""

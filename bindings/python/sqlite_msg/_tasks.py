@@ -9,11 +9,11 @@ import re
 import sqlite3
 import uuid
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from copy import copy
 from dataclasses import dataclass, field
-from functools import update_wrapper
+from functools import cache, update_wrapper
 from typing import Any, Generic, ParamSpec, TypeVar, overload
 
 from ._calls import all_or_nothing, json_copy, keep_history, until_cancelled
@@ -22,7 +22,7 @@ from ._connection import _opened, load, query
 from ._coordination import schedule, unschedule
 from ._messages import Value, enqueue
 from ._options import Duration, duration_ms
-from ._results import cancel, result, result_async, status
+from ._results import cancel, result_async, status, wait_for_result
 from ._worker import Job
 
 P = ParamSpec("P")
@@ -294,8 +294,9 @@ class TaskJob:
 
     def result(self, timeout_ms: Duration | None = None) -> Any:
         """Wait for the function's return value. Raise JobFailed or TimeoutError if none comes."""
-        with closing(self._tasks.connect()) as db:
-            return result(db, self.id, timeout_ms)
+        with ExitStack() as stack:
+            connection = cache(lambda: stack.enter_context(closing(self._tasks.connect())))
+            return wait_for_result(connection, self.id, timeout_ms)
 
     async def result_async(self, timeout_ms: Duration | None = None) -> Any:
         """Do what result() does without blocking the event loop."""
