@@ -10,6 +10,29 @@ class Transaction {
   #db;
   #attempts;
   #leaseMs;
+  /** @type {Iterator<unknown>[]} Those that the running handler has opened. */
+  #iterators = [];
+  /** @type {WeakSet<object>} The prototypes of statements whose iterate() is wrapped. */
+  static #observed = new WeakSet();
+
+  /**
+   * The driver does not list open iterators, so this notes those that handlers open on `db`.
+   * @param {import("./index.js").Database} db
+   */
+  static observeIterators(db) {
+    /** @type {any} */
+    const statement = Object.getPrototypeOf(db.prepare("SELECT 1"));
+    const { iterate } = statement;
+    if (Transaction.#observed.has(statement)) return;
+    Transaction.#observed.add(statement);
+    /** @param {unknown[]} parameters */
+    statement.iterate = function (...parameters) {
+      const iterator = iterate.apply(this, parameters);
+      const running = Transaction.inHandler;
+      if (running && running.#db === this.database) running.#iterators.push(iterator);
+      return iterator;
+    };
+  }
 
   /**
    * Begins the transaction. If this throws, no attempt has changed.
@@ -92,6 +115,8 @@ class Transaction {
       });
     } finally {
       Transaction.inHandler = undefined;
+      // An iterator that stayed open would keep the worker waiting. A promise may still need its own.
+      for (const iterator of this.#iterators.splice(0)) if (!attempt.isAsync) iterator.return?.();
     }
   }
 

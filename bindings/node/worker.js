@@ -145,6 +145,7 @@ class Worker {
   async run() {
     const db = this.#db;
     if (db.inTransaction) throw new Error("A worker cannot start inside a transaction. Commit first.");
+    Transaction.observeIterators(db);
     const { timeoutMs, handleSignals } = this.#options;
     const leaseMs = this.#options.leaseMs ?? query(db, "SELECT msg_config('lease_ms') AS ms")[0].ms;
     /** @type {Map<string, Attempt>} */

@@ -341,6 +341,16 @@ test("an iterator that a handler leaves open keeps no write lock", async (t) => 
   assertState([1, 2], []);
 });
 
+test("an iterator that a synchronous handler forgets does not stop the worker", async () => {
+  const rows = db.prepare("VALUES (1), (2)");
+  for (const batch of [1, 3]) {
+    msg.enqueueMany(db, topic, [1, 2, 3], { maxAttempts: 1 });
+    const handler = (job) => record(job) && rows.iterate().next() && assert.notEqual(job.value, 2);
+    assert.equal(await worker(handler, { batch }).run(), 2);
+  }
+  assertState([1, 3, 1, 3], ["dead", "dead"]);
+});
+
 test("a locked file costs no attempt and repeats no work", async (t) => {
   const other = connect(t);
   db.pragma("busy_timeout = 10");
