@@ -94,7 +94,7 @@ class Local(Case):
                 self.echo.enqueue(self.db, value)
         with self.assertRaisesRegex(TypeError, "'echo' cannot be called this way"):
             self.echo.enqueue(self.db, 1, 2)
-        with self.assertRaisesRegex(TypeError, "needs a sqlite3.Connection"):
+        with self.assertRaisesRegex(TypeError, "needs a sqlite3.Connection as its first"):
             self.echo.enqueue(7)
         self.assertFalse(self.db.in_transaction)
         with self.assertRaisesRegex(sqlite3.Error, "did you mean 'delay_ms'"):

@@ -215,6 +215,8 @@ class Task(Generic[P, R]):
 
     def enqueue(self, db: sqlite3.Connection, /, *args: P.args, **kwargs: P.kwargs) -> "TaskJob":
         """Add a job that calls the function. Like an INSERT, it needs a commit."""
+        if not hasattr(db, "cursor"):
+            raise TypeError(f"enqueue() needs a sqlite3.Connection as its first argument, not {type(db).__qualname__}.")
         return self.call(*args, **kwargs).enqueue(db)
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> "Call":
