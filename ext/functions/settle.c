@@ -237,17 +237,23 @@ int msg_run_extend(msg_invocation *in, msg_err *err) {
   return run(in, rc, 2, &how, err);
 }
 
-/* A detail never fails its settlement, so any value is taken as text. */
+/* A detail never fails its settlement, so any value is taken as text, and a NUL is spelled out. */
 static int run_with_detail(msg_invocation *in, int rc, msg_settle *how, msg_err *err) {
   if (rc != MSG_OK || !msg_in_has(in, 3))
     return run(in, rc, 2, how, err);
-  msg_value detail = msg_value_text((const char *)sqlite3_value_text(in->argv[3]));
-  if (!detail.p && sqlite3_value_bytes(in->argv[3]) > 0)
+  const char *given = (const char *)sqlite3_value_text(in->argv[3]);
+  size_t size = (size_t)sqlite3_value_bytes(in->argv[3]);
+  if (!given && size > 0)
     return msg_err_nomem(err);
-  rc = msg_run_truncate(&detail, MSG_RUN_FIELD_MAX, err);
+  msg_str text = MSG_STR_INIT;
+  for (size_t at = 0; at < size; at += given[at] ? strlen(given + at) : 1)
+    msg_str_append(&text, given[at] ? given + at : "\\0");
+  msg_value detail = msg_value_text(text.s ? text.s : "");
+  rc = text.nomem ? msg_err_nomem(err) : msg_run_truncate(&detail, MSG_RUN_FIELD_MAX, err);
   how->detail = detail.p;
   rc = run(in, rc, 2, how, err);
   msg_value_clear(&detail);
+  msg_str_clear(&text);
   return rc;
 }
 

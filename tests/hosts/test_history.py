@@ -159,6 +159,22 @@ class Endings(History):
         self.me.rows(late, job["id"], job["token"])
         self.assertEqual(self.runs(job["id"]), [(1, "done", None)])
 
+    def test_a_job_that_its_own_transaction_replaces_is_cancelled(self):
+        cases = ({}, {"group": "g"}, {"delay_ms": HOUR_MS}, {"recipient": "me"})
+        for topic, options in zip("abcd", cases):
+            with self.subTest(options):
+                self.me.rows("BEGIN")
+                first = self.me.enqueue(topic, key="k", **options)
+                second = self.me.enqueue(topic, key="k", on_duplicate="replace", **options)
+                group = options.get("group")
+                last = self.me.enqueue(topic, key="k", on_duplicate="replace", group=group)
+                self.me.rows("COMMIT")
+                for id in (first, second):
+                    self.assertEqual(self.runs(id), [(0, "cancelled", "replaced")])
+                self.assertEqual([job["id"] for job in self.me.claims(topic)], [last])
+                stored = self.me.column("SELECT id FROM msg_jobs WHERE topic = ?", topic)
+                self.assertEqual(stored, [last])
+
     def test_cancellations(self):
         self.me.rows("INSERT INTO msg_policies(topic, high_water, on_full)"
                      " VALUES ('full', 1, 'drop_oldest')")  # fmt: skip
@@ -287,6 +303,7 @@ class Results(History):
                 self.me.one("SELECT msg_reject(?, 'bad', NULL, ?)", self.claimed()["id"], detail), 1
             )
         self.assertEqual(self.me.one("SELECT count(*) FROM msg_runs"), 4)
+        self.assertIn(b"a\\0b", self.me.column("SELECT CAST(detail AS BLOB) FROM msg_runs"))
 
 
 class Table(History):

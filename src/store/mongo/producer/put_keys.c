@@ -246,7 +246,8 @@ static int enter(msg_mongo_txn *t, struct entering *e, msg_err *err) {
 
 /* The last replacing item of each key moves to `winners`. It replaces the earlier items that would
  * wait, and later ones are its duplicates. What still needs the usual check stays in `e`. */
-static void pick_winners(struct entering *e, struct entering *winners) {
+static int pick_winners(msg_mongo_txn *t, struct entering *e, struct entering *winners,
+                        msg_mongo_replaced *replaced, msg_err *err) {
   size_t kept = 0;
   for (size_t start = 0, end = 0; start < e->n; start = end) {
     msg_put *winner = NULL;
@@ -260,6 +261,11 @@ static void pick_winners(struct entering *e, struct entering *winners) {
           m->state != MSG_STATE_DEAD && (m->exclusive || m->deliver_at_ms > m->timestamp_ms);
       if (item == winner) {
         winners->at[winners->n++] = item;
+      } else if (winner && item < winner && waits && winner->keep_ms > 0 && t->session) {
+        /* The transaction inserts this job and deletes it again, so that it gets its run. */
+        int rc = msg_mongo_replaced_add(t, m, winner->keep_ms, replaced, err);
+        if (rc != MSG_OK)
+          return rc;
       } else if (winner && (item < winner ? waits : !m->copied)) {
         item->existed = true;
         item->id = winner->id;
@@ -269,6 +275,7 @@ static void pick_winners(struct entering *e, struct entering *winners) {
     }
   }
   e->n = kept;
+  return MSG_OK;
 }
 
 /* These writes also make concurrent transactions that replace the same key conflict. */
@@ -322,10 +329,11 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_r
     e.left = e.known + keys;
     qsort(e.at, e.n, sizeof *e.at, by_key);
     struct entering winners = {.at = e.at + keys};
-    pick_winners(&e, &winners);
+    rc = pick_winners(t, &e, &winners, replaced, err);
     winners.known = e.known + e.n;
     winners.left = e.left + e.n;
-    rc = in_batches(t, &e, enter, err);
+    if (rc == MSG_OK)
+      rc = in_batches(t, &e, enter, err);
     if (rc == MSG_OK)
       rc = in_batches(t, &winners, overwrite, err);
     if (rc == MSG_OK)

@@ -12,6 +12,25 @@ static bson_t *waiting_filter(void) {
                   BCON_BOOL(false), "}", "}", "]");
 }
 
+/* Notes how long the runs of the ids from `first` on are kept. */
+static int note_keep_ms(msg_mongo_replaced *out, size_t first, int64_t keep_ms, msg_err *err) {
+  if (msg_grow(&out->keep_ms, &out->keep_cap, out->ids.n, sizeof(int64_t)) != MSG_OK)
+    return msg_err_nomem(err);
+  for (size_t i = first; i < out->ids.n; i++)
+    out->keep_ms[i] = keep_ms;
+  return MSG_OK;
+}
+
+int msg_mongo_replaced_add(msg_mongo_txn *t, const msg_message *m, int64_t keep_ms,
+                           msg_mongo_replaced *out, msg_err *err) {
+  int rc = msg_mongo_places_put(t->s, m, false, &out->places, err);
+  if (rc != MSG_OK || (rc = msg_mongo_places_put(t->s, m, true, &out->places, err)) != MSG_OK)
+    return rc;
+  if (msg_mongo_ids_add(&out->ids, &m->id) != MSG_OK)
+    return msg_err_nomem(err);
+  return note_keep_ms(out, out->ids.n - 1, keep_ms, err);
+}
+
 static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_mongo_replaced *out,
                          msg_err *err) {
   msg_mongo_places places = {0};
@@ -37,11 +56,8 @@ static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_
                             &out->ids, err);
     if (rc == MSG_OK && out->ids.n > before)
       rc = msg_mongo_places_add(&out->places, places.at[i], err);
-    if (rc == MSG_OK &&
-        msg_grow(&out->keep_ms, &out->keep_cap, out->ids.n, sizeof(int64_t)) != MSG_OK)
-      rc = msg_err_nomem(err);
-    for (size_t k = before; rc == MSG_OK && k < out->ids.n; k++)
-      out->keep_ms[k] = items[0]->keep_ms;
+    if (rc == MSG_OK)
+      rc = note_keep_ms(out, before, items[0]->keep_ms, err);
   }
   bson_destroy(opts);
   bson_destroy(filter);

@@ -18,6 +18,9 @@ typedef struct msg_mongo_replaced {
 /** Add the messages that the items replace to *out. The items are sorted by topic. */
 int msg_mongo_replaced_find(msg_mongo_txn *t, msg_put *const *items, size_t n,
                             msg_mongo_replaced *out, msg_err *err);
+/** Add a message that the same transaction is about to insert. */
+int msg_mongo_replaced_add(msg_mongo_txn *t, const msg_message *m, int64_t keep_ms,
+                           msg_mongo_replaced *out, msg_err *err);
 /** Delete those of them that are still waiting. */
 int msg_mongo_replaced_delete(msg_mongo_txn *t, const msg_mongo_replaced *replaced, msg_err *err);
 void msg_mongo_replaced_clear(msg_mongo_replaced *replaced);
