@@ -328,6 +328,23 @@ class Transactions(Sets):
         self.q.rows("COMMIT")
         self.expect(job, "ready")
 
+    @local_only("it concerns the local store's decision at the commit")
+    def test_a_member_that_is_added_after_a_busy_commit_counts(self):
+        self.q.rows("PRAGMA journal_mode = delete")
+        self.q.rows("PRAGMA busy_timeout = 0")
+        self.add("other")
+        reader = self.plain()
+        self.q.rows("BEGIN")
+        job = self.add("w", wait_for="s")
+        reader.executescript("BEGIN; SELECT * FROM msg_store")
+        self.assertFails("locked", self.q.rows, "COMMIT")
+        reader.execute("ROLLBACK")
+        self.add("m", part_of="s")
+        self.q.rows("COMMIT")
+        self.assert_blocked(job)
+        self.finish("m")
+        self.expect(job, "ready")
+
     @local_only("it stops SQLite's virtual machine")
     def test_an_interrupt_never_separates_the_decision_from_its_cause(self):
         self.q.rows("PRAGMA synchronous = off")

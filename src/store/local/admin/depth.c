@@ -82,20 +82,11 @@ static int run_script(msg_local_session *s, const char *script, msg_err *err) {
   return msg_local_script(s, script, "set up the depth counters", err);
 }
 
-static int has_row(msg_local_session *s, const char *sql, bool *row, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_stmt(s, sql, &stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, stmt, row, err);
-  msg_local_done(s, stmt);
-  return rc;
-}
-
 /* The search starts at the end of the schema, where the triggers usually are. */
 int msg_local_depth_installed(msg_local_session *s, bool *installed, msg_err *err) {
   static const char sql[] = "SELECT 1 FROM @.sqlite_schema"
                             " WHERE name = 'msg_store_depth_lane_delete' ORDER BY rowid DESC";
-  return has_row(s, sql, installed, err);
+  return msg_local_has_row(s, sql, installed, err);
 }
 
 int msg_local_flow_track(msg_session *base, const char *topic, msg_err *err) {
@@ -150,6 +141,6 @@ int msg_local_flow_untrack(msg_session *base, msg_topic_test_fn keeps, void *arg
   }
   msg_texts_clear(&unwanted);
   if (rc == MSG_OK)
-    rc = has_row(s, "SELECT 1 FROM @.msg_store_depth NOT INDEXED", &needed, err);
+    rc = msg_local_has_row(s, "SELECT 1 FROM @.msg_store_depth NOT INDEXED", &needed, err);
   return rc == MSG_OK && !needed ? run_script(s, SQL_DROP_TRIGGERS, err) : rc;
 }

@@ -100,26 +100,19 @@ static void listing_close(msg_runs *base) {
   msg_free(l);
 }
 
-/* sqlite3_table_column_metadata would miss a table that another connection has just created. */
-static int table_exists(msg_local_session *s, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  int rc =
-      msg_local_stmt(s, "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_run'", &stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  msg_local_done(s, stmt);
-  return rc;
-}
-
 /* Steps to the first row, so that a lock is met where it can be waited for. */
 static int open_listing(msg_local_session *s, void *arg, msg_err *err) {
   listing *l = arg;
   const char *sql = l->topic ? SQL_BY_TOPIC : SQL_ALL, *id = l->id[0] ? l->id : NULL;
-  int rc = table_exists(s, err);
-  if (rc == MSG_OK)
-    rc = msg_local_bound(s, id ? SQL_BY_ID : sql, &l->stmt, err, "tiiitt", s->queue,
-                         (msg_clock_now_ms() + 1) << MSG_LOCAL_RUN_BITS, l->filter.from_ms,
-                         l->filter.to_ms, l->topic, id);
+  /* msg_local_has_table would miss a table that another connection has just created. */
+  bool exists;
+  int rc = msg_local_has_row(s, "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_run'",
+                             &exists, err);
+  if (rc != MSG_OK || !exists)
+    return rc;
+  rc = msg_local_bound(s, id ? SQL_BY_ID : sql, &l->stmt, err, "tiiitt", s->queue,
+                       (msg_clock_now_ms() + 1) << MSG_LOCAL_RUN_BITS, l->filter.from_ms,
+                       l->filter.to_ms, l->topic, id);
   if (rc == MSG_OK)
     rc = msg_local_row(s, l->stmt, err);
   l->on_row = rc == MSG_OK;

@@ -41,12 +41,7 @@ typedef struct request {
 } request;
 
 static int table_exists(msg_local_session *s, bool *exists, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_stmt(s, SQL_EXISTS, &stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_step(s, stmt, exists, err);
-  msg_local_done(s, stmt);
-  return rc;
+  return msg_local_has_row(s, SQL_EXISTS, exists, err);
 }
 
 /* The caller returns *stmt with msg_local_done, also after a failure. */

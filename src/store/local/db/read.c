@@ -25,6 +25,16 @@ int msg_local_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
+int msg_local_has_row(msg_local_session *s, const char *sql, bool *out, msg_err *err) {
+  sqlite3_stmt *stmt = NULL;
+  *out = false;
+  int rc = msg_local_stmt(s, sql, &stmt, err);
+  if (rc == MSG_OK)
+    rc = msg_local_step(s, stmt, out, err);
+  msg_local_done(s, stmt);
+  return rc;
+}
+
 /* ---- parameters ---- */
 
 static int bind_all(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err, const char *types,

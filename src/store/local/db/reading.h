@@ -19,6 +19,8 @@ int msg_local_exists(msg_local_session *s, const char *what, bool *exists, msg_e
 int msg_local_row(msg_local_session *s, sqlite3_stmt *stmt, msg_err *err);
 /** Reads the number in the statement's first row, or 0, and gives the statement back. */
 int msg_local_number(msg_local_session *s, sqlite3_stmt *stmt, int64_t *out, msg_err *err);
+/** Tells whether a statement without parameters has a row. */
+int msg_local_has_row(msg_local_session *s, const char *sql, bool *out, msg_err *err);
 
 /** A statement as msg_local_stmt gives it, with its parameters 1.. bound as `types` says, one
  *  letter each: t text (NULL allowed), i int64_t, d msg_oid *. Texts are borrowed until the

@@ -49,7 +49,7 @@ typedef struct msg_local_session {
   int64_t uncounted_at_ms; /* When a send last found that the file has no counters. */
   bool owns_transaction;   /* A call further up the stack runs msg_local_prepare_commit. */
   bool sets_changed;       /* `before_commit` has to run in this transaction. */
-  int (*before_commit)(struct msg_local_session *s, void *unused, msg_err *err);
+  int (*before_commit)(struct msg_local_session *s, bool for_host, msg_err *err);
   struct msg_local_horizon
       *horizon; /* horizon.h: how far there is nothing new, by node and pattern */
   size_t horizons;

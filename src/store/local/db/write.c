@@ -220,9 +220,10 @@ int msg_local_prepare_commit(msg_session *lent, msg_err *err) {
   int rc = MSG_OK;
   if (s->sets_changed && sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE) {
     sqlite3_int64 rowid = sqlite3_last_insert_rowid(s->db);
+    bool for_host = !s->owns_transaction;
     msg_local_forget_policies(s);
     s->owns_transaction = true; /* It is too late to enlist. */
-    rc = s->before_commit(s, NULL, err);
+    rc = s->before_commit(s, for_host, err);
     s->owns_transaction = false;
     sqlite3_set_last_insert_rowid(s->db, rowid);
   }

@@ -360,11 +360,13 @@ static int index_keys(msg_local_session *s, msg_err *err) {
 
 /* Sets item->id to an unfinished job of the same topic and key, or returns MSG_NOTFOUND. */
 static int find_unfinished(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err *err) {
-  static const char sql[] = "SELECT m.id, " MSG_LOCAL_CLAIM(
-      "lease", "m.seq") " IS NOT NULL"
-                        " FROM @.msg_store_message AS m INDEXED BY msg_store_message_key"
-                        " WHERE queue = ?1 AND topic = ?2 AND key = ?3 AND state < 7 AND exclusive"
-                        " AND (delete_at IS NULL OR delete_at > ?4 OR state = 6) LIMIT 1";
+  /* clang-format off */
+  static const char sql[] =
+      "SELECT m.id, " MSG_LOCAL_CLAIM("lease", "m.seq") " IS NOT NULL"
+      " FROM @.msg_store_message AS m INDEXED BY msg_store_message_key"
+      " WHERE queue = ?1 AND topic = ?2 AND key = ?3 AND state < 7 AND exclusive"
+      " AND (delete_at IS NULL OR delete_at > ?4 OR state = 6) LIMIT 1";
+  /* clang-format on */
   const msg_message *m = item->message;
   sqlite3_stmt *stmt = NULL;
   int rc = index_keys(s, err);

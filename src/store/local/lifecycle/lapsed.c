@@ -13,12 +13,9 @@ static const char SQL_CREATE[] =
 /* Returns MSG_NOTFOUND if no lease has lapsed in this file yet. */
 static int find_table(msg_local_session *s, msg_err *err) {
   static const char sql[] = "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_lapsed'";
-  sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_stmt(s, sql, &stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  msg_local_done(s, stmt);
-  return rc;
+  bool exists;
+  int rc = msg_local_has_row(s, sql, &exists, err);
+  return rc == MSG_OK && !exists ? MSG_NOTFOUND : rc;
 }
 
 static int remember(msg_local_session *s, const msg_local_item *item, int64_t now_ms,

@@ -43,21 +43,11 @@ static const char SQL_CREATE[] =
     " DELETE FROM msg_store_dependency WHERE seq = old.seq; END;";
 /* clang-format on */
 
-static int has_row(msg_local_session *s, const char *sql, bool *out, msg_err *err) {
-  sqlite3_stmt *stmt = NULL;
-  int64_t found = 0;
-  int rc = msg_local_stmt(s, sql, &stmt, err);
-  if (rc == MSG_OK)
-    rc = msg_local_number(s, stmt, &found, err);
-  *out = found != 0;
-  return rc;
-}
-
 /* The search starts at the end of the schema, where the trigger usually is. */
 int msg_local_sets_exist(msg_local_session *s, bool *exist, msg_err *err) {
   static const char sql[] = "SELECT 1 FROM @.sqlite_schema"
                             " WHERE name = 'msg_store_dependency_delete' ORDER BY rowid DESC";
-  return has_row(s, sql, exist, err);
+  return msg_local_has_row(s, sql, exist, err);
 }
 
 static int create_tables(msg_local_session *s, msg_err *err) {
@@ -106,6 +96,8 @@ int msg_local_sets_fill(msg_local_session *s, msg_message *job, msg_err *err) {
 
 #define MEMBERS " FROM @.msg_store_dependency INDEXED BY msg_store_dependency_member WHERE "
 #define WAITERS " FROM @.msg_store_dependency INDEXED BY msg_store_dependency_waiter WHERE "
+#define FIRST_MEMBER(dead)                                                                         \
+  "(SELECT seq" MEMBERS "queue = u.queue AND part_of = u.name AND dead = " dead ")"
 
 typedef struct changed_set {
   char *queue, *name;
@@ -115,11 +107,11 @@ typedef struct changed_set {
 
 /* Looks at the members of the next undecided set. Returns MSG_NOTFOUND if there is none. */
 static int read_next_set(msg_local_session *s, changed_set *set, msg_err *err) {
+  /* clang-format off */
   static const char sql[] =
-      "SELECT u.queue, u.name, (SELECT 1" MEMBERS "queue = u.queue AND part_of = u.name"
-      " AND dead = 0), " MSG_LOCAL_MESSAGE("id", "(SELECT seq" MEMBERS
-                                                 "queue = u.queue AND part_of = u.name AND dead = "
-                                                 "1)") " FROM @.msg_store_undecided AS u LIMIT 1";
+      "SELECT u.queue, u.name, " FIRST_MEMBER("0") " NOT NULL, "
+      MSG_LOCAL_MESSAGE("id", FIRST_MEMBER("1")) " FROM @.msg_store_undecided AS u LIMIT 1";
+  /* clang-format on */
   sqlite3_stmt *stmt = NULL;
   bool nomem = false;
   int rc = msg_local_stmt(s, sql, &stmt, err);
@@ -151,9 +143,18 @@ static int end_wait(msg_local_session *s, int64_t seq, const char *reason, msg_e
   return msg_local_item_free(s, &job, msg_clock_now_ms(), err);
 }
 
+/* With a rollback journal, a reader can make the host's COMMIT fail, and the transaction may then
+ * add members. Flushing takes the exclusive lock, so that no job is released before such a failure.
+ */
+static int lock_for_commit(msg_local_session *s, bool *locked, msg_err *err) {
+  int code = *locked ? SQLITE_OK : sqlite3_db_cacheflush(s->db);
+  *locked = true;
+  return code == SQLITE_OK ? MSG_OK : msg_local_fail(s, code, "commit", err);
+}
+
 /* The waiting jobs are read only if they stop waiting, so a member's ending costs little. */
 static int decide_waiters(msg_local_session *s, const changed_set *set, bool runs_on_failure,
-                          msg_err *err) {
+                          bool *locked, msg_err *err) {
   static const char sql[] =
       "SELECT seq" WAITERS "queue = ?1 AND wait_for = ?2 AND waiting = 1 AND runs_on_failure = ?3";
   enum msg_decision decision =
@@ -169,6 +170,8 @@ static int decide_waiters(msg_local_session *s, const changed_set *set, bool run
       msg_local_bound(s, sql, &stmt, err, "tti", set->queue, set->name, (int64_t)runs_on_failure);
   if (rc == MSG_OK)
     rc = msg_local_seqs_read(s, stmt, &waiters, err);
+  if (rc == MSG_OK && waiters.n > 0)
+    rc = lock_for_commit(s, locked, err);
   for (size_t i = 0; rc == MSG_OK && i < waiters.n; i++)
     rc = end_wait(s, waiters.at[i], reason, err);
   msg_free(waiters.at);
@@ -177,27 +180,27 @@ static int decide_waiters(msg_local_session *s, const changed_set *set, bool run
 }
 
 /* A job that is buried here changes its own set, which a later call then decides. */
-static int decide_next_set(msg_local_session *s, msg_err *err) {
+static int decide_next_set(msg_local_session *s, bool *locked, msg_err *err) {
   static const char sql[] = "DELETE FROM @.msg_store_undecided WHERE queue = ?1 AND name = ?2";
   changed_set set = {0};
   int rc;
   if ((rc = read_next_set(s, &set, err)) != MSG_OK ||
-      (rc = msg_local_exec(s, sql, NULL, err, "tt", set.queue, set.name)) != MSG_OK ||
-      (rc = decide_waiters(s, &set, false, err)) != MSG_OK)
+      (rc = decide_waiters(s, &set, false, locked, err)) != MSG_OK ||
+      (rc = decide_waiters(s, &set, true, locked, err)) != MSG_OK)
     goto done;
-  rc = decide_waiters(s, &set, true, err);
+  rc = msg_local_exec(s, sql, NULL, err, "tt", set.queue, set.name);
 done:
   msg_free(set.queue);
   msg_free(set.name);
   return rc;
 }
 
-int msg_local_sets_decide(msg_local_session *s, void *unused, msg_err *err) {
+int msg_local_sets_decide(msg_local_session *s, bool for_host, msg_err *err) {
   bool exist; /* A rollback to a savepoint may have removed the tables. */
-  (void)unused;
+  bool locked = !for_host;
   int rc = msg_local_sets_exist(s, &exist, err);
   while (rc == MSG_OK && exist)
-    rc = decide_next_set(s, err);
+    rc = decide_next_set(s, &locked, err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
@@ -205,7 +208,7 @@ int msg_local_sets_undecided(msg_local_session *s, bool *undecided, msg_err *err
   int rc = msg_local_sets_exist(s, undecided, err);
   if (rc != MSG_OK || !*undecided)
     return rc;
-  return has_row(s, "SELECT 1 FROM @.msg_store_undecided", undecided, err);
+  return msg_local_has_row(s, "SELECT 1 FROM @.msg_store_undecided", undecided, err);
 }
 
 /* ---- listing ---- */

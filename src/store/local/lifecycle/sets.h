@@ -21,8 +21,8 @@ int msg_local_sets_exist(msg_local_session *s, bool *exist, msg_err *err);
 /** Tell whether a set has changed since the last decision. */
 int msg_local_sets_undecided(msg_local_session *s, bool *undecided, msg_err *err);
 /** Release or bury the jobs that wait for the changed sets of any queue. This is the session's
- *  `before_commit`, and `unused` is NULL. */
-int msg_local_sets_decide(msg_local_session *s, void *unused, msg_err *err);
+ *  `before_commit`. `for_host` says that the transaction stays open if its commit is busy. */
+int msg_local_sets_decide(msg_local_session *s, bool for_host, msg_err *err);
 
 /** This is admin.sets. */
 int msg_local_sets_list(msg_session *base, const char *name, msg_set_fn fn, void *arg,

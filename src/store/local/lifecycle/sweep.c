@@ -32,17 +32,17 @@ struct due {
 
 /* Every index is named: statistics of an emptier table must not lead SQLite to scan a fuller one.
  * When the first of each kind is due. */
+/* clang-format off */
 static const char SQL_LOOK[] =
     "SELECT (SELECT min(due) FROM @.msg_store_message"
     "  INDEXED BY msg_store_message_delayed WHERE state = 4),"
     " (SELECT min(delete_at) FROM @.msg_store_message"
     "  INDEXED BY msg_store_message_expiry WHERE delete_at IS NOT NULL AND state <> 6),"
     " (SELECT min(until) FROM @.msg_store_key INDEXED BY msg_store_key_until),"
-    " " MSG_LOCAL_LEASE_END(MSG_LOCAL_FIRST_LEASE(
-        "@.msg_store_claim")) ","
-                              " (SELECT 1 FROM @.msg_store_message INDEXED BY "
-                              "msg_store_message_delayed"
-                              "  WHERE state = 4 AND due >= " MSG_LOCAL_WAIT_OFFSET_SQL ")";
+    " " MSG_LOCAL_LEASE_END(MSG_LOCAL_FIRST_LEASE("@.msg_store_claim")) ","
+    " (SELECT 1 FROM @.msg_store_message INDEXED BY msg_store_message_delayed"
+    "  WHERE state = 4 AND due >= " MSG_LOCAL_WAIT_OFFSET_SQL ")";
+/* clang-format on */
 static const char SQL_HOLDERS[] = "SELECT process FROM @.msg_store_holder WHERE process <> ?1";
 
 /* ---- looking ---- */
