@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 import kombu
 import sqlite_msg as msg
 from celery import Celery
+from celery.exceptions import WorkerLostError
 from installed import MONGODB, PATIENCE_S, Case, column
 from kombu.exceptions import OperationalError
 from sqlite_msg.celery import Unavailable
@@ -33,6 +34,12 @@ app.conf.update(task_acks_late=True, broker_transport_options=json.loads(os.envi
 @app.task
 def add(a, b):
     return a + b
+
+sqlite_msg.celery._MAX_LOST_PROCESSES = 2
+
+@app.task
+def dies():
+    os._exit(1)
 
 @app.task
 def waits(name):
@@ -401,6 +408,13 @@ class Worker(BrokerCase):
         self.assertEqual((worker.wait(PATIENCE_S), result.get(PATIENCE_S), self.runs("revoked")), (0, "a", []))
         left = self.db.execute("SELECT value ->> '$.headers.id', state FROM msg_jobs WHERE topic = 'celery'")
         self.assertEqual(left.fetchall(), [(later.id, "ready")])
+
+    def test_a_task_that_always_kills_its_process_fails_and_becomes_a_dead_letter(self):
+        result = self.app.send_task("shop.dies")
+        self.start()
+        self.assertRaises(WorkerLostError, result.get, PATIENCE_S)
+        until(lambda: self.states("celery") == ["dead"])
+        self.assertEqual(column(self.db, "SELECT attempts FROM msg_jobs WHERE topic = 'celery'"), [2])
 
     def test_a_blocked_solo_worker_renews_its_leases_and_loses_nothing_when_killed(self):
         self.app.send_task("shop.add", (1, 2), countdown=3600, ignore_result=True)

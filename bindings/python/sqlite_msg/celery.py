@@ -5,15 +5,19 @@ import os
 import re
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from queue import Empty
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import unquote
 
 from celery import signals
+from celery.exceptions import WorkerLostError
+from celery.worker.request import Request
 from kombu.transport import TRANSPORT_ALIASES, base, virtual
 from kombu.utils import json
+from kombu.utils.imports import symbol_by_name
 
 from ._broker import ACK, REJECT, REJECT_MALFORMED, RELEASE, RELEASE_TO_END, Binding, Broker, Unavailable
 from ._options import duration_ms
@@ -28,6 +32,7 @@ _DEFAULT_PRIORITY = 1000  # The extension hands out lower numbers first, and thi
 _TRANSIENT = 1  # This is the delivery mode of results, events and control messages.
 _TRANSIENT_TTL_MS = 86_400_000
 _PAUSE_AFTER_ERROR_S = 1.0
+_MAX_LOST_PROCESSES = 20
 
 
 class QoS(virtual.QoS):
@@ -290,14 +295,29 @@ def _ttl_ms(message: Payload, queue_ttl_ms: int | None) -> int | None:
     return min(limits, default=_TRANSIENT_TTL_MS if properties.get("delivery_mode") == _TRANSIENT else None)
 
 
+class _RequeuedIfLost(Request):
+    """Celery either drops the task of a dead pool process despite acks_late, or requeues it without a limit."""
+
+    _losses: ClassVar[Counter[str]] = Counter()  # Deliveries cannot serve, because they include restarts.
+
+    def on_failure(self, exc_info: Any, *rest: Any, **more: Any) -> Any:
+        if self.task.acks_late and issubclass(exc_info.type, WorkerLostError | SystemExit | KeyboardInterrupt):
+            self._losses[self.id] += 1
+            self.task.reject_on_worker_lost = self._losses[self.id] < _MAX_LOST_PROCESSES
+            if not self.task.reject_on_worker_lost:
+                del self._losses[self.id]
+                self.reject()  # The task becomes a dead letter, and Celery then records its failure.
+        return super().on_failure(exc_info, *rest, **more)
+
+
 @signals.worker_init.connect
 def _requeue_tasks_of_killed_processes(sender: Any, **_: Any) -> None:
-    """Without this setting, Celery acknowledges the task of a killed pool process despite acks_late."""
     with sender.app.connection_for_read() as connection:
         if isinstance(connection.transport, Transport):
             for task in sender.app.tasks.values():
-                if task.reject_on_worker_lost is None:
-                    task.reject_on_worker_lost = True
+                request = symbol_by_name(task.Request)
+                if task.reject_on_worker_lost is None and not issubclass(request, _RequeuedIfLost):
+                    task.Request = type("Request", (_RequeuedIfLost, request), {})
 
 
 TRANSPORT_ALIASES["sqlitemsg"] = f"{__name__}:Transport"
