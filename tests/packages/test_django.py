@@ -180,6 +180,22 @@ class Settings(Project):
             self.target = f"mongodb://127.0.0.1:{unreachable.getsockname()[1]}/shop"
             self.assertIn("READY [7]", self.manage("shell", "-c", code, MSG_OPTIONS='{"offline": true}'))
 
+    def test_workers_wait_for_a_file_that_is_locked_when_they_start(self):
+        def wait_for(text):
+            deadline = time.monotonic() + PATIENCE_S
+            while text not in self.log():
+                self.assertTrue(worker.poll() is None and time.monotonic() < deadline, self.log())
+                time.sleep(0.05)
+
+        db = self.connect()
+        db.execute("BEGIN EXCLUSIVE")
+        sqlite_msg.enqueue(db, "django.default", {"task": "app.tasks.echo"})
+        impatient = {"CHANGE_SETTINGS": "DATABASES['default']['OPTIONS']['timeout'] = 0.1"}
+        worker = self.start(*MANAGE, "msg_worker", MSG_OPTIONS='{"busy_timeout_ms": 100}', **impatient)
+        wait_for("cannot start yet")
+        db.commit()
+        wait_for("done after")
+
     def test_workers_refuse_a_queue_in_memory(self):
         change = "DATABASES['default']['NAME'] = ':memory:'"
         self.assertIn("is in memory", self.manage("msg_worker", "--burst", fails=True, CHANGE_SETTINGS=change))

@@ -146,9 +146,11 @@ def kill_group(pid: int) -> None:
         os.killpg(pid, signal.SIGKILL)
 
 
-def configure_logging() -> None:
+def configure_logging(logger: logging.Logger = logging.root) -> None:
     """Show the line for each job on stderr, unless the application has configured logging."""
     if not _log.hasHandlers():
-        logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
+        handler = logging.StreamHandler()
+        handler.setFormatter(logging.Formatter("%(asctime)s [%(process)d] %(levelname)s %(message)s"))
+        logger.addHandler(handler)
     if _log.level == logging.NOTSET:
         _log.setLevel(logging.INFO)

@@ -6,14 +6,12 @@ import logging
 import os
 import sqlite3
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
 
 from ._child import Child, configure_logging
-from ._connection import is_temporary
-from ._supervisor import add_arguments, supervise
+from ._supervisor import add_arguments, declare_when_available, supervise
 from ._tasks import Tasks, _TaskWorker
 
 _log = logging.getLogger("sqlite_msg")
@@ -49,24 +47,19 @@ def _run_worker(arguments: argparse.Namespace) -> int:
     sys.path.insert(0, os.getcwd())  # A console script does not look there by itself.
     tasks = _import_tasks(arguments.tasks)
     configure_logging()
-    _declare(tasks, patient=not arguments.burst)
+    try:
+        declare_when_available(partial(_declare, tasks), arguments.burst)
+    except sqlite3.Error as error:
+        raise _UsageError(f"{tasks.path}: {error}") from error
     names = ", ".join(task.name for task in tasks._tasks.values())
     _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
     work = partial(_work, arguments.tasks)
     return supervise(work, tasks.connect, processes=arguments.processes, burst=arguments.burst)
 
 
-def _declare(tasks: Tasks, patient: bool) -> None:
-    """Store the schedules. A patient caller outlasts a locked file or an unreachable server."""
-    while True:
-        try:
-            with closing(tasks.connect()) as db:
-                return tasks._declare(db)
-        except sqlite3.Error as error:
-            if not patient or not is_temporary(error):
-                raise _UsageError(f"{tasks.path}: {error}") from error
-            _log.warning("The workers cannot start yet: %s", error)
-            time.sleep(1)
+def _declare(tasks: Tasks) -> None:
+    with closing(tasks.connect()) as db:
+        tasks._declare(db)
 
 
 def _work(reference: str, child: Child) -> None:

@@ -19,7 +19,7 @@ from multiprocessing.connection import wait
 
 from ._attempt import timeout_reason
 from ._child import Child, Report, Running, configure_logging, kill_group
-from ._connection import query
+from ._connection import is_temporary, query
 from ._signals import on_shutdown_signal
 
 _log = logging.getLogger("sqlite_msg")
@@ -56,6 +56,19 @@ def _count(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= 256:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number from 1 to 256")
     return int(text)
+
+
+def declare_when_available(declare: Callable[[], object], burst: bool) -> None:
+    """Store what the workers need. Except in a burst, outlast a locked file or an unreachable server."""
+    while True:
+        try:
+            declare()
+            return
+        except Exception as error:
+            if burst or not is_temporary(error):
+                raise
+            _log.warning("The workers cannot start yet: %s", error)
+            time.sleep(1)
 
 
 def supervise(work: Work, connect: Connect, *, processes: int = 1, burst: bool = False) -> int:

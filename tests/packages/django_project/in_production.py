@@ -256,6 +256,7 @@ class Command(Case):
             (tasks.leave_transaction_open.enqueue(), ["FAILED", 1, transaction.TransactionManagementError]),
             (tasks.hang_async.enqueue(), ["FAILED", 1, TimeoutError]),
             (tasks.call_exit.enqueue(), ["FAILED", 1, SystemExit]),
+            (tasks.stop_iteration.enqueue(), ["FAILED", 1, RuntimeError]),
             (tasks.crash_once.enqueue(), ["SUCCESSFUL", 2, sqlite_msg.JobFailed]),
         ]
         log = self.work()

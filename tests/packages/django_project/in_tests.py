@@ -21,6 +21,7 @@ class Cases:
         self.assertEqual(tasks.echo.get_result(job_id).return_value, "tea")
 
     def test_the_command_runs_tasks_here(self):
+        tasks.close_old.enqueue()
         tasks.note_async.enqueue("async")
         tasks.note_at_commit.enqueue("at commit", False)
         failed = [tasks.fail.enqueue(), tasks.call_exit.enqueue(), tasks.note.enqueue("async")]

@@ -118,6 +118,6 @@ class Backend(_api.BaseTaskBackend):
 
 
 def _take_write_lock(db: sqlite3.Connection) -> None:
-    """msg_enqueue reads before it writes, and in a deferred transaction could then not wait for the lock."""
+    """A file's first enqueue reads before it creates the tables, and could then not wait for the lock."""
     if db.in_transaction:
         query(db, "INSERT INTO msg_jobs(topic) SELECT NULL WHERE 0")

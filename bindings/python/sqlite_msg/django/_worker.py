@@ -5,7 +5,7 @@ import logging
 import re
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
@@ -20,7 +20,7 @@ from django.utils.module_loading import autodiscover_modules
 
 from .._attempt import Attempt, Job, Snooze, detail_of, reason_of, snooze_ms
 from .._calls import keep_history, policy_sets, until_cancelled
-from .._child import Child, SupervisedWorker
+from .._child import Child, SupervisedWorker, configure_logging
 from .._connection import query
 from .._coordination import schedule, unschedule
 from .._leases import Leases
@@ -121,7 +121,9 @@ class TaskWorker(SupervisedWorker):
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Django's tasks need not be repeatable, so one that raises is retried only on request."""
-        if error is not self._raised or _field(job, "max_attempts"):
+        # Python replaces a StopIteration with a RuntimeError on its way through the worker's coroutines.
+        is_replaced = isinstance(self._raised, StopIteration) and isinstance(error, RuntimeError)
+        if not (error is self._raised or is_replaced) or _field(job, "max_attempts"):
             return False
         with suppress(sqlite3.Error):
             return not policy_sets(self.db, job.topic, "max_attempts")
@@ -207,16 +209,8 @@ def work(alias: str, queues: Sequence[str], child: Child) -> None:
             database.setdefault("OPTIONS", {}).setdefault("transaction_mode", "IMMEDIATE")
     django.setup()
     autodiscover_modules("tasks")
-    log_to_stderr()
+    configure_logging(_log)  # A handler on the root logger would repeat Django's own lines.
     child.run(TaskWorker(our_backend(alias), queues))
-
-
-def log_to_stderr() -> None:
-    """Show the line for each job. A handler on the root logger would repeat Django's own lines."""
-    if not _log.hasHandlers():
-        handler = logging.StreamHandler()
-        handler.setFormatter(logging.Formatter("%(asctime)s [%(process)d] %(levelname)s %(message)s"))
-        _log.addHandler(handler)
 
 
 def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
@@ -227,8 +221,13 @@ def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
     worker = TaskWorker(our_backend(backend), queues)
     leases = Leases(worker.topic, _DRAIN_LEASE_MS)
     done = 0
-    while attempts := leases.claim(worker._connect(), 1, 0):
-        done += _run_in_test(worker, leases, attempts[0])
+    with ExitStack() as stack:
+        for each in connections.all(initialized_only=True):
+            if each.in_atomic_block:  # A task's close_old_connections() would end the test's transaction.
+                each.close_if_unusable_or_obsolete = lambda: None
+                stack.callback(vars(each).pop, "close_if_unusable_or_obsolete", None)
+        while attempts := leases.claim(worker._connect(), 1, 0):
+            done += _run_in_test(worker, leases, attempts[0])
     return done
 
 

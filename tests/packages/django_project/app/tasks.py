@@ -108,6 +108,17 @@ def leave_iterator_open():
 
 
 @task
+def stop_iteration():
+    next(iter([]))
+
+
+@task
+def close_old():
+    close_old_connections()
+    return Note.objects.count()
+
+
+@task
 def call_exit():
     sys.exit(3)
 

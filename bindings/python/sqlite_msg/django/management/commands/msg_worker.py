@@ -1,5 +1,6 @@
 """`manage.py msg_worker` supervises the processes that run tasks."""
 
+import logging
 import os
 import sqlite3
 from argparse import ArgumentParser
@@ -10,11 +11,14 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 from django.db import Error, connections
 
+from ...._child import configure_logging
 from ...._connection import query
-from ...._supervisor import add_arguments, supervise
+from ...._supervisor import add_arguments, declare_when_available, supervise
 from ..._backend import Backend
 from ..._database import is_testing, queue_connection
-from ..._worker import declare, drain, log_to_stderr, our_backend, work
+from ..._worker import declare, drain, our_backend, work
+
+_log = logging.getLogger("sqlite_msg")
 
 
 class Command(BaseCommand):
@@ -43,12 +47,13 @@ class Command(BaseCommand):
             return
         if not os.environ.get("DJANGO_SETTINGS_MODULE"):
             raise CommandError("The worker processes need a settings module. Set DJANGO_SETTINGS_MODULE.")
-        log_to_stderr()
-        declare(backend)
+        configure_logging(_log)
+        declare_when_available(partial(declare, backend), burst)
         with queue_connection(backend.database) as db:
             if query(db, "SELECT store FROM msg_cursors WHERE is_current") == [(":memory:",)]:
                 raise CommandError(f"The database {backend.database!r} is in memory, so workers cannot share it.")
         connections.close_all()
+        _log.info("Starting workers for these queues: %s", ", ".join(queues) or "all")
         connect = partial(_connect, backend.database)
         if supervise(partial(work, backend.alias, queues), connect, processes=processes, burst=burst):
             raise CommandError("The worker processes could not start.")
