@@ -502,6 +502,16 @@ class Local(OnBothStores, Queue):
             self.assertEqual(msg.result(db, id, PATIENCE_MS), 7)
             unlock.join()
 
+    def test_an_asynchronous_wait_has_closed_its_connection_when_it_returns(self):
+        async def main():
+            threads = set(threading.enumerate())
+            await msg.result_async(self.db, id)
+            return set(threading.enumerate()) - threads
+
+        [id] = self.enqueue(1)
+        self.worker(str).run()
+        self.assertEqual(asyncio.run(main()), set())
+
     def test_any_text_factory(self):
         self.db.text_factory = bytes
         [id] = self.enqueue("ü")

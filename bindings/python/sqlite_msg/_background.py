@@ -128,6 +128,7 @@ async def in_background(db: sqlite3.Connection, call: Call[T]) -> T:
     try:
         return await asyncio.wrap_future(answer)
     finally:
+        was_answered = answer.done()
         try:
             # After a cancellation, an interrupt has no effect until the statement has started.
             while not answer.done():
@@ -135,3 +136,6 @@ async def in_background(db: sqlite3.Connection, call: Call[T]) -> T:
                 await asyncio.sleep(POLL_S)
         finally:
             background.close()
+        # If the caller forked while the connection is open, the child would inherit its lock state.
+        while was_answered and background._thread.is_alive():
+            await asyncio.sleep(0.001)
