@@ -119,5 +119,17 @@ class Regressions(support.Case):
         other.execute("COMMIT")
 
 
+class SchemaChange(support.Case):
+    @support.local_only("MongoDB does not read the file")
+    def test_create_temp_table_after_a_schema_change_is_not_called_corrupt(self):
+        node = self.db()
+        node.enqueue("t", 1)
+        self.db().rows("CREATE TABLE other(x)")
+        claim = "CREATE TEMP TABLE job AS SELECT attempts FROM msg_claim('t')"
+        self.assertFails("msg: BUSY: claim: another connection has changed", lambda: node.rows(claim))
+        node.rows(claim)
+        self.assertEqual(node.column("SELECT attempts FROM job"), [1])
+
+
 if __name__ == "__main__":
     support.main()

@@ -77,6 +77,14 @@ int msg_local_error(sqlite3 *db, const char *schema, const char *place, int sqli
   if (code == SQLITE_CONSTRAINT_COMMITHOOK)
     return msg_err_native(err, MSG_BACKEND, MSG_DOMAIN_SQLITE, code,
                           "%s: the host's commit hook refuses it (%s)", what, place);
+  /* A changed schema makes SQLite read that of temp again too, where the host's running CREATE TEMP
+   * TABLE has left a row without a name. */
+  if (code == SQLITE_CORRUPT && sqlite3_txn_state(db, "temp") == SQLITE_TXN_WRITE &&
+      strcmp(sqlite3_errmsg(db), "malformed database schema (?)") == 0)
+    return msg_err_native(err, MSG_BUSY, MSG_DOMAIN_SQLITE, SQLITE_BUSY,
+                          "%s: another connection has changed %s, which SQLite cannot load during "
+                          "CREATE TEMP TABLE: run the statement again",
+                          what, place);
   const struct meaning *m = meaning_of(code & 0xff);
   if (m)
     return msg_err_native(err, m->rc, MSG_DOMAIN_SQLITE, code, "%s: %s (%s): %s", what,
