@@ -232,8 +232,8 @@ static int refuse_change(const char *column, msg_err *err) {
                        "column state of a message cannot be changed to anything but 'ready': "
                        "DELETE cancels a job");
   return msg_err_set(err, MSG_INVALID,
-                     "column %s of a message cannot be changed: only priority, deliver_at, ttl and "
-                     "processed_by can",
+                     "column %s of a message cannot be changed: only priority, deliver_at, ttl, "
+                     "state and processed_by can",
                      column);
 }
 

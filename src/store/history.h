@@ -5,7 +5,8 @@
  * after that. The adapter cuts its value with msg_run_truncate; the engine has cut the rest.
  *
  *   ending                                outcome                keep_ms comes from
- *   settle                                msg_history_outcome    msg_history_keep_ms
+ *   settle                                msg_history_outcome    msg_actor.policies
+ *   a settlement in transaction.apply     msg_history_outcome    msg_settle_item.keep_ms
  *   admin.remove, admin.purge             cancelled              msg_actor.policies
  *   a put that replaces                   cancelled              msg_put.keep_ms
  *   flow.drop                             cancelled              its argument
@@ -62,12 +63,6 @@ static inline enum msg_outcome msg_history_outcome(const msg_settle *how, bool d
   if (how->verb == MSG_SETTLE_FREE)
     return MSG_OUTCOME_LOST;
   return how->verb == MSG_SETTLE_RELEASE && how->failed ? MSG_OUTCOME_FAILED : MSG_OUTCOME_NONE;
-}
-
-/** Return how long the run of a settled item is kept, or 0 if it gets none. */
-static inline int64_t msg_history_keep_ms(const msg_actor *actor, const msg_settle_item *item,
-                                          const char *topic) {
-  return item->keep_ms ? item->keep_ms : msg_policies_keep_ms(actor->policies, topic);
 }
 
 #endif

@@ -28,10 +28,10 @@ static int list_locked(const msg_backlog *b, const msg_entry *entry, const msg_p
       pending.attempts = refusal->attempts;
       pending.error = refusal->error.text;
     }
+    /* The row that ends a hold is hidden, so that a DELETE of all rows does not discard it. */
     if (decoded == MSG_NOMEM)
       rc = msg_err_nomem(err);
-    else if (refusal ||
-             !msg_record_ends_hold(&record)) /* A discard must not discard its own row. */
+    else if (refusal || !msg_record_ends_hold(&record))
       rc = fn(arg, &pending);
     msg_record_clear(&record);
   }

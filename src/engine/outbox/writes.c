@@ -221,7 +221,7 @@ static int extend_now(msg_channel *channel, const msg_actor *actor, const msg_se
  * it gets nothing, so that earlier releases can deliver it. Returns false when memory is out. */
 static bool add_run(msg_session *session, const msg_actor *actor, const msg_settle *how,
                     const msg_settle_item *item, const msg_message *claim, msg_record *record) {
-  record->keep_ms = claim->token[0] ? msg_history_keep_ms(actor, item, claim->topic) : 0;
+  record->keep_ms = claim->token[0] ? msg_policies_keep_ms(actor->policies, claim->topic) : 0;
   record->how.failed = record->keep_ms > 0 && how->failed;
   record->how.detail = record->keep_ms > 0 ? msg_strdup(how->detail) : NULL;
   if (record->keep_ms == 0)

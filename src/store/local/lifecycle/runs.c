@@ -21,10 +21,10 @@ enum { PRUNE_EVERY = 128, PRUNE_BATCH = 2 * PRUNE_EVERY, SWEEP_PAUSE_MS = 1000 }
  * seen only one or two rows. */
 static const char SQL_CREATE[] =
     "CREATE TABLE IF NOT EXISTS @.msg_store_run(seq INTEGER PRIMARY KEY ON CONFLICT IGNORE,"
-    " id TEXT, token TEXT, queue TEXT, topic TEXT, outcome INTEGER, attempt INTEGER, node TEXT, "
-    "sent_at INTEGER,"
-    " started_at INTEGER, finished_at INTEGER, json INTEGER, error TEXT, detail TEXT, result,"
-    " value, UNIQUE(id, token) ON CONFLICT REPLACE, UNIQUE(queue, topic, finished_at, seq))";
+    " id TEXT, token TEXT, queue TEXT, topic TEXT, outcome INTEGER, attempt INTEGER, node TEXT,"
+    " sent_at INTEGER, started_at INTEGER, finished_at INTEGER, json INTEGER, error TEXT,"
+    " detail TEXT, result, value, UNIQUE(id, token) ON CONFLICT REPLACE,"
+    " UNIQUE(queue, topic, finished_at, seq))";
 
 /* --- removing old runs --------------------------------------------------------------------- */
 

@@ -3,7 +3,6 @@
  * applying them twice. A retry of ours could report a write that succeeded as a conflict. */
 #include "store/mongo/admin/records.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/mem.h"
@@ -13,18 +12,7 @@
 #include "store/mongo/client/statement.h"
 #include "store/mongo/client/updates.h"
 #include "store/mongo/format/document.h"
-
-typedef struct collection_name {
-  char s[MSG_MONGO_NAME_MAX];
-} collection_name;
-
-/* Morphium folds the dots out of a topic's collection name, and all its other names start with
- * "msg", "mmsg_" or "dm_". No node can therefore mistake this collection for one of those. */
-static collection_name collection_of(const msg_mongo_session *s) {
-  collection_name name;
-  snprintf(name.s, sizeof name.s, MSG_MONGO_RECORDS "%s", s->queue->name);
-  return name;
-}
+#include "store/mongo/format/query.h"
 
 static bson_t *record_filter(const char *kind, const char *name, int64_t version) {
   char *id = bson_strdup_printf("%s/%s", kind, name);
@@ -32,16 +20,6 @@ static bson_t *record_filter(const char *kind, const char *name, int64_t version
   if (version != MSG_RECORD_ANY)
     BSON_APPEND_INT64(filter, "version", version);
   bson_free(id);
-  return filter;
-}
-
-static bson_t *range_filter(const msg_record_range *range) {
-  char *from = bson_strdup_printf("%s/%s", range->kind, range->from ? range->from : "");
-  char *to = range->to ? bson_strdup_printf("%s/%s", range->kind, range->to)
-                       : bson_strdup_printf("%s%c", range->kind, '/' + 1);
-  bson_t *filter = BCON_NEW("_id", "{", "$gte", BCON_UTF8(from), "$lt", BCON_UTF8(to), "}");
-  bson_free(from);
-  bson_free(to);
   return filter;
 }
 
@@ -83,7 +61,7 @@ static int read_records(msg_mongo_session *s, const bson_t *filter, const bson_t
   msg_mongo_use u = {0};
   int rc = msg_mongo_take_bounded(s, l->kind, &u, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_each(&u, collection_of(s).s, l->kind, filter, opts, read_document, l, err);
+    rc = msg_mongo_each(&u, s->queue->records, l->kind, filter, opts, read_document, l, err);
   msg_mongo_give(&u);
   return rc == MSG_OK ? l->stopped : rc;
 }
@@ -118,7 +96,7 @@ int msg_mongo_record_get(msg_session *base, const char *kind, const char *name, 
 int msg_mongo_record_list(msg_session *base, const msg_record_range *range, msg_record_fn fn,
                           void *arg, msg_err *err) {
   listing l = {.kind = range->kind, .fn = fn, .arg = arg};
-  bson_t *filter = range_filter(range);
+  bson_t *filter = msg_mongo_record_range(range);
   bson_t *opts = BCON_NEW("sort", "{", "_id", BCON_INT32(range->descending ? -1 : 1), "}");
   if (range->skip)
     BSON_APPEND_INT64(opts, "skip", (int64_t)range->skip);
@@ -165,7 +143,7 @@ static int write_record(msg_mongo_session *s, const msg_named_record *r, int64_t
   int rc = msg_mongo_take_bounded(s, r->kind, &u, err);
   if (rc != MSG_OK)
     return rc;
-  mongoc_collection_t *c = msg_mongo_collection(&u, collection_of(s).s);
+  mongoc_collection_t *c = msg_mongo_collection(&u, s->queue->records);
   bool inserts = r->body && r->version == MSG_RECORD_ABSENT, ok, written;
   bson_t *doc = record_filter(r->kind, r->name, inserts ? version : r->version), reply;
   bson_error_t error;
@@ -178,12 +156,12 @@ static int write_record(msg_mongo_session *s, const msg_named_record *r, int64_t
     bool upserts = r->version == MSG_RECORD_ANY;
     msg_mongo_statement update = {doc, change, upserts ? MSG_MONGO_UPSERT : MSG_MONGO_WRITE_ONE,
                                   NULL};
-    ok = change_record(&u, collection_of(s).s, update, &written, &reply, &error);
+    ok = change_record(&u, s->queue->records, update, &written, &reply, &error);
     written = written || upserts;
     bson_destroy(change);
   } else {
     msg_mongo_statement removal = {.filter = doc, .kind = MSG_MONGO_WRITE_ONE};
-    ok = change_record(&u, collection_of(s).s, removal, &written, &reply, &error);
+    ok = change_record(&u, s->queue->records, removal, &written, &reply, &error);
   }
   if (!ok)
     rc = msg_mongo_fail(s->store, r->kind, &error, &reply, err);
@@ -212,10 +190,10 @@ int msg_mongo_record_remove(msg_session *base, const char *kind, const char *nam
 
 int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t n, bool undo,
                              msg_err *err) {
-  collection_name collection = collection_of(t->s);
+  const char *collection = t->s->queue->records;
   msg_mongo_updates updates;
   int rc = MSG_OK;
-  msg_mongo_updates_begin(&updates, t, collection.s, "commit");
+  msg_mongo_updates_begin(&updates, t, collection, "commit");
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_change *c = &changes[undo ? n - 1 - i : i];
     const char *body = undo ? c->previous : c->body;
@@ -226,9 +204,9 @@ int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t
       bson_destroy(change);
     } else { /* The updates before a removal may concern the same record, so they go first. */
       rc = msg_mongo_updates_finish(&updates, err);
-      msg_mongo_updates_begin(&updates, t, collection.s, "commit");
+      msg_mongo_updates_begin(&updates, t, collection, "commit");
       if (rc == MSG_OK)
-        rc = msg_mongo_txn_delete(t, collection.s, "commit", filter, NULL, err);
+        rc = msg_mongo_txn_delete(t, collection, "commit", filter, NULL, err);
     }
     bson_destroy(filter);
   }
@@ -239,10 +217,10 @@ int msg_mongo_records_change(msg_mongo_txn *t, const msg_change *changes, size_t
 int msg_mongo_record_remove_range(msg_session *base, const msg_record_range *range, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u = {0};
-  bson_t *filter = range_filter(range);
+  bson_t *filter = msg_mongo_record_range(range);
   int rc = msg_mongo_take_bounded(s, range->kind, &u, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_delete(&u, collection_of(s).s, range->kind, filter, NULL, err);
+    rc = msg_mongo_delete(&u, s->queue->records, range->kind, filter, NULL, err);
   msg_mongo_give(&u);
   bson_destroy(filter);
   return rc;

@@ -117,7 +117,7 @@ int msg_mongo_sets(msg_session *base, const char *name, msg_set_fn fn, void *arg
 }
 
 struct report {
-  const char *queue;
+  const char *collection;
   msg_describe_fn fn;
   void *arg;
 };
@@ -132,9 +132,8 @@ static int describe_hold(void *arg, const bson_t *doc, msg_err *err) {
   char *value = bson_strdup_printf("%s%s", set, *body ? " and others" : "");
   char *advice = bson_strdup_printf(
       "more members wait in the outbox of a sender: call msg_flush() there, or delete them from "
-      "its msg_pending; if that file is lost, delete the document '%s' from the collection "
-      "'" MSG_MONGO_RECORDS "%s'",
-      msg_mongo_get_text(doc, "_id"), r->queue);
+      "its msg_pending; if that file is lost, delete the document '%s' from the collection '%s'",
+      msg_mongo_get_text(doc, "_id"), r->collection);
   int rc = r->fn(r->arg, "held set", value, advice);
   bson_free(advice);
   bson_free(value);
@@ -144,6 +143,7 @@ static int describe_hold(void *arg, const bson_t *doc, msg_err *err) {
 int msg_mongo_holds_describe(msg_mongo_session *s, msg_mongo_use *u, msg_describe_fn fn, void *arg,
                              msg_err *err) {
   msg_mongo_txn t = {.s = s, .u = u, .opts = BSON_INITIALIZER};
-  int rc = msg_mongo_holds_each(&t, describe_hold, &(struct report){s->queue->name, fn, arg}, err);
+  int rc =
+      msg_mongo_holds_each(&t, describe_hold, &(struct report){s->queue->records, fn, arg}, err);
   return rc == MSG_AUTH ? MSG_OK : rc; /* A user may lack the right to read records. */
 }

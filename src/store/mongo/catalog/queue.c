@@ -30,6 +30,7 @@ static msg_mongo_queue *add_queue_locked(msg_mongo_store *store, const char *nam
     return NULL;
   q->layout = layout;
   q->names = *names;
+  snprintf(q->records, sizeof q->records, MSG_MONGO_RECORDS "%s", name);
   snprintf(q->runs, sizeof q->runs, MSG_MONGO_RUNS "%s", name);
   q->name = msg_strdup(name);
   q->events = msg_mongo_event_log_new();

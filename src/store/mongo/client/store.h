@@ -31,6 +31,7 @@ typedef struct msg_mongo_queue {
   char *name;
   const msg_mongo_layout *layout;
   msg_mongo_names names;
+  char records[MSG_MONGO_NAME_MAX];   /* The name of the collection of records. */
   char runs[MSG_MONGO_NAME_MAX];      /* The name of the collection of runs. */
   struct msg_mongo_event_log *events; /* events.h */
   struct msg_mongo_place *main;       /* NULL: there are as many as topics */

@@ -13,7 +13,9 @@
 #include "model/message.h"
 #include "store/mongo/format/layout_names.h"
 
-/* The collections of a queue's records and runs have these prefixes before the queue's name. */
+/* The collections of a queue's records and runs have these prefixes before the queue's name.
+ * Morphium folds the dots out of a topic's collection name, and all its other names start with
+ * "msg", "mmsg_" or "dm_". No node can therefore mistake these collections for one of those. */
 #define MSG_MONGO_RECORDS "sq.records."
 #define MSG_MONGO_RUNS    "sq.runs."
 

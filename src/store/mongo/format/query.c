@@ -113,3 +113,13 @@ int msg_mongo_note_id(void *ids, const bson_t *doc, msg_err *err) {
     return msg_err_nomem(err);
   return MSG_OK;
 }
+
+bson_t *msg_mongo_record_range(const msg_record_range *range) {
+  char *from = bson_strdup_printf("%s/%s", range->kind, range->from ? range->from : "");
+  char *to = range->to ? bson_strdup_printf("%s/%s", range->kind, range->to)
+                       : bson_strdup_printf("%s%c", range->kind, '/' + 1);
+  bson_t *filter = BCON_NEW("_id", "{", "$gte", BCON_UTF8(from), "$lt", BCON_UTF8(to), "}");
+  bson_free(from);
+  bson_free(to);
+  return filter;
+}

@@ -6,6 +6,7 @@
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/driver.h"
 #include "store/mongo/format/lists.h"
+#include "store/records.h"
 #include "store/types.h"
 
 /** key: [ids] */
@@ -37,5 +38,8 @@ void msg_mongo_append_quoted(msg_str *regex, const char *text);
 /** A msg_mongo_row_fn that adds the documents' _id to a msg_mongo_ids; what is no ObjectId is left
  *  out. Errors: MSG_NOMEM. */
 int msg_mongo_note_id(void *ids, const bson_t *doc, msg_err *err);
+
+/** Returns a filter for the records of the range. The caller destroys it. */
+bson_t *msg_mongo_record_range(const msg_record_range *range);
 
 #endif

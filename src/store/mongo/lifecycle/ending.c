@@ -500,12 +500,9 @@ static int add_policy(void *set, const bson_t *doc, msg_err *err) {
 /* The session's record operations would take a second client from the pool. */
 int msg_mongo_policies_load(msg_mongo_session *s, msg_mongo_use *u, msg_policies **out,
                             msg_err *err) {
-  char records[MSG_MONGO_NAME_MAX];
-  snprintf(records, sizeof records, MSG_MONGO_RECORDS "%s", s->queue->name);
-  bson_t *filter = BCON_NEW("_id", "{", "$gte", BCON_UTF8(MSG_POLICY_KIND "/"), "$lt",
-                            BCON_UTF8(MSG_POLICY_KIND "0"), "}");
+  bson_t *filter = msg_mongo_record_range(&(msg_record_range){.kind = MSG_POLICY_KIND});
   *out = NULL;
-  int rc = msg_mongo_each(u, records, "policy", filter, NULL, add_policy, out, err);
+  int rc = msg_mongo_each(u, s->queue->records, "policy", filter, NULL, add_policy, out, err);
   bson_destroy(filter);
   msg_policies_sort(*out);
   return rc == MSG_AUTH ? MSG_OK : rc;

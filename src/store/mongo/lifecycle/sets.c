@@ -70,12 +70,9 @@ static int query(msg_mongo_txn *t, msg_mongo_place *place, bson_t *filter, const
 /* --- looking at the members ------------------------------------------------------------------ */
 
 int msg_mongo_holds_each(msg_mongo_txn *t, msg_mongo_row_fn row, void *arg, msg_err *err) {
-  char *records = bson_strdup_printf(MSG_MONGO_RECORDS "%s", t->s->queue->name);
-  /* The character '0' follows '/'. */
-  bson_t *filter = BCON_NEW("_id", "{", "$gte", MSG_HOLD_KIND "/", "$lt", MSG_HOLD_KIND "0", "}");
-  int rc = msg_mongo_txn_each(t, records, WHAT, filter, NULL, row, arg, err);
+  bson_t *filter = msg_mongo_record_range(&(msg_record_range){.kind = MSG_HOLD_KIND});
+  int rc = msg_mongo_txn_each(t, t->s->queue->records, WHAT, filter, NULL, row, arg, err);
   bson_destroy(filter);
-  bson_free(records);
   return rc;
 }
 

@@ -37,11 +37,8 @@ static int add_record(void *set, const bson_t *doc, msg_err *err) {
 
 /* The session's record operations would take a second client from the pool. */
 static int read_matches(msg_mongo_session *s, msg_mongo_use *u, msg_matches **set, msg_err *err) {
-  char records[MSG_MONGO_NAME_MAX];
-  snprintf(records, sizeof records, MSG_MONGO_RECORDS "%s", s->queue->name);
-  bson_t *filter = BCON_NEW("_id", "{", "$gte", BCON_UTF8(MSG_MATCH_KIND "/"), "$lt",
-                            BCON_UTF8(MSG_MATCH_KIND "0"), "}");
-  int rc = msg_mongo_each(u, records, "sweep", filter, NULL, add_record, set, err);
+  bson_t *filter = msg_mongo_record_range(&(msg_record_range){.kind = MSG_MATCH_KIND});
+  int rc = msg_mongo_each(u, s->queue->records, "sweep", filter, NULL, add_record, set, err);
   bson_destroy(filter);
   return rc;
 }
