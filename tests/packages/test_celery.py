@@ -401,6 +401,8 @@ class Worker(BrokerCase):
         result = self.app.send_task("shop.waits", ("a",))
         os.kill(until(lambda: self.runs("a"))[0], signal.SIGKILL)
         until(lambda: len(self.runs("a")) == 2)
+        # At a shutdown, Celery does not acknowledge a task whose start its main process has not yet noticed.
+        until(lambda: result.id in str(self.app.control.inspect(["celery@one"], timeout=PATIENCE_S).active()))
 
         worker.terminate()
         until(lambda: "Warm shutdown" in (self.folder / "log").read_text())
