@@ -98,10 +98,16 @@ step_prepare() {
 }
 
 # run_tests BUILD NAME_PART...: BUILD is the folder that has tests/bin/host_admin for mongod.py.
+# Each part has a process and a database of its own, and fails if it names no test. The tests wait
+# for much of their time, so two parts run at once on each core.
 run_tests() {
-  local parts=("${@:2}")
-  MSG_PACKAGES=$work MSG_BUILD=$1 MONGOC_DISABLE_SHM=1 /usr/bin/python3 tests/support/mongod.py run -- \
-    "$work/built/venv/bin/python" -m unittest discover -v -s tests/packages "${parts[@]/#/-k}"
+  # shellcheck disable=SC2016 # The inner shell expands these variables.
+  printf '%s\n' "${@:2}" | MSG_PACKAGES=$work MSG_BUILD=$1 MONGOC_DISABLE_SHM=1 \
+    /usr/bin/python3 tests/support/mongod.py run -- xargs -n 1 -P "${JOBS:-$((2 * $(nproc)))}" bash -c '
+      output=$("$MSG_PACKAGES/built/venv/bin/python" -m unittest discover -v -s tests/packages -k "$1" 2>&1)
+      status=$?
+      printf "\n== %s\n%s\n" "$1" "$output"
+      ((status == 0)) && [[ $output != *"Ran 0 tests"* ]]' bash
 }
 
 # $MSG_PACKAGE_TESTS selects tests by a part of their name.
@@ -129,9 +135,9 @@ step_bindings() {
   cp -R --parents package.json bindings/node "$node"
   install -D build/msg.so "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
   link_frameworks "$work/built"
-  run_tests "$PWD/build" test_python. test_worker. test_scenarios. test_node. test_sqlalchemy \
-    test_django.Local test_django.Settings test_django.MongoDB.test_the_contract \
-    blocks_of_the_manual test_tasks. test_supervisor. test_celery.
+  run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. \
+    test_worker. test_django.Settings test_django.MongoDB.test_the_contract test_python. test_tasks. \
+    blocks_of_the_manual test_sqlalchemy
 }
 
 run() {
