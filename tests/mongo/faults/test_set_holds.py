@@ -117,8 +117,8 @@ class Interruptions(Holds):
         ack = self.claim_member(db)
         self.other.enqueue("plain")
         plain = db.claim("plain", HOUR_MS, 15000)
-        db.rows(LATE_MEMBER)
         online = self.db(None, {"dispatch": "concurrent", "write_timeout_ms": 1000})
+        db.rows(LATE_MEMBER)  # The cuts begin here, and could fail a node that is opening.
         self.assertFails("msg: UNAVAILABLE", db.rows, ack)
         for option in "part_of", "wait_for":
             self.assertFails("msg: UNAVAILABLE", lambda o=option: online.enqueue("t", **{o: "s"}))
