@@ -410,7 +410,7 @@ static void update_refuses_other_columns(void **state) {
     const char *set, *text;
   } CASES[] = {
       {"topic = 'x'", "msg: INVALID: column topic of a message cannot be changed: only priority, "
-                      "deliver_at, ttl and processed_by can"},
+                      "deliver_at, ttl, state and processed_by can"},
       {"value = 2", "column value of"},
       {"value = '1'", "column value of"},
       {"id = '0000000000000000000000aa'", "column id of"},
