@@ -4,6 +4,10 @@ const { nowMs, renew } = require("./claims.js");
 const { hasOpenIterator, query } = require("./connection.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 
+// The driver has no rollback hook. A temporary row tells whether a handler's transaction committed.
+const CREATE_MARKER = "CREATE TEMP TABLE IF NOT EXISTS _msg_marker(k PRIMARY KEY, n) WITHOUT ROWID";
+let markers = 0;
+
 class Transaction {
   /** @type {Transaction | undefined} The transaction whose handler is running, if there is one. */
   static inHandler;
@@ -44,6 +48,7 @@ class Transaction {
     this.#db = db;
     this.#attempts = attempts;
     this.#leaseMs = leaseMs;
+    query(db, CREATE_MARKER);
     query(db, "BEGIN IMMEDIATE");
   }
 
@@ -89,6 +94,8 @@ class Transaction {
    */
   #runInSavepoint(attempt, isBatch) {
     const db = this.#db;
+    const marker = ++markers;
+    if (!isBatch) query(db, "REPLACE INTO temp._msg_marker VALUES (0, ?)", marker);
     this.#despiteIterators(() => query(db, "SAVEPOINT msg_job"));
     try {
       Transaction.inHandler = this;
@@ -103,8 +110,10 @@ class Transaction {
         try {
           query(db, "RELEASE msg_job");
         } catch (error) {
-          // After a ROLLBACK and a new BEGIN, the savepoint is gone with the handler's writes.
-          throw String(error).includes("no such savepoint") ? new Error(ended) : error;
+          if (!String(error).includes("no such savepoint")) throw error;
+          // The handler has begun a new transaction. That is safe only if it committed ours.
+          const [committed] = query(db, "SELECT 1 FROM temp._msg_marker WHERE n = ?", marker);
+          if (!committed) throw new Error(ended);
         }
       });
     } catch (error) {

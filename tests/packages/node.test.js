@@ -369,6 +369,13 @@ test("a job whose writes were rolled back is not acknowledged", async () => {
   for (const reason of jobs("reason")) assert.match(reason, /ended the worker's transaction/);
 });
 
+test("a handler may commit and begin again, to hold no lock during slow work", async () => {
+  msg.enqueue(db, topic, 1, { maxAttempts: 1 });
+  const handler = (job) => record(job) && db.exec("COMMIT; BEGIN IMMEDIATE") && record(job);
+  assert.equal(await worker(handler).run(), 1, errors[0]);
+  assertState([1, 1], []);
+});
+
 test("a worker runs in a thread after the main program has ended", () => {
   msg.enqueue(db, topic, 1);
   const inThread = `const [target, topic] = process.argv.slice(-2), msg = require("sqlite-msg");
