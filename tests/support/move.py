@@ -311,14 +311,14 @@ class Moves:
 
     def test_a_moved_job_is_neither_dead_nor_cancelled(self):
         db, there = self.side("old", "shop"), self.side("new", "till")
-        for side in db, there:
-            side.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+        for side in db, there:  # The layouts of one queue share its policies and runs.
+            side.rows("REPLACE INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
         for script in BRIDGE, BIG_BANG:
             id = db.enqueue("t")
             self.mover().run(".read '%s'\n" % script)
             self.assertEqual([side.one("SELECT msg_status(?) ->> 'state'", id) for side in (db, there)], [None, "ready"])
+            self.assertEqual([side.rows("SELECT * FROM msg_runs") for side in (db, there)], [[], []])
         self.mover().run(".read '%s'\nDELETE FROM msg_jobs WHERE node = 'new' AND id = '%s';\n" % (BIG_BANG, id))
-        self.assertEqual(db.rows("SELECT * FROM msg_runs"), [])
         self.assertEqual(there.rows("SELECT id, outcome FROM msg_runs"), [(id, "cancelled")])
 
     def test_big_bang_that_dies_anywhere(self):
