@@ -4,6 +4,7 @@ import os
 import sqlite3
 import subprocess
 import tempfile
+import time
 import unittest
 import uuid
 from pathlib import Path
@@ -44,6 +45,15 @@ class Case(unittest.TestCase):
         )
         self.assertEqual(done.returncode != 0, fails, done.stdout)
         return done.stdout
+
+
+def until(condition):
+    deadline = time.monotonic() + PATIENCE_S
+    while not (found := condition()):
+        if time.monotonic() > deadline:
+            raise AssertionError("The condition never held.")
+        time.sleep(0.02)
+    return found
 
 
 def column(db, sql, *parameters):

@@ -7,7 +7,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir, suppress
@@ -18,7 +17,7 @@ import kombu
 import sqlite_msg as msg
 from celery import Celery
 from celery.exceptions import WorkerLostError
-from installed import MONGODB, PATIENCE_S, Case, column
+from installed import MONGODB, PATIENCE_S, Case, column, until
 from kombu.exceptions import OperationalError
 from sqlite_msg.celery import Unavailable
 
@@ -49,15 +48,6 @@ def waits(name):
         time.sleep(0.02)
     return name
 """
-
-
-def until(condition):
-    deadline = time.monotonic() + PATIENCE_S
-    while not (found := condition()):
-        if time.monotonic() > deadline:
-            raise AssertionError("The condition never held.")
-        time.sleep(0.02)
-    return found
 
 
 class BrokerCase(Case):

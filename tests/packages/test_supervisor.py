@@ -5,13 +5,12 @@ import re
 import signal
 import subprocess
 import sys
-import time
 import uuid
 from contextlib import closing
 from pathlib import Path
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column
+from installed import MONGODB, PATIENCE_S, Case, column, until
 
 APPLICATION = """
 import os, re, subprocess, sys, time
@@ -53,15 +52,6 @@ def ends(how):
         {"crash": os.abort, "_exit": lambda: os._exit(0), "exit": sys.exit}[how]()
     return how
 """
-
-
-def until(condition):
-    deadline = time.monotonic() + PATIENCE_S
-    while not (found := condition()):
-        if time.monotonic() > deadline:
-            raise AssertionError("The condition never held.")
-        time.sleep(0.02)
-    return found
 
 
 def has_ended(pid):
