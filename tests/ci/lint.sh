@@ -4,7 +4,7 @@
 # The first use installs pinned versions of ruff, mypy and tsc into $MSG_CACHE.
 set -euo pipefail
 released=38603b4
-python_tools=(ruff==0.17.8 mypy==2.5.0)
+python_tools=(ruff==0.17.8 mypy==2.5.0 rich==15.0.0 Flask==3.1.3) # mypy reads the types of the last two.
 node_tools=(typescript@5.6.3 @types/node@20.16.11 @types/better-sqlite3@7.6.13)
 
 root=$(cd "$(dirname "$0")/../.." && pwd)

@@ -31,7 +31,7 @@ step_snapshot() {
 step_frameworks() {
   [[ -x $cache/venv/bin/pip ]] || /usr/bin/python3 -m venv "$cache/venv"
   "$cache/venv/bin/pip" install --quiet --no-compile 'django~=5.2' 'django-tasks~=0.12' gunicorn \
-    'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7'
+    'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0' 'Flask~=3.1' 'waitress~=3.0'
   # With PYTHONDONTWRITEBYTECODE set, each process of a test would otherwise compile its framework.
   "$cache/venv/bin/python" -m compileall -q -j 0 "$cache/venv/lib"
   mkdir -p "$cache/node"
