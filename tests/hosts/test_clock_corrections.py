@@ -169,10 +169,14 @@ class Schedules(Case):
         self.node = self.db(f"node{len(self.dbs)}")
         return len(self.work_off())
 
+    def ticks_far_ahead(self):
+        """Stops halfway between two hourly ticks, so that the next one cannot come while we count."""
+        return self.ticks_at(self.next_at() + AHEAD_MS + HOUR_MS // 2)
+
     def check_goes_on_without_an_extra_tick(self, schedule):
         start_ms = clock.now_ms()
         self.declare(schedule)
-        self.assertEqual(self.ticks_at(start_ms + AHEAD_MS), 1)
+        self.assertEqual(self.ticks_far_ahead(), 1)
         self.declare(schedule)
         self.assertEqual(self.ticks_at(start_ms // HOUR_MS * HOUR_MS), 0)
         self.assertEqual([self.ticks_at(self.next_at() + 1000) for _ in range(2)], [1, 1])
@@ -195,7 +199,7 @@ class Schedules(Case):
             with self.subTest(restarted=restarted):
                 start_ms = clock.now_ms()
                 self.declare("@every 1h")
-                self.assertEqual(self.ticks_at(start_ms + AHEAD_MS), 1)
+                self.assertEqual(self.ticks_far_ahead(), 1)
                 clock.advance(start_ms - clock.now_ms())
                 if restarted:
                     self.assertEqual(self.ticks_at(start_ms), 0)
