@@ -12,7 +12,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build run run-mongodb test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-test deps-test-all deps-lint
+.PHONY: build run run-mongodb test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-test deps-bench deps-test-all deps-lint
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -40,9 +40,10 @@ shell: deps-run # sqlite3 on FILE with the extension loaded
 	@$(MAKE) --no-print-directory build
 	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' "$(FILE)"
 
-bench: deps-test # every figure beside its floor; MSG_BENCH: local, mongo, sharded, or names of benches
+bench: deps-bench # ten minutes of figures beside their baselines; MSG_BENCH: all, python, local, mongo, sharded, or names of benches
 	@$(CONFIGURE) -DMSG_TESTS=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo
 	@cmake --build "$(BUILD)" --target msg bench
+	@packaging/venv.sh "$(BUILD)" huey==3.5.5 litequeue==0.9
 	@"$(BUILD)/bench/bench" $(MSG_BENCH)
 
 dist: # the wheel, the npm package, a .deb and a tarball, in dist/
@@ -74,5 +75,5 @@ clean: # remove BUILD
 help: # this list
 	@sed -nE 's/^([a-z-]+):[^#]*# (.*)/make \1	\2/p' Makefile | expand -t 20
 
-deps-run deps-test deps-test-all deps-lint:
+deps-run deps-test deps-bench deps-test-all deps-lint:
 	@tests/ci/install-deps.sh $(@:deps-%=%)

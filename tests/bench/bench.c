@@ -248,7 +248,12 @@ enum { HAVE_MONGODB = 0 };
 static const struct {
   const char *store, *name;
   void (*run)(void); /* NULL: built without */
-} benches[] = {{"local", "local_send", bench_local_send},
+} benches[] = {{"python", "python_idle", bench_python_idle},
+               {"python", "python_request", bench_python_request},
+               {"python", "python_enqueue", bench_python_enqueue},
+               {"python", "python_worker", bench_python_worker},
+               {"python", "python_fairness", bench_python_fairness},
+               {"local", "local_send", bench_local_send},
                {"local", "local_plain", bench_local_plain},
                {"local", "local_dispatch", bench_local_dispatch},
                {"local", "local_claim", bench_local_claim},
@@ -283,7 +288,8 @@ static const struct {
 static const struct {
   const char *name;
   bench_role run;
-} roles[] = {{"waiter", bench_role_waiter},
+} roles[] = {{"peers", bench_role_peers},
+             {"waiter", bench_role_waiter},
              {"bare-waiter", bench_role_bare_waiter},
              {"idle", bench_role_idle},
              {"bare-idle", bench_role_bare_idle},
@@ -304,11 +310,24 @@ static int play(int argc, char **argv) {
   return 127;
 }
 
+/* A run without arguments leaves these out, so that it takes about ten minutes. */
+static bool is_long(const char *name) {
+  static const char *const LONG[] = {"local_match",  "local_monitor",       "mongo_callers",
+                                     "mongo_ramp",   "mongo_flow",          "mongo_idle",
+                                     "mongo_topics", "mongo_history_depth", "mongo_monitor",
+                                     "mongo_depth",  "sharded_wake"};
+  for (size_t i = 0; i < sizeof LONG / sizeof *LONG; i++)
+    if (!strcmp(name, LONG[i]))
+      return true;
+  return false;
+}
+
 static bool is_wanted(size_t bench, int argc, char **argv) {
   for (int i = 1; i < argc; i++)
-    if (!strcmp(argv[i], benches[bench].name) || !strcmp(argv[i], benches[bench].store))
+    if (!strcmp(argv[i], benches[bench].name) || !strcmp(argv[i], benches[bench].store) ||
+        !strcmp(argv[i], "all"))
       return true;
-  return argc < 2;
+  return argc < 2 && !is_long(benches[bench].name);
 }
 
 /* The first argument that names none. */
@@ -325,7 +344,7 @@ static const char *unknown(int argc, char **argv) {
 }
 
 static int refuse(const char *name) {
-  fprintf(stderr, "no bench '%s': there are local, mongo, sharded", name);
+  fprintf(stderr, "no bench '%s': there are all, python, local, mongo, sharded", name);
   for (size_t i = 0; i < sizeof benches / sizeof *benches; i++)
     fprintf(stderr, ", %s", benches[i].name);
   fputs("\n", stderr);
@@ -399,6 +418,10 @@ static void head(const char *where, const char *floor) {
 }
 
 static void run_wanted(int argc, char **argv) {
+  if (any_wanted("python", argc, argv)) {
+    head("from Python", "none");
+    run("python", argc, argv);
+  }
   if (any_wanted("local", argc, argv)) {
     head("on SQLite " SQLITE_VERSION, "bare SQL on the extension's columns and indexes");
     run("local", argc, argv);
@@ -430,6 +453,8 @@ int main(int argc, char **argv) {
     die("mkdtemp", NULL);
   run_wanted(argc, argv);
   printf("\n%d missed\n", missed);
+  if (argc < 2)
+    puts("The long benchmarks were left out. MSG_BENCH=all includes them.");
   char command[300];
   snprintf(command, sizeof command, "rm -rf '%s'", directory);
   return system(command) == 0 ? 0 : 1;

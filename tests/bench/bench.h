@@ -67,6 +67,12 @@ void bench_pair(const char *figure, bench_work ours, void *a, bench_work bare, v
                 const char *unit, enum bench_sense, double target);
 
 /* ---- the benchmarks ---- */
+void bench_python_idle(void);
+void bench_python_request(void);
+void bench_python_enqueue(void);
+void bench_python_worker(void);
+void bench_python_fairness(void);
+int bench_role_peers(int argc, char **argv);
 void bench_local_send(void);
 void bench_local_plain(void);
 void bench_local_dispatch(void);

@@ -17,7 +17,7 @@ static const char *uri_of(const char *database, const char *options, char out[60
 double mongo_seconds(void) {
   const char *text = getenv("MSG_BENCH_SECONDS");
   char *end = "";
-  double seconds = text ? strtod(text, &end) : 60;
+  double seconds = text ? strtod(text, &end) : 15;
   if (*end || !(seconds >= 1 && seconds <= 86400))
     bench_die("MSG_BENCH_SECONDS", "give a number from 1 to 86400");
   return seconds;

@@ -8,7 +8,7 @@
 
 #define MONGO_LEAN "{\"indexes\": \"lean\"}"
 
-/** The duration of a sustained figure: $MSG_BENCH_SECONDS, or a minute. */
+/** The duration of a sustained figure: $MSG_BENCH_SECONDS, or 15 seconds. */
 double mongo_seconds(void);
 
 /* One way to do the work. Each turn does the same amount, and returns its rate. */

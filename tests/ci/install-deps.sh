@@ -51,6 +51,10 @@ check_test_all() {
   need chromium command -v chromium
   need prometheus command -v promtool
 }
+check_bench() {
+  check_test
+  need python3-venv /usr/bin/python3 -c 'import ensurepip'
+}
 check_dist() {
   check_run
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
@@ -98,8 +102,8 @@ check_ci() {
 }
 
 case $goal in
-run | test | test-all | lint | dist | bindings | packages | sid | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|test|test-all|lint|dist|bindings|packages|sid|ci" >&2 && exit 2 ;;
+run | test | test-all | bench | lint | dist | bindings | packages | sid | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|test|test-all|bench|lint|dist|bindings|packages|sid|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

@@ -1,0 +1,58 @@
+/* Runs the benchmarks of peers.py in the environment that `make bench` has made, and reports them. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "bench/bench.h"
+
+int bench_role_peers(int argc, char **argv) {
+  (void)argc;
+  const char *python = BENCH_BUILD "/venv/bin/python";
+  execl(python, python, BENCH_PEERS, argv[0], argv[1], (char *)NULL);
+  bench_die(python, "it cannot be started: run make bench, which creates it");
+}
+
+static void report(char *line) {
+  enum { FIGURE, OURS, BASELINE, UNIT, AIM, FIELDS };
+  char *field[FIELDS], *kind = NULL;
+  for (int i = 0; i < FIELDS; i++)
+    if (!(field[i] = strsep(&line, "\t")))
+      bench_die("peers.py", "a line has too few fields");
+  double aim = strtod(field[AIM] + strlen(">="), &kind);
+  (strstr(kind, "absolute") ? bench_absolute : bench_ratio)(
+      field[FIGURE], strtod(field[OURS], NULL), strtod(field[BASELINE], NULL), field[UNIT],
+      field[AIM][0] == '>' ? BENCH_AT_LEAST : BENCH_AT_MOST, aim);
+}
+
+static void run(const char *name) {
+  char line[256];
+  int fd, pid = bench_spawn(&fd, "peers", name, bench_path(""));
+  FILE *figures = fdopen(fd, "r");
+  if (!figures)
+    bench_die("peers.py", "its output cannot be read");
+  while (fgets(line, sizeof line, figures))
+    report(line);
+  (void)fclose(figures);
+  bench_wait(pid);
+}
+
+void bench_python_idle(void) {
+  run("idle");
+}
+
+void bench_python_request(void) {
+  run("request");
+}
+
+void bench_python_enqueue(void) {
+  run("enqueue");
+}
+
+void bench_python_worker(void) {
+  run("worker");
+}
+
+void bench_python_fairness(void) {
+  run("fairness");
+}
