@@ -1,0 +1,65 @@
+"""The subcommand `worker`."""
+
+import argparse
+import importlib
+import logging
+import os
+import sqlite3
+import sys
+from contextlib import closing
+from functools import partial
+
+from .. import _supervisor
+from .._child import Child, configure_logging
+from .._supervisor import declare_when_available, supervise
+from .._tasks import Tasks, _TaskWorker
+from . import UsageError
+
+_log = logging.getLogger("sqlite_msg")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = "Run tasks in supervised processes. SIGTERM or Ctrl-C lets running jobs finish."
+    parser.add_argument("tasks", metavar="MODULE:NAME", help="the Tasks object, such as shop:tasks")
+    _supervisor.add_arguments(parser)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    sys.path.insert(0, os.getcwd())  # A console script does not look there by itself.
+    tasks = _import_tasks(arguments.tasks)
+    configure_logging()
+    try:
+        declare_when_available(partial(_declare, tasks), arguments.burst)
+    except sqlite3.Error as error:
+        raise UsageError(f"{tasks.path}: {error}") from error
+    names = ", ".join(task.name for task in tasks._tasks.values())
+    _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
+    work = partial(_work, arguments.tasks)
+    return supervise(work, tasks.connect, processes=arguments.processes, burst=arguments.burst)
+
+
+def _declare(tasks: Tasks) -> None:
+    with closing(tasks.connect()) as db:
+        tasks._declare(db)
+
+
+def _work(reference: str, child: Child) -> None:
+    tasks = _import_tasks(reference)
+    with closing(tasks.connect()) as db:
+        child.run(_TaskWorker(tasks, db))
+
+
+def _import_tasks(reference: str) -> Tasks:
+    module_name, _, name = reference.partition(":")
+    if not all(part.isidentifier() for part in (*module_name.split("."), name)):
+        raise UsageError(f"{reference!r} is not MODULE:NAME. For tasks in shop.py, write shop:tasks.")
+    try:
+        module = importlib.import_module(module_name)
+    except ModuleNotFoundError as error:
+        if not f"{module_name}.".startswith(f"{error.name}."):
+            raise  # The application's own import failed, and the traceback shows where.
+        raise UsageError(f"{error}. Start the command in its folder, or set PYTHONPATH.") from None
+    tasks = getattr(module, name, None)
+    if not isinstance(tasks, Tasks):
+        raise UsageError(f"The module {module_name} has no sqlite_msg.Tasks named {name!r}.")
+    return tasks
