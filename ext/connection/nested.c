@@ -19,6 +19,7 @@ static const char *const SQL[MSG_NESTED_COUNT] = {
     [MSG_NESTED_PROBE] = "SELECT 1",
     [MSG_NESTED_TEMP] = "SELECT 1 FROM temp.sqlite_schema LIMIT 1",
     [MSG_NESTED_EACH] = "SELECT key, type, value FROM json_each(?1)",
+    [MSG_NESTED_INNER] = "SELECT key, type, value FROM json_each(?1)",
     [MSG_NESTED_NUL] = OWN_NULS,
     [MSG_NESTED_TYPE] = "SELECT json_type(?1)",
     [MSG_NESTED_QUOTE] = "SELECT json_quote(?1)",
@@ -113,6 +114,8 @@ static int prepare_fixed(msg_connection *c, enum msg_nested_sql which, sqlite3_s
 
 int msg_nested_take(msg_connection *c, enum msg_nested_sql which, sqlite3_stmt **out,
                     msg_err *err) {
+  if (which == MSG_NESTED_EACH && c->nested.fixed[which].busy)
+    which = MSG_NESTED_INNER;
   msg_kept *kept = &c->nested.fixed[which];
   if (kept->busy)
     return prepare_fixed(c, which, out, err);

@@ -17,6 +17,7 @@ enum msg_nested_sql {
   MSG_NESTED_TEMP,  /* reads temp */
   /* on the scratch connection */
   MSG_NESTED_EACH,   /* key, type, value of json_each(?1) */
+  MSG_NESTED_INNER,  /* The same for an element, while MSG_NESTED_EACH walks its container. */
   MSG_NESTED_NUL,    /* escaped NULs of ?1 itself: in keys and texts, but for a member "value" */
   MSG_NESTED_TYPE,   /* json_type of ?1, NULL if malformed */
   MSG_NESTED_QUOTE,  /* json_quote(?1) */
