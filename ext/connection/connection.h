@@ -41,6 +41,10 @@ typedef struct msg_opened {
   struct msg_unfinished *unfinished; /* owned; see transaction/unfinished.h */
   unsigned readers; /* cursors of tables that read through session: until they are closed the
                           * node stays; msg_connection_close_node is MSG_MISUSE */
+  struct {          /* These belong to worker/yield.c. The times are monotonic. */
+    int64_t asked_at_ms, shared_until_ms;
+    int64_t data_version; /* It is 0 until it has been read. */
+  } yield;
 } msg_opened;
 
 /* How a store is reached from a target text; msg_ext.c has the table. */

@@ -43,6 +43,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_status", 2, 2, DIRECT | GIVES_JSON, 0, msg_run_status},
     {"msg_work", 2, 3, DIRECT, 0, msg_run_work},
     {"msg_serve", 2, 3, DIRECT, 0, msg_run_serve},
+    {"msg_yield_ms", 1, 1, DIRECT, 0, msg_run_yield_ms},
     {"msg_answers", 1, 3, DIRECT | GIVES_JSON, 0, msg_run_answers},
     {"msg_listen", 1, 2, 0, 0, msg_run_listen},
     {"msg_unlisten", 1, 1, 0, 0, msg_run_unlisten},

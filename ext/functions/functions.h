@@ -63,6 +63,7 @@ int msg_run_status(msg_invocation *in, msg_err *err);
 /* work.c */
 int msg_run_work(msg_invocation *in, msg_err *err);
 int msg_run_serve(msg_invocation *in, msg_err *err);
+int msg_run_yield_ms(msg_invocation *in, msg_err *err);
 /* topics.c */
 int msg_run_listen(msg_invocation *in, msg_err *err);
 int msg_run_unlisten(msg_invocation *in, msg_err *err);

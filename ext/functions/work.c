@@ -8,13 +8,10 @@
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/worker/batch.h"
+#include "ext/worker/yield.h"
 #include "model/coerce.h"
 
-enum {
-  OUTAGE_PAUSE_MS = 90,
-  YIELD_PERIOD_MS = 2000,
-  YIELD_MS = 110, /* SQLite's busy handler sleeps for up to 100 ms between its attempts. */
-};
+enum { OUTAGE_PAUSE_MS = 90 };
 
 enum option { MAX, IDLE_MS, BATCH, LEASE_MS, OPTIONS };
 static const struct {
@@ -33,7 +30,6 @@ struct loop {
   bool jobs_first;
   bool was_idle;         /* A receive has found nothing since the last batch. */
   int64_t busy_since_ms; /* monotonic */
-  int64_t period;        /* The yield period in which the last batch ended. */
 };
 
 static int read_option(void *arg, const char *key, const msg_value *v, bool is_bool, msg_err *err) {
@@ -69,17 +65,14 @@ static int note_idle(void *arg, msg_err *err) {
   return MSG_OK;
 }
 
-/* SQLite does not queue the connections that wait for a lock, so a worker with a backlog would keep
- * them out until they time out. It pauses by the clock, and thus together with other workers. */
 static void yield_to_other_connections(struct loop *l, int64_t batch_began_ms) {
-  int64_t now_ms = msg_clock_mono_ms();
   if (l->was_idle)
     l->busy_since_ms = batch_began_ms;
   l->was_idle = false;
-  int64_t period = now_ms / YIELD_PERIOD_MS;
-  if (period != l->period && now_ms - l->busy_since_ms >= YIELD_PERIOD_MS / 2)
-    msg_clock_sleep_ms(YIELD_MS);
-  l->period = period;
+  int64_t busy_ms = msg_clock_mono_ms() - l->busy_since_ms;
+  int64_t pause_ms = msg_worker_yield_ms(l->worker.c, l->worker.o, busy_ms);
+  if (pause_ms > 0)
+    msg_clock_sleep_ms(pause_ms);
 }
 
 static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out, msg_err *err) {
@@ -194,4 +187,17 @@ int msg_run_work(msg_invocation *in, msg_err *err) {
 
 int msg_run_serve(msg_invocation *in, msg_err *err) {
   return run(in, true, err);
+}
+
+int msg_run_yield_ms(msg_invocation *in, msg_err *err) {
+  msg_opened *o;
+  int64_t busy_ms = 0;
+  int rc = msg_in_int(in, 0, "busy_ms", 0, INT64_MAX, &busy_ms, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_connection_node(in->c, NULL, &o, err);
+  if (rc != MSG_OK)
+    return rc;
+  sqlite3_result_int64(in->ctx, msg_worker_yield_ms(in->c, o, busy_ms));
+  return MSG_OK;
 }

@@ -1,0 +1,15 @@
+/* yield.h - when a worker with a backlog leaves the file's write lock to other connections.
+ *
+ * SQLite does not queue the connections that wait for a lock. They poll, and a worker that begins
+ * its next transaction at once would keep them out until they time out. Workers therefore pause by
+ * the monotonic clock, which makes all workers of a machine pause together. */
+#ifndef MSG_EXT_WORKER_YIELD_H
+#define MSG_EXT_WORKER_YIELD_H
+
+#include "ext/connection/connection.h"
+
+/** Return how long a worker should pause before its next transaction. `busy_ms` is the time since
+ *  it last had to wait for a job. Inside a transaction the result is 0. */
+int64_t msg_worker_yield_ms(msg_connection *c, msg_opened *o, int64_t busy_ms);
+
+#endif
