@@ -1,0 +1,124 @@
+"""Opening a queue for an operator, and running statements with errors that can be shown."""
+
+import os
+import re
+import sqlite3
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from .._connection import load
+
+Row = dict[str, Any]
+
+_URL = re.compile(r"mongodb(\+srv)?://[^\s…]\S*", re.IGNORECASE)
+
+
+class AdminError(Exception):
+    """A failure that one line explains. The line never contains a connection string."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(" ".join(redact(message).splitlines()))
+
+
+def redact(text: str) -> str:
+    """Replace the connection strings in a text."""
+    return _URL.sub("MongoDB", text)
+
+
+class Database:
+    """A connection to one queue, for one thread. Opening is cheap, so a server opens one per request.
+
+    file: an existing database file. A MongoDB URL or `env:NAME` may take its place, without an outbox.
+    target and settings: as for load(). Without a target, MSG_TARGET and MSG_OPTIONS apply.
+    write: without it, neither the file nor the server is changed, and the node is no participant.
+    """
+
+    def __init__(
+        self,
+        file: str | os.PathLike[str],
+        target: str | None = None,
+        settings: Mapping[str, object] | None = None,
+        *,
+        write: bool = False,
+    ) -> None:
+        file = os.fspath(file)
+        if "://" in file or file.startswith("env:"):
+            if target is not None:
+                raise AdminError("The target is given twice. Give a file with the target, or only the target.")
+            self.name, uri, target = "MongoDB", ":memory:", file
+        else:
+            # A mistyped URL may hold a password, so a name with "user:password@" is not repeated.
+            self.name = file if os.path.exists(file) else re.sub(r"(?s):.*@", ":…@", file)
+            if not os.path.isfile(file):
+                raise AdminError(f"{self.name}: {'This is not a' if os.path.exists(file) else 'No such'} file.")
+            uri = f"{Path(file).absolute().as_uri()}?mode={'rw' if write else 'ro'}"
+        self.write = write
+        with self.errors():
+            self.connection = sqlite3.connect(uri, uri=True, isolation_level=None)
+        try:
+            self._load(target, dict(settings or {}))
+        except BaseException:
+            self.close()
+            raise
+
+    def _load(self, target: str | None, settings: dict[str, Any]) -> None:
+        self.connection.text_factory = lambda data: data.decode(errors="surrogateescape")
+        self.value("SELECT count(*) FROM sqlite_master")  # This fails if the file is no database.
+        with self.errors():
+            load(self.connection, target, **(settings if self.write else {**settings, "read_only": True}))
+        self.queue: str = self.value("SELECT msg_config('queue')")
+
+    def __enter__(self) -> "Database":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self.connection.close()
+
+    @contextmanager
+    def errors(self) -> Iterator[None]:
+        """Turn the errors of SQLite and of the extension into AdminError."""
+        try:
+            yield
+        except (sqlite3.Error, OverflowError) as error:
+            raise AdminError(f"{self.name}: {str(error).removeprefix('msg: ')}") from None
+        except UnicodeError:
+            raise AdminError("A name or value is not valid UTF-8.") from None
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Commit the statements of the body together, or none of them."""
+        self.change("BEGIN IMMEDIATE")
+        try:
+            yield
+            self.change("COMMIT")
+        finally:
+            if self.connection.in_transaction:
+                self.connection.rollback()
+
+    def stream(self, sql: str, *parameters: object) -> Generator[Row, None, None]:
+        """Yield the rows of a query. The read transaction lasts until the generator ends or is closed."""
+        with self.errors(), closing(self.connection.execute(sql, parameters)) as cursor:
+            names = [column[0] for column in cursor.description]
+            for row in cursor:
+                yield dict(zip(names, row))
+
+    def rows(self, sql: str, *parameters: object) -> list[Row]:
+        return list(self.stream(sql, *parameters))
+
+    def value(self, sql: str, *parameters: object) -> Any:
+        """Return the first column of the first row, or None."""
+        with self.errors():
+            rows = self.connection.execute(sql, parameters).fetchall()
+        return rows[0][0] if rows else None
+
+    def change(self, sql: str, *parameters: object) -> int:
+        """Run a statement that writes, and return the number of its rows."""
+        if not self.write:
+            raise AdminError(f"{self.name} is open read-only.")
+        with self.errors():
+            return self.connection.execute(sql, parameters).rowcount

@@ -1,0 +1,114 @@
+"""Times, durations and values as an operator reads and types them."""
+
+import base64
+import math
+import re
+import time
+from datetime import datetime
+from typing import Any
+
+from .._options import duration_ms
+from .database import AdminError
+
+_UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000))
+# These are the control characters, line separators, overrides of the text's direction, and undecoded bytes.
+_UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_ESCAPES = {"\n": r"\n", "\r": r"\r", "\t": r"\t"}
+
+
+def now_ms() -> int:
+    return round(time.time() * 1000)
+
+
+def format_time(ms: float | None) -> str:
+    """Return the local time, such as '2030-01-31 09:00:00', or '' for None."""
+    if ms is None:
+        return ""
+    try:
+        return datetime.fromtimestamp(ms / 1000).isoformat(" ", "seconds")
+    except (OverflowError, OSError, ValueError):
+        return str(ms)
+
+
+def format_duration(ms: float | None) -> str:
+    """Return the two largest units, such as '250ms', '1.5s', '3m 20s' or '2d', or '' for None."""
+    if ms is None:
+        return ""
+    if ms < 1000:
+        return f"{int(ms)}ms"
+    if ms < 60_000:
+        return f"{ms // 100 / 10:g}s" if ms < 10_000 else f"{int(ms // 1000)}s"
+    i = next(i for i, (_, size) in enumerate(_UNITS) if ms >= size)
+    (unit, size), (small_unit, small_size) = _UNITS[i : i + 2]
+    rest = int(ms % size // small_size)
+    return f"{int(ms // size)}{unit}" + (f" {rest}{small_unit}" if rest else "")
+
+
+def format_ago(ms: float | None) -> str:
+    """Return a time relative to now, such as '3m 20s ago' or 'in 2h', or '' for None."""
+    if ms is None:
+        return ""
+    age = now_ms() - ms
+    if abs(age) < 1000:
+        return "now"
+    return f"{format_duration(age)} ago" if age > 0 else f"in {format_duration(-age)}"
+
+
+def printable(text: str, *, multiline: bool = False) -> str:
+    """Show control characters and bytes that are not UTF-8 as escapes. `multiline` keeps newlines and tabs."""
+
+    def escape(match: re.Match[str]) -> str:
+        character, code = match[0], ord(match[0])
+        if multiline and character in "\n\t":
+            return character
+        if code < 0x100 or 0xDC80 <= code <= 0xDCFF:
+            return _ESCAPES.get(character, f"\\x{code & 0xFF:02x}")
+        return f"\\u{code:04x}"
+
+    return _UNPRINTABLE.sub(escape, text.replace("\r\n", "\n") if multiline else text)
+
+
+def format_value(value: object, limit: int | None = None, *, multiline: bool = False) -> str:
+    """Return any SQL value as printable text, cut to `limit` characters. HTML still has to escape it."""
+    if value is None:
+        return ""
+    if isinstance(value, bytes):
+        text = f"x'{value[:limit].hex()}'"
+    else:
+        text = printable(str(value)[: None if limit is None else limit + 1], multiline=multiline)
+    return text if limit is None or len(text) <= limit else text[: limit - 1] + "…"
+
+
+def json_value(value: object) -> Any:
+    """Return rows or a value in a form that is valid JSON. A blob becomes {"$binary": base64}, as in SQL."""
+    if isinstance(value, dict):
+        return {name: json_value(each) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [json_value(each) for each in value]
+    if isinstance(value, bytes):
+        return {"$binary": base64.b64encode(value).decode()}
+    if isinstance(value, str):
+        return re.sub("[\ud800-\udfff]", "\ufffd", value)
+    return str(value) if isinstance(value, float) and not math.isfinite(value) else value
+
+
+def parse_duration(text: str) -> int:
+    """Return the milliseconds of a duration with units, such as '90s' or '1d'."""
+    try:
+        if not text.strip().isdigit():
+            return duration_ms("duration", text)
+    except (ValueError, OverflowError):
+        pass
+    raise AdminError(f"{text[:80]!r} is not a duration. Give one such as 30s, 15m, 2h or 1d.")
+
+
+def parse_time(text: str) -> int:
+    """Return the time that is a duration such as '1d' ago, or that of an ISO date, in local time by default."""
+    try:
+        if re.match(r"\s*\d{4}-", text):
+            return round(datetime.fromisoformat(re.sub("[Zz]$", "+00:00", text.strip())).timestamp() * 1000)
+        return now_ms() - parse_duration(text)
+    except (AdminError, ValueError, OverflowError, OSError):
+        raise AdminError(
+            f"{text[:80]!r} is not a time. Give a duration such as 15m or 1d, or a date such as 2030-01-31 09:00."
+        ) from None

@@ -1,0 +1,245 @@
+"""The lists that can be long: jobs, runs, dead letters and sets. A page costs the same at any depth."""
+
+import json
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, replace
+from itertools import islice
+
+from .._results import status
+from .database import AdminError, Database, Row
+
+STATES = ("ready", "delayed", "claimed", "blocked", "dead")
+OUTCOMES = ("done", "failed", "lost", "dead", "cancelled")
+# A page stops after this many rows that no index could rule out, and its `next` continues the search.
+SEARCH_LIMIT = 20_000
+DEAD_LETTER_LIMIT = 10_000
+
+_JOB_COLUMNS = (
+    'attempts, priority, timestamp AS sent_at, deliver_at, owner, since, until, key, "group", part_of, wait_for, seq'
+)
+_RUN_COLUMNS = "attempt, node, sent_at, started_at, finished_at, finished_at - started_at AS duration_ms"
+_INT64_MAX = 2**63 - 1
+
+
+@dataclass(frozen=True)
+class Filter:
+    """A choice of jobs or runs. Every field that is set must match."""
+
+    ids: Sequence[str] | None = None
+    topic: str | None = None  # A name, a GLOB pattern or a /regular expression/.
+    state: str | None = None  # One of STATES for jobs, and one of OUTCOMES for runs.
+    since: int | None = None  # Jobs that were sent, or runs that finished, at this time or later.
+    until: int | None = None  # The same, before this time.
+    error: str | None = None  # The whole text of the last error. '' selects those without one.
+    part_of: str | None = None  # These two select the members of a set and its waiting jobs, but no runs.
+    wait_for: str | None = None
+
+
+EVERYTHING = Filter()
+
+
+@dataclass(frozen=True)
+class Page:
+    """Rows, and the `after` of the next page or None. A short or empty page can have a next one."""
+
+    rows: list[Row]
+    next: str | None = None
+
+
+@dataclass(frozen=True)
+class DeadLetters:
+    """Groups of dead letters, largest first. Unless `complete`, they cover only the newest `counted`."""
+
+    groups: list[Row]
+    counted: int
+    complete: bool
+
+
+def is_pattern(topic: str) -> bool:
+    return bool(re.search(r"[*?\[]|^/.+/$", topic))
+
+
+def matching(db: Database, pattern: str, topics: Sequence[str]) -> list[str]:
+    """Return the topics that a name or pattern selects."""
+    if len(pattern) > 2 and pattern[0] == pattern[-1] == "/":
+        try:
+            return [topic for topic in topics if re.search(pattern[1:-1], topic)]
+        except re.error as error:
+            raise AdminError(f"{pattern} is not a regular expression: {error}.") from None
+    found = db.rows("SELECT value FROM json_each(?) WHERE value GLOB ?", json.dumps(topics), pattern)
+    return [row["value"] for row in found]
+
+
+def jobs(
+    db: Database, which: Filter = EVERYTHING, *, after: str | None = None, limit: int = 50, cut: int | None = None
+) -> Page:
+    """Return unfinished and dead jobs, newest first. `cut` shortens values and errors to that length."""
+    columns = f"topic, state, {_cut('value', cut)}, {_cut('reason', cut, 'error')}, {_JOB_COLUMNS}"
+    return job_page(db, which, columns, after, limit)
+
+
+def job_page(
+    db: Database, which: Filter, columns: str, after: str | None, limit: int, states: Sequence[str] = ()
+) -> Page:
+    """Return a page with `id` and these columns, which must include `seq`. `states` apply if the filter has none."""
+    terms, parameters = _terms(which, "timestamp")
+    if which.state is not None:
+        states = [_one_of("state", which.state, STATES)]
+    if states:
+        terms.append(f"state IN ({', '.join('?' * len(states))})")
+        parameters += states
+    for column, name in (("part_of", which.part_of), ("wait_for", which.wait_for)):
+        if name is not None:
+            terms.append(f"{column} = ?")
+            parameters.append(name)
+    if which.topic is not None and is_pattern(which.topic):
+        known = [row["topic"] for row in db.rows("SELECT topic FROM msg_topics")]
+        terms.append("topic IN (SELECT value FROM json_each(?))")
+        parameters.append(json.dumps(matching(db, which.topic, known)))
+    # On MongoDB two jobs can have the same seq, and then come in the order of their ids.
+    seq, last_id = _position(after)
+    sql = (
+        f"SELECT id, {columns}, (? IS NULL OR coalesce(reason, '') = ?) AS matches FROM msg_jobs"
+        f" WHERE {' AND '.join(terms)} AND seq <= ? ORDER BY seq DESC"
+    )
+    with closing(db.stream(sql, which.error, which.error, *parameters, seq)) as rows:
+        unseen = (row for row in rows if (row["seq"], row["id"]) < (seq, last_id))
+        return _page(((f"{row['seq']}-{row['id']}", row) for row in unseen), limit)
+
+
+def runs(
+    db: Database, which: Filter = EVERYTHING, *, after: str | None = None, limit: int = 50, cut: int | None = None
+) -> Page:
+    """Return attempts that have ended, newest first. `cut` shortens values, results and errors to that length."""
+    terms, parameters = _terms(which, "finished_at")
+    if which.state is not None:
+        terms.append("outcome = ?")
+        parameters.append(_one_of("outcome", which.state, OUTCOMES))
+    finished_at, seen = _position(after)
+    texts = ", ".join(_cut(column, cut) for column in ("value", "result", "error"))
+    sql = (
+        f"SELECT id, topic, outcome, {texts}, {_RUN_COLUMNS}, (? IS NULL OR coalesce(error, '') = ?) AS matches"
+        f" FROM msg_runs WHERE finished_at <= ? AND {' AND '.join(terms)} ORDER BY finished_at DESC"
+    )
+    pattern = which.topic if which.topic is not None and is_pattern(which.topic) else None
+    wanted: dict[str, bool] = {}
+
+    def positioned(rows: Iterator[Row]) -> Iterator[tuple[str, Row]]:
+        """A position is a time, and the number of runs of that millisecond that were read."""
+        time, count = None, 0
+        for row in rows:
+            time, count = row["finished_at"], count + 1 if row["finished_at"] == time else 1
+            if pattern is not None:
+                if row["topic"] not in wanted:
+                    wanted[row["topic"]] = bool(matching(db, pattern, [row["topic"]]))
+                row["matches"] &= wanted[row["topic"]]
+            if time != finished_at or count > int(seen, 16):
+                yield f"{time}-{count:x}", row
+
+    with closing(db.stream(sql, which.error, which.error, finished_at, *parameters)) as rows:
+        return _page(positioned(rows), limit)
+
+
+def job(db: Database, id: str) -> Row | None:
+    """Return one job, finished or not, or None if its id is unknown.
+
+    It has the keys of msg_status and of jobs(), and `runs`, oldest first, each with its `detail`.
+    """
+    id = _job_id(id)
+    with db.errors():
+        found = status(db.connection, id)
+    attempts = db.rows(
+        f"SELECT topic, outcome, value, result, error, detail, {_RUN_COLUMNS} FROM msg_runs WHERE id = ?", id
+    )
+    live = db.rows(f"SELECT value, {_JOB_COLUMNS}, sender, max_attempts FROM msg_jobs WHERE id = ?", id)
+    if found is None and not attempts:
+        return None
+    last = attempts[-1] if attempts else {}
+    keys = "id topic state value attempts sent_at result result_type truncated error detail node started_at"
+    keys += " finished_at priority deliver_at owner since until key group part_of wait_for seq sender max_attempts"
+    known = {"id": id, "state": "gone", "attempts": last.get("attempt"), **last, **(found or {}), **(live or [{}])[0]}
+    return {**{key: known.get(key) for key in keys.split()}, "runs": attempts}
+
+
+def dead_letters(db: Database, which: Filter = EVERYTHING) -> DeadLetters:
+    """Group dead letters by topic and error. A group has `count`, `first_at`, `last_at` and its newest `id`."""
+    columns = "topic, coalesce(reason, '') AS error, timestamp, seq"
+    page = job_page(db, replace(which, state="dead"), columns, None, DEAD_LETTER_LIMIT)
+    groups: dict[tuple[str, str], Row] = {}
+    for row in page.rows:
+        topic, error, sent_at = row["topic"], row["error"], row["timestamp"]
+        group = groups.setdefault(
+            (topic, error),
+            {"topic": topic, "error": error, "count": 0, "first_at": sent_at, "last_at": sent_at, "id": row["id"]},
+        )
+        group["count"] += 1
+        group["first_at"], group["last_at"] = min(group["first_at"], sent_at), max(group["last_at"], sent_at)
+    return DeadLetters(sorted(groups.values(), key=lambda group: -group["count"]), len(page.rows), page.next is None)
+
+
+def sets(db: Database, *, after: str | None = None, limit: int = 50) -> Page:
+    """Return sets by name, with their `unfinished` and `dead` members. Finished members leave no trace."""
+    rows = db.rows(
+        "SELECT name, unfinished, dead, waiting, holds FROM msg_sets WHERE name > ? ORDER BY name LIMIT ?",
+        after or "",
+        limit + 1,
+    )
+    return Page(rows[:limit], rows[limit - 1]["name"] if len(rows) > limit else None)
+
+
+def _page(positioned: Iterator[tuple[str, Row]], limit: int) -> Page:
+    rows: list[Row] = []
+    last, read = None, 0
+    for position, row in islice(positioned, limit + SEARCH_LIMIT):
+        if row.pop("matches"):
+            if len(rows) == limit:
+                return Page(rows, last)
+            rows.append(row)
+        last, read = position, read + 1
+    return Page(rows, last if read == limit + SEARCH_LIMIT else None)
+
+
+def _terms(which: Filter, time_column: str) -> tuple[list[str], list[object]]:
+    """Return the conditions that jobs and runs have in common."""
+    ids = None if which.ids is None else json.dumps([_job_id(id) for id in which.ids])
+    candidates = {
+        "id IN (SELECT value FROM json_each(?))": ids,
+        "topic = ?": None if which.topic is None or is_pattern(which.topic) else which.topic,
+        f"{time_column} >= ?": which.since,
+        f"{time_column} < ?": which.until,
+    }
+    terms = [term for term, value in candidates.items() if value is not None]
+    return ["1", *terms], [candidates[term] for term in terms]
+
+
+def _cut(column: str, length: int | None, name: str | None = None) -> str:
+    """Keep one character more than is shown, so that format_value() marks the value as cut."""
+    if length is None:
+        return f"{column} AS {name or column}"
+    return (
+        f"CASE WHEN length({column}) > {length + 1} AND typeof({column}) IN ('text', 'blob')"
+        f" THEN substr({column}, 1, {length + 1}) ELSE {column} END AS {name or column}"
+    )
+
+
+def _position(after: str | None) -> tuple[int, str]:
+    if not after:
+        return _INT64_MAX, "0"
+    match = re.fullmatch("([0-9]{1,18})-([0-9a-f]{1,24})", after)
+    if not match:
+        raise AdminError("The position in the list is not valid. Start again from the first page.")
+    return int(match[1]), match[2]
+
+
+def _job_id(text: str) -> str:
+    if not re.fullmatch("[0-9a-fA-F]{24}", text.strip()):
+        raise AdminError(f"{text[:80]!r} is not the id of a job, which has 24 hexadecimal digits.")
+    return text.strip().lower()
+
+
+def _one_of(name: str, value: str, allowed: Sequence[str]) -> str:
+    if value not in allowed:
+        raise AdminError(f"The {name} must be one of {', '.join(allowed)}, not {value[:80]!r}.")
+    return value

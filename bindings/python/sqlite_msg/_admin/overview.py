@@ -1,0 +1,143 @@
+"""The state of a queue as a whole: its topics, their samples, and the tables that stay short."""
+
+from collections import defaultdict
+
+from .database import Database, Row, redact
+from .formatting import now_ms
+from .listings import is_pattern
+from .pausing import policies, policy_of
+
+__all__ = ["policies"]
+
+RATE_WINDOW_MS = 60_000
+_COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")
+_EVENTS = ("sent", "acked", "dead_lettered")
+
+
+def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, points: int = 30) -> list[Row]:
+    """Return the topics that have messages, samples or a policy of their own, by name.
+
+    A row has the columns of msg_topics, `paused` by a policy, the name of that `policy`, and `samples` as
+    samples() gives them. `sent_per_s`, `acked_per_s`, `dead_lettered_per_s`, `wait_p50_ms` and `wait_p99_ms`
+    cover the last minute or the last sample, and are None without recent samples.
+    """
+    where, parameters = ("1", ()) if topic is None else ("topic = ?", (topic,))
+    counts = db.rows(f"SELECT topic, {', '.join(_COUNTS)}, oldest_age_ms FROM msg_topics WHERE {where}", *parameters)
+    series: defaultdict[str, list[Row]] = defaultdict(list)
+    for point in _points(db, topic, span_ms, points):
+        series[point.pop("topic")].append(point)
+    rules = {row["topic"]: row for row in policies(db)}
+    found = {row["topic"]: row for row in counts}
+    names = {*found, *series, *(name for name in rules if not is_pattern(name))} - {"*"} if topic is None else {topic}
+    rows = []
+    for name in sorted(names):
+        policy = policy_of(db, name) if rules else None
+        rows.append(
+            {
+                **found.get(name, {"topic": name, **dict.fromkeys(_COUNTS, 0), "oldest_age_ms": None}),
+                "paused": bool(rules.get(policy, {}).get("paused")),
+                "policy": policy,
+                **_recent(series[name]),
+                "samples": series[name],
+            }
+        )
+    return rows
+
+
+def samples(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000, points: int = 120) -> list[Row]:
+    """Return about `points` points of one topic or of all together, oldest first.
+
+    A point has `time`, `interval_ms`, the peaks of `depth`, `dead`, `oldest_age_ms`, `wait_p50_ms` and
+    `wait_p99_ms`, and the counts `sent`, `acked` and `dead_lettered`, each also with `_per_s`.
+    """
+    where, parameters = ("1", ()) if topic is None else ("topic = ?", (topic,))
+    sums = ", ".join(f"sum({column}) AS {column}" for column in ("depth", "dead", *_EVENTS))
+    peaks = ", ".join(f"max({c}) AS {c}" for c in ("interval_ms", "oldest_age_ms", "wait_p50_ms", "wait_p99_ms"))
+    source = f"(SELECT time, {sums}, {peaks} FROM msg_history WHERE time >= ? AND {where} GROUP BY time)"
+    sql = f"SELECT {_POINT} FROM {source} GROUP BY time / ? ORDER BY 1"
+    return db.rows(sql, now_ms() - span_ms, *parameters, max(1, span_ms // points))
+
+
+_POINT = ", ".join(
+    [
+        "max(time) AS time, sum(interval_ms) AS interval_ms",
+        *(f"max({c}) AS {c}" for c in ("depth", "dead", "oldest_age_ms", "wait_p50_ms", "wait_p99_ms")),
+        *(f"sum({c}) AS {c}, 1000.0 * sum({c}) / sum(interval_ms) AS {c}_per_s" for c in _EVENTS),
+    ]
+)
+
+
+def _points(db: Database, topic: str | None, span_ms: int, points: int) -> list[Row]:
+    where, parameters = ("1", ()) if topic is None else ("topic = ?", (topic,))
+    sql = f"SELECT topic, {_POINT} FROM msg_history WHERE time >= ? AND {where} GROUP BY time / ?, topic ORDER BY 2"
+    return db.rows(sql, now_ms() - span_ms, *parameters, max(1, span_ms // points))
+
+
+def _recent(series: list[Row]) -> Row:
+    """A monitor that samples less than once a minute is not late before two of its intervals have passed."""
+    now = now_ms()
+    recent = [p for p in series if p["interval_ms"] and now - p["time"] <= max(RATE_WINDOW_MS, 2 * p["interval_ms"])]
+    elapsed_ms = sum(point["interval_ms"] for point in recent)
+    rates = {f"{c}_per_s": 1000 * sum(p[c] for p in recent) / elapsed_ms if recent else None for c in _EVENTS}
+    waits = {c: max((p[c] for p in recent if p[c] is not None), default=None) for c in ("wait_p50_ms", "wait_p99_ms")}
+    return {**rates, **waits}
+
+
+def samples_are_on(db: Database) -> bool:
+    """Tell whether any sample is stored. msg_monitor() and msg_sample() record them."""
+    return db.value("SELECT 1 FROM msg_history LIMIT 1") is not None
+
+
+def history_is_on(db: Database) -> bool:
+    """Tell whether any policy has a keep_ms, so that jobs leave runs."""
+    return db.value("SELECT 1 FROM msg_policies WHERE keep_ms > 0 LIMIT 1") is not None
+
+
+def schedules(db: Database) -> list[Row]:
+    return db.rows("SELECT * FROM msg_schedules ORDER BY name")
+
+
+def workers(db: Database, *, limit: int = 1000) -> list[Row]:
+    """Return the participants, the live ones first, each with the number of jobs that it has `claimed`."""
+    claims = {
+        row["owner"]: row["n"] for row in db.rows("SELECT owner, count(*) AS n FROM msg_locks GROUP BY owner")
+    }
+    rows = db.rows("SELECT * FROM msg_participants ORDER BY alive DESC, last_seen DESC, node LIMIT ?", limit)
+    return [{**row, "claimed": claims.get(row["node"], 0)} for row in rows]
+
+
+def listeners(db: Database, *, limit: int = 1000) -> list[Row]:
+    return db.rows("SELECT node, pattern, match, backlog, missed FROM msg_listeners ORDER BY 1, 2 LIMIT ?", limit)
+
+
+def locks(db: Database, *, limit: int = 1000) -> list[Row]:
+    """Return claims, oldest first. Their tokens are left out, because a token can settle its job."""
+    return db.rows("SELECT id, topic, owner, since, until FROM msg_locks ORDER BY since, id LIMIT ?", limit)
+
+
+def named_locks(db: Database, *, limit: int = 1000) -> list[Row]:
+    return db.rows("SELECT * FROM msg_named_locks ORDER BY name LIMIT ?", limit)
+
+
+def lanes(db: Database, *, limit: int = 1000) -> list[Row]:
+    return db.rows("SELECT * FROM msg_lanes ORDER BY depth DESC, lane LIMIT ?", limit)
+
+
+def outbox(db: Database, *, limit: int = 1000) -> list[Row]:
+    """Return the oldest entries of the file's outbox."""
+    rows = db.rows("SELECT * FROM msg_pending LIMIT ?", limit)
+    return [{**row, "last_error": row["last_error"] and redact(row["last_error"])} for row in rows]
+
+
+def doctor(db: Database) -> list[Row]:
+    """Return the findings with `item`, `value`, `advice` and `warning`, the warnings first."""
+    rows = []
+    for row in db.rows("SELECT item, value, advice FROM msg_doctor"):
+        shown = {name: redact(text) if isinstance(text, str) else text for name, text in row.items()}
+        rows.append({**shown, "warning": row["advice"] is not None and row["item"] != "store version"})
+    return sorted(rows, key=lambda row: not row["warning"])
+
+
+def metrics(db: Database) -> str:
+    """Return Prometheus's text format."""
+    return str(db.value("SELECT msg_metrics()"))
