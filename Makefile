@@ -44,7 +44,7 @@ bench: deps-bench # ten minutes of figures beside their baselines; MSG_BENCH: al
 	@$(CONFIGURE) -DMSG_TESTS=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo
 	@cmake --build "$(BUILD)" --target msg bench
 	@packaging/venv.sh "$(BUILD)" huey==3.5.5 litequeue==0.9
-	@"$(BUILD)/bench/bench" $(MSG_BENCH)
+	@MONGOC_DISABLE_SHM=1 "$(BUILD)/bench/bench" $(MSG_BENCH)
 
 dist: # the wheel, the npm package, a .deb and a tarball, in dist/
 	@packaging/dist.sh

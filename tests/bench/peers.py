@@ -4,6 +4,8 @@
 """
 
 import multiprocessing
+import os
+import shutil
 import sqlite3
 import sys
 import threading
@@ -207,10 +209,11 @@ def bench_idle():
     report("until one of them starts a job : huey", ours[1], hueys[1], "ms", "<= 5 absolute")
 
 
-def write_p99_ms(name, fill, drain):
-    """Times an application's writes for 8 s while four processes drain. `fill` gives them a backlog."""
-    create(name, load=False).close()
-    fill(name)
+def write_p99_ms(backlog, drain):
+    """Times an application's writes for 8 s, while four processes drain a copy of the file `backlog`."""
+    name = "draining.db"
+    shutil.copy(FOLDER / backlog, FOLDER / name)
+    os.sync()
     with processes(BUSY_WORKERS, partial(drain, name)), closing(connect(name, load=False)) as db:
         times, end = [], time.monotonic() + 8
         while (start := time.monotonic()) < end:
@@ -223,10 +226,6 @@ def write_p99_ms(name, fill, drain):
 
 
 def bench_fairness():
-    def fill(name):
-        with closing(connect(name)) as db:
-            repeat(100, lambda: enqueue_together(db, 10000))
-
     def python_worker(batch, name, ready):
         worker = sqlite_msg.Worker(connect(name), "t", lambda job: None, idle_ms=0, batch=batch)
         ready()
@@ -237,21 +236,21 @@ def bench_fairness():
         ready()
         sqlite_msg.work(db, "t", "SELECT 1", batch=batch)
 
-    def fill_huey(name):
-        storage = open_huey(name).storage
-        repeat(300000, lambda: storage.enqueue(VALUE.encode()))
-        storage.close()
-
     def huey_worker(name, ready):
         storage = open_huey(name).storage
         ready()
         while storage.dequeue():
             pass
 
-    hueys = write_p99_ms("fairness-huey.db", fill_huey, huey_worker)
+    with closing(create("backlog.db")) as db:
+        repeat(150, lambda: enqueue_together(db, 10000))
+    create("backlog-huey.db", load=False).close()
+    with closing(open_huey("backlog-huey.db").storage) as storage:
+        repeat(300000, lambda: storage.enqueue(VALUE.encode()))
+    hueys = write_p99_ms("backlog-huey.db", huey_worker)
     for kind, drain in (("Worker", python_worker), ("msg_work", sql_worker)):
         for batch in (1, 100):
-            ours = write_p99_ms("fairness.db", fill, partial(drain, batch))
+            ours = write_p99_ms("backlog.db", partial(drain, batch))
             report(f"a write's p99 beside 4 {kind}, batch={batch} : huey", ours, hueys, "ms", "<= 50 absolute")
 
 
