@@ -115,13 +115,22 @@ static int release(msg_local_session *s, msg_patience *p, msg_err *err) {
   }
 }
 
+/* Creating the tables reads the schema first, after which a transaction could not wait for the
+ * lock. This pragma takes it without a table. At most it gives one free page back to the system. */
+static int lock_without_tables(msg_local_session *s, msg_err *err) {
+  if (sqlite3_txn_state(s->db, s->schema_raw) != SQLITE_TXN_NONE)
+    return MSG_OK;
+  int rc = msg_local_script(s, "PRAGMA @.incremental_vacuum(1)", s->what, err);
+  return rc == MSG_AUTH ? MSG_OK : rc; /* Many authorizers deny all pragmas. */
+}
+
 /* Takes the write lock by a statement that changes nothing. *missing: there is no store to lock. */
 static int lock(msg_local_session *s, bool *missing, msg_err *err) {
   int rc = run(s, "UPDATE @.msg_store SET version = version WHERE 0", err);
   if (rc != MSG_OK && s->vanished) {
     s->vanished = false;
     *missing = true;
-    return MSG_OK;
+    return lock_without_tables(s, err);
   }
   return rc;
 }
@@ -159,10 +168,8 @@ static bool host_writes(msg_local_session *s) {
 static int mark(msg_local_session *s, msg_err *err) {
   if (sqlite3_get_autocommit(s->db) || !host_writes(s))
     return MSG_OK;
-  return run(s,
-             "INSERT INTO @.msg_store(version, store_id) SELECT version, store_id FROM @.msg_store "
-             "WHERE 0",
-             err);
+  /* If it selected from msg_store, SQLite would open a temporary table for each call. */
+  return run(s, "INSERT INTO @.msg_store(version, store_id) SELECT NULL, NULL WHERE 0", err);
 }
 
 /* CREATE INDEX expires the statements that undo, and once memory has run out they cannot be made
@@ -180,7 +187,7 @@ static int make_schema(msg_local_session *s, msg_err *err) {
   return rc == MSG_OK ? ready : rc;
 }
 
-/* Under the write lock (or, where nothing is there, about to take it by the first CREATE). */
+/* The caller holds the write lock, unless an authorizer has left that to the first CREATE. */
 static int ensure_schema(msg_local_session *s, bool missing, msg_err *err) {
   enum msg_schema_state state = MSG_SCHEMA_NONE;
   int rc = missing ? MSG_OK : msg_local_schema_state(s, &state, err);
@@ -236,7 +243,8 @@ static int attempt_many(msg_local_session *s, msg_local_work work, void *arg, ms
                         msg_err *err) {
   bool open = false, missing = false;
   bool is_transaction = sqlite3_get_autocommit(s->db) != 0;
-  int rc = savepoint(s, is_transaction, &open, err);
+  bool in_statement = !nobody_writes(s->db) && host_writes(s); /* SQLite allows no savepoint. */
+  int rc = in_statement ? MSG_OK : savepoint(s, is_transaction, &open, err);
   if (rc != MSG_OK)
     return rc;
   if (!s->schema_known || sqlite3_txn_state(s->db, s->schema_raw) != SQLITE_TXN_WRITE)
