@@ -146,6 +146,8 @@ static bool host_writes(msg_connection *c) {
 }
 
 static bool allows_aside_local(msg_opened *o) {
+  if (o->sent_unannounced && rights_local(o, NULL) != MSG_OK)
+    return false; /* A first send has not asked the authorizer about all tables. */
   return sqlite3_db_readonly(o->host->db, o->schema) == 0 && o->all_rights && !o->query_only;
 }
 
@@ -253,7 +255,7 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
 static const msg_adapter ADAPTERS[] = {
     {"local", open_local, check_local, rights_local, host_writes, allows_aside_local, refusal_local,
      msg_local_participant_missing, bind_aside_local, close_local, msg_local_write_for,
-     msg_local_keep_leases, msg_local_prepare_commit},
+     msg_local_keep_leases, msg_local_prepare_commit, msg_local_defer_rights},
 #ifdef MSG_HAVE_MONGODB
     {.scheme = "mongodb", .open = open_mongo, .host_writes = host_writes},
     {.scheme = "mongodb+srv", .open = open_mongo, .host_writes = host_writes},
@@ -347,7 +349,8 @@ static int connect_host(sqlite3 *db, char **error) {
     return err.rc == MSG_NOMEM ? SQLITE_NOMEM : refuse(error, err.text);
   int rc = register_all(c);
   if (rc == SQLITE_OK) {
-    msg_import_watch(c, msg_temp_tables_preload(c));
+    c->preloaded = msg_temp_tables_preload(c);
+    msg_import_watch(c, c->preloaded);
     /* Clears the connection's error code, which would fail sqlite3_open for an auto extension. */
     sqlite3_exec(db, "", NULL, NULL, NULL);
   }

@@ -31,6 +31,8 @@ typedef struct msg_opened {
   bool aside_refused;                /* it cannot be had (no file, encrypted): not tried again */
   bool attached;                     /* msg_node_attach was called */
   bool announced;                    /* as participant, as far as this connection knows */
+  bool used;                         /* A call has been made. See msg_connection_is_new_sender. */
+  bool sent_unannounced;             /* Its only write was a first send. */
   bool rights_known;                 /* the authorizer could be asked */
   bool all_rights;                   /* it forbids us nothing, as far as that could be asked */
   bool query_only;                   /* PRAGMA query_only is on */
@@ -80,6 +82,8 @@ typedef struct msg_adapter {
   /** This is called with the node's session before the host commits a transaction that has a marker
    *  (outbox.h). An error fails the commit. May be NULL. */
   int (*before_commit)(msg_session *session, msg_err *err);
+  /** This replaces `rights` for a connection's first send. NULL: that send is like any other. */
+  int (*defer_rights)(msg_session *session, msg_err *err);
 } msg_adapter;
 
 /* ---- life ---- */

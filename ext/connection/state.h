@@ -21,6 +21,7 @@ struct msg_connection {
   int up;                  /* connected tables of ours, eponymous ones included */
   bool owner_up;           /* msg_owner is connected: statements may be kept */
   bool temp_up;            /* temp.msg_outbox is connected: the temp tables exist */
+  bool preloaded;          /* Loading has created the temp tables that receive. */
   uint64_t noisy;          /* hash of the last statement found unsafe for DDL */
   unsigned watches_import; /* see import.h */
   bool evicting;           /* msg_cache_sync is deleting rows, so triggers send no notices */

@@ -37,7 +37,9 @@ int msg_run_send(msg_invocation *in, msg_err *err) {
   msg_options_init(&s.options);
   int rc = read_arguments(in, 2, &s, err);
   if (rc == MSG_OK)
-    rc = msg_in_call(in, s.options.node, MSG_CALL_SEND, &s.o, &s.call, err);
+    rc = msg_connection_find_node(in->c, s.options.node, &s.o, err);
+  if (rc == MSG_OK)
+    rc = msg_connection_send_call(in->c, s.o, &s.call, err);
   if (rc == MSG_OK)
     rc = msg_dispatch_allow(in->c, s.o, &s.call, err);
   if (rc == MSG_OK)

@@ -7,6 +7,7 @@
 #include "engine/write/keep.h"
 #include "ext/connection/read_only.h"
 #include "ext/connection/state.h"
+#include "ext/connection/temp.h"
 #include "ext/transaction/aside.h"
 #include "ext/transaction/beside.h"
 #include "ext/transaction/dispatch.h"
@@ -203,6 +204,7 @@ static int announce(msg_connection *c, msg_opened *o, const msg_call *call, msg_
   int rc = msg_node_announce(o->node, &quiet, &own);
   if (rc == MSG_OK) {
     o->announced = true;
+    o->sent_unannounced = false;
     if (o->schema && quiet.session != o->aside && in_host_transaction(c, o))
       rc = msg_outbox_enter(c, o, announcement_undone, NULL, 0, &own);
   }
@@ -227,6 +229,7 @@ static void notice_reset(msg_opened *o, const msg_call *call) {
 /* Does the authorizer let us do what we say we do? What was kept under one that does not goes with
  * it: SQLite keeps it even when the authorizer is taken away. */
 int msg_connection_rights(msg_connection *c, msg_opened *o, msg_err *err) {
+  o->used = true;
   if (!o->adapter->rights)
     return MSG_OK;
   int rc = o->adapter->rights(o, err);
@@ -317,6 +320,33 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   out->offline = out->buffered && msg_channel_offline(o->channel);
   bool reads = kind == MSG_CALL_PEEK || kind == MSG_CALL_POLL;
   return msg_dispatch_prepare(c, o, reads ? MSG_CALL_READ : kind, out, err);
+}
+
+/* With the registry on, an answer may be refused unless its recipient is a participant. */
+bool msg_connection_is_new_sender(const msg_connection *c, const msg_opened *o) {
+  msg_settings settings;
+  if (o->used || !o->adapter->defer_rights || !c->preloaded || strcmp(o->schema, "main") != 0 ||
+      !msg_node_automatic(o->node) || o->read_only || o->concurrent ||
+      msg_node_settings(o->node, &settings, NULL) != MSG_OK)
+    return false;
+  bool registry = settings.registry_enabled;
+  msg_settings_clear(&settings);
+  return !registry;
+}
+
+int msg_connection_send_call(msg_connection *c, msg_opened *o, msg_call *out, msg_err *err) {
+  if (!msg_connection_is_new_sender(c, o)) {
+    int rc = msg_temp_tables_make(c, NULL, err);
+    return rc == MSG_OK ? msg_connection_call(c, o, MSG_CALL_SEND, out, err) : rc;
+  }
+  o->used = true;
+  int rc = o->adapter->defer_rights(o->session, err);
+  if (rc == MSG_BUSY) /* The schema is locked, and a full call knows how to wait for it. */
+    return msg_connection_call(c, o, MSG_CALL_SEND, out, err);
+  if (rc != MSG_OK)
+    return rc;
+  o->sent_unannounced = true;
+  return place(c, o, MSG_CALL_WRITE, out, err);
 }
 
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err) {

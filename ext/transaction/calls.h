@@ -21,6 +21,12 @@ enum msg_call_kind {
  *  snapshots, opens the aside for waits inside BEGIN. *out is valid until the verb returns. */
 int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *out,
                         msg_err *err);
+/** Tells whether a send would be the first call of a nameless local node. A web request often makes
+ *  no other, so that send leaves the announcement, the temp tables and most questions to the
+ *  authorizer to the next call. Closing the connection then writes nothing. */
+bool msg_connection_is_new_sender(const msg_connection *c, const msg_opened *o);
+/** Make the call for a send by a node from msg_connection_find_node. */
+int msg_connection_send_call(msg_connection *c, msg_opened *o, msg_call *out, msg_err *err);
 /** Ask the host's authorizer if its answers may have changed; a part of msg_connection_call.
  *  Errors: MSG_AUTH what it answers would go unnoticed. */
 int msg_connection_rights(msg_connection *c, msg_opened *o, msg_err *err);

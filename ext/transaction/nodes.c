@@ -273,12 +273,7 @@ static int check(msg_opened *o, msg_err *err) {
   return o->adapter->check ? o->adapter->check(o, err) : MSG_OK;
 }
 
-static int make_ready(msg_connection *c, msg_opened *o, msg_err *err) {
-  int rc = check(o, err);
-  return rc == MSG_OK ? msg_temp_tables_make(c, NULL, err) : rc;
-}
-
-int msg_connection_node(msg_connection *c, const char *name, msg_opened **out, msg_err *err) {
+int msg_connection_find_node(msg_connection *c, const char *name, msg_opened **out, msg_err *err) {
   msg_opened *o = NULL;
   int rc = msg_connection_check_fork(c, err);
   if (rc == MSG_OK)
@@ -288,10 +283,15 @@ int msg_connection_node(msg_connection *c, const char *name, msg_opened **out, m
   if (rc == MSG_OK)
     rc = name ? find_named(c, name, &o, err) : find_current(c, &o, err);
   if (rc == MSG_OK)
-    rc = make_ready(c, o, err);
+    rc = check(o, err);
   if (rc == MSG_OK)
     *out = o;
   return rc;
+}
+
+int msg_connection_node(msg_connection *c, const char *name, msg_opened **out, msg_err *err) {
+  int rc = msg_connection_find_node(c, name, out, err);
+  return rc == MSG_OK ? msg_temp_tables_make(c, NULL, err) : rc;
 }
 
 int msg_connection_again(msg_connection *c, msg_opened *o, msg_err *err) {
@@ -304,7 +304,8 @@ int msg_connection_again(msg_connection *c, msg_opened *o, msg_err *err) {
   if (!at)
     return msg_err_set(err, MSG_MISUSE,
                        "the node through which the row was read was closed: read it again");
-  return make_ready(c, o, err);
+  rc = check(o, err);
+  return rc == MSG_OK ? msg_temp_tables_make(c, NULL, err) : rc;
 }
 
 int msg_opened_actor(msg_opened *o, msg_settings *settings, msg_actor *out, msg_err *err) {

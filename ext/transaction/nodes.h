@@ -26,6 +26,8 @@ void msg_connection_refuse(msg_connection *c, const msg_opening *opening);
  *  that is safe. Errors: MSG_INVALID an unknown name, or one that is open on two stores or queues;
  *  MSG_MISUSE a closed node. */
 int msg_connection_node(msg_connection *c, const char *name, msg_opened **out, msg_err *err);
+/** This does the same, but creates no temp tables. */
+int msg_connection_find_node(msg_connection *c, const char *name, msg_opened **out, msg_err *err);
 /** The same for a node found before, which may be gone. Errors: MSG_MISUSE it was closed. */
 int msg_connection_again(msg_connection *c, msg_opened *o, msg_err *err);
 /** msg_close: NULL is the current node. *closed false: there was none. */

@@ -38,13 +38,13 @@ int msg_insert_send(msg_connection *c, const char *node, msg_options *o, int64_t
   msg_opened *opened;
   msg_call call;
   msg_oid id;
-  int rc = msg_connection_node(c, node ? node : o->node, &opened, err);
+  int rc = msg_connection_find_node(c, node ? node : o->node, &opened, err);
   if (rc == MSG_OK)
     rc = msg_node_fill(opened->node, &o->m, o, err);
   if (rc == MSG_OK && delete_at_ms != MSG_NEVER)
     rc = end_at(&o->m, delete_at_ms, err);
   if (rc == MSG_OK)
-    rc = msg_connection_call(c, opened, MSG_CALL_SEND, &call, err);
+    rc = msg_connection_send_call(c, opened, &call, err);
   return rc == MSG_OK ? msg_node_send(opened->node, &call, &o->m, &id, err) : rc;
 }
 

@@ -159,9 +159,15 @@ static int add_participant(void *arg, const msg_participant *p) {
 static int load_participants(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   int rc = begin(t, rows, &r, err);
-  return rc == MSG_OK ? r.call.session->ops->membership.presence_list(r.call.session,
-                                                                      add_participant, &r, err)
-                      : rc;
+  if (rc != MSG_OK)
+    return rc;
+  rc = r.call.session->ops->membership.presence_list(r.call.session, add_participant, &r, err);
+  if (rc != MSG_OK || !r.o->sent_unannounced)
+    return rc;
+  char layout[] = "local";
+  msg_participant self = msg_node_participant(r.o->node);
+  self.layout = layout;
+  return add_participant(&r, &self) == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
 static int withdraw_participant(msg_table *t, const char *key, msg_err *err) {

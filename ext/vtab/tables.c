@@ -76,7 +76,7 @@ int msg_table_begin_on(msg_table *t, const char *node) {
   msg_opened *o;
   int rc = msg_connection_node(t->c, node, &o, &err);
   msg_aside_yield(t->c);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && !msg_connection_is_new_sender(t->c, o))
     rc = msg_connection_rights(t->c, o, &err);
   if (rc == MSG_OK && !o->read_only)
     rc = msg_session_lock(o->session, &err);

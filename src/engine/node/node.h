@@ -110,6 +110,8 @@ int msg_node_configure(msg_node *node, const char *name, const msg_value *v, boo
 void msg_node_attach(msg_node *node);
 void msg_node_detach(msg_node *node);
 
+/** Returns the row that announces the node. Its texts are borrowed. */
+msg_participant msg_node_participant(const msg_node *node);
 /** Announce as participant. withdraw: on close; best effort, also after msg_node_shut. */
 int msg_node_announce(msg_node *node, msg_call *call, msg_err *err);
 int msg_node_withdraw(msg_node *node, msg_call *call, msg_err *err);

@@ -4,13 +4,9 @@
 #include "engine/node/follow.h"
 #include "engine/node/node_int.h"
 
-int msg_node_announce(msg_node *node, msg_call *call, msg_err *err) {
-  msg_use u;
-  int rc = msg_use_begin(&u, node, err);
-  if (rc != MSG_OK)
-    return rc;
-  char implementation[] = "sqlite-msg";
-  msg_participant me = {
+msg_participant msg_node_participant(const msg_node *node) {
+  static char implementation[] = "sqlite-msg";
+  return (msg_participant){
       .node = node->id,
       .host = (char *)msg_process_host(), /* the row is borrowed and only read */
       .implementation = implementation,
@@ -21,6 +17,14 @@ int msg_node_announce(msg_node *node, msg_call *call, msg_err *err) {
       .started_at_ms = node->opened_at_ms,
       .last_seen_ms = msg_clock_now_ms(),
   };
+}
+
+int msg_node_announce(msg_node *node, msg_call *call, msg_err *err) {
+  msg_use u;
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_participant me = msg_node_participant(node);
   rc = MSG_STORE(&u, msg_call_looks(call), membership.presence_put, &me, err);
   if (rc == MSG_OK && msg_store_has(node->store, MSG_CAP_TEND))
     msg_cursor_rouse(node->cursor, &u.policy->settings, msg_follow);

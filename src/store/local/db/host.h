@@ -57,6 +57,11 @@ typedef struct msg_rights {
  *  MSG_BUSY the schema cannot be read now. */
 int msg_local_rights(sqlite3 *db, const char *schema, msg_rights *out, msg_err *err);
 
+/** Use this instead of msg_local_rights before the first send of a session. It asks only about the
+ *  tables of a simple send, and the send asks about the others if it needs them. That lasts until
+ *  the next msg_local_unchanged. The errors are the same. */
+int msg_local_defer_rights(msg_session *lent, msg_err *err);
+
 /** Did SQLite keep what a lent session compiled, since the last call? Not after another authorizer
  *  was set, among other things. False at first, and after session_release. */
 bool msg_local_unchanged(msg_session *lent);

@@ -36,6 +36,9 @@ int msg_local_restore_sequence(msg_local_session *s, msg_err *err) {
     return MSG_OK;
   if (rc != MSG_OK || seq > 0)
     return rc;
+  rc = msg_local_require_rights(s, err);
+  if (rc != MSG_OK)
+    return rc;
   rc = msg_local_restore_version_row(s, err);
   if (rc != MSG_OK)
     return rc;

@@ -30,6 +30,7 @@ static const struct table {
      "queue,node,host,pid,process,implementation,layout,automatic,started_at,last_seen", 10},
 };
 #define TABLE_COUNT (sizeof TABLES / sizeof TABLES[0])
+#define SEND_TABLES 3 /* A simple send uses only the first three. */
 
 /* ---- one statement ---- */
 
@@ -91,11 +92,12 @@ static int ignored(const char *what, const char *table, msg_err *err) {
 }
 
 /* Every column of every table in one statement: one a table would take as many times as long. */
-static int check_reading(sqlite3 *db, const char *schema, msg_rights *out, msg_err *err) {
+static int check_reading(sqlite3 *db, const char *schema, size_t tables, msg_rights *out,
+                         msg_err *err) {
   struct program p;
   int columns = 0;
   sqlite3_str *sql = sqlite3_str_new(db);
-  for (size_t i = 0; i < TABLE_COUNT; i++) {
+  for (size_t i = 0; i < tables; i++) {
     sqlite3_str_appendf(sql, "%s\"%w\".%s", i ? " CROSS JOIN " : "EXPLAIN SELECT * FROM ", schema,
                         TABLES[i].name);
     columns += TABLES[i].n;
@@ -154,7 +156,7 @@ static int check_deleting(sqlite3 *db, const char *schema, const struct table *t
 
 int msg_local_rights(sqlite3 *db, const char *schema, msg_rights *out, msg_err *err) {
   *out = (msg_rights){.known = true, .all = true};
-  int rc = check_reading(db, schema, out, err);
+  int rc = check_reading(db, schema, TABLE_COUNT, out, err);
   if (rc == MSG_OK && !out->known)
     return check_making(db, schema, out, err);
   for (size_t i = 0; rc == MSG_OK && out->known && i < TABLE_COUNT; i++) {
@@ -163,4 +165,21 @@ int msg_local_rights(sqlite3 *db, const char *schema, msg_rights *out, msg_err *
       rc = check_deleting(db, schema, &TABLES[i], out, err);
   }
   return rc;
+}
+
+/* ---- a connection's first send ---- */
+
+int msg_local_defer_rights(msg_session *lent, msg_err *err) {
+  msg_local_session *s = (msg_local_session *)lent;
+  s->rights_deferred = true;
+  return check_reading(s->db, s->schema_raw, SEND_TABLES, &(msg_rights){0}, err);
+}
+
+int msg_local_require_rights(msg_local_session *s, msg_err *err) {
+  msg_rights rights;
+  return s->rights_deferred ? msg_local_rights(s->db, s->schema_raw, &rights, err) : MSG_OK;
+}
+
+int msg_local_check_insert(sqlite3_stmt *insert, const char *table, msg_err *err) {
+  return sqlite3_stmt_readonly(insert) ? ignored("inserting into table", table, err) : MSG_OK;
 }

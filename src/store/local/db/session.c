@@ -124,6 +124,10 @@ bool msg_local_unchanged(msg_session *lent) {
     return false;
   if (s->slot[at] && !is_expired(s->slot[at], true))
     return true;
+  if (!s->slot[at]) { /* What is kept so far was compiled under an unchecked authorizer. */
+    msg_local_session_release(lent);
+    s->rights_deferred = false;
+  }
   drop(s, at);
   if (msg_local_stmt(s, sql, &stmt, NULL) == MSG_OK)
     msg_local_done(s, stmt);

@@ -47,6 +47,7 @@ typedef struct msg_local_session {
   int64_t marks_left;         /* seen: marks until the next compaction of floors; 0 at first */
   int compactions;
   int64_t uncounted_at_ms; /* When a send last found that the file has no counters. */
+  bool rights_deferred;    /* See msg_local_defer_rights. */
   bool owns_transaction;   /* A call further up the stack runs msg_local_prepare_commit. */
   bool sets_changed;       /* `before_commit` has to run in this transaction. */
   int (*before_commit)(struct msg_local_session *s, bool for_host, msg_err *err);
@@ -142,6 +143,13 @@ int msg_local_lock(msg_local_session *s, const char *what, msg_err *err);
 /** The same without waiting for a lock. */
 int msg_local_try_write(msg_local_session *s, const char *what, bool many, msg_local_work work,
                         void *arg, msg_err *err);
+
+/* ---- rights.c ---- */
+/** Call this before a send does more than insert a message and its row in msg_store_ready. It runs
+ *  msg_local_rights if that was deferred. */
+int msg_local_require_rights(msg_local_session *s, msg_err *err);
+/** Fails with MSG_AUTH if the host's authorizer has made SQLite compile the INSERT to nothing. */
+int msg_local_check_insert(sqlite3_stmt *insert, const char *table, msg_err *err);
 
 /* ---- sweep.c ---- */
 /** Promote, return, bury or remove at most 256 rows that are due at `now` (all queues): delays

@@ -351,8 +351,10 @@ static int run_atomic_call(msg_local_session *s, void *arg, msg_err *err) {
 }
 
 int msg_local_atomically(msg_session *base, msg_atomic_fn fn, void *arg, msg_err *err) {
+  msg_local_session *s = (msg_local_session *)base;
   struct atomic_call call = {fn, arg};
-  return msg_local_write((msg_local_session *)base, "write", true, run_atomic_call, &call, err);
+  int rc = msg_local_require_rights(s, err);
+  return rc == MSG_OK ? msg_local_write(s, "write", true, run_atomic_call, &call, err) : rc;
 }
 
 bool msg_local_blocks_writers(msg_session *base) {

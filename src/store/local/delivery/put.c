@@ -155,7 +155,11 @@ static void bind_more(struct binder *b, const msg_message *m, enum msg_local_sta
 
 static int step_insert(msg_local_session *s, sqlite3_stmt *stmt, const char *id, msg_err *err) {
   bool row;
-  int rc = msg_local_step(s, stmt, &row, err), code = sqlite3_extended_errcode(s->db);
+  int rc = msg_local_check_insert(stmt, "msg_store_message", err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_local_step(s, stmt, &row, err);
+  int code = sqlite3_extended_errcode(s->db);
   if (rc != MSG_OK && (code & 0xFF) == SQLITE_CONSTRAINT &&
       strstr(sqlite3_errmsg(s->db), "msg_store_message.id"))
     return msg_err_native(err, MSG_EXISTS, MSG_DOMAIN_SQLITE, code,
@@ -254,6 +258,8 @@ static int insert_ready(msg_local_session *s, const msg_message *m, enum msg_loc
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql, &stmt, err, "ttiii", s->queue, m->topic, (int64_t)m->priority,
                            m->deliver_at_ms, INT64_C(0));
+  if (rc == MSG_OK)
+    rc = msg_local_check_insert(stmt, "msg_store_ready", err);
   if (rc == MSG_OK)
     rc = insert(s, m, state, err);
   if (rc != MSG_OK) {
@@ -478,6 +484,8 @@ int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   /* The sequence is read before the insert, so the write lock has to come first. */
   bool locked =
       !sqlite3_get_autocommit(s->db) && sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE;
-  bool many = !locked || n > 1 || first->key || needs_finish(first) || msg_message_uses_sets(first);
-  return msg_local_write(s, "send", many, put_work, &b, err);
+  bool simple = n == 1 && !first->key && !needs_finish(first) && !msg_message_uses_sets(first);
+  if (!simple && (rc = msg_local_require_rights(s, err)) != MSG_OK)
+    return rc;
+  return msg_local_write(s, "send", !locked || !simple, put_work, &b, err);
 }

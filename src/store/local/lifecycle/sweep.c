@@ -298,7 +298,9 @@ static int sweep_keys(msg_local_session *s, struct sweep *w, msg_err *err) {
 
 static int sweep_work(msg_local_session *s, void *arg, msg_err *err) {
   struct sweep *w = arg;
-  int rc = MSG_OK;
+  int rc = msg_local_require_rights(s, err);
+  if (rc != MSG_OK)
+    return rc;
   w->left = ROWS_MAX;
   w->moved = 0;
   if (w->due->sets) {
