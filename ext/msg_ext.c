@@ -56,12 +56,18 @@ static int enlist(void *connection, msg_err *err) {
   return msg_outbox_enlist(connection, ((msg_connection *)connection)->txn.buffer.n, err);
 }
 
+/* The marker would cost an INSERT into our tables a tenth more, so these report their commit. */
+static int follow_commit(void *connection, msg_err *err) {
+  return ((msg_connection *)connection)->table_reports_commit ? MSG_OK : enlist(connection, err);
+}
+
 static int lend(msg_connection *c, const char *schema, msg_opened *o, msg_err *err) {
   o->schema = msg_strdup(schema);
   o->host = msg_zalloc(sizeof *o->host);
   if (!o->schema || !o->host)
     return msg_err_nomem(err);
-  *o->host = (msg_host){msg_connection_db(c), o->schema, msg_nested_interrupted, c, enlist};
+  *o->host =
+      (msg_host){msg_connection_db(c), o->schema, msg_nested_interrupted, c, enlist, follow_commit};
   return MSG_OK;
 }
 
@@ -255,7 +261,7 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
 static const msg_adapter ADAPTERS[] = {
     {"local", open_local, check_local, rights_local, host_writes, allows_aside_local, refusal_local,
      msg_local_participant_missing, bind_aside_local, close_local, msg_local_write_for,
-     msg_local_keep_leases, msg_local_prepare_commit, msg_local_defer_rights},
+     msg_local_keep_leases, msg_local_prepare_commit, msg_local_committed, msg_local_defer_rights},
 #ifdef MSG_HAVE_MONGODB
     {.scheme = "mongodb", .open = open_mongo, .host_writes = host_writes},
     {.scheme = "mongodb+srv", .open = open_mongo, .host_writes = host_writes},

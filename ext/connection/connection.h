@@ -82,6 +82,8 @@ typedef struct msg_adapter {
   /** This is called with the node's session before the host commits a transaction that has a marker
    *  (outbox.h). An error fails the commit. May be NULL. */
   int (*before_commit)(msg_session *session, msg_err *err);
+  /** msg_table_commit calls this with the node's session after the host's commit. May be NULL. */
+  void (*after_commit)(msg_session *session);
   /** This replaces `rights` for a connection's first send. NULL: that send is like any other. */
   int (*defer_rights)(msg_session *session, msg_err *err);
 } msg_adapter;

@@ -25,6 +25,8 @@ struct msg_connection {
   uint64_t noisy;          /* hash of the last statement found unsafe for DDL */
   unsigned watches_import; /* see import.h */
   bool evicting;           /* msg_cache_sync is deleting rows, so triggers send no notices */
+  /* The xUpdate of a table with msg_table_commit is running. */
+  bool table_reports_commit;
   msg_opened *nodes;
   msg_opened *current;
   bool current_closed; /* by msg_close: no default is opened behind it */

@@ -417,6 +417,7 @@ static const sqlite3_module MODULE = {
     .xRowid = msg_browse_rowid,
     .xUpdate = messages_update,
     .xBegin = msg_table_begin,
+    .xCommit = msg_table_commit,
 };
 
 int msg_table_messages_register(msg_connection *c) {

@@ -8,7 +8,7 @@
 #define OWNER "msg_owner"
 
 typedef struct outbox_table {
-  sqlite3_vtab base;
+  sqlite3_vtab base; /* The first two members are those of msg_table. */
   msg_connection *c; /* a reference */
   bool temp;
 } outbox_table;
@@ -145,7 +145,7 @@ static int outbox_commit(sqlite3_vtab *vtab) {
   box_of(vtab)->joined = false;
   msg_txn_commit(&((outbox_table *)vtab)->c->txn);
   msg_outbox_finish(box_of(vtab), false);
-  return SQLITE_OK;
+  return msg_table_commit(vtab);
 }
 
 static int outbox_rollback(sqlite3_vtab *vtab) {

@@ -304,6 +304,7 @@ static const sqlite3_module MODULE = {
     .xRowid = msg_browse_rowid,
     .xUpdate = queue_update,
     .xBegin = queue_begin,
+    .xCommit = msg_table_commit,
     .xRename = queue_rename,
 };
 

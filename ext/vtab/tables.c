@@ -1,6 +1,7 @@
 #include "ext/vtab/tables.h"
 
 #include "base/mem.h"
+#include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
 
 int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module) {
@@ -86,12 +87,22 @@ int msg_table_begin_on(msg_table *t, const char *node) {
   return msg_vtab_error(&t->base, &err);
 }
 
+int msg_table_commit(sqlite3_vtab *table) {
+  for (msg_opened *o = ((msg_table *)table)->c->nodes; o; o = o->next)
+    if (o->adapter->after_commit)
+      o->adapter->after_commit(o->session);
+  return SQLITE_OK;
+}
+
 int msg_table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid,
                      msg_table_write write) {
-  sqlite3 *db = msg_connection_db(((msg_table *)table)->c);
+  msg_connection *c = ((msg_table *)table)->c;
+  sqlite3 *db = msg_connection_db(c);
   sqlite3_int64 last = sqlite3_last_insert_rowid(db);
   msg_err err = MSG_ERR_INIT;
+  c->table_reports_commit = table->pModule->xCommit == msg_table_commit;
   int rc = write(table, argc, argv, &err);
+  c->table_reports_commit = false;
   sqlite3_set_last_insert_rowid(db, last);
   *rowid = last;
   if (rc == MSG_OK || rc == MSG_NOTFOUND)

@@ -70,6 +70,8 @@ int msg_table_call(msg_table *t, const char *node, enum msg_call_kind kind, msg_
 int msg_table_begin(sqlite3_vtab *table);
 /** The same where the table belongs to a node; NULL: the current one. */
 int msg_table_begin_on(msg_table *t, const char *node);
+/** This xCommit lets the stores wake their waiters. A table without it pays for a marker. */
+int msg_table_commit(sqlite3_vtab *table);
 /* What an xUpdate does, without the rules that are the same for all. MSG_NOTFOUND: no such row any
  * more, which is no error. */
 typedef int (*msg_table_write)(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err);

@@ -10,8 +10,9 @@
 #include "engine/node/node_int.h"
 #include "model/coerce.h"
 
-/* A remote store does not announce a release, so its waiters poll. */
-enum { POLL_MS = 50, NUMBERS = 4 };
+/* A remote store does not announce a release, so its waiters poll. Local waiters poll slowly,
+ * because a released version gives no signal. */
+enum { POLL_MS = 50, LOCAL_POLL_MS = 500, NUMBERS = 4 };
 
 int msg_named_lock_decode(const msg_named_record *record, msg_named_lock *out, msg_err *err) {
   int64_t *numbers[NUMBERS] = {&out->fence, &out->since_ms, &out->until_ms, &out->process};
@@ -111,7 +112,8 @@ int msg_named_lock_acquire(msg_node *node, msg_call *call, const char *name, int
       break;
     int64_t now_ms = msg_clock_mono_ms();
     wait.last = now_ms >= wait.deadline_ms;
-    wait.look_ms = msg_clock_add(now_ms, local ? c.lock.until_ms - c.now_ms : POLL_MS);
+    int64_t left_ms = c.lock.until_ms - c.now_ms;
+    wait.look_ms = now_ms + (!local ? POLL_MS : left_ms < LOCAL_POLL_MS ? left_ms : LOCAL_POLL_MS);
     rc = msg_wait_again(&wait, err);
   }
   msg_wait_end(&wait);

@@ -78,6 +78,17 @@ bool msg_policies_known_to_keep(msg_node *node) {
   return keeps;
 }
 
+/* A local acknowledgement wakes the waiting claims only if it may free a place under a limit. */
+static bool known_to_limit(msg_node *node) {
+  if (!node->policies.set)
+    return false;
+  msg_mutex_lock(node->mtx);
+  const msg_policies *set = node->policies.set;
+  bool limits = set && set->limits_claims;
+  msg_mutex_unlock(node->mtx);
+  return limits;
+}
+
 /* Is the node's copy as new as the one that the claim used? A token begins with its time. */
 static bool is_known_since_claim(const msg_node *node, const msg_settle *how, const char *token) {
   msg_oid id;
@@ -96,7 +107,8 @@ int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_un
     if (s->how.verb == MSG_SETTLE_EXTEND)
       continue;
     bool needed = !cache->due_ms || cache->generation != msg_records_generation ||
-                  msg_policies_known_to_keep(node);
+                  msg_policies_known_to_keep(node) ||
+                  (msg_session_is_local(call->session) && known_to_limit(node));
     const char *checked = NULL;
     for (size_t k = 0; !needed && k < s->n; k++) {
       const char *token = s->items[k].token;

@@ -17,6 +17,9 @@ struct msg_host {
   /* This makes the host call msg_local_prepare_commit before its open transaction commits. If it
    * is NULL, a later sweep does that work. */
   int (*enlist)(void *arg, msg_err *err);
+  /* This makes the host call msg_local_committed after its open transaction has committed. If it is
+   * NULL or fails, waiters find that commit by their slow poll. */
+  int (*follow_commit)(void *arg, msg_err *err);
 };
 
 /** Identity of the file behind host: "local:<device>:<inode>:<locking>", or
@@ -39,6 +42,8 @@ int msg_local_write_for(msg_session *own, msg_host *host, msg_err *err);
 
 /** Do what a lent session has put off until the end of the host's transaction. */
 int msg_local_prepare_commit(msg_session *lent, msg_err *err);
+/** Wake the waiters of all processes if the session's committed writes may concern them. */
+void msg_local_committed(msg_session *session);
 
 /** Let the leases of this process outlast it, if `lent` is its last session on the file and will
  *  close. Closing does that too, but by a new connection, which the host may be locking out. */

@@ -49,6 +49,8 @@ typedef struct msg_local_session {
   int64_t uncounted_at_ms; /* When a send last found that the file has no counters. */
   bool rights_deferred;    /* See msg_local_defer_rights. */
   bool owns_transaction;   /* A call further up the stack runs msg_local_prepare_commit. */
+  bool signal_due;         /* A write that may end a wait has not been signalled yet (signal.h). */
+  bool tries_once;         /* A write does not wait for the write lock. */
   bool sets_changed;       /* `before_commit` has to run in this transaction. */
   int (*before_commit)(struct msg_local_session *s, bool for_host, msg_err *err);
   struct msg_local_horizon
@@ -125,9 +127,13 @@ bool msg_local_interrupted(const msg_local_session *s);
  * was refused because a host statement is writing, the error aborts that statement). A plain BUSY
  * is retried in interruptible slices of at most 50 ms up to busy_timeout_ms while sqlite3_txn_state
  * was NONE; BUSY_SNAPSHOT at state NONE is retried likewise. A vanished schema (rolled back) is
- * made again, once. */
+ * made again, once. Its commit wakes the waiters of all processes (signal.h). */
 int msg_local_write(msg_local_session *s, const char *what, bool many, msg_local_work work,
                     void *arg, msg_err *err);
+/** The same for a frequent write that ends nobody's wait. It wakes the waiters only if `work` sets
+ *  s->signal_due, as every change of a message's state in lifecycle/move.c does. */
+int msg_local_quiet_write(msg_local_session *s, const char *what, bool many, msg_local_work work,
+                          void *arg, msg_err *err);
 /** Call this inside a write, before it changes a member of a set or a job that waits for one. The
  *  waiting jobs are then decided when the transaction ends. Errors: MSG_UNSUPPORTED if the
  *  connection runs no triggers. */
@@ -140,7 +146,7 @@ bool msg_local_pinned(msg_local_session *s);
 /** For verbs that read before they write: inside BEGIN take the write lock now. Nothing in
  * autocommit. */
 int msg_local_lock(msg_local_session *s, const char *what, msg_err *err);
-/** The same without waiting for a lock. */
+/** This is msg_local_quiet_write without waiting for a lock. */
 int msg_local_try_write(msg_local_session *s, const char *what, bool many, msg_local_work work,
                         void *arg, msg_err *err);
 

@@ -2,6 +2,7 @@
 #include "base/mem.h"
 #include "base/patience.h"
 #include "store/local/db/session.h"
+#include "store/local/db/signal.h"
 
 #define UNWIND_MAX 8
 
@@ -126,7 +127,15 @@ static int lock_without_tables(msg_local_session *s, msg_err *err) {
 
 /* Takes the write lock by a statement that changes nothing. *missing: there is no store to lock. */
 static int lock(msg_local_session *s, bool *missing, msg_err *err) {
-  int rc = run(s, "UPDATE @.msg_store SET version = version WHERE 0", err);
+  /* SQLite calls no busy handler for a connection that is reading. */
+  sqlite3_stmt *reading = NULL;
+  bool row;
+  int rc = s->tries_once ? msg_local_stmt(s, MSG_LOCAL_SQL_VERSION, &reading, err) : MSG_OK;
+  if (reading)
+    rc = msg_local_step(s, reading, &row, err);
+  if (rc == MSG_OK)
+    rc = run(s, "UPDATE @.msg_store SET version = version WHERE 0", err);
+  msg_local_done(s, reading);
   if (rc != MSG_OK && s->vanished) {
     s->vanished = false;
     *missing = true;
@@ -297,14 +306,14 @@ static int persist(msg_local_session *s, bool many, msg_local_work work, void *a
       continue;
     }
     s->vanished = false;
-    int waited = worth_waiting(s, e) ? wait_slice(s, p, e) : MSG_BUSY;
+    int waited = !s->tries_once && worth_waiting(s, e) ? wait_slice(s, p, e) : MSG_BUSY;
     if (waited != MSG_OK)
       return waited == MSG_INTERRUPTED ? waited : rc;
   }
 }
 
-static int write_with(msg_local_session *s, const char *what, bool many, msg_local_work work,
-                      void *arg, msg_patience *p, msg_err *err) {
+static int write_with(msg_local_session *s, const char *what, bool many, bool signals,
+                      msg_local_work work, void *arg, msg_patience *p, msg_err *err) {
   s->what = what;
   /* An interrupt inside the write would roll the host's whole transaction back. */
   if (msg_local_interrupted(s))
@@ -312,6 +321,9 @@ static int write_with(msg_local_session *s, const char *what, bool many, msg_loc
   sqlite3_int64 rowid = sqlite3_last_insert_rowid(s->db);
   msg_err e;
   int rc = persist(s, many, work, arg, p, &e);
+  s->signal_due |= signals && rc == MSG_OK;
+  if (rc == MSG_OK)
+    rc = msg_local_signal_after_write(s, &e);
   sqlite3_set_last_insert_rowid(s->db, rowid);
   if (rc != MSG_OK && err)
     *err = e;
@@ -321,12 +333,18 @@ static int write_with(msg_local_session *s, const char *what, bool many, msg_loc
 int msg_local_write(msg_local_session *s, const char *what, bool many, msg_local_work work,
                     void *arg, msg_err *err) {
   msg_patience p = msg_patience_of(s->busy_timeout_ms);
-  return write_with(s, what, many, work, arg, &p, err);
+  return write_with(s, what, many, true, work, arg, &p, err);
+}
+
+int msg_local_quiet_write(msg_local_session *s, const char *what, bool many, msg_local_work work,
+                          void *arg, msg_err *err) {
+  msg_patience p = msg_patience_of(s->busy_timeout_ms);
+  return write_with(s, what, many, false, work, arg, &p, err);
 }
 
 int msg_local_try_write(msg_local_session *s, const char *what, bool many, msg_local_work work,
                         void *arg, msg_err *err) {
-  return write_with(s, what, many, work, arg, &(msg_patience){0}, err);
+  return write_with(s, what, many, false, work, arg, &(msg_patience){0}, err);
 }
 
 bool msg_local_pinned(msg_local_session *s) {
@@ -336,7 +354,7 @@ bool msg_local_pinned(msg_local_session *s) {
 int msg_local_lock(msg_local_session *s, const char *what, msg_err *err) {
   if (!msg_local_pinned(s) || sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE)
     return MSG_OK;
-  return msg_local_write(s, what, true, NULL, NULL, err);
+  return msg_local_quiet_write(s, what, true, NULL, NULL, err);
 }
 
 struct atomic_call {
@@ -354,7 +372,7 @@ int msg_local_atomically(msg_session *base, msg_atomic_fn fn, void *arg, msg_err
   msg_local_session *s = (msg_local_session *)base;
   struct atomic_call call = {fn, arg};
   int rc = msg_local_require_rights(s, err);
-  return rc == MSG_OK ? msg_local_write(s, "write", true, run_atomic_call, &call, err) : rc;
+  return rc == MSG_OK ? msg_local_quiet_write(s, "write", true, run_atomic_call, &call, err) : rc;
 }
 
 bool msg_local_blocks_writers(msg_session *base) {

@@ -87,7 +87,7 @@ int msg_local_seen(msg_session *base, const msg_actor *actor, const msg_list *li
   if (!(k.won = msg_zalloc(list->n * sizeof *k.won)))
     return msg_err_nomem(err);
   k.compact = broadcasts > 0 && s->marks_left <= (int64_t)broadcasts;
-  int rc = msg_local_write(s, "await", list->n > 1 || ends || k.compact, seen_work, &k, err);
+  int rc = msg_local_quiet_write(s, "await", list->n > 1 || ends || k.compact, seen_work, &k, err);
   if (rc == MSG_OK) {
     memcpy(won, k.won, list->n * sizeof *won);
     /* Marks that cannot go yet are looked at again when their number has grown by half. */

@@ -473,5 +473,10 @@ int msg_local_settle(msg_session *base, const msg_actor *actor, const msg_settle
       .actor = actor, .how = how, .items = items, .n = n, .now_ms = msg_clock_now_ms()};
   bool backlog;
   int rc = how->allow_lapsed ? MSG_OK : msg_local_sweep(s, w.now_ms, false, &backlog, err);
-  return rc == MSG_OK ? msg_local_write(s, WHAT[how->verb], true, settle_work, &w, err) : rc;
+  if (rc != MSG_OK)
+    return rc;
+  bool frees_place = actor->policies && actor->policies->limits_claims;
+  bool quiet = how->verb == MSG_SETTLE_EXTEND || (how->verb == MSG_SETTLE_ACK && !frees_place);
+  return (quiet ? msg_local_quiet_write : msg_local_write)(s, WHAT[how->verb], true, settle_work,
+                                                           &w, err);
 }

@@ -145,7 +145,7 @@ static int add_tally(msg_local_session *s, void *tally, msg_err *err) {
 
 int msg_local_counters_add(msg_session *base, const msg_tally *t, msg_err *err) {
   msg_tally borrowed = *t;
-  return msg_local_write((msg_local_session *)base, "count", true, add_tally, &borrowed, err);
+  return msg_local_quiet_write((msg_local_session *)base, "count", true, add_tally, &borrowed, err);
 }
 
 typedef struct totals {

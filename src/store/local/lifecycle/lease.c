@@ -3,7 +3,9 @@
 
 #include <string.h>
 
+#include "base/clock.h"
 #include "store/local/db/reading.h"
+#include "store/local/db/signal.h"
 #include "store/local/lifecycle/holder.h"
 
 #define BITS       MSG_LOCAL_LEASE_BITS
@@ -50,11 +52,17 @@ static int made(int rc, int64_t count, int64_t *number, msg_err *err) {
   return rc;
 }
 
+/* Waiters learn of a lease by their slow poll, unless it may end before that. */
+static void signal_if_short(msg_local_session *s, int64_t end_ms) {
+  s->signal_due |= end_ms - msg_clock_now_ms() < MSG_LOCAL_SLOW_POLL_MS;
+}
+
 int msg_local_lease_new(msg_local_session *s, const msg_actor *actor, const char *token,
                         int64_t end_ms, msg_local_lease *lease, msg_err *err) {
   static const char sql[] = INTO "VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)" IF_FREE;
   int64_t *number = &lease->number, count = 0;
   int rc = msg_local_holder_add(s, actor->process, err);
+  signal_if_short(s, end_ms);
   *number = first_number(end_ms, lease->first);
   for (int64_t end = *number + MASK; rc == MSG_OK && count == 0 && *number < end; ++*number)
     rc = msg_local_exec(s, sql, &count, err, "itttiiiii", *number, actor->node, token,
@@ -69,6 +77,7 @@ int msg_local_lease_copy(msg_local_session *s, int64_t from, int64_t end_ms, int
                                  " FROM @.msg_store_claim WHERE seq = ?1" IF_FREE;
   int64_t count = 0;
   int rc = MSG_OK;
+  signal_if_short(s, end_ms);
   *number = first_number(end_ms, seq);
   for (int64_t end = *number + MASK; rc == MSG_OK && count == 0 && *number < end; ++*number)
     rc = msg_local_exec(s, sql, &count, err, "iii", from, *number, seq);

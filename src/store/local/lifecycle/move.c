@@ -243,6 +243,7 @@ static int set_state(msg_local_session *s, msg_local_item *item, enum msg_local_
   if (rc != MSG_OK)
     return rc;
   item->state = state;
+  s->signal_due |= state != MSG_LOCAL_BLOCKED;
   return enter(s, item, err);
 }
 

@@ -365,7 +365,8 @@ static int sweep_now(msg_local_session *s, int64_t now_ms, bool force, bool *bac
   }
   if (rc == MSG_OK && due_any(&due)) {
     struct sweep w = {.due = &due, .now_ms = now_ms};
-    rc = (force ? msg_local_write : msg_local_try_write)(s, "sweep", true, sweep_work, &w, err);
+    rc = (force ? msg_local_quiet_write : msg_local_try_write)(s, "sweep", true, sweep_work, &w,
+                                                               err);
     s->swept = rc == MSG_OK ? w.moved : 0;
     *backlog = rc != MSG_OK || w.left <= EXPIRED_MIN;
   }

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/hash.h"
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
@@ -16,16 +17,19 @@
 #define OF(index) " FROM msg_store_message INDEXED BY msg_store_message_" index " WHERE "
 
 /* Deadlines after ?1, of leases from number ?2 on, and the holders of leases, if there are any.
- * Lives matter where somebody waits behind them. */
+ * Lives matter where somebody waits behind them. The third column has the parts of the digest. */
 /* clang-format off */
 static const char sql_due[] =
-    "SELECT NULL, (SELECT min(due)" OF("delayed") "state = 4 AND due > ?1)"
+    "SELECT NULL, (SELECT min(due)" OF("delayed") "state = 4 AND due > ?1),"
+    "  printf('%d %d %d %d', (SELECT seq FROM sqlite_sequence WHERE name = 'msg_store_message'),"
+    "   (SELECT seq FROM msg_store_ready LIMIT 1), (SELECT count(*) FROM msg_store_claim),"
+    "   (SELECT max(seq) FROM msg_store_claim))"
     " UNION ALL SELECT NULL, (SELECT min(delete_at)" OF("expiry")
-    "delete_at IS NOT NULL AND state <> 6 AND delete_at > ?1)"
+    "delete_at IS NOT NULL AND state <> 6 AND delete_at > ?1), NULL"
     "  WHERE (SELECT 1" OF("grp") "grp IS NOT NULL AND state <> 7 LIMIT 1)"
     " UNION ALL SELECT NULL, "
       MSG_LOCAL_LEASE_END("(SELECT min(seq) FROM msg_store_claim WHERE seq >= ?2 AND seq < 0)")
-    " UNION ALL SELECT process, NULL FROM msg_store_holder"
+    ", NULL UNION ALL SELECT process, NULL, NULL FROM msg_store_holder"
     "  WHERE " MSG_LOCAL_FIRST_LEASE("msg_store_claim") " NOT NULL";
 /* clang-format on */
 
@@ -79,6 +83,9 @@ static int due_rows(msg_local_upcoming *u, sqlite3 *db, const char *path, int64_
   sqlite3_bind_int64(u->stmt, 2, msg_local_lease_after(u->passed_ms));
   while (rc == MSG_OK && (step = sqlite3_step(u->stmt)) == SQLITE_ROW) {
     const char *process = (const char *)sqlite3_column_text(u->stmt, 0);
+    const char *digest = (const char *)sqlite3_column_text(u->stmt, 2);
+    if (digest)
+      u->digest = msg_hash_text(MSG_HASH_INIT, digest);
     if (process)
       rc = holder_add(u, process, err);
     if (sqlite3_column_type(u->stmt, 1) != SQLITE_NULL &&

@@ -20,7 +20,8 @@ typedef struct msg_local_holder {
 
 typedef struct msg_local_upcoming {
   sqlite3_stmt *stmt;
-  bool stale;                /* the last read met a lock: what is here is older */
+  bool stale;                /* It has to be read again, e.g. because the last read met a lock. */
+  uint64_t digest;           /* A send changes this, and so does a claim that begins or ends. */
   int64_t due_ms, passed_ms; /* wall: next deadline; the last one reported */
   int64_t liveness_ms;       /* mono: the next look at the processes */
   msg_local_holder holder[MSG_LOCAL_HOLDERS_MAX]; /* of other processes */

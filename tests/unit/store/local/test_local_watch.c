@@ -14,7 +14,7 @@
 #include "base/clock.h"
 #include "base/process.h"
 #include "base/thread.h"
-#include "store/local/db/host.h"
+#include "store/local/db/signal.h"
 #include "support/child.h"
 #include "support/cmocka_compat.h"
 #include "support/deny.h"
@@ -30,12 +30,15 @@ static bool really_sleeps;
 
 /* The kernel queues a notification during the write that causes it, and no test writes while it
  * waits. A wait that has nothing to report at once can therefore skip to its end. */
-unsigned msg_local_notify_wait(msg_local_notify *n, int64_t timeout_us, bool deaf);
-unsigned msg_local_notify_wait(msg_local_notify *n, int64_t timeout_us, bool deaf) {
-  unsigned heard = real_notify_wait(n, really_sleeps ? timeout_us : 0, deaf);
-  if (!heard)
-    planned_clock_pass((timeout_us + 999) / 1000);
-  return heard;
+enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms, bool deaf);
+enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms, bool deaf) {
+  if (really_sleeps)
+    return real_notify_wait(n, timeout_ms, deaf);
+  bool polls = !deaf && msg_local_notify_polls(n);
+  enum msg_local_notice notice = real_notify_wait(n, 0, deaf);
+  if (notice == MSG_NOTIFY_NOTHING)
+    planned_clock_pass(polls && timeout_ms > n->poll_pause_ms ? n->poll_pause_ms : timeout_ms);
+  return notice;
 }
 
 enum { SKIPPED = 77 };
@@ -138,7 +141,7 @@ static int next(struct fixture *f, int64_t wait_ms) {
   return f->watch->ops->watch_next(f->watch, msg_clock_mono_ms() + wait_ms, &e, &f->err);
 }
 
-/* The silence outlasts the 500 ms for which the watch keeps looking after a notification. */
+/* The silence outlasts one slow poll. */
 static void drain(struct fixture *f) {
   int rc;
   while ((rc = next(f, 700)) == MSG_OK)
@@ -152,21 +155,11 @@ static const char *how(struct fixture *f) {
   return info.how;
 }
 
-/* Nothing can be read: whoever hears of writes knows that there was none, who polls says so to be
- * safe; so does who hears, of what it was too late to read before. */
-static void stays_quiet_behind_a_lock(struct fixture *f) {
-  bool polls = strcmp(way, "poll") == 0;
-  int rc = next(f, 300);
-  for (int i = 0; i < 20 && rc == MSG_OK && !polls; i++)
-    rc = next(f, 300);
-  assert_int_equal(rc, polls ? MSG_OK : MSG_TIMEOUT);
-}
-
-/* The watch reports a send long before its fallback poll, every 2 s, would find it. */
+/* The watch reports a send at once, without its slow poll. */
 static void expect_notified(struct fixture *f, bool exclusive) {
   drain(f);
   send(f, exclusive);
-  assert_int_equal(next(f, 100), MSG_OK);
+  assert_int_equal(next(f, 0), MSG_OK);
 }
 
 /* ---- journal modes ---- */
@@ -231,9 +224,42 @@ static void says_so_when_the_file_stays_locked(void **state) {
   watch(f);
   assert_int_equal(next(f, 1000), MSG_OK); /* the first one always */
   for (int i = 0; i < 3; i++) {
-    send(f, false);
-    assert_int_equal(next(f, 2000), MSG_OK);
-    stays_quiet_behind_a_lock(f);
+    expect_notified(f, false);
+  }
+}
+
+static void ignores_other_commits(void **state) {
+  struct fixture *f = *state;
+  sql(f, "PRAGMA journal_mode = wal; PRAGMA synchronous = OFF; CREATE TABLE app(x)");
+  send(f, true);
+  watch(f);
+  drain(f);
+  for (int i = 0; i < 100; i++) {
+    sql(f, "INSERT INTO app VALUES (1)");
+    assert_int_equal(next(f, 100), MSG_TIMEOUT);
+  }
+}
+
+/* This host does not report its commits, so that its transactions give no signal. */
+static void finds_commits_without_a_signal(void **state) {
+  struct fixture *f = *state;
+  static const char *const changes[] = {
+      "DELETE FROM msg_store_ready; INSERT INTO msg_store_claim(seq) VALUES (1)",
+      "DELETE FROM msg_store_claim",
+      "INSERT INTO msg_store_ready VALUES ('msg', 't', 0, 0, 1)",
+  };
+  sql(f, "PRAGMA journal_mode = wal");
+  send(f, true);
+  watch(f);
+  drain(f);
+  sql(f, "BEGIN");
+  send(f, false);
+  sql(f, "COMMIT");
+  assert_int_equal(next(f, MSG_LOCAL_SLOW_POLL_MS), MSG_OK);
+  for (size_t i = 0; i < sizeof changes / sizeof *changes; i++) {
+    assert_int_equal(next(f, 2000), MSG_TIMEOUT);
+    sql(f, changes[i]);
+    assert_int_equal(next(f, MSG_LOCAL_SLOW_POLL_MS), MSG_OK);
   }
 }
 
@@ -243,7 +269,7 @@ static void waits_beside_a_writer(void **state) {
   watch(f);
   drain(f);
   sql(f, "BEGIN EXCLUSIVE");
-  stays_quiet_behind_a_lock(f);
+  assert_int_equal(next(f, 3000), MSG_TIMEOUT);
   send(f, false);
   sql(f, "COMMIT");
   assert_int_equal(next(f, 2000), MSG_OK);
@@ -439,7 +465,6 @@ static void watches_a_file_without_a_store(void **state) {
   watch(f);
   drain(f);
   sql(f, names[0]);
-  assert_int_equal(next(f, 2000), MSG_OK);
   drain(f);
   send(f, true);
   assert_int_equal(next(f, 2000), MSG_OK);
@@ -453,6 +478,7 @@ static void watches_a_file_without_a_store(void **state) {
       TEST(says_nothing_for_what_is_not_committed), TEST(says_so_when_the_file_stays_locked),      \
       TEST(waits_beside_a_writer), TEST(holds_no_lock), TEST(says_when_the_file_is_removed),       \
       TEST(says_when_the_file_is_moved), TEST(says_when_the_file_is_replaced),                     \
+      TEST(ignores_other_commits), TEST(finds_commits_without_a_signal),                           \
       TEST(wakes_when_an_owner_dies), TEST(watches_a_file_without_a_store)
 
 /* Once more where the system gives no word. */

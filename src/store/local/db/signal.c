@@ -1,0 +1,32 @@
+#include "store/local/db/signal.h"
+
+#include <fcntl.h>
+#include <sys/stat.h>
+
+#include "store/local/db/local.h"
+
+/* The signal sets the file's times to now. That needs no descriptor, whose closing would drop
+ * SQLite's locks, and only the permission to write. If it fails, the slow poll finds the commit. */
+void msg_local_committed(msg_session *session) {
+  msg_local_session *s = (msg_local_session *)session;
+  if (s->signal_due && s->store->path[0])
+    (void)utimensat(AT_FDCWD, s->store->path, NULL, 0);
+  s->signal_due = false;
+}
+
+static bool is_uncommitted(const msg_local_session *s) {
+  return sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE;
+}
+
+int msg_local_signal_after_write(msg_local_session *s, msg_err *err) {
+  if (!s->signal_due || s->owns_transaction || !s->store->path[0])
+    return MSG_OK;
+  if (!is_uncommitted(s)) {
+    msg_local_committed(&s->base);
+    return MSG_OK;
+  }
+  if (s->own || !s->host->follow_commit)
+    return MSG_OK;
+  int rc = s->host->follow_commit(s->host->arg, err);
+  return is_uncommitted(s) ? MSG_OK : rc; /* A refused marker must not fail the write. */
+}
