@@ -1,0 +1,181 @@
+"""The pages, which only read. Each query has ended before a template renders."""
+
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from flask import Blueprint, Response, abort, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+
+from .. import _admin as admin
+from ._charts import charts
+from ._request import FILTER_ARGUMENTS, chosen, database, here, site
+
+pages = Blueprint("pages", __name__)
+
+PAGE_SIZE = 50
+SPANS = {"5m": 300_000, "1h": 3_600_000, "1d": 86_400_000}
+_CHART_POINTS = 100
+_PREVIEW = 200
+_READING_INTERVAL_MS = 20_000  # A line joins two readings that are at most twice this far apart.
+_MAX_PAGE = 100_000
+
+
+@dataclass(frozen=True)
+class Listing:
+    """One page of a list, with the addresses of its neighbours."""
+
+    rows: list[admin.Row]
+    first: str | None = None
+    previous: str | None = None
+    next: str | None = None
+
+
+@pages.get("/")
+def overview() -> str:
+    topics = admin.topics(database())
+    totals = {name: sum(topic[name] for topic in topics) for name in ("depth", *admin.STATES)}
+    totals["oldest_age_ms"] = max((topic["oldest_age_ms"] or 0 for topic in topics), default=0)
+    paused = {policy["topic"] for policy in admin.policies(database()) if policy["paused"]}
+    patterns = sorted(paused - {topic["topic"] for topic in topics})
+    listing = _numbered(lambda _: topics)
+    return render_template("overview.html", topics=listing, paused_patterns=patterns, **_summary(None, totals))
+
+
+@pages.get("/topic")
+def topic() -> str:
+    name = request.args.get("topic") or abort(400, "The address names no topic.")
+    [row] = admin.topics(database(), name)
+    return render_template("topic.html", topic=row, **_summary(name, row), **_filtered(admin.jobs))
+
+
+@pages.get("/jobs")
+def jobs() -> ResponseReturnValue:
+    wanted = request.args.get("pattern", "").strip()
+    if re.fullmatch("[0-9a-fA-F]{24}", wanted) and admin.job(database(), wanted):
+        return redirect(url_for(".job", id=wanted))
+    return render_template("jobs.html", **_filtered(admin.jobs))
+
+
+@pages.get("/runs")
+def runs() -> str:
+    return render_template("runs.html", history_is_on=admin.history_is_on(database()), **_filtered(admin.runs))
+
+
+@pages.get("/jobs/<string(length=24):id>")
+def job(id: str) -> tuple[str, int]:
+    found = admin.job(database(), id)
+    attempts = _numbered(lambda _: found["runs"][::-1] if found else [])
+    page = render_template("job.html", id=id, job=found, runs=attempts, history_is_on=admin.history_is_on(database()))
+    return page, 200 if found else 404
+
+
+@pages.get("/dead")
+def dead() -> str:
+    letters = admin.dead_letters(database())
+    return render_template("dead.html", letters=letters, groups=_numbered(lambda _: letters.groups))
+
+
+@pages.get("/sets")
+def sets() -> str:
+    page = admin.sets(database(), after=request.args.get("after"), limit=PAGE_SIZE)
+    seen = site().set_sizes
+    sizes = {row["name"]: max(seen.get(row["name"], 0), row["unfinished"] + row["dead"]) for row in page.rows}
+    site().set_sizes = sizes
+    return render_template("sets.html", sets=_continued(page), sizes=sizes)
+
+
+@pages.get("/schedules")
+def schedules() -> str:
+    return render_template("schedules.html", schedules=_numbered(lambda _: admin.schedules(database())))
+
+
+@pages.get("/workers")
+def workers() -> str:
+    return render_template("workers.html", workers=_table(admin.workers), listeners=_table(admin.listeners, "page2"))
+
+
+@pages.get("/locks")
+def locks() -> str:
+    return render_template("locks.html", named=_table(admin.named_locks), claims=_table(admin.locks, "page2"))
+
+
+@pages.get("/lanes")
+def lanes() -> str:
+    return render_template("lanes.html", lanes=_table(admin.lanes))
+
+
+@pages.get("/outbox")
+def outbox() -> str:
+    database(offline=True)  # This page matters most while the server is down.
+    return render_template("outbox.html", entries=_table(admin.outbox))
+
+
+@pages.get("/doctor")
+def doctor() -> str:
+    return render_template("doctor.html", findings=admin.doctor(database()))
+
+
+@pages.get("/metrics")
+def metrics() -> Response:
+    text = admin.metrics(database()).encode(errors="replace")
+    return Response(text, content_type="text/plain; version=0.0.4; charset=utf-8")
+
+
+def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
+    """Return the counts and charts. Where the samples end, the counts that this process has shown continue them."""
+    span = request.args.get("span", "1h")
+    if span not in SPANS:
+        abort(400, f"The span must be one of {', '.join(SPANS)}.")
+    now = round(time.time() * 1000)
+    points = admin.samples(database(), topic, span_ms=SPANS[span], points=_CHART_POINTS)
+    if len(points) < _CHART_POINTS // 2 and points:  # A short history fills the chart, and so needs finer points.
+        age_ms = now - points[0]["time"] + SPANS[span] // _CHART_POINTS
+        points = admin.samples(database(), topic, span_ms=min(age_ms, SPANS[span]), points=_CHART_POINTS)
+    last = points[-1]["time"] if points else None
+    sampling = bool(points) and now - points[-1]["time"] <= max(60_000, 2 * (points[-1]["interval_ms"] or 0))
+    if not sampling or len(points) == 1:
+        reading = {name: counts[name] for name in ("depth", "dead", "oldest_age_ms")}
+        site().readings.append({**reading, "topic": topic, "time": now, "interval_ms": _READING_INTERVAL_MS})
+        start = last or now - SPANS[span]
+        readings = [each for each in site().readings.copy() if each["topic"] == topic and each["time"] > start]
+        points += readings[:: -(len(readings) // _CHART_POINTS + 1)][::-1]
+    return {
+        "counts": counts,
+        "charts": charts(points, SPANS[span], now),
+        "spans": SPANS,
+        "span": span,
+        "sampling": sampling,
+        "last_sample": last,
+    }
+
+
+def _filtered(read: Callable[..., admin.Page]) -> dict[str, Any]:
+    which = chosen()
+    page = read(database(), which, after=request.args.get("after"), limit=PAGE_SIZE, cut=_PREVIEW)
+    arguments = {name: request.args[name] for name in FILTER_ARGUMENTS if name in request.args}
+    return {"listing": _continued(page), "which": which, "arguments": arguments}
+
+
+def _continued(page: admin.Page) -> Listing:
+    first = here(after=None) if request.args.get("after") else None
+    return Listing(page.rows, first=first, next=page.next and here(after=page.next))
+
+
+def _table(read: Callable[..., list[admin.Row]], argument: str = "page") -> Listing:
+    return _numbered(lambda limit: read(database(), limit=limit), argument)
+
+
+def _numbered(read: Callable[[int], list[admin.Row]], argument: str = "page") -> Listing:
+    """Return the page whose number is in the address. `read(n)` returns at least the first n rows, if they exist."""
+    page = min(max(1, request.args.get(argument, 1, type=int)), _MAX_PAGE)
+    end = page * PAGE_SIZE
+    rows = read(end + 1)
+    return Listing(
+        rows[end - PAGE_SIZE : end],
+        first=here(**{argument: None}) if page > 2 else None,
+        previous=here(**{argument: page - 1}) if page > 1 else None,
+        next=here(**{argument: page + 1}) if len(rows) > end else None,
+    )

@@ -1,0 +1,88 @@
+"""What the pages and the actions share: a request's connection, its filter, and links."""
+
+import glob
+import re
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from urllib.parse import urlencode
+
+from flask import abort, current_app, g, request, url_for
+
+from .. import _admin as admin
+
+FILTER_ARGUMENTS = ("id", "topic", "pattern", "state", "since", "error", "error_of", "part_of", "wait_for")
+
+
+@dataclass
+class Site:
+    """What outlasts a request. The pages remember two things that the store does not record."""
+
+    open: Callable[..., admin.Database]
+    settings: dict[str, object]
+    readings: deque[admin.Row]  # The depths that were shown last, for charts without samples.
+    set_sizes: dict[str, int] = field(default_factory=dict)  # The most members that each listed set has had.
+
+
+def site() -> Site:
+    found: Site = current_app.extensions["sqlite_msg"]
+    return found
+
+
+def database(**settings: object) -> admin.Database:
+    """Return this request's connection. Only a POST that has passed the guards can write on it."""
+    if "db" not in g:
+        try:
+            g.db = site().open({**site().settings, **settings}, write=request.method == "POST")
+        except admin.AdminError as error:
+            abort(503, str(error))
+    db: admin.Database = g.db
+    return db
+
+
+def close_database(_: BaseException | None) -> None:
+    if "db" in g:
+        g.pop("db").close()
+
+
+def chosen() -> admin.Filter:
+    """Return the filter in the address. `topic` is an exact name, and `error_of` a job with the wanted error."""
+    given = {name: text for name, text in request.args.items() if text}
+    error = request.args.get("error")
+    if "error_of" in given:
+        example = admin.job(database(), given["error_of"])
+        if not example or example["error"] is None:
+            abort(404, "The job that stood for this error is gone. Choose the error again under Dead letters.")
+        error = example["error"]
+    return admin.Filter(
+        ids=[given["id"]] if "id" in given else None,
+        topic=exactly(given["topic"]) if "topic" in given else given.get("pattern"),
+        state=given.get("state"),
+        since=admin.parse_time(given["since"]) if "since" in given else None,
+        until=request.args.get("until", type=int),
+        error=error,
+        part_of=given.get("part_of"),
+        wait_for=given.get("wait_for"),
+    )
+
+
+def exactly(topic: str) -> str:
+    """Return a name or pattern that matches only this topic, even if that looks like a pattern."""
+    return re.sub("(?s)^/(?=.+/$)", "[/]", glob.escape(topic))
+
+
+def link(endpoint: str, **arguments: object) -> str:
+    """Return the address of a page. Names go into the query, where slashes and dots have no meaning."""
+    return url_for(endpoint) + _query(arguments)
+
+
+def here(**changes: object) -> str:
+    """Return this page's address with changed arguments, and without the notice of the last action."""
+    return url_for(request.endpoint or "", **request.view_args or {}) + _query(
+        {**request.args.to_dict(), "did": None, "count": None, **changes}
+    )
+
+
+def _query(arguments: dict[str, object]) -> str:
+    pairs = {name: value for name, value in arguments.items() if value is not None}
+    return "?" + urlencode(pairs, errors="surrogateescape") if pairs else ""

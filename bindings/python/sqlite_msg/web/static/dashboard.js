@@ -1,0 +1,98 @@
+// Keeps a page live: it fetches the page again and changes only the nodes that differ, so that focus,
+// scroll positions and what the user has typed stay as they are. Every page also works without it.
+"use strict";
+
+const INTERVAL_MS = 2000;
+const TIMEOUT_MS = 20000;
+const IDLE_FACTOR = 10; // A slow page waits this many times as long as it took, to leave the store to the workers.
+
+const toggle = /** @type {HTMLButtonElement} */ (document.getElementById("live"));
+const problem = /** @type {HTMLElement} */ (document.getElementById("problem"));
+const content = /** @type {HTMLElement} */ (document.getElementById("content"));
+let paused = false;
+
+/** @param {Node} node */
+function keyOf(node) {
+  return node instanceof Element ? `${node.nodeName} ${node.getAttribute("data-key") ?? ""}` : node.nodeName;
+}
+
+/**
+ * Makes `old` equal to `fresh`. A node that stays is never moved, because moving it would drop its focus.
+ * @param {Node} old
+ * @param {Node} fresh
+ */
+function patch(old, fresh) {
+  if (old.isEqualNode(fresh)) return;
+  if (!(old instanceof Element && fresh instanceof Element)) {
+    old.nodeValue = fresh.nodeValue;
+    return;
+  }
+  for (const name of old.getAttributeNames()) {
+    if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name);
+  }
+  for (const { name, value } of fresh.attributes) {
+    if (old.getAttribute(name) !== value && name !== "open") old.setAttribute(name, value);
+  }
+  const rest = [...old.childNodes];
+  for (const child of [...fresh.childNodes]) {
+    // Text matches only in place, so that white space cannot displace the element before it.
+    const candidates = child instanceof Element ? rest : rest.slice(0, 1);
+    const index = candidates.findIndex((node) => keyOf(node) === keyOf(child));
+    if (index < 0) {
+      old.insertBefore(child, rest[0] ?? null);
+      continue;
+    }
+    for (const gone of rest.splice(0, index)) gone.remove();
+    patch(/** @type {Node} */ (rest.shift()), child);
+  }
+  for (const gone of rest) gone.remove();
+}
+
+function isHeld() {
+  return paused || document.hidden || getSelection()?.isCollapsed === false;
+}
+
+/** Updates the page, and returns what went wrong, or "". */
+async function refresh() {
+  let response, page;
+  try {
+    // location.href may hold a password, which fetch refuses.
+    const address = location.origin + location.pathname + location.search;
+    response = await fetch(address, { redirect: "manual", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    page = new DOMParser().parseFromString(await response.text(), "text/html");
+  } catch {
+    return "The dashboard's server cannot be reached.";
+  }
+  if (response.type === "opaqueredirect") return "Your session has ended. Reload the page to sign in.";
+  const fresh = page.getElementById("content");
+  if (!response.ok || !fresh) {
+    return page.getElementById("error")?.textContent ?? `The server answered with status ${response.status}.`;
+  }
+  if (!isHeld()) patch(content, fresh);
+  return "";
+}
+
+async function keepLive() {
+  let updated = new Date();
+  for (let took = 0; ; ) {
+    await new Promise((resolve) => setTimeout(resolve, Math.min(30000, Math.max(INTERVAL_MS, IDLE_FACTOR * took))));
+    if (isHeld()) continue;
+    const started = performance.now();
+    const error = await refresh();
+    took = performance.now() - started;
+    if (!error) updated = new Date();
+    const text = error && `${error} This page is from ${updated.toLocaleTimeString()}, and keeps trying.`;
+    if (problem.textContent !== text) problem.textContent = text;
+    toggle.classList.toggle("failing", Boolean(error));
+  }
+}
+
+if (toggle) {
+  toggle.hidden = false;
+  toggle.addEventListener("click", () => {
+    paused = !paused;
+    toggle.setAttribute("aria-pressed", String(!paused));
+    toggle.textContent = paused ? "Updates paused" : "Live";
+  });
+  keepLive();
+}
