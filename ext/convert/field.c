@@ -53,7 +53,11 @@ bool msg_field_read_only(enum msg_field f) {
 }
 
 void msg_field_declare(msg_str *sql, enum msg_field f) {
-  msg_str_appendf(sql, "\"%s\" %s", FIELDS[f].name, FIELDS[f].type);
+  /* Each new connection declares about 100 columns, for which msg_str_appendf is too slow. */
+  msg_str_append(sql, "\"");
+  msg_str_append(sql, FIELDS[f].name);
+  msg_str_append(sql, "\" ");
+  msg_str_append(sql, FIELDS[f].type);
 }
 
 /* --- values -------------------------------------------------------------------------------- */

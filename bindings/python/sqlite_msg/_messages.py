@@ -13,6 +13,7 @@ from ._options import Duration, encode_options, milliseconds
 
 Value = str | int | float | bytes | None
 Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]
+_JSON_TYPES = (dict, list, tuple)
 
 
 def enqueue(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
@@ -29,7 +30,7 @@ def enqueue_many(
             f"enqueue_many() needs a list of values, not one {type(values).__name__}. "
             "Use enqueue() for a single job."
         )
-    encoded = encode_options(options)
+    encoded = encode_options(options) if options else None
     for placeholder, run in groupby(map(_bind, values), key=lambda bound: bound[0]):
         db.executemany(
             f"INSERT INTO msg_jobs(topic, value, options) VALUES (?, {placeholder}, ?)",
@@ -84,7 +85,7 @@ def _write(
     # so open the one that it would open before an INSERT. It is IMMEDIATE because a function may
     # read before it writes, and could then no longer wait for another writer.
     placeholder, parameter = _bind(value)
-    encoded = encode_options(options)
+    encoded = encode_options(options) if options else None
     implicit = getattr(db, "autocommit", LEGACY_TRANSACTION_CONTROL) == LEGACY_TRANSACTION_CONTROL
     if implicit and db.isolation_level is not None and not db.in_transaction:
         db.execute("BEGIN IMMEDIATE")
@@ -94,7 +95,7 @@ def _write(
 
 def _bind(value: Payload) -> tuple[str, Value]:
     """Return the SQL placeholder and the parameter of a payload."""
-    if isinstance(value, dict | list | tuple):
+    if isinstance(value, _JSON_TYPES):
         return "json(?)", json.dumps(value, ensure_ascii=False, allow_nan=False)
     if isinstance(value, float) and math.isnan(value):
         raise ValueError("The value of the message is NaN. Use None to send no value.")

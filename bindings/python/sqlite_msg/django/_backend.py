@@ -1,7 +1,6 @@
 """The task backend. A call of a task is a job on the topic `django.QUEUE_NAME`."""
 
 import json
-import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -10,7 +9,6 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
-from .._connection import query
 from .._messages import enqueue
 from .._options import duration_ms
 from . import _api
@@ -54,7 +52,6 @@ class Backend(_api.BaseTaskBackend):
         now = now.replace(microsecond=now.microsecond // 1000 * 1000)  # The later times are in milliseconds too.
         topic, value, options = self._job_of(task, args, kwargs, enqueued_at=now.isoformat())
         with queue_connection(self.database) as db:
-            _take_write_lock(db)
             job_id = enqueue(db, topic, value, **options)
         self._remember(job_id, value)
         result = new_result(task, job_id, json.loads(value), self.alias, now)
@@ -115,9 +112,3 @@ class Backend(_api.BaseTaskBackend):
         }
         # The value is text, so that MongoDB converts none of the arguments.
         return PREFIX + task.queue_name, json.dumps(call, allow_nan=False), options
-
-
-def _take_write_lock(db: sqlite3.Connection) -> None:
-    """A file's first enqueue reads before it creates the tables, and could then not wait for the lock."""
-    if db.in_transaction:
-        query(db, "INSERT INTO msg_jobs(topic) SELECT NULL WHERE 0")

@@ -111,3 +111,15 @@ int msg_local_habits_keep(msg_local_session *s, msg_err *err) {
              ? set_habit(s, MSG_LOCAL_SYNCHRONOUS, s->habits.host[MSG_LOCAL_SYNCHRONOUS], err)
              : rc;
 }
+
+static int note_wal(void *wal, int columns, char **values, char **names) {
+  (void)columns, (void)names;
+  *(bool *)wal = values[0] && sqlite3_stricmp(values[0], "wal") == 0;
+  return SQLITE_OK;
+}
+
+void msg_local_habits_skip_sync(msg_local_session *s) {
+  sqlite3_exec(s->db, "PRAGMA journal_mode", note_wal, &s->habits.wal, NULL);
+  if (s->habits.wal)
+    set_habit(s, MSG_LOCAL_SYNCHRONOUS, NORMAL, NULL);
+}

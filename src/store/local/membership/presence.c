@@ -205,6 +205,8 @@ int msg_local_presence_withdraw(msg_session *base, const char *node, bool only_d
   msg_local_session *s = (msg_local_session *)base;
   struct leaving l = {.node = node, .only_dead = only_dead};
   bool exists = false;
+  if (s->own && !s->host) /* The host is closing, and a power cut would end its node anyway. */
+    msg_local_habits_skip_sync(s);
   int rc = msg_local_lock(s, "withdraw", err);
   if (rc == MSG_OK)
     rc = msg_local_exists(s, "withdraw", &exists, err);
