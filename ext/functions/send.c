@@ -1,3 +1,4 @@
+#include "ext/connection/temp.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
@@ -38,6 +39,8 @@ int msg_run_send(msg_invocation *in, msg_err *err) {
   int rc = read_arguments(in, 2, &s, err);
   if (rc == MSG_OK)
     rc = msg_connection_find_node(in->c, s.options.node, &s.o, err);
+  if (rc == MSG_OK && !msg_connection_is_new_sender(in->c, s.o))
+    rc = msg_temp_tables_make(in->c, NULL, err);
   if (rc == MSG_OK)
     rc = msg_connection_send_call(in->c, s.o, &s.call, err);
   if (rc == MSG_OK)

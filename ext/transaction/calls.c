@@ -7,7 +7,6 @@
 #include "engine/write/keep.h"
 #include "ext/connection/read_only.h"
 #include "ext/connection/state.h"
-#include "ext/connection/temp.h"
 #include "ext/transaction/aside.h"
 #include "ext/transaction/beside.h"
 #include "ext/transaction/dispatch.h"
@@ -335,10 +334,8 @@ bool msg_connection_is_new_sender(const msg_connection *c, const msg_opened *o) 
 }
 
 int msg_connection_send_call(msg_connection *c, msg_opened *o, msg_call *out, msg_err *err) {
-  if (!msg_connection_is_new_sender(c, o)) {
-    int rc = msg_temp_tables_make(c, NULL, err);
-    return rc == MSG_OK ? msg_connection_call(c, o, MSG_CALL_SEND, out, err) : rc;
-  }
+  if (!msg_connection_is_new_sender(c, o))
+    return msg_connection_call(c, o, MSG_CALL_SEND, out, err);
   o->used = true;
   int rc = o->adapter->defer_rights(o->session, err);
   if (rc == MSG_BUSY) /* The schema is locked, and a full call knows how to wait for it. */

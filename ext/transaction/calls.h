@@ -25,7 +25,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
  *  no other, so that send leaves the announcement, the temp tables and most questions to the
  *  authorizer to the next call. Closing the connection then writes nothing. */
 bool msg_connection_is_new_sender(const msg_connection *c, const msg_opened *o);
-/** Make the call for a send by a node from msg_connection_find_node. */
+/** Does what msg_connection_call does for MSG_CALL_SEND, but less for a new sender. */
 int msg_connection_send_call(msg_connection *c, msg_opened *o, msg_call *out, msg_err *err);
 /** Ask the host's authorizer if its answers may have changed; a part of msg_connection_call.
  *  Errors: MSG_AUTH what it answers would go unnoticed. */

@@ -1,5 +1,9 @@
 """What a send costs on the local store, counted in statements, and what a first send leaves out."""
 # test-labels: local-only
+import os
+import sqlite3
+from unittest import mock
+
 import support
 
 SENDS = ("INSERT INTO msg_jobs(topic, value) VALUES ('t', 1)", "SELECT msg_enqueue('t', 1)")
@@ -43,11 +47,78 @@ class NewFile(support.Case):
         self.assertFalse(writer.con.in_transaction)
 
 
+class FirstSend(support.Case):
+    def setUp(self):
+        super().setUp()
+        self.owner = self.db("owner")
+        self.owner.rows("PRAGMA journal_mode = wal")
+        self.owner.enqueue("old")
+
+    def participants(self):
+        return self.owner.column("SELECT node FROM msg_participants")
+
+    def test_a_request_compiles_little_and_its_close_commits_nothing(self):
+        for request in (*([sql] for sql in SENDS), *(["BEGIN", sql, "COMMIT"] for sql in SENDS)):
+            with self.subTest(request=request):
+                db, asked = self.db(), []
+                db.con.set_authorizer(lambda *question, asked=asked: asked.append(question[:2]) or sqlite3.SQLITE_OK)
+                statements(db, *request)
+                version = self.owner.one("PRAGMA data_version")
+                db.close()
+                self.assertEqual(self.owner.one("PRAGMA data_version"), version)
+                inserted = {table for action, table in asked if action == sqlite3.SQLITE_INSERT}
+                self.assertLessEqual(
+                    inserted, {"msg_jobs", "msg_outbox", "msg_store", "msg_store_message", "msg_store_ready"}
+                )
+                self.assertNotIn(sqlite3.SQLITE_CREATE_VTABLE, [action for action, _ in asked])
+                self.assertEqual(self.owner.claim("t")["value"], 1)
+
+    def test_the_next_call_that_writes_or_receives_announces_the_node(self):
+        for call in (*SENDS, "SELECT msg_claim('none')", "SELECT msg_await('none', 0)", "SELECT msg_open()"):
+            with self.subTest(call=call):
+                db = self.db()
+                sender = self.owner.one("SELECT sender FROM msg_messages WHERE id = ?", db.enqueue("t"))
+                self.assertCountEqual(db.column("SELECT node FROM msg_participants"), ["owner", sender])
+                db.rows(call)
+                self.assertCountEqual(db.column("SELECT node FROM msg_participants"), ["owner", sender])
+                self.assertCountEqual(self.participants(), ["owner", sender])
+                db.close()
+                self.assertEqual(self.participants(), ["owner"])
+
+    def test_an_answer_reaches_a_sender_that_is_not_announced(self):
+        db = self.db()
+        job = db.enqueue("t")
+        self.owner.rows("SELECT msg_reply(msg_claim('t') ->> 'id', 'done')")
+        self.assertEqual(db.column("SELECT value FROM msg_answers(?)", job), ["done"])
+
+    def test_a_name_or_the_registry_announces_the_node_at_once(self):
+        for options in ('{"sender_id": "shop"}', '{"registry_enabled": true}'):
+            with self.subTest(options=options), mock.patch.dict(os.environ, MSG_OPTIONS=options):
+                db = self.db()
+                sender = self.owner.one("SELECT sender FROM msg_messages WHERE id = ?", db.enqueue("t"))
+                self.assertIn(sender, self.participants())
+
+    def test_a_connection_that_may_not_write_is_refused(self):
+        for sql in SENDS:
+            with mock.patch.dict(os.environ, MSG_OPTIONS='{"read_only": true}'):
+                self.assertFails("READONLY", self.db().rows, sql)
+
+
 class Sends(support.Case):
     def test_an_insert_tries_no_savepoint(self):
         db = self.db("me")
         db.rows(SENDS[0])
         self.assertEqual([sql for sql in statements(db, SENDS[0]) if "SAVEPOINT" in sql], [])
+
+    def test_a_send_writes_four_pages(self):
+        db = self.db("me")
+        db.rows("PRAGMA journal_mode = wal")
+        for sql in SENDS * 2:
+            db.rows(sql)
+        for sql in SENDS:
+            db.rows("PRAGMA wal_checkpoint(TRUNCATE)")
+            db.rows(sql)
+            self.assertEqual(db.rows("PRAGMA wal_checkpoint")[0][1], 4)
 
 
 if __name__ == "__main__":

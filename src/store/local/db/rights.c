@@ -30,7 +30,7 @@ static const struct table {
      "queue,node,host,pid,process,implementation,layout,automatic,started_at,last_seen", 10},
 };
 #define TABLE_COUNT (sizeof TABLES / sizeof TABLES[0])
-#define SEND_TABLES 3 /* A simple send uses only the first three. */
+#define SEND_TABLES 2 /* A simple send reads only the first two. */
 
 /* ---- one statement ---- */
 

@@ -122,7 +122,8 @@ static int lock_without_tables(msg_local_session *s, msg_err *err) {
   if (sqlite3_txn_state(s->db, s->schema_raw) != SQLITE_TXN_NONE)
     return MSG_OK;
   int rc = msg_local_script(s, "PRAGMA @.incremental_vacuum(1)", s->what, err);
-  return rc == MSG_AUTH ? MSG_OK : rc; /* Many authorizers deny all pragmas. */
+  /* Many authorizers deny all pragmas. The first CREATE reports whether writing is forbidden. */
+  return rc == MSG_AUTH || rc == MSG_READONLY ? MSG_OK : rc;
 }
 
 /* Takes the write lock by a statement that changes nothing. *missing: there is no store to lock. */
