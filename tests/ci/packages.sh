@@ -139,7 +139,7 @@ step_bindings() {
   link_frameworks "$work/built"
   run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. \
     test_worker. test_django.Settings test_django.MongoDB.test_the_contract test_python. test_tasks. \
-    blocks_of_the_manual test_sqlalchemy
+    blocks_of_the_manual test_sqlalchemy test_cli. test_import.
 }
 
 run() {

@@ -1,24 +1,87 @@
-"""The command `sqlite-msg`. Each subcommand sets `run`, which returns the exit status."""
+"""The command `sqlite-msg`: its subcommands, and how their failures are shown."""
 
 import argparse
+import io
+import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import NoReturn
 
-from ._cli import UsageError, worker
+from . import _admin as admin
+from ._cli import UsageError, actions, add_queue_arguments, importing, listings, output, overview, sending, worker
+
+# Each subcommand has a summary, a function that adds its arguments, and one that returns its exit status.
+_COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Callable[[argparse.Namespace], int]]] = {
+    "status": ("show the topics with their depth, age and rates", overview.add_status_arguments, overview.status),
+    "top": ("show the status and keep refreshing it", overview.add_top_arguments, overview.top),
+    "jobs": ("list unfinished and dead jobs, newest first", listings.add_jobs_arguments, listings.jobs),
+    "runs": ("list attempts that have ended, newest first", listings.add_runs_arguments, listings.runs),
+    "show": ("show one job with its attempts and result", listings.add_show_arguments, listings.show),
+    "enqueue": ("add a job and print its id", sending.add_enqueue_arguments, sending.enqueue),
+    "send": ("broadcast a message and print its id", sending.add_send_arguments, sending.send),
+    "tail": ("print broadcasts as they come", sending.add_tail_arguments, sending.tail),
+    "retry": ("make dead or delayed jobs ready", actions.add_job_arguments, actions.retry),
+    "cancel": ("remove jobs", actions.add_job_arguments, actions.cancel),
+    "pause": ("stop all workers from claiming a topic's jobs", actions.add_topic_arguments, actions.pause),
+    "resume": ("end a pause", actions.add_topic_arguments, actions.resume),
+    "import": ("enqueue all rows of a CSV or JSON Lines file, or none", importing.add_arguments, importing.run),
+    "schedules": ("list recurring jobs", output.add_json_argument, listings.schedules),
+    "doctor": ("check the queue, and exit with 1 on a warning", overview.add_doctor_arguments, overview.doctor),
+    "worker": ("run the jobs of an application's tasks", worker.add_arguments, worker.run),
+}
+
+
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        raise UsageError(f"{message}. See {self.prog} --help.")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit status."""
-    parser = argparse.ArgumentParser(prog="sqlite-msg", description="Job queues for SQLite.")
-    commands = parser.add_subparsers(required=True, metavar="COMMAND")
-    command = commands.add_parser("worker", help="run the jobs of an application's tasks")
-    worker.add_arguments(command)
-    command.set_defaults(run=worker.run)
-    arguments = parser.parse_args(argv)
+    argv = sys.argv[1:] if argv is None else argv
+    is_worker = list(argv[:1]) == ["worker"]
+    if isinstance(sys.stdout, io.TextIOWrapper) and not is_worker:
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
-        return int(arguments.run(arguments))
+        arguments = _parse(argv)
+        status = int(arguments.run(arguments))
+        print(end="", flush=True)
+        return status
     except UsageError as error:
-        print(f"sqlite-msg: {error}", file=sys.stderr)
+        output.note(str(error))
         return 2
     except KeyboardInterrupt:
         return 130
+    except Exception as error:
+        if is_worker:
+            raise  # The application's own code failed, and the traceback shows where.
+        if isinstance(error, OSError):  # Python would otherwise fail once more when it flushes at its exit.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        if isinstance(error, BrokenPipeError):
+            return 141
+        output.note(str(error) if isinstance(error, admin.AdminError | OSError) else f"{type(error).__name__}: {error}")
+        return 1
+
+
+def _parse(argv: Sequence[str]) -> argparse.Namespace:
+    parser = _Parser(prog="sqlite-msg", description="Job queues for SQLite.")
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
+    for name, (summary, add_arguments, run) in _COMMANDS.items():
+        command = commands.add_parser(name, help=summary, description=f"{summary[0].upper()}{summary[1:]}.")
+        if name != "worker":
+            add_queue_arguments(command)
+        add_arguments(command)
+        command.set_defaults(run=run)
+    if not argv or argv[0] not in _COMMANDS or argv[0] == "worker":
+        return parser.parse_args(argv)
+    # Only intermixed parsing accepts an option before an optional value. It forgets "--", so the
+    # words after that get a NUL in front, which no argument can contain.
+    end = argv.index("--") if "--" in argv else len(argv)
+    arguments = commands.choices[argv[0]].parse_intermixed_args([*argv[1:end], *(f"\0{a}" for a in argv[end + 1 :])])
+    return argparse.Namespace(**{name: _unmarked(value) for name, value in vars(arguments).items()})
+
+
+def _unmarked(value: object) -> object:
+    if isinstance(value, list):
+        return [_unmarked(each) for each in value]
+    return value.removeprefix("\0") if isinstance(value, str) else value

@@ -1,5 +1,49 @@
-"""The subcommands of `sqlite-msg`. _command.py lists them."""
+"""The subcommands of `sqlite-msg`, which _command.py lists, and the arguments that they share."""
+
+import argparse
+import os
+
+from .. import _admin as admin
 
 
 class UsageError(Exception):
     """A mistake that one sentence explains better than a traceback."""
+
+
+def add_queue_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("file", metavar="FILE", help="the database file, a MongoDB URL, or env:NAME for one")
+    group = parser.add_argument_group("choosing the queue (without a target, MSG_TARGET and MSG_OPTIONS apply)")
+    group.add_argument("--target", help="the MongoDB URL, or env:NAME, of a FILE whose messages are there")
+    group.add_argument("--queue", metavar="NAME", help="the setting queue")
+    group.add_argument("--layout", choices=("standard", "dual", "multi"), help="the setting layout")
+
+
+def open_queue(arguments: argparse.Namespace, *, write: bool = False, **settings: object) -> admin.Database:
+    os.environ.setdefault("MONGOC_DISABLE_SHM", "1")  # libmongoc can warn on stderr about its shared counters.
+    settings |= {name: value for name in ("queue", "layout") if (value := getattr(arguments, name)) is not None}
+    return admin.Database(arguments.file, arguments.target, settings, write=write)
+
+
+def add_filter_arguments(parser: argparse.ArgumentParser, states: tuple[str, ...], event: str) -> None:
+    names = ("--state", "--outcome") if states is admin.OUTCOMES else ("--state",)
+    parser.add_argument("--topic", help="a topic, a GLOB pattern or a /regular expression/")
+    parser.add_argument(*names, choices=states)
+    parser.add_argument("--since", type=admin.parse_time, metavar="TIME", help=f"{event} since 1d ago, or a date")
+    parser.add_argument("--until", type=admin.parse_time, metavar="TIME", help=f"{event} before that time")
+    parser.add_argument("--error", metavar="TEXT", help="the whole text of the error")
+
+
+def filter_of(arguments: argparse.Namespace) -> admin.Filter:
+    fields = {name: getattr(arguments, name) for name in ("topic", "state", "since", "until", "error")}
+    return admin.Filter(ids=getattr(arguments, "ids", None) or None, **fields)
+
+
+def is_temporary(error: admin.AdminError) -> bool:
+    """Tell whether a locked file or an outage caused an error."""
+    return any(text in str(error) for text in (": BUSY", ": UNAVAILABLE", "database is locked"))
+
+
+def whole_number(text: str) -> int:
+    if not text.isdecimal() or len(text) > 18:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number")
+    return int(text)

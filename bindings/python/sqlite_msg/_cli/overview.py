@@ -1,0 +1,144 @@
+"""The subcommands about a queue as a whole: `status`, `top` and `doctor`."""
+
+import argparse
+import json
+import re
+import sys
+import time
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+
+from .. import _admin as admin
+from .._admin.listings import matching
+from . import UsageError, is_temporary, open_queue, output, whole_number
+
+_BARS = 15
+_NO_TOPICS = "No topic has messages."
+_NO_SAMPLES = "Rates and sparklines need samples. Run SELECT msg_monitor('5s') in a process that stays."
+
+
+def add_status_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--topic", help="a topic, a GLOB pattern or a /regular expression/")
+    output.add_json_argument(parser)
+
+
+def status(arguments: argparse.Namespace) -> int:
+    with open_queue(arguments) as db:
+        topics = _topics(db, arguments.topic)
+        if arguments.json:
+            output.print_json_rows(topics)
+            return 0
+        output.print_table([_cells(db, topic) for topic in topics], _NO_TOPICS)
+        if topics and sys.stdout.isatty() and not any(topic["samples"] for topic in topics):
+            print(_NO_SAMPLES)
+    return 0
+
+
+def add_top_arguments(parser: argparse.ArgumentParser) -> None:
+    add_status_arguments(parser)
+    parser.add_argument("--interval", type=_seconds, default=1.0, help="the time between refreshes (default: 1s)")
+    parser.add_argument("--count", type=whole_number, metavar="N", help="exit after N refreshes")
+
+
+def top(arguments: argparse.Namespace) -> int:
+    with open_queue(arguments) as db, suppress(KeyboardInterrupt):
+        refreshes = islice(_refreshes(db, arguments), arguments.count)
+        if sys.stdout.isatty() and not arguments.json:
+            _show_live(db, refreshes)
+            return 0
+        for topics in refreshes:
+            if arguments.json:
+                print(output.as_json(topics), flush=True)
+            else:
+                print(admin.format_time(time.time() * 1000))
+                output.print_table([_cells(db, topic) for topic in topics], _NO_TOPICS)
+                print(flush=True)
+    return 0
+
+
+def _show_live(db: admin.Database, refreshes: Iterable[list[admin.Row]]) -> None:
+    if not output.uses_rich():
+        raise UsageError("top needs the package rich. Run: pip install 'sqlite-msg[web]'")
+    from rich.console import Group
+    from rich.live import Live
+    from rich.text import Text
+
+    # Without samples, the sparklines show the depths that this command has seen.
+    seen: defaultdict[str, deque[int]] = defaultdict(lambda: deque(maxlen=_BARS))
+    with Live(auto_refresh=False) as live:
+        for topics in refreshes:
+            for topic in topics:
+                seen[topic["topic"]].append(topic["depth"])
+            rows = [_cells(db, topic, seen[topic["topic"]]) for topic in topics]
+            title = f"{db.name}, queue {db.queue}, {admin.format_time(time.time() * 1000)}. Ctrl-C exits."
+            table = output.rich_table(rows) if rows else _NO_TOPICS
+            hint = [] if any(topic["samples"] for topic in topics) else [Text(_NO_SAMPLES, "dim")]
+            live.update(Group(Text(admin.printable(title)), table, *hint), refresh=True)
+            if not live.console.is_interactive:
+                live.console.print(live.renderable)
+
+
+def _refreshes(db: admin.Database, arguments: argparse.Namespace) -> Iterator[list[admin.Row]]:
+    """Yield the topics again and again. Outlast a locked file or an outage."""
+    while True:
+        started = time.monotonic()
+        try:
+            topics = _topics(db, arguments.topic)
+        except admin.AdminError as error:
+            if not is_temporary(error):
+                raise
+            output.note(str(error))
+        else:
+            yield topics
+        time.sleep(max(arguments.interval, time.monotonic() - started))
+
+
+def _topics(db: admin.Database, pattern: str | None) -> list[admin.Row]:
+    topics = admin.topics(db)
+    if pattern is None:
+        return topics
+    names = set(matching(db, pattern, [topic["topic"] for topic in topics]))
+    return [topic for topic in topics if topic["topic"] in names]
+
+
+def _cells(db: admin.Database, topic: admin.Row, seen: Iterable[int] = ()) -> output.Cells:
+    depths = [sample["depth"] for sample in topic["samples"]] or list(seen)
+    rates = {"sent/s": topic["sent_per_s"], "done/s": topic["acked_per_s"]}
+    return {
+        **{name: topic[name] for name in ("topic", "depth", "ready", "delayed", "claimed", "dead")},
+        "blocked": topic["blocked"] or None,
+        "oldest": admin.format_duration(topic["oldest_age_ms"]),
+        **{name: rate and round(rate, 2 if rate < 10 else None) for name, rate in rates.items()},
+        "trend": db.value("SELECT msg_sparkline(value, ?) FROM json_each(?)", _BARS, json.dumps(depths)),
+        "note": "paused" if topic["paused"] else "",
+    }
+
+
+def _seconds(text: str) -> float:
+    seconds = float(text) if re.fullmatch(r"[0-9]*\.?[0-9]+", text) else admin.parse_duration(text) / 1000
+    if not 0.01 <= seconds <= 86_400:
+        raise argparse.ArgumentTypeError(f"{text!r} is not between 10ms and 1d")
+    return seconds
+
+
+def add_doctor_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("-q", "--quiet", action="store_true", help="print only the warnings")
+    output.add_json_argument(parser)
+
+
+def doctor(arguments: argparse.Namespace) -> int:
+    with open_queue(arguments) as db:
+        findings = [row for row in admin.doctor(db) if row["warning"] or not arguments.quiet]
+    warnings = [row for row in findings if row["warning"]]
+    if arguments.json:
+        output.print_json_rows(findings)
+    else:
+        if not arguments.quiet:
+            facts = [{"item": row["item"], "value": row["value"]} for row in findings if not row["warning"]]
+            output.print_table(facts, "")
+            print("" if warnings else "\nThere are no warnings.")
+        for row in warnings:
+            print(admin.printable(f"Warning: {row['item']}: {row['value']}. Advice: {row['advice']}"))
+    return 1 if warnings else 0

@@ -1,0 +1,128 @@
+"""The subcommands that send and receive: `enqueue`, `send` and `tail`."""
+
+import argparse
+import json
+import os
+import signal
+import sys
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import islice
+
+from .. import _admin as admin
+from . import UsageError, cells, is_temporary, open_queue, output, whole_number
+
+_WAIT_MS = 250  # Python notices Ctrl-C only between two waits.
+_OPTIONS = ("priority", "delay_ms", "deliver_at", "ttl_ms", "key", "group", "max_attempts")
+
+
+def add_send_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("topic", metavar="TOPIC")
+    parser.add_argument("value", nargs="?", default="-", metavar="VALUE", help="without it, or as -: standard input")
+    parser.add_argument("--lines", action="store_true", help="send each line that is not empty, all or none")
+    parser.add_argument("--type", choices=("text", "json", "blob"), default="text", help="default: text")
+    parser.add_argument("--priority", metavar="N", help="lower goes first (default: 1000)")
+    parser.add_argument("--delay", dest="delay_ms", type=admin.parse_duration, metavar="DURATION", help="such as 2h")
+    parser.add_argument("--at", dest="deliver_at", type=_local_time, metavar="TIME", help="not before this local time")
+    parser.add_argument("--ttl", dest="ttl_ms", type=admin.parse_duration, metavar="DURATION", help="the lifetime")
+    parser.add_argument("--key", help="the key for de-duplication")
+    parser.add_argument("--options", type=_json_object, default={}, metavar="JSON", help="any options of a send")
+    output.add_json_argument(parser)
+
+
+def add_enqueue_arguments(parser: argparse.ArgumentParser) -> None:
+    add_send_arguments(parser)
+    parser.add_argument("--group", help="jobs of one group run strictly in order")
+    parser.add_argument("--max-attempts", metavar="N")
+
+
+def enqueue(arguments: argparse.Namespace) -> int:
+    return _send(arguments, "msg_enqueue")
+
+
+def send(arguments: argparse.Namespace) -> int:
+    return _send(arguments, "msg_send")
+
+
+def _send(arguments: argparse.Namespace, function: str) -> int:
+    given = {name: value for name in _OPTIONS if (value := getattr(arguments, name, None)) is not None}
+    options = json.dumps(arguments.options | given)
+    sql = f"SELECT {function}(?, {'json(?)' if arguments.type == 'json' else '?'}, ?)"
+    with open_queue(arguments, write=True) as db:
+        values = _values(arguments)
+        with all_or_nothing(db):
+            ids = [db.value(sql, arguments.topic, value, options) for value in values]
+    for id in ids:
+        print(output.as_json({"id": id}) if arguments.json else id)
+    return 0
+
+
+def _values(arguments: argparse.Namespace) -> list[str] | list[bytes]:
+    if arguments.value != "-":
+        data = os.fsencode(arguments.value)
+    elif not (data := sys.stdin.buffer.read()) and not arguments.lines:
+        raise UsageError("There is no VALUE, and standard input is empty.")
+    elif arguments.type != "blob":
+        data = data.removesuffix(b"\r\n" if data.endswith(b"\r\n") else b"\n").removeprefix(b"\xef\xbb\xbf")
+    values = [line for line in data.splitlines() if line.strip()] if arguments.lines else [data]
+    try:
+        return values if arguments.type == "blob" else [value.decode() for value in values]
+    except UnicodeDecodeError:
+        raise UsageError("The value is not UTF-8 text. To send its bytes, use --type blob.") from None
+
+
+@contextmanager
+def all_or_nothing(db: admin.Database) -> Iterator[None]:
+    """Commit the sends of the body together. Ctrl-C is ignored from the commit on, so that its outcome is shown."""
+    with db.transaction():
+        yield
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+    if waiting := db.value("SELECT count(*) FROM msg_pending"):
+        output.note(f"The outbox has yet to deliver {output.counted(waiting, 'message')}. Do not resend.")
+
+
+def _local_time(text: str) -> int:
+    try:
+        return cells.moment(text, None)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error).partition(", or use --")[0].rstrip(".")) from None
+
+
+def _json_object(text: str) -> object:
+    with suppress(ValueError):
+        if isinstance(options := json.loads(text), dict):
+            return options
+    raise argparse.ArgumentTypeError(f"{text!r} is not a JSON object")
+
+
+def add_tail_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("pattern", nargs="?", default="*", metavar="PATTERN", help="default: all topics")
+    parser.add_argument("--count", type=whole_number, metavar="N", help="exit after N messages")
+    output.add_json_argument(parser)
+
+
+def tail(arguments: argparse.Namespace) -> int:
+    # Under a sender_id from MSG_OPTIONS, this command would take the messages of the application.
+    node = {"sender_id": f"tail-{uuid.uuid4().hex[:12]}", "catch_up": False}
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with open_queue(arguments, write=True, **node) as db, suppress(KeyboardInterrupt):
+        for message in islice(_messages(db, arguments.pattern), arguments.count):
+            fields = (admin.format_time(message["sent_at"]), message["topic"], message["value"])
+            print(output.as_json(message) if arguments.json else "  ".join(map(admin.format_value, fields)), flush=True)
+    return 0
+
+
+def _messages(db: admin.Database, pattern: str) -> Iterator[admin.Row]:
+    """Yield broadcasts as they come. Outlast a locked file or an outage."""
+    db.value("SELECT msg_listen(?)", pattern)
+    sql = "SELECT id, topic, value, sender, timestamp AS sent_at FROM msg_await(?, ?, 100) LIMIT 100"
+    while True:
+        try:
+            yield from db.rows(sql, pattern, _WAIT_MS)
+        except admin.AdminError as error:
+            if not is_temporary(error):
+                raise
+            output.note(str(error))
+            time.sleep(1)

@@ -1,0 +1,202 @@
+"""The subcommands of `sqlite-msg` other than `import`, `web` and `worker`."""
+
+import json
+import os
+import pty
+import re
+import select
+import signal
+import subprocess
+import sys
+import termios
+import uuid
+
+import sqlite_msg
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
+
+COMMAND = [sys.executable, "-m", "sqlite_msg"]
+WITHOUT_EXTRA = [
+    sys.executable,
+    "-c",
+    "import sys; sys.modules.update(rich=None, flask=None, waitress=None)\n"
+    "from sqlite_msg._command import main; sys.exit(main())",
+]
+HOSTILE = "[bold red]:smile:[/x]\x1b]0;title\x07\x9b\u202e\r"
+
+
+class CommandCase(Case):
+    """Each test has a queue of its own, which MSG_OPTIONS names."""
+
+    def setUp(self):
+        super().setUp()
+        self.queue = queue = f"q{uuid.uuid4().hex[:8]}"
+        self.environment = {**os.environ, "MSG_TARGET": self.target, "MSG_OPTIONS": json.dumps({"queue": queue})}
+        self.environment |= {"TZ": "UTC", "TERM": "xterm", "COLUMNS": "80"}
+        self.db = self.connect(isolation_level=None, timeout=PATIENCE_S)
+        sqlite_msg.load(self.db, self.target, queue=queue)
+        column(self.db, "PRAGMA journal_mode = wal")
+
+    def start(self, name, *arguments, file="shop.db", command=COMMAND, **streams):
+        streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams}
+        process = subprocess.Popen([*command, name, file, *arguments], cwd=self.folder, env=self.environment, **streams)
+        self.enterContext(process)
+        self.addCleanup(process.kill)
+        return process
+
+    def call(self, *arguments, input=b"", status=0, **how):
+        """Return what a command printed: stdout, or else the one line of its error."""
+        process = self.start(*arguments, **how)
+        out, error = (data.decode() for data in process.communicate(input, PATIENCE_S))
+        self.assertEqual(process.returncode, status, out + error)
+        self.assertNotRegex(out + error, "[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]")
+        if error:
+            self.assertRegex(error, r"\Asqlite-msg: .*\n\Z")
+        return error if status and error else out
+
+    def on_terminal(self, *arguments, answer=b"", status=0, **how):
+        ours, theirs = pty.openpty()
+        self.addCleanup(os.close, ours)
+        termios.tcsetwinsize(theirs, (40, 80))
+        process = self.start(*arguments, stdin=theirs, stdout=theirs, stderr=theirs, **how)
+        os.close(theirs)
+        os.write(ours, answer)
+        shown = b""
+        try:
+            while select.select([ours], [], [], PATIENCE_S)[0]:
+                shown += os.read(ours, 65536)
+        except OSError:  # The process has closed the terminal.
+            self.assertEqual(process.wait(PATIENCE_S), status, shown)
+            return shown.decode()
+        self.fail(f"The command did not end: {shown}")
+
+    def values(self, where="1"):
+        return column(self.db, f"SELECT value FROM msg_jobs WHERE {where} ORDER BY timestamp, seq")
+
+
+class Local(CommandCase):
+    def add(self, topic, count, dead=False):
+        sql = "INSERT INTO msg_jobs(topic, value) SELECT ?, value FROM json_each(?)"
+        self.db.execute(sql, (topic, json.dumps(list(range(count)))))
+        if dead:
+            for job in self.db.execute("SELECT id, token FROM msg_claim(?, ?, '1h')", (topic, count)).fetchall():
+                column(self.db, "SELECT msg_reject(?, 'broken', ?)", *job)
+
+    def listed(self, *arguments):
+        return json.loads(self.call(*arguments, "--json", command=WITHOUT_EXTRA))
+
+    def test_the_examples_of_the_manual(self):
+        page = (SOURCE / "docs/cli.md").read_text("utf-8")
+        lines = "".join(re.findall(r"```console\n(.*?)```", page, re.DOTALL)).splitlines()
+        script = [f'sqlite-msg() {{ {" ".join(COMMAND)} "$@"; }}', *(line[2:] for line in lines if line[0] == "$")]
+        printed = self.run_program("bash", "-ec", "\n".join(script), **self.environment)
+        expected = "".join(f"{line}\n" for line in lines if line[0] != "$")
+        varying = re.compile(r"[0-9a-f]{24}|20[0-8]\d-\d\d-\d\d \S+")
+        self.assertEqual(varying.sub("…", printed), varying.sub("…", expected))
+
+    def test_status_and_top_show_rates_and_sparklines(self):
+        column(self.db, "SELECT msg_sample()")
+        self.add("mail", 3)
+        self.add("bill", 1, dead=True)
+        column(self.db, "SELECT msg_sample()")
+        found = [(row["topic"], row["depth"], row["dead"]) for row in self.listed("status")]
+        self.assertEqual(found, [("bill", 0, 1), ("mail", 3, 0)])
+        self.assertRegex(self.call("status", "--topic", "m*"), r"TREND +NOTE\nmail +3 +3 .* [▁-█]+ +-\n\Z")
+        self.assertEqual(self.call("top", "--count", "2", "--interval", "10ms").count("mail"), 2)
+        self.assertIn("mail", self.on_terminal("top", "--count", "1"))
+        self.assertIn("sqlite-msg[web]", self.on_terminal("top", command=WITHOUT_EXTRA, status=2))
+
+    def test_lists_are_filtered_and_limited(self):
+        self.add("mail", 600)
+        self.add("bill", 2, dead=True)
+        self.assertEqual(len(self.listed("jobs")), 100)
+        self.assertEqual(len({job["id"] for job in self.listed("jobs", "--limit", "0", "--since", "1d")}), 602)
+        self.assertEqual([job["value"] for job in self.listed("jobs", "--state", "dead", "--topic", "b*")], [1, 0])
+        self.assertEqual(self.listed("jobs", "--until", "2020-01-01"), [])
+        self.assertIn("keep_ms", self.call("runs"))
+        process = self.start("jobs", "--limit", "0")
+        process.stdout.close()
+        self.assertEqual((process.stderr.read(), process.wait(PATIENCE_S)), (b"", 141))
+
+    def test_a_job_is_shown_with_its_attempts_and_users_text_stays_text(self):
+        self.db.execute("INSERT INTO msg_policies(topic, keep_ms, backoff_ms) VALUES ('*', '1d', 0)")
+        topic = "t\u202e:smile:"
+        self.db.execute("INSERT INTO msg_schedules(name, schedule, topic) VALUES (?, '0 0 29 2 *', 'x')", (HOSTILE,))
+        id = sqlite_msg.enqueue(self.db, topic, HOSTILE)
+        sqlite_msg.enqueue(self.db, topic, HOSTILE, delay_ms="1d")
+        column(self.db, "SELECT msg_retry(id, ?, token, 'Traceback\n  line 7') FROM msg_claim(?)", HOSTILE, topic)
+        [job] = self.db.execute("SELECT id, token FROM msg_claim('t*', 1, '1h', '1m')")
+        self.db.execute("INSERT INTO msg_acks(id, token, result) VALUES (?, ?, 42)", job)
+        self.assertRegex(self.call("show", id), r"(?s)result +42\n.*1: failed.*Traceback\n +line 7\n.*Attempt 2")
+        self.assertEqual(self.listed("show", id)["value"], HOSTILE)
+        self.assertEqual([run["error"] for run in self.listed("runs", "--state", "failed")], [HOSTILE])
+        for name in ("status", "jobs", "runs", "schedules"):
+            self.assertIn(":smile:", self.call(name))
+        self.assertRegex(self.on_terminal("schedules"), r"(?s)\[bold.*red\]:smile:\[/x\]")
+        shown = self.on_terminal("runs")
+        self.assertIn(id, shown)
+        self.assertNotRegex(shown, "\x1b]|[\x07\x9b\u202e]")
+
+    def test_values_come_from_arguments_and_standard_input(self):
+        id = self.call("enqueue", "a", "--priority", "5", "--key", "k", "--", "-007", command=WITHOUT_EXTRA).strip()
+        self.assertEqual(column(self.db, "SELECT priority || key FROM msg_jobs WHERE id = ?", id), ["5k"])
+        self.call("enqueue", "a", input="two\nlínes\n".encode())
+        self.call("enqueue", "a", "-", "--type", "blob", input=b"\xff\n")
+        self.assertEqual(len(self.call("enqueue", "a", "--lines", input=b"x\r\n\r\ny").split()), 2)
+        self.assertIn("JSON", self.call("enqueue", "a", "--lines", "--type", "json", input=b"1\n{", status=1))
+        self.assertIn("--type blob", self.call("enqueue", "a", input=b"\xff", status=2))
+        self.assertEqual(self.values(), ["-007", "two\nlínes", b"\xff\n", "x", "y"])
+
+    def test_tail_prints_broadcasts_at_once_and_takes_no_job(self):
+        tail = self.start("tail", "news.*")
+        until(lambda: column(self.db, "SELECT 1 FROM msg_listeners WHERE pattern = 'news.*'"))
+        sqlite_msg.enqueue(self.db, "news.local", "a job")
+        self.call("send", "news.local", "open\x1b\n", "--ttl", "1h")
+        self.assertRegex(tail.stdout.readline().decode(), r"^\d{4}-\S+ \S+  news.local  open\\x1b\\n\n")
+        tail.send_signal(signal.SIGINT)
+        self.assertEqual((tail.communicate(timeout=PATIENCE_S), tail.returncode), ((b"", b""), 0))
+        self.assertEqual(self.values("state = 'ready'"), ["a job"])
+
+    def test_many_jobs_need_a_confirmation(self):
+        self.add("mail", 12, dead=True)
+        self.add("bill", 1, dead=True)
+        [id] = column(self.db, "SELECT id FROM msg_jobs WHERE topic = 'mail' AND value = 0")
+        self.assertEqual(self.call("retry", id), "Retried 1 job.\n")
+        self.assertIn("No dead or delayed job", self.call("retry", id, status=1))
+        self.assertIn("--all", self.call("cancel", status=2))
+        self.assertIn("11 jobs? Add --yes", self.call("retry", "--topic", "mail", input=b"y\n", status=1))
+        self.assertIn("Nothing was changed", self.on_terminal("cancel", "--all", answer=b"\n", status=1))
+        self.assertEqual(len(self.values("state = 'dead'")), 12)
+        self.assertIn("Retried 11 jobs.", self.on_terminal("retry", "--topic", "mail", answer=b"y\n"))
+        self.assertEqual(self.listed("cancel", "--state", "ready", "--yes"), {"cancelled": 12})
+        self.assertEqual(column(self.db, "SELECT topic FROM msg_jobs"), ["bill"])
+
+    def test_a_pause_keeps_the_limits_and_is_a_warning(self):
+        self.db.execute("INSERT INTO msg_policies(topic, high_water) VALUES ('mail.*', 50)")
+        id = sqlite_msg.enqueue(self.db, "mail.eu", 1)
+        flow = "SELECT paused || ',' || high_water FROM msg_flow WHERE topic = 'mail.eu'"
+        self.assertEqual(self.call("pause", id), "Paused 1 topic: mail.eu\n")
+        until(lambda: column(self.db, flow) == ["1,50"])
+        self.assertRegex(self.call("doctor", "--quiet", status=1, command=WITHOUT_EXTRA), r"\AWarning: paused topic")
+        self.assertEqual(self.call("resume", "--topic", "mail.eu"), "Resumed 1 topic: mail.eu\n")
+        until(lambda: column(self.db, flow) == ["0,50"])
+        self.assertEqual(self.call("doctor", "--quiet"), "")
+        self.assertIn("11 topics?", self.call("pause", *"abcdefghijk", status=1))
+
+    def test_looking_changes_nothing(self):
+        self.add("mail", 1)
+        before = column(self.db, "PRAGMA data_version"), column(self.db, "SELECT node FROM msg_participants")
+        for name in ("status", "jobs", "runs", "schedules", "doctor"):
+            self.assertIsInstance(self.listed(name), list)
+        after = column(self.db, "PRAGMA data_version"), column(self.db, "SELECT node FROM msg_participants")
+        self.assertEqual(after, before)
+
+    def test_errors_are_one_line(self):
+        self.assertIn("No such file", self.call("enqueue", "a", "b", file="shoq\x1b.db", status=1))
+        self.assertEqual(list(self.folder.glob("shoq*")), [])
+        self.assertIn("has no job", self.call("show", "0" * 24, status=1))
+        self.assertIn("invalid choice", self.call("jobs", "--state", "lost\n", status=2))
+        self.assertNotIn("secret", self.call("jobs", "mongodb://ann:secret@localhost/app", status=2))
+
+
+class MongoDB(Local):
+    target = MONGODB
