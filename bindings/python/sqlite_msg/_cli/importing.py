@@ -73,7 +73,7 @@ def _import(db: admin.Database, file: BinaryIO, arguments: argparse.Namespace) -
     text = decode(file, arguments.encoding)
     rows = read_rows(text, partial(_column, tuple(map(_letters, arguments.ignore))))
     count = 0
-    with all_or_nothing(db), output.progress_bar("Importing", os.fstat(file.fileno()).st_size) as show:
+    with output.progress_bar("Importing", os.fstat(file.fileno()).st_size) as show, all_or_nothing(db):
         for count, (line, row) in enumerate(rows, 1):
             _insert(db, line, _job(line, row, arguments))
             if count % 100 == 0:
