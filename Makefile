@@ -1,8 +1,9 @@
 # The front door: a few lines over CMake.
-# May be given: BUILD, SQLITE3, FILE, PREFIX, DESTDIR, JOBS, CMAKE_FLAGS, CLANG_FORMAT, MSG_BENCH.
+# May be given: BUILD, SQLITE3, FILE, PREFIX, DESTDIR, JOBS, CMAKE_FLAGS, CLANG_FORMAT, MSG_BENCH, PORT.
 BUILD ?= build
 SQLITE3 ?= sqlite3
 FILE ?= msg.db
+PORT ?= 8000
 PREFIX ?= /usr/local
 CLANG_FORMAT ?= clang-format
 export CMAKE_C_COMPILER_LAUNCHER ?= $(shell command -v ccache)
@@ -12,7 +13,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build run run-mongodb test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-test deps-bench deps-test-all deps-lint
+.PHONY: build run run-mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -26,6 +27,11 @@ run-mongodb: deps-test # the same demonstration on a temporary MongoDB server
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@cmake --build "$(BUILD)" --target msg host_admin
 	@MSG_SO="$(MSG_SO)" MSG_BUILD="$(BUILD)" SQLITE3="$(SQLITE3)" sql/examples/run-mongodb.sh
+
+demo: deps-demo # the dashboard on PORT over a small live workload, until Ctrl-C
+	@$(MAKE) --no-print-directory build
+	@packaging/venv.sh "$(BUILD)" 'Flask~=3.1' 'waitress~=3.0'
+	@exec "$(BUILD)/venv/bin/python" examples/python/dashboard_demo.py --port "$(PORT)"
 
 test: # build everything, run the tests that are not labelled slow
 test-all: # build everything, run every test
@@ -75,5 +81,5 @@ clean: # remove BUILD
 help: # this list
 	@sed -nE 's/^([a-z-]+):[^#]*# (.*)/make \1	\2/p' Makefile | expand -t 20
 
-deps-run deps-test deps-bench deps-test-all deps-lint:
+deps-run deps-demo deps-test deps-bench deps-test-all deps-lint:
 	@tests/ci/install-deps.sh $(@:deps-%=%)

@@ -55,6 +55,15 @@ check_bench() {
   check_test
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
 }
+check_demo() {
+  check_run
+  need python3-venv /usr/bin/python3 -c 'import ensurepip'
+}
+check_browser() {
+  check_demo
+  need chromium command -v chromium
+  need chromium-driver command -v chromedriver
+}
 check_dist() {
   check_run
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
@@ -102,8 +111,8 @@ check_ci() {
 }
 
 case $goal in
-run | test | test-all | bench | lint | dist | bindings | packages | sid | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|test|test-all|bench|lint|dist|bindings|packages|sid|ci" >&2 && exit 2 ;;
+run | demo | browser | test | test-all | bench | lint | dist | bindings | packages | sid | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|packages|sid|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

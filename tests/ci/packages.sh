@@ -139,7 +139,16 @@ step_bindings() {
   link_frameworks "$work/built"
   run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. \
     test_worker. test_django.Settings test_django.MongoDB.test_the_contract test_python. test_tasks. \
-    blocks_of_the_manual test_sqlalchemy test_cli. test_import.
+    test_web. blocks_of_the_manual test_sqlalchemy test_cli. test_import.
+}
+
+# Tests the dashboard in Chromium, with the code of the Python package and build/msg.so.
+step_browser() {
+  tests/ci/install-deps.sh browser
+  packaging/venv.sh build 'Flask~=3.1' 'waitress~=3.0' 'selenium~=4.25'
+  mkdir -p build/browser/built
+  MSG_PACKAGES=$PWD/build/browser MSG_BUILD=$PWD/build MONGOC_DISABLE_SHM=1 /usr/bin/python3 tests/support/mongod.py run -- \
+    build/venv/bin/python -m unittest discover -v -s tests/packages -p browser.py
 }
 
 run() {

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn
 
 from . import _admin as admin
-from ._cli import UsageError, actions, add_queue_arguments, importing, listings, output, overview, sending, worker
+from ._cli import UsageError, actions, add_queue_arguments, importing, listings, output, overview, sending, web, worker
 
 # Each subcommand has a summary, a function that adds its arguments, and one that returns its exit status.
 _COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Callable[[argparse.Namespace], int]]] = {
@@ -27,6 +27,7 @@ _COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Calla
     "import": ("enqueue all rows of a CSV or JSON Lines file, or none", importing.add_arguments, importing.run),
     "schedules": ("list recurring jobs", output.add_json_argument, listings.schedules),
     "doctor": ("check the queue, and exit with 1 on a warning", overview.add_doctor_arguments, overview.doctor),
+    "web": ("serve the dashboard", web.add_arguments, web.run),
     "worker": ("run the jobs of an application's tasks", worker.add_arguments, worker.run),
 }
 

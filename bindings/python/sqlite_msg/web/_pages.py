@@ -69,7 +69,7 @@ def job(id: str) -> tuple[str, int]:
     found = admin.job(database(), id)
     attempts = _numbered(lambda _: found["runs"][::-1] if found else [])
     page = render_template("job.html", id=id, job=found, runs=attempts, history_is_on=admin.history_is_on(database()))
-    return page, 200 if found else 404
+    return page, 200 if found or "did" in request.args else 404  # An action may just have removed the job.
 
 
 @pages.get("/dead")

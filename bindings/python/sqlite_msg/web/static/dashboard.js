@@ -64,10 +64,10 @@ async function refresh() {
     return "The dashboard's server cannot be reached.";
   }
   if (response.type === "opaqueredirect") return "Your session has ended. Reload the page to sign in.";
-  const fresh = page.getElementById("content");
-  if (!response.ok || !fresh) {
-    return page.getElementById("error")?.textContent ?? `The server answered with status ${response.status}.`;
-  }
+  const fresh = page.querySelector("#problem ~ #content");
+  const error = page.getElementById("error")?.textContent;
+  if (error) return error.replace(/\.?$/, ".");
+  if (!fresh) return `The server answered with status ${response.status}.`;
   if (!isHeld()) patch(content, fresh);
   return "";
 }

@@ -1,0 +1,73 @@
+"""The subcommand `web`, which serves the dashboard."""
+
+import argparse
+import logging
+import os
+import signal
+import socket
+from pathlib import Path
+
+from . import UsageError, open_queue, whole_number
+
+_PASSWORD_VARIABLE = "MSG_WEB_PASSWORD"
+_MAX_REQUEST_BYTES = 65_536
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--port", type=whole_number, default=8000, help="the port, 8000 by default; 0 takes a free one")
+    parser.add_argument("--host", default="127.0.0.1", help="the address; any but loopback needs a password")
+    parser.add_argument("--write", action="store_true", help="allow retrying, cancelling, pausing, running schedules")
+    parser.add_argument("--allow-host", action="append", default=[], metavar="NAME", help="a further name of this site")
+    parser.add_argument("--prefix", default="", metavar="PATH", help="the path under which a proxy shows the pages")
+    password = parser.add_mutually_exclusive_group()
+    password.add_argument("--password-file", metavar="PATH", help=f"a file with the password; or ${_PASSWORD_VARIABLE}")
+    password.add_argument("--password", help="the password itself, which other users of this machine can then see")
+
+
+def run(arguments: argparse.Namespace) -> int:
+    try:
+        from waitress import create_server
+
+        from ..web import create_app
+        from ..web._guards import is_loopback
+    except ModuleNotFoundError as error:
+        raise UsageError(f"{error}. Install it with: pip install 'sqlite-msg[web]'") from None
+
+    host, password = arguments.host.strip("[]").lower(), _password(arguments)
+    hosts = list(arguments.allow_host)
+    if not is_loopback(host):
+        if password is None:
+            raise UsageError(f"--host {host} needs a password. Set {_PASSWORD_VARIABLE} or give --password-file.")
+        hosts += [host, socket.gethostname()]
+    open_queue(arguments, offline=True).close()  # A wrong file is an error now, but a server may come back later.
+    settings = {name: value for name in ("queue", "layout") if (value := getattr(arguments, name)) is not None}
+    app = create_app(
+        arguments.file, arguments.target, write=arguments.write, password=password, hosts=hosts, **settings
+    )
+
+    prefix = f"/{arguments.prefix.strip('/')}".rstrip("/")
+    name = f"[{host}]" if ":" in host else host
+    try:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        listener = socket.create_server((host, arguments.port), family=family)
+    except (OSError, OverflowError) as error:
+        reason = str(error).partition(" (while")[0]
+        raise UsageError(f"Cannot listen on {name}:{arguments.port}: {reason}. Change --port or --host.") from None
+    logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # It warns whenever a request waits for a thread.
+    server = create_server(app, sockets=[listener], url_prefix=prefix, max_request_body_size=_MAX_REQUEST_BYTES)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    mode = "can change the queue" if arguments.write else "is read-only"
+    print(f"The dashboard at http://{name}:{listener.getsockname()[1]}{prefix}/ {mode}. Ctrl-C ends it.", flush=True)
+    server.run()
+    return 0
+
+
+def _password(arguments: argparse.Namespace) -> str | None:
+    password: str | None = arguments.password
+    if arguments.password_file is not None:
+        password = Path(arguments.password_file).read_text("utf-8").strip("\r\n")
+    elif password is None:
+        password = os.environ.get(_PASSWORD_VARIABLE)
+    if password == "":
+        raise UsageError("The password is empty.")
+    return password

@@ -1,0 +1,192 @@
+"""The dashboard in headless Chromium, against real workers. The leg `browser` of .ci/run runs this."""
+
+import json
+import os
+import shutil
+import tempfile
+from urllib.parse import urlsplit
+
+import sqlite_msg
+from installed import MONGODB, PATIENCE_S, until
+from selenium import webdriver
+from selenium.webdriver.common.by import By
+from selenium.webdriver.common.keys import Keys
+from web_support import WebCase, markup
+
+FLAGS = """--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking
+    --disable-component-update --disable-sync --window-size=1280,800""".split()
+
+SHOP = """
+import json, os, sqlite_msg
+
+tasks = sqlite_msg.Tasks("shop.db", **json.loads(os.environ["SETTINGS"]))
+
+@tasks.task(max_attempts=1)
+def charge(text):
+    if not os.path.exists("repaired"):
+        raise ValueError(text)
+    return "charged " + text
+"""
+
+# This counts the page's updates, and shortens the wait between them.
+WATCH = """{
+    const { fetch, setTimeout } = window;
+    Object.assign(window, { waits: 0, fetches: 0 });
+    window.fetch = (...given) => (window.fetches++, fetch(...given));
+    window.setTimeout = (then) => (window.waits++, setTimeout(then, 200));
+}"""
+
+
+class Local(WebCase):
+    @classmethod
+    def setUpClass(cls):
+        options = webdriver.ChromeOptions()
+        options.binary_location = shutil.which("chromium")
+        profile = cls.enterClassContext(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
+        for flag in (*FLAGS, f"--user-data-dir={profile}", *(["--no-sandbox"] if os.geteuid() == 0 else [])):
+            options.add_argument(flag)
+        cls.browser = webdriver.Chrome(options, webdriver.ChromeService(shutil.which("chromedriver")))
+        cls.addClassCleanup(cls.browser.quit)
+        cls.browser.implicitly_wait(PATIENCE_S)
+        cls.browser.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": WATCH})
+
+    def setUp(self):
+        super().setUp()
+        self.server, self.address = self.serve("--write")
+        self.addCleanup(self.browser.get, "about:blank")
+        self.browser.get_log("browser")
+
+    def script(self, code, *arguments):
+        return self.browser.execute_script(code, *arguments)
+
+    def open(self, page=""):
+        self.browser.get(self.address + page)
+
+    def shows(self, text):
+        return text in self.script("return document.body?.innerText ?? ''")
+
+    def control(self, label):
+        return self.browser.find_element(By.XPATH, f"(//a | //button)[normalize-space() = '{label}']")
+
+    def let_updates_pass(self):
+        waits = self.script("return waits")
+        until(lambda: self.script("return waits") >= waits + 2)
+
+    def start_workers(self):
+        (self.folder / "shop.py").write_text(SHOP)
+        self.start("-m", "sqlite_msg", "worker", "shop:tasks", "--processes=2", SETTINGS=json.dumps(self.settings))
+
+    def test_a_failed_job_is_retried_by_its_button(self):
+        self.keep_history()
+        self.open("dead")
+        self.start_workers()
+        call = {"args": [markup("card")], "kwargs": {}}
+        id = sqlite_msg.enqueue(self.db, "tasks.charge", call, max_attempts=1)
+        self.browser.find_element(By.PARTIAL_LINK_TEXT, "ValueError: card").click()
+        self.browser.find_element(By.PARTIAL_LINK_TEXT, id[-8:]).click()
+        until(lambda: self.shows("raise ValueError(text)"))
+        (self.folder / "repaired").touch()
+        self.control("Retry").click()
+        until(lambda: self.shows("1 job was queued") and self.shows("charged " + markup("card")))
+        self.assertEqual(self.state(id), "done")
+        self.assertEqual(self.browser.get_log("browser"), [])
+
+    def test_the_keyboard_confirms_a_change_of_many_jobs(self):
+        ids = [self.dead_letter(markup("topic"), markup("error")) for _ in range(3)]
+        self.open("dead")
+        for label, outcome in (("Retry…", "Retry 3 jobs?"), ("Retry 3 jobs", "3 jobs were queued")):
+            for _ in range(30):
+                webdriver.ActionChains(self.browser).send_keys(Keys.TAB).perform()
+                if self.browser.switch_to.active_element.text == label:
+                    break
+            self.assertEqual([self.state(id) for id in ids], ["dead"] * 3)
+            webdriver.ActionChains(self.browser).send_keys(Keys.ENTER).perform()
+            until(lambda outcome=outcome: self.shows(outcome))
+        self.assertEqual([self.state(id) for id in ids], ["ready"] * 3)
+
+    def test_markup_stays_text_and_every_page_fits_a_phone(self):
+        pages = self.fill_with_markup()
+        self.open()
+        pages[self.browser.find_element(By.CSS_SELECTOR, "td a").get_attribute("href")[len(self.address) :]] = ["topic"]
+        phone = {"width": 360, "height": 700, "deviceScaleFactor": 1, "mobile": False}
+        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
+        self.addCleanup(self.browser.execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
+        for page, fields in pages.items():
+            with self.subTest(page):
+                self.open(page)
+                self.let_updates_pass()
+                self.assertEqual([field for field in fields if not self.shows(markup(field))], [])
+                self.assertIsNone(self.script("return document.getElementById('injected')"))
+                too_wide = (
+                    "[...document.querySelectorAll('html, .card, .scroll')].filter(e => e.scrollWidth > e.clientWidth)"
+                )
+                self.assertEqual(self.script(f"return {too_wide}.map(e => e.className)"), [])
+                loaded = self.script("return performance.getEntriesByType('resource').map(entry => entry.name)")
+                self.assertEqual([name for name in loaded if not name.startswith(self.address)], [])
+        self.assertEqual(self.browser.get_log("browser"), [])
+
+    def test_dark_mode_follows_the_system(self):
+        self.open()
+        self.addCleanup(self.browser.execute_cdp_cmd, "Emulation.setEmulatedMedia", {"features": []})
+        for scheme in ("light", "dark"):
+            feature = {"name": "prefers-color-scheme", "value": scheme}
+            self.browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": [feature]})
+            red = self.script("return Number(getComputedStyle(document.body).backgroundColor.match(/\\d+/)[0])")
+            self.assertEqual(red < 128, scheme == "dark")
+
+    def test_an_update_keeps_focus_scroll_and_typing(self):
+        ids = [sqlite_msg.enqueue(self.db, "t", n) for n in range(40)]
+        self.open("jobs")
+        self.browser.find_element(By.NAME, "pattern").send_keys("half typed")
+        focused = self.browser.find_element(By.PARTIAL_LINK_TEXT, ids[10][-8:])
+        self.script("arguments[0].focus()", focused)
+        top = self.script("return arguments[0].getBoundingClientRect().top", focused)
+        sqlite_msg.cancel(self.db, ids[0])
+        sqlite_msg.enqueue(self.db, "t", "a newer job")
+        until(lambda: self.shows("a newer job") and not self.shows(ids[0][-8:]))
+        self.assertEqual(self.browser.switch_to.active_element, focused)
+        self.assertAlmostEqual(self.script("return arguments[0].getBoundingClientRect().top", focused), top, delta=2)
+        self.assertEqual(self.browser.find_element(By.NAME, "pattern").get_property("value"), "half typed")
+
+    def test_updates_wait_for_a_selection_a_hidden_tab_and_the_button(self):
+        self.open("jobs")
+        hide = "Object.defineProperty(document, 'hidden', {value: %s, configurable: true})"
+        toggle = "document.getElementById('live').click()"
+        holds = {
+            "selected": ("getSelection().selectAllChildren(document.querySelector('h1'))", "getSelection().empty()"),
+            "hidden": (hide % "true", hide % "false"),
+            "toggled": (toggle, toggle),
+        }
+        for name, (hold, release) in holds.items():
+            fetches = self.script(f"{hold}; return fetches")
+            sqlite_msg.enqueue(self.db, "t", name)
+            self.let_updates_pass()
+            self.assertEqual((self.shows(name), self.script("return fetches")), (False, fetches))
+            self.script(release)
+            until(lambda name=name: self.shows(name))
+
+    def test_the_charts_follow_the_queue(self):
+        self.open()
+        until(lambda: self.shows("No samples"))
+        sqlite_msg.enqueue_many(self.db, "t", range(7))
+        until(lambda: self.shows("Unfinished 7"))
+        self.db.execute("SELECT msg_monitor(200)").fetchall()
+        until(lambda: not self.shows("No samples"))
+        widths = "return [...document.querySelectorAll('.area')].map(path => path.getBoundingClientRect().width > 0)"
+        until(lambda: self.script(widths) == [True] * 3)
+
+    def test_a_page_says_when_the_server_or_the_store_is_gone(self):
+        self.open("jobs")
+        self.server.terminate()
+        self.server.wait(PATIENCE_S)
+        until(lambda: self.shows("server cannot be reached"))
+        self.serve("--write", port=urlsplit(self.address).port)
+        until(lambda: not self.shows("keeps trying"))
+        moved = self.file.rename(self.folder / "moved.db")
+        until(lambda: self.shows("No such file"))
+        moved.rename(self.file)
+        until(lambda: not self.shows("keeps trying"))
+
+
+class MongoDB(Local):
+    target = MONGODB

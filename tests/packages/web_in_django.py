@@ -1,0 +1,56 @@
+"""Retries the only job of shop.db through the urls.py of docs/dashboard.md. test_web.py runs this."""
+
+import asyncio
+import html
+import os
+import re
+import sys
+import unittest
+
+import django
+from django.conf import settings
+
+sys.path.insert(0, os.getcwd())
+settings.configure(
+    SECRET_KEY="key",
+    ROOT_URLCONF="urls",
+    ALLOWED_HOSTS=["shop.example.com", "testserver"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}},
+    INSTALLED_APPS=[f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "sessions")],
+    MIDDLEWARE=[
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.middleware.csrf.CsrfViewMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+    ],
+)
+django.setup()
+
+
+def main(check):
+    from django.contrib.auth.models import User
+    from django.core.management import call_command
+    from django.test import AsyncClient, Client
+
+    call_command("migrate", verbosity=0)
+    client = Client(enforce_csrf_checks=True, headers={"Host": "shop.example.com"})
+    for address in ("/queue/", "/queue/metrics"):
+        check.assertRegex(client.get(address).url, "^/admin/login/")
+    client.force_login(User.objects.create(username="ann", is_staff=True))
+    check.assertEqual(client.get("/queue/").status_code, 200)
+    check.assertRegex(client.get("/queue/static/dashboard.css")["Content-Type"], "^text/css")
+
+    response = client.get("/queue/jobs?state=dead")
+    address, token = re.search(r'(?s)action="(/queue/retry[^"]*)".*?value="(\w+)"', response.text).groups()
+    address = html.unescape(address)
+    check.assertEqual(client.post(address, {"csrf_token": "0" * 64}).status_code, 403)
+    check.assertRegex(client.post(address, {"csrf_token": token})["Location"], r"^/queue/jobs\?state=dead&.*count=1")
+
+    asynchronous = AsyncClient(enforce_csrf_checks=True)
+    asynchronous.cookies = client.cookies
+    settings.USE_X_FORWARDED_HOST = True  # This client cannot change its Host header.
+    proxied = {"X-Forwarded-Host": "shop.example.com"}
+    response = asyncio.run(asynchronous.post(address, {"csrf_token": token}, headers=proxied))
+    check.assertRegex(response["Location"], "^/queue/jobs.*count=0")
+
+
+main(unittest.TestCase())
