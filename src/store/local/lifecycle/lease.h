@@ -27,6 +27,11 @@ typedef struct msg_local_lease {
 #define MSG_LOCAL_LEASE_END(number) "((" number " & 0x7fffffffffffffff) >> 16)"
 /* SQL: the number of the lease that ends first, which is the first row. */
 #define MSG_LOCAL_FIRST_LEASE(table) "(SELECT min(seq) FROM " table " WHERE +seq < 0)"
+/* This SQL tests whether a row of msg_store_holder may have a lease from number ?2 on, because
+ * asking the system about every idle worker is slow. With more than 64 leases it is always true. */
+#define MSG_LOCAL_MAY_HOLD(table)                                                                  \
+  "(EXISTS(SELECT 1 FROM " table " WHERE seq >= ?2 AND seq < 0 LIMIT 1 OFFSET 64)"                 \
+  " OR EXISTS(SELECT 1 FROM " table " WHERE seq >= ?2 AND seq < 0 AND holder = process))"
 
 int64_t msg_local_lease_end_ms(int64_t number);
 /** The lowest number of a lease that ends after a time; 0: none does. */

@@ -43,7 +43,9 @@ static const char SQL_LOOK[] =
     " (SELECT 1 FROM @.msg_store_message INDEXED BY msg_store_message_delayed"
     "  WHERE state = 4 AND due >= " MSG_LOCAL_WAIT_OFFSET_SQL ")";
 /* clang-format on */
-static const char SQL_HOLDERS[] = "SELECT process FROM @.msg_store_holder WHERE process <> ?1";
+static const char SQL_HOLDERS[] =
+    "SELECT process FROM @.msg_store_holder WHERE process <> ?1 AND " MSG_LOCAL_MAY_HOLD(
+        "@.msg_store_claim");
 
 /* ---- looking ---- */
 
@@ -64,7 +66,7 @@ static bool is_over(sqlite3_stmt *stmt, int i, int64_t now_ms) {
 /* Those beyond HOLDERS_MAX have their turn at the next look. */
 static int look_at_holders(msg_local_session *s, struct due *d, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, SQL_HOLDERS, &stmt, err, "t", msg_process_self());
+  int rc = msg_local_bound(s, SQL_HOLDERS, &stmt, err, "ti", msg_process_self(), INT64_MIN);
   while (rc == MSG_OK && d->dead_n < HOLDERS_MAX && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     const char *process = (const char *)sqlite3_column_text(stmt, 0);
     if (process && msg_process_liveness(process) != MSG_DEAD)

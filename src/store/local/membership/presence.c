@@ -51,7 +51,7 @@ static int put_work(msg_local_session *s, void *arg, msg_err *err) {
 
 int msg_local_presence_put(msg_session *base, const msg_participant *p, msg_err *err) {
   msg_participant copy = *p;
-  return msg_local_write((msg_local_session *)base, "announce", true, put_work, &copy, err);
+  return msg_local_quiet_write((msg_local_session *)base, "announce", true, put_work, &copy, err);
 }
 
 /* An open snapshot may be older than the row. A transaction that has no lock yet must not read
@@ -211,7 +211,7 @@ int msg_local_presence_withdraw(msg_session *base, const char *node, bool only_d
   if (rc == MSG_OK)
     rc = msg_local_exists(s, "withdraw", &exists, err);
   if (rc == MSG_OK && exists)
-    rc = msg_local_write(s, "withdraw", true, withdraw_work, &l, err);
+    rc = msg_local_quiet_write(s, "withdraw", true, withdraw_work, &l, err);
   return rc == MSG_OK && !l.found ? no_participant(node, err) : rc;
 }
 

@@ -21,16 +21,19 @@
 /* clang-format off */
 static const char sql_due[] =
     "SELECT NULL, (SELECT min(due)" OF("delayed") "state = 4 AND due > ?1),"
-    "  printf('%d %d %d %d', (SELECT seq FROM sqlite_sequence WHERE name = 'msg_store_message'),"
-    "   (SELECT seq FROM msg_store_ready LIMIT 1), (SELECT count(*) FROM msg_store_claim),"
-    "   (SELECT max(seq) FROM msg_store_claim))"
+    "  printf('%d %d %d',"
+    "   (SELECT seq FROM main.sqlite_sequence WHERE name = 'msg_store_message'),"
+    "   (SELECT seq FROM msg_store_ready WHERE queue >= '' LIMIT 1),"
+    "   (SELECT total(first + messages) FROM (SELECT first, messages FROM msg_store_claim"
+    "    WHERE seq >= ?2 AND seq < 0 LIMIT 256)))"
     " UNION ALL SELECT NULL, (SELECT min(delete_at)" OF("expiry")
     "delete_at IS NOT NULL AND state <> 6 AND delete_at > ?1), NULL"
     "  WHERE (SELECT 1" OF("grp") "grp IS NOT NULL AND state <> 7 LIMIT 1)"
     " UNION ALL SELECT NULL, "
       MSG_LOCAL_LEASE_END("(SELECT min(seq) FROM msg_store_claim WHERE seq >= ?2 AND seq < 0)")
     ", NULL UNION ALL SELECT process, NULL, NULL FROM msg_store_holder"
-    "  WHERE " MSG_LOCAL_FIRST_LEASE("msg_store_claim") " NOT NULL";
+    "  WHERE " MSG_LOCAL_FIRST_LEASE("msg_store_claim") " NOT NULL"
+    "  AND " MSG_LOCAL_MAY_HOLD("msg_store_claim");
 /* clang-format on */
 
 void msg_local_upcoming_init(msg_local_upcoming *u) {

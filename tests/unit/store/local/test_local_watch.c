@@ -244,7 +244,8 @@ static void ignores_other_commits(void **state) {
 static void finds_commits_without_a_signal(void **state) {
   struct fixture *f = *state;
   static const char *const changes[] = {
-      "DELETE FROM msg_store_ready; INSERT INTO msg_store_claim(seq) VALUES (1)",
+      "DELETE FROM msg_store_ready",
+      "INSERT INTO msg_store_claim(seq, first, messages) VALUES (-1, 1, 1)",
       "DELETE FROM msg_store_claim",
       "INSERT INTO msg_store_ready VALUES ('msg', 't', 0, 0, 1)",
   };
