@@ -44,7 +44,7 @@ typedef struct msg_opened {
   unsigned readers; /* cursors of tables that read through session: until they are closed the
                           * node stays; msg_connection_close_node is MSG_MISUSE */
   struct {          /* These belong to worker/yield.c. The times are monotonic. */
-    int64_t asked_at_ms, shared_until_ms;
+    int64_t resumed_at_ms, looked_at_ms, shared_until_ms, early_ms;
     int64_t data_version; /* It is 0 until it has been read. */
   } yield;
 } msg_opened;

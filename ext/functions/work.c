@@ -28,7 +28,6 @@ struct loop {
   int64_t option[OPTIONS];
   msg_renewal *renewal; /* NULL on the local store, where the write lock protects the claims. */
   bool jobs_first;
-  bool was_idle;         /* A receive has found nothing since the last batch. */
   int64_t busy_since_ms; /* monotonic */
 };
 
@@ -61,14 +60,14 @@ static bool is_request(void *arg, size_t i, const msg_message *m) {
 
 static int note_idle(void *arg, msg_err *err) {
   (void)err;
-  ((struct loop *)arg)->was_idle = true;
+  ((struct loop *)arg)->worker.has_backlog = false;
   return MSG_OK;
 }
 
 static void yield_to_other_connections(struct loop *l, int64_t batch_began_ms) {
-  if (l->was_idle)
+  if (!l->worker.has_backlog)
     l->busy_since_ms = batch_began_ms;
-  l->was_idle = false;
+  l->worker.has_backlog = true;
   int64_t busy_ms = msg_clock_mono_ms() - l->busy_since_ms;
   int64_t pause_ms = msg_worker_yield_ms(l->worker.c, l->worker.o, busy_ms);
   if (pause_ms > 0)
@@ -135,8 +134,7 @@ static int run_loop(struct loop *l, msg_err *err) {
 
 static int run(msg_invocation *in, bool answers, msg_err *err) {
   struct loop l = {.worker = {.c = in->c, .function = in->name},
-                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS, [BATCH] = 1},
-                   .was_idle = true};
+                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS, [BATCH] = 1}};
   msg_worker *w = &l.worker;
   sqlite3 *db = msg_connection_db(in->c);
   const char *sql;

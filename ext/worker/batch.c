@@ -9,12 +9,13 @@
 #include "ext/connection/state.h"
 #include "ext/transaction/calls.h"
 #include "ext/transaction/unfinished.h"
+#include "ext/worker/yield.h"
 
 enum control { BEGIN, BEGIN_IMMEDIATE, COMMIT, ROLLBACK, SAVEPOINT, RELEASE, ROLLBACK_TO };
 static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
     "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
     "RELEASE msg_job", "ROLLBACK TO msg_job"};
-enum { ROLLBACK_TRIES = 8, FULL_PAUSE_MS = 10, BUSY_PAUSE_MS = 10 };
+enum { ROLLBACK_TRIES = 8, YIELD_TRIES = 4, FULL_PAUSE_MS = 10, BUSY_PAUSE_MS = 10 };
 
 /* One message of the batch. A broadcast request has no claim, and is never settled. */
 typedef struct job {
@@ -74,6 +75,21 @@ static void roll_back(const msg_worker *w) {
       execute(w, BEGIN_IMMEDIATE, NULL);
     if (!sqlite3_get_autocommit(db))
       sqlite3_exec(db, "VACUUM;", NULL, NULL, NULL);
+  }
+}
+
+/* The host's busy handler knows nothing of the workers' pauses. If it gets the lock during one, the
+ * worker gives the lock back, because a whole batch could fill that pause. */
+static int begin(const msg_worker *w, msg_err *err) {
+  if (!msg_worker_locks(w))
+    return execute_waiting(w, BEGIN, err);
+  for (int tries = 0;; tries++) {
+    int rc = execute_waiting(w, BEGIN_IMMEDIATE, err);
+    int64_t pause_ms = w->has_backlog ? msg_worker_short_pause_ms(w->o) : 0;
+    if (rc != MSG_OK || pause_ms == 0 || tries == YIELD_TRIES)
+      return rc;
+    roll_back(w);
+    msg_clock_sleep_ms(pause_ms);
   }
 }
 
@@ -230,7 +246,7 @@ static int run_jobs(const msg_worker *w, job *jobs, size_t n, msg_err *err) {
   bool local = msg_session_is_local(session);
   for (size_t i = 0; i < n; i++)
     jobs[i].run.settled = false;
-  int rc = execute_waiting(w, msg_worker_locks(w) ? BEGIN_IMMEDIATE : BEGIN, err);
+  int rc = begin(w, err);
   if (rc != MSG_OK)
     return rc;
   if (local)

@@ -17,6 +17,7 @@ typedef struct msg_worker {
   msg_handler handler;
   sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
   int64_t done;                               /* messages whose success is committed */
+  bool has_backlog; /* The worker has not had to wait since its last batch. */
 } msg_worker;
 
 /** Compile the handler and the control statements. Clear the worker also after a failure. */

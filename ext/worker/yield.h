@@ -11,5 +11,7 @@
 /** Return how long a worker should pause before its next transaction. `busy_ms` is the time since
  *  it last had to wait for a job. Inside a transaction the result is 0. */
 int64_t msg_worker_yield_ms(msg_connection *c, msg_opened *o, int64_t busy_ms);
+/** Return what is left of the short pause that busy workers are making now, or 0. */
+int64_t msg_worker_short_pause_ms(const msg_opened *o);
 
 #endif
