@@ -17,15 +17,14 @@
 
 #define FIRST                                                                                      \
   "SELECT priority, deliver_at, seq FROM @.msg_store_message INDEXED BY msg_store_message_"
-#define IN_ORDER " ORDER BY priority, deliver_at, seq LIMIT "
 
 static const char SQL_READY[] =
     MSG_LOCAL_READY_ROWS " AND " MSG_LOCAL_MESSAGE("state", "r.seq") " = 1" MSG_LOCAL_READY_ORDER;
-static const char SQL_MORTAL[] =
-    FIRST "mortal WHERE state = 2 AND queue = ?1 AND topic = ?2 AND delete_at > ?4" IN_ORDER "?3";
+static const char SQL_MORTAL[] = FIRST
+    "mortal WHERE state = 2 AND queue = ?1 AND topic = ?2 AND delete_at > ?4" MSG_LOCAL_READY_ORDER;
 /* Touches no expired row, but sorts. */
-static const char SQL_MORTAL_END[] = FIRST
-    "mortal_end WHERE state = 2 AND queue = ?1 AND topic = ?2 AND delete_at > ?4" IN_ORDER "?3";
+static const char SQL_MORTAL_END[] = FIRST "mortal_end WHERE state = 2 AND queue = ?1 AND topic = "
+                                           "?2 AND delete_at > ?4" MSG_LOCAL_READY_ORDER;
 #define COUNT_MORTAL(compare, limit)                                                               \
   "SELECT count(*) FROM (SELECT 1 FROM @.msg_store_message INDEXED BY "                            \
   "msg_store_message_mortal_end"                                                                   \
