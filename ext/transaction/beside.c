@@ -121,8 +121,9 @@ static int record_remove_range(msg_session *s, const msg_record_range *range, ms
 }
 
 /* The other flow operations get their session from `atomically`. */
-static int claimed(msg_session *s, const char *topic, int64_t *out, msg_err *err) {
-  STEPPING(flow.claimed, topic, out);
+static int claimed(msg_session *s, const char *const *topics, size_t n, int64_t *counts,
+                   msg_err *err) {
+  STEPPING(flow.claimed, topics, n, counts);
 }
 
 static int history_remove(msg_session *s, const msg_oid *id, const char *key, msg_err *err) {

@@ -1,9 +1,11 @@
 #include "base/texts.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/err.h"
 #include "base/mem.h"
+#include "base/sort.h"
 
 int msg_texts_add(msg_texts *l, const char *text) {
   char *copy = msg_strdup(text);
@@ -35,6 +37,31 @@ char *msg_texts_keep(msg_texts *l, const char *text) {
 
 int msg_texts_note(msg_texts *l, const char *text) {
   return msg_texts_keep(l, text) ? MSG_OK : MSG_NOMEM;
+}
+
+static int compare(const void *a, const void *b) {
+  return strcmp(*(const char *const *)a, *(const char *const *)b);
+}
+
+size_t msg_texts_search(const char *const *sorted, size_t n, const char *text) {
+  const char *const *found = n > 0 ? bsearch(&text, sorted, n, sizeof *sorted, compare) : NULL;
+  return found ? (size_t)(found - sorted) : n;
+}
+
+void msg_texts_sort_new(msg_texts *l, size_t known) {
+  if (l->n == known)
+    return;
+  msg_sort(l->at + known, l->n - known, sizeof *l->at, compare);
+  size_t kept = known;
+  for (size_t i = known; i < l->n; i++) {
+    bool repeats = (kept > known && strcmp(l->at[kept - 1], l->at[i]) == 0) ||
+                   msg_texts_search((const char *const *)l->at, known, l->at[i]) < known;
+    if (repeats)
+      msg_free(l->at[i]);
+    else
+      l->at[kept++] = l->at[i];
+  }
+  l->n = kept;
 }
 
 void msg_texts_clear(msg_texts *l) {

@@ -32,8 +32,9 @@ struct msg_flow_ops {
   /** List each sender's depth, for a topic that can be measured or (NULL) for all topics. The rows
    *  of one topic are adjacent. */
   int (*senders)(msg_session *, const char *topic, msg_sender_fn, void *arg, msg_err *);
-  /** Count the topic's messages whose lease still holds. */
-  int (*claimed)(msg_session *, const char *topic, int64_t *out, msg_err *);
+  /** Count the messages whose lease still holds, for each of n (> 0) topics that are sorted by
+   *  strcmp. This reads the claims of all topics once. */
+  int (*claimed)(msg_session *, const char *const *topics, size_t n, int64_t *counts, msg_err *);
 
   /** Find up to *n (> 0) of the oldest unclaimed messages of a topic that can be measured, and set
    *  *n to their number. A NULL sender means any. */

@@ -25,11 +25,15 @@ static void flow_measures_what_waits(void **state) {
   PUT(.topic = "t", .sender = "c", .ttl_ms = 600000);
   PUT(.topic = "other", .sender = "a");
   assert_usage(k, 4, 3, 2);
-  OK(k->s->ops->flow.claimed(k->s, "t", &claimed, &k->err));
+  const char *const topics[] = {"other", "t", "u"};
+  int64_t counts[] = {9, 9, 9};
+  OK(k->s->ops->flow.claimed(k->s, topics, 3, counts, &k->err));
+  assert_memory_equal(counts, ((int64_t[]){0, 1, 0}), sizeof counts);
+  OK(k->s->ops->flow.claimed(k->s, &topics[1], 1, &claimed, &k->err));
   assert_int_equal(claimed, 1);
 
   assert_true(contract_settle(k, "w", MSG_SETTLE_REJECT, &job, NULL, 0));
-  OK(k->s->ops->flow.claimed(k->s, "t", &claimed, &k->err));
+  OK(k->s->ops->flow.claimed(k->s, &topics[1], 1, &claimed, &k->err));
   assert_int_equal(claimed, 0);
   assert_string_equal(contract_await(k, "x", NULL, 9), "direct");
   assert_usage(k, 3, 3, 1);

@@ -78,6 +78,33 @@ class Cost(support.Case):
                 with self.subTest(backlog=name, call=call):
                     self.assertLess(many[i] - few[i], 2 * (MANY - FEW))  # A scan takes 3 or more.
 
+    def test_a_claim_is_linear_in_the_limited_topics_of_its_pattern(self):
+        for policy, limit in ("max_claimed", 1), ("max_claimed", 9), ("rate_per_s", 0.0001):
+            costs = []
+            for topics in 20, 200:
+                db = self.db("me", path=":memory:")
+                db.rows(f"INSERT INTO msg_policies(topic, {policy}) VALUES ('t.*', ?)", limit)
+                db.rows("INSERT INTO msg_jobs(topic, value) SELECT 't.' || (value % ?), value FROM json_each(?)",
+                        topics, json.dumps(list(range(3 * topics))))
+                self.assertEqual(len(db.claims("t.*", topics, 3600000)), topics)
+                with support.clock.paused():
+                    costs.append(self.cost(db, "SELECT msg_claim('t.*')"))
+            self.assertLess(costs[1], 11 * costs[0], (policy, limit))
+
+    def test_a_worker_compiles_nothing_for_a_job(self):
+        """SQLite asks the authorizer whenever it compiles. Newer versions do so for a bound LIMIT."""
+        db, compiled = self.db("me", path=":memory:"), []
+        db.con.set_authorizer(lambda _, table, *rest: compiled.append(table) or 0)
+        db.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', value FROM json_each(?)", json.dumps([0] * 40))
+        with support.clock.paused():
+            for _ in range(4):
+                compiled.clear()
+                for count in 1, 3:
+                    jobs = db.rows("SELECT id, token FROM msg_claim('t', ?)", count)
+                    claims = json.dumps([{"id": job, "token": token} for job, token in jobs])
+                    self.assertEqual(db.one("SELECT msg_ack(?)", claims), count)
+        self.assertEqual(set(compiled) - {None}, {"msg_claim"})  # Only the statements of this test are new.
+
     def test_a_send_is_linear_in_its_recipients(self):
         db, costs = self.db("me", path=":memory:"), []
         for count in (FEW, MANY):

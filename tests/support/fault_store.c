@@ -214,8 +214,9 @@ PASS(lanes, membership.lanes, (msg_session * s, msg_lane_fn fn, void *arg, msg_e
 PASS(lane_drop, membership.lane_drop, (msg_session * s, const char *lane, msg_err *err), lane, err)
 PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, msg_err *err), fn,
      arg, err)
-PASS(claimed, flow.claimed, (msg_session * s, const char *topic, int64_t *out, msg_err *err), topic,
-     out, err)
+PASS(claimed, flow.claimed,
+     (msg_session * s, const char *const *topics, size_t n, int64_t *counts, msg_err *err), topics,
+     n, counts, err)
 PASS(history_find, history.find,
      (msg_session * s, const msg_run_filter *f, msg_runs **out, msg_err *err), f, out, err)
 PASS(history_remove, history.remove,

@@ -134,7 +134,7 @@ static int refuse_if_all_claimed(const msg_limited_topic *t, estimate *e, msg_er
     rc = MSG_STORE(t, t->session, flow.oldest, t->topic, NULL, &id, &droppable, err);
   }
   if (rc == MSG_OK && droppable == 0)
-    rc = MSG_STORE(t, t->session, flow.claimed, t->topic, &claimed, err);
+    rc = MSG_STORE(t, t->session, flow.claimed, &t->topic, 1, &claimed, err);
   e->refused = claimed + (e->unstored < 0 ? e->unstored : 0) >= t->policy->high_water;
   return rc;
 }

@@ -26,6 +26,8 @@ typedef struct throttle {
   size_t goal; /* The length of *out at which the claim is satisfied. */
   int64_t retry_ms;
   msg_texts limited; /* The limited topics that the store has met under the claim's pattern. */
+  bool met_full;     /* One of them was at its max_claimed. */
+  int64_t *claimed;  /* owned; once met_full, the claims of the topics that were met first */
   bool nomem;
 } throttle;
 
@@ -114,11 +116,13 @@ static int read_allowance(topic_claim *c, msg_session *session, msg_err *err) {
     allowed = (size_t)c->tokens;
   if (p->max_claimed > 0) {
     int64_t claimed = 0;
-    rc = MSG_STORE(c->t->use, session, flow.claimed, c->topic, &claimed, err);
+    rc = MSG_STORE(c->t->use, session, flow.claimed, &c->topic, 1, &claimed, err);
     uint64_t places = claimed < p->max_claimed ? (uint64_t)(p->max_claimed - claimed) : 0;
     allowed = places < allowed ? (size_t)places : allowed;
-    if (places == 0)
+    if (places == 0) {
       retry_in(c->t, CLAIMED_POLL_MS);
+      c->t->met_full = true;
+    }
   }
   c->query.count = allowed;
   return rc;
@@ -216,9 +220,30 @@ static bool is_restricted(void *arg, const char *topic) {
   const msg_topic_policy *p = msg_policies_find(t->policies, topic);
   if (p->paused)
     retry_in(t, POLICY_POLL_MS);
-  else if (has_limits(p) && msg_texts_note(&t->limited, topic) != MSG_OK)
+  else if (has_limits(p) && msg_texts_add(&t->limited, topic) != MSG_OK)
     t->nomem = true;
   return p->paused || has_limits(p);
+}
+
+/* A count for one topic reads the claims of all topics. After the first full topic, one count for
+ * all `known` topics therefore tells which others are full too. */
+static int claim_unless_full(throttle *t, const msg_claim *query, size_t i, size_t known,
+                             msg_err *err) {
+  const char *const *topics = (const char *const *)t->limited.at;
+  if (!msg_pattern_match(query->pattern, topics[i]))
+    return MSG_OK;
+  int64_t max_claimed = msg_policies_find(t->policies, topics[i])->max_claimed;
+  if (!t->met_full || max_claimed <= 0 || i >= known)
+    return claim_limited(t, query, topics[i], err);
+  if (!t->claimed) {
+    t->claimed = msg_alloc(known * sizeof *t->claimed);
+    if (!t->claimed)
+      return msg_err_nomem(err);
+    int rc = MSG_STORE(t->use, t->reader, flow.claimed, topics, known, t->claimed, err);
+    if (rc != MSG_OK)
+      return rc;
+  }
+  return t->claimed[i] < max_claimed ? claim_limited(t, query, topics[i], err) : MSG_OK;
 }
 
 /* Each limited topic needs a claim of its own, and one more claim serves all other topics. They
@@ -231,18 +256,19 @@ static int claim_in_turns(throttle *t, const msg_claim *query, msg_claim *others
     rc = msg_session_lock(session, err);
   if (rc == MSG_OK && (query->waits || t->policies->limits_claims))
     rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, others, &ready, err);
+  msg_texts_sort_new(&t->limited, 0);
   msg_oid random = msg_oid_new();
   size_t turns = t->limited.n + 1, first = msg_oid_hash(&random) % turns;
   /* A claim can make delayed messages due, which adds their topics to the end. */
   for (size_t i = 0; rc == MSG_OK && i <= t->limited.n && t->out->n < t->goal; i++) {
     size_t turn = i < turns ? (first + i) % turns : i;
     if (turn > 0) {
-      if (msg_pattern_match(query->pattern, t->limited.at[turn - 1]))
-        rc = claim_limited(t, query, t->limited.at[turn - 1], err);
+      rc = claim_unless_full(t, query, turn - 1, turns - 1, err);
     } else if (ready) {
       others->count = t->goal - t->out->n;
       t->reader = session;
       rc = msg_retry_claim(t->use, t->policies, session, others, t->out, err);
+      msg_texts_sort_new(&t->limited, turns - 1);
     }
   }
   return rc;
@@ -286,6 +312,7 @@ int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *pol
   else
     rc = claim_limited(&t, query, topic, err);
   msg_texts_clear(&t.limited);
+  msg_free(t.claimed);
   *retry_ms = t.retry_ms;
   if (rc == MSG_OK && t.nomem)
     rc = msg_err_nomem(err);

@@ -67,6 +67,19 @@ class Backlogs(Case):
         self.assertEqual(node.wait("t")["value"], "1999")
         self.assertIsNone(node.wait("t"))
 
+    def test_a_pattern_counts_the_claims_of_its_full_topics_together(self):
+        node, topics = self.db("me", {"use_change_stream": False}), 20
+        node.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('t.*', 1)")
+        node.rows("INSERT INTO msg_jobs(topic, value) SELECT 't.' || (value % ?), value FROM json_each(?)",
+                  topics, json.dumps(list(range(2 * topics))))
+        held = node.claims("t.*", 2 * topics, HOUR_MS)
+        self.assertEqual(len(held), topics)
+        job, rows = self.queries(node.claim, "t.*")
+        self.assertIsNone(job)
+        self.assertLess(len(rows), topics)
+        self.assertEqual(node.one("SELECT msg_ack(?)", held[7]["id"]), 1)
+        self.assertEqual([job["topic"] for job in node.claims("t.*")], [held[7]["topic"]])
+
     def test_an_await_on_multi_does_not_query_each_idle_topic(self):
         node = self.db("me", {"layout": "multi", "use_change_stream": False})
         for i in range(12):

@@ -1,5 +1,7 @@
 #include "store/local/admin/flow.h"
 
+#include <string.h>
+
 #include "base/clock.h"
 #include "store/local/admin/depth.h"
 #include "store/local/lifecycle/lease.h"
@@ -88,36 +90,41 @@ int msg_local_flow_senders(msg_session *base, const char *topic, msg_sender_fn f
 }
 
 typedef struct claim_count {
-  const char *topic;
-  int64_t now_ms, n;
+  const char *const *topics;
+  size_t n;
+  int64_t *counts, now_ms;
 } claim_count;
 
 static int count_claims(msg_local_session *s, void *arg, msg_err *err) {
-  static const char sql[] = "SELECT count(*) FROM @.msg_store_claim AS c WHERE c.lease >= ?3"
-                            " AND " MSG_LOCAL_MESSAGE("queue = ?1 AND w.topic = ?2", "c.seq");
+  static const char sql[] = "SELECT (SELECT topic FROM @.msg_store_message"
+                            " WHERE seq = c.seq AND +queue = ?1)"
+                            " FROM @.msg_store_claim AS c WHERE c.lease >= ?2";
   claim_count *c = arg;
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql, &stmt, err, "tti", s->queue, c->topic,
-                           msg_local_lease_after(c->now_ms));
-  if (rc == MSG_OK)
-    rc = msg_local_row(s, stmt, err);
-  if (rc == MSG_OK)
-    c->n = sqlite3_column_int64(stmt, 0);
+  memset(c->counts, 0, c->n * sizeof *c->counts);
+  int rc = msg_local_bound(s, sql, &stmt, err, "ti", s->queue, msg_local_lease_after(c->now_ms));
+  while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    msg_value topic;
+    rc = msg_local_column_value(stmt, 0, &topic, err);
+    if (rc != MSG_OK || topic.type != MSG_TEXT)
+      continue;
+    size_t i = msg_texts_search(c->topics, c->n, topic.p);
+    if (i < c->n)
+      c->counts[i]++;
+  }
   msg_local_done(s, stmt);
-  return rc;
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-int msg_local_flow_claimed(msg_session *base, const char *topic, int64_t *out, msg_err *err) {
+int msg_local_flow_claimed(msg_session *base, const char *const *topics, size_t n, int64_t *counts,
+                           msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
-  claim_count c = {.topic = topic, .now_ms = msg_clock_now_ms()};
+  claim_count c = {topics, n, counts, msg_clock_now_ms()};
   bool backlog = false;
+  memset(counts, 0, n * sizeof *counts); /* A file without our tables is not read. */
   /* The sweep ends the leases of processes that have died. */
   int rc = msg_local_sweep(s, c.now_ms, true, &backlog, err);
-  if (rc == MSG_OK)
-    rc = msg_local_read(s, "claim", count_claims, &c, err);
-  if (rc == MSG_OK)
-    *out = c.n;
-  return rc;
+  return rc == MSG_OK ? msg_local_read(s, "claim", count_claims, &c, err) : rc;
 }
 
 /* clang-format off */

@@ -104,17 +104,31 @@ int msg_mongo_flow_measure(msg_session *base, const char *topic, const char *sen
   return rc;
 }
 
-static int copy_count(void *count, const bson_t *doc, msg_err *err) {
+typedef struct claim_count {
+  const char *const *topics;
+  size_t n;
+  int64_t *counts;
+} claim_count;
+
+static int copy_count(void *arg, const bson_t *doc, msg_err *err) {
+  const claim_count *c = arg;
+  const char *topic = msg_mongo_get_text(doc, "_id");
+  size_t i = topic ? msg_texts_search(c->topics, c->n, topic) : c->n;
+  msg_count count;
   (void)err;
-  msg_mongo_count_read(doc, count);
+  msg_mongo_count_read(doc, &count);
+  if (i < c->n)
+    c->counts[i] = count.claimed;
   return MSG_OK;
 }
 
-int msg_mongo_flow_claimed(msg_session *base, const char *topic, int64_t *out, msg_err *err) {
-  msg_count count = {0};
-  bson_t *key = BCON_NEW("$literal", BCON_NULL);
+int msg_mongo_flow_claimed(msg_session *base, const char *const *topics, size_t n, int64_t *counts,
+                           msg_err *err) {
+  claim_count count = {topics, n, counts};
+  bson_t *key = BCON_NEW("$ifNull", "[", BCON_UTF8("$topic"), BCON_NULL, "]");
   scope c;
-  int rc = scope_open(&c, base, topic, err);
+  memset(counts, 0, n * sizeof *counts);
+  int rc = scope_open(&c, base, n == 1 ? topics[0] : NULL, err);
   /* The bound lets the index sq_due skip the backlog. The server's clock judges each lease. */
   BCON_APPEND(c.filter, "sq.state", BCON_UTF8("claimed"), "sq.until", "{", "$gt",
               BCON_DATE_TIME(msg_mongo_now_ms(c.s->store) - CLOCK_MARGIN_MS), "}");
@@ -122,8 +136,6 @@ int msg_mongo_flow_claimed(msg_session *base, const char *topic, int64_t *out, m
     rc = msg_mongo_count_by(c.s, &c.u, &c.places, c.filter, key, copy_count, &count, err);
   scope_close(&c);
   bson_destroy(key);
-  if (rc == MSG_OK)
-    *out = count.claimed;
   return rc;
 }
 
