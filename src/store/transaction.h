@@ -40,8 +40,8 @@ struct msg_transaction_ops {
    *  Not to be tried again: undo what failed with `reached`. Bounded by write_timeout_ms.
    *
    *  A unit with a receipt is already committed on the host, and may be applied again. MSG_LOCKED
-   *  then means that its receipt exists. An ack takes effect even if its lease has ended; any other
-   *  late settle is skipped. */
+   *  then means that one of its receipts exists. An ack takes effect even if its lease has ended;
+   *  any other late settle is skipped. A list of several receipts needs MSG_CAP_WHOLE. */
   int (*apply)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
   /** Take back what apply did or may have done, as far as nobody has acted on it since: messages
    *  that nobody has taken are removed, what was settled is ready again. Where the store is out of
@@ -51,9 +51,9 @@ struct msg_transaction_ops {
   /** Would apply accept the unit now? Makes no message visible. An empty unit only probes the
    *  server. Errors: MSG_UNAVAILABLE; MSG_EXISTS if an id that the user gave is taken. */
   int (*check)(msg_session *, const msg_unit *, msg_err *);
-  /** Reads what is durably recorded about an outbox batch. */
-  int (*receipt)(msg_session *, const msg_oid *writer, int64_t batch, msg_receipt_state *out,
-                 msg_err *);
+  /** Reads what is durably recorded about the batches of a list of receipts. `out` has one element
+   *  for each receipt. */
+  int (*receipt)(msg_session *, const msg_receipt *asked, msg_receipt_state *out, msg_err *);
 };
 
 #endif

@@ -122,13 +122,14 @@ typedef struct msg_receipt {
   int64_t first, last;
   const char *refusal; /* unless NULL, the one batch is recorded as refused with this error */
   bool retry;          /* the one batch was recorded as refused, and is delivered after all */
+  const struct msg_receipt *next; /* This is NULL, or the receipt of another writer. */
 } msg_receipt;
 
 /* What the store has recorded about a batch. */
 typedef struct msg_receipt_state {
-  int64_t delivered; /* the batches from the one in question up to this one are in the store */
-  bool refused;
-  msg_err error; /* of the refusal */
+  int64_t delivered; /* The batches in question are in the store up to this one. */
+  bool refused;      /* The first of them was refused. */
+  msg_err error;     /* of the refusal */
 } msg_receipt_state;
 
 /* Sets or removes a named record (records.h), whatever its version. */

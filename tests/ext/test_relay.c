@@ -48,26 +48,34 @@ static int check(msg_session *s, const msg_unit *unit, msg_err *err) {
   return reach(err);
 }
 
-static int read_receipt(msg_session *s, const msg_oid *writer, int64_t batch,
-                        msg_receipt_state *out, msg_err *err) {
+static int read_receipt(msg_session *s, const msg_receipt *asked, msg_receipt_state *out,
+                        msg_err *err) {
   (void)s;
   msg_mutex_lock(mtx);
-  const struct receipt *r = receipt_of(writer);
-  *out = (msg_receipt_state){.delivered = r->refused >= batch ? r->refused - 1 : r->last,
-                             .refused = r->refused == batch,
-                             .error.text = "poison"};
+  for (; asked; asked = asked->next) {
+    const struct receipt *r = receipt_of(&asked->writer);
+    int64_t last = r->refused >= asked->first ? r->refused - 1 : r->last;
+    *out++ = (msg_receipt_state){.delivered = last < asked->last ? last : asked->last,
+                                 .refused = r->refused == asked->first,
+                                 .error.text = "poison"};
+  }
   msg_mutex_unlock(mtx);
   return reach(err);
 }
 
-static int write_receipt(const msg_receipt *receipt, msg_err *err) {
-  struct receipt *r = receipt_of(&receipt->writer);
-  if (receipt->retry ? r->refused != receipt->first : r->last >= receipt->first)
-    return msg_err_set(err, MSG_LOCKED, "replay");
-  if (receipt->retry || receipt->refusal)
-    r->refused = receipt->retry ? 0 : receipt->first;
-  if (!receipt->retry)
-    r->last = receipt->last;
+static int write_receipt(const msg_receipt *list, msg_err *err) {
+  for (const msg_receipt *receipt = list; receipt; receipt = receipt->next) {
+    const struct receipt *r = receipt_of(&receipt->writer);
+    if (receipt->retry ? r->refused != receipt->first : r->last >= receipt->first)
+      return msg_err_set(err, MSG_LOCKED, "replay");
+  }
+  for (const msg_receipt *receipt = list; receipt; receipt = receipt->next) {
+    struct receipt *r = receipt_of(&receipt->writer);
+    if (receipt->retry || receipt->refusal)
+      r->refused = receipt->retry ? 0 : receipt->first;
+    if (!receipt->retry)
+      r->last = receipt->last;
+  }
   return MSG_OK;
 }
 

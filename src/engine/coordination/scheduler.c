@@ -34,7 +34,8 @@ typedef struct tick {
 static int send_with_receipt(const tick *t, msg_session *session, msg_schedule *s, msg_put *put,
                              int64_t *covered_ms, msg_err *err) {
   msg_receipt_state state;
-  int rc = MSG_STORE(t->use, session, transaction.receipt, &s->series, s->next_ms, &state, err);
+  msg_receipt receipt = {.writer = s->series, .first = s->next_ms, .last = INT64_MAX};
+  int rc = MSG_STORE(t->use, session, transaction.receipt, &receipt, &state, err);
   if (rc != MSG_OK)
     return rc;
   if (state.delivered >= s->next_ms) {
@@ -48,7 +49,7 @@ static int send_with_receipt(const tick *t, msg_session *session, msg_schedule *
   snprintf(hex, sizeof hex, "%08x%016llx", (unsigned)(s->next_ms / 1000),
            hash + (uint64_t)s->next_ms);
   msg_oid_parse(hex, &s->job.id);
-  msg_receipt receipt = {.writer = s->series, .first = s->next_ms, .last = *covered_ms};
+  receipt.last = *covered_ms;
   return msg_route_store(t->use, session,
                          &(msg_unit){.puts = put, .put_count = 1, .receipt = &receipt}, err);
 }

@@ -162,7 +162,7 @@ static int write_remote(batch *b, int64_t failures, msg_err *err) {
   msg_unit unit = {.puts = b->puts, .put_count = b->n, .receipt = &d->receipt};
   msg_receipt_state state = {0};
   if (failures > 0)
-    rc = s->ops->transaction.receipt(s, &d->receipt.writer, d->receipt.first, &state, err);
+    rc = s->ops->transaction.receipt(s, &d->receipt, &state, err);
   if (rc == MSG_OK && state.delivered < d->receipt.first)
     rc = s->ops->transaction.apply(s, &actor, &unit, err);
   s->ops->session_close(s);

@@ -7,8 +7,6 @@
 #include "base/mem.h"
 #include "engine/outbox/record.h"
 
-/* A live process delivers its own rows well within this time. */
-#define ABANDONED_MS   1000
 #define SPARE_WRITERS  16
 #define BATCHES_PER_MS 1000
 
@@ -226,6 +224,8 @@ static void append_locked(msg_backlog *b, msg_entries *list) {
     char set[MSG_KEY_MAX + 1];
     if (msg_record_part_of(entry->body, entry->row.size, set))
       b->member_serial = entry->serial;
+    if (!msg_record_is_plain_send(entry->body, entry->row.size))
+      b->complex_serial = entry->serial;
     b->count++;
     b->bytes += entry->row.size;
     msg_entries_push(&b->waiting, entry);
@@ -268,11 +268,11 @@ void msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_key
   msg_mutex_unlock(b->mtx);
 }
 
-void msg_backlog_delivered_locked(msg_backlog *b, const msg_outbox_row *first, int64_t last) {
-  msg_writer *writer = find_writer_locked(b, &first->writer);
+void msg_backlog_delivered_locked(msg_backlog *b, const msg_receipt *receipt, int64_t last) {
+  msg_writer *writer = find_writer_locked(b, &receipt->writer);
   for (msg_refusal **link = &writer->refusals; *link; link = &(*link)->next) {
     msg_refusal *refusal = *link;
-    if (refusal->batch == first->batch) {
+    if (refusal->batch == receipt->first) {
       *link = refusal->next;
       msg_free(refusal);
       break;
@@ -396,7 +396,7 @@ static bool lacks_any(const msg_row_keys *sorted, const msg_entry *entry, uint64
 static int peek(msg_backlog *b, void *host, enum msg_refresh what, uint64_t serial, bool *changed,
                 msg_err *err) {
   scan s = {
-      .backlog = b, .err = err, .min_age_ms = what == MSG_REFRESH_ABANDONED ? ABANDONED_MS : 0};
+      .backlog = b, .err = err, .min_age_ms = what == MSG_REFRESH_ABANDONED ? MSG_ABANDONED_MS : 0};
   int rc = b->ops->open(host, &b->file, b->destination, MSG_OUTBOX_PEEK, 0, &s.table, err);
   if (rc != MSG_OK)
     return rc;

@@ -8,6 +8,10 @@
 
 #include "base/thread.h"
 #include "store/outbox.h"
+#include "store/types.h"
+
+/* A live process delivers its own rows well within this time. */
+#define MSG_ABANDONED_MS 1000
 
 typedef struct msg_entry {
   struct msg_entry *next;
@@ -49,7 +53,8 @@ typedef struct msg_backlog {
   msg_entries waiting, refused;
   size_t count, bytes; /* of both lists */
   uint64_t last_serial;
-  uint64_t member_serial; /* This is the serial of the last entry that adds to a set. */
+  uint64_t member_serial;  /* This is the serial of the last entry that adds to a set. */
+  uint64_t complex_serial; /* This is the serial of the last entry that is not a plain send. */
   int64_t last_batch;
   int64_t last_created_ms;
   int64_t set_back_ms; /* the sum of the steps by which the clock went back from row to row */
@@ -94,8 +99,8 @@ int msg_backlog_refresh(msg_backlog *b, void *host, enum msg_refresh what, int64
 
 /** Returns NULL unless the row's batch was refused. */
 msg_refusal *msg_backlog_refusal_locked(const msg_backlog *b, const msg_outbox_row *row);
-/** Notes that the writer's batches from that of `first` to `last` are in the store. */
-void msg_backlog_delivered_locked(msg_backlog *b, const msg_outbox_row *first, int64_t last);
+/** Notes that the receipt's batches are in the store up to batch `last`. */
+void msg_backlog_delivered_locked(msg_backlog *b, const msg_receipt *receipt, int64_t last);
 /** Sets the first waiting batch aside. Returns MSG_OK or MSG_NOMEM. */
 int msg_backlog_refused_locked(msg_backlog *b, const msg_outbox_row *first, int64_t attempts,
                                const msg_err *error);

@@ -7,7 +7,8 @@
 #define FORMAT_VERSION 1
 #define LENGTH_BYTES   4
 #define FIELD_HEADER   (1 + LENGTH_BYTES)
-#define PART_OF_TAG    100
+
+enum { SETTLES_TAG = 1, GROUP_TAG = 27, KIND_TAG = 80, PART_OF_TAG = 100, WAIT_FOR_TAG = 101 };
 
 enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
 
@@ -22,7 +23,7 @@ static const struct field {
   enum type type;
   size_t offset, size;
 } FIELDS[] = {
-    FIELD(1, FLAG, settles),
+    FIELD(SETTLES_TAG, FLAG, settles),
     FIELD(2, BYTES, message.id),
     FIELD(3, TEXT, message.topic),
     FIELD(4, TEXT, message.msg),
@@ -48,7 +49,7 @@ static const struct field {
     FIELD(24, NUMBER, message.delete_at_ms),
     FIELD(25, NUMBER, message.deliver_at_ms),
     FIELD(26, TEXT, message.key),
-    FIELD(27, TEXT, message.group),
+    FIELD(GROUP_TAG, TEXT, message.group),
     FIELD(28, NUMBER, message.state),
     FIELD(29, NUMBER, message.attempts),
     FIELD(30, TEXT, message.reason),
@@ -67,7 +68,7 @@ static const struct field {
     FIELD(52, NUMBER, how.max_attempts),
     FIELD(60, FLAG, message.replaces),
     FIELD(61, FLAG, message.keeps),
-    FIELD(80, TEXT, change.kind),
+    FIELD(KIND_TAG, TEXT, change.kind),
     FIELD(81, TEXT, change.name),
     FIELD(82, TEXT, change.body),
     FIELD(90, NUMBER, keep_ms),
@@ -81,7 +82,7 @@ static const struct field {
     FIELD(98, NUMBER, message.since_ms),
     FIELD(99, NUMBER, settled_ms),
     FIELD(PART_OF_TAG, TEXT, message.part_of),
-    FIELD(101, TEXT, message.wait_for),
+    FIELD(WAIT_FOR_TAG, TEXT, message.wait_for),
     FIELD(102, FLAG, message.runs_on_failure),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
@@ -254,21 +255,36 @@ bool msg_record_settled_id(const void *body, size_t size, msg_oid *id) {
   return true;
 }
 
-bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]) {
-  const uint8_t *bytes = body;
-  for (size_t at = 1; at + FIELD_HEADER <= size;) {
-    uint32_t length = 0;
-    copy_number(&length, bytes + at + 1, LENGTH_BYTES);
-    if (length > size - at - FIELD_HEADER)
-      return false;
-    if (bytes[at] == PART_OF_TAG && length <= MSG_KEY_MAX) {
-      memcpy(set, bytes + at + FIELD_HEADER, length);
-      set[length] = '\0';
-      return msg_utf8_valid(set, length);
-    }
-    at += FIELD_HEADER + (size_t)length;
+/* Returns the data of a field and sets its length. Returns NULL if the field is missing. */
+static const uint8_t *find_field(const uint8_t *bytes, size_t size, int tag, uint32_t *length) {
+  for (size_t at = 1; at + FIELD_HEADER <= size; at += FIELD_HEADER + (size_t)*length) {
+    *length = 0;
+    copy_number(length, bytes + at + 1, LENGTH_BYTES);
+    if (*length > size - at - FIELD_HEADER)
+      return NULL;
+    if (bytes[at] == tag)
+      return bytes + at + FIELD_HEADER;
   }
-  return false;
+  return NULL;
+}
+
+bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]) {
+  uint32_t length;
+  const uint8_t *name = find_field(body, size, PART_OF_TAG, &length);
+  if (!name || length > MSG_KEY_MAX)
+    return false;
+  memcpy(set, name, length);
+  set[length] = '\0';
+  return msg_utf8_valid(set, length);
+}
+
+bool msg_record_is_plain_send(const void *body, size_t size) {
+  static const int TAGS[] = {SETTLES_TAG, KIND_TAG, GROUP_TAG, PART_OF_TAG, WAIT_FOR_TAG};
+  uint32_t length;
+  for (size_t i = 0; i < sizeof TAGS / sizeof *TAGS; i++)
+    if (find_field(body, size, TAGS[i], &length))
+      return false;
+  return true;
 }
 
 /* --- units --------------------------------------------------------------------------------- */

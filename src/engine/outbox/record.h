@@ -42,6 +42,8 @@ int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *e
 bool msg_record_settled_id(const void *body, size_t size, msg_oid *id);
 /** Reads only the set that a stored send adds to. Returns false if the record is no member. */
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
+/** Tells whether a stored record is a send that has nothing to do with a group or a set. */
+bool msg_record_is_plain_send(const void *body, size_t size);
 
 /* Collects records into a unit for the store. The unit borrows from them. Start with zeroes. */
 typedef struct msg_unit_builder {

@@ -16,6 +16,7 @@
 #define CLOSE_MS         1000 /* a close waits this long for the backlog to drain */
 #define STOP_MS          100  /* and this long for a delivery under way */
 #define LASTING_FAILURES 5
+#define WRITERS_MAX      32 /* One transaction delivers the batches of at most this many writers. */
 
 struct msg_relay {
   /* immutable after the start */
@@ -36,19 +37,25 @@ struct msg_relay {
   uint64_t rounds, deliveries;
   msg_retry retry; /* only the thread changes its counters */
   /* the thread's own */
-  bool in_doubt;         /* the next batch may have a receipt already */
-  uint64_t single_until; /* entries up to this serial are delivered one batch at a time */
-  uint64_t held_serial;  /* The members up to this serial are stored or have their holds. */
+  bool in_doubt;           /* the next batch may have a receipt already */
+  uint64_t single_until;   /* entries up to this serial are delivered one batch at a time */
+  uint64_t held_serial;    /* The members up to this serial are stored or have their holds. */
+  uint64_t separate_until; /* The entries up to this serial are delivered one writer at a time. */
+  uint64_t left_serial;  /* This entry was the last one to be left to the process that wrote it, */
+  int64_t left_since_ms; /* from this monotonic time on. */
+  bool waited;           /* It has waited for another process since its last own delivery. */
 };
 
 static msg_relay *relays; /* guarded by the global lock */
 
 /* --- delivering ---------------------------------------------------------------------------- */
 
-/* Consecutive batches of one writer, which go to the store in one transaction. */
+/* Consecutive batches, which go to the store in one transaction. */
 typedef struct delivery {
-  msg_outbox_row first; /* its body is not valid */
-  msg_receipt receipt;
+  msg_outbox_row first;              /* its body is not valid */
+  msg_receipt receipts[WRITERS_MAX]; /* They form a list, in the order of their first batches. */
+  msg_receipt_state outcomes[WRITERS_MAX];
+  size_t writers;
   uint64_t last_serial;
   msg_record *records;
   size_t n, cap;
@@ -56,26 +63,66 @@ typedef struct delivery {
   msg_err error; /* why the batches could not be decoded or applied */
 } delivery;
 
+static bool is_own(const msg_relay *r, const msg_oid *writer) {
+  return msg_oid_cmp(writer, &r->backlog.writer) == 0;
+}
+
+/* Tells whether the waiting batches of different writers may share a transaction. Only plain sends
+ * may. The other writes rely on what their own process knows about collections, groups and sets. */
+static bool can_combine_locked(const msg_relay *r) {
+  return msg_store_has(r->store, MSG_CAP_WHOLE) &&
+         r->backlog.waiting.first->serial > r->backlog.complex_serial;
+}
+
+/* The writer of the first waiting batch delivers next, so that the relays of a file do not abort
+ * each other's transactions. Another relay takes over if that writer makes no progress. */
+static bool is_left_to_writer_locked(msg_relay *r) {
+  const msg_entry *entry = r->backlog.waiting.first;
+  if (!entry || is_own(r, &entry->row.writer))
+    return false;
+  int64_t now_ms = msg_clock_mono_ms(), age_ms = msg_clock_now_ms() - entry->row.created_ms;
+  if (r->left_serial != entry->serial)
+    r->left_since_ms = now_ms;
+  r->left_serial = entry->serial;
+  return age_ms >= 0 && age_ms < MSG_ABANDONED_MS && now_ms - r->left_since_ms < OTHERS_MS;
+}
+
+/* Finds or adds the receipt of the row's writer. Returns NULL if `most` others are there. */
+static msg_receipt *receipt_for(delivery *d, const msg_outbox_row *row, size_t most) {
+  for (size_t i = 0; i < d->writers; i++)
+    if (msg_oid_cmp(&d->receipts[i].writer, &row->writer) == 0)
+      return &d->receipts[i];
+  if (d->writers == most)
+    return NULL;
+  msg_receipt *receipt = &d->receipts[d->writers++];
+  *receipt = (msg_receipt){.writer = row->writer, .first = row->batch};
+  if (d->writers > 1)
+    receipt[-1].next = receipt;
+  return receipt;
+}
+
 static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *d) {
   d->first = entry->row;
-  d->receipt = (msg_receipt){.writer = entry->row.writer,
-                             .first = entry->row.batch,
-                             .last = entry->row.batch,
-                             .retry = msg_backlog_refusal_locked(&r->backlog, &entry->row) != NULL};
-  bool single = d->receipt.retry || entry->serial <= r->single_until;
+  msg_receipt *receipt = receipt_for(d, &entry->row, 1);
+  receipt->last = entry->row.batch;
+  receipt->retry = msg_backlog_refusal_locked(&r->backlog, &entry->row) != NULL;
+  bool single = receipt->retry || entry->serial <= r->single_until;
+  size_t most = can_combine_locked(r) && entry->serial > r->separate_until ? WRITERS_MAX : 1;
   /* A unit keeps only the first send of a key, so it must not reach past a key's window. */
   int64_t keys_until_ms = MSG_NEVER;
   int64_t now_ms = msg_clock_now_ms(), newest_ms = r->backlog.last_created_ms;
   int64_t set_back_ms = r->backlog.set_back_ms + (newest_ms > now_ms ? newest_ms - now_ms : 0);
   size_t bytes = 0;
-  for (; entry && msg_oid_cmp(&entry->row.writer, &d->first.writer) == 0; entry = entry->next) {
+  for (; entry; entry = entry->next) {
     const msg_outbox_row *row = &entry->row;
     int64_t ahead_ms = set_back_ms - entry->set_back_ms; /* The clock went back by this since. */
-    if (row->batch != d->receipt.last &&
-        (single || d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
-         row->created_ms - ahead_ms >= keys_until_ms))
-      return;
-    d->receipt.last = row->batch;
+    if (row->batch != receipt->last || msg_oid_cmp(&row->writer, &receipt->writer) != 0) {
+      bool full = single || d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
+                  row->created_ms - ahead_ms >= keys_until_ms;
+      if (full || !(receipt = receipt_for(d, row, most)))
+        return;
+      receipt->last = row->batch;
+    }
     d->last_serial = entry->serial;
     if (msg_grow(&d->records, &d->cap, d->n + 1, sizeof *d->records) != MSG_OK) {
       msg_err_nomem(&d->error);
@@ -92,38 +139,39 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
   }
 }
 
-/* Applies the first `n` records together with the receipt. */
+/* Applies the first `n` records together with the receipts. */
 static int apply(msg_relay *r, msg_session *session, const delivery *d, size_t n, msg_err *err) {
-  msg_unit_builder builder = {.unit.receipt = &d->receipt};
+  msg_unit_builder builder = {.unit.receipt = d->receipts};
   msg_actor actor = {.node = "", .process = msg_process_self(), .settings = &r->settings};
   int rc = msg_holds_add_changes(&d->holds, &builder, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     rc = msg_unit_builder_add(&builder, &d->records[i], err);
   if (rc == MSG_OK)
     rc = session->ops->transaction.apply(session, &actor, &builder.unit, err);
-  if (rc == MSG_OK)
-    msg_deliver_put(r->store, &builder.unit);
   if (rc == MSG_OK && d->holds.last_serial > r->held_serial)
     r->held_serial = d->holds.last_serial;
   msg_unit_builder_clear(&builder);
   return rc;
 }
 
-/* On MSG_OK, *outcome tells what the store has recorded about the first batch. */
-static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_state *outcome,
-                   msg_err *err) {
+/* On MSG_OK, d->outcomes tell what the store has recorded about each writer's batches. */
+static int deliver(msg_relay *r, msg_session *session, delivery *d, bool left, msg_err *err) {
+  msg_receipt *receipt = d->receipts;
+  msg_receipt_state *outcome = d->outcomes;
   /* In a transaction, writing the receipt detects a replay. Asking first is only cheaper there. */
-  bool foreign = msg_oid_cmp(&d->first.writer, &r->backlog.writer) != 0;
-  if (r->in_doubt || !msg_store_has(r->store, MSG_CAP_WHOLE) || d->receipt.retry || foreign) {
-    int rc =
-        session->ops->transaction.receipt(session, &d->first.writer, d->first.batch, outcome, err);
-    if (rc != MSG_OK || outcome->delivered >= d->first.batch ||
-        (outcome->refused && !d->receipt.retry))
+  if (r->in_doubt || !msg_store_has(r->store, MSG_CAP_WHOLE) || receipt->retry ||
+      !is_own(r, &receipt->writer)) {
+    int rc = session->ops->transaction.receipt(session, d->receipts, d->outcomes, err);
+    if (rc != MSG_OK || outcome->delivered >= receipt->first ||
+        (outcome->refused && !receipt->retry))
       return rc;
-    d->receipt.retry = outcome->refused;
+    receipt->retry = outcome->refused;
+    /* In a restored or copied file, a later writer's batch can be in the store already. */
+    for (size_t i = 1; i < d->writers; i++)
+      if (d->outcomes[i].refused || d->outcomes[i].delivered >= d->receipts[i].first)
+        r->separate_until = d->last_serial;
   }
-  int64_t age_ms = msg_clock_now_ms() - d->first.created_ms;
-  if (foreign && age_ms >= 0 && age_ms < OTHERS_MS)
+  if (left)
     return msg_err_set(err, MSG_LOCKED, "relay: the batch is left to the process that wrote it");
   if (r->backlog.file.read_only)
     return msg_err_set(err, MSG_READONLY,
@@ -131,40 +179,75 @@ static int deliver(msg_relay *r, msg_session *session, delivery *d, msg_receipt_
   if (d->error.rc == MSG_OK)
     d->error.rc = apply(r, session, d, d->n, &d->error);
   if (d->error.rc == MSG_OK) {
-    *outcome = (msg_receipt_state){.delivered = d->receipt.last};
+    for (size_t i = 0; i < d->writers; i++)
+      d->outcomes[i] = (msg_receipt_state){.delivered = d->receipts[i].last};
+    r->waited = false;
     return MSG_OK;
   }
 
   *err = d->error;
+  /* The cause may be another writer's batch, for which this process lacks a right, for example. */
+  if (d->writers > 1) {
+    if (err->rc != MSG_LOCKED)
+      r->separate_until = d->last_serial;
+    return err->rc;
+  }
   enum msg_verdict verdict =
-      msg_retry_judge(&r->retry, err, d->receipt.last != d->receipt.first,
-                      d->receipt.retry ? MSG_REFUSED_BEFORE : MSG_REFUSED_KEPT);
+      msg_retry_judge(&r->retry, err, receipt->last != receipt->first,
+                      receipt->retry ? MSG_REFUSED_BEFORE : MSG_REFUSED_KEPT);
   if (verdict == MSG_VERDICT_SPLIT)
     r->single_until = d->last_serial;
   if (verdict != MSG_VERDICT_REFUSE)
     return err->rc;
   /* The store records the refusal, or another process would take the batch for delivered. */
   *outcome = (msg_receipt_state){.refused = true, .error = d->error};
-  d->receipt.refusal = d->error.text;
-  return d->receipt.retry ? MSG_OK : apply(r, session, d, 0, err);
+  receipt->refusal = d->error.text;
+  return receipt->retry ? MSG_OK : apply(r, session, d, 0, err);
+}
+
+/* This process's nodes must find the broadcasts at once, whichever relay has delivered them. */
+static void announce_broadcasts(const msg_relay *r, const delivery *d) {
+  for (size_t i = 0; i < d->n; i++) {
+    msg_put put = {.message = &d->records[i].message};
+    if (msg_record_kind(&d->records[i]) == MSG_RECORD_SEND && put.message->topic &&
+        !put.message->exclusive)
+      msg_deliver_put(r->store, &(msg_unit){.puts = &put, .put_count = 1});
+  }
+}
+
+static int note_outcomes_locked(msg_relay *r, const delivery *d) {
+  msg_backlog *b = &r->backlog;
+  r->deliveries++;
+  if (d->outcomes->refused)
+    return msg_backlog_refused_locked(b, &d->first, r->retry.failures + 1, &d->outcomes->error);
+  for (size_t i = 0; i < d->writers && d->outcomes[i].delivered >= d->receipts[i].first; i++)
+    msg_backlog_delivered_locked(b, &d->receipts[i], d->outcomes[i].delivered);
+  return MSG_OK;
 }
 
 static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
   msg_backlog *b = &r->backlog;
-  msg_receipt_state outcome = {0};
   delivery d = {0};
   msg_mutex_lock(b->mtx);
-  bool any = b->waiting.first && !r->stop;
+  /* Other processes have probably committed while this one waited for its turn. */
+  if (r->waited && b->waiting.first && can_combine_locked(r) && !is_left_to_writer_locked(r)) {
+    msg_mutex_unlock(b->mtx);
+    msg_backlog_refresh(b, NULL, MSG_REFRESH_ADDED, 0, NULL);
+    msg_mutex_lock(b->mtx);
+  }
+  bool any = b->waiting.first && !r->stop, left = is_left_to_writer_locked(r);
   if (any)
     gather_locked(r, b->waiting.first, &d);
   int rc = MSG_OK;
   if (any && b->waiting.first->serial <= b->member_serial)
-    rc = msg_holds_gather_locked(&d.holds, b->waiting.first, &d.receipt, r->held_serial);
+    rc = msg_holds_gather_locked(&d.holds, b->waiting.first, d.receipts, r->held_serial);
   msg_mutex_unlock(b->mtx);
   if (!any)
     return MSG_OK;
 
-  rc = rc == MSG_OK ? deliver(r, session, &d, &outcome, err) : msg_err_nomem(err);
+  rc = rc == MSG_OK ? deliver(r, session, &d, left, err) : msg_err_nomem(err);
+  if (rc == MSG_OK)
+    announce_broadcasts(r, &d);
   msg_holds_clear(&d.holds);
   for (size_t i = 0; i < d.n; i++)
     msg_record_clear(&d.records[i]);
@@ -173,13 +256,9 @@ static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   msg_mutex_lock(b->mtx);
-  if (!outcome.refused)
-    msg_backlog_delivered_locked(b, &d.first, outcome.delivered);
-  else if (msg_backlog_refused_locked(b, &d.first, r->retry.failures + 1, &outcome.error) != MSG_OK)
-    rc = msg_err_nomem(err);
-  r->deliveries++;
+  rc = note_outcomes_locked(r, &d);
   msg_mutex_unlock(b->mtx);
-  return rc;
+  return rc == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 
 /* One attempt. After a failure it starts with a probe, which tells an outage from other trouble. */
@@ -248,6 +327,13 @@ static void run(void *arg) {
     r->delivering = false;
     r->rounds++;
     msg_retry_note(&r->retry, &err);
+    /* If it is another process's turn now, its receipt cannot have advanced yet. */
+    if (err.rc == MSG_OK && b->waiting.first && can_combine_locked(r) &&
+        is_left_to_writer_locked(r)) {
+      err.rc = MSG_LOCKED;
+      msg_retry_note(&r->retry, &err);
+    }
+    r->waited = r->waited || err.rc == MSG_LOCKED;
     msg_cond_broadcast(b->changed);
   }
   r->stopped = true;
@@ -336,7 +422,8 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
 void msg_relay_await_others(msg_relay *relay) {
   const msg_backlog *b = &relay->backlog;
   msg_mutex_lock(b->mtx);
-  bool others = b->waiting.first && msg_oid_cmp(&b->waiting.last->row.writer, &b->writer) != 0;
+  bool others = b->waiting.first && !is_own(relay, &b->waiting.last->row.writer) &&
+                !can_combine_locked(relay);
   msg_mutex_unlock(b->mtx);
   if (others)
     msg_relay_wait(relay, MSG_RELAY_BRIEFLY, OTHERS_MS, NULL, NULL);

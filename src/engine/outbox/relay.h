@@ -34,9 +34,9 @@ void msg_relay_report_outage(msg_relay *relay, const msg_err *error);
 /** Returns MSG_UNAVAILABLE, with the reason, while the store is known to be unreachable. */
 int msg_relay_check_outage(msg_relay *relay, msg_err *err);
 
-/** Waits briefly until the batches of other processes are delivered. A commit calls this with the
- *  file's write lock, so that the next committers queue for that lock instead of all relaying the
- *  same batches and aborting each other's transactions. */
+/** Waits briefly until the batches of other processes are delivered, unless one transaction can
+ *  deliver them together with later ones. A commit calls this with the file's write lock, so that
+ *  the next committers queue for that lock instead of all polling the store for their turn. */
 void msg_relay_await_others(msg_relay *relay);
 
 enum msg_relay_wait {

@@ -4,6 +4,7 @@
 
 #define PAUSE_MIN_MS       5
 #define PAUSE_MAX_MS       2000
+#define POLL_STEP_MS       3 /* The pause grows by this while another process delivers. */
 #define REJECTIONS         3
 #define UNCLEAR_REJECTIONS 10 /* An unknown error gets about 7 s to pass. */
 #define CONSTRAINT_FAILED  19 /* This is SQLITE_CONSTRAINT, which a trigger's RAISE gives too. */
@@ -35,7 +36,7 @@ void msg_retry_note(msg_retry *retry, const msg_err *outcome) {
     retry->failures++;
     retry->error = *outcome;
   }
-  int64_t pause_ms = failed ? 2 * retry->pause_ms + PAUSE_MIN_MS : retry->pause_ms + 1;
+  int64_t pause_ms = failed ? 2 * retry->pause_ms + PAUSE_MIN_MS : retry->pause_ms + POLL_STEP_MS;
   retry->pause_ms = pause_ms < PAUSE_MAX_MS ? pause_ms : PAUSE_MAX_MS;
   retry->due_ms = msg_clock_mono_ms() + retry->pause_ms;
 }

@@ -80,6 +80,17 @@ class Kills(Case):
             self.assertEqual(counts, dict.fromkeys(counts, 0))
             self.assertGreater(db.one("SELECT count(*) FROM done"), 0)
 
+    def test_random_kills_among_senders_that_deliver_for_each_other(self):
+        plain = support.connect(self.path, load=False)
+        plain.executescript("PRAGMA journal_mode = wal; CREATE TABLE orders(id)")
+        plain.close()
+        for killer in [Background(self.kill_repeatedly, "send", self.path, {}, 5 + i) for i in range(4)]:
+            killer.result(600)
+        db = self.db()
+        self.assertEqual(db.one("SELECT msg_flush()"), 0)
+        stored = [message["_id"]["$oid"] for message in self.find({"topic": "in"}, sort={"$natural": 1})]
+        self.assertEqual(stored, db.column("SELECT id FROM orders ORDER BY rowid"))
+
     def test_one_insert_of_100000(self):
         other = self.db(path=self.path + ".other")
         other.enqueue("warm", key="k")  # This creates the indexes.

@@ -1,6 +1,6 @@
 """A released process and a new one share an outbox table."""
 # test-labels: slow one-layout
-from harness import OwnServer, main
+from harness import Background, OwnServer, main
 from released.build import released_worker
 
 
@@ -17,6 +17,21 @@ class SharedTable(OwnServer):
         self.assertEqual(old.rows("SELECT value, state FROM msg_messages ORDER BY value"),
                          [["new", "delayed"], ["old", "ready"]])
         self.assertEqual(old.one("PRAGMA integrity_check"), "ok")
+
+    def test_released_and_new_processes_commit_at_once(self):
+        workers = [released_worker(self, None, {}, release="e213b4c"), self.worker(), self.worker(), self.worker()]
+        workers[0].rows("PRAGMA journal_mode = WAL")
+        workers[0].rows("CREATE TABLE app(x)")
+
+        def send(worker):
+            worker.rows("PRAGMA busy_timeout = 60000")
+            for _ in range(15):
+                worker.rows("INSERT INTO app SELECT msg_enqueue('t', count(*)) FROM app")
+            self.assertEqual(worker.one("SELECT msg_flush(60000)"), 0)
+
+        for thread in [Background(send, worker) for worker in workers]:
+            thread.result(120)
+        self.assertEqual([int(message["value"]) for message in self.find()], list(range(60)))
 
 
 if __name__ == "__main__":

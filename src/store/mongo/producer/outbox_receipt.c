@@ -7,6 +7,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/format/document.h"
 
 #define ID_MAX 64
@@ -53,7 +54,33 @@ static int insert(msg_mongo_txn *t, const char *id, int64_t batch, const char *r
   return rc == MSG_EXISTS ? replayed(err) : rc;
 }
 
+static bson_t *filter_of(const msg_receipt *receipt) {
+  receipt_id id = id_of(&receipt->writer, 0);
+  return BCON_NEW("_id", BCON_UTF8(id.s), "batch", "{", "$lt", BCON_INT64(receipt->first), "}");
+}
+
+static bson_t *change_of(const msg_mongo_txn *t, const msg_receipt *receipt) {
+  return BCON_NEW("$set", "{", "batch", BCON_INT64(receipt->last), "at",
+                  BCON_DATE_TIME(msg_mongo_now_ms(t->s->store)), "}");
+}
+
+/* One command advances all receipts. The upsert of one that has advanced already is a duplicate. */
+static int write_list(msg_mongo_txn *t, const msg_receipt *receipt, msg_err *err) {
+  msg_mongo_updates updates;
+  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "relay");
+  for (; receipt; receipt = receipt->next) {
+    bson_t *filter = filter_of(receipt), *change = change_of(t, receipt);
+    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    bson_destroy(change);
+    bson_destroy(filter);
+  }
+  int rc = msg_mongo_updates_finish(&updates, err);
+  return rc == MSG_EXISTS ? replayed(err) : rc;
+}
+
 int msg_mongo_outbox_receipt_write(msg_mongo_txn *t, const msg_receipt *receipt, msg_err *err) {
+  if (receipt->next)
+    return write_list(t, receipt, err);
   receipt_id id = id_of(&receipt->writer, 0), refusal = id_of(&receipt->writer, receipt->first);
   int64_t changed = 0;
   if (receipt->retry) {
@@ -66,10 +93,7 @@ int msg_mongo_outbox_receipt_write(msg_mongo_txn *t, const msg_receipt *receipt,
   int rc = receipt->refusal ? insert(t, refusal.s, receipt->first, receipt->refusal, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  bson_t *filter =
-      BCON_NEW("_id", BCON_UTF8(id.s), "batch", "{", "$lt", BCON_INT64(receipt->first), "}");
-  bson_t *change = BCON_NEW("$set", "{", "batch", BCON_INT64(receipt->last), "at",
-                            BCON_DATE_TIME(msg_mongo_now_ms(t->s->store)), "}");
+  bson_t *filter = filter_of(receipt), *change = change_of(t, receipt);
   rc = msg_mongo_txn_update(t, t->s->names.keys, "relay", filter, change, &changed, err);
   bson_destroy(change);
   bson_destroy(filter);
@@ -77,50 +101,77 @@ int msg_mongo_outbox_receipt_write(msg_mongo_txn *t, const msg_receipt *receipt,
 }
 
 struct reading {
-  int64_t batch;
-  msg_receipt_state state;
+  const msg_receipt *asked;
+  msg_receipt_state *states;
+  bool advanced; /* One of the receipts has reached the batches in question. */
 };
 
 static int note(void *arg, const bson_t *doc, msg_err *err) {
   struct reading *r = arg;
-  const char *error = msg_mongo_get_text(doc, "error");
+  const char *id = msg_mongo_get_text(doc, "_id"), *error = msg_mongo_get_text(doc, "error");
   int64_t batch = msg_mongo_get_int(doc, "batch", 0);
+  msg_receipt_state *state = r->states;
   (void)err;
-  if (!error)
-    r->state.delivered = batch;
-  else if (batch <= r->state.delivered)
-    r->state.delivered = batch - 1;
-  if (error && batch == r->batch) {
-    r->state.refused = true;
-    msg_err_set(&r->state.error, MSG_BACKEND, "%s", error);
+  for (const msg_receipt *asked = r->asked; id && asked; asked = asked->next, state++) {
+    if (strcmp(id, id_of(&asked->writer, error ? batch : 0).s) != 0)
+      continue;
+    r->advanced = r->advanced || batch >= asked->first;
+    if (!error)
+      state->delivered = batch < asked->last ? batch : asked->last;
+    else if (batch <= state->delivered)
+      state->delivered = batch - 1;
+    if (error && batch == asked->first) {
+      state->refused = true;
+      msg_err_set(&state->error, MSG_BACKEND, "%s", error);
+    }
   }
   return MSG_OK;
 }
 
-int msg_mongo_outbox_receipt_read(msg_session *base, const msg_oid *writer, int64_t batch,
+/* Reads the writers' receipts, or else their refusals, with one query. */
+static int read_all(msg_mongo_session *s, msg_mongo_use *u, struct reading *r, bool refusals,
+                    msg_err *err) {
+  bson_t terms = BSON_INITIALIZER, opts = BSON_INITIALIZER;
+  int count = 0;
+  for (const msg_receipt *asked = r->asked; asked; asked = asked->next) {
+    char key[16];
+    snprintf(key, sizeof key, "%d", count++);
+    receipt_id from = id_of(&asked->writer, asked->first), to = id_of(&asked->writer, asked->last);
+    if (refusals)
+      BCON_APPEND(&terms, key, "{", "_id", "{", "$gte", BCON_UTF8(from.s), "$lte", BCON_UTF8(to.s),
+                  "}", "}");
+    else
+      BSON_APPEND_UTF8(&terms, key, id_of(&asked->writer, 0).s);
+  }
+  bson_t *filter = refusals ? BCON_NEW("$or", BCON_ARRAY(&terms))
+                            : BCON_NEW("_id", "{", "$in", BCON_ARRAY(&terms), "}");
+  if (count == 1) /* Only a writer's first refusal matters. */
+    BCON_APPEND(&opts, "sort", "{", "_id", BCON_INT32(1), "}", "limit", BCON_INT64(1));
+  /* Rows are deleted on the strength of this answer, so a failover must not be able to undo it. */
+  if (s->store->replicated)
+    BCON_APPEND(&opts, "readConcern", "{", "level", "majority", "}");
+  int rc = msg_mongo_each(u, s->names.keys, "relay", filter, &opts, note, r, err);
+  bson_destroy(filter);
+  bson_destroy(&opts);
+  bson_destroy(&terms);
+  return rc;
+}
+
+int msg_mongo_outbox_receipt_read(msg_session *base, const msg_receipt *asked,
                                   msg_receipt_state *out, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
-  struct reading r = {.batch = batch};
+  struct reading r = {.asked = asked, .states = out};
+  for (; asked; asked = asked->next)
+    *out++ = (msg_receipt_state){0};
   msg_mongo_use u;
   int rc = msg_mongo_take_bounded(s, "relay", &u, err);
   if (rc != MSG_OK)
     return rc;
-  receipt_id id = id_of(writer, 0), from = id_of(writer, batch), to = id_of(writer, INT64_MAX);
-  bson_t *receipt = BCON_NEW("_id", BCON_UTF8(id.s));
-  bson_t *refusals = BCON_NEW("_id", "{", "$gte", BCON_UTF8(from.s), "$lte", BCON_UTF8(to.s), "}");
-  bson_t *opts = BCON_NEW("sort", "{", "_id", BCON_INT32(1), "}", "limit", BCON_INT64(1));
-  /* Rows are deleted on the strength of this answer, so a failover must not be able to undo it. */
-  if (s->store->replicated)
-    BCON_APPEND(opts, "readConcern", "{", "level", "majority", "}");
-  /* In this order, every refusal that the receipt has passed is visible. */
-  rc = msg_mongo_each(&u, s->names.keys, "relay", receipt, opts, note, &r, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_each(&u, s->names.keys, "relay", refusals, opts, note, &r, err);
-  if (rc == MSG_OK)
-    *out = r.state;
-  bson_destroy(opts);
-  bson_destroy(refusals);
-  bson_destroy(receipt);
+  /* In this order, every refusal that a receipt has passed is visible. Only a server without
+   * transactions can have a refusal that its receipt has not passed. */
+  rc = read_all(s, &u, &r, false, err);
+  if (rc == MSG_OK && (r.advanced || !s->store->replicated))
+    rc = read_all(s, &u, &r, true, err);
   msg_mongo_give(&u);
   return rc;
 }

@@ -9,10 +9,10 @@
 
 #include "store/mongo/client/work.h"
 
-/** Errors: MSG_LOCKED if the receipt already covers the first batch. */
+/** Writes a list of receipts. Errors: MSG_LOCKED if a writer's first batch is covered already. */
 int msg_mongo_outbox_receipt_write(msg_mongo_txn *t, const msg_receipt *receipt, msg_err *err);
 /** The `receipt` operation of store/transaction.h. */
-int msg_mongo_outbox_receipt_read(msg_session *base, const msg_oid *writer, int64_t batch,
+int msg_mongo_outbox_receipt_read(msg_session *base, const msg_receipt *asked,
                                   msg_receipt_state *out, msg_err *err);
 
 #endif

@@ -1,0 +1,127 @@
+"""One server transaction delivers the batches that several processes have committed to one file."""
+
+# test-labels: one-layout
+import sqlite3
+
+from harness import OwnServer, clock, main, support, until
+
+PATIENT = {"write_timeout_ms": 120000}
+
+
+class Writers(OwnServer):
+    def setUp(self):
+        super().setUp()
+        self.file = self.plain()
+        self.file.executescript("PRAGMA journal_mode = WAL; CREATE TABLE app(x)")
+        self.other = self.db(path=self.path + ".other")
+        self.other.enqueue("t", 0)  # This creates the collection and its indexes.
+
+    def transactions(self):
+        return self.admin.run("admin", {"serverStatus": 1})["transactions"]["totalCommitted"]
+
+    def rows(self):
+        return self.file.execute("SELECT count(*) FROM app").fetchall()[0][0]
+
+    def stored(self):
+        """Returns the values in the order in which the server received them."""
+        return [int(message["value"]) for message in self.find({"topic": "t"})][1:]
+
+    def queue_up(self, count):
+        """Lets each of `count` processes commit, behind a delivery that the server holds."""
+        workers = [self.worker(None, PATIENT) for _ in range(count)]
+        insert = self.hold("insert")
+        for value, worker in enumerate(workers, 1):
+            worker.rows("PRAGMA busy_timeout = 60000")
+            worker.start("INSERT INTO app VALUES (msg_enqueue('t', ?))", value)
+            insert.arrived()
+            until(lambda value=value: self.rows() == value)
+        return workers, insert
+
+    def abandon(self, *commits):
+        """Leaves (writer, value) or (writer, value, options) in the file, and kills the writers."""
+        self.stall("update", namespace=f"{self.database}.msg_keys")
+        workers = {name: self.worker(None, {"offline": True}) for name in {commit[0] for commit in commits}}
+        for name, value, *options in commits:
+            workers[name].rows("SELECT msg_enqueue('t', ?, ?)", value, *options or ["{}"])
+        for worker in workers.values():
+            worker.kill()
+        self.fail_point("off")
+        clock.advance(1000)
+
+    def test_waiting_commits_share_a_transaction(self):
+        workers, insert = self.queue_up(6)
+        before = self.transactions()
+        insert.release()
+        for worker in workers:
+            worker.result()
+        # The held transaction and one for the rest. A relay that starts late can add a third.
+        self.assertLessEqual(self.transactions() - before, 3)
+        self.assertEqual(self.stored(), [1, 2, 3, 4, 5, 6])
+
+    def test_interleaved_writers_get_one_receipt_each(self):
+        self.abandon(("a", 1), ("b", 2), ("a", 3), ("c", 4), ("b", 5))
+        last = self.file.execute("SELECT lower(hex(writer)), max(batch) FROM msg_store_outbox GROUP BY 1").fetchall()
+        before = self.transactions()
+        self.assertEqual(self.db().one("SELECT msg_flush()"), 0)
+        self.assertEqual((self.transactions() - before, self.stored()), (1, [1, 2, 3, 4, 5]))
+        receipts = self.find(collection="msg_keys")
+        self.assertCountEqual([(r["_id"], r["batch"]) for r in receipts], [("outbox:" + w, b) for w, b in last])
+        self.assertEqual([set(r) for r in receipts], [{"_id", "batch", "at"}] * 3)
+
+    def test_groups_and_sets_are_delivered_writer_by_writer(self):
+        for options in '{"group": "g"}', '{"part_of": "s"}', '{"wait_for": "s"}':
+            with self.subTest(options):
+                self.abandon(("a", 1), ("b", 2, options))
+                self.admin.run(self.database, {"profile": 2})
+                heir = self.db()
+                self.assertEqual(heir.one("SELECT msg_flush()"), 0)
+                heir.close()
+                self.admin.run(self.database, {"profile": 0})
+                inserts = self.find({"command.insert": "msg"}, "system.profile")
+                self.admin.run(self.database, {"drop": "system.profile"})
+                self.assertEqual([insert["ninserted"] for insert in inserts], [1, 1])
+
+    def test_a_kill_during_the_shared_transaction_loses_and_repeats_nothing(self):
+        for step in "update", "insert", "commitTransaction":
+            with self.subTest(step):
+                self.abandon(("a", 1), ("b", 2), ("a", 3))
+                only = {"namespace": f"{self.database}.msg_keys"} if step == "update" else {}
+                reached = self.stall(step, **only)
+                relay = self.worker(None, {"offline": True})
+                reached()
+                relay.kill()
+                self.fail_point("off")
+                heir = self.db()
+                self.assertEqual((heir.one("SELECT msg_flush(60000)"), self.stored()), (0, [1, 2, 3]))
+                heir.close()
+                self.other.rows("DELETE FROM msg_messages WHERE value > 0")
+
+    @support.fresh_database
+    def test_a_refused_batch_holds_back_no_other_writer(self):
+        self.admin.run(self.database, {"collMod": "msg", "validator": {"value": {"$nin": [3, "3"]}}})
+        workers, insert = self.queue_up(4)
+        insert.release()
+        for worker in workers:
+            worker.result()
+        self.assertEqual(self.stored(), [1, 2, 4])
+        for worker in workers:
+            self.assertEqual(worker.one("SELECT msg_flush()"), 1)
+            self.assertEqual(worker.rows("SELECT value, state FROM msg_pending"), [[3, "refused"]])
+        self.admin.run(self.database, {"collMod": "msg", "validator": {}})
+        self.assertEqual([worker.one("SELECT msg_flush()") for worker in workers], [0] * 4)
+        self.assertEqual(self.stored(), [1, 2, 4, 3])
+
+    def test_a_later_writer_that_is_delivered_already_is_not_repeated(self):
+        self.abandon(("a", 1), ("b", 2), ("c", 3))
+        copy = sqlite3.connect(self.path + ".copy")
+        self.file.backup(copy)
+        copy.executescript("DELETE FROM msg_store_outbox WHERE seq <> 2")
+        copy.close()
+        self.assertEqual(self.db(path=self.path + ".copy").one("SELECT msg_flush()"), 0)
+        self.assertEqual(self.stored(), [2])
+        self.other.rows("DELETE FROM msg_messages WHERE value = 2")
+        self.assertEqual((self.db().one("SELECT msg_flush()"), self.stored()), (0, [1, 3]))
+
+
+if __name__ == "__main__":
+    main()
