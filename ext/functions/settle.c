@@ -178,12 +178,18 @@ static int read_ids(msg_invocation *in, int token_at, struct batch *b, msg_err *
     return rc;
   if (text[strspn(text, " \t\r\n")] != '[')
     return add(b, text, token, in->name, err);
-  if (token)
-    return msg_err_set(err, MSG_INVALID,
-                       "%s: one token for an array of ids: give [{\"id\":..., \"token\":...}, ...]",
-                       in->name);
+  msg_oid parsed;
+  if (token && !msg_oid_parse(token, &parsed))
+    return msg_err_set(
+        err, MSG_INVALID,
+        "%s: '%s' is not a valid claim token: give the token that msg_claim returned", in->name,
+        msg_show(token).s);
   struct reading r = {in->c, b, in->name};
-  return read_array(&r, text, err);
+  rc = read_array(&r, text, err);
+  for (size_t i = 0; token && i < b->n; i++)
+    if (!b->tokens[i][0])
+      msg_oid_hex(&parsed, b->tokens[i]);
+  return rc;
 }
 
 static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, msg_err *err) {
@@ -224,6 +230,8 @@ int msg_run_release(msg_invocation *in, msg_err *err) {
   int rc = msg_in_int(in, 2, "delay_ms", 0, MSG_DURATION_MAX_MS, &how.delay_ms, err);
   if (how.delay_ms == 0 && msg_in_has(in, 2))
     how.delay_ms = MSG_DELAY_REQUEUE;
+  if (rc == MSG_OK && in->argc > 3)
+    rc = msg_arg_bool(in->argv[3], "msg_release: refund", &how.refund, err);
   return run(in, rc, 1, &how, err);
 }
 

@@ -164,7 +164,7 @@ static int best_of_none(sqlite3_index_info *info) {
 
 static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   const msg_receive_form *form = ((msg_receive_table *)table)->form;
-  int given[MSG_RECEIVE_ARGS_MAX] = {-1, -1, -1, -1, -1};
+  int given[MSG_RECEIVE_ARGS_MAX] = {-1, -1, -1, -1, -1, -1, -1};
   int limit = -1, argc = 0;
   bool all = info->nOrderBy == 0;
   if (!find_arguments(info, field_count(form), form->arg_count, given, &limit, &all))

@@ -43,6 +43,12 @@ static int node_arg(const msg_receive_table *t, const msg_receive_run *r, int i,
   return r->args[i] ? msg_arg_text(r->args[i], what(t, "node", name), out, err) : MSG_OK;
 }
 
+static int bool_arg(const msg_receive_table *t, const msg_receive_run *r, int i, bool *out,
+                    msg_err *err) {
+  char name[48];
+  return r->args[i] ? msg_arg_bool(r->args[i], what(t, t->form->args[i], name), out, err) : MSG_OK;
+}
+
 static size_t at_most(int64_t wanted, int64_t limit) {
   return (size_t)(limit >= 0 && limit < wanted ? limit : wanted);
 }
@@ -110,11 +116,13 @@ static int await_more(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
 const msg_receive_form msg_receive_await = {
     "msg_await", {"pattern", "timeout_ms", "max", "node"}, 4, false, await_start, await_more};
 
-/* --- msg_claim(pattern, count, lease_ms, wait_ms, node) ------------------------------------ */
+/* --- msg_claim(pattern, count, lease_ms, wait_ms, node, isolate, prefetch) ----------------- */
 
 static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   const char *pattern, *node;
   int64_t count = 1, lease_ms = 0, wait_ms = 0;
+  msg_claim_options options = {.brief = r->brief, .selector = r->selector};
+  bool prefetch = false;
   msg_opened *o;
   msg_call call;
   int rc = topic_arg(t, r, true, &pattern, err);
@@ -127,23 +135,26 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   if (rc == MSG_OK)
     rc = node_arg(t, r, 4, &node, err);
   size_t before = r->rows.n, missing = at_most(count, r->limit) - before;
-  if (rc != MSG_OK || missing == 0)
+  if (rc != MSG_OK || (rc = bool_arg(t, r, 5, &options.isolate, err)) != MSG_OK ||
+      (rc = bool_arg(t, r, 6, &prefetch, err)) != MSG_OK || missing == 0)
     return rc;
   if (r->started)
     wait_ms = 0;
   rc = msg_table_call(&t->table, node, wait_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
-  const msg_claim_options options = {.brief = r->brief, .selector = r->selector};
   if (rc == MSG_OK)
     rc = msg_node_claim(o->node, &call, pattern, missing, lease_ms, wait_ms, &options, &r->rows,
                         err);
-  if (rc != MSG_OK)
+  /* A prefetched job starts only after the commit, so a rollback must not count its attempt. */
+  if (rc != MSG_OK || (prefetch && o->schema))
     return rc;
   const msg_list added = {.at = r->rows.at + before, .n = r->rows.n - before};
   return msg_connection_claimed(t->table.c, o, &added, err);
 }
 
 const msg_receive_form msg_receive_claim = {
-    "msg_claim", {"pattern", "count", "lease_ms", "wait_ms", "node"}, 5, true, claim_start, NULL};
+    "msg_claim", {"pattern", "count", "lease_ms", "wait_ms", "node", "isolate", "prefetch"},
+    7,           true,
+    claim_start, NULL};
 
 /* --- msg_request(topic, value, timeout_ms, options) ------------------------------- */
 

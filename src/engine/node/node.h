@@ -70,6 +70,7 @@ typedef struct msg_await_options {
 
 typedef struct msg_claim_options {
   bool brief;            /* msg_claim.brief is enough. */
+  bool isolate;          /* See msg_retry_claim. */
   msg_selector selector; /* The claim leases only the messages that pass this. */
   /* Unless NULL, the claim calls this whenever it has found nothing. An error ends it. */
   int (*on_empty)(void *arg, msg_err *err);

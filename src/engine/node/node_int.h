@@ -94,6 +94,7 @@ typedef struct msg_use {
   msg_node *node;
   msg_policy *policy; /* in force at the last begin or refresh */
   msg_actor actor;
+  bool isolates; /* Only a claim sets and reads this; see msg_retry_claim. */
 } msg_use;
 
 /** Errors: MSG_FORKED, MSG_MISUSE closed. */

@@ -421,6 +421,7 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
   claiming c = {.use = &u, .call = call, .wait = &w};
   if (options)
     c.options = *options;
+  u.isolates = c.options.isolate;
   msg_claim query = {.count = count,
                      .selector = c.options.selector,
                      .lease_ms = lease_ms ? lease_ms : u.policy->settings.lease_ms,

@@ -1,5 +1,6 @@
 #include "engine/write/retry.h"
 
+#include "base/mem.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/write/route.h"
 
@@ -95,8 +96,8 @@ static bool keep_within_limit(void *arg, size_t i, const msg_message *job) {
   return false;
 }
 
-int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
-                    const msg_claim *query, msg_list *out, msg_err *err) {
+static int claim_within_limits(msg_use *u, const msg_policies *set, msg_session *session,
+                               const msg_claim *query, msg_list *out, msg_err *err) {
   int64_t highest = highest_limit(set);
   if (highest == 0)
     return MSG_STORE(u, session, claim, &u->actor, query, out, err);
@@ -118,5 +119,41 @@ int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
       return rc;
     msg_list_keep(out, keep_within_limit, &l);
   } while (out->n == l.from);
+  return MSG_OK;
+}
+
+static bool needs_isolation(const msg_use *u, const msg_policies *set, const msg_message *job) {
+  if (job->attempts > 1 || job->max_attempts)
+    return job->attempts > 1 || job->max_attempts == 1;
+  return topic_limit(set, job->topic, u->actor.settings->max_attempts) == 1;
+}
+
+int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
+                    const msg_claim *query, msg_list *out, msg_err *err) {
+  size_t kept = out->n;
+  if (u->isolates && kept > 0 && needs_isolation(u, set, out->at))
+    return MSG_OK;
+  int rc = claim_within_limits(u, set, session, query, out, err);
+  if (rc != MSG_OK || !u->isolates)
+    return rc;
+  while (kept < out->n && !needs_isolation(u, set, &out->at[kept]))
+    kept++;
+  kept = kept ? kept : 1;
+  if (kept >= out->n)
+    return MSG_OK;
+
+  /* The other jobs return to their places. If that fails, the caller gets them after all. */
+  struct msg_unit_settle rest = {.how = {.verb = MSG_SETTLE_RELEASE, .refund = true},
+                                 .n = out->n - kept};
+  rest.items = msg_zalloc(rest.n * sizeof *rest.items);
+  if (!rest.items)
+    return MSG_OK;
+  for (size_t i = 0; i < rest.n; i++)
+    rest.items[i] = (msg_settle_item){.id = out->at[kept + i].id, .token = out->at[kept + i].token};
+  msg_err ignored = MSG_ERR_INIT;
+  msg_unit unit = {.settles = &rest, .settle_count = 1};
+  if (msg_route_store(u, session, &unit, &ignored) == MSG_OK)
+    msg_list_truncate(out, kept);
+  msg_free(rest.items);
   return MSG_OK;
 }

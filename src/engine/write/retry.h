@@ -16,7 +16,10 @@ int64_t msg_retry_delay(const msg_topic_policy *policy, int32_t attempts, uint64
 int msg_retry_release(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                       size_t n, msg_err *err);
 
-/** Call the store's claim under the limits of the policies. */
+/** Call the store's claim under the limits of the policies.
+ *
+ *  A worker that dies costs every job of its claim an attempt. With `u->isolates`, a job that
+ *  may have killed a worker, or that has no attempt to spare, is therefore alone in `out`. */
 int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
                     const msg_claim *query, msg_list *out, msg_err *err);
 
