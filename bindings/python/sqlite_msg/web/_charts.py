@@ -26,6 +26,7 @@ class Line:
     latest: str
     stroke: str
     area: str
+    end: tuple[float, float]  # The newest point, which gets a dot.
 
 
 @dataclass(frozen=True)
@@ -90,7 +91,7 @@ def _line(
         stroke += f"M{path}h0"  # The empty step makes a single point visible.
         area += f"M{path}V100H{segment[0][0]}Z"
     latest = points[-1].get(series.column)
-    return Line(series, "–" if latest is None else text(latest), stroke, area)
+    return Line(series, "–" if latest is None else text(latest), stroke, area, segments[-1][-1])
 
 
 def _round_step(least: float) -> float:

@@ -38,7 +38,7 @@ function patch(old, fresh) {
     // Text matches only in place, so that white space cannot displace the element before it.
     const candidates = child instanceof Element ? rest : rest.slice(0, 1);
     const index = candidates.findIndex((node) => keyOf(node) === keyOf(child));
-    if (index < 0) {
+    if (index < 0 || rest.slice(0, index).some((node) => node.contains(document.activeElement))) {
       old.insertBefore(child, rest[0] ?? null);
       continue;
     }
@@ -46,6 +46,19 @@ function patch(old, fresh) {
     patch(/** @type {Node} */ (rest.shift()), child);
   }
   for (const gone of rest) gone.remove();
+}
+
+/**
+ * Updates the content, and scrolls so that the rows in view stay where they are when others arrive above them.
+ * @param {Element} fresh
+ */
+function update(fresh) {
+  const top = (/** @type {Element} */ element) => element.getBoundingClientRect().top;
+  const body = [...content.querySelectorAll("tbody")].findLast((each) => top(each) < 0);
+  const inView = [...(body?.rows ?? [])].map((row) => ({ row, was: top(row) })).filter(({ was }) => was >= 0);
+  patch(content, fresh);
+  const anchor = inView.find(({ row }) => row.isConnected);
+  if (anchor) scrollBy(0, top(anchor.row) - anchor.was);
 }
 
 function isHeld() {
@@ -68,7 +81,7 @@ async function refresh() {
   const error = page.getElementById("error")?.textContent;
   if (error) return error.replace(/\.?$/, ".");
   if (!fresh) return `The server answered with status ${response.status}.`;
-  if (!isHeld()) patch(content, fresh);
+  if (!isHeld()) update(fresh);
   return "";
 }
 
