@@ -71,6 +71,7 @@ int msg_run_pause(msg_invocation *in, msg_err *err);
 int msg_run_resume(msg_invocation *in, msg_err *err);
 int msg_run_purge(msg_invocation *in, msg_err *err);
 int msg_run_redrive(msg_invocation *in, msg_err *err);
+int msg_run_policy(msg_invocation *in, msg_err *err);
 
 /* ---- for their files: invocation.c ---- */
 

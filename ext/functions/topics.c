@@ -1,4 +1,4 @@
-/* Verbs on topics: listen, unlisten, pause, resume, purge, redrive. */
+/* Verbs on topics: listen, unlisten, pause, resume, purge, redrive, policy. */
 #include <string.h>
 
 #include "base/mem.h"
@@ -173,4 +173,22 @@ int msg_run_purge(msg_invocation *in, msg_err *err) {
 
 int msg_run_redrive(msg_invocation *in, msg_err *err) {
   return purge_or_redrive(in, false, err);
+}
+
+/* --- msg_policy ---------------------------------------------------------------------------- */
+
+int msg_run_policy(msg_invocation *in, msg_err *err) {
+  const char *topic;
+  msg_opened *o;
+  msg_call call;
+  msg_policies *policies = NULL;
+  int rc;
+  if ((rc = msg_in_text(in, 0, "topic", &topic, err)) != MSG_OK ||
+      (rc = msg_in_call(in, NULL, MSG_CALL_READ, &o, &call, err)) != MSG_OK ||
+      (rc = msg_policies_acquire(o->node, &call, &policies, err)) != MSG_OK)
+    return rc;
+  const struct msg_policy_row *row = msg_policies_match(policies, topic);
+  msg_result_text(in->ctx, row ? msg_pattern_text(row->pattern) : NULL);
+  msg_policies_release(policies);
+  return MSG_OK;
 }
