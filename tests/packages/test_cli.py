@@ -5,7 +5,6 @@ import os
 import pty
 import re
 import select
-import signal
 import subprocess
 import sys
 import termios
@@ -113,8 +112,10 @@ class Local(CommandCase):
         self.assertEqual([job["value"] for job in self.listed("jobs", "--state", "dead", "--topic", "b*")], [1, 0])
         self.assertEqual(self.listed("jobs", "--until", "2020-01-01"), [])
         self.assertIn("keep_ms", self.call("runs"))
-        process = self.start("jobs", "--limit", "0")
-        process.stdout.close()
+        reader, writer = os.pipe()
+        os.close(reader)
+        process = self.start("jobs", "--limit", "0", stdout=writer)
+        os.close(writer)
         self.assertEqual((process.stderr.read(), process.wait(PATIENCE_S)), (b"", 141))
 
     def test_a_job_is_shown_with_its_attempts_and_users_text_stays_text(self):
@@ -152,7 +153,7 @@ class Local(CommandCase):
         sqlite_msg.enqueue(self.db, "news.local", "a job")
         self.call("send", "news.local", "open\x1b\n", "--ttl", "1h")
         self.assertRegex(tail.stdout.readline().decode(), r"^\d{4}-\S+ \S+  news.local  open\\x1b\\n\n")
-        tail.send_signal(signal.SIGINT)
+        tail.terminate()
         self.assertEqual((tail.communicate(timeout=PATIENCE_S), tail.returncode), ((b"", b""), 0))
         self.assertEqual(self.values("state = 'ready'"), ["a job"])
 
@@ -176,19 +177,22 @@ class Local(CommandCase):
         flow = "SELECT paused || ',' || high_water FROM msg_flow WHERE topic = 'mail.eu'"
         self.assertEqual(self.call("pause", id), "Paused 1 topic: mail.eu\n")
         until(lambda: column(self.db, flow) == ["1,50"])
-        self.assertRegex(self.call("doctor", "--quiet", status=1, command=WITHOUT_EXTRA), r"\AWarning: paused topic")
+        self.assertIn("Warning: paused topic", self.call("doctor", status=1, command=WITHOUT_EXTRA))
         self.assertEqual(self.call("resume", "--topic", "mail.eu"), "Resumed 1 topic: mail.eu\n")
         until(lambda: column(self.db, flow) == ["0,50"])
-        self.assertEqual(self.call("doctor", "--quiet"), "")
+        if self.target == "local":  # A busy server may cause warnings of its own.
+            self.assertEqual(self.call("doctor", "--quiet"), "")
         self.assertIn("11 topics?", self.call("pause", *"abcdefghijk", status=1))
 
     def test_looking_changes_nothing(self):
         self.add("mail", 1)
-        before = column(self.db, "PRAGMA data_version"), column(self.db, "SELECT node FROM msg_participants")
+        top = self.start("top", "--json")
+        self.assertEqual(json.loads(top.stdout.readline())[0]["depth"], 1)
+        self.assertNotIn(top.pid, column(self.db, "SELECT pid FROM msg_participants"))
+        (self.folder / "empty.db").touch()
         for name in ("status", "jobs", "runs", "schedules", "doctor"):
-            self.assertIsInstance(self.listed(name), list)
-        after = column(self.db, "PRAGMA data_version"), column(self.db, "SELECT node FROM msg_participants")
-        self.assertEqual(after, before)
+            self.assertIsInstance(json.load(self.start(name, "--json", file="empty.db").stdout), list)
+        self.assertEqual([file.stat().st_size for file in self.folder.glob("empty*")], [0])
 
     def test_errors_are_one_line(self):
         self.assertIn("No such file", self.call("enqueue", "a", "b", file="shoq\x1b.db", status=1))

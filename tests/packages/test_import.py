@@ -71,6 +71,7 @@ class Reading(ImportCase):
             with self.subTest(name):
                 self.assertEqual(self.imported(content), JOBS)
         self.assertEqual(self.imported(CSV.encode("cp1252"), "--encoding", "windows-1252"), JOBS)
+        self.assertEqual(self.imported("topic,value\nTotal,report"), [("Total", "report", 1000)])
 
     def test_values_stay_as_they_are(self):
         values = [" padded ", "two\r\n\r\nlines", "", "a\u2028b", "x" * 200_000]

@@ -140,7 +140,7 @@ def _csv_rows(head: list[str], rest: TextIO, above: int, separator: str, name_of
             continue
         if len(cells) > 1 and [cells[0].lstrip("\ufeff"), *cells[1:]] == headings:
             continue  # Files that were joined repeat their header.
-        if _TOTALS.fullmatch(cells[0].strip()) and names[0] != "value":
+        if _TOTALS.fullmatch(cells[0].strip()) and names[0] != "value" and not _has_letters(cells[1:]):
             raise BadRow(line, names[0] or 1, "This looks like a row of totals. Remove it.")
         if len(cells) <= needed:
             raise BadRow(line, names[needed], f"The row ends before this column. The separator is {separator!r}.")
@@ -149,6 +149,10 @@ def _csv_rows(head: list[str], rest: TextIO, above: int, separator: str, name_of
                 advice = f"Name the column, or put quotes around text that contains {separator!r}."
                 raise BadRow(line, index + 1, f"The header has no name for {cell[:60]!r}. {advice}")
         yield line, {name: cell for name, cell in zip(names, cells, strict=False) if name}
+
+
+def _has_letters(cells: list[str]) -> bool:
+    return any(map(str.isalpha, "".join(cells)))
 
 
 def _find_header(head: list[str]) -> tuple[int, str] | None:
