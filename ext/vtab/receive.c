@@ -125,8 +125,6 @@ static bool is_brief(const sqlite3_index_info *info, const msg_receive_form *for
     case MSG_FIELD_IN_ANSWER_TO:
     case MSG_FIELD_MAP:
     case MSG_FIELD_ADDITIONAL:
-    case MSG_FIELD_KEY:
-    case MSG_FIELD_GROUP:
       if (info->colUsed & UINT64_C(1) << i)
         return false;
       break;

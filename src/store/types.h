@@ -63,7 +63,7 @@ typedef struct msg_claim {
   size_t count;     /* > 0 */
   int64_t lease_ms; /* > 0 */
   bool waits;       /* for what comes: the watch shall tell it */
-  /* The store may leave out sender_host, in_answer_to, map, additional, key, group and owner. The
+  /* The store may leave out sender_host, in_answer_to, map, additional and owner. The
    * caller does not read them, and an answer to the message does not need them. */
   bool brief;
   /* Not 0: only these, which were pushed and match; the store need not look for others. */

@@ -193,6 +193,8 @@ enum brief {
   B_TTL,
   B_TIMING_OUT,
   B_DELETE_AFTER,
+  B_KEY,
+  B_GROUP,
   B_MAX_ATTEMPTS
 };
 
@@ -228,6 +230,8 @@ int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_me
   m->sender = lend_sender(&list->lends, (const char *)sqlite3_column_text(stmt, B_SENDER));
   nomem = !m->sender;
   m->msg = msg_local_column_dup(stmt, B_MSG, &nomem);
+  m->key = msg_local_column_dup(stmt, B_KEY, &nomem);
+  m->group = msg_local_column_dup(stmt, B_GROUP, &nomem);
   read_value(stmt, B_VALUE, B_JSON, &m->value, &nomem);
   if (!nomem)
     return MSG_OK;

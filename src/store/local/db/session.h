@@ -202,7 +202,7 @@ bool msg_local_row_in_sets(sqlite3_stmt *stmt);
  * READY message. Its topic is borrowed from `topic`, and its sender from `list`. */
 #define MSG_LOCAL_BRIEF_COLUMNS                                                                    \
   "seq, id, priority, deliver_at, attempts, timestamp, msg, value, json, sender, ttl,"             \
-  " timing_out, delete_after, " MSG_LOCAL_MAX_ATTEMPTS
+  " timing_out, delete_after, key, grp, " MSG_LOCAL_MAX_ATTEMPTS
 int msg_local_read_brief(sqlite3_stmt *stmt, char *topic, msg_list *list, msg_message *out,
                          msg_err *err);
 
