@@ -59,7 +59,7 @@ static int64_t pause_ms(msg_connection *c, msg_opened *o, int64_t now_ms, int64_
 
 int64_t msg_worker_yield_ms(msg_connection *c, msg_opened *o, int64_t busy_ms) {
   if (!sqlite3_get_autocommit(msg_connection_db(c)))
-    return 0;
+    return busy_ms < SHORT_PERIOD_MS ? 0 : msg_worker_short_pause_ms(o);
   int64_t now_ms = msg_clock_mono_ms(), ms = pause_ms(c, o, now_ms, busy_ms);
   o->yield.resumed_at_ms = now_ms + ms;
   return ms;

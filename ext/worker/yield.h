@@ -9,7 +9,8 @@
 #include "ext/connection/connection.h"
 
 /** Return how long a worker should pause before its next transaction. `busy_ms` is the time since
- *  it last had to wait for a job. Inside a transaction the result is 0. */
+ *  it last had to wait for a job. Inside a transaction it is what is left of a short pause, for a
+ *  worker that has just got the lock and can give it back. */
 int64_t msg_worker_yield_ms(msg_connection *c, msg_opened *o, int64_t busy_ms);
 /** Return what is left of the short pause that busy workers are making now, or 0. */
 int64_t msg_worker_short_pause_ms(const msg_opened *o);

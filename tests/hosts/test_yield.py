@@ -44,10 +44,13 @@ class Yield(support.Case):
             self.assertTrue(any(told[start + ms] for ms in ATTEMPTS_MS), start)
         self.assertGreaterEqual(told.count(0), 60)
 
-    def test_a_worker_does_not_pause_inside_a_transaction(self):
+    def test_inside_a_transaction_a_worker_learns_only_of_the_short_pause(self):
         self.pauses(40, step=self.write)
         self.worker.rows("BEGIN IMMEDIATE")
-        self.assertEqual(set(self.pauses(40)), {0})
+        told = self.pauses(20)
+        longest = max(told)
+        self.assertIn(longest, (7, 8))  # It begins early by the 1 ms that a round took.
+        self.assertEqual(sorted(told), [0] * (20 - longest) + list(range(1, longest + 1)))
 
     def test_a_long_backlog_gets_one_long_pause_in_two_seconds(self):
         self.pauses(1)
