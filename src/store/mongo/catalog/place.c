@@ -142,3 +142,9 @@ int msg_mongo_places_put(const msg_mongo_session *s, const msg_message *m, bool 
   }
   return msg_mongo_places_add(out, s->queue->main, err);
 }
+
+int msg_mongo_places_ever(const msg_mongo_session *s, const msg_message *m, msg_mongo_places *out,
+                          msg_err *err) {
+  int rc = msg_mongo_places_put(s, m, false, out, err);
+  return rc == MSG_OK ? msg_mongo_places_put(s, m, true, out, err) : rc;
+}

@@ -10,9 +10,9 @@ int msg_mongo_set_places_add(msg_mongo_txn *t, const msg_put *items, size_t n, m
   msg_mongo_updates updates;
   int rc = MSG_OK;
   /* On the layout multi, a job for one recipient moves to that node's lane when it is due. */
-  for (size_t i = 0; rc == MSG_OK && i < 2 * n; i++)
-    if (msg_message_uses_sets(items[i / 2].message))
-      rc = msg_mongo_places_put(t->s, items[i / 2].message, i % 2, &places, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    if (msg_message_uses_sets(items[i].message))
+      rc = msg_mongo_places_ever(t->s, items[i].message, &places, err);
   if (rc != MSG_OK || places.n == 0)
     goto done;
 

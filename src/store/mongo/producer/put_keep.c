@@ -69,8 +69,8 @@ static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_
     const msg_message *m = items[i]->message;
     if (m->keeps && msg_texts_add(&keys, m->key) != MSG_OK)
       rc = msg_err_nomem(err);
-    for (int later = 0; rc == MSG_OK && m->keeps && later < 2; later++)
-      rc = msg_mongo_places_put(t->s, m, later, &places, err);
+    if (rc == MSG_OK && m->keeps)
+      rc = msg_mongo_places_ever(t->s, m, &places, err);
   }
   if (rc == MSG_OK && keys.n > 0)
     rc = msg_mongo_locks_read(t->u, &places, NULL, w.now_ms, &w.locks, err);

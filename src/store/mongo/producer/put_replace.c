@@ -23,8 +23,8 @@ static int note_keep_ms(msg_mongo_replaced *out, size_t first, int64_t keep_ms, 
 
 int msg_mongo_replaced_add(msg_mongo_txn *t, const msg_message *m, int64_t keep_ms,
                            msg_mongo_replaced *out, msg_err *err) {
-  int rc = msg_mongo_places_put(t->s, m, false, &out->places, err);
-  if (rc != MSG_OK || (rc = msg_mongo_places_put(t->s, m, true, &out->places, err)) != MSG_OK)
+  int rc = msg_mongo_places_ever(t->s, m, &out->places, err);
+  if (rc != MSG_OK)
     return rc;
   if (msg_mongo_ids_add(&out->ids, &m->id) != MSG_OK)
     return msg_err_nomem(err);
@@ -40,9 +40,7 @@ static int find_in_topic(msg_mongo_txn *t, msg_put *const *items, size_t n, msg_
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *m = items[i]->message;
-    rc = msg_mongo_places_put(t->s, m, false, &places, err);
-    if (rc == MSG_OK)
-      rc = msg_mongo_places_put(t->s, m, true, &places, err);
+    rc = msg_mongo_places_ever(t->s, m, &places, err);
     if (msg_texts_add(&keys, m->key) != MSG_OK || msg_mongo_ids_add(&own, &m->id) != MSG_OK)
       rc = msg_err_nomem(err);
   }
