@@ -34,6 +34,7 @@ typedef struct msg_filter {
   bool ascending_seq;    /* wanted oldest first (only with !ordered and !descending_seq) */
   int64_t limit, offset; /* -1 / 0: none; set only when the store applies every term exactly */
   bool bare;             /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
+  bool ignores_locks;    /* A job that only a Java node's lock holds need not count as claimed. */
 } msg_filter;
 
 /** Everything, in store order. */

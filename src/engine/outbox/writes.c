@@ -103,14 +103,16 @@ static int compare_ids(const void *a, const void *b) {
   return msg_oid_cmp(&((const msg_message *)a)->id, &((const msg_message *)b)->id);
 }
 
-/* Reads the items' messages that are in one of `states`, without their values, sorted by id. */
+/* Reads the items' messages that are in one of `states`, without their values, sorted by id.
+ * Java's locks cost a second query, which a caller that needs a claim's token can spare. */
 static int read_messages(msg_channel *channel, const msg_settle_item *items, size_t n,
-                         unsigned states, msg_list *out, msg_err *err) {
+                         unsigned states, bool locks, msg_list *out, msg_err *err) {
   msg_filter filter;
   msg_find *find = NULL;
   msg_filter_init(&filter);
   filter.states = states;
   filter.bare = true;
+  filter.ignores_locks = !locks;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
     rc = msg_filter_add_id(&filter, &items[i].id);
@@ -196,7 +198,7 @@ int msg_channel_await_members(msg_channel *channel, const msg_call *call,
   if (!members_wait)
     return MSG_OK;
   msg_list claims = MSG_LIST_INIT;
-  int rc = read_messages(channel, items, n, CLAIMED, &claims, err);
+  int rc = read_messages(channel, items, n, CLAIMED, true, &claims, err);
   for (size_t i = 0; i < claims.n; i++)
     settles_member = settles_member || claims.at[i].part_of;
   msg_list_clear(&claims);
@@ -267,7 +269,7 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
     msg_channel_refresh(channel, MSG_REFRESH_ADDED, NULL);
   int rc = msg_channel_await_settles(channel, items, n, err);
   if (rc == MSG_OK)
-    rc = read_messages(channel, items, n, CLAIMED, &claims, err);
+    rc = read_messages(channel, items, n, CLAIMED, how->verb == MSG_SETTLE_FREE, &claims, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *claim = find_claim(&claims, &items[i], how->verb, actor->node);
     items[i].done = claim && !is_settled(channel, &claim->id);
@@ -315,7 +317,7 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
     return msg_err_nomem(err);
   size_t n = 0;
   msg_list claims = MSG_LIST_INIT;
-  int rc = read_messages(channel, settle->items, settle->n, CLAIMED, &claims, err);
+  int rc = read_messages(channel, settle->items, settle->n, CLAIMED, false, &claims, err);
   int64_t soon_ms = msg_clock_now_ms() + LEASE_MARGIN_MS;
   for (size_t i = 0; rc == MSG_OK && i < settle->n; i++) {
     const msg_message *claim =
@@ -385,7 +387,7 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
     rc =
         msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
   if (rc == MSG_OK)
-    rc = read_messages(channel, items, n, UNACKED, &r.stored, err);
+    rc = read_messages(channel, items, n, UNACKED, true, &r.stored, err);
   /* After a failure the doubtful jobs come back when their leases end. */
   msg_list_keep(claimed, is_deliverable, &r);
   msg_list_clear(&r.stored);

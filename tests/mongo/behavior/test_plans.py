@@ -2,6 +2,8 @@
 memory, and a claim reads as little with many waiting as with few. Counted, not timed.
 """
 # test-labels: slow
+import json
+
 from harness import HOUR_MS, Case, clock, java_message, main, oid, support, until
 
 MANY = 5000
@@ -96,6 +98,22 @@ class Plans(Profiled):
         rows = self.profiled(lambda: n.rows("COMMIT"))
         self.assertLess(sum(r["op"] == "query" and "txnNumber" in r["command"] for r in rows), 10)
         self.assertEqual(len(n.claims("fifo", 30)), 21)
+
+    def test_an_ack_in_a_transaction_does_not_read_the_locks(self):
+        jobs = self.n.claims("t", 5)
+
+        def commit():
+            self.n.rows("BEGIN")
+            self.n.rows("CREATE TABLE done(id)")
+            for job in jobs:
+                self.n.rows("INSERT INTO msg_acks VALUES (?, ?)", job["id"], job["token"])
+            self.n.rows("COMMIT")
+
+        reads = [row for row in self.profiled(commit) if row["op"] in ("query", "command")]
+        self.assertEqual([row for row in reads if row["ns"].endswith("_lck")], [])
+        # Each row is read once, and the commit checks all leases together.
+        ids = [json.dumps(row["command"].get("filter")).count("$oid") for row in reads]
+        self.assertEqual([n for n in ids if n], [1] * 5 + [5])
 
     def test_writes_by_ids_are_not_planned(self):
         rows = self.profiled(lambda: self.claim_and_ack("t", 20))

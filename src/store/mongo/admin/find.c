@@ -268,7 +268,7 @@ static bool may_be_locked(const msg_filter *f) {
 
 static int query(struct msg_mongo_find *f, const msg_mongo_places *places, msg_err *err) {
   bson_t filter = BSON_INITIALIZER, *sort = msg_mongo_browse_sort(&f->filter);
-  int rc = may_be_locked(&f->filter)
+  int rc = !f->filter.ignores_locks && may_be_locked(&f->filter)
                ? msg_mongo_locks_read(&f->u, places, NULL, f->now_ms, &f->locks, err)
                : MSG_OK;
   if (rc == MSG_OK) {
