@@ -49,6 +49,11 @@ static bool blocks_writers(msg_session *s) {
   return b->o->session->ops->transaction.blocks_writers(b->o->session) && !can_step(b);
 }
 
+static bool try_lock_only(msg_session *s, bool on) {
+  msg_session *host = ((const beside *)s)->o->session;
+  return host->ops->transaction.try_lock_only(host, on);
+}
+
 static int put(msg_session *s, const msg_actor *a, msg_put *items, size_t n, msg_err *err) {
   STEPPING(put, a, items, n);
 }
@@ -232,6 +237,7 @@ static const struct msg_session_ops OPS = {
     .deadline = deadline,
     .transaction.lock = lock,
     .transaction.atomically = atomically,
+    .transaction.try_lock_only = try_lock_only,
     .transaction.blocks_writers = blocks_writers,
     .membership.listen = listen,
     .membership.unlisten = unlisten,

@@ -34,6 +34,11 @@ struct msg_transaction_ops {
    *  else can end one either. */
   void (*hold_leases)(msg_session *, bool hold);
 
+  /** While `on`, and until a write has got the write lock, writes fail with MSG_BUSY instead of
+   *  waiting for it. Returns whether one has failed so since the last call. This may be NULL, and
+   *  must not be turned on while blocks_writers is true. */
+  bool (*try_lock_only)(msg_session *, bool on);
+
   /** What a transaction of the host did, as the last step before its commit. Stores without
    *  MSG_CAP_HOST_TXN; NULL else. All or nothing: MSG_LOCKED (text names it) if an item of a settle
    *  is not theirs any more. Times of the puts are stamped anew: what was due at once is sent now.

@@ -6,7 +6,7 @@ import os
 import sqlite3
 
 import support
-from support import HOUR_MS, Background, until
+from support import HOUR_MS, Background, clock, until
 
 JOB = "SELECT msg_enqueue('t', 1)"
 CLAIM = "SELECT msg_claim('t', 1, 3600000)"
@@ -151,6 +151,36 @@ class Waiters(support.Case):
         self.wait_for_waiters(20)
         self.sender.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', value FROM json_each(?)", str([*range(20)]))
         self.assertCountEqual([waiter.result()["value"] for waiter in waiters], range(20))
+
+    def lose_a_race(self):
+        """A waiter wakes for a job that another connection is claiming, and later gets the next job."""
+        db = self.db("loser", timeout=3600)
+        statements = []
+        db.con.set_trace_callback(statements.append)
+        with clock.paused():
+            loser = Background(db.claim, "t", HOUR_MS, HOUR_MS)
+            self.wait_for_waiters(1)
+            self.sender.rows("BEGIN IMMEDIATE")
+            try:
+                clock.advance(HOUR_MS)
+                self.assertEqual(self.sender.claim("t", HOUR_MS)["value"], "taken")
+                statements.clear()
+                os.utime(self.path)
+                # In the busy handler, its first attempt to lock would be its only one.
+                until(lambda: sum("SET version = version" in sql for sql in statements[:]) >= 5)
+            finally:
+                self.sender.rows("COMMIT")
+        self.sender.enqueue("t", "next")
+        self.assertEqual(loser.result()["value"], "next")
+
+    def test_a_woken_claim_does_not_queue_for_the_write_lock(self):
+        self.sender.enqueue("t", "taken", delay_ms=HOUR_MS)
+        self.lose_a_race()
+
+    def test_nor_does_one_under_a_limit(self):
+        self.sender.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('t', 5)")
+        self.sender.enqueue("t", "taken", delay_ms=HOUR_MS)
+        self.lose_a_race()
 
 
 if __name__ == "__main__":

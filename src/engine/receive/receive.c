@@ -2,6 +2,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "base/patience.h"
 #include "base/str.h"
 #include "engine/coordination/scheduler.h"
 #include "engine/dispatch/handoff.h"
@@ -268,6 +269,9 @@ bool msg_node_claimed_in_vain(msg_node *node, const char *topic) {
 
 /* --- claiming ------------------------------------------------------------------------------ */
 
+/* A woken claim queues for the write lock only after it has tried for this long. */
+#define TRY_LOCK_MS 250
+
 /* One claim, at work. */
 typedef struct claiming {
   msg_use *use;
@@ -347,16 +351,43 @@ static int look_for_claim(claiming *c, msg_list *out, msg_err *err) {
   return rc;
 }
 
+static int tick_and_look(claiming *c, msg_list *out, msg_err *err) {
+  int rc = msg_scheduler_run(c->wait, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_wait_mark(c->wait);
+  return look_for_claim(c, out, err);
+}
+
+/* One job or tick wakes all local waiters. Those that lose the race for the write lock do not queue
+ * for it. They read again after a pause, and mostly find that nothing is left to do. */
+static int look_without_queueing(claiming *c, msg_list *out, msg_err *err) {
+  msg_session *session = c->call->session;
+  const struct msg_transaction_ops *ops = &session->ops->transaction;
+  const size_t before = out->n;
+  if (!c->wait->entered || !ops->try_lock_only || c->call->aside || ops->blocks_writers(session))
+    return tick_and_look(c, out, err);
+  msg_patience backoff = msg_patience_of(TRY_LOCK_MS);
+  for (;;) {
+    ops->try_lock_only(session, true);
+    int rc = tick_and_look(c, out, err);
+    if (!ops->try_lock_only(session, false))
+      return rc;
+    c->use->node->scheduler.due_ms = 0; /* The write that failed may have been a tick. */
+    if (out->n > before || (rc != MSG_OK && rc != MSG_BUSY))
+      return rc;
+    rc = msg_patience_wait(&backoff, msg_call_interrupted(c->call), "claim", err);
+    if (rc != MSG_OK)
+      return rc == MSG_BUSY ? tick_and_look(c, out, err) : rc;
+  }
+}
+
 static int claim_until(claiming *c, msg_list *out, msg_err *err) {
   unsigned handoff_epoch = msg_handoff_epoch();
   const size_t before = out->n;
   int rc = MSG_OK;
   while (rc == MSG_OK) {
-    rc = msg_scheduler_run(c->wait, err);
-    if (rc != MSG_OK)
-      break;
-    msg_wait_mark(c->wait);
-    rc = look_for_claim(c, out, err);
+    rc = look_without_queueing(c, out, err);
     if (rc == MSG_OK && out->n == before) {
       rc = msg_handoff_claim(c->use, c->call, c->query, handoff_epoch, out, err);
       if (rc == MSG_LOCKED) {

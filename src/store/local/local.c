@@ -198,6 +198,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .transaction.lock = msg_local_lock_now,
     .transaction.atomically = msg_local_atomically,
     .transaction.hold_leases = msg_local_hold_leases,
+    .transaction.try_lock_only = msg_local_try_lock_only,
     .transaction.blocks_writers = msg_local_blocks_writers,
     .membership.listen = msg_local_listen,
     .membership.unlisten = msg_local_unlisten,

@@ -47,6 +47,7 @@ int msg_local_lock_now(msg_session *, msg_err *);
 int msg_local_atomically(msg_session *, msg_atomic_fn, void *, msg_err *);
 bool msg_local_blocks_writers(msg_session *);
 void msg_local_hold_leases(msg_session *, bool hold);
+bool msg_local_try_lock_only(msg_session *, bool on);
 int msg_local_put(msg_session *, const msg_actor *, msg_put *, size_t, msg_err *);
 int msg_local_claim(msg_session *, const msg_actor *, const msg_claim *, msg_list *, msg_err *);
 int msg_local_claimable(msg_session *, const msg_actor *, const msg_claim *, bool *, msg_err *);

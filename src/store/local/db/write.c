@@ -131,12 +131,14 @@ static int lock(msg_local_session *s, bool *missing, msg_err *err) {
   /* SQLite calls no busy handler for a connection that is reading. */
   sqlite3_stmt *reading = NULL;
   bool row;
-  int rc = s->tries_once ? msg_local_stmt(s, MSG_LOCAL_SQL_VERSION, &reading, err) : MSG_OK;
+  int rc = s->tries_only ? msg_local_stmt(s, MSG_LOCAL_SQL_VERSION, &reading, err) : MSG_OK;
   if (reading)
     rc = msg_local_step(s, reading, &row, err);
   if (rc == MSG_OK)
     rc = run(s, "UPDATE @.msg_store SET version = version WHERE 0", err);
   msg_local_done(s, reading);
+  s->tries_only = s->tries_only && rc == MSG_BUSY;
+  s->try_failed |= s->tries_only;
   if (rc != MSG_OK && s->vanished) {
     s->vanished = false;
     *missing = true;
@@ -307,7 +309,8 @@ static int persist(msg_local_session *s, bool many, msg_local_work work, void *a
       continue;
     }
     s->vanished = false;
-    int waited = !s->tries_once && worth_waiting(s, e) ? wait_slice(s, p, e) : MSG_BUSY;
+    int waited =
+        !(s->tries_only && s->try_failed) && worth_waiting(s, e) ? wait_slice(s, p, e) : MSG_BUSY;
     if (waited != MSG_OK)
       return waited == MSG_INTERRUPTED ? waited : rc;
   }
@@ -383,6 +386,14 @@ bool msg_local_blocks_writers(msg_session *base) {
 
 void msg_local_hold_leases(msg_session *base, bool hold) {
   ((msg_local_session *)base)->leases_held = hold;
+}
+
+bool msg_local_try_lock_only(msg_session *base, bool on) {
+  msg_local_session *s = (msg_local_session *)base;
+  bool failed = s->try_failed;
+  s->tries_only = on;
+  s->try_failed = false;
+  return failed;
 }
 
 int msg_local_lock_now(msg_session *base, msg_err *err) {

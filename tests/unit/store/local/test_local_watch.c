@@ -264,6 +264,44 @@ static void finds_commits_without_a_signal(void **state) {
   }
 }
 
+static int count_busy(void *calls, int before) {
+  (void)before;
+  ++*(int *)calls;
+  return 0;
+}
+
+static void try_lock_only_skips_the_busy_handler(void **state) {
+  struct fixture *f = *state;
+  static const char *const modes[] = {"PRAGMA journal_mode = delete", "PRAGMA journal_mode = wal"};
+  msg_actor actor = {.node = "n", .process = msg_process_self(), .settings = &f->settings};
+  msg_pattern *pattern = NULL;
+  int calls = 0;
+  MUST(msg_pattern_new("t", &pattern, &f->err));
+  msg_claim claim = {.pattern = pattern, .count = 1, .lease_ms = 600000};
+  sqlite3_busy_handler(f->db, count_busy, &calls);
+  for (int i = 0; i < 2; i++) {
+    msg_list jobs = MSG_LIST_INIT;
+    sqlite3 *rival = NULL;
+    sql(f, modes[i]);
+    send(f, true);
+    assert_int_equal(sqlite3_open(f->path, &rival), SQLITE_OK);
+    assert_int_equal(sqlite3_exec(rival, "BEGIN IMMEDIATE", NULL, NULL, NULL), SQLITE_OK);
+    assert_false(f->session->ops->transaction.try_lock_only(f->session, true));
+    int64_t began_ms = msg_clock_mono_ms();
+    assert_int_equal(f->session->ops->claim(f->session, &actor, &claim, &jobs, NULL), MSG_BUSY);
+    assert_int_equal(calls, 0);
+    assert_int_equal(msg_clock_mono_ms(), began_ms);
+    assert_int_equal(sqlite3_txn_state(f->db, NULL), SQLITE_TXN_NONE);
+    sqlite3_close(rival);
+    MUST(f->session->ops->claim(f->session, &actor, &claim, &jobs, &f->err));
+    assert_int_equal(jobs.n, 1);
+    assert_true(f->session->ops->transaction.try_lock_only(f->session, false));
+    msg_list_clear(&jobs);
+  }
+  sqlite3_busy_handler(f->db, NULL, NULL);
+  msg_pattern_free(pattern);
+}
+
 static void waits_beside_a_writer(void **state) {
   struct fixture *f = *state;
   send(f, false);
@@ -507,6 +545,7 @@ int main(void) {
       cmocka_unit_test(works_without_words), /* forks: nothing is open yet */
       ANY_WAY,
       TEST(takes_no_lock_while_it_opens),
+      TEST(try_lock_only_skips_the_busy_handler),
       TEST(idles_cheaply),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
