@@ -117,6 +117,8 @@ class Local(Project):
             page = json.loads(request("orders/1"))
         worker.send_signal(signal.SIGTERM)
         self.assertEqual(worker.wait(PATIENCE_S), 0, self.log())
+        # Another worker may bury the killed task just before the supervisor records its timeout.
+        page = json.loads(request("orders/1"))
         expected = {
             "send_receipt": ["SUCCESSFUL"],
             "charge_card": ["FAILED", "builtins.ConnectionError", "builtins.ConnectionError"],
