@@ -4,7 +4,7 @@
 
 #include "ext/monitor/charts.h"
 #include "ext/monitor/html.h"
-#include "ext/vtab/snapshot.h"
+#include "ext/vtab/record_table.h"
 
 enum { ROWS_MAX = 200, COLUMNS_MAX = 24, COLUMN_NAME_MAX = 32 };
 
@@ -91,15 +91,17 @@ static const msg_snapshot_def DEAD_LETTERS = {
 /* Tables are read through their definitions, because a user's table may hide ours from SQL. */
 static const struct section {
   const char *title, *table;
-} SECTIONS[] = {{"Topics", "msg_topics"},
-                {"Flow control", "msg_flow"},
-                {"Senders", "msg_senders"},
-                {"Listeners", "msg_listeners"},
-                {"Participants", "msg_participants"},
-                {"Locks", "msg_locks"},
-                {"Lanes", "msg_lanes"},
-                {"Dead letters", NULL},
-                {"Doctor", "msg_doctor"}};
+  const msg_record_table_def *records; /* Without this or a table, it is the dead letters. */
+} SECTIONS[] = {{.title = "Topics", .table = "msg_topics"},
+                {.title = "Flow control", .table = "msg_flow"},
+                {.title = "Senders", .table = "msg_senders"},
+                {.title = "Listeners", .table = "msg_listeners"},
+                {.title = "Schedules", .records = &msg_schedules_table},
+                {.title = "Dead letters"},
+                {.title = "Participants", .table = "msg_participants"},
+                {.title = "Locks", .table = "msg_locks"},
+                {.title = "Lanes", .table = "msg_lanes"},
+                {.title = "Doctor", .table = "msg_doctor"}};
 
 typedef struct column {
   char name[COLUMN_NAME_MAX];
@@ -168,12 +170,15 @@ static void write_table(msg_str *out, const msg_snapshot_def *def, const msg_row
 
 static int write_section(msg_connection *c, size_t index, msg_str *out, msg_err *err) {
   const struct section *section = &SECTIONS[index];
-  const msg_snapshot_def *def = section->table ? msg_snapshot_find(section->table) : &DEAD_LETTERS;
+  const msg_snapshot_def *def = section->records ? &section->records->snapshot
+                                : section->table ? msg_snapshot_find(section->table)
+                                                 : &DEAD_LETTERS;
   if (!def)
     return msg_err_set(err, MSG_MISUSE, "msg_report: the table %s is not registered",
                        section->table);
   msg_rows rows = {.columns = def->columns};
-  int rc = def->load(&(msg_table){.c = c}, &rows, err);
+  int rc = section->records ? msg_record_table_read(c, section->records, &rows, err)
+                            : def->load(&(msg_table){.c = c}, &rows, err);
   if (rows.nomem)
     rc = msg_err_nomem(err);
   msg_str_appendf(out, "<section id='s%zu'><h2>%s</h2>", index, section->title);

@@ -108,6 +108,12 @@ int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err) {
   return rc;
 }
 
+int msg_record_table_read(msg_connection *c, const msg_record_table_def *def, msg_rows *rows,
+                          msg_err *err) {
+  record_table table = {.base.table.c = c, .def = def};
+  return msg_record_table_load(&table.base.table, rows, err);
+}
+
 /* --- writing ------------------------------------------------------------------------------- */
 
 /* Asks the store only for the record that would fill the table, so that it sends no others. */

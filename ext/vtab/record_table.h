@@ -30,7 +30,12 @@ typedef struct msg_record_table_def {
 } msg_record_table_def;
 
 int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err);
+/** Gather the rows without a statement, for the report. */
+int msg_record_table_read(msg_connection *c, const msg_record_table_def *def, msg_rows *rows,
+                          msg_err *err);
 /** `def` is static. Returns an SQLite code. */
 int msg_record_table_register(msg_connection *c, const msg_record_table_def *def);
+
+extern const msg_record_table_def msg_schedules_table;
 
 #endif

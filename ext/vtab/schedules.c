@@ -113,7 +113,7 @@ static int encode(const msg_record_row *row, char **body, msg_err *err) {
                       : msg_err_set(err, rc, "schedule '%s': %s", msg_show(row->name).s, err->text);
 }
 
-static const msg_record_table_def TABLE = {
+const msg_record_table_def msg_schedules_table = {
     .snapshot = {.name = "msg_schedules",
                  .sql = "CREATE TABLE x(name TEXT PRIMARY KEY NOT NULL, schedule TEXT, topic TEXT,"
                         " value, options TEXT, next_at INTEGER) WITHOUT ROWID",
@@ -129,5 +129,5 @@ static const msg_record_table_def TABLE = {
 };
 
 int msg_table_schedules_register(msg_connection *c) {
-  return msg_record_table_register(c, &TABLE);
+  return msg_record_table_register(c, &msg_schedules_table);
 }
