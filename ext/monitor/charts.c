@@ -168,7 +168,7 @@ static void write_totals(msg_str *out, const timeline *t) {
 
 int msg_charts_write(msg_session *s, msg_str *out, msg_err *err) {
   timeline t = {0};
-  int rc = msg_history_list(s, add_point, &t, err);
+  int rc = msg_history_list(s, 0, add_point, &t, err);
   if (rc == MSG_OK && t.n == 0) {
     msg_str_append(out, "<section>There is no history yet. Record it with "
                         "<code>SELECT msg_monitor(1000)</code>.</section>\n");

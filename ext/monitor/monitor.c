@@ -131,7 +131,7 @@ static int load_history(msg_table *t, msg_rows *rows, msg_err *err) {
   msg_opened *o;
   msg_call call;
   int rc = msg_table_call(t, NULL, MSG_CALL_READ, &o, &call, err);
-  return rc == MSG_OK ? msg_history_list(call.session, add_sample, rows, err) : rc;
+  return rc == MSG_OK ? msg_history_list(call.session, rows->from, add_sample, rows, err) : rc;
 }
 
 static const msg_snapshot_def HISTORY = {
@@ -141,7 +141,8 @@ static const msg_snapshot_def HISTORY = {
            " acked INTEGER, expired INTEGER, dead_lettered INTEGER, missed INTEGER,"
            " wait_p50_ms INTEGER, wait_p99_ms INTEGER, interval_ms INTEGER, depth_time INTEGER)",
     .columns = 18,
-    .load = load_history};
+    .load = load_history,
+    .can_load_from = true};
 
 static const msg_function FUNCTIONS[] = {
     {"msg_sample", 0, 0, SQLITE_DIRECTONLY, 0, run_sample},

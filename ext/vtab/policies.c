@@ -13,7 +13,8 @@ static void show(const char *body, msg_rows *rows, msg_value *row) {
 
 static int encode(const msg_record_row *row, char **body, msg_err *err) {
   msg_topic_policy policy = msg_topic_policy_none;
-  const msg_topic_policy old = row->updates ? msg_topic_policy_decode(row->old_body) : policy;
+  msg_topic_policy old = row->updates ? msg_topic_policy_decode(row->old_body) : policy;
+  old.for_pause = 0; /* An edited row is the user's own, and outlasts its pause. */
   msg_value values[MSG_POLICY_COLUMNS];
   msg_pattern *pattern = NULL;
   int rc = msg_pattern_new(row->name, &pattern, err);
@@ -40,7 +41,7 @@ static const msg_record_table_def TABLE = {
              "INTEGER,"
              " on_full TEXT, wait_ms INTEGER, fair INTEGER, paused INTEGER, max_claimed INTEGER,"
              " rate_per_s REAL, max_attempts INTEGER, backoff_ms INTEGER, backoff_max_ms INTEGER,"
-             " keep_ms INTEGER HIDDEN) WITHOUT ROWID",
+             " keep_ms INTEGER HIDDEN, for_pause INTEGER HIDDEN) WITHOUT ROWID",
          .columns = 1 + MSG_POLICY_COLUMNS,
          .load = msg_record_table_load,
          .can_load_one = true},

@@ -44,16 +44,17 @@ static int runs_connect(sqlite3 *db, void *aux, int argc, const char *const *arg
 
 /* The conditions that go to the store, in the order of their arguments. SQLite checks them again,
  * so the store may return more rows. A plan has one bit for each that it uses. */
-enum condition { BY_ID, BY_TOPIC, FROM, TO, AT, CONDITIONS };
+enum condition { BY_ID, BY_TOPIC, BY_OUTCOME, FROM, TO, AT, CONDITIONS };
+enum { NEWEST_FIRST = 1 << CONDITIONS };
 
 static enum condition condition_of(sqlite3_index_info *info, int i) {
   const struct sqlite3_index_constraint *c = &info->aConstraint[i];
   bool equals = c->op == SQLITE_INDEX_CONSTRAINT_EQ;
   if (!c->usable)
     return CONDITIONS;
-  if (equals && (c->iColumn == ID || c->iColumn == TOPIC) &&
+  if (equals && (c->iColumn == ID || c->iColumn == TOPIC || c->iColumn == OUTCOME) &&
       sqlite3_stricmp(sqlite3_vtab_collation(info, i), "BINARY") == 0)
-    return c->iColumn == ID ? BY_ID : BY_TOPIC;
+    return c->iColumn == ID ? BY_ID : c->iColumn == TOPIC ? BY_TOPIC : BY_OUTCOME;
   if (c->iColumn != FINISHED_AT)
     return CONDITIONS;
   if (c->op == SQLITE_INDEX_CONSTRAINT_GT || c->op == SQLITE_INDEX_CONSTRAINT_GE)
@@ -64,7 +65,7 @@ static enum condition condition_of(sqlite3_index_info *info, int i) {
 }
 
 static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
-  static const int64_t SELECTIVITY[CONDITIONS] = {500000, 10, 4, 4, 100};
+  static const int64_t SELECTIVITY[CONDITIONS] = {500000, 10, 2, 4, 4, 100};
   int64_t rows = 1000000;
   unsigned plan = 0;
   int arguments = 0;
@@ -79,7 +80,9 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
     info->aConstraintUsage[i].argvIndex = ++arguments;
     rows = rows / SELECTIVITY[wanted] + 1;
   }
-  info->idxNum = (int)plan;
+  info->orderByConsumed =
+      info->nOrderBy == 1 && info->aOrderBy[0].iColumn == FINISHED_AT && info->aOrderBy[0].desc;
+  info->idxNum = (int)plan | (info->orderByConsumed ? NEWEST_FIRST : 0);
   info->estimatedRows = rows;
   info->estimatedCost = (double)rows;
   return SQLITE_OK;
@@ -101,6 +104,10 @@ static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition,
   if (condition == BY_TOPIC) {
     filter->topic = v.type == MSG_TEXT ? v.p : NULL;
     return filter->topic && msg_topic_check(v.p, NULL) != MSG_OK ? MSG_NOTFOUND : MSG_OK;
+  }
+  if (condition == BY_OUTCOME) {
+    filter->outcome = msg_outcome_parse(v.type == MSG_TEXT ? v.p : NULL);
+    return filter->outcome == MSG_OUTCOME_NONE ? MSG_NOTFOUND : MSG_OK;
   }
   int type = sqlite3_value_numeric_type(arg);
   if (type != SQLITE_INTEGER && type != SQLITE_FLOAT)
@@ -153,6 +160,7 @@ static int start(cursor *c, unsigned plan, sqlite3_value **argv, msg_err *err) {
   msg_run_filter filter = MSG_RUN_FILTER_INIT;
   msg_oid id;
   msg_call call;
+  filter.newest_first = plan & NEWEST_FIRST;
   for (enum condition condition = BY_ID; condition < CONDITIONS; condition++) {
     int rc = plan & 1U << condition ? narrow(&filter, &id, condition, *argv++, err) : MSG_OK;
     if (rc != MSG_OK)

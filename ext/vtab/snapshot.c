@@ -70,13 +70,15 @@ static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   info->idxNum = (int)(~info->colUsed & INT32_MAX);
   info->estimatedRows = 50;
   info->estimatedCost = 1000;
-  if (!((snapshot_table *)table)->def->can_load_one)
-    return SQLITE_OK;
+  const msg_snapshot_def *def = ((snapshot_table *)table)->def;
   /* SQLite still tests the term, so the cursor may return other rows as well. */
   for (int i = 0; i < info->nConstraint; i++) {
     const struct sqlite3_index_constraint *term = &info->aConstraint[i];
-    if (term->usable && term->iColumn == 0 && term->op == SQLITE_INDEX_CONSTRAINT_EQ &&
-        !sqlite3_vtab_in(info, i, -1) &&
+    bool narrows = term->op == SQLITE_INDEX_CONSTRAINT_EQ
+                       ? def->can_load_one
+                       : def->can_load_from && (term->op == SQLITE_INDEX_CONSTRAINT_GE ||
+                                                term->op == SQLITE_INDEX_CONSTRAINT_GT);
+    if (term->usable && term->iColumn == 0 && narrows && !sqlite3_vtab_in(info, i, -1) &&
         sqlite3_stricmp(sqlite3_vtab_collation(info, i), "BINARY") == 0) {
       info->aConstraintUsage[i].argvIndex = 1;
       break;
@@ -104,13 +106,16 @@ static int snapshot_close(sqlite3_vtab_cursor *cursor) {
 
 static int load(snapshot_cursor *c, sqlite3_value *key, msg_err *err) {
   snapshot_table *t = (snapshot_table *)c->base.pVtab;
-  if (key && sqlite3_value_type(key) == SQLITE_TEXT &&
+  int type = key ? sqlite3_value_type(key) : SQLITE_NULL;
+  if (t->def->can_load_from && type == SQLITE_INTEGER)
+    c->rows.from = sqlite3_value_int64(key);
+  if (t->def->can_load_one && type == SQLITE_TEXT &&
       !(c->rows.key = (const char *)sqlite3_value_text(key)))
     return msg_err_nomem(err);
   int rc = t->def->load(&t->table, &c->rows, err);
   if (c->rows.nomem)
     rc = msg_err_nomem(err);
-  c->loaded = rc == MSG_OK && !c->rows.key;
+  c->loaded = rc == MSG_OK && !c->rows.key && !c->rows.from;
   c->rows.key = NULL;
   if (rc != MSG_OK)
     msg_rows_clear(&c->rows);

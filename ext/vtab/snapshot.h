@@ -15,6 +15,7 @@ typedef struct msg_rows {
   bool nomem;
   unsigned unused; /* Bit i is set if the statement does not read column i. */
   const char *key; /* If this is not NULL, the statement needs only the row with this key. */
+  int64_t from;    /* Unless this is 0, it needs no row whose first column is less. */
 } msg_rows;
 
 /** A row of NULLs; NULL when memory is, or was, out. */
@@ -37,7 +38,8 @@ typedef struct msg_snapshot_def {
   /** UPDATE of `value`, column `changing`, the only one that may be; NULL: none may. */
   int (*update)(msg_table *t, const char *key, sqlite3_value *value, msg_err *err);
   int changing;
-  bool can_load_one; /* `load` observes rows->key. The key is the first column, and is text. */
+  bool can_load_one;  /* `load` observes rows->key. The key is the first column, and is text. */
+  bool can_load_from; /* `load` observes rows->from. The first column is an integer. */
 } msg_snapshot_def;
 
 /** def is static. Returns an SQLite code. */

@@ -5,17 +5,18 @@
 #include "model/topic.h"
 #include "model/value.h"
 
-enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 12 };
+enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 13 };
 /* These numbers are stored. */
 enum msg_on_full { MSG_ON_FULL_REJECT = 0, MSG_ON_FULL_WAIT = 1, MSG_ON_FULL_DROP_OLDEST = 2 };
 
-/* A NULL column is MSG_POLICY_UNSET, except that on_full, fair and paused default to 0. */
+/* A NULL column is MSG_POLICY_UNSET, except that on_full and the booleans default to 0. */
 typedef struct msg_topic_policy {
   int64_t high_water, low_water, on_full, wait_ms, fair;
   int64_t paused, max_claimed;
   double rate_per_s;
   int64_t max_attempts, backoff_ms, backoff_max_ms;
-  int64_t keep_ms; /* 0 turns off the history that a less specific row turns on. */
+  int64_t keep_ms;   /* 0 turns off the history that a less specific row turns on. */
+  int64_t for_pause; /* The limits are a copy of inherited ones, and end with the pause. */
 } msg_topic_policy;
 
 /* The policy of a topic that no row matches. */

@@ -27,16 +27,18 @@
 typedef struct msg_runs msg_runs; /* An open listing. */
 
 typedef struct msg_run_filter {
-  const msg_oid *id;      /* NULL selects every id. */
-  const char *topic;      /* NULL selects every topic. */
-  int64_t from_ms, to_ms; /* The inclusive range of finished_ms. */
+  const msg_oid *id;        /* NULL selects every id. */
+  const char *topic;        /* NULL selects every topic. */
+  int64_t from_ms, to_ms;   /* The inclusive range of finished_ms. */
+  enum msg_outcome outcome; /* MSG_OUTCOME_NONE selects every outcome. */
+  bool newest_first;        /* The runs come by descending finished_ms. */
 } msg_run_filter;
 #define MSG_RUN_FILTER_INIT                                                                        \
   { .to_ms = INT64_MAX }
 
 struct msg_history_ops {
-  /** Open a listing, by an index if the filter has an id or a topic. The runs of one id come in the
-   *  order in which they ended. The filter is borrowed for this call only. The listing may stay
+  /** Open a listing, by an index if the filter has an id, a topic, an outcome or newest_first.
+   *  Without newest_first, the runs of one id come in the order in which they ended. The filter is borrowed for this call only. The listing may stay
    *  open during other calls on the session, and creates nothing in the store. */
   int (*find)(msg_session *, const msg_run_filter *, msg_runs **out, msg_err *);
   /** Remove the run with the id and key that a listing gave. Errors: MSG_NOTFOUND. */

@@ -49,7 +49,7 @@ static void a_sample_has_the_percentiles_of_its_waits(void **state) {
   contract_pass(k, 1000000);
   assert_string_equal(contract_claimed(k, "worker", "t", 2), "a b");
   OK(msg_history_sample(k->s, 0, &at_ms, &k->err));
-  OK(msg_history_list(k->s, keep_newest, figure, &k->err));
+  OK(msg_history_list(k->s, 0, keep_newest, figure, &k->err));
   assert_in_range(figure[MSG_FIGURE_WAIT_P50_MS], 1000000, 1250000);
   assert_in_range(figure[MSG_FIGURE_WAIT_P99_MS], 10000000, 12500000);
 }

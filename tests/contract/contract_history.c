@@ -15,20 +15,24 @@ static msg_actor keeping(contract *k, msg_policies **policies) {
 }
 
 /* Returns "value:outcome" for each run, joined by spaces. The text lasts until the next call. */
-static const char *listed(contract *k, const msg_oid *id, const char *topic, int64_t from_ms,
-                          int64_t to_ms) {
+static const char *found(contract *k, msg_run_filter filter) {
   static char text[256];
   msg_runs *runs = NULL;
   msg_run run;
   int rc, n = 0;
   text[0] = '\0';
-  OK(k->s->ops->history.find(k->s, &(msg_run_filter){id, topic, from_ms, to_ms}, &runs, &k->err));
+  OK(k->s->ops->history.find(k->s, &filter, &runs, &k->err));
   while ((rc = runs->ops->next(runs, &run, &k->err)) == MSG_OK)
     n += snprintf(text + n, sizeof text - (size_t)n, "%s%s:%s", n ? " " : "", run.value.p,
                   msg_outcome_name(run.outcome));
   runs->ops->close(runs);
   assert_int_equal(rc, MSG_NOTFOUND);
   return text;
+}
+
+static const char *listed(contract *k, const msg_oid *id, const char *topic, int64_t from_ms,
+                          int64_t to_ms) {
+  return found(k, (msg_run_filter){.id = id, .topic = topic, .from_ms = from_ms, .to_ms = to_ms});
 }
 
 static const char *runs_of(contract *k, const msg_oid *id) {
@@ -129,7 +133,34 @@ static void history_records_deaths_and_cancellations_except_of_moved_jobs(void *
   msg_policies_release(policies);
 }
 
+static void history_lists_the_newest_first_and_by_outcome(void **state) {
+  contract *k = *state;
+  msg_policies *policies = NULL;
+  const msg_actor actor = keeping(k, &policies);
+  const msg_settle fail = {.verb = MSG_SETTLE_RELEASE, .failed = true},
+                   ack = {.verb = MSG_SETTLE_ACK};
+  const char *const values[] = {"a", "b"};
+  msg_oid id;
+  for (size_t i = 0; i < 2; i++) {
+    id = PUT(.topic = "t", .text = values[i], .exclusive = true);
+    claim_and_settle(k, &actor, "t", &fail, NULL);
+    contract_pass(k, HOUR_MS);
+    claim_and_settle(k, &actor, "t", &ack, NULL);
+    contract_pass(k, HOUR_MS);
+  }
+  msg_run_filter filter = {.to_ms = INT64_MAX, .newest_first = true};
+  assert_string_equal(found(k, filter), "b:done b:failed a:done a:failed");
+  filter.outcome = MSG_OUTCOME_FAILED;
+  assert_string_equal(found(k, filter), "b:failed a:failed");
+  filter.id = &id;
+  assert_string_equal(found(k, filter), "b:failed");
+  filter.outcome = MSG_OUTCOME_NONE;
+  assert_string_equal(found(k, filter), "b:done b:failed");
+  msg_policies_release(policies);
+}
+
 static const struct CMUnitTest tests[] = {
+    cmocka_unit_test(history_lists_the_newest_first_and_by_outcome),
     cmocka_unit_test(history_has_a_run_for_each_attempt_that_ends),
     cmocka_unit_test(history_shows_and_removes_a_run),
     cmocka_unit_test(history_records_deaths_and_cancellations_except_of_moved_jobs),

@@ -430,6 +430,17 @@ class File(History):
             self.me.rows(sql)
             self.assertLess(self.steps(sql), 1500, sql)
 
+    def test_the_newest_runs_cost_the_same_however_many_there_are(self):
+        self.me.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t', '1h')")
+        self.me.enqueue("t")
+        self.me.rows("SELECT msg_reject(id, 'no', token) FROM msg_claim('t')")
+        self.finish(topic="u")
+        self.work_off(1000)
+        for where in ("1", "topic = 't'", "outcome = 'dead'", "outcome = 'lost'", "finished_at < 5"):
+            sql = f"SELECT * FROM msg_runs WHERE {where} ORDER BY finished_at DESC LIMIT 3"
+            self.me.rows(sql)
+            self.assertLess(self.steps(sql), 1500, sql)
+
     def test_neither_a_length_limit_nor_an_authorizer_fails_a_settlement(self):
         self.me.con.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 20000)
         id = self.finish("r" * 15000, value="v" * 15000)

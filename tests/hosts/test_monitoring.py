@@ -215,6 +215,23 @@ class Monitoring(support.Case):
         self.assertIn("dropped", Page(report).texts)
         self.assertIn("<td>a</td><td>flooder</td>", report)
 
+    def test_the_report_has_schedules_and_dead_letters_before_the_participants(self):
+        db = self.db()
+        db.rows("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('<b>', '@daily', 'a')")
+        report = db.one("SELECT msg_report()")
+        self.assertIn("<td>&#60;b&#62;</td><td>@daily</td><td>a</td>", report)
+        self.assertLess(report.index("<h2>Dead letters"), report.index("<h2>Participants"))
+
+    def test_a_condition_on_the_time_selects_the_later_samples(self):
+        db = self.db()
+        db.enqueue("a")
+        times = [db.one("SELECT msg_sample()") for _ in range(3)]
+        for start in (-1, *times, times[1] - 0.5, times[2] + 1, 2**63 - 1):
+            found = db.column("SELECT time FROM msg_history WHERE time >= ?", start)
+            self.assertEqual(found, [time for time in times if time >= start])
+        later = "SELECT (SELECT count(*) FROM msg_history WHERE time > value) FROM json_each(?)"
+        self.assertEqual(db.column(later, json.dumps(times[::-1])), [0, 1, 2])
+
     def test_text_stays_text(self):
         db = fill_with_awkward_text(self)
         self.assert_totals(db, AWKWARD, (4, 0, 0, 3, 0))

@@ -130,7 +130,7 @@ static const struct allowed {
     {"SELECT 1 FROM main.msg_store_depth", "SCAN main.msg_store_depth"},
     /* Starting the depth counters and max_claimed read the claims, but not the backlog. */
     {"INSERT OR IGNORE INTO main.msg_store_depth_message", "SCAN c"},
-    {"msg_store_claim AS c WHERE c.lease >= ?3", "SCAN c"},
+    {"msg_store_claim AS c WHERE c.lease >= ?", "SCAN c"},
     /* msg_senders scans the queue, because an index on the sender would slow every send. */
     {"SELECT topic, sender, count(*)", "SCAN m"},
     {"SELECT topic, sender, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
@@ -154,9 +154,9 @@ static const struct allowed {
 };
 
 /* What statements make up on their way, beginnings and names: neither tables nor their aliases. */
-static const char *const MADE_UP[] = {"CONSTANT ROW", "(subquery-", "json_each ", "r VIRTUAL",
-                                      "j VIRTUAL"};
-static const char *const NAMES[] = {"t", "p", "q", "x", "o", "topics", "one"};
+static const char *const MADE_UP[] = {"CONSTANT ROW", "5 CONSTANT ROWS", "(subquery-",
+                                      "json_each ",   "r VIRTUAL",       "j VIRTUAL"};
+static const char *const NAMES[] = {"t", "p", "q", "x", "o", "topics", "one", "outcomes", "merged"};
 
 /* A range of numbers: the way of it cannot be named, and where an ANALYZE met a table with one or
  * two messages SQLite (3.40 and 3.53) goes from end to end of it. */

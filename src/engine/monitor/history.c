@@ -135,14 +135,14 @@ static int prune(msg_session *s, const msg_sample *newest, msg_err *err) {
   return rc;
 }
 
-int msg_history_list(msg_session *s, msg_sample_fn fn, void *arg, msg_err *err) {
+int msg_history_list(msg_session *s, int64_t from_ms, msg_sample_fn fn, void *arg, msg_err *err) {
   head h;
   int rc = read_head(s, &h, err);
   if (rc == MSG_OK && h.version != MSG_RECORD_ABSENT) {
-    record_name end = name_of(h.sample.at_ms);
+    record_name start = name_of(from_ms > 0 ? from_ms : 0), end = name_of(h.sample.at_ms);
+    const msg_record_range range = {.kind = SAMPLE_KIND, .from = start.s, .to = end.s};
     scan state = {.newest = &h.sample, .fn = fn, .arg = arg};
-    rc = s->ops->records.list(s, &(msg_record_range){.kind = SAMPLE_KIND, .to = end.s}, scan_record,
-                              &state, err);
+    rc = s->ops->records.list(s, &range, scan_record, &state, err);
     if (rc == MSG_OK)
       rc = fn(arg, &h.sample);
   }

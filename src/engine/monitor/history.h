@@ -28,8 +28,8 @@ int msg_history_discard(msg_session *s, msg_err *err);
 
 /* Receives a borrowed sample and must not call the store. A non-zero return stops the listing. */
 typedef int (*msg_sample_fn)(void *arg, const msg_sample *sample);
-/** List the retained samples, oldest first. */
-int msg_history_list(msg_session *s, msg_sample_fn fn, void *arg, msg_err *err);
+/** List the retained samples, oldest first. Those before from_ms may be left out. */
+int msg_history_list(msg_session *s, int64_t from_ms, msg_sample_fn fn, void *arg, msg_err *err);
 
 /** Add the current depths and ages of all topics to a tally. */
 int msg_measure_depths(msg_session *s, msg_tally *out, msg_err *err);

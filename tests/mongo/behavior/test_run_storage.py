@@ -58,9 +58,13 @@ class Storage(Case):
         self.admin.run(self.database, {"profile": 2})
         self.assertEqual(len(runs(db, job)), 1)
         self.assertEqual(db.column("SELECT id FROM msg_runs WHERE topic = 'many' AND finished_at > ?", since), [job])
+        for where in ("1", "topic = 'many'", "outcome = 'done'"):
+            self.assertEqual(db.one(f"SELECT id FROM msg_runs WHERE {where} ORDER BY finished_at DESC LIMIT 1"), job)
         self.admin.run(self.database, {"profile": 0})
         queries = self.find({"ns": f"{self.database}.{RUNS}"}, "system.profile")
-        self.assertEqual([query["docsExamined"] for query in queries], [1, 1])
+        examined = [query["docsExamined"] for query in queries if query["op"] == "query"]
+        self.assertEqual(examined[:2] + examined[4:], [1, 1, 1])
+        self.assertLess(max(examined), 110)  # The server fills its first batch of 101 documents.
 
     def test_a_document_that_is_no_run_is_skipped(self):
         db = self.db()

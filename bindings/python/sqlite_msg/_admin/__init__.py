@@ -26,14 +26,13 @@ from .overview import (
     metrics,
     named_locks,
     outbox,
-    policies,
     samples,
     samples_are_on,
     schedules,
     topics,
     workers,
 )
-from .pausing import pause, resume, to_pause, to_resume
+from .pausing import pause, policies, resume, to_pause, to_resume
 
 __all__ = [
     "OUTCOMES",

@@ -12,7 +12,8 @@ from .._connection import load
 
 Row = dict[str, Any]
 
-_URL = re.compile(r"mongodb(\+srv)?://[^\s…]\S*", re.IGNORECASE)
+_URL = re.compile(r"mongodb(\+srv)?://(?!\.\.\.|…)\S+", re.IGNORECASE)
+_TABLES = {f"msg_{name}" for name in "jobs runs sets schedules policies history named_locks pending".split()}
 
 
 class AdminError(Exception):
@@ -65,10 +66,15 @@ class Database:
 
     def _load(self, target: str | None, settings: dict[str, Any]) -> None:
         self.connection.text_factory = lambda data: data.decode(errors="surrogateescape")
-        self.value("SELECT count(*) FROM sqlite_master")  # This fails if the file is no database.
+        own_tables = self.rows("SELECT lower(name) AS name FROM sqlite_master WHERE name LIKE 'msg%'")
         with self.errors():
             load(self.connection, target, **(settings if self.write else {**settings, "read_only": True}))
         self.queue: str = self.value("SELECT msg_config('queue')")
+        # A table of the user takes precedence over ours of that name, except over one in temp.
+        for name in _TABLES.intersection(row["name"] for row in own_tables):
+            self.value(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{name} USING {name}")
+        store = self.value("SELECT store FROM msg_cursors WHERE is_current")
+        self.is_local: bool = os.path.isabs(store)
 
     def __enter__(self) -> "Database":
         return self

@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import cache
 from itertools import islice
 
 from .._results import status
@@ -13,14 +14,18 @@ from .database import AdminError, Database, Row
 STATES = ("ready", "delayed", "claimed", "blocked", "dead")
 OUTCOMES = ("done", "failed", "lost", "dead", "cancelled")
 # A page stops after this many rows that no index could rule out, and its `next` continues the search.
-SEARCH_LIMIT = 20_000
+SEARCH_LIMIT = 10_000
+SORT_LIMIT = 2000
 DEAD_LETTER_LIMIT = 10_000
 
 _JOB_COLUMNS = (
-    'attempts, priority, timestamp AS sent_at, deliver_at, owner, since, until, key, "group", part_of, wait_for, seq'
+    'attempts, priority, timestamp AS sent_at, deliver_at, owner, since, until, key, "group", part_of, wait_for'
 )
 _RUN_COLUMNS = "attempt, node, sent_at, started_at, finished_at, finished_at - started_at AS duration_ms"
-_INT64_MAX = 2**63 - 1
+_END = 2**62  # This comes after every seq and time.
+
+# Each key is a condition with one parameter. Those whose value is None do not apply.
+Terms = dict[str, object]
 
 
 @dataclass(frozen=True)
@@ -68,8 +73,8 @@ def matching(db: Database, pattern: str, topics: Sequence[str]) -> list[str]:
             return [topic for topic in topics if re.search(pattern[1:-1], topic)]
         except re.error as error:
             raise AdminError(f"{pattern} is not a regular expression: {error}.") from None
-    found = db.rows("SELECT value FROM json_each(?) WHERE value GLOB ?", json.dumps(topics), pattern)
-    return [row["value"] for row in found]
+    found = db.rows("SELECT key FROM json_each(?) WHERE value GLOB ?", json.dumps(topics), pattern)
+    return [topics[row["key"]] for row in found]
 
 
 def jobs(
@@ -77,69 +82,84 @@ def jobs(
 ) -> Page:
     """Return unfinished and dead jobs, newest first. `cut` shortens values and errors to that length."""
     columns = f"topic, state, {_cut('value', cut)}, {_cut('reason', cut, 'error')}, {_JOB_COLUMNS}"
-    return job_page(db, which, columns, after, limit)
+    return job_page(db, job_terms(db, which), which.error, columns, after, limit)
 
 
-def job_page(
-    db: Database, which: Filter, columns: str, after: str | None, limit: int, states: Sequence[str] = ()
-) -> Page:
-    """Return a page with `id` and these columns, which must include `seq`. `states` apply if the filter has none."""
-    terms, parameters = _terms(which, "timestamp")
+def job_terms(db: Database, which: Filter, states: Sequence[str] = ()) -> Terms:
+    """Return the conditions on msg_jobs, except the error. `states` apply if the filter has no state."""
     if which.state is not None:
         states = [_one_of("state", which.state, STATES)]
-    if states:
-        terms.append(f"state IN ({', '.join('?' * len(states))})")
-        parameters += states
-    for column, name in (("part_of", which.part_of), ("wait_for", which.wait_for)):
-        if name is not None:
-            terms.append(f"{column} = ?")
-            parameters.append(name)
+    terms = {**_common_terms(which), "part_of = ?": which.part_of, "wait_for = ?": which.wait_for}
+    terms["state IN (SELECT value FROM json_each(?))"] = json.dumps(states) if states else None
     if which.topic is not None and is_pattern(which.topic):
         known = [row["topic"] for row in db.rows("SELECT topic FROM msg_topics")]
-        terms.append("topic IN (SELECT value FROM json_each(?))")
-        parameters.append(json.dumps(matching(db, which.topic, known)))
-    # On MongoDB two jobs can have the same seq, and then come in the order of their ids.
-    seq, last_id = _position(after)
-    sql = (
-        f"SELECT id, {columns}, (? IS NULL OR coalesce(reason, '') = ?) AS matches FROM msg_jobs"
-        f" WHERE {' AND '.join(terms)} AND seq <= ? ORDER BY seq DESC"
-    )
-    with closing(db.stream(sql, which.error, which.error, *parameters, seq)) as rows:
+        terms["topic IN (SELECT value FROM json_each(?))"] = json.dumps(matching(db, which.topic, known))
+    return {**terms, "timestamp >= ?": which.since, "timestamp < ?": which.until}
+
+
+def job_page(db: Database, terms: Terms, error: str | None, columns: str, after: str | None, limit: int) -> Page:
+    """Return a page with `id`, `seq` and these columns."""
+    match = _position(after, "([0-9]{1,18})-([0-9a-f]{24})")
+    seq, last_id = (int(match[1]), match[2]) if match else (_END, "")
+    # The plus sign keeps the position from the store, which then sorts what its indexes find.
+    position = "+seq <= ?" if _are_few(db, terms) else "seq <= ?"
+    condition, parameters = where({**terms, position: seq})
+    sql = f"SELECT id, seq, {columns}, {_has_error('reason')} FROM msg_jobs WHERE {condition} ORDER BY seq DESC"
+    with closing(db.stream(sql, error, *parameters)) as rows:
+        # On MongoDB two jobs can have the same seq, and then come in the order of their ids.
         unseen = (row for row in rows if (row["seq"], row["id"]) < (seq, last_id))
         return _page(((f"{row['seq']}-{row['id']}", row) for row in unseen), limit)
+
+
+def _are_few(db: Database, terms: Terms) -> bool:
+    """Tell whether the local indexes find so few jobs that sorting them beats reading back from the newest."""
+    indexed = {term: value for term, value in terms.items() if not term.startswith("timestamp")}
+    condition, parameters = where(indexed)
+    if not parameters or not db.is_local:
+        return False
+    return db.value(f"SELECT 1 FROM msg_jobs WHERE {condition} LIMIT 1 OFFSET {SORT_LIMIT}", *parameters) is None
 
 
 def runs(
     db: Database, which: Filter = EVERYTHING, *, after: str | None = None, limit: int = 50, cut: int | None = None
 ) -> Page:
     """Return attempts that have ended, newest first. `cut` shortens values, results and errors to that length."""
-    terms, parameters = _terms(which, "finished_at")
-    if which.state is not None:
-        terms.append("outcome = ?")
-        parameters.append(_one_of("outcome", which.state, OUTCOMES))
-    finished_at, seen = _position(after)
+    # Runs of the same millisecond have a stable order only within one outcome. A position is therefore
+    # a time, and for each outcome the number of that time's runs that were read.
+    match = _position(after, "([0-9]{1,18})" + "-([0-9]{1,9})" * len(OUTCOMES))
+    start, *seen = map(int, match.groups()) if match else (_END,)
+    terms = {
+        **_common_terms(which),
+        "outcome = ?": which.state and _one_of("outcome", which.state, OUTCOMES),
+        "finished_at >= ?": which.since,
+        "finished_at <= ?": start if which.until is None else min(start, which.until - 1),
+    }
+    condition, parameters = where(terms)
     texts = ", ".join(_cut(column, cut) for column in ("value", "result", "error"))
     sql = (
-        f"SELECT id, topic, outcome, {texts}, {_RUN_COLUMNS}, (? IS NULL OR coalesce(error, '') = ?) AS matches"
-        f" FROM msg_runs WHERE finished_at <= ? AND {' AND '.join(terms)} ORDER BY finished_at DESC"
+        f"SELECT id, topic, outcome, {texts}, {_RUN_COLUMNS}, {_has_error('error')} FROM msg_runs"
+        f" WHERE {condition} ORDER BY finished_at DESC"
     )
-    pattern = which.topic if which.topic is not None and is_pattern(which.topic) else None
-    wanted: dict[str, bool] = {}
 
-    def positioned(rows: Iterator[Row]) -> Iterator[tuple[str, Row]]:
-        """A position is a time, and the number of runs of that millisecond that were read."""
-        time, count = None, 0
+    @cache
+    def is_wanted(topic: str) -> bool:
+        return which.topic is None or bool(matching(db, which.topic, [topic]))
+
+    def unseen(rows: Iterator[Row]) -> Iterator[tuple[str, Row]]:
+        time, counts, to_skip = start, list(seen), list(seen)
         for row in rows:
-            time, count = row["finished_at"], count + 1 if row["finished_at"] == time else 1
-            if pattern is not None:
-                if row["topic"] not in wanted:
-                    wanted[row["topic"]] = bool(matching(db, pattern, [row["topic"]]))
-                row["matches"] &= wanted[row["topic"]]
-            if time != finished_at or count > int(seen, 16):
-                yield f"{time}-{count:x}", row
+            if row["finished_at"] != time:
+                time, counts, to_skip = row["finished_at"], [0] * len(OUTCOMES), [0] * len(OUTCOMES)
+            outcome = OUTCOMES.index(row["outcome"])
+            if to_skip[outcome]:
+                to_skip[outcome] -= 1
+                continue
+            counts[outcome] += 1
+            row["matches"] &= is_wanted(row["topic"])
+            yield "-".join(map(str, (time, *counts))), row
 
-    with closing(db.stream(sql, which.error, which.error, finished_at, *parameters)) as rows:
-        return _page(positioned(rows), limit)
+    with closing(db.stream(sql, which.error, *parameters)) as rows:
+        return _page(unseen(rows), limit)
 
 
 def job(db: Database, id: str) -> Row | None:
@@ -153,7 +173,7 @@ def job(db: Database, id: str) -> Row | None:
     attempts = db.rows(
         f"SELECT topic, outcome, value, result, error, detail, {_RUN_COLUMNS} FROM msg_runs WHERE id = ?", id
     )
-    live = db.rows(f"SELECT value, {_JOB_COLUMNS}, sender, max_attempts FROM msg_jobs WHERE id = ?", id)
+    live = db.rows(f"SELECT value, {_JOB_COLUMNS}, seq, sender, max_attempts FROM msg_jobs WHERE id = ?", id)
     if found is None and not attempts:
         return None
     last = attempts[-1] if attempts else {}
@@ -165,8 +185,8 @@ def job(db: Database, id: str) -> Row | None:
 
 def dead_letters(db: Database, which: Filter = EVERYTHING) -> DeadLetters:
     """Group dead letters by topic and error. A group has `count`, `first_at`, `last_at` and its newest `id`."""
-    columns = "topic, coalesce(reason, '') AS error, timestamp, seq"
-    page = job_page(db, replace(which, state="dead"), columns, None, DEAD_LETTER_LIMIT)
+    columns = "topic, coalesce(reason, '') AS error, timestamp"
+    page = job_page(db, job_terms(db, replace(which, state="dead")), which.error, columns, None, DEAD_LETTER_LIMIT)
     groups: dict[tuple[str, str], Row] = {}
     for row in page.rows:
         topic, error, sent_at = row["topic"], row["error"], row["timestamp"]
@@ -201,17 +221,21 @@ def _page(positioned: Iterator[tuple[str, Row]], limit: int) -> Page:
     return Page(rows, last if read == limit + SEARCH_LIMIT else None)
 
 
-def _terms(which: Filter, time_column: str) -> tuple[list[str], list[object]]:
-    """Return the conditions that jobs and runs have in common."""
+def where(terms: Terms) -> tuple[str, list[object]]:
+    """Return one condition and its parameters."""
+    given = {term: value for term, value in terms.items() if value is not None}
+    return " AND ".join(given) or "1", list(given.values())
+
+
+def _common_terms(which: Filter) -> Terms:
     ids = None if which.ids is None else json.dumps([_job_id(id) for id in which.ids])
-    candidates = {
-        "id IN (SELECT value FROM json_each(?))": ids,
-        "topic = ?": None if which.topic is None or is_pattern(which.topic) else which.topic,
-        f"{time_column} >= ?": which.since,
-        f"{time_column} < ?": which.until,
-    }
-    terms = [term for term, value in candidates.items() if value is not None]
-    return ["1", *terms], [candidates[term] for term in terms]
+    name = None if which.topic is None or is_pattern(which.topic) else which.topic
+    return {"id IN (SELECT value FROM json_each(?))": ids, "topic = ?": name}
+
+
+def _has_error(column: str) -> str:
+    """No index has the errors. As a column instead of a condition, this lets _page() count what it passes over."""
+    return f"coalesce(coalesce({column}, '') = ?, 1) AS matches"
 
 
 def _cut(column: str, length: int | None, name: str | None = None) -> str:
@@ -224,13 +248,11 @@ def _cut(column: str, length: int | None, name: str | None = None) -> str:
     )
 
 
-def _position(after: str | None) -> tuple[int, str]:
-    if not after:
-        return _INT64_MAX, "0"
-    match = re.fullmatch("([0-9]{1,18})-([0-9a-f]{1,24})", after)
-    if not match:
+def _position(after: str | None, form: str) -> re.Match[str] | None:
+    match = re.fullmatch(form, after or "")
+    if after and not match:
         raise AdminError("The position in the list is not valid. Start again from the first page.")
-    return int(match[1]), match[2]
+    return match
 
 
 def _job_id(text: str) -> str:

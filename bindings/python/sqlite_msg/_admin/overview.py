@@ -4,14 +4,20 @@ from collections import defaultdict
 
 from .database import Database, Row, redact
 from .formatting import now_ms
-from .listings import is_pattern
+from .listings import is_pattern, where
 from .pausing import policies, policy_of
-
-__all__ = ["policies"]
 
 RATE_WINDOW_MS = 60_000
 _COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")
 _EVENTS = ("sent", "acked", "dead_lettered")
+_PEAKS = ("oldest_age_ms", "wait_p50_ms", "wait_p99_ms")
+_POINT = ", ".join(
+    [
+        "max(time) AS time, sum(interval_ms) AS interval_ms",
+        *(f"max({c}) AS {c}" for c in ("depth", "dead", *_PEAKS)),
+        *(f"sum({c}) AS {c}, 1000.0 * sum({c}) / sum(interval_ms) AS {c}_per_s" for c in _EVENTS),
+    ]
+)
 
 
 def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, points: int = 30) -> list[Row]:
@@ -21,21 +27,23 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
     samples() gives them. `sent_per_s`, `acked_per_s`, `dead_lettered_per_s`, `wait_p50_ms` and `wait_p99_ms`
     cover the last minute or the last sample, and are None without recent samples.
     """
-    where, parameters = ("1", ()) if topic is None else ("topic = ?", (topic,))
-    counts = db.rows(f"SELECT topic, {', '.join(_COUNTS)}, oldest_age_ms FROM msg_topics WHERE {where}", *parameters)
+    counts = db.rows(f"SELECT topic, {', '.join(_COUNTS)}, oldest_age_ms FROM msg_topics")
+    condition, parameters = where({"time >= ?": now_ms() - span_ms, "topic = ?": topic})
+    sql = f"SELECT topic, {_POINT} FROM msg_history WHERE {condition} GROUP BY time / ?, topic ORDER BY 2"
     series: defaultdict[str, list[Row]] = defaultdict(list)
-    for point in _points(db, topic, span_ms, points):
+    for point in db.rows(sql, *parameters, max(1, span_ms // points)):
         series[point.pop("topic")].append(point)
     rules = {row["topic"]: row for row in policies(db)}
     found = {row["topic"]: row for row in counts}
-    names = {*found, *series, *(name for name in rules if not is_pattern(name))} - {"*"} if topic is None else {topic}
+    # The samples count the topics beyond their limit as "*".
+    names = {*found, *(name for name in (*series, *rules) if not is_pattern(name))}
     rows = []
-    for name in sorted(names):
+    for name in sorted(names) if topic is None else [topic]:
         policy = policy_of(db, name) if rules else None
         rows.append(
             {
                 **found.get(name, {"topic": name, **dict.fromkeys(_COUNTS, 0), "oldest_age_ms": None}),
-                "paused": bool(rules.get(policy, {}).get("paused")),
+                "paused": bool(rules.get(policy or "", {}).get("paused")),
                 "policy": policy,
                 **_recent(series[name]),
                 "samples": series[name],
@@ -50,27 +58,12 @@ def samples(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000,
     A point has `time`, `interval_ms`, the peaks of `depth`, `dead`, `oldest_age_ms`, `wait_p50_ms` and
     `wait_p99_ms`, and the counts `sent`, `acked` and `dead_lettered`, each also with `_per_s`.
     """
-    where, parameters = ("1", ()) if topic is None else ("topic = ?", (topic,))
-    sums = ", ".join(f"sum({column}) AS {column}" for column in ("depth", "dead", *_EVENTS))
-    peaks = ", ".join(f"max({c}) AS {c}" for c in ("interval_ms", "oldest_age_ms", "wait_p50_ms", "wait_p99_ms"))
-    source = f"(SELECT time, {sums}, {peaks} FROM msg_history WHERE time >= ? AND {where} GROUP BY time)"
-    sql = f"SELECT {_POINT} FROM {source} GROUP BY time / ? ORDER BY 1"
-    return db.rows(sql, now_ms() - span_ms, *parameters, max(1, span_ms // points))
-
-
-_POINT = ", ".join(
-    [
-        "max(time) AS time, sum(interval_ms) AS interval_ms",
-        *(f"max({c}) AS {c}" for c in ("depth", "dead", "oldest_age_ms", "wait_p50_ms", "wait_p99_ms")),
-        *(f"sum({c}) AS {c}, 1000.0 * sum({c}) / sum(interval_ms) AS {c}_per_s" for c in _EVENTS),
-    ]
-)
-
-
-def _points(db: Database, topic: str | None, span_ms: int, points: int) -> list[Row]:
-    where, parameters = ("1", ()) if topic is None else ("topic = ?", (topic,))
-    sql = f"SELECT topic, {_POINT} FROM msg_history WHERE time >= ? AND {where} GROUP BY time / ?, topic ORDER BY 2"
-    return db.rows(sql, now_ms() - span_ms, *parameters, max(1, span_ms // points))
+    condition, parameters = where({"time >= ?": now_ms() - span_ms, "topic = ?": topic})
+    sums = ", ".join(f"sum({c}) AS {c}" for c in ("depth", "dead", *_EVENTS))
+    peaks = ", ".join(f"max({c}) AS {c}" for c in ("interval_ms", *_PEAKS))
+    totals = f"SELECT time, {sums}, {peaks} FROM msg_history WHERE {condition} GROUP BY time"
+    sql = f"SELECT {_POINT} FROM ({totals}) GROUP BY time / ? ORDER BY 1"
+    return db.rows(sql, *parameters, max(1, span_ms // points))
 
 
 def _recent(series: list[Row]) -> Row:
@@ -85,7 +78,9 @@ def _recent(series: list[Row]) -> Row:
 
 def samples_are_on(db: Database) -> bool:
     """Tell whether any sample is stored. msg_monitor() and msg_sample() record them."""
-    return db.value("SELECT 1 FROM msg_history LIMIT 1") is not None
+    # The store reads all samples of the period, so the shorter periods come first.
+    starts = (now_ms() - 5000, now_ms() - 300_000, 0)
+    return any(db.value("SELECT 1 FROM msg_history WHERE time >= ? LIMIT 1", start) for start in starts)
 
 
 def history_is_on(db: Database) -> bool:

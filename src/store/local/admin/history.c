@@ -23,16 +23,45 @@ enum column {
   VALUE
 };
 
-#define SELECT(access, condition, order)                                                           \
+/* clang-format off */
+#define COLUMNS                                                                                    \
   "SELECT seq, id, topic, node, error, detail, outcome, attempt, sent_at, started_at,"             \
-  " finished_at, json, result, value FROM @.msg_store_run " access                                 \
-  " WHERE queue = ?1 AND +seq >= ?2 AND finished_at BETWEEN ?3 AND ?4 AND " condition              \
-  " ORDER BY " order
-static const char SQL_BY_ID[] =
-    SELECT(MSG_LOCAL_RUNS_BY_ID, "id = ?6 AND topic = coalesce(?5, topic)", "finished_at, seq");
-static const char SQL_BY_TOPIC[] =
-    SELECT(MSG_LOCAL_RUNS_BY_TOPIC, "topic = ?5 AND ?6 IS NULL", "finished_at, seq");
-static const char SQL_ALL[] = SELECT("NOT INDEXED", "?6 IS NULL", "seq");
+  " finished_at, json, result, value FROM "
+#define WANTED " WHERE queue = ?1 AND +seq >= ?2 AND ?7 IN (0, outcome) AND "
+#define BY_ID(order)                                                                               \
+  COLUMNS "@.msg_store_run " MSG_LOCAL_RUNS_BY_ID WANTED "finished_at BETWEEN ?3 AND ?4"           \
+  " AND id = ?6 AND topic = coalesce(?5, topic) ORDER BY finished_at " order ", seq " order
+
+/* The index orders the runs of each topic and outcome by time. MERGED merges these lists, so a
+ * reader that stops early pays only for its rows and for one search in each list. The queue of the
+ * recursive query holds the next run of each list. Without the LIMIT, SQLite 3.40 may drop its
+ * order. With a join, outdated statistics could make SQLite scan the runs, so MERGED gives only
+ * the seq, and SQL_AT reads the run. */
+#define INDEX " FROM @.msg_store_run " MSG_LOCAL_RUNS_BY_TOPIC " WHERE queue = ?1"
+#define FIRST(column, range, order)                                                                \
+  "(SELECT " column INDEX " AND topic = t AND outcome = o AND +seq >= ?2 AND " range               \
+  " ORDER BY finished_at " order ", seq " order " LIMIT 1)"
+#define NEXT(column, order, beyond, end)                                                           \
+  "coalesce(" FIRST(column, "finished_at = at AND seq " beyond " s", order) ", "                   \
+  FIRST(column, "finished_at " beyond " at AND finished_at " end, order) ")"
+#define MERGED(order, beyond, end)                                                                 \
+  "WITH RECURSIVE topics(t) AS (SELECT coalesce(?5, (SELECT min(topic)" INDEX "))"                 \
+  " UNION ALL SELECT (SELECT min(topic)" INDEX " AND topic > t) FROM topics"                       \
+  " WHERE t NOT NULL AND ?5 IS NULL), outcomes(o) AS (VALUES (1), (2), (3), (4), (5)),"            \
+  " merged(at, s, t, o) AS (SELECT " FIRST("finished_at", "finished_at BETWEEN ?3 AND ?4", order)  \
+  " AS found, " FIRST("seq", "finished_at BETWEEN ?3 AND ?4", order) ", t, o"                      \
+  " FROM topics CROSS JOIN outcomes WHERE ?7 IN (0, o) AND found NOT NULL UNION ALL SELECT "       \
+  NEXT("finished_at", order, beyond, end) ", " NEXT("seq", order, beyond, end) ", t, o"            \
+  " FROM merged WHERE at NOT NULL ORDER BY 1 " order ", 2 " order " LIMIT -1)"                     \
+  " SELECT s FROM merged WHERE s NOT NULL"
+
+/* The index of these two is newest_first. */
+static const char *const SQL_BY_ID[] = {BY_ID("ASC"), BY_ID("DESC")};
+static const char *const SQL_MERGED[] = {MERGED("ASC", ">", "<= ?4"), MERGED("DESC", "<", ">= ?3")};
+static const char SQL_AT[] = COLUMNS "@.msg_store_run WHERE seq = ?1";
+static const char SQL_ALL[] =
+    COLUMNS "@.msg_store_run NOT INDEXED" WANTED "finished_at BETWEEN ?3 AND ?4 ORDER BY seq";
+/* clang-format on */
 
 typedef struct listing {
   msg_runs base;
@@ -41,11 +70,14 @@ typedef struct listing {
   char id[MSG_OID_HEX + 1], *topic;
   sqlite3_stmt *stmt; /* It is NULL after the last row. */
   bool on_row;        /* The statement is on a row that was not returned yet. */
+  bool merges;        /* The statement is MERGED, and `run` holds the current run. */
+  sqlite3_stmt *run;
 } listing;
 
 static void finish(listing *l) {
   msg_local_done(l->s, l->stmt);
-  l->stmt = NULL;
+  msg_local_done(l->s, l->run);
+  l->stmt = l->run = NULL;
 }
 
 static int read_run(sqlite3_stmt *stmt, msg_run *out, msg_err *err) {
@@ -80,15 +112,28 @@ static int read_run(sqlite3_stmt *stmt, msg_run *out, msg_err *err) {
   return rc;
 }
 
+/* Errors: MSG_NOTFOUND if the host has deleted the run meanwhile. */
+static int look_up(listing *l, msg_err *err) {
+  msg_local_done(l->s, l->run);
+  l->run = NULL;
+  int rc = msg_local_bound(l->s, SQL_AT, &l->run, err, "i", sqlite3_column_int64(l->stmt, 0));
+  return rc == MSG_OK ? msg_local_row(l->s, l->run, err) : rc;
+}
+
 static int listing_next(msg_runs *base, msg_run *out, msg_err *err) {
   listing *l = (listing *)base;
   if (!l->stmt)
     return MSG_NOTFOUND;
   l->s->what = "runs";
-  int rc = l->on_row ? MSG_OK : msg_local_row(l->s, l->stmt, err);
-  l->on_row = false;
-  if (rc == MSG_OK)
-    return read_run(l->stmt, out, err);
+  int rc;
+  while ((rc = l->on_row ? MSG_OK : msg_local_row(l->s, l->stmt, err)) == MSG_OK) {
+    l->on_row = false;
+    rc = l->merges ? look_up(l, err) : MSG_OK;
+    if (rc == MSG_OK)
+      return read_run(l->merges ? l->run : l->stmt, out, err);
+    if (rc != MSG_NOTFOUND)
+      break;
+  }
   finish(l);
   return rc;
 }
@@ -103,16 +148,21 @@ static void listing_close(msg_runs *base) {
 /* Steps to the first row, so that a lock is met where it can be waited for. */
 static int open_listing(msg_local_session *s, void *arg, msg_err *err) {
   listing *l = arg;
-  const char *sql = l->topic ? SQL_BY_TOPIC : SQL_ALL, *id = l->id[0] ? l->id : NULL;
+  const msg_run_filter *f = &l->filter;
+  const char *id = l->id[0] ? l->id : NULL;
+  l->merges = !id && (l->topic || f->outcome || f->newest_first);
+  const char *sql = l->merges ? SQL_MERGED[f->newest_first]
+                    : id      ? SQL_BY_ID[f->newest_first]
+                              : SQL_ALL;
   /* msg_local_has_table would miss a table that another connection has just created. */
   bool exists;
   int rc = msg_local_has_row(s, "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_run'",
                              &exists, err);
   if (rc != MSG_OK || !exists)
     return rc;
-  rc = msg_local_bound(s, id ? SQL_BY_ID : sql, &l->stmt, err, "tiiitt", s->queue,
-                       (msg_clock_now_ms() + 1) << MSG_LOCAL_RUN_BITS, l->filter.from_ms,
-                       l->filter.to_ms, l->topic, id);
+  rc = msg_local_bound(s, sql, &l->stmt, err, "tiiitti", s->queue,
+                       (msg_clock_now_ms() + 1) << MSG_LOCAL_RUN_BITS, f->from_ms, f->to_ms,
+                       l->topic, id, (int64_t)f->outcome);
   if (rc == MSG_OK)
     rc = msg_local_row(s, l->stmt, err);
   l->on_row = rc == MSG_OK;

@@ -24,7 +24,7 @@ static const char SQL_CREATE[] =
     " id TEXT, token TEXT, queue TEXT, topic TEXT, outcome INTEGER, attempt INTEGER, node TEXT,"
     " sent_at INTEGER, started_at INTEGER, finished_at INTEGER, json INTEGER, error TEXT,"
     " detail TEXT, result, value, UNIQUE(id, token) ON CONFLICT REPLACE,"
-    " UNIQUE(queue, topic, finished_at, seq))";
+    " UNIQUE(queue, topic, outcome, finished_at, seq))";
 
 /* --- removing old runs --------------------------------------------------------------------- */
 

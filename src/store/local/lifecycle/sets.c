@@ -217,11 +217,12 @@ int msg_local_sets_undecided(msg_local_session *s, bool *undecided, msg_err *err
 /* clang-format off */
 #define SQL_LIST(condition) \
   "SELECT name, sum(unfinished), sum(dead), sum(waiting) FROM (" \
-  "SELECT part_of AS name, NOT dead AS unfinished, dead, 0 AS waiting" \
-  MEMBERS "queue = ?1 AND part_of " condition " UNION ALL SELECT wait_for, 0, 0, 1" \
+  "SELECT part_of AS name, sum(NOT dead) AS unfinished, sum(dead) AS dead, 0 AS waiting" \
+  MEMBERS "queue = ?1 AND part_of " condition " GROUP BY part_of" \
+  " UNION ALL SELECT wait_for, 0, 0, count(*)" \
   WAITERS "queue = ?1 AND wait_for " condition " AND waiting = 1 AND " \
   MSG_LOCAL_MESSAGE("delete_at <= ?3", "msg_store_dependency.seq") " IS NOT TRUE" \
-  ") GROUP BY name ORDER BY name"
+  " GROUP BY wait_for) GROUP BY name ORDER BY name"
 /* clang-format on */
 
 typedef struct listing {

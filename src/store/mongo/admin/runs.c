@@ -66,13 +66,23 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
                            "$lte", BCON_DATE_TIME(msg_mongo_now_ms(s->store)), "}", "}", "]");
   if (filter->topic)
     BSON_APPEND_UTF8(query, "topic", filter->topic);
+  if (filter->outcome)
+    BSON_APPEND_UTF8(query, "outcome", msg_outcome_name(filter->outcome));
+  else if (filter->newest_first && !filter->topic &&
+           !filter->id) /* The server merges five index scans. */
+    BCON_APPEND(query, "outcome", "{", "$in", "[", "done", "failed", "lost", "dead", "cancelled",
+                "]", "}");
+  int order = filter->newest_first ? -1 : 1;
   if (filter->id) {
     BSON_APPEND_DOCUMENT_BEGIN(query, "_id", &ids);
     msg_mongo_append_run_id(&ids, "$gte", filter->id, "");
     msg_mongo_append_run_id(&ids, "$lt", filter->id, "~");
     bson_append_document_end(query, &ids);
-    BCON_APPEND(&opts, "sort", "{", "finished_at", BCON_INT32(1), "attempt", BCON_INT32(1), "}",
-                "allowDiskUse", BCON_BOOL(true));
+    BCON_APPEND(&opts, "sort", "{", "finished_at", BCON_INT32(order), "attempt", BCON_INT32(order),
+                "}", "allowDiskUse", BCON_BOOL(true));
+  } else if (filter->newest_first) {
+    BCON_APPEND(&opts, "sort", "{", "finished_at", BCON_INT32(order), "}", "allowDiskUse",
+                BCON_BOOL(true));
   }
   rc = msg_mongo_query_first(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first,
                              err);

@@ -74,6 +74,7 @@ static const struct index of_keys[] = {{"until_1", {"until"}, TTL, NULL}};
 static const struct index of_runs[] = {
     {"delete_at_1", {"delete_at"}, TTL, NULL},
     {"topic_1_finished_at_1", {"topic", "finished_at"}, 0, NULL},
+    {"outcome_1_finished_at_1", {"outcome", "finished_at"}, 0, NULL},
 };
 
 /* ---- what there is ---- */
