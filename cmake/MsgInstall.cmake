@@ -8,6 +8,7 @@ install(FILES man/msg.7 DESTINATION ${CMAKE_INSTALL_MANDIR}/man7)
 
 # The Python wheel installs this component and nothing else.
 install(TARGETS msg LIBRARY DESTINATION sqlite_msg COMPONENT python EXCLUDE_FROM_ALL)
+install(DIRECTORY sql DESTINATION sqlite_msg COMPONENT python EXCLUDE_FROM_ALL)
 
 # The static library is msg_core linked into one object in which only the entry point is global.
 # Internal names such as msg_free would otherwise collide with those of the application.

@@ -8,6 +8,7 @@ venv=$1/venv
 package=$("$venv/bin/python" -c 'import site; print(site.getsitepackages()[0])')/sqlite_msg
 rm -rf "$package"
 cp -RL "$(dirname "$0")/../bindings/python/sqlite_msg" "$package"
+cp -R "$(dirname "$0")/../sql" "$package"
 for library in "$1"/msg.so "$1"/msg.dylib; do
   [[ ! -e $library ]] || cp "$library" "$package"
 done

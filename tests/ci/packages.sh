@@ -131,7 +131,7 @@ step_bindings() {
   /usr/bin/python3 -m venv --without-pip "$work/built/venv"
   python=$(echo "$work"/built/venv/lib/*/site-packages)
   cp -R bindings/python/sqlite_msg "$python"
-  cp build/msg.so "$python/sqlite_msg"
+  cp -R build/msg.so sql "$python/sqlite_msg"
   node=$work/built/node_modules/sqlite-msg
   mkdir -p "$node"
   cp -R --parents package.json bindings/node "$node"
@@ -139,7 +139,7 @@ step_bindings() {
   link_frameworks "$work/built"
   run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. \
     test_worker. test_django.Settings test_django.MongoDB.test_the_contract test_python. test_tasks. \
-    test_web. blocks_of_the_manual test_sqlalchemy test_cli. test_import.
+    test_web. blocks_of_the_manual test_sqlalchemy test_cli. test_import. test_admin. has_the_sql_scripts
 }
 
 # Tests the dashboard in Chromium, with the code of the Python package and build/msg.so.

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import sqlite_msg
-from installed import WORK, Case, column
+from installed import SOURCE, WORK, Case, column
 
 
 class Install(Case):
@@ -39,6 +39,13 @@ class Install(Case):
     def test_the_wheel_installs_the_command(self):
         usage = self.run_program(Path(sys.executable).with_name("sqlite-msg"), "worker", "--help")
         self.assertIn("--processes", usage)
+
+    def test_the_python_package_has_the_sql_scripts(self):
+        scripts = list((SOURCE / "sql").rglob("*.sql"))
+        self.assertIn(SOURCE / "sql/migrate_bridge.sql", scripts)
+        for script in scripts:
+            shipped = Path(sqlite_msg.script_path(str(script.relative_to(SOURCE / "sql"))))
+            self.assertEqual(shipped.read_text(), script.read_text())
 
     def test_the_packages_are_typed(self):
         self.assertTrue(Path(sqlite_msg.__file__).with_name("py.typed").exists())

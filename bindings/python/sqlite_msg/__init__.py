@@ -15,6 +15,7 @@ from ._messages import (
 )
 from ._options import Duration
 from ._results import JobCancelled, JobFailed, cancel, result, result_async, status
+from ._scripts import script_path
 from ._subscription import Message, Subscription, subscribe
 from ._tasks import Task, TaskJob, Tasks
 from ._worker import Job, Snooze, Worker, serve, work
@@ -46,6 +47,7 @@ __all__ = [
     "result",
     "result_async",
     "schedule",
+    "script_path",
     "send",
     "serve",
     "status",
