@@ -87,7 +87,7 @@ class Local(Queue):
         self.settle("a.2", 9, "worse")
         self.sql("SELECT msg_send('a.1', 'no job')")
         db = self.open()
-        for sort_limit in (0, 1000):
+        for limit in (0, 1000):
             for which, condition in (
                 (Filter(), "1"),
                 (Filter(topic="a.*"), "topic <> 'b'"),
@@ -96,7 +96,8 @@ class Local(Queue):
                 (Filter(error="", since=5), "reason IS NULL"),
                 (Filter(until=5), "0"),
             ):
-                with self.subTest(which), mock.patch.multiple(listings, SORT_LIMIT=sort_limit, SEARCH_LIMIT=2):
+                limits = mock.patch.multiple(listings, SORT_LIMIT=limit, TOPICS_LIMIT=limit, SEARCH_LIMIT=2)
+                with self.subTest(which), limits:
                     expected = column(self.app, f"SELECT id FROM msg_jobs WHERE {condition} ORDER BY seq DESC")
                     self.assertEqual([row["id"] for row in pages(admin.jobs, db, which)], expected)
 

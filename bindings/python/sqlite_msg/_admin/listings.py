@@ -16,12 +16,15 @@ OUTCOMES = ("done", "failed", "lost", "dead", "cancelled")
 # A page stops after this many rows that no index could rule out, and its `next` continues the search.
 SEARCH_LIMIT = 10_000
 SORT_LIMIT = 2000
+TOPICS_LIMIT = 100  # The local store does not use its indexes for a longer list of topics.
 DEAD_LETTER_LIMIT = 10_000
 
 _JOB_COLUMNS = (
     'attempts, priority, timestamp AS sent_at, deliver_at, owner, since, until, key, "group", part_of, wait_for'
 )
 _RUN_COLUMNS = "attempt, node, sent_at, started_at, finished_at, finished_at - started_at AS duration_ms"
+_TOPICS = "topic IN (SELECT value FROM json_each(?))"
+_MANY_TOPICS = f"+{_TOPICS}"
 _END = 2**62  # This comes after every seq and time.
 
 # Each key is a condition with one parameter. Those whose value is None do not apply.
@@ -93,7 +96,8 @@ def job_terms(db: Database, which: Filter, states: Sequence[str] = ()) -> Terms:
     terms["state IN (SELECT value FROM json_each(?))"] = json.dumps(states) if states else None
     if which.topic is not None and is_pattern(which.topic):
         known = [row["topic"] for row in db.rows("SELECT topic FROM msg_topics")]
-        terms["topic IN (SELECT value FROM json_each(?))"] = json.dumps(matching(db, which.topic, known))
+        names = matching(db, which.topic, known)
+        terms[_MANY_TOPICS if len(names) > TOPICS_LIMIT else _TOPICS] = json.dumps(names)
     return {**terms, "timestamp >= ?": which.since, "timestamp < ?": which.until}
 
 
@@ -101,11 +105,13 @@ def job_page(db: Database, terms: Terms, error: str | None, columns: str, after:
     """Return a page with `id`, `seq` and these columns."""
     match = _position(after, "([0-9]{1,18})-([0-9a-f]{24})")
     seq, last_id = (int(match[1]), match[2]) if match else (_END, "")
+    searched, values = where({"coalesce(reason, '') = ?": error, _MANY_TOPICS: terms.get(_MANY_TOPICS)})
+    terms = {**terms, _MANY_TOPICS: None}
     # The plus sign keeps the position from the store, which then sorts what its indexes find.
     position = "+seq <= ?" if _are_few(db, terms) else "seq <= ?"
     condition, parameters = where({**terms, position: seq})
-    sql = f"SELECT id, seq, {columns}, {_has_error('reason')} FROM msg_jobs WHERE {condition} ORDER BY seq DESC"
-    with closing(db.stream(sql, error, *parameters)) as rows:
+    sql = f"SELECT id, seq, {columns}, ({searched}) AS matches FROM msg_jobs WHERE {condition} ORDER BY seq DESC"
+    with closing(db.stream(sql, *values, *parameters)) as rows:
         # On MongoDB two jobs can have the same seq, and then come in the order of their ids.
         unseen = (row for row in rows if (row["seq"], row["id"]) < (seq, last_id))
         return _page(((f"{row['seq']}-{row['id']}", row) for row in unseen), limit)
@@ -135,9 +141,10 @@ def runs(
         "finished_at <= ?": start if which.until is None else min(start, which.until - 1),
     }
     condition, parameters = where(terms)
+    searched, values = where({"coalesce(error, '') = ?": which.error})
     texts = ", ".join(_cut(column, cut) for column in ("value", "result", "error"))
     sql = (
-        f"SELECT id, topic, outcome, {texts}, {_RUN_COLUMNS}, {_has_error('error')} FROM msg_runs"
+        f"SELECT id, topic, outcome, {texts}, {_RUN_COLUMNS}, ({searched}) AS matches FROM msg_runs"
         f" WHERE {condition} ORDER BY finished_at DESC"
     )
 
@@ -158,7 +165,7 @@ def runs(
             row["matches"] &= is_wanted(row["topic"])
             yield "-".join(map(str, (time, *counts))), row
 
-    with closing(db.stream(sql, which.error, *parameters)) as rows:
+    with closing(db.stream(sql, *values, *parameters)) as rows:
         return _page(unseen(rows), limit)
 
 
@@ -210,6 +217,7 @@ def sets(db: Database, *, after: str | None = None, limit: int = 50) -> Page:
 
 
 def _page(positioned: Iterator[tuple[str, Row]], limit: int) -> Page:
+    """Conditions that no index answers are in the column `matches`, so that the rows passed over can be counted."""
     rows: list[Row] = []
     last, read = None, 0
     for position, row in islice(positioned, limit + SEARCH_LIMIT):
@@ -231,11 +239,6 @@ def _common_terms(which: Filter) -> Terms:
     ids = None if which.ids is None else json.dumps([_job_id(id) for id in which.ids])
     name = None if which.topic is None or is_pattern(which.topic) else which.topic
     return {"id IN (SELECT value FROM json_each(?))": ids, "topic = ?": name}
-
-
-def _has_error(column: str) -> str:
-    """No index has the errors. As a column instead of a condition, this lets _page() count what it passes over."""
-    return f"coalesce(coalesce({column}, '') = ?, 1) AS matches"
 
 
 def _cut(column: str, length: int | None, name: str | None = None) -> str:
