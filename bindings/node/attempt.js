@@ -189,7 +189,10 @@ class Attempt {
     const { db, leaseMs } = this.#context;
     const { id, token } = this.job;
     const settle = () => {
-      const delay = this.state === "failed" ? this.#delay() : 0;
+      if (this.state !== "failed") {
+        return query(db, "SELECT msg_release(?, ?, NULL, 1) AS count", id, token)[0].count;
+      }
+      const delay = this.#delay();
       if (delay !== undefined) {
         return query(db, "SELECT msg_snooze(?, ?, ?) AS count", id, delay, token)[0].count;
       }

@@ -105,11 +105,12 @@ class Background {
   }
 
   /**
-   * Passes a report to the thread's Claims. It has no reply.
-   * @param {Parameters<import("./claims.js").Claims["report"]>} parameters
+   * Calls a method of the thread's Claims that has no reply.
+   * @param {"hold" | "report"} method
+   * @param {unknown[]} parameters
    */
-  report(...parameters) {
-    this.#port.postMessage({ method: "report", parameters });
+  tell(method, parameters) {
+    this.#port.postMessage({ method, parameters });
   }
 
   /** Takes the thread's messages without waiting for the event loop. */
@@ -160,6 +161,16 @@ class BackgroundClaims extends Background {
   /** @param {Parameters<import("./claims.js").Claims["claim"]>} parameters */
   claim(...parameters) {
     return this.call("claim", ...parameters);
+  }
+
+  /** @param {Parameters<import("./claims.js").Claims["hold"]>} parameters */
+  hold(...parameters) {
+    this.tell("hold", parameters);
+  }
+
+  /** @param {Parameters<import("./claims.js").Claims["report"]>} parameters */
+  report(...parameters) {
+    this.tell("report", parameters);
   }
 }
 

@@ -14,7 +14,7 @@ const { isFree, query } = require("./connection.js");
 
 const CHECK_MS = 1000;
 const CLAIM =
-  'SELECT id, token, topic, value, sender, attempts, "key", "group" FROM msg_claim(?, ?, ?, ?)';
+  'SELECT id, token, topic, value, sender, attempts, "key", "group" FROM msg_claim(?, ?, ?, ?, NULL, ?, ?)';
 
 /** Reads a monotonic clock that all threads share. */
 function nowMs() {
@@ -76,16 +76,22 @@ class Claims {
    * @param {string} topic
    * @param {number} count
    * @param {number} waitMs The wait blocks the thread, so it ends when the leases need attention.
+   * @param {boolean} isolate
    */
-  claim(topic, count, waitMs) {
+  claim(topic, count, waitMs, isolate) {
     if (nowMs() >= this.#checkAt) this.#check();
     const limitMs = Math.min(waitMs, Math.max(0, Math.ceil(this.#checkAt - nowMs())));
-    const rows = query(this.#db, CLAIM, topic, count, this.#leaseMs, limitMs);
-    for (const { id, token } of rows) {
+    const rows = query(this.#db, CLAIM, topic, count, this.#leaseMs, limitMs, +isolate, 0);
+    this.hold(rows);
+    return rows;
+  }
+
+  /** @param {Claim[]} claims These are renewed from now on. */
+  hold(claims) {
+    for (const { id, token } of claims) {
       this.#held.set(keyOf({ id, token }), { id, token, renewedAt: nowMs() });
     }
     if (this.#checkAt === Infinity) this.#schedule();
-    return rows;
   }
 
   /**
@@ -149,4 +155,4 @@ class Claims {
   }
 }
 
-module.exports = { Claims, keyOf, nowMs, renew };
+module.exports = { CLAIM, Claims, keyOf, nowMs, renew };

@@ -111,12 +111,13 @@ function filesOf(db) {
 /**
  * Identifies the connection's store, and says why no second connection can reach it, if none can.
  * @param {Database} db
- * @returns {{id: number, refusal?: string}}
+ * @returns {{id: number, isLocal: boolean, refusal?: string}}
  */
 function storeOf(db, files = filesOf(db)) {
   const [row] = query(db, "SELECT store_id, store FROM msg_cursors WHERE is_current");
-  if (row.store === ":memory:") return { id: row.store_id, refusal: "the database is in memory" };
-  return { id: row.store_id, refusal: files.find(({ file }) => file === row.store)?.refusal };
+  if (row.store === ":memory:") return { id: row.store_id, isLocal: true, refusal: "the database is in memory" };
+  const local = files.find(({ file }) => file === row.store);
+  return { id: row.store_id, isLocal: local !== undefined, refusal: local?.refusal };
 }
 
 module.exports = {

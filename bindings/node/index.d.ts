@@ -79,7 +79,7 @@ export interface WorkerOptions {
   /** How many async handlers run at once, up to 1,000. The default is 1. */
   concurrency?: number;
   /**
-   * How many jobs share a claim and a commit, up to 1,000. The default is 1. It needs a synchronous
+   * How many jobs share a claim and, if quick, a commit: 1 (the default) to 1,000. It needs a synchronous
    * handler, and excludes `timeoutMs` and `concurrency`.
    */
   batch?: number;

@@ -40,7 +40,7 @@ function connect() {
 
 /**
  * @param {"query" | "claim"} method
- * @param {[any, any, any]} parameters
+ * @param {[any, any, any, any]} parameters
  */
 function answer(method, parameters) {
   try {
@@ -59,6 +59,8 @@ port.on("message", ({ method, parameters }) => {
     claims?.close();
     connection?.close();
     port.close();
+  } else if (method === "hold") {
+    claims?.hold(parameters[0]);
   } else if (method === "report") {
     claims?.report(parameters[0], parameters[1]);
   } else {

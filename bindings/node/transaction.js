@@ -3,9 +3,11 @@
 const { nowMs, renew } = require("./claims.js");
 const { hasOpenIterator, query } = require("./connection.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
+/** @typedef {import("./claimer.js").Claimer} Claimer */
 
 // The driver has no rollback hook. A temporary row tells whether a handler's transaction committed.
 const CREATE_MARKER = "CREATE TEMP TABLE IF NOT EXISTS _msg_marker(k PRIMARY KEY, n) WITHOUT ROWID";
+const BATCH_MS = 3; // A transaction starts no further handler after this time.
 let markers = 0;
 
 class Transaction {
@@ -53,17 +55,21 @@ class Transaction {
   }
 
   /**
-   * Runs the synchronous steps of each attempt and commits. Returns false after a rollback.
-   * @param {{isBatch: boolean, isStopped: () => boolean}} worker
+   * Runs the synchronous steps of each attempt that there is time for, and commits. Returns false
+   * after a rollback.
+   * @param {{isBatch: boolean, isStopped: () => boolean, claimer: Claimer, commit: () => unknown}} worker
    */
-  run({ isBatch, isStopped }) {
+  run({ isBatch, isStopped, claimer, commit }) {
+    const endsAt = nowMs() + BATCH_MS;
     try {
-      for (const attempt of this.#attempts) {
+      const starting = this.#attempts.length > 1 && claimer.givesLockBack() ? [] : this.#attempts;
+      for (const attempt of starting) {
         if (attempt.state === "claimed" && isStopped()) break;
         this.#renewIfDue(attempt);
         this.#runInSavepoint(attempt, isBatch);
+        if (isBatch && (nowMs() >= endsAt || claimer.pauseMs() > 0)) break;
       }
-      this.#commit();
+      this.#commit(commit);
       return true;
     } catch (error) {
       this.#despiteIterators(() => this.#db.inTransaction && query(this.#db, "ROLLBACK"));
@@ -129,10 +135,11 @@ class Transaction {
     }
   }
 
-  #commit() {
+  /** @param {() => unknown} commit */
+  #commit(commit = () => query(this.#db, "COMMIT")) {
     const open = this.#attempts.find(({ state }) => state !== "acknowledged");
     if (open) this.#renewIfDue(open);
-    this.#despiteIterators(() => query(this.#db, "COMMIT"));
+    this.#despiteIterators(commit);
   }
 
   /**

@@ -3,20 +3,20 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { isAsyncFunction, isGeneratorFunction } = require("node:util/types");
-const { Attempt } = require("./attempt.js");
 const { BackgroundClaims } = require("./background.js");
+const { Claimer } = require("./claimer.js");
 const { Claims, keyOf, nowMs } = require("./claims.js");
 const { isFree, isTemporary, query, storeOf } = require("./connection.js");
 const { encodeOptions, milliseconds } = require("./convert.js");
 const { Transaction } = require("./transaction.js");
+/** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./index.js").Job} Job */
 
 // A new job ends a wait at once. This limit only decides how soon an idle worker notices stop().
 const WAIT_MS = 500;
 const POLL_MS = 20;
 const BLOCKED_WARNING_MS = 30_000;
-const YIELD_PERIOD_MS = 2000;
-const YIELD_MS = 110; // SQLite's busy handler sleeps for up to 100 ms between its attempts.
+const SLOW_MS = 50; // A handler that takes this long counts as slow.
 const MAX_JOBS = 1000;
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
@@ -98,20 +98,6 @@ function readOptions(given, handler) {
   return options;
 }
 
-/**
- * Pauses between batches as msg_work does, and returns since when the worker counts as busy.
- * SQLite does not queue the connections that wait for a lock, so a backlog would keep them out
- * until they time out. All workers pause at the same time, because they go by the clock.
- * @param {number} busySince
- */
-async function yieldWriteLock(busySince) {
-  const now = nowMs();
-  const period = Math.floor(now / YIELD_PERIOD_MS);
-  if (period <= Math.floor(busySince / YIELD_PERIOD_MS + 0.5)) return busySince;
-  await sleep(YIELD_MS);
-  return now;
-}
-
 class Worker {
   #db;
   #topic;
@@ -146,13 +132,12 @@ class Worker {
     const db = this.#db;
     if (db.inTransaction) throw new Error("A worker cannot start inside a transaction. Commit first.");
     Transaction.observeIterators(db);
-    const { timeoutMs, handleSignals } = this.#options;
+    const { timeoutMs, handleSignals, batch, concurrency } = this.#options;
     const leaseMs = this.#options.leaseMs ?? query(db, "SELECT msg_config('lease_ms') AS ms")[0].ms;
-    /** @type {Map<string, Attempt>} */
-    const attempts = new Map();
-    /** @param {string} key */
-    const onLost = (key) => attempts.get(key)?.lose();
-    const claims = new (storeOf(db).refusal ? Claims : BackgroundClaims)(db, leaseMs, onLost);
+    const { refusal, isLocal } = storeOf(db);
+    /** @type {(key: string) => void} */
+    const onLost = (key) => claimer.attempts.get(key)?.lose();
+    const claims = new (refusal ? Claims : BackgroundClaims)(db, leaseMs, onLost);
     /** @type {import("./attempt.js").Context} */
     const context = {
       db,
@@ -162,20 +147,7 @@ class Worker {
       report: (job, progress) => claims.report(keyOf(job), progress),
       receiveLosses: () => claims instanceof BackgroundClaims && claims.receivePending(),
     };
-
-    /** @param {any[]} rows */
-    const processRows = async (rows) => {
-      const batch = rows.map((row) => new Attempt(context, row));
-      for (const attempt of batch) attempts.set(keyOf(attempt.job), attempt);
-      try {
-        return await this.#process(batch, leaseMs);
-      } finally {
-        for (const { job } of batch) {
-          attempts.delete(keyOf(job));
-          context.report(job, { settled: true });
-        }
-      }
-    };
+    const claimer = new Claimer(context, claims, { topic: this.#topic, batch, concurrency, isLocal });
 
     // After the first signal the listeners are gone, so a second one has its usual effect.
     const signals = handleSignals ? ["SIGINT", "SIGTERM"] : [];
@@ -185,11 +157,11 @@ class Worker {
       this.stop();
     };
     /** @param {number} code */
-    const onExit = (code) => attempts.forEach((attempt) => this.#giveBackAtExit(attempt, code));
+    const onExit = (code) => claimer.attempts.forEach((attempt) => this.#giveBackAtExit(attempt, code));
     signals.forEach((signal) => process.on(signal, onSignal));
     exitHandlers.add(onExit);
     try {
-      return await this.#loop(claims, processRows);
+      return await this.#loop(claimer, leaseMs, Boolean(refusal));
     } finally {
       exitHandlers.delete(onExit);
       await claims.close();
@@ -199,10 +171,11 @@ class Worker {
 
   /**
    * Keeps up to `concurrency` jobs, or one batch, in progress. Returns the number of jobs done.
-   * @param {Claims | BackgroundClaims} claims
-   * @param {(rows: any[]) => Promise<number>} processRows
+   * @param {Claimer} claimer
+   * @param {number} leaseMs
+   * @param {boolean} polls There is no second connection on which a claim could wait.
    */
-  async #loop(claims, processRows) {
+  async #loop(claimer, leaseMs, polls) {
     const { idleMs, concurrency, batch } = this.#options;
     /** @type {Set<Promise<void>>} */
     const running = new Set();
@@ -210,11 +183,10 @@ class Worker {
     const errors = [];
     let done = 0;
     let idleAt = performance.now() + idleMs;
-    let busySince = nowMs();
     let onFreeSlot = () => {};
-    /** @param {any[]} rows */
-    const start = (rows) => {
-      const task = processRows(rows)
+    /** @param {Attempt[]} attempts */
+    const start = (attempts) => {
+      const task = this.#process(attempts, claimer, leaseMs)
         .then((count) => void (done += count))
         .catch((error) => void errors.push(error))
         .finally(() => {
@@ -232,49 +204,59 @@ class Worker {
           // lies between two turns of the event loop.
           await nextTurn();
           await nextTurn();
-          if (batch > 1) busySince = await yieldWriteLock(busySince);
           continue;
         }
-        // The idle time starts when the last running job ends, which may be at any moment.
-        const leftMs = running.size > 0 ? Math.max(idleMs, 5 * POLL_MS) : idleAt - performance.now();
-        const waitMs = Math.min(WAIT_MS, Math.max(0, Math.ceil(leftMs)));
-        const rows = await this.#claim(claims, batch * (concurrency - running.size), waitMs);
-        if (rows.length < 2) busySince = nowMs();
-        for (let i = 0; i < rows.length; i += batch) start(rows.slice(i, i + batch));
-        if (rows.length === 0 && waitMs === 0) break;
+        const pauseMs = claimer.pauseMs();
+        if (pauseMs > 0) await sleep(pauseMs);
+        if (claimer.waiting.length === 0) {
+          // The idle time starts when the last running job ends, which may be at any moment.
+          const leftMs = running.size > 0 ? Math.max(idleMs, 5 * POLL_MS) : idleAt - performance.now();
+          const waitMs = Math.min(WAIT_MS, Math.max(0, Math.ceil(leftMs)));
+          await this.#claim(claimer, concurrency - running.size, waitMs, polls);
+          if (claimer.waiting.length === 0 && waitMs === 0) break;
+        }
+        // A handler starts at once, and may put its own batch or the next one into `waiting`.
+        const claimed = claimer.waiting.splice(0);
+        for (let i = 0; i < claimed.length; i += batch) start(claimed.slice(i, i + batch));
       }
     } finally {
       await Promise.all(running);
+      await this.#settle(claimer.waiting.splice(0), claimer);
     }
     if (errors.length > 0) throw errors[0];
     return done;
   }
 
   /**
-   * Returns the rows of the next jobs, if there are any.
-   * @param {Claims | BackgroundClaims} claims
-   * @param {number} count
+   * Adds the next jobs to `claimer.waiting`, if there are any.
+   * @param {Claimer} claimer
+   * @param {number} room
    * @param {number} waitMs
-   * @returns {Promise<any[]>}
+   * @param {boolean} polls
    */
-  async #claim(claims, count, waitMs) {
-    const polls = claims instanceof Claims;
+  async #claim(claimer, room, waitMs, polls) {
     // A job that cannot start yet is left to the other workers.
     const needsConnection = polls || !isAsyncFunction(this.#handler);
-    const claim = () => claims.claim(this.#topic, count, polls ? 0 : waitMs);
-    const rows = await this.#persist(claim, { needsConnection, isOptional: true });
-    if (polls) await (rows?.length ? nextTurn() : sleep(POLL_MS));
-    return rows ?? [];
+    await this.#persist(() => claimer.claim(room, polls ? 0 : waitMs), { needsConnection, isOptional: true });
+    if (polls) await (claimer.waiting.length > 0 ? nextTurn() : sleep(POLL_MS));
   }
 
   /**
-   * Runs the handlers of one job or one batch, then acknowledges each job or gives it back.
-   * Returns how many are done.
+   * Runs the handlers of one job, or of as much of a batch as one transaction takes. Acknowledges
+   * each of these jobs or gives it back, and returns how many are done.
    * @param {Attempt[]} attempts
+   * @param {Claimer} claimer
    * @param {number} leaseMs
    */
-  async #process(attempts, leaseMs) {
-    const worker = { isBatch: this.#options.batch > 1, isStopped: () => this.#stopped };
+  async #process(attempts, claimer, leaseMs) {
+    /** @param {Attempt} attempt */
+    const isDone = ({ state }) => state === "acknowledged";
+    const worker = {
+      isBatch: this.#options.batch > 1,
+      isStopped: () => this.#stopped,
+      claimer,
+      commit: () => (!this.#stopped && attempts.every(isDone) ? claimer.commit() : query(this.#db, "COMMIT")),
+    };
     /** @param {Attempt[]} part */
     const commit = (part) =>
       this.#persist(() => new Transaction(this.#db, part, leaseMs).run(worker), {
@@ -283,26 +265,43 @@ class Worker {
     /** @param {Attempt} attempt */
     const isOpen = ({ state }) => state === "running" || (state === "claimed" && !this.#stopped);
     try {
-      if (attempts.length > 1) await commit(attempts);
+      if (attempts.length > 1 && (await commit(attempts))) {
+        const unstarted = attempts.findIndex(({ state }) => state === "claimed");
+        if (unstarted >= 0) claimer.waiting.push(...attempts.splice(unstarted));
+      }
       for (const attempt of attempts) {
         // No transaction stays open across an await, where it would take in the application's writes.
         while (isOpen(attempt)) {
-          if (attempt.isAsync) await attempt.runAsync();
-          else if ((await commit([attempt])) === undefined) attempt.reset();
+          if (attempt.isAsync) {
+            const startedAt = nowMs();
+            await attempt.runAsync();
+            if (nowMs() - startedAt >= SLOW_MS) claimer.noteFreeLock();
+          } else if ((await commit([attempt])) === undefined) attempt.reset();
         }
       }
     } finally {
-      const unfinished = attempts.filter(({ state }) => state !== "acknowledged");
-      /** @type {Array<[unknown, Job]>} These are reported last, because onError may throw. */
-      const failures = [];
-      for (const attempt of unfinished) {
+      await this.#settle(attempts, claimer);
+    }
+    return attempts.filter(isDone).length;
+  }
+
+  /**
+   * Gives back the jobs that are not done, and reports their failures.
+   * @param {Attempt[]} attempts
+   * @param {Claimer} claimer
+   */
+  async #settle(attempts, claimer) {
+    /** @type {Array<[unknown, Job]>} These are reported last, because onError may throw. */
+    const failures = [];
+    for (const attempt of attempts) {
+      if (attempt.state !== "acknowledged") {
         // If this fails, the job returns when its lease ends.
         await this.#persist(() => attempt.giveBack()).catch((e) => failures.push([e, attempt.job]));
         if (!attempt.isPostponed) failures.push([attempt.error, attempt.job]);
       }
-      for (const [error, job] of failures) this.#options.onError(error, job);
+      claimer.forget(attempt);
     }
-    return attempts.filter(({ state }) => state === "acknowledged").length;
+    for (const [error, job] of failures) this.#options.onError(error, job);
   }
 
   /**

@@ -343,12 +343,13 @@ test("an iterator that a handler leaves open keeps no write lock", async (t) => 
 
 test("an iterator that a synchronous handler forgets does not stop the worker", async () => {
   const rows = db.prepare("VALUES (1), (2)");
+  policy({ backoff_ms: "1h" });
   for (const batch of [1, 3]) {
-    msg.enqueueMany(db, topic, [1, 2, 3], { maxAttempts: 1 });
+    msg.enqueueMany(db, topic, [1, 2, 3]);
     const handler = (job) => record(job) && rows.iterate().next() && assert.notEqual(job.value, 2);
     assert.equal(await worker(handler, { batch }).run(), 2);
   }
-  assertState([1, 3, 1, 3], ["dead", "dead"]);
+  assertState([1, 3, 1, 3], ["delayed", "delayed"]);
 });
 
 test("a locked file costs no attempt and repeats no work", async (t) => {
@@ -467,23 +468,71 @@ for (const file of ["a file", "memory"]) {
   });
 }
 
-test("a backlog of batches pauses for other writers", async (t) => {
-  const clock = process.hrtime.bigint;
-  let [skippedNs, paused] = [0n, false];
-  t.mock.method(process.hrtime, "bigint", () => clock() + skippedNs);
+/** Stops the clock of this thread. The returned function moves it. */
+function stopClock(t) {
+  let now = process.hrtime.bigint();
+  t.mock.method(process.hrtime, "bigint", () => now);
+  return (ms) => (now += BigInt(ms * 1e6));
+}
+
+test("a backlog pauses for as long as the extension says", async (t) => {
+  let paused = false;
+  stopClock(t);
+  db.function("msg_yield_ms", (_busyMs) => {
+    if (db.inTransaction) return 0;
+    setTimeout(() => (paused = true), 10);
+    return 50;
+  });
   msg.enqueueMany(db, topic, [1, 2, 3]);
+  assert.equal(await worker((job) => assert.equal(paused, job.value === 3), { batch: 2 }).run(), 3);
+});
+
+test("a pause ends a batch's transaction, or makes it give the lock back, but not for ever", async (t) => {
+  let asked = 0;
+  stopClock(t);
+  db.function("msg_yield_ms", (_busyMs) => (db.inTransaction ? ++asked : 0));
+  msg.enqueueMany(db, topic, [1, 2]);
+  const committed = connect(t).prepare("SELECT count(*) FROM done").pluck();
+  const seen = [];
+  await worker((job) => record(job) && seen.push(asked, committed.get()), { batch: 2 }).run();
+  assert.deepEqual(seen, [3, 0, 4, 1]);
+});
+
+test("a slow handler ends the transaction of its batch", async (t) => {
+  const [advance, seen, tokens] = [stopClock(t), [], new Set()];
+  const committed = connect(t).prepare("SELECT count(*) FROM done").pluck();
+  msg.enqueueMany(db, topic, [1, 2, 3, 4]);
   const handler = (job) => {
-    if (job.value === 2) {
-      skippedNs = 4_000_000_000n;
-      setTimeout(() => (paused = true), 100);
-    }
-    assert.equal(paused, job.value === 3);
+    record(job);
+    seen.push(committed.get());
+    tokens.add(job.token);
+    if (job.value === 2) advance(11);
   };
-  assert.equal(await worker(handler, { batch: 2 }).run(), 3);
+  assert.deepEqual([await worker(handler, { batch: 4 }).run(), seen, tokens.size], [4, [0, 0, 2, 2], 1]);
+});
+
+test("a job that was delivered before is not part of a batch", async () => {
+  msg.enqueueMany(db, topic, [1, 2, 3, 4]);
+  column("SELECT id FROM msg_claim(?, 2)", topic).forEach((id) => column("SELECT msg_release(?)", id));
+  const claims = {};
+  assert.equal(await worker((job) => void (claims[job.token] ??= []).push(job.value), { batch: 4 }).run(), 4);
+  assert.deepEqual(Object.values(claims), [[1], [2], [3, 4]]);
+});
+
+test("a refused commit and a stop cost the next job nothing", async () => {
+  db.exec("CREATE TABLE parent(id PRIMARY KEY); CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED)");
+  msg.enqueueMany(db, topic, [1, 2, 3], { maxAttempts: 1 });
+  const stopped = worker((job) => {
+    if (job.value === 1) db.exec("INSERT INTO child VALUES (1)");
+    else queueMicrotask(() => stopped.stop());
+  });
+  assert.equal(await stopped.run(), 1);
+  assert.deepEqual(jobs("state || attempts"), ["dead1", "ready0"]);
 });
 
 test("a batch shares one claim and one commit, and a stop refunds the rest", async (t) => {
   const committed = connect(t).prepare("SELECT count(*) FROM done").pluck();
+  stopClock(t);
   policy({ backoff_ms: "1h" });
   msg.enqueueMany(db, topic, ["a", "bad", "c", "d"]);
   const tokens = new Set();
@@ -499,11 +548,13 @@ test("a batch shares one claim and one commit, and a stop refunds the rest", asy
   assert.deepEqual(jobs("state || attempts"), ["delayed1", "ready0"]);
 });
 
-test("a batch survives a handler that loses its transaction or returns a promise", async () => {
-  msg.enqueueMany(db, topic, [1, 2, 3, 4], { maxAttempts: 1 });
+test("a batch survives a handler that loses its transaction or returns a promise", async (t) => {
+  stopClock(t);
+  policy({ backoff_ms: "1h" });
+  msg.enqueueMany(db, topic, [1, 2, 3, 4]);
   const steps = { 2: () => sleep(1), 3: () => db.exec("ROLLBACK") };
   assert.equal(await worker((job) => record(job) && steps[job.value]?.(), { batch: 4 }).run(), 2);
-  assertState([1, 4], ["dead", "dead"]);
+  assertState([1, 4], ["delayed", "delayed"]);
 });
 
 test("results keep their type, and an error its causes", async () => {

@@ -15,6 +15,9 @@ import time
 from contextlib import closing
 
 import sqlite_msg as msg
+from sqlite_msg import _batch
+
+_batch._QUICK_NEEDED = 0  # Jobs that write share a transaction from the start.
 
 kind, spec = sys.argv[1], json.loads(sys.argv[2])
 topic = spec["topic"]
@@ -117,6 +120,5 @@ with closing(connect()) as db:
     if kind == "c":
         print(work_in_sql())
     else:
-        is_async = kind == "asyncio" and "batch" not in spec["options"]
-        worker = msg.Worker(db, topic, handle_async if is_async else handle, **spec["options"])
+        worker = msg.Worker(db, topic, handle_async if kind == "asyncio" else handle, **spec["options"])
         print(asyncio.run(worker.run_async()) if kind == "asyncio" else worker.run())

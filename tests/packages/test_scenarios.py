@@ -1,13 +1,13 @@
 """Runs worker_scenarios.json against every kind of worker on both stores.
 
-The table checks "States and endings" in docs/workers.md. A scenario has:
+The table checks "States and endings" in docs/workers.md. Each scenario also runs with `batch`, and has:
 
 jobs        For each job's value, the steps of its handler. scenario_worker.py shows what they do.
 options     The worker's options.
 deliveries  The worker stops after this many. The default is the number of jobs.
 max_attempts, rate_per_s   The topic's policy.
 on_full     The policy of the topic that "send" sends to, which is then full.
-except      The workers that cannot run the scenario, and why.
+except      The workers that cannot run the scenario, and why. "node with batch" runs it only without.
 expect      What differs from NOTHING below. `left` has the state, the attempts and a pattern of
             the reason of each unfinished job, and `runs` the outcomes in msg_runs.
 """
@@ -51,7 +51,11 @@ class Local(Case):
 
     def check_table(self, kind, *command):
         chosen = {name: scenario for name, scenario in SCENARIOS.items() if kind not in scenario.get("except", {})}
-        with ThreadPoolExecutor(4) as pool:  # Most of a scenario's time is spent waiting.
+        for name, scenario in list(chosen.items()):
+            options = scenario.get("options", {})
+            if "batch" not in options and f"{kind} with batch" not in scenario.get("except", {}):
+                chosen[f"{name}, with batch"] = scenario | {"options": options | {"batch": 100}}
+        with ThreadPoolExecutor(6) as pool:  # Most of a scenario's time is spent waiting.
             checks = {name: pool.submit(self.check, scenario, command) for name, scenario in chosen.items()}
         for name, check in checks.items():
             with self.subTest(name):

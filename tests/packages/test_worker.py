@@ -313,39 +313,6 @@ class OnBothStores:
         self.assertEqual(self.written(), ["savepoint", "task"])
         self.assert_failed({"fails": "boom", "undone": "rolled back"})
 
-    def test_a_batch_has_one_claim_and_one_commit_and_acknowledges_as_it_goes(self):
-        for level in ("", None):
-            self.db.isolation_level, statements = level, []
-            self.enqueue(1, 2, 3)
-            self.db.set_trace_callback(statements.append)
-            self.assertEqual(self.worker(self.record, batch=3).run(), 3)
-            self.db.set_trace_callback(None)
-            starts = ("SELECT \"id\"", "INSERT INTO done", "INSERT INTO msg_acks", "COMMIT")
-            order = [starts.index(start) for sql in statements for start in starts if sql.startswith(start)]
-            self.assertEqual(order, [0, 1, 2, 1, 2, 1, 2, 3, 0])
-            self.assertEqual(self.db.isolation_level, level)
-
-    def test_a_batch_survives_handlers_that_end_its_transaction(self):
-        def handler(job):
-            self.record(job)
-            if job.value == "commit":
-                self.db.commit()
-            elif job.value == "abort":
-                self.db.execute("INSERT OR ROLLBACK INTO parent VALUES (1), (1)")
-            elif job.value == "violate":
-                self.db.execute("INSERT INTO child VALUES (2)")
-
-        self.db.executescript(
-            "PRAGMA foreign_keys = on; CREATE TABLE parent(id PRIMARY KEY);"
-            "CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED)"
-        )
-        self.enqueue(1, "commit")
-        self.assertEqual(self.worker(handler, batch=10).run(), 2)
-        self.enqueue(2, "abort", 3, "violate", 4)
-        self.assertEqual(self.worker(handler, batch=10).run(), 3)
-        self.assertEqual(self.written(), [1, 2, 3, 4, "commit"])
-        self.assertEqual(self.left(), [("abort", "delayed", 1), ("violate", "delayed", 1)])
-
     def test_results_keep_their_type(self):
         results = [None, True, 2**62, 0.1, "[1]", b"\0\xff", {"$binary": "AA=="}, [1, {"a": None}]]
         loop = []
@@ -565,7 +532,6 @@ class Local(OnBothStores, Queue):
 
     def test_bad_options_are_refused(self):
         for options, text in (
-            ({"batch": 2, "timeout_ms": 1}, "cannot be combined"),
             ({"batch": 2, "concurrency": 2}, "cannot be combined"),
             ({"concurrency": 2, "transaction": lambda: self.db}, "transaction="),
             ({"batch": 0}, "from 1 to 1000"),
@@ -575,8 +541,6 @@ class Local(OnBothStores, Queue):
         ):
             with self.assertRaisesRegex(ValueError, text):
                 self.worker(str, **options)
-        with self.assertRaisesRegex(ValueError, "async handler"):
-            self.worker(asyncio.sleep, batch=2)
         with self.assertRaisesRegex(ValueError, "run_async"):
             self.worker(str, concurrency=2).run()
         self.assertEqual(self.worker(str, timeout_ms="1m 1.5s").timeout_ms, 61_500)

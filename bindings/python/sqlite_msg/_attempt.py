@@ -9,13 +9,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, fields
 from datetime import date, timedelta
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from ._connection import query
 from ._messages import Value, _bind
 from ._options import Duration, duration_ms
 
 Callback = TypeVar("Callback", bound=Callable[[], object])
+Outcome = Literal["done", "failed", "lost", "snoozed", "released"]
 
 _REASON_LENGTH = 2000
 _DETAIL_LENGTH = 30_000
@@ -89,19 +90,21 @@ class Attempt:
         object.__setattr__(job, "_attempt", self)
         self.job = job
         self.claimed_at = time.monotonic()
-        # The second connection's thread writes these three.
+        self.confirmed_at = self.claimed_at  # This is the last renewal on the worker's own connection.
+        # The second connection's thread writes these four.
         self.renewed_at = self.checked_at = self.claimed_at
-        self.lost = False
+        self.lost = self.acknowledged = False
+        self.alone = False  # A shared transaction was rolled back, so the job runs again in its own.
         self.told = False  # The handler has seen job.cancelled, so its work may be incomplete.
-        self.running = False
         self.timeout_ms: int | None = None
         self.callbacks: list[Callable[[], object]] | None = None
         self.result: Any = None
+        self.kept_result: tuple[str, Value] | None = None
         self._deadline: float | None = None
 
     def start(self, timeout_ms: int | None) -> None:
         """Note that the handler begins. A batch that was rolled back starts its attempts again."""
-        self.running, self.timeout_ms, self.callbacks = True, timeout_ms, []
+        self.timeout_ms, self.callbacks = timeout_ms, []
         self._deadline = None if timeout_ms is None else time.monotonic() + timeout_ms / 1000
 
     def expire(self) -> None:
@@ -110,7 +113,6 @@ class Attempt:
 
     def finish(self) -> None:
         """Note that the handler has ended. The wait for the commit is not part of the timeout."""
-        self.running = False
         if not self.timed_out():
             self._deadline = None
 
@@ -118,10 +120,16 @@ class Attempt:
         deadline = self._deadline
         return deadline is not None and time.monotonic() >= deadline
 
+    def keep_result(self) -> None:
+        """Prepare for a later acknowledgement. The next handler may change the returned object."""
+        self.callbacks = None
+        if self.result is not None:
+            self.kept_result, self.result = _bind_result(self.result), None
+
     def acknowledge(self, db: sqlite3.Connection) -> None:
         """Acknowledge the job. A result that cannot be stored is left out."""
         job = self.job
-        if bound := _bind_result(self.result):
+        if bound := self.kept_result or _bind_result(self.result):
             try:
                 query(db, _ACK.format(bound[0]), job.id, job.token, bound[1])
                 return

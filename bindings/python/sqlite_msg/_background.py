@@ -42,14 +42,17 @@ class Background:
     def __init__(self, db: sqlite3.Connection, timer: Timer | None = None) -> None:
         self._target = target_of(db)
         [(self._store_id, place)] = query(db, _STORE)
+        self.is_local = place == ":memory:"
         self.refusal = "the database is in memory" if place == ":memory:" else None
         self._files: dict[str, str] = {}
         for _, name, path in query(db, "PRAGMA database_list"):
+            self.is_local = self.is_local or path == place
             file = json.loads(query(db, "SELECT msg_file(?)", name)[0][0])
             if "filename" in file:
                 self._files[name] = file["filename"]
             elif path == place:
                 self.refusal = file["refusal"]
+        self._synchronous = {name: query(db, f"PRAGMA {_quoted(name)}.synchronous")[0][0] for name in self._files}
         self._settings: dict[str, object] = dict(
             query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'")
         )
@@ -108,6 +111,8 @@ class Background:
         try:
             for name in self._files.keys() - {"main"}:
                 query(db, "ATTACH ? AS ?", self._files[name], name)
+            for name, level in self._synchronous.items():
+                query(db, f"PRAGMA {_quoted(name)}.synchronous = {level}")
             load(db, self._target, **self._settings)
             if query(db, _STORE)[0][0] != self._store_id:
                 raise sqlite3.ProgrammingError(
@@ -119,6 +124,10 @@ class Background:
             raise
         self._db = db
         return db
+
+
+def _quoted(name: str) -> str:
+    return '"{}"'.format(name.replace('"', '""'))
 
 
 async def in_background(db: sqlite3.Connection, call: Call[T]) -> T:

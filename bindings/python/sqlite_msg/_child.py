@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection
 from typing import Literal, NamedTuple
 
-from ._run import Outcome
+from ._attempt import Outcome
 from ._worker import Job, Worker
 
 _log = logging.getLogger("sqlite_msg")

@@ -4,6 +4,7 @@ import inspect
 import sqlite3
 import sys
 from dataclasses import dataclass
+from operator import methodcaller
 from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
@@ -15,6 +16,7 @@ Rows = list[tuple[Any, ...]]
 # The value of sqlite3.LEGACY_TRANSACTION_CONTROL, which exists from Python 3.12 on.
 LEGACY_TRANSACTION_CONTROL = -1
 _TEMPORARY_ERRORS = ("msg: BUSY", "msg: UNAVAILABLE", "database is locked")
+_decode = methodcaller("decode", "utf-8", "surrogateescape")
 
 
 @dataclass(repr=False)
@@ -83,7 +85,7 @@ def query(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:
 def query_messages(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:
     """Do what query() does, but accept text that is not UTF-8, so that no message ends a loop."""
     factory = db.text_factory
-    db.text_factory = lambda data: data.decode(errors="surrogateescape")
+    db.text_factory = _decode
     try:
         return _fetch(db, sql, parameters)
     finally:

@@ -11,6 +11,7 @@ from ._connection import is_temporary, query, query_messages
 
 _log = logging.getLogger("sqlite_msg")
 
+_CLAIM = f"SELECT {JOB_COLUMNS} FROM msg_claim(?, ?, ?, ?, NULL, ?, ?)"
 _CHECK_S = 1.0  # A running handler learns of a cancellation within about this time.
 
 # Whether the jobs were still ours when we gave them back. It is None if the store was locked or unreachable.
@@ -29,11 +30,12 @@ class Leases:
         self.interval_s = lease_ms / 3000
         self._held: dict[Attempt, None] = {}
 
-    def claim(self, db: sqlite3.Connection, count: int, wait_ms: int) -> list[Attempt]:
+    def claim(
+        self, db: sqlite3.Connection, count: int, wait_ms: int, *, isolate: bool = False, prefetch: bool = False
+    ) -> list[Attempt]:
         if self._held:  # A wait on the second connection must end in time for the renewals.
             wait_ms = min(wait_ms, self._lease_ms // 6 + 1)
-        sql = f"SELECT {JOB_COLUMNS} FROM msg_claim(?, ?, ?, ?)"
-        rows = query_messages(db, sql, self._topic, count, self._lease_ms, wait_ms)
+        rows = query_messages(db, _CLAIM, self._topic, count, self._lease_ms, wait_ms, isolate, prefetch)
         attempts = [Attempt(Job(*row)) for row in rows]
         self._held.update(dict.fromkeys(attempts))
         return attempts
@@ -45,18 +47,30 @@ class Leases:
         self._held.pop(attempt, None)
         attempt.callbacks = attempt.result = None
 
-    def extend(self, db: sqlite3.Connection, attempts: Sequence[Attempt]) -> int:
+    def _extend(self, db: sqlite3.Connection, attempts: Sequence[Attempt]) -> int:
         """Renew leases, even lapsed ones, and return how many of the jobs are still ours."""
         return int(query(db, "SELECT msg_extend(?, ?, NULL, 1)", _claims(attempts), self._lease_ms)[0][0])
+
+    def confirm(self, db: sqlite3.Connection, attempts: Sequence[Attempt]) -> None:
+        """Renew the waiting jobs of a batch when that is due. A handler may have blocked the second connection."""
+        now = time.monotonic()
+        if now >= attempts[-1].confirmed_at + self.interval_s:
+            for attempt in attempts:
+                attempt.confirmed_at = now
+            self._extend_or_lose(db, attempts)
 
     def retry(self, db: sqlite3.Connection, attempt: Attempt, reason: str, detail: str | None, final: bool) -> Ours:
         """Count the attempt as failed, and as the last if `final`."""
         function = "msg_reject" if final else "msg_retry"
         return self._give_back(db, [attempt], f"SELECT {function}(?, ?, NULL, ?)", reason, detail)
 
-    def snooze(self, db: sqlite3.Connection, attempts: Sequence[Attempt], delay_ms: int = 0) -> Ours:
-        """Give jobs back at no cost of an attempt."""
-        return not attempts or self._give_back(db, attempts, "SELECT msg_snooze(?, ?)", delay_ms)
+    def snooze(self, db: sqlite3.Connection, attempts: Sequence[Attempt], delay_ms: int) -> Ours:
+        """Postpone jobs at no cost of an attempt."""
+        return self._give_back(db, attempts, "SELECT msg_snooze(?, ?)", delay_ms)
+
+    def release(self, db: sqlite3.Connection, attempts: Sequence[Attempt]) -> Ours:
+        """Return jobs to their places in the queue at no cost of an attempt."""
+        return not attempts or self._give_back(db, attempts, "SELECT msg_release(?, NULL, NULL, 1)")
 
     def maintain(self, db: sqlite3.Connection) -> float:
         """Do what is due on the second connection, and return the seconds until more may be due."""
@@ -82,18 +96,23 @@ class Leases:
                 # The handler hangs, and its lease is about to end without a recorded reason.
                 attempt.lost = True
                 self._settle(db, [attempt], "SELECT msg_retry(?, ?)", timeout_reason(attempt.timeout_ms))
-        if due and self.extend(db, due) < len(due):
-            for attempt in due:
-                attempt.lost = len(due) == 1 or not self.extend(db, [attempt])
+        self._extend_or_lose(db, due)
+
+    def _extend_or_lose(self, db: sqlite3.Connection, attempts: Sequence[Attempt]) -> None:
+        if attempts and self._extend(db, attempts) < len(attempts):
+            for attempt in attempts:
+                attempt.lost = len(attempts) == 1 or not self._extend(db, [attempt])
 
     def _look_for_cancellations(self, db: sqlite3.Connection) -> None:
         """This only reads, so it costs less than a renewal and works while the file is locked."""
         now = time.monotonic()
-        due = {a.job.id: a for a in self.held() if a.running and not a.lost and now >= a.checked_at + _CHECK_S}
+        due = {a.job.id: a for a in self.held() if not a.lost and now >= a.checked_at + _CHECK_S}
         if due:
-            rows = query(db, f"SELECT id FROM msg_messages WHERE id IN ({', '.join('?' * len(due))})", *due)
+            rows = set(query(db, f"SELECT id FROM msg_messages WHERE id IN ({', '.join('?' * len(due))})", *due))
             for job_id, attempt in due.items():
-                attempt.checked_at, attempt.lost = now, (job_id,) not in rows
+                attempt.checked_at = now
+                if (job_id,) not in rows:
+                    attempt.lost = True
 
     def _give_back(self, db: sqlite3.Connection, attempts: Sequence[Attempt], sql: str, *arguments: object) -> Ours:
         for attempt in attempts:
@@ -101,7 +120,7 @@ class Leases:
         try:
             # A handler that held the file's write lock has blocked the renewals.
             if time.monotonic() >= attempts[0].claimed_at + self.interval_s:
-                self.extend(db, attempts)
+                self._extend(db, attempts)
             return self._settle(db, attempts, sql, *arguments)
         except sqlite3.Error as error:
             ids = ", ".join(attempt.job.id for attempt in attempts)

@@ -11,6 +11,8 @@ from weakref import WeakValueDictionary
 
 from ._connection import LEGACY_TRANSACTION_CONTROL, query
 
+TAKE_WRITE_LOCK = "INSERT INTO msg_acks(id) SELECT NULL WHERE 0"
+
 _numbers = itertools.count(1)
 
 

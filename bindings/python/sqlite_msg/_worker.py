@@ -8,10 +8,10 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
 
-from ._attempt import Job, Snooze
+from ._attempt import Job, Outcome, Snooze
 from ._connection import query
 from ._options import Duration, duration_ms, encode_options
-from ._run import Outcome, Run
+from ._run import Run
 from ._transaction import is_autocommit
 
 __all__ = ["Job", "Snooze", "Worker", "serve", "work"]
@@ -19,6 +19,7 @@ __all__ = ["Job", "Snooze", "Worker", "serve", "work"]
 _log = logging.getLogger("sqlite_msg")
 
 _MAX_JOBS = 1000
+_NO_CONTEXT = nullcontext()
 
 
 def work(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
@@ -45,7 +46,7 @@ class Worker:
     idle_ms: return after this long without a job. By default the worker runs until it is stopped.
     timeout_ms: fail an attempt that takes longer. It cancels an async handler and sets job.cancelled.
     concurrency: how many async handlers run at a time. They write only through job.before_commit().
-    batch: how many jobs share one claim and one commit.
+    batch: how many jobs share one claim. Quick jobs also share their commits.
     transaction: a framework's transaction to run the handler in, such as Django's `atomic`.
     handle_signals: stop on SIGINT and SIGTERM, when the worker runs in the main thread.
     """
@@ -82,10 +83,10 @@ class Worker:
                 "concurrency cannot be combined with transaction=, because the handlers would share "
                 "that transaction. Write through job.before_commit() instead."
             )
-        if self.batch > 1 and (self.timeout_ms or self.concurrency > 1 or self._is_async()):
+        if self.batch > 1 and self.concurrency > 1:
             raise ValueError(
-                "batch is for quick handlers that share a transaction. It cannot be combined with "
-                "timeout_ms, concurrency or an async handler."
+                "batch cannot be combined with concurrency, which already claims a job for each "
+                "free handler at once. Leave one of them out."
             )
 
     def stop(self) -> None:
@@ -120,6 +121,10 @@ class Worker:
     def _is_async(self) -> bool:
         return any(map(inspect.iscoroutinefunction, (self.handler, type(self.handler).__call__)))
 
+    def _shares_commits(self) -> bool:
+        """A framework commits each job by itself, and no transaction is shared across an `await`."""
+        return self.batch > 1 and not self.transaction and self._handler_in_transaction and not self._is_async()
+
     # The subclasses in this package override the following methods, which must not raise.
 
     def _timeout_of(self, job: Job) -> int | None:
@@ -130,7 +135,7 @@ class Worker:
 
     def _around(self, job: Job) -> AbstractContextManager[object]:
         """Enclose the handler, and later the commit callbacks, but not the waits for the write lock."""
-        return nullcontext()
+        return _NO_CONTEXT
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Tell whether this failure makes the job a dead letter, whatever attempts it has left."""

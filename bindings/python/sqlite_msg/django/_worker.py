@@ -18,7 +18,7 @@ from django.db import close_old_connections, connections, reset_queries, transac
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
-from .._attempt import Attempt, Job, Snooze, detail_of, reason_of, snooze_ms
+from .._attempt import Attempt, Job, Outcome, Snooze, detail_of, reason_of, snooze_ms
 from .._calls import keep_history, policy_sets, until_cancelled
 from .._child import Child, SupervisedWorker, configure_logging
 from .._connection import query
@@ -26,7 +26,6 @@ from .._coordination import schedule, unschedule
 from .._leases import Leases
 from .._options import duration_ms
 from .._results import status
-from .._run import Outcome
 from . import _api
 from ._backend import Backend
 from ._database import Connection, closing_cursors, queue_connection

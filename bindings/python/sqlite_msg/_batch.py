@@ -1,0 +1,211 @@
+"""Committing the jobs of a batch in groups.
+
+A job whose handler wrote nothing needs no transaction, so its acknowledgement is deferred to the end
+of its group. A job that wrote leaves its transaction open for the next handlers, but only if the
+recent handlers were quick, because nobody can commit that transaction while a handler runs.
+"""
+
+import json
+import logging
+import sqlite3
+import threading
+import time
+from collections import defaultdict
+
+from ._attempt import Attempt
+from ._claimer import Claimer
+from ._connection import query
+from ._leases import Leases
+from ._processor import SLOW_S, Processor
+from ._transaction import Marker, commit, implicit_transactions, rollback
+
+_log = logging.getLogger("sqlite_msg")
+
+_GROUP_S = 0.003  # A group starts no further handler after this time.
+_OVERDUE_S = 0.1  # The second connection makes the deferred acknowledgements that are older than this.
+_QUICK_NEEDED = 100  # This many quick handlers must follow the start, and each SLOW_S of a slow handler.
+
+
+class Batch:
+    """Runs the waiting jobs of a worker with `batch`."""
+
+    def __init__(self, processor: Processor, claimer: Claimer, leases: Leases) -> None:
+        self._processor = processor
+        self._claimer = claimer
+        self._leases = leases
+        self._quick_needed = _QUICK_NEEDED
+        # These four belong to the running group.
+        self._began_at = 0.0
+        self._shared: list[Attempt] = []  # These jobs are acknowledged in the open transaction.
+        self._committed: list[Attempt] = []
+        self._failures: list[tuple[Attempt, BaseException]] = []
+        # The worker appends to `_deferred` without the lock, and takes the lock only outside a transaction.
+        self._deferred: list[Attempt] = []
+        self._lock = threading.Lock()  # It guards the acknowledgement of `_deferred`.
+
+    async def process_group(self) -> None:
+        """Run at least one waiting job, and settle all that have run."""
+        processor, db = self._processor, self._processor.db
+        self._shared, self._committed, self._failures = [], [], []
+        with implicit_transactions(db):
+            try:
+                await self._run_handlers()
+                if self._shared:
+                    self._commit_shared()
+            finally:
+                if processor.is_original_process():
+                    rollback(db)
+        for attempt in self._committed:
+            processor.count_as_done(attempt)
+        await self._acknowledge_deferred()
+        while self._failures:
+            await processor.give_back(*self._failures.pop())
+
+    async def _run_handlers(self) -> None:
+        """Run handlers until the group has to end."""
+        processor, db, waiting = self._processor, self._processor.db, self._claimer.waiting
+        marker = Marker(db, 0)
+        now = self._began_at = time.monotonic()
+        while True:
+            attempt, started_at = waiting.popleft(), now
+            try:
+                await (self._run_in_savepoint if self._shared else self._run_outside_transaction)(attempt, marker)
+            except BaseException as error:
+                if not processor.is_original_process():
+                    raise
+                self._failures.append((attempt, error))
+            now = time.monotonic()
+            if now - started_at >= SLOW_S:
+                self._quick_needed = max(self._quick_needed, int(_QUICK_NEEDED * (now - started_at) / SLOW_S))
+            elif self._quick_needed:
+                self._quick_needed -= 1
+            if self._failures or processor.stopped or not waiting or waiting[0].lost or waiting[0].alone:
+                return
+            if now - self._began_at >= _GROUP_S or (self._shared and (self._quick_needed or self._claimer.pause_s(db))):
+                return
+
+    async def _run_outside_transaction(self, attempt: Attempt, marker: Marker) -> None:
+        """Run a job that holds no lock and no snapshot until it writes."""
+        db = self._processor.db
+        changes = db.total_changes
+        await self._processor.call_handler(attempt)
+        if db.in_transaction or attempt.callbacks or db.total_changes != changes:
+            await self._processor.acknowledge(attempt, changes)
+            marker.set()
+            self._shared.append(attempt)
+        else:
+            attempt.keep_result()
+            self._deferred.append(attempt)
+
+    async def _run_in_savepoint(self, attempt: Attempt, marker: Marker) -> None:
+        """Run a job in the transaction of earlier jobs. A failure undoes only its own writes."""
+        db, error = self._processor.db, None
+        try:
+            query(db, "SAVEPOINT msg_job")
+        except sqlite3.Error:  # An earlier handler may have left a statement running.
+            self._shared.append(attempt)
+            self._repeat_shared()
+            return
+        try:
+            await self._processor.call_handler(attempt)
+            await self._processor.acknowledge(attempt, -1)
+        except BaseException as failure:
+            if not self._processor.is_original_process():
+                raise
+            error = failure
+        try:
+            if error:
+                query(db, "ROLLBACK TO msg_job")
+            query(db, "RELEASE msg_job")
+        except sqlite3.Error as failure:
+            if "no such savepoint" not in str(failure):
+                rollback(db)
+                error = error or failure
+            # The handler or SQLite has ended the transaction. What is open now is this job's alone.
+            if marker.is_present():
+                self._committed += self._shared
+                self._shared = []
+            else:
+                self._repeat_shared()
+            if not error:
+                marker.set()
+        if error:
+            raise error
+        self._shared.append(attempt)
+
+    def _commit(self) -> None:
+        """Commit, and claim the next batch only if nothing else of this group is left to settle."""
+        goes_on = not (self._failures or self._deferred or self._processor.stopped)
+        self._claimer.commit(self._processor.db, goes_on)
+
+    def _commit_shared(self) -> None:
+        try:
+            self._commit()
+            self._committed += self._shared
+        except sqlite3.Error as error:
+            if len(self._shared) == 1:
+                self._failures.append((self._shared[0], error))
+            else:  # A refused commit does not name the job at fault.
+                _log.warning("A batch on %r is repeated job by job: %s", self._shared[0].job.topic, error)
+                self._repeat_shared()
+
+    def _repeat_shared(self) -> None:
+        while self._shared:
+            attempt = self._shared.pop()
+            attempt.alone = True
+            self._claimer.waiting.appendleft(attempt)
+
+    async def _acknowledge_deferred(self) -> None:
+        processor, db = self._processor, self._processor.db
+        with self._lock:
+            deferred, self._deferred = self._deferred, []
+        remaining = [attempt for attempt in deferred if not attempt.acknowledged]
+        try:
+            if remaining:
+                self._claimer.begin(db)
+            if remaining and _acknowledge_all(db, remaining):
+                self._commit()
+                for attempt in remaining:
+                    attempt.acknowledged = True
+        except sqlite3.Error:
+            pass  # Each job meets the error again below, where it is waited out or reported.
+        finally:
+            rollback(db)
+        for attempt in deferred:
+            if attempt.acknowledged:
+                processor.count_as_done(attempt)
+            else:
+                await processor.process(attempt, has_run=True)
+
+    def acknowledge_overdue(self, db: sqlite3.Connection) -> None:
+        """Acknowledge the jobs that wait behind a slow handler. This runs on the second connection."""
+        with self._lock:
+            if time.monotonic() - self._began_at < _OVERDUE_S:
+                return
+            for attempt in [each for each in self._deferred if not each.acknowledged and not each.lost]:
+                try:
+                    query(db, "BEGIN")
+                    attempt.acknowledge(db)
+                    commit(db)
+                except sqlite3.Error as error:  # The worker settles the job at the end of its group.
+                    rollback(db)
+                    if not isinstance(error, sqlite3.IntegrityError):
+                        return
+                    attempt.lost = True
+                else:
+                    attempt.acknowledged = True
+                    self._leases.forget(attempt)
+
+
+def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
+    """Acknowledge jobs in the open transaction. Return False if a lease has lapsed or is lost."""
+    by_token = defaultdict(list)
+    for attempt in attempts:
+        if attempt.kept_result:
+            attempt.acknowledge(db)
+        else:
+            by_token[attempt.job.token].append(attempt.job.id)
+    return all(
+        query(db, "SELECT msg_ack(?, ?)", json.dumps(ids, separators=(",", ":")), token) == [(len(ids),)]
+        for token, ids in by_token.items()
+    )

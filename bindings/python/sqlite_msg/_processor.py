@@ -1,0 +1,372 @@
+"""Taking one job from its claim to an ending that docs/workers.md describes.
+
+The steps are written once, as coroutines. Under Worker.run() they never suspend, because pause()
+blocks instead, so they need no event loop.
+"""
+
+import asyncio
+import gc
+import inspect
+import logging
+import os
+import re
+import sqlite3
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any
+
+from ._attempt import Attempt, Outcome, Snooze, detail_of, reason_of, snooze_ms, timeout_error
+from ._background import POLL_S, WAIT_MS
+from ._claimer import Claimer
+from ._connection import is_temporary, query
+from ._leases import Leases, Ours
+from ._signals import can_be_interrupted
+from ._transaction import (
+    TAKE_WRITE_LOCK,
+    AsyncWrites,
+    Marker,
+    commit,
+    has_open_cursor,
+    implicit_transactions,
+    refusing_writes,
+    reset_cursors,
+    rollback,
+    stepwise,
+)
+
+if TYPE_CHECKING:
+    from ._worker import Worker
+
+_log = logging.getLogger("sqlite_msg")
+
+SLOW_S = 0.05  # A handler that takes this long counts as slow.
+# These are the errors of a send that would have been admitted after a wait (on_full = 'wait').
+_NEEDS_ROOM = re.compile("msg: FULL: .*(would block the consumers|did not drain within wait_ms)")
+_FULL_DELAY_MS = 250
+_WARN_AFTER_S = 10
+_LOCKED_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
+
+
+class Processor:
+    """Runs the handlers of one call of Worker.run() or Worker.run_async(), and settles their jobs."""
+
+    def __init__(self, worker: "Worker", leases: Leases, claimer: Claimer, is_async: bool) -> None:
+        self._worker = worker
+        self._leases = leases
+        self._claimer = claimer
+        self.task = _current_task() if is_async else None
+        # The cursors of other asyncio tasks and of the worker's caller must stay open.
+        self._owns_cursors = not is_async and not has_open_cursor(worker.db)
+        self._pid = os.getpid()
+        self.idle_since = time.monotonic()
+        self.done = 0
+        self.exit: BaseException | None = None  # The loop ends and raises this.
+
+    @property
+    def db(self) -> sqlite3.Connection:
+        return self._worker.db  # A subclass replaces the connection when its framework has closed it.
+
+    @property
+    def stopped(self) -> bool:
+        return self._worker._stopped or self.exit is not None
+
+    def is_original_process(self) -> bool:
+        """Tell the worker's process from a child that a handler has forked."""
+        return os.getpid() == self._pid
+
+    async def pause(self, seconds: float) -> None:
+        if self.task:
+            await asyncio.sleep(seconds)
+        else:
+            time.sleep(seconds)
+
+    async def pause_for_lock(self, seconds: float) -> None:
+        """Pause after a temporary error. Its cause may be a connection that a handler has left unclosed."""
+        gc.collect()  # Only the garbage collector closes such a connection, and ends its transaction.
+        await self.pause(seconds)
+
+    async def wait_outside_transaction(self) -> None:
+        """Wait until other tasks have ended their transaction on the connection."""
+        if not self.task:
+            return
+        warn_at = time.monotonic() + _WARN_AFTER_S
+        while self.db.in_transaction:
+            await asyncio.sleep(POLL_S)
+            if time.monotonic() > warn_at:
+                warn_at = float("inf")
+                _log.warning("The worker on %r waits for a task that has left a transaction open.", self._worker.topic)
+
+    def reset_cursors(self) -> bool:
+        """Free the lock or snapshot of a cursor that a handler has left open. Tell whether there was one."""
+        if not (self._owns_cursors and has_open_cursor(self.db)):
+            return False
+        reset_cursors(self.db)
+        return not has_open_cursor(self.db)
+
+    # --- One job ---
+
+    async def process(self, attempt: Attempt, has_run: bool = False) -> None:
+        """Run the job's handler, unless it `has_run`, and settle the job."""
+        worker = self._worker
+        try:
+            if has_run:
+                await self._transact(attempt, with_handler=False)
+            elif attempt.lost:
+                self._leases.forget(attempt)
+                return
+            elif worker.concurrency > 1 or not worker._handler_in_transaction:
+                handler = self.call_handler(attempt)
+                await (stepwise(handler, lambda: refusing_writes(self.db)) if worker.concurrency > 1 else handler)
+                await self.wait_outside_transaction()
+                await self._transact(attempt, with_handler=False)
+            else:
+                await self._transact(attempt, with_handler=True)
+        except BaseException as error:
+            await self.give_back(attempt, error)
+        else:
+            self.count_as_done(attempt)
+
+    async def _transact(self, attempt: Attempt, with_handler: bool) -> None:
+        """Commit the job's writes with its acknowledgement, or roll back and raise."""
+        db, framework = self.db, self._worker.transaction
+        marker = Marker(db, id(self._worker)) if framework else None
+        is_ours, acknowledged = True, False  # The transaction is not ours if only other tasks wrote in it.
+        try:
+            with ExitStack() as stack:
+                if framework:
+                    await self._begin(lambda: stack.enter_context(framework()), is_free=with_handler)
+                elif with_handler:
+                    stack.enter_context(implicit_transactions(db))
+                changes = db.total_changes
+                if with_handler and self.task:
+                    with AsyncWrites(db, -id(self._worker)) as writes:
+                        try:
+                            await self._call_async_handler(attempt, writes)
+                        except BaseException:
+                            is_ours = writes.pending
+                            raise
+                elif with_handler:
+                    await self.call_handler(attempt)
+                await self.acknowledge(attempt, changes)
+                if marker:
+                    marker.set()
+                    acknowledged = True
+                else:
+                    self._claimer.commit(db, goes_on=not self.stopped)
+            commit(db)
+        except BaseException as error:
+            if is_ours and self.is_original_process():
+                rollback(db)
+            if not (marker and acknowledged and isinstance(error, Exception) and marker.is_present()):
+                raise
+            _log.exception("Job %s is done, but its transaction failed after the commit.", attempt.job.id)
+        if marker and not (acknowledged and marker.is_present()):
+            raise sqlite3.OperationalError(
+                "The job's transaction was rolled back although its handler returned. In Django, "
+                "catch a database error only outside an inner atomic block."
+            )
+
+    async def _begin(self, begin: Callable[[], object], is_free: bool) -> None:
+        """Begin a framework's transaction. If `is_free`, a failure costs the job no attempt."""
+        while True:
+            try:
+                begin()
+                return
+            except Exception as error:
+                _log.warning("A transaction for a job on %r could not begin: %s", self._worker.topic, error)
+                if self.stopped or not is_temporary(error):
+                    if is_free:
+                        raise _NotStarted(WAIT_MS) from error
+                    raise
+            await self.pause(5 * POLL_S)
+            await self.wait_outside_transaction()
+
+    async def _call_async_handler(self, attempt: Attempt, writes: AsyncWrites) -> None:
+        try:
+            await stepwise(self.call_handler(attempt), writes.step)
+        finally:
+            writes.running = False
+        while writes.others_are_writing():
+            await asyncio.sleep(POLL_S)
+        if writes.undone:
+            raise sqlite3.OperationalError(
+                "Another task on this connection rolled back the handler's writes. Write after the "
+                "last `await`, or through job.before_commit()."
+            )
+
+    async def call_handler(self, attempt: Attempt) -> None:
+        """Run the handler, and raise if its job must not be acknowledged."""
+        worker, job = self._worker, attempt.job
+        timeout_ms = worker._timeout_of(job)
+        worker._started(job, timeout_ms)
+        attempt.start(timeout_ms)
+        started_at, cause = time.monotonic(), None
+        try:
+            with worker._around(job):
+                attempt.result = worker.handler(job)
+                if attempt.result is not None and inspect.isawaitable(attempt.result):
+                    await self._await_handler(attempt)
+        except (Exception, asyncio.CancelledError) as error:
+            if not attempt.timed_out() or self._stops_worker(error):
+                raise
+            cause = error
+        finally:
+            attempt.finish()
+        if time.monotonic() - started_at >= SLOW_S and worker.concurrency == 1 and not worker.db.in_transaction:
+            self._claimer.note_free_lock()
+        if attempt.timed_out():
+            raise timeout_error(timeout_ms) from cause
+        if attempt.told:
+            raise sqlite3.IntegrityError("The job was cancelled or lost its lease while its handler ran.")
+
+    async def _await_handler(self, attempt: Attempt) -> None:
+        if not self.task:
+            _refuse(attempt.result, "An async handler needs `await worker.run_async()`.")
+        if self._worker._shares_commits():
+            _refuse(attempt.result, "With batch, a handler that returns an awaitable must be an `async def`.")
+        if attempt.timeout_ms is None:
+            attempt.result = await attempt.result
+            return
+        task, fired = _current_task(), False
+
+        def cancel() -> None:
+            nonlocal fired
+            fired = task.cancel()
+            attempt.expire()
+
+        timer = task.get_loop().call_later(attempt.timeout_ms / 1000, cancel)
+        try:
+            attempt.result = await attempt.result
+        finally:
+            timer.cancel()
+            if fired:
+                task.uncancel()
+
+    async def acknowledge(self, attempt: Attempt, changes: int) -> None:
+        """Run the commit callbacks and acknowledge. `changes` is total_changes before the transaction."""
+        db = self.db
+        callbacks = attempt.callbacks or []
+        has_written = db.in_transaction and db.total_changes != changes
+        tries = 0
+        while True:
+            if not db.in_transaction:
+                query(db, "BEGIN")
+            try:
+                if not callbacks:
+                    return attempt.acknowledge(db)
+                query(db, TAKE_WRITE_LOCK)  # A callback that reads first could no longer wait for it.
+                break
+            except sqlite3.OperationalError as error:
+                if has_written or not is_temporary(error) or (tries and self.stopped):
+                    raise
+            commit(db)  # The transaction has only read, and its snapshot may be too old for a write.
+            if tries:
+                if self.reset_cursors() and callbacks:  # A callback might have read the remaining rows.
+                    raise sqlite3.OperationalError(
+                        "The handler left a cursor open, which keeps its job from committing. "
+                        "Fetch all its rows, or close it."
+                    )
+                await self.pause_for_lock(_LOCKED_S)
+                await self.wait_outside_transaction()
+            tries += 1
+        with self._worker._around(attempt.job):
+            for callback in callbacks:  # A callback may add more callbacks.
+                if inspect.isawaitable(returned := callback()):
+                    _refuse(returned, "A function given to before_commit() must not be async.")
+        if not db.in_transaction:
+            query(db, "BEGIN")
+        attempt.acknowledge(db)
+
+    # --- Endings ---
+
+    def count_as_done(self, attempt: Attempt) -> None:
+        self._leases.forget(attempt)
+        self.done += 1
+        self.idle_since = time.monotonic()
+        self._worker._ended(attempt.job, "done", None)
+
+    async def give_back(self, attempt: Attempt, error: BaseException) -> None:
+        """Settle a job whose writes are undone."""
+        if not self.is_original_process():
+            raise error  # A child that the handler has forked is exiting, and the job is not its own.
+        if self._ends_loop(error):
+            self.exit = self.exit or error
+        self.reset_cursors()
+        outcome: Outcome
+        if self._stops_worker(error):
+            outcome = "released"  # The loop gives the job back.
+        else:
+            try:
+                delay_ms = _free_delay_ms(error)
+            except (TypeError, ValueError) as invalid:
+                invalid.__cause__, error, delay_ms = error, invalid, None
+            if delay_ms is not None:
+                was_ours = await self._settle(lambda db: self._leases.snooze(db, [attempt], delay_ms), error)
+                outcome = "snoozed" if was_ours else "lost"
+            else:
+                reason, detail, final = reason_of(error), detail_of(error), self._worker._is_final(attempt.job, error)
+                was_ours = await self._settle(lambda db: self._leases.retry(db, attempt, reason, detail, final), error)
+                outcome = "failed" if was_ours or attempt.timed_out() else "lost"
+        if not isinstance(error, _NotStarted):
+            self.idle_since = time.monotonic()
+            self._worker._ended(attempt.job, outcome, error)
+
+    async def _settle(self, give_back: Callable[[sqlite3.Connection], Ours], error: BaseException) -> bool:
+        """Repeat `give_back` during a lock or an outage, for as long as the lease can last."""
+        deadline = time.monotonic() + 3 * self._leases.interval_s
+        while True:
+            await self.wait_outside_transaction()
+            was_ours = give_back(self.db)
+            if was_ours is not None or self.stopped or time.monotonic() >= deadline:
+                return bool(was_ours)
+            traceback.clear_frames(error.__traceback__)  # The handler's variables may hold the lock.
+            await self.pause_for_lock(_LOCKED_S)
+
+    def _stops_worker(self, error: BaseException) -> bool:
+        """A handler can raise these two errors by itself too, and they then fail its job."""
+        if isinstance(error, asyncio.CancelledError):
+            return self.task is not None and self.task.cancelling() > 0
+        return isinstance(error, KeyboardInterrupt) and can_be_interrupted()
+
+    def _ends_loop(self, error: BaseException) -> bool:
+        """SystemExit and its like leave the loop too, but only after they have cost an attempt."""
+        return self._stops_worker(error) or not isinstance(error, Exception | asyncio.CancelledError)
+
+
+class _NotStarted(Snooze):
+    """The job's transaction could not begin, so its handler did not run."""
+
+
+def _current_task() -> Any:
+    """Return the running task. On Python 3.10, give it the cancelling() and uncancel() of later versions."""
+    task: Any = asyncio.current_task()
+    if not hasattr(task, "uncancel"):
+        requests: list[object] = []
+        cancel = task.cancel
+
+        def counted(msg: object = None) -> object:
+            requests.append(msg)
+            return cancel(msg)
+
+        task.cancel, task.cancelling, task.uncancel = counted, requests.__len__, requests.pop
+    return task
+
+
+def _free_delay_ms(error: BaseException) -> int | None:
+    """Return how long the job waits if this error costs no attempt, and otherwise None."""
+    if isinstance(error, Snooze):
+        return snooze_ms(error)
+    if isinstance(error, Exception):
+        # Frameworks wrap the driver's error and keep it as the cause.
+        for candidate in (error, error.__cause__):
+            if isinstance(candidate, sqlite3.Error) and _NEEDS_ROOM.match(str(candidate)):
+                return _FULL_DELAY_MS
+    return None
+
+
+def _refuse(awaitable: object, message: str) -> None:
+    if inspect.iscoroutine(awaitable):
+        awaitable.close()
+    raise TypeError(message)
