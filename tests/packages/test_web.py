@@ -9,6 +9,7 @@ import socket
 import sqlite3
 import sys
 from contextlib import closing
+from unittest.mock import patch
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 
@@ -124,10 +125,17 @@ class Local(Dashboard):
         sqlite_msg.enqueue(self.db, "other", 4)
         question = self.get(link(self.get("/topic?topic=t"), "Cancel all…"))
         counted_at = int(re.search(r"until=(\d+)", question)[1])
-        until(lambda: column(self.db, "SELECT (julianday('now') - 2440587.5) * 86400000")[0] > counted_at + 100)
+        until(lambda: sqlite_msg.status(self.db, sqlite_msg.enqueue(self.db, "other", 4))["sent_at"] > counted_at + 100)
         sqlite_msg.enqueue(self.db, "t", 5)
         self.assertIn("3 jobs were cancelled", self.press(question, "Cancel 3 jobs"))
-        self.assertEqual(column(self.db, "SELECT value FROM msg_jobs ORDER BY 1"), [4, 5])
+        self.assertEqual(column(self.db, "SELECT DISTINCT value FROM msg_jobs ORDER BY 1"), [4, 5])
+
+    def test_a_large_count_is_finished_on_request(self):
+        sqlite_msg.enqueue_many(self.db, "t", range(5))
+        with patch("sqlite_msg.web._actions.QUICK_COUNT", 2):
+            question = self.get(link(self.get("/jobs"), "Cancel all…"))
+            self.assertIn("Cancel 5 jobs?", self.get(link(question, "Count them all")))
+        self.assertIn("5 jobs were cancelled", self.press(question, "Cancel more than 2 jobs"))
 
     def test_pausing_keeps_the_limits_of_a_topic_with_any_name(self):
         self.db.execute("INSERT INTO msg_policies(topic, max_claimed) VALUES ('*', 3)")

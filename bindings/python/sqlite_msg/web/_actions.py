@@ -12,18 +12,28 @@ from ._request import chosen, database, exactly
 
 actions = Blueprint("actions", __name__)
 
+QUICK_COUNT = 20_000  # A million jobs take seconds to count, so the page goes beyond this only on request.
+
 
 @actions.get("/confirm/retry", endpoint="confirm_retry", defaults={"action": "retry"})
 @actions.get("/confirm/cancel", endpoint="confirm_cancel", defaults={"action": "cancel"})
 def confirm(action: str) -> str:
     """Show how many jobs an action would change. Jobs that are sent after this count are left alone."""
-    until = round(time.time() * 1000) + 1
     which = chosen()
     if which.ids is None:
-        which = replace(which, until=until)
-    count = (admin.count_retry if action == "retry" else admin.count_cancel)(database(), which)
-    arguments = {**request.args.to_dict(), "until": which.until}
-    return render_template("confirm.html", action=action, count=count, which=which, arguments=arguments, back=_back())
+        newest = [job["sent_at"] for job in admin.jobs(database(), limit=1, cut=1).rows]  # Its clock may be ahead.
+        which = replace(which, until=max([round(time.time() * 1000), *newest]) + 1)
+    limit = None if "exact" in request.args else QUICK_COUNT + 1
+    count = (admin.count_retry if action == "retry" else admin.count_cancel)(database(), which, limit=limit)
+    return render_template(
+        "confirm.html",
+        action=action,
+        count=QUICK_COUNT if count == limit else count,
+        more=count == limit,
+        which=which,
+        arguments={**request.args.to_dict(), "until": which.until},
+        back=_back(),
+    )
 
 
 @actions.post("/retry")
