@@ -16,7 +16,7 @@ const { Transaction } = require("./transaction.js");
 const WAIT_MS = 500;
 const POLL_MS = 20;
 const BLOCKED_WARNING_MS = 30_000;
-const SLOW_MS = 50; // A handler that takes this long counts as slow.
+const SLOW_MS = 4; // An async handler that takes this long is as good as a pause.
 const MAX_JOBS = 1000;
 const MAX_TIMER_MS = 2 ** 31 - 1;
 

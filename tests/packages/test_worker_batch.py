@@ -9,7 +9,7 @@ from unittest import mock
 
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, column, until
-from sqlite_msg import _batch
+from sqlite_msg import _batch, _claimer
 from test_worker import Queue
 
 STEPS = {
@@ -24,11 +24,12 @@ STEPS = {
 class OnBothStores:
     def share(self, after=0):
         """Let no clock end a group, and let jobs that write share it after this many quick ones."""
-        self.enterContext(mock.patch.multiple(_batch, _GROUP_S=PATIENCE_S, _OVERDUE_S=PATIENCE_S, SLOW_S=PATIENCE_S))
+        self.enterContext(mock.patch.multiple(_batch, _GROUP_S=PATIENCE_S, _OVERDUE_S=PATIENCE_S, _SLOW_S=PATIENCE_S))
         self.enterContext(mock.patch.object(_batch, "_QUICK_NEEDED", after))
         self.pause(0)
 
     def pause(self, ms):
+        self.enterContext(mock.patch.object(_claimer, "_WORKS_S", PATIENCE_S))
         self.db.create_function("msg_yield_ms", 1, lambda busy_ms: ms)
 
     @contextmanager
@@ -240,6 +241,14 @@ class Local(OnBothStores, Queue):
             with mock.patch("time.sleep") as sleep:
                 self.assertEqual(self.worker(self.record, batch=batch).run(), 4)
             self.assertEqual(sleep.call_args_list, [mock.call(0.007)] * 3)
+
+    def test_only_the_long_pause_follows_a_handler_that_does_more_than_write(self):
+        for ms, pauses in ((7, []), (110, [mock.call(0.11)])):
+            self.pause(ms)
+            self.enqueue(1, 2)
+            with mock.patch.object(_claimer, "_WORKS_S", 0), mock.patch("time.sleep") as sleep:
+                self.assertEqual(self.worker(self.record).run(), 2)
+            self.assertEqual(sleep.call_args_list, pauses)
 
     def test_a_batch_gives_back_the_lock_that_it_got_during_a_pause_but_not_for_ever(self):
         self.share()

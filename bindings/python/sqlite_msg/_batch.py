@@ -16,14 +16,15 @@ from ._attempt import Attempt
 from ._claimer import Claimer
 from ._connection import query
 from ._leases import Leases
-from ._processor import SLOW_S, Processor
+from ._processor import Processor
 from ._transaction import Marker, commit, implicit_transactions, rollback
 
 _log = logging.getLogger("sqlite_msg")
 
 _GROUP_S = 0.003  # A group starts no further handler after this time.
 _OVERDUE_S = 0.1  # The second connection makes the deferred acknowledgements that are older than this.
-_QUICK_NEEDED = 100  # This many quick handlers must follow the start, and each SLOW_S of a slow handler.
+_SLOW_S = 0.05  # A handler that takes this long counts as slow.
+_QUICK_NEEDED = 100  # This many quick handlers must follow the start, and each _SLOW_S of a slow handler.
 
 
 class Batch:
@@ -75,8 +76,8 @@ class Batch:
                     raise
                 self._failures.append((attempt, error))
             now = time.monotonic()
-            if now - started_at >= SLOW_S:
-                self._quick_needed = max(self._quick_needed, int(_QUICK_NEEDED * (now - started_at) / SLOW_S))
+            if now - started_at >= _SLOW_S:
+                self._quick_needed = max(self._quick_needed, int(_QUICK_NEEDED * (now - started_at) / _SLOW_S))
             elif self._quick_needed:
                 self._quick_needed -= 1
             if self._failures or processor.stopped or not waiting or waiting[0].lost or waiting[0].alone:

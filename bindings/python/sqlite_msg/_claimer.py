@@ -11,6 +11,8 @@ from ._leases import Leases
 from ._transaction import TAKE_WRITE_LOCK, commit, rollback
 
 _BEGIN_TRIES = 4
+_WORKS_S = 0.004  # A handler that takes this long does more than write.
+_LONG_PAUSE_MS = 100  # Only the rare, long pause of msg_yield_ms reaches this.
 
 
 class Claimer:
@@ -27,6 +29,7 @@ class Claimer:
         self._prefetches = prefetches
         self._yields = yields
         self._busy_since: float | None = None  # The worker has had a backlog since this time.
+        self._least_pause_ms = 0
 
     def claim(self, db: sqlite3.Connection, room: int, wait_ms: int, prefetch: bool = False) -> list[Attempt]:
         """Claim one batch, or one job for each of `room` concurrent handlers."""
@@ -72,9 +75,13 @@ class Claimer:
             raise
         self.waiting.extend(attempts)
 
-    def note_free_lock(self) -> None:
-        """Note that a slow handler has left the write lock free, which is as good as a pause."""
-        if self._busy_since is not None:
+    def note_handler(self, db: sqlite3.Connection, seconds: float) -> None:
+        """Count the work of a handler as a pause.
+
+        One that has written may have held the lock all the time, so the long pauses remain for it.
+        """
+        self._least_pause_ms = _LONG_PAUSE_MS if seconds >= _WORKS_S else 0
+        if seconds >= _WORKS_S and self._busy_since is not None and not db.in_transaction:
             self._busy_since = time.monotonic()
 
     def pause_s(self, db: sqlite3.Connection) -> float:
@@ -83,5 +90,6 @@ class Claimer:
             return 0
         busy_ms = int((time.monotonic() - self._busy_since) * 1000)
         with suppress(sqlite3.OperationalError):
-            return int(query(db, "SELECT msg_yield_ms(?)", busy_ms)[0][0]) / 1000
+            pause_ms = int(query(db, "SELECT msg_yield_ms(?)", busy_ms)[0][0])
+            return pause_ms / 1000 if pause_ms >= self._least_pause_ms else 0
         return 0

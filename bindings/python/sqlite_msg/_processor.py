@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("sqlite_msg")
 
-SLOW_S = 0.05  # A handler that takes this long counts as slow.
 # These are the errors of a send that would have been admitted after a wait (on_full = 'wait').
 _NEEDS_ROOM = re.compile("msg: FULL: .*(would block the consumers|did not drain within wait_ms)")
 _FULL_DELAY_MS = 250
@@ -214,8 +213,8 @@ class Processor:
             cause = error
         finally:
             attempt.finish()
-        if time.monotonic() - started_at >= SLOW_S and worker.concurrency == 1 and not worker.db.in_transaction:
-            self._claimer.note_free_lock()
+        if worker.concurrency == 1:
+            self._claimer.note_handler(worker.db, time.monotonic() - started_at)
         if attempt.timed_out():
             raise timeout_error(timeout_ms) from cause
         if attempt.told:
