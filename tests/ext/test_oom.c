@@ -175,6 +175,10 @@ static void policies(void **state) {
   on_fresh_connection(setup, "SELECT 1", 0, false);
   each_allocation(setup, "SELECT msg_enqueue('t', 1)");
   each_allocation(setup, "SELECT msg_claim('*')");
+  each_allocation("INSERT INTO msg_policies(topic, max_claimed) VALUES('t*', 1);"
+                  "INSERT INTO msg_jobs(topic) VALUES('t1'), ('t1'), ('t2'), ('t2');"
+                  "SELECT * FROM msg_claim('t*', 2)",
+                  "SELECT msg_claim('t*')");
   each_allocation(setup, "SELECT * FROM msg_policies, msg_flow, msg_senders");
   each_allocation(setup, "DELETE FROM msg_policies");
   each_allocation(FILLED, "REPLACE INTO msg_policies(topic, high_water) VALUES('w*', 1)");

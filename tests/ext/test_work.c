@@ -3,6 +3,7 @@
 
 #include "support/fail_alloc.h"
 #include "support/host.h"
+#include "support/timing.h"
 
 static const char SETUP[] =
     "PRAGMA synchronous = OFF; CREATE TABLE done(value CHECK (value <> 2)); SELECT msg_open();"
@@ -165,10 +166,28 @@ static void a_table_that_fails_after_the_statement_fails_that_job(void **state) 
   }
 }
 
+static bool pauses_after_a_write(sqlite3 *db, sqlite3 *app) {
+  host_run(app, "INSERT INTO done VALUES (0); DELETE FROM done");
+  return host_int(db, "SELECT msg_yield_ms(500)") > 0;
+}
+
+static void a_busy_worker_pauses_beside_another_writer(void **state) {
+  (void)state;
+  const char *path = host_path();
+  sqlite3 *db = host_open_static(path);
+  host_run(db, SETUP);
+  sqlite3 *app = host_open_static(path);
+  host_run(app, "PRAGMA synchronous = OFF");
+  assert_eventually(pauses_after_a_write(db, app));
+  host_close(app);
+  finish(db);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(an_interrupt_after_any_statement),
       cmocka_unit_test(a_failed_allocation),
+      cmocka_unit_test(a_busy_worker_pauses_beside_another_writer),
       cmocka_unit_test(no_result_code_blocks_a_topic),
       cmocka_unit_test(a_table_that_fails_after_the_statement_fails_that_job),
   };

@@ -273,7 +273,8 @@ class Settling(support.Case):
                    " timestamp, deliver_at, delete_at, key, \"group\"").split(", ")
         for i in range(len(columns)):
             a.rows("SELECT msg_enqueue('work', ?, ?)", i,
-                   json.dumps({"priority": 7, "msg": "m", "map": {"a": i}, "additional": ["b"], "key": str(i)}))
+                   json.dumps({"priority": 7, "msg": "m", "map": {"a": i}, "additional": ["b"], "key": str(i),
+                               "group": f"g{i}"}))
         rows = a.rows("SELECT %s FROM msg_messages" % ", ".join(columns))
         for i, column in enumerate(columns):
             with self.subTest(column):  # what is not asked for may not be read
