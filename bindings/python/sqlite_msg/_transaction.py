@@ -5,7 +5,7 @@ import itertools
 import sqlite3
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -13,6 +13,8 @@ from ._connection import LEGACY_TRANSACTION_CONTROL, query
 
 TAKE_WRITE_LOCK = "INSERT INTO msg_acks(id) SELECT NULL WHERE 0"
 
+# These are the connection's attributes, with their values for autocommit and for implicit transactions.
+_MODES = (("autocommit", True, LEGACY_TRANSACTION_CONTROL), ("isolation_level", None, "DEFERRED"))
 _numbers = itertools.count(1)
 
 
@@ -55,16 +57,17 @@ def implicit_transactions(db: sqlite3.Connection) -> AbstractContextManager[obje
 
 @contextmanager
 def _leave_autocommit(db: sqlite3.Connection) -> Iterator[None]:
-    with ExitStack() as stack:
-        for name, autocommit, implicit in (
-            ("autocommit", True, LEGACY_TRANSACTION_CONTROL),
-            ("isolation_level", None, "DEFERRED"),
-        ):
-            if getattr(db, name, implicit) is autocommit:
-                setattr(db, name, implicit)
-                stack.callback(setattr, db, name, autocommit)
-        stack.callback(rollback, db)  # Returning to autocommit would commit an open transaction.
+    changed = [mode for mode in _MODES if getattr(db, mode[0], mode[2]) is mode[1]]
+    for name, _, implicit in changed:
+        setattr(db, name, implicit)
+    try:
         yield
+    finally:
+        try:
+            rollback(db)  # Returning to autocommit would commit an open transaction.
+        finally:
+            for name, autocommit, _ in reversed(changed):
+                setattr(db, name, autocommit)
 
 
 class Marker:
