@@ -58,6 +58,7 @@ struct msg_node {
 
   /* shared: atomic */
   atomic_bool shut;
+  atomic_uint empty_wakes; /* Local claims were woken this often since one last got a job. */
   _Atomic int64_t stats[MSG_STAT_COUNT];
   msg_scheduler scheduler;
 

@@ -271,6 +271,7 @@ bool msg_node_claimed_in_vain(msg_node *node, const char *topic) {
 
 /* A woken claim queues for the write lock only after it has tried for this long. */
 #define TRY_LOCK_MS 250
+enum { STAGGER_AFTER_WAKES = 4, STAGGER_MAX_MS = 4 };
 
 /* One claim, at work. */
 typedef struct claiming {
@@ -382,6 +383,17 @@ static int look_without_queueing(claiming *c, msg_list *out, msg_err *err) {
   }
 }
 
+/* A local signal wakes every waiting claim, and together they would keep the winner from running.
+ * A node whose last wakes brought nothing therefore lets the others go first. */
+static void stagger(const claiming *c) {
+  if (!msg_session_is_local(c->call->session) || c->wait->last ||
+      msg_gate_read(c->use->node->changes) == c->wait->mark ||
+      c->use->node->empty_wakes++ < STAGGER_AFTER_WAKES)
+    return;
+  msg_oid random = msg_oid_new();
+  msg_clock_sleep_ms(1 + (int64_t)(msg_oid_hash(&random) % STAGGER_MAX_MS));
+}
+
 static int claim_until(claiming *c, msg_list *out, msg_err *err) {
   unsigned handoff_epoch = msg_handoff_epoch();
   const size_t before = out->n;
@@ -410,7 +422,11 @@ static int claim_until(claiming *c, msg_list *out, msg_err *err) {
       break;
     msg_scheduler_limit_sleep(c->wait);
     rc = msg_wait_again(c->wait, err);
+    if (rc == MSG_OK)
+      stagger(c);
   }
+  if (out->n > before)
+    c->use->node->empty_wakes = 0;
   return rc;
 }
 
