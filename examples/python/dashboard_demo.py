@@ -72,7 +72,8 @@ def pretend(db: sqlite3.Connection, job: sqlite_msg.Job) -> object:
 
 def main(path: str) -> None:
     logging.getLogger("sqlite_msg").setLevel(logging.CRITICAL)  # The dashboard shows the failures.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for number in (signal.SIGINT, signal.SIGTERM):  # A shell starts a background job with SIGINT ignored.
+        signal.signal(number, signal.default_int_handler)
     shop = connect(path, "shop")
     set_up(shop)
 

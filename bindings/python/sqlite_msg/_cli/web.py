@@ -55,7 +55,8 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"Cannot listen on {name}:{arguments.port}: {reason}. Change --port or --host.") from None
     logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # It warns whenever a request waits for a thread.
     server = create_server(app, sockets=[listener], url_prefix=prefix, max_request_body_size=_MAX_REQUEST_BYTES)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for number in (signal.SIGINT, signal.SIGTERM):  # A shell starts a background job with SIGINT ignored.
+        signal.signal(number, signal.default_int_handler)
     mode = "can change the queue" if arguments.write else "is read-only"
     print(f"The dashboard at http://{name}:{listener.getsockname()[1]}{prefix}/ {mode}. Ctrl-C ends it.", flush=True)
     server.run()
