@@ -146,5 +146,5 @@ void bench_mongo_outbox(void) {
   rate = rate_of_processes("outbox8.db", "{}");
   rate_direct = rate_of_processes("direct8.db", DIRECT);
   bench_ratio("row + enqueue + COMMIT, 8 processes, outbox : direct", rate, rate_direct, "/s",
-              BENCH_AT_LEAST, 1 / 1.5);
+              BENCH_AT_LEAST, 1);
 }
