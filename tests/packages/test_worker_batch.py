@@ -204,6 +204,36 @@ class OnBothStores:
         self.assertEqual(self.written(), [1, 2, 3, 4, "commit"])
         self.assertEqual(self.left(), [("abort", "delayed", 1), ("violate", "delayed", 1)])
 
+    def test_a_rollback_does_not_repeat_what_an_earlier_handler_has_committed(self):
+        def handler(job):
+            with self.db:
+                self.record(job)
+                if job.value in (1, 13):
+                    raise ValueError("boom")
+            if job.value >= 10:
+                self.db.execute("UPDATE done SET value = value")
+
+        self.share()
+        for first in (0, 10):
+            self.enqueue(*range(first, first + 4))
+            self.assertEqual(self.worker(handler, batch=10).run(), 3)
+        self.assertEqual(self.written(), [0, 2, 3, 10, 11, 12])
+
+    def test_a_handler_may_begin_its_transaction_or_write_on_another_connection(self):
+        def begins(job):
+            self.db.execute("BEGIN IMMEDIATE")
+            self.record(job)
+
+        def writes_elsewhere(job):
+            (self.other if job.value % 2 else self.db).execute("INSERT INTO done VALUES (?)", [job.value])
+
+        self.share()
+        self.other.execute("PRAGMA busy_timeout = 200")
+        for first, handler in ((0, begins), (4, writes_elsewhere)):
+            self.enqueue(*range(first, first + 4))
+            self.assertEqual((self.worker(handler, batch=10).run(), self.left()), (4, []))
+        self.assertEqual(self.written(), list(range(8)))
+
 
 class Local(OnBothStores, Queue):
     def test_a_job_that_kills_its_worker_is_the_only_dead_letter(self):

@@ -7,6 +7,8 @@ recent handlers were quick, because nobody can commit that transaction while a h
 
 import json
 import logging
+import math
+import re
 import sqlite3
 import threading
 import time
@@ -25,6 +27,8 @@ _GROUP_S = 0.003  # A group starts no further handler after this time.
 _OVERDUE_S = 0.1  # The second connection makes the deferred acknowledgements that are older than this.
 _SLOW_S = 0.05  # A handler that takes this long counts as slow.
 _QUICK_NEEDED = 100  # This many quick handlers must follow the start, and each _SLOW_S of a slow handler.
+# A shared transaction causes these errors in a handler that runs BEGIN or writes on another connection.
+_NEEDS_NO_TRANSACTION = re.compile("(within a|inside this) transaction|is locked|msg: (BUSY|LOCKED)")
 
 
 class Batch:
@@ -34,7 +38,7 @@ class Batch:
         self._processor = processor
         self._claimer = claimer
         self._leases = leases
-        self._quick_needed = _QUICK_NEEDED
+        self._quick_needed: float = _QUICK_NEEDED  # It is infinite once handlers need their own transactions.
         # These four belong to the running group.
         self._began_at = 0.0
         self._shared: list[Attempt] = []  # These jobs are acknowledged in the open transaction.
@@ -90,6 +94,8 @@ class Batch:
         db = self._processor.db
         changes = db.total_changes
         await self._processor.call_handler(attempt)
+        if not db.in_transaction and db.total_changes != changes:
+            self._quick_needed = math.inf  # The next handler's rollback would repeat what this one has committed.
         if db.in_transaction or attempt.callbacks or db.total_changes != changes:
             await self._processor.acknowledge(attempt, changes)
             marker.set()
@@ -114,6 +120,10 @@ class Batch:
             if not self._processor.is_original_process():
                 raise
             error = failure
+        runs_again = _needs_no_transaction(error)
+        if runs_again:
+            self._quick_needed = math.inf
+            self._repeat(attempt)
         try:
             if error:
                 query(db, "ROLLBACK TO msg_job")
@@ -126,10 +136,13 @@ class Batch:
             if marker.is_present():
                 self._committed += self._shared
                 self._shared = []
+                self._quick_needed = math.inf
             else:
                 self._repeat_shared()
             if not error:
                 marker.set()
+        if runs_again:
+            return
         if error:
             raise error
         self._shared.append(attempt)
@@ -152,9 +165,11 @@ class Batch:
 
     def _repeat_shared(self) -> None:
         while self._shared:
-            attempt = self._shared.pop()
-            attempt.alone = True
-            self._claimer.waiting.appendleft(attempt)
+            self._repeat(self._shared.pop())
+
+    def _repeat(self, attempt: Attempt) -> None:
+        attempt.alone = True
+        self._claimer.waiting.appendleft(attempt)
 
     async def _acknowledge_deferred(self) -> None:
         processor, db = self._processor, self._processor.db
@@ -196,6 +211,12 @@ class Batch:
                 else:
                     attempt.acknowledged = True
                     self._leases.forget(attempt)
+
+
+def _needs_no_transaction(error: BaseException | None) -> bool:
+    """Tell whether a handler may have failed only because a transaction was open when it started."""
+    causes = (error, error and error.__cause__)  # Frameworks wrap the driver's error.
+    return any(isinstance(each, sqlite3.Error) and _NEEDS_NO_TRANSACTION.search(str(each)) for each in causes)
 
 
 def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
