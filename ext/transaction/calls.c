@@ -321,7 +321,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   return msg_dispatch_prepare(c, o, reads ? MSG_CALL_READ : kind, out, err);
 }
 
-/* With the registry on, an answer may be refused unless its recipient is a participant. */
+/* With the registry on, a released version may refuse to answer a node that is no participant. */
 bool msg_connection_is_new_sender(const msg_connection *c, const msg_opened *o) {
   msg_settings settings;
   if (o->used || !o->adapter->defer_rights || !c->preloaded || strcmp(o->schema, "main") != 0 ||

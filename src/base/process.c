@@ -137,6 +137,10 @@ static bool parse_tail(const char *tail, int *pid, uint64_t *start) {
   return errno == 0 && *end == '\0';
 }
 
+bool msg_process_exists(int pid) {
+  return kill(pid, 0) == 0 || errno != ESRCH;
+}
+
 enum msg_liveness msg_process_liveness(const char *identity) {
   const char *self = msg_process_self();
   size_t n = identity ? machine_prefix(identity) : 0;
@@ -149,7 +153,7 @@ enum msg_liveness msg_process_liveness(const char *identity) {
   struct stat_line st;
   if (!read_stat(pid, &st)) {
     /* Under hidepid, /proc keeps silent about the processes of others; kill does not. */
-    return kill(pid, 0) != 0 && errno == ESRCH ? MSG_DEAD : MSG_UNKNOWN;
+    return msg_process_exists(pid) ? MSG_UNKNOWN : MSG_DEAD;
   }
   if (st.start != start)
     return MSG_DEAD; /* the number was given to another process */

@@ -20,6 +20,8 @@ enum msg_liveness { MSG_ALIVE, MSG_DEAD, MSG_UNKNOWN };
  *  ours, the text is malformed, or /proc hides the process (hidepid): then only the lease counts.
  *  A zombie is dead. Thread: any. Blocks: one /proc read. */
 enum msg_liveness msg_process_liveness(const char *identity);
+/** Tells whether this pid namespace has a process with that number. */
+bool msg_process_exists(int pid);
 
 /** Host name (1..64 bytes: lower case, every byte outside [a-z0-9-.] becomes '-'), program name
  *  likewise (1..32 bytes, so that an automatic sender id fits MSG_NODE_MAX). Static. */

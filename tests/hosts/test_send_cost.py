@@ -91,6 +91,19 @@ class FirstSend(support.Case):
         self.owner.rows("SELECT msg_reply(msg_claim('t') ->> 'id', 'done')")
         self.assertEqual(db.column("SELECT value FROM msg_answers(?)", job), ["done"])
 
+    def test_the_recipient_check_follows_a_sender_that_is_not_announced(self):
+        replier = self.db("replier", {"registry_enabled": True, "registry_check_recipients": "throw"})
+        here, process = self.db(), self.worker()
+        for sender, end in (here, here.close), (process, process.kill):
+            job = sender.one(SENDS[1])
+            self.assertCountEqual(self.participants(), ["owner", "replier"])
+            replier.rows("SELECT msg_reply(?, 'done')", job)
+            end()
+            self.assertFails("is not alive", replier.rows, "SELECT msg_reply(?, 'again')", job)
+        self.assertTrue(replier.send("t", recipient="another.container-python-1-01234567891"))
+        for name in "shop-1-2", "shop-1-01234567891-eu", "shop-x-01234567891":
+            self.assertFails("is not alive", lambda name=name: replier.send("t", recipient=name))
+
     def test_a_name_or_the_registry_announces_the_node_at_once(self):
         for options in ('{"sender_id": "shop"}', '{"registry_enabled": true}'):
             with self.subTest(options=options), mock.patch.dict(os.environ, MSG_OPTIONS=options):

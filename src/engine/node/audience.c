@@ -1,10 +1,12 @@
 #include "engine/node/audience.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "base/process.h"
 #include "base/str.h"
 #include "engine/node/node_int.h"
 
@@ -73,14 +75,6 @@ static void note_reached(const struct checking *c) {
   msg_mutex_unlock(node->mtx);
 }
 
-void msg_audience_clear(msg_audience *a) {
-  for (size_t i = 0; i < MSG_REACHED_MAX; i++)
-    msg_free(a->reached[i].name);
-  for (size_t i = 0; i < MSG_MISSED_MAX; i++)
-    msg_free(a->missed[i].name);
-  *a = (msg_audience){0};
-}
-
 bool msg_node_missed(msg_node *node, size_t i, char *name, size_t size, bool *topic) {
   bool found = false;
   msg_mutex_lock(node->mtx);
@@ -108,14 +102,49 @@ static int note_listener(void *arg, const msg_listener *row) {
 
 static int note_participant(void *arg, const msg_participant *row) {
   struct checking *c = arg;
-  c->reached = row->alive && strcmp(row->node, c->name) == 0;
-  return c->reached ? MSG_EXISTS : MSG_OK;
+  bool listed = strcmp(row->node, c->name) == 0;
+  c->reached = listed && row->alive;
+  return listed ? MSG_EXISTS : MSG_OK;
+}
+
+/* Returns the pid in a name that automatic_id in node.c has made, or else 0. */
+static int pid_in(const char *name) {
+  char pid[10], random[11];
+  for (const char *at = strchr(name, '-'); at; at = strchr(at + 1, '-')) {
+    int end = 0;
+    if (sscanf(at, "-%9[0-9]-%10[0-9]%*[0-9]%n", pid, random, &end) == 2 && end > 0 && !at[end])
+      return (int)strtol(pid, NULL, 10);
+  }
+  return 0;
+}
+
+static void note_open_node(msg_node *node, void *arg) {
+  struct checking *c = arg;
+  c->reached = c->reached || (strcmp(node->id, c->name) == 0 && !atomic_load(&node->shut));
+}
+
+/* A local node with an automatic name is no participant after its first send. It counts as alive
+ * unless it is known to have ended, which cannot be known of another container's node. */
+static void look_for_unannounced(struct checking *c) {
+  const char *host = msg_process_host();
+  size_t n = strlen(host);
+  int pid = pid_in(c->name);
+  if (pid == 0)
+    return;
+  if (strncmp(c->name, host, n) != 0 || c->name[n] != '-')
+    c->reached = true;
+  else if (pid == msg_process_pid())
+    msg_nodes_each(c->session->store, note_open_node, c);
+  else
+    c->reached = msg_process_exists(pid);
 }
 
 static int look(struct checking *c, msg_err *err) {
   int rc = c->topic
                ? MSG_STORE(c->u, c->session, membership.listeners, note_listener, c, err)
                : MSG_STORE(c->u, c->session, membership.presence_list, note_participant, c, err);
+  if (rc == MSG_OK && !c->topic && msg_session_is_local(c->session))
+    look_for_unannounced(c);
   return rc == MSG_EXISTS ? MSG_OK : rc;
 }
 

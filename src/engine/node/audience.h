@@ -35,6 +35,5 @@ struct msg_call;
  *  Errors: MSG_MISUSE `throw`; MSG_INTERRUPTED, MSG_SHUTDOWN; the store's. */
 int msg_audience_check(struct msg_use *u, const struct msg_call *call, msg_session *session,
                        const msg_message *m, msg_err *err);
-void msg_audience_clear(msg_audience *a);
 
 #endif

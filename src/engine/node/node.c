@@ -56,7 +56,10 @@ static void free_node(msg_node *node) {
   msg_matches_unref(node->matches.current);
   msg_recent_clear(&node->recent);
   msg_claims_clear(&node->claims);
-  msg_audience_clear(&node->audience);
+  for (size_t i = 0; i < MSG_REACHED_MAX; i++)
+    msg_free(node->audience.reached[i].name);
+  for (size_t i = 0; i < MSG_MISSED_MAX; i++)
+    msg_free(node->audience.missed[i].name);
   msg_policies_release(node->policies.set);
   msg_free(node->estimates.at);
   msg_inbox_clear(&node->inbox);
