@@ -175,6 +175,14 @@ class Dispatch(support.Case):
         for topic in ("t", "one", "paused", "*"):
             self.assertIsNone(self.other.claim(topic, wait_ms=20))
 
+    def test_handoff_isolates_a_job_with_one_attempt(self):
+        db = self.db("sender", HELD)
+        for value, limit in enumerate((1, None, 2, 1, 1)):
+            db.enqueue("t", value, max_attempts=limit)
+        claim = "SELECT value FROM msg_claim('t', 10, 60000, ?) WHERE isolate = 1"
+        for values in [0], [1, 2], [3], [4]:
+            self.assertEqual(self.other.column(claim, WAIT), values)
+
     def test_each_listener_gets_a_broadcast_once(self):
         db, far = self.db("sender", {**HELD, "default_ttl_ms": 600000}), self.worker("far")
         near = [self.other, self.db('a "name"')]

@@ -69,6 +69,12 @@ static bool needs_store(const msg_dispatcher *d, const consumer *c, const msg_de
                    : e->message.delete_after_processing);
 }
 
+/* This is the rule of msg_retry_claim for a job that has no policy and was never delivered. */
+static bool needs_isolation(const consumer *c, const msg_message *job) {
+  int64_t limit = job->max_attempts ? job->max_attempts : c->use->policy->settings.max_attempts;
+  return c->claim && c->use->isolates && limit == 1;
+}
+
 /* Records the claim in the entry and appends a copy. Without memory it changes nothing. */
 static bool lease_locked(msg_dispatcher *d, const consumer *c, msg_deferred *e, msg_list *out) {
   msg_message m = e->message;
@@ -127,7 +133,10 @@ static int take_locked(msg_dispatcher *d, consumer *c, msg_list *out) {
     return MSG_OK;
   if (c->epoch != msg_dispatch_changes)
     return MSG_LOCKED;
-  n = n < c->max ? n : c->max;
+  size_t together = 0;
+  while (together < n && together < c->max && !needs_isolation(c, &found[together]->message))
+    together++;
+  n = together ? together : 1;
   bool ok = msg_list_reserve(out, n) == MSG_OK;
   for (size_t i = 0; ok && i < n && !needs_store(d, c, found[i]); i++)
     ok = c->claim ? lease_locked(d, c, found[i], out) : mark_seen_locked(c, found[i], out);
