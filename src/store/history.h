@@ -38,8 +38,9 @@ typedef struct msg_run_filter {
 
 struct msg_history_ops {
   /** Open a listing, by an index if the filter has an id, a topic, an outcome or newest_first.
-   *  Without newest_first, the runs of one id come in the order in which they ended. The filter is borrowed for this call only. The listing may stay
-   *  open during other calls on the session, and creates nothing in the store. */
+   *  Without newest_first, the runs of one id come in the order in which they ended. The filter is
+   *  borrowed for this call only. The listing may stay open during other calls on the session, and
+   *  creates nothing in the store. */
   int (*find)(msg_session *, const msg_run_filter *, msg_runs **out, msg_err *);
   /** Remove the run with the id and key that a listing gave. Errors: MSG_NOTFOUND. */
   int (*remove)(msg_session *, const msg_oid *id, const char *key, msg_err *);

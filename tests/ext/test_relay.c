@@ -7,6 +7,7 @@
 
 #include "base/mem.h"
 #include "base/thread.h"
+#include "engine/node/node_int.h"
 #include "engine/outbox/record.h"
 #include "ext/transaction/nodes.h"
 #include "store/local/db/host.h"
@@ -19,8 +20,9 @@ enum { MOST = 4096, WRITERS = 16, THREADS = 4, EACH = 50, PATIENCE_MS = 30000, P
 
 /* --- the store ----------------------------------------------------------------------------- */
 
-static atomic_bool away, refuses_poison, loses_answer, hangs;
+static atomic_bool away, refuses_poison, loses_answer, hangs, pushes;
 static atomic_int applies, closes;
+static msg_node *last_opened;
 static msg_mutex *mtx; /* guards `remote` */
 static struct {
   int64_t values[MOST];
@@ -134,7 +136,7 @@ static void close_store(msg_store *store) {
 
 static unsigned caps(const msg_store *store) {
   (void)store;
-  return MSG_CAP_WHOLE;
+  return MSG_CAP_WHOLE | (pushes ? MSG_CAP_PUSH : 0);
 }
 
 static const char *place(const msg_store *store) {
@@ -155,6 +157,7 @@ static int open_list(msg_connection *c, const char *target, const msg_settings *
   }
   assert_int_equal(open_session(store, NULL, "msg", settings, &o->session, err), MSG_OK);
   assert_int_equal(msg_node_open(store, settings, &o->node, err), MSG_OK);
+  last_opened = o->node;
   msg_registry_unref(store);
   return msg_connection_open_channel(c, o, &msg_local_outbox_ops, "list", settings->read_only, err);
 }
@@ -172,7 +175,7 @@ static int setup(void **state) {
   msg_mutex_lock(mtx);
   memset(&remote, 0, sizeof remote);
   msg_mutex_unlock(mtx);
-  away = refuses_poison = false;
+  away = refuses_poison = pushes = false;
   applies = closes = 0;
   path = host_path();
   return 0;
@@ -228,6 +231,28 @@ static void a_commit_delivers_once_and_cleans_up_later(void **state) {
   assert_int_equal(stored_rows(), 1);
   host_close(db);
   assert_int_equal(stored_rows(), 0);
+}
+
+static uint64_t puts_for(msg_node *node) {
+  msg_mutex_lock(node->mtx);
+  uint64_t count = node->puts;
+  msg_mutex_unlock(node->mtx);
+  return count;
+}
+
+/* A node trusts its inbox unless `puts` has moved. After a lost answer, only the receipt tells the
+ * relay of the delivery, as it does when another process has delivered the batch. */
+static void a_node_learns_of_a_broadcast_that_only_the_receipt_reports(void **state) {
+  (void)state;
+  pushes = true;
+  sqlite3 *db = open_node(0, "\"sender_id\": \"me\"");
+  for (int lost = 0; lost <= 1; lost++) {
+    loses_answer = lost;
+    host_run(db, "INSERT INTO app VALUES (msg_send('t', 1, json_object('recipient', 'me')))");
+    assert_int_equal(puts_for(last_opened), lost + 1);
+  }
+  assert_int_equal(applies, 2);
+  host_close(db);
 }
 
 static void connections_in_a_row_share_one_receipt(void **state) {
@@ -448,6 +473,7 @@ static void version_1_records_stay_readable(void **state) {
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test_setup(a_commit_delivers_once_and_cleans_up_later, setup),
+      cmocka_unit_test_setup(a_node_learns_of_a_broadcast_that_only_the_receipt_reports, setup),
       cmocka_unit_test_setup(connections_in_a_row_share_one_receipt, setup),
       cmocka_unit_test_setup(a_failed_commit_delivers_nothing, setup),
       cmocka_unit_test_setup(a_busy_commit_is_recorded_once, setup),

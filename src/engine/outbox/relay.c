@@ -41,9 +41,9 @@ struct msg_relay {
   uint64_t single_until;   /* entries up to this serial are delivered one batch at a time */
   uint64_t held_serial;    /* The members up to this serial are stored or have their holds. */
   uint64_t separate_until; /* The entries up to this serial are delivered one writer at a time. */
-  uint64_t left_serial;  /* This entry was the last one to be left to the process that wrote it, */
-  int64_t left_since_ms; /* from this monotonic time on. */
-  bool waited;           /* It has waited for another process since its last own delivery. */
+  uint64_t left_serial;    /* This entry was the last one to be left to its writer. */
+  int64_t left_since_ms;   /* This is the monotonic time at which that began. */
+  bool waited;             /* The relay has waited for another process since it last delivered. */
 };
 
 static msg_relay *relays; /* guarded by the global lock */

@@ -37,7 +37,7 @@ int msg_local_habits_init(msg_local_session *s, msg_err *err);
  *  synchronous = NORMAL, so that checkpoints are whole; the next commit that is waited for takes
  *  the claim along. Errors: of reading or setting PRAGMAs. */
 int msg_local_habits_keep(msg_local_session *s, msg_err *err);
-/** Lets an own connection commit to a WAL without waiting for the disk. A failure changes nothing. */
+/** Lets our own connection commit to a WAL without an fsync. A failure changes nothing. */
 void msg_local_habits_skip_sync(msg_local_session *s);
 
 #endif

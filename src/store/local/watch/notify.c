@@ -112,14 +112,14 @@ void msg_local_notify_free(msg_local_notify *n) {
   msg_free(n);
 }
 
-enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms, bool deaf) {
-  bool polls = !deaf && msg_local_notify_polls(n), signalled;
-  if (polls && timeout_ms > n->poll_pause_ms)
-    timeout_ms = n->poll_pause_ms;
-  if (deaf || polls) {
+enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms) {
+  bool signalled;
+  if (msg_local_notify_polls(n)) {
+    if (timeout_ms > n->poll_pause_ms)
+      timeout_ms = n->poll_pause_ms;
     if (timeout_ms > 0)
       msg_gate_sleep(n->stop, 0, msg_clock_mono_ms() + timeout_ms);
-    signalled = polls && times_changed(n);
+    signalled = times_changed(n);
   } else {
     signalled = wait_for_event(n, timeout_ms);
   }

@@ -25,8 +25,8 @@ enum msg_local_notice {
 int msg_local_notify_new(const char *path, int64_t poll_pause_ms, msg_local_notify **out,
                          msg_err *err);
 void msg_local_notify_free(msg_local_notify *n);
-/** Wait for at most timeout_ms. If `deaf`, signals are kept for a later call. Thread: one. */
-enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms, bool deaf);
+/** Wait for at most timeout_ms. Thread: one. */
+enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms);
 /** Tell whether signals are polled for. Thread: any. */
 bool msg_local_notify_polls(const msg_local_notify *n);
 /** End the current and every later wait. Thread: any. */

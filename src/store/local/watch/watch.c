@@ -145,7 +145,7 @@ static int asked_to_stop(msg_err *err) {
   return msg_err_set(err, MSG_SHUTDOWN, "the cursor thread was asked to stop");
 }
 
-/* Does what is due. A signal is passed on before the file is read, so that no job waits for that. */
+/* Does what is due. A signal is passed on before the file is read, so that no job has to wait. */
 static int look(local_watch *w, bool signalled, bool *changed, msg_err *err) {
   if (!touch(w))
     return asked_to_stop(err);
@@ -170,7 +170,7 @@ static int watch_round(local_watch *w, int64_t deadline_ms, bool *changed, msg_e
                            msg_local_upcoming_wait_ms(&w->upcoming, now_ms));
   if (w->upcoming.stale)
     wait_ms = sooner(wait_ms, LOCKED_RETRY_MS);
-  enum msg_local_notice notice = msg_local_notify_wait(w->notify, wait_ms > 0 ? wait_ms : 0, false);
+  enum msg_local_notice notice = msg_local_notify_wait(w->notify, wait_ms > 0 ? wait_ms : 0);
   if (notice == MSG_NOTIFY_STOPPED)
     return asked_to_stop(err);
   int rc = look(w, notice == MSG_NOTIFY_SIGNAL, changed, err);

@@ -66,10 +66,10 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
                            "$lte", BCON_DATE_TIME(msg_mongo_now_ms(s->store)), "}", "}", "]");
   if (filter->topic)
     BSON_APPEND_UTF8(query, "topic", filter->topic);
+  /* With all five outcomes named, the server merges their index scans instead of sorting. */
   if (filter->outcome)
     BSON_APPEND_UTF8(query, "outcome", msg_outcome_name(filter->outcome));
-  else if (filter->newest_first && !filter->topic &&
-           !filter->id) /* The server merges five index scans. */
+  else if (filter->newest_first && !filter->topic && !filter->id)
     BCON_APPEND(query, "outcome", "{", "$in", "[", "done", "failed", "lost", "dead", "cancelled",
                 "]", "}");
   int order = filter->newest_first ? -1 : 1;
