@@ -1,4 +1,4 @@
-/* Runs the benchmarks of peers.py in the environment that `make bench` has made, and reports them. */
+/* Runs the benchmarks of peers.py in the environment from `make bench`, and reports them. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
