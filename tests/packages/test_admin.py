@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import shutil
 import sqlite3
 import time
 import unittest
@@ -321,6 +323,25 @@ class Opening(Case):
         self.assertEqual((found["topics"], found["jobs"].rows, found["runs"].rows), ([], [], []))
         self.assertEqual((os.listdir(self.folder), path.stat().st_size), (["empty.db"], 0))
 
+    def test_a_file_can_be_read_after_its_writer_was_killed(self):
+        db = self.connect(isolation_level=None)
+        db.execute("INSERT INTO msg_jobs(topic, value) VALUES ('t', 'committed')")
+        db.executescript("PRAGMA cache_size = 1; BEGIN; INSERT INTO msg_jobs(topic, value) VALUES ('t', zeroblob(1e6))")
+        for suffix in ("", "-journal"):
+            shutil.copy(self.folder / f"shop.db{suffix}", self.folder / f"killed.db{suffix}")
+        path, connect = self.folder / "killed.db", sqlite3.connect
+        without_access = mock.patch.object(sqlite3, "connect", lambda url, **how: connect(url[:-2] + "ro", **how))
+        with without_access, self.assertRaisesRegex(AdminError, "without write access"):
+            admin.Database(path)
+        with admin.Database(path) as reader:
+            self.assertEqual([job["value"] for job in admin.jobs(reader).rows], ["committed"])
+            self.assertRaisesRegex(AdminError, "readonly", reader.value, "CREATE TABLE t(a)")
+
+    def test_the_advice_for_a_mistyped_url_is_whole(self):
+        for url, advice in (("mongodb://a:b@@", "mongodb://[user:password@]host"), ("mongodb://h", "host/database")):
+            with self.assertRaisesRegex(AdminError, re.escape(advice)):
+                admin.Database(url)
+
     def test_a_mistyped_url_is_not_repeated(self):
         for url in ("mongodb:/me:secret@host", "mongo://me:secret@host", "mongodb://me:secret@@", "me:secret@host"):
             with self.assertRaises(AdminError) as raised:
@@ -338,6 +359,11 @@ class Formatting(unittest.TestCase):
         self.assertEqual(admin.format_value("a\r\n\tb\r", multiline=True), "a\n\tb\\r")
         self.assertEqual([admin.format_value(v, 5) for v in ("x" * 5, "x" * 6, b"\1" * 9)], ["xxxxx", "xxxx…", "x'01…"])
         self.assertEqual(admin.json_value([b"\0", "\udcff", 1e999]), [{"$binary": "AA=="}, "\ufffd", "inf"])
+
+    def test_only_the_connection_string_is_hidden(self):
+        for url in ("mongodb://me:it's,\"x@h1,h2/app?w=1", "MONGODB+srv://h", "mongodb://me:cut'off"):
+            for text in ('{"db":"%s","to":"a@b/c"}', "Error('%s')", r"at %s\nnext", "<b>%s</b>"):
+                self.assertEqual(admin.redact(text % url), text % "[connection string]")
 
     def test_times(self):
         self.assertEqual(admin.parse_time("2030-01-31T00:00Z"), 1_896_048_000_000)

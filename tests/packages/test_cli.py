@@ -199,6 +199,7 @@ class Local(CommandCase):
         self.assertEqual(list(self.folder.glob("shoq*")), [])
         self.assertIn("has no job", self.call("show", "0" * 24, status=1))
         self.assertIn("invalid choice", self.call("jobs", "--state", "lost\n", status=2))
+        self.assertIn("is not a time", self.call("jobs", "--since", "yesterday", status=2))
         self.assertNotIn("secret", self.call("jobs", "mongodb://ann:secret@localhost/app", status=2))
 
 

@@ -78,7 +78,11 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     # Only intermixed parsing accepts an option before an optional value. It forgets "--", so the
     # words after that get a NUL in front, which no argument can contain.
     end = argv.index("--") if "--" in argv else len(argv)
-    arguments = commands.choices[argv[0]].parse_intermixed_args([*argv[1:end], *(f"\0{a}" for a in argv[end + 1 :])])
+    words = [*argv[1:end], *(f"\0{word}" for word in argv[end + 1 :])]
+    try:
+        arguments = commands.choices[argv[0]].parse_intermixed_args(words)
+    except admin.AdminError as error:  # A time or a duration is not valid.
+        raise UsageError(str(error)) from None
     return argparse.Namespace(**{name: _unmarked(value) for name, value in vars(arguments).items()})
 
 

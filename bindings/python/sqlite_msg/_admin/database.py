@@ -12,7 +12,14 @@ from .._connection import load
 
 Row = dict[str, Any]
 
-_URL = re.compile(r"mongodb(\+srv)?://(?!\.\.\.|…)\S+", re.IGNORECASE)
+_URL = re.compile(
+    r"""mongodb(\+srv)?://(?=\S)
+    (?!\.\.\.|…|\[user:password@\]|host(,host)?/database(?!\S))  # The extension's errors give these as advice.
+    (((?!",)[^\s/])*@)?  # A password may contain quotes.
+    ([^\s"'<>\\]|'\w)*  # The rest ends at a closing quote, a tag or an escape.
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
 _TABLES = {f"msg_{name}" for name in "jobs runs sets schedules policies history named_locks pending".split()}
 
 
@@ -25,7 +32,7 @@ class AdminError(Exception):
 
 def redact(text: str) -> str:
     """Replace the connection strings in a text."""
-    return _URL.sub("MongoDB", text)
+    return _URL.sub("[connection string]", text)
 
 
 class Database:
@@ -33,7 +40,7 @@ class Database:
 
     file: an existing database file. A MongoDB URL or `env:NAME` may take its place, without an outbox.
     target and settings: as for load(). Without a target, MSG_TARGET and MSG_OPTIONS apply.
-    write: without it, neither the file nor the server is changed, and the node is no participant.
+    write: without it, no data in the file or on the server is changed, and the node is no participant.
     """
 
     def __init__(
@@ -59,10 +66,27 @@ class Database:
         with self.errors():
             self.connection = sqlite3.connect(uri, uri=True, isolation_level=None)
         try:
+            self._recover(uri)
             self._load(target, dict(settings or {}))
         except BaseException:
             self.close()
             raise
+
+    def _recover(self, uri: str) -> None:
+        """Let SQLite roll back the transaction of a killed writer. No read-only connection can read until then."""
+        try:
+            self.value("PRAGMA schema_version")
+        except AdminError as error:
+            if "readonly database" not in str(error):
+                raise
+            try:
+                with closing(sqlite3.connect(uri.replace("?mode=ro", "?mode=rw"), uri=True)) as writer:
+                    writer.execute("PRAGMA schema_version")
+            except sqlite3.Error:
+                raise AdminError(
+                    f"{self.name}: SQLite cannot read this file without write access to it and its folder, because"
+                    " it is an idle WAL file or a writer was killed. Run this as the file's owner."
+                ) from None
 
     def _load(self, target: str | None, settings: dict[str, Any]) -> None:
         self.connection.text_factory = lambda data: data.decode(errors="surrogateescape")

@@ -20,8 +20,11 @@ def add_queue_arguments(parser: argparse.ArgumentParser) -> None:
 
 def open_queue(arguments: argparse.Namespace, *, write: bool = False, **settings: object) -> admin.Database:
     os.environ.setdefault("MONGOC_DISABLE_SHM", "1")  # libmongoc can warn on stderr about its shared counters.
-    settings |= {name: value for name in ("queue", "layout") if (value := getattr(arguments, name)) is not None}
-    return admin.Database(arguments.file, arguments.target, settings, write=write)
+    return admin.Database(arguments.file, arguments.target, settings | settings_of(arguments), write=write)
+
+
+def settings_of(arguments: argparse.Namespace) -> dict[str, object]:
+    return {name: value for name in ("queue", "layout") if (value := getattr(arguments, name)) is not None}
 
 
 def add_filter_arguments(parser: argparse.ArgumentParser, states: tuple[str, ...], event: str) -> None:
@@ -36,11 +39,6 @@ def add_filter_arguments(parser: argparse.ArgumentParser, states: tuple[str, ...
 def filter_of(arguments: argparse.Namespace) -> admin.Filter:
     fields = {name: getattr(arguments, name) for name in ("topic", "state", "since", "until", "error")}
     return admin.Filter(ids=getattr(arguments, "ids", None) or None, **fields)
-
-
-def is_temporary(error: admin.AdminError) -> bool:
-    """Tell whether a locked file or an outage caused an error."""
-    return any(text in str(error) for text in (": BUSY", ": UNAVAILABLE", "database is locked"))
 
 
 def whole_number(text: str) -> int:

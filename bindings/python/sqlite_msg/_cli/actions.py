@@ -3,7 +3,6 @@
 import argparse
 import re
 import sys
-import time
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -53,7 +52,7 @@ def _change_jobs(
         raise UsageError("Choose the jobs by their ids, by a filter such as --topic, or with --all.")
     done = 0
     with open_queue(arguments, write=True) as db:
-        counted_at = round(time.time() * 1000)
+        counted_at = admin.now_ms()
         total = count(db, which)
         if total > _MANY and not arguments.yes:
             _confirm(f"{verb} {total} jobs?")

@@ -12,7 +12,8 @@ from itertools import islice
 
 from .. import _admin as admin
 from .._admin.listings import matching
-from . import UsageError, is_temporary, open_queue, output, whole_number
+from .._connection import is_temporary
+from . import UsageError, open_queue, output, whole_number
 
 _BARS = 15
 _NO_TOPICS = "No topic has messages."
@@ -52,7 +53,7 @@ def top(arguments: argparse.Namespace) -> int:
             if arguments.json:
                 print(output.as_json(topics), flush=True)
             else:
-                print(admin.format_time(time.time() * 1000))
+                print(admin.format_time(admin.now_ms()))
                 output.print_table([_cells(db, topic) for topic in topics], _NO_TOPICS)
                 print(flush=True)
     return 0
@@ -72,7 +73,7 @@ def _show_live(db: admin.Database, refreshes: Iterable[list[admin.Row]]) -> None
             for topic in topics:
                 seen[topic["topic"]].append(topic["depth"])
             rows = [_cells(db, topic, seen[topic["topic"]]) for topic in topics]
-            title = f"{db.name}, queue {db.queue}, {admin.format_time(time.time() * 1000)}. Ctrl-C exits."
+            title = f"{db.name}, queue {db.queue}, {admin.format_time(admin.now_ms())}. Ctrl-C exits."
             table = output.rich_table(rows) if rows else _NO_TOPICS
             hint = [] if any(topic["samples"] for topic in topics) else [Text(_NO_SAMPLES, "dim")]
             live.update(Group(Text(admin.printable(title)), table, *hint), refresh=True)
@@ -87,7 +88,7 @@ def _refreshes(db: admin.Database, arguments: argparse.Namespace) -> Iterator[li
         try:
             topics = _topics(db, arguments.topic)
         except admin.AdminError as error:
-            if not is_temporary(error):
+            if not is_temporary(error.__context__ or error):
                 raise
             output.note(str(error))
         else:

@@ -12,7 +12,8 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 
 from .. import _admin as admin
-from . import UsageError, cells, is_temporary, open_queue, output, whole_number
+from .._connection import is_temporary
+from . import UsageError, cells, open_queue, output, whole_number
 
 _WAIT_MS = 250  # Python notices Ctrl-C only between two waits.
 _OPTIONS = ("priority", "delay_ms", "deliver_at", "ttl_ms", "key", "group", "max_attempts")
@@ -122,7 +123,7 @@ def _messages(db: admin.Database, pattern: str) -> Iterator[admin.Row]:
         try:
             yield from db.rows(sql, pattern, _WAIT_MS)
         except admin.AdminError as error:
-            if not is_temporary(error):
+            if not is_temporary(error.__context__ or error):
                 raise
             output.note(str(error))
             time.sleep(1)

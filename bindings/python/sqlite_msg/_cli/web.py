@@ -7,7 +7,7 @@ import signal
 import socket
 from pathlib import Path
 
-from . import UsageError, open_queue, whole_number
+from . import UsageError, open_queue, settings_of, whole_number
 
 _PASSWORD_VARIABLE = "MSG_WEB_PASSWORD"
 _MAX_REQUEST_BYTES = 65_536
@@ -40,7 +40,7 @@ def run(arguments: argparse.Namespace) -> int:
             raise UsageError(f"--host {host} needs a password. Set {_PASSWORD_VARIABLE} or give --password-file.")
         hosts += [host, socket.gethostname()]
     open_queue(arguments, offline=True).close()  # A wrong file is an error now, but a server may come back later.
-    settings = {name: value for name in ("queue", "layout") if (value := getattr(arguments, name)) is not None}
+    settings = settings_of(arguments)
     app = create_app(
         arguments.file, arguments.target, write=arguments.write, password=password, hosts=hosts, **settings
     )

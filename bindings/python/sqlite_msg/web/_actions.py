@@ -1,7 +1,6 @@
 """The changes. Each is a POST that has passed the guards, and returns to its page with a notice."""
 
 import re
-import time
 from dataclasses import replace
 
 from flask import Blueprint, abort, redirect, render_template, request, url_for
@@ -22,7 +21,7 @@ def confirm(action: str) -> str:
     which = chosen()
     if which.ids is None:
         newest = [job["sent_at"] for job in admin.jobs(database(), limit=1, cut=1).rows]  # Its clock may be ahead.
-        which = replace(which, until=max([round(time.time() * 1000), *newest]) + 1)
+        which = replace(which, until=max([admin.now_ms(), *newest]) + 1)
     limit = None if "exact" in request.args else QUICK_COUNT + 1
     count = (admin.count_retry if action == "retry" else admin.count_cancel)(database(), which, limit=limit)
     return render_template(

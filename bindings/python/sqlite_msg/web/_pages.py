@@ -1,7 +1,6 @@
 """The pages, which only read. Each query has ended before a template renders."""
 
 import re
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -129,7 +128,7 @@ def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
     span = request.args.get("span", "1h")
     if span not in SPANS:
         abort(400, f"The span must be one of {', '.join(SPANS)}.")
-    now = round(time.time() * 1000)
+    now = admin.now_ms()
     points = admin.samples(database(), topic, span_ms=SPANS[span], points=_CHART_POINTS)
     if len(points) < _CHART_POINTS // 2 and points:  # A short history fills the chart, and so needs finer points.
         age_ms = now - points[0]["time"] + SPANS[span] // _CHART_POINTS
