@@ -57,6 +57,7 @@ class Reading(ImportCase):
             **{name: CSV.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")},
             "names": CSV.replace("topic,value,priority", ' TOPIC ,"Value", Priority'),
             "spaces around options": CSV.replace("bill,", " bill ,").replace(",5", ", 5 "),
+            "spaces around quoted options": CSV.replace("bill,", ' "bill" ,').replace(",5", ', "5"'),
             "spaces after separators": separated(", "),
             "empty rows": CSV.replace("\nbill", "\n\n,,\n  \nbill"),
             "title": f'Jobs, by "topic\nTopic\n\n{separated(";")}',

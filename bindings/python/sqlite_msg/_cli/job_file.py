@@ -148,7 +148,14 @@ def _csv_rows(head: list[str], rest: TextIO, above: int, separator: str, name_of
             if cell.strip() and not (index < len(headings) and headings[index].strip()):
                 advice = f"Name the column, or put quotes around text that contains {separator!r}."
                 raise BadRow(line, index + 1, f"The header has no name for {cell[:60]!r}. {advice}")
-        yield line, {name: cell for name, cell in zip(names, cells, strict=False) if name}
+        named = zip(names, cells, strict=False)
+        yield line, {name: cell if name == "value" else _unquoted(cell) for name, cell in named if name}
+
+
+def _unquoted(cell: str) -> str:
+    """Remove the quotes that the CSV reader has kept because a space stands before them."""
+    found = re.fullmatch(r'\s+"([^"]*(?:""[^"]*)*)"\s*', cell)
+    return found[1].replace('""', '"') if found else cell
 
 
 def _has_letters(cells: list[str]) -> bool:
