@@ -1,6 +1,7 @@
 """The Python worker's batches, and the claim that shares the commit of an acknowledgement."""
 
 import asyncio
+import json
 import subprocess
 import sys
 import time
@@ -249,6 +250,17 @@ class Local(OnBothStores, Queue):
             codes = [subprocess.run(command, cwd=self.folder, check=False).returncode for _ in range(limit + 1)]
             self.assertEqual((codes, self.left()), ([9] * limit + [0], [(50, "dead", limit)]))
             column(self.other, "SELECT msg_purge(?)", self.topic)
+
+    def test_finished_jobs_whose_leases_have_lapsed_are_not_claimed_again(self):
+        def handler(job):
+            seen.append(job.value)
+            if len(seen) == 3:
+                column(self.other, "SELECT msg_extend(?, 1, ?)", json.dumps(ids), job.token)
+                time.sleep(0.01)
+
+        self.share()
+        seen, ids = [], self.enqueue(0, 1, 2)
+        self.assertEqual((self.worker(handler, batch=3, lease_ms="1h").run(), seen), (3, [0, 1, 2]))
 
     def test_a_statement_left_running_fails_only_its_own_job(self):
         def handler(job):

@@ -153,7 +153,8 @@ class Processor:
                     marker.set()
                     acknowledged = True
                 else:
-                    self._claimer.commit(db, goes_on=not self.stopped)
+                    # After a deferred job, a claim could take the other finished jobs of its batch again.
+                    self._claimer.commit(db, goes_on=with_handler and not self.stopped)
             commit(db)
         except BaseException as error:
             if is_ours and self.is_original_process():
