@@ -47,6 +47,25 @@ class Claims(OwnServer):
             until(lambda c=claim: sweeper.claim("other") or c.seconds)  # An empty claim sweeps.
             self.assertEqual(claim.result()["attempts"], attempt)
 
+    def test_a_slow_sweep_does_not_return_the_next_claim_of_its_job(self):
+        updates = []
+
+        def hold_the_first_sweep():
+            updates.append(mine := object())
+            if updates.index(mine) == 1:  # The update before it is the first claim.
+                until(lambda: self.find()[0]["sq"]["attempts"] > 1)
+
+        with intercepted(self, "update", "msg", hold_the_first_sweep):
+            n, sweeper = self.db("n"), self.db("sweeper")
+        n.enqueue("work", 1)
+        n.claim("work", 1)
+        self.fail_point("alwaysOn", failCommands=["aggregate"], blockConnection=True,
+                        blockTimeMS=HELD_MS, namespace=self.database + ".msg_lck")
+        sweep = Background(until, lambda: len(updates) > 1 or sweeper.claim("other"))
+        until(lambda: len(updates) > 1)
+        self.assertEqual(n.claim("work", 1)["attempts"], 2)
+        sweep.result()
+
 
 class Gone(OwnServer):
     """Lanes and topics come and go: what is dropped under a step of a claim has nothing."""

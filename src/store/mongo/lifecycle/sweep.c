@@ -151,6 +151,8 @@ static int bring_back(msg_mongo_session *s, msg_mongo_use *u, const struct due *
   msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
   BCON_APPEND(&filter, "sq.state", "{", "$in", "[", BCON_UTF8("claimed"), BCON_UTF8("delayed"),
               BCON_UTF8("done"), "]", "}", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
+  /* A lease that has begun since the look may belong to a claim that is still running. */
+  BCON_APPEND(&filter, "sq.until", "{", "$lte", BCON_DATE_TIME(d->now_ms), "}");
   msg_mongo_append_there(&filter);
   append_past(&filter, "$sq.until", 0);
   msg_mongo_ending ending = {"sweep", &filter, change, mark, &LOST, .error = MSG_RUN_LEASE_ENDED};
