@@ -3,7 +3,7 @@
 set(MSG_MONGODB_FILE ${PROJECT_BINARY_DIR}/mongodb.json) # says where the run's server is
 
 # The labels that a test file gives itself in a comment such as "test-labels: slow". They are
-# explained in docs/development.md.
+# explained in docs/internals/development.md.
 function(msg_file_labels out source)
   file(STRINGS ${source} line REGEX "^(#|/\\*) test-labels:" LIMIT_COUNT 1)
   string(REGEX MATCHALL "[a-z-]+" labels "${line}")

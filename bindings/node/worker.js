@@ -1,5 +1,5 @@
 // The worker loop: claim jobs, run their handlers, and acknowledge in the handlers' transaction.
-// docs/workers.md lists the states and endings that all workers share.
+// docs/guides/workers.md lists the states and endings that all workers share.
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { isAsyncFunction, isGeneratorFunction } = require("node:util/types");

@@ -7,7 +7,8 @@
 
 #include "store/store.h"
 
-/* docs/storage.md describes the records. Neither a node nor a pattern can contain a newline. */
+/* docs/internals/storage.md describes the records.
+ * Neither a node nor a pattern can contain a newline. */
 #define MSG_MATCH_KIND "match"
 
 typedef struct msg_match {

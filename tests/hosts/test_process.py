@@ -197,7 +197,7 @@ class Replaced(support.Case):
         self.assertEqual(a.claim("work")["value"], 1)
 
     def test_a_copy_without_messages(self):
-        """The recipe of docs/limits.md leaves nothing but the tables."""
+        """The recipe of docs/production/backup.md leaves nothing but the tables."""
         a, b = self.db("a"), self.db("b")
         a.rows("CREATE TABLE app AS SELECT 1 AS x")
         for value in range(3):
@@ -208,7 +208,7 @@ class Replaced(support.Case):
             a.send("news", 1)
         a.send("news", 1, recipient="b")
         b.rows("SELECT * FROM msg_await('news', 0, 150)")
-        with open(os.path.join(SOURCE, "docs", "limits.md"), encoding="utf-8") as file:
+        with open(os.path.join(SOURCE, "docs", "production", "backup.md"), encoding="utf-8") as file:
             into, recipe = re.search(r"\"(VACUUM INTO 'copy.db')\"\n\$ sqlite3 copy.db\n(.*?)^```", file.read(),
                                      re.MULTILINE | re.DOTALL).groups()
         recipe = re.sub("^sqlite> ", "", recipe, flags=re.MULTILINE)

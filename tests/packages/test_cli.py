@@ -84,7 +84,7 @@ class Local(CommandCase):
         return json.loads(self.call(*arguments, "--json", command=WITHOUT_EXTRA))
 
     def test_the_examples_of_the_manual(self):
-        page = (SOURCE / "docs/cli.md").read_text("utf-8")
+        page = (SOURCE / "docs/production/cli.md").read_text("utf-8")
         lines = "".join(re.findall(r"```console\n(.*?)```", page, re.DOTALL)).splitlines()
         script = [f'sqlite-msg() {{ {" ".join(COMMAND)} "$@"; }}', *(line[2:] for line in lines if line[0] == "$")]
         printed = self.run_program("bash", "-ec", "\n".join(script), **self.environment)

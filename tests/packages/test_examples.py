@@ -73,7 +73,7 @@ class Local(Case):
     def test_the_blocks_of_the_manual_that_need_a_package(self):
         block = re.compile(r"<!-- not run here: tests/packages.*?-->\n```(\w+)\n(.*?)```", re.DOTALL)
         programs = {"python": [sys.executable, "-c"], "js": ["node", "--input-type=module", "-e"]}
-        pages = [SOURCE / "README.md", *SOURCE.glob("docs/*.md")]
+        pages = [SOURCE / "README.md", *SOURCE.glob("docs/**/*.md")]
         blocks = [found for page in pages for found in block.findall(page.read_text("utf-8"))]
         self.assertEqual({language for language, _ in blocks}, set(programs))
         for language, code in blocks:

@@ -1,6 +1,6 @@
 """Runs worker_scenarios.json against every kind of worker on both stores.
 
-The table checks "States and endings" in docs/workers.md. Each scenario also runs with `batch`, and has:
+The table checks "States and endings" in docs/guides/workers.md. Each scenario also runs with `batch`, and has:
 
 jobs        For each job's value, the steps of its handler. scenario_worker.py shows what they do.
 options     The worker's options.

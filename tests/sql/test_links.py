@@ -1,5 +1,5 @@
 """What the pages point at exists: pages, headings, and the tests that their tables name; and every page
-of docs/ is linked from README.md. Names of pages in comments and texts elsewhere count too."""
+of docs/ is linked from README.md or its index. Names of pages in comments and texts elsewhere count too."""
 import glob
 import os
 import re
@@ -79,7 +79,8 @@ class Links(unittest.TestCase):
         self.assertEqual([why for why in found if why], [])
 
     def test_every_page_is_linked_from_the_first(self):
-        linked = {link.partition("#")[0] for link in LINK.findall(self.texts["README.md"])}
+        linked = {os.path.normpath(os.path.join(os.path.dirname(page), link.partition("#")[0]))
+                  for page in ("README.md", "docs/README.md") for link in LINK.findall(self.texts[page])}
         files = [os.path.relpath(path, SOURCE) for path in glob.glob(os.path.join(SOURCE, "docs", "**"), recursive=True)
                  if os.path.isfile(path)]
         pictures = {os.path.normpath(os.path.join(os.path.dirname(page), link)) for page, text in self.texts.items()

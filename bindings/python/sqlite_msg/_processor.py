@@ -1,4 +1,4 @@
-"""Taking one job from its claim to an ending that docs/workers.md describes.
+"""Taking one job from its claim to an ending that docs/guides/workers.md describes.
 
 The steps are written once, as coroutines. Under Worker.run() they never suspend, because pause()
 blocks instead, so they need no event loop.

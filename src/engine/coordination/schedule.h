@@ -1,4 +1,5 @@
-/* schedule.h - one schedule, and its stored form. docs/storage.md describes the format. */
+/* schedule.h - one schedule, and its stored form.
+ * docs/internals/storage.md describes the format. */
 #ifndef MSG_ENGINE_COORDINATION_SCHEDULE_H
 #define MSG_ENGINE_COORDINATION_SCHEDULE_H
 

@@ -1,4 +1,5 @@
-/* record.h - one deferred write, and its stored form. docs/storage.md describes the format. */
+/* record.h - one deferred write, and its stored form.
+ * docs/internals/storage.md describes the format. */
 #ifndef MSG_ENGINE_OUTBOX_RECORD_H
 #define MSG_ENGINE_OUTBOX_RECORD_H
 

@@ -1,4 +1,4 @@
-"""What is otherwise on MongoDB than on the local store (README.md, docs/mongodb.md), where no other test shows it."""
+"""What is otherwise on MongoDB than on the local store (README.md, docs/mongodb/differences.md), where no other test shows it."""
 import json
 
 from harness import HOUR_MS, Case, clock, main, now_ms, until

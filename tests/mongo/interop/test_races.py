@@ -130,7 +130,7 @@ class Races(Case):
         self.race(java=3, ours=2, batch=3, pause_s=0.005, order="multi")
 
     @unittest.skipIf(LAYOUT == "multi", "a Multi node marks when it has run, and a null that "
-                     "another has marked meanwhile not at all: may be done twice (docs/mongodb.md)")
+                     "another has marked meanwhile not at all: may be done twice (docs/mongodb/java.md)")
     def test_old_documents_without_processed_by(self):
         """Java marks a null by another update."""
         self.race(java=2, ours=2, batch=3, pause_s=0.005, processed_by=None)

@@ -1,4 +1,5 @@
-/* run_document.h - converts a run to its document and back. docs/storage.md lists the fields. */
+/* run_document.h - converts a run to its document and back.
+ * docs/internals/storage.md lists the fields. */
 #ifndef MSG_MONGO_FORMAT_RUN_DOCUMENT_H
 #define MSG_MONGO_FORMAT_RUN_DOCUMENT_H
 
