@@ -13,11 +13,14 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build run run-mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint
+.PHONY: build windows run run-mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
 	@cmake --build "$(BUILD)" --target msg
+
+windows: deps-windows # cross-build BUILD-windows/msg.dll, with the local store only
+	@packaging/cross.sh windows-x86_64 "$(BUILD)-windows" $(CMAKE_FLAGS)
 
 run: deps-run # build, then the demonstration
 	@$(MAKE) --no-print-directory build
@@ -81,5 +84,5 @@ clean: # remove BUILD
 help: # this list
 	@sed -nE 's/^([a-z-]+):[^#]*# (.*)/make \1	\2/p' Makefile | expand -t 20
 
-deps-run deps-demo deps-test deps-bench deps-test-all deps-lint:
+deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows:
 	@tests/ci/install-deps.sh $(@:deps-%=%)

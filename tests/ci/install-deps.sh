@@ -22,6 +22,7 @@ mongoc_found() { pkg-config --exists mongoc2 || pkg-config --exists 'libmongoc-1
 mongod_found() {
   [[ -n ${MSG_TEST_MONGODB_URI:-} ]] || command -v mongod || /usr/bin/python3 -c 'import ensurepip'
 }
+archives_known() { [[ -n $(apt-get indextargets 'Origin: Debian') ]]; } # If not, an update follows.
 formats() { [[ $(clang-format-14 --version) == *"version 14."* ]]; }
 
 check_run() {
@@ -96,6 +97,23 @@ check_lint() {
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
   need npm command -v npm
 }
+check_sources() { # This is what it takes to build from Debian's source packages.
+  need dpkg-dev command -v dpkg-source
+  need tcl command -v tclsh
+  need debian-archive-keyring archives_known
+}
+check_windows() {
+  CMAKE_FLAGS=-DMSG_MONGODB=OFF check_run
+  check_sources
+  need gcc-mingw-w64-x86-64-win32 compiles x86_64-w64-mingw32-gcc-win32
+}
+check_wine() {
+  check_windows
+  need libcmocka-dev pkg-config --exists cmocka
+  need python3 test -x /usr/bin/python3
+  need tzdata test -e /usr/share/zoneinfo/Europe/Berlin
+  need "wine wine64" test -x /usr/bin/wine -a -x /usr/lib/wine/wine64
+}
 check_sid() {
   need debootstrap test -e /usr/sbin/debootstrap
   need util-linux command -v unshare
@@ -106,13 +124,12 @@ check_ci() {
   need clang-14 compiles clang-14
   need libclang-rt-14-dev links clang-14 -fsanitize=address
   need clang-format-14 formats
-  need dpkg-dev command -v dpkg-source
-  need tcl command -v tclsh
+  check_windows
 }
 
 case $goal in
-run | demo | browser | test | test-all | bench | lint | dist | bindings | packages | sid | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|packages|sid|ci" >&2 && exit 2 ;;
+run | demo | browser | test | test-all | bench | lint | dist | bindings | packages | windows | wine | sid | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|packages|windows|wine|sid|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 
