@@ -18,16 +18,20 @@ set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 
 find_package(Threads REQUIRED)
 find_package(PkgConfig REQUIRED)
+if(APPLE AND NOT CMAKE_CROSSCOMPILING)
+  # Apple's SQLite is built without extensions, and Homebrew keeps its own off the search path.
+  list(APPEND CMAKE_PREFIX_PATH /opt/homebrew/opt/sqlite /usr/local/opt/sqlite)
+endif()
 pkg_check_modules(SQLITE3 REQUIRED IMPORTED_TARGET sqlite3)
 pkg_check_modules(PCRE2 IMPORTED_TARGET libpcre2-8>=10.40) # It added properties such as Alphabetic.
 if(NOT PCRE2_FOUND)
   message(FATAL_ERROR "Regular expressions need PCRE2 10.40 or newer, which was not found. "
-    "Install libpcre2-dev (Debian, Ubuntu) or pcre2-devel (Fedora).")
+    "Install libpcre2-dev (Debian, Ubuntu), pcre2-devel (Fedora) or pcre2 (Homebrew).")
 endif()
 include(MsgMongodb)
 
 # What knows nothing of SQLite is compiled once, for both libraries below.
-set(msg_common_rooms src/base src/model src/store src/engine/*)
+set(msg_common_rooms src/base src/base/platform src/model src/store src/engine/*)
 if(MSG_HAVE_MONGODB)
   list(APPEND msg_common_rooms src/store/mongo src/store/mongo/*)
 endif()
