@@ -5,10 +5,10 @@
 SQLITE_EXTENSION_INIT1
 #endif
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/platform/library.h"
 #include "base/str.h"
 #include "base/thread.h"
 #include "engine/node/cursors.h"
@@ -30,20 +30,6 @@ SQLITE_EXTENSION_INIT1
 #endif
 
 #define OLDEST_SQLITE 3038000 /* RETURNING, txn_state, built-in JSON */
-
-/* The library must never be unloaded, which the linker flag -z nodelete ensures. Only where that
- * flag is missing is SQLite asked, because sqlite3_auto_extension treats that as an error. */
-#if defined(__APPLE__) && !defined(SQLITE_CORE)
-#define LOADED SQLITE_OK_LOAD_PERMANENTLY
-#else
-#define LOADED SQLITE_OK
-#endif
-
-#ifdef _WIN32
-#define EXPORT __declspec(dllexport)
-#else
-#define EXPORT __attribute__((visibility("default")))
-#endif
 
 /* --- the local store ----------------------------------------------------------------------- */
 
@@ -302,12 +288,13 @@ static int setup_once;
 
 static void setup(void) {
   static const msg_mem_hooks HOOKS = {host_alloc, host_resize, host_release};
+  msg_library_pin();
   msg_mem_set(&HOOKS);
   msg_pattern_set_glob(glob);
   msg_pattern_set_warn(msg_log_warning);
   msg_connection_set_adapters(ADAPTERS, sizeof ADAPTERS / sizeof ADAPTERS[0]);
   /* The first handler runs last, and so after the dispatch buffer has stored its claimed jobs. */
-  (void)atexit(keep_leases_at_exit);
+  (void)msg_at_exit(keep_leases_at_exit);
 }
 
 /* --- a connection -------------------------------------------------------------------------- */
@@ -350,7 +337,7 @@ static int connect_host(sqlite3 *db, char **error) {
   msg_connection *c;
   msg_err err = MSG_ERR_INIT;
   if (msg_connection_find(db))
-    return LOADED;
+    return SQLITE_OK;
   if (msg_engine_start(&err) != MSG_OK || msg_connection_new(db, &c, &err) != MSG_OK)
     return err.rc == MSG_NOMEM ? SQLITE_NOMEM : refuse(error, err.text);
   int rc = register_all(c);
@@ -361,7 +348,7 @@ static int connect_host(sqlite3 *db, char **error) {
     sqlite3_exec(db, "", NULL, NULL, NULL);
   }
   msg_connection_unref(c);
-  return rc == SQLITE_OK ? LOADED : rc;
+  return rc;
 }
 
 #ifndef SQLITE_CORE
@@ -376,7 +363,7 @@ static bool adopt_api(const sqlite3_api_routines *api) {
 }
 #endif
 
-EXPORT int sqlite3_msg_init(sqlite3 *db, char **error, const sqlite3_api_routines *api);
+MSG_EXPORT int sqlite3_msg_init(sqlite3 *db, char **error, const sqlite3_api_routines *api);
 
 /** Register everything on `db`. Writes no database file. */
 int sqlite3_msg_init(sqlite3 *db, char **error, const sqlite3_api_routines *api) {

@@ -1,7 +1,8 @@
 #include "ext/monitor/html.h"
 
 #include <string.h>
-#include <time.h>
+
+#include "base/calendar.h"
 
 #include "ext/host/sqlite.h"
 
@@ -52,9 +53,8 @@ void msg_html_duration(msg_str *out, double ms) {
 }
 
 void msg_html_time(msg_str *out, int64_t at_ms, bool date) {
-  time_t seconds = (time_t)(at_ms / 1000);
-  struct tm utc;
-  char text[40];
-  if (gmtime_r(&seconds, &utc) && strftime(text, sizeof text, date ? "%F %T" : "%T", &utc))
-    msg_str_append(out, text);
+  struct tm utc = msg_calendar_utc(at_ms / 1000);
+  if (date)
+    msg_str_appendf(out, "%d-%02d-%02d ", utc.tm_year + 1900, utc.tm_mon + 1, utc.tm_mday);
+  msg_str_appendf(out, "%02d:%02d:%02d", utc.tm_hour, utc.tm_min, utc.tm_sec);
 }

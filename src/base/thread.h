@@ -1,4 +1,4 @@
-/* thread.h - mutex, condition, thread: the only place that knows pthread. */
+/* thread.h - mutex, condition, thread. */
 #ifndef MSG_BASE_THREAD_H
 #define MSG_BASE_THREAD_H
 
@@ -50,7 +50,7 @@ void msg_thread_detach(msg_thread *t);
 void msg_once(int *flag, void (*f)(void));
 /** The same, but f runs again in a forked child: for identities and seeds. */
 void msg_once_per_fork(int *flag, void (*f)(void));
-/** Call atexit(f) once per `flag`, which is a zeroed static. This takes the global lock. */
+/** Call msg_at_exit(f) once per `flag`, which is a zeroed static. This takes the global lock. */
 void msg_atexit_once(bool *flag, void (*f)(void));
 /** A number that a child made by fork() does not share with its parent. The first call installs the
  *  atfork handlers. Thread: any; cheap. */

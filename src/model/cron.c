@@ -1,8 +1,8 @@
 #include "model/cron.h"
 
 #include <string.h>
-#include <time.h>
 
+#include "base/calendar.h"
 #include "base/clock.h"
 #include "base/str.h"
 #include "model/coerce.h"
@@ -56,10 +56,7 @@ static int64_t floor_div(int64_t a, int64_t b) {
 }
 
 static struct tm date_of(int64_t day) {
-  time_t noon = (time_t)(day * DAY_MINUTES + DAY_MINUTES / 2) * 60;
-  struct tm date = {0};
-  gmtime_r(&noon, &date);
-  return date;
+  return msg_calendar_utc(day * DAY_MINUTES * 60);
 }
 
 static bool allows_day(const msg_cron *cron, int64_t day) {

@@ -16,13 +16,15 @@ complain() { # RULE FILE TEXT
 
 # The table of include rules. A row names a folder, then the other folders that its files may
 # include. The names are shell patterns, and the first row that matches a file or its folder counts.
-S="src/base src/model src/store" L=src/store/local M=src/store/mongo
+P=src/base/platform
+S="src/base $P src/model src/store" L=src/store/local M=src/store/mongo
 CORE="$M/format $M/client $M/catalog $M/lifecycle"
 E=src/engine
 WRITE="$S $E/node $E/outbox $E/flow $E/dispatch $E/write"
 EXT="$S $E/* ext/host"
 mapfile -t RULES <<TABLE
-src/base
+$P              src/base
+src/base        $P
 src/model       src/base
 src/store       src/base src/model
 $L/db           $S
@@ -66,6 +68,10 @@ ext/msg_ext.c   $EXT ext ext/* $L $L/db $L/outbox $M
 ext             $EXT ext/*
 TABLE
 
+# Only the platform layer may include other headers of the system.
+PORTABLE_HEADERS='assert|ctype|errno|float|inttypes|limits|math|pcre2|string|time'
+PORTABLE_HEADERS+='|std(align|arg|atomic|bool|def|int|io|lib)'
+
 # Sets `allowed` to the folders that FILE may include. Fails if the table has no row for FILE.
 find_rule() { # FILE
   local row
@@ -91,11 +97,14 @@ check_include() { # FILE ROOM QUOTE HEADER
     return
     ;;
   pthread.h | threads.h | semaphore.h)
-    [[ $file == src/base/thread.c ]] || complain thread "$file" "$header"
+    [[ $file == $P/thread_posix.c ]] || complain thread "$file" "$header"
     return
     ;;
   esac
-  [[ $quote == '"' ]] || return 0
+  if [[ $quote != '"' ]]; then
+    [[ $room == "$P" || $header =~ ^($PORTABLE_HEADERS)\.h$ ]] || complain platform "$file" "$header"
+    return
+  fi
   target=src/$header
   [[ $header == ext/* ]] && target=$header
   if [[ ! -f $target || $target == *..* ]]; then
@@ -129,8 +138,15 @@ forbidden_words() { # FILE...
     $rules{memory} = q{(?:malloc|free|calloc|realloc|reallocarray|strdup|strndup|v?asprintf)\s*\(}
       if $ARGV ne "src/base/mem.c";
     $rules{locale} = q{(?:strn?casecmp|strcasestr|tolower|toupper)\s*\(};
-    $rules{thread} = q{pthread_\w+} if $ARGV ne "src/base/thread.c";
+    $rules{thread} = q{pthread_\w+} if $ARGV ne "src/base/platform/thread_posix.c";
     $rules{sqlite} = q{sqlite3_\w+} if $ARGV !~ m{^(ext|src/store/local)/};
+    # These are the macros that name a system, and the functions of the portable headers that some
+    # system lacks or implements differently.
+    $rules{platform} = q{_+(?i:win(?:32|64)|apple|mach|linux|gnu_linux|unix|elf|glibc|mingw\d*|cygwin|msc_ver|\w*bsd)_*\b|}
+      . q{(?:atexit|(?:secure_)?getenv|(?:put|set|unset)env|fopen|realpath|mkstemp|s?random|rand_r|strto(?:d|f|ld)|atof}
+      . q{|clock_gettime|nanosleep|(?:gm|local)time(?:_r)?|timegm|mktime|strftime|strerror_r}
+      . q{|memmem|memrchr|strchrnul|strsep|stpn?cpy|qsort_r|getline|open_memstream)\s*\(}
+      if $ARGV !~ m{^src/base/platform/};
     s{/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\])*"|\x27(?:\\.|[^\x27\\])*\x27}{ }gs;
     for my $rule (sort keys %rules) {
       my %seen;

@@ -6,7 +6,7 @@ unset MSG_BUILD
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 cd "$tree"
-mkdir -p src/{base,model,store/local,store/mongo,engine,stray} ext tests/{unit,odd}
+mkdir -p src/{base/platform,model,store/local,store/mongo,engine,stray} ext tests/{unit,odd}
 mkdir -p src/store/mongo/{client,producer,consumer,stray} src/engine/{node,write} ext/{host,vtab}
 
 expected=()
@@ -36,7 +36,8 @@ static const char text[] = "free(x); stderr \" printf(";
 static void msg_planted_static(void) { msg_planted_one(0); }
 int planted_ok(struct ops *o, char c) { o->free(0); msg_free(o); return c == '"' ? snprintf(0, 0, text) : 0; }
 C
-printf '#include <pthread.h>\n' >src/base/thread.c
+printf '#include <pthread.h>\n' >src/base/platform/thread_posix.c
+printf '#ifdef _WIN32\n#include <windows.h>\n#endif\nint f(void) { return atexit(0); }\n' >src/base/platform/planted_ok.c
 printf 'void *planted(void) { return malloc(1); }\n' >src/base/mem.c
 printf '#include "store/local/planted.h"\n#include "store/mongo/planted.h"\n' >ext/msg_ext.c
 
@@ -66,6 +67,12 @@ plant mongo src/engine/node/planted_mongoc.c '#include <mongoc/mongoc.h>'
 plant mongo src/store/local/planted_bson.c '#include <bson.h>'
 plant thread ext/planted_pthread.c '#include <pthread.h>'
 plant thread src/base/planted_mutex.c 'void f(void *m) { pthread_mutex_lock(m); }'
+plant platform src/base/planted_unistd.c '#include <unistd.h>'
+plant platform ext/planted_windows.c '#include <windows.h>'
+plant platform src/store/local/planted_ifdef.c '#ifdef _WIN32' '#endif'
+plant platform src/engine/node/planted_if.c '#if defined(__APPLE__)' '#endif'
+plant platform src/model/planted_gmtime.c 'void f(void) { gmtime_r(0, 0); }'
+plant platform ext/planted_atexit.c 'void f(void) { atexit(f); }'
 plant memory src/base/planted_malloc.c 'void *f(void) { return malloc (1); }'
 plant memory ext/planted_free.c 'void f(void *p) { free(p); }'
 plant memory src/store/local/planted_strdup.c 'char *f(void) { return strdup("x"); }'

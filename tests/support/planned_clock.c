@@ -1,4 +1,4 @@
-/* planned_clock.c - see planned_clock.h. This file contains base/clock.c and base/gate.c with three
+/* planned_clock.c - see planned_clock.h. This file contains clock.c and gate.c with three
  * functions renamed, so the linker takes its versions instead of those in msg_core. */
 #include "support/planned_clock.h"
 
@@ -13,8 +13,8 @@ static void real_gate_sleep(msg_gate *g, uint32_t seen, int64_t deadline_ms);
 #define msg_clock_mono_ms  real_mono_ms
 #define msg_clock_sleep_ms real_sleep_ms
 #define msg_gate_sleep     real_gate_sleep
-#include "base/clock.c" /* NOLINT(bugprone-suspicious-include) */
-#include "base/gate.c"  /* NOLINT(bugprone-suspicious-include) */
+#include "base/platform/clock.c" /* NOLINT(bugprone-suspicious-include) */
+#include "base/platform/gate.c"  /* NOLINT(bugprone-suspicious-include) */
 #undef msg_clock_mono_ms
 #undef msg_clock_sleep_ms
 #undef msg_gate_sleep

@@ -1,34 +1,25 @@
 #include "engine/coordination/zone_file.h"
 
-#include <errno.h>
-#include <fcntl.h>
-#include <limits.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/stat.h>
-#include <unistd.h>
 
+#include "base/file.h"
 #include "base/mem.h"
 #include "base/process.h"
 #include "base/str.h"
 
 enum { FILE_MAX_BYTES = 65536 }; /* The largest real zone has about 4 KiB. */
+enum { PATH_MAX_BYTES = 4096 };
 
 /* Errors: MSG_NOTFOUND, MSG_IO, and those of msg_zone_parse. */
 static int read_zone(const char *path, msg_zone **out) {
-  struct stat status;
-  if (stat(path, &status) != 0)
-    return errno == ENOENT || errno == ENOTDIR ? MSG_NOTFOUND : MSG_IO;
-  if (!S_ISREG(status.st_mode))
-    return MSG_NOTFOUND;
   uint8_t *bytes = msg_alloc(FILE_MAX_BYTES);
   if (!bytes)
     return MSG_NOMEM;
-  int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
-  ssize_t size = fd < 0 ? -1 : read(fd, bytes, FILE_MAX_BYTES);
-  if (fd >= 0)
-    close(fd);
-  int rc = size < 0 ? MSG_IO : msg_zone_parse(bytes, (size_t)size, out);
+  size_t size = FILE_MAX_BYTES;
+  int rc = msg_file_read(path, bytes, &size);
+  if (rc == MSG_OK)
+    rc = msg_zone_parse(bytes, size, out);
   msg_free(bytes);
   return rc;
 }
@@ -39,8 +30,15 @@ int msg_zone_file_load(const msg_cron *cron, msg_zone **out, msg_err *err) {
     return MSG_OK;
   const char *folder = msg_process_env("TZDIR");
   if (!folder || !*folder)
-    folder = "/usr/share/zoneinfo";
-  char path[PATH_MAX];
+    folder = msg_file_zone_folder();
+  if (!folder)
+    return msg_err_set(
+        err, MSG_INVALID,
+        "cannot read the time zone '%s', because this system has no zone files: set "
+        "the environment variable TZDIR to a folder with IANA's zone files, or, with "
+        "the Python package, run pip install tzdata",
+        cron->zone);
+  char path[PATH_MAX_BYTES];
   bool fits = snprintf(path, sizeof path, "%s/%s", folder, cron->zone) < (int)sizeof path;
   int rc = fits ? read_zone(path, out) : MSG_NOTFOUND;
   if (rc == MSG_OK || rc == MSG_NOMEM)

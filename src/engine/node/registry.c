@@ -5,6 +5,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "base/platform/library.h"
 #include "base/thread.h"
 #include "engine/node/node_int.h"
 
@@ -250,7 +251,7 @@ static void at_exit(void) {
 
 static void start(void) {
   msg_fork_generation(); /* installs the handlers of fork */
-  start_rc = atexit(at_exit) == 0 ? MSG_OK : MSG_NOMEM;
+  start_rc = msg_at_exit(at_exit) ? MSG_OK : MSG_NOMEM;
 }
 
 int msg_engine_start(msg_err *err) {
@@ -259,5 +260,5 @@ int msg_engine_start(msg_err *err) {
 }
 
 int msg_engine_stop_first(msg_err *err) {
-  return atexit(at_exit) == 0 ? MSG_OK : msg_err_nomem(err);
+  return msg_at_exit(at_exit) ? MSG_OK : msg_err_nomem(err);
 }

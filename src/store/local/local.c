@@ -1,6 +1,5 @@
 /* local.c - the store: which file it is, its own connections, the ops table. */
 #include <string.h>
-#include <sys/stat.h>
 
 #include "base/mem.h"
 #include "base/str.h"
@@ -35,10 +34,9 @@ static int file_name(msg_host *host, const char **out, msg_err *err) {
   return MSG_OK;
 }
 
-/* stat() alone: opening and closing the file would drop SQLite's POSIX locks. False: nothing by
- * that name (a VFS with names of its own). */
-static bool identity_of(const char *name, struct stat *out) {
-  return name && name[0] && stat(name, out) == 0;
+/* False: nothing by that name (a VFS with names of its own). */
+static bool identity_of(const char *name, msg_file_id *out) {
+  return name[0] && msg_file_identify(name, out);
 }
 
 static int is_attached(msg_host *host, bool *moved, msg_err *err) {
@@ -61,10 +59,8 @@ static int has_moved(msg_host *host, msg_err *err) {
 
 /* Does the store's own file lie there, by that name, and is it locked in the same way? */
 static bool is_own_file(const msg_local_store *s, msg_host *host, const char *name) {
-  struct stat st;
   if (s->path[0])
-    return identity_of(name, &st) && (uint64_t)st.st_dev == s->device &&
-           (uint64_t)st.st_ino == s->inode &&
+    return name && msg_file_is(name, &s->id) &&
            strcmp(msg_local_vfs(host->db, host->schema), s->vfs) == 0 &&
            !msg_local_lasting_refusal(host->db, host->schema) == !s->refusal;
   sqlite3_file *file = NULL;
@@ -106,10 +102,10 @@ int msg_local_identify(msg_host *host, char *out, msg_err *err) {
     rc = has_moved(host, err);
   if (rc != MSG_OK)
     return rc;
-  struct stat st;
-  if (identity_of(name, &st)) {
-    sqlite3_snprintf(96, out, "local:%llu:%llu:%d:%s", (unsigned long long)st.st_dev,
-                     (unsigned long long)st.st_ino,
+  msg_file_id id;
+  if (identity_of(name, &id)) {
+    sqlite3_snprintf(96, out, "local:%llu:%llu:%d:%s", (unsigned long long)id.device,
+                     (unsigned long long)id.inode,
                      msg_local_lasting_refusal(host->db, host->schema) != NULL,
                      msg_local_vfs(host->db, host->schema));
     return MSG_OK;
@@ -134,18 +130,15 @@ static void store_free(msg_store *store) {
 
 int msg_local_open(msg_host *host, msg_store **out, msg_err *err) {
   const char *name = NULL;
-  struct stat st;
   int rc = file_name(host, &name, err);
   if (rc != MSG_OK)
     return rc;
   msg_local_store *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  bool on_disk = identity_of(name, &st);
+  bool on_disk = identity_of(name, &s->id);
   s->base.ops = &OPS;
   s->path = msg_strdup(on_disk ? name : "");
-  s->device = on_disk ? (uint64_t)st.st_dev : 0;
-  s->inode = on_disk ? (uint64_t)st.st_ino : 0;
   sqlite3_file_control(host->db, host->schema, SQLITE_FCNTL_FILE_POINTER, &s->file);
   s->vfs = msg_strdup(msg_local_vfs(host->db, host->schema));
   s->refusal =

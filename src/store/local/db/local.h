@@ -5,6 +5,7 @@
 
 #include <stdatomic.h>
 
+#include "base/file.h"
 #include "store/local/db/session.h"
 #include "store/local/db/undone.h"
 
@@ -13,11 +14,11 @@
 struct msg_local_store {
   msg_store base;
   /* immutable after open */
-  char *path;             /* file name, "" without a file */
-  char *vfs;              /* VFS name for our own connections */
-  const char *refusal;    /* why there can be no connection of our own; NULL if there can */
-  uint64_t device, inode; /* of path */
-  sqlite3_file *file;     /* SQLite's handle; identity without a path, not to be used */
+  char *path;          /* file name, "" without a file */
+  char *vfs;           /* VFS name for our own connections */
+  const char *refusal; /* why there can be no connection of our own; NULL if there can */
+  msg_file_id id;      /* of path */
+  sqlite3_file *file;  /* SQLite's handle; identity without a path, not to be used */
   /* shared */
   msg_local_undone *undone;
   /* These belong to lifecycle/holder.c. */

@@ -1,16 +1,12 @@
 #include "store/local/db/signal.h"
 
-#include <fcntl.h>
-#include <sys/stat.h>
-
+#include "base/notify.h"
 #include "store/local/db/local.h"
 
-/* The signal sets the file's times to now. That needs no descriptor, whose closing would drop
- * SQLite's locks, and only the permission to write. If it fails, the slow poll finds the commit. */
 void msg_local_committed(msg_session *session) {
   msg_local_session *s = (msg_local_session *)session;
   if (s->signal_due && s->store->path[0])
-    (void)utimensat(AT_FDCWD, s->store->path, NULL, 0);
+    msg_notify_signal(s->store->path, &s->store->id);
   s->signal_due = false;
 }
 

@@ -1,7 +1,7 @@
 /* signal.h - tells the waiters of all processes that a commit may concern them.
  *
  * A write that may end somebody's wait sets `signal_due` in its session. The signal is given once
- * that write is visible to other connections, and watch/notify.h receives it. */
+ * that write is visible to other connections, and base/notify.h carries it. */
 #ifndef MSG_LOCAL_SIGNAL_H
 #define MSG_LOCAL_SIGNAL_H
 

@@ -1,7 +1,6 @@
 #include "store/local/lifecycle/holder.h"
 
 #include <limits.h>
-#include <sys/stat.h>
 
 #include "base/process.h"
 #include "store/local/db/connect.h"
@@ -60,9 +59,7 @@ static void keep_leases(msg_local_session *s, int closing_sessions) {
 }
 
 static void keep_leases_by_new_connection(msg_local_store *store, int closing_sessions) {
-  struct stat file;
-  if (!store->has_claimed || stat(store->path, &file) != 0 ||
-      (uint64_t)file.st_dev != store->device || (uint64_t)file.st_ino != store->inode)
+  if (!store->has_claimed || !msg_file_is(store->path, &store->id))
     return;
   msg_settings settings = {.busy_timeout_ms = store->claim_busy_timeout_ms};
   msg_session *own = NULL;

@@ -1,8 +1,8 @@
 #include "store/local/outbox/table.h"
 
 #include <string.h>
-#include <sys/stat.h>
 
+#include "base/file.h"
 #include "base/hash.h"
 #include "base/mem.h"
 #include "base/patience.h"
@@ -82,8 +82,8 @@ static bool describe_file(void *host, int index, msg_outbox_file *out) {
 }
 
 static void identify(msg_outbox_file *file) {
-  struct stat status;
-  uint64_t inode = stat(file->path, &status) == 0 ? (uint64_t)status.st_ino : 0;
+  msg_file_id id;
+  uint64_t inode = msg_file_identify(file->path, &id) ? id.inode : 0;
   uint64_t locking = msg_hash_text(MSG_HASH_INIT, file->lockless ? "" : file->vfs);
   file->identity = msg_hash_bytes(locking, &inode, sizeof inode);
 }
@@ -224,14 +224,14 @@ static int use_own(msg_outbox_table *t, bool without_locks, msg_err *err) {
 
 /* Without its WAL file a database is complete, and opening it with locks would create that file. */
 static bool uses_wal(const msg_outbox_table *t) {
-  struct stat status;
+  msg_file_id wal;
   sqlite3_file *file = NULL;
   unsigned char version = 0;
   sqlite3_file_control(t->db, t->schema, SQLITE_FCNTL_FILE_POINTER, (void *)&file);
   return file && file->pMethods &&
          file->pMethods->xRead(file, &version, 1, WRITE_VERSION_OFFSET) == SQLITE_OK &&
          version == 2 &&
-         stat(sqlite3_filename_wal(sqlite3_db_filename(t->db, t->schema)), &status) == 0;
+         msg_file_identify(sqlite3_filename_wal(sqlite3_db_filename(t->db, t->schema)), &wal);
 }
 
 /* A statement on a missing table would write to the host's error log, at every poll. */

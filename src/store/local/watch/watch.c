@@ -5,14 +5,13 @@
  * released versions. What changes without a commit is known beforehand: the next deadline of the
  * store, and the processes that own claims. */
 #include <string.h>
-#include <sys/stat.h>
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "base/notify.h"
 #include "base/str.h"
 #include "store/local/db/local.h"
 #include "store/local/db/signal.h"
-#include "store/local/watch/notify.h"
 #include "store/local/watch/upcoming.h"
 
 /* A look that met a lock is repeated after this long. */
@@ -22,7 +21,7 @@ typedef struct local_watch {
   msg_watch base;
   /* immutable after open */
   msg_local_store *store;
-  msg_local_notify *notify;
+  msg_notify *notify;
   /* cursor thread only */
   sqlite3 *db;
   sqlite3_stmt *version_stmt;
@@ -121,12 +120,11 @@ static int confirm_signal(local_watch *w, bool *changed, msg_err *err) {
 }
 
 static int still_there(local_watch *w, msg_err *err) {
-  struct stat st;
   int moved = 0;
-  if (stat(w->store->path, &st) == 0) {
+  if (msg_file_is(w->store->path, &w->store->id)) {
     if (sqlite3_file_control(w->db, "main", SQLITE_FCNTL_HAS_MOVED, &moved) != SQLITE_OK)
       moved = 0;
-    if (!moved && (uint64_t)st.st_dev == w->store->device && (uint64_t)st.st_ino == w->store->inode)
+    if (!moved)
       return MSG_OK;
   }
   return msg_err_set(err, MSG_UNAVAILABLE,
@@ -153,7 +151,7 @@ static int look(local_watch *w, bool signalled, bool *changed, msg_err *err) {
   bool polls = now_ms >= w->poll_ms;
   *changed = signalled;
   int rc = signalled || polls ? still_there(w, err) : MSG_OK;
-  if (rc == MSG_OK && signalled && msg_local_notify_polls(w->notify))
+  if (rc == MSG_OK && signalled && msg_notify_polls(w->notify))
     rc = confirm_signal(w, changed, err);
   if (rc == MSG_OK && polls)
     rc = slow_poll(w, now_ms, changed, err);
@@ -170,7 +168,7 @@ static int watch_round(local_watch *w, int64_t deadline_ms, bool *changed, msg_e
                            msg_local_upcoming_wait_ms(&w->upcoming, now_ms));
   if (w->upcoming.stale)
     wait_ms = sooner(wait_ms, LOCKED_RETRY_MS);
-  enum msg_local_notice notice = msg_local_notify_wait(w->notify, wait_ms > 0 ? wait_ms : 0);
+  enum msg_notice notice = msg_notify_wait(w->notify, wait_ms > 0 ? wait_ms : 0);
   if (notice == MSG_NOTIFY_STOPPED)
     return asked_to_stop(err);
   int rc = look(w, notice == MSG_NOTIFY_SIGNAL, changed, err);
@@ -200,7 +198,7 @@ int msg_local_watch_next(msg_watch *base, int64_t deadline_mono_ms, msg_event *o
 
 void msg_local_watch_wake(msg_watch *base) {
   local_watch *w = (local_watch *)base;
-  msg_local_notify_stop(w->notify);
+  msg_notify_stop(w->notify);
   msg_mutex_lock(w->mtx);
   w->rung = true;
   msg_cond_broadcast(w->turn);
@@ -235,7 +233,7 @@ int msg_local_watch_open(msg_store *base, const msg_settings *settings, msg_watc
   w->turn = msg_cond_new();
   int rc = w->mtx && w->turn ? MSG_OK : msg_err_nomem(err);
   if (rc == MSG_OK)
-    rc = msg_local_notify_new(store->path, settings->poll_pause_ms, &w->notify, err);
+    rc = msg_notify_new(store->path, &store->id, settings->poll_pause_ms, &w->notify, err);
   if (rc == MSG_OK)
     rc = msg_local_connect(store, false, &w->db, err);
   if (rc == MSG_OK)
@@ -251,7 +249,7 @@ int msg_local_watch_open(msg_store *base, const msg_settings *settings, msg_watc
 void msg_local_watch_info(const msg_watch *base, msg_watch_info *out) {
   const local_watch *w = (const local_watch *)base;
   out->what = w->store->path;
-  out->how = msg_local_notify_polls(w->notify) ? "poll" : "inotify";
+  out->how = msg_notify_how(w->notify);
   out->token_age_ms = -1;
 }
 
@@ -262,7 +260,7 @@ void msg_local_watch_close(msg_watch *base) {
   sqlite3_finalize(w->version_stmt);
   msg_local_upcoming_clear(&w->upcoming);
   sqlite3_close_v2(w->db);
-  msg_local_notify_free(w->notify);
+  msg_notify_free(w->notify);
   msg_cond_free(w->turn);
   msg_mutex_free(w->mtx);
   msg_free(w);

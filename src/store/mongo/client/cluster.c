@@ -6,6 +6,7 @@
 #include "base/clock.h"
 #include "base/gate.h"
 #include "base/mem.h"
+#include "base/platform/library.h"
 #include "store/mongo/client/fail.h"
 
 /* A server that refused a connection is tried again after this time; libmongoc would wait 10 s. */
@@ -129,7 +130,7 @@ static void start(void) {
   if (!msg_mongo_host_has_log_handler())
     mongoc_log_set_handler(NULL, NULL);
   mongoc_init();
-  (void)atexit(at_exit);
+  (void)msg_at_exit(at_exit);
 }
 
 void msg_mongo_driver_start(void) {

@@ -6,6 +6,8 @@
 #include <mongoc/mongoc.h>
 #include <string.h>
 
+#include "base/platform/library.h"
+
 #if !MONGOC_CHECK_VERSION(1, 23, 0)
 #error "libmongoc 1.23 or newer is needed"
 #endif
@@ -21,19 +23,14 @@
 
 /* libmongoc exports the getter of its log handler, but declares it in no public header. Where a
  * build hides it, the weak reference is NULL and the host is taken to have no handler. */
-#ifdef __ELF__
-extern void msg_mongoc_log_get_handler(mongoc_log_func_t *,
-                                       void **) __asm__("_mongoc_log_get_handler")
-    __attribute__((weak));
-#endif
+typedef void msg_mongoc_log_getter(mongoc_log_func_t *, void **);
+MSG_OPTIONAL_FUNCTION(msg_mongoc_log_getter, msg_mongoc_log_get_handler, "_mongoc_log_get_handler");
 
 static inline bool msg_mongo_host_has_log_handler(void) {
   mongoc_log_func_t handler = mongoc_log_default_handler;
-#ifdef __ELF__
   void *arg;
   if (msg_mongoc_log_get_handler)
     msg_mongoc_log_get_handler(&handler, &arg);
-#endif
   return handler != mongoc_log_default_handler;
 }
 

@@ -22,20 +22,20 @@
 #include "support/scratch.h"
 #include "support/timing.h"
 
-#define msg_local_notify_wait real_notify_wait
-#include "store/local/watch/notify.c" /* NOLINT(bugprone-suspicious-include) */
-#undef msg_local_notify_wait
+#define msg_notify_wait real_notify_wait
+#include "base/platform/notify_posix.c" /* NOLINT(bugprone-suspicious-include) */
+#undef msg_notify_wait
 
 static bool really_sleeps;
 
 /* The kernel queues a notification during the write that causes it, and no test writes while it
  * waits. A wait that has nothing to report at once can therefore skip to its end. */
-enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms);
-enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms) {
+enum msg_notice msg_notify_wait(msg_notify *n, int64_t timeout_ms);
+enum msg_notice msg_notify_wait(msg_notify *n, int64_t timeout_ms) {
   if (really_sleeps)
     return real_notify_wait(n, timeout_ms);
-  bool polls = msg_local_notify_polls(n);
-  enum msg_local_notice notice = real_notify_wait(n, 0);
+  bool polls = msg_notify_polls(n);
+  enum msg_notice notice = real_notify_wait(n, 0);
   if (notice == MSG_NOTIFY_NOTHING)
     planned_clock_pass(polls && timeout_ms > n->poll_pause_ms ? n->poll_pause_ms : timeout_ms);
   return notice;

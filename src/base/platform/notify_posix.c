@@ -1,6 +1,12 @@
-/* notify.c - see notify.h. */
-#include "store/local/watch/notify.h"
+/* notify_posix.c - base/notify.h on Linux and macOS. The signal sets the times of the file.
+ *
+ * On Linux, inotify reports that without a descriptor on the file. Elsewhere, or when a limit of
+ * inotify is reached, stat() is polled. */
+#include "base/notify.h"
 
+#ifndef _WIN32
+
+#include <fcntl.h>
 #include <sys/stat.h>
 
 #include "base/clock.h"
@@ -19,8 +25,8 @@
 #define st_ctim st_ctimespec
 #endif
 
-struct msg_local_notify {
-  /* These are immutable after msg_local_notify_new. */
+struct msg_notify {
+  /* These are immutable after msg_notify_new. */
   const char *path;
   int64_t poll_pause_ms;
   int events_fd, stop_fd; /* Both are -1 if signals are polled for. */
@@ -34,7 +40,7 @@ struct msg_local_notify {
 
 #ifdef HAVE_INOTIFY
 
-static void close_events(msg_local_notify *n) {
+static void close_events(msg_notify *n) {
   if (n->events_fd >= 0)
     close(n->events_fd);
   if (n->stop_fd >= 0)
@@ -42,7 +48,7 @@ static void close_events(msg_local_notify *n) {
   n->events_fd = n->stop_fd = -1;
 }
 
-static void open_events(msg_local_notify *n) {
+static void open_events(msg_notify *n) {
   n->stop_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
   n->events_fd = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
   if (n->stop_fd < 0 || n->events_fd < 0 ||
@@ -51,14 +57,14 @@ static void open_events(msg_local_notify *n) {
 }
 
 /* The kernel merges equal events that follow each other, so one read takes all of them. */
-static bool wait_for_event(msg_local_notify *n, int64_t timeout_ms) {
+static bool wait_for_event(msg_notify *n, int64_t timeout_ms) {
   struct pollfd fds[] = {{.fd = n->events_fd, .events = POLLIN},
                          {.fd = n->stop_fd, .events = POLLIN}};
   char events[16 * sizeof(struct inotify_event)];
   return poll(fds, 2, (int)timeout_ms) > 0 && read(n->events_fd, events, sizeof events) > 0;
 }
 
-static void stop_events(msg_local_notify *n) {
+static void stop_events(msg_notify *n) {
   if (n->stop_fd >= 0)
     (void)eventfd_write(n->stop_fd, 1);
 }
@@ -74,7 +80,7 @@ static void stop_events(msg_local_notify *n) {
 
 /* File times are coarse, so a second signal may leave them as they are. Each change is therefore
  * reported by two polls in a row. */
-static bool times_changed(msg_local_notify *n) {
+static bool times_changed(msg_notify *n) {
   struct stat st;
   if (stat(n->path, &st) != 0)
     return true;
@@ -87,9 +93,17 @@ static bool times_changed(msg_local_notify *n) {
 
 /* ---- either way ---- */
 
-int msg_local_notify_new(const char *path, int64_t poll_pause_ms, msg_local_notify **out,
-                         msg_err *err) {
-  msg_local_notify *n = msg_zalloc(sizeof *n);
+/* Setting the file's times needs no descriptor, whose closing would drop SQLite's locks, and only
+ * the permission to write. */
+void msg_notify_signal(const char *path, const msg_file_id *id) {
+  (void)id;
+  (void)utimensat(AT_FDCWD, path, NULL, 0);
+}
+
+int msg_notify_new(const char *path, const msg_file_id *id, int64_t poll_pause_ms, msg_notify **out,
+                   msg_err *err) {
+  (void)id;
+  msg_notify *n = msg_zalloc(sizeof *n);
   if (!n || !(n->stop = msg_gate_new())) {
     msg_free(n);
     return msg_err_nomem(err);
@@ -104,7 +118,7 @@ int msg_local_notify_new(const char *path, int64_t poll_pause_ms, msg_local_noti
   return MSG_OK;
 }
 
-void msg_local_notify_free(msg_local_notify *n) {
+void msg_notify_free(msg_notify *n) {
   if (!n)
     return;
   close_events(n);
@@ -112,9 +126,9 @@ void msg_local_notify_free(msg_local_notify *n) {
   msg_free(n);
 }
 
-enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout_ms) {
+enum msg_notice msg_notify_wait(msg_notify *n, int64_t timeout_ms) {
   bool signalled;
-  if (msg_local_notify_polls(n)) {
+  if (msg_notify_polls(n)) {
     if (timeout_ms > n->poll_pause_ms)
       timeout_ms = n->poll_pause_ms;
     if (timeout_ms > 0)
@@ -128,11 +142,17 @@ enum msg_local_notice msg_local_notify_wait(msg_local_notify *n, int64_t timeout
   return signalled ? MSG_NOTIFY_SIGNAL : MSG_NOTIFY_NOTHING;
 }
 
-bool msg_local_notify_polls(const msg_local_notify *n) {
+bool msg_notify_polls(const msg_notify *n) {
   return n->events_fd < 0;
 }
 
-void msg_local_notify_stop(msg_local_notify *n) {
+const char *msg_notify_how(const msg_notify *n) {
+  return msg_notify_polls(n) ? "poll" : "inotify";
+}
+
+void msg_notify_stop(msg_notify *n) {
   msg_gate_move(n->stop);
   stop_events(n);
 }
+
+#endif

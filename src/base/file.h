@@ -1,0 +1,31 @@
+/* file.h - identifies files and reads small ones. Paths are UTF-8 on Windows. */
+#ifndef MSG_BASE_FILE_H
+#define MSG_BASE_FILE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+/* This is the same for all names of a file, and differs between files that exist together. */
+typedef struct msg_file_id {
+  uint64_t device, inode;
+} msg_file_id;
+
+/** Returns false if there is no such file. This leaves SQLite's locks on the file alone. */
+bool msg_file_identify(const char *path, msg_file_id *out);
+
+/** Tell whether `path` still names the file `id`. */
+static inline bool msg_file_is(const char *path, const msg_file_id *id) {
+  msg_file_id now;
+  return msg_file_identify(path, &now) && now.device == id->device && now.inode == id->inode;
+}
+
+/** Read at most *size bytes of a regular file, and set *size to their number. Never use this on a
+ *  database, because closing a file drops the process's POSIX locks on it.
+ *  Errors: MSG_NOTFOUND, also for a folder or a device; MSG_IO. */
+int msg_file_read(const char *path, void *bytes, size_t *size);
+
+/** Return the folder of the system's time zone files, or NULL if it has none. */
+const char *msg_file_zone_folder(void);
+
+#endif

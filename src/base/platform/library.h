@@ -1,0 +1,30 @@
+/* library.h - how this library is linked, stays loaded and learns that its process exits. */
+#ifndef MSG_BASE_PLATFORM_LIBRARY_H
+#define MSG_BASE_PLATFORM_LIBRARY_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#ifdef _WIN32
+#define MSG_EXPORT __declspec(dllexport)
+#else
+#define MSG_EXPORT __attribute__((visibility("default")))
+#endif
+
+/* Declares `name` as another library's function `symbol`. It is NULL where that cannot be found. */
+#ifdef __ELF__
+#define MSG_OPTIONAL_FUNCTION(type, name, symbol)                                                  \
+  extern type name __asm__(symbol) __attribute__((weak))
+#else
+#define MSG_OPTIONAL_FUNCTION(type, name, symbol) static type *const name = NULL
+#endif
+
+/** Keep this library loaded until the process ends, because its threads and exit handlers can
+ *  outlive the connection that loaded it. */
+void msg_library_pin(void);
+
+/** Run `f` at a normal exit, before the functions that were given earlier. Returns false if memory
+ *  is out. Thread: any, also under the global lock. */
+bool msg_at_exit(void (*f)(void));
+
+#endif

@@ -1,0 +1,104 @@
+/* process_linux.c - finds processes in /proc. */
+#include "base/platform/system.h"
+
+#ifndef _WIN32
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+/* The fields of /proc/<pid>/stat that matter. start: clock ticks since boot. */
+struct stat_line {
+  int pid;
+  char state;
+  long threads;
+  uint64_t start;
+};
+
+/* Reads a small file into buf, NUL-terminated. False with errno. */
+static bool read_file(const char *path, char *buf, size_t size) {
+  int fd = open(path, O_RDONLY | O_CLOEXEC);
+  if (fd < 0)
+    return false;
+  size_t n = 0;
+  ssize_t got = 1;
+  while (n < size - 1 && got != 0) {
+    got = read(fd, buf + n, size - 1 - n);
+    if (got < 0 && errno != EINTR)
+      break;
+    n += got > 0 ? (size_t)got : 0;
+  }
+  int saved = errno;
+  close(fd);
+  errno = saved;
+  buf[n] = '\0';
+  return got >= 0;
+}
+
+/* "pid (comm) S ppid ...": comm may hold blanks and parentheses, so what follows starts after the
+ * last ')'. */
+static bool parse_stat(const char *line, struct stat_line *out) {
+  const char *p = strrchr(line, ')');
+  if (sscanf(line, "%d (", &out->pid) != 1 || !p)
+    return false;
+  return sscanf(
+             p + 1,
+             " %c %*d %*d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %ld %*d %" SCNu64,
+             &out->state, &out->threads, &out->start) == 3;
+}
+
+static bool read_stat(int pid, struct stat_line *out) {
+  char path[40], line[2048];
+  snprintf(path, sizeof path, "/proc/%d/stat", pid);
+  if (!read_file(path, line, sizeof line))
+    return false;
+  if (!parse_stat(line, out)) {
+    errno = EPROTO;
+    return false;
+  }
+  return true;
+}
+
+/* The number in "pid:[4026531836]", else "-". */
+static void read_namespace(char out[24]) {
+  char link[64];
+  uint64_t number;
+  ssize_t n = readlink("/proc/self/ns/pid", link, sizeof link - 1);
+  link[n > 0 ? n : 0] = '\0';
+  if (sscanf(link, "pid:[%" SCNu64 "]", &number) == 1)
+    snprintf(out, 24, "%" PRIu64, number);
+  else
+    snprintf(out, 24, "-");
+}
+
+static void read_boot_id(char out[40]) {
+  if (!read_file("/proc/sys/kernel/random/boot_id", out, 40))
+    out[0] = '\0';
+  out[strcspn(out, "\n:")] = '\0';
+  if (!out[0])
+    snprintf(out, 40, "-");
+}
+
+void msg_system_pid_scope(char boot[40], char ns[24]) {
+  read_boot_id(boot);
+  read_namespace(ns);
+}
+
+enum msg_liveness msg_system_process(int pid, uint64_t *start) {
+  struct stat_line st;
+  if (!read_stat(pid, &st)) {
+    /* Under hidepid, /proc keeps silent about the processes of others; kill does not. */
+    return msg_process_exists(pid) ? MSG_UNKNOWN : MSG_DEAD;
+  }
+  if (st.pid != pid) /* The /proc of another namespace says nothing about our process ids. */
+    return MSG_UNKNOWN;
+  *start = st.start;
+  /* A leader that ended before its threads looks like a zombie, with the others counted. */
+  bool gone = st.state == 'X' || st.state == 'x' || (st.state == 'Z' && st.threads <= 1);
+  return gone ? MSG_DEAD : MSG_ALIVE;
+}
+
+#endif
