@@ -139,7 +139,7 @@ step_bindings() {
   link_frameworks "$work/built"
   run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. \
     test_worker. test_worker_batch. test_django.Settings test_django.MongoDB.test_the_contract test_python. test_tasks. \
-    test_web. blocks_of_the_manual test_sqlalchemy test_cli. test_import. test_admin. has_the_sql_scripts
+    test_web. test_tutorial. blocks_of_the_manual test_sqlalchemy test_cli. test_import. test_admin. has_the_sql_scripts
 }
 
 # Tests the dashboard in Chromium, with the code of the Python package and build/msg.so.

@@ -4,16 +4,19 @@ Fenced blocks, by language (a block in another one needs `not run`):
   console  lines `$ COMMAND` run in bash, `sqlite> ` (continued by `   ...> `) in the shell that the last
            `$ sqlite3 ...` of the terminal opened; the other lines are the output. Ids, times and automatic sender ids
            are normalised.
-  sql      runs in an empty database with msg loaded; it must not fail.
+  sql      runs in an empty database with msg loaded; it must not fail, and must print the line of each `-- prints LINE`.
   python   runs by /usr/bin/python3; c: is compiled with -lsqlite3 and run. They must not fail.
 Comments right before a block change that:
   <!-- not run: REASON -->           is left alone
   <!-- mongodb -->                   runs only where the messages are in MongoDB (mongo/test_sql.py), with SERVERS
-                                     standing for the server
+                                     standing for the server; `mongodb, ` may also precede the notes below
+  <!-- file NAME -->                 is saved under that name instead of being run
   <!-- continues -->                 sql: in the database of the sql block before
   <!-- terminal NAME -->             console: in a terminal of its own, kept between blocks ("1" if not named)
   <!-- terminal NAME, waits -->      the same, but its last statement ends only during the next block of another
                                      terminal
+  <!-- terminal NAME, keeps running -->  one command that must run until the next such block of its terminal, or the
+                                     end of the page
 The blocks of a page share one directory, where msg.so, build/msg.so and the repository's sql/ are found.
 """
 import glob
@@ -31,7 +34,7 @@ SOURCE = os.environ.get("MSG_SOURCE") or os.path.dirname(
     os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 MSG_SO = os.environ.get("MSG_SO") or os.path.join(SOURCE, "build", "msg.so")
 SQLITE3 = os.environ.get("SQLITE3") or "sqlite3"
-SERVERS = "mongodb://db1,db2,db3/app?replicaSet=rs0"
+SERVERS = re.compile(r"mongodb://(db1,db2,db3/app|127\.0\.0\.1:27717/shop)\?replicaSet=rs0")
 PATIENCE_S = 60
 
 ANY_FENCE = re.compile(r"^\s*(?:```|~~~)", re.MULTILINE)
@@ -142,20 +145,27 @@ class Page:
             os.symlink(MSG_SO, os.path.join(self.directory, name))
         os.symlink(os.path.join(SOURCE, "sql"), os.path.join(self.directory, "sql"))
         self.shells, self.waiting, self.errors = {}, None, []
+        self.running = {}
         self.database = 0
         self.ran = {"console": 0, "sql": 0, "python": 0, "c": 0}
         if len(ANY_FENCE.findall(text)) != 2 * len(list(blocks(text))):
             self.errors.append("a fence is not written as ```LANGUAGE and ``` at the beginning of a line")
         try:
             for line, lang, note, body in blocks(text):
-                if not note.startswith("not run") and (mongodb or note != "mongodb"):
-                    self.run(line, lang, note, body.replace(SERVERS, mongodb or SERVERS))
+                if not note.startswith("not run") and (mongodb or not note.startswith("mongodb")):
+                    self.run(line, lang, note.removeprefix("mongodb, "), SERVERS.sub(mongodb, body) if mongodb else body)
         finally:
+            for name in list(self.running):
+                self.stop(name)
             for shell in self.shells.values():
                 shell.close()
             shutil.rmtree(self.directory, True)
 
     def run(self, line, lang, note, body):
+        if note.startswith("file "):
+            with open(os.path.join(self.directory, note.removeprefix("file ")), "w", encoding="utf-8") as file:
+                file.write(body)
+            return
         if lang not in self.ran:
             self.errors.append("line %d: nothing runs %s: say why it is not run" % (line, lang))
             return
@@ -177,7 +187,30 @@ class Page:
             self.errors.append("line %d: ended with %d:\n%s" % (line, done.returncode, done.stdout))
         return done.stdout
 
+    def start(self, line, name, command):
+        """Starts a command that keeps running. One that names its own target does not get the test's options."""
+        self.stop(name)
+        env = {key: value for key, value in os.environ.items() if key != "MSG_OPTIONS" or "MSG_TARGET=" not in command}
+        command = re.sub(r"\bsqlite3\b", SQLITE3, command)
+        process = subprocess.Popen("exec env " + command, shell=True, cwd=self.directory, env=env,
+                                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        self.running[name] = (line, process)
+        return process
+
+    def stop(self, name):
+        if name in self.running:
+            line, process = self.running.pop(name)
+            ended = process.poll() is not None
+            process.kill()
+            output = process.communicate()[0]
+            if ended:
+                self.errors.append("line %d: did not keep running:\n%s" % (line, output))
+
     def console(self, line, note, body):
+        if found := re.match(r"terminal (\w+), keeps running$", note):
+            [(_, command, _)] = steps(body)
+            self.start(line, found[1], command)
+            return
         found = re.match(r"terminal (\w+)(, waits)?$", note)
         name, waits = (found[1], bool(found[2])) if found else ("1", False)
         earlier, self.waiting = self.waiting, None
@@ -203,8 +236,11 @@ class Page:
     def sql(self, line, note, body):
         if note != "continues":
             self.database += 1
-        self.command(line, [SQLITE3, "-batch", "-bail", "-cmd", ".load '%s'" % MSG_SO,
-                            "sql-%d.db" % self.database], input=body)
+        output = self.command(line, [SQLITE3, "-batch", "-bail", "-cmd", ".load '%s'" % MSG_SO,
+                                     "sql-%d.db" % self.database], input=body)
+        for wanted in re.findall(r"-- prints (.*)", body):
+            if wanted not in output.splitlines():
+                self.errors.append("line %d: did not print %s:\n%s" % (line, wanted, output))
 
     def python(self, line, note, body):
         self.command(line, [sys.executable, "-c", body])
@@ -261,6 +297,7 @@ SELECT nothing();
                      "```console\n$ sqlite3 :memory:\nsqlite> SELECT 1;\n2\n```\n",
                      "```console\n$ sqlite3 :memory:\nsqlite> SELECT 1;\n```\n",
                      "```python\nraise SystemExit(1)\n```\n", "```java\nclass A {}\n```\n",
+                     "```sql\nSELECT 1;  -- prints 2\n```\n",
                      "  ```sql\n  SELECT nothing();\n  ```\n"):
             self.assertEqual(len(Page(text).errors), 1, text)
 
