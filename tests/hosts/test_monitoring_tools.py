@@ -1,7 +1,9 @@
-"""Chromium renders the report, and promtool accepts the metrics."""
+"""Chromium renders the report, and promtool accepts the metrics and the alerts of the manual."""
 # test-labels: slow local-only
+import json
 import os
 import pathlib
+import re
 import subprocess
 
 import support
@@ -19,6 +21,33 @@ class Tools(support.Case):
             done = subprocess.run(["promtool", "check", "metrics"], input=text.encode(),
                                   capture_output=True, check=False)
             self.assertEqual((done.returncode, done.stderr), (0, b""))
+
+    def test_the_alerts_of_the_checklist_fire_for_real_metrics(self):
+        db = self.db()
+        db.rows("INSERT INTO msg_policies(topic, high_water) VALUES ('full', 1), ('healthy', 9)")
+        db.enqueue("waiting")
+        support.clock.advance(support.HOUR_MS)
+        for topic in ("healthy", "full", "broken"):
+            db.enqueue(topic)
+        db.rows("SELECT msg_reject(id, 'broken') FROM msg_claim('broken')")
+        samples = re.findall(r"^(msg_\S+) (\S+)$", db.one("SELECT msg_metrics()"), re.MULTILINE)
+        page = pathlib.Path(support.SOURCE, "docs/production/checklist.md").read_text("utf-8")
+        pathlib.Path(self.directory, "rules.yml").write_text(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
+        firing = {"JobsStalled": "waiting", "DeadLetters": "broken", "TopicFull": "full"}
+        case = {
+            "interval": "1m",
+            "input_series": [{"series": series, "values": f"{value}+0x10"} for series, value in samples],
+            "promql_expr_test": [{
+                "expr": 'count by (alertname, topic) (ALERTS{alertstate="firing"})',
+                "eval_time": "10m",
+                "exp_samples": [{"labels": f'{{alertname="{name}", topic="{topic}"}}', "value": 1}
+                                for name, topic in firing.items()],
+            }],
+        }
+        path = pathlib.Path(self.directory, "test.yml")
+        path.write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [case]}))
+        done = subprocess.run(["promtool", "test", "rules", path], capture_output=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_chromium_shows_text_as_text(self):
         page = pathlib.Path(self.directory, "queues.html")
