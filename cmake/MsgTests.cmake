@@ -167,6 +167,15 @@ function(msg_add_support)
   target_include_directories(msg_test_support PRIVATE ${PROJECT_SOURCE_DIR}/tests)
   target_compile_definitions(msg_test_support PRIVATE MSG_SO_PATH="$<TARGET_FILE:msg>")
   target_link_libraries(msg_test_support PUBLIC msg_core PkgConfig::CMOCKA)
+  if(WIN32) # See support/windows_posix.h.
+    set(headers ${CMAKE_CURRENT_BINARY_DIR}/include)
+    foreach(header dlfcn.h regex.h sys/prctl.h sys/resource.h sys/syscall.h sys/wait.h)
+      file(CONFIGURE OUTPUT ${headers}/${header} CONTENT "")
+    endforeach()
+    target_include_directories(msg_test_support PUBLIC ${headers})
+    target_compile_options(msg_test_support PUBLIC -include support/windows_posix.h)
+    target_link_libraries(msg_test_support PUBLIC winpthread)
+  endif()
 endfunction()
 
 # A file test_NAME.c, .py or .sh below tests/LABEL is the test LABEL.NAME. It needs MongoDB if

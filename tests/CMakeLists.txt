@@ -18,6 +18,14 @@ foreach(label unit contract engine ext mongo)
   endforeach()
 endforeach()
 
+# The other tests are Python programs and shell scripts for Linux. tests/ci/wine.sh runs these.
+if(WIN32)
+  msg_add_test(sql ${CMAKE_CURRENT_SOURCE_DIR}/sql/test_examples.sh)
+  msg_add_test(sql ${CMAKE_CURRENT_SOURCE_DIR}/sql/test_schema.sh)
+  msg_add_test(ci ${CMAKE_CURRENT_SOURCE_DIR}/ci/exports.sh)
+  return()
+endif()
+
 # Programs that load msg.so: hosts/ and faults/ drive theirs from scripts; bench/ is one program and its helpers.
 set(folders hosts faults bench)
 if(MSG_HAVE_MONGODB)

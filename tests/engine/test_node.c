@@ -255,6 +255,7 @@ static int open_in_child(void *arg) {
 }
 
 static void a_forked_child_gets_an_error_and_may_open_anew(void **state) {
+  not_on_windows("It tests fork.");
   rig r;
   peer a;
   msg_list list = MSG_LIST_INIT;

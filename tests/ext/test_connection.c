@@ -267,6 +267,7 @@ static void another_schema_change_is_survived(void **state) {
 /* --- forks --------------------------------------------------------------------------------- */
 
 static void a_child_gets_the_error(void **state) {
+  not_on_windows("It tests fork.");
   static const char *const SQL[] = {"SELECT msg_open()",
                                     "SELECT msg_send('news', 1)",
                                     "SELECT msg_await('news', 50)",
@@ -306,6 +307,7 @@ static void hold_the_allocator(void *held) {
 }
 
 static void a_child_can_allocate_although_a_thread_was_allocating(void **state) {
+  not_on_windows("It tests fork.");
   (void)state;
   sqlite3 *db = host_open(":memory:");
   atomic_bool held = false;

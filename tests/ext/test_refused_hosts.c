@@ -22,6 +22,12 @@ static int take_api(sqlite3 *db, char **error, const sqlite3_api_routines *api) 
   return SQLITE_OK;
 }
 
+static void find_own_api(void) {
+  sqlite3_auto_extension((void (*)(void))take_api);
+  host_close(host_plain(":memory:", 0));
+  sqlite3_cancel_auto_extension((void (*)(void))take_api);
+}
+
 static int none(void) {
   return 0;
 }
@@ -63,6 +69,7 @@ static int is(const char *want, const sqlite3_api_routines *api) {
 static int without_mutexes(void *arg) {
   static sqlite3_api_routines api;
   (void)arg;
+  find_own_api();
   api = *own;
   api.xthreadsafe = none;
   return is("msg: UNSUPPORTED: this SQLite was built with SQLITE_THREADSAFE=0", &api);
@@ -71,6 +78,7 @@ static int without_mutexes(void *arg) {
 static int too_old(void *arg) {
   static sqlite3_api_routines api;
   (void)arg;
+  find_own_api();
   api = *own;
   api.libversion_number = old;
   return is("msg: UNSUPPORTED: SQLite is older than 3.38", &api);
@@ -80,17 +88,14 @@ static int too_old(void *arg) {
 static int second_copy(void *arg) {
   static sqlite3_api_routines other;
   (void)arg;
+  find_own_api();
   other = *own;
   return is("", own) + is("msg: UNSUPPORTED: this process holds a second copy of SQLite", &other) +
          is("", own);
 }
 
 static void run(int (*f)(void *)) {
-  sqlite3_auto_extension((void (*)(void))take_api);
-  host_close(host_plain(":memory:", 0));
-  sqlite3_cancel_auto_extension((void (*)(void))take_api);
-  assert_non_null(own);
-  assert_int_equal(child_run(f, NULL), 0);
+  assert_int_equal(child_wait(child_start(f, "unused")), 0);
 }
 
 static void a_host_without_mutexes(void **state) {

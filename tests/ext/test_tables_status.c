@@ -3,9 +3,9 @@
 
 #include <stdio.h>
 #include <string.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
+#include "support/child.h"
 #include "support/host.h"
 
 static sqlite3 *db;
@@ -69,23 +69,16 @@ static void locks_are_claims(void **state) {
 }
 
 /* A process that announces itself and ends without a word. */
-static void die_as(const char *node) {
-  pid_t child = fork();
-  if (child == 0) {
-    sqlite3 *own = host_open(sqlite3_db_filename(db, "main"));
-    host_run(own, "SELECT msg_open('local', '{\"sender_id\": \"%s\"}'); SELECT msg_send('x', 1)",
-             node);
-    _exit(0);
-  }
-  int status = -1;
-  assert_int_equal(waitpid(child, &status, 0), child);
-  assert_int_equal(status, 0);
+static int die_as_ghost(void *path) {
+  host_run(host_open(path),
+           "SELECT msg_open('local', '{\"sender_id\": \"ghost\"}'); SELECT msg_send('x', 1)");
+  return 0;
 }
 
 static void participants_may_be_withdrawn_when_dead(void **state) {
   (void)state;
   host_run(db, "SELECT msg_send('x', 1)");
-  die_as("ghost");
+  assert_int_equal(child_wait(child_start(die_as_ghost, sqlite3_db_filename(db, "main"))), 0);
   assert_string_equal(
       host_text(
           db,

@@ -14,4 +14,16 @@
 #define assert_in_range assert_int_in_range
 #endif
 
+/* Begins a case that cannot exist on Windows. tests/ci/wine.sh lists the reasons, and refuses any
+ * other skipped case. */
+#ifdef _WIN32
+#define not_on_windows(reason)                                                                     \
+  do {                                                                                             \
+    print_message("NOT ON WINDOWS: %s\n", reason);                                                 \
+    skip();                                                                                        \
+  } while (0)
+#else
+#define not_on_windows(reason) (void)0
+#endif
+
 #endif

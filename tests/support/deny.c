@@ -1,5 +1,6 @@
 #include "support/deny.h"
 
+#ifdef __linux__
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <stddef.h>
@@ -16,3 +17,4 @@ bool deny_syscall(long number, int error) {
   return prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0 &&
          prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program) == 0;
 }
+#endif

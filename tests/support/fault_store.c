@@ -305,7 +305,7 @@ static int fault_watch_open(msg_store *store, const msg_settings *settings, msg_
 
 /* In slices, so that a failure planned meanwhile comes soon. */
 /* What it was told to tell. */
-static bool tell(fault_store *f, msg_event *out) {
+static bool tell_event(fault_store *f, msg_event *out) {
   msg_mutex_lock(f->mtx);
   bool tells = f->tells != NULL;
   if (tells) {
@@ -327,7 +327,7 @@ static int fault_watch_next(msg_watch *watch, int64_t deadline_ms, msg_event *ou
     if (rc != MSG_OK)
       return rc;
     first = false;
-    if (tell(w->f, out))
+    if (tell_event(w->f, out))
       return MSG_OK;
     int64_t until = msg_clock_mono_ms() + SLICE_MS;
     if (until > deadline_ms)

@@ -16,9 +16,7 @@ int sqlite3_msg_init(sqlite3 *db, char **error, const void *api);
 static char directory[64];
 
 static void remove_directory(void) {
-  char command[96];
-  snprintf(command, sizeof command, "rm -rf '%s'", directory);
-  if (system(command) != 0)
+  if (scratch_remove(directory) != 0)
     perror(directory);
 }
 

@@ -55,6 +55,7 @@ static int make_in_child(void *arg) {
 }
 
 static void unique_after_fork(void **state) {
+  not_on_windows("It tests fork.");
   (void)state;
   msg_oid ids[300];
   int fds[2];

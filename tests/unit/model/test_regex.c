@@ -211,6 +211,7 @@ static void compare(const char *source, const regex_t *reference, size_t found[2
 }
 
 static void use_glibc_in_utf8(void) {
+  not_on_windows("It compares with glibc.");
 #ifndef __GLIBC__
   skip();
 #endif

@@ -187,7 +187,7 @@ static void claims_of_an_ended_process_come_back(void **state) {
   (void)state;
   char path[64], identity[MSG_PROCESS_ID_MAX + 1] = "";
   local_path_new(path);
-  assert_int_equal(child_run(report_identity, path), 0);
+  assert_int_equal(child_wait(child_start(report_identity, path)), 0);
   FILE *f = fopen(path, "r");
   assert_non_null(f);
   assert_non_null(fgets(identity, sizeof identity, f));

@@ -1,0 +1,60 @@
+#!/usr/bin/env bash
+# wine.sh build [CMAKE_FLAG...]   builds msg.dll and its tests in build-ci-wine
+# wine.sh test [CTEST_FLAG...]    runs those tests under Wine, and lists the cases that are left out
+# wine.sh run COMMAND...          runs a command that uses `wine`
+#
+# Wine gets a prefix of its own in the build folder, and its server ends with this script.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+build=$PWD/build-ci-wine
+
+step_build() {
+  local libs
+  tests/ci/install-deps.sh wine
+  libs=$(tests/ci/wine-libs.sh)
+  mkdir -p "$build"
+  # The shell ends its lines as Windows does.
+  cat >"$build/sqlite3" <<SH
+#!/usr/bin/env bash
+set -o pipefail
+wine "$libs/bin/sqlite3.exe" "\$@" 2>&1 | tr -d '\r'
+SH
+  chmod +x "$build/sqlite3"
+  # This path is searched first, so the tests find an SQLite that has a library.
+  packaging/cross.sh windows-x86_64 "$build" -DMSG_WERROR=ON -DCMAKE_BUILD_TYPE=None -DMSG_TESTS=ON \
+    -DCMAKE_PREFIX_PATH="$libs;$(packaging/cross-libs.sh windows-x86_64)" \
+    -DCMAKE_CROSSCOMPILING_EMULATOR=wine -DMSG_SQLITE3="$build/sqlite3" "$@" >/dev/null
+  ninja --quiet -C "$build" -j "$(nproc)"
+}
+
+start_wine() {
+  # Wine names files in the encoding of the locale. Without its debugger, a crash ends a program.
+  export WINEPREFIX=$build/prefix WINEDEBUG=-all WINEDLLOVERRIDES='mscoree,mshtml,winedbg.exe=' LC_ALL=C.UTF-8
+  export TZDIR=/usr/share/zoneinfo
+  mkdir -p "$WINEPREFIX"
+  trap 'wineserver --kill' EXIT
+  # Wine's services would keep the output of the first test open if that test started them.
+  { wineserver --persistent && wineboot; } </dev/null >"$build/wineboot.log" 2>&1 ||
+    { cat "$build/wineboot.log" >&2 && return 1; }
+}
+
+step_test() {
+  start_wine
+  tests/ci/run-tests.sh "$build" -LE '^sequential$' "$@"
+  tr -d '\r' <"$build/Testing/Temporary/LastTest.log" | awk '
+    /^[0-9]+\/[0-9]+ Test: / { test = $3 }
+    /^\[ RUN +\] / { name = substr($0, 14); reason = "" }
+    /^NOT ON WINDOWS: / { reason = substr($0, 17); marked++; print "left out: " test " " name ": " reason }
+    /^\[ +OK \] / { passed++ }
+    /^\[ +SKIPPED \] / && name && !reason { print "SKIPPED WITHOUT A REASON: " test " " name; bad = 1 }
+    /^\[ +(OK|SKIPPED) \] / { name = "" }
+    END { printf "%d C cases passed, and %d cannot exist on Windows.\n", passed, marked; exit bad }'
+}
+
+step_run() {
+  start_wine
+  "$@"
+}
+
+[[ ${1:-} =~ ^(build|test|run)$ ]] || { echo "usage: wine.sh build|test|run [ARGUMENT...]" >&2 && exit 2; }
+"step_$1" "${@:2}"
