@@ -168,7 +168,10 @@ class Lanes(Layout):
                     sender.pause_s = min(sender.pause_s * 2, 5)
         finally:
             stop.set()
-            sent = {id for s in senders for id in s.join()}
+            for sender in senders:  # Python crashes if two threads close one connection.
+                sender.thread.join()
+        self.assertEqual([error for sender in senders for error in sender.errors], [])
+        sent = {id for sender in senders for id in sender.sent}
         taken |= self.take()
         print("sent %d, dropped %d times, lost %d" % (len(sent), dropped, len(sent - taken)))
         self.assertEqual(sent - taken, set())
@@ -333,11 +336,22 @@ class Refused(OwnServer, Layout):
     def test_a_lane_is_made_anew_when_the_server_refuses_at_first(self):
         n = self.node("dual", "n")
         self.assertIsNone(n.one("SELECT msg_await('t', 300)"))
-        self.fail_point({"times": 2}, failCommands=["createIndexes"], errorCode=276)  # aborted
+        self.fail_point({"times": 2}, failCommands=["createIndexes"], errorCode=8)  # UnknownError
         self.drop("msg_dm_n")
         until(lambda: "msg_dm_n" in self.collections())
         self.assertIn("delete_at_1", self.indexes("msg_dm_n"))
 
+    def test_a_send_survives_a_drop_that_aborts_the_index_build_of_the_lane(self):
+        sender = self.node("dual", "sender")
+        sender.send("t", "first")
+        for code in (276, 26):  # IndexBuildAborted, NamespaceNotFound
+            lane = "msg_dm_r%d" % code
+            self.fail_point({"times": 2}, failCommands=["createIndexes"], errorCode=code)
+            sent = sender.send("t", "x", recipient="r%d" % code)
+            self.assertEqual(self.ids(lane), [sent])
+            self.assertIn("delete_at_1", self.indexes(lane))
+        self.fail_point({"times": 100}, failCommands=["createIndexes"], errorCode=276)
+        self.assertFails("create indexes", lambda: sender.send("t", "x", recipient="never"))
 
     LOOKS = ["SELECT id FROM msg_messages", "SELECT topic, depth FROM msg_topics",
              "SELECT queue, depth FROM msg_queues", "SELECT lane, depth FROM msg_lanes",
@@ -375,11 +389,6 @@ class _Sending:
                 self.errors.append(str(error))
             self.stop.wait(self.pause_s)
         n.close()
-
-    def join(self):
-        self.thread.join()
-        self.case.assertEqual(self.errors, [])
-        return self.sent
 
 
 if __name__ == "__main__":

@@ -280,8 +280,8 @@ static int ensure_as(msg_mongo_session *s, msg_mongo_use *u, const char *collect
   return MSG_OK;
 }
 
-static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection,
-                  const struct index *want, size_t n, msg_err *err) {
+static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *collection,
+                       const struct index *want, size_t n, msg_err *err) {
   struct listing found;
   bool narrow = true, any = false;
   for (size_t i = 0; i < n; i++)
@@ -301,6 +301,21 @@ static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection
     if (want[i].flags & OF_GROUPS && there >> i & 1) /* somebody has sent to groups */
       rc = msg_mongo_look_followers(s, u, err);
   return rc;
+}
+
+/* A drop aborts the index build. The retry lists the indexes again, because all are gone. */
+static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection,
+                  const struct index *want, size_t n, msg_err *err) {
+  msg_err own = MSG_ERR_INIT;
+  for (int attempt = 0; attempt < MSG_MONGO_GONE_MAX; attempt++) {
+    if (ensure_once(s, u, collection, want, n, &own) == MSG_OK)
+      return MSG_OK;
+    if (own.domain != MSG_DOMAIN_SERVER || !msg_mongo_is_gone(own.native))
+      break;
+  }
+  if (err)
+    *err = own;
+  return own.rc;
 }
 
 #define COUNT(a) (sizeof(a) / sizeof(a)[0])

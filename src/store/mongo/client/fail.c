@@ -57,6 +57,11 @@ bool msg_mongo_is_passing(const bson_error_t *error, const bson_t *reply) {
          (is_of_server(error) && is_retryable_code(error->code));
 }
 
+bool msg_mongo_is_gone(int64_t code) {
+  enum { NAMESPACE_NOT_FOUND = 26, QUERY_PLAN_KILLED = 175, INDEX_BUILD_ABORTED = 276 };
+  return code == NAMESPACE_NOT_FOUND || code == QUERY_PLAN_KILLED || code == INDEX_BUILD_ABORTED;
+}
+
 /* After a write concern error of any code, the write may have been applied. */
 static bool is_unconfirmed(const bson_error_t *error, const bson_t *reply) {
   return error->domain == MONGOC_ERROR_WRITE_CONCERN ||

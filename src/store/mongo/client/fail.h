@@ -22,5 +22,9 @@ bool msg_mongo_is_duplicate(const bson_error_t *error, const bson_t *reply);
  *  be tried again? Network errors, stepdowns. */
 bool msg_mongo_is_passing(const bson_error_t *error, const bson_t *reply);
 bool msg_mongo_has_label(const bson_t *reply, const char *label);
+/** Returns whether the server's code says that a collection was dropped or renamed during the
+ *  command, as happens to lanes. A retry finds no collection, or a new one of that name. */
+bool msg_mongo_is_gone(int64_t code);
+#define MSG_MONGO_GONE_MAX 20 /* This many attempts are made after such errors. */
 
 #endif

@@ -7,18 +7,10 @@
 #include "store/mongo/client/write.h"
 
 #define PAUSE_MS 50
-#define GONE_MAX 20
-
-/* The code where a collection went under a command: lanes come and go. Run again, it finds
- * nothing there, or another of that name. */
-static bool is_gone(int64_t code) {
-  enum { NAMESPACE_NOT_FOUND = 26, QUERY_PLAN_KILLED = 175 };
-  return code == NAMESPACE_NOT_FOUND || code == QUERY_PLAN_KILLED;
-}
 
 /* After a passing error: wait a moment, and say whether to try again. */
 static bool again(const msg_mongo_use *u, const bson_error_t *error, const bson_t *reply) {
-  bool gone = error->domain == MONGOC_ERROR_SERVER && is_gone(error->code);
+  bool gone = error->domain == MONGOC_ERROR_SERVER && msg_mongo_is_gone(error->code);
   if ((!gone && !msg_mongo_is_passing(error, reply)) || msg_clock_mono_ms() >= u->until_ms)
     return false;
   msg_clock_sleep_ms(PAUSE_MS);
@@ -110,7 +102,7 @@ static int first_of(msg_mongo_use *u, const char *collection, const char *what, 
   msg_err own = MSG_ERR_INIT;
   int rc = MSG_OK;
   *cursor = NULL;
-  for (int gone = 0; gone < GONE_MAX;) {
+  for (int gone = 0; gone < MSG_MONGO_GONE_MAX;) {
     if (*cursor)
       mongoc_cursor_destroy(*cursor);
     *cursor = aggregates ? msg_mongo_pipeline(u, collection, query, opts)
@@ -120,7 +112,7 @@ static int first_of(msg_mongo_use *u, const char *collection, const char *what, 
       break;
     /* Whoever ends a stalled transaction can hit the next read of its pooled session instead. */
     bool retry = own.retry || own.native == MSG_MONGO_INTERRUPTED;
-    if (is_gone(own.native))
+    if (msg_mongo_is_gone(own.native))
       gone++;
     else if (retry && msg_clock_mono_ms() + PAUSE_MS < u->until_ms)
       msg_clock_sleep_ms(PAUSE_MS);
