@@ -52,6 +52,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_purge", 1, 1, DIRECT, 0, msg_run_purge},
     {"msg_redrive", 1, 1, DIRECT, 0, msg_run_redrive},
     {"msg_policy", 1, 1, 0, 0, msg_run_policy},
+    {"msg_topic_matches", 2, 2, 0, 0, msg_run_topic_matches},
     {"msg_cache_invalidate", 1, 2, TAKES_VALUE, 0, msg_run_cache_invalidate},
     {"msg_cache_register", 3, 3, DIRECT, 0, msg_run_cache_register},
     {"msg_cache_unregister", 1, 1, DIRECT, 0, msg_run_cache_unregister},

@@ -67,6 +67,7 @@ int msg_run_yield_ms(msg_invocation *in, msg_err *err);
 /* topics.c */
 int msg_run_listen(msg_invocation *in, msg_err *err);
 int msg_run_unlisten(msg_invocation *in, msg_err *err);
+int msg_run_topic_matches(msg_invocation *in, msg_err *err);
 int msg_run_pause(msg_invocation *in, msg_err *err);
 int msg_run_resume(msg_invocation *in, msg_err *err);
 int msg_run_purge(msg_invocation *in, msg_err *err);

@@ -192,3 +192,18 @@ int msg_run_policy(msg_invocation *in, msg_err *err) {
   msg_policies_release(policies);
   return MSG_OK;
 }
+
+/* --- msg_topic_matches --------------------------------------------------------------------- */
+
+int msg_run_topic_matches(msg_invocation *in, msg_err *err) {
+  const char *text, *topic;
+  msg_pattern *pattern;
+  int rc;
+  if ((rc = msg_in_text(in, 0, "pattern", &text, err)) != MSG_OK ||
+      (rc = msg_in_text(in, 1, "topic", &topic, err)) != MSG_OK ||
+      (rc = msg_pattern_new(text, &pattern, err)) != MSG_OK)
+    return rc;
+  sqlite3_result_int(in->ctx, msg_pattern_match(pattern, topic));
+  msg_pattern_free(pattern);
+  return MSG_OK;
+}

@@ -48,6 +48,7 @@ static const char *const STATEMENTS[] = {
     "SELECT msg_listen('/^n/', '{\"catch_up\": true}')",
     "SELECT msg_unlisten('news')",
     "SELECT msg_pause('news')",
+    "SELECT msg_topic_matches('/^n/', 'news')",
     "SELECT msg_resume('news')",
     "SELECT msg_purge('news')",
     "SELECT msg_redrive('*')",

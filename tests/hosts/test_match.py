@@ -37,6 +37,18 @@ class Match(Case):
                 del expected[:most]
             self.assertIsNone(db.wait("t"))
 
+    def test_msg_topic_matches_selects_the_topics_that_a_claim_takes(self):
+        db, topics = self.db(), ["a.1", "a.b", "ä-2", "b"]
+        for pattern, selected in (("a.1", ["a.1"]), ("a.*", ["a.1", "a.b"]), ("?-[0-9]", ["ä-2"]),
+                                  ("/[[:digit:]]$/", ["a.1", "ä-2"]), ("/^c/", [])):
+            for topic in topics:
+                db.enqueue(topic, "x")
+            self.assertEqual([t for t in topics if db.one("SELECT msg_topic_matches(?, ?)", pattern, t)], selected)
+            self.assertEqual(sorted(db.column("SELECT topic FROM msg_claim(?, 10)", pattern)), selected)
+            db.one("SELECT msg_purge('*')")
+        self.assertFails("INVALID", db.one, "SELECT msg_topic_matches('/(/', 'a')")
+        self.assertFails("topic", db.one, "SELECT msg_topic_matches('a', NULL)")
+
     def test_what_a_match_applies_to(self):
         sender, db, other = self.db(), self.db("reader"), self.db()
         listen(db, "t", "^7|7$")

@@ -94,6 +94,7 @@ class Local(Queue):
                 (Filter(), "1"),
                 (Filter(topic="a.*"), "topic <> 'b'"),
                 (Filter(topic="/1$/", state="ready"), "topic = 'a.1' AND state = 'ready'"),
+                (Filter(topic="/[[:punct:]]1$/", state="ready"), "topic = 'a.1' AND state = 'ready'"),
                 (Filter(state="dead", error="bad"), "reason = 'bad'"),
                 (Filter(error="", since=5), "reason IS NULL"),
                 (Filter(until=5), "0"),

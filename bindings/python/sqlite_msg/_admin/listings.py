@@ -71,12 +71,7 @@ def is_pattern(topic: str) -> bool:
 
 def matching(db: Database, pattern: str, topics: Sequence[str]) -> list[str]:
     """Return the topics that a name or pattern selects."""
-    if len(pattern) > 2 and pattern[0] == pattern[-1] == "/":
-        try:
-            return [topic for topic in topics if re.search(pattern[1:-1], topic)]
-        except re.error as error:
-            raise AdminError(f"{pattern} is not a regular expression: {error}.") from None
-    found = db.rows("SELECT key FROM json_each(?) WHERE value GLOB ?", json.dumps(topics), pattern)
+    found = db.rows("SELECT key FROM json_each(?) WHERE msg_topic_matches(?, value)", json.dumps(topics), pattern)
     return [topics[row["key"]] for row in found]
 
 
