@@ -13,7 +13,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build windows run run-mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows
+.PHONY: build windows macos run run-mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -21,6 +21,10 @@ build: # the extension alone
 
 windows: deps-windows # cross-build BUILD-windows/msg.dll, with the local store only
 	@packaging/cross.sh windows-x86_64 "$(BUILD)-windows" $(CMAKE_FLAGS)
+
+macos: deps-macos # cross-build BUILD-macos-arm64/msg.dylib and BUILD-macos-x86_64/msg.dylib, likewise
+	@packaging/cross.sh macos-arm64 "$(BUILD)-macos-arm64" $(CMAKE_FLAGS)
+	@packaging/cross.sh macos-x86_64 "$(BUILD)-macos-x86_64" $(CMAKE_FLAGS)
 
 run: deps-run # build, then the demonstration
 	@$(MAKE) --no-print-directory build
@@ -55,7 +59,7 @@ bench: deps-bench # ten minutes of figures beside their baselines; MSG_BENCH: al
 	@packaging/venv.sh "$(BUILD)" huey==3.5.5 litequeue==0.9
 	@MONGOC_DISABLE_SHM=1 "$(BUILD)/bench/bench" $(MSG_BENCH)
 
-dist: # the wheel, the npm package, a .deb and a tarball, in dist/
+dist: # wheels and archives for Linux, macOS and Windows, the npm package and a .deb, in dist/
 	@packaging/dist.sh
 
 install: build # to PREFIX, below DESTDIR
@@ -84,5 +88,5 @@ clean: # remove BUILD
 help: # this list
 	@sed -nE 's/^([a-z-]+):[^#]*# (.*)/make \1	\2/p' Makefile | expand -t 20
 
-deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows:
+deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos:
 	@tests/ci/install-deps.sh $(@:deps-%=%)

@@ -37,7 +37,8 @@ if(MSG_MONGODB)
     message(STATUS "MongoDB adapter: without, no libmongoc (1.23 or newer) found")
   else()
     message(FATAL_ERROR "The MongoDB store needs libmongoc 1.23 or newer, which was not found. "
-      "Install libmongoc-dev (Debian, Ubuntu) or mongo-c-driver-devel (Fedora). To build the local "
-      "store alone, set MSG_MONGODB=OFF: in the environment for pip and npm, with -D for CMake.")
+      "Install libmongoc-dev (Debian, Ubuntu), mongo-c-driver-devel (Fedora) or mongo-c-driver "
+      "(Homebrew). To build the local store alone, "
+      "set MSG_MONGODB=OFF: in the environment for pip and npm, with -D for CMake.")
   endif()
 endif()

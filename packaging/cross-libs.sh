@@ -23,5 +23,5 @@ build() {
   install -D -m 644 "$pcre2/LICENCE" share/licenses/pcre2
 }
 
-key=$(cat "$0" "$toolchain" - <<<"$sqlite $pcre2" | cksum | cut -d ' ' -f 1)
+key=$(cat "$0" "${toolchain%-*}"-* - <<<"$sqlite $pcre2" | cksum | cut -d ' ' -f 1)
 cached "$MSG_CACHE/cross-$1-$key" build

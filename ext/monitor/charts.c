@@ -77,7 +77,7 @@ static double fill_columns(const timeline *t, int figure, double *columns) {
     columns[x] = -1;
   for (const point *p = t->at; p < t->at + t->n; p++) {
     double position = span_ms > 0 ? (double)(p->at_ms - t->at[0].at_ms) / span_ms : 1;
-    int x = position >= 0 && position <= 1 ? (int)(position * WIDTH) : WIDTH;
+    int x = position >= 0 && position <= 1 ? (int)(position * (double)WIDTH) : WIDTH;
     if (figure > MSG_FIGURE_MISSED) {
       bool known = figure < MSG_FIGURE_WAIT_P50_MS || p->figure[MSG_FIGURE_WAITS] > 0;
       if (known && p->figure[figure] > columns[x])
@@ -96,9 +96,9 @@ static double fill_columns(const timeline *t, int figure, double *columns) {
 /* Returns the top of an axis whose grid lines are 1, 2 or 5 times a power of ten apart. */
 static double axis_top(double highest) {
   double step = highest > 0 && highest < 1 ? 0.001 : 1;
-  for (int i = 0; step * GRID_LINES < highest; i++)
+  for (int i = 0; step * (double)GRID_LINES < highest; i++)
     step *= i % 3 == 1 ? 2.5 : 2;
-  return step * GRID_LINES;
+  return step * (double)GRID_LINES;
 }
 
 static void write_axes(msg_str *out, const chart *c, const timeline *t, double top) {
@@ -108,7 +108,7 @@ static void write_axes(msg_str *out, const chart *c, const timeline *t, double t
     int y = TOP + HEIGHT - HEIGHT * i / GRID_LINES;
     msg_str_appendf(out, "<path class='grid' d='M%d %dh%d'/><text x='%d' y='%d' text-anchor='end'>",
                     LEFT, y, WIDTH, LEFT - 6, y + 4);
-    c->write_value(out, top * i / GRID_LINES);
+    c->write_value(out, top * i / (double)GRID_LINES);
     msg_str_append(out, "</text>");
   }
   for (int i = 0; i <= 2; i++) {
@@ -127,7 +127,7 @@ static void write_line(msg_str *out, const struct line *line, const double *colu
       continue;
     /* The empty segment makes a single sample visible as a dot. */
     msg_str_appendf(out, first ? "M%d %dh0" : "L%d %d", LEFT + x,
-                    TOP + HEIGHT - (int)(columns[x] / top * HEIGHT));
+                    TOP + HEIGHT - (int)(columns[x] / top * (double)HEIGHT));
     first = false;
   }
   msg_str_appendf(out, "'><title>%s</title></path>", line->name);

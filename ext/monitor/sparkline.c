@@ -58,7 +58,7 @@ static void finish(sqlite3_context *ctx) {
   size_t width = line->n < line->width ? line->n : line->width;
   for (size_t i = 0; i < width; i++) {
     double value = peak(line->values, i * line->n / width, (i + 1) * line->n / width);
-    int level = value > low ? (int)((value - low) / (high - low) * LEVELS) : 0;
+    int level = value > low ? (int)((value - low) / (high - low) * (double)LEVELS) : 0;
     msg_str_append(&text, isnan(value) ? " " : BARS[level < LEVELS ? level : LEVELS - 1]);
   }
   if (text.nomem)

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # msg.so exports exactly its entry point, links no libsqlite3 and is never unloaded.
 # msg.dll exports the same, and imports only from the DLLs that are part of Windows.
+# msg.dylib exports the same, binds every other symbol to libSystem, and has a valid signature.
 set -euo pipefail
 so=${1:-${MSG_SO:?}}
 rc=0
@@ -12,6 +13,18 @@ if [[ $so == *.dll ]]; then
   [[ $exported == "sqlite3_msg_init " ]] || complain "exported: $exported"
   foreign=$(sed -n 's/^\tDLL Name: //p' <<<"$headers" | sed -E '/^(kernel32|advapi32|ntdll|bcrypt|msvcrt)\.dll$/Id')
   [[ -z $foreign ]] || complain "imports from: $foreign"
+  exit $rc
+fi
+
+if [[ $so == *.dylib ]]; then
+  exported=$(llvm-objdump-14 --macho --exports-trie "$so" | awk '/^0x/ {print $2}' | tr '\n' ' ')
+  [[ $exported == "_sqlite3_msg_init " ]] || complain "exported: $exported"
+  libraries=$(llvm-objdump-14 --macho --dylibs-used "$so" | awk '/^\t/ {print $1}' | tr '\n' ' ')
+  [[ $libraries == "@rpath/msg.dylib /usr/lib/libSystem.B.dylib " ]] || complain "names the libraries: $libraries"
+  # A weak symbol is one that the oldest supported macOS may lack.
+  loose=$(llvm-nm-14 -m --undefined-only "$so" | sed -E '/\(undefined\) external \S+ \(from libSystem\)$/d')
+  [[ -z $loose ]] || complain "weak or left to dynamic lookup: $loose"
+  /usr/bin/python3 "$(dirname "$0")/signature.py" "$so" || rc=1
   exit $rc
 fi
 

@@ -107,6 +107,13 @@ check_windows() {
   check_sources
   need gcc-mingw-w64-x86-64-win32 compiles x86_64-w64-mingw32-gcc-win32
 }
+check_macos() { # The build itself installs zig, from PyPI.
+  CMAKE_FLAGS=-DMSG_MONGODB=OFF check_run
+  check_sources
+  need python3-venv /usr/bin/python3 -c 'import ensurepip'
+  need lld-14 command -v ld64.lld-14
+  need llvm-14 command -v llvm-objdump-14
+}
 check_wine() {
   check_windows
   need libcmocka-dev pkg-config --exists cmocka
@@ -125,11 +132,12 @@ check_ci() {
   need libclang-rt-14-dev links clang-14 -fsanitize=address
   need clang-format-14 formats
   check_windows
+  check_macos
 }
 
 case $goal in
-run | demo | browser | test | test-all | bench | lint | dist | bindings | packages | windows | wine | sid | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|packages|windows|wine|sid|ci" >&2 && exit 2 ;;
+run | demo | browser | test | test-all | bench | lint | dist | bindings | packages | windows | macos | wine | sid | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|packages|windows|macos|wine|sid|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# zig.sh VERSION: installs that version of zig from PyPI into $MSG_CACHE, and prints a folder with
+# the commands clang, ar and ranlib, which run it. CMake and ccache need a command of one word.
+set -euo pipefail
+root=$(cd "$(dirname "$0")/.." && pwd)
+MSG_CACHE=${MSG_CACHE:-$root/.cache}
+# shellcheck source=tests/ci/debian.sh
+. "$root/tests/ci/debian.sh"
+
+install_zig() {
+  local command
+  /usr/bin/python3 -m venv venv
+  venv/bin/pip install --no-compile --target . "ziglang==$1"
+  rm -rf venv
+  for command in clang ar ranlib; do
+    cat >"$command" <<SCRIPT
+#!/bin/sh
+export ZIG_GLOBAL_CACHE_DIR="$PWD/cache" ZIG_LOCAL_CACHE_DIR="$PWD/cache"
+exec "$PWD/ziglang/zig" ${command/clang/cc} "\$@"
+SCRIPT
+    chmod +x "$command"
+  done
+}
+
+cached "$MSG_CACHE/zig-${1:?Name a version of zig.}" install_zig "$1"
