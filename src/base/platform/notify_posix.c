@@ -1,7 +1,8 @@
 /* notify_posix.c - base/notify.h on Linux and macOS. The signal sets the times of the file.
  *
- * On Linux, inotify reports that without a descriptor on the file. Elsewhere, or when a limit of
- * inotify is reached, stat() is polled. */
+ * On Linux, inotify reports that without a descriptor on the file. On macOS, kqueue needs a
+ * descriptor, so it watches the folder of the file, whose times the signal sets as well. If neither
+ * is available, stat() is polled. */
 #include "base/notify.h"
 
 #ifndef _WIN32
@@ -13,7 +14,14 @@
 #include "base/gate.h"
 #include "base/mem.h"
 
-#if defined(__linux__) && !defined(MSG_NO_INOTIFY)
+#ifdef __APPLE__
+#define st_ctim st_ctimespec
+#include <limits.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/event.h>
+#include <unistd.h>
+#elif defined(__linux__) && !defined(MSG_NO_INOTIFY)
 #define HAVE_INOTIFY
 #include <poll.h>
 #include <sys/eventfd.h>
@@ -21,16 +29,14 @@
 #include <unistd.h>
 #endif
 
-#ifdef __APPLE__
-#define st_ctim st_ctimespec
-#endif
-
 struct msg_notify {
   /* These are immutable after msg_notify_new. */
   const char *path;
   int64_t poll_pause_ms;
-  int events_fd, stop_fd; /* Both are -1 if signals are polled for. */
-  msg_gate *stop;         /* It is at 0 until the stop. */
+  int events_fd;  /* It is -1 if signals are polled for. */
+  int stop_fd;    /* Only inotify uses it. */
+  int folder_fd;  /* Only kqueue uses it. */
+  msg_gate *stop; /* It is at 0 until the stop. */
   /* These belong to the waiting thread. */
   struct timespec changed_at;
   bool just_changed;
@@ -39,6 +45,8 @@ struct msg_notify {
 /* ---- inotify ---- */
 
 #ifdef HAVE_INOTIFY
+
+#define EVENTS "inotify"
 
 static void close_events(msg_notify *n) {
   if (n->events_fd >= 0)
@@ -69,7 +77,57 @@ static void stop_events(msg_notify *n) {
     (void)eventfd_write(n->stop_fd, 1);
 }
 
+#elif defined(__APPLE__)
+
+/* ---- kqueue ----
+ *
+ * notify(3) would need no folder, but the child of a fork cannot use it. */
+
+#define EVENTS "kqueue"
+
+static bool folder_of(const char *path, char folder[PATH_MAX]) {
+  const char *slash = strrchr(path, '/');
+  return slash && snprintf(folder, PATH_MAX, "%.*s/", (int)(slash - path), path) < PATH_MAX;
+}
+
+static void close_events(msg_notify *n) {
+  if (n->events_fd >= 0)
+    close(n->events_fd);
+  if (n->folder_fd >= 0)
+    close(n->folder_fd);
+  n->events_fd = n->folder_fd = -1;
+}
+
+/* The system closes a kqueue on fork and exec by itself. */
+static void open_events(msg_notify *n) {
+  char folder[PATH_MAX];
+  if (!folder_of(n->path, folder))
+    return;
+  n->folder_fd = open(folder, O_EVTONLY | O_CLOEXEC);
+  n->events_fd = kqueue();
+  struct kevent events[2];
+  EV_SET(&events[0], (uintptr_t)n->folder_fd, EVFILT_VNODE, EV_ADD | EV_CLEAR, NOTE_ATTRIB, 0,
+         NULL);
+  EV_SET(&events[1], 0, EVFILT_USER, EV_ADD, 0, 0, NULL); /* It stays set after the stop. */
+  if (n->folder_fd < 0 || n->events_fd < 0 || kevent(n->events_fd, events, 2, NULL, 0, NULL) != 0)
+    close_events(n);
+}
+
+static bool wait_for_event(msg_notify *n, int64_t timeout_ms) {
+  struct timespec timeout = {.tv_sec = timeout_ms / 1000, .tv_nsec = timeout_ms % 1000 * 1000000};
+  struct kevent event;
+  return kevent(n->events_fd, NULL, 0, &event, 1, &timeout) > 0;
+}
+
+static void stop_events(msg_notify *n) {
+  struct kevent stop;
+  EV_SET(&stop, 0, EVFILT_USER, 0, NOTE_TRIGGER, 0, NULL);
+  if (n->events_fd >= 0)
+    (void)kevent(n->events_fd, &stop, 1, NULL, 0, NULL);
+}
+
 #else
+#define EVENTS                        "poll"
 #define open_events(n)                ((void)0)
 #define close_events(n)               ((void)0)
 #define stop_events(n)                ((void)0)
@@ -98,6 +156,11 @@ static bool times_changed(msg_notify *n) {
 void msg_notify_signal(const char *path, const msg_file_id *id) {
   (void)id;
   (void)utimensat(AT_FDCWD, path, NULL, 0);
+#ifdef __APPLE__
+  char folder[PATH_MAX];
+  if (folder_of(path, folder))
+    (void)utimensat(AT_FDCWD, folder, NULL, 0);
+#endif
 }
 
 int msg_notify_new(const char *path, const msg_file_id *id, int64_t poll_pause_ms, msg_notify **out,
@@ -110,7 +173,7 @@ int msg_notify_new(const char *path, const msg_file_id *id, int64_t poll_pause_m
   }
   n->path = path;
   n->poll_pause_ms = poll_pause_ms;
-  n->events_fd = n->stop_fd = -1;
+  n->events_fd = n->stop_fd = n->folder_fd = -1;
   open_events(n);
   times_changed(n);
   n->just_changed = false;
@@ -147,7 +210,7 @@ bool msg_notify_polls(const msg_notify *n) {
 }
 
 const char *msg_notify_how(const msg_notify *n) {
-  return msg_notify_polls(n) ? "poll" : "inotify";
+  return msg_notify_polls(n) ? "poll" : EVENTS;
 }
 
 void msg_notify_stop(msg_notify *n) {

@@ -1,7 +1,7 @@
 /* process_linux.c - finds processes in /proc. */
 #include "base/platform/system.h"
 
-#ifndef _WIN32
+#ifdef __linux__
 
 #include <errno.h>
 #include <fcntl.h>
