@@ -13,7 +13,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build windows macos run run-mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
+.PHONY: build windows macos run run-mongodb mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -34,6 +34,11 @@ run-mongodb: deps-test # the same demonstration on a temporary MongoDB server
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@cmake --build "$(BUILD)" --target msg host_admin
 	@MSG_SO="$(MSG_SO)" MSG_BUILD="$(BUILD)" SQLITE3="$(SQLITE3)" sql/examples/run-mongodb.sh
+
+mongodb: deps-test # a temporary MongoDB replica set on port 27717, until Ctrl-C
+	@$(CONFIGURE) -DMSG_TESTS=ON
+	@cmake --build "$(BUILD)" --target host_admin
+	@MSG_BUILD="$(BUILD)" exec /usr/bin/python3 -B tests/support/mongod.py serve --port 27717
 
 demo: deps-demo # the dashboard on PORT over a small live workload, until Ctrl-C
 	@$(MAKE) --no-print-directory build
