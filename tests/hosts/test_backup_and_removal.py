@@ -150,7 +150,7 @@ class Alerts(Case):
     def test_the_query_names_stalled_topics_and_dead_letters(self):
         db = self.db("a")
         db.enqueue("waiting")
-        db.enqueue("delayed", delay_ms=2 * HOUR_MS)
+        db.enqueue("later", delay_ms=2 * HOUR_MS)
         db.enqueue("broken")
         self.assertEqual(db.rows(alert_query()), [])
         db.rows("SELECT msg_reject(id, 'broken') FROM msg_claim('broken')")
