@@ -33,7 +33,8 @@ static const msg_setting_info INFO[] = {
      "does if sender_id is set.",
      "auto", false},
     {"journal_mode", "",
-     "The journal mode to set on the file: wal, delete, truncate or persist. If it is null, the "
+     "The journal mode for a local store's file: wal, delete, truncate or persist. If it is null, "
+     "the "
      "mode is left as it is.",
      "null", false},
     {"indexes", "",
