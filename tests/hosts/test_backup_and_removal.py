@@ -100,6 +100,19 @@ class Removal(Case):
         self.assertEqual(self.remove().stderr, "")
         self.assertEqual(self.names(), OWN_TABLES)
 
+    @support.local_only("Jobs on MongoDB stay there.")
+    def test_the_page_saves_jobs_with_their_options(self):
+        db = self.fill()
+        db.enqueue("work", 4, priority=7, delay_ms=HOUR_MS)
+        query = "SELECT id, value, state, priority, deliver_at, key, wait_for FROM {} ORDER BY id"
+        jobs = db.rows(query.format("msg_jobs"))
+        page = (ROOT / "docs/production/removing.md").read_text("utf-8")
+        steps = re.search(r"CREATE TABLE saved_jobs.*?(?=```)", page, re.DOTALL)[0]
+        db.con.executescript(re.sub(r"sqlite>|\.\.\.>", "", steps))
+        db.close()
+        self.assertEqual(self.remove().stderr, "")
+        self.assertEqual(self.db(load=False).rows(query.format("saved_jobs")), jobs)
+
     def test_a_copy_without_the_queue(self):
         db = self.fill()
         self.follow("copy.db")
