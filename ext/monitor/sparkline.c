@@ -17,7 +17,7 @@ static int add_value(sparkline *line, int argc, sqlite3_value **argv, msg_err *e
   int type = sqlite3_value_numeric_type(argv[0]);
   double value = type == SQLITE_NULL ? (double)NAN : sqlite3_value_double(argv[0]);
   int64_t width = argc > 1 ? sqlite3_value_int64(argv[1]) : WIDTH_DEFAULT;
-  if (type == SQLITE_TEXT || type == SQLITE_BLOB || isinf(value))
+  if (type == SQLITE_TEXT || type == SQLITE_BLOB || __builtin_isinf(value))
     return msg_err_set(err, MSG_INVALID, "msg_sparkline: value %zu must be a finite number or NULL",
                        line->n + 1);
   if (width < 1 || width > WIDTH_MAX)
@@ -41,7 +41,7 @@ static void step(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
 static double peak(const double *values, size_t from, size_t to) {
   double highest = (double)NAN;
   for (size_t i = from; i < to; i++)
-    if (isnan(highest) || values[i] > highest)
+    if (__builtin_isnan(highest) || values[i] > highest)
       highest = values[i];
   return highest;
 }
@@ -59,7 +59,7 @@ static void finish(sqlite3_context *ctx) {
   for (size_t i = 0; i < width; i++) {
     double value = peak(line->values, i * line->n / width, (i + 1) * line->n / width);
     int level = value > low ? (int)((value - low) / (high - low) * (double)LEVELS) : 0;
-    msg_str_append(&text, isnan(value) ? " " : BARS[level < LEVELS ? level : LEVELS - 1]);
+    msg_str_append(&text, __builtin_isnan(value) ? " " : BARS[level < LEVELS ? level : LEVELS - 1]);
   }
   if (text.nomem)
     sqlite3_result_error_nomem(ctx);

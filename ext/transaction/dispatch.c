@@ -2,6 +2,7 @@
 
 #include <stdio.h>
 
+#include "base/platform/library.h"
 #include "engine/dispatch/producer.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
@@ -101,7 +102,8 @@ static int open_producer(msg_opened *o, msg_err *err) {
 
 int msg_dispatch_allow(msg_connection *c, msg_opened *o, msg_call *call, msg_err *err) {
   int rc = MSG_OK;
-  if (o->concurrent && !o->producer) {
+  /* Without an exit handler, a program that does not close its connection would lose the buffer. */
+  if (MSG_AT_EXIT_IS_RELIABLE && o->concurrent && !o->producer) {
     note_state(c, o, call);
     if (call->autocommit)
       rc = open_producer(o, err);
@@ -115,6 +117,10 @@ int msg_dispatch_allow(msg_connection *c, msg_opened *o, msg_call *call, msg_err
 
 static int describe_buffer(msg_opened *o, const msg_settings *settings, msg_describe_fn fn,
                            void *arg) {
+  if (!MSG_AT_EXIT_IS_RELIABLE)
+    return fn(arg, "dispatch", "stored",
+              "concurrent dispatch has no effect on Windows, where an exit could lose the buffer: "
+              "to send faster, put many sends into one transaction");
   if (o->channel ? settings->offline : o->aside_refused || msg_opened_refusal(o))
     return fn(arg, "dispatch", "stored",
               "concurrent dispatch has no effect on an offline node, or on a database that a "

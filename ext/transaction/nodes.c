@@ -67,7 +67,8 @@ static int find_adapter(const char *target, const msg_adapter **out, msg_err *er
   }
   if (strncmp(target, "mongodb:", 8) == 0 || strncmp(target, "mongodb+srv:", 12) == 0)
     return msg_err_set(err, MSG_UNSUPPORTED,
-                       "target 'mongodb': this build has the local store alone: use 'local'");
+                       "target 'mongodb': this build has no MongoDB support: use the target "
+                       "'local', or a build with libmongoc, such as that for Linux");
   char scheme[32];
   snprintf(scheme, sizeof scheme, "%.*s", (int)(n < sizeof scheme ? n : sizeof scheme - 1), target);
   return msg_err_set(

@@ -4,6 +4,8 @@
 
 #include <stdbool.h>
 
+#include "base/platform/library.h"
+
 /* Result of every fallible function. MSG_OK is 0; outs are written only on MSG_OK. */
 enum msg_rc {
   MSG_OK = 0,
@@ -62,11 +64,11 @@ static inline void msg_err_init(msg_err *err) {
 
 /** Fill *err (NULL allowed) in domain msg and return rc, so that `return msg_err_set(...)` works.
  *  The text is cut at the buffer's end, never inside a UTF-8 sequence. */
-int msg_err_set(msg_err *err, int rc, const char *fmt, ...) __attribute__((format(printf, 3, 4)));
+int msg_err_set(msg_err *err, int rc, const char *fmt, ...) MSG_PRINTF(3, 4);
 
 /** Same, with the code of another domain. */
 int msg_err_native(msg_err *err, int rc, enum msg_domain domain, int native, const char *fmt, ...)
-    __attribute__((format(printf, 5, 6)));
+    MSG_PRINTF(5, 6);
 
 /** Out of memory: text without allocation. Returns MSG_NOMEM. */
 int msg_err_nomem(msg_err *err);

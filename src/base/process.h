@@ -11,7 +11,8 @@
 /** Identity of this process: "<boot id>:<pid namespace>:<pid>:<start time>". Static, fixed at first
  *  call, new after fork. Source: /proc/sys/kernel/random/boot_id, /proc/self/ns/pid, getpid(),
  *  /proc/<pid>/stat field 22. Where /proc is missing, boot and namespace are "-" and start is 0;
- *  where it shows another namespace, start is 0 (liveness is then unknown). Thread: any. */
+ *  where it shows another namespace, start is 0 (liveness is then unknown). Other systems put
+ *  their own values into the four parts (platform/system.h). Thread: any. */
 const char *msg_process_self(void);
 
 enum msg_liveness { MSG_ALIVE, MSG_DEAD, MSG_UNKNOWN };
@@ -29,7 +30,7 @@ const char *msg_process_host(void);
 const char *msg_process_program(void);
 /** getpid(), without asking for unistd everywhere. */
 int msg_process_pid(void);
-/** Environment variable, or NULL. */
+/** Environment variable, or NULL. On Windows it is UTF-8, and an empty one is NULL. */
 const char *msg_process_env(const char *name);
 /** Random bytes from the kernel; good enough to keep ids apart where it gives none. No secrets. */
 void msg_process_random(void *out, unsigned n);

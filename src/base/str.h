@@ -5,6 +5,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 
+#include "base/platform/library.h"
+
 typedef struct msg_str {
   char *s;  /* NUL-terminated once anything was appended, else NULL */
   size_t n; /* bytes without the NUL */
@@ -18,7 +20,7 @@ typedef struct msg_str {
 /** Append text, NULL is nothing. No argument may point into s itself. */
 void msg_str_append(msg_str *s, const char *text);
 void msg_str_appendn(msg_str *s, const void *bytes, size_t n);
-void msg_str_appendf(msg_str *s, const char *fmt, ...) __attribute__((format(printf, 2, 3)));
+void msg_str_appendf(msg_str *s, const char *fmt, ...) MSG_PRINTF(2, 3);
 /** Standard base64 with padding (RFC 4648 section 4). */
 void msg_str_append_base64(msg_str *s, const void *bytes, size_t n);
 /** Append a text as a quoted JSON string. */

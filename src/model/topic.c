@@ -5,7 +5,7 @@
 
 #include "base/str.h"
 
-bool msg_utf8_valid(const char *s, unsigned long n) {
+bool msg_utf8_valid(const char *s, size_t n) {
   for (size_t i = 0, len; i < n; i += len) {
     uint8_t first = (uint8_t)s[i];
     len = first > 0 && first < 0x80 ? 1 : msg_utf8_sequence(s + i, n - i);
@@ -37,7 +37,7 @@ static int check_text(const char *what, const char *s, size_t max, msg_err *err)
   return MSG_OK;
 }
 
-int msg_name_check(const char *what, const char *name, unsigned long max, msg_err *err) {
+int msg_name_check(const char *what, const char *name, size_t max, msg_err *err) {
   int rc = check_text(what, name, max, err);
   if (rc == MSG_OK && has_control(name))
     return msg_err_set(err, MSG_INVALID, "%s '%s' holds a control character: remove it", what,

@@ -29,9 +29,9 @@ int msg_queue_check(const char *queue, msg_err *err);
 /** Keys and groups (`what` names which): 1..512 bytes of UTF-8. */
 int msg_key_check(const char *what, const char *key, msg_err *err);
 /** Any other name (`what` names which): 1..max bytes of UTF-8 without control characters. */
-int msg_name_check(const char *what, const char *name, unsigned long max, msg_err *err);
+int msg_name_check(const char *what, const char *name, size_t max, msg_err *err);
 /** True when s[0..n) is well-formed UTF-8 without NUL. */
-bool msg_utf8_valid(const char *s, unsigned long n);
+bool msg_utf8_valid(const char *s, size_t n);
 
 /** SQLite's GLOB, given by ext/ at load: 0 means match. Before that no GLOB pattern matches. */
 void msg_pattern_set_glob(int (*glob)(const char *pattern, const char *text));

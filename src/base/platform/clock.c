@@ -1,10 +1,36 @@
 #include "base/clock.h"
 
 #include <stdatomic.h>
-#include <time.h>
 
 /* Wall minus system clock, ms; only tests set it. Atomic, as cursor threads read it meanwhile. */
 static _Atomic int64_t shift;
+
+#ifdef _WIN32
+
+#include <windows.h>
+
+static int64_t wall_ms(void) {
+  FILETIME now; /* It counts steps of 100 ns since the year 1601. */
+  GetSystemTimePreciseAsFileTime(&now);
+  return ((int64_t)now.dwHighDateTime << 32 | now.dwLowDateTime) / 10000 - INT64_C(11644473600000);
+}
+
+int64_t msg_clock_mono_ms(void) {
+  LARGE_INTEGER ticks, rate;
+  QueryPerformanceCounter(&ticks);
+  QueryPerformanceFrequency(&rate);
+  return ticks.QuadPart / rate.QuadPart * 1000 +
+         ticks.QuadPart % rate.QuadPart * 1000 / rate.QuadPart;
+}
+
+void msg_clock_sleep_ms(int64_t ms) {
+  if (ms > 0)
+    Sleep(ms < INT32_MAX ? (DWORD)ms : INT32_MAX);
+}
+
+#else
+
+#include <time.h>
 
 static int64_t read_ms(clockid_t clock) {
   struct timespec ts;
@@ -13,8 +39,8 @@ static int64_t read_ms(clockid_t clock) {
   return (int64_t)ts.tv_sec * 1000 + ts.tv_nsec / 1000000;
 }
 
-int64_t msg_clock_now_ms(void) {
-  return read_ms(CLOCK_REALTIME) + atomic_load_explicit(&shift, memory_order_relaxed);
+static int64_t wall_ms(void) {
+  return read_ms(CLOCK_REALTIME);
 }
 
 int64_t msg_clock_mono_ms(void) {
@@ -25,6 +51,12 @@ void msg_clock_sleep_ms(int64_t ms) {
   struct timespec ts = {(time_t)(ms / 1000), (long)(ms % 1000) * 1000000L};
   if (ms > 0)
     nanosleep(&ts, NULL);
+}
+
+#endif
+
+int64_t msg_clock_now_ms(void) {
+  return wall_ms() + atomic_load_explicit(&shift, memory_order_relaxed);
 }
 
 void msg_clock_shift(int64_t shift_ms) {

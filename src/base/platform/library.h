@@ -1,4 +1,4 @@
-/* library.h - how this library is linked, stays loaded and learns that its process exits. */
+/* library.h - how this library is compiled, stays loaded and learns that its process exits. */
 #ifndef MSG_BASE_PLATFORM_LIBRARY_H
 #define MSG_BASE_PLATFORM_LIBRARY_H
 
@@ -6,9 +6,19 @@
 #include <stddef.h>
 
 #ifdef _WIN32
-#define MSG_EXPORT __declspec(dllexport)
+#define MSG_EXPORT              __declspec(dllexport)
+#define MSG_AT_EXIT_IS_RELIABLE false
 #else
-#define MSG_EXPORT __attribute__((visibility("default")))
+#define MSG_EXPORT              __attribute__((visibility("default")))
+#define MSG_AT_EXIT_IS_RELIABLE true
+#endif
+
+/* Checks the calls of a function like printf. MinGW's gcc would check them against msvcrt.dll's
+ * formats, although _GNU_SOURCE selects a standard printf. */
+#if defined(_WIN32) && !defined(__clang__)
+#define MSG_PRINTF(text, first) __attribute__((format(gnu_printf, text, first)))
+#else
+#define MSG_PRINTF(text, first) __attribute__((format(printf, text, first)))
 #endif
 
 /* Declares `name` as another library's function `symbol`. It is NULL where that cannot be found. */
@@ -23,8 +33,9 @@
  *  outlive the connection that loaded it. */
 void msg_library_pin(void);
 
-/** Run `f` at a normal exit, before the functions that were given earlier. Returns false if memory
- *  is out. Thread: any, also under the global lock. */
+/** Run `f` at a normal exit, before the functions that were given earlier. Unless
+ *  MSG_AT_EXIT_IS_RELIABLE, some hosts never run it. Returns false if memory is out.
+ *  Thread: any, also under the global lock. */
 bool msg_at_exit(void (*f)(void));
 
 #endif

@@ -28,6 +28,8 @@ const char *msg_local_lasting_refusal(sqlite3 *host, const char *schema) {
     return "the file was opened with immutable=1";
   if (strcmp(vfs, "unix-none") == 0)
     return "the file was opened with vfs=unix-none, which takes no locks";
+  if (strcmp(vfs, "win32-none") == 0 || strcmp(vfs, "win32-longpath-none") == 0)
+    return "the file was opened with vfs=win32-none or win32-longpath-none, which take no locks";
   if (locks_for_process(vfs) && sqlite3_db_readonly(host, schema) == 1)
     return "the file was opened read-only with vfs=unix-excl";
   return NULL;
