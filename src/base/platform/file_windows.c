@@ -14,16 +14,17 @@
  * absolute and gets the prefix that lifts the limit of 260 characters. A name such as CON or COM1
  * stands for a device in every folder, and is not opened. */
 static HANDLE open_file(const char *path, DWORD access) {
-  enum { PREFIX_MAX = 8, PATH_CHARS = 32768 };
-  wchar_t *given = LocalAlloc(LMEM_FIXED, (2 * PATH_CHARS + PREFIX_MAX) * sizeof *given);
+  enum { PREFIX_MAX = 8, CURRENT_FOLDER_MAX = 1024 };
+  DWORD size = (DWORD)strlen(path) + CURRENT_FOLDER_MAX;
+  wchar_t *given = LocalAlloc(LMEM_FIXED, (2 * (size_t)size + PREFIX_MAX) * sizeof *given);
   if (!given)
     return INVALID_HANDLE_VALUE;
-  wchar_t *full = given + PATH_CHARS + PREFIX_MAX;
+  wchar_t *full = given + size + PREFIX_MAX;
   HANDLE file = INVALID_HANDLE_VALUE;
   DWORD error = ERROR_FILE_NOT_FOUND, n = 0;
-  if (MultiByteToWideChar(CP_UTF8, 0, path, -1, given, PATH_CHARS))
-    n = GetFullPathNameW(given, PATH_CHARS, full, NULL);
-  if (n < 3 || n >= PATH_CHARS || (wcsncmp(full, L"\\\\.\\", 4) == 0 && !wcschr(full + 4, L'\\')))
+  if (MultiByteToWideChar(CP_UTF8, 0, path, -1, given, (int)size))
+    n = GetFullPathNameW(given, size, full, NULL);
+  if (n < 3 || n >= size || (wcsncmp(full, L"\\\\.\\", 4) == 0 && !wcschr(full + 4, L'\\')))
     goto done;
   if (full[0] != L'\\')
     full = wmemcpy(full - 4, L"\\\\?\\", 4);
