@@ -27,6 +27,7 @@ function describe(db) {
   const files = filesOf(db);
   return {
     files: Object.fromEntries(files.filter((f) => f.filename).map((f) => [f.name, f.filename])),
+    pragmas: ["fullfsync", "checkpoint_fullfsync"].map((name) => `${name} = ${query(db, `PRAGMA ${name}`)[0][name]}`),
     target: targets.get(db),
     settings: Object.fromEntries(settings.map((row) => [row.name, row.value])),
     store: storeOf(db, files),

@@ -23,6 +23,7 @@ function connect() {
   const db = new (require(workerData.driver))(main ?? ":memory:");
   try {
     for (const [name, file] of Object.entries(attached)) query(db, "ATTACH ? AS ?", file, name);
+    for (const pragma of workerData.pragmas) db.exec(`PRAGMA ${pragma}`);
     // The setting offline needs the outbox in the main file.
     load(db, workerData.target, main ? workerData.settings : { ...workerData.settings, offline: false });
     if (storeOf(db).id !== workerData.store.id) {

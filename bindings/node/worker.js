@@ -150,7 +150,7 @@ class Worker {
     const claimer = new Claimer(context, claims, { topic: this.#topic, batch, concurrency, isLocal });
 
     // After the first signal the listeners are gone, so a second one has its usual effect.
-    const signals = handleSignals ? ["SIGINT", "SIGTERM"] : [];
+    const signals = handleSignals ? ["SIGINT", "SIGTERM", "SIGBREAK"] : []; // Ctrl-Break is SIGBREAK.
     const unlisten = () => signals.forEach((signal) => process.off(signal, onSignal));
     const onSignal = () => {
       unlisten();

@@ -31,7 +31,7 @@ step_snapshot() {
 step_frameworks() {
   [[ -x $cache/venv/bin/pip ]] || /usr/bin/python3 -m venv "$cache/venv"
   "$cache/venv/bin/pip" install --quiet --no-compile 'django~=5.2' 'django-tasks~=0.12' gunicorn \
-    'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0' 'Flask~=3.1' 'waitress~=3.0'
+    'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0' 'Flask~=3.1' 'waitress~=3.0' tzdata
   # With PYTHONDONTWRITEBYTECODE set, each process of a test would otherwise compile its framework.
   "$cache/venv/bin/python" -m compileall -q -j 0 "$cache/venv/lib"
   mkdir -p "$cache/node"
@@ -137,7 +137,7 @@ step_bindings() {
   cp -R --parents package.json bindings/node "$node"
   install -D build/msg.so "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
   link_frameworks "$work/built"
-  run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. \
+  run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. test_platforms. \
     test_worker. test_worker_batch. test_django.Settings test_django.MongoDB.test_the_contract test_python. test_tasks. \
     test_web. test_tutorial. blocks_of_the_manual test_sqlalchemy test_cli. test_import. test_admin. has_the_sql_scripts
 }

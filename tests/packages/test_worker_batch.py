@@ -95,7 +95,7 @@ class OnBothStores:
         self.enqueue(*range(8))
         with (
             mock.patch.object(_batch, "_QUICK_NEEDED", 1),
-            mock.patch.object(_batch, "time", monotonic=lambda: now[0]),
+            mock.patch.object(_batch, "time", perf_counter=lambda: now[0]),
         ):
             self.assertEqual(self.worker(handler, batch=8).run(), 8)
         self.assertEqual(in_transaction, [False, True, True, False, True, False, False, False])

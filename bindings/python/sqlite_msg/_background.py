@@ -52,7 +52,8 @@ class Background:
                 self._files[name] = file["filename"]
             elif path == place:
                 self.refusal = file["refusal"]
-        self._synchronous = {name: query(db, f"PRAGMA {_quoted(name)}.synchronous")[0][0] for name in self._files}
+        durability = ["fullfsync", "checkpoint_fullfsync", *(f"{_quoted(name)}.synchronous" for name in self._files)]
+        self._pragmas = {name: query(db, f"PRAGMA {name}")[0][0] for name in durability}
         self._settings: dict[str, object] = dict(
             query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'")
         )
@@ -111,8 +112,8 @@ class Background:
         try:
             for name in self._files.keys() - {"main"}:
                 query(db, "ATTACH ? AS ?", self._files[name], name)
-            for name, level in self._synchronous.items():
-                query(db, f"PRAGMA {_quoted(name)}.synchronous = {level}")
+            for name, value in self._pragmas.items():
+                query(db, f"PRAGMA {name} = {value}")
             load(db, self._target, **self._settings)
             if query(db, _STORE)[0][0] != self._store_id:
                 raise sqlite3.ProgrammingError(

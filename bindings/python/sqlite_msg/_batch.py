@@ -70,7 +70,7 @@ class Batch:
         """Run handlers until the group has to end."""
         processor, db, waiting = self._processor, self._processor.db, self._claimer.waiting
         marker = Marker(db, 0)
-        now = self._began_at = time.monotonic()
+        now = self._began_at = time.perf_counter()  # monotonic() may have steps of 16 ms on Windows.
         while True:
             attempt, started_at = waiting.popleft(), now
             try:
@@ -79,7 +79,7 @@ class Batch:
                 if not processor.is_original_process():
                     raise
                 self._failures.append((attempt, error))
-            now = time.monotonic()
+            now = time.perf_counter()
             if now - started_at >= _SLOW_S:
                 self._quick_needed = max(self._quick_needed, int(_QUICK_NEEDED * (now - started_at) / _SLOW_S))
             elif self._quick_needed:
@@ -196,7 +196,7 @@ class Batch:
     def acknowledge_overdue(self, db: sqlite3.Connection) -> None:
         """Acknowledge the jobs that wait behind a slow handler. This runs on the second connection."""
         with self._lock:
-            if time.monotonic() - self._began_at < _OVERDUE_S:
+            if time.perf_counter() - self._began_at < _OVERDUE_S:
                 return
             for attempt in [each for each in self._deferred if not each.acknowledged and not each.lost]:
                 try:

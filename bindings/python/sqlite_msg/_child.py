@@ -3,16 +3,15 @@
 import io
 import logging
 import os
-import signal
 import sys
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from multiprocessing.connection import Connection
 from typing import Literal, NamedTuple
 
 from ._attempt import Outcome
+from ._process_group import Connection, join_group, kill_group
 from ._worker import Job, Worker
 
 _log = logging.getLogger("sqlite_msg")
@@ -103,8 +102,7 @@ class Child:
 
 def main(pipe: Connection) -> None:
     """Run the supervisor's `work` function. This is the main program of a worker process."""
-    os.set_inheritable(pipe.fileno(), False)
-    _end_with_supervisor()
+    join_group(pipe)
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # A kill would lose buffered output.
     child = Child(pipe, pipe.recv())
@@ -122,28 +120,6 @@ def main(pipe: Connection) -> None:
 def _is_original() -> bool:
     """Tell the worker process from a copy that a job has forked, which must not report."""
     return os.getpid() == _pid
-
-
-def _end_with_supervisor() -> None:
-    """On Linux, let the kernel kill this process group when the supervisor's end of stdin closes.
-
-    Child._listen does the same on every system, but cannot run while a job holds the GIL.
-    """
-    if sys.platform == "linux":
-        import fcntl
-
-        watched = os.dup(0)
-        fcntl.fcntl(watched, fcntl.F_SETOWN, -os.getpid())
-        fcntl.fcntl(watched, fcntl.F_SETSIG, signal.SIGKILL)
-        fcntl.fcntl(watched, fcntl.F_SETFL, os.O_ASYNC)
-    with open(os.devnull, "rb") as nothing:
-        os.dup2(nothing.fileno(), 0)
-
-
-def kill_group(pid: int) -> None:
-    """Kill a worker process and the programs that it has started."""
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(pid, signal.SIGKILL)
 
 
 def configure_logging(logger: logging.Logger = logging.root) -> None:

@@ -1,6 +1,7 @@
 """The command `sqlite-msg`: its subcommands, and how their failures are shown."""
 
 import argparse
+import errno
 import io
 import os
 import sys
@@ -9,6 +10,8 @@ from typing import NoReturn
 
 from . import _admin as admin
 from ._cli import UsageError, actions, add_queue_arguments, importing, listings, output, overview, sending, web, worker
+
+_CLOSED_PIPE = (errno.EPIPE, errno.EINVAL if sys.platform == "win32" else errno.ESHUTDOWN)
 
 # Each subcommand has a summary, a function that adds its arguments, and one that returns its exit status.
 _COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Callable[[argparse.Namespace], int]]] = {
@@ -58,7 +61,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             raise  # The application's own code failed, and the traceback shows where.
         if isinstance(error, OSError):  # Python would otherwise fail once more when it flushes at its exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-        if isinstance(error, BrokenPipeError):
+        if isinstance(error, OSError) and error.errno in _CLOSED_PIPE and not error.filename:
             return 141
         output.note(str(error) if isinstance(error, admin.AdminError | OSError) else f"{type(error).__name__}: {error}")
         return 1

@@ -10,6 +10,9 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from ._options import encode_options
+from ._zones import offer_tzdata
+
+offer_tzdata()  # This happens on import, because an application may load the extension without load().
 
 Rows = list[tuple[Any, ...]]
 
@@ -32,7 +35,7 @@ _opened: "WeakValueDictionary[int, _Opened]" = WeakValueDictionary()
 
 def loadable_path() -> str:
     """Return the path of the extension, for any driver's load_extension."""
-    return str(Path(__file__).with_name("msg.dylib" if sys.platform == "darwin" else "msg.so"))
+    return str(Path(__file__).with_name({"darwin": "msg.dylib", "win32": "msg.dll"}.get(sys.platform, "msg.so")))
 
 
 def load(db: sqlite3.Connection, target: str | None = None, **settings: object) -> None:
@@ -46,9 +49,10 @@ def load(db: sqlite3.Connection, target: str | None = None, **settings: object) 
         if not isinstance(db, sqlite3.Connection):
             raise TypeError(f"load() needs a sqlite3.Connection, not {type(db).__qualname__}.")
         raise sqlite3.NotSupportedError(
-            f"This Python ({sys.executable}) cannot load SQLite extensions. Use the Python of your "
-            "Linux distribution, or build Python with --enable-loadable-sqlite-extensions "
-            "(with pyenv, set PYTHON_CONFIGURE_OPTS to that option and install it again)."
+            f"This Python ({sys.executable}) cannot load SQLite extensions. On a Mac, use Homebrew's "
+            "Python (brew install python), and on Linux that of your distribution. Or build Python with "
+            "--enable-loadable-sqlite-extensions (with pyenv, set PYTHON_CONFIGURE_OPTS to that option and "
+            "install it again)."
         )
     try:
         db.load_extension(loadable_path())

@@ -202,7 +202,7 @@ class Processor:
         timeout_ms = worker._timeout_of(job)
         worker._started(job, timeout_ms)
         attempt.start(timeout_ms)
-        started_at, cause = time.monotonic(), None
+        started_at, cause = time.perf_counter(), None
         try:
             with worker._around(job):
                 attempt.result = worker.handler(job)
@@ -215,7 +215,7 @@ class Processor:
         finally:
             attempt.finish()
         if worker.concurrency == 1:
-            self._claimer.note_handler(worker.db, time.monotonic() - started_at)
+            self._claimer.note_handler(worker.db, time.perf_counter() - started_at)
         if attempt.timed_out():
             raise timeout_error(timeout_ms) from cause
         if attempt.told:

@@ -1,25 +1,24 @@
 """The supervisor: it starts worker processes, replaces those that end, and kills those that hang.
 
-A worker process is a new interpreter that runs `_child.main`. It leads a process group of its own,
-so Ctrl-C does not interrupt its job, and a kill also ends the programs that the job has started.
+A worker process is a new interpreter that runs `_child.main`, so no system needs fork().
+_process_group.py has what differs between systems.
 """
 
 import argparse
 import logging
 import signal
 import sqlite3
-import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from multiprocessing import Pipe
-from multiprocessing.connection import wait
 
 from ._attempt import timeout_reason
-from ._child import Child, Report, Running, configure_logging, kill_group
+from ._child import Child, Report, Running, configure_logging
 from ._connection import is_temporary, query
+from ._process_group import Connection, ProcessGroup, wait_for_reports
 from ._signals import on_shutdown_signal
 
 _log = logging.getLogger("sqlite_msg")
@@ -35,7 +34,7 @@ _RECORD_S = 60
 
 # The process needs our sys.path before it can import anything of ours.
 _BOOTSTRAP = (
-    "import sys; from multiprocessing.connection import Connection; "
+    f"import sys; from multiprocessing.connection import {Connection.__name__} as Connection; "
     "pipe = Connection(int(sys.argv[1])); sys.path[:], sys.argv[:] = pipe.recv(); "
     "from sqlite_msg._child import main; main(pipe)"
 )
@@ -72,7 +71,7 @@ def declare_when_available(declare: Callable[[], object], burst: bool) -> None:
 
 
 def supervise(work: Work, connect: Connect, *, processes: int = 1, burst: bool = False) -> int:
-    """Run `work(child)` in each worker process until SIGINT or SIGTERM. Return an exit status.
+    """Run `work(child)` in each worker process until a stop signal. Return an exit status.
 
     work: a function that the processes can import, or a functools.partial of one.
     connect: opens a connection to the queue, in a thread of this process, to settle the job of a
@@ -85,7 +84,7 @@ def supervise(work: Work, connect: Connect, *, processes: int = 1, burst: bool =
         with on_shutdown_signal(signalled.set):
             while [slot for slot in slots if slot.step()]:
                 pipes = [slot.process.pipe for slot in slots if slot.process]
-                wait([pipe for pipe in pipes if not pipe.closed], _POLL_S)
+                wait_for_reports([pipe for pipe in pipes if not pipe.closed], _POLL_S)
                 if signalled.is_set():
                     signalled.clear()
                     for slot in slots:
@@ -108,12 +107,7 @@ class _Process:
         self._stable_at = time.monotonic() + _STABLE_S
         self.pipe, theirs = Pipe()
         with theirs:
-            self.popen = subprocess.Popen(
-                [sys.executable, "-c", _BOOTSTRAP, str(theirs.fileno())],
-                stdin=subprocess.PIPE,  # Nothing is written to it; see _child._end_with_supervisor.
-                pass_fds=[theirs.fileno()],
-                start_new_session=True,
-            )
+            self.popen = ProcessGroup(_BOOTSTRAP, theirs)
         for message in ((sys.path, sys.argv), burst, work):
             self._send(message)
 
@@ -124,6 +118,8 @@ class _Process:
         try:
             while not self.pipe.closed and self.pipe.poll():
                 self._note(self.pipe.recv())
+        except InterruptedError:
+            pass  # On Windows, Ctrl-C interrupts poll() if the pipe is empty.
         except (EOFError, OSError):
             self.pipe.close()
 
@@ -133,7 +129,7 @@ class _Process:
 
     def close(self) -> int:
         """Kill what is left of the process group, and return the exit status of the process."""
-        kill_group(self.popen.pid)
+        self.popen.kill()
         with self.popen, self.pipe:
             return self.popen.wait()
 

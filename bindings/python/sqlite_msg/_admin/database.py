@@ -7,6 +7,7 @@ from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from .._connection import load
 
@@ -61,7 +62,8 @@ class Database:
             self.name = file if os.path.exists(file) else re.sub(r"(?s):.*@", ":…@", file)
             if not os.path.isfile(file):
                 raise AdminError(f"{self.name}: {'This is not a' if os.path.exists(file) else 'No such'} file.")
-            uri = f"{Path(file).absolute().as_uri()}?mode={'rw' if write else 'ro'}"
+            # Path.as_uri() would turn the server of a Windows share into a host, which SQLite refuses.
+            uri = f"file:{quote(bytes(Path(file).absolute()), safe='')}?mode={'rw' if write else 'ro'}"
         self.write = write
         with self.errors():
             self.connection = sqlite3.connect(uri, uri=True, isolation_level=None)

@@ -48,11 +48,12 @@ def moment(text: str, zone: tzinfo | None, day_first: bool | None = None) -> int
             digits = "Z" if offset.isalpha() else offset.replace(":", "").ljust(5, "0")
             zone = datetime.strptime(digits, "%z").tzinfo or zone
         time = datetime(*date, hour, minute, second, tzinfo=zone)
-    except ValueError as error:
+        seconds, repeated = time.timestamp(), time.replace(fold=1).timestamp()
+    except (ValueError, OSError) as error:  # Windows has no local times before 1970.
         raise ValueError(f"{text!r} is not a valid time: {error}.") from None
-    if time.timestamp() != time.replace(fold=1).timestamp():
+    if seconds != repeated:
         raise ValueError(f"{text!r} is ambiguous, because the clocks change then. Add an offset such as +01:00.")
-    return int(time.timestamp()) * 1000 + int((found["fraction"] or "").ljust(3, "0")[:3])
+    return int(seconds) * 1000 + int((found["fraction"] or "").ljust(3, "0")[:3])
 
 
 def _date(text: str, day_first: bool | None) -> tuple[int, int, int] | None:

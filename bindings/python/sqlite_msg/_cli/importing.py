@@ -5,6 +5,7 @@ import difflib
 import os
 import re
 import shutil
+import stat
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -62,7 +63,7 @@ def _seekable(path: str) -> Iterator[BinaryIO]:
             file = sys.stdin.buffer if path == "-" else stack.enter_context(open(path, "rb"))
         except OSError as error:
             raise admin.AdminError(f"{path}: {error.strerror}.") from None
-        if not file.seekable() or file.tell():
+        if not stat.S_ISREG(os.fstat(file.fileno()).st_mode) or file.tell():  # Windows calls a pipe seekable.
             pipe, file = file, stack.enter_context(tempfile.TemporaryFile())
             shutil.copyfileobj(pipe, file)
             file.seek(0)

@@ -5,7 +5,6 @@ import csv
 import io
 import json
 import re
-import sys
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from typing import BinaryIO, NoReturn, TextIO
@@ -52,7 +51,7 @@ def decode(file: BinaryIO, encoding: str | None) -> TextIO:
 
 def read_rows(text: TextIO, name_of: Namer) -> Iterator[Row]:
     """Yield the rows that are not empty. The content decides between CSV and JSON Lines."""
-    csv.field_size_limit(sys.maxsize)
+    csv.field_size_limit(2**31 - 1)  # The limit is a C long, which has 32 bits on Windows.
     head = list(islice(text, _HEADER_WITHIN_LINES))
     start = "".join(line[:100] for line in head).lstrip()
     if not start:

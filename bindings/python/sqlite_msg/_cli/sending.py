@@ -13,6 +13,7 @@ from itertools import islice
 
 from .. import _admin as admin
 from .._connection import is_temporary
+from .._signals import STOP_SIGNALS
 from . import UsageError, cells, open_queue, output, whole_number
 
 _WAIT_MS = 250  # Python notices Ctrl-C only between two waits.
@@ -107,7 +108,8 @@ def add_tail_arguments(parser: argparse.ArgumentParser) -> None:
 def tail(arguments: argparse.Namespace) -> int:
     # Under a sender_id from MSG_OPTIONS, this command would take the messages of the application.
     node = {"sender_id": f"tail-{uuid.uuid4().hex[:12]}", "catch_up": False}
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for number in set(STOP_SIGNALS) - {signal.SIGINT}:
+        signal.signal(number, signal.default_int_handler)
     with open_queue(arguments, write=True, **node) as db, suppress(KeyboardInterrupt):
         for message in islice(_messages(db, arguments.pattern), arguments.count):
             fields = (admin.format_time(message["sent_at"]), message["topic"], message["value"])

@@ -7,6 +7,7 @@ import signal
 import socket
 from pathlib import Path
 
+from .._signals import STOP_SIGNALS
 from . import UsageError, open_queue, settings_of, whole_number
 
 _PASSWORD_VARIABLE = "MSG_WEB_PASSWORD"
@@ -55,7 +56,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"Cannot listen on {name}:{arguments.port}: {reason}. Change --port or --host.") from None
     logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # It warns whenever a request waits for a thread.
     server = create_server(app, sockets=[listener], url_prefix=prefix, max_request_body_size=_MAX_REQUEST_BYTES)
-    for number in (signal.SIGINT, signal.SIGTERM):  # A shell starts a background job with SIGINT ignored.
+    for number in STOP_SIGNALS:  # A shell starts a background job with SIGINT ignored.
         signal.signal(number, signal.default_int_handler)
     mode = "can change the queue" if arguments.write else "is read-only"
     print(f"The dashboard at http://{name}:{listener.getsockname()[1]}{prefix}/ {mode}. Ctrl-C ends it.", flush=True)
@@ -66,7 +67,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _password(arguments: argparse.Namespace) -> str | None:
     password: str | None = arguments.password
     if arguments.password_file is not None:
-        password = Path(arguments.password_file).read_text("utf-8").strip("\r\n")
+        password = Path(arguments.password_file).read_text("utf-8-sig").strip("\r\n")
     elif password is None:
         password = os.environ.get(_PASSWORD_VARIABLE)
     if password == "":

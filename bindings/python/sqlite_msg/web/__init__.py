@@ -1,5 +1,6 @@
 """The dashboard, as a WSGI application. It needs the extra sqlite-msg[web]."""
 
+import mimetypes
 import os
 import sqlite3
 from collections import deque
@@ -35,6 +36,9 @@ def create_app(
     password: require it by HTTP Basic authentication, with any user name.
     hosts: the site's names besides localhost. Without a password, your own login must guard such a site.
     """
+    # The registry of Windows may call scripts text/plain, and a browser then refuses to run them.
+    if "javascript" not in (mimetypes.guess_type("dashboard.js")[0] or ""):
+        mimetypes.add_type("text/javascript", ".js")
     app = Flask(__name__)
     app.config["MAX_CONTENT_LENGTH"] = _MAX_FORM_BYTES
     app.jinja_options = {"finalize": _text.displayable, "trim_blocks": True, "lstrip_blocks": True}

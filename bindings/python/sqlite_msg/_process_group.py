@@ -1,0 +1,128 @@
+"""What differs between systems when the supervisor starts and kills a worker process.
+
+A worker process and the programs that its jobs start form a group. Ctrl-C does not reach the group,
+kill() ends all of it, and so does the supervisor's death, even while a job holds the GIL.
+"""
+
+import os
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from multiprocessing import connection
+from typing import Any
+
+if sys.platform == "win32":
+    import ctypes
+    from ctypes.wintypes import HANDLE
+    from multiprocessing.connection import PipeConnection as Connection
+
+    _MAX_WAITED_PIPES: int | None = 60  # Windows waits for 63 handles at most.
+    _kernel32 = ctypes.WinDLL("kernel32", use_last_error=True)
+    _kernel32.CreateJobObjectW.restype = HANDLE
+
+    class _JobLimits(ctypes.Structure):
+        """This is JOBOBJECT_EXTENDED_LIMIT_INFORMATION of 64-bit Windows."""
+
+        _fields_ = (("times", ctypes.c_int64 * 2), ("flags", ctypes.c_uint32), ("others", ctypes.c_uint32 * 31))
+
+    _EXTENDED_LIMITS = 9
+    _KILL_ON_JOB_CLOSE = 0x2000
+
+    class ProcessGroup(subprocess.Popen[bytes]):
+        """The group is a job object, which Windows kills when the supervisor's handle of it closes."""
+
+        def __init__(self, program: str, pipe: Connection) -> None:
+            os.set_handle_inheritable(pipe.fileno(), True)
+            super().__init__(
+                # The python.exe of a virtual environment would start the real one outside the job object.
+                [getattr(sys, "_base_executable", sys.executable), "-c", program, str(pipe.fileno())],
+                env={**os.environ, "__PYVENV_LAUNCHER__": sys.executable},
+                stdin=subprocess.DEVNULL,
+                startupinfo=subprocess.STARTUPINFO(lpAttributeList={"handle_list": [pipe.fileno()]}),
+                creationflags=subprocess.CREATE_NEW_PROCESS_GROUP,
+            )
+            self._job = HANDLE(_kernel32.CreateJobObjectW(None, None))
+            limits = _JobLimits(flags=_KILL_ON_JOB_CLOSE)
+            if not (
+                self._job
+                and _kernel32.SetInformationJobObject(
+                    self._job, _EXTENDED_LIMITS, ctypes.byref(limits), ctypes.sizeof(limits)
+                )
+                and _kernel32.AssignProcessToJobObject(self._job, HANDLE(self._handle))  # type: ignore[attr-defined]
+            ):
+                error = ctypes.WinError(ctypes.get_last_error())
+                _kernel32.CloseHandle(self._job)
+                self.terminate()
+                raise error
+
+        def kill(self) -> None:
+            job, self._job = self._job, HANDLE()
+            _kernel32.TerminateJobObject(job, 1)
+            _kernel32.CloseHandle(job)
+
+    def join_group(pipe: Connection) -> None:
+        """Prepare a worker process. The programs that it starts must not inherit its pipe."""
+        os.set_handle_inheritable(pipe.fileno(), False)
+
+    def kill_group(pid: int) -> None:
+        """Kill a worker process. The supervisor's job object ends the programs that it has started."""
+        os.kill(pid, 1)
+
+else:
+    from multiprocessing.connection import Connection
+
+    _MAX_WAITED_PIPES = None
+    _SIGKILL = 9
+
+    class ProcessGroup(subprocess.Popen[bytes]):
+        """The group is a session. Nothing is written to its stdin, which closes when the supervisor ends."""
+
+        def __init__(self, program: str, pipe: Connection) -> None:
+            super().__init__(
+                [sys.executable, "-c", program, str(pipe.fileno())],
+                stdin=subprocess.PIPE,
+                pass_fds=[pipe.fileno()],
+                start_new_session=True,
+            )
+
+        def kill(self) -> None:
+            kill_group(self.pid)
+
+    def join_group(pipe: Connection) -> None:
+        """Prepare a worker process, so that its group is killed when its stdin closes."""
+        os.set_inheritable(pipe.fileno(), False)
+        if not _kill_by_kernel():
+            subprocess.run(["/bin/sh", "-c", "exec 3<&0; (read -r _ <&3; kill -9 0) &"], check=True)
+        with open(os.devnull, "rb") as nothing:
+            os.dup2(nothing.fileno(), 0)
+
+    def _kill_by_kernel() -> bool:
+        """Only Linux can do this without a process that watches stdin."""
+        if sys.platform == "linux":
+            with suppress(ImportError):
+                from fcntl import F_SETFL, F_SETOWN, F_SETSIG, fcntl
+
+                watched = os.dup(0)
+                fcntl(watched, F_SETOWN, -os.getpid())
+                fcntl(watched, F_SETSIG, _SIGKILL)
+                fcntl(watched, F_SETFL, os.O_ASYNC)
+                return True
+        return False
+
+    def kill_group(pid: int) -> None:
+        """Kill a worker process and the programs that it has started."""
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(-pid, _SIGKILL)
+
+
+__all__ = ["Connection", "ProcessGroup", "join_group", "kill_group", "wait_for_reports"]
+
+
+def wait_for_reports(pipes: list[Any], seconds: float) -> None:
+    """Wait until a pipe is readable, or for that long."""
+    if pipes:
+        with suppress(InterruptedError):  # Ctrl-C ends the wait on Windows.
+            connection.wait(pipes[:_MAX_WAITED_PIPES], seconds)
+    else:
+        time.sleep(seconds)  # Without pipes, wait() returns at once on Windows.
