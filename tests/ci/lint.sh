@@ -64,6 +64,12 @@ if choose '\.pyi?$' '^tests/'; then
     "$tools/python/bin/mypy" --no-error-summary --cache-dir=.cache/mypy "${chosen[@]}" || failed+=(mypy)
   done < <(dirname "${chosen[@]}" | sort -u)
 fi
+if choose '^bindings/python/.*\.py$'; then
+  for platform in win32 darwin; do
+    "$tools/python/bin/mypy" --no-error-summary --platform "$platform" --cache-dir=".cache/mypy-$platform" \
+      "${chosen[@]}" || failed+=("mypy-$platform")
+  done
+fi
 if choose '\.[cm]?[jt]s$' '^tests/'; then
   install_tools node
   modules=$tools/node/node_modules
