@@ -41,12 +41,13 @@ start_wine() {
 step_test() {
   start_wine
   tests/ci/run-tests.sh "$build" -LE '^sequential$' "$@"
+  # On every system, the contract suite skips what a store does not offer.
   tr -d '\r' <"$build/Testing/Temporary/LastTest.log" | awk '
     /^[0-9]+\/[0-9]+ Test: / { test = $3 }
     /^\[ RUN +\] / { name = substr($0, 14); reason = "" }
     /^NOT ON WINDOWS: / { reason = substr($0, 17); marked++; print "left out: " test " " name ": " reason }
     /^\[ +OK \] / { passed++ }
-    /^\[ +SKIPPED \] / && name && !reason { print "SKIPPED WITHOUT A REASON: " test " " name; bad = 1 }
+    /^\[ +SKIPPED \] / && name && !reason && test !~ /^contract/ { print "SKIPPED WITHOUT A REASON: " test " " name; bad = 1 }
     /^\[ +(OK|SKIPPED) \] / { name = "" }
     END { printf "%d C cases passed, and %d cannot exist on Windows.\n", passed, marked; exit bad }'
 }

@@ -190,6 +190,7 @@ static void a_place_that_is_gone_ends_waits_with_its_text(void **state) {
 
 /* Not planned, but real: another file takes the place of the watched one. */
 static void a_replaced_file_ends_waits(void **state) {
+  not_on_windows("Windows does not let an open database file be moved or removed.");
   rig r;
   peer a;
   rig_open(&r, RIG_KIND(state));

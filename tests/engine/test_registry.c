@@ -4,10 +4,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "support/child.h"
 #include "support/cmocka_compat.h"
 #include "support/fake_store.h"
 #include "support/planned_clock.h"
@@ -103,7 +103,10 @@ static void join_waits(void) {
 }
 
 /* Leaves by exit() in the midst of waits, closing nothing. */
-static void wait_and_leave(const leaving *l) {
+static int wait_and_leave(void *text) {
+  char *rest;
+  leaving *l = &(leaving){.open_delay_ms = strtoll(text, &rest, 10)};
+  l->waiters = atoi(rest);
   rig r;
   msg_list list = MSG_LIST_INIT;
   state_after_exit = l->open_delay_ms ? "stopping" : "off";
@@ -132,15 +135,10 @@ static void wait_and_leave(const leaving *l) {
 
 static int64_t leave(leaving l) {
   int64_t began = msg_clock_mono_ms();
-  int status = 0;
+  char text[32];
+  snprintf(text, sizeof text, "%d %d", (int)l.open_delay_ms, l.waiters);
   fflush(NULL);
-  pid_t pid = fork();
-  assert_true(pid >= 0);
-  if (pid == 0)
-    wait_and_leave(&l);
-  assert_int_equal(waitpid(pid, &status, 0), pid);
-  assert_true(WIFEXITED(status));
-  assert_int_equal(WEXITSTATUS(status), 7);
+  assert_int_equal(child_wait(child_start(wait_and_leave, text)), 7);
   return msg_clock_mono_ms() - began;
 }
 

@@ -96,6 +96,7 @@ static void every_message_arrives_once(void **state) {
 }
 
 static void a_locked_file_fills_the_buffer_and_loses_nothing(void **state) {
+  not_on_windows("Concurrent dispatch has no buffer there.");
   (void)state;
   const char *path = host_path();
   sqlite3 *db = open_node(path, 0, 15000, 100), *locker = host_plain(path, 0);
@@ -110,6 +111,7 @@ static void a_locked_file_fills_the_buffer_and_loses_nothing(void **state) {
 }
 
 static void a_body_leaves_memory_once_it_is_stored(void **state) {
+  not_on_windows("Concurrent dispatch has no buffer there.");
   (void)state;
   enum { BODY = 4000000 };
   sqlite3 *db = open_node(host_path(), 60000, 2 * BODY, DEFAULT_TIMEOUT_MS);

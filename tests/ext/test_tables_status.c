@@ -142,7 +142,7 @@ static void cursors_show_the_thread(void **state) {
   assert_string_equal(host_text(db,
                                 "SELECT json_array(state, waiters, restarts, last_error) FROM "
                                 "msg_cursors WHERE store LIKE '%%' || '%s'",
-                                strrchr(sqlite3_db_filename(db, "main"), '/')),
+                                strstr(sqlite3_db_filename(db, "main"), "msg-test-")),
                       "[\"running\",0,0,null]");
 }
 

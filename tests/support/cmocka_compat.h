@@ -14,8 +14,7 @@
 #define assert_in_range assert_int_in_range
 #endif
 
-/* Begins a case that cannot exist on Windows. tests/ci/wine.sh lists the reasons, and refuses any
- * other skipped case. */
+/* Begins a case that cannot exist on Windows. tests/ci/wine.sh lists these cases. */
 #ifdef _WIN32
 #define not_on_windows(reason)                                                                     \
   do {                                                                                             \

@@ -4,11 +4,17 @@
 
 #include <dirent.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <unistd.h>
 
 /* A folder in memory if there is one, so that commits do not wait for a disk. */
 static inline const char *scratch_folder(void) {
-  return access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp";
+  const char *folder = access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp";
+#ifdef _WIN32 /* SQLite puts the drive before a path, and some tests rely on the path's length. */
+  static char with_drive[32];
+  folder = _fullpath(with_drive, folder, sizeof with_drive);
+#endif
+  return folder;
 }
 
 /* Removes a folder and the files in it, and returns 0 if it is gone. */

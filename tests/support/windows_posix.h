@@ -6,6 +6,8 @@
 #define MSG_TESTS_SUPPORT_WINDOWS_POSIX_H
 #ifdef _WIN32
 
+#define WIN32_LEAN_AND_MEAN /* Otherwise windows.h would declare names such as send. */
+
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,8 +23,9 @@ int unsetenv(const char *name);
 void *dlopen(const char *path, int flags);
 void *dlsym(void *library, const char *name);
 int windows_rename(const char *from, const char *to);
-#define rename   windows_rename
-#define RTLD_NOW 0
+#define rename         windows_rename
+#define RTLD_NOW       0
+#define alarm(seconds) (void)0 /* The timeout of CTest ends a test that hangs. */
 
 /* The rest only lets a file compile. A case that calls one of these functions fails, unless it
  * begins with not_on_windows(). */
@@ -30,7 +33,6 @@ int windows_lacks(const char *name, ...);
 #define fork()                windows_lacks("fork")
 #define pause()               windows_lacks("pause")
 #define pipe(...)             windows_lacks("pipe", __VA_ARGS__)
-#define alarm(...)            windows_lacks("alarm", __VA_ARGS__)
 #define waitpid(...)          windows_lacks("waitpid", __VA_ARGS__)
 #define waitid(...)           windows_lacks("waitid", __VA_ARGS__)
 #define kill(...)             windows_lacks("kill", __VA_ARGS__)
@@ -43,8 +45,6 @@ int windows_lacks(const char *name, ...);
 #define regcomp(...)          windows_lacks("regcomp", __VA_ARGS__)
 #define regexec(...)          windows_lacks("regexec", __VA_ARGS__)
 #define regfree(...)          windows_lacks("regfree", __VA_ARGS__)
-#define WIFEXITED(status)     windows_lacks("WIFEXITED", status)
-#define WEXITSTATUS(status)   windows_lacks("WEXITSTATUS", status)
 typedef int id_t, regex_t, siginfo_t, sigset_t;
 struct rusage {
   long ru_nvcsw;

@@ -72,6 +72,7 @@ static int identity_in_child(void *arg) {
 }
 
 static void identity_is_new_after_fork(void **state) {
+  not_on_windows("It tests fork.");
   (void)state;
   char mine[MSG_PROCESS_ID_MAX];
   snprintf(mine, sizeof mine, "%s", msg_process_self());
@@ -177,6 +178,7 @@ static void follows_a_process_to_its_end(const char *name) {
 }
 
 static void processes_live_and_die(void **state) {
+  not_on_windows("It tests how /proc shows names and zombies.");
   (void)state;
   follows_a_process_to_its_end("plain");
   follows_a_process_to_its_end("a b) Z 1 (2 3");
@@ -193,6 +195,7 @@ static void linger(void *arg) {
 
 /* Its first thread is gone and shows as a zombie, but the process works on. */
 static void a_process_without_its_first_thread_is_alive(void **state) {
+  not_on_windows("It tests how /proc shows names and zombies.");
   (void)state;
   char identity[MSG_PROCESS_ID_MAX] = "";
   int fds[2];
@@ -252,6 +255,7 @@ static int nameless(void *arg) {
 
 /* Before the first test that asks for the name: children keep what was asked before. */
 static void program_names_are_folded(void **state) {
+  not_on_windows("It renames the program through a variable of glibc.");
   (void)state;
   assert_int_equal(child_run(named_plainly, NULL), 1);
   assert_int_equal(child_run(named_oddly, NULL), 1);
@@ -268,6 +272,7 @@ static int host_without_a_name(void *arg) {
 }
 
 static void host_may_have_no_name(void **state) {
+  not_on_windows("It denies a system call with seccomp.");
   (void)state;
   int got = child_run(host_without_a_name, NULL);
   if (got == SKIPPED)
@@ -315,6 +320,7 @@ static int born_without_proc(void *arg) {
 }
 
 static void proc_may_be_missing(void **state) {
+  not_on_windows("It tests a system without /proc.");
   (void)state;
   char mine[MSG_PROCESS_ID_MAX];
   snprintf(mine, sizeof mine, "%s", msg_process_self());
@@ -361,6 +367,7 @@ static int random_without_kernel(void *arg) {
 }
 
 static void random_bytes_without_kernel(void **state) {
+  not_on_windows("It denies a system call with seccomp.");
   (void)state;
   int got = child_run(random_without_kernel, NULL);
   if (got == SKIPPED)

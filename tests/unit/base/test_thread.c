@@ -138,6 +138,7 @@ static void look(void *arg) {
 }
 
 static void threads_have_names(void **state) {
+  not_on_windows("It reads the name of a thread with prctl.");
   (void)state;
   struct seen s = {0};
   msg_thread *t;
@@ -151,6 +152,7 @@ static void threads_have_names(void **state) {
 }
 
 static void threads_take_no_signals(void **state) {
+  not_on_windows("It tests signal masks.");
   (void)state;
   static const int BLOCKED[] = {SIGINT,  SIGTERM, SIGHUP,  SIGCHLD,
                                 SIGALRM, SIGUSR1, SIGPIPE, SIGPROF};
@@ -200,6 +202,12 @@ static void once_runs_once(void **state) {
   run_threads(call_once, &wrong);
   assert_int_equal(wrong, 0);
   assert_int_equal(once_runs, 1);
+}
+
+static void once_does_not_run_again_in_a_child(void **state) {
+  not_on_windows("It tests fork.");
+  (void)state;
+  msg_once(&once_flag, run_slowly);
   assert_int_equal(child_run(once_runs_in_child, NULL), 1);
 }
 
@@ -228,6 +236,7 @@ static int per_fork_in_child(void *arg) {
 }
 
 static void once_per_fork_runs_again_in_a_child(void **state) {
+  not_on_windows("It tests fork.");
   (void)state;
   _Atomic int wrong = 0;
   run_threads(call_per_fork, &wrong);
@@ -260,6 +269,7 @@ static int take_over(void *arg) {
 
 /* The thread that ran it did not come along: the child must not wait for it. */
 static void child_takes_over_what_was_running(void **state) {
+  not_on_windows("It tests fork.");
   (void)state;
   msg_thread *t;
   assert_int_equal(msg_thread_start(&t, "x", call_long, NULL, NULL), MSG_OK);
@@ -293,6 +303,7 @@ static int lock_in_child(void *arg) {
 }
 
 static void fork_finds_the_global_lock_free(void **state) {
+  not_on_windows("It tests fork.");
   (void)state;
   int n = 0;
   msg_thread *t;
@@ -310,6 +321,7 @@ static int generation_in_child(void *arg) {
 }
 
 static void generation_differs_in_a_child(void **state) {
+  not_on_windows("It tests fork.");
   (void)state;
   int mine = msg_fork_generation();
   assert_int_equal(child_run(generation_in_child, &mine), 1);
@@ -334,6 +346,7 @@ static int start_without_threads(void *arg) {
 }
 
 static void start_may_fail(void **state) {
+  not_on_windows("It denies a system call with seccomp.");
   (void)state;
   int got = child_run(start_without_threads, NULL);
   if (got == SKIPPED)
@@ -369,6 +382,7 @@ int main(void) {
       cmocka_unit_test(threads_have_names),
       cmocka_unit_test(threads_take_no_signals),
       cmocka_unit_test(once_runs_once),
+      cmocka_unit_test(once_does_not_run_again_in_a_child),
       cmocka_unit_test(once_per_fork_runs_again_in_a_child),
       cmocka_unit_test(child_takes_over_what_was_running),
       cmocka_unit_test(fork_finds_the_global_lock_free),

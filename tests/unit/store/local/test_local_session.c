@@ -517,8 +517,9 @@ static void an_attached_schema_may_become_another_file(void **state) {
   local_sql(&r, "BEGIN IMMEDIATE");
   assert_int_equal(check(&r), MSG_UNAVAILABLE);
   local_sql(&r, "ROLLBACK");
+  local_sql(&r, "DETACH x");
   assert_int_equal(rename(two, one), 0);
-  snprintf(attach, sizeof attach, "DETACH x; ATTACH '%s' AS x", one);
+  snprintf(attach, sizeof attach, "ATTACH '%s' AS x", one);
   local_sql(&r, attach);
   assert_int_equal(check(&r), MSG_UNAVAILABLE);
   assert_non_null(strstr(r.err.text, "msg_close"));
@@ -685,6 +686,12 @@ static void identity_is_the_file(void **state) {
   assert_int_equal(msg_local_identify(&temp, one, &a.err), MSG_INVALID);
   assert_int_equal(msg_local_identify(&none, one, &a.err), MSG_INVALID);
   assert_int_equal(check(&a), MSG_OK);
+}
+
+static void a_moved_file_is_noticed(void **state) {
+  not_on_windows("Windows does not let an open database file be moved or removed.");
+  (void)state;
+  assert_int_equal(check(&a), MSG_OK);
   char moved[80];
   snprintf(moved, sizeof moved, "%s-moved", path);
   assert_int_equal(rename(path, moved), 0);
@@ -740,6 +747,7 @@ int main(void) {
       TEST_DELETE(own_claim_waits_for_a_writer),
       TEST(memory_has_neither_watch_nor_own),
       TEST(identity_is_the_file),
+      TEST(a_moved_file_is_noticed),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,14 +1,12 @@
 /* The watch of the local store: what is SQLite's and the system's own. The port's part is in
  * tests/contract. */
 #include <errno.h>
-#include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -23,7 +21,8 @@
 #include "support/timing.h"
 
 #define msg_notify_wait real_notify_wait
-#include "base/platform/notify_posix.c" /* NOLINT(bugprone-suspicious-include) */
+#include "base/platform/notify_posix.c"   /* NOLINT(bugprone-suspicious-include) */
+#include "base/platform/notify_windows.c" /* NOLINT(bugprone-suspicious-include) */
 #undef msg_notify_wait
 
 static bool really_sleeps;
@@ -43,7 +42,9 @@ enum msg_notice msg_notify_wait(msg_notify *n, int64_t timeout_ms) {
 
 enum { SKIPPED = 77 };
 
-#ifdef MSG_NO_INOTIFY
+#ifdef _WIN32
+static const char *way = "event";
+#elif defined(MSG_NO_INOTIFY)
 static const char *way = "poll";
 #else
 static const char *way = "inotify"; /* what watch_info says in these tests */
@@ -106,12 +107,10 @@ static int setup(void **state) {
 
 static int teardown(void **state) {
   struct fixture *f = *state;
-  char command[160];
   close_all(f);
   planned_clock_stop();
   msg_settings_clear(&f->settings);
-  snprintf(command, sizeof command, "rm -rf '%s'", f->dir);
-  assert_int_equal(system(command), 0);
+  assert_int_equal(scratch_remove(f->dir), 0);
   free(f);
   return 0;
 }
@@ -375,6 +374,7 @@ static void takes_no_lock_while_it_opens(void **state) {
 /* ---- the file itself ---- */
 
 static void says_when_the_file_is_removed(void **state) {
+  not_on_windows("Windows does not let an open database file be moved or removed.");
   struct fixture *f = *state;
   send(f, false);
   watch(f);
@@ -386,6 +386,7 @@ static void says_when_the_file_is_removed(void **state) {
 }
 
 static void says_when_the_file_is_moved(void **state) {
+  not_on_windows("Windows does not let an open database file be moved or removed.");
   struct fixture *f = *state;
   char other[112];
   send(f, false);
@@ -397,6 +398,7 @@ static void says_when_the_file_is_moved(void **state) {
 }
 
 static void says_when_the_file_is_replaced(void **state) {
+  not_on_windows("Windows does not let an open database file be moved or removed.");
   struct fixture *f = *state;
   char other[112];
   sqlite3 *db = NULL;
@@ -417,8 +419,8 @@ static void says_when_the_file_is_replaced(void **state) {
 
 /* ---- owners of claims ---- */
 
-/* Claims in a process of its own, tells so by a byte, and waits to be killed. */
-static void claim_and_wait(const char *path, int ready) {
+/* Claims in a process of its own, and waits to be killed. */
+static int claim_and_wait(void *path) {
   sqlite3 *db = NULL;
   msg_store *store = NULL;
   msg_session *session = NULL;
@@ -437,32 +439,31 @@ static void claim_and_wait(const char *path, int ready) {
   msg_claim claim = {.pattern = p, .count = 1, .lease_ms = 600000};
   if (session->ops->claim(session, &actor, &claim, &list, NULL) != MSG_OK || list.n != 1)
     _exit(3);
-  if (write(ready, "x", 1) == 1)
-    pause();
-  _exit(4);
+  msg_clock_sleep_ms(600000);
+  return 4;
+}
+
+static int claims(struct fixture *f) {
+  sqlite3_stmt *stmt = NULL;
+  sqlite3_prepare_v2(f->db, "SELECT count(*) FROM msg_store_claim WHERE seq > 0", -1, &stmt, NULL);
+  int count = sqlite3_step(stmt) == SQLITE_ROW ? sqlite3_column_int(stmt, 0) : 0;
+  sqlite3_finalize(stmt);
+  return count;
 }
 
 static void wakes_when_an_owner_dies(void **state) {
   struct fixture *f = *state;
-  int ready[2];
-  char byte;
   sql(f, "PRAGMA journal_mode = wal");
   send(f, true);
   watch(f);
   drain(f);
-  assert_int_equal(pipe(ready), 0);
-  pid_t child = fork();
-  if (child == 0)
-    claim_and_wait(f->path, ready[1]);
-  assert_int_equal(read(ready[0], &byte, 1), 1);
+  child_process child = child_start(claim_and_wait, f->path);
+  assert_eventually(claims(f) == 1);
   drain(f);
   assert_int_equal(next(f, 500), MSG_TIMEOUT);
-  assert_int_equal(kill(child, SIGKILL), 0);
-  assert_int_equal(waitpid(child, NULL, 0), child);
+  child_kill(child);
   assert_int_equal(next(f, WAKE_MS), MSG_OK);  /* long before the lease ends */
   assert_int_equal(next(f, 700), MSG_TIMEOUT); /* told once, though nobody swept it */
-  close(ready[0]);
-  close(ready[1]);
 }
 
 /* ---- cost ---- */
@@ -477,6 +478,7 @@ static long sleeps(void) {
 }
 
 static void idles_cheaply(void **state) {
+  not_on_windows("It counts context switches with getrusage.");
   struct fixture *f = *state;
   static const char *const modes[] = {"PRAGMA journal_mode = delete", "PRAGMA journal_mode = wal"};
   really_sleeps = true;
@@ -533,6 +535,7 @@ static int run_polling(void *arg) {
 }
 
 static void works_without_words(void **state) {
+  not_on_windows("It denies a system call with seccomp.");
   (void)state;
   int failed = child_run(run_polling, NULL);
   if (failed == SKIPPED)
