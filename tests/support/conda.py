@@ -1,18 +1,23 @@
 """conda.py FOLDER SPEC...: packages of conda-forge, and what they need, into a new FOLDER. For a
-Python that has py-rattler.
+Python that has py-rattler. $CONDA_SUBDIR names another platform, such as win-64.
 """
 import asyncio
 import os
 import sys
 
-from rattler import Gateway, VirtualPackage, install, solve
+from rattler import (BuildString, Gateway, GenericVirtualPackage, PackageName, Platform, Version,
+                     VirtualPackage, install, solve)
 
 
 async def main(folder, *specs):
     cache = folder + ".cache"
+    platform = Platform(os.environ.get("CONDA_SUBDIR") or str(Platform.current()))
+    virtual = VirtualPackage.detect()
+    if platform.is_windows:
+        virtual = [GenericVirtualPackage(PackageName("__win"), Version("10"), BuildString("0"))]
     records = await solve(["conda-forge"], specs, gateway=Gateway(cache),
-                          virtual_packages=VirtualPackage.detect())
-    await install(records, folder, cache_dir=cache, show_progress=False)
+                          platforms=[platform, "noarch"], virtual_packages=virtual)
+    await install(records, folder, cache_dir=cache, platform=platform, show_progress=False)
 
 
 try:
