@@ -173,9 +173,8 @@ class Workers(Portable):
                     supervisor.kill()
                 self.assertNotEqual(supervisor.wait(PATIENCE_S), 0)
                 self.assert_ended("hung", "program")
-                with self.db:
-                    claimed = self.db.execute("SELECT id FROM msg_claim('tasks.hangs', ?)", (PATIENCE_S * 1000,))
-                    self.assertEqual(claimed.fetchall(), [(job.id,)])
+                claimed = self.db.execute("SELECT id FROM msg_claim('tasks.hangs', 1, 1000, ?)", (PATIENCE_S * 1000,))
+                self.assertEqual(claimed.fetchall(), [(job.id,)])
 
 
 class Programs(Portable):
