@@ -83,7 +83,7 @@ export interface WorkerOptions {
    * handler, and excludes `timeoutMs` and `concurrency`.
    */
   batch?: number;
-  /** Stop on SIGINT and SIGTERM. The default is true. */
+  /** Stop on SIGINT, SIGTERM and Ctrl-Break. The default is true. */
   handleSignals?: boolean;
   /** Receives the errors that the worker survives. By default they are printed to stderr. */
   onError?: (error: unknown, job?: Job) => void;

@@ -6,6 +6,7 @@ dll=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/ci/debian.sh
 . tests/ci/debian.sh
+tests/ci/install-deps.sh bindings
 root=$PWD
 app="$(dirname "$dll")/application é"
 
