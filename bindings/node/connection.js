@@ -3,7 +3,7 @@
 const fs = require("node:fs");
 const path = require("node:path");
 const { encodeOptions } = require("./convert.js");
-const { BUILD_PACKAGES, LIBRARY } = require("./library.js");
+const { BUILD_HINT, LIBRARY } = require("./library.js");
 /** @typedef {import("./index.js").Database} Database */
 
 /**
@@ -17,14 +17,15 @@ const statements = new WeakMap();
 /** @type {typeof import("./index.js").getLoadablePath} */
 function getLoadablePath() {
   if (!fs.existsSync(LIBRARY)) {
-    const script = path.join(__dirname, "install.js").replaceAll("'", "'\\''");
+    const script = path.join(__dirname, "install.js");
+    const quoted = process.platform === "win32" ? `"${script}"` : `'${script.replaceAll("'", "'\\''")}'`;
     throw new Error(
       `The sqlite-msg extension is missing: ${LIBRARY}\n` +
         "The package manager has probably skipped its install script. Build it with this command:\n" +
-        `  node '${script}'\n` +
+        `  node ${quoted}\n` +
         "Or allow the script (pnpm: `pnpm approve-builds`), and run `npm rebuild sqlite-msg` or " +
         "`pnpm rebuild sqlite-msg`.\n" +
-        `On Debian and Ubuntu the build needs these packages: ${BUILD_PACKAGES}`,
+        BUILD_HINT,
     );
   }
   return LIBRARY;

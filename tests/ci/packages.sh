@@ -75,10 +75,10 @@ link_frameworks() {
 step_dist() {
   local dist=$work/source/dist
   make --no-print-directory -C "$work/source" dist
-  install_packages built "$dist"/*.whl "$dist"/*.tgz
+  install_packages built "$dist"/*linux*.whl "$dist"/*.tgz
   dpkg-deb --extract "$dist"/*.deb "$work/deb"
   mkdir -p "$work/tarball"
-  tar -xf "$dist"/*.tar.gz --strip-components=1 -C "$work/tarball"
+  tar -xf "$dist"/*-linux-*.tar.gz --strip-components=1 -C "$work/tarball"
 }
 
 step_git() { install_packages git "git+file://$work/source" "git+file://$work/source"; }
