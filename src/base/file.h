@@ -6,6 +6,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/platform/library.h"
+
 /* This is the same for all names of a file, and differs between files that exist together. */
 typedef struct msg_file_id {
   uint64_t device, inode;
@@ -18,6 +20,12 @@ bool msg_file_identify(const char *path, msg_file_id *out);
 static inline bool msg_file_is(const char *path, const msg_file_id *id) {
   msg_file_id now;
   return msg_file_identify(path, &now) && now.device == id->device && now.inode == id->inode;
+}
+
+/** The same for a file that SQLite has held open since it was identified. Windows lets nobody move
+ *  such a file, and the answer would cost it an open. */
+static inline bool msg_file_is_still(const char *path, const msg_file_id *id) {
+  return !MSG_OPEN_FILES_CAN_MOVE || msg_file_is(path, id);
 }
 
 /** Read at most *size bytes of a regular file, and set *size to their number. Never use this on a

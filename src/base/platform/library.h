@@ -8,9 +8,11 @@
 #ifdef _WIN32
 #define MSG_EXPORT              __declspec(dllexport)
 #define MSG_AT_EXIT_IS_RELIABLE false
+#define MSG_OPEN_FILES_CAN_MOVE false
 #else
 #define MSG_EXPORT              __attribute__((visibility("default")))
 #define MSG_AT_EXIT_IS_RELIABLE true
+#define MSG_OPEN_FILES_CAN_MOVE true
 #endif
 
 /* Checks the calls of a function like printf. MinGW's gcc would check them against msvcrt.dll's

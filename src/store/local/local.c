@@ -59,8 +59,10 @@ static int has_moved(msg_host *host, msg_err *err) {
 
 /* Does the store's own file lie there, by that name, and is it locked in the same way? */
 static bool is_own_file(const msg_local_store *s, msg_host *host, const char *name) {
+  /* Any other schema may have been detached, and attached again after its file was replaced. */
+  bool held_open = strcmp(host->schema, "main") == 0 && name && name[0];
   if (s->path[0])
-    return name && msg_file_is(name, &s->id) &&
+    return name && (held_open ? msg_file_is_still(name, &s->id) : msg_file_is(name, &s->id)) &&
            strcmp(msg_local_vfs(host->db, host->schema), s->vfs) == 0 &&
            !msg_local_lasting_refusal(host->db, host->schema) == !s->refusal;
   sqlite3_file *file = NULL;

@@ -121,7 +121,7 @@ static int confirm_signal(local_watch *w, bool *changed, msg_err *err) {
 
 static int still_there(local_watch *w, msg_err *err) {
   int moved = 0;
-  if (msg_file_is(w->store->path, &w->store->id)) {
+  if (msg_file_is_still(w->store->path, &w->store->id)) {
     if (sqlite3_file_control(w->db, "main", SQLITE_FCNTL_HAS_MOVED, &moved) != SQLITE_OK)
       moved = 0;
     if (!moved)
