@@ -40,7 +40,7 @@ start_wine() {
 
 step_test() {
   start_wine
-  tests/ci/run-tests.sh "$build" -LE '^sequential$' "$@"
+  tests/ci/run-tests.sh "$build" "$@"
   # On every system, the contract suite skips what a store does not offer.
   tr -d '\r' <"$build/Testing/Temporary/LastTest.log" | awk '
     /^[0-9]+\/[0-9]+ Test: / { test = $3 }

@@ -1,20 +1,30 @@
 #include "support/cmocka_compat.h"
 
 #ifdef _WIN32
+#include <fcntl.h>
 #include <string.h>
 #include <windows.h>
 
+#include "base/process.h"
+
 char *program_invocation_short_name;
 
+static char *randomize(char *template) {
+  unsigned char bytes[6];
+  char *end = template + strlen(template) - sizeof bytes;
+  msg_process_random(bytes, sizeof bytes);
+  for (size_t i = 0; i < sizeof bytes; i++)
+    end[i] = "abcdefghijklmnopqrstuvwxyz0123456789"[bytes[i] % 36];
+  return template;
+}
+
 char *mkdtemp(char *template) {
-  size_t at = strlen(template) - 6;
-  for (unsigned n = GetCurrentProcessId() * 1000;; n++) {
-    snprintf(template + at, 7, "%06x", n & 0xffffff);
-    if (CreateDirectoryA(template, NULL))
-      return template;
-    if (GetLastError() != ERROR_ALREADY_EXISTS)
-      return NULL;
-  }
+  return CreateDirectoryA(randomize(template), NULL) ? template : NULL;
+}
+
+/* MinGW's own function gives every process the same names. */
+int windows_mkstemp(char *template) {
+  return open(randomize(template), O_RDWR | O_CREAT | O_EXCL, 0600);
 }
 
 int link(const char *path, const char *other_name) {

@@ -22,7 +22,9 @@ int setenv(const char *name, const char *value, int overwrite);
 int unsetenv(const char *name);
 void *dlopen(const char *path, int flags);
 void *dlsym(void *library, const char *name);
+int windows_mkstemp(char *template);
 int windows_rename(const char *from, const char *to);
+#define mkstemp        windows_mkstemp
 #define rename         windows_rename
 #define RTLD_NOW       0
 #define alarm(seconds) (void)0 /* The timeout of CTest ends a test that hangs. */

@@ -545,6 +545,7 @@ static void an_attached_schema_may_come_back_by_another_name(void **state) {
   assert_int_equal(check(&r), MSG_OK);
   local_rig_close(&r);
   local_path_remove(one);
+  local_path_remove(other);
 }
 
 static int64_t pragma_of(msg_session *own, const char *name) {
