@@ -1,6 +1,6 @@
 """What differs on Windows and macOS. On Linux, the programs run without the names that only POSIX has.
 
-tests/ci/wine-python.sh runs this file with Python for Windows, so it needs nothing from installed.py.
+tests/ci/wine-packages.sh runs this file with Python for Windows, so it needs nothing from installed.py.
 """
 
 import json

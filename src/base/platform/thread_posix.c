@@ -227,7 +227,7 @@ void msg_fork_set_hook_locked(void (*hook)(bool before)) {
   fork_hook = hook;
 }
 
-/* Handlers stay for good; the library is never unloaded (-z nodelete). */
+/* Handlers stay for good; the library is never unloaded (msg_library_pin). */
 static void install_atfork(void) {
   atfork_installed = pthread_atfork(before_fork, after_fork, after_fork_in_child) == 0;
 }
