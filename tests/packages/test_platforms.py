@@ -189,9 +189,11 @@ class Programs(Portable):
     def test_tzdata_serves_a_system_without_zone_files(self):
         program = """if True:
             import os, sqlite3
-            isdir = os.path.isdir
-            os.path.isdir = lambda path: not str(path).startswith("/usr/share/zoneinfo") and isdir(path)
+            given = os.environ.get("TZDIR")
             import sqlite_msg
+            if os.name != "nt":
+                assert os.environ.get("TZDIR") == given
+                sqlite_msg._zones.offer_tzdata()
             db = sqlite3.connect("shop.db")
             sqlite_msg.load(db)
             with db:

@@ -12,7 +12,9 @@ from weakref import WeakValueDictionary
 from ._options import encode_options
 from ._zones import offer_tzdata
 
-offer_tzdata()  # This happens on import, because an application may load the extension without load().
+# An application may load the extension without load(). Elsewhere, TZDIR could change the process's local time.
+if sys.platform == "win32":
+    offer_tzdata()
 
 Rows = list[tuple[Any, ...]]
 
