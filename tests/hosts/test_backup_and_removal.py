@@ -59,11 +59,16 @@ class Restore(Case):
         db.rows("SELECT msg_ack(id) FROM msg_claim('done')")
         db.rows("INSERT INTO msg_jobs(topic) VALUES ('later')")
         db.close()
-        self.follow(".restore")
+        self.follow(".backup")
         db = self.db("a")
         self.assertEqual(db.one("PRAGMA journal_mode"), "wal")
         db.rows("DELETE FROM msg_locks")
         self.assertEqual(sorted(job["topic"] for job in db.claims("*")), ["claimed", "later" if MONGODB else "done"])
+
+    def test_a_missing_backup_changes_nothing(self):
+        self.db(load=False).rows("CREATE TABLE orders(item)")
+        self.assertRaises(subprocess.CalledProcessError, self.follow, ".backup")
+        self.assertEqual(self.names(), ["orders"])
 
     @support.local_only("A restored file does not change MongoDB.")
     def test_leases_schedules_and_fencing_numbers_go_back(self):
@@ -78,7 +83,7 @@ class Restore(Case):
         self.assertEqual(db.column("SELECT msg_ack(id) FROM msg_claim('tick', 9)"), [1])
         fence = db.one("SELECT msg_lock('import', '1h')")
         db.close()
-        self.follow(".restore")
+        self.follow(".backup")
         db = self.db("b")
         self.assertEqual(len(db.claims("tick")), 1)
         self.assertEqual(db.claim("claimed")["attempts"], 2)
@@ -165,6 +170,7 @@ class Alerts(Case):
         db.enqueue("waiting")
         db.enqueue("later", delay_ms=2 * HOUR_MS)
         db.enqueue("broken")
+        db.send("news", 1, ttl_ms=2 * HOUR_MS)
         self.assertEqual(db.rows(alert_query()), [])
         db.rows("SELECT msg_reject(id, 'broken') FROM msg_claim('broken')")
         clock.advance(HOUR_MS)
