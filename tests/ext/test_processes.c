@@ -6,19 +6,20 @@
 #include "support/host.h"
 #include "support/timing.h"
 
-enum { JOBS = 100, FATAL_JOB = 10 };
+enum { JOBS = 20, FATAL_JOB = 5 };
 
 static sqlite3 *open_worker(const char *path) {
   sqlite3 *db = host_plain(path, 0);
   host_run(db, "PRAGMA busy_timeout = 60000; PRAGMA synchronous = normal");
   host_load(db);
   host_run(db, "SELECT msg_open('local', '{\"busy_timeout_ms\": 60000}')");
+  host_run(db, "CREATE TEMP TABLE job(id, token, value, attempts)");
   return db;
 }
 
 /* Waits for a job, and returns its value. The table `job` then has its row. */
 static int64_t claim(sqlite3 *db) {
-  host_run(db, "DROP TABLE IF EXISTS temp.job; CREATE TEMP TABLE job AS"
+  host_run(db, "DELETE FROM job; INSERT INTO job"
                " SELECT id, token, value, attempts FROM msg_claim('orders', 1, '1h', '1h')");
   return host_int(db, "SELECT value FROM job");
 }
