@@ -1,9 +1,10 @@
 /* notify_windows.c - base/notify.h with named events, which leave the file and its folder alone.
  *
  * Windows cannot reliably wake all waiters of one event, so each listener of a file has its own.
- * The events are numbered from 0, and a signal sets them in order until one does not exist. To leave
- * no gap, a listener keeps all lower events open. It owns its number by having created a second,
- * unused event. The system removes an event with its last handle, so a crash leaves nothing. */
+ * The events are numbered from 0, and a signal sets them in order until one does not exist. To
+ * leave no gap, a listener keeps all lower events open. It owns its number by having created a
+ * second, unused event. The system removes an event with its last handle, so a crash leaves
+ * nothing. */
 #include "base/notify.h"
 
 #ifdef _WIN32
