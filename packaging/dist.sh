@@ -51,7 +51,7 @@ add_target() {
   cp -R "$work/$1/sqlite_msg.libs" "$(dirname "$library")/.."
 
   mkdir "$work/$name"
-  cp -R "$built" "$licenses" LICENSE README.md CHANGELOG.md sql "$work/$name"
+  cp -R "$built" "$licenses" LICENSE README.md CHANGELOG.md docs sql "$work/$name"
   if [[ $4 == win32 ]]; then
     (cd "$work" && python -m zipfile -c "out/$name.zip" "$name")
   else

@@ -145,7 +145,8 @@ class Settings(Project):
     def test_the_project_of_the_manual(self):
         (self.folder / "shop").mkdir()
         (self.folder / "shop/__init__.py").touch()
-        for name, code in re.findall(r"```python\n# (\S+)\n(.*?)```", (SOURCE / "docs/guides/django.md").read_text(), re.S):
+        page = (SOURCE / "docs/guides/django.md").read_text()
+        for name, code in re.findall(r"```python\n# (\S+)\n(.*?)```", page, re.S):
             (self.folder / name).write_text(code)
         self.use(self.folder)
         self.assertIn("Ran 1 test", self.manage("test"))

@@ -43,6 +43,12 @@ def hangs():
     re.match("(a+)+$", "a" * 99 + "b")  # This holds the GIL.
 
 @tasks.task
+def detaches():
+    windows = sys.platform == "win32"
+    how = {"creationflags": subprocess.CREATE_BREAKAWAY_FROM_JOB} if windows else {"start_new_session": True}
+    subprocess.Popen([sys.executable, "-c", WAIT.format("detached") + "\\nopen('survived', 'w').close()"], **how)
+
+@tasks.task
 def crashes():
     if tasks.current_job.attempts == 1:
         os._exit(7)
@@ -146,6 +152,15 @@ class Workers(Portable):
         self.assertRaisesRegex(msg.JobFailed, "timeout of 200 ms", hung.result, 0)
         self.assert_ended("hung", "program")
 
+    def test_a_detached_program_outlives_the_workers(self):
+        job = self.enqueue("detaches", max_attempts=1)
+        try:
+            self.assertEqual(self.start("--burst").wait(PATIENCE_S), 0, self.log())
+        finally:
+            (self.folder / "go").touch()
+        self.assertIsNone(job.result(0))
+        until((self.folder / "survived").exists)
+
     def test_a_key_lets_the_running_jobs_finish(self):
         for key in KEYS:
             with self.subTest(key):
@@ -185,6 +200,12 @@ class Programs(Portable):
         self.python(*command, "enqueue", file, "mail", "日本é")
         jobs = json.loads(self.python(*command, "jobs", file, "--json"))
         self.assertCountEqual([job["value"] for job in jobs], ["é日本", "日本é"])
+
+    def test_tasks_accept_a_connection_by_another_spelling_of_the_path(self):
+        tasks = msg.Tasks(f"\\\\?\\{self.folder}\\shop.db" if WINDOWS else f"{self.folder}/./shop.db")
+        with self.db:
+            job = tasks.task(name="nothing")(lambda: None).enqueue(self.db)
+        self.assertEqual(job.status()["state"], "ready")
 
     def test_tzdata_serves_a_system_without_zone_files(self):
         program = """if True:

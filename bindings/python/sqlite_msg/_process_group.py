@@ -28,6 +28,7 @@ if sys.platform == "win32":
 
     _EXTENDED_LIMITS = 9
     _KILL_ON_JOB_CLOSE = 0x2000
+    _BREAKAWAY_OK = 0x800  # A job may start a program outside the group, as with a new session elsewhere.
 
     class ProcessGroup(subprocess.Popen[bytes]):
         """The group is a job object, which Windows kills when the supervisor's handle of it closes."""
@@ -43,7 +44,7 @@ if sys.platform == "win32":
                 creationflags=subprocess.CREATE_NEW_PROCESS_GROUP,
             )
             self._job = HANDLE(_kernel32.CreateJobObjectW(None, None))
-            limits = _JobLimits(flags=_KILL_ON_JOB_CLOSE)
+            limits = _JobLimits(flags=_KILL_ON_JOB_CLOSE | _BREAKAWAY_OK)
             if not (
                 self._job
                 and _kernel32.SetInformationJobObject(

@@ -155,7 +155,7 @@ class Tasks:
         [(store, queue)] = query(db, "SELECT store, msg_config('queue') FROM msg_cursors WHERE is_current")
         target = self.target or os.environ.get("MSG_TARGET") or "local"
         is_file = store == ":memory:" or os.path.isabs(store)
-        if target == "local" and store != self.path and _resolved(store) != _resolved(self.path):
+        if target == "local" and store != self.path and not _is_same_file(store, self.path):
             found, wanted = store if is_file else "MongoDB", self.path
         elif target.startswith("mongodb") and is_file:
             found, wanted = store, "MongoDB"
@@ -372,5 +372,8 @@ def _checked_timeout(value: object) -> int | None:
     return None if value is None else duration_ms("timeout_ms", value, 1)
 
 
-def _resolved(path: str) -> str:
-    return os.path.normcase(os.path.realpath(path))
+def _is_same_file(one: str, other: str) -> bool:
+    try:
+        return os.path.samefile(one, other)
+    except OSError:
+        return False
