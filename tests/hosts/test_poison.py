@@ -103,6 +103,24 @@ class Poison(support.Case):
             self.assertEqual(self.state(), DEAD)
             self.a.rows("SELECT msg_redrive('work')")
 
+    @support.local_only("on MongoDB a redrive acts at once")
+    def test_a_redrive_starts_anew_after_redrives_that_were_rolled_back(self):
+        self.bury()
+        for end in ("ROLLBACK", "ROLLBACK", "COMMIT"):
+            self.a.rows("BEGIN")
+            self.assertEqual(self.a.one("SELECT msg_redrive('work')"), 1)
+            self.assertEqual(self.claim(), 1)
+            self.a.rows(end)
+
+    @support.local_only(AT_COMMIT)
+    def test_a_claim_that_a_rollback_restored_is_extended_once(self):
+        self.claim()
+        self.a.rows("BEGIN")
+        self.free()
+        self.assertEqual(self.claim(), 2)
+        self.a.rows("ROLLBACK")
+        self.assertEqual(self.a.one("SELECT msg_extend(json_array(?1, ?1), 60000)", self.id), 1)
+
     def test_redriven_by_another_process_it_starts_anew(self):
         self.roll_back(1, 2)
         self.a.rows("BEGIN")

@@ -71,7 +71,7 @@ class Message:
         self.topic, self.exclusive, self.priority, self.group = topic, exclusive, priority, group
         self.recipients, self.deliver_at = recipients, deliver_at
         self.state, self.owner, self.token = None, None, None
-        self.attempts, self.rolled_back = 0, False
+        self.attempts, self.deliveries, self.rolled_back = 0, 0, False
 
 
 class Model:
@@ -140,6 +140,7 @@ class Model:
                     buried = True
                 else:
                     m.state, m.owner, m.attempts = "claimed", node, m.attempts + 1
+                    m.deliveries += 1
                     taken.append(id)
         return sorted(taken, key=order)
 
@@ -194,7 +195,7 @@ class Store(support.Case):
         if undone != "COMMIT":
             for id, m in before.messages.items():
                 now = self.model.messages.get(id)
-                m.rolled_back = m.rolled_back or not now or now.attempts != m.attempts or now.rolled_back
+                m.rolled_back = m.rolled_back or not now or now.deliveries != m.deliveries
             self.model = before
             self.check()
         if self.one.con.in_transaction:
@@ -271,12 +272,12 @@ class Store(support.Case):
         ids = self.some()
         text, tokens = self.spell(ids)
         got = self.one.one(sql, text, *args)
-        done = set()
+        done = []
         for id, token in zip(ids, tokens):
             m = self.model.messages.get(id)
             if m and m.state == "claimed" and id not in done and (token or m.token) == m.token and \
                     (token or m.owner == self.node):
-                done.add(id)
+                done.append(id)
                 effect(id, m)
         self.assertEqual(got, len(done), "%s: %s" % (self.at, text))
         return done
@@ -361,6 +362,7 @@ class Store(support.Case):
         if not id:
             return
         m = self.model.messages[id]
+        at += at == m.deliver_at  # An UPDATE that changes nothing is never refused.
         if m.state == "claimed" or (not m.exclusive and m.state == "ready" and at > time.time() * 1000):
             self.assertFails("MISUSE", self.one.rows, "UPDATE msg_messages SET deliver_at = ? WHERE id = ?", at, id)
             return
@@ -375,7 +377,7 @@ class Store(support.Case):
             self.one.rows("UPDATE msg_messages SET ttl = ? WHERE id = ?", ttl_ms, id)
 
     def end_lives(self):
-        for id in {self.pick("ready", "delayed", "blocked") for _ in range(3)} - {None}:
+        for id in filter(None, dict.fromkeys(self.pick("ready", "delayed", "blocked") for _ in range(3))):
             if self.model.messages[id].state == "blocked" or self.random.random() < .5:
                 self.one.rows("UPDATE msg_messages SET ttl = 1 WHERE id = ?", id)
                 self.model.drop(id)
@@ -400,7 +402,7 @@ class Store(support.Case):
         dead = [m for m in self.model.messages.values() if m.state == "dead" and matches(m.topic, pattern)]
         self.assertEqual(self.one.one("SELECT msg_redrive(?)", pattern), len(dead), self.at)
         for m in dead:
-            m.attempts = 0
+            m.attempts, m.rolled_back = 0, False
             self.model.free(m)
 
     @support.local_only("it reads the tables of the local store")

@@ -84,6 +84,14 @@ static int settle_earlier_claim(msg_use *u, msg_call *call, const msg_settle *ho
   return rc;
 }
 
+/* An id may be listed twice, and an extended claim could then be counted twice. */
+static bool is_done_before(const msg_settle_item *items, size_t i) {
+  for (size_t k = 0; k < i; k++)
+    if (items[k].done && msg_oid_cmp(&items[k].id, &items[i].id) == 0)
+      return true;
+  return false;
+}
+
 /* Settles the items, with the remembered token for each that came without one (claims.h). */
 static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                       size_t n, msg_err *err) {
@@ -107,7 +115,7 @@ static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_set
 
   int rc = settle(u, call, how, items, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    if (!items[i].done && own[i].repeated)
+    if (!items[i].done && own[i].repeated && !is_done_before(items, i))
       rc = settle_earlier_claim(u, call, how, &items[i], err);
 
   msg_mutex_lock(node->mtx);

@@ -227,8 +227,8 @@ static int end_life(msg_local_session *s, int64_t seq, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_local_row(s, stmt, err);
   if (rc == MSG_OK && msg_oid_parse((const char *)sqlite3_column_text(stmt, 0), &id))
-    msg_local_undone_attempts(s->store->undone, &id, sqlite3_column_int64(stmt, 1),
-                              sqlite3_column_int(stmt, 2), 0);
+    msg_local_undone_redrive(s->store->undone, &id, sqlite3_column_int64(stmt, 1),
+                             sqlite3_column_int(stmt, 2));
   msg_local_done(s, stmt);
   return rc;
 }

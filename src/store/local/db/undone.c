@@ -136,6 +136,16 @@ int32_t msg_local_undone_attempts(msg_local_undone *u, const msg_oid *id, int64_
   return attempts;
 }
 
+void msg_local_undone_redrive(msg_local_undone *u, const msg_oid *id, int64_t life,
+                              int32_t attempts) {
+  msg_mutex_lock(u->mtx);
+  look(u, id, life, attempts);
+  struct entry *next = find(u, id, life + 1);
+  if (next)
+    next->reached = next->shown = 0;
+  msg_mutex_unlock(u->mtx);
+}
+
 void msg_local_undone_forget(msg_local_undone *u, const msg_oid *id) {
   msg_mutex_lock(u->mtx);
   for (size_t i = 0; (i = next_of(u, id, i)) < u->n;)

@@ -31,6 +31,10 @@ bool msg_local_undone_knows(msg_local_undone *u, const msg_oid *id);
  *  delivered once more. */
 int32_t msg_local_undone_attempts(msg_local_undone *u, const msg_oid *id, int64_t life,
                                   int32_t attempts, int64_t max);
+/** Record that a redrive ends `life`, in which the row says `attempts`. The next life starts
+ *  without deliveries, even if an earlier redrive began it and was rolled back. */
+void msg_local_undone_redrive(msg_local_undone *u, const msg_oid *id, int64_t life,
+                              int32_t attempts);
 /** They are in the stored attempts for good. */
 void msg_local_undone_forget(msg_local_undone *u, const msg_oid *id);
 
