@@ -1,6 +1,7 @@
 """What MongoDB adds to sets: Java workers, the sweep, concurrent senders and the cost of a decision."""
 
 import json
+import signal
 import threading
 
 from harness import HOUR_MS, Background, Case, home, java_message, main, oid, support, until
@@ -104,8 +105,10 @@ class Races(Sets):
         with intercepted(self, "timestamp", "$sq.deliver_at", pause):
             worker = self.worker()
         sender = self.worker()
+        sender.process.send_signal(signal.SIGSTOP)  # Otherwise its sweep could release the job first.
         worker.start("""SELECT msg_enqueue('w', 1, '{"wait_for": "s"}')""")
         self.assertTrue(releasing.wait(support.PATIENCE_S))
+        sender.process.send_signal(signal.SIGCONT)
 
         def add_member():
             sender.rows("""SELECT msg_enqueue('m', 1, '{"part_of": "s"}')""")
