@@ -1,4 +1,4 @@
-/* test_route.c - a unit that settles a job, changes a record and sends is written as one. */
+/* test_route.c - the write path: compound units, and settlements that repeat an id. */
 #include "base/mem.h"
 #include "support/cmocka_compat.h"
 #include "support/rig.h"
@@ -68,9 +68,45 @@ static void a_compound_unit_is_all_or_nothing(void **state) {
   rig_close(&r);
 }
 
+/* The first item that holds the claim is done, also behind one with another token. */
+static void an_id_given_twice_is_done_once(void **state) {
+  static const enum msg_settle_verb VERBS[] = {MSG_SETTLE_EXTEND, MSG_SETTLE_RELEASE,
+                                               MSG_SETTLE_REJECT, MSG_SETTLE_FREE, MSG_SETTLE_ACK};
+  rig r;
+  peer p;
+  rig_open(&r, RIG_KIND(state));
+  peer_open(&r, &p, "node");
+  for (size_t v = 0; v < sizeof VERBS / sizeof *VERBS; v++) {
+    const char topic[] = {(char)('a' + v), '\0'};
+    msg_list jobs = MSG_LIST_INIT;
+    for (int i = 0; i < 2; i++) {
+      peer_enqueue(&p, topic, "job");
+      assert_int_equal(peer_claim(&p, topic, 0, 1, &jobs), MSG_OK);
+    }
+    assert_int_equal(jobs.n, 2);
+    const msg_message *a = &jobs.at[0], *b = &jobs.at[1];
+    msg_settle_item items[] = {{.id = b->id, .token = "000000000000000000000000"},
+                               {.id = a->id},
+                               {.id = a->id},
+                               {.id = b->id, .token = b->token},
+                               {.id = b->id, .token = "ffffffffffffffffffffffff"},
+                               {.id = a->id, .token = a->token},
+                               {.id = b->id}};
+    const size_t n = sizeof items / sizeof *items;
+    const size_t first_of_b = VERBS[v] == MSG_SETTLE_FREE ? 0 : 3; /* FREE ignores tokens. */
+    const msg_settle how = {.verb = VERBS[v], .lease_ms = 600000, .reason = "refused"};
+    assert_int_equal(msg_node_settle(p.node, &p.call, &how, items, n, NULL), MSG_OK);
+    for (size_t i = 0; i < n; i++)
+      assert_int_equal(items[i].done, i == 1 || i == first_of_b);
+    msg_list_clear(&jobs);
+  }
+  rig_close(&r);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       RIG_TEST(a_compound_unit_is_all_or_nothing, file),
+      RIG_TEST(an_id_given_twice_is_done_once, file),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -76,6 +76,15 @@ class Batches(support.Case):
         self.assertEqual(self.settle("ack", rows + rows[:3] + [stranger]), N)
         self.assertEqual(self.counts(), ((0, 0, 0), {}))
 
+    def test_a_repeated_id_counts_once_under_the_token_that_holds(self):
+        for verb, *args in ("extend", 60000), ("release",), ("reject", "refused"), ("ack",):
+            with self.subTest(verb):
+                rows = self.batch()
+                stale = [dict(row, token="f" * 24) for row in rows[:3]]
+                self.assertEqual(self.settle(verb, stale + rows + rows[2:5], *args), N)
+                self.a.rows("DELETE FROM msg_jobs")
+                self.fill()
+
     def test_with_the_token_of_another_claim_nothing_is_done(self):
         rows = self.batch()
         self.assertEqual(self.settle("ack", [dict(r, token="f" * 24) for r in rows]), 0)

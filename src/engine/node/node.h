@@ -174,7 +174,8 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
                    int64_t lease_ms, int64_t wait_ms, const msg_claim_options *options,
                    msg_list *out, msg_err *err);
 /** An item without a token settles the claim that this node made in this process. If the node never
- *  claimed that message, it settles any claim under the node's name. */
+ *  claimed that message, it settles any claim under the node's name. Of the items with one id, only
+ *  the first that holds the claim is done. */
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
                     size_t n, msg_err *err);
 /** Release claims whose transaction rolled back, on a store without MSG_CAP_HOST_TXN. A failure is

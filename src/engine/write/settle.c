@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/sort.h"
 #include "engine/write/keep.h"
 #include "engine/write/retry.h"
 #include "engine/write/route.h"
@@ -84,14 +85,6 @@ static int settle_earlier_claim(msg_use *u, msg_call *call, const msg_settle *ho
   return rc;
 }
 
-/* An id may be listed twice, and an extended claim could then be counted twice. */
-static bool is_done_before(const msg_settle_item *items, size_t i) {
-  for (size_t k = 0; k < i; k++)
-    if (items[k].done && msg_oid_cmp(&items[k].id, &items[i].id) == 0)
-      return true;
-  return false;
-}
-
 /* Settles the items, with the remembered token for each that came without one (claims.h). */
 static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                       size_t n, msg_err *err) {
@@ -115,7 +108,7 @@ static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_set
 
   int rc = settle(u, call, how, items, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    if (!items[i].done && own[i].repeated && !is_done_before(items, i))
+    if (!items[i].done && own[i].repeated)
       rc = settle_earlier_claim(u, call, how, &items[i], err);
 
   msg_mutex_lock(node->mtx);
@@ -130,6 +123,65 @@ static int settle_own(msg_use *u, msg_call *call, const msg_settle *how, msg_set
   return rc;
 }
 
+/* Items with the same id keep the order in which they were given. */
+static int compare_items(const void *a, const void *b) {
+  const msg_settle_item *x = *(msg_settle_item *const *)a, *y = *(msg_settle_item *const *)b;
+  int order = msg_oid_cmp(&x->id, &y->id);
+  return order != 0 ? order : (x > y) - (x < y);
+}
+
+static bool repeats_id(msg_settle_item *const *sorted, size_t i) {
+  return i > 0 && msg_oid_cmp(&sorted[i - 1]->id, &sorted[i]->id) == 0;
+}
+
+/* Each round settles the first of the remaining items of each id. The others may have another
+ * token, so they remain for the next round unless that one was done. */
+static int settle_in_rounds(msg_use *u, msg_call *call, const msg_settle *how,
+                            msg_settle_item **sorted, size_t n, msg_err *err) {
+  msg_settle_item *round = msg_alloc(n * sizeof *round);
+  if (!round)
+    return msg_err_nomem(err);
+  int rc = MSG_OK;
+  while (rc == MSG_OK && n > 0) {
+    size_t count = 0, remaining = 0;
+    for (size_t i = 0; i < n; i++) {
+      sorted[i]->done = false;
+      if (!repeats_id(sorted, i))
+        round[count++] = *sorted[i];
+    }
+    rc = settle_own(u, call, how, round, count, err);
+    for (size_t i = 0, k = 0; k < count; k++) {
+      sorted[i]->done = round[k].done;
+      for (i++; i < n && msg_oid_cmp(&sorted[i]->id, &round[k].id) == 0; i++)
+        if (!round[k].done)
+          sorted[remaining++] = sorted[i];
+    }
+    n = remaining;
+  }
+  msg_free(round);
+  return rc;
+}
+
+/* A caller may list an id twice, but the stores take each id once. */
+static int settle_distinct(msg_use *u, msg_call *call, const msg_settle *how,
+                           msg_settle_item *items, size_t n, msg_err *err) {
+  if (n == 1)
+    return settle_own(u, call, how, items, n, err);
+  msg_settle_item **sorted = (msg_settle_item **)msg_alloc(n * sizeof *sorted);
+  if (!sorted)
+    return msg_err_nomem(err);
+  for (size_t i = 0; i < n; i++)
+    sorted[i] = &items[i];
+  msg_sort((void *)sorted, n, sizeof *sorted, compare_items);
+  size_t i = 1;
+  while (i < n && !repeats_id(sorted, i))
+    i++;
+  int rc = i < n ? settle_in_rounds(u, call, how, sorted, n, err)
+                 : settle_own(u, call, how, items, n, err);
+  msg_free((void *)sorted);
+  return rc;
+}
+
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
                     size_t n, msg_err *err) {
   msg_use u;
@@ -141,7 +193,7 @@ int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_s
   if (rc != MSG_OK)
     return rc;
   if (n > 0)
-    rc = settle_own(&u, call, how, items, n, err);
+    rc = settle_distinct(&u, call, how, items, n, err);
   if (rc == MSG_OK)
     count_settled(node, how->verb, items, n);
   msg_use_end(&u);

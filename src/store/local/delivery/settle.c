@@ -63,21 +63,14 @@ static int owned(msg_local_session *s, const struct settling *w, const msg_settl
   return rc == MSG_OK ? msg_local_item_read(s, stmt, out, err) : rc;
 }
 
-static bool is_repeated(const struct settling *w, const msg_settle_item *item) {
-  const msg_settle_item *at = w->items;
-  while (at < item && !(at->done && msg_oid_cmp(&at->id, &item->id) == 0))
-    at++;
-  return at < item;
-}
-
 /* Messages of one lease stay together. */
-static int extend(msg_local_session *s, struct settling *w, const msg_settle_item *named,
-                  const msg_local_item *item, msg_err *err) {
+static int extend(msg_local_session *s, struct settling *w, const msg_local_item *item,
+                  msg_err *err) {
   static const char sql[] = "UPDATE @.msg_store_claim SET lease = ?2 WHERE seq = ?1";
   int64_t end_ms = msg_clock_add(w->now_ms, w->how->lease_ms);
   int rc = MSG_OK;
   if (msg_local_lease_end_ms(item->lease) == msg_local_lease_end_for(end_ms))
-    return is_repeated(w, named) ? MSG_NOTFOUND : MSG_OK;
+    return MSG_OK;
   if (w->lease != item->lease)
     rc = msg_local_lease_copy(s, item->lease, end_ms, item->seq, &w->extended, err);
   else
@@ -144,7 +137,7 @@ static int settle_owned(msg_local_session *s, struct settling *w, const msg_sett
   case MSG_SETTLE_FREE:
     rc = record(s, w, item, false, MSG_RUN_FREED, NULL, err);
     return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
-  case MSG_SETTLE_EXTEND: return extend(s, w, named, item, err);
+  case MSG_SETTLE_EXTEND: return extend(s, w, item, err);
   }
   return msg_err_set(err, MSG_INVALID, "unknown way to settle: %d", (int)w->how->verb);
 }
@@ -200,19 +193,16 @@ struct held {
 
 static int by_id(const void *a, const void *b) {
   const struct wanted *x = a, *y = b;
-  int order = msg_oid_cmp(&x->item->id, &y->item->id);
-  return order != 0 ? order : (x->item > y->item) - (x->item < y->item);
+  return msg_oid_cmp(&x->item->id, &y->item->id);
 }
 
 static int by_seq(const void *a, const void *b) {
   const struct found *x = a, *y = b;
-  if (x->seq != y->seq)
-    return x->seq < y->seq ? -1 : 1;
-  return (x->item > y->item) - (x->item < y->item);
+  return (x->seq > y->seq) - (x->seq < y->seq);
 }
 
 static void add_found(struct batch *b, struct wanted *x, int64_t seq, int64_t lease) {
-  x->found = true;
+  x->found = x->item->done = true;
   b->at[b->n++] = (struct found){seq, lease, x->item};
 }
 
@@ -275,13 +265,9 @@ static void take_row(struct batch *b, const struct held *h, int64_t seq, const m
                      ? *next
                      : first_of(b, id);
   *next = first + 1;
-  for (size_t i = first; i < b->wanted_n; i++) {
-    struct wanted *x = &b->wanted[i];
-    if (msg_oid_cmp(&x->item->id, id) != 0)
-      return;
-    if (!x->found && holds(h, x->item))
-      add_found(b, x, seq, h->lease);
-  }
+  struct wanted *x = &b->wanted[first];
+  if (first < b->wanted_n && msg_oid_cmp(&x->item->id, id) == 0 && !x->found && holds(h, x->item))
+    add_found(b, x, seq, h->lease);
 }
 
 /* Those of a run of a lease's messages that are wanted. */
@@ -350,19 +336,6 @@ static int find_rows(msg_local_session *s, const struct settling *w, struct batc
       rc = MSG_OK;
   }
   return rc;
-}
-
-/* Sorted; an id given twice is settled by the first item. */
-static void sort_rows(struct batch *b) {
-  size_t n = 0;
-  msg_sort(b->at, b->n, sizeof *b->at, by_seq);
-  for (size_t i = 0; i < b->n; i++) {
-    if (n > 0 && b->at[n - 1].seq == b->at[i].seq)
-      continue;
-    b->at[i].item->done = true;
-    b->at[n++] = b->at[i];
-  }
-  b->n = n;
 }
 
 /* Every number from one to another is one of theirs. */
@@ -436,7 +409,7 @@ static int ack_found(msg_local_session *s, struct settling *w, struct batch *b, 
   int rc = find_rows(s, w, b, err);
   if (rc != MSG_OK)
     return rc;
-  sort_rows(b);
+  msg_sort(b->at, b->n, sizeof *b->at, by_seq);
   rc = record_rows(s, w, b, err);
   return rc == MSG_OK ? drop_rows(s, b, err) : rc;
 }

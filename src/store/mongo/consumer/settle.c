@@ -215,9 +215,7 @@ static int settle_at(msg_mongo_session *at, msg_mongo_use *u, const msg_actor *a
   msg_oid_hex(&mark, w.mark);
   int rc = msg_mongo_parts_of(piece->items, piece->n, &w.parts, err);
   if (rc == MSG_OK)
-    do
-      rc = settle(&w, err);
-    while (rc == MSG_OK && msg_mongo_parts_next(&w.parts));
+    rc = settle(&w, err);
   msg_mongo_parts_clear(&w.parts);
   return rc;
 }

@@ -160,28 +160,6 @@ static void extend_takes_one_out_of_its_batch(void **state) {
   assert_int_equal(left(), 0);
 }
 
-/* By every verb, also with another lease in between. */
-static void an_id_given_twice_is_done_once(void **state) {
-  (void)state;
-  static const enum msg_settle_verb verbs[] = {MSG_SETTLE_EXTEND, MSG_SETTLE_RELEASE,
-                                               MSG_SETTLE_REJECT, MSG_SETTLE_FREE, MSG_SETTLE_ACK};
-  for (size_t v = 0; v < sizeof verbs / sizeof *verbs; v++) {
-    char token[MSG_OID_HEX + 1];
-    msg_oid a = claimed(token, NULL, NULL), b = claimed(token, NULL, NULL);
-    msg_settle_item items[] = {{.id = a}, {.id = a}, {.id = b}, {.id = a}, {.id = b}};
-    msg_settle how = {.verb = verbs[v], .lease_ms = 60000, .reason = "refused"};
-    assert_int_equal(rig.session->ops->settle(rig.session, &rig.actor, &how, items, 5, &rig.err),
-                     MSG_OK);
-    for (int i = 0; i < 5; i++)
-      if (items[i].done != (i == 0 || i == 2))
-        fail_msg("verb %d, item %d", (int)verbs[v], i);
-    if (verbs[v] == MSG_SETTLE_EXTEND)
-      assert_int_equal(leases(), 2);
-    local_sql(&rig, "DELETE FROM msg_store_message");
-    local_sql(&rig, "DELETE FROM msg_store_claim");
-  }
-}
-
 /* For as long as there is. */
 static size_t extended(msg_settle_item *items, size_t n) {
   msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = MSG_NEVER};
@@ -222,11 +200,11 @@ static void extend_to_the_end_it_has(void **state) {
   assert_int_equal(leases(), 0);
 }
 
-/* Of one claim and of many, others between them, one given twice. */
+/* Of one claim and of many, others between them. */
 static void acks_of_many_leases_in_one_batch(void **state) {
   (void)state;
   enum { N = 12 };
-  msg_settle_item items[N + 1] = {{.done = false}};
+  msg_settle_item items[N] = {{.done = false}};
   msg_list list = MSG_LIST_INIT;
   for (int i = 0; i < N; i++) {
     local_send(&rig, "t", "x");
@@ -239,12 +217,11 @@ static void acks_of_many_leases_in_one_batch(void **state) {
     items[i].id = list.at[N - 1 - i].id;
     items[i].token = i == 3 || i == 7 ? "nobody's" : i % 2 ? list.at[N - 1 - i].token : NULL;
   }
-  items[N].id = items[5].id;
   msg_settle how = {.verb = MSG_SETTLE_ACK};
-  assert_int_equal(rig.session->ops->settle(rig.session, &rig.actor, &how, items, N + 1, &rig.err),
+  assert_int_equal(rig.session->ops->settle(rig.session, &rig.actor, &how, items, N, &rig.err),
                    MSG_OK);
-  for (int i = 0; i <= N; i++)
-    assert_int_equal(items[i].done, i != 3 && i != 7 && i != N);
+  for (int i = 0; i < N; i++)
+    assert_int_equal(items[i].done, i != 3 && i != 7);
   assert_int_equal(left(), N + 2);
   assert_int_equal(leases(), 2);
   local_check_plans(&rig);
@@ -309,7 +286,6 @@ int main(void) {
       TEST(released_head_stays_head),
       TEST(extend_moves_the_end),
       TEST(extend_takes_one_out_of_its_batch),
-      TEST(an_id_given_twice_is_done_once),
       TEST(leases_with_the_same_end_have_numbers_of_their_own),
       TEST(extend_to_the_end_it_has),
       TEST(acks_of_many_leases_in_one_batch),
