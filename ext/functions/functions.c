@@ -41,6 +41,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_snooze", 2, 3, 0, MSG_SETTLE_RELEASE, msg_run_snooze},
     {"msg_status", 1, 1, GIVES_JSON, 0, msg_run_status},
     {"msg_status", 2, 2, DIRECT | GIVES_JSON, 0, msg_run_status},
+    {"msg_cancel", 1, 1, 0, 0, msg_run_cancel},
     {"msg_work", 2, 3, DIRECT, 0, msg_run_work},
     {"msg_serve", 2, 3, DIRECT, 0, msg_run_serve},
     {"msg_yield_ms", 1, 1, DIRECT, 0, msg_run_yield_ms},

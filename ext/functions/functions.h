@@ -60,6 +60,7 @@ int msg_run_retry(msg_invocation *in, msg_err *err);
 int msg_run_snooze(msg_invocation *in, msg_err *err);
 /* job_status.c */
 int msg_run_status(msg_invocation *in, msg_err *err);
+int msg_run_cancel(msg_invocation *in, msg_err *err);
 /* work.c */
 int msg_run_work(msg_invocation *in, msg_err *err);
 int msg_run_serve(msg_invocation *in, msg_err *err);

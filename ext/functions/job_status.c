@@ -1,5 +1,6 @@
-/* msg_status: what has become of one job, as a JSON object. */
+/* The functions about one job: msg_status says what has become of it, and msg_cancel ends it. */
 #include "engine/receive/job_status.h"
+#include "engine/write/edit.h"
 #include "ext/connection/nested.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
@@ -53,18 +54,21 @@ done:
   return rc;
 }
 
-int msg_run_status(msg_invocation *in, msg_err *err) {
+static int read_id(const msg_invocation *in, const char *what, msg_oid *id, msg_err *err) {
   const char *text;
+  int rc = msg_in_text(in, 0, "id", &text, err);
+  return rc != MSG_OK || msg_oid_parse(text, id) ? rc : msg_arg_oid(in->argv[0], what, id, err);
+}
+
+int msg_run_status(msg_invocation *in, msg_err *err) {
   msg_oid id;
   int64_t timeout_ms = 0;
   int rc = msg_in_int(in, 1, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
   if (rc != MSG_OK || !msg_in_has(in, 0))
     return rc;
-  rc = msg_in_text(in, 0, "id", &text, err);
+  rc = read_id(in, "msg_status: id", &id, err);
   if (rc != MSG_OK)
     return rc;
-  if (!msg_oid_parse(text, &id))
-    return msg_arg_oid(in->argv[0], "msg_status: id", &id, err);
   msg_opened *o;
   msg_call call;
   rc = msg_in_call(in, NULL, timeout_ms > 0 ? MSG_CALL_POLL : MSG_CALL_PEEK, &o, &call, err);
@@ -76,4 +80,19 @@ int msg_run_status(msg_invocation *in, msg_err *err) {
     rc = result_status(in, &id, &status, err);
   msg_job_status_clear(&status);
   return rc;
+}
+
+int msg_run_cancel(msg_invocation *in, msg_err *err) {
+  msg_oid id;
+  msg_opened *o;
+  msg_call call;
+  sqlite3_result_int(in->ctx, 0);
+  if (!msg_in_has(in, 0))
+    return MSG_OK;
+  int rc = read_id(in, "msg_cancel: id", &id, err);
+  if (rc != MSG_OK || (rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
+    return rc;
+  rc = msg_edit_cancel(o->node, &call, &id, err);
+  sqlite3_result_int(in->ctx, rc == MSG_OK);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }

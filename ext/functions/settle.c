@@ -8,7 +8,6 @@
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
-#include "ext/transaction/extend.h"
 
 typedef char token_text[MSG_OID_HEX + 1];
 
@@ -198,8 +197,8 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
   int done = 0, rc = msg_in_call(in, NULL, MSG_CALL_SETTLE, &o, &call, err);
   link_tokens(b);
   if (rc == MSG_OK && b->n > 0)
-    rc = how->verb == MSG_SETTLE_EXTEND && call.buffered
-             ? msg_extend_in_transaction(in->c, o, &call, how, b->items, b->n, err)
+    rc = how->verb == MSG_SETTLE_EXTEND
+             ? msg_connection_extend(in->c, o, &call, how, b->items, b->n, err)
              : msg_node_settle(o->node, &call, how, b->items, b->n, err);
   if (rc != MSG_OK)
     return rc;

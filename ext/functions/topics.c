@@ -4,6 +4,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "engine/node/policies.h"
+#include "engine/write/edit.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
@@ -125,32 +126,15 @@ int msg_run_resume(msg_invocation *in, msg_err *err) {
 
 /* --- msg_purge, msg_redrive ---------------------------------------------------------------- */
 
-typedef int (*sweep_fn)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *,
-                        msg_err *);
-
 static int sweep(msg_invocation *in, const msg_pattern *pattern, bool purge, msg_err *err) {
   msg_opened *o;
   msg_call call;
-  msg_settings settings;
-  msg_actor actor;
   int64_t count;
   int rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err);
   if (rc == MSG_OK)
-    rc = msg_opened_actor(o, &settings, &actor, err);
-  if (rc != MSG_OK)
-    return rc;
-  sweep_fn verb = purge ? call.session->ops->admin.purge : call.session->ops->admin.redrive;
-  msg_policies *policies = NULL;
-  rc = purge ? msg_policies_acquire(o->node, &call, &policies, err) : MSG_OK;
-  actor.policies = policies;
+    rc = (purge ? msg_edit_purge : msg_edit_redrive)(o->node, &call, pattern, &count, err);
   if (rc == MSG_OK)
-    rc = verb(call.session, &actor, pattern, &count, err);
-  msg_policies_release(policies);
-  msg_settings_clear(&settings);
-  if (rc != MSG_OK)
-    return rc;
-  msg_node_doubt(o->node);
-  sqlite3_result_int64(in->ctx, count);
+    sqlite3_result_int64(in->ctx, count);
   return rc;
 }
 

@@ -86,8 +86,9 @@ static int update(msg_session *s, const msg_actor *a, const msg_oid *id, const m
   STEPPING(admin.update, a, id, u);
 }
 
-static int remove_message(msg_session *s, const msg_actor *a, const msg_oid *id, msg_err *err) {
-  STEPPING(admin.remove, a, id);
+static int remove_message(msg_session *s, const msg_actor *a, const msg_oid *id,
+                          enum msg_expect expect, msg_err *err) {
+  STEPPING(admin.remove, a, id, expect);
 }
 
 static int purge(msg_session *s, const msg_actor *a, const msg_pattern *p, int64_t *count,

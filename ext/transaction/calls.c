@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/write/extend.h"
 #include "engine/write/keep.h"
 #include "ext/connection/read_only.h"
 #include "ext/connection/state.h"
@@ -23,6 +24,11 @@ static void claims_undone(const msg_batch *b) {
   } else {
     b->store->ops->claims_undone(b->store, b->ids, b->n);
   }
+}
+
+static void extension_undone(const msg_batch *b) {
+  if (b->opened && b->data)
+    msg_extend_undo(b->opened->node, b->opened->session, b->data);
 }
 
 static void announcement_undone(const msg_batch *b) {
@@ -346,9 +352,7 @@ int msg_connection_send_call(msg_connection *c, msg_opened *o, msg_call *out, ms
   return place(c, o, MSG_CALL_WRITE, out, err);
 }
 
-int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err) {
-  if (list->n == 0 || !in_host_transaction(c, o))
-    return MSG_OK;
+static int enter_claims(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err) {
   msg_oid *ids = msg_alloc(list->n * sizeof *ids);
   if (!ids)
     return msg_err_nomem(err);
@@ -356,6 +360,27 @@ int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *lis
     ids[i] = list->at[i].id;
   int rc = msg_outbox_enter(c, o, claims_undone, ids, list->n, err);
   msg_free(ids);
+  return rc;
+}
+
+int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err) {
+  int rc = list->n > 0 && in_host_transaction(c, o) ? enter_claims(c, o, list, err) : MSG_OK;
+  if (rc != MSG_OK && o->channel)
+    msg_channel_undo_claims(o->channel, list);
+  return rc;
+}
+
+int msg_connection_extend(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
+                          msg_settle_item *items, size_t n, msg_err *err) {
+  size_t position = c->outbox.n;
+  int rc = call->buffered ? msg_outbox_enter(c, o, extension_undone, NULL, 0, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  if (c->outbox.n == position) /* No rollback can follow, or the authorizer ignored the marker. */
+    return msg_node_settle(o->node, call, how, items, n, err);
+  msg_leases *before = NULL;
+  rc = msg_extend_undoably(o->node, call, how, items, n, &before, err);
+  c->outbox.at[position].data = before;
   return rc;
 }
 

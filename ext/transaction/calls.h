@@ -33,6 +33,9 @@ int msg_connection_rights(msg_connection *c, msg_opened *o, msg_err *err);
 /** After a claim. If it became part of a transaction of the host, nest the marker by which its
  *  ROLLBACK is noticed; nothing to do otherwise. */
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err);
+/** Does what msg_node_settle does for MSG_SETTLE_EXTEND, and undoes it after a rollback. */
+int msg_connection_extend(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
+                          msg_settle_item *items, size_t n, msg_err *err);
 /** msg_node_await; its listening may be part of a transaction of the host, which is noted. */
 int msg_connection_await(msg_connection *c, msg_opened *o, msg_call *call, const char *pattern,
                          int64_t timeout_ms, size_t max, const msg_await_options *options,

@@ -309,13 +309,6 @@ int msg_connection_again(msg_connection *c, msg_opened *o, msg_err *err) {
   return rc == MSG_OK ? msg_temp_tables_make(c, NULL, err) : rc;
 }
 
-int msg_opened_actor(msg_opened *o, msg_settings *settings, msg_actor *out, msg_err *err) {
-  int rc = msg_node_settings(o->node, settings, err);
-  if (rc == MSG_OK)
-    *out = (msg_actor){msg_node_id(o->node), msg_process_self(), settings, NULL};
-  return rc;
-}
-
 msg_opened *msg_connection_next(msg_connection *c, msg_opened *after) {
   return after ? after->next : c->nodes;
 }

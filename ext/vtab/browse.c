@@ -1,7 +1,7 @@
 #include "ext/vtab/browse.h"
 
 #include "base/mem.h"
-#include "engine/node/policies.h"
+#include "engine/write/edit.h"
 #include "ext/connection/state.h"
 
 int msg_browse_disconnect(sqlite3_vtab *table) {
@@ -114,78 +114,44 @@ static int find_through(msg_browse_table *t, msg_opened **out, msg_err *err) {
                     : msg_connection_node(t->table.c, NULL, out, err);
 }
 
-/* Reads one message without its processed_by, which is costly and which a write does not need. */
-static int read_bare(msg_session *session, const msg_oid *id, msg_message *out, msg_err *err) {
-  msg_filter f;
-  msg_find *find;
-  msg_filter_init(&f);
-  f.bare = true;
-  if (msg_filter_add_id(&f, id) != MSG_OK)
-    return msg_err_nomem(err);
-  int rc = session->ops->admin.find(session, &f, &find, err);
-  msg_filter_clear(&f);
-  if (rc != MSG_OK)
-    return rc;
-  rc = find->ops->find_next(find, out, err);
-  find->ops->find_close(find);
-  return rc;
-}
-
-int msg_browse_target(msg_browse_table *t, sqlite3_value *rowid, msg_target *target, msg_err *err) {
+/* Fills in everything but target->m. A local statement holds the write lock, so only its own sweep
+ * could end a job after the scan. That job would have been the statement's without the sweep. */
+static int find_row(msg_browse_table *t, sqlite3_value *rowid, msg_target *target, msg_oid *id,
+                    msg_err *err) {
   int rc = find_through(t, &target->opened, err);
   if (rc == MSG_OK)
     rc = msg_connection_call(t->table.c, target->opened, MSG_CALL_WRITE, &target->call, err);
   if (rc != MSG_OK)
     return rc;
-  const msg_oid *id = msg_rowids_find(&t->rowids, sqlite3_value_int64(rowid));
-  return id ? read_bare(target->call.session, id, &target->m, err) : MSG_NOTFOUND;
+  const struct msg_rowid *row = msg_rowids_find(&t->rowids, sqlite3_value_int64(rowid));
+  if (!row)
+    return MSG_NOTFOUND;
+  *id = row->id;
+  target->expect = msg_session_is_local(target->call.session) ? MSG_EXPECT_ANY : row->scanned;
+  return MSG_OK;
 }
 
-/* The worker undoes the writes for a job that is gone, but MongoDB would not bring the job back. */
-static int check_not_running(const msg_target *target, msg_err *err) {
-  const msg_running_job *running = target->call.running;
-  if (!running || !target->m.exclusive || msg_oid_cmp(&running->id, &target->m.id) != 0)
-    return MSG_OK;
-  return msg_err_set(err, MSG_MISUSE,
-                     "a handler cannot delete its own job: leave out the DELETE, because the "
-                     "worker acknowledges the job");
+int msg_browse_target(msg_browse_table *t, sqlite3_value *rowid, msg_target *target, msg_err *err) {
+  msg_oid id;
+  msg_filter f;
+  msg_filter_init(&f);
+  f.bare = true; /* processed_by is costly, and a write does not need it. */
+  int rc = find_row(t, rowid, target, &id, err);
+  return rc == MSG_OK ? msg_find_by_id(target->call.session, f, &id, &target->m, err) : rc;
 }
 
-/* The current node's setting counts, because a script cannot configure another node. */
-static int policies_for_delete(msg_connection *c, const msg_target *target, msg_policies **out,
-                               msg_err *err) {
-  if (!target->m.exclusive)
-    return MSG_OK;
+int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
+  const msg_connection *c = t->table.c;
+  msg_target target;
   msg_settings settings;
-  int rc = msg_node_settings((c->current ? c->current : target->opened)->node, &settings, err);
+  msg_oid id;
+  int rc = find_row(t, rowid, &target, &id, err);
+  /* The current node's setting counts, because a script cannot configure another node. */
+  if (rc == MSG_OK)
+    rc = msg_node_settings((c->current ? c->current : target.opened)->node, &settings, err);
   if (rc != MSG_OK)
     return rc;
   bool records = settings.record_deletes;
   msg_settings_clear(&settings);
-  return records ? msg_policies_acquire(target->opened->node, &target->call, out, err) : MSG_OK;
-}
-
-int msg_browse_remove(msg_browse_table *t, sqlite3_value *rowid, msg_err *err) {
-  msg_target target;
-  msg_settings settings;
-  msg_actor actor;
-  int rc = msg_browse_target(t, rowid, &target, err);
-  if (rc != MSG_OK)
-    return rc;
-  msg_settings_init(&settings);
-  rc = check_not_running(&target, err);
-  if (rc == MSG_OK)
-    rc = msg_opened_actor(target.opened, &settings, &actor, err);
-  msg_policies *policies = NULL;
-  if (rc == MSG_OK)
-    rc = policies_for_delete(t->table.c, &target, &policies, err);
-  actor.policies = policies;
-  if (rc == MSG_OK)
-    rc = target.call.session->ops->admin.remove(target.call.session, &actor, &target.m.id, err);
-  msg_policies_release(policies);
-  if (rc == MSG_OK)
-    msg_node_doubt(target.opened->node);
-  msg_settings_clear(&settings);
-  msg_message_clear(&target.m);
-  return rc;
+  return msg_edit_remove(target.opened->node, &target.call, &id, target.expect, records, err);
 }

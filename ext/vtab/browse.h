@@ -46,6 +46,7 @@ typedef struct msg_target {
   msg_opened *opened;
   msg_call call;
   msg_message m;
+  enum msg_expect expect; /* The write must skip a job that has ended since the scan. */
 } msg_target;
 /** Owns:   target->m is the caller's. Errors: MSG_NOTFOUND the message is gone; MSG_MISUSE it is
  *          not clear which node it was read by, or that was closed. */

@@ -1,5 +1,6 @@
 #include "ext/vtab/marks.h"
 
+#include "engine/write/edit.h"
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
 #include "model/topic.h"
@@ -23,18 +24,7 @@ int msg_marks_read(msg_connection *c, const msg_value *array, msg_texts *out, ms
   return msg_json_array(c, array, "column processed_by", add, out, err);
 }
 
-static int mark(const msg_target *target, const msg_actor *actor, const char *node, msg_err *err) {
-  msg_session *session = target->call.session;
-  msg_actor as = *actor;
-  msg_message m = target->m;
-  msg_list one = {.at = &m, .n = 1};
-  bool won;
-  as.node = node;
-  return session->ops->seen(session, &as, &one, &won, err);
-}
-
-int msg_marks_add(msg_connection *c, const msg_target *target, const msg_actor *actor,
-                  sqlite3_value *array, msg_err *err) {
+int msg_marks_add(msg_connection *c, const msg_target *target, sqlite3_value *array, msg_err *err) {
   msg_texts names = {0};
   msg_value text;
   int rc = msg_value_read(array, &text, err);
@@ -45,7 +35,7 @@ int msg_marks_add(msg_connection *c, const msg_target *target, const msg_actor *
                      "column processed_by of an exclusive message: it has one owner, claim and "
                      "acknowledge it");
   for (size_t i = 0; rc == MSG_OK && i < names.n; i++)
-    rc = mark(target, actor, names.at[i], err);
+    rc = msg_edit_mark_seen(target->opened->node, &target->call, &target->m, names.at[i], err);
   msg_texts_clear(&names);
   return rc;
 }

@@ -325,27 +325,21 @@ static int read_changes(msg_connection *c, const msg_target *target, sqlite3_val
 
 static int change(msg_browse_table *t, sqlite3_value **argv, msg_err *err) {
   sqlite3_value *seen_by = argv[2 + MSG_FIELD_PROCESSED_BY];
-  msg_update u = {0};
   msg_target target;
-  msg_settings settings;
-  msg_actor actor;
   if (sqlite3_value_int64(argv[0]) != sqlite3_value_int64(argv[1]))
     return refuse_change("rowid", err);
   int rc = msg_browse_target(t, argv[0], &target, err);
   if (rc != MSG_OK)
     return rc;
-  msg_settings_init(&settings);
-  rc = read_changes(t->table.c, &target, argv + 2, &u, err);
-  if (rc == MSG_OK)
-    rc = msg_opened_actor(target.opened, &settings, &actor, err);
+  msg_update u = {.expect = target.expect};
+  /* An expired job counts as cancelled, so a new lifetime must not bring it back. */
+  bool has_ended = (target.m.exclusive && target.m.state == MSG_STATE_EXPIRED) ||
+                   (u.expect != MSG_EXPECT_ANY && u.expect != msg_expect_of(&target.m));
+  rc = has_ended ? MSG_NOTFOUND : read_changes(t->table.c, &target, argv + 2, &u, err);
   if (rc == MSG_OK && !sqlite3_value_nochange(seen_by))
-    rc = msg_marks_add(t->table.c, &target, &actor, seen_by, err);
+    rc = msg_marks_add(t->table.c, &target, seen_by, err);
   if (rc == MSG_OK && (u.has_priority || u.has_deliver_at || u.has_ttl || u.makes_ready))
-    rc =
-        msg_revive_in_order(&((messages_table *)t)->postponed, &t->rowids, &target, &actor, u, err);
-  if (rc == MSG_OK)
-    msg_node_doubt(target.opened->node);
-  msg_settings_clear(&settings);
+    rc = msg_revive_in_order(&((messages_table *)t)->postponed, &t->rowids, &target, u, err);
   msg_message_clear(&target.m);
   return rc;
 }

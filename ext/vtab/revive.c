@@ -4,6 +4,7 @@
 
 #include "base/mem.h"
 #include "base/texts.h"
+#include "engine/write/edit.h"
 
 void msg_postponed_clear(msg_postponed *postponed) {
   while (postponed->n > 0)
@@ -48,19 +49,19 @@ static int postpone(msg_postponed *p, const msg_message *m, msg_err *err) {
 }
 
 /* The list of sets grows while the revival goes down a chain. */
-static int revive_postponed(msg_postponed *p, const msg_rowids *rows, msg_session *session,
-                            const msg_actor *actor, msg_texts *sets, msg_err *err) {
+static int revive_postponed(msg_postponed *p, const msg_rowids *rows, const msg_target *target,
+                            msg_texts *sets, msg_err *err) {
+  const msg_update revival = {.makes_ready = true, .expect = MSG_EXPECT_DEAD};
   for (size_t s = 0; s < sets->n; s++) {
     for (size_t i = p->n; i-- > 0;) {
       msg_message *job = &p->at[i];
       if (strcmp(job->wait_for, sets->at[s]) != 0)
         continue;
-      int rc = find_dead_member(session, rows, job->wait_for, err);
+      int rc = find_dead_member(target->call.session, rows, job->wait_for, err);
       if (rc == MSG_OK)
         break;
       if (rc == MSG_NOTFOUND)
-        rc = session->ops->admin.update(session, actor, &job->id,
-                                        &(msg_update){.makes_ready = true}, err);
+        rc = msg_edit_update(target->opened->node, &target->call, &job->id, &revival, err);
       if (rc != MSG_OK && rc != MSG_NOTFOUND)
         return rc;
       if (job->part_of && msg_texts_add(sets, job->part_of) != MSG_OK)
@@ -73,7 +74,7 @@ static int revive_postponed(msg_postponed *p, const msg_rowids *rows, msg_sessio
 }
 
 int msg_revive_in_order(msg_postponed *postponed, const msg_rowids *rows, const msg_target *target,
-                        const msg_actor *actor, msg_update update, msg_err *err) {
+                        msg_update update, msg_err *err) {
   msg_session *session = target->call.session;
   const msg_message *m = &target->m;
   if (update.makes_ready && m->state == MSG_STATE_DEAD && m->wait_for &&
@@ -85,12 +86,12 @@ int msg_revive_in_order(msg_postponed *postponed, const msg_rowids *rows, const 
     if (rc != MSG_OK && rc != MSG_NOTFOUND)
       return rc;
   }
-  int rc = session->ops->admin.update(session, actor, &m->id, &update, err);
+  int rc = msg_edit_update(target->opened->node, &target->call, &m->id, &update, err);
   if (rc != MSG_OK || !update.makes_ready || !m->part_of)
     return rc;
   msg_texts sets = {0};
   rc = msg_texts_add(&sets, m->part_of) == MSG_OK
-           ? revive_postponed(postponed, rows, session, actor, &sets, err)
+           ? revive_postponed(postponed, rows, target, &sets, err)
            : msg_err_nomem(err);
   msg_texts_clear(&sets);
   return rc;

@@ -15,7 +15,7 @@ typedef struct msg_postponed {
 /** Applies the update to the target. If that revives it, the postponed jobs that waited for it
  *  follow. `rows` are the rows of the statement. */
 int msg_revive_in_order(msg_postponed *postponed, const msg_rowids *rows, const msg_target *target,
-                        const msg_actor *actor, msg_update update, msg_err *err);
+                        msg_update update, msg_err *err);
 void msg_postponed_clear(msg_postponed *postponed);
 
 #endif

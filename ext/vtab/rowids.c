@@ -51,14 +51,14 @@ int msg_rowids_assign(msg_rowids *l, const msg_message *m, int64_t *out) {
     slot = find_slot(l, number);
   }
   l->n += !slot->used;
-  *slot = (struct msg_rowid){number, m->id, true};
+  *slot = (struct msg_rowid){number, m->id, msg_expect_of(m), true};
   *out = number;
   return MSG_OK;
 }
 
-const msg_oid *msg_rowids_find(const msg_rowids *l, int64_t number) {
+const struct msg_rowid *msg_rowids_find(const msg_rowids *l, int64_t number) {
   const struct msg_rowid *slot = l->n ? find_slot(l, number) : NULL;
-  return slot && slot->used ? &slot->id : NULL;
+  return slot && slot->used ? slot : NULL;
 }
 
 void msg_rowids_clear(msg_rowids *l) {

@@ -6,13 +6,14 @@
 #ifndef MSG_EXT_ROWIDS_H
 #define MSG_EXT_ROWIDS_H
 
-#include "model/message.h"
+#include "store/types.h"
 
 /* A hash table by rowid. A zeroed one is empty. */
 typedef struct msg_rowids {
   struct msg_rowid {
     int64_t number;
     msg_oid id;
+    enum msg_expect scanned; /* This is what the message was when its row was read. */
     bool used;
   } * at;
   size_t n, cap;
@@ -24,8 +25,8 @@ typedef struct msg_rowids {
 int64_t msg_rowid_of(const msg_message *m);
 /** Hand out the usual rowid, or a negative one if another message has that. Errors: MSG_NOMEM. */
 int msg_rowids_assign(msg_rowids *l, const msg_message *m, int64_t *out);
-/** The id behind a rowid, or NULL if that was not handed out. */
-const msg_oid *msg_rowids_find(const msg_rowids *l, int64_t number);
+/** The message behind a rowid, or NULL if that was not handed out. */
+const struct msg_rowid *msg_rowids_find(const msg_rowids *l, int64_t number);
 void msg_rowids_clear(msg_rowids *l);
 
 #endif

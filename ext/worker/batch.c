@@ -150,7 +150,7 @@ static int handle(const msg_worker *w, job *j, msg_err *err) {
   int rc = execute(w, SAVEPOINT, err);
   if (rc != MSG_OK)
     return rc;
-  j->run = (msg_running_job){.id = j->m->id};
+  j->run = (msg_running_job){.id = j->m->id, .is_job = j->m->exclusive};
   w->o->running = &j->run;
   msg_value_clear(&j->result);
   rc = msg_handler_run(&w->handler, j->m, wants_result ? &j->result : NULL, err);

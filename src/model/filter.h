@@ -35,6 +35,7 @@ typedef struct msg_filter {
   int64_t limit, offset; /* -1 / 0: none; set only when the store applies every term exactly */
   bool bare;             /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
   bool ignores_locks;    /* A job that only a Java node's lock holds need not count as claimed. */
+  bool durable;          /* A replica set shows only what a failover cannot undo. */
 } msg_filter;
 
 /** Everything, in store order. */

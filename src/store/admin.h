@@ -24,8 +24,8 @@ struct msg_admin_ops {
 
   /** Errors: MSG_NOTFOUND; MSG_MISUSE deliver_at of a claimed message. */
   int (*update)(msg_session *, const msg_actor *, const msg_oid *id, const msg_update *, msg_err *);
-  int (*remove)(msg_session *, const msg_actor *, const msg_oid *id,
-                msg_err *); /* any state; MSG_NOTFOUND */
+  /** Remove the message and free its key. Errors: MSG_NOTFOUND, which leaves the key taken. */
+  int (*remove)(msg_session *, const msg_actor *, const msg_oid *id, enum msg_expect, msg_err *);
   /** Remove everything of the topic(s) that is not claimed. */
   int (*purge)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *count, msg_err *);
   /** Dead letters back to ready, attempts 0. */
@@ -52,5 +52,9 @@ struct msg_find_ops {
 struct msg_find {
   const struct msg_find_ops *ops;
 };
+
+/** Browse for one id, with the flags of `filter`, which must have no ids. Errors: MSG_NOTFOUND. */
+int msg_find_by_id(msg_session *s, msg_filter filter, const msg_oid *id, msg_message *out,
+                   msg_err *err);
 
 #endif

@@ -32,6 +32,7 @@ typedef struct msg_run_filter {
   int64_t from_ms, to_ms;   /* The inclusive range of finished_ms. */
   enum msg_outcome outcome; /* MSG_OUTCOME_NONE selects every outcome. */
   bool newest_first;        /* The runs come by descending finished_ms. */
+  bool durable;             /* A replica set shows only what a failover cannot undo. */
 } msg_run_filter;
 #define MSG_RUN_FILTER_INIT                                                                        \
   { .to_ms = INT64_MAX }

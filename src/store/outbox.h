@@ -42,7 +42,9 @@ enum msg_outbox_access {
   MSG_OUTBOX_READ,
   /* Takes the write lock. With a host, the writes belong to its transaction and a missing table is
    * created. Without one, `close` commits them. */
-  MSG_OUTBOX_WRITE
+  MSG_OUTBOX_WRITE,
+  /* Keeps other connections from committing until `close`. The table need not exist. */
+  MSG_OUTBOX_LOCK
 };
 
 typedef struct msg_outbox_table msg_outbox_table;
@@ -62,6 +64,9 @@ typedef struct msg_outbox_ops {
    *  else the first that it has locked. Returns MSG_NOTFOUND if it has locked none. Any other error
    *  must fail the commit. */
   int (*written_file)(void *host, const char *preferred, msg_outbox_file *out, msg_err *err);
+  /** Tells whether a rollback of the host's transaction may undo a change of a database, also of one
+   *  in memory. The schema temp does not count. */
+  bool (*has_changes)(void *host);
   /** Tells whether the identified file is still a database of the host. */
   bool (*is_attached)(void *host, const msg_outbox_file *file);
   /** Notes which file the path names now, and how the host locks it.

@@ -40,8 +40,10 @@ enum {
   /* The store is a server. It has connect, validate, validate_reason, admin.warning,
    * membership.unanswered and watch_split. */
   MSG_CAP_SERVER = 1u << 6,
-  MSG_CAP_SEEN_SOON = 1u << 7,    /* Its sessions have seen_soon and still_unseen. */
-  MSG_CAP_ASK_LISTENERS = 1u << 8 /* Its sessions have membership.ask_listeners. */
+  MSG_CAP_SEEN_SOON = 1u << 7,     /* Its sessions have seen_soon and still_unseen. */
+  MSG_CAP_ASK_LISTENERS = 1u << 8, /* Its sessions have membership.ask_listeners. */
+  /* A read can show writes that a failover undoes, unless its filter is `durable`. */
+  MSG_CAP_FAILOVER = 1u << 9
 };
 
 /* Any thread may call these operations. */

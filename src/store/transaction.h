@@ -53,6 +53,9 @@ struct msg_transaction_ops {
    *  reach it goes on trying in the background. Bounded like apply. Changed records get their
    *  previous bodies, but only while the store can be reached. */
   int (*undo)(msg_session *, const msg_actor *, msg_unit *, msg_err *);
+  /** Release a claimed job that never reaches its worker, and refund its attempt. This returns at
+   *  once, and goes on trying in the background while the store is out of reach. */
+  void (*undo_claim)(msg_session *, const msg_message *job);
   /** Would apply accept the unit now? Makes no message visible. An empty unit only probes the
    *  server. Errors: MSG_UNAVAILABLE; MSG_EXISTS if an id that the user gave is taken. */
   int (*check)(msg_session *, const msg_unit *, msg_err *);

@@ -159,6 +159,17 @@ typedef struct msg_unit {
                  * In of an undo: it was such a failure */
 } msg_unit;
 
+/* What an update or a removal expects of its message. The store tests this and writes in one step,
+ * and treats a message that is anything else as not found. */
+enum msg_expect { MSG_EXPECT_ANY, MSG_EXPECT_UNFINISHED_JOB, MSG_EXPECT_DEAD };
+
+/** Returns the narrowest expectation that the message meets. */
+static inline enum msg_expect msg_expect_of(const msg_message *m) {
+  if (m->state == MSG_STATE_DEAD)
+    return MSG_EXPECT_DEAD;
+  return msg_message_is_unfinished_job(m) ? MSG_EXPECT_UNFINISHED_JOB : MSG_EXPECT_ANY;
+}
+
 /* Change of one message; only what is set. */
 typedef struct msg_update {
   bool has_priority, has_deliver_at, has_ttl;
@@ -168,6 +179,7 @@ typedef struct msg_update {
   int32_t priority;
   int64_t deliver_at_ms;
   int64_t ttl_ms; /* new life from now; 0: no expiry */
+  enum msg_expect expect;
 } msg_update;
 
 /* Counts of one topic or one queue.

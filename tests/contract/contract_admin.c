@@ -10,7 +10,7 @@ static int update_rc(contract *k, const msg_oid *id, const msg_update *u) {
 
 static int remove_rc(contract *k, const msg_oid *id) {
   msg_actor actor = contract_actor(k, "operator");
-  return k->s->ops->admin.remove(k->s, &actor, id, &k->err);
+  return k->s->ops->admin.remove(k->s, &actor, id, MSG_EXPECT_ANY, &k->err);
 }
 
 static int64_t purge(contract *k, const char *pattern) {
@@ -218,6 +218,56 @@ static void remove_in_any_state(void **state) {
   assert_string_equal(contract_await(k, "n", NULL, 9), "");
 }
 
+/* Returns whether an update and a removal with this expectation find the message. */
+static bool is_edited(contract *k, const msg_oid *id, enum msg_expect expect) {
+  msg_actor actor = contract_actor(k, "operator");
+  int updated = update_rc(k, id, &(msg_update){.has_priority = true, .expect = expect});
+  int removed = k->s->ops->admin.remove(k->s, &actor, id, expect, &k->err);
+  assert_true(removed == MSG_OK || removed == MSG_NOTFOUND);
+  assert_int_equal(updated, removed);
+  assert_int_equal(contract_state(k, id) == -1, removed == MSG_OK);
+  return removed == MSG_OK;
+}
+
+static void an_edit_skips_what_it_does_not_expect(void **state) {
+  contract *k = *state;
+  msg_oid dead = PUT(.topic = "dead", .text = "d", .exclusive = true, .key = "k");
+  msg_oid claimed = PUT(.topic = "claimed", .text = "c", .exclusive = true);
+  msg_oid broadcast = PUT(.topic = "t");
+  PUT(.topic = "t", .exclusive = true, .group = "g");
+  const msg_oid unfinished[] = {claimed, PUT(.topic = "t", .exclusive = true),
+                                PUT(.topic = "t", .exclusive = true, .group = "g"),
+                                PUT(.topic = "t", .exclusive = true, .delay_ms = 900000)};
+  assert_string_equal(contract_claimed(k, "a", "dead", 1), "d");
+  assert_true(contract_settle(k, "a", MSG_SETTLE_REJECT, &dead, NULL, 0));
+  assert_string_equal(contract_claimed(k, "a", "claimed", 1), "c");
+
+  for (size_t i = 0; i < sizeof unfinished / sizeof *unfinished; i++) {
+    assert_false(is_edited(k, &unfinished[i], MSG_EXPECT_DEAD));
+    assert_true(is_edited(k, &unfinished[i], MSG_EXPECT_UNFINISHED_JOB));
+  }
+  assert_false(is_edited(k, &broadcast, MSG_EXPECT_UNFINISHED_JOB));
+  assert_false(is_edited(k, &broadcast, MSG_EXPECT_DEAD));
+  assert_false(is_edited(k, &dead, MSG_EXPECT_UNFINISHED_JOB));
+  msg_oid again = PUT(.topic = "dead", .exclusive = true, .key = "k");
+  assert_memory_equal(&again, &dead, sizeof dead);
+  assert_true(is_edited(k, &dead, MSG_EXPECT_DEAD));
+}
+
+static void a_durable_read_shows_what_was_stored(void **state) {
+  contract *k = *state;
+  msg_filter filter;
+  msg_message m;
+  msg_filter_init(&filter);
+  filter.durable = true;
+  msg_oid id = PUT(.topic = "t", .exclusive = true);
+  OK(msg_find_by_id(k->s, filter, &id, &m, &k->err));
+  assert_int_equal(m.state, MSG_STATE_READY);
+  msg_message_clear(&m);
+  OK(remove_rc(k, &id));
+  assert_int_equal(msg_find_by_id(k->s, filter, &id, &m, &k->err), MSG_NOTFOUND);
+}
+
 static void purge_all_but_claims(void **state) {
   contract *k = *state;
   assert_int_equal(purge(k, "*"), 0);
@@ -289,6 +339,8 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(update_of_delivery_time),
     cmocka_unit_test(update_of_life),
     cmocka_unit_test(remove_in_any_state),
+    cmocka_unit_test(an_edit_skips_what_it_does_not_expect),
+    cmocka_unit_test(a_durable_read_shows_what_was_stored),
     cmocka_unit_test(purge_all_but_claims),
     cmocka_unit_test(redrive_of_dead_letters),
     cmocka_unit_test(redrive_into_a_busy_group),

@@ -110,15 +110,15 @@ static void history_records_deaths_and_cancellations_except_of_moved_jobs(void *
   const msg_oid moved = PUT(.topic = "t", .text = "moved", .exclusive = true);
   msg_settle reject = {.verb = MSG_SETTLE_REJECT, .reason = MSG_REASON_IN_TRANSIT};
   claim_and_settle(k, &actor, "t", &reject, NULL);
-  OK(k->s->ops->admin.remove(k->s, &actor, &moved, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &moved, MSG_EXPECT_ANY, &k->err));
   const msg_oid broadcast = PUT(.topic = "t", .text = "broadcast");
-  OK(k->s->ops->admin.remove(k->s, &actor, &broadcast, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &broadcast, MSG_EXPECT_ANY, &k->err));
   assert_string_equal(runs_of(k, NULL), "");
 
   const msg_oid dead = PUT(.topic = "t", .text = "a", .exclusive = true);
   reject.reason = "bad";
   claim_and_settle(k, &actor, "t", &reject, NULL);
-  OK(k->s->ops->admin.remove(k->s, &actor, &dead, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &dead, MSG_EXPECT_ANY, &k->err));
   assert_string_equal(runs_of(k, &dead), "a:dead a:cancelled");
 
   const msg_oid dropped = PUT(.topic = "t", .text = "b", .exclusive = true);

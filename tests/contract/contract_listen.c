@@ -263,7 +263,7 @@ static void seen_is_won_once(void **state) {
   msg_oid gone = PUT(.topic = "t", .text = "3");
   contract_unseen(k, "a", NULL, 9, &list);
   assert_int_equal(list.n, 3);
-  OK(k->s->ops->admin.remove(k->s, &actor, &gone, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &gone, MSG_EXPECT_ANY, &k->err));
   OK(k->s->ops->seen(k->s, &actor, &list, won, &k->err));
   for (size_t i = 0; i < 3; i++)
     assert_int_equal(won[i], msg_oid_cmp(&list.at[i].id, &gone) != 0);
@@ -293,7 +293,7 @@ static void a_long_batch_is_won_exactly(void **state) {
     contract_unseen(k, "a", "t", 99, &list);
     assert_int_equal(list.n, LENGTH);
     if (round == REMOVED)
-      OK(k->s->ops->admin.remove(k->s, &actor, &list.at[ODD].id, &k->err));
+      OK(k->s->ops->admin.remove(k->s, &actor, &list.at[ODD].id, MSG_EXPECT_ANY, &k->err));
     if (round == EXPIRED)
       contract_pass(k, 60000);
     if (round == TAKEN)
@@ -334,7 +334,7 @@ static void still_unseen_is_what_seen_would_win(void **state) {
   list.n = 1;
   OK(k->s->ops->seen(k->s, &actor, &list, won, &k->err));
   assert_true(won[0]);
-  OK(k->s->ops->admin.remove(k->s, &actor, &gone, &k->err));
+  OK(k->s->ops->admin.remove(k->s, &actor, &gone, MSG_EXPECT_ANY, &k->err));
   for (int i = 0; i < 2; i++) { /* it marks nothing */
     OK(k->s->ops->still_unseen(k->s, &actor, &ids, still, &k->err));
     assert_false(still[0] || still[2]);

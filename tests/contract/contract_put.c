@@ -259,7 +259,8 @@ static void put_remembers_a_key_after_the_message(void **state) {
   msg_actor actor = contract_actor(k, "a");
   int64_t now_ms = msg_clock_now_ms();
   assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
-  OK(k->s->ops->admin.remove(k->s, &actor, &first, &k->err)); /* This frees the key. */
+  OK(k->s->ops->admin.remove(k->s, &actor, &first, MSG_EXPECT_ANY,
+                             &k->err)); /* This frees the key. */
   assert_false(put_key(k, "t", "k", now_ms + 100000, &first));
   msg_pattern *topic = NULL;
   int64_t purged = 0;

@@ -193,8 +193,9 @@ PASS(listeners, membership.listeners,
 PASS(update, admin.update,
      (msg_session * s, const msg_actor *a, const msg_oid *id, const msg_update *u, msg_err *err), a,
      id, u, err)
-PASS(remove, admin.remove, (msg_session * s, const msg_actor *a, const msg_oid *id, msg_err *err),
-     a, id, err)
+PASS(remove, admin.remove,
+     (msg_session * s, const msg_actor *a, const msg_oid *id, enum msg_expect expect, msg_err *err),
+     a, id, expect, err)
 PASS(purge, admin.purge,
      (msg_session * s, const msg_actor *a, const msg_pattern *p, int64_t *count, msg_err *err), a,
      p, count, err)

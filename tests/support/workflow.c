@@ -115,6 +115,15 @@ static void acknowledge_a_lapsed_lease(sqlite3 *db) {
   expect(db, "SELECT msg_status(id) FROM late", "null");
 }
 
+static void cancel_a_running_job(sqlite3 *db) {
+  host_run(db, "INSERT INTO msg_jobs(topic, key) VALUES ('print', 'k');"
+               "CREATE TEMP TABLE job AS SELECT * FROM msg_claim('print', 1, '1h', '1m')");
+  host_run(db, "BEGIN; SELECT msg_extend(id, '9h', token) FROM job; ROLLBACK");
+  expect(db, "SELECT m.until - job.until FROM job JOIN msg_jobs AS m USING (id)", "0");
+  expect(db, "SELECT msg_cancel(id) || msg_cancel(id) || msg_ack(id, token) FROM job", "100");
+  expect(db, "SELECT msg_status(id) ->> 'state' FROM job", "cancelled");
+}
+
 static void tick_in_a_time_zone(sqlite3 *db) {
   host_run(db, "INSERT INTO msg_schedules(name, schedule, topic, next_at)"
                " VALUES ('night', 'CRON_TZ=Europe/Berlin 30 2 L * ?', 'tick', 1000)");
@@ -139,6 +148,7 @@ void workflow_run(const char *target, const char *layout) {
   enqueue_a_successor(db);
   fail_and_revive_a_set(db);
   acknowledge_a_lapsed_lease(db);
+  cancel_a_running_job(db);
   tick_in_a_time_zone(db);
   find_a_cycle(db);
   host_close(db);

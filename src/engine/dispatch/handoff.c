@@ -181,17 +181,35 @@ int msg_handoff_await(msg_use *u, const msg_call *call, const msg_pattern *patte
   return take(&c, call, out, err);
 }
 
+static const msg_deferred *find_locked(const msg_dispatcher *d, const msg_oid *id) {
+  const msg_deferred *e = d->first;
+  while (e && msg_oid_cmp(&e->message.id, id) != 0)
+    e = e->next;
+  return e;
+}
+
 int msg_handoff_find(const msg_node *node, const msg_oid *id,
                      int (*fn)(void *arg, const msg_message *m), void *arg) {
   msg_dispatcher *d = msg_dispatcher_find(node);
   if (!d)
     return MSG_OK;
   msg_mutex_lock(d->mtx);
-  const msg_deferred *e = d->first;
-  while (e && msg_oid_cmp(&e->message.id, id) != 0)
-    e = e->next;
+  const msg_deferred *e = find_locked(d, id);
   int rc = e ? fn(arg, &e->message) : MSG_OK;
   msg_mutex_unlock(d->mtx);
+  msg_dispatcher_release(d);
+  return rc;
+}
+
+int msg_handoff_store(const msg_node *node, const msg_call *call, const msg_oid *id, msg_err *err) {
+  msg_dispatcher *d = msg_dispatcher_find(node);
+  if (!d)
+    return MSG_OK;
+  msg_mutex_lock(d->mtx);
+  const msg_deferred *e = find_locked(d, id);
+  int64_t serial = e ? e->serial : 0;
+  msg_mutex_unlock(d->mtx);
+  int rc = msg_writer_sync(d, call, serial, err);
   msg_dispatcher_release(d);
   return rc;
 }

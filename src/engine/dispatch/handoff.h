@@ -17,6 +17,8 @@ int msg_handoff_await(msg_use *u, const msg_call *call, const msg_pattern *patte
 /** If the message is buffered, return what `fn` returns. It runs under the buffer's mutex. */
 int msg_handoff_find(const msg_node *node, const msg_oid *id,
                      int (*fn)(void *arg, const msg_message *m), void *arg);
+/** If the message is buffered, make it visible to the call's session. */
+int msg_handoff_store(const msg_node *node, const msg_call *call, const msg_oid *id, msg_err *err);
 /** Unless `elided` is NULL, acknowledge the items in memory and set it, if that is possible for all
  *  of them. Otherwise store those that are buffered, and the caller's own sends. */
 int msg_handoff_settle(msg_use *u, const msg_call *call, msg_settle_item *items, size_t n,

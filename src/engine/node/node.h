@@ -17,6 +17,7 @@ typedef struct msg_node msg_node;
 /* The job that a SQL handler is running for, and whether the handler has settled it itself. */
 typedef struct msg_running_job {
   msg_oid id;
+  bool is_job; /* The handler of msg_serve also runs for broadcasts. */
   bool settled;
   enum msg_settle_verb verb;
   bool needs_room; /* A send of the handler met a full topic whose on_full is 'wait'. */
@@ -136,9 +137,6 @@ int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_
                       msg_oid *id, msg_err *err);
 /** Put a filled message. *id as in msg_put. */
 int msg_node_send(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id, msg_err *err);
-/** Messages were removed or changed without the functions here: what was pushed to this process is
- *  looked for in the store before it is handed out. */
-void msg_node_doubt(msg_node *node);
 /** Send a request (filled) and wait for up to `answers` answers. Appends what came. None:
  *  MSG_TIMEOUT, or MSG_MISUSE (text says why none can come). The request's id in *id (NULL
  *  allowed) even then. Inside a transaction of the host it leaves at once, through `aside`.

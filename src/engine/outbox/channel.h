@@ -23,6 +23,7 @@ typedef struct msg_txn {
   msg_buffer buffer;
   bool recorded; /* the open transaction has changed an outbox table */
   bool in_doubt; /* a direct write failed, but may have reached the store */
+  bool stands;   /* A rollback leaves the direct writes alone, because they have ended a job. */
 } msg_txn;
 
 /* A channel's use of one file, and what the open transaction has recorded in it. */
@@ -87,13 +88,29 @@ int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item 
  *  earlier commits added. Its handler may have sent them, and they count for its set. */
 int msg_channel_await_members(msg_channel *channel, const msg_call *call,
                               const msg_settle_item *items, size_t n, msg_err *err);
+/** Reads the claims that the store has on the items' messages, without values, sorted by id. */
+int msg_channel_read_claims(msg_channel *channel, const msg_settle_item *items, size_t n,
+                            msg_list *out, msg_err *err);
 /** Confirms that the settled claims still hold, and extends the leases that are about to end.
  *  Errors: MSG_LOCKED. */
 int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle *settle,
                              msg_err *err);
+/** Takes back claims whose call has failed, so that they cost no attempt. This does not wait. */
+void msg_channel_undo_claims(msg_channel *channel, const msg_list *claimed);
 /** Removes the claimed jobs, from index `from` on, whose ack was waiting in the outbox. */
 int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list *claimed,
                            size_t from, msg_err *err);
+
+/* ---- order.c ---- */
+
+/** Holds the write lock of main, so that no settlement commits there until *out is closed. *out is
+ *  NULL if the host has that lock itself, or if it cannot be had. Errors: MSG_BUSY, MSG_NOMEM. */
+int msg_channel_lock_main(msg_channel *channel, msg_outbox_table **out, msg_err *err);
+/** Waits for the delivery of what the host's files hold about the job. If `job` is NULL, this waits
+ *  for every settlement. Errors: MSG_NOTFOUND if the open transaction has ended the job, or if its
+ *  acknowledgement is in the outbox; MSG_BUSY; those of msg_relay_wait. */
+int msg_channel_await_job(msg_channel *channel, const msg_call *call, const msg_oid *job,
+                          msg_err *err);
 
 /* ---- write/commit.c ---- */
 

@@ -8,7 +8,14 @@
 #define LENGTH_BYTES   4
 #define FIELD_HEADER   (1 + LENGTH_BYTES)
 
-enum { SETTLES_TAG = 1, GROUP_TAG = 27, KIND_TAG = 80, PART_OF_TAG = 100, WAIT_FOR_TAG = 101 };
+enum {
+  SETTLES_TAG = 1,
+  ID_TAG = 2,
+  GROUP_TAG = 27,
+  KIND_TAG = 80,
+  PART_OF_TAG = 100,
+  WAIT_FOR_TAG = 101
+};
 
 enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
 
@@ -24,7 +31,7 @@ static const struct field {
   size_t offset, size;
 } FIELDS[] = {
     FIELD(SETTLES_TAG, FLAG, settles),
-    FIELD(2, BYTES, message.id),
+    FIELD(ID_TAG, BYTES, message.id),
     FIELD(3, TEXT, message.topic),
     FIELD(4, TEXT, message.msg),
     FIELD(5, NUMBER, message.value.type),
@@ -244,17 +251,6 @@ int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *e
   return msg_err_nomem(err);
 }
 
-bool msg_record_settled_id(const void *body, size_t size, msg_oid *id) {
-  /* A settle starts with the first two FIELDS: its flag and its id. */
-  const size_t id_field = 1 + FIELD_HEADER + FIELDS[0].size;
-  const uint8_t *bytes = body;
-  if (size < id_field + FIELD_HEADER + sizeof *id || bytes[0] != FORMAT_VERSION ||
-      bytes[1] != FIELDS[0].tag || bytes[id_field] != FIELDS[1].tag)
-    return false;
-  memcpy(id, bytes + id_field + FIELD_HEADER, sizeof *id);
-  return true;
-}
-
 /* Returns the data of a field and sets its length. Returns NULL if the field is missing. */
 static const uint8_t *find_field(const uint8_t *bytes, size_t size, int tag, uint32_t *length) {
   for (size_t at = 1; at + FIELD_HEADER <= size; at += FIELD_HEADER + (size_t)*length) {
@@ -266,6 +262,20 @@ static const uint8_t *find_field(const uint8_t *bytes, size_t size, int tag, uin
       return bytes + at + FIELD_HEADER;
   }
   return NULL;
+}
+
+bool msg_record_id(const void *body, size_t size, msg_oid *id) {
+  uint32_t length;
+  const uint8_t *found = find_field(body, size, ID_TAG, &length);
+  if (!found || length != sizeof *id)
+    return false;
+  memcpy(id, found, sizeof *id);
+  return true;
+}
+
+bool msg_record_settles(const void *body, size_t size) {
+  const uint8_t *bytes = body; /* The flag of a settlement is its first field. */
+  return size > 1 && bytes[0] == FORMAT_VERSION && bytes[1] == SETTLES_TAG;
 }
 
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]) {

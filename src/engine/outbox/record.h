@@ -34,13 +34,21 @@ static inline enum msg_record_kind msg_record_kind(const msg_record *record) {
                                : MSG_RECORD_SEND;
 }
 
+/** Is the record an acknowledgement or a rejection? */
+static inline bool msg_record_ends_job(const msg_record *record) {
+  return record->settles &&
+         (record->how.verb == MSG_SETTLE_ACK || record->how.verb == MSG_SETTLE_REJECT);
+}
+
 void msg_record_clear(msg_record *record);
 /** Writes the stored form to `out` and returns its size. With `out` NULL it only measures. */
 size_t msg_record_encode(const msg_record *record, void *out);
 /** Errors: MSG_UNSUPPORTED for a newer format; MSG_CORRUPT; MSG_NOMEM. *out is empty after one. */
 int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err);
-/** Reads only the id of a stored settle. Returns false for a send or a damaged record. */
-bool msg_record_settled_id(const void *body, size_t size, msg_oid *id);
+/** Reads only the id of a stored send or settlement. Returns false if the record has none. */
+bool msg_record_id(const void *body, size_t size, msg_oid *id);
+/** Tells whether a stored record is a settlement. */
+bool msg_record_settles(const void *body, size_t size);
 /** Reads only the set that a stored send adds to. Returns false if the record is no member. */
 bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]);
 /** Tells whether a stored record is a send that has nothing to do with a group or a set. */

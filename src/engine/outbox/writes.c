@@ -137,6 +137,11 @@ static int read_messages(msg_channel *channel, const msg_settle_item *items, siz
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
+int msg_channel_read_claims(msg_channel *channel, const msg_settle_item *items, size_t n,
+                            msg_list *out, msg_err *err) {
+  return read_messages(channel, items, n, CLAIMED, false, out, err);
+}
+
 static const msg_message *find_message(const msg_list *sorted, const msg_oid *id) {
   msg_message key = {.id = *id};
   return sorted->n ? bsearch(&key, sorted->at, sorted->n, sizeof key, compare_ids) : NULL;
@@ -172,7 +177,8 @@ int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item 
     msg_mutex_lock(b->mtx);
     for (const msg_entry *entry = b->waiting.first; entry && !found; entry = entry->next) {
       msg_oid id;
-      if (!msg_record_settled_id(entry->body, entry->row.size, &id))
+      if (!msg_record_settles(entry->body, entry->row.size) ||
+          !msg_record_id(entry->body, entry->row.size, &id))
         continue;
       found = is_settled(channel, &id);
       for (size_t i = 0; i < n && !found; i++)
@@ -317,7 +323,7 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
     return msg_err_nomem(err);
   size_t n = 0;
   msg_list claims = MSG_LIST_INIT;
-  int rc = read_messages(channel, settle->items, settle->n, CLAIMED, false, &claims, err);
+  int rc = msg_channel_read_claims(channel, settle->items, settle->n, &claims, err);
   int64_t soon_ms = msg_clock_now_ms() + LEASE_MARGIN_MS;
   for (size_t i = 0; rc == MSG_OK && i < settle->n; i++) {
     const msg_message *claim =
@@ -343,9 +349,15 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
 
 /* --- redeliveries -------------------------------------------------------------------------- */
 
+void msg_channel_undo_claims(msg_channel *channel, const msg_list *claimed) {
+  for (size_t i = 0; i < claimed->n; i++)
+    channel->session->ops->transaction.undo_claim(channel->session, &claimed->at[i]);
+}
+
 struct redelivery {
   size_t from;
   msg_list stored;
+  msg_session *undoes; /* After a failure, this session takes back the doubtful claims. */
 };
 
 /* A job whose lease has merely ended is delivered, as it is on its first attempt. Claiming it
@@ -357,6 +369,8 @@ static bool is_deliverable(void *arg, size_t i, const msg_message *m) {
   if (i < r->from || m->attempts <= 1)
     return true;
   const msg_message *now = find_message(&r->stored, &m->id);
+  if (!now && r->undoes)
+    r->undoes->ops->transaction.undo_claim(r->undoes, m);
   return now && (now->state != MSG_STATE_CLAIMED || strcmp(now->token, m->token) == 0);
 }
 
@@ -388,7 +402,7 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
         msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, call, err);
   if (rc == MSG_OK)
     rc = read_messages(channel, items, n, UNACKED, true, &r.stored, err);
-  /* After a failure the doubtful jobs come back when their leases end. */
+  r.undoes = rc == MSG_OK ? NULL : channel->session;
   msg_list_keep(claimed, is_deliverable, &r);
   msg_list_clear(&r.stored);
   msg_free(items);

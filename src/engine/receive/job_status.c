@@ -53,7 +53,8 @@ static msg_run run_so_far(const msg_message *job) {
 typedef struct search {
   const msg_oid *id;
   msg_job_status *out;
-  bool found; /* This can be true without a state: the job is done, and keeps no history. */
+  bool found;   /* This can be true without a state: the job is done, and keeps no history. */
+  bool durable; /* The store is asked only for what a failover cannot undo. */
   msg_err *err;
 } search;
 
@@ -126,6 +127,7 @@ static int look_at_runs(msg_use *u, msg_session *session, const msg_message *job
   msg_runs *runs = NULL;
   msg_run run;
   filter.id = s->id;
+  filter.durable = s->durable;
   int rc = MSG_STORE(u, session, history.find, &filter, &runs, s->err);
   if (rc != MSG_OK)
     return rc;
@@ -149,9 +151,21 @@ static int note_expired(msg_session *session, const msg_message *job, search *s)
   return set_status(s->out, msg_outcome_name(MSG_OUTCOME_CANCELLED), &run, s->err);
 }
 
-static int look_at_store(msg_use *u, msg_session *session, search *s) {
+static int read_job(msg_use *u, msg_session *session, const search *s, msg_message *out) {
+  if (!s->durable)
+    return MSG_STORE(u, session, get, s->id, out, s->err);
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.bare = filter.durable = true;
+  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
+  return msg_find_by_id(session, filter, s->id, out, s->err);
+}
+
+static int look_at_store(msg_use *u, msg_session *session, bool durable, search *s) {
   msg_message job = MSG_MESSAGE_INIT;
-  int rc = MSG_STORE(u, session, get, s->id, &job, s->err);
+  msg_job_status_clear(s->out);
+  s->durable = durable;
+  int rc = read_job(u, session, s, &job);
   if (rc != MSG_OK && rc != MSG_NOTFOUND)
     return rc;
   bool live = false;
@@ -171,6 +185,34 @@ static int look_at_store(msg_use *u, msg_session *session, search *s) {
   return rc;
 }
 
+/* Turns an ending into the state that most likely came before it. */
+static void hide_ending(msg_job_status *status) {
+  status->state = msg_state_name(status->started_ms ? MSG_STATE_CLAIMED : MSG_STATE_READY);
+  status->final = false;
+  status->finished_ms = 0;
+  msg_free(status->error);
+  msg_free(status->detail);
+  status->error = status->detail = NULL;
+  msg_value_clear(&status->result);
+}
+
+/* A failover can undo what only the primary has. If the job has ended there, or is gone, the
+ * status is therefore what a majority has: the ending, or the state before it. */
+static int look_at_replica_set(msg_use *u, msg_session *session, search *s) {
+  int rc = look_at_store(u, session, false, s);
+  const bool ended = s->out->final;
+  if (rc != MSG_OK || (s->out->state && !ended))
+    return rc;
+  rc = look_at_store(u, session, true, s);
+  if (rc != MSG_OK || s->out->state || !ended)
+    return rc;
+  /* The majority does not have the job yet, or the job's last trace has just been removed. */
+  rc = look_at_store(u, session, false, s);
+  if (rc == MSG_OK && s->out->final)
+    hide_ending(s->out);
+  return rc;
+}
+
 static int look(msg_use *u, const msg_call *call, search *s) {
   msg_store *store = u->node->store;
   msg_job_status_clear(s->out);
@@ -182,7 +224,8 @@ static int look(msg_use *u, const msg_call *call, search *s) {
     return rc;
   if (msg_store_has(store, MSG_CAP_SERVER) && (rc = store->ops->connect(store, s->err)) != MSG_OK)
     return rc;
-  return look_at_store(u, msg_call_looks(call), s);
+  return msg_store_has(store, MSG_CAP_FAILOVER) ? look_at_replica_set(u, msg_call_looks(call), s)
+                                                : look_at_store(u, msg_call_looks(call), false, s);
 }
 
 /* --- waiting ------------------------------------------------------------------------------- */

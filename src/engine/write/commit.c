@@ -13,10 +13,11 @@ typedef struct plan {
   msg_channel *channel; /* of those that wrote, the one with the strictest settings */
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
   bool ordered;         /* A write must not overtake the outbox. */
-  bool given_ids;
+  bool given_ids, settles;
   bool offline;            /* every writing node is, and no record is changed */
   msg_channel_file *file;  /* where the writes are recorded */
   msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
+  bool recorded;           /* The writes are in that table, which is closed again. */
 } plan;
 
 static bool belongs(const msg_write *w, const msg_store *store, bool applied) {
@@ -99,6 +100,40 @@ static int send_directly(const plan *p, msg_err *err) {
   return rc == MSG_BUSY ? MSG_UNAVAILABLE : rc; /* On BUSY the host would retry the commit. */
 }
 
+/* Others may have seen a job end, so its acknowledgement or rejection stands if the commit fails,
+ * and the sends with it. It is undone only if work that belongs to it may be lost: the host's rows,
+ * or a send or change that did not go with it. `failed` is the store that has failed, or NULL. */
+static bool endings_stand(const msg_txn *txn, const msg_store *failed) {
+  bool ends = false, ends_elsewhere = false, sends_in_doubt = false;
+  for (size_t i = 0; i < txn->buffer.n; i++) {
+    const msg_write *w = txn->buffer.at[i];
+    if (!w->record.settles && !w->applied)
+      return false;
+    if (!w->record.settles) {
+      sends_in_doubt = sends_in_doubt || w->store == failed;
+    } else if (w->applied && msg_record_ends_job(&w->record)) {
+      ends = true;
+      ends_elsewhere = ends_elsewhere || w->store != failed;
+    }
+  }
+  if (sends_in_doubt && (ends_elsewhere || !msg_store_has(failed, MSG_CAP_WHOLE)))
+    return false;
+  return ends && !txn->ops->has_changes(txn->host);
+}
+
+/* Queues with settlements go last, so that another queue's failure finds no job ended. */
+static int send_unrecorded(msg_txn *txn, const plan *plans, size_t n, msg_err *err) {
+  const msg_store *failed = NULL;
+  int rc = MSG_OK;
+  for (size_t turn = 0; !failed && turn < 2 * n; turn++) {
+    const plan *p = &plans[turn % n];
+    if (!p->recorded && p->settles == (turn >= n) && (rc = send_directly(p, err)) != MSG_OK)
+      failed = p->channel->store;
+  }
+  txn->stands = endings_stand(txn, failed);
+  return rc;
+}
+
 /* --- planning ------------------------------------------------------------------------------ */
 
 /* Fills one plan for each queue. `plans` has room for one for each channel. */
@@ -126,6 +161,7 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
     p->count++;
     p->bytes += w->size;
     p->ordered = p->ordered || msg_route_is_ordered(&w->record.message) || w->settles_member;
+    p->settles = p->settles || w->record.settles;
     p->given_ids = p->given_ids || w->record.message.id_given;
     if (!msg_record_ends_hold(&w->record)) /* A discard also has to work during an outage. */
       p->offline = p->offline && settings->offline && !w->record.change.kind;
@@ -304,6 +340,7 @@ int msg_txn_prepare(msg_txn *txn, msg_err *err) {
   int rc = MSG_OK;
   if (txn->buffer.n == 0 && !txn->recorded)
     return MSG_OK;
+  txn->stands = false;
   bool changed_rows = txn->ops->changed_rows(txn->host);
   for (msg_channel *c = txn->channels; rc == MSG_OK && c; c = c->next, channels++) {
     rc = msg_node_check(c->node, err);
@@ -334,11 +371,12 @@ int msg_txn_prepare(msg_txn *txn, msg_err *err) {
     /* The host may still ask whether its last statement matched a row. */
     if (rc == MSG_OK && plans[i].table && !changed_rows)
       rc = txn->ops->reset_changes(plans[i].table, err);
+    plans[i].recorded = plans[i].table != NULL;
     if (plans[i].table)
       txn->ops->close(plans[i].table);
-    else if (rc == MSG_OK)
-      rc = send_directly(&plans[i], err);
   }
+  if (rc == MSG_OK)
+    rc = send_unrecorded(txn, plans, n, err);
   msg_free(plans);
   return rc;
 }
@@ -352,7 +390,7 @@ static void reset(msg_txn *txn) {
       *f = (msg_channel_file){.next = f->next, .relay = f->relay};
     }
   }
-  txn->recorded = txn->in_doubt = false;
+  txn->recorded = txn->in_doubt = txn->stands = false;
 }
 
 void msg_txn_commit(msg_txn *txn) {
@@ -384,7 +422,7 @@ void msg_txn_commit(msg_txn *txn) {
 }
 
 void msg_txn_rollback_to(msg_txn *txn, size_t writes) {
-  for (size_t i = writes; i < txn->buffer.n; i++) {
+  for (size_t i = writes; !txn->stands && i < txn->buffer.n; i++) {
     const msg_write *w = txn->buffer.at[i];
     msg_err cause, warning;
     if (w->applied && run_directly(w->channel, i, true, &cause) != MSG_OK) {

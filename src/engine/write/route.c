@@ -86,6 +86,19 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
   return msg_producer_defer(u, call, m, deferred, err);
 }
 
+/* A release or rejection could kill a job whose acknowledgement waits in the outbox. */
+static int await_outbox(const msg_call *call, const struct msg_unit_settle *s, msg_err *err) {
+  if (s->how.verb == MSG_SETTLE_EXTEND)
+    return MSG_OK;
+  int rc = MSG_OK;
+  if (call->channel->settings.outbox &&
+      (s->how.verb == MSG_SETTLE_RELEASE || s->how.verb == MSG_SETTLE_REJECT)) {
+    msg_channel_refresh(call->channel, MSG_REFRESH_ADDED, NULL);
+    rc = msg_channel_await_settles(call->channel, s->items, s->n, err);
+  }
+  return rc == MSG_OK ? msg_channel_await_members(call->channel, call, s->items, s->n, err) : rc;
+}
+
 /* Sets *taken if the dispatch buffer has taken the unit. Otherwise this stores what waits there or
  * in the outbox and must not be overtaken. */
 static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *unit, bool *taken,
@@ -96,9 +109,8 @@ static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *u
     bool may_elide = s->how.verb == MSG_SETTLE_ACK && call->autocommit && unit->settle_count == 1 &&
                      !msg_unit_is_compound(unit);
     rc = msg_handoff_settle(u, call, s->items, s->n, may_elide ? taken : NULL, err);
-    if (rc == MSG_OK && !*taken && call->channel && !call->buffered &&
-        s->how.verb != MSG_SETTLE_EXTEND)
-      rc = msg_channel_await_members(call->channel, call, s->items, s->n, err);
+    if (rc == MSG_OK && !*taken && call->channel && !call->buffered)
+      rc = await_outbox(call, s, err);
   }
   if (rc == MSG_OK && !call->holds_file)
     rc = defer_send(u, call, unit, taken, err);

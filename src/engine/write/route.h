@@ -21,7 +21,7 @@ int msg_route_store(msg_use *u, msg_session *session, msg_unit *unit, msg_err *e
 /** Does the meaning of the send depend on earlier ones? It then bypasses the dispatch buffer and
  *  does not overtake the outbox. */
 static inline bool msg_route_is_ordered(const msg_message *m) {
-  return m->group || m->keeps || msg_message_uses_sets(m);
+  return m->group || m->keeps || m->replaces || msg_message_uses_sets(m);
 }
 
 /** Choose the file whose outbox takes the channel's buffered writes at the commit. `needs_outbox`

@@ -128,11 +128,6 @@ int msg_node_fill(msg_node *node, msg_message *m, const msg_options *options, ms
 
 /* --- putting ------------------------------------------------------------------------------- */
 
-void msg_node_doubt(msg_node *node) {
-  if (msg_node_check(node, NULL) == MSG_OK)
-    msg_deliver_doubt(node->store);
-}
-
 int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const msg_message *m,
                  msg_oid *id, msg_err *err) {
   int rc = msg_store_has(session->store, MSG_CAP_SERVER)

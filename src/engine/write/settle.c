@@ -59,7 +59,8 @@ static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_
     if (!items[i].done)
       continue;
     if (call->running && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
-      *call->running = (msg_running_job){.id = items[i].id, .settled = true, .verb = how->verb};
+      *call->running =
+          (msg_running_job){.id = items[i].id, .is_job = true, .settled = true, .verb = how->verb};
     rc = msg_keep_repeat(u, call, &items[i].id, err);
   }
   return rc;

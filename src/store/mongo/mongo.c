@@ -35,7 +35,7 @@
 static unsigned caps(const msg_store *base) {
   const msg_mongo_store *store = (const msg_mongo_store *)base;
   return MSG_CAP_OWN | MSG_CAP_WATCH | MSG_CAP_TEND | MSG_CAP_SERVER | MSG_CAP_SEEN_SOON |
-         MSG_CAP_ASK_LISTENERS | (store->replicated ? MSG_CAP_WHOLE : 0u) |
+         MSG_CAP_ASK_LISTENERS | (store->replicated ? MSG_CAP_WHOLE | MSG_CAP_FAILOVER : 0u) |
          (store->replicated && !store->sharded ? MSG_CAP_PUSH : 0u);
 }
 
@@ -123,6 +123,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .deadline = msg_mongo_deadline,
     .transaction.apply = msg_mongo_apply,
     .transaction.undo = msg_mongo_undo,
+    .transaction.undo_claim = msg_mongo_undo_claim,
     .transaction.check = msg_mongo_check_unit,
     .transaction.receipt = msg_mongo_outbox_receipt_read,
     .membership.listen = msg_mongo_listen_to,

@@ -113,6 +113,17 @@ class Differences(Case):
             clock.advance(10000)
             until(lambda: [self.a.claim("work"), not self.find({"topic": "work"})][1])
 
+    def test_the_id_of_a_done_job_stays_taken_until_its_lease_would_have_ended(self):
+        send = "INSERT INTO msg_jobs(id, topic) VALUES ('%s', 'work')" % ("1" * 24)
+        self.a.rows(send)
+        self.a.rows("SELECT msg_ack(?)", self.a.claim("work", HOUR_MS)["id"])
+        clock.advance(HOUR_MS - 600000)
+        self.assertIsNone(self.a.claim("work"))  # A claim sweeps.
+        self.assertFails("is taken", self.a.rows, send)
+        clock.advance(600000)
+        until(lambda: [self.a.claim("work"), not self.find({"topic": "work"})][1])
+        self.a.rows(send)
+
     def test_a_participant_leaves_with_its_process(self):
         worker = self.worker("w")
         worker.rows("SELECT msg_send('t', 1)")

@@ -23,6 +23,15 @@ class Standalone(OwnServer):
         a.enqueue("t", "work")
         self.assertEqual(b.result(), [["work"]])
 
+    def test_an_ack_is_undone_if_the_send_behind_it_fails(self):
+        n = self.db("a")
+        job = n.enqueue("t")
+        n.rows("BEGIN")
+        n.rows("SELECT msg_ack(?), msg_enqueue('next', 1)", n.claim("t")["id"])
+        self.fail_point("alwaysOn", failCommands=["insert"], errorCode=2)
+        self.assertRaises(sqlite3.Error, n.rows, "COMMIT")
+        until(lambda: n.state(job) == "ready")
+
     def test_claim_ack_reject_redrive(self):
         n = self.db("a")
         n.enqueue("t", "work")

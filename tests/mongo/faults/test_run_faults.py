@@ -108,6 +108,7 @@ class Faults(OwnServer):
         job = db.enqueue("t")
         claim = db.claim("t", HOUR_MS)
         db.rows("BEGIN")
+        db.rows("INSERT INTO app VALUES (1)")
         ack(db, claim, 42)
         unconfirmed = {"code": 64, "errmsg": "replication timed out"}
         self.fail_point("alwaysOn", failCommands=["commitTransaction"], writeConcernError=unconfirmed)

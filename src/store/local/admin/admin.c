@@ -18,6 +18,7 @@
 
 struct removing {
   const msg_oid *id;
+  enum msg_expect expect;
   const msg_policies *policies;
   int64_t now_ms;
 };
@@ -30,6 +31,8 @@ static int remove_work(msg_local_session *s, void *arg, msg_err *err) {
   const struct removing *r = arg;
   msg_local_item item;
   int rc = msg_local_item_find(s, r->id, &item, err);
+  if (rc == MSG_OK && !msg_local_item_meets(&item, r->expect))
+    return MSG_NOTFOUND;
   if (rc == MSG_OK)
     rc = msg_local_exec(s, sql_free_key, NULL, err, "i", item.seq);
   if (rc != MSG_OK)
@@ -38,9 +41,11 @@ static int remove_work(msg_local_session *s, void *arg, msg_err *err) {
                                r->now_ms, err);
 }
 
-int msg_local_remove(msg_session *base, const msg_actor *actor, const msg_oid *id, msg_err *err) {
+int msg_local_remove(msg_session *base, const msg_actor *actor, const msg_oid *id,
+                     enum msg_expect expect, msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
-  struct removing r = {.id = id, .policies = actor->policies, .now_ms = msg_clock_now_ms()};
+  struct removing r = {
+      .id = id, .expect = expect, .policies = actor->policies, .now_ms = msg_clock_now_ms()};
   bool backlog;
   int rc = msg_local_sweep(s, r.now_ms, false, &backlog, err);
   return rc == MSG_OK ? msg_local_write(s, "delete", true, remove_work, &r, err) : rc;

@@ -157,6 +157,8 @@ static int update_work(msg_local_session *s, void *arg, msg_err *err) {
   msg_update update = *w->update, *u = &update;
   msg_local_item item;
   int rc = msg_local_item_find(s, w->id, &item, err);
+  if (rc == MSG_OK && !msg_local_item_meets(&item, u->expect))
+    return MSG_NOTFOUND;
   if (rc == MSG_OK && u->makes_ready)
     rc = make_ready(s, &item, u, w->now_ms, err);
   if (rc == MSG_OK && item.state == MSG_LOCAL_READY)

@@ -112,6 +112,18 @@ static int written_file(void *host, const char *preferred, msg_outbox_file *out,
   return locked > 0 && describe_file(host, first, out) ? MSG_OK : MSG_NOTFOUND;
 }
 
+static bool has_changes(void *host) {
+  enum { TEMP = 1 };
+  bool changed = !schema_at(host, TEMP); /* Attached files may be hidden. */
+  for (int i = 0; !changed && schema_at(host, i); i++) {
+    const char *schema = schema_at(host, i);
+    if (i != TEMP && sqlite3_txn_state(host, schema) == SQLITE_TXN_WRITE &&
+        msg_local_schema_changed(host, schema, &changed) != SQLITE_OK)
+      return true;
+  }
+  return changed;
+}
+
 /* Tells whether the schema, which has the path of `file`, is another file that replaced it. */
 static bool is_successor(sqlite3 *host, const char *schema, const msg_outbox_file *file) {
   msg_outbox_file now = *file;
@@ -222,6 +234,11 @@ static int use_own(msg_outbox_table *t, bool without_locks, msg_err *err) {
   return code == SQLITE_OK ? MSG_OK : fail(t, code, err);
 }
 
+static int lock_file(const msg_outbox_table *t, msg_err *err) {
+  int code = sqlite3_exec(t->db, "ROLLBACK; BEGIN IMMEDIATE", NULL, NULL, NULL);
+  return code == SQLITE_OK ? MSG_OK : fail(t, code, err);
+}
+
 /* Without its WAL file a database is complete, and opening it with locks would create that file. */
 static bool uses_wal(const msg_outbox_table *t) {
   msg_file_id wal;
@@ -268,6 +285,8 @@ static int try_open(msg_outbox_table *t, sqlite3 *host, enum msg_outbox_access a
                        msg_show(t->file->path).s);
 
   int rc = use_own(t, access == MSG_OUTBOX_PEEK, err);
+  if (rc == MSG_OK && access == MSG_OUTBOX_LOCK)
+    return lock_file(t, err);
   if (rc == MSG_OK && access == MSG_OUTBOX_PEEK && uses_wal(t))
     rc = use_own(t, false, err);
   if (rc == MSG_OK)
@@ -401,6 +420,7 @@ static int reset_changes(msg_outbox_table *t, msg_err *err) {
 const msg_outbox_ops msg_local_outbox_ops = {
     .file = describe_file,
     .written_file = written_file,
+    .has_changes = has_changes,
     .is_attached = is_attached,
     .identify = identify,
     .open = open_table,

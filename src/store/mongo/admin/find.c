@@ -64,6 +64,8 @@ static void query_one(struct msg_mongo_find *f, const msg_mongo_place *p, const 
   bson_t *opts = BCON_NEW("sort", BCON_DOCUMENT(sort));
   if (f->filter.ordered)
     BSON_APPEND_BOOL(opts, "allowDiskUse", true);
+  if (f->filter.durable)
+    msg_mongo_append_majority(f->s->store, opts);
   msg_mongo_rows_begin(&f->rows, msg_mongo_query(&f->u, p->at.messages, filter, opts));
   bson_destroy(opts);
 }
@@ -78,6 +80,8 @@ static int query_many(struct msg_mongo_find *f, const msg_mongo_places *places,
   msg_mongo_pipe pipe;
   mongoc_cursor_t *cursor;
   const bson_t *first = NULL;
+  if (f->filter.durable)
+    msg_mongo_append_majority(f->s->store, opts);
   msg_mongo_pipe_begin(&pipe, places, filter, NULL);
   if (sorts_waiting_jobs(f)) {
     bson_t *real =
@@ -353,26 +357,14 @@ static int get_at(msg_mongo_session *at, msg_mongo_use *u, const msg_oid *id, ms
   return rc;
 }
 
-/* Where it may be in several lanes: as a row. */
-static int get_anywhere(msg_mongo_session *s, const msg_oid *id, msg_message *out, msg_err *err) {
-  msg_filter f;
-  msg_find *find = NULL;
-  msg_filter_init(&f);
-  int rc = msg_filter_add_id(&f, id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_find(&s->base, &f, &find, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_find_next(find, out, err);
-  msg_mongo_find_close(find);
-  msg_filter_clear(&f);
-  return rc;
-}
-
 int msg_mongo_get(msg_session *base, const msg_oid *id, msg_message *out, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
-  if (s->queue->layout->lanes)
-    return get_anywhere(s, id, out, err);
+  if (s->queue->layout->lanes) { /* The message may be in several lanes. */
+    msg_filter any;
+    msg_filter_init(&any);
+    return msg_find_by_id(base, any, id, out, err);
+  }
   msg_mongo_seen_flush(s);
   int rc = msg_mongo_take(s->store, "get", &u, err);
   if (rc != MSG_OK)

@@ -84,6 +84,8 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
     BCON_APPEND(&opts, "sort", "{", "finished_at", BCON_INT32(order), "}", "allowDiskUse",
                 BCON_BOOL(true));
   }
+  if (filter->durable)
+    msg_mongo_append_majority(s->store, &opts);
   rc = msg_mongo_query_first(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first,
                              err);
   bson_destroy(query);

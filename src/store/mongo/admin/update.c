@@ -13,9 +13,11 @@
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/lease_acked.h"
+#include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
+#include "store/mongo/lifecycle/transaction.h"
 
 #define TRIES 10
 
@@ -50,14 +52,32 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   return rc;
 }
 
-static int read_it(struct changing *w, msg_err *err) {
+/* A Java node marks a job before its handler runs, so such a job is unfinished while it is locked. */
+static int check_expected(const struct changing *w, enum msg_expect expect, msg_err *err) {
+  if (expect == MSG_EXPECT_ANY || expect == msg_expect_of(&w->m))
+    return MSG_OK;
+  if (expect == MSG_EXPECT_DEAD || !w->m.exclusive || w->m.state == MSG_STATE_DEAD)
+    return MSG_NOTFOUND;
+  msg_mongo_places place = {&w->s->place, 1, 1};
+  msg_mongo_locks locks = {0};
+  int rc = msg_mongo_locks_read(w->u, &place, w->id, msg_mongo_now_ms(w->s->store), &locks, err);
+  bool locked = locks.n > 0;
+  msg_mongo_locks_clear(&locks);
+  return rc == MSG_OK && !locked ? MSG_NOTFOUND : rc;
+}
+
+static int read_it(struct changing *w, enum msg_expect expect, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   w->there = false;
   msg_mongo_append_oid(&filter, "_id", w->id);
   msg_mongo_append_there(&filter);
   int rc = msg_mongo_each(w->u, w->s->names.messages, "update", &filter, NULL, note, w, err);
   bson_destroy(&filter);
-  return rc == MSG_OK && !w->there ? MSG_NOTFOUND : rc;
+  if (rc == MSG_OK)
+    rc = w->there ? check_expected(w, expect, err) : MSG_NOTFOUND;
+  if (rc != MSG_OK && w->there)
+    msg_message_clear(&w->m);
+  return rc;
 }
 
 static int check(const struct changing *w, msg_err *err) {
@@ -231,7 +251,7 @@ static int redrive(const struct changing *w, int64_t *count, msg_err *err) {
 static int run(struct changing *w, msg_err *err) {
   int64_t redriven = 0;
   for (int i = 0; i < TRIES; i++) {
-    int rc = read_it(w, err);
+    int rc = read_it(w, redriven ? MSG_EXPECT_ANY : w->given->expect, err);
     if (rc != MSG_OK) /* A worker may have finished the redriven job already. */
       return rc == MSG_NOTFOUND && redriven ? MSG_OK : rc;
     msg_update *u = &w->update;
@@ -283,77 +303,101 @@ int msg_mongo_change(msg_session *base, const msg_actor *actor, const msg_oid *i
 /* ---- removing ---- */
 
 struct removing {
-  const msg_oid *id;
+  struct changing read;
+  enum msg_expect expect;
   const msg_policies *policies;
-  bson_t *key; /* The filter for the entry of its key, or NULL. */
   msg_mongo_groups groups;
   msg_texts sets;
-  bool there, leased;
 };
 
-static int note_gone(void *arg, const bson_t *doc, msg_err *err) {
-  struct removing *w = arg;
-  w->there = true;
-  w->leased = msg_mongo_get_int(doc, "sq.lease", 0) != 0;
-  const char *topic = msg_mongo_get_text(doc, "topic"), *key = msg_mongo_get_text(doc, "sq.key");
-  msg_oid id;
-  const char *reason = msg_mongo_get_text(doc, "sq.reason");
-  bool moved = reason && strcmp(reason, MSG_REASON_IN_TRANSIT) == 0;
-  if (topic && key && !moved && !w->key && msg_mongo_get_oid(doc, "_id", &id)) {
-    w->key = BCON_NEW("_id", "{", "t", BCON_UTF8(topic), "k", BCON_UTF8(key), "}");
-    msg_mongo_append_oid(w->key, "msg", &id);
-    BSON_APPEND_NULL(w->key, "copied"); /* A copy in another layout still needs the key. */
-  }
-  const char *set = msg_mongo_get_text(doc, "sq.part_of");
-  if (set && msg_texts_note(&w->sets, set) != MSG_OK)
-    return msg_err_nomem(err);
-  return msg_mongo_groups_add_of(&w->groups, doc, err);
+/* The message must still meet the expectation, but may have changed in other ways since the read. */
+static void append_expected(const struct removing *w, bson_t *filter) {
+  if (w->expect == MSG_EXPECT_DEAD)
+    BSON_APPEND_UTF8(filter, "sq.state", "dead");
+  if (w->expect != MSG_EXPECT_UNFINISHED_JOB)
+    return;
+  BCON_APPEND(filter, "sq.state", "{", "$ne", "dead", "}");
+  if (!msg_message_is_unfinished_job(&w->read.m)) /* A Java node is working on it. */
+    return;
+  bson_t untaken = BSON_INITIALIZER;
+  msg_mongo_append_untaken(&untaken);
+  BCON_APPEND(filter, "$or", "[", "{", "sq.state", "{", "$ne", BCON_NULL, "}", "}",
+              BCON_DOCUMENT(&untaken), "]");
+  bson_destroy(&untaken);
 }
 
-/* *gone: for others; else it is another's lease now. */
-static int try_remove(msg_mongo_session *s, msg_mongo_use *u, bool *gone, struct removing *w,
-                      msg_err *err) {
-  const msg_oid *id = w->id;
+static int remove_key(msg_mongo_txn *t, const msg_message *m, msg_err *err) {
+  if (!m->topic || !m->key || (m->reason && strcmp(m->reason, MSG_REASON_IN_TRANSIT) == 0))
+    return MSG_OK;
+  bson_t *key = BCON_NEW("_id", "{", "t", BCON_UTF8(m->topic), "k", BCON_UTF8(m->key), "}");
+  msg_mongo_append_oid(key, "msg", &m->id);
+  BSON_APPEND_NULL(key, "copied"); /* A copy in another layout still needs the key. */
+  int rc = msg_mongo_txn_delete(t, t->s->names.keys, "delete", key, NULL, err);
+  bson_destroy(key);
+  return rc;
+}
+
+/* The key goes first, because a key without its message would swallow the next send. If the message
+ * stays, MSG_NOTFOUND aborts the transaction, which keeps the key too. */
+static int remove_work(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const struct removing *w = arg;
   int64_t deleted = 0;
+  int rc = remove_key(t, &w->read.m, err);
+  if (rc != MSG_OK)
+    return rc;
   bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("projection", "{", "topic", BCON_INT32(1), "sq.group", BCON_INT32(1),
-                          "sq.lease", BCON_INT32(1), "sq.key", BCON_INT32(1), "sq.reason",
-                          BCON_INT32(1), "sq.part_of", BCON_INT32(1), "}");
-  bool acked = false;
-  w->there = false;
-  msg_mongo_append_oid(&filter, "_id", id);
+  msg_mongo_append_oid(&filter, "_id", w->read.id);
   msg_mongo_append_there(&filter);
-  int rc = msg_mongo_each(u, s->names.messages, "delete", &filter, opts, note_gone, w, err);
-  if (rc == MSG_OK && w->there && w->leased)
-    rc = break_lease(s, u, id, &acked, err);
   append_unleased(&filter);
-  *gone = !w->there || acked;
-  /* The key goes first, because a key without its message would swallow the next send. */
-  if (rc == MSG_OK && !*gone && w->key)
-    rc = msg_mongo_delete(u, s->names.keys, "delete", w->key, NULL, err);
+  append_expected(w, &filter);
   msg_mongo_ending ending = {"delete", &filter, .policies = w->policies};
-  if (rc == MSG_OK && !*gone)
-    rc = msg_mongo_end_all(s, u, &ending, 0, &deleted, err);
-  bson_destroy(opts);
+  rc = t->session ? msg_mongo_end(t, &ending, &deleted, err)
+                  : msg_mongo_end_all(t->s, t->u, &ending, 0, &deleted, err);
   bson_destroy(&filter);
   return rc == MSG_OK && deleted == 0 ? MSG_NOTFOUND : rc;
 }
 
+/* Sets *again if the message has changed since it was read. A job is removed in a transaction,
+ * because a repeated commit tells whether it took effect, and a repeated delete would not. */
+static int try_remove(struct removing *w, bool *again, msg_err *err) {
+  struct changing *read = &w->read;
+  const msg_message *m = &read->m;
+  bool acked = false;
+  *again = false;
+  int rc = read_it(read, w->expect, err);
+  if (rc != MSG_OK)
+    return rc;
+  if ((m->part_of && msg_texts_note(&w->sets, m->part_of) != MSG_OK) ||
+      (m->topic && m->group && !msg_mongo_groups_add(&w->groups, m->topic, m->group)))
+    rc = msg_err_nomem(err);
+  else if (read->leased)
+    rc = break_lease(read->s, read->u, read->id, &acked, err);
+  if (rc == MSG_OK && !acked) {
+    rc = m->exclusive ? msg_mongo_write_atomically(read->s, read->u, "delete", remove_work, w, err)
+                      : msg_mongo_alone(read->s, read->u, remove_work, w, err);
+    *again = rc == MSG_NOTFOUND;
+  }
+  msg_message_clear(&read->m);
+  return rc == MSG_OK && acked ? MSG_NOTFOUND : rc;
+}
+
 static int remove_at(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
   struct removing w = *(const struct removing *)arg;
-  bool gone = false;
+  bool again = true;
   int rc = MSG_NOTFOUND;
-  for (int i = 0; i < TRIES && rc == MSG_NOTFOUND && !gone; i++)
-    rc = try_remove(s, u, &gone, &w, err);
-  bson_destroy(w.key);
-  if (rc == MSG_OK)
-    rc = msg_mongo_groups_promote(s, u, &w.groups, err);
+  w.read.s = s;
+  w.read.u = u;
+  for (int i = 0; i < TRIES && again; i++)
+    rc = try_remove(&w, &again, err);
+  if (rc == MSG_OK) /* The removal stands whatever happens here, and the sweep promotes too. */
+    msg_mongo_groups_promote(s, u, &w.groups, NULL);
   msg_mongo_groups_clear(&w.groups);
   msg_mongo_sets_decide(s, u, &w.sets);
   return rc;
 }
 
-int msg_mongo_remove(msg_session *base, const msg_actor *actor, const msg_oid *id, msg_err *err) {
-  struct removing w = {.id = id, .policies = actor->policies};
+int msg_mongo_remove(msg_session *base, const msg_actor *actor, const msg_oid *id,
+                     enum msg_expect expect, msg_err *err) {
+  struct removing w = {.read.id = id, .expect = expect, .policies = actor->policies};
   return msg_mongo_where_each((msg_mongo_session *)base, "delete", id, remove_at, &w, err);
 }

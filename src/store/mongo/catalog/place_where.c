@@ -101,10 +101,15 @@ int msg_mongo_where_each(msg_mongo_session *s, const char *what, const msg_oid *
   int rc = msg_mongo_take_bounded(s, what, &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = locate(s, &u, id, 1, &spots, err);
-  if (rc == MSG_OK)
-    rc = each_spot(s, &u, &spots, fn, arg, err);
-  msg_mongo_spots_clear(&spots);
+  /* A sweep may move a delayed message to its topic's collection between the two steps. */
+  bool may_have_moved = true;
+  for (int tries = 0; tries < 2 && may_have_moved; tries++) {
+    rc = locate(s, &u, id, 1, &spots, err);
+    if (rc == MSG_OK)
+      rc = each_spot(s, &u, &spots, fn, arg, err);
+    may_have_moved = rc == MSG_NOTFOUND && s->queue->layout->apart;
+    msg_mongo_spots_clear(&spots);
+  }
   msg_mongo_give(&u);
   return rc;
 }

@@ -51,9 +51,18 @@ int msg_mongo_delete(msg_mongo_use *u, const char *collection, const char *what,
   return msg_mongo_update(u, collection, what, filter, NULL, out, err);
 }
 
+static void append_majority(bson_t *opts) {
+  BCON_APPEND(opts, "readConcern", "{", "level", "majority", "}");
+}
+
 void msg_mongo_append_durable(const msg_mongo_store *store, bson_t *opts) {
   if (atomic_load(&store->streams))
-    BCON_APPEND(opts, "readConcern", "{", "level", "majority", "}");
+    append_majority(opts);
+}
+
+void msg_mongo_append_majority(const msg_mongo_store *store, bson_t *opts) {
+  if (store->replicated)
+    append_majority(opts);
 }
 
 /* One more: with a batch of just the limit the server keeps its cursor for a reply of nothing. */

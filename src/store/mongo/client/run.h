@@ -8,6 +8,8 @@
 void msg_mongo_append_limit(bson_t *opts, int64_t limit);
 /** To the opts of a look for what may be handed out: see msg_mongo_store.streams. */
 void msg_mongo_append_durable(const msg_mongo_store *store, bson_t *opts);
+/** Makes a query of a replica set or sharded cluster read only what a majority has. */
+void msg_mongo_append_majority(const msg_mongo_store *store, bson_t *opts);
 
 /* What an update, insert or delete did. */
 typedef struct msg_mongo_result {

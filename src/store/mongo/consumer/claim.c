@@ -143,7 +143,7 @@ static int hand_over(msg_list *from, msg_list *out, msg_err *err) {
 
 /* An error after the mark: nothing of it may stay claimed by a caller who does not know. */
 static int give_up(msg_mongo_claiming *c, int rc) {
-  msg_mongo_regret_claim(c->s, &c->ids, c->token);
+  msg_mongo_regret_claim(c->s, c->ids.at, c->ids.n, c->token, c->claim->lease_ms);
   return rc;
 }
 

@@ -24,6 +24,12 @@ static int extend_unswept(msg_mongo_session *s, msg_mongo_use *u, const msg_acto
                             item->token ? "sq.token" : "sq.owner",
                             BCON_UTF8(item->token ? item->token : actor->node), "sq.lease", "{",
                             "$ne", BCON_BOOL(true), "}");
+  /* A job whose lifetime has ended during its claim counts as cancelled from the lease's end. */
+  bson_t now;
+  msg_mongo_now_expr(&now, 0);
+  BCON_APPEND(filter, "$expr", "{", "$gt", "[", "{", "$ifNull", "[", "$sq.life",
+              BCON_DATE_TIME(MSG_TIME_MAX_MS), "]", "}", BCON_DOCUMENT(&now), "]", "}");
+  bson_destroy(&now);
   return update(s, u, filter, msg_mongo_change_extend(mark, how->lease_ms, 0), item, err);
 }
 

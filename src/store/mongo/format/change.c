@@ -189,6 +189,11 @@ bson_t *msg_mongo_change_free(const char *mark) {
   return end_claim(mark, &(msg_settle){0}, true, BCON_NEW("$literal", BCON_INT64(INT64_MAX)));
 }
 
+bson_t *msg_mongo_change_unclaim(const char *mark) {
+  const msg_settle refund = {.refund = true};
+  return end_claim(mark, &refund, false, BCON_NEW("$literal", BCON_INT64(INT64_MAX)));
+}
+
 bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const char *node,
                                  int64_t max_attempts) {
   bson_t *recorded = BCON_NEW("$ifNull", "[", BCON_UTF8("$sq.limit"), BCON_INT64(INT64_MAX), "]");

@@ -17,6 +17,8 @@ bson_t *msg_mongo_change_ack(const char *mark);
 /** Ready again, whatever its attempts. A delayed broadcast goes out. What a Java node has marked
  *  beside the owner stays that node's: done. */
 bson_t *msg_mongo_change_free(const char *mark);
+/** The same for a claim that never reached its worker, which therefore is no attempt. */
+bson_t *msg_mongo_change_unclaim(const char *mark);
 /** The same, but as `how` says, and dead when its attempts have reached the limit. The
  *  limit is the message's own, else that of `how`, else `max_attempts` if `node` owns the claim,
  *  and otherwise the one that the claim recorded.

@@ -25,6 +25,7 @@
 struct msg_mongo_regret {
   int64_t since_ms;            /* immutable, monotonic */
   char token[MSG_OID_HEX + 1]; /* immutable: of claimed */
+  int64_t lease_ms;            /* immutable: how long that claim lasts */
   bson_t *lsid;                /* immutable, owned: to end; NULL none */
   /* guarded by the store's mtx; unchanged while busy */
   msg_mongo_ids put, settled, claimed;
@@ -202,7 +203,7 @@ static int reorder_revived(msg_mongo_session *s, msg_mongo_use *u, const msg_mon
 
 static int free_claimed(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_regret *r,
                         msg_err *err) {
-  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_free("claim");
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_unclaim("claim");
   msg_mongo_append_ids(&filter, "_id", "$in", r->claimed.at, r->claimed.n);
   BCON_APPEND(&filter, "sq.state", "claimed", "sq.token", BCON_UTF8(r->token));
   int rc = msg_mongo_update(u, s->names.messages, "undo", &filter, change, NULL, err);
@@ -249,9 +250,12 @@ static int undo_now(msg_mongo_session *s, const msg_mongo_regret *r, msg_err *er
 
 /* Those that failed while the server was away are undone by one call. */
 static bool joins_locked(msg_mongo_regret *with, const msg_mongo_regret *r) {
-  if (!with || with->busy || with->undone || with->settled.n || with->claimed.n || with->lsid ||
-      r->settled.n || r->claimed.n || r->lsid || with->put.n + r->put.n > PUTS_MAX)
+  if (!with || with->busy || with->undone || with->settled.n || with->lsid || r->settled.n ||
+      r->lsid || strcmp(with->token, r->token) != 0 || with->put.n + r->put.n > PUTS_MAX)
     return false;
+  for (size_t i = 0; i < r->claimed.n; i++)
+    if (msg_mongo_ids_add(&with->claimed, &r->claimed.at[i]) != MSG_OK)
+      return false;
   for (size_t i = 0; i < r->put.n; i++)
     if (msg_mongo_ids_add(&with->put, &r->put.at[i]) != MSG_OK)
       return false; /* those that were added are in both: no harm */
@@ -283,13 +287,21 @@ void msg_mongo_regret_puts(msg_mongo_session *s, const msg_put *items, size_t n)
   keep(s, r);
 }
 
-void msg_mongo_regret_claim(msg_mongo_session *s, const msg_mongo_ids *ids, const char *token) {
+void msg_mongo_regret_claim(msg_mongo_session *s, const msg_oid *ids, size_t n, const char *token,
+                            int64_t lease_ms) {
   msg_mongo_regret *r = regret_new();
-  for (size_t i = 0; r && i < ids->n; i++)
-    msg_mongo_ids_add(&r->claimed, &ids->at[i]);
-  if (r)
-    memcpy(r->token, token, sizeof r->token);
+  if (!r)
+    return;
+  for (size_t i = 0; i < n; i++)
+    msg_mongo_ids_add(&r->claimed, &ids[i]);
+  memcpy(r->token, token, sizeof r->token);
+  r->lease_ms = lease_ms;
   keep(s, r);
+}
+
+void msg_mongo_undo_claim(msg_session *base, const msg_message *job) {
+  msg_mongo_regret_claim((msg_mongo_session *)base, &job->id, 1, job->token,
+                         job->until_ms - job->since_ms);
 }
 
 void msg_mongo_regret_session(msg_mongo_session *s, const bson_t *lsid) {
@@ -333,7 +345,8 @@ static void end_locked(msg_mongo_store *store, msg_mongo_queue *q, msg_mongo_reg
   r->busy = false;
   r->undone = r->undone || done;
   r->at_ms = now_ms + (done && age_ms > PAUSE_MS ? age_ms : PAUSE_MS);
-  if (age_ms > (r->undone ? LOOKS_MS : GIVE_UP_MS) || is_empty(r))
+  bool is_over = r->undone ? age_ms > LOOKS_MS : age_ms > GIVE_UP_MS && age_ms > r->lease_ms;
+  if (is_over || is_empty(r))
     drop_locked(q, r);
   msg_cond_broadcast(store->worker.changed);
 }

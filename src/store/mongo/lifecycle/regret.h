@@ -11,8 +11,11 @@ typedef struct msg_mongo_regret msg_mongo_regret;
 
 /** These may have been put. */
 void msg_mongo_regret_puts(msg_mongo_session *s, const msg_put *items, size_t n);
-/** These may have been claimed. */
-void msg_mongo_regret_claim(msg_mongo_session *s, const msg_mongo_ids *ids, const char *token);
+/** These may have been claimed. They are released without the cost of an attempt. */
+void msg_mongo_regret_claim(msg_mongo_session *s, const msg_oid *ids, size_t n, const char *token,
+                            int64_t lease_ms);
+/** This is transaction.undo_claim. */
+void msg_mongo_undo_claim(msg_session *, const msg_message *job);
 
 /** The transaction of this session, which nobody else uses, may be open on the server: it would be
  *  in the way of others until the server ends it, after a minute. */

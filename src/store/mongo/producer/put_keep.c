@@ -24,8 +24,7 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
   int rc = msg_mongo_message(doc, w->now_ms, true, &job, err);
   if (rc != MSG_OK || (rc = msg_mongo_locks_apply(&w->locks, &job, err)) != MSG_OK)
     return rc;
-  bool unfinished = job.key && job.state != MSG_STATE_PROCESSED && job.state != MSG_STATE_DEAD &&
-                    job.state != MSG_STATE_EXPIRED;
+  bool unfinished = job.key && msg_message_is_unfinished_job(&job);
   if (unfinished && msg_mongo_ids_add(&w->unfinished, &job.id) != MSG_OK)
     rc = msg_err_nomem(err);
   for (size_t i = 0; unfinished && w->marks && i < w->n; i++) {

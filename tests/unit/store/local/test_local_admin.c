@@ -166,7 +166,7 @@ static void what_is_out_cannot_be_delayed(void **state) {
 /* ---- remove, purge, redrive ---- */
 
 static int remove_id(const msg_oid *id) {
-  return rig.session->ops->admin.remove(rig.session, &rig.actor, id, &rig.err);
+  return rig.session->ops->admin.remove(rig.session, &rig.actor, id, MSG_EXPECT_ANY, &rig.err);
 }
 
 static void remove_takes_any_state(void **state) {

@@ -246,7 +246,7 @@ static int do_update(scene *k) {
 }
 
 static int do_remove(scene *k) {
-  int rc = k->s->ops->admin.remove(k->s, &k->actor, &k->ids[2], &k->err);
+  int rc = k->s->ops->admin.remove(k->s, &k->actor, &k->ids[2], MSG_EXPECT_ANY, &k->err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 

@@ -504,7 +504,8 @@ static void a_browse_goes_on_beside_writes(void **state) {
     send(&a, "t", "x", i % 2 ? "a" : NULL);
   assert_int_equal(a.session->ops->admin.find(a.session, &f, &found, &a.err), MSG_OK);
   while (found->ops->find_next(found, &m, &a.err) == MSG_OK) {
-    assert_int_equal(b.session->ops->admin.remove(b.session, &b.actor, &m.id, &b.err), MSG_OK);
+    assert_int_equal(
+        b.session->ops->admin.remove(b.session, &b.actor, &m.id, MSG_EXPECT_ANY, &b.err), MSG_OK);
     msg_message_clear(&m);
     n++;
   }

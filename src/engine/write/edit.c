@@ -1,0 +1,121 @@
+#include "engine/write/edit.h"
+
+#include "engine/dispatch/handoff.h"
+#include "engine/outbox/channel.h"
+
+typedef struct edit {
+  enum { UPDATE, REMOVE, CANCEL, PURGE, REDRIVE } kind;
+  const msg_oid *id; /* This is NULL for an edit of whole topics. */
+  const msg_update *update;
+  enum msg_expect expect;
+  const msg_pattern *pattern;
+  int64_t *count;
+  bool records; /* The removed jobs get runs. */
+} edit;
+
+static int call_store(msg_use *u, msg_session *s, const edit *e, msg_err *err) {
+  switch (e->kind) {
+  case UPDATE: return MSG_STORE(u, s, admin.update, &u->actor, e->id, e->update, err);
+  case PURGE: return MSG_STORE(u, s, admin.purge, &u->actor, e->pattern, e->count, err);
+  case REDRIVE: return MSG_STORE(u, s, admin.redrive, &u->actor, e->pattern, e->count, err);
+  default: return MSG_STORE(u, s, admin.remove, &u->actor, e->id, e->expect, err);
+  }
+}
+
+static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_err *err) {
+  msg_policies *policies = NULL;
+  int rc = call->channel ? msg_channel_await_job(call->channel, call, e->id, err) : MSG_OK;
+  if (rc == MSG_OK && e->records)
+    rc = msg_policies_acquire(u->node, call, &policies, err);
+  if (rc != MSG_OK)
+    return rc;
+  u->actor.policies = policies;
+  rc = call_store(u, call->session, e, err);
+  u->actor.policies = NULL;
+  msg_policies_release(policies);
+  if (rc == MSG_OK)
+    msg_deliver_doubt(u->node->store);
+  return rc;
+}
+
+/* A worker's commit checks its claim on the server and then writes the outbox, both under the write
+ * lock. A cancellation that holds this lock cannot come between these two steps. */
+static int cancel(msg_use *u, const msg_call *call, edit e, msg_err *err) {
+  msg_outbox_table *lock = NULL;
+  int rc = msg_handoff_store(u->node, call, e.id, err);
+  if (rc == MSG_OK)
+    rc = call->channel ? msg_channel_lock_main(call->channel, &lock, err)
+                       : msg_session_lock(call->session, err);
+  e.records = u->actor.settings->record_deletes;
+  if (rc == MSG_OK)
+    rc = store_in_order(u, call, &e, err);
+  if (lock)
+    call->channel->txn->ops->close(lock);
+  return rc;
+}
+
+static int run(msg_node *node, const msg_call *call, edit e, msg_err *err) {
+  msg_use u;
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = e.kind == CANCEL ? cancel(&u, call, e, err) : store_in_order(&u, call, &e, err);
+  msg_use_end(&u);
+  return rc;
+}
+
+/* The worker undoes the writes for a job that is gone, but MongoDB would not bring the job back. */
+static int check_not_running(const msg_call *call, const msg_oid *id, msg_err *err) {
+  if (!call->running || !call->running->is_job || msg_oid_cmp(&call->running->id, id) != 0)
+    return MSG_OK;
+  return msg_err_set(err, MSG_MISUSE,
+                     "a handler cannot delete its own job: leave out the DELETE or msg_cancel, "
+                     "because the worker acknowledges the job");
+}
+
+int msg_edit_update(msg_node *node, const msg_call *call, const msg_oid *id,
+                    const msg_update *update, msg_err *err) {
+  return run(node, call, (edit){UPDATE, id, .update = update}, err);
+}
+
+int msg_edit_remove(msg_node *node, const msg_call *call, const msg_oid *id, enum msg_expect expect,
+                    bool records, msg_err *err) {
+  int rc = check_not_running(call, id, err);
+  return rc == MSG_OK
+             ? run(node, call, (edit){REMOVE, id, .expect = expect, .records = records}, err)
+             : rc;
+}
+
+int msg_edit_cancel(msg_node *node, const msg_call *call, const msg_oid *id, msg_err *err) {
+  int rc = check_not_running(call, id, err);
+  return rc == MSG_OK
+             ? run(node, call, (edit){CANCEL, id, .expect = MSG_EXPECT_UNFINISHED_JOB}, err)
+             : rc;
+}
+
+int msg_edit_mark_seen(msg_node *node, const msg_call *call, const msg_message *m,
+                       const char *reader, msg_err *err) {
+  msg_use u;
+  msg_message borrowed = *m;
+  bool won;
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  u.actor.node = reader;
+  rc =
+      MSG_STORE(&u, call->session, seen, &u.actor, &(msg_list){.at = &borrowed, .n = 1}, &won, err);
+  if (rc == MSG_OK)
+    msg_deliver_doubt(node->store);
+  msg_use_end(&u);
+  return rc;
+}
+
+int msg_edit_purge(msg_node *node, const msg_call *call, const msg_pattern *pattern, int64_t *count,
+                   msg_err *err) {
+  return run(node, call, (edit){PURGE, .pattern = pattern, .count = count, .records = true}, err);
+}
+
+int msg_edit_redrive(msg_node *node, const msg_call *call, const msg_pattern *pattern,
+                     int64_t *count, msg_err *err) {
+  return run(node, call, (edit){REDRIVE, .pattern = pattern, .count = count}, err);
+}
