@@ -171,7 +171,7 @@ export function status(db: Database, id: string): Status | null;
  */
 export function result(db: Database, id: string, timeoutMs?: Duration): Promise<any>;
 
-/** Cancels an unfinished job and returns whether there was one. It spares dead letters. */
+/** Cancels an unfinished job and returns whether this call did so. It spares dead letters. */
 export function cancel(db: Database, id: string): boolean;
 
 /** The job that result() waited for has ended without a result. */

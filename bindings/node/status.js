@@ -5,6 +5,7 @@ const { isTemporary, query } = require("./connection.js");
 const { milliseconds } = require("./convert.js");
 
 const MAX_POLL_MS = 100;
+const ID = /^[0-9a-f]{24}$/i;
 
 class JobFailed extends Error {
   name = "JobFailed";
@@ -65,7 +66,7 @@ async function result(db, id, timeoutMs) {
 
 /** @type {typeof import("./index.js").cancel} */
 function cancel(db, id) {
-  return db.prepare("DELETE FROM msg_jobs WHERE id = ? AND state <> 'dead'").run(id).changes > 0;
+  return ID.test(id) && Boolean(query(db, "SELECT msg_cancel(?) AS cancelled", id)[0].cancelled);
 }
 
 module.exports = { cancel, JobCancelled, JobFailed, result, status };

@@ -582,6 +582,7 @@ test("the result of a cancelled or unknown job is an error", async () => {
   policy({ keep_ms: "1h" });
   const id = msg.enqueue(db, topic, 1);
   assert.equal(msg.cancel(db, id), true);
+  for (const unknown of [id, "1".repeat(24), "order-17", null]) assert.equal(msg.cancel(db, unknown), false);
   await assert.rejects(msg.result(db, id), msg.JobCancelled);
   assert.equal(msg.status(db, "1".repeat(24)), null);
   await assert.rejects(msg.result(db, "1".repeat(24)), /keep_ms/);

@@ -63,6 +63,18 @@ class Local(Case):
         self.assertEqual([job.value for job in jobs[:-1]], values)
         self.assertEqual(jobs[-1].json(), {"a": [1, None]})
 
+    def test_cancel_commits_as_a_delete_does(self):
+        autocommit = self.connect(isolation_level=None)
+        first, second = (msg.enqueue(autocommit, self.topic, value) for value in (1, 2))
+        self.assertTrue(msg.cancel(autocommit, first))
+        self.assertFalse(autocommit.in_transaction)
+        self.assertTrue(msg.cancel(self.db, second))
+        self.assertTrue(self.db.in_transaction)
+        self.db.rollback()
+        self.assert_state([], [] if isinstance(self, MongoDB) else ["ready"])
+        for unknown in first, "1" * 24, "order-17", None:
+            self.assertIs(msg.cancel(autocommit, unknown), False)
+
     def test_sends_follow_the_transaction(self):
         for send in (msg.enqueue, msg.send):
             send(self.db, self.topic, "undone")

@@ -98,6 +98,16 @@ def query_messages(db: sqlite3.Connection, sql: str, *parameters: object) -> Row
         db.text_factory = factory
 
 
+def begin_implicitly(db: sqlite3.Connection) -> None:
+    """Open the transaction that the sqlite3 module opens before an INSERT, but not before a SELECT.
+
+    It is IMMEDIATE because a function may read before it writes, and could then no longer wait for another writer.
+    """
+    implicit = getattr(db, "autocommit", LEGACY_TRANSACTION_CONTROL) == LEGACY_TRANSACTION_CONTROL
+    if implicit and db.isolation_level is not None and not db.in_transaction:
+        db.execute("BEGIN IMMEDIATE")
+
+
 def is_temporary(error: BaseException) -> bool:
     """Tell whether a locked file or an outage caused an error, which a framework may have wrapped."""
     return isinstance(error, Exception) and any(text in str(error) for text in _TEMPORARY_ERRORS)

@@ -8,7 +8,7 @@ from itertools import groupby
 from typing import Any, cast
 
 from ._background import in_background
-from ._connection import LEGACY_TRANSACTION_CONTROL, query
+from ._connection import begin_implicitly, query
 from ._options import Duration, encode_options, milliseconds
 
 Value = str | int | float | bytes | None
@@ -81,14 +81,9 @@ def answers(
 def _write(
     db: sqlite3.Connection, function: str, address: str, value: Payload, options: dict[str, object]
 ) -> str:
-    # Only the functions return the id. The sqlite3 module opens no transaction before a SELECT,
-    # so open the one that it would open before an INSERT. It is IMMEDIATE because a function may
-    # read before it writes, and could then no longer wait for another writer.
     placeholder, parameter = _bind(value)
     encoded = encode_options(options) if options else None
-    implicit = getattr(db, "autocommit", LEGACY_TRANSACTION_CONTROL) == LEGACY_TRANSACTION_CONTROL
-    if implicit and db.isolation_level is not None and not db.in_transaction:
-        db.execute("BEGIN IMMEDIATE")
+    begin_implicitly(db)  # Only the functions return the id, so this is no INSERT.
     rows = query(db, f"SELECT {function}(?, {placeholder}, ?)", address, parameter, encoded)
     return cast(str, rows[0][0])
 

@@ -2,15 +2,17 @@
 
 import base64
 import json
+import re
 import sqlite3
 import time
 from collections.abc import Callable
-from contextlib import closing
 from typing import Any
 
 from ._background import POLL_S, WAIT_MS, in_background
-from ._connection import is_temporary, query_messages
+from ._connection import begin_implicitly, is_temporary, query, query_messages
 from ._options import Duration, duration_ms
+
+_ID = re.compile("[0-9a-fA-F]{24}")
 
 
 class JobFailed(Exception):
@@ -85,9 +87,9 @@ async def result_async(db: sqlite3.Connection, id: str, timeout_ms: Duration | N
 
 
 def cancel(db: sqlite3.Connection, id: str) -> bool:
-    """Cancel an unfinished job and return whether there was one. Like a DELETE, it needs a commit."""
-    with closing(db.execute("DELETE FROM msg_jobs WHERE id = ? AND state <> 'dead'", (id,))) as cursor:
-        return cursor.rowcount > 0
+    """Cancel an unfinished job and return whether this call did so. Like a DELETE, it needs a commit."""
+    begin_implicitly(db)
+    return isinstance(id, str) and bool(_ID.fullmatch(id)) and query(db, "SELECT msg_cancel(?)", id) == [(1,)]
 
 
 def _status(db: sqlite3.Connection, id: str, wait_ms: int) -> dict[str, Any] | None:
