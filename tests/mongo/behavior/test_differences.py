@@ -119,7 +119,7 @@ class Differences(Case):
         self.a.rows("SELECT msg_ack(?)", self.a.claim("work", HOUR_MS)["id"])
         clock.advance(HOUR_MS - 600000)
         self.assertIsNone(self.a.claim("work"))  # A claim sweeps.
-        self.assertFails("is taken", self.a.rows, send)
+        self.assertFails("exists already", self.a.rows, send)
         clock.advance(600000)
         until(lambda: [self.a.claim("work"), not self.find({"topic": "work"})][1])
         self.a.rows(send)

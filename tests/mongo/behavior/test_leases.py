@@ -90,8 +90,9 @@ class Leases(OwnServer):
         rows, other = self.claim(lease_ms=HOUR_MS), self.db("other")
         self.fill()
         rows = [r for two in zip(rows, self.claim(lease_ms=HOUR_MS)) for r in two]
-        self.n = self.db("committer")
+        self.n = self.db("committer", {"outbox": False})
         self.n.rows("BEGIN")
+        self.n.rows("CREATE TABLE work(x)")  # Without a change to roll back, the acknowledgements would stand.
         self.assertEqual(self.ack(rows), 2 * N)
         entered = self.entered()
         self.fail_point("alwaysOn", failCommands=["commitTransaction"],

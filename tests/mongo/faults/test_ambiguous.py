@@ -98,6 +98,7 @@ class Ambiguous(OwnServer):
     def acks_in_a_transaction(self, n, claimed):
         n.rows("BEGIN")
         try:
+            n.rows("INSERT INTO app VALUES (1)")
             done = n.one("SELECT msg_ack(?, ?)", claimed["id"], claimed["token"])
             n.rows("COMMIT")
             return done
@@ -106,7 +107,9 @@ class Ambiguous(OwnServer):
                 n.rows("ROLLBACK")
 
     def test_an_ack_in_a_transaction(self):
-        """It is undone whenever it arrives, or never does; what is done after that stays."""
+        """It is undone with its row whenever it arrives, or never does; what is done after that stays."""
+        self.n = self.db("direct", {"outbox": False})
+        self.n.rows("CREATE TABLE app(x)")
         for hangs in (False, True):
             id = self.sender.enqueue("work", "x")
             claimed = self.n.claim("work", 60000)
