@@ -50,8 +50,10 @@ def extension(release):
         if not path.exists():
             with tempfile.TemporaryDirectory(dir=path.parent) as folder:
                 subprocess.run(["tar", "-xm"], input=sources(commit), cwd=folder, check=True)
+                # The folder is new each time, so ccache would find nothing and only slow the build down.
+                options = ["-DMSG_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None", "-DCMAKE_C_COMPILER_LAUNCHER="]
                 for command in (
-                    ["cmake", "-Bbuild", "-GNinja", "-DMSG_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None"],
+                    ["cmake", "-Bbuild", "-GNinja", *options],
                     ["ninja", "--quiet", "-C", "build", "msg"],
                 ):
                     subprocess.run(command, cwd=folder, check=True)
