@@ -13,12 +13,21 @@ from released.build import released_worker
 
 DECADES_MS = 80 * 365 * 86_400_000  # Lets a delay, lease or life outlast every run of the tests.
 BRIEF_MS = 3000  # Ends after the data is saved, and before any test reads it.
-BATCH = 32  # On MongoDB, the smallest claim that gets a lease document.
+# The size of a large claim. On MongoDB, version 0.1.0 writes a lease document for 32 jobs or more.
+BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2}
 SETTINGS = dict.fromkeys(("lease_ms", "default_ttl_ms", "key_window_ms"), DECADES_MS)
 TYPED = ("NULL", "9223372036854775807", "19.99", "'Grüße'", "x'00ff'", "json('[1,{}]')")
-TABLES = ("msg_policies", "msg_flow", "msg_schedules", "msg_named_locks", "msg_history")
+TABLES = {"e213b4c": ["msg_policies", "msg_flow", "msg_schedules", "msg_named_locks", "msg_history"]}
+TABLES["e7dbedf"] = [*TABLES["e213b4c"], "msg_runs", "msg_sets"]
+STORED_HIDDEN_COLUMNS = ("max_attempts", "part_of", "wait_for", "on_failure", "keep_ms", "for_pause", "holds")
+
+
+def enqueue_sql(topic, value, **options):
+    return f"SELECT msg_enqueue('{topic}', '{value}', '{json.dumps(options)}')"
+
+
 OUTBOX_SENDS = [f"SELECT msg_enqueue('relayed', {value})" for value in TYPED] + [
-    f"SELECT msg_enqueue('relayed', '{value}', '{json.dumps(options)}')"
+    enqueue_sql("relayed", value, **options)
     for value, options in {
         "urgent": {"priority": 1, "msg": "note", "map": {"a": [1]}, "additional": [2.5, "b"], "max_attempts": 3},
         "replacement": {"key": "draft", "on_duplicate": "replace"},
@@ -30,7 +39,18 @@ OUTBOX_SENDS = [f"SELECT msg_enqueue('relayed', {value})" for value in TYPED] + 
 ]
 
 
-def fill(shop, worker):
+def enqueue(node, topic, value, **options):
+    return node.one(enqueue_sql(topic, value, **options))
+
+
+def claimed(node, topic, value, **options):
+    """Sends a job and claims it. Returns its id."""
+    job = enqueue(node, topic, value, **options)
+    assert node.one("SELECT id FROM msg_claim(?) WHERE id = ?", topic, job) == job
+    return job
+
+
+def fill(shop, worker, batch):
     def send(topic, value, function="msg_enqueue", **options):
         return shop.one(f"SELECT {function}(?, ?, ?)", topic, value, json.dumps(options))
 
@@ -50,9 +70,9 @@ def fill(shop, worker):
     send("jobs", "retried")
     worker.rows("SELECT msg_release(?, NULL, ?)", claim("jobs"), DECADES_MS)
     send("jobs", "delayed", delay_ms=DECADES_MS)
-    for number in range(BATCH):
+    for number in range(batch):
         send("jobs", number)
-    claim("jobs", BATCH)
+    claim("jobs", batch)
 
     worker.rows("SELECT msg_listen('news')")
     question = send("news", "seen", "msg_send")
@@ -66,11 +86,11 @@ def fill(shop, worker):
     marked = "SELECT count(*) = 2 FROM msg_messages WHERE topic = 'news' AND processed_by GLOB ?"
     support.until(lambda: shop.one(marked, "*worker*"))
 
-    for value in ["acked"] * (BATCH + 1) + ["lease ended"] * BATCH:
+    for value in ["acked"] * (batch + 1) + ["lease ended"] * batch:
         send("swept", value)
-    for count in (1, BATCH):
+    for count in (1, batch):
         worker.rows("SELECT msg_ack(?)", claim("swept", count, BRIEF_MS))
-    claim("swept", BATCH, BRIEF_MS)
+    claim("swept", batch, BRIEF_MS)
     send("swept", "expired", ttl_ms=BRIEF_MS)
     send("swept", "due", delay_ms=BRIEF_MS)
 
@@ -134,6 +154,77 @@ def fill_matches(shop, worker):
         shop.rows("SELECT msg_send('log', ?)", line)
 
 
+def fill_runs(node):
+    """Ends attempts in every way. The job 'flaky' stays unfinished, and 'doomed' stays a dead letter."""
+    node.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('kept*', ?)", DECADES_MS)
+    node.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('kept.not', 0)")
+    node.rows("INSERT INTO msg_policies(topic, high_water, on_full, backoff_ms) VALUES ('kept', 3, 'drop_oldest', 0)")
+    for value in TYPED:
+        node.rows(f"SELECT msg_enqueue('kept', {value})")
+        node.rows(f"INSERT INTO msg_acks(id, result) SELECT id, {value} FROM msg_claim('kept')")
+
+    node.rows("DELETE FROM msg_jobs WHERE id = ?", enqueue(node, "kept", "deleted"))
+    job = enqueue(node, "kept", "expired", ttl_ms=1, recipient="nobody")
+    swept = "SELECT msg_claim('kept') IS NULL AND EXISTS (SELECT 1 FROM msg_runs WHERE id = ?)"
+    support.until(lambda: node.one(swept, job))
+    for value in ("replaced", "dropped"):
+        enqueue(node, "kept", value, key="k", on_duplicate="replace")
+    for _ in range(3):
+        enqueue(node, "kept", "purged")
+    assert node.one("SELECT msg_purge('kept')") == 3
+
+    node.rows("SELECT msg_retry(?, 'no route')", claimed(node, "kept", "doomed", max_attempts=1))
+    job = claimed(node, "kept", "flaky")
+    node.rows("SELECT msg_reject(?, 'no stock', NULL, 'shelf 7')", job)
+    node.rows("UPDATE msg_jobs SET state = 'ready' WHERE id = ?", job)
+    for lease_ms in (100, DECADES_MS):
+        assert node.one("SELECT id FROM msg_claim('kept', 1, ?, 20000)", lease_ms) == job
+    node.rows("DELETE FROM msg_locks WHERE id = ?", job)
+    node.rows("SELECT msg_retry(id, 'timeout', token, 'Traceback: Grüße') FROM msg_claim('kept', 1, 60000, 20000)")
+    outcomes = [row[0] for row in node.rows("SELECT outcome FROM msg_runs WHERE id = ?", job)]
+    assert outcomes == ["dead", "lost", "lost", "failed"], outcomes
+
+
+def fill_sets(shop, worker):
+    """The set 'open' has a member in each unfinished state, 'failed' has a dead one, and 'finished' has none."""
+    claimed(worker, "member", "claimed", part_of="open", group="g")
+    enqueue(shop, "member", "behind its group", part_of="open", group="g")
+    enqueue(shop, "member", "delayed", part_of="open", delay_ms=DECADES_MS)
+    enqueue(shop, "member", "ready", part_of="first")
+    enqueue(shop, "member", "waiting", part_of="open", wait_for="first")
+    enqueue(shop, "waiter", "head", wait_for="open", group="g")
+    enqueue(shop, "waiter", "behind the head", group="g")
+    enqueue(shop, "waiter", "delayed", wait_for="open", delay_ms=DECADES_MS)
+    enqueue(shop, "waiter", "expiring", wait_for="open", ttl_ms=DECADES_MS)
+
+    rejected = claimed(worker, "member", "dead", part_of="failed")
+    enqueue(shop, "member", "survivor", part_of="failed")
+    enqueue(shop, "waiter", "died", wait_for="failed", part_of="chain")
+    enqueue(shop, "waiter", "died in turn", wait_for="chain")
+    enqueue(shop, "waiter", "clean-up", wait_for="failed", on_failure="run")
+    worker.rows("SELECT msg_reject(?, 'bad header')", rejected)
+
+    done = claimed(worker, "member", "done", part_of="finished")
+    enqueue(shop, "waiter", "released", wait_for="finished")
+    worker.rows("SELECT msg_ack(?)", done)
+    states = "SELECT sum(state = 'ready'), sum(state = 'dead') FROM msg_jobs WHERE topic = 'waiter'"
+    support.until(lambda: shop.rows(states) == [[1, 2]])
+
+
+def fill_kept_keys(node):
+    """Each key is named after the state of its job."""
+    jobs = {key: claimed(node, "unique", key, key=key, on_duplicate="keep") for key in ("claimed", "done", "dead")}
+    node.rows("SELECT msg_ack(?), msg_reject(?, 'no stock')", jobs["done"], jobs["dead"])
+    enqueue(node, "unique", "ready", key="ready", on_duplicate="keep")
+    enqueue(node, "unique", "delayed", key="delayed", on_duplicate="keep", delay_ms=DECADES_MS)
+
+
+def fill_zones(node):
+    insert = "INSERT INTO msg_schedules(name, schedule, topic, value, options) VALUES (?1, ?2, 'zoned', ?1, ?3)"
+    node.rows(insert, "daily", "CRON_TZ=Europe/Berlin 30 6 * * *", '{"key": "daily", "on_duplicate": "keep"}')
+    node.rows(insert, "monthly", "TZ=America/New_York 0 18 L * ?", '{"part_of": "closing"}')
+
+
 def commit(node, *statements):
     """Runs the statements in a transaction that writes the host's file, and therefore its outbox."""
     for sql in ("BEGIN IMMEDIATE", "CREATE TABLE app(x)", *statements, "COMMIT"):
@@ -141,9 +232,10 @@ def commit(node, *statements):
 
 
 def anonymous(text):
-    """Replaces host name and boot id, so that every machine reads the data as another's."""
+    """Replaces host name, server address and boot id, so that every machine reads the data as another's."""
     host = socket.gethostname()
     text = re.sub(rf"(?i)(?<=['\"]){re.escape(host)}(?=['\"])", "example", text)
+    text = re.sub(r"(?<=MongoDB at )[^)]+", "example:27017", text)
     # The field sender_host of an outbox row or of a schedule's job is hexadecimal.
     ours, theirs = ((struct.pack("<BI", 13, len(name)) + name.encode()).hex() for name in (host, "example"))
     text = text.replace(ours, theirs).replace(ours.upper(), theirs.upper())
@@ -151,7 +243,8 @@ def anonymous(text):
 
 
 def columns(node, table):
-    return [row[1] for row in node.rows(f"PRAGMA table_info({table})")]
+    rows = node.rows("SELECT name, hidden FROM pragma_table_xinfo(?)", table)
+    return [name for name, hidden in rows if not hidden or name in STORED_HIDDEN_COLUMNS]
 
 
 @support.fresh_database
@@ -175,7 +268,7 @@ class Record(support.Case):
     def test_0_1_0(self):
         self.release = "0.1.0"
         shop = self.node("shop")
-        fill(shop, self.node("worker"))
+        fill(shop, self.node("worker"), BATCH[self.release])
         files = self.snapshot(shop)
         if support.MONGODB:  # One lease is open, one is acked and one is about to end.
             self.assertEqual(files[dump.DUMP].count('"insert": "msg_leases"'), 3)
@@ -183,26 +276,59 @@ class Record(support.Case):
 
     def test_e213b4c(self):
         self.release = "e213b4c"
+        self.write(self.record(*self.start(), [self.outboxes]))
+
+    def test_e7dbedf(self):
+        self.release = "e7dbedf"
+        shop, worker = self.start()
+        fill_runs(shop)
+        fill_sets(shop, worker)
+        fill_kept_keys(worker)
+        fill_zones(shop)
+        self.write(self.record(shop, worker, [self.outboxes, self.workflow_outbox, self.refused_outbox]))
+
+    def start(self):
+        """Writes what every release since 0.2.0 has besides messages. Returns the two nodes."""
         shop, worker = self.node("shop"), self.node("worker")
         fill_samples(shop, worker)
         fill_policies(shop)
         fill_schedules(shop)
         fill_locks(worker)
         fill_matches(shop, worker)
-        finish_outboxes = self.start_outboxes(shop) if support.MONGODB else dict
-        fill(shop, worker)
-        files = self.snapshot(shop)
-        files[dump.TABLES] = dump.to_lines(
-            [name, row] for name in TABLES for row in dump.table(shop, name, columns(shop, name))
-        )
-        self.write(files | finish_outboxes())
+        return shop, worker
 
-    def start_outboxes(self, shop):
-        """Leaves three host files with outbox rows. The server's data is saved between this call and
-        the call of its result, so the commits of the second part have not reached the saved server."""
-        paths = {name: f"{self.path}.{name}" for name in ("delivered", "waiting", "offline")}
-        delivered, waiting = (self.node(name, paths[name]) for name in ("delivered", "waiting"))
-        offline = self.node("offline", paths["offline"], offline=True)
+    def record(self, shop, worker, outboxes):
+        """Adds the messages, and returns the files by name.
+
+        On MongoDB, each of `outboxes` prepares host files and returns a function that finishes and saves them. The
+        server's data is saved between these two steps, so the commits of the second have not reached the saved server.
+        """
+        finishers = [prepare(shop) for prepare in outboxes if support.MONGODB]
+        fill(shop, worker, BATCH[self.release])
+        files = self.snapshot(shop)
+        tables = TABLES[self.release]
+        files[dump.TABLES] = dump.to_lines(
+            [name, row] for name in tables for row in dump.table(shop, name, columns(shop, name))
+        )
+        if "msg_runs" in tables:
+            files[dump.STATUSES] = dump.to_lines(dump.statuses(shop))
+        if finishers:
+            files[dump.OUTBOXES] = dump.to_lines(line for finish in finishers for line in finish())
+        return files
+
+    def host(self, name, **options):
+        """A node with a host file of its own."""
+        return self.node(name, f"{self.path}.{name}", **options)
+
+    def save_outboxes(self, **counts):
+        """The name and SQL of each host file, whose outbox must have the given number of rows."""
+        dumps = {name: dump.save_outbox(self, f"{self.path}.{name}") for name in counts}
+        self.assertEqual({name: sql.count('INSERT INTO "msg_store_outbox"') for name, sql in dumps.items()}, counts)
+        return dumps.items()
+
+    def outboxes(self, shop):
+        """One file has a row that was delivered, one has waiting rows, and one belongs to an offline node."""
+        delivered, waiting, offline = self.host("delivered"), self.host("waiting"), self.host("offline", offline=True)
         commit(delivered, "SELECT msg_enqueue('relayed', 'already processed')")
         self.assertEqual(shop.one("SELECT msg_purge('relayed')"), 1)
         shop.rows("INSERT INTO msg_jobs(topic, value, key) VALUES ('relayed', 'replaced', 'draft')")
@@ -215,12 +341,56 @@ class Record(support.Case):
         def finish():
             commit(waiting, *settlements, *OUTBOX_SENDS)
             commit(offline, f"INSERT INTO msg_jobs(topic, value, delay_ms) VALUES ('offline', 'due', {BRIEF_MS})")
-            dumps = {name: dump.save_outbox(self, path) for name, path in paths.items()}
-            counts = [sql.count('INSERT INTO "msg_store_outbox"') for sql in dumps.values()]
-            self.assertEqual(counts, [1, len(settlements) + len(OUTBOX_SENDS), 1])
-            return {dump.OUTBOXES: dump.to_lines(dumps.items())}
+            return self.save_outboxes(delivered=1, waiting=len(settlements) + len(OUTBOX_SENDS), offline=1)
 
         return finish
+
+    def workflow_outbox(self, _shop):
+        """The waiting rows of this file carry runs, use sets and keys, and change records."""
+        node, topic = self.host("workflow"), "kept.relayed"
+        statements = [
+            f"INSERT INTO msg_acks(id, result) VALUES ('{claimed(node, topic, 'done')}', {result})" for result in TYPED
+        ]
+        for verb in ("retry", "reject"):
+            job = claimed(node, topic, verb, part_of="doomed" if verb == "reject" else None)
+            statements.append(f"SELECT msg_{verb}('{job}', 'no route', NULL, 'Traceback')")
+        parent = claimed(node, topic, "parent", part_of="family")
+        predecessor = claimed(node, topic, "predecessor", key="finished", on_duplicate="keep")
+        enqueue(node, topic, "original", key="unfinished", on_duplicate="keep")
+        enqueue(node, topic, "replaced", key="draft")
+        enqueue(node, topic, "after the family", wait_for="family")
+        statements += [
+            f"SELECT msg_ack('{parent}')",
+            f"SELECT msg_ack('{predecessor}')",
+            enqueue_sql(topic, "child", part_of="family"),
+            enqueue_sql(topic, "after the child", wait_for="family"),
+            enqueue_sql(topic, "dies", wait_for="doomed"),
+            enqueue_sql(topic, "clean-up", wait_for="doomed", on_failure="run"),
+            enqueue_sql(topic, "successor", key="finished", on_duplicate="keep"),
+            enqueue_sql(topic, "duplicate", key="unfinished", on_duplicate="keep"),
+            enqueue_sql(topic, "replacement", key="draft", on_duplicate="replace"),
+            "INSERT INTO msg_schedules(name, schedule, topic) VALUES ('relayed', 'TZ=Asia/Tokyo @yearly', 'yearly')",
+            "DELETE FROM msg_policies WHERE topic = 'patient'",
+        ]
+
+        def finish():
+            commit(node, *statements)
+            return self.save_outboxes(workflow=len(statements))
+
+        return finish
+
+    def refused_outbox(self, shop):
+        """The server has stored the last acknowledgement of a set and refused its next member, which holds the set."""
+        node = self.host("refused")
+        member = claimed(node, "held", "early", part_of="held")
+        enqueue(node, "held", "after the hold", wait_for="held")
+        collection = "msg_held" if support.LAYOUT == "multi" else "msg"
+        self.class_admin().run(
+            support.database_of(self.path), {"collMod": collection, "validator": {"value": {"$ne": "late"}}}
+        )
+        commit(node, f"SELECT msg_ack('{member}')", enqueue_sql("held", "late", part_of="held"))
+        self.assertEqual(shop.one("SELECT holds FROM msg_sets WHERE name = 'held'"), 1)
+        return lambda: self.save_outboxes(refused=2)
 
 
 if __name__ == "__main__":

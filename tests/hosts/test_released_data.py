@@ -1,6 +1,8 @@
 """Data that the released versions wrote (record_released.py) opens whole and can be worked off."""
 
 import json
+from datetime import datetime, timezone
+from zoneinfo import ZoneInfo
 
 import support
 from record_released import BATCH, DECADES_MS, TABLES
@@ -9,12 +11,19 @@ from released import dump
 TYPED = [None, 2**63 - 1, 19.99, "Grüße", b"\x00\xff", "[1,{}]"]
 
 
+def epoch_ms(*fields, zone):
+    return int(datetime(*fields, tzinfo=ZoneInfo(zone)).timestamp()) * 1000
+
+
 @support.fresh_database
 class ReleasedData(support.Case):
-    def work_off(self, db, topic):
-        """Claims and acknowledges everything that is or becomes ready. Returns the values."""
+    def work_off(self, db, topic, awaited=0):
+        """Claims and acknowledges everything that is or becomes ready. Returns the values.
+
+        It waits for `awaited` jobs, because on MongoDB the sweep of another node may be the one to release them.
+        """
         values = []
-        while jobs := db.claims(topic):
+        while jobs := db.claims(topic, wait_ms=support.PATIENCE_S * 1000 if len(values) < awaited else 0):
             db.rows("BEGIN")
             db.rows("INSERT INTO log VALUES (?)", topic)
             ids = json.dumps([job["id"] for job in jobs])
@@ -25,6 +34,7 @@ class ReleasedData(support.Case):
 
     def open_release(self, release):
         """Restores the data, checks that every message reads as it did, and returns the two nodes."""
+        self.release = release
         dump.restore(self, release)
         worker, shop = self.db("worker"), self.db("shop")
         worker.rows("CREATE TABLE log(topic)")
@@ -36,20 +46,44 @@ class ReleasedData(support.Case):
         self.check_messages(*self.open_release("0.1.0"))
 
     def test_e213b4c(self):
-        worker, shop = self.open_release("e213b4c")
-        recorded = dump.read_lines("e213b4c", dump.TABLES)
-        for name in TABLES:
+        self.check_release("e213b4c", self.checks_since_0_2_0())
+
+    def test_e7dbedf(self):
+        checks = [self.check_statuses, self.check_zones, *self.checks_since_0_2_0()]
+        checks += [self.check_runs, self.check_sets, self.check_kept_keys]
+        if support.MONGODB:
+            checks += [self.check_workflow_outbox, self.check_hold]
+        self.check_release("e7dbedf", [*checks, self.check_expiry_of_runs])
+
+    def checks_since_0_2_0(self):
+        checks = [self.check_schedules, self.check_locks, self.check_policies, self.check_samples]
+        checks += [self.check_matches, self.check_messages]
+        return [*checks, self.check_outboxes] if support.MONGODB else checks
+
+    def check_release(self, release, checks):
+        worker, shop = self.open_release(release)
+        recorded = dump.read_lines(release, dump.TABLES)
+        for name in TABLES[release]:
             with self.subTest(f"{name} reads as it did in the release"):
                 rows = [row for table, row in recorded if table == name]
                 self.assertEqual(dump.table(shop, name, list(rows[0])), rows)
 
-        checks = [self.check_schedules, self.check_locks, self.check_policies, self.check_samples]
-        checks += [self.check_matches, self.check_messages]
-        if support.MONGODB:
-            checks.append(self.check_outboxes)
         for check in checks:
             with self.subTest(check.__name__):
                 check(worker, shop)
+
+    def open_outbox(self, name):
+        """Restores a host file, and returns a node on it."""
+        path = f"{self.path}.{name}"
+        dump.restore_outbox(self, path, dict(dump.read_lines(self.release, dump.OUTBOXES))[name])
+        return self.db(path=path)
+
+    def assert_states(self, db, topic, **expected):
+        """Compares the values of a topic's jobs by state."""
+        states = {}
+        for state, value in db.rows("SELECT state, value FROM msg_jobs WHERE topic = ? ORDER BY value", topic):
+            states.setdefault(state, []).append(value)
+        self.assertEqual(states, expected)
 
     def check_schedules(self, worker, shop):
         """All ticks since the recording give one job, and the interval keeps its phase."""
@@ -114,10 +148,8 @@ class ReleasedData(support.Case):
         self.assertEqual(worker.values("log"), ["an ERROR here", "disk full"])
 
     def check_outboxes(self, worker, shop):
-        for name, sql in dump.read_lines("e213b4c", dump.OUTBOXES):
-            path = f"{self.path}.{name}"
-            dump.restore_outbox(self, path, sql)
-            self.assertEqual(self.db(path=path).one("SELECT msg_flush(20000)"), 0, name)
+        for name in ("delivered", "waiting", "offline"):
+            self.assertEqual(self.open_outbox(name).one("SELECT msg_flush(20000)"), 0, name)
 
         self.assertEqual(self.work_off(worker, "offline"), ["due"])
 
@@ -135,7 +167,145 @@ class ReleasedData(support.Case):
             [("reject", "dead", "no stock"), ("retry", "claimed", "no route"), ("snooze", "claimed", None)],
         )
 
+    def check_statuses(self, _worker, shop):
+        """A later version may add keys to a status."""
+        recorded = dump.read_lines(self.release, dump.STATUSES)
+        self.assertEqual([{key: status[key] for key in recorded[0]} for status in dump.statuses(shop)], recorded)
+
+    def check_zones(self, _worker, shop):
+        """The clock moves to noon on some days of next July, when every recorded tick is past and no other is near."""
+        year = datetime.fromtimestamp(support.clock.now_ms() / 1000, timezone.utc).year + 1
+        monthly = epoch_ms(year, 7, 31, 18, zone="America/New_York")
+        for day in (1, 2):  # The daily tick of the second day adds no job, because that of the first is unfinished.
+            node = self.run_ticks_at(epoch_ms(year, 7, day, 12, zone="UTC"))
+            self.assertEqual(
+                shop.column("SELECT next_at FROM msg_schedules WHERE topic = 'zoned' ORDER BY name"),
+                [epoch_ms(year, 7, day + 1, 6, 30, zone="Europe/Berlin"), monthly],
+            )
+            self.assertEqual(
+                shop.rows("SELECT value, key, part_of FROM msg_jobs WHERE topic = 'zoned' ORDER BY value"),
+                [("daily", "daily", None), ("monthly", None, "closing")],
+            )
+        self.assertCountEqual(self.work_off(node, "zoned"), ["daily", "monthly"])
+        self.assertEqual(self.work_off(self.run_ticks_at(epoch_ms(year, 7, 3, 12, zone="UTC")), "zoned"), ["daily"])
+
+    def run_ticks_at(self, time_ms):
+        """Returns the node that ran them. It is a new one, because an open node notices a step of the clock late."""
+        support.clock.advance(time_ms - support.clock.now_ms())
+        node = self.db(f"at_{time_ms}")
+
+        def nothing_is_due():
+            self.work_off(node, "tick")
+            return node.one("SELECT min(next_at) FROM msg_schedules") > time_ms
+
+        support.until(nothing_is_due)
+        return node
+
+    def check_runs(self, worker, shop):
+        """History is still on, and new runs follow the recorded ones."""
+        runs = "SELECT attempt, outcome, result, error FROM msg_runs WHERE id = ?"
+        [flaky] = worker.claims("kept")
+        worker.rows("INSERT INTO msg_acks(id, result) VALUES (?, 42)", flaky["id"])
+        self.assertEqual(
+            [run[:3] for run in shop.rows(runs, flaky["id"])],
+            [(1, "dead", None), (1, "lost", None), (2, "lost", None), (3, "failed", None), (4, "done", 42)],
+        )
+        self.assertEqual(shop.one("SELECT msg_status(?) ->> 'result'", flaky["id"]), 42)
+
+        doomed = shop.one("SELECT id FROM msg_jobs WHERE topic = 'kept'")
+        shop.rows("DELETE FROM msg_jobs WHERE id = ?", doomed)
+        self.assertEqual(shop.rows(runs, doomed), [(1, "dead", None, "no route"), (1, "cancelled", None, None)])
+
+        shop.rows("DELETE FROM msg_runs WHERE outcome = 'cancelled'")
+        outcomes = "SELECT outcome, count(*) FROM msg_runs GROUP BY outcome"
+        self.assertEqual(dict(shop.rows(outcomes)), {"done": len(TYPED) + 1, "failed": 1, "lost": 2, "dead": 2})
+
+    def check_sets(self, worker, shop):
+        self.assertEqual(self.work_off(worker, "waiter"), ["released"])
+
+        # A dead member does not hold back a job with on_failure 'run', and a delayed one keeps its set open.
+        self.assertEqual(worker.one("SELECT msg_ack(id, token) FROM msg_locks WHERE topic = 'member'"), 1)
+        self.assertCountEqual(self.work_off(worker, "member", 4), ["behind its group", "ready", "waiting", "survivor"])
+        self.assertEqual(self.work_off(worker, "waiter", 1), ["clean-up"])
+
+        shop.rows("DELETE FROM msg_jobs WHERE topic = 'member' AND state = 'delayed'")
+        self.assertCountEqual(self.work_off(worker, "waiter", 3), ["head", "behind the head", "expiring"])
+        self.assert_states(shop, "waiter", delayed=["delayed"], dead=["died", "died in turn"])
+
+        shop.rows("UPDATE msg_jobs SET state = 'ready' WHERE topic IN ('member', 'waiter') AND state = 'dead'")
+        self.assert_states(shop, "waiter", delayed=["delayed"], blocked=["died", "died in turn"])
+        self.assertEqual(self.work_off(worker, "member"), ["dead"])
+        self.assertEqual(self.work_off(worker, "waiter", 2), ["died", "died in turn"])
+
+    def check_kept_keys(self, worker, shop):
+        """Only an unfinished job keeps its key."""
+        jobs = dict(shop.rows("SELECT key, id FROM msg_jobs WHERE topic = 'unique'"))
+        for key in ("ready", "delayed", "claimed"):
+            self.assertEqual(shop.enqueue("unique", "duplicate", key=key, on_duplicate="keep"), jobs[key])
+        for key in ("done", "dead"):
+            shop.enqueue("unique", f"after {key}", key=key, on_duplicate="keep")
+        self.assertEqual(self.work_off(worker, "unique"), ["ready", "after done", "after dead"])
+        shop.enqueue("unique", "after ready", key="ready", on_duplicate="keep")
+        self.assertEqual(self.work_off(worker, "unique"), ["after ready"])
+
+    def check_workflow_outbox(self, worker, shop):
+        topic = "kept.relayed"
+        claims = shop.rows("SELECT id, owner, since FROM msg_jobs WHERE topic = ? AND state = 'claimed'", topic)
+        self.assertEqual(self.open_outbox("workflow").one("SELECT msg_flush(20000)"), 0)
+
+        started = "SELECT id, node, started_at FROM msg_runs WHERE topic = ? AND attempt = 1"
+        self.assertCountEqual(shop.rows(started, topic), claims)
+        results = "SELECT result, msg_status(id) ->> 'result_type' FROM msg_runs WHERE topic = ? AND value = 'done'"
+        types = ["null", "integer", "real", "text", "blob", "json"]
+        self.assertCountEqual(shop.rows(results, topic), zip(TYPED, types, strict=True))
+        support.until(lambda: shop.one("SELECT count(*) FROM msg_sets WHERE name = 'doomed' AND waiting = 0"))
+        rejected = shop.one("SELECT id FROM msg_jobs WHERE part_of = 'doomed'")
+        others = "SELECT value, outcome, error, detail FROM msg_runs WHERE topic = ? AND value <> 'done' ORDER BY value"
+        self.assertEqual(
+            shop.rows(others, topic),
+            [
+                ("dies", "dead", f"job {rejected} of the set 'doomed' is dead", None),
+                ("parent", "done", None, None),
+                ("predecessor", "done", None, None),
+                ("reject", "dead", "no route", "Traceback"),
+                ("replaced", "cancelled", "replaced", None),
+                ("retry", "failed", "no route", "Traceback"),
+            ],
+        )
+
+        support.clock.advance(support.HOUR_MS)  # This ends the backoff of the retry.
+        ready = ["child", "clean-up", "original", "replacement", "retry", "successor"]
+        self.assertEqual(sorted(job["value"] for job in worker.claims(topic)), ready)
+        waiting = ["after the child", "after the family"]
+        self.assert_states(shop, topic, claimed=ready, blocked=waiting, dead=["dies", "reject"])
+        self.assertEqual(worker.one("SELECT msg_ack(id, token) FROM msg_jobs WHERE part_of = 'family'"), 1)
+        self.assertCountEqual(self.work_off(worker, topic, 2), waiting)
+
+        self.assertEqual(shop.rows("SELECT name, schedule FROM msg_schedules"), [("relayed", "TZ=Asia/Tokyo @yearly")])
+        self.assertEqual(shop.rows("SELECT topic FROM msg_policies WHERE topic = 'patient'"), [])
+
+    def check_hold(self, worker, shop):
+        """The set has no member on the server, and only the hold keeps it unfinished."""
+        shop.enqueue("held", "new", wait_for="held")  # This makes the node decide about the set at once.
+        self.assert_states(shop, "held", blocked=["after the hold", "new"])
+
+        node = self.open_outbox("refused")
+        support.until(lambda: node.rows("SELECT value, state FROM msg_pending") == [("late", "refused")])
+        self.assertEqual(node.one("SELECT msg_flush(20000)"), 0)
+        self.assertEqual(shop.rows("SELECT unfinished, waiting, holds FROM msg_sets WHERE name = 'held'"), [(1, 2, 0)])
+        self.assertEqual(self.work_off(worker, "held", 3), ["late", "after the hold", "new"])
+
+    def check_expiry_of_runs(self, _worker, shop):
+        """The recorded runs last for the keep_ms that applied when they ended."""
+        recorded = "SELECT finished_at FROM msg_runs WHERE topic = 'kept' AND outcome = 'lost'"
+        ends = shop.column(recorded)
+        support.clock.advance(min(ends) + DECADES_MS - support.HOUR_MS - support.clock.now_ms())
+        self.assertEqual(shop.column(recorded), ends)
+        support.clock.advance(2 * support.HOUR_MS)
+        self.assertEqual(shop.column(recorded), [])
+
     def check_messages(self, worker, shop):
+        batch = BATCH[self.release]
         with self.subTest("a key still deduplicates"):
             first = shop.one("SELECT id FROM msg_messages WHERE value = 'urgent'")
             self.assertEqual(shop.enqueue("ready", "again", key="k"), first)
@@ -145,14 +315,14 @@ class ReleasedData(support.Case):
             self.assertEqual(self.work_off(worker, "ready"), expected)
 
         with self.subTest("ended leases and delays return, acked and expired messages do not"):
-            self.assertEqual(self.work_off(worker, "swept"), ["lease ended"] * BATCH + ["due"])
+            self.assertEqual(self.work_off(worker, "swept"), ["lease ended"] * batch + ["due"])
 
         with self.subTest("claims hold until they are settled by token or by name"):
             self.assertEqual(shop.claims("jobs"), [])
             locks = shop.dicts("SELECT id, token FROM msg_locks WHERE topic = 'jobs' ORDER BY id")
             self.assertEqual(shop.one("SELECT msg_release(?)", json.dumps(locks[:1])), 1)
             ids = json.dumps([lock["id"] for lock in locks])
-            self.assertEqual(worker.one("SELECT msg_ack(?)", ids), BATCH)
+            self.assertEqual(worker.one("SELECT msg_ack(?)", ids), batch)
             self.assertEqual(self.work_off(worker, "jobs"), [0, "second", "third"])
 
         with self.subTest("dead and delayed messages can be brought back"):

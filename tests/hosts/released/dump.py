@@ -11,6 +11,7 @@ STORE = (support.LAYOUT or "standard") if support.MONGODB else "local"
 DUMP = f"{STORE}.jsonl" if support.MONGODB else "local.sql"
 ROWS = f"{STORE}.rows.jsonl"
 TABLES = f"{STORE}.tables.jsonl"
+STATUSES = f"{STORE}.statuses.jsonl"
 OUTBOXES = f"{STORE}.outboxes.jsonl"
 SURFACE = "surface.jsonl"
 PLACEHOLDER = "example:27017/shop"  # Stands for the hosts and the database in a recorded outbox.
@@ -88,7 +89,13 @@ def messages(db, columns):
 def table(db, name, columns):
     """The rows of a table. msg_flow also lists the topics without a policy, which a sweep may change."""
     where = "WHERE policy NOTNULL" if name == "msg_flow" else ""
-    return literals(db, columns, f"{name} {where} ORDER BY 1, 2")
+    order = ", ".join(str(i + 1) for i in range(len(columns)))
+    return literals(db, columns, f"{name} {where} ORDER BY {order}")
+
+
+def statuses(db):
+    """The status of each job that has a run."""
+    return [json.loads(row[0]) for row in db.rows("SELECT msg_status(id) FROM msg_runs GROUP BY id ORDER BY id")]
 
 
 def surface(db):
