@@ -140,37 +140,6 @@ class MixedVersionsWithRecords(MixedVersions):
 
     release = "e213b4c"
 
-    def test_a_released_node_does_not_claim_a_waiting_job(self):
-        new, old = self.worker("a"), self.released("b")
-        new.rows("CREATE TABLE log(topic)")
-        enqueue(new, "member", [0], part_of="s")
-        enqueue(new, "t", ["head"], group="g")
-        enqueue(new, "t", [1], wait_for="s", group="g")
-        enqueue(new, "t", [2], wait_for="s")
-        enqueue(new, "t", [3], wait_for="s", delay_ms=1)
-        head = claim(old, "t", 10)
-        self.assertEqual([job["value"] for job in head], ["head"])
-        self.assertEqual(ack(old, head), 1)
-        self.assertEqual(claim(old, "t", 10, wait_ms=200), [])
-
-        self.assertEqual(ack(old, claim(old, "member")), 1)
-        values = []
-        while len(values) < 3 and (jobs := claim(new, "t", 10)):
-            values += [job["value"] for job in jobs]
-        self.assertCountEqual(values, [1, 2, 3])
-
-    def test_a_released_node_leaves_a_schedule_with_newer_syntax_to_the_others(self):
-        new, old = self.worker("a"), self.released("b")
-        schedules = ["@yearly", "CRON_TZ=Europe/Berlin @yearly", "0 0 L 1 ?", "0 0 * 1 mon#2"]
-        for i, schedule in enumerate(schedules):
-            new.rows("INSERT INTO msg_schedules VALUES (?1, ?1, 't', ?2, NULL, '2020-01-01')", schedule, i)
-        self.assertEqual([job["value"] for job in claim(old, "t", 10)], [0])
-        self.assertEqual(old.rows("SELECT count(*), count(schedule) FROM msg_schedules"), [[4, 1]])
-        values = []
-        while len(values) < 3 and (jobs := claim(new, "t", 10)):
-            values += [job["value"] for job in jobs]
-        self.assertCountEqual(values, [1, 2, 3])
-
     def check_all(self, a, start_b):
         a.rows("PRAGMA journal_mode = wal")
         a.rows("INSERT INTO msg_policies(topic, high_water) VALUES ('bounded', 1)")
@@ -189,6 +158,101 @@ class MixedVersionsWithRecords(MixedVersions):
         self.assertEqual([a.one(lock), b.one(lock)], [1, None])
         self.assertEqual(a.one("SELECT msg_unlock('import')"), 1)
         self.assertEqual([b.one(lock), a.one(lock)], [2, None])
+        return b
+
+
+class MixedVersionsWithWorkflows(MixedVersionsWithRecords):
+    """This release also has history, sets, kept keys and time zones."""
+
+    release = "e7dbedf"
+
+    def check_all(self, a, start_b):
+        a.rows("PRAGMA journal_mode = wal")
+        a.rows("INSERT INTO msg_policies(topic, keep_ms, backoff_ms) VALUES ('kept', '1d', 0)")
+        b = super().check_all(a, start_b)
+        for check in (self.history, self.sets, self.kept_keys, self.zones):
+            with self.subTest(check.__name__):
+                check(a, b)
+
+    def history(self, a, b):
+        [job] = enqueue(a, "kept", [1])
+        claim(a, "kept")
+        a.rows("SELECT msg_retry(?, 'timeout', NULL, 'Traceback')", job)
+        claim(b, "kept")
+        b.rows("INSERT INTO msg_acks(id, result) VALUES (?, json('[42]'))", job)
+        for node in (a, b):
+            status = json.loads(node.one("SELECT msg_status(?, ?)", job, WAIT_MS))
+            self.assertEqual((status["state"], status["result"]), ("done", [42]))
+            self.assertEqual(
+                node.rows("SELECT attempt, node, outcome, result, error, detail FROM msg_runs WHERE id = ?", job),
+                [[1, "a", "failed", None, "timeout", "Traceback"], [2, "b", "done", "[42]", None, None]],
+            )
+
+    def sets(self, a, b):
+        enqueue(a, "steps", ["first", "second"], part_of="s")
+        [fails] = enqueue(b, "steps", ["fails"], wait_for="s")
+        enqueue(a, "steps", ["runs"], wait_for="s", on_failure="run")
+        first, second = claim(b, "steps", 10)
+        self.assertEqual(b.one("SELECT msg_reject(?, 'no stock')", first["id"]), 1)
+        self.assertEqual(a.one("SELECT msg_status(?, ?) ->> 'state'", fails, WAIT_MS), "dead")
+        for node in (a, b):
+            self.assertEqual(node.rows("SELECT name, unfinished, dead, waiting FROM msg_sets"), [["s", 1, 1, 1]])
+        self.assertEqual(ack(a, [second]), 1)
+        self.assertEqual([job["value"] for job in claim(b, "steps", 10)], ["runs"])
+
+    def kept_keys(self, a, b):
+        keep = {"key": "k", "on_duplicate": "keep"}
+        send = "SELECT msg_enqueue('steps', 'other', ?)"
+        [first] = enqueue(a, "steps", ["unique"], **keep)
+        self.assertEqual(b.one(send, json.dumps(keep)), first)
+        self.assertEqual(ack(a, claim(a, "steps")), 1)
+        second = b.one(send, json.dumps(keep))
+        self.assertNotEqual(second, first)
+        self.assertEqual(a.one(send, json.dumps(keep)), second)
+
+    def zones(self, a, b):
+        schedule = "CRON_TZ=Asia/Tokyo 0 0 L 2 ?"
+        a.rows("INSERT INTO msg_schedules VALUES ('zoned', ?, 'tick', 8, NULL, '2020-01-01')", schedule)
+        self.assertEqual([job["value"] for job in claim(b, "tick", 10)], [8])
+        # The last day of February begins in Tokyo nine hours before it does in UTC.
+        tick = "SELECT strftime('%m-%d %H', next_at / 1000, 'unixepoch', '+33 hours') FROM msg_schedules WHERE name = ?"
+        self.assertEqual(a.one(tick, "zoned"), "03-01 00")
+
+
+@support.fresh_database
+class NewerFeatures(support.Case):
+    """A node of version 0.2.0 leaves alone what it does not know."""
+
+    def test_a_released_node_does_not_claim_a_waiting_job(self):
+        new, old = self.worker("a"), released_worker(self, "b", release="e213b4c")
+        new.rows("CREATE TABLE log(topic)")
+        enqueue(new, "member", [0], part_of="s")
+        enqueue(new, "t", ["head"], group="g")
+        enqueue(new, "t", [1], wait_for="s", group="g")
+        enqueue(new, "t", [2], wait_for="s")
+        enqueue(new, "t", [3], wait_for="s", delay_ms=1)
+        head = claim(old, "t", 10)
+        self.assertEqual([job["value"] for job in head], ["head"])
+        self.assertEqual(ack(old, head), 1)
+        self.assertEqual(claim(old, "t", 10, wait_ms=200), [])
+
+        self.assertEqual(ack(old, claim(old, "member")), 1)
+        values = []
+        while len(values) < 3 and (jobs := claim(new, "t", 10)):
+            values += [job["value"] for job in jobs]
+        self.assertCountEqual(values, [1, 2, 3])
+
+    def test_a_released_node_leaves_a_schedule_with_newer_syntax_to_the_others(self):
+        new, old = self.worker("a"), released_worker(self, "b", release="e213b4c")
+        schedules = ["@yearly", "CRON_TZ=Europe/Berlin @yearly", "0 0 L 1 ?", "0 0 * 1 mon#2"]
+        for i, schedule in enumerate(schedules):
+            new.rows("INSERT INTO msg_schedules VALUES (?1, ?1, 't', ?2, NULL, '2020-01-01')", schedule, i)
+        self.assertEqual([job["value"] for job in claim(old, "t", 10)], [0])
+        self.assertEqual(old.rows("SELECT count(*), count(schedule) FROM msg_schedules"), [[4, 1]])
+        values = []
+        while len(values) < 3 and (jobs := claim(new, "t", 10)):
+            values += [job["value"] for job in jobs]
+        self.assertCountEqual(values, [1, 2, 3])
 
 
 if __name__ == "__main__":

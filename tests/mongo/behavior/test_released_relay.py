@@ -1,4 +1,4 @@
-"""A released process refuses outbox rows that it cannot read, and still delivers the jobs behind them."""
+"""A released process delivers the outbox rows that it can read, also behind those that it must refuse."""
 
 # test-labels: slow one-layout
 from endings import keep_history, runs
@@ -7,17 +7,21 @@ from released.build import released_worker
 
 
 class ReleasedRelay(OwnServer):
-    def test_it_refuses_the_change_and_delivers_the_job(self):
-        worker, other = self.worker(), self.db(path=self.path + ".other")
-        worker.rows("BEGIN")
-        worker.rows("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('s', '@yearly', 't')")
-        worker.rows("SELECT msg_enqueue('t', 1), msg_enqueue('t', 2, '{\"delay_ms\": 60000}')")
+    def kill_in_commit(self, worker):
+        """Leaves the rows of the worker's open transaction in the outbox."""
         reached = self.stall("commitTransaction")
         worker.start("COMMIT")
         reached()
         worker.kill()
         self.fail_point("off")
         self.admin.run("admin", {"killAllSessions": []})  # The killed relay has left its transaction open.
+
+    def test_it_refuses_the_change_and_delivers_the_job(self):
+        worker, other = self.worker(), self.db(path=self.path + ".other")
+        worker.rows("BEGIN")
+        worker.rows("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('s', '@yearly', 't')")
+        worker.rows("SELECT msg_enqueue('t', 1), msg_enqueue('t', 2, '{\"delay_ms\": 60000}')")
+        self.kill_in_commit(worker)
 
         released = released_worker(self, release="e213b4c")
         self.assertEqual(released.one("SELECT msg_flush(15000)"), 1)
@@ -38,12 +42,7 @@ class ReleasedRelay(OwnServer):
             worker.rows(f"CREATE TABLE {topic}(x)")
             worker.rows("INSERT INTO msg_acks(id, result) VALUES (?, 42)", job)
             worker.rows("SELECT msg_enqueue('next', ?)", topic)
-            reached = self.stall("commitTransaction")
-            worker.start("COMMIT")
-            reached()
-            worker.kill()
-            self.fail_point("off")
-            self.admin.run("admin", {"killAllSessions": []})
+            self.kill_in_commit(worker)
 
             released = released_worker(self, release="e213b4c")
             self.assertEqual(released.one("SELECT msg_flush(15000)"), refused)
@@ -55,6 +54,30 @@ class ReleasedRelay(OwnServer):
             self.assertEqual(new.one("SELECT msg_flush(15000)"), 0)
             new.close()
             self.assertEqual((other.state(job), runs(other, job)), (None, recorded))
+
+    def test_version_0_3_0_delivers_results_sets_kept_keys_and_schedules(self):
+        other = self.db(path=self.path + ".other")
+        keep_history(other, "t")
+        job = other.enqueue("t", "finished")
+        other.enqueue("t", "original", key="k", on_duplicate="keep")
+        worker = self.worker()
+        worker.rows("SELECT msg_claim('t', 1, ?)", HOUR_MS)
+        worker.rows("BEGIN")
+        worker.rows("INSERT INTO msg_acks(id, result) VALUES (?, 42)", job)
+        worker.rows("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('s', 'TZ=Asia/Tokyo @yearly', 'tick')")
+        worker.rows("INSERT INTO msg_jobs(topic, value, key, on_duplicate) VALUES ('t', 'duplicate', 'k', 'keep')")
+        worker.rows("INSERT INTO msg_jobs(topic, value, part_of) VALUES ('t', 'member', 's')")
+        worker.rows("INSERT INTO msg_jobs(topic, value, wait_for, on_failure) VALUES ('t', 'waiter', 's', 'run')")
+        self.kill_in_commit(worker)
+        self.assertEqual(other.state(job), "claimed")
+
+        self.assertEqual(released_worker(self, release="e7dbedf").one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual(runs(other, job), [(1, "done", 42, None)])
+        self.assertEqual(other.column("SELECT schedule FROM msg_schedules"), ["TZ=Asia/Tokyo @yearly"])
+        self.assertEqual(
+            other.rows("SELECT value, state, on_failure FROM msg_jobs ORDER BY value"),
+            [("member", "ready", None), ("original", "ready", None), ("waiter", "blocked", "run")],
+        )
 
 
 if __name__ == "__main__":
