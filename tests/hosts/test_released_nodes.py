@@ -165,6 +165,12 @@ class MixedVersionsWithWorkflows(MixedVersionsWithRecords):
     """This release also has history, sets, kept keys and time zones."""
 
     release = "e7dbedf"
+    skipped_layouts = ("dual", "multi")
+
+    def setUp(self):
+        if support.LAYOUT in self.skipped_layouts:
+            self.skipTest("test_mixed_layouts.py covers this layout outside the gate")
+        super().setUp()
 
     def check_all(self, a, start_b):
         a.rows("PRAGMA journal_mode = wal")
