@@ -76,6 +76,11 @@ static int claim(msg_session *s, const msg_actor *a, const msg_claim *c, msg_lis
   STEPPING(claim, a, c, out);
 }
 
+static int peek(msg_session *s, const msg_actor *a, const msg_claim *c, int64_t *priority,
+                msg_err *err) {
+  STEPPING(peek, a, c, priority);
+}
+
 static int settle(msg_session *s, const msg_actor *a, const msg_settle *how, msg_settle_item *items,
                   size_t n, msg_err *err) {
   STEPPING(settle, a, how, items, n);
@@ -234,6 +239,7 @@ static const struct msg_session_ops OPS = {
     .seen = seen,
     .claim = claim,
     .claimable = claimable,
+    .peek = peek,
     .settle = settle,
     .deadline = deadline,
     .transaction.lock = lock,

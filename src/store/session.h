@@ -47,6 +47,10 @@ struct msg_session_ops {
   int (*claim)(msg_session *, const msg_actor *, const msg_claim *, msg_list *out, msg_err *);
   /** Could a claim have something now? Reads only. */
   int (*claimable)(msg_session *, const msg_actor *, const msg_claim *, bool *out, msg_err *);
+  /** Find the priority of the first job that a claim would consider now. Like a claim, this first
+   *  returns due jobs to the queue, but it neither leases a job nor applies max_attempts.
+   *  Errors: MSG_NOTFOUND, without a text, if no job is ready. */
+  int (*peek)(msg_session *, const msg_actor *, const msg_claim *, int64_t *priority, msg_err *);
   /** All items in one batch; an item that is not theirs is done = false and changes nothing. ACK
    *  removes. RELEASE keeps attempts. The ids must be distinct. */
   int (*settle)(msg_session *, const msg_actor *, const msg_settle *, msg_settle_item *items,

@@ -70,6 +70,9 @@ typedef struct msg_claim {
   const msg_oid *offered;
   size_t offered_count;
   msg_selector selector; /* never together with `offered` */
+  /* Unless this is NULL, `claim` leaves the jobs with a greater priority number alone. It is never
+   * set together with `offered`, nor for another operation. */
+  const int64_t *max_priority;
 } msg_claim;
 
 enum msg_settle_verb {

@@ -1,4 +1,4 @@
-/* contract_claim.c - the contract: claim, claimable. */
+/* contract_claim.c - the contract: claim, claimable, peek. */
 #include <string.h>
 
 #include "contract/contract.h"
@@ -315,6 +315,75 @@ static void paused_topics_are_left_alone(void **state) {
   msg_pattern_free(t1);
 }
 
+enum { NO_JOB = -99 };
+
+static int64_t peek(contract *k, const char *node, const char *pattern) {
+  int64_t priority = NO_JOB;
+  msg_pattern *p = contract_pattern(pattern);
+  msg_actor actor = contract_actor(k, node);
+  msg_claim claim = {.pattern = p, .count = 1, .lease_ms = 10000};
+  int rc = k->s->ops->peek(k->s, &actor, &claim, &priority, &k->err);
+  msg_pattern_free(p);
+  assert_int_equal(rc, priority == NO_JOB ? MSG_NOTFOUND : MSG_OK);
+  return priority;
+}
+
+static void peek_tells_the_first_priority(void **state) {
+  contract *k = *state;
+  assert_int_equal(peek(k, "a", "t*"), NO_JOB);
+  PUT(.topic = "t1", .text = "plain", .exclusive = true, .priority = 7);
+  PUT(.topic = "t2", .text = "mortal", .exclusive = true, .priority = 5, .ttl_ms = 900000);
+  PUT(.topic = "t2", .text = "addressed", .exclusive = true, .priority = 3, .to = "b");
+  PUT(.topic = "t3", .text = "delayed", .exclusive = true, .priority = -1, .delay_ms = 100000);
+  PUT(.topic = "t3", .text = "broadcast", .priority = -2);
+  assert_int_equal(peek(k, "a", "t1"), 7);
+  assert_int_equal(peek(k, "a", "t*"), 5);
+  assert_int_equal(peek(k, "b", "t*"), 3);
+  assert_int_equal(peek(k, "a", "t3"), NO_JOB);
+  contract_pass(k, 100000);
+  assert_int_equal(peek(k, "a", "t3"), -1);
+  assert_string_equal(contract_claimed(k, "b", "t*", 9), "delayed addressed mortal plain");
+  assert_int_equal(peek(k, "b", "t*"), NO_JOB);
+}
+
+/* The claim that follows may have a higher limit, from the policy of the job's topic. */
+static void peek_applies_no_limit_on_attempts(void **state) {
+  contract *k = *state;
+  PUT(.topic = "t", .text = "job", .exclusive = true, .priority = 7);
+  assert_string_equal(claimed_by(k, "a", "t", 1, 100000), "job");
+  contract_pass(k, 101000);
+  k->settings.max_attempts = 1;
+  assert_int_equal(peek(k, "a", "t"), 7);
+  k->settings.max_attempts = 2;
+  assert_string_equal(contract_claimed(k, "a", "t", 1), "job");
+}
+
+static void a_claim_ends_at_its_max_priority(void **state) {
+  contract *k = *state;
+  static const struct {
+    const char *pattern;
+    int64_t max_priority;
+    const char *claimed;
+  } CLAIMS[] = {
+      {"t", 0, ""}, {"t", 2, "1 2"}, {"*", 2, ""}, {"*", 4, "3 4"}, {"*", INT64_MAX, "5"}};
+  msg_actor actor = contract_actor(k, "a");
+  PUT(.topic = "t", .text = "1", .exclusive = true, .priority = 1);
+  PUT(.topic = "t", .text = "2", .exclusive = true, .priority = 2);
+  PUT(.topic = "t", .text = "3", .exclusive = true, .priority = 3);
+  PUT(.topic = "u", .text = "4", .exclusive = true, .priority = 4, .ttl_ms = 900000);
+  PUT(.topic = "t", .text = "5", .exclusive = true, .priority = 5);
+  for (size_t i = 0; i < sizeof CLAIMS / sizeof *CLAIMS; i++) {
+    msg_list list = MSG_LIST_INIT;
+    msg_pattern *p = contract_pattern(CLAIMS[i].pattern);
+    msg_claim claim = {
+        .pattern = p, .count = 9, .lease_ms = 100000, .max_priority = &CLAIMS[i].max_priority};
+    OK(k->s->ops->claim(k->s, &actor, &claim, &list, &k->err));
+    assert_string_equal(contract_texts(&list), CLAIMS[i].claimed);
+    msg_list_clear(&list);
+    msg_pattern_free(p);
+  }
+}
+
 static void tokens_differ(void **state) {
   contract *k = *state;
   msg_list list = MSG_LIST_INIT;
@@ -371,6 +440,9 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(a_group_in_the_middle_expires),
     cmocka_unit_test(patterns_merge_topics_in_order),
     cmocka_unit_test(paused_topics_are_left_alone),
+    cmocka_unit_test(peek_tells_the_first_priority),
+    cmocka_unit_test(peek_applies_no_limit_on_attempts),
+    cmocka_unit_test(a_claim_ends_at_its_max_priority),
     cmocka_unit_test(tokens_differ),
     cmocka_unit_test(a_clock_set_back_holds_nothing_up),
 };

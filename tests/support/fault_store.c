@@ -215,6 +215,9 @@ PASS(lanes, membership.lanes, (msg_session * s, msg_lane_fn fn, void *arg, msg_e
 PASS(lane_drop, membership.lane_drop, (msg_session * s, const char *lane, msg_err *err), lane, err)
 PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, msg_err *err), fn,
      arg, err)
+PASS(peek, peek,
+     (msg_session * s, const msg_actor *a, const msg_claim *q, int64_t *priority, msg_err *err), a,
+     q, priority, err)
 PASS(claimed, flow.claimed,
      (msg_session * s, const char *const *topics, size_t n, int64_t *counts, msg_err *err), topics,
      n, counts, err)
@@ -413,6 +416,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .still_unseen = fault_still_unseen,
     .claim = fault_claim,
     .claimable = fault_claimable,
+    .peek = pass_peek,
     .settle = fault_settle,
     .deadline = fault_deadline,
     .transaction.session_release = fault_session_release,

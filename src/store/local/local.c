@@ -187,6 +187,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .seen = msg_local_seen,
     .claim = msg_local_claim,
     .claimable = msg_local_claimable,
+    .peek = msg_local_peek,
     .settle = msg_local_settle,
     .deadline = msg_local_deadline,
     .transaction.session_release = msg_local_session_release,

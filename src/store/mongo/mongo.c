@@ -119,6 +119,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .still_unseen = msg_mongo_still_unseen,
     .claim = msg_mongo_claim,
     .claimable = msg_mongo_claimable,
+    .peek = msg_mongo_peek,
     .settle = msg_mongo_settle,
     .deadline = msg_mongo_deadline,
     .transaction.apply = msg_mongo_apply,

@@ -114,6 +114,13 @@ static int find(msg_local_session *s, struct claiming *c, msg_err *err) {
   return find_wide(s, c, err);
 }
 
+static void apply_max_priority(struct claiming *c) {
+  const int64_t *max_priority = c->claim->max_priority;
+  msg_local_firsts *found = &c->found.first;
+  while (max_priority && found->n > 0 && found->at[found->n - 1].priority > *max_priority)
+    found->n--;
+}
+
 /* Places, among the first that were found, whose message was deleted or changed by hand. */
 static int drop_orphans(msg_local_session *s, struct claiming *c, msg_err *err) {
   static const char sql[] =
@@ -312,6 +319,7 @@ static int claim_work(msg_local_session *s, void *arg, msg_err *err) {
   c->gaps = false;
   c->spent_n = 0;
   int rc = find(s, c, err);
+  apply_max_priority(c);
   if (rc == MSG_OK)
     rc = msg_local_candidates_messages(
         s, &c->found, is_narrow(c) && c->claim->brief ? exact_topic(c->claim) : NULL, c->now_ms,
@@ -333,6 +341,7 @@ struct looking {
   int64_t now_ms;
   bool due_counts; /* what a sweep would move counts as claimable */
   bool found;
+  int32_t priority; /* This belongs to the first job, if a ready one was found. */
 };
 
 static int look_work(msg_local_session *s, void *arg, msg_err *err) {
@@ -340,6 +349,7 @@ static int look_work(msg_local_session *s, void *arg, msg_err *err) {
   msg_local_candidates found = {0};
   int rc = msg_local_candidates_find(s, l->actor->node, l->claim, 1, l->now_ms, &found, err);
   l->found = found.first.n > 0;
+  l->priority = l->found ? found.first.at[0].priority : 0;
   msg_local_firsts_clear(&found.first);
   if (rc == MSG_OK && !l->found && l->due_counts)
     rc = msg_local_sweep_due(s, l->now_ms, &l->found, err);
@@ -353,6 +363,40 @@ int msg_local_claimable(msg_session *base, const msg_actor *actor, const msg_cla
   int rc = msg_local_read((msg_local_session *)base, "claim", look_work, &l, err);
   if (rc == MSG_OK)
     *out = l.found;
+  return rc;
+}
+
+static int look_for_due(msg_local_session *s, void *due, msg_err *err) {
+  return msg_local_sweep_due(s, msg_clock_now_ms(), due, err);
+}
+
+/* Inside the host's transaction a sweep needs the write lock, which an idle worker must not take. */
+static int lock_if_due(msg_local_session *s, msg_err *err) {
+  if (!msg_local_pinned(s) || sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE)
+    return MSG_OK;
+  bool due = false;
+  int rc = msg_local_read(s, "claim", look_for_due, &due, err);
+  return rc == MSG_OK && due ? msg_local_lock(s, "claim", err) : rc;
+}
+
+int msg_local_peek(msg_session *base, const msg_actor *actor, const msg_claim *claim,
+                   int64_t *priority, msg_err *err) {
+  msg_local_session *s = (msg_local_session *)base;
+  struct looking l = {.actor = actor, .claim = claim, .now_ms = msg_clock_now_ms()};
+  int rc = lock_if_due(s, err);
+  for (int round = 0; rc == MSG_OK; round++) {
+    bool backlog, after_miss = round > 0;
+    rc = msg_local_sweep(s, l.now_ms, after_miss, &backlog, err);
+    if (rc != MSG_OK)
+      return rc;
+    if (after_miss && (s->swept == 0 || round == ROUNDS_MAX))
+      return MSG_NOTFOUND;
+    rc = msg_local_read(s, "claim", look_work, &l, err);
+    if (rc == MSG_OK && l.found) {
+      *priority = l.priority;
+      return MSG_OK;
+    }
+  }
   return rc;
 }
 

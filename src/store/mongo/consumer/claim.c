@@ -247,6 +247,16 @@ static int play_round(msg_mongo_claiming *c, size_t count, msg_list *out, size_t
   return c->got.n ? hand_over(&c->got, out, err) : rc;
 }
 
+/* Sets *more if a second query could find a job. */
+static int sweep_after_miss(msg_mongo_claiming *c, bool *more, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++)
+    rc = msg_mongo_sweep_after_miss(&c->spots[i].s, c->u, c->spots[i].swept, more, err);
+  if (rc == MSG_OK && msg_mongo_sets_sweep(c->s, c->u))
+    *more = true;
+  return rc;
+}
+
 /* The result is empty only if no candidate is left. A lost round shows that the server answers
  * and the queue moves, so the timeout starts again. */
 static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
@@ -282,18 +292,18 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
     if (looked)
       return MSG_OK;
     looked = true;
-    for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++)
-      rc = msg_mongo_sweep_after_miss(&c->spots[i].s, c->u, c->spots[i].swept, &more, err);
-    if (rc == MSG_OK && msg_mongo_sets_sweep(c->s, c->u))
-      more = true;
+    rc = sweep_after_miss(c, &more, err);
     if (rc != MSG_OK || !more)
       return rc;
   }
   return MSG_OK;
 }
 
-static int ready(msg_mongo_claiming *c, msg_err *err) {
-  int rc = MSG_OK;
+/* Finds the spots, and prepares them for a query. */
+static int ready(msg_mongo_session *s, msg_mongo_claiming *c, msg_err *err) {
+  int rc = msg_mongo_sweep_apart(s, c->u, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_claiming_find(s, c, true, err);
   for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++) {
     msg_mongo_claiming_go(c, i);
     rc = msg_mongo_indexes(c->s, c->u, err);
@@ -356,11 +366,7 @@ static int claim_with(msg_mongo_session *s, msg_mongo_claiming *c, void *out, ms
       return rc == MSG_OK ? win_offered(c, out, err) : rc;
     claiming_clear(c);
   }
-  int rc = msg_mongo_sweep_apart(s, c->u, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_claiming_find(s, c, true, err);
-  if (rc == MSG_OK)
-    rc = ready(c, err);
+  int rc = ready(s, c, err);
   return rc == MSG_OK && c->spot_count ? play(c, out, err) : rc;
 }
 
@@ -407,4 +413,35 @@ int msg_mongo_claim(msg_session *base, const msg_actor *actor, const msg_claim *
   if (rc == MSG_OK && out->n == before)
     msg_mongo_ask_due(s->store, s->queue);
   return rc;
+}
+
+static int peek_with(msg_mongo_session *s, msg_mongo_claiming *c, void *priority, msg_err *err) {
+  int rc = ready(s, c, err);
+  for (bool swept = false; rc == MSG_OK && c->spot_count > 0; swept = true) {
+    bool tried = false, more = false;
+    c->now_ms = msg_mongo_now_ms(s->store);
+    rc = pick_everywhere(c, 1, &tried, err);
+    if (rc != MSG_OK)
+      return rc;
+    if (c->picked_count > 0) {
+      *(int64_t *)priority = c->picked[0].priority;
+      return MSG_OK;
+    }
+    if (!swept)
+      rc = sweep_after_miss(c, &more, err);
+    if (!more)
+      break;
+  }
+  return rc;
+}
+
+int msg_mongo_peek(msg_session *base, const msg_actor *actor, const msg_claim *claim,
+                   int64_t *priority, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_claiming c = {.actor = actor, .claim = claim, .peeks = true};
+  int rc = msg_mongo_claiming_run(base, &c, "claim", peek_with, priority, err);
+  if (rc != MSG_OK || c.picked_count > 0)
+    return rc;
+  msg_mongo_ask_due(s->store, s->queue);
+  return MSG_NOTFOUND;
 }

@@ -40,6 +40,8 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
   msg_mongo_claiming *c = arg;
   msg_mongo_candidate x = {.priority = msg_mongo_get_int(doc, "priority", MSG_PRIORITY_DEFAULT),
                            .at_ms = msg_mongo_get_int(doc, "timestamp", 0)};
+  if (c->claim->max_priority && x.priority > *c->claim->max_priority)
+    return MSG_OK;
   c->seen++;
   if (!msg_mongo_get_oid(doc, "_id", &x.id))
     return MSG_OK;
@@ -57,8 +59,8 @@ static int note_candidate(void *arg, const bson_t *doc, msg_err *err) {
     if (rc != MSG_OK)
       return rc;
   }
-  if (msg_mongo_get_int(doc, "sq.attempts", 0) >=
-      msg_mongo_get_int(doc, "sq.max_attempts", c->actor->settings->max_attempts))
+  if (!c->peeks && msg_mongo_get_int(doc, "sq.attempts", 0) >=
+                       msg_mongo_get_int(doc, "sq.max_attempts", c->actor->settings->max_attempts))
     return msg_mongo_ids_add(&c->dying, &x.id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   if (msg_grow(&c->at, &c->cap, c->n + 1, sizeof *c->at) != MSG_OK)
     return msg_err_nomem(err);

@@ -24,6 +24,7 @@ typedef struct msg_mongo_claiming {
   msg_mongo_use *u;
   const msg_actor *actor;
   const msg_claim *claim;
+  bool peeks; /* A job that has used up its attempts stays a candidate, and is not buried. */
   msg_mongo_claim_spot *spots;
   size_t spot_count;
   msg_mongo_candidate *picked; /* of a round, in order of delivery */
