@@ -96,6 +96,7 @@ typedef struct msg_use {
   msg_policy *policy; /* in force at the last begin or refresh */
   msg_actor actor;
   bool isolates; /* Only a claim sets and reads this; see msg_retry_claim. */
+  bool isolated; /* msg_retry_claim has met a job that must be alone, which ends the batch. */
 } msg_use;
 
 /** Errors: MSG_FORKED, MSG_MISUSE closed. */

@@ -131,13 +131,15 @@ static bool needs_isolation(const msg_use *u, const msg_policies *set, const msg
 int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
                     const msg_claim *query, msg_list *out, msg_err *err) {
   size_t kept = out->n;
-  if (u->isolates && kept > 0 && needs_isolation(u, set, out->at))
+  u->isolated = u->isolates && kept > 0 && needs_isolation(u, set, out->at);
+  if (u->isolated)
     return MSG_OK;
   int rc = claim_within_limits(u, set, session, query, out, err);
   if (rc != MSG_OK || !u->isolates)
     return rc;
   while (kept < out->n && !needs_isolation(u, set, &out->at[kept]))
     kept++;
+  u->isolated = kept < out->n;
   kept = kept ? kept : 1;
   if (kept >= out->n)
     return MSG_OK;
