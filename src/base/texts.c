@@ -48,15 +48,11 @@ size_t msg_texts_search(const char *const *sorted, size_t n, const char *text) {
   return found ? (size_t)(found - sorted) : n;
 }
 
-void msg_texts_sort_new(msg_texts *l, size_t known) {
-  if (l->n == known)
-    return;
-  msg_sort(l->at + known, l->n - known, sizeof *l->at, compare);
-  size_t kept = known;
-  for (size_t i = known; i < l->n; i++) {
-    bool repeats = (kept > known && strcmp(l->at[kept - 1], l->at[i]) == 0) ||
-                   msg_texts_search((const char *const *)l->at, known, l->at[i]) < known;
-    if (repeats)
+void msg_texts_sort_unique(msg_texts *l) {
+  msg_sort(l->at, l->n, sizeof *l->at, compare);
+  size_t kept = 0;
+  for (size_t i = 0; i < l->n; i++) {
+    if (kept > 0 && strcmp(l->at[kept - 1], l->at[i]) == 0)
       msg_free(l->at[i]);
     else
       l->at[kept++] = l->at[i];

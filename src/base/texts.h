@@ -15,9 +15,8 @@ int msg_texts_note(msg_texts *l, const char *text);
 /** The same; its copy, or NULL when memory is out. */
 char *msg_texts_keep(msg_texts *l, const char *text);
 bool msg_texts_have(const msg_texts *l, const char *text);
-/** Sort the texts from index `known` on, and drop those that repeat one another or one of the first
- *  `known`, which must be sorted already. */
-void msg_texts_sort_new(msg_texts *l, size_t known);
+/** Sort the texts by strcmp, and drop the duplicates. */
+void msg_texts_sort_unique(msg_texts *l);
 /** Return the index of a text among n that are sorted by strcmp, or n if it is missing. */
 size_t msg_texts_search(const char *const *sorted, size_t n, const char *text);
 void msg_texts_clear(msg_texts *l);

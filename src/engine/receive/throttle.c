@@ -1,9 +1,11 @@
 #include "engine/receive/throttle.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "base/mem.h"
 #include "base/patience.h"
+#include "base/process.h"
 #include "base/real.h"
 #include "engine/write/retry.h"
 #include "model/fields.h"
@@ -14,6 +16,7 @@ enum {
   POLICY_POLL_MS = MSG_POLICIES_REFRESH_MS / 4,
   CONTENTION_MS = 1000, /* A claim competes for the record this long before it finds nothing. */
   REFUND_TRIES = 3,
+  LOST_RACES_MAX = 16, /* A claim that has lost this often takes a job of any priority. */
 };
 
 /* One call of msg_throttle_claim. */
@@ -25,23 +28,38 @@ typedef struct throttle {
   msg_list *out;
   size_t goal; /* The length of *out at which the claim is satisfied. */
   int64_t retry_ms;
-  msg_texts limited; /* The limited topics that the store has met under the claim's pattern. */
-  bool met_full;     /* One of them was at its max_claimed. */
-  int64_t *claimed;  /* owned; once met_full, the claims of the topics that were met first */
-  bool nomem;
 } throttle;
 
 static bool has_limits(const msg_topic_policy *p) {
   return p->max_claimed > 0 || p->rate_per_s > 0;
 }
 
-bool msg_throttle_applies(const msg_policies *policies, const msg_pattern *pattern) {
-  if (!policies || (!policies->pauses && !policies->limits_claims))
-    return false;
-  if (msg_pattern_kind_of(pattern) != MSG_PATTERN_EXACT)
-    return true;
-  const msg_topic_policy *p = msg_policies_find(policies, msg_pattern_text(pattern));
+static bool restricts(const msg_topic_policy *p) {
   return p->paused || has_limits(p);
+}
+
+/* Returns false only if no topic can match both a policy's pattern and a claim's. */
+static bool may_overlap(const msg_pattern *policy, const msg_pattern *claim) {
+  if (msg_pattern_kind_of(policy) == MSG_PATTERN_EXACT)
+    return msg_pattern_match(claim, msg_pattern_text(policy));
+  size_t a = msg_pattern_prefix(policy), b = msg_pattern_prefix(claim);
+  return strncmp(msg_pattern_text(policy), msg_pattern_text(claim), a < b ? a : b) == 0;
+}
+
+/* Tells whether a topic that matches the pattern may have a policy that passes the test. */
+static bool may_have_policy(const msg_policies *policies, const msg_pattern *pattern,
+                            bool (*test)(const msg_topic_policy *)) {
+  if (msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT)
+    return test(msg_policies_find(policies, msg_pattern_text(pattern)));
+  for (size_t i = 0; i < policies->n; i++)
+    if (test(&policies->rows[i].policy) && may_overlap(policies->rows[i].pattern, pattern))
+      return true;
+  return false;
+}
+
+bool msg_throttle_applies(const msg_policies *policies, const msg_pattern *pattern) {
+  return policies && (policies->pauses || policies->limits_claims) &&
+         may_have_policy(policies, pattern, restricts);
 }
 
 static void retry_in(throttle *t, int64_t ms) {
@@ -57,7 +75,8 @@ typedef struct topic_claim {
   throttle *t;
   const char *topic;
   const msg_topic_policy *policy;
-  msg_claim query; /* read_allowance sets its count. */
+  size_t wanted;
+  msg_claim query; /* read_allowance sets its count to the part of `wanted` that is allowed. */
   size_t before;   /* The length of the output before this claim. */
   /* The topic's record. Times are by the store's clock. */
   double tokens;
@@ -101,7 +120,7 @@ static int write_record(topic_claim *c, msg_session *session, double spent, msg_
 /* Errors: MSG_LOCKED, without a text, while another worker is claiming. */
 static int read_allowance(topic_claim *c, msg_session *session, msg_err *err) {
   const msg_topic_policy *p = c->policy;
-  size_t allowed = c->t->goal - c->before;
+  size_t allowed = c->wanted;
   c->query.count = 0;
   int rc = read_record(c, session, err);
   if (rc != MSG_OK)
@@ -119,10 +138,8 @@ static int read_allowance(topic_claim *c, msg_session *session, msg_err *err) {
     rc = MSG_STORE(c->t->use, session, flow.claimed, &c->topic, 1, &claimed, err);
     uint64_t places = claimed < p->max_claimed ? (uint64_t)(p->max_claimed - claimed) : 0;
     allowed = places < allowed ? (size_t)places : allowed;
-    if (places == 0) {
+    if (places == 0)
       retry_in(c->t, CLAIMED_POLL_MS);
-      c->t->met_full = true;
-    }
   }
   c->query.count = allowed;
   return rc;
@@ -160,6 +177,7 @@ static int claim_with_reservation(topic_claim *c, msg_session *session, msg_err 
       break;
     rc = msg_patience_wait(&patience, msg_call_interrupted(call), "claim", err);
     if (rc != MSG_OK) {
+      c->query.count = 0;
       retry_in(t, CLAIMED_POLL_MS);
       return rc == MSG_BUSY ? MSG_OK : rc;
     }
@@ -180,123 +198,358 @@ static int claim_with_reservation(topic_claim *c, msg_session *session, msg_err 
   return rc;
 }
 
-static int claim_limited(throttle *t, const msg_claim *query, const char *topic, msg_err *err) {
+/* Claims from the one topic of `query`. *allowed is the part of its count that the limits allow. */
+static int claim_limited(throttle *t, const msg_claim *query, size_t *allowed, msg_err *err) {
   msg_session *session = t->call->session;
+  const char *topic = msg_pattern_text(query->pattern);
   bool local = msg_session_is_local(session);
   topic_claim c = {.t = t,
                    .topic = topic,
                    .policy = msg_policies_find(t->policies, topic),
+                   .wanted = query->count,
                    .query = *query,
                    .before = t->out->n};
-  msg_pattern *exact = NULL;
-  if (msg_pattern_new_exact(topic, &exact) != MSG_OK)
-    return msg_err_nomem(err);
-  c.query.pattern = exact;
 
-  /* Read first, so that idle or throttled workers write nothing. */
-  bool ready = true;
+  /* Read first, so that a throttled worker does not take the write lock. */
   int rc = MSG_OK;
-  if (query->waits || t->reader != session || !local) {
-    rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, &c.query, &ready, err);
-    if (rc == MSG_OK && ready && local)
-      rc = read_allowance(&c, t->reader, err);
-  }
-  if (rc == MSG_OK && ready && c.query.count > 0) {
+  if (local && (query->waits || t->reader != session))
+    rc = read_allowance(&c, t->reader, err);
+  if (rc == MSG_OK && c.query.count > 0) {
     t->reader = session;
     rc = local ? session->ops->transaction.atomically(session, claim_in_transaction, &c, err)
                : claim_with_reservation(&c, session, err);
   }
   if (rc != MSG_OK)
     msg_list_truncate(t->out, c.before);
+  *allowed = c.query.count;
+  return rc;
+}
+
+static int claim_unlimited(throttle *t, const msg_claim *query, msg_err *err) {
+  t->reader = t->call->session;
+  return msg_retry_claim(t->use, t->policies, t->call->session, query, t->out, err);
+}
+
+/* Claims by the name of a limited topic. It reads first, so that an idle worker writes nothing. */
+static int claim_topic(throttle *t, const msg_claim *query, msg_err *err) {
+  msg_session *session = t->call->session;
+  bool ready = true;
+  size_t allowed;
+  int rc = MSG_OK;
+  if (query->waits || t->reader != session || !msg_session_is_local(session))
+    rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, query, &ready, err);
+  return rc == MSG_OK && ready ? claim_limited(t, query, &allowed, err) : rc;
+}
+
+/* --- the sources of a claim by pattern ----------------------------------------------------- */
+
+/* A source is what one call of the store can claim from: a limited topic, or all other topics. */
+typedef struct source {
+  const char *topic; /* NULL stands for the topics without limits. */
+  int64_t priority;  /* The source has no job with a lower priority number. */
+  bool peeked;       /* The store has just shown a job with exactly that priority. */
+  uint64_t turn;     /* This random number orders the sources of equal priority. */
+} source;
+
+/* A binary min-heap of sources. Its owner allocates room for all of them. */
+typedef struct source_heap {
+  source *at;
+  size_t n;
+} source_heap;
+
+static bool precedes(const source *a, const source *b) {
+  return a->priority != b->priority ? a->priority < b->priority : a->turn < b->turn;
+}
+
+static void heap_push(source_heap *heap, source s) {
+  size_t i = heap->n++;
+  for (; i > 0 && precedes(&s, &heap->at[(i - 1) / 2]); i = (i - 1) / 2)
+    heap->at[i] = heap->at[(i - 1) / 2];
+  heap->at[i] = s;
+}
+
+static source heap_pop(source_heap *heap) {
+  source first = heap->at[0], last = heap->at[--heap->n];
+  size_t i = 0;
+  for (size_t child = 1; child < heap->n; i = child, child = 2 * i + 1) {
+    child += child + 1 < heap->n && precedes(&heap->at[child + 1], &heap->at[child]);
+    if (!precedes(&heap->at[child], &last))
+      break;
+    heap->at[i] = heap->at[child];
+  }
+  heap->at[i] = last;
+  return first;
+}
+
+/* Drawing the turns needs no shared state, so they are even for a connection that claims only once.
+ * It also keeps concurrent workers from all waiting for the record of the same topic. */
+static void add_source(source_heap *heap, source s) {
+  msg_process_random(&s.turn, sizeof s.turn);
+  heap_push(heap, s);
+}
+
+typedef struct pattern_claim {
+  throttle *t;
+  msg_claim query;      /* Its last paused pattern asks skips_topic. */
+  bool selects_limited; /* `query` selects the limited topics, not the others. */
+  /* These are the limited topics that the store has met. The first `known` are sorted. */
+  msg_texts limited;
+  size_t known;
+  int64_t *claimed; /* Unless it is NULL, this holds the number of claims of each known topic. */
+  source_heap heap;
+  int lost_races;
+  bool nomem;
+} pattern_claim;
+
+static bool is_full(const pattern_claim *c, size_t i) {
+  int64_t max_claimed = msg_policies_find(c->t->policies, c->limited.at[i])->max_claimed;
+  return c->claimed && max_claimed > 0 && c->claimed[i] >= max_claimed;
+}
+
+/* The store asks this about every topic that it considers, which also reveals the limited ones. */
+static bool skips_topic(void *arg, const char *topic) {
+  pattern_claim *c = arg;
+  size_t i = msg_texts_search((const char *const *)c->limited.at, c->known, topic);
+  if (c->selects_limited)
+    return i == c->known || is_full(c, i);
+  const msg_topic_policy *p = msg_policies_find(c->t->policies, topic);
+  if (!restricts(p))
+    return false;
+  if (i < c->known || !msg_pattern_match(c->query.pattern, topic))
+    return true;
+  if (p->paused)
+    retry_in(c->t, POLICY_POLL_MS);
+  else if (msg_texts_add(&c->limited, topic) != MSG_OK)
+    c->nomem = true;
+  return true;
+}
+
+/* Restricts the claim to the jobs of one source. The caller frees *exact. */
+static int query_source(const pattern_claim *c, const source *s, msg_claim *query,
+                        msg_pattern **exact, msg_err *err) {
+  *query = c->query;
+  *exact = NULL;
+  if (!s->topic)
+    return MSG_OK;
+  if (msg_pattern_new_exact(s->topic, exact) != MSG_OK)
+    return msg_err_nomem(err);
+  query->pattern = *exact;
+  query->paused_count--; /* skips_topic would skip this topic. */
+  return MSG_OK;
+}
+
+/* Sets the source's priority. Errors: MSG_NOTFOUND, without a text, if it has no ready job. */
+static int peek_source(pattern_claim *c, source *s, msg_err *err) {
+  msg_claim query;
+  msg_pattern *exact;
+  int rc = query_source(c, s, &query, &exact, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = MSG_STORE(c->t->use, c->t->reader, peek, &c->t->use->actor, &query, &s->priority, err);
+  s->peeked = true;
   msg_pattern_free(exact);
   return rc;
 }
 
-/* --- patterns ------------------------------------------------------------------------------ */
-
-/* The store asks this about every topic that it considers, which also reveals the limited ones. */
-static bool is_restricted(void *arg, const char *topic) {
-  throttle *t = arg;
-  const msg_topic_policy *p = msg_policies_find(t->policies, topic);
-  if (p->paused)
-    retry_in(t, POLICY_POLL_MS);
-  else if (has_limits(p) && msg_texts_add(&t->limited, topic) != MSG_OK)
-    t->nomem = true;
-  return p->paused || has_limits(p);
+/* Finds the first priority of all limited topics that are not known to be full. */
+static int peek_limited(pattern_claim *c, int64_t *priority, msg_err *err) {
+  c->selects_limited = true;
+  int rc = MSG_STORE(c->t->use, c->t->reader, peek, &c->t->use->actor, &c->query, priority, err);
+  c->selects_limited = false;
+  return rc;
 }
 
-/* A count for one topic reads the claims of all topics. After the first full topic, one count for
- * all `known` topics therefore tells which others are full too. */
-static int claim_unless_full(throttle *t, const msg_claim *query, size_t i, size_t known,
-                             msg_err *err) {
-  const char *const *topics = (const char *const *)t->limited.at;
-  if (!msg_pattern_match(query->pattern, topics[i]))
+/* Counts the claims of all limited topics at once, and peeks again if some are full. */
+static int peek_past_full(pattern_claim *c, int64_t *priority, msg_err *err) {
+  const char *const *topics = (const char *const *)c->limited.at;
+  size_t full = 0;
+  bool counts = false;
+  for (size_t i = 0; i < c->known && !counts; i++)
+    counts = msg_policies_find(c->t->policies, topics[i])->max_claimed > 0;
+  if (!counts)
     return MSG_OK;
-  int64_t max_claimed = msg_policies_find(t->policies, topics[i])->max_claimed;
-  if (!t->met_full || max_claimed <= 0 || i >= known)
-    return claim_limited(t, query, topics[i], err);
-  if (!t->claimed) {
-    t->claimed = msg_alloc(known * sizeof *t->claimed);
-    if (!t->claimed)
-      return msg_err_nomem(err);
-    int rc = MSG_STORE(t->use, t->reader, flow.claimed, topics, known, t->claimed, err);
+  c->claimed = msg_alloc(c->known * sizeof *c->claimed);
+  if (!c->claimed)
+    return msg_err_nomem(err);
+  int rc = MSG_STORE(c->t->use, c->t->reader, flow.claimed, topics, c->known, c->claimed, err);
+  if (rc != MSG_OK)
+    return rc;
+  for (size_t i = 0; i < c->known; i++)
+    full += is_full(c, i);
+  if (full == 0)
+    return MSG_OK;
+  retry_in(c->t, CLAIMED_POLL_MS);
+  return full == c->known ? MSG_NOTFOUND : peek_limited(c, priority, err);
+}
+
+/* The limited topics start with the first priority of them all. A claim can then stop at the first
+ * topic that has this priority, and need not ask each one. */
+static int add_limited_sources(pattern_claim *c, msg_err *err) {
+  int64_t priority = INT64_MIN;
+  if (c->known > 1) {
+    int rc = peek_limited(c, &priority, err);
+    if (rc == MSG_OK)
+      rc = peek_past_full(c, &priority, err);
+    if (rc != MSG_OK)
+      return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  }
+  for (size_t i = 0; i < c->known; i++)
+    if (!is_full(c, i))
+      add_source(&c->heap, (source){.topic = c->limited.at[i], .priority = priority});
+  return MSG_OK;
+}
+
+/* --- claiming by priority ------------------------------------------------------------------ */
+
+/* Moves the sources that have the first priority from the heap to `tied`, in the order of their
+ * turns, and at most one for each job that the claim still wants. */
+static int pop_tied(pattern_claim *c, source *tied, size_t *n, msg_err *err) {
+  const size_t wanted = c->t->goal - c->t->out->n;
+  *n = 0;
+  while (*n < wanted && c->heap.n > 0 && (*n == 0 || c->heap.at[0].priority == tied[0].priority)) {
+    source s = heap_pop(&c->heap);
+    if (s.peeked) {
+      tied[(*n)++] = s;
+      continue;
+    }
+    int rc = peek_source(c, &s, err);
+    if (rc == MSG_NOTFOUND)
+      continue;
     if (rc != MSG_OK)
       return rc;
+    if (*n > 0 && s.priority < tied[0].priority) /* A more urgent job has just arrived. */
+      s.priority = tied[0].priority;
+    heap_push(&c->heap, s);
   }
-  return t->claimed[i] < max_claimed ? claim_limited(t, query, topics[i], err) : MSG_OK;
+  return MSG_OK;
 }
 
-/* Each limited topic needs a claim of its own, and one more claim serves all other topics. They
- * take turns at going first, so that no backlog starves the others. */
-static int claim_in_turns(throttle *t, const msg_claim *query, msg_claim *others, msg_err *err) {
-  msg_session *session = t->call->session;
-  bool ready = true;
-  int rc = MSG_OK;
-  if (!query->waits && t->reader == session)
-    rc = msg_session_lock(session, err);
-  if (rc == MSG_OK && (query->waits || t->policies->limits_claims))
-    rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, others, &ready, err);
-  msg_texts_sort_new(&t->limited, 0);
-  msg_oid random = msg_oid_new();
-  size_t turns = t->limited.n + 1, first = msg_oid_hash(&random) % turns;
-  /* A claim can make delayed messages due, which adds their topics to the end. */
-  for (size_t i = 0; rc == MSG_OK && i <= t->limited.n && t->out->n < t->goal; i++) {
-    size_t turn = i < turns ? (first + i) % turns : i;
-    if (turn > 0) {
-      rc = claim_unless_full(t, query, turn - 1, turns - 1, err);
-    } else if (ready) {
-      others->count = t->goal - t->out->n;
-      t->reader = session;
-      rc = msg_retry_claim(t->use, t->policies, session, others, t->out, err);
-      msg_texts_sort_new(&t->limited, turns - 1);
+/* Claims at most `count` jobs, and returns the source to the heap if it may give more. If another
+ * worker wins the peeked job, `max_priority` keeps this one from taking a less urgent job instead. */
+static int claim_source(pattern_claim *c, source s, size_t count, int64_t max_priority,
+                        msg_err *err) {
+  const size_t before = c->t->out->n;
+  const bool bounded = max_priority < INT64_MAX && c->lost_races < LOST_RACES_MAX;
+  size_t allowed = count;
+  msg_claim query;
+  msg_pattern *exact;
+  int rc = query_source(c, &s, &query, &exact, err);
+  if (rc != MSG_OK)
+    return rc;
+  query.count = count;
+  query.max_priority = bounded ? &max_priority : NULL;
+  rc = s.topic ? claim_limited(c->t, &query, &allowed, err) : claim_unlimited(c->t, &query, err);
+  msg_pattern_free(exact);
+  size_t got = c->t->out->n - before;
+  if (rc != MSG_OK || (got < count && (got == allowed || !bounded)))
+    return rc;
+  c->lost_races += got == 0;
+  s.peeked = false;
+  heap_push(&c->heap, s);
+  return MSG_OK;
+}
+
+static bool wants_more(const throttle *t) {
+  return t->out->n < t->goal && !t->use->isolated;
+}
+
+/* Sources of equal priority share the claim evenly. One that is alone gives all its jobs that
+ * precede those of the next source. */
+static int claim_from_heap(pattern_claim *c, source *tied, msg_err *err) {
+  throttle *t = c->t;
+  while (wants_more(t)) {
+    size_t n;
+    int rc = pop_tied(c, tied, &n, err);
+    if (rc != MSG_OK || n == 0)
+      return rc;
+    size_t share = (t->goal - t->out->n) / n;
+    int64_t max_priority = tied[0].priority;
+    if (n == 1 && c->heap.n == 0)
+      max_priority = INT64_MAX;
+    else if (n == 1 && c->heap.at[0].priority > max_priority)
+      max_priority = c->heap.at[0].priority - 1;
+    for (size_t i = 0; i < n && wants_more(t); i++) {
+      rc = claim_source(c, tied[i], share, max_priority, err);
+      if (rc != MSG_OK)
+        return rc;
     }
   }
+  return MSG_OK;
+}
+
+static int claim_by_priority(pattern_claim *c, msg_err *err) {
+  source unlimited = {0};
+  int rc = peek_source(c, &unlimited, err);
+  if (rc != MSG_OK && rc != MSG_NOTFOUND)
+    return rc;
+  msg_texts_sort_unique(&c->limited);
+  c->known = c->limited.n;
+  const size_t sources = c->known + 1;
+  c->heap = (source_heap){.at = msg_alloc(2 * sources * sizeof(source))};
+  if (!c->heap.at)
+    return msg_err_nomem(err);
+  source *tied = c->heap.at + sources;
+  if (rc == MSG_OK)
+    add_source(&c->heap, unlimited);
+  rc = add_limited_sources(c, err);
+  if (rc == MSG_OK)
+    rc = claim_from_heap(c, tied, err);
+  msg_free(c->heap.at);
+  msg_free(c->claimed);
+  c->claimed = NULL;
+  return rc;
+}
+
+static int claim_unpaused(pattern_claim *c, msg_err *err) {
+  throttle *t = c->t;
+  const size_t before = t->out->n;
+  int rc = MSG_OK;
+  if (!c->query.waits && t->reader == t->call->session)
+    rc = msg_session_lock(t->call->session, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (!may_have_policy(t->policies, c->query.pattern, has_limits)) {
+    bool ready = true;
+    if (c->query.waits)
+      rc = MSG_STORE(t->use, t->reader, claimable, &t->use->actor, &c->query, &ready, err);
+    return rc == MSG_OK && ready ? claim_unlimited(t, &c->query, err) : rc;
+  }
+  /* A claim can make delayed jobs ready, and so reveal further limited topics. */
+  do
+    rc = claim_by_priority(c, err);
+  while (rc == MSG_OK && t->out->n == before && c->limited.n > c->known);
   return rc;
 }
 
 static int claim_pattern(throttle *t, const msg_claim *query, msg_err *err) {
-  msg_pattern *restricted = msg_pattern_new_predicate(is_restricted, t);
+  pattern_claim c = {.t = t, .query = *query};
+  msg_pattern *predicate = msg_pattern_new_predicate(skips_topic, &c);
   const msg_pattern **skipped =
       (const msg_pattern **)msg_alloc((query->paused_count + 1) * sizeof(msg_pattern *));
   int rc = MSG_OK;
-  t->nomem = !restricted || !skipped;
-  if (restricted && skipped) {
-    msg_claim others = *query;
+  c.nomem = !predicate || !skipped;
+  if (predicate && skipped) {
     for (size_t i = 0; i < query->paused_count; i++)
       skipped[i] = query->paused[i];
-    skipped[others.paused_count++] = restricted;
-    others.paused = skipped;
-    rc = claim_in_turns(t, query, &others, err);
+    skipped[c.query.paused_count++] = predicate;
+    c.query.paused = skipped;
+    rc = claim_unpaused(&c, err);
   }
+  msg_texts_clear(&c.limited);
   msg_free((void *)skipped);
-  msg_pattern_free(restricted);
-  return rc;
+  msg_pattern_free(predicate);
+  return rc == MSG_OK && c.nomem ? msg_err_nomem(err) : rc;
 }
 
 int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *policies,
                        const msg_claim *query, msg_list *out, int64_t *retry_ms, msg_err *err) {
   const size_t before = out->n;
   const char *topic = msg_pattern_text(query->pattern);
+  const struct msg_transaction_ops *transaction = &call->session->ops->transaction;
+  /* An error can end the host's transaction, so this has to be asked beforehand. */
+  const bool may_roll_back = query->count > 1 && msg_session_is_local(call->session) &&
+                             transaction->blocks_writers(call->session);
+  u->isolated = false;
   throttle t = {.use = u,
                 .call = call,
                 .policies = policies,
@@ -310,21 +563,16 @@ int msg_throttle_claim(msg_use *u, const msg_call *call, const msg_policies *pol
   else if (msg_policies_find(policies, topic)->paused)
     retry_in(&t, POLICY_POLL_MS);
   else
-    rc = claim_limited(&t, query, topic, err);
-  msg_texts_clear(&t.limited);
-  msg_free(t.claimed);
+    rc = claim_topic(&t, query, err);
   *retry_ms = t.retry_ms;
-  if (rc == MSG_OK && t.nomem)
-    rc = msg_err_nomem(err);
 
   /* A worker that lost a race inside BEGIN now holds the write lock, and must not wait with it. */
-  const struct msg_transaction_ops *transaction = &call->session->ops->transaction;
   bool pinned =
       call->aside && t.reader == call->session && transaction->blocks_writers(call->session);
   if (rc == MSG_OK && out->n == before && pinned)
     return msg_err_set(err, MSG_TIMEOUT, "claim on '%s': nothing came", msg_show(topic).s);
   /* Without the host's transaction, the claims of earlier turns hold even if a later one fails. */
-  if (rc != MSG_OK && (out->n == before || msg_session_is_local(call->session))) {
+  if (rc != MSG_OK && (out->n == before || may_roll_back)) {
     msg_list_truncate(out, before);
     return rc;
   }

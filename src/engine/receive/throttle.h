@@ -2,7 +2,10 @@
  *
  * Claims are counted from their leases, so a killed worker leaks nothing. A record of kind
  * "throttle" holds a topic's token bucket. On a store without transaction.atomically it also holds
- * a short lock, which keeps two workers from filling the same free places. */
+ * a short lock, which keeps two workers from filling the same free places.
+ *
+ * In a claim by pattern, the limits only decide which topics may give a job. Priority decides among
+ * those, and topics of equal priority take turns in a random order. */
 #ifndef MSG_ENGINE_FLOW_THROTTLE_H
 #define MSG_ENGINE_FLOW_THROTTLE_H
 

@@ -117,6 +117,19 @@ static void policies_retries_and_the_report(void **state) {
   assert_true(host_int(b, "SELECT instr(msg_metrics(), 'sensor.a')") > 0);
 }
 
+#define CLAIM_FOUR "SELECT group_concat(priority) FROM msg_claim('rank.*', 4, '1h')"
+
+static void limits_keep_priorities(void **state) {
+  (void)state;
+  host_run(a,
+           "INSERT INTO msg_policies(topic, max_claimed) VALUES ('rank.limited.*', 2);"
+           "INSERT INTO msg_jobs(topic, priority) VALUES ('rank.limited.a', 1), ('rank.free', 2),"
+           " ('rank.limited.a', 3), ('rank.limited.a', 4), ('rank.limited.b', 5),"
+           " ('rank.free', 6), ('rank.limited.b', 7)");
+  assert_string_equal(host_text(a, CLAIM_FOUR), "1,2,3,5");
+  assert_string_equal(host_text(a, CLAIM_FOUR), "6,7");
+}
+
 static atomic_bool stopping;
 static atomic_int errors;
 
@@ -189,6 +202,7 @@ int main(void) {
       cmocka_unit_test(cache_synchronisation),
       cmocka_unit_test(schedules_and_named_locks),
       cmocka_unit_test(policies_retries_and_the_report),
+      cmocka_unit_test(limits_keep_priorities),
       cmocka_unit_test(workers_writer_relay_and_monitor_at_once),
   };
   use_mongodb();
