@@ -51,10 +51,6 @@ static bool allows(const msg_cron *cron, int field, int64_t value) {
   return (cron->allowed[field] >> (unsigned)value) & 1U;
 }
 
-static int64_t floor_div(int64_t a, int64_t b) {
-  return a / b - (a % b < 0);
-}
-
 static struct tm date_of(int64_t day) {
   return msg_calendar_utc(day * DAY_MINUTES * 60);
 }
@@ -74,8 +70,8 @@ static bool allows_day(const msg_cron *cron, int64_t day) {
 
 /* Returns the first local time with from_ms <= time < until_ms that matches, or MSG_NEVER. */
 static int64_t first_match(const msg_cron *cron, int64_t from_ms, int64_t until_ms) {
-  int64_t minute = floor_div(from_ms + MINUTE_MS - 1, MINUTE_MS);
-  for (int64_t day = floor_div(minute, DAY_MINUTES); minute * MINUTE_MS < until_ms; day++) {
+  int64_t minute = msg_floor_div(from_ms + MINUTE_MS - 1, MINUTE_MS);
+  for (int64_t day = msg_floor_div(minute, DAY_MINUTES); minute * MINUTE_MS < until_ms; day++) {
     int64_t midnight = day * DAY_MINUTES;
     if (!allows_day(cron, day))
       minute = midnight + DAY_MINUTES;

@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/calendar.h"
 #include "base/clock.h"
 #include "base/err.h"
 #include "base/mem.h"
@@ -30,20 +31,16 @@ struct msg_zone {
 
 /* --- offsets ------------------------------------------------------------------------------- */
 
-/* Returns the days from 1970 to the first day of a month. Month 13 is January of the next year. */
-static int64_t month_start(int64_t year, int month) {
-  int64_t y = year - (month <= 2), since_march = (month + 9) % 12;
-  return y * 365 + y / 4 - y / 100 + y / 400 + (153 * since_march + 2) / 5 - 719468;
-}
-
 static int64_t rule_day(const rule *r, int64_t year) {
   if (r->form == 'J')
-    return r->day < 60 ? month_start(year, 1) + r->day - 1 : month_start(year, 3) + r->day - 60;
+    return r->day < 60 ? msg_calendar_month_start(year, 1) + r->day - 1
+                       : msg_calendar_month_start(year, 3) + r->day - 60;
   if (r->form != 'M')
-    return month_start(year, 1) + r->day;
-  int64_t first = month_start(year, r->month), weekday = (first % 7 + 11) % 7;
+    return msg_calendar_month_start(year, 1) + r->day;
+  int64_t first = msg_calendar_month_start(year, r->month), weekday = msg_calendar_weekday(first);
   int64_t day = first + (r->day - weekday + 7) % 7 + 7 * (r->week - 1);
-  return day < month_start(year, r->month + 1) ? day : day - 7; /* Week 5 is the last one. */
+  /* Week 5 is the last one. */
+  return day < msg_calendar_month_start(year, r->month + 1) ? day : day - 7;
 }
 
 /* A change can fall into a neighbouring year. Of two simultaneous changes the later year's counts,

@@ -37,6 +37,7 @@ static void the_calendar_counts_every_day(void **state) {
     bool leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     const int days[] = {31, leap ? 29 : 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31};
     for (int month = 0; month < 12; month++) {
+      assert_int_equal(msg_calendar_month_start(year, month + 1) * 86400, day_s);
       for (int day = 1; day <= days[month]; day++, day_s += 86400, weekday = (weekday + 1) % 7) {
         struct tm t = msg_calendar_utc(day_s + 86398);
         if (t.tm_year + 1900 != year || t.tm_mon != month || t.tm_mday != day ||
@@ -44,6 +45,7 @@ static void the_calendar_counts_every_day(void **state) {
           fail_msg("%d-%d-%d is wrong", year, month + 1, day);
       }
     }
+    assert_int_equal(msg_calendar_month_start(year, 13) * 86400, day_s);
   }
 }
 
