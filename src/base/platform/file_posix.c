@@ -18,21 +18,37 @@ bool msg_file_identify(const char *path, msg_file_id *out) {
   return true;
 }
 
+/* One read may return less than a file has, as in /proc or on a network file system. */
+static int read_fully(int fd, char *bytes, size_t *size) {
+  size_t n = 0;
+  while (n < *size) {
+    ssize_t got = read(fd, bytes + n, *size - n);
+    if (got == 0)
+      break;
+    if (got > 0)
+      n += (size_t)got;
+    else if (errno != EINTR)
+      return MSG_IO;
+  }
+  *size = n;
+  return MSG_OK;
+}
+
 int msg_file_read(const char *path, void *bytes, size_t *size) {
   struct stat status;
   if (stat(path, &status) != 0)
     return errno == ENOENT || errno == ENOTDIR ? MSG_NOTFOUND : MSG_IO;
   if (!S_ISREG(status.st_mode))
     return MSG_NOTFOUND;
-  int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+  int fd;
+  do
+    fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+  while (fd < 0 && errno == EINTR);
   if (fd < 0)
     return MSG_IO;
-  ssize_t got = read(fd, bytes, *size);
+  int rc = read_fully(fd, bytes, size);
   close(fd);
-  if (got < 0)
-    return MSG_IO;
-  *size = (size_t)got;
-  return MSG_OK;
+  return rc;
 }
 
 const char *msg_file_zone_folder(void) {

@@ -3,12 +3,12 @@
 
 #ifdef __linux__
 
-#include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
+
+#include "base/file.h"
 
 /* The fields of /proc/<pid>/stat that matter. start: clock ticks since boot. */
 struct stat_line {
@@ -18,24 +18,12 @@ struct stat_line {
   uint64_t start;
 };
 
-/* Reads a small file into buf, NUL-terminated. False with errno. */
-static bool read_file(const char *path, char *buf, size_t size) {
-  int fd = open(path, O_RDONLY | O_CLOEXEC);
-  if (fd < 0)
-    return false;
-  size_t n = 0;
-  ssize_t got = 1;
-  while (n < size - 1 && got != 0) {
-    got = read(fd, buf + n, size - 1 - n);
-    if (got < 0 && errno != EINTR)
-      break;
-    n += got > 0 ? (size_t)got : 0;
-  }
-  int saved = errno;
-  close(fd);
-  errno = saved;
-  buf[n] = '\0';
-  return got >= 0;
+/* Reads the start of a file as a terminated text, which is empty after a failure. */
+static bool read_text(const char *path, char *text, size_t size) {
+  size_t n = size - 1;
+  bool found = msg_file_read(path, text, &n) == MSG_OK;
+  text[found ? n : 0] = '\0';
+  return found;
 }
 
 /* "pid (comm) S ppid ...": comm may hold blanks and parentheses, so what follows starts after the
@@ -53,13 +41,7 @@ static bool parse_stat(const char *line, struct stat_line *out) {
 static bool read_stat(int pid, struct stat_line *out) {
   char path[40], line[2048];
   snprintf(path, sizeof path, "/proc/%d/stat", pid);
-  if (!read_file(path, line, sizeof line))
-    return false;
-  if (!parse_stat(line, out)) {
-    errno = EPROTO;
-    return false;
-  }
-  return true;
+  return read_text(path, line, sizeof line) && parse_stat(line, out);
 }
 
 /* The number in "pid:[4026531836]", else "-". */
@@ -75,8 +57,7 @@ static void read_namespace(char out[24]) {
 }
 
 static void read_boot_id(char out[40]) {
-  if (!read_file("/proc/sys/kernel/random/boot_id", out, 40))
-    out[0] = '\0';
+  read_text("/proc/sys/kernel/random/boot_id", out, 40);
   out[strcspn(out, "\n:")] = '\0';
   if (!out[0])
     snprintf(out, 40, "-");

@@ -124,6 +124,16 @@ static void a_file_has_one_id_under_all_its_names(void **state) {
   assert_false(msg_file_is(moved, &id));
 }
 
+/* The kernel hands out this file a page at a time, and any process fills several. */
+static void a_file_is_read_beyond_the_first_short_read(void **state) {
+  not_on_windows("It reads a file in /proc.");
+  (void)state;
+  static char bytes[10000];
+  size_t size = sizeof bytes;
+  assert_int_equal(msg_file_read("/proc/self/smaps", bytes, &size), MSG_OK);
+  assert_int_equal(size, sizeof bytes);
+}
+
 static void paths_may_be_long_and_outside_ascii(void **state) {
   (void)state;
   char outer[PATH_BYTES / 2], path[PATH_BYTES], bytes[8] = "";
@@ -249,6 +259,7 @@ int main(void) {
       cmocka_unit_test(reals_are_exact),
       cmocka_unit_test(variables_are_utf8_and_current),
       cmocka_unit_test(a_file_has_one_id_under_all_its_names),
+      cmocka_unit_test(a_file_is_read_beyond_the_first_short_read),
       cmocka_unit_test(paths_may_be_long_and_outside_ascii),
       cmocka_unit_test(a_signal_wakes_all_listeners_of_its_file),
 #ifdef _WIN32
