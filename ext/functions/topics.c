@@ -179,15 +179,20 @@ int msg_run_policy(msg_invocation *in, msg_err *err) {
 
 /* --- msg_topic_matches --------------------------------------------------------------------- */
 
+static void free_pattern(void *pattern) {
+  msg_pattern_free(pattern);
+}
+
 int msg_run_topic_matches(msg_invocation *in, msg_err *err) {
   const char *text, *topic;
-  msg_pattern *pattern;
+  msg_pattern *kept = sqlite3_get_auxdata(in->ctx, 0), *pattern = kept;
   int rc;
   if ((rc = msg_in_text(in, 0, "pattern", &text, err)) != MSG_OK ||
       (rc = msg_in_text(in, 1, "topic", &topic, err)) != MSG_OK ||
-      (rc = msg_pattern_new(text, &pattern, err)) != MSG_OK)
+      (!kept && (rc = msg_pattern_new(text, &pattern, err)) != MSG_OK))
     return rc;
   sqlite3_result_int(in->ctx, msg_pattern_match(pattern, topic));
-  msg_pattern_free(pattern);
+  if (!kept) /* This comes last, because SQLite may free the pattern at once. */
+    sqlite3_set_auxdata(in->ctx, 0, pattern, free_pattern);
   return MSG_OK;
 }
