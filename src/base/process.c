@@ -26,7 +26,7 @@ static void build_self(void) {
   uint64_t start;
   int pid = msg_process_pid();
   msg_system_pid_scope(boot, ns);
-  if (msg_system_process(pid, &start) != MSG_ALIVE)
+  if (!msg_system_process_is_reliable() || msg_system_process(pid, &start) != MSG_ALIVE)
     start = 0;
   snprintf(self_text, sizeof self_text, "%s:%s:%d:%" PRIu64, boot, ns, pid, start);
 }
@@ -63,13 +63,20 @@ enum msg_liveness msg_process_liveness(const char *identity) {
   int pid;
   uint64_t start;
   if (n == 0 || strncmp(identity, self, n) != 0 || strncmp(identity, "-:", 2) == 0 ||
-      strstr(identity, ":-:") || !parse_tail(identity + n, &pid, &start) || start == 0)
+      strstr(identity, ":-:") || !parse_tail(identity + n, &pid, &start))
     return MSG_UNKNOWN;
 
   uint64_t found_start;
   enum msg_liveness state = msg_system_process(pid, &found_start);
+  if (state == MSG_ALIVE && start != 0 && found_start == start)
+    return MSG_ALIVE;
+  /* This is asked each time, because a running process can change its mounts and namespaces. */
+  if (!msg_system_process_is_reliable())
+    return msg_process_exists(pid) ? MSG_UNKNOWN : MSG_DEAD;
+  if (state != MSG_ALIVE)
+    return state;
   /* Another start time means that the number was given to another process. */
-  return state == MSG_ALIVE && found_start != start ? MSG_DEAD : state;
+  return start != 0 ? MSG_DEAD : MSG_UNKNOWN;
 }
 
 /* --- names --------------------------------------------------------------------------------- */

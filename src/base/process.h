@@ -11,15 +11,16 @@
 /** Identity of this process: "<boot id>:<pid namespace>:<pid>:<start time>". Static, fixed at first
  *  call, new after fork. Source: /proc/sys/kernel/random/boot_id, /proc/self/ns/pid, getpid(),
  *  /proc/<pid>/stat field 22. Where /proc is missing, boot and namespace are "-" and start is 0;
- *  where it shows another namespace, start is 0 (liveness is then unknown). Other systems put
- *  their own values into the four parts (platform/system.h). Thread: any. */
+ *  where it shows another pid namespace, or a time namespace shifts its times, start is 0. Other
+ *  systems put their own values into the four parts (platform/system.h). Thread: any. */
 const char *msg_process_self(void);
 
 enum msg_liveness { MSG_ALIVE, MSG_DEAD, MSG_UNKNOWN };
 
 /** Is the process behind an identity running? MSG_UNKNOWN when boot id or pid namespace differ from
- *  ours, the text is malformed, or /proc hides the process (hidepid): then only the lease counts.
- *  A zombie is dead. Thread: any. Blocks: one /proc read. */
+ *  ours, or the text is malformed: then only the lease counts. It is also MSG_UNKNOWN if the pid
+ *  exists but its start time cannot be compared, as under hidepid. A zombie is dead.
+ *  Thread: any. Blocks: one /proc read, and two more unless the process is alive. */
 enum msg_liveness msg_process_liveness(const char *identity);
 /** Tells whether this pid namespace has a process with that number. */
 bool msg_process_exists(int pid);

@@ -12,7 +12,6 @@
 
 /* The fields of /proc/<pid>/stat that matter. start: clock ticks since boot. */
 struct stat_line {
-  int pid;
   char state;
   long threads;
   uint64_t start;
@@ -30,7 +29,7 @@ static bool read_text(const char *path, char *text, size_t size) {
  * last ')'. */
 static bool parse_stat(const char *line, struct stat_line *out) {
   const char *p = strrchr(line, ')');
-  if (sscanf(line, "%d (", &out->pid) != 1 || !p)
+  if (!p)
     return false;
   return sscanf(
              p + 1,
@@ -68,14 +67,34 @@ void msg_system_pid_scope(char boot[40], char ns[24]) {
   read_namespace(ns);
 }
 
+/* NSpid lists our pid in the namespace of /proc, and then in each namespace below that one. Where
+ * it is missing, Pid alone decides, although it can equal getpid() by chance. */
+static bool proc_shows_own_namespace(void) {
+  char status[4096], own[32];
+  read_text("/proc/self/status", status, sizeof status);
+  snprintf(own, sizeof own, "\n%s:\t%d\n", strstr(status, "\nNSpid:") ? "NSpid" : "Pid",
+           msg_process_pid());
+  return strstr(status, own) != NULL;
+}
+
+/* /proc adds the offset of the reader's time namespace to every start time. */
+static bool boot_time_is_shifted(void) {
+  char offsets[128];
+  read_text("/proc/self/timens_offsets", offsets, sizeof offsets);
+  const char *line = strstr(offsets, "boottime");
+  return line && strcspn(line, "123456789") < strcspn(line, "\n");
+}
+
+bool msg_system_process_is_reliable(void) {
+  return proc_shows_own_namespace() && !boot_time_is_shifted();
+}
+
 enum msg_liveness msg_system_process(int pid, uint64_t *start) {
   struct stat_line st;
   if (!read_stat(pid, &st)) {
     /* Under hidepid, /proc keeps silent about the processes of others; kill does not. */
     return msg_process_exists(pid) ? MSG_UNKNOWN : MSG_DEAD;
   }
-  if (st.pid != pid) /* The /proc of another namespace says nothing about our process ids. */
-    return MSG_UNKNOWN;
   *start = st.start;
   /* A leader that ended before its threads looks like a zombie, with the others counted. */
   bool gone = st.state == 'X' || st.state == 'x' || (st.state == 'Z' && st.threads <= 1);

@@ -15,6 +15,10 @@ void msg_system_pid_scope(char boot[40], char ns[24]) {
   snprintf(ns, 24, "0"); /* macOS has no pid namespaces. */
 }
 
+bool msg_system_process_is_reliable(void) {
+  return true;
+}
+
 enum msg_liveness msg_system_process(int pid, uint64_t *start) {
   int name[] = {CTL_KERN, KERN_PROC, KERN_PROC_PID, pid};
   struct kinfo_proc info;

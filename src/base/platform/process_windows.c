@@ -34,6 +34,10 @@ void msg_system_pid_scope(char boot[40], char ns[24]) {
   snprintf(ns, 24, "%" PRIu32, (uint32_t)msg_hash_text(MSG_HASH_INIT, host));
 }
 
+bool msg_system_process_is_reliable(void) {
+  return true;
+}
+
 /* A process that has ended can be opened while anybody has a handle to it. Its exit code does not
  * tell it from a running one, because a program may exit with the value of STILL_ACTIVE. */
 enum msg_liveness msg_system_process(int pid, uint64_t *start) {
