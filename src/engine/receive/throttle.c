@@ -425,7 +425,7 @@ static int pop_tied(pattern_claim *c, source *tied, size_t *n, msg_err *err) {
 }
 
 /* Claims at most `count` jobs, and returns the source to the heap if it may give more. If another
- * worker wins the peeked job, `max_priority` keeps this one from taking a less urgent job instead. */
+ * worker wins the peeked job, `max_priority` keeps this one from taking a less urgent job. */
 static int claim_source(pattern_claim *c, source s, size_t count, int64_t max_priority,
                         msg_err *err) {
   const size_t before = c->t->out->n;

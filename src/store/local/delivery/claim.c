@@ -370,7 +370,7 @@ static int look_for_due(msg_local_session *s, void *due, msg_err *err) {
   return msg_local_sweep_due(s, msg_clock_now_ms(), due, err);
 }
 
-/* Inside the host's transaction a sweep needs the write lock, which an idle worker must not take. */
+/* In the host's transaction a sweep needs the write lock, which an idle worker must not take. */
 static int lock_if_due(msg_local_session *s, msg_err *err) {
   if (!msg_local_pinned(s) || sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_WRITE)
     return MSG_OK;
