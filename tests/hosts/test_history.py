@@ -441,6 +441,20 @@ class File(History):
             self.me.rows(sql)
             self.assertLess(self.steps(sql), 1500, sql)
 
+    def test_listing_the_runs_of_one_millisecond_is_linear(self):
+        costs = {}
+        for topic, count in ("few", 100), ("many", 800):
+            self.me.rows("INSERT INTO msg_jobs(topic, value) SELECT ?, value FROM json_each(?)",
+                         topic, json.dumps([0] * count))  # fmt: skip
+            self.me.rows("SELECT msg_purge(?)", topic)
+            times = self.me.rows("SELECT count(*) FROM msg_runs WHERE topic = ? GROUP BY finished_at", topic)
+            self.assertEqual(times, [(count,)])
+            for order in "ASC", "DESC":
+                sql = f"SELECT id FROM msg_runs WHERE topic = ? ORDER BY finished_at {order}"
+                costs[topic, order] = self.steps(sql, topic) / count
+        for order in "ASC", "DESC":
+            self.assertLess(costs["many", order], 1.2 * costs["few", order], order)
+
     def test_neither_a_length_limit_nor_an_authorizer_fails_a_settlement(self):
         self.me.con.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 20000)
         id = self.finish("r" * 15000, value="v" * 15000)

@@ -36,13 +36,14 @@ enum column {
  * reader that stops early pays only for its rows and for one search in each list. The queue of the
  * recursive query holds the next run of each list. Without the LIMIT, SQLite 3.40 may drop its
  * order. With a join, outdated statistics could make SQLite scan the runs, so MERGED gives only
- * the seq, and SQL_AT reads the run. */
+ * the seq, and SQL_AT reads the run. The plus in `+at` removes that column's affinity, which
+ * would make SQLite 3.54 sort all runs of one millisecond to find the next one. */
 #define INDEX " FROM @.msg_store_run " MSG_LOCAL_RUNS_BY_TOPIC " WHERE queue = ?1"
 #define FIRST(column, range, order)                                                                \
   "(SELECT " column INDEX " AND topic = t AND outcome = o AND +seq >= ?2 AND " range               \
   " ORDER BY finished_at " order ", seq " order " LIMIT 1)"
 #define NEXT(column, order, beyond, end)                                                           \
-  "coalesce(" FIRST(column, "finished_at = at AND seq " beyond " s", order) ", "                   \
+  "coalesce(" FIRST(column, "finished_at = +at AND seq " beyond " s", order) ", "                   \
   FIRST(column, "finished_at " beyond " at AND finished_at " end, order) ")"
 #define MERGED(order, beyond, end)                                                                 \
   "WITH RECURSIVE topics(t) AS (SELECT coalesce(?5, (SELECT min(topic)" INDEX "))"                 \
