@@ -92,7 +92,7 @@ class Cost(support.Case):
             self.assertLess(costs[1], 11 * costs[0], (policy, limit))
 
     def test_a_worker_compiles_nothing_for_a_job(self):
-        """SQLite asks the authorizer whenever it compiles. Newer versions do so for a bound LIMIT."""
+        """SQLite asks the authorizer whenever it compiles."""
         db, compiled = self.db("me", path=":memory:"), []
         db.con.set_authorizer(lambda _, table, *rest: compiled.append(table) or 0)
         db.rows("INSERT INTO msg_jobs(topic, value) SELECT 't', value FROM json_each(?)", json.dumps([0] * 40))

@@ -40,18 +40,10 @@ static const char *const STATISTICS[KINDS] = {
     [ALIKE] = WRITE("'" MANY "'"),
 };
 
-/* The store writes its schema as @, and the outbox as "%w". */
-static char *in_main(const char *sql) {
-  char *text = msg_schema_expand("main", sql);
-  for (char *at = text; at && (at = strstr(at, "\"%w\""));)
-    memcpy(at, "main", 4);
-  return text;
-}
-
 static msg_str optional_tables;
 
 void local_plans_add_table(const char *create) {
-  char *sql = in_main(create);
+  char *sql = msg_schema_expand("main", create);
   assert_non_null(sql);
   msg_str_appendf(&optional_tables, "%.*s;", (int)strcspn(sql, ";"), sql);
   msg_free(sql);
@@ -93,8 +85,8 @@ static const struct allowed {
     {"", "SCAN main.msg_store_holder"},
     {"", "SCAN msg_store_holder"},
     /* once a process: what a dead one leaves; who holds nothing, when a new one comes */
-    {"FROM \"main\".msg_store_claim WHERE holder = ?1", "SCAN main.msg_store_claim"},
-    {"FROM main.msg_store_claim WHERE holder = ?1", "SCAN main.msg_store_claim"},
+    {"FROM \"main\".msg_store_claim WHERE holder = +?1", "SCAN main.msg_store_claim"},
+    {"FROM main.msg_store_claim WHERE holder = +?1", "SCAN main.msg_store_claim"},
     {"process NOT IN (SELECT holder", "SCAN main.msg_store_claim"},
     /* the first or last entry */
     {"min(seq)", "SEARCH main.msg_store_claim"},
@@ -124,13 +116,13 @@ static const struct allowed {
     {"SELECT node, (SELECT count(", "USE TEMP B-TREE FOR ORDER BY"},
     {"SELECT node, (SELECT count(", "UNION USING TEMP B-TREE"},
     /* The doctor groups the expired broadcasts that no sweep has removed yet. */
-    {"+state = 8 AND delete_at <= ?4", "USE TEMP B-TREE FOR GROUP BY"},
+    {"+state = 8 AND delete_at <= +?4", "USE TEMP B-TREE FOR GROUP BY"},
     /* SQLite's schema has no index, and the test for any tracked topic stops at the first row. */
     {"sqlite_schema WHERE name = 'msg_store_", "SCAN main.sqlite_schema"},
     {"SELECT 1 FROM main.msg_store_depth", "SCAN main.msg_store_depth"},
     /* Starting the depth counters and max_claimed read the claims, but not the backlog. */
     {"INSERT OR IGNORE INTO main.msg_store_depth_message", "SCAN c"},
-    {"msg_store_claim AS c WHERE c.lease >= ?", "SCAN c"},
+    {"msg_store_claim AS c WHERE c.lease >= +?", "SCAN c"},
     /* msg_senders scans the queue, because an index on the sender would slow every send. */
     {"SELECT topic, sender, count(*)", "SCAN m"},
     {"SELECT topic, sender, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
@@ -161,10 +153,10 @@ static const char *const NAMES[] = {"t", "p", "q", "x", "o", "topics", "one", "o
 /* A range of numbers: the way of it cannot be named, and where an ANALYZE met a table with one or
  * two messages SQLite (3.40 and 3.53) goes from end to end of it. */
 static const char *const RANGES[] = {
-    "seq BETWEEN ?1 AND ?2",
-    "seq BETWEEN ?2 AND ?3",
-    "m.seq >= ?3",
-    "seq >= ?2 AND seq < 0",
+    "seq BETWEEN +?1 AND +?2",
+    "seq BETWEEN +?2 AND +?3",
+    "m.seq >= +?3",
+    "seq >= +?2 AND seq < 0",
 };
 
 static bool is_range(const char *sql) {
@@ -236,17 +228,25 @@ static void plan_read(int kind, const char *sql, struct plan *out) {
   sqlite3_free(explain);
 }
 
-void local_plans_check(const char *sql) {
+/* Clearing the bindings expires a statement whose plan depends on the value of a parameter. */
+static void check_stays_compiled(int kind, const char *sql) {
+  sqlite3_stmt *stmt = NULL;
+  assert_int_equal(sqlite3_prepare_v2(store[kind], sql, -1, &stmt, NULL), SQLITE_OK);
+  sqlite3_clear_bindings(stmt);
+  if (sqlite3_expired(stmt))
+    fail_msg("with statistics %d, SQLite would compile this for each call: %s", kind, sql);
+  sqlite3_finalize(stmt);
+}
+
+void local_plans_check(const char *text) {
   static struct plan plan[KINDS];
-  char *text = in_main(sql);
-  assert_non_null(text);
   for (int i = 0; i < KINDS; i++) {
     if (!store[i])
       open_store(i);
     plan_read(i, text, &plan[i]);
+    check_stays_compiled(i, text);
     if (strcmp(plan[i].text, plan[NONE].text) != 0 && !is_range(text))
       fail_msg("without statistics:\n%swith statistics %d:\n%sof: %s", plan[NONE].text, i,
                plan[i].text, text);
   }
-  msg_free(text);
 }

@@ -70,7 +70,6 @@ struct parameter {
 };
 
 struct text {
-  const char *schema;
   bool one;      /* a seq that is given: SQLite needs no help */
   bool may_wait; /* The current arm can have jobs whose deliver_at is raised while they wait. */
   msg_str sql;
@@ -83,10 +82,6 @@ struct text {
 };
 
 static void put(struct text *t, const char *sql) {
-  for (const char *at; (at = strchr(sql, '@')); sql = at + 1) {
-    msg_str_appendn(&t->sql, sql, (size_t)(at - sql));
-    msg_str_append(&t->sql, t->schema);
-  }
   msg_str_append(&t->sql, sql);
 }
 
@@ -293,13 +288,12 @@ int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int64_
   sqlite3_stmt *stmt = NULL;
   if (!t)
     return msg_err_nomem(err);
-  t->schema = s->schema;
   add_text(t, s->queue);
   add_number(t, now_ms);
   build(t, filter, limited);
   int rc = SQLITE_NOMEM;
   if (!t->sql.nomem && !t->terms.nomem && !t->sets.nomem && !t->ids.nomem) {
-    rc = sqlite3_prepare_v3(s->db, t->sql.s, -1, 0, &stmt, NULL);
+    rc = msg_schema_prepare(s->db, s->schema, t->sql.s, 0, &stmt);
     if (rc == SQLITE_OK)
       rc = bind(t, stmt);
   }

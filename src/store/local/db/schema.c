@@ -161,12 +161,20 @@ char *msg_schema_quote(const char *name) {
 
 char *msg_schema_expand(const char *quoted, const char *sql) {
   msg_str text = MSG_STR_INIT;
-  for (const char *at; (at = strchr(sql, '@')) != NULL; sql = at + 1) {
+  for (const char *at; (at = strpbrk(sql, "@?")) != NULL; sql = at + 1) {
     msg_str_appendn(&text, sql, (size_t)(at - sql));
-    msg_str_append(&text, quoted);
+    msg_str_append(&text, *at == '@' ? quoted : "+?");
   }
   msg_str_append(&text, sql);
   return msg_str_take(&text);
+}
+
+int msg_schema_prepare(sqlite3 *db, const char *quoted, const char *sql, unsigned flags,
+                       sqlite3_stmt **out) {
+  char *text = msg_schema_expand(quoted, sql);
+  int rc = text ? sqlite3_prepare_v3(db, text, -1, flags, out, NULL) : SQLITE_NOMEM;
+  msg_free(text);
+  return rc;
 }
 
 static char *expand(const char *schema, const char *sql) {

@@ -70,8 +70,16 @@ enum msg_schema_state { MSG_SCHEMA_NONE, MSG_SCHEMA_CURRENT, MSG_SCHEMA_OLD };
 /** A schema's name as an SQL identifier, in its quotes; the caller's (msg_free). NULL when
  *  memory is out. */
 char *msg_schema_quote(const char *name);
-/** `sql` with every '@' replaced by `quoted`; the caller's. NULL when memory is out. */
+/** Returns `sql` with `quoted` for each '@' and a unary plus before each '?', so its string
+ *  literals must contain neither. The caller frees the text, which is NULL when memory is out.
+ *
+ *  The plus hides a parameter's value from SQLite's planner and changes nothing else. If the
+ *  planner has looked at a value, SQLite compiles the statement again after its bindings change. It
+ *  looks at a LIMIT, at a range if it was built with STAT4, and since 3.54 at many equalities. */
 char *msg_schema_expand(const char *quoted, const char *sql);
+/** Compiles what msg_schema_expand makes of `sql`, and returns the result code of SQLite. */
+int msg_schema_prepare(sqlite3 *db, const char *quoted, const char *sql, unsigned flags,
+                       sqlite3_stmt **out);
 /** What a version found in msg_store means. Errors: MSG_UNSUPPORTED a newer version (text: both
  *  numbers, cure: newer msg.so); MSG_CORRUPT. */
 int msg_schema_judge(sqlite3_int64 version, enum msg_schema_state *out, msg_err *err);

@@ -22,12 +22,8 @@ static size_t slot_of(const msg_local_session *s, const char *sql) {
 
 static int prepare(msg_local_session *s, const char *sql, unsigned flags, sqlite3_stmt **out,
                    msg_err *err) {
-  char *text = strchr(sql, '@') ? msg_schema_expand(s->schema, sql) : NULL;
-  if (!text && strchr(sql, '@'))
-    return msg_err_nomem(err);
   sqlite3_stmt *stmt = NULL;
-  int rc = sqlite3_prepare_v3(s->db, text ? text : sql, -1, flags, &stmt, NULL);
-  msg_free(text);
+  int rc = msg_schema_prepare(s->db, s->schema, sql, flags, &stmt);
   if (rc != SQLITE_OK)
     return msg_local_fail(s, rc, s->what, err);
   *out = stmt;

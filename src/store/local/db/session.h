@@ -70,7 +70,7 @@ void msg_local_forget_policies(msg_local_session *s);
 
 /* ---- statements ---- */
 
-/** A statement for `sql`, whose every "@" is the quoted schema (string literals must hold no '@').
+/** A statement for `sql`, whose every "@" is the quoted schema (see msg_schema_expand).
  * sql must be a string literal: its address is the key of the slot. Checked out until
  * msg_local_done; a second user of the same text gets one of its own. Errors: as msg_local_fail. */
 int msg_local_stmt(msg_local_session *s, const char *sql, sqlite3_stmt **out, msg_err *err);

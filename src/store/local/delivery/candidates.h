@@ -30,9 +30,7 @@ typedef struct msg_local_candidates {
  * changed it by hand. */
 #define MSG_LOCAL_READY_ROWS                                                                       \
   "SELECT priority, deliver_at, seq FROM @.msg_store_ready AS r WHERE queue = ?1 AND topic = ?2"
-/* Newer versions of SQLite compile a statement again whenever the parameter of its LIMIT is bound,
- * unless that is part of an expression. */
-#define MSG_LOCAL_READY_ORDER " ORDER BY priority, deliver_at, seq LIMIT ?3 + 0"
+#define MSG_LOCAL_READY_ORDER " ORDER BY priority, deliver_at, seq LIMIT ?3"
 
 /** Add what a bound statement gives (priority, deliver_at, seq), and give it back. */
 int msg_local_candidates_read(msg_local_session *s, sqlite3_stmt *stmt, msg_local_candidates *out,

@@ -290,7 +290,7 @@ static int take_run(msg_local_session *s, struct batch *b, const struct held *h,
 static int take_scattered(msg_local_session *s, struct batch *b, const struct held *h,
                           int64_t first, size_t *next, msg_err *err) {
   static const char sql[] = "SELECT seq FROM @.msg_store_claim WHERE lease = ?1"
-                            " AND seq BETWEEN ?2 AND ?3 ORDER BY seq LIMIT ?4 + 0";
+                            " AND seq BETWEEN ?2 AND ?3 ORDER BY seq LIMIT ?4";
   sqlite3_stmt *stmt = NULL;
   msg_local_seqs of_lease = {0};
   int rc = msg_local_bound(s, sql, &stmt, err, "iiii", h->lease, first, h->last,

@@ -48,13 +48,12 @@ static const char sql_priorities[] =
 static const char sql_broadcasts[] =
     "SELECT m.priority, m.deliver_at, m.seq FROM " LIVE
     " WHERE m.state = 8 AND m.queue = ?1 AND m.topic = ?2 AND m.priority = ?9"
-    " AND m.moved IS NULL" LEFT_OF("?9") " ORDER BY m.seq LIMIT ?7 + 0";
+    " AND m.moved IS NULL" LEFT_OF("?9") " ORDER BY m.seq LIMIT ?7";
 /* Those which are not in their place by number. Few: sent or changed with another time. */
 static const char sql_moved[] =
     "SELECT m.priority, m.deliver_at, m.seq FROM @.msg_store_message AS m INDEXED BY"
     " msg_store_message_moved WHERE m.moved IS NOT NULL AND m.state = 8 AND m.queue = ?1"
-    " AND m.topic = ?2" LEFT_OF(
-        "m.priority") " ORDER BY m.priority, m.deliver_at, m.seq LIMIT ?7 + 0";
+    " AND m.topic = ?2" LEFT_OF("m.priority") " ORDER BY m.priority, m.deliver_at, m.seq LIMIT ?7";
 
 /* What came since a look that found nothing, number by number. */
 static const char sql_since[] =

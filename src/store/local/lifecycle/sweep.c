@@ -140,7 +140,7 @@ static int move_free(msg_local_session *s, struct sweep *w, msg_local_item *item
 static int sweep_delayed(msg_local_session *s, struct sweep *w, msg_err *err) {
   static const char sql[] =
       "SELECT seq FROM @.msg_store_message INDEXED BY msg_store_message_delayed"
-      " WHERE state = 4 AND due <= ?1 ORDER BY due, seq LIMIT ?2 + 0";
+      " WHERE state = 4 AND due <= ?1 ORDER BY due, seq LIMIT ?2";
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql, &stmt, err, "ii", w->now_ms, (int64_t)(w->left - EXPIRED_MIN));
   return rc == MSG_OK ? move_all(s, w, stmt, move_free, err) : rc;
@@ -164,7 +164,7 @@ static void read_lease(sqlite3_stmt *stmt, msg_local_lease *out) {
 static int sweep_lease(msg_local_session *s, struct sweep *w, const msg_local_lease *l,
                        msg_err *err) {
   static const char sql[] = "SELECT seq FROM @.msg_store_claim WHERE lease = ?1"
-                            " AND seq BETWEEN ?2 AND ?3 ORDER BY seq LIMIT ?4 + 0";
+                            " AND seq BETWEEN ?2 AND ?3 ORDER BY seq LIMIT ?4";
   static const char sql_claims[] =
       "DELETE FROM @.msg_store_claim WHERE lease = ?1 AND seq BETWEEN ?2 AND ?3";
   static const char sql_lease[] = "DELETE FROM @.msg_store_claim WHERE seq = ?1";
@@ -212,7 +212,7 @@ static int sweep_ended(msg_local_session *s, struct sweep *w, msg_err *err) {
 static int find_held(msg_local_session *s, const char *process, msg_local_lease *out, size_t max,
                      size_t *n, msg_err *err) {
   static const char sql[] =
-      "SELECT seq, first, last FROM @.msg_store_claim WHERE holder = ?1 LIMIT ?2 + 0";
+      "SELECT seq, first, last FROM @.msg_store_claim WHERE holder = ?1 LIMIT ?2";
   sqlite3_stmt *stmt = NULL;
   int rc = msg_local_bound(s, sql, &stmt, err, "ti", process, (int64_t)max);
   for (*n = 0; rc == MSG_OK && *n < max && (rc = msg_local_row(s, stmt, err)) == MSG_OK;)
@@ -268,7 +268,7 @@ static int sweep_expired(msg_local_session *s, struct sweep *w, msg_err *err) {
   static const char sql_rest[] =
       "SELECT seq FROM @.msg_store_message INDEXED BY msg_store_message_expiry"
       " WHERE delete_at IS NOT NULL AND state <> 6 AND delete_at <= ?1"
-      " ORDER BY delete_at, seq LIMIT ?2 + 0";
+      " ORDER BY delete_at, seq LIMIT ?2";
   int64_t gone = 0, at_ms, seq;
   bool has_policies = false;
   int rc = find_last(s, w, &at_ms, &seq, err);

@@ -11,7 +11,7 @@
 #include "store/local/db/local.h"
 #include "store/local/outbox/changes.h"
 
-#define TABLE "\"%w\".msg_store_outbox"
+#define TABLE "@.msg_store_outbox"
 #define ROWS  "SELECT seq, writer, batch, created_at FROM " TABLE " WHERE destination = ?1"
 
 /* This byte of a database header is 2 in WAL mode. */
@@ -159,9 +159,9 @@ static int prepare(msg_outbox_table *t, enum statement which, sqlite3_stmt **out
   sqlite3_stmt **kept = &t->statements[which];
   int code = SQLITE_OK;
   if (!*kept) {
-    char *sql = sqlite3_mprintf(SQL[which], t->schema);
-    code = sql ? sqlite3_prepare_v2(t->db, sql, -1, kept, NULL) : SQLITE_NOMEM;
-    sqlite3_free(sql);
+    char *quoted = msg_schema_quote(t->schema);
+    code = quoted ? msg_schema_prepare(t->db, quoted, SQL[which], 0, kept) : SQLITE_NOMEM;
+    msg_free(quoted);
     if (code == SQLITE_OK && sqlite3_bind_parameter_count(*kept) > 0)
       code = sqlite3_bind_text(*kept, 1, t->destination, -1, SQLITE_STATIC);
   }

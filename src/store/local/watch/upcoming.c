@@ -111,7 +111,7 @@ static int due_rows(msg_local_upcoming *u, sqlite3 *db, const char *path, int64_
 int msg_local_upcoming_read(msg_local_upcoming *u, sqlite3 *db, const char *path, msg_err *err) {
   int64_t due_ms = MSG_NEVER;
   if (!u->stmt) {
-    int rc = sqlite3_prepare_v3(db, sql_due, -1, SQLITE_PREPARE_PERSISTENT, &u->stmt, NULL);
+    int rc = msg_schema_prepare(db, "main", sql_due, SQLITE_PREPARE_PERSISTENT, &u->stmt);
     u->stale = rc != SQLITE_OK && rc != SQLITE_ERROR; /* ERROR: no store here yet */
     if (rc != SQLITE_OK)
       return rc == SQLITE_ERROR || msg_local_passes(rc) ? MSG_OK : fail(db, path, rc, err);

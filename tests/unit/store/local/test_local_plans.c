@@ -5,6 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/mem.h"
+#include "store/local/db/schema.h"
 #include "support/cmocka_compat.h"
 #include "support/local_plans.h"
 
@@ -78,7 +80,9 @@ static void every_statement_goes_one_way(void **state) {
     if (!strstr(end, "msg_store_") && !strstr(end, "@.msg_store"))
       continue;
     if (is_statement(end)) {
-      local_plans_check(end);
+      char *sql = msg_schema_expand("main", end);
+      local_plans_check(sql);
+      msg_free(sql);
       found++;
     } else {
       check_rest(end);
