@@ -169,7 +169,10 @@ static int run_statement(const struct msg_handler_statement *s, const msg_messag
     snprintf(err->text, sizeof err->text, "%s", sqlite3_errmsg(db));
   }
   sqlite3_reset(s->stmt);
-  sqlite3_clear_bindings(s->stmt);
+  /* After sqlite3_clear_bindings, SQLite 3.54 would compile many statements again. */
+  for (enum parameter p = ID; p < PARAMETERS; p++)
+    if (s->index[p])
+      sqlite3_bind_null(s->stmt, s->index[p]);
   return rc;
 }
 

@@ -52,6 +52,18 @@ class Handlers(Case):
         self.assertEqual(db.rows("SELECT * FROM got"), expected)
         self.assertEqual(jobs(db, "t"), [("left", "ready", 0, None)])
 
+    def test_a_handler_is_not_compiled_again_for_each_job(self):
+        db, updates = self.me, []
+        db.rows("CREATE TABLE stock(item, sold)")
+        db.rows("INSERT INTO stock VALUES ('tea', 0)")
+        fill(db, "t", ["tea"] * 20)
+        # SQLite asks the authorizer whenever it compiles.
+        db.con.set_authorizer(lambda *what: updates.append(what[:3]) or sqlite3.SQLITE_OK)
+        oldest = "SELECT rowid FROM stock WHERE item = :value ORDER BY rowid"
+        self.assertEqual(work(db, "t", f"UPDATE stock SET sold = sold + 1 WHERE rowid = ({oldest})"), 20)
+        self.assertEqual(db.one("SELECT sold FROM stock"), 20)
+        self.assertEqual(updates.count((sqlite3.SQLITE_UPDATE, "stock", "sold")), 1)
+
     def test_a_failure_undoes_that_job_alone(self):
         db = self.me
         db.con.executescript("""PRAGMA foreign_keys = ON;
