@@ -8,6 +8,7 @@ import contextlib
 import ctypes
 import mmap
 import os
+import tempfile
 import time
 
 
@@ -21,7 +22,8 @@ class Shared(ctypes.Structure):
 
 def create():
     """Returns a value for MSG_TEST_CLOCK that names a new clock. It lasts as long as this process."""
-    descriptor = os.memfd_create("msg-test-clock")
+    descriptor, path = tempfile.mkstemp(prefix="msg-test-clock-")
+    os.unlink(path)
     os.ftruncate(descriptor, ctypes.sizeof(Shared))
     return f"/proc/{os.getpid()}/fd/{descriptor}"
 

@@ -15,6 +15,7 @@ Clusters need the build's host_admin (MSG_BUILD). As module: Cluster, Admin and 
 """
 import argparse
 import contextlib
+import ctypes
 import json
 import os
 import select
@@ -71,6 +72,15 @@ def write_state(path, **state):
     os.rename(path + ".new", path)
 
 
+def pidfd_open(pid):
+    """This replaces os.pidfd_open, which conda-forge's Python does not have."""
+    number = 434  # The system call has this number on x86-64 and arm64.
+    descriptor = ctypes.CDLL(None, use_errno=True).syscall(number, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open failed for process %d" % pid)
+    return descriptor
+
+
 def keep(path, user, ready):
     """The keeper: the cluster lives until SIGTERM or until `user`, a pidfd, ends."""
     stop, stopped = os.pipe()
@@ -92,7 +102,7 @@ def fixture_start(path):
     if os.environ.get("MSG_TEST_MONGODB_URI"):
         return write_state(path, uri=os.environ["MSG_TEST_MONGODB_URI"])
     fixture_stop(path)
-    user = os.pidfd_open(os.getppid())
+    user = pidfd_open(os.getppid())
     ready, done = os.pipe()
     if os.fork() == 0:
         os.close(ready)
@@ -118,7 +128,7 @@ def fixture_stop(path):
         os.unlink(path)
     if "keeper" in state:
         with contextlib.suppress(OSError):
-            keeper = os.pidfd_open(state["keeper"])
+            keeper = pidfd_open(state["keeper"])
             with open("/proc/%d/cmdline" % state["keeper"]) as f:
                 if "mongod.py" not in f.read():
                     return
