@@ -12,8 +12,8 @@
 #error "libmongoc 1.23 or newer is needed"
 #endif
 
-/* Deprecated in 2.x for want of a check of the keys, which are always made by us. */
-#if MONGOC_CHECK_VERSION(2, 0, 0)
+/* Deprecated in 2.3 for want of a check of the keys, which are always made by us. */
+#if MONGOC_CHECK_VERSION(2, 3, 0)
 #undef bson_append_array_begin
 #undef BSON_APPEND_ARRAY_BEGIN
 #define bson_append_array_begin bson_append_array_unsafe_begin
