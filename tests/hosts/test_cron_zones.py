@@ -13,6 +13,9 @@ from unittest import mock
 
 import support
 
+# Some builds of Python bring other zone files than those that the extension reads.
+zoneinfo.reset_tzpath([os.environ.get("TZDIR") or "/usr/share/zoneinfo"])
+
 DAY_S = 86400
 # Each schedule is given with its minutes and hours. A range of hours stands for a wildcard.
 SCHEDULES = {

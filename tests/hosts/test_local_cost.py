@@ -100,7 +100,10 @@ class Cost(support.Case):
             for _ in range(4):
                 compiled.clear()
                 for count in 1, 3:
-                    jobs = db.rows("SELECT id, token FROM msg_claim('t', ?)", count)
+                    # The steps make the periodic sweep run in each call, and not first in the last round.
+                    support.clock.advance(60000)
+                    jobs = db.rows("SELECT id, token FROM msg_claim('t', ?, ?)", count, support.HOUR_MS)
+                    support.clock.advance(60000)
                     claims = json.dumps([{"id": job, "token": token} for job, token in jobs])
                     self.assertEqual(db.one("SELECT msg_ack(?)", claims), count)
         self.assertEqual(set(compiled) - {None}, {"msg_claim"})  # Only the statements of this test are new.

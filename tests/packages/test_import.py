@@ -141,7 +141,7 @@ class Reading(ImportCase):
             ("\n", "empty"),
             (b"PK\3\4", "workbook"),
             (f"[{job}]", "JSON array"),
-            (job + '{"topic": "t",}', "line 2, column 15"),
+            (job + '{"topic": "t" 1}', "line 2, column 15"),
             (job + "[]", "line 2, column 1"),
             (job + job.replace("1", "NaN"), "line 2: "),
             (job + job.replace("1", "1" * 20), "line 2, column value"),

@@ -460,7 +460,10 @@ class Local(OnBothStores, Queue):
         self.worker(lambda job: 7).run()
         path = self.folder / "copy.db"
         self.db.execute("VACUUM INTO ?", [str(path)])
-        with closing(sqlite3.connect(path, 0)) as db, closing(sqlite3.connect(path, check_same_thread=False)) as other:
+        with (
+            closing(sqlite3.connect(path, timeout=0)) as db,
+            closing(sqlite3.connect(path, check_same_thread=False)) as other,
+        ):
             msg.load(db, "local", busy_timeout_ms=10)
             other.execute("BEGIN EXCLUSIVE")
             self.assertRaisesRegex(TimeoutError, "could not be read", msg.result, db, id, 0)
