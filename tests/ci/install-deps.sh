@@ -125,6 +125,10 @@ check_sid() {
   need debootstrap test -e /usr/sbin/debootstrap
   need util-linux command -v unshare
 }
+check_newest() {
+  check_test
+  check_bindings
+}
 check_ci() {
   check_lint
   check_bindings
@@ -136,8 +140,8 @@ check_ci() {
 }
 
 case $goal in
-run | demo | browser | test | test-all | bench | lint | dist | bindings | packages | windows | macos | wine | sid | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|packages|windows|macos|wine|sid|ci" >&2 && exit 2 ;;
+run | demo | browser | test | test-all | bench | lint | dist | bindings | packages | windows | macos | wine | sid | newest | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|packages|windows|macos|wine|sid|newest|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

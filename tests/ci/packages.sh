@@ -10,6 +10,10 @@ export MSG_CACHE=${MSG_CACHE:-/var/cache/sqlite-msg}
 cache=$MSG_CACHE/packages
 work=$cache/work-$(cksum <<<"$PWD" | cut -d ' ' -f 1)
 jdbc=3.50.3.0
+python=${MSG_PYTHON:-/usr/bin/python3}
+frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0'
+  'Flask~=3.1' 'waitress~=3.0' tzdata)
+better_sqlite3=12
 
 # make dist, pip and npm compile the same sources in folders below $work. ccache makes that one job.
 export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$MSG_CACHE/ccache
@@ -29,9 +33,8 @@ step_snapshot() {
 
 # What the Python and Node.js tests import. better-sqlite3 compiles its own SQLite, unoptimised.
 step_frameworks() {
-  [[ -x $cache/venv/bin/pip ]] || /usr/bin/python3 -m venv "$cache/venv"
-  "$cache/venv/bin/pip" install --quiet --no-compile 'django~=5.2' 'django-tasks~=0.12' gunicorn \
-    'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0' 'Flask~=3.1' 'waitress~=3.0' tzdata
+  [[ -x $cache/venv/bin/pip ]] || "$python" -m venv "$cache/venv"
+  "$cache/venv/bin/pip" install --quiet --no-compile "${frameworks[@]}"
   # With PYTHONDONTWRITEBYTECODE set, each process of a test would otherwise compile its framework.
   "$cache/venv/bin/python" -m compileall -q -j 0 "$cache/venv/lib"
   mkdir -p "$cache/node"
@@ -39,7 +42,7 @@ step_frameworks() {
     rm -rf "$cache/node/node_modules"
     CFLAGS=-O0 CXXFLAGS=-O0 npm_config_build_from_source=true \
       npm_config_nodedir=$(node -p 'path.resolve(process.execPath, "../..")') \
-      npm install --prefix "$cache/node" better-sqlite3@12
+      npm install --prefix "$cache/node" "better-sqlite3@$better_sqlite3"
   fi
 }
 
@@ -59,7 +62,7 @@ step_drivers() {
 install_packages() {
   local app=$work/$1
   rm -rf "$app"
-  /usr/bin/python3 -m venv --without-pip "$app/venv"
+  "$python" -m venv --without-pip "$app/venv"
   TMPDIR=$work/tmp SKBUILD_BUILD_DIR=build-pip \
     "$cache/venv/bin/pip" --python "$app/venv/bin/python" install --quiet "$2"
   npm install --prefix "$app" --cache "$work/tmp/npm" "$3"
@@ -126,12 +129,12 @@ step_test() {
 step_bindings() {
   tests/ci/install-deps.sh bindings
   run frameworks
-  local work=$cache/bindings-${work##*-} python node
+  local work=$cache/bindings-${work##*-} site node
   rm -rf "$work"
-  /usr/bin/python3 -m venv --without-pip "$work/built/venv"
-  python=$(echo "$work"/built/venv/lib/*/site-packages)
-  cp -R bindings/python/sqlite_msg "$python"
-  cp -R build/msg.so sql "$python/sqlite_msg"
+  "$python" -m venv --without-pip "$work/built/venv"
+  site=$(echo "$work"/built/venv/lib/*/site-packages)
+  cp -R bindings/python/sqlite_msg "$site"
+  cp -R build/msg.so sql "$site/sqlite_msg"
   node=$work/built/node_modules/sqlite-msg
   mkdir -p "$node"
   cp -R --parents package.json bindings/node "$node"
@@ -140,6 +143,20 @@ step_bindings() {
   run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. test_platforms. \
     test_worker. test_worker_batch. test_django.Settings test_django.MongoDB.test_the_contract test_python. test_tasks. \
     test_web. test_tutorial. blocks_of_the_manual test_sqlalchemy test_cli. test_import. test_admin. has_the_sql_scripts
+}
+
+# Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the
+# newest frameworks. It leaves out the tests that need `make dist` or another language, and takes
+# host_admin from build-ci-newest.
+step_newest() {
+  local work=$cache/newest-${work##*-} frameworks=("${frameworks[@]%~=*}") better_sqlite3=latest parts
+  local cache=$work/frameworks # The snapshot empties $work, so each run takes the newest versions.
+  export CCACHE_BASEDIR=$work
+  run snapshot frameworks
+  install_packages built "git+file://$work/source" "git+file://$work/source"
+  mapfile -t parts < <(find tests/packages -name 'test_*.py' -printf '%f\n' | sed 's/py$//' |
+    grep -Ev '^test_(examples|install|targets)\.' | sort)
+  run_tests "$PWD/build-ci-newest" "${parts[@]}" from_the_wheel from_the_tarball test_sqlalchemy a_source_install
 }
 
 # Tests the dashboard in Chromium, with the code of the Python package and build/msg.so.

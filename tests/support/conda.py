@@ -1,5 +1,6 @@
 """conda.py FOLDER SPEC...: packages of conda-forge, and what they need, into a new FOLDER. For a
-Python that has py-rattler. $CONDA_SUBDIR names another platform, such as win-64.
+Python that has py-rattler. $CONDA_SUBDIR names another platform, such as win-64. The downloads go
+to $CONDA_PKGS_DIRS, or else to FOLDER.cache.
 """
 import asyncio
 import os
@@ -10,7 +11,7 @@ from rattler import (BuildString, Gateway, GenericVirtualPackage, PackageName, P
 
 
 async def main(folder, *specs):
-    cache = folder + ".cache"
+    cache = os.environ.get("CONDA_PKGS_DIRS") or folder + ".cache"
     platform = Platform(os.environ.get("CONDA_SUBDIR") or str(Platform.current()))
     virtual = VirtualPackage.detect()
     if platform.is_windows:
