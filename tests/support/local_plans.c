@@ -238,15 +238,15 @@ static void check_stays_compiled(int kind, const char *sql) {
   sqlite3_finalize(stmt);
 }
 
-void local_plans_check(const char *text) {
+void local_plans_check(const char *sql) {
   static struct plan plan[KINDS];
   for (int i = 0; i < KINDS; i++) {
     if (!store[i])
       open_store(i);
-    plan_read(i, text, &plan[i]);
-    check_stays_compiled(i, text);
-    if (strcmp(plan[i].text, plan[NONE].text) != 0 && !is_range(text))
+    plan_read(i, sql, &plan[i]);
+    check_stays_compiled(i, sql);
+    if (strcmp(plan[i].text, plan[NONE].text) != 0 && !is_range(sql))
       fail_msg("without statistics:\n%swith statistics %d:\n%sof: %s", plan[NONE].text, i,
-               plan[i].text, text);
+               plan[i].text, sql);
   }
 }

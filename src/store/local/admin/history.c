@@ -43,7 +43,7 @@ enum column {
   "(SELECT " column INDEX " AND topic = t AND outcome = o AND +seq >= ?2 AND " range               \
   " ORDER BY finished_at " order ", seq " order " LIMIT 1)"
 #define NEXT(column, order, beyond, end)                                                           \
-  "coalesce(" FIRST(column, "finished_at = +at AND seq " beyond " s", order) ", "                   \
+  "coalesce(" FIRST(column, "finished_at = +at AND seq " beyond " s", order) ", "                  \
   FIRST(column, "finished_at " beyond " at AND finished_at " end, order) ")"
 #define MERGED(order, beyond, end)                                                                 \
   "WITH RECURSIVE topics(t) AS (SELECT coalesce(?5, (SELECT min(topic)" INDEX "))"                 \
