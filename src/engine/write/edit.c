@@ -1,7 +1,10 @@
 #include "engine/write/edit.h"
 
+#include "base/clock.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/outbox/channel.h"
+
+enum { MAJORITY_PAUSE_MS = 10 };
 
 typedef struct edit {
   enum { UPDATE, REMOVE, CANCEL, PURGE, REDRIVE } kind;
@@ -13,9 +16,43 @@ typedef struct edit {
   bool records; /* The removed jobs get runs. */
 } edit;
 
+/* Returns MSG_OK if a majority has the job as unfinished, and MSG_NOTFOUND if it does not. */
+static int find_durably_unfinished(msg_use *u, msg_session *s, const msg_oid *id, msg_err *err) {
+  msg_message job = MSG_MESSAGE_INIT;
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.bare = filter.durable = true;
+  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
+  int rc = msg_find_by_id(s, filter, id, &job, err);
+  if (rc == MSG_OK && !msg_message_is_unfinished_job(&job))
+    rc = MSG_NOTFOUND;
+  msg_message_clear(&job);
+  return rc;
+}
+
+/* MSG_NOTFOUND tells the caller that the job will not run. A failover can undo an ending that only
+ * the primary has, so the removal is repeated until it succeeds or a majority has that ending. */
+static int cancel_in_store(msg_use *u, msg_session *s, const edit *e, msg_err *err) {
+  const int64_t deadline_ms = msg_clock_mono_ms() + u->actor.settings->write_timeout_ms;
+  for (;;) {
+    int rc = MSG_STORE(u, s, admin.remove, &u->actor, e->id, e->expect, err);
+    if (rc != MSG_NOTFOUND || !msg_store_has(u->node->store, MSG_CAP_FAILOVER))
+      return rc;
+    rc = find_durably_unfinished(u, s, e->id, err);
+    if (rc != MSG_OK)
+      return rc;
+    if (msg_clock_mono_ms() >= deadline_ms)
+      return msg_err_set(err, MSG_UNAVAILABLE,
+                         "cancel: the job has ended on the primary, but no majority has confirmed "
+                         "that, so it may still run: try again");
+    msg_clock_sleep_ms(MAJORITY_PAUSE_MS);
+  }
+}
+
 static int call_store(msg_use *u, msg_session *s, const edit *e, msg_err *err) {
   switch (e->kind) {
   case UPDATE: return MSG_STORE(u, s, admin.update, &u->actor, e->id, e->update, err);
+  case CANCEL: return cancel_in_store(u, s, e, err);
   case PURGE: return MSG_STORE(u, s, admin.purge, &u->actor, e->pattern, e->count, err);
   case REDRIVE: return MSG_STORE(u, s, admin.redrive, &u->actor, e->pattern, e->count, err);
   default: return MSG_STORE(u, s, admin.remove, &u->actor, e->id, e->expect, err);

@@ -14,7 +14,8 @@ int msg_edit_update(msg_node *node, const msg_call *call, const msg_oid *id,
  *  Errors: MSG_NOTFOUND as above; MSG_MISUSE for the job of the running handler. */
 int msg_edit_remove(msg_node *node, const msg_call *call, const msg_oid *id, enum msg_expect expect,
                     bool records, msg_err *err);
-/** Removes an unfinished job, also one that is not stored yet. Errors: as for msg_edit_remove. */
+/** Removes an unfinished job, also one that is not stored yet.
+ *  Errors: as for msg_edit_remove; MSG_UNAVAILABLE while a failover could undo the job's ending. */
 int msg_edit_cancel(msg_node *node, const msg_call *call, const msg_oid *id, msg_err *err);
 
 /** Records that the node named `reader` has seen a broadcast or a direct message. */

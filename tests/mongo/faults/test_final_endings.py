@@ -342,6 +342,19 @@ class UnconfirmedEndings(EndingsCase):
         for layout in "standard", "multi":
             self.check_endings(layout)
 
+    def test_a_cancellation_does_not_return_0_for_an_ending_that_no_majority_has(self):
+        worker = self.db(None, {"write_timeout_ms": 60000})
+        db = self.db(None, IMPATIENT, path=self.path + ".other")
+        for sql in ACK, REJECT, "SELECT msg_cancel(?) WHERE ? NOTNULL":
+            with self.subTest(sql):
+                worker.rows(ACK, *self.claimed(worker))
+                job, token = self.claimed(worker)
+                with self.without_majority():
+                    ending = Background(worker.one, sql, job, token)
+                    until(lambda job=job: self.other.state(job) != "claimed")
+                    self.assertFails("no majority", db.rows, "SELECT msg_cancel(?)", job)
+                self.assertEqual((ending.result(), db.one("SELECT msg_cancel(?)", job)), (1, 0))
+
     def test_a_job_that_no_majority_has_seen_at_all_is_not_unknown(self):
         self.other.rows(REJECT, *self.claimed(self.other))
         message = java_message("t", exclusive=True, ttl_ms=0, processed_by=["dead"], sq={"state": "dead"})
