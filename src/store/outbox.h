@@ -64,8 +64,8 @@ typedef struct msg_outbox_ops {
    *  else the first that it has locked. Returns MSG_NOTFOUND if it has locked none. Any other error
    *  must fail the commit. */
   int (*written_file)(void *host, const char *preferred, msg_outbox_file *out, msg_err *err);
-  /** Tells whether a rollback of the host's transaction may undo a change of a database, also of one
-   *  in memory. The schema temp does not count. */
+  /** Tells whether a rollback of the host's transaction may undo a change of a database, also of
+   *  one in memory. The schema temp does not count. */
   bool (*has_changes)(void *host);
   /** Tells whether the identified file is still a database of the host. */
   bool (*is_attached)(void *host, const msg_outbox_file *file);

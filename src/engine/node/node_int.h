@@ -111,6 +111,16 @@ int msg_node_check(const msg_node *node, msg_err *err);
 #define MSG_STORE(use, session, verb, ...)                                                         \
   (msg_node_count((use)->node, MSG_STAT_STORE_CALLS, 1), (session)->ops->verb(session, __VA_ARGS__))
 
+/** Read a message as a majority has it, without processed_by. Errors: MSG_NOTFOUND. */
+static inline int msg_use_get_durable(msg_use *u, msg_session *session, const msg_oid *id,
+                                      msg_message *out, msg_err *err) {
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.bare = filter.durable = true;
+  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
+  return msg_find_by_id(session, filter, id, out, err);
+}
+
 /** Where a call may look and listen without touching the host's transaction. */
 static inline msg_session *msg_call_looks(const msg_call *call) {
   return call->aside ? call->aside : call->session;

@@ -151,21 +151,12 @@ static int note_expired(msg_session *session, const msg_message *job, search *s)
   return set_status(s->out, msg_outcome_name(MSG_OUTCOME_CANCELLED), &run, s->err);
 }
 
-static int read_job(msg_use *u, msg_session *session, const search *s, msg_message *out) {
-  if (!s->durable)
-    return MSG_STORE(u, session, get, s->id, out, s->err);
-  msg_filter filter;
-  msg_filter_init(&filter);
-  filter.bare = filter.durable = true;
-  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
-  return msg_find_by_id(session, filter, s->id, out, s->err);
-}
-
 static int look_at_store(msg_use *u, msg_session *session, bool durable, search *s) {
   msg_message job = MSG_MESSAGE_INIT;
   msg_job_status_clear(s->out);
   s->durable = durable;
-  int rc = read_job(u, session, s, &job);
+  int rc = durable ? msg_use_get_durable(u, session, s->id, &job, s->err)
+                   : MSG_STORE(u, session, get, s->id, &job, s->err);
   if (rc != MSG_OK && rc != MSG_NOTFOUND)
     return rc;
   bool live = false;

@@ -19,11 +19,7 @@ typedef struct edit {
 /* Returns MSG_OK if a majority has the job as unfinished, and MSG_NOTFOUND if it does not. */
 static int find_durably_unfinished(msg_use *u, msg_session *s, const msg_oid *id, msg_err *err) {
   msg_message job = MSG_MESSAGE_INIT;
-  msg_filter filter;
-  msg_filter_init(&filter);
-  filter.bare = filter.durable = true;
-  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
-  int rc = msg_find_by_id(s, filter, id, &job, err);
+  int rc = msg_use_get_durable(u, s, id, &job, err);
   if (rc == MSG_OK && !msg_message_is_unfinished_job(&job))
     rc = MSG_NOTFOUND;
   msg_message_clear(&job);

@@ -1,7 +1,7 @@
 /* edit.h - changes and removes stored messages, whoever has claimed them.
  *
  * On a server an edit takes effect at once, also inside the host's transaction. It never overtakes
- * what the outbox holds about the same job, so a job with a committed acknowledgement is not found. */
+ * what the outbox holds about the same job, so an acknowledged job is not found. */
 #ifndef MSG_ENGINE_WRITE_EDIT_H
 #define MSG_ENGINE_WRITE_EDIT_H
 

@@ -52,7 +52,7 @@ static int note(void *arg, const bson_t *doc, msg_err *err) {
   return rc;
 }
 
-/* A Java node marks a job before its handler runs, so such a job is unfinished while it is locked. */
+/* A Java node marks a job before its handler runs, so the job is unfinished while it is locked. */
 static int check_expected(const struct changing *w, enum msg_expect expect, msg_err *err) {
   if (expect == MSG_EXPECT_ANY || expect == msg_expect_of(&w->m))
     return MSG_OK;
@@ -310,7 +310,7 @@ struct removing {
   msg_texts sets;
 };
 
-/* The message must still meet the expectation, but may have changed in other ways since the read. */
+/* The message must still meet the expectation, but may have changed in other ways meanwhile. */
 static void append_expected(const struct removing *w, bson_t *filter) {
   if (w->expect == MSG_EXPECT_DEAD)
     BSON_APPEND_UTF8(filter, "sq.state", "dead");
