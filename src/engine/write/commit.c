@@ -116,7 +116,7 @@ static bool endings_stand(const msg_txn *txn, const msg_store *failed) {
       ends_elsewhere = ends_elsewhere || w->store != failed;
     }
   }
-  if (sends_in_doubt && (ends_elsewhere || !msg_store_has(failed, MSG_CAP_WHOLE)))
+  if (failed && sends_in_doubt && (ends_elsewhere || !msg_store_has(failed, MSG_CAP_WHOLE)))
     return false;
   return ends && !txn->ops->has_changes(txn->host);
 }

@@ -1,4 +1,4 @@
-"""A job that anybody can see as done, dead or cancelled stays so, whatever reply is lost and whichever write comes late."""
+"""A job that anybody can see as done, dead or cancelled stays so, despite lost replies and late writes."""
 
 import contextlib
 import sqlite3
@@ -125,7 +125,8 @@ class FailedCommits(EndingsCase):
         self.commit_unconfirmed(db)
         self.await_compensation(db)
         self.assertEqual(self.status(job), "done")
-        self.assertEqual(db.column("SELECT value FROM msg_jobs WHERE node = 'second' AND topic = 'next'"), ["successor"])
+        sent = db.column("SELECT value FROM msg_jobs WHERE node = 'second' AND topic = 'next'")
+        self.assertEqual(sent, ["successor"])
 
 
 class UndeliveredAcks(EndingsCase):
@@ -225,7 +226,8 @@ class UndeliveredAcks(EndingsCase):
         refusals = []
 
         def acknowledge():
-            refusals.append(self.assertFails("locked", worker.rows, "INSERT INTO app VALUES (msg_ack(?, ?))", job, token))
+            sql = "INSERT INTO app VALUES (msg_ack(?, ?))"
+            refusals.append(self.assertFails("locked", worker.rows, sql, job, token))
 
         with intercepted(self, "delete", "msg", acknowledge):
             db = self.db()
@@ -243,7 +245,11 @@ class UndeliveredAcks(EndingsCase):
 class Races(EndingsCase):
     """A job ends while a statement is about to change it."""
 
-    STATEMENTS = ("DELETE FROM msg_jobs", "DELETE FROM msg_messages", "UPDATE msg_jobs SET state = 'ready', priority = 1")
+    STATEMENTS = (
+        "DELETE FROM msg_jobs",
+        "DELETE FROM msg_messages",
+        "UPDATE msg_jobs SET state = 'ready', priority = 1",
+    )
 
     def after_the_scan(self, statement, job, action):
         db = self.db()
