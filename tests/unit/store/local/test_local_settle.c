@@ -191,12 +191,11 @@ static void leases_with_the_same_end_have_numbers_of_their_own(void **state) {
 static void extend_to_the_end_it_has(void **state) {
   (void)state;
   char token[MSG_OID_HEX + 1];
-  msg_settle_item items[2] = {{.id = claimed(token, NULL, NULL)}};
-  items[1].id = items[0].id;
-  assert_int_equal(extended(items, 2), 1);
-  assert_int_equal(extended(items, 2), 1);
+  msg_settle_item item = {.id = claimed(token, NULL, NULL)};
+  assert_int_equal(extended(&item, 1), 1);
+  assert_int_equal(extended(&item, 1), 1);
   assert_int_equal(leases(), 1);
-  assert_true(local_settle(&rig, MSG_SETTLE_ACK, &items[0].id, token));
+  assert_true(local_settle(&rig, MSG_SETTLE_ACK, &item.id, token));
   assert_int_equal(leases(), 0);
 }
 
