@@ -74,6 +74,21 @@ class FailedCommits(EndingsCase):
         self.assertFails("UNAVAILABLE", db.enqueue, "sentinel")
         until(lambda: not self.values("sentinel"))
 
+    def test_a_kept_job_stays_because_another_send_may_have_returned_it(self):
+        db, keep = self.in_queue(self.path), {"key": "k", "on_duplicate": "keep"}
+        db.enqueue("warm-up", **keep)
+        db.rows("BEGIN")
+        db.enqueue("transaction", "first", **keep)
+        db.enqueue("transaction", "without a key")
+        self.commit_unconfirmed(db)
+        self.fail_point("alwaysOn", failCommands=["commitTransaction"], writeConcernError=UNCONFIRMED)
+        self.assertFails("UNAVAILABLE", lambda: db.enqueue("call", "first", **keep))
+        self.await_compensation(db)
+        until(lambda: "without a key" not in self.values("transaction"))
+        for topic in "transaction", "call":
+            job = self.other.enqueue(topic, "second", **keep)
+            self.assertEqual((self.status(job), self.values(topic)), ("ready", ["first"]))
+
     def test_rows_that_are_rolled_back_without_an_outbox_revive_the_job(self):
         for name, path, options in ("memory", ":memory:", {}), ("no outbox", self.path, {"outbox": False}):
             with self.subTest(name):

@@ -73,6 +73,12 @@ static bool add_put(msg_mongo_session *s, msg_mongo_regret *r, const msg_message
   return msg_mongo_ids_add(&r->put, &m->id) == MSG_OK;
 }
 
+/* Another send with 'keep' may have found this job and added nothing, and would be lost with it. A
+ * waiting job is still removed, because it would run without the members that were sent with it. */
+static bool may_stand_in(const msg_message *m) {
+  return m->keeps && !m->wait_for;
+}
+
 /* All puts, and the settles after which nobody owns the message. NULL: memory is out. */
 static msg_mongo_regret *regret_of(msg_mongo_session *s, const msg_unit *unit) {
   msg_mongo_regret *r = regret_new();
@@ -81,8 +87,11 @@ static msg_mongo_regret *regret_of(msg_mongo_session *s, const msg_unit *unit) {
   for (size_t i = 0; i < unit->settle_count; i++)
     settled += unit->settles[i].n;
   ok = ok && (r->tokens = msg_alloc((settled + 1) * sizeof *r->tokens));
+  /* Even a kept job is removed if its settlement is undone, or if SQLite's own commit has failed. */
+  const bool only_in_doubt = unit->reached && settled == 0;
   for (size_t i = 0; ok && i < unit->put_count; i++)
-    ok = add_put(s, r, unit->puts[i].message);
+    if (!only_in_doubt || !may_stand_in(unit->puts[i].message))
+      ok = add_put(s, r, unit->puts[i].message);
   for (size_t i = 0; ok && i < unit->settle_count; i++) {
     const struct msg_unit_settle *settle = &unit->settles[i];
     if (settle->how.verb != MSG_SETTLE_ACK && settle->how.verb != MSG_SETTLE_REJECT)
@@ -283,7 +292,8 @@ static void keep(msg_mongo_session *s, msg_mongo_regret *r) {
 void msg_mongo_regret_puts(msg_mongo_session *s, const msg_put *items, size_t n) {
   msg_mongo_regret *r = regret_new();
   for (size_t i = 0; r && i < n; i++)
-    add_put(s, r, items[i].message);
+    if (!may_stand_in(items[i].message))
+      add_put(s, r, items[i].message);
   keep(s, r);
 }
 
