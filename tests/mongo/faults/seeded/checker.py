@@ -30,7 +30,9 @@ def endings_are_final(job):
 def ended_jobs_do_not_look_alive(job):
     ended = job.ended_by()
     for op in job.of("status"):
-        if op.start > ended and not op.error and op.result not in ENDINGS and not job.history.may_be_stale(op):
+        if op.start <= ended or op.error or op.result in ENDINGS or job.history.may_be_stale(op):
+            continue
+        if op.result != "pending" or op.file != job.send.file or op.start > job.history.delivered(job.send, op.client):
             yield (f"had ended by {ended}, but was {op.result} at {op.start}",)
 
 

@@ -111,11 +111,11 @@ class Client:
         return self.random.choice(pending if pending and self.random.random() < 0.5 else self.log.recent[-count:])
 
     def status(self, job):
-        with self.log.record("status", self.file, job=job) as op:
+        with self.log.record("status", self.file, job=job, client=self.name) as op:
             op.result = self.one("SELECT msg_status(?) ->> 'state'", job)
 
     def look_at_outbox(self):
-        with self.log.record("outbox", self.file) as op:
+        with self.log.record("outbox", self.file, client=self.name) as op:
             op.result = [id for [id] in self.rows("SELECT id FROM msg_pending")]
             self.log.pending[self.file] = op.result
 

@@ -57,6 +57,7 @@ class Op:
     attempt: Optional[int] = None
     label: Optional[str] = None
     sends: tuple = ()
+    client: Optional[str] = None  # This is the process that read a status or its file's outbox.
 
     def __repr__(self):
         return brief(self)
@@ -106,7 +107,7 @@ class Job:
     def outbox_ack(self, op):
         """Returns the acknowledgement in the file's outbox on which the operation's "done" may rest, or None."""
         acks = (ack for ack in self.row_acks() if ack.file == op.file and ack.start < op.end)
-        return next((ack for ack in acks if op.start < self.history.delivered(ack)), None)
+        return next((ack for ack in acks if op.start < self.history.delivered(ack, op.client)), None)
 
     def endings(self):
         """Yields each operation that has shown an ending, with that ending."""
@@ -161,13 +162,17 @@ class History:
     def job(self, name):
         return self.jobs.setdefault(name, Job(self, name))
 
-    def delivered(self, op):
-        """Returns a time by which the server had the writes of a successful operation."""
+    def delivered(self, op, client=None):
+        """Returns a time by which the server had the writes of a successful operation.
+
+        With a client, it is a time by which that process knew it. Until then its msg_pending and msg_status show them.
+        """
         if op.route != "row":
             return op.end
         names = {op.job, *(spec.name for spec in op.sends)}
         looks = (look for look in self.kinds["outbox"] if look.file == op.file and look.start >= op.end)
-        return next((look.end for look in looks if not look.error and names.isdisjoint(look.result)), inf)
+        clear = (look for look in looks if not look.error and names.isdisjoint(look.result))
+        return next((look.end for look in clear if client in (None, look.client)), inf)
 
     def may_be_stale(self, op):
         return any(fault.start < op.end and op.start < fault.end for fault in self.kinds["isolation"])

@@ -32,7 +32,7 @@ def worked_off(job, time):
 
 
 def delivered(time):
-    return at(time, "outbox", [], job=None)
+    return at(time, "outbox", [], job=None, client="a1")
 
 
 FAILED = {"result": None, "error": "UNAVAILABLE"}
@@ -44,6 +44,8 @@ CANCELLED = [*SENT, at(5, "cancel"), final("cancelled")]
 # The acknowledgement is committed at 2 with a row. A short lease ends at 3.
 IN_OUTBOX = [at(1, "claim"), ack(2, route="row"), row()]
 LONG, SHORT, LAST = (send(spec) for spec in (Spec("j"), Spec("j", "short"), Spec("j", "short", max_attempts=1)))
+OVERRULED = [LONG, *IN_OUTBOX, at(4, "cancel", file="b"), delivered(6), final("cancelled")]
+RELAYED = [send(Spec("j"), route="row"), delivered(1), *worked_off("j", 2)]
 ROW_DONE = final("done", label="first")
 MEMBER, WAITING = Spec("m", part_of="s"), Spec("j", wait_for="s")
 MEMBER_DIES = [at(1, "claim", job="m"), at(2, "reject", job="m"), final("dead", "m")]
@@ -64,6 +66,8 @@ VIOLATIONS = {
             [LONG, *IN_OUTBOX, at(1.2, "cancel", file="b"), final("cancelled")],
         "a DELETE from the same file overrides the outbox":
             [LONG, *IN_OUTBOX, at(5, "delete"), final("cancelled")],
+        "a process shows its acknowledgement after it has seen the delivery":
+            [*OVERRULED, at(7, "status", "done", client="a1")],
         "a dead letter becomes done within the lease":
             [LONG, *IN_OUTBOX, at(4, "reject", file="b"), delivered(6), ROW_DONE],
         "a dead letter becomes done after the delivery":
@@ -71,6 +75,8 @@ VIOLATIONS = {
     },
     "ended_jobs_do_not_look_alive": {
         "without an isolation": [*DONE, at(5, "status", "ready")],
+        "a process shows its send after it has seen the delivery":
+            [*RELAYED, at(7, "status", "pending", client="a1")],
     },
     "ended_jobs_are_not_delivered": {
         "a lost reply revives the job":
@@ -135,8 +141,9 @@ VIOLATIONS = {
 }
 
 ALLOWED = {
-    "the other file cancels while the acknowledgement waits":
-        [LONG, *IN_OUTBOX, at(3, "status", "done"), at(4, "cancel", file="b"), delivered(6), final("cancelled")],
+    "the other file cancels while the acknowledgement waits": [*OVERRULED, at(3, "status", "done")],
+    "a process has not seen the acknowledgement's delivery": [*OVERRULED, at(7, "status", "done", client="a2")],
+    "a process has not seen the send's delivery": [*RELAYED, at(7, "status", "pending", client="a2")],
     "the job dies while the acknowledgement waits":
         [LAST, *IN_OUTBOX, at(4, "status", "dead", file="b"), delivered(6), ROW_DONE],
     "the other file repeats the job while the acknowledgement waits":
