@@ -57,9 +57,12 @@ static int call_store(msg_use *u, msg_session *s, const edit *e, msg_err *err) {
 
 static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_err *err) {
   msg_policies *policies = NULL;
+  /* An edit needs the server, so even an offline node reads the policies. */
+  msg_call online = *call;
+  online.offline = false;
   int rc = call->channel ? msg_channel_await_job(call->channel, call, e->id, err) : MSG_OK;
   if (rc == MSG_OK && e->records)
-    rc = msg_policies_acquire(u->node, call, &policies, err);
+    rc = msg_policies_acquire(u->node, &online, &policies, err);
   if (rc != MSG_OK)
     return rc;
   u->actor.policies = policies;

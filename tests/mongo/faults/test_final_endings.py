@@ -235,6 +235,15 @@ class UndeliveredAcks(EndingsCase):
         held.release()
         self.assertEqual((cancelling.result(), self.status(job)), (1, "cancelled"))
 
+    def test_an_offline_node_records_what_it_cancels_in_a_transaction(self):
+        for sql in "SELECT msg_cancel(?)", "DELETE FROM msg_jobs WHERE id = ?", "SELECT msg_purge('t'), ?":
+            with self.subTest(sql):
+                db, job = self.db(None, {"offline": True}), self.other.enqueue("t")
+                db.rows("BEGIN IMMEDIATE")
+                db.rows(sql, job)
+                db.rows("COMMIT")
+                self.assertEqual(self.status(job), "cancelled")
+
     def test_no_acknowledgement_commits_during_a_cancellation(self):
         worker = self.db(timeout=0)
         job, token = self.claimed(worker)
