@@ -1,7 +1,8 @@
 """The guarantees about finished jobs, as a pure function of a history without redrives.
 
 Each rule yields a complaint about one job, followed by any other jobs that it involves. The only exceptions are
-Job.overruled and Job.lapsed, the two cases of an acknowledgement that waits in an outbox.
+Job.overruled and Job.lapsed, the two cases of an acknowledgement that waits in an outbox, and the replaced primary
+of Job.must_be_known.
 """
 
 from collections import Counter
@@ -54,7 +55,7 @@ def endings_have_causes(job):
 
 def sent_jobs_are_known(job):
     for op in job.of("status"):
-        if op.result is None and not op.error and op.start > job.stored_by(op.file):
+        if op.result is None and not op.error and job.must_be_known(op):
             yield (f"was unknown at {op.start}",)
 
 
@@ -66,7 +67,7 @@ def cancel_tells_the_truth(job):
         yield ("was cancelled from the file that committed its acknowledgement",)
     for op in job.of("cancel"):
         acked = any(ack.file == op.file and ack.start < op.end for ack in job.row_acks())
-        if op.result == 0 and op.start > job.stored_by(op.file) and op.end < job.earliest_end() and not acked:
+        if op.result == 0 and job.must_be_known(op) and op.end < job.earliest_end() and not acked:
             yield (f"was unfinished when msg_cancel returned 0 at {op.end}",)
 
 

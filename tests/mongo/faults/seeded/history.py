@@ -41,7 +41,7 @@ class Op:
     cancel, delete       what msg_cancel returned; 1 for any DELETE
     status               the state, or None
     outbox               the jobs in msg_pending
-    isolation            none; a primary was isolated or being replaced during this time
+    isolation            none; a primary was isolated or being replaced during this time; `file` could reach only that one
     final                the state of a stored job after the run; `label` is its result
     row                  none; after the run, the file has the row that the ack with this `label` wrote
     """
@@ -144,6 +144,12 @@ class Job:
         if self.send and self.send.result == 1 and (self.final or not self.spec.key):
             sends.append(self.send)
         return min((op.end if op.file == file else self.history.delivered(op) for op in sends), default=inf)
+
+    def must_be_known(self, op):
+        """Tells whether the operation had to find the job. A replaced primary lacks what was sent to its successor."""
+        stored = self.stored_by(op.file)
+        stranded = (fault for fault in self.history.kinds["isolation"] if fault.file == op.file != self.send.file)
+        return stored < op.start and not any(fault.start < stored and op.start < fault.end for fault in stranded)
 
 
 class History:

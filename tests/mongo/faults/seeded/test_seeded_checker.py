@@ -50,7 +50,8 @@ ROW_DONE = final("done", label="first")
 MEMBER, WAITING = Spec("m", part_of="s"), Spec("j", wait_for="s")
 MEMBER_DIES = [at(1, "claim", job="m"), at(2, "reject", job="m"), final("dead", "m")]
 KEPT, TWIN = Spec("j", key="k"), Spec("twin", key="k")
-ISOLATION = Op("isolation", None, 4, 6)
+ISOLATION, B_STRANDED = Op("isolation", None, 4, 6), Op("isolation", "b", 4, 6)
+SENT_LATE = [send(Spec("j"), time=4.2), *worked_off("j", 8)]
 
 # fmt: off
 VIOLATIONS = {
@@ -93,6 +94,9 @@ VIOLATIONS = {
     },
     "sent_jobs_are_known": {
         "during an isolation": [*CANCELLED, ISOLATION, at(4, "status", None, file="b")],
+        "a replaced primary had it": [*CANCELLED, B_STRANDED, at(4, "status", None, file="b")],
+        "the new primary has it": [*SENT_LATE, B_STRANDED, at(5, "status", None)],
+        "after the isolation": [*SENT_LATE, B_STRANDED, at(7, "status", None, file="b")],
         "in the sender's outbox": [send(Spec("j"), route="row"), at(1, "status", None), *CANCELLED[1:]],
     },
     "cancel_tells_the_truth": {
@@ -152,6 +156,8 @@ ALLOWED = {
     "a live state is stale during an isolation": [*DONE, ISOLATION, at(5, "status", "claimed")],
     "a send is unknown while it waits in the other file":
         [send(Spec("j"), route="row"), at(1, "status", None, file="b"), delivered(2), *CANCELLED[1:]],
+    "a replaced primary lacks a later send":
+        [*SENT_LATE, B_STRANDED, at(5, "status", None, file="b"), at(5, "cancel", 0, file="b")],
     "a failed send is removed": [send(Spec("j"), **FAILED), at(1, "status", "ready"), at(2, "status", None)],
     "a failed acknowledgement stands with its sends":
         [*CLAIMED, ack(2, sends=NEXT, **FAILED), final("done", label="first"), *worked_off("next", 3)],

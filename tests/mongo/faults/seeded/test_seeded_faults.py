@@ -1,8 +1,6 @@
 """Random work on two files breaks no guarantee while requests and replies are lost and primaries are isolated.
 
 MSG_FAULT_SEED seeds the work and the faults. It cannot fix their timing, so two runs with one seed differ.
-With MSG_FAULT_SPLIT=1, one file stays with the old primary while the other works with the new one. The test can then
-fail, because the old primary answers that a job is unknown if it was sent to the new one.
 """
 # test-labels: slow
 
@@ -23,7 +21,6 @@ from history import History
 from network import PATIENCE_S, Network
 
 SEED = os.environ.get("MSG_FAULT_SEED") or "1"
-SPLIT = os.environ.get("MSG_FAULT_SPLIT") == "1"
 FILES = "a", "b"
 TIMEOUT_S = 2
 ISOLATION_S = 3  # This is longer than a call's timeout and than a short lease.
@@ -80,16 +77,18 @@ class SeededFaults(unittest.TestCase):
         time.sleep(ROUND_S)
         until(lambda: acks() >= goal, PATIENCE_S)
 
-    def isolate_primary(self):
-        """The clients write to a primary without a majority, which is then replaced and rolls those writes back."""
+    def isolate_primary(self, stranded):
+        """The clients write to a primary without a majority, which is then replaced and rolls those writes back.
+
+        If `stranded` names a file, its clients stay with the old primary while the others work with the new one.
+        """
         network, old = self.network, self.network.primary()
         others = [node for node in network.nodes if node is not old]
         ports, rollback_id = [node.port for node in others], network.rollback_id(old)
         members, clients = list(product([old.port], ports)), list(product([old.port], self.names))
-        if SPLIT:
-            stranded = self.random.choice(FILES)
+        if stranded:
             clients = list(product([name for name in self.names if name[0] == stranded], ports))
-        with self.log.record("isolation"):
+        with self.log.record("isolation", stranded):
             network.proxies.cut(*members)
             time.sleep(ISOLATION_S)
             until(lambda: network.last_write(old) > max(map(network.last_write, others)), PATIENCE_S)
@@ -136,9 +135,9 @@ class SeededFaults(unittest.TestCase):
         workers = [self.client(file + n) for file, n in product(FILES, "123")]
         observers = [self.client(file + "observer") for file in FILES]
         self.threads = [Background(w.work) for w in workers] + [Background(o.observe) for o in observers]
-        for _ in range(MAX_ROUNDS):
+        for turn in range(MAX_ROUNDS):
             self.await_work()
-            self.isolate_primary()
+            self.isolate_primary(stranded=self.random.choice(FILES) if turn % 2 else None)
             if self.log.now() > MIN_S and all(self.events().values()):
                 break
         self.finish(workers, judges)
