@@ -41,7 +41,7 @@ class Op:
     cancel, delete       what msg_cancel returned; 1 for any DELETE
     status               the state, or None
     outbox               the jobs in msg_pending
-    isolation            none; a primary was isolated or being replaced during this time; `file` could reach only that one
+    isolation            none; a primary was isolated or being replaced, and any `file` could reach only that one
     final                the state of a stored job after the run; `label` is its result
     row                  none; after the run, the file has the row that the ack with this `label` wrote
     """
