@@ -152,6 +152,34 @@ static void committed_jobs_survive_a_later_failure(void **state) {
   rig_close(&r);
 }
 
+static int pass_slowly(void *arg, const msg_message *m, bool *passes, msg_err *err) {
+  (void)m;
+  (void)err;
+  msg_clock_sleep_ms(*(const int64_t *)arg);
+  *passes = true;
+  return MSG_OK;
+}
+
+/* Each topic takes a third of the lease, so the first lease would end before the last topic. */
+static void a_slow_claim_returns_before_its_leases_end(void **state) {
+  enum { TOPICS = 5 };
+  rig r;
+  peer a;
+  int64_t turn_ms = 30;
+  msg_claim_options slow = {.selector = {pass_slowly, &turn_ms}};
+  msg_list jobs = MSG_LIST_INIT;
+  rig_open(&r, RIG_KIND(state));
+  peer_open(&r, &a, "a");
+  set_policy(&a, "t.*", "max_claimed=1");
+  for (int i = 0; i < TOPICS; i++)
+    add(&a, (char[]){'t', '.', (char)('a' + i), '\0'}, "1");
+  int rc = msg_node_claim(a.node, &a.call, "t.*", TOPICS, 3 * turn_ms, 0, &slow, &jobs, NULL);
+  assert_int_equal(rc, MSG_OK);
+  assert_int_equal(jobs.n, 1);
+  msg_list_clear(&jobs);
+  rig_close(&r);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       RIG_TEST(priority_decides_within_the_limits, file),
@@ -159,6 +187,7 @@ int main(void) {
       RIG_TEST(a_lost_race_starts_the_choice_again, file),
       RIG_TEST(a_waiting_transaction_finds_a_due_job, memory),
       RIG_TEST(committed_jobs_survive_a_later_failure, file),
+      RIG_TEST(a_slow_claim_returns_before_its_leases_end, file),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }

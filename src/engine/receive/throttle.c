@@ -298,6 +298,7 @@ typedef struct pattern_claim {
   int64_t *claimed; /* Unless it is NULL, this holds the number of claims of each known topic. */
   source_heap heap;
   int lost_races;
+  int64_t stop_ms; /* At this monotonic time, a third of the first job's lease has passed. */
   bool nomem;
 } pattern_claim;
 
@@ -401,12 +402,18 @@ static int add_limited_sources(pattern_claim *c, msg_err *err) {
 
 /* --- claiming by priority ------------------------------------------------------------------ */
 
+/* Each source costs its own calls of the store, while the leases of the earlier ones run. */
+static bool wants_more(const pattern_claim *c) {
+  return c->t->out->n < c->t->goal && !c->t->use->isolated && msg_clock_mono_ms() < c->stop_ms;
+}
+
 /* Moves the sources that have the first priority from the heap to `tied`, in the order of their
  * turns, and at most one for each job that the claim still wants. */
 static int pop_tied(pattern_claim *c, source *tied, size_t *n, msg_err *err) {
   const size_t wanted = c->t->goal - c->t->out->n;
   *n = 0;
-  while (*n < wanted && c->heap.n > 0 && (*n == 0 || c->heap.at[0].priority == tied[0].priority)) {
+  while (*n < wanted && wants_more(c) && c->heap.n > 0 &&
+         (*n == 0 || c->heap.at[0].priority == tied[0].priority)) {
     source s = heap_pop(&c->heap);
     if (s.peeked) {
       tied[(*n)++] = s;
@@ -430,6 +437,7 @@ static int claim_source(pattern_claim *c, source s, size_t count, int64_t max_pr
                         msg_err *err) {
   const size_t before = c->t->out->n;
   const bool bounded = max_priority < INT64_MAX && c->lost_races < LOST_RACES_MAX;
+  const int64_t began_ms = msg_clock_mono_ms();
   size_t allowed = count;
   msg_claim query;
   msg_pattern *exact;
@@ -441,6 +449,8 @@ static int claim_source(pattern_claim *c, source s, size_t count, int64_t max_pr
   rc = s.topic ? claim_limited(c->t, &query, &allowed, err) : claim_unlimited(c->t, &query, err);
   msg_pattern_free(exact);
   size_t got = c->t->out->n - before;
+  if (got > 0 && c->stop_ms == MSG_NEVER)
+    c->stop_ms = began_ms + query.lease_ms / 3;
   if (rc != MSG_OK || (got < count && (got == allowed || !bounded)))
     return rc;
   c->lost_races += got == 0;
@@ -449,15 +459,11 @@ static int claim_source(pattern_claim *c, source s, size_t count, int64_t max_pr
   return MSG_OK;
 }
 
-static bool wants_more(const throttle *t) {
-  return t->out->n < t->goal && !t->use->isolated;
-}
-
 /* Sources of equal priority share the claim evenly. One that is alone gives all its jobs that
  * precede those of the next source. */
 static int claim_from_heap(pattern_claim *c, source *tied, msg_err *err) {
   throttle *t = c->t;
-  while (wants_more(t)) {
+  while (wants_more(c)) {
     size_t n;
     int rc = pop_tied(c, tied, &n, err);
     if (rc != MSG_OK || n == 0)
@@ -468,7 +474,7 @@ static int claim_from_heap(pattern_claim *c, source *tied, msg_err *err) {
       max_priority = INT64_MAX;
     else if (n == 1 && c->heap.at[0].priority > max_priority)
       max_priority = c->heap.at[0].priority - 1;
-    for (size_t i = 0; i < n && wants_more(t); i++) {
+    for (size_t i = 0; i < n && wants_more(c); i++) {
       rc = claim_source(c, tied[i], share, max_priority, err);
       if (rc != MSG_OK)
         return rc;
@@ -522,7 +528,7 @@ static int claim_unpaused(pattern_claim *c, msg_err *err) {
 }
 
 static int claim_pattern(throttle *t, const msg_claim *query, msg_err *err) {
-  pattern_claim c = {.t = t, .query = *query};
+  pattern_claim c = {.t = t, .query = *query, .stop_ms = MSG_NEVER};
   msg_pattern *predicate = msg_pattern_new_predicate(skips_topic, &c);
   const msg_pattern **skipped =
       (const msg_pattern **)msg_alloc((query->paused_count + 1) * sizeof(msg_pattern *));
