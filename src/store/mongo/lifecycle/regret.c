@@ -87,7 +87,7 @@ static msg_mongo_regret *regret_of(msg_mongo_session *s, const msg_unit *unit) {
   for (size_t i = 0; i < unit->settle_count; i++)
     settled += unit->settles[i].n;
   ok = ok && (r->tokens = msg_alloc((settled + 1) * sizeof *r->tokens));
-  /* Even a kept job is removed if its settlement is undone, or if SQLite's own commit has failed. */
+  /* Even a kept job is removed if the unit's settlements are undone or SQLite's commit failed. */
   const bool only_in_doubt = unit->reached && settled == 0;
   for (size_t i = 0; ok && i < unit->put_count; i++)
     if (!only_in_doubt || !may_stand_in(unit->puts[i].message))
