@@ -155,6 +155,13 @@ static void first_verbs(void **state) {
     each_allocation(NULL, FIRST[i]);
 }
 
+/* Few of these allocations are our own, so the growing steps of each_allocation can miss them. */
+static void tables_are_undone_when_memory_stays_out(void **state) {
+  (void)state;
+  for (long n = 1; on_fresh_connection(NULL, "SELECT msg_open()", n, true);)
+    n += 23;
+}
+
 static void first_verbs_in_a_file(void **state) {
   in_files = true;
   first_verbs(state);
@@ -235,6 +242,7 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(later_verbs),
       cmocka_unit_test(first_verbs),
+      cmocka_unit_test(tables_are_undone_when_memory_stays_out),
       cmocka_unit_test(first_verbs_in_a_file),
       cmocka_unit_test(policies),
       cmocka_unit_test(dependencies),
