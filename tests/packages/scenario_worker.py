@@ -15,7 +15,7 @@ import time
 from contextlib import closing
 
 import sqlite_msg as msg
-from sqlite_msg import _batch
+from sqlite_msg._work import batch as _batch
 
 _batch._QUICK_NEEDED = 0  # Jobs that write share a transaction from the start.
 

@@ -183,7 +183,7 @@ class Transport(BrokerCase):
         self.assertEqual(take_all(channel), [1])
 
     def test_a_temporary_binding_is_renewed(self):
-        with mock.patch("sqlite_msg._broker._TEMPORARY_BINDING_MS", 600):
+        with mock.patch("sqlite_msg.celery._broker._TEMPORARY_BINDING_MS", 600):
             channel = self.channel(lease_ms=600)
             kombu.Queue("q", kombu.Exchange("e", "fanout"), exclusive=True)(channel).declare()
             seen = set()

@@ -18,7 +18,7 @@ WITHOUT_EXTRA = [
     sys.executable,
     "-c",
     "import sys; sys.modules.update(rich=None, flask=None, waitress=None)\n"
-    "from sqlite_msg._command import main; sys.exit(main())",
+    "from sqlite_msg._cli.command import main; sys.exit(main())",
 ]
 HOSTILE = "[bold red]:smile:[/x]\x1b]0;title\x07\x9b\u202e\r"
 

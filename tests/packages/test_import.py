@@ -11,7 +11,7 @@ from unittest import mock
 import test_cli
 from installed import MONGODB, column
 from sqlite_msg._cli import output
-from sqlite_msg._command import main
+from sqlite_msg._cli.command import main
 
 CSV = 'topic,value,priority\nmail,"Grüße, ""Zoë""; a\tb",5\nbill,007,\nbill,1e5,7\n'
 JOBS = [("mail", 'Grüße, "Zoë"; a\tb', 5), ("bill", "007", 1000), ("bill", "1e5", 7)]

@@ -214,7 +214,7 @@ class Programs(Portable):
             import sqlite_msg
             if os.name != "nt":
                 assert os.environ.get("TZDIR") == given
-                sqlite_msg._zones.offer_tzdata()
+                sqlite_msg._client.zones.offer_tzdata()
             db = sqlite3.connect("shop.db")
             sqlite_msg.load(db)
             with db:

@@ -10,7 +10,8 @@ from unittest import mock
 
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, column, until
-from sqlite_msg import _batch, _claimer
+from sqlite_msg._work import batch as _batch
+from sqlite_msg._work import claimer as _claimer
 from test_worker import Queue
 
 STEPS = {

@@ -1,8 +1,8 @@
 """Work queues, broadcasts and requests on the application's own sqlite3 connection."""
 
-from ._connection import load, loadable_path
-from ._coordination import lock, schedule, unlock, unschedule
-from ._messages import (
+from ._client.connection import load, loadable_path
+from ._client.coordination import lock, schedule, unlock, unschedule
+from ._client.messages import (
     Payload,
     Value,
     answers,
@@ -13,12 +13,12 @@ from ._messages import (
     request_async,
     send,
 )
-from ._options import Duration
-from ._results import JobCancelled, JobFailed, cancel, result, result_async, status
-from ._scripts import script_path
-from ._subscription import Message, Subscription, subscribe
-from ._tasks import Task, TaskJob, Tasks
-from ._worker import Job, Snooze, Worker, serve, work
+from ._client.options import Duration
+from ._client.results import JobCancelled, JobFailed, cancel, result, result_async, status
+from ._client.scripts import script_path
+from ._client.subscription import Message, Subscription, subscribe
+from ._tasks.tasks import Task, TaskJob, Tasks
+from ._work.worker import Job, Snooze, Worker, serve, work
 
 __all__ = [
     "Duration",

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from .._connection import load
+from .._client.connection import load
 
 Row = dict[str, Any]
 

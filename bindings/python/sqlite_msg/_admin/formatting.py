@@ -7,7 +7,7 @@ import time
 from datetime import datetime
 from typing import Any
 
-from .._options import duration_ms
+from .._client.options import duration_ms
 from .database import AdminError
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000))

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from functools import cache
 from itertools import islice
 
-from .._results import status
+from .._client.results import status
 from .database import AdminError, Database, Row
 
 STATES = ("ready", "delayed", "claimed", "blocked", "dead")

@@ -12,7 +12,7 @@ from itertools import islice
 
 from .. import _admin as admin
 from .._admin.listings import matching
-from .._connection import is_temporary
+from .._client.connection import is_temporary
 from . import UsageError, open_queue, output, whole_number
 
 _BARS = 15

@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 
 from .. import _admin as admin
-from .._connection import is_temporary
-from .._signals import STOP_SIGNALS
+from .._client.connection import is_temporary
+from .._work.signals import STOP_SIGNALS
 from . import UsageError, cells, open_queue, output, whole_number
 
 _WAIT_MS = 250  # Python notices Ctrl-C only between two waits.

@@ -7,7 +7,7 @@ import signal
 import socket
 from pathlib import Path
 
-from .._signals import STOP_SIGNALS
+from .._work.signals import STOP_SIGNALS
 from . import UsageError, open_queue, settings_of, whole_number
 
 _PASSWORD_VARIABLE = "MSG_WEB_PASSWORD"

@@ -10,9 +10,9 @@ from contextlib import closing
 from functools import partial
 
 from .. import _supervisor
-from .._child import Child, configure_logging
-from .._supervisor import declare_when_available, supervise
-from .._tasks import Tasks, _TaskWorker
+from .._supervise.child import Child, configure_logging
+from .._supervise.supervisor import declare_when_available, supervise
+from .._tasks.tasks import Tasks, _TaskWorker
 from . import UsageError
 
 _log = logging.getLogger("sqlite_msg")

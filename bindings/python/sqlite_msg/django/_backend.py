@@ -9,8 +9,8 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
-from .._messages import enqueue
-from .._options import duration_ms
+from .._client.messages import enqueue
+from .._client.options import duration_ms
 from . import _api
 from ._database import is_testing, not_sqlite, queue_connection
 from ._results import PREFIX, new_result, read_result

@@ -12,7 +12,7 @@ from weakref import WeakSet
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .._connection import load, target_of
+from .._client.connection import load, target_of
 
 Connection = Any  # This is Django's DatabaseWrapper, whose `connection` is the sqlite3.Connection.
 

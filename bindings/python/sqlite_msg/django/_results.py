@@ -10,8 +10,8 @@ from typing import Any
 
 from django.conf import settings
 
-from .._connection import query, query_messages
-from .._results import status
+from .._client.connection import query, query_messages
+from .._client.results import status
 from . import _api
 from ._task import find_task
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from importlib import import_module
 from typing import Any
 
-from .._options import duration_ms
+from .._client.options import duration_ms
 from . import _api
 
 _DJANGO_OPTIONS = ("priority", "queue_name", "run_after", "backend")

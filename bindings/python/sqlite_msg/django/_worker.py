@@ -18,14 +18,14 @@ from django.db import close_old_connections, connections, reset_queries, transac
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
-from .._attempt import Attempt, Job, Outcome, Snooze, detail_of, reason_of, snooze_ms
-from .._calls import keep_history, policy_sets, until_cancelled
-from .._child import Child, SupervisedWorker, configure_logging
-from .._connection import query
-from .._coordination import schedule, unschedule
-from .._leases import Leases
-from .._options import duration_ms
-from .._results import status
+from .._client.connection import query
+from .._client.coordination import schedule, unschedule
+from .._client.options import duration_ms
+from .._client.results import status
+from .._supervise.child import Child, SupervisedWorker, configure_logging
+from .._tasks.calls import keep_history, policy_sets, until_cancelled
+from .._work.attempt import Attempt, Job, Outcome, Snooze, detail_of, reason_of, snooze_ms
+from .._work.leases import Leases
 from . import _api
 from ._backend import Backend
 from ._database import Connection, closing_cursors, queue_connection

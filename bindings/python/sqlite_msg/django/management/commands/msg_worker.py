@@ -11,9 +11,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 from django.db import Error, connections
 
-from ...._child import configure_logging
-from ...._connection import query
-from ...._supervisor import add_arguments, declare_when_available, supervise
+from ...._client.connection import query
+from ...._supervise.child import configure_logging
+from ...._supervise.supervisor import add_arguments, declare_when_available, supervise
 from ..._backend import Backend
 from ..._database import is_testing, queue_connection
 from ..._worker import declare, drain, our_backend, work

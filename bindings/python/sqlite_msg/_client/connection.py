@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
-from ._options import encode_options
-from ._zones import offer_tzdata
+from .options import encode_options
+from .zones import offer_tzdata
 
 # An application may load the extension without load(). Elsewhere, TZDIR could change the process's local time.
 if sys.platform == "win32":
@@ -37,7 +37,8 @@ _opened: "WeakValueDictionary[int, _Opened]" = WeakValueDictionary()
 
 def loadable_path() -> str:
     """Return the path of the extension, for any driver's load_extension."""
-    return str(Path(__file__).with_name({"darwin": "msg.dylib", "win32": "msg.dll"}.get(sys.platform, "msg.so")))
+    name = {"darwin": "msg.dylib", "win32": "msg.dll"}.get(sys.platform, "msg.so")
+    return str(Path(__file__).parent.with_name(name))
 
 
 def load(db: sqlite3.Connection, target: str | None = None, **settings: object) -> None:

@@ -5,10 +5,10 @@ import time
 from collections import deque
 from contextlib import suppress
 
-from ._attempt import Attempt
-from ._connection import query
-from ._leases import Leases
-from ._transaction import TAKE_WRITE_LOCK, commit, rollback
+from .._client.connection import query
+from .attempt import Attempt
+from .leases import Leases
+from .transaction import TAKE_WRITE_LOCK, commit, rollback
 
 _BEGIN_TRIES = 4
 _WORKS_S = 0.004  # A handler that takes this long does more than write.

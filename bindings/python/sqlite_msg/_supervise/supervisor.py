@@ -15,11 +15,11 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from multiprocessing import Pipe
 
-from ._attempt import timeout_reason
-from ._child import Child, Report, Running, configure_logging
-from ._connection import is_temporary, query
-from ._process_group import Connection, ProcessGroup, wait_for_reports
-from ._signals import on_shutdown_signal
+from .._client.connection import is_temporary, query
+from .._work.attempt import timeout_reason
+from .._work.signals import on_shutdown_signal
+from .child import Child, Report, Running, configure_logging
+from .process_group import Connection, ProcessGroup, wait_for_reports
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -36,7 +36,7 @@ _RECORD_S = 60
 _BOOTSTRAP = (
     f"import sys; from multiprocessing.connection import {Connection.__name__} as Connection; "
     "pipe = Connection(int(sys.argv[1])); sys.path[:], sys.argv[:] = pipe.recv(); "
-    "from sqlite_msg._child import main; main(pipe)"
+    "from sqlite_msg._supervise.child import main; main(pipe)"
 )
 
 Work = Callable[[Child], object]

@@ -3,9 +3,9 @@
 import sqlite3
 from typing import cast
 
-from ._connection import query
-from ._messages import Payload, _bind
-from ._options import Duration, encode_options, milliseconds
+from .connection import query
+from .messages import Payload, _bind
+from .options import Duration, encode_options, milliseconds
 
 
 def schedule(

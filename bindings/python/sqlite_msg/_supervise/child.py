@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Literal, NamedTuple
 
-from ._attempt import Outcome
-from ._process_group import Connection, join_group, kill_group
-from ._worker import Job, Worker
+from .._work.attempt import Outcome
+from .._work.worker import Job, Worker
+from .process_group import Connection, join_group, kill_group
 
 _log = logging.getLogger("sqlite_msg")
 _pid = os.getpid()

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import NoReturn
 
-from . import _admin as admin
-from ._cli import UsageError, actions, add_queue_arguments, importing, listings, output, overview, sending, web, worker
+from .. import _admin as admin
+from . import UsageError, actions, add_queue_arguments, importing, listings, output, overview, sending, web, worker
 
 _CLOSED_PIPE = (errno.EPIPE, errno.EINVAL if sys.platform == "win32" else errno.ESHUTDOWN)
 

@@ -14,12 +14,12 @@ import threading
 import time
 from collections import defaultdict
 
-from ._attempt import Attempt
-from ._claimer import Claimer
-from ._connection import query
-from ._leases import Leases
-from ._processor import Processor
-from ._transaction import Marker, commit, implicit_transactions, rollback
+from .._client.connection import query
+from .attempt import Attempt
+from .claimer import Claimer
+from .leases import Leases
+from .processor import Processor
+from .transaction import Marker, commit, implicit_transactions, rollback
 
 _log = logging.getLogger("sqlite_msg")
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from ._connection import load, query, target_of
+from .connection import load, query, target_of
 
 T = TypeVar("T")
 Call = Callable[[sqlite3.Connection], T]

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping
 from itertools import groupby
 from typing import Any, cast
 
-from ._background import in_background
-from ._connection import begin_implicitly, query
-from ._options import Duration, encode_options, milliseconds
+from .background import in_background
+from .connection import begin_implicitly, query
+from .options import Duration, encode_options, milliseconds
 
 Value = str | int | float | bytes | None
 Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]

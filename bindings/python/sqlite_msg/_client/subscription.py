@@ -10,10 +10,10 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from typing import Any
 
-from ._background import POLL_S, WAIT_MS, Background
-from ._connection import is_temporary, query, query_messages
-from ._messages import Value
-from ._options import Duration, duration_ms, encode_options
+from .background import POLL_S, WAIT_MS, Background
+from .connection import is_temporary, query, query_messages
+from .messages import Value
+from .options import Duration, duration_ms, encode_options
 
 _log = logging.getLogger("sqlite_msg")
 

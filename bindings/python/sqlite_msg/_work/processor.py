@@ -17,13 +17,13 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
-from ._attempt import Attempt, Outcome, Snooze, detail_of, reason_of, snooze_ms, timeout_error
-from ._background import POLL_S, WAIT_MS
-from ._claimer import Claimer
-from ._connection import is_temporary, query
-from ._leases import Leases, Ours
-from ._signals import can_be_interrupted
-from ._transaction import (
+from .._client.background import POLL_S, WAIT_MS
+from .._client.connection import is_temporary, query
+from .attempt import Attempt, Outcome, Snooze, detail_of, reason_of, snooze_ms, timeout_error
+from .claimer import Claimer
+from .leases import Leases, Ours
+from .signals import can_be_interrupted
+from .transaction import (
     TAKE_WRITE_LOCK,
     AsyncWrites,
     Marker,
@@ -37,7 +37,7 @@ from ._transaction import (
 )
 
 if TYPE_CHECKING:
-    from ._worker import Worker
+    from .worker import Worker
 
 _log = logging.getLogger("sqlite_msg")
 

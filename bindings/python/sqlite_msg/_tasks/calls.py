@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Iterator
 from contextlib import closing, contextmanager
 from typing import TypeVar
 
-from ._connection import load, query
-from ._transaction import commit, is_autocommit, rollback
-from ._worker import Job
+from .._client.connection import load, query
+from .._work.transaction import commit, is_autocommit, rollback
+from .._work.worker import Job
 
 T = TypeVar("T")
 

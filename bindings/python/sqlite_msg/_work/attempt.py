@@ -11,9 +11,9 @@ from dataclasses import dataclass, fields
 from datetime import date, timedelta
 from typing import Any, Literal, TypeVar
 
-from ._connection import query
-from ._messages import Value, _bind
-from ._options import Duration, duration_ms
+from .._client.connection import query
+from .._client.messages import Value, _bind
+from .._client.options import Duration, duration_ms
 
 Callback = TypeVar("Callback", bound=Callable[[], object])
 Outcome = Literal["done", "failed", "lost", "snoozed", "released"]

@@ -7,18 +7,18 @@ import time
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
-from ._attempt import Attempt
-from ._background import POLL_S, WAIT_MS, Background
-from ._batch import Batch
-from ._claimer import Claimer
-from ._connection import is_temporary, query
-from ._leases import Leases
-from ._options import duration_ms
-from ._processor import Processor
-from ._signals import on_shutdown_signal
+from .._client.background import POLL_S, WAIT_MS, Background
+from .._client.connection import is_temporary, query
+from .._client.options import duration_ms
+from .attempt import Attempt
+from .batch import Batch
+from .claimer import Claimer
+from .leases import Leases
+from .processor import Processor
+from .signals import on_shutdown_signal
 
 if TYPE_CHECKING:
-    from ._worker import Worker
+    from .worker import Worker
 
 _log = logging.getLogger("sqlite_msg")
 

@@ -6,8 +6,8 @@ import sqlite3
 import time
 from collections.abc import Sequence
 
-from ._attempt import JOB_COLUMNS, Attempt, Job, timeout_reason
-from ._connection import is_temporary, query, query_messages
+from .._client.connection import is_temporary, query, query_messages
+from .attempt import JOB_COLUMNS, Attempt, Job, timeout_reason
 
 _log = logging.getLogger("sqlite_msg")
 

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from typing import Any
 from weakref import WeakValueDictionary
 
-from ._connection import LEGACY_TRANSACTION_CONTROL, query
+from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
 
 TAKE_WRITE_LOCK = "INSERT INTO msg_acks(id) SELECT NULL WHERE 0"
 

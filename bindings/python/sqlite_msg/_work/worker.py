@@ -8,11 +8,11 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
 
-from ._attempt import Job, Outcome, Snooze
-from ._connection import query
-from ._options import Duration, duration_ms, encode_options
-from ._run import Run
-from ._transaction import is_autocommit
+from .._client.connection import query
+from .._client.options import Duration, duration_ms, encode_options
+from .attempt import Job, Outcome, Snooze
+from .run import Run
+from .transaction import is_autocommit
 
 __all__ = ["Job", "Snooze", "Worker", "serve", "work"]
 

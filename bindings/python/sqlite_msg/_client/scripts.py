@@ -5,4 +5,4 @@ from pathlib import Path
 
 def script_path(name: str = "") -> str:
     """Return the path of an SQL script, such as "migrate_bridge.sql", or without a name their folder."""
-    return str(Path(__file__).with_name("sql") / name)
+    return str(Path(__file__).parent.with_name("sql") / name)

@@ -8,9 +8,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from ._background import POLL_S, WAIT_MS, in_background
-from ._connection import begin_implicitly, is_temporary, query, query_messages
-from ._options import Duration, duration_ms
+from .background import POLL_S, WAIT_MS, in_background
+from .connection import begin_implicitly, is_temporary, query, query_messages
+from .options import Duration, duration_ms
 
 _ID = re.compile("[0-9a-fA-F]{24}")
 

@@ -19,8 +19,8 @@ from kombu.transport import TRANSPORT_ALIASES, base, virtual
 from kombu.utils import json
 from kombu.utils.imports import symbol_by_name
 
+from .._client.options import duration_ms
 from ._broker import ACK, REJECT, REJECT_MALFORMED, RELEASE, RELEASE_TO_END, Binding, Broker, Unavailable
-from ._options import duration_ms
 
 __all__ = ["Transport", "Unavailable"]
 

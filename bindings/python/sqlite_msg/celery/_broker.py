@@ -12,8 +12,8 @@ from typing import NamedTuple
 from urllib.parse import quote
 from weakref import WeakSet
 
-from ._connection import Rows, is_temporary, load, query, query_messages
-from ._options import encode_options
+from .._client.connection import Rows, is_temporary, load, query, query_messages
+from .._client.options import encode_options
 
 _log = logging.getLogger("sqlite_msg")
 

@@ -16,14 +16,14 @@ from dataclasses import dataclass, field
 from functools import cache, update_wrapper
 from typing import Any, Generic, ParamSpec, TypeVar, overload
 
-from ._calls import all_or_nothing, json_copy, keep_history, until_cancelled
-from ._child import SupervisedWorker
-from ._connection import _opened, load, query
-from ._coordination import schedule, unschedule
-from ._messages import Value, enqueue
-from ._options import Duration, duration_ms
-from ._results import cancel, result_async, status, wait_for_result
-from ._worker import Job
+from .._client.connection import _opened, load, query
+from .._client.coordination import schedule, unschedule
+from .._client.messages import Value, enqueue
+from .._client.options import Duration, duration_ms
+from .._client.results import cancel, result_async, status, wait_for_result
+from .._supervise.child import SupervisedWorker
+from .._work.worker import Job
+from .calls import all_or_nothing, json_copy, keep_history, until_cancelled
 
 P = ParamSpec("P")
 R = TypeVar("R")

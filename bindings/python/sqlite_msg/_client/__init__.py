@@ -1,0 +1,1 @@
+"""Calls on an application's connection: loading, sending, receiving and reading results."""

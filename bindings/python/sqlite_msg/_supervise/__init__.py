@@ -1,0 +1,1 @@
+"""Running workers in processes that a supervisor starts, replaces and kills."""

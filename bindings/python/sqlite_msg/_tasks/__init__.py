@@ -1,0 +1,1 @@
+"""Registered functions whose calls are jobs."""
