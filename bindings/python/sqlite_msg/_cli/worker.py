@@ -9,7 +9,7 @@ import sys
 from contextlib import closing
 from functools import partial
 
-from .. import _supervisor
+from .._supervise import supervisor
 from .._supervise.child import Child, configure_logging
 from .._supervise.supervisor import declare_when_available, supervise
 from .._tasks.tasks import Tasks, _TaskWorker
@@ -21,7 +21,7 @@ _log = logging.getLogger("sqlite_msg")
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Run tasks in supervised processes. SIGTERM or Ctrl-C lets running jobs finish."
     parser.add_argument("tasks", metavar="MODULE:NAME", help="the Tasks object, such as shop:tasks")
-    _supervisor.add_arguments(parser)
+    supervisor.add_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
