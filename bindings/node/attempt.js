@@ -15,6 +15,10 @@ const FULL_TOPIC_DELAY_MS = 250;
 // The extension gives this advice only for a topic whose on_full is 'wait'.
 const FULL_TOPIC = /msg: FULL: .*(would block the consumers|did not drain within wait_ms)/;
 
+class Reject extends Error {
+  name = "Reject";
+}
+
 class Snooze extends Error {
   /** @param {number | string | Date} delayMs */
   constructor(delayMs) {
@@ -307,4 +311,4 @@ class Attempt {
   }
 }
 
-module.exports = { Attempt, Snooze };
+module.exports = { Attempt, Reject, Snooze };

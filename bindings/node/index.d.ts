@@ -197,6 +197,11 @@ export function work(db: Database, topic: string, sql: string, options?: SqlWork
 /** Answers each request with the result of `sql`, and returns the number of answers. */
 export function serve(db: Database, topic: string, sql: string, options?: SqlWorkerOptions): number;
 
+/** A handler throws this to undo its writes and end its job at once as a dead letter. */
+export class Reject extends Error {
+  constructor(message?: string, options?: { cause?: unknown });
+}
+
 /** A handler throws this to undo its writes and postpone its job without losing an attempt. */
 export class Snooze extends Error {
   constructor(delayMs: Duration | Date);

@@ -1,6 +1,6 @@
 // The public interface, which index.d.ts documents.
 "use strict";
-const { Snooze } = require("./attempt.js");
+const { Reject, Snooze } = require("./attempt.js");
 const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
@@ -11,6 +11,7 @@ const { serve, work, Worker } = require("./worker.js");
 module.exports = {
   answers,
   serve,
+  Reject,
   Snooze,
   work,
   getLoadablePath,
