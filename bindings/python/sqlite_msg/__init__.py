@@ -18,7 +18,8 @@ from ._client.results import JobCancelled, JobFailed, cancel, result, result_asy
 from ._client.scripts import script_path
 from ._client.subscription import Message, Subscription, subscribe
 from ._tasks.tasks import Task, TaskJob, Tasks
-from ._work.worker import Job, Snooze, Worker, serve, work
+from ._work.attempt import Job, Reject, Snooze
+from ._work.worker import Worker, serve, work
 
 __all__ = [
     "Duration",
@@ -27,6 +28,7 @@ __all__ = [
     "JobFailed",
     "Message",
     "Payload",
+    "Reject",
     "Snooze",
     "Subscription",
     "Task",

@@ -1,8 +1,12 @@
 """Loading the extension, and running statements whatever the connection's factories are."""
 
+import atexit
 import inspect
+import os
 import sqlite3
 import sys
+import threading
+from contextlib import suppress
 from dataclasses import dataclass
 from operator import methodcaller
 from pathlib import Path
@@ -33,6 +37,8 @@ class _Opened:
 
 # The key is id(connection). A connection accepts neither attributes nor weak references.
 _opened: "WeakValueDictionary[int, _Opened]" = WeakValueDictionary()
+# The key is the process id. A forked child must neither use nor close its parent's connection.
+_private: dict[int, "tuple[threading.RLock, sqlite3.Connection]"] = {}
 
 
 def loadable_path() -> str:
@@ -97,6 +103,28 @@ def query_messages(db: sqlite3.Connection, sql: str, *parameters: object) -> Row
         return _fetch(db, sql, parameters)
     finally:
         db.text_factory = factory
+
+
+def ask_engine(sql: str, *parameters: object) -> Any:
+    """Return the single value of a query that needs no store. Any thread may call this at any time."""
+    lock, db = _private.get(os.getpid()) or _private.setdefault(os.getpid(), (threading.RLock(), _open_private()))
+    with lock:
+        return db.execute(sql, parameters).fetchall()[0][0]
+
+
+def _open_private() -> sqlite3.Connection:
+    db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+    load(db)
+    with suppress(sqlite3.OperationalError):  # MSG_OPTIONS may make every store read-only.
+        query(db, "SELECT msg_open('local')")  # Otherwise a query could open the store of MSG_TARGET.
+    return db
+
+
+@atexit.register
+def _close_private() -> None:
+    if private := _private.pop(os.getpid(), None):
+        with private[0]:
+            private[1].close()
 
 
 def begin_implicitly(db: sqlite3.Connection) -> None:

@@ -83,6 +83,10 @@ class Snooze(Exception):
         self.delay_ms = delay_ms
 
 
+class Reject(Exception):
+    """A handler raises this to undo its writes and make its job a dead letter without another attempt."""
+
+
 class Attempt:
     """One delivery of a job. Times are those of time.monotonic()."""
 
