@@ -115,6 +115,14 @@ run_tests() {
       ((status == 0)) && [[ $output != *"Ran 0 tests"* ]]' bash
 }
 
+# run_tests_except BUILD REGEX...: runs every test in tests/packages whose name matches no REGEX.
+run_tests_except() {
+  local found parts
+  found=$(MSG_PACKAGES=$work MSG_BUILD=$1 "$work/built/venv/bin/python" tests/ci/package-parts.py "${@:2}")
+  mapfile -t parts <<<"$found"
+  run_tests "$1" "${parts[@]}"
+}
+
 # $MSG_PACKAGE_TESTS selects tests by a part of their name.
 step_test() {
   local mongoc
@@ -140,23 +148,28 @@ step_bindings() {
   cp -R --parents package.json bindings/node "$node"
   install -D build/msg.so "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
   link_frameworks "$work/built"
-  run_tests "$PWD/build" test_celery. test_django.Local test_node. test_supervisor. test_scenarios. test_platforms. \
-    test_worker. test_worker_batch. test_django.Settings test_django.MongoDB.test_the_contract test_python. test_tasks. \
-    test_web. test_tutorial. blocks_of_the_manual test_sqlalchemy test_cli. test_import. test_admin. has_the_sql_scripts
+  "$python" -m compileall -q "$site/sqlite_msg" # pip does this too.
+  # The first three need `make dist` or another language, and the last is too slow for the gate.
+  run_tests_except "$PWD/build" \
+    'test_targets\.' \
+    'test_install\.(?!.*has_the_sql_scripts)' \
+    'test_examples\.(?!.*(sqlalchemy|blocks_of_the_manual))' \
+    'test_django\.MongoDB\.(?!test_the_contract)'
 }
 
 # Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the
 # newest frameworks. It leaves out the tests that need `make dist` or another language, and takes
 # host_admin from build-ci-newest.
 step_newest() {
-  local work=$cache/newest-${work##*-} frameworks=("${frameworks[@]%~=*}") better_sqlite3=latest parts
+  local work=$cache/newest-${work##*-} frameworks=("${frameworks[@]%~=*}") better_sqlite3=latest
   local cache=$work/frameworks # The snapshot empties $work, so each run takes the newest versions.
   export CCACHE_BASEDIR=$work
   run snapshot frameworks
   install_packages built "git+file://$work/source" "git+file://$work/source"
-  mapfile -t parts < <(find tests/packages -name 'test_*.py' -printf '%f\n' | sed 's/py$//' |
-    grep -Ev '^test_(examples|install|targets)\.' | sort)
-  run_tests "$PWD/build-ci-newest" "${parts[@]}" from_the_wheel from_the_tarball test_sqlalchemy a_source_install
+  run_tests_except "$PWD/build-ci-newest" \
+    'test_targets\.' \
+    'test_install\.(?!.*a_source_install)' \
+    'test_examples\.(?!.*(sqlalchemy|from_the_wheel|from_the_tarball))'
 }
 
 # Tests the dashboard in Chromium, with the code of the Python package and build/msg.so.
