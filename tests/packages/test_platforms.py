@@ -230,7 +230,9 @@ class Programs(Portable):
 
     @unittest.skipIf(WINDOWS, "The frameworks are not installed there.")
     def test_every_module_can_be_imported(self):
-        # Celery itself needs fcntl on Linux, so the broker stands for the transport.
-        modules = "_command", "_broker", "web", "django.management.commands.msg_worker"
+        # Celery itself needs fcntl on Linux, so the broker is imported without the transport around it.
+        bare = "sys.modules['sqlite_msg.celery'] = util.module_from_spec(util.find_spec('sqlite_msg.celery'))"
+        modules = "_cli.command", "celery._broker", "web", "django.management.commands.msg_worker"
         imports = "; ".join(f"import sqlite_msg.{name}" for name in modules)
-        self.assertEqual(self.python("-c", f"{imports}; import os; print(hasattr(os, 'fork'))"), "False")
+        program = f"import os, sys; from importlib import util; {bare}; {imports}; print(hasattr(os, 'fork'))"
+        self.assertEqual(self.python("-c", program), "False")

@@ -115,6 +115,13 @@ class Local(Case):
         with self.assertRaisesRegex(TimeoutError, "timeout_ms=5"):
             msg.request(self.db, self.topic, 1, short)
 
+    def test_the_package_reads_durations_as_the_extension_does(self):
+        for text, ms in (("250", 250), ("1.5s", 1500), (" 1h 30min ", 5_400_000)):
+            self.assertEqual(msg.Worker(self.db, self.topic, print, idle_ms=text).idle_ms, ms)
+        for text in ("", "soon", "1m30", "-1", "0.5ms", "\ud800"):
+            with self.subTest(ascii(text)), self.assertRaisesRegex(ValueError, "idle_ms must be"):
+                msg.Worker(self.db, self.topic, print, idle_ms=text)
+
     def test_loading_stays_as_the_application_set_it(self):
         self.db.enable_load_extension(False)
         msg.load(self.db)

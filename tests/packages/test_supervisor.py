@@ -38,11 +38,11 @@ def waits(name):
 def hangs(how):
     if how == "callback":
         return tasks.current_job.before_commit(lambda: time.sleep(9999))
-    if how == "lock":
+    if "lock" in how:
         write()
     announce("program", subprocess.Popen(["sleep", "9999"]).pid)
     announce("hung", os.getpid())
-    if how == "gil":
+    if "gil" in how:
         re.match("(a+)+$", "a" * 99 + "b")
     time.sleep(9999)
 
@@ -130,6 +130,38 @@ class Local(Command):
         self.assertEqual(["timeout of 200 ms" in error for _, error in self.runs(job)], [True, True])
         self.assertIn("timeout of 200 ms", job.status()["error"])
         self.assertEqual(column(self.db, "SELECT value FROM done"), [])
+
+    def test_a_killed_job_waits_for_its_backoff_beside_other_workers(self):
+        self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
+        self.db.commit()
+        self.start("--processes", "2")
+        self.start("--processes", "2")
+        for how in ("sleep", "gil", "lock"):
+            with self.subTest(how):
+                job = self.enqueue("hangs", how, timeout_ms=200, max_attempts=3)
+                pids = [self.pid("hung"), self.pid("program")]
+                until(lambda pids=pids: all(map(has_ended, pids)))
+                until(lambda job=job: self.runs(job))
+                error = "TimeoutError: The handler exceeded its timeout of 200 ms. Its process was killed."
+                self.assertEqual(self.runs(job), [("failed", error)])
+                self.assertEqual([job.status()[name] for name in ("state", "attempts")], ["delayed", 1])
+                for name in ("hung", "program"):
+                    (self.folder / name).unlink()
+        self.assertEqual(column(self.db, "SELECT value FROM done"), [])
+
+    def test_a_job_that_holds_the_write_lock_and_the_gil_is_killed(self):
+        job = self.enqueue("hangs", "lock and gil", timeout_ms=200, max_attempts=1)
+        self.burst("--processes", "2")
+        self.assertRaisesRegex(msg.JobFailed, "timeout of 200 ms", job.result, 0)
+
+    def test_the_dead_letter_of_a_crash_says_that_the_process_ended(self):
+        by_option = self.enqueue("ends", "crash", max_attempts=1)
+        self.burst()
+        self.db.execute("INSERT INTO msg_policies(topic, max_attempts) VALUES ('*', 1)")
+        by_policy = self.enqueue("ends", "_exit")
+        self.burst()
+        for job in (by_option, by_policy):
+            self.assertEqual(self.runs(job), [("dead", "max_attempts: the worker's process ended")])
 
     def test_sigterm_finishes_the_running_jobs(self):
         jobs = [self.enqueue("waits", name) for name in "abc"]

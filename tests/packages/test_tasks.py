@@ -6,6 +6,7 @@ import time
 import uuid
 from contextlib import closing
 from datetime import date, timedelta
+from unittest.mock import patch
 
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, Case, column
@@ -76,8 +77,34 @@ class Local(Case):
         job = self.enqueue(self.tasks.task(name="today")(lambda: [date.today()]))
         with self.assertLogs("sqlite_msg", "WARNING") as logs:
             self.assertEqual(self.tasks.drain(), 1)
-        self.assertIn("cannot be stored", logs.output[0])
+        self.assertEqual(["cannot be stored" in line for line in logs.output], [True])
         self.assertIsNone(job.result())
+
+    def test_a_result_that_history_has_cut_raises(self):
+        values = [b"%" * 2_000_000, "x" * 2_000_000, ["row"] * 300_000]
+        export = self.tasks.task(name="export")(lambda n: values[n])
+        jobs = [self.enqueue(export, n) for n in range(3)]
+        self.assertEqual(self.tasks.drain(), 3)
+        for job in jobs:
+            with self.assertRaises(msg.ResultTruncated) as raised:
+                job.result()
+            self.assertEqual((raised.exception.id, raised.exception.status["state"]), (job.id, "done"))
+        self.assertNotIsInstance(raised.exception, msg.JobFailed)
+        self.assertRaises(msg.ResultTruncated, asyncio.run, job.result_async())
+
+    def test_a_rejected_job_is_dead_at_once(self):
+        @self.tasks.task
+        def charge():
+            self.tasks.db.execute("INSERT INTO done VALUES (1)")
+            raise msg.Reject("card declined") from KeyError("cause")
+
+        job = self.enqueue(charge)
+        with self.assertLogs("sqlite_msg", "ERROR"):
+            self.assertEqual(self.tasks.drain(), 0)
+        self.assertRaisesRegex(msg.JobFailed, "card declined", job.result, 0)
+        self.assertEqual(job.status()["attempts"], 1)
+        self.assertIn("KeyError: 'cause'", job.status()["detail"])
+        self.assertEqual(column(self.db, "SELECT value FROM done"), [])
 
     def test_a_task_may_have_arguments_that_are_named_like_ours(self):
         task = self.tasks.task(name="any")(lambda **kwargs: kwargs)
@@ -108,6 +135,7 @@ class Local(Case):
             "cannot name a task": lambda: task(lambda: 1),
             "generator": lambda: task(name="a")(lambda: (yield)),
             "timeout_ms must be": lambda: task(name="a", timeout_ms="soon")(lambda: 1),
+            "not '1m30'": lambda: task(name="a", timeout_ms="1m30")(lambda: 1),
             "missing a required argument": lambda: task(name="a", schedule="@daily")(lambda day: 1),
             "takes a function": lambda: task("a"),
             "path of a database file": lambda: msg.Tasks(":memory:"),
@@ -173,12 +201,30 @@ class Local(Case):
             self.assertEqual(self.tasks.drain(), 0)
         self.assertEqual(self.calls, [])
         self.assertEqual(self.sql("SELECT topic, attempts FROM msg_jobs WHERE state <> 'delayed'"), [("mail", 0)])
-        [(reason,)] = self.sql("SELECT reason FROM msg_jobs WHERE topic = 'tasks.os.getpid'")
-        self.assertIn("no task named 'os.getpid'", reason)
+        self.assertEqual(self.sql("SELECT attempts FROM msg_jobs WHERE topic = 'tasks.echo'"), [(1,)] * 7)
+        self.assertEqual(self.sql("SELECT attempts FROM msg_jobs WHERE topic = 'tasks.os.getpid'"), [(0,)])
         deployed = self.new_tasks()
         deployed.task(name="os.getpid")(lambda: None)
         self.sql("UPDATE msg_jobs SET state = 'ready' WHERE topic = 'tasks.os.getpid'")
         self.assertEqual(deployed.drain(), 1)
+
+    def test_an_unknown_task_costs_no_attempt_for_an_hour(self):
+        newer = self.new_tasks()
+        first, second = (newer.task(name=name, max_attempts=1)(lambda: None) for name in ("first", "second"))
+        clock = self.enterContext(patch("sqlite_msg._tasks.calls.time")).monotonic
+        clock.return_value = 0
+        advance = self.tasks.task(name="advance")(lambda now: clock.configure_mock(return_value=now))
+        jobs = []
+        for now, task in ((0, first), (3599, first), (3600, first), (3600, second)):
+            self.enqueue(advance, now)
+            jobs.append(self.enqueue(task))
+        with self.assertLogs("sqlite_msg", "WARNING") as logs:
+            self.assertEqual(self.tasks.drain(), 4)
+        self.assertEqual([record.levelname for record in logs.records], ["WARNING", "ERROR", "WARNING"])
+        self.assertIn("no task named 'first'", logs.output[0])
+        found = [(job.status()["state"], job.status()["attempts"]) for job in jobs]
+        self.assertEqual(found, [("delayed", 0), ("delayed", 0), ("dead", 1), ("delayed", 0)])
+        self.assertEqual(jobs[2].status()["error"], "LookupError: This worker has no task named 'first'.")
 
     def test_timeouts_and_async_tasks(self):
         @self.tasks.task(timeout_ms="1h", max_attempts=1)

@@ -1,5 +1,7 @@
 """Work queues, broadcasts and requests on the application's own sqlite3 connection."""
 
+import sys as _sys
+
 from ._client.connection import load, loadable_path
 from ._client.coordination import lock, schedule, unlock, unschedule
 from ._client.messages import (
@@ -14,7 +16,7 @@ from ._client.messages import (
     send,
 )
 from ._client.options import Duration
-from ._client.results import JobCancelled, JobFailed, cancel, result, result_async, status
+from ._client.results import JobCancelled, JobFailed, ResultTruncated, cancel, result, result_async, status
 from ._client.scripts import script_path
 from ._client.subscription import Message, Subscription, subscribe
 from ._tasks.tasks import Task, TaskJob, Tasks
@@ -29,6 +31,7 @@ __all__ = [
     "Message",
     "Payload",
     "Reject",
+    "ResultTruncated",
     "Snooze",
     "Subscription",
     "Task",
@@ -58,3 +61,7 @@ __all__ = [
     "unschedule",
     "work",
 ]
+
+# A pickle names the module of its class, and earlier versions had the classes in these modules.
+for _old, _class in (("_attempt", Job), ("_worker", Worker), ("_results", JobFailed), ("_subscription", Message)):
+    _sys.modules[f"{__name__}.{_old}"] = _sys.modules[_class.__module__]

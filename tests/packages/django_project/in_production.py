@@ -13,6 +13,7 @@ from contextlib import closing
 from datetime import datetime, timedelta
 from io import StringIO
 from pathlib import Path
+from unittest.mock import patch
 
 import django
 
@@ -87,6 +88,14 @@ class Contract(Case):
         drain()
         self.assertEqual(backend.get_result(result.id).return_value, {"short": 1})
 
+    def test_a_return_value_that_history_cuts_raises(self):
+        results = [tasks.echo.enqueue(value) for value in ("x" * 2**21, ["x" * 2**21], "\ud800" * 2**19)]
+        drain()
+        for result in results:
+            self.assertEqual(summary(result), ["SUCCESSFUL", 1])
+            for each in (result, backend.get_result(result.id)):
+                self.assertRaises(sqlite_msg.ResultTruncated, getattr, each, "return_value")
+
     def test_bad_calls_are_refused(self):
         self.assertRaises(TypeError, tasks.echo.enqueue, datetime.now())
         self.assertRaises(ValueError, tasks.echo.enqueue, float("nan"))
@@ -124,6 +133,18 @@ class Contract(Case):
         retried, other = tasks.fail.using(queue_name="mail").enqueue(), tasks.fail.enqueue()
         drain()
         self.assertEqual([summary(retried)[0], summary(other)[0]], ["READY", "FAILED"])
+
+    def test_a_policy_that_does_not_apply_requests_no_retries(self):
+        sql("INSERT INTO msg_policies(topic, max_attempts, backoff_ms) VALUES ('*', 3, '1h')")
+        sql("INSERT INTO msg_policies(topic, max_claimed) VALUES ('django.default', 4)")
+        retried, other = tasks.fail.using(queue_name="mail").enqueue(), tasks.fail.enqueue()
+        drain()
+        self.assertEqual([summary(retried)[0], summary(other)[0]], ["READY", "FAILED"])
+
+    def test_reject_skips_the_retries(self):
+        result = tasks.reject.using(max_attempts=5).enqueue()
+        self.assertEqual(drain(), 0)
+        self.assertEqual(summary(result), ["FAILED", 1, sqlite_msg.Reject])
 
     def test_priorities_hold_across_queues(self):
         for priority, queue in ((0, "default"), (-100, "mail"), (100, "mail"), (1, "default")):
@@ -193,6 +214,17 @@ class Contract(Case):
         self.assertEqual(drain(), 0)
         self.assertFalse(Path("called").exists())
         self.assertEqual(sql("SELECT state FROM msg_jobs"), ["delayed"] * 9)
+        self.assertEqual(sql("SELECT attempts FROM msg_jobs ORDER BY 1"), [0] * 6 + [1] * 3)
+
+    def test_an_unknown_task_fails_after_an_hour(self):
+        sql("INSERT INTO msg_policies(topic, max_attempts) VALUES ('*', 1)")
+        ids = [sql("SELECT msg_enqueue('django.default', %s)", '{"task": "app.tasks.newer"}')[0] for _ in range(3)]
+        with patch("sqlite_msg._tasks.calls.time") as clock:
+            clock.monotonic.side_effect = [0, 3599, 3600]
+            drain()
+        found = [sqlite_msg.status(connection.connection, job_id) for job_id in ids]
+        self.assertEqual([each["state"] for each in found], ["delayed", "delayed", "dead"])
+        self.assertIn("LookupError", found[2]["error"])
 
     def test_cancel_and_snooze(self):
         result = tasks.snooze.enqueue()
@@ -255,6 +287,7 @@ class Command(Case):
             (tasks.note_at_commit.enqueue("committed", False), ["FAILED", 1, IntegrityError]),
             (tasks.leave_transaction_open.enqueue(), ["FAILED", 1, transaction.TransactionManagementError]),
             (tasks.hang_async.enqueue(), ["FAILED", 1, TimeoutError]),
+            (tasks.reject.using(max_attempts=5).enqueue(), ["FAILED", 1, sqlite_msg.Reject]),
             (tasks.call_exit.enqueue(), ["FAILED", 1, SystemExit]),
             (tasks.stop_iteration.enqueue(), ["FAILED", 1, RuntimeError]),
             (tasks.crash_once.enqueue(), ["SUCCESSFUL", 2, sqlite_msg.JobFailed]),

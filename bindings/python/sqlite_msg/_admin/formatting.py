@@ -95,9 +95,9 @@ def json_value(value: object) -> Any:
 def parse_duration(text: str) -> int:
     """Return the milliseconds of a duration with units, such as '90s' or '1d'."""
     try:
-        if not text.strip().isdigit():
+        if re.search("[a-z]", text):  # A number needs a unit.
             return duration_ms("duration", text)
-    except (ValueError, OverflowError):
+    except ValueError:
         pass
     raise AdminError(f"{text[:80]!r} is not a duration. Give one such as 30s, 15m, 2h or 1d.")
 

@@ -2,9 +2,10 @@
 
 import json
 import math
-import re
+import sqlite3
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from numbers import Real
@@ -12,8 +13,6 @@ from numbers import Real
 Duration = int | float | str | timedelta
 
 MAX_DURATION_MS = 100 * 365 * 86_400_000
-_UNITS_MS = {"ms": 1, "s": 1000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-_TERM = rf"([0-9]+(?:\.[0-9]+)?) *({'|'.join(_UNITS_MS)}) *"
 
 
 def milliseconds(name: str, value: object) -> object:
@@ -44,10 +43,11 @@ def milliseconds(name: str, value: object) -> object:
 def duration_ms(name: str, value: object, least: int = 0) -> int:
     """Return a duration that the package itself measures, such as '30s', as a number."""
     number = milliseconds(name, value)
-    if isinstance(number, str) and re.fullmatch(rf" *({_TERM})+", number):
-        number = _whole(sum(float(n) * _UNITS_MS[unit] for n, unit in re.findall(_TERM, number)))
-    elif isinstance(number, str) and re.fullmatch("[0-9]+", number):
-        number = int(number)
+    if isinstance(number, str):
+        from .connection import ask_engine  # That module imports this one.
+
+        with suppress(sqlite3.OperationalError, UnicodeError):
+            number = ask_engine("SELECT msg_duration_ms(?)", number)
     if not isinstance(number, int) or isinstance(number, bool) or number < least:
         raise ValueError(
             f"{name} must be an integer of at least {least}, a timedelta or a duration such as "

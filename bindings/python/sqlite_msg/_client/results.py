@@ -33,6 +33,17 @@ class JobCancelled(JobFailed):
         return f"Job {self.id} was cancelled."
 
 
+class ResultTruncated(Exception):
+    """The job is done, but history has cut its result. `status` is what status() returns for it."""
+
+    def __init__(self, id: str, status: dict[str, Any]) -> None:
+        super().__init__(id, status)
+        self.id, self.status = id, status
+
+    def __str__(self) -> str:
+        return f"Job {self.id} is done, but its result was too long to keep. Store it elsewhere and return a reference."
+
+
 def status(db: sqlite3.Connection, id: str) -> dict[str, Any] | None:
     """Return the job's state, attempts, result, error and times, or None if its id is unknown."""
     return _status(db, id, 0)
@@ -41,8 +52,9 @@ def status(db: sqlite3.Connection, id: str) -> dict[str, Any] | None:
 def result(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) -> Any:
     """Wait until the job is done and return its result. Its topic needs a policy with keep_ms.
 
-    Raise JobFailed if it is dead, JobCancelled if it was cancelled, and TimeoutError if it has not
-    ended in time. Without a timeout, an unknown id raises TimeoutError at once.
+    Raise JobFailed if it is dead, JobCancelled if it was cancelled, ResultTruncated if history has cut
+    the result, and TimeoutError if it has not ended in time. Without a timeout, an unknown id raises
+    TimeoutError at once.
     """
     return wait_for_result(lambda: db, id, timeout_ms)
 
@@ -78,6 +90,8 @@ def wait_for_result(connection: Callable[[], sqlite3.Connection], id: str, timeo
         found = look(min(WAIT_MS, left_ms))
     if found["state"] != "done":
         raise (JobFailed if found["state"] == "dead" else JobCancelled)(id, found)
+    if found["truncated"]:
+        raise ResultTruncated(id, found)
     return found["result"]
 
 

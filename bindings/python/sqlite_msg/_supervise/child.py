@@ -12,7 +12,7 @@ from typing import Literal, NamedTuple
 
 from .._work.attempt import Outcome
 from .._work.worker import Job, Worker
-from .process_group import Connection, join_group, kill_group
+from .process_group import Connection, halt, join_group, kill_group
 
 _log = logging.getLogger("sqlite_msg")
 _pid = os.getpid()
@@ -93,7 +93,9 @@ class Child:
 
     def _listen(self) -> None:
         with suppress(EOFError, OSError):
-            while self._pipe.recv():
+            while order := self._pipe.recv():
+                if order == "halt":
+                    halt()
                 self._stopped = True
                 if self._worker:
                     self._worker.stop()

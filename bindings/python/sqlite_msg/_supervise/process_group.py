@@ -66,6 +66,9 @@ if sys.platform == "win32":
         """Prepare a worker process. The programs that it starts must not inherit its pipe."""
         os.set_handle_inheritable(pipe.fileno(), False)
 
+    def halt() -> None:
+        """Windows cannot replace a process's program, so the job runs until the kill."""
+
     def kill_group(pid: int) -> None:
         """Kill a worker process. The supervisor's job object ends the programs that it has started."""
         os.kill(pid, 1)
@@ -105,11 +108,19 @@ else:
                 from fcntl import F_SETFL, F_SETOWN, F_SETSIG, fcntl
 
                 watched = os.dup(0)
+                os.set_inheritable(watched, True)  # It must outlast halt().
                 fcntl(watched, F_SETOWN, -os.getpid())
                 fcntl(watched, F_SETSIG, _SIGKILL)
                 fcntl(watched, F_SETFL, os.O_ASYNC)
                 return True
         return False
+
+    def halt() -> None:
+        """Replace this process's program with one that waits for the kill, and terminate its group.
+
+        The job stops and its files close, which frees their locks, but the process still counts as alive.
+        """
+        os.execv("/bin/sh", ["sh", "-c", "trap '' TERM; kill 0; exec sleep 60"])
 
     def kill_group(pid: int) -> None:
         """Kill a worker process and the programs that it has started."""
@@ -117,7 +128,7 @@ else:
             os.kill(-pid, _SIGKILL)
 
 
-__all__ = ["Connection", "ProcessGroup", "join_group", "kill_group", "wait_for_reports"]
+__all__ = ["Connection", "ProcessGroup", "halt", "join_group", "kill_group", "wait_for_reports"]
 
 
 def wait_for_reports(pipes: list[Any], seconds: float) -> None:

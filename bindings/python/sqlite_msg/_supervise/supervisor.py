@@ -1,7 +1,7 @@
 """The supervisor: it starts worker processes, replaces those that end, and kills those that hang.
 
-A worker process is a new interpreter that runs `_child.main`, so no system needs fork().
-_process_group.py has what differs between systems.
+A worker process is a new interpreter that runs `child.main`, so no system needs fork().
+process_group.py has what differs between systems.
 """
 
 import argparse
@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from multiprocessing import Pipe
 
 from .._client.connection import is_temporary, query
@@ -25,12 +26,20 @@ _log = logging.getLogger("sqlite_msg")
 
 _POLL_S = 0.1
 _TIMEOUT_GRACE_S = 1  # A handler has this long to react to its timeout before it is killed.
+_HALT_S = 2  # A process that still runs its job is killed after this long, even if the job is not settled.
+_HALTED_S = 30  # This is the same limit for a process that has halted.
 _EXIT_GRACE_S = 10  # A process whose worker has ended has this long to exit.
 _STABLE_S = 10  # A process that lives this long, or starts a job, has started successfully.
 _BACKOFF_S = 0.25
 _BACKOFF_MAX_S = 30
 _BURST_STARTS = 3
 _RECORD_S = 60
+
+_RETRY = "INSERT OR IGNORE INTO msg_acks(id, token, action, error, allow_lapsed) VALUES (?, ?, 'retry', ?, 1)"
+_IS_LAST_ATTEMPT = (
+    "SELECT 1 FROM msg_jobs WHERE id = ? AND state = 'claimed' "
+    "AND attempts >= coalesce(max_attempts, msg_policy(topic, 'max_attempts'), msg_config('max_attempts'))"
+)
 
 # The process needs our sys.path before it can import anything of ours.
 _BOOTSTRAP = (
@@ -75,7 +84,7 @@ def supervise(work: Work, connect: Connect, *, processes: int = 1, burst: bool =
 
     work: a function that the processes can import, or a functools.partial of one.
     connect: opens a connection to the queue, in a thread of this process, to settle the job of a
-        process that has ended.
+        process that hangs or has ended.
     """
     configure_logging()
     slots = [_Slot(work, connect, burst) for _ in range(processes)]
@@ -103,6 +112,8 @@ class _Process:
     def __init__(self, work: Work, burst: bool) -> None:
         self.job: Running | None = None
         self.deadline: float | None = None
+        self.overdue: Running | None = None  # The process is killed for this job's timeout.
+        self.halted_at = 0.0
         self.finished = False  # Its worker has returned, as opposed to a job that called exit().
         self._stable_at = time.monotonic() + _STABLE_S
         self.pipe, theirs = Pipe()
@@ -126,6 +137,15 @@ class _Process:
     def stop(self) -> None:
         """Ask the process to finish its job. A signal could be its second one, which ends it."""
         self._send("stop")
+
+    def halt(self) -> None:
+        """Ask the process to abandon its job and its locks, but to stay alive."""
+        self.overdue, self.halted_at = self.job, time.monotonic()
+        self._send("halt")
+
+    def must_end(self) -> bool:
+        """Tell whether the time since halt() is up. A process that has halted has closed its pipe."""
+        return time.monotonic() >= self.halted_at + (_HALTED_S if self.pipe.closed else _HALT_S)
 
     def close(self) -> int:
         """Kill what is left of the process group, and return the exit status of the process."""
@@ -160,13 +180,14 @@ class _Slot:
         self.gave_up = False
         self._failed_starts = 0
         self._start_at = 0.0
-        self._settling: threading.Thread | None = None
+        self._settling: list[threading.Thread] = []
 
     def step(self) -> bool:
         """Do what is due without blocking. Return False when nothing is left to do."""
+        self._settling = [thread for thread in self._settling if thread.is_alive()]
         if self.process:
             self._watch(self.process)
-        if self.process or (self._settling and self._settling.is_alive()):
+        if self.process or self._settling:
             return True
         if not self._stopping and time.monotonic() >= self._start_at:
             try:
@@ -186,19 +207,27 @@ class _Slot:
     def _watch(self, process: _Process) -> None:
         ended = process.popen.poll() is not None
         process.read_reports()
-        if not ended and (process.deadline is None or time.monotonic() < process.deadline):
-            return
+        if ended or (process.overdue and (not self._settling or process.must_end())):
+            self._remove(process)
+        elif not process.overdue and process.deadline is not None and time.monotonic() >= process.deadline:
+            if job := process.job:
+                # The job is settled first, because any worker would return the job of a dead process at once.
+                process.halt()
+                error = f"{timeout_reason(job.timeout_ms)} Its process was killed."
+                _log.error("%s %s (attempt %d) failed: %s", job.name, job.id, job.attempts, error)
+                self._settle(job, partial(_fail, job, error))
+            else:
+                self._remove(process)
+
+    def _remove(self, process: _Process) -> None:
         self.process = None
         pid, how = process.popen.pid, _describe(process.close())
         if process.is_stable():
             self._failed_starts = 0
         if job := process.job:
-            error = None if ended else f"{timeout_reason(job.timeout_ms)} Its process was killed."
-            ending = f"failed: {error}" if error else f"lost: Its process {pid} {how}."
-            _log.error("%s %s (attempt %d) %s", job.name, job.id, job.attempts, ending)
-            # The file may be locked by another hung process, which this thread has yet to kill.
-            self._settling = threading.Thread(target=self._settle, args=(job, error), daemon=True)
-            self._settling.start()
+            if not process.overdue or job.token != process.overdue.token:
+                _log.error("%s %s (attempt %d) lost: Its process %d %s.", job.name, job.id, job.attempts, pid, how)
+                self._settle(job, partial(_lose, job))
         elif process.finished and (self._burst or self._stopping):
             self._stopping = True
         else:
@@ -216,25 +245,37 @@ class _Slot:
         self._start_at = time.monotonic() + delay
         _log.warning("The next worker process starts in %g s.", delay)
 
-    def _settle(self, job: Running, error: str | None) -> None:
-        """Fail the attempt with `error`. Without one, end the lease, so that the run is lost."""
-        deadline = time.monotonic() + _RECORD_S
-        while True:
-            try:
-                with closing(self._connect()) as db:
-                    if error:
-                        # The hung job may have blocked the renewals. If a sweep was quicker than
-                        # these calls, msg_retry still puts the error into the lost run.
-                        query(db, "SELECT msg_extend(?, '1m', ?, 1)", job.id, job.token)
-                        query(db, "SELECT msg_retry(?, ?, ?)", job.id, error, job.token)
-                    else:
-                        query(db, "SELECT msg_extend(?, 1, ?)", job.id, job.token)
-                return
-            except sqlite3.Error as failure:
-                if time.monotonic() >= deadline:
-                    _log.warning("Job %s returns when its lease ends: %s", job.id, failure)
-                    return
-                time.sleep(_BACKOFF_S)
+    def _settle(self, job: Running, write: Callable[[sqlite3.Connection], None]) -> None:
+        """Write in another thread. The file may be locked by a hung process, which this one has yet to kill."""
+
+        def repeat() -> None:
+            deadline = time.monotonic() + _RECORD_S
+            while True:
+                try:
+                    with closing(self._connect()) as db:
+                        return write(db)
+                except sqlite3.Error as failure:
+                    if time.monotonic() >= deadline:
+                        _log.warning("Job %s returns when its lease ends: %s", job.id, failure)
+                        return
+                    time.sleep(_BACKOFF_S)
+
+        self._settling.append(threading.Thread(target=repeat, daemon=True))
+        self._settling[-1].start()
+
+
+def _fail(job: Running, error: str, db: sqlite3.Connection) -> None:
+    """Retry the job after its backoff. It may have blocked the renewals of its own lease."""
+    with db:
+        query(db, _RETRY, job.id, job.token, error)
+
+
+def _lose(job: Running, db: sqlite3.Connection) -> None:
+    """Return a dead process's job at once. MongoDB cannot see that it died, so a dead letter is told here."""
+    if query(db, _IS_LAST_ATTEMPT, job.id):
+        _fail(job, "max_attempts: the worker's process ended", db)
+    else:
+        query(db, "SELECT msg_extend(?, 1, ?)", job.id, job.token)
 
 
 def _describe(status: int) -> str:

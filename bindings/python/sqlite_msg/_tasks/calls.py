@@ -1,20 +1,27 @@
-"""What a task layer needs besides a worker: arguments as JSON, a history, and dependencies."""
+"""What a task layer needs besides a worker: arguments as JSON, a history, unknown tasks, and dependencies."""
 
 import asyncio
 import json
+import logging
 import sqlite3
+import time
 from collections.abc import Awaitable, Iterator
-from contextlib import closing, contextmanager
-from typing import TypeVar
+from contextlib import contextmanager
+from typing import NoReturn, TypeVar
 
-from .._client.connection import load, query
+from .._client.connection import query
+from .._work.attempt import Snooze
 from .._work.transaction import commit, is_autocommit, rollback
 from .._work.worker import Job
 
 T = TypeVar("T")
 
+_log = logging.getLogger("sqlite_msg")
+
 _KEEP = "7d"
 _POLL_S = 0.02
+_UNKNOWN_S = 3600
+_UNKNOWN_DELAY_MS = 60_000
 
 
 def json_copy(value: T, what: str) -> T:
@@ -48,26 +55,29 @@ def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:
     a row of its own if other policies set keep_ms, since the pattern's row might override them.
     Both rows have an unusual spelling, which leaves the usual one to the application and loses to it.
     """
-    # In this order, the row of a process that starts at the same time cannot count as another policy.
-    others = query(db, "SELECT 1 FROM msg_policies WHERE keep_ms IS NOT NULL")
-    if policy_sets(db, topic, "keep_ms"):
+    if query(db, "SELECT msg_policy(?, 'keep_ms')", topic) != [(None,)]:
         return
-    row = f"[{topic[0]}]{topic[1:]}" if others else f"{pattern}*"
-    query(db, "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", row, _KEEP)
+    # msg_policy() may not show a row that another process has just added, but the table does.
+    matches = query(db, "SELECT msg_topic_matches(topic, ?) FROM msg_policies WHERE keep_ms IS NOT NULL", topic)
+    if (1,) not in matches:
+        row = f"[{topic[0]}]{topic[1:]}" if matches else f"{pattern}*"
+        query(db, "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", row, _KEEP)
 
 
-def policy_sets(db: sqlite3.Connection, topic: str, column: str) -> bool:
-    """Tell whether any policy that matches `topic` sets that column."""
-    policies = query(db, f"SELECT topic, ? GLOB topic FROM msg_policies WHERE {column} IS NOT NULL", topic)
-    return any(_matches_regex(topic, name) if name.startswith("/") else matches for name, matches in policies)
+class UnknownTasks:
+    """The names that a worker has met without having a task for them. A newer worker may have one."""
 
+    def __init__(self) -> None:
+        self._met_at: dict[str, float] = {}
 
-def _matches_regex(topic: str, pattern: str) -> bool:
-    """Ask the extension on an empty queue, because Python's regular expressions differ."""
-    with closing(sqlite3.connect(":memory:")) as db:
-        load(db, "local", offline=False)
-        query(db, "SELECT msg_enqueue(?, NULL)", topic)
-        return bool(query(db, "SELECT msg_purge(?)", pattern)[0][0])
+    def refuse(self, name: str, error: LookupError) -> NoReturn:
+        """Postpone the job at no cost for an hour after the first job with this name. Then fail it."""
+        now = time.monotonic()
+        if name not in self._met_at:
+            _log.warning("%s For an hour, its jobs wait for a newer worker without losing an attempt.", error)
+        if now - self._met_at.setdefault(name, now) < _UNKNOWN_S:
+            raise Snooze(_UNKNOWN_DELAY_MS) from error
+        raise error
 
 
 @contextmanager

@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import json
 import logging
 import os
 import re
@@ -18,12 +17,12 @@ from typing import Any, Generic, ParamSpec, TypeVar, overload
 
 from .._client.connection import _opened, load, query
 from .._client.coordination import schedule, unschedule
-from .._client.messages import Value, enqueue
+from .._client.messages import enqueue
 from .._client.options import Duration, duration_ms
 from .._client.results import cancel, result_async, status, wait_for_result
 from .._supervise.child import SupervisedWorker
 from .._work.worker import Job
-from .calls import all_or_nothing, json_copy, keep_history, until_cancelled
+from .calls import UnknownTasks, all_or_nothing, json_copy, keep_history, until_cancelled
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -295,7 +294,7 @@ class TaskJob:
             return status(db, self.id)
 
     def result(self, timeout_ms: Duration | None = None) -> Any:
-        """Wait for the function's return value. Raise JobFailed or TimeoutError if none comes."""
+        """Wait for the function's return value. Raise JobFailed, ResultTruncated or TimeoutError without it."""
         with ExitStack() as stack:
             connection = cache(lambda: stack.enter_context(closing(self._tasks.connect())))
             return wait_for_result(connection, self.id, timeout_ms)
@@ -321,6 +320,7 @@ class _TaskWorker(SupervisedWorker):
     def __init__(self, tasks: Tasks, db: sqlite3.Connection, **options: Any) -> None:
         super().__init__(db, _PATTERN, self._run_task, **options)
         self._tasks = tasks
+        self._unknown = UnknownTasks()
 
     def _name_of(self, job: Job) -> str:
         return job.topic.removeprefix(_PREFIX)
@@ -335,17 +335,10 @@ class _TaskWorker(SupervisedWorker):
     def _run_task(self, job: Job) -> object:
         task = self._tasks._tasks.get(job.topic)
         if task is None:
-            raise LookupError(f"This worker has no task named {self._name_of(job)!r}.")
+            self._unknown.refuse(job.topic, LookupError(f"This worker has no task named {self._name_of(job)!r}."))
         args, kwargs, _ = _parse(job)
         value = task(*args, **kwargs)
-        if inspect.isawaitable(value):
-            value = asyncio.run(until_cancelled(job, value))
-        try:
-            if not isinstance(value, Value):
-                json.dumps(value, allow_nan=False)
-        except (TypeError, ValueError, RecursionError) as error:  # A retry would repeat finished work.
-            _log.warning("The result of %s %s cannot be stored: %s", task.name, job.id, error)
-        return value
+        return asyncio.run(until_cancelled(job, value)) if inspect.isawaitable(value) else value
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:

@@ -11,7 +11,7 @@ from typing import Any
 from django.conf import settings
 
 from .._client.connection import query, query_messages
-from .._client.results import status
+from .._client.results import ResultTruncated, status
 from . import _api
 from ._task import find_task
 
@@ -21,6 +21,19 @@ PREFIX = "django."
 Call = dict[str, Any]
 
 _STATUSES = {"claimed": "RUNNING", "done": "SUCCESSFUL", "dead": "FAILED", "cancelled": "FAILED"}
+
+
+class TaskResult(_api.TaskResult):
+    """A result that does not pass off a cut return value as whole."""
+
+    __slots__ = ()
+
+    @property
+    def return_value(self) -> Any:
+        value = super().return_value
+        if isinstance(value, ResultTruncated):  # The error is kept as the value, which refresh() copies.
+            raise value
+        return value
 
 
 def parse_call(value: object) -> Call:
@@ -44,7 +57,7 @@ def storable_result(returned: object) -> object:
 
 def new_result(task: _api.Task, job_id: str, call: Call, backend: str, enqueued_at: datetime | None) -> _api.TaskResult:
     """Return the result of a task that has not started."""
-    return _api.TaskResult(
+    return TaskResult(
         task=task,
         id=job_id,
         status=_api.TaskResultStatus.READY,
@@ -91,7 +104,7 @@ def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> _api
     runs = _read_runs(db, found)
     # An acknowledgement that waits in the outbox does not know its node.
     starts = [(node or "", _time(at)) for node, at, outcome, *_ in runs if node or outcome == "done"]
-    value = found["result"]
+    value = ResultTruncated(found["id"], found) if found["truncated"] else found["result"]
     update(
         result,
         status=_api.TaskResultStatus(_STATUSES.get(found["state"], "READY")),
@@ -100,7 +113,7 @@ def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> _api
         finished_at=_time(found["finished_at"]),
         worker_ids=[node for node, _ in starts],
         errors=[_task_error(*run[2:]) for run in runs if run[2] not in ("claimed", "done")],
-        _return_value=json.loads(value) if isinstance(value, bytes) and not found["truncated"] else value,
+        _return_value=json.loads(value) if isinstance(value, bytes) else value,
     )
     return result
 

@@ -23,9 +23,9 @@ from .._client.coordination import schedule, unschedule
 from .._client.options import duration_ms
 from .._client.results import status
 from .._supervise.child import Child, SupervisedWorker, configure_logging
-from .._tasks.calls import keep_history, policy_sets, until_cancelled
-from .._work.attempt import Attempt, Job, Outcome, Snooze, detail_of, reason_of, snooze_ms
-from .._work.leases import Leases
+from .._tasks.calls import UnknownTasks, keep_history, until_cancelled
+from .._work.attempt import Attempt, Job, Outcome, claim
+from .._work.endings import ending_of
 from . import _api
 from ._backend import Backend
 from ._database import Connection, closing_cursors, queue_connection
@@ -53,6 +53,7 @@ class TaskWorker(SupervisedWorker):
 
     def __init__(self, backend: Backend, queues: Sequence[str]) -> None:
         self._backend = backend
+        self._unknown = UnknownTasks()
         self._result: _api.TaskResult | None = None  # This belongs to the running task.
         self._raised: BaseException | None = None  # So does this.
         names = "|".join(map(re.escape, queues))
@@ -91,7 +92,11 @@ class TaskWorker(SupervisedWorker):
         found = status(db, job.id)
         if not found or found["state"] != "claimed":
             raise sqlite3.IntegrityError("The job was cancelled or lost its lease before its task began.")
-        result = self._result = result_of(db, found, parse_call(job.value))
+        call = parse_call(job.value)
+        try:
+            result = self._result = result_of(db, found, call)
+        except LookupError as error:
+            self._unknown.refuse(call["task"], error)
         task = result.task
         _api.task_started.send_robust(type(self._backend), task_result=result)
         args = [_api.TaskContext(task_result=result)] * task.takes_context + result.args
@@ -125,7 +130,7 @@ class TaskWorker(SupervisedWorker):
         if not (error is self._raised or is_replaced) or _field(job, "max_attempts"):
             return False
         with suppress(sqlite3.Error):
-            return not policy_sets(self.db, job.topic, "max_attempts")
+            return query(self.db, "SELECT msg_policy(?, 'max_attempts')", job.topic) == [(None,)]
         return False
 
     def _name_of(self, job: Job) -> str:
@@ -218,19 +223,18 @@ def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
     This is for tests. Worker.run() commits, so it could not run in the transaction of a TestCase.
     """
     worker = TaskWorker(our_backend(backend), queues)
-    leases = Leases(worker.topic, _DRAIN_LEASE_MS)
     done = 0
     with ExitStack() as stack:
         for each in connections.all(initialized_only=True):
             if each.in_atomic_block:  # A task's close_old_connections() would end the test's transaction.
                 each.close_if_unusable_or_obsolete = lambda: None
                 stack.callback(vars(each).pop, "close_if_unusable_or_obsolete", None)
-        while attempts := leases.claim(worker._connect(), 1, 0):
-            done += _run_in_test(worker, leases, attempts[0])
+        while attempts := claim(worker._connect(), worker.topic, 1, _DRAIN_LEASE_MS):
+            done += _run_in_test(worker, attempts[0])
     return done
 
 
-def _run_in_test(worker: TaskWorker, leases: Leases, attempt: Attempt) -> bool:
+def _run_in_test(worker: TaskWorker, attempt: Attempt) -> bool:
     job = attempt.job
     worker._started(job, None)
     attempt.start(None)
@@ -241,17 +245,18 @@ def _run_in_test(worker: TaskWorker, leases: Leases, attempt: Attempt) -> bool:
                 for callback in attempt.callbacks or []:
                     callback()
                 attempt.acknowledge(worker._connect())
-    except Snooze as snooze:
-        leases.snooze(worker._connect(), [attempt], snooze_ms(snooze))
-        return False
     except KeyboardInterrupt:
         raise
     except BaseException as error:
         # The ORM marks a TestCase's transaction as broken after an error, but SQLite undoes only the statement.
         connections[worker._backend.database].needs_rollback = False
-        leases.retry(worker._connect(), attempt, reason_of(error), detail_of(error), worker._is_final(job, error))
-        worker._ended(job, "failed", error)
+        ending = ending_of(worker._connect(), job, error, worker._is_final)
+        ending.settle(worker._connect(), job)
+        worker._ended(job, ending.outcome, ending.error)
+        if ending.stops_worker:
+            raise
         return False
-    leases.forget(attempt)
+    finally:
+        attempt.callbacks = None
     worker._ended(job, "done", None)
     return True

@@ -69,6 +69,11 @@ def snooze():
 
 
 @task
+def reject():
+    raise sqlite_msg.Reject("card declined")
+
+
+@task
 def note_at_commit(text, fails):
     current_job().before_commit(lambda: Note.objects.create(text=text))
     if fails:
