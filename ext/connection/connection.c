@@ -7,6 +7,7 @@
 #include "base/thread.h"
 #include "engine/dispatch/producer.h"
 #include "engine/monitor/monitor.h"
+#include "engine/worker/renewal.h"
 #include "ext/connection/state.h"
 
 /* guarded by the global lock: the connections of this process */
@@ -93,6 +94,7 @@ void msg_opened_free(msg_opened *o) {
   if (o->producer && msg_producer_drain(o->producer, NULL, &lost) != MSG_OK)
     msg_log_warning(lost.text);
   msg_producer_close(o->producer);
+  msg_renewal_close(o->renewal);
   msg_monitor_stop(o->monitor);
   msg_channel_close(o->channel);
   if (o->aside)
@@ -159,6 +161,8 @@ static void withdraw(msg_opened *o) {
 }
 
 static void leave(msg_opened *o) {
+  msg_renewal_close(o->renewal);
+  o->renewal = NULL;
   msg_monitor_stop(o->monitor);
   o->monitor = NULL;
   msg_channel_finish(o->channel);

@@ -9,7 +9,8 @@
 /* --- batches ------------------------------------------------------------------------------- */
 
 static void batch_clear(msg_batch *b) {
-  msg_registry_unref(b->store);
+  if (b->store)
+    msg_registry_unref(b->store);
   msg_free(b->ids);
   msg_free(b->data);
   *b = (msg_batch){0};
@@ -21,6 +22,8 @@ static void cut(msg_outbox *box, size_t n, bool undone) {
     msg_batch *b = &box->at[--box->n];
     if (undone && b->undone)
       b->undone(b);
+    if (!undone && b->committed)
+      b->committed(b);
     batch_clear(b);
   }
 }
@@ -102,6 +105,19 @@ int msg_outbox_enlist(void *connection, size_t first_write, msg_err *err) {
         "transaction marker: the host's authorizer ignores INSERT on temp.msg_outbox: allow it");
   box->enlisting = false;
   return rc;
+}
+
+int msg_outbox_reserve(msg_connection *c, msg_err *err) {
+  msg_outbox *box = &c->outbox;
+  if (msg_grow(&box->at, &box->cap, box->n + 1, sizeof *box->at) != MSG_OK)
+    return msg_err_nomem(err);
+  return msg_outbox_enlist(c, c->txn.buffer.n, err);
+}
+
+void msg_outbox_add(msg_connection *c, void (*committed)(const msg_batch *),
+                    void (*undone)(const msg_batch *), void *data, size_t n) {
+  c->outbox.at[c->outbox.n++] =
+      (msg_batch){.undone = undone, .committed = committed, .data = data, .n = n};
 }
 
 bool msg_outbox_let_in(msg_outbox *box) {

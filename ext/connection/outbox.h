@@ -13,6 +13,8 @@
 typedef struct msg_batch {
   /** It is rolled back; the newest comes first. NULL: nothing to do. */
   void (*undone)(const struct msg_batch *);
+  /** The transaction has committed. This may be NULL too. */
+  void (*committed)(const struct msg_batch *);
   msg_store *store;   /* a reference */
   msg_opened *opened; /* NULL once closed */
   msg_oid *ids;       /* owned */
@@ -44,6 +46,11 @@ int msg_outbox_enter(msg_connection *c, msg_opened *o, void (*undone)(const msg_
                      const msg_oid *ids, size_t n, msg_err *err);
 /** The `enlist` of msg_txn: inserts a marker unless the transaction has one. */
 int msg_outbox_enlist(void *connection, size_t first_write, msg_err *err);
+/** Make the host report the end of its transaction, and make room for one msg_outbox_add. */
+int msg_outbox_reserve(msg_connection *c, msg_err *err);
+/** Add a batch that has no store and no ids. It takes `data`, which has `n` elements. */
+void msg_outbox_add(msg_connection *c, void (*committed)(const msg_batch *),
+                    void (*undone)(const msg_batch *), void *data, size_t n);
 /** xUpdate of the marker: the batch is in. False: no marker of ours. */
 bool msg_outbox_let_in(msg_outbox *box);
 /** xSavepoint, xRelease, xRollbackTo. Errors: MSG_NOMEM. */

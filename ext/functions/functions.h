@@ -58,6 +58,10 @@ int msg_run_extend(msg_invocation *in, msg_err *err);
 int msg_run_reject(msg_invocation *in, msg_err *err);
 int msg_run_retry(msg_invocation *in, msg_err *err);
 int msg_run_snooze(msg_invocation *in, msg_err *err);
+/* claim_state.c */
+int msg_run_claim_timeout(msg_invocation *in, msg_err *err);
+int msg_run_claim_state(msg_invocation *in, msg_err *err);
+int msg_run_duration_ms(msg_invocation *in, msg_err *err);
 /* job_status.c */
 int msg_run_status(msg_invocation *in, msg_err *err);
 int msg_run_cancel(msg_invocation *in, msg_err *err);

@@ -8,6 +8,7 @@
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
+#include "ext/transaction/renewing.h"
 
 typedef char token_text[MSG_OID_HEX + 1];
 
@@ -16,6 +17,7 @@ struct batch {
   msg_settle_item *items;
   token_text *tokens;
   size_t n, item_cap, token_cap;
+  bool renew; /* The connection goes on renewing the leases that it has extended. */
 };
 
 static void batch_free(struct batch *b) {
@@ -199,7 +201,9 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
   if (rc == MSG_OK && b->n > 0)
     rc = how->verb == MSG_SETTLE_EXTEND
              ? msg_connection_extend(in->c, o, &call, how, b->items, b->n, err)
-             : msg_node_settle(o->node, &call, how, b->items, b->n, err);
+             : msg_renewing_settle(in->c, o, &call, how, b->items, b->n, err);
+  if (rc == MSG_OK && b->renew)
+    rc = msg_renewing_extended(o, b->items, b->n, how->lease_ms, err);
   if (rc != MSG_OK)
     return rc;
   for (size_t i = 0; i < b->n; i++)
@@ -213,6 +217,11 @@ static int run(msg_invocation *in, int rc, int token_at, const msg_settle *how, 
   struct batch b = {0};
   if (rc == MSG_OK)
     rc = read_ids(in, token_at, &b, err);
+  if (rc == MSG_OK && in->argc > 4)
+    rc = msg_arg_bool(in->argv[4], "msg_extend: renew", &b.renew, err);
+  for (size_t i = 0; rc == MSG_OK && b.renew && i < b.n; i++)
+    if (!b.tokens[i][0])
+      rc = msg_err_set(err, MSG_INVALID, "%s: renew needs the token of each claim", in->name);
   if (rc == MSG_OK)
     rc = settle(in, how, &b, err);
   batch_free(&b);
@@ -244,23 +253,13 @@ int msg_run_extend(msg_invocation *in, msg_err *err) {
   return run(in, rc, 2, &how, err);
 }
 
-/* A detail never fails its settlement, so any value is taken as text, and a NUL is spelled out. */
 static int run_with_detail(msg_invocation *in, int rc, msg_settle *how, msg_err *err) {
-  if (rc != MSG_OK || !msg_in_has(in, 3))
-    return run(in, rc, 2, how, err);
-  const char *given = (const char *)sqlite3_value_text(in->argv[3]);
-  size_t size = (size_t)sqlite3_value_bytes(in->argv[3]);
-  if (!given && size > 0)
-    return msg_err_nomem(err);
-  msg_str text = MSG_STR_INIT;
-  for (size_t at = 0; at < size; at += given[at] ? strlen(given + at) : 1)
-    msg_str_append(&text, given[at] ? given + at : "\\0");
-  msg_value detail = msg_value_text(text.s ? text.s : "");
-  rc = text.nomem ? msg_err_nomem(err) : msg_run_truncate(&detail, MSG_RUN_FIELD_MAX, err);
+  msg_value detail = {0};
+  if (rc == MSG_OK && in->argc > 3)
+    rc = msg_arg_report(in->argv[3], &detail, err);
   how->detail = detail.p;
   rc = run(in, rc, 2, how, err);
   msg_value_clear(&detail);
-  msg_str_clear(&text);
   return rc;
 }
 
@@ -276,7 +275,7 @@ int msg_run_retry(msg_invocation *in, msg_err *err) {
   msg_settle how = {.verb = MSG_SETTLE_RELEASE, .backoff = true, .failed = true};
   int rc = msg_in_text(in, 1, "error", &how.reason, err);
   if (rc == MSG_OK && !how.reason[0]) /* Many exceptions have no text. */
-    how.reason = "unknown error";
+    how.reason = MSG_RUN_UNKNOWN;
   return run_with_detail(in, rc, &how, err);
 }
 

@@ -162,17 +162,25 @@ int msg_run_redrive(msg_invocation *in, msg_err *err) {
 /* --- msg_policy ---------------------------------------------------------------------------- */
 
 int msg_run_policy(msg_invocation *in, msg_err *err) {
-  const char *topic;
+  const char *topic, *name = NULL;
   msg_opened *o;
   msg_call call;
   msg_policies *policies = NULL;
-  int rc;
+  int rc, column = 0;
+  if (in->argc > 1 && ((rc = msg_in_text(in, 1, "column", &name, err)) != MSG_OK ||
+                       (rc = msg_topic_policy_column_named(name, &column, err)) != MSG_OK))
+    return rc;
   if ((rc = msg_in_text(in, 0, "topic", &topic, err)) != MSG_OK ||
       (rc = msg_in_call(in, NULL, MSG_CALL_READ, &o, &call, err)) != MSG_OK ||
       (rc = msg_policies_acquire(o->node, &call, &policies, err)) != MSG_OK)
     return rc;
-  const struct msg_policy_row *row = msg_policies_match(policies, topic);
-  msg_result_text(in->ctx, row ? msg_pattern_text(row->pattern) : NULL);
+  const struct msg_policy_row *row = name && strcmp(name, "keep_ms") == 0
+                                         ? msg_policies_match_history(policies, topic)
+                                         : msg_policies_match(policies, topic);
+  msg_value value =
+      name ? msg_topic_policy_column(row ? &row->policy : &msg_topic_policy_none, column)
+           : msg_value_text(row ? msg_pattern_text(row->pattern) : NULL);
+  msg_result_value(in->ctx, &value);
   msg_policies_release(policies);
   return MSG_OK;
 }

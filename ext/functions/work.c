@@ -2,11 +2,12 @@
 #include <string.h>
 
 #include "base/str.h"
-#include "engine/worker/renewal.h"
 #include "engine/worker/serve.h"
 #include "ext/connection/nested.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
+#include "ext/transaction/renewing.h"
+#include "ext/transaction/unfinished.h"
 #include "ext/worker/batch.h"
 #include "ext/worker/yield.h"
 #include "model/coerce.h"
@@ -26,7 +27,6 @@ struct loop {
   msg_worker worker;
   const char *pattern;
   int64_t option[OPTIONS];
-  msg_renewal *renewal; /* NULL on the local store, where the write lock protects the claims. */
   bool jobs_first;
   int64_t busy_since_ms; /* monotonic */
 };
@@ -94,6 +94,23 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
   return rc;
 }
 
+/* On the local store the write lock protects the claims, so they need no renewal. */
+static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
+  if (w->o->schema)
+    return msg_worker_process(w, batch, err);
+  int rc = msg_renewing_claimed(w->c, w->o, batch, err);
+  if (rc == MSG_OK)
+    rc = msg_worker_process(w, batch, err);
+  else
+    msg_unfinished_give_back(w->o, batch->at, batch->n, batch->n);
+  for (const msg_message *job = batch->at; job < batch->at + batch->n; job++) {
+    msg_claim_key key = {.id = job->id};
+    memcpy(key.token, job->token, sizeof key.token);
+    msg_renewal_note(&key, 1, MSG_CLAIM_ENDED);
+  }
+  return rc;
+}
+
 static int run_loop(struct loop *l, msg_err *err) {
   int64_t left = l->option[MAX], idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
   bool outage = false;
@@ -104,9 +121,7 @@ static int run_loop(struct loop *l, msg_err *err) {
     int rc = receive(l, (size_t)count, wait_ms > 0 ? wait_ms : 0, &batch, err);
     if (rc == MSG_OK && batch.n > 0) {
       int64_t began_ms = msg_clock_mono_ms();
-      msg_renewal_set(l->renewal, &batch);
-      rc = msg_worker_process(&l->worker, &batch, err);
-      msg_renewal_set(l->renewal, NULL);
+      rc = process(&l->worker, &batch, err);
       left -= (int64_t)batch.n;
       if (rc == MSG_OK && left > 0 && msg_worker_locks(&l->worker))
         yield_to_other_connections(l, began_ms);
@@ -163,8 +178,6 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
 
   w->o->readers++; /* The handler must not close the node. */
   rc = msg_worker_prepare(w, sql, answers, err);
-  if (rc == MSG_OK && !msg_session_is_local(w->o->session))
-    rc = msg_renewal_start(w->o->node, w->lease_ms, &l.renewal, err);
   if (rc == MSG_OK)
     rc = run_loop(&l, err);
   if (rc == MSG_OK)
@@ -173,7 +186,6 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
     msg_err_set(err, rc, "%s was interrupted; messages done: %lld", in->name, (long long)w->done);
   if (answers)
     msg_node_forget(w->o->node);
-  msg_renewal_stop(l.renewal);
   msg_worker_clear(w);
   w->o->readers--;
   return rc;

@@ -5,6 +5,7 @@
 
 #include "base/str.h"
 #include "model/coerce.h"
+#include "model/run.h"
 
 #define JSON_SUBTYPE 'J' /* 74: SQLite's own mark */
 
@@ -165,4 +166,38 @@ int msg_arg_oid(sqlite3_value *v, const char *what, msg_oid *out, msg_err *err) 
     return msg_err_set(err, MSG_INVALID, "%s is '%s', no message id: give it 24 hex digits", what,
                        msg_show(text).s);
   return MSG_OK;
+}
+
+int msg_arg_token(sqlite3_value *v, const char *what, char out[MSG_OID_HEX + 1], msg_err *err) {
+  const char *text;
+  msg_oid token;
+  int rc = msg_arg_text(v, what, &text, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (!msg_oid_parse(text, &token))
+    return msg_err_set(err, MSG_INVALID,
+                       "'%s' is not a valid claim token: give the token that msg_claim returned",
+                       msg_show(text).s);
+  msg_oid_hex(&token, out);
+  return MSG_OK;
+}
+
+int msg_arg_report(sqlite3_value *v, msg_value *out, msg_err *err) {
+  *out = (msg_value){0};
+  if (sqlite3_value_type(v) == SQLITE_NULL)
+    return MSG_OK;
+  const char *given = (const char *)sqlite3_value_text(v);
+  size_t size = (size_t)sqlite3_value_bytes(v);
+  if (!given && size > 0)
+    return msg_err_nomem(err);
+  msg_str text = MSG_STR_INIT;
+  msg_str_append(&text, "");
+  for (size_t at = 0; at < size; at += given[at] ? strlen(given + at) : 1)
+    msg_str_append(&text, given[at] ? given + at : "\\0");
+  *out = msg_value_text(msg_str_take(&text));
+  if (!out->p)
+    return msg_err_nomem(err);
+  out->owned = true;
+  msg_utf8_repair(out->p);
+  return msg_run_truncate(out, MSG_RUN_FIELD_MAX, err);
 }

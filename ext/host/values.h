@@ -32,6 +32,11 @@ int msg_arg_int(sqlite3_value *v, const char *what, int64_t lo, int64_t hi, int6
                 msg_err *err);
 /** 0, 1, 'true' or 'false'. SQL NULL is false. */
 int msg_arg_bool(sqlite3_value *v, const char *what, bool *out, msg_err *err);
+/** A claim's token, which is written to `out` in lower case. */
+int msg_arg_token(sqlite3_value *v, const char *what, char out[MSG_OID_HEX + 1], msg_err *err);
+/** Take any value as a text that every store accepts, so that an error or a traceback never fails
+ *  its settlement. A NUL is spelled out, and a long text is cut. The caller clears *out. */
+int msg_arg_report(sqlite3_value *v, msg_value *out, msg_err *err);
 /** 24 hex digits. */
 int msg_arg_oid(sqlite3_value *v, const char *what, msg_oid *out, msg_err *err);
 

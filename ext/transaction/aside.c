@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "engine/monitor/monitor.h"
+#include "engine/worker/renewal.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/host/program.h"
@@ -26,7 +27,7 @@ static void close_aside(msg_opened *o) {
 /* Not inside a write, which a verb may have begun that uses them. */
 void msg_aside_yield(msg_connection *c) {
   for (msg_opened *o = c->nodes; o; o = o->next) {
-    if ((!o->aside && !o->attached && !o->monitor) ||
+    if ((!o->aside && !o->attached && !o->monitor && !msg_renewal_is_threaded(o->renewal)) ||
         sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE)
       continue;
     const char *refusal = msg_opened_refusal(o);
@@ -36,6 +37,7 @@ void msg_aside_yield(msg_connection *c) {
       sqlite3_log(SQLITE_WARNING, "msg: msg_monitor was stopped, because %s", refusal);
     msg_monitor_stop(o->monitor);
     o->monitor = NULL;
+    msg_renewal_stop_thread(o->renewal);
     close_aside(o);
     if (o->attached)
       msg_node_detach(o->node);

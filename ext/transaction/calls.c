@@ -80,8 +80,7 @@ static const msg_keep_journal KEPT = {add_kept, find_kept};
 
 /* ---- where a verb runs ---- */
 
-/* Is what the node's session just did part of a transaction that the host may roll back? */
-static bool in_host_transaction(msg_connection *c, const msg_opened *o) {
+bool msg_connection_in_transaction(msg_connection *c, const msg_opened *o) {
   if (o->schema)
     return sqlite3_txn_state(c->db, o->schema) == SQLITE_TXN_WRITE;
   return o->channel && (!sqlite3_get_autocommit(c->db) || msg_aside_host_writes(c, o));
@@ -210,7 +209,7 @@ static int announce(msg_connection *c, msg_opened *o, const msg_call *call, msg_
   if (rc == MSG_OK) {
     o->announced = true;
     o->sent_unannounced = false;
-    if (o->schema && quiet.session != o->aside && in_host_transaction(c, o))
+    if (o->schema && quiet.session != o->aside && msg_connection_in_transaction(c, o))
       rc = msg_outbox_enter(c, o, announcement_undone, NULL, 0, &own);
   }
   if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED && rc != MSG_BUSY && o->schema)
@@ -309,7 +308,7 @@ static int make_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, 
   if (rc == MSG_OK && kind != MSG_CALL_READ && !call.blind && !o->announced)
     rc = announce(c, o, &call, err);
   pass_warnings(o);
-  call.buffered = kind == MSG_CALL_WRITE && o->channel && in_host_transaction(c, o);
+  call.buffered = kind == MSG_CALL_WRITE && o->channel && msg_connection_in_transaction(c, o);
   if (rc == MSG_OK && o->adapter->rights && !o->rights_known)
     rc = place_again(c, o, kind, &call, err);
   if (rc == MSG_OK)
@@ -364,7 +363,8 @@ static int enter_claims(msg_connection *c, msg_opened *o, const msg_list *list, 
 }
 
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err) {
-  int rc = list->n > 0 && in_host_transaction(c, o) ? enter_claims(c, o, list, err) : MSG_OK;
+  int rc =
+      list->n > 0 && msg_connection_in_transaction(c, o) ? enter_claims(c, o, list, err) : MSG_OK;
   if (rc != MSG_OK && o->channel)
     msg_channel_undo_claims(o->channel, list);
   return rc;
@@ -385,7 +385,7 @@ int msg_connection_extend(msg_connection *c, msg_opened *o, msg_call *call, cons
 }
 
 int msg_connection_changed(msg_connection *c, msg_opened *o, msg_err *err) {
-  if (!o->schema || !in_host_transaction(c, o))
+  if (!o->schema || !msg_connection_in_transaction(c, o))
     return MSG_OK;
   return msg_outbox_enter(c, o, change_undone, NULL, 0, err);
 }

@@ -30,6 +30,8 @@ int msg_connection_send_call(msg_connection *c, msg_opened *o, msg_call *out, ms
 /** Ask the host's authorizer if its answers may have changed; a part of msg_connection_call.
  *  Errors: MSG_AUTH what it answers would go unnoticed. */
 int msg_connection_rights(msg_connection *c, msg_opened *o, msg_err *err);
+/** Is what the node's session just did part of a transaction that the host may roll back? */
+bool msg_connection_in_transaction(msg_connection *c, const msg_opened *o);
 /** After a claim. If it became part of a transaction of the host, nest the marker by which its
  *  ROLLBACK is noticed; nothing to do otherwise. */
 int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *list, msg_err *err);

@@ -1,13 +1,51 @@
-/* msg_acks: an INSERT acknowledges a claim. The table has no rows.
+/* msg_acks: an INSERT settles a claim. The table has no rows.
  *
  * Unlike msg_ack(), an INSERT makes drivers open their implicit transaction, and it reports a lost
  * lease as a constraint error, which makes the worker roll back. */
+#include <string.h>
+
 #include "base/mem.h"
 #include "base/str.h"
 #include "ext/host/values.h"
+#include "ext/transaction/renewing.h"
 #include "ext/vtab/tables.h"
 
-enum { COLUMN_ID, COLUMN_TOKEN, COLUMN_NODE, COLUMN_ALLOW_LAPSED, COLUMN_RESULT };
+enum {
+  ID,
+  TOKEN,
+  NODE,
+  ALLOW_LAPSED,
+  RESULT,
+  ACTION,
+  DELAY_MS,
+  ERROR_TEXT,
+  DETAIL,
+  REFUND,
+  COLUMNS
+};
+static const char *const NAMES[COLUMNS] = {[RESULT] = "result",
+                                           [DELAY_MS] = "delay_ms",
+                                           [ERROR_TEXT] = "error",
+                                           [DETAIL] = "detail",
+                                           [REFUND] = "refund"};
+
+static const struct action {
+  const char *name;
+  unsigned columns; /* These bits say which of the columns in NAMES it takes. */
+  msg_settle how;
+} ACTIONS[] = {
+    {"ack", 1U << RESULT, {.verb = MSG_SETTLE_ACK}},
+    {"retry",
+     1U << DELAY_MS | 1U << ERROR_TEXT | 1U << DETAIL,
+     {.verb = MSG_SETTLE_RELEASE, .backoff = true, .failed = true, .reason = MSG_RUN_UNKNOWN}},
+    {"reject",
+     1U << ERROR_TEXT | 1U << DETAIL,
+     {.verb = MSG_SETTLE_REJECT, .reason = MSG_RUN_UNKNOWN}},
+    {"snooze",
+     1U << DELAY_MS,
+     {.verb = MSG_SETTLE_RELEASE, .refund = true, .delay_ms = MSG_DELAY_REQUEUE}},
+    {"release", 1U << DELAY_MS | 1U << REFUND, {.verb = MSG_SETTLE_RELEASE}},
+};
 
 static int acks_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                         sqlite3_vtab **out, char **text) {
@@ -17,50 +55,73 @@ static int acks_connect(sqlite3 *db, void *aux, int argc, const char *const *arg
   return msg_table_connect(
       db, aux,
       "CREATE TABLE x(id TEXT, token TEXT, node TEXT HIDDEN, allow_lapsed INTEGER HIDDEN,"
-      " result HIDDEN)",
+      " result HIDDEN, action TEXT HIDDEN, delay_ms INTEGER HIDDEN, error TEXT HIDDEN,"
+      " detail TEXT HIDDEN, refund INTEGER HIDDEN)",
       sizeof(msg_table), MSG_TABLE_CONSTRAINT, out);
 }
 
-static int read_token(sqlite3_value *v, char out[MSG_OID_HEX + 1], msg_err *err) {
-  const char *text;
-  msg_oid token;
-  int rc = msg_arg_text(v, "column token", &text, err);
-  if (rc != MSG_OK)
-    return rc;
-  if (!msg_oid_parse(text, &token))
-    return msg_err_set(err, MSG_INVALID,
-                       "'%s' is not a valid claim token: give the token that msg_claim returned",
-                       msg_show(text).s);
-  msg_oid_hex(&token, out);
-  return MSG_OK;
+static bool is_given(sqlite3_value *v) {
+  return sqlite3_value_type(v) != SQLITE_NULL;
 }
 
-static int acknowledge(msg_table *t, sqlite3_value **columns, msg_err *err) {
-  msg_settle how = {.verb = MSG_SETTLE_ACK};
+static int read_action(sqlite3_value **columns, msg_settle *how, msg_err *err) {
+  const struct action *action = ACTIONS;
+  const char *name = action->name;
+  int rc = MSG_OK;
+  if (is_given(columns[ACTION]) &&
+      (rc = msg_arg_text(columns[ACTION], "column action", &name, err)) != MSG_OK)
+    return rc;
+  while (strcmp(name, action->name) != 0)
+    if (++action == ACTIONS + sizeof ACTIONS / sizeof *ACTIONS)
+      return msg_err_set(err, MSG_INVALID,
+                         "column action is '%s': give ack, retry, reject, snooze or release",
+                         msg_show(name).s);
+  for (unsigned i = RESULT; i < COLUMNS; i++)
+    if (NAMES[i] && is_given(columns[i]) && !(action->columns & 1U << i))
+      return msg_err_set(err, MSG_INVALID,
+                         "column %s does not apply to the action '%s': leave it NULL", NAMES[i],
+                         name);
+  *how = action->how;
+  if (is_given(columns[DELAY_MS])) {
+    rc = msg_arg_int(columns[DELAY_MS], "column delay_ms", 0, MSG_DURATION_MAX_MS, &how->delay_ms,
+                     err);
+    how->delay_ms = how->delay_ms ? how->delay_ms : MSG_DELAY_REQUEUE;
+    how->backoff = false;
+  }
+  if (rc == MSG_OK && is_given(columns[REFUND]))
+    rc = msg_arg_bool(columns[REFUND], "column refund", &how->refund, err);
+  return rc == MSG_OK
+             ? msg_arg_bool(columns[ALLOW_LAPSED], "column allow_lapsed", &how->allow_lapsed, err)
+             : rc;
+}
+
+static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
+  msg_settle how = {0};
   char id[MSG_OID_HEX + 1], token[MSG_OID_HEX + 1];
-  msg_value result = {0};
-  msg_settle_item item = {.result = &result};
+  msg_value result = {0}, error = {0}, detail = {0};
+  msg_settle_item item = {.token = is_given(columns[TOKEN]) ? token : NULL, .result = &result};
   const char *node = NULL;
   msg_opened *o;
   msg_call call;
-  int rc = msg_arg_oid(columns[COLUMN_ID], "column id", &item.id, err);
-  if (rc == MSG_OK && sqlite3_value_type(columns[COLUMN_TOKEN]) != SQLITE_NULL) {
-    rc = read_token(columns[COLUMN_TOKEN], token, err);
-    item.token = token;
-  }
-  if (rc == MSG_OK && sqlite3_value_type(columns[COLUMN_NODE]) != SQLITE_NULL)
-    rc = msg_arg_text(columns[COLUMN_NODE], "column node", &node, err);
-  if (rc == MSG_OK)
-    rc = msg_arg_bool(columns[COLUMN_ALLOW_LAPSED], "column allow_lapsed", &how.allow_lapsed, err);
-  if (rc == MSG_OK)
-    rc = msg_value_read(columns[COLUMN_RESULT], &result, err);
-  if (rc == MSG_OK)
-    rc = msg_run_truncate(&result, MSG_RUN_FIELD_MAX, err);
-  if (rc == MSG_OK)
-    rc = msg_table_call(t, node, MSG_CALL_WRITE, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = msg_node_settle(o->node, &call, &how, &item, 1, err);
+  int rc;
+  if ((rc = msg_arg_oid(columns[ID], "column id", &item.id, err)) != MSG_OK ||
+      (item.token && (rc = msg_arg_token(columns[TOKEN], "column token", token, err)) != MSG_OK) ||
+      (is_given(columns[NODE]) &&
+       (rc = msg_arg_text(columns[NODE], "column node", &node, err)) != MSG_OK) ||
+      (rc = read_action(columns, &how, err)) != MSG_OK ||
+      (rc = msg_value_read(columns[RESULT], &result, err)) != MSG_OK ||
+      (rc = msg_run_truncate(&result, MSG_RUN_FIELD_MAX, err)) != MSG_OK ||
+      (rc = msg_arg_report(columns[ERROR_TEXT], &error, err)) != MSG_OK ||
+      (rc = msg_arg_report(columns[DETAIL], &detail, err)) != MSG_OK ||
+      (rc = msg_table_call(t, node, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
+    goto done;
+  how.reason = error.n > 0 ? error.p : how.reason;
+  how.detail = detail.p;
+  rc = msg_renewing_settle(t->c, o, &call, &how, &item, 1, err);
+done:
   msg_value_clear(&result);
+  msg_value_clear(&error);
+  msg_value_clear(&detail);
   if (rc != MSG_OK || item.done)
     return rc;
   msg_oid_hex(&item.id, id);
@@ -77,7 +138,7 @@ static int acks_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqli
   msg_err err = MSG_ERR_INIT;
   (void)argc;
   *rowid = sqlite3_last_insert_rowid(db); /* The host's last_insert_rowid() stays as it is. */
-  err.rc = acknowledge(t, argv + 2, &err);
+  err.rc = settle(t, argv + 2, &err);
   if (err.rc == MSG_OK)
     return SQLITE_OK;
   int code = msg_vtab_error(table, &err);

@@ -51,7 +51,7 @@ static char *declaration(const msg_receive_form *f) {
   }
   for (int i = 0; i < f->arg_count; i++)
     msg_str_appendf(&sql, "%s%s HIDDEN", i ? ", " : "", f->args[i]);
-  msg_str_append(&sql, ")");
+  msg_str_append(&sql, f->claims ? ", was_lost INTEGER HIDDEN)" : ")");
   return msg_str_take(&sql);
 }
 
@@ -162,7 +162,7 @@ static int best_of_none(sqlite3_index_info *info) {
 
 static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   const msg_receive_form *form = ((msg_receive_table *)table)->form;
-  int given[MSG_RECEIVE_ARGS_MAX] = {-1, -1, -1, -1, -1, -1, -1};
+  int given[MSG_RECEIVE_ARGS_MAX] = {-1, -1, -1, -1, -1, -1, -1, -1};
   int limit = -1, argc = 0;
   bool all = info->nOrderBy == 0;
   if (!find_arguments(info, field_count(form), form->arg_count, given, &limit, &all))
@@ -366,6 +366,8 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
   int arg = column - field_count(t->form);
   if (arg < 0)
     msg_result_field(ctx, t->table.c, &c->run->rows.at[c->at], FIELDS[column]);
+  else if (arg == t->form->arg_count)
+    sqlite3_result_int(ctx, c->run->rows.at[c->at].was_lost);
   else if (c->run->args[arg])
     sqlite3_result_value(ctx, c->run->args[arg]);
   return SQLITE_OK;

@@ -4,7 +4,7 @@
 
 #include "ext/vtab/tables.h"
 
-enum { MSG_RECEIVE_ARGS_MAX = 7 };
+enum { MSG_RECEIVE_ARGS_MAX = 8 };
 
 typedef struct msg_receive_form msg_receive_form;
 

@@ -6,6 +6,7 @@
 #include "ext/convert/json.h"
 #include "ext/host/values.h"
 #include "ext/transaction/aside.h"
+#include "ext/transaction/renewing.h"
 #include "ext/vtab/receive.h"
 
 enum { ROWS_MAX = 1000000 };
@@ -116,13 +117,13 @@ static int await_more(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
 const msg_receive_form msg_receive_await = {
     "msg_await", {"pattern", "timeout_ms", "max", "node"}, 4, false, await_start, await_more};
 
-/* --- msg_claim(pattern, count, lease_ms, wait_ms, node, isolate, prefetch) ----------------- */
+/* --- msg_claim(pattern, count, lease_ms, wait_ms, node, isolate, prefetch, renew) ---------- */
 
 static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   const char *pattern, *node;
   int64_t count = 1, lease_ms = 0, wait_ms = 0;
   msg_claim_options options = {.brief = r->brief, .selector = r->selector};
-  bool prefetch = false;
+  bool prefetch = false, renew = false;
   msg_opened *o;
   msg_call call;
   int rc = topic_arg(t, r, true, &pattern, err);
@@ -136,25 +137,34 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
     rc = node_arg(t, r, 4, &node, err);
   size_t before = r->rows.n, missing = at_most(count, r->limit) - before;
   if (rc != MSG_OK || (rc = bool_arg(t, r, 5, &options.isolate, err)) != MSG_OK ||
-      (rc = bool_arg(t, r, 6, &prefetch, err)) != MSG_OK || missing == 0)
+      (rc = bool_arg(t, r, 6, &prefetch, err)) != MSG_OK ||
+      (rc = bool_arg(t, r, 7, &renew, err)) != MSG_OK || missing == 0)
     return rc;
   if (r->started)
     wait_ms = 0;
   rc = msg_table_call(&t->table, node, wait_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = msg_node_claim(o->node, &call, pattern, missing, lease_ms, wait_ms, &options, &r->rows,
-                        err);
-  /* A prefetched job starts only after the commit, so a rollback must not count its attempt. */
-  if (rc != MSG_OK || (prefetch && o->schema))
+  if (rc != MSG_OK)
+    return rc;
+  /* Without this, the claim could take a job that the process is still running. */
+  if (renew && (rc = msg_renewing_catch_up(t->table.c, o, err)) != MSG_OK)
+    return rc;
+  rc = msg_node_claim(o->node, &call, pattern, missing, lease_ms, wait_ms, &options, &r->rows, err);
+  if (rc != MSG_OK)
     return rc;
   const msg_list added = {.at = r->rows.at + before, .n = r->rows.n - before};
-  return msg_connection_claimed(t->table.c, o, &added, err);
+  /* A prefetched job starts only after the commit, so a rollback must not count its attempt. */
+  if (!(prefetch && o->schema))
+    rc = msg_connection_claimed(t->table.c, o, &added, err);
+  return rc == MSG_OK && renew ? msg_renewing_claimed(t->table.c, o, &added, err) : rc;
 }
 
 const msg_receive_form msg_receive_claim = {
-    "msg_claim", {"pattern", "count", "lease_ms", "wait_ms", "node", "isolate", "prefetch"},
-    7,           true,
-    claim_start, NULL};
+    "msg_claim",
+    {"pattern", "count", "lease_ms", "wait_ms", "node", "isolate", "prefetch", "renew"},
+    8,
+    true,
+    claim_start,
+    NULL};
 
 /* --- msg_request(topic, value, timeout_ms, options) ------------------------------- */
 

@@ -111,12 +111,7 @@ static int fail(const msg_worker *w, job *j, const char *text, msg_err *err) {
   if (!error)
     return msg_err_nomem(err);
   /* The text may quote a blob or be cut inside a character, and MongoDB stores only UTF-8. */
-  for (size_t i = 0, n = strlen(error); i < n;) {
-    size_t length = msg_utf8_sequence(error + i, n - i);
-    if (length == 0)
-      error[i++] = '?';
-    i += length;
-  }
+  msg_utf8_repair(error);
   char id[MSG_OID_HEX + 1];
   msg_oid_hex(&j->m->id, id);
   sqlite3_log(SQLITE_WARNING, "msg: %s: message %s failed: %s", w->function, id, error);
@@ -205,7 +200,7 @@ static int settle_open(const msg_worker *w, enum msg_settle_verb verb, job *jobs
       items[count++] = (msg_settle_item){
           .id = jobs[i].m->id, .token = jobs[i].m->token, .result = &jobs[i].result};
   msg_call call;
-  msg_settle how = {.verb = verb, .lease_ms = w->lease_ms};
+  msg_settle how = {.verb = verb, .lease_ms = w->lease_ms, .allow_lapsed = true};
   int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
   if (rc == MSG_OK)
     rc = msg_node_settle(w->o->node, &call, &how, items, count, err);
@@ -230,7 +225,8 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
                       .backoff = true,
                       .refund = j->run.needs_room,
                       .failed = !j->run.needs_room,
-                      .reason = j->error};
+                      .reason = j->error,
+                      .allow_lapsed = true};
     msg_settle_item item = {.id = j->m->id, .token = j->m->token};
     rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
     if (rc == MSG_OK)

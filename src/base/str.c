@@ -170,3 +170,12 @@ int msg_strncasecmp(const char *a, const char *b, size_t n) {
 int msg_strcasecmp(const char *a, const char *b) {
   return msg_strncasecmp(a, b, SIZE_MAX);
 }
+
+void msg_utf8_repair(char *text) {
+  for (size_t i = 0, n = strlen(text); i < n;) {
+    size_t length = msg_utf8_sequence(text + i, n - i);
+    if (length == 0)
+      text[i++] = '?';
+    i += length;
+  }
+}

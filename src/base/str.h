@@ -37,6 +37,8 @@ int msg_strncasecmp(const char *a, const char *b, size_t n);
 /** Bytes of the well-formed UTF-8 sequence (not NUL) at s, which has n bytes left; 0: malformed.
  *  Overlong forms, surrogates and anything above U+10FFFF are malformed. */
 size_t msg_utf8_sequence(const char *s, size_t n);
+/** Replace each byte that is not part of a UTF-8 sequence with '?'. */
+void msg_utf8_repair(char *text);
 
 /* A value of the user's, fit for an error text: short, one line, valid UTF-8. */
 typedef struct msg_shown {

@@ -24,6 +24,10 @@ enum msg_outcome {
 #define MSG_RUN_DROPPED     "dropped"
 #define MSG_RUN_REPLACED    "replaced"
 #define MSG_RUN_EXPIRED     "expired"
+/* A worker has reported a failure without a text. */
+#define MSG_RUN_UNKNOWN "unknown error"
+/* The reason of a dead letter whose last attempt was lost is this, followed by the cause. */
+#define MSG_RUN_LAST_LOST "max_attempts: "
 
 /* A value, result, error or detail is cut to the maximum, or to less if the store needs that. */
 enum { MSG_RUN_FIELD_MAX = 1 << 20, MSG_RUN_FIELD_MIN = 64 };

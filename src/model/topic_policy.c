@@ -127,6 +127,15 @@ int msg_topic_policy_from_row(const char *topic, const msg_value row[MSG_POLICY_
   return MSG_OK;
 }
 
+int msg_topic_policy_column_named(const char *name, int *out, msg_err *err) {
+  for (*out = 0; *out < MSG_POLICY_COLUMNS; ++*out)
+    if (strcmp(name, COLUMNS[*out].name) == 0)
+      return MSG_OK;
+  return msg_err_set(err, MSG_INVALID,
+                     "'%s' is not a policy: name a column of msg_policies, such as max_attempts",
+                     msg_show(name).s);
+}
+
 msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column) {
   const struct column *c = &COLUMNS[column];
   if (c->type == RATE)

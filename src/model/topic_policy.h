@@ -25,6 +25,8 @@ extern const msg_topic_policy msg_topic_policy_none;
 /** Validate and convert a row, given in the order of the struct. Errors: MSG_INVALID. */
 int msg_topic_policy_from_row(const char *topic, const msg_value row[MSG_POLICY_COLUMNS],
                               msg_topic_policy *out, msg_err *err);
+/** Find the number of a column. Errors: MSG_INVALID. */
+int msg_topic_policy_column_named(const char *name, int *out, msg_err *err);
 /** Return one column. A text value is static. */
 msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column);
 

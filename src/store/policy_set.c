@@ -93,6 +93,11 @@ static const struct msg_policy_row *most_specific(const msg_policies *set, const
   return NULL;
 }
 
+const struct msg_policy_row *msg_policies_match_history(const msg_policies *set,
+                                                        const char *topic) {
+  return set ? most_specific(set, topic, sets_keep_ms) : NULL;
+}
+
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic) {
   const struct msg_policy_row *row =
       msg_policies_keep_history(set) ? most_specific(set, topic, sets_keep_ms) : NULL;

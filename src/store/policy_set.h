@@ -34,7 +34,9 @@ void msg_policies_release(msg_policies *set);
 const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic);
 /** Return that row's policy, or msg_topic_policy_none. */
 const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *topic);
-/** Return keep_ms of the most specific row that sets it, or 0 if the topic keeps no history. */
+/** Return the most specific row that sets keep_ms, or NULL. */
+const struct msg_policy_row *msg_policies_match_history(const msg_policies *set, const char *topic);
+/** Return keep_ms of that row, or 0 if the topic keeps no history. */
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic);
 
 static inline bool msg_policies_keep_history(const msg_policies *set) {

@@ -113,7 +113,7 @@ typedef struct msg_settle {
   /* EXTEND: a lease that has ended is extended too, under its old token and attempt, unless its job
    * has since been released, removed, buried or claimed again. A lease that an operator has freed
    * counts from the time when it would have ended.
-   * ACK: the engine extends such a lease first. A store must not end that lease in this call. */
+   * ACK, RELEASE, REJECT: the engine extends such a lease first, and a store must not end it. */
   bool allow_lapsed;
   bool failed;        /* RELEASE: the attempt failed, which a snooze or plain release does not. */
   const char *detail; /* RELEASE, REJECT: a traceback for the run, or NULL. */

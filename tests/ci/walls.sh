@@ -54,7 +54,7 @@ $E/write        $WRITE
 $E/coordination $WRITE
 $E/receive      $WRITE $E/coordination
 $E/cache        $S $E/node
-$E/worker       $S $E/node
+$E/worker       $S $E/node $E/dispatch
 $E/monitor      $S $E/node $E/flow
 ext/host        $EXT
 ext/connection  $EXT

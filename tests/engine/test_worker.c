@@ -1,4 +1,6 @@
 /* test_worker.c - the renewal thread, the responder's wait, and the bounds of the backoff. */
+#include <string.h>
+
 #include "engine/worker/renewal.h"
 #include "engine/worker/serve.h"
 #include "engine/write/retry.h"
@@ -6,33 +8,39 @@
 #include "support/rig.h"
 #include "support/timing.h"
 
-enum { TIMEOUT_MS = 30000 };
-
-static void leases_are_renewed_until_the_jobs_are_unset(void **state) {
+static void leases_are_renewed_until_the_claims_end(void **state) {
   rig r;
   peer sender, worker;
   msg_list jobs = MSG_LIST_INIT;
-  msg_renewal *renewal = NULL;
+  msg_renewal *renewals[2];
+  enum msg_claim_state found;
   rig_open_pair(&r, RIG_KIND(state), &sender, "sender", &worker, "worker");
-  assert_int_equal(msg_renewal_start(worker.node, 30, &renewal, NULL), MSG_OK);
-  for (int round = 0; round < 3; round++) {
+  for (int i = 0; i < 2; i++)
+    assert_int_equal(msg_renewal_open(worker.node, true, &renewals[i], NULL), MSG_OK);
+  for (int round = 0; round < 4; round++) {
     int64_t before = msg_node_stat(worker.node, MSG_STAT_EXTENDED);
     peer_enqueue(&sender, "t", "job");
     assert_int_equal(peer_claim(&worker, "t", 0, 1, &jobs), MSG_OK);
-    msg_renewal_set(renewal, &jobs);
-    for (int ms = 0; msg_node_stat(worker.node, MSG_STAT_EXTENDED) == before; ms++) {
-      assert_true(ms < TIMEOUT_MS);
-      rig_sleep(1);
-    }
-    long renewals = fault_store_calls(r.store, FAULT_SETTLE);
-    assert_eventually(fault_store_calls(r.store, FAULT_SETTLE) >= renewals + 2);
-    msg_renewal_set(renewal, NULL);
+    msg_claim_key key = {.id = jobs.at->id};
+    memcpy(key.token, jobs.at->token, sizeof key.token);
+    assert_int_equal(msg_renewal_add(renewals[round % 2], &key, 30, false, NULL), MSG_OK);
+    assert_eventually(msg_node_stat(worker.node, MSG_STAT_EXTENDED) >= before + 3);
+    assert_true(msg_renewal_state(&key, &found));
+    assert_int_equal(found, MSG_CLAIM_HELD);
+    msg_settle_item item = {.id = key.id, .token = key.token};
+    msg_settle ack = {.verb = MSG_SETTLE_ACK, .allow_lapsed = true};
+    assert_int_equal(msg_node_settle(worker.node, &worker.call, &ack, &item, 1, NULL), MSG_OK);
+    assert_true(item.done);
+    msg_renewal_note(&key, 1, MSG_CLAIM_ENDED);
+    assert_false(msg_renewal_state(&key, &found));
     msg_list_clear(&jobs);
+    if (round == 1) { /* The thread goes on for the node's other handle. */
+      msg_renewal_close(renewals[0]);
+      assert_int_equal(msg_renewal_open(worker.node, true, &renewals[0], NULL), MSG_OK);
+    }
   }
-  int64_t calls = msg_node_stat(worker.node, MSG_STAT_STORE_CALLS);
-  rig_sleep(40);
-  msg_renewal_stop(renewal);
-  assert_int_equal(msg_node_stat(worker.node, MSG_STAT_STORE_CALLS), calls);
+  msg_renewal_close(renewals[0]);
+  msg_renewal_close(renewals[1]);
   rig_close(&r);
 }
 
@@ -71,7 +79,7 @@ static void the_backoff_stays_within_its_bounds(void **state) {
 
 int main(void) {
   const struct CMUnitTest tests[] = {
-      RIG_TEST(leases_are_renewed_until_the_jobs_are_unset, file),
+      RIG_TEST(leases_are_renewed_until_the_claims_end, file),
       RIG_TEST(a_job_or_a_broadcast_wakes_a_responder, file),
       RIG_TEST(a_job_or_a_broadcast_wakes_a_responder, push),
       cmocka_unit_test(the_backoff_stays_within_its_bounds),

@@ -232,11 +232,13 @@ int msg_admission_wait(const msg_admission *a, msg_session *session, int64_t wai
   else if (left_ms <= 0)
     advice = "it did not drain within wait_ms, so check its consumers";
   if (advice) {
+    bool would_wait = p->on_full == MSG_ON_FULL_WAIT && a->unstored < p->high_water;
     if (a->call->running)
-      a->call->running->needs_room = p->on_full == MSG_ON_FULL_WAIT;
-    msg_err_set(err, MSG_FULL, "topic '%s' has reached its high_water of %lld%s: %s",
+      a->call->running->needs_room = would_wait;
+    msg_err_set(err, MSG_FULL, "topic '%s' has reached its high_water of %lld%s: %s%s",
                 msg_show(a->full_topic).s, (long long)p->high_water,
-                p->fair ? ", and this sender its share" : "", advice);
+                p->fair ? ", and this sender its share" : "", advice,
+                would_wait ? " [WOULD_WAIT]" : "");
     if (err)
       err->retry = true;
     return MSG_FULL;

@@ -1,13 +1,12 @@
 #include "engine/monitor/monitor.h"
 
-#include <stdatomic.h>
-
 #include "base/mem.h"
 #include "base/thread.h"
 #include "engine/monitor/history.h"
+#include "engine/node/exit_guard.h"
 
 /* The lock that a sample waits for may belong to the connection that is stopping the monitor. */
-enum { BUSY_TIMEOUT_MS = 500, EXIT_WAIT_MS = 2000 };
+enum { BUSY_TIMEOUT_MS = 500 };
 
 struct msg_monitor {
   msg_session *session;
@@ -18,24 +17,6 @@ struct msg_monitor {
   bool stopping;
   msg_err last;
 };
-
-/* A process may exit without closing its connections. No sample may then run into the exit handlers
- * of the libraries that it uses. */
-static atomic_bool exiting;
-static atomic_int sampling, sampling_generation;
-
-static void finish_samples(void) {
-  int64_t deadline_ms = msg_clock_mono_ms() + EXIT_WAIT_MS;
-  atomic_store(&exiting, true);
-  while (atomic_load(&sampling) > 0 && atomic_load(&sampling_generation) == msg_fork_generation() &&
-         msg_clock_mono_ms() < deadline_ms)
-    msg_clock_sleep_ms(1);
-}
-
-static void reset_samples(void) {
-  atomic_store(&sampling, 0);
-  atomic_store(&sampling_generation, msg_fork_generation());
-}
 
 static void run(void *arg) {
   msg_monitor *m = arg;
@@ -49,10 +30,10 @@ static void run(void *arg) {
       break;
     msg_mutex_unlock(m->mtx);
     msg_err err = MSG_ERR_INIT;
-    atomic_fetch_add(&sampling, 1);
-    if (!atomic_load(&exiting))
+    if (msg_exit_guard_enter()) {
       err.rc = msg_history_tick(m->session, m->interval_ms, &wait_ms, &err);
-    atomic_fetch_sub(&sampling, 1);
+      msg_exit_guard_leave();
+    }
     msg_mutex_lock(m->mtx);
     m->last = err;
   }
@@ -60,9 +41,6 @@ static void run(void *arg) {
 }
 
 int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, msg_err *err) {
-  static int reset_once;
-  static bool local_once, remote_once;
-  msg_once_per_fork(&reset_once, reset_samples);
   msg_monitor *m = msg_zalloc(sizeof *m);
   if (!m)
     return msg_err_nomem(err);
@@ -72,8 +50,7 @@ int msg_monitor_start(msg_node *node, int64_t interval_ms, msg_monitor **out, ms
   int rc = m->mtx && m->wake ? msg_node_open_session(node, BUSY_TIMEOUT_MS, &m->session, err)
                              : msg_err_nomem(err);
   if (rc == MSG_OK) {
-    /* Exit handlers run in reverse order, and ours must precede that of a remote store's driver. */
-    msg_atexit_once(msg_session_is_local(m->session) ? &local_once : &remote_once, finish_samples);
+    msg_exit_guard_install(msg_node_store(node));
     rc = msg_thread_start(&m->thread, "msg-monitor", run, m, err);
   }
   if (rc == MSG_OK)

@@ -1,5 +1,8 @@
-/* renewal.h - a thread that extends leases while their worker is busy in one long statement.
- * Only the thread that started a renewal calls these functions. */
+/* renewal.h - the claims that this process renews, with their timeouts and states.
+ *
+ * The table belongs to the process, so any connection can settle a claim or ask for its state. A
+ * msg_renewal is one connection's share of it, and only that connection's thread uses the handle.
+ * Any thread may call the functions that take none. */
 #ifndef MSG_ENGINE_WORKER_RENEWAL_H
 #define MSG_ENGINE_WORKER_RENEWAL_H
 
@@ -7,12 +10,47 @@
 
 typedef struct msg_renewal msg_renewal;
 
-/** Start the thread with a session of its own. The node must outlive it. */
-int msg_renewal_start(msg_node *node, int64_t lease_ms, msg_renewal **out, msg_err *err);
-/** From now on, extend the claims among `jobs` after each third of the lease. The list stays
- *  unchanged until the next call, which waits for an extension in progress. NULL means no jobs. */
-void msg_renewal_set(msg_renewal *renewal, const msg_list *jobs);
-/** Join the thread and free the renewal. This function and the last accept a NULL renewal. */
-void msg_renewal_stop(msg_renewal *renewal);
+/* The jobs of one msg_claim can share their token, so a claim is named by both. */
+typedef struct msg_claim_key {
+  msg_oid id;
+  char token[MSG_OID_HEX + 1];
+} msg_claim_key;
+
+enum msg_claim_state { MSG_CLAIM_HELD, MSG_CLAIM_TIMED_OUT, MSG_CLAIM_CANCELLED, MSG_CLAIM_LOST };
+
+enum msg_claim_event {
+  MSG_CLAIM_COMMITTED, /* The transaction that made the claim has committed. */
+  MSG_CLAIM_SETTLING,  /* An open transaction has settled the claim. */
+  MSG_CLAIM_UNSETTLED, /* That settlement was rolled back. */
+  MSG_CLAIM_REFUSED,   /* A settlement has found that the claim is gone. */
+  MSG_CLAIM_ENDED      /* The settlement has committed, or the claim was rolled back. */
+};
+
+/** If `threaded`, start the node's thread unless it has one. The node must outlive *out. */
+int msg_renewal_open(msg_node *node, bool threaded, msg_renewal **out, msg_err *err);
+bool msg_renewal_is_threaded(const msg_renewal *renewal);
+/** Leave the handle's claims to msg_renewal_run. The node's last handle joins the thread. */
+void msg_renewal_stop_thread(msg_renewal *renewal);
+/** Forget the handle's claims, whose leases then end by themselves. NULL is allowed. */
+void msg_renewal_close(msg_renewal *renewal);
+/** Renew a claim from now on, unless the table has it already. One that is `uncommitted`,
+ *  so that no other connection can see it, waits for MSG_CLAIM_COMMITTED. Errors: MSG_NOMEM. */
+int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t lease_ms,
+                    bool uncommitted, msg_err *err);
+
+/** Fill in the key of each item that the table has, leave the others' tokens empty, and return the
+ *  number of the former. An item without a token means a claim of `node`. */
+size_t msg_renewal_find(const msg_node *node, const msg_settle_item *items, size_t n,
+                        msg_claim_key *keys);
+/** Apply an event to those of the claims that the table has. */
+void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event);
+/** Start the claim's clock, or stop it with 0. These two return false for an unknown claim. */
+bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms);
+bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out);
+
+/** Do on `session` what is due for the claims on the node's queue. This is for a connection that
+ *  keeps the thread out of the file, or that can have no thread. What fails is tried again later,
+ *  and *failure gets the last such error. */
+void msg_renewal_run(msg_node *node, msg_session *session, msg_err *failure);
 
 #endif

@@ -87,6 +87,8 @@ static bool keep_within_limit(void *arg, size_t i, const msg_message *job) {
   if (i < l->from || job->max_attempts || job->attempts <= limit)
     return true;
   msg_settle how = {.verb = MSG_SETTLE_RELEASE, .refund = true, .max_attempts = limit};
+  if (job->was_lost)
+    how.reason = MSG_RUN_LAST_LOST MSG_RUN_LEASE_ENDED " or " MSG_RUN_WORKER_DIED;
   msg_settle_item item = {.id = job->id, .token = job->token};
   msg_err ignored = MSG_ERR_INIT;
   struct msg_unit_settle settle = {.how = how, .items = &item, .n = 1};

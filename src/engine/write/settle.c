@@ -7,7 +7,7 @@
 #include "engine/write/retry.h"
 #include "engine/write/route.h"
 
-/* The lease under which a job is taken back for its late acknowledgement. */
+/* The lease under which a job is taken back for its late settlement. */
 enum { LAPSED_LEASE_MS = 10000 };
 
 static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
@@ -34,16 +34,22 @@ static int check_settle(const msg_settle *how, msg_err *err) {
   return MSG_OK;
 }
 
-/* Takes back the jobs whose acknowledgement came too late, and acknowledges them again. */
-static int acknowledge_lapsed(msg_use *u, msg_call *call, const msg_settle *how,
-                              msg_settle_item *items, size_t n, msg_err *err) {
+static int settle_once(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                       size_t n, msg_err *err) {
+  return how->verb == MSG_SETTLE_RELEASE ? msg_retry_release(u, call, how, items, n, err)
+                                         : msg_route_settle(u, call, how, items, n, err);
+}
+
+/* Takes back the jobs whose settlement came too late, and settles them again. */
+static int settle_lapsed(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                         size_t n, msg_err *err) {
   const msg_settle extend = {
       .verb = MSG_SETTLE_EXTEND, .lease_ms = LAPSED_LEASE_MS, .allow_lapsed = true};
   for (msg_settle_item *item = items; item < items + n; item++) {
     if (item->done)
       continue;
     int rc = msg_route_settle(u, call, &extend, item, 1, err);
-    if (rc != MSG_OK || (rc = msg_route_settle(u, call, how, item, 1, err)) != MSG_OK)
+    if (rc != MSG_OK || (rc = settle_once(u, call, how, item, 1, err)) != MSG_OK)
       return rc;
   }
   return MSG_OK;
@@ -51,10 +57,9 @@ static int acknowledge_lapsed(msg_use *u, msg_call *call, const msg_settle *how,
 
 static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                   size_t n, msg_err *err) {
-  int rc = how->verb == MSG_SETTLE_RELEASE ? msg_retry_release(u, call, how, items, n, err)
-                                           : msg_route_settle(u, call, how, items, n, err);
-  if (rc == MSG_OK && how->verb == MSG_SETTLE_ACK && how->allow_lapsed)
-    rc = acknowledge_lapsed(u, call, how, items, n, err);
+  int rc = settle_once(u, call, how, items, n, err);
+  if (rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && how->allow_lapsed)
+    rc = settle_lapsed(u, call, how, items, n, err);
   for (size_t i = 0; rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && i < n; i++) {
     if (!items[i].done)
       continue;

@@ -12,6 +12,7 @@
 #include "store/local/db/reading.h"
 #include "store/local/delivery/candidates.h"
 #include "store/local/lifecycle/counters.h"
+#include "store/local/lifecycle/lapsed.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 
@@ -205,7 +206,11 @@ static int bury_poison(msg_local_session *s, struct claiming *c, msg_err *err) {
 /* ---- leasing ---- */
 
 /* As the row will be. */
-static int show_lease(const struct claiming *c, msg_message *m, msg_err *err) {
+static int show_lease(msg_local_session *s, const struct claiming *c, msg_message *m,
+                      msg_err *err) {
+  int rc = msg_local_lapsed_last(s, m, &m->was_lost, err);
+  if (rc != MSG_OK)
+    return rc;
   m->owner = c->claim->brief ? NULL : msg_strdup(c->actor->node);
   if (!m->owner && !c->claim->brief)
     return msg_err_nomem(err);
@@ -307,7 +312,7 @@ static int lease(msg_local_session *s, struct claiming *c, msg_err *err) {
   int rc = msg_local_lease_new(s, c->actor, c->token, end_ms, &l, err);
   c->lease = l.number;
   for (size_t i = c->before; rc == MSG_OK && i < c->out->n; i++)
-    rc = show_lease(c, &c->out->at[i], err);
+    rc = show_lease(s, c, &c->out->at[i], err);
   if (rc != MSG_OK)
     return rc;
   return is_range(c) && are_alike(c) ? lease_alike(s, c, &l, err) : lease_each(s, c, err);

@@ -44,8 +44,23 @@ int msg_local_item_lapse(msg_local_session *s, msg_local_item *item, int64_t now
   return msg_local_item_free(s, item, now_ms, err);
 }
 
+int msg_local_lapsed_last(msg_local_session *s, const msg_message *job, bool *out, msg_err *err) {
+  static const char sql[] = "SELECT 1 FROM @.msg_store_lapsed WHERE seq = ?1 AND attempts = ?2";
+  sqlite3_stmt *stmt = NULL;
+  int rc = job->attempts > 0 ? msg_local_has_table(s, "msg_store_lapsed", out, err) : MSG_NOTFOUND;
+  if (rc == MSG_OK)
+    rc = *out ? msg_local_bound(s, sql, &stmt, err, "ii", job->seq, (int64_t)job->attempts)
+              : MSG_NOTFOUND;
+  if (rc == MSG_OK)
+    rc = msg_local_row(s, stmt, err);
+  msg_local_done(s, stmt);
+  *out = rc == MSG_OK;
+  return rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
+}
+
 int msg_local_lapsed_forget(msg_local_session *s, int64_t seq, msg_err *err) {
-  static const char sql[] = "DELETE FROM @.msg_store_lapsed WHERE seq = ?1";
+  static const char sql[] =
+      "UPDATE @.msg_store_lapsed SET owner = NULL, token = NULL WHERE seq = ?1";
   int rc = find_table(s, err);
   if (rc != MSG_OK)
     return rc == MSG_NOTFOUND ? MSG_OK : rc;
@@ -86,6 +101,7 @@ int msg_local_lapsed_restore(msg_local_session *s, const msg_actor *actor,
   static const char sql_claim[] =
       "INSERT INTO @.msg_store_claim(seq, lease, attempts) VALUES(?1, ?2, ?3)";
   static const char sql_state[] = "UPDATE @.msg_store_message SET state = 6 WHERE seq = ?1";
+  static const char sql_delete[] = "DELETE FROM @.msg_store_lapsed WHERE seq = ?1";
   msg_local_item item;
   int rc = find_table(s, err);
   if (rc != MSG_OK || (rc = msg_local_item_find(s, &named->id, &item, err)) != MSG_OK)
@@ -95,7 +111,7 @@ int msg_local_lapsed_restore(msg_local_session *s, const msg_actor *actor,
     return MSG_NOTFOUND;
   msg_local_lease lease = {.messages = 1, .first = item.seq, .last = item.seq};
   rc = lease_again(s, actor, named, now_ms, end_ms, &lease, err);
-  if (rc != MSG_OK || (rc = msg_local_lapsed_forget(s, item.seq, err)) != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_local_exec(s, sql_delete, NULL, err, "i", item.seq)) != MSG_OK)
     return rc;
   rc = msg_local_exec(s, sql_claim, NULL, err, "iii", item.seq, lease.number,
                       (int64_t)item.attempts);

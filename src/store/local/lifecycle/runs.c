@@ -224,10 +224,12 @@ int msg_local_runs_amend(msg_local_session *s, const msg_settle_item *claim, con
                          msg_err *err) {
   static const char sql_run[] =
       "UPDATE @.msg_store_run " MSG_LOCAL_RUNS_BY_ID " SET error = ?4, detail = ?5"
-      " WHERE id = ?1 AND token = ?2 AND queue = ?3 AND error IN (?6, ?7, 'max_attempts')";
+      " WHERE id = ?1 AND token = ?2 AND queue = ?3"
+      " AND error IN (?6, ?7, 'max_attempts', '" MSG_RUN_LAST_LOST "' || ?6, '" MSG_RUN_LAST_LOST
+      "' || ?7)";
   static const char sql_job[] =
       "UPDATE @.msg_store_message SET reason = ?3"
-      " WHERE id = ?1 AND queue = ?2 AND state = 7 AND reason = 'max_attempts'"
+      " WHERE id = ?1 AND queue = ?2 AND state = 7 AND reason GLOB 'max_attempts*'"
       " AND (SELECT outcome FROM @.msg_store_run " MSG_LOCAL_RUNS_BY_ID
       " WHERE id = ?1 AND token = ?4) = ?5";
   bool exists = false;

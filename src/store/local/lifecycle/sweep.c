@@ -107,6 +107,7 @@ struct sweep {
   int64_t now_ms;
   int64_t max_attempts; /* of the lease being ended */
   const char *cause;    /* Why that lease ends, for the runs of its jobs. */
+  const char *reason;   /* This says the same for the jobs that have no attempt left. */
   int left;             /* rows it may still move */
   int moved;            /* rows it moved */
 };
@@ -148,7 +149,7 @@ static int sweep_delayed(msg_local_session *s, struct sweep *w, msg_err *err) {
 
 static int move_return(msg_local_session *s, struct sweep *w, msg_local_item *item, msg_err *err) {
   if (item->attempts >= (item->max_attempts ? item->max_attempts : w->max_attempts))
-    return msg_local_item_bury(s, item, "max_attempts", w->now_ms, err);
+    return msg_local_item_bury(s, item, w->reason, w->now_ms, err);
   int rc = msg_local_item_record(s, item, MSG_OUTCOME_LOST, w->cause, w->now_ms, err);
   return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
 }
@@ -197,6 +198,7 @@ static int first_lease(msg_local_session *s, msg_local_lease *out, msg_err *err)
 static int sweep_ended(msg_local_session *s, struct sweep *w, msg_err *err) {
   msg_local_lease lease;
   w->cause = MSG_RUN_LEASE_ENDED;
+  w->reason = MSG_RUN_LAST_LOST MSG_RUN_LEASE_ENDED;
   int rc = MSG_OK;
   while (rc == MSG_OK && w->left > EXPIRED_MIN) {
     rc = first_lease(s, &lease, err);
@@ -227,6 +229,7 @@ static int sweep_dead(msg_local_session *s, struct sweep *w, const char *process
   msg_local_lease held[ROWS_MAX];
   size_t n = 0;
   w->cause = MSG_RUN_WORKER_DIED;
+  w->reason = MSG_RUN_LAST_LOST MSG_RUN_WORKER_DIED;
   int rc = find_held(s, process, held, (size_t)(w->left - EXPIRED_MIN), &n, err);
   for (size_t i = 0; rc == MSG_OK && i < n && w->left > EXPIRED_MIN; i++)
     rc = sweep_lease(s, w, &held[i], err);

@@ -62,8 +62,9 @@ static int count_some(msg_mongo_use *u, const msg_mongo_places *places, msg_mong
   msg_mongo_append_ids(&match, "_id", "$in", &ids->at[ids->n - n], n);
   if (outcome == MSG_MONGO_RETURNED) {
     BCON_APPEND(&match, "sq.state", BCON_UTF8("dead"), "$or", "[", "{", "sq.reason",
-                BCON_UTF8("max_attempts"), "}", "{", "$expr", "{", "$eq", "[",
-                BCON_UTF8("$sq.retry"), BCON_UTF8("$sq.mark"), "]", "}", "}", "]");
+                BCON_UTF8("max_attempts"), "}", "{", "sq.reason",
+                BCON_UTF8(MSG_RUN_LAST_LOST MSG_RUN_LEASE_ENDED), "}", "{", "$expr", "{", "$eq",
+                "[", BCON_UTF8("$sq.retry"), BCON_UTF8("$sq.mark"), "]", "}", "}", "]");
     BSON_APPEND_UTF8(key, "mark", "$sq.mark");
   }
   bson_t *group = BCON_NEW("_id", BCON_DOCUMENT(key), "n", "{", "$sum", BCON_INT32(1), "}");

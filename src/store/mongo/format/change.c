@@ -1,6 +1,7 @@
 #include "store/mongo/format/change.h"
 
 #include "model/options.h"
+#include "model/run.h"
 #include "store/mongo/format/query.h"
 
 /* What a claim, a delay and a death leave behind. */
@@ -120,14 +121,15 @@ bson_t *msg_mongo_change_demote(void) {
 static void append_lapsed(bson_t *set, const char *mark) {
   BCON_APPEND(set, "sq.lapsed", "{", "$cond", "[", "{", "$eq", "[", "$sq.state", "claimed", "]",
               "}", "{", "token", "$sq.token", "owner", "$sq.owner", "since", "$sq.since", "until",
-              "$sq.until", "limit", "$sq.limit", "mark", BCON_UTF8(mark), "}", "$$REMOVE", "]",
-              "}");
+              "$sq.until", "limit", "$sq.limit", "attempts", "$sq.attempts", "mark",
+              BCON_UTF8(mark), "}", "$$REMOVE", "]", "}");
 }
 
 /* `limit` is an expression for the attempts at which the message dies. It is destroyed here. */
 static bson_t *end_claim(const char *mark, const msg_settle *how, bool lapses, bson_t *limit) {
   bson_t now, until, others = BSON_INITIALIZER, dead = BSON_INITIALIZER, set = BSON_INITIALIZER;
   bool delayed = how->delay_ms > 0, moves = delayed || how->delay_ms == MSG_DELAY_REQUEUE;
+  const char *spent = lapses ? MSG_RUN_LAST_LOST MSG_RUN_LEASE_ENDED : "max_attempts";
   msg_mongo_now_expr(&now, 0);
   msg_mongo_now_expr(&until, delayed ? how->delay_ms : 0);
   append_others(&others);
@@ -149,8 +151,8 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, bool lapses, b
   BCON_APPEND(&set, "delete_at", "{", "$cond", "[", BCON_UTF8("$sq.dies"), BCON_NULL, "{",
               "$ifNull", "[", BCON_UTF8("$sq.life"), BCON_UTF8("$delete_at"), "]", "}", "]", "}",
               "sq.mark", BCON_UTF8(mark), "sq.reason", "{", "$cond", "[", BCON_UTF8("$sq.dies"),
-              BCON_UTF8(how->reason ? "$sq.reason" : "max_attempts"), BCON_UTF8("$sq.reason"), "]",
-              "}", "sq.until", "{", "$cond", "[", "{", "$and", "[", BCON_UTF8("$sq.dies"),
+              BCON_UTF8(how->reason ? "$sq.reason" : spent), BCON_UTF8("$sq.reason"), "]", "}",
+              "sq.until", "{", "$cond", "[", "{", "$and", "[", BCON_UTF8("$sq.dies"),
               BCON_UTF8("$sq.head"), "]", "}", BCON_DOCUMENT(&now), BCON_UTF8("$$REMOVE"), "]", "}",
               "sq.head", "{", "$cond", "[", BCON_UTF8("$sq.dies"), BCON_UTF8("$$REMOVE"),
               BCON_UTF8("$sq.head"), "]", "}", "sq.state", "{", "$cond", "[", BCON_UTF8("$sq.dies"),

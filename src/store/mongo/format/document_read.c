@@ -315,8 +315,9 @@ static bool read_dependency(const char *key, const bson_iter_t *it, msg_message 
 
 static bool read_ours(const bson_iter_t *field, msg_message *m, const char **state,
                       const char **type) {
-  bson_iter_t it;
+  bson_iter_t it, lapsed;
   bool ok = true;
+  int64_t lost_attempt = 0;
   if (!BSON_ITER_HOLDS_DOCUMENT(field) || !bson_iter_recurse(field, &it))
     return true;
   while (ok && bson_iter_next(&it)) {
@@ -350,9 +351,13 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
       m->delete_at_ms = int_at(&it, m->delete_at_ms);
     else if (strcmp(key, "to") == 0)
       ok = copy_recipients(&it, m);
+    else if (strcmp(key, "lapsed") == 0 && BSON_ITER_HOLDS_DOCUMENT(&it) &&
+             bson_iter_recurse(&it, &lapsed) && bson_iter_find(&lapsed, "attempts"))
+      lost_attempt = int_at(&lapsed, 0);
     else
       ok = read_dependency(key, &it, m);
   }
+  m->was_lost = lost_attempt > 0 && lost_attempt == (int64_t)m->attempts - 1;
   m->waiting =
       m->waiting && *state && (strcmp(*state, "delayed") == 0 || strcmp(*state, "blocked") == 0);
   return ok;

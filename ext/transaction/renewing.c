@@ -1,0 +1,108 @@
+#include "ext/transaction/renewing.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "ext/connection/state.h"
+#include "ext/transaction/aside.h"
+
+static void claims_stand(const msg_batch *b) {
+  msg_renewal_note(b->data, b->n, MSG_CLAIM_COMMITTED);
+}
+
+static void settlements_undone(const msg_batch *b) {
+  msg_renewal_note(b->data, b->n, MSG_CLAIM_UNSETTLED);
+}
+
+static void claims_end(const msg_batch *b) {
+  msg_renewal_note(b->data, b->n, MSG_CLAIM_ENDED);
+}
+
+static int start(msg_opened *o, msg_err *err) {
+  if (o->renewal)
+    return MSG_OK;
+  return msg_renewal_open(o->node, !msg_opened_refusal(o) && msg_aside_allowed(o), &o->renewal,
+                          err);
+}
+
+int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs, msg_err *err) {
+  if (jobs->n == 0 || !jobs->at->token[0])
+    return MSG_OK;
+  bool follows = msg_connection_in_transaction(c, o);
+  int rc = start(o, err);
+  if (rc != MSG_OK || (follows && (rc = msg_outbox_reserve(c, err)) != MSG_OK))
+    return rc;
+  msg_claim_key *keys = msg_zalloc(jobs->n * sizeof *keys);
+  if (!keys)
+    return msg_err_nomem(err);
+  for (size_t i = 0; rc == MSG_OK && i < jobs->n; i++) {
+    const msg_message *job = &jobs->at[i];
+    keys[i].id = job->id;
+    memcpy(keys[i].token, job->token, sizeof job->token);
+    rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, follows && o->schema,
+                         err);
+  }
+  if (rc != MSG_OK)
+    msg_renewal_note(keys, jobs->n, MSG_CLAIM_ENDED);
+  if (rc == MSG_OK && follows)
+    msg_outbox_add(c, claims_stand, claims_end, keys, jobs->n);
+  else
+    msg_free(keys);
+  return rc;
+}
+
+int msg_renewing_extended(msg_opened *o, const msg_settle_item *items, size_t n, int64_t lease_ms,
+                          msg_err *err) {
+  int rc = start(o, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    msg_claim_key key = {.id = items[i].id};
+    memcpy(key.token, items[i].token, sizeof key.token);
+    if (items[i].done)
+      rc = msg_renewal_add(o->renewal, &key, lease_ms, false, err);
+  }
+  return rc;
+}
+
+int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
+                        msg_settle_item *items, size_t n, msg_err *err) {
+  msg_claim_key *keys = msg_alloc(n * sizeof *keys);
+  if (!keys)
+    return msg_err_nomem(err);
+  size_t renewed = msg_renewal_find(o->node, items, n, keys), done = 0;
+  msg_settle late = *how;
+  late.allow_lapsed |= renewed == n;
+  int rc = msg_node_settle(o->node, call, &late, items, n, err);
+  bool follows = rc == MSG_OK && renewed > 0 && msg_connection_in_transaction(c, o);
+  for (size_t i = 0; rc == MSG_OK && renewed > 0 && i < n; i++) {
+    if (items[i].done)
+      keys[done++] = keys[i];
+    else
+      msg_renewal_note(&keys[i], 1, MSG_CLAIM_REFUSED);
+  }
+  /* If the commit cannot be followed, the next renewal finds out whether the claim has ended. */
+  msg_err own = MSG_ERR_INIT;
+  int reserved = follows ? msg_outbox_reserve(c, &own) : MSG_OK;
+  if (reserved == MSG_OK)
+    msg_renewal_note(keys, done, follows ? MSG_CLAIM_SETTLING : MSG_CLAIM_ENDED);
+  if (follows && reserved == MSG_OK)
+    msg_outbox_add(c, claims_end, settlements_undone, keys, done);
+  else
+    msg_free(keys);
+  if (reserved == MSG_NOMEM || reserved == MSG_INTERRUPTED) /* SQLite may have rolled back. */
+    return msg_err_set(err, reserved, "%s", own.text);
+  return rc == MSG_OK && renewed > 0 ? msg_renewing_catch_up(c, o, err) : rc;
+}
+
+int msg_renewing_catch_up(msg_connection *c, msg_opened *o, msg_err *err) {
+  bool alone = o->renewal && !msg_renewal_is_threaded(o->renewal) && sqlite3_get_autocommit(c->db);
+  bool holds_lock = o->schema && msg_connection_in_transaction(c, o);
+  if (!holds_lock && !(o->schema && alone))
+    return MSG_OK;
+  msg_err own = MSG_ERR_INIT;
+  msg_renewal_run(o->node, o->session, &own);
+  if (own.rc == MSG_OK || !holds_lock || msg_connection_in_transaction(c, o))
+    return MSG_OK;
+  if (err)
+    *err = own;
+  return own.rc;
+}

@@ -1,0 +1,21 @@
+/* renewing.h - ties the renewal of claims (engine/worker/renewal.h) to the host's transaction. */
+#ifndef MSG_EXT_TRANSACTION_RENEWING_H
+#define MSG_EXT_TRANSACTION_RENEWING_H
+
+#include "engine/worker/renewal.h"
+#include "ext/transaction/calls.h"
+
+/** Renew the claims among `jobs`, which the connection has just made. A rollback ends that. */
+int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs, msg_err *err);
+/** Renew the items that an extension by `lease_ms` has just done. */
+int msg_renewing_extended(msg_opened *o, const msg_settle_item *items, size_t n, int64_t lease_ms,
+                          msg_err *err);
+/** Do what msg_node_settle does. Renewed claims may have lapsed, and their renewal ends when the
+ *  settlement commits. */
+int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
+                        msg_settle_item *items, size_t n, msg_err *err);
+/** Renew what is due on the host's connection, if the thread cannot and no wait is needed.
+ *  This fails only if SQLite has rolled the host's transaction back. */
+int msg_renewing_catch_up(msg_connection *c, msg_opened *o, msg_err *err);
+
+#endif
