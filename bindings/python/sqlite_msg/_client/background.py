@@ -1,4 +1,4 @@
-"""A second connection in a thread, for waits and lease renewals."""
+"""A second connection in a thread, for waits and for work that must not wait for a handler."""
 
 import asyncio
 import atexit
@@ -16,7 +16,6 @@ from .connection import load, query, target_of
 
 T = TypeVar("T")
 Call = Callable[[sqlite3.Connection], T]
-Timer = Call[float]
 
 # A message ends a wait at once. This limit only decides how soon a stop or Ctrl-C is noticed.
 WAIT_MS = 500
@@ -35,11 +34,11 @@ class Background:
     """A thread with its own connection to the files, the store and the queue of `db`.
 
     It leaves out the files that the extension allows no second connection to open. If the messages
-    are in such a file, `refusal` gives the reason, and every submitted call fails. Once it is
-    connected, it runs `timer` between the calls, and again after the seconds that it returns.
+    are in such a file, `refusal` gives the reason, and every submitted call fails. The first call
+    starts the thread, which from then on runs `timer` whenever it has been idle for WAIT_MS.
     """
 
-    def __init__(self, db: sqlite3.Connection, timer: Timer | None = None) -> None:
+    def __init__(self, db: sqlite3.Connection, timer: Call[None] | None = None) -> None:
         self._target = target_of(db)
         [(self._store_id, place)] = query(db, _STORE)
         self.is_local = place == ":memory:"
@@ -64,12 +63,13 @@ class Background:
         self._calls: queue.SimpleQueue[tuple[Call[Any], Future[Any]] | None] = queue.SimpleQueue()
         # An executor would refuse calls once the main thread has ended.
         self._thread = threading.Thread(target=self._serve, name="sqlite-msg", daemon=True)
-        self._thread.start()
 
     def submit(self, call: Call[T]) -> "Future[T]":
         """Run `call` on the thread, after the calls that were submitted earlier."""
         future: Future[T] = Future()
         self._calls.put((call, future))
+        if self._thread.ident is None:
+            self._thread.start()
         return future
 
     def interrupt(self) -> None:
@@ -80,6 +80,8 @@ class Background:
 
     def close(self, wait_s: float = 0) -> None:
         """Close the connection and end the thread after the submitted calls."""
+        if self._thread.ident is None:
+            return
         _closing.add(self._thread)
         self._calls.put(None)
         if wait_s:
@@ -88,8 +90,10 @@ class Background:
     def _serve(self) -> None:
         while True:
             try:
-                item = self._calls.get(timeout=self._timer(self._db) if self._timer and self._db else None)
+                item = self._calls.get(timeout=WAIT_MS / 1000 if self._timer else None)
             except queue.Empty:
+                if self._timer and self._db:
+                    self._timer(self._db)
                 continue
             if item is None:
                 break

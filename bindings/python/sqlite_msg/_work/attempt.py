@@ -2,24 +2,29 @@
 
 import inspect
 import json
+import logging
+import os
 import sqlite3
 import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, fields
-from datetime import date, timedelta
+from datetime import date
 from typing import Any, Literal, TypeVar
 
-from .._client.connection import query
+from .._client.connection import ask_engine, query, query_messages
 from .._client.messages import Value, _bind
-from .._client.options import Duration, duration_ms
+from .._client.options import Duration
 
 Callback = TypeVar("Callback", bound=Callable[[], object])
-Outcome = Literal["done", "failed", "lost", "snoozed", "released"]
+Outcome = Literal["done", "failed", "lost", "cancelled", "snoozed", "released"]
+
+_log = logging.getLogger("sqlite_msg")
 
 _REASON_LENGTH = 2000
 _DETAIL_LENGTH = 30_000
+_FRESH_S = 0.05  # The engine does not learn of a loss sooner, so a quick job need not ask.
 _STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
 _ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {})"
 
@@ -52,9 +57,15 @@ class Job(_Claimed):
     def cancelled(self) -> bool:
         """Whether the job has timed out, was cancelled or has lost its lease. If so, stop working."""
         attempt: Attempt | None = getattr(self, "_attempt", None)
-        if attempt and (attempt.lost or attempt.timed_out()):
+        if attempt and (attempt.is_lost() or attempt.timed_out()):
             attempt.told = True
         return bool(attempt and attempt.told)
+
+    @property
+    def stopping(self) -> bool:
+        """Whether the worker is stopping, and waits for this handler. A long one may raise Snooze(0)."""
+        attempt: Attempt | None = getattr(self, "_attempt", None)
+        return bool(attempt and attempt.is_stopping())
 
     def before_commit(self, callback: Callback) -> Callback:
         """Call `callback()` in the acknowledgement's transaction, if the handler succeeds."""
@@ -72,7 +83,8 @@ class Job(_Claimed):
         return vars(self)
 
 
-JOB_COLUMNS = ", ".join(f'"{column.name}"' for column in fields(Job))
+_COLUMNS = ", ".join(f'"{column.name}"' for column in fields(Job))
+_CLAIM = f"SELECT {_COLUMNS}, was_lost FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?)"
 
 
 class Snooze(Exception):
@@ -90,14 +102,14 @@ class Reject(Exception):
 class Attempt:
     """One delivery of a job. Times are those of time.monotonic()."""
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: Job, was_lost: bool, renewed_by: int | None) -> None:
         object.__setattr__(job, "_attempt", self)
         self.job = job
+        self.was_lost = was_lost  # The previous attempt ended without a settlement, perhaps in a crash.
+        self.renewed_by = renewed_by  # This is the id of the process whose engine renews the claim.
         self.claimed_at = time.monotonic()
-        self.confirmed_at = self.claimed_at  # This is the last renewal on the worker's own connection.
-        # The second connection's thread writes these four.
-        self.renewed_at = self.checked_at = self.claimed_at
-        self.lost = self.acknowledged = False
+        self.lost = self.acknowledged = False  # The second connection's thread writes these too.
+        self.is_stopping: Callable[[], bool] = bool
         self.alone = False  # A shared transaction was rolled back, so the job runs again in its own.
         self.told = False  # The handler has seen job.cancelled, so its work may be incomplete.
         self.timeout_ms: int | None = None
@@ -110,6 +122,8 @@ class Attempt:
         """Note that the handler begins. A batch that was rolled back starts its attempts again."""
         self.timeout_ms, self.callbacks = timeout_ms, []
         self._deadline = None if timeout_ms is None else time.monotonic() + timeout_ms / 1000
+        if timeout_ms is not None:
+            self._set_clock(timeout_ms)  # The engine fails the job if its handler hangs.
 
     def expire(self) -> None:
         """Let the timeout end now. An event loop may fire its timer slightly early."""
@@ -117,8 +131,27 @@ class Attempt:
 
     def finish(self) -> None:
         """Note that the handler has ended. The wait for the commit is not part of the timeout."""
-        if not self.timed_out():
+        if self._deadline is not None and not self.timed_out():
             self._deadline = None
+            self._set_clock(None)
+
+    def abandon(self) -> None:
+        """End the renewal of a claim that could not be settled. Otherwise it would last as long as its connection."""
+        self._set_clock(1)
+
+    def _set_clock(self, timeout_ms: int | None) -> None:
+        if self.renewed_by:
+            ask_engine("SELECT msg_claim_timeout(?, ?, ?)", self.job.id, self.job.token, timeout_ms)
+
+    def is_lost(self) -> bool:
+        """Tell whether the job was cancelled or has lost its lease. This never waits."""
+        if not self.lost and time.monotonic() - self.claimed_at >= _FRESH_S and self.renewed_by == os.getpid():
+            state = ask_engine("SELECT msg_claim_state(?, ?)", self.job.id, self.job.token)
+            if state == "timed_out":
+                self.expire()
+            elif state != "held":
+                self.lost = True
+        return self.lost
 
     def timed_out(self) -> bool:
         deadline = self._deadline
@@ -128,21 +161,57 @@ class Attempt:
         """Prepare for a later acknowledgement. The next handler may change the returned object."""
         self.callbacks = None
         if self.result is not None:
-            self.kept_result, self.result = _bind_result(self.result), None
+            self.kept_result, self.result = self._bind_result(), None
 
     def acknowledge(self, db: sqlite3.Connection) -> None:
         """Acknowledge the job. A result that cannot be stored is left out."""
         job = self.job
-        if bound := self.kept_result or _bind_result(self.result):
+        if bound := self.kept_result or self._bind_result():
             try:
                 query(db, _ACK.format(bound[0]), job.id, job.token, bound[1])
                 return
-            except (ValueError, OverflowError, sqlite3.DataError, sqlite3.InterfaceError):
-                pass  # SQLite cannot take this text or number.
+            except (ValueError, OverflowError, sqlite3.DataError, sqlite3.InterfaceError) as error:
+                self._warn_of_result(error)  # SQLite cannot take this text or number.
             except sqlite3.OperationalError as error:
                 if "malformed JSON" not in str(error):  # SQLite limits the depth of JSON.
                     raise
+                self._warn_of_result(error)
         query(db, _ACK.format("NULL"), job.id, job.token)
+
+    def _bind_result(self) -> tuple[str, Value] | None:
+        """Return the placeholder and the parameter, or None if the result is neither a value nor JSON."""
+        result = self.result
+        if result is None or (isinstance(result, sqlite3.Cursor) and not result.description):
+            return None  # A lambda that writes returns its cursor without meaning to.
+        if isinstance(result, bool):
+            return "json(?)", json.dumps(result)
+        try:
+            if not isinstance(result, _STORABLE):
+                raise TypeError(f"An object of type {type(result).__name__} is neither a value nor JSON.")
+            return _bind(bytes(result) if isinstance(result, bytearray) else result)
+        except Exception as error:  # Encoding runs the methods of the result's own classes.
+            self._warn_of_result(error)
+            return None
+
+    def _warn_of_result(self, error: Exception) -> None:
+        _log.warning("The result of job %s on %r cannot be stored: %s", self.job.id, self.job.topic, reason_of(error))
+
+
+def claim(
+    db: sqlite3.Connection,
+    topic: str,
+    count: int,
+    lease_ms: int | None,
+    wait_ms: int = 0,
+    *,
+    isolate: bool = False,
+    prefetch: bool = False,
+    renew: bool = False,
+) -> list[Attempt]:
+    """Claim jobs. With `renew`, the engine keeps their leases until they are settled or `db` closes."""
+    rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew)
+    renewed_by = os.getpid() if renew else None
+    return [Attempt(Job(*row[:-1]), bool(row[-1]), renewed_by) for row in rows]
 
 
 def timeout_reason(timeout_ms: int | None) -> str:
@@ -152,16 +221,6 @@ def timeout_reason(timeout_ms: int | None) -> str:
 
 def timeout_error(timeout_ms: int | None) -> TimeoutError:
     return TimeoutError(f"The handler exceeded its timeout of {timeout_ms} ms.")
-
-
-def snooze_ms(snooze: Snooze) -> int:
-    """Return the delay as a number. A delay that was computed and is already over means 0."""
-    delay = snooze.delay_ms
-    if isinstance(delay, timedelta):
-        delay = max(delay, timedelta())
-    elif isinstance(delay, int | float):
-        delay = max(delay, 0)
-    return duration_ms("delay_ms", delay)
 
 
 def reason_of(error: BaseException) -> str:
@@ -184,13 +243,3 @@ def detail_of(error: BaseException) -> str | None:
 
 def _storable(text: str) -> str:
     return text.replace("\0", "?").encode(errors="replace").decode()
-
-
-def _bind_result(result: Any) -> tuple[str, Value] | None:
-    """Return the placeholder and the parameter, or None if this is neither a value nor JSON."""
-    if isinstance(result, bool):
-        return "json(?)", json.dumps(result)
-    if isinstance(result, _STORABLE):
-        with suppress(Exception):  # Encoding runs the methods of the result's own classes.
-            return _bind(bytes(result) if isinstance(result, bytearray) else result)
-    return None

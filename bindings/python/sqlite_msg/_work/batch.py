@@ -17,7 +17,6 @@ from collections import defaultdict
 from .._client.connection import query
 from .attempt import Attempt
 from .claimer import Claimer
-from .leases import Leases
 from .processor import Processor
 from .transaction import Marker, commit, implicit_transactions, rollback
 
@@ -34,10 +33,9 @@ _NEEDS_NO_TRANSACTION = re.compile("(within a|inside this) transaction|is locked
 class Batch:
     """Runs the waiting jobs of a worker with `batch`."""
 
-    def __init__(self, processor: Processor, claimer: Claimer, leases: Leases) -> None:
+    def __init__(self, processor: Processor, claimer: Claimer) -> None:
         self._processor = processor
         self._claimer = claimer
-        self._leases = leases
         self._quick_needed: float = _QUICK_NEEDED  # It is infinite once handlers need their own transactions.
         # These four belong to the running group.
         self._began_at = 0.0
@@ -84,7 +82,7 @@ class Batch:
                 self._quick_needed = max(self._quick_needed, int(_QUICK_NEEDED * (now - started_at) / _SLOW_S))
             elif self._quick_needed:
                 self._quick_needed -= 1
-            if self._failures or processor.stopped or not waiting or waiting[0].lost or waiting[0].alone:
+            if self._failures or processor.stopped or not waiting or waiting[0].alone or waiting[0].is_lost():
                 return
             if now - self._began_at >= _GROUP_S or (self._shared and (self._quick_needed or self._claimer.pause_s(db))):
                 return
@@ -210,7 +208,7 @@ class Batch:
                     attempt.lost = True
                 else:
                     attempt.acknowledged = True
-                    self._leases.forget(attempt)
+                    self._claimer.forget(attempt)
 
 
 def _needs_no_transaction(error: BaseException | None) -> bool:
@@ -220,7 +218,7 @@ def _needs_no_transaction(error: BaseException | None) -> bool:
 
 
 def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
-    """Acknowledge jobs in the open transaction. Return False if a lease has lapsed or is lost."""
+    """Acknowledge jobs in the open transaction. Return False if one of them is lost."""
     by_token = defaultdict(list)
     for attempt in attempts:
         if attempt.kept_result:

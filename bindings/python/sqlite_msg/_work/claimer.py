@@ -1,14 +1,19 @@
 """When a worker claims, how many jobs, and when it leaves the write lock to other connections."""
 
+import json
+import logging
 import sqlite3
 import time
 from collections import deque
+from collections.abc import Sequence
 from contextlib import suppress
 
 from .._client.connection import query
-from .attempt import Attempt
-from .leases import Leases
+from .attempt import Attempt, claim
+from .plan import Plan
 from .transaction import TAKE_WRITE_LOCK, commit, rollback
+
+_log = logging.getLogger("sqlite_msg")
 
 _BEGIN_TRIES = 4
 _WORKS_S = 0.004  # A handler that takes this long does more than write.
@@ -18,16 +23,19 @@ _LONG_PAUSE_MS = 100  # Only the rare, long pause of msg_yield_ms reaches this.
 class Claimer:
     """Supplies a worker with jobs. `waiting` has those that are claimed and not started, in order.
 
-    prefetches: claim the next jobs in the transaction that acknowledges the last one.
-    yields: the worker would hold the file's write lock for most of the time if it never paused.
+    The thread of the second connection uses it too, which is safe because `_held` is only changed
+    and copied by single dict operations.
     """
 
-    def __init__(self, leases: Leases, batch: int, *, prefetches: bool, yields: bool) -> None:
+    def __init__(self, plan: Plan, is_local: bool) -> None:
         self.waiting: deque[Attempt] = deque()
-        self._leases = leases
-        self._batch = self._count = batch
-        self._prefetches = prefetches
-        self._yields = yields
+        self._held: dict[Attempt, None] = {}
+        self._plan = plan
+        self._most = self._count = plan.batch * plan.concurrency
+        # The next jobs are claimed in the transaction that acknowledges the last one.
+        self._prefetches = is_local and plan.concurrency == 1 and plan.handler_in_transaction and not plan.transaction
+        # The worker would hold the file's write lock for most of the time if it never paused.
+        self._yields = (is_local or plan.batch > 1) and plan.handler_in_transaction
         self._busy_since: float | None = None  # The worker has had a backlog since this time.
         self._least_pause_ms = 0
 
@@ -35,15 +43,45 @@ class Claimer:
         """Claim one batch, or one job for each of `room` concurrent handlers."""
         if self._busy_since is not None:
             wait_ms = 0  # Only an empty claim shows that the backlog has ended.
-        attempts = self._leases.claim(db, room * self._count, wait_ms, isolate=self._batch > 1, prefetch=prefetch)
+        plan, count = self._plan, min(room * self._plan.batch, self._count)
+        attempts = claim(
+            db, plan.topic, count, plan.lease_ms, wait_ms, isolate=self._most > 1, prefetch=prefetch, renew=True
+        )
         if not attempts:
             self._busy_since = None
             return attempts
+        self._held.update(dict.fromkeys(attempts))
         # A claim that isolates a job has to give back the others, so the next one asks for few.
-        self._count = min(self._batch, 2 * len(attempts))
+        self._count = min(self._most, 2 * (len(attempts) if len(attempts) < count else self._count))
         if self._yields and self._busy_since is None:
             self._busy_since = time.monotonic()
         return attempts
+
+    def held(self) -> list[Attempt]:
+        """Return the jobs that are claimed and not settled."""
+        return list(self._held)
+
+    def forget(self, attempt: Attempt) -> None:
+        self._held.pop(attempt, None)
+        attempt.callbacks = attempt.result = attempt.renewed_by = None
+
+    def abandon(self, attempts: Sequence[Attempt], error: BaseException | None) -> None:
+        for attempt in attempts:
+            _log.warning("Job %s was not released, and returns when its lease ends: %s", attempt.job.id, error)
+            attempt.abandon()
+            self.forget(attempt)
+
+    def release(self, db: sqlite3.Connection, attempts: Sequence[Attempt]) -> None:
+        """Return jobs to their places in the queue at no cost of an attempt."""
+        if not attempts:
+            return
+        claims = json.dumps([{"id": attempt.job.id, "token": attempt.job.token} for attempt in attempts])
+        try:
+            query(db, "SELECT msg_release(?, NULL, NULL, 1)", claims)
+        except sqlite3.Error as error:
+            self.abandon(attempts, error)
+        for attempt in attempts:
+            self.forget(attempt)
 
     def begin(self, db: sqlite3.Connection) -> None:
         """Take the write lock for a batch. Give it back if it came during a pause, which a batch could fill."""
@@ -56,12 +94,10 @@ class Claimer:
             time.sleep(pause_s)
 
     def commit(self, db: sqlite3.Connection, goes_on: bool) -> None:
-        """Commit acknowledgements with the renewals of the next jobs or, if the worker `goes_on`, their claim."""
+        """Commit acknowledgements and, if the worker `goes_on`, the claim of the next jobs."""
         attempts = []
         try:
-            if self.waiting:
-                self._leases.confirm(db, self.waiting)
-            elif self._prefetches and goes_on:
+            if self._prefetches and goes_on and not self.waiting:
                 attempts = self.claim(db, 1, 0, prefetch=True)
         except sqlite3.Error:
             # The loop meets the error again. It is the job's only if it has ended the transaction.
@@ -71,7 +107,7 @@ class Claimer:
             commit(db)
         except sqlite3.Error:
             for attempt in attempts:
-                self._leases.forget(attempt)
+                self.forget(attempt)
             raise
         self.waiting.extend(attempts)
 

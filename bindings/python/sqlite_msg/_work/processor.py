@@ -9,19 +9,19 @@ import gc
 import inspect
 import logging
 import os
-import re
 import sqlite3
 import time
 import traceback
 from collections.abc import Callable
-from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from contextlib import ExitStack, suppress
+from typing import Any
 
 from .._client.background import POLL_S, WAIT_MS
 from .._client.connection import is_temporary, query
-from .attempt import Attempt, Outcome, Snooze, detail_of, reason_of, snooze_ms, timeout_error
+from .attempt import Attempt, Job, Outcome, Snooze, timeout_error
 from .claimer import Claimer
-from .leases import Leases, Ours
+from .endings import Ending, ending_of
+from .plan import Plan
 from .signals import can_be_interrupted
 from .transaction import (
     TAKE_WRITE_LOCK,
@@ -36,14 +36,8 @@ from .transaction import (
     stepwise,
 )
 
-if TYPE_CHECKING:
-    from .worker import Worker
-
 _log = logging.getLogger("sqlite_msg")
 
-# These are the errors of a send that would have been admitted after a wait (on_full = 'wait').
-_NEEDS_ROOM = re.compile("msg: FULL: .*(would block the consumers|did not drain within wait_ms)")
-_FULL_DELAY_MS = 250
 _WARN_AFTER_S = 10
 _LOCKED_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
 
@@ -51,13 +45,14 @@ _LOCKED_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its at
 class Processor:
     """Runs the handlers of one call of Worker.run() or Worker.run_async(), and settles their jobs."""
 
-    def __init__(self, worker: "Worker", leases: Leases, claimer: Claimer, is_async: bool) -> None:
-        self._worker = worker
-        self._leases = leases
+    def __init__(self, plan: Plan, claimer: Claimer, is_async: bool) -> None:
+        self._plan = plan
         self._claimer = claimer
+        # This is the task of the worker's caller. No handler runs in it, so only a stop cancels it.
         self.task = _current_task() if is_async else None
+        self._earlier_cancellations = self.task.cancelling() if self.task else 0
         # The cursors of other asyncio tasks and of the worker's caller must stay open.
-        self._owns_cursors = not is_async and not has_open_cursor(worker.db)
+        self._owns_cursors = not is_async and not has_open_cursor(self.db)
         self._pid = os.getpid()
         self.idle_since = time.monotonic()
         self.done = 0
@@ -65,11 +60,17 @@ class Processor:
 
     @property
     def db(self) -> sqlite3.Connection:
-        return self._worker.db  # A subclass replaces the connection when its framework has closed it.
+        return self._plan.connection()
 
     @property
     def stopped(self) -> bool:
-        return self._worker._stopped or self.exit is not None
+        return self._plan.is_stopped() or self.exit is not None
+
+    def _is_cancelled(self) -> bool:
+        return self.task is not None and self.task.cancelling() > self._earlier_cancellations
+
+    def _is_stopping(self) -> bool:
+        return self.stopped or self._is_cancelled()
 
     def is_original_process(self) -> bool:
         """Tell the worker's process from a child that a handler has forked."""
@@ -95,7 +96,7 @@ class Processor:
             await asyncio.sleep(POLL_S)
             if time.monotonic() > warn_at:
                 warn_at = float("inf")
-                _log.warning("The worker on %r waits for a task that has left a transaction open.", self._worker.topic)
+                _log.warning("The worker on %r waits for a task that has left a transaction open.", self._plan.topic)
 
     def reset_cursors(self) -> bool:
         """Free the lock or snapshot of a cursor that a handler has left open. Tell whether there was one."""
@@ -108,16 +109,17 @@ class Processor:
 
     async def process(self, attempt: Attempt, has_run: bool = False) -> None:
         """Run the job's handler, unless it `has_run`, and settle the job."""
-        worker = self._worker
+        plan = self._plan
         try:
             if has_run:
                 await self._transact(attempt, with_handler=False)
-            elif attempt.lost:
-                self._leases.forget(attempt)
+            elif attempt.is_lost():
+                await self.wait_outside_transaction()
+                self._claimer.release(self.db, [attempt])  # The engine remembers a claim until it is settled.
                 return
-            elif worker.concurrency > 1 or not worker._handler_in_transaction:
+            elif plan.concurrency > 1 or not plan.handler_in_transaction:
                 handler = self.call_handler(attempt)
-                await (stepwise(handler, lambda: refusing_writes(self.db)) if worker.concurrency > 1 else handler)
+                await (stepwise(handler, lambda: refusing_writes(self.db)) if plan.concurrency > 1 else handler)
                 await self.wait_outside_transaction()
                 await self._transact(attempt, with_handler=False)
             else:
@@ -129,8 +131,8 @@ class Processor:
 
     async def _transact(self, attempt: Attempt, with_handler: bool) -> None:
         """Commit the job's writes with its acknowledgement, or roll back and raise."""
-        db, framework = self.db, self._worker.transaction
-        marker = Marker(db, id(self._worker)) if framework else None
+        db, framework = self.db, self._plan.transaction
+        marker = Marker(db, self._plan.slot) if framework else None
         is_ours, acknowledged = True, False  # The transaction is not ours if only other tasks wrote in it.
         try:
             with ExitStack() as stack:
@@ -140,7 +142,7 @@ class Processor:
                     stack.enter_context(implicit_transactions(db))
                 changes = db.total_changes
                 if with_handler and self.task:
-                    with AsyncWrites(db, -id(self._worker)) as writes:
+                    with AsyncWrites(db, -self._plan.slot) as writes:
                         try:
                             await self._call_async_handler(attempt, writes)
                         except BaseException:
@@ -175,7 +177,7 @@ class Processor:
                 begin()
                 return
             except Exception as error:
-                _log.warning("A transaction for a job on %r could not begin: %s", self._worker.topic, error)
+                _log.warning("A transaction for a job on %r could not begin: %s", self._plan.topic, error)
                 if self.stopped or not is_temporary(error):
                     if is_free:
                         raise _NotStarted(WAIT_MS) from error
@@ -198,14 +200,15 @@ class Processor:
 
     async def call_handler(self, attempt: Attempt) -> None:
         """Run the handler, and raise if its job must not be acknowledged."""
-        worker, job = self._worker, attempt.job
-        timeout_ms = worker._timeout_of(job)
-        worker._started(job, timeout_ms)
+        plan, job = self._plan, attempt.job
+        timeout_ms = plan.timeout_of(job)
+        plan.started(job, timeout_ms)
+        attempt.is_stopping = self._is_stopping
         attempt.start(timeout_ms)
         started_at, cause = time.perf_counter(), None
         try:
-            with worker._around(job):
-                attempt.result = worker.handler(job)
+            with plan.around(job):
+                attempt.result = plan.handler(job)
                 if attempt.result is not None and inspect.isawaitable(attempt.result):
                     await self._await_handler(attempt)
         except (Exception, asyncio.CancelledError) as error:
@@ -214,8 +217,8 @@ class Processor:
             cause = error
         finally:
             attempt.finish()
-        if worker.concurrency == 1:
-            self._claimer.note_handler(worker.db, time.perf_counter() - started_at)
+        if plan.concurrency == 1:
+            self._claimer.note_handler(self.db, time.perf_counter() - started_at)
         if attempt.timed_out():
             raise timeout_error(timeout_ms) from cause
         if attempt.told:
@@ -224,24 +227,22 @@ class Processor:
     async def _await_handler(self, attempt: Attempt) -> None:
         if not self.task:
             _refuse(attempt.result, "An async handler needs `await worker.run_async()`.")
-        if self._worker._shares_commits():
+        if self._plan.shares_commits:
             _refuse(attempt.result, "With batch, a handler that returns an awaitable must be an `async def`.")
-        if attempt.timeout_ms is None:
-            attempt.result = await attempt.result
-            return
-        task, fired = _current_task(), False
+        task = _current_task()
 
         def cancel() -> None:
-            nonlocal fired
-            fired = task.cancel()
             attempt.expire()
+            task.cancel()
 
-        timer = task.get_loop().call_later(attempt.timeout_ms / 1000, cancel)
+        timer = None if attempt.timeout_ms is None else task.get_loop().call_later(attempt.timeout_ms / 1000, cancel)
         try:
             attempt.result = await attempt.result
         finally:
-            timer.cancel()
-            if fired:
+            if timer:
+                timer.cancel()
+            # A failed TaskGroup leaves its request behind too, which would confuse the next handler's timeouts.
+            while task.cancelling() and not self._is_cancelled():
                 task.uncancel()
 
     async def acknowledge(self, attempt: Attempt, changes: int) -> None:
@@ -271,7 +272,7 @@ class Processor:
                 await self.pause_for_lock(_LOCKED_S)
                 await self.wait_outside_transaction()
             tries += 1
-        with self._worker._around(attempt.job):
+        with self._plan.around(attempt.job):
             for callback in callbacks:  # A callback may add more callbacks.
                 if inspect.isawaitable(returned := callback()):
                     _refuse(returned, "A function given to before_commit() must not be async.")
@@ -282,10 +283,10 @@ class Processor:
     # --- Endings ---
 
     def count_as_done(self, attempt: Attempt) -> None:
-        self._leases.forget(attempt)
+        self._claimer.forget(attempt)
         self.done += 1
         self.idle_since = time.monotonic()
-        self._worker._ended(attempt.job, "done", None)
+        self._plan.ended(attempt.job, "done", None)
 
     async def give_back(self, attempt: Attempt, error: BaseException) -> None:
         """Settle a job whose writes are undone."""
@@ -294,40 +295,40 @@ class Processor:
         if self._ends_loop(error):
             self.exit = self.exit or error
         self.reset_cursors()
-        outcome: Outcome
-        if self._stops_worker(error):
-            outcome = "released"  # The loop gives the job back.
-        else:
-            try:
-                delay_ms = _free_delay_ms(error)
-            except (TypeError, ValueError) as invalid:
-                invalid.__cause__, error, delay_ms = error, invalid, None
-            if delay_ms is not None:
-                was_ours = await self._settle(lambda db: self._leases.snooze(db, [attempt], delay_ms), error)
-                outcome = "snoozed" if was_ours else "lost"
-            else:
-                reason, detail, final = reason_of(error), detail_of(error), self._worker._is_final(attempt.job, error)
-                was_ours = await self._settle(lambda db: self._leases.retry(db, attempt, reason, detail, final), error)
-                outcome = "failed" if was_ours or attempt.timed_out() else "lost"
+        outcome: Outcome = "released"  # If the error stops the worker, the loop gives the job back.
+        if not self._stops_worker(error):
+            ending = ending_of(self.db, attempt.job, error, self._plan.is_final)
+            error, outcome = ending.error, await self._settle(attempt, ending)
+            if ending.stops_worker:
+                self.exit = self.exit or error
         if not isinstance(error, _NotStarted):
             self.idle_since = time.monotonic()
-            self._worker._ended(attempt.job, outcome, error)
+            self._plan.ended(attempt.job, outcome, error)
 
-    async def _settle(self, give_back: Callable[[sqlite3.Connection], Ours], error: BaseException) -> bool:
-        """Repeat `give_back` during a lock or an outage, for as long as the lease can last."""
-        deadline = time.monotonic() + 3 * self._leases.interval_s
+    async def _settle(self, attempt: Attempt, ending: Ending) -> Outcome:
+        """Settle a job, and outlast a locked file or an outage unless the worker is stopped."""
         while True:
             await self.wait_outside_transaction()
-            was_ours = give_back(self.db)
-            if was_ours is not None or self.stopped or time.monotonic() >= deadline:
-                return bool(was_ours)
-            traceback.clear_frames(error.__traceback__)  # The handler's variables may hold the lock.
+            try:
+                was_ours = ending.settle(self.db, attempt.job)
+                break
+            except sqlite3.Error as error:
+                if self.stopped or not is_temporary(error):
+                    self._claimer.abandon([attempt], error)
+                    return "lost"
+                _log.warning("The release of job %s failed and will be repeated: %s", attempt.job.id, error)
+            traceback.clear_frames(ending.error.__traceback__)  # The handler's variables may hold the lock.
             await self.pause_for_lock(_LOCKED_S)
+        self._claimer.forget(attempt)
+        if was_ours or attempt.timed_out():  # The engine fails the job of a handler that hangs.
+            return ending.outcome
+        attempt.lost = True
+        return "cancelled" if _was_cancelled(self.db, attempt.job) else "lost"
 
     def _stops_worker(self, error: BaseException) -> bool:
         """A handler can raise these two errors by itself too, and they then fail its job."""
         if isinstance(error, asyncio.CancelledError):
-            return self.task is not None and self.task.cancelling() > 0
+            return self._is_cancelled()
         return isinstance(error, KeyboardInterrupt) and can_be_interrupted()
 
     def _ends_loop(self, error: BaseException) -> bool:
@@ -354,16 +355,11 @@ def _current_task() -> Any:
     return task
 
 
-def _free_delay_ms(error: BaseException) -> int | None:
-    """Return how long the job waits if this error costs no attempt, and otherwise None."""
-    if isinstance(error, Snooze):
-        return snooze_ms(error)
-    if isinstance(error, Exception):
-        # Frameworks wrap the driver's error and keep it as the cause.
-        for candidate in (error, error.__cause__):
-            if isinstance(candidate, sqlite3.Error) and _NEEDS_ROOM.match(str(candidate)):
-                return _FULL_DELAY_MS
-    return None
+def _was_cancelled(db: sqlite3.Connection, job: Job) -> bool:
+    """Without a history, a cancelled job is just gone."""
+    with suppress(sqlite3.Error):
+        return query(db, "SELECT json_extract(msg_status(?), '$.state')", job.id)[0][0] in ("cancelled", None)
+    return False
 
 
 def _refuse(awaitable: object, message: str) -> None:

@@ -1,4 +1,4 @@
-"""The workers' public interface. _run.py has the loop."""
+"""The workers' public interface. run.py has the loop."""
 
 import inspect
 import logging
@@ -11,6 +11,7 @@ from typing import ClassVar
 from .._client.connection import query
 from .._client.options import Duration, duration_ms, encode_options
 from .attempt import Job, Outcome, Snooze
+from .plan import Plan
 from .run import Run
 from .transaction import is_autocommit
 
@@ -40,7 +41,7 @@ class Worker:
 
     The handler's writes on `db` commit together with the acknowledgement, and its return value is
     the job's result. If the handler raises, its writes are rolled back and the job is retried with
-    the backoff of its topic's policy.
+    the backoff of its topic's policy. Raise Snooze to postpone the job, or Reject to give it up.
 
     lease_ms: the lease, which is renewed while the handler runs. The default is the node's setting.
     idle_ms: return after this long without a job. By default the worker runs until it is stopped.
@@ -102,7 +103,7 @@ class Worker:
                 "concurrency needs an async handler and `await worker.run_async()`. "
                 "For other handlers, start more processes."
             )
-        return Run(self, is_async=False).work_blocking()
+        return Run(self._plan(), is_async=False).work_blocking()
 
     async def run_async(self) -> int:
         """Do what run() does, but wait without blocking the event loop. The handler may be async.
@@ -116,14 +117,35 @@ class Worker:
                 "undo the writes of other tasks. Give the worker a connection that was opened "
                 "without isolation_level=None and autocommit=True."
             )
-        return await Run(self, is_async=True).work()
+        return await Run(self._plan(), is_async=True).work()
 
     def _is_async(self) -> bool:
         return any(map(inspect.iscoroutinefunction, (self.handler, type(self.handler).__call__)))
 
-    def _shares_commits(self) -> bool:
-        """A framework commits each job by itself, and no transaction is shared across an `await`."""
-        return self.batch > 1 and not self.transaction and self._handler_in_transaction and not self._is_async()
+    def _plan(self) -> Plan:
+        # A framework commits each job by itself, and no transaction is shared across an `await`.
+        can_share = self._handler_in_transaction and not self.transaction and not self._is_async()
+        return Plan(
+            connection=lambda: self.db,
+            slot=id(self),
+            topic=self.topic,
+            handler=self.handler,
+            lease_ms=duration_ms("lease_ms", self.lease_ms) if self.lease_ms else None,
+            idle_ms=None if self.idle_ms is None else duration_ms("idle_ms", self.idle_ms),
+            concurrency=self.concurrency,
+            batch=self.batch,
+            transaction=self.transaction,
+            handle_signals=self.handle_signals,
+            handler_in_transaction=self._handler_in_transaction,
+            shares_commits=self.batch > 1 and can_share,
+            stop=self.stop,
+            is_stopped=lambda: self._stopped,
+            timeout_of=self._timeout_of,
+            started=self._started,
+            around=self._around,
+            is_final=self._is_final,
+            ended=self._ended,
+        )
 
     # The subclasses in this package override the following methods, which must not raise.
 
@@ -145,3 +167,5 @@ class Worker:
         """The job is settled, or is no longer this worker's."""
         if outcome in ("failed", "lost"):
             _log.error("Job %s on %r failed in attempt %d.", job.id, job.topic, job.attempts, exc_info=error)
+        elif outcome == "cancelled":
+            _log.info("Job %s on %r was cancelled in attempt %d.", job.id, job.topic, job.attempts)

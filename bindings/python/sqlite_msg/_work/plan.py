@@ -1,0 +1,33 @@
+"""What the worker loop needs from a Worker."""
+
+import sqlite3
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+
+from .attempt import Job, Outcome
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The options and the hooks of one run. Worker describes those that have the same name there."""
+
+    connection: Callable[[], sqlite3.Connection]  # A subclass replaces one that its framework has closed.
+    slot: int  # This number tells the markers of the workers on one connection apart.
+    topic: str
+    handler: Callable[[Job], object]
+    lease_ms: int | None
+    idle_ms: int | None
+    concurrency: int
+    batch: int
+    transaction: Callable[[], AbstractContextManager[object]] | None
+    handle_signals: bool
+    handler_in_transaction: bool
+    shares_commits: bool
+    stop: Callable[[], None]
+    is_stopped: Callable[[], bool]
+    timeout_of: Callable[[Job], int | None]
+    started: Callable[[Job, int | None], None]
+    around: Callable[[Job], AbstractContextManager[object]]
+    is_final: Callable[[Job, BaseException], bool]
+    ended: Callable[[Job, Outcome, BaseException | None], None]
