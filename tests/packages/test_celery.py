@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 import uuid
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir, suppress
 from unittest import mock
@@ -216,11 +217,12 @@ class Transport(BrokerCase):
 
     def test_a_child_sends_after_its_parent_closed_and_leaves_the_claims_alone(self):
         program = """if True:
-            import json, os, sys, kombu, sqlite_msg.celery
+            import json, os, sys, time, kombu, sqlite_msg.celery
             connection = kombu.Connection(sys.argv[1], transport_options=json.loads(sys.argv[2]))
             queue = connection.SimpleQueue("q")
             queue.put("held")
             held = queue.get_nowait()
+            time.sleep(0.5)  # A renewal opens a second connection, which a child must not inherit either.
             if not os.fork():
                 connection.close()
                 sys.exit()
@@ -237,8 +239,44 @@ class Transport(BrokerCase):
             assert os.wait()[1] == 0
         """
         self.db.close()  # SQLite removes the WAL when the last connection that it knows of closes.
-        self.run_program(sys.executable, "-c", program, self.url, json.dumps(self.options({"journal_mode": "wal"})))
+        options = self.options({"journal_mode": "wal"}, lease_ms=1200)
+        self.run_program(sys.executable, "-c", program, self.url, json.dumps(options))
         self.assertEqual(take_all(self.channel()), ["first", "second"])
+
+    def fork(self):
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # The process has threads.
+            os.waitpid(os.fork() or os._exit(0), 0)
+
+    def wait_for_renewals(self, lease_ms):
+        """Wait for more than the one extension that a new connection makes."""
+        ends = "SELECT until FROM msg_locks WHERE topic = 'q'"
+        for _ in range(2):
+            last = max(until(lambda: column(self.db, ends)))
+            until(lambda last=last: max(column(self.db, ends), default=0) > last + lease_ms / 4)
+
+    def test_a_parent_renews_its_claims_after_a_fork(self):
+        channel = self.channel(lease_ms=600)
+        publish(channel, 1)
+        message = channel.basic_get("q")
+        self.fork()
+        self.wait_for_renewals(600)
+        message.ack()
+        self.assertEqual(self.states("q"), [])
+
+    def test_a_parent_renews_its_claims_after_a_fork_during_an_outage(self):
+        options, begin, end = self.outage()
+        connection = kombu.Connection(self.url, transport_options=options | {"lease_ms": 600})
+        channel = self.enterContext(connection).ensure_connection(max_retries=9).default_channel
+        publish(self.channel(), 1)
+        message = channel.basic_get("q")
+        begin()
+        with self.assertLogs("sqlite_msg", "WARNING") as logs:
+            self.fork()
+            end()
+            self.wait_for_renewals(600)
+        self.assertIn("after a fork", logs.output[0])
+        message.ack()
+        until(lambda: self.states("q") == [])
 
     def outage(self):
         """Return transport options, and functions that begin and end a time in which the store takes no write."""
@@ -299,6 +337,17 @@ class TransportOnMongoDB(Transport):
     def outage(self):
         proxy = Proxy(self)
         return self.options(target=proxy.target), proxy.down.set, proxy.down.clear
+
+    def test_settlements_do_not_need_the_file(self):
+        channel = self.channel(settings={"busy_timeout_ms": 2000})
+        for body in range(3):
+            publish(channel, body)
+        messages = [channel.basic_get("q") for _ in range(3)]
+        self.db.execute("BEGIN IMMEDIATE")
+        with self.assertNoLogs("sqlite_msg"):
+            messages[0].ack(), messages[1].reject(), messages[2].requeue()
+        self.db.rollback()
+        self.assertEqual(self.states("q"), ["dead", "ready"])
 
 
 class Configuration(BrokerCase):

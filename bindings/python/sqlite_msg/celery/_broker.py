@@ -51,7 +51,7 @@ class _Claim:
 
 
 class Broker:
-    """Any thread may use a broker. A thread of its own renews what it holds, whatever the consumer does."""
+    """Any thread may use a broker. The extension renews its claims for as long as its connection is open."""
 
     def __init__(self, path: str, target: str | None, settings: Mapping[str, object], lease_ms: int) -> None:
         self._path, self._target, self._settings, self._lease_ms = path, target, settings, lease_ms
@@ -100,16 +100,17 @@ class Broker:
 
     def claim(self, queue: str) -> tuple[str, str, int] | None:
         """Return the id, the value and the attempts of the next message, and hold it until it is settled."""
-        sql = "SELECT id, token, value, attempts FROM msg_claim(?, 1, ?)"
+        sql = "SELECT id, token, value, attempts FROM msg_claim(?, 1, ?) WHERE renew = 1"
         with self._lock:
             while rows := self._query(sql, _topic(queue), self._lease_ms):
                 [(job_id, token, value, attempts)] = rows
                 if job_id not in self._claims:
                     self._claims[job_id] = _Claim(token)
-                    self._start_renewals()
                     return job_id, value, attempts
                 # The lease lapsed during a lock or an outage, and the consumer still has the message.
+                lost = self._as_json([job_id])
                 self._claims[job_id].token = token
+                self._query(RELEASE, lost)  # The extension remembers even a lost claim until it is settled.
         return None
 
     def settle(self, ids: Iterable[str], settlement: str) -> None:
@@ -122,6 +123,7 @@ class Broker:
                 self._settle(ids, settlement)
             except sqlite3.Error as error:
                 _log.warning("Settling %d message(s) failed and will be repeated: %s", len(ids), error)
+                self._start_thread()
 
     def bindings(self) -> set[Binding]:
         rows = self._query("SELECT value FROM msg_messages WHERE topic = ? AND state <> 'expired'", _BINDINGS)
@@ -133,7 +135,7 @@ class Broker:
             if temporary and binding not in self._temporary:
                 self._store(binding, ttl_ms=_TEMPORARY_BINDING_MS, msg=self._owner)
                 self._temporary.add(binding)
-                self._start_renewals()
+                self._start_thread()
             elif not temporary and binding not in self.bindings():
                 self._store(binding, timing_out=False)
 
@@ -150,13 +152,8 @@ class Broker:
         self._query("SELECT msg_send(?, ?, ?)", _BINDINGS, json.dumps(binding), encode_options(options))
 
     def _settle(self, ids: list[str], settlement: str) -> None:
-        for start in range(0, len(ids), _BATCH):
-            batch = ids[start : start + _BATCH]
-            claims = self._as_json(batch)
-            settled = self._query(settlement, claims)[0][0]
-            if settled < len(batch) and self._extend(claims):
-                settled += self._query(settlement, claims)[0][0]
-            if settled < len(batch):
+        for batch in _batches(ids):
+            if self._query(settlement, self._as_json(batch))[0][0] < len(batch):
                 _log.warning("A claim had already ended, so its message may be delivered again: %s", ", ".join(batch))
             for job_id in batch:
                 del self._claims[job_id]
@@ -165,37 +162,39 @@ class Broker:
         for settlement in {claim.settlement for claim in self._claims.values() if claim.settlement}:
             self._settle([job_id for job_id, c in self._claims.items() if c.settlement == settlement], settlement)
 
-    def _extend(self, claims: str) -> int:
-        """Renew leases, even lapsed ones, and return how many of the messages are still ours."""
-        return int(self._query("SELECT msg_extend(?, ?, NULL, 1)", claims, self._lease_ms)[0][0])
-
     def _as_json(self, ids: list[str]) -> str:
         return json.dumps([{"id": job_id, "token": self._claims[job_id].token} for job_id in ids])
 
-    def _start_renewals(self) -> None:
+    def _resume(self) -> None:
+        """Connect again after a fork, so that the claims are renewed. The thread repeats this if it fails."""
+        with self._lock:
+            try:
+                if self._claims:
+                    self.connect()
+            except sqlite3.Error as error:
+                _log.warning("Renewing the claims after a fork failed and will be repeated: %s", error)
+                self._start_thread()
+
+    def _start_thread(self) -> None:
         if not self._stop:
             self._stop = threading.Event()
-            threading.Thread(target=self._renew, args=(self._stop,), name="sqlite-msg", daemon=True).start()
+            threading.Thread(target=self._maintain, args=(self._stop,), name="sqlite-msg", daemon=True).start()
 
-    def _renew(self, stop: threading.Event) -> None:
-        leases_s, bindings_s = self._lease_ms / 3000, _TEMPORARY_BINDING_MS / 3000
-        leases_at = bindings_at = time.monotonic()
-        while not stop.wait(min(1, leases_s / 4)):
+    def _maintain(self, stop: threading.Event) -> None:
+        """Repeat what the store has not accepted, and renew the temporary bindings."""
+        bindings_at = time.monotonic()
+        while not stop.wait(min(1, self._lease_ms / 12_000)):
             try:
                 with self._lock:
-                    now = time.monotonic()
-                    if now >= leases_at + leases_s:
-                        ids = list(self._claims)
-                        for start in range(0, len(ids), _BATCH):
-                            self._extend(self._as_json(ids[start : start + _BATCH]))
-                        leases_at = now
-                    if now >= bindings_at + bindings_s:
+                    if self._claims and not self._db:
+                        self.connect()
+                    if (now := time.monotonic()) >= bindings_at + _TEMPORARY_BINDING_MS / 3000:
                         for binding in self._temporary:
                             self._store(binding, ttl_ms=_TEMPORARY_BINDING_MS, msg=self._owner)
                         bindings_at = now
                     self._retry_settlements()
             except sqlite3.Error as error:
-                _log.warning("Renewing or settling claims failed and will be repeated: %s", error)
+                _log.warning("Renewing or settling failed and will be repeated: %s", error)
 
     def _query(self, sql: str, *parameters: object) -> Rows:
         with self._lock:
@@ -208,6 +207,7 @@ class Broker:
                 raise
 
     def _open(self) -> sqlite3.Connection:
+        """Return a new connection, which has taken over the renewal of all claims."""
         try:
             db = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
         except sqlite3.OperationalError as error:
@@ -219,6 +219,8 @@ class Broker:
             query(db, f"PRAGMA busy_timeout = {timeout_ms:d}")
             if query(db, "SELECT store FROM msg_cursors WHERE is_current") == [(":memory:",)]:
                 raise ValueError("The broker URL needs a file, as in sqlitemsg:///shop.db, or a MongoDB target.")
+            for batch in _batches(list(self._claims)):
+                query(db, "SELECT msg_extend(?, ?, NULL, 1, 1)", self._as_json(batch), self._lease_ms)
         except BaseException:
             db.close()
             raise
@@ -230,38 +232,42 @@ class Broker:
             db.close()
 
 
+def _batches(ids: list[str]) -> list[list[str]]:
+    return [ids[start : start + _BATCH] for start in range(0, len(ids), _BATCH)]
+
+
 def _topic(queue: str) -> str:
     """Escape the characters that would make the name a pattern, or that a layout refuses."""
     return "".join(quote(character, safe="") if character in "%*?[]/\\$" else character for character in queue)
 
 
 _brokers: "WeakSet[Broker]" = WeakSet()
-_forking: list[Broker] = []
+_forking: list[tuple[Broker, bool]] = []  # The flag tells whether the broker was connected.
 _brokers_lock = threading.RLock()  # It guards both collections.
 
 
 def _before_fork() -> None:
-    """Close every connection, because a child would inherit SQLite's record of locks that it does not hold.
-
-    Leases outlast the connection, and the next call opens a new one.
-    """
+    """Close every connection, because a child would inherit SQLite's record of locks that it does not hold."""
     _brokers_lock.acquire()
     for broker in list(_brokers):
         broker._lock.acquire()
-        _forking.append(broker)
+        _forking.append((broker, broker._db is not None))
         broker._disconnect()
 
 
 def _after_fork_in_parent() -> None:
+    disconnected = [broker for broker, was_connected in _forking if was_connected]
     while _forking:
-        _forking.pop()._lock.release()
+        _forking.pop()[0]._lock.release()
     _brokers_lock.release()
+    for broker in disconnected:
+        broker._resume()
 
 
 def _after_fork_in_child() -> None:
     """Forget the parent's claims and bindings, so that the child never settles or withdraws them."""
     while _forking:
-        _forking.pop()._reset()
+        _forking.pop()[0]._reset()
     _brokers_lock.release()
 
 
