@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # lint.sh [FILE...]: run clang-tidy, ruff and shellcheck on the given files, or on all files, and
 # mypy and tsc on those that are not tests. Files that existed in version 0.1.0 are exempt.
-# The first use installs pinned versions of ruff, mypy and tsc into $MSG_CACHE.
+# If one of them is in the Python package, import-linter checks the layers in pyproject.toml.
+# The first use installs pinned versions of ruff, mypy, import-linter and tsc into $MSG_CACHE.
 set -euo pipefail
 released=38603b4
-python_tools=(ruff==0.17.8 mypy==2.5.0 rich==15.0.0 Flask==3.1.3) # mypy reads the types of the last two.
+# mypy reads the types of the last two.
+python_tools=(ruff==0.17.8 mypy==2.5.0 import-linter==2.16 rich==15.0.0 Flask==3.1.3)
 node_tools=(typescript@5.6.3 @types/node@20.16.11 @types/better-sqlite3@7.6.13)
 
 root=$(cd "$(dirname "$0")/../.." && pwd)
@@ -69,6 +71,10 @@ if choose '^bindings/python/.*\.py$'; then
     "$tools/python/bin/mypy" --no-error-summary --platform "$platform" --cache-dir=".cache/mypy-$platform" \
       "${chosen[@]}" || failed+=("mypy-$platform")
   done
+  report=$(PYTHONPATH=bindings/python "$tools/python/bin/lint-imports" --no-cache) || {
+    echo "$report"
+    failed+=(import-linter)
+  }
 fi
 if choose '\.[cm]?[jt]s$' '^tests/'; then
   install_tools node

@@ -10,9 +10,11 @@ import os
 import pickle
 import signal
 import sqlite3
+import subprocess
 import sys
 import threading
 import time
+import unittest
 from contextlib import closing, contextmanager
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -21,6 +23,11 @@ import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, Case, column
 
 PATIENCE_MS = PATIENCE_S * 1000
+RELEASED_JOB = (
+    b'\x80\x02csqlite_msg._attempt\nJob\n)\x81}(X\x02\x00\x00\x00idq\x00h\x00X\x05\x00\x00\x00tok'
+    b'enq\x01h\x01X\x05\x00\x00\x00topicX\x04\x00\x00\x00mailX\x05\x00\x00\x00valueK\x01X\x06\x00\x00\x00senderX\x04'
+    b'\x00\x00\x00shopX\x08\x00\x00\x00attemptsK\x02X\x03\x00\x00\x00keyNX\x05\x00\x00\x00groupNub.'
+)
 
 
 async def until(condition):
@@ -323,6 +330,149 @@ class OnBothStores:
         expected = results + [None] * len(unstorable)
         self.assertEqual(repr([msg.result(self.other, id) for id in ids]), repr(expected))
 
+    def test_a_result_that_cannot_be_stored_is_logged_once(self):
+        def handler(job):
+            return self.db.execute("INSERT INTO done VALUES (1)") if job.value == "cursor" else results[job.value]
+
+        results = {"set": {1}, "nested": [b""], "huge": 2**64, "none": None, "good": 1}
+        for batch in (1, 10):
+            ids = self.enqueue(*results, "cursor")
+            with self.assertLogs("sqlite_msg") as logs:
+                self.worker(handler, batch=batch).run()
+            warning = "WARNING:sqlite_msg:The result of job {} on {!r} cannot be stored"
+            found = sorted(line.split(": ")[0] for line in logs.output)
+            self.assertEqual(found, sorted(warning.format(id, self.topic) for id in ids[:3]))
+
+    def test_reject_makes_a_dead_letter_at_once(self):
+        def handler(job):
+            self.record(job)
+            if job.value == "callback":
+                job.before_commit(reject)
+            elif job.value == "handler":
+                reject()
+
+        def reject():
+            raise msg.Reject("card declined") from KeyError("inner")
+
+        ids = self.enqueue("callback", "good", "handler")
+        self.assertEqual((self.worker(handler).run(), self.written()), (1, ["good"]))
+        dead = ("dead", 1, "Reject: card declined")
+        self.assertEqual(self.left("state, attempts, reason"), [dead, dead])
+        self.assertRegex(msg.status(self.db, ids[2])["detail"], "(?s)inner.*in handler.*card declined")
+
+    def test_a_full_disk_ends_the_run_and_costs_no_attempt(self):
+        def handler(job):
+            self.db.execute("INSERT INTO done VALUES (zeroblob(?))", [job.value])
+
+        self.enqueue(10_000_000, 1, max_attempts=1)
+        self.db.execute(f"PRAGMA max_page_count = {column(self.db, 'PRAGMA page_count')[0] + 100}")
+        for written in ([], [b"\0"]):  # The job goes behind the other, which the second run does first.
+            self.assertRaisesRegex(sqlite3.OperationalError, "disk is full", self.worker(handler).run)
+            self.assertEqual((self.written(), self.left()[-1]), (written, (10_000_000, "ready", 0)))
+
+    def test_the_trouble_of_another_connection_or_of_python_costs_an_attempt(self):
+        def handler(job):
+            self.record(job)
+            if job.value == "full":
+                small.execute("INSERT INTO t VALUES (zeroblob(100000))")
+            if job.value == "missing":
+                sqlite3.connect(self.folder / "missing" / "file.db")
+            raise MemoryError
+
+        small = self.enterContext(closing(sqlite3.connect(":memory:")))
+        small.executescript("CREATE TABLE t(x); PRAGMA max_page_count = 2")
+        self.enqueue("full", "memory", "missing")
+        self.assertEqual(self.worker(handler).run(), 0)
+        self.assert_failed({"full": "disk is full", "memory": "MemoryError", "missing": "unable to open"})
+        self.assertEqual(self.left("attempts"), [(1,)] * 3)
+
+    def test_only_lost_jobs_run_alone(self):
+        async def handler(job):
+            running.add(job.value)
+            if job.value.startswith("retried"):
+                await until(lambda: {"retried 1", "retried 2"} <= running | company.keys())
+            await asyncio.sleep(0.1)
+            company[job.value] = running - {job.value}
+            running.remove(job.value)
+            if len(company) == 6:
+                worker.stop()
+
+        running, company = set(), {}
+        self.enqueue("retried 1", "retried 2", "lost 1", "lost 2", "lost 3")
+        claims = self.other.execute("SELECT id, token, value FROM msg_claim(?, 5, '1h')", [self.topic]).fetchall()
+        for id, token, value in claims:
+            ending = "msg_release(?1, ?2)" if value.startswith("retried") else "msg_extend(?1, 1, ?2)"
+            column(self.other, f"SELECT {ending}", id, token)
+        self.enqueue("new")
+        worker = self.worker(handler, concurrency=8, idle_ms=PATIENCE_MS)
+        self.assertEqual(asyncio.run(worker.run_async()), 6)
+        self.assertEqual([company[f"lost {n}"] for n in (1, 2, 3)], [set()] * 3)
+        self.assertEqual([value for value, others in company.items() if any("lost" in each for each in others)], [])
+
+    @unittest.skipUnless(hasattr(asyncio, "TaskGroup"), "Python 3.10 has no TaskGroup.")
+    def test_cancellations_inside_a_handler_do_not_stop_the_worker(self):
+        async def fail():
+            await asyncio.sleep(0.01)
+            raise ConnectionError("refused")
+
+        async def handler(job):
+            requests.append(asyncio.current_task().cancelling())
+            if job.value == "group":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(fail())
+            if job.value == "subtask":
+                (task := asyncio.create_task(asyncio.sleep(PATIENCE_S))).cancel()
+                await task
+            if job.value == "itself":
+                asyncio.current_task().cancel()
+            if job.value != "fine":
+                await asyncio.sleep(PATIENCE_S)
+
+        requests = []
+        self.enqueue("group", "subtask", "itself", "slow", "fine")
+        worker = self.worker(handler)
+        worker._timeout_of = lambda job: 50 if job.value == "slow" else None
+        self.assertEqual((asyncio.run(worker.run_async()), requests), (1, [0] * 5))
+        self.assert_failed({"group": "TaskGroup", "subtask": "Cancelled", "itself": "Cancelled", "slow": "timeout"})
+
+    def test_a_handler_sees_that_its_worker_is_stopping(self):
+        def handler(job):
+            seen.append(job.stopping)
+            worker.stop()
+            seen.extend((job.stopping, job.cancelled))
+
+        seen = []
+        self.enqueue(1)
+        worker = self.worker(handler)
+        self.assertEqual((worker.run(), seen), (1, [False, True, False]))
+
+    def test_a_cancelled_job_is_no_error(self):
+        def handler(job):
+            msg.cancel(self.other, job.id)
+            if job.value == "notices":
+                asyncio.run(until(lambda: job.cancelled))
+
+        ids = self.enqueue("returns", "notices")
+        with self.assertLogs("sqlite_msg") as logs:
+            self.assertEqual(self.worker(handler).run(), 0)
+        expected = [f"INFO:sqlite_msg:Job {id} on {self.topic!r} was cancelled in attempt 1." for id in ids]
+        self.assertEqual(logs.output, expected)
+
+    def test_a_lease_outlasts_the_connection_of_a_handler_outside_a_transaction(self):
+        class Reconnecting(msg.Worker):
+            _handler_in_transaction = False
+
+        def handler(job):
+            worker.db.close()
+            worker.db = self.connect()
+            sql = "SELECT until FROM msg_locks WHERE id = ?"
+            first = column(self.other, sql, job.id)
+            asyncio.run(until(lambda: column(self.other, sql, job.id) > first))
+
+        self.enqueue(1)
+        worker = Reconnecting(self.connect(), self.topic, handler, lease_ms=1500, idle_ms=0)
+        self.assertEqual((worker.run(), self.left()), (1, []))
+
     def test_status_result_and_cancel(self):
         def handler(job):
             raise ValueError("outer") from KeyError("inner")
@@ -386,6 +536,40 @@ class Local(OnBothStores, Queue):
 
         self.enqueue(1)
         self.assertEqual(self.worker(handler).run(), 1)
+
+    def test_the_pickles_of_earlier_versions_load(self):
+        program = """if True:
+            import pickle, sys
+            for module, name in (each.split(".") for each in sys.argv[1:]):
+                print(pickle.loads(f"csqlite_msg.{module}\\n{name}\\n.".encode()).__name__)"""
+        names = "_attempt.Job _attempt.Snooze _worker.Job _worker.Snooze _worker.Worker _results.JobFailed "
+        names += "_results.JobCancelled _subscription.Message _tasks.Task _tasks.TaskJob _tasks.Tasks _tasks.Call"
+        found = self.run_program(sys.executable, "-c", program, *names.split())
+        self.assertEqual(found.split(), [name.split(".")[1] for name in names.split()])
+        self.assertEqual(pickle.loads(RELEASED_JOB), msg.Job("id", "token", "mail", 1, "shop", 2, None, None))
+
+    def test_a_crash_with_concurrency_makes_one_dead_letter(self):
+        program = """if True:
+            import asyncio, os, sqlite3, sys, sqlite_msg
+            async def handler(job):
+                await asyncio.sleep(0.05 if job.value == 3 else 0.2)
+                job.value == 3 and os._exit(9)
+            db = sqlite3.connect("shop.db")
+            sqlite_msg.load(db)
+            asyncio.run(sqlite_msg.Worker(db, sys.argv[1], handler, concurrency=8, idle_ms=0).run_async())"""
+        self.enqueue(*range(8), max_attempts=3)
+        command = [sys.executable, "-c", program, self.topic]
+        codes = [subprocess.run(command, cwd=self.folder, check=False).returncode for _ in range(4)]
+        self.assertEqual((codes, self.left()), ([9, 9, 9, 0], [(3, "dead", 3)]))
+
+    def test_a_job_that_cannot_be_settled_is_no_longer_renewed(self):
+        def handler(job):
+            self.db.create_function("msg_retry", 4, lambda *_: 1 / 0)
+            raise ValueError("boom")
+
+        self.enqueue(1)
+        self.assertEqual(self.worker(handler, lease_ms=900).run(), 0)
+        asyncio.run(until(lambda: self.left("state") != [("claimed",)]))
 
     def test_a_child_process_does_not_inherit_the_workers_signals_or_job(self):
         def handler(job):
