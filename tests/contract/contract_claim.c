@@ -160,7 +160,7 @@ static void too_many_attempts_are_death(void **state) {
   OK(k->s->ops->get(k->s, &id, &m, &k->err));
   assert_int_equal(m.state, MSG_STATE_DEAD);
   assert_int_equal(m.attempts, 3);
-  assert_string_equal(m.reason, "max_attempts");
+  assert_string_equal(m.reason, "max_attempts: the lease ended");
   assert_null(m.owner);
   msg_message_clear(&m);
 }

@@ -323,7 +323,7 @@ class DeadLetters(support.Case):
             self.assertEqual(a.claim("work", PERIOD_MS)["attempts"], attempt)
             clock.advance(PERIOD_MS)
         self.assertIsNone(a.claim("work"))
-        self.assertEqual(a.rows("SELECT state, reason FROM msg_messages"), [("dead", "max_attempts")])
+        self.assertEqual(a.rows("SELECT state, reason FROM msg_messages"), [("dead", "max_attempts: the lease ended")])
 
     def test_deliveries_rolled_back_count(self):
         a = self.db("a")

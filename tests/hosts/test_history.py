@@ -112,7 +112,7 @@ class Endings(History):
             ("msg_reject(?, 'bad', NULL, 'trace')", "bad"),
             ("msg_retry(?, 'boom', NULL, 'trace')", "boom"),
             ("msg_release(?)", "max_attempts"),
-            (None, "max_attempts"),
+            (None, "max_attempts: the lease ended"),
         ):
             with self.subTest(call):
                 id = self.claimed(max_attempts=1)["id"]

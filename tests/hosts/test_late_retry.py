@@ -22,8 +22,9 @@ class LateRetry(support.Case):
             errors = [row[0] for row in db.rows("SELECT error FROM msg_runs WHERE id = ?", job)]
             return [*errors, db.one("SELECT reason FROM msg_jobs")]
 
-        self.assertEqual(retry("no token", None), ["the lease ended", "max_attempts", "max_attempts"])
-        self.assertEqual(retry("first", first), ["first", "max_attempts", "max_attempts"])
+        dead = "max_attempts: the lease ended"
+        self.assertEqual(retry("no token", None), ["the lease ended", dead, dead])
+        self.assertEqual(retry("first", first), ["first", dead, dead])
         self.assertEqual(retry("second", second), ["first", "second", "second"])
         self.assertEqual(retry("again", second), ["first", "second", "second"])
         runs = db.rows("SELECT outcome, detail FROM msg_runs WHERE id = ?", job)

@@ -45,7 +45,8 @@ class Kill(Case):
             if support.MONGODB:  # There, only the end of a lease reveals that its worker has died.
                 clock.advance(HOUR_MS)
         until(lambda: work(db, "t", RECORD) or jobs(db, "t")[0][1] == "dead")
-        self.assertEqual((jobs(db, "t"), self.take_done()), ([(1, "dead", 2, "max_attempts")], []))
+        cause = "the lease ended" if support.MONGODB else "the worker's process ended"
+        self.assertEqual((jobs(db, "t"), self.take_done()), ([(1, "dead", 2, f"max_attempts: {cause}")], []))
 
 
 if __name__ == "__main__":

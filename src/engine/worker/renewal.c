@@ -41,7 +41,8 @@ struct msg_renewal {
   msg_node *node;
   renewer *renewer;
   claim *claims;
-  int64_t due_ms; /* None of the claims needs anything before this time. */
+  int64_t due_ms;   /* None of the claims needs anything before this time. */
+  int64_t stale_ms; /* None of the leases has used a third before this time. */
 };
 
 static msg_renewal *renewals;
@@ -84,9 +85,21 @@ static enum msg_claim_state state_of(const claim *c, int64_t now_ms) {
   return c->state == MSG_CLAIM_HELD && now_ms >= c->deadline_ms ? MSG_CLAIM_TIMED_OUT : c->state;
 }
 
-static void schedule_locked(const claim *c) {
+/* While the file is locked, the thread moves renew_at_ms on, but this time stays. */
+static int64_t stale_at(const claim *c, int64_t now_ms) {
+  bool in_use = state_of(c, now_ms) == MSG_CLAIM_HELD && !c->settling;
+  return in_use ? c->renewed_ms + third_of(c) : MSG_NEVER;
+}
+
+static void note_times_locked(const claim *c, int64_t now_ms) {
   msg_renewal *r = c->owner;
   r->due_ms = earlier(r->due_ms, earlier(c->renew_at_ms, c->check_at_ms));
+  r->stale_ms = earlier(r->stale_ms, stale_at(c, now_ms));
+}
+
+static void schedule_locked(const claim *c, int64_t now_ms) {
+  msg_renewal *r = c->owner;
+  note_times_locked(c, now_ms);
   if (r->renewer && r->due_ms < r->renewer->wake_at_ms) {
     r->renewer->wake_at_ms = r->due_ms;
     msg_gate_move(r->renewer->gate);
@@ -126,7 +139,7 @@ int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t leas
     *bucket_of(&key->id) = renewal->claims = c;
     if (renewal->renewer)
       renewal->renewer->linger_until_ms = now_ms + LINGER_MS;
-    schedule_locked(c);
+    schedule_locked(c, now_ms);
   }
   msg_global_unlock();
   if (known)
@@ -148,6 +161,7 @@ size_t msg_renewal_find(const msg_node *node, const msg_settle_item *items, size
 }
 
 void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event) {
+  int64_t now_ms = msg_clock_mono_ms();
   msg_global_lock();
   for (size_t i = 0; i < n; i++) {
     claim *c = find_locked(&keys[i].id, keys[i].token, NULL);
@@ -157,9 +171,12 @@ void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event 
     case MSG_CLAIM_COMMITTED: c->uncommitted = false; break;
     case MSG_CLAIM_SETTLING: c->settling = true; break;
     case MSG_CLAIM_UNSETTLED: c->settling = false; break;
-    case MSG_CLAIM_REFUSED: finish_locked(c, MSG_CLAIM_LOST, msg_clock_mono_ms()); break;
-    case MSG_CLAIM_ENDED: remove_locked(c); break;
+    case MSG_CLAIM_REFUSED: finish_locked(c, MSG_CLAIM_LOST, now_ms); break;
+    case MSG_CLAIM_ENDED: remove_locked(c); continue;
     }
+    /* The transaction may have put off a renewal. */
+    c->renew_at_ms = earlier(c->renew_at_ms, stale_at(c, now_ms));
+    schedule_locked(c, now_ms);
   }
   msg_global_unlock();
 }
@@ -222,10 +239,10 @@ static void plan_locked(round_state *r, claim *c) {
     c->check_at_ms = r->now_ms + CHECK_MS;
     t.checks = !c->uncommitted && !c->settling && !timed_out;
   }
-  if (r->now_ms >= c->renew_at_ms) {
+  if (r->now_ms >= c->renew_at_ms || (r->in_transaction && r->now_ms >= stale_at(c, r->now_ms))) {
     c->renew_at_ms = r->now_ms + third_of(c);
     /* A local transaction that has claimed or settled holds the write lock until its end. */
-    t.renews = !timed_out && !c->uncommitted &&
+    t.renews = !timed_out && (!c->uncommitted || r->in_transaction) &&
                !(c->settling && msg_store_has(r->node->store, MSG_CAP_HOST_TXN));
     /* The handler hangs, and its lease is about to end without a recorded reason. */
     t.gives_up = timed_out && !c->uncommitted && !c->settling && !r->in_transaction &&
@@ -241,9 +258,9 @@ static int64_t collect_locked(round_state *r) {
   for (msg_renewal *renewal = renewals; renewal; renewal = renewal->next) {
     if (!covers(r, renewal))
       continue;
-    if (renewal->due_ms <= r->now_ms &&
+    if ((renewal->due_ms <= r->now_ms || (r->in_transaction && renewal->stale_ms <= r->now_ms)) &&
         (r->tasks || (r->tasks = msg_alloc(CHUNK * sizeof *r->tasks)))) {
-      renewal->due_ms = MSG_NEVER;
+      renewal->due_ms = renewal->stale_ms = MSG_NEVER;
       for (claim *c = renewal->claims, *next; c; c = next) {
         next = c->next;
         if (c->state != MSG_CLAIM_HELD && r->now_ms >= c->renew_at_ms) {
@@ -252,7 +269,7 @@ static int64_t collect_locked(round_state *r) {
         }
         if (r->n < CHUNK)
           plan_locked(r, c);
-        renewal->due_ms = earlier(renewal->due_ms, earlier(c->renew_at_ms, c->check_at_ms));
+        note_times_locked(c, r->now_ms);
       }
     }
     due_ms = earlier(due_ms, renewal->due_ms);
@@ -349,7 +366,7 @@ static void apply_locked(const round_state *r, const task *t) {
   } else if (t->doubted) {
     c->renew_at_ms = r->now_ms; /* The lease may only have lapsed, which a renewal finds out. */
   }
-  schedule_locked(c);
+  schedule_locked(c, r->now_ms);
 }
 
 static void perform(round_state *r) {
@@ -380,7 +397,7 @@ void msg_renewal_run(msg_node *node, msg_session *session, msg_err *failure) {
     msg_global_unlock();
     if (r.n > 0)
       perform(&r);
-  } while (r.n == CHUNK);
+  } while (r.n == CHUNK && failure->rc == MSG_OK && r.tasks->rc != MSG_BUSY);
   msg_free(r.tasks);
 }
 
@@ -428,7 +445,7 @@ int msg_renewal_open(msg_node *node, bool threaded, msg_renewal **out, msg_err *
   if (made)
     *made = (renewer){.node = node, .gate = gate};
   msg_global_lock();
-  *renewal = (msg_renewal){renewals, node, made, NULL, MSG_NEVER};
+  *renewal = (msg_renewal){renewals, node, made, NULL, MSG_NEVER, MSG_NEVER};
   for (const msg_renewal *other = renewals; made && other; other = other->next)
     if (other->node == node && other->renewer)
       renewal->renewer = other->renewer;

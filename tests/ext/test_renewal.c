@@ -1,0 +1,86 @@
+/* test_renewal.c - the renewal thread beside workers that settle, roll back, poll and close. */
+#include "support/cmocka_compat.h"
+
+#include <stdio.h>
+
+#include "support/fail_alloc.h"
+#include "support/host.h"
+#include "support/timing.h"
+
+static const char CLAIM[] = "DROP TABLE IF EXISTS temp.job; CREATE TEMP TABLE job AS"
+                            " SELECT id, token FROM msg_claim('t', 3, 30) WHERE renew = 1";
+static const char EXTENDED[] = "SELECT value FROM msg_stats WHERE name = 'extended'";
+
+static sqlite3 *open_worker(const char *path) {
+  sqlite3 *db = host_open_node(path, "worker");
+  sqlite3_busy_timeout(db, 60000);
+  host_run(db, "PRAGMA synchronous = OFF");
+  return db;
+}
+
+static void await_renewal(sqlite3 *db) {
+  int64_t before = host_int(db, EXTENDED);
+  assert_eventually(host_int(db, EXTENDED) > before);
+}
+
+static void connections_of_one_node_come_and_go(void **state) {
+  (void)state;
+  const char *path = host_path();
+  sqlite3 *other = open_worker(path);
+  host_run(other, "PRAGMA journal_mode = wal");
+  for (int round = 0; round < 10; round++) {
+    sqlite3 *db = open_worker(path);
+    char ask[128];
+    host_run(db, "INSERT INTO msg_jobs(topic) VALUES ('t'), ('t'), ('t')");
+    host_run(db, CLAIM);
+    await_renewal(db);
+    (void)snprintf(
+        ask, sizeof ask, "%s",
+        host_text(db,
+                  "SELECT printf('SELECT msg_claim_state(%%Q, %%Q)', id, token) FROM job LIMIT 1"));
+    host_run(db, "BEGIN IMMEDIATE; INSERT INTO msg_acks(id, token) SELECT id, token FROM job");
+    assert_string_equal(host_text(other, "%s", ask), "held");
+    host_run(db, "ROLLBACK");
+    await_renewal(db);
+    if (round % 2)
+      host_run(db, "INSERT INTO msg_acks(id, token) SELECT id, token FROM job");
+    host_close(db);
+    host_run(other, "DELETE FROM msg_jobs");
+    assert_string_equal(host_text(other, "%s", ask), "lost");
+  }
+  host_close(other);
+}
+
+static void a_failed_allocation_loses_no_job(void **state) {
+  (void)state;
+  bool fired = true;
+  for (long nth = 1; fired; nth += 3) {
+    long before = fail_alloc_live();
+    sqlite3 *db = host_open_static(":memory:");
+    host_run(db, "CREATE TABLE done(id); INSERT INTO msg_jobs(topic) VALUES ('t'), ('t')");
+    fail_alloc_arm(nth, false);
+    sqlite3_exec(db,
+                 "BEGIN; INSERT INTO done SELECT id FROM msg_claim('t', 2) WHERE renew = 1;"
+                 "INSERT INTO msg_acks(id, action, error) SELECT id, 'reject', 'no' FROM done;"
+                 "COMMIT",
+                 NULL, NULL, NULL);
+    fired = fail_alloc_disarm();
+    if (!sqlite3_get_autocommit(db))
+      host_run(db, "ROLLBACK");
+    assert_int_equal(
+        host_int(db,
+                 "SELECT count(*) FROM msg_jobs WHERE state = iif(id IN done, 'dead', 'ready')"),
+        2);
+    host_close(db);
+    assert_int_equal(fail_alloc_live(), before);
+  }
+}
+
+int main(void) {
+  const struct CMUnitTest tests[] = {
+      cmocka_unit_test(a_failed_allocation_loses_no_job),
+      cmocka_unit_test(connections_of_one_node_come_and_go),
+  };
+  fail_alloc_install_sqlite();
+  return cmocka_run_group_tests(tests, NULL, NULL);
+}

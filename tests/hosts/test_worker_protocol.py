@@ -1,0 +1,310 @@
+"""The worker protocol: the actions of msg_acks, renewal, timeouts and the state of a claim."""
+
+import os
+import sqlite3
+import sys
+import time
+import unittest
+from contextlib import closing
+
+import support
+from support import HOUR_MS, clock, until
+
+
+class Case(support.Case):
+    def setUp(self):
+        super().setUp()
+        self.me, self.other = self.db(), self.db()
+        self.me.rows("PRAGMA journal_mode = wal")
+        self.me.rows("CREATE TABLE done(value)")
+        self.me.rows("INSERT INTO msg_policies(topic, keep_ms, backoff_ms) VALUES ('t', '7d', '1h')")
+
+    def claim(self, lease_ms=HOUR_MS, renew=1, db=None, **options):
+        db = db or self.me
+        db.enqueue("t", 1, **options)
+        [job] = db.dicts("SELECT id, token FROM msg_claim('t', 1, ?) WHERE renew = ?", lease_ms, renew)
+        return job
+
+    def settle(self, job, db=None, **columns):
+        row = job | columns
+        sql = f"INSERT INTO msg_acks({', '.join(row)}) VALUES ({', '.join('?' * len(row))})"
+        (db or self.me).rows(sql, *row.values())
+
+    def left(self, job):
+        return self.other.rows("SELECT state, attempts, reason FROM msg_jobs WHERE id = ?", job["id"])
+
+    def state(self, job, db=None):
+        return (db or self.me).one("SELECT msg_claim_state(?, ?)", job["id"], job["token"])
+
+    def timeout(self, job, duration):
+        return self.me.one("SELECT msg_claim_timeout(?, ?, ?)", job["id"], job["token"], duration)
+
+    def stat(self, name):
+        return self.me.one("SELECT value FROM msg_stats WHERE name = ?", name)
+
+    def end_of(self, job):
+        return self.other.one("SELECT max(until) FROM msg_locks WHERE id = ?", job["id"]) or 0
+
+    def await_renewal(self, job):
+        before = self.end_of(job)
+        until(lambda: self.end_of(job) > before)
+
+    def sweep(self, job):
+        nothing = "SELECT id FROM msg_claim('t') WHERE value = 'none'"
+        until(lambda: not self.other.rows(nothing) and self.other.state(job["id"]) != "claimed")
+
+
+ENDINGS = [
+    ({}, []),
+    ({"action": "ack", "result": 1}, []),
+    ({"action": "retry", "error": "boom", "detail": "trace"}, [("delayed", 1, "boom")]),
+    ({"action": "retry", "delay_ms": 0}, [("ready", 1, "unknown error")]),
+    ({"action": "reject", "error": "declined"}, [("dead", 1, "declined")]),
+    ({"action": "snooze", "delay_ms": "1h"}, [("delayed", 0, None)]),
+    ({"action": "snooze"}, [("ready", 0, None)]),
+    ({"action": "release"}, [("ready", 1, None)]),
+    ({"action": "release", "refund": 1, "delay_ms": 60_000}, [("delayed", 0, None)]),
+]
+
+
+class Actions(Case):
+    def test_each_action_commits_or_rolls_back_also_after_its_lease(self):
+        for columns, expected in ENDINGS:
+            for lapsed in (False, True):
+                with self.subTest(columns=columns, lapsed=lapsed):
+                    self.me.rows("DELETE FROM msg_jobs")
+                    job = self.claim(renew=0)
+                    if lapsed:
+                        clock.advance(HOUR_MS + 1000)
+                        self.sweep(job)
+                        self.assertFails("not yours", lambda j=job, c=columns: self.settle(j, **c))
+                    for end in ("ROLLBACK", "COMMIT"):
+                        self.me.rows("BEGIN")
+                        self.settle(job, allow_lapsed=lapsed, **columns)
+                        self.me.rows(end)
+                    self.assertEqual(self.left(job), expected)
+                    with self.assertRaises(sqlite3.IntegrityError):
+                        self.settle(job, allow_lapsed=1, **columns)
+
+    def test_any_error_and_detail_are_stored(self):
+        job = self.claim()
+        self.settle(job, action="reject", error=b"a\0b\xff", detail=b"trace\xc3")
+        self.assertEqual(self.me.rows("SELECT outcome, error, detail FROM msg_runs"), [("dead", "a\\0b?", "trace?")])
+
+    def test_bad_input_leaves_the_claim(self):
+        job = self.claim()
+        for text, columns in (
+            ("give ack, retry", {"action": "nack"}),
+            ("error does not apply to the action 'ack'", {"error": "boom"}),
+            ("delay_ms does not apply", {"action": "reject", "delay_ms": 1}),
+            ("result does not apply", {"action": "retry", "result": 1}),
+            ("column delay_ms", {"action": "snooze", "delay_ms": "1m30"}),
+        ):
+            self.assertFails(text, lambda c=columns: self.settle(job, **c))
+        self.assertFails("not a valid claim token", self.state, job | {"token": "x"})
+        self.assertFails("timeout_ms", self.timeout, job, "soon")
+        self.assertEqual((self.state(job), self.left(job)), ("held", [("claimed", 1, None)]))
+
+
+class Renewal(Case):
+    def test_it_lasts_until_the_settlement_commits(self):
+        job = self.claim(300)
+        self.await_renewal(job)
+        self.me.rows("BEGIN")
+        self.me.rows("SAVEPOINT s")
+        self.settle(job)
+        self.me.rows("ROLLBACK TO s")
+        self.me.rows("COMMIT")
+        self.await_renewal(job)
+        self.me.rows("BEGIN")
+        self.me.rows("SELECT msg_ack(?)", job["id"])
+        self.me.rows("ROLLBACK")
+        self.await_renewal(job)
+        self.assertEqual(self.timeout(job, None), 1)
+        self.settle(job, self.other)
+        self.assertEqual((self.timeout(job, None), self.left(job)), (0, []))
+
+    def test_a_claim_in_a_transaction_is_renewed_unless_it_is_rolled_back(self):
+        self.me.enqueue("t", 1)
+        for end, renewed in (("ROLLBACK", 0), ("COMMIT", 1)):
+            self.me.rows("BEGIN")
+            [job] = self.me.dicts("SELECT id, token FROM msg_claim('t', 1, 600) WHERE renew = 1 AND prefetch = 1")
+            time.sleep(1.2 * renewed)
+            self.me.rows(end)
+            self.assertEqual(self.timeout(job, None), renewed)
+        self.await_renewal(job)
+        self.assertEqual(self.state(job), "held")
+
+    def test_it_ends_with_the_connection_and_another_can_resume_it(self):
+        db = self.db()
+        job = self.claim(300, db=db)
+        db.close()
+        self.assertEqual(self.timeout(job, None), 0)
+        self.sweep(job)
+        self.assertFails("needs the token", self.me.rows, "SELECT msg_extend(?, 300, NULL, 1, 1)", job["id"])
+        self.assertEqual(self.me.one("SELECT msg_extend(?, 300, ?, 1, 1)", job["id"], job["token"]), 1)
+        self.await_renewal(job)
+
+    def test_a_lapsed_lease_is_renewed_and_settled(self):
+        job = self.claim(300)
+        clock.advance(HOUR_MS)
+        self.await_renewal(job)
+        job = self.claim(max_attempts=2)
+        clock.advance(2 * HOUR_MS)
+        self.settle(job)
+        self.assertEqual(self.left(job), [])
+
+    def test_a_quick_job_costs_no_store_call(self):
+        def calls(renew):
+            before = self.stat("store_calls")
+            for _ in range(20):
+                self.settle(self.claim(renew=renew))
+            return self.stat("store_calls") - before
+
+        calls(0)
+        self.assertEqual(calls(1), calls(0))
+
+    def test_every_job_of_a_large_claim_is_renewed(self):
+        self.me.rows("INSERT INTO msg_jobs(topic) SELECT 't' FROM json_each(?)", str([0] * 600))
+        [(first_end,)] = self.me.rows("SELECT max(until) FROM msg_claim('t', 600, 3000) WHERE renew = 1")
+        until(lambda: self.other.one("SELECT count(*) FROM msg_locks WHERE until > ?", first_end) == 600)
+
+    @support.local_only("Only a local renewal needs the write lock.")
+    def test_nothing_waits_for_a_renewal_while_the_file_is_locked(self):
+        db = self.db(options={"busy_timeout_ms": HOUR_MS})
+        job = self.claim(150, db=db)
+        self.me.rows("BEGIN IMMEDIATE")
+        time.sleep(0.4)
+        self.assertEqual(self.state(job, self.other), "held")
+        self.me.rows("COMMIT")
+        self.await_renewal(job)
+        self.me.rows("BEGIN IMMEDIATE")
+        time.sleep(0.2)
+        db.close()
+        self.me.rows("COMMIT")
+
+    @support.local_only("Only a local renewal needs the write lock.")
+    def test_a_settlement_renews_the_other_jobs_in_its_transaction(self):
+        first, second = self.claim(), self.claim(3000)
+        self.me.rows("BEGIN IMMEDIATE")
+        before = self.end_of(second)
+        time.sleep(1.2)
+        self.settle(first)
+        self.assertGreater(self.me.one("SELECT until FROM msg_locks"), before)
+        self.me.rows("COMMIT")
+
+    @support.local_only("The messages are in memory.")
+    def test_without_a_second_connection_the_workers_calls_renew(self):
+        db = self.db(path=":memory:")
+        job = self.claim(150, db=db)
+        time.sleep(0.3)
+        self.assertEqual(db.rows("SELECT id FROM msg_claim('t') WHERE renew = 1"), [])
+        db.rows("SELECT msg_cancel(?)", job["id"])
+        until(lambda: self.state(job, db) != "held")
+
+    @unittest.skipUnless(sys.platform == "linux", "The test reads /proc.")
+    def test_a_node_has_one_thread_and_a_child_none(self):
+        def threads():
+            names = []
+            for task in os.listdir("/proc/self/task"):
+                try:
+                    with open(f"/proc/self/task/{task}/comm") as name:
+                        names.append(name.read())
+                except OSError:
+                    pass  # The thread has ended.
+            return names.count("msg-renew\n")
+
+        first, second = self.db("shared"), self.db("shared")
+        self.assertEqual(threads(), 0)
+        for db in (first, second):
+            self.await_renewal(self.claim(300, db=db))
+        self.assertEqual((threads(), self.in_child(threads)), (1, "fine: 0"))
+        first.close()
+        second.close()
+        until(lambda: threads() == 0)
+
+
+class State(Case):
+    def test_any_connection_learns_of_a_cancellation(self):
+        job = self.claim()
+        with closing(support.connect(":memory:")) as pooled:
+            state = "SELECT msg_claim_state(:id, :token)"
+            self.assertEqual(pooled.execute(state, job).fetchall(), [("held",)])
+            self.me.rows("BEGIN")
+            self.me.rows("SELECT * FROM done")
+            self.other.rows("SELECT msg_cancel(?)", job["id"])
+            until(lambda: self.state(job) == "cancelled")
+            self.assertEqual(pooled.execute(state, job).fetchall(), [("cancelled",)])
+            self.me.rows("COMMIT")
+
+    def test_a_job_that_another_worker_took_is_lost(self):
+        job = self.claim()
+        self.other.rows("DELETE FROM msg_locks")
+        self.assertEqual(self.other.rows("SELECT was_lost FROM msg_claim('t', 1, '1h')"), [(1,)])
+        until(lambda: self.state(job) == "lost")
+
+    def test_the_store_answers_for_a_claim_without_renew(self):
+        job = self.claim(renew=0)
+        self.assertEqual((self.state(job), self.timeout(job, 1)), ("held", 0))
+        self.settle(job)
+        self.assertEqual(self.state(job), "lost")
+
+    def test_a_timeout_is_final_and_retries_a_hung_job(self):
+        stopped, hung = self.claim(), self.claim(900)
+        self.timeout(stopped, "1h")
+        self.assertEqual(self.timeout(hung, "50ms"), 1)
+        self.timeout(stopped, None)
+        until(lambda: self.state(hung) == "timed_out")
+        self.timeout(hung, None)
+        until(lambda: self.left(hung) == [("delayed", 1, "The handler exceeded its timeout of 50 ms.")])
+        self.assertEqual((self.state(stopped), self.state(hung)), ("held", "timed_out"))
+
+
+class Lost(Case):
+    def test_was_lost_tells_a_crash_from_a_failure_and_outlasts_isolation(self):
+        jobs = [self.claim(renew=0) for _ in range(3)]
+        self.settle(jobs[0], action="release")
+        clock.advance(HOUR_MS + 1000)
+        self.sweep(jobs[2])
+        claim = "SELECT id, token, was_lost FROM msg_claim('t', 3, '1h') WHERE isolate = 1"
+        claimed = [self.me.dicts(claim)[0] for _ in jobs]
+        self.assertEqual([job.pop("was_lost") for job in claimed], [0, 1, 1])
+        self.settle(claimed[1], action="retry", delay_ms=0)
+        self.assertEqual(self.me.dicts(claim)[0]["was_lost"], 0)
+
+    def test_a_dead_letter_says_that_its_lease_ended(self):
+        job = self.claim(renew=0, max_attempts=1)
+        clock.advance(HOUR_MS + 1000)
+        self.sweep(job)
+        self.assertEqual(self.left(job), [("dead", 1, "max_attempts: the lease ended")])
+
+
+class ForPrograms(Case):
+    def test_durations(self):
+        self.assertEqual(
+            self.me.rows("SELECT msg_duration_ms('1m30s'), msg_duration_ms('250'), msg_duration_ms(NULL)"),
+            [(90_000, 250, None)],
+        )
+        for bad in ("1m30", -1, "", b"1"):
+            self.assertFails("INVALID", self.me.rows, "SELECT msg_duration_ms(?)", bad)
+
+    def test_effective_policy_values(self):
+        self.me.rows("INSERT INTO msg_policies(topic, max_attempts, keep_ms) VALUES ('a*', 3, 5), ('ac', NULL, 0)")
+        self.me.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('ab', 4)")
+        sql = "SELECT msg_policy(?1, 'max_attempts'), msg_policy(?1, 'keep_ms'), msg_policy(?1, 'max_claimed')"
+        found = [self.me.rows(sql, topic)[0] for topic in ("aa", "ab", "ac", "b")]
+        self.assertEqual(found, [(3, 5, None), (None, 5, 4), (3, 0, None), (None, None, None)])
+        self.assertFails("name a column", self.me.rows, "SELECT msg_policy('a', 'retries')")
+
+    def test_only_a_full_topic_that_would_wait_is_marked(self):
+        for on_full in ("wait", "reject"):
+            sql = "INSERT INTO msg_policies(topic, high_water, on_full, wait_ms) VALUES (?1, 1, ?1, ?2)"
+            self.me.rows(sql, on_full, 0 if on_full == "wait" else None)
+            self.me.enqueue(on_full)
+            with self.assertRaisesRegex(sqlite3.Error, "^msg: FULL: ") as raised:
+                self.me.enqueue(on_full)
+            self.assertEqual(str(raised.exception).endswith(" [WOULD_WAIT]"), on_full == "wait")
+
+
+if __name__ == "__main__":
+    support.main()
