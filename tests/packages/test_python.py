@@ -304,12 +304,13 @@ class Local(Case):
     def test_cancelling_a_worker_gives_its_job_back(self):
         async def handler(job):
             self.record(job)
-            asyncio.current_task().cancel()
+            caller.cancel()
             await asyncio.sleep(PATIENCE_S)
 
         self.enqueue(1)
-        with self.assertRaises(asyncio.CancelledError):
-            asyncio.run(self.worker(handler).run_async())
+        with self.assertRaises(asyncio.CancelledError), closing(asyncio.new_event_loop()) as loop:
+            caller = loop.create_task(self.worker(handler).run_async())
+            loop.run_until_complete(caller)
         self.assert_state([], ["ready"])
 
     def test_a_database_in_memory(self):
@@ -366,7 +367,10 @@ class Local(Case):
         self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)
         column(self.db, "SELECT msg_open(?)", MONGODB if self.target == "local" else "local")
         with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):
-            self.worker(self.record).run()
+            asyncio.run(self.worker(self.record).run_async())
+        with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):
+            self.worker(self.record, batch=2).run()
+        self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)  # This uses one connection.
         self.assert_state([], ["ready"])
 
 
