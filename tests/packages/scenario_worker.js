@@ -35,12 +35,16 @@ const IN_TRANSACTION = {
   fail() {
     throw new Error("boom");
   },
+  reject() {
+    throw new msg.Reject("card declined");
+  },
   snooze() {
     throw new msg.Snooze(3_600_000.5);
   },
   return: () => 42,
   unstorable: () => new Set([1]),
   exit: () => process.exit(3),
+  pause: () => void process.kill(process.pid, "SIGSTOP"),
   kill: () => process.kill(process.pid, "SIGKILL"),
 };
 

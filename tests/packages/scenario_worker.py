@@ -1,6 +1,7 @@
-"""Runs one scenario of worker_scenarios.json with msg_work, Worker.run or Worker.run_async.
+"""Runs one scenario of worker_scenarios.json with one kind of worker, and prints the number of jobs done.
 
-Usage: scenario_worker.py c|python|asyncio SPEC. It prints the number of jobs done.
+Usage: scenario_worker.py KIND SPEC. The kinds are c (msg_work), sql (a loop of the protocol's statements),
+python (Worker.run), asyncio (Worker.run_async), django and celery.
 test_scenarios.py describes SPEC and the steps.
 """
 
@@ -12,7 +13,9 @@ import signal
 import sqlite3
 import sys
 import time
+import traceback
 from contextlib import closing
+from dataclasses import dataclass
 
 import sqlite_msg as msg
 from sqlite_msg._work import batch as _batch
@@ -21,6 +24,7 @@ _batch._QUICK_NEEDED = 0  # Jobs that write share a transaction from the start.
 
 kind, spec = sys.argv[1], json.loads(sys.argv[2])
 topic = spec["topic"]
+worker = None
 
 
 def connect(**how):
@@ -40,18 +44,25 @@ def kill():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-def work_in_sql():
+def pause():
+    signal.raise_signal(signal.SIGSTOP)
+
+
+def work_with_msg_work():
     """Each step is a statement that acts only for the jobs that have this step at this position."""
     statements = {
         "write": "INSERT INTO done SELECT :value",
         "send": "INSERT INTO msg_jobs(topic, value) SELECT :topic || '.out', :value",
         "fail": "INSERT INTO failing SELECT 1",
         "violate": "INSERT INTO child SELECT 1",
+        "reject": "SELECT msg_reject(:id, 'card declined')",
         "snooze": "SELECT msg_snooze(:id, '1h')",
         "sleep": "SELECT sleep(1.5)",
+        "pause": "SELECT pause()",
         "kill": "SELECT kill()",
     }
     db.create_function("sleep", 1, time.sleep)
+    db.create_function("pause", 0, pause)
     db.create_function("kill", 0, kill)
     db.executescript(
         "CREATE TEMP TABLE failing(x);"
@@ -73,16 +84,18 @@ def await_signal(job):
         time.sleep(0.01)
 
 
-def take_step(step, job):
+def take_step(step, job, db):
     """Returns the handler's result, if this is its last step."""
     actions = {
         "write": lambda: db.execute("INSERT INTO done VALUES (?)", [job.value]),
         "send": lambda: msg.enqueue(db, f"{topic}.out", job.value),
         "violate": lambda: db.execute("INSERT INTO child VALUES (1)"),
         "fail": lambda: throw(ValueError("boom")),
+        "reject": lambda: throw(msg.Reject("card declined")),
         "snooze": lambda: throw(msg.Snooze(3600000.5)),
         "sleep": lambda: time.sleep(1.5),
         "exit": lambda: sys.exit(3),
+        "pause": pause,
         "kill": kill,
         "release": lambda: elsewhere(job, "SELECT msg_release(:id, :token)"),
         "cancel": lambda: elsewhere(job, "DELETE FROM msg_jobs WHERE id = :id"),
@@ -97,13 +110,13 @@ def take_step(step, job):
 
 def steps_of(job):
     spec["deliveries"] -= 1
-    if spec["deliveries"] == 0:
+    if spec["deliveries"] == 0 and worker:
         worker.stop()
     return spec["jobs"][job.value]
 
 
 def handle(job):
-    return [take_step(step, job) for step in steps_of(job)][-1]
+    return [take_step(step, job, db) for step in steps_of(job)][-1]
 
 
 async def handle_async(job):
@@ -111,14 +124,142 @@ async def handle_async(job):
         await asyncio.sleep(0)
         while step == "await_signal" and not job.cancelled:
             await asyncio.sleep(0.01)
-        result = take_step(step, job)
+        result = take_step(step, job, db)
     return result
 
 
+def work_with_worker():
+    global worker
+    worker = msg.Worker(db, topic, handle_async if kind == "asyncio" else handle, **spec["options"])
+    return asyncio.run(worker.run_async()) if kind == "asyncio" else worker.run()
+
+
+@dataclass
+class PlainJob:
+    """A job as the steps need it, for the workers that have no Job of the package."""
+
+    value: str
+    id: str = ""
+    token: str = ""
+    topic: str = topic
+
+    @property
+    def state(self):
+        return db.execute("SELECT msg_claim_state(:id, :token)", vars(self)).fetchone()[0]
+
+    @property
+    def cancelled(self):
+        return self.state != "held"
+
+
+def work_with_the_protocol():
+    """This is all that a worker in a language without a package has to do."""
+    lease_ms, timeout_ms, done = spec["options"].get("lease_ms", "30s"), spec["options"].get("timeout_ms"), 0
+    claim = "SELECT value, id, token FROM msg_claim(?, 1, ?, '1m') WHERE renew = 1"
+    settle = "INSERT OR IGNORE INTO msg_acks(id, token, action, error, detail, delay_ms) VALUES (?, ?, ?, ?, ?, ?)"
+    while spec["deliveries"]:
+        [job] = [PlainJob(*row) for row in db.execute(claim, [topic, lease_ms])]
+        db.execute("SELECT msg_claim_timeout(?, ?, ?)", [job.id, job.token, timeout_ms]).fetchall()
+        try:
+            with db:
+                result = handle(job)
+                if job.state == "timed_out":
+                    raise TimeoutError(f"The handler exceeded its timeout of {timeout_ms} ms.")
+                db.execute("INSERT INTO msg_acks(id, token, result) VALUES (?, ?, ?)", [job.id, job.token, result])
+            done += 1
+        except BaseException as error:
+            ending = "reject" if isinstance(error, msg.Reject) else "retry", repr(error), traceback.format_exc(), None
+            if isinstance(error, msg.Snooze) or str(error).endswith("[WOULD_WAIT]"):
+                ending = "snooze", None, None, "1h"
+            with db:
+                db.execute(settle, [job.id, job.token, *ending])
+            if not isinstance(error, Exception):
+                raise
+    return done
+
+
+def django_task(name):
+    """A task runs in autocommit mode, so it writes in before_commit. A sleep there holds the write lock."""
+    from django.db import connection
+    from sqlite_msg.django import current_job
+
+    job = current_job()
+    plain = PlainJob(name, job.id, job.token)
+    in_transaction = {"write", "send", "violate"} | (set() if "timeout_ms" in spec["options"] else {"sleep"})
+    for step in steps_of(plain):
+        result = None
+        if step == "await_signal":
+            await_signal(job)
+        elif step in in_transaction:
+            job.before_commit(lambda step=step: take_step(step, plain, connection.connection))
+        else:
+            result = take_step(step, plain, connection.connection)
+    return result
+
+
+def work_with_django():
+    global worker, django_task
+    import django
+    from django.conf import settings
+
+    queue, options = topic.removeprefix("django."), spec["options"]
+    os.environ["MSG_TARGET"] = spec["target"]
+    os.environ["MSG_OPTIONS"] = json.dumps({"lease_ms": options.get("lease_ms", "30s")})
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": spec["file"]}
+    settings.configure(
+        INSTALLED_APPS=["sqlite_msg.django"],
+        DATABASES={"default": database | {"OPTIONS": {"timeout": 60, "transaction_mode": "IMMEDIATE"}}},
+        TASKS={"default": {"BACKEND": "sqlite_msg.django.Backend", "QUEUES": [queue]}},
+    )
+    django.setup()
+    from sqlite_msg.django import task
+    from sqlite_msg.django._worker import TaskWorker, our_backend
+
+    limits = {"timeout_ms": options.get("timeout_ms"), "max_attempts": spec["max_attempts"] or 20}
+    django_task = task(django_task, queue_name=queue, **limits)
+    for name in spec["jobs"]:
+        django_task.enqueue(name)
+    worker = TaskWorker(our_backend("default"), [queue])  # msg_worker would replace a process that dies.
+    return worker.run()
+
+
+def work_with_celery():
+    import sqlite_msg.celery  # noqa: F401 (This registers the URL.)
+    from celery import Celery
+    from celery.exceptions import Reject
+    from celery.worker import state
+
+    app, done = Celery(broker=f"sqlitemsg:///{spec['file']}"), []
+    app.conf.update(task_acks_late=True, task_default_queue=topic, worker_enable_remote_control=False)
+    app.conf.broker_transport_options = {"target": spec["target"], **spec["options"]}
+
+    @app.task(bind=True)
+    def run(self):
+        job = PlainJob(self.request.id)
+        try:
+            with db:
+                handle(job)
+        except msg.Reject as error:
+            raise Reject(error, requeue=False) from error
+        finally:
+            state.should_stop = None if spec["deliveries"] else 0
+        done.append(job)
+
+    for name in spec["jobs"]:
+        run.apply_async(task_id=name)
+    app.Worker(pool="solo", quiet=True, redirect_stdouts=False, without_heartbeat=True).start()
+    return len(done)
+
+
+KINDS = {
+    "c": work_with_msg_work,
+    "sql": work_with_the_protocol,
+    "python": work_with_worker,
+    "asyncio": work_with_worker,
+    "django": work_with_django,
+    "celery": work_with_celery,
+}
+
 logging.basicConfig(stream=sys.stdout)
 with closing(connect()) as db:
-    if kind == "c":
-        print(work_in_sql())
-    else:
-        worker = msg.Worker(db, topic, handle_async if kind == "asyncio" else handle, **spec["options"])
-        print(asyncio.run(worker.run_async()) if kind == "asyncio" else worker.run())
+    print(KINDS[kind]())

@@ -1,6 +1,7 @@
 """Runs worker_scenarios.json against every kind of worker on both stores.
 
-The table checks "States and endings" in docs/guides/workers.md. Each scenario also runs with `batch`, and has:
+The table checks "States and endings" in docs/guides/workers.md. Workers that have the option `batch`
+also run each scenario with it, and only they run those that set it. A scenario has:
 
 jobs        For each job's value, the steps of its handler. scenario_worker.py shows what they do.
 options     The worker's options.
@@ -10,10 +11,13 @@ on_full     The policy of the topic that "send" sends to, which is then full.
 except      The workers that cannot run the scenario, and why. "node with batch" runs it only without.
 expect      What differs from NOTHING below. `left` has the state, the attempts and a pattern of
             the reason of each unfinished job, and `runs` the outcomes in msg_runs.
+expect_of   What a kind of worker changes in `expect`.
 """
 
 import json
+import os
 import shutil
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -23,11 +27,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
 
 HERE = SOURCE / "tests/packages"
 SCENARIOS = json.loads((HERE / "worker_scenarios.json").read_text())
 NOTHING = {"exit": 0, "count": 0, "written": [], "sent": [], "left": {}, "runs": {}, "results": {}}
+WITH_BATCH = ("c", "python", "asyncio", "node")
+# A framework wraps a job's value in a message of its own, and its worker program sends the jobs.
+WRAPPED = {"django": "value ->> '$.args[0]'", "celery": "value ->> '$.headers.id'"}
 SCHEMA = """
 PRAGMA journal_mode = wal;
 CREATE TABLE done(value);
@@ -40,11 +47,20 @@ class Local(Case):
     def test_c(self):
         self.check_table("c", sys.executable, HERE / "scenario_worker.py", "c")
 
+    def test_sql(self):
+        self.check_table("sql", sys.executable, HERE / "scenario_worker.py", "sql")
+
     def test_python(self):
         self.check_table("python", sys.executable, HERE / "scenario_worker.py", "python")
 
     def test_asyncio(self):
         self.check_table("asyncio", sys.executable, HERE / "scenario_worker.py", "asyncio")
+
+    def test_django(self):
+        self.check_table("django", sys.executable, HERE / "scenario_worker.py", "django")
+
+    def test_celery(self):
+        self.check_table("celery", sys.executable, HERE / "scenario_worker.py", "celery")
 
     def test_node(self):
         self.check_table("node", "node", shutil.copy(HERE / "scenario_worker.js", self.folder))
@@ -53,35 +69,52 @@ class Local(Case):
         chosen = {name: scenario for name, scenario in SCENARIOS.items() if kind not in scenario.get("except", {})}
         for name, scenario in list(chosen.items()):
             options = scenario.get("options", {})
-            if "batch" not in options and f"{kind} with batch" not in scenario.get("except", {}):
+            if kind not in WITH_BATCH:
+                if "batch" in options:
+                    del chosen[name]
+            elif "batch" not in options and f"{kind} with batch" not in scenario.get("except", {}):
                 chosen[f"{name}, with batch"] = scenario | {"options": options | {"batch": 100}}
         with ThreadPoolExecutor(6) as pool:  # Most of a scenario's time is spent waiting.
-            checks = {name: pool.submit(self.check, scenario, command) for name, scenario in chosen.items()}
+            checks = {name: pool.submit(self.check, kind, scenario, command) for name, scenario in chosen.items()}
         for name, check in checks.items():
             with self.subTest(name):
                 check.result()
 
-    def check(self, scenario, command):
-        topic = f"t{uuid.uuid4().hex}"
+    def check(self, kind, scenario, command):
+        topic = f"django.t{uuid.uuid4().hex}"  # Only Django needs the prefix.
         file = self.folder / f"{topic}.db"
-        expected = {**NOTHING, **scenario["expect"]}
+        expected = NOTHING | scenario["expect"] | scenario.get("expect_of", {}).get(kind, {})
         with closing(sqlite3.connect(file, isolation_level=None, timeout=PATIENCE_S)) as db:
             db.executescript(SCHEMA)
             msg.load(db, self.target)
             self.prepare(db, topic, scenario)
+            if kind not in WRAPPED:
+                msg.enqueue_many(db, topic, list(scenario["jobs"]))
             spec = {"file": str(file), "target": self.target, "topic": topic, "jobs": scenario["jobs"]}
             spec["options"] = scenario.get("options", {})
             spec["deliveries"] = scenario.get("deliveries", len(scenario["jobs"]))
-            ended = subprocess.run(
-                [*command, json.dumps(spec)], cwd=self.folder, capture_output=True, text=True, timeout=PATIENCE_S
-            )
+            spec["max_attempts"] = scenario.get("max_attempts")
+            ended = self.run_worker(command, spec)
             output = ended.stdout + ended.stderr
             self.assertEqual(ended.returncode, expected["exit"], output)
             if ended.returncode < 0:
                 self.wait_for_the_lease(db, topic)
             found = {"exit": ended.returncode, "count": 0 if ended.returncode else int(ended.stdout.split()[-1])}
             self.maxDiff = None
-            self.assertEqual(found | self.observe(db, topic, expected["left"]), expected, output)
+            self.assertEqual(found | self.observe(db, kind, topic, expected["left"]), expected, output)
+
+    def run_worker(self, command, spec):
+        command, pipes = [*command, json.dumps(spec)], {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        with subprocess.Popen(command, cwd=self.folder, text=True, **pipes) as worker:
+            try:
+                if any("pause" in steps for steps in spec["jobs"].values()):
+                    until(lambda: os.waitid(os.P_PID, worker.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT | os.WNOHANG))
+                    time.sleep(1.5 * spec["options"]["lease_ms"] / 1000)
+                    worker.send_signal(signal.SIGCONT)
+                output = worker.communicate(timeout=PATIENCE_S)
+            finally:
+                worker.kill()
+        return subprocess.CompletedProcess(command, worker.returncode, *output)
 
     def prepare(self, db, topic, scenario):
         db.execute(
@@ -93,7 +126,6 @@ class Local(Case):
             sql = "INSERT INTO msg_policies(topic, high_water, on_full, wait_ms) VALUES (?, 1, ?, 10)"
             db.execute(sql, [f"{topic}.out", scenario["on_full"]])
             msg.enqueue(db, f"{topic}.out", None)
-        msg.enqueue_many(db, topic, list(scenario["jobs"]))
 
     def wait_for_the_lease(self, db, topic):
         deadline = time.monotonic() + PATIENCE_S
@@ -101,16 +133,17 @@ class Local(Case):
             self.assertLess(time.monotonic(), deadline)
             column(db, "SELECT msg_claim('none', 1, 1000, 50)")  # A claim sweeps.
 
-    def observe(self, db, topic, expected_left):
+    def observe(self, db, kind, topic, expected_left):
         self.assertEqual(column(db, "SELECT msg_flush(?)", PATIENCE_S * 1000), [0])
         left, runs, results = {}, {}, {}
-        sql = "SELECT value, state, attempts, reason FROM msg_jobs WHERE topic = ?"
+        name = WRAPPED.get(kind, "value")
+        sql = f"SELECT {name}, state, attempts, reason FROM msg_jobs WHERE topic = ?"
         for value, state, attempts, reason in db.execute(sql, [topic]).fetchall():
             patterns = expected_left.get(value, [])[2:]
             for pattern in patterns:
                 self.assertRegex(reason or "", pattern)
             left[value] = ["waiting" if state in ("ready", "delayed") else state, attempts, *patterns]
-        sql = "SELECT value, outcome, result FROM msg_runs WHERE topic = ? ORDER BY finished_at"
+        sql = f"SELECT {name}, outcome, result FROM msg_runs WHERE topic = ? ORDER BY finished_at"
         for value, outcome, result in db.execute(sql, [topic]).fetchall():
             runs.setdefault(value, []).append(outcome)
             if result is not None:
