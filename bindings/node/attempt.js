@@ -1,10 +1,10 @@
 // One attempt at a job: the steps of its handler, its timeout and signal, and how it is settled.
 "use strict";
 const { inspect } = require("node:util");
-const { isAsyncFunction, isNativeError } = require("node:util/types");
-const { nowMs, renew } = require("./claims.js");
-const { query } = require("./connection.js");
+const { isAsyncFunction, isNativeError, isPromise: isNativePromise } = require("node:util/types");
+const { evaluate, query } = require("./connection.js");
 const { bind, convertOption } = require("./convert.js");
+const { isResourceError } = require("./driver.js");
 /** @typedef {import("./index.js").Database} Database */
 /** @typedef {import("./index.js").Job} Job */
 
@@ -12,8 +12,14 @@ const REASON_LENGTH = 2000;
 const DETAIL_LENGTH = 1_000_000;
 const MAX_CAUSES = 100;
 const FULL_TOPIC_DELAY_MS = 250;
-// The extension gives this advice only for a topic whose on_full is 'wait'.
-const FULL_TOPIC = /msg: FULL: .*(would block the consumers|did not drain within wait_ms)/;
+const CALLBACK_ADVICE =
+  "A commit callback must be synchronous, because its transaction cannot stay open across an await. " +
+  "Await in the handler, and return a function that only writes.";
+
+/** Reads a monotonic clock. */
+function nowMs() {
+  return Number(process.hrtime.bigint()) / 1e6;
+}
 
 class Reject extends Error {
   name = "Reject";
@@ -79,8 +85,8 @@ function isPromise(value) {
  * @property {import("./index.js").Handler} handler
  * @property {number} leaseMs
  * @property {number} [timeoutMs]
- * @property {(job: Job, progress: import("./claims.js").Progress) => void} report
- * @property {() => void} receiveLosses Calls lose() without waiting for the event loop.
+ * @property {() => boolean} isStopping
+ * @property {(error: unknown) => void} halt Ends the worker with this error, once its running jobs have ended.
  */
 
 class Attempt {
@@ -88,10 +94,13 @@ class Attempt {
   state = "claimed";
   /** @type {unknown} Why the attempt failed. */
   error;
-  /** The time of the last renewal that the application's connection knows of. */
-  renewedAt = nowMs();
+  /** @type {Error | undefined} Why the job was acknowledged without its result. */
+  resultError;
   /** @type {Job} */
   job;
+  /** The job's previous attempt ended without a settlement, so this job may be what kills workers. */
+  wasLost;
+  #claimedAt = nowMs();
   #context;
   /** @type {any} The handler, then a promise or a function that it returned, then the result. */
   #step;
@@ -100,6 +109,8 @@ class Attempt {
   /** @type {Error | undefined} */
   #abortReason;
   #isLost = false;
+  /** The attempt has met an error that may fail every other job too. */
+  #haltsWorker = false;
   /** @type {((error: unknown) => void) | undefined} */
   #stopWaiting;
   #deadline = Infinity;
@@ -110,10 +121,12 @@ class Attempt {
    * @param {Context} context
    * @param {any} row A row of msg_claim.
    */
-  constructor(context, row) {
+  constructor(context, { was_lost: wasLost, ...row }) {
     this.#context = context;
     this.#step = context.handler;
+    this.wasLost = Boolean(wasLost);
     this.job = { ...row, json: () => JSON.parse(row.value) };
+    Object.defineProperty(this.job, "stopping", { get: context.isStopping });
     Object.defineProperty(this.job, "signal", { get: () => this.#signal() });
   }
 
@@ -141,23 +154,35 @@ class Attempt {
   /** Runs the synchronous steps that come next, in the caller's transaction. */
   runSync() {
     if (this.#abortReason) throw this.#abortReason;
-    while (typeof this.#step === "function" && !this.isAsync) this.#advance(this.#call());
+    while (typeof this.#step === "function" && !this.isAsync) {
+      const isCallback = this.state === "running";
+      const value = this.#call();
+      if (isCallback && isPromise(value)) {
+        // Another thenable may be a query that only then() would start.
+        if (isNativePromise(value)) value.catch(() => {});
+        throw new TypeError(`The commit callback returned a promise. ${CALLBACK_ADVICE}`);
+      }
+      this.#advance(value);
+    }
   }
 
   /** Acknowledges the job in the caller's transaction. */
   acknowledge() {
+    const { db } = this.#context;
     const { id, token } = this.job;
     /** @param {[string, unknown]} result */
     const insert = ([placeholder, result]) => {
       const sql = `INSERT INTO msg_acks(id, token, allow_lapsed, result)
         VALUES (?, ?, 1, ${placeholder})`;
-      query(this.#context.db, sql, id, token, result);
+      query(db, sql, id, token, result);
     };
     try {
       insert(bind(this.#step ?? null));
     } catch (error) {
-      if (!this.#context.db.inTransaction || this.#step === undefined) throw error;
+      if (!db.inTransaction || this.#step === undefined || isResourceError(db, error)) throw error;
       insert(bind(null)); // A result that cannot be stored does not fail its job.
+      const message = `Job ${id} is done, but its result cannot be stored. ${describe(error, REASON_LENGTH)}`;
+      this.resultError = Object.assign(new Error(message, { cause: error }), { code: "MSG_RESULT_LOST" });
     }
     this.state = "acknowledged";
   }
@@ -166,6 +191,7 @@ class Attempt {
   reset() {
     this.state = "claimed";
     this.#step = this.#context.handler;
+    this.resultError = undefined;
   }
 
   /** @param {unknown} error */
@@ -173,45 +199,82 @@ class Attempt {
     this.state = "failed";
     this.error = nowMs() >= this.#deadline ? this.#timeoutError(error) : error;
     this.#stopClock();
+    const fault = this.#findCause((cause) => isResourceError(this.#context.db, cause));
+    this.#haltsWorker = fault !== undefined;
+    if (fault) this.#context.halt(fault);
   }
 
-  /** Tells the handler that the job is no longer this worker's. */
-  lose() {
-    const error = new Error(`Job ${this.job.id} was cancelled, or its lease was lost.`);
-    this.#isLost = true;
+  /** Tells whether the handler has taken its signal or has timed out, so that a check matters. */
+  get isWatched() {
+    return this.#controller !== undefined || this.#abortReason !== undefined;
+  }
+
+  /** Asks whether the job is still this worker's. The extension also makes the renewals that its thread cannot. */
+  check() {
+    const { db } = this.#context;
+    const { id, token } = this.job;
+    let state = "held";
+    try {
+      state = evaluate(db, "msg_claim_state(?, ?)", id, token);
+      // This state is final, so only the store tells when the extension has given up the job.
+      const sql = "SELECT 1 FROM msg_locks WHERE id = ? AND token = ?";
+      if (state === "timed_out" && query(db, sql, id, token).length === 0) state = "lost";
+    } catch {
+      // The next check tries again. If the claim is lost meanwhile, the acknowledgement reports it.
+    }
+    if (this.state === "acknowledged" || this.state === "failed") return;
+    this.#isLost ||= state === "cancelled" || state === "lost";
     this.#poll();
+    if (!this.#isLost) return;
+    const error = new Error(`Job ${id} was cancelled, or its lease was lost.`);
     this.#abort(Object.assign(error, { name: "AbortError", code: "MSG_LOST" }));
   }
 
-  /** Tells whether the attempt ended in a way that costs no attempt and is no error. */
-  get isPostponed() {
-    return this.state !== "failed" || this.#delay() !== undefined;
+  /** Checks the claim unless it is too young to need a renewal. */
+  checkIfOld() {
+    if (nowMs() - this.#claimedAt >= this.#context.leaseMs / 3) this.check();
   }
 
-  /** Returns a job that is not done to the queue. */
+  /** Tells whether the attempt ended in a way that costs no attempt and is not the job's error. */
+  get isPostponed() {
+    return this.state !== "failed" || this.#haltsWorker || this.#delay() !== undefined;
+  }
+
+  /** The statement that returns the job for free. If it may have caused the worker's error, it goes last. */
+  get release() {
+    const parameters = [this.job.id, this.job.token, this.#haltsWorker ? 0 : null];
+    return /** @type {[string, ...unknown[]]} */ (["SELECT msg_release(?, ?, ?, 1)", ...parameters]);
+  }
+
+  /** Settles a job that is not done. Unlike msg_acks, these functions reach MongoDB without writing to the file. */
   giveBack() {
-    const { db, leaseMs } = this.#context;
+    const { db } = this.#context;
     const { id, token } = this.job;
-    const settle = () => {
-      if (this.state !== "failed") {
-        return query(db, "SELECT msg_release(?, ?, NULL, 1) AS count", id, token)[0].count;
-      }
-      const delay = this.#delay();
-      if (delay !== undefined) {
-        return query(db, "SELECT msg_snooze(?, ?, ?) AS count", id, delay, token)[0].count;
-      }
-      const reason = describe(this.error, REASON_LENGTH);
-      const stacks = withCauses(this.error).map((error) => describe(error, DETAIL_LENGTH, true));
-      const detail = stacks.join("\nCaused by: ");
-      return query(db, "SELECT msg_retry(?, ?, ?, ?) AS count", id, reason, token, detail)[0].count;
-    };
+    if (this.state !== "failed" || this.#haltsWorker) return void query(db, ...this.release);
+    const delay = this.#delay();
     try {
-      if (!settle() && renew(db, [this.job], leaseMs).length === 0) settle();
+      if (delay !== undefined) return void query(db, "SELECT msg_snooze(?, ?, ?)", id, delay, token);
     } catch (error) {
-      if (this.#delay() === undefined || !String(error).includes("delay_ms")) throw error;
+      if (!String(error).includes("delay_ms")) throw error;
       this.fail(error); // The delay of the snooze is not valid.
-      settle();
     }
+    const stacks = withCauses(this.error).map((error) => describe(error, DETAIL_LENGTH, true));
+    const sql = `SELECT ${this.error instanceof Reject ? "msg_reject" : "msg_retry"}(?, ?, ?, ?)`;
+    query(db, sql, id, describe(this.error, REASON_LENGTH), token, stacks.join("\nCaused by: "));
+  }
+
+  /** Ends the renewal of a claim that could not be settled, so that its job returns when the lease ends. */
+  abandon() {
+    this.#setTimeout(1);
+  }
+
+  /**
+   * Searches the failure and its causes, unless the handler or the signal has decided the ending.
+   * @param {(cause: unknown) => boolean} matches
+   */
+  #findCause(matches) {
+    const isDecided = this.#abortReason || this.error instanceof Reject || this.error instanceof Snooze;
+    return isDecided ? undefined : withCauses(this.error).find(matches);
   }
 
   /** Returns the delay of a failure that only postpones the job. */
@@ -224,16 +287,16 @@ class Attempt {
         this.error = error;
       }
     }
-    const isFull = withCauses(this.error).some((e) => FULL_TOPIC.test(describe(e, REASON_LENGTH)));
-    return isFull && !this.#abortReason ? FULL_TOPIC_DELAY_MS : undefined;
+    const isFull = this.#findCause((cause) => /msg: FULL: .* \[WOULD_WAIT\]/s.test(describe(cause, REASON_LENGTH)));
+    return isFull ? FULL_TOPIC_DELAY_MS : undefined;
   }
 
   #call() {
-    const { timeoutMs, report } = this.#context;
+    const { timeoutMs } = this.#context;
     if (this.state === "claimed" && timeoutMs !== undefined) {
       this.#deadline = nowMs() + timeoutMs;
       this.#timer = setTimeout(() => this.#timeOut(), timeoutMs);
-      report(this.job, { timeout: { at: this.#deadline, reason: String(this.#timeoutError()) } });
+      this.#setTimeout(timeoutMs);
     }
     this.state = "running";
     const step = this.#step;
@@ -251,15 +314,21 @@ class Attempt {
     }
     this.#poll();
     if (this.#abortReason) throw this.#abortReason;
-    if (this.isAsync || this.#deadline === Infinity) return;
     // The handler has ended in time. Its commit callback and the wait for a lock do not count.
     this.#stopClock();
-    this.#context.report(this.job, { timeout: null });
+    if (isAsyncFunction(value)) throw new TypeError(`The commit callback is async. ${CALLBACK_ADVICE}`);
   }
 
   #stopClock() {
+    if (this.#deadline === Infinity) return;
     clearTimeout(this.#timer);
     this.#deadline = Infinity;
+    this.#setTimeout(null);
+  }
+
+  /** @param {number | null} ms After this time the extension stops renewing, and retries a hung job. */
+  #setTimeout(ms) {
+    evaluate(this.#context.db, "msg_claim_timeout(?, ?, ?)", this.job.id, this.job.token, ms);
   }
 
   /** @param {unknown} [cause] What the handler threw after its timeout. */
@@ -294,11 +363,9 @@ class Attempt {
     if (this.#controller) return this.#controller.signal;
     this.#controller = new AbortController();
     if (this.#abortReason) this.#controller.abort(this.#abortReason);
-    this.#context.report(this.job, { watched: true });
     // These two members also work in a handler that never yields to the event loop.
     const aborted = () => {
-      this.#poll();
-      this.#context.receiveLosses();
+      if (this.state === "running" && !this.#abortReason) this.check();
       return this.#abortReason !== undefined;
     };
     const throwIfAborted = () => {
@@ -311,4 +378,4 @@ class Attempt {
   }
 }
 
-module.exports = { Attempt, Reject, Snooze };
+module.exports = { Attempt, nowMs, Reject, Snooze };

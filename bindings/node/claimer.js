@@ -1,34 +1,35 @@
 // When a worker claims, how many jobs, and when it leaves the write lock to other connections.
 "use strict";
-const { Attempt } = require("./attempt.js");
-const { CLAIM, keyOf, nowMs } = require("./claims.js");
+const { Attempt, nowMs } = require("./attempt.js");
 const { query } = require("./connection.js");
 
 const BEGIN_TRIES = 4;
+const CLAIM = `SELECT id, token, topic, value, sender, attempts, "key", "group", was_lost
+  FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1`;
 
 class Claimer {
   /** @type {Attempt[]} The jobs that are claimed and not started, in order. */
   waiting = [];
-  /** @type {Map<string, Attempt>} All jobs that are claimed and not settled. */
-  attempts = new Map();
+  /** @type {Set<Attempt>} All jobs that are claimed and not settled. */
+  attempts = new Set();
   #context;
-  #claims;
+  background;
   #options;
-  #count;
+  /** The next claim asks for at most this many jobs. */
+  #limit = Infinity;
   #beginTries = 0;
   /** @type {number | undefined} The worker has had a backlog since this time. */
   #busySince;
 
   /**
    * @param {import("./attempt.js").Context} context
-   * @param {import("./claims.js").Claims | import("./background.js").BackgroundClaims} claims
+   * @param {import("./background.js").Background | undefined} background Runs the claims, which may wait.
    * @param {{topic: string, batch: number, concurrency: number, isLocal: boolean}} options
    */
-  constructor(context, claims, options) {
+  constructor(context, background, options) {
     this.#context = context;
-    this.#claims = claims;
+    this.background = background;
     this.#options = options;
-    this.#count = options.batch;
   }
 
   /**
@@ -37,10 +38,13 @@ class Claimer {
    * @param {number} waitMs
    */
   async claim(room, waitMs) {
-    const { topic, batch } = this.#options;
+    const { db, leaseMs } = this.#context;
+    const { topic, batch, concurrency } = this.#options;
+    const count = Math.min(room * batch, this.#limit);
     // Only an empty claim shows that the backlog has ended.
     const limitMs = this.#busySince === undefined ? waitMs : 0;
-    this.#add(await this.#claims.claim(topic, room * this.#count, limitMs, batch > 1));
+    const parameters = [topic, count, leaseMs, limitMs, +(batch * concurrency > 1), 0];
+    this.#add(await (this.background?.query(CLAIM, ...parameters) ?? query(db, CLAIM, ...parameters)), count);
   }
 
   /**
@@ -50,23 +54,17 @@ class Claimer {
   commit() {
     const { db, leaseMs } = this.#context;
     const { topic, batch, concurrency, isLocal } = this.#options;
+    const count = Math.min(batch, this.#limit);
     /** @type {any[] | undefined} */
     let rows;
     try {
-      if (isLocal && concurrency === 1) rows = query(db, CLAIM, topic, this.#count, leaseMs, 0, +(batch > 1), 1);
+      if (isLocal && concurrency === 1) rows = query(db, CLAIM, topic, count, leaseMs, 0, +(batch > 1), 1);
     } catch (error) {
       // The loop meets the error again. It is the job's only if it has ended the transaction.
       if (!db.inTransaction) throw error;
     }
     query(db, "COMMIT");
-    if (rows?.length) this.#claims.hold(rows.map(({ id, token }) => ({ id, token })));
-    if (rows) this.#add(rows);
-  }
-
-  /** @param {Attempt} attempt A job that is settled. */
-  forget({ job }) {
-    this.attempts.delete(keyOf(job));
-    this.#context.report(job, { settled: true });
+    if (rows) this.#add(rows, count);
   }
 
   /** Notes that a slow handler has left the write lock free, which is as good as a pause. */
@@ -90,8 +88,11 @@ class Claimer {
     return false;
   }
 
-  /** @param {any[]} rows */
-  #add(rows) {
+  /**
+   * @param {any[]} rows
+   * @param {number} count How many jobs the claim asked for.
+   */
+  #add(rows, count) {
     const { batch, isLocal } = this.#options;
     if (rows.length === 0) {
       this.#busySince = undefined;
@@ -99,10 +100,10 @@ class Claimer {
     }
     if (isLocal || batch > 1) this.#busySince ??= nowMs();
     // A claim that isolates a job has to give back the others, so the next one asks for few.
-    this.#count = Math.min(batch, 2 * rows.length);
+    this.#limit = Math.max(2 * rows.length, rows.length < count ? 0 : this.#limit);
     for (const row of rows) {
       const attempt = new Attempt(this.#context, row);
-      this.attempts.set(keyOf(row), attempt);
+      this.attempts.add(attempt);
       this.waiting.push(attempt);
     }
   }

@@ -2,7 +2,7 @@
 "use strict";
 const fs = require("node:fs");
 const path = require("node:path");
-const { encodeOptions } = require("./convert.js");
+const { encodeOptions, whole } = require("./convert.js");
 const { BUILD_HINT, LIBRARY } = require("./library.js");
 /** @typedef {import("./index.js").Database} Database */
 
@@ -13,6 +13,8 @@ const { BUILD_HINT, LIBRARY } = require("./library.js");
 const targets = new WeakMap();
 /** @type {WeakMap<Database, Map<string, any>>} */
 const statements = new WeakMap();
+/** @type {Database | undefined} */
+let spare;
 
 /** @type {typeof import("./index.js").getLoadablePath} */
 function getLoadablePath() {
@@ -64,6 +66,50 @@ function query(db, sql, ...parameters) {
     }
   }
   return rows;
+}
+
+/**
+ * Finds the driver that made `db`. Another installation of it would be a second copy of SQLite.
+ * @param {Database} db
+ */
+function driverOf(db) {
+  const loaded = Object.values(require.cache).find((entry) => entry?.exports === db.constructor);
+  return loaded?.filename ?? "better-sqlite3";
+}
+
+/**
+ * Evaluates an expression that needs no store. A spare connection stands in if `db` cannot do it,
+ * as inside a user-defined function or before load().
+ * @param {Database} db
+ * @param {string} expression
+ * @param {unknown[]} parameters
+ */
+function evaluate(db, expression, ...parameters) {
+  const sql = `SELECT ${expression} AS value`;
+  try {
+    return query(db, sql, ...parameters)[0].value;
+  } catch (error) {
+    if (!/busy executing a query|is not open|no such function/.test(String(error))) throw error;
+    spare ??= new (require(driverOf(db)))(":memory:").loadExtension(getLoadablePath());
+    return query(/** @type {Database} */ (spare), sql, ...parameters)[0].value;
+  }
+}
+
+/**
+ * Converts a duration that the package itself has to measure, such as 1500, "1.5s" or "1h30m".
+ * @param {Database} db
+ * @param {string} name
+ * @param {unknown} given
+ * @returns {number} Whole milliseconds, or Infinity.
+ */
+function milliseconds(db, name, given) {
+  if (typeof given === "number" && given >= 0) return whole(given);
+  try {
+    if (typeof given === "string") return evaluate(db, "msg_duration_ms(?)", given);
+  } catch (error) {
+    if (!String(error).includes("msg: INVALID")) throw error;
+  }
+  throw new RangeError(`${name} must be a duration such as 500 or "30s", not ${String(given)}.`);
 }
 
 /**
@@ -122,12 +168,15 @@ function storeOf(db, files = filesOf(db)) {
 }
 
 module.exports = {
+  driverOf,
+  evaluate,
   filesOf,
   getLoadablePath,
   hasOpenIterator,
   isFree,
   isTemporary,
   load,
+  milliseconds,
   query,
   storeOf,
   targets,

@@ -1,10 +1,6 @@
-// Converting payloads, options and durations for the extension. What would be lost is refused.
+// Converting payloads and options for the extension. What would be lost is refused.
 "use strict";
 const { isBoxedPrimitive, isDate, isNativeError, isTypedArray } = require("node:util/types");
-
-/** @type {Record<string, number>} */
-const UNIT_MS = { ms: 1, s: 1000, min: 60_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
-const DURATION_PART = /\s*(\d+(?:\.\d+)?)\s*(ms|s|min|m|h|d|$)\s*/g;
 
 /** @param {unknown} value */
 function kindOf(value) {
@@ -113,22 +109,4 @@ function encodeOptions(options = {}) {
   return toJson(Object.fromEntries(entries), "the options");
 }
 
-/**
- * Converts a duration that the package itself has to measure, such as 1500, "1.5s" or "1h30m".
- * @param {string} name
- * @param {unknown} given
- * @returns {number} Whole milliseconds, or Infinity.
- */
-function milliseconds(name, given) {
-  let value = given;
-  if (typeof given === "string" && given && !given.replace(DURATION_PART, "")) {
-    const parts = [...given.matchAll(DURATION_PART)];
-    value = parts.reduce((sum, [, n, unit]) => sum + +n * UNIT_MS[unit || "ms"], 0);
-  }
-  if (typeof value !== "number" || !(value >= 0)) {
-    throw new RangeError(`${name} must be a duration such as 500 or "30s", not ${String(given)}.`);
-  }
-  return whole(value);
-}
-
-module.exports = { bind, convertOption, encodeOptions, milliseconds };
+module.exports = { bind, convertOption, encodeOptions, whole };

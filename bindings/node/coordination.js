@@ -1,8 +1,8 @@
 // Schedules and named locks.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
-const { query } = require("./connection.js");
-const { bind, convertOption, encodeOptions, milliseconds } = require("./convert.js");
+const { milliseconds, query } = require("./connection.js");
+const { bind, convertOption, encodeOptions } = require("./convert.js");
 
 const LOCK_POLL_MS = 50;
 
@@ -23,7 +23,7 @@ function unschedule(db, name) {
 async function lock(db, name, leaseMs, waitMs = 0) {
   const lease = convertOption("lease_ms", leaseMs);
   // A wait in SQL would block the event loop, and a second connection would be another holder.
-  const deadline = performance.now() + milliseconds("waitMs", waitMs);
+  const deadline = performance.now() + milliseconds(db, "waitMs", waitMs);
   for (;;) {
     const [{ fence }] = query(db, "SELECT msg_lock(?, ?) AS fence", name, lease);
     const leftMs = deadline - performance.now();

@@ -1,6 +1,7 @@
 /** The part of a better-sqlite3 connection that this package uses. */
 export interface Database {
   readonly inTransaction: boolean;
+  readonly open?: boolean;
   exec(sql: string): unknown;
   unsafeMode(on: boolean): unknown;
   loadExtension(path: string): unknown;
@@ -60,12 +61,16 @@ export interface Job extends Message {
    * reason is "MSG_TIMEOUT" or "MSG_LOST". Such a job is not acknowledged.
    */
   readonly signal: AbortSignal;
+  /** Is true once the worker is stopping. It still waits for this job, and acknowledges it as usual. */
+  readonly stopping: boolean;
 }
 
 /**
  * A synchronous handler runs in the transaction that acknowledges the job. An async handler runs
  * outside of it, and may return a commit callback: a synchronous function that runs in it.
- * The last return value is the job's result, or null if it cannot be stored.
+ * A callback that is async or returns a promise fails the job.
+ * The last return value is the job's result. If it cannot be stored, the result is null, and
+ * `onError` receives an error with the code "MSG_RESULT_LOST".
  */
 export type Handler = (job: Job) => unknown;
 
@@ -76,7 +81,10 @@ export interface WorkerOptions {
   idleMs?: Duration;
   /** Abort `job.signal` after this long. The attempt then fails, whatever the handler returns. */
   timeoutMs?: Duration;
-  /** How many async handlers run at once, up to 1,000. The default is 1. */
+  /**
+   * How many async handlers run at once, up to 1,000. The default is 1. A job whose last attempt
+   * was lost, as in a crash, runs alone.
+   */
   concurrency?: number;
   /**
    * How many jobs share a claim and, if quick, a commit: 1 (the default) to 1,000. It needs a synchronous
@@ -166,8 +174,9 @@ export interface Status {
 export function status(db: Database, id: string): Status | null;
 
 /**
- * Waits for a job and resolves to its result. It rejects with JobFailed for a dead job, and with the
- * code "MSG_TIMEOUT" after `timeoutMs`. Without a timeout it does not wait for an unknown id.
+ * Waits for a job and resolves to its result. It rejects with JobFailed for a dead job, with
+ * ResultTruncated for a result that was cut, and with the code "MSG_TIMEOUT" after `timeoutMs`.
+ * Without a timeout it does not wait for an unknown id.
  */
 export function result(db: Database, id: string, timeoutMs?: Duration): Promise<any>;
 
@@ -182,6 +191,13 @@ export class JobFailed extends Error {
 }
 
 export class JobCancelled extends JobFailed {}
+
+/** The job is done, but its result was too large for history. `status.result` is what is left of it. */
+export class ResultTruncated extends Error {
+  constructor(id: string, status: Status);
+  id: string;
+  status: Status;
+}
 
 /** The options of msg_work and msg_serve. Both block the thread, so `idleMs` is 0 unless given. */
 export type SqlWorkerOptions = {
@@ -235,7 +251,10 @@ export function unlock(db: Database, name: string): boolean;
 /** Runs a handler for each job of a topic or pattern. */
 export class Worker {
   constructor(db: Database, topic: string, handler: Handler, options?: WorkerOptions);
-  /** Works until stopped or idle, and resolves to the number of acknowledged jobs. */
+  /**
+   * Works until stopped or idle, and resolves to the number of acknowledged jobs. It rejects if its
+   * connection lacks memory or its file is full, damaged, read-only or unreadable, which costs no attempt.
+   */
   run(): Promise<number>;
   /** Lets the worker finish its running jobs and return. */
   stop(): void;

@@ -4,7 +4,7 @@ const { Reject, Snooze } = require("./attempt.js");
 const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
-const { cancel, JobCancelled, JobFailed, result, status } = require("./status.js");
+const { cancel, JobCancelled, JobFailed, result, ResultTruncated, status } = require("./status.js");
 const { subscribe } = require("./subscription.js");
 const { serve, work, Worker } = require("./worker.js");
 
@@ -31,5 +31,6 @@ module.exports = {
   cancel,
   JobFailed,
   JobCancelled,
+  ResultTruncated,
   subscribe,
 };

@@ -2,8 +2,8 @@
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
 const { queryInPool } = require("./background.js");
-const { query } = require("./connection.js");
-const { bind, convertOption, encodeOptions, milliseconds } = require("./convert.js");
+const { milliseconds, query } = require("./connection.js");
+const { bind, convertOption, encodeOptions } = require("./convert.js");
 
 const MAX_POLL_MS = 100;
 
@@ -57,7 +57,7 @@ async function request(db, topic, value, timeoutMs, options) {
  * @type {typeof import("./index.js").answers}
  */
 async function answers(db, id, timeoutMs = 0, count = undefined) {
-  const deadline = performance.now() + milliseconds("timeoutMs", timeoutMs);
+  const deadline = performance.now() + milliseconds(db, "timeoutMs", timeoutMs);
   /** @type {import("./index.js").Value[]} */
   const values = [];
   for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {

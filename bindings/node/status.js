@@ -1,8 +1,7 @@
 // What became of a job: its status, its result, and cancelling it.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
-const { isTemporary, query } = require("./connection.js");
-const { milliseconds } = require("./convert.js");
+const { isTemporary, milliseconds, query } = require("./connection.js");
 
 const MAX_POLL_MS = 100;
 const ID = /^[0-9a-f]{24}$/i;
@@ -25,6 +24,20 @@ class JobCancelled extends JobFailed {
   name = "JobCancelled";
 }
 
+class ResultTruncated extends Error {
+  name = "ResultTruncated";
+
+  /**
+   * @param {string} id
+   * @param {import("./index.js").Status} status
+   */
+  constructor(id, status) {
+    super(`Job ${id} is done, but its result was too large and has been cut. Store it elsewhere, and return its key.`);
+    this.id = id;
+    this.status = status;
+  }
+}
+
 /** @type {typeof import("./index.js").status} */
 function status(db, id) {
   const [{ json }] = query(db, "SELECT msg_status(?) AS json", id);
@@ -41,7 +54,7 @@ function status(db, id) {
  * @type {typeof import("./index.js").result}
  */
 async function result(db, id, timeoutMs) {
-  const limitMs = timeoutMs === undefined ? Infinity : milliseconds("timeoutMs", timeoutMs);
+  const limitMs = timeoutMs === undefined ? Infinity : milliseconds(db, "timeoutMs", timeoutMs);
   const deadline = performance.now() + limitMs;
   for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
     const leftMs = deadline - performance.now();
@@ -51,6 +64,7 @@ async function result(db, id, timeoutMs) {
     } catch (error) {
       if (!isTemporary(error) || leftMs <= 0) throw error;
     }
+    if (found?.state === "done" && found.truncated) throw new ResultTruncated(id, found);
     if (found?.state === "done") return found.result;
     if (found?.state === "dead") throw new JobFailed(id, found);
     if (found?.state === "cancelled") throw new JobCancelled(id, found);
@@ -69,4 +83,4 @@ function cancel(db, id) {
   return ID.test(id) && Boolean(query(db, "SELECT msg_cancel(?) AS cancelled", id)[0].cancelled);
 }
 
-module.exports = { cancel, JobCancelled, JobFailed, result, status };
+module.exports = { cancel, JobCancelled, JobFailed, result, ResultTruncated, status };

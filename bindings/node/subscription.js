@@ -2,8 +2,8 @@
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Background } = require("./background.js");
-const { isTemporary } = require("./connection.js");
-const { encodeOptions, milliseconds } = require("./convert.js");
+const { isTemporary, milliseconds } = require("./connection.js");
+const { encodeOptions } = require("./convert.js");
 /** @typedef {import("./index.js").Message} Message */
 
 // A new message ends a wait at once. This limit only decides how soon the thread notices close().
@@ -14,7 +14,7 @@ const AWAIT = "SELECT id, topic, value, sender FROM msg_await(?, ?, 1) LIMIT 1";
 /** @type {typeof import("./index.js").subscribe} */
 function subscribe(db, pattern, options) {
   const { idleMs: givenIdleMs = Infinity, ...listenOptions } = options ?? {};
-  const idleMs = milliseconds("idleMs", givenIdleMs);
+  const idleMs = milliseconds(db, "idleMs", givenIdleMs);
   const encoded = encodeOptions(listenOptions);
   const background = new Background(db);
   let isClosed = false;
@@ -23,7 +23,7 @@ function subscribe(db, pattern, options) {
     isClosed = true;
   };
   try {
-    background.callSync("query", "SELECT msg_listen(?, ?)", pattern, encoded);
+    background.querySync("SELECT msg_listen(?, ?)", pattern, encoded);
   } catch (error) {
     close();
     throw error;
@@ -55,7 +55,7 @@ function subscribe(db, pattern, options) {
   function nextSync() {
     for (const waitMs of waits()) {
       try {
-        const [row] = background.callSync("query", AWAIT, pattern, waitMs);
+        const [row] = background.querySync(AWAIT, pattern, waitMs);
         if (row) return step(row);
       } catch (error) {
         throwIfFinal(error, waitMs);
@@ -68,7 +68,7 @@ function subscribe(db, pattern, options) {
   async function next() {
     for (const waitMs of waits()) {
       try {
-        const [row] = await background.call("query", AWAIT, pattern, waitMs);
+        const [row] = await background.query(AWAIT, pattern, waitMs);
         if (row) return step(row);
       } catch (error) {
         throwIfFinal(error, waitMs);

@@ -1,15 +1,12 @@
-// The program of a background thread: it answers the calls that background.js sends.
+// The program of a background thread: it runs the statements that background.js sends.
 "use strict";
 const { workerData } = require("node:worker_threads");
-const { Claims } = require("./claims.js");
 const { load, query, storeOf } = require("./connection.js");
 
 /** @type {import("node:worker_threads").MessagePort} */
 const port = workerData.port;
 /** @type {(import("./index.js").Database & {close(): void}) | undefined} */
 let connection;
-/** @type {Claims | undefined} */
-let claims;
 
 /** @returns {NonNullable<typeof connection>} */
 function connect() {
@@ -39,33 +36,22 @@ function connect() {
   return db;
 }
 
-/**
- * @param {"query" | "claim"} method
- * @param {[any, any, any, any]} parameters
- */
-function answer(method, parameters) {
+/** @param {{sql: string, parameters: unknown[]}} call */
+function answer({ sql, parameters }) {
   try {
-    const db = (connection ??= connect());
-    if (method === "query") return { rows: query(db, ...parameters) };
-    claims ??= new Claims(db, workerData.leaseMs, (lost) => port.postMessage({ lost }));
-    return { rows: claims.claim(...parameters) };
+    return { rows: query((connection ??= connect()), sql, ...parameters) };
   } catch (error) {
     const { message, code } = /** @type {NodeJS.ErrnoException} */ (error);
     return { error: { message, code } };
   }
 }
 
-port.on("message", ({ method, parameters }) => {
-  if (method === "close") {
-    claims?.close();
+port.on("message", (call) => {
+  if (call === "close") {
     connection?.close();
     port.close();
-  } else if (method === "hold") {
-    claims?.hold(parameters[0]);
-  } else if (method === "report") {
-    claims?.report(parameters[0], parameters[1]);
   } else {
-    port.postMessage(answer(method, parameters));
+    port.postMessage(answer(call));
     Atomics.add(workerData.replyCount, 0, 1);
     Atomics.notify(workerData.replyCount, 0);
   }

@@ -1,6 +1,6 @@
 // The transaction in which handlers write and their jobs are acknowledged.
 "use strict";
-const { nowMs, renew } = require("./claims.js");
+const { nowMs } = require("./attempt.js");
 const { hasOpenIterator, query } = require("./connection.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./claimer.js").Claimer} Claimer */
@@ -15,41 +15,27 @@ class Transaction {
   static inHandler;
   #db;
   #attempts;
-  #leaseMs;
   /** @type {Iterator<unknown>[]} Those that the running handler has opened. */
   #iterators = [];
-  /** @type {WeakSet<object>} The prototypes of statements whose iterate() is wrapped. */
-  static #observed = new WeakSet();
 
   /**
-   * The driver does not list open iterators, so this notes those that handlers open on `db`.
+   * Notes an iterator if the running handler has opened it on the worker's connection.
    * @param {import("./index.js").Database} db
+   * @param {Iterator<unknown>} iterator
    */
-  static observeIterators(db) {
-    /** @type {any} */
-    const statement = Object.getPrototypeOf(db.prepare("SELECT 1"));
-    const { iterate } = statement;
-    if (Transaction.#observed.has(statement)) return;
-    Transaction.#observed.add(statement);
-    /** @param {unknown[]} parameters */
-    statement.iterate = function (...parameters) {
-      const iterator = iterate.apply(this, parameters);
-      const running = Transaction.inHandler;
-      if (running && running.#db === this.database) running.#iterators.push(iterator);
-      return iterator;
-    };
+  static noteIterator(db, iterator) {
+    const running = Transaction.inHandler;
+    if (running && running.#db === db) running.#iterators.push(iterator);
   }
 
   /**
    * Begins the transaction. If this throws, no attempt has changed.
    * @param {import("./index.js").Database} db
    * @param {Attempt[]} attempts
-   * @param {number} leaseMs
    */
-  constructor(db, attempts, leaseMs) {
+  constructor(db, attempts) {
     this.#db = db;
     this.#attempts = attempts;
-    this.#leaseMs = leaseMs;
     query(db, CREATE_MARKER);
     query(db, "BEGIN IMMEDIATE");
   }
@@ -65,7 +51,7 @@ class Transaction {
       const starting = this.#attempts.length > 1 && claimer.givesLockBack() ? [] : this.#attempts;
       for (const attempt of starting) {
         if (attempt.state === "claimed" && isStopped()) break;
-        this.#renewIfDue(attempt);
+        attempt.checkIfOld();
         this.#runInSavepoint(attempt, isBatch);
         if (isBatch && (nowMs() >= endsAt || claimer.pauseMs() > 0)) break;
       }
@@ -137,26 +123,9 @@ class Transaction {
 
   /** @param {() => unknown} commit */
   #commit(commit = () => query(this.#db, "COMMIT")) {
-    const open = this.#attempts.find(({ state }) => state !== "acknowledged");
-    if (open) this.#renewIfDue(open);
+    // The write lock has kept the extension's thread from renewing the other leases. A check does it.
+    this.#attempts.find(({ state }) => state !== "acknowledged")?.checkIfOld();
     this.#despiteIterators(commit);
-  }
-
-  /**
-   * The write lock keeps the background connection from renewing leases in the same file, so the
-   * transaction renews them itself. That also finds the jobs that were lost while it waited.
-   * @param {Attempt} next
-   */
-  #renewIfDue(next) {
-    const now = nowMs();
-    if (now - next.renewedAt < this.#leaseMs / 3) return;
-    const open = this.#attempts.filter(({ state }) => state !== "acknowledged");
-    const jobs = open.map(({ job }) => job);
-    const lost = new Set(this.#despiteIterators(() => renew(this.#db, jobs, this.#leaseMs)));
-    for (const attempt of open) {
-      attempt.renewedAt = now;
-      if (lost.has(attempt.job)) attempt.lose();
-    }
   }
 
   /**

@@ -3,11 +3,12 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { isAsyncFunction, isGeneratorFunction } = require("node:util/types");
-const { BackgroundClaims } = require("./background.js");
+const { nowMs } = require("./attempt.js");
+const { Background } = require("./background.js");
 const { Claimer } = require("./claimer.js");
-const { Claims, keyOf, nowMs } = require("./claims.js");
-const { isFree, isTemporary, query, storeOf } = require("./connection.js");
-const { encodeOptions, milliseconds } = require("./convert.js");
+const { isFree, isTemporary, milliseconds, query, storeOf } = require("./connection.js");
+const { encodeOptions } = require("./convert.js");
+const { isResourceError, observe } = require("./driver.js");
 const { Transaction } = require("./transaction.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./index.js").Job} Job */
@@ -15,10 +16,12 @@ const { Transaction } = require("./transaction.js");
 // A new job ends a wait at once. This limit only decides how soon an idle worker notices stop().
 const WAIT_MS = 500;
 const POLL_MS = 20;
+const CHECK_MS = 200;
 const BLOCKED_WARNING_MS = 30_000;
 const SLOW_MS = 4; // An async handler that takes this long is as good as a pause.
 const MAX_JOBS = 1000;
 const MAX_TIMER_MS = 2 ** 31 - 1;
+const SIGNALS = ["SIGINT", "SIGTERM", "SIGBREAK"]; // Ctrl-Break is SIGBREAK.
 
 /** @type {(error: unknown, job?: Job) => void} */
 function printError(error, job) {
@@ -40,6 +43,28 @@ process.prependListener("exit", (code) => {
   exitHandlers.forEach((handler) => handler(code));
 });
 
+/** @type {Set<Worker>} These workers share one listener for each signal. */
+const listening = new Set();
+
+/** After the first signal the listeners are gone, so a second one has its usual effect. */
+function onSignal() {
+  for (const worker of listening) {
+    unlisten(worker);
+    worker.stop();
+  }
+}
+
+/** @param {Worker} worker */
+function listen(worker) {
+  if (listening.size === 0) SIGNALS.forEach((signal) => process.on(signal, onSignal));
+  listening.add(worker);
+}
+
+/** @param {Worker} worker */
+function unlisten(worker) {
+  if (listening.delete(worker) && listening.size === 0) SIGNALS.forEach((signal) => process.off(signal, onSignal));
+}
+
 /**
  * Wraps a SQL function that runs a handler written in SQL.
  * @param {string} name
@@ -57,12 +82,13 @@ const serve = handlerFunction("msg_serve");
 
 /**
  * Checks a worker's options, and fills in the defaults.
+ * @param {import("./index.js").Database} db
  * @param {import("./index.js").WorkerOptions} given
  * @param {import("./index.js").Handler} handler
  */
-function readOptions(given, handler) {
+function readOptions(db, given, handler) {
   /** @param {"leaseMs" | "idleMs" | "timeoutMs"} name */
-  const duration = (name) => (given[name] === undefined ? undefined : milliseconds(name, given[name]));
+  const duration = (name) => (given[name] === undefined ? undefined : milliseconds(db, name, given[name]));
   const { concurrency = 1, batch = 1, handleSignals = true } = given;
   const options = {
     leaseMs: duration("leaseMs"),
@@ -104,6 +130,8 @@ class Worker {
   #handler;
   #options;
   #stopped = false;
+  /** @type {unknown[]} An error that ends run() lets the running jobs finish first. */
+  #errors = [];
 
   /**
    * @param {import("./index.js").Database} db
@@ -118,7 +146,7 @@ class Worker {
     if (isGeneratorFunction(handler)) {
       throw new TypeError("The handler is a generator, which would never run. Remove its `*`.");
     }
-    this.#options = readOptions(options, handler);
+    this.#options = readOptions(db, options, handler);
     this.#db = db;
     this.#topic = topic;
     this.#handler = handler;
@@ -128,67 +156,67 @@ class Worker {
     this.#stopped = true;
   }
 
+  get #isStopping() {
+    return this.#stopped || this.#errors.length > 0;
+  }
+
   async run() {
     const db = this.#db;
     if (db.inTransaction) throw new Error("A worker cannot start inside a transaction. Commit first.");
-    Transaction.observeIterators(db);
+    observe(db, Transaction.noteIterator);
+    this.#errors = [];
     const { timeoutMs, handleSignals, batch, concurrency } = this.#options;
     const leaseMs = this.#options.leaseMs ?? query(db, "SELECT msg_config('lease_ms') AS ms")[0].ms;
     const { refusal, isLocal } = storeOf(db);
-    /** @type {(key: string) => void} */
-    const onLost = (key) => claimer.attempts.get(key)?.lose();
-    const claims = new (refusal ? Claims : BackgroundClaims)(db, leaseMs, onLost);
+    const background = refusal ? undefined : new Background(db);
     /** @type {import("./attempt.js").Context} */
     const context = {
       db,
       handler: this.#handler,
       leaseMs,
       timeoutMs,
-      report: (job, progress) => claims.report(keyOf(job), progress),
-      receiveLosses: () => claims instanceof BackgroundClaims && claims.receivePending(),
+      isStopping: () => this.#isStopping,
+      halt: (error) => void this.#errors.push(error),
     };
-    const claimer = new Claimer(context, claims, { topic: this.#topic, batch, concurrency, isLocal });
+    const claimer = new Claimer(context, background, { topic: this.#topic, batch, concurrency, isLocal });
 
-    // After the first signal the listeners are gone, so a second one has its usual effect.
-    const signals = handleSignals ? ["SIGINT", "SIGTERM", "SIGBREAK"] : []; // Ctrl-Break is SIGBREAK.
-    const unlisten = () => signals.forEach((signal) => process.off(signal, onSignal));
-    const onSignal = () => {
-      unlisten();
-      this.stop();
+    // Without a second connection the extension has no thread, so these checks also renew the leases.
+    const check = () => {
+      if (refusal && (db.open === false || !isFree(db))) return;
+      for (const attempt of claimer.attempts) if (refusal || attempt.isWatched) attempt.check();
     };
+    const checks = setInterval(check, Math.min(CHECK_MS, leaseMs / 6));
     /** @param {number} code */
     const onExit = (code) => claimer.attempts.forEach((attempt) => this.#giveBackAtExit(attempt, code));
-    signals.forEach((signal) => process.on(signal, onSignal));
+    if (handleSignals) listen(this);
     exitHandlers.add(onExit);
     try {
-      return await this.#loop(claimer, leaseMs, Boolean(refusal));
+      return await this.#loop(claimer, Boolean(refusal));
     } finally {
+      clearInterval(checks);
       exitHandlers.delete(onExit);
-      await claims.close();
-      unlisten();
+      await background?.close();
+      unlisten(this);
     }
   }
 
   /**
    * Keeps up to `concurrency` jobs, or one batch, in progress. Returns the number of jobs done.
    * @param {Claimer} claimer
-   * @param {number} leaseMs
    * @param {boolean} polls There is no second connection on which a claim could wait.
    */
-  async #loop(claimer, leaseMs, polls) {
+  async #loop(claimer, polls) {
     const { idleMs, concurrency, batch } = this.#options;
     /** @type {Set<Promise<void>>} */
     const running = new Set();
-    /** @type {unknown[]} An error that ends the worker lets the other jobs finish first. */
-    const errors = [];
     let done = 0;
     let idleAt = performance.now() + idleMs;
     let onFreeSlot = () => {};
     /** @param {Attempt[]} attempts */
     const start = (attempts) => {
-      const task = this.#process(attempts, claimer, leaseMs)
+      const task = this.#process(attempts, claimer)
         .then((count) => void (done += count))
-        .catch((error) => void errors.push(error))
+        .catch((error) => void this.#errors.push(error))
         .finally(() => {
           running.delete(task);
           idleAt = performance.now() + idleMs;
@@ -197,7 +225,7 @@ class Worker {
       running.add(task);
     };
     try {
-      while (!this.#stopped && errors.length === 0) {
+      while (!this.#isStopping) {
         if (running.size === concurrency) {
           await new Promise((resolve) => (onFreeSlot = () => resolve(undefined)));
           // A signal that came during a synchronous handler is seen in the next poll phase, which
@@ -217,13 +245,19 @@ class Worker {
         }
         // A handler starts at once, and may put its own batch or the next one into `waiting`.
         const claimed = claimer.waiting.splice(0);
-        for (let i = 0; i < claimed.length; i += batch) start(claimed.slice(i, i + batch));
+        for (let i = 0; i < claimed.length; i += batch) {
+          // If this job kills the process again, no other job loses an attempt.
+          const runsAlone = concurrency > 1 && claimed[i].wasLost;
+          if (runsAlone) await Promise.all(running);
+          start(claimed.slice(i, i + batch));
+          if (runsAlone) await Promise.all(running);
+        }
       }
     } finally {
       await Promise.all(running);
       await this.#settle(claimer.waiting.splice(0), claimer);
     }
-    if (errors.length > 0) throw errors[0];
+    if (this.#errors.length > 0) throw this.#errors[0];
     return done;
   }
 
@@ -246,24 +280,23 @@ class Worker {
    * each of these jobs or gives it back, and returns how many are done.
    * @param {Attempt[]} attempts
    * @param {Claimer} claimer
-   * @param {number} leaseMs
    */
-  async #process(attempts, claimer, leaseMs) {
+  async #process(attempts, claimer) {
     /** @param {Attempt} attempt */
     const isDone = ({ state }) => state === "acknowledged";
     const worker = {
       isBatch: this.#options.batch > 1,
-      isStopped: () => this.#stopped,
+      isStopped: () => this.#isStopping,
       claimer,
-      commit: () => (!this.#stopped && attempts.every(isDone) ? claimer.commit() : query(this.#db, "COMMIT")),
+      commit: () => (!this.#isStopping && attempts.every(isDone) ? claimer.commit() : query(this.#db, "COMMIT")),
     };
     /** @param {Attempt[]} part */
     const commit = (part) =>
-      this.#persist(() => new Transaction(this.#db, part, leaseMs).run(worker), {
+      this.#persist(() => new Transaction(this.#db, part).run(worker), {
         isOptional: part[0].state === "claimed",
       });
     /** @param {Attempt} attempt */
-    const isOpen = ({ state }) => state === "running" || (state === "claimed" && !this.#stopped);
+    const isOpen = ({ state }) => state === "running" || (state === "claimed" && !this.#isStopping);
     try {
       if (attempts.length > 1 && (await commit(attempts))) {
         const unstarted = attempts.findIndex(({ state }) => state === "claimed");
@@ -295,13 +328,29 @@ class Worker {
     const failures = [];
     for (const attempt of attempts) {
       if (attempt.state !== "acknowledged") {
-        // If this fails, the job returns when its lease ends.
-        await this.#persist(() => attempt.giveBack()).catch((e) => failures.push([e, attempt.job]));
+        const giveBack = () => this.#giveBack(attempt, claimer).then(() => true);
+        const isSettled = await this.#persist(giveBack).catch((e) => void failures.push([e, attempt.job]));
+        if (!isSettled) attempt.abandon();
         if (!attempt.isPostponed) failures.push([attempt.error, attempt.job]);
-      }
-      claimer.forget(attempt);
+      } else if (attempt.resultError) failures.push([attempt.resultError, attempt.job]);
+      claimer.attempts.delete(attempt);
     }
     for (const [error, job] of failures) this.#options.onError(error, job);
+  }
+
+  /**
+   * @param {Attempt} attempt
+   * @param {Claimer} claimer
+   */
+  async #giveBack(attempt, { background }) {
+    try {
+      attempt.giveBack();
+    } catch (error) {
+      if (!isResourceError(this.#db, error)) throw error;
+      this.#errors.push(error);
+      if (!background) throw error;
+      await background.query(...attempt.release); // The second connection may still be able to write.
+    }
   }
 
   /**
@@ -314,7 +363,7 @@ class Worker {
    */
   async #persist(action, { needsConnection = true, isOptional = false } = {}) {
     const { onError } = this.#options;
-    for (let polls = 1; !(isOptional && this.#stopped); polls++) {
+    for (let polls = 1; !(isOptional && this.#isStopping); polls++) {
       if (needsConnection && !isFree(this.#db)) {
         if (polls === BLOCKED_WARNING_MS / POLL_MS) {
           onError(new Error("The worker waits for a transaction or an iterator on its connection."));

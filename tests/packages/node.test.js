@@ -566,6 +566,8 @@ test("results keep their type, and an error its causes", async () => {
   const results = Promise.all(ids.map((id) => msg.result(db, id)));
   assert.equal(await worker(async (job) => () => values[job.value]).run(), values.length, errors[0]);
   assert.deepEqual(await results, values.map((_, i) => stored[i] ?? null));
+  const lost = ids.slice(stored.length + 1).map((id) => `MSG_RESULT_LOST Job ${id}`);
+  assert.deepEqual(errors.map(({ code, message }) => `${code} ${message.slice(0, 28)}`), lost);
 
   const id = msg.enqueue(db, topic, 1, { maxAttempts: 1 });
   await assert.rejects(msg.result(db, id, "1ms"), { code: "MSG_TIMEOUT", message: /still ready/ });
@@ -576,6 +578,147 @@ test("results keep their type, and an error its causes", async () => {
   assert.match(detail, /^Error: outer\n +at [^]*\nCaused by: RangeError: inner\n +at /);
   assert.doesNotMatch(detail, /secret/);
   assert.equal(msg.cancel(db, id), false);
+});
+
+test("a result that was cut is an error, but no failure", async () => {
+  policy({ keep_ms: "1h" });
+  const id = msg.enqueue(db, topic, 1);
+  assert.equal(await worker(() => "x".repeat(2 ** 20 + 1)).run(), 1);
+  const error = await msg.result(db, id).catch((e) => e);
+  assert.ok(error instanceof msg.ResultTruncated && !(error instanceof msg.JobFailed));
+  assert.deepEqual([error.id, error.status.state, error.status.truncated], [id, "done", true]);
+});
+
+test("a rejected job is undone, and is a dead letter at once", async () => {
+  policy({ keep_ms: "1h" });
+  const id = msg.enqueue(db, topic, 1);
+  await worker((job) => {
+    record(job);
+    throw new msg.Reject("card declined", { cause: new RangeError("limit") });
+  }).run();
+  assertState([], ["dead"]);
+  assert.deepEqual([jobs("attempts"), jobs("reason"), errors.length], [[1], ["Reject: card declined"], 1]);
+  assert.match(msg.status(db, id).detail, /^Reject: card declined\n +at [^]*\nCaused by: RangeError: limit\n +at /);
+});
+
+const FILL = "INSERT INTO done VALUES (zeroblob(10000000))";
+for (const [kind, [handler, options]] of Object.entries({
+  "a synchronous handler": [() => db.exec(FILL)],
+  "a batch": [() => db.prepare(FILL).run(), { batch: 3 }],
+  "an async handler": [async () => db.prepare(FILL).run()],
+  "a commit callback that wraps the error": [
+    async () => () => {
+      try {
+        db.exec(FILL);
+      } catch (cause) {
+        throw new Error("The query failed.", { cause });
+      }
+    },
+  ],
+})) {
+  test(`a full disk ends the worker and costs no attempt: ${kind}`, async () => {
+    msg.enqueueMany(db, topic, [1, 2, 3], { maxAttempts: 2 });
+    db.pragma("max_page_count = 500");
+    await assert.rejects(worker(handler, options).run(), { code: "SQLITE_FULL" });
+    assert.deepEqual([jobs("state || attempts"), errors], [["ready0", "ready0", "ready0"], []]);
+    await worker(record).run();
+    assertState([2, 3, 1], []);
+  });
+}
+
+test("a read-only connection costs no attempt", async () => {
+  msg.enqueue(db, topic, 1);
+  const handler = async (job) => db.pragma("query_only = on") && (() => record(job));
+  await assert.rejects(worker(handler).run(), { code: "SQLITE_READONLY" });
+  db.pragma("query_only = off");
+  assert.deepEqual(jobs("state || attempts"), ["ready0"]);
+});
+
+test("a full database of the handler's own fails only its job", async () => {
+  const own = new Database(":memory:").exec("CREATE TABLE done(value); PRAGMA max_page_count = 5");
+  msg.enqueueMany(db, topic, [1, 2], { maxAttempts: 1 });
+  assert.equal(await worker(() => own.exec(FILL)).run(), 0);
+  assert.deepEqual([jobs("state"), errors.map((e) => e.code)], [["dead", "dead"], ["SQLITE_FULL", "SQLITE_FULL"]]);
+});
+
+test("lost jobs run alone, and ordinary retries together", async () => {
+  policy({ backoff_ms: 0 });
+  msg.enqueueMany(db, topic, ["retried 1", "retried 2", "lost 1", "lost 2"]);
+  const claims = db.prepare("SELECT id, token, value FROM msg_claim(?, 4, ?)").all(topic, PATIENCE_MS);
+  for (const { id, token, value } of claims) {
+    if (value.startsWith("lost")) column("SELECT msg_extend(?, 1, ?)", id, token);
+    else column("SELECT msg_retry(?, 'again', ?)", id, token);
+  }
+  await sleep(50);
+  const [running, company] = [new Set(), {}];
+  const handler = async ({ value }) => {
+    running.add(value);
+    for (const other of running) company[other] = Math.max(company[other] ?? 0, running.size);
+    await sleep(value.startsWith("lost") ? 100 : 2000);
+    running.delete(value);
+  };
+  assert.equal(await worker(handler, { concurrency: 4, idleMs: 500 }).run(), 4, errors[0]);
+  assert.deepEqual(company, { "retried 1": 2, "retried 2": 2, "lost 1": 1, "lost 2": 1 });
+});
+
+test("a commit callback cannot be asynchronous", async () => {
+  const callbacks = [
+    async () => errors.push("The async callback ran."),
+    (job) => record(job) && Promise.reject(new Error("later")),
+    (job) => record(job) && { then: () => errors.push("The lazy query ran.") },
+  ];
+  for (const handler of [(job) => callbacks[job.value], async (job) => callbacks[job.value]]) {
+    msg.enqueueMany(db, topic, callbacks.keys(), { maxAttempts: 1 });
+    assert.equal(await worker(handler).run(), 0);
+  }
+  assertState([], Array(6).fill("dead"));
+  assert.equal(errors.length, 6);
+  for (const error of errors) assert.match(String(error), /^TypeError: The commit callback .* Await in the handler/);
+});
+
+test("a handler sees that its worker is stopping", async () => {
+  msg.enqueue(db, topic, 1);
+  const seen = [];
+  const stopped = worker(async (job) => {
+    seen.push(job.stopping);
+    stopped.stop();
+    seen.push(job.stopping, job.signal.aborted);
+  });
+  assert.deepEqual([await stopped.run(), seen], [1, [false, true, false]]);
+});
+
+test("many workers share one listener, and a signal stops them all", async (t) => {
+  const warn = t.mock.method(process, "emitWarning");
+  const runs = Array.from({ length: 11 }, () => worker(record, { idleMs: undefined }).run());
+  assert.equal(process.listenerCount("SIGTERM"), 1);
+  process.kill(process.pid, "SIGTERM");
+  await Promise.all(runs);
+  assert.deepEqual([warn.mock.callCount(), process.listenerCount("SIGTERM")], [0, 0]);
+});
+
+test("a handler that never yields sees a cancellation, also inside an iterator or an SQL function", async () => {
+  const poll = ({ signal }) => {
+    for (const end = Date.now() + PATIENCE_MS; !signal.aborted && Date.now() < end; ) block(20);
+    return signal.reason?.code;
+  };
+  const seen = [];
+  msg.enqueueMany(db, topic, ["iterator", "function"]);
+  const handler = async (job) => {
+    msg.cancel(db, job.id);
+    db.function("poll", () => poll(job));
+    if (job.value === "function") seen.push(...column("SELECT poll()"));
+    else for (const _ of db.prepare("VALUES (1)").iterate()) seen.push(poll(job));
+  };
+  assert.deepEqual([await worker(handler).run(), seen], [0, ["MSG_LOST", "MSG_LOST"]]);
+});
+
+test("the extension reads the durations, even before it is loaded", async () => {
+  const refusal = { name: "RangeError", message: /must be a duration .* not 1m30\./ };
+  assert.throws(() => worker(record, { idleMs: "1m30" }), refusal);
+  await assert.rejects(msg.result(db, "1".repeat(24), "1m30"), refusal);
+  const create = (timeoutMs) => new msg.Worker(new Database(":memory:"), topic, record, { timeoutMs });
+  create("1m30s");
+  assert.throws(() => create("1m30"), refusal);
 });
 
 test("the result of a cancelled or unknown job is an error", async () => {
