@@ -265,7 +265,7 @@ class Attempt {
 
   /** Ends the renewal of a claim that could not be settled, so that its job returns when the lease ends. */
   abandon() {
-    this.#setTimeout(1);
+    this.#setTimeout(0);
   }
 
   /**

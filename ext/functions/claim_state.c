@@ -20,11 +20,13 @@ int msg_run_claim_timeout(msg_invocation *in, msg_err *err) {
   msg_claim_key key;
   int64_t timeout_ms = 0;
   int rc = read_key(in, &key, err);
-  if (rc == MSG_OK)
-    rc = msg_in_int(in, 2, "timeout_ms", 1, MSG_DURATION_MAX_MS, &timeout_ms, err);
-  if (rc == MSG_OK)
-    sqlite3_result_int(in->ctx, msg_renewal_set_timeout(&key, timeout_ms));
-  return rc;
+  if (rc != MSG_OK ||
+      (rc = msg_in_int(in, 2, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err)) != MSG_OK)
+    return rc;
+  sqlite3_result_int(in->ctx, msg_renewal_set_timeout(&key, timeout_ms));
+  if (timeout_ms == 0 && msg_in_has(in, 2))
+    msg_renewal_note(&key, 1, MSG_CLAIM_ABANDONED);
+  return MSG_OK;
 }
 
 /* The store tells only whether a claim that this process does not renew still holds. */

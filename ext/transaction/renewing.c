@@ -77,7 +77,7 @@ int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const 
     if (items[i].done)
       keys[done++] = keys[i];
     else
-      msg_renewal_note(&keys[i], 1, MSG_CLAIM_REFUSED);
+      msg_renewal_note(&keys[i], 1, MSG_CLAIM_ABANDONED);
   }
   /* If the commit cannot be followed, the next renewal finds out whether the claim has ended. */
   msg_err own = MSG_ERR_INIT;

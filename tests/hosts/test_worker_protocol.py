@@ -259,6 +259,12 @@ class State(Case):
         until(lambda: self.left(hung) == [("delayed", 1, "The handler exceeded its timeout of 50 ms.")])
         self.assertEqual((self.state(stopped), self.state(hung)), ("held", "timed_out"))
 
+    def test_a_timeout_of_zero_lets_the_lease_end(self):
+        job = self.claim(300)
+        self.assertEqual((self.timeout(job, 0), self.state(job)), (1, "lost"))
+        self.sweep(job)
+        self.assertEqual(self.left(job), [("ready", 1, None)])
+
 
 class Lost(Case):
     def test_was_lost_tells_a_crash_from_a_failure_and_outlasts_isolation(self):

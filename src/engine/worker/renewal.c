@@ -171,7 +171,7 @@ void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event 
     case MSG_CLAIM_COMMITTED: c->uncommitted = false; break;
     case MSG_CLAIM_SETTLING: c->settling = true; break;
     case MSG_CLAIM_UNSETTLED: c->settling = false; break;
-    case MSG_CLAIM_REFUSED: finish_locked(c, MSG_CLAIM_LOST, now_ms); break;
+    case MSG_CLAIM_ABANDONED: finish_locked(c, MSG_CLAIM_LOST, now_ms); break;
     case MSG_CLAIM_ENDED: remove_locked(c); continue;
     }
     /* The transaction may have put off a renewal. */

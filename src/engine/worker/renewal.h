@@ -22,7 +22,7 @@ enum msg_claim_event {
   MSG_CLAIM_COMMITTED, /* The transaction that made the claim has committed. */
   MSG_CLAIM_SETTLING,  /* An open transaction has settled the claim. */
   MSG_CLAIM_UNSETTLED, /* That settlement was rolled back. */
-  MSG_CLAIM_REFUSED,   /* A settlement has found that the claim is gone. */
+  MSG_CLAIM_ABANDONED, /* A settlement has found the claim gone, or its worker gives it up. */
   MSG_CLAIM_ENDED      /* The settlement has committed, or the claim was rolled back. */
 };
 
