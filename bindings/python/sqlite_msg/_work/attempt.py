@@ -83,7 +83,8 @@ class Job(_Claimed):
         return vars(self)
 
 
-_COLUMNS = ", ".join(f'"{column.name}"' for column in fields(Job))
+_FIELDS = [column.name for column in fields(Job)]
+_COLUMNS = ", ".join(f'"{name}"' for name in _FIELDS)
 _CLAIM = f"SELECT {_COLUMNS}, was_lost FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?)"
 
 
@@ -102,10 +103,11 @@ class Reject(Exception):
 class Attempt:
     """One delivery of a job. Times are those of time.monotonic()."""
 
-    def __init__(self, job: Job, was_lost: bool, renewed_by: int | None) -> None:
+    def __init__(self, row: tuple[Any, ...], renewed_by: int | None) -> None:
+        job = self.job = object.__new__(Job)  # The constructor of a frozen dataclass is slow.
+        job.__dict__.update(zip(_FIELDS, row))
         object.__setattr__(job, "_attempt", self)
-        self.job = job
-        self.was_lost = was_lost  # The previous attempt ended without a settlement, perhaps in a crash.
+        self.was_lost: int = row[-1]  # The previous attempt ended without a settlement, perhaps in a crash.
         self.renewed_by = renewed_by  # This is the id of the process whose engine renews the claim.
         self.claimed_at = time.monotonic()
         self.lost = self.acknowledged = False  # The second connection's thread writes these too.
@@ -137,7 +139,7 @@ class Attempt:
 
     def abandon(self) -> None:
         """End the renewal of a claim that could not be settled. Otherwise it would last as long as its connection."""
-        self._set_clock(1)
+        self._set_clock(0)
 
     def _set_clock(self, timeout_ms: int | None) -> None:
         if self.renewed_by:
@@ -211,7 +213,7 @@ def claim(
     """Claim jobs. With `renew`, the engine keeps their leases until they are settled or `db` closes."""
     rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew)
     renewed_by = os.getpid() if renew else None
-    return [Attempt(Job(*row[:-1]), bool(row[-1]), renewed_by) for row in rows]
+    return [Attempt(row, renewed_by) for row in rows]
 
 
 def timeout_reason(timeout_ms: int | None) -> str:

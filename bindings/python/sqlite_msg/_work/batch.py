@@ -72,7 +72,7 @@ class Batch:
         while True:
             attempt, started_at = waiting.popleft(), now
             try:
-                await (self._run_in_savepoint if self._shared else self._run_outside_transaction)(attempt, marker)
+                await (self._run_in_savepoint if self._shared else self._run_outside_transaction)(db, attempt, marker)
             except BaseException as error:
                 if not processor.is_original_process():
                     raise
@@ -87,9 +87,8 @@ class Batch:
             if now - self._began_at >= _GROUP_S or (self._shared and (self._quick_needed or self._claimer.pause_s(db))):
                 return
 
-    async def _run_outside_transaction(self, attempt: Attempt, marker: Marker) -> None:
+    async def _run_outside_transaction(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
         """Run a job that holds no lock and no snapshot until it writes."""
-        db = self._processor.db
         changes = db.total_changes
         await self._processor.call_handler(attempt)
         if not db.in_transaction and db.total_changes != changes:
@@ -102,9 +101,9 @@ class Batch:
             attempt.keep_result()
             self._deferred.append(attempt)
 
-    async def _run_in_savepoint(self, attempt: Attempt, marker: Marker) -> None:
+    async def _run_in_savepoint(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
         """Run a job in the transaction of earlier jobs. A failure undoes only its own writes."""
-        db, error = self._processor.db, None
+        error = None
         try:
             query(db, "SAVEPOINT msg_job")
         except sqlite3.Error:  # An earlier handler may have left a statement running.

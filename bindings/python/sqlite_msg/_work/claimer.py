@@ -6,7 +6,6 @@ import sqlite3
 import time
 from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
 
 from .._client.connection import query
 from .attempt import Attempt, claim
@@ -125,7 +124,8 @@ class Claimer:
         if self._busy_since is None:
             return 0
         busy_ms = int((time.monotonic() - self._busy_since) * 1000)
-        with suppress(sqlite3.OperationalError):
+        try:
             pause_ms = int(query(db, "SELECT msg_yield_ms(?)", busy_ms)[0][0])
-            return pause_ms / 1000 if pause_ms >= self._least_pause_ms else 0
-        return 0
+        except sqlite3.OperationalError:
+            return 0
+        return pause_ms / 1000 if pause_ms >= self._least_pause_ms else 0

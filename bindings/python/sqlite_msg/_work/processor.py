@@ -13,7 +13,7 @@ import sqlite3
 import time
 import traceback
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from typing import Any
 
 from .._client.background import POLL_S, WAIT_MS
@@ -135,11 +135,10 @@ class Processor:
         marker = Marker(db, self._plan.slot) if framework else None
         is_ours, acknowledged = True, False  # The transaction is not ours if only other tasks wrote in it.
         try:
-            with ExitStack() as stack:
-                if framework:
+            stack = ExitStack() if framework else None
+            with stack or (implicit_transactions(db) if with_handler else nullcontext()):
+                if stack and framework:
                     await self._begin(lambda: stack.enter_context(framework()), is_free=with_handler)
-                elif with_handler:
-                    stack.enter_context(implicit_transactions(db))
                 changes = db.total_changes
                 if with_handler and self.task:
                     with AsyncWrites(db, -self._plan.slot) as writes:
@@ -219,7 +218,7 @@ class Processor:
             attempt.finish()
         if plan.concurrency == 1:
             self._claimer.note_handler(self.db, time.perf_counter() - started_at)
-        if attempt.timed_out():
+        if timeout_ms is not None and attempt.timed_out():
             raise timeout_error(timeout_ms) from cause
         if attempt.told:
             raise sqlite3.IntegrityError("The job was cancelled or lost its lease while its handler ran.")
