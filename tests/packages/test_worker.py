@@ -569,7 +569,8 @@ class Local(OnBothStores, Queue):
 
         self.enqueue(1)
         self.assertEqual(self.worker(handler, lease_ms=900).run(), 0)
-        asyncio.run(until(lambda: self.left("state") != [("claimed",)]))
+        sql = "SELECT attempts, was_lost FROM msg_claim(?, 1, '1h', ?)"
+        self.assertEqual(self.other.execute(sql, [self.topic, PATIENCE_MS]).fetchall(), [(2, 1)])
 
     def test_a_child_process_does_not_inherit_the_workers_signals_or_job(self):
         def handler(job):
