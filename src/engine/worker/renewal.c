@@ -9,7 +9,7 @@
 
 enum {
   BUCKETS = 1024,
-  CHUNK = 250,          /* A round takes at most this many claims. */
+  CHUNK = 250,          /* A store call takes at most this many claims. */
   CHECK_MS = 1000,      /* Each claim is read this often, to notice a cancellation. */
   LOCKED_RETRY_MS = 23, /* This drifts against the period of the workers' pauses, and meets one. */
   LINGER_MS = 30000,    /* The thread keeps its pace for this long, so that no claim wakes it. */
@@ -221,7 +221,7 @@ typedef struct round_state {
   bool in_transaction;
   int64_t now_ms;
   task *tasks;
-  size_t n;
+  size_t n, cap;
 } round_state;
 
 static bool covers(const round_state *r, const msg_renewal *renewal) {
@@ -258,8 +258,7 @@ static int64_t collect_locked(round_state *r) {
   for (msg_renewal *renewal = renewals; renewal; renewal = renewal->next) {
     if (!covers(r, renewal))
       continue;
-    if ((renewal->due_ms <= r->now_ms || (r->in_transaction && renewal->stale_ms <= r->now_ms)) &&
-        (r->tasks || (r->tasks = msg_alloc(CHUNK * sizeof *r->tasks)))) {
+    if (renewal->due_ms <= r->now_ms || (r->in_transaction && renewal->stale_ms <= r->now_ms)) {
       renewal->due_ms = renewal->stale_ms = MSG_NEVER;
       for (claim *c = renewal->claims, *next; c; c = next) {
         next = c->next;
@@ -267,7 +266,7 @@ static int64_t collect_locked(round_state *r) {
           remove_locked(c);
           continue;
         }
-        if (r->n < CHUNK)
+        if (msg_grow(&r->tasks, &r->cap, r->n + 1, sizeof *r->tasks) == MSG_OK)
           plan_locked(r, c);
         note_times_locked(c, r->now_ms);
       }
@@ -289,14 +288,17 @@ static void note_failure(const round_state *r, int rc, msg_err *err) {
     *r->failure = *err;
 }
 
-/* Consecutive renewals of the same length share a store call. */
+/* Consecutive renewals of the same length share a store call. After a failure,
+ * the remaining ones fail without a call. */
 static void write_tasks(const round_state *r) {
+  int rc = MSG_OK;
   msg_settle_item items[CHUNK];
   for (size_t i = 0, n; i < r->n; i += n ? n : 1) {
     task *first = &r->tasks[i];
     char reason[80];
     msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = first->lease_ms};
-    for (n = 0; i + n < r->n && first[n].renews && first[n].lease_ms == first->lease_ms;)
+    for (n = 0;
+         n < CHUNK && i + n < r->n && first[n].renews && first[n].lease_ms == first->lease_ms;)
       n++;
     if (first->gives_up) {
       (void)snprintf(reason, sizeof reason, "The handler exceeded its timeout of %lld ms.",
@@ -310,8 +312,10 @@ static void write_tasks(const round_state *r) {
       items[k] = (msg_settle_item){.id = first[k].key.id, .token = first[k].key.token};
     msg_call call = {.session = r->session};
     msg_err err = MSG_ERR_INIT;
-    int rc = n > 0 ? msg_node_settle(r->node, &call, &how, items, n, &err) : MSG_OK;
-    note_failure(r, rc, &err);
+    if (n > 0 && rc == MSG_OK) {
+      rc = msg_node_settle(r->node, &call, &how, items, n, &err);
+      note_failure(r, rc, &err);
+    }
     for (size_t k = 0; k < n; k++) {
       first[k].rc = rc == MSG_OK && !items[k].done ? MSG_LOCKED : rc;
       first[k].checks |= first[k].rc == MSG_LOCKED; /* The read tells a cancellation from a loss. */
@@ -320,7 +324,7 @@ static void write_tasks(const round_state *r) {
 }
 
 /* A read costs less than a renewal, and works while another connection has the write lock. */
-static void read_tasks(const round_state *r) {
+static void read_tasks(const round_state *r, task *tasks, size_t n) {
   msg_filter filter;
   msg_find *find = NULL;
   msg_message m;
@@ -328,13 +332,13 @@ static void read_tasks(const round_state *r) {
   msg_filter_init(&filter);
   filter.bare = filter.ignores_locks = true;
   int rc = MSG_OK;
-  for (task *t = r->tasks; rc == MSG_OK && t < r->tasks + r->n; t++)
+  for (task *t = tasks; rc == MSG_OK && t < tasks + n; t++)
     if ((t->absent = t->checks))
       rc = msg_filter_add_id(&filter, &t->key.id);
   if (rc == MSG_OK && filter.id_count > 0)
     rc = MSG_STORE(r, r->session, admin.find, &filter, &find, &err);
   while (rc == MSG_OK && find && (rc = find->ops->find_next(find, &m, &err)) == MSG_OK) {
-    for (task *t = r->tasks; t < r->tasks + r->n; t++) {
+    for (task *t = tasks; t < tasks + n; t++) {
       if (t->checks && msg_oid_cmp(&t->key.id, &m.id) == 0) {
         t->absent = false;
         t->doubted = m.state != MSG_STATE_CLAIMED || strcmp(m.token, t->key.token) != 0;
@@ -346,8 +350,8 @@ static void read_tasks(const round_state *r) {
     find->ops->find_close(find);
   msg_filter_clear(&filter);
   note_failure(r, rc, &err);
-  for (size_t i = 0; rc != MSG_NOTFOUND && i < r->n; i++)
-    r->tasks[i].absent = false;
+  for (size_t i = 0; rc != MSG_NOTFOUND && i < n; i++)
+    tasks[i].absent = false;
 }
 
 static void apply_locked(const round_state *r, const task *t) {
@@ -376,10 +380,10 @@ static void perform(round_state *r) {
     t->rc = rc;
     msg_handoff_find(r->node, &t->key.id, note_buffered, t); /* The store lacks such a job yet. */
   }
-  if (rc == MSG_OK) {
+  if (rc == MSG_OK)
     write_tasks(r);
-    read_tasks(r);
-  }
+  for (size_t i = 0; rc == MSG_OK && i < r->n; i += CHUNK)
+    read_tasks(r, &r->tasks[i], r->n - i < CHUNK ? r->n - i : CHUNK);
   msg_global_lock();
   for (size_t i = 0; i < r->n; i++)
     apply_locked(r, &r->tasks[i]);
@@ -390,14 +394,11 @@ void msg_renewal_run(msg_node *node, msg_session *session, msg_err *failure) {
   round_state r = {
       .failure = failure, .node = node, .session = session, .now_ms = msg_clock_mono_ms()};
   r.in_transaction = session->ops->transaction.blocks_writers(session);
-  do {
-    r.n = 0;
-    msg_global_lock();
-    collect_locked(&r);
-    msg_global_unlock();
-    if (r.n > 0)
-      perform(&r);
-  } while (r.n == CHUNK && failure->rc == MSG_OK && r.tasks->rc != MSG_BUSY);
+  msg_global_lock();
+  collect_locked(&r);
+  msg_global_unlock();
+  if (r.n > 0)
+    perform(&r);
   msg_free(r.tasks);
 }
 

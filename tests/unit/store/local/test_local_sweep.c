@@ -79,7 +79,7 @@ static void leases_end(void **state) {
   local_sweep(&rig);
   assert_int_equal(local_count(&rig, MSG_LOCAL_DEAD), 2);
   assert_int_equal(local_number(&rig, "SELECT count(*) FROM msg_store_message WHERE reason = "
-                                      "'max_attempts' AND attempts > 0"),
+                                      "'max_attempts: the lease ended' AND attempts > 0"),
                    2);
   assert_int_equal(local_count(&rig, MSG_LOCAL_CLAIMED), 0);
   assert_int_equal(local_number(&rig, "SELECT count(*) FROM msg_store_claim WHERE seq < 0"), 0);
