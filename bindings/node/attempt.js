@@ -1,7 +1,7 @@
 // One attempt at a job: the steps of its handler, its timeout and signal, and how it is settled.
 "use strict";
 const { inspect } = require("node:util");
-const { isAsyncFunction, isNativeError, isPromise: isNativePromise } = require("node:util/types");
+const { isAsyncFunction, isGeneratorFunction, isNativeError, isPromise: isNativePromise } = require("node:util/types");
 const { evaluate, query } = require("./connection.js");
 const { bind, convertOption } = require("./convert.js");
 const { isResourceError } = require("./driver.js");
@@ -316,7 +316,9 @@ class Attempt {
     if (this.#abortReason) throw this.#abortReason;
     // The handler has ended in time. Its commit callback and the wait for a lock do not count.
     this.#stopClock();
-    if (isAsyncFunction(value)) throw new TypeError(`The commit callback is async. ${CALLBACK_ADVICE}`);
+    if (isAsyncFunction(value) || isGeneratorFunction(value)) {
+      throw new TypeError(`The commit callback is async or a generator. ${CALLBACK_ADVICE}`);
+    }
   }
 
   #stopClock() {

@@ -272,6 +272,10 @@ class Worker {
     // A job that cannot start yet is left to the other workers.
     const needsConnection = polls || !isAsyncFunction(this.#handler);
     await this.#persist(() => claimer.claim(room, polls ? 0 : waitMs), { needsConnection, isOptional: true });
+    if (this.#db.open === false) {
+      for (const attempt of claimer.waiting.splice(0)) await claimer.background?.query(...attempt.release);
+      throw new TypeError("The worker's connection is not open. Stop the worker before you close it.");
+    }
     if (polls) await (claimer.waiting.length > 0 ? nextTurn() : sleep(POLL_MS));
   }
 

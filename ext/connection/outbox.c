@@ -32,6 +32,7 @@ void msg_outbox_finish(msg_outbox *box, bool undone) {
   cut(box, 0, undone);
   box->mark_count = 0;
   box->keeps = false;
+  box->reporter = NULL;
 }
 
 void msg_outbox_forget(msg_connection *c, const msg_opened *o) {
@@ -111,7 +112,7 @@ int msg_outbox_reserve(msg_connection *c, msg_err *err) {
   msg_outbox *box = &c->outbox;
   if (msg_grow(&box->at, &box->cap, box->n + 1, sizeof *box->at) != MSG_OK)
     return msg_err_nomem(err);
-  return msg_outbox_enlist(c, c->txn.buffer.n, err);
+  return box->reporter ? MSG_OK : msg_outbox_enlist(c, c->txn.buffer.n, err);
 }
 
 void msg_outbox_add(msg_connection *c, void (*committed)(const msg_batch *),

@@ -33,6 +33,9 @@ typedef struct msg_outbox {
   size_t n, cap;
   msg_outbox_mark *marks;
   size_t mark_count, mark_cap;
+  /* If msg_acks has joined the transaction first, it alone reports the savepoints, and
+   * msg_outbox_add needs no marker. A table that joins later would misplace the open savepoint. */
+  const void *reporter;
   bool keeps;         /* The transaction has remembered a send: see engine/write/keep.h. */
   bool joined;        /* a table of ours takes part in the transaction: savepoints are told */
   bool enlisting;     /* a marker for buffered writes is being inserted */

@@ -6,6 +6,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "ext/connection/state.h"
 #include "ext/host/values.h"
 #include "ext/transaction/renewing.h"
 #include "ext/vtab/tables.h"
@@ -145,6 +146,21 @@ static int acks_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqli
   return err.rc == MSG_LOCKED ? SQLITE_CONSTRAINT : code;
 }
 
+static int acks_begin(sqlite3_vtab *table) {
+  int code = msg_table_begin(table);
+  if (code == SQLITE_OK)
+    msg_table_outbox_follow(table);
+  return code;
+}
+
+/* A table in temp can be dropped before its transaction ends. */
+static int acks_disconnect(sqlite3_vtab *table) {
+  msg_outbox *box = &((msg_table *)table)->c->outbox;
+  if (box->reporter == table)
+    box->reporter = NULL;
+  return msg_table_disconnect(table);
+}
+
 /* --- an empty scan ------------------------------------------------------------------------- */
 
 static int acks_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
@@ -192,11 +208,12 @@ static int acks_next(sqlite3_vtab_cursor *cursor) {
 }
 
 static const sqlite3_module MODULE = {
+    .iVersion = 2,
     .xCreate = acks_connect,
     .xConnect = acks_connect,
     .xBestIndex = acks_best_index,
-    .xDisconnect = msg_table_disconnect,
-    .xDestroy = msg_table_disconnect,
+    .xDisconnect = acks_disconnect,
+    .xDestroy = acks_disconnect,
     .xOpen = acks_open,
     .xClose = acks_close,
     .xFilter = acks_filter,
@@ -205,7 +222,12 @@ static const sqlite3_module MODULE = {
     .xRowid = acks_rowid,
     .xNext = acks_next,
     .xUpdate = acks_update,
-    .xBegin = msg_table_begin,
+    .xBegin = acks_begin,
+    .xCommit = msg_table_outbox_commit,
+    .xRollback = msg_table_outbox_rollback,
+    .xSavepoint = msg_table_outbox_savepoint,
+    .xRelease = msg_table_outbox_release,
+    .xRollbackTo = msg_table_outbox_rollback_to,
 };
 
 int msg_table_acks_register(msg_connection *c) {

@@ -141,32 +141,49 @@ static int outbox_sync(sqlite3_vtab *vtab) {
   return msg_vtab_error(vtab, &err);
 }
 
-static int outbox_commit(sqlite3_vtab *vtab) {
+int msg_table_outbox_commit(sqlite3_vtab *vtab) {
   box_of(vtab)->joined = false;
   msg_txn_commit(&((outbox_table *)vtab)->c->txn);
   msg_outbox_finish(box_of(vtab), false);
   return msg_table_commit(vtab);
 }
 
-static int outbox_rollback(sqlite3_vtab *vtab) {
+int msg_table_outbox_rollback(sqlite3_vtab *vtab) {
   box_of(vtab)->joined = false;
   msg_txn_rollback(&((outbox_table *)vtab)->c->txn);
   msg_outbox_finish(box_of(vtab), true);
   return SQLITE_OK;
 }
 
-static int outbox_savepoint(sqlite3_vtab *vtab, int level) {
+void msg_table_outbox_follow(sqlite3_vtab *vtab) {
+  const msg_connection *c = ((outbox_table *)vtab)->c;
+  msg_outbox *box = box_of(vtab);
+  if (!box->joined && !box->reporter && box->n + box->mark_count + c->txn.buffer.n == 0)
+    box->reporter = vtab;
+}
+
+/* The marker's table reports unless msg_acks has joined before it. */
+static bool reports(sqlite3_vtab *vtab) {
+  const void *reporter = box_of(vtab)->reporter;
+  return reporter ? reporter == vtab : vtab->pModule->xBegin == outbox_begin;
+}
+
+int msg_table_outbox_savepoint(sqlite3_vtab *vtab, int level) {
+  if (!reports(vtab))
+    return SQLITE_OK;
   return msg_outbox_savepoint(((outbox_table *)vtab)->c, level) == MSG_OK ? SQLITE_OK
                                                                           : SQLITE_NOMEM;
 }
 
-static int outbox_release(sqlite3_vtab *vtab, int level) {
-  msg_outbox_release(box_of(vtab), level);
+int msg_table_outbox_release(sqlite3_vtab *vtab, int level) {
+  if (reports(vtab))
+    msg_outbox_release(box_of(vtab), level);
   return SQLITE_OK;
 }
 
-static int outbox_rollback_to(sqlite3_vtab *vtab, int level) {
-  msg_outbox_rollback_to(((outbox_table *)vtab)->c, level);
+int msg_table_outbox_rollback_to(sqlite3_vtab *vtab, int level) {
+  if (reports(vtab))
+    msg_outbox_rollback_to(((outbox_table *)vtab)->c, level);
   return SQLITE_OK;
 }
 
@@ -187,11 +204,11 @@ static const sqlite3_module OUTBOX = {
     .xUpdate = outbox_update,
     .xBegin = outbox_begin,
     .xSync = outbox_sync,
-    .xCommit = outbox_commit,
-    .xRollback = outbox_rollback,
-    .xSavepoint = outbox_savepoint,
-    .xRelease = outbox_release,
-    .xRollbackTo = outbox_rollback_to,
+    .xCommit = msg_table_outbox_commit,
+    .xRollback = msg_table_outbox_rollback,
+    .xSavepoint = msg_table_outbox_savepoint,
+    .xRelease = msg_table_outbox_release,
+    .xRollbackTo = msg_table_outbox_rollback_to,
 };
 
 /* --- the owner of what is kept ------------------------------------------------------------- */

@@ -167,6 +167,13 @@ static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   bool all = info->nOrderBy == 0;
   if (!find_arguments(info, field_count(form), form->arg_count, given, &limit, &all))
     return best_of_none(info);
+  /* SQLite would test any other term on `renew` after the claim, and drop the leased jobs. */
+  int renew = form->arg_count - 1;
+  if (form->claims && given[renew] < 0 && info->colUsed & UINT64_C(1) << (ALL_FIELDS + renew)) {
+    msg_err err = MSG_ERR_INIT;
+    msg_err_set(&err, MSG_INVALID, "msg_claim: renew is an argument: write WHERE renew = 1");
+    return msg_vtab_error(table, &err);
+  }
   for (int i = 0; i < MSG_RECEIVE_ARGS_MAX; i++) {
     if (given[i] < 0)
       continue;

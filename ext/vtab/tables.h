@@ -72,6 +72,14 @@ int msg_table_begin(sqlite3_vtab *table);
 int msg_table_begin_on(msg_table *t, const char *node);
 /** This xCommit lets the stores wake their waiters. A table without it pays for a marker. */
 int msg_table_commit(sqlite3_vtab *table);
+/** With these methods msg_acks reports its transaction as the marker does, which spares a worker
+ *  the marker's cost. Its xBegin calls the first. */
+void msg_table_outbox_follow(sqlite3_vtab *vtab);
+int msg_table_outbox_commit(sqlite3_vtab *vtab);
+int msg_table_outbox_rollback(sqlite3_vtab *vtab);
+int msg_table_outbox_savepoint(sqlite3_vtab *vtab, int level);
+int msg_table_outbox_release(sqlite3_vtab *vtab, int level);
+int msg_table_outbox_rollback_to(sqlite3_vtab *vtab, int level);
 /* What an xUpdate does, without the rules that are the same for all. MSG_NOTFOUND: no such row any
  * more, which is no error. */
 typedef int (*msg_table_write)(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err);

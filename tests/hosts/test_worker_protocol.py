@@ -102,6 +102,8 @@ class Actions(Case):
         ):
             self.assertFails(text, lambda c=columns: self.settle(job, **c))
         self.assertFails("not a valid claim token", self.state, job | {"token": "x"})
+        for term in ("renew", "renew IS 1", "renew IS TRUE", "renew > 0"):
+            self.assertFails("write WHERE renew = 1", self.me.rows, f"SELECT id FROM msg_claim('t') WHERE {term}")
         self.assertFails("timeout_ms", self.timeout, job, "soon")
         self.assertEqual((self.state(job), self.left(job)), ("held", [("claimed", 1, None)]))
 
@@ -123,6 +125,19 @@ class Renewal(Case):
         self.assertEqual(self.timeout(job, None), 1)
         self.settle(job, self.other)
         self.assertEqual((self.timeout(job, None), self.left(job)), (0, []))
+
+    def test_an_outer_savepoint_undoes_a_settlement_and_a_send_in_either_order(self):
+        job = self.claim(300)
+        steps = [lambda: self.settle(job), lambda: self.me.enqueue("sent")]
+        for first, second in (steps, steps[::-1]):
+            self.me.con.executescript("BEGIN; SAVEPOINT a; SAVEPOINT b")
+            first()
+            self.me.rows("RELEASE b")
+            second()
+            self.me.rows("ROLLBACK TO a")
+            self.me.rows("COMMIT")
+            self.assertEqual(self.other.column("SELECT topic FROM msg_jobs"), ["t"])
+            self.await_renewal(job)
 
     def test_a_claim_in_a_transaction_is_renewed_unless_it_is_rolled_back(self):
         self.me.enqueue("t", 1)

@@ -666,14 +666,25 @@ test("a commit callback cannot be asynchronous", async () => {
     async () => errors.push("The async callback ran."),
     (job) => record(job) && Promise.reject(new Error("later")),
     (job) => record(job) && { then: () => errors.push("The lazy query ran.") },
+    function* () {},
   ];
   for (const handler of [(job) => callbacks[job.value], async (job) => callbacks[job.value]]) {
     msg.enqueueMany(db, topic, callbacks.keys(), { maxAttempts: 1 });
     assert.equal(await worker(handler).run(), 0);
   }
-  assertState([], Array(6).fill("dead"));
-  assert.equal(errors.length, 6);
+  assertState([], Array(8).fill("dead"));
+  assert.equal(errors.length, 8);
   for (const error of errors) assert.match(String(error), /^TypeError: The commit callback .* Await in the handler/);
+});
+
+test("a worker whose connection was closed gives its job back unstarted", async () => {
+  const own = new Database(db.name);
+  msg.load(own, target, { queue: "other" });
+  const running = new msg.Worker(own, topic, async () => errors.push("The handler ran.")).run();
+  own.close();
+  msg.enqueue(db, topic, 1);
+  await assert.rejects(running, /connection is not open/);
+  assert.deepEqual([errors, jobs("state"), jobs("attempts")], [[], ["ready"], [0]]);
 });
 
 test("a handler sees that its worker is stopping", async () => {

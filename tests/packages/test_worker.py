@@ -118,14 +118,18 @@ class OnBothStores:
                 job.before_commit(lambda: 1 / 0)
             if job.value == "async":
                 job.before_commit(lambda: asyncio.sleep(0))
+            if job.value == "generator":
+                job.before_commit(lambda: (yield))
             if job.value == "handler":
                 raise KeyError(1)
 
         jobs = []
-        self.enqueue("good", "callback", "async", "handler")
+        self.enqueue("good", "callback", "async", "generator", "handler")
         self.assertEqual(self.worker(handler).run(), 1)
         self.assertEqual(self.written(), ["good"])
-        self.assert_failed({"callback": "ZeroDivision", "async": "must not be async", "handler": "KeyError"})
+        self.assert_failed(
+            {"callback": "ZeroDivision", "async": "must not be async", "generator": "yield", "handler": "KeyError"}
+        )
         with self.assertRaisesRegex(RuntimeError, "only while the handler runs"):
             jobs[0].before_commit(print)
 
@@ -359,6 +363,18 @@ class OnBothStores:
         dead = ("dead", 1, "Reject: card declined")
         self.assertEqual(self.left("state, attempts, reason"), [dead, dead])
         self.assertRegex(msg.status(self.db, ids[2])["detail"], "(?s)inner.*in handler.*card declined")
+
+    def test_reject_in_a_task_group_counts(self):
+        async def reject():
+            raise msg.Reject("card declined")
+
+        async def handler(job):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(reject())
+
+        self.enqueue(1)
+        self.assertEqual(asyncio.run(self.worker(handler).run_async()), 0)
+        self.assertEqual(self.left("state, reason"), [("dead", "Reject: card declined")])
 
     def test_a_full_disk_ends_the_run_and_costs_no_attempt(self):
         def handler(job):

@@ -43,6 +43,7 @@ def ending_of(
     db: sqlite3.Connection, job: Job, error: BaseException, is_final: Callable[[Job, BaseException], bool]
 ) -> Ending:
     snooze = "SELECT msg_snooze(?1, ?3, ?2)"
+    error = _decision_in(error) or error
     if isinstance(error, Snooze):
         try:
             return Ending(error, "snoozed", snooze, (_delay_ms(error),))
@@ -56,6 +57,14 @@ def ending_of(
                 return Ending(error, "released", snooze, (0,), stops_worker=True)
     function = "msg_reject" if isinstance(error, Reject) or is_final(job, error) else "msg_retry"
     return Ending(error, "failed", f"SELECT {function}(?1, ?3, ?2, ?4)", (reason_of(error), detail_of(error)))
+
+
+def _decision_in(error: BaseException) -> BaseException | None:
+    """Return a Reject or Snooze, also if it is the only error of a TaskGroup."""
+    if any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):  # Python 3.10 has none built in.
+        first, *others = error.exceptions  # type: ignore[attr-defined]
+        return None if others else _decision_in(first)
+    return error if isinstance(error, Reject | Snooze) else None
 
 
 def _delay_ms(snooze: Snooze) -> int:

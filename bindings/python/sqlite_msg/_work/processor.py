@@ -275,6 +275,8 @@ class Processor:
             for callback in callbacks:  # A callback may add more callbacks.
                 if inspect.isawaitable(returned := callback()):
                     _refuse(returned, "A function given to before_commit() must not be async.")
+                if inspect.isgenerator(returned) or inspect.isasyncgen(returned):
+                    raise TypeError("A function given to before_commit() is a generator. Remove its `yield`.")
         if not db.in_transaction:
             query(db, "BEGIN")
         attempt.acknowledge(db)
