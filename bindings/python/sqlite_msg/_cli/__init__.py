@@ -1,4 +1,4 @@
-"""The subcommands of `sqlite-msg`, which _command.py lists, and the arguments that they share."""
+"""The subcommands of `sqlite-msg`, which command.py lists, and the arguments that they share."""
 
 import argparse
 import os
