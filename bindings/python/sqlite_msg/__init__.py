@@ -19,7 +19,7 @@ from ._client.options import Duration
 from ._client.results import JobCancelled, JobFailed, ResultTruncated, cancel, result, result_async, status
 from ._client.scripts import script_path
 from ._client.subscription import Message, Subscription, subscribe
-from ._tasks.tasks import Task, TaskJob, Tasks
+from ._tasks import Task, TaskJob, Tasks
 from ._work.attempt import Job, Reject, Snooze
 from ._work.worker import Worker, serve, work
 

@@ -12,7 +12,8 @@ from functools import partial
 from .._supervise import supervisor
 from .._supervise.child import Child, configure_logging
 from .._supervise.supervisor import declare_when_available, supervise
-from .._tasks.tasks import Tasks, _TaskWorker
+from .._tasks.tasks import Tasks
+from .._tasks.worker import TaskWorker
 from . import UsageError
 
 _log = logging.getLogger("sqlite_msg")
@@ -46,7 +47,7 @@ def _declare(tasks: Tasks) -> None:
 def _work(reference: str, child: Child) -> None:
     tasks = _import_tasks(reference)
     with closing(tasks.connect()) as db:
-        child.run(_TaskWorker(tasks, db))
+        child.run(TaskWorker(tasks, db))
 
 
 def _import_tasks(reference: str) -> Tasks:

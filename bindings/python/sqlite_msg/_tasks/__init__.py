@@ -1,5 +1,7 @@
 """Registered functions whose calls are jobs."""
 
-from .tasks import Call, Task, TaskJob, Tasks
+from .task import Call, Task
+from .task_job import TaskJob
+from .tasks import Tasks
 
 __all__ = ["Call", "Task", "TaskJob", "Tasks"]  # The pickles of earlier versions look for them here.

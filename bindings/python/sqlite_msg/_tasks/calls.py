@@ -18,6 +18,9 @@ T = TypeVar("T")
 
 _log = logging.getLogger("sqlite_msg")
 
+PREFIX = "tasks."
+PATTERN = PREFIX + "*"
+
 _KEEP = "7d"
 _POLL_S = 0.02
 _UNKNOWN_S = 3600

@@ -50,6 +50,7 @@ class Claimer:
             self._busy_since = None
             return attempts
         self._held.update(dict.fromkeys(attempts))
+        plan.claimed([attempt.job for attempt in attempts])
         # A claim that isolates a job has to give back the others, so the next one asks for few.
         self._count = min(self._most, 2 * (len(attempts) if len(attempts) < count else self._count))
         if self._yields and self._busy_since is None:

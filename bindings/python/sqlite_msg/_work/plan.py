@@ -1,7 +1,7 @@
 """What the worker loop needs from a Worker."""
 
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
@@ -27,6 +27,7 @@ class Plan:
     stop: Callable[[], None]
     is_stopped: Callable[[], bool]
     timeout_of: Callable[[Job], int | None]
+    claimed: Callable[[Sequence[Job]], None]
     started: Callable[[Job, int | None], None]
     around: Callable[[Job], AbstractContextManager[object]]
     is_final: Callable[[Job, BaseException], bool]

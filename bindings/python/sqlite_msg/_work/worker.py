@@ -3,7 +3,7 @@
 import inspect
 import logging
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
@@ -141,6 +141,7 @@ class Worker:
             stop=self.stop,
             is_stopped=lambda: self._stopped,
             timeout_of=self._timeout_of,
+            claimed=self._claimed,
             started=self._started,
             around=self._around,
             is_final=self._is_final,
@@ -151,6 +152,9 @@ class Worker:
 
     def _timeout_of(self, job: Job) -> int | None:
         return None if self.timeout_ms is None else duration_ms("timeout_ms", self.timeout_ms)
+
+    def _claimed(self, jobs: Sequence[Job]) -> None:
+        """The worker has claimed these jobs, in a transaction that may still be open."""
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         """The handler is about to run."""
