@@ -8,10 +8,12 @@ import sqlite3
 import sys
 from contextlib import closing
 from functools import partial
+from typing import Any
 
-from .._supervise import supervisor
-from .._supervise.child import Child, configure_logging
-from .._supervise.supervisor import declare_when_available, supervise
+from .._supervise import startup
+from .._supervise.child import Child, Limits, configure_logging
+from .._supervise.signals import exiting_on_signal
+from .._supervise.supervisor import supervise
 from .._tasks.tasks import Tasks
 from .._tasks.worker import TaskWorker
 from . import UsageError
@@ -22,21 +24,23 @@ _log = logging.getLogger("sqlite_msg")
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Run tasks in supervised processes. SIGTERM or Ctrl-C lets running jobs finish."
     parser.add_argument("tasks", metavar="MODULE:NAME", help="the Tasks object, such as shop:tasks")
-    supervisor.add_arguments(parser)
+    startup.add_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
     sys.path.insert(0, os.getcwd())  # A console script does not look there by itself.
-    tasks = _import_tasks(arguments.tasks)
-    configure_logging()
-    try:
-        declare_when_available(partial(_declare, tasks), arguments.burst)
-    except sqlite3.Error as error:
-        raise UsageError(f"{tasks.path}: {error}") from error
-    names = ", ".join(task.name for task in tasks._tasks.values())
-    _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
-    work = partial(_work, arguments.tasks)
-    return supervise(work, tasks.connect, processes=arguments.processes, burst=arguments.burst)
+    options = {"batch": arguments.batch}
+    with exiting_on_signal():
+        tasks = _import_tasks(arguments.tasks)
+        configure_logging()
+        try:
+            startup.declare_when_available(partial(_declare, tasks), arguments.burst)
+        except sqlite3.Error as error:
+            raise UsageError(f"{tasks.path}: {error}") from error
+        names = ", ".join(task.name for task in tasks._tasks.values())
+        _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
+    work = partial(_work, arguments.tasks, options)
+    return supervise(work, tasks.connect, arguments.processes, Limits(arguments.burst, arguments.max_tasks))
 
 
 def _declare(tasks: Tasks) -> None:
@@ -44,10 +48,10 @@ def _declare(tasks: Tasks) -> None:
         tasks._declare(db)
 
 
-def _work(reference: str, child: Child) -> None:
+def _work(reference: str, options: dict[str, Any], child: Child) -> None:
     tasks = _import_tasks(reference)
     with closing(tasks.connect()) as db:
-        child.run(TaskWorker(tasks, db))
+        child.run(TaskWorker(tasks, db, **options))
 
 
 def _import_tasks(reference: str) -> Tasks:

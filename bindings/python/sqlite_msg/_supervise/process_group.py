@@ -2,8 +2,10 @@
 
 A worker process and the programs that its jobs start form a group. Ctrl-C does not reach the group,
 kill() ends all of it, and so does the supervisor's death, even while a job holds the GIL.
+The process shares `memory` with the supervisor, and opens it by `memory_name`.
 """
 
+import mmap
 import os
 import subprocess
 import sys
@@ -14,6 +16,7 @@ from typing import Any
 
 if sys.platform == "win32":
     import ctypes
+    import uuid
     from ctypes.wintypes import HANDLE
     from multiprocessing.connection import PipeConnection as Connection
 
@@ -33,7 +36,9 @@ if sys.platform == "win32":
     class ProcessGroup(subprocess.Popen[bytes]):
         """The group is a job object, which Windows kills when the supervisor's handle of it closes."""
 
-        def __init__(self, program: str, pipe: Connection) -> None:
+        def __init__(self, program: str, pipe: Connection, memory_size: int) -> None:
+            self.memory_name = f"sqlite-msg-{uuid.uuid4().hex}"
+            self.memory = open_memory(self.memory_name, memory_size)
             os.set_handle_inheritable(pipe.fileno(), True)
             super().__init__(
                 # The python.exe of a virtual environment would start the real one outside the job object.
@@ -66,6 +71,9 @@ if sys.platform == "win32":
         """Prepare a worker process. The programs that it starts must not inherit its pipe."""
         os.set_handle_inheritable(pipe.fileno(), False)
 
+    def open_memory(name: str, size: int) -> mmap.mmap:
+        return mmap.mmap(-1, size, tagname=name)
+
     def halt() -> None:
         """Windows cannot replace a process's program, so the job runs until the kill."""
 
@@ -74,7 +82,9 @@ if sys.platform == "win32":
         os.kill(pid, 1)
 
 else:
+    import tempfile
     from multiprocessing.connection import Connection
+    from typing import BinaryIO
 
     _MAX_WAITED_PIPES = None
     _SIGKILL = 9
@@ -82,16 +92,31 @@ else:
     class ProcessGroup(subprocess.Popen[bytes]):
         """The group is a session. Nothing is written to its stdin, which closes when the supervisor ends."""
 
-        def __init__(self, program: str, pipe: Connection) -> None:
-            super().__init__(
-                [sys.executable, "-c", program, str(pipe.fileno())],
-                stdin=subprocess.PIPE,
-                pass_fds=[pipe.fileno()],
-                start_new_session=True,
-            )
+        def __init__(self, program: str, pipe: Connection, memory_size: int) -> None:
+            with _unnamed_file() as file:
+                file.truncate(memory_size)
+                self.memory_name = str(file.fileno())
+                self.memory = mmap.mmap(file.fileno(), memory_size)
+                super().__init__(
+                    [sys.executable, "-c", program, str(pipe.fileno())],
+                    stdin=subprocess.PIPE,
+                    pass_fds=[pipe.fileno(), file.fileno()],
+                    start_new_session=True,
+                )
 
         def kill(self) -> None:
             kill_group(self.pid)
+
+    def _unnamed_file() -> BinaryIO:
+        """Prefer a file in memory, because a container may have no folder that it can write to."""
+        if sys.platform == "linux":
+            with suppress(AttributeError, OSError):  # Some builds of Python lack this function.
+                return open(os.memfd_create("sqlite-msg"), "r+b")
+        return tempfile.TemporaryFile(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
+
+    def open_memory(name: str, size: int) -> mmap.mmap:
+        with open(int(name), "r+b") as file:
+            return mmap.mmap(file.fileno(), size)
 
     def join_group(pipe: Connection) -> None:
         """Prepare a worker process, so that its group is killed when its stdin closes."""
@@ -128,7 +153,7 @@ else:
             os.kill(-pid, _SIGKILL)
 
 
-__all__ = ["Connection", "ProcessGroup", "halt", "join_group", "kill_group", "wait_for_reports"]
+__all__ = ["Connection", "ProcessGroup", "halt", "join_group", "kill_group", "open_memory", "wait_for_reports"]
 
 
 def wait_for_reports(pipes: list[Any], seconds: float) -> None:

@@ -1,11 +1,17 @@
 """The application, which loads the extension into Django's connections to SQLite."""
 
+import sys
+
 from django.apps import AppConfig
 from django.core.signals import request_started
 from django.db import connections
 from django.db.backends.signals import connection_created
 
+from .._supervise.signals import emulate_default_signals
 from ._database import close_inherited, prepare
+
+if sys.argv[1:2] == ["msg_worker"]:  # Django imports this module before the project's models.
+    emulate_default_signals()
 
 
 class SqliteMsgConfig(AppConfig):

@@ -10,10 +10,13 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 from django.db import Error, connections
+from django.utils.module_loading import autodiscover_modules
 
 from ...._client.connection import query
-from ...._supervise.child import configure_logging
-from ...._supervise.supervisor import add_arguments, declare_when_available, supervise
+from ...._supervise.child import Limits, configure_logging
+from ...._supervise.signals import exiting_on_signal
+from ...._supervise.startup import add_arguments, declare_when_available
+from ...._supervise.supervisor import supervise
 from ..._backend import Backend
 from ..._database import is_testing, queue_connection
 from ..._worker import declare, drain, our_backend, work
@@ -26,37 +29,54 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         add_arguments(parser)
-        parser.add_argument("--backend", default="default", help="the alias in TASKS (default: default)")
+        parser.add_argument("--backend", metavar="ALIAS", help="run only the QUEUES of this entry of TASKS")
         parser.add_argument(
             "--queue-name", action="append", metavar="NAME", help="run only this queue; may be repeated (default: all)"
         )
 
-    def handle(self, *, backend: str, queue_name: list[str] | None, processes: int, burst: bool, **_: Any) -> None:
+    def check(self, *args: Any, **options: Any) -> None:
+        with exiting_on_signal():  # The checks import much of the project.
+            super().check(*args, **options)
+
+    def handle(self, **options: Any) -> None:
         try:
-            self._work(our_backend(backend), queue_name or [], processes, burst)
+            backend = our_backend(options["backend"] or "default")
+            queues = options["queue_name"] or (sorted(backend.queues) if options["backend"] else [])
+            if backend.queues and (unknown := set(queues) - backend.queues):
+                raise CommandError(f"The QUEUES of TASKS[{backend.alias!r}] do not include {min(unknown)!r}.")
+            if not is_testing():
+                _supervise(backend, queues, options)
+            elif options["burst"]:  # A new process would read the settings again, and open the real queue.
+                drain(backend.alias, queues)
+            else:
+                raise CommandError("In a test, msg_worker needs --burst, and runs the tasks in this process.")
         except (ImproperlyConfigured, Error) as error:
             raise CommandError(error) from error
 
-    def _work(self, backend: Backend, queues: list[str], processes: int, burst: bool) -> None:
-        if backend.queues and (unknown := set(queues) - backend.queues):
-            raise CommandError(f"The QUEUES of TASKS[{backend.alias!r}] do not include {min(unknown)!r}.")
-        if is_testing():  # A new process would read the settings again, and open the real queue.
-            if not burst:
-                raise CommandError("In a test, msg_worker needs --burst, and runs the tasks in this process.")
-            drain(backend.alias, queues)
-            return
-        if not os.environ.get("DJANGO_SETTINGS_MODULE"):
-            raise CommandError("The worker processes need a settings module. Set DJANGO_SETTINGS_MODULE.")
+
+def _supervise(backend: Backend, queues: list[str], options: dict[str, Any]) -> None:
+    if not os.environ.get("DJANGO_SETTINGS_MODULE"):
+        raise CommandError("The worker processes need a settings module. Set DJANGO_SETTINGS_MODULE.")
+    with exiting_on_signal():
+        autodiscover_modules("tasks")
         configure_logging(_log)
-        declare_when_available(partial(declare, backend), burst)
+        connections.close_all()
+        declare_when_available(partial(_declare, backend), options["burst"])
+        _log.info("Starting workers for these queues: %s", ", ".join(queues) or "all")
+    program = partial(work, backend.alias, queues)
+    limits = Limits(options["burst"], options["max_tasks"])
+    if supervise(program, partial(_connect, backend.database), options["processes"], limits):
+        raise CommandError("The worker processes could not start.")
+
+
+def _declare(backend: Backend) -> None:
+    try:
+        declare(backend)
         with queue_connection(backend.database) as db:
             if query(db, "SELECT store FROM msg_cursors WHERE is_current") == [(":memory:",)]:
                 raise CommandError(f"The database {backend.database!r} is in memory, so workers cannot share it.")
+    finally:
         connections.close_all()
-        _log.info("Starting workers for these queues: %s", ", ".join(queues) or "all")
-        connect = partial(_connect, backend.database)
-        if supervise(partial(work, backend.alias, queues), connect, processes=processes, burst=burst):
-            raise CommandError("The worker processes could not start.")
 
 
 def _connect(alias: str) -> sqlite3.Connection:

@@ -1,0 +1,102 @@
+"""A worker process as the supervisor sees it.
+
+It is a new interpreter that runs `child.main`, so no system needs fork().
+"""
+
+import math
+import signal
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from multiprocessing import Pipe
+
+from . import board
+from .child import Child, Limits, Report
+from .process_group import Connection, ProcessGroup
+
+_TIMEOUT_GRACE_S = 1  # A handler has this long to react to its timeout before it is killed.
+_HALT_S = 2  # A process that still runs its job is killed after this long, even if the job is not settled.
+_HALTED_S = 30  # This is the same limit for a process that has halted.
+_EXIT_GRACE_S = 10  # A process whose worker has ended has this long to exit.
+_STABLE_S = 10  # A process that lives this long, or starts a job, has started successfully.
+
+# The process needs our sys.path before it can import anything of ours.
+_BOOTSTRAP = (
+    f"import sys; from multiprocessing.connection import {Connection.__name__} as Connection; "
+    "pipe = Connection(int(sys.argv[1])); sys.path[:], sys.argv[:] = pipe.recv(); "
+    "from sqlite_msg._supervise.child import main; main(pipe)"
+)
+
+Work = Callable[[Child], object]
+
+
+class Process:
+    """A worker process, and what it has reported."""
+
+    def __init__(self, work: Work, limits: Limits) -> None:
+        self.ending: Report | None = None  # Its worker has ended, and has given back its jobs.
+        self.halted_at: float | None = None
+        self._stable_at = time.monotonic() + _STABLE_S
+        self._exit_by = math.inf
+        self.pipe, theirs = Pipe()
+        with theirs:
+            self.popen = ProcessGroup(_BOOTSTRAP, theirs, board.SIZE)
+        self._board = board.Reader(self.popen.memory)
+        for message in ((sys.path, sys.argv), (self.popen.memory_name, limits), work):
+            self._send(message)
+
+    def has_ended(self) -> bool:
+        """Read the reports, and tell whether the process has exited or has had enough time to."""
+        exited = self.popen.poll() is not None
+        try:
+            while not self.pipe.closed and self.pipe.poll():
+                self._note(self.pipe.recv())
+        except InterruptedError:
+            pass  # On Windows, Ctrl-C interrupts poll() if the pipe is empty.
+        except (EOFError, OSError):
+            self.pipe.close()
+        return exited or time.monotonic() >= self._exit_by
+
+    def is_stable(self) -> bool:
+        return time.monotonic() >= self._stable_at
+
+    def is_hung(self) -> bool:
+        return not self.ending and time.monotonic() >= self._board.first_timeout() + _TIMEOUT_GRACE_S
+
+    def jobs(self) -> list[board.Entry]:
+        """Return the jobs that the process has claimed and not settled."""
+        return [] if self.ending else self._board.entries()
+
+    def stop(self) -> None:
+        """Ask the process to finish its jobs. A signal could be its second one, which ends it."""
+        self._send("stop")
+
+    def halt(self) -> None:
+        """Ask the process to abandon its jobs and its locks, but to stay alive."""
+        self.halted_at = time.monotonic()
+        self._send("halt")
+
+    def must_end(self) -> bool:
+        """Tell whether the time since halt() is up. A process that has halted has closed its pipe."""
+        limit_s = _HALTED_S if self.pipe.closed else _HALT_S
+        return self.halted_at is not None and time.monotonic() >= self.halted_at + limit_s
+
+    def close(self) -> str:
+        """Kill what is left of the process group, and describe how the process has ended."""
+        self.popen.kill()
+        with self.popen, self.pipe:
+            status = self.popen.wait()
+        if status >= 0:
+            return f"exited with status {status}"
+        return f"was ended by signal {-status} ({signal.strsignal(-status)})"
+
+    def _note(self, report: Report) -> None:
+        if report == "working":
+            self._stable_at = 0
+        else:
+            self.ending, self._exit_by = report, time.monotonic() + _EXIT_GRACE_S
+
+    def _send(self, message: object) -> None:
+        with suppress(OSError):  # The process has ended, which has_ended() notices.
+            self.pipe.send(message)

@@ -1,0 +1,97 @@
+"""Settling and logging the jobs of a worker process that hangs or has died."""
+
+import json
+import logging
+import sqlite3
+import threading
+import time
+from collections.abc import Callable
+from contextlib import closing
+
+from .._client.connection import query
+from .._work.attempt import timeout_reason
+from .board import Entry
+
+_log = logging.getLogger("sqlite_msg")
+
+_RETRY_S = 0.25
+_GIVE_UP_S = 60
+
+_RELEASE = (
+    "INSERT OR IGNORE INTO msg_acks(id, token, action, refund, allow_lapsed) "
+    "SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]'), 'release', 1, 1 FROM json_each(?)"
+)
+_RETRY = "INSERT OR IGNORE INTO msg_acks(id, token, action, error, allow_lapsed) VALUES (?, ?, 'retry', ?, 1)"
+# Another worker may have settled the job first, and may even have made further attempts.
+_IS_FINAL = (
+    "SELECT attempts = ?2 AND (state = 'dead' OR state = 'claimed' "
+    "AND attempts >= coalesce(max_attempts, msg_policy(topic, 'max_attempts'), msg_config('max_attempts'))) "
+    "FROM msg_jobs WHERE id = ?1"
+)
+
+Connect = Callable[[], sqlite3.Connection]
+
+
+class Settlement(threading.Thread):
+    """Takes an attempt from the `failed` jobs and logs them, and returns the `innocent` ones at no cost.
+
+    It is a thread because the file may be locked by a hung process, which the supervisor has yet to
+    kill, and because a handler of the log may wait for a mail server.
+
+    death: how the process has died, or None if it is killed for the timeouts of the failed jobs.
+    """
+
+    def __init__(self, connect: Connect, failed: list[Entry], innocent: list[Entry], death: str | None = None) -> None:
+        super().__init__(name="sqlite-msg-settlement", daemon=True)
+        self.is_writing = True
+        self._connect, self._failed, self._innocent, self._death = connect, failed, innocent, death
+        self._noticed_at = time.monotonic()
+        self._is_final: dict[Entry, bool | None] = {}  # None means that the job has ended in another way.
+
+    def run(self) -> None:
+        try:
+            self._write_when_available()
+        finally:
+            self.is_writing = False
+            for job in self._failed:
+                self._log_failure(job)
+
+    def _write_when_available(self) -> None:
+        while True:
+            try:
+                with closing(self._connect()) as db:
+                    return self._write(db)
+            except sqlite3.Error as error:
+                if time.monotonic() >= self._noticed_at + _GIVE_UP_S:
+                    for job in self._failed + self._innocent:
+                        _log.warning("Job %s returns when its lease ends: %s", job.id, error)
+                    return
+                time.sleep(_RETRY_S)
+
+    def _write(self, db: sqlite3.Connection) -> None:
+        if self._innocent:
+            with db:
+                query(db, _RELEASE, json.dumps([(job.id, job.token) for job in self._innocent]))
+        for job in self._failed:
+            found = query(db, _IS_FINAL, job.id, job.attempts)
+            self._is_final[job] = bool(found[0][0]) if found else None
+            with db:
+                if not self._death:  # The job waits for its backoff. It may have blocked the renewals of its lease.
+                    query(db, _RETRY, job.id, job.token, _timeout_error(job))
+                elif self._is_final[job]:  # MongoDB cannot see that the process has died.
+                    query(db, _RETRY, job.id, job.token, "max_attempts: the worker's process ended")
+                else:  # The job returns at once.
+                    query(db, "SELECT msg_extend(?, 1, ?)", job.id, job.token)
+
+    def _log_failure(self, job: Entry) -> None:
+        is_final = self._is_final.get(job, False)
+        if is_final is None and not job.is_running:
+            _log.warning("The process %s just after job %s had ended.", self._death, job.id)
+            return
+        outcome, cause = ("lost", f"Its process {self._death}.") if self._death else ("failed", _timeout_error(job))
+        cause += " The job is now a dead letter." if is_final else ""
+        _log.error("%s %s (attempt %d) %s: %s", job.name, job.id, job.attempts, outcome, cause)
+
+
+def _timeout_error(job: Entry) -> str:
+    return f"{timeout_reason(job.timeout_ms)} Its process was killed."

@@ -1,0 +1,64 @@
+"""What `sqlite-msg worker` and Django's `msg_worker` share before they supervise."""
+
+import argparse
+import logging
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+
+from .._client.connection import is_temporary
+from .signals import reap_orphans
+from .supervisor import POLL_S
+
+_log = logging.getLogger("sqlite_msg")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that both commands have."""
+    add_count(parser, "--processes", 256, 1, "run N worker processes (default: 1)")
+    add_count(parser, "--batch", 1000, 1, "claim N jobs at a time, which is faster for short tasks (default: 1)")
+    add_count(parser, "--max-tasks", 10**9, None, "replace a process after N jobs (default: never)")
+    parser.add_argument("--burst", action="store_true", help="exit when no job is ready")
+
+
+def add_count(parser: argparse.ArgumentParser, flag: str, most: int, default: int | None, help: str) -> None:
+    parser.add_argument(flag, type=partial(_count, most), default=default, metavar="N", help=help)
+
+
+def _count(most: int, text: str) -> int:
+    if not text.isdecimal() or len(text) > 18 or not 1 <= int(text) <= most:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number from 1 to {most:,}")
+    return int(text)
+
+
+def declare_when_available(declare: Callable[[], object], burst: bool) -> None:
+    """Store what the workers need. Except in a burst, outlast a locked file or an unreachable server."""
+    while True:
+        try:
+            _call_in_thread(declare)
+            return
+        except Exception as error:
+            if burst or not is_temporary(error):
+                raise
+            _log.warning("The workers cannot start yet: %s", error)
+            time.sleep(1)
+
+
+def _call_in_thread(function: Callable[[], object]) -> None:
+    """Keep the main thread free for signals, which Python does not handle while SQLite waits."""
+    outcome: Future[object] = Future()
+
+    def call() -> None:
+        try:
+            outcome.set_result(function())
+        except BaseException as error:
+            outcome.set_exception(error)
+
+    thread = threading.Thread(target=call, name="sqlite-msg-declare", daemon=True)
+    thread.start()
+    while thread.is_alive():
+        thread.join(POLL_S)
+        reap_orphans()
+    outcome.result()

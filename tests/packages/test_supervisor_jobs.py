@@ -1,0 +1,82 @@
+"""The worker command with several jobs in a process, and the flags that end a process."""
+
+import mmap
+import unittest
+
+import test_supervisor
+from installed import MONGODB
+from sqlite_msg import Job
+from sqlite_msg._supervise import board
+
+TASKS = """
+@tasks.task
+def pid():
+    return os.getpid()
+
+@tasks.task
+def writes():
+    write()
+"""
+
+
+class Command(test_supervisor.Command):
+    def setUp(self):
+        super().setUp()
+        (self.folder / "shop.py").write_text(test_supervisor.APPLICATION + TASKS)
+
+    def summary(self, *jobs):
+        return [(status["state"], status["attempts"]) for status in (job.status() for job in jobs)]
+
+
+class Local(Command):
+    def test_only_the_job_that_hangs_or_crashes_in_a_batch_loses_an_attempt(self):
+        jobs = [self.enqueue("pid"), self.enqueue("hangs", "sleep", timeout_ms=100), self.enqueue("writes")]
+        jobs += [self.enqueue("pid"), self.enqueue("ends", "crash"), self.enqueue("writes")]
+        with self.db:
+            self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
+        self.burst("--batch", "10")
+        done = ("done", 1)
+        self.assertEqual(self.summary(*jobs), [done, ("delayed", 1), done, done, ("done", 2), done], self.log())
+        self.assertEqual(self.log().count("ERROR"), 2, self.log())
+        self.assertEqual(self.db.execute("SELECT count(*) FROM done").fetchall(), [(2,)])
+
+    def test_a_burst_waits_only_for_limits_that_lift(self):
+        for name, rate, most, paused in (("pid", 2, 1, 0), ("paused", 1, 1, 1), ("other", 1, 1, 0), ("later", 1, 1, 0)):
+            sql = "INSERT INTO msg_policies(topic, rate_per_s, max_claimed, paused) VALUES (?, ?, ?, ?)"
+            self.db.execute(sql, (f"tasks.{name}", rate, most, paused))
+        self.db.execute("INSERT INTO msg_policies(topic, max_claimed) VALUES ('mail', 1)")
+        self.db.execute("INSERT INTO msg_jobs(topic) VALUES ('mail')")
+        jobs = [self.enqueue("pid") for _ in range(4)]
+        left = [self.enqueue("paused", group="a"), self.enqueue("paused", group="a")]
+        left += [self.enqueue("later", delay_ms="1h", group="b"), self.enqueue("later", group="b")]
+        left += [self.enqueue("other", recipient="another")]
+        self.burst()
+        self.assertEqual(self.summary(*jobs), [("done", 1)] * 4)
+        self.assertEqual([attempts for _, attempts in self.summary(*left)], [0] * 5)
+
+
+class MongoDB(Local):
+    target = MONGODB
+
+
+class Processes(Command):
+    def test_max_tasks_replaces_a_process_at_no_cost(self):
+        jobs = [self.enqueue("pid", max_attempts=1) for _ in range(5)]
+        self.burst("--max-tasks", "2")
+        pids = [job.result(0) for job in jobs]
+        self.assertEqual([pids.index(pid) for pid in pids], [0, 0, 2, 2, 4])
+        self.assertNotRegex(self.log(), "WARNING|ERROR")
+
+
+class Board(unittest.TestCase):
+    def test_jobs_that_never_end_do_not_displace_a_running_one(self):
+        memory = mmap.mmap(-1, board.SIZE)
+        writer = board.Writer(memory)
+        running, *lost = (Job(str(n), "token", "topic", None, "sender", 1, None, None) for n in range(2100))
+        writer.start(running, "é" * 200, 5)
+        writer.set_running(running, True)
+        for job in lost:
+            writer.add(job)
+        entries = {entry.id: entry for entry in board.Reader(memory).entries()}
+        self.assertEqual((entries["0"].is_running, entries["0"].name), (True, "é" * 127))
+        self.assertEqual(("1" in entries, entries["2099"].has_started), (False, False))
