@@ -72,6 +72,8 @@ void bench_python_request(void);
 void bench_python_enqueue(void);
 void bench_python_worker(void);
 void bench_python_fairness(void);
+void bench_python_tasks(void);
+void bench_mongo_tasks(void);
 int bench_role_peers(int argc, char **argv);
 void bench_local_send(void);
 void bench_local_plain(void);

@@ -9,7 +9,7 @@
 int bench_role_peers(int argc, char **argv) {
   (void)argc;
   const char *python = BENCH_BUILD "/venv/bin/python";
-  execl(python, python, BENCH_PEERS, argv[0], argv[1], (char *)NULL);
+  execl(python, python, "-B", BENCH_PEERS, argv[0], argv[1], (char *)NULL);
   bench_die(python, "it cannot be started: run make bench, which creates it");
 }
 
@@ -55,4 +55,12 @@ void bench_python_worker(void) {
 
 void bench_python_fairness(void) {
   run("fairness");
+}
+
+void bench_python_tasks(void) {
+  run("tasks");
+}
+
+void bench_mongo_tasks(void) {
+  run("mongo_tasks");
 }

@@ -16,6 +16,8 @@ from pathlib import Path
 from statistics import median, quantiles
 
 import sqlite_msg
+import task_queues
+from figures import FOLDER, report
 from huey import SqliteHuey
 from huey.consumer import Worker as HueyWorker
 from litequeue import LiteQueue
@@ -24,12 +26,6 @@ VALUE = "x" * 256
 ROUNDS = 7
 IDLE_WORKERS = 50
 BUSY_WORKERS = 4
-FOLDER = Path(sys.argv[2])
-
-
-def report(figure, ours, baseline, unit, aim):
-    """`aim` is a sign, a number and the word `x` for a ratio or `absolute`."""
-    print(figure, ours, baseline, unit, aim, sep="\t", flush=True)
 
 
 def compare(figure, ours, baseline, unit, aim, rounds=ROUNDS):
@@ -256,4 +252,4 @@ def bench_fairness():
 
 if __name__ == "__main__":
     multiprocessing.set_start_method("fork")
-    globals()["bench_" + sys.argv[1]]()
+    {**vars(task_queues), **globals()}["bench_" + sys.argv[1]]()

@@ -1,0 +1,136 @@
+"""`Tasks` beside huey as a user meets them: with their own defaults, worker commands and stored results."""
+
+import importlib
+import os
+import subprocess
+import sys
+import tempfile
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from functools import partial
+from pathlib import Path
+from statistics import median
+from types import ModuleType
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+import sqlite_msg
+from figures import FOLDER, report
+
+ROUNDS = 3
+WAIT_S = 120
+
+
+class Queue(NamedTuple):
+    """An empty queue. The result of a task is the monotonic time at which it ran."""
+
+    enqueue: Callable[[int], Any]
+    result: Callable[[Any], Any]
+    worker_command: str
+
+
+class Rates(NamedTuple):
+    enqueued: float
+    run: float
+
+
+Product = Callable[[], AbstractContextManager[Queue]]
+
+
+@contextmanager
+def new_app(target: str) -> Iterator[ModuleType]:
+    with tempfile.TemporaryDirectory(dir=FOLDER) as folder:
+        os.chdir(folder)
+        os.environ["BENCH_TARGET"] = target
+        sys.modules.pop("task_app", None)
+        app = importlib.import_module("task_app")
+        with closing(app.huey.storage):
+            yield app
+        os.chdir(FOLDER)
+
+
+def new_database() -> str:
+    return urlsplit(os.environ["MSG_TEST_MONGODB_URI"])._replace(path=f"/tasks_{uuid.uuid4().hex}").geturl()
+
+
+@contextmanager
+def ours(options: str, on_mongodb: bool = False) -> Iterator[Queue]:
+    with new_app(new_database() if on_mongodb else "local") as app, closing(app.tasks.connect()) as db:
+
+        def enqueue(number: int) -> Any:
+            with db:
+                return app.our_task.enqueue(db, number)
+
+        command = f"sqlite_msg worker task_app:tasks {options}"
+        yield Queue(enqueue, lambda job: sqlite_msg.result(db, job.id, WAIT_S * 1000), command)
+
+
+@contextmanager
+def hueys() -> Iterator[Queue]:
+    with new_app("local") as app:
+        command = "huey.bin.huey_consumer task_app.huey --workers 2 --worker-type process"
+        yield Queue(app.huey_task, lambda job: job.get(blocking=True, timeout=WAIT_S, max_delay=0.01), command)
+
+
+@contextmanager
+def workers(queue: Queue) -> Iterator[None]:
+    command = [sys.executable, "-B", "-m", *queue.worker_command.split()]
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent)}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+def drain(product: Product, count: int) -> Rates:
+    """Enqueue a backlog task by task, and then let the workers run it."""
+    with product() as queue:
+        queue.enqueue(0)  # The first task creates the tables.
+        start = time.perf_counter()
+        jobs = [queue.enqueue(number) for number in range(count)]
+        seconds = time.perf_counter() - start
+        with workers(queue):
+            # The last job comes first, because reading the others meanwhile would compete with the workers.
+            times = [queue.result(job) for job in reversed(jobs)]
+    return Rates(count / seconds, count / (max(times) - min(times)))
+
+
+def drain_in_turn(count: int, *products: Product) -> list[Rates]:
+    """Let the products take turns, and return the medians of each."""
+    rounds = [[drain(product, count) for product in products] for _ in range(ROUNDS)]
+    return [Rates(*map(median, zip(*turns, strict=True))) for turns in zip(*rounds, strict=True)]
+
+
+def start_ms(product: Product) -> float:
+    """Return the median time from an enqueue until the task runs, after half a second without a task."""
+    with product() as queue, workers(queue):
+        queue.result(queue.enqueue(0))
+        delays = []
+        for number in range(9):
+            time.sleep(0.5)
+            start = time.monotonic()
+            delays.append(queue.result(queue.enqueue(number)) - start)
+    return float(median(delays)) * 1000
+
+
+def bench_tasks() -> None:
+    options = ("--processes 1", "--processes 2", "--processes 4", "--processes 2 --batch 100")
+    huey, one, two, four, batch = drain_in_turn(5000, hueys, *(partial(ours, each) for each in options))
+    report("tasks run by 2 processes : huey", two.run, huey.run, "/s", ">= 1 x")
+    report("the same with --batch 100 : huey", batch.run, huey.run, "/s", ">= 3 x")
+    report("tasks run by 2 processes : by 1", two.run, one.run, "/s", ">= 0.9 x")
+    report("tasks run by 4 processes : by 1", four.run, one.run, "/s", ">= 0.9 x")
+    report("tasks enqueued : huey", two.enqueued, huey.enqueued, "/s", ">= 0.8 x")
+    delay_ms = start_ms(partial(ours, "--processes 2"))
+    report("until an idle worker starts a task : huey", delay_ms, start_ms(hueys), "ms", "<= 5 absolute")
+
+
+def bench_mongo_tasks() -> None:
+    options = ("--processes 2", "--processes 2 --batch 100")
+    huey, two, batch = drain_in_turn(1000, hueys, *(partial(ours, each, on_mongodb=True) for each in options))
+    report("tasks run by 2 processes : huey on a file", two.run, huey.run, "/s", ">= 150 absolute")
+    report("the same with --batch 100 : without", batch.run, two.run, "/s", ">= 600 absolute")
+    report("tasks enqueued : huey on a file", two.enqueued, huey.enqueued, "/s", ">= 0 x")
