@@ -4,6 +4,7 @@ import sys as _sys
 
 from ._client.connection import load, loadable_path
 from ._client.coordination import lock, schedule, unlock, unschedule
+from ._client.hooks import around_enqueue, around_run, remove_hook
 from ._client.messages import (
     Payload,
     Value,
@@ -40,12 +41,15 @@ __all__ = [
     "Value",
     "Worker",
     "answers",
+    "around_enqueue",
+    "around_run",
     "cancel",
     "enqueue",
     "enqueue_many",
     "load",
     "loadable_path",
     "lock",
+    "remove_hook",
     "reply",
     "request",
     "request_async",

@@ -3,12 +3,14 @@
 import json
 import math
 import sqlite3
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from itertools import groupby
 from typing import Any, cast
 
 from .background import in_background
 from .connection import begin_implicitly, query
+from .hooks import EnteredHooks, enqueue_hooks
 from .options import Duration, encode_options, milliseconds
 
 Value = str | int | float | bytes | None
@@ -18,7 +20,10 @@ _JSON_TYPES = (dict, list, tuple)
 
 def enqueue(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
     """Add a job for one worker and return its id. Like an INSERT, it needs a commit."""
-    return _write(db, "msg_enqueue", topic, value, options)
+    if not enqueue_hooks:
+        return _write(db, "msg_enqueue", topic, value, options)
+    with _in_hooks(topic, options):
+        return _write(db, "msg_enqueue", topic, value, options)
 
 
 def enqueue_many(
@@ -30,12 +35,13 @@ def enqueue_many(
             f"enqueue_many() needs a list of values, not one {type(values).__name__}. "
             "Use enqueue() for a single job."
         )
-    encoded = encode_options(options) if options else None
-    for placeholder, run in groupby(map(_bind, values), key=lambda bound: bound[0]):
-        db.executemany(
-            f"INSERT INTO msg_jobs(topic, value, options) VALUES (?, {placeholder}, ?)",
-            ((topic, parameter, encoded) for _, parameter in run),
-        )
+    with _in_hooks(topic, options):
+        encoded = encode_options(options) if options else None
+        for placeholder, run in groupby(map(_bind, values), key=lambda bound: bound[0]):
+            db.executemany(
+                f"INSERT INTO msg_jobs(topic, value, options) VALUES (?, {placeholder}, ?)",
+                ((topic, parameter, encoded) for _, parameter in run),
+            )
 
 
 def send(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
@@ -76,6 +82,23 @@ def answers(
     query(db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp._msg_answers USING msg_answers")
     sql = "SELECT value FROM _msg_answers(?, ?, ?)"
     return [row[0] for row in query(db, sql, message_id, milliseconds("timeout_ms", timeout_ms), count)]
+
+
+@contextmanager
+def _in_hooks(topic: str, options: dict[str, object]) -> Iterator[None]:
+    """Run the body inside the enqueue hooks, and add their headers to the `map` of `options`."""
+    given = options.get("map")
+    headers = dict(given) if isinstance(given, dict) else {}
+    hooks = EnteredHooks()
+    try:
+        hooks.enter(enqueue_hooks, topic, headers)
+        if isinstance(given, dict) or (given is None and headers):  # The extension refuses any other map.
+            options["map"] = headers
+        yield
+    except BaseException as error:
+        hooks.leave(error)
+        raise
+    hooks.leave(None)
 
 
 def _write(

@@ -3,7 +3,7 @@
 import logging
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from contextvars import ContextVar
 from typing import Any, ParamSpec, TypeVar, overload
@@ -12,6 +12,7 @@ from .._client.connection import query
 from .._client.coordination import schedule, unschedule
 from .._work.worker import Job
 from .calls import PATTERN, PREFIX, keep_history
+from .embedded import EmbeddedWorker
 from .task import Task, open_queue
 from .task_job import TaskJob
 from .worker import TaskWorker
@@ -89,11 +90,18 @@ class Tasks:
     @property
     def db(self) -> sqlite3.Connection:
         """The running task's connection. Its writes commit with the job's acknowledgement."""
-        return self._current("db")[1]
+        job, db = self._current("db")
+        return job._attempt.connection() if job._attempt.connection else db
 
     def connect(self) -> sqlite3.Connection:
         """Open a new connection to the file, with the extension loaded."""
-        db = sqlite3.connect(self.path)
+        return self._prepared(sqlite3.connect(self.path))
+
+    def _connect_shared(self) -> sqlite3.Connection:
+        """Open a connection that a task uses in one thread, and its worker afterwards in another."""
+        return self._prepared(sqlite3.connect(self.path, check_same_thread=False))
+
+    def _prepared(self, db: sqlite3.Connection) -> sqlite3.Connection:
         try:
             if self._on_connect:
                 self._on_connect(db)
@@ -112,6 +120,18 @@ class Tasks:
         with closing(self.connect()) as db:
             self._declare(db)
             return TaskWorker(self, db, idle_ms=0, handle_signals=False).run()
+
+    async def drain_async(self) -> int:
+        """Do what drain() does without blocking the event loop, on which the async tasks run."""
+        return await EmbeddedWorker(self, idle_ms=0).drain()
+
+    def worker(self, *, concurrency: int = 1, batch: int = 1, only: str | Sequence[str] = ()) -> EmbeddedWorker:
+        """Return a worker that runs in a thread of this process during a `with` or `async with` block.
+
+        With `async with`, the async tasks run on the caller's event loop. Leaving the block waits for
+        the running jobs. The arguments are the flags of the worker command.
+        """
+        return EmbeddedWorker(self, concurrency=concurrency, batch=batch, only=only)
 
     def _declare(self, db: sqlite3.Connection) -> None:
         """Store the tasks' schedules, and the policy that keeps their history."""
@@ -134,7 +154,8 @@ class Tasks:
                 _log.warning("The schedule %r has no task. Remove it with unschedule().", name)
 
     def _current(self, attribute: str) -> tuple[Job, sqlite3.Connection]:
-        if running := self._running.get(None):
+        running = self._running.get(None)
+        if running and running[0]._attempt.callbacks is not None:  # An asyncio task may outlive its job.
             return running
         raise RuntimeError(
             f"tasks.{attribute} exists only while a worker runs a task. "

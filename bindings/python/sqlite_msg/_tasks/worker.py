@@ -2,14 +2,20 @@
 
 import asyncio
 import inspect
+import re
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from .._supervise.child import SupervisedWorker
-from .._work.worker import Job
-from .calls import PATTERN, PREFIX, UnknownTasks, until_cancelled
+from .._work.attempt import Job, Snooze
+from .._work.loops import HandlerLoop
+from .._work.plan import Dispatch, Plan
+from .._work.worker import is_async
+from .calls import PATTERN, PREFIX, UnknownTasks
 from .task import checked_timeout
 
 if TYPE_CHECKING:
@@ -17,15 +23,59 @@ if TYPE_CHECKING:
 
 
 class TaskWorker(SupervisedWorker):
-    """Runs the registered function that a job's topic names."""
+    """Runs the registered function that a job's topic names.
 
-    def __init__(self, tasks: "Tasks", db: sqlite3.Connection, **options: Any) -> None:
-        super().__init__(db, PATTERN, self._run_task, **options)
+    loop: the application's event loop, in another thread, on which the async tasks run.
+    """
+
+    _logs_every_job = True
+
+    def __init__(
+        self,
+        tasks: "Tasks",
+        db: sqlite3.Connection,
+        *,
+        only: Sequence[str] = (),
+        loop: asyncio.AbstractEventLoop | None = None,
+        **options: Any,
+    ) -> None:
+        super().__init__(db, topic_of(tasks, only), self._run_task, **options)
         self._tasks = tasks
         self._unknown = UnknownTasks()
+        self._loop = HandlerLoop(loop, in_thread=self.concurrency > 1)
+        self._blocks_loop = False  # The worker runs in a thread whose event loop is running.
+        self._refused: str | None = None  # This task was async, and could therefore not run.
+
+    def run(self) -> int:
+        with suppress(RuntimeError):
+            self._blocks_loop = bool(asyncio.get_running_loop())
+        try:
+            if self.concurrency > 1:
+                self._loop.get()  # Several threads will use it.
+            done = asyncio.run(self.run_async()) if self.concurrency > 1 else super().run()
+        finally:
+            self._loop.release()
+        if self._refused:
+            raise RuntimeError(
+                f"drain() cannot run the async task {self._refused!r} inside a running event loop, so its job "
+                "still waits. Use `await tasks.drain_async()`."
+            )
+        return done
+
+    def _plan(self) -> Plan:
+        dispatch = Dispatch(self._loop, self._is_async_task, self._tasks._connect_shared)
+        return replace(
+            super()._plan(),
+            dispatch=dispatch if self.concurrency > 1 else None,
+            is_stopped=lambda: self._stopped or self._loop.is_closed(),
+        )
 
     def _name_of(self, job: Job) -> str:
         return job.topic.removeprefix(PREFIX)
+
+    def _is_async_task(self, job: Job) -> bool:
+        task = self._tasks._tasks.get(job.topic)
+        return task is not None and is_async(task._function)
 
     def _timeout_of(self, job: Job) -> int | None:
         with suppress(ValueError, TypeError):  # _run_task fails such a job.
@@ -40,7 +90,18 @@ class TaskWorker(SupervisedWorker):
             self._unknown.refuse(job.topic, LookupError(f"This worker has no task named {self._name_of(job)!r}."))
         args, kwargs, _ = _parse(job)
         value = task(*args, **kwargs)
-        return asyncio.run(until_cancelled(job, value)) if inspect.isawaitable(value) else value
+        if not inspect.isawaitable(value) or (self.concurrency > 1 and self._is_async_task(job)):
+            return value
+        return self._await(job, value)
+
+    def _await(self, job: Job, awaitable: Awaitable[object]) -> object:
+        if not self._blocks_loop:
+            return self._loop.run(job, awaitable)
+        if inspect.iscoroutine(awaitable):
+            awaitable.close()
+        self._refused = self._name_of(job)
+        self.stop()
+        raise Snooze(0)
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:
@@ -50,6 +111,22 @@ class TaskWorker(SupervisedWorker):
                 yield
         finally:
             self._tasks._running.reset(running)
+
+
+def topic_of(tasks: "Tasks", only: Sequence[str]) -> str:
+    """Return the pattern of the topics whose tasks have a name that matches one of `only`."""
+    patterns = [only] if isinstance(only, str) else list(only)
+    names = [task.name for task in tasks._tasks.values()]
+    for pattern in patterns:
+        if not re.fullmatch(r"[\w.:*?-]+", pattern) or not any(fnmatchcase(name, pattern) for name in names):
+            raise ValueError(
+                f"The pattern {pattern!r} matches no task. Give a task's name, in which * and ? may stand "
+                f"for other characters. The tasks are: {', '.join(names) or 'none'}."
+            )
+    if len(patterns) <= 1:
+        return PREFIX + patterns[0] if patterns else PATTERN
+    regex = str.maketrans({".": r"\.", "*": ".*", "?": "."})
+    return f"/^{PREFIX.translate(regex)}({'|'.join(patterns).translate(regex)})$/"
 
 
 def _parse(job: Job) -> tuple[list[Any], dict[str, Any], int | None]:

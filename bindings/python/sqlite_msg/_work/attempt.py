@@ -3,17 +3,20 @@
 import inspect
 import json
 import logging
+import math
 import os
 import sqlite3
 import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass, fields
 from datetime import date
 from typing import Any, Literal, TypeVar
 
 from .._client.connection import ask_engine, query, query_messages
+from .._client.hooks import EnteredHooks, run_hooks
 from .._client.messages import Value, _bind
 from .._client.options import Duration
 
@@ -30,10 +33,11 @@ _ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {
 
 
 class _Claimed:
-    """The slot keeps the attempt out of a job's fields and out of vars(job)."""
+    """The slots keep the attempt and the map out of a job's fields and out of vars(job)."""
 
-    __slots__ = ("_attempt",)
+    __slots__ = ("_attempt", "_map")
     _attempt: "Attempt"
+    _map: str | None
 
 
 @dataclass(frozen=True)
@@ -52,6 +56,13 @@ class Job(_Claimed):
     def json(self) -> Any:
         """Parse a value that was sent as a dict, a list or JSON text."""
         return json.loads(self.value) if isinstance(self.value, str | bytes) else self.value
+
+    @property
+    def map(self) -> dict[str, Any]:
+        """The message's map, which has the headers of the enqueue hooks. It is empty if none was sent."""
+        with suppress(AttributeError, TypeError, ValueError, RecursionError):
+            return dict(json.loads(self._map or "{}"))
+        return {}
 
     @property
     def cancelled(self) -> bool:
@@ -80,12 +91,16 @@ class Job(_Claimed):
         return callback
 
     def __getstate__(self) -> dict[str, Any]:
-        return vars(self)
+        return vars(self) | {"_map": getattr(self, "_map", None)}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        for name, value in state.items():
+            object.__setattr__(self, name, value)
 
 
 _FIELDS = [column.name for column in fields(Job)]
 _COLUMNS = ", ".join(f'"{name}"' for name in _FIELDS)
-_CLAIM = f"SELECT {_COLUMNS}, was_lost FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?)"
+_CLAIM = f"SELECT {_COLUMNS}, map, was_lost FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?)"
 
 
 class Snooze(Exception):
@@ -107,9 +122,10 @@ class Attempt:
         job = self.job = object.__new__(Job)  # The constructor of a frozen dataclass is slow.
         job.__dict__.update(zip(_FIELDS, row))
         object.__setattr__(job, "_attempt", self)
+        object.__setattr__(job, "_map", row[-2])
         self.was_lost: int = row[-1]  # The previous attempt ended without a settlement, perhaps in a crash.
         self.renewed_by = renewed_by  # This is the id of the process whose engine renews the claim.
-        self.claimed_at = time.monotonic()
+        self.claimed_at = self.started_at = time.monotonic()
         self.lost = self.acknowledged = False  # The second connection's thread writes these too.
         self.is_stopping: Callable[[], bool] = bool
         self.alone = False  # A shared transaction was rolled back, so the job runs again in its own.
@@ -118,14 +134,37 @@ class Attempt:
         self.callbacks: list[Callable[[], object]] | None = None
         self.result: Any = None
         self.kept_result: tuple[str, Value] | None = None
+        self.is_dead = False  # The attempt has made its job a dead letter.
+        self.context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
+        self.connection: Callable[[], sqlite3.Connection] | None = None  # This replaces the worker's connection.
+        self._hooks: EnteredHooks | None = None
         self._deadline: float | None = None
 
     def start(self, timeout_ms: int | None) -> None:
         """Note that the handler begins. A batch that was rolled back starts its attempts again."""
-        self.timeout_ms, self.callbacks = timeout_ms, []
-        self._deadline = None if timeout_ms is None else time.monotonic() + timeout_ms / 1000
+        self.timeout_ms, self.callbacks, self.started_at = timeout_ms, [], time.monotonic()
+        self._deadline = None if timeout_ms is None else self.started_at + timeout_ms / 1000
         if timeout_ms is not None:
             self._set_clock(timeout_ms)  # The engine fails the job if its handler hangs.
+
+    def enter_hooks(self) -> None:
+        if run_hooks and not self._hooks:
+            self._hooks = EnteredHooks()
+            self._hooks.enter(run_hooks, self.job)
+
+    def leave_hooks(self, error: BaseException | None) -> None:
+        if self._hooks:
+            self.in_context(self._hooks.leave, error)
+
+    def in_context(self, function: Callable[..., object], *arguments: object) -> None:
+        if self.context is None:
+            function(*arguments)
+        else:
+            self.context.run(function, *arguments)
+
+    def left_s(self) -> float:
+        """Return the time until the timeout."""
+        return math.inf if self._deadline is None else self._deadline - time.monotonic()
 
     def expire(self) -> None:
         """Let the timeout end now. An event loop may fire its timer slightly early."""
@@ -214,6 +253,20 @@ def claim(
     rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew)
     renewed_by = os.getpid() if renew else None
     return [Attempt(row, renewed_by) for row in rows]
+
+
+def job_fields(
+    id: str, task: str, attempt: int, duration_ms: float, outcome: Outcome, final: bool
+) -> dict[str, object]:
+    """Return the `extra` of a job's log record. `final` says that the job has become a dead letter."""
+    return {
+        "job_id": id,
+        "job_task": task,
+        "job_attempt": attempt,
+        "job_duration_ms": round(duration_ms, 3),
+        "job_outcome": outcome,
+        "job_final": final,
+    }
 
 
 def timeout_reason(timeout_ms: int | None) -> str:

@@ -59,6 +59,14 @@ def ending_of(
     return Ending(error, "failed", f"SELECT {function}(?1, ?3, ?2, ?4)", (reason_of(error), detail_of(error)))
 
 
+def is_dead(db: sqlite3.Connection, job: Job) -> bool:
+    """Tell whether this attempt has made its job a dead letter."""
+    sql = "SELECT json_extract(msg_status(?), '$.state', '$.attempts') = json_array('dead', ?)"
+    with suppress(sqlite3.Error):
+        return query(db, sql, job.id, job.attempts) == [(1,)]
+    return False
+
+
 def _decision_in(error: BaseException) -> BaseException | None:
     """Return a Reject or Snooze, also if it is the only error of a TaskGroup."""
     if any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):  # Python 3.10 has none built in.

@@ -6,6 +6,16 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from .attempt import Job, Outcome
+from .loops import HandlerLoop
+
+
+@dataclass(frozen=True)
+class Dispatch:
+    """What dispatcher.py needs to run concurrent handlers outside the worker's thread."""
+
+    loop: HandlerLoop
+    is_async: Callable[[Job], bool]
+    connect: Callable[[], sqlite3.Connection]  # Any thread must be able to use this connection.
 
 
 @dataclass(frozen=True)
@@ -32,3 +42,4 @@ class Plan:
     around: Callable[[Job], AbstractContextManager[object]]
     is_final: Callable[[Job, BaseException], bool]
     ended: Callable[[Job, Outcome, BaseException | None], None]
+    dispatch: Dispatch | None = None

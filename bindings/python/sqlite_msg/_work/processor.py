@@ -12,15 +12,16 @@ import os
 import sqlite3
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, nullcontext, suppress
-from typing import Any
+from contextvars import copy_context
+from typing import Any, TypeVar, cast
 
 from .._client.background import POLL_S, WAIT_MS
 from .._client.connection import is_temporary, query
 from .attempt import Attempt, Job, Outcome, Snooze, timeout_error
 from .claimer import Claimer
-from .endings import Ending, ending_of
+from .endings import Ending, ending_of, is_dead
 from .plan import Plan
 from .signals import can_be_interrupted
 from .transaction import (
@@ -35,6 +36,8 @@ from .transaction import (
     rollback,
     stepwise,
 )
+
+T = TypeVar("T")
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -76,6 +79,12 @@ class Processor:
         """Tell the worker's process from a child that a handler has forked."""
         return os.getpid() == self._pid
 
+    def take_counts(self, other: "Processor") -> None:
+        """Count what `other` has done on another connection as the work of this processor."""
+        self.done, other.done = self.done + other.done, 0
+        self.exit = self.exit or other.exit
+        self.idle_since = max(self.idle_since, other.idle_since)
+
     async def pause(self, seconds: float) -> None:
         if self.task:
             await asyncio.sleep(seconds)
@@ -116,6 +125,7 @@ class Processor:
             elif attempt.is_lost():
                 await self.wait_outside_transaction()
                 self._claimer.release(self.db, [attempt])  # The engine remembers a claim until it is settled.
+                attempt.leave_hooks(None)
                 return
             elif plan.concurrency > 1 or not plan.handler_in_transaction:
                 handler = self.call_handler(attempt)
@@ -198,7 +208,12 @@ class Processor:
             )
 
     async def call_handler(self, attempt: Attempt) -> None:
-        """Run the handler, and raise if its job must not be acknowledged."""
+        """Run the handler in a copy of the worker's context, and raise if its job must not be acknowledged."""
+        if attempt.context is None:
+            attempt.context = copy_context()
+        await stepwise(self._call_handler(attempt), context=attempt.context)
+
+    async def _call_handler(self, attempt: Attempt) -> None:
         plan, job = self._plan, attempt.job
         timeout_ms = plan.timeout_of(job)
         plan.started(job, timeout_ms)
@@ -207,6 +222,7 @@ class Processor:
         started_at, cause = time.perf_counter(), None
         try:
             with plan.around(job):
+                attempt.enter_hooks()
                 attempt.result = plan.handler(job)
                 if attempt.result is not None and inspect.isawaitable(attempt.result):
                     await self._await_handler(attempt)
@@ -271,15 +287,18 @@ class Processor:
                 await self.pause_for_lock(_LOCKED_S)
                 await self.wait_outside_transaction()
             tries += 1
-        with self._plan.around(attempt.job):
+        attempt.in_context(self._run_callbacks, attempt.job, callbacks)
+        if not db.in_transaction:
+            query(db, "BEGIN")
+        attempt.acknowledge(db)
+
+    def _run_callbacks(self, job: Job, callbacks: list[Callable[[], object]]) -> None:
+        with self._plan.around(job):
             for callback in callbacks:  # A callback may add more callbacks.
                 if inspect.isawaitable(returned := callback()):
                     _refuse(returned, "A function given to before_commit() must not be async.")
                 if inspect.isgenerator(returned) or inspect.isasyncgen(returned):
                     raise TypeError("A function given to before_commit() is a generator. Remove its `yield`.")
-        if not db.in_transaction:
-            query(db, "BEGIN")
-        attempt.acknowledge(db)
 
     # --- Endings ---
 
@@ -287,7 +306,8 @@ class Processor:
         self._claimer.forget(attempt)
         self.done += 1
         self.idle_since = time.monotonic()
-        self._plan.ended(attempt.job, "done", None)
+        attempt.in_context(self._plan.ended, attempt.job, "done", None)
+        attempt.leave_hooks(None)
 
     async def give_back(self, attempt: Attempt, error: BaseException) -> None:
         """Settle a job whose writes are undone."""
@@ -300,11 +320,13 @@ class Processor:
         if not self._stops_worker(error):
             ending = ending_of(self.db, attempt.job, error, self._plan.is_final)
             error, outcome = ending.error, await self._settle(attempt, ending)
+            attempt.is_dead = outcome in ("failed", "lost") and is_dead(self.db, attempt.job)
             if ending.stops_worker:
                 self.exit = self.exit or error
         if not isinstance(error, _NotStarted):
             self.idle_since = time.monotonic()
-            self._plan.ended(attempt.job, outcome, error)
+            attempt.in_context(self._plan.ended, attempt.job, outcome, error)
+        attempt.leave_hooks(error)
 
     async def _settle(self, attempt: Attempt, ending: Ending) -> Outcome:
         """Settle a job, and outlast a locked file or an outage unless the worker is stopped."""
@@ -339,6 +361,15 @@ class Processor:
 
 class _NotStarted(Snooze):
     """The job's transaction could not begin, so its handler did not run."""
+
+
+def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
+    """Run the steps of a Processor that is not async."""
+    try:
+        steps.send(None)
+    except StopIteration as returned:
+        return cast(T, returned.value)
+    raise AssertionError("A worker without an event loop has suspended.")
 
 
 def _current_task() -> Any:

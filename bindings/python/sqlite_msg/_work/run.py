@@ -11,6 +11,7 @@ from .._client.connection import is_temporary
 from .attempt import Attempt
 from .batch import Batch
 from .claimer import Claimer
+from .dispatcher import Dispatcher
 from .plan import Plan
 from .processor import Processor
 from .signals import on_shutdown_signal
@@ -36,13 +37,6 @@ class Run:
         self._claimer = Claimer(plan, self._background.is_local)
         self._processor = Processor(plan, self._claimer, is_async)
         self._batch: Batch = Batch(self._processor, self._claimer)
-
-    def work_blocking(self) -> int:
-        try:
-            self.work().send(None)
-        except StopIteration as returned:
-            return int(returned.value)
-        raise AssertionError("A worker without an event loop has suspended.")
 
     async def work(self) -> int:
         with ExitStack() as stack:
@@ -86,6 +80,8 @@ class Run:
 
     async def _work_concurrently(self) -> None:
         processor = self._processor
+        dispatch = self._plan.dispatch
+        dispatcher = dispatch and Dispatcher(self._plan, dispatch, self._claimer, processor)
         running: set[asyncio.Task[None]] = set()
         try:
             while not processor.stopped:
@@ -95,7 +91,7 @@ class Run:
                     if attempt.was_lost and running:  # It may crash the process again, so it runs alone.
                         await asyncio.wait(running)
                     if not processor.stopped:
-                        running.add(task := asyncio.create_task(processor.process(attempt)))
+                        running.add(task := asyncio.create_task((dispatcher or processor).process(attempt)))
                         if attempt.was_lost:
                             await asyncio.wait([task])
                 if was_idle and not attempts and self._idle_left_ms() == 0:
@@ -112,6 +108,8 @@ class Run:
             raise
         finally:
             await asyncio.gather(*running, return_exceptions=True)
+            if dispatcher:
+                dispatcher.close()
 
     async def _yield_write_lock(self) -> None:
         """Let other connections write, and other tasks run, although the worker has a backlog."""
@@ -153,6 +151,8 @@ class Run:
         processor, claimer = self._processor, self._claimer
         if not processor.is_original_process():
             return
+        for attempt in claimer.held():  # A batch may have started it, and rolled it back.
+            attempt.leave_hooks(None)
         with suppress(sqlite3.ProgrammingError):  # A handler may have closed the connection.
             if not processor.db.in_transaction:
                 claimer.release(processor.db, claimer.held())

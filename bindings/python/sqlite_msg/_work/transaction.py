@@ -6,6 +6,7 @@ import sqlite3
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextvars import Context
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -182,16 +183,18 @@ def refusing_writes(db: sqlite3.Connection) -> Iterator[None]:
 
 @types.coroutine
 def stepwise(
-    coroutine: Coroutine[Any, Any, Any], step: Callable[[], AbstractContextManager[object]]
+    coroutine: Coroutine[Any, Any, Any],
+    step: Callable[[], AbstractContextManager[object]] = nullcontext,
+    context: Context | None = None,
 ) -> Generator[Any, Any, Any]:
-    """Await `coroutine`, and run each stretch between two of its suspensions inside `step()`."""
+    """Await `coroutine`, and run each stretch between two of its suspensions inside `step()` and `context`."""
     resume: Callable[[Any], Any] = coroutine.send
     value: Any = None
     try:
         while True:
             with step():
                 try:
-                    waiting_for = resume(value)
+                    waiting_for = resume(value) if context is None else context.run(resume, value)
                 except StopIteration as returned:
                     return returned.value
             try:

@@ -3,15 +3,17 @@
 import inspect
 import logging
 import sqlite3
+import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from .._client.connection import query
 from .._client.options import Duration, duration_ms, encode_options
-from .attempt import Job, Outcome, Snooze
+from .attempt import Job, Outcome, Snooze, job_fields
 from .plan import Plan
+from .processor import run_blocking
 from .run import Run
 from .transaction import is_autocommit
 
@@ -33,6 +35,10 @@ def serve(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> in
     """Run msg_serve and return the number of answers. `idle_ms` is 0 unless given."""
     encoded = encode_options({"idle_ms": 0, **options})
     return int(query(db, "SELECT msg_serve(?, ?, ?)", topic, sql, encoded)[0][0])
+
+
+def is_async(function: Callable[..., object]) -> bool:
+    return any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
 
 
 @dataclass(eq=False)
@@ -66,6 +72,7 @@ class Worker:
     _stopped: bool = field(default=False, init=False, repr=False)
     # If a subclass turns this off, only the commit callbacks and the acknowledgement are in the transaction.
     _handler_in_transaction: ClassVar[bool] = True
+    _logs_every_job: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
         if not callable(self.handler):
@@ -96,14 +103,14 @@ class Worker:
 
     def run(self) -> int:
         """Work until stopped or idle, and return the number of acknowledged jobs."""
-        if self._is_async():
+        if is_async(self.handler):
             raise TypeError("An async handler needs `await worker.run_async()`.")
         if self.concurrency > 1:
             raise ValueError(
                 "concurrency needs an async handler and `await worker.run_async()`. "
                 "For other handlers, start more processes."
             )
-        return Run(self._plan(), is_async=False).work_blocking()
+        return run_blocking(Run(self._plan(), is_async=False).work())
 
     async def run_async(self) -> int:
         """Do what run() does, but wait without blocking the event loop. The handler may be async.
@@ -119,12 +126,9 @@ class Worker:
             )
         return await Run(self._plan(), is_async=True).work()
 
-    def _is_async(self) -> bool:
-        return any(map(inspect.iscoroutinefunction, (self.handler, type(self.handler).__call__)))
-
     def _plan(self) -> Plan:
         # A framework commits each job by itself, and no transaction is shared across an `await`.
-        can_share = self._handler_in_transaction and not self.transaction and not self._is_async()
+        can_share = self._handler_in_transaction and not self.transaction and not is_async(self.handler)
         return Plan(
             connection=lambda: self.db,
             slot=id(self),
@@ -150,6 +154,10 @@ class Worker:
 
     # The subclasses in this package override the following methods, which must not raise.
 
+    def _name_of(self, job: Job) -> str:
+        """Return what the log calls the job."""
+        return job.topic
+
     def _timeout_of(self, job: Job) -> int | None:
         return None if self.timeout_ms is None else duration_ms("timeout_ms", self.timeout_ms)
 
@@ -169,7 +177,16 @@ class Worker:
 
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
         """The job is settled, or is no longer this worker's."""
-        if outcome in ("failed", "lost"):
-            _log.error("Job %s on %r failed in attempt %d.", job.id, job.topic, job.attempts, exc_info=error)
-        elif outcome == "cancelled":
-            _log.info("Job %s on %r was cancelled in attempt %d.", job.id, job.topic, job.attempts)
+        failed = outcome in ("failed", "lost")
+        level = logging.ERROR if failed else logging.INFO
+        if not (failed or outcome == "cancelled" or self._logs_every_job) or not _log.isEnabledFor(level):
+            return
+        name, seconds = self._name_of(job), time.monotonic() - job._attempt.started_at
+        line: tuple[Any, ...]
+        if self._logs_every_job:
+            line = ("%s %s (attempt %d) %s after %.3f s", name, job.id, job.attempts, outcome, seconds)
+        else:
+            ending = "failed" if failed else "was cancelled"
+            line = (f"Job %s on %r {ending} in attempt %d.", job.id, name, job.attempts)
+        fields = job_fields(job.id, name, job.attempts, seconds * 1000, outcome, job._attempt.is_dead)
+        _log.log(level, *line, exc_info=error if failed else None, extra=fields)

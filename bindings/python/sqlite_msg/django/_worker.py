@@ -2,16 +2,18 @@
 
 import inspect
 import logging
+import os
 import re
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any
 
 import django
-from asgiref.sync import async_to_sync
+from asgiref.sync import SyncToAsync, async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import close_old_connections, connections, reset_queries, transaction
@@ -23,9 +25,10 @@ from .._client.coordination import schedule, unschedule
 from .._client.options import duration_ms
 from .._client.results import status
 from .._supervise.child import Child, SupervisedWorker, configure_logging
-from .._tasks.calls import UnknownTasks, keep_history, until_cancelled
+from .._tasks.calls import UnknownTasks, keep_history
 from .._work.attempt import Attempt, Job, Outcome, claim
-from .._work.endings import ending_of
+from .._work.endings import ending_of, is_dead
+from .._work.loops import HandlerLoop, outcome_of
 from . import _api
 from ._backend import Backend
 from ._database import Connection, closing_cursors, queue_connection
@@ -50,16 +53,24 @@ class TaskWorker(SupervisedWorker):
     """Runs each task outside a transaction, as Django runs a view, and acknowledges it afterwards."""
 
     _handler_in_transaction = False
+    _logs_every_job = True
 
     def __init__(self, backend: Backend, queues: Sequence[str]) -> None:
         self._backend = backend
         self._unknown = UnknownTasks()
+        self._loop = HandlerLoop(in_thread=True)
         self._result: _api.TaskResult | None = None  # This belongs to the running task.
         self._raised: BaseException | None = None  # So does this.
         names = "|".join(map(re.escape, queues))
         topic = f"/^{re.escape(PREFIX)}({names})$/" if queues else _PATTERN
         atomic = partial(transaction.atomic, using=backend.database)
         super().__init__(self._connect(), topic, self._handle, transaction=atomic)
+
+    def run(self) -> int:
+        try:
+            return super().run()
+        finally:
+            self._loop.release()
 
     def _connect(self) -> sqlite3.Connection:
         with queue_connection(self._backend.database) as db:
@@ -100,18 +111,29 @@ class TaskWorker(SupervisedWorker):
         task = result.task
         _api.task_started.send_robust(type(self._backend), task_result=result)
         args = [_api.TaskContext(task_result=result)] * task.takes_context + result.args
-
-        async def call_async() -> object:
-            return await until_cancelled(job, task.acall(*args, **result.kwargs))
-
         running = _running.set(job)
         try:
             is_async = inspect.iscoroutinefunction(task.func)
-            returned = async_to_sync(call_async)() if is_async else task.call(*args, **result.kwargs)
+            call_task = task.acall if is_async else task.call
+            returned = call_task(*args, **result.kwargs)
+            returned = self._await(job, returned) if is_async else returned
             update(result, _return_value=_api.normalize_json(returned))
             return storable_result(returned)
         finally:
             _running.reset(running)
+
+    def _await(self, job: Job, awaitable: Awaitable[object]) -> object:
+        """Await a task on the loop of this process, while its calls of the ORM come back to this thread."""
+        # async_to_sync() starts a new loop unless these name one, as they do inside sync_to_async().
+        thread = vars(SyncToAsync.threadlocal)
+        before = thread.copy()
+        thread.update(main_event_loop=self._loop.get(), main_event_loop_pid=os.getpid())
+        try:
+            outcome: Future[object] = async_to_sync(outcome_of)(job, awaitable)
+        finally:
+            thread.clear()
+            thread.update(before)
+        return outcome.result()
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:
@@ -225,12 +247,13 @@ def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
     worker = TaskWorker(our_backend(backend), queues)
     done = 0
     with ExitStack() as stack:
+        stack.callback(worker._loop.release)
         for each in connections.all(initialized_only=True):
             if each.in_atomic_block:  # A task's close_old_connections() would end the test's transaction.
                 each.close_if_unusable_or_obsolete = lambda: None
                 stack.callback(vars(each).pop, "close_if_unusable_or_obsolete", None)
         while attempts := claim(worker._connect(), worker.topic, 1, _DRAIN_LEASE_MS):
-            done += _run_in_test(worker, attempts[0])
+            done += copy_context().run(_run_in_test, worker, attempts[0])
     return done
 
 
@@ -240,6 +263,7 @@ def _run_in_test(worker: TaskWorker, attempt: Attempt) -> bool:
     attempt.start(None)
     try:
         with worker._around(job):
+            attempt.enter_hooks()
             attempt.result = worker.call(job)
             with transaction.atomic(using=worker._backend.database):
                 for callback in attempt.callbacks or []:
@@ -252,11 +276,14 @@ def _run_in_test(worker: TaskWorker, attempt: Attempt) -> bool:
         connections[worker._backend.database].needs_rollback = False
         ending = ending_of(worker._connect(), job, error, worker._is_final)
         ending.settle(worker._connect(), job)
+        attempt.is_dead = is_dead(worker._connect(), job)
         worker._ended(job, ending.outcome, ending.error)
+        attempt.leave_hooks(ending.error)
         if ending.stops_worker:
             raise
         return False
     finally:
         attempt.callbacks = None
     worker._ended(job, "done", None)
+    attempt.leave_hooks(None)
     return True

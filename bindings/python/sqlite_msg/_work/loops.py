@@ -1,0 +1,137 @@
+"""The event loop on which a worker without a loop of its own runs async handlers."""
+
+import asyncio
+import atexit
+import os
+import threading
+from collections import defaultdict
+from collections.abc import Awaitable, Coroutine
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from typing import Any
+
+from .attempt import Job, Snooze
+
+_WATCH_S = 0.25
+
+# These loops are not in use. The key is the process id, because a forked child must leave its parent's alone.
+_free: defaultdict[int, list[asyncio.AbstractEventLoop]] = defaultdict(list)
+
+
+class HandlerLoop:
+    """The application's loop, or else one that this process keeps for its next worker.
+
+    Clients and pools belong to the loop of their first use, so a process must not change its loop.
+    in_thread: run a kept loop in a thread. Otherwise it runs only in the caller of run().
+    """
+
+    def __init__(self, application: asyncio.AbstractEventLoop | None = None, *, in_thread: bool = False) -> None:
+        self._loop = self._application = application
+        self._in_thread = in_thread
+        self._thread: threading.Thread | None = None
+
+    def get(self) -> asyncio.AbstractEventLoop:
+        if not self._loop:
+            try:
+                self._loop = _free[os.getpid()].pop()
+            except IndexError:
+                self._loop = asyncio.new_event_loop()
+            if self._in_thread:
+                self._thread = threading.Thread(target=_serve, args=[self._loop], name="sqlite-msg-loop", daemon=True)
+                self._thread.start()
+                asyncio.run_coroutine_threadsafe(asyncio.sleep(0), self._loop).result()
+        return self._loop
+
+    def release(self) -> None:
+        """Leave a kept loop to the next worker."""
+        if self._loop and not self._application:
+            if self._thread:
+                self._loop.call_soon_threadsafe(self._loop.stop)
+                self._thread.join()
+            _free[os.getpid()].append(self._loop)
+            self._loop = self._thread = None
+
+    def is_closed(self) -> bool:
+        return self._loop is not None and self._loop.is_closed()
+
+    def run(self, job: Job, awaitable: Awaitable[object]) -> object:
+        """Block this thread until the loop has awaited a job's handler."""
+        loop = self.get()
+        if self._application or self._thread:
+            running = self._submit(outcome_of(job, awaitable))
+            while not wait([running], _WATCH_S).done and not self.is_closed():
+                pass
+            return _result(job, running)
+        for _ in range(2):  # The clients learn which connections were closed while the loop stood still.
+            loop.call_soon(loop.stop)
+            loop.run_forever()
+        task = loop.create_task(outcome_of(job, awaitable))
+        try:
+            return loop.run_until_complete(task).result()
+        finally:
+            if task.cancel():  # Ctrl-C has interrupted the loop.
+                loop.run_until_complete(asyncio.wait([task]))
+
+    async def run_async(self, job: Job, awaitable: Awaitable[object]) -> object:
+        """Do what run() does, from another event loop. The awaitable applies the job's timeout itself."""
+        running = self._submit(outcome_of(job, awaitable, with_timeout=False))
+        waiting = asyncio.wrap_future(running)
+        while not waiting.done() and not self.is_closed():
+            await asyncio.wait([waiting], timeout=4 * _WATCH_S)
+        return _result(job, running)
+
+    def _submit(self, outcome: "Coroutine[Any, Any, Future[object]]") -> "Future[Future[object]]":
+        try:
+            return asyncio.run_coroutine_threadsafe(outcome, self.get())
+        except RuntimeError:  # The loop is closed.
+            outcome.close()
+            return Future()
+
+
+def _result(job: Job, running: "Future[Future[object]]") -> object:
+    """Return or raise what the handler did. An application that ends its loop costs the job no attempt."""
+    if running.done() and not running.cancelled():
+        outcome = running.result()
+        if not (job.stopping and isinstance(outcome.exception(), asyncio.CancelledError)):
+            return outcome.result()
+    raise Snooze(0)
+
+
+async def outcome_of(job: Job, awaitable: Awaitable[object], with_timeout: bool = True) -> "Future[object]":
+    """Await a handler, and cancel it when its job has timed out or is cancelled.
+
+    Its result or error comes back in a finished future, because a SystemExit would end the loop.
+    """
+    task: Any = asyncio.current_task()
+    loop, outcome = task.get_loop(), Future[object]()
+    timer: asyncio.TimerHandle
+
+    def watch() -> None:
+        nonlocal timer
+        if not job.cancelled:
+            timer = loop.call_later(min(_WATCH_S, job._attempt.left_s()), watch)
+        elif with_timeout or not job._attempt.timed_out():  # A second cancellation would interrupt its cleanup.
+            task.cancel()
+
+    timer = loop.call_later(min(_WATCH_S, job._attempt.left_s()), watch)
+    try:
+        outcome.set_result(await awaitable)
+    except BaseException as error:
+        outcome.set_exception(error)
+    timer.cancel()
+    return outcome
+
+
+def _serve(loop: asyncio.AbstractEventLoop) -> None:
+    while True:
+        with suppress(SystemExit, KeyboardInterrupt):  # A task that a handler has started may raise these.
+            return loop.run_forever()
+
+
+@atexit.register
+def _close_free_loops() -> None:
+    for loop in _free.pop(os.getpid(), []):
+        if tasks := [task for task in asyncio.all_tasks(loop) if task.cancel()]:
+            loop.run_until_complete(asyncio.wait(tasks, timeout=1))
+        loop.run_until_complete(loop.shutdown_asyncgens())
+        loop.close()
