@@ -1,18 +1,13 @@
 /* The functions with which a worker times and follows a claim that it has made with `renew`. */
 #include <string.h>
 
-#include "base/str.h"
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "ext/transaction/renewing.h"
 
 static int read_key(const msg_invocation *in, msg_claim_key *key, msg_err *err) {
-  const char *id;
-  int rc = msg_in_text(in, 0, "id", &id, err);
-  if (rc == MSG_OK && !msg_oid_parse(id, &key->id))
-    rc = msg_err_set(err, MSG_INVALID, "%s: '%s' is not a message id: give it 24 hex digits",
-                     in->name, msg_show(id).s);
+  int rc = msg_in_id(in, &key->id, err);
   return rc == MSG_OK ? msg_arg_token(in->argv[1], "token", key->token, err) : rc;
 }
 

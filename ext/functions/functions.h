@@ -28,6 +28,7 @@ typedef struct msg_function {
 /* open.c */
 int msg_run_open(msg_invocation *in, msg_err *err);
 int msg_run_close(msg_invocation *in, msg_err *err);
+int msg_run_is_open(msg_invocation *in, msg_err *err);
 int msg_run_config(msg_invocation *in, msg_err *err);
 int msg_run_version(msg_invocation *in, msg_err *err);
 /* doctor.c */
@@ -88,6 +89,8 @@ int msg_in_text(const msg_invocation *in, int i, const char *what, const char **
 /** Integer of argument i; absent or NULL leaves *out alone. */
 int msg_in_int(const msg_invocation *in, int i, const char *what, int64_t lo, int64_t hi,
                int64_t *out, msg_err *err);
+/** Reads the message id in the first argument. It accepts the id of zeros, which no message has. */
+int msg_in_id(const msg_invocation *in, msg_oid *out, msg_err *err);
 /** Any value of argument i, borrowed. */
 int msg_in_value(const msg_invocation *in, int i, msg_value *out, msg_err *err);
 

@@ -30,6 +30,16 @@ int msg_in_int(const msg_invocation *in, int i, const char *what, int64_t lo, in
   return msg_arg_int(in->argv[i], name, lo, hi, out, err);
 }
 
+int msg_in_id(const msg_invocation *in, msg_oid *out, msg_err *err) {
+  char name[48];
+  const char *text;
+  int rc = msg_in_text(in, 0, "id", &text, err);
+  if (rc != MSG_OK || msg_oid_parse(text, out))
+    return rc;
+  name_argument(in, "id", name, sizeof name);
+  return msg_arg_oid(in->argv[0], name, out, err);
+}
+
 int msg_in_value(const msg_invocation *in, int i, msg_value *out, msg_err *err) {
   return msg_value_read(in->argv[i], out, err);
 }

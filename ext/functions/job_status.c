@@ -54,19 +54,13 @@ done:
   return rc;
 }
 
-static int read_id(const msg_invocation *in, const char *what, msg_oid *id, msg_err *err) {
-  const char *text;
-  int rc = msg_in_text(in, 0, "id", &text, err);
-  return rc != MSG_OK || msg_oid_parse(text, id) ? rc : msg_arg_oid(in->argv[0], what, id, err);
-}
-
 int msg_run_status(msg_invocation *in, msg_err *err) {
   msg_oid id;
   int64_t timeout_ms = 0;
   int rc = msg_in_int(in, 1, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
   if (rc != MSG_OK || !msg_in_has(in, 0))
     return rc;
-  rc = read_id(in, "msg_status: id", &id, err);
+  rc = msg_in_id(in, &id, err);
   if (rc != MSG_OK)
     return rc;
   msg_opened *o;
@@ -89,7 +83,7 @@ int msg_run_cancel(msg_invocation *in, msg_err *err) {
   sqlite3_result_int(in->ctx, 0);
   if (!msg_in_has(in, 0))
     return MSG_OK;
-  int rc = read_id(in, "msg_cancel: id", &id, err);
+  int rc = msg_in_id(in, &id, err);
   if (rc != MSG_OK || (rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
     return rc;
   rc = msg_edit_cancel(o->node, &call, &id, err);

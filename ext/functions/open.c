@@ -6,7 +6,7 @@
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 
-/* --- msg_open, msg_close ------------------------------------------------------------------- */
+/* --- msg_open, msg_close, msg_is_open ------------------------------------------------------ */
 
 /* A node that was open already takes over what the options change; the journal mode is the file's,
  * and was switched by opening. */
@@ -44,12 +44,20 @@ static int reconfigure(msg_invocation *in, msg_opened *o, msg_err *err) {
   return rc;
 }
 
-/* A locked file does not keep the node from being open: the first write announces it. A
- * node that may not write is not announced. */
-static int announce(msg_invocation *in, msg_err *err) {
-  msg_opened *o;
+/* A locked file does not keep the node from being open: the first write announces it. An unnamed
+ * node does not even wait for the lock, because it may only want to read, and nobody is looking for
+ * it yet. A node that may not write is not announced. */
+static int announce(msg_invocation *in, msg_opened *o, msg_err *err) {
+  msg_session *session = o->session;
+  const struct msg_transaction_ops *ops = &session->ops->transaction;
+  const bool tries =
+      msg_node_automatic(o->node) && ops->try_lock_only && !ops->blocks_writers(session);
   msg_call call;
+  if (tries)
+    ops->try_lock_only(session, true);
   int rc = msg_in_call(in, NULL, MSG_CALL_SEND, &o, &call, err);
+  if (tries)
+    ops->try_lock_only(session, false);
   return rc == MSG_BUSY || rc == MSG_READONLY ? MSG_OK : rc;
 }
 
@@ -67,7 +75,7 @@ static int open_node(msg_invocation *in, const msg_settings *settings, msg_err *
   if (msg_in_has(in, 1))
     rc = reconfigure(in, opening.o, err);
   if (rc == MSG_OK)
-    rc = announce(in, err);
+    rc = announce(in, opening.o, err);
   if (rc == MSG_OK)
     msg_result_text(in->ctx, msg_node_id(opening.o->node));
   else
@@ -98,6 +106,12 @@ int msg_run_close(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     sqlite3_result_int(in->ctx, closed);
   return rc;
+}
+
+int msg_run_is_open(msg_invocation *in, msg_err *err) {
+  (void)err;
+  sqlite3_result_int(in->ctx, in->c->current != NULL);
+  return MSG_OK;
 }
 
 /* --- msg_config, msg_version --------------------------------------------------------------- */

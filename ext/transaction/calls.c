@@ -267,6 +267,19 @@ static int place(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_
                                        : call_begun(c, o, kind, call, err);
 }
 
+/* Inside BEGIN, a status is read on the side connection, so that it neither takes a snapshot nor
+ * waits in an old one. A transaction that has written, or that only looks once, keeps its view. */
+static int place_status(msg_connection *c, msg_opened *o, bool polls, msg_call *call,
+                        msg_err *err) {
+  const bool begun = o->schema && !sqlite3_get_autocommit(c->db);
+  if (!polls)
+    return place(c, o, begun ? MSG_CALL_LOOK : MSG_CALL_READ, call, err);
+  if (!begun || sqlite3_txn_state(c->db, o->schema) != SQLITE_TXN_READ)
+    return place(c, o, MSG_CALL_WAIT, call, err);
+  int rc = place(c, o, MSG_CALL_READ, call, err);
+  return rc == MSG_OK ? wait_while_reading(c, o, MSG_CALL_WAIT, call, err) : rc;
+}
+
 /* The tables have been made meanwhile: now the authorizer can be asked about them. */
 static int place_again(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *call,
                        msg_err *err) {
@@ -281,7 +294,7 @@ static int make_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, 
   msg_aside_yield(c);
   int rc = msg_connection_rights(c, o, err);
   if (rc == MSG_OK && (kind == MSG_CALL_PEEK || kind == MSG_CALL_POLL))
-    return place(c, o, kind == MSG_CALL_POLL ? MSG_CALL_WAIT : MSG_CALL_READ, out, err);
+    return place_status(c, o, kind == MSG_CALL_POLL, out, err);
   if (rc == MSG_OK && kind != MSG_CALL_READ)
     rc = msg_read_only_check(c, o, err);
   if (rc != MSG_OK)

@@ -1,18 +1,25 @@
 """What became of a job: its status, its result, and cancelling it."""
 
+import asyncio
 import base64
 import json
+import math
 import re
 import sqlite3
 import time
 from collections.abc import Callable
 from typing import Any
 
-from .background import POLL_S, WAIT_MS, in_background
+from .background import POLL_S, WAIT_MS
 from .connection import begin_implicitly, is_temporary, query, query_messages
 from .options import Duration, duration_ms
+from .second_connection import SecondConnection
+from .shared_reader import SharedReader
 
 _ID = re.compile("[0-9a-fA-F]{24}")
+_NO_JOB = "0" * 24  # The extension gives no message this id.
+_MAX_PAUSE_MS = 90
+_CROWD = 50
 
 
 class JobFailed(Exception):
@@ -61,33 +68,89 @@ def result(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) 
 
 def wait_for_result(connection: Callable[[], sqlite3.Connection], id: str, timeout_ms: Duration | None) -> Any:
     """Do what result() does. The wait outlasts a locked file or an outage, also in `connection()`."""
-    limit_ms = None if timeout_ms is None else duration_ms("timeout_ms", timeout_ms)
-    started = time.monotonic()
+    wait, wait_ms = _Wait(id, timeout_ms), 0
+    while True:
+        try:
+            if ended := wait.ending(_status(connection(), id, wait_ms)):
+                return _result_of(id, ended)
+        except sqlite3.OperationalError as error:
+            wait.outlast(error)
+            time.sleep(POLL_S)
+        else:
+            wait_ms = int(min(WAIT_MS, wait.left_ms()))
 
-    def look(wait_ms: int) -> dict[str, Any] | None:
+
+async def result_async(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) -> Any:
+    """Do what result() does on a second connection, so that the event loop and `db` stay free."""
+    second = SecondConnection(db, only_reads=True)
+    return await poll_for_result(SharedReader(second.key, second.open), id, timeout_ms)
+
+
+async def poll_for_result(reader: SharedReader, id: str, timeout_ms: Duration | None) -> Any:
+    """Do what wait_for_result() does, but pause in the event loop, so that other waits can use the connection."""
+    wait = _Wait(id, timeout_ms)
+    async with reader:
         while True:
             try:
-                return _status(connection(), id, wait_ms)
+                found = await reader.read(lambda db: status(db, id), min(wait.lasted_ms(), wait.left_ms()))
+                if ended := wait.ending(found):
+                    return _result_of(id, ended)
             except sqlite3.OperationalError as error:
-                if not is_temporary(error):
-                    raise
-                if limit_ms is not None and (time.monotonic() - started) * 1000 >= limit_ms:
-                    raise TimeoutError(f"Job {id} could not be read (timeout_ms={limit_ms}): {error}") from error
-                time.sleep(POLL_S)
+                wait.outlast(error)
+            # The pause is that of msg_status. A crowd stretches it, so that the store's load stops growing.
+            pause_ms = min(2 + wait.lasted_ms() / 10, _MAX_PAUSE_MS) * max(1, reader.users / _CROWD)
+            await asyncio.sleep(min(pause_ms, wait.left_ms()) / 1000)
 
-    found = look(0)
-    while not found or found["state"] not in ("done", "dead", "cancelled"):
-        if limit_ms is None:
-            left_ms = WAIT_MS if found else 0
-        else:
-            left_ms = limit_ms - int((time.monotonic() - started) * 1000)
-        if left_ms <= 0 and found:
-            raise TimeoutError(f"Job {id} is still {found['state']} (timeout_ms={limit_ms}).")
-        if left_ms <= 0:
+
+def cancel(db: sqlite3.Connection, id: str) -> bool:
+    """Cancel an unfinished job and return whether this call did so. Like a DELETE, it needs a commit."""
+    if not is_id(id):
+        return False
+    begin_implicitly(db)
+    return query(db, "SELECT msg_cancel(?)", id) == [(1,)]
+
+
+def is_id(id: object) -> bool:
+    """Tell whether a job could have this id, which often comes straight from a URL."""
+    return isinstance(id, str) and bool(_ID.fullmatch(id))
+
+
+class _Wait:
+    """The rules for when a wait for a result ends."""
+
+    def __init__(self, id: str, timeout_ms: Duration | None) -> None:
+        self._id = id
+        self._limit_ms = None if timeout_ms is None else duration_ms("timeout_ms", timeout_ms)
+        self._started = time.monotonic()
+
+    def lasted_ms(self) -> int:
+        return int((time.monotonic() - self._started) * 1000)
+
+    def left_ms(self) -> float:
+        return math.inf if self._limit_ms is None else max(0, self._limit_ms - self.lasted_ms())
+
+    def ending(self, found: dict[str, Any] | None) -> dict[str, Any] | None:
+        """Return the status if the job has ended. Raise TimeoutError if it has not, and the wait may not go on."""
+        if found and found["state"] in ("done", "dead", "cancelled"):
+            return found
+        if found and not self.left_ms():
+            raise TimeoutError(f"Job {self._id} is still {found['state']} (timeout_ms={self._limit_ms}).")
+        if not found and (self._limit_ms is None or not self.left_ms()):
             raise TimeoutError(
-                f"Job {id} is unknown. Commit its transaction, and keep finished jobs with keep_ms in msg_policies."
+                f"Job {self._id} is unknown. Commit its transaction, and keep finished jobs with keep_ms in "
+                "msg_policies."
             )
-        found = look(min(WAIT_MS, left_ms))
+        return None
+
+    def outlast(self, error: sqlite3.OperationalError) -> None:
+        """Raise an error, unless a locked file or an outage caused this one and time is left."""
+        if not is_temporary(error):
+            raise error
+        if not self.left_ms():
+            raise TimeoutError(f"Job {self._id} could not be read (timeout_ms={self._limit_ms}): {error}") from error
+
+
+def _result_of(id: str, found: dict[str, Any]) -> Any:
     if found["state"] != "done":
         raise (JobFailed if found["state"] == "dead" else JobCancelled)(id, found)
     if found["truncated"]:
@@ -95,19 +158,8 @@ def wait_for_result(connection: Callable[[], sqlite3.Connection], id: str, timeo
     return found["result"]
 
 
-async def result_async(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) -> Any:
-    """Do what result() does on a second connection, so that the event loop and `db` stay free."""
-    return await in_background(db, lambda other: result(other, id, timeout_ms))
-
-
-def cancel(db: sqlite3.Connection, id: str) -> bool:
-    """Cancel an unfinished job and return whether this call did so. Like a DELETE, it needs a commit."""
-    begin_implicitly(db)
-    return isinstance(id, str) and bool(_ID.fullmatch(id)) and query(db, "SELECT msg_cancel(?)", id) == [(1,)]
-
-
 def _status(db: sqlite3.Connection, id: str, wait_ms: int) -> dict[str, Any] | None:
-    [(text,)] = query_messages(db, "SELECT msg_status(?, ?)", id, wait_ms)
+    [(text,)] = query_messages(db, "SELECT msg_status(?, ?)", id if is_id(id) else _NO_JOB, wait_ms)
     if text is None:
         return None
     found: dict[str, Any] = json.loads(text)

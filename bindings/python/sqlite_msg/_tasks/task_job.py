@@ -1,13 +1,15 @@
 """An enqueued call of a task: its status, its result, and cancelling it."""
 
-from contextlib import ExitStack, closing
+import sqlite3
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from .._client.connection import query
+from .._client.connection import load, query
 from .._client.options import Duration
-from .._client.results import cancel, result_async, status, wait_for_result
+from .._client.results import cancel, is_id, poll_for_result, status, wait_for_result
+from .._client.shared_reader import SharedReader
 from .calls import PATTERN, keep_history
 
 if TYPE_CHECKING:
@@ -27,25 +29,62 @@ class TaskJob:
 
     def status(self) -> dict[str, Any] | None:
         """Return what msg_status says of the job, or None if it is unknown."""
-        with closing(self._tasks.connect()) as db:
+        with closing(self._connect_to_read()) as db:
             return status(db, self.id)
+
+    async def status_async(self) -> dict[str, Any] | None:
+        """Do what status() does without blocking the event loop."""
+        async with SharedReader(self._tasks, self._connect_to_read) as reader:
+            return await reader.read(lambda db: status(db, self.id))
 
     def result(self, timeout_ms: Duration | None = None) -> Any:
         """Wait for the function's return value. Raise JobFailed, ResultTruncated or TimeoutError without it."""
         with ExitStack() as stack:
-            connection = cache(lambda: stack.enter_context(closing(self._tasks.connect())))
+            connection = cache(lambda: stack.enter_context(closing(self._connect_to_read())))
             return wait_for_result(connection, self.id, timeout_ms)
 
     async def result_async(self, timeout_ms: Duration | None = None) -> Any:
-        """Do what result() does without blocking the event loop."""
-        with closing(self._tasks.connect()) as db:
-            return await result_async(db, self.id, timeout_ms)
+        """Do what result() does without blocking the event loop. All waits of one Tasks share a connection."""
+        return await poll_for_result(SharedReader(self._tasks, self._connect_to_read), self.id, timeout_ms)
 
     def cancel(self) -> bool:
-        """Cancel the job at once, and return whether it was unfinished."""
+        """Cancel the job at once, and return whether it was unfinished.
+
+        A task that has written holds the file's write lock, so its cancellation commits with its writes.
+        """
+        if not is_id(self.id):
+            return False
+        if db := self._locking_connection():
+            self._keep_history(db)
+            return cancel(db, self.id)
         with closing(self._tasks.connect()) as db, db:
-            # No worker may have started yet, and without history the job would become unknown.
-            for (topic,) in query(db, "SELECT topic FROM msg_jobs WHERE id = ?", self.id):
-                keep_history(db, topic, PATTERN)
+            self._keep_history(db)
             db.commit()
             return cancel(db, self.id)
+
+    def _keep_history(self, db: sqlite3.Connection) -> None:
+        """No worker may have started yet, and without history a cancelled job would become unknown."""
+        for (topic,) in query(db, "SELECT topic FROM msg_jobs WHERE id = ?", self.id):
+            keep_history(db, topic, PATTERN)
+
+    def _locking_connection(self) -> sqlite3.Connection | None:
+        """Return the running task's connection, if it has a transaction open."""
+        with suppress(RuntimeError, sqlite3.ProgrammingError):  # No task runs, or another thread has its connection.
+            db = self._tasks.db
+            db.cursor().close()
+            return db if db.in_transaction else None
+        return None
+
+    def _connect_to_read(self) -> sqlite3.Connection:
+        """Unlike Tasks.connect(), this neither announces a node nor sets the journal mode, which are writes."""
+        tasks = self._tasks
+        db = sqlite3.connect(tasks.path)
+        try:
+            if tasks._on_connect:
+                tasks._on_connect(db)
+            query(db, "PRAGMA query_only = 1")
+            load(db, tasks.target, **{name: value for name, value in tasks._settings.items() if name != "journal_mode"})
+        except BaseException:
+            db.close()
+            raise
+        return db

@@ -1,0 +1,81 @@
+"""Opening a second connection to the files, the store and the queue of a first one."""
+
+import json
+import os
+import sqlite3
+
+from .connection import load, query, target_of
+
+_STORE = "SELECT store_id, store FROM msg_cursors WHERE is_current"
+_SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings WHERE name <> 'journal_mode'"
+
+
+class SecondConnection:
+    """What any thread needs to open a connection like `db`.
+
+    It leaves out the files that the extension allows no second connection to open. If the messages
+    are in such a file, `refusal` gives the reason. With `only_reads`, the second connection never
+    writes, and describing `db` waits neither for a file nor for a server.
+    """
+
+    def __init__(self, db: sqlite3.Connection, only_reads: bool = False) -> None:
+        self._target = target_of(db)
+        databases = [
+            (name, path, json.loads(query(db, "SELECT msg_file(?)", name)[0][0]))
+            for _, name, path in query(db, "PRAGMA database_list")
+        ]
+        self._files: dict[str, str] = {name: file["filename"] for name, _, file in databases if "filename" in file}
+        if only_reads:
+            self._pragmas = {"query_only": 1}
+        else:
+            names = ["fullfsync", "checkpoint_fullfsync", *(f"{_quoted(name)}.synchronous" for name in self._files)]
+            self._pragmas = {name: query(db, f"PRAGMA {name}")[0][0] for name in names}
+        self._store_id: int | None = None
+        self._settings: dict[str, object] = {}
+        self.is_local = False
+        self.refusal: str | None = None
+        is_reachable = "main" in self._files or os.environ.get("MSG_TARGET", "").startswith("mongodb")
+        if only_reads and is_reachable and self._target is None and query(db, "SELECT msg_is_open()") == [(0,)]:
+            return  # Both connections will open the default store. The queries below would do so now.
+
+        [(self._store_id, place)] = query(db, _STORE)
+        if place == ":memory:":
+            self.is_local, self.refusal = True, "the database is in memory"
+        for _, path, file in databases:
+            if path == place:
+                self.is_local, self.refusal = True, file.get("refusal", self.refusal)
+        self._settings = json.loads(query(db, _SETTINGS)[0][0])
+        if "main" not in self._files:
+            self._settings["offline"] = False  # That setting needs the outbox in the main file.
+
+    @property
+    def key(self) -> str:
+        """Equal keys mean that open() gives equal connections. A key may contain a password."""
+        return repr(vars(self))
+
+    def open(self) -> sqlite3.Connection:
+        if self.refusal:
+            raise sqlite3.NotSupportedError(
+                f"This call needs a second connection, but {self.refusal}. "
+                "Use a database file with ordinary locking."
+            )
+        db = sqlite3.connect(self._files.get("main", ":memory:"), isolation_level=None, uri=True)
+        try:
+            for name in self._files.keys() - {"main"}:
+                query(db, "ATTACH ? AS ?", self._files[name], name)
+            for name, value in self._pragmas.items():
+                query(db, f"PRAGMA {name} = {value}")
+            load(db, self._target, **self._settings)
+            if self._store_id not in (None, query(db, _STORE)[0][0]):
+                raise sqlite3.ProgrammingError(
+                    "This connection's store was opened in SQL, so a second connection cannot "
+                    "find it. Open it with sqlite_msg.load(db, target) instead of msg_open."
+                )
+        except BaseException:
+            db.close()
+            raise
+        return db
+
+
+def _quoted(name: str) -> str:
+    return '"{}"'.format(name.replace('"', '""'))
