@@ -10,13 +10,13 @@ from contextlib import closing
 from functools import partial
 from typing import Any
 
-from .._supervise import startup
+from .._supervise import reloading, startup
 from .._supervise.child import Child, Limits, configure_logging
 from .._supervise.signals import exiting_on_signal
 from .._supervise.supervisor import supervise
 from .._tasks.tasks import Tasks
 from .._tasks.worker import TaskWorker
-from . import UsageError
+from . import UsageError, output
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -29,6 +29,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     sys.path.insert(0, os.getcwd())  # A console script does not look there by itself.
+    if not arguments.reload:
+        return _supervise(arguments)
+    if refusal := reloading.refusal(arguments.burst):
+        raise UsageError(refusal)
+    configure_logging()
+    reloading.run_reloading(partial(_supervise_reloaded, arguments), arguments.tasks.partition(":")[0])
+    return 0
+
+
+def _supervise_reloaded(arguments: argparse.Namespace) -> int:
+    try:
+        return _supervise(arguments)
+    except UsageError as error:
+        output.note(str(error))
+        return 2
+
+
+def _supervise(arguments: argparse.Namespace) -> int:
     options = {"batch": arguments.batch}
     with exiting_on_signal():
         tasks = _import_tasks(arguments.tasks)

@@ -21,6 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_count(parser, "--batch", 1000, 1, "claim N jobs at a time, which is faster for short tasks (default: 1)")
     add_count(parser, "--max-tasks", 10**9, None, "replace a process after N jobs (default: never)")
     parser.add_argument("--burst", action="store_true", help="exit when no job is ready")
+    parser.add_argument("--reload", action="store_true", help="restart when a Python file changes, for development")
 
 
 def add_count(parser: argparse.ArgumentParser, flag: str, most: int, default: int | None, help: str) -> None:

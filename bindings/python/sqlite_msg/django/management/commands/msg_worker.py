@@ -3,20 +3,25 @@
 import logging
 import os
 import sqlite3
+import sys
 from argparse import ArgumentParser
 from functools import partial
 from typing import Any
 
+import django
 from django.core.exceptions import ImproperlyConfigured
+from django.core.management import call_command
 from django.core.management.base import BaseCommand, CommandError
 from django.db import Error, connections
 from django.utils.module_loading import autodiscover_modules
 
 from ...._client.connection import query
-from ...._supervise.child import Limits, configure_logging
+from ...._supervise import reloading
+from ...._supervise.child import Limits
 from ...._supervise.signals import exiting_on_signal
 from ...._supervise.startup import add_arguments, declare_when_available
 from ...._supervise.supervisor import supervise
+from ..._admins import configure_worker_logging
 from ..._backend import Backend
 from ..._database import is_testing, queue_connection
 from ..._worker import declare, drain, our_backend, work
@@ -33,6 +38,15 @@ class Command(BaseCommand):
         parser.add_argument(
             "--queue-name", action="append", metavar="NAME", help="run only this queue; may be repeated (default: all)"
         )
+
+    def execute(self, *args: Any, **options: Any) -> Any:
+        if not options["reload"] or is_testing():
+            return super().execute(*args, **options)
+        if refusal := reloading.refusal(options["burst"]):
+            raise CommandError(refusal)
+        configure_worker_logging()
+        flags = {name: value for name, value in options.items() if name not in ("reload", "stdout", "stderr")}
+        return reloading.run_reloading(partial(_run_reloaded, flags), _settings_module())
 
     def check(self, *args: Any, **options: Any) -> None:
         with exiting_on_signal():  # The checks import much of the project.
@@ -54,12 +68,27 @@ class Command(BaseCommand):
             raise CommandError(error) from error
 
 
+def _settings_module() -> str:
+    if module := os.environ.get("DJANGO_SETTINGS_MODULE"):
+        return module
+    raise CommandError("The worker processes need a settings module. Set DJANGO_SETTINGS_MODULE.")
+
+
+def _run_reloaded(flags: dict[str, Any]) -> int:
+    django.setup()
+    try:
+        call_command("msg_worker", **flags)
+    except CommandError as error:
+        print(error, file=sys.stderr)
+        return 1
+    return 0
+
+
 def _supervise(backend: Backend, queues: list[str], options: dict[str, Any]) -> None:
-    if not os.environ.get("DJANGO_SETTINGS_MODULE"):
-        raise CommandError("The worker processes need a settings module. Set DJANGO_SETTINGS_MODULE.")
+    _settings_module()
     with exiting_on_signal():
         autodiscover_modules("tasks")
-        configure_logging(_log)
+        configure_worker_logging()
         connections.close_all()
         declare_when_available(partial(_declare, backend), options["burst"])
         _log.info("Starting workers for these queues: %s", ", ".join(queues) or "all")

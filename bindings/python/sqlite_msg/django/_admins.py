@@ -1,0 +1,40 @@
+"""Mailing the final failure of a task to the project's ADMINS."""
+
+import logging
+
+from django.utils.log import AdminEmailHandler
+
+from .._supervise.child import configure_logging
+
+_log = logging.getLogger("sqlite_msg")
+
+
+class _FinalFailures(logging.Handler):
+    """Passes the record of a dead letter to the handlers that mail the errors of Django's own logger."""
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        """This takes no handler's lock, so a mail server that hangs holds up no other thread and no exit."""
+        if not getattr(record, "job_final", False) or _mail_handlers(_log):  # Those have the record already.
+            return False
+        for handler in _mail_handlers(logging.getLogger("django")):
+            try:
+                if record.levelno >= handler.level and handler.filter(record):
+                    handler.emit(record)
+            except Exception:
+                self.handleError(record)
+        return True
+
+
+_final_failures = _FinalFailures()
+
+
+def configure_worker_logging() -> None:
+    """Prepare the log of a process of `msg_worker`."""
+    configure_logging(_log)  # A handler on the root logger would repeat Django's own lines.
+    _log.addHandler(_final_failures)
+
+
+def _mail_handlers(logger: logging.Logger) -> list[logging.Handler]:
+    """Return the handlers that mail the records of `logger` to ADMINS."""
+    inherited = _mail_handlers(logger.parent) if logger.propagate and logger.parent else []
+    return [each for each in logger.handlers if isinstance(each, AdminEmailHandler)] + inherited
