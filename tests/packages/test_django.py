@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -17,7 +18,7 @@ from urllib.request import ProxyHandler, build_opener
 from zoneinfo import ZoneInfo
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
 
 PROJECT = SOURCE / "tests/packages/django_project"
 SHOP = SOURCE / "examples/django_shop"
@@ -198,6 +199,55 @@ class Settings(Project):
         wait_for("cannot start yet")
         db.commit()
         wait_for("done after")
+
+    def enqueue(self, *calls):
+        with self.connect() as db:
+            db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', 0)")
+            return [
+                sqlite_msg.enqueue(db, f"django.{queue}", {"task": f"app.tasks.{name}", **value}, max_attempts=2)
+                for queue, name, value in calls
+            ]
+
+    def test_admins_get_one_mail_for_each_dead_letter(self):
+        calls = ("fail", {}), ("crash", {}), ("hang", {"timeout_ms": 50}), ("crash_once", {}), ("echo", {})
+        ids = self.enqueue(*(("default", *call) for call in calls))
+        change = (
+            "ADMINS = [('Ann', 'ann@example.org')]; LOGGING = {'version': 1}; EMAIL_FILE_PATH = 'mails';"
+            "EMAIL_BACKEND = 'django.core.mail.backends.filebased.EmailBackend'"
+        )
+        log = self.manage("msg_worker", "--burst", "--processes", "2", CHANGE_SETTINGS=change)
+        mails = "".join(path.read_text() for path in (self.folder / "mails").iterdir())
+        self.assertCountEqual(re.findall(r"Subject: .*\s+app\S+\s+(\w{24})", mails), ids[:3], log)
+        self.assertEqual(log.count(" ERROR "), 7, log)
+
+    def test_a_mail_server_that_hangs_does_not_hold_up_the_supervisor(self):
+        (self.folder / "slow.py").write_text(
+            "import time\nclass Backend:\n  def __init__(self, *_, **__): print('mailing', flush=True); time.sleep(999)"
+        )
+        ids = self.enqueue(("default", "crash", {}), ("default", "crash", {}))
+        change = "ADMINS = [('Ann', 'ann@example.org')]; EMAIL_BACKEND = 'slow.Backend'"
+        worker = self.start(*MANAGE, "msg_worker", CHANGE_SETTINGS=change)
+        self.addCleanup(worker.kill)
+        until(lambda: self.log().count("mailing") == len(ids))
+
+    def test_an_explicit_backend_runs_only_its_queues(self):
+        ids = self.enqueue(("mail", "echo", {}), ("mail", "echo", {}), ("video", "echo", {}))
+        log = self.manage("msg_worker", "--burst", "--backend", "default", "--batch", "5", "--max-tasks", "1")
+        self.assertEqual([job_id in log for job_id in ids], [True, True, False], log)
+        self.assertIn(ids[2], self.manage("msg_worker", "--burst"))
+
+    def test_reload(self):
+        shutil.copytree(PROJECT, self.folder / "project")
+        self.use(self.folder / "project")
+        worker = self.start(*MANAGE, "msg_worker", "--reload")
+        until(lambda: "Starting workers" in self.log())
+        with open(self.folder / "project/app/tasks.py", "a") as file:
+            file.write("@task\ndef added():\n    return 7\n")
+        until(lambda: self.log().count("Starting workers") == 2)
+        [job_id] = self.enqueue(("default", "added", {}))
+        self.assertEqual(sqlite_msg.result(self.connect(), job_id, PATIENCE_S * 1000), 7)
+        worker.terminate()
+        self.assertEqual(worker.wait(PATIENCE_S), 0, self.log())
 
     def test_workers_refuse_a_queue_in_memory(self):
         change = "DATABASES['default']['NAME'] = ':memory:'"

@@ -76,10 +76,10 @@ class Command(Case):
             value = {"args": args, "timeout_ms": timeout_ms}
             return self.tasks.job(msg.enqueue(self.db, f"tasks.{name}", value, **options))
 
-    def start(self, *flags, tasks="shop:tasks"):
+    def start(self, *flags, tasks="shop:tasks", prefix=()):
         with open(self.folder / "log", "w") as log:
             supervisor = subprocess.Popen(
-                [sys.executable, "-m", "sqlite_msg", "worker", tasks, *flags],
+                [*prefix, sys.executable, "-m", "sqlite_msg", "worker", tasks, *flags],
                 cwd=self.folder,
                 env={**os.environ, **self.environment},
                 stderr=log,
@@ -228,6 +228,10 @@ class Processes(Command):
             ("shop:os", [], "no sqlite_msg.Tasks named 'os'"),
             ("cron:tasks", [], "the task 'a'"),
             ("shop:tasks", ["--processes", "0"], "from 1 to 256"),
+            ("shop:tasks", ["--max-tasks", "0"], "from 1 to"),
+            ("shop:tasks", ["--batch", "2", "--concurrency", "2"], "cannot be combined"),
+            ("shop:tasks", ["--only", "wait"], "matches no task"),
+            ("shop:tasks", ["--reload", "--burst"], "cannot be combined"),
         ):
             with self.subTest(message):
                 self.assertEqual(self.start(*flags, tasks=tasks).wait(PATIENCE_S), 2)

@@ -16,6 +16,17 @@ def pid():
 @tasks.task
 def writes():
     write()
+
+@tasks.task
+async def naps(how):
+    import asyncio
+    await asyncio.sleep(0.1)
+    if how and tasks.current_job.attempts == 1:
+        announce("struck", os.getpid())
+        time.sleep(9999) if how == "block" else os._exit(1)
+    while not Path("struck").exists():
+        await asyncio.sleep(0.02)
+    await asyncio.sleep(0.1)
 """
 
 
@@ -40,6 +51,13 @@ class Local(Command):
         self.assertEqual(self.log().count("ERROR"), 2, self.log())
         self.assertEqual(self.db.execute("SELECT count(*) FROM done").fetchall(), [(2,)])
 
+    def test_a_timeout_costs_concurrent_jobs_nothing(self):
+        jobs = [self.enqueue("naps", None, max_attempts=1), self.enqueue("naps", None, timeout_ms="1h")]
+        hung = self.enqueue("naps", "block", timeout_ms=500, max_attempts=1)
+        self.burst("--concurrency", "3")
+        self.assertEqual(self.summary(*jobs, hung), [("done", 1), ("done", 1), ("dead", 1)], self.log())
+        self.assertEqual(self.log().count("ERROR"), 1, self.log())
+
     def test_a_burst_waits_only_for_limits_that_lift(self):
         for name, rate, most, paused in (("pid", 2, 1, 0), ("paused", 1, 1, 1), ("other", 1, 1, 0), ("later", 1, 1, 0)):
             sql = "INSERT INTO msg_policies(topic, rate_per_s, max_claimed, paused) VALUES (?, ?, ?, ?)"
@@ -60,6 +78,18 @@ class MongoDB(Local):
 
 
 class Processes(Command):
+    def test_a_crash_costs_each_running_job_an_attempt(self):
+        jobs = [self.enqueue("naps", how) for how in (None, "crash", None)]
+        self.burst("--concurrency", "2")
+        self.assertEqual(self.summary(*jobs), [("done", 2), ("done", 2), ("done", 1)], self.log())
+        self.assertEqual(self.log().count("(attempt 1) lost"), 2, self.log())
+
+    def test_a_burst_leaves_the_tasks_that_only_excludes(self):
+        self.db.execute("INSERT INTO msg_policies(topic, max_claimed) VALUES ('*', 1)")
+        jobs = [self.enqueue("pid"), self.enqueue("writes"), self.enqueue("ends", "crash")]
+        self.burst("--only", "pid", "--only", "wr*")
+        self.assertEqual(self.summary(*jobs), [("done", 1), ("done", 1), ("ready", 0)])
+
     def test_max_tasks_replaces_a_process_at_no_cost(self):
         jobs = [self.enqueue("pid", max_attempts=1) for _ in range(5)]
         self.burst("--max-tasks", "2")

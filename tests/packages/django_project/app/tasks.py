@@ -2,6 +2,7 @@ import asyncio
 import os
 import sqlite3
 import sys
+import time
 from contextlib import closing
 from pathlib import Path
 
@@ -132,6 +133,16 @@ def call_exit():
 def crash_once(context):
     if context.attempt == 1:
         os._exit(1)
+
+
+@task
+def crash():
+    os._exit(1)
+
+
+@task
+def hang():
+    time.sleep(3600)
 
 
 @sqlite_msg.django.task(timeout_ms="100ms", max_attempts=1)
