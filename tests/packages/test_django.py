@@ -209,7 +209,7 @@ class Settings(Project):
             ]
 
     def test_admins_get_one_mail_for_each_dead_letter(self):
-        calls = ("fail", {}), ("crash", {}), ("hang", {"timeout_ms": 50}), ("crash_once", {}), ("echo", {})
+        calls = ("fail", {"max_attempts": 2}), ("crash", {}), ("hang", {"timeout_ms": 50}), ("crash_once", {})
         ids = self.enqueue(*(("default", *call) for call in calls))
         change = (
             "ADMINS = [('Ann', 'ann@example.org')]; LOGGING = {'version': 1}; EMAIL_FILE_PATH = 'mails';"

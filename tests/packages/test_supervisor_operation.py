@@ -55,7 +55,7 @@ class Signals(Command):
                 self.assertEqual((process.wait(PATIENCE_S) == 0, self.log()), (number != signal.SIGHUP, ""))
 
     def test_a_signal_ends_the_wait_for_a_locked_file(self):
-        self.write(after="tasks._on_connect = lambda db: (db.execute('PRAGMA busy_timeout = 999999'), announce('a', 0))")
+        self.write(after="tasks._on_connect = lambda db: (db.execute('PRAGMA busy_timeout=999999'), announce('a', 0))")
         self.db.execute("BEGIN IMMEDIATE")
         process, pid = self.start_command()
         self.pid("a")

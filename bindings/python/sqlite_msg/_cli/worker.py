@@ -10,12 +10,13 @@ from contextlib import closing
 from functools import partial
 from typing import Any
 
+from .._client.connection import ask_engine
 from .._supervise import reloading, startup
 from .._supervise.child import Child, Limits, configure_logging
 from .._supervise.signals import exiting_on_signal
 from .._supervise.supervisor import supervise
 from .._tasks.tasks import Tasks
-from .._tasks.worker import TaskWorker
+from .._tasks.worker import TaskWorker, topic_of
 from . import UsageError, output
 
 _log = logging.getLogger("sqlite_msg")
@@ -25,9 +26,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Run tasks in supervised processes. SIGTERM or Ctrl-C lets running jobs finish."
     parser.add_argument("tasks", metavar="MODULE:NAME", help="the Tasks object, such as shop:tasks")
     startup.add_arguments(parser)
+    startup.add_count(parser, "--concurrency", 1000, 1, "run N async tasks at a time in each process (default: 1)")
+    parser.add_argument(
+        "--only", action="append", metavar="PATTERN", help="run only the tasks whose names match; may be repeated"
+    )
 
 
 def run(arguments: argparse.Namespace) -> int:
+    if arguments.batch > 1 and arguments.concurrency > 1:
+        raise UsageError("--batch cannot be combined with --concurrency, which claims several jobs by itself.")
     sys.path.insert(0, os.getcwd())  # A console script does not look there by itself.
     if not arguments.reload:
         return _supervise(arguments)
@@ -47,18 +54,26 @@ def _supervise_reloaded(arguments: argparse.Namespace) -> int:
 
 
 def _supervise(arguments: argparse.Namespace) -> int:
-    options = {"batch": arguments.batch}
+    options = {"batch": arguments.batch, "concurrency": arguments.concurrency, "only": arguments.only or ()}
     with exiting_on_signal():
         tasks = _import_tasks(arguments.tasks)
         configure_logging()
         try:
+            pattern = topic_of(tasks, options["only"])
+        except ValueError as error:
+            raise UsageError(f"--only: {error}") from None
+        try:
             startup.declare_when_available(partial(_declare, tasks), arguments.burst)
         except sqlite3.Error as error:
             raise UsageError(f"{tasks.path}: {error}") from error
-        names = ", ".join(task.name for task in tasks._tasks.values())
+        names = ", ".join(task.name for task in tasks._tasks.values() if _matches(pattern, task.topic))
         _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
     work = partial(_work, arguments.tasks, options)
     return supervise(work, tasks.connect, arguments.processes, Limits(arguments.burst, arguments.max_tasks))
+
+
+def _matches(pattern: str, topic: str) -> bool:
+    return bool(ask_engine("SELECT msg_topic_matches(?, ?)", pattern, topic))
 
 
 def _declare(tasks: Tasks) -> None:

@@ -5,7 +5,6 @@ import logging
 import os
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Literal, NamedTuple
@@ -37,11 +36,6 @@ class SupervisedWorker(Worker):
     """A worker that tells its supervisor, if it has one, which jobs it holds and runs."""
 
     _child: "Child | None" = None
-    _started_at = 0.0
-
-    def _name_of(self, job: Job) -> str:
-        """Return what the log calls the job. This must not raise."""
-        return job.topic
 
     def _claimed(self, jobs: Sequence[Job]) -> None:
         super()._claimed(jobs)
@@ -51,7 +45,6 @@ class SupervisedWorker(Worker):
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         super()._started(job, timeout_ms)
-        self._started_at = time.monotonic()
         if self._child:
             self._child.note_start(job, self._name_of(job), timeout_ms)
 
@@ -68,17 +61,7 @@ class SupervisedWorker(Worker):
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
         if self._child:
             self._child.note_end(job)
-        failed = outcome in ("failed", "lost")
-        _log.log(
-            logging.ERROR if failed else logging.INFO,
-            "%s %s (attempt %d) %s after %.3f s",
-            self._name_of(job),
-            job.id,
-            job.attempts,
-            outcome,
-            time.monotonic() - self._started_at,
-            exc_info=error if failed else None,
-        )
+        super()._ended(job, outcome, error)
 
 
 class Child:

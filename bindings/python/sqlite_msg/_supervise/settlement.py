@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import closing
 
 from .._client.connection import query
-from .._work.attempt import timeout_reason
+from .._work.attempt import Outcome, job_fields, timeout_reason
 from .board import Entry
 
 _log = logging.getLogger("sqlite_msg")
@@ -88,9 +88,12 @@ class Settlement(threading.Thread):
         if is_final is None and not job.is_running:
             _log.warning("The process %s just after job %s had ended.", self._death, job.id)
             return
-        outcome, cause = ("lost", f"Its process {self._death}.") if self._death else ("failed", _timeout_error(job))
+        outcome: Outcome = "lost" if self._death else "failed"
+        cause = f"Its process {self._death}." if self._death else _timeout_error(job)
         cause += " The job is now a dead letter." if is_final else ""
-        _log.error("%s %s (attempt %d) %s: %s", job.name, job.id, job.attempts, outcome, cause)
+        duration_ms = (self._noticed_at - job.started_at) * 1000
+        fields = job_fields(job.id, job.name, job.attempts, duration_ms, outcome, bool(is_final))
+        _log.error("%s %s (attempt %d) %s: %s", job.name, job.id, job.attempts, outcome, cause, extra=fields)
 
 
 def _timeout_error(job: Entry) -> str:

@@ -24,12 +24,13 @@ from .._client.connection import query
 from .._client.coordination import schedule, unschedule
 from .._client.options import duration_ms
 from .._client.results import status
-from .._supervise.child import Child, SupervisedWorker, configure_logging
+from .._supervise.child import Child, SupervisedWorker
 from .._tasks.calls import UnknownTasks, keep_history
 from .._work.attempt import Attempt, Job, Outcome, claim
 from .._work.endings import ending_of, is_dead
 from .._work.loops import HandlerLoop, outcome_of
 from . import _api
+from ._admins import configure_worker_logging
 from ._backend import Backend
 from ._database import Connection, closing_cursors, queue_connection
 from ._results import PREFIX, parse_call, result_of, storable_result, update
@@ -55,7 +56,7 @@ class TaskWorker(SupervisedWorker):
     _handler_in_transaction = False
     _logs_every_job = True
 
-    def __init__(self, backend: Backend, queues: Sequence[str]) -> None:
+    def __init__(self, backend: Backend, queues: Sequence[str], batch: int = 1) -> None:
         self._backend = backend
         self._unknown = UnknownTasks()
         self._loop = HandlerLoop(in_thread=True)
@@ -64,7 +65,7 @@ class TaskWorker(SupervisedWorker):
         names = "|".join(map(re.escape, queues))
         topic = f"/^{re.escape(PREFIX)}({names})$/" if queues else _PATTERN
         atomic = partial(transaction.atomic, using=backend.database)
-        super().__init__(self._connect(), topic, self._handle, transaction=atomic)
+        super().__init__(self._connect(), topic, self._handle, transaction=atomic, batch=batch)
 
     def run(self) -> int:
         try:
@@ -227,7 +228,7 @@ def _commit_unless_atomic(backend: Backend) -> None:
         connections[backend.database].commit()
 
 
-def work(alias: str, queues: Sequence[str], child: Child) -> None:
+def work(alias: str, queues: Sequence[str], batch: int, child: Child) -> None:
     """This is the program of a worker process."""
     for database in settings.DATABASES.values():
         if database.get("ENGINE", "").endswith("sqlite3"):
@@ -235,8 +236,8 @@ def work(alias: str, queues: Sequence[str], child: Child) -> None:
             database.setdefault("OPTIONS", {}).setdefault("transaction_mode", "IMMEDIATE")
     django.setup()
     autodiscover_modules("tasks")
-    configure_logging(_log)  # A handler on the root logger would repeat Django's own lines.
-    child.run(TaskWorker(our_backend(alias), queues))
+    configure_worker_logging()
+    child.run(TaskWorker(our_backend(alias), queues, batch))
 
 
 def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:

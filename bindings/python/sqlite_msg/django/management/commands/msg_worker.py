@@ -92,7 +92,7 @@ def _supervise(backend: Backend, queues: list[str], options: dict[str, Any]) -> 
         connections.close_all()
         declare_when_available(partial(_declare, backend), options["burst"])
         _log.info("Starting workers for these queues: %s", ", ".join(queues) or "all")
-    program = partial(work, backend.alias, queues)
+    program = partial(work, backend.alias, queues, options["batch"])
     limits = Limits(options["burst"], options["max_tasks"])
     if supervise(program, partial(_connect, backend.database), options["processes"], limits):
         raise CommandError("The worker processes could not start.")
