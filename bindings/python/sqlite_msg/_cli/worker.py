@@ -12,7 +12,8 @@ from typing import Any
 
 from .._client.connection import ask_engine
 from .._supervise import reloading, startup
-from .._supervise.child import Child, Limits, configure_logging
+from .._supervise.child import Child, Limits
+from .._supervise.logs import configure_logging
 from .._supervise.signals import exiting_on_signal
 from .._supervise.supervisor import supervise
 from .._tasks.tasks import Tasks

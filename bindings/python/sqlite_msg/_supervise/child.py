@@ -1,7 +1,6 @@
 """A worker process of the supervisor: it lists its jobs on a board, and ends when the supervisor does."""
 
 import io
-import logging
 import os
 import sys
 import threading
@@ -14,9 +13,9 @@ from .._work.signals import on_shutdown_signal
 from .._work.worker import Job, Worker
 from . import board
 from .burst import is_held_back
+from .logs import configure_logging
 from .process_group import Connection, halt, join_group, kill_group, open_memory
 
-_log = logging.getLogger("sqlite_msg")
 _pid = os.getpid()
 
 _HELD_BACK_MS = 250  # A burst waits this long for a limit to lift before it looks at the queue again.
@@ -140,14 +139,3 @@ def main(pipe: Connection) -> None:
         ending = "spent" if child._is_spent else "finished"
     finally:
         child._report(ending)
-
-
-def configure_logging(logger: logging.Logger = logging.root) -> None:
-    """Show the line for each job on stderr, unless the application has configured logging."""
-    _log.disabled = False  # By default, dictConfig() and fileConfig() disable the loggers that exist.
-    if not _log.hasHandlers():
-        handler = logging.StreamHandler()
-        handler.setFormatter(logging.Formatter("%(asctime)s [%(process)d] %(levelname)s %(message)s"))
-        logger.addHandler(handler)
-    if _log.level == logging.NOTSET:
-        _log.setLevel(logging.INFO)

@@ -1,12 +1,16 @@
 """Mailing the final failure of a task to the project's ADMINS."""
 
 import logging
+import threading
 
+from django.db import connections
 from django.utils.log import AdminEmailHandler
 
-from .._supervise.child import configure_logging
+from .._supervise.logs import configure_logging
 
 _log = logging.getLogger("sqlite_msg")
+
+_MAIL_S = 10  # A process goes on after this long. By default, Django waits for a mail server without a limit.
 
 
 class _FinalFailures(logging.Handler):
@@ -16,13 +20,19 @@ class _FinalFailures(logging.Handler):
         """This takes no handler's lock, so a mail server that hangs holds up no other thread and no exit."""
         if not getattr(record, "job_final", False) or _mail_handlers(_log):  # Those have the record already.
             return False
+        thread = threading.Thread(target=self.emit, args=[record], name="sqlite-msg-mail", daemon=True)
+        thread.start()
+        thread.join(_MAIL_S)
+        return True
+
+    def emit(self, record: logging.LogRecord) -> None:
         for handler in _mail_handlers(logging.getLogger("django")):
             try:
                 if record.levelno >= handler.level and handler.filter(record):
                     handler.emit(record)
             except Exception:
                 self.handleError(record)
-        return True
+        connections.close_all()  # A mail backend may use the database.
 
 
 _final_failures = _FinalFailures()
