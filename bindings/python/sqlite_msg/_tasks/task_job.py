@@ -71,7 +71,7 @@ class TaskJob:
         """Return the running task's connection, if it has a transaction open."""
         with suppress(RuntimeError, sqlite3.ProgrammingError):  # No task runs, or another thread has its connection.
             db = self._tasks.db
-            db.cursor().close()
+            db.cursor().close()  # Unlike in_transaction, this checks the thread.
             return db if db.in_transaction else None
         return None
 
