@@ -9,6 +9,8 @@ import re
 import sqlite3
 import uuid
 from contextlib import closing, contextmanager, suppress
+from functools import partial
+from unittest.mock import patch
 
 import sqlite_msg as msg
 from installed import MONGODB, SOURCE, Case, until
@@ -177,7 +179,8 @@ class MongoDB(Local):
 class Recipes(WithTasks):
     """Each test runs the manual's recipe with the real SDK."""
 
-    def load_recipe(self, title, **names):
+    def load_recipe(self, title):
+        names = {}
         page = (SOURCE / "docs/guides/tracing.md").read_text("utf-8")
         exec(re.search(rf"## {title}\n.*?```python\n(.*?)```", page, re.DOTALL)[1], names)  # noqa: S102
         for hook in ("trace_enqueue", "trace_run"):
@@ -230,35 +233,38 @@ class Recipes(WithTasks):
 
         class InMemory(sentry_sdk.Transport):
             def capture_envelope(self, envelope):
-                events.append(envelope.get_event() or envelope.get_transaction_event() or {})
+                events.extend(item.payload.json for item in envelope.items if item.type == "event")
+                for item in envelope.items:
+                    spans.extend(item.payload.json["items"] if item.type == "span" else [])
 
         def act(user):
             if user:
                 sentry_sdk.set_user({"id": user})
             raise ValueError(user)
 
-        events = []
-        sentry_sdk.init(
-            "http://key@127.0.0.1:1/1", transport=InMemory, traces_sample_rate=1, auto_enabling_integrations=False
-        )
+        events, spans = [], []
+        options = {"dsn": "http://key@127.0.0.1:1/1", "transport": InMemory, "auto_enabling_integrations": False}
+        with patch("sentry_sdk.init", partial(sentry_sdk.init, **options)):
+            self.load_recipe("Sentry")
         self.addCleanup(sentry_sdk.get_global_scope().set_client, None)
-        self.load_recipe("Sentry")
+        self.addCleanup(sentry_sdk.get_client().close)
         for task, mode in self.each_kind_of_worker(act):
             with self.subTest(task=task.name, **mode):
                 events.clear()
+                spans.clear()
                 jobs, expected = [], []
                 for user in ("ann", None):
-                    with sentry_sdk.start_transaction(name="request") as request:
+                    sentry_sdk.new_trace()
+                    with sentry_sdk.start_span(name="request") as request:
                         jobs.append(self.enqueue(task, user))
-                    expected += [(kind, jobs[-1].id, user, request.trace_id) for kind in ("error", "transaction")]
+                    expected.append((request.trace_id, jobs[-1].id, user))
+                sentry_sdk.new_trace()
                 self.work_on(jobs, **mode)
+                sentry_sdk.flush()
                 found = [
-                    (e.get("type", "error"), e["tags"]["job_id"], e.get("user", {}).get("id"), trace_of(e))
-                    for e in events
-                    if "exception" in e or e.get("transaction") == task.topic
+                    (each["contexts"]["trace"]["trace_id"], each["extra"]["job_id"], each.get("user", {}).get("id"))
+                    for each in events
                 ]
                 self.assertCountEqual(found, expected)
-
-
-def trace_of(event):
-    return event["contexts"]["trace"]["trace_id"]
+                runs = [(span["trace_id"], span["status"]) for span in spans if span["name"].startswith("process")]
+                self.assertCountEqual(runs, [(trace_id, "error") for trace_id, _, _ in expected])

@@ -6,7 +6,6 @@ import signal
 import sqlite3
 import sys
 import threading
-import time
 from contextlib import closing, suppress
 from functools import partial
 
@@ -243,7 +242,7 @@ class Local(test_hooks.WithTasks):
             self.assertEqual([job.cancel() for job in jobs], [n not in chosen for n in range(4)])
 
     def test_a_worker_that_cannot_start_raises_at_once(self):
-        self.tasks.task(name="tick")(time.time)
+        self.tasks.task(name="tick")(os.getpid)
         for options, text in (
             ({"only": "tock"}, "matches no task.*: tick"),
             ({"concurrency": 0}, "concurrency must be"),

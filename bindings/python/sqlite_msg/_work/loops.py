@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Coroutine
 from concurrent.futures import Future, wait
 from contextlib import suppress
+from contextvars import Context, copy_context
 from typing import Any
 
 from .attempt import Job, Snooze
@@ -55,7 +56,23 @@ class HandlerLoop:
         return self._loop is not None and self._loop.is_closed()
 
     def run(self, job: Job, awaitable: Awaitable[object]) -> object:
-        """Block this thread until the loop has awaited a job's handler."""
+        """Block this thread until the loop has awaited a job's handler, and adopt the context that it has left."""
+        left = Context()
+
+        async def handle() -> object:
+            nonlocal left
+            try:
+                return await awaitable
+            finally:
+                left = copy_context()
+
+        try:
+            return self._run(job, handle())
+        finally:
+            for variable, value in left.items():
+                variable.set(value)
+
+    def _run(self, job: Job, awaitable: Awaitable[object]) -> object:
         loop = self.get()
         if self._application or self._thread:
             running = self._submit(outcome_of(job, awaitable))
