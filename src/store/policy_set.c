@@ -6,6 +6,8 @@
 #include "base/mem.h"
 #include "store/session.h"
 
+#define TASK_KEEP_MS (7 * INT64_C(86400000))
+
 void msg_policies_release(msg_policies *set) {
   if (!set || --set->refs > 0)
     return;
@@ -13,6 +15,17 @@ void msg_policies_release(msg_policies *set) {
     msg_pattern_free(set->rows[i].pattern);
   msg_free(set->rows);
   msg_free(set);
+}
+
+/* The Python package stores a default of seven days for its tasks (keep_history in calls.py).
+ * Released versions mark those rows only by their spelling. With another keep_ms, such a row is the
+ * application's own. */
+static bool is_task_default(const char *name, int64_t keep_ms) {
+  static const char *const PREFIXES[] = {"tasks.**", "[t]asks.", "django.**", "[d]jango."};
+  for (size_t i = 0; i < sizeof PREFIXES / sizeof PREFIXES[0]; i++)
+    if (strncmp(name, PREFIXES[i], strlen(PREFIXES[i])) == 0)
+      return keep_ms == TASK_KEEP_MS;
+  return false;
 }
 
 int msg_policies_add_record(void *set_out, const msg_named_record *record, msg_err *err) {
@@ -32,6 +45,7 @@ int msg_policies_add_record(void *set_out, const msg_named_record *record, msg_e
   if (row.policy.paused)
     msg_pattern_include_undecided(row.pattern);
   row.only_history = msg_topic_policy_only_keeps(&row.policy);
+  row.keeps_by_default = is_task_default(record->name, row.policy.keep_ms);
   set->rows[set->n++] = row;
   set->names += msg_pattern_kind_of(row.pattern) == MSG_PATTERN_EXACT;
   set->pauses |= row.policy.paused != 0;
@@ -79,6 +93,10 @@ static bool sets_keep_ms(const struct msg_policy_row *row) {
   return row->policy.keep_ms != MSG_POLICY_UNSET;
 }
 
+static bool chooses_keep_ms(const struct msg_policy_row *row) {
+  return sets_keep_ms(row) && !row->keeps_by_default;
+}
+
 static const struct msg_policy_row *most_specific(const msg_policies *set, const char *topic,
                                                   bool (*counts)(const struct msg_policy_row *)) {
   if (!set || !topic)
@@ -95,12 +113,13 @@ static const struct msg_policy_row *most_specific(const msg_policies *set, const
 
 const struct msg_policy_row *msg_policies_match_history(const msg_policies *set,
                                                         const char *topic) {
-  return set ? most_specific(set, topic, sets_keep_ms) : NULL;
+  const struct msg_policy_row *row = most_specific(set, topic, chooses_keep_ms);
+  return row ? row : most_specific(set, topic, sets_keep_ms);
 }
 
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic) {
   const struct msg_policy_row *row =
-      msg_policies_keep_history(set) ? most_specific(set, topic, sets_keep_ms) : NULL;
+      msg_policies_keep_history(set) ? msg_policies_match_history(set, topic) : NULL;
   return row ? row->policy.keep_ms : 0;
 }
 

@@ -17,6 +17,7 @@ typedef struct msg_policies {
     msg_pattern *pattern;
     msg_topic_policy policy;
     bool only_history; /* It sets keep_ms and nothing else, so it never gives a topic's limits. */
+    bool keeps_by_default; /* Its keep_ms applies only where no other row sets one. */
   } * rows; /* The `names` exact topics come first and are sorted. Patterns follow by precedence. */
   size_t n, cap, names;
   bool pauses, limits_claims, keeps_history; /* These say whether any row does so. */
@@ -34,7 +35,7 @@ void msg_policies_release(msg_policies *set);
 const struct msg_policy_row *msg_policies_match(const msg_policies *set, const char *topic);
 /** Return that row's policy, or msg_topic_policy_none. */
 const msg_topic_policy *msg_policies_find(const msg_policies *set, const char *topic);
-/** Return the most specific row that sets keep_ms, or NULL. */
+/** Return the most specific row that sets keep_ms, or NULL. A task layer's default comes last. */
 const struct msg_policy_row *msg_policies_match_history(const msg_policies *set, const char *topic);
 /** Return keep_ms of that row, or 0 if the topic keeps no history. */
 int64_t msg_policies_keep_ms(const msg_policies *set, const char *topic);
