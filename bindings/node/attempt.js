@@ -80,6 +80,20 @@ function isPromise(value) {
 }
 
 /**
+ * Reads a message's map. Any program may have written it, so anything but a JSON object counts as empty.
+ * @param {any} text
+ * @returns {Record<string, unknown>}
+ */
+function parseMap(text) {
+  try {
+    const map = JSON.parse(text);
+    return map !== null && typeof map === "object" && !Array.isArray(map) ? map : {};
+  } catch {
+    return {};
+  }
+}
+
+/**
  * @typedef {object} Context What the attempts of a worker share.
  * @property {Database} db
  * @property {import("./index.js").Handler} handler
@@ -121,11 +135,11 @@ class Attempt {
    * @param {Context} context
    * @param {any} row A row of msg_claim.
    */
-  constructor(context, { was_lost: wasLost, ...row }) {
+  constructor(context, { was_lost: wasLost, map, ...row }) {
     this.#context = context;
     this.#step = context.handler;
     this.wasLost = Boolean(wasLost);
-    this.job = { ...row, json: () => JSON.parse(row.value) };
+    this.job = { ...row, map: parseMap(map), json: () => JSON.parse(row.value) };
     Object.defineProperty(this.job, "stopping", { get: context.isStopping });
     Object.defineProperty(this.job, "signal", { get: () => this.#signal() });
   }

@@ -4,7 +4,7 @@ const { Attempt, nowMs } = require("./attempt.js");
 const { query } = require("./connection.js");
 
 const BEGIN_TRIES = 4;
-const CLAIM = `SELECT id, token, topic, value, sender, attempts, "key", "group", was_lost
+const CLAIM = `SELECT id, token, topic, value, sender, attempts, "key", "group", map, was_lost
   FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1`;
 
 class Claimer {

@@ -56,6 +56,8 @@ export interface Job extends Message {
   attempts: number;
   key: string | null;
   group: string | null;
+  /** The send's `map`, such as tracing headers. It is empty without one. */
+  map: Record<string, unknown>;
   /**
    * Is aborted at the timeout, and when the job is cancelled or its lease is lost. The code of its
    * reason is "MSG_TIMEOUT" or "MSG_LOST". Such a job is not acknowledged.

@@ -62,6 +62,22 @@ test("values keep their type", async () => {
   assert.deepEqual(seen.map((job) => job.value), values);
 });
 
+test("a job has its message's map", async () => {
+  const maps = ['{"traceParent":"00-ü","n":[1,null]}', '{"__proto__":{"polluted":1},"then":1,"toJSON":1}', "{}"];
+  for (const map of maps) msg.enqueue(db, topic, 1, { map: JSON.parse(map) });
+  msg.enqueue(db, topic, 1);
+  if (target === "local") {
+    for (const odd of ["{", "null", "[1]", "7", Buffer.from([255])]) {
+      db.prepare("UPDATE msg_store_message SET map = ? WHERE id = ?").run(odd, msg.enqueue(db, topic, 1));
+    }
+  }
+  const seen = [];
+  await worker((job) => void seen.push(job.map)).run();
+  const empty = Array(target === "local" ? 6 : 1).fill({});
+  assert.deepEqual(seen, [...maps.map((map) => JSON.parse(map)), ...empty]);
+  assert.equal(seen[1].polluted, undefined);
+});
+
 test("schedules and replacements", async () => {
   msg.enqueueMany(db, topic, [1, 2], { key: "k", onDuplicate: "replace" });
   msg.schedule(db, "s", "@every 1h", topic, { a: 1 }, { priority: 1 });
