@@ -20,6 +20,7 @@ typedef struct msg_opened {
   struct msg_opened *next;
   const struct msg_adapter *adapter;
   msg_node *node;
+  int64_t serial;                    /* No other msg_opened of this process has this number. */
   msg_session *session;              /* on the lent host */
   msg_session *aside;                /* a connection of our own, made when first needed; NULL */
   struct msg_beside *beside;         /* session with a way to aside; owned, NULL until needed */

@@ -29,12 +29,14 @@ typedef struct msg_function {
 int msg_run_open(msg_invocation *in, msg_err *err);
 int msg_run_close(msg_invocation *in, msg_err *err);
 int msg_run_is_open(msg_invocation *in, msg_err *err);
+int msg_run_node_serial(msg_invocation *in, msg_err *err);
 int msg_run_config(msg_invocation *in, msg_err *err);
 int msg_run_version(msg_invocation *in, msg_err *err);
 /* doctor.c */
 int msg_run_doctor(msg_invocation *in, msg_err *err);
 /* send.c: verb is an enum msg_verb */
 int msg_run_send(msg_invocation *in, msg_err *err);
+int msg_run_duplicate_of(msg_invocation *in, msg_err *err);
 int msg_run_reply(msg_invocation *in, msg_err *err);
 int msg_run_request(msg_invocation *in, msg_err *err);
 /* cache.c */

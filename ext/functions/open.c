@@ -6,7 +6,7 @@
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 
-/* --- msg_open, msg_close, msg_is_open ------------------------------------------------------ */
+/* --- msg_open, msg_close, msg_is_open, msg_node_serial ------------------------------------- */
 
 /* A node that was open already takes over what the options change; the journal mode is the file's,
  * and was switched by opening. */
@@ -111,6 +111,13 @@ int msg_run_close(msg_invocation *in, msg_err *err) {
 int msg_run_is_open(msg_invocation *in, msg_err *err) {
   (void)err;
   sqlite3_result_int(in->ctx, in->c->current != NULL);
+  return MSG_OK;
+}
+
+int msg_run_node_serial(msg_invocation *in, msg_err *err) {
+  (void)err;
+  if (in->c->current)
+    sqlite3_result_int64(in->ctx, in->c->current->serial);
   return MSG_OK;
 }
 

@@ -19,7 +19,7 @@ static int read_arguments(msg_invocation *in, int options_at, struct sending *s,
     rc = msg_topic_check(topic, err);
   msg_value none = {0};
   s->options.m.value = none;
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && options_at > 1)
     rc = msg_in_value(in, 1, &s->options.m.value, err);
   if (rc == MSG_OK && in->argc > options_at)
     rc = msg_options_read(in->c, in->argv[options_at], (enum msg_verb)in->verb, &s->options, err);
@@ -48,6 +48,23 @@ int msg_run_send(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_node_send_one(s.o->node, &s.call, &s.options.m, &s.options, &id, err);
   if (rc == MSG_OK)
+    msg_result_oid(in->ctx, &id);
+  msg_options_clear(&s.options);
+  return rc;
+}
+
+int msg_run_duplicate_of(msg_invocation *in, msg_err *err) {
+  struct sending s = {0};
+  msg_oid id;
+  msg_options_init(&s.options);
+  int rc = read_arguments(in, 1, &s, err);
+  if (rc == MSG_OK)
+    rc = msg_in_call(in, s.options.node, MSG_CALL_SEND, &s.o, &s.call, err);
+  if (rc == MSG_OK)
+    rc = msg_node_fill(s.o->node, &s.options.m, &s.options, err);
+  if (rc == MSG_OK)
+    rc = msg_node_find_duplicate(s.o->node, &s.call, &s.options.m, &id, err);
+  if (rc == MSG_OK && !msg_oid_is_zero(&id))
     msg_result_oid(in->ctx, &id);
   msg_options_clear(&s.options);
   return rc;

@@ -58,6 +58,10 @@ static int put(msg_session *s, const msg_actor *a, msg_put *items, size_t n, msg
   STEPPING(put, a, items, n);
 }
 
+static int find_duplicate(msg_session *s, msg_put *item, msg_err *err) {
+  STEPPING(find_duplicate, item);
+}
+
 static int listen(msg_session *s, const msg_actor *a, const char *pattern, bool catch_up,
                   msg_err *err) {
   STEPPING(membership.listen, a, pattern, catch_up);
@@ -234,6 +238,7 @@ static int64_t record_now_ms(msg_session *s) {
 /* Opened, released and closed as the sessions behind it; what find gives is theirs, too. */
 static const struct msg_session_ops OPS = {
     .put = put,
+    .find_duplicate = find_duplicate,
     .get = get,
     .unseen = unseen,
     .seen = seen,

@@ -117,6 +117,8 @@ static void drop_shut(msg_connection *c) {
 
 /* Appends, unless this connection has the node already. */
 static void adopt(msg_connection *c, msg_opened *o, msg_opening *out) {
+  static _Atomic int64_t serials;
+  o->serial = ++serials;
   msg_opened **at = &c->nodes;
   while (*at && !is_same(*at, o))
     at = &(*at)->next;

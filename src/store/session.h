@@ -22,6 +22,10 @@ struct msg_session_ops {
    *  n > 0.
    *  Errors: MSG_EXISTS a given id is taken (text names it). */
   int (*put)(msg_session *, const msg_actor *, msg_put *items, size_t n, msg_err *);
+  /** Set `existed`, `id` and `claimed` as `put` would, but add nothing. The message has a key and
+   *  does not replace. A store with MSG_CAP_HOST_TXN takes the write lock, so the answer holds
+   *  until the host's transaction ends. */
+  int (*find_duplicate)(msg_session *, msg_put *item, msg_err *);
   /** The message itself, MSG_NOTFOUND if gone. */
   int (*get)(msg_session *, const msg_oid *id, msg_message *out, msg_err *);
   /** Broadcasts of others, and directs and answers to the node, also those it sent itself: not

@@ -30,7 +30,7 @@ typedef struct msg_put {
   int64_t key_until_ms; /* with message->key: remembered until then */
   msg_oid id;           /* out: the id in the store: of the first send, when the key was seen */
   bool existed;         /* out: key seen within its window: nothing was added */
-  bool claimed;         /* out, on a local store: a claimed job has made `keeps` add nothing */
+  bool claimed;         /* out: a claimed job has made `keeps` add nothing; its lease may be over */
   int64_t keep_ms;      /* With message->replaces: how long its topic keeps history, or 0. */
 } msg_put;
 

@@ -253,6 +253,22 @@ static void put_knows_a_key_again(void **state) {
   assert_int_equal(contract_count(k), 3);
 }
 
+static void find_duplicate_adds_nothing(void **state) {
+  contract *k = *state;
+  msg_oid first;
+  msg_message m;
+  contract_message(&(contract_spec){.topic = "t", .key = "k"}, &m);
+  msg_put put = {.message = &m, .key_until_ms = msg_clock_now_ms() + 100000};
+  OK(k->s->ops->find_duplicate(k->s, &put, &k->err));
+  assert_false(put.existed);
+  assert_false(put_key(k, "t", "k", put.key_until_ms, &first));
+  OK(k->s->ops->find_duplicate(k->s, &put, &k->err));
+  assert_true(put.existed);
+  assert_memory_equal(&first, &put.id, sizeof first);
+  assert_int_equal(contract_count(k), 1);
+  msg_message_clear(&m);
+}
+
 static void put_remembers_a_key_after_the_message(void **state) {
   contract *k = *state;
   msg_oid first, id;
@@ -323,6 +339,7 @@ static const struct CMUnitTest tests[] = {
     cmocka_unit_test(put_shows_elsewhere_at_once),
     cmocka_unit_test(put_keeps_queues_apart),
     cmocka_unit_test(put_knows_a_key_again),
+    cmocka_unit_test(find_duplicate_adds_nothing),
     cmocka_unit_test(put_remembers_a_key_after_the_message),
     cmocka_unit_test(put_forgets_a_key_after_its_window),
     cmocka_unit_test(put_knows_a_key_within_a_batch),

@@ -215,6 +215,7 @@ PASS(lanes, membership.lanes, (msg_session * s, msg_lane_fn fn, void *arg, msg_e
 PASS(lane_drop, membership.lane_drop, (msg_session * s, const char *lane, msg_err *err), lane, err)
 PASS(describe, admin.describe, (msg_session * s, msg_describe_fn fn, void *arg, msg_err *err), fn,
      arg, err)
+PASS(find_duplicate, find_duplicate, (msg_session * s, msg_put *item, msg_err *err), item, err)
 PASS(peek, peek,
      (msg_session * s, const msg_actor *a, const msg_claim *q, int64_t *priority, msg_err *err), a,
      q, priority, err)
@@ -409,6 +410,7 @@ static const struct msg_watch_ops WATCH_OPS = {
 static const struct msg_session_ops SESSION_OPS = {
     .session_close = fault_session_close,
     .put = fault_put,
+    .find_duplicate = pass_find_duplicate,
     .get = fault_get,
     .unseen = fault_unseen,
     .seen = fault_seen,

@@ -135,6 +135,10 @@ int msg_node_fill(msg_node *node, msg_message *m, const msg_options *options, ms
 /** Fill one and put it. *id as in msg_put. */
 int msg_node_send_one(msg_node *node, msg_call *call, msg_message *m, const msg_options *options,
                       msg_oid *id, msg_err *err);
+/** Find the message that would make a send of `m`, which is filled, add nothing. *id is zero if
+ *  there is none, or if it is a job that the open transaction may still settle (write/keep.h). */
+int msg_node_find_duplicate(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id,
+                            msg_err *err);
 /** Put a filled message. *id as in msg_put. */
 int msg_node_send(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id, msg_err *err);
 /** Send a request (filled) and wait for up to `answers` answers. Appends what came. None:

@@ -75,6 +75,10 @@ int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err);
 
 /** Buffers the unit, which takes effect when the transaction commits. */
 int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *unit, msg_err *err);
+/** Does what the store's find_duplicate does, and counts the sends of the open transaction and of
+ *  the outbox too. In a transaction, it finds only the former while the store is out of reach. */
+int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_put *put,
+                               msg_err *err);
 /** Appends a record change to the buffer of a transaction that is enlisted already. */
 int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err *err);
 /** Removes an entry of the outbox when the transaction commits. */

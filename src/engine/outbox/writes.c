@@ -48,15 +48,32 @@ static int check_room(msg_channel *channel, int64_t limit, msg_err *err) {
                      waiting, own, (long long)limit);
 }
 
+/* Judges `put` by the open transaction's earlier sends. The store judges it by all others. */
+static void find_buffered(const msg_channel *channel, msg_put *put) {
+  const msg_message *m = put->message;
+  const msg_write *same_key = msg_buffer_find_key(&channel->txn->buffer, channel->store, m);
+  put->existed =
+      same_key && !m->copied && !m->replaces && (!m->keeps || same_key->record.message.keeps);
+  put->id = put->existed ? same_key->record.message.id : m->id;
+}
+
+int msg_channel_find_duplicate(msg_channel *channel, const msg_call *call, msg_put *put,
+                               msg_err *err) {
+  find_buffered(channel, put);
+  if (put->existed || msg_channel_offline(channel))
+    return MSG_OK;
+  int rc = msg_channel_drain(channel, call, err);
+  if (rc == MSG_OK)
+    rc = channel->session->ops->find_duplicate(channel->session, put, err);
+  return rc == MSG_UNAVAILABLE && call->buffered ? MSG_OK : rc; /* The send would succeed too. */
+}
+
 static int buffer_puts(msg_channel *channel, msg_put *puts, size_t n, msg_err *err) {
   msg_buffer *buffer = &channel->txn->buffer;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     const msg_message *m = puts[i].message;
-    const msg_write *same_key = msg_buffer_find_key(buffer, channel->store, m);
-    puts[i].existed = same_key && !m->copied && !m->replaces &&
-                      (!m->keeps || same_key->record.message.keeps); /* The store judges others. */
-    puts[i].id = puts[i].existed ? same_key->record.message.id : m->id;
+    find_buffered(channel, &puts[i]);
     if (puts[i].existed)
       continue;
     msg_write w = {.record.key_until_ms = puts[i].key_until_ms,

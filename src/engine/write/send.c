@@ -171,6 +171,35 @@ int msg_node_send(msg_node *node, msg_call *call, const msg_message *m, msg_oid 
   return rc;
 }
 
+/* A claim is another node's only while its lease holds. A late worker may still settle its job. */
+static int forget_own_claim(msg_use *u, msg_session *session, msg_put *put, msg_err *err) {
+  msg_message job;
+  int rc = MSG_STORE(u, session, get, &put->id, &job, err);
+  put->existed = rc == MSG_OK && job.state == MSG_STATE_CLAIMED && job.owner &&
+                 strcmp(job.owner, u->node->id) != 0;
+  if (rc == MSG_OK)
+    msg_message_clear(&job);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+int msg_node_find_duplicate(msg_node *node, msg_call *call, const msg_message *m, msg_oid *id,
+                            msg_err *err) {
+  msg_use u;
+  msg_put put = {.message = m};
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  put.key_until_ms = msg_clock_add(m->timestamp_ms, u.policy->settings.key_window_ms);
+  if (m->key && !m->replaces)
+    rc = call->channel ? msg_channel_find_duplicate(call->channel, call, &put, err)
+                       : MSG_STORE(&u, call->session, find_duplicate, &put, err);
+  if (rc == MSG_OK && put.existed && put.claimed)
+    rc = forget_own_claim(&u, call->session, &put, err);
+  *id = put.existed ? put.id : (msg_oid){0};
+  msg_use_end(&u);
+  return rc;
+}
+
 /* --- answering ----------------------------------------------------------------------------- */
 
 /* What is asked: from memory if this node was handed it lately, else from the store. */

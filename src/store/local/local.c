@@ -182,6 +182,7 @@ static void session_close(msg_session *session) {
 static const struct msg_session_ops SESSION_OPS = {
     .session_close = session_close,
     .put = msg_local_put,
+    .find_duplicate = msg_local_find_duplicate,
     .get = msg_local_get,
     .unseen = msg_local_unseen,
     .seen = msg_local_seen,

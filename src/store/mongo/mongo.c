@@ -112,6 +112,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .validate = msg_mongo_validate,
     .validate_reason = msg_mongo_validate_reason,
     .put = msg_mongo_put,
+    .find_duplicate = msg_mongo_find_duplicate,
     .get = msg_mongo_get,
     .unseen = msg_mongo_unseen,
     .seen = msg_mongo_seen,

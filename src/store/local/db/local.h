@@ -35,7 +35,7 @@ struct msg_local_store {
 int msg_local_connect(msg_local_store *store, bool writable, sqlite3 **out, msg_err *err);
 
 /* ---- the verbs, by file; contracts in store.h ----
- * put.c      put                      claim.c   claim, claimable, peek
+ * put.c      put, find_duplicate      claim.c   claim, claimable, peek
  * settle.c   settle                   update.c  update
  * admin.c    remove, purge, redrive   find.c    find, find_next, find_close, get
  * listen.c   listen, unlisten, listeners
@@ -50,6 +50,7 @@ bool msg_local_blocks_writers(msg_session *);
 void msg_local_hold_leases(msg_session *, bool hold);
 bool msg_local_try_lock_only(msg_session *, bool on);
 int msg_local_put(msg_session *, const msg_actor *, msg_put *, size_t, msg_err *);
+int msg_local_find_duplicate(msg_session *, msg_put *, msg_err *);
 int msg_local_claim(msg_session *, const msg_actor *, const msg_claim *, msg_list *, msg_err *);
 int msg_local_claimable(msg_session *, const msg_actor *, const msg_claim *, bool *, msg_err *);
 int msg_local_peek(msg_session *, const msg_actor *, const msg_claim *, int64_t *, msg_err *);

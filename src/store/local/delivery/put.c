@@ -390,6 +390,19 @@ static int find_unfinished(msg_local_session *s, msg_put *item, int64_t now_ms, 
   return rc;
 }
 
+static int duplicate_work(msg_local_session *s, void *arg, msg_err *err) {
+  msg_put *item = arg;
+  int rc = (item->message->keeps ? find_unfinished : find_key)(s, item, msg_clock_now_ms(), err);
+  item->existed = rc == MSG_OK;
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+int msg_local_find_duplicate(msg_session *base, msg_put *item, msg_err *err) {
+  msg_local_session *s = (msg_local_session *)base;
+  int rc = msg_local_require_rights(s, err);
+  return rc == MSG_OK ? msg_local_write(s, "send", true, duplicate_work, item, err) : rc;
+}
+
 /* Removes the waiting messages that `m`, which is stored already, supersedes. */
 static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t keep_ms,
                          int64_t now_ms, msg_err *err) {

@@ -6,5 +6,6 @@
 #include "store/mongo/client/store.h"
 
 int msg_mongo_put(msg_session *, const msg_actor *, msg_put *, size_t, msg_err *);
+int msg_mongo_find_duplicate(msg_session *, msg_put *, msg_err *);
 
 #endif

@@ -24,6 +24,7 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
   int rc = msg_mongo_message(doc, w->now_ms, true, &job, err);
   if (rc != MSG_OK || (rc = msg_mongo_locks_apply(&w->locks, &job, err)) != MSG_OK)
     return rc;
+  const char *state = msg_mongo_get_text(doc, "sq.state");
   bool unfinished = job.key && msg_message_is_unfinished_job(&job);
   if (unfinished && msg_mongo_ids_add(&w->unfinished, &job.id) != MSG_OK)
     rc = msg_err_nomem(err);
@@ -32,6 +33,7 @@ static int note_job(void *arg, const bson_t *doc, msg_err *err) {
     if (item->message->keeps && strcmp(item->message->key, job.key) == 0) {
       item->existed = true;
       item->id = job.id;
+      item->claimed = state && strcmp(state, "claimed") == 0;
     }
   }
   msg_message_clear(&job);

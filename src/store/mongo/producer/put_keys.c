@@ -10,6 +10,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_keep.h"
 
 #define BATCH_KEYS 1000
@@ -341,5 +342,29 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_r
   }
   msg_free(e.at);
   msg_free(e.known);
+  return rc;
+}
+
+static int duplicate_work(msg_mongo_txn *t, void *arg, msg_err *err) {
+  msg_put *item = arg;
+  bool known = false, left = false;
+  struct entering e = {.at = &item,
+                       .known = &known,
+                       .left = &left,
+                       .n = 1,
+                       .now_ms = msg_mongo_now_ms(t->s->store),
+                       .offset_ms = msg_mongo_clock_offset_ms(t->s->store)};
+  item->existed = false;
+  return item->message->keeps ? msg_mongo_keep_find(t, &item, 1, err) : find_known(t, &e, err);
+}
+
+int msg_mongo_find_duplicate(msg_session *base, msg_put *item, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  msg_mongo_use u;
+  int rc = msg_mongo_take_bounded(s, "send", &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_mongo_alone(s, &u, duplicate_work, item, err);
+  msg_mongo_give(&u);
   return rc;
 }
