@@ -6,8 +6,9 @@ import os
 import sqlite3
 import sys
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import cache
 from operator import methodcaller
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,8 @@ class _Opened:
     """The target that load() opened. SQL cannot tell it, because it may hold a password."""
 
     target: str | None = None
+    serial: int | None = None  # This is the node whose store and queue are in `place`.
+    place: tuple[str, str] = ("", "")
 
 
 # The key is id(connection). A connection accepts neither attributes nor weak references.
@@ -88,6 +91,17 @@ def target_of(db: sqlite3.Connection) -> str | None:
     return _opened.get(id(db), _Opened()).target
 
 
+def store_and_queue(db: sqlite3.Connection) -> tuple[str, str]:
+    """Return where the current node sends to. msg_cursors is slow, so this reads it once for each node."""
+    opened = _opened.get(id(db)) or _Opened()
+    [(serial,)] = query(db, "SELECT msg_node_serial()")
+    if serial is None or serial != opened.serial:
+        sql = "SELECT store, msg_config('queue'), msg_node_serial() FROM msg_cursors WHERE is_current"
+        [(store, queue, serial)] = query(db, sql)
+        opened.place, opened.serial = (store, queue), serial
+    return opened.place
+
+
 def query(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:
     """Run a statement to its end. Return tuples and str, whatever the connection's factories are."""
     if db.text_factory is not str:
@@ -110,6 +124,22 @@ def ask_engine(sql: str, *parameters: object) -> Any:
     lock, db = _private.get(os.getpid()) or _private.setdefault(os.getpid(), (threading.RLock(), _open_private()))
     with lock:
         return db.execute(sql, parameters).fetchall()[0][0]
+
+
+@cache
+def refusal_of_option(name: str) -> str | None:
+    """Return the engine's error if msg_enqueue has no option of this name. This opens no store."""
+    errors = []
+    # A Python that cannot load the extension may still import tasks, for example for another Django backend.
+    with closing(sqlite3.connect(":memory:")) as db, suppress(sqlite3.Error):
+        load(db)
+        # No option has an empty name, so both sends fail while they read their arguments.
+        for options in ({"": None}, {name: None, "": None}):
+            try:
+                query(db, "SELECT msg_enqueue('t', NULL, ?)", encode_options(options))
+            except sqlite3.Error as error:
+                errors.append(str(error))
+    return errors[1] if len(set(errors)) == 2 else None
 
 
 def _open_private() -> sqlite3.Connection:

@@ -1,15 +1,18 @@
-"""What a task layer needs besides a worker: arguments as JSON, a history, unknown tasks, and dependencies."""
+"""What a task layer needs besides a worker: options, arguments as JSON, a history, unknown tasks, and dependencies."""
 
 import asyncio
 import json
 import logging
+import math
 import sqlite3
+import sys
 import time
-from collections.abc import Awaitable, Iterator
+import warnings
+from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import NoReturn, TypeVar
 
-from .._client.connection import query
+from .._client.connection import query, refusal_of_option
 from .._work.attempt import Snooze
 from .._work.transaction import commit, is_autocommit, rollback
 from .._work.worker import Job
@@ -22,41 +25,74 @@ PREFIX = "tasks."
 PATTERN = PREFIX + "*"
 
 _KEEP = "7d"
+_SEQUENCES = (list, tuple)
 _POLL_S = 0.02
 _UNKNOWN_S = 3600
 _UNKNOWN_DELAY_MS = 60_000
 
 
+def warn_of_unknown(options: Iterable[str]) -> None:
+    """Warn the user of a decorator about each name that is no option of msg_enqueue."""
+    for refusal in filter(None, map(refusal_of_option, options)):
+        level = 2
+        while sys._getframe(level - 1).f_globals.get("__name__", "").startswith("sqlite_msg."):
+            level += 1
+        advice = "Enqueueing this task will fail. Besides the options of a send, it takes timeout_ms and schedule."
+        warnings.warn(f"{refusal} ({advice})", stacklevel=level)
+
+
 def json_copy(value: T, what: str) -> T:
-    """Return `value` as a worker would read it. Refuse what JSON cannot hold or would change."""
+    """Return `value` as a worker would read it. Refuse what check_json() refuses."""
+    check_json(value, what)
     try:
-        copy: T = json.loads(json.dumps(value, ensure_ascii=False, allow_nan=False).encode())
-        _refuse_other_keys(value)
-    except (TypeError, ValueError, RecursionError) as error:
-        raise TypeError(
-            f"JSON cannot hold {what}: {error}. Use strings, finite numbers, booleans, None, "
-            "lists, and dicts with string keys."
-        ) from None
+        copy: T = json.loads(json.dumps(value))
+    except (ValueError, RecursionError) as error:  # Python limits the digits of an integer.
+        raise _not_json(what, error) from None
     return copy
 
 
-def _refuse_other_keys(value: object) -> None:
-    if isinstance(value, dict):
-        for key in value:
-            if not isinstance(key, str):
-                raise TypeError(f"the key {key!r} would arrive as a string")
-        value = list(value.values())
-    if isinstance(value, list | tuple):
-        for item in value:
-            _refuse_other_keys(item)
+def check_json(value: object, what: str) -> None:
+    """Raise TypeError for what JSON cannot hold or would change. This encodes nothing."""
+    try:
+        _check_items((value,))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise _not_json(what, error) from None
+
+
+def _check_items(items: Iterable[object]) -> None:
+    for item in items:
+        if isinstance(item, str):
+            if not item.isascii():
+                item.encode()  # This refuses a lone surrogate.
+        elif isinstance(item, int) or item is None:
+            continue
+        elif isinstance(item, dict):
+            for key in item:
+                if not isinstance(key, str):
+                    raise TypeError(f"the key {key!r} would arrive as a string")
+            _check_items((*item, *item.values()))
+        elif isinstance(item, _SEQUENCES):
+            _check_items(item)
+        elif not isinstance(item, float):
+            raise TypeError(f"Object of type {type(item).__name__} is not JSON serializable")
+        elif not math.isfinite(item):
+            raise ValueError(f"{item} is not a finite number")
+
+
+def _not_json(what: str, error: Exception) -> TypeError:
+    reason = "it contains itself, or is nested too deeply" if isinstance(error, RecursionError) else error
+    return TypeError(
+        f"JSON cannot hold {what}: {reason}. Use strings, finite numbers, booleans, None, "
+        "lists, and dicts with string keys."
+    )
 
 
 def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:
     """Keep the runs of `topic` for seven days, unless a policy gives it a keep_ms.
 
     One row serves all topics of `pattern`, which matches the topic and ends with "*". The topic gets
-    a row of its own if other policies set keep_ms, since the pattern's row might override them.
-    Both rows have an unusual spelling, which leaves the usual one to the application and loses to it.
+    a row of its own if other policies set keep_ms, since older versions may prefer the pattern's row to them.
+    The engine knows both rows by their spelling (policy_set.c), and lets any other keep_ms override them.
     """
     if query(db, "SELECT msg_policy(?, 'keep_ms')", topic) != [(None,)]:
         return

@@ -4,18 +4,18 @@ import inspect
 import os
 import re
 import sqlite3
+import sys
 import uuid
 from collections.abc import Callable, Iterable
-from contextlib import nullcontext
 from copy import copy
 from dataclasses import dataclass
-from functools import update_wrapper
+from functools import lru_cache, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
-from .._client.connection import _opened, load, query
+from .._client.connection import _opened, load, query, store_and_queue
 from .._client.messages import enqueue
-from .._client.options import duration_ms
-from .calls import PREFIX, all_or_nothing, json_copy
+from .._client.options import duration_ms, encode_options
+from .calls import PREFIX, all_or_nothing, check_json, json_copy, warn_of_unknown
 from .task_job import TaskJob
 
 if TYPE_CHECKING:
@@ -49,14 +49,15 @@ class Task(Generic[P, R]):
         self.topic = PREFIX + self.name
         self._tasks = tasks
         self._function = function
-        self._signature = inspect.signature(function)
+        self._check_arguments = _argument_check(self.name, function)
         self._schedule = schedule
-        self._timeout_ms = checked_timeout(options.pop("timeout_ms", None))
-        self._options = options
+        self._options = dict(options)  # One decorator may register several functions.
+        self._timeout_ms = checked_timeout(self._options.pop("timeout_ms", None))
+        warn_of_unknown(self._options)
         self._call_timeout_ms: int | None = None
         self._after: tuple[Call, ...] | None = None
         if schedule is not None:
-            self._check_arguments((), {})
+            self._check_arguments(0)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return self._function(*args, **kwargs)
@@ -65,15 +66,13 @@ class Task(Generic[P, R]):
         """Add a job that calls the function. Like an INSERT, it needs a commit."""
         if not hasattr(db, "cursor"):
             raise TypeError(f"enqueue() needs a sqlite3.Connection as its first argument, not {type(db).__qualname__}.")
-        return self.call(*args, **kwargs).enqueue(db)
+        value = self._value_of(args, kwargs)
+        check_json(value, f"the arguments of the task {self.name!r}")
+        return self._enqueue(db, value)
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> "Call":
         """Describe a call for another task's after(), without enqueueing it."""
-        self._check_arguments(args, kwargs)
-        value: dict[str, object] = {"args": args, "kwargs": kwargs}
-        if self._call_timeout_ms is not None:
-            value["timeout_ms"] = self._call_timeout_ms
-        return Call(self, json_copy(value, f"the arguments of the task {self.name!r}"))
+        return Call(self, json_copy(self._value_of(args, kwargs), f"the arguments of the task {self.name!r}"))
 
     def using(self, **options: object) -> "Task[P, R]":
         """Return this task with another timeout_ms or other options of a send."""
@@ -92,11 +91,36 @@ class Task(Generic[P, R]):
             )
         return task
 
-    def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
-        try:
-            self._signature.bind(*args, **kwargs)
-        except TypeError as error:
-            raise TypeError(f"The task {self.name!r} cannot be called this way: {error}.") from None
+    def _value_of(self, args: tuple[object, ...], kwargs: dict[str, object]) -> dict[str, object]:
+        self._check_arguments(len(args), *kwargs)
+        value: dict[str, object] = {"args": args, "kwargs": kwargs}
+        if self._call_timeout_ms is not None:
+            value["timeout_ms"] = self._call_timeout_ms
+        return value
+
+    def _enqueue(self, db: sqlite3.Connection, value: dict[str, object]) -> TaskJob:
+        open_queue(self._tasks, db)
+        if not self._after:
+            return self._send(db, value, {})
+        with all_or_nothing(db):
+            return self._send(db, value, {})
+
+    def _send(self, db: sqlite3.Connection, value: dict[str, object], membership: dict[str, object]) -> TaskJob:
+        options = self._options | membership
+        if membership and self._options.get("part_of"):
+            raise ValueError("A call in after() cannot have part_of: a job is part of one set only.")
+        members: tuple[TaskJob, ...] = ()
+        if self._after:
+            name = options["wait_for"] = options.get("wait_for") or uuid.uuid4().hex
+            if options.get("key") is not None:
+                # The job's own send would tell too late: it follows the members, which may be in its group.
+                [(first,)] = query(db, "SELECT msg_duplicate_of(?, ?)", self.topic, encode_options(options))
+                if first:
+                    return TaskJob(self._tasks, first)
+            members = tuple(call._task._send(db, call._value, {"part_of": name}) for call in self._after)
+        elif self._after is not None and not options.get("wait_for"):
+            options.pop("on_failure", None)
+        return TaskJob(self._tasks, enqueue(db, self.topic, value, **options), members)
 
 
 @dataclass(frozen=True)
@@ -108,22 +132,7 @@ class Call:
 
     def enqueue(self, db: sqlite3.Connection) -> TaskJob:
         """Add the job, and those that it waits for. Like an INSERT, it needs a commit."""
-        open_queue(self._task._tasks, db)
-        with all_or_nothing(db) if self._task._after else nullcontext():
-            return self._send(db, {})
-
-    def _send(self, db: sqlite3.Connection, membership: dict[str, object]) -> TaskJob:
-        task = self._task
-        options = task._options | membership
-        if membership and task._options.get("part_of"):
-            raise ValueError("A call in after() cannot have part_of: a job is part of one set only.")
-        members: tuple[TaskJob, ...] = ()
-        if task._after:
-            name = options["wait_for"] = options.get("wait_for") or uuid.uuid4().hex
-            members = tuple(call._send(db, {"part_of": name}) for call in task._after)
-        elif task._after is not None and not options.get("wait_for"):
-            options.pop("on_failure", None)
-        return TaskJob(task._tasks, enqueue(db, task.topic, self._value, **options), members)
+        return self._task._enqueue(db, self._value)
 
 
 def open_queue(tasks: "Tasks", db: sqlite3.Connection) -> None:
@@ -133,15 +142,15 @@ def open_queue(tasks: "Tasks", db: sqlite3.Connection) -> None:
         if getattr(db, "in_transaction", False):
             settings.pop("journal_mode", None)  # It cannot change now. The workers will set it.
         load(db, tasks.target, **settings)
-    [(store, queue)] = query(db, "SELECT store, msg_config('queue') FROM msg_cursors WHERE is_current")
+    store, queue = store_and_queue(db)
     target = tasks.target or os.environ.get("MSG_TARGET") or "local"
-    is_file = store == ":memory:" or os.path.isabs(store)
+    own_queue = tasks._settings.get("queue", "msg")
     if target == "local" and store != tasks.path and not _is_same_file(store, tasks.path):
-        found, wanted = store if is_file else "MongoDB", tasks.path
-    elif target.startswith("mongodb") and is_file:
+        found, wanted = store if _is_file(store) else "MongoDB", tasks.path
+    elif target.startswith("mongodb") and _is_file(store):
         found, wanted = store, "MongoDB"
-    elif queue != tasks._settings.get("queue", queue if "MSG_OPTIONS" in os.environ else "msg"):
-        found, wanted = f"the queue {queue!r}", f"the queue {tasks._settings.get('queue', 'msg')!r}"
+    elif queue != own_queue and ("queue" in tasks._settings or "MSG_OPTIONS" not in os.environ):
+        found, wanted = f"the queue {queue!r}", f"the queue {own_queue!r}"
     else:
         return
     raise sqlite3.ProgrammingError(
@@ -152,6 +161,30 @@ def open_queue(tasks: "Tasks", db: sqlite3.Connection) -> None:
 
 def checked_timeout(value: object) -> int | None:
     return None if value is None else duration_ms("timeout_ms", value, 1)
+
+
+def _argument_check(name: str, function: Callable[..., object]) -> Callable[..., None]:
+    """Return a function that takes a call's number of positional arguments and its keywords, and refuses a misfit."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        # Annotations stay unevaluated, because they may name what only a type checker imports.
+        signature = inspect.signature(function, annotation_format=Format.STRING)
+    else:
+        signature = inspect.signature(function)
+
+    @lru_cache
+    def check(count: int, *keywords: str) -> None:
+        try:
+            signature.bind(*range(count), **dict.fromkeys(keywords))
+        except TypeError as error:
+            raise TypeError(f"The task {name!r} cannot be called this way: {error}.") from None
+
+    return check
+
+
+def _is_file(store: str) -> bool:
+    return store == ":memory:" or os.path.isabs(store)
 
 
 def _is_same_file(one: str, other: str) -> bool:

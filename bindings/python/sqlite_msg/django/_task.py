@@ -4,10 +4,25 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
 from .._client.options import duration_ms
+from .._tasks.calls import warn_of_unknown
 from . import _api
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    # With these defaults, an annotation may name Task without parameters.
+    P = typing_extensions.ParamSpec("P", default=...)
+    R = typing_extensions.TypeVar("R", default=Any)
+
+    class _Base(_api.Task[P, R]): ...
+else:
+    P, R = ParamSpec("P"), TypeVar("R")
+
+    class _Base(_api.Task, Generic[P, R]):
+        """Django's class has type parameters only in django-stubs."""
 
 _DJANGO_OPTIONS = ("priority", "queue_name", "run_after", "backend")
 
@@ -16,7 +31,7 @@ scheduled: dict[str, "Task"] = {}
 
 
 @dataclass(frozen=True, kw_only=True)
-class Task(_api.Task):
+class Task(_Base[P, R]):
     """A task whose `options` are timeout_ms and the options of a send. Other backends ignore them."""
 
     options: dict[str, Any] = field(default_factory=dict, compare=False)
@@ -27,10 +42,63 @@ class Task(_api.Task):
         if self.options.get("timeout_ms") is not None:
             duration_ms("timeout_ms", self.options["timeout_ms"], 1)
 
-    def using(self, **options: Any) -> "Task":
+    def using(self, **options: Any) -> "Task[P, R]":
         """Return this task with other options, which may be Django's or ours."""
-        task: Task = super().using(**{name: options.pop(name, None) for name in _DJANGO_OPTIONS})
-        return replace(task, options=self.options | options)
+        task: Any = super().using(**{name: options.pop(name, None) for name in _DJANGO_OPTIONS})
+        changed: Task[P, R] = replace(task, options=self.options | options)
+        return changed
+
+
+@overload
+def task(
+    function: Callable[P, R],
+    *,
+    priority: int = ...,
+    queue_name: str = ...,
+    backend: str = ...,
+    takes_context: Literal[False] = ...,
+    schedule: str | None = ...,
+    **options: object,
+) -> Task[P, R]: ...
+
+
+@overload
+def task(
+    function: Callable[Concatenate[Any, P], R],
+    *,
+    priority: int = ...,
+    queue_name: str = ...,
+    backend: str = ...,
+    takes_context: Literal[True],
+    schedule: str | None = ...,
+    **options: object,
+) -> Task[P, R]: ...
+
+
+@overload
+def task(
+    function: None = None,
+    *,
+    priority: int = ...,
+    queue_name: str = ...,
+    backend: str = ...,
+    takes_context: Literal[False] = ...,
+    schedule: str | None = ...,
+    **options: object,
+) -> Callable[[Callable[P, R]], Task[P, R]]: ...
+
+
+@overload
+def task(
+    function: None = None,
+    *,
+    priority: int = ...,
+    queue_name: str = ...,
+    backend: str = ...,
+    takes_context: Literal[True],
+    schedule: str | None = ...,
+    **options: object,
+) -> Callable[[Callable[Concatenate[Any, P], R]], Task[P, R]]: ...
 
 
 def task(
@@ -50,11 +118,12 @@ def task(
     """
     if "run_after" in options:
         raise TypeError("A task cannot be defined with run_after. Give it to using() instead.")
+    warn_of_unknown(name for name in options if name != "timeout_ms")
 
     def define(function: Callable[..., Any]) -> Task:
         fields: dict[str, Any] = {"priority": priority, "queue_name": queue_name, "backend": backend}
         fields |= {"func": function, "takes_context": takes_context, "run_after": None}
-        defined = Task(**fields, options=options, schedule=schedule)
+        defined: Task = Task(**fields, options=options, schedule=schedule)
         if schedule is not None:
             scheduled[defined.module_path] = defined
         return defined
