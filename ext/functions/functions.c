@@ -37,6 +37,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_await", 0, 3, DIRECT | GIVES_JSON, 0, msg_run_await},
     {"msg_claim", 1, 4, DIRECT | GIVES_JSON, 0, msg_run_claim},
     {"msg_ack", 1, 2, 0, MSG_SETTLE_ACK, msg_run_ack},
+    {"msg_ack_results", -1, -1, TAKES_VALUE, MSG_SETTLE_ACK, msg_run_ack_results},
     {"msg_release", 1, 4, 0, MSG_SETTLE_RELEASE, msg_run_release},
     {"msg_extend", 2, 5, 0, MSG_SETTLE_EXTEND, msg_run_extend},
     {"msg_reject", 2, 4, 0, MSG_SETTLE_REJECT, msg_run_reject},

@@ -56,6 +56,7 @@ int msg_run_claim(msg_invocation *in, msg_err *err);
 int msg_run_answers(msg_invocation *in, msg_err *err);
 /* settle.c */
 int msg_run_ack(msg_invocation *in, msg_err *err);
+int msg_run_ack_results(msg_invocation *in, msg_err *err);
 int msg_run_release(msg_invocation *in, msg_err *err);
 int msg_run_extend(msg_invocation *in, msg_err *err);
 int msg_run_reject(msg_invocation *in, msg_err *err);

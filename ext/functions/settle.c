@@ -233,6 +233,37 @@ int msg_run_ack(msg_invocation *in, msg_err *err) {
   return run(in, MSG_OK, 1, &how, err);
 }
 
+/* The results are arguments, because JSON would change blobs, reals and texts with a NUL. */
+int msg_run_ack_results(msg_invocation *in, msg_err *err) {
+  enum { TOKEN = 1, FIRST_RESULT };
+  if (in->argc < FIRST_RESULT)
+    return msg_err_set(err, MSG_INVALID, "%s: give the ids, the token and a result for each id",
+                       in->name);
+  size_t n = (size_t)in->argc - FIRST_RESULT;
+  msg_value *results = msg_zalloc((n + 1) * sizeof *results);
+  if (!results)
+    return msg_err_nomem(err);
+  struct batch b = {0};
+  int rc = read_ids(in, TOKEN, &b, err);
+  if (rc == MSG_OK && b.n != n)
+    rc = msg_err_set(err, MSG_INVALID,
+                     "%s: the number of results is %zu, not %zu: give one for each id, or NULL",
+                     in->name, n, b.n);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    b.items[i].result = &results[i];
+    rc = msg_in_value(in, FIRST_RESULT + (int)i, &results[i], err);
+    if (rc == MSG_OK)
+      rc = msg_run_truncate(&results[i], MSG_RUN_FIELD_MAX, err);
+  }
+  if (rc == MSG_OK)
+    rc = settle(in, &(msg_settle){.verb = MSG_SETTLE_ACK}, &b, err);
+  for (size_t i = 0; i < n; i++)
+    msg_value_clear(&results[i]);
+  msg_free(results);
+  batch_free(&b);
+  return rc;
+}
+
 int msg_run_release(msg_invocation *in, msg_err *err) {
   msg_settle how = {.verb = MSG_SETTLE_RELEASE};
   int rc = msg_in_int(in, 2, "delay_ms", 0, MSG_DURATION_MAX_MS, &how.delay_ms, err);
