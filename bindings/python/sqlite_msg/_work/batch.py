@@ -217,14 +217,22 @@ def _needs_no_transaction(error: BaseException | None) -> bool:
 
 
 def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
-    """Acknowledge jobs in the open transaction. Return False if one of them is lost."""
+    """Acknowledge jobs in the open transaction. Return False if one is lost, or its result cannot be stored."""
     by_token = defaultdict(list)
     for attempt in attempts:
-        if attempt.kept_result:
-            attempt.acknowledge(db)
-        else:
-            by_token[attempt.job.token].append(attempt.job.id)
-    return all(
-        query(db, "SELECT msg_ack(?, ?)", json.dumps(ids, separators=(",", ":")), token) == [(len(ids),)]
-        for token, ids in by_token.items()
-    )
+        by_token[attempt.job.token].append(attempt)
+    for token, jobs in by_token.items():
+        for start in range(0, len(jobs), 100):  # SQLite limits a function to 127 arguments.
+            part = jobs[start : start + 100]
+            ids = json.dumps([attempt.job.id for attempt in part], separators=(",", ":"))
+            sql, results = "SELECT msg_ack(?, ?)", []
+            if any(attempt.kept_result for attempt in part):
+                bound = [attempt.kept_result or ("?", None) for attempt in part]
+                sql = f"SELECT msg_ack_results(?, ?, {', '.join(placeholder for placeholder, _ in bound)})"
+                results = [result for _, result in bound]
+            try:
+                if query(db, sql, ids, token, *results) != [(len(part),)]:
+                    return False
+            except (ValueError, OverflowError):  # SQLite cannot take this text or number.
+                return False
+    return True
