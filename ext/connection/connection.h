@@ -47,7 +47,9 @@ typedef struct msg_opened {
                           * node stays; msg_connection_close_node is MSG_MISUSE */
   struct {          /* These belong to worker/yield.c. The times are monotonic. */
     int64_t resumed_at_ms, looked_at_ms, shared_until_ms, early_ms;
-    int64_t data_version; /* It is 0 until it has been read. */
+    int64_t data_version;                  /* It is 0 until it has been read. */
+    int64_t records_until_ms, last_commit; /* See worker/commits.h. */
+    bool met_workers;
   } yield;
 } msg_opened;
 

@@ -9,6 +9,7 @@
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "ext/transaction/renewing.h"
+#include "ext/worker/yield.h"
 
 typedef char token_text[MSG_OID_HEX + 1];
 
@@ -204,6 +205,8 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
              : msg_renewing_settle(in->c, o, &call, how, b->items, b->n, err);
   if (rc == MSG_OK && b->renew)
     rc = msg_renewing_extended(o, b->items, b->n, how->lease_ms, err);
+  if (rc == MSG_OK)
+    rc = msg_worker_note_settled(in->c, o, err);
   if (rc != MSG_OK)
     return rc;
   for (size_t i = 0; i < b->n; i++)

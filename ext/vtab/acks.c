@@ -10,6 +10,7 @@
 #include "ext/host/values.h"
 #include "ext/transaction/renewing.h"
 #include "ext/vtab/tables.h"
+#include "ext/worker/yield.h"
 
 enum {
   ID,
@@ -119,6 +120,8 @@ static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
   how.reason = error.n > 0 ? error.p : how.reason;
   how.detail = detail.p;
   rc = msg_renewing_settle(t->c, o, &call, &how, &item, 1, err);
+  if (rc == MSG_OK)
+    rc = msg_worker_note_settled(t->c, o, err);
 done:
   msg_value_clear(&result);
   msg_value_clear(&error);

@@ -1,9 +1,11 @@
 #include "ext/worker/yield.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/clock.h"
 #include "ext/connection/nested.h"
+#include "ext/worker/commits.h"
 
 enum {
   /* SQLite's busy handler tries again after 3, 8, 18 and 33 ms. Modulo 20 ms these attempts are
@@ -15,21 +17,65 @@ enum {
    * waited behind long transactions, or that no worker has noticed yet. */
   LONG_PERIOD_MS = 2000,
   LONG_PAUSE_MS = 110,
-  SHARED_MS = 5000, /* The short pauses go on for this long after another connection's commit. */
+  SHARED_MS = 5000, /* The short pauses go on for this long after an application's commit. */
+  /* A worker that gets the lock only in the long pauses counts as an application. */
+  STARVED_MS = LONG_PERIOD_MS - 2 * LONG_PAUSE_MS,
 };
+
+static bool ask(msg_connection *c, const msg_opened *o, const char *pragma, char out[24]) {
+  char *sql = sqlite3_mprintf("PRAGMA \"%w\".%s", o->schema ? o->schema : "main", pragma);
+  bool answered = sql && msg_nested_text(c, sql, out, 24, NULL) == MSG_OK;
+  sqlite3_free(sql);
+  return answered;
+}
+
+/* Workers do not pause for each other. They begin to record their commits only when they have met,
+ * so the first complete record also ends the pauses that their earlier commits have caused. */
+static void note_other_writer(msg_connection *c, msg_opened *o, int64_t now_ms) {
+  char mode[24];
+  bool is_wal = o->schema && ask(c, o, "journal_mode", mode) && strcmp(mode, "wal") == 0;
+  int64_t last = is_wal ? msg_worker_last_commit(c, o) : -1;
+  if (now_ms >= o->yield.records_until_ms) {
+    o->yield.last_commit = -1;
+    o->yield.met_workers = false;
+  }
+  if (!msg_worker_made_commits(c, o, o->yield.last_commit, last)) {
+    o->yield.shared_until_ms = now_ms + SHARED_MS;
+  } else if (!o->yield.met_workers) {
+    o->yield.met_workers = true;
+    o->yield.shared_until_ms = 0;
+  }
+  o->yield.last_commit = last;
+  o->yield.records_until_ms = last < 0 ? 0 : now_ms + SHARED_MS;
+}
 
 /* A connection that waits for the lock leaves no trace, but one that has committed does. */
 static void look_for_other_writers(msg_connection *c, msg_opened *o, int64_t now_ms) {
   char text[24];
-  char *sql = sqlite3_mprintf("PRAGMA \"%w\".data_version", o->schema ? o->schema : "main");
-  if (sql && msg_nested_text(c, sql, text, sizeof text, NULL) == MSG_OK) {
+  if (ask(c, o, "data_version", text)) {
     int64_t version = strtoll(text, NULL, 10);
     if (o->yield.data_version && version != o->yield.data_version)
-      o->yield.shared_until_ms = now_ms + SHARED_MS;
+      note_other_writer(c, o, now_ms);
+    else if (now_ms < o->yield.records_until_ms)
+      o->yield.last_commit = msg_worker_last_commit(c, o);
     o->yield.data_version = version;
   }
-  sqlite3_free(sql);
   o->yield.looked_at_ms = now_ms;
+}
+
+int msg_worker_note_settled(msg_connection *c, const msg_opened *o, msg_err *err) {
+  if (!o->yield.records_until_ms)
+    return MSG_OK;
+  sqlite3 *db = msg_connection_db(c);
+  int64_t now_ms = msg_clock_mono_ms();
+  if (now_ms >= o->yield.records_until_ms || now_ms >= o->yield.resumed_at_ms + STARVED_MS ||
+      sqlite3_txn_state(db, o->schema) != SQLITE_TXN_WRITE)
+    return MSG_OK;
+  msg_err own = MSG_ERR_INIT;
+  int rc = msg_worker_record_commit(c, o, &own);
+  if (rc == MSG_OK || sqlite3_txn_state(db, o->schema) == SQLITE_TXN_WRITE)
+    return MSG_OK;
+  return msg_err_set(err, rc, "%s", own.text); /* SQLite has rolled the settlement back. */
 }
 
 int64_t msg_worker_short_pause_ms(const msg_opened *o) {

@@ -14,5 +14,8 @@
 int64_t msg_worker_yield_ms(msg_connection *c, msg_opened *o, int64_t busy_ms);
 /** Return what is left of the short pause that busy workers are making now, or 0. */
 int64_t msg_worker_short_pause_ms(const msg_opened *o);
+/** Call this after a settlement. If it is a busy worker's, the other workers will not pause for its
+ *  commit. Errors: only one that has rolled the transaction back. */
+int msg_worker_note_settled(msg_connection *c, const msg_opened *o, msg_err *err);
 
 #endif

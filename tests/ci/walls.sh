@@ -62,7 +62,7 @@ ext/convert     $EXT ext/connection
 ext/transaction $EXT ext/connection ext/convert
 ext/worker      $EXT ext/connection ext/transaction
 ext/functions   $EXT ext/connection ext/convert ext/transaction ext/worker
-ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/functions
+ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/worker ext/functions
 ext/monitor     $EXT ext/connection ext/transaction ext/functions ext/vtab
 ext/msg_ext.c   $EXT ext ext/* $L $L/db $L/outbox $M
 ext             $EXT ext/*

@@ -1,0 +1,89 @@
+"""Busy workers do not pause for each other, and still notice every commit of an application."""
+# test-labels: local-only
+
+import support
+from support import HOUR_MS, clock
+
+BUSY_MS = 500  # A worker is too young for the long pause at this age.
+ACK = "INSERT INTO msg_acks(id, token) SELECT id, token FROM msg_claim('t', 1, ?)"
+ACK_BY_FUNCTION = "SELECT msg_ack(id, token) FROM msg_claim('t', 1, ?)"
+
+
+class Workers(support.Case):
+    def start(self, journal_mode="wal"):
+        self.app = self.plain()
+        self.app.execute(f"PRAGMA journal_mode = {journal_mode}")
+        self.app.execute("PRAGMA synchronous = off")
+        self.app.execute("CREATE TABLE app(x)")
+        self.workers = [self.db(name) for name in "abc"]
+        self.workers[0].rows("INSERT INTO msg_jobs(topic) SELECT 't' FROM json_each(?)", str([0] * 500))
+        for worker in self.workers:
+            worker.rows("PRAGMA synchronous = off")
+        self.enterContext(clock.paused())
+        self.pausing()  # The workers meet.
+
+    def settle(self, worker, sql=ACK, end="COMMIT"):
+        worker.rows("BEGIN IMMEDIATE")
+        worker.rows(sql, HOUR_MS)
+        worker.rows(end)
+
+    def pausing(self, sql=ACK, workers=None):
+        """Lets the workers take turns for 90 ms, and tells for each whether it has to pause in the last 30."""
+        workers, told = workers or self.workers, []
+        for _ in range(18):
+            clock.shared.elapse(5)
+            told.append([])
+            for worker in workers:
+                self.settle(worker, sql)
+                told[-1].append(worker.one("SELECT msg_yield_ms(?)", BUSY_MS))
+        return [any(pauses) for pauses in zip(*told[12:], strict=True)]
+
+    def write(self):
+        self.app.execute("INSERT INTO app VALUES (1)")
+
+    def test_workers_do_not_pause_for_each_other(self):
+        self.start()
+        self.assertEqual(self.pausing(), [False] * 3)
+        self.assertEqual(self.pausing(ACK_BY_FUNCTION), [False] * 3)
+
+    def test_all_workers_notice_one_commit_of_an_application(self):
+        self.start()
+        self.pausing()
+        self.write()
+        self.assertEqual(self.pausing(), [True] * 3)
+
+    def test_one_slow_job_causes_no_pauses(self):
+        self.start()
+        self.workers[0].one("SELECT msg_yield_ms(0)")
+        self.assertEqual(self.pausing(), [False] * 3)
+
+    def test_a_settlement_that_was_rolled_back_hides_no_commit(self):
+        self.start()
+        self.pausing()
+        self.settle(self.workers[0], end="ROLLBACK")
+        self.write()
+        self.assertEqual(self.pausing(), [True] * 3)
+
+    def test_a_consumer_that_never_pauses_counts_as_an_application(self):
+        self.start()
+        self.pausing()
+        self.settle(self.db("consumer"))
+        self.assertEqual(self.pausing(), [True] * 3)
+
+    def test_a_worker_that_was_kept_out_for_long_counts_as_an_application(self):
+        self.start()
+        *others, starved = self.workers
+        for _ in range(2):
+            clock.shared.elapse(850)
+            self.assertEqual(self.pausing(workers=others), [False] * 2)
+        self.settle(starved)
+        self.assertEqual(self.pausing(workers=others), [True] * 2)
+
+    def test_without_wal_every_commit_counts_as_an_application(self):
+        self.start("delete")
+        self.assertEqual(self.pausing(), [True] * 3)
+        self.assertEqual(self.app.execute("SELECT 1 FROM sqlite_schema WHERE name = 'msg_store_record'").fetchall(), [])
+
+
+if __name__ == "__main__":
+    support.main()
