@@ -1,0 +1,37 @@
+"""What the Python worker asks of the file and the store to acknowledge its jobs."""
+
+from unittest import mock
+
+import sqlite_msg as msg
+from installed import MONGODB, PATIENCE_S
+from sqlite_msg._work import batch as _batch
+from test_worker import Queue
+
+
+class OnBothStores:
+    def run_batch(self, results):
+        """Returns the statements of one batch, and the stored results."""
+        ids, statements = self.enqueue(*range(len(results))), []
+        self.db.set_trace_callback(statements.append)
+        with mock.patch.multiple(_batch, _GROUP_S=PATIENCE_S, _OVERDUE_S=PATIENCE_S):
+            self.assertEqual(self.worker(lambda job: results[job.value], batch=1000).run(), len(results))
+        return statements, [msg.result(self.other, id, 0) for id in ids]
+
+    def test_a_batch_stores_a_hundred_results_in_one_statement(self):
+        results = [0.1 + 0.2, {"a": [1]}, None, True, "text", 7] * 25
+        statements, stored = self.run_batch(results)
+        self.assertEqual(stored, results)
+        self.assertEqual(sum(sql.startswith("SELECT msg_ack_results(") for sql in statements), 2)
+        self.assertFalse([sql for sql in statements if "msg_acks(id, token" in sql])
+
+    def test_a_result_that_cannot_be_stored_costs_the_others_nothing(self):
+        for unstorable in (2**64, "\ud800"):
+            self.assertEqual(self.run_batch([1, unstorable, 3])[1], [1, None, 3])
+
+
+class Local(OnBothStores, Queue):
+    pass
+
+
+class MongoDB(OnBothStores, Queue):
+    target = MONGODB
