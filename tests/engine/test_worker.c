@@ -39,8 +39,12 @@ static void leases_are_renewed_until_the_claims_end(void **state) {
       assert_int_equal(msg_renewal_open(worker.node, true, &renewals[0], NULL), MSG_OK);
     }
   }
+  /* Only a round that was already running may still renew and check the last claim. */
+  int64_t calls = msg_node_stat(worker.node, MSG_STAT_STORE_CALLS);
+  rig_sleep(100);
   msg_renewal_close(renewals[0]);
   msg_renewal_close(renewals[1]);
+  assert_in_range(msg_node_stat(worker.node, MSG_STAT_STORE_CALLS), calls, calls + 2);
   rig_close(&r);
 }
 
