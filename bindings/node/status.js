@@ -40,7 +40,7 @@ class ResultTruncated extends Error {
 
 /** @type {typeof import("./index.js").status} */
 function status(db, id) {
-  const [{ json }] = query(db, "SELECT msg_status(?) AS json", id);
+  const [{ json }] = query(db, "SELECT msg_status(?) AS json", ID.test(id) ? id : null);
   const found = JSON.parse(json);
   if (found?.result_type === "blob") found.result = Buffer.from(found.result.$binary, "base64");
   if (found?.result_type === "integer" && !Number.isSafeInteger(found.result)) {

@@ -24,7 +24,6 @@ enum {
 static const msg_function FUNCTIONS[] = {
     {"msg_open", 0, 2, DIRECT, 0, msg_run_open},
     {"msg_close", 0, 1, DIRECT, 0, msg_run_close},
-    {"msg_is_open", 0, 0, 0, 0, msg_run_is_open},
     {"msg_node_serial", 0, 0, 0, 0, msg_run_node_serial},
     {"msg_config", 1, 2, DIRECT, 0, msg_run_config},
     {"msg_version", 0, 0, 0, 0, msg_run_version},

@@ -28,7 +28,6 @@ typedef struct msg_function {
 /* open.c */
 int msg_run_open(msg_invocation *in, msg_err *err);
 int msg_run_close(msg_invocation *in, msg_err *err);
-int msg_run_is_open(msg_invocation *in, msg_err *err);
 int msg_run_node_serial(msg_invocation *in, msg_err *err);
 int msg_run_config(msg_invocation *in, msg_err *err);
 int msg_run_version(msg_invocation *in, msg_err *err);

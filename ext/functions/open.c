@@ -6,7 +6,7 @@
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 
-/* --- msg_open, msg_close, msg_is_open, msg_node_serial ------------------------------------- */
+/* --- msg_open, msg_close, msg_node_serial -------------------------------------------------- */
 
 /* A node that was open already takes over what the options change; the journal mode is the file's,
  * and was switched by opening. */
@@ -106,12 +106,6 @@ int msg_run_close(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     sqlite3_result_int(in->ctx, closed);
   return rc;
-}
-
-int msg_run_is_open(msg_invocation *in, msg_err *err) {
-  (void)err;
-  sqlite3_result_int(in->ctx, in->c->current != NULL);
-  return MSG_OK;
 }
 
 int msg_run_node_serial(msg_invocation *in, msg_err *err) {

@@ -755,6 +755,7 @@ test("the result of a cancelled or unknown job is an error", async () => {
   for (const unknown of [id, "1".repeat(24), "order-17", null]) assert.equal(msg.cancel(db, unknown), false);
   await assert.rejects(msg.result(db, id), msg.JobCancelled);
   assert.equal(msg.status(db, "1".repeat(24)), null);
+  for (const id of ["abc", "", "\0", 7]) assert.equal(msg.status(db, id), null);
   await assert.rejects(msg.result(db, "1".repeat(24)), /keep_ms/);
 });
 

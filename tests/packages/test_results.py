@@ -112,7 +112,7 @@ class Local(Case):
         with patch.dict(os.environ, MSG_TARGET=self.target, MSG_OPTIONS=f'{{"queue": "{self.queue}"}}'):
             msg.load(db := self.plain())
             self.assertEqual(asyncio.run(msg.result_async(db, job.id)), 7)
-        self.assertEqual(db.execute("SELECT msg_is_open()").fetchall(), [(0,)])
+        self.assertEqual(db.execute("SELECT msg_node_serial()").fetchall(), [(None,)])
 
     def test_a_wait_in_a_transaction_that_has_not_written(self):
         for journal_mode, read in (("delete", "SELECT 1"), ("wal", "SELECT 1"), ("wal", "SELECT * FROM done")):

@@ -16,6 +16,7 @@ from .options import Duration, encode_options, milliseconds
 Value = str | int | float | bytes | None
 Payload = Value | dict[str, Any] | list[Any] | tuple[Any, ...]
 _JSON_TYPES = (dict, list, tuple)
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
 
 def enqueue(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
@@ -114,7 +115,7 @@ def _write(
 def _bind(value: Payload) -> tuple[str, Value]:
     """Return the SQL placeholder and the parameter of a payload."""
     if isinstance(value, _JSON_TYPES):
-        return "json(?)", json.dumps(value, ensure_ascii=False, allow_nan=False)
+        return "json(?)", _encode(value)
     if isinstance(value, float) and math.isnan(value):
         raise ValueError("The value of the message is NaN. Use None to send no value.")
     return "?", value

@@ -35,7 +35,7 @@ class SecondConnection:
         self.is_local = False
         self.refusal: str | None = None
         is_reachable = "main" in self._files or os.environ.get("MSG_TARGET", "").startswith("mongodb")
-        if only_reads and is_reachable and self._target is None and query(db, "SELECT msg_is_open()") == [(0,)]:
+        if only_reads and is_reachable and self._target is None and query(db, "SELECT msg_node_serial()") == [(None,)]:
             return  # Both connections will open the default store. The queries below would do so now.
 
         [(self._store_id, place)] = query(db, _STORE)

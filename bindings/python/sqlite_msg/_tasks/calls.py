@@ -1,6 +1,5 @@
 """What a task layer needs besides a worker: options, arguments as JSON, a history, unknown tasks, and dependencies."""
 
-import asyncio
 import json
 import logging
 import math
@@ -8,14 +7,13 @@ import sqlite3
 import sys
 import time
 import warnings
-from collections.abc import Awaitable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import NoReturn, TypeVar
 
 from .._client.connection import query, refusal_of_option
 from .._work.attempt import Snooze
 from .._work.transaction import commit, is_autocommit, rollback
-from .._work.worker import Job
 
 T = TypeVar("T")
 
@@ -26,7 +24,6 @@ PATTERN = PREFIX + "*"
 
 _KEEP = "7d"
 _SEQUENCES = (list, tuple)
-_POLL_S = 0.02
 _UNKNOWN_S = 3600
 _UNKNOWN_DELAY_MS = 60_000
 
@@ -141,12 +138,3 @@ def all_or_nothing(db: sqlite3.Connection) -> Iterator[None]:
     finally:
         if db.in_transaction:
             query(db, "RELEASE sqlite_msg")
-
-
-async def until_cancelled(job: Job, awaitable: Awaitable[T]) -> T:
-    """Await an async task, and cancel it when its job has timed out or is cancelled."""
-    task = asyncio.ensure_future(awaitable)
-    while not task.done() and not job.cancelled:
-        await asyncio.wait([task], timeout=_POLL_S)
-    task.cancel()
-    return await task
