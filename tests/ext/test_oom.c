@@ -163,6 +163,18 @@ static void tables_are_undone_when_memory_stays_out(void **state) {
     n += 23;
 }
 
+/* Each of these sends creates an index, which expires the statements that would undo it. */
+static void a_first_index_is_undone(void **state) {
+  static const char *const SENDS[] = {
+      "SELECT msg_enqueue('t', 1, '{\"key\": \"k\", \"on_duplicate\": \"keep\"}')",
+      "SELECT msg_enqueue('t', 1, '{\"key\": \"k\", \"on_duplicate\": \"replace\"}')",
+      "SELECT msg_duplicate_of('t', '{\"key\": \"k\", \"on_duplicate\": \"keep\"}')",
+      "SELECT msg_enqueue('t', 1, '{\"part_of\": \"a\"}')"};
+  (void)state;
+  for (size_t i = 0; i < sizeof SENDS / sizeof SENDS[0]; i++)
+    each_allocation("SELECT msg_open()", SENDS[i]);
+}
+
 static void first_verbs_in_a_file(void **state) {
   in_files = true;
   first_verbs(state);
@@ -244,6 +256,7 @@ int main(void) {
       cmocka_unit_test(later_verbs),
       cmocka_unit_test(first_verbs),
       cmocka_unit_test(tables_are_undone_when_memory_stays_out),
+      cmocka_unit_test(a_first_index_is_undone),
       cmocka_unit_test(first_verbs_in_a_file),
       cmocka_unit_test(policies),
       cmocka_unit_test(dependencies),

@@ -172,7 +172,7 @@ char *msg_schema_expand(const char *quoted, const char *sql) {
 int msg_schema_prepare(sqlite3 *db, const char *quoted, const char *sql, unsigned flags,
                        sqlite3_stmt **out) {
   /* If memory runs out for a ROLLBACK, SQLite must be the one to notice, because it then rolls
-   * back by itself (see make_schema in write.c). */
+   * back by itself (see msg_local_create in write.c). */
   if (!strpbrk(sql, "@?"))
     return sqlite3_prepare_v3(db, sql, -1, flags, out, NULL);
   char *text = msg_schema_expand(quoted, sql);

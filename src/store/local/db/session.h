@@ -138,6 +138,9 @@ int msg_local_quiet_write(msg_local_session *s, const char *what, bool many, msg
  *  waiting jobs are then decided when the transaction ends. Errors: MSG_UNSUPPORTED if the
  *  connection runs no triggers. */
 int msg_local_will_change_sets(msg_local_session *s, msg_err *err);
+/** Call `create`, which may create an index, such that the write can still be undone. */
+int msg_local_create(msg_local_session *s, int (*create)(msg_local_session *, msg_err *),
+                     msg_err *err);
 /** Run several statements that are not kept. Each "@" is the schema, and `what` names the work. */
 int msg_local_script(msg_local_session *s, const char *script, const char *what, msg_err *err);
 /** Does what is read now stay as it is until the host's transaction or writing statement ends? Then

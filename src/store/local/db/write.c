@@ -186,17 +186,22 @@ static int mark(msg_local_session *s, msg_err *err) {
 
 /* CREATE INDEX expires the statements that undo, and once memory has run out they cannot be made
  * again. A reading statement that SQLite then finds under way makes it roll everything back. */
-static int make_schema(msg_local_session *s, msg_err *err) {
+int msg_local_create(msg_local_session *s, int (*create)(msg_local_session *, msg_err *),
+                     msg_err *err) {
   sqlite3_stmt *reading = NULL;
   bool row;
   int rc = msg_local_stmt(s, "SELECT 1 UNION ALL SELECT 1 FROM @.sqlite_schema", &reading, err);
   if (rc == MSG_OK)
     rc = msg_local_step(s, reading, &row, err);
   if (rc == MSG_OK)
-    rc = msg_schema_make(s->db, s->schema_raw, err);
+    rc = create(s, err);
   int ready = ready_to_undo(s, rc == MSG_OK ? err : NULL);
   msg_local_done(s, reading);
   return rc == MSG_OK ? ready : rc;
+}
+
+static int make_schema(msg_local_session *s, msg_err *err) {
+  return msg_schema_make(s->db, s->schema_raw, err);
 }
 
 /* The caller holds the write lock, unless an authorizer has left that to the first CREATE. */
@@ -204,7 +209,7 @@ static int ensure_schema(msg_local_session *s, bool missing, msg_err *err) {
   enum msg_schema_state state = MSG_SCHEMA_NONE;
   int rc = missing ? MSG_OK : msg_local_schema_state(s, &state, err);
   if (rc == MSG_OK && state != MSG_SCHEMA_CURRENT)
-    rc = make_schema(s, err);
+    rc = msg_local_create(s, make_schema, err);
   if (rc == MSG_OK)
     s->schema_known = true;
   return rc;

@@ -375,7 +375,7 @@ static int find_unfinished(msg_local_session *s, msg_put *item, int64_t now_ms, 
   /* clang-format on */
   const msg_message *m = item->message;
   sqlite3_stmt *stmt = NULL;
-  int rc = index_keys(s, err);
+  int rc = msg_local_create(s, index_keys, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_local_bound(s, sql, &stmt, err, "ttti", s->queue, m->topic, m->key, now_ms);
@@ -411,7 +411,7 @@ static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t kee
       " WHERE queue = ?1 AND topic = ?2 AND key = ?3 AND state < 6 AND id <> ?4";
   sqlite3_stmt *stmt = NULL;
   msg_local_seqs seqs = {0};
-  int rc = index_keys(s, err);
+  int rc = msg_local_create(s, index_keys, err);
   if (rc == MSG_OK)
     rc = msg_local_bound(s, sql, &stmt, err, "tttd", s->queue, m->topic, m->key, &m->id);
   if (rc == MSG_OK)

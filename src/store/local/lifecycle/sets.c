@@ -50,12 +50,14 @@ int msg_local_sets_exist(msg_local_session *s, bool *exist, msg_err *err) {
   return msg_local_has_row(s, sql, exist, err);
 }
 
+static int run_script(msg_local_session *s, msg_err *err) {
+  return msg_local_script(s, SQL_CREATE, "create the tables for dependencies", err);
+}
+
 static int create_tables(msg_local_session *s, msg_err *err) {
   bool exist;
   int rc = msg_local_sets_exist(s, &exist, err);
-  if (rc != MSG_OK || exist)
-    return rc;
-  return msg_local_script(s, SQL_CREATE, "create the tables for dependencies", err);
+  return rc != MSG_OK || exist ? rc : msg_local_create(s, run_script, err);
 }
 
 /* ---- one job ---- */
