@@ -243,7 +243,7 @@ class Settings(Project):
         until(lambda: "Starting workers" in self.log())
         with open(self.folder / "project/app/tasks.py", "a") as file:
             file.write("@task\ndef added():\n    return 7\n")
-        until(lambda: self.log().count("Starting workers") == 2)
+        until(lambda: self.log().count("Starting workers") >= 2)
         [job_id] = self.enqueue(("default", "added", {}))
         self.assertEqual(sqlite_msg.result(self.connect(), job_id, PATIENCE_S * 1000), 7)
         worker.terminate()
