@@ -127,7 +127,9 @@ class Failures(Command):
         self.environment["no_proxy"] = "127.0.0.1"
         self.write(
             "import logging.config, sentry_sdk\nlogging.config.dictConfig({'version': 1})\n"
-            f"sentry_sdk.init(dsn='http://key@127.0.0.1:{server.server_port}/1', auto_enabling_integrations=False)\n"
+            "from sentry_sdk.integrations.logging import LoggingIntegration\n"
+            f"sentry_sdk.init(dsn='http://key@127.0.0.1:{server.server_port}/1', auto_enabling_integrations=False,\n"
+            "    integrations=[LoggingIntegration(event_level=logging.ERROR)])\n"
         )
         crash, timeout = self.enqueue("ends", "crash"), self.enqueue("hangs", "sleep", timeout_ms=50, max_attempts=1)
         error = self.enqueue("ends", "unknown", max_attempts=1, priority=2000)

@@ -190,6 +190,25 @@ class Contract(Case):
         asyncio.run(result.arefresh())
         self.assertEqual(asyncio.run(tasks.echo.aget_result(result.return_value)).return_value, "async")
 
+    def test_async_tasks_share_a_loop_and_hooks_wrap_each_task(self):
+        def send_topic(topic, headers):
+            headers["topic"] = topic
+            yield
+
+        def watch(job):
+            yield
+            seen.append(job.map)
+
+        seen, results = [], []
+        self.addCleanup(sqlite_msg.remove_hook, sqlite_msg.around_enqueue(send_topic))
+        self.addCleanup(sqlite_msg.remove_hook, sqlite_msg.around_run(watch))
+        for _ in range(2):
+            results += [each.enqueue() for each in (tasks.name_loop, tasks.run_own_loop, tasks.name_loop)]
+            self.assertEqual(drain(), 3)
+        values = [result.task.get_result(result.id).return_value for result in results]
+        self.assertEqual(values, [results[0].id, "own", results[0].id] * 2)
+        self.assertEqual(seen, [{"topic": "django.default"}] * 6)
+
     def test_signals(self):
         seen = []
 

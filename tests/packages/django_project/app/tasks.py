@@ -65,6 +65,17 @@ async def note_async(text):
 
 
 @task
+async def name_loop():
+    await Note.objects.acount()
+    return vars(asyncio.get_running_loop()).setdefault("first_job", current_job().id)
+
+
+@task
+def run_own_loop():
+    return asyncio.run(asyncio.sleep(0, "own"))
+
+
+@task
 def snooze():
     raise sqlite_msg.Snooze("1h")
 
