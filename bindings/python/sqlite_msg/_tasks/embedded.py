@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -96,10 +97,13 @@ class EmbeddedWorker:
                 started.set_result(None)
 
         _log.disabled = False  # A default dictConfig() disables the loggers that exist.
+        pid = os.getpid()
         while not self._stopped.is_set() and not (loop and loop.is_closed()):
             try:
                 self._work(loop, note_start)
             except BaseException as error:
+                if os.getpid() != pid:
+                    raise  # A child that a task has forked is exiting, and must not become a second worker.
                 if is_temporary(error):
                     _log.warning("The worker cannot start yet: %s", error)
                 elif started.done():

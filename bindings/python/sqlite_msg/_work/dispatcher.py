@@ -35,7 +35,9 @@ class Dispatcher:
         attempt.context = copy_context()
         attempt.connection = lambda: self._borrow(attempt).db
         try:
-            if self._dispatch.is_async(attempt.job):
+            if attempt.is_lost():
+                run_blocking(self._unborrowed.process(attempt))
+            elif self._dispatch.is_async(attempt.job):
                 await self._process_async(attempt)
             else:
                 await asyncio.wrap_future(self._thread.submit(self._process_sync, attempt))
