@@ -18,6 +18,7 @@ enum {
   LONG_PERIOD_MS = 2000,
   LONG_PAUSE_MS = 110,
   SHARED_MS = 5000, /* The short pauses go on for this long after an application's commit. */
+  MET_MS = 100,     /* When workers have met, an application has this long to commit again. */
   /* A worker that gets the lock only in the long pauses counts as an application. */
   STARVED_MS = LONG_PERIOD_MS - 2 * LONG_PAUSE_MS,
 };
@@ -43,7 +44,7 @@ static void note_other_writer(msg_connection *c, msg_opened *o, int64_t now_ms) 
     o->yield.shared_until_ms = now_ms + SHARED_MS;
   } else if (!o->yield.met_workers) {
     o->yield.met_workers = true;
-    o->yield.shared_until_ms = 0;
+    o->yield.shared_until_ms = now_ms + MET_MS;
   }
   o->yield.last_commit = last;
   o->yield.records_until_ms = last < 0 ? 0 : now_ms + SHARED_MS;

@@ -20,7 +20,8 @@ class Workers(support.Case):
         for worker in self.workers:
             worker.rows("PRAGMA synchronous = off")
         self.enterContext(clock.paused())
-        self.pausing()  # The workers meet.
+        for _ in range(2):
+            self.pausing()  # The workers meet.
 
     def settle(self, worker, sql=ACK, end="COMMIT"):
         worker.rows("BEGIN IMMEDIATE")
