@@ -130,7 +130,8 @@ def bench_tasks() -> None:
 
 def bench_mongo_tasks() -> None:
     options = ("--processes 2", "--processes 2 --batch 100")
-    huey, two, batch = drain_in_turn(1000, hueys, *(partial(ours, each, on_mongodb=True) for each in options))
-    report("tasks run by 2 processes : huey on a file", two.run, huey.run, "/s", ">= 150 absolute")
+    on_mongodb = (partial(ours, each, on_mongodb=True) for each in options)
+    local, two, batch = drain_in_turn(1000, partial(ours, options[0]), *on_mongodb)
+    report("tasks run by 2 processes : the local store", two.run, local.run, "/s", ">= 150 absolute")
     report("the same with --batch 100 : without", batch.run, two.run, "/s", ">= 600 absolute")
-    report("tasks enqueued : huey on a file", two.enqueued, huey.enqueued, "/s", ">= 0 x")
+    report("tasks enqueued : the local store", two.enqueued, local.enqueued, "/s", ">= 0 x")
