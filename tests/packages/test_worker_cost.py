@@ -1,5 +1,7 @@
 """What the Python worker asks of the file and the store to acknowledge its jobs."""
 
+import sqlite3
+from contextlib import closing
 from unittest import mock
 
 import sqlite_msg as msg
@@ -35,3 +37,25 @@ class Local(OnBothStores, Queue):
 
 class MongoDB(OnBothStores, Queue):
     target = MONGODB
+
+    def test_jobs_that_write_nothing_need_no_write_lock(self):
+        self.enqueue(1, 2)
+        with closing(sqlite3.connect(self.folder / "shop.db")) as writer:
+
+            def handler(job):
+                if not writer.in_transaction:
+                    writer.execute("BEGIN IMMEDIATE")
+
+            self.assertEqual(self.worker(handler).run(), 2)
+            writer.rollback()
+            self.enqueue(1, 2)
+            self.assertEqual(self.worker(handler, batch=2).run(), 2)
+
+    def test_a_callback_still_gets_the_write_lock_first(self):
+        self.enqueue(1)
+        with closing(sqlite3.connect(self.folder / "shop.db", timeout=0)) as writer:
+
+            def callback():
+                self.assertRaisesRegex(sqlite3.OperationalError, "locked", writer.execute, "BEGIN IMMEDIATE")
+
+            self.assertEqual(self.worker(lambda job: job.before_commit(callback) and None).run(), 1)

@@ -6,6 +6,7 @@ import sqlite3
 import time
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 
 from .._client.connection import query
 from .attempt import Attempt, claim
@@ -38,6 +39,10 @@ class Claimer:
         self._yields = (is_local or plan.batch > 1) and plan.handler_in_transaction
         self._busy_since: float | None = None  # The worker has had a backlog since this time.
         self._least_pause_ms = 0
+        if not is_local:
+            # The usual msg_acks locks the file, so even a job that wrote nothing would go through the outbox.
+            with suppress(sqlite3.DatabaseError):  # An authorizer may forbid this.
+                query(plan.connection(), "CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_acks USING msg_acks")
 
     def claim(self, db: sqlite3.Connection, room: int, wait_ms: int, prefetch: bool = False) -> list[Attempt]:
         """Claim one batch, or one job for each of `room` concurrent handlers."""

@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 
 from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
 
-TAKE_WRITE_LOCK = "INSERT INTO msg_acks(id) SELECT NULL WHERE 0"
+TAKE_WRITE_LOCK = "INSERT INTO main.msg_acks(id) SELECT NULL WHERE 0"
 
 # These are the connection's attributes, with their values for autocommit and for implicit transactions.
 _MODES = (("autocommit", True, LEGACY_TRANSACTION_CONTROL), ("isolation_level", None, "DEFERRED"))
