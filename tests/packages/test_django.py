@@ -213,10 +213,13 @@ class Settings(Project):
         ids = self.enqueue(*(("default", *call) for call in calls))
         change = (
             "ADMINS = [('Ann', 'ann@example.org')]; LOGGING = {'version': 1}; EMAIL_FILE_PATH = 'mails';"
-            "EMAIL_BACKEND = 'django.core.mail.backends.filebased.EmailBackend'"
+            "EMAIL_BACKEND = 'django.core.mail.backends.filebased.EmailBackend';"
+            # As in Django 6, the task API's own error for a failed task reaches the logger "django".
+            "import logging; logging.getLogger('django_tasks').parent = logging.getLogger('django')"
         )
         log = self.manage("msg_worker", "--burst", "--processes", "2", CHANGE_SETTINGS=change)
         mails = "".join(path.read_text() for path in (self.folder / "mails").iterdir())
+        self.assertEqual(mails.count("Subject: "), 3, mails)
         self.assertCountEqual(re.findall(r"Subject: .*\s+app\S+\s+(\w{24})", mails), ids[:3], log)
         self.assertEqual(log.count(" ERROR "), 7, log)
 

@@ -144,7 +144,7 @@ class Local(WithTasks):
             if job.json()["args"] == ["early"]:
                 raise KeyError("early")
             yield
-            raise KeyError("late")
+            raise SystemExit("late")
 
         self.add(msg.around_run, broken)
         task = self.tasks.task(name="echo", max_attempts=1)(lambda value: value)

@@ -27,6 +27,11 @@ async def naps(how):
     while not Path("struck").exists():
         await asyncio.sleep(0.02)
     await asyncio.sleep(0.1)
+
+@tasks.task(max_attempts=1)
+async def hangs_in_thread():
+    import asyncio
+    await asyncio.to_thread(time.sleep, 9999)
 """
 
 
@@ -40,6 +45,12 @@ class Command(test_supervisor.Command):
 
 
 class Local(Command):
+    def test_a_thread_that_outlasts_an_async_tasks_timeout_is_killed(self):
+        for concurrency in ("1", "2"):
+            job = self.enqueue("hangs_in_thread", timeout_ms=50)
+            self.burst("--concurrency", concurrency)
+            self.assertRegex(job.status()["error"], "timeout of 50 ms. Its process was killed")
+
     def test_only_the_job_that_hangs_or_crashes_in_a_batch_loses_an_attempt(self):
         jobs = [self.enqueue("pid"), self.enqueue("hangs", "sleep", timeout_ms=100), self.enqueue("writes")]
         jobs += [self.enqueue("pid"), self.enqueue("ends", "crash"), self.enqueue("writes")]

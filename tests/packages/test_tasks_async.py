@@ -79,14 +79,19 @@ class Local(test_hooks.WithTasks):
             async def child():
                 self.record(how)
 
-            if how == "commit":
+            if how == "with":
+                with self.tasks.db:
+                    self.record(how)
+            elif how == "enqueue":
+                write.enqueue(self.tasks.db, "commit")
+            elif how == "commit":
                 self.tasks.current_job.before_commit(partial(self.record, how))
             else:
                 await (asyncio.create_task(child()) if how == "child" else child())
 
-        jobs = [self.enqueue(write, how) for how in ("itself", "child", "commit")]
+        jobs = [self.enqueue(write, how) for how in ("itself", "child", "with", "enqueue", "commit")]
         self.work_on(jobs, concurrency=3)
-        for job in jobs[:2]:
+        for job in jobs[:4]:
             self.assertRaisesRegex(msg.JobFailed, "before_commit", job.result)
         self.assertEqual(self.done(), ["commit"])
 
@@ -167,7 +172,7 @@ class Local(test_hooks.WithTasks):
                 for job in jobs:
                     job.cancel()
 
-    def test_a_loop_that_ends_under_a_task_costs_it_no_attempt(self):
+    def test_a_task_under_which_the_loop_ends_loses_its_attempt_as_in_a_crash(self):
         @self.tasks.task(max_attempts=1)
         async def hang():
             started.append(1)
@@ -183,8 +188,7 @@ class Local(test_hooks.WithTasks):
             with suppress(asyncio.CancelledError):
                 asyncio.run(serve(concurrency))
             until(lambda: "sqlite-msg-worker" not in [thread.name for thread in threading.enumerate()])
-            self.assertEqual((job.status()["state"], job.status()["attempts"]), ("ready", 0))
-            job.cancel()
+            self.assertEqual((job.status()["state"], job.status()["attempts"]), ("dead", 1))
 
     def test_an_exit_in_a_task_ends_neither_the_application_nor_its_worker(self):
         @self.tasks.task(max_attempts=1)
@@ -215,23 +219,36 @@ class Local(test_hooks.WithTasks):
 
         asyncio.run(test())
 
-    def test_a_task_that_outlives_its_job_cannot_use_the_next_jobs_transaction(self):
-        async def straggle():
-            await asyncio.sleep(0.01)
-            self.record("straggler")
+    def test_what_outlives_a_task_cannot_use_its_connection(self):
+        async def straggle(write):
+            write("INSERT INTO done VALUES ('straggler')")
 
         @self.tasks.task
-        async def start_or_wait():
-            if stragglers:
-                await asyncio.wait(stragglers)
-            else:
-                stragglers.append(asyncio.create_task(straggle()))
+        async def start():
+            db = self.tasks.db
+            for write in (db.execute, db.executescript, lambda sql: self.tasks.db.execute(sql)):
+                stragglers.append(asyncio.create_task(straggle(write)))
+            self.tasks.current_job.before_commit(partial(db.execute, "INSERT INTO done VALUES ('commit')"))
 
-        stragglers = []
-        for _ in range(2):
-            self.enqueue(start_or_wait)
-        self.assertEqual((self.tasks.drain(), self.done()), (2, []))
-        self.assertIsInstance(stragglers[0].exception(), RuntimeError)
+        @self.tasks.task(max_attempts=1)
+        async def wait():
+            await asyncio.wait(stragglers)
+            await asyncio.to_thread(lambda: self.tasks.db.execute("SELECT 1").fetchall())
+            with self.assertRaisesRegex(sqlite3.ProgrammingError, "another thread"):
+                await asyncio.get_running_loop().run_in_executor(None, self.tasks.db.execute, "SELECT 1")
+
+        async def application(jobs):
+            async with self.tasks.worker():
+                await jobs[1].result_async()
+
+        runs = [partial(self.work_on, **mode) for mode in test_hooks.MODES]
+        runs += [lambda jobs: self.tasks.drain(), lambda jobs: asyncio.run(application(jobs))]
+        for run in runs:
+            stragglers, jobs = [], [self.enqueue(start), self.enqueue(wait)]
+            run(jobs)
+            self.assertEqual([job.status()["state"] for job in jobs], ["done"] * 2)
+            self.assertEqual([type(each.exception()) for each in stragglers], [RuntimeError] * 3)
+        self.assertEqual(self.done(), ["commit"] * len(runs))
 
     def test_only_chooses_tasks_by_name(self):
         names = ("mail.now", "mail.later", "mailxnow", "sms")

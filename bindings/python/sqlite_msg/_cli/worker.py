@@ -84,7 +84,7 @@ def _declare(tasks: Tasks) -> None:
 
 def _work(reference: str, options: dict[str, Any], child: Child) -> None:
     tasks = _import_tasks(reference)
-    with closing(tasks.connect()) as db:
+    with closing(tasks._connect_worker()) as db:
         child.run(TaskWorker(tasks, db, **options))
 
 

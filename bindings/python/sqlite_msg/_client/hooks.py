@@ -71,6 +71,6 @@ class EnteredHooks:
                     self._managers.pop().__exit__(None, None, None)
                 else:
                     self._managers.pop().__exit__(type(error), error, error.__traceback__)
-            except Exception as failure:
+            except (Exception, SystemExit) as failure:
                 if failure is not error:
                     _log.exception("A hook failed after its `yield`, which does not affect the job.")

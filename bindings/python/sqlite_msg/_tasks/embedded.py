@@ -116,7 +116,7 @@ class EmbeddedWorker:
         return 0
 
     def _work(self, loop: asyncio.AbstractEventLoop | None, note_start: Callable[[], None]) -> int:
-        with closing(self._tasks._connect_shared()) as db:
+        with closing(self._tasks._connect_worker()) as db:
             self._worker = TaskWorker(self._tasks, db, loop=loop, handle_signals=False, **self._options)
             self._tasks._declare(db)
             note_start()

@@ -69,9 +69,8 @@ class TaskJob:
 
     def _locking_connection(self) -> sqlite3.Connection | None:
         """Return the running task's connection, if it has a transaction open."""
-        with suppress(RuntimeError, sqlite3.ProgrammingError):  # No task runs, or another thread has its connection.
+        with suppress(RuntimeError):  # No task is running.
             db = self._tasks.db
-            db.cursor().close()  # Unlike in_transaction, this checks the thread.
             return db if db.in_transaction else None
         return None
 

@@ -5,7 +5,6 @@ import os
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from contextvars import ContextVar
 from typing import Any, ParamSpec, TypeVar, overload
 
 from .._client.connection import query
@@ -13,6 +12,7 @@ from .._client.coordination import schedule, unschedule
 from .._work.worker import Job
 from .calls import PATTERN, PREFIX, keep_history
 from .embedded import EmbeddedWorker
+from .running import Running, WorkerConnection, running
 from .task import Task, open_queue
 from .task_job import TaskJob
 from .worker import TaskWorker
@@ -48,7 +48,6 @@ class Tasks:
         self._on_connect = on_connect
         self._settings = settings
         self._tasks: dict[str, Task[..., Any]] = {}  # The key is the topic.
-        self._running: ContextVar[tuple[Job, sqlite3.Connection]] = ContextVar("running")
 
     @overload
     def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
@@ -85,21 +84,21 @@ class Tasks:
     @property
     def current_job(self) -> Job:
         """The job of the task that is running."""
-        return self._current("current_job")[0]
+        return self._current("current_job").job
 
     @property
     def db(self) -> sqlite3.Connection:
         """The running task's connection. Its writes commit with the job's acknowledgement."""
-        job, db = self._current("db")
-        return job._attempt.connection() if job._attempt.connection else db
+        current = self._current("db")
+        own = current.job._attempt.connection
+        return own() if own else current.db
 
     def connect(self) -> sqlite3.Connection:
         """Open a new connection to the file, with the extension loaded."""
         return self._prepared(sqlite3.connect(self.path))
 
-    def _connect_shared(self) -> sqlite3.Connection:
-        """Open a connection that a task uses in one thread, and its worker afterwards in another."""
-        return self._prepared(sqlite3.connect(self.path, check_same_thread=False))
+    def _connect_worker(self) -> sqlite3.Connection:
+        return self._prepared(WorkerConnection(self.path))
 
     def _prepared(self, db: sqlite3.Connection) -> sqlite3.Connection:
         try:
@@ -117,7 +116,7 @@ class Tasks:
 
     def drain(self) -> int:
         """Run jobs in this thread until none is ready, and return how many succeeded."""
-        with closing(self.connect()) as db:
+        with closing(self._connect_worker()) as db:
             self._declare(db)
             return TaskWorker(self, db, idle_ms=0, handle_signals=False).run()
 
@@ -153,10 +152,10 @@ class Tasks:
                 # It may belong to a newer deployment, so only a person can decide to delete it.
                 _log.warning("The schedule %r has no task. Remove it with unschedule().", name)
 
-    def _current(self, attribute: str) -> tuple[Job, sqlite3.Connection]:
-        running = self._running.get(None)
-        if running and running[0]._attempt.callbacks is not None:  # An asyncio task may outlive its job.
-            return running
+    def _current(self, attribute: str) -> Running:
+        if (current := running.get()) and current.tasks is self:
+            current.refuse_if_ended()
+            return current
         raise RuntimeError(
             f"tasks.{attribute} exists only while a worker runs a task. "
             "In a test, enqueue the task and call tasks.drain()."

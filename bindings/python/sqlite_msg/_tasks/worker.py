@@ -10,12 +10,14 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
+from .._client.background import POLL_S
 from .._supervise.child import SupervisedWorker
 from .._work.attempt import Job, Snooze
-from .._work.loops import HandlerLoop
+from .._work.loops import HandlerLoop, noting_threads
 from .._work.plan import Dispatch, Plan
 from .._work.worker import is_async
 from .calls import PATTERN, PREFIX, UnknownTasks
+from .running import Running, running
 from .task import checked_timeout
 
 if TYPE_CHECKING:
@@ -63,7 +65,7 @@ class TaskWorker(SupervisedWorker):
         return done
 
     def _plan(self) -> Plan:
-        dispatch = Dispatch(self._loop, self._is_async_task, self._tasks._connect_shared)
+        dispatch = Dispatch(self._loop, self._is_async_task, self._tasks._connect_worker)
         return replace(
             super()._plan(),
             dispatch=dispatch if self.concurrency > 1 else None,
@@ -90,27 +92,39 @@ class TaskWorker(SupervisedWorker):
             self._unknown.refuse(job.topic, LookupError(f"This worker has no task named {self._name_of(job)!r}."))
         args, kwargs, _ = _parse(job)
         value = task(*args, **kwargs)
-        if not inspect.isawaitable(value) or (self.concurrency > 1 and self._is_async_task(job)):
+        if not inspect.isawaitable(value):
             return value
-        return self._await(job, value)
+        if self._blocks_loop:
+            if inspect.iscoroutine(value):
+                value.close()
+            self._refused = self._name_of(job)
+            self.stop()
+            raise Snooze(0)
+        if self.concurrency > 1 and self._is_async_task(job):
+            return self._await_task(job, value)
+        return self._loop.run(job, self._await_task(job, value))
 
-    def _await(self, job: Job, awaitable: Awaitable[object]) -> object:
-        if not self._blocks_loop:
-            return self._loop.run(job, awaitable)
-        if inspect.iscoroutine(awaitable):
-            awaitable.close()
-        self._refused = self._name_of(job)
-        self.stop()
-        raise Snooze(0)
+    async def _await_task(self, job: Job, awaitable: Awaitable[object]) -> object:
+        with noting_threads() as threads:
+            try:
+                return await awaitable
+            finally:
+                if current := running.get():
+                    current.has_ended = True  # The worker's thread will know this too late for the loop's next step.
+                # No cancellation ends a thread, so the supervisor has to see that the task still hangs.
+                while self._child and job._attempt.timed_out() and threads:
+                    await asyncio.sleep(POLL_S)
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:
-        running = self._tasks._running.set((job, self.db))
+        current = Running(self._tasks, job, self.db)
+        token = running.set(current)
         try:
             with super()._around(job):
                 yield
         finally:
-            self._tasks._running.reset(running)
+            current.has_ended = True
+            running.reset(token)
 
 
 def topic_of(tasks: "Tasks", only: Sequence[str]) -> str:

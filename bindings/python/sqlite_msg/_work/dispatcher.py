@@ -5,19 +5,21 @@ share a transaction, so a handler that needs a connection borrows one, and its j
 """
 
 import asyncio
+import re
 import sqlite3
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from contextvars import copy_context
 from dataclasses import replace
-from functools import partial
+from functools import cache
 
+from .._client.connection import query
 from .attempt import Attempt
 from .claimer import Claimer
 from .plan import Dispatch, Plan
 from .processor import Processor, run_blocking
-from .transaction import rollback, stepwise
+from .transaction import rollback
+
+_READ_ONLY = re.compile("readonly database|msg: READONLY")
 
 
 class Dispatcher:
@@ -33,14 +35,13 @@ class Dispatcher:
 
     async def process(self, attempt: Attempt) -> None:
         attempt.context = copy_context()
-        attempt.connection = lambda: self._borrow(attempt).db
         try:
             if attempt.is_lost():
                 run_blocking(self._unborrowed.process(attempt))
             elif self._dispatch.is_async(attempt.job):
                 await self._process_async(attempt)
             else:
-                await asyncio.wrap_future(self._thread.submit(self._process_sync, attempt))
+                await asyncio.wrap_future(self._thread.submit(copy_context().run, self._process_sync, attempt))
         finally:
             own = self._borrowed.pop(attempt, self._unborrowed)
             self._processor.take_counts(own)
@@ -54,20 +55,30 @@ class Dispatcher:
             own.db.close()
 
     def _process_sync(self, attempt: Attempt) -> None:
+        attempt.connection = lambda: self._borrow(attempt).db
         if not self._processor.stopped:  # Otherwise the worker gives the job back.
             run_blocking(self._borrow(attempt).process(attempt))
 
     async def _process_async(self, attempt: Attempt) -> None:
-        async def call_handler() -> None:
-            await stepwise(self._processor.call_handler(attempt), partial(self._refusing_writes, attempt))
+        """The handler may only read, because it would keep the write lock from all others while it waits."""
 
-        error = None
+        @cache
+        def borrow_to_read() -> sqlite3.Connection:
+            db = self._borrow(attempt).db
+            query(db, "PRAGMA query_only = 1")
+            return db
+
+        attempt.connection, error = borrow_to_read, None
         try:
-            await self._dispatch.loop.run_async(attempt.job, call_handler())
+            await self._dispatch.loop.run_async(attempt.job, self._processor.call_handler(attempt))
         except BaseException as failure:
             error = failure
         own = self._borrowed.get(attempt, self._unborrowed)
         attempt.connection = lambda: own.db
+        if own is not self._unborrowed:
+            rollback(own.db)
+            query(own.db, "PRAGMA query_only = 0")
+            error = error and _explained(error)
         run_blocking(own.process(attempt, has_run=True) if error is None else own.give_back(attempt, error))
 
     def _borrow(self, attempt: Attempt) -> Processor:
@@ -81,17 +92,14 @@ class Dispatcher:
     def _processor_on(self, db: sqlite3.Connection) -> Processor:
         return Processor(replace(self._plan, connection=lambda: db, concurrency=1), self._claimer, is_async=False)
 
-    @contextmanager
-    def _refusing_writes(self, attempt: Attempt) -> Iterator[None]:
-        """Fail an async handler that would keep the write lock from all others while it waits."""
-        try:
-            yield
-        finally:
-            own = self._borrowed.get(attempt)
-            if wrote := own is not None and own.db.in_transaction:
-                rollback(self._borrowed[attempt].db)
-        if wrote:
-            raise sqlite3.ProgrammingError(
-                "With concurrency, an async task cannot write while it runs. Pass a function with "
-                "the writes to tasks.current_job.before_commit()."
-            )
+
+def _explained(error: BaseException) -> BaseException:
+    """Replace the error of a refused write, which would pass for that of a read-only file."""
+    if not any(isinstance(each, sqlite3.Error) and _READ_ONLY.search(str(each)) for each in (error, error.__cause__)):
+        return error
+    refusal = sqlite3.ProgrammingError(
+        "With concurrency, an async task cannot write while it runs. Pass a function with "
+        "the writes to tasks.current_job.before_commit()."
+    )
+    refusal.__context__ = error
+    return refusal

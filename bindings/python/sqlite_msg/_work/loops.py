@@ -5,10 +5,10 @@ import atexit
 import os
 import threading
 from collections import defaultdict
-from collections.abc import Awaitable, Coroutine
-from concurrent.futures import Future, wait
-from contextlib import suppress
-from contextvars import Context, copy_context
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar, copy_context
 from typing import Any
 
 from .attempt import Job, Snooze
@@ -17,6 +17,26 @@ _WATCH_S = 0.25
 
 # These loops are not in use. The key is the process id, because a forked child must leave its parent's alone.
 _free: defaultdict[int, list[asyncio.AbstractEventLoop]] = defaultdict(list)
+_threads: ContextVar[set[object]] = ContextVar("threads")
+
+
+class _Executor(ThreadPoolExecutor):
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> "Future[Any]":
+        call = super().submit(fn, *args, **kwargs)
+        threads = _threads.get(set())
+        threads.add(call)
+        call.add_done_callback(threads.discard)
+        return call
+
+
+@contextmanager
+def noting_threads() -> Iterator[set[object]]:
+    """Yield a set of the body's unfinished calls in the default executor. It stays empty on an application's loop."""
+    token = _threads.set(set())
+    try:
+        yield _threads.get()
+    finally:
+        _threads.reset(token)
 
 
 class HandlerLoop:
@@ -37,6 +57,7 @@ class HandlerLoop:
                 self._loop = _free[os.getpid()].pop()
             except IndexError:
                 self._loop = asyncio.new_event_loop()
+                self._loop.set_default_executor(_Executor(thread_name_prefix="asyncio"))
             if self._in_thread:
                 self._thread = threading.Thread(target=_serve, args=[self._loop], name="sqlite-msg-loop", daemon=True)
                 self._thread.start()
@@ -78,7 +99,7 @@ class HandlerLoop:
             running = self._submit(outcome_of(job, awaitable))
             while not wait([running], _WATCH_S).done and not self.is_closed():
                 pass
-            return _result(job, running)
+            return _result(running)
         for _ in range(2):  # The clients learn which connections were closed while the loop stood still.
             loop.call_soon(loop.stop)
             loop.run_forever()
@@ -95,23 +116,23 @@ class HandlerLoop:
         waiting = asyncio.wrap_future(running)
         while not waiting.done() and not self.is_closed():
             await asyncio.wait([waiting], timeout=4 * _WATCH_S)
-        return _result(job, running)
+        return _result(running)
 
     def _submit(self, outcome: "Coroutine[Any, Any, Future[object]]") -> "Future[Future[object]]":
         try:
             return asyncio.run_coroutine_threadsafe(outcome, self.get())
         except RuntimeError:  # The loop is closed.
             outcome.close()
-            return Future()
+            raise Snooze(0) from None
 
 
-def _result(job: Job, running: "Future[Future[object]]") -> object:
-    """Return or raise what the handler did. An application that ends its loop costs the job no attempt."""
-    if running.done() and not running.cancelled():
-        outcome = running.result()
-        if not (job.stopping and isinstance(outcome.exception(), asyncio.CancelledError)):
-            return outcome.result()
-    raise Snooze(0)
+def _result(running: "Future[Future[object]]") -> object:
+    """A handler may have ended the application's loop itself, so only one that never began keeps its attempt."""
+    if running.cancelled():
+        raise Snooze(0)
+    if not running.done():
+        raise RuntimeError("The application closed its event loop while the task was running.")
+    return running.result().result()
 
 
 async def outcome_of(job: Job, awaitable: Awaitable[object], with_timeout: bool = True) -> "Future[object]":
