@@ -2,6 +2,7 @@ from django.db import transaction
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.shortcuts import get_object_or_404, redirect
 from django.urls import path
+from sqlite_msg.django import Task
 
 from . import tasks
 from .models import Order
@@ -10,7 +11,7 @@ from .models import Order
 @transaction.atomic  # The order and its tasks commit together.
 def place_order(request: HttpRequest) -> HttpResponse:
     order = Order.objects.create(email=request.POST["email"])
-    steps = [tasks.send_receipt, tasks.charge_card, tasks.ask_supplier, tasks.print_label]
+    steps: list[Task] = [tasks.send_receipt, tasks.charge_card, tasks.ask_supplier, tasks.print_label]
     steps.append(tasks.zip_thumbnails.using(wait_for=f"photos-{order.pk}"))
     for photo in range(20):
         tasks.thumbnail.using(part_of=f"photos-{order.pk}").enqueue(order.pk, photo)
