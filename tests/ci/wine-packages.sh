@@ -45,6 +45,6 @@ grep -qF "[('tea',)]" readme.log
 python venv/Scripts/python.exe -m unittest -v test_platforms
 trap 'cat node.log' EXIT
 # These cases need POSIX signals, MongoDB, a VFS of Unix, or sh.
-left_out='a signal lets|misuse is refused|the same VFS|a missing library'
+left_out='a signal (lets|stops)|misuse is refused|the same VFS|a missing library'
 SQLITE_USE_URI=1 wine "$tools/conda/node.exe" --test-reporter=spec --test-skip-pattern="$left_out" \
   node.test.js local </dev/null >node.log 2>&1
