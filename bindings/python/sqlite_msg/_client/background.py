@@ -28,6 +28,21 @@ def _join_closing_threads() -> None:
         thread.join()
 
 
+def call_in_thread(function: Callable[[], T], name: str) -> "Future[T]":
+    """Run `function` in a new daemon thread. The returned future cannot be cancelled."""
+    outcome: Future[T] = Future()
+    outcome.set_running_or_notify_cancel()
+
+    def call() -> None:
+        try:
+            outcome.set_result(function())
+        except BaseException as error:
+            outcome.set_exception(error)
+
+    threading.Thread(target=call, name=name, daemon=True).start()
+    return outcome
+
+
 class ConnectionThread:
     """A thread with a connection of its own, which `connect` opens there for the first call.
 

@@ -32,18 +32,20 @@ class Limits(NamedTuple):
 
 
 class SupervisedWorker(Worker):
-    """A worker that tells its supervisor, if it has one, which jobs it holds and runs."""
+    """A worker that logs every attempt, and tells its supervisor, if it has one, which jobs it holds and runs."""
 
     _child: "Child | None" = None
 
+    def _name_of(self, job: Job) -> str:
+        """Return what the log calls the job. This must not raise."""
+        return job.topic
+
     def _claimed(self, jobs: Sequence[Job]) -> None:
-        super()._claimed(jobs)
         if self._child:
             for job in jobs:
                 self._child.board.add(job)
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
-        super()._started(job, timeout_ms)
         if self._child:
             self._child.note_start(job, self._name_of(job), timeout_ms)
 
@@ -60,7 +62,9 @@ class SupervisedWorker(Worker):
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
         if self._child:
             self._child.note_end(job)
-        super()._ended(job, outcome, error)
+        name, seconds = self._name_of(job), job._attempt.elapsed_s()
+        line = "%s %s (attempt %d) %s after %.3f s"
+        self._log_attempt(job, name, outcome, error, line, name, job.id, job.attempts, outcome, seconds)
 
 
 class Child:

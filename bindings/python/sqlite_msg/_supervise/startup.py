@@ -2,12 +2,12 @@
 
 import argparse
 import logging
-import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import wait
 from functools import partial
 
+from .._client.background import call_in_thread
 from .._client.connection import is_temporary
 from .signals import reap_orphans
 from .supervisor import POLL_S
@@ -38,7 +38,7 @@ def declare_when_available(declare: Callable[[], object], burst: bool) -> None:
     """Store what the workers need. Except in a burst, outlast a locked file or an unreachable server."""
     while True:
         try:
-            _call_in_thread(declare)
+            _call_interruptibly(declare)
             return
         except Exception as error:
             if burst or not is_temporary(error):
@@ -47,19 +47,10 @@ def declare_when_available(declare: Callable[[], object], burst: bool) -> None:
             time.sleep(1)
 
 
-def _call_in_thread(function: Callable[[], object]) -> None:
+def _call_interruptibly(function: Callable[[], object]) -> None:
     """Keep the main thread free for signals, which Python does not handle while SQLite waits."""
-    outcome: Future[object] = Future()
-
-    def call() -> None:
-        try:
-            outcome.set_result(function())
-        except BaseException as error:
-            outcome.set_exception(error)
-
-    thread = threading.Thread(target=call, name="sqlite-msg-declare", daemon=True)
-    thread.start()
-    while thread.is_alive():
-        thread.join(POLL_S)
+    outcome = call_in_thread(function, "sqlite-msg-declare")
+    while not outcome.done():
+        wait([outcome], POLL_S)
         reap_orphans()
     outcome.result()

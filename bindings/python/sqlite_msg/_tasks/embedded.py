@@ -8,8 +8,10 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import closing
 from contextvars import copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from .._client.background import call_in_thread
 from .._client.connection import is_temporary
 from .worker import TaskWorker
 
@@ -77,17 +79,8 @@ class EmbeddedWorker:
     def _in_thread(self, work: Callable[[], int]) -> "Future[int]":
         if self._ended:
             raise RuntimeError("This worker has been started before. Call tasks.worker() for each `with`.")
-        ended = self._ended = Future[int]()
-        ended.set_running_or_notify_cancel()
-
-        def main() -> None:
-            try:
-                ended.set_result(work())
-            except BaseException as error:
-                ended.set_exception(error)
-
-        threading.Thread(target=copy_context().run, args=[main], name="sqlite-msg-worker", daemon=True).start()
-        return ended
+        self._ended = call_in_thread(partial(copy_context().run, work), "sqlite-msg-worker")
+        return self._ended
 
     def _keep_working(self, loop: asyncio.AbstractEventLoop | None, started: "Future[None]") -> int:
         """Start the worker again after an error, as the supervisor would replace its process."""

@@ -30,8 +30,6 @@ class TaskWorker(SupervisedWorker):
     loop: the application's event loop, in another thread, on which the async tasks run.
     """
 
-    _logs_every_job = True
-
     def __init__(
         self,
         tasks: "Tasks",

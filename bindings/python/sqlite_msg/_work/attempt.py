@@ -162,6 +162,10 @@ class Attempt:
         else:
             self.context.run(function, *arguments)
 
+    def elapsed_s(self) -> float:
+        """Return the time since the handler began."""
+        return time.monotonic() - self.started_at
+
     def left_s(self) -> float:
         """Return the time until the timeout."""
         return math.inf if self._deadline is None else self._deadline - time.monotonic()

@@ -3,11 +3,10 @@
 import inspect
 import logging
 import sqlite3
-import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from .._client.connection import query
 from .._client.options import Duration, duration_ms, encode_options
@@ -72,7 +71,6 @@ class Worker:
     _stopped: bool = field(default=False, init=False, repr=False)
     # If a subclass turns this off, only the commit callbacks and the acknowledgement are in the transaction.
     _handler_in_transaction: ClassVar[bool] = True
-    _logs_every_job: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
         if not callable(self.handler):
@@ -154,10 +152,6 @@ class Worker:
 
     # The subclasses in this package override the following methods, which must not raise.
 
-    def _name_of(self, job: Job) -> str:
-        """Return what the log calls the job."""
-        return job.topic
-
     def _timeout_of(self, job: Job) -> int | None:
         return None if self.timeout_ms is None else duration_ms("timeout_ms", self.timeout_ms)
 
@@ -177,16 +171,16 @@ class Worker:
 
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
         """The job is settled, or is no longer this worker's."""
-        failed = outcome in ("failed", "lost")
+        if outcome in ("failed", "lost", "cancelled"):
+            ending = "was cancelled" if outcome == "cancelled" else "failed"
+            line = f"Job %s on %r {ending} in attempt %d."
+            self._log_attempt(job, job.topic, outcome, error, line, job.id, job.topic, job.attempts)
+
+    def _log_attempt(
+        self, job: Job, name: str, outcome: Outcome, error: BaseException | None, line: str, *values: object
+    ) -> None:
+        """Log `line` with the job's fields. A failure is an error, and has its traceback."""
+        failed, attempt = outcome in ("failed", "lost"), job._attempt
+        fields = job_fields(job.id, name, job.attempts, attempt.elapsed_s() * 1000, outcome, attempt.is_dead)
         level = logging.ERROR if failed else logging.INFO
-        if not (failed or outcome == "cancelled" or self._logs_every_job) or not _log.isEnabledFor(level):
-            return
-        name, seconds = self._name_of(job), time.monotonic() - job._attempt.started_at
-        line: tuple[Any, ...]
-        if self._logs_every_job:
-            line = ("%s %s (attempt %d) %s after %.3f s", name, job.id, job.attempts, outcome, seconds)
-        else:
-            ending = "failed" if failed else "was cancelled"
-            line = (f"Job %s on %r {ending} in attempt %d.", job.id, name, job.attempts)
-        fields = job_fields(job.id, name, job.attempts, seconds * 1000, outcome, job._attempt.is_dead)
-        _log.log(level, *line, exc_info=error if failed else None, extra=fields)
+        _log.log(level, line, *values, exc_info=error if failed else None, extra=fields)

@@ -18,7 +18,7 @@ class _FinalFailures(logging.Handler):
 
     _mailed_id: str | None = None
 
-    def is_news(self, record: logging.LogRecord) -> bool:
+    def is_not_mailed_yet(self, record: logging.LogRecord) -> bool:
         """Django 6 logs an error of its own, with the job's id and no traceback, when a task has failed."""
         return not (self._mailed_id and isinstance(record.args, tuple) and record.args[:1] == (self._mailed_id,))
 
@@ -50,7 +50,7 @@ def configure_worker_logging() -> None:
     configure_logging(_log)  # A handler on the root logger would repeat Django's own lines.
     _log.addHandler(_final_failures)
     for handler in _mail_handlers(logging.getLogger("django")):
-        handler.addFilter(_final_failures.is_news)
+        handler.addFilter(_final_failures.is_not_mailed_yet)
 
 
 def _mail_handlers(logger: logging.Logger) -> list[logging.Handler]:

@@ -54,7 +54,6 @@ class TaskWorker(SupervisedWorker):
     """Runs each task outside a transaction, as Django runs a view, and acknowledges it afterwards."""
 
     _handler_in_transaction = False
-    _logs_every_job = True
 
     def __init__(self, backend: Backend, queues: Sequence[str], batch: int = 1) -> None:
         self._backend = backend
@@ -114,10 +113,10 @@ class TaskWorker(SupervisedWorker):
         args = [_api.TaskContext(task_result=result)] * task.takes_context + result.args
         running = _running.set(job)
         try:
-            is_async = inspect.iscoroutinefunction(task.func)
-            call_task = task.acall if is_async else task.call
-            returned = call_task(*args, **result.kwargs)
-            returned = self._await(job, returned) if is_async else returned
+            if inspect.iscoroutinefunction(task.func):
+                returned = self._await(job, task.acall(*args, **result.kwargs))
+            else:
+                returned = task.call(*args, **result.kwargs)
             update(result, _return_value=_api.normalize_json(returned))
             return storable_result(returned)
         finally:
