@@ -5,8 +5,9 @@
 # The first use installs pinned versions of ruff, mypy, import-linter and tsc into $MSG_CACHE.
 set -euo pipefail
 released=38603b4
-# mypy reads the types of the last two.
-python_tools=(ruff==0.17.8 mypy==2.5.0 import-linter==2.16 rich==15.0.0 Flask==3.1.3)
+# mypy reads the types of those in the second line.
+python_tools=(ruff==0.17.8 mypy==2.5.0 import-linter==2.16
+  rich==15.0.0 Flask==3.1.3 SQLAlchemy==2.1.10 aiosqlite==0.22.1 fastapi==0.168.5)
 node_tools=(typescript@5.6.3 @types/node@20.16.11 @types/better-sqlite3@7.6.13)
 
 root=$(cd "$(dirname "$0")/../.." && pwd)
