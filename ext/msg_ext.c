@@ -21,6 +21,7 @@ SQLITE_EXTENSION_INIT1
 #include "ext/transaction/aside.h"
 #include "ext/vtab/pending.h"
 #include "ext/vtab/tables.h"
+#include "ext/worker/intake.h"
 #include "store/local/db/connect.h"
 #include "store/local/db/host.h"
 #ifdef MSG_HAVE_MONGODB
@@ -30,6 +31,25 @@ SQLITE_EXTENSION_INIT1
 #endif
 
 #define OLDEST_SQLITE 3038000 /* RETURNING, txn_state, built-in JSON */
+
+static int connect_host(sqlite3 *db, char **error);
+
+/* The file keeps the name of its schema, so that the node's target and settings stay valid. */
+static int reopen_for_intake(sqlite3 *host, const char *schema, sqlite3 **out, msg_err *err) {
+  const char *refusal = msg_local_refusal(host, schema, false);
+  if (refusal)
+    return msg_err_set(err, MSG_UNSUPPORTED,
+                       "intake needs a second connection to schema '%s', but %s: use a database "
+                       "file with ordinary locking, or leave the setting intake out",
+                       msg_show(schema).s, refusal);
+  int code = msg_local_open_file(sqlite3_db_filename(host, schema), msg_local_vfs(host, schema),
+                                 true, false, out);
+  if (code == SQLITE_OK)
+    code = sqlite3_db_config(*out, SQLITE_DBCONFIG_MAINDBNAME, schema);
+  if (code == SQLITE_OK)
+    code = connect_host(*out, NULL);
+  return code == SQLITE_OK ? MSG_OK : msg_sqlite_fail(*out, code, "intake", err);
+}
 
 /* --- the local store ----------------------------------------------------------------------- */
 
@@ -104,7 +124,7 @@ static int open_local(msg_connection *c, const char *target, const msg_settings 
     rc = store->ops->session_open(store, o->host, msg_settings_queue(settings), settings,
                                   &o->session, err);
   msg_registry_unref(store);
-  return rc;
+  return rc == MSG_OK ? msg_intake_open(c, o, target, reopen_for_intake, err) : rc;
 }
 
 /* Who opens the file's new holder must not meet the old one. */
@@ -239,7 +259,7 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
                  : msg_err_nomem(err);
   msg_free(cluster);
   msg_registry_unref(store);
-  return rc;
+  return rc == MSG_OK ? msg_intake_open(c, o, target, reopen_for_intake, err) : rc;
 }
 
 #endif

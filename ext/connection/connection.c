@@ -8,6 +8,7 @@
 #include "engine/dispatch/producer.h"
 #include "engine/monitor/monitor.h"
 #include "engine/worker/renewal.h"
+#include "ext/connection/intake.h"
 #include "ext/connection/state.h"
 
 /* guarded by the global lock: the connections of this process */
@@ -93,6 +94,7 @@ void msg_opened_free(msg_opened *o) {
   msg_err lost = MSG_ERR_INIT;
   if (o->producer && msg_producer_drain(o->producer, NULL, &lost) != MSG_OK)
     msg_log_warning(lost.text);
+  msg_intake_free(o->intake);
   msg_producer_close(o->producer);
   msg_renewal_close(o->renewal);
   msg_monitor_stop(o->monitor);
@@ -161,6 +163,7 @@ static void withdraw(msg_opened *o) {
 }
 
 static void leave(msg_opened *o) {
+  msg_intake_disconnect(o->intake);
   msg_renewal_close(o->renewal);
   o->renewal = NULL;
   msg_monitor_stop(o->monitor);

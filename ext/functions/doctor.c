@@ -8,6 +8,7 @@
 #include "base/str.h"
 #include "engine/monitor/monitor.h"
 #include "engine/node/cursors.h"
+#include "ext/connection/intake.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/functions/doctor_schedules.h"
@@ -232,9 +233,42 @@ static int tell_outbox_file(const struct examination *x, msg_err *err) {
               "that its messages belong to in the setting outbox_file");
 }
 
+static int tell_invalid_rows(const struct examination *x, msg_err *err) {
+  const msg_intake *intake = x->o->intake;
+  char text[1024];
+  char *sql =
+      sqlite3_mprintf("SELECT n || ', of which the first has id ' || id || ': ' || error FROM "
+                      "(SELECT count(*) AS n,"
+                      " min(id) AS id, error FROM \"%w\".\"%w\" WHERE error <> '') WHERE n > 0",
+                      intake->schema, intake->settings.intake);
+  int rc = sql ? msg_nested_text(x->c, sql, text, sizeof text, err) : msg_err_nomem(err);
+  sqlite3_free(sql);
+  if (rc != MSG_OK || !text[0])
+    return rc;
+  msg_utf8_repair(text);
+  return tell(x, "invalid intake rows", text,
+              "correct each row and set its error to NULL, or delete it");
+}
+
+static int tell_intake(const struct examination *x, msg_err *err) {
+  msg_intake *intake = x->o->intake;
+  msg_err why = MSG_ERR_INIT;
+  int rc = x->o->read_only ? MSG_OK : msg_intake_connect(intake, &why);
+  if (rc == MSG_OK)
+    rc = msg_intake_check_table(intake, x->c->db, &why);
+  if (rc == MSG_NOMEM || rc == MSG_INTERRUPTED)
+    return msg_err_set(err, rc, "%s", why.text);
+  if (rc != MSG_OK)
+    return tell(x, "intake", intake->settings.intake, why.text);
+  rc = tell(x, "intake", intake->settings.intake, NULL);
+  return rc == MSG_OK ? tell_invalid_rows(x, err) : rc;
+}
+
 static int tell_store(struct examination *x, msg_err *err) {
   msg_call call;
   int rc = tell_node(x);
+  if (rc == MSG_OK && x->o->intake)
+    rc = tell_intake(x, err);
   if (rc == MSG_OK)
     rc = msg_dispatch_describe(x->o, x->fn, x->arg, err);
   if (rc == MSG_OK && x->o->channel)

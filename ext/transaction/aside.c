@@ -4,6 +4,7 @@
 
 #include "engine/monitor/monitor.h"
 #include "engine/worker/renewal.h"
+#include "ext/connection/intake.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/host/program.h"
@@ -27,7 +28,8 @@ static void close_aside(msg_opened *o) {
 /* Not inside a write, which a verb may have begun that uses them. */
 void msg_aside_yield(msg_connection *c) {
   for (msg_opened *o = c->nodes; o; o = o->next) {
-    if ((!o->aside && !o->attached && !o->monitor && !msg_renewal_is_threaded(o->renewal)) ||
+    if ((!o->aside && !o->attached && !o->monitor && !o->intake &&
+         !msg_renewal_is_threaded(o->renewal)) ||
         sqlite3_txn_state(c->db, NULL) == SQLITE_TXN_WRITE)
       continue;
     const char *refusal = msg_opened_refusal(o);
@@ -38,6 +40,7 @@ void msg_aside_yield(msg_connection *c) {
     msg_monitor_stop(o->monitor);
     o->monitor = NULL;
     msg_renewal_stop_thread(o->renewal);
+    msg_intake_disconnect(o->intake);
     close_aside(o);
     if (o->attached)
       msg_node_detach(o->node);

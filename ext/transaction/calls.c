@@ -6,6 +6,7 @@
 #include "base/str.h"
 #include "engine/write/extend.h"
 #include "engine/write/keep.h"
+#include "ext/connection/intake.h"
 #include "ext/connection/read_only.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
@@ -335,6 +336,10 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
   if (rc != MSG_OK)
     return rc;
   out->offline = out->buffered && msg_channel_offline(o->channel);
+  if (o->intake && (kind == MSG_CALL_LOOK || kind == MSG_CALL_WAIT)) {
+    out->move_intake = o->intake->move;
+    out->intake = o->intake;
+  }
   bool reads = kind == MSG_CALL_PEEK || kind == MSG_CALL_POLL;
   return msg_dispatch_prepare(c, o, reads ? MSG_CALL_READ : kind, out, err);
 }

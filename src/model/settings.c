@@ -136,6 +136,10 @@ static const msg_setting_info INFO[] = {
      "true", false},
     {"record_deletes", "",
      "Whether deleting a job records a cancelled run, if its topic keeps history.", "true", true},
+    {"intake", "",
+     "The name of a table of yours whose committed rows this node's claims and waits move into the "
+     "queue as jobs.",
+     "null", false},
 };
 #define COUNT (sizeof INFO / sizeof INFO[0])
 
@@ -186,6 +190,7 @@ static const struct rule RULES[COUNT] = {
     {KIND_MEMBERS, AT(write_concern), 1, 50, NULL},
     {KIND_BOOL, AT(journal), 0, 0, NULL},
     {KIND_BOOL, AT(record_deletes), 0, 0, NULL},
+    {KIND_TEXT, AT(intake), 0, 0, NULL},
 };
 
 void msg_settings_init(msg_settings *s) {

@@ -51,6 +51,7 @@ typedef struct msg_settings {
   int64_t write_concern;              /* MongoDB: MSG_WRITE_MAJORITY, or a number of members */
   bool journal;                       /* MongoDB; true */
   bool record_deletes;                /* true */
+  char *intake;                       /* NULL: the node moves no rows */
 } msg_settings;
 
 /* One row of the table. */

@@ -60,7 +60,7 @@ ext/host        $EXT
 ext/connection  $EXT
 ext/convert     $EXT ext/connection
 ext/transaction $EXT ext/connection ext/convert
-ext/worker      $EXT ext/connection ext/transaction
+ext/worker      $EXT ext/connection ext/convert ext/transaction
 ext/functions   $EXT ext/connection ext/convert ext/transaction ext/worker
 ext/vtab        $EXT ext/connection ext/convert ext/transaction ext/worker ext/functions
 ext/monitor     $EXT ext/connection ext/transaction ext/functions ext/vtab

@@ -13,6 +13,7 @@
 #include "store/store.h"
 
 typedef struct msg_node msg_node;
+struct msg_intake;
 
 /* The job that a SQL handler is running for, and whether the handler has settled it itself. */
 typedef struct msg_running_job {
@@ -52,6 +53,10 @@ typedef struct msg_call {
   msg_running_job *running;
   /* Not NULL on a local store: see write/keep.h. */
   const struct msg_keep_journal *kept;
+  /* Unless NULL, a wait calls this before its first look and while it sleeps, to move the rows of
+   * the node's intake table into the queue. `waits` tells that a later call can try again. */
+  int (*move_intake)(struct msg_intake *intake, bool waits, msg_err *err);
+  struct msg_intake *intake;
   /* Probed every 90 ms or sooner while a verb waits; NULL: never. */
   bool (*interrupted)(void *arg);
   void *arg;

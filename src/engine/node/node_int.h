@@ -138,7 +138,8 @@ typedef struct msg_wait {
   int64_t begin_ms;          /* monotonic, as the next */
   int64_t deadline_ms;
   uint32_t mark;
-  int64_t look_ms; /* monotonic: the next sleep ends at the latest */
+  int64_t look_ms;   /* monotonic: the next sleep ends at the latest */
+  int64_t intake_ms; /* monotonic: when the intake table is read again */
 } msg_wait;
 
 /** Probes for interruption. Errors: MSG_INVALID negative time-out, MSG_INTERRUPTED,

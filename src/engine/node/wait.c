@@ -9,6 +9,8 @@
 #define SLICE_MS 90
 /* A watch that told nothing newer for so long may hang. */
 #define FRESH_MS 2000
+/* A program without the extension gives no signal, so a wait polls the intake table. */
+#define INTAKE_POLL_MS 250
 
 int msg_wait_probe(const msg_wait *w, msg_err *err) {
   if (atomic_load(&w->use->node->shut))
@@ -18,6 +20,17 @@ int msg_wait_probe(const msg_wait *w, msg_err *err) {
     return msg_err_set(err, MSG_INTERRUPTED, "%s on '%s': interrupted", w->verb,
                        msg_show(w->topic).s);
   return MSG_OK;
+}
+
+/* The jobs that this adds wake the wait as any others do. */
+static int poll_intake(msg_wait *w, msg_err *err) {
+  const msg_call *call = w->call;
+  if (!call || !call->move_intake || msg_clock_mono_ms() < w->intake_ms)
+    return MSG_OK;
+  int rc = call->move_intake(call->intake, w->waits, err);
+  w->intake_ms = msg_clock_mono_ms() + INTAKE_POLL_MS;
+  int probed = msg_wait_probe(w, err);
+  return probed != MSG_OK ? probed : rc;
 }
 
 int msg_wait_begin(msg_wait *w, msg_use *use, msg_call *call, const char *verb, const char *topic,
@@ -31,7 +44,8 @@ int msg_wait_begin(msg_wait *w, msg_use *use, msg_call *call, const char *verb, 
   w->look_ms = MSG_NEVER;
   w->begin_ms = msg_clock_mono_ms();
   w->deadline_ms = msg_clock_add(w->begin_ms, timeout_ms);
-  return msg_wait_probe(w, err);
+  int rc = msg_wait_probe(w, err);
+  return rc == MSG_OK ? poll_intake(w, err) : rc;
 }
 
 void msg_wait_mark(msg_wait *w) {
@@ -71,6 +85,9 @@ static bool is_told(const msg_wait *w) {
 static int sleep_until_look(msg_wait *w, int64_t look_ms, msg_err *err) {
   msg_node *node = w->use->node;
   for (int64_t now_ms = msg_clock_mono_ms();;) {
+    int rc = poll_intake(w, err);
+    if (rc != MSG_OK)
+      return rc;
     int64_t until_ms = now_ms + SLICE_MS;
     if (until_ms > w->deadline_ms)
       until_ms = w->deadline_ms;
@@ -80,7 +97,7 @@ static int sleep_until_look(msg_wait *w, int64_t look_ms, msg_err *err) {
         msg_cursor_sleep(node->cursor, node->changes, w->mark, until_ms, &node->shut);
     if (wake == MSG_WAKE_GONE)
       return msg_cursor_gone(node->cursor, err);
-    int rc = msg_wait_probe(w, err);
+    rc = msg_wait_probe(w, err);
     if (rc != MSG_OK)
       return rc;
     if (wake == MSG_WAKE_SHUT)

@@ -41,11 +41,14 @@ static int check_room(msg_channel *channel, int64_t limit, msg_err *err) {
   size_t waiting = backlog_bytes(channel);
   if (own + waiting <= (uint64_t)limit)
     return MSG_OK;
-  return msg_err_set(err, MSG_TOOBIG,
-                     "the outbox is full: %zu bytes wait for delivery, this transaction adds %zu, "
-                     "and outbox_max_bytes is %lld: send less at once, wait for msg_flush(), "
-                     "delete from msg_pending, or raise the setting",
-                     waiting, own, (long long)limit);
+  msg_err_set(err, MSG_TOOBIG,
+              "the outbox is full: %zu bytes wait for delivery, this transaction adds %zu, "
+              "and outbox_max_bytes is %lld: send less at once, wait for msg_flush(), "
+              "delete from msg_pending, or raise the setting",
+              waiting, own, (long long)limit);
+  if (err) /* Only a single write that exceeds the limit can never succeed. */
+    err->retry = channel->txn->buffer.n > 1 || own <= (uint64_t)limit;
+  return MSG_TOOBIG;
 }
 
 /* Judges `put` by the open transaction's earlier sends. The store judges it by all others. */
