@@ -1,7 +1,7 @@
 #include "ext/connection/intake.h"
 
 #include "base/mem.h"
-#include "ext/connection/nested.h"
+#include "ext/connection/state.h"
 
 /* These decide how durable a commit is, what stays in the file, and what a DELETE sets off. */
 static const char *const PRAGMAS[] = {
@@ -25,7 +25,7 @@ static int copy_pragmas(msg_intake *intake, msg_err *err) {
 
 int msg_intake_connect(msg_intake *intake, msg_err *err) {
   msg_opened *o = intake->node;
-  sqlite3 *host = msg_connection_db(intake->host);
+  sqlite3 *host = intake->host->db;
   if (o->channel && !intake->settings.outbox)
     return msg_err_set(err, MSG_INVALID,
                        "intake on MongoDB needs the outbox: leave the setting outbox on");
