@@ -4,19 +4,16 @@ import sqlalchemy as sa
 import sqlite_msg
 
 engine = sa.create_engine("sqlite:///shop.db")
-sa.event.listen(engine, "connect", lambda db, _: sqlite_msg.load(db))
+sqlite_msg.load(engine)
 
 metadata = sa.MetaData()
 orders = sa.Table("orders", metadata, sa.Column("item", sa.Text))
 shipments = sa.Table("shipments", metadata, sa.Column("item", sa.Text))
 metadata.create_all(engine)
 
-# The extension provides this table, so it stays out of the metadata.
-jobs = sa.table("msg_jobs", sa.column("topic"), sa.column("value"))
-
 
 def place_orders(connection: sa.Connection, *items: str) -> None:
-    connection.execute(jobs.insert(), [{"topic": "orders.new", "value": item} for item in items])
+    sqlite_msg.enqueue_many(connection, "orders.new", items)
     connection.execute(orders.insert(), [{"item": item} for item in items])
 
 
@@ -35,6 +32,7 @@ with engine.connect() as connection:
 
     # Without idle_ms the worker runs until SIGINT or SIGTERM.
     db = connection.connection.driver_connection
+    assert db is not None
     sqlite_msg.Worker(db, "orders.new", ship, transaction=connection.begin, idle_ms=0).run()
 
 engine.dispose()

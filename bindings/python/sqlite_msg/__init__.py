@@ -2,7 +2,7 @@
 
 import sys as _sys
 
-from ._client.connection import load, loadable_path
+from ._client.connection import load, load_async, loadable_path
 from ._client.coordination import lock, schedule, unlock, unschedule
 from ._client.hooks import around_enqueue, around_run, remove_hook
 from ._client.messages import (
@@ -10,6 +10,7 @@ from ._client.messages import (
     Value,
     answers,
     enqueue,
+    enqueue_async,
     enqueue_many,
     reply,
     request,
@@ -45,8 +46,10 @@ __all__ = [
     "around_run",
     "cancel",
     "enqueue",
+    "enqueue_async",
     "enqueue_many",
     "load",
+    "load_async",
     "loadable_path",
     "lock",
     "remove_hook",

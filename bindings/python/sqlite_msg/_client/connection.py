@@ -11,11 +11,15 @@ from dataclasses import dataclass
 from functools import cache
 from operator import methodcaller
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakValueDictionary
 
+from .hosts import AnyEngine, call_in_aiosqlite, is_aiosqlite, is_engine, prepare_connections
 from .options import encode_options
 from .zones import offer_tzdata
+
+if TYPE_CHECKING:
+    import aiosqlite
 
 # An application may load the extension without load(). Elsewhere, TZDIR could change the process's local time.
 if sys.platform == "win32":
@@ -50,16 +54,46 @@ def loadable_path() -> str:
     return str(Path(__file__).parent.with_name(name))
 
 
-def load(db: sqlite3.Connection, target: str | None = None, **settings: object) -> None:
-    """Load the extension into `db`. A target and settings are passed to msg_open."""
-    if inspect.iscoroutinefunction(getattr(db, "load_extension", None)):
+def load(db: "sqlite3.Connection | AnyEngine", target: str | None = None, **settings: object) -> None:
+    """Load the extension into `db`, or into each connection of a SQLAlchemy engine.
+
+    A target and settings are passed to msg_open.
+    """
+    if is_engine(db):
+        prepare_connections(db, lambda each: _load_into_pooled(each, target, settings))
+    else:
+        _load(cast(sqlite3.Connection, db), target, settings)
+
+
+async def load_async(db: "aiosqlite.Connection", target: str | None = None, **settings: object) -> None:
+    """Do what load() does for a connection of aiosqlite."""
+    if not is_aiosqlite(db):
         raise TypeError(
-            "load() needs a sqlite3.Connection. With an async driver, run "
-            "`await db.enable_load_extension(True)` and `await db.load_extension(loadable_path())`."
+            f"load_async() needs an aiosqlite connection, not {type(db).__qualname__}. "
+            "Use load() for a sqlite3.Connection, and for a SQLAlchemy engine even if it is async."
         )
+    await call_in_aiosqlite(db, lambda inner: _load(inner, target, settings))
+
+
+def _load_into_pooled(db: Any, target: str | None, settings: dict[str, object]) -> None:
+    """With autocommit=False, an idle connection has a transaction open, in which msg_open would keep the write lock."""
+    if getattr(db, "autocommit", None) is not False:
+        return _load(db, target, settings)
+    db.autocommit = True
+    try:
+        _load(db, target, settings)
+    finally:
+        db.autocommit = False
+
+
+def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object]) -> None:
+    if inspect.iscoroutinefunction(getattr(db, "load_extension", None)):
+        raise TypeError("load() needs a sqlite3.Connection. With aiosqlite, use `await load_async(db)`.")
     if not hasattr(db, "enable_load_extension"):
         if not isinstance(db, sqlite3.Connection):
-            raise TypeError(f"load() needs a sqlite3.Connection, not {type(db).__qualname__}.")
+            raise TypeError(
+                f"load() needs a sqlite3.Connection, not {type(db).__qualname__}. With SQLAlchemy, pass the engine."
+            )
         raise sqlite3.NotSupportedError(
             f"This Python ({sys.executable}) cannot load SQLite extensions. On a Mac, use Homebrew's "
             "Python (brew install python), and on Linux that of your distribution. Or build Python with "

@@ -11,6 +11,7 @@ from typing import Any, cast
 from .background import in_background
 from .connection import begin_implicitly, query
 from .hooks import EnteredHooks, enqueue_hooks
+from .hosts import AsyncHost, Host, write_on, write_on_async
 from .options import Duration, encode_options, milliseconds
 
 Value = str | int | float | bytes | None
@@ -19,7 +20,7 @@ _JSON_TYPES = (dict, list, tuple)
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
 
-def enqueue(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
+def enqueue(db: Host, topic: str, value: Payload, **options: object) -> str:
     """Add a job for one worker and return its id. Like an INSERT, it needs a commit."""
     if not enqueue_hooks:
         return _write(db, "msg_enqueue", topic, value, options)
@@ -27,30 +28,37 @@ def enqueue(db: sqlite3.Connection, topic: str, value: Payload, **options: objec
         return _write(db, "msg_enqueue", topic, value, options)
 
 
-def enqueue_many(
-    db: sqlite3.Connection, topic: str, values: Iterable[Payload], **options: object
-) -> None:
+async def enqueue_async(db: AsyncHost, topic: str, value: Payload, **options: object) -> str:
+    """Do what enqueue() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+    return await write_on_async(db, lambda inner: enqueue(inner, topic, value, **options))
+
+
+def enqueue_many(db: Host, topic: str, values: Iterable[Payload], **options: object) -> None:
     """Add one job for each value. Like executemany, it needs a commit."""
     if isinstance(values, str | bytes | bytearray | Mapping):
         raise TypeError(
             f"enqueue_many() needs a list of values, not one {type(values).__name__}. "
             "Use enqueue() for a single job."
         )
-    with _in_hooks(topic, options):
+
+    def insert(inner: sqlite3.Connection) -> None:
         encoded = encode_options(options) if options else None
         for placeholder, run in groupby(map(_bind, values), key=lambda bound: bound[0]):
-            db.executemany(
+            inner.executemany(
                 f"INSERT INTO msg_jobs(topic, value, options) VALUES (?, {placeholder}, ?)",
                 ((topic, parameter, encoded) for _, parameter in run),
             )
 
+    with _in_hooks(topic, options):
+        write_on(db, insert)
 
-def send(db: sqlite3.Connection, topic: str, value: Payload, **options: object) -> str:
+
+def send(db: Host, topic: str, value: Payload, **options: object) -> str:
     """Broadcast a message and return its id. Like an INSERT, it needs a commit."""
     return _write(db, "msg_send", topic, value, options)
 
 
-def reply(db: sqlite3.Connection, message_id: str, value: Payload, **options: object) -> str:
+def reply(db: Host, message_id: str, value: Payload, **options: object) -> str:
     """Answer a message and return the answer's id. Like an INSERT, it needs a commit."""
     return _write(db, "msg_reply", message_id, value, options)
 
@@ -102,14 +110,16 @@ def _in_hooks(topic: str, options: dict[str, object]) -> Iterator[None]:
     hooks.leave(None)
 
 
-def _write(
-    db: sqlite3.Connection, function: str, address: str, value: Payload, options: dict[str, object]
-) -> str:
+def _write(host: Host, function: str, address: str, value: Payload, options: dict[str, object]) -> str:
     placeholder, parameter = _bind(value)
     encoded = encode_options(options) if options else None
-    begin_implicitly(db)  # Only the functions return the id, so this is no INSERT.
-    rows = query(db, f"SELECT {function}(?, {placeholder}, ?)", address, parameter, encoded)
-    return cast(str, rows[0][0])
+
+    def select(db: sqlite3.Connection) -> str:
+        begin_implicitly(db)  # Only the functions return the id, so this is no INSERT.
+        rows = query(db, f"SELECT {function}(?, {placeholder}, ?)", address, parameter, encoded)
+        return cast(str, rows[0][0])
+
+    return write_on(host, select)
 
 
 def _bind(value: Payload) -> tuple[str, Value]:

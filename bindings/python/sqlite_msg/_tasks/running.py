@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 from .._work.attempt import Job
 
 if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
+
     from .tasks import Tasks
 
 
@@ -19,6 +21,7 @@ class Running:
     tasks: "Tasks"
     job: Job
     db: sqlite3.Connection
+    session: Callable[[], "Session"]
     has_ended: bool = False
 
     def refuse_if_ended(self) -> None:

@@ -13,6 +13,7 @@ from functools import lru_cache, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from .._client.connection import _opened, load, query, store_and_queue
+from .._client.hosts import AsyncHost, Host, write_on, write_on_async
 from .._client.messages import enqueue
 from .._client.options import duration_ms, encode_options
 from .calls import PREFIX, all_or_nothing, check_json, json_copy, warn_of_unknown
@@ -62,13 +63,13 @@ class Task(Generic[P, R]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return self._function(*args, **kwargs)
 
-    def enqueue(self, db: sqlite3.Connection, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob:
+    def enqueue(self, db: Host, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob:
         """Add a job that calls the function. Like an INSERT, it needs a commit."""
-        if not hasattr(db, "cursor"):
-            raise TypeError(f"enqueue() needs a sqlite3.Connection as its first argument, not {type(db).__qualname__}.")
-        value = self._value_of(args, kwargs)
-        check_json(value, f"the arguments of the task {self.name!r}")
-        return self._enqueue(db, value)
+        return write_on(db, lambda inner: self._check_and_enqueue(inner, args, kwargs))
+
+    async def enqueue_async(self, db: AsyncHost, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob:
+        """Do what enqueue() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+        return await write_on_async(db, lambda inner: self._check_and_enqueue(inner, args, kwargs))
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> "Call":
         """Describe a call for another task's after(), without enqueueing it."""
@@ -97,6 +98,13 @@ class Task(Generic[P, R]):
         if self._call_timeout_ms is not None:
             value["timeout_ms"] = self._call_timeout_ms
         return value
+
+    def _check_and_enqueue(
+        self, db: sqlite3.Connection, args: tuple[object, ...], kwargs: dict[str, object]
+    ) -> TaskJob:
+        value = self._value_of(args, kwargs)
+        check_json(value, f"the arguments of the task {self.name!r}")
+        return self._enqueue(db, value)
 
     def _enqueue(self, db: sqlite3.Connection, value: dict[str, object]) -> TaskJob:
         open_queue(self._tasks, db)
@@ -130,9 +138,13 @@ class Call:
     _task: Task[..., Any]
     _value: dict[str, object]
 
-    def enqueue(self, db: sqlite3.Connection) -> TaskJob:
+    def enqueue(self, db: Host) -> TaskJob:
         """Add the job, and those that it waits for. Like an INSERT, it needs a commit."""
-        return self._task._enqueue(db, self._value)
+        return write_on(db, lambda inner: self._task._enqueue(inner, self._value))
+
+    async def enqueue_async(self, db: AsyncHost) -> TaskJob:
+        """Do what enqueue() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+        return await write_on_async(db, self.enqueue)
 
 
 def open_queue(tasks: "Tasks", db: sqlite3.Connection) -> None:

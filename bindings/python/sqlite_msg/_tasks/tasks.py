@@ -5,7 +5,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from .._client.connection import query
 from .._client.coordination import schedule, unschedule
@@ -16,6 +16,9 @@ from .running import Running, WorkerConnection, running
 from .task import Task, open_queue
 from .task_job import TaskJob
 from .worker import TaskWorker
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -92,6 +95,10 @@ class Tasks:
         current = self._current("db")
         own = current.job._attempt.connection
         return own() if own else current.db
+
+    def session(self) -> "Session":
+        """Return the running task's SQLAlchemy session. Its changes commit with the job's acknowledgement."""
+        return self._current("session()").session()
 
     def connect(self) -> sqlite3.Connection:
         """Open a new connection to the file, with the extension loaded."""

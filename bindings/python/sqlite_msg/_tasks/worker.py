@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._client.background import POLL_S
 from .._supervise.child import SupervisedWorker
-from .._work.attempt import Job, Snooze
+from .._work.attempt import Job, Outcome, Snooze
 from .._work.loops import HandlerLoop, noting_threads
 from .._work.plan import Dispatch, Plan
 from .._work.worker import is_async
@@ -21,6 +21,9 @@ from .running import Running, running
 from .task import checked_timeout
 
 if TYPE_CHECKING:
+    from sqlalchemy import Engine
+
+    from .session import TaskSession
     from .tasks import Tasks
 
 
@@ -45,6 +48,9 @@ class TaskWorker(SupervisedWorker):
         self._loop = HandlerLoop(loop, in_thread=self.concurrency > 1)
         self._blocks_loop = False  # The worker runs in a thread whose event loop is running.
         self._refused: str | None = None  # This task was async, and could therefore not run.
+        self._engine: Engine | None = None
+        self._session: TaskSession | None = None  # It belongs to the running attempt.
+        self._in_handler = False  # Otherwise _around() encloses the commit callbacks.
 
     def run(self) -> int:
         with suppress(RuntimeError):
@@ -115,14 +121,55 @@ class TaskWorker(SupervisedWorker):
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:
-        current = Running(self._tasks, job, self.db)
+        current = Running(self._tasks, job, self.db, self._open_session)
         token = running.set(current)
         try:
             with super()._around(job):
                 yield
+                if self._session:
+                    current.has_ended = True  # What the task has left running must not use the session any more.
+                    current = replace(current, has_ended=False)
+                    running.set(current)
+                    self._finish_session(job, self._session)
         finally:
+            self._in_handler = False
             current.has_ended = True
             running.reset(token)
+
+    def _started(self, job: Job, timeout_ms: int | None) -> None:
+        self._discard_session()  # A batch may have rolled back an attempt without ending it.
+        self._in_handler = True
+        super()._started(job, timeout_ms)
+
+    def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
+        self._discard_session()
+        super()._ended(job, outcome, error)
+
+    def _open_session(self) -> "TaskSession":
+        if self.concurrency > 1:
+            raise RuntimeError(
+                "tasks.session() cannot be used with --concurrency, because its jobs have no transaction of "
+                "their own. Run this task in a worker without it, which --only can select, and add --processes."
+            )
+        if not self._session:
+            from .session import TaskSession, engine_on  # SQLAlchemy is optional.
+
+            self._engine = self._engine or engine_on(self.db)
+            self._session = TaskSession(self._engine, self.db)
+        return self._session
+
+    def _finish_session(self, job: Job, session: "TaskSession") -> None:
+        callbacks = job._attempt.callbacks
+        if self._in_handler and callbacks is not None and (callbacks or session.has_changes()):
+            # The worker waits for the write lock before the callbacks, and comes here again after them.
+            callbacks.insert(0, session.close)
+        else:
+            session.finish()
+
+    def _discard_session(self) -> None:
+        session, self._session = self._session, None
+        if session:
+            session.discard()
 
 
 def topic_of(tasks: "Tasks", only: Sequence[str]) -> str:

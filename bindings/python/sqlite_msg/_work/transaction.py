@@ -29,6 +29,14 @@ def rollback(db: sqlite3.Connection) -> None:
         query(db, "ROLLBACK")
 
 
+def undo_job(db: sqlite3.Connection) -> None:
+    """Undo the running handler's writes, but not those of the earlier jobs in its batch."""
+    try:
+        query(db, "ROLLBACK TO msg_job")
+    except sqlite3.OperationalError:  # batch.py sets that savepoint only in a shared transaction.
+        rollback(db)
+
+
 def has_open_cursor(db: sqlite3.Connection) -> bool:
     """Tell whether a cursor has unread rows. SQLite then refuses to replace a collation."""
     try:

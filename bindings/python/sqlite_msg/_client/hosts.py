@@ -1,0 +1,138 @@
+"""Reaching the sqlite3 connection behind SQLAlchemy and aiosqlite. This imports neither unless the application has."""
+
+import sqlite3
+import sys
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
+
+if TYPE_CHECKING:
+    import aiosqlite
+    from sqlalchemy import Connection, Engine
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
+    from sqlalchemy.orm import Session, scoped_session
+
+T = TypeVar("T")
+Host: TypeAlias = "sqlite3.Connection | Session | scoped_session[Any] | Connection"
+AsyncHost: TypeAlias = "aiosqlite.Connection | AsyncSession | async_scoped_session[Any] | AsyncConnection"
+AnyEngine: TypeAlias = "Engine | AsyncEngine"
+
+_ASYNCIO = "sqlalchemy.ext.asyncio"
+_NOT_LOADED = ("no such function: msg_", "no such table: msg_jobs")
+
+
+def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
+    """Call `write` with the host's sqlite3 connection, inside the host's transaction."""
+    if isinstance(host, sqlite3.Connection):
+        return _write(host, write)
+    if is_async_host(host):
+        raise TypeError(
+            f"This call cannot use the async {_name_of(host)}. Use `await enqueue_async(...)`, "
+            "or make the call inside SQLAlchemy's `run_sync`."
+        )
+    if _is_a(host, "sqlalchemy.orm", "Session", "scoped_session"):
+        host = _connection_of(host)
+    if _is_a(host, "sqlalchemy", "Connection"):
+        connection = cast("Connection", host)
+        _require_sqlite(connection.engine)
+        if not connection.in_transaction():
+            connection.begin()  # Otherwise SQLAlchemy would not know of the write, and its commit() would do nothing.
+        return _call_with_driver(connection.connection.dbapi_connection, lambda db: _write(db, write))
+    if not hasattr(host, "cursor") and not isinstance(host, sqlite3.Cursor):
+        raise _wrong_host(host, "a sqlite3.Connection as its first argument, or SQLAlchemy's Session or Connection")
+    return _write(cast(sqlite3.Connection, host), write)  # A wrapper or another build of the driver works too.
+
+
+async def write_on_async(host: AsyncHost, write: Callable[[sqlite3.Connection], T]) -> T:
+    """Do what write_on() does, in the thread of the host's connection."""
+    if is_aiosqlite(host):
+        return await call_in_aiosqlite(host, lambda db: _write(db, write))
+    if not is_async_host(host):
+        raise _wrong_host(
+            host, "an AsyncSession, an AsyncConnection or an aiosqlite connection", "Otherwise use enqueue()."
+        )
+    target: Any = host() if callable(host) else host  # Calling an async_scoped_session returns its session.
+    return cast(T, await target.run_sync(write_on, write))
+
+
+async def call_in_aiosqlite(db: Any, function: Callable[[sqlite3.Connection], T]) -> T:
+    """Call `function` in the caller's context. A later commit or rollback waits for it, even after a cancellation."""
+    # aiosqlite has no public way to run a function in its thread.
+    return cast(T, await db._execute(copy_context().run, function, db._conn))
+
+
+def prepare_connections(engine: Any, prepare: Callable[[sqlite3.Connection], None]) -> None:
+    """Call `prepare` once for each connection of an engine, including those that are in its pool already."""
+    from sqlalchemy import event
+
+    def on_checkout(driver: Any, record: Any, _: object) -> None:
+        if prepare not in record.info:  # The pool empties `info` when it replaces the connection.
+            _call_with_driver(driver, prepare)
+            record.info[prepare] = True
+
+    engine = getattr(engine, "sync_engine", engine)
+    _require_sqlite(engine)
+    event.listen(engine, "checkout", on_checkout)
+
+
+def is_engine(host: object) -> bool:
+    return _is_a(host, "sqlalchemy", "Engine") or _is_a(host, _ASYNCIO, "AsyncEngine")
+
+
+def is_aiosqlite(host: object) -> bool:
+    return _is_a(host, "aiosqlite", "Connection")
+
+
+def is_async_host(host: object) -> bool:
+    return is_aiosqlite(host) or _is_a(host, _ASYNCIO, "AsyncSession", "async_scoped_session", "AsyncConnection")
+
+
+def _is_a(host: object, module: str, *classes: str) -> bool:
+    return any(isinstance(host, getattr(sys.modules.get(module), name, ())) for name in classes)
+
+
+def _write(db: sqlite3.Connection, write: Callable[[sqlite3.Connection], T]) -> T:
+    try:
+        return write(db)
+    except sqlite3.OperationalError as error:
+        if str(error).startswith(_NOT_LOADED):
+            advice = "Call sqlite_msg.load() with it or with its SQLAlchemy engine, or load_async() for aiosqlite."
+            error.args = (f"{error}. The extension is not loaded into this connection. {advice}",)
+        raise
+
+
+def _call_with_driver(driver: Any, function: Callable[[sqlite3.Connection], T]) -> T:
+    """Call `function` with a connection of SQLAlchemy's pool. That of an async engine is an adapter of aiosqlite."""
+    if hasattr(driver, "run_async"):
+        return cast(T, driver.run_async(lambda db: call_in_aiosqlite(db, function)))
+    return function(driver)
+
+
+def _connection_of(session: Any) -> "Connection":
+    from sqlalchemy.exc import UnboundExecutionError
+
+    try:
+        return cast("Connection", session.connection())
+    except UnboundExecutionError as error:
+        raise TypeError(
+            "This session has no default bind, so the job's database is unknown. "
+            'Pass `session.connection(bind_arguments={"mapper": YourModel})` instead of the session.'
+        ) from error
+
+
+def _require_sqlite(engine: "Engine") -> None:
+    if engine.dialect.name != "sqlite":
+        raise TypeError(
+            f"sqlite_msg works only with SQLite, but this engine's dialect is {engine.dialect.name}. "
+            "Use an engine whose URL begins with sqlite."
+        )
+
+
+def _wrong_host(host: object, wanted: str, advice: str = "") -> TypeError:
+    if is_engine(host):
+        advice = "An engine has no transaction, so pass the session or connection that writes your rows."
+    return TypeError(f"This call needs {wanted}, not {_name_of(host)}. {advice}".rstrip())
+
+
+def _name_of(host: object) -> str:
+    return f"{type(host).__module__.partition('.')[0]}.{type(host).__qualname__}".removeprefix("builtins.")

@@ -1,0 +1,62 @@
+"""Take orders with FastAPI and SQLAlchemy, and ship them in a task. Run: uvicorn orders_fastapi:app"""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import sqlite_msg
+from fastapi import FastAPI, HTTPException
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+
+tasks = sqlite_msg.Tasks("shop.db", journal_mode="wal")
+engine = create_async_engine("sqlite+aiosqlite:///shop.db")
+new_session = async_sessionmaker(engine, expire_on_commit=False)
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    item: Mapped[str]
+    shipped: Mapped[bool] = mapped_column(default=False)
+
+
+@tasks.task
+def ship(order_id: int) -> None:
+    order = tasks.session().get_one(Order, order_id)
+    print("shipping", order.item)  # Slow work goes here, where no lock is held.
+    order.shipped = True  # This change commits with the job's acknowledgement.
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    async with engine.begin() as connection:
+        await connection.run_sync(Base.metadata.create_all)
+    async with tasks.worker():
+        yield
+    await engine.dispose()
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.post("/orders", status_code=201)
+async def place_order(item: str) -> dict[str, int]:
+    async with new_session.begin() as session:  # The order and its job commit together, or not at all.
+        order = Order(item=item)
+        session.add(order)
+        await session.flush()  # This gives the order its id.
+        await ship.enqueue_async(session, order.id)
+    return {"id": order.id}
+
+
+@app.get("/orders/{order_id}")
+async def show_order(order_id: int) -> dict[str, object]:
+    async with new_session() as session:
+        order = await session.get(Order, order_id)
+    if order is None:
+        raise HTTPException(404, "There is no such order.")
+    return {"id": order.id, "item": order.item, "shipped": order.shipped}
