@@ -84,21 +84,22 @@ class Local(Case):
     def skip_fsync(db):
         db.execute("PRAGMA synchronous = off")
 
-    def engine(self, **options):
+    def engine(self, loads=True, **options):
         engine = sa.create_engine(f"sqlite:///{self.path}", **options)
         self.addCleanup(engine.dispose)
-        msg.load(engine, self.target, queue=self.queue)
+        if loads:
+            msg.load(engine, self.target, queue=self.queue)
         return engine
 
-    def engines(self):
+    def engines(self, loads=True):
         """Yield an engine for each way in which SQLAlchemy can run transactions on SQLite."""
-        yield "default", self.engine()
+        yield "default", self.engine(loads)
         yield "recycled", self.engine(pool_recycle=0)
-        explicit = self.engine(connect_args={"isolation_level": None})
+        explicit = self.engine(loads, connect_args={"isolation_level": None})
         sa.event.listen(explicit, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
         yield "begin event", explicit
         if sys.version_info >= (3, 12):
-            yield "autocommit=False", self.engine(connect_args={"autocommit": False})
+            yield "autocommit=False", self.engine(loads, connect_args={"autocommit": False})
 
     def rows(self):
         with self.db:
@@ -125,7 +126,7 @@ class Local(Case):
 
     def test_a_job_commits_and_rolls_back_with_each_sync_host(self):
         expected = []
-        for mode, engine in self.engines():
+        for mode, engine in self.engines(loads=False):
             for host in (orm.Session(engine), orm.scoped_session(orm.sessionmaker(engine)), engine.connect()):
                 name = f"{mode} {type(host).__name__}"
                 with closing(host):
@@ -152,14 +153,14 @@ class Local(Case):
 
     def test_an_enqueue_waits_for_another_writer(self):
         expected = []
-        for mode, engine in self.engines():
-            with orm.Session(engine) as session:
+        for mode, engine in (*self.engines(), *self.engines(loads=False)):
+            with self.subTest(mode), orm.Session(engine) as session:
                 for value in (f"{mode} first", f"{mode} second"):
                     session.connection()
                     self.db.execute("BEGIN IMMEDIATE")
                     threading.Timer(0.03, self.db.commit).start()
                     self.note.enqueue(session, value)
-                    session.execute(insert(value))
+                    session.execute(insert(str(len(expected))))
                     session.commit()
                     expected.append(value)
         self.assert_jobs(*expected)
@@ -198,8 +199,7 @@ class Local(Case):
         self.assert_jobs(2)
 
     def test_load_reaches_the_connections_that_are_in_the_pool(self):
-        engine = sa.create_engine(f"sqlite:///{self.path}")
-        self.addCleanup(engine.dispose)
+        engine = self.engine(loads=False)
         with engine.connect() as connection:
             for send, value in ((msg.enqueue, 1), (msg.enqueue_many, [1])):
                 self.assertRaisesRegex(sqlite3.OperationalError, r"sqlite_msg\.load", send, connection, "t", value)
