@@ -28,6 +28,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_config", 1, 2, DIRECT, 0, msg_run_config},
     {"msg_version", 0, 0, 0, 0, msg_run_version},
     {"msg_doctor", 0, 0, GIVES_JSON, 0, msg_run_doctor},
+    {"msg_create_tables", 0, 0, DIRECT | GIVES_JSON, 0, msg_run_create_tables},
     {"msg_send", 2, 3, TAKES_VALUE, MSG_VERB_SEND, msg_run_send},
     {"msg_enqueue", 2, 3, TAKES_VALUE, MSG_VERB_ENQUEUE, msg_run_send},
     {"msg_duplicate_of", 2, 2, 0, MSG_VERB_ENQUEUE, msg_run_duplicate_of},

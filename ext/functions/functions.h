@@ -31,6 +31,8 @@ int msg_run_close(msg_invocation *in, msg_err *err);
 int msg_run_node_serial(msg_invocation *in, msg_err *err);
 int msg_run_config(msg_invocation *in, msg_err *err);
 int msg_run_version(msg_invocation *in, msg_err *err);
+/* create_tables.c */
+int msg_run_create_tables(msg_invocation *in, msg_err *err);
 /* doctor.c */
 int msg_run_doctor(msg_invocation *in, msg_err *err);
 /* send.c: verb is an enum msg_verb */

@@ -62,6 +62,9 @@ struct msg_store_ops {
   /** These claims were rolled back with the host's transaction: deliveries that happened all the
    *  same. Counted at the next claim. No I/O. NULL without MSG_CAP_HOST_TXN. */
   void (*claims_undone)(msg_store *, const msg_oid *ids, size_t n);
+  /** Creates every table that the store would create later, in the transaction of a lent session.
+   *  *names is a static list that ends with NULL. This is NULL without MSG_CAP_HOST_TXN. */
+  int (*create_tables)(msg_session *lent, const char *const **names, msg_err *);
 };
 
 /* The first member of an adapter's store object. */

@@ -120,6 +120,9 @@ static const struct allowed {
     /* SQLite's schema has no index, and the test for any tracked topic stops at the first row. */
     {"sqlite_schema WHERE name = 'msg_store_", "SCAN main.sqlite_schema"},
     {"SELECT 1 FROM main.msg_store_depth", "SCAN main.msg_store_depth"},
+    /* The test whether a table is empty stops at the first row. */
+    {"SELECT 1 FROM main.msg_store_counter", "SCAN main.msg_store_counter"},
+    {"SELECT 1 FROM main.msg_store_record", "SCAN main.msg_store_record"},
     /* Starting the depth counters and max_claimed read the claims, but not the backlog. */
     {"INSERT OR IGNORE INTO main.msg_store_depth_message", "SCAN c"},
     {"msg_store_claim AS c WHERE c.lease >= +?", "SCAN c"},
@@ -133,6 +136,8 @@ static const struct allowed {
     {"msg_store_outbox WHERE 0", "SCAN main.msg_store_outbox"},
     {"SELECT destination, count(*)", "SCAN main.msg_store_outbox"},
     {"SELECT destination, count(*)", "USE TEMP B-TREE FOR GROUP BY"},
+    /* The script that creates the triggers for sets first removes stale rows, once per file. */
+    {"DELETE FROM main.msg_store_dependency AS d", "SCAN d"},
     /* The first undecided set will do, and msg_sets groups the jobs that it has found by index. */
     {"msg_store_undecided AS u LIMIT 1", "SCAN u"},
     {"SELECT 1 FROM main.msg_store_undecided", "SCAN main.msg_store_undecided"},

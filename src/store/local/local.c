@@ -13,6 +13,7 @@
 #include "store/local/lifecycle/holder.h"
 #include "store/local/lifecycle/lag.h"
 #include "store/local/lifecycle/sets.h"
+#include "store/local/tables.h"
 
 static const struct msg_store_ops OPS;
 
@@ -255,4 +256,5 @@ static const struct msg_store_ops OPS = {
     .session_open = session_open,
     .watch_open = msg_local_watch_open,
     .claims_undone = claims_undone,
+    .create_tables = msg_local_create_tables,
 };

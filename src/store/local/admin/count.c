@@ -4,6 +4,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/str.h"
+#include "store/local/db/damage.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/lease.h"
 
@@ -312,16 +313,31 @@ static int describe_work(msg_local_session *s, void *arg, msg_err *err) {
   return rc;
 }
 
+static int describe_damage(msg_local_session *s, const struct describing *d, bool *found,
+                           msg_err *err) {
+  msg_local_damage damage;
+  msg_err finding;
+  int rc = msg_local_find_damage(s, &damage, err);
+  *found = rc == MSG_OK && damage.table;
+  if (!*found)
+    return rc;
+  msg_local_damage_error(s, &damage, &finding);
+  return d->fn(d->arg, "damaged table", damage.table, finding.text);
+}
+
 int msg_local_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err *err) {
   msg_local_session *s = (msg_local_session *)base;
   struct describing d = {.fn = fn, .arg = arg};
-  bool exists = false;
+  bool exists = false, damaged = false;
   s->what = "doctor";
   int rc = fn(arg, "store", s->store->path[0] ? s->store->path : ":memory:", NULL);
   for (size_t i = 0; rc == MSG_OK && i < sizeof pragmas / sizeof *pragmas; i++)
     rc = tell(s, &d, &pragmas[i], err);
   if (rc == MSG_OK)
-    rc = msg_local_exists(s, "doctor", &exists, err);
+    rc = describe_damage(s, &d, &damaged, err);
+  if (rc != MSG_OK || damaged)
+    return rc;
+  rc = msg_local_exists(s, "doctor", &exists, err);
   if (rc == MSG_OK && !exists)
     return fn(arg, "store version", "none", "no message was sent or awaited here yet");
   return rc == MSG_OK ? msg_local_read(s, "doctor", describe_work, &d, err) : rc;

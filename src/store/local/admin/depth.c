@@ -19,7 +19,7 @@
 #define TABLE   "CREATE TABLE IF NOT EXISTS @.msg_store_depth"
 #define TRIGGER "CREATE TRIGGER IF NOT EXISTS @.msg_store_depth_"
 
-static const char SQL_CREATE_COUNTERS[] =
+const char msg_local_depth_sql[] =
     TABLE "(id INTEGER PRIMARY KEY, queue TEXT NOT NULL, topic TEXT NOT NULL,"
     " depth INTEGER NOT NULL, senders INTEGER NOT NULL, UNIQUE(queue, topic));"
     TABLE "_sender(topic INTEGER NOT NULL, sender TEXT NOT NULL, depth INTEGER NOT NULL,"
@@ -98,7 +98,7 @@ int msg_local_flow_track(msg_session *base, const char *topic, msg_err *err) {
   int64_t added = 0;
   int rc = msg_local_depth_installed(s, &installed, err);
   if (rc == MSG_OK && !installed)
-    rc = run_script(s, SQL_CREATE_COUNTERS, err);
+    rc = run_script(s, msg_local_depth_sql, err);
   if (rc == MSG_OK && !installed)
     rc = run_script(s, SQL_CREATE_TRIGGERS, err);
   if (rc == MSG_OK)

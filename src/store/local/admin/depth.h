@@ -7,6 +7,9 @@
 
 #include "store/local/db/reading.h"
 
+/* This SQL creates the missing tables, but no trigger on the messages. */
+extern const char msg_local_depth_sql[];
+
 /* SQL: the id of topic ?2 in queue ?1, or NULL if it is not tracked. */
 #define MSG_LOCAL_TRACKED "(SELECT id FROM @.msg_store_depth WHERE queue = ?1 AND topic = ?2)"
 

@@ -7,7 +7,7 @@
 #include "store/local/db/reading.h"
 
 /* Names are blobs of UTF-8, so that they sort alike in every database encoding. */
-static const char SQL_CREATE[] =
+const char msg_local_records_sql[] =
     "CREATE TABLE IF NOT EXISTS @.msg_store_record(queue TEXT NOT NULL, kind TEXT NOT NULL,"
     " name BLOB NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL,"
     " PRIMARY KEY(queue, kind, name)) WITHOUT ROWID";
@@ -95,7 +95,7 @@ static int write_records(msg_local_session *s, void *arg, msg_err *err) {
   if (rc != MSG_OK || (!exists && r->sql != SQL_INSERT))
     return rc;
   if (!exists)
-    rc = msg_local_exec(s, SQL_CREATE, NULL, err, "");
+    rc = msg_local_exec(s, msg_local_records_sql, NULL, err, "");
   if (rc == MSG_OK)
     rc = prepare(s, r, &stmt, err);
   if (rc == MSG_OK)

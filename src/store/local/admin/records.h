@@ -4,6 +4,9 @@
 
 #include "store/store.h"
 
+/* This SQL creates the table unless it exists. */
+extern const char msg_local_records_sql[];
+
 int msg_local_record_get(msg_session *base, const char *kind, const char *name, char **body,
                          int64_t *version, msg_err *err);
 int msg_local_record_list(msg_session *base, const msg_record_range *range, msg_record_fn fn,

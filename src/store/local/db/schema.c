@@ -277,3 +277,15 @@ int msg_schema_make(sqlite3 *db, const char *schema, msg_err *err) {
   msg_rights rights; /* nothing half made where the authorizer ignores some of it */
   return rc == MSG_OK ? msg_local_rights(db, schema, &rights, err) : rc;
 }
+
+int msg_schema_complete(sqlite3 *db, const char *schema, msg_err *err) {
+  for (size_t i = 0; i < STEPS[0].n; i++) {
+    const char *sql = STEPS[0].sql[i], *name = strchr(sql, '@');
+    char *conditional = sqlite3_mprintf("%.*sIF NOT EXISTS %s", (int)(name - sql), sql, name);
+    int rc = conditional ? execute(db, schema, conditional, err) : msg_err_nomem(err);
+    sqlite3_free(conditional);
+    if (rc != MSG_OK)
+      return rc;
+  }
+  return MSG_OK;
+}

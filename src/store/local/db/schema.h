@@ -86,5 +86,7 @@ int msg_schema_judge(sqlite3_int64 version, enum msg_schema_state *out, msg_err 
 /** Create or migrate, step by step; msg_local_write around it makes it atomic.
  *  Errors: MSG_BUSY another connection was faster: look again. */
 int msg_schema_make(sqlite3 *db, const char *schema, msg_err *err);
+/** Creates the tables and indexes of version 1 that a store lacks. */
+int msg_schema_complete(sqlite3 *db, const char *schema, msg_err *err);
 
 #endif

@@ -47,6 +47,8 @@ typedef struct msg_local_session {
   int64_t marks_left;         /* seen: marks until the next compaction of floors; 0 at first */
   int compactions;
   int64_t uncounted_at_ms; /* When a send last found that the file has no counters. */
+  bool counters_seen;      /* See msg_local_is_counting. */
+  bool creates_tables;     /* The write under way creates and repairs the tables itself. */
   bool rights_deferred;    /* See msg_local_defer_rights. */
   bool owns_transaction;   /* A call further up the stack runs msg_local_prepare_commit. */
   bool signal_due;         /* A write that may end a wait has not been signalled yet (signal.h). */

@@ -1,6 +1,7 @@
 /* write.c - reads and writes as the host's transaction allows them, and waiting for locks. */
 #include "base/mem.h"
 #include "base/patience.h"
+#include "store/local/db/damage.h"
 #include "store/local/db/session.h"
 #include "store/local/db/signal.h"
 
@@ -21,7 +22,10 @@ static bool worth_waiting(const msg_local_session *s, const msg_err *e) {
 int msg_local_readable(msg_local_session *s, bool *exists, msg_err *err) {
   s->what = "read";
   enum msg_schema_state state;
+  msg_local_damage damage = {0};
   int rc = msg_local_schema_state(s, &state, err);
+  if (rc == MSG_OK && !s->schema_known)
+    rc = msg_local_check_tables(s, &damage, err);
   if (rc != MSG_OK)
     return rc;
   if (state == MSG_SCHEMA_OLD) {
@@ -29,7 +33,7 @@ int msg_local_readable(msg_local_session *s, bool *exists, msg_err *err) {
     if (rc != MSG_OK)
       return rc;
   }
-  *exists = state != MSG_SCHEMA_NONE;
+  *exists = state != MSG_SCHEMA_NONE && !damage.table;
   return MSG_OK;
 }
 
@@ -204,12 +208,23 @@ static int make_schema(msg_local_session *s, msg_err *err) {
   return msg_schema_make(s->db, s->schema_raw, err);
 }
 
+static int complete_schema(msg_local_session *s, msg_err *err) {
+  return msg_schema_complete(s->db, s->schema_raw, err);
+}
+
 /* The caller holds the write lock, unless an authorizer has left that to the first CREATE. */
 static int ensure_schema(msg_local_session *s, bool missing, msg_err *err) {
   enum msg_schema_state state = MSG_SCHEMA_NONE;
   int rc = missing ? MSG_OK : msg_local_schema_state(s, &state, err);
-  if (rc == MSG_OK && state != MSG_SCHEMA_CURRENT)
-    rc = msg_local_create(s, make_schema, err);
+  if (rc != MSG_OK || s->creates_tables)
+    return rc;
+  msg_local_damage damage;
+  rc = msg_local_check_tables(s, &damage, err);
+  /* SQLite cannot drop a table while a statement of the host uses the file. */
+  if (rc == MSG_OK && damage.needs_drop)
+    return msg_local_damage_error(s, &damage, err);
+  if (rc == MSG_OK && (damage.table || state != MSG_SCHEMA_CURRENT))
+    rc = msg_local_create(s, damage.table ? complete_schema : make_schema, err);
   if (rc == MSG_OK)
     s->schema_known = true;
   return rc;

@@ -461,7 +461,7 @@ static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err 
 /* Without counters, sends look for them only once per millisecond. */
 static int is_counted(msg_local_session *s, int64_t now_ms, bool *counted, msg_err *err) {
   *counted = false;
-  return s->uncounted_at_ms == now_ms ? MSG_OK : msg_local_has_counters(s, counted, err);
+  return s->uncounted_at_ms == now_ms ? MSG_OK : msg_local_is_counting(s, counted, err);
 }
 
 static int put_work(msg_local_session *s, void *arg, msg_err *err) {

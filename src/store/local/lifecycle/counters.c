@@ -6,7 +6,7 @@
 
 #include "store/local/db/reading.h"
 
-static const char SQL_CREATE[] =
+const char msg_local_counters_sql[] =
     "CREATE TABLE IF NOT EXISTS @.msg_store_counter(queue TEXT NOT NULL, figure INTEGER NOT NULL,"
     " topic TEXT NOT NULL, value INTEGER NOT NULL, PRIMARY KEY(queue, figure, topic))"
     " WITHOUT ROWID";
@@ -21,6 +21,15 @@ static const char SQL_TOPICS[] =
 
 int msg_local_has_counters(msg_local_session *s, bool *out, msg_err *err) {
   return msg_local_has_table(s, "msg_store_counter", out, err);
+}
+
+int msg_local_is_counting(msg_local_session *s, bool *out, msg_err *err) {
+  int rc = msg_local_has_counters(s, out, err);
+  if (rc != MSG_OK || !*out || s->counters_seen)
+    return rc;
+  rc = msg_local_has_row(s, "SELECT 1 FROM @.msg_store_counter", out, err);
+  s->counters_seen = *out;
+  return rc == MSG_AUTH ? MSG_OK : rc;
 }
 
 static int upsert(msg_local_session *s, const char *queue, const char *topic, int figure, int64_t n,
@@ -51,7 +60,7 @@ int msg_local_count(msg_local_session *s, const char *queue, const char *topic, 
                     int64_t n, msg_err *err) {
   bool exists = false;
   int64_t changed = 0;
-  int rc = n > 0 ? msg_local_has_counters(s, &exists, err) : MSG_OK;
+  int rc = n > 0 ? msg_local_is_counting(s, &exists, err) : MSG_OK;
   if (rc != MSG_OK || !exists)
     return rc;
   rc = msg_local_exec(s, SQL_ADD, &changed, err, "titi", queue, (int64_t)figure, topic, n);
@@ -86,7 +95,7 @@ int msg_local_count_waits(msg_local_session *s, const msg_list *claimed, size_t 
                           msg_err *err) {
   msg_tally waits = {0};
   bool exists = false;
-  int rc = msg_local_has_counters(s, &exists, err);
+  int rc = msg_local_is_counting(s, &exists, err);
   if (rc != MSG_OK || !exists)
     return rc;
   msg_tally_add_waits(&waits, claimed, from);
@@ -101,7 +110,7 @@ int msg_local_count_acked(msg_local_session *s, int64_t first, int64_t last, msg
   sqlite3_stmt *stmt = NULL;
   msg_tally acked = {0};
   bool exists = false;
-  int rc = msg_local_has_counters(s, &exists, err);
+  int rc = msg_local_is_counting(s, &exists, err);
   if (rc != MSG_OK || !exists)
     return rc;
   rc = msg_local_bound(s, sql, &stmt, err, "ii", first, last);
@@ -122,7 +131,7 @@ int msg_local_count_acked(msg_local_session *s, int64_t first, int64_t last, msg
 static int enable(msg_local_session *s, void *arg, msg_err *err) {
   (void)arg;
   s->uncounted_at_ms = 0;
-  int rc = msg_local_exec(s, SQL_CREATE, NULL, err, "");
+  int rc = msg_local_exec(s, msg_local_counters_sql, NULL, err, "");
   return rc == MSG_OK ? upsert(s, s->queue, "", 0, 0, err) : rc;
 }
 

@@ -5,9 +5,15 @@
 
 #include "store/local/db/session.h"
 
+/* This SQL creates the table unless it exists. */
+extern const char msg_local_counters_sql[];
+
 /** Find out whether the file has the counter table. This runs no statement: it reads the schema as
  *  the connection's last statement saw it. Errors: MSG_NOMEM. */
 int msg_local_has_counters(msg_local_session *s, bool *out, msg_err *err);
+/** Tells whether a queue of the file may be counted. An empty table, as msg_create_tables() leaves
+ *  it, means that none is. A session that has seen a row does not look again. */
+int msg_local_is_counting(msg_local_session *s, bool *out, msg_err *err);
 
 /* These run inside msg_local_write, and do nothing unless the queue is being counted. */
 int msg_local_count(msg_local_session *s, const char *queue, const char *topic, int figure,

@@ -10,6 +10,9 @@
 
 #include "store/local/lifecycle/move.h"
 
+/* This SQL creates the table unless it exists. */
+extern const char msg_local_lapsed_sql[];
+
 /** Do what msg_local_item_free does to a claimed job, and remember its claim. */
 int msg_local_item_lapse(msg_local_session *s, msg_local_item *item, int64_t now_ms, msg_err *err);
 

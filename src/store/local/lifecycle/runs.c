@@ -19,7 +19,7 @@ enum { PRUNE_EVERY = 128, PRUNE_BATCH = 2 * PRUNE_EVERY, SWEEP_PAUSE_MS = 1000 }
  *
  * No statement here asks for a range of seq. SQLite would scan the table for it, if an ANALYZE has
  * seen only one or two rows. */
-static const char SQL_CREATE[] =
+const char msg_local_runs_sql[] =
     "CREATE TABLE IF NOT EXISTS @.msg_store_run(seq INTEGER PRIMARY KEY ON CONFLICT IGNORE,"
     " id TEXT, token TEXT, queue TEXT, topic TEXT, outcome INTEGER, attempt INTEGER, node TEXT,"
     " sent_at INTEGER, started_at INTEGER, finished_at INTEGER, json INTEGER, error TEXT,"
@@ -190,7 +190,7 @@ static const char SQL_JOBS[] = JOBS("NOT INDEXED WHERE seq BETWEEN ?1 AND ?2");
 static int create_table(msg_local_session *s, msg_err *err) {
   bool exists = false;
   int rc = msg_local_has_table(s, "msg_store_run", &exists, err);
-  return rc != MSG_OK || exists ? rc : msg_local_exec(s, SQL_CREATE, NULL, err, "");
+  return rc != MSG_OK || exists ? rc : msg_local_exec(s, msg_local_runs_sql, NULL, err, "");
 }
 
 int msg_local_runs_add(msg_local_session *s, const msg_local_ending *ending, int64_t first,

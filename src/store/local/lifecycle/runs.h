@@ -8,6 +8,9 @@
 
 #include "store/local/db/session.h"
 
+/* This SQL creates the table unless it exists. */
+extern const char msg_local_runs_sql[];
+
 /* The low bits of a seq tell apart the runs that expire in the same millisecond. */
 #define MSG_LOCAL_RUN_BITS      20
 #define MSG_LOCAL_RUNS_BY_ID    "INDEXED BY sqlite_autoindex_msg_store_run_1"

@@ -12,9 +12,7 @@
   " INSERT OR IGNORE INTO msg_store_undecided SELECT queue, " column \
   " FROM msg_store_dependency WHERE seq = old.seq AND " column " NOT NULL;"
 
-/* A dead job gets the offset back, so that it waits again whichever version revives it. The DELETE
- * removes what is left from a message table that was dropped, and its triggers with it. */
-static const char SQL_CREATE[] =
+const char msg_local_sets_sql[] =
     "CREATE TABLE IF NOT EXISTS @.msg_store_dependency(seq INTEGER PRIMARY KEY,"
     " queue TEXT NOT NULL, part_of TEXT, wait_for TEXT, runs_on_failure INTEGER NOT NULL,"
     " dead INTEGER NOT NULL, waiting INTEGER NOT NULL);"
@@ -23,8 +21,11 @@ static const char SQL_CREATE[] =
     "CREATE INDEX IF NOT EXISTS @.msg_store_dependency_waiter"
     " ON msg_store_dependency(queue, wait_for, waiting, runs_on_failure) WHERE wait_for NOT NULL;"
     "CREATE TABLE IF NOT EXISTS @.msg_store_undecided(queue TEXT NOT NULL, name TEXT NOT NULL,"
-    " PRIMARY KEY(queue, name)) WITHOUT ROWID;"
+    " PRIMARY KEY(queue, name)) WITHOUT ROWID;";
 
+/* A dead job gets the offset back, so that it waits again whichever version revives it. The DELETE
+ * removes what is left from a message table that was dropped, and its triggers with it. */
+static const char SQL_CREATE_TRIGGERS[] =
     "DELETE FROM @.msg_store_dependency AS d WHERE "
     MSG_LOCAL_MESSAGE(MSG_LOCAL_IN_SETS, "d.seq") " IS NOT TRUE;"
 
@@ -51,7 +52,9 @@ int msg_local_sets_exist(msg_local_session *s, bool *exist, msg_err *err) {
 }
 
 static int run_script(msg_local_session *s, msg_err *err) {
-  return msg_local_script(s, SQL_CREATE, "create the tables for dependencies", err);
+  const char *what = "create the tables for dependencies";
+  int rc = msg_local_script(s, msg_local_sets_sql, what, err);
+  return rc == MSG_OK ? msg_local_script(s, SQL_CREATE_TRIGGERS, what, err) : rc;
 }
 
 static int create_tables(msg_local_session *s, msg_err *err) {

@@ -12,6 +12,9 @@
 
 #include "store/local/db/session.h"
 
+/* This SQL creates the missing tables, but no trigger on the messages. */
+extern const char msg_local_sets_sql[];
+
 /** Record the sets of a job that was just inserted. Call it inside a msg_local_write. */
 int msg_local_sets_add(msg_local_session *s, const msg_message *job, msg_err *err);
 /** Fill part_of, wait_for, runs_on_failure and waiting of a job that has MSG_LOCAL_IN_SETS. */

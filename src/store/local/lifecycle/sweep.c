@@ -277,6 +277,10 @@ static int sweep_expired(msg_local_session *s, struct sweep *w, msg_err *err) {
   int rc = find_last(s, w, &at_ms, &seq, err);
   if (rc == MSG_OK)
     rc = msg_local_has_table(s, "msg_store_record", &has_policies, err);
+  if (rc == MSG_OK && has_policies) {
+    rc = msg_local_has_row(s, "SELECT 1 FROM @.msg_store_record", &has_policies, err);
+    rc = rc == MSG_AUTH ? MSG_OK : rc;
+  }
   if (rc == MSG_OK)
     rc = msg_local_count_expired(s, at_ms, seq, err);
   if (rc == MSG_OK)

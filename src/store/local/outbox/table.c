@@ -31,12 +31,17 @@ enum statement {
   STATEMENTS
 };
 
+const char msg_local_outbox_sql[] =
+    "CREATE TABLE IF NOT EXISTS " TABLE "(seq INTEGER PRIMARY KEY,"
+    " destination TEXT NOT NULL, writer BLOB NOT NULL, batch INTEGER NOT NULL,"
+    " created_at INTEGER NOT NULL, body BLOB NOT NULL)";
+const char msg_local_outbox_index_sql[] =
+    "CREATE INDEX IF NOT EXISTS " TABLE "_destination ON msg_store_outbox(destination)";
+
 /* Parameter 1 is always the destination. */
 static const char *const SQL[STATEMENTS] = {
-    [CREATE] = "CREATE TABLE IF NOT EXISTS " TABLE "(seq INTEGER PRIMARY KEY,"
-               " destination TEXT NOT NULL, writer BLOB NOT NULL, batch INTEGER NOT NULL,"
-               " created_at INTEGER NOT NULL, body BLOB NOT NULL)",
-    [INDEX] = "CREATE INDEX IF NOT EXISTS " TABLE "_destination ON msg_store_outbox(destination)",
+    [CREATE] = msg_local_outbox_sql,
+    [INDEX] = msg_local_outbox_index_sql,
     [LOCK] = "DELETE FROM " TABLE " WHERE 0",
     [PROBE] = "SELECT 1 FROM " TABLE " WHERE 0",
     [OLDEST] = ROWS " ORDER BY seq",
