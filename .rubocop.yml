@@ -1,0 +1,5 @@
+# Used by tests/ci/lint-languages.sh, which chooses the files.
+AllCops:
+  NewCops: enable
+  SuggestExtensions: false
+  TargetRubyVersion: 3.1

@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# lint-languages.sh: run gofmt, go vet, rubocop, php -l and phpcs on the Go, Ruby and PHP files.
+# Files that existed in version 0.1.0 are exempt. This is apart from lint.sh because the gate needs none of these languages.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+files=$(tests/ci/new-files.sh 38603b4)
+mapfile -t go_files < <(grep '\.go$' <<<"$files")
+mapfile -t ruby_files < <(grep '\.rb$' <<<"$files")
+mapfile -t php_files < <(grep '\.php$' <<<"$files")
+# The tests of tests/drivers build with the same cache and flags.
+export GOCACHE=${MSG_CACHE:-/var/cache/sqlite-msg}/drivers/go CGO_CFLAGS=-O0
+
+failed=()
+gofmt -d "${go_files[@]}" | diff /dev/null - || failed+=(gofmt)
+while read -r folder; do
+  go vet -C "$folder" -tags libsqlite3 . || failed+=(go-vet)
+done < <(dirname "${go_files[@]}" | sort -u)
+rubocop --cache false --format quiet "${ruby_files[@]}" || failed+=(rubocop)
+for file in "${php_files[@]}"; do
+  php -d display_errors=stderr -l "$file" >/dev/null || failed+=(php)
+done
+phpcs -q --standard=phpcs.xml "${php_files[@]}" || failed+=(phpcs)
+
+if ((${#failed[@]})); then
+  echo "lint-languages: findings from ${failed[*]}" >&2
+  exit 1
+fi
+echo "lint-languages: no findings in $((${#go_files[@]} + ${#ruby_files[@]} + ${#php_files[@]})) new files"
