@@ -2,9 +2,9 @@
 "use strict";
 const { inspect } = require("node:util");
 const { isAsyncFunction, isGeneratorFunction, isNativeError, isPromise: isNativePromise } = require("node:util/types");
-const { evaluate, query } = require("./connection.js");
+const { evaluate, inTransaction, query } = require("./connection.js");
 const { bind, convertOption } = require("./convert.js");
-const { isResourceError } = require("./driver.js");
+const { isResourceError } = require("./drivers/observe.js");
 /** @typedef {import("./index.js").Database} Database */
 /** @typedef {import("./index.js").Job} Job */
 
@@ -193,7 +193,7 @@ class Attempt {
     try {
       insert(bind(this.#step ?? null));
     } catch (error) {
-      if (!db.inTransaction || this.#step === undefined || isResourceError(db, error)) throw error;
+      if (!inTransaction(db) || this.#step === undefined || isResourceError(db, error)) throw error;
       insert(bind(null)); // A result that cannot be stored does not fail its job.
       const message = `Job ${id} is done, but its result cannot be stored. ${describe(error, REASON_LENGTH)}`;
       this.resultError = Object.assign(new Error(message, { cause: error }), { code: "MSG_RESULT_LOST" });

@@ -2,7 +2,8 @@
 "use strict";
 const path = require("node:path");
 const threads = require("node:worker_threads");
-const { driverOf, filesOf, query, storeOf, targets } = require("./connection.js");
+const { filesOf, query, storeOf, targets } = require("./connection.js");
+const { sourceOf } = require("./drivers/index.js");
 /** @typedef {import("./index.js").Database} Database */
 /** @typedef {{resolve: (rows: any[]) => void, reject: (error: unknown) => void}} Call */
 
@@ -48,7 +49,7 @@ class Background {
    */
   constructor(db, description = describe(db)) {
     const { port1, port2: port } = new threads.MessageChannel();
-    const workerData = { driver: driverOf(db), port, replyCount: this.#replyCount, ...description };
+    const workerData = { driver: sourceOf(db), port, replyCount: this.#replyCount, ...description };
     const program = path.join(__dirname, "thread.js");
     this.#thread = new threads.Worker(program, { workerData, transferList: [port], execArgv: [] });
     this.#thread.on("error", (error) => {
@@ -118,11 +119,11 @@ class Background {
     this.#thread.ref();
   }
 
-  /** @param {{rows: any[], error?: {message: string, code?: string}}} message */
+  /** @param {{rows: any[], error?: {message: string, fields: object}}} message */
   #receive({ rows, error }) {
     const call = this.#calls.shift();
     if (this.#calls.length === 0 && !this.#isClosed) this.#thread.unref();
-    if (error) return call?.reject(Object.assign(new Error(error.message), { code: error.code }));
+    if (error) return call?.reject(Object.assign(new Error(error.message), error.fields));
     for (const row of rows) {
       if (row.value instanceof Uint8Array) row.value = Buffer.from(row.value);
     }

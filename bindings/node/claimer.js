@@ -1,7 +1,7 @@
 // When a worker claims, how many jobs, and when it leaves the write lock to other connections.
 "use strict";
 const { Attempt, nowMs } = require("./attempt.js");
-const { query } = require("./connection.js");
+const { inTransaction, query } = require("./connection.js");
 
 const BEGIN_TRIES = 4;
 const CLAIM = `SELECT id, token, topic, value, sender, attempts, "key", "group", map, was_lost
@@ -61,7 +61,7 @@ class Claimer {
       if (isLocal && concurrency === 1) rows = query(db, CLAIM, topic, count, leaseMs, 0, +(batch > 1), 1);
     } catch (error) {
       // The loop meets the error again. It is the job's only if it has ended the transaction.
-      if (!db.inTransaction) throw error;
+      if (!inTransaction(db)) throw error;
     }
     query(db, "COMMIT");
     if (rows) this.#add(rows, count);

@@ -3,7 +3,8 @@
 const fs = require("node:fs");
 const path = require("node:path");
 const { encodeOptions, whole } = require("./convert.js");
-const { BUILD_HINT, LIBRARY } = require("./library.js");
+const { adapterOf, open, sourceOf } = require("./drivers/index.js");
+const { BUILD_HINT, BUNDLE_ERROR, LIBRARY } = require("./library.js");
 /** @typedef {import("./index.js").Database} Database */
 
 /**
@@ -11,7 +12,7 @@ const { BUILD_HINT, LIBRARY } = require("./library.js");
  * @type {WeakMap<Database, string | null>}
  */
 const targets = new WeakMap();
-/** @type {WeakMap<Database, Map<string, any>>} */
+/** @type {WeakMap<Database, Map<string, (parameters: unknown[]) => any[]>>} */
 const statements = new WeakMap();
 /** @type {Database | undefined} */
 let spare;
@@ -20,6 +21,7 @@ let spare;
 function getLoadablePath() {
   if (!fs.existsSync(LIBRARY)) {
     const script = path.join(__dirname, "install.js");
+    if (!fs.existsSync(script)) throw new Error(BUNDLE_ERROR);
     const quoted = process.platform === "win32" ? `"${script}"` : `'${script.replaceAll("'", "'\\''")}'`;
     throw new Error(
       `The sqlite-msg extension is missing: ${LIBRARY}\n` +
@@ -35,7 +37,7 @@ function getLoadablePath() {
 
 /** @type {typeof import("./index.js").load} */
 function load(db, target, settings) {
-  db.loadExtension(getLoadablePath());
+  adapterOf(db).loadExtension(getLoadablePath());
   if (target || settings) {
     query(db, "SELECT msg_open(?, ?)", target ?? null, encodeOptions(settings));
     targets.set(db, target ?? null);
@@ -50,16 +52,11 @@ function load(db, target, settings) {
  * @returns {any[]}
  */
 function query(db, sql, ...parameters) {
+  const adapter = adapterOf(db);
   const prepared = statements.get(db) ?? new Map();
   statements.set(db, prepared);
-  if (!prepared.has(sql)) prepared.set(sql, db.prepare(sql).safeIntegers());
-  const statement = prepared.get(sql);
-  const bound = parameters.map((p) => (Number.isSafeInteger(p) ? BigInt(Number(p)) : p));
-  if (!statement.reader) {
-    statement.run(bound);
-    return [];
-  }
-  const rows = statement.all(bound);
+  if (!prepared.has(sql)) prepared.set(sql, adapter.prepare(sql));
+  const rows = prepared.get(sql)(parameters.map((p) => (Number.isSafeInteger(p) ? BigInt(Number(p)) : p)));
   for (const row of rows) {
     for (const [name, value] of Object.entries(row)) {
       if (typeof value === "bigint" && Number.isSafeInteger(Number(value))) row[name] = Number(value);
@@ -68,13 +65,32 @@ function query(db, sql, ...parameters) {
   return rows;
 }
 
+/** @param {Database} db */
+function inTransaction(db) {
+  return adapterOf(db).inTransaction();
+}
+
+/** @param {Database} db */
+function isOpen(db) {
+  return adapterOf(db).isOpen();
+}
+
 /**
- * Finds the driver that made `db`. Another installation of it would be a second copy of SQLite.
+ * Keeps all of the writes of `action` or none, inside or outside of the application's transaction.
  * @param {Database} db
+ * @param {() => void} action
  */
-function driverOf(db) {
-  const loaded = Object.values(require.cache).find((entry) => entry?.exports === db.constructor);
-  return loaded?.filename ?? "better-sqlite3";
+function atomically(db, action) {
+  const isNested = inTransaction(db);
+  query(db, isNested ? "SAVEPOINT msg_atomic" : "BEGIN");
+  try {
+    action();
+    query(db, isNested ? "RELEASE msg_atomic" : "COMMIT");
+  } catch (error) {
+    const undo = isNested ? ["ROLLBACK TO msg_atomic", "RELEASE msg_atomic"] : ["ROLLBACK"];
+    if (inTransaction(db)) for (const sql of undo) query(db, sql);
+    throw error;
+  }
 }
 
 /**
@@ -89,9 +105,13 @@ function evaluate(db, expression, ...parameters) {
   try {
     return query(db, sql, ...parameters)[0].value;
   } catch (error) {
-    if (!/busy executing a query|is not open|no such function/.test(String(error))) throw error;
-    spare ??= new (require(driverOf(db)))(":memory:").loadExtension(getLoadablePath());
-    return query(/** @type {Database} */ (spare), sql, ...parameters)[0].value;
+    if (isOpen(db) && !adapterOf(db).isRefusal(error) && !String(error).includes("no such function")) throw error;
+    if (!spare) {
+      const opened = open(sourceOf(db), ":memory:");
+      load(opened);
+      spare = opened;
+    }
+    return query(spare, sql, ...parameters)[0].value;
   }
 }
 
@@ -121,25 +141,11 @@ function isTemporary(error) {
 }
 
 /**
- * The driver shows an open iterator only by refusing to write.
- * @param {Database} db
- */
-function hasOpenIterator(db) {
-  try {
-    db.exec("");
-    return false;
-  } catch (error) {
-    if (!String(error).includes("busy executing a query")) throw error;
-    return true;
-  }
-}
-
-/**
  * Tells whether the application has neither a transaction nor an iterator open.
  * @param {Database} db
  */
 function isFree(db) {
-  return !db.inTransaction && !hasOpenIterator(db);
+  return !inTransaction(db) && !adapterOf(db).hasOpenIterator();
 }
 
 /**
@@ -168,12 +174,13 @@ function storeOf(db, files = filesOf(db)) {
 }
 
 module.exports = {
-  driverOf,
+  atomically,
   evaluate,
   filesOf,
   getLoadablePath,
-  hasOpenIterator,
+  inTransaction,
   isFree,
+  isOpen,
   isTemporary,
   load,
   milliseconds,

@@ -16,7 +16,8 @@ function schedule(db, name, when, topic, value, options) {
 
 /** @type {typeof import("./index.js").unschedule} */
 function unschedule(db, name) {
-  return db.prepare("DELETE FROM msg_schedules WHERE name = ?").run(name).changes > 0;
+  query(db, "DELETE FROM msg_schedules WHERE name = ?", name);
+  return query(db, "SELECT changes() AS count")[0].count > 0;
 }
 
 /** @type {typeof import("./index.js").lock} */

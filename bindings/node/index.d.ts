@@ -1,12 +1,8 @@
-/** The part of a better-sqlite3 connection that this package uses. */
+/** A connection of better-sqlite3, node:sqlite or bun:sqlite. Any other object is refused with a TypeError. */
 export interface Database {
-  readonly inTransaction: boolean;
-  readonly open?: boolean;
   exec(sql: string): unknown;
-  unsafeMode(on: boolean): unknown;
   loadExtension(path: string): unknown;
   prepare(sql: string): any;
-  transaction(body: () => any): { (): any; immediate(): any };
 }
 
 /** A value as SQLite stores it. An integer is a bigint only where a number would lose digits. */
@@ -102,7 +98,10 @@ export interface WorkerOptions {
 /** Returns the path of the extension, for any driver's loadExtension. */
 export function getLoadablePath(): string;
 
-/** Loads the extension into `db`. A target and settings are passed to msg_open. */
+/**
+ * Loads the extension into `db`. A target and settings are passed to msg_open. A connection of
+ * node:sqlite or bun:sqlite that has no busy timeout gets one of 5 seconds.
+ */
 export function load(db: Database, target?: string | null, settings?: Record<string, unknown>): void;
 
 /** Adds a job for one worker and returns its id. It is part of the open transaction. */

@@ -1,5 +1,6 @@
 // The public interface, which index.d.ts documents.
 "use strict";
+require("./library.js"); // This comes first, because it explains why a bundle cannot work.
 const { Reject, Snooze } = require("./attempt.js");
 const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");

@@ -2,7 +2,7 @@
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
 const { queryInPool } = require("./background.js");
-const { milliseconds, query } = require("./connection.js");
+const { atomically, milliseconds, query } = require("./connection.js");
 const { bind, convertOption, encodeOptions } = require("./convert.js");
 
 const MAX_POLL_MS = 100;
@@ -30,13 +30,13 @@ function enqueueMany(db, topic, values, options) {
     throw new TypeError("enqueueMany() needs an array of values. Use enqueue() for a single job.");
   }
   const encoded = encodeOptions(options);
-  db.transaction(() => {
+  atomically(db, () => {
     for (const value of values) {
       const [placeholder, parameter] = bind(value);
       const sql = `INSERT INTO msg_jobs(topic, value, options) VALUES (?, ${placeholder}, ?)`;
       query(db, sql, topic, parameter, encoded);
     }
-  })();
+  });
 }
 
 /** @type {typeof import("./index.js").request} */
@@ -63,10 +63,10 @@ async function answers(db, id, timeoutMs = 0, count = undefined) {
   for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
     const missing = count === undefined ? null : count - values.length;
     try {
-      // A table in temp holds no read lock, so the call can wait for another writer. The driver
+      // A table in temp holds no read lock, so the call can wait for another writer. better-sqlite3
       // refuses even CREATE ... IF NOT EXISTS while the application has an iterator open.
       if (query(db, "SELECT 1 FROM temp.sqlite_schema WHERE name = '_msg_answers'").length === 0) {
-        db.exec("CREATE VIRTUAL TABLE temp._msg_answers USING msg_answers");
+        query(db, "CREATE VIRTUAL TABLE temp._msg_answers USING msg_answers");
       }
       const rows = query(db, "SELECT value FROM _msg_answers(?, 0, ?)", id, missing);
       for (const row of rows) values.push(row.value);

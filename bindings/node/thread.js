@@ -2,6 +2,7 @@
 "use strict";
 const { workerData } = require("node:worker_threads");
 const { load, query, storeOf } = require("./connection.js");
+const { open } = require("./drivers/index.js");
 
 /** @type {import("node:worker_threads").MessagePort} */
 const port = workerData.port;
@@ -17,10 +18,10 @@ function connect() {
     );
   }
   const { main, ...attached } = workerData.files;
-  const db = new (require(workerData.driver))(main ?? ":memory:");
+  const db = open(workerData.driver, main ?? ":memory:");
   try {
     for (const [name, file] of Object.entries(attached)) query(db, "ATTACH ? AS ?", file, name);
-    for (const pragma of workerData.pragmas) db.exec(`PRAGMA ${pragma}`);
+    for (const pragma of workerData.pragmas) query(db, `PRAGMA ${pragma}`);
     // The setting offline needs the outbox in the main file.
     load(db, workerData.target, main ? workerData.settings : { ...workerData.settings, offline: false });
     if (storeOf(db).id !== workerData.store.id) {
@@ -41,8 +42,8 @@ function answer({ sql, parameters }) {
   try {
     return { rows: query((connection ??= connect()), sql, ...parameters) };
   } catch (error) {
-    const { message, code } = /** @type {NodeJS.ErrnoException} */ (error);
-    return { error: { message, code } };
+    const failure = /** @type {Error} */ (error);
+    return { error: { message: failure.message, fields: { ...failure } } }; // Each driver has its own fields for the code.
   }
 }
 

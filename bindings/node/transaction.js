@@ -1,11 +1,13 @@
 // The transaction in which handlers write and their jobs are acknowledged.
 "use strict";
 const { nowMs } = require("./attempt.js");
-const { hasOpenIterator, query } = require("./connection.js");
+const { inTransaction, query } = require("./connection.js");
+const { adapterOf } = require("./drivers/index.js");
+const { recordIterators } = require("./drivers/observe.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./claimer.js").Claimer} Claimer */
 
-// The driver has no rollback hook. A temporary row tells whether a handler's transaction committed.
+// The drivers have no rollback hook. A temporary row tells whether a handler's transaction committed.
 const CREATE_MARKER = "CREATE TEMP TABLE IF NOT EXISTS _msg_marker(k PRIMARY KEY, n) WITHOUT ROWID";
 const BATCH_MS = 3; // A transaction starts no further handler after this time.
 let markers = 0;
@@ -15,18 +17,6 @@ class Transaction {
   static inHandler;
   #db;
   #attempts;
-  /** @type {Iterator<unknown>[]} Those that the running handler has opened. */
-  #iterators = [];
-
-  /**
-   * Notes an iterator if the running handler has opened it on the worker's connection.
-   * @param {import("./index.js").Database} db
-   * @param {Iterator<unknown>} iterator
-   */
-  static noteIterator(db, iterator) {
-    const running = Transaction.inHandler;
-    if (running && running.#db === db) running.#iterators.push(iterator);
-  }
 
   /**
    * Begins the transaction. If this throws, no attempt has changed.
@@ -58,7 +48,7 @@ class Transaction {
       this.#commit(commit);
       return true;
     } catch (error) {
-      this.#despiteIterators(() => this.#db.inTransaction && query(this.#db, "ROLLBACK"));
+      this.#despiteIterators(() => inTransaction(this.#db) && query(this.#db, "ROLLBACK"));
       // A refused commit does not name the job at fault, so each job of a batch has to run alone.
       for (const attempt of this.#attempts.filter(({ state }) => state !== "failed")) {
         if (this.#attempts.length > 1) attempt.reset();
@@ -74,7 +64,7 @@ class Transaction {
       this.#despiteIterators(() => query(this.#db, "ROLLBACK TO msg_job"));
       this.#commit();
     } catch {
-      this.#despiteIterators(() => this.#db.inTransaction && query(this.#db, "ROLLBACK"));
+      this.#despiteIterators(() => inTransaction(this.#db) && query(this.#db, "ROLLBACK"));
       for (const attempt of this.#attempts) if (attempt.state === "acknowledged") attempt.reset();
     }
   }
@@ -87,16 +77,18 @@ class Transaction {
   #runInSavepoint(attempt, isBatch) {
     const db = this.#db;
     const marker = ++markers;
+    /** @type {Iterator<unknown>[]} */
+    const iterators = [];
     if (!isBatch) query(db, "REPLACE INTO temp._msg_marker VALUES (0, ?)", marker);
     this.#despiteIterators(() => query(db, "SAVEPOINT msg_job"));
     try {
       Transaction.inHandler = this;
-      attempt.runSync();
+      recordIterators(db, iterators, () => attempt.runSync());
       if (isBatch && attempt.isAsync) {
         throw new TypeError("The handler of a batch returned a promise. Make it synchronous.");
       }
       const ended = "The handler ended the worker's transaction. Leave the commit to the worker.";
-      if (!db.inTransaction) throw new Error(ended);
+      if (!inTransaction(db)) throw new Error(ended);
       this.#despiteIterators(() => {
         if (!attempt.isAsync) attempt.acknowledge();
         try {
@@ -117,7 +109,7 @@ class Transaction {
     } finally {
       Transaction.inHandler = undefined;
       // An iterator that stayed open would keep the worker waiting. A promise may still need its own.
-      for (const iterator of this.#iterators.splice(0)) if (!attempt.isAsync) iterator.return?.();
+      for (const iterator of iterators) if (!attempt.isAsync) iterator.return?.();
     }
   }
 
@@ -129,19 +121,13 @@ class Transaction {
   }
 
   /**
-   * The driver refuses to write while an iterator is open. If a handler has left one open, the
+   * A driver may refuse to write while an iterator is open. If a handler has left one open, the
    * transaction must end all the same, because it holds the write lock.
    * @template T
    * @param {() => T} action
    */
   #despiteIterators(action) {
-    if (!hasOpenIterator(this.#db)) return action();
-    this.#db.unsafeMode(true);
-    try {
-      return action();
-    } finally {
-      this.#db.unsafeMode(false);
-    }
+    return adapterOf(this.#db).despiteIterators(action);
   }
 }
 

@@ -6,9 +6,10 @@ const { isAsyncFunction, isGeneratorFunction } = require("node:util/types");
 const { nowMs } = require("./attempt.js");
 const { Background } = require("./background.js");
 const { Claimer } = require("./claimer.js");
-const { isFree, isTemporary, milliseconds, query, storeOf } = require("./connection.js");
+const { inTransaction, isFree, isOpen, isTemporary, milliseconds, query, storeOf } = require("./connection.js");
 const { encodeOptions } = require("./convert.js");
-const { isResourceError, observe } = require("./driver.js");
+const { adapterOf } = require("./drivers/index.js");
+const { isResourceError } = require("./drivers/observe.js");
 const { Transaction } = require("./transaction.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./index.js").Job} Job */
@@ -162,8 +163,8 @@ class Worker {
 
   async run() {
     const db = this.#db;
-    if (db.inTransaction) throw new Error("A worker cannot start inside a transaction. Commit first.");
-    observe(db, Transaction.noteIterator);
+    if (inTransaction(db)) throw new Error("A worker cannot start inside a transaction. Commit first.");
+    adapterOf(db).observe();
     this.#errors = [];
     const { timeoutMs, handleSignals, batch, concurrency } = this.#options;
     const leaseMs = this.#options.leaseMs ?? query(db, "SELECT msg_config('lease_ms') AS ms")[0].ms;
@@ -182,7 +183,7 @@ class Worker {
 
     // Without a second connection the extension has no thread, so these checks also renew the leases.
     const check = () => {
-      if (refusal && (db.open === false || !isFree(db))) return;
+      if (refusal && (!isOpen(db) || !isFree(db))) return;
       for (const attempt of claimer.attempts) if (refusal || attempt.isWatched) attempt.check();
     };
     const checks = setInterval(check, Math.min(CHECK_MS, leaseMs / 6));
@@ -272,7 +273,7 @@ class Worker {
     // A job that cannot start yet is left to the other workers.
     const needsConnection = polls || !isAsyncFunction(this.#handler);
     await this.#persist(() => claimer.claim(room, polls ? 0 : waitMs), { needsConnection, isOptional: true });
-    if (this.#db.open === false) {
+    if (!isOpen(this.#db)) {
       for (const attempt of claimer.waiting.splice(0)) await claimer.background?.query(...attempt.release);
       throw new TypeError("The worker's connection is not open. Stop the worker before you close it.");
     }
@@ -300,7 +301,7 @@ class Worker {
         isOptional: part[0].state === "claimed",
       });
     /** @param {Attempt} attempt */
-    const isOpen = ({ state }) => state === "running" || (state === "claimed" && !this.#isStopping);
+    const isUnfinished = ({ state }) => state === "running" || (state === "claimed" && !this.#isStopping);
     try {
       if (attempts.length > 1 && (await commit(attempts))) {
         const unstarted = attempts.findIndex(({ state }) => state === "claimed");
@@ -308,7 +309,7 @@ class Worker {
       }
       for (const attempt of attempts) {
         // No transaction stays open across an await, where it would take in the application's writes.
-        while (isOpen(attempt)) {
+        while (isUnfinished(attempt)) {
           if (attempt.isAsync) {
             const startedAt = nowMs();
             await attempt.runAsync();

@@ -35,7 +35,7 @@ cp "$dll" "$app/venv/Lib/site-packages/sqlite_msg"
 cp -R --parents package.json bindings/node "$app/node_modules/sqlite-msg"
 cp -R "$tools/node_modules/better-sqlite3" "$app/node_modules"
 install -D -t "$app/node_modules/sqlite-msg/bindings/node/native/win32-x64/lib" "$dll"
-cp tests/packages/test_platforms.py tests/packages/node.test.js "$app"
+cp tests/packages/test_platforms.py tests/packages/{node.test.js,node_driver.js} "$app"
 # shellcheck disable=SC2016 # The backquotes are Markdown.
 awk '/^```$/ && inside { exit } inside; /^```python$/ { inside = 1 }' README.md >"$app/readme.py"
 cd "$app"
@@ -46,5 +46,5 @@ python venv/Scripts/python.exe -m unittest -v test_platforms
 trap 'cat node.log' EXIT
 # These cases need POSIX signals, MongoDB, a VFS of Unix, or sh.
 left_out='a signal (lets|stops)|misuse is refused|the same VFS|a missing library'
-SQLITE_USE_URI=1 wine "$tools/conda/node.exe" --test-reporter=spec --test-skip-pattern="$left_out" \
-  node.test.js local </dev/null >node.log 2>&1
+MSG_TARGETS=local SQLITE_USE_URI=1 wine "$tools/conda/node.exe" --test-reporter=spec --test-skip-pattern="$left_out" \
+  node.test.js </dev/null >node.log 2>&1

@@ -1,4 +1,4 @@
-// The npm package. The arguments are the target under test and a different one.
+// The npm package. $MSG_TARGETS has the target under test and a different one. node_driver.js chooses the driver.
 "use strict";
 const assert = require("node:assert/strict");
 const { execFileSync } = require("node:child_process");
@@ -8,23 +8,24 @@ const fs = require("node:fs");
 const path = require("node:path");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
-const Database = require("better-sqlite3");
 const msg = require("sqlite-msg");
+const driver = require("./node_driver.js");
 
-const [target, otherTarget] = process.argv.slice(2);
+const { codeOf, open } = driver;
+const [target, otherTarget] = process.env.MSG_TARGETS.split(" ");
 const PATIENCE_MS = 120_000;
 let db, topic, errors;
 
 beforeEach(() => {
   topic = randomUUID();
   errors = [];
-  db = new Database(`${topic}.db`);
+  db = open(`${topic}.db`);
   db.exec("PRAGMA journal_mode = wal; CREATE TABLE done(value)");
   msg.load(db, target, { queue: "other" });
 });
 afterEach(() => db.close());
 
-const column = (sql, ...parameters) => db.prepare(sql).pluck().all(parameters);
+const column = (sql, ...parameters) => db.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
 const record = (job) => db.prepare("INSERT INTO done VALUES (?)").run(job.value);
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 const worker = (handler, options) =>
@@ -40,7 +41,7 @@ function policy(row, name = topic) {
 }
 
 function connect(t, options) {
-  const other = new Database(`${topic}.db`, options);
+  const other = open(`${topic}.db`, options);
   t.after(() => other.close());
   msg.load(other, target, { queue: "other" });
   return other;
@@ -52,14 +53,72 @@ function assertState(done, left) {
 }
 
 test("values keep their type", async () => {
-  const values = [null, 7, 2n ** 62n + 1n, 0.1, "it's ü", Buffer.from([0, 255])];
+  const values = [null, 7, 2n ** 62n + 1n, 0.1, "it's ü", Buffer.from([0, 255]), "", Buffer.alloc(0), 1e300];
   msg.enqueueMany(db, topic, [...values, { a: [1, null] }]);
   const types = column("SELECT typeof(value) FROM msg_jobs WHERE topic = ? AND value = 7", topic);
   assert.deepEqual(types, ["integer"]);
   const seen = [];
-  assert.equal(await worker((job) => seen.push(job)).run(), 7);
+  assert.equal(await worker((job) => seen.push(job)).run(), 10);
   assert.deepEqual(seen.pop().json(), { a: [1, null] });
   assert.deepEqual(seen.map((job) => job.value), values);
+});
+
+test("a subclass with its own options works, and gets a second connection", async (t) => {
+  class Shop extends driver.Database {
+    constructor() {
+      super(`${topic}.db`, driver.unusualOptions);
+    }
+  }
+  const shop = new Shop();
+  t.after(() => shop.close());
+  shop.defaultSafeIntegers?.();
+  msg.load(shop, target, { queue: "other" });
+  msg.enqueueMany(shop, topic, [7, new Uint8Array(0), new Uint8Array([1, 2, 3]).subarray(1)]);
+  const seen = [];
+  assert.equal(await new msg.Worker(shop, topic, (job) => seen.push(job.value), { idleMs: 0 }).run(), 3);
+  assert.deepEqual(seen, [7, Buffer.alloc(0), Buffer.from([2, 3])]);
+});
+
+test("jobs commit and roll back with the application's transaction", () => {
+  for (const end of ["ROLLBACK", "COMMIT"]) {
+    db.exec("BEGIN");
+    record({ value: end });
+    msg.enqueue(db, topic, `${end} 1`);
+    assert.throws(() => msg.enqueueMany(db, topic, ["refused", 2n ** 70n]), /too (big|large)|out of range/);
+    msg.enqueueMany(db, topic, [`${end} 2`]);
+    db.exec(end);
+  }
+  assert.deepEqual([column("SELECT value FROM done"), jobs("value")], [["COMMIT"], ["COMMIT 1", "COMMIT 2"]]);
+});
+
+test("a connection has a busy timeout, and keeps its own", () => {
+  assert.deepEqual(column("PRAGMA busy_timeout"), [5000]);
+  db.close();
+  db = open(":memory:");
+  db.exec("PRAGMA busy_timeout = 70");
+  msg.load(db);
+  assert.deepEqual(column("PRAGMA busy_timeout"), [70]);
+});
+
+test("closing a connection ends its transaction", () => {
+  const other = open(`${topic}.db`);
+  msg.load(other, target, { queue: "other" });
+  other.exec("BEGIN; INSERT INTO done VALUES (1)");
+  msg.enqueue(other, topic, 1);
+  other.close();
+  assert.throws(() => msg.enqueue(other, topic, 1), /not open|closed/);
+  record({ value: 2 });
+  assertState([2], []);
+});
+
+test("an object that is no connection is refused, and so is one in place of a name", async () => {
+  const refusal = { name: "TypeError", message: /better-sqlite3, node:sqlite or bun:sqlite.*enqueueStatement\(\)/ };
+  for (const other of [undefined, "shop.db", { prepare() {}, exec() {}, loadExtension() {} }]) {
+    assert.throws(() => msg.load(other), refusal);
+    assert.throws(() => msg.enqueue(other, topic, 1), refusal);
+    await assert.rejects(new msg.Worker(other, topic, record).run(), refusal);
+  }
+  assert.throws(() => msg.enqueue(db, {}, topic), TypeError);
 });
 
 test("a job has its message's map", async () => {
@@ -88,7 +147,7 @@ test("schedules and replacements", async () => {
 });
 
 test("waiting for a lock leaves the event loop free", async () => {
-  const other = new Database(`${topic}.db`);
+  const other = open(`${topic}.db`);
   msg.load(other, target, { queue: "other" });
   assert.equal(await msg.lock(db, topic, PATIENCE_MS), 1);
   assert.equal(await msg.lock(other, topic, PATIENCE_MS), null);
@@ -156,7 +215,7 @@ test("a job that another worker took is rolled back", async () => {
     column("SELECT id FROM msg_claim(?, 1, ?)", topic, PATIENCE_MS);
     return () => record(job);
   }).run();
-  assert.match(errors[0].code, /SQLITE_CONSTRAINT/);
+  assert.match(codeOf(errors[0]), /SQLITE_CONSTRAINT/);
   assertState([], ["claimed"]);
 });
 
@@ -213,7 +272,7 @@ test("a snooze of 0 ms lets the other jobs run", async () => {
 
 function runProgram(source) {
   const program = `const [target, topic] = process.argv.slice(-2), msg = require("sqlite-msg");
-    const db = new (require("better-sqlite3"))(topic + ".db");
+    const db = require("./node_driver.js").open(topic + ".db");
     msg.load(db, target, { queue: "other" });
     const record = (job) => db.prepare("INSERT INTO done VALUES (?)").run(job.value);
     ${source}`;
@@ -243,7 +302,7 @@ test("handlers in SQL and later answers", async () => {
 
 test("a database in memory", async () => {
   db.close();
-  db = new Database(":memory:");
+  db = open(":memory:");
   msg.load(db, target);
   msg.enqueue(db, topic, 1);
   assert.equal(await worker(() => {}).run(), 1);
@@ -251,7 +310,7 @@ test("a database in memory", async () => {
 
 function openUri(name, parameters) {
   db.close();
-  db = new Database(`file:${name}.db?${parameters}`);
+  db = open(`file:${name}.db?${parameters}`);
   db.exec("CREATE TABLE done(value)");
   msg.load(db, target);
 }
@@ -259,7 +318,7 @@ function openUri(name, parameters) {
 test("a file without shared locks gets no second connection", async () => {
   for (const [reason, parameters, mode] of [["nolock", "nolock=1", "normal"], ["exclusive", "", "exclusive"]]) {
     openUri(topic + reason, parameters);
-    db.pragma(`locking_mode = ${mode}`);
+    db.exec(`PRAGMA locking_mode = ${mode}`);
     msg.enqueue(db, topic, 1);
     assert.equal(await worker(record).run(), 1);
     assertState([1], []);
@@ -270,7 +329,7 @@ test("a file without shared locks gets no second connection", async () => {
 test("the second connection uses the same VFS", async () => {
   openUri(`${topic}-dotfile`, "vfs=unix-dotfile");
   msg.enqueue(db, topic, 1);
-  const ordinary = new Database(`${topic}-dotfile.db`);
+  const ordinary = open(`${topic}-dotfile.db`);
   ordinary.exec("BEGIN EXCLUSIVE"); // This blocks only connections with the default VFS.
   const blocked = worker(record, { onError: () => blocked.stop() });
   assert.equal(await blocked.run(), 1);
@@ -351,7 +410,11 @@ test("an iterator that a handler leaves open keeps no write lock", async (t) => 
   const handler = (job) => {
     record(job);
     const rows = db.prepare("VALUES (1), (2)").iterate();
-    setImmediate(() => other.exec("INSERT INTO done VALUES (2)") && rows.return());
+    rows.next();
+    setImmediate(() => {
+      other.exec("INSERT INTO done VALUES (2)");
+      rows.return();
+    });
   };
   assert.equal(await worker(handler).run(), 1);
   assertState([1, 2], []);
@@ -370,10 +433,13 @@ test("an iterator that a synchronous handler forgets does not stop the worker", 
 
 test("a locked file costs no attempt and repeats no work", async (t) => {
   const other = connect(t);
-  db.pragma("busy_timeout = 10");
+  db.exec("PRAGMA busy_timeout = 10");
   msg.enqueue(db, topic, 1, { maxAttempts: 1 });
-  const handler = async (job) => other.exec("BEGIN IMMEDIATE") && (() => record(job));
-  const onError = (error) => errors.push(error.code) && other.exec("COMMIT");
+  const handler = async (job) => {
+    other.exec("BEGIN IMMEDIATE");
+    return () => record(job);
+  };
+  const onError = (error) => errors.push(codeOf(error)) && other.exec("COMMIT");
   assert.equal(await worker(handler, { onError }).run(), 1);
   assert.deepEqual(errors, ["SQLITE_BUSY"]);
   assertState([1], []);
@@ -388,7 +454,11 @@ test("a job whose writes were rolled back is not acknowledged", async () => {
 
 test("a handler may commit and begin again, to hold no lock during slow work", async () => {
   msg.enqueue(db, topic, 1, { maxAttempts: 1 });
-  const handler = (job) => record(job) && db.exec("COMMIT; BEGIN IMMEDIATE") && record(job);
+  const handler = (job) => {
+    record(job);
+    db.exec("COMMIT; BEGIN IMMEDIATE");
+    record(job);
+  };
   assert.equal(await worker(handler).run(), 1, errors[0]);
   assertState([1, 1], []);
 });
@@ -396,9 +466,9 @@ test("a handler may commit and begin again, to hold no lock during slow work", a
 test("a worker runs in a thread after the main program has ended", () => {
   msg.enqueue(db, topic, 1);
   const inThread = `const [target, topic] = process.argv.slice(-2), msg = require("sqlite-msg");
-    const db = new (require("better-sqlite3"))(topic + ".db");
+    const db = require("./node_driver.js").open(topic + ".db");
     msg.load(db, target, { queue: "other" });
-    new msg.Worker(db, topic, () => {}, { idleMs: 0 }).run().then(console.log);`;
+    new msg.Worker(db, topic, () => {}, { idleMs: 0 }).run().then((done) => console.log(String(done)));`;
   const options = "{ eval: true, argv: [target, topic], execArgv: [] }";
   const start = `new (require("worker_threads").Worker)(${JSON.stringify(inThread)}, ${options});`;
   assert.equal(runProgram(start), "1\n");
@@ -468,7 +538,7 @@ for (const file of ["a file", "memory"]) {
   test(`concurrent jobs are renewed beside a waiting claim, and finish after a stop: ${file}`, async () => {
     if (file === "memory") {
       db.close();
-      db = new Database(":memory:");
+      db = open(":memory:");
       msg.load(db, target);
     }
     msg.enqueueMany(db, topic, [1, 2]);
@@ -491,11 +561,28 @@ function stopClock(t) {
   return (ms) => (now += BigInt(ms * 1e6));
 }
 
+/** Replaces msg_yield_ms. `pauseMs` learns whether the worker's transaction is open. */
+function replacePauses(pauseMs) {
+  const prepare = db.prepare.bind(db);
+  let inTransaction;
+  db.function("msg_yield_ms", (_busyMs) => pauseMs(inTransaction));
+  // Bun does not answer this question inside an SQL function, so it is asked before the statement runs.
+  db.prepare = (sql) => {
+    const statement = prepare(sql);
+    const all = statement.all.bind(statement);
+    statement.all = (...parameters) => {
+      inTransaction = driver.inTransaction(db);
+      return all(...parameters);
+    };
+    return statement;
+  };
+}
+
 test("a backlog pauses for as long as the extension says", async (t) => {
   let paused = false;
   stopClock(t);
-  db.function("msg_yield_ms", (_busyMs) => {
-    if (db.inTransaction) return 0;
+  replacePauses((inTransaction) => {
+    if (inTransaction) return 0;
     setTimeout(() => (paused = true), 10);
     return 50;
   });
@@ -506,21 +593,21 @@ test("a backlog pauses for as long as the extension says", async (t) => {
 test("a pause ends a batch's transaction, or makes it give the lock back, but not for ever", async (t) => {
   let asked = 0;
   stopClock(t);
-  db.function("msg_yield_ms", (_busyMs) => (db.inTransaction ? ++asked : 0));
+  replacePauses((inTransaction) => (inTransaction ? ++asked : 0));
   msg.enqueueMany(db, topic, [1, 2]);
-  const committed = connect(t).prepare("SELECT count(*) FROM done").pluck();
+  const committed = connect(t).prepare("SELECT count(*) AS count FROM done");
   const seen = [];
-  await worker((job) => record(job) && seen.push(asked, committed.get()), { batch: 2 }).run();
+  await worker((job) => record(job) && seen.push(asked, committed.get().count), { batch: 2 }).run();
   assert.deepEqual(seen, [3, 0, 4, 1]);
 });
 
 test("a slow handler ends the transaction of its batch", async (t) => {
   const [advance, seen, tokens] = [stopClock(t), [], new Set()];
-  const committed = connect(t).prepare("SELECT count(*) FROM done").pluck();
+  const committed = connect(t).prepare("SELECT count(*) AS count FROM done");
   msg.enqueueMany(db, topic, [1, 2, 3, 4]);
   const handler = (job) => {
     record(job);
-    seen.push(committed.get());
+    seen.push(committed.get().count);
     tokens.add(job.token);
     if (job.value === 2) advance(11);
   };
@@ -536,6 +623,7 @@ test("a job that was delivered before is not part of a batch", async () => {
 });
 
 test("a refused commit and a stop cost the next job nothing", async () => {
+  db.exec("PRAGMA foreign_keys = on");
   db.exec("CREATE TABLE parent(id PRIMARY KEY); CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED)");
   msg.enqueueMany(db, topic, [1, 2, 3], { maxAttempts: 1 });
   const stopped = worker((job) => {
@@ -547,14 +635,14 @@ test("a refused commit and a stop cost the next job nothing", async () => {
 });
 
 test("a batch shares one claim and one commit, and a stop refunds the rest", async (t) => {
-  const committed = connect(t).prepare("SELECT count(*) FROM done").pluck();
+  const committed = connect(t).prepare("SELECT count(*) AS count FROM done");
   stopClock(t);
   policy({ backoff_ms: "1h" });
   msg.enqueueMany(db, topic, ["a", "bad", "c", "d"]);
   const tokens = new Set();
   const handler = (job) => {
     tokens.add(job.token);
-    assert.equal(committed.get(), 0);
+    assert.equal(committed.get().count, 0);
     if (job.value === "c") batched.stop();
     recordUnlessBad(job);
   };
@@ -634,8 +722,8 @@ for (const [kind, [handler, options]] of Object.entries({
 })) {
   test(`a full disk ends the worker and costs no attempt: ${kind}`, async () => {
     msg.enqueueMany(db, topic, [1, 2, 3], { maxAttempts: 2 });
-    db.pragma("max_page_count = 500");
-    await assert.rejects(worker(handler, options).run(), { code: "SQLITE_FULL" });
+    db.exec("PRAGMA max_page_count = 500");
+    await assert.rejects(worker(handler, options).run(), (error) => codeOf(error) === "SQLITE_FULL");
     assert.deepEqual([jobs("state || attempts"), errors], [["ready0", "ready0", "ready0"], []]);
     await worker(record).run();
     assertState([2, 3, 1], []);
@@ -644,17 +732,21 @@ for (const [kind, [handler, options]] of Object.entries({
 
 test("a read-only connection costs no attempt", async () => {
   msg.enqueue(db, topic, 1);
-  const handler = async (job) => db.pragma("query_only = on") && (() => record(job));
-  await assert.rejects(worker(handler).run(), { code: "SQLITE_READONLY" });
-  db.pragma("query_only = off");
+  const handler = async (job) => {
+    db.exec("PRAGMA query_only = on");
+    return () => record(job);
+  };
+  await assert.rejects(worker(handler).run(), (error) => codeOf(error) === "SQLITE_READONLY");
+  db.exec("PRAGMA query_only = off");
   assert.deepEqual(jobs("state || attempts"), ["ready0"]);
 });
 
 test("a full database of the handler's own fails only its job", async () => {
-  const own = new Database(":memory:").exec("CREATE TABLE done(value); PRAGMA max_page_count = 5");
+  const own = open(":memory:");
+  own.exec("CREATE TABLE done(value); PRAGMA max_page_count = 5");
   msg.enqueueMany(db, topic, [1, 2], { maxAttempts: 1 });
   assert.equal(await worker(() => own.exec(FILL)).run(), 0);
-  assert.deepEqual([jobs("state"), errors.map((e) => e.code)], [["dead", "dead"], ["SQLITE_FULL", "SQLITE_FULL"]]);
+  assert.deepEqual([jobs("state"), errors.map(codeOf)], [["dead", "dead"], ["SQLITE_FULL", "SQLITE_FULL"]]);
 });
 
 test("lost jobs run alone, and ordinary retries together", async () => {
@@ -694,7 +786,7 @@ test("a commit callback cannot be asynchronous", async () => {
 });
 
 test("a worker whose connection was closed gives its job back unstarted", async () => {
-  const own = new Database(db.name);
+  const own = open(`${topic}.db`);
   msg.load(own, target, { queue: "other" });
   const running = new msg.Worker(own, topic, async () => errors.push("The handler ran.")).run();
   own.close();
@@ -743,7 +835,7 @@ test("the extension reads the durations, even before it is loaded", async () => 
   const refusal = { name: "RangeError", message: /must be a duration .* not 1m30\./ };
   assert.throws(() => worker(record, { idleMs: "1m30" }), refusal);
   await assert.rejects(msg.result(db, "1".repeat(24), "1m30"), refusal);
-  const create = (timeoutMs) => new msg.Worker(new Database(":memory:"), topic, record, { timeoutMs });
+  const create = (timeoutMs) => new msg.Worker(open(":memory:"), topic, record, { timeoutMs });
   create("1m30s");
   assert.throws(() => create("1m30"), refusal);
 });

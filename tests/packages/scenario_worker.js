@@ -1,20 +1,21 @@
 // The Node.js worker for a row of worker_scenarios.json. test_scenarios.py starts it and checks.
 "use strict";
 const { once } = require("node:events");
-const Database = require("better-sqlite3");
 const msg = require("sqlite-msg");
+const { open } = require("./node_driver.js");
 
 const spec = JSON.parse(process.argv[2]);
 
 function connect() {
-  const db = new Database(spec.file, { timeout: 120_000 });
+  const db = open(spec.file);
+  db.exec("PRAGMA busy_timeout = 120000");
   msg.load(db, spec.target);
   return db;
 }
 
 const db = connect();
 const other = connect();
-db.pragma("foreign_keys = on");
+db.exec("PRAGMA foreign_keys = on");
 
 // These steps need the write lock to be free, so they run in an async handler.
 const BEFORE_TRANSACTION = {
@@ -69,7 +70,7 @@ const handler = needsAsync ? asyncHandler : (job) => finish(job, start(job));
 const { lease_ms: leaseMs, timeout_ms: timeoutMs, batch } = spec.options;
 const worker = new msg.Worker(db, spec.topic, handler, { leaseMs, timeoutMs, batch });
 worker.run().then((done) => {
-  console.log(done);
+  console.log(String(done));
   other.close();
   db.close();
 });

@@ -43,27 +43,10 @@ CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED);
 """
 
 
-class Local(Case):
-    def test_c(self):
-        self.check_table("c", sys.executable, HERE / "scenario_worker.py", "c")
-
-    def test_sql(self):
-        self.check_table("sql", sys.executable, HERE / "scenario_worker.py", "sql")
-
-    def test_python(self):
-        self.check_table("python", sys.executable, HERE / "scenario_worker.py", "python")
-
-    def test_asyncio(self):
-        self.check_table("asyncio", sys.executable, HERE / "scenario_worker.py", "asyncio")
-
-    def test_django(self):
-        self.check_table("django", sys.executable, HERE / "scenario_worker.py", "django")
-
-    def test_celery(self):
-        self.check_table("celery", sys.executable, HERE / "scenario_worker.py", "celery")
-
-    def test_node(self):
-        self.check_table("node", "node", shutil.copy(HERE / "scenario_worker.js", self.folder))
+class Scenarios(Case):
+    def check_javascript(self, *runtime):
+        shutil.copy(HERE / "node_driver.js", self.folder)
+        self.check_table("node", *runtime, shutil.copy(HERE / "scenario_worker.js", self.folder))
 
     def check_table(self, kind, *command):
         chosen = {name: scenario for name, scenario in SCENARIOS.items() if kind not in scenario.get("except", {})}
@@ -151,6 +134,29 @@ class Local(Case):
         sql = "SELECT value FROM msg_jobs WHERE topic = ? AND value NOT NULL ORDER BY value"
         written, sent = column(db, "SELECT value FROM done ORDER BY value"), column(db, sql, f"{topic}.out")
         return {"written": written, "sent": sent, "left": left, "runs": runs, "results": results}
+
+
+class Local(Scenarios):
+    def test_c(self):
+        self.check_table("c", sys.executable, HERE / "scenario_worker.py", "c")
+
+    def test_sql(self):
+        self.check_table("sql", sys.executable, HERE / "scenario_worker.py", "sql")
+
+    def test_python(self):
+        self.check_table("python", sys.executable, HERE / "scenario_worker.py", "python")
+
+    def test_asyncio(self):
+        self.check_table("asyncio", sys.executable, HERE / "scenario_worker.py", "asyncio")
+
+    def test_django(self):
+        self.check_table("django", sys.executable, HERE / "scenario_worker.py", "django")
+
+    def test_celery(self):
+        self.check_table("celery", sys.executable, HERE / "scenario_worker.py", "celery")
+
+    def test_node(self):
+        self.check_javascript("node")
 
 
 class MongoDB(Local):

@@ -1,0 +1,79 @@
+// The adapter for node:sqlite.
+"use strict";
+const { activityOf, adaptBuiltIn, all, builtIn } = require("./built-in.js");
+
+const NAME = "node:sqlite";
+const [NOMEM, READONLY, IOERR, CORRUPT, FULL] = [7, 8, 10, 11, 13];
+
+/**
+ * The driver gives the extended result code as a number, whose low byte is the primary code.
+ * @param {any} error
+ */
+function isResource(error) {
+  if (error?.code !== "ERR_SQLITE_ERROR") return false;
+  return error.errcode === CORRUPT || [NOMEM, READONLY, IOERR, FULL].includes(error.errcode & 0xff);
+}
+
+/**
+ * Before Node.js 22.15, only an error shows that a connection is closed.
+ * @param {any} db
+ */
+function canExecute(db) {
+  try {
+    db.exec("");
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/**
+ * @param {any} db
+ * @param {string} path
+ */
+function loadExtension(db, path) {
+  try {
+    db.loadExtension(path);
+  } catch (cause) {
+    if (!String(cause).includes("extension loading is not allowed")) throw cause;
+    const advice = "Open it with new DatabaseSync(file, { allowExtension: true }).";
+    throw new Error(`This node:sqlite connection may not load extensions. ${advice}`, { cause });
+  }
+}
+
+/** @type {import("./contract.js").Driver} */
+module.exports = {
+  name: NAME,
+  accepts: (db) => typeof db.applyChangeset === "function" && typeof db.enableLoadExtension === "function",
+  open: (module, filename) => new (builtIn(module).DatabaseSync)(filename, { allowExtension: true }),
+  adapt(db) {
+    /** @param {string} sql */
+    const prepare = (sql) => {
+      const statement = db.prepare(sql);
+      statement.setReadBigInts(true);
+      statement.setReturnArrays?.(false);
+      return statement;
+    };
+    const isOpen = () => db.isOpen ?? canExecute(db);
+    return {
+      ...adaptBuiltIn(db, NAME, isResource),
+      loadExtension: (path) => loadExtension(db, path),
+      prepare(sql) {
+        let statement = prepare(sql);
+        return (parameters) => {
+          try {
+            return all(statement, parameters);
+          } catch (error) {
+            // close() finalizes all statements, and the application may have called open() since.
+            if (!String(error).includes("statement has been finalized")) throw error;
+            return all((statement = prepare(sql)), parameters);
+          }
+        };
+      },
+      isRefusal: () => false,
+      isOpen,
+      // Node.js 22.16 has added isTransaction.
+      inTransaction: () => isOpen() && (db.isTransaction ?? activityOf(db) === "transaction"),
+    };
+  },
+};
