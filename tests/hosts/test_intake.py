@@ -1,4 +1,5 @@
 """The setting intake: rows that a connection without the extension inserts become jobs."""
+# test-labels: one-layout slow-on-mongodb
 
 import json
 import os
@@ -164,9 +165,9 @@ class Rows(IntakeCase):
         clock.advance(HOUR_MS)
         self.assertEqual(until(lambda: self.take(db)), ["late"])
 
-    def test_a_backlog_moves_in_order_and_in_several_transactions(self):
+    def test_a_claim_finds_its_row_behind_a_backlog(self):
         self.app.executescript(
-            """CREATE TABLE seen(changes);
+            """CREATE TABLE seen(id);
                CREATE TRIGGER note AFTER DELETE ON outgoing BEGIN INSERT INTO seen VALUES (old.id); END"""
         )
         self.insert("other", *range(600))
@@ -174,7 +175,7 @@ class Rows(IntakeCase):
         db = self.node()
         db.rows("CREATE TEMP TABLE job AS SELECT value FROM msg_claim('t')")
         self.assertEqual(db.column("SELECT value FROM job"), ["last"])
-        self.assertEqual(db.column("SELECT changes FROM seen"), list(range(1, 602)))
+        self.assertEqual(db.column("SELECT id FROM seen"), list(range(1, 602)))
         self.assertEqual(self.take(db, "other"), list(range(600)))
 
     def test_reused_ids(self):
