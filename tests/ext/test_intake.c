@@ -126,7 +126,8 @@ static void finish(sqlite3 *db) {
       host_text(db, "SELECT group_concat(value) FROM (SELECT value FROM msg_jobs ORDER BY id)"),
       "1,3,5");
   assert_string_equal(
-      host_text(db, "SELECT group_concat(value || ifnull(error LIKE '%%JSON%%', '')) FROM outgoing"),
+      host_text(db,
+                "SELECT group_concat(value || ifnull(error LIKE '%%JSON%%', '')) FROM outgoing"),
       "21,4");
   host_close(db);
 }
