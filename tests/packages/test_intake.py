@@ -1,5 +1,6 @@
 """The packages' workers with the setting intake."""
 
+import asyncio
 import json
 import sqlite3
 
@@ -32,6 +33,12 @@ class Local(Case):
         self.addCleanup(self.app.close)
         self.app.executescript(f"PRAGMA journal_mode = wal; {TABLE}")
 
+    def connect_with_intake(self):
+        db = sqlite3.connect(self.folder / "shop.db")
+        self.addCleanup(db.close)
+        sqlite_msg.load(db, self.target, intake="outgoing")
+        return db
+
     def insert(self, topic, *values):
         self.app.executemany(INSERT, [(topic, value, None) for value in values])
 
@@ -40,9 +47,7 @@ class Local(Case):
         self.assertEqual([value for value in seen if value != "urgent"], [1, 2, 3, 4, 5])
 
     def test_a_busy_python_worker(self):
-        db, seen = sqlite3.connect(self.folder / "shop.db"), []
-        self.addCleanup(db.close)
-        sqlite_msg.load(db, self.target, intake="outgoing")
+        db, seen = self.connect_with_intake(), []
 
         def handle(job):
             seen.append(job.value)
@@ -54,15 +59,13 @@ class Local(Case):
         self.assert_urgent_row_overtook(seen)
 
     def test_a_python_worker_that_claims_on_a_second_connection(self):
-        db, seen = sqlite3.connect(self.folder / "shop.db"), []
-        self.addCleanup(db.close)
-        sqlite_msg.load(db, self.target, intake="outgoing")
+        db, seen = self.connect_with_intake(), []
 
         async def handle(job):
             seen.append(job.value)
 
         self.insert("concurrent", 1, 2, 3)
-        sqlite_msg.Worker(db, "concurrent", handle, concurrency=2, idle_ms=0).run()
+        asyncio.run(sqlite_msg.Worker(db, "concurrent", handle, concurrency=2, idle_ms=0).run_async())
         self.assertEqual(sorted(seen), [1, 2, 3])
 
     def test_a_busy_node_worker(self):
