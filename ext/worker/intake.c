@@ -360,13 +360,16 @@ static int look_and_move(mover *m, msg_err *err) {
   if (rc != MSG_EXISTS && (rc != MSG_OK || intake->scan.full_count == 0))
     return rc;
   rc = prepare_to_move(m, err);
-  int64_t began_ms = msg_clock_mono_ms();
+  int64_t began_ms = msg_clock_mono_ms(), resumed_ms = began_ms;
   bool more = false;
   while (rc == MSG_OK && (rc = move_batch(m, &more, err)) == MSG_OK && more) {
-    int64_t busy_ms = msg_clock_mono_ms() - began_ms;
+    int64_t now_ms = msg_clock_mono_ms(), busy_ms = now_ms - began_ms;
     if (is_interrupted(m) || (m->after_transaction && busy_ms >= BRIEF_MS))
       break;
+    /* The application gets the lock for as long as the batch had it, and in the workers' pauses. */
+    msg_clock_sleep_ms(now_ms - resumed_ms);
     msg_clock_sleep_ms(msg_worker_yield_ms(m->c, intake->sender, busy_ms));
+    resumed_ms = msg_clock_mono_ms();
   }
   return rc;
 }

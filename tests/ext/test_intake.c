@@ -1,4 +1,5 @@
 /* test_intake.c - the cost of moving an intake table's rows, and failures at every point of it. */
+/* test-labels: slow */
 #include "support/cmocka_compat.h"
 
 #include "support/fail_alloc.h"

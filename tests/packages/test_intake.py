@@ -88,7 +88,7 @@ class Django(Project):
     def test_the_worker_command(self):
         app = sqlite3.connect(self.folder / "shop.db", isolation_level=None)
         self.addCleanup(app.close)
-        app.executescript(f"{TABLE}; CREATE TABLE app_note(id INTEGER PRIMARY KEY, text)")
+        app.executescript(f"{TABLE}; CREATE TABLE app_note(id INTEGER PRIMARY KEY, text, count)")
         app.execute(INSERT, ("django.default", '{"task": "app.tasks.note", "args": ["moved"], "kwargs": {}}', None))
         self.manage("msg_worker", "--burst", MSG_OPTIONS='{"intake": "outgoing"}')
         self.assertEqual(column(app, "SELECT text FROM app_note"), ["moved"])
