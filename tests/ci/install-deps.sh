@@ -79,6 +79,14 @@ check_bindings() {
   need ccache command -v ccache
   need g++ command -v g++
 }
+check_drivers() {
+  check_bindings
+  need golang-go command -v go
+  need "ruby ruby-sqlite3 ruby-activerecord" ruby -rsqlite3 -ractive_record -e ''
+  need rubocop command -v rubocop
+  need "php-cli php-sqlite3" php -r 'new SQLite3(":memory:");'
+  need php-codesniffer command -v phpcs
+}
 check_packages() {
   check_dist
   check_bindings
@@ -140,8 +148,8 @@ check_ci() {
 }
 
 case $goal in
-run | demo | browser | test | test-all | bench | lint | dist | bindings | packages | windows | macos | wine | sid | newest | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|packages|windows|macos|wine|sid|newest|ci" >&2 && exit 2 ;;
+run | demo | browser | test | test-all | bench | lint | dist | bindings | drivers | packages | windows | macos | wine | sid | newest | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|drivers|packages|windows|macos|wine|sid|newest|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

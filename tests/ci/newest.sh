@@ -3,15 +3,8 @@
 # FOLDER/python, FOLDER/node and FOLDER/sqlite. The downloads are kept in $MSG_CACHE.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-# shellcheck source=tests/ci/debian.sh
-. tests/ci/debian.sh
-
-installer() {
-  /usr/bin/python3 -m venv .
-  bin/pip install --quiet --only-binary=:all: 'py-rattler==0.28.*'
-}
-rattler=$(cached "$MSG_CACHE/rattler-0.28" installer)
-conda() { CONDA_PKGS_DIRS=$MSG_CACHE/conda "$rattler/bin/python" tests/support/conda.py "$@"; }
+# shellcheck source=tests/ci/conda.sh
+. tests/ci/conda.sh
 
 # Each program has an environment of its own. In a shared one, the solver settles a conflict between
 # their libraries by taking a version that is years old.

@@ -12,8 +12,10 @@ work=$cache/work-$(cksum <<<"$PWD" | cut -d ' ' -f 1)
 jdbc=3.50.3.0
 python=${MSG_PYTHON:-/usr/bin/python3}
 frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0'
-  'Flask~=3.1' 'waitress~=3.0' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.0' mypy django-stubs)
+  'Flask~=3.1' 'waitress~=3.0' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.0' mypy django-stubs
+  aiosqlite greenlet fastapi uvicorn)
 better_sqlite3=12
+suite=tests/packages
 
 # make dist, pip and npm compile the same sources in folders below $work. ccache makes that one job.
 export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$MSG_CACHE/ccache
@@ -47,7 +49,7 @@ step_frameworks() {
 }
 
 # The other drivers use the system's SQLite where they can.
-step_drivers() {
+step_examples() {
   [[ -e $cache/sqlite-jdbc-$jdbc.jar ]] || mvn --batch-mode --quiet dependency:copy \
     -Dartifact="org.xerial:sqlite-jdbc:$jdbc" -DoutputDirectory="$cache"
   ln -sf "$cache/sqlite-jdbc-$jdbc.jar" "$work/bin/sqlite-jdbc.jar"
@@ -99,7 +101,7 @@ step_aarch64() {
 
 step_prepare() {
   tests/ci/install-deps.sh packages
-  run snapshot frameworks drivers dist git aarch64
+  run snapshot frameworks examples dist git aarch64
 }
 
 # run_tests BUILD NAME_PART...: BUILD is the folder that has tests/bin/host_admin for mongod.py.
@@ -109,10 +111,10 @@ run_tests() {
   # shellcheck disable=SC2016 # The inner shell expands these variables.
   printf '%s\n' "${@:2}" | MSG_PACKAGES=$work MSG_BUILD=$1 MONGOC_DISABLE_SHM=1 \
     /usr/bin/python3 tests/support/mongod.py run -- xargs -n 1 -P "${JOBS:-$((2 * $(nproc)))}" bash -c '
-      output=$("$MSG_PACKAGES/built/venv/bin/python" -m unittest discover -v -s tests/packages -k "$1" 2>&1)
+      output=$("$MSG_PACKAGES/built/venv/bin/python" -m unittest discover -v -s "$1" -k "$2" 2>&1)
       status=$?
-      printf "\n== %s\n%s\n" "$1" "$output"
-      ((status == 0)) && [[ $output != *"Ran 0 tests"* ]]' bash
+      printf "\n== %s\n%s\n" "$2" "$output"
+      ((status == 0)) && [[ $output != *"Ran 0 tests"* ]]' bash "$suite"
 }
 
 # run_tests_except BUILD REGEX...: runs every test in tests/packages whose name matches no REGEX.
@@ -134,10 +136,8 @@ step_test() {
 }
 
 # Copies the code of both packages and the built library to where pip and npm would put them.
-step_bindings() {
-  tests/ci/install-deps.sh bindings
-  run frameworks
-  local work=$cache/bindings-${work##*-} site node
+copy_packages() {
+  local site node
   rm -rf "$work"
   "$python" -m venv --without-pip "$work/built/venv"
   site=$(echo "$work"/built/venv/lib/*/site-packages)
@@ -149,12 +149,35 @@ step_bindings() {
   install -D build/msg.so "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
   link_frameworks "$work/built"
   "$python" -m compileall -q "$site/sqlite_msg" # pip does this too.
+}
+
+step_bindings() {
+  tests/ci/install-deps.sh bindings
+  run frameworks
+  local work=$cache/bindings-${work##*-}
+  copy_packages
   # The first three need `make dist` or another language, and the last is too slow for the gate.
   run_tests_except "$PWD/build" \
     'test_targets\.' \
     'test_install\.(?!.*has_the_sql_scripts)' \
     'test_examples\.(?!.*(sqlalchemy|blocks_of_the_manual))' \
     'test_django\.MongoDB\.(?!test_the_contract)'
+}
+
+# Runs tests/drivers with build/msg.so. $MSG_PACKAGE_TESTS selects tests by a part of their name.
+step_drivers() {
+  tests/ci/install-deps.sh drivers
+  run frameworks
+  local tools suite=tests/drivers files=(tests/drivers/test_*.py)
+  tools=$(tests/ci/drivers.sh)
+  local work=$tools/work-${work##*-} # Node.js finds the npm packages in the folder above.
+  copy_packages
+  rm "$work/built/node_modules/better-sqlite3" # That one is built for another Node.js.
+  files=("${files[@]##*/}")
+  [[ -z ${MSG_PACKAGE_TESTS:-} ]] || files=("$MSG_PACKAGE_TESTS")
+  # Prisma's command would otherwise download its schema engine and look for updates.
+  PATH=$tools/node/bin:$tools/node_modules/.bin:$PATH PYTHONPATH=$PWD/tests/packages \
+    PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1 run_tests "$PWD/build" "${files[@]%py}"
 }
 
 # Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the

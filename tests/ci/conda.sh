@@ -1,0 +1,12 @@
+# shellcheck shell=bash
+# Sourced from the root of the checkout. `conda FOLDER PACKAGE...` installs packages of conda-forge into FOLDER.
+# shellcheck source=tests/ci/debian.sh
+. tests/ci/debian.sh
+
+install_rattler() {
+  /usr/bin/python3 -m venv .
+  bin/pip install --quiet --only-binary=:all: 'py-rattler==0.28.*'
+}
+rattler=$(cached "$MSG_CACHE/rattler-0.28" install_rattler)
+conda_script=$PWD/tests/support/conda.py
+conda() { CONDA_PKGS_DIRS=$MSG_CACHE/conda "$rattler/bin/python" "$conda_script" "$@"; }
