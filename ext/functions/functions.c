@@ -51,6 +51,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_cancel", 1, 1, 0, 0, msg_run_cancel},
     {"msg_work", 2, 3, DIRECT, 0, msg_run_work},
     {"msg_serve", 2, 3, DIRECT, 0, msg_run_serve},
+    {"msg_check_locks", 0, 0, DIRECT, 0, msg_run_check_locks},
     {"msg_yield_ms", 1, 1, DIRECT, 0, msg_run_yield_ms},
     {"msg_answers", 1, 3, DIRECT | GIVES_JSON, 0, msg_run_answers},
     {"msg_listen", 1, 2, 0, 0, msg_run_listen},

@@ -167,6 +167,11 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
                        "%s commits its own transactions: COMMIT first, finish other statements, "
                        "and call it in a SELECT that reads no table",
                        in->name);
+  msg_err warning = MSG_ERR_INIT;
+  if ((rc = msg_check_locks(in->c, &warning, err)) != MSG_OK)
+    return rc;
+  if (warning.rc != MSG_OK)
+    sqlite3_log(SQLITE_WARNING, "msg: %s", warning.text);
   /* Nothing is written before the loop, which outlasts a locked file. */
   rc = msg_in_call(in, NULL, MSG_CALL_READ, &w->o, &call, err);
   if (rc == MSG_OK)

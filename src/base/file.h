@@ -33,6 +33,15 @@ static inline bool msg_file_is_still(const char *path, const msg_file_id *id) {
  *  Errors: MSG_NOTFOUND, also for a folder or a device; MSG_IO. */
 int msg_file_read(const char *path, void *bytes, size_t *size);
 
+/* How many descriptors of this process name a path, and how many named it until it was deleted. */
+typedef struct msg_descriptors {
+  int open, deleted;
+} msg_descriptors;
+
+/** Count the descriptors of the absolute `path` with `suffix` appended, without opening that file.
+ *  Only Linux lists them, so elsewhere both counts are 0. */
+msg_descriptors msg_file_count_descriptors(const char *path, const char *suffix);
+
 /** Return the folder of the system's time zone files, or NULL if it has none. */
 const char *msg_file_zone_folder(void);
 

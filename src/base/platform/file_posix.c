@@ -3,8 +3,11 @@
 
 #ifndef _WIN32
 
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -49,6 +52,27 @@ int msg_file_read(const char *path, void *bytes, size_t *size) {
   int rc = read_fully(fd, bytes, size);
   close(fd);
   return rc;
+}
+
+msg_descriptors msg_file_count_descriptors(const char *path, const char *suffix) {
+  msg_descriptors count = {0, 0};
+  DIR *folder = opendir("/proc/self/fd");
+  if (!folder)
+    return count;
+  size_t path_size = strlen(path), suffix_size = strlen(suffix);
+  for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
+    char target[PATH_MAX];
+    ssize_t size = readlinkat(dirfd(folder), entry->d_name, target, sizeof target - 1);
+    target[size > 0 ? size : 0] = '\0';
+    if (strncmp(target, path, path_size) != 0 ||
+        strncmp(target + path_size, suffix, suffix_size) != 0)
+      continue;
+    const char *rest = target + path_size + suffix_size;
+    count.open += *rest == '\0';
+    count.deleted += strcmp(rest, " (deleted)") == 0;
+  }
+  closedir(folder);
+  return count;
 }
 
 const char *msg_file_zone_folder(void) {

@@ -83,6 +83,11 @@ int msg_file_read(const char *path, void *bytes, size_t *size) {
   return rc;
 }
 
+msg_descriptors msg_file_count_descriptors(const char *path, const char *suffix) {
+  (void)path, (void)suffix;
+  return (msg_descriptors){0, 0};
+}
+
 const char *msg_file_zone_folder(void) {
   return NULL;
 }
