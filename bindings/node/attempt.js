@@ -5,7 +5,7 @@ const { isAsyncFunction, isGeneratorFunction, isNativeError, isPromise: isNative
 const { evaluate, inTransaction, query } = require("./connection.js");
 const { bind, convertOption } = require("./convert.js");
 const { isResourceError } = require("./drivers/observe.js");
-/** @typedef {import("./index.js").Database} Database */
+/** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {import("./index.js").Job} Job */
 
 const REASON_LENGTH = 2000;
@@ -95,7 +95,7 @@ function parseMap(text) {
 
 /**
  * @typedef {object} Context What the attempts of a worker share.
- * @property {Database} db
+ * @property {Connection} db
  * @property {import("./index.js").Handler} handler
  * @property {number} leaseMs
  * @property {number} [timeoutMs]

@@ -4,7 +4,7 @@ const path = require("node:path");
 const threads = require("node:worker_threads");
 const { filesOf, query, storeOf, targets } = require("./connection.js");
 const { sourceOf } = require("./drivers/index.js");
-/** @typedef {import("./index.js").Database} Database */
+/** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {{resolve: (rows: any[]) => void, reject: (error: unknown) => void}} Call */
 
 const MAX_POOL_THREADS = 16;
@@ -12,7 +12,7 @@ const POOL_LINGER_MS = 250;
 
 /**
  * Returns what a second connection needs to reach the same queue as `db`.
- * @param {Database} db
+ * @param {Connection} db
  */
 function describe(db) {
   const settings = query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'");
@@ -44,7 +44,7 @@ class Background {
   #failure;
 
   /**
-   * @param {Database} db
+   * @param {Connection} db
    * @param {ReturnType<typeof describe>} description
    */
   constructor(db, description = describe(db)) {
@@ -138,12 +138,12 @@ class Background {
  * @property {Map<Background, NodeJS.Timeout>} idle Each thread with the timer that closes it.
  * @property {Array<(value?: unknown) => void>} waiting
  */
-/** @type {WeakMap<Database, Pool>} */
+/** @type {WeakMap<Connection, Pool>} */
 const pools = new WeakMap();
 
 /**
  * Runs a waiting statement on a pooled thread. Starting a thread costs more than a request does.
- * @param {Database} db
+ * @param {Connection} db
  * @param {string} sql
  * @param {unknown[]} parameters
  */

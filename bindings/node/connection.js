@@ -5,16 +5,16 @@ const path = require("node:path");
 const { encodeOptions, whole } = require("./convert.js");
 const { adapterOf, open, sourceOf } = require("./drivers/index.js");
 const { BUILD_HINT, BUNDLE_ERROR, LIBRARY } = require("./library.js");
-/** @typedef {import("./index.js").Database} Database */
+/** @typedef {import("./index.js").Connection} Connection */
 
 /**
  * The targets that load() opened. SQL cannot tell them, because they may hold a password.
- * @type {WeakMap<Database, string | null>}
+ * @type {WeakMap<Connection, string | null>}
  */
 const targets = new WeakMap();
-/** @type {WeakMap<Database, Map<string, (parameters: unknown[]) => any[]>>} */
+/** @type {WeakMap<Connection, Map<string, (parameters: unknown[]) => any[]>>} */
 const statements = new WeakMap();
-/** @type {Database | undefined} */
+/** @type {Connection | undefined} */
 let spare;
 
 /** @type {typeof import("./index.js").getLoadablePath} */
@@ -46,7 +46,7 @@ function load(db, target, settings) {
 
 /**
  * Runs a statement to its end. Integers keep their type and all their digits in both directions.
- * @param {Database} db
+ * @param {Connection} db
  * @param {string} sql
  * @param {unknown[]} parameters
  * @returns {any[]}
@@ -65,19 +65,19 @@ function query(db, sql, ...parameters) {
   return rows;
 }
 
-/** @param {Database} db */
+/** @param {Connection} db */
 function inTransaction(db) {
   return adapterOf(db).inTransaction();
 }
 
-/** @param {Database} db */
+/** @param {Connection} db */
 function isOpen(db) {
   return adapterOf(db).isOpen();
 }
 
 /**
  * Keeps all of the writes of `action` or none, inside or outside of the application's transaction.
- * @param {Database} db
+ * @param {Connection} db
  * @param {() => void} action
  */
 function atomically(db, action) {
@@ -96,7 +96,7 @@ function atomically(db, action) {
 /**
  * Evaluates an expression that needs no store. A spare connection stands in if `db` cannot do it,
  * as inside a user-defined function or before load().
- * @param {Database} db
+ * @param {Connection} db
  * @param {string} expression
  * @param {unknown[]} parameters
  */
@@ -117,7 +117,7 @@ function evaluate(db, expression, ...parameters) {
 
 /**
  * Converts a duration that the package itself has to measure, such as 1500, "1.5s" or "1h30m".
- * @param {Database} db
+ * @param {Connection} db
  * @param {string} name
  * @param {unknown} given
  * @returns {number} Whole milliseconds, or Infinity.
@@ -142,7 +142,7 @@ function isTemporary(error) {
 
 /**
  * Tells whether the application has neither a transaction nor an iterator open.
- * @param {Database} db
+ * @param {Connection} db
  */
 function isFree(db) {
   return !inTransaction(db) && !adapterOf(db).hasOpenIterator();
@@ -151,7 +151,7 @@ function isFree(db) {
 /**
  * Lists the connection's databases. Each has the filename by which a second connection may open it,
  * or else the extension's reason for a refusal.
- * @param {Database} db
+ * @param {Connection} db
  * @returns {Array<{name: string, file: string, filename?: string, refusal?: string}>}
  */
 function filesOf(db) {
@@ -163,7 +163,7 @@ function filesOf(db) {
 
 /**
  * Identifies the connection's store, and says why no second connection can reach it, if none can.
- * @param {Database} db
+ * @param {Connection} db
  * @returns {{id: number, isLocal: boolean, refusal?: string}}
  */
 function storeOf(db, files = filesOf(db)) {

@@ -1,8 +1,16 @@
 /** A connection of better-sqlite3, node:sqlite or bun:sqlite. Any other object is refused with a TypeError. */
-export interface Database {
+export interface Connection {
   exec(sql: string): unknown;
   loadExtension(path: string): unknown;
   prepare(sql: string): any;
+}
+
+/** A connection of better-sqlite3. */
+export interface Database extends Connection {
+  readonly inTransaction: boolean;
+  readonly open?: boolean;
+  unsafeMode(on: boolean): unknown;
+  transaction(body: () => any): { (): any; immediate(): any };
 }
 
 /** A value as SQLite stores it. An integer is a bigint only where a number would lose digits. */
@@ -102,28 +110,40 @@ export function getLoadablePath(): string;
  * Loads the extension into `db`. A target and settings are passed to msg_open. A connection of
  * node:sqlite or bun:sqlite that has no busy timeout gets one of 5 seconds.
  */
-export function load(db: Database, target?: string | null, settings?: Record<string, unknown>): void;
+export function load(db: Connection, target?: string | null, settings?: Record<string, unknown>): void;
 
 /** Adds a job for one worker and returns its id. It is part of the open transaction. */
-export function enqueue(db: Database, topic: string, value: Payload, options?: SendOptions): string;
+export function enqueue(db: Connection, topic: string, value: Payload, options?: SendOptions): string;
+
+/** A statement that adds one job, and gives one row with its `id`. */
+export interface EnqueueStatement {
+  /** The text, with a question mark for each parameter. */
+  sql: string;
+  /** The text between the parameters, for a template tag: `tag(strings, ...parameters)`. */
+  strings: TemplateStringsArray;
+  parameters: unknown[];
+}
+
+/** Returns what enqueue() would run, so that an ORM can run it in its own transaction. */
+export function enqueueStatement(topic: string, value: Payload, options?: SendOptions): EnqueueStatement;
 
 /** Adds one job for each value, all or none. */
 export function enqueueMany(
-  db: Database,
+  db: Connection,
   topic: string,
   values: Iterable<Payload>,
   options?: SendOptions,
 ): void;
 
 /** Broadcasts a message and returns its id. It is part of the open transaction. */
-export function send(db: Database, topic: string, value: Payload, options?: SendOptions): string;
+export function send(db: Connection, topic: string, value: Payload, options?: SendOptions): string;
 
 /** Answers a message and returns the answer's id. It is part of the open transaction. */
-export function reply(db: Database, id: string, value: Payload, options?: SendOptions): string;
+export function reply(db: Connection, id: string, value: Payload, options?: SendOptions): string;
 
 /** Sends a request and resolves to the first answer, or rejects with the code "MSG_TIMEOUT". */
 export function request(
-  db: Database,
+  db: Connection,
   topic: string,
   value: Payload,
   timeoutMs: Duration,
@@ -131,7 +151,7 @@ export function request(
 ): Promise<Value>;
 
 /** Collects the answers to an earlier send. Waits for `count` of them, or else for the first. */
-export function answers(db: Database, id: string, timeoutMs?: Duration, count?: number): Promise<Value[]>;
+export function answers(db: Connection, id: string, timeoutMs?: Duration, count?: number): Promise<Value[]>;
 
 export interface SubscribeOptions {
   /** End the loop after this long without a message. By default it ends only with close(). */
@@ -149,7 +169,7 @@ export interface Subscription extends Iterable<Message>, AsyncIterableIterator<M
 }
 
 /** Receives the broadcasts that are sent to a topic or pattern from now on. */
-export function subscribe(db: Database, pattern: string, options?: SubscribeOptions): Subscription;
+export function subscribe(db: Connection, pattern: string, options?: SubscribeOptions): Subscription;
 
 /** The fields of msg_status. */
 export interface Status {
@@ -172,17 +192,17 @@ export interface Status {
 }
 
 /** Returns null for an unknown id. A finished job is known while a policy's keep_ms keeps it. */
-export function status(db: Database, id: string): Status | null;
+export function status(db: Connection, id: string): Status | null;
 
 /**
  * Waits for a job and resolves to its result. It rejects with JobFailed for a dead job, with
  * ResultTruncated for a result that was cut, and with the code "MSG_TIMEOUT" after `timeoutMs`.
  * Without a timeout it does not wait for an unknown id.
  */
-export function result(db: Database, id: string, timeoutMs?: Duration): Promise<any>;
+export function result(db: Connection, id: string, timeoutMs?: Duration): Promise<any>;
 
 /** Cancels an unfinished job and returns whether this call did so. It spares dead letters. */
-export function cancel(db: Database, id: string): boolean;
+export function cancel(db: Connection, id: string): boolean;
 
 /** The job that result() waited for has ended without a result. */
 export class JobFailed extends Error {
@@ -209,10 +229,10 @@ export type SqlWorkerOptions = {
 };
 
 /** Runs `sql` for each job, and returns the number of jobs done. */
-export function work(db: Database, topic: string, sql: string, options?: SqlWorkerOptions): number;
+export function work(db: Connection, topic: string, sql: string, options?: SqlWorkerOptions): number;
 
 /** Answers each request with the result of `sql`, and returns the number of answers. */
-export function serve(db: Database, topic: string, sql: string, options?: SqlWorkerOptions): number;
+export function serve(db: Connection, topic: string, sql: string, options?: SqlWorkerOptions): number;
 
 /** A handler throws this to undo its writes and end its job at once as a dead letter. */
 export class Reject extends Error {
@@ -227,7 +247,7 @@ export class Snooze extends Error {
 
 /** Creates or replaces a recurring job. It is part of the open transaction. */
 export function schedule(
-  db: Database,
+  db: Connection,
   name: string,
   when: string,
   topic: string,
@@ -236,22 +256,22 @@ export function schedule(
 ): void;
 
 /** Removes a schedule and returns whether it existed. It is part of the open transaction. */
-export function unschedule(db: Database, name: string): boolean;
+export function unschedule(db: Connection, name: string): boolean;
 
 /** Takes or renews a lock. Resolves to its fencing number, or null if another node holds it. */
 export function lock(
-  db: Database,
+  db: Connection,
   name: string,
   leaseMs: Duration,
   waitMs?: Duration,
 ): Promise<number | null>;
 
 /** Frees a lock and returns whether this node still held it. */
-export function unlock(db: Database, name: string): boolean;
+export function unlock(db: Connection, name: string): boolean;
 
 /** Runs a handler for each job of a topic or pattern. */
 export class Worker {
-  constructor(db: Database, topic: string, handler: Handler, options?: WorkerOptions);
+  constructor(db: Connection, topic: string, handler: Handler, options?: WorkerOptions);
   /**
    * Works until stopped or idle, and resolves to the number of acknowledged jobs. It rejects if its
    * connection lacks memory or its file is full, damaged, read-only or unreadable, which costs no attempt.

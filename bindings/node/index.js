@@ -5,6 +5,7 @@ const { Reject, Snooze } = require("./attempt.js");
 const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
+const { enqueueStatement } = require("./statement.js");
 const { cancel, JobCancelled, JobFailed, result, ResultTruncated, status } = require("./status.js");
 const { subscribe } = require("./subscription.js");
 const { serve, work, Worker } = require("./worker.js");
@@ -19,6 +20,7 @@ module.exports = {
   load,
   enqueue,
   enqueueMany,
+  enqueueStatement,
   reply,
   request,
   send,

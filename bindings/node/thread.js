@@ -6,7 +6,7 @@ const { open } = require("./drivers/index.js");
 
 /** @type {import("node:worker_threads").MessagePort} */
 const port = workerData.port;
-/** @type {(import("./index.js").Database & {close(): void}) | undefined} */
+/** @type {(import("./index.js").Connection & {close(): void}) | undefined} */
 let connection;
 
 /** @returns {NonNullable<typeof connection>} */

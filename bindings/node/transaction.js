@@ -20,7 +20,7 @@ class Transaction {
 
   /**
    * Begins the transaction. If this throws, no attempt has changed.
-   * @param {import("./index.js").Database} db
+   * @param {import("./index.js").Connection} db
    * @param {Attempt[]} attempts
    */
   constructor(db, attempts) {

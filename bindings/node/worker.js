@@ -83,7 +83,7 @@ const serve = handlerFunction("msg_serve");
 
 /**
  * Checks a worker's options, and fills in the defaults.
- * @param {import("./index.js").Database} db
+ * @param {import("./index.js").Connection} db
  * @param {import("./index.js").WorkerOptions} given
  * @param {import("./index.js").Handler} handler
  */
@@ -135,7 +135,7 @@ class Worker {
   #errors = [];
 
   /**
-   * @param {import("./index.js").Database} db
+   * @param {import("./index.js").Connection} db
    * @param {string} topic
    * @param {import("./index.js").Handler} handler
    * @param {import("./index.js").WorkerOptions} [options]
@@ -164,6 +164,8 @@ class Worker {
   async run() {
     const db = this.#db;
     if (inTransaction(db)) throw new Error("A worker cannot start inside a transaction. Commit first.");
+    const [{ warning }] = query(db, "SELECT msg_check_locks() AS warning");
+    if (warning) this.#options.onError(new Error(warning));
     adapterOf(db).observe();
     this.#errors = [];
     const { timeoutMs, handleSignals, batch, concurrency } = this.#options;

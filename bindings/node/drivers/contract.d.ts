@@ -1,5 +1,5 @@
 // What the package needs from a SQLite driver. Each driver has one file in this folder, which index.js lists.
-import type { Database } from "../index.js";
+import type { Connection } from "../index.js";
 
 export interface Driver {
   /** The name under which applications import the driver. */
@@ -9,7 +9,7 @@ export interface Driver {
   /** Prepares a connection for the package. It is called once, at the connection's first use. */
   adapt(db: any): Adapter;
   /** Opens a connection that may load extensions. `module` comes from the adapter of another connection. */
-  open(module: string, filename: string): Database & { close(): void };
+  open(module: string, filename: string): Connection & { close(): void };
 }
 
 /** One connection. A method that fails throws the driver's own error. */

@@ -1,13 +1,13 @@
 // Choosing the driver of a connection. contract.d.ts describes drivers and their adapters.
 "use strict";
-/** @typedef {import("../index.js").Database} Database */
+/** @typedef {import("../index.js").Connection} Connection */
 /** @typedef {{name: string, module: string}} Source Identifies a driver, also to another thread. */
 
 const DRIVERS = [require("./better-sqlite3.js"), require("./node-sqlite.js"), require("./bun-sqlite.js")];
-/** @type {WeakMap<Database, import("./contract.js").Adapter>} */
+/** @type {WeakMap<Connection, import("./contract.js").Adapter>} */
 const adapters = new WeakMap();
 
-/** @param {Database} db */
+/** @param {Connection} db */
 function driverOf(db) {
   const driver = db && DRIVERS.find(({ accepts }) => accepts(db));
   if (driver) return driver;
@@ -18,7 +18,7 @@ function driverOf(db) {
   );
 }
 
-/** @param {Database} db */
+/** @param {Connection} db */
 function adapterOf(db) {
   let adapter = adapters.get(db);
   if (!adapter) adapters.set(db, (adapter = driverOf(db).adapt(db)));
@@ -26,7 +26,7 @@ function adapterOf(db) {
 }
 
 /**
- * @param {Database} db
+ * @param {Connection} db
  * @returns {Source}
  */
 function sourceOf(db) {

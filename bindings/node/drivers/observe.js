@@ -1,11 +1,11 @@
 // What no driver tells: which iterators a handler opens, and which connection an error is from.
 // The adapters learn both by wrapping the methods that run statements.
 "use strict";
-/** @typedef {import("../index.js").Database} Database */
+/** @typedef {import("../index.js").Connection} Connection */
 
-/** @type {WeakMap<object, Database>} */
+/** @type {WeakMap<object, Connection>} */
 const origins = new WeakMap();
-/** @type {{db: Database, iterators: Iterator<unknown>[]} | undefined} */
+/** @type {{db: Connection, iterators: Iterator<unknown>[]} | undefined} */
 let recording;
 
 /**
@@ -13,9 +13,9 @@ let recording;
  * @param {any} target
  * @param {Array<string | symbol>} names
  * @param {object} how
- * @param {(self: any) => Database} how.connectionOf
+ * @param {(self: any) => Connection} how.connectionOf
  * @param {(error: any) => boolean} how.isResource Recognizes the errors that isResourceError() describes.
- * @param {(result: any, db: Database) => void} [how.onResult]
+ * @param {(result: any, db: Connection) => void} [how.onResult]
  */
 function wrap(target, names, { connectionOf, isResource, onResult }) {
   for (const name of names) {
@@ -47,7 +47,7 @@ function isResourceCode(code) {
 /**
  * Tells whether `db` has thrown this error for a lack of memory, or for a full, damaged, read-only or
  * unreadable file. The same error from a database that the handler has opened is only about its job.
- * @param {Database} db
+ * @param {Connection} db
  * @param {any} error
  */
 function isResourceError(db, error) {
@@ -56,7 +56,7 @@ function isResourceError(db, error) {
 
 /**
  * @param {Iterator<unknown>} iterator
- * @param {Database} db
+ * @param {Connection} db
  */
 function noteIterator(iterator, db) {
   if (recording?.db === db) recording.iterators.push(iterator);
@@ -64,7 +64,7 @@ function noteIterator(iterator, db) {
 
 /**
  * Runs `action`, and adds the iterators that it opens on `db` to `iterators`.
- * @param {Database} db
+ * @param {Connection} db
  * @param {Iterator<unknown>[]} iterators
  * @param {() => void} action
  */

@@ -7,7 +7,7 @@ import time
 from contextlib import ExitStack, suppress
 
 from .._client.background import POLL_S, WAIT_MS, Background
-from .._client.connection import is_temporary
+from .._client.connection import is_temporary, query
 from .attempt import Attempt
 from .batch import Batch
 from .claimer import Claimer
@@ -28,6 +28,9 @@ class Run:
                 "A worker cannot start inside a transaction. Commit first, and do not open its "
                 "connection with autocommit=False."
             )
+        [(warning,)] = query(plan.connection(), "SELECT msg_check_locks()")
+        if warning:
+            _log.warning("%s", warning)
         self._plan = plan
         timer = (lambda db: self._batch.acknowledge_overdue(db)) if plan.shares_commits else None
         self._background = Background(plan.connection(), timer)
