@@ -296,6 +296,8 @@ static int tell_store(struct examination *x, msg_err *err) {
   /* The facts about the outbox matter most while the server is away. */
   if (rc == MSG_UNAVAILABLE && x->o->channel)
     rc = tell(x, "store", "not reachable", err ? err->text : NULL);
+  if (rc == MSG_CORRUPT)
+    rc = tell(x, "store", "damaged", err ? err->text : NULL);
   return rc;
 }
 

@@ -110,6 +110,10 @@ class Damaged(support.Case):
                 db.rows(sql)
         self.assertEqual(db.dump(), before)
 
+    def test_the_doctor_names_the_damage_beside_a_job(self):
+        self.damage("DROP TABLE msg_store_ready", job=True)
+        self.assertEqual(self.finding(self.db()), "msg_store_ready")
+
     def test_a_read_only_connection_finds_no_jobs(self):
         self.damage("DROP TABLE msg_store_message")
         db = self.db(path=f"file:{self.path}?mode=ro", uri=True)
