@@ -41,16 +41,16 @@ int msg_check_locks(msg_connection *c, msg_err *warning, msg_err *err) {
     /* A connection to a deleted database of the same name keeps a descriptor of its own. */
     if (shm.open > 1 && msg_file_count_descriptors(path, "").deleted == 0)
       return msg_err_set(err, MSG_MISUSE,
-                         "This process has opened %s with a second copy of SQLite. Two copies "
-                         "ignore each other's locks and corrupt the file. Use one driver for it, "
-                         "or run the worker in a process of its own.",
-                         msg_show(path).s);
+                         "A second copy of SQLite in this process has the database open. Two "
+                         "copies ignore each other's locks and corrupt it. Use one driver, or run "
+                         "the worker in a process of its own. The database is %s",
+                         path);
     if (shm.open > 1 || shm.deleted > 0)
       msg_err_set(warning, MSG_MISUSE,
-                  "%s or its -shm file was deleted while this process had it open, perhaps by "
-                  "another driver's SQLite. Commits can get lost. Restart the process, and use "
-                  "one driver for the file.",
-                  msg_show(path).s);
+                  "The database or its -shm file was deleted while this process had it open, "
+                  "perhaps by another driver's SQLite. Commits can get lost. Restart the process, "
+                  "and use one driver. The database is %s",
+                  path);
   }
   return MSG_OK;
 }

@@ -148,4 +148,4 @@ class SecondCopy(Case):
             const db = new (require("better-sqlite3"))("shop.db"), { load, Worker } = require("sqlite-msg");
             load(db);
             new Worker(db, "ship", () => {}, { idleMs: 0 }).run().finally(() => own.isOpen);"""
-        self.assertRegex(self.run_program("node", "-e", program, fails=True), r"shop\.db with a second copy of SQLite")
+        self.assertRegex(self.run_program("node", "-e", program, fails=True), r"A second copy of SQLite .*shop\.db")
