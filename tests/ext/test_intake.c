@@ -4,6 +4,7 @@
 
 #include "support/fail_alloc.h"
 #include "support/host.h"
+#include "support/planned_clock.h"
 
 static const char CLAIM[] = "SELECT count(*) FROM msg_claim('none')";
 
@@ -91,7 +92,7 @@ static void a_backlog_moves_in_bounded_batches_at_linear_cost(void **state) {
   assert_true(steps_to_move(2000) < 5 * steps_to_move(500));
 }
 
-/* A look may happen to begin a new scan, so the cheapest of several counts. */
+/* The clock stands still, so no look after the first is due to begin a new scan. */
 static void rows_that_stay_are_not_read_by_every_look(void **state) {
   enum { ROWS = 20000 };
   (void)state;
@@ -99,13 +100,13 @@ static void rows_that_stay_are_not_read_by_every_look(void **state) {
   insert(db, "t", ROWS / 2);
   host_run(db, "UPDATE outgoing SET error = 'bad'");
   insert(db, "full", ROWS / 2);
-  long least = ROWS;
+  planned_clock_start();
   for (int i = 0; i < 20; i++) {
     seen.steps = 0;
     host_run(db, "SELECT msg_ack(id) FROM msg_claim('full')");
-    least = seen.steps < least ? seen.steps : least;
+    assert_true(i == 0 || seen.steps < ROWS / 4);
   }
-  assert_true(least < ROWS / 4);
+  planned_clock_stop();
   assert_int_equal(host_int(db, "SELECT count(*) FROM outgoing"), ROWS - 20);
   host_close(db);
 }
