@@ -308,6 +308,11 @@ class Local(Case):
             session.rollback()
             committed(session)
 
+        def rollback_of_a_read(session):
+            committed(session)
+            session.get(Row, "a").name = "b"
+            session.rollback()
+
         def with_cte(session):
             session.execute(sa.text("/* a */ WITH n AS (SELECT 'a') INSERT INTO rows(name) SELECT * FROM n"))
 
@@ -352,6 +357,12 @@ class Local(Case):
             session.execute(insert("b"))
             session.rollback()
 
+        def rollback_of_an_enqueue(session):
+            session.execute(insert("a"))
+            session.commit()
+            self.note.enqueue(session, "rolled back")
+            session.rollback()
+
         def rollback_by_sqlite(session):
             session.execute(insert("a"))
             with suppress(sa.exc.IntegrityError):
@@ -362,7 +373,8 @@ class Local(Case):
             with suppress(KeyError), self.tasks.session():
                 raise KeyError
 
-        for undo in (commit_rollback_commit, rollback_after_tasks_db, rollback_by_sqlite, error_in_inner_block):
+        rollbacks = (commit_rollback_commit, rollback_after_tasks_db, rollback_of_an_enqueue, rollback_by_sqlite)
+        for undo in (*rollbacks, error_in_inner_block):
 
             def task(undo=undo):
                 undo(session := self.tasks.session())

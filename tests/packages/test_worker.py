@@ -752,3 +752,19 @@ class Local(OnBothStores, Queue):
 
 class MongoDB(OnBothStores, Queue):
     target = MONGODB
+
+
+@unittest.skipUnless(sys.platform == "linux", "Only Linux lists the descriptors of a process.")
+class SecondCopy(Queue):
+    def test_a_worker_refuses_a_second_descriptor_of_the_wal_index_and_warns_of_a_deleted_one(self):
+        db, index = self.connect(), self.folder / "shop.db-shm"
+        with db:
+            msg.enqueue(db, self.topic, 1)
+        worker = msg.Worker(db, self.topic, lambda job: None, idle_ms=0)
+        with index.open("rb"):
+            self.assertRaisesRegex(sqlite3.OperationalError, "second copy", worker.run)
+        self.assertEqual(worker.run(), 1)
+        index.unlink()
+        with self.assertLogs("sqlite_msg", "WARNING") as logs:
+            worker.run()
+        self.assertIn("was deleted", logs.output[0])

@@ -72,11 +72,13 @@ class TaskSession(Session):
         self._connection = engine.connect()
         self._marker: Marker | None = None  # It precedes the session's writes, so it is undone with them.
         self._must_keep = False  # The transaction has writes that a rollback of the session must not undo.
+        self._has_written = False  # The session has written since its own transaction began.
+        self._is_exposed = False  # The task has taken the connection, so it may write unseen, as an enqueue does.
         self._failure: str | None = None
         self._has_ended = False
         super().__init__(self._connection, join_transaction_mode="control_fully")
         event.listen(self._connection, "before_cursor_execute", self._before_statement)
-        event.listen(self._connection, "begin", self._keep_writes)
+        event.listen(self._connection, "begin", self._begin)
         event.listen(self._connection, "commit", self._keep_writes)
         event.listen(self._connection, "rollback", self._undo_writes)
 
@@ -117,6 +119,10 @@ class TaskSession(Session):
         self._refuse_if_ended()
         return super().get_bind(*args, **kwargs)
 
+    def connection(self, *args: Any, **kwargs: Any) -> Any:
+        self._is_exposed = True
+        return super().connection(*args, **kwargs)
+
     def has_changes(self) -> bool:
         """Tell whether a flush may write."""
         return self.is_active and bool(self.new or self.dirty or self.deleted)
@@ -147,6 +153,7 @@ class TaskSession(Session):
     def _before_statement(self, _connection: object, _cursor: object, statement: str, *_: object) -> None:
         # The sqlite3 module opens no transaction for SAVEPOINT, CREATE or `WITH ... INSERT`, so they would commit.
         if not _READ.match(statement):
+            self._has_written = True
             begin_implicitly(self._db)
             self._set_marker()
 
@@ -155,13 +162,17 @@ class TaskSession(Session):
             self._marker = Marker(self._db, _MARKER_SLOT)
             self._marker.set()
 
+    def _begin(self, *_: object) -> None:
+        self._has_written = False
+        self._keep_writes()
+
     def _keep_writes(self, *_: object) -> None:
         if self._db.in_transaction:
             self._set_marker()
         self._must_keep = self._marker is not None
 
     def _undo_writes(self, *_: object) -> None:
-        if self._has_ended:
+        if self._has_ended or (self._must_keep and not self._has_written and not self._is_exposed):
             return
         if not self._must_keep:
             self._marker = None
