@@ -45,7 +45,7 @@ function toJson(root, subject) {
 /**
  * Returns the SQL placeholder and the parameter of a payload.
  * @param {unknown} value
- * @returns {[string, unknown]}
+ * @returns {[string, any]}
  */
 function bind(value) {
   if (value === undefined || Number.isNaN(value)) {

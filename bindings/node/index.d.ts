@@ -121,7 +121,7 @@ export interface EnqueueStatement {
   sql: string;
   /** The text between the parameters, for a template tag: `tag(strings, ...parameters)`. */
   strings: TemplateStringsArray;
-  parameters: unknown[];
+  parameters: Value[];
 }
 
 /** Returns what enqueue() would run, so that an ORM can run it in its own transaction. */

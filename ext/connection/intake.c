@@ -11,7 +11,7 @@ static const char *const PRAGMAS[] = {
 
 static int copy_pragmas(msg_intake *intake, msg_err *err) {
   for (size_t i = 0; i < sizeof PRAGMAS / sizeof PRAGMAS[0]; i++) {
-    char value[24], *sql = sqlite3_mprintf("PRAGMA \"%w\".%s", intake->schema, PRAGMAS[i]);
+    char value[24] = "", *sql = sqlite3_mprintf("PRAGMA \"%w\".%s", intake->schema, PRAGMAS[i]);
     int rc =
         sql ? msg_nested_text(intake->host, sql, value, sizeof value, err) : msg_err_nomem(err);
     sqlite3_free(sql);

@@ -25,10 +25,10 @@ enum {
 
 enum statement { SCAN, LAST_ID, READ, DELETE, MARK, STATEMENTS };
 static const char *const SQL[STATEMENTS] = {
-    [SCAN] = "SELECT _rowid_, CAST(coalesce(topic, '') AS TEXT), " IS_PENDING
-             " FROM main.\"%w\" WHERE _rowid_ >= ?1 ORDER BY _rowid_",
+    [SCAN] = ("SELECT _rowid_, CAST(coalesce(topic, '') AS TEXT), " IS_PENDING
+              " FROM main.\"%w\" WHERE _rowid_ >= ?1 ORDER BY _rowid_"),
     [LAST_ID] = "SELECT max(_rowid_) FROM main.\"%w\" WHERE _rowid_ >= ?1",
-    [READ] = "SELECT topic, value, options FROM main.\"%w\" WHERE _rowid_ = ?1 AND " IS_PENDING,
+    [READ] = ("SELECT topic, value, options FROM main.\"%w\" WHERE _rowid_ = ?1 AND " IS_PENDING),
     [DELETE] = "DELETE FROM main.\"%w\" WHERE _rowid_ = ?1",
     [MARK] = "UPDATE main.\"%w\" SET error = ?2 WHERE _rowid_ = ?1",
 };

@@ -53,6 +53,14 @@ class Refusals(Case):
                 self.assertRegex(output, r"TypeError: .*node:sqlite or bun:sqlite.*enqueueStatement\(\)")
 
 
+class TagStore(Case):
+    def test_an_iterator_that_a_handler_forgets_does_not_stop_the_worker(self):
+        program = PROGRAM.replace("() => {}", "() => void sql.iterate`VALUES (1), (2)`.next()").replace(
+            "enqueue(db,", 'const sql = db.createTagStore();\nenqueue(db, "mail", 2);\nenqueue(db,'
+        )
+        self.assertIn("handled 2", self.run_program("node", "--input-type=module", "-e", program))
+
+
 class Bundles(Case):
     def bundle(self, name, *flags):
         (self.folder / "main.mjs").write_text(PROGRAM)

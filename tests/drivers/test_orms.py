@@ -36,7 +36,8 @@ ORDER_AND_SHIP = """
 const count = (table) => db.prepare(`SELECT count(*) FROM ${table}`).pluck().get();
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const running = worker.run();
-const requests = Array.from({ length: 60 }, (_, n) => pause(n * 2).then(() => placeOrder(`${n % 2 ? "bad" : "good"} ${n}`)));
+const request = (_, n) => pause(n * 2).then(() => placeOrder(`${n % 2 ? "bad" : "good"} ${n}`));
+const requests = Array.from({ length: 60 }, request);
 const outcomes = await Promise.allSettled(requests);
 while (count("shipments") < count("orders")) await pause(20);
 worker.stop();
@@ -57,8 +58,8 @@ worker.stop();
 await running;
 """
 VALUES = """
-const values = [null, 7, 2n ** 62n + 1n, 0.5, "it's ? $1", "2026-01-01T00:00:00.000Z", Buffer.from([0, 255]), { a: [1] }, true];
-for (const value of values) {
+const scalars = [null, 7, 2n ** 62n + 1n, 0.5, "it's ? $1", "2026-01-01T00:00:00.000Z", Buffer.from([0, 255])];
+for (const value of [...scalars, { a: [1] }, true]) {
   const statement = enqueueStatement("ship", value, { priority: 3 });
   await (RUN)(statement);
 }

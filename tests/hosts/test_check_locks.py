@@ -38,7 +38,8 @@ class CheckLocks(Case):
         db = self.in_wal()
         db.one("SELECT msg_enqueue('t', 1)")
         close = self.open_with_second_copy(self.path)
-        for sql in (CHECK, *(f"SELECT {loop}('t', 'SELECT 1', '{{\"idle_ms\": 0}}')" for loop in ("msg_work", "msg_serve"))):
+        loops = [f"SELECT msg_{name}('t', 'SELECT 1', json_object('idle_ms', 0))" for name in ("work", "serve")]
+        for sql in (CHECK, *loops):
             self.assertIn("t.db", self.assertFails("second copy", db.one, sql))
         self.assertEqual(db.rows("SELECT state, attempts FROM msg_jobs"), [("ready", 0)])
         close()

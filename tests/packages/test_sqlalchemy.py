@@ -410,6 +410,28 @@ class Local(Case):
 
         self.assertIsNone(self.attempt(task))
 
+    def test_a_read_for_update_takes_the_write_lock(self):
+        def task(read):
+            read(self.tasks.session())
+            with closing(sqlite3.connect(self.tasks.path, timeout=0)) as other:
+                self.assertRaisesRegex(sqlite3.OperationalError, "locked", other.execute, "BEGIN IMMEDIATE")
+
+        reads = (
+            lambda session: session.get(Row, "a", with_for_update=True),
+            lambda session: session.scalars(sa.select(Row).limit(1).with_for_update()).all(),
+            lambda session: session.execute(sa.text("BEGIN IMMEDIATE")),
+        )
+        for read in reads:
+            self.assertIsNone(self.attempt(lambda read=read: task(read)))
+
+    def test_a_commit_in_sql_is_refused(self):
+        def task():
+            self.tasks.session().execute(insert("a"))
+            self.tasks.session().execute(sa.text(" commit"))
+
+        self.assertIn("Only the worker may commit", self.attempt(task))
+        self.assertEqual(self.rows(), [])
+
     def test_an_enqueue_through_the_session_commits_with_the_job(self):
         def task(divisor):
             session = self.tasks.session()

@@ -79,7 +79,7 @@ function observe(db, isResource) {
     wrap(statement, ["iterate", Symbol.iterator], { ...how, onResult: onIterator });
   };
   wrap(db, ["exec", "run"], how);
-  wrap(db, ["prepare", "query"], { ...how, onResult: onStatement });
+  wrap(db, ["prepare", "query", "createTagStore"], { ...how, onResult: onStatement });
 }
 
 /**

@@ -12,6 +12,7 @@ from typing import Any
 
 from sqlalchemy import Engine, StaticPool, create_engine, event
 from sqlalchemy.dialects import registry
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.orm import Session, SessionTransactionOrigin
 
@@ -24,6 +25,7 @@ _READ = re.compile(
     r"(\s|--[^\n]*\n|/\*.*?\*/)*(SELECT|VALUES|PRAGMA|EXPLAIN|WITH(?!.*\b(INSERT|UPDATE|DELETE|REPLACE)\s))",
     re.IGNORECASE | re.DOTALL,
 )
+_FOR_UPDATE = " /* FOR UPDATE */"
 # In a batch, the undone writes may be those of other jobs. The words "inside this transaction" make
 # batch.py run the job again by itself, at no cost.
 _UNDONE = (
@@ -36,9 +38,16 @@ _FLUSH_FAILED = (
 )
 
 
+class _Compiler(SQLiteCompiler):
+    def for_update_clause(self, *args: Any, **kwargs: Any) -> str:
+        """SQLite has no row locks. The session takes the file's write lock when it sees this comment."""
+        return _FOR_UPDATE
+
+
 class _Dialect(SQLiteDialect_pysqlite):
     """A dialect that can neither end its connection's transaction nor close the connection."""
 
+    statement_compiler = _Compiler
     supports_statement_cache = True
 
     def _do_nothing(self, *args: Any, **kwargs: Any) -> None:
@@ -151,8 +160,13 @@ class TaskSession(Session):
             raise RuntimeError("The task of this session has ended. Call tasks.session() in each task.")
 
     def _before_statement(self, _connection: object, _cursor: object, statement: str, *_: object) -> None:
+        keyword = statement.lstrip().upper()
+        if keyword.startswith(("COMMIT", "END")):
+            raise RuntimeError("Only the worker may commit a task's transaction. Call session.commit() instead.")
+        if _FOR_UPDATE in statement:
+            begin_implicitly(self._db)
         # The sqlite3 module opens no transaction for SAVEPOINT, CREATE or `WITH ... INSERT`, so they would commit.
-        if not _READ.match(statement):
+        if not _READ.match(statement) and not keyword.startswith("BEGIN"):
             self._has_written = True
             begin_implicitly(self._db)
             self._set_marker()

@@ -40,7 +40,8 @@ int msg_local_find_damage(msg_local_session *s, msg_local_damage *out, msg_err *
                             " max(type = 'trigger' AND instr(sql, ' ' || ?1 || ' '))"
                             " FROM @.sqlite_schema WHERE substr(name, 1, 9) = 'msg_store'";
   sqlite3_stmt *snapshot = NULL;
-  bool row, has_store = false;
+  bool row, has_version = false;
+  int needed_tables = 0;
   *out = (msg_local_damage){0};
   int rc = msg_local_stmt(s, "SELECT 1 UNION ALL SELECT 1 FROM @.sqlite_schema", &snapshot, err);
   if (rc == MSG_OK)
@@ -55,7 +56,8 @@ int msg_local_find_damage(msg_local_session *s, msg_local_damage *out, msg_err *
     bool exists = sqlite3_column_int(stmt, 0), copied = sqlite3_column_int(stmt, 1);
     bool missing = !exists && (i < ALWAYS_NEEDED || sqlite3_column_int(stmt, 2));
     msg_local_done(s, stmt);
-    has_store |= exists && i < ALWAYS_NEEDED;
+    has_version |= exists && i == 0;
+    needed_tables += exists && i < ALWAYS_NEEDED;
     out->needs_drop |= (copied && i >= WORK_AS_COPY) || (missing && i >= ALWAYS_NEEDED);
     if (!out->missing && (missing || copied)) {
       out->table = table;
@@ -65,7 +67,8 @@ int msg_local_find_damage(msg_local_session *s, msg_local_damage *out, msg_err *
       rc = note_data(s, table, out, err);
   }
   msg_local_done(s, snapshot);
-  if (!has_store)
+  /* A single empty table with one of our names may be the user's, so it is no store. */
+  if (needed_tables == 0 || (needed_tables == 1 && !has_version && !out->filled))
     *out = (msg_local_damage){0};
   return rc;
 }
