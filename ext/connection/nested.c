@@ -27,11 +27,12 @@ static const char *const SQL[MSG_NESTED_COUNT] = {
     [MSG_NESTED_FACT] = "SELECT json_object('item', ?1, 'value', ?2, 'advice', ?3)",
     /* A result that is marked as JSON can be malformed, and is then shown as a string. */
     [MSG_NESTED_STATUS] =
-        "SELECT json_object('id', ?1, 'topic', ?2, 'state', ?3, 'attempts', ?4,"
+        "SELECT iif(json_valid(?15) AND ?15 <> 'null', json_insert(o, '$.progress', json(?15)), o)"
+        " FROM (SELECT json_object('id', ?1, 'topic', ?2, 'state', ?3, 'attempts', ?4,"
         " 'result', json(iif(?6 AND json_valid(?5), ?5, json_quote(?5))),"
         " 'result_type', iif(?6 AND NOT json_valid(?5), 'text', ?7),"
         " 'truncated', json(iif(?8, 'true', 'false')), 'error', ?9, 'detail', ?10, 'node', ?11,"
-        " 'sent_at', ?12, 'started_at', nullif(?13, 0), 'finished_at', nullif(?14, 0))",
+        " 'sent_at', ?12, 'started_at', nullif(?13, 0), 'finished_at', nullif(?14, 0)) AS o)",
 };
 
 static bool is_scratch(enum msg_nested_sql which) {

@@ -1,7 +1,10 @@
-/* The functions with which a worker times and follows a claim that it has made with `renew`. */
+/* The functions with which a worker times, follows and reports on a claim made with `renew`. */
 #include <string.h>
 
+#include "base/mem.h"
+#include "base/str.h"
 #include "ext/connection/state.h"
+#include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "ext/transaction/renewing.h"
@@ -50,9 +53,60 @@ int msg_run_claim_state(msg_invocation *in, msg_err *err) {
   for (msg_opened *o = in->c->nodes; o && !msg_connection_forked(in->c); o = o->next)
     if ((rc = msg_renewing_catch_up(in->c, o, err)) != MSG_OK)
       return rc;
+  msg_renewing_write_progress(in->c, &key);
   if (!msg_renewal_state(&key, &state) && (rc = read_state(in, &key, &state, err)) != MSG_OK)
     return rc;
   sqlite3_result_text(in->ctx, NAMES[state], -1, SQLITE_STATIC);
+  return MSG_OK;
+}
+
+static int check_progress(const char *text, size_t size, msg_err *err) {
+  if (size > MSG_PROGRESS_MAX)
+    return msg_err_set(err, MSG_TOOBIG,
+                       "msg_progress: the value has %zu bytes, and the limit is %d as JSON: report "
+                       "less",
+                       size, MSG_PROGRESS_MAX);
+  if (text && !msg_utf8_valid(text, size))
+    return msg_err_set(err, MSG_INVALID,
+                       "msg_progress: the text is not valid UTF-8: give UTF-8, or a blob");
+  return MSG_OK;
+}
+
+/* The caller frees *out, which is the value as JSON text. */
+static int read_progress(const msg_invocation *in, char **out, msg_err *err) {
+  msg_value value = {0};
+  sqlite3_stmt *stmt = NULL;
+  int rc;
+  if ((rc = msg_value_read(in->argv[2], &value, err)) != MSG_OK ||
+      (rc = check_progress(NULL, value.n, err)) != MSG_OK ||
+      (rc = msg_json_adapt(&value, err)) != MSG_OK ||
+      (rc = msg_nested_take(in->c, value.json ? MSG_NESTED_JSON : MSG_NESTED_QUOTE, &stmt, err)) !=
+          MSG_OK)
+    goto done;
+  int code = msg_bind_value(stmt, 1, &value, SQLITE_STATIC);
+  if (code != SQLITE_OK || (code = sqlite3_step(stmt)) != SQLITE_ROW) {
+    rc = msg_nested_fail(stmt, code, in->name, err);
+    goto done;
+  }
+  const char *json = (const char *)sqlite3_column_text(stmt, 0);
+  rc = check_progress(json, json ? strlen(json) : 0, err);
+  if (rc == MSG_OK && !(*out = msg_strdup(json)))
+    rc = msg_err_nomem(err);
+done:
+  msg_nested_give(in->c, stmt);
+  msg_value_clear(&value);
+  return rc;
+}
+
+int msg_run_progress(msg_invocation *in, msg_err *err) {
+  msg_claim_key key;
+  char *json = NULL;
+  bool held = false;
+  int rc = read_key(in, &key, err);
+  if (rc != MSG_OK || (rc = read_progress(in, &json, err)) != MSG_OK ||
+      (rc = msg_renewing_report(in->c, &key, json, &held, err)) != MSG_OK)
+    return rc;
+  sqlite3_result_int(in->ctx, held);
   return MSG_OK;
 }
 

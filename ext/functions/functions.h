@@ -66,6 +66,7 @@ int msg_run_snooze(msg_invocation *in, msg_err *err);
 /* claim_state.c */
 int msg_run_claim_timeout(msg_invocation *in, msg_err *err);
 int msg_run_claim_state(msg_invocation *in, msg_err *err);
+int msg_run_progress(msg_invocation *in, msg_err *err);
 int msg_run_duration_ms(msg_invocation *in, msg_err *err);
 /* job_status.c */
 int msg_run_status(msg_invocation *in, msg_err *err);

@@ -5,10 +5,6 @@
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 
-static const char *result_type(const msg_value *result) {
-  return result->json ? "json" : msg_type_name(result->type);
-}
-
 static int result_status(msg_invocation *in, const msg_oid *id, const msg_job_status *s,
                          msg_err *err) {
   char hex[MSG_OID_HEX + 1];
@@ -25,14 +21,15 @@ static int result_status(msg_invocation *in, const msg_oid *id, const msg_job_st
                               msg_value_int(s->attempts),
                               result,
                               msg_value_int(result.json),
-                              msg_value_text(result_type(&s->result)),
+                              msg_value_text(msg_value_type_name(&s->result)),
                               msg_value_int(msg_run_is_truncated(&s->result)),
                               msg_value_text(s->error),
                               msg_value_text(s->detail),
                               msg_value_text(s->node),
                               msg_value_int(s->sent_ms),
                               msg_value_int(s->started_ms),
-                              msg_value_int(s->finished_ms)};
+                              msg_value_int(s->finished_ms),
+                              msg_value_text(s->progress)};
   sqlite3_stmt *stmt = NULL;
   int code = SQLITE_OK;
   rc = msg_nested_take(in->c, MSG_NESTED_STATUS, &stmt, err);

@@ -204,7 +204,7 @@ static int settle(msg_invocation *in, const msg_settle *how, struct batch *b, ms
              ? msg_connection_extend(in->c, o, &call, how, b->items, b->n, err)
              : msg_renewing_settle(in->c, o, &call, how, b->items, b->n, err);
   if (rc == MSG_OK && b->renew)
-    rc = msg_renewing_extended(o, b->items, b->n, how->lease_ms, err);
+    rc = msg_renewing_extended(in->c, o, b->items, b->n, how->lease_ms, err);
   if (rc == MSG_OK)
     rc = msg_worker_note_settled(in->c, o, err);
   if (rc != MSG_OK)

@@ -167,6 +167,12 @@ static int history_find(msg_session *s, const msg_run_filter *f, msg_runs **out,
   return target(s)->ops->history.find(target(s), f, out, err);
 }
 
+/* A step is written inside `atomically`, which passes on the session behind this one. */
+static int steps_list(msg_session *s, const msg_step_filter *f, msg_step_fn fn, void *arg,
+                      msg_err *err) {
+  return target(s)->ops->steps.list(target(s), f, fn, arg, err);
+}
+
 static int get(msg_session *s, const msg_oid *id, msg_message *out, msg_err *err) {
   return target(s)->ops->get(target(s), id, out, err);
 }
@@ -271,6 +277,7 @@ static const struct msg_session_ops OPS = {
     .flow.claimed = claimed,
     .history.find = history_find,
     .history.remove = history_remove,
+    .steps.list = steps_list,
     .counters.enable = counters_enable,
     .counters.add = counters_add,
     .counters.sweep = counters_sweep,

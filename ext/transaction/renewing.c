@@ -18,18 +18,33 @@ static void claims_end(const msg_batch *b) {
   msg_renewal_note(b->data, b->n, MSG_CLAIM_ENDED);
 }
 
-static int start(msg_opened *o, msg_err *err) {
+static void leave_host(void *db) {
+  sqlite3_mutex_leave(sqlite3_db_mutex(db));
+}
+
+static bool enter_host(void *db, const char *schema) {
+  if (sqlite3_mutex_try(sqlite3_db_mutex(db)) != SQLITE_OK)
+    return false;
+  bool is_free = sqlite3_txn_state(db, schema) <= SQLITE_TXN_NONE;
+  if (!is_free)
+    leave_host(db);
+  return is_free;
+}
+
+static int start(msg_connection *c, msg_opened *o, msg_err *err) {
   if (o->renewal)
     return MSG_OK;
-  return msg_renewal_open(o->node, !msg_opened_refusal(o) && msg_aside_allowed(o), &o->renewal,
-                          err);
+  msg_host_guard guard = {sqlite3_db_mutex(c->db) ? enter_host : NULL, leave_host, c->db,
+                          o->schema};
+  return msg_renewal_open(o->node, !msg_opened_refusal(o) && msg_aside_allowed(o), guard,
+                          &o->renewal, err);
 }
 
 int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs, msg_err *err) {
   if (jobs->n == 0 || !jobs->at->token[0])
     return MSG_OK;
   bool follows = msg_connection_in_transaction(c, o);
-  int rc = start(o, err);
+  int rc = start(c, o, err);
   if (rc != MSG_OK || (follows && (rc = msg_outbox_reserve(c, err)) != MSG_OK))
     return rc;
   msg_claim_key *keys = msg_zalloc(jobs->n * sizeof *keys);
@@ -51,9 +66,9 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
   return rc;
 }
 
-int msg_renewing_extended(msg_opened *o, const msg_settle_item *items, size_t n, int64_t lease_ms,
-                          msg_err *err) {
-  int rc = start(o, err);
+int msg_renewing_extended(msg_connection *c, msg_opened *o, const msg_settle_item *items, size_t n,
+                          int64_t lease_ms, msg_err *err) {
+  int rc = start(c, o, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++) {
     msg_claim_key key = {.id = items[i].id};
     memcpy(key.token, items[i].token, sizeof key.token);
@@ -105,4 +120,37 @@ int msg_renewing_catch_up(msg_connection *c, msg_opened *o, msg_err *err) {
   if (err)
     *err = own;
   return own.rc;
+}
+
+/* Returns the connection's local node on the claim's queue, or NULL. */
+static msg_opened *local_node_of(msg_connection *c, const msg_claim_key *key) {
+  msg_opened *o = msg_connection_forked(c) ? NULL : c->nodes;
+  while (o && !(o->schema && msg_progress_belongs_to(key, o->node)))
+    o = o->next;
+  return o;
+}
+
+int msg_renewing_report(msg_connection *c, const msg_claim_key *key, char *json, bool *held,
+                        msg_err *err) {
+  msg_opened *o = local_node_of(c, key);
+  int rc = o ? start(c, o, err) : MSG_OK;
+  if (rc != MSG_OK) {
+    msg_free(json);
+    return rc;
+  }
+  *held = msg_progress_set(key, json, o ? o->renewal : NULL);
+  msg_renewing_write_progress(c, key);
+  return MSG_OK;
+}
+
+void msg_renewing_write_progress(msg_connection *c, const msg_claim_key *key) {
+  if (!sqlite3_get_autocommit(c->db) || sqlite3_txn_state(c->db, NULL) != SQLITE_TXN_NONE ||
+      !msg_progress_is_blocked(key))
+    return;
+  msg_opened *o = local_node_of(c, key);
+  if (!o || !o->renewal || o->read_only)
+    return;
+  o->session->ops->transaction.try_lock_only(o->session, true);
+  msg_progress_write(o->node, o->session, key, o->renewal);
+  o->session->ops->transaction.try_lock_only(o->session, false);
 }

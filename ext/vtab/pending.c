@@ -41,6 +41,11 @@ static int add_row(void *arg, const msg_pending *entry) {
     snprintf(text, sizeof text, "%s %s", change->body ? "set" : "delete", change->kind);
     msg_rows_text(rows, &row[OPERATION], text);
     msg_rows_text(rows, &row[VALUE], change->name);
+  } else if (entry->record && entry->record->step.name) {
+    msg_oid_hex(&entry->record->step.id, text);
+    msg_rows_text(rows, &row[ID], text);
+    msg_rows_text(rows, &row[OPERATION], "step");
+    msg_rows_text(rows, &row[VALUE], entry->record->step.name);
   } else if (entry->record) {
     const msg_message *m = &entry->record->message;
     msg_oid_hex(&m->id, text);

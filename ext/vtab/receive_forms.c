@@ -148,7 +148,11 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   /* Without this, the claim could take a job that the process is still running. */
   if (renew && (rc = msg_renewing_catch_up(t->table.c, o, err)) != MSG_OK)
     return rc;
+  sqlite3 *db = msg_connection_db(t->table.c);
+  msg_progress_set_waiting(o->renewal, wait_ms > 0 && o->schema &&
+                                           sqlite3_txn_state(db, o->schema) == SQLITE_TXN_NONE);
   rc = msg_node_claim(o->node, &call, pattern, missing, lease_ms, wait_ms, &options, &r->rows, err);
+  msg_progress_set_waiting(o->renewal, false);
   if (rc != MSG_OK)
     return rc;
   const msg_list added = {.at = r->rows.at + before, .n = r->rows.n - before};

@@ -66,24 +66,34 @@ static int snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const 
   return rc;
 }
 
-static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
-  info->idxNum = (int)(~info->colUsed & INT32_MAX);
-  info->estimatedRows = 50;
-  info->estimatedCost = 1000;
-  const msg_snapshot_def *def = ((snapshot_table *)table)->def;
-  /* SQLite still tests the term, so the cursor may return other rows as well. */
+/* Makes a term on the column an argument of xFilter. SQLite still tests the term, so the cursor may
+ * return other rows as well. */
+static bool use_term(sqlite3_index_info *info, const msg_snapshot_def *def, int column,
+                     int argument) {
   for (int i = 0; i < info->nConstraint; i++) {
     const struct sqlite3_index_constraint *term = &info->aConstraint[i];
     bool narrows = term->op == SQLITE_INDEX_CONSTRAINT_EQ
                        ? def->can_load_one
                        : def->can_load_from && (term->op == SQLITE_INDEX_CONSTRAINT_GE ||
                                                 term->op == SQLITE_INDEX_CONSTRAINT_GT);
-    if (term->usable && term->iColumn == 0 && narrows && !sqlite3_vtab_in(info, i, -1) &&
+    if (term->usable && term->iColumn == column && narrows && !sqlite3_vtab_in(info, i, -1) &&
         sqlite3_stricmp(sqlite3_vtab_collation(info, i), "BINARY") == 0) {
-      info->aConstraintUsage[i].argvIndex = 1;
-      break;
+      info->aConstraintUsage[i].argvIndex = argument;
+      return true;
     }
   }
+  return false;
+}
+
+static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
+  info->idxNum = (int)(~info->colUsed & INT32_MAX);
+  info->estimatedRows = 50;
+  info->estimatedCost = 1000;
+  const msg_snapshot_def *def = ((snapshot_table *)table)->def;
+  if (!use_term(info, def, 0, 1) || !def->second_key)
+    return SQLITE_OK;
+  /* Such a table can be large, so a join should give it the keys. */
+  info->estimatedCost = use_term(info, def, def->second_key, 2) ? 1 : 10;
   return SQLITE_OK;
 }
 
@@ -104,9 +114,15 @@ static int snapshot_close(sqlite3_vtab_cursor *cursor) {
   return SQLITE_OK;
 }
 
-static int load(snapshot_cursor *c, sqlite3_value *key, msg_err *err) {
+static int load(snapshot_cursor *c, int key_count, sqlite3_value **keys, msg_err *err) {
   snapshot_table *t = (snapshot_table *)c->base.pVtab;
+  sqlite3_value *key = key_count > 0 ? keys[0] : NULL;
   int type = key ? sqlite3_value_type(key) : SQLITE_NULL;
+  if (key && t->def->second_key && type != SQLITE_TEXT)
+    return MSG_OK;
+  if (key_count > 1 && sqlite3_value_type(keys[1]) == SQLITE_TEXT &&
+      !(c->rows.second_key = (const char *)sqlite3_value_text(keys[1])))
+    return msg_err_nomem(err);
   if (t->def->can_load_from && type == SQLITE_INTEGER)
     c->rows.from = sqlite3_value_int64(key);
   if (t->def->can_load_one && type == SQLITE_TEXT &&
@@ -116,7 +132,7 @@ static int load(snapshot_cursor *c, sqlite3_value *key, msg_err *err) {
   if (c->rows.nomem)
     rc = msg_err_nomem(err);
   c->loaded = rc == MSG_OK && !c->rows.key && !c->rows.from;
-  c->rows.key = NULL;
+  c->rows.key = c->rows.second_key = NULL;
   if (rc != MSG_OK)
     msg_rows_clear(&c->rows);
   return rc;
@@ -130,12 +146,13 @@ static int snapshot_filter(sqlite3_vtab_cursor *cursor, int number, const char *
   c->at = 0;
   if (c->loaded)
     return SQLITE_OK;
-  /* A join runs the cursor many times, so the second run reads all rows for the later ones. */
-  sqlite3_value *key = argc > 0 && !c->has_run ? argv[0] : NULL;
+  /* A join runs the cursor many times, so the second run reads all rows for the later ones,
+   * unless the table can be large. */
+  bool reads_all = c->has_run && !((snapshot_table *)cursor->pVtab)->def->second_key;
   c->has_run = true;
   msg_rows_clear(&c->rows);
   c->rows.unused = (unsigned)number;
-  int rc = err.rc = load(c, key, &err);
+  int rc = err.rc = load(c, reads_all ? 0 : argc, argv, &err);
   return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
 }
 
@@ -206,7 +223,13 @@ static int update(snapshot_table *t, const char *key, sqlite3_value **columns, m
 
 static int write(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err) {
   snapshot_table *t = (snapshot_table *)table;
-  if (sqlite3_value_type(argv[0]) == SQLITE_NULL)
+  bool inserts = sqlite3_value_type(argv[0]) == SQLITE_NULL;
+  if (t->def->insert)
+    return inserts ? t->def->insert(&t->table, argv + 2, err)
+                   : msg_err_set(err, MSG_MISUSE,
+                                 "%s takes no UPDATE or DELETE: its rows go with their job",
+                                 t->def->name);
+  if (inserts)
     return msg_err_set(err, MSG_INVALID, "%s shows what is there: rows cannot be inserted",
                        t->def->name);
   const char *key = (const char *)sqlite3_value_text(argv[0]);
@@ -224,9 +247,10 @@ static int snapshot_update(sqlite3_vtab *table, int argc, sqlite3_value **argv,
   return msg_table_update(table, argc, argv, rowid, write);
 }
 
-/* Only rows of the store are removed; what is updated is this process's own. */
+/* Only rows of the store are inserted or removed; what is updated is this process's own. */
 static int snapshot_begin(sqlite3_vtab *table) {
-  return ((snapshot_table *)table)->def->remove ? msg_table_begin(table) : SQLITE_OK;
+  const msg_snapshot_def *def = ((snapshot_table *)table)->def;
+  return def->insert || def->remove ? msg_table_begin(table) : SQLITE_OK;
 }
 
 #define MODULE(update, begin)                                                                      \
@@ -280,6 +304,6 @@ int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def) {
   *r = (registration){c, def};
   find_or_add(def->name, def);
   msg_connection_ref(c);
-  const sqlite3_module *module = def->remove || def->update ? &WRITABLE : &READ_ONLY;
+  const sqlite3_module *module = def->insert || def->remove || def->update ? &WRITABLE : &READ_ONLY;
   return sqlite3_create_module_v2(msg_connection_db(c), def->name, module, r, registration_free);
 }

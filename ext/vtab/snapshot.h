@@ -13,9 +13,10 @@ typedef struct msg_rows {
   msg_value *cells; /* n * columns */
   size_t n, cap;
   bool nomem;
-  unsigned unused; /* Bit i is set if the statement does not read column i. */
-  const char *key; /* If this is not NULL, the statement needs only the row with this key. */
-  int64_t from;    /* Unless this is 0, it needs no row whose first column is less. */
+  unsigned unused;        /* Bit i is set if the statement does not read column i. */
+  const char *key;        /* If this is not NULL, the statement needs only the row with this key. */
+  const char *second_key; /* If `key` is set too, it needs only the row with both keys. */
+  int64_t from;           /* Unless this is 0, it needs no row whose first column is less. */
 } msg_rows;
 
 /** A row of NULLs; NULL when memory is, or was, out. */
@@ -33,6 +34,8 @@ typedef struct msg_snapshot_def {
   const char *sql; /* CREATE TABLE x(...); with writes: WITHOUT ROWID, the first column the key */
   int columns;
   int (*load)(msg_table *t, msg_rows *rows, msg_err *err);
+  /** Unless this is NULL, the table takes INSERTs and no other write. OR IGNORE has no effect. */
+  int (*insert)(msg_table *t, sqlite3_value **columns, msg_err *err);
   /** DELETE by key. NULL with `update`: read only. MSG_NOTFOUND: gone already. */
   int (*remove)(msg_table *t, const char *key, msg_err *err);
   /** UPDATE of `value`, column `changing`, the only one that may be; NULL: none may. */
@@ -40,6 +43,7 @@ typedef struct msg_snapshot_def {
   int changing;
   bool can_load_one;  /* `load` observes rows->key. The key is the first column, and is text. */
   bool can_load_from; /* `load` observes rows->from. The first column is an integer. */
+  int second_key;     /* Unless this is 0, `load` observes rows->second_key for that text column. */
 } msg_snapshot_def;
 
 /** def is static. Returns an SQLite code. */

@@ -109,5 +109,6 @@ int msg_table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite
     return SQLITE_OK;
   err.rc = rc;
   int code = msg_vtab_error(table, &err);
-  return rc == MSG_EXISTS ? SQLITE_CONSTRAINT : code;
+  bool lacks_claim = rc == MSG_LOCKED && ((msg_table *)table)->needs_claim;
+  return rc == MSG_EXISTS || lacks_claim ? SQLITE_CONSTRAINT : code;
 }

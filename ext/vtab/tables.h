@@ -21,6 +21,8 @@ int msg_table_runs_register(msg_connection *c);
 int msg_table_schedules_register(msg_connection *c);
 /* sets.c: msg_sets */
 int msg_table_sets_register(msg_connection *c);
+/* steps.c: msg_steps */
+int msg_table_steps_register(msg_connection *c);
 /* policies.c: msg_policies */
 int msg_table_policies_register(msg_connection *c);
 /* queue.c: CREATE VIRTUAL TABLE ... USING msg_queue(...) */
@@ -42,6 +44,7 @@ int msg_table_register(msg_connection *c, const char *name, const sqlite3_module
 typedef struct msg_table {
   sqlite3_vtab base;
   msg_connection *c; /* outlives the table: the module holds a reference */
+  bool needs_claim;  /* A write without a claim is a constraint error, as in msg_acks. */
 } msg_table;
 
 enum {

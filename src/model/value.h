@@ -29,5 +29,9 @@ msg_value msg_value_text(const char *s); /* NULL gives MSG_NULL */
 msg_value msg_value_int(int64_t i);
 /** "null", "integer", "real", "text", "blob". */
 const char *msg_type_name(enum msg_type t);
+/** Return the name of the value's type, or "json". */
+static inline const char *msg_value_type_name(const msg_value *v) {
+  return v->json ? "json" : msg_type_name(v->type);
+}
 
 #endif

@@ -10,6 +10,7 @@
 #include "store/history.h"
 #include "store/membership.h"
 #include "store/records.h"
+#include "store/steps.h"
 #include "store/transaction.h"
 
 struct msg_session_ops {
@@ -71,6 +72,7 @@ struct msg_session_ops {
   struct msg_record_ops records;
   struct msg_flow_ops flow;
   struct msg_history_ops history;
+  struct msg_step_ops steps;
 };
 
 /* The first member of an adapter's session object. */

@@ -11,6 +11,7 @@
 #include "base/oid.h"
 #include "model/message.h"
 #include "model/settings.h"
+#include "model/step.h"
 #include "model/topic.h"
 
 /* Who acts: borrowed for the call. */
@@ -117,6 +118,9 @@ typedef struct msg_settle {
   bool allow_lapsed;
   bool failed;        /* RELEASE: the attempt failed, which a snooze or plain release does not. */
   const char *detail; /* RELEASE, REJECT: a traceback for the run, or NULL. */
+  /* EXTEND of items with tokens, without allow_lapsed: unless NULL, this JSON text becomes the
+   * progress of their claims. */
+  const char *progress;
 } msg_settle;
 
 /* Consecutive outbox batches of one writer. The store records that it has handled them. */
@@ -142,8 +146,10 @@ typedef struct msg_change {
   const char *previous; /* The body that an undo restores. NULL means that there was no record. */
 } msg_change;
 
-/* Settlements, record changes and sends that are written as one, in that order. */
+/* Steps, settlements, record changes and sends that are written as one, in that order. */
 typedef struct msg_unit {
+  msg_step *steps;
+  size_t step_count;
   struct msg_unit_settle {
     msg_settle how;
     msg_settle_item *items; /* every one with its token; "": of a claim that has none, to free */
@@ -151,7 +157,7 @@ typedef struct msg_unit {
     const char *node;     /* who settled them */
     int64_t max_attempts; /* that node's setting */
     int64_t last_sent_ms; /* when the newest of the messages was sent, as the store has it */
-  } * settles;            /* these first */
+  } * settles;
   size_t settle_count;
   msg_change *changes; /* in order */
   size_t change_count;

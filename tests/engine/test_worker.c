@@ -16,7 +16,8 @@ static void leases_are_renewed_until_the_claims_end(void **state) {
   enum msg_claim_state found;
   rig_open_pair(&r, RIG_KIND(state), &sender, "sender", &worker, "worker");
   for (int i = 0; i < 2; i++)
-    assert_int_equal(msg_renewal_open(worker.node, true, &renewals[i], NULL), MSG_OK);
+    assert_int_equal(msg_renewal_open(worker.node, true, (msg_host_guard){0}, &renewals[i], NULL),
+                     MSG_OK);
   for (int round = 0; round < 4; round++) {
     int64_t before = msg_node_stat(worker.node, MSG_STAT_EXTENDED);
     peer_enqueue(&sender, "t", "job");
@@ -36,7 +37,8 @@ static void leases_are_renewed_until_the_claims_end(void **state) {
     msg_list_clear(&jobs);
     if (round == 1) { /* The thread goes on for the node's other handle. */
       msg_renewal_close(renewals[0]);
-      assert_int_equal(msg_renewal_open(worker.node, true, &renewals[0], NULL), MSG_OK);
+      assert_int_equal(msg_renewal_open(worker.node, true, (msg_host_guard){0}, &renewals[0], NULL),
+                       MSG_OK);
     }
   }
   /* Only a round that was already running may still renew and check the last claim. */

@@ -226,6 +226,10 @@ PASS(history_find, history.find,
      (msg_session * s, const msg_run_filter *f, msg_runs **out, msg_err *err), f, out, err)
 PASS(history_remove, history.remove,
      (msg_session * s, const msg_oid *id, const char *key, msg_err *err), id, key, err)
+PASS(steps_list, steps.list,
+     (msg_session * s, const msg_step_filter *f, msg_step_fn fn, void *arg, msg_err *err), f, fn,
+     arg, err)
+PASS(steps_put, steps.put, (msg_session * s, const msg_step *step, msg_err *err), step, err)
 PASS(counters_enable, counters.enable, (msg_session * s, bool on, msg_err *err), on, err)
 PASS(counters_add, counters.add, (msg_session * s, const msg_tally *t, msg_err *err), t, err)
 PASS(counters_sweep, counters.sweep, (msg_session * s, msg_err *err), err)
@@ -445,6 +449,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .flow.claimed = pass_claimed,
     .history.find = pass_history_find,
     .history.remove = pass_history_remove,
+    .steps.list = pass_steps_list,
+    .steps.put = pass_steps_put,
     .counters.enable = pass_counters_enable,
     .counters.add = pass_counters_add,
     .counters.sweep = pass_counters_sweep,

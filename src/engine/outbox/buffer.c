@@ -16,10 +16,19 @@ static msg_write **key_bucket(const msg_buffer *b, const char *scope, const char
   return &b->buckets[b->cap + msg_hash_text(msg_hash_text(MSG_HASH_INIT, scope), key) % b->cap];
 }
 
+static msg_write **step_bucket(const msg_buffer *b, const msg_oid *id, const char *name) {
+  char hex[MSG_OID_HEX + 1];
+  msg_oid_hex(id, hex);
+  return key_bucket(b, hex, name);
+}
+
 /* Returns NULL if the index does not list the write. */
 static msg_write **bucket_of(const msg_buffer *b, const msg_write *w, int index) {
   const msg_message *m = &w->record.message;
   const msg_change *c = &w->record.change;
+  const msg_step *step = &w->record.step;
+  if (step->name)
+    return index == MSG_BY_KEY ? step_bucket(b, &step->id, step->name) : NULL;
   if (index == MSG_BY_ID)
     return w->discard_file || c->kind ? NULL : id_bucket(b, &m->id);
   if (c->kind)
@@ -99,6 +108,15 @@ const msg_change *msg_buffer_find_change(const msg_buffer *buffer, const msg_sto
                !equals(w->record.change.kind, kind)))
     w = w->chain[MSG_BY_KEY];
   return w ? &w->record.change : NULL;
+}
+
+const msg_step *msg_buffer_find_step(const msg_buffer *buffer, const msg_store *store,
+                                     const msg_oid *id, const char *name) {
+  const msg_write *w = buffer->cap ? *step_bucket(buffer, id, name) : NULL;
+  while (w && (w->store != store || !equals(w->record.step.name, name) ||
+               msg_oid_cmp(&w->record.step.id, id) != 0))
+    w = w->chain[MSG_BY_KEY];
+  return w ? &w->record.step : NULL;
 }
 
 void msg_buffer_truncate(msg_buffer *buffer, size_t n) {

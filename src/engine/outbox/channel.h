@@ -85,7 +85,7 @@ int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err
 int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
                         msg_err *err);
 /** Waits for the delivery of earlier commits that settled one of the items, or a message that the
- *  open transaction has settled. */
+ *  open transaction has settled, or that recorded a step of such a job. */
 int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
                               msg_err *err);
 /** Before a direct settlement: if an item is a member, waits for the delivery of the members that
@@ -104,6 +104,16 @@ void msg_channel_undo_claims(msg_channel *channel, const msg_list *claimed);
 /** Removes the claimed jobs, from index `from` on, whose ack was waiting in the outbox. */
 int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list *claimed,
                            size_t from, msg_err *err);
+
+/* ---- steps.c ---- */
+
+/** Lists the steps in the outboxes of the host's files, and then those of the open transaction.
+ *  `fn` may run under a backlog's mutex. */
+int msg_channel_list_steps(msg_channel *channel, const msg_step_filter *filter, msg_step_fn fn,
+                           void *arg, msg_err *err);
+/** Confirms that the unit's steps are new, and that their claims still hold.
+ *  Errors: MSG_EXISTS, MSG_LOCKED. */
+int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err *err);
 
 /* ---- order.c ---- */
 

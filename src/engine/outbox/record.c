@@ -14,7 +14,9 @@ enum {
   GROUP_TAG = 27,
   KIND_TAG = 80,
   PART_OF_TAG = 100,
-  WAIT_FOR_TAG = 101
+  WAIT_FOR_TAG = 101,
+  STEP_TAG = 110,
+  STEP_ID_TAG = 111
 };
 
 enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
@@ -91,12 +93,23 @@ static const struct field {
     FIELD(PART_OF_TAG, TEXT, message.part_of),
     FIELD(WAIT_FOR_TAG, TEXT, message.wait_for),
     FIELD(102, FLAG, message.runs_on_failure),
+    FIELD(STEP_TAG, TEXT, step.name),
+    FIELD(STEP_ID_TAG, BYTES, step.id),
+    FIELD(112, NUMBER, step.sent_ms),
+    FIELD(113, BYTES, step.token),
+    FIELD(114, NUMBER, step.recorded_ms),
+    FIELD(115, NUMBER, step.result.type),
+    FIELD(116, FLAG, step.result.json),
+    FIELD(117, NUMBER, step.result.i),
+    FIELD(118, NUMBER, step.result.r),
+    FIELD(119, PAYLOAD, step.result.p),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 
 void msg_record_clear(msg_record *record) {
   msg_message_clear(&record->message);
   msg_value_clear(&record->result);
+  msg_step_clear(&record->step);
   msg_free((char *)record->how.reason);
   msg_free((char *)record->how.detail);
   msg_free((char *)record->change.kind);
@@ -206,6 +219,9 @@ static bool is_complete(const msg_record *record) {
   if (m->token[MSG_OID_HEX] || !is_value(&m->value) || !is_value(&record->result) ||
       (unsigned)m->state >= MSG_STATE_COUNT)
     return false;
+  if (record->step.name)
+    return !record->step.token[MSG_OID_HEX] && is_value(&record->step.result) && !record->settles &&
+           !record->change.kind;
   if (record->change.kind)
     return record->change.name && !record->settles;
   return record->settles ? m->owner && (unsigned)record->how.verb <= MSG_SETTLE_FREE
@@ -264,13 +280,22 @@ static const uint8_t *find_field(const uint8_t *bytes, size_t size, int tag, uin
   return NULL;
 }
 
-bool msg_record_id(const void *body, size_t size, msg_oid *id) {
+static bool read_id(const void *body, size_t size, int tag, msg_oid *id) {
   uint32_t length;
-  const uint8_t *found = find_field(body, size, ID_TAG, &length);
+  const uint8_t *found = find_field(body, size, tag, &length);
   if (!found || length != sizeof *id)
     return false;
   memcpy(id, found, sizeof *id);
   return true;
+}
+
+bool msg_record_id(const void *body, size_t size, msg_oid *id) {
+  return read_id(body, size, ID_TAG, id);
+}
+
+bool msg_record_step_id(const void *body, size_t size, msg_oid *id) {
+  const uint8_t *bytes = body; /* The name of a step is its first field. */
+  return size > 1 && bytes[1] == STEP_TAG && read_id(body, size, STEP_ID_TAG, id);
 }
 
 bool msg_record_settles(const void *body, size_t size) {
@@ -289,7 +314,7 @@ bool msg_record_part_of(const void *body, size_t size, char set[MSG_KEY_MAX + 1]
 }
 
 bool msg_record_is_plain_send(const void *body, size_t size) {
-  static const int TAGS[] = {SETTLES_TAG, KIND_TAG, GROUP_TAG, PART_OF_TAG, WAIT_FOR_TAG};
+  static const int TAGS[] = {SETTLES_TAG, KIND_TAG, GROUP_TAG, PART_OF_TAG, WAIT_FOR_TAG, STEP_TAG};
   uint32_t length;
   for (size_t i = 0; i < sizeof TAGS / sizeof *TAGS; i++)
     if (find_field(body, size, TAGS[i], &length))
@@ -314,6 +339,12 @@ static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err) {
   msg_unit *u = &builder->unit;
   const msg_message *m = &record->message;
+  if (record->step.name) {
+    if (msg_grow(&u->steps, &builder->step_cap, u->step_count + 1, sizeof *u->steps) != MSG_OK)
+      return msg_err_nomem(err);
+    u->steps[u->step_count++] = record->step;
+    return MSG_OK;
+  }
   if (record->change.kind) {
     if (msg_grow(&u->changes, &builder->change_cap, u->change_count + 1, sizeof *u->changes) !=
         MSG_OK)
@@ -357,6 +388,7 @@ void msg_unit_builder_clear(msg_unit_builder *builder) {
   for (size_t i = 0; i < builder->unit.settle_count; i++)
     msg_free(builder->unit.settles[i].items);
   msg_free(builder->unit.settles);
+  msg_free(builder->unit.steps);
   msg_free(builder->unit.changes);
   msg_free(builder->unit.puts);
   *builder = (msg_unit_builder){0};

@@ -185,29 +185,40 @@ static bool is_settled(const msg_channel *channel, const msg_oid *id) {
   return msg_buffer_find_id(&channel->txn->buffer, channel->store, id, true) != NULL;
 }
 
+/* Tells whether a list has a step, or unless `only_steps` a settlement, of one of the jobs. */
+static bool has_entry_locked(const msg_channel *channel, const msg_entry *entry, bool only_steps,
+                             const msg_settle_item *items, size_t n) {
+  bool found = false;
+  for (; entry && !found; entry = entry->next) {
+    msg_oid id;
+    bool settles = !only_steps && msg_record_settles(entry->body, entry->row.size);
+    if (!(settles ? msg_record_id : msg_record_step_id)(entry->body, entry->row.size, &id))
+      continue;
+    found = is_settled(channel, &id);
+    for (size_t i = 0; i < n && !found; i++)
+      found = msg_oid_cmp(&id, &items[i].id) == 0;
+  }
+  return found;
+}
+
 /* The store still shows a claim whose settle is committed but not delivered. Waiting for that
  * delivery keeps the claim from being settled, and its work from being recorded, a second time.
- * This covers the items and every claim that the transaction has settled. */
+ * This covers the items and every claim that the transaction has settled.
+ *
+ * Their steps are delivered too, because another machine may resume the job. That includes those
+ * that an older process has refused. */
 int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item *items, size_t n,
                               msg_err *err) {
   int rc = MSG_OK;
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
     const msg_backlog *b = msg_relay_backlog(f->relay);
-    bool found = false;
     msg_mutex_lock(b->mtx);
-    for (const msg_entry *entry = b->waiting.first; entry && !found; entry = entry->next) {
-      msg_oid id;
-      if (!msg_record_settles(entry->body, entry->row.size) ||
-          !msg_record_id(entry->body, entry->row.size, &id))
-        continue;
-      found = is_settled(channel, &id);
-      for (size_t i = 0; i < n && !found; i++)
-        found = msg_oid_cmp(&id, &items[i].id) == 0;
-    }
+    bool refused = has_entry_locked(channel, b->refused.first, true, items, n);
+    bool found = refused || has_entry_locked(channel, b->waiting.first, false, items, n);
     msg_mutex_unlock(b->mtx);
     if (found)
-      rc = msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, channel->settings.write_timeout_ms, NULL,
-                          err);
+      rc = msg_relay_wait(f->relay, refused ? MSG_RELAY_FLUSH : MSG_RELAY_PROGRESS,
+                          channel->settings.write_timeout_ms, NULL, err);
   }
   return rc;
 }
@@ -309,6 +320,12 @@ static int buffer_settles(msg_channel *channel, const msg_actor *actor, const ms
 int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *unit, msg_err *err) {
   size_t first = channel->txn->buffer.n;
   int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++) {
+    msg_write w = {.channel = channel, .store = channel->store};
+    rc = msg_step_copy(&w.record.step, &unit->steps[i], err);
+    if (rc == MSG_OK)
+      rc = msg_buffer_add(&channel->txn->buffer, &w, err);
+  }
   for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++) {
     struct msg_unit_settle *s = &unit->settles[i];
     rc = buffer_settles(channel, actor, &s->how, s->items, s->n, err);
@@ -329,8 +346,8 @@ static int lease_ended(const msg_oid *id, msg_err *err) {
   char hex[MSG_OID_HEX + 1];
   msg_oid_hex(id, hex);
   return msg_err_set(err, MSG_LOCKED,
-                     "commit: claims such as that of message %s have ended since they were settled "
-                     "in this transaction: claim again, with a longer lease",
+                     "commit: claims such as that of message %s have ended since this transaction "
+                     "used them: claim again, with a longer lease",
                      hex);
 }
 

@@ -17,6 +17,7 @@ void msg_job_status_clear(msg_job_status *status) {
   msg_free(status->node);
   msg_free(status->error);
   msg_free(status->detail);
+  msg_free(status->progress);
   msg_value_clear(&status->result);
   *status = (msg_job_status){0};
 }
@@ -68,7 +69,7 @@ static int note_unstored(void *arg, const msg_message *job) {
 
 /* An acknowledgement in the outbox always takes effect. Any other settlement may come too late. */
 static int note_record(search *s, const msg_record *record) {
-  if (record->change.kind || msg_oid_cmp(&record->message.id, s->id) != 0)
+  if (record->change.kind || record->step.name || msg_oid_cmp(&record->message.id, s->id) != 0)
     return MSG_OK;
   if (!record->settles)
     return note_unstored(s, &record->message);
@@ -170,6 +171,8 @@ static int look_at_store(msg_use *u, msg_session *session, bool durable, search 
     rc = set_status(s->out, msg_state_name(job.state), &run, s->err);
     if (rc == MSG_OK && job.reason)
       rc = look_at_runs(u, session, &job, s);
+    s->out->progress = job.progress;
+    job.progress = NULL;
   }
   s->out->final = live ? job.state == MSG_STATE_DEAD : s->out->state != NULL;
   msg_message_clear(&job);

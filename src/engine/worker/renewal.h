@@ -26,8 +26,19 @@ enum msg_claim_event {
   MSG_CLAIM_ENDED      /* The settlement has committed, or the claim was rolled back. */
 };
 
+/* This keeps a host connection out of transactions while another thread writes to its file. */
+typedef struct msg_host_guard {
+  /** Return true if the connection has no transaction, and keep it so until `leave`. This must not
+   *  wait. It is NULL if no other thread may look at the connection. */
+  bool (*enter)(void *host, const char *schema);
+  void (*leave)(void *host);
+  void *host;
+  const char *schema;
+} msg_host_guard;
+
 /** If `threaded`, start the node's thread unless it has one. The node must outlive *out. */
-int msg_renewal_open(msg_node *node, bool threaded, msg_renewal **out, msg_err *err);
+int msg_renewal_open(msg_node *node, bool threaded, msg_host_guard guard, msg_renewal **out,
+                     msg_err *err);
 bool msg_renewal_is_threaded(const msg_renewal *renewal);
 /** Leave the handle's claims to msg_renewal_run. The node's last handle joins the thread. */
 void msg_renewal_stop_thread(msg_renewal *renewal);

@@ -58,6 +58,10 @@ static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *e
   /* The store undoes each run of items with the same token by one set of writes. */
   for (size_t i = 0; rc == MSG_OK && undo && i < unit->settle_count; i++)
     qsort(unit->settles[i].items, unit->settles[i].n, sizeof(msg_settle_item), compare_tokens);
+  if (rc == MSG_OK && !undo && (rc = msg_channel_check_steps(channel, unit, err)) != MSG_OK) {
+    msg_unit_builder_clear(&builder);
+    return rc;
+  }
   if (rc == MSG_OK && (rc = msg_use_begin(&use, channel->node, err)) == MSG_OK) {
     rc = undo ? MSG_STORE(&use, session, transaction.undo, &use.actor, unit, err)
               : MSG_STORE(&use, session, transaction.apply, &use.actor, unit, err);
@@ -187,6 +191,8 @@ static int check(const plan *p, msg_err *err) {
   rc = build_unit(channel, 0, false, &builder, err);
   if (rc == MSG_OK)
     rc = channel->session->ops->transaction.check(channel->session, &builder.unit, err);
+  if (rc == MSG_OK)
+    rc = msg_channel_check_steps(channel, &builder.unit, err);
   for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++)
     rc = msg_channel_check_leases(channel, &builder.unit.settles[i], err);
   if (rc == MSG_UNAVAILABLE)
@@ -235,9 +241,9 @@ static int record(const plan *p, msg_err *err) {
   p->file->awaited = !p->offline || !p->channel->settings.offline;
   /* Deleting delivered rows here saves them a transaction of their own. */
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
-  /* Settles go first, because their leases are running. Each kind gets batches of its own, so that
-   * a refused send cannot hold back an ack and make its finished job run again, and so that an
-   * older version, which refuses changes, holds back no job. */
+  /* Steps go first, because a retry needs them, and then settles, whose leases are running. Each
+   * kind gets batches of its own, so that a refused send cannot hold back an ack and make its
+   * finished job run again, and so that an older version, which refuses changes, holds back no job. */
   for (unsigned kind = 0; kind < MSG_RECORD_KINDS; kind++) {
     size_t count = 0, bytes = 0;
     for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {

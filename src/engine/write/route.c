@@ -35,6 +35,8 @@ int msg_route_store(msg_use *u, msg_session *session, msg_unit *unit, msg_err *e
   if (unit->receipt)
     return MSG_STORE(u, session, transaction.apply, &u->actor, unit, err);
   int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++)
+    rc = MSG_STORE(u, session, steps.put, &unit->steps[i], err);
   for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++) {
     struct msg_unit_settle *s = &unit->settles[i];
     rc = MSG_STORE(u, session, settle, &u->actor, &s->how, s->items, s->n, err);
@@ -86,7 +88,8 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
   return msg_producer_defer(u, call, m, deferred, err);
 }
 
-/* A release or rejection could kill a job whose acknowledgement waits in the outbox. */
+/* A release or rejection could kill a job whose acknowledgement waits in the outbox, or hand it to
+ * another machine before its steps. */
 static int await_outbox(const msg_call *call, const struct msg_unit_settle *s, msg_err *err) {
   if (s->how.verb == MSG_SETTLE_EXTEND)
     return MSG_OK;

@@ -1,5 +1,5 @@
-/* route.h - the one write path. It decides where a unit of sends, settlements and record changes
- * goes: into the host's transaction, the outbox, the dispatch buffer, or straight to the server. */
+/* route.h - the one write path. It decides where a unit (store/types.h) goes: into the host's
+ * transaction, the outbox, the dispatch buffer, or straight to the server. */
 #ifndef MSG_ENGINE_WRITE_ROUTE_H
 #define MSG_ENGINE_WRITE_ROUTE_H
 

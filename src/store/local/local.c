@@ -13,6 +13,7 @@
 #include "store/local/lifecycle/holder.h"
 #include "store/local/lifecycle/lag.h"
 #include "store/local/lifecycle/sets.h"
+#include "store/local/lifecycle/steps.h"
 #include "store/local/tables.h"
 
 static const struct msg_store_ops OPS;
@@ -224,6 +225,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .flow.drop = msg_local_flow_drop,
     .history.find = msg_local_history_find,
     .history.remove = msg_local_history_remove,
+    .steps.list = msg_local_steps_list,
+    .steps.put = msg_local_steps_put,
     .counters.enable = msg_local_counters_enable,
     .counters.add = msg_local_counters_add,
     .counters.sweep = msg_local_counters_sweep,

@@ -16,6 +16,7 @@
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/sets.h"
+#include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
 #include "store/mongo/producer/check.h"
@@ -182,6 +183,8 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
   const msg_receipt *receipt = a->unit->receipt;
   if (receipt && t->session)
     rc = msg_mongo_outbox_receipt_write(t, receipt, err);
+  if (rc == MSG_OK && a->unit->step_count > 0)
+    rc = msg_mongo_steps_add(t, a->unit, err);
   for (size_t i = 0; rc == MSG_OK && i < a->unit->settle_count; i++)
     rc = settle_all(t, a, i, err);
   if (rc == MSG_OK)
@@ -249,6 +252,8 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
     writes_records = writes_records || unit->changes[i].body;
   if (rc == MSG_OK && unit->receipt && s->store->sharded && writes_records)
     rc = msg_mongo_alone(s, u, probe_records, NULL, err);
+  if (rc == MSG_OK && s->store->sharded && unit->step_count > 0)
+    rc = msg_mongo_alone(s, u, msg_mongo_steps_create, NULL, err);
   if (rc == MSG_OK && !(a->splits = msg_zalloc((unit->settle_count + 1) * sizeof *a->splits)))
     rc = msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < unit->settle_count; i++)
@@ -270,8 +275,8 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
   msg_mongo_use u;
   msg_oid_hex(&nobody, a.nobody);
   unit->reached = false;
-  if (!unit->receipt && unit->settle_count + unit->change_count == 0 && unit->put_count == 1 &&
-      msg_mongo_is_plain(unit->puts[0].message))
+  if (!unit->receipt && unit->step_count + unit->settle_count + unit->change_count == 0 &&
+      unit->put_count == 1 && msg_mongo_is_plain(unit->puts[0].message))
     return put_alone(s, actor, unit, err);
   int rc = msg_mongo_regrets_recall(s, unit, err);
   if (rc == MSG_OK)
@@ -331,6 +336,8 @@ static int run_alone(msg_mongo_session *s, msg_mongo_work run, void *arg, msg_er
 
 int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
   int rc = msg_mongo_undo_now(base, actor, unit, err);
+  if (rc == MSG_OK && unit->step_count > 0)
+    rc = run_alone((msg_mongo_session *)base, msg_mongo_steps_undo, unit, err);
   if (rc != MSG_OK || unit->change_count == 0)
     return rc;
   return run_alone((msg_mongo_session *)base, restore_records, unit, err);

@@ -21,6 +21,7 @@
 #include "store/mongo/lifecycle/deadline.h"
 #include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/membership/membership.h"
 #include "store/mongo/membership/tend.h"
@@ -160,6 +161,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .flow.drop = msg_mongo_flow_drop,
     .history.find = msg_mongo_runs_find,
     .history.remove = msg_mongo_runs_remove,
+    .steps.list = msg_mongo_steps_list,
     .records.get = msg_mongo_record_get,
     .records.list = msg_mongo_record_list,
     .records.put = msg_mongo_record_put,

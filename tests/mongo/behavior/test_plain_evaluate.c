@@ -202,21 +202,25 @@ static void changes_are_equal(void **state) {
   struct {
     const char *what;
     bson_t *change;
-  } all[] = {{"claim", msg_mongo_change_claim("a", "token", 5000, 3, false)},
-             {"claim of what expires", msg_mongo_change_claim("$a", "token", 5000, 3, true)},
-             {"ack", msg_mongo_change_ack("mark")},
-             {"release", msg_mongo_change_release("mark", &(msg_settle){0}, "a", 3)},
-             {"retry", msg_mongo_change_release(
-                           "mark", &(msg_settle){.reason = "$e", .max_attempts = 2}, "a", 3)},
-             {"snooze", msg_mongo_change_release("mark", &(msg_settle){.refund = true}, "a", 3)},
-             {"end of a lease", msg_mongo_change_release("mark", &(msg_settle){0}, NULL, 0)},
-             {"free", msg_mongo_change_free("mark")},
-             {"release with delay",
-              msg_mongo_change_release("mark", &(msg_settle){.delay_ms = 70000}, "$b", 3)},
-             {"extend", msg_mongo_change_extend("mark", 9000, 0)},
-             {"extend to a time", msg_mongo_change_extend("mark", 9000, 4000000000000)},
-             {"reject", msg_mongo_change_bury("mark", "$why")},
-             {"redrive", msg_mongo_change_redrive()}};
+  } all[] = {
+      {"claim", msg_mongo_change_claim("a", "token", 5000, 3, false)},
+      {"claim of what expires", msg_mongo_change_claim("$a", "token", 5000, 3, true)},
+      {"ack", msg_mongo_change_ack("mark")},
+      {"release", msg_mongo_change_release("mark", &(msg_settle){0}, "a", 3)},
+      {"retry",
+       msg_mongo_change_release("mark", &(msg_settle){.reason = "$e", .max_attempts = 2}, "a", 3)},
+      {"snooze", msg_mongo_change_release("mark", &(msg_settle){.refund = true}, "a", 3)},
+      {"end of a lease", msg_mongo_change_release("mark", &(msg_settle){0}, NULL, 0)},
+      {"free", msg_mongo_change_free("mark")},
+      {"release with delay",
+       msg_mongo_change_release("mark", &(msg_settle){.delay_ms = 70000}, "$b", 3)},
+      {"extend", msg_mongo_change_extend("mark", &(msg_settle){.lease_ms = 9000})},
+      {"extend with progress",
+       msg_mongo_change_extend("mark", &(msg_settle){.lease_ms = 9000, .progress = "$5"})},
+      {"extend to a time",
+       msg_mongo_change_extend("mark", &(msg_settle){.lease_ms = 9000, .until_ms = 4000000000000})},
+      {"reject", msg_mongo_change_bury("mark", "$why")},
+      {"redrive", msg_mongo_change_redrive()}};
   (void)state;
   for (size_t i = 0; i < sizeof all / sizeof *all; i++) {
     compare(all[i].what, all[i].change);

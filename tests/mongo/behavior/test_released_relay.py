@@ -79,6 +79,23 @@ class ReleasedRelay(OwnServer):
             [("member", "ready", None), ("original", "ready", None), ("waiter", "blocked", "run")],
         )
 
+    def test_version_0_3_0_refuses_a_step_and_a_new_process_delivers_it_before_a_retry(self):
+        other = self.db(path=self.path + ".other")
+        other.enqueue("t")
+        worker = self.worker()
+        [job] = worker.rows("SELECT id, token FROM msg_claim('t', 1, ?)", HOUR_MS)
+        worker.rows("BEGIN")
+        worker.rows("INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, 'a', 42)", *job)
+        worker.rows("SELECT msg_enqueue('next', 1)")
+        self.kill_in_commit(worker)
+
+        released = released_worker(self, release="e7dbedf")
+        self.assertEqual(released.one("SELECT msg_flush(15000)"), 1)
+        self.assertEqual((other.claim("next")["value"], other.rows("SELECT * FROM msg_steps")), (1, []))
+        released.close()
+        self.assertEqual(self.db().one("SELECT msg_retry(?1, 'boom', ?2)", *job), 1)
+        self.assertEqual(other.rows("SELECT name, result FROM msg_steps"), [("a", 42)])
+
 
 if __name__ == "__main__":
     main()

@@ -8,6 +8,7 @@
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/sets.h"
+#include "store/local/lifecycle/steps.h"
 
 static const char sql_at[] =
     "SELECT " MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m WHERE m.seq = ?1 AND m.queue = ?2";
@@ -266,6 +267,8 @@ static int get_work(msg_local_session *s, void *arg, msg_err *err) {
   }
   msg_local_done(s, stmt);
   msg_local_takers_clear(&takers);
+  if (g->found && (rc = msg_local_progress_read(s, g->out, err)) != MSG_OK)
+    msg_message_clear(g->out);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 

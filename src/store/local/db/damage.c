@@ -12,8 +12,8 @@ const char *const msg_local_tables[] = {
     "msg_store_message",
     /* These are created on first use. */
     "msg_store_counter", "msg_store_dependency", "msg_store_depth", "msg_store_depth_message",
-    "msg_store_depth_sender", "msg_store_lapsed", "msg_store_record", "msg_store_run",
-    "msg_store_undecided", "msg_store_outbox", NULL};
+    "msg_store_depth_sender", "msg_store_lapsed", "msg_store_progress", "msg_store_record",
+    "msg_store_run", "msg_store_step", "msg_store_undecided", "msg_store_outbox", NULL};
 /* clang-format on */
 
 /* So many tables at the start of the list are of each kind. */

@@ -7,7 +7,7 @@
 /* This list names all our tables, and ends with NULL. The store's own come first. The outbox
  * follows them, and is independent of the store. */
 extern const char *const msg_local_tables[];
-enum { MSG_LOCAL_STORE_TABLES = 20 };
+enum { MSG_LOCAL_STORE_TABLES = 22 };
 
 typedef struct msg_local_damage {
   const char *table;  /* This table is damaged. If it is NULL, none is. */

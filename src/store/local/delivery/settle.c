@@ -14,6 +14,7 @@
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 #include "store/local/lifecycle/runs.h"
+#include "store/local/lifecycle/steps.h"
 
 /* Theirs, while the lease holds: by token, else by the node's own name. (A join might scan the
  * leases when statistics found few.) */
@@ -137,7 +138,9 @@ static int settle_owned(msg_local_session *s, struct settling *w, const msg_sett
   case MSG_SETTLE_FREE:
     rc = record(s, w, item, false, MSG_RUN_FREED, NULL, err);
     return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
-  case MSG_SETTLE_EXTEND: return extend(s, w, item, err);
+  case MSG_SETTLE_EXTEND:
+    rc = w->how->progress ? msg_local_progress_put(s, named, w->how->progress, err) : MSG_OK;
+    return rc == MSG_OK ? extend(s, w, item, err) : rc;
   }
   return msg_err_set(err, MSG_INVALID, "unknown way to settle: %d", (int)w->how->verb);
 }

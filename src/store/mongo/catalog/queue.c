@@ -32,6 +32,7 @@ static msg_mongo_queue *add_queue_locked(msg_mongo_store *store, const char *nam
   q->names = *names;
   snprintf(q->records, sizeof q->records, MSG_MONGO_RECORDS "%s", name);
   snprintf(q->runs, sizeof q->runs, MSG_MONGO_RUNS "%s", name);
+  snprintf(q->steps, sizeof q->steps, MSG_MONGO_STEPS "%s", name);
   q->name = msg_strdup(name);
   q->events = msg_mongo_event_log_new();
   if (!q->name || !q->events || !make_main_locked(store, q)) {

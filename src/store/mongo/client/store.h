@@ -33,6 +33,7 @@ typedef struct msg_mongo_queue {
   msg_mongo_names names;
   char records[MSG_MONGO_NAME_MAX];   /* The name of the collection of records. */
   char runs[MSG_MONGO_NAME_MAX];      /* The name of the collection of runs. */
+  char steps[MSG_MONGO_NAME_MAX];     /* The name of the collection of steps. */
   struct msg_mongo_event_log *events; /* events.h */
   struct msg_mongo_place *main;       /* NULL: there are as many as topics */
   /* shared: atomic. Monotonic: when to ask who is there; 0 nobody here wants to know. registry.h */
@@ -40,6 +41,7 @@ typedef struct msg_mongo_queue {
   atomic_bool registry_asked;         /* whoever lives could answer since */
   _Atomic int64_t run_indexes_due_ms; /* Monotonic: when to check the indexes of runs again. */
   atomic_bool uses_sets;              /* This process has seen a sign of members or waiting jobs. */
+  atomic_bool uses_steps;             /* This process has written or read a step. */
   /* shared: guarded by the store's mtx */
   struct msg_mongo_regret *regrets; /* regret.h */
   struct {                          /* lifecycle/timers.c */

@@ -30,7 +30,8 @@ static int extend_unswept(msg_mongo_session *s, msg_mongo_use *u, const msg_acto
   BCON_APPEND(filter, "$expr", "{", "$gt", "[", "{", "$ifNull", "[", "$sq.life",
               BCON_DATE_TIME(MSG_TIME_MAX_MS), "]", "}", BCON_DOCUMENT(&now), "]", "}");
   bson_destroy(&now);
-  return update(s, u, filter, msg_mongo_change_extend(mark, how->lease_ms, 0), item, err);
+  return update(s, u, filter,
+                msg_mongo_change_extend(mark, &(msg_settle){.lease_ms = how->lease_ms}), item, err);
 }
 
 /* A Java node locks a job before it marks it. */

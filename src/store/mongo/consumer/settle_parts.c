@@ -95,7 +95,7 @@ bson_t *msg_mongo_change_of(const msg_settle *how, const char *mark, const msg_a
   case MSG_SETTLE_ACK: return msg_mongo_change_ack(mark);
   case MSG_SETTLE_RELEASE:
     return msg_mongo_change_release(mark, how, actor->node, actor->settings->max_attempts);
-  case MSG_SETTLE_EXTEND: return msg_mongo_change_extend(mark, how->lease_ms, how->until_ms);
+  case MSG_SETTLE_EXTEND: return msg_mongo_change_extend(mark, how);
   case MSG_SETTLE_REJECT: return msg_mongo_change_bury(mark, how->reason);
   case MSG_SETTLE_FREE: break;
   }

@@ -215,7 +215,8 @@ bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const 
   return end_claim(mark, how, !node, limit);
 }
 
-bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms) {
+bson_t *msg_mongo_change_extend(const char *mark, const msg_settle *how) {
+  int64_t lease_ms = how->lease_ms, until_ms = how->until_ms;
   bson_t until, outlive, set = BSON_INITIALIZER;
   if (until_ms) {
     bson_init(&until);
@@ -225,6 +226,9 @@ bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t unti
   }
   msg_mongo_now_expr(&outlive, lease_ms + MSG_MONGO_DONE_MS);
   BCON_APPEND(&set, "sq.until", BCON_DOCUMENT(&until), "sq.mark", BCON_UTF8(mark));
+  if (how->progress)
+    BCON_APPEND(&set, "sq.progress", "{", "$literal", BCON_UTF8(how->progress), "}",
+                "sq.progress_token", "$sq.token");
   append_outlive(&set, &outlive);
   bson_t *p = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&set), "}");
   bson_destroy(&set);

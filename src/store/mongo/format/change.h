@@ -26,7 +26,7 @@ bson_t *msg_mongo_change_unclaim(const char *mark);
 bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const char *node,
                                  int64_t max_attempts);
 /** The lease ends at until_ms or, if that is 0, lease_ms from now. */
-bson_t *msg_mongo_change_extend(const char *mark, int64_t lease_ms, int64_t until_ms);
+bson_t *msg_mongo_change_extend(const char *mark, const msg_settle *how);
 bson_t *msg_mongo_change_bury(const char *mark, const char *reason);
 /** A follower becomes its group's head: ready, or delayed until its time. */
 bson_t *msg_mongo_change_promote(void);

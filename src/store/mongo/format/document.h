@@ -22,6 +22,7 @@
  *   sq.lease     true: claimed by a lease, whose document may say that it is done (lease.h)
  *   sq.mark      the call that changed it last
  *   sq.at        when it was done
+ *   sq.progress, progress_token   the last progress as JSON text, and the claim that reported it
  * `timestamp` is the time from which it may be delivered: Java nodes count ttl from there.
  *
  * What Java nodes must not see is pre-marked: processed_by holds one name that no node can have.

@@ -318,6 +318,7 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
   bson_iter_t it, lapsed;
   bool ok = true;
   int64_t lost_attempt = 0;
+  const char *progress = NULL, *progress_token = "";
   if (!BSON_ITER_HOLDS_DOCUMENT(field) || !bson_iter_recurse(field, &it))
     return true;
   while (ok && bson_iter_next(&it)) {
@@ -351,12 +352,18 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
       m->delete_at_ms = int_at(&it, m->delete_at_ms);
     else if (strcmp(key, "to") == 0)
       ok = copy_recipients(&it, m);
+    else if (strcmp(key, "progress") == 0 && BSON_ITER_HOLDS_UTF8(&it))
+      progress = bson_iter_utf8(&it, NULL);
+    else if (strcmp(key, "progress_token") == 0 && BSON_ITER_HOLDS_UTF8(&it))
+      progress_token = bson_iter_utf8(&it, NULL);
     else if (strcmp(key, "lapsed") == 0 && BSON_ITER_HOLDS_DOCUMENT(&it) &&
              bson_iter_recurse(&it, &lapsed) && bson_iter_find(&lapsed, "attempts"))
       lost_attempt = int_at(&lapsed, 0);
     else
       ok = read_dependency(key, &it, m);
   }
+  if (ok && progress && strcmp(progress_token, m->token) == 0)
+    ok = (m->progress = msg_strdup(progress)) != NULL;
   m->was_lost = lost_attempt > 0 && lost_attempt == (int64_t)m->attempts - 1;
   m->waiting =
       m->waiting && *state && (strcmp(*state, "delayed") == 0 || strcmp(*state, "blocked") == 0);
@@ -447,7 +454,8 @@ static void settle_claim(msg_message *m, const struct marks *marks, const char *
   if (m->state == MSG_STATE_CLAIMED)
     return;
   msg_free(m->owner);
-  m->owner = NULL;
+  msg_free(m->progress);
+  m->owner = m->progress = NULL;
   m->token[0] = '\0';
   m->since_ms = m->until_ms = 0;
 }

@@ -13,11 +13,12 @@
 #include "model/message.h"
 #include "store/mongo/format/layout_names.h"
 
-/* The collections of a queue's records and runs have these prefixes before the queue's name.
+/* The collections of a queue's records, runs and steps have these prefixes before its name.
  * Morphium folds the dots out of a topic's collection name, and all its other names start with
  * "msg", "mmsg_" or "dm_". No node can therefore mistake these collections for one of those. */
 #define MSG_MONGO_RECORDS "sq.records."
 #define MSG_MONGO_RUNS    "sq.runs."
+#define MSG_MONGO_STEPS   "sq.steps."
 
 typedef struct msg_mongo_layout {
   const char *name;           /* of the setting */

@@ -202,8 +202,11 @@ static void sweep_for_listeners(msg_mongo_upkeep *k) {
 }
 
 void msg_mongo_upkeep_finish(msg_mongo_upkeep *k) {
-  if (k->session)
-    publish(k);
+  if (!k->session)
+    return;
+  publish(k);
+  if (!k->steps.due_ms) /* A short script may end before its first sweep. */
+    msg_mongo_steps_sweep(k->session, &k->steps);
 }
 
 bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
@@ -214,6 +217,7 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
   if (atomic_exchange(&k->lanes_doubted, false) || mono_ms >= k->lanes_ms)
     keep_lanes(k);
   msg_mongo_registry_tend(k->session);
+  msg_mongo_steps_sweep(k->session, &k->steps);
   if (mono_ms >= k->publish_ms) {
     sweep_for_listeners(k);
     publish(k);

@@ -6,6 +6,7 @@
 
 #include <stdatomic.h>
 
+#include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/watch/claim_rivals.h"
 
 typedef struct msg_mongo_upkeep {
@@ -22,6 +23,7 @@ typedef struct msg_mongo_upkeep {
   bool asked;                   /* it shall be asked soon */
   int64_t lanes_ms;             /* monotonic: when to look whether our lanes are there; MSG_NEVER */
   int64_t publish_ms, expiry_ms; /* When events are next published, and expiry is checked. */
+  msg_mongo_step_sweep steps;
   /* shared: atomic */
   atomic_bool lanes_doubted; /* they are to be looked at now */
 } msg_mongo_upkeep;

@@ -1,0 +1,77 @@
+/* msg_steps: an INSERT records a step of a claimed job, and a SELECT reads the steps of jobs. */
+#include <string.h>
+
+#include "base/str.h"
+#include "engine/worker/renewal.h"
+#include "engine/write/steps.h"
+#include "ext/host/values.h"
+#include "ext/vtab/snapshot.h"
+
+enum column { ID, TOKEN, NAME, RESULT, RECORDED_AT, RESULT_TYPE, ALLOW_LAPSED, COLUMNS };
+
+static int add_row(void *arg, const msg_step *step, msg_err *err) {
+  msg_rows *rows = arg;
+  char id[MSG_OID_HEX + 1];
+  msg_value *row = msg_rows_add(rows);
+  if (!row || msg_value_copy(&row[RESULT], &step->result) != MSG_OK)
+    return msg_err_nomem(err);
+  msg_oid_hex(&step->id, id);
+  msg_rows_text(rows, &row[ID], id);
+  msg_rows_text(rows, &row[TOKEN], step->token);
+  msg_rows_text(rows, &row[NAME], step->name);
+  row[RECORDED_AT] = msg_value_int(step->recorded_ms);
+  row[RESULT_TYPE] = msg_value_text(msg_value_type_name(&step->result));
+  return msg_rows_status(rows);
+}
+
+static int load(msg_table *t, msg_rows *rows, msg_err *err) {
+  const unsigned results = 1U << RESULT | 1U << RESULT_TYPE;
+  msg_oid id;
+  msg_opened *o;
+  msg_call call;
+  if (rows->key && !msg_oid_parse(rows->key, &id))
+    return MSG_OK;
+  msg_step_filter filter = {.id = rows->key ? &id : NULL,
+                            .name = rows->second_key,
+                            .omits_results = (rows->unused & results) == results};
+  if (filter.name && !msg_utf8_valid(filter.name, strlen(filter.name)))
+    return MSG_OK;
+  int rc = msg_table_call(t, NULL, MSG_CALL_READ, &o, &call, err);
+  return rc == MSG_OK ? msg_node_list_steps(o->node, &call, filter, add_row, rows, err) : rc;
+}
+
+static int insert(msg_table *t, sqlite3_value **columns, msg_err *err) {
+  msg_step step = {0};
+  msg_opened *o;
+  msg_call call;
+  int rc;
+  if (sqlite3_value_type(columns[RECORDED_AT]) != SQLITE_NULL ||
+      sqlite3_value_type(columns[RESULT_TYPE]) != SQLITE_NULL)
+    return msg_err_set(err, MSG_INVALID,
+                       "msg_steps sets recorded_at and result_type itself: leave them NULL");
+  if ((rc = msg_arg_oid(columns[ID], "column id", &step.id, err)) != MSG_OK ||
+      (rc = msg_arg_token(columns[TOKEN], "column token", step.token, err)) != MSG_OK ||
+      (rc = msg_arg_text(columns[NAME], "column name", &step.name, err)) != MSG_OK ||
+      (rc = msg_value_read(columns[RESULT], &step.result, err)) != MSG_OK ||
+      (rc = msg_arg_bool(columns[ALLOW_LAPSED], "column allow_lapsed", &step.allow_lapsed, err)) !=
+          MSG_OK ||
+      (rc = msg_table_call(t, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
+    return rc;
+  t->needs_claim = true;
+  const msg_settle_item claim = {.id = step.id, .token = step.token};
+  step.allow_lapsed |= msg_renewal_find(o->node, &claim, 1, &(msg_claim_key){0}) > 0;
+  return msg_node_add_step(o->node, &call, &step, err);
+}
+
+int msg_table_steps_register(msg_connection *c) {
+  static const msg_snapshot_def DEFINITION = {
+      .name = "msg_steps",
+      .sql = "CREATE TABLE x(id TEXT, token TEXT, name TEXT, result, recorded_at INTEGER,"
+             " result_type TEXT HIDDEN, allow_lapsed INTEGER HIDDEN)",
+      .columns = COLUMNS,
+      .load = load,
+      .insert = insert,
+      .can_load_one = true,
+      .second_key = NAME};
+  return msg_snapshot_register(c, &DEFINITION);
+}

@@ -1,0 +1,76 @@
+/* steps.c - the steps that have not reached the server yet, and their check before a commit. */
+#include <string.h>
+
+#include "engine/outbox/channel.h"
+
+static bool is_selected(const msg_step_filter *filter, const msg_step *step) {
+  if (!step->name || !filter->id)
+    return step->name != NULL;
+  return msg_oid_cmp(&step->id, filter->id) == 0 &&
+         (!filter->name ||
+          (step->sent_ms == filter->sent_ms && strcmp(step->name, filter->name) == 0));
+}
+
+static int list_entries_locked(const msg_entry *entry, const msg_step_filter *filter,
+                               msg_step_fn fn, void *arg, msg_err *err) {
+  int rc = MSG_OK;
+  for (; rc == MSG_OK && entry; entry = entry->next) {
+    msg_oid id;
+    msg_record record;
+    if (!msg_record_step_id(entry->body, entry->row.size, &id) ||
+        (filter->id && msg_oid_cmp(&id, filter->id) != 0))
+      continue;
+    rc = msg_record_decode(entry->body, entry->row.size, &record, err);
+    if (rc == MSG_OK && is_selected(filter, &record.step))
+      rc = fn(arg, &record.step, err);
+    msg_record_clear(&record);
+  }
+  return rc;
+}
+
+int msg_channel_list_steps(msg_channel *channel, const msg_step_filter *filter, msg_step_fn fn,
+                           void *arg, msg_err *err) {
+  /* A file that cannot be read now may hold a step, whose writes would then be repeated. A node
+   * that may never read the outbox has not written to it either. */
+  int rc = channel->settings.outbox ? msg_channel_refresh(channel, MSG_REFRESH_ADDED, err) : MSG_OK;
+  rc = rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
+  for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
+    const msg_backlog *b = msg_relay_backlog(f->relay);
+    msg_mutex_lock(b->mtx);
+    rc = list_entries_locked(b->refused.first, filter, fn, arg, err);
+    if (rc == MSG_OK)
+      rc = list_entries_locked(b->waiting.first, filter, fn, arg, err);
+    msg_mutex_unlock(b->mtx);
+  }
+  const msg_buffer *buffer = &channel->txn->buffer;
+  if (rc == MSG_OK && filter->id && filter->name) {
+    const msg_step *own = msg_buffer_find_step(buffer, channel->store, filter->id, filter->name);
+    return own && is_selected(filter, own) ? fn(arg, own, err) : MSG_OK;
+  }
+  for (size_t i = 0; rc == MSG_OK && i < buffer->n; i++)
+    if (buffer->at[i]->store == channel->store && is_selected(filter, &buffer->at[i]->record.step))
+      rc = fn(arg, &buffer->at[i]->record.step, err);
+  return rc;
+}
+
+int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err *err) {
+  msg_session *session = channel->session;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++) {
+    const msg_step *step = &unit->steps[i];
+    const msg_step_filter same = {&step->id, step->name, step->sent_ms, true};
+    msg_settle_item item = {.id = step->id, .token = step->token};
+    const struct msg_unit_settle claim = {.how.allow_lapsed = step->allow_lapsed,
+                                          .items = &item,
+                                          .n = 1,
+                                          .node = msg_node_id(channel->node)};
+    if ((rc = msg_channel_await_settles(channel, &item, 1, err)) != MSG_OK ||
+        (rc = session->ops->steps.list(session, &same, msg_step_exists, NULL, err)) != MSG_OK)
+      return rc;
+    /* The lease is checked after the last of a job's steps, so that it outlasts the commit. */
+    if (i + 1 == unit->step_count || msg_oid_cmp(&step[1].id, &step->id) != 0 ||
+        strcmp(step[1].token, step->token) != 0)
+      rc = msg_channel_check_leases(channel, &claim, err);
+  }
+  return rc;
+}

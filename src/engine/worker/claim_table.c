@@ -1,0 +1,152 @@
+/* claim_table.c - adds renewed claims to the process's table, and changes their states. */
+#include "engine/worker/claim_table.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+
+enum {
+  BUCKETS = 1024,
+  LINGER_MS = 30000,    /* The thread keeps its pace for this long, so that no claim wakes it. */
+  REMEMBER_MS = 600000, /* The state of a claim that nobody settles is kept for this long. */
+};
+
+static claim *buckets[BUCKETS];
+
+static claim **bucket_of(const msg_oid *id) {
+  return &buckets[msg_oid_hash(id) % BUCKETS];
+}
+
+claim *msg_claim_find_locked(const msg_oid *id, const char *token, const msg_node *node) {
+  claim *c = *bucket_of(id);
+  while (c && (msg_oid_cmp(&c->key.id, id) != 0 ||
+               (token ? strcmp(c->key.token, token) != 0 : c->owner->node != node)))
+    c = c->next_in_bucket;
+  return c;
+}
+
+void msg_claim_remove_locked(claim *c) {
+  claim **at = bucket_of(&c->key.id);
+  while (*at != c)
+    at = &(*at)->next_in_bucket;
+  *at = c->next_in_bucket;
+  *c->link = c->next;
+  if (c->next)
+    c->next->link = c->link;
+  msg_free(c->progress);
+  msg_free(c);
+}
+
+void msg_claim_note_times_locked(const claim *c, int64_t now_ms) {
+  msg_renewal *r = c->owner;
+  r->due_ms = earlier(r->due_ms, earlier(c->renew_at_ms, c->check_at_ms));
+  if (c->progress_changed && r->renewer)
+    r->due_ms = earlier(r->due_ms, c->progress_at_ms);
+  r->stale_ms = earlier(r->stale_ms, stale_at(c, now_ms));
+}
+
+void msg_claim_schedule_locked(const claim *c, int64_t now_ms) {
+  msg_renewal *r = c->owner;
+  msg_claim_note_times_locked(c, now_ms);
+  if (r->renewer && r->due_ms < r->renewer->wake_at_ms) {
+    r->renewer->wake_at_ms = r->due_ms;
+    msg_gate_move(r->renewer->gate);
+  }
+}
+
+/* A claim that is being settled seems gone, but a rollback may bring it back. */
+void msg_claim_finish_locked(claim *c, enum msg_claim_state state, int64_t now_ms) {
+  if (c->settling)
+    return;
+  c->state = state_of(c, now_ms) == MSG_CLAIM_HELD ? state : state_of(c, now_ms);
+  c->renew_at_ms = c->check_at_ms = now_ms + REMEMBER_MS;
+  c->progress_changed = false;
+}
+
+int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t lease_ms,
+                    bool uncommitted, msg_err *err) {
+  int64_t now_ms = msg_clock_mono_ms();
+  claim *c = msg_alloc(sizeof *c);
+  if (!c)
+    return msg_err_nomem(err);
+  *c = (claim){.key = *key,
+               .link = &renewal->claims,
+               .owner = renewal,
+               .lease_ms = lease_ms,
+               .renewed_ms = now_ms,
+               .check_at_ms = now_ms + CHECK_MS,
+               .deadline_ms = MSG_NEVER,
+               .uncommitted = uncommitted};
+  c->renew_at_ms = now_ms + third_of(c);
+  msg_global_lock();
+  claim *known = msg_claim_find_locked(&key->id, key->token, NULL);
+  if (!known) {
+    c->next_in_bucket = *bucket_of(&key->id);
+    c->next = renewal->claims;
+    if (c->next)
+      c->next->link = &c->next;
+    *bucket_of(&key->id) = renewal->claims = c;
+    if (renewal->renewer)
+      renewal->renewer->linger_until_ms = now_ms + LINGER_MS;
+    msg_claim_schedule_locked(c, now_ms);
+  }
+  msg_global_unlock();
+  if (known)
+    msg_free(c);
+  return MSG_OK;
+}
+
+size_t msg_renewal_find(const msg_node *node, const msg_settle_item *items, size_t n,
+                        msg_claim_key *keys) {
+  size_t found = 0;
+  msg_global_lock();
+  for (size_t i = 0; i < n; i++) {
+    const claim *c = msg_claim_find_locked(&items[i].id, items[i].token, node);
+    keys[i] = c ? c->key : (msg_claim_key){0};
+    found += c != NULL;
+  }
+  msg_global_unlock();
+  return found;
+}
+
+void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event) {
+  int64_t now_ms = msg_clock_mono_ms();
+  msg_global_lock();
+  for (size_t i = 0; i < n; i++) {
+    claim *c = msg_claim_find_locked(&keys[i].id, keys[i].token, NULL);
+    if (!c)
+      continue;
+    switch (event) {
+    case MSG_CLAIM_COMMITTED: c->uncommitted = false; break;
+    case MSG_CLAIM_SETTLING: c->settling = true; break;
+    case MSG_CLAIM_UNSETTLED: c->settling = false; break;
+    case MSG_CLAIM_ABANDONED: msg_claim_finish_locked(c, MSG_CLAIM_LOST, now_ms); break;
+    case MSG_CLAIM_ENDED: msg_claim_remove_locked(c); continue;
+    }
+    /* The transaction may have put off a renewal. */
+    c->renew_at_ms = earlier(c->renew_at_ms, stale_at(c, now_ms));
+    msg_claim_schedule_locked(c, now_ms);
+  }
+  msg_global_unlock();
+}
+
+bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms) {
+  int64_t now_ms = msg_clock_mono_ms();
+  msg_global_lock();
+  claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
+  if (c && state_of(c, now_ms) == MSG_CLAIM_HELD) {
+    c->timeout_ms = timeout_ms;
+    c->deadline_ms = timeout_ms ? now_ms + timeout_ms : MSG_NEVER;
+  }
+  msg_global_unlock();
+  return c != NULL;
+}
+
+bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out) {
+  msg_global_lock();
+  const claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
+  if (c)
+    *out = state_of(c, msg_clock_mono_ms());
+  msg_global_unlock();
+  return c != NULL;
+}

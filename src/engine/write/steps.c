@@ -1,0 +1,201 @@
+#include "engine/write/steps.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/sort.h"
+#include "engine/dispatch/handoff.h"
+#include "engine/write/route.h"
+
+/* A job whose lease has lapsed is taken back for this long. */
+enum { LAPSED_LEASE_MS = 10000 };
+
+/* Reads the job if it is in one of `states`. *out is empty after an error. */
+static int find_job(const msg_use *u, msg_session *session, const msg_oid *id, unsigned states,
+                    msg_message *out, msg_err *err) {
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.states = states;
+  filter.bare = filter.ignores_locks = true;
+  msg_message_init(out);
+  msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
+  int rc = msg_find_by_id(session, filter, id, out, err);
+  if (rc == MSG_OK && (states & 1U << out->state))
+    return MSG_OK;
+  msg_message_clear(out);
+  return rc == MSG_OK ? MSG_NOTFOUND : rc;
+}
+
+/* --- reading ------------------------------------------------------------------------------- */
+
+typedef struct found {
+  struct entry {
+    msg_step step;
+    size_t position;
+    bool unstored, shown;
+  } * at;
+  size_t n, cap;
+  bool unstored; /* The steps that are added now have not reached the store. */
+} found;
+
+static int add_entry(void *arg, const msg_step *step, msg_err *err) {
+  found *f = arg;
+  if (msg_grow(&f->at, &f->cap, f->n + 1, sizeof *f->at) != MSG_OK)
+    return msg_err_nomem(err);
+  f->at[f->n] = (struct entry){.position = f->n, .unstored = f->unstored};
+  return msg_step_copy(&f->at[f->n++].step, step, err);
+}
+
+static int compare_numbers(int64_t a, int64_t b) {
+  return (a > b) - (a < b);
+}
+
+static int compare_keys(const msg_step *a, const msg_step *b) {
+  int order = msg_oid_cmp(&a->id, &b->id);
+  order = order ? order : compare_numbers(a->sent_ms, b->sent_ms);
+  return order ? order : strcmp(a->name, b->name);
+}
+
+/* The result that reaches the store first wins, so it sorts before the others of its name. */
+static int by_key(const void *a, const void *b) {
+  const struct entry *x = a, *y = b;
+  int order = compare_keys(&x->step, &y->step);
+  order = order ? order : compare_numbers(x->unstored, y->unstored);
+  return order ? order : compare_numbers((int64_t)x->position, (int64_t)y->position);
+}
+
+static int by_time(const void *a, const void *b) {
+  const struct entry *x = a, *y = b;
+  int order = msg_oid_cmp(&x->step.id, &y->step.id);
+  order = order ? order : compare_numbers(x->step.recorded_ms, y->step.recorded_ms);
+  return order ? order : compare_numbers((int64_t)x->position, (int64_t)y->position);
+}
+
+/* A step moves from the outbox to the store. A look goes the same way, so it cannot miss one. */
+static int gather(const msg_use *u, const msg_call *call, const msg_step_filter *filter,
+                  msg_step_fn fn, void *arg, bool *unstored, msg_err *err) {
+  *unstored = true;
+  int rc = call->channel ? msg_channel_list_steps(call->channel, filter, fn, arg, err) : MSG_OK;
+  *unstored = false;
+  return rc == MSG_OK ? MSG_STORE(u, call->session, steps.list, filter, fn, arg, err) : rc;
+}
+
+/* Sets *sent_ms to the timestamp of the unfinished or dead job, or to MSG_NEVER if there is none. */
+static int read_sent_ms(const msg_use *u, const msg_call *call, const msg_oid *id, int64_t *sent_ms,
+                        msg_err *err) {
+  const unsigned states = ((1U << MSG_STATE_COUNT) - 1) & ~(1U << MSG_STATE_PROCESSED);
+  msg_message job;
+  int rc = find_job(u, call->session, id, states, &job, err);
+  *sent_ms = rc == MSG_OK ? job.timestamp_ms : MSG_NEVER;
+  msg_message_clear(&job);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+static int list_steps(const msg_use *u, const msg_call *call, msg_step_filter *filter, found *f,
+                      msg_err *err) {
+  int rc = filter->id ? read_sent_ms(u, call, filter->id, &filter->sent_ms, err) : MSG_OK;
+  if (rc != MSG_OK || (filter->id && filter->sent_ms == MSG_NEVER) ||
+      (rc = gather(u, call, filter, add_entry, f, &f->unstored, err)) != MSG_OK)
+    return rc;
+  msg_sort(f->at, f->n, sizeof *f->at, by_key);
+  int64_t sent_ms = filter->sent_ms;
+  for (struct entry *e = f->at; rc == MSG_OK && e && e < f->at + f->n; e++) {
+    if (!filter->id && (e == f->at || msg_oid_cmp(&e[-1].step.id, &e->step.id) != 0))
+      rc = read_sent_ms(u, call, &e->step.id, &sent_ms, err);
+    e->shown = e->step.sent_ms == sent_ms && (e == f->at || compare_keys(&e[-1].step, &e->step));
+  }
+  msg_sort(f->at, f->n, sizeof *f->at, by_time);
+  return rc;
+}
+
+int msg_node_list_steps(msg_node *node, const msg_call *call, msg_step_filter filter,
+                        msg_step_fn fn, void *arg, msg_err *err) {
+  msg_use u;
+  found f = {0};
+  int rc = msg_use_begin(&u, node, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = list_steps(&u, call, &filter, &f, err);
+  msg_use_end(&u);
+  for (size_t i = 0; i < f.n; i++) {
+    if (rc == MSG_OK && f.at[i].shown)
+      rc = fn(arg, &f.at[i].step, err);
+    msg_step_clear(&f.at[i].step);
+  }
+  msg_free(f.at);
+  return rc;
+}
+
+/* --- recording ----------------------------------------------------------------------------- */
+
+static int check_step(const msg_step *step, msg_err *err) {
+  size_t length = strlen(step->name);
+  if (length == 0 || length > MSG_STEP_NAME_MAX || !msg_utf8_valid(step->name, length))
+    return msg_err_set(err, MSG_INVALID,
+                       "'%s' is not a valid name for a step: give 1 to %d bytes of UTF-8",
+                       msg_show(step->name).s, MSG_STEP_NAME_MAX);
+  if (step->result.n > MSG_STEP_RESULT_MAX)
+    return msg_err_set(err, MSG_TOOBIG,
+                       "the result of step '%s' has %zu bytes, and the limit is %d: store it in a "
+                       "table or file, and record its key",
+                       msg_show(step->name).s, step->result.n, MSG_STEP_RESULT_MAX);
+  return MSG_OK;
+}
+
+/* Sets step->sent_ms. Errors: MSG_NOTFOUND if the step's claim does not hold. */
+static int read_claim(const msg_use *u, msg_session *session, msg_step *step, msg_err *err) {
+  msg_message job;
+  int rc = find_job(u, session, &step->id, 1U << MSG_STATE_CLAIMED, &job, err);
+  bool holds = strcmp(job.token, step->token) == 0 && job.until_ms > step->recorded_ms;
+  step->sent_ms = job.timestamp_ms;
+  msg_message_clear(&job);
+  return rc == MSG_OK && !holds ? MSG_NOTFOUND : rc;
+}
+
+/* Locally the write lock keeps the answer true. On a server the commit checks the claim again. */
+static int check_claim(msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
+  const msg_settle extend = {
+      .verb = MSG_SETTLE_EXTEND, .lease_ms = LAPSED_LEASE_MS, .allow_lapsed = true};
+  msg_settle_item claim = {.id = step->id, .token = step->token};
+  msg_channel *channel = call->channel;
+  int rc = msg_handoff_settle(u, call, &claim, 1, NULL, err);
+  if (rc != MSG_OK || (rc = msg_session_lock(call->session, err)) != MSG_OK)
+    return rc;
+  if (channel && msg_buffer_find_id(&channel->txn->buffer, channel->store, &step->id, true))
+    return MSG_NOTFOUND;
+  if (channel && (rc = msg_channel_await_settles(channel, &claim, 1, err)) != MSG_OK)
+    return rc;
+  step->recorded_ms = call->session->ops->records.now_ms(call->session);
+  rc = read_claim(u, call->session, step, err);
+  if (rc != MSG_NOTFOUND || !step->allow_lapsed ||
+      (rc = msg_route_settle(u, call, &extend, &claim, 1, err)) != MSG_OK)
+    return rc;
+  return read_claim(u, call->session, step, err);
+}
+
+static int add_step(msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
+  char id[MSG_OID_HEX + 1];
+  msg_oid_hex(&step->id, id);
+  int rc = check_claim(u, call, step, err);
+  if (rc == MSG_NOTFOUND)
+    return msg_err_set(err, MSG_LOCKED,
+                       "the lease on message '%s' has ended or is not yours, so its step '%s' was "
+                       "not recorded: roll back, because another worker may do this job",
+                       id, msg_show(step->name).s);
+  const msg_step_filter same = {&step->id, step->name, step->sent_ms, true};
+  bool unstored;
+  if (rc != MSG_OK ||
+      (rc = gather(u, call, &same, msg_step_exists, NULL, &unstored, err)) != MSG_OK)
+    return rc;
+  return msg_route_write(u, call, call->session, &(msg_unit){.steps = step, .step_count = 1}, err);
+}
+
+int msg_node_add_step(msg_node *node, msg_call *call, msg_step *step, msg_err *err) {
+  msg_use u;
+  int rc = check_step(step, err);
+  if (rc != MSG_OK || (rc = msg_use_begin(&u, node, err)) != MSG_OK)
+    return rc;
+  rc = add_step(&u, call, step, err);
+  msg_use_end(&u);
+  return rc;
+}

@@ -1,0 +1,132 @@
+#include "store/local/lifecycle/steps.h"
+
+#include "store/local/db/reading.h"
+
+const char msg_local_steps_sql[] =
+    "CREATE TABLE IF NOT EXISTS @.msg_store_step(seq INTEGER PRIMARY KEY, id TEXT, sent_at INTEGER,"
+    " name TEXT, token TEXT, recorded_at INTEGER, json INTEGER, result, UNIQUE(id, sent_at, name));"
+    "CREATE TABLE IF NOT EXISTS @.msg_store_progress(id TEXT PRIMARY KEY, token TEXT, value TEXT)"
+    " WITHOUT ROWID;";
+
+#define BY_ID " FROM @.msg_store_step INDEXED BY sqlite_autoindex_msg_store_step_1 WHERE id = ?1"
+
+static const char SQL_TRIGGER[] =
+    "CREATE TRIGGER IF NOT EXISTS @.msg_store_step_delete AFTER DELETE ON msg_store_message"
+    " WHEN old.exclusive BEGIN DELETE FROM msg_store_step WHERE id = old.id;"
+    " DELETE FROM msg_store_progress WHERE id = old.id; END";
+
+static int run_scripts(msg_local_session *s, msg_err *err) {
+  const char *what = "create the tables for steps";
+  int rc = msg_local_script(s, msg_local_steps_sql, what, err);
+  return rc == MSG_OK ? msg_local_script(s, SQL_TRIGGER, what, err) : rc;
+}
+
+/* The search starts at the end of the schema, where the trigger usually is. */
+static int create_tables(msg_local_session *s, msg_err *err) {
+  static const char sql[] =
+      "SELECT 1 FROM @.sqlite_schema WHERE name = 'msg_store_step_delete' ORDER BY rowid DESC";
+  bool exist = false;
+  int rc = msg_local_has_row(s, sql, &exist, err);
+  return rc != MSG_OK || exist ? rc : msg_local_create(s, run_scripts, err);
+}
+
+/* --- steps --------------------------------------------------------------------------------- */
+
+typedef struct listing {
+  const msg_step_filter *filter;
+  msg_step_fn fn;
+  void *arg;
+} listing;
+
+#define COLUMNS "SELECT id, sent_at, name, token, recorded_at, json, iif(?4, NULL, result)"
+enum { ID, SENT_AT, NAME, TOKEN, RECORDED_AT, JSON, RESULT };
+
+static int pass_row(const listing *l, sqlite3_stmt *row, msg_err *err) {
+  const char *id = (const char *)sqlite3_column_text(row, ID);
+  const char *token = (const char *)sqlite3_column_text(row, TOKEN);
+  msg_step step = {.sent_ms = sqlite3_column_int64(row, SENT_AT),
+                   .name = (const char *)sqlite3_column_text(row, NAME),
+                   .recorded_ms = sqlite3_column_int64(row, RECORDED_AT)};
+  if (!id || !token || !step.name)
+    return msg_err_nomem(err);
+  sqlite3_snprintf(sizeof step.token, step.token, "%s", token);
+  int rc = msg_local_column_value(row, RESULT, &step.result, err);
+  step.result.json = step.result.type == MSG_TEXT && sqlite3_column_int(row, JSON) != 0;
+  return rc == MSG_OK && msg_oid_parse(id, &step.id) ? l->fn(l->arg, &step, err) : rc;
+}
+
+static int list_work(msg_local_session *s, void *arg, msg_err *err) {
+  static const char sql_all[] = COLUMNS " FROM @.msg_store_step";
+  static const char sql_job[] = COLUMNS BY_ID " ORDER BY +seq";
+  static const char sql_one[] = COLUMNS BY_ID " AND sent_at = ?2 AND name = ?3";
+  const listing *l = arg;
+  const msg_step_filter *f = l->filter;
+  bool exists = false;
+  int rc = msg_local_has_table(s, "msg_store_step", &exists, err);
+  if (rc != MSG_OK || !exists)
+    return rc;
+  sqlite3_stmt *stmt = NULL;
+  const char *sql = f->name ? sql_one : sql_job;
+  rc = msg_local_bound(s, f->id ? sql : sql_all, &stmt, err, "diti", f->id ? f->id : &(msg_oid){0},
+                       f->sent_ms, f->name, (int64_t)f->omits_results);
+  while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
+    rc = pass_row(l, stmt, err);
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+int msg_local_steps_list(msg_session *base, const msg_step_filter *filter, msg_step_fn fn,
+                         void *arg, msg_err *err) {
+  return msg_local_read((msg_local_session *)base, "msg_steps", list_work,
+                        &(listing){filter, fn, arg}, err);
+}
+
+static int put_work(msg_local_session *s, void *arg, msg_err *err) {
+  static const char sql[] = "INSERT INTO @.msg_store_step VALUES(NULL, ?, ?, ?, ?, ?, ?, ?)";
+  const msg_step *step = arg;
+  sqlite3_stmt *stmt = NULL;
+  int rc = create_tables(s, err);
+  if (rc != MSG_OK ||
+      (rc = msg_local_bound(s, sql, &stmt, err, "dittii", &step->id, step->sent_ms, step->name,
+                            step->token, step->recorded_ms, (int64_t)step->result.json)) != MSG_OK)
+    return rc;
+  int code = msg_local_bind_value(stmt, sqlite3_bind_parameter_count(stmt), &step->result);
+  rc = code == SQLITE_OK ? msg_local_check_insert(stmt, "msg_store_step", err)
+                         : msg_local_fail(s, code, s->what, err);
+  if (rc == MSG_OK)
+    return msg_local_run(s, stmt, err);
+  msg_local_done(s, stmt);
+  return rc;
+}
+
+int msg_local_steps_put(msg_session *base, const msg_step *step, msg_err *err) {
+  return msg_local_quiet_write((msg_local_session *)base, "msg_steps", true, put_work, (void *)step,
+                               err);
+}
+
+/* --- progress ------------------------------------------------------------------------------ */
+
+int msg_local_progress_put(msg_local_session *s, const msg_settle_item *claim, const char *progress,
+                           msg_err *err) {
+  static const char sql[] = "INSERT OR REPLACE INTO @.msg_store_progress VALUES(?, ?, ?)";
+  int rc = create_tables(s, err);
+  return rc == MSG_OK ? msg_local_exec(s, sql, NULL, err, "dtt", &claim->id, claim->token, progress)
+                      : rc;
+}
+
+int msg_local_progress_read(msg_local_session *s, msg_message *job, msg_err *err) {
+  static const char sql[] = "SELECT value FROM @.msg_store_progress WHERE id = ?1 AND token = ?2";
+  bool exists = false, nomem = false;
+  int rc = job->token[0] ? msg_local_has_table(s, "msg_store_progress", &exists, err) : MSG_OK;
+  if (rc != MSG_OK || !exists)
+    return rc;
+  sqlite3_stmt *stmt = NULL;
+  rc = msg_local_bound(s, sql, &stmt, err, "dt", &job->id, job->token);
+  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
+    job->progress = msg_local_column_dup(stmt, 0, &nomem);
+  msg_local_done(s, stmt);
+  if (nomem)
+    return msg_err_nomem(err);
+  /* Progress must not stop a host whose authorizer does not know the table. */
+  return rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
+}
