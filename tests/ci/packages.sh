@@ -156,11 +156,12 @@ step_bindings() {
   run frameworks
   local work=$cache/bindings-${work##*-}
   copy_packages
-  # The first three need `make dist` or another language, and the last is too slow for the gate.
+  # The first three need `make dist` or another language, and the others are too slow for the gate.
   run_tests_except "$PWD/build" \
     'test_targets\.' \
     'test_install\.(?!.*has_the_sql_scripts)' \
     'test_examples\.(?!.*(sqlalchemy|blocks_of_the_manual))' \
+    'test_steps_kill\..*test_slow' \
     'test_django\.MongoDB\.(?!test_the_contract)'
 }
 

@@ -73,6 +73,9 @@ class Local(Project):
     def test_the_worker_command(self):
         self.python("-m", "in_production", "Command")
 
+    def test_steps_and_progress(self):
+        self.python("-m", "in_production", "Steps")
+
     def test_a_plain_worker_in_djangos_transaction(self):
         wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
         self.python("-m", "in_production", "PlainWorker", CHANGE_SETTINGS=wal)
@@ -83,7 +86,7 @@ class Local(Project):
         in_files = "for alias in DATABASES: DATABASES[alias]['TEST'] = {'NAME': f'test_{alias}.db'}"
         for flags, change in (([], ""), (["--parallel=2"], ""), (["--parallel=2"], in_files)):
             with self.subTest(flags=flags, change=change):
-                self.assertIn("Ran 6 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
+                self.assertIn("Ran 8 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
         self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
         self.assertFalse((self.folder / "other.db").exists())
 

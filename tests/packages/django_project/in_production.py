@@ -343,6 +343,20 @@ class Command(Case):
         self.assertRaisesRegex(CommandError, "'absent'", call_command, "msg_worker", "--backend", "absent")
 
 
+class Steps(Case):
+    def test_the_worker_command_resumes_after_a_sleep_and_shows_progress(self):
+        results = [tasks.in_steps.enqueue("50ms"), tasks.in_steps_async.enqueue("50ms"), tasks.show_progress.enqueue()]
+        self.assertIsNone(results[2].progress)
+        while sql("SELECT id FROM msg_jobs WHERE state <> 'dead'"):
+            call_command("msg_worker", "--burst")
+        for result in results:
+            result.refresh()
+            self.assertEqual((result.status, result.errors, result.progress), ("SUCCESSFUL", [], None))
+        values = [["sync", "sync again"], [["async a"], ["async b"]], {"percent": 50}]
+        self.assertEqual([result.return_value for result in results], values)
+        self.assertCountEqual(notes(), ["sync", "sync again", "async a", "async b"])
+
+
 class PlainWorker(Case):
     def test_a_slow_handler_runs_once_and_blocks_no_writer(self):
         def handle(job):

@@ -1,5 +1,8 @@
 """Tests as a project would write them. `manage.py test` runs them, and each must find an empty queue."""
 
+import time
+from unittest.mock import patch
+
 from app import tasks
 from app.models import Note
 from django.core.exceptions import ImproperlyConfigured
@@ -31,6 +34,15 @@ class Cases:
         for result, error in zip(failed, (tasks.Refused, SystemExit, IntegrityError), strict=True):
             self.assertEqual(result.task.get_result(result.id).errors[0].exception_class, error)
         self.assertRaisesRegex(CommandError, "--burst", call_command, "msg_worker")
+
+    def test_steps(self):
+        results = [tasks.in_steps.enqueue("14d"), tasks.in_steps_async.enqueue("14d")]
+        self.assertEqual((drain(), Note.objects.count()), (0, 3))
+        with connection.cursor() as cursor:
+            cursor.execute("UPDATE msg_jobs SET state = 'ready' WHERE state = 'delayed'")
+        with patch("time.time", return_value=time.time() + 15 * 86_400):
+            self.assertEqual((drain(), Note.objects.count()), (2, 4))
+        self.assertEqual(tasks.in_steps.get_result(results[0].id).return_value, ["sync", "sync again"])
 
 
 class InTransaction(Cases, TestCase):

@@ -52,7 +52,7 @@ class ResultTruncated(Exception):
 
 
 def status(db: sqlite3.Connection, id: str) -> dict[str, Any] | None:
-    """Return the job's state, attempts, result, error and times, or None if its id is unknown."""
+    """Return the job's state, attempts, progress, result, error and times, or None if its id is unknown."""
     return _status(db, id, 0)
 
 
@@ -163,6 +163,7 @@ def _status(db: sqlite3.Connection, id: str, wait_ms: int) -> dict[str, Any] | N
     if text is None:
         return None
     found: dict[str, Any] = json.loads(text)
+    found.setdefault("progress", None)
     if found["result_type"] == "blob":
         found["result"] = base64.b64decode(found["result"]["$binary"])
     return found

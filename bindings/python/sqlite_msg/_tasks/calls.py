@@ -1,21 +1,17 @@
-"""What a task layer needs besides a worker: options, arguments as JSON, a history, unknown tasks, and dependencies."""
+"""What a task layer needs besides a worker: options, a history, unknown tasks, and dependencies."""
 
-import json
 import logging
-import math
 import sqlite3
 import sys
 import time
 import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from .._client.connection import query, refusal_of_option
 from .._work.attempt import Snooze
 from .._work.transaction import commit, is_autocommit, rollback
-
-T = TypeVar("T")
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -23,7 +19,6 @@ PREFIX = "tasks."
 PATTERN = PREFIX + "*"
 
 _KEEP = "7d"
-_SEQUENCES = (list, tuple)
 _UNKNOWN_S = 3600
 _UNKNOWN_DELAY_MS = 60_000
 
@@ -36,52 +31,6 @@ def warn_of_unknown(options: Iterable[str]) -> None:
             level += 1
         advice = "Enqueueing this task will fail. Besides the options of a send, it takes timeout_ms and schedule."
         warnings.warn(f"{refusal} ({advice})", stacklevel=level)
-
-
-def json_copy(value: T, what: str) -> T:
-    """Return `value` as a worker would read it. Refuse what check_json() refuses."""
-    check_json(value, what)
-    try:
-        copy: T = json.loads(json.dumps(value))
-    except (ValueError, RecursionError) as error:  # Python limits the digits of an integer.
-        raise _not_json(what, error) from None
-    return copy
-
-
-def check_json(value: object, what: str) -> None:
-    """Raise TypeError for what JSON cannot hold or would change. This encodes nothing."""
-    try:
-        _check_items((value,))
-    except (TypeError, ValueError, RecursionError) as error:
-        raise _not_json(what, error) from None
-
-
-def _check_items(items: Iterable[object]) -> None:
-    for item in items:
-        if isinstance(item, str):
-            if not item.isascii():
-                item.encode()  # This refuses a lone surrogate.
-        elif isinstance(item, int) or item is None:
-            continue
-        elif isinstance(item, dict):
-            for key in item:
-                if not isinstance(key, str):
-                    raise TypeError(f"the key {key!r} would arrive as a string")
-            _check_items((*item, *item.values()))
-        elif isinstance(item, _SEQUENCES):
-            _check_items(item)
-        elif not isinstance(item, float):
-            raise TypeError(f"Object of type {type(item).__name__} is not JSON serializable")
-        elif not math.isfinite(item):
-            raise ValueError(f"{item} is not a finite number")
-
-
-def _not_json(what: str, error: Exception) -> TypeError:
-    reason = "it contains itself, or is nested too deeply" if isinstance(error, RecursionError) else error
-    return TypeError(
-        f"JSON cannot hold {what}: {reason}. Use strings, finite numbers, booleans, None, "
-        "lists, and dicts with string keys."
-    )
 
 
 def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:

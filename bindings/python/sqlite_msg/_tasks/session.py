@@ -112,11 +112,7 @@ class TaskSession(Session):
             self._failure = self._failure or _FLUSH_FAILED
             self.rollback()
         elif transaction.origin is SessionTransactionOrigin.AUTOBEGIN and not self.in_nested_transaction():
-            expires, self.expire_on_commit = self.expire_on_commit, False
-            try:
-                self.commit()
-            finally:
-                self.expire_on_commit = expires
+            self._commit_without_expiry()
         else:  # The task has begun this transaction, and may still end it.
             self.flush()
 
@@ -136,12 +132,23 @@ class TaskSession(Session):
         """Tell whether a flush may write."""
         return self.is_active and bool(self.new or self.dirty or self.deleted)
 
+    def is_unfinished(self) -> bool:
+        """Tell whether the session has unflushed changes or a failure, or the task has begun its transaction."""
+        transaction = self.get_transaction()
+        is_explicit = transaction is not None and transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
+        return is_explicit or self.has_changes() or not self.is_active or self._failure is not None
+
+    def start_over(self) -> None:
+        """Forget the transaction that a step has just committed or rolled back. The objects will be read again."""
+        self._marker, self._must_keep, self._failure = None, False, None
+        self.rollback()
+        self.expire_all()
+
     def finish(self) -> None:
         """Flush the session, and raise if writes are gone that the task relies on."""
-        self.expire_on_commit = False
         self.close()
         if self.in_transaction():
-            self.commit()
+            self._commit_without_expiry()
         if self._failure or (self._marker and not _is_present(self._marker)):
             raise sqlite3.OperationalError(self._failure or _UNDONE)
 
@@ -152,6 +159,13 @@ class TaskSession(Session):
             self._connection.invalidate()  # Closing would roll back to a savepoint that may be gone.
         super().close()
         self._connection.close()
+
+    def _commit_without_expiry(self) -> None:
+        expires, self.expire_on_commit = self.expire_on_commit, False
+        try:
+            self.commit()
+        finally:
+            self.expire_on_commit = expires
 
     def _refuse_if_ended(self, *_: object) -> None:
         if current := running.get():

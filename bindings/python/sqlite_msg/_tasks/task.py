@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from .._client.connection import _opened, load, query, store_and_queue
 from .._client.hosts import AsyncHost, Host, write_on, write_on_async
+from .._client.json_values import check_json, json_copy
 from .._client.messages import enqueue
 from .._client.options import duration_ms, encode_options
-from .calls import PREFIX, all_or_nothing, check_json, json_copy, warn_of_unknown
+from .calls import PREFIX, all_or_nothing, warn_of_unknown
 from .task_job import TaskJob
 
 if TYPE_CHECKING:

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 from .._client.background import POLL_S
 from .._supervise.child import SupervisedWorker
-from .._work.attempt import Job, Outcome, Snooze
+from .._work.attempt import Attempt, Job, Outcome, Snooze
 from .._work.loops import HandlerLoop, noting_threads
 from .._work.plan import Dispatch, Plan
 from .._work.worker import is_async
 from .calls import PATTERN, PREFIX, UnknownTasks
 from .running import Running, running
+from .steps import TaskSteps
 from .task import checked_timeout
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ class TaskWorker(SupervisedWorker):
         self._tasks = tasks
         self._unknown = UnknownTasks()
         self._loop = HandlerLoop(loop, in_thread=self.concurrency > 1)
+        self._shares_loop = loop is not None or self.concurrency > 1
         self._blocks_loop = False  # The worker runs in a thread whose event loop is running.
         self._refused: str | None = None  # This task was async, and could therefore not run.
         self._engine: Engine | None = None
@@ -135,6 +137,9 @@ class TaskWorker(SupervisedWorker):
             self._in_handler = False
             current.has_ended = True
             running.reset(token)
+
+    def _open_steps(self, attempt: Attempt) -> TaskSteps:
+        return TaskSteps(attempt, self.db, lambda: self._session, self._shares_loop)
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         self._discard_session()  # A batch may have rolled back an attempt without ending it.

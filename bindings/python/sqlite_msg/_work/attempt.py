@@ -1,11 +1,13 @@
 """A job as its handler sees it, and what the worker knows about one attempt at it."""
 
+import asyncio
 import inspect
 import json
 import logging
 import math
 import os
 import sqlite3
+import threading
 import time
 import traceback
 from collections.abc import Callable
@@ -13,13 +15,15 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, fields
 from datetime import date
-from typing import Any, Literal, TypeVar
+from functools import partial
+from typing import Any, Literal, NoReturn, ParamSpec, Protocol, TypeVar
 
 from .._client.connection import ask_engine, query, query_messages
 from .._client.hooks import EnteredHooks, run_hooks
 from .._client.messages import Value, _bind
 from .._client.options import Duration
 
+P = ParamSpec("P")
 Callback = TypeVar("Callback", bound=Callable[[], object])
 Outcome = Literal["done", "failed", "lost", "cancelled", "snoozed", "released"]
 
@@ -30,6 +34,17 @@ _DETAIL_LENGTH = 30_000
 _FRESH_S = 0.05  # The engine does not learn of a loss sooner, so a quick job need not ask.
 _STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
 _ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {})"
+_opening_steps = threading.Lock()  # Two threads of a handler may make its first call of step() together.
+
+
+class StepRunner(Protocol):
+    """What a job needs from Steps in steps.py, which imports this module."""
+
+    def step(self, name: str, function: Callable[[], object]) -> Any: ...
+    def sleep(self, name: str, until: Duration | date) -> Any: ...
+    def progress(self, value: object) -> None: ...
+    def take_callback(self, callback: Callable[[], object]) -> bool: ...
+    def close(self, error: BaseException | None) -> None: ...
 
 
 class _Claimed:
@@ -79,7 +94,10 @@ class Job(_Claimed):
         return bool(attempt and attempt.is_stopping())
 
     def before_commit(self, callback: Callback) -> Callback:
-        """Call `callback()` in the acknowledgement's transaction, if the handler succeeds."""
+        """Call `callback()` in the acknowledgement's transaction, if the handler succeeds.
+
+        Inside a step's function, the callback belongs to the transaction of that step.
+        """
         if not callable(callback) or inspect.iscoroutinefunction(callback):
             raise TypeError("before_commit() needs a function that takes no argument and is not async.")
         attempt: Attempt | None = getattr(self, "_attempt", None)
@@ -87,8 +105,37 @@ class Job(_Claimed):
             raise RuntimeError(
                 "before_commit() works only while the handler runs, on the job that the worker passed to it."
             )
-        attempt.callbacks.append(callback)
+        if not (attempt.steps and attempt.steps.take_callback(callback)):
+            attempt.callbacks.append(callback)
         return callback
+
+    def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Return the stored result of this step. Without one, call `function`, and commit its writes with its result.
+
+        The result is bytes, or anything that JSON can hold. In an async handler, await this call.
+        """
+        if not callable(function):
+            raise TypeError(f"The step {name!r} needs a function, not its result. Write step(name, function, *args).")
+        return self._steps("step").step(name, partial(function, *args, **kwargs))
+
+    def sleep(self, name: str, until: Duration | date) -> Any:
+        """Postpone the job for a duration or until a date, at no cost of an attempt. In an async handler, await this.
+
+        The handler then runs again from its beginning, and this call returns.
+        """
+        return self._steps("sleep").sleep(name, until)
+
+    def progress(self, value: object) -> None:
+        """Show a small JSON value in the job's status while this attempt runs. None clears it. This never waits."""
+        attempt: Attempt | None = getattr(self, "_attempt", None)
+        if attempt and (steps := attempt.open_steps()):
+            steps.progress(value)
+
+    def _steps(self, method: str) -> StepRunner:
+        attempt: Attempt | None = getattr(self, "_attempt", None)
+        if attempt and (steps := attempt.open_steps()):
+            return steps
+        raise RuntimeError(f"{method}() works only while the handler runs, on the job that the worker passed to it.")
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_map": getattr(self, "_map", None)}
@@ -137,15 +184,39 @@ class Attempt:
         self.is_dead = False  # The attempt has made its job a dead letter.
         self.context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
         self.connection: Callable[[], sqlite3.Connection] | None = None  # This replaces the worker's connection.
+        self.steps: StepRunner | None = None  # Only a handler that uses steps or progress has this.
+        self.blocked_loop: asyncio.AbstractEventLoop | None = None  # This loop waits for a sync handler.
+        self.shares_transaction = False  # The handler runs in the transaction of earlier jobs of its batch.
+        self.has_written: Callable[[], bool] = bool  # An async handler has itself written in the open transaction.
+        self._new_steps: Callable[[Attempt], StepRunner] | None = None
         self._hooks: EnteredHooks | None = None
         self._deadline: float | None = None
 
-    def start(self, timeout_ms: int | None) -> None:
+    def start(self, timeout_ms: int | None, new_steps: Callable[["Attempt"], StepRunner]) -> None:
         """Note that the handler begins. A batch that was rolled back starts its attempts again."""
         self.timeout_ms, self.callbacks, self.started_at = timeout_ms, [], time.monotonic()
+        self.steps, self._new_steps = None, new_steps
         self._deadline = None if timeout_ms is None else self.started_at + timeout_ms / 1000
         if timeout_ms is not None:
             self._set_clock(timeout_ms)  # The engine fails the job if its handler hangs.
+
+    def __enter__(self) -> None:
+        """Enclose the call of the handler. Leaving raises the ending that a step has decided on, if any."""
+        self.blocked_loop = asyncio._get_running_loop()
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        self._new_steps = None
+        if self.steps:
+            self.steps.close(error)
+
+    def open_steps(self) -> StepRunner | None:
+        """Return the handler's steps, or None if it has ended."""
+        if not (new_steps := self._new_steps):
+            return None
+        if not self.steps:
+            with _opening_steps:
+                self.steps = self.steps or new_steps(self)
+        return self.steps
 
     def enter_hooks(self) -> None:
         if run_hooks and not self._hooks:
@@ -226,8 +297,8 @@ class Attempt:
     def _bind_result(self) -> tuple[str, Value] | None:
         """Return the placeholder and the parameter, or None if the result is neither a value nor JSON."""
         result = self.result
-        if result is None or (isinstance(result, sqlite3.Cursor) and not result.description):
-            return None  # A lambda that writes returns its cursor without meaning to.
+        if result is None or is_write_cursor(result):
+            return None
         if isinstance(result, bool):
             return "json(?)", json.dumps(result)
         try:
@@ -257,6 +328,25 @@ def claim(
     rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew)
     renewed_by = os.getpid() if renew else None
     return [Attempt(row, renewed_by) for row in rows]
+
+
+def is_write_cursor(result: object) -> bool:
+    """A lambda that writes returns its cursor without meaning to."""
+    return isinstance(result, sqlite3.Cursor) and not result.description
+
+
+def call_callbacks(callbacks: list[Callable[[], object]]) -> None:
+    for callback in callbacks:  # A callback may add more callbacks.
+        if inspect.isawaitable(returned := callback()):
+            refuse_awaitable(returned, "A function given to before_commit() must not be async.")
+        if inspect.isgenerator(returned) or inspect.isasyncgen(returned):
+            raise TypeError("A function given to before_commit() is a generator. Remove its `yield`.")
+
+
+def refuse_awaitable(awaitable: object, message: str) -> NoReturn:
+    if inspect.iscoroutine(awaitable):
+        awaitable.close()
+    raise TypeError(message)
 
 
 def job_fields(

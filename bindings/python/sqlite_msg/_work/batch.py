@@ -18,6 +18,7 @@ from .._client.connection import query
 from .attempt import Attempt
 from .claimer import Claimer
 from .processor import Processor
+from .steps import RunAlone
 from .transaction import Marker, commit, implicit_transactions, rollback
 
 _log = logging.getLogger("sqlite_msg")
@@ -110,6 +111,7 @@ class Batch:
             self._shared.append(attempt)
             self._repeat_shared()
             return
+        attempt.shares_transaction = True
         try:
             await self._processor.call_handler(attempt)
             await self._processor.acknowledge(attempt, -1)
@@ -117,7 +119,8 @@ class Batch:
             if not self._processor.is_original_process():
                 raise
             error = failure
-        runs_again = _needs_no_transaction(error)
+        attempt.shares_transaction = False
+        runs_again = isinstance(error, RunAlone) or _needs_no_transaction(error)
         if runs_again:
             self._quick_needed = math.inf
             self._repeat(attempt)

@@ -16,8 +16,8 @@ from .._client.connection import query
 from .attempt import Attempt
 from .claimer import Claimer
 from .plan import Dispatch, Plan
-from .processor import Processor, run_blocking
-from .transaction import rollback
+from .processor import Processor
+from .transaction import rollback, run_blocking
 
 _READ_ONLY = re.compile("readonly database|msg: READONLY")
 
@@ -84,9 +84,11 @@ class Dispatcher:
     def _borrow(self, attempt: Attempt) -> Processor:
         if attempt not in self._borrowed:
             try:
-                self._borrowed[attempt] = self._free.pop()
+                own = self._free.pop()
             except IndexError:
-                self._borrowed[attempt] = self._processor_on(self._dispatch.connect())
+                own = self._processor_on(self._dispatch.connect())
+            if self._borrowed.setdefault(attempt, own) is not own:  # A step's thread has borrowed one meanwhile.
+                self._free.append(own)
         return self._borrowed[attempt]
 
     def _processor_on(self, db: sqlite3.Connection) -> Processor:

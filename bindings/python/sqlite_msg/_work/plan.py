@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
-from .attempt import Job, Outcome
+from .attempt import Attempt, Job, Outcome, StepRunner
 from .loops import HandlerLoop
 
 
@@ -40,6 +40,7 @@ class Plan:
     claimed: Callable[[Sequence[Job]], None]
     started: Callable[[Job, int | None], None]
     around: Callable[[Job], AbstractContextManager[object]]
+    open_steps: Callable[[Attempt], StepRunner]
     is_final: Callable[[Job, BaseException], bool]
     ended: Callable[[Job, Outcome, BaseException | None], None]
     dispatch: Dispatch | None = None

@@ -12,14 +12,14 @@ import os
 import sqlite3
 import time
 import traceback
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
 from contextvars import copy_context
-from typing import Any, TypeVar, cast
+from typing import Any
 
 from .._client.background import POLL_S, WAIT_MS
 from .._client.connection import is_temporary, query
-from .attempt import Attempt, Job, Outcome, Snooze, timeout_error
+from .attempt import Attempt, Job, Outcome, Snooze, call_callbacks, refuse_awaitable, timeout_error
 from .claimer import Claimer
 from .endings import Ending, ending_of, is_dead
 from .plan import Plan
@@ -36,8 +36,6 @@ from .transaction import (
     rollback,
     stepwise,
 )
-
-T = TypeVar("T")
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -195,6 +193,7 @@ class Processor:
             await self.wait_outside_transaction()
 
     async def _call_async_handler(self, attempt: Attempt, writes: AsyncWrites) -> None:
+        attempt.has_written = writes.is_certain
         try:
             await stepwise(self.call_handler(attempt), writes.step)
         finally:
@@ -218,10 +217,10 @@ class Processor:
         timeout_ms = plan.timeout_of(job)
         plan.started(job, timeout_ms)
         attempt.is_stopping = self._is_stopping
-        attempt.start(timeout_ms)
+        attempt.start(timeout_ms, plan.open_steps)
         started_at, cause = time.perf_counter(), None
         try:
-            with plan.around(job):
+            with plan.around(job), attempt:
                 attempt.enter_hooks()
                 attempt.result = plan.handler(job)
                 if attempt.result is not None and inspect.isawaitable(attempt.result):
@@ -241,10 +240,10 @@ class Processor:
 
     async def _await_handler(self, attempt: Attempt) -> None:
         if not self.task:
-            _refuse(attempt.result, "An async handler needs `await worker.run_async()`.")
+            refuse_awaitable(attempt.result, "An async handler needs `await worker.run_async()`.")
         if self._plan.shares_commits:
-            _refuse(attempt.result, "With batch, a handler that returns an awaitable must be an `async def`.")
-        task = _current_task()
+            refuse_awaitable(attempt.result, "With batch, a handler that returns an awaitable must be an `async def`.")
+        task, attempt.blocked_loop = _current_task(), None
 
         def cancel() -> None:
             attempt.expire()
@@ -294,11 +293,7 @@ class Processor:
 
     def _run_callbacks(self, job: Job, callbacks: list[Callable[[], object]]) -> None:
         with self._plan.around(job):
-            for callback in callbacks:  # A callback may add more callbacks.
-                if inspect.isawaitable(returned := callback()):
-                    _refuse(returned, "A function given to before_commit() must not be async.")
-                if inspect.isgenerator(returned) or inspect.isasyncgen(returned):
-                    raise TypeError("A function given to before_commit() is a generator. Remove its `yield`.")
+            call_callbacks(callbacks)
 
     # --- Endings ---
 
@@ -363,15 +358,6 @@ class _NotStarted(Snooze):
     """The job's transaction could not begin, so its handler did not run."""
 
 
-def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
-    """Run the steps of a Processor that is not async."""
-    try:
-        steps.send(None)
-    except StopIteration as returned:
-        return cast(T, returned.value)
-    raise AssertionError("A worker without an event loop has suspended.")
-
-
 def _current_task() -> Any:
     """Return the running task. On Python 3.10, give it the cancelling() and uncancel() of later versions."""
     task: Any = asyncio.current_task()
@@ -392,9 +378,3 @@ def _was_cancelled(db: sqlite3.Connection, job: Job) -> bool:
     with suppress(sqlite3.Error):
         return query(db, "SELECT json_extract(msg_status(?), '$.state')", job.id)[0][0] in ("cancelled", None)
     return False
-
-
-def _refuse(awaitable: object, message: str) -> None:
-    if inspect.iscoroutine(awaitable):
-        awaitable.close()
-    raise TypeError(message)

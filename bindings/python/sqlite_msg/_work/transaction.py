@@ -7,10 +7,12 @@ import types
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import Context
-from typing import Any
+from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
+
+T = TypeVar("T")
 
 TAKE_WRITE_LOCK = "INSERT INTO main.msg_acks(id) SELECT NULL WHERE 0"
 
@@ -160,6 +162,10 @@ class AsyncWrites:
                 handler._marker.set()
         self._note_state()
 
+    def is_certain(self) -> bool:
+        """Tell whether the open transaction has a write that the handler has made itself."""
+        return self._certain
+
     def others_are_writing(self) -> bool:
         """Tell whether a commit would include writes of a handler that may still fail."""
         self.look()
@@ -211,3 +217,12 @@ def stepwise(
                 resume, value = coroutine.throw, error
     finally:
         coroutine.close()
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends, because it works for a caller without an event loop."""
+    try:
+        coroutine.send(None)
+    except StopIteration as returned:
+        return cast(T, returned.value)
+    raise AssertionError("A worker without an event loop has suspended.")

@@ -10,11 +10,11 @@ from typing import ClassVar
 
 from .._client.connection import query
 from .._client.options import Duration, duration_ms, encode_options
-from .attempt import Job, Outcome, Snooze, job_fields
+from .attempt import Attempt, Job, Outcome, Snooze, job_fields
 from .plan import Plan
-from .processor import run_blocking
 from .run import Run
-from .transaction import is_autocommit
+from .steps import Steps
+from .transaction import is_autocommit, run_blocking
 
 __all__ = ["Job", "Snooze", "Worker", "serve", "work"]
 
@@ -22,6 +22,10 @@ _log = logging.getLogger("sqlite_msg")
 
 _MAX_JOBS = 1000
 _NO_CONTEXT = nullcontext()
+_NO_STEPS = (
+    "job.step() and job.sleep() cannot be used with transaction=, because a step has to commit "
+    "while its handler runs. Give this topic a worker without that option."
+)
 
 
 def work(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
@@ -146,6 +150,7 @@ class Worker:
             claimed=self._claimed,
             started=self._started,
             around=self._around,
+            open_steps=self._open_steps,
             is_final=self._is_final,
             ended=self._ended,
         )
@@ -164,6 +169,10 @@ class Worker:
     def _around(self, job: Job) -> AbstractContextManager[object]:
         """Enclose the handler, and later the commit callbacks, but not the waits for the write lock."""
         return _NO_CONTEXT
+
+    def _open_steps(self, attempt: Attempt) -> Steps:
+        """The handler has made its first call of step(), sleep() or progress()."""
+        return Steps(attempt, self.db, _NO_STEPS if self.transaction else None)
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Tell whether this failure makes the job a dead letter, whatever attempts it has left."""

@@ -80,6 +80,10 @@ def closing_cursors(connection: Connection) -> Iterator[None]:
                 cursor.close()
 
 
+def in_transaction(connection: Connection) -> bool:
+    return bool(connection.in_atomic_block or getattr(connection.connection, "in_transaction", False))
+
+
 def not_sqlite(alias: str) -> str:
     return (
         f"The tasks need a SQLite database, and DATABASES has none named {alias!r}. Add one, and "

@@ -24,7 +24,7 @@ _STATUSES = {"claimed": "RUNNING", "done": "SUCCESSFUL", "dead": "FAILED", "canc
 
 
 class TaskResult(_api.TaskResult):
-    """A result that does not pass off a cut return value as whole."""
+    """A result that has the task's progress, and does not pass off a cut return value as whole."""
 
     __slots__ = ()
 
@@ -34,6 +34,12 @@ class TaskResult(_api.TaskResult):
         if isinstance(value, ResultTruncated):  # The error is kept as the value, which refresh() copies.
             raise value
         return value
+
+    @property
+    def progress(self) -> Any:
+        """What the running task has last passed to current_job().progress(), or None."""
+        # refresh() copies only Django's fields, and a running task has no return value yet.
+        return self._return_value if self.status == _api.TaskResultStatus.RUNNING else None
 
 
 def parse_call(value: object) -> Call:
@@ -105,6 +111,8 @@ def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> _api
     # An acknowledgement that waits in the outbox does not know its node.
     starts = [(node or "", _time(at)) for node, at, outcome, *_ in runs if node or outcome == "done"]
     value = ResultTruncated(found["id"], found) if found["truncated"] else found["result"]
+    if found["state"] == "claimed":
+        value = found["progress"]
     update(
         result,
         status=_api.TaskResultStatus(_STATUSES.get(found["state"], "READY")),

@@ -32,8 +32,9 @@ from .._work.loops import HandlerLoop, outcome_of
 from . import _api
 from ._admins import configure_worker_logging
 from ._backend import Backend
-from ._database import Connection, closing_cursors, queue_connection
+from ._database import closing_cursors, in_transaction, queue_connection
 from ._results import PREFIX, parse_call, result_of, storable_result, update
+from ._steps import DjangoSteps
 from ._task import find_task, scheduled
 
 _log = logging.getLogger("sqlite_msg")
@@ -44,7 +45,7 @@ _running: ContextVar[Job] = ContextVar("running")
 
 
 def current_job() -> Job:
-    """Return the job of the running task, for its `cancelled` and `before_commit`."""
+    """Return the job of the running task, for example for its `step`, `cancelled` and `before_commit`."""
     if job := _running.get(None):
         return job
     raise RuntimeError("current_job() works only while a worker runs a task. In a test, call drain().")
@@ -61,6 +62,7 @@ class TaskWorker(SupervisedWorker):
         self._loop = HandlerLoop(in_thread=True)
         self._result: _api.TaskResult | None = None  # This belongs to the running task.
         self._raised: BaseException | None = None  # So does this.
+        self._test_depths: dict[str, int] = {}  # This counts the atomic blocks around drain(), for each alias.
         names = "|".join(map(re.escape, queues))
         topic = f"/^{re.escape(PREFIX)}({names})$/" if queues else _PATTERN
         atomic = partial(transaction.atomic, using=backend.database)
@@ -85,7 +87,7 @@ class TaskWorker(SupervisedWorker):
             with closing_cursors(connections[self._backend.database]):
                 return self.call(job)
         finally:
-            left_open = [each for each in connections.all(initialized_only=True) if _in_transaction(each)]
+            left_open = [each for each in connections.all(initialized_only=True) if in_transaction(each)]
             for each in left_open:
                 each.close()
                 each.connect()  # Only this ends an atomic block that was never left.
@@ -145,6 +147,9 @@ class TaskWorker(SupervisedWorker):
             self._raised = error if self._result else None
             raise
 
+    def _open_steps(self, attempt: Attempt) -> DjangoSteps:
+        return DjangoSteps(attempt, self.db, self._backend.database, self._test_depths)
+
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Django's tasks need not be repeatable, so one that raises is retried only on request."""
         # Python replaces a StopIteration with a RuntimeError on its way through the worker's coroutines.
@@ -178,10 +183,6 @@ class TaskWorker(SupervisedWorker):
             self.db = self._connect()
         except Exception as failure:
             _log.warning("The signal task_finished was not sent for job %s: %r", job.id, failure)
-
-
-def _in_transaction(connection: Connection) -> bool:
-    return bool(connection.in_atomic_block or getattr(connection.connection, "in_transaction", False))
 
 
 def _field(job: Job, name: str) -> Any:
@@ -250,6 +251,7 @@ def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
         stack.callback(worker._loop.release)
         for each in connections.all(initialized_only=True):
             if each.in_atomic_block:  # A task's close_old_connections() would end the test's transaction.
+                worker._test_depths[each.alias] = len(each.atomic_blocks)
                 each.close_if_unusable_or_obsolete = lambda: None
                 stack.callback(vars(each).pop, "close_if_unusable_or_obsolete", None)
         while attempts := claim(worker._connect(), worker.topic, 1, _DRAIN_LEASE_MS):
@@ -260,11 +262,12 @@ def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
 def _run_in_test(worker: TaskWorker, attempt: Attempt) -> bool:
     job = attempt.job
     worker._started(job, None)
-    attempt.start(None)
+    attempt.start(None, worker._open_steps)
     try:
         with worker._around(job):
             attempt.enter_hooks()
-            attempt.result = worker.call(job)
+            with attempt:
+                attempt.result = worker.call(job)
             with transaction.atomic(using=worker._backend.database):
                 for callback in attempt.callbacks or []:
                     callback()

@@ -3,7 +3,7 @@ import os
 import sqlite3
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import sqlite_msg
@@ -164,3 +164,46 @@ async def hang_async():
 @sqlite_msg.django.task(schedule="0 9 * * *", queue_name="mail")
 def morning():
     Note.objects.create(text="morning")
+
+
+def note_in_step(text, fails=False):
+    current_job().before_commit(lambda: Note.objects.create(text=text))
+    if fails:
+        current_job().before_commit(lambda: 1 / 0)
+    return (text,)
+
+
+@task
+def in_steps(duration):
+    job = current_job()
+    first = job.step("first", note_in_step, "sync")
+    with suppress(ZeroDivisionError):
+        job.step("fails", note_in_step, "undone", fails=True)
+    with suppress(RuntimeError), transaction.atomic(using="other"):
+        job.step("in a block", note_in_step, "refused")
+    with suppress(Exception):
+        job.sleep("wait", duration)
+    return first + job.step("second", note_in_step, "sync again")
+
+
+@task
+async def in_steps_async(duration):
+    async def function(text):
+        await Note.objects.acount()
+        return note_in_step(text)
+
+    job = current_job()
+    job.progress(1)
+    results = await asyncio.gather(job.step("a", function, "async a"), job.step("b", function, "async b"))
+    await job.sleep("wait", duration)
+    return results
+
+
+@task(takes_context=True)
+def show_progress(context):
+    current_job().progress({"percent": 50})
+    deadline = time.monotonic() + 120
+    while context.task_result.progress is None and time.monotonic() < deadline:
+        time.sleep(0.02)
+        context.task_result.refresh()
+    return context.task_result.progress

@@ -1,0 +1,393 @@
+"""The steps and the progress of one attempt. docs/guides/steps.md has the rules.
+
+As in processor.py, the protocol is written once, as coroutines that never suspend for a sync caller.
+Tasks and Django subclass Steps, because they reach their connection and its transaction in other ways.
+"""
+
+import asyncio
+import gc
+import inspect
+import json
+import sqlite3
+import threading
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from datetime import date, timedelta
+from typing import Any, NoReturn, TypeVar, cast
+
+from .._client.background import POLL_S
+from .._client.connection import ask_engine, is_temporary, query, query_messages
+from .._client.json_values import json_copy
+from .._client.options import Duration, duration_ms, milliseconds
+from .attempt import Attempt, Snooze, call_callbacks, is_write_cursor, refuse_awaitable
+from .transaction import TAKE_WRITE_LOCK, commit, has_open_cursor, implicit_transactions, rollback, run_blocking
+
+T = TypeVar("T")
+
+_NAME_BYTES = 255
+_RETRY_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
+_OTHER_TRANSACTION_S = 10  # An async step waits this long for another task's transaction on its connection.
+_LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?"
+_RECORD = "INSERT INTO msg_steps(id, token, allow_lapsed, name, result) VALUES (?, ?, 1, ?, {})"
+_PROGRESS = "SELECT msg_progress(?, ?, json(?))"
+_LOST = "The job was cancelled, timed out or lost its lease before its step {!r} was recorded."
+
+
+class RunAlone(Exception):
+    """A job of a batch has reached a step in a transaction that has the writes of other jobs."""
+
+
+class AttemptEnded(BaseException):
+    """This unwinds a handler whose attempt is over. Catching it does not change the job's ending."""
+
+
+class _TryAgain(Exception):
+    """A locked file or an outage has failed an operation that had no effect yet."""
+
+
+@dataclass(eq=False)
+class _Step:
+    owner: "Steps"
+    name: str
+    function: Callable[[], object]
+    is_async: bool  # A coroutine has called it, so the function runs on an event loop.
+    is_sleep: bool
+    callbacks: list[Callable[[], object]] | None = field(default_factory=list)  # This is None after the step.
+
+
+_current: ContextVar[_Step | None] = ContextVar("step", default=None)
+
+
+class Steps:
+    """Runs the steps of one call of a handler. A `refusal` says why its worker cannot have any."""
+
+    # This says that an open transaction may belong to another asyncio task of the application.
+    _shares_connection = True
+
+    def __init__(self, attempt: Attempt, db: sqlite3.Connection, refusal: str | None = None) -> None:
+        self._attempt, self._job, self._db, self._refusal = attempt, attempt.job, db, refusal
+        self._runs: dict[str, Coroutine[Any, Any, Any]] = {}  # The key is the step's name.
+        self._running: set[_Step] = set()
+        self._ending: Exception | None = None  # The attempt ends with this, whatever its handler does next.
+        self._is_closed = False
+        self._lock = threading.RLock()  # A step holds this while it uses the connection.
+
+    def step(self, name: str, function: Callable[[], object]) -> Any:
+        return self._start(name, function, is_sleep=False)
+
+    def sleep(self, name: str, until: Duration | date) -> Any:
+        if isinstance(until, date):
+            deadline = cast(int, milliseconds("deliver_at", until))
+        elif (isinstance(until, timedelta) and until < timedelta()) or (isinstance(until, int | float) and until < 0):
+            deadline = _now_ms()
+        else:
+            deadline = _now_ms() + duration_ms("The duration of sleep()", milliseconds("delay_ms", until))
+        return self._start(name, lambda: deadline, is_sleep=True)
+
+    def progress(self, value: object) -> None:
+        text = None if value is None else _json_text(json_copy(value, "the job's progress"))
+        if self._is_closed:
+            return
+        # The engine delays its write while the calling connection has a transaction open.
+        with suppress(sqlite3.ProgrammingError):  # The connection belongs to another thread.
+            if db := self._progress_connection():
+                query(db, _PROGRESS, self._job.id, self._job.token, text)
+                return
+        ask_engine(_PROGRESS, self._job.id, self._job.token, text)
+
+    def take_callback(self, callback: Callable[[], object]) -> bool:
+        """Add a commit callback to the calling step, and tell whether a step is calling."""
+        if not (step := self._calling_step()):
+            return False
+        if step.callbacks is None:
+            raise RuntimeError(f"before_commit() was called by code that the step {step.name!r} has left running.")
+        step.callbacks.append(callback)
+        return True
+
+    def close(self, error: BaseException | None) -> None:
+        """Note that the handler has returned or raised `error`, and raise if a step has decided otherwise."""
+        self._is_closed = True
+        with self._lock:  # Another thread may still be committing a step.
+            pass
+        if isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit | asyncio.CancelledError):
+            return
+        if self._ending:
+            raise self._ending
+        for name, run in self._runs.items():
+            if error is None and inspect.getcoroutinestate(run) != inspect.CORO_CLOSED:
+                raise RuntimeError(
+                    f"The handler returned before its step {name!r} had ended. In an async handler, "
+                    "write `await job.step(...)` and `await job.sleep(...)`."
+                )
+
+    # --- The protocol ---
+
+    def _start(self, name: str, function: Callable[[], object], is_sleep: bool) -> Any:
+        if self._refusal:
+            raise RuntimeError(self._refusal)
+        if not isinstance(name, str) or "\0" in name or not 1 <= len(name.encode()) <= _NAME_BYTES:
+            raise ValueError(f"The name of a step must be text of 1 to {_NAME_BYTES} bytes, not {name!r}.")
+        self._require_attempt(name)
+        if self._attempt.shares_transaction:
+            self._end_attempt(RunAlone())
+        if (outer := self._calling_step()) and outer.callbacks is not None:
+            raise RuntimeError(
+                f"The step {name!r} cannot run inside the step {outer.name!r}, or beside it in another thread. "
+                "Call one after the other."
+            )
+        if name in self._runs:
+            raise ValueError(f"This attempt has already used the step name {name!r}. Give each step its own name.")
+        loop = asyncio._get_running_loop()
+        step = _Step(self, name, function, loop not in (None, self._attempt.blocked_loop), is_sleep)
+        run = self._runs[name] = self._run(step)
+        return run if step.is_async else run_blocking(run)
+
+    async def _run(self, step: _Step) -> Any:
+        try:
+            with self._as_running(step):
+                found = await self._use_connection(step, self._begin)
+                result = found[0] if found else await self._run_and_record(step)
+            if not step.is_sleep:
+                return result
+            if (left_ms := result - _now_ms()) > 0:
+                self._end_attempt(Snooze(left_ms))
+            return None
+        except (Exception, AttemptEnded):
+            # The end of the attempt would discard the results of parallel steps, whose effects would then repeat.
+            while step.is_async and any(other.is_async for other in self._running.copy()) and not self._is_closed:
+                await asyncio.sleep(POLL_S)
+            raise
+
+    @contextmanager
+    def _as_running(self, step: _Step) -> Iterator[None]:
+        self._require_attempt(step.name)
+        outer = _current.get()
+        try:
+            self._running.add(step)
+            _current.set(step)
+            if any(other is not step and not (other.is_async and step.is_async) for other in self._running.copy()):
+                raise RuntimeError(
+                    f"The step {step.name!r} cannot run while another thread runs a step of its job, because they "
+                    "would share a transaction. Call one after the other, or await both in an async handler."
+                )
+            yield
+        finally:
+            step.callbacks = None
+            _current.set(outer)
+            self._running.discard(step)
+
+    def _begin(self, step: _Step) -> list[Any]:
+        """Return a list with the step's stored result, or an empty one if its function has to run."""
+        if self._has_writes():
+            raise RuntimeError(
+                f"The step {step.name!r} cannot begin, because the handler has uncommitted writes or an open "
+                "transaction. Move the writes into a step, or behind the last one."
+            )
+        try:
+            found = self._look_up(step)
+        except Exception as error:
+            if is_temporary(error):
+                raise _TryAgain from error
+            raise
+        if not found and not step.is_async:  # A parallel task may be reading at this moment.
+            self._refuse_open_cursor(step)
+        return found
+
+    def _look_up(self, step: _Step) -> list[Any]:
+        rows = query_messages(self._connection(), _LOOK_UP, self._job.id, step.name)
+        return [json.loads(result) if kind == "json" else result for result, kind in rows]
+
+    async def _run_and_record(self, step: _Step) -> Any:
+        if step.is_async:
+            try:
+                returned = step.function()
+                result = _stored_form(step, await returned if inspect.isawaitable(returned) else returned)
+            except Exception:
+                await self._use_connection(step, self._refuse_direct_writes)
+                raise
+            if self._attempt.timed_out():  # The timeout has cancelled the function, which may have caught that.
+                self._attempt.told = True
+            return await self._use_connection(step, lambda _: self._commit(step, result))
+        with self._around_function():
+            try:
+                if inspect.isawaitable(returned := step.function()):
+                    refuse_awaitable(returned, f"The step {step.name!r} is async, so it needs an async handler.")
+                result = _stored_form(step, returned)
+                return await self._use_connection(step, lambda _: self._commit(step, result))
+            except BaseException:
+                with self._lock:
+                    if not self._is_closed:  # Otherwise the transaction is the worker's again.
+                        self._undo()
+                raise
+
+    def _commit(self, step: _Step, result: Any) -> Any:
+        """Commit the step's writes with its record, and return the result that counts."""
+        if step.is_async:
+            self._refuse_direct_writes(step)
+        if self._attempt.told:  # The function has seen job.cancelled, so its work may be incomplete.
+            self._end_attempt(sqlite3.IntegrityError(_LOST.format(step.name)))
+        has_writes, callbacks = self._has_writes(), step.callbacks or []
+        can_repeat = not self._connection().in_transaction
+        try:
+            with self._transaction():
+                can_repeat = can_repeat and not has_writes and not callbacks
+                self._write(callbacks)
+                self._record(step, result)
+        except Exception as error:
+            if can_repeat and is_temporary(error):
+                self._refuse_open_cursor(step)
+                raise _TryAgain from error
+            self._undo()
+            if str(error).startswith("msg: LOCKED:"):
+                self._end_attempt(sqlite3.IntegrityError(_LOST.format(step.name)))
+            # On MongoDB, the record of an earlier attempt can arrive late, and the first result counts.
+            if str(error).startswith("msg: EXISTS:") and (found := self._look_up(step)):
+                return found[0]
+            if str(error).startswith("msg: TOOBIG:"):
+                error.args = (f"{error} (in the step {step.name!r})",)
+            raise
+        return result
+
+    def _record(self, step: _Step, result: Any) -> None:
+        placeholder = "?"
+        if isinstance(result, bool | dict | list) or (isinstance(result, int) and result.bit_length() > 63):
+            placeholder, result = "json(?)", _json_text(result)
+        query(self._connection(), _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
+
+    async def _use_connection(self, step: _Step, operation: Callable[[_Step], T]) -> T:
+        """Call `operation` where the connection may be used, and outlast a locked file or an outage."""
+
+        def locked() -> T:
+            with self._lock:
+                self._require_open(step.name)
+                return operation(step)
+
+        is_first = True
+        while True:
+            try:
+                return await self._call_from_loop(locked) if step.is_async else locked()
+            except _TryAgain:
+                self._require_attempt(step.name)
+                if self._attempt.is_stopping() and not is_first:
+                    self._end_attempt(Snooze(0))
+            is_first = False
+            if step.is_async:
+                await asyncio.sleep(_RETRY_S)
+            else:
+                time.sleep(_RETRY_S)
+
+    async def _call_from_loop(self, function: Callable[[], T]) -> T:
+        if (call := self._in_thread(function)) is None:
+            await asyncio.sleep(0)  # The steps of one gather() all begin before a sleep among them ends the attempt.
+            until = time.monotonic() + _OTHER_TRANSACTION_S * self._shares_connection
+            while self._db.in_transaction and not self._attempt.has_written() and time.monotonic() < until:
+                await asyncio.sleep(POLL_S)
+            return function()
+        running = asyncio.ensure_future(call)
+        try:
+            return await asyncio.shield(running)
+        finally:
+            if not running.done():  # A cancelled step must not leave a transaction running beside its handler.
+                await asyncio.wait([running])
+
+    def _calling_step(self) -> _Step | None:
+        if (step := _current.get()) and step.owner is self:
+            return step
+        if asyncio._get_running_loop() not in (None, self._attempt.blocked_loop):
+            return None
+        # A thread that a step's function has started does not inherit its context.
+        return next((step for step in self._running.copy() if not step.is_async), None)
+
+    def _require_open(self, name: str) -> None:
+        if self._is_closed:
+            raise RuntimeError(f"The step {name!r} can run only while the handler of its job runs.")
+
+    def _require_attempt(self, name: str) -> None:
+        self._require_open(name)
+        if self._ending or self._job.cancelled:
+            self._end_attempt(sqlite3.IntegrityError(_LOST.format(name)))
+
+    def _end_attempt(self, ending: Exception) -> NoReturn:
+        self._ending = self._ending or ending
+        raise AttemptEnded(repr(self._ending))
+
+    def _refuse_direct_writes(self, step: _Step) -> None:
+        """Parallel steps share the connection, so only the end of the attempt can undo such writes safely."""
+        if self._has_writes():
+            self._end_attempt(
+                RuntimeError(
+                    f"The connection has uncommitted writes at the end of the async step {step.name!r}. "
+                    "In an async step, pass a function with the writes to job.before_commit()."
+                )
+            )
+
+    def _refuse_open_cursor(self, step: _Step) -> None:
+        """A cursor keeps its snapshot, in which the step could not write after another connection has."""
+        if has_open_cursor(self._connection()):
+            gc.collect()  # The cursor may belong to an earlier job, and be garbage.
+            if has_open_cursor(self._connection()):
+                raise RuntimeError(
+                    f"The step {step.name!r} cannot commit while a cursor of its connection has unread rows. "
+                    "Fetch all its rows first, or close it."
+                )
+
+    # --- What the subclasses override ---
+
+    def _connection(self) -> sqlite3.Connection:
+        return self._db
+
+    def _progress_connection(self) -> sqlite3.Connection | None:
+        """Return the handler's connection, unless using it here could wait."""
+        return self._db
+
+    def _in_thread(self, function: Callable[[], T]) -> Awaitable[T] | None:
+        """Call `function` outside the event loop, or return None if the loop's thread uses the connection."""
+        return None
+
+    def _has_writes(self) -> bool:
+        return self._connection().in_transaction
+
+    def _around_function(self) -> AbstractContextManager[object]:
+        """Enclose a sync step, whose function may write on the connection."""
+        return implicit_transactions(self._connection())
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        """Take the write lock, in the function's transaction if it has one, and commit after the body."""
+        db = self._connection()
+        try:
+            if not db.in_transaction:
+                query(db, "BEGIN")
+            query(db, TAKE_WRITE_LOCK)  # A callback that reads first could no longer wait for it.
+            yield
+            commit(db)
+        finally:
+            rollback(db)
+
+    def _write(self, callbacks: list[Callable[[], object]]) -> None:
+        call_callbacks(callbacks)
+        if not (db := self._connection()).in_transaction:  # A callback has committed.
+            query(db, "BEGIN")
+
+    def _undo(self) -> None:
+        rollback(self._connection())
+
+
+def _stored_form(step: _Step, result: object) -> Any:
+    """Return a function's result as a replay will return it."""
+    if is_write_cursor(result):
+        return None
+    if isinstance(result, bytes | bytearray):
+        return bytes(result)
+    return json_copy(result, f"the result of the step {step.name!r}")
+
+
+def _json_text(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False)
+
+
+def _now_ms() -> int:
+    return int(time.time() * 1000)

@@ -1,0 +1,404 @@
+"""Steps, sleeps and progress under Worker. test_steps_tasks.py and django_project have those of tasks."""
+
+import asyncio
+import enum
+import pickle
+import sqlite3
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
+from datetime import datetime, timedelta, timezone
+from unittest import mock
+
+import sqlite_msg as msg
+from installed import MONGODB, PATIENCE_S, column, until
+from sqlite_msg._work import batch, steps
+from test_worker import Queue
+
+
+class Colour(str, enum.Enum):
+    RED = "red"
+
+
+UNCHANGED = [None, True, False, 0, 2**63 - 1, -(2**63), 2**70, 0.1 + 0.2, 1.0, 1e300]
+UNCHANGED += ["", "7", "[1]", "ü\0x", b"", b"\0\xff", [], {}, [1.0, 2**70, 0.1 + 0.2, "\0"]]
+UNCHANGED += [{"b": None, "": {"$oid": "x"}, "a.b": {"$date": 1}, "$binary": "AA=="}]
+CONVERTED = [((1, (2,)), [1, [2]]), (bytearray(b"a"), b"a"), (Colour.RED, "red")]
+
+
+class OnBothStores:
+    def setUp(self):
+        super().setUp()
+        self.calls = []
+
+    def write(self, value):
+        self.calls.append(value)
+        self.db.execute("INSERT INTO done VALUES (?)", [value])
+        return value
+
+    def steps_of(self, id):
+        return column(self.other, "SELECT name FROM msg_steps WHERE id = ? ORDER BY name", id)
+
+    def make_ready(self):
+        self.other.execute("UPDATE msg_jobs SET state = 'ready' WHERE topic = ? AND state = 'delayed'", [self.topic])
+
+    def work(self, handler, **options):
+        worker = self.worker(handler, **options)
+        return asyncio.run(worker.run_async()) if asyncio.iscoroutinefunction(handler) else worker.run()
+
+    def succeed(self, handler, **options):
+        self.assertEqual(self.work(handler, **options), 1, self.left("reason"))
+
+    def test_steps_last_through_a_retry_a_snooze_death_and_a_redrive(self):
+        endings = [OSError(), msg.Snooze("1h"), msg.Reject()]
+
+        def handler(job):
+            results = []
+            for number, ending in enumerate(endings):
+                results.append(job.step(f"step {number}", self.write, value=number))
+                if ending:
+                    self.write("undone")
+                    endings[number] = None
+                    raise ending
+            self.write("last")
+            return results
+
+        [id] = self.enqueue(0)
+        for count, state in enumerate(["delayed", "delayed", "dead"], 1):
+            self.make_ready()
+            self.assertEqual(self.work(handler), 0)
+            self.assertEqual(self.left("state"), [(state,)])
+            self.assertEqual((self.written(), len(self.steps_of(id))), (list(range(count)), count))
+        column(self.other, "SELECT msg_redrive(?)", self.topic)
+        self.succeed(handler)
+        self.assertEqual(self.calls, [0, "undone", 1, "undone", 2, "undone", "last"])
+        self.assertEqual((self.written(), msg.result(self.other, id, "60s")), ([0, 1, 2, "last"], [0, 1, 2]))
+        self.assertEqual(self.steps_of(id), [])
+
+    def test_the_first_run_and_a_replay_return_the_same_values(self):
+        cases = [(value, value) for value in UNCHANGED] + CONVERTED
+        self.db.row_factory, self.db.text_factory = sqlite3.Row, bytes
+
+        def handler(job):
+            results = [job.step(f"ü{n}", lambda v: None if self.calls else v, case[0]) for n, case in enumerate(cases)]
+            self.calls.append(repr(results))
+            if len(self.calls) == 1:
+                raise msg.Snooze(0)
+
+        self.enqueue(0)
+        self.succeed(handler)
+        self.assertEqual(self.calls, [repr([expected for _, expected in cases])] * 2)
+
+    def test_a_step_that_fails_is_undone_although_the_handler_goes_on(self):
+        def fail(job, result):
+            self.write("undone")
+            job.before_commit(lambda: self.write("undone"))
+            return result()
+
+        def handler(job):
+            results = [object(), {1: 2}, float("nan"), "\ud800", [b""], datetime.now()]
+            for number, result in enumerate(results):
+                with self.assertRaisesRegex(TypeError, f"result of the step '{number}'"):
+                    job.step(str(number), fail, job, lambda result=result: result)
+            with self.assertRaisesRegex(sqlite3.DataError, "TOOBIG.*'large'"):
+                job.step("large", fail, job, lambda: "x" * (2**20 + 1))
+            self.assertRaises(ZeroDivisionError, job.step, "raises", fail, job, lambda: 1 / 0)
+            with self.assertRaises(ZeroDivisionError):
+                job.step("callback", fail, job, lambda: job.before_commit(lambda: 1 / 0) and None)
+            self.assertIsNone(job.step("cursor", lambda: self.db.execute("INSERT INTO done VALUES ('kept')")))
+            self.assertEqual(self.steps_of(job.id), ["cursor"])
+
+        self.db = self.connect(isolation_level=None)
+        self.enqueue(0)
+        self.succeed(handler)
+        self.assertEqual(self.written(), ["kept"])
+
+    def test_misuse_is_refused_before_the_function_runs(self):
+        def handler(job):
+            self.job = job
+            job.step("once", int)
+            self.assertRaisesRegex(ValueError, "already used", job.step, "once", self.write, 1)
+            self.assertRaisesRegex(ValueError, "already used", job.sleep, "once", 0)
+            if job.attempts == 1:
+                raise OSError
+            for name in ("", "ü" * 128, 1, None, "a\0"):
+                self.assertRaisesRegex(ValueError, "name of a step", job.step, name, self.write, 1)
+            self.assertRaisesRegex(TypeError, "needs a function", job.step, "value", 1)
+            self.assertRaisesRegex(TypeError, "async handler", job.step, "async", asyncio.sleep, 0)
+            self.assertRaisesRegex(ValueError, "duration of sleep", job.sleep, "soon", "soon")
+            self.assertRaisesRegex(RuntimeError, "inside the step", job.step, "outer", job.step, "inner", self.write, 1)
+            rows = self.db.execute("VALUES (1), (2), (3)")
+            self.assertRaisesRegex(RuntimeError, "unread rows", job.step, "reading", self.write, 1)
+            self.assertEqual(len(rows.fetchall()), 3)
+            self.write("own")
+            self.assertRaisesRegex(RuntimeError, "uncommitted writes", job.step, "writing", self.write, 1)
+            self.assertRaisesRegex(RuntimeError, "uncommitted writes", job.sleep, "sleeping", "1h")
+            job.before_commit(lambda: self.assertRaisesRegex(RuntimeError, "only while", job.step, "late", int))
+
+        self.enqueue(0)
+        self.work(handler)
+        self.make_ready()
+        self.succeed(handler)
+        self.assertEqual((self.calls, self.written()), (["own"], ["own"]))
+        for job in (self.job, pickle.loads(pickle.dumps(self.job))):
+            self.assertRaisesRegex(RuntimeError, "only while", job.sleep, "late", 1)
+            self.assertIsNone(job.progress(1))
+        self.enqueue(0)
+        self.work(lambda job: (job.progress(1), job.step("a", self.write, 1)), transaction=nullcontext)
+        self.assert_failed({0: "cannot be used with transaction="})
+
+    def test_a_callback_belongs_to_the_step_that_adds_it(self):
+        def function(job):
+            job.before_commit(lambda: self.write("step"))
+            with ThreadPoolExecutor() as pool:
+                pool.submit(job.before_commit, lambda: self.write("thread")).result()
+
+        def handler(job):
+            job.before_commit(lambda: self.write("job"))
+            job.step("a", function, job)
+            self.assertEqual(self.written(), ["step", "thread"])
+
+        self.enqueue(0)
+        self.succeed(handler)
+        self.assertEqual(self.calls, ["step", "thread", "job"])
+
+    def test_a_function_that_commits_by_itself_is_still_recorded(self):
+        def function():
+            with self.db:
+                return self.write("early")
+
+        [id] = self.enqueue(0)
+        self.work(lambda job: (job.step("a", function), 1 / 0))
+        self.assertEqual((self.written(), self.steps_of(id)), (["early"], ["a"]))
+
+    def test_a_cursor_that_the_function_leaves_open_does_not_hang_the_step(self):
+        def function():
+            self.rows = self.db.execute("SELECT * FROM done")
+            self.other.execute("INSERT INTO done VALUES (4)")
+
+        self.other.execute("INSERT INTO done VALUES (1), (2), (3)")
+        self.enqueue(0)
+        self.work(lambda job: job.step("a", function))
+        self.assert_failed({0: "unread rows"})
+
+    def test_a_step_outlasts_a_locked_file(self):
+        def function(job):
+            job.before_commit(lambda: self.write(1))
+            self.other.execute("BEGIN IMMEDIATE")
+
+        self.db.execute("PRAGMA busy_timeout = 0")
+        self.enqueue(0)
+        with mock.patch.object(steps, "time", wraps=time) as clock:
+            clock.sleep = lambda _: (self.other.commit(), self.db.execute("PRAGMA busy_timeout = 60000").fetchall())
+            self.succeed(lambda job: job.step("a", function, job))
+        self.assertEqual((self.calls, self.written()), ([1], [1]))
+
+    def test_a_lost_claim_ends_the_attempt_and_commits_nothing(self):
+        def function(job):
+            column(self.other, "SELECT msg_retry(?, 'taken', ?)", job.id, job.token)
+            self.write("undone")
+
+        def handler(job):
+            with suppress(BaseException), suppress(Exception):
+                job.step("a", function, job)
+            with suppress(BaseException):
+                job.step("b", self.write, "never")
+
+        [id] = self.enqueue(0)
+        self.assertEqual(self.work(handler), 0)
+        self.assertEqual((self.calls, self.written(), self.steps_of(id)), (["undone"], [], []))
+        self.assert_failed({0: "taken"})
+
+    def test_after_a_timeout_only_complete_work_is_recorded(self):
+        def function(job):
+            job._attempt.expire()
+            return job.value == "told" and job.cancelled
+
+        ids = self.enqueue("told", "unaware")
+        self.work(lambda job: (job.step("a", function, job), job.step("b", self.write, 1)), timeout_ms="1h")
+        self.assert_failed({"told": "timeout", "unaware": "timeout"})
+        self.assertEqual(([self.steps_of(id) for id in ids], self.calls), ([[], ["a"]], []))
+
+    def test_the_first_result_counts_if_a_record_arrives_during_the_function(self):
+        def function(job):
+            sql = "INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, 'a', 1)"
+            self.other.execute(sql, [job.id, job.token])
+            return self.write(2)
+
+        self.enqueue(0)
+        self.succeed(lambda job: self.assertEqual(job.step("a", function, job), 1))
+        self.assertEqual(self.written(), [])
+
+    def test_a_sleep_keeps_its_deadline_and_costs_no_attempt(self):
+        moment = datetime.now(timezone.utc).replace(microsecond=0) + timedelta(days=14)
+
+        def handler(job):
+            self.calls.append(job.attempts)
+            for number, past in enumerate([0, -1, timedelta(days=-1), datetime(2020, 1, 1)]):
+                job.sleep(f"past {number}", past)
+            with suppress(BaseException):
+                with suppress(Exception):
+                    job.sleep("wait", moment if len(self.calls) == 1 else "100d")
+                self.write("after the sleep")
+            if len(self.calls) < 3:
+                self.db.execute("INSERT INTO done VALUES ('undone')")
+                with suppress(BaseException):
+                    job.step("later", self.write, "never")
+
+        [id] = self.enqueue(0)
+        deadline = int(moment.timestamp() * 1000)
+        for _ in range(2):
+            self.assertEqual(self.work(handler), 0)
+            stored = column(self.other, "SELECT result FROM msg_steps WHERE id = ? AND name = 'wait'", id)
+            self.assertEqual(stored, [deadline])
+            [(state, deliver_at)] = self.left("state, deliver_at")
+            self.assertEqual(state, "delayed")
+            self.assertAlmostEqual(deliver_at, deadline, delta=PATIENCE_S * 1000)
+            self.make_ready()
+        with mock.patch.object(steps, "_now_ms", return_value=deadline):
+            self.succeed(handler)
+        self.assertEqual((self.calls, self.written()), ([1, 1, 1, "after the sleep"], ["after the sleep"]))
+
+    def test_a_step_leaves_the_shared_transaction_of_a_batch_for_free(self):
+        def handler(job):
+            if job.value == 2:
+                with suppress(BaseException):
+                    job.step("a", self.write, "step")
+                self.seen = self.written()
+            self.db.execute("INSERT INTO done VALUES (?)", [f"{job.value}:{job.attempts}"])
+
+        self.enterContext(mock.patch.multiple(batch, _GROUP_S=PATIENCE_S, _SLOW_S=PATIENCE_S, _QUICK_NEEDED=0))
+        self.db.create_function("msg_yield_ms", 1, lambda _: 0)
+        self.enqueue(1, 2, 3)
+        with mock.patch.object(batch.Batch, "_repeat", autospec=True, side_effect=batch.Batch._repeat) as repeat:
+            self.assertEqual(self.work(handler, batch=10), 3)
+        self.assertEqual((repeat.call_count, self.calls, self.seen), (1, ["step"], ["1:1", "step"]))
+        self.assertEqual(self.written(), ["1:1", "2:1", "3:1", "step"])
+
+    def test_threads_take_turns_and_cannot_outlive_the_handler(self):
+        entered, go = threading.Event(), threading.Event()
+
+        def slow(job):
+            job.before_commit(lambda: self.write("late"))
+            entered.set()
+            go.wait(PATIENCE_S)
+
+        def handler(job):
+            self.assertEqual(pool.submit(job.step, "thread", self.write, 1).result(), 1)
+            self.late = pool.submit(job.step, "slow", slow, job)
+            entered.wait(PATIENCE_S)
+            self.assertRaisesRegex(RuntimeError, "another thread", job.step, "beside", self.write, 2)
+
+        self.db = self.connect(check_same_thread=False)
+        [id] = self.enqueue(0)
+        with ThreadPoolExecutor() as pool:
+            self.work(handler)
+            go.set()
+        self.assertRaisesRegex(RuntimeError, "only while", self.late.result)
+        self.assert_failed({0: "returned before its step 'slow'"})
+        self.assertEqual((self.written(), self.steps_of(id)), ([1], ["thread"]))
+
+    def test_a_sync_handler_has_sync_steps_under_run_async(self):
+        self.enqueue(1, 2)
+        for concurrency in (1, 2):
+            worker = self.worker(lambda job: [job.step("a", self.write, job.value) + 1], concurrency=concurrency)
+            self.assertEqual(asyncio.run(worker.run_async()), 2)
+            self.enqueue(3, 4)
+        self.assertEqual(self.written(), [1, 2, 3, 4])
+
+    def test_parallel_steps_have_their_own_callbacks_and_finish_although_one_fails(self):
+        async def function(job, name, turns):
+            job.before_commit(lambda: self.write(f"{job.value} {name}"))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            if name == "fails" and job.attempts == 1:
+                raise OSError
+            return name
+
+        async def handler(job):
+            parallel = [job.step(name, function, job, name, turns) for name, turns in (("fails", 1), ("slow", 50))]
+            self.assertEqual(await asyncio.gather(*parallel), ["fails", "slow"])
+            self.assertEqual(await job.step("sync", tuple), [])
+            self.assertEqual(await job.step("lambda", lambda: asyncio.sleep(0, 7)), 7)
+            await job.sleep("past", 0)
+
+        for concurrency in (1, 2):
+            self.other.execute("DELETE FROM done")
+            self.enqueue(1, 2)
+            self.assertEqual(self.work(handler, concurrency=concurrency), 0)
+            self.assertEqual(self.written(), ["1 slow", "2 slow"])
+            self.make_ready()
+            self.assertEqual(self.work(handler, concurrency=concurrency), 2, self.left("reason"))
+            self.assertEqual(self.written(), ["1 fails", "1 slow", "2 fails", "2 slow"])
+
+    def test_a_sleep_in_a_task_group_lets_its_neighbours_finish(self):
+        async def handler(job):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(job.sleep("first", "1h"))
+                group.create_task(job.sleep("second", "2h"))
+                group.create_task(job.step("step", asyncio.sleep, 0.01))
+
+        [id] = self.enqueue(0)
+        self.work(handler)
+        self.assertEqual(self.left("state, attempts"), [("delayed", 0)])
+        self.assertEqual(self.steps_of(id), ["first", "second", "step"])
+
+    def test_careless_async_handlers_fail(self):
+        async def direct(fails):
+            self.write("undone")
+            assert not fails
+
+        async def handler(job):
+            with suppress(Exception):
+                if job.value == "forgot":
+                    self.forgotten = job.sleep("a", "1h")
+                else:
+                    await job.step("a", direct, job.value == "raised")
+
+        ids = self.enqueue("forgot", "wrote", "raised")
+        self.assertEqual(self.work(handler), 0)
+        self.forgotten.close()
+        self.assert_failed({"forgot": "await job.sleep", "wrote": "before_commit", "raised": "before_commit"})
+        self.assertEqual((self.written(), [self.steps_of(id) for id in ids]), ([], [[]] * 3))
+
+    def test_an_async_step_waits_for_the_transaction_of_another_task(self):
+        async def application():
+            self.write("undone")
+            await asyncio.sleep(0.05)
+            self.db.rollback()
+
+        async def function(job):
+            job.before_commit(lambda: self.write("step"))
+            self.application = asyncio.create_task(application())
+            await asyncio.sleep(0)
+
+        async def handler(job):
+            await job.step("a", function, job)
+
+        self.enqueue(0)
+        self.succeed(handler, concurrency=2)
+        self.assertEqual(self.written(), ["step"])
+
+    def test_the_status_shows_the_progress_of_a_running_job(self):
+        def handler(job):
+            self.assertIsNone(msg.status(self.other, job.id)["progress"])
+            self.assertRaisesRegex(TypeError, "progress", job.progress, object())
+            self.assertRaisesRegex(sqlite3.DataError, "TOOBIG", job.progress, "x" * 5000)
+            for number in range(1000):
+                job.progress(number)
+            with ThreadPoolExecutor() as pool:
+                pool.submit(job.progress, {"done": True}).result()
+            until(lambda: msg.status(self.other, job.id)["progress"] == {"done": True})
+
+        [id] = self.enqueue(0)
+        self.succeed(handler)
+        self.assertIsNone(msg.status(self.other, id)["progress"])
+
+
+class Local(OnBothStores, Queue):
+    pass
+
+
+class MongoDB(OnBothStores, Queue):
+    target = MONGODB

@@ -1,0 +1,176 @@
+"""Steps and progress in each way that a task can run, and with tasks.session()."""
+
+import asyncio
+import logging
+import sqlite3
+import uuid
+from contextlib import closing, suppress
+
+import sqlite_msg as msg
+from installed import MONGODB, Case, column, until
+from sqlite_msg._tasks.embedded import EmbeddedWorker
+from sqlite_msg._tasks.worker import TaskWorker
+from test_sqlalchemy import Row
+
+
+class Local(Case):
+    def setUp(self):
+        super().setUp()
+        self.tasks = msg.Tasks(self.folder / "shop.db", self.target, queue=f"q{uuid.uuid4().hex}")
+        self.db = self.enterContext(closing(self.tasks.connect()))
+        self.db.executescript("PRAGMA journal_mode = wal; CREATE TABLE rows(name PRIMARY KEY, note)")
+        handler = logging.NullHandler()
+        logging.getLogger("sqlite_msg").addHandler(handler)
+        self.addCleanup(logging.getLogger("sqlite_msg").removeHandler, handler)
+
+    def enqueue(self, task, *args):
+        with self.db:
+            return task.enqueue(self.db, *args)
+
+    def write(self, name):
+        self.tasks.db.execute("INSERT INTO rows(name) VALUES (?)", [name])
+        return name
+
+    def written(self):
+        return column(self.db, "SELECT name FROM rows ORDER BY name")
+
+    def drain(self, on_application_loop=False, **options):
+        if on_application_loop:
+            return asyncio.run(EmbeddedWorker(self.tasks, idle_ms=0, **options).drain())
+        with closing(self.tasks._connect_worker()) as db:
+            self.tasks._declare(db)
+            return TaskWorker(self.tasks, db, idle_ms=0, handle_signals=False, **options).run()
+
+    def assert_done(self, count, **how):
+        self.assertEqual(self.drain(**how), count, column(self.db, "SELECT reason FROM msg_jobs"))
+
+    def make_ready(self):
+        with self.db:
+            self.db.execute("UPDATE msg_jobs SET state = 'ready' WHERE state = 'delayed'")
+
+    def test_sync_and_async_tasks_resume_in_every_kind_of_worker(self):
+        @self.tasks.task
+        def sync(name):
+            job = self.tasks.current_job
+            job.progress(1)
+            result = job.step("a", self.write, name)
+            job.sleep("wait", 0)
+            return job.attempts > 1 and result or 1 / 0
+
+        async def function(name):
+            self.tasks.current_job.before_commit(lambda: self.write(name))
+            await asyncio.sleep(0)
+            return name
+
+        @self.tasks.task
+        async def parallel(name):
+            job = self.tasks.current_job
+            job.progress(1)
+            results = await asyncio.gather(*(job.step(each, function, name + each) for each in "ab"))
+            await asyncio.to_thread(job.step, "thread", int)
+            await job.sleep("wait", 0)
+            return job.attempts > 1 and results or 1 / 0
+
+        @self.tasks.task
+        async def sleeps():
+            with suppress(Exception):
+                await self.tasks.current_job.sleep("wait", "1h")
+
+        for how in ({}, {"batch": 5}, {"concurrency": 3}, {"on_application_loop": True}):
+            with self.subTest(**how):
+                self.db.executescript("DELETE FROM rows; DELETE FROM msg_jobs")
+                jobs = [self.enqueue(sync, "s"), self.enqueue(parallel, "p"), self.enqueue(sleeps)]
+                self.assert_done(0, **how)
+                self.assertEqual(self.written(), ["pa", "pb", "s"])
+                self.make_ready()
+                self.assert_done(2, **how)
+                self.assertEqual([job.result("60s") for job in jobs[:2]], ["s", ["pa", "pb"]])
+                self.assertEqual([jobs[2].status()[key] for key in ("state", "attempts")], ["delayed", 0])
+
+    def test_an_async_step_cannot_write_directly(self):
+        async def function():
+            self.write("undone")
+
+        @self.tasks.task(max_attempts=1)
+        async def direct():
+            await self.tasks.current_job.step("first", int)
+            await self.tasks.current_job.step("a", function)
+
+        for how in ({}, {"concurrency": 2}, {"on_application_loop": True}):
+            job = self.enqueue(direct)
+            self.assert_done(0, **how)
+            self.assertIn("before_commit()", job.status()["error"])
+        self.assertEqual(self.written(), [])
+
+    def test_a_step_waits_for_the_write_lock_outside_the_loop_of_the_application(self):
+        application = self.enterContext(closing(sqlite3.connect(self.tasks.path, timeout=60)))
+
+        async def function():
+            self.tasks.current_job.before_commit(lambda: self.write("step"))
+            application.execute("BEGIN IMMEDIATE")
+            asyncio.get_running_loop().call_later(0.05, application.commit)
+
+        @self.tasks.task
+        async def waits():
+            await self.tasks.current_job.step("a", function)
+
+        self.enqueue(waits)
+        self.assert_done(1, on_application_loop=True)
+        self.assertEqual(self.written(), ["step"])
+
+    def test_the_changes_of_the_session_commit_and_roll_back_with_their_step(self):
+        def add(name, then=int):
+            self.tasks.session().add(Row(name=name))
+            then()
+
+        @self.tasks.task
+        def orm():
+            job, session = self.tasks.current_job, self.tasks.session()
+            job.step("a", add, "a")
+            row = session.get(Row, "a")
+            for name, then in (("pending", int), ("flushed", session.flush), ("committed", session.commit)):
+                with self.assertRaises(ZeroDivisionError):
+                    job.step(name, add, name, lambda then=then: (then(), 1 / 0))
+            with self.assertRaisesRegex(Exception, "UNIQUE"):
+                job.step("duplicate", lambda: (self.write("b"), add("b")))
+            job.step("b", add, "b", session.commit)
+            job.step("change", setattr, row, "note", "changed")
+            job.step("callback", lambda: job.before_commit(lambda: add("c")) and None)
+            add("discarded", session.flush)
+            session.rollback()
+            with session.begin():
+                self.assertRaisesRegex(RuntimeError, "uncommitted", job.step, "in a block", int)
+            add("last")
+            self.assertRaisesRegex(RuntimeError, "uncommitted", job.step, "unflushed", int)
+            if job.attempts == 1:
+                raise OSError("first attempt")
+
+        job = self.enqueue(orm)
+        self.assert_done(0)
+        self.assertEqual(job.status()["error"], "OSError: first attempt", job.status()["detail"])
+        self.assertEqual(self.db.execute("SELECT * FROM rows").fetchall(), [("a", "changed"), ("b", None), ("c", None)])
+        self.make_ready()
+        self.assert_done(1)
+        self.assertEqual(self.written(), ["a", "b", "c", "last"])
+
+    def test_the_status_shows_the_progress_of_concurrent_tasks(self):
+        def shows(job):
+            return until(lambda: self.tasks.job(job.id).status()["progress"] == job.topic)
+
+        @self.tasks.task
+        def sync():
+            self.tasks.current_job.progress("tasks.sync")
+            shows(self.tasks.current_job)
+
+        @self.tasks.task
+        async def on_loop():
+            self.tasks.current_job.progress("tasks.on_loop")
+            await asyncio.to_thread(shows, self.tasks.current_job)
+
+        self.enqueue(sync)
+        self.enqueue(on_loop)
+        self.assert_done(2, concurrency=2)
+
+
+class MongoDB(Local):
+    target = MONGODB
