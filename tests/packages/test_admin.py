@@ -253,6 +253,8 @@ class Local(Queue):
         self.app.executescript("CREATE TABLE msg_jobs(id); INSERT INTO msg_jobs VALUES (1), (2)")
         self.assertEqual(admin.cancel(self.open(write=True), Filter()), 1)
         self.assertEqual(self.sql("SELECT count(*) FROM main.msg_jobs"), [(2,)])
+        self.sql("CREATE TABLE msg_steps(x)")
+        self.assertEqual(admin.steps(self.open(), "0" * 24), [])
 
 
 class MongoDB(Local):

@@ -137,6 +137,24 @@ class Local(CommandCase):
         self.assertIn(id, shown)
         self.assertNotRegex(shown, "\x1b]|[\x07\x9b\u202e]")
 
+    def test_a_job_is_shown_with_its_progress_and_steps(self):
+        id = sqlite_msg.enqueue(self.db, "t", "value")
+        [claim] = self.db.execute("SELECT id, token FROM msg_claim('t', 1, '1h') WHERE renew = 1")
+        self.assertNotRegex(self.call("show", id), "progress|Steps")
+        column(self.db, "SELECT msg_progress(?, ?, ?)", *claim, HOSTILE)
+        until(lambda: sqlite_msg.status(self.db, id).get("progress"))
+        for step in (("blob", b"\xff"), ("long", "x" * 500), (f"text{HOSTILE}", HOSTILE)):
+            self.db.execute("INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, ?)", (*claim, *step))
+        shown = self.call("show", id)
+        self.assertRegex(shown, r"\nprogress +\[bold red\]:smile:")
+        self.assertRegex(shown, r"Steps:\nNAME +RECORDED +RESULT\nblob +20.* x'ff'\nlong .* x{79}…\ntext\[bold red")
+        job = self.listed("show", id)
+        self.assertEqual(job["progress"], HOSTILE)
+        self.assertEqual(
+            [(step["name"], step["result"], step["result_type"]) for step in job["steps"]],
+            [("blob", {"$binary": "/w=="}, "blob"), ("long", "x" * 500, "text"), (f"text{HOSTILE}", HOSTILE, "text")],
+        )
+
     def test_values_come_from_arguments_and_standard_input(self):
         id = self.call("enqueue", "a", "--priority", "5", "--key", "k", "--", "-007", command=WITHOUT_EXTRA).strip()
         self.assertEqual(column(self.db, "SELECT priority || key FROM msg_jobs WHERE id = ?", id), ["5k"])

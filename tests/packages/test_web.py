@@ -2,6 +2,7 @@
 
 import base64
 import html
+import json
 import os
 import re
 import signal
@@ -83,6 +84,7 @@ class Local(Dashboard):
             self.dead_letter("t", "\x1b[2J", b"\xff"),
         ]
         ids += column(self.db, "SELECT msg_enqueue('t', '[' || ?)", "[" * 5000)
+        ids.append(self.job_with_steps({secret: secret, "\x1b[2J": "\x1b[2J"})[0])
         for address in ("jobs", "runs", "dead", *(f"jobs/{id}" for id in ids)):
             self.assertNotRegex(self.get(f"/{address}"), "hunter2|db.example|\x1b")
         self.assertIn("x'ff'", text(self.get(f"/jobs/{ids[1]}")))
@@ -100,6 +102,37 @@ class Local(Dashboard):
         )
         shown = text(self.get(self.client.get(f"/jobs?pattern={id}").location))
         self.assertRegex(shown, '"order": 7.*paid.*Attempt 2 done.*Attempt 1 failed.*declined.*Traceback of one')
+        self.assertNotRegex(shown, "Steps|Progress")
+
+    def test_progress_is_a_bar_or_text(self):
+        bars = [0, 42.5, 100]
+        texts = {"-1": "-1", "101": "101", "true": "True", '"50"': "50", '{"rows":7}': '{ "rows": 7 }'}
+        texts[json.dumps(markup("progress"))] = markup("progress")
+        values = [*map(str, bars), *texts]
+        sqlite_msg.enqueue_many(self.db, "t", values)
+        claims = self.db.execute("SELECT value, id, token FROM msg_claim('t', 10, '1h') WHERE renew = 1").fetchall()
+        for value, id, token in claims:
+            self.assertEqual(column(self.db, "SELECT msg_progress(?, ?, json(?))", id, token, value), [1])
+        until(lambda: all(sqlite_msg.status(self.db, id).get("progress") is not None for _, id, _ in claims))
+        pages = {value: self.get(f"/jobs/{id}") for value, id, _ in claims}
+        for number in bars:
+            self.assertRegex(pages[str(number)], f'<progress [^>]*value="{number}" max="100" aria-label="Progress">')
+            self.assertIn(f"Progress {number}% Value", text(pages[str(number)]))
+        for value, shown in texts.items():
+            self.assertNotRegex(pages[value], "<progress|<img id=")
+            self.assertIn(f"Progress{shown} Value", text(pages[value]))
+
+    def test_many_steps_are_paged_and_long_results_are_cut(self):
+        id, token = self.job_with_steps({**{f"s{n:03}": n for n in range(119)}, "s119": "x" * 1_000_000})
+        column(self.db, "SELECT msg_reject(?, 'broken', ?)", id, token)
+        pages = [self.get(f"/jobs/{id}")]
+        while ">Next<" in pages[-1]:
+            pages.append(self.get(link(pages[-1], "Next")))
+        steps = re.findall(r"s(\d{3}) \d{4}-\S+ \S+ (\S+)", text("".join(pages)))
+        self.assertEqual(steps, [("119", "x" * 199 + "…"), *((f"{n:03}", str(n)) for n in reversed(range(119)))])
+        self.assertIn("120 recorded", text(pages[0]))
+        self.assertEqual(["Long results are cut" in page for page in pages], [True, False, False])
+        self.assertLess(len(pages[0]), 30_000)
 
     def test_retrying_and_cancelling_one_job(self):
         id, other = self.dead_letter("t", "boom"), self.dead_letter("other", "boom")

@@ -37,6 +37,16 @@ class WebCase(Case):
         self.assertEqual(rejected, [1])
         return id
 
+    def job_with_steps(self, steps):
+        """Return the id and the token of a claimed job. `steps` maps names to results."""
+        sqlite_msg.enqueue(self.db, "long", "value")
+        [claim] = self.db.execute("SELECT id, token FROM msg_claim('long', 1, '1h')")
+        self.db.execute("BEGIN")
+        sql = "INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, ?)"
+        self.db.executemany(sql, [(*claim, *step) for step in steps.items()])
+        self.db.execute("COMMIT")
+        return claim
+
     def state(self, id):
         return (sqlite_msg.status(self.db, id) or {}).get("state")
 
@@ -54,6 +64,7 @@ class WebCase(Case):
         claimed = sqlite_msg.enqueue(node, topic, 2, key=markup("key"))
         self.assertEqual(column(node, "SELECT id FROM msg_claim(?, 1, '1h')", topic), [claimed])
         waiting = sqlite_msg.enqueue(node, topic, 3, wait_for=markup("part_of"), on_failure="run", delay_ms="1h")
+        long, _ = self.job_with_steps({markup("step"): markup("result")})
         sqlite_msg.schedule(node, markup("schedule"), "@every 1000h", topic, markup("value"))
         sqlite_msg.lock(node, markup("lock"), "1h")
         column(node, "SELECT msg_listen(?)", markup("pattern"))
@@ -67,6 +78,7 @@ class WebCase(Case):
             f"jobs/{done}": ["result", "node"],
             f"jobs/{claimed}": ["key", "node"],
             f"jobs/{waiting}": ["node"],
+            f"jobs/{long}": ["step", "result"],
             "dead": ["topic", "error"],
             "sets": ["part_of"],
             "schedules": ["schedule", "topic", "value"],

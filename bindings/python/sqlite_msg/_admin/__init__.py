@@ -17,7 +17,20 @@ from .formatting import (
     parse_time,
     printable,
 )
-from .listings import OUTCOMES, STATES, DeadLetters, Filter, Page, dead_letters, job, jobs, runs, sets
+from .listings import (
+    OUTCOMES,
+    STATES,
+    DeadLetters,
+    Filter,
+    Page,
+    dead_letters,
+    job,
+    jobs,
+    runs,
+    sets,
+    step_names,
+    steps,
+)
 from .overview import (
     doctor,
     history_is_on,
@@ -78,6 +91,8 @@ __all__ = [
     "samples_are_on",
     "schedules",
     "sets",
+    "step_names",
+    "steps",
     "to_pause",
     "to_resume",
     "topics",

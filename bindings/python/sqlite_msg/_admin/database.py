@@ -21,7 +21,7 @@ _URL = re.compile(
     """,
     re.IGNORECASE | re.VERBOSE,
 )
-_TABLES = {f"msg_{name}" for name in "jobs runs sets schedules policies history named_locks pending".split()}
+_TABLES = {f"msg_{name}" for name in "jobs runs steps sets schedules policies history named_locks pending".split()}
 
 
 class AdminError(Exception):

@@ -179,10 +179,23 @@ def job(db: Database, id: str) -> Row | None:
     if found is None and not attempts:
         return None
     last = attempts[-1] if attempts else {}
-    keys = "id topic state value attempts sent_at result result_type truncated error detail node started_at"
+    keys = "id topic state progress value attempts sent_at result result_type truncated error detail node started_at"
     keys += " finished_at priority deliver_at owner since until key group part_of wait_for seq sender max_attempts"
     known = {"id": id, "state": "gone", "attempts": last.get("attempt"), **last, **(found or {}), **(live or [{}])[0]}
     return {**{key: known.get(key) for key in keys.split()}, "runs": attempts}
+
+
+def step_names(db: Database, id: str) -> list[str]:
+    """Return the names of a job's steps, oldest first, without reading their results."""
+    return [row["name"] for row in db.stream("SELECT name FROM msg_steps WHERE id = ?", _job_id(id))]
+
+
+def steps(db: Database, id: str, names: Sequence[str] | None = None, *, cut: int | None = None) -> list[Row]:
+    """Return a job's steps, oldest first, or only those in `names`, in that order. `cut` shortens the results."""
+    sql = f"SELECT name, recorded_at, {_cut('result', cut)}, result_type FROM msg_steps WHERE id = ?"
+    if names is None:
+        return db.rows(sql, _job_id(id))
+    return [row for name in names for row in db.rows(f"{sql} AND name = ?", _job_id(id), name)]
 
 
 def dead_letters(db: Database, which: Filter = EVERYTHING) -> DeadLetters:

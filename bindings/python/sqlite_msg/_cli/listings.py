@@ -98,16 +98,28 @@ def show(arguments: argparse.Namespace) -> int:
         if job is None:
             hint = "" if admin.history_is_on(db) else f" {_HISTORY_HINT}"
             raise admin.AdminError(f"{db.name} has no job {arguments.id}.{hint}")
+        steps = admin.steps(db, job["id"], cut=None if arguments.json else _CUT)
     if arguments.json:
-        print(output.as_json(job))
+        print(output.as_json({**job, "steps": steps}))
         return 0
-    _print_fields(job, "id topic state value result error attempts max_attempts priority key group part_of wait_for")
-    _print_fields(job, "sender sent_at deliver_at node started_at until finished_at")
+    _print_fields(job, "id topic state progress value result error attempts max_attempts priority key group part_of")
+    _print_fields(job, "wait_for sender sent_at deliver_at node started_at until finished_at")
+    if steps:
+        print("\nSteps:")
+        output.print_table([_step_cells(step) for step in steps], "")
     for run in job["runs"]:
         took = "" if run["duration_ms"] is None else f" after {admin.format_duration(run['duration_ms'])}"
         print(f"\nAttempt {run['attempt']}: {admin.format_value(run['outcome'])}{took}")
         _print_fields(run, "node started_at finished_at result error detail")
     return 0
+
+
+def _step_cells(step: admin.Row) -> output.Cells:
+    return {
+        "name": step["name"],
+        "recorded": output.time_cell(step["recorded_at"]),
+        "result": admin.format_value(step["result"], _CUT),
+    }
 
 
 def _print_fields(row: admin.Row, names: str) -> None:

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from flask import Blueprint, Response, abort, redirect, render_template, request, url_for
@@ -67,7 +67,8 @@ def runs() -> str:
 def job(id: str) -> tuple[str, int]:
     found = admin.job(database(), id)
     attempts = _numbered(lambda _: found["runs"][::-1] if found else [])
-    page = render_template("job.html", id=id, job=found, runs=attempts, history_is_on=admin.history_is_on(database()))
+    history_is_on = admin.history_is_on(database())
+    page = render_template("job.html", id=id, job=found, runs=attempts, history_is_on=history_is_on, **_steps(id))
     return page, 200 if found or "did" in request.args else 404  # An action may just have removed the job.
 
 
@@ -149,6 +150,15 @@ def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
         "sampling": sampling,
         "last_sample": last,
     }
+
+
+def _steps(id: str) -> dict[str, Any]:
+    """Return one page of a job's steps, newest first. Only the results on that page are read."""
+    names = admin.step_names(database(), id)
+    listing = _numbered(lambda _: [{"name": name} for name in reversed(names)], "page2")
+    rows = admin.steps(database(), id, [row["name"] for row in listing.rows], cut=_PREVIEW)
+    is_cut = any(len(admin.format_value(row["result"], _PREVIEW + 1)) > _PREVIEW for row in rows)
+    return {"steps": replace(listing, rows=rows), "step_count": len(names), "results_are_cut": is_cut}
 
 
 def _filtered(read: Callable[..., admin.Page]) -> dict[str, Any]:
