@@ -1,36 +1,24 @@
-// One attempt at a job: the steps of its handler, its timeout and signal, and how it is settled.
+// One attempt at a job: the parts of its handler, its timeout and signal, and how it is settled.
 "use strict";
 const { inspect } = require("node:util");
-const { isAsyncFunction, isGeneratorFunction, isNativeError, isPromise: isNativePromise } = require("node:util/types");
+const { isAsyncFunction, isNativeError } = require("node:util/types");
 const { evaluate, inTransaction, query } = require("./connection.js");
 const { bind, convertOption } = require("./convert.js");
 const { isResourceError } = require("./drivers/observe.js");
+const { checkCallback, checkCallbackResult, isPromise, Reject, Snooze } = require("./handler.js");
+const { Steps } = require("./steps.js");
 /** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {import("./index.js").Job} Job */
+/** @typedef {import("./transaction.js").Transaction} Transaction */
 
 const REASON_LENGTH = 2000;
 const DETAIL_LENGTH = 1_000_000;
 const MAX_CAUSES = 100;
 const FULL_TOPIC_DELAY_MS = 250;
-const CALLBACK_ADVICE =
-  "A commit callback must be synchronous, because its transaction cannot stay open across an await. " +
-  "Await in the handler, and return a function that only writes.";
 
 /** Reads a monotonic clock. */
 function nowMs() {
   return Number(process.hrtime.bigint()) / 1e6;
-}
-
-class Reject extends Error {
-  name = "Reject";
-}
-
-class Snooze extends Error {
-  /** @param {number | string | Date} delayMs */
-  constructor(delayMs) {
-    super(`The job is postponed by ${delayMs}.`);
-    this.delayMs = delayMs;
-  }
 }
 
 /**
@@ -74,11 +62,6 @@ function withCauses(error) {
   return [...found];
 }
 
-/** @param {any} value */
-function isPromise(value) {
-  return typeof value?.then === "function";
-}
-
 /**
  * Reads a message's map. Any program may have written it, so anything but a JSON object counts as empty.
  * @param {any} text
@@ -101,6 +84,9 @@ function parseMap(text) {
  * @property {number} [timeoutMs]
  * @property {() => boolean} isStopping
  * @property {(error: unknown) => void} halt Ends the worker with this error, once its running jobs have ended.
+ * @property {(name: string) => Promise<void>} beforeStep Waits until a step of an async handler may start.
+ * @property {<T>(attempt: Attempt, action: (transaction: Transaction) => T) => Promise<T | undefined>} withTransaction
+ *   Begins a transaction, which `action` ends. It gives up if the worker is stopped while the file is locked.
  */
 
 class Attempt {
@@ -114,10 +100,17 @@ class Attempt {
   job;
   /** The job's previous attempt ended without a settlement, so this job may be what kills workers. */
   wasLost;
+  /** The handler has called a step, so the job cannot share a transaction. */
+  usesSteps = false;
+  /** @type {Transaction | undefined} The transaction in which the handler is running at this moment. */
+  transaction;
+  /** @type {Steps | undefined} */
+  #steps;
+  #hasProgress = false;
   #claimedAt = nowMs();
   #context;
   /** @type {any} The handler, then a promise or a function that it returned, then the result. */
-  #step;
+  #next;
   /** @type {AbortController | undefined} */
   #controller;
   /** @type {Error | undefined} */
@@ -137,46 +130,56 @@ class Attempt {
    */
   constructor(context, { was_lost: wasLost, map, ...row }) {
     this.#context = context;
-    this.#step = context.handler;
+    this.#next = context.handler;
     this.wasLost = Boolean(wasLost);
-    this.job = { ...row, map: parseMap(map), json: () => JSON.parse(row.value) };
+    this.job = {
+      ...row,
+      map: parseMap(map),
+      json: () => JSON.parse(row.value),
+      step: (name, action, ...parameters) => this.#useSteps().run(name, action, parameters),
+      sleep: (name, until) => this.#useSteps().sleep(name, until),
+      progress: (value) => this.#reportProgress(value),
+    };
     Object.defineProperty(this.job, "stopping", { get: context.isStopping });
     Object.defineProperty(this.job, "signal", { get: () => this.#signal() });
   }
 
-  /** Tells whether the next step has to run outside of a transaction. */
+  /** Tells whether the next part of the handler has to run outside of a transaction. */
   get isAsync() {
-    return isAsyncFunction(this.#step) || isPromise(this.#step);
+    return isAsyncFunction(this.#next) || isPromise(this.#next);
   }
 
-  /** Awaits the asynchronous steps that come next. */
+  /** Awaits the asynchronous parts that come next. */
   async runAsync() {
     try {
       while (this.isAsync) {
-        const promise = typeof this.#step === "function" ? this.#call() : this.#step;
-        const value = await new Promise((resolve, reject) => {
-          this.#stopWaiting = reject;
-          promise.then(resolve, reject);
-        });
+        const promise = typeof this.#next === "function" ? this.#call() : this.#next;
+        const value = await this.#wait(promise);
+        if (this.#steps?.isRunning) await this.#wait(this.#steps.finish());
         this.#advance(value);
       }
     } catch (error) {
-      this.fail(error);
+      this.failAfterSteps(error);
     }
   }
 
-  /** Runs the synchronous steps that come next, in the caller's transaction. */
-  runSync() {
+  /**
+   * Runs the synchronous parts that come next.
+   * @param {Transaction} transaction
+   */
+  runSync(transaction) {
     if (this.#abortReason) throw this.#abortReason;
-    while (typeof this.#step === "function" && !this.isAsync) {
-      const isCallback = this.state === "running";
-      const value = this.#call();
-      if (isCallback && isPromise(value)) {
-        // Another thenable may be a query that only then() would start.
-        if (isNativePromise(value)) value.catch(() => {});
-        throw new TypeError(`The commit callback returned a promise. ${CALLBACK_ADVICE}`);
+    this.#steps?.checkOutcome();
+    this.transaction = transaction;
+    try {
+      while (typeof this.#next === "function" && !this.isAsync) {
+        const isCallback = this.state === "running";
+        const value = this.#call();
+        if (isCallback) checkCallbackResult(value);
+        this.#advance(value);
       }
-      this.#advance(value);
+    } finally {
+      this.transaction = undefined;
     }
   }
 
@@ -191,9 +194,9 @@ class Attempt {
       query(db, sql, id, token, result);
     };
     try {
-      insert(bind(this.#step ?? null));
+      insert(bind(this.#next ?? null));
     } catch (error) {
-      if (!inTransaction(db) || this.#step === undefined || isResourceError(db, error)) throw error;
+      if (!inTransaction(db) || this.#next === undefined || isResourceError(db, error)) throw error;
       insert(bind(null)); // A result that cannot be stored does not fail its job.
       const message = `Job ${id} is done, but its result cannot be stored. ${describe(error, REASON_LENGTH)}`;
       this.resultError = Object.assign(new Error(message, { cause: error }), { code: "MSG_RESULT_LOST" });
@@ -204,8 +207,19 @@ class Attempt {
   /** Lets the handler run again, because the transaction of its batch was rolled back. */
   reset() {
     this.state = "claimed";
-    this.#step = this.#context.handler;
+    this.#next = this.#context.handler;
+    this.#steps = undefined;
     this.resultError = undefined;
+  }
+
+  /**
+   * Fails the attempt, but first lets runAsync() wait for the running steps, so that a retry does not repeat them.
+   * @param {unknown} error
+   */
+  failAfterSteps(error) {
+    const ending = this.#steps ? this.#steps.stop(error) : error;
+    if (this.#steps?.isRunning && !this.#isLost) this.#next = Promise.resolve();
+    else this.fail(ending);
   }
 
   /** @param {unknown} error */
@@ -218,18 +232,19 @@ class Attempt {
     if (fault) this.#context.halt(fault);
   }
 
-  /** Tells whether the handler has taken its signal or has timed out, so that a check matters. */
+  /** Tells whether the handler has taken its signal, reported progress or timed out, so that a check matters. */
   get isWatched() {
-    return this.#controller !== undefined || this.#abortReason !== undefined;
+    return this.#controller !== undefined || this.#hasProgress || this.#abortReason !== undefined;
   }
 
-  /** Asks whether the job is still this worker's. The extension also makes the renewals that its thread cannot. */
+  /** Asks whether the job is still this worker's. The extension also makes the writes that its thread cannot. */
   check() {
     const { db } = this.#context;
     const { id, token } = this.job;
     let state = "held";
     try {
-      state = evaluate(db, "msg_claim_state(?, ?)", id, token);
+      const ask = () => evaluate(db, "msg_claim_state(?, ?)", id, token);
+      state = this.transaction ? this.transaction.ignoreWrites(ask) : ask();
       // This state is final, so only the store tells when the extension has given up the job.
       const sql = "SELECT 1 FROM msg_locks WHERE id = ? AND token = ?";
       if (state === "timed_out" && query(db, sql, id, token).length === 0) state = "lost";
@@ -242,6 +257,12 @@ class Attempt {
     if (!this.#isLost) return;
     const error = new Error(`Job ${id} was cancelled, or its lease was lost.`);
     this.#abort(Object.assign(error, { name: "AbortError", code: "MSG_LOST" }));
+  }
+
+  /** Throws if the job is no longer this worker's, or has timed out. */
+  throwIfAborted() {
+    this.check();
+    if (this.#abortReason) throw this.#abortReason;
   }
 
   /** Checks the claim unless it is too young to need a renewal. */
@@ -305,6 +326,29 @@ class Attempt {
     return isFull ? FULL_TOPIC_DELAY_MS : undefined;
   }
 
+  #useSteps() {
+    this.usesSteps = true;
+    return (this.#steps ??= new Steps(this.#context, this));
+  }
+
+  /** @param {unknown} value */
+  #reportProgress(value) {
+    const [placeholder, parameter] = bind(value ?? null, "the job's progress");
+    evaluate(this.#context.db, `msg_progress(?, ?, ${placeholder})`, this.job.id, this.job.token, parameter);
+    this.#hasProgress = true;
+  }
+
+  /**
+   * Waits for a promise, unless the job is given up after its timeout.
+   * @param {PromiseLike<unknown>} promise
+   */
+  #wait(promise) {
+    return new Promise((resolve, reject) => {
+      this.#stopWaiting = reject;
+      promise.then(resolve, reject);
+    });
+  }
+
   #call() {
     const { timeoutMs } = this.#context;
     if (this.state === "claimed" && timeoutMs !== undefined) {
@@ -313,26 +357,25 @@ class Attempt {
       this.#setTimeout(timeoutMs);
     }
     this.state = "running";
-    const step = this.#step;
-    return step(this.job);
+    const next = this.#next;
+    return next(this.job);
   }
 
-  /** @param {unknown} value What a step returned. */
+  /** @param {unknown} value What the handler or its commit callback returned. */
   #advance(value) {
-    this.#step = value;
+    this.#next = value;
     if (isPromise(value)) {
       // If the transaction fails, nobody awaits this promise.
-      this.#step = Promise.resolve(value);
-      this.#step.catch(() => {});
+      this.#next = Promise.resolve(value);
+      this.#next.catch(() => {});
       return;
     }
     this.#poll();
     if (this.#abortReason) throw this.#abortReason;
+    this.#steps?.checkOutcome();
     // The handler has ended in time. Its commit callback and the wait for a lock do not count.
     this.#stopClock();
-    if (isAsyncFunction(value) || isGeneratorFunction(value)) {
-      throw new TypeError(`The commit callback is async or a generator. ${CALLBACK_ADVICE}`);
-    }
+    checkCallback(value);
   }
 
   #stopClock() {
@@ -394,4 +437,4 @@ class Attempt {
   }
 }
 
-module.exports = { Attempt, nowMs, Reject, Snooze };
+module.exports = { Attempt, nowMs };

@@ -45,21 +45,22 @@ function toJson(root, subject) {
 /**
  * Returns the SQL placeholder and the parameter of a payload.
  * @param {unknown} value
+ * @param {string} [subject] Names `value` in an error.
  * @returns {[string, any]}
  */
-function bind(value) {
+function bind(value, subject = "the value of the message") {
   if (value === undefined || Number.isNaN(value)) {
-    throw new TypeError(`The value of the message is ${value}. Use null to send no value.`);
+    throw new TypeError(`SQLite cannot hold ${subject}, which is ${value}. Use null for no value.`);
   }
   const isScalar = value === null || ["string", "number", "bigint"].includes(typeof value);
   if (isScalar || value instanceof Uint8Array) return ["?", value];
   if (!["Object", "Array", "Boolean"].includes(kindOf(value)) && !("toJSON" in Object(value))) {
     throw new TypeError(
-      `The value of the message is of type ${kindOf(value)}. ` +
-        "Send a plain object, an array or a Buffer.",
+      `SQLite cannot hold ${subject}, which is of type ${kindOf(value)}. ` +
+        "Use a plain object, an array or a Buffer.",
     );
   }
-  return ["json(?)", toJson(value, "the value of the message")];
+  return ["json(?)", toJson(value, subject)];
 }
 
 /**

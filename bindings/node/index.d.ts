@@ -54,6 +54,22 @@ export interface Message {
   json(): any;
 }
 
+/** A value after JSON.stringify and JSON.parse. */
+type Parsed<T> = T extends { toJSON(): infer Json } ? Json : T extends object ? { [K in keyof T]: Parsed<T[K]> } : T;
+
+/** What job.step() gives for a function that returns `T`, both on the first run and on a replay. */
+export type StepResult<T> = 0 extends 1 & T
+  ? any
+  : T extends (job: Job) => infer Result
+    ? StepResult<Result>
+    : T extends void
+      ? null
+      : T extends bigint
+        ? number | bigint
+        : T extends Uint8Array
+          ? Uint8Array
+          : Parsed<T>;
+
 /** A claimed message. The fields are columns of msg_claim. */
 export interface Job extends Message {
   token: string;
@@ -69,6 +85,29 @@ export interface Job extends Message {
   readonly signal: AbortSignal;
   /** Is true once the worker is stopping. It still waits for this job, and acknowledges it as usual. */
   readonly stopping: boolean;
+  /**
+   * Returns the stored result of the step `name`, or else calls `action` and commits its result.
+   * Like a handler, a synchronous `action` runs in that transaction, and an async one may return a
+   * commit callback. The result is a promise unless both the handler and `action` are synchronous.
+   * An error that does not come from `action` ends the attempt, even if the handler catches it.
+   */
+  step<T, A extends unknown[]>(
+    name: string,
+    action: (...args: A) => PromiseLike<T>,
+    ...args: A
+  ): Promise<StepResult<T>>;
+  step<T, A extends unknown[]>(
+    name: string,
+    action: (...args: A) => T,
+    ...args: A
+  ): StepResult<T> | Promise<StepResult<T>>;
+  /**
+   * Stores a deadline as the step `name`. Until then it throws, and the job is snoozed even if the
+   * handler catches that. The handler then runs again from its beginning, and this call returns.
+   */
+  sleep(name: string, until: Duration | Date): void | Promise<void>;
+  /** Sets the `progress` of the job's status: up to 4,096 bytes as JSON, or null for none. It never waits. */
+  progress(value: Payload): void;
 }
 
 /**
@@ -189,6 +228,8 @@ export interface Status {
   sent_at: number | null;
   started_at: number | null;
   finished_at: number | null;
+  /** What the running handler has reported with job.progress(). Without a report, the key is absent. */
+  progress?: any;
 }
 
 /** Returns null for an unknown id. A finished job is known while a policy's keep_ms keeps it. */

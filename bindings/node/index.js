@@ -1,9 +1,9 @@
 // The public interface, which index.d.ts documents.
 "use strict";
 require("./library.js"); // This comes first, because it explains why a bundle cannot work.
-const { Reject, Snooze } = require("./attempt.js");
 const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
+const { Reject, Snooze } = require("./handler.js");
 const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
 const { enqueueStatement } = require("./statement.js");
 const { cancel, JobCancelled, JobFailed, result, ResultTruncated, status } = require("./status.js");

@@ -1,15 +1,17 @@
-// The transaction in which handlers write and their jobs are acknowledged.
+// The transaction in which handlers write and their jobs are acknowledged, or in which a step is recorded.
 "use strict";
 const { nowMs } = require("./attempt.js");
-const { inTransaction, query } = require("./connection.js");
+const { evaluate, inTransaction, query } = require("./connection.js");
 const { adapterOf } = require("./drivers/index.js");
 const { recordIterators } = require("./drivers/observe.js");
+const { isPromise } = require("./handler.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./claimer.js").Claimer} Claimer */
 
 // The drivers have no rollback hook. A temporary row tells whether a handler's transaction committed.
 const CREATE_MARKER = "CREATE TEMP TABLE IF NOT EXISTS _msg_marker(k PRIMARY KEY, n) WITHOUT ROWID";
 const BATCH_MS = 3; // A transaction starts no further handler after this time.
+const ENDED = "The handler ended the worker's transaction. Leave the commit to the worker.";
 let markers = 0;
 
 class Transaction {
@@ -17,6 +19,9 @@ class Transaction {
   static inHandler;
   #db;
   #attempts;
+  #marker = 0;
+  /** The value of total_changes() for as long as the handler has written nothing. */
+  #changes = 0;
 
   /**
    * Begins the transaction. If this throws, no attempt has changed.
@@ -31,28 +36,28 @@ class Transaction {
   }
 
   /**
-   * Runs the synchronous steps of each attempt that there is time for, and commits. Returns false
+   * Runs the synchronous parts of each attempt that there is time for, and commits. Returns false
    * after a rollback.
    * @param {{isBatch: boolean, isStopped: () => boolean, claimer: Claimer, commit: () => unknown}} worker
    */
   run({ isBatch, isStopped, claimer, commit }) {
     const endsAt = nowMs() + BATCH_MS;
     try {
-      const starting = this.#attempts.length > 1 && claimer.givesLockBack() ? [] : this.#attempts;
+      const starting = this.#isShared && claimer.givesLockBack() ? [] : this.#attempts;
       for (const attempt of starting) {
         if (attempt.state === "claimed" && isStopped()) break;
         attempt.checkIfOld();
         this.#runInSavepoint(attempt, isBatch);
-        if (isBatch && (nowMs() >= endsAt || claimer.pauseMs() > 0)) break;
+        if (isBatch && (attempt.usesSteps || nowMs() >= endsAt || claimer.pauseMs() > 0)) break;
       }
       this.#commit(commit);
       return true;
     } catch (error) {
-      this.#despiteIterators(() => inTransaction(this.#db) && query(this.#db, "ROLLBACK"));
+      this.#rollBack();
       // A refused commit does not name the job at fault, so each job of a batch has to run alone.
       for (const attempt of this.#attempts.filter(({ state }) => state !== "failed")) {
-        if (this.#attempts.length > 1) attempt.reset();
-        else attempt.fail(error);
+        if (this.#isShared) attempt.reset();
+        else attempt.failAfterSteps(error);
       }
       return false;
     }
@@ -64,9 +69,78 @@ class Transaction {
       this.#despiteIterators(() => query(this.#db, "ROLLBACK TO msg_job"));
       this.#commit();
     } catch {
-      this.#despiteIterators(() => inTransaction(this.#db) && query(this.#db, "ROLLBACK"));
+      this.#rollBack();
       for (const attempt of this.#attempts) if (attempt.state === "acknowledged") attempt.reset();
     }
+  }
+
+  /**
+   * Throws unless a step of the running handler can commit this transaction.
+   * @param {string} name
+   */
+  checkStep(name) {
+    if (this.#isShared) throw new Error(`Step '${name}' cannot commit a batch, so its job will run again alone.`);
+    if (!inTransaction(this.#db)) throw new Error(ENDED);
+    if (this.#totalChanges() === this.#changes) return;
+    throw new Error(
+      `The handler has uncommitted writes before step '${name}', which a retry would repeat. ` +
+        "Move them into a step, or after the last one.",
+    );
+  }
+
+  /**
+   * Runs `action`, whose writes are the extension's own and do not keep a step from starting.
+   * @template T
+   * @param {() => T} action
+   */
+  ignoreWrites(action) {
+    const before = this.#totalChanges();
+    try {
+      return action();
+    } finally {
+      this.#changes += this.#totalChanges() - before;
+    }
+  }
+
+  /**
+   * Commits the writes of a step's function and of `record`, or rolls back both. Returns what `record` returns.
+   * @param {() => unknown} action
+   * @param {(value: unknown) => unknown} record Receives what `action` has returned.
+   */
+  commitStep(action, record) {
+    const outer = Transaction.inHandler;
+    /** @type {Iterator<unknown>[]} */
+    const iterators = [];
+    /** @type {unknown} */
+    let value;
+    try {
+      if (outer !== this) this.#setSavepoint();
+      Transaction.inHandler = this;
+      recordIterators(this.#db, iterators, () => (value = action()));
+      const result = this.#releaseSavepoint(() => record(value));
+      this.#commit();
+      return result;
+    } catch (error) {
+      this.#rollBack();
+      throw error;
+    } finally {
+      Transaction.inHandler = outer;
+      if (!isPromise(value)) for (const iterator of iterators) iterator.return?.();
+    }
+  }
+
+  /** Begins again after a step. Even if the file is locked, the handler's further writes can be undone. */
+  resume() {
+    try {
+      this.#despiteIterators(() => query(this.#db, "BEGIN IMMEDIATE"));
+    } finally {
+      if (!inTransaction(this.#db)) this.#despiteIterators(() => query(this.#db, "BEGIN"));
+      this.#setSavepoint();
+    }
+  }
+
+  get #isShared() {
+    return this.#attempts.length > 1;
   }
 
   /**
@@ -76,32 +150,19 @@ class Transaction {
    */
   #runInSavepoint(attempt, isBatch) {
     const db = this.#db;
-    const marker = ++markers;
     /** @type {Iterator<unknown>[]} */
     const iterators = [];
-    if (!isBatch) query(db, "REPLACE INTO temp._msg_marker VALUES (0, ?)", marker);
-    this.#despiteIterators(() => query(db, "SAVEPOINT msg_job"));
+    this.#setSavepoint();
     try {
       Transaction.inHandler = this;
-      recordIterators(db, iterators, () => attempt.runSync());
+      recordIterators(db, iterators, () => attempt.runSync(this));
       if (isBatch && attempt.isAsync) {
         throw new TypeError("The handler of a batch returned a promise. Make it synchronous.");
       }
-      const ended = "The handler ended the worker's transaction. Leave the commit to the worker.";
-      if (!inTransaction(db)) throw new Error(ended);
-      this.#despiteIterators(() => {
-        if (!attempt.isAsync) attempt.acknowledge();
-        try {
-          query(db, "RELEASE msg_job");
-        } catch (error) {
-          if (!String(error).includes("no such savepoint")) throw error;
-          // The handler has begun a new transaction. That is safe only if it committed ours.
-          const [committed] = query(db, "SELECT 1 FROM temp._msg_marker WHERE n = ?", marker);
-          if (!committed) throw new Error(ended);
-        }
-      });
+      this.#releaseSavepoint(() => attempt.isAsync || attempt.acknowledge());
     } catch (error) {
-      attempt.fail(error);
+      if (this.#isShared && attempt.usesSteps) attempt.reset();
+      else attempt.failAfterSteps(error);
       this.#despiteIterators(() => {
         query(db, "ROLLBACK TO msg_job");
         query(db, "RELEASE msg_job");
@@ -111,6 +172,48 @@ class Transaction {
       // An iterator that stayed open would keep the worker waiting. A promise may still need its own.
       for (const iterator of iterators) if (!attempt.isAsync) iterator.return?.();
     }
+  }
+
+  #setSavepoint() {
+    this.#marker = ++markers;
+    this.#despiteIterators(() => {
+      if (!this.#isShared) {
+        query(this.#db, "REPLACE INTO temp._msg_marker VALUES (0, ?)", this.#marker);
+        this.#changes = this.#totalChanges();
+      }
+      query(this.#db, "SAVEPOINT msg_job");
+    });
+  }
+
+  /**
+   * Adds the worker's own write to those of the handler. It throws if the handler's were rolled back.
+   * @template T
+   * @param {() => T} write
+   */
+  #releaseSavepoint(write) {
+    const db = this.#db;
+    if (!inTransaction(db)) throw new Error(ENDED);
+    return this.#despiteIterators(() => {
+      const result = write();
+      try {
+        query(db, "RELEASE msg_job");
+      } catch (error) {
+        if (!String(error).includes("no such savepoint")) throw error;
+        // The handler has begun a new transaction. That is safe only if it committed ours.
+        const [committed] = query(db, "SELECT 1 FROM temp._msg_marker WHERE n = ?", this.#marker);
+        if (!committed) throw new Error(ENDED);
+      }
+      return result;
+    });
+  }
+
+  /** @returns {number} */
+  #totalChanges() {
+    return evaluate(this.#db, "total_changes()");
+  }
+
+  #rollBack() {
+    this.#despiteIterators(() => inTransaction(this.#db) && query(this.#db, "ROLLBACK"));
   }
 
   /** @param {() => unknown} commit */

@@ -180,6 +180,8 @@ class Worker {
       timeoutMs,
       isStopping: () => this.#isStopping,
       halt: (error) => void this.#errors.push(error),
+      beforeStep: (name) => this.#beforeStep(name, claimer),
+      withTransaction: (attempt, action) => this.#persist(() => action(new Transaction(db, [attempt]))),
     };
     const claimer = new Claimer(context, background, { topic: this.#topic, batch, concurrency, isLocal });
 
@@ -291,11 +293,12 @@ class Worker {
   async #process(attempts, claimer) {
     /** @param {Attempt} attempt */
     const isDone = ({ state }) => state === "acknowledged";
+    const claimsNext = () => !this.#isStopping && claimer.waiting.length === 0 && attempts.every(isDone);
     const worker = {
       isBatch: this.#options.batch > 1,
       isStopped: () => this.#isStopping,
       claimer,
-      commit: () => (!this.#isStopping && attempts.every(isDone) ? claimer.commit() : query(this.#db, "COMMIT")),
+      commit: () => (claimsNext() ? claimer.commit() : query(this.#db, "COMMIT")),
     };
     /** @param {Attempt[]} part */
     const commit = (part) =>
@@ -306,7 +309,8 @@ class Worker {
     const isUnfinished = ({ state }) => state === "running" || (state === "claimed" && !this.#isStopping);
     try {
       if (attempts.length > 1 && (await commit(attempts))) {
-        const unstarted = attempts.findIndex(({ state }) => state === "claimed");
+        // A job that has called a step stays, and runs again alone.
+        const unstarted = attempts.findIndex(({ state, usesSteps }) => state === "claimed" && !usesSteps);
         if (unstarted >= 0) claimer.waiting.push(...attempts.splice(unstarted));
       }
       for (const attempt of attempts) {
@@ -323,6 +327,21 @@ class Worker {
       await this.#settle(attempts, claimer);
     }
     return attempts.filter(isDone).length;
+  }
+
+  /**
+   * Gives the event loop and other writers their turn before a step. An open transaction or iterator
+   * may be the handler's own and never end, so the step waits for it only as long as for a lock.
+   * @param {string} name
+   * @param {Claimer} claimer
+   */
+  async #beforeStep(name, claimer) {
+    const pauseMs = claimer.pauseMs();
+    await (pauseMs > 0 ? sleep(pauseMs) : nextTurn());
+    for (const startedAt = nowMs(); !isFree(this.#db); await sleep(POLL_MS)) {
+      if (nowMs() - startedAt < query(this.#db, "PRAGMA busy_timeout")[0].timeout) continue;
+      throw new Error(`The connection has a transaction or an iterator open. End it before step '${name}'.`);
+    }
   }
 
   /**

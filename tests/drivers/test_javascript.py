@@ -1,4 +1,4 @@
-"""Runs the npm package with node:sqlite and bun:sqlite, in bundles, and with objects that it must refuse."""
+"""Runs the npm package with each driver, in bundles, and with objects that it must refuse."""
 
 import os
 from unittest import mock
@@ -17,12 +17,18 @@ new Worker(db, "mail", () => {}, { idleMs: 0 }).run().then((done) => console.log
 """
 
 
+class BetterSqlite3(test_node.Node):
+    slow_tests = "1"
+
+
 class NodeSqlite(test_node.Node):
+    slow_tests = "1"
     driver = "node:sqlite"
 
 
 class BunSqlite(test_node.Node):
-    runner = ("bun", "test", "--timeout=120000")
+    slow_tests = "1"
+    runner = ("bun", "test", "--timeout=300000")
     driver = "bun:sqlite"
 
 

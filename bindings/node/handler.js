@@ -1,0 +1,47 @@
+// What a handler or a step's function may throw or return to the worker.
+"use strict";
+const { isAsyncFunction, isGeneratorFunction, isPromise: isNativePromise } = require("node:util/types");
+
+const CALLBACK_ADVICE =
+  "A commit callback must be synchronous, because its transaction cannot stay open across an await. " +
+  "Await in the handler, and return a function that only writes.";
+
+class Reject extends Error {
+  name = "Reject";
+}
+
+class Snooze extends Error {
+  /** @param {number | string | Date} delayMs */
+  constructor(delayMs) {
+    super(`The job is postponed by ${delayMs}.`);
+    this.delayMs = delayMs;
+  }
+}
+
+/** @param {any} value */
+function isPromise(value) {
+  return typeof value?.then === "function";
+}
+
+/**
+ * Throws if a returned value is a function that cannot be a commit callback.
+ * @param {unknown} value
+ */
+function checkCallback(value) {
+  if (isAsyncFunction(value) || isGeneratorFunction(value)) {
+    throw new TypeError(`The commit callback is async or a generator. ${CALLBACK_ADVICE}`);
+  }
+}
+
+/**
+ * Throws if a commit callback has returned a promise.
+ * @param {unknown} value
+ */
+function checkCallbackResult(value) {
+  if (!isPromise(value)) return;
+  // Another thenable may be a query that only then() would start.
+  if (isNativePromise(value)) value.catch(() => {});
+  throw new TypeError(`The commit callback returned a promise. ${CALLBACK_ADVICE}`);
+}
+
+module.exports = { checkCallback, checkCallbackResult, isPromise, Reject, Snooze };

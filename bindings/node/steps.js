@@ -1,0 +1,334 @@
+// job.step() and job.sleep() for one attempt. The extension stores the steps in msg_steps.
+"use strict";
+const { AsyncLocalStorage } = require("node:async_hooks");
+const { setImmediate: nextTurn } = require("node:timers/promises");
+const { isAsyncFunction, isDate } = require("node:util/types");
+const { isTemporary, milliseconds, query } = require("./connection.js");
+const { bind } = require("./convert.js");
+const { checkCallback, checkCallbackResult, isPromise, Snooze } = require("./handler.js");
+/** @typedef {import("./transaction.js").Transaction} Transaction */
+/**
+ * @typedef {object} Step A step whose function has to run.
+ * @property {string} name
+ * @property {Error} [refusal] The function has called another step. It fails even if it catches this error.
+ */
+
+const MAX_NAME_BYTES = 255;
+/** @type {AsyncLocalStorage<Step>} This tells a step inside another from one that runs in parallel. */
+const currentStep = new AsyncLocalStorage();
+
+/**
+ * A promise that knows whether the handler will learn of its failure.
+ * @extends {Promise<unknown>}
+ */
+class StepPromise extends Promise {
+  isAwaited = false;
+
+  /** @type {Promise<unknown>["then"]} */
+  then(onResult, onError) {
+    this.isAwaited = true;
+    return super.then(onResult, onError);
+  }
+}
+
+/**
+ * The extension would refuse such a name only after the step's function has had its effects.
+ * @param {unknown} name
+ */
+function checkName(name) {
+  const isText = typeof name === "string" && !/[\0\p{Surrogate}]/u.test(name);
+  if (isText && name !== "" && Buffer.byteLength(name) <= MAX_NAME_BYTES) return;
+  throw new TypeError(`The first argument of a step is its name. Give it 1 to ${MAX_NAME_BYTES} bytes of text.`);
+}
+
+class Steps {
+  #context;
+  #attempt;
+  /** @type {Set<string>} */
+  #names = new Set();
+  /** @type {Set<Step>} The steps that have started and not ended. */
+  #running = new Set();
+  /** @type {Array<{promise: StepPromise, error: unknown}>} */
+  #failures = [];
+  /** @type {{error: unknown} | undefined} The attempt ends with this error, even if the handler catches it. */
+  #ending;
+  #onStepEnd = () => {};
+
+  /**
+   * @param {import("./attempt.js").Context} context
+   * @param {import("./attempt.js").Attempt} attempt
+   */
+  constructor(context, attempt) {
+    this.#context = context;
+    this.#attempt = attempt;
+  }
+
+  /**
+   * Returns the step's result. That is a promise, unless both the handler and the function are synchronous.
+   * @param {string} name
+   * @param {Function} action
+   * @param {unknown[]} parameters
+   */
+  run(name, action, parameters) {
+    const stored = this.#guard(() => {
+      if (typeof action !== "function") throw new TypeError("The second argument of job.step() must be a function.");
+      return this.#lookUp(name);
+    });
+    if (!stored) return this.#start({ name }, () => action(...parameters), isAsyncFunction(action));
+    return this.#attempt.transaction && !isAsyncFunction(action) ? stored.result : Promise.resolve(stored.result);
+  }
+
+  /**
+   * Throws at once, also in an async handler, so that a missing await cannot let the handler go on.
+   * The deadline is then recorded before the job is snoozed.
+   * @param {string} name
+   * @param {number | string | Date} until
+   */
+  sleep(name, until) {
+    const deadline = this.#guard(() => {
+      const stored = this.#lookUp(name);
+      const time = stored ? stored.result : this.#deadlineOf(name, until);
+      if (!Number.isInteger(time) || Number.isNaN(new Date(time).getTime())) {
+        throw new RangeError(`Sleep '${name}' has no valid deadline. Give it a finite time, and a name of its own.`);
+      }
+      if (!stored) this.#start({ name }, () => time, false);
+      return time;
+    });
+    if (deadline > Date.now()) throw this.#end(new Snooze(new Date(deadline)));
+    return this.#attempt.transaction ? undefined : Promise.resolve();
+  }
+
+  get isRunning() {
+    return this.#running.size > 0;
+  }
+
+  /** Waits for the running steps, and for those that the handler has chained to them. */
+  async finish() {
+    while (this.isRunning) {
+      await new Promise((resolve) => (this.#onStepEnd = () => resolve(undefined)));
+      await nextTurn();
+    }
+  }
+
+  /** Throws if the steps do not allow the job to be acknowledged. */
+  checkOutcome() {
+    this.#endIfFailureIsUnseen();
+    if (this.#ending) throw this.#ending.error;
+    if (!this.isRunning) return;
+    const [{ name }] = this.#running;
+    throw new TypeError(`The handler ended before its step '${name}'. Make the handler async, and await the step.`);
+  }
+
+  /**
+   * Lets no further step start, because the handler has failed. Returns the error that ends the attempt.
+   * @param {unknown} error
+   */
+  stop(error) {
+    this.#ending ??= { error };
+    this.#endIfFailureIsUnseen();
+    return this.#ending.error;
+  }
+
+  #endIfFailureIsUnseen() {
+    const unseen = this.#failures.find(({ promise }) => !promise.isAwaited);
+    if (unseen) this.#end(unseen.error);
+  }
+
+  /**
+   * Decides how the attempt ends. The first error stays, but a failure replaces a snooze.
+   * @param {unknown} error
+   */
+  #end(error) {
+    if (!this.#ending || this.#ending.error instanceof Snooze) this.#ending = { error };
+    return error;
+  }
+
+  /**
+   * Runs `action`, whose errors end the attempt. A handler that went on would skip a step.
+   * @template T
+   * @param {() => T} action
+   */
+  #guard(action) {
+    try {
+      return action();
+    } catch (error) {
+      throw this.#end(error);
+    }
+  }
+
+  /**
+   * Checks that a step may start now, and returns its stored result if it has one.
+   * @param {string} name
+   * @returns {{result: any} | undefined}
+   */
+  #lookUp(name) {
+    const { job, state, transaction } = this.#attempt;
+    checkName(name);
+    const outer = currentStep.getStore();
+    if (outer && this.#running.has(outer)) {
+      outer.refusal = new Error(`Step '${name}' is inside step '${outer.name}'. Call it from the handler instead.`);
+      throw outer.refusal;
+    }
+    if (this.#ending) throw this.#ending.error;
+    if (state !== "running") throw new Error(`Step '${name}' came after the end of job ${job.id}'s handler. Await it.`);
+    if (this.#names.has(name)) throw new Error(`Job ${job.id} has two steps named '${name}'. Give each its own name.`);
+    this.#names.add(name);
+    transaction?.checkStep(name);
+    this.#attempt.throwIfAborted();
+    const sql = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?";
+    const [row] = query(this.#context.db, sql, job.id, name);
+    return row && { result: row.result_type === "json" ? JSON.parse(row.result) : row.result };
+  }
+
+  /**
+   * @param {string} name
+   * @param {number | string | Date} until
+   */
+  #deadlineOf(name, until) {
+    if (isDate(until)) return until.getTime();
+    const duration = typeof until === "number" ? Math.max(0, until) : until;
+    return Date.now() + milliseconds(this.#context.db, `The time of sleep '${name}'`, duration);
+  }
+
+  /**
+   * @param {Step} step
+   * @param {() => unknown} action
+   * @param {boolean} isAsync The function has to run outside of a transaction.
+   */
+  #start(step, action, isAsync) {
+    const { transaction } = this.#attempt;
+    let result;
+    this.#running.add(step);
+    try {
+      if (!transaction || isAsync) result = this.#runAsync(step, action, isAsync);
+      else result = this.#runInHandler(transaction, step, action);
+    } finally {
+      if (!isPromise(result)) this.#running.delete(step);
+    }
+    return isPromise(result) ? this.#track(step, result) : result;
+  }
+
+  /**
+   * @param {Step} step
+   * @param {unknown} running The promise of the step's result.
+   */
+  #track(step, running) {
+    const promise = new StepPromise((resolve) => resolve(running));
+    // Unlike the override, this `then` does not count as an await.
+    Promise.prototype.then
+      .call(promise, undefined, (error) => this.#failures.push({ promise, error }))
+      .finally(() => {
+        this.#running.delete(step);
+        this.#onStepEnd();
+      });
+    return promise;
+  }
+
+  /**
+   * Commits a step in the transaction of a synchronous handler, which then continues in a new one.
+   * @param {Transaction} transaction
+   * @param {Step} step
+   * @param {() => unknown} action
+   */
+  #runInHandler(transaction, step, action) {
+    const outcome = this.#commit(transaction, step, action);
+    if (this.#attempt.isWatched) this.#attempt.check(); // A local store can take the progress only now.
+    try {
+      transaction.resume();
+    } catch (error) {
+      const ending = this.#end(isTemporary(error) ? new Snooze(0) : error);
+      if (!isPromise(outcome.result)) throw ending;
+    }
+    if ("error" in outcome) throw outcome.error;
+    return isPromise(outcome.result) ? this.#recordLater(step, outcome.result) : outcome.result;
+  }
+
+  /**
+   * @param {Step} step
+   * @param {() => unknown} action
+   * @param {boolean} isAsync
+   */
+  async #runAsync(step, action, isAsync) {
+    await this.#context.beforeStep(step.name).catch((error) => Promise.reject(this.#end(error)));
+    if (isAsync) return this.#recordLater(step, currentStep.run(step, action));
+    return this.#commitAlone(step, action);
+  }
+
+  /**
+   * @param {Step} step
+   * @param {unknown} promise What the step's function has returned.
+   * @returns {Promise<unknown>}
+   */
+  async #recordLater(step, promise) {
+    const value = await promise;
+    return this.#commitAlone(step, () => value);
+  }
+
+  /**
+   * Commits a step in a transaction of its own, as soon as the file is not locked.
+   * @param {Step} step
+   * @param {() => unknown} action
+   */
+  async #commitAlone(step, action) {
+    const outcome = await this.#context
+      .withTransaction(this.#attempt, (transaction) => this.#commit(transaction, step, action))
+      .catch((error) => Promise.reject(this.#end(error)));
+    if (!outcome) throw this.#end(new Snooze(0)); // The worker was stopped while the file was locked.
+    if ("error" in outcome) throw outcome.error;
+    return isPromise(outcome.result) ? this.#recordLater(step, outcome.result) : outcome.result;
+  }
+
+  /**
+   * Runs `action` and its commit callback, records the result and ends the transaction. If `action`
+   * returns a promise, that is the result, and nothing is recorded yet.
+   * @param {Transaction} transaction
+   * @param {Step} step
+   * @param {() => unknown} action
+   * @returns {{result?: unknown, error?: unknown}}
+   */
+  #commit(transaction, step, action) {
+    let hasReturned = false;
+    const call = () => {
+      let value = action();
+      while (typeof value === "function") {
+        this.#guard(() => checkCallback(value));
+        value = value(this.#attempt.job);
+        this.#guard(() => checkCallbackResult(value));
+      }
+      hasReturned = true;
+      if (!isPromise(value)) return value;
+      const promise = Promise.resolve(value);
+      promise.catch(() => {}); // If the transaction fails, nobody awaits this promise.
+      return promise;
+    };
+    /** @param {unknown} value */
+    const record = (value) => (isPromise(value) ? value : this.#record(step, value ?? null));
+    try {
+      return { result: transaction.commitStep(() => currentStep.run(step, call), record) };
+    } catch (error) {
+      // Only the function's own error is the handler's to catch.
+      return { error: hasReturned ? this.#end(error) : error };
+    }
+  }
+
+  /**
+   * Stores a result, and returns it as a replay will.
+   * @param {Step} step
+   * @param {unknown} value
+   */
+  #record({ name, refusal }, value) {
+    if (refusal) throw refusal;
+    const { db } = this.#context;
+    const { id, token } = this.#attempt.job;
+    const [placeholder, parameter] = bind(value, `the result of step '${name}'`);
+    const [{ result }] = query(db, `SELECT ${placeholder} AS result`, parameter);
+    if (typeof value === "string" && result !== value) {
+      throw new TypeError(`The result of step '${name}' is text that the driver would change. Return it in an array.`);
+    }
+    const sql = `INSERT INTO msg_steps(id, token, name, allow_lapsed, result) VALUES (?, ?, ?, 1, ${placeholder})`;
+    query(db, sql, id, token, name, parameter);
+    return placeholder === "?" ? result : JSON.parse(result);
+  }
+}
+
+module.exports = { Steps };
