@@ -188,6 +188,7 @@ class OnBothStores:
             self.other.execute("BEGIN IMMEDIATE")
 
         self.db.execute("PRAGMA busy_timeout = 0")
+        self.db.create_function("msg_yield_ms", 1, lambda _: 0)
         self.enqueue(0)
         with mock.patch.object(steps, "time", wraps=time) as clock:
             clock.sleep = lambda _: (self.other.commit(), self.db.execute("PRAGMA busy_timeout = 60000").fetchall())
@@ -397,7 +398,17 @@ class OnBothStores:
 
 
 class Local(OnBothStores, Queue):
-    pass
+    def test_a_job_of_many_steps_leaves_the_write_lock_to_others(self):
+        def handler(job):
+            for number in range(3):
+                job.step(str(number), self.write, number)
+
+        self.db.create_function("msg_yield_ms", 1, lambda _: 7 * (self.calls == [0]))
+        self.enqueue(0)
+        with mock.patch.object(steps, "time", wraps=time) as clock:
+            clock.sleep = lambda seconds: self.calls.append((seconds, self.db.in_transaction))
+            self.succeed(handler)
+        self.assertEqual(self.calls, [0, (0.007, False), 1, 2])
 
 
 class MongoDB(OnBothStores, Queue):

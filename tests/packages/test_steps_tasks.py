@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import sqlite3
+import sys
 import uuid
 from contextlib import closing, suppress
 
@@ -12,11 +13,30 @@ from sqlite_msg._tasks.embedded import EmbeddedWorker
 from sqlite_msg._tasks.worker import TaskWorker
 from test_sqlalchemy import Row
 
+CRASHING = """
+import os, sqlite_msg
+
+tasks = sqlite_msg.Tasks("shop.db", queue=os.environ["QUEUE"])
+
+def write(name, crashes):
+    tasks.db.execute("INSERT INTO rows(name) VALUES (?)", [name])
+    if crashes:
+        os._exit(1)
+
+@tasks.task
+def crashes():
+    job = tasks.current_job
+    job.step("a", write, "a", False)
+    job.step("b", write, "b", job.attempts == 1)
+    return job.attempts
+"""
+
 
 class Local(Case):
     def setUp(self):
         super().setUp()
-        self.tasks = msg.Tasks(self.folder / "shop.db", self.target, queue=f"q{uuid.uuid4().hex}")
+        self.queue = f"q{uuid.uuid4().hex}"
+        self.tasks = msg.Tasks(self.folder / "shop.db", self.target, queue=self.queue)
         self.db = self.enterContext(closing(self.tasks.connect()))
         self.db.executescript("PRAGMA journal_mode = wal; CREATE TABLE rows(name PRIMARY KEY, note)")
         handler = logging.NullHandler()
@@ -86,6 +106,12 @@ class Local(Case):
                 self.assert_done(2, **how)
                 self.assertEqual([job.result("60s") for job in jobs[:2]], ["s", ["pa", "pb"]])
                 self.assertEqual([jobs[2].status()[key] for key in ("state", "attempts")], ["delayed", 0])
+
+    def test_a_supervised_task_resumes_at_the_step_in_which_its_process_died(self):
+        (self.folder / "shop.py").write_text(CRASHING)
+        job = self.enqueue(self.tasks.task(name="crashes")(lambda: None))
+        self.run_program(sys.executable, "-m", "sqlite_msg", "worker", "shop:tasks", "--burst", QUEUE=self.queue)
+        self.assertEqual((job.result("60s"), self.written()), (2, ["a", "b"]))
 
     def test_an_async_step_cannot_write_directly(self):
         async def function():

@@ -175,6 +175,7 @@ class Attempt:
         self.claimed_at = self.started_at = time.monotonic()
         self.lost = self.acknowledged = False  # The second connection's thread writes these too.
         self.is_stopping: Callable[[], bool] = bool
+        self.pause_s: Callable[[sqlite3.Connection], float] = _no_pause  # A worker sets its Claimer.pause_s.
         self.alone = False  # A shared transaction was rolled back, so the job runs again in its own.
         self.told = False  # The handler has seen job.cancelled, so its work may be incomplete.
         self.timeout_ms: int | None = None
@@ -328,6 +329,10 @@ def claim(
     rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew)
     renewed_by = os.getpid() if renew else None
     return [Attempt(row, renewed_by) for row in rows]
+
+
+def _no_pause(_: sqlite3.Connection) -> float:
+    return 0
 
 
 def is_write_cursor(result: object) -> bool:

@@ -216,7 +216,7 @@ class Processor:
         plan, job = self._plan, attempt.job
         timeout_ms = plan.timeout_of(job)
         plan.started(job, timeout_ms)
-        attempt.is_stopping = self._is_stopping
+        attempt.is_stopping, attempt.pause_s = self._is_stopping, self._claimer.pause_s
         attempt.start(timeout_ms, plan.open_steps)
         started_at, cause = time.perf_counter(), None
         try:

@@ -8,6 +8,7 @@ import asyncio
 import gc
 import inspect
 import json
+import os
 import sqlite3
 import threading
 import time
@@ -56,6 +57,13 @@ class _Step:
     is_async: bool  # A coroutine has called it, so the function runs on an event loop.
     is_sleep: bool
     callbacks: list[Callable[[], object]] | None = field(default_factory=list)  # This is None after the step.
+    yield_s: float = 0  # The step first leaves the write lock to other connections for this long.
+
+    async def pause(self, seconds: float) -> None:
+        if self.is_async:
+            await asyncio.sleep(seconds)
+        else:
+            time.sleep(seconds)
 
 
 _current: ContextVar[_Step | None] = ContextVar("step", default=None)
@@ -73,6 +81,7 @@ class Steps:
         self._running: set[_Step] = set()
         self._ending: Exception | None = None  # The attempt ends with this, whatever its handler does next.
         self._is_closed = False
+        self._pid = os.getpid()
         self._lock = threading.RLock()  # A step holds this while it uses the connection.
 
     def step(self, name: str, function: Callable[[], object]) -> Any:
@@ -192,8 +201,10 @@ class Steps:
             if is_temporary(error):
                 raise _TryAgain from error
             raise
-        if not found and not step.is_async:  # A parallel task may be reading at this moment.
-            self._refuse_open_cursor(step)
+        if not found:
+            step.yield_s = self._attempt.pause_s(self._connection())
+            if not step.is_async:  # A parallel task may be reading at this moment.
+                self._refuse_open_cursor(step)
         return found
 
     def _look_up(self, step: _Step) -> list[Any]:
@@ -201,6 +212,8 @@ class Steps:
         return [json.loads(result) if kind == "json" else result for result, kind in rows]
 
     async def _run_and_record(self, step: _Step) -> Any:
+        if step.yield_s:
+            await step.pause(step.yield_s)
         if step.is_async:
             try:
                 returned = step.function()
@@ -219,7 +232,8 @@ class Steps:
                 return await self._use_connection(step, lambda _: self._commit(step, result))
             except BaseException:
                 with self._lock:
-                    if not self._is_closed:  # Otherwise the transaction is the worker's again.
+                    # The transaction belongs neither to a thread that outlives its handler, nor to a forked child.
+                    if not self._is_closed and os.getpid() == self._pid:
                         self._undo()
                 raise
 
@@ -246,8 +260,6 @@ class Steps:
             # On MongoDB, the record of an earlier attempt can arrive late, and the first result counts.
             if str(error).startswith("msg: EXISTS:") and (found := self._look_up(step)):
                 return found[0]
-            if str(error).startswith("msg: TOOBIG:"):
-                error.args = (f"{error} (in the step {step.name!r})",)
             raise
         return result
 
@@ -274,10 +286,7 @@ class Steps:
                 if self._attempt.is_stopping() and not is_first:
                     self._end_attempt(Snooze(0))
             is_first = False
-            if step.is_async:
-                await asyncio.sleep(_RETRY_S)
-            else:
-                time.sleep(_RETRY_S)
+            await step.pause(_RETRY_S)
 
     async def _call_from_loop(self, function: Callable[[], T]) -> T:
         if (call := self._in_thread(function)) is None:
