@@ -17,7 +17,8 @@
 -- Not kept: listeners, pauses, and the memory of keys whose message is done.
 --
 -- Jobs with part_of or wait_for stay on the old side, and so do their FIFO groups, because a set cannot span two queues. They count
--- as left, and a row before the summary reports them. Let workers finish them there.
+-- as left, and a row before the summary reports them. Let workers finish them there. The same holds for jobs that have
+-- steps, which would repeat those steps on the new side.
 .bail on
 .timeout 10000
 -- A job that moves is not cancelled. The WHERE keeps the statement from printing a row.
@@ -33,10 +34,12 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
-DROP TABLE IF EXISTS temp.migrate_in_sets;
-CREATE TEMP TABLE migrate_in_sets AS
-  SELECT topic, "group", part_of, wait_for FROM msg_jobs
-  WHERE node = 'old' AND coalesce(part_of, wait_for) NOT NULL AND (SELECT same FROM migrate_same) = 0;
+DROP TABLE IF EXISTS temp.migrate_with_steps;
+CREATE TEMP TABLE migrate_with_steps AS SELECT DISTINCT id FROM msg_steps;
+DROP TABLE IF EXISTS temp.migrate_kept;
+CREATE TEMP TABLE migrate_kept AS
+  SELECT id, topic, "group", part_of, wait_for, id IN migrate_with_steps AS has_steps FROM msg_jobs
+  WHERE node = 'old' AND (coalesce(part_of, wait_for) NOT NULL OR id IN migrate_with_steps) AND (SELECT same FROM migrate_same) = 0;
 
 -- What is to go, and what is there already.
 DROP TABLE IF EXISTS temp.migrate_row;
@@ -48,9 +51,9 @@ CREATE TEMP TABLE migrate_row AS
     (SELECT id FROM msg_messages
      WHERE node = 'old' AND state IN ('ready', 'delayed', 'blocked', 'dead') AND (SELECT same FROM migrate_same) = 0
        AND id NOT IN (SELECT id FROM main.migrate_copied)
-       AND part_of IS NULL AND wait_for IS NULL
+       AND id NOT IN (SELECT id FROM migrate_kept)
        AND ("group" IS NULL OR reason IS 'migrate: in transit'
-            OR (topic, "group") NOT IN (SELECT topic, "group" FROM migrate_in_sets WHERE "group" NOT NULL))
+            OR (topic, "group") NOT IN (SELECT topic, "group" FROM migrate_kept WHERE "group" NOT NULL))
      ORDER BY timestamp, seq LIMIT 20000);
 CREATE INDEX temp.migrate_row_order ON migrate_row(timestamp, seq); -- for a sorter would forget which values are JSON
 DROP TABLE IF EXISTS temp.migrate_there;
@@ -103,7 +106,8 @@ COMMIT;
 
 SELECT 1 WHERE msg_config('record_deletes', 1) IS NULL;
 SELECT 'jobs with part_of or wait_for stay on the old side' AS note, members, waiting
-  FROM (SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_in_sets) WHERE members + waiting > 0;
+  FROM (SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_kept) WHERE members + waiting > 0;
+SELECT 'jobs with steps stay on the old side' AS note, count(*) AS jobs FROM migrate_kept WHERE has_steps GROUP BY has_steps;
 SELECT (SELECT count(*) FROM migrate_row WHERE id NOT IN (SELECT id FROM migrate_left)) AS moved,
        (SELECT count(*) FROM migrate_left) AS "left",
        (SELECT count(*) FROM migrate_left WHERE state = 'claimed') AS claimed,

@@ -15,7 +15,7 @@
 -- on the old side, then due. Within a group the order holds on the new side; while workers of both sides take from one group
 -- there is no order between them. What is delayed, dead or claimed stays until it is ready, or the last step comes.
 -- Jobs with part_of or wait_for stay on the old side, because a set cannot span two queues. A pass prints their number when it has
--- changed. Keep workers on the old side until they are done.
+-- changed. Jobs with steps stay too, because they would repeat those. Keep workers on the old side until they are done.
 -- Broadcasts go both ways, directs and answers to where their recipient is, each once, as the same message (id, sender and
 -- times): so nobody gets one twice, and what was asked on one side is answered from the other. Who has seen what is told to
 -- the other side with every pass: a node that moves under its own name stays away for one pass.
@@ -45,10 +45,12 @@ COMMIT;
 
 -- What is ready on the old side is nobody's from here on. A claim tests a list of up to 1,000 ids before it leases a job, and the
 -- empty id makes it wait and sweep even if nothing is ready. The list is read first, or its snapshot would be too old to write on.
+DROP TABLE IF EXISTS temp.migrate_with_steps;
+CREATE TEMP TABLE migrate_with_steps AS SELECT DISTINCT id FROM msg_steps;
 DROP TABLE IF EXISTS temp.migrate_ready;
 CREATE TEMP TABLE migrate_ready AS
   SELECT id FROM msg_jobs
-  WHERE node = 'old' AND state = 'ready' AND part_of IS NULL AND wait_for IS NULL
+  WHERE node = 'old' AND state = 'ready' AND part_of IS NULL AND wait_for IS NULL AND id NOT IN migrate_with_steps
     AND (recipients IS NULL OR 'old' IN (SELECT value FROM json_each(recipients)))
   ORDER BY priority, deliver_at, seq LIMIT 900;
 DROP TABLE IF EXISTS temp.migrate_taken;
@@ -56,6 +58,12 @@ CREATE TEMP TABLE migrate_taken AS
   SELECT msg_reject(json_group_array(json_object('id', id, 'token', token)), 'migrate: in transit') AS taken
   FROM msg_claim(CASE (SELECT same FROM migrate_same) WHEN 0 THEN '*' ELSE 'migrate.probe' END, 500, 30000, 100, 'old')
   WHERE id IN (SELECT '' UNION ALL SELECT id FROM migrate_ready);
+-- A worker may have recorded a first step between the list and the claim. Such a job returns to the old side.
+DROP TABLE IF EXISTS temp.migrate_with_steps;
+CREATE TEMP TABLE migrate_with_steps AS SELECT DISTINCT id FROM msg_steps;
+BEGIN IMMEDIATE;
+UPDATE msg_jobs SET state = 'ready' WHERE node = 'old' AND state = 'dead' AND reason = 'migrate: in transit' AND id IN migrate_with_steps;
+COMMIT;
 
 -- What each side has.
 DROP TABLE IF EXISTS temp.migrate_side;

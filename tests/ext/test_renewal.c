@@ -51,6 +51,83 @@ static void connections_of_one_node_come_and_go(void **state) {
   host_close(other);
 }
 
+static sqlite3 *open_reporter(const char *path, int flags) {
+  sqlite3 *db = host_plain(path, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | flags);
+  host_load(db);
+  sqlite3_busy_timeout(db, 60000);
+  host_run(db, "PRAGMA journal_mode = wal; PRAGMA synchronous = OFF;"
+               "CREATE TABLE IF NOT EXISTS done(n); INSERT INTO msg_jobs(topic) VALUES ('t')");
+  return db;
+}
+
+/* Each transaction reads before it writes, so any write of the thread would fail it. */
+static void progress_never_fails_a_transaction(void **state) {
+  static const int MODES[] = {SQLITE_OPEN_FULLMUTEX, SQLITE_OPEN_NOMUTEX};
+  (void)state;
+  for (size_t i = 0; i < sizeof MODES / sizeof *MODES; i++) {
+    sqlite3 *db = open_reporter(host_path(), MODES[i]);
+    char id[32], token[32];
+    (void)snprintf(id, sizeof id, "%s",
+                   host_text(db, "SELECT id FROM msg_claim('t', 1, '1h') WHERE renew = 1"));
+    (void)snprintf(token, sizeof token, "%s", host_text(db, "SELECT token FROM msg_locks"));
+    int64_t end_ms = host_now_ms() + 60000;
+    for (int n = 0; host_int(db, EXTENDED) < 2; n++) {
+      assert_true(host_now_ms() < end_ms);
+      assert_int_equal(host_int(db, "SELECT msg_progress('%s', '%s', %d)", id, token, n), 1);
+      host_run(db, "BEGIN; SELECT count(*) FROM done");
+      host_sleep_ms(n % 3);
+      host_run(db, "INSERT INTO done VALUES (1); COMMIT");
+    }
+    assert_true(host_int(db, "SELECT msg_status('%s') ->> 'progress'", id) > 0);
+    host_close(db);
+  }
+}
+
+static void connections_close_while_their_progress_is_due(void **state) {
+  (void)state;
+  const char *path = host_path();
+  sqlite3 *owner = open_reporter(path, 0);
+  for (int round = 0; round < 20; round++) {
+    sqlite3 *db = open_reporter(path, 0);
+    const char *report = host_text(round % 2 ? db : owner,
+                                   "SELECT printf('SELECT msg_progress(%%Q, %%Q, 1)', id, token)"
+                                   " FROM msg_claim('t', 1, '1h') WHERE renew = 1");
+    assert_int_equal(host_int(db, "%s", report), 1);
+    host_sleep_ms(round % 3);
+    host_close(db);
+  }
+  assert_eventually(host_int(owner, EXTENDED) == 10);
+  host_close(owner);
+}
+
+static void a_failed_allocation_keeps_a_step_with_its_rows(void **state) {
+  (void)state;
+  bool fired = true;
+  for (long nth = 1; fired; nth += 3) {
+    long before = fail_alloc_live();
+    sqlite3 *db = host_open_static(":memory:");
+    char work[512];
+    host_run(db, "CREATE TABLE done(n); INSERT INTO msg_jobs(topic) VALUES ('t')");
+    const char *claim =
+        host_text(db, "SELECT printf('%%Q, %%Q', id, token) FROM msg_claim('t') WHERE renew = 1");
+    (void)snprintf(
+        work, sizeof work,
+        "BEGIN; INSERT INTO done VALUES (1);"
+        "INSERT INTO msg_steps(id, token, name, result) VALUES (%s, 'a', 'text'); COMMIT;"
+        "SELECT msg_progress(%s, x'00'); SELECT msg_status(id), result FROM msg_steps",
+        claim, claim);
+    fail_alloc_arm(nth, false);
+    sqlite3_exec(db, work, NULL, NULL, NULL);
+    fired = fail_alloc_disarm();
+    if (!sqlite3_get_autocommit(db))
+      host_run(db, "ROLLBACK");
+    assert_int_equal(host_int(db, "SELECT count(*) FROM msg_steps WHERE result = 'text'"),
+                     host_int(db, "SELECT count(*) FROM done"));
+    host_close(db);
+    assert_int_equal(fail_alloc_live(), before);
+  }
+}
+
 static void a_failed_allocation_loses_no_job(void **state) {
   (void)state;
   bool fired = true;
@@ -80,6 +157,9 @@ int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(a_failed_allocation_loses_no_job),
       cmocka_unit_test(connections_of_one_node_come_and_go),
+      cmocka_unit_test(progress_never_fails_a_transaction),
+      cmocka_unit_test(connections_close_while_their_progress_is_due),
+      cmocka_unit_test(a_failed_allocation_keeps_a_step_with_its_rows),
   };
   fail_alloc_install_sqlite();
   return cmocka_run_group_tests(tests, NULL, NULL);

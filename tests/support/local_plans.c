@@ -146,6 +146,9 @@ static const struct allowed {
     {"INDEXED BY sqlite_autoindex_msg_store_run_1 WHERE queue", "USE TEMP B-TREE FOR ORDER BY"},
     {"FROM main.msg_store_run NOT INDEXED WHERE queue", "SCAN main.msg_store_run"},
     {"min(seq)", "SEARCH main.msg_store_run"},
+    /* The steps of one job are sorted, and a SELECT without an id scans all steps. */
+    {"msg_store_step_1 WHERE id = +?1 ORDER BY seq", "USE TEMP B-TREE FOR ORDER BY"},
+    {"FROM main.msg_store_step NOT INDEXED", "SCAN main.msg_store_step"},
     /* chosen where there are few: see candidates.c */
     {"INDEXED BY msg_store_message_mortal_end", "USE TEMP B-TREE FOR ORDER BY"},
 };

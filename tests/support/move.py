@@ -309,6 +309,19 @@ class Moves:
             self.assert_same_rows(self.rows(db), staying)
             self.assertEqual(there.column("SELECT id FROM msg_claim('t', 9) WHERE msg_ack(id, token)"), [moving])
 
+    def test_both_scripts_leave_the_jobs_that_have_steps(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        ids = [db.enqueue("t"), db.enqueue("t", group="g")]
+        for job in db.rows("SELECT id, token FROM msg_claim('t', 2)"):
+            db.rows("INSERT INTO msg_steps(id, token, name) VALUES (?, ?, 'charged')", *job)
+        db.rows("SELECT msg_release(?), msg_reject(?, 'migrate: in transit')", *ids)  # A bridge has taken the second.
+        for script, notes in (BRIDGE, []), (BIG_BANG, [{"note": "jobs with steps stay on the old side", "jobs": 2}]):
+            moving = db.enqueue("t", "plain")
+            *printed, summary = self.mover().run(".read '%s'\n" % script)
+            self.assertEqual((printed, summary["moved"]), (notes, 1))
+            self.assertEqual(db.column("SELECT id FROM msg_jobs JOIN msg_steps USING (id) WHERE state = 'ready' ORDER BY 1"), ids)
+            self.assertEqual(there.column("SELECT id FROM msg_claim('t', 9) WHERE msg_ack(id, token)"), [moving])
+
     def test_a_moved_job_is_neither_dead_nor_cancelled(self):
         db, there = self.side("old", "shop"), self.side("new", "till")
         for side in db, there:  # The layouts of one queue share its policies and runs.

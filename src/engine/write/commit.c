@@ -243,7 +243,8 @@ static int record(const plan *p, msg_err *err) {
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
   /* Steps go first, because a retry needs them, and then settles, whose leases are running. Each
    * kind gets batches of its own, so that a refused send cannot hold back an ack and make its
-   * finished job run again, and so that an older version, which refuses changes, holds back no job. */
+   * finished job run again, and so that an older version, which refuses steps and changes, holds
+   * back no job. */
   for (unsigned kind = 0; kind < MSG_RECORD_KINDS; kind++) {
     size_t count = 0, bytes = 0;
     for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {

@@ -80,7 +80,7 @@ static int gather(const msg_use *u, const msg_call *call, const msg_step_filter 
   return rc == MSG_OK ? MSG_STORE(u, call->session, steps.list, filter, fn, arg, err) : rc;
 }
 
-/* Sets *sent_ms to the timestamp of the unfinished or dead job, or to MSG_NEVER if there is none. */
+/* Sets *sent_ms to the timestamp of the unfinished or dead job, or else to MSG_NEVER. */
 static int read_sent_ms(const msg_use *u, const msg_call *call, const msg_oid *id, int64_t *sent_ms,
                         msg_err *err) {
   const unsigned states = ((1U << MSG_STATE_COUNT) - 1) & ~(1U << MSG_STATE_PROCESSED);

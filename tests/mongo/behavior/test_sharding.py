@@ -160,6 +160,20 @@ class EitherKey:
         self.addCleanup(clock.reset)
         check_endings(self, db, RIGHT)
 
+    def test_steps_and_progress_are_stored_for_jobs_on_another_shard(self):
+        db = self.node()
+        db.enqueue(RIGHT)
+        [job] = db.rows("SELECT id, token FROM msg_claim(?, 1, 600000) WHERE renew = 1", RIGHT)
+        db.rows("SELECT msg_progress(?, ?, 50)", *job)
+        support.until(lambda: db.one("SELECT msg_status(?) ->> 'progress'", job[0]) == 50)
+        db.rows("BEGIN")
+        db.rows("INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, 'a', 1)", *job)
+        db.rows("INSERT INTO msg_acks(id, token, action) VALUES (?, ?, 'release')", *job)
+        db.rows("COMMIT")
+        self.assertEqual(db.rows("SELECT * FROM msg_pending"), [])
+        self.assertEqual(db.rows("SELECT id, name, result FROM msg_steps"), [(job[0], "a", 1)])
+        self.assertEqual(db.one("SELECT msg_cancel(?)", job[0]), 1)
+
     def test_a_job_waits_for_members_on_both_shards(self):
         db, worker = self.node(offline=True), self.node()
         db.rows("BEGIN")

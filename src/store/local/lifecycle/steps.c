@@ -56,8 +56,8 @@ static int pass_row(const listing *l, sqlite3_stmt *row, msg_err *err) {
 }
 
 static int list_work(msg_local_session *s, void *arg, msg_err *err) {
-  static const char sql_all[] = COLUMNS " FROM @.msg_store_step";
-  static const char sql_job[] = COLUMNS BY_ID " ORDER BY +seq";
+  static const char sql_all[] = COLUMNS " FROM @.msg_store_step NOT INDEXED";
+  static const char sql_job[] = COLUMNS BY_ID " ORDER BY seq";
   static const char sql_one[] = COLUMNS BY_ID " AND sent_at = ?2 AND name = ?3";
   const listing *l = arg;
   const msg_step_filter *f = l->filter;

@@ -1,0 +1,98 @@
+/* contract_steps.c - the contract of store/steps.h, and of a claim's progress. */
+#include <stdio.h>
+#include <string.h>
+
+#include "contract/contract.h"
+
+enum { HOUR_MS = 3600000, TEXT_MAX = 256 };
+
+static void put_step(contract *k, const msg_oid *id, int64_t sent_ms, const char *name,
+                     const char *result) {
+  msg_step step = {*id,
+                   sent_ms,
+                   name,
+                   "aaaaaaaaaaaaaaaaaaaaaaaa",
+                   .recorded_ms = 7,
+                   .result = msg_value_text(result)};
+  const msg_actor actor = contract_actor(k, "w");
+  if (k->s->ops->steps.put)
+    OK(k->s->ops->steps.put(k->s, &step, &k->err));
+  else
+    OK(k->s->ops->transaction.apply(k->s, &actor, &(msg_unit){.steps = &step, .step_count = 1},
+                                    &k->err));
+}
+
+static int append_step(void *text, const msg_step *step, msg_err *err) {
+  size_t n = strlen(text);
+  (void)err;
+  assert_string_equal(step->token, "aaaaaaaaaaaaaaaaaaaaaaaa");
+  assert_int_equal(step->recorded_ms, 7);
+  (void)snprintf((char *)text + n, TEXT_MAX - n, "%d/%s=%s ", (int)step->sent_ms, step->name,
+                 step->result.p ? step->result.p : "");
+  return MSG_OK;
+}
+
+/* The text lasts until the next call. */
+static const char *listed(contract *k, msg_step_filter filter) {
+  static char text[TEXT_MAX];
+  text[0] = '\0';
+  OK(k->s->ops->steps.list(k->s, &filter, append_step, text, &k->err));
+  return text;
+}
+
+static void steps_are_listed_by_job_and_name(void **state) {
+  contract *k = *state;
+  assert_string_equal(listed(k, (msg_step_filter){0}), "");
+  const msg_oid first = PUT(.topic = "t", .exclusive = true);
+  const msg_oid second = PUT(.topic = "t", .exclusive = true);
+  put_step(k, &first, 1, "a", "w");
+  put_step(k, &first, 1, "b/c", "x");
+  put_step(k, &first, 2, "a", "y");
+  put_step(k, &second, 1, "a", "z");
+  assert_string_equal(listed(k, (msg_step_filter){0}), "1/a=w 1/b/c=x 2/a=y 1/a=z ");
+  assert_string_equal(listed(k, (msg_step_filter){.id = &first}), "1/a=w 1/b/c=x 2/a=y ");
+  assert_string_equal(listed(k, (msg_step_filter){&first, "a", 2, false}), "2/a=y ");
+  assert_string_equal(listed(k, (msg_step_filter){&first, "a", 2, true}), "2/a= ");
+  assert_string_equal(listed(k, (msg_step_filter){&first, "b", 1, false}), "");
+  assert_int_equal(
+      k->s->ops->steps.list(k->s, &(msg_step_filter){0}, msg_step_exists, NULL, &k->err),
+      MSG_EXISTS);
+}
+
+static void assert_progress(contract *k, const msg_oid *id, const char *expected) {
+  msg_message job;
+  OK(k->s->ops->get(k->s, id, &job, &k->err));
+  assert_string_equal(job.progress ? job.progress : "none", expected);
+  msg_message_clear(&job);
+}
+
+static bool report(contract *k, const msg_message *claim, const char *progress) {
+  const msg_actor actor = contract_actor(k, "w");
+  const msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = HOUR_MS, .progress = progress};
+  msg_settle_item item = {.id = claim->id, .token = claim->token};
+  OK(k->s->ops->settle(k->s, &actor, &how, &item, 1, &k->err));
+  return item.done;
+}
+
+static void progress_belongs_to_one_claim(void **state) {
+  contract *k = *state;
+  msg_list claims = MSG_LIST_INIT;
+  const msg_oid id = PUT(.topic = "t", .exclusive = true);
+  contract_claim(k, k->s, "w", "t", 1, HOUR_MS, &claims);
+  assert_progress(k, &id, "none");
+  assert_true(report(k, claims.at, "1") && report(k, claims.at, "\"$x\""));
+  assert_true(report(k, claims.at, NULL));
+  assert_progress(k, &id, "\"$x\"");
+  assert_true(contract_settle(k, "w", MSG_SETTLE_RELEASE, &id, claims.at->token, 0));
+  assert_progress(k, &id, "none");
+  contract_claim(k, k->s, "w", "t", 1, HOUR_MS, &claims);
+  assert_false(report(k, claims.at, "2"));
+  assert_progress(k, &id, "none");
+  msg_list_clear(&claims);
+}
+
+static const struct CMUnitTest tests[] = {
+    cmocka_unit_test(steps_are_listed_by_job_and_name),
+    cmocka_unit_test(progress_belongs_to_one_claim),
+};
+const contract_group contract_steps = {"steps", tests, sizeof tests / sizeof *tests};
