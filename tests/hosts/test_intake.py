@@ -32,9 +32,9 @@ class IntakeCase(Case):
     def left(self):
         return self.app.execute("SELECT value, error FROM outgoing ORDER BY id").fetchall()
 
-    def take(self, db, topic="t"):
+    def take(self, db, topic="t", count=5000):
         """Claims and acknowledges what is ready, and returns the values."""
-        jobs = db.claims(topic, 5000)
+        jobs = db.claims(topic, count)
         db.one("SELECT msg_ack(?)", json.dumps([job["id"] for job in jobs]))
         return [job["value"] for job in jobs]
 

@@ -27,7 +27,9 @@ class Kill(IntakeCase):
         until(lambda: not self.left(), 120)
         db = self.db()
         until(lambda: db.one("SELECT msg_flush()") == 0, 120)
-        self.assertEqual(self.take(db), list(range(rounds * each)))
+        # One claim of all jobs could outlast write_timeout_ms on a busy machine.
+        taken = [value for _ in range(rounds + 1) for value in self.take(db, count=each)]
+        self.assertEqual(taken, list(range(rounds * each)))
 
 
 if __name__ == "__main__":
