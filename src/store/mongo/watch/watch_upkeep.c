@@ -173,10 +173,20 @@ static void keep_lanes(msg_mongo_upkeep *k) {
   k->lanes_ms = msg_clock_mono_ms() + (kept ? MSG_MONGO_RENEW_MS : RETRY_MS);
 }
 
-static void publish(msg_mongo_upkeep *k) {
+static msg_mongo_session with_short_timeout(const msg_mongo_upkeep *k) {
   msg_mongo_session hurried = *k->session;
   if (hurried.write_timeout_ms > PUBLISH_TIMEOUT_MS)
     hurried.write_timeout_ms = PUBLISH_TIMEOUT_MS;
+  return hurried;
+}
+
+static void sweep_steps(msg_mongo_upkeep *k) {
+  msg_mongo_session hurried = with_short_timeout(k);
+  msg_mongo_steps_sweep(&hurried, &k->steps);
+}
+
+static void publish(msg_mongo_upkeep *k) {
+  msg_mongo_session hurried = with_short_timeout(k);
   (void)msg_mongo_counters_publish(&hurried, NULL);
   k->publish_ms = msg_clock_mono_ms() + PUBLISH_MS;
 }
@@ -206,7 +216,7 @@ void msg_mongo_upkeep_finish(msg_mongo_upkeep *k) {
     return;
   publish(k);
   if (!k->steps.due_ms) /* A short script may end before its first sweep. */
-    msg_mongo_steps_sweep(k->session, &k->steps);
+    sweep_steps(k);
 }
 
 bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
@@ -217,7 +227,7 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
   if (atomic_exchange(&k->lanes_doubted, false) || mono_ms >= k->lanes_ms)
     keep_lanes(k);
   msg_mongo_registry_tend(k->session);
-  msg_mongo_steps_sweep(k->session, &k->steps);
+  sweep_steps(k);
   if (mono_ms >= k->publish_ms) {
     sweep_for_listeners(k);
     publish(k);
