@@ -33,7 +33,13 @@ class Case(support.Case):
 
 class Values(Case):
     def test_any_small_value_is_shown_as_json(self):
-        cases = [(42, "?", 42), (0.1, "?", 0.1), ("$5 'ä'", "?", "$5 'ä'"), ("[1]", "?", "[1]"), ("x" * 4094, "?", "x" * 4094)]
+        cases = [
+            (42, "?", 42),
+            (0.1, "?", 0.1),
+            ("$5 'ä'", "?", "$5 'ä'"),
+            ("[1]", "?", "[1]"),
+            ("x" * 4094, "?", "x" * 4094),
+        ]
         cases += [('{"done": 3}', "json(?)", {"done": 3}), (b"\xff", "?", {"$binary": "/w=="})]
         jobs = [self.start() for _ in cases]
         for job, (value, form, _) in zip(jobs, cases):
@@ -53,7 +59,9 @@ class Values(Case):
     def test_it_needs_a_claim_that_this_process_renews(self):
         self.assertEqual(self.report(1, self.start(renew=0)), 0)
         self.assertEqual(self.worker().one("SELECT msg_progress(?, ?, 1)", *self.job), 0)
-        in_child = self.in_child(lambda: connect(":memory:").execute("SELECT msg_progress(?, ?, 1)", self.job).fetchall())
+        in_child = self.in_child(
+            lambda: connect(":memory:").execute("SELECT msg_progress(?, ?, 1)", self.job).fetchall()
+        )
         self.assertEqual(in_child, "fine: [(0,)]")
         self.me.rows("INSERT INTO msg_acks(id, token) VALUES (?, ?)", *self.job)
         self.assertEqual(self.report(1), 0)

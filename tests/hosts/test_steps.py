@@ -153,7 +153,9 @@ class Reading(Case):
         self.record(second, "a", "other")
         self.assertEqual(self.steps(first), [(name, i) for i, name in enumerate(names)])
         for i, name in enumerate(names):
-            self.assertEqual(self.other.column("SELECT result FROM msg_steps WHERE id = ? AND name = ?", first[0], name), [i])
+            self.assertEqual(
+                self.other.column("SELECT result FROM msg_steps WHERE id = ? AND name = ?", first[0], name), [i]
+            )
         self.assertEqual(self.other.column("SELECT result FROM msg_steps WHERE name = 'a'"), [3, "other"])
         self.assertEqual(self.other.one("SELECT count(*) FROM msg_steps WHERE id IN (?, ?)", first[0], second[0]), 8)
         counts = "SELECT count(s.name) FROM msg_jobs j LEFT JOIN msg_steps s ON s.id = j.id GROUP BY j.id ORDER BY 1"
@@ -208,7 +210,10 @@ class Lifetime(Case):
         self.me.enqueue("t")
         endings = [
             ["SELECT msg_retry(?1, 'boom', ?2)"],
-            ["SELECT msg_snooze(?1, '1m', ?2)", "UPDATE msg_jobs SET deliver_at = 1, priority = 5 WHERE id = ?1 AND ?2 NOT NULL"],
+            [
+                "SELECT msg_snooze(?1, '1m', ?2)",
+                "UPDATE msg_jobs SET deliver_at = 1, priority = 5 WHERE id = ?1 AND ?2 NOT NULL",
+            ],
             ["SELECT ?1, ?2"],  # The lease ends.
             ["SELECT msg_reject(?1, 'no', ?2)"],
             ["SELECT msg_release(?1, ?2)"],
@@ -229,11 +234,13 @@ class Lifetime(Case):
             self.assertEqual(self.steps(job), [])
 
     def test_steps_go_with_their_job_and_a_new_job_with_its_id_has_none(self):
-        for i, removal in enumerate([
-            "SELECT msg_cancel(?)",
-            "DELETE FROM msg_jobs WHERE id = ?",
-            "SELECT msg_release(?), msg_purge('t')",
-        ]):
+        for i, removal in enumerate(
+            [
+                "SELECT msg_cancel(?)",
+                "DELETE FROM msg_jobs WHERE id = ?",
+                "SELECT msg_release(?), msg_purge('t')",
+            ]
+        ):
             job = self.start(id=f"{i + 1:024}")
             self.record(job, "a", "old")
             self.me.rows(removal, job[0])
@@ -256,7 +263,9 @@ class Lifetime(Case):
 
     @local_only("The tables belong to the local store.")
     def test_tables_from_a_migration_get_their_trigger_at_first_use(self):
-        self.assertLessEqual({"msg_store_step", "msg_store_progress"}, set(json.loads(self.me.one("SELECT msg_create_tables()"))))
+        self.assertLessEqual(
+            {"msg_store_step", "msg_store_progress"}, set(json.loads(self.me.one("SELECT msg_create_tables()")))
+        )
         job = self.start()
         self.record(job, "a")
         self.plain().execute("DELETE FROM msg_store_message")

@@ -22,7 +22,9 @@ class Steps(OwnServer):
 
     def refuse_steps(self, refuses):
         """A validator makes the server refuse every step, so that they stay in the outbox."""
-        self.admin.run(self.database, {"create" if refuses else "collMod": STEPS, "validator": {"no": 1} if refuses else {}})
+        self.admin.run(
+            self.database, {"create" if refuses else "collMod": STEPS, "validator": {"no": 1} if refuses else {}}
+        )
 
     def stored(self):
         return [document["_id"].split("/", 2)[::2] for document in self.find({}, STEPS)]
@@ -90,7 +92,9 @@ class Steps(OwnServer):
     def test_a_late_step_is_stored_and_the_first_result_wins(self):
         self.refuse_steps(True)
         job = claim(self.me)
-        self.me.rows("INSERT INTO msg_steps(id, token, name, result) VALUES (?1, ?2, 'a', 'late'), (?1, ?2, 'b', 'late')", *job)
+        self.me.rows(
+            "INSERT INTO msg_steps(id, token, name, result) VALUES (?1, ?2, 'a', 'late'), (?1, ?2, 'b', 'late')", *job
+        )
         self.refuse_steps(False)
         clock.advance(2 * HOUR_MS)
         self.elsewhere.rows(INSERT, *claim(self.elsewhere), "a", "first")
@@ -101,7 +105,9 @@ class Steps(OwnServer):
 
     def test_a_step_reads_few_documents_however_many_there_are(self):
         job = claim(self.me)
-        self.me.rows("INSERT INTO msg_steps(id, token, name) SELECT ?, ?, 'x' || key FROM json_each(?)", *job, str([0] * 200))
+        self.me.rows(
+            "INSERT INTO msg_steps(id, token, name) SELECT ?, ?, 'x' || key FROM json_each(?)", *job, str([0] * 200)
+        )
         self.admin.run(self.database, {"profile": 2})
         self.assertEqual(self.me.rows(READ + " AND name = 'new'", self.id), [])
         self.me.rows(INSERT, *job, "new", 1)
