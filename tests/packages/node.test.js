@@ -758,6 +758,8 @@ test("lost jobs run alone, and ordinary retries together", async () => {
     else column("SELECT msg_retry(?, 'again', ?)", id, token);
   }
   await sleep(50);
+  // A claim that finds nothing returns the lost jobs to the queue, so that they come before the others.
+  column("SELECT id FROM msg_claim(?) WHERE id = ''", topic);
   const [running, company] = [new Set(), {}];
   const handler = async ({ value }) => {
     running.add(value);

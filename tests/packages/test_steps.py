@@ -97,12 +97,6 @@ class OnBothStores:
             return result()
 
         def handler(job):
-            results = [object(), {1: 2}, float("nan"), "\ud800", [b""], datetime.now()]
-            for number, result in enumerate(results):
-                with self.assertRaisesRegex(TypeError, f"result of the step '{number}'"):
-                    job.step(str(number), fail, job, lambda result=result: result)
-            with self.assertRaisesRegex(sqlite3.DataError, "TOOBIG.*'large'"):
-                job.step("large", fail, job, lambda: "x" * (2**20 + 1))
             self.assertRaises(ZeroDivisionError, job.step, "raises", fail, job, lambda: 1 / 0)
             with self.assertRaises(ZeroDivisionError):
                 job.step("callback", fail, job, lambda: job.before_commit(lambda: 1 / 0) and None)
@@ -114,33 +108,52 @@ class OnBothStores:
         self.succeed(handler)
         self.assertEqual(self.written(), ["kept"])
 
-    def test_misuse_is_refused_before_the_function_runs(self):
+    def test_a_refused_step_fails_the_attempt_although_the_handler_catches_it(self):
+        def returning(result):
+            return lambda job: job.step("x", lambda: (self.write("undone"), result)[1])
+
+        def catch_inner(job):
+            with suppress(RuntimeError):
+                job.step("inner", self.write, "never")
+
+        unstorable = [object(), {1: 2}, float("nan"), "\ud800", [b""], datetime.now()]
+        cases = [("result of the step 'x'", returning(result)) for result in unstorable]
+        cases += [("name of a step", lambda job, n=name: job.step(n, int)) for name in ("", "ü" * 128, 1, None, "a\0")]
+        cases += [
+            ("TOOBIG.*'x'", returning("x" * (2**20 + 1))),
+            ("already used", lambda job: job.step("once", self.write, "never")),
+            ("already used", lambda job: job.sleep("once", 0)),
+            ("needs a function", lambda job: job.step("x", 1)),
+            ("async handler", lambda job: job.step("x", asyncio.sleep, 0)),
+            ("duration of sleep", lambda job: job.sleep("x", "soon")),
+            ("inside the step", lambda job: job.step("x", catch_inner, job)),
+            ("unread rows", lambda job: [job.step("x", self.write, 1) for _ in self.db.execute("VALUES (1), (2)")]),
+            ("uncommitted writes", lambda job: (self.write("undone"), job.step("x", self.write, "never"))),
+            ("uncommitted writes", lambda job: (self.write("undone"), job.sleep("x", "1h"))),
+        ]
+
+        def handler(job):
+            job.step("once", int)
+            with suppress(Exception):
+                cases[job.value][1](job)
+            with suppress(BaseException):
+                job.step("later", self.write, "never")
+
+        ids = self.enqueue(*range(len(cases)))
+        for _ in ("first run", "replay"):
+            self.assertEqual(self.work(handler), 0)
+            self.assert_failed({number: reason for number, (reason, _) in enumerate(cases)})
+            self.make_ready()
+        self.assertEqual((set(self.calls), self.written()), ({"undone"}, []))
+        self.assertEqual([self.steps_of(id) for id in ids], [["once"]] * len(cases))
+
+    def test_steps_need_a_running_handler_without_a_transaction(self):
         def handler(job):
             self.job = job
-            job.step("once", int)
-            self.assertRaisesRegex(ValueError, "already used", job.step, "once", self.write, 1)
-            self.assertRaisesRegex(ValueError, "already used", job.sleep, "once", 0)
-            if job.attempts == 1:
-                raise OSError
-            for name in ("", "ü" * 128, 1, None, "a\0"):
-                self.assertRaisesRegex(ValueError, "name of a step", job.step, name, self.write, 1)
-            self.assertRaisesRegex(TypeError, "needs a function", job.step, "value", 1)
-            self.assertRaisesRegex(TypeError, "async handler", job.step, "async", asyncio.sleep, 0)
-            self.assertRaisesRegex(ValueError, "duration of sleep", job.sleep, "soon", "soon")
-            self.assertRaisesRegex(RuntimeError, "inside the step", job.step, "outer", job.step, "inner", self.write, 1)
-            rows = self.db.execute("VALUES (1), (2), (3)")
-            self.assertRaisesRegex(RuntimeError, "unread rows", job.step, "reading", self.write, 1)
-            self.assertEqual(len(rows.fetchall()), 3)
-            self.write("own")
-            self.assertRaisesRegex(RuntimeError, "uncommitted writes", job.step, "writing", self.write, 1)
-            self.assertRaisesRegex(RuntimeError, "uncommitted writes", job.sleep, "sleeping", "1h")
             job.before_commit(lambda: self.assertRaisesRegex(RuntimeError, "only while", job.step, "late", int))
 
         self.enqueue(0)
-        self.work(handler)
-        self.make_ready()
         self.succeed(handler)
-        self.assertEqual((self.calls, self.written()), (["own"], ["own"]))
         for job in (self.job, pickle.loads(pickle.dumps(self.job))):
             self.assertRaisesRegex(RuntimeError, "only while", job.sleep, "late", 1)
             self.assertIsNone(job.progress(1))
@@ -297,7 +310,7 @@ class OnBothStores:
             self.work(handler)
             go.set()
         self.assertRaisesRegex(RuntimeError, "only while", self.late.result)
-        self.assert_failed({0: "returned before its step 'slow'"})
+        self.assert_failed({0: "beside it in another thread"})
         self.assertEqual((self.written(), self.steps_of(id)), ([1], ["thread"]))
 
     def test_a_sync_handler_has_sync_steps_under_run_async(self):
@@ -363,6 +376,22 @@ class OnBothStores:
         self.assert_failed({"forgot": "await job.sleep", "wrote": "before_commit", "raised": "before_commit"})
         self.assertEqual((self.written(), [self.steps_of(id) for id in ids]), ([], [[]] * 3))
 
+    def test_no_step_runs_after_one_that_was_not_awaited(self):
+        async def handler(job):
+            started = asyncio.create_task(asyncio.wait_for(job.step("started", int), PATIENCE_S))
+            await job.step("beside it", int)
+            await started
+            for step in [job.step(name, int) for name in ("listed", "listed too")]:
+                await step
+            self.forgotten = job.sleep("cooling-off", "1h")
+            await job.step("ship", self.calls.append, "never")
+
+        [id] = self.enqueue(0)
+        self.work(handler)
+        self.forgotten.close()
+        self.assert_failed({0: "'ship' was awaited before the step 'cooling-off'"})
+        self.assertEqual((self.calls, self.steps_of(id)), ([], ["beside it", "listed", "listed too", "started"]))
+
     def test_an_async_step_waits_for_the_transaction_of_another_task(self):
         async def application():
             self.write("undone")
@@ -398,6 +427,18 @@ class OnBothStores:
 
 
 class Local(OnBothStores, Queue):
+    def test_progress_from_a_thread_does_not_outdate_an_async_handlers_snapshot(self):
+        async def handler(job):
+            rows = self.db.execute("SELECT * FROM done")
+            await asyncio.to_thread(job.progress, 1)
+            await asyncio.sleep(0.2)
+            self.write(next(rows)[0])
+            rows.close()
+
+        self.other.execute("INSERT INTO done VALUES (7), (8), (9)")
+        self.enqueue(0)
+        self.succeed(handler)
+
     def test_a_job_of_many_steps_leaves_the_write_lock_to_others(self):
         def handler(job):
             for number in range(3):

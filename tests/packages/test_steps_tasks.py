@@ -164,18 +164,20 @@ class Local(Case):
             job.step("callback", lambda: job.before_commit(lambda: add("c")) and None)
             add("discarded", session.flush)
             session.rollback()
-            with session.begin():
-                self.assertRaisesRegex(RuntimeError, "uncommitted", job.step, "in a block", int)
-            add("last")
-            self.assertRaisesRegex(RuntimeError, "uncommitted", job.step, "unflushed", int)
             if job.attempts == 1:
-                raise OSError("first attempt")
+                with session.begin():
+                    job.step("in a block", int)
+            add("last")
+            if job.attempts == 2:
+                job.step("unflushed", int)
 
         job = self.enqueue(orm)
-        self.assert_done(0)
-        self.assertEqual(job.status()["error"], "OSError: first attempt", job.status()["detail"])
-        self.assertEqual(self.db.execute("SELECT * FROM rows").fetchall(), [("a", "changed"), ("b", None), ("c", None)])
-        self.make_ready()
+        for name in "in a block", "unflushed":
+            self.assert_done(0)
+            self.assertRegex(job.status()["error"], f"'{name}' cannot begin.*uncommitted", job.status()["detail"])
+            rows = self.db.execute("SELECT * FROM rows").fetchall()
+            self.assertEqual(rows, [("a", "changed"), ("b", None), ("c", None)])
+            self.make_ready()
         self.assert_done(1)
         self.assertEqual(self.written(), ["a", "b", "c", "last"])
 

@@ -356,6 +356,14 @@ class Steps(Case):
         self.assertEqual([result.return_value for result in results], values)
         self.assertCountEqual(notes(), ["sync", "sync again", "async a", "async b"])
 
+    def test_a_refused_step_fails_its_task_and_progress_does_not(self):
+        refused, reporting = tasks.step_in_block.enqueue(), tasks.report_while_reading.enqueue()
+        call_command("msg_worker", "--burst")
+        for result in refused, reporting:
+            result.refresh()
+        self.assertIn("'in a block' cannot begin", refused.errors[0].traceback)
+        self.assertEqual((reporting.errors, notes()), ([], ["new"] * 3))
+
 
 class PlainWorker(Case):
     def test_a_slow_handler_runs_once_and_blocks_no_writer(self):

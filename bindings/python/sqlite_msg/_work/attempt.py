@@ -114,9 +114,7 @@ class Job(_Claimed):
 
         The result is bytes, or anything that JSON can hold. In an async handler, await this call.
         """
-        if not callable(function):
-            raise TypeError(f"The step {name!r} needs a function, not its result. Write step(name, function, *args).")
-        return self._steps("step").step(name, partial(function, *args, **kwargs))
+        return self._steps("step").step(name, partial(function, *args, **kwargs) if callable(function) else function)
 
     def sleep(self, name: str, until: Duration | date) -> Any:
         """Postpone the job for a duration or until a date, at no cost of an attempt. In an async handler, await this.
@@ -218,6 +216,10 @@ class Attempt:
             with _opening_steps:
                 self.steps = self.steps or new_steps(self)
         return self.steps
+
+    def protect_from_progress(self, db: sqlite3.Connection) -> None:
+        """Name the handler's connection to the engine, if another one has claimed the job and threads may report."""
+        query(db, "SELECT msg_progress(?, ?, NULL)", self.job.id, self.job.token)
 
     def enter_hooks(self) -> None:
         if run_hooks and not self._hooks:

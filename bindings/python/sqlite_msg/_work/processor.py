@@ -194,6 +194,7 @@ class Processor:
 
     async def _call_async_handler(self, attempt: Attempt, writes: AsyncWrites) -> None:
         attempt.has_written = writes.is_certain
+        attempt.protect_from_progress(self.db)
         try:
             await stepwise(self.call_handler(attempt), writes.step)
         finally:

@@ -17,6 +17,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import date, timedelta
+from itertools import takewhile
 from typing import Any, NoReturn, TypeVar, cast
 
 from .._client.background import POLL_S
@@ -35,6 +36,8 @@ _LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?"
 _RECORD = "INSERT INTO msg_steps(id, token, allow_lapsed, name, result) VALUES (?, ?, 1, ?, {})"
 _PROGRESS = "SELECT msg_progress(?, ?, json(?))"
 _LOST = "The job was cancelled, timed out or lost its lease before its step {!r} was recorded."
+_AWAIT = "In an async handler, write `await job.step(...)` and `await job.sleep(...)`."
+_START_TURNS = 3  # A step that was passed to create_task() or wait_for() starts within so many turns of the loop.
 
 
 class RunAlone(Exception):
@@ -58,6 +61,16 @@ class _Step:
     is_sleep: bool
     callbacks: list[Callable[[], object]] | None = field(default_factory=list)  # This is None after the step.
     yield_s: float = 0  # The step first leaves the write lock to other connections for this long.
+    own_error: Exception | None = None  # The function or a callback has raised this, so the handler may go on.
+    refusal: Exception | None = None  # The function has called a step, and fails even if it catches this error.
+
+    @contextmanager
+    def calling(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self.own_error = error
+            raise
 
     async def pause(self, seconds: float) -> None:
         if self.is_async:
@@ -78,6 +91,7 @@ class Steps:
     def __init__(self, attempt: Attempt, db: sqlite3.Connection, refusal: str | None = None) -> None:
         self._attempt, self._job, self._db, self._refusal = attempt, attempt.job, db, refusal
         self._runs: dict[str, Coroutine[Any, Any, Any]] = {}  # The key is the step's name.
+        self._unstarted: dict[_Step, object] = {}  # The value is the asyncio task that has yet to await the step.
         self._running: set[_Step] = set()
         self._ending: Exception | None = None  # The attempt ends with this, whatever its handler does next.
         self._is_closed = False
@@ -85,16 +99,17 @@ class Steps:
         self._lock = threading.RLock()  # A step holds this while it uses the connection.
 
     def step(self, name: str, function: Callable[[], object]) -> Any:
-        return self._start(name, function, is_sleep=False)
+        with self._failing_attempt():
+            if not callable(function):
+                raise TypeError(f"The step {name!r} needs a function, not a result. Write step(name, function, *args).")
+            step = self._create(name, function, is_sleep=False)
+        return self._start(step)
 
     def sleep(self, name: str, until: Duration | date) -> Any:
-        if isinstance(until, date):
-            deadline = cast(int, milliseconds("deliver_at", until))
-        elif (isinstance(until, timedelta) and until < timedelta()) or (isinstance(until, int | float) and until < 0):
-            deadline = _now_ms()
-        else:
-            deadline = _now_ms() + duration_ms("The duration of sleep()", milliseconds("delay_ms", until))
-        return self._start(name, lambda: deadline, is_sleep=True)
+        with self._failing_attempt():
+            deadline = _deadline_of(until)
+            step = self._create(name, lambda: deadline, is_sleep=True)
+        return self._start(step)
 
     def progress(self, value: object) -> None:
         text = None if value is None else _json_text(json_copy(value, "the job's progress"))
@@ -127,14 +142,21 @@ class Steps:
             raise self._ending
         for name, run in self._runs.items():
             if error is None and inspect.getcoroutinestate(run) != inspect.CORO_CLOSED:
-                raise RuntimeError(
-                    f"The handler returned before its step {name!r} had ended. In an async handler, "
-                    "write `await job.step(...)` and `await job.sleep(...)`."
-                )
+                raise RuntimeError(f"The handler returned before its step {name!r} had ended. {_AWAIT}")
 
     # --- The protocol ---
 
-    def _start(self, name: str, function: Callable[[], object], is_sleep: bool) -> Any:
+    @contextmanager
+    def _failing_attempt(self, step: _Step | None = None) -> Iterator[None]:
+        """Let any error but the step's own fail the attempt. A handler that caught it would skip the step."""
+        try:
+            yield
+        except Exception as error:
+            if not step or error is not step.own_error:
+                self._ending = self._ending or error
+            raise
+
+    def _create(self, name: str, function: Callable[[], object], is_sleep: bool) -> _Step:
         if self._refusal:
             raise RuntimeError(self._refusal)
         if not isinstance(name, str) or "\0" in name or not 1 <= len(name.encode()) <= _NAME_BYTES:
@@ -143,20 +165,40 @@ class Steps:
         if self._attempt.shares_transaction:
             self._end_attempt(RunAlone())
         if (outer := self._calling_step()) and outer.callbacks is not None:
-            raise RuntimeError(
+            outer.refusal = RuntimeError(
                 f"The step {name!r} cannot run inside the step {outer.name!r}, or beside it in another thread. "
                 "Call one after the other."
             )
+            raise outer.refusal
         if name in self._runs:
             raise ValueError(f"This attempt has already used the step name {name!r}. Give each step its own name.")
         loop = asyncio._get_running_loop()
-        step = _Step(self, name, function, loop not in (None, self._attempt.blocked_loop), is_sleep)
-        run = self._runs[name] = self._run(step)
-        return run if step.is_async else run_blocking(run)
+        return _Step(self, name, function, loop not in (None, self._attempt.blocked_loop), is_sleep)
+
+    def _start(self, step: _Step) -> Any:
+        run = self._runs[step.name] = self._run(step)
+        if not step.is_async:
+            return run_blocking(run)
+        self._unstarted[step] = asyncio.current_task()
+        return run
+
+    async def _refuse_skipped_steps(self, step: _Step) -> None:
+        """Raise if the task that awaits this step has called an earlier one and never started it."""
+        task = asyncio.current_task()
+        earlier = takewhile(lambda other: other is not step, self._unstarted)
+        skipped = [other for other in earlier if self._unstarted[other] is task]
+        del self._unstarted[step]
+        for _ in range(_START_TURNS if skipped else 0):
+            await asyncio.sleep(0)
+        for other in skipped:
+            if inspect.getcoroutinestate(self._runs[other.name]) == inspect.CORO_CREATED:
+                raise RuntimeError(f"The step {step.name!r} was awaited before the step {other.name!r}. {_AWAIT}")
 
     async def _run(self, step: _Step) -> Any:
         try:
-            with self._as_running(step):
+            with self._failing_attempt(step), self._as_running(step):
+                if step.is_async:
+                    await self._refuse_skipped_steps(step)
                 found = await self._use_connection(step, self._begin)
                 result = found[0] if found else await self._run_and_record(step)
             if not step.is_sleep:
@@ -216,8 +258,10 @@ class Steps:
             await step.pause(step.yield_s)
         if step.is_async:
             try:
-                returned = step.function()
-                result = _stored_form(step, await returned if inspect.isawaitable(returned) else returned)
+                with step.calling():
+                    if inspect.isawaitable(returned := step.function()):
+                        returned = await returned
+                result = _stored_form(step, returned)
             except Exception:
                 await self._use_connection(step, self._refuse_direct_writes)
                 raise
@@ -226,7 +270,9 @@ class Steps:
             return await self._use_connection(step, lambda _: self._commit(step, result))
         with self._around_function():
             try:
-                if inspect.isawaitable(returned := step.function()):
+                with step.calling():
+                    returned = step.function()
+                if inspect.isawaitable(returned):
                     refuse_awaitable(returned, f"The step {step.name!r} is async, so it needs an async handler.")
                 result = _stored_form(step, returned)
                 return await self._use_connection(step, lambda _: self._commit(step, result))
@@ -241,6 +287,8 @@ class Steps:
         """Commit the step's writes with its record, and return the result that counts."""
         if step.is_async:
             self._refuse_direct_writes(step)
+        if step.refusal:
+            raise step.refusal
         if self._attempt.told:  # The function has seen job.cancelled, so its work may be incomplete.
             self._end_attempt(sqlite3.IntegrityError(_LOST.format(step.name)))
         has_writes, callbacks = self._has_writes(), step.callbacks or []
@@ -248,7 +296,8 @@ class Steps:
         try:
             with self._transaction():
                 can_repeat = can_repeat and not has_writes and not callbacks
-                self._write(callbacks)
+                with step.calling():
+                    self._write(callbacks)
                 self._record(step, result)
         except Exception as error:
             if can_repeat and is_temporary(error):
@@ -383,6 +432,14 @@ class Steps:
 
     def _undo(self) -> None:
         rollback(self._connection())
+
+
+def _deadline_of(until: Duration | date) -> int:
+    if isinstance(until, date):
+        return cast(int, milliseconds("deliver_at", until))
+    if (isinstance(until, timedelta) and until < timedelta()) or (isinstance(until, int | float) and until < 0):
+        return _now_ms()
+    return _now_ms() + duration_ms("The duration of sleep()", milliseconds("delay_ms", until))
 
 
 def _stored_form(step: _Step, result: object) -> Any:

@@ -105,6 +105,7 @@ class TaskWorker(SupervisedWorker):
         found = status(db, job.id)
         if not found or found["state"] != "claimed":
             raise sqlite3.IntegrityError("The job was cancelled or lost its lease before its task began.")
+        job._attempt.protect_from_progress(db)
         call = parse_call(job.value)
         try:
             result = self._result = result_of(db, found, call)

@@ -179,11 +179,24 @@ def in_steps(duration):
     first = job.step("first", note_in_step, "sync")
     with suppress(ZeroDivisionError):
         job.step("fails", note_in_step, "undone", fails=True)
-    with suppress(RuntimeError), transaction.atomic(using="other"):
-        job.step("in a block", note_in_step, "refused")
     with suppress(Exception):
         job.sleep("wait", duration)
     return first + job.step("second", note_in_step, "sync again")
+
+
+@task
+def step_in_block():
+    with suppress(RuntimeError), transaction.atomic(using="other"):
+        current_job().step("in a block", note_in_step, "refused")
+
+
+@task
+async def report_while_reading():
+    await Note.objects.abulk_create(Note(text="old") for _ in range(3))
+    async for _ in Note.objects.aiterator(chunk_size=1):
+        current_job().progress(1)
+        await asyncio.sleep(0.2)
+        return await Note.objects.aupdate(text="new")
 
 
 @task
