@@ -144,13 +144,16 @@ int msg_renewing_report(msg_connection *c, const msg_claim_key *key, char *json,
 }
 
 void msg_renewing_write_progress(msg_connection *c, const msg_claim_key *key) {
-  if (!sqlite3_get_autocommit(c->db) || sqlite3_txn_state(c->db, NULL) != SQLITE_TXN_NONE ||
-      !msg_progress_is_blocked(key))
+  msg_opened *o = msg_progress_is_blocked(key) ? local_node_of(c, key) : NULL;
+  if (!o || !o->renewal || o->read_only || sqlite3_txn_state(c->db, o->schema) != SQLITE_TXN_NONE)
     return;
-  msg_opened *o = local_node_of(c, key);
-  if (!o || !o->renewal || o->read_only)
+  msg_session *session = o->session;
+  /* A write on the host would join its transaction, or leave its running statement a snapshot. */
+  if (!sqlite3_get_autocommit(c->db) || sqlite3_txn_state(c->db, NULL) != SQLITE_TXN_NONE)
+    session = msg_aside_allowed(o) && msg_aside_open(o, NULL) == MSG_OK ? o->aside : NULL;
+  if (!session)
     return;
-  o->session->ops->transaction.try_lock_only(o->session, true);
-  msg_progress_write(o->node, o->session, key, o->renewal);
-  o->session->ops->transaction.try_lock_only(o->session, false);
+  session->ops->transaction.try_lock_only(session, true);
+  msg_progress_write(o->node, session, key, o->renewal);
+  session->ops->transaction.try_lock_only(session, false);
 }

@@ -83,6 +83,21 @@ static void progress_never_fails_a_transaction(void **state) {
   }
 }
 
+/* The sqlite3 shell has no mutex, and reports like this. */
+static void a_statement_that_reads_temp_can_report(void **state) {
+  (void)state;
+  sqlite3 *db = open_reporter(host_path(), SQLITE_OPEN_NOMUTEX);
+  host_run(db, "CREATE TEMP TABLE job AS SELECT id, token FROM msg_claim('t') WHERE renew = 1");
+  assert_int_equal(host_int(db, "SELECT msg_progress(id, token, 50) FROM job"), 1);
+  assert_int_equal(host_int(db, "SELECT msg_status(id) ->> 'progress' FROM job"), 50);
+  /* The thread finds this value due first, and must leave it due for the next call. */
+  host_run(db, "SELECT msg_progress(id, token, 60) FROM job");
+  host_sleep_ms(1200);
+  host_run(db, "SELECT msg_claim_state(id, token) FROM job");
+  assert_int_equal(host_int(db, "SELECT msg_status(id) ->> 'progress' FROM job"), 60);
+  host_close(db);
+}
+
 static void connections_close_while_their_progress_is_due(void **state) {
   (void)state;
   const char *path = host_path();
@@ -130,6 +145,7 @@ int main(void) {
       cmocka_unit_test(a_failed_allocation_loses_no_job),
       cmocka_unit_test(connections_of_one_node_come_and_go),
       cmocka_unit_test(progress_never_fails_a_transaction),
+      cmocka_unit_test(a_statement_that_reads_temp_can_report),
       cmocka_unit_test(connections_close_while_their_progress_is_due),
   };
   fail_alloc_install_sqlite();

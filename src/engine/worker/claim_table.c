@@ -41,7 +41,7 @@ void msg_claim_note_times_locked(const claim *c, int64_t now_ms) {
   msg_renewal *r = c->owner;
   r->due_ms = earlier(r->due_ms, earlier(c->renew_at_ms, c->check_at_ms));
   if (c->progress_changed && r->renewer)
-    r->due_ms = earlier(r->due_ms, c->progress_at_ms);
+    r->due_ms = earlier(r->due_ms, c->report_at_ms);
   r->stale_ms = earlier(r->stale_ms, stale_at(c, now_ms));
 }
 

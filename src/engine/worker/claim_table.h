@@ -28,6 +28,7 @@ typedef struct claim {
   char *progress;         /* This is the JSON text that was last reported, or NULL. */
   bool progress_changed;  /* The store does not have it yet, */
   int64_t progress_at_ms; /* and gets it no sooner than this. */
+  int64_t report_at_ms;   /* The thread next tries to write it then. A reporter may be sooner. */
   msg_renewal *reporter;  /* This connection has last reported it. It may be NULL. */
   bool progress_blocked;  /* The thread has had to leave it unwritten, so the reporter helps. */
 } claim;

@@ -88,7 +88,9 @@ static char *begin_write_locked(claim *c, bool can_write, const msg_renewal *cal
   }
   char *progress = ready ? msg_strdup(c->progress) : NULL;
   c->progress_changed &= !progress;
-  c->progress_at_ms = now_ms + (progress ? INTERVAL_MS : LOCKED_RETRY_MS);
+  c->report_at_ms = now_ms + LOCKED_RETRY_MS;
+  if (progress)
+    c->report_at_ms = c->progress_at_ms = now_ms + INTERVAL_MS;
   return progress;
 }
 
@@ -116,7 +118,7 @@ void msg_progress_write(msg_node *node, msg_session *session, const msg_claim_ke
   c = msg_claim_find_locked(&key->id, key->token, NULL);
   if (c && progress) {
     c->progress_changed |= (rc != MSG_OK || !item.done) && c->state == MSG_CLAIM_HELD;
-    c->progress_at_ms = now_ms + (rc == MSG_BUSY ? LOCKED_RETRY_MS : INTERVAL_MS);
+    c->report_at_ms = c->progress_at_ms = now_ms + (rc == MSG_BUSY ? LOCKED_RETRY_MS : INTERVAL_MS);
   }
   if (c)
     msg_claim_schedule_locked(c, now_ms);

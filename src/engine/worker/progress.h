@@ -17,7 +17,7 @@ bool msg_progress_set(const msg_claim_key *key, char *json, msg_renewal *reporte
 bool msg_progress_is_blocked(const msg_claim_key *key);
 /** Write the claim's progress if that is due and allowed. What fails is tried again later, as is
  *  everything if `session` is NULL. `caller` is NULL in the thread. Otherwise it is the handle of
- *  the calling connection, which has no transaction. */
+ *  the calling connection, which has no transaction on the file. */
 void msg_progress_write(msg_node *node, msg_session *session, const msg_claim_key *key,
                         const msg_renewal *caller);
 /** Say that the handle's connection waits in a claim without a transaction, or has stopped doing

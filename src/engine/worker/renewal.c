@@ -59,7 +59,7 @@ static void plan_locked(round_state *r, claim *c) {
     t.gives_up = timed_out && !c->uncommitted && !c->settling && !r->in_transaction &&
                  r->now_ms >= c->renewed_ms + 2 * third_of(c);
   }
-  t.reports = r->renewer && c->progress_changed && r->now_ms >= c->progress_at_ms;
+  t.reports = r->renewer && c->progress_changed && r->now_ms >= c->report_at_ms;
   if (t.renews || t.checks || t.gives_up || t.reports)
     r->tasks[r->n++] = t;
 }
