@@ -104,14 +104,16 @@ static void connections_close_while_their_progress_is_due(void **state) {
   sqlite3 *owner = open_reporter(path, 0);
   for (int round = 0; round < 20; round++) {
     sqlite3 *db = open_reporter(path, 0);
-    const char *report = host_text(round % 2 ? db : owner,
-                                   "SELECT printf('SELECT msg_progress(%%Q, %%Q, 1)', id, token)"
-                                   " FROM msg_claim('t', 1, '1h') WHERE renew = 1");
-    assert_int_equal(host_int(db, "%s", report), 1);
+    const char *claim =
+        host_text(round % 2 ? db : owner, "SELECT printf('%%Q, %%Q', id, token)"
+                                          " FROM msg_claim('t', 1, '1h') WHERE renew = 1");
+    assert_int_equal(host_int(db, "SELECT msg_progress(%s, %d)", claim, round % 2), 1);
     host_sleep_ms(round % 3);
     host_close(db);
   }
-  assert_eventually(host_int(owner, EXTENDED) == 10);
+  assert_eventually(
+      host_int(owner, "SELECT count(*) FROM msg_jobs WHERE msg_status(id) ->> 'progress' = 0") ==
+      10);
   host_close(owner);
 }
 
