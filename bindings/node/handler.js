@@ -13,7 +13,7 @@ class Reject extends Error {
 class Snooze extends Error {
   /** @param {number | string | Date} delayMs */
   constructor(delayMs) {
-    super(`The job is postponed by ${delayMs}.`);
+    super(`The job is postponed ${delayMs instanceof Date ? "until" : "by"} ${delayMs}.`);
     this.delayMs = delayMs;
   }
 }

@@ -446,8 +446,9 @@ test("progress shows while a handler waits, and while it never yields", async ()
   const end = (value) => seen.push(value) && fail("ends");
   const handlers = [
     async (job) => {
+      job.progress(0); // The next value has to wait for a second, and no further report carries it.
       job.progress({ done: [1, true] });
-      for (let ms = 0; progressOf(job) === undefined && ms < PATIENCE_MS; ms += 20) await sleep(20);
+      for (let ms = 0; !progressOf(job) && ms < PATIENCE_MS; ms += 20) await sleep(20);
       end(progressOf(job));
     },
     async (job) => end(reportUntilSeen(job, () => job.progress(12.5))),

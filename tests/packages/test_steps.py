@@ -147,6 +147,13 @@ class OnBothStores:
         self.assertEqual((set(self.calls), self.written()), ({"undone"}, []))
         self.assertEqual([self.steps_of(id) for id in ids], [["once"]] * len(cases))
 
+    def test_a_sleep_cannot_take_over_the_name_of_a_step(self):
+        self.enqueue(0)
+        for handler in lambda job: (job.step("a", str), 1 / 0), lambda job: job.sleep("a", 0):
+            self.make_ready()
+            self.work(handler)
+        self.assert_failed({0: "a name of its own"})
+
     def test_steps_need_a_running_handler_without_a_transaction(self):
         def handler(job):
             self.job = job

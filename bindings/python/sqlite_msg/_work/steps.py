@@ -201,6 +201,8 @@ class Steps:
                     await self._refuse_skipped_steps(step)
                 found = await self._use_connection(step, self._begin)
                 result = found[0] if found else await self._run_and_record(step)
+                if step.is_sleep and not isinstance(result, int):
+                    raise ValueError(f"The job already has a step {step.name!r}. Give the sleep a name of its own.")
             if not step.is_sleep:
                 return result
             if (left_ms := result - _now_ms()) > 0:
