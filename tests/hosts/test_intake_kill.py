@@ -4,7 +4,7 @@
 import random
 import time
 
-from support import main, until
+from support import MONGODB, database_of, fresh_database, main, until
 from test_intake import INTAKE, IntakeCase
 
 
@@ -14,6 +14,7 @@ class Kill(IntakeCase):
         worker.start("SELECT msg_claim('other', 1, 60000, 600000)")
         return worker
 
+    @fresh_database
     def test_each_row_becomes_one_job_in_the_order_of_its_id(self):
         rng, rounds, each = random.Random(1), 8, 400
         workers = [self.start(), self.start()]
@@ -27,9 +28,13 @@ class Kill(IntakeCase):
         until(lambda: not self.left(), 120)
         db = self.db()
         until(lambda: db.one("SELECT msg_flush()") == 0, 120)
+        expected = list(range(rounds * each))
+        if MONGODB:  # A claim orders what two processes have sent in one millisecond by id, so ask the server.
+            stored = self.class_admin().find(database_of(self.path), "msg")
+            self.assertEqual([int(job["value"]) for job in stored if job["topic"] == "t"], expected)
         # One claim of all jobs could outlast write_timeout_ms on a busy machine.
         taken = [value for _ in range(rounds + 1) for value in self.take(db, count=each)]
-        self.assertEqual(taken, list(range(rounds * each)))
+        self.assertEqual(sorted(taken) if MONGODB else taken, expected)
 
 
 if __name__ == "__main__":

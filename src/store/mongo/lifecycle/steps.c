@@ -54,7 +54,7 @@ static int pass_document(void *arg, const bson_t *doc, msg_err *err) {
   const char *token = msg_mongo_get_text(doc, "token");
   msg_step step = {.recorded_ms = msg_mongo_get_int(doc, "recorded_at", 0)};
   bson_iter_t result;
-  if (!token || !read_key(doc, &step))
+  if (!token || !*token || !read_key(doc, &step))
     return MSG_OK;
   l->queue->uses_steps = true;
   (void)snprintf(step.token, sizeof step.token, "%s", token);
@@ -136,7 +136,7 @@ int msg_mongo_steps_undo(msg_mongo_txn *t, void *unit, msg_err *err) {
   return rc;
 }
 
-/* The placeholder belongs to no job, so nobody sees it and the sweep removes it. */
+/* The placeholder has no token, so no listing shows it, and no job, so the sweep removes it. */
 int msg_mongo_steps_create(msg_mongo_txn *t, void *unused, msg_err *err) {
   (void)unused;
   return msg_mongo_steps_add(t, &(msg_unit){.steps = &(msg_step){.name = ""}, .step_count = 1},
