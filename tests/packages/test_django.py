@@ -74,7 +74,8 @@ class Local(Project):
         self.python("-m", "in_production", "Command")
 
     def test_steps_and_progress(self):
-        self.python("-m", "in_production", "Steps")
+        wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
+        self.python("-m", "in_production", "Steps", CHANGE_SETTINGS=wal)
 
     def test_a_plain_worker_in_djangos_transaction(self):
         wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"

@@ -17,7 +17,8 @@ SLOW_IMPORT = """
 import time
 try:
     open("importing", "w").close()
-    time.sleep(9999)
+    while True:  # A signal that comes just before a sleep begins is handled only after it.
+        time.sleep(0.05)
 except BaseException:
     raise ImportError
 """

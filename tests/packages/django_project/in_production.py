@@ -362,7 +362,7 @@ class Steps(Case):
         for result in refused, reporting:
             result.refresh()
         self.assertIn("'in a block' cannot begin", refused.errors[0].traceback)
-        self.assertEqual((reporting.errors, notes()), ([], ["new"] * 3))
+        self.assertEqual((reporting.errors, sorted(notes())), ([], ["b", "c", "new"]))
 
 
 class PlainWorker(Case):

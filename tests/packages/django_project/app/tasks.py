@@ -192,11 +192,11 @@ def step_in_block():
 
 @task
 async def report_while_reading():
-    await Note.objects.abulk_create(Note(text="old") for _ in range(3))
+    await Note.objects.abulk_create(Note(text=text) for text in "abc")
     async for _ in Note.objects.aiterator(chunk_size=1):
         current_job().progress(1)
         await asyncio.sleep(0.2)
-        return await Note.objects.aupdate(text="new")
+        return await Note.objects.filter(text="a").aupdate(text="new")
 
 
 @task
