@@ -21,7 +21,8 @@ int msg_renewing_catch_up(msg_connection *c, msg_opened *o, msg_err *err);
  *  open. *held gets the result. */
 int msg_renewing_report(msg_connection *c, const msg_claim_key *key, char *json, bool *held,
                         msg_err *err);
-/** Write the claim's progress on the host's connection, without waiting, if the thread cannot. */
+/** Write the claim's progress without waiting, if the thread cannot. This uses the host's
+ *  connection, or the second connection while the host is in a transaction. */
 void msg_renewing_write_progress(msg_connection *c, const msg_claim_key *key);
 
 #endif

@@ -7,9 +7,6 @@
 #include "engine/write/retry.h"
 #include "engine/write/route.h"
 
-/* The lease under which a job is taken back for its late settlement. */
-enum { LAPSED_LEASE_MS = 10000 };
-
 static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
                           size_t n) {
   static const enum msg_stat STATS[] = {
@@ -43,12 +40,10 @@ static int settle_once(msg_use *u, msg_call *call, const msg_settle *how, msg_se
 /* Takes back the jobs whose settlement came too late, and settles them again. */
 static int settle_lapsed(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                          size_t n, msg_err *err) {
-  const msg_settle extend = {
-      .verb = MSG_SETTLE_EXTEND, .lease_ms = LAPSED_LEASE_MS, .allow_lapsed = true};
   for (msg_settle_item *item = items; item < items + n; item++) {
     if (item->done)
       continue;
-    int rc = msg_route_settle(u, call, &extend, item, 1, err);
+    int rc = msg_route_renew_lapsed(u, call, item, err);
     if (rc != MSG_OK || (rc = settle_once(u, call, how, item, 1, err)) != MSG_OK)
       return rc;
   }

@@ -7,9 +7,6 @@
 #include "engine/dispatch/handoff.h"
 #include "engine/write/route.h"
 
-/* A job whose lease has lapsed is taken back for this long. */
-enum { LAPSED_LEASE_MS = 10000 };
-
 /* Reads the job if it is in one of `states`. *out is empty after an error. */
 static int find_job(const msg_use *u, msg_session *session, const msg_oid *id, unsigned states,
                     msg_message *out, msg_err *err) {
@@ -154,8 +151,6 @@ static int read_claim(const msg_use *u, msg_session *session, msg_step *step, ms
 
 /* Locally the write lock keeps the answer true. On a server the commit checks the claim again. */
 static int check_claim(msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
-  const msg_settle extend = {
-      .verb = MSG_SETTLE_EXTEND, .lease_ms = LAPSED_LEASE_MS, .allow_lapsed = true};
   msg_settle_item claim = {.id = step->id, .token = step->token};
   msg_channel *channel = call->channel;
   int rc = msg_handoff_settle(u, call, &claim, 1, NULL, err);
@@ -168,7 +163,7 @@ static int check_claim(msg_use *u, const msg_call *call, msg_step *step, msg_err
   step->recorded_ms = call->session->ops->records.now_ms(call->session);
   rc = read_claim(u, call->session, step, err);
   if (rc != MSG_NOTFOUND || !step->allow_lapsed ||
-      (rc = msg_route_settle(u, call, &extend, &claim, 1, err)) != MSG_OK)
+      (rc = msg_route_renew_lapsed(u, call, &claim, err)) != MSG_OK)
     return rc;
   return read_claim(u, call->session, step, err);
 }
