@@ -7,6 +7,7 @@ import support
 from support import HOUR_MS, connect, local_only, until
 
 ABSENT = object()
+WRITES = "SELECT value FROM msg_stats WHERE name = 'extended'"
 
 
 class Case(support.Case):
@@ -75,18 +76,21 @@ class Values(Case):
         self.assertIs(self.shown(), ABSENT)
 
     def test_a_tight_loop_is_written_at_most_once_a_second(self):
-        extended = "SELECT value FROM msg_stats WHERE name = 'extended'"
         began = time.monotonic()
         for i in range(20_000):
             self.report(i)
         self.await_shown(19_999)
-        writes = self.me.one(extended)
-        self.assertLessEqual(writes, 1 + time.monotonic() - began)
-        self.report(19_999)
+        self.assertLessEqual(self.me.one(WRITES), 1 + time.monotonic() - began)
+
+    def test_an_unchanged_value_is_not_written_again(self):
+        self.report(50)
+        until(lambda: self.me.one(WRITES))  # The counter follows the write, which others may therefore see first.
+        self.report(50)
         self.report("marker", marker := self.start())
         self.await_shown("marker", marker)
+        until(lambda: self.me.one(WRITES) > 1)
         time.sleep(1.2)
-        self.assertEqual(self.me.one(extended), writes + 1)
+        self.assertEqual(self.me.one(WRITES), 2)
 
     def test_it_is_written_while_the_claiming_connection_waits_for_more_jobs(self):
         waiting = self.me.running("SELECT id FROM msg_claim('more', 1, 60000, 60000) WHERE renew = 1")

@@ -39,6 +39,8 @@ class Local(Case):
         self.tasks = msg.Tasks(self.folder / "shop.db", self.target, queue=self.queue)
         self.db = self.enterContext(closing(self.tasks.connect()))
         self.db.executescript("PRAGMA journal_mode = wal; CREATE TABLE rows(name PRIMARY KEY, note)")
+        with self.db:  # A failed job returns only through make_ready(), however long a drain takes.
+            self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h'), ('tasks.crashes', 0)")
         handler = logging.NullHandler()
         logging.getLogger("sqlite_msg").addHandler(handler)
         self.addCleanup(logging.getLogger("sqlite_msg").removeHandler, handler)
