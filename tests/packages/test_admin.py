@@ -14,7 +14,7 @@ from unittest import mock
 import sqlite_msg
 from installed import MONGODB, Case, column
 from sqlite_msg import _admin as admin
-from sqlite_msg._admin import AdminError, Filter, actions, listings
+from sqlite_msg._admin import AdminError, Filter, actions, filters, listings, scanning
 
 POLICIES = "SELECT *, keep_ms, for_pause FROM msg_policies ORDER BY topic"
 
@@ -60,6 +60,10 @@ def pages(listing, db, *which, limit=7):
     return rows
 
 
+def act(db, action, which, progress=None):
+    return admin.apply(db, admin.select(db, action, which), progress)
+
+
 def read_everything(db):
     names = "topics samples jobs runs dead_letters sets schedules workers listeners locks named_locks lanes outbox"
     names += " policies doctor metrics samples_are_on history_is_on"
@@ -79,7 +83,7 @@ class Local(Queue):
         self.sql("CREATE TABLE later(x)")
         self.assertEqual(self.sql("PRAGMA wal_checkpoint(truncate)"), [(0, 0, 0)])
         with self.assertRaisesRegex(AdminError, "read-only"):
-            admin.cancel(db, Filter())
+            act(db, "cancel", Filter())
 
     def test_pages_have_every_chosen_job_once(self):
         self.add("a.1", 20)
@@ -99,8 +103,8 @@ class Local(Queue):
                 (Filter(error="", since=5), "reason IS NULL"),
                 (Filter(until=5), "0"),
             ):
-                limits = mock.patch.multiple(listings, SORT_LIMIT=limit, TOPICS_LIMIT=limit, SEARCH_LIMIT=2)
-                with self.subTest(which), limits:
+                limits = mock.patch.multiple(scanning, SORT_LIMIT=limit, SCAN_LIMIT=2)
+                with self.subTest(which), limits, mock.patch.object(filters, "TOPICS_LIMIT", limit):
                     expected = column(self.app, f"SELECT id FROM msg_jobs WHERE {condition} ORDER BY seq DESC")
                     self.assertEqual([row["id"] for row in pages(admin.jobs, db, which)], expected)
 
@@ -119,7 +123,7 @@ class Local(Queue):
             (Filter(error="a.1"), "error = 'a.1'"),
             (Filter(until=5), "0"),
         ):
-            with self.subTest(which), mock.patch.object(listings, "SEARCH_LIMIT", 2):
+            with self.subTest(which), mock.patch.object(scanning, "SCAN_LIMIT", 2):
                 rows = pages(admin.runs, db, which)
                 expected = self.sql(f"SELECT id, outcome FROM msg_runs WHERE {condition}")
                 self.assertCountEqual([(row["id"], row["outcome"]) for row in rows], expected)
@@ -133,7 +137,7 @@ class Local(Queue):
         db = self.open(write=True)
         job = admin.job(db, id.upper())
         self.assertEqual((job["state"], job["error"], job["detail"]), ("dead", "bad", "Traceback"))
-        self.assertEqual(admin.retry(db, Filter(ids=[id])), 1)
+        self.assertEqual(act(db, "retry", Filter(ids=[id])), 1)
         self.sql("INSERT INTO msg_acks(id, token, result) SELECT id, token, x'00' FROM msg_claim('a')")
         job = admin.job(db, id)
         self.assertEqual((job["state"], job["result"], admin.format_value(job["value"])), ("done", b"\0", r"A\xff"))
@@ -178,14 +182,14 @@ class Local(Queue):
         self.settle("a", 2, "worse")
         self.add("a", 1, delay_ms="1h")
         db, batches = self.open(write=True), []
-        self.assertEqual(admin.count_retry(db, Filter(topic="a")), 19)
-        self.assertEqual(admin.count_retry(db, Filter(error="bad")), 17)
-        self.assertEqual(admin.retry(db, Filter(error="bad"), batches.append), 17)
+        self.assertEqual(len(admin.select(db, "retry", Filter(topic="a")).jobs), 19)
+        self.assertEqual(len(admin.select(db, "retry", Filter(error="bad")).jobs), 17)
+        self.assertEqual(act(db, "retry", Filter(error="bad"), batches.append), 17)
         self.assertEqual(batches, [16, 1])
-        self.assertEqual(admin.retry(db, Filter(state="delayed")), 1)
-        self.assertEqual(admin.count_cancel(db, Filter(state="ready")), 19)
-        self.assertEqual(admin.cancel(db, Filter(state="ready")), 19)
-        self.assertEqual(admin.cancel(db, Filter(ids=[])), 0)
+        self.assertEqual(act(db, "retry", Filter(state="delayed")), 1)
+        self.assertEqual(len(admin.select(db, "cancel", Filter(state="ready")).jobs), 19)
+        self.assertEqual(act(db, "cancel", Filter(state="ready")), 19)
+        self.assertEqual(act(db, "cancel", Filter(ids=[])), 0)
         self.assertEqual(self.sql("SELECT reason FROM msg_jobs"), [("worse",)] * 2)
 
     def test_batches_respect_dependencies(self):
@@ -197,9 +201,9 @@ class Local(Queue):
         db, states = self.open(write=True), []
         waiting = "SELECT state FROM msg_jobs WHERE topic = 'waiting'"
         with mock.patch.multiple(actions, FIRST_BATCH=1, LARGEST_BATCH=1):
-            self.assertEqual(admin.retry(db, Filter()), 4)
+            self.assertEqual(act(db, "retry", Filter()), 4)
             self.assertEqual(self.sql(waiting), [("blocked",)])
-            self.assertEqual(admin.cancel(db, Filter(), lambda _: states.extend(self.sql(waiting))), 4)
+            self.assertEqual(act(db, "cancel", Filter(), lambda _: states.extend(self.sql(waiting))), 4)
         self.assertEqual(states, [])
 
     def test_a_pause_keeps_the_limits_and_a_resume_restores_the_policies(self):
@@ -251,7 +255,7 @@ class Local(Queue):
     def test_a_table_of_the_user_does_not_take_the_place_of_ours(self):
         self.add("a", 1)
         self.app.executescript("CREATE TABLE msg_jobs(id); INSERT INTO msg_jobs VALUES (1), (2)")
-        self.assertEqual(admin.cancel(self.open(write=True), Filter()), 1)
+        self.assertEqual(act(self.open(write=True), "cancel", Filter()), 1)
         self.assertEqual(self.sql("SELECT count(*) FROM main.msg_jobs"), [(2,)])
         self.sql("CREATE TABLE msg_steps(x)")
         self.assertEqual(admin.steps(self.open(), "0" * 24), [])
@@ -303,7 +307,8 @@ class Cost(Queue):
                 admin.runs,
                 admin.dead_letters,
             ]
-            with mock.patch.multiple(listings, SORT_LIMIT=100, SEARCH_LIMIT=100, DEAD_LETTER_LIMIT=100):
+            limits = mock.patch.multiple(scanning, SORT_LIMIT=100, SCAN_LIMIT=100)
+            with limits, mock.patch.object(listings, "DEAD_LETTER_LIMIT", 100):
                 costs.append([self.steps(read) for read in reads])
         for i, (few, many) in enumerate(zip(*costs)):
             self.assertLess(many - few, 1500, f"read {i}")  # Each further row would take 3 steps or more.

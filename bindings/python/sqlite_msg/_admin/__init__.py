@@ -4,8 +4,10 @@ Every function takes a Database first, returns plain dicts, and leaves no transa
 milliseconds since 1970. Whatever the operator can put right is an AdminError with a message of one line.
 """
 
-from .actions import cancel, count_cancel, count_retry, retry, run_schedule
+from .actions import Action, Selection, apply, run_schedule, select
 from .database import AdminError, Database, Row, redact
+from .effects import NOTES, jobs_started, notes_after, notes_before, sentences, unknown_topic, why_empty
+from .filters import HISTORY_HINT, OUTCOMES, STATES, Filter, history_is_on, id_part, job_id
 from .formatting import (
     format_ago,
     format_duration,
@@ -17,23 +19,9 @@ from .formatting import (
     parse_time,
     printable,
 )
-from .listings import (
-    OUTCOMES,
-    STATES,
-    DeadLetters,
-    Filter,
-    Page,
-    dead_letters,
-    job,
-    jobs,
-    runs,
-    sets,
-    step_names,
-    steps,
-)
+from .listings import DeadLetters, dead_letters, job, jobs, runs, search, searches_both, sets, step_names, steps
 from .overview import (
     doctor,
-    history_is_on,
     lanes,
     listeners,
     locks,
@@ -47,19 +35,22 @@ from .overview import (
     workers,
 )
 from .pausing import pause, policies, resume, to_pause, to_resume
+from .scanning import Page
 
 __all__ = [
+    "HISTORY_HINT",
+    "NOTES",
     "OUTCOMES",
     "STATES",
+    "Action",
     "AdminError",
     "Database",
     "DeadLetters",
     "Filter",
     "Page",
     "Row",
-    "cancel",
-    "count_cancel",
-    "count_retry",
+    "Selection",
+    "apply",
     "dead_letters",
     "doctor",
     "format_ago",
@@ -67,14 +58,19 @@ __all__ = [
     "format_time",
     "format_value",
     "history_is_on",
+    "id_part",
     "job",
+    "job_id",
     "jobs",
+    "jobs_started",
     "json_value",
     "lanes",
     "listeners",
     "locks",
     "metrics",
     "named_locks",
+    "notes_after",
+    "notes_before",
     "now_ms",
     "outbox",
     "parse_duration",
@@ -84,17 +80,22 @@ __all__ = [
     "printable",
     "redact",
     "resume",
-    "retry",
     "run_schedule",
     "runs",
     "samples",
     "samples_are_on",
     "schedules",
+    "search",
+    "searches_both",
+    "select",
+    "sentences",
     "sets",
     "step_names",
     "steps",
     "to_pause",
     "to_resume",
     "topics",
+    "unknown_topic",
+    "why_empty",
     "workers",
 ]

@@ -1,84 +1,81 @@
 """Retrying and cancelling jobs in short transactions, and running a schedule now."""
 
 import json
+import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from graphlib import CycleError, TopologicalSorter
+from typing import Literal, NamedTuple
 
 from .database import AdminError, Database
+from .filters import Filter, job_states
 from .formatting import now_ms
-from .listings import Filter, job_page, job_terms, matching, where
+from .scanning import read_page, scan_jobs
 
 # Batches grow until one holds the write lock for about this long.
 BATCH_S = 0.05
 FIRST_BATCH, LARGEST_BATCH = 16, 2048
+Action = Literal["retry", "cancel"]
 Progress = Callable[[int], object]
 
 
-def count_retry(db: Database, which: Filter, *, limit: int | None = None) -> int:
-    """Return the number of jobs that retry() would make ready. The count may stop when it reaches `limit`."""
-    return _count(db, which, _retry_states(which), limit)
+class SelectedJob(NamedTuple):
+    id: str
+    topic: str
+    state: str
+    part_of: str | None
+    wait_for: str | None
 
 
-def retry(db: Database, which: Filter, progress: Progress | None = None) -> int:
-    """Revive dead letters and make delayed jobs due, and return how many. `progress` gets each batch's count.
+@dataclass(frozen=True)
+class Selection:
+    """The jobs that an action would change, newest first."""
 
-    A filter without a state selects dead letters, and ids without one select both kinds.
+    action: Action
+    which: Filter
+    states: Sequence[str]  # If there are any, a job that has left them is not changed.
+    jobs: list[SelectedJob]
+    confirmed: Set[str] | None
+
+
+def select(
+    db: Database, action: Action, which: Filter, *, limit: int | None = None, confirmed: Set[str] | None = None
+) -> Selection:
+    """Choose at most `limit` jobs. With the ids that an operator has `confirmed`, later matches are left out.
+
+    Without a state, a retry takes dead letters, but also delayed jobs if their ids are given.
     """
-    states = _retry_states(which)
-    return _apply(db, "UPDATE msg_jobs SET state = 'ready'", _ids(db, which, states), states, progress)
-
-
-def count_cancel(db: Database, which: Filter, *, limit: int | None = None) -> int:
-    """Return the number of jobs that cancel() would remove. The count may stop when it reaches `limit`."""
-    return _count(db, which, [which.state] if which.state else [], limit)
-
-
-def cancel(db: Database, which: Filter, progress: Progress | None = None) -> int:
-    """Remove jobs, also claimed and dead ones, and return how many. `progress` gets each batch's count."""
-    states = [which.state] if which.state else []
-    return _apply(db, "DELETE FROM msg_jobs", _ids(db, which, states)[::-1], states, progress)
-
-
-def run_schedule(db: Database, name: str) -> None:
-    """Make a schedule due, so that the next claim enqueues its job."""
-    if not db.change("UPDATE msg_schedules SET next_at = ? WHERE name = ?", now_ms(), name):
-        raise AdminError(f"There is no schedule named {name!r}.")
-
-
-def _retry_states(which: Filter) -> Sequence[str]:
-    if which.state not in (None, "dead", "delayed"):
+    if which.error == "" and which.state != "dead":
+        raise AdminError("An empty error would match healthy jobs too, so it needs --state dead. Nothing was changed.")
+    if action == "retry" and which.state not in (None, "dead", "delayed"):
         raise AdminError(f"Only dead and delayed jobs can be retried, not {which.state[:80]!r} ones.")
-    return [which.state] if which.state else ["dead"] if which.ids is None else ["dead", "delayed"]
+    if action == "retry" and which.ids is None:
+        which = replace(which, state=which.state or "dead")
+    states = job_states(which) or (["dead", "delayed"] if action == "retry" else [])
+    jobs: list[SelectedJob] = []
+    after = None
+    while limit is None or len(jobs) < limit:
+        page = read_page(scan_jobs(db, which, after, "part_of, wait_for"), limit or 20_000)
+        jobs += [
+            SelectedJob(row["id"], sys.intern(row["topic"]), sys.intern(row["state"]), row["part_of"], row["wait_for"])
+            for row in page.rows
+            if (not states or row["state"] in states) and (confirmed is None or row["id"] in confirmed)
+        ]
+        if (after := page.next) is None:
+            break
+    return Selection(action, which, states, jobs[:limit], confirmed)
 
 
-def _count(db: Database, which: Filter, states: Sequence[str], limit: int | None) -> int:
-    if states == ["dead"] and which == Filter(topic=which.topic, state=which.state):
-        dead = {row["topic"]: row["dead"] for row in db.rows("SELECT topic, dead FROM msg_topics")}
-        return sum(dead[topic] for topic in matching(db, "*" if which.topic is None else which.topic, list(dead)))
-    condition, parameters = where({**job_terms(db, which, states), "coalesce(reason, '') = ?": which.error})
-    sql = f"SELECT count(*) FROM (SELECT 1 FROM msg_jobs WHERE {condition} LIMIT ?)"
-    return int(db.value(sql, *parameters, -1 if limit is None else limit))
+def apply(db: Database, selection: Selection, progress: Progress | None = None) -> int:
+    """Change the jobs that still have a chosen state, and return how many. `progress` gets each batch's count.
 
-
-def _ids(db: Database, which: Filter, states: Sequence[str]) -> list[str]:
-    """Return the chosen jobs oldest first, but those that wait for a set last.
-
-    A waiting job dies again if it is revived before its set's members, and runs if they are cancelled before it.
+    The write lock stays free for half of the time.
     """
-    terms, after = job_terms(db, which, states), None
-    waiting: list[str] = []
-    others: list[str] = []
-    while True:
-        page = job_page(db, terms, which.error, "wait_for", after, 20_000)
-        for row in page.rows:
-            (others if row["wait_for"] is None else waiting).append(row["id"])
-        after = page.next
-        if after is None:
-            return (waiting + others)[::-1]
-
-
-def _apply(db: Database, statement: str, ids: list[str], states: Sequence[str], progress: Progress | None) -> int:
-    """Change those of the jobs that still have one of the states, and leave the lock free half of the time."""
+    statement, ids, states = "UPDATE msg_jobs SET state = 'ready'", _members_first(selection.jobs), selection.states
+    if selection.action == "cancel":
+        statement, ids = "DELETE FROM msg_jobs", ids[::-1]
     sql = f"{statement} WHERE id IN (SELECT value FROM json_each(?))"
     if states:
         sql += f" AND +state IN ({', '.join('?' * len(states))})"
@@ -96,3 +93,24 @@ def _apply(db: Database, statement: str, ids: list[str], states: Sequence[str], 
         if progress:
             progress(changed)
     return total
+
+
+def _members_first(jobs: list[SelectedJob]) -> list[str]:
+    """Return the ids oldest first, but a job that waits for a set after the members of that set.
+
+    A waiting job dies again if it is revived before its set's members, and runs if they are cancelled before it.
+    """
+    sets: TopologicalSorter[str] = TopologicalSorter()
+    for job in jobs:
+        if job.part_of and job.wait_for:
+            sets.add(job.part_of, job.wait_for)
+    ranks = {}
+    with suppress(CycleError):
+        ranks = {name: rank for rank, name in enumerate(sets.static_order())}
+    return [job.id for job in sorted(jobs[::-1], key=lambda job: ranks.get(job.wait_for, 0) if job.wait_for else -1)]
+
+
+def run_schedule(db: Database, name: str) -> None:
+    """Make a schedule due, so that the next claim enqueues its job."""
+    if not db.change("UPDATE msg_schedules SET next_at = ? WHERE name = ?", now_ms(), name):
+        raise AdminError(f"There is no schedule named {name!r}.")

@@ -3,8 +3,8 @@
 from collections import defaultdict
 
 from .database import Database, Row, redact
+from .filters import is_pattern, where
 from .formatting import now_ms
-from .listings import is_pattern, where
 from .pausing import policies, policy_of
 
 RATE_WINDOW_MS = 60_000
@@ -81,11 +81,6 @@ def samples_are_on(db: Database) -> bool:
     # The store reads all samples of the period, so the shorter periods come first.
     starts = (now_ms() - 5000, now_ms() - 300_000, 0)
     return any(db.value("SELECT 1 FROM msg_history WHERE time >= ? LIMIT 1", start) for start in starts)
-
-
-def history_is_on(db: Database) -> bool:
-    """Tell whether any policy has a keep_ms, so that jobs leave runs."""
-    return db.value("SELECT 1 FROM msg_policies WHERE keep_ms > 0 LIMIT 1") is not None
 
 
 def schedules(db: Database) -> list[Row]:

@@ -7,7 +7,7 @@ that it inherits. The column for_pause marks the copy, so that resuming can remo
 import re
 
 from .database import AdminError, Database, Row
-from .listings import is_pattern, matching
+from .filters import is_pattern, matching
 
 
 def policies(db: Database) -> list[Row]:

@@ -2,6 +2,7 @@
 
 import argparse
 import os
+from dataclasses import fields
 
 from .. import _admin as admin
 
@@ -29,16 +30,25 @@ def settings_of(arguments: argparse.Namespace) -> dict[str, object]:
 
 def add_filter_arguments(parser: argparse.ArgumentParser, states: tuple[str, ...], event: str) -> None:
     names = ("--state", "--outcome") if states is admin.OUTCOMES else ("--state",)
-    parser.add_argument("--topic", help="a topic, a GLOB pattern or a /regular expression/")
-    parser.add_argument(*names, choices=states)
-    parser.add_argument("--since", type=admin.parse_time, metavar="TIME", help=f"{event} since 1d ago, or a date")
-    parser.add_argument("--until", type=admin.parse_time, metavar="TIME", help=f"{event} before that time")
-    parser.add_argument("--error", metavar="TEXT", help="the whole text of the error")
+    add = parser.add_argument
+    add("--topic", help="a topic, a GLOB pattern or a /regular expression/")
+    add("--task", metavar="NAME", help="the name of a task, with or without its module")
+    add(*names, choices=states)
+    add("--since", type=admin.parse_time, metavar="TIME", help=f"{event} since 1d ago, or a date")
+    add("--until", type=admin.parse_time, metavar="TIME", help=f"{event} before that time")
+    add("--error", metavar="TEXT", help="the whole text of the error")
+    # These abbreviations of --error would otherwise be ambiguous.
+    add("--e", "--er", "--err", "--erro", dest="error", help=argparse.SUPPRESS)
+    add("--error-group", dest="error_groups", action="append", metavar="KEY", help="a group that `dead` lists")
+    add("--search", metavar="TEXT", help="a part of the value, error, topic or id")
+    if states is not admin.OUTCOMES:
+        add("--failed-since", type=admin.parse_time, metavar="TIME", help="dead letters that failed since that time")
+        add("--include-backoff", action="store_true", help="dead letters, and jobs that wait for another attempt")
 
 
 def filter_of(arguments: argparse.Namespace) -> admin.Filter:
-    fields = {name: getattr(arguments, name) for name in ("topic", "state", "since", "until", "error")}
-    return admin.Filter(ids=getattr(arguments, "ids", None) or None, **fields)
+    names = {field.name for field in fields(admin.Filter)}
+    return admin.Filter(**{name: value for name, value in vars(arguments).items() if name in names and value != []})
 
 
 def whole_number(text: str) -> int:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from .. import _admin as admin
-from .._admin.listings import is_pattern, matching
+from .._admin.filters import is_pattern, matching
 from . import UsageError, add_filter_arguments, filter_of, open_queue, output
 
 _MANY = 10
@@ -32,46 +32,56 @@ def _add_yes_argument(parser: argparse.ArgumentParser) -> None:
 
 
 def retry(arguments: argparse.Namespace) -> int:
-    return _change_jobs(arguments, admin.count_retry, admin.retry, "Retry", "Retried", "dead or delayed")
+    return _change_jobs(arguments, "retry", "Retried", "dead or delayed")
 
 
 def cancel(arguments: argparse.Namespace) -> int:
-    return _change_jobs(arguments, admin.count_cancel, admin.cancel, "Cancel", "Cancelled", "unfinished or dead")
+    return _change_jobs(arguments, "cancel", "Cancelled", "unfinished or dead")
 
 
-def _change_jobs(
-    arguments: argparse.Namespace,
-    count: Callable[[admin.Database, admin.Filter], int],
-    change: Callable[[admin.Database, admin.Filter, Callable[[int], None]], int],
-    verb: str,
-    past: str,
-    kind: str,
-) -> int:
+def _change_jobs(arguments: argparse.Namespace, action: admin.Action, past: str, kind: str) -> int:
     which = filter_of(arguments)
-    if which == admin.Filter() and not arguments.all:
+    if replace(which, include_backoff=False) == admin.Filter() and not arguments.all:
         raise UsageError("Choose the jobs by their ids, by a filter such as --topic, or with --all.")
     done = 0
     with open_queue(arguments, write=True) as db:
-        counted_at = admin.now_ms()
-        total = count(db, which)
-        if total > _MANY and not arguments.yes:
-            _confirm(f"{verb} {total} jobs?")
-            # The answer does not cover the jobs that were sent while the question waited.
-            which = replace(which, until=min(which.until or counted_at + 1, counted_at + 1))
+        selection = _confirmed(db, admin.select(db, action, which), arguments.yes)
+        notes = admin.notes_before(db, selection)
         try:
-            with output.progress_bar(verb, total) as show:
+            with output.progress_bar(action.capitalize(), len(selection.jobs)) as show:
 
                 def advance(changed: int) -> None:
                     nonlocal done
                     done += changed
                     show(done)
 
-                change(db, which, advance)
+                notes = admin.notes_after(db, selection, admin.apply(db, selection, advance)) | notes
+                done -= notes["died"]
         finally:  # The batches before a failure or Ctrl-C stay done.
-            print(output.as_json({past.lower(): done}) if arguments.json else f"{past} {output.counted(done, 'job')}.")
-    if (missing := len({id.strip().lower() for id in arguments.ids}) - done) > 0:
-        raise admin.AdminError(f"No {kind} job matches {output.counted(missing, 'id')}. Use `show` to see why.")
-    return 0
+            summary = f"{past} {output.counted(done, 'job')}."
+            print(output.as_json({past.lower(): done}) if arguments.json else summary, flush=True)
+        ids = {id.strip().lower() for id in arguments.ids}
+        said = admin.sentences(notes)
+        if missing := sorted(ids.difference(job.id for job in selection.jobs)):
+            said.append(f"No {kind} job matches {output.counted(len(missing), 'id')}.")
+            said.append(admin.why_empty(db, admin.Filter(ids=missing)))
+        elif not selection.jobs:
+            said.insert(0, admin.why_empty(db, selection.which))
+    if said:
+        output.note(" ".join(said) + (" See --include-backoff." if notes.get("backoff") else ""))
+    return 1 if done < len(ids) else 0
+
+
+def _confirmed(db: admin.Database, selection: admin.Selection, yes: bool) -> admin.Selection:
+    """Ask about many jobs. For a few whose cancellation starts others, a script gets only the warning."""
+    if started := admin.jobs_started(db, selection):
+        names = [f"{job['id']} ({job['topic']})" for job in started[:_MANY]] + ["…"] * (len(started) > _MANY)
+        waiting = output.counted(len(started), "waiting job")
+        output.note(f"Cancelling the last members of a set starts {waiting}: {', '.join(names)}")
+    if yes or (len(selection.jobs) <= _MANY and not (started and _can_ask())):
+        return selection
+    _confirm(f"{selection.action.capitalize()} {output.counted(len(selection.jobs), 'job')}?")
+    return admin.select(db, selection.action, selection.which, confirmed={job.id for job in selection.jobs})
 
 
 def pause(arguments: argparse.Namespace) -> int:
@@ -97,12 +107,20 @@ def _change_topics(
         topics = {topic for name in planned for topic in (matching(db, name, others) if is_pattern(name) else [name])}
         if len(topics) > _MANY and not arguments.yes:
             _confirm(f"{verb} {len(topics)} topics?")
-        names = [name for topic in chosen for name in change(db, topic)]
+        names, said = [], []
+        for topic in chosen:
+            names += (changed := change(db, topic))
+            if not changed:
+                said.append(f"{topic!r} was {'already' if verb == 'Pause' else 'not'} paused.")
+            if (verb == "Pause" or not changed) and (unknown := admin.unknown_topic(db, topic)):
+                said.append(unknown + (" The pause applies to jobs that arrive later." if changed else ""))
     if arguments.json:
         print(output.as_json({f"{verb.lower()}d": len(topics), "names": names}))
     else:
         which = f": {', '.join(names)}" if names else f". Nothing was left to {verb.lower()}."
-        print(admin.printable(f"{verb}d {output.counted(len(topics), 'topic')}{which}"))
+        print(admin.printable(f"{verb}d {output.counted(len(topics), 'topic')}{which}"), flush=True)
+    if said:
+        output.note(" ".join(said))
     return 0
 
 
@@ -114,8 +132,12 @@ def _topic_of(db: admin.Database, text: str) -> str:
     raise admin.AdminError(f"{db.name} has no job {text}. For a topic of that name, use --topic.")
 
 
+def _can_ask() -> bool:
+    return bool(sys.stdin and sys.stdin.isatty())
+
+
 def _confirm(question: str) -> None:
-    if not sys.stdin or not sys.stdin.isatty():
+    if not _can_ask():
         raise admin.AdminError(f"{question} Add --yes to confirm. Nothing was changed.")
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):

@@ -19,6 +19,7 @@ _COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Calla
     "top": ("show the status and keep refreshing it", overview.add_top_arguments, overview.top),
     "jobs": ("list unfinished and dead jobs, newest first", listings.add_jobs_arguments, listings.jobs),
     "runs": ("list attempts that have ended, newest first", listings.add_runs_arguments, listings.runs),
+    "dead": ("group dead letters by task and kind of error", listings.add_dead_arguments, listings.dead),
     "show": ("show one job with its attempts and result", listings.add_show_arguments, listings.show),
     "enqueue": ("add a job and print its id", sending.add_enqueue_arguments, sending.enqueue),
     "send": ("broadcast a message and print its id", sending.add_send_arguments, sending.send),

@@ -1,4 +1,4 @@
-"""The subcommands that show jobs: `jobs`, `runs`, `show` and `schedules`."""
+"""The subcommands that show jobs: `jobs`, `runs`, `dead`, `show` and `schedules`."""
 
 import argparse
 import textwrap
@@ -9,7 +9,6 @@ from . import add_filter_arguments, filter_of, open_queue, output, whole_number
 
 _CUT = 80
 _PAGE = 500
-_HISTORY_HINT = "To keep finished jobs, run: INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '7d')"
 
 
 def add_jobs_arguments(parser: argparse.ArgumentParser) -> None:
@@ -24,6 +23,7 @@ def add_runs_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _add_list_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--limit", type=whole_number, default=100, metavar="N", help="default: 100; 0 lists all")
+    parser.add_argument("--after", metavar="POSITION", help="go on where the same search has stopped")
     output.add_json_argument(parser)
 
 
@@ -33,7 +33,7 @@ def jobs(arguments: argparse.Namespace) -> int:
             **{name: job[name] for name in ("id", "topic", "state", "attempts")},
             "sent": output.time_cell(job["sent_at"]),
             "due": output.time_cell(job["deliver_at"] if job["state"] == "delayed" else None),
-            **{name: admin.format_value(job[name], _CUT) for name in ("value", "error")},
+            **_value_and_error(job),
         }
 
     with open_queue(arguments) as db:
@@ -47,13 +47,27 @@ def runs(arguments: argparse.Namespace) -> int:
             **{name: run[name] for name in ("id", "topic", "outcome", "attempt")},
             "finished": output.time_cell(run["finished_at"]),
             "took": admin.format_duration(run["duration_ms"]),
-            **{name: admin.format_value(run[name], _CUT) for name in ("result", "error")},
+            **{name: admin.format_value(run[name], _CUT) for name in ("result", "error", "call")},
         }
 
     with open_queue(arguments) as db:
-        empty = "No run matches." if admin.history_is_on(db) else f"History is off. {_HISTORY_HINT}"
+        empty = "No run matches." if admin.history_is_on(db) else f"History is off. {admin.HISTORY_HINT}"
         _print_list(db, admin.runs, arguments, cells, empty)
     return 0
+
+
+def _search_cells(row: admin.Row) -> output.Cells:
+    return {
+        **{name: row[name] for name in ("id", "topic", "kind")},
+        "state": row.get("state") or row["outcome"],
+        "time": output.time_cell(row["time"]),
+        **_value_and_error(row),
+    }
+
+
+def _value_and_error(row: admin.Row) -> output.Cells:
+    value = row["call"] or row["value"]
+    return {"value": admin.format_value(value, _CUT), "error": admin.format_value(row["error"], _CUT)}
 
 
 def _print_list(
@@ -63,28 +77,63 @@ def _print_list(
     cells: Callable[[admin.Row], output.Cells],
     empty: str,
 ) -> None:
-    limit, has_more = arguments.limit, False
+    which, limit, cut, note = filter_of(arguments), arguments.limit, None if arguments.json else _CUT, None
+    if admin.searches_both(which):
+        read, cells, empty = admin.search, _search_cells, "No job or run matches."
+        note = None if admin.history_is_on(db) else "History is off, so finished jobs cannot be found."
 
-    def rows() -> Iterator[admin.Row]:
-        nonlocal has_more
-        after, count = None, 0
+    def all_rows() -> Iterator[admin.Row]:
+        nonlocal note
+        after, count = arguments.after, 0
         while True:
-            size = min(limit - count + 1, _PAGE) if limit else _PAGE
-            page = read(db, filter_of(arguments), after=after, limit=size, cut=None if arguments.json else _CUT)
+            page = read(db, which, after=after, limit=min(limit - count + 1, _PAGE) if limit else _PAGE, cut=cut)
             for row in page.rows:
-                if has_more := 0 < limit <= count:
+                if 0 < limit <= count:
+                    note = f"These are the newest {limit}. Use --limit 0 to list all."
                     return
                 count += 1
                 yield row
             if (after := page.next) is None:
                 return
 
+    rows = all_rows()
+    if which.search is not None and limit:
+        page = read(db, which, after=arguments.after, limit=limit, cut=cut)
+        rows = iter(page.rows)
+        if page.next:
+            empty, reached = "Nothing matches so far.", admin.format_time(page.reached)
+            note = f"The search got back to {reached}. Search all with --limit 0, or go on with --after {page.next}"
     if arguments.json:
-        output.print_json_rows(rows())
+        output.print_json_rows(rows)
     else:
-        output.print_table([cells(row) for row in rows()], empty)
-    if has_more:
-        output.note(f"These are the newest {limit}. Use --limit 0 to list all.")
+        output.print_table([cells(row) for row in rows], empty)
+    if note:
+        output.note(note)
+
+
+def add_dead_arguments(parser: argparse.ArgumentParser) -> None:
+    add_filter_arguments(parser, ("dead",), "sent")
+    output.add_json_argument(parser)
+
+
+def dead(arguments: argparse.Namespace) -> int:
+    def cells(group: admin.Row) -> output.Cells:
+        return {
+            "key": group["key"],
+            "jobs": group["count"],
+            **{name: group[name] for name in ("topic", "task")},
+            "error": admin.format_value(group["error"], _CUT),
+        }
+
+    with open_queue(arguments) as db:
+        letters = admin.dead_letters(db, filter_of(arguments))
+    if arguments.json:
+        output.print_json_rows(letters.groups)
+    else:
+        output.print_table([cells(group) for group in letters.groups], "No dead letter matches.")
+    if not letters.complete:
+        output.note(f"The groups count only the newest {letters.counted:,} jobs, but --error-group selects all.")
+    return 0
 
 
 def add_show_arguments(parser: argparse.ArgumentParser) -> None:
@@ -96,14 +145,14 @@ def show(arguments: argparse.Namespace) -> int:
     with open_queue(arguments) as db:
         job = admin.job(db, arguments.id)
         if job is None:
-            hint = "" if admin.history_is_on(db) else f" {_HISTORY_HINT}"
+            hint = "" if admin.history_is_on(db) else f" {admin.HISTORY_HINT}"
             raise admin.AdminError(f"{db.name} has no job {arguments.id}.{hint}")
         steps = admin.steps(db, job["id"], cut=None if arguments.json else _CUT)
     if arguments.json:
         print(output.as_json({**job, "steps": steps}))
         return 0
-    _print_fields(job, "id topic state progress value result error attempts max_attempts priority key group part_of")
-    _print_fields(job, "wait_for sender sent_at deliver_at node started_at until finished_at")
+    _print_fields(job, "id topic task state progress call value result error attempts max_attempts priority key")
+    _print_fields(job, "group part_of wait_for sender sent_at deliver_at node started_at until finished_at")
     if steps:
         print("\nSteps:")
         output.print_table([_step_cells(step) for step in steps], "")

@@ -11,7 +11,7 @@ from contextlib import suppress
 from itertools import islice
 
 from .. import _admin as admin
-from .._admin.listings import matching
+from .._admin.filters import matching
 from .._client.connection import is_temporary
 from . import UsageError, open_queue, output, whole_number
 

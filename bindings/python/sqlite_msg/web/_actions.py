@@ -2,59 +2,85 @@
 
 import re
 from dataclasses import replace
+from datetime import datetime, timezone
+from urllib.parse import urlencode
 
 from flask import Blueprint, abort, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 
 from .. import _admin as admin
-from ._request import chosen, database, exactly
+from ._request import PREVIEW, chosen, database, exactly, filter_arguments
 
 actions = Blueprint("actions", __name__)
 
 QUICK_COUNT = 20_000  # A million jobs take seconds to count, so the page goes beyond this only on request.
+_LISTED = 10
+# Each action has a notice for when it has changed something, and one for when it has not.
+_NOTICES = {
+    "retry": ("{jobs} queued to run again.", "No job was queued to run again."),
+    "cancel": ("{jobs} cancelled.", "No job was cancelled."),
+    "pause": ("The topic is paused. Running jobs finish, and new ones wait.", "The topic was already paused."),
+    "resume": ("The pause has ended.", "The topic was not paused."),
+    "run": ("The schedule is due. Its job is enqueued when any worker next looks for work.", ""),
+}
 
 
 @actions.get("/confirm/retry", endpoint="confirm_retry", defaults={"action": "retry"})
 @actions.get("/confirm/cancel", endpoint="confirm_cancel", defaults={"action": "cancel"})
-def confirm(action: str) -> str:
-    """Show how many jobs an action would change. Jobs that are sent after this count are left alone."""
-    which = chosen()
+def confirm(action: admin.Action) -> str:
+    """Show what an action would change. The form carries the ids, or for very many jobs only the time."""
+    db, which = database(), chosen()
     if which.ids is None:
-        newest = [job["sent_at"] for job in admin.jobs(database(), limit=1, cut=1).rows]  # Its clock may be ahead.
-        which = replace(which, until=max([admin.now_ms(), *newest]) + 1)
+        newest = [job["sent_at"] for job in admin.jobs(db, limit=1, cut=1).rows]  # Its clock may be ahead.
+        now = max([admin.now_ms(), *newest]) + 1
+        which = replace(which, until=now if which.until is None else min(which.until, now))
     limit = None if "exact" in request.args else QUICK_COUNT + 1
-    count = (admin.count_retry if action == "retry" else admin.count_cancel)(database(), which, limit=limit)
+    selection = admin.select(db, action, which, limit=limit)
+    ids = [job.id for job in selection.jobs]
+    more = len(ids) == limit
+    # A time such as "1h" must not move on while the operator reads the page.
+    times = {"until": which.until, "since": _fixed(which.since), "failed_since": _fixed(which.failed_since)}
+    notes = {} if more else admin.notes_before(db, selection)
     return render_template(
         "confirm.html",
         action=action,
-        count=QUICK_COUNT if count == limit else count,
-        more=count == limit,
+        count=QUICK_COUNT if more else len(ids),
+        more=more,
         which=which,
-        arguments={**request.args.to_dict(), "until": which.until},
+        states=selection.states,
+        confirmed="".join(ids) if len(ids) <= QUICK_COUNT else None,
+        examples=admin.jobs(db, admin.Filter(ids=ids[:_LISTED]), cut=PREVIEW).rows,
+        started=admin.jobs_started(db, selection),
+        why_empty=None if ids else admin.why_empty(db, replace(selection.which, until=chosen().until)),
+        notes=admin.sentences(notes),
+        has_backoff=notes.get("backoff"),
+        arguments={**filter_arguments(), **times, "back": _back()},
         back=_back(),
     )
 
 
-@actions.post("/retry")
-def retry() -> ResponseReturnValue:
-    return _done("retry", admin.retry(database(), _confirmed()))
-
-
-@actions.post("/cancel")
-def cancel() -> ResponseReturnValue:
-    return _done("cancel", admin.cancel(database(), _confirmed()))
+@actions.post("/retry", endpoint="retry", defaults={"action": "retry"})
+@actions.post("/cancel", endpoint="cancel", defaults={"action": "cancel"})
+def change_jobs(action: admin.Action) -> ResponseReturnValue:
+    db, which = database(), chosen()
+    if which.ids is None and which.until is None:
+        abort(400, "A change of many jobs starts on the page that counts them. Nothing was changed.")
+    ids = re.findall(".{24}", request.form["confirmed"]) if "confirmed" in request.form else which.ids
+    selection = admin.select(db, action, which, confirmed=None if ids is None else set(map(admin.job_id, ids)))
+    left_out = admin.notes_before(db, selection)
+    changed = admin.apply(db, selection)
+    notes = admin.notes_after(db, selection, changed) | left_out
+    return _done(action, changed - notes["died"], **notes)
 
 
 @actions.post("/pause")
 def pause() -> ResponseReturnValue:
-    admin.pause(database(), exactly(_required("topic")))
-    return _done("pause")
+    return _done("pause", len(admin.pause(database(), exactly(_required("topic")))))
 
 
 @actions.post("/resume")
 def resume() -> ResponseReturnValue:
-    admin.resume(database(), request.args.get("pattern") or exactly(_required("topic")))
-    return _done("resume")
+    return _done("resume", len(admin.resume(database(), request.args.get("pattern") or exactly(_required("topic")))))
 
 
 @actions.post("/run")
@@ -63,15 +89,23 @@ def run() -> ResponseReturnValue:
     return _done("run")
 
 
+@actions.app_template_global()
+def notice() -> tuple[str, str] | None:
+    """Return the tone and the text for the action that _done() has put into the address."""
+    if (texts := _NOTICES.get(request.args.get("did", ""))) is None:
+        return None
+    count = request.args.get("count", 0, type=int)
+    notes = admin.sentences({name: request.args.get(name, 0, type=int) for name in admin.NOTES})
+    text = texts[count <= 0].format(jobs="1 job was" if count == 1 else f"{count:,} jobs were")
+    return "ok" if count > 0 and not notes else "waiting", " ".join([text, *notes])
+
+
 def _required(name: str) -> str:
     return request.args.get(name) or abort(400, f"The address has no {name}.")
 
 
-def _confirmed() -> admin.Filter:
-    which = chosen()
-    if which.ids is None and which.until is None:
-        abort(400, "A change of many jobs starts on the page that counts them. Nothing was changed.")
-    return which
+def _fixed(ms: int | None) -> str | None:
+    return None if ms is None else datetime.fromtimestamp(max(ms, 0) / 1000, timezone.utc).isoformat()
 
 
 def _back() -> str:
@@ -81,6 +115,7 @@ def _back() -> str:
     return back if re.fullmatch(re.escape(home) + r"(\w+(/\w+)?)?(\?[\w%&=+.~-]*)?", back, re.ASCII) else home
 
 
-def _done(action: str, count: int = 1) -> ResponseReturnValue:
+def _done(action: str, count: int = 1, **notes: int) -> ResponseReturnValue:
     back = _back()
-    return redirect(f"{back}{'&' if '?' in back else '?'}did={action}&count={count}", 303)
+    query = urlencode({"did": action, "count": count, **{name: jobs for name, jobs in notes.items() if jobs}})
+    return redirect(f"{back}{'&' if '?' in back else '?'}{query}", 303)

@@ -1,6 +1,5 @@
 """The pages, which only read. Each query has ended before a template renders."""
 
-import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
@@ -10,14 +9,13 @@ from flask.typing import ResponseReturnValue
 
 from .. import _admin as admin
 from ._charts import charts
-from ._request import FILTER_ARGUMENTS, chosen, database, here, site
+from ._request import PREVIEW, chosen, database, filter_arguments, here, site
 
 pages = Blueprint("pages", __name__)
 
 PAGE_SIZE = 50
 SPANS = {"5m": 300_000, "1h": 3_600_000, "1d": 86_400_000}
 _CHART_POINTS = 100
-_PREVIEW = 200
 _READING_INTERVAL_MS = 20_000  # A line joins two readings that are at most twice this far apart.
 _MAX_PAGE = 100_000
 
@@ -52,15 +50,23 @@ def topic() -> str:
 
 @pages.get("/jobs")
 def jobs() -> ResponseReturnValue:
-    wanted = request.args.get("pattern", "").strip()
-    if re.fullmatch("[0-9a-fA-F]{24}", wanted) and admin.job(database(), wanted):
-        return redirect(url_for(".job", id=wanted))
-    return render_template("jobs.html", **_filtered(admin.jobs))
+    return _search() or render_template("jobs.html", **_filtered(admin.jobs))
 
 
 @pages.get("/runs")
-def runs() -> str:
-    return render_template("runs.html", history_is_on=admin.history_is_on(database()), **_filtered(admin.runs))
+def runs() -> ResponseReturnValue:
+    return _search() or render_template("runs.html", **_filtered(admin.runs))
+
+
+def _search() -> ResponseReturnValue | None:
+    """Answer a search for an id, or one of jobs and runs together. The argument `pattern` takes an id too."""
+    which, pattern = chosen(), request.args.get("pattern", "")
+    id = admin.id_part(which.search or pattern)
+    if id and len(id) == 24 and admin.job(database(), id):
+        return redirect(url_for(".job", id=id))
+    if id and not which.search and admin.unknown_topic(database(), pattern):
+        return redirect(here(pattern=None, search=id))
+    return render_template("search.html", **_filtered(admin.search)) if admin.searches_both(which) else None
 
 
 @pages.get("/jobs/<string(length=24):id>")
@@ -74,8 +80,10 @@ def job(id: str) -> tuple[str, int]:
 
 @pages.get("/dead")
 def dead() -> str:
-    letters = admin.dead_letters(database())
-    return render_template("dead.html", letters=letters, groups=_numbered(lambda _: letters.groups))
+    which = chosen()
+    letters = admin.dead_letters(database(), which)
+    groups, arguments = _numbered(lambda _: letters.groups), {**filter_arguments(), "state": ["dead"]}
+    return render_template("dead.html", letters=letters, groups=groups, which=which, arguments=arguments)
 
 
 @pages.get("/sets")
@@ -156,16 +164,22 @@ def _steps(id: str) -> dict[str, Any]:
     """Return one page of a job's steps, newest first. Only the results on that page are read."""
     names = admin.step_names(database(), id)
     listing = _numbered(lambda _: [{"name": name} for name in reversed(names)], "page2")
-    rows = admin.steps(database(), id, [row["name"] for row in listing.rows], cut=_PREVIEW)
-    is_cut = any(len(admin.format_value(row["result"], _PREVIEW + 1)) > _PREVIEW for row in rows)
+    rows = admin.steps(database(), id, [row["name"] for row in listing.rows], cut=PREVIEW)
+    is_cut = any(len(admin.format_value(row["result"], PREVIEW + 1)) > PREVIEW for row in rows)
     return {"steps": replace(listing, rows=rows), "step_count": len(names), "results_are_cut": is_cut}
 
 
 def _filtered(read: Callable[..., admin.Page]) -> dict[str, Any]:
     which = chosen()
-    page = read(database(), which, after=request.args.get("after"), limit=PAGE_SIZE, cut=_PREVIEW)
-    arguments = {name: request.args[name] for name in FILTER_ARGUMENTS if name in request.args}
-    return {"listing": _continued(page), "which": which, "arguments": arguments}
+    page = read(database(), which, after=request.args.get("after"), limit=PAGE_SIZE, cut=PREVIEW)
+    return {
+        "listing": _continued(page),
+        "reached": page.reached,
+        "which": which,
+        "arguments": filter_arguments(),
+        "history_is_on": admin.history_is_on(database()),
+        "still": which.search is not None,  # A search is too costly to repeat for live updates.
+    }
 
 
 def _continued(page: admin.Page) -> Listing:

@@ -11,7 +11,9 @@ from flask import abort, current_app, g, request, url_for
 
 from .. import _admin as admin
 
-FILTER_ARGUMENTS = ("id", "topic", "pattern", "state", "since", "error", "error_of", "part_of", "wait_for")
+PREVIEW = 200  # A list shows this many characters of a value.
+_FILTER_ARGUMENTS = """id topic pattern task state search since until failed_since include_backoff
+    error error_of error_group part_of wait_for""".split()
 
 
 @dataclass
@@ -54,8 +56,15 @@ def chosen() -> admin.Filter:
         if not example or example["error"] is None:
             abort(404, "The job that stood for this error is gone. Choose the error again under Dead letters.")
         error = example["error"]
+    if not re.fullmatch("[0-9]{0,18}", given.get("until", "")):
+        abort(400, "The argument until must be a time in milliseconds since 1970.")
     return admin.Filter(
-        ids=[given["id"]] if "id" in given else None,
+        ids=_selected("id"),
+        error_groups=_selected("error_group"),
+        task=given.get("task"),
+        search=given.get("search", "").strip() or None,
+        failed_since=admin.parse_time(given["failed_since"]) if "failed_since" in given else None,
+        include_backoff=given.get("include_backoff") == "1",
         topic=exactly(given["topic"]) if "topic" in given else given.get("pattern"),
         state=given.get("state"),
         since=admin.parse_time(given["since"]) if "since" in given else None,
@@ -64,6 +73,16 @@ def chosen() -> admin.Filter:
         part_of=given.get("part_of"),
         wait_for=given.get("wait_for"),
     )
+
+
+def _selected(name: str) -> list[str] | None:
+    """A form with check boxes also sends an empty value, so that no checked row means no job instead of all."""
+    return [value for value in request.args.getlist(name) if value] if name in request.args else None
+
+
+def filter_arguments() -> dict[str, list[str]]:
+    """Return the arguments that chosen() reads, so that a link or a form can pass all of them on."""
+    return {name: values for name, values in request.args.lists() if name in _FILTER_ARGUMENTS}
 
 
 def exactly(topic: str) -> str:
@@ -79,10 +98,10 @@ def link(endpoint: str, **arguments: object) -> str:
 def here(**changes: object) -> str:
     """Return this page's address with changed arguments, and without the notice of the last action."""
     return url_for(request.endpoint or "", **request.view_args or {}) + _query(
-        {**request.args.to_dict(), "did": None, "count": None, **changes}
+        {**request.args.to_dict(flat=False), **dict.fromkeys(["did", "count", *admin.NOTES]), **changes}
     )
 
 
 def _query(arguments: dict[str, object]) -> str:
     pairs = {name: value for name, value in arguments.items() if value is not None}
-    return "?" + urlencode(pairs, errors="surrogateescape") if pairs else ""
+    return "?" + urlencode(pairs, doseq=True, errors="surrogateescape") if pairs else ""

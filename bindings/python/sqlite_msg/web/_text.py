@@ -8,7 +8,6 @@ from markupsafe import Markup
 from .. import _admin as admin
 
 _MAX_SHOWN = 50_000
-_MAX_IN_ADDRESS = 200
 
 
 def displayable(value: object) -> object:
@@ -35,21 +34,18 @@ def block(value: object) -> str:
             indented = value
         if "".join(indented.split()) == "".join(value.split()):
             value = indented
-    return admin.format_value(value, _MAX_SHOWN, multiline=True)
-
-
-def group_arguments(group: admin.Row) -> dict[str, str]:
-    """Return the arguments that select a group of dead letters. A job stands for an error that suits no address."""
-    error = group["error"]
-    suits = len(error) <= _MAX_IN_ADDRESS and displayable(error) == error
-    return {"topic": group["topic"], "state": "dead", **({"error": error} if suits else {"error_of": group["id"]})}
+    if not isinstance(value, str):
+        return admin.format_value(value, _MAX_SHOWN)
+    text, half = admin.redact(value), _MAX_SHOWN // 2  # The second half of a connection string would not be hidden.
+    if len(text) > _MAX_SHOWN:  # A traceback has its error at the end.
+        text = f"{text[:half]}\n[{len(text) - _MAX_SHOWN:,} characters are left out]\n{text[-half:]}"
+    return admin.printable(text, multiline=True)
 
 
 FILTERS: dict[str, Callable[..., object]] = {
     "ago": admin.format_ago,
     "block": block,
     "duration": admin.format_duration,
-    "group_arguments": group_arguments,
     "line": admin.format_value,
     "number": number,
     "time": admin.format_time,

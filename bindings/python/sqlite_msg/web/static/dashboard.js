@@ -5,11 +5,15 @@
 const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 20000;
 const IDLE_FACTOR = 10; // A slow page waits this many times as long as it took, to leave the store to the workers.
+const REACTION_MS = 700; // A click this soon after a control has moved was aimed at what stood there before.
+const CONTROLS = "button, .button, input[type=checkbox]";
 
 const toggle = /** @type {HTMLButtonElement} */ (document.getElementById("live"));
 const problem = /** @type {HTMLElement} */ (document.getElementById("problem"));
 const content = /** @type {HTMLElement} */ (document.getElementById("content"));
 let paused = false;
+/** @type {WeakMap<Element, number>} */
+const movedAt = new WeakMap();
 
 /** @param {Node} node */
 function keyOf(node) {
@@ -56,13 +60,35 @@ function update(fresh) {
   const top = (/** @type {Element} */ element) => element.getBoundingClientRect().top;
   const body = [...content.querySelectorAll("tbody")].findLast((each) => top(each) < 0);
   const inView = [...(body?.rows ?? [])].map((row) => ({ row, was: top(row) })).filter(({ was }) => was >= 0);
+  const controls = new Map([...content.querySelectorAll(CONTROLS)].map((control) => [control, top(control)]));
   patch(content, fresh);
   const anchor = inView.find(({ row }) => row.isConnected);
   if (anchor) scrollBy(0, top(anchor.row) - anchor.was);
+  for (const control of content.querySelectorAll(CONTROLS)) {
+    if (Math.abs(top(control) - (controls.get(control) ?? Infinity)) > 2) movedAt.set(control, performance.now());
+  }
 }
 
+/** Tells whether updates have to wait, and shows that on the button. */
 function isHeld() {
-  return paused || document.hidden || getSelection()?.isCollapsed === false;
+  const choosing = content.querySelector(`tbody tr:hover :is(${CONTROLS}), tbody input:checked`) !== null;
+  const held = paused || choosing || document.hidden || getSelection()?.isCollapsed === false;
+  toggle.textContent = held ? "Updates paused" : "Live";
+  toggle.classList.toggle("held", held);
+  return held;
+}
+
+/**
+ * Protects a finger, or a pointer that was still on its way, from acting on another job's control.
+ * @param {MouseEvent} event
+ */
+function refuseHastyClick(event) {
+  const control = /** @type {Element} */ (event.target).closest(CONTROLS);
+  const byPointer = event.detail > 0;
+  if (control && byPointer && performance.now() - (movedAt.get(control) ?? -Infinity) < REACTION_MS) {
+    event.preventDefault();
+    problem.textContent = "The page changed just before your click, so nothing was done. Check it and click again.";
+  }
 }
 
 /** Updates the page, and returns what went wrong, or "". */
@@ -105,7 +131,8 @@ if (toggle) {
   toggle.addEventListener("click", () => {
     paused = !paused;
     toggle.setAttribute("aria-pressed", String(!paused));
-    toggle.textContent = paused ? "Updates paused" : "Live";
+    isHeld();
   });
+  content.addEventListener("click", refuseHastyClick);
   keepLive();
 }

@@ -1,0 +1,136 @@
+"""What an action does beyond its jobs, what it leaves undone, and why a filter selects nothing."""
+
+import json
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+from difflib import get_close_matches
+
+from .._client.results import status
+from .actions import Selection, select
+from .database import Database, Row
+from .filters import EVERYTHING, Filter, job_id, job_states, keep_ms, matching
+from .formatting import now_ms
+from .pausing import policies, policy_of
+from .scanning import read_page, scan_jobs
+
+# A note is one of these names with a number of jobs, so that the dashboard can pass it in an address.
+NOTES = {
+    "died": "{jobs} died again at once, because the set that {they} waited for has a dead member. "
+    "Retry or cancel that member first.",
+    "changed": "{jobs} had finished or changed meanwhile.",
+    "paused": "{jobs} will not run while {their} topic is paused.",
+    "backoff": "{jobs} still in backoff {are} not included.",
+    "unrecorded": "The history of {their} topic does not reach back far enough to tell when {jobs} failed, "
+    "so {they} {are} not included.",
+}
+_LISTED_IDS = 5
+
+
+def sentences(notes: Mapping[str, int]) -> list[str]:
+    one = {"jobs": "1 job", "they": "it", "their": "its", "are": "is"}
+    many = {"they": "they", "their": "their", "are": "are"}
+    return [
+        NOTES[name].format_map(one if count == 1 else {**many, "jobs": f"{count:,} jobs"})
+        for name, count in notes.items()
+        if count > 0
+    ]
+
+
+def notes_before(db: Database, selection: Selection) -> dict[str, int]:
+    """Count the jobs that an operator may expect in the selection, but that it leaves out."""
+    which, notes = selection.which, {}
+    if which.ids is not None:
+        return {}
+    if selection.states == ["dead"] and which.error != "" and (selection.action == "retry" or which.failed_since):
+        notes["backoff"] = len(select(db, "retry", replace(which, state="delayed", include_backoff=True)).jobs)
+    if which.failed_since is not None and "dead" in selection.states:
+        # The relative time in the filter was read a moment ago, so a keep_ms of the same length has to count.
+        needed_ms = 0.99 * (now_ms() - which.failed_since)
+        topics = [row["topic"] for row in db.rows("SELECT topic FROM msg_topics WHERE dead > 0")]
+        chosen = {job.id for job in selection.jobs}
+        notes["unrecorded"] = sum(
+            job.id not in chosen
+            for topic in matching(db, which.topic or "*", topics)
+            if keep_ms(db, topic) < needed_ms
+            for job in select(db, "retry", replace(which, topic=topic, failed_since=None)).jobs
+        )
+    return notes
+
+
+def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, int]:
+    """Count the jobs on which an action had no effect. Those that `died` are among the `changed`."""
+    notes = {"died": 0, "changed": len(selection.confirmed or selection.jobs) - changed}
+    if selection.action == "cancel":
+        return notes
+    if waiting := [job.id for job in selection.jobs if job.wait_for]:
+        # A job that a worker has run and rejected by now has an attempt.
+        sql = "SELECT count(*) FROM msg_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +state = 'dead'"
+        notes["died"] = db.value(f"{sql} AND attempts = 0", json.dumps(waiting))
+    if paused := {row["topic"] for row in policies(db) if row["paused"]}:
+        topics = Counter(job.topic for job in selection.jobs)
+        notes["paused"] = sum(count for topic, count in topics.items() if policy_of(db, topic) in paused)
+    return notes
+
+
+def jobs_started(db: Database, selection: Selection) -> list[Row]:
+    """Return the waiting jobs that a cancellation releases, because it removes the last members of their set."""
+    removed = Counter(job.part_of for job in selection.jobs if job.part_of and job.state != "dead")
+    if selection.action != "cancel" or not removed:
+        return []
+    sets = db.rows("SELECT name, unfinished FROM msg_sets WHERE waiting > 0")
+    emptied = [row["name"] for row in sets if 0 < row["unfinished"] <= removed[row["name"]]]
+    cancelled = {job.id for job in selection.jobs}
+    sql = "SELECT id, topic, wait_for FROM msg_jobs WHERE wait_for = ? AND +state = 'blocked'"
+    return [row for name in emptied for row in db.rows(sql, name) if row["id"] not in cancelled]
+
+
+def why_empty(db: Database, which: Filter) -> str:
+    """Apply the filter's conditions one after the other, and name the first that leaves no job."""
+    if which.ids is not None:
+        return " ".join(_describe_job(db, id) for id in which.ids[:_LISTED_IDS]) or "No row is selected."
+    if which.error_groups is not None and not which.error_groups:
+        return "No row is selected."
+    if which.topic is not None and (unknown := unknown_topic(db, which.topic)):
+        return unknown
+    states = " or ".join(job_states(which)).replace("or delayed", "or in backoff")
+    descriptions = {
+        "topic": f"belongs to the topic {which.topic!r}",
+        "task": f"calls a task named {which.task!r}",
+        "part_of": f"is a member of the set {which.part_of!r}",
+        "wait_for": f"waits for the set {which.wait_for!r}",
+        "search": f"contains {which.search!r}",
+        "error": "has exactly this error. A search finds a part of an error",
+        "error_groups": "is in this error group",
+        "include_backoff": f"is {states}",
+        "state": f"is {states}",
+        "since": "was sent since that time. The time of a failure has a filter of its own",
+        "until": "was sent before that time",
+        "failed_since": f"is {states} after a failure since that time",
+    }
+    narrowed = EVERYTHING
+    for name, description in descriptions.items():
+        wider, narrowed = narrowed, replace(narrowed, **{name: getattr(which, name)})
+        if narrowed != wider and (narrowed == which or _is_empty(db, narrowed)):
+            return f"No job {'' if wider == EVERYTHING else 'that meets the other conditions '}{description}."
+    return "The queue has no unfinished or dead job."
+
+
+def unknown_topic(db: Database, topic: str) -> str | None:
+    """Return a sentence if no topic with messages has this name or matches this pattern."""
+    names = [row["topic"] for row in db.rows("SELECT topic FROM msg_topics")]
+    if topic and matching(db, topic, names):
+        return None
+    similar = [name for name in names if name.endswith(f".{topic}")] or get_close_matches(topic, names, 1)
+    return f"No topic with jobs matches {topic!r}." + (f" A similar one is {similar[0]!r}." if similar else "")
+
+
+def _is_empty(db: Database, which: Filter) -> bool:
+    page = read_page(scan_jobs(db, which, None, "attempts"), 1)
+    return not page.rows and not page.next
+
+
+def _describe_job(db: Database, id: str) -> str:
+    with db.errors():
+        found = status(db.connection, job_id(id))
+    return f"The job {id} is {found['state'] if found else 'not in the queue'}."
