@@ -10,6 +10,7 @@ from typing import Any
 from urllib.parse import quote
 
 from .._client.connection import load
+from .wal_files import would_lock_out_owner
 
 Row = dict[str, Any]
 
@@ -63,7 +64,13 @@ class Database:
             if not os.path.isfile(file):
                 raise AdminError(f"{self.name}: {'This is not a' if os.path.exists(file) else 'No such'} file.")
             # Path.as_uri() would turn the server of a Windows share into a host, which SQLite refuses.
-            uri = f"file:{quote(bytes(Path(file).absolute()), safe='')}?mode={'rw' if write else 'ro'}"
+            uri = f"file:{quote(bytes(Path(file).absolute()), safe='')}"
+            if would_lock_out_owner(file, uri):
+                raise AdminError(
+                    f"{self.name}: Opening this file would create -wal and -shm files that its owner cannot write."
+                    f" Run this as the file's owner, for example with sudo -u '#{os.stat(file).st_uid}'."
+                )
+            uri += "?mode=rw" if write else "?mode=ro"
         self.write = write
         with self.errors():
             self.connection = sqlite3.connect(uri, uri=True, isolation_level=None)
@@ -92,12 +99,18 @@ class Database:
 
     def _load(self, target: str | None, settings: dict[str, Any]) -> None:
         self.connection.text_factory = lambda data: data.decode(errors="surrogateescape")
-        own_tables = self.rows("SELECT lower(name) AS name FROM sqlite_master WHERE name LIKE 'msg%'")
+        tables = {row["name"].lower() for row in self.rows("SELECT name FROM sqlite_master WHERE name LIKE 'msg%'")}
+        only_outbox = "msg_store_outbox" in tables and "msg_store_message" not in tables
+        if only_outbox and not (target or os.environ.get("MSG_TARGET")):
+            raise AdminError(
+                f"{self.name}: This file sends its messages to MongoDB, but no target is given. Give the URL with"
+                " --target, MSG_TARGET or create_app(). To start a queue in the file itself, give the target 'local'."
+            )
         with self.errors():
             load(self.connection, target, **(settings if self.write else {**settings, "read_only": True}))
         self.queue: str = self.value("SELECT msg_config('queue')")
         # A table of the user takes precedence over ours of that name, except over one in temp.
-        for name in _TABLES.intersection(row["name"] for row in own_tables):
+        for name in _TABLES & tables:
             self.value(f"CREATE VIRTUAL TABLE IF NOT EXISTS temp.{name} USING {name}")
         store = self.value("SELECT store FROM msg_cursors WHERE is_current")
         self.is_local: bool = os.path.isabs(store)
