@@ -11,11 +11,12 @@ import django
 from django.conf import settings
 
 sys.path.insert(0, os.getcwd())
+ATOMIC = {"ENGINE": "django.db.backends.sqlite3", "ATOMIC_REQUESTS": True, "OPTIONS": {"transaction_mode": "IMMEDIATE"}}
 settings.configure(
     SECRET_KEY="key",
     ROOT_URLCONF="urls",
     ALLOWED_HOSTS=["shop.example.com", "testserver"],
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}},
+    DATABASES={"default": {**ATOMIC, "NAME": "site.db"}, "shop": {**ATOMIC, "NAME": "shop.db"}},
     INSTALLED_APPS=[f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "sessions")],
     MIDDLEWARE=[
         "django.contrib.sessions.middleware.SessionMiddleware",

@@ -3,6 +3,7 @@
 import io
 from collections.abc import Callable
 
+from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.views.decorators.csrf import csrf_exempt
 from flask import Flask
@@ -29,4 +30,7 @@ def as_view(dashboard: Flask) -> Callable[[HttpRequest, str], HttpResponse]:
         return response
 
     exempt: Callable[[HttpRequest, str], HttpResponse] = csrf_exempt(view)  # The dashboard checks its own token.
+    # A transaction of ATOMIC_REQUESTS could lock the file against the dashboard's own connection.
+    for alias in connections:
+        exempt = transaction.non_atomic_requests(alias)(exempt)
     return exempt
