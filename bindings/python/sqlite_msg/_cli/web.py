@@ -1,6 +1,7 @@
 """The subcommand `web`, which serves the dashboard."""
 
 import argparse
+import ipaddress
 import logging
 import os
 import signal
@@ -20,6 +21,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--write", action="store_true", help="allow retrying, cancelling, pausing, running schedules")
     parser.add_argument("--allow-host", action="append", default=[], metavar="NAME", help="a further name of this site")
     parser.add_argument("--prefix", default="", metavar="PATH", help="the path under which a proxy shows the pages")
+    parser.add_argument(
+        "--trust-proxy", type=_proxy, metavar="ADDRESS", help="accept X-Forwarded-Proto from this IP address; * is any"
+    )
     password = parser.add_mutually_exclusive_group()
     password.add_argument("--password-file", metavar="PATH", help=f"a file with the password; or ${_PASSWORD_VARIABLE}")
     password.add_argument("--password", help="the password itself, which other users of this machine can then see")
@@ -55,13 +59,23 @@ def run(arguments: argparse.Namespace) -> int:
         reason = str(error).partition(" (while")[0]
         raise UsageError(f"Cannot listen on {name}:{arguments.port}: {reason}. Change --port or --host.") from None
     logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # It warns whenever a request waits for a thread.
-    server = create_server(app, sockets=[listener], url_prefix=prefix, max_request_body_size=_MAX_REQUEST_BYTES)
+    options = {"url_prefix": prefix, "max_request_body_size": _MAX_REQUEST_BYTES}
+    if arguments.trust_proxy:  # Many proxies pass on a client's X-Forwarded-Host, which would evade the check of Host.
+        options |= {"trusted_proxy": arguments.trust_proxy, "trusted_proxy_headers": "x-forwarded-proto"}
+    server = create_server(app, sockets=[listener], **options)
     for number in STOP_SIGNALS:  # A shell starts a background job with SIGINT ignored.
         signal.signal(number, signal.default_int_handler)
     mode = "can change the queue" if arguments.write else "is read-only"
     print(f"The dashboard at http://{name}:{listener.getsockname()[1]}{prefix}/ {mode}. Ctrl-C ends it.", flush=True)
     server.run()
     return 0
+
+
+def _proxy(text: str) -> str:
+    try:
+        return text if text == "*" else str(ipaddress.ip_address(text.strip("[]")))
+    except ValueError:
+        raise argparse.ArgumentTypeError("give one IP address, such as 127.0.0.1, or *") from None
 
 
 def _password(arguments: argparse.Namespace) -> str | None:

@@ -19,6 +19,7 @@ __all__ = ["create_app"]
 
 _MAX_FORM_BYTES = 16_384
 _MAX_READINGS = 1000
+_USER_MISTAKES = ("msg: INVALID", "msg: TOOBIG", "string or blob too big", "LIKE or GLOB pattern too complex")
 
 
 def create_app(
@@ -65,5 +66,6 @@ def _show_refusal(error: HTTPException) -> Response:
 
 
 def _show_failure(error: admin.AdminError) -> Response:
-    from_store = isinstance(error.__context__, sqlite3.Error)
-    return _show_refusal((ServiceUnavailable if from_store else BadRequest)(str(error)))
+    cause = error.__context__
+    is_outage = isinstance(cause, sqlite3.Error) and not str(cause).startswith(_USER_MISTAKES)
+    return _show_refusal((ServiceUnavailable if is_outage else BadRequest)(str(error)))

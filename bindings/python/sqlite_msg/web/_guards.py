@@ -41,6 +41,8 @@ class Guards:
     def finish(self, response: Response) -> Response:
         response.headers.update(_HEADERS)
         response.headers.setdefault("Cache-Control", "no-store")
+        if response.location:  # Flask's own redirects name a scheme and a host, which a proxy may have changed.
+            response.location = re.sub(r"^https?://[^/]*/+", "/", response.location)
         if "csrf_token" in g and g.csrf_token != request.cookies.get(_COOKIE):
             path = request.script_root or "/"
             response.set_cookie(
