@@ -1,6 +1,7 @@
 """The subcommand `sqlite-msg import`."""
 
 import contextlib
+import csv
 import io
 import json
 import os
@@ -10,7 +11,7 @@ from unittest import mock
 
 import test_cli
 from installed import MONGODB, column
-from sqlite_msg._cli import output
+from sqlite_msg._cli import job_file, output
 from sqlite_msg._cli.command import main
 
 CSV = 'topic,value,priority\nmail,"Grüße, ""Zoë""; a\tb",5\nbill,007,\nbill,1e5,7\n'
@@ -104,19 +105,46 @@ class Reading(ImportCase):
             ("01/02/2099", "01-02 00:00", "--month-first"),
             ("2099-07-01 09:00", "07-01 07:00", "--timezone", "Europe/Berlin"),
             ("4070908800000", "01-01 00:00"),
+            ("20990131", "01-31 00:00"),
+            ("209901310900", "01-31 08:00", "--timezone", "Europe/Berlin"),
+            ("20990131090005", "01-31 09:00:05"),
+            ("20990131T090005+0100", "01-31 08:00:05"),
         ):
             with self.subTest(text):
                 found = self.imported(f"topic;value;deliverAt\nt;v;{text}", *options, columns="deliver_at")
                 self.assertEqual(found, [(datetime.fromisoformat(f"2099-{expected}Z").timestamp() * 1000,)])
 
+    def test_a_compact_time_in_json_and_in_flags(self):
+        job = {"topic": "t", "value": 1}
+        time = {"deliver_at": 209901310900}
+        self.assertIn("line 1, column options: deliver_at", self.refused(json.dumps(job | {"options": time})))
+        self.assertIn("ambiguous", self.call("enqueue", "t", "v", "--options", json.dumps(time), status=2))
+        self.imported(json.dumps(job | time))
+        self.call("enqueue", "t", "v", "--at", "209901310900")
+        found = column(self.db, "SELECT datetime(deliver_at / 1000, 'unixepoch') FROM msg_jobs")
+        self.assertEqual(found, ["2099-01-31 09:00:00"] * 2)
+
+    @mock.patch.multiple(job_file, MAX_CELL=20_000, _MAX_LINE=80_000)
+    def test_the_limit_of_a_cell(self):
+        self.addCleanup(csv.field_size_limit, csv.field_size_limit())
+        for content in ("topic,value\nt,%s", 'topic,value\nt,"%s"', '\n{"topic": "t", "value": "%s"}'):
+            self.assertEqual(self.imported(content % ("é" * 20_000), columns="length(value)"), [(20_000,)])
+            self.assertRegex(self.refused(content % ("é" * 20_001)), "line 2.* at most 16,777,216 characters")
+            file = io.StringIO(content % ("x" * 200_000))
+            self.assertRaisesRegex(job_file.BadRow, "line 2: The line", list, job_file.read_rows(file, str))
+            self.assertLess(file.tell(), 81_000)
+        self.assertRegex(self.refused('topic,value\nt,"v\n' + "t,v\n" * 6000), "line 2: .*closing quote")
+
     def test_a_bad_cell_is_named(self):
+        digits = ("990131", "2099013109", "990131090000", "310120990900", "200120990900", "209902300900", "9" * 200)
         dates = ("01/02/2030", "31/01/30", "47514", "1.89E+12", "1896080400", "2030-02-30", "2030-10-27 02:30", "soon")
         for name, text in (
-            *(("deliver_at", date) for date in dates),
+            *(("deliver_at", date) for date in dates + digits),
             *(("priority", number) for number in ("1.500", "1,500", "high", "1,5")),
             ("delay_ms", "2 weeks"),
             ("key", "k" * 600),
             ("options", '{"prio": 1}'),
+            ("options", '{"deliver_at": "20990131090000"}'),
         ):
             with self.subTest(text):
                 content = f'Title\ntopic;value;{name}\nt;"two\nlines";\n\nt;v;{text}\n'

@@ -1,6 +1,7 @@
 """Numbers and dates as people and spreadsheets write them, in the forms that the extension reads."""
 
 import calendar
+import json
 import re
 from datetime import datetime, tzinfo
 
@@ -10,6 +11,8 @@ _TIME = re.compile(
     r" *(?P<half>[AP]M)? *(?P<zone>Z|UTC|GMT|[-+]\d\d(?::?\d\d)?)?)?",
     re.IGNORECASE,
 )
+# With the day or the month first, the century would stand in the month's place, so no such date is misread.
+_COMPACT = re.compile(r"(20\d\d)(\d\d)(\d\d)(?:[T ]?(\d\d)(\d\d)(\d\d)?(Z|[-+][\d:]+)?)?", re.IGNORECASE)
 _MONTHS = {
     name.lower(): number
     for names in (calendar.month_name, calendar.month_abbr)
@@ -29,14 +32,19 @@ def number(text: str) -> str:
 
 def moment(text: str, zone: tzinfo | None, day_first: bool | None = None) -> int:
     """Return a date or time as milliseconds since 1970. `zone`, or local time, applies if the text has no offset."""
-    if re.fullmatch("0|[0-9]{12,13}", text):
+    if len(text) >= 100:
+        raise ValueError(f"{text[:60]!r}… is too long for a date. Write it as 2030-01-31 or 2030-01-31 08:00.")
+    if re.fullmatch("0|[1-9][0-9]{12}", text):  # With fewer digits, milliseconds are before September 2001.
         return int(text)
-    if _NUMBER.fullmatch(text) and text.count(".") < 2:
+    spelled = " ".join(text.split())
+    if compact := _COMPACT.fullmatch(spelled):
+        spelled = "{}-{}-{} {}:{}:{}".format(*compact.groups("00")) + (compact[7] or "")
+    elif _NUMBER.fullmatch(text) and text.count(".") < 2:
         raise ValueError(
-            f"{text!r} is ambiguous: it may be a spreadsheet's date number, seconds, or rounded. "
-            "Write a time such as 2030-01-31 08:00, or all digits of the milliseconds since 1970."
+            f"{text!r} is ambiguous: it may be a spreadsheet's date number, a compact date, seconds, or rounded. "
+            "Write a time such as 2030-01-31 08:00, or all 13 digits of the milliseconds since 1970."
         )
-    found = _TIME.fullmatch(" ".join(text.split())) if len(text) < 100 else None
+    found = _TIME.fullmatch(spelled)
     date = found and _date(found["date"], day_first)
     if not found or not date:
         raise ValueError(f"{text!r} is not a date. Write it as 2030-01-31 or 2030-01-31 08:00.")
@@ -54,6 +62,16 @@ def moment(text: str, zone: tzinfo | None, day_first: bool | None = None) -> int
     if seconds != repeated:
         raise ValueError(f"{text!r} is ambiguous, because the clocks change then. Add an offset such as +01:00.")
     return int(seconds) * 1000 + int((found["fraction"] or "").ljust(3, "0")[:3])
+
+
+def check_options(text: str) -> None:
+    """Refuse a compact time in the JSON options of a send, because the extension would read it as milliseconds."""
+    try:
+        time = str(json.loads(text)["deliver_at"]).strip()
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return  # The extension explains what is wrong with other options.
+    if re.fullmatch(r"(\d{12}|\d{14})(\.0)?", time):
+        raise ValueError(f'deliver_at {time} is ambiguous in options. Write a time such as "2030-01-31T08:00Z".')
 
 
 def _date(text: str, day_first: bool | None) -> tuple[int, int, int] | None:

@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 
 from .. import _admin as admin
 from . import cells, open_queue, output
-from .job_file import BadRow, Json, decode, read_rows
+from .job_file import MAX_CELL, BadRow, Json, decode, read_rows
 from .sending import all_or_nothing
 
 _NUMBERS = ("priority", "delay_ms", "ttl_ms", "max_attempts", "delete_after_processing_ms")
@@ -29,7 +29,7 @@ _COLUMNS = (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.epilog = f"The columns are {', '.join(_COLUMNS)}."
+    parser.epilog = f"The columns are {', '.join(_COLUMNS)}. A cell may have {MAX_CELL:,} characters."
     parser.add_argument("jobs", metavar="JOBS", help="a CSV or JSON Lines file, or - for standard input")
     parser.add_argument("--topic", help="the topic of rows that have none")
     parser.add_argument("--ignore", action="append", default=[], metavar="COLUMN", help="skip this column")
@@ -107,6 +107,8 @@ def _job(line: int, row: dict[str, object], arguments: argparse.Namespace) -> di
         try:
             if isinstance(cell, int) and not -(2**63) <= cell < 2**63:
                 raise ValueError("The number does not fit 64 bits. Put it in quotes.")
+            if name == "options" and isinstance(cell, str):
+                cells.check_options(cell)
             if name == "value" or isinstance(cell, Json):
                 job[name] = cell
             elif name == "deliver_at" and cell is not None and (text := str(cell).strip()):

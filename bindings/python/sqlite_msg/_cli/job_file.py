@@ -14,6 +14,9 @@ Row = tuple[int, dict[str, object]]
 # It returns the column that a heading means, or None to skip it. It raises ValueError for an unknown one.
 Namer = Callable[[str], str | None]
 
+MAX_CELL = 2**24  # No message on MongoDB can have more characters.
+_MAX_LINE = 4 * MAX_CELL  # This leaves room for escapes and other cells.
+_TOO_LONG = f"A cell may have at most {MAX_CELL:,} characters. Store larger data elsewhere, and import where it is."
 _SEPARATORS = ",;\t|"
 _HEADER_WITHIN_LINES = 100
 _TOTALS = re.compile(r"(Grand |Sub)?[Tt]otals?:|(Grand [Tt]|Subt|T)otals?|(GRAND )?TOTALS?:?|(Sum|Summe|Gesamt):?")
@@ -51,25 +54,36 @@ def decode(file: BinaryIO, encoding: str | None) -> TextIO:
 
 def read_rows(text: TextIO, name_of: Namer) -> Iterator[Row]:
     """Yield the rows that are not empty. The content decides between CSV and JSON Lines."""
-    csv.field_size_limit(2**31 - 1)  # The limit is a C long, which has 32 bits on Windows.
-    head = list(islice(text, _HEADER_WITHIN_LINES))
+    csv.field_size_limit(MAX_CELL)
+    lines = _lines(text)
+    head = list(islice(lines, _HEADER_WITHIN_LINES))
     start = "".join(line[:100] for line in head).lstrip()
     if not start:
         raise BadRow(1, None, "The file is empty.")
     if re.match(r"\[\s*[{\]]", start):
         raise BadRow(1, None, "This is one JSON array. Write one object on each line, for example with jq -c '.[]'.")
     if start[0] != "{" and (header := _find_header(head)):
-        rows = _csv_rows(head, text, *header, name_of)
+        rows = _csv_rows(head, lines, *header, name_of)
     elif any(line.lstrip().startswith("{") for line in head):
-        rows = _json_rows(chain(head, text), name_of)
+        rows = _json_rows(chain(head, lines), name_of)
     else:
         raise BadRow(1, None, "The file has no header. Add a line that names the columns, such as topic,value.")
     for line, cells in rows:
         for name, cell in cells.items():
+            if isinstance(cell, str) and len(cell) > MAX_CELL:
+                raise BadRow(line, name, _TOO_LONG)
             if isinstance(cell, str) and not cell.isascii() and _UNDECODABLE.search(cell):
                 advice = "Save the file as UTF-8, or name its encoding, as in --encoding windows-1252."
                 raise BadRow(line, name, f"The text is not valid {text.encoding.upper()}. {advice}")
         yield line, cells
+
+
+def _lines(text: TextIO) -> Iterator[str]:
+    """Yield the lines, and refuse one that is too long without reading the rest of it."""
+    for number, line in enumerate(iter(lambda: text.readline(_MAX_LINE + 1), ""), 1):
+        if len(line) > _MAX_LINE:
+            raise BadRow(number, None, f"The line has more than {_MAX_LINE:,} characters. {_TOO_LONG}")
+        yield line
 
 
 def _names(line: int, headings: list[str], name_of: Namer) -> list[str | None]:
@@ -122,7 +136,7 @@ def _refuse_constant(name: str) -> NoReturn:
 _DECODER = json.JSONDecoder(parse_constant=_refuse_constant)
 
 
-def _csv_rows(head: list[str], rest: TextIO, above: int, separator: str, name_of: Namer) -> Iterator[Row]:
+def _csv_rows(head: list[str], rest: Iterator[str], above: int, separator: str, name_of: Namer) -> Iterator[Row]:
     # The space in "mail, hello" is part of the value, unless the header is written in that way too.
     spaced = f"{separator} " in head[above] and not re.search(rf"[{separator}]\S| [{separator}]", head[above])
     records = _records(chain(head[above:], rest), above, separator, spaced)
@@ -130,7 +144,7 @@ def _csv_rows(head: list[str], rest: TextIO, above: int, separator: str, name_of
     names = _names(line, headings, name_of)
     needed = max(index for index, name in enumerate(names) if name in ("topic", "value"))
     for line, title in enumerate(head[:above], 1):
-        cells = _split(title, separator)
+        cells = _split(title[:MAX_CELL], separator)
         job = {name: cell for name, cell in zip(names, cells, strict=False) if name and cell.strip()}
         if len(cells) == len(names) and re.fullmatch(r"[a-z][\w.-]*", job.get("topic", "")) and "value" in job:
             raise BadRow(line, "topic", "This looks like a job above the header. Move it down, or remove it.")
@@ -190,6 +204,9 @@ def _records(lines: Iterator[str], before: int, separator: str, spaced: bool) ->
             before += len(taken)
             taken.clear()
     except csv.Error as error:
+        if "field limit" in str(error):
+            advice = " Or add the closing quote, if it is missing." if len(taken) > 1 else ""
+            raise BadRow(before + 1, None, _TOO_LONG + advice) from None
         text, column, end = "".join(taken), 1, 0
         cell = re.compile(rf'(?: *"[^"]*(?:""[^"]*)*"|(?! *")[^{separator}]*)[{separator}]')
         while found := cell.match(text, end):

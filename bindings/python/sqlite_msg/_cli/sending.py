@@ -30,7 +30,7 @@ def add_send_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--at", dest="deliver_at", type=_local_time, metavar="TIME", help="not before this local time")
     parser.add_argument("--ttl", dest="ttl_ms", type=admin.parse_duration, metavar="DURATION", help="the lifetime")
     parser.add_argument("--key", help="the key for de-duplication")
-    parser.add_argument("--options", type=_json_object, default={}, metavar="JSON", help="any options of a send")
+    parser.add_argument("--options", type=_options, default={}, metavar="JSON", help="any options of a send")
     output.add_json_argument(parser)
 
 
@@ -92,7 +92,11 @@ def _local_time(text: str) -> int:
         raise argparse.ArgumentTypeError(str(error).partition(", or use --")[0].rstrip(".")) from None
 
 
-def _json_object(text: str) -> object:
+def _options(text: str) -> object:
+    try:
+        cells.check_options(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error).rstrip(".")) from None
     with suppress(ValueError):
         if isinstance(options := json.loads(text), dict):
             return options
