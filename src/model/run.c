@@ -7,6 +7,10 @@
 
 #define MARK_START "[truncated from "
 #define MARK_END   " bytes]"
+#define GAP        "\n[cut]\n"
+
+/* The gap and a mark with 20 digits have this many bytes. */
+enum { MARKS_MAX = sizeof(GAP MARK_START MARK_END) - 1 + 20 };
 
 static const char *const OUTCOMES[] = {NULL, "done", "failed", "lost", "dead", "cancelled"};
 
@@ -25,26 +29,6 @@ static bool has_bytes(const msg_value *v) {
   return v->type == MSG_TEXT || v->type == MSG_BLOB;
 }
 
-int msg_run_truncate(msg_value *v, size_t max, msg_err *err) {
-  if (!has_bytes(v) || v->n <= max)
-    return MSG_OK;
-  char mark[64];
-  size_t mark_n = (size_t)snprintf(mark, sizeof mark, MARK_START "%zu" MARK_END, v->n);
-  size_t kept = max - mark_n;
-  /* A text is not cut inside a UTF-8 character. */
-  for (int i = 0; v->type == MSG_TEXT && i < 3 && ((unsigned char)v->p[kept] & 0xC0U) == 0x80; i++)
-    kept--;
-  msg_value cut = {.type = v->type, .owned = true, .n = kept + mark_n};
-  cut.p = msg_alloc(cut.n + 1);
-  if (!cut.p)
-    return msg_err_nomem(err);
-  memcpy(cut.p, v->p, kept);
-  memcpy(cut.p + kept, mark, mark_n + 1);
-  msg_value_clear(v);
-  *v = cut;
-  return MSG_OK;
-}
-
 /* Removes `suffix` from the first *n bytes of `text`, if they end with it. */
 static bool strip_suffix(const char *text, size_t *n, const char *suffix) {
   size_t length = strlen(suffix);
@@ -54,11 +38,55 @@ static bool strip_suffix(const char *text, size_t *n, const char *suffix) {
   return true;
 }
 
-bool msg_run_is_truncated(const msg_value *v) {
+/* Returns the length of the mark with which a value ends, or 0. */
+static size_t mark_length(const msg_value *v) {
   size_t n = v->n;
   if (!has_bytes(v) || !strip_suffix(v->p, &n, MARK_END))
-    return false;
+    return 0;
   while (n > 0 && v->p[n - 1] >= '0' && v->p[n - 1] <= '9')
     n--;
-  return strip_suffix(v->p, &n, MARK_START);
+  return strip_suffix(v->p, &n, MARK_START) ? v->n - n : 0;
+}
+
+bool msg_run_is_truncated(const msg_value *v) {
+  return mark_length(v) > 0;
+}
+
+static bool is_inside_character(const msg_value *v, size_t at) {
+  return v->type == MSG_TEXT && ((unsigned char)v->p[at] & 0xC0U) == 0x80;
+}
+
+/* Keeps the start of *v and, after a gap, the `tail` bytes before the offset `end`. */
+static int cut(msg_value *v, size_t max, size_t tail, size_t end, msg_err *err) {
+  for (int i = 0; i < 3 && tail > 0 && is_inside_character(v, end - tail); i++)
+    tail--;
+  char mark[64];
+  size_t mark_n = (size_t)snprintf(mark, sizeof mark, MARK_START "%zu" MARK_END, v->n);
+  size_t gap = tail > 0 ? strlen(GAP) : 0;
+  size_t head = max - gap - tail - mark_n;
+  for (int i = 0; i < 3 && is_inside_character(v, head); i++)
+    head--;
+  msg_value kept = {.type = v->type, .owned = true, .n = head + gap + tail + mark_n};
+  kept.p = msg_alloc(kept.n + 1);
+  if (!kept.p)
+    return msg_err_nomem(err);
+  memcpy(kept.p, v->p, head);
+  memcpy(kept.p + head, GAP, gap);
+  memcpy(kept.p + head + gap, v->p + end - tail, tail);
+  memcpy(kept.p + kept.n - mark_n, mark, mark_n + 1);
+  msg_value_clear(v);
+  *v = kept;
+  return MSG_OK;
+}
+
+int msg_run_truncate(msg_value *v, size_t max, msg_err *err) {
+  return has_bytes(v) && v->n > max ? cut(v, max, 0, 0, err) : MSG_OK;
+}
+
+int msg_run_truncate_middle(msg_value *v, size_t max, msg_err *err) {
+  if (!has_bytes(v) || v->n <= max)
+    return MSG_OK;
+  size_t end = v->n - mark_length(v); /* A store may cut again what the engine has cut. */
+  size_t tail = (max - MARKS_MAX) / 2;
+  return cut(v, max, tail < end ? tail : 0, end, err);
 }

@@ -56,6 +56,9 @@ enum msg_outcome msg_outcome_parse(const char *name);
  *  an owned one of at most `max` that ends with "[truncated from N bytes]". Call msg_value_clear
  *  afterwards. Cut JSON becomes plain text. Errors: MSG_NOMEM, which leaves *v as it was. */
 int msg_run_truncate(msg_value *v, size_t max, msg_err *err);
+/** Do the same, but keep both ends, with a line "[cut]" between them. A traceback names its
+ *  exception at the end in Python, and at the start in JavaScript. */
+int msg_run_truncate_middle(msg_value *v, size_t max, msg_err *err);
 /** Report whether a value ends with the mark of msg_run_truncate. */
 bool msg_run_is_truncated(const msg_value *v);
 

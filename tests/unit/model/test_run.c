@@ -31,10 +31,31 @@ static void a_cut_keeps_whole_characters_and_is_marked(void **state) {
   }
 }
 
+static void both_ends_survive_repeated_cuts(void **state) {
+  (void)state;
+  char text[201] = "HEAD";
+  for (size_t i = 4; i < 196; i++)
+    text[i] = "\xF0\x9F\x98\x80"[i % 4];
+  memcpy(text + 196, "TAIL", 5);
+  for (size_t max = MSG_RUN_FIELD_MIN; max <= 150; max++) {
+    msg_value v = msg_value_text(text);
+    assert_int_equal(msg_run_truncate_middle(&v, 180, NULL), MSG_OK);
+    assert_int_equal(msg_run_truncate_middle(&v, max, NULL), MSG_OK);
+    assert_in_range(v.n, max - 3, max);
+    assert_memory_equal(v.p, "HEAD", 4);
+    assert_int_equal(strcspn(v.p, "\n") % 4, 0);
+    assert_int_equal(strcspn(v.p, "T") % 4, strlen("\n[cut]\n") % 4);
+    assert_int_equal(v.n - strcspn(v.p, "T"), strlen("TAIL[truncated from 200 bytes]"));
+    assert_true(msg_run_is_truncated(&v));
+    msg_value_clear(&v);
+  }
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(outcomes_have_names),
       cmocka_unit_test(a_cut_keeps_whole_characters_and_is_marked),
+      cmocka_unit_test(both_ends_survive_repeated_cuts),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -389,12 +389,16 @@ def reason_of(error: BaseException) -> str:
 def detail_of(error: BaseException) -> str | None:
     """Return the traceback with its causes. A long one keeps the first cause and the last error."""
     try:
-        text = "".join(traceback.format_exception(error))
+        parts = traceback.format_exception(error)
     except BaseException:  # Formatting reads attributes of the error, which may fail.
         return None
-    if len(text) > _DETAIL_LENGTH:
-        text = f"{text[: _DETAIL_LENGTH // 2]}\n[cut]\n{text[-_DETAIL_LENGTH // 2 :]}"
-    return _storable(text)
+    if sum(map(len, parts)) > _DETAIL_LENGTH:  # A long message must not displace the error's name and frames.
+        parts = [_cut_middle(part, _DETAIL_LENGTH // 4) for part in parts]
+    return _storable(_cut_middle("".join(parts), _DETAIL_LENGTH))
+
+
+def _cut_middle(text: str, length: int) -> str:
+    return text if len(text) <= length else f"{text[: length // 2]}\n[cut]\n{text[-length // 2 :]}"
 
 
 def _storable(text: str) -> str:
