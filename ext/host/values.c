@@ -199,5 +199,5 @@ int msg_arg_report(sqlite3_value *v, msg_value *out, msg_err *err) {
     return msg_err_nomem(err);
   out->owned = true;
   msg_utf8_repair(out->p);
-  return msg_run_truncate(out, MSG_RUN_FIELD_MAX, err);
+  return msg_run_truncate_middle(out, MSG_RUN_FIELD_MAX, err);
 }

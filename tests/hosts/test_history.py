@@ -297,6 +297,12 @@ class Results(History):
         self.assertEqual(self.status(job["id"], "truncated"), (True,))
         self.assertEqual(self.status(self.finish("x" * MIB), "truncated"), (False,))
 
+    def test_a_cut_detail_keeps_both_ends(self):
+        id = self.claimed()["id"]
+        self.me.con.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 4 * MIB)  # The local store then cuts a second time.
+        self.me.one("SELECT msg_reject(?, 'boom', NULL, ?)", id, f"first{'é' * MIB}last")
+        self.assertRegex(self.runs(id, "detail")[0][0], r"^firsté+\n\[cut\]\né+last\[truncated from \d+ bytes\]$")
+
     def test_no_detail_fails_its_settlement(self):
         for detail in (7, b"", b"\xff\0", "a\0b"):
             self.assertEqual(

@@ -114,6 +114,9 @@ class Storage(Case):
         job = db.enqueue("t")
         ack(db, db.claim("t"), "x" * 20000)
         self.assertRegex(runs(db, job)[0][2], r"^x{900,}\[truncated from 20000 bytes\]$")
+        job = db.enqueue("t")
+        db.one("SELECT msg_reject(?, 'boom', NULL, ?)", db.claim("t")["id"], "x" * 20000 + "last")
+        self.assertIn("xlast[truncated from 20004 bytes]", db.one("SELECT detail FROM msg_runs WHERE id = ?", job))
 
     def test_large_values_do_not_make_a_transaction_large(self):
         db = self.db(None, {"write_timeout_ms": 30000})

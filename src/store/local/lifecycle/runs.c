@@ -155,7 +155,7 @@ static int add_run(msg_local_session *s, writer *w, sqlite3_stmt *job, int64_t k
   fields[VALUE].json = sqlite3_column_int(job, JSON) != 0;
   size_t max = field_max(s);
   for (int i = 0; rc == MSG_OK && i < FIELDS; i++)
-    rc = msg_run_truncate(&fields[i], max, err);
+    rc = (i == DETAIL ? msg_run_truncate_middle : msg_run_truncate)(&fields[i], max, err);
   if (rc != MSG_OK)
     goto done;
   rc = read_claim(s, w, sqlite3_column_int64(job, LEASE), err);
@@ -239,7 +239,7 @@ int msg_local_runs_amend(msg_local_session *s, const msg_settle_item *claim, con
   msg_value error = msg_value_text(how->reason), detail = msg_value_text(how->detail);
   int64_t changed = 0;
   rc = msg_run_truncate(&error, field_max(s), err);
-  if (rc != MSG_OK || (rc = msg_run_truncate(&detail, field_max(s), err)) != MSG_OK)
+  if (rc != MSG_OK || (rc = msg_run_truncate_middle(&detail, field_max(s), err)) != MSG_OK)
     goto done;
   rc = msg_local_exec(s, sql_run, &changed, err, "dtttttt", &claim->id, claim->token, s->queue,
                       error.p, detail.p, MSG_RUN_LEASE_ENDED, MSG_RUN_WORKER_DIED);

@@ -16,10 +16,11 @@ void msg_mongo_append_run_id(bson_t *doc, const char *name, const msg_oid *id, c
 /* An error and a detail are stored as values too, because they need not be valid UTF-8. */
 static const struct {
   const char *name, *type;
-} VALUES[] = {{"value", "value_type"},
-              {"result", "result_type"},
-              {"error", "error_type"},
-              {"detail", "detail_type"}};
+  int (*cut)(msg_value *, size_t, msg_err *);
+} VALUES[] = {{"value", "value_type", msg_run_truncate},
+              {"result", "result_type", msg_run_truncate},
+              {"error", "error_type", msg_run_truncate},
+              {"detail", "detail_type", msg_run_truncate_middle}};
 enum { VALUE_COUNT = sizeof VALUES / sizeof VALUES[0] };
 
 int msg_mongo_run_document(const msg_run *run, int64_t keep_ms, size_t max_bytes, bson_t *doc,
@@ -39,7 +40,7 @@ int msg_mongo_run_document(const msg_run *run, int64_t keep_ms, size_t max_bytes
   for (size_t i = 0; i < VALUE_COUNT; i++) {
     msg_value *v = &values[i];
     v->owned = false;
-    int rc = msg_run_truncate(v, max_bytes, err);
+    int rc = VALUES[i].cut(v, max_bytes, err);
     if (rc == MSG_OK && v->type != MSG_NULL)
       rc = msg_mongo_append_value(doc, VALUES[i].name, v, err);
     const char *type = msg_mongo_value_type(v);
