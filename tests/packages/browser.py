@@ -55,6 +55,10 @@ class Local(WebCase):
         self.server, self.address = self.serve("--write")
         self.addCleanup(self.browser.get, "about:blank")
         self.browser.get_log("browser")
+        self.leave_the_rows()
+
+    def leave_the_rows(self):
+        self.browser.execute_cdp_cmd("Input.dispatchMouseEvent", {"type": "mouseMoved", "x": 1, "y": 1})
 
     def script(self, code, *arguments):
         return self.browser.execute_script(code, *arguments)
@@ -107,14 +111,16 @@ class Local(WebCase):
     def test_markup_stays_text_and_every_page_fits_a_phone(self):
         pages = self.fill_with_markup()
         self.open()
-        pages[self.browser.find_element(By.CSS_SELECTOR, "td a").get_attribute("href")[len(self.address) :]] = ["topic"]
+        topic = self.browser.find_element(By.CSS_SELECTOR, "td a[title^=topic]")
+        pages[topic.get_attribute("href")[len(self.address) :]] = ["topic"]
         phone = {"width": 360, "height": 700, "deviceScaleFactor": 1, "mobile": False}
         self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
         self.addCleanup(self.browser.execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
         for page, fields in pages.items():
             with self.subTest(page):
                 self.open(page)
-                self.let_updates_pass()
+                if self.script("return document.getElementById('live')"):
+                    self.let_updates_pass()
                 self.assertEqual([field for field in fields if not self.shows(markup(field))], [])
                 self.assertIsNone(self.script("return document.getElementById('injected')"))
                 too_wide = (
@@ -137,7 +143,7 @@ class Local(WebCase):
     def test_an_update_keeps_focus_scroll_and_typing(self):
         ids = [sqlite_msg.enqueue(self.db, "t", n) for n in range(40)]
         self.open("jobs")
-        self.browser.find_element(By.NAME, "pattern").send_keys("half typed")
+        self.browser.find_element(By.NAME, "search").send_keys("half typed")
         focused = self.browser.find_element(By.PARTIAL_LINK_TEXT, ids[10][-8:])
         self.script("arguments[0].focus()", focused)
         top = self.script("return arguments[0].getBoundingClientRect().top", focused)
@@ -146,7 +152,7 @@ class Local(WebCase):
         until(lambda: self.shows("a newer job") and not self.shows(ids[0][-8:]))
         self.assertEqual(self.browser.switch_to.active_element, focused)
         self.assertAlmostEqual(self.script("return arguments[0].getBoundingClientRect().top", focused), top, delta=2)
-        self.assertEqual(self.browser.find_element(By.NAME, "pattern").get_property("value"), "half typed")
+        self.assertEqual(self.browser.find_element(By.NAME, "search").get_property("value"), "half typed")
 
     def test_updates_wait_for_a_selection_a_hidden_tab_and_the_button(self):
         self.open("jobs")
@@ -164,6 +170,35 @@ class Local(WebCase):
             self.assertEqual((self.shows(name), self.script("return fetches")), (False, fetches))
             self.script(release)
             until(lambda name=name: self.shows(name))
+
+    def test_rows_stay_under_the_pointer_and_while_some_are_selected(self):
+        ids = [self.dead_letter("t", "boom", "aimed at")]
+        self.open("jobs?state=dead")
+        webdriver.ActionChains(self.browser).move_to_element(self.control("Retry")).perform()
+        ids += [self.dead_letter("t", "boom", "newcomer") for _ in range(2)]
+        self.let_updates_pass()
+        self.assertEqual((self.shows("newcomer"), self.shows("Updates paused")), (False, True))
+        webdriver.ActionChains(self.browser).click().perform()
+        until(lambda: self.shows("1 job was queued"))
+        self.browser.find_element(By.CSS_SELECTOR, f"input[value='{ids[1]}']").click()
+        self.leave_the_rows()
+        self.dead_letter("other", "boom", "latecomer")
+        self.let_updates_pass()
+        self.assertFalse(self.shows("latecomer"))
+        self.control("Cancel selected…").click()
+        self.control("Cancel 1 job").click()
+        until(lambda: self.shows("1 job was cancelled"))
+        self.assertEqual([self.state(id) for id in ids], ["ready", None, "dead"])
+
+    def test_a_click_on_a_button_that_has_just_arrived_does_nothing(self):
+        self.open("jobs?state=dead")
+        self.script("performance.now = () => 0")
+        id = self.dead_letter("t", "boom")
+        self.control("Retry").click()
+        self.assertEqual((self.shows("nothing was done"), self.state(id)), (True, "dead"))
+        self.script("performance.now = () => 1000")
+        self.control("Retry").click()
+        until(lambda: self.state(id) == "ready")
 
     def test_the_charts_follow_the_queue(self):
         self.open()

@@ -58,11 +58,15 @@ class ForgottenTarget(Case):
         response = create_app(self.file, "").test_client().get("/")
         self.assertEqual((response.status_code, "no target" in response.text), (503, True))
 
-    def test_a_file_with_a_local_queue_needs_none(self):
+    def test_a_file_with_a_local_queue_gets_only_a_warning(self):
         with admin.Database(self.file, "local", write=True) as db:
             db.value("SELECT msg_enqueue('t', 'local')")
         with admin.Database(self.file) as db:
             self.assertEqual(db.value("SELECT value FROM msg_jobs"), "local")
+        warning = "has also sent messages to MongoDB"
+        self.assertIn(warning, self.run_program(sys.executable, "-m", "sqlite_msg", "jobs", "shop.db", MSG_TARGET=""))
+        pages = [create_app(self.file, target).test_client().get("/").text for target in (None, "local")]
+        self.assertEqual([warning in page for page in pages], [True, False])
 
 
 @unittest.skipUnless(sys.platform == "linux" and os.geteuid() == 0, "Only root can act as other users.")

@@ -43,6 +43,7 @@ class Dashboard(WebCase):
     def setUp(self):
         super().setUp()
         self.client = self.app(write=True).test_client()
+        self.enterContext(patch("sqlite_msg._admin.listings.SEARCH_S", PATIENCE_S))
 
     def app(self, **options):
         return create_app(self.file, self.target, **self.settings, **options)

@@ -80,6 +80,8 @@ class WebCase(Case):
             f"jobs/{waiting}": ["node"],
             f"jobs/{long}": ["step", "result"],
             "dead": ["topic", "error"],
+            "jobs?search=injected": ["topic", "value", "error", "result"],
+            "confirm/cancel": ["topic", "value", "error"],
             "sets": ["part_of"],
             "schedules": ["schedule", "topic", "value"],
             "workers": ["node", "pattern"],

@@ -23,6 +23,10 @@ _URL = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _TABLES = {f"msg_{name}" for name in "jobs runs steps sets schedules policies history named_locks pending".split()}
+_TWO_STORES = (
+    "No target is given, so this is the file's local queue, but the file has also sent messages to MongoDB."
+    " Give its URL or 'local' as the target."
+)
 
 
 class AdminError(Exception):
@@ -100,8 +104,9 @@ class Database:
     def _load(self, target: str | None, settings: dict[str, Any]) -> None:
         self.connection.text_factory = lambda data: data.decode(errors="surrogateescape")
         tables = {row["name"].lower() for row in self.rows("SELECT name FROM sqlite_master WHERE name LIKE 'msg%'")}
-        only_outbox = "msg_store_outbox" in tables and "msg_store_message" not in tables
-        if only_outbox and not (target or os.environ.get("MSG_TARGET")):
+        lacks_target = "msg_store_outbox" in tables and not (target or os.environ.get("MSG_TARGET"))
+        self.warning = _TWO_STORES if lacks_target else None
+        if lacks_target and "msg_store_message" not in tables:
             raise AdminError(
                 f"{self.name}: This file sends its messages to MongoDB, but no target is given. Give the URL with"
                 " --target, MSG_TARGET or create_app(). To start a queue in the file itself, give the target 'local'."

@@ -115,7 +115,7 @@ def run_terms(db: Database, which: Filter) -> tuple[Terms, Terms]:
 
 def keep_ms(db: Database, topic: str) -> int:
     """Return how long the topic keeps its runs."""
-    return db.value("SELECT keep_ms FROM msg_policies WHERE topic = msg_policy(?, 'keep_ms')", topic) or 0
+    return db.value("SELECT msg_policy(?, 'keep_ms')", topic) or 0
 
 
 def history_is_on(db: Database) -> bool:

@@ -5,6 +5,7 @@ import os
 from dataclasses import fields
 
 from .. import _admin as admin
+from .output import note
 
 
 class UsageError(Exception):
@@ -14,14 +15,17 @@ class UsageError(Exception):
 def add_queue_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("file", metavar="FILE", help="the database file, a MongoDB URL, or env:NAME for one")
     group = parser.add_argument_group("choosing the queue (without a target, MSG_TARGET and MSG_OPTIONS apply)")
-    group.add_argument("--target", help="the MongoDB URL, or env:NAME, of a FILE whose messages are there")
+    group.add_argument("--target", help="the MongoDB URL, or env:NAME, of a FILE whose messages are there; or local")
     group.add_argument("--queue", metavar="NAME", help="the setting queue")
     group.add_argument("--layout", choices=("standard", "dual", "multi"), help="the setting layout")
 
 
 def open_queue(arguments: argparse.Namespace, *, write: bool = False, **settings: object) -> admin.Database:
     os.environ.setdefault("MONGOC_DISABLE_SHM", "1")  # libmongoc can warn on stderr about its shared counters.
-    return admin.Database(arguments.file, arguments.target, settings | settings_of(arguments), write=write)
+    db = admin.Database(arguments.file, arguments.target, settings | settings_of(arguments), write=write)
+    if db.warning:
+        note(db.warning)
+    return db
 
 
 def settings_of(arguments: argparse.Namespace) -> dict[str, object]:

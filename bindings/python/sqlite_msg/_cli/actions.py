@@ -68,7 +68,7 @@ def _change_jobs(arguments: argparse.Namespace, action: admin.Action, past: str,
         elif not selection.jobs:
             said.insert(0, admin.why_empty(db, selection.which))
     if said:
-        output.note(" ".join(said) + (" See --include-backoff." if notes.get("backoff") else ""))
+        output.note(" ".join(said) + (" Add --include-backoff for those in backoff." if notes.get("backoff") else ""))
     return 1 if done < len(ids) else 0
 
 

@@ -12,7 +12,6 @@ from .._work.signals import STOP_SIGNALS
 from . import UsageError, open_queue, settings_of, whole_number
 
 _PASSWORD_VARIABLE = "MSG_WEB_PASSWORD"
-_MAX_REQUEST_BYTES = 65_536
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -59,7 +58,7 @@ def run(arguments: argparse.Namespace) -> int:
         reason = str(error).partition(" (while")[0]
         raise UsageError(f"Cannot listen on {name}:{arguments.port}: {reason}. Change --port or --host.") from None
     logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # It warns whenever a request waits for a thread.
-    options = {"url_prefix": prefix, "max_request_body_size": _MAX_REQUEST_BYTES}
+    options = {"url_prefix": prefix, "max_request_body_size": app.config["MAX_CONTENT_LENGTH"]}
     if arguments.trust_proxy:  # Many proxies pass on a client's X-Forwarded-Host, which would evade the check of Host.
         options |= {"trusted_proxy": arguments.trust_proxy, "trusted_proxy_headers": "x-forwarded-proto"}
     server = create_server(app, sockets=[listener], **options)

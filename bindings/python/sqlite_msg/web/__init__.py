@@ -17,7 +17,7 @@ from ._request import Site, close_database, here, link
 
 __all__ = ["create_app"]
 
-_MAX_FORM_BYTES = 16_384
+_MAX_FORM_BYTES = 24 * _actions.QUICK_COUNT + 16_384  # A confirmation carries the ids of its jobs.
 _MAX_READINGS = 1000
 _USER_MISTAKES = ("msg: INVALID", "msg: TOOBIG", "string or blob too big", "LIKE or GLOB pattern too complex")
 

@@ -11,6 +11,7 @@ typedef struct listing {
   mongoc_cursor_t *cursor; /* NULL after the last document. */
   const bson_t *first;     /* The document that opening has read, until it is handed out. */
   msg_mongo_run current;
+  int64_t now_ms;
 } listing;
 
 static void end_cursor(listing *l) {
@@ -20,16 +21,24 @@ static void end_cursor(listing *l) {
   msg_mongo_give(&l->u);
 }
 
+/* The server removes old runs only once a minute. With this condition in the query, it could choose
+ * the TTL index and sort, which changes the order of equal times from one query to the next. */
+static bool is_expired(const bson_t *doc, int64_t now_ms) {
+  bson_iter_t it;
+  return bson_iter_init_find(&it, doc, "delete_at") && BSON_ITER_HOLDS_DATE_TIME(&it) &&
+         bson_iter_date_time(&it) <= now_ms;
+}
+
 static int listing_next(msg_runs *base, msg_run *out, msg_err *err) {
   listing *l = (listing *)base;
-  int rc = MSG_CORRUPT; /* A document that is no run is skipped. */
+  int rc = MSG_CORRUPT; /* A document that is no run, or no longer one, is skipped. */
   while (rc == MSG_CORRUPT && l->cursor) {
     const bson_t *doc = l->first;
     l->first = NULL;
     msg_mongo_run_clear(&l->current);
     rc = doc ? MSG_OK : msg_mongo_next(&l->u, l->cursor, "runs", &doc, err);
     if (rc == MSG_OK)
-      rc = msg_mongo_run_read(doc, &l->current, err);
+      rc = is_expired(doc, l->now_ms) ? MSG_CORRUPT : msg_mongo_run_read(doc, &l->current, err);
     else
       end_cursor(l);
   }
@@ -59,11 +68,10 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
     msg_free(l);
     return rc;
   }
-  /* The server removes old runs only once a minute. $nor keeps it from searching the TTL index. */
+  l->now_ms = msg_mongo_now_ms(s->store);
   bson_t opts = BSON_INITIALIZER, ids;
   bson_t *query = BCON_NEW("finished_at", "{", "$gte", BCON_DATE_TIME(filter->from_ms), "$lte",
-                           BCON_DATE_TIME(filter->to_ms), "}", "$nor", "[", "{", "delete_at", "{",
-                           "$lte", BCON_DATE_TIME(msg_mongo_now_ms(s->store)), "}", "}", "]");
+                           BCON_DATE_TIME(filter->to_ms), "}");
   if (filter->topic)
     BSON_APPEND_UTF8(query, "topic", filter->topic);
   /* With all five outcomes named, the server merges their index scans instead of sorting. */

@@ -119,6 +119,7 @@ async function keepLive() {
     const started = performance.now();
     const error = await refresh();
     took = performance.now() - started;
+    if (isHeld()) continue;
     if (!error) updated = new Date();
     const text = error && `${error} This page is from ${updated.toLocaleTimeString()}, and keeps trying.`;
     if (problem.textContent !== text) problem.textContent = text;
