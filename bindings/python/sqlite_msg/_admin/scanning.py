@@ -40,8 +40,9 @@ def scan_jobs(db: Database, which: Filter, after: str | None, columns: str = JOB
     seq, last_id = (int(match[1]), match[2]) if match else (_END, "")
     stored, scanned = job_terms(db, which)
     # The plus sign keeps the position from the store, which then sorts what its indexes find.
-    condition, parameters = where({**stored, "+seq <= ?" if _are_few(db, stored) else "seq <= ?": seq})
-    matches, values = where(scanned)
+    stored["+seq <= ?" if _are_few(db, stored) else "seq <= ?"] = seq
+    stored |= _sample(which, "seq")
+    (condition, parameters), (matches, values) = where(stored), where(scanned)
     sql = (
         f"SELECT id, seq, topic, state, reason AS error, timestamp AS sent_at, {TASK} AS task, {columns},"
         f" {matches} AS matches FROM msg_jobs WHERE {condition} ORDER BY seq DESC"
@@ -60,9 +61,7 @@ def scan_runs(db: Database, which: Filter, after: str | None) -> Scan:
     at, *counts = map(int, match.groups()) if match else (_END,)
     stored, scanned = run_terms(db, which)
     stored["finished_at <= ?"] = at if which.until is None else min(at, which.until - 1)
-    if which.search is not None:
-        # SQLite passes over runs much faster than Python. A fixed sample of them is enough for the position.
-        stored["(matches OR id GLOB '*00' OR finished_at % 61 = 0)"] = ()
+    stored |= _sample(which, "finished_at")
     (condition, parameters), (matches, values) = where(stored), where(scanned)
     sql = f"SELECT id, {RUN_COLUMNS}, {matches} AS matches FROM msg_runs WHERE {condition} ORDER BY finished_at DESC"
     to_skip = list(counts)
@@ -107,6 +106,11 @@ def parse_position(after: str | None, form: str) -> re.Match[str] | None:
     if after and not match:
         raise AdminError("The position in the list is not valid. Start again from the first page.")
     return match
+
+
+def _sample(which: Filter, order: str) -> Terms:
+    """SQLite passes over rows much faster than Python, so a search gets only a fixed sample of the other rows."""
+    return {} if which.search is None else {f"(matches OR id GLOB '*00' OR {order} % 61 = 0)": ()}
 
 
 def _if_matching(row: Row, which: Filter) -> Row | None:
