@@ -83,7 +83,7 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
   if (rc != MSG_OK)
     return rc;
   const msg_claim_options options = {
-      .brief = !w->handler.reads_map, .on_empty = note_idle, .on_empty_arg = l};
+      .brief = !w->handler.reads_map, .on_empty = note_idle, .on_empty_arg = l, .is_worker = true};
   if (!w->handler.answers)
     return msg_node_claim(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, &options, out,
                           err);

@@ -142,6 +142,7 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
     return rc;
   if (r->started)
     wait_ms = 0;
+  options.is_worker = renew;
   rc = msg_table_call(&t->table, node, wait_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
   if (rc != MSG_OK)
     return rc;

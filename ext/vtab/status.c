@@ -4,6 +4,8 @@
 
 #include "base/mem.h"
 #include "base/process.h"
+#include "base/str.h"
+#include "engine/node/serving.h"
 #include "ext/vtab/snapshot.h"
 #include "store/matches.h"
 
@@ -12,6 +14,7 @@ struct reading {
   msg_rows *rows;
   msg_opened *o;
   msg_call call;
+  msg_texts serving; /* Only msg_participants reads these records. */
 };
 
 static int begin(msg_table *t, msg_rows *rows, struct reading *r, msg_err *err) {
@@ -138,6 +141,24 @@ static int free_lock(msg_table *t, const char *key, msg_err *err) {
 
 /* --- msg_participants ---------------------------------------------------------------------- */
 
+enum { SERVES_COLUMN = 10 };
+
+static void add_serves(struct reading *r, const msg_participant *p, msg_value *cell) {
+  msg_str list = MSG_STR_INIT;
+  for (size_t i = 0; i < r->serving.n; i++) {
+    const char *pattern = msg_serving_pattern(r->serving.at[i], p);
+    if (pattern) {
+      msg_str_append(&list, list.n ? "," : "[");
+      msg_str_append_json(&list, pattern);
+    }
+  }
+  if (list.n)
+    msg_str_append(&list, "]");
+  r->rows->nomem = r->rows->nomem || list.nomem;
+  msg_rows_text(r->rows, cell, list.s);
+  msg_str_clear(&list);
+}
+
 static int add_participant(void *arg, const msg_participant *p) {
   struct reading *r = arg;
   msg_value *row = msg_rows_add(r->rows);
@@ -153,6 +174,7 @@ static int add_participant(void *arg, const msg_participant *p) {
   row[7] = age(r, p->last_seen_ms);
   row[8] = msg_value_int(p->alive);
   row[9] = msg_value_int(p->automatic);
+  add_serves(r, p, &row[SERVES_COLUMN]);
   return msg_rows_status(r->rows);
 }
 
@@ -161,7 +183,11 @@ static int load_participants(msg_table *t, msg_rows *rows, msg_err *err) {
   int rc = begin(t, rows, &r, err);
   if (rc != MSG_OK)
     return rc;
-  rc = r.call.session->ops->membership.presence_list(r.call.session, add_participant, &r, err);
+  if (!(rows->unused & 1U << SERVES_COLUMN))
+    rc = msg_serving_load(r.call.session, &r.serving, err);
+  if (rc == MSG_OK)
+    rc = r.call.session->ops->membership.presence_list(r.call.session, add_participant, &r, err);
+  msg_texts_clear(&r.serving);
   if (rc != MSG_OK || !r.o->sent_unannounced)
     return rc;
   char layout[] = "local";
@@ -335,8 +361,9 @@ static const msg_snapshot_def TABLES[] = {
     {.name = "msg_participants",
      .sql = "CREATE TABLE x(node TEXT PRIMARY KEY NOT NULL, host TEXT, pid INTEGER,"
             " implementation TEXT, layout TEXT, started_at INTEGER, last_seen INTEGER,"
-            " heartbeat_age_ms INTEGER, alive INTEGER, automatic INTEGER) WITHOUT ROWID",
-     .columns = 10,
+            " heartbeat_age_ms INTEGER, alive INTEGER, automatic INTEGER, serves TEXT HIDDEN)"
+            " WITHOUT ROWID",
+     .columns = 11,
      .load = load_participants,
      .remove = withdraw_participant},
     {.name = "msg_lanes",

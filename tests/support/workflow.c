@@ -140,6 +140,26 @@ static void find_a_cycle(sqlite3 *db) {
   expect(db, "SELECT count(*) FROM msg_doctor WHERE item = 'dependency cycle'", "1");
 }
 
+static void list_each_state(sqlite3 *db) {
+  host_run(db,
+           "INSERT INTO msg_jobs(topic, value, \"group\", delay_ms) VALUES ('s', 'dead', 'g', 0),"
+           " ('s', 'claimed', 'g', 0), ('s', 'blocked', 'g', 0), ('s', 'delayed', NULL, '1h');"
+           "SELECT msg_reject(id, 'bad', token) FROM msg_claim('s', 1, '1h', '1m');"
+           "SELECT id FROM msg_claim('s', 1, '1h', '1m'); SELECT msg_enqueue('s', 'ready')");
+  const char *states[] = {"ready", "delayed", "claimed", "blocked", "dead"};
+  for (size_t i = 0; i < sizeof states / sizeof *states; i++)
+    assert_string_equal(
+        host_text(db, "SELECT group_concat(value) FROM msg_jobs WHERE topic = 's' AND state = '%s'",
+                  states[i]),
+        states[i]);
+}
+
+/* This worker also finds the records of those that have left. */
+static void list_what_workers_serve(sqlite3 *db) {
+  host_run(db, "SELECT id FROM msg_claim('idle.*') WHERE renew = 1");
+  expect(db, "SELECT count(*) FROM msg_participants WHERE serves = '[\"idle.*\"]'", "1");
+}
+
 void workflow_run(const char *target, const char *layout) {
   const char *path = host_path();
   sqlite3 *db = open_node(path, target, layout);
@@ -151,5 +171,7 @@ void workflow_run(const char *target, const char *layout) {
   cancel_a_running_job(db);
   tick_in_a_time_zone(db);
   find_a_cycle(db);
+  list_each_state(db);
+  list_what_workers_serve(db);
   host_close(db);
 }

@@ -81,6 +81,7 @@ typedef struct msg_claim_options {
   /* Unless NULL, the claim calls this whenever it has found nothing. An error ends it. */
   int (*on_empty)(void *arg, msg_err *err);
   void *on_empty_arg;
+  bool is_worker; /* The node records that it serves the pattern (serving.h). */
 } msg_claim_options;
 
 /** The node (settings->sender_id, settings->queue) on `store`, made if this process has none; an

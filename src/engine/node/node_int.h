@@ -17,6 +17,7 @@
 #include "engine/node/policies.h"
 #include "engine/node/policy.h"
 #include "engine/node/recent.h"
+#include "engine/node/serving.h"
 
 #define MSG_VAIN_MAX 64
 
@@ -86,6 +87,7 @@ struct msg_node {
   msg_audience audience;
   msg_policy_cache policies;
   msg_estimates estimates;
+  msg_serving serving;
 };
 
 /* ---- calls ---- */

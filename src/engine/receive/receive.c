@@ -476,6 +476,8 @@ int msg_node_claim(msg_node *node, msg_call *call, const char *pattern, size_t c
   rc = check_claim(&query, pattern, err);
   if (rc == MSG_OK)
     rc = msg_pattern_new(pattern, &compiled, err);
+  if (rc == MSG_OK && c.options.is_worker)
+    rc = msg_serving_record(node, call, pattern, err);
   if (rc == MSG_OK)
     rc = msg_wait_begin(&w, &u, call, "claim", pattern, wait_ms, err);
   if (rc == MSG_OK) {

@@ -1,0 +1,30 @@
+/* serving.h - the patterns that each worker claims, stored so that operators can see them. */
+#ifndef MSG_ENGINE_SERVING_H
+#define MSG_ENGINE_SERVING_H
+
+#include "base/texts.h"
+#include "engine/node/node.h"
+
+enum { MSG_SERVING_MAX = 64 }; /* A node records no more patterns than this. */
+
+/* The patterns that a node has recorded. The node's mutex guards this. */
+typedef struct msg_serving {
+  struct {
+    uint64_t hash;
+    int64_t due_ms; /* The record is checked again at this time. */
+  } at[MSG_SERVING_MAX];
+  size_t n;
+} msg_serving;
+
+/** Record that the node serves a valid pattern. Only the first call for it writes. Later calls read
+ *  the record once a minute, and restore it if it is gone. Nothing is done in a local transaction.
+ *  Errors: MSG_BUSY, MSG_UNAVAILABLE, MSG_INTERRUPTED, MSG_NOMEM. Others are ignored, because a
+ *  worker that may not write records can still claim. */
+int msg_serving_record(msg_node *node, const msg_call *call, const char *pattern, msg_err *err);
+
+/** Read the records of all workers. The caller clears *records, also after a failure. */
+int msg_serving_load(msg_session *session, msg_texts *records, msg_err *err);
+/** Return the pattern of such a record if it belongs to the participant, or else NULL. */
+const char *msg_serving_pattern(const char *record, const msg_participant *participant);
+
+#endif

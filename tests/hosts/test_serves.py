@@ -1,0 +1,61 @@
+"""msg_participants shows the patterns that each worker claims."""
+
+# test-labels: one-layout
+import json
+
+import support
+from support import HOUR_MS, clock
+
+CLAIM = "SELECT id FROM msg_claim(?) WHERE renew = 1"
+
+
+class Serves(support.Case):
+    def setUp(self):
+        super().setUp()
+        self.n = self.db("me")
+
+    def serves(self, node="me"):
+        text = self.n.one("SELECT serves FROM msg_participants WHERE node = ?", node)
+        return text and sorted(json.loads(text))
+
+    def test_only_the_claims_of_workers_count(self):
+        self.n.claim("once")
+        self.assertIsNone(self.serves())
+        self.n.rows(CLAIM, r'/a\."/')
+        self.n.rows("SELECT msg_work('b.*', 'SELECT 1', json_object('idle_ms', 0))")
+        self.assertEqual(self.serves(), [r'/a\."/', "b.*"])
+
+    def test_a_new_process_does_not_inherit_the_patterns_of_its_name(self):
+        for pattern in "old", "new":
+            worker = self.worker("w")
+            worker.rows(CLAIM, pattern)
+            self.assertEqual(self.serves("w"), [pattern])
+            worker.kill()
+        if not support.MONGODB:
+            self.assertEqual(self.n.one("SELECT count(*) FROM msg_store_record WHERE kind = 'serves'"), 1)
+
+    @support.local_only("It reads the table of records.")
+    def test_a_record_is_written_again_only_if_it_is_gone(self):
+        self.n.rows(CLAIM, "a")
+        before = self.n.rows("SELECT * FROM msg_store_record")
+        clock.advance(HOUR_MS)
+        self.n.rows(CLAIM, "a")
+        self.assertEqual(self.n.rows("SELECT * FROM msg_store_record"), before)
+        self.n.rows("DELETE FROM msg_store_record")
+        clock.reset()
+        self.n.rows(CLAIM, "a")
+        self.assertIsNone(self.serves())
+        clock.advance(2 * HOUR_MS)
+        self.n.rows(CLAIM, "a")
+        self.assertEqual(self.serves(), ["a"])
+
+    @support.local_only("The limit is the engine's.")
+    def test_the_patterns_are_limited(self):
+        self.n.rows("PRAGMA synchronous = OFF")
+        for i in range(70):
+            self.n.rows(CLAIM, f"t{i}")
+        self.assertEqual(len(self.serves()), 64)
+
+
+if __name__ == "__main__":
+    support.main()
