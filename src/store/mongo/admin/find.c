@@ -62,7 +62,7 @@ static int copy_filter(const msg_filter *f, msg_filter *out) {
 static void query_one(struct msg_mongo_find *f, const msg_mongo_place *p, const bson_t *filter,
                       const bson_t *sort) {
   bson_t *opts = BCON_NEW("sort", BCON_DOCUMENT(sort));
-  if (f->filter.ordered)
+  if (f->filter.ordered || f->filter.states)
     BSON_APPEND_BOOL(opts, "allowDiskUse", true);
   if (f->filter.durable)
     msg_mongo_append_majority(f->s->store, opts);
@@ -277,6 +277,8 @@ static int query(struct msg_mongo_find *f, const msg_mongo_places *places, msg_e
                : MSG_OK;
   if (rc == MSG_OK) {
     msg_mongo_browse_append(&filter, &f->filter, f->locks.n > 0, f->s->queue->uses_sets);
+    if (!f->s->store->plain)
+      msg_mongo_browse_narrow(&filter, &f->filter, &f->locks, f->now_ms);
     if (places->n > 1 || sorts_waiting_jobs(f))
       rc = query_many(f, places, &filter, sort, err);
     else

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "model/options.h"
 #include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/format/query.h"
 
@@ -104,6 +105,60 @@ void msg_mongo_browse_append(bson_t *filter, const msg_filter *f, bool locked, b
   if (f->wait_for && msg_utf8_valid(f->wait_for, strlen(f->wait_for)))
     BSON_APPEND_UTF8(filter, "sq.wait_for", f->wait_for);
   append_states(filter, f->states, locked);
+}
+
+static bson_t *implied_by_ready(int64_t now_ms) {
+  bson_t *job = BCON_NEW("exclusive", BCON_BOOL(true));
+  bson_t *other = BCON_NEW("exclusive", "{", "$ne", BCON_BOOL(true), "}");
+  msg_mongo_append_untaken(job);
+  msg_mongo_append_any_topic(job);
+  msg_mongo_append_any_topic(other);
+  bson_t *any = BCON_NEW("$or", "[", BCON_DOCUMENT(job), BCON_DOCUMENT(other), "{", "sq.until", "{",
+                         "$lte", BCON_DATE_TIME(now_ms), "}", "}", "]");
+  bson_destroy(other);
+  bson_destroy(job);
+  return any;
+}
+
+/* Delayed jobs share sq_due with the claims, but the index of processed_by tells them apart. */
+static bson_t *implied_by_claimed(const msg_mongo_locks *locks, int64_t now_ms) {
+  bson_t *ours = BCON_NEW("sq.until", "{", "$gt", BCON_DATE_TIME(now_ms), "}", "processed_by", "{",
+                          "$elemMatch", "{", "$gt", "", "$nin", "[", MSG_MONGO_DELAYED,
+                          MSG_MONGO_BLOCKED, MSG_MONGO_DEAD, "]", "}", "}");
+  if (locks->n == 0)
+    return ours;
+  bson_t locked = BSON_INITIALIZER;
+  msg_mongo_append_locked(&locked, locks);
+  bson_t *any = BCON_NEW("$or", "[", BCON_DOCUMENT(ours), BCON_DOCUMENT(&locked), "]");
+  bson_destroy(&locked);
+  bson_destroy(ours);
+  return any;
+}
+
+static bson_t *implied_by(unsigned states, const msg_mongo_locks *locks, int64_t now_ms) {
+  if (states == bit(MSG_STATE_READY))
+    return implied_by_ready(now_ms);
+  if (states == bit(MSG_STATE_CLAIMED))
+    return implied_by_claimed(locks, now_ms);
+  if (states == bit(MSG_STATE_DELAYED))
+    return BCON_NEW("sq.until", "{", "$gt", BCON_DATE_TIME(now_ms), "}");
+  if (states == bit(MSG_STATE_BLOCKED)) /* A job that waits for a set is delayed for ever. */
+    return BCON_NEW("$or", "[", "{", "processed_by", MSG_MONGO_BLOCKED, "}", "{", "sq.until", "{",
+                    "$gte", BCON_DATE_TIME(MSG_TIME_MAX_MS), "}", "}", "]");
+  return states == bit(MSG_STATE_DEAD) ? BCON_NEW("processed_by", MSG_MONGO_DEAD) : NULL;
+}
+
+void msg_mongo_browse_narrow(bson_t *filter, const msg_filter *f, const msg_mongo_locks *locks,
+                             int64_t now_ms) {
+  bool has_index = f->id_count || f->part_of || f->wait_for;
+  bson_t *implied = has_index ? NULL : implied_by(f->states, locks, now_ms);
+  if (!implied)
+    return;
+  bson_t *rest = bson_copy(filter);
+  bson_reinit(filter);
+  BCON_APPEND(filter, "$and", "[", BCON_DOCUMENT(rest), BCON_DOCUMENT(implied), "]");
+  bson_destroy(rest);
+  bson_destroy(implied);
 }
 
 bson_t *msg_mongo_browse_sort(const msg_filter *f) {

@@ -11,6 +11,7 @@
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/write.h"
 #include "store/mongo/format/document.h"
+#include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/skipped.h"
 #include "store/mongo/membership/presence.h"
 #include "store/mongo/membership/presence_people.h"
@@ -216,6 +217,8 @@ static int add_untaken(msg_mongo_session *s, msg_mongo_use *u, subscription *one
                BCON_DATE_TIME(now_ms), "]", "}", "}", "n", "{", "$sum", BCON_INT32(1), "}");
   if (msg_pattern_kind_of(one->pattern) == MSG_PATTERN_EXACT)
     BSON_APPEND_UTF8(match, "topic", one->lag.pattern);
+  else
+    msg_mongo_append_any_topic(match);
   if (!backlog)
     BCON_APPEND(match, "delete_at", "{", "$lte", BCON_DATE_TIME(now_ms), "}");
   int rc = msg_mongo_places_of(s, u, one->pattern, NULL, &places, err);

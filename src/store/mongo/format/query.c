@@ -75,6 +75,10 @@ void msg_mongo_append_there(bson_t *doc) {
   bson_destroy(&done);
 }
 
+void msg_mongo_append_any_topic(bson_t *doc) {
+  BCON_APPEND(doc, "topic", "{", "$ne", BCON_BOOL(false), "}");
+}
+
 void msg_mongo_now_expr(bson_t *out, int64_t plus_ms) {
   bson_t terms;
   bson_init(out);

@@ -27,6 +27,9 @@ void msg_mongo_append_untaken(bson_t *doc);
 void msg_mongo_append_done(bson_t *doc);
 /** Any but those: $nor. */
 void msg_mongo_append_there(bson_t *doc);
+/** Admits every valid topic. The server considers sq_topic and sq_claim only with a condition on
+ *  their first key, and then skips from topic to topic. */
+void msg_mongo_append_any_topic(bson_t *doc);
 /** {$add: ["$$NOW", plus]}, to be destroyed. */
 void msg_mongo_now_expr(bson_t *out, int64_t plus_ms);
 /** Returns an expression for the time since which a message has been waiting. That is when it was

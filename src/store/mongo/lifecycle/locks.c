@@ -46,20 +46,27 @@ void msg_mongo_locks_clear(msg_mongo_locks *l) {
   *l = (msg_mongo_locks){0};
 }
 
-void msg_mongo_append_unlocked(bson_t *filter, const msg_mongo_locks *locks) {
-  if (locks->n == 0)
-    return;
+static void append_lock_ids(bson_t *filter, const char *op, const msg_mongo_locks *locks) {
   bson_t in, array;
   char key[16];
   const char *k;
   BSON_APPEND_DOCUMENT_BEGIN(filter, "_id", &in);
-  BSON_APPEND_ARRAY_BEGIN(&in, "$nin", &array);
+  BSON_APPEND_ARRAY_BEGIN(&in, op, &array);
   for (size_t i = 0; i < locks->n; i++) {
     bson_uint32_to_string((uint32_t)i, &k, key, sizeof key);
     msg_mongo_append_oid(&array, k, &locks->at[i].id);
   }
   bson_append_array_end(&in, &array);
   bson_append_document_end(filter, &in);
+}
+
+void msg_mongo_append_locked(bson_t *filter, const msg_mongo_locks *locks) {
+  append_lock_ids(filter, "$in", locks);
+}
+
+void msg_mongo_append_unlocked(bson_t *filter, const msg_mongo_locks *locks) {
+  if (locks->n > 0)
+    append_lock_ids(filter, "$nin", locks);
 }
 
 static int by_id(const void *key, const void *lock) {

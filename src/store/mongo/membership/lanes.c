@@ -79,6 +79,10 @@ static msg_lane *lanes_add_of(struct lanes *l, const char *owner) {
 static void append_match(bson_t *match, const msg_mongo_session *s) {
   bson_t now = BSON_INITIALIZER;
   BCON_APPEND(match, "recipients.0", "{", "$exists", BCON_BOOL(true), "}");
+  if (!s->store->plain) { /* These conditions only let the server use sq_topic. */
+    msg_mongo_append_any_topic(match);
+    BCON_APPEND(match, "recipients", "{", "$gte", "", "}");
+  }
   BCON_APPEND(match, "sq.state", "{", "$ne", "dead", "}");
   msg_mongo_append_there(match);
   BSON_APPEND_DATE_TIME(&now, "$gt", msg_mongo_now_ms(s->store));
