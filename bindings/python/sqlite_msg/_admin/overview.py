@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 
+from .backlog import Workers, explain
 from .database import Database, Row, redact
 from .filters import is_pattern, where
 from .formatting import now_ms
@@ -10,6 +11,7 @@ from .pausing import policies, policy_of
 RATE_WINDOW_MS = 60_000
 _COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")
 _EVENTS = ("sent", "acked", "dead_lettered")
+_UNREADABLE = ("not open", "not reachable", "not readable", "damaged")
 _PEAKS = ("oldest_age_ms", "wait_p50_ms", "wait_p99_ms")
 _POINT = ", ".join(
     [
@@ -26,6 +28,7 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
     A row has the columns of msg_topics, `paused` by a policy, the name of that `policy`, and `samples` as
     samples() gives them. `sent_per_s`, `acked_per_s`, `dead_lettered_per_s`, `wait_p50_ms` and `wait_p99_ms`
     cover the last minute or the last sample, and are None without recent samples.
+    `backlog` is None, or has a `cause` and its sentence as `text`.
     """
     counts = db.rows(f"SELECT topic, {', '.join(_COUNTS)}, oldest_age_ms FROM msg_topics")
     condition, parameters = where({"time >= ?": now_ms() - span_ms, "topic = ?": topic})
@@ -49,7 +52,8 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
                 "samples": series[name],
             }
         )
-    return rows
+    nodes = Workers(db)
+    return [{**row, "backlog": explain(db, row, rules.get(row["policy"], {}), nodes)} for row in rows]
 
 
 def samples(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000, points: int = 120) -> list[Row]:
@@ -88,12 +92,12 @@ def schedules(db: Database) -> list[Row]:
 
 
 def workers(db: Database, *, limit: int = 1000) -> list[Row]:
-    """Return the participants, the live ones first, each with the number of jobs that it has `claimed`."""
-    claims = {
-        row["owner"]: row["n"] for row in db.rows("SELECT owner, count(*) AS n FROM msg_locks GROUP BY owner")
-    }
-    rows = db.rows("SELECT * FROM msg_participants ORDER BY alive DESC, last_seen DESC, node LIMIT ?", limit)
-    return [{**row, "claimed": claims.get(row["node"], 0)} for row in rows]
+    """Return the participants, the live workers first.
+
+    Each has the patterns that it `serves` or None, the number of jobs that it has `claimed`, and these by topic
+    as `running`.
+    """
+    return Workers(db).nodes[:limit]
 
 
 def listeners(db: Database, *, limit: int = 1000) -> list[Row]:
@@ -125,7 +129,18 @@ def doctor(db: Database) -> list[Row]:
     for row in db.rows("SELECT item, value, advice FROM msg_doctor"):
         shown = {name: redact(text) if isinstance(text, str) else text for name, text in row.items()}
         rows.append({**shown, "warning": row["advice"] is not None and row["item"] != "store version"})
+    if not any(row["value"] in _UNREADABLE for row in rows if row["item"] in ("store", "policies")):
+        rows += [_backlog_finding(topic) for topic in topics(db) if topic["backlog"]]
     return sorted(rows, key=lambda row: not row["warning"])
+
+
+def _backlog_finding(topic: Row) -> Row:
+    """Only a missing worker is a warning. Other backlogs can be normal, and msg_doctor warns of a pause."""
+    value = redact(f"{topic['topic']}: {topic['backlog']['text'].removesuffix('.')}")
+    if topic["backlog"]["cause"] != "no_worker":
+        return {"item": "backlog", "value": value, "advice": None, "warning": False}
+    advice = "start a worker for this topic, or cancel its jobs"
+    return {"item": "stalled topic", "value": value, "advice": advice, "warning": True}
 
 
 def metrics(db: Database) -> str:

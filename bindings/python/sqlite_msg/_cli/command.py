@@ -30,6 +30,7 @@ _COMMANDS: dict[str, tuple[str, Callable[[argparse.ArgumentParser], None], Calla
     "resume": ("end a pause", actions.add_topic_arguments, actions.resume),
     "import": ("enqueue all rows of a CSV or JSON Lines file, or none", importing.add_arguments, importing.run),
     "schedules": ("list recurring jobs", output.add_json_argument, listings.schedules),
+    "workers": ("list the nodes with what each serves and runs", output.add_json_argument, overview.workers),
     "doctor": ("check the queue, and exit with 1 on a warning", overview.add_doctor_arguments, overview.doctor),
     "web": ("serve the dashboard", web.add_arguments, web.run),
     "worker": ("run the jobs of an application's tasks", worker.add_arguments, worker.run),

@@ -1,4 +1,4 @@
-"""The subcommands about a queue as a whole: `status`, `top` and `doctor`."""
+"""The subcommands about a queue as a whole: `status`, `top`, `workers` and `doctor`."""
 
 import argparse
 import json
@@ -32,6 +32,9 @@ def status(arguments: argparse.Namespace) -> int:
             output.print_json_rows(topics)
             return 0
         output.print_table([_cells(db, topic) for topic in topics], _NO_TOPICS)
+        if sys.stdout.isatty():
+            for line in _backlogs(topics):
+                print(line)
         if topics and sys.stdout.isatty() and not any(topic["samples"] for topic in topics):
             print(_NO_SAMPLES)
     return 0
@@ -76,7 +79,7 @@ def _show_live(db: admin.Database, refreshes: Iterable[list[admin.Row]]) -> None
             title = f"{db.name}, queue {db.queue}, {admin.format_time(admin.now_ms())}. Ctrl-C exits."
             table = output.rich_table(rows) if rows else _NO_TOPICS
             hint = [] if any(topic["samples"] for topic in topics) else [Text(_NO_SAMPLES, "dim")]
-            live.update(Group(Text(admin.printable(title)), table, *hint), refresh=True)
+            live.update(Group(Text(admin.printable(title)), table, *map(Text, _backlogs(topics)), *hint), refresh=True)
             if not live.console.is_interactive:
                 live.console.print(live.renderable)
 
@@ -107,14 +110,20 @@ def _topics(db: admin.Database, pattern: str | None) -> list[admin.Row]:
 def _cells(db: admin.Database, topic: admin.Row, seen: Iterable[int] = ()) -> output.Cells:
     depths = [sample["depth"] for sample in topic["samples"]] or list(seen)
     rates = {"sent/s": topic["sent_per_s"], "done/s": topic["acked_per_s"]}
+    note = "paused" if topic["paused"] else ""
     return {
         **{name: topic[name] for name in ("topic", "depth", "ready", "delayed", "claimed", "dead")},
         "blocked": topic["blocked"] or None,
         "oldest": admin.format_duration(topic["oldest_age_ms"]),
         **{name: rate and round(rate, 2 if rate < 10 else None) for name, rate in rates.items()},
         "trend": db.value("SELECT msg_sparkline(value, ?) FROM json_each(?)", _BARS, json.dumps(depths)),
-        "note": "paused" if topic["paused"] else "",
+        "note": topic["backlog"]["text"] if topic["backlog"] and not sys.stdout.isatty() else note,
     }
+
+
+def _backlogs(topics: list[admin.Row]) -> list[str]:
+    """A terminal has no room for a sentence in a row, so these lines follow its table."""
+    return [admin.printable(f"{topic['topic']}: {topic['backlog']['text']}") for topic in topics if topic["backlog"]]
 
 
 def _seconds(text: str) -> float:
@@ -122,6 +131,27 @@ def _seconds(text: str) -> float:
     if not 0.01 <= seconds <= 86_400:
         raise argparse.ArgumentTypeError(f"{text!r} is not between 10ms and 1d")
     return seconds
+
+
+def workers(arguments: argparse.Namespace) -> int:
+    with open_queue(arguments) as db:
+        nodes = admin.workers(db, limit=sys.maxsize)
+    if arguments.json:
+        output.print_json_rows(nodes)
+    else:
+        output.print_table([_worker_cells(node) for node in nodes], "No node uses this queue.")
+    return 0
+
+
+def _worker_cells(node: admin.Row) -> output.Cells:
+    return {
+        "name": node["node"],
+        "state": "alive" if node["alive"] else "dead",
+        "pid": node["pid"],
+        "serves": ", ".join(node["serves"] or ()),
+        "running": ", ".join(f"{claim['topic']} ({claim['count']})" for claim in node["running"]),
+        "since": output.time_cell(min((claim["since"] for claim in node["running"] if claim["since"]), default=None)),
+    }
 
 
 def add_doctor_arguments(parser: argparse.ArgumentParser) -> None:

@@ -48,10 +48,13 @@ def charts(points: Sequence[admin.Row], span_ms: int, now: int) -> list[Chart]:
         Series("acked_per_s", "Done", "done"),
         Series("dead_lettered_per_s", "Dead", "dead"),
     ]
-    waits = [Series("wait_p50_ms", "Median", "median"), Series("wait_p99_ms", "99th percentile", "slowest")]
-    if all(point.get("wait_p50_ms") is None for point in points):
-        waits = [Series("oldest_age_ms", "Longest wait", "slowest")]
-        points = [{**point, "oldest_age_ms": point["oldest_age_ms"] or 0} for point in points]
+    # The percentiles cover only the jobs that were claimed, so alone they would hide those that still wait.
+    waits = [
+        Series("oldest_age_ms", "Longest wait", "slowest"),
+        Series("wait_p50_ms", "Median at claim", "median"),
+        Series("wait_p99_ms", "99th percentile", "claimed"),
+    ]
+    points = [{**point, "oldest_age_ms": point["oldest_age_ms"] or 0} for point in points]
     x_labels = [f"{admin.format_duration(span_ms)} ago", admin.format_duration(span_ms / 2), "now"]
     xs = [round(min(100, max(0, 100 - 100 * (now - point["time"]) / span_ms)), 2) for point in points]
 
