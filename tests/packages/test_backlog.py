@@ -67,7 +67,7 @@ class Local(WebCase):
         backlog.WAIT_MS = HOUR_MS
         self.add("b")
         self.assertNotRegex(self.command("doctor"), "stalled topic|backlog")
-        with_old_broadcast = {**admin.topics(self.reader, "b")[0], "oldest_age_ms": 2 * HOUR_MS}
+        with_old_broadcast = {**admin.topics(self.reader, "b")[0], "broadcasts": 1, "oldest_age_ms": 2 * HOUR_MS}
         self.assertIsNone(backlog.explain(self.reader, with_old_broadcast, {}, backlog.Workers(self.reader)))
 
     def test_a_worker_is_missing_idle_or_busy(self):

@@ -50,6 +50,12 @@ class Listings(Case):
             self.assertEqual(len(self.reader.rows(JOBS, backlog)), self.node.one(f"SELECT {backlog} FROM msg_queues"))
             self.node.one("SELECT msg_purge('t')")
 
+    def test_no_list_reads_the_dead_letters(self):
+        dead = {"exclusive": True, "ttl_ms": 0, "processed_by": ["~dead"], "sq": {"state": "dead"}}
+        self.insert(*[java_message("t", **dead) for _ in range(MANY)])
+        for state in set(STATES) - {"dead"}:
+            self.cheap(JOBS, state)
+
     def test_the_lock_of_a_java_node_is_found_by_its_id(self):
         self.fill("{}")
         job = java_message("t", exclusive=True, ttl_ms=0)

@@ -62,21 +62,31 @@ class _Backlog:
         self._counts = {**topic, "ready": topic["ready"] - topic["broadcasts"]}
         self._due = self._counts["ready"] + topic["blocked"] + topic["claimed"]
         self.overdue = next(filter(self._has_overdue, ("ready", "blocked")), None)
-        self._failed = 0
-        estimate = {"delayed": 0.0, "ready": 0.0}
-        for state in ("delayed", "ready") if self.overdue else ("delayed",):
-            if count := self._counts[state]:
-                jobs = f"SELECT attempts, reason FROM msg_jobs WHERE topic = ? AND state = ? LIMIT {_SAMPLE}"
-                failed = db.value(f"SELECT count(reason) FROM ({jobs}) WHERE attempts > 0", self._name, state)
-                self._failed += failed
-                estimate[state] = failed * max(1, count / _SAMPLE)
-        others = self._counts["ready"] - estimate["ready"] + topic["claimed"]
-        self.mostly_failed = sum(estimate.values()) >= max(1, others)
+
+    @cached_property
+    def _failures(self) -> dict[str, int]:
+        """The number of failed jobs in a sample of each state."""
+        jobs = f"SELECT attempts, reason FROM msg_jobs WHERE topic = ? AND state = ? LIMIT {_SAMPLE}"
+        sql = f"SELECT count(reason) FROM ({jobs}) WHERE attempts > 0"
+        states = ("delayed", "ready") if self.overdue else ("delayed",)
+        return {state: self._db.value(sql, self._name, state) for state in states if self._counts[state]}
+
+    @property
+    def _failed(self) -> int:
+        return sum(self._failures.values())
+
+    @property
+    def mostly_failed(self) -> bool:
+        """Jobs that were only scheduled for later count on neither side."""
+        estimate = {state: n * max(1, self._counts[state] / _SAMPLE) for state, n in self._failures.items()}
+        others = self._counts["ready"] - estimate.get("ready", 0) + self._counts["claimed"]
+        return bool(sum(estimate.values()) >= max(1, others))
 
     def _has_overdue(self, state: str) -> bool:
-        """The topic's oldest message may be a running job or a broadcast, so its age alone proves nothing."""
         if not self._counts[state] or (self._topic["oldest_age_ms"] or 0) < WAIT_MS:
             return False
+        if state == "ready" and not any(self._topic[other] for other in ("claimed", "blocked", "broadcasts")):
+            return True  # No other kind of message can be the oldest.
         sql = "SELECT 1 FROM msg_jobs WHERE topic = ?1 AND state = ?2 AND deliver_at <= ?3 AND timestamp <= ?3"
         sql += " AND (state = 'ready' OR wait_for IS NULL) LIMIT 1"
         return bool(self._db.value(sql, self._name, state, now_ms() - WAIT_MS))

@@ -50,9 +50,9 @@ def charts(points: Sequence[admin.Row], span_ms: int, now: int) -> list[Chart]:
     ]
     # The percentiles cover only the jobs that were claimed, so alone they would hide those that still wait.
     waits = [
-        Series("oldest_age_ms", "Longest wait", "slowest"),
-        Series("wait_p50_ms", "Median at claim", "median"),
-        Series("wait_p99_ms", "99th percentile", "claimed"),
+        Series("oldest_age_ms", "Longest", "slowest"),
+        Series("wait_p50_ms", "Median", "median"),
+        Series("wait_p99_ms", "p99", "claimed"),
     ]
     points = [{**point, "oldest_age_ms": point["oldest_age_ms"] or 0} for point in points]
     x_labels = [f"{admin.format_duration(span_ms)} ago", admin.format_duration(span_ms / 2), "now"]
