@@ -9,7 +9,7 @@ from unittest import mock
 import sqlite_msg
 from installed import MONGODB, column
 from sqlite_msg import _admin as admin
-from sqlite_msg._admin import backlog
+from sqlite_msg._admin import backlog, overview
 from sqlite_msg._cli.command import main
 from sqlite_msg.web import create_app
 from sqlite_msg.web._charts import charts
@@ -23,6 +23,7 @@ class Local(WebCase):
         super().setUp()
         # Every job counts as overdue, and every run as recent.
         self.enterContext(mock.patch.multiple(backlog, WAIT_MS=-HOUR_MS, _RUNS_MS=HOUR_MS))
+        self.enterContext(mock.patch.object(overview, "STALLED_MS", 0))
         self.reader = self.enterContext(admin.Database(self.file, self.target, self.settings))
 
     def add(self, topic, count=3, **options):
@@ -85,6 +86,8 @@ class Local(WebCase):
         self.check("a.2", "failing", "2/s become dead letters", dead_lettered=2)
         stalled = [row["value"][:2] for row in admin.doctor(self.reader) if row["item"] == "stalled topic"]
         self.assertEqual(stalled, ["b:"])
+        overview.STALLED_MS = HOUR_MS
+        self.assertRegex(self.command("doctor"), r"\nbacklog +b: Nobody claims it")
 
     def test_each_limit_is_named(self):
         self.claim("*")

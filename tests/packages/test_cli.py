@@ -20,6 +20,13 @@ WITHOUT_EXTRA = [
     "import sys; sys.modules.update(rich=None, flask=None, waitress=None)\n"
     "from sqlite_msg._cli.command import main; sys.exit(main())",
 ]
+# On a slow machine, the jobs of a test would wait long enough to be a backlog.
+WITHOUT_BACKLOGS = [
+    sys.executable,
+    "-c",
+    "import sys; from sqlite_msg._admin import backlog; backlog.WAIT_MS = 10**9\n"
+    "from sqlite_msg._cli.command import main; sys.exit(main())",
+]
 HOSTILE = "[bold red]:smile:[/x]\x1b]0;title\x07\x9b\u202e\r"
 
 
@@ -109,7 +116,8 @@ class Local(CommandCase):
         column(self.db, "SELECT msg_sample()")
         found = [(row["topic"], row["depth"], row["dead"]) for row in self.listed("status")]
         self.assertEqual(found, [("bill", 0, 1), ("mail", 3, 0)])
-        self.assertRegex(self.call("status", "--topic", "m*"), r"TREND +NOTE\nmail +3 +3 .* [▁-█]+ +-\n\Z")
+        shown = self.call("status", "--topic", "m*", command=WITHOUT_BACKLOGS)
+        self.assertRegex(shown, r"TREND +NOTE\nmail +3 +3 .* [▁-█]+ +-\n\Z")
         self.assertEqual(self.call("top", "--count", "2", "--interval", "10ms").count("mail"), 2)
         self.assertIn("mail", self.on_terminal("top", "--count", "1"))
         self.assertIn("sqlite-msg[web]", self.on_terminal("top", command=WITHOUT_EXTRA, status=2))
@@ -209,7 +217,7 @@ class Local(CommandCase):
         self.assertEqual(self.call("resume", "--topic", "mail.eu"), "Resumed 1 topic: mail.eu\n")
         until(lambda: column(self.db, flow) == ["0,50"])
         if self.target == "local":  # A busy server may cause warnings of its own.
-            self.assertEqual(self.call("doctor", "--quiet"), "")
+            self.assertEqual(self.call("doctor", "--quiet", command=WITHOUT_BACKLOGS), "")
         self.assertIn("11 topics?", self.call("pause", *"abcdefghijk", status=1))
 
     def test_looking_changes_nothing(self):

@@ -116,8 +116,8 @@ class Local(Dashboard):
         self.db.execute("INSERT INTO msg_policies(topic, keep_ms) VALUES ('t*', '1d')")
         unrecorded, old = self.dead_letter("other", "boom"), self.dead_letter("t", "boom")
         recent = sqlite_msg.enqueue(self.db, "t", "sent before the deployment")
-        since = sqlite_msg.status(self.db, recent)["sent_at"] + 100
-        until(lambda: admin.now_ms() > since + 1000)  # A MongoDB node follows its estimate of the server's clock.
+        since = sqlite_msg.status(self.db, recent)["sent_at"] + 2
+        until(lambda: admin.now_ms() > since)
         column(self.db, "SELECT msg_reject(id, 'boom', token) FROM msg_claim('t')")
         backoff, snoozed = self.settled("t", 1, "retry"), self.settled("t", 1, "snooze")
         later = sqlite_msg.enqueue(self.db, "t", 1, delay_ms="1h")

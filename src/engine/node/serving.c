@@ -102,17 +102,24 @@ int msg_serving_record(msg_node *node, const msg_call *call, const char *pattern
   msg_mutex_unlock(node->mtx);
 
   msg_session *session = call->session;
-  if (!due || (msg_session_is_local(session) && session->ops->transaction.blocks_writers(session)))
+  const struct msg_transaction_ops *local =
+      msg_session_is_local(session) ? &session->ops->transaction : NULL;
+  if (!due || (local && local->blocks_writers(session)))
     return MSG_OK;
   msg_err why = MSG_ERR_INIT;
+  if (local && local->try_lock_only)
+    local->try_lock_only(session, true);
   int rc = ensure_record(session, node->id, pattern, &why);
-  if (rc == MSG_BUSY || rc == MSG_UNAVAILABLE || rc == MSG_INTERRUPTED || rc == MSG_NOMEM) {
-    if (err)
-      *err = why;
-    return rc;
-  }
+  if (local && local->try_lock_only)
+    local->try_lock_only(session, false);
+  if (rc == MSG_BUSY)
+    return MSG_OK;
   msg_mutex_lock(node->mtx);
   known->at[i].due_ms = msg_clock_now_ms() + CHECK_MS;
   msg_mutex_unlock(node->mtx);
-  return MSG_OK;
+  if (rc != MSG_UNAVAILABLE && rc != MSG_INTERRUPTED && rc != MSG_NOMEM)
+    return MSG_OK;
+  if (err)
+    *err = why;
+  return rc;
 }

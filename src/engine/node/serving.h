@@ -17,9 +17,10 @@ typedef struct msg_serving {
 } msg_serving;
 
 /** Record that the node serves a valid pattern. Only the first call for it writes. Later calls read
- *  the record once a minute, and restore it if it is gone. Nothing is done in a local transaction.
- *  Errors: MSG_BUSY, MSG_UNAVAILABLE, MSG_INTERRUPTED, MSG_NOMEM. Others are ignored, because a
- *  worker that may not write records can still claim. */
+ *  the record once a minute, and restore it if it is gone. In a local transaction, or while the
+ *  file is locked, this is left to the next call.
+ *  Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED, MSG_NOMEM. Others are ignored, because a worker
+ *  that may not write records can still claim. */
 int msg_serving_record(msg_node *node, const msg_call *call, const char *pattern, msg_err *err);
 
 /** Read the records of all workers. The caller clears *records, also after a failure. */

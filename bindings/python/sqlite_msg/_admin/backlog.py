@@ -4,10 +4,10 @@ import json
 from functools import cached_property
 
 from .database import Database, Row
+from .filters import matching
 from .formatting import format_duration, now_ms
-from .listings import matching
 
-WAIT_MS = 60_000  # A topic has a backlog once a job has waited this long, or while failed jobs wait for a retry.
+WAIT_MS = 10_000  # A topic has a backlog once a job has waited this long, or while failed jobs wait for a retry.
 _RUNS_MS = 60_000
 _SAMPLE = 200  # No more jobs of one state, or runs, are read for one topic.
 

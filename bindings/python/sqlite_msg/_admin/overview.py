@@ -9,6 +9,7 @@ from .formatting import now_ms
 from .pausing import policies, policy_of
 
 RATE_WINDOW_MS = 60_000
+STALLED_MS = 60_000  # The doctor allows this long for a worker to start.
 _COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")
 _EVENTS = ("sent", "acked", "dead_lettered")
 _UNREADABLE = ("not open", "not reachable", "not readable", "damaged")
@@ -137,7 +138,7 @@ def doctor(db: Database) -> list[Row]:
 def _backlog_finding(topic: Row) -> Row:
     """Only a missing worker is a warning. Other backlogs can be normal, and msg_doctor warns of a pause."""
     value = redact(f"{topic['topic']}: {topic['backlog']['text'].removesuffix('.')}")
-    if topic["backlog"]["cause"] != "no_worker":
+    if topic["backlog"]["cause"] != "no_worker" or (topic["oldest_age_ms"] or 0) < STALLED_MS:
         return {"item": "backlog", "value": value, "advice": None, "warning": False}
     advice = "start a worker for this topic, or cancel its jobs"
     return {"item": "stalled topic", "value": value, "advice": advice, "warning": True}

@@ -31,7 +31,8 @@ def status(arguments: argparse.Namespace) -> int:
         if arguments.json:
             output.print_json_rows(topics)
             return 0
-        output.print_table([_cells(db, topic) for topic in topics], _NO_TOPICS)
+        unknown = None if topics or arguments.topic is None else admin.unknown_topic(db, arguments.topic)
+        output.print_table([_cells(db, topic) for topic in topics], unknown or _NO_TOPICS)
         if sys.stdout.isatty():
             for line in _backlogs(topics):
                 print(line)
@@ -110,14 +111,14 @@ def _topics(db: admin.Database, pattern: str | None) -> list[admin.Row]:
 def _cells(db: admin.Database, topic: admin.Row, seen: Iterable[int] = ()) -> output.Cells:
     depths = [sample["depth"] for sample in topic["samples"]] or list(seen)
     rates = {"sent/s": topic["sent_per_s"], "done/s": topic["acked_per_s"]}
-    note = "paused" if topic["paused"] else ""
+    cause = topic["backlog"]["text"] if topic["backlog"] and not sys.stdout.isatty() else ""
     return {
         **{name: topic[name] for name in ("topic", "depth", "ready", "delayed", "claimed", "dead")},
         "blocked": topic["blocked"] or None,
         "oldest": admin.format_duration(topic["oldest_age_ms"]),
         **{name: rate and round(rate, 2 if rate < 10 else None) for name, rate in rates.items()},
         "trend": db.value("SELECT msg_sparkline(value, ?) FROM json_each(?)", _BARS, json.dumps(depths)),
-        "note": topic["backlog"]["text"] if topic["backlog"] and not sys.stdout.isatty() else note,
+        "note": "paused" if topic["paused"] else cause,
     }
 
 
