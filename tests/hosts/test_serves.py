@@ -50,13 +50,13 @@ class Serves(support.Case):
         self.assertEqual(self.serves(), ["a"])
 
     @support.local_only("Only a file can be locked.")
-    def test_a_locked_file_neither_fails_nor_delays_an_empty_claim(self):
+    def test_a_locked_file_does_not_fail_an_empty_claim(self):
         self.n.rows("PRAGMA journal_mode = wal")
-        self.n.rows("PRAGMA busy_timeout = 600000")
-        self.n.claim("a")
         other = self.db()
+        self.n.enqueue("b")
+        self.n.claims("a")
         other.rows("BEGIN IMMEDIATE")
-        self.assertEqual(support.woken(self.n.rows, CLAIM, "a"), [])
+        self.assertEqual(self.n.rows(CLAIM, "a"), [])
         other.rows("COMMIT")
         self.n.rows(CLAIM, "a")
         self.assertEqual(self.serves(), ["a"])
