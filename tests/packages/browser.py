@@ -200,6 +200,13 @@ class Local(WebCase):
         self.control("Retry").click()
         until(lambda: self.state(id) == "ready")
 
+    def test_a_form_is_sent_only_once(self):
+        self.dead_letter("t", "boom")
+        self.open("confirm/cancel")
+        count = "let sent = 0; addEventListener('submit', e => { sent += !e.defaultPrevented; e.preventDefault() });"
+        clicks = "arguments[0].click(); arguments[0].click(); return sent"
+        self.assertEqual(self.script(count + clicks, self.control("Cancel 1 job")), 1)
+
     def test_the_charts_follow_the_queue(self):
         self.open()
         until(lambda: self.shows("No samples"))

@@ -7,7 +7,7 @@ import json
 from unittest import mock
 
 import sqlite_msg
-from installed import MONGODB, column
+from installed import MONGODB, column, until
 from sqlite_msg import _admin as admin
 from sqlite_msg._admin import backlog, overview
 from sqlite_msg._cli.command import main
@@ -22,7 +22,7 @@ class Local(WebCase):
     def setUp(self):
         super().setUp()
         # Every job counts as overdue, and every run as recent.
-        self.enterContext(mock.patch.multiple(backlog, WAIT_MS=-HOUR_MS, _RUNS_MS=HOUR_MS))
+        self.enterContext(mock.patch.multiple(backlog, WAIT_MS=-HOUR_MS, _RUNS_MS=HOUR_MS, _SHORTEST_SPAN_MS=HOUR_MS))
         self.enterContext(mock.patch.object(overview, "STALLED_MS", 0))
         self.reader = self.enterContext(admin.Database(self.file, self.target, self.settings))
 
@@ -88,6 +88,25 @@ class Local(WebCase):
         self.assertEqual(stalled, ["b:"])
         overview.STALLED_MS = HOUR_MS
         self.assertRegex(self.command("doctor"), r"\nbacklog +b: Nobody claims it")
+
+    def test_a_lost_attempt_is_blamed_on_the_worker(self):
+        self.keep_history()
+        self.add("a")
+        column(self.db, "SELECT id FROM msg_claim('a', 1, '1h')")
+        self.db.execute("DELETE FROM msg_locks")
+        self.check("a", "no_worker", "Nobody claims it")
+        self.claim("a")
+        self.check("a", "failing", "A worker died or lost its lease in 1 of 1")
+
+    def test_a_few_runs_give_the_rate_since_the_first_of_them(self):
+        self.keep_history()
+        self.add("a", 6)
+        self.settle("a", "ack", 4)
+        self.claim("a")
+        until(lambda: len(column(self.db, "SELECT id FROM msg_runs")) == 4)
+        started = column(self.db, "SELECT started_at FROM msg_runs ORDER BY finished_at DESC")[-1]
+        with mock.patch.multiple(backlog, now_ms=lambda: started + 20_000, _SHORTEST_SPAN_MS=10_000):
+            self.check("a", "unknown", "0.2/s end, so it would drain in 10s")
 
     def test_each_limit_is_named(self):
         self.claim("*")

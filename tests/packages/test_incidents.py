@@ -21,7 +21,7 @@ from test_web import Dashboard, form, link, text
 
 
 def django_call(task, *args, **kwargs):
-    return json.dumps({"task": task, "backend": "default", "args": args, "kwargs": kwargs})
+    return json.dumps({"task": task, "enqueued_at": "2030-01-31", "args": args, "kwargs": kwargs})
 
 
 def hidden_fields(page, mark):
@@ -81,6 +81,8 @@ class Local(Dashboard):
             done[-8:].upper(): [("run", done)],
             done: [("run", done)],
             done[:7]: [],
+            "2030": [],
+            '"args": [4711': [("run", done)],
             "' OR 1 --": [],
         }.items():
             with self.subTest(search):
@@ -88,6 +90,7 @@ class Local(Dashboard):
                 page = self.client.get("/runs", query_string={"search": search}, follow_redirects=True).text
                 self.assertEqual({id for id in (done, dead, ready) if id in page}, {id for _, id in expected})
         self.assertEqual(self.client.get(f"/jobs?pattern={dead[-8:]}").location, f"/jobs?search={dead[-8:]}")
+        self.assertIn("Cancel 2 jobs? Add --yes", self.said("cancel", "--search=4711", status=1))
         self.assertIn("1,000 characters", self.get("/jobs?search=" + "x" * 1001, 400))
 
     def test_a_search_that_runs_out_of_time_goes_on_without_gaps_or_repeats(self):
@@ -123,6 +126,9 @@ class Local(Dashboard):
         later = sqlite_msg.enqueue(self.db, "t", 1, delay_ms="1h")
         flag = f"--failed-since={datetime.fromtimestamp(since / 1000).isoformat()}"
         self.assertIn("'other' keeps no history", self.said("retry", flag, "--topic=other", status=1))
+        for name in "jobs", "dead":
+            for shown in self.said(name, flag), text(self.get(f"/{name}?failed_since=1h")):
+                self.assertIn("The history of 'other' does not reach back", shown)
         question = self.get(f"/confirm/retry?failed_since={flag.partition('=')[2]}")
         self.assertIn("Retry 2 jobs?", self.get(link(question, "Include jobs in backoff")))
         self.assertRegex(self.said("retry", flag), "Retried 1 job.\n.*1 job still in backoff.*when 1 job failed")
@@ -219,6 +225,13 @@ class Local(Dashboard):
         until(lambda: self.state(waiting) == "dead")
         self.assertRegex(self.said("retry", waiting, status=1), "Retried 0 jobs.\n.*1 job died again at once")
         self.assertRegex(self.press(self.get(f"/jobs/{waiting}"), "Retry"), "No job was queued.* 1 job died again")
+        self.assertIn("1 job that waited for a retried job is still dead", self.said("retry", "--topic=member"))
+
+    def test_the_commands_hide_a_connection_string_in_a_job(self):
+        url = "mongodb://ann:hunter2@db.example/" + "app" * 50
+        id = self.dead_letter("tasks.copy", f"No route to {url}", {"args": [url]})
+        for words in ["jobs"], ["dead"], ["show", id]:
+            self.assertRegex(self.said(*words), r"\A(?!(?s:.*)hunter2)(?s:.*)No route to \[connection string\]")
 
     def test_cancelling_the_last_members_names_the_jobs_that_it_starts(self):
         members = [sqlite_msg.enqueue(self.db, "member", n, part_of="s") for n in range(2)]

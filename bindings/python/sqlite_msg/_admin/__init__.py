@@ -6,7 +6,7 @@ milliseconds since 1970. Whatever the operator can put right is an AdminError wi
 
 from .actions import Action, Selection, apply, run_schedule, select
 from .database import AdminError, Database, Row, redact
-from .effects import NOTES, jobs_started, notes_after, notes_before, sentences, unknown_topic, why_empty
+from .effects import NOTES, history_gap, jobs_started, notes_after, notes_before, sentences, unknown_topic, why_empty
 from .filters import HISTORY_HINT, OUTCOMES, STATES, Filter, history_is_on, id_part, job_id
 from .formatting import (
     format_ago,
@@ -57,6 +57,7 @@ __all__ = [
     "format_duration",
     "format_time",
     "format_value",
+    "history_gap",
     "history_is_on",
     "id_part",
     "job",

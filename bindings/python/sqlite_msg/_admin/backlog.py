@@ -9,6 +9,7 @@ from .formatting import format_duration, now_ms
 
 WAIT_MS = 10_000  # A topic has a backlog once a job has waited this long, or while failed jobs wait for a retry.
 _RUNS_MS = 60_000
+_SHORTEST_SPAN_MS = 10_000
 _SAMPLE = 200  # No more jobs of one state, or runs, are read for one topic.
 
 
@@ -93,7 +94,7 @@ class _Backlog:
 
     @cached_property
     def _runs(self) -> list[Row]:
-        sql = "SELECT outcome, finished_at FROM msg_runs WHERE topic = ? AND finished_at >= ?"
+        sql = "SELECT outcome, started_at, finished_at FROM msg_runs WHERE topic = ? AND finished_at >= ?"
         runs = self._db.rows(f"{sql} ORDER BY finished_at DESC LIMIT {_SAMPLE}", self._name, now_ms() - _RUNS_MS)
         return [run for run in runs if run["outcome"] != "cancelled"]
 
@@ -104,8 +105,10 @@ class _Backlog:
             return float(self._topic["acked_per_s"] + self._topic["dead_lettered_per_s"])
         if not self._runs:
             return None
-        # A few runs do not show for how long the workers have been at work.
-        span_ms: int = max(1, now_ms() - self._runs[-1]["finished_at"]) if len(self._runs) >= 10 else _RUNS_MS
+        oldest, now = self._runs[-1], now_ms()
+        span_ms: int = max(1, now - oldest["finished_at"])
+        if len(self._runs) < 10:  # The workers may have only just started, and one quick run is no rate.
+            span_ms = max(_SHORTEST_SPAN_MS, now - (oldest["started_at"] or oldest["finished_at"]))
         return 1000 * sum(run["outcome"] in ("done", "dead") for run in self._runs) / span_ms
 
     def _drain(self, per_s: float) -> str:
@@ -123,7 +126,7 @@ class _Backlog:
             return "unknown", "The workers that have claimed its jobs show no sign of life, and no other is known"
         if owners or self._topic["claimed"]:
             return None
-        if self._ended_per_s or self._runs:
+        if self._ended_per_s or any(run["outcome"] != "lost" for run in self._runs):
             return self.failing() or ("unknown", "Its jobs ran recently, but no live worker is known to serve it now")
         text = "Nobody claims it: none of its jobs is running, and no live worker is known to serve it"
         if any(node["alive"] and node["running"] and not node["serves"] for node in nodes):
@@ -134,6 +137,9 @@ class _Backlog:
         if self.mostly_failed:
             jobs = "job has failed and waits" if self._failed == 1 else "jobs have failed and wait"
             return "failing", f"At least {self._failed} {jobs} for a retry"
+        lost = sum(run["outcome"] == "lost" for run in self._runs)
+        if 2 * lost > len(self._runs):
+            return "failing", f"A worker died or lost its lease in {lost} of {len(self._runs)} recent attempts"
         failed = sum(run["outcome"] != "done" for run in self._runs)
         if 2 * failed > len(self._runs):
             return "failing", f"Its jobs fail: {failed} of {len(self._runs)} recent attempts did"

@@ -10,6 +10,10 @@ from .database import Row
 TASK = """CASE WHEN topic GLOB 'tasks.?*' THEN substr(topic, 7)
     WHEN topic GLOB 'django.*' AND typeof(value) = 'text' AND json_valid(value)
     THEN CAST(json_extract(value, '$.task') AS TEXT) END"""
+# This gives the value as text. A task's times and options are left out, because a number would match them by chance.
+SEARCHED_VALUE = f"""CASE WHEN {TASK} NOT NULL AND typeof(value) = 'text' AND json_valid(value)
+    THEN json_remove(value, '$.backend', '$.priority', '$.enqueued_at', '$.run_after', '$.timeout_ms', '$.max_attempts')
+    ELSE CAST(value AS TEXT) END"""
 
 _ARGUMENT_LENGTH = 60
 

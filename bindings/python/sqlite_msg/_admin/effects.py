@@ -1,6 +1,5 @@
 """What an action does beyond its jobs, what it leaves undone, and why a filter selects nothing."""
 
-import json
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
@@ -18,18 +17,19 @@ from .scanning import read_page, scan_jobs
 NOTES = {
     "died": "{jobs} died again at once, because the set that {they} waited for has a dead member. "
     "Retry or cancel that member first.",
+    "dependent": "{jobs} that waited for a retried job {are} still dead. Retry {them} too.",
     "changed": "{jobs} had finished or changed meanwhile.",
     "paused": "{jobs} will not run while {their} topic is paused.",
     "backoff": "{jobs} still in backoff {are} not included.",
     "unrecorded": "The history of {their} topic does not reach back far enough to tell when {jobs} failed, "
     "so {they} {are} not included.",
 }
-_LISTED_IDS = 5
+_LISTED = 5
 
 
 def sentences(notes: Mapping[str, int]) -> list[str]:
-    one = {"jobs": "1 job", "they": "it", "their": "its", "are": "is"}
-    many = {"they": "they", "their": "their", "are": "are"}
+    one = {"jobs": "1 job", "they": "it", "them": "it", "their": "its", "are": "is"}
+    many = {"they": "they", "them": "them", "their": "their", "are": "are"}
     return [
         NOTES[name].format_map(one if count == 1 else {**many, "jobs": f"{count:,} jobs"})
         for name, count in notes.items()
@@ -44,18 +44,27 @@ def notes_before(db: Database, selection: Selection) -> dict[str, int]:
         return {}
     if selection.states == ["dead"] and which.error != "" and (selection.action == "retry" or which.failed_since):
         notes["backoff"] = len(select(db, "retry", replace(which, state="delayed", include_backoff=True)).jobs)
-    if which.failed_since is not None and "dead" in selection.states:
-        # The relative time in the filter was read a moment ago, so a keep_ms of the same length has to count.
-        needed_ms = 0.99 * (now_ms() - which.failed_since)
-        topics = [row["topic"] for row in db.rows("SELECT topic FROM msg_topics WHERE dead > 0")]
+    if topics := _topics_without_history(db, which):
         chosen = {job.id for job in selection.jobs}
-        notes["unrecorded"] = sum(
-            job.id not in chosen
-            for topic in matching(db, which.topic or "*", topics)
-            if keep_ms(db, topic) < needed_ms
-            for job in select(db, "retry", replace(which, topic=topic, failed_since=None)).jobs
-        )
+        dead = (select(db, "retry", replace(which, topic=topic, failed_since=None)) for topic in topics)
+        notes["unrecorded"] = sum(job.id not in chosen for each in dead for job in each.jobs)
     return notes
+
+
+def history_gap(db: Database, which: Filter) -> str | None:
+    """Return a sentence if a list of failures since a time may lack dead letters."""
+    topics = _topics_without_history(db, which)
+    names = ", ".join(map(repr, topics[:_LISTED])) + (" and other topics" if topics[_LISTED:] else "")
+    return f"The history of {names} does not reach back that far, so dead letters may be missing." if topics else None
+
+
+def _topics_without_history(db: Database, which: Filter) -> list[str]:
+    if which.failed_since is None or "dead" not in job_states(which):
+        return []
+    # A time such as "1h" was read a moment ago, and a keep_ms of the same length has to be enough.
+    needed_ms = 0.99 * (now_ms() - which.failed_since)
+    topics = [row["topic"] for row in db.rows("SELECT topic FROM msg_topics WHERE dead > 0")]
+    return [topic for topic in matching(db, which.topic or "*", topics) if keep_ms(db, topic) < needed_ms]
 
 
 def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, int]:
@@ -63,10 +72,15 @@ def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, i
     notes = {"died": 0, "changed": len(selection.confirmed or selection.jobs) - changed}
     if selection.action == "cancel":
         return notes
-    if waiting := [job.id for job in selection.jobs if job.wait_for]:
-        # A job that a worker has run and rejected by now has an attempt.
-        sql = "SELECT count(*) FROM msg_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +state = 'dead'"
-        notes["died"] = db.value(f"{sql} AND attempts = 0", json.dumps(waiting))
+    # A job that has died for its set has no attempt, unlike one that a worker has run and rejected.
+    sql = "SELECT id FROM msg_jobs WHERE wait_for = ? AND +state = 'dead' AND attempts = 0"
+    retried = {job.id for job in selection.jobs if job.wait_for}
+    revived_sets = {job.part_of for job in selection.jobs if job.part_of}
+    notes["dependent"] = 0
+    for name in revived_sets | {job.wait_for for job in selection.jobs if job.wait_for}:
+        dead = {row["id"] for row in db.rows(sql, name)}
+        notes["died"] += len(dead & retried)
+        notes["dependent"] += len(dead - retried) if name in revived_sets else 0
     if paused := {row["topic"] for row in policies(db) if row["paused"]}:
         topics = Counter(job.topic for job in selection.jobs)
         notes["paused"] = sum(count for topic, count in topics.items() if policy_of(db, topic) in paused)
@@ -88,7 +102,7 @@ def jobs_started(db: Database, selection: Selection) -> list[Row]:
 def why_empty(db: Database, which: Filter) -> str:
     """Apply the filter's conditions one after the other, and name the first that leaves no job."""
     if which.ids is not None:
-        return " ".join(_describe_job(db, id) for id in which.ids[:_LISTED_IDS]) or "No row is selected."
+        return " ".join(_describe_job(db, id) for id in which.ids[:_LISTED]) or "No row is selected."
     if which.error_groups is not None and not which.error_groups:
         return "No row is selected."
     if which.topic is not None and (unknown := unknown_topic(db, which.topic)):

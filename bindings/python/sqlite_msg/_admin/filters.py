@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from .calls import TASK
+from .calls import SEARCHED_VALUE, TASK
 from .database import AdminError, Database
 
 STATES = ("ready", "delayed", "claimed", "blocked", "dead")
@@ -158,9 +158,15 @@ def _search_terms(db: Database, text: str, error_column: str) -> Terms:
     cases = {text} if text.isascii() else {text, text.lower(), text.upper(), text.title()}
     spellings = cases | {json.dumps(each, ensure_ascii=escapes)[1:-1] for each in cases for escapes in (False, True)}
     patterns = tuple("%" + re.sub("[%_!]", r"!\g<0>", each) + "%" for each in spellings)
-    terms: Terms = {"instr(id, ?)": id_part(text)}
-    for column in ("CAST(value AS TEXT)", error_column, "topic"):
-        terms[" OR ".join([f"{column} LIKE ? ESCAPE '!'"] * len(patterns))] = patterns
+
+    def found_in(expression: str) -> str:
+        return " OR ".join([f"{expression} LIKE ? ESCAPE '!'"] * len(patterns))
+
+    terms: Terms = {"instr(id, ?)": id_part(text), found_in(error_column): patterns, found_in("topic"): patterns}
+    # Only a value that contains the text is parsed. json_remove() drops the spaces between its parts.
+    in_arguments = found_in(f"replace({SEARCHED_VALUE}, ' ', '')")
+    without_spaces = tuple(pattern.replace(" ", "") for pattern in patterns)
+    terms[f"CASE WHEN {found_in('CAST(value AS TEXT)')} THEN {in_arguments} END"] = patterns + without_spaces
     if is_pattern(text):
         with suppress(AdminError):  # What is no valid pattern is still a text.
             matching(db, text, ["topic"])

@@ -73,12 +73,15 @@ def _change_jobs(arguments: argparse.Namespace, action: admin.Action, past: str,
 
 
 def _confirmed(db: admin.Database, selection: admin.Selection, yes: bool) -> admin.Selection:
-    """Ask about many jobs. For a few whose cancellation starts others, a script gets only the warning."""
+    """Ask about many jobs, and about a search, because 4711 also finds 14711.
+
+    For a few jobs whose cancellation starts others, a script gets only the warning.
+    """
     if started := admin.jobs_started(db, selection):
         names = [f"{job['id']} ({job['topic']})" for job in started[:_MANY]] + ["…"] * (len(started) > _MANY)
         waiting = output.counted(len(started), "waiting job")
         output.note(f"Cancelling the last members of a set starts {waiting}: {', '.join(names)}")
-    if yes or (len(selection.jobs) <= _MANY and not (started and _can_ask())):
+    if yes or (len(selection.jobs) <= (0 if selection.which.search else _MANY) and not (started and _can_ask())):
         return selection
     _confirm(f"{selection.action.capitalize()} {output.counted(len(selection.jobs), 'job')}?")
     return admin.select(db, selection.action, selection.which, confirmed={job.id for job in selection.jobs})

@@ -107,8 +107,8 @@ def _print_list(
         output.print_json_rows(rows)
     else:
         output.print_table([cells(row) for row in rows], empty)
-    if note:
-        output.note(note)
+    for text in filter(None, [admin.history_gap(db, which), note]):
+        output.note(text)
 
 
 def add_dead_arguments(parser: argparse.ArgumentParser) -> None:
@@ -127,6 +127,8 @@ def dead(arguments: argparse.Namespace) -> int:
 
     with open_queue(arguments) as db:
         letters = admin.dead_letters(db, filter_of(arguments))
+        if gap := admin.history_gap(db, filter_of(arguments)):
+            output.note(gap)
     if arguments.json:
         output.print_json_rows(letters.groups)
     else:
@@ -179,7 +181,7 @@ def _print_fields(row: admin.Row, names: str) -> None:
             value = f"{admin.format_time(value)} ({admin.format_ago(value)})"
         elif isinstance(value, dict | list):
             value = output.as_json(value)
-        text = textwrap.indent(admin.format_value(value, multiline=True).expandtabs().rstrip("\n"), " " * 14)
+        text = textwrap.indent(output.text_of(value, multiline=True).expandtabs().rstrip("\n"), " " * 14)
         print(f"{'lease_until' if name == 'until' else name:14}{text.removeprefix(' ' * 14)}")
 
 

@@ -31,6 +31,11 @@ def note(text: str) -> None:
     print(f"sqlite-msg: {admin.printable(admin.redact(text))}", file=sys.stderr)
 
 
+def text_of(value: object, *, multiline: bool = False) -> str:
+    """A job's value or error may contain a connection string, which only --json prints."""
+    return admin.redact(admin.format_value(value, multiline=multiline))
+
+
 def counted(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
@@ -63,7 +68,7 @@ def print_table(rows: Sequence[Cells], empty: str) -> None:
         Console().print(rich_table(rows), crop=False)
     else:
         lines = [[name.upper() for name in rows[0]]]
-        lines += [[admin.format_value(cell) or "-" for cell in row.values()] for row in rows]
+        lines += [[text_of(cell) or "-" for cell in row.values()] for row in rows]
         widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
         for line in lines:
             print("  ".join(map(str.ljust, line, widths)).rstrip())
@@ -77,7 +82,7 @@ def rich_table(rows: Sequence[Cells]) -> "Table":
     table = Table(box=None, pad_edge=False, collapse_padding=True, header_style="bold cyan")
     columns = []
     for name in rows[0]:
-        cells = [Text(admin.format_value(row[name])) for row in rows]
+        cells = [Text(text_of(row[name])) for row in rows]
         if not any(cells):
             continue
         width = max(len(name), *(cell.cell_len for cell in cells))

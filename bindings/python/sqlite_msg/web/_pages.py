@@ -83,7 +83,8 @@ def dead() -> str:
     which = chosen()
     letters = admin.dead_letters(database(), which)
     groups, arguments = _numbered(lambda _: letters.groups), {**filter_arguments(), "state": ["dead"]}
-    return render_template("dead.html", letters=letters, groups=groups, which=which, arguments=arguments)
+    gap = admin.history_gap(database(), which)
+    return render_template("dead.html", letters=letters, groups=groups, which=which, arguments=arguments, gap=gap)
 
 
 @pages.get("/sets")
@@ -175,6 +176,7 @@ def _filtered(read: Callable[..., admin.Page]) -> dict[str, Any]:
     return {
         "listing": _continued(page),
         "reached": page.reached,
+        "gap": admin.history_gap(database(), which) if read is admin.jobs else None,
         "which": which,
         "arguments": filter_arguments(),
         "history_is_on": admin.history_is_on(database()),

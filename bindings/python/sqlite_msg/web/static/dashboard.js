@@ -85,6 +85,8 @@ function isHeld() {
 function refuseHastyClick(event) {
   const control = /** @type {Element} */ (event.target).closest(CONTROLS);
   const byPointer = event.detail > 0;
+  // The second half of a double click may land on the next page.
+  if (control instanceof HTMLButtonElement && event.detail > 1) event.preventDefault();
   if (control && byPointer && performance.now() - (movedAt.get(control) ?? -Infinity) < REACTION_MS) {
     event.preventDefault();
     problem.textContent = "The page changed just before your click, so nothing was done. Check it and click again.";
@@ -127,6 +129,16 @@ async function keepLive() {
   }
 }
 
+content.addEventListener("click", refuseHastyClick);
+
+// A second request would find its jobs changed by the first, and report that nothing was done.
+const submitted = new WeakSet();
+content.addEventListener("submit", (event) => {
+  const form = /** @type {HTMLFormElement} */ (event.target);
+  if (form.method === "post" && submitted.has(form)) event.preventDefault();
+  submitted.add(form);
+});
+
 if (toggle) {
   toggle.hidden = false;
   toggle.addEventListener("click", () => {
@@ -134,6 +146,5 @@ if (toggle) {
     toggle.setAttribute("aria-pressed", String(!paused));
     isHeld();
   });
-  content.addEventListener("click", refuseHastyClick);
   keepLive();
 }
