@@ -102,16 +102,15 @@ int msg_serving_record(msg_node *node, const msg_call *call, const char *pattern
   msg_mutex_unlock(node->mtx);
 
   msg_session *session = call->session;
-  const struct msg_transaction_ops *local =
-      msg_session_is_local(session) ? &session->ops->transaction : NULL;
-  if (!due || (local && local->blocks_writers(session)))
+  const struct msg_transaction_ops *ops = &session->ops->transaction;
+  if (!due || (msg_session_is_local(session) && ops->blocks_writers(session)))
     return MSG_OK;
   msg_err why = MSG_ERR_INIT;
-  if (local && local->try_lock_only)
-    local->try_lock_only(session, true);
+  if (ops->try_lock_only)
+    ops->try_lock_only(session, true);
   int rc = ensure_record(session, node->id, pattern, &why);
-  if (local && local->try_lock_only)
-    local->try_lock_only(session, false);
+  if (ops->try_lock_only)
+    ops->try_lock_only(session, false);
   if (rc == MSG_BUSY)
     return MSG_OK;
   msg_mutex_lock(node->mtx);
