@@ -262,7 +262,9 @@ static void a_forked_child_gets_an_error_and_may_open_anew(void **state) {
   rig_open(&r, RIG_KIND(state));
   peer_open(&r, &a, "n");
   assert_int_equal(peer_await(&a, "t", 60, 1, &list), MSG_TIMEOUT); /* its cursor thread runs now */
+  child_await_idle_threads();
   assert_int_equal(child_run(use_parents_node, &a), 0);
+  child_await_idle_threads();
   assert_int_equal(child_run(open_in_child, &a), 0);
   assert_int_equal(peer_await(&a, "t", 60, 1, &list), MSG_TIMEOUT);
   rig_close(&r);

@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "base/thread.h"
+#include "support/child.h"
 #include "support/host.h"
 
 static void use(sqlite3 *db) {
@@ -281,6 +282,7 @@ static void a_child_gets_the_error(void **state) {
   host_run(db, "PRAGMA journal_mode = wal");
   use(db);
   host_run(db, "SELECT msg_await('news', 20)");
+  child_await_idle_threads();
   pid_t pid = fork();
   if (pid == 0) {
     int bad = 0;

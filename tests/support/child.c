@@ -1,5 +1,6 @@
 #include "support/child.h"
 
+#include <dirent.h>
 #include <signal.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -8,6 +9,7 @@
 #include <unistd.h>
 
 #include "support/cmocka_compat.h"
+#include "support/timing.h"
 
 #ifdef _WIN32
 #include <windows.h>
@@ -80,6 +82,27 @@ int child_run(int (*f)(void *arg), void *arg) {
 }
 
 #endif
+
+static int count_running_threads(void) {
+  int running = 0;
+  DIR *threads = opendir("/proc/self/task");
+  for (const struct dirent *entry; threads && (entry = readdir(threads));) {
+    char path[300], state;
+    (void)snprintf(path, sizeof path, "/proc/self/task/%s/stat", entry->d_name);
+    FILE *file = entry->d_name[0] == '.' ? NULL : fopen(path, "r");
+    if (!file)
+      continue;
+    running += fscanf(file, "%*s (%*[^)]) %c", &state) == 1 && state != 'S';
+    (void)fclose(file);
+  }
+  if (threads)
+    closedir(threads);
+  return running;
+}
+
+void child_await_idle_threads(void) {
+  assert_eventually(count_running_threads() <= 1);
+}
 
 void child_kill(child_process child) {
   assert_true(terminate(child));

@@ -7,6 +7,9 @@
 /** Fork, run f(arg) in the child, and return what it returned (0..255), or -1 when it crashed. The
  *  child leaves by _exit: no asserts of cmocka in f. */
 int child_run(int (*f)(void *arg), void *arg);
+/** Wait until the other threads of this process sleep. A thread that runs during a fork may hold a
+ *  lock of a sanitizer, on which the child would then hang. Without /proc this returns at once. */
+void child_await_idle_threads(void);
 
 /* The following functions also work on Windows. There the child is a new run of this program, so
  * it must not rely on any memory of its parent. */
