@@ -195,6 +195,8 @@ class Local(WebCase):
         self.script("performance.now = () => 0")
         id = self.dead_letter("t", "boom")
         self.control("Retry").click()
+        self.leave_the_rows()
+        self.let_updates_pass()
         self.assertEqual((self.shows("nothing was done"), self.state(id)), (True, "dead"))
         self.script("performance.now = () => 1000")
         self.control("Retry").click()

@@ -6,12 +6,14 @@ const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 20000;
 const IDLE_FACTOR = 10; // A slow page waits this many times as long as it took, to leave the store to the workers.
 const REACTION_MS = 700; // A click this soon after a control has moved was aimed at what stood there before.
+const REFUSAL_MS = 5000; // The notice of such a click stays this long.
 const CONTROLS = "button, .button, input[type=checkbox]";
 
 const toggle = /** @type {HTMLButtonElement} */ (document.getElementById("live"));
 const problem = /** @type {HTMLElement} */ (document.getElementById("problem"));
 const content = /** @type {HTMLElement} */ (document.getElementById("content"));
 let paused = false;
+let refusedAt = -Infinity;
 /** @type {WeakMap<Element, number>} */
 const movedAt = new WeakMap();
 
@@ -72,7 +74,8 @@ function update(fresh) {
 /** Tells whether updates have to wait, and shows that on the button. */
 function isHeld() {
   const choosing = content.querySelector(`tbody tr:hover :is(${CONTROLS}), tbody input:checked`) !== null;
-  const held = paused || choosing || document.hidden || getSelection()?.isCollapsed === false;
+  const reading = performance.now() - refusedAt < REFUSAL_MS;
+  const held = paused || choosing || reading || document.hidden || getSelection()?.isCollapsed === false;
   toggle.textContent = held ? "Updates paused" : "Live";
   toggle.classList.toggle("held", held);
   return held;
@@ -89,6 +92,7 @@ function refuseHastyClick(event) {
   if (control instanceof HTMLButtonElement && event.detail > 1) event.preventDefault();
   if (control && byPointer && performance.now() - (movedAt.get(control) ?? -Infinity) < REACTION_MS) {
     event.preventDefault();
+    refusedAt = performance.now();
     problem.textContent = "The page changed just before your click, so nothing was done. Check it and click again.";
   }
 }
