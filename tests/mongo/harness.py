@@ -114,6 +114,10 @@ class Case(support.Case):
         self.admin = self.class_admin()
 
     def find(self, filter=None, collection="msg", **how):
+        if collection == "system.profile":
+            # A forward scan stops at an entry that another client is still writing, and misses the finished
+            # ones behind it. A backward scan sees them all.
+            return self.admin.find(self.database, collection, filter, sort={"$natural": -1}, **how)[::-1]
         return self.admin.find(self.database, collection, filter, **how)
 
     def document(self, id, exact=True):
