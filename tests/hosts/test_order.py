@@ -335,6 +335,11 @@ class Keys(support.Case):
         self.assertEqual(a.enqueue("work", 2, key="k"), first)
         self.assertIsNone(a.claim("work"))
 
+    def test_a_repetition_may_give_the_same_id(self):
+        a, id = self.db("a"), "%024x" % 1
+        self.assertEqual([a.enqueue("work", value, key="k", id=id) for value in (1, 2)], [id, id])
+        self.assertEqual([m["value"] for m in a.claims("work")], [1])
+
     def test_after_the_window_it_is_new(self):
         a = self.db("a", {"key_window_ms": 60000})
         first = a.enqueue("work", 1, key="k")

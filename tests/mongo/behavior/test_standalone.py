@@ -32,6 +32,15 @@ class Standalone(OwnServer):
         self.assertRaises(sqlite3.Error, n.rows, "COMMIT")
         until(lambda: n.state(job) == "ready")
 
+    def test_a_repetition_with_the_same_id_completes_a_send_that_stored_only_its_key(self):
+        n, options = self.db("a"), {"key": "k", "id": "%024x" % 1}
+        self.fail_point("alwaysOn", failCommands=["insert"], namespace=self.database + ".msg", errorCode=2)
+        self.assertRaises(sqlite3.Error, n.enqueue, "t", **options)
+        self.fail_point("off")
+        self.assertEqual((len(self.find({"_id.k": "k"}, "msg_keys")), self.find({"topic": "t"})), (1, []))
+        self.assertEqual(n.state(n.enqueue("t", **options)), "ready")
+        self.assertFails("EXISTS", lambda: n.enqueue("t", **options))
+
     def test_claim_ack_reject_redrive(self):
         n = self.db("a")
         n.enqueue("t", "work")

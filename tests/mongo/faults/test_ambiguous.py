@@ -50,8 +50,19 @@ class Ambiguous(OwnServer):
             self.assertFails("timed out", self.sender.enqueue, "work", value)
             until(lambda: not self.find({"topic": "work"}))
 
-    def test_a_send_by_key_or_in_a_group(self):
-        for how in ({"key": "k"}, {"group": "g"}):
+    def test_a_send_by_key_stays_because_its_repetition_adds_nothing(self):
+        for topic, how in {"key": {}, "key and id": {"id": "%024x" % 1}}.items():
+            with self.subTest(topic):
+                self.unknown("commitTransaction", times=1000)
+                self.assertFails("UNAVAILABLE", lambda: self.n.enqueue(topic, "x", key="k", **how))
+                self.fail_point("off")
+                id = self.sender.enqueue(topic, "y", key="k", **how)
+                self.stays(topic)
+                job = self.n.claim(topic)
+                self.assertEqual((job["id"], job["value"]), (id, "x"))
+
+    def test_a_send_that_waits_or_is_in_a_group(self):
+        for how in ({"key": "k", "wait_for": "empty"}, {"group": "g"}):
             self.unknown("commitTransaction", times=1000)
             self.assertRaises(support.sqlite3.Error, self.n.enqueue, "work", "x", **how)
             self.fail_point("off")

@@ -73,10 +73,11 @@ static bool add_put(msg_mongo_session *s, msg_mongo_regret *r, const msg_message
   return msg_mongo_ids_add(&r->put, &m->id) == MSG_OK;
 }
 
-/* Another send with 'keep' may have found this job and added nothing, and would be lost with it. A
- * waiting job is still removed, because it would run without the members that were sent with it. */
+/* Another send with this key, such as the caller's retry, may have found the message and added
+ * nothing, and would be lost with it. A waiting job is still removed, because it would run without
+ * the members that were sent with it. */
 static bool may_stand_in(const msg_message *m) {
-  return m->keeps && !m->wait_for;
+  return m->key && !m->wait_for;
 }
 
 /* All puts, and the settles after which nobody owns the message. NULL: memory is out. */
@@ -87,7 +88,7 @@ static msg_mongo_regret *regret_of(msg_mongo_session *s, const msg_unit *unit) {
   for (size_t i = 0; i < unit->settle_count; i++)
     settled += unit->settles[i].n;
   ok = ok && (r->tokens = msg_alloc((settled + 1) * sizeof *r->tokens));
-  /* Even a kept job is removed if the unit's settlements are undone or SQLite's commit failed. */
+  /* Even a keyed job is removed if the unit's settlements are undone or SQLite's commit failed. */
   const bool only_in_doubt = unit->reached && settled == 0;
   for (size_t i = 0; ok && i < unit->put_count; i++)
     if (!only_in_doubt || !may_stand_in(unit->puts[i].message))

@@ -74,9 +74,9 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
     bool over = m->keeps || (until_ms <= e->now_ms &&
                              (m->copied || until_ms <= m->timestamp_ms + e->offset_ms));
     e->known[i] = over;
-    if (!over && (m->copied || msg_oid_cmp(&id, &m->id) != 0))
+    if (!over && (m->copied || !e->resumes || msg_oid_cmp(&id, &m->id) != 0))
       repeats(e, i, &id);
-    else if (!over && e->resumes)
+    else if (!over)
       e->left[i] = true;
   }
   return MSG_OK;
