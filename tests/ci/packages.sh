@@ -13,7 +13,7 @@ jdbc=3.50.3.0
 python=${MSG_PYTHON:-/usr/bin/python3}
 frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0'
   'Flask~=3.1' 'waitress~=3.0' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.0' mypy django-stubs
-  aiosqlite greenlet fastapi uvicorn)
+  aiosqlite gevent greenlet fastapi uvicorn)
 better_sqlite3=12
 suite=tests/packages
 

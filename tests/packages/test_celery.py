@@ -183,10 +183,10 @@ class Transport(BrokerCase):
         publish(channel, 1, exchange="e")
         self.assertEqual(take_all(channel), [1])
 
-    def test_a_temporary_binding_is_renewed(self):
+    def test_the_binding_of_an_event_queue_is_renewed(self):
         with mock.patch("sqlite_msg.celery._broker._TEMPORARY_BINDING_MS", 600):
             channel = self.channel(lease_ms=600)
-            kombu.Queue("q", kombu.Exchange("e", "fanout"), exclusive=True)(channel).declare()
+            kombu.Queue("q", kombu.Exchange("celeryev", "topic"), exclusive=True)(channel).declare()
             seen = set()
             until(lambda: seen.update(column(self.db, "SELECT id FROM msg_messages WHERE ttl = 600")) or len(seen) > 1)
 

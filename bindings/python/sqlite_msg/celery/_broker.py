@@ -6,23 +6,30 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Iterable, Mapping
+import weakref
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import TypeVar
 from urllib.parse import quote
-from weakref import WeakSet
 
-from .._client.connection import Rows, is_temporary, load, query, query_messages
+from .._client.connection import Rows, load, query, query_messages
 from .._client.options import encode_options
+from . import _gevent
+from ._bindings import RENEWALS_PER_LIFETIME, Binding, Bindings
+from ._errors import for_kombu
 
 _log = logging.getLogger("sqlite_msg")
 
-# A binding is a broadcast on this topic, so that every process and both stores can read it.
-_BINDINGS = "kombu.bindings"
+T = TypeVar("T")
+
+STORE_ERRORS = (sqlite3.Error, MemoryError)
 _TEMPORARY_BINDING_MS = 60_000
 _UNLIMITED_ATTEMPTS = 2**31 - 1
 _BATCH = 500
 _SHORT_QUEUE = 100
+_SENDS_WAIT = (
+    "SELECT coalesce(msg_config('dispatch_jobs'), msg_config('dispatch')) = 'stored' AND NOT msg_config('offline')"
+)
 
 # These settlements take a JSON array of claims.
 ACK = "SELECT msg_ack(?)"
@@ -32,22 +39,14 @@ REJECT = "SELECT msg_reject(?, 'The consumer rejected the message.')"
 REJECT_MALFORMED = "SELECT msg_reject(?, 'The value is not a kombu message.')"
 
 
-class Unavailable(sqlite3.OperationalError):
-    """The file is locked or MongoDB does not answer, so the call may succeed later."""
-
-
-class Binding(NamedTuple):
-    exchange: str
-    exchange_type: str
-    routing_key: str
-    queue: str
-    message_ttl_ms: int | None
-
-
 @dataclass
 class _Claim:
     token: object
     settlement: str | None = None  # It is set while the store has not accepted it yet.
+
+
+class _Marker:
+    """Python frees a thread-local instance when its thread ends."""
 
 
 class Broker:
@@ -60,12 +59,15 @@ class Broker:
             _brokers.add(self)
 
     def _reset(self) -> None:
+        self._under_gevent = _gevent.is_active()
         self._lock = threading.RLock()  # It guards the connection and all attributes below.
         self._db: sqlite3.Connection | None = None
         self._claims: dict[str, _Claim] = {}
-        self._temporary: set[Binding] = set()
-        self._owner = os.urandom(12).hex()
-        self._stop: threading.Event | None = None
+        self._bindings = Bindings(self._query)
+        self._renewed_at = 0.0
+        self._stop: threading.Event | None = None  # It exists while the thread runs.
+        self._consuming_threads = threading.local()
+        self._sends_may_be_in_doubt = False
 
     def connect(self) -> None:
         self._query("SELECT 1")
@@ -73,36 +75,57 @@ class Broker:
     def close(self) -> None:
         """Withdraw the temporary bindings and disconnect. What the store does not accept now ends by itself."""
         with self._lock:
-            if self._stop:
-                self._stop.set()
+            self._stop_thread()
             try:
                 self._retry_settlements()
-                if self._temporary:
-                    self._query("DELETE FROM msg_messages WHERE topic = ? AND msg = ?", _BINDINGS, self._owner)
-            except sqlite3.Error as error:
+                self._bindings.withdraw()
+            except STORE_ERRORS as error:
                 _log.warning("The broker connection was not closed in order: %s", error)
-            self._claims, self._temporary, self._stop = {}, set(), None
+            self._claims, self._bindings = {}, Bindings(self._query)
             self._disconnect()
+            self._consuming_threads = threading.local()
 
-    def put(self, queue: str, value: str, priority: int, ttl_ms: int | None) -> None:
-        options = {"priority": priority, "ttl_ms": ttl_ms, "max_attempts": _UNLIMITED_ATTEMPTS}
-        self._query("SELECT msg_enqueue(?, ?, ?)", _topic(queue), value, encode_options(options))
+    def disconnect_when_thread_ends(self) -> None:
+        """Celery opens a connection for the results of each thread, and never closes it."""
+        if not hasattr(self._consuming_threads, "marker"):
+            self._consuming_threads.marker = marker = _Marker()
+            weakref.finalize(marker, self._call_from_hook, self._disconnect_if_idle).atexit = False
+
+    def put(self, queue: str, value: str, priority: int, ttl_ms: int | None, message_id: str | None) -> None:
+        """Store a message. If it has an id, a repetition after a failure stores it only once."""
+        options: dict[str, object] = {"priority": priority, "ttl_ms": ttl_ms, "max_attempts": _UNLIMITED_ATTEMPTS}
+
+        def send(db: sqlite3.Connection) -> None:
+            if self._sends_may_be_in_doubt:
+                # The key outlasts the job. Without transactions, the id completes a send that stored only its key.
+                options.update(key=message_id, id=message_id)
+            query(db, "SELECT msg_enqueue(?, ?, ?)", _topic(queue), value, encode_options(options))
+
+        try:
+            self._use(send)
+        except sqlite3.Error as error:
+            if not str(error).startswith("msg: EXISTS:"):
+                raise
+
+    def size_if_short(self, queue: str) -> int | None:
+        """Count the ready messages if that is cheap."""
+        sql = "SELECT 1 FROM msg_jobs WHERE topic = ? AND state = 'ready' LIMIT ?"
+        count = len(self._query(sql, _topic(queue), _SHORT_QUEUE))
+        return count if count < _SHORT_QUEUE else None
 
     def size(self, queue: str) -> int:
         """Count the ready messages. msg_topics counts all topics at once, which pays only for a long queue."""
-        sql = "SELECT 1 FROM msg_jobs WHERE topic = ? AND state = 'ready' LIMIT ?"
-        if (count := len(self._query(sql, _topic(queue), _SHORT_QUEUE))) < _SHORT_QUEUE:
+        if (count := self.size_if_short(queue)) is not None:
             return count
         return sum(ready for (ready,) in self._query("SELECT ready FROM msg_topics WHERE topic = ?", _topic(queue)))
 
     def purge(self, queue: str) -> int:
         return int(self._query("SELECT msg_purge(?)", _topic(queue))[0][0])
 
-    def claim(self, queue: str) -> tuple[str, str, int] | None:
+    def claim(self, queue: str, renew: bool) -> tuple[str, str, int] | None:
         """Return the id, the value and the attempts of the next message, and hold it until it is settled."""
-        sql = "SELECT id, token, value, attempts FROM msg_claim(?, 1, ?) WHERE renew = 1"
         with self._lock:
-            while rows := self._query(sql, _topic(queue), self._lease_ms):
+            while rows := self._claim(queue, renew):
                 [(job_id, token, value, attempts)] = rows
                 if job_id not in self._claims:
                     self._claims[job_id] = _Claim(token)
@@ -121,35 +144,40 @@ class Broker:
                 self._claims[job_id].settlement = settlement
             try:
                 self._settle(ids, settlement)
-            except sqlite3.Error as error:
+            except STORE_ERRORS as error:
                 _log.warning("Settling %d message(s) failed and will be repeated: %s", len(ids), error)
                 self._start_thread()
 
-    def bindings(self) -> set[Binding]:
-        rows = self._query("SELECT value FROM msg_messages WHERE topic = ? AND state <> 'expired'", _BINDINGS)
-        return {Binding(*json.loads(value)) for (value,) in rows}
+    def bindings(self) -> dict[Binding, bool]:
+        """Return all bindings, and for each whether it is temporary."""
+        return self._bindings.read()
 
-    def bind(self, binding: Binding, temporary: bool) -> None:
-        """Store a binding. A temporary one lasts only while this broker renews it."""
+    def bind(self, binding: Binding) -> None:
         with self._lock:
-            if temporary and binding not in self._temporary:
-                self._store(binding, ttl_ms=_TEMPORARY_BINDING_MS, msg=self._owner)
-                self._temporary.add(binding)
-                self._start_thread()
-            elif not temporary and binding not in self.bindings():
-                self._store(binding, timing_out=False)
+            self._bindings.add_permanent(binding)
+
+    def bind_temporarily(self, binding: Binding, expires: bool, outlives_ms: int = 0) -> None:
+        """Store a binding that this broker renews. If the store fails, this raises, and the thread keeps trying."""
+        ttl_ms = _TEMPORARY_BINDING_MS + outlives_ms if expires else None
+        with self._lock:
+            self._start_thread()
+            self._bindings.add_temporary(binding, ttl_ms, outlives_connection=expires and outlives_ms > 0)
 
     def unbind(self, **fields: str) -> None:
-        """Remove the bindings that have the given fields, whichever process made them."""
         with self._lock:
-            for binding in self.bindings() | self._temporary:
-                if fields.items() <= binding._asdict().items():
-                    self._temporary.discard(binding)
-                    sql = "DELETE FROM msg_messages WHERE topic = ? AND value = ?"
-                    self._query(sql, _BINDINGS, json.dumps(binding))
+            self._bindings.remove(fields)
 
-    def _store(self, binding: Binding, **options: object) -> None:
-        self._query("SELECT msg_send(?, ?, ?)", _BINDINGS, json.dumps(binding), encode_options(options))
+    def _claim(self, queue: str, renew: bool) -> Rows:
+        sql = f"SELECT id, token, value, attempts FROM msg_claim(?, 1, ?) WHERE renew = {renew:d}"
+        rows: Rows = []
+        try:
+            self._use(lambda db: rows.extend(query_messages(db, sql, _topic(queue), self._lease_ms)))
+        except BaseException:
+            for job_id, token, *_ in rows:  # The caller was interrupted, for example by a timeout of gevent.
+                self._claims.setdefault(job_id, _Claim(token, RELEASE)).token = token
+                self._start_thread()
+            raise
+        return rows
 
     def _settle(self, ids: list[str], settlement: str) -> None:
         for batch in _batches(ids):
@@ -171,40 +199,47 @@ class Broker:
             try:
                 if self._claims:
                     self.connect()
-            except sqlite3.Error as error:
+            except STORE_ERRORS as error:
                 _log.warning("Renewing the claims after a fork failed and will be repeated: %s", error)
                 self._start_thread()
 
     def _start_thread(self) -> None:
         if not self._stop:
-            self._stop = threading.Event()
-            threading.Thread(target=self._maintain, args=(self._stop,), name="sqlite-msg", daemon=True).start()
+            self._stop, self._renewed_at = threading.Event(), time.monotonic()
+            arguments = self._stop, min(1, self._lease_ms / 12_000), weakref.ref(self)
+            threading.Thread(target=_maintain_until, args=arguments, name="sqlite-msg", daemon=True).start()
 
-    def _maintain(self, stop: threading.Event) -> None:
+    def _stop_thread(self) -> None:
+        stop, self._stop = self._stop, None
+        if stop:
+            stop.set()
+
+    def _maintain(self) -> None:
         """Repeat what the store has not accepted, and renew the temporary bindings."""
-        bindings_at = time.monotonic()
-        while not stop.wait(min(1, self._lease_ms / 12_000)):
-            try:
-                with self._lock:
-                    if self._claims and not self._db:
-                        self.connect()
-                    if (now := time.monotonic()) >= bindings_at + _TEMPORARY_BINDING_MS / 3000:
-                        for binding in self._temporary:
-                            self._store(binding, ttl_ms=_TEMPORARY_BINDING_MS, msg=self._owner)
-                        bindings_at = now
-                    self._retry_settlements()
-            except sqlite3.Error as error:
-                _log.warning("Renewing or settling failed and will be repeated: %s", error)
+        with self._lock:
+            if self._claims and not self._db:
+                self.connect()
+            self._retry_settlements()
+            self._bindings.store_new()
+            if not self._bindings.temporary:
+                self._stop_thread()
+            elif (time.monotonic() - self._renewed_at) * 1000 >= _TEMPORARY_BINDING_MS / RENEWALS_PER_LIFETIME:
+                self._bindings.renew()
+                self._renewed_at = time.monotonic()
 
     def _query(self, sql: str, *parameters: object) -> Rows:
+        return self._use(lambda db: query_messages(db, sql, *parameters))
+
+    def _use(self, function: Callable[[sqlite3.Connection], T]) -> T:
+        def connect_and_call() -> T:
+            self._db = self._db or self._open()
+            return function(self._db)
+
         with self._lock:
             try:
-                self._db = self._db or self._open()
-                return query_messages(self._db, sql, *parameters)
+                return self._wait_for(connect_and_call)
             except sqlite3.Error as error:
-                if is_temporary(error):
-                    raise Unavailable(str(error)) from error
-                raise
+                raise for_kombu(error) from None
 
     def _open(self) -> sqlite3.Connection:
         """Return a new connection, which has taken over the renewal of all claims."""
@@ -217,8 +252,10 @@ class Broker:
             # Python's own timeout would override a shorter setting.
             [(timeout_ms,)] = query(db, "SELECT msg_config('busy_timeout_ms')")
             query(db, f"PRAGMA busy_timeout = {timeout_ms:d}")
-            if query(db, "SELECT store FROM msg_cursors WHERE is_current") == [(":memory:",)]:
+            [(store,)] = query(db, "SELECT store FROM msg_cursors WHERE is_current")
+            if store == ":memory:":
                 raise ValueError("The broker URL needs a file, as in sqlitemsg:///shop.db, or a MongoDB target.")
+            self._sends_may_be_in_doubt = not os.path.isfile(store) and query(db, _SENDS_WAIT) == [(1,)]
             for batch in _batches(list(self._claims)):
                 query(db, "SELECT msg_extend(?, ?, NULL, 1, 1)", self._as_json(batch), self._lease_ms)
         except BaseException:
@@ -229,7 +266,41 @@ class Broker:
     def _disconnect(self) -> None:
         db, self._db = self._db, None
         if db:
-            db.close()
+            self._wait_for(db.close)
+
+    def _disconnect_if_idle(self) -> None:
+        if self._lock.acquire(blocking=False):
+            try:
+                if not self._claims and not self._bindings.temporary:
+                    self._disconnect()
+            finally:
+                self._lock.release()
+
+    def _wait_for(self, function: Callable[[], T]) -> T:
+        return _gevent.call_in_thread(function) if self._under_gevent else function()
+
+    def _call_from_hook(self, function: Callable[[], None]) -> None:
+        """Greenlets must not switch in a finalizer, or before gevent watches a new child process."""
+        if self._under_gevent:
+            _gevent.spawn(function)
+        else:
+            function()
+
+
+def _maintain_until(stop: threading.Event, pause_s: float, reference: "weakref.ref[Broker]") -> None:
+    """The reference is weak, so that the thread ends with a connection that was dropped without being closed."""
+    while not stop.wait(pause_s) and (broker := reference()):
+        try:
+            broker._maintain()
+        except STORE_ERRORS as error:
+            _log.warning("Renewing or settling failed and will be repeated: %s", error)
+        del broker
+
+
+def new_message_id() -> str:
+    """Return an id that grows with the time, because MongoDB orders the jobs of one millisecond by their ids."""
+    seconds, microseconds = divmod(time.time_ns() // 1000, 1_000_000)
+    return f"{seconds:08x}{microseconds:05x}{os.urandom(6).hex()[:11]}"
 
 
 def _batches(ids: list[str]) -> list[list[str]]:
@@ -241,7 +312,7 @@ def _topic(queue: str) -> str:
     return "".join(quote(character, safe="") if character in "%*?[]/\\$" else character for character in queue)
 
 
-_brokers: "WeakSet[Broker]" = WeakSet()
+_brokers: "weakref.WeakSet[Broker]" = weakref.WeakSet()
 _forking: list[tuple[Broker, bool]] = []  # The flag tells whether the broker was connected.
 _brokers_lock = threading.RLock()  # It guards both collections.
 
@@ -261,7 +332,7 @@ def _after_fork_in_parent() -> None:
         _forking.pop()[0]._lock.release()
     _brokers_lock.release()
     for broker in disconnected:
-        broker._resume()
+        broker._call_from_hook(broker._resume)
 
 
 def _after_fork_in_child() -> None:
