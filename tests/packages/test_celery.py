@@ -1,86 +1,20 @@
-"""The kombu transport, on its own and under a real Celery worker."""
+"""The kombu transport without a worker."""
 
-import json
 import os
-import signal
-import socket
-import subprocess
-import sys
-import threading
-import uuid
+import sqlite3
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import chdir, suppress
+from contextlib import chdir
 from unittest import mock
-from urllib.parse import urlsplit
 
 import kombu
-import sqlite_msg as msg
+from brokers import BrokerCase, Proxy, close, publish, take_all
 from celery import Celery
-from celery.exceptions import WorkerLostError
-from installed import MONGODB, PATIENCE_S, Case, column, until
+from installed import MONGODB, PATIENCE_S, column, until
 from kombu.exceptions import OperationalError
-from sqlite_msg.celery import Unavailable
+from sqlite_msg.celery import MessageTooLarge, QueueFull, Unavailable
 
-APPLICATION = """
-import json, os, time
-from pathlib import Path
-from celery import Celery
-import sqlite_msg.celery
-
-app = Celery("shop", broker="sqlitemsg:///shop.db", backend="rpc://")
-app.conf.update(task_acks_late=True, broker_transport_options=json.loads(os.environ["OPTIONS"]))
-
-@app.task
-def add(a, b):
-    return a + b
-
-sqlite_msg.celery._MAX_LOST_PROCESSES = 2
-
-@app.task
-def dies():
-    os._exit(1)
-
-@app.task
-def waits(name):
-    with open(name, "a") as file:
-        print(os.getpid(), file=file)
-    while not Path("go").exists():
-        time.sleep(0.02)
-    return name
-"""
-
-
-class BrokerCase(Case):
-    def setUp(self):
-        super().setUp()
-        self.url = f"sqlitemsg:///{self.folder}/shop.db"
-        self.settings = {"queue": f"q{uuid.uuid4().hex}"}
-        self.db = self.connect(isolation_level=None, timeout=PATIENCE_S)
-        msg.load(self.db, self.target, busy_timeout_ms="2m", **self.settings)
-
-    def options(self, settings=(), **options):
-        return {"target": self.target, "settings": {**self.settings, **dict(settings)}, **options}
-
-    def channel(self, **options):
-        connection = kombu.Connection(self.url, transport_options=self.options(**options))
-        self.addCleanup(connection.close)
-        return connection.default_channel
-
-    def states(self, topic):
-        return sorted(column(self.db, "SELECT state FROM msg_jobs WHERE topic = ?", topic))
-
-
-def publish(channel, body, key="q", **options):
-    kombu.Producer(channel).publish(body, routing_key=key, **options)
-
-
-def take_all(channel, queue="q"):
-    return [message.payload for message in iter(lambda: channel.basic_get(queue, no_ack=True), None)]
-
-
-def close(channel):
-    channel.connection.client.close()
+COMMANDS = kombu.Queue("one.celery.pidbox", kombu.Exchange("celery.pidbox", "fanout"), auto_delete=True)
 
 
 class Transport(BrokerCase):
@@ -183,13 +117,6 @@ class Transport(BrokerCase):
         publish(channel, 1, exchange="e")
         self.assertEqual(take_all(channel), [1])
 
-    def test_the_binding_of_an_event_queue_is_renewed(self):
-        with mock.patch("sqlite_msg.celery._broker._TEMPORARY_BINDING_MS", 600):
-            channel = self.channel(lease_ms=600)
-            kombu.Queue("q", kombu.Exchange("celeryev", "topic"), exclusive=True)(channel).declare()
-            seen = set()
-            until(lambda: seen.update(column(self.db, "SELECT id FROM msg_messages WHERE ttl = 600")) or len(seen) > 1)
-
     def test_a_new_worker_gets_no_command_of_its_predecessor(self):
         queue = kombu.Queue("q", kombu.Exchange("celery.pidbox", "fanout"), auto_delete=True)
         old, new = self.channel(), self.channel()
@@ -197,6 +124,87 @@ class Transport(BrokerCase):
         publish(new, "ping", exchange=queue.exchange, declare=[queue])
         queue(new).declare()
         self.assertEqual(take_all(new), ["ping"])
+
+    def test_workers_of_one_name_each_get_every_command(self):
+        workers = self.channel(), self.channel()
+        for channel in workers:
+            COMMANDS(channel).declare()
+        for body in "ab":
+            publish(workers[0], body, exchange=COMMANDS.exchange)
+        self.assertEqual([take_all(channel, COMMANDS.name) for channel in workers], [["a", "b"]] * 2)
+
+    def worker(self, on_command, on_task):
+        """Return a connection with two channels, as Celery's worker has, for which a task and three commands wait."""
+        tasks = self.channel()
+        connection = tasks.connection.client
+        self.consumer = kombu.Consumer(tasks, [kombu.Queue("q")], on_message=on_task)
+        self.consumer.consume()
+        kombu.Consumer(connection.channel(), [COMMANDS], on_message=on_command, no_ack=True).consume()
+        publish(tasks, "task", headers={"task": "t"})
+        for body in "abc":
+            publish(tasks, body, exchange=COMMANDS.exchange)
+        return connection
+
+    def test_all_stored_commands_come_before_a_task(self):
+        got = []
+        connection = self.worker(got.append, got.append)
+        while len(got) < 4:
+            connection.drain_events(timeout=PATIENCE_S)
+        self.assertEqual([message.payload for message in got], ["a", "b", "c", "task"])
+
+    def test_a_task_returns_if_a_command_ends_the_worker(self):
+        connection = self.worker(mock.Mock(side_effect=SystemExit), self.fail)
+        self.assertRaises(SystemExit, connection.drain_events, timeout=PATIENCE_S)
+        self.assertEqual(self.states("q"), ["ready"])
+
+    def test_a_task_returns_if_a_command_cancels_its_consumer(self):
+        connection = self.worker(lambda _: self.consumer.cancel(), self.fail)
+        self.assertRaises(TimeoutError, connection.drain_events, timeout=0)
+        self.assertEqual(self.states("q"), ["ready"])
+
+    def test_a_task_returns_if_the_worker_cannot_report_on_it(self):
+        connection = self.worker(mock.Mock(), mock.Mock(side_effect=Unavailable))
+        with self.assertLogs("sqlite_msg", "WARNING"):
+            self.assertRaises(TimeoutError, connection.drain_events, timeout=0)
+        self.assertEqual(self.states("q"), ["ready"])
+
+    def test_a_worker_that_starts_during_an_outage_gets_later_commands(self):
+        options, begin, end = self.outage()
+        connection = self.enterContext(kombu.Connection(self.url, transport_options=options))
+        channel, other = connection.ensure_connection(max_retries=9).default_channel, self.channel()
+        begin()
+        with self.assertLogs("sqlite_msg", "WARNING"):
+            COMMANDS(channel).declare()
+        end()
+        self.assertEqual(until(other.list_bindings)[0][1], "celery.pidbox")
+
+    def test_each_call_with_one_task_id_is_a_task(self):
+        app = self.application()
+        for _ in range(2):
+            app.send_task("t", task_id="same")
+        self.assertEqual(self.states("celery"), ["ready"] * 2)
+
+    def test_a_full_queue_raises_the_errors_of_kombu_and_sqlite3(self):
+        self.db.execute("INSERT INTO msg_policies(topic, high_water) VALUES ('celery', 1)")
+        column(self.db, "SELECT msg_flush('2m')")
+        app = self.application()
+        app.send_task("t")
+        for expected in QueueFull, OperationalError, sqlite3.OperationalError:
+            self.assertRaisesRegex(expected, "msg: FULL", app.send_task, "t")
+
+    def test_a_repeated_broadcast_reaches_only_the_queues_that_it_missed(self):
+        self.db.execute("INSERT INTO msg_policies(topic, high_water) VALUES ('b', 1)")
+        column(self.db, "SELECT msg_flush('2m')")
+        channel, headers = self.channel(), {"task": "t", "id": "1"}
+        for queue in "abc":
+            kombu.Queue(queue, kombu.Exchange("e", "fanout"))(channel).declare()
+        publish(channel, "earlier", "b")
+        self.assertRaises(QueueFull, publish, channel, "task", exchange="e", headers=headers)
+        self.db.execute("DELETE FROM msg_policies")
+        column(self.db, "SELECT msg_flush('2m')")
+        publish(self.channel(), "task", exchange="e", headers=headers)
+        self.assertEqual([take_all(channel, queue) for queue in "abc"], [["task"], ["earlier", "task"], ["task"]])
+        self.assertEqual(headers, {"task": "t", "id": "1"})
 
     def test_a_lapsed_lease_delivers_nothing_twice(self):
         channel = self.channel()
@@ -240,7 +248,7 @@ class Transport(BrokerCase):
         """
         self.db.close()  # SQLite removes the WAL when the last connection that it knows of closes.
         options = self.options({"journal_mode": "wal"}, lease_ms=1200)
-        self.run_program(sys.executable, "-c", program, self.url, json.dumps(options))
+        self.run_python(program, options)
         self.assertEqual(take_all(self.channel()), ["first", "second"])
 
     def fork(self):
@@ -278,10 +286,6 @@ class Transport(BrokerCase):
         message.ack()
         until(lambda: self.states("q") == [])
 
-    def outage(self):
-        """Return transport options, and functions that begin and end a time in which the store takes no write."""
-        return self.options({"busy_timeout_ms": 50}), lambda: self.db.execute("BEGIN IMMEDIATE"), self.db.rollback
-
     def test_an_unavailable_store_loses_nothing(self):
         options, begin, end = self.outage()
         holder, reader, sender = (
@@ -305,38 +309,34 @@ class Transport(BrokerCase):
         self.assertEqual([message.payload for message in got], [1, 2])
 
 
-class Proxy:
-    """A proxy for the tests' MongoDB server that drops every connection during an outage."""
-
-    def __init__(self, case):
-        parts = urlsplit(MONGODB)
-        self.server, self.down = (parts.hostname, parts.port), threading.Event()
-        self.listening = case.enterContext(socket.create_server(("127.0.0.1", 0)))
-        case.addCleanup(self.listening.shutdown, socket.SHUT_RDWR)
-        address = f"127.0.0.1:{self.listening.getsockname()[1]}"
-        self.target = parts._replace(netloc=address, query="directConnection=true").geturl()
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        with suppress(OSError):
-            while True:
-                ends = self.listening.accept()[0], socket.create_connection(self.server)
-                for direction in (ends, ends[::-1]):
-                    threading.Thread(target=self.copy, args=direction, daemon=True).start()
-
-    def copy(self, source, sink):
-        with source, suppress(OSError):
-            while (data := source.recv(65536)) and not self.down.is_set():
-                sink.sendall(data)
-            sink.shutdown(socket.SHUT_RDWR)
-
-
 class TransportOnMongoDB(Transport):
     target = MONGODB
 
-    def outage(self):
-        proxy = Proxy(self)
-        return self.options(target=proxy.target), proxy.down.set, proxy.down.clear
+    def test_a_task_whose_confirmation_is_lost_is_delivered_once(self):
+        for finishes_meanwhile in True, False:
+            with self.subTest(finishes_meanwhile=finishes_meanwhile):
+                self.check_lost_confirmation(finishes_meanwhile)
+
+    def check_lost_confirmation(self, finishes_meanwhile):
+        proxy, worker, errors, taken = Proxy(self), self.channel(), [], []
+
+        def before_the_retry(error, _):
+            if proxy.down.is_set():
+                errors.append(type(error))
+                until(lambda: self.states("celery"))
+                taken.extend(take_all(worker, "celery") if finishes_meanwhile else [])
+                proxy.down.clear()
+
+        proxy.last_request = b"commitTransaction"
+        self.application(target=proxy.target).send_task("t", retry_policy={"errback": before_the_retry})
+        self.assertEqual((errors, len(taken + take_all(worker, "celery"))), ([Unavailable], 1))
+
+    def test_an_oversized_task_raises_the_errors_of_kombu_and_sqlite3(self):
+        with self.assertRaises(MessageTooLarge) as caught:
+            self.application().send_task("t", ["x" * 13_000_000])
+        self.assertIsInstance(caught.exception, OperationalError)
+        self.assertIsInstance(caught.exception, sqlite3.DataError)
+        self.assertEqual((caught.exception.sqlite_errorname, self.states("celery")), ("SQLITE_TOOBIG", []))
 
     def test_settlements_do_not_need_the_file(self):
         channel = self.channel(settings={"busy_timeout_ms": 2000})
@@ -350,6 +350,59 @@ class TransportOnMongoDB(Transport):
         self.assertEqual(self.states("q"), ["dead", "ready"])
 
 
+class LocalFaults(BrokerCase):
+    def test_a_consumer_outlasts_a_full_disk(self):
+        program = """if True:
+            import json, resource, sqlite3, sys, unittest, kombu, sqlite_msg.celery
+            test, limit = unittest.TestCase(), resource.getrlimit(resource.RLIMIT_FSIZE)
+            with kombu.Connection(sys.argv[1], transport_options=json.loads(sys.argv[2])) as connection:
+                queue = connection.SimpleQueue("q")
+                queue.put("first")
+                resource.setrlimit(resource.RLIMIT_FSIZE, (0, limit[1]))
+                test.assertRaises(queue.Empty, queue.get, timeout=0.1)
+                for expected in kombu.exceptions.OperationalError, sqlite3.OperationalError:
+                    test.assertRaises(expected, queue.put, "refused")
+                resource.setrlimit(resource.RLIMIT_FSIZE, limit)
+                queue.get(timeout=120).ack()
+        """
+        self.assertIn("will be repeated", self.run_python(program))
+        self.assertEqual(self.states("q"), [])
+
+    def test_a_consumer_outlasts_a_refusal_unless_its_first_read_meets_it(self):
+        old, new = (self.channel().connection.client.SimpleQueue("q") for _ in range(2))
+        self.assertRaises(old.Empty, old.get, timeout=0.1)
+        old.put(1)
+        self.db.execute("CREATE TRIGGER refuses BEFORE INSERT ON msg_store_claim BEGIN SELECT RAISE(ABORT, 'no'); END")
+        self.assertRaises(sqlite3.Error, new.get, timeout=PATIENCE_S)
+        with self.assertLogs("sqlite_msg", "WARNING"):
+            self.assertRaises(old.Empty, old.get, timeout=0.1)
+        self.db.execute("DROP TRIGGER refuses")
+        self.assertEqual(old.get(timeout=PATIENCE_S).payload, 1)
+
+    def test_greenlets_run_during_a_wait_and_a_killed_one_gives_its_claim_back(self):
+        program = """if True:
+            from gevent import monkey; monkey.patch_all()
+            import json, sqlite3, subprocess, sys, gevent, kombu, sqlite_msg.celery
+            with kombu.Connection(sys.argv[1], transport_options=json.loads(sys.argv[2])) as connection:
+                queue = connection.SimpleQueue("q")
+                queue.put("task")
+                lock = sqlite3.connect("shop.db", isolation_level=None, timeout=120)
+                lock.execute("BEGIN IMMEDIATE")
+                reader = gevent.spawn(queue.get)
+                gevent.sleep(0.2)
+                reader.kill(block=False)
+                gevent.sleep(0.2)
+                lock.close()
+                assert isinstance(reader.get(), gevent.GreenletExit)
+                message = queue.get(timeout=120)
+                assert message.delivery_info["redelivered"]
+                assert subprocess.run(["false"]).returncode == 1
+                message.ack()
+        """
+        self.run_python(program, self.options({"busy_timeout_ms": "1h"}, lease_ms="1h"))
+        self.assertEqual(self.states("q"), [])
+
+
 class Configuration(BrokerCase):
     def test_paths_are_read_as_sqlalchemy_reads_them(self):
         for url in ("sqlitemsg:///my%20shop.db", f"sqlitemsg:///{self.folder}/my shop.db"):
@@ -358,6 +411,16 @@ class Configuration(BrokerCase):
                 publish(connection.default_channel, url)
         self.url = url
         self.assertEqual(len(take_all(self.channel())), 2)
+
+    def test_a_relative_path_keeps_its_file_while_its_directory_exists(self):
+        def path_in(name):
+            (self.folder / name).mkdir(exist_ok=True)
+            with chdir(self.folder / name):
+                return kombu.Connection("sqlitemsg:///kept.db").as_uri().removeprefix(f"sqlitemsg:///{self.folder}/")
+
+        self.assertEqual([path_in("first"), path_in("second")], ["first/kept.db"] * 2)
+        (self.folder / "first").rmdir()
+        self.assertEqual(path_in("second"), "second/kept.db")
 
     def test_only_mongodb_needs_no_file(self):
         self.url = "sqlitemsg://"
@@ -392,85 +455,3 @@ class Configuration(BrokerCase):
             app.send_task("refused", retry_policy={"max_retries": 0})
         self.db.commit()
         self.assertEqual(column(self.db, "SELECT value ->> '$.headers.task' FROM msg_jobs"), ["sent"])
-
-
-class Worker(BrokerCase):
-    def setUp(self):
-        super().setUp()
-        (self.folder / "shop.py").write_text(APPLICATION)
-        self.app = self.enterContext(Celery(broker=self.url, backend="rpc://", set_as_current=False))
-        self.app.conf.broker_transport_options = self.options()
-        self.command = [sys.executable, "-m", "celery", "-A", "shop"]
-
-    def start(self, *arguments, **options):
-        worker = subprocess.Popen(
-            [*self.command, "worker", "--concurrency=1", "--loglevel=INFO", *arguments],
-            cwd=self.folder,
-            env={**os.environ, "OPTIONS": json.dumps(self.options(**options))},
-            stdout=self.enterContext(open(self.folder / "log", "a")),
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-        self.addCleanup(self.kill, worker)
-        return worker
-
-    @staticmethod
-    def kill(worker):
-        if worker.returncode is None:
-            os.killpg(worker.pid, signal.SIGKILL)
-            worker.wait()
-
-    def runs(self, name):
-        path = self.folder / name
-        return [int(pid) for pid in path.read_text().split()] if path.exists() else []
-
-    def test_results_control_events_and_a_killed_pool_process(self):
-        events = self.app.events.Receiver(self.channel().connection.client, routing_key="task.#", queue_ttl=3600)
-        events.queue(events.channel).declare()
-        worker = self.start("--task-events", "--hostname=one")
-        result = self.app.send_task("shop.add", (1, 2), countdown=0.1)
-        self.assertEqual(result.get(PATIENCE_S), 3)
-        self.assertIn(result.id, str(until(lambda: take_all(events.channel, events.queue.name))))
-        ping = ("inspect", "ping", "--destination=celery@one", f"--timeout={PATIENCE_S}")
-        self.assertIn("pong", self.run_program(*self.command, *ping, OPTIONS=json.dumps(self.options())))
-
-        later = self.app.send_task("shop.add", (1, 2), countdown=3600)
-        self.assertTrue(self.app.control.revoke("early", reply=True, limit=1, timeout=PATIENCE_S))
-        self.app.send_task("shop.waits", ("revoked",), task_id="early", ignore_result=True)
-        result = self.app.send_task("shop.waits", ("a",))
-        os.kill(until(lambda: self.runs("a"))[0], signal.SIGKILL)
-        until(lambda: len(self.runs("a")) == 2)
-        # At a shutdown, Celery does not acknowledge a task whose start its main process has not yet noticed.
-        until(lambda: result.id in str(self.app.control.inspect(["celery@one"], timeout=PATIENCE_S).active()))
-
-        worker.terminate()
-        until(lambda: "Warm shutdown" in (self.folder / "log").read_text())
-        (self.folder / "go").touch()
-        self.assertEqual((worker.wait(PATIENCE_S), result.get(PATIENCE_S), self.runs("revoked")), (0, "a", []))
-        left = self.db.execute("SELECT value ->> '$.headers.id', state FROM msg_jobs WHERE topic = 'celery'")
-        self.assertEqual(left.fetchall(), [(later.id, "ready")])
-
-    def test_a_task_that_always_kills_its_process_fails_and_becomes_a_dead_letter(self):
-        result = self.app.send_task("shop.dies")
-        self.start()
-        self.assertRaises(WorkerLostError, result.get, PATIENCE_S)
-        until(lambda: self.states("celery") == ["dead"])
-        self.assertEqual(column(self.db, "SELECT attempts FROM msg_jobs WHERE topic = 'celery'"), [2])
-
-    def test_a_blocked_solo_worker_renews_its_leases_and_loses_nothing_when_killed(self):
-        self.app.send_task("shop.add", (1, 2), countdown=3600, ignore_result=True)
-        result = self.app.send_task("shop.waits", ("a",))
-        worker = self.start("--pool=solo", lease_ms="1500ms")
-        until(lambda: self.runs("a"))
-        ends = "SELECT until FROM msg_locks WHERE topic = 'celery'"
-        last = max(until(lambda: column(self.db, ends)))
-        until(lambda: sum(end > last + 1500 for end in column(self.db, ends)) == 2)
-        self.kill(worker)
-        (self.folder / "go").touch()
-        self.start("--pool=threads")
-        self.assertEqual((result.get(PATIENCE_S), len(self.runs("a"))), ("a", 2))
-        until(lambda: self.states("celery") == ["claimed"])
-
-
-class WorkerOnMongoDB(Worker):
-    target = MONGODB

@@ -68,6 +68,7 @@ class Broker:
         self._stop: threading.Event | None = None  # It exists while the thread runs.
         self._consuming_threads = threading.local()
         self._sends_may_be_in_doubt = False
+        self._id_time_us, self._id_random = 0, os.urandom(5).hex()
 
     def connect(self) -> None:
         self._query("SELECT 1")
@@ -90,6 +91,13 @@ class Broker:
         if not hasattr(self._consuming_threads, "marker"):
             self._consuming_threads.marker = marker = _Marker()
             weakref.finalize(marker, self._call_from_hook, self._disconnect_if_idle).atexit = False
+
+    def new_id(self) -> str:
+        """Return an id in the form of an ObjectId, whose start and end give a job its place in MongoDB's order."""
+        with self._lock:
+            self._id_time_us = max(time.time_ns() // 1000, self._id_time_us + 1)
+            seconds, microseconds = divmod(self._id_time_us, 1_000_000)
+            return f"{seconds:08x}{self._id_random}{microseconds:06x}"
 
     def put(self, queue: str, value: str, priority: int, ttl_ms: int | None, message_id: str | None) -> None:
         """Store a message. If it has an id, a repetition after a failure stores it only once."""
@@ -295,12 +303,6 @@ def _maintain_until(stop: threading.Event, pause_s: float, reference: "weakref.r
         except STORE_ERRORS as error:
             _log.warning("Renewing or settling failed and will be repeated: %s", error)
         del broker
-
-
-def new_message_id() -> str:
-    """Return an id that grows with the time, because MongoDB orders the jobs of one millisecond by their ids."""
-    seconds, microseconds = divmod(time.time_ns() // 1000, 1_000_000)
-    return f"{seconds:08x}{microseconds:05x}{os.urandom(6).hex()[:11]}"
 
 
 def _batches(ids: list[str]) -> list[list[str]]:

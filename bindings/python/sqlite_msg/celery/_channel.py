@@ -18,7 +18,7 @@ from kombu.utils.compat import detect_environment
 
 from . import _lifetimes
 from ._bindings import Binding
-from ._broker import ACK, REJECT, REJECT_MALFORMED, RELEASE, RELEASE_TO_END, STORE_ERRORS, Broker, new_message_id
+from ._broker import ACK, REJECT, REJECT_MALFORMED, RELEASE, RELEASE_TO_END, STORE_ERRORS, Broker
 from ._errors import QueueFull, Unavailable, is_corruption
 from ._lifetimes import Payload
 
@@ -195,7 +195,7 @@ class Channel(virtual.Channel):
     def _publish(self, message: Payload, routes: dict[Binding, bool], ids: dict[str, str | None]) -> None:
         value, priority = json.dumps(message), _DEFAULT_PRIORITY - self._get_message_priority(message)
         for binding, temporary in routes.items():
-            if message_id := ids.setdefault(binding.queue, new_message_id()):
+            if message_id := ids.setdefault(binding.queue, self.broker.new_id()):
                 ttl_ms = _lifetimes.ttl_ms(message, binding, temporary)
                 may_repeat = _lifetimes.is_result(message, binding) or _lifetimes.is_for_replies_or_events(binding)
                 self.broker.put(binding.queue, value, priority, ttl_ms, None if may_repeat else message_id)
