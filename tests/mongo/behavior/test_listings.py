@@ -1,6 +1,6 @@
 """What the dashboard's lists cost behind each kind of backlog, in keys and documents that the server examined."""
 
-from harness import HOUR_MS, Case, date, java_message, main, now_ms, support
+from harness import HOUR_MS, Background, Case, clock, date, java_message, main, now_ms, support
 
 MANY = 600
 STATES = ("ready", "delayed", "claimed", "blocked", "dead")
@@ -49,6 +49,23 @@ class Listings(Case):
                     self.cheap(sql)
             self.assertEqual(len(self.reader.rows(JOBS, backlog)), self.node.one(f"SELECT {backlog} FROM msg_queues"))
             self.node.one("SELECT msg_purge('t')")
+
+    def test_a_due_job_is_listed_while_a_sweep_moves_it(self):
+        count = "SELECT count(*) FROM msg_jobs WHERE state = 'ready'"
+
+        def sweep():
+            self.node.rows("SELECT id FROM msg_claim('t') WHERE value = 'none'")
+            return not self.find({"topic": "t", "sq.state": "delayed"}, limit=1)
+
+        # This backlog makes the server prefer the indexes to a scan.
+        self.node.rows("INSERT INTO msg_jobs(topic, delay_ms) SELECT 'later', '9d' FROM json_each(?)", str([0] * 3000))
+        for rounds in range(1, 6):
+            self.fill('{"delay_ms": "1h"}')
+            clock.advance(2 * HOUR_MS)
+            sweeping = Background(support.until, sweep)
+            counts = {self.reader.one(count) for _ in range(10)}
+            sweeping.result()
+            self.assertEqual(counts, {1 + rounds * MANY})
 
     def test_no_list_reads_the_dead_letters(self):
         dead = {"exclusive": True, "ttl_ms": 0, "processed_by": ["~dead"], "sq": {"state": "dead"}}

@@ -270,14 +270,41 @@ static bool may_be_locked(const msg_filter *f) {
                                         1u << MSG_STATE_PROCESSED | 1u << MSG_STATE_EXPIRED);
 }
 
+static int note_found(void *found, const bson_t *doc, msg_err *err) {
+  (void)doc;
+  (void)err;
+  *(bool *)found = true;
+  return MSG_OK;
+}
+
+/* A sweep moves a due job from one index to another, and a query that reads these in turn could
+ * miss it in both. The ready jobs are therefore found by those indexes only while none is due. */
+static int find_due(struct msg_mongo_find *f, const msg_mongo_places *places, bool *found,
+                    msg_err *err) {
+  bson_t *due = BCON_NEW("sq.until", "{", "$lte", BCON_DATE_TIME(f->now_ms), "}", "sq.state", "{",
+                         "$ne", "done", "}");
+  bson_t *only_id = BCON_NEW("_id", BCON_INT32(1));
+  msg_mongo_pipe pipe;
+  msg_mongo_pipe_begin_one(&pipe, places, due, only_id);
+  int rc = msg_mongo_pipe_each(&pipe, &f->u, "find", note_found, found, err);
+  bson_destroy(only_id);
+  bson_destroy(due);
+  return rc;
+}
+
 static int query(struct msg_mongo_find *f, const msg_mongo_places *places, msg_err *err) {
   bson_t filter = BSON_INITIALIZER, *sort = msg_mongo_browse_sort(&f->filter);
   int rc = !f->filter.ignores_locks && may_be_locked(&f->filter)
                ? msg_mongo_locks_read(&f->u, places, NULL, f->now_ms, &f->locks, err)
                : MSG_OK;
+  bool narrows =
+      !f->s->store->plain && !f->filter.id_count && !f->filter.part_of && !f->filter.wait_for;
+  bool has_due = false;
+  if (rc == MSG_OK && narrows && f->filter.states == 1u << MSG_STATE_READY)
+    rc = find_due(f, places, &has_due, err);
   if (rc == MSG_OK) {
     msg_mongo_browse_append(&filter, &f->filter, f->locks.n > 0, f->s->queue->uses_sets);
-    if (!f->s->store->plain)
+    if (narrows && !has_due)
       msg_mongo_browse_narrow(&filter, &f->filter, &f->locks, f->now_ms);
     if (places->n > 1 || sorts_waiting_jobs(f))
       rc = query_many(f, places, &filter, sort, err);

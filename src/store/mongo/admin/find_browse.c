@@ -150,8 +150,7 @@ static bson_t *implied_by(unsigned states, const msg_mongo_locks *locks, int64_t
 
 void msg_mongo_browse_narrow(bson_t *filter, const msg_filter *f, const msg_mongo_locks *locks,
                              int64_t now_ms) {
-  bool has_index = f->id_count || f->part_of || f->wait_for;
-  bson_t *implied = has_index ? NULL : implied_by(f->states, locks, now_ms);
+  bson_t *implied = implied_by(f->states, locks, now_ms);
   if (!implied)
     return;
   bson_t *rest = bson_copy(filter);
