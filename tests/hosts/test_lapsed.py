@@ -1,5 +1,6 @@
 """allow_lapsed: acknowledging and extending a lease that has ended."""
 
+import json
 import sqlite3
 
 import support
@@ -57,6 +58,20 @@ class Lapsed(support.Case):
         self.ack(job)
         self.assert_empty()
         self.assert_refused(job)
+
+    def test_a_batch_takes_back_only_the_jobs_that_nobody_has_touched(self):
+        jobs = [self.claim() for _ in range(3)]
+        self.me.rows("INSERT INTO msg_jobs(topic) SELECT 't' FROM json_each(?)", str([0] * 40))
+        jobs += self.me.claims("t", 40, HOUR_MS)
+        self.lapse(jobs[-1])
+        [(taken,)] = self.other.rows("SELECT id FROM msg_claim('t', 1, '9h', '2m') WHERE id = ?", jobs[10]["id"])
+        self.other.one("SELECT msg_cancel(?)", jobs[1]["id"])
+        claims = json.dumps([{"id": job["id"], "token": job["token"]} for job in jobs])
+        for _ in range(2):
+            self.assertEqual(self.me.one("SELECT msg_extend(?, '1h', NULL, 1)", claims), 41)
+            owners = dict(self.other.rows("SELECT id, owner FROM msg_locks"))
+            self.assertEqual((owners.pop(taken), list(owners.values())), ("other", ["me"] * 41))
+            clock.advance(HOUR_MS + 1000)
 
     def test_every_kind_of_job_on_every_route(self):
         for options in ({}, {"ttl_ms": "9h"}, {"recipient": "me"}, {"group": "g"}):

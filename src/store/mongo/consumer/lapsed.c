@@ -1,83 +1,175 @@
 #include "store/mongo/consumer/lapsed.h"
 
+#include <string.h>
+
+#include "base/mem.h"
 #include "model/options.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/transaction.h"
 
-/* Runs an update, and destroys its two documents. */
-static int update(msg_mongo_session *s, msg_mongo_use *u, bson_t *filter, bson_t *change,
-                  msg_settle_item *item, msg_err *err) {
-  msg_mongo_result result = {0};
-  int rc = msg_mongo_update(u, s->names.messages, "extend", filter, change, &result, err);
-  item->done = rc == MSG_OK && result.matched > 0;
-  bson_destroy(change);
-  bson_destroy(filter);
+/* The claims are extended together. One by one, the first leases of a large claim could end again
+ * before the last is extended, and its renewal would never catch up. */
+typedef struct batch {
+  msg_mongo_session *s;
+  msg_mongo_use *u;
+  const char *node, *mark;
+  int64_t lease_ms;
+  msg_settle_item **items; /* These `n` items are still to be extended. */
+  msg_oid *ids;            /* These are their ids. */
+  size_t n;
+} batch;
+
+typedef struct update {
+  const batch *batch;
+  const char *token_field, *owner_field;
+  bson_t *condition, *change;
+  int64_t matched;
+} update;
+
+/* Leaves the items in the batch that are neither done nor locked. */
+static void narrow(batch *b, const msg_mongo_ids *locked) {
+  size_t kept = 0;
+  for (size_t i = 0; i < b->n; i++) {
+    if (!b->items[i]->done && !(locked && msg_mongo_ids_have(locked, &b->items[i]->id))) {
+      b->ids[kept] = b->items[i]->id;
+      b->items[kept++] = b->items[i];
+    }
+  }
+  b->n = kept;
+}
+
+static bool same_token(const char *a, const char *b) {
+  return a && b ? strcmp(a, b) == 0 : a == b;
+}
+
+/* Consecutive items with the same token share a statement. */
+static int write_update(msg_mongo_txn *t, void *arg, msg_err *err) {
+  update *x = arg;
+  const batch *b = x->batch;
+  msg_mongo_updates updates;
+  msg_mongo_updates_begin(&updates, t, b->s->names.messages, "extend");
+  for (size_t start = 0, end = 0; start < b->n; start = end) {
+    const char *token = b->items[start]->token;
+    while (end < b->n && same_token(b->items[end]->token, token))
+      end++;
+    bson_t *filter = bson_copy(x->condition);
+    msg_mongo_append_ids(filter, "_id", "$in", b->ids + start, end - start);
+    BSON_APPEND_UTF8(filter, token ? x->token_field : x->owner_field, token ? token : b->node);
+    msg_mongo_updates_add(&updates, filter, x->change, MSG_MONGO_WRITE_MANY);
+    bson_destroy(filter);
+  }
+  int rc = msg_mongo_updates_finish(&updates, err);
+  x->matched = updates.matched;
   return rc;
 }
 
-static int extend_unswept(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
-                          const msg_settle *how, const char *mark, msg_settle_item *item,
-                          msg_err *err) {
-  bson_t *filter = BCON_NEW("_id", BCON_OID((const bson_oid_t *)&item->id), "sq.state", "claimed",
-                            item->token ? "sq.token" : "sq.owner",
-                            BCON_UTF8(item->token ? item->token : actor->node), "sq.lease", "{",
-                            "$ne", BCON_BOOL(true), "}");
+static int note_extended(void *arg, const bson_t *doc, msg_err *err) {
+  const batch *b = arg;
+  const char *token = msg_mongo_get_text(doc, "sq.token");
+  msg_oid id;
+  (void)err;
+  if (!msg_mongo_get_oid(doc, "_id", &id))
+    return MSG_OK;
+  for (size_t i = 0; i < b->n; i++) {
+    msg_settle_item *item = b->items[i];
+    if (msg_oid_cmp(&item->id, &id) == 0 && (!item->token || same_token(item->token, token)))
+      item->done = true;
+  }
+  return MSG_OK;
+}
+
+/* Runs an update, takes its items out of the batch, and destroys its two documents. */
+static int run_update(batch *b, update x, msg_err *err) {
+  int rc = msg_mongo_write_batch(b->s, b->u, "extend", b->n, write_update, &x, err);
+  bson_destroy(x.change);
+  bson_destroy(x.condition);
+  if (rc != MSG_OK)
+    return rc;
+  if (x.matched == (int64_t)b->n) {
+    for (size_t i = 0; i < b->n; i++)
+      b->items[i]->done = true;
+  } else {
+    bson_t *filter = BCON_NEW("sq.mark", BCON_UTF8(b->mark));
+    bson_t *opts = BCON_NEW("projection", "{", "sq", BCON_INT32(1), "}");
+    msg_mongo_append_ids(filter, "_id", "$in", b->ids, b->n);
+    rc = msg_mongo_each(b->u, b->s->names.messages, "extend", filter, opts, note_extended, b, err);
+    bson_destroy(opts);
+    bson_destroy(filter);
+  }
+  narrow(b, NULL);
+  return rc;
+}
+
+static int extend_unswept(batch *b, msg_err *err) {
+  bson_t *condition = BCON_NEW("sq.state", "claimed", "sq.lease", "{", "$ne", BCON_BOOL(true), "}");
   /* A job whose lifetime has ended during its claim counts as cancelled from the lease's end. */
   bson_t now;
   msg_mongo_now_expr(&now, 0);
-  BCON_APPEND(filter, "$expr", "{", "$gt", "[", "{", "$ifNull", "[", "$sq.life",
+  BCON_APPEND(condition, "$expr", "{", "$gt", "[", "{", "$ifNull", "[", "$sq.life",
               BCON_DATE_TIME(MSG_TIME_MAX_MS), "]", "}", BCON_DOCUMENT(&now), "]", "}");
   bson_destroy(&now);
-  return update(s, u, filter,
-                msg_mongo_change_extend(mark, &(msg_settle){.lease_ms = how->lease_ms}), item, err);
+  bson_t *change = msg_mongo_change_extend(b->mark, &(msg_settle){.lease_ms = b->lease_ms});
+  return run_update(b, (update){b, "sq.token", "sq.owner", condition, change, 0}, err);
 }
 
 /* A Java node locks a job before it marks it. */
-static int find_java_lock(msg_mongo_session *s, msg_mongo_use *u, const msg_oid *id,
-                          msg_mongo_ids *locked, msg_err *err) {
+static int skip_java_locks(batch *b, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_ids(&filter, "_id", "$in", id, 1);
-  msg_mongo_append_alive(&filter, msg_mongo_now_ms(s->store));
-  int rc =
-      msg_mongo_each(u, s->names.locks, "extend", &filter, NULL, msg_mongo_note_id, locked, err);
+  msg_mongo_ids locked = {0};
+  msg_mongo_append_ids(&filter, "_id", "$in", b->ids, b->n);
+  msg_mongo_append_alive(&filter, msg_mongo_now_ms(b->s->store));
+  int rc = msg_mongo_each(b->u, b->s->names.locks, "extend", &filter, NULL, msg_mongo_note_id,
+                          &locked, err);
+  narrow(b, &locked);
+  msg_mongo_ids_clear(&locked);
   bson_destroy(&filter);
   return rc;
 }
 
 /* All versions change sq.mark when they end a later claim, and remove sq.attempts in a redrive. */
-static int take_back(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
-                     const msg_settle *how, msg_settle_item *item, msg_err *err) {
+static int take_back(batch *b, msg_err *err) {
   bson_t now;
   msg_mongo_now_expr(&now, 0);
-  bson_t *filter = BCON_NEW(
-      "_id", BCON_OID((const bson_oid_t *)&item->id),
-      item->token ? "sq.lapsed.token" : "sq.lapsed.owner",
-      BCON_UTF8(item->token ? item->token : actor->node), "sq.attempts", "{", "$gt", BCON_INT32(0),
-      "}", "sq.state", BCON_NULL, "processed_by", "[", "]", "$expr", "{", "$and", "[", "{", "$eq",
-      "[", "$sq.mark", "$sq.lapsed.mark", "]", "}", "{", "$lte", "[", "$sq.lapsed.until",
-      BCON_DOCUMENT(&now), "]", "}", "{", "$gt", "[", "{", "$ifNull", "[", "$delete_at",
-      BCON_DATE_TIME(MSG_TIME_MAX_MS), "]", "}", BCON_DOCUMENT(&now), "]", "}", "]", "}");
+  bson_t *condition =
+      BCON_NEW("sq.attempts", "{", "$gt", BCON_INT32(0), "}", "sq.state", BCON_NULL, "processed_by",
+               "[", "]", "$expr", "{", "$and", "[", "{", "$eq", "[", "$sq.mark", "$sq.lapsed.mark",
+               "]", "}", "{", "$lte", "[", "$sq.lapsed.until", BCON_DOCUMENT(&now), "]", "}", "{",
+               "$gt", "[", "{", "$ifNull", "[", "$delete_at", BCON_DATE_TIME(MSG_TIME_MAX_MS), "]",
+               "}", BCON_DOCUMENT(&now), "]", "}", "]", "}");
   bson_destroy(&now);
-  bson_t *change = msg_mongo_change_claim(actor->node, "", how->lease_ms, 0, true);
+  bson_t *change = msg_mongo_change_claim(b->node, "", b->lease_ms, 0, true);
   BCON_APPEND(change, "2", "{", "$set", "{", "processed_by", "[", "$sq.lapsed.owner", "]",
               "sq.owner", "$sq.lapsed.owner", "sq.token", "$sq.lapsed.token", "sq.since",
               "$sq.lapsed.since", "sq.limit", "$sq.lapsed.limit", "sq.attempts", "{", "$add", "[",
-              "$sq.attempts", BCON_INT32(-1), "]", "}", "}", "}");
-  return update(s, u, filter, change, item, err);
+              "$sq.attempts", BCON_INT32(-1), "]", "}", "sq.mark", BCON_UTF8(b->mark), "}", "}");
+  return run_update(b, (update){b, "sq.lapsed.token", "sq.lapsed.owner", condition, change, 0},
+                    err);
+}
+
+static int extend(batch *b, msg_err *err) {
+  narrow(b, NULL);
+  /* This comes first, because a sweep between the two updates must not make both miss. */
+  int rc = b->n > 0 ? extend_unswept(b, err) : MSG_OK;
+  if (rc != MSG_OK || b->n == 0)
+    return rc;
+  rc = skip_java_locks(b, err);
+  return rc != MSG_OK || b->n == 0 ? rc : take_back(b, err);
 }
 
 int msg_mongo_lapsed_extend(msg_mongo_session *s, msg_mongo_use *u, const msg_actor *actor,
-                            const msg_settle *how, const char *mark, msg_settle_item *item,
-                            msg_err *err) {
-  /* This comes first, because a sweep between the two updates must not make both miss. */
-  int rc = extend_unswept(s, u, actor, how, mark, item, err);
-  if (rc != MSG_OK || item->done)
-    return rc;
-  msg_mongo_ids locked = {0};
-  rc = find_java_lock(s, u, &item->id, &locked, err);
-  bool is_locked = locked.n > 0;
-  msg_mongo_ids_clear(&locked);
-  return rc != MSG_OK || is_locked ? rc : take_back(s, u, actor, how, item, err);
+                            const msg_settle *how, const char *mark, msg_settle_item *const *items,
+                            size_t n, msg_err *err) {
+  batch b = {.s = s, .u = u, .node = actor->node, .mark = mark, .lease_ms = how->lease_ms, .n = n};
+  b.items = msg_alloc(n * sizeof(msg_settle_item *));
+  b.ids = msg_alloc(n * sizeof *b.ids);
+  for (size_t i = 0; b.items && i < n; i++)
+    b.items[i] = items[i];
+  int rc = b.items && b.ids ? extend(&b, err) : msg_err_nomem(err);
+  msg_free(b.ids);
+  msg_free(b.items);
+  return rc;
 }

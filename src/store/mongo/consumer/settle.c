@@ -195,10 +195,9 @@ static int settle(struct settling *w, msg_err *err) {
     rc = find_done(w, err);
   if (rc == MSG_OK && !all && w->how->verb == MSG_SETTLE_FREE)
     rc = free_locks(w, err);
-  bool extends_lapsed = w->how->verb == MSG_SETTLE_EXTEND && w->how->allow_lapsed;
-  for (size_t i = 0; rc == MSG_OK && extends_lapsed && i < w->parts.item_count; i++)
-    if (!w->parts.items[i]->done)
-      rc = msg_mongo_lapsed_extend(w->s, w->u, w->actor, w->how, w->mark, w->parts.items[i], err);
+  if (rc == MSG_OK && !all && w->how->verb == MSG_SETTLE_EXTEND && w->how->allow_lapsed)
+    rc = msg_mongo_lapsed_extend(w->s, w->u, w->actor, w->how, w->mark, w->parts.items,
+                                 w->parts.item_count, err);
   /* They are settled, whatever comes of this: the sweeper promotes too. */
   if (rc == MSG_OK && any_done(w) && w->how->verb != MSG_SETTLE_EXTEND &&
       msg_mongo_is_grouped(w->s))
