@@ -6,7 +6,16 @@ milliseconds since 1970. Whatever the operator can put right is an AdminError wi
 
 from .actions import Action, Selection, apply, run_schedule, select
 from .database import AdminError, Database, Row, redact
-from .effects import NOTES, history_gap, jobs_started, notes_after, notes_before, sentences, unknown_topic, why_empty
+from .effects import (
+    NOTES,
+    apply_with_notes,
+    history_gap,
+    jobs_started,
+    notes_before,
+    sentences,
+    unknown_topic,
+    why_empty,
+)
 from .filters import HISTORY_HINT, OUTCOMES, STATES, Filter, history_is_on, id_part, job_id
 from .formatting import (
     format_ago,
@@ -51,6 +60,7 @@ __all__ = [
     "Row",
     "Selection",
     "apply",
+    "apply_with_notes",
     "dead_letters",
     "doctor",
     "format_ago",
@@ -70,7 +80,6 @@ __all__ = [
     "locks",
     "metrics",
     "named_locks",
-    "notes_after",
     "notes_before",
     "now_ms",
     "outbox",

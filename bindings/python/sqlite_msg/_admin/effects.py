@@ -6,8 +6,8 @@ from dataclasses import replace
 from difflib import get_close_matches
 
 from .._client.results import status
-from .actions import Selection, select
-from .database import Database, Row
+from .actions import Progress, Selection, apply, select
+from .database import AdminError, Database, Row
 from .filters import EVERYTHING, Filter, job_id, job_states, keep_ms, matching
 from .formatting import now_ms
 from .pausing import policies, policy_of
@@ -35,6 +35,19 @@ def sentences(notes: Mapping[str, int]) -> list[str]:
         for name, count in notes.items()
         if count > 0
     ]
+
+
+def apply_with_notes(
+    db: Database, selection: Selection, progress: Progress | None = None
+) -> tuple[int, dict[str, int]]:
+    """Change the selected jobs. Return on how many that had an effect, and the notes about the others."""
+    left_out = notes_before(db, selection)
+    changed = apply(db, selection, progress)
+    try:
+        notes = _notes_after(db, selection, changed)
+    except AdminError as error:
+        raise AdminError(f"{error} ({changed:,} jobs were changed before that.)") from None
+    return changed - notes["died"], notes | left_out
 
 
 def notes_before(db: Database, selection: Selection) -> dict[str, int]:
@@ -67,7 +80,7 @@ def _topics_without_history(db: Database, which: Filter) -> list[str]:
     return [topic for topic in matching(db, which.topic or "*", topics) if keep_ms(db, topic) < needed_ms]
 
 
-def notes_after(db: Database, selection: Selection, changed: int) -> dict[str, int]:
+def _notes_after(db: Database, selection: Selection, changed: int) -> dict[str, int]:
     """Count the jobs on which an action had no effect. Those that `died` are among the `changed`."""
     notes = {"died": 0, "changed": len(selection.confirmed or selection.jobs) - changed}
     if selection.action == "cancel":

@@ -46,7 +46,6 @@ def _change_jobs(arguments: argparse.Namespace, action: admin.Action, past: str,
     done = 0
     with open_queue(arguments, write=True) as db:
         selection = _confirmed(db, admin.select(db, action, which), arguments.yes)
-        notes = admin.notes_before(db, selection)
         try:
             with output.progress_bar(action.capitalize(), len(selection.jobs)) as show:
 
@@ -55,8 +54,7 @@ def _change_jobs(arguments: argparse.Namespace, action: admin.Action, past: str,
                     done += changed
                     show(done)
 
-                notes = admin.notes_after(db, selection, admin.apply(db, selection, advance)) | notes
-                done -= notes["died"]
+                done, notes = admin.apply_with_notes(db, selection, advance)
         finally:  # The batches before a failure or Ctrl-C stay done.
             summary = f"{past} {output.counted(done, 'job')}."
             print(output.as_json({past.lower(): done}) if arguments.json else summary, flush=True)

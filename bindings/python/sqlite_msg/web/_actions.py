@@ -67,10 +67,8 @@ def change_jobs(action: admin.Action) -> ResponseReturnValue:
         abort(400, "A change of many jobs starts on the page that counts them. Nothing was changed.")
     ids = re.findall(".{24}", request.form["confirmed"]) if "confirmed" in request.form else which.ids
     selection = admin.select(db, action, which, confirmed=None if ids is None else set(map(admin.job_id, ids)))
-    left_out = admin.notes_before(db, selection)
-    changed = admin.apply(db, selection)
-    notes = admin.notes_after(db, selection, changed) | left_out
-    return _done(action, changed - notes["died"], **notes)
+    done, notes = admin.apply_with_notes(db, selection)
+    return _done(action, done, **notes)
 
 
 @actions.post("/pause")
