@@ -16,7 +16,7 @@ from sqlite_msg import _admin as admin
 from sqlite_msg._admin import actions, listings
 from sqlite_msg._admin.calls import format_call
 from sqlite_msg._admin.error_groups import error_kind
-from sqlite_msg._cli.command import main
+from sqlite_msg._cli.command import _parse, main
 from test_web import Dashboard, form, link, text
 
 
@@ -63,6 +63,12 @@ class Local(Dashboard):
         for claim in claims:
             column(self.db, "SELECT msg_reject(?, ?, ?)", *claim)
         return [id for id, _, _ in claims]
+
+    def test_a_failure_after_an_action_says_what_was_changed(self):
+        ids = self.dead_letters("t", ["a", "b"])
+        with patch("sqlite_msg._admin.effects.policies", side_effect=admin.AdminError("The store is down.")):
+            self.assertIn("2 jobs were changed", self.command("retry", *ids, "--yes", status=1)[1])
+        self.assertEqual(self.states(*ids), ["ready"] * 2)
 
     def test_a_search_finds_text_in_jobs_and_runs(self):
         self.keep_history()
@@ -268,6 +274,14 @@ class MongoDB(Local):
 
 
 class Texts(unittest.TestCase):
+    def test_released_abbreviations_of_flags_keep_their_meaning(self):
+        for short, whole in (
+            ("jobs f --ta=local --e=x", "jobs f --target=local --error=x"),
+            ("web f --t=local", "web f --target=local"),
+            ("worker m:t --b", "worker m:t --burst"),
+        ):
+            self.assertEqual(_parse(short.split()), _parse(whole.split()))
+
     def test_the_kind_of_an_error(self):
         for error, kind in {
             "KeyError: -7": "KeyError: …",
