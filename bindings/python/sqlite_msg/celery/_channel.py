@@ -250,7 +250,9 @@ class Channel(virtual.Channel):
         self.connection.wake()
 
     def _get(self, queue: str, timeout: float | None = None) -> Payload:
-        while claim := self.broker.claim(self._stored_name(queue), renew=queue not in self._without_ack):
+        # A client that waits for replies needs no thread for renewals, and must not be listed as a worker.
+        is_client = queue in self._without_ack and _lifetimes.is_internal(queue) and queue not in self._private_names
+        while claim := self.broker.claim(self._stored_name(queue), renew=not is_client):
             self._unread.discard(queue)
             job_id, value, attempts = claim
             try:
