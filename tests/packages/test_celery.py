@@ -9,7 +9,9 @@ from unittest import mock
 
 import kombu
 from brokers import BrokerCase, Proxy, close, publish, take_all
-from celery import Celery
+from celery import Celery, signals
+from celery.app.task import Context
+from celery.backends.rpc import RPCBackend
 from installed import MONGODB, PATIENCE_S, column, until
 from kombu.exceptions import OperationalError
 from sqlite_msg.celery import MessageTooLarge, QueueFull, Unavailable
@@ -368,6 +370,17 @@ class LocalFaults(BrokerCase):
         self.assertIn("will be repeated", self.run_python(program))
         self.assertEqual(self.states("q"), [])
 
+    def test_a_worker_repeats_a_result_for_minutes(self):
+        app, failures = self.application(), [Unavailable()] * 100
+        with (
+            mock.patch.object(RPCBackend, "retry_policy", RPCBackend.retry_policy),
+            mock.patch("sqlite_msg.celery._broker.Broker.put", side_effect=[*failures, None]) as put,
+            mock.patch("sqlite_msg.celery._channel.time") as clock,
+        ):
+            signals.worker_init.send(mock.Mock(app=app))
+            app.backend.store_result("id", 1, "SUCCESS", request=Context(reply_to=app.backend.oid))
+        self.assertEqual((put.call_count, clock.sleep.call_args_list), (101, [mock.call(1)] * 100))
+
     def test_a_consumer_outlasts_a_refusal_unless_its_first_read_meets_it(self):
         old, new = (self.channel().connection.client.SimpleQueue("q") for _ in range(2))
         self.assertRaises(old.Empty, old.get, timeout=0.1)
@@ -379,10 +392,10 @@ class LocalFaults(BrokerCase):
         self.db.execute("DROP TRIGGER refuses")
         self.assertEqual(old.get(timeout=PATIENCE_S).payload, 1)
 
-    def test_greenlets_run_during_a_wait_and_a_killed_one_gives_its_claim_back(self):
+    def test_during_a_wait_greenlets_run_programs_and_can_be_killed(self):
         program = """if True:
             from gevent import monkey; monkey.patch_all()
-            import json, sqlite3, subprocess, sys, gevent, kombu, sqlite_msg.celery
+            import json, os, sqlite3, subprocess, sys, gevent, kombu, sqlite_msg.celery
             with kombu.Connection(sys.argv[1], transport_options=json.loads(sys.argv[2])) as connection:
                 queue = connection.SimpleQueue("q")
                 queue.put("task")
@@ -390,13 +403,15 @@ class LocalFaults(BrokerCase):
                 lock.execute("BEGIN IMMEDIATE")
                 reader = gevent.spawn(queue.get)
                 gevent.sleep(0.2)
-                reader.kill(block=False)
+                assert subprocess.run(["false"]).returncode == 1
+                forker = gevent.spawn(lambda: gevent.sleep(3600) if os.fork() else os._exit(0))
+                gevent.sleep(0.2)
+                reader.kill(block=False), forker.kill(block=False)
                 gevent.sleep(0.2)
                 lock.close()
-                assert isinstance(reader.get(), gevent.GreenletExit)
+                assert isinstance(reader.get(), gevent.GreenletExit) and isinstance(forker.get(), gevent.GreenletExit)
                 message = queue.get(timeout=120)
                 assert message.delivery_info["redelivered"]
-                assert subprocess.run(["false"]).returncode == 1
                 message.ack()
         """
         self.run_python(program, self.options({"busy_timeout_ms": "1h"}, lease_ms="1h"))

@@ -134,6 +134,33 @@ class Costs(BrokerCase):
         """
         self.run_python(program)
 
+    def test_a_greenlet_that_fetched_a_result_leaves_nothing_that_polls(self):
+        program = """if True:
+            from gevent import monkey; monkey.patch_all()
+            import json, sys, celery, gevent, sqlite_msg.celery
+            from celery.app.task import Context
+            app = celery.Celery(broker=sys.argv[1], backend="rpc://", broker_transport_options=json.loads(sys.argv[2]))
+
+            def finish(result):
+                app.backend.store_result(result.id, 7, "SUCCESS", request=Context(reply_to=result.backend.oid))
+                return result
+
+            def request():
+                fetched, expected, later = (app.send_task("t") for _ in range(3))
+                assert finish(fetched).get(120) == 7
+                expected.then(called.append)
+                results = app.backend.result_consumer
+                return expected, later, results.drainer._g, results._connection.transport.broker
+
+            called = []
+            expected, later, poller, broker = gevent.spawn(request).get()
+            finish(expected)
+            poller.get(timeout=120)
+            assert called == [expected] and not broker._db
+            assert finish(later).get(120) == 7
+        """
+        self.run_python(program)
+
 
 class CostsOnMongoDB(Costs):
     target = MONGODB

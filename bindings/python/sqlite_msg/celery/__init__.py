@@ -9,6 +9,7 @@ from queue import Empty
 from typing import Any, ClassVar
 from urllib.parse import unquote
 
+import billiard
 from celery import signals
 from celery.exceptions import WorkerLostError
 from celery.worker.request import Request
@@ -16,6 +17,7 @@ from kombu.transport import TRANSPORT_ALIASES, virtual
 from kombu.utils.imports import symbol_by_name
 
 from .._client.options import duration_ms
+from . import _results
 from ._bindings import Binding
 from ._broker import Broker
 from ._channel import Channel, QoS
@@ -136,7 +138,9 @@ class _RequeuedIfLost(Request):
         self.task.reject_on_worker_lost = None  # Celery would also requeue a task that has called sys.exit.
         if self.task.acks_late and issubclass(exc_info.type, WorkerLostError):
             self._losses[self.id] += 1
-            self.task.reject_on_worker_lost = self._losses[self.id] < _MAX_LOST_PROCESSES
+            # Before version 4.3, billiard reports a task's own exit as a lost process.
+            has_exited = billiard.VERSION < (4, 3) and "prematurely: exitcode 0" in exc_info.traceback
+            self.task.reject_on_worker_lost = not has_exited and self._losses[self.id] < _MAX_LOST_PROCESSES
             if not self.task.reject_on_worker_lost:
                 del self._losses[self.id]
                 self.reject()  # The task becomes a dead letter, and Celery then records its failure.
@@ -144,9 +148,10 @@ class _RequeuedIfLost(Request):
 
 
 @signals.worker_init.connect
-def _requeue_tasks_of_killed_processes(sender: Any, **_: Any) -> None:
+def _prepare_worker(sender: Any, **_: Any) -> None:
     with sender.app.connection_for_read() as connection:
         if isinstance(connection.transport, Transport):
+            _results.retry_for_longer()
             for task in sender.app.tasks.values():
                 request = symbol_by_name(task.Request)
                 if task.reject_on_worker_lost is None and not issubclass(request, _RequeuedIfLost):

@@ -316,22 +316,42 @@ def _topic(queue: str) -> str:
 
 _brokers: "weakref.WeakSet[Broker]" = weakref.WeakSet()
 _forking: list[tuple[Broker, bool]] = []  # The flag tells whether the broker was connected.
-_brokers_lock = threading.RLock()  # It guards both collections.
+_interruptions: list[BaseException] = []
+_brokers_lock = threading.RLock()  # It guards these three collections.
+
+
+def _acquire_for_fork(lock: "threading.RLock") -> None:
+    """Python forks even if a hook raises, so a greenlet's timeout or kill has to wait until after the fork."""
+    try:
+        lock.acquire()
+    except BaseException as interruption:
+        if not _gevent.is_active() or isinstance(interruption, Exception):
+            raise
+        _acquire_for_fork(lock)
+        _interruptions.append(interruption)
 
 
 def _before_fork() -> None:
     """Close every connection, because a child would inherit SQLite's record of locks that it does not hold."""
-    _brokers_lock.acquire()
+    if _gevent.is_starting_program():
+        return
+    _acquire_for_fork(_brokers_lock)
     for broker in list(_brokers):
-        broker._lock.acquire()
-        _forking.append((broker, broker._db is not None))
-        broker._disconnect()
+        _acquire_for_fork(broker._lock)
+        db, broker._db = broker._db, None
+        _forking.append((broker, db is not None))
+        if db:
+            db.close()
 
 
 def _after_fork_in_parent() -> None:
+    if _gevent.is_starting_program():
+        return
     disconnected = [broker for broker, was_connected in _forking if was_connected]
     while _forking:
         _forking.pop()[0]._lock.release()
+    while _interruptions:
+        _gevent.raise_later(_interruptions.pop())
     _brokers_lock.release()
     for broker in disconnected:
         broker._call_from_hook(broker._resume)
@@ -339,8 +359,11 @@ def _after_fork_in_parent() -> None:
 
 def _after_fork_in_child() -> None:
     """Forget the parent's claims and bindings, so that the child never settles or withdraws them."""
+    if _gevent.is_starting_program():
+        return
     while _forking:
         _forking.pop()[0]._reset()
+    _interruptions.clear()
     _brokers_lock.release()
 
 

@@ -16,7 +16,7 @@ from kombu.transport import base, virtual
 from kombu.utils import json
 from kombu.utils.compat import detect_environment
 
-from . import _lifetimes
+from . import _lifetimes, _results
 from ._bindings import Binding
 from ._broker import ACK, REJECT, REJECT_MALFORMED, RELEASE, RELEASE_TO_END, STORE_ERRORS, Broker
 from ._errors import QueueFull, Unavailable, is_corruption
@@ -197,8 +197,15 @@ class Channel(virtual.Channel):
         for binding, temporary in routes.items():
             if message_id := ids.setdefault(binding.queue, self.broker.new_id()):
                 ttl_ms = _lifetimes.ttl_ms(message, binding, temporary)
-                may_repeat = _lifetimes.is_result(message, binding) or _lifetimes.is_for_replies_or_events(binding)
-                self.broker.put(binding.queue, value, priority, ttl_ms, None if may_repeat else message_id)
+                is_result = _lifetimes.is_result(message, binding)
+                may_repeat = is_result or _lifetimes.is_for_replies_or_events(binding)
+                try:
+                    self.broker.put(binding.queue, value, priority, ttl_ms, None if may_repeat else message_id)
+                except Unavailable:
+                    # kombu pauses only if it cannot connect, so a full disk would use up its retries at once.
+                    if is_result or binding.exchange.endswith(".pidbox"):
+                        time.sleep(_PAUSE_AFTER_ERROR_S)
+                    raise
                 ids[binding.queue] = None
 
     def _route(self, exchange: str, routing_key: str, is_task: bool) -> dict[Binding, bool]:
@@ -231,6 +238,7 @@ class Channel(virtual.Channel):
         if queue in self._private_names:
             _command_consumers[self] = queue
         self.broker.disconnect_when_thread_ends()
+        _results.stop_polling_when_greenlet_ends(callback)
 
     def basic_cancel(self, consumer_tag: str) -> None:
         self._without_ack.discard(self._tag_to_queue.get(consumer_tag))

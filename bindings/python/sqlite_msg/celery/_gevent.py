@@ -4,11 +4,14 @@ import sys
 from collections.abc import Callable
 from functools import cache
 from importlib import import_module
+from itertools import islice
+from traceback import walk_stack
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 _MAX_THREADS = 32
+_FORK_FRAMES = 8
 
 
 def is_active() -> bool:
@@ -19,6 +22,18 @@ def is_active() -> bool:
 
 def spawn(function: Callable[[], object]) -> None:
     import_module("gevent").spawn(function)
+
+
+def is_starting_program() -> bool:
+    """Tell whether a hook of fork() runs for gevent's subprocess module, whose child only executes a program."""
+    callers = islice(walk_stack(sys._getframe()), _FORK_FRAMES)
+    return any(frame.f_globals.get("__name__") == "gevent.subprocess" for frame, _ in callers)
+
+
+def raise_later(interruption: BaseException) -> None:
+    """Raise an exception in this greenlet when it next waits."""
+    gevent = import_module("gevent")
+    gevent.get_hub().loop.run_callback(gevent.getcurrent().throw, interruption)
 
 
 def call_in_thread(function: Callable[[], T]) -> T:
