@@ -154,6 +154,20 @@ class Transport(BrokerCase):
             connection.drain_events(timeout=PATIENCE_S)
         self.assertEqual([message.payload for message in got], ["a", "b", "c", "task"])
 
+    def test_a_list_of_tasks_waits_for_earlier_tasks_but_not_for_a_backlog(self):
+        got, sender, listing = [], self.channel(), {"method": "scheduled"}
+        connection = self.worker(got.append, got.append)
+        for limit_s, expected in (3600, ["revoke", "task", 1, 2, listing]), (0, ["revoke", 1, listing, 2]):
+            got.clear()
+            for body in 1, 2:
+                publish(sender, body, headers={"task": "t"})
+            for body in listing, "revoke":
+                publish(sender, body, exchange=COMMANDS.exchange)
+            with mock.patch("sqlite_msg.celery._mailbox._MAX_POSTPONEMENT_S", limit_s), self.assertRaises(TimeoutError):
+                while True:
+                    connection.drain_events(timeout=0)
+            self.assertEqual([message.payload for message in got][-len(expected) :], expected)
+
     def test_a_task_returns_if_a_command_ends_the_worker(self):
         connection = self.worker(mock.Mock(side_effect=SystemExit), self.fail)
         self.assertRaises(SystemExit, connection.drain_events, timeout=PATIENCE_S)

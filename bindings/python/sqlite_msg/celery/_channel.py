@@ -2,7 +2,6 @@
 
 import logging
 import os
-import threading
 import time
 import weakref
 from collections.abc import Callable, Sequence
@@ -21,6 +20,7 @@ from ._bindings import Binding
 from ._broker import ACK, REJECT, REJECT_MALFORMED, RELEASE, RELEASE_TO_END, STORE_ERRORS, Broker
 from ._errors import QueueFull, Unavailable, is_corruption
 from ._lifetimes import Payload
+from ._mailbox import Mailbox
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -28,8 +28,8 @@ _DEFAULT_PRIORITY = 1000  # The extension hands out lower numbers first, and thi
 _PAUSE_AFTER_ERROR_S = 1.0
 _FAILED_ATTEMPT = "sqlite_msg_failed_attempt"
 
-# These channels of the process consume a worker's control commands, each from the given queue.
-_command_consumers: "weakref.WeakKeyDictionary[Channel, str]" = weakref.WeakKeyDictionary()
+# These channels of the process consume a worker's control commands.
+_command_consumers: "weakref.WeakSet[Channel]" = weakref.WeakSet()
 
 
 class _Paused(Empty):
@@ -106,7 +106,7 @@ class Channel(virtual.Channel):
         self._private_names: dict[str, str] = connection.private_names
         self._without_ack: set[str] = set()
         self._unread: set[str] = set()  # The store has not yet answered a consumer's read of these queues.
-        self._commands_lock = threading.RLock()  # It is held from the claim of a command until it was obeyed.
+        self._mailboxes: dict[str, Mailbox] = {}
 
     def prepare_queue_arguments(self, arguments: Payload, **options: Any) -> Any:
         return base.to_rabbitmq_queue_arguments(arguments, **options)
@@ -235,13 +235,17 @@ class Channel(virtual.Channel):
         self._unread.add(queue)
         if no_ack:
             self._without_ack.add(queue)
-        if queue in self._private_names:
-            _command_consumers[self] = queue
+        if no_ack and queue in self._private_names:
+            self._mailboxes[queue] = Mailbox(lambda: self._read_command(queue), callback)
+            _command_consumers.add(self)
         self.broker.disconnect_when_thread_ends()
         _results.stop_polling_when_greenlet_ends(callback)
 
     def basic_cancel(self, consumer_tag: str) -> None:
-        self._without_ack.discard(self._tag_to_queue.get(consumer_tag))
+        queue = self._tag_to_queue.get(consumer_tag)
+        self._without_ack.discard(queue)
+        self._unread.discard(queue)
+        self._mailboxes.pop(queue, None)
         super().basic_cancel(consumer_tag)
 
     def basic_get(self, queue: str, no_ack: bool = False, **options: Any) -> Any:
@@ -276,14 +280,12 @@ class Channel(virtual.Channel):
         raise Empty
 
     def _get_and_deliver(self, queue: str, callback: Callable[[Payload, str], None]) -> None:
-        if queue in self._private_names:
-            with self._commands_lock:
-                return callback(self._get_or_pause(queue), queue)
+        if mailbox := self._mailboxes.get(queue):
+            return mailbox.take_turn()
         payload = self._get_or_pause(queue)
         tag, is_task = payload["properties"]["delivery_tag"], "task" in payload["headers"]
         try:
-            # The commands are read after the claim, so that none is missed that was stored before this task.
-            if queue not in self._without_ack:
+            if self.connection and queue not in self._without_ack:
                 self._obey_commands(all_connections=is_task and detect_environment() != "default")
             if queue not in self._active_queues:
                 raise Empty
@@ -300,17 +302,22 @@ class Channel(virtual.Channel):
             raise self._pause(queue, error) from None
 
     def _obey_commands(self, all_connections: bool) -> None:
-        """Deliver all stored control commands. With greenlets, Celery reads them on another connection."""
-        for channel, queue in _command_consumers.copy().items():
-            transport = channel.connection
-            if all_connections or transport is self.connection:
-                try:
-                    while queue in channel._active_queues:
-                        channel._get_and_deliver(queue, transport._deliver)
-                except _Paused:
-                    raise
-                except Empty:
-                    pass
+        """With greenlets, Celery reads the commands on another connection than the tasks."""
+        for channel in list(_command_consumers if all_connections else self.connection.channels):
+            for mailbox in list(channel._mailboxes.values()):
+                mailbox.before_task()
+
+    def _read_command(self, queue: str) -> Any:
+        if queue not in self._mailboxes:  # The last command has cancelled the consumer.
+            return None
+        try:
+            message = self.Message(self._get_or_pause(queue), channel=self)
+        except _Paused:
+            raise
+        except Empty:
+            return None
+        self.broker.settle([message.delivery_tag], ACK)
+        return message
 
     def _get_or_pause(self, queue: str) -> Payload:
         """Wait out a fault of the store. An error would end the worker, or make it run its current tasks again."""
