@@ -69,7 +69,7 @@ class Proxy:
     def __init__(self, case):
         parts = urlsplit(MONGODB)
         self.server, self.down = (parts.hostname, parts.port), threading.Event()
-        self.last_request = None  # An outage begins with the reply to a request that contains these bytes.
+        self.countdown = []  # An outage begins when each of these byte strings has passed, in their order.
         self.listening = case.enterContext(socket.create_server(("127.0.0.1", 0)))
         case.addCleanup(self.listening.shutdown, socket.SHUT_RDWR)
         address = f"127.0.0.1:{self.listening.getsockname()[1]}"
@@ -86,8 +86,9 @@ class Proxy:
     def copy(self, source, sink):
         with source, suppress(OSError):
             while (data := source.recv(65536)) and not self.down.is_set():
-                if self.last_request and self.last_request in data:
-                    self.last_request = None
-                    self.down.set()
+                if any(text in data for text in self.countdown[:1]):
+                    del self.countdown[:1]
+                    if not self.countdown:
+                        self.down.set()
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_RDWR)

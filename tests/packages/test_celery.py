@@ -343,9 +343,22 @@ class TransportOnMongoDB(Transport):
                 taken.extend(take_all(worker, "celery") if finishes_meanwhile else [])
                 proxy.down.clear()
 
-        proxy.last_request = b"commitTransaction"
+        proxy.countdown = [b"argsrepr", b"commitTransaction"]
         self.application(target=proxy.target).send_task("t", retry_policy={"errback": before_the_retry})
         self.assertEqual((errors, len(taken + take_all(worker, "celery"))), ([Unavailable], 1))
+
+    def test_a_send_whose_id_is_stored_succeeds(self):
+        broker = self.channel().broker
+        message_id = broker.new_id()
+        column(self.db, "SELECT msg_enqueue('q', 1, json_object('id', ?))", message_id)
+        broker.put("q", "1", 1000, None, message_id)
+        self.assertEqual(self.states("q"), ["ready"])
+
+    def test_no_key_overrides_a_setting_for_faster_sends(self):
+        for settings in {}, {"write_concern": 1}, {"journal": False}, {"dispatch": "concurrent"}:
+            publish(self.channel(settings=settings), 1, "fast" if settings else "default")
+        until(lambda: len(self.states("fast")) == 3)
+        self.assertEqual(column(self.db, "SELECT topic FROM msg_jobs WHERE key IS NOT NULL"), ["default"])
 
     def test_an_oversized_task_raises_the_errors_of_kombu_and_sqlite3(self):
         with self.assertRaises(MessageTooLarge) as caught:
@@ -412,13 +425,16 @@ class LocalFaults(BrokerCase):
             import json, os, sqlite3, subprocess, sys, gevent, kombu, sqlite_msg.celery
             with kombu.Connection(sys.argv[1], transport_options=json.loads(sys.argv[2])) as connection:
                 queue = connection.SimpleQueue("q")
-                queue.put("task")
+                queue.put("finished"), queue.put("task")
+                finished = queue.get_nowait()
                 lock = sqlite3.connect("shop.db", isolation_level=None, timeout=120)
                 lock.execute("BEGIN IMMEDIATE")
                 reader = gevent.spawn(queue.get)
                 gevent.sleep(0.2)
                 assert subprocess.run(["false"]).returncode == 1
                 forker = gevent.spawn(lambda: gevent.sleep(3600) if os.fork() else os._exit(0))
+                with gevent.Timeout(0.2, False):
+                    finished.ack()
                 gevent.sleep(0.2)
                 reader.kill(block=False), forker.kill(block=False)
                 gevent.sleep(0.2)

@@ -21,16 +21,17 @@ class Costs(BrokerCase):
         sql = f"SELECT value ->> 3, {LIFETIME} FROM msg_messages WHERE topic = 'kombu.bindings'"
         return dict(self.db.execute(sql))
 
-    def test_a_send_counts_no_long_queue(self):
+    def test_a_send_counts_no_queue(self):
         app, channel = self.application(), self.channel()
         for queue in "celery", app.backend.oid:
             self.db.execute("INSERT INTO msg_jobs(topic) SELECT ? FROM json_each(?)", [queue, str([0] * 150)])
         column(self.db, "SELECT msg_flush('2m')")
         with mock.patch.object(Broker, "size", side_effect=AssertionError):
             app.send_task("t")
-        declared = kombu.Queue("celery")(channel).queue_declare()
-        self.assertEqual((declared.message_count, tuple(declared)), (151, ("celery", 151, 0)))
-        self.assertEqual(app.backend.binding(channel).queue_declare(passive=True).message_count, 150)
+        queue = kombu.Queue("celery", on_declared=mock.Mock(), channel=channel)
+        queue.declare()
+        queue.on_declared.assert_called_once_with("celery", 151, 0)
+        self.assertEqual(app.backend.binding(channel).queue_declare().message_count, 150)
 
     def test_results_follow_result_expires(self):
         for persistent in False, True:

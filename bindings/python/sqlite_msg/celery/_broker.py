@@ -7,7 +7,7 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 from urllib.parse import quote
@@ -27,8 +27,10 @@ _TEMPORARY_BINDING_MS = 60_000
 _UNLIMITED_ATTEMPTS = 2**31 - 1
 _BATCH = 500
 _SHORT_QUEUE = 100
-_SENDS_WAIT = (
-    "SELECT coalesce(msg_config('dispatch_jobs'), msg_config('dispatch')) = 'stored' AND NOT msg_config('offline')"
+# A send with a key always waits for a journaled majority, which would override these settings.
+_SENDS_ARE_DURABLE = (
+    "SELECT coalesce(msg_config('dispatch_jobs'), msg_config('dispatch')) = 'stored' AND NOT msg_config('offline') "
+    "AND msg_config('write_concern') = 'majority' AND msg_config('journal')"
 )
 
 # These settlements take a JSON array of claims.
@@ -67,7 +69,7 @@ class Broker:
         self._renewed_at = 0.0
         self._stop: threading.Event | None = None  # It exists while the thread runs.
         self._consuming_threads = threading.local()
-        self._sends_may_be_in_doubt = False
+        self._sends_with_keys = False
         self._id_time_us, self._id_random = 0, os.urandom(5).hex()
 
     def connect(self) -> None:
@@ -104,7 +106,7 @@ class Broker:
         options: dict[str, object] = {"priority": priority, "ttl_ms": ttl_ms, "max_attempts": _UNLIMITED_ATTEMPTS}
 
         def send(db: sqlite3.Connection) -> None:
-            if self._sends_may_be_in_doubt:
+            if self._sends_with_keys:
                 # The key outlasts the job. Without transactions, the id completes a send that stored only its key.
                 options.update(key=message_id, id=message_id)
             query(db, "SELECT msg_enqueue(?, ?, ?)", _topic(queue), value, encode_options(options))
@@ -112,18 +114,13 @@ class Broker:
         try:
             self._use(send)
         except sqlite3.Error as error:
-            if not str(error).startswith("msg: EXISTS:"):
+            if not (str(error).startswith("msg: EXISTS:") and f"id {message_id}" in str(error)):
                 raise
-
-    def size_if_short(self, queue: str) -> int | None:
-        """Count the ready messages if that is cheap."""
-        sql = "SELECT 1 FROM msg_jobs WHERE topic = ? AND state = 'ready' LIMIT ?"
-        count = len(self._query(sql, _topic(queue), _SHORT_QUEUE))
-        return count if count < _SHORT_QUEUE else None
 
     def size(self, queue: str) -> int:
         """Count the ready messages. msg_topics counts all topics at once, which pays only for a long queue."""
-        if (count := self.size_if_short(queue)) is not None:
+        sql = "SELECT 1 FROM msg_jobs WHERE topic = ? AND state = 'ready' LIMIT ?"
+        if (count := len(self._query(sql, _topic(queue), _SHORT_QUEUE))) < _SHORT_QUEUE:
             return count
         return sum(ready for (ready,) in self._query("SELECT ready FROM msg_topics WHERE topic = ?", _topic(queue)))
 
@@ -144,8 +141,16 @@ class Broker:
                 self._query(RELEASE, lost)  # The extension remembers even a lost claim until it is settled.
         return None
 
-    def settle(self, ids: Iterable[str], settlement: str) -> None:
+    def settle(self, ids: list[str], settlement: str) -> None:
         """End claims. If the store fails, the thread repeats the settlement until it succeeds."""
+        try:
+            self._settle_or_defer(ids, settlement)
+        except BaseException:
+            if self._under_gevent:  # A task's time limit can end while its acknowledgement waits.
+                _gevent.spawn(lambda: self._settle_or_defer(ids, settlement))
+            raise
+
+    def _settle_or_defer(self, ids: list[str], settlement: str) -> None:
         with self._lock:
             ids = [job_id for job_id in ids if job_id in self._claims]
             for job_id in ids:
@@ -263,7 +268,8 @@ class Broker:
             [(store,)] = query(db, "SELECT store FROM msg_cursors WHERE is_current")
             if store == ":memory:":
                 raise ValueError("The broker URL needs a file, as in sqlitemsg:///shop.db, or a MongoDB target.")
-            self._sends_may_be_in_doubt = not os.path.isfile(store) and query(db, _SENDS_WAIT) == [(1,)]
+            # A local send that fails has stored nothing, and so needs no key.
+            self._sends_with_keys = not os.path.isfile(store) and query(db, _SENDS_ARE_DURABLE) == [(1,)]
             for batch in _batches(list(self._claims)):
                 query(db, "SELECT msg_extend(?, ?, NULL, 1, 1)", self._as_json(batch), self._lease_ms)
         except BaseException:

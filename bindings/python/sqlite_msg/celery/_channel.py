@@ -2,15 +2,17 @@
 
 import logging
 import os
+import sys
 import time
 import weakref
-from collections.abc import Callable, Sequence
-from functools import cached_property
+from collections.abc import Callable
 from multiprocessing.util import Finalize
 from queue import Empty
+from types import FrameType
 from typing import Any
 
 from amqp.protocol import queue_declare_ok_t
+from kombu import Queue
 from kombu.transport import base, virtual
 from kombu.utils import json
 from kombu.utils.compat import detect_environment
@@ -75,23 +77,10 @@ class QoS(virtual.QoS):
             self.channel.connection.wake()
 
 
-class _LongQueue(Sequence[Any]):
-    """This result of a declaration counts the messages on demand, because a sender never reads their number."""
-
-    consumer_count = 0
-
-    def __init__(self, queue: str, broker: Broker) -> None:
-        self.queue, self._broker = queue, broker
-
-    @cached_property
-    def message_count(self) -> int:
-        return self._broker.size(self.queue)
-
-    def __getitem__(self, index: Any) -> Any:
-        return (self.queue, self.message_count, self.consumer_count)[index]
-
-    def __len__(self) -> int:
-        return 3
+def _discards_count(caller: FrameType | None) -> bool:
+    """Tell whether Queue.declare() has called. It passes the same arguments as a caller who wants the count."""
+    queue = caller.f_locals.get("self") if caller and caller.f_code.co_name == "_create_queue" else None
+    return isinstance(queue, Queue) and not queue.on_declared
 
 
 class Channel(virtual.Channel):
@@ -112,12 +101,11 @@ class Channel(virtual.Channel):
         return base.to_rabbitmq_queue_arguments(arguments, **options)
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
-        if passive or not queue or not options:
-            return super().queue_declare(queue, passive, **options)
-        # This is kombu's own declaration, which can precede every send and so must not count a long queue.
-        self._new_queue(queue, **options)
-        count = 0 if _lifetimes.is_internal(queue) else self.broker.size_if_short(queue)
-        return _LongQueue(queue, self.broker) if count is None else queue_declare_ok_t(queue, count, 0)
+        """Count the messages only for a caller who reads their number, because a declaration can precede each send."""
+        if queue and not passive and (queue.endswith(".pidbox") or _discards_count(sys._getframe(1).f_back)):
+            self._new_queue(queue, **options)
+            return queue_declare_ok_t(queue, 0, 0)
+        return super().queue_declare(queue, passive, **options)
 
     def _new_queue(self, queue: str, **options: Any) -> None:
         if options:
