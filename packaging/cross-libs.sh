@@ -1,27 +1,116 @@
 #!/usr/bin/env bash
-# cross-libs.sh TARGET: prints a prefix with what a cross-build needs from other projects, which is
-# a static PCRE2 and the headers of SQLite. Both come from Debian's source packages.
+# cross-libs.sh TARGET: builds the static libraries that a cross-build needs from Debian's source
+# packages, and prints their prefixes as a CMAKE_PREFIX_PATH. A prefix has its licence in licenses/.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
-MSG_CACHE=${MSG_CACHE:-$root/.cache}
+export MSG_CACHE=${MSG_CACHE:-$root/.cache}
 # shellcheck source=tests/ci/debian.sh
 . "$root/tests/ci/debian.sh"
-toolchain=$root/cmake/toolchains/${1:?Name a toolchain file of cmake/toolchains.}.cmake
-[[ -e $toolchain ]] || { echo "'$1' is not a target: there is no file $toolchain." >&2 && exit 2; }
-sqlite=$(debian_sqlite)
-pcre2=$(debian_source libpcre2-dev)
+target=${1:?Name a toolchain file of cmake/toolchains.}
+toolchain=$root/cmake/toolchains/$target.cmake
+[[ -e $toolchain ]] || { echo "'$target' is not a target: there is no file $toolchain." >&2 && exit 2; }
+release=trixie # Debian 13 gets security updates, and its libmongoc needs no ICU.
+export PKG_CONFIG_LIBDIR=/nonexistent PKG_CONFIG_PATH=
 
-build() {
-  install_sqlite_headers "$sqlite"
-  cmake -S "$pcre2" -B pcre2 -G Ninja --toolchain "$toolchain" --install-prefix "$PWD" \
-    -DCMAKE_INSTALL_LIBDIR=lib -DCMAKE_BUILD_TYPE=None -DCMAKE_C_FLAGS=-O2 -DPCRE2_STATIC_PIC=ON \
-    -DCMAKE_C_VISIBILITY_PRESET=hidden -DPCRE2_BUILD_TESTS=OFF -DPCRE2_BUILD_PCRE2GREP=OFF
-  cmake --build pcre2 --target install
-  rm -rf pcre2
-  # Without this macro, PCRE2's header declares its functions as imports from a DLL.
-  sed -i '/^Cflags:/s/$/ -DPCRE2_STATIC/' lib/pkgconfig/libpcre2-8.pc
-  install -D -m 644 "$pcre2/LICENCE" share/licenses/pcre2
+# cmake_install SOURCE FLAG...
+cmake_install() {
+  cmake -S "$1" -B work/build -G Ninja --toolchain "$toolchain" --install-prefix "$PWD" -DCMAKE_INSTALL_LIBDIR=lib \
+    -DCMAKE_BUILD_TYPE=Release -DCMAKE_{C,CXX}_FLAGS_RELEASE='-O2 -DNDEBUG' -DCMAKE_POSITION_INDEPENDENT_CODE=ON \
+    -DCMAKE_C_VISIBILITY_PRESET=hidden -DBUILD_SHARED_LIBS=OFF "${@:2}"
+  cmake --build work/build --target install
 }
 
-key=$(cat "$0" "${toolchain%-*}"-* - <<<"$sqlite $pcre2" | cksum | cut -d ' ' -f 1)
-cached "$MSG_CACHE/cross-$1-$key" build
+# with_toolchain COMMAND...: runs a command with the toolchain in CC, CFLAGS, AR and RANLIB.
+with_toolchain() {
+  local variables
+  cat >toolchain.cmake <<'CMAKE'
+include(${toolchain})
+list(TRANSFORM CMAKE_C_COMPILER_TARGET PREPEND --target=)
+file(WRITE toolchain.env "CC=${CMAKE_C_COMPILER} ${CMAKE_C_COMPILER_TARGET}
+CFLAGS=${CMAKE_C_FLAGS_INIT} -O2 -fPIC\nAR=${CMAKE_AR}\nRANLIB=${CMAKE_RANLIB}\n")
+CMAKE
+  cmake -Dtoolchain="$toolchain" -P toolchain.cmake
+  mapfile -t variables <toolchain.env
+  env "${variables[@]}" "$@"
+}
+
+# Each of the following functions installs the source in $1 into the current folder.
+
+build_pcre2() {
+  cmake_install "$1" -DPCRE2_STATIC_PIC=ON -DPCRE2_BUILD_TESTS=OFF -DPCRE2_BUILD_PCRE2GREP=OFF
+  # Without this macro, PCRE2's header declares its functions as imports from a DLL.
+  sed -i '/^Cflags:/s/$/ -DPCRE2_STATIC/' lib/pkgconfig/libpcre2-8.pc
+  cp "$1/LICENCE.md" licenses/pcre2.txt
+}
+
+build_zlib() { # The CMake project of zlib changes its source, and always builds a shared library too.
+  (cd work && with_toolchain "$1/configure" --static --prefix="${PWD%/*}" && make install)
+  cp "$1/LICENSE" licenses/zlib.txt
+}
+
+build_libzstd() {
+  cmake_install "$1/build/cmake" -DZSTD_BUILD_{SHARED,PROGRAMS,TESTS,DICTBUILDER}=OFF \
+    -DZSTD_{LEGACY,MULTITHREAD}_SUPPORT=OFF
+  cp "$1/LICENSE" licenses/zstd.txt
+}
+
+build_snappy() {
+  cmake_install "$1" -DSNAPPY_BUILD_{TESTS,BENCHMARKS}=OFF
+  cp "$1/COPYING" licenses/snappy.txt
+}
+
+build_utf8proc() {
+  cmake_install "$1"
+  cp "$1/LICENSE.md" licenses/utf8proc.txt
+}
+
+# This OpenSSL ignores openssl.cnf, which is written for the system's own build and its modules.
+build_openssl() {
+  (cd work && with_toolchain "$1/Configure" "linux-$(uname -m)" --prefix="${PWD%/*}" --libdir=lib --openssldir=/etc/ssl \
+    no-{shared,module,dso,engine,autoload-config,atexit,async,apps,tests,docs} \
+    no-{legacy,quic,dtls,cmp,cms,ct,ts,srp,srtp,comp,bf,cast,idea,mdc2,seed,whirlpool,sm2,sm3,sm4})
+  make -C work -j "$(nproc)" install_dev
+  cp "$1/LICENSE.txt" licenses/openssl.txt
+}
+
+# $2 has the prefixes of the other libraries.
+build_mongo-c-driver() {
+  local flags=(-DENABLE_SSL=OPENSSL -DENABLE_SASL=OFF) libraries='-lssl -lcrypto -lresolv -lc++'
+  if [[ $target == windows-* ]]; then
+    flags=(-DENABLE_SSL=WINDOWS -DENABLE_SASL=SSPI)
+    libraries='-lsecur32 -lcrypt32 -lbcrypt -lncrypt -lshlwapi -ldnsapi -lws2_32 -lstdc++'
+  fi
+  cmake_install "$1" -DCMAKE_PREFIX_PATH="$2" "${flags[@]}" -DENABLE_{STATIC,SRV,SNAPPY,ZSTD,MONGODB_AWS_AUTH}=ON \
+    -DENABLE_ZLIB=SYSTEM -DUSE_BUNDLED_UTF8PROC=OFF \
+    -DENABLE_{SHARED,TESTS,EXAMPLES,UNINSTALL,SHM_COUNTERS,CLIENT_SIDE_ENCRYPTION,AUTOMATIC_INIT_AND_CLEANUP}=OFF
+  # The generated list lacks some of the static libraries.
+  libraries="-lmongoc-static-1.0 -lbson-static-1.0 -lz -lzstd -lsnappy -lutf8proc $libraries"
+  sed -i "s|^Libs:.*|Libs: -L$PWD/lib -L${2//;//lib -L}/lib $libraries|" lib/pkgconfig/libmongoc-static-1.0.pc
+  cat "$1"/{COPYING,THIRD_PARTY_NOTICES} "$1"/src/{libbson,libmongoc}/THIRD_PARTY_NOTICES >licenses/mongo-c-driver.txt
+}
+
+build() {
+  mkdir work licenses
+  "build_$1" "${@:2}"
+  rm -rf work share
+}
+
+# library NAME [PREFIXES]: prints the prefix of a library. A new source, recipe or toolchain builds it again.
+library() {
+  local source key
+  source=$(debian_source "$1" "$release")
+  key=$(cat "${toolchain%-*}"-* "${toolchain%/*}/zig.cmake" - \
+    <<<"$source ${2:-} $(declare -f "build_$1" cmake_install with_toolchain)" | cksum | cut -d ' ' -f 1)
+  cached "$MSG_CACHE/cross-$target-$1-$key" build "$1" "$source" "${@:2}"
+}
+
+sqlite=$(debian_sqlite)
+prefixes=$(cached "$sqlite-headers" install_sqlite_headers "$sqlite")
+prefixes+=";$(library pcre2)"
+if [[ $target != macos-* ]]; then # zig lacks the frameworks with which libmongoc uses Apple's certificates.
+  needed=$(library zlib)
+  for name in libzstd snappy utf8proc; do needed+=";$(library "$name")"; done
+  [[ $target != linux-* ]] || needed+=";$(library openssl)"
+  prefixes+=";$needed;$(library mongo-c-driver "$needed")"
+fi
+echo "$prefixes"

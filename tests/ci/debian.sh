@@ -17,7 +17,7 @@ debian_archives() {
 debian_mirror() { debian_archives | awk '$2 !~ /-/ {print $1; exit}'; }
 
 # cached FOLDER COMMAND...: prints FOLDER, after COMMAND has filled it unless an earlier run did.
-# COMMAND runs inside FOLDER, and its output is shown only if it fails, or goes to descriptor 3. Do not
+# COMMAND runs inside FOLDER, and its output is shown only if it fails. Do not
 # call this function in a condition, where the shell would ignore the errors of COMMAND.
 cached() (
   set -e
@@ -38,31 +38,48 @@ cached() (
   echo "$folder"
 )
 
-# unpack_source NAME VERSION: apt runs with a private state, so this needs neither root nor a
-# deb-src line. If the archives do not serve VERSION, the newest one that they do serve is taken.
 unpack_source() {
-  local version
-  local apt=(apt-get -q -o Dir::Etc::SourceList="$PWD/apt/sources.list" -o Dir::Etc::SourceParts="$PWD/apt/parts"
-    -o Dir::State::Lists="$PWD/apt/lists" -o Dir::Cache="$PWD/apt" -o APT::Sandbox::User="$(id -un)")
-  mkdir -p apt/lists/partial apt/parts
-  debian_archives | sed 's|^|deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] |' >apt/sources.list
-  cd apt || return
-  "${apt[@]}" update
-  for version in "$2" $(apt-cache "${apt[@]:1}" showsrc --only-source "$1" | sed -n 's/^Version: //p' | sort -rV); do
-    ! "${apt[@]}" source "$1=$version" || break
-  done
-  cd .. || return
-  mv apt/"$1"-*/* .
-  rm -rf apt
-  [[ $version == "$2" ]] || echo "The source of $1 $2 is not available, so $version is used." >&3
+  dpkg-source --no-copy --extract "$1" unpacked
+  mv unpacked/* .
 }
 
-# debian_source PACKAGE: prints a folder with the patched source of an installed package.
-debian_source() {
-  local name version
-  read -r name version < <(dpkg-query -W -f '${source:Package} ${source:Version}\n' "$1")
-  cached "$MSG_CACHE/source-$name-$version" unpack_source "$name" "$version"
-}
+# debian_source NAME [RELEASE]: prints a folder with the newest patched source of a package in that
+# release of Debian, by default the machine's. If the archives list a version that they do not serve,
+# the previous one is taken, unless MSG_REQUIRE_NEWEST is 1. apt runs with a private state, so this
+# needs neither root nor a deb-src line.
+debian_source() (
+  set -e
+  own=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+  release=${2:-$own}
+  mkdir -p "$MSG_CACHE/apt-$release"/{lists/partial,parts}
+  cd "$MSG_CACHE/apt-$release"
+  exec 8>sources.lock
+  flock 8
+  apt=(-qq -o Dir::Etc::SourceList="$PWD/sources.list" -o Dir::Etc::SourceParts="$PWD/parts"
+    -o Dir::State::Lists="$PWD/lists" -o Dir::Cache="$PWD" -o APT::Sandbox::User="$(id -un)")
+  if [[ -z $(find . -maxdepth 1 -name versions -mmin -60) ]]; then
+    debian_archives | sed -nE "s/ $own(-security)? main$/ $release\1 main/p" |
+      sed 's|^|deb-src [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] |' >sources.list
+    apt-get "${apt[@]}" --error-on=any update >&2
+    /usr/lib/apt/apt-helper cat-file lists/*_Sources* |
+      awk '/^Package: / { name = $2 } /^Version: / { print name, $2 }' >versions.new
+    mv versions.new versions
+  fi
+  if [[ ${MSG_REQUIRE_NEWEST:-} == 1 ]] && ! grep -q -- '-security main$' sources.list; then
+    echo "The sources would lack security updates. Add Debian's security archive to apt." >&2 && exit 1
+  fi
+  for version in $(sed -n "s/^$1 //p" versions | sort -urV); do
+    folder=$MSG_CACHE/source-$1_${version#*:}
+    if [[ -e $folder/.complete ]] || apt-get "${apt[@]}" source --download-only "$1=$version" &>download.log; then
+      cached "$folder" unpack_source "$PWD/$1_${version#*:}.dsc"
+      exit
+    fi
+    echo "The source of $1 $version cannot be downloaded, and older ones may lack security updates." >&2
+    [[ ${MSG_REQUIRE_NEWEST:-} != 1 ]] || break
+  done
+  echo "There is no usable source of $1 for Debian $release. See $PWD/download.log." >&2
+  exit 1
+)
 
 amalgamate() {
   "$1/configure" --disable-tcl
@@ -72,7 +89,7 @@ amalgamate() {
 # Prints a folder with sqlite3.c, sqlite3.h, sqlite3ext.h and shell.c of Debian's SQLite.
 debian_sqlite() {
   local source
-  source=$(debian_source libsqlite3-dev)
+  source=$(debian_source sqlite3)
   cached "$source-amalgamation" amalgamate "$source"
 }
 

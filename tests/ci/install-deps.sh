@@ -113,7 +113,7 @@ check_sources() { # This is what it takes to build from Debian's source packages
 check_windows() {
   CMAKE_FLAGS=-DMSG_MONGODB=OFF check_run
   check_sources
-  need gcc-mingw-w64-x86-64-win32 compiles x86_64-w64-mingw32-gcc-win32
+  need g++-mingw-w64-x86-64-win32 compiles x86_64-w64-mingw32-g++-win32
 }
 check_macos() { # The build itself installs zig, from PyPI.
   CMAKE_FLAGS=-DMSG_MONGODB=OFF check_run

@@ -7,7 +7,7 @@ set -euo pipefail
 toolchain=$(realpath "$(dirname "$0")/../../cmake/toolchains/windows-x86_64.cmake")
 cc=x86_64-w64-mingw32-gcc-win32
 sqlite=$(debian_sqlite)
-cmocka=$(debian_source libcmocka-dev)
+cmocka=$(debian_source cmocka)
 
 build() {
   local options
