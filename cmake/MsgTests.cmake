@@ -29,7 +29,7 @@ function(msg_test_properties name)
   # libmongoc's counters in /dev/shm outlive who is killed; who gets its process id prints a warning.
   set(environment MONGOC_DISABLE_SHM=1 MSG_SO=$<TARGET_FILE:${extension}> MSG_BUILD=${PROJECT_BINARY_DIR}
     MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONDONTWRITEBYTECODE=1
-    PYTHONPATH=${PROJECT_SOURCE_DIR}/tests/mongo)
+    PYTHONPATH=${PROJECT_SOURCE_DIR}/tests/mongo:${PROJECT_SOURCE_DIR}/tests/hosts)
   set_tests_properties(${name} PROPERTIES LABELS "${ARGN}" TIMEOUT 900 ENVIRONMENT "${environment}")
   if(sequential IN_LIST ARGN) # An exhaustive fault loop can take ten minutes under a sanitizer.
     set_tests_properties(${name} PROPERTIES TIMEOUT 1800)
@@ -76,7 +76,7 @@ function(msg_add_rerun name layout script)
     MSG_TEST_LAYOUT=${layout} ${more_ENVIRONMENT})
 endfunction()
 
-# tests/hosts/test_NAME.py on MongoDB: mongo.hosts_NAME, mongo.dual_NAME and mongo.multi_NAME.
+# tests/hosts/*/test_NAME.py on MongoDB: mongo.hosts_NAME, mongo.dual_NAME and mongo.multi_NAME.
 function(msg_add_host_reruns script)
   string(REGEX REPLACE "^.*/test_(.*)\\.py$" "\\1" stem ${script})
   msg_file_labels(labels ${script})

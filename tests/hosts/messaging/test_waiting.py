@@ -253,7 +253,7 @@ class Closing(support.Case):
             code = ("import os, sys; sys.path.insert(0, %r); import support\n"
                     "db = support.Db(%r, 'gone'); db.enqueue('work', 1)\n"
                     "t = support.Background(db.wait, 'news', 60000); support.time.sleep(0.1)\n%s\n"
-                    % (os.path.dirname(os.path.abspath(__file__)), self.path, how))
+                    % (os.path.dirname(os.path.abspath(support.__file__)), self.path, how))
             done = subprocess.run([support.sys.executable, "-c", code], timeout=support.PATIENCE_S,
                                   stderr=subprocess.PIPE)
             self.assertEqual(done.returncode, 0, (how, done.stderr))

@@ -1,5 +1,5 @@
 """The same random statements on a local file and on MongoDB give the same results and tables. The
-local store stands for the model that hosts/test_store_model.py checks it against.
+local store stands for the model that hosts/storage/test_store_model.py checks it against.
 MSG_SEEDS: how many runs (default 2); the seeds are fixed."""
 import json
 import os

@@ -87,7 +87,7 @@ static void check_reals(void) {
 static void reals_are_exact(void **state) {
   (void)state;
   check_reals();
-#ifdef _WIN32 /* Linux has no such locale until hosts/test_round_trip.py builds one. */
+#ifdef _WIN32 /* Linux has no such locale until hosts.round_trip builds one. */
   assert_non_null(setlocale(LC_NUMERIC, "German"));
   assert_string_equal(localeconv()->decimal_point, ",");
   check_reals();
