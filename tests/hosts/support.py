@@ -375,6 +375,17 @@ class Case(unittest.TestCase):
         return str(caught.exception)
 
 
+class WalCase(Case):
+    """For cases that use sqlite3 connections directly, on a file in WAL mode."""
+
+    def connect(self, options="{}", timeout=0):
+        db = connect(self.path, timeout)
+        self.addCleanup(db.close)
+        db.execute("PRAGMA journal_mode = wal")
+        db.execute("SELECT msg_open(?, ?)", (target_of(self.path), options))
+        return db
+
+
 def serve():
     db = None
     for line in sys.stdin:

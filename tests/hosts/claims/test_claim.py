@@ -418,5 +418,22 @@ class Administration(support.Case):
         self.assertEqual(a.column("SELECT queue FROM msg_queues ORDER BY 1"), ["msg", "other"])
 
 
+class Stuck(support.Case):
+    def test_who_claims_all_there_is_and_hangs_stops_nobody_else(self):
+        stuck, w = self.worker("stuck"), self.db("w")
+        for i in range(10):
+            w.enqueue("work", i)
+        stuck.rows("SELECT value FROM msg_claim('work', 1000, 600000)")
+        self.assertIsNone(w.claim("work"))
+        w.enqueue("work", "later")
+        self.assertEqual(w.claim("work")["value"], "later")
+        self.assertEqual(w.rows("SELECT owner, count(*) FROM msg_locks GROUP BY 1 ORDER BY 1"),
+                         [("stuck", 10), ("w", 1)])
+        stuck.kill()
+        if support.MONGODB:  # when the lease ends
+            return
+        self.assertEqual([row["value"] for row in w.claims("work")], list(range(10)))
+
+
 if __name__ == "__main__":
     support.main()

@@ -132,5 +132,20 @@ class Poison(support.Case):
         self.bury()
 
 
+class Regressions(support.WalCase):
+    def test_a_claim_leases_nothing_that_it_does_not_return(self):
+        db = self.connect('{"max_attempts":2}')
+        for value, options in (("A", '{"group":"g"}'), ("B", '{"group":"g"}'), ("C", "{}"), ("D", "{}")):
+            db.execute("SELECT msg_enqueue('t', ?, ?)", (value, options))
+        for _ in range(2):
+            db.execute("BEGIN")
+            db.execute("SELECT * FROM msg_claim('t')").fetchall()
+            db.execute("ROLLBACK")
+        got = [row[0] for row in db.execute("SELECT value FROM msg_claim('t', 3)")]
+        state = dict(db.execute("SELECT value, state FROM msg_messages"))
+        self.assertEqual(state["A"], "dead")
+        self.assertEqual(sorted(v for v, s in state.items() if s == "claimed"), sorted(got))
+
+
 if __name__ == "__main__":
     support.main()

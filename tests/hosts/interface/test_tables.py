@@ -1,6 +1,10 @@
 """The tables: what they push down gives the same rows as a full scan; what they let one write."""
 import itertools
+import json
+import os
 import random
+import sqlite3
+import threading
 
 import support
 
@@ -356,6 +360,103 @@ class Typed(support.Case):
         self.a.rows("INSERT INTO orders(customer) VALUES ('Ada')")
         self.a.rows("DROP TABLE orders")
         self.assertEqual(self.a.one("SELECT count(*) FROM msg_messages"), 1)
+
+
+@support.local_only("the tables are the local store's; mongo/test_golden.py has strange documents")
+class Strange(support.Case):
+    """Rows that another program wrote: msg shows rows or an error, without crash or endless loop."""
+
+    VALUES = (None, -1, 0, 9, 10, 9223372036854775807, -9223372036854775808, 1.5, "", "text", "[", '{"a":[1]}',
+              '["x",1,null]', "é" * 300, b"", b"\x00\xff", b"\x00" * 4000, "a\x00b", "a" * 23, "g" * 24)
+    READS = ("SELECT * FROM msg_messages", "SELECT * FROM msg_topics", "SELECT * FROM msg_queues",
+             "SELECT * FROM msg_locks", "SELECT * FROM msg_lanes", "SELECT * FROM msg_participants",
+             "SELECT * FROM msg_listeners", "SELECT * FROM msg_doctor", "SELECT * FROM msg_messages WHERE topic = 'work' ORDER BY priority LIMIT 5",
+             "SELECT * FROM orders")
+    VERBS = ("SELECT * FROM msg_await('news', 0, 10)", "SELECT msg_await(NULL, 0)", "SELECT * FROM msg_claim('*', 10)",
+             "SELECT msg_claim('work')", "SELECT msg_release(id) FROM msg_locks", "SELECT msg_send('news', 2)",
+             "SELECT msg_enqueue('work', 3, '{\"group\": \"g\", \"key\": \"k\"}')", "SELECT msg_redrive('*')",
+             "UPDATE msg_messages SET priority = 3", "SELECT msg_listen('n*')",
+             "DELETE FROM msg_participants WHERE NOT alive", "DELETE FROM msg_lanes WHERE orphan AND NOT depth",
+             "SELECT msg_purge('*')")
+
+    def fill(self, db):
+        db.one("SELECT msg_listen('news')")
+        db.rows("CREATE VIRTUAL TABLE orders USING msg_queue(topic='work', a REAL, b TEXT)")
+        sender = self.db("other")
+        sender.send("news", 1)
+        sender.send("news", "direct", recipients=["me", "you"])
+        sender.enqueue("work", "claimed", map={"a": 1}, additional=[1], msg="m")
+        sender.claim("work")
+        sender.one("SELECT msg_reject(?, 'no')", sender.enqueue("work", "dead") and sender.claim("work")["id"])
+        for n in range(3):
+            sender.enqueue("work", n, group="g", key="k%d" % n)
+        sender.enqueue("work", "late", delay_ms=100000)
+        sender.enqueue("work", "mine", recipient="me", ttl_ms=100000)
+        sender.close()
+
+    def run_one(self, db, sql):
+        """Rows, or an error that says something."""
+        try:
+            db.rows(sql)
+        except sqlite3.Error as error:
+            self.assertTrue(str(error) and "not an error" not in str(error), sql)
+
+    def spoil(self, table, column, value, tell):
+        path = os.path.join(self.directory, "spoilt.db")
+        for suffix in ("", "-wal", "-shm", "-journal"):
+            if os.path.exists(path + suffix):
+                os.remove(path + suffix)
+        with open(self.path, "rb") as original, open(path, "wb") as copy:
+            copy.write(original.read())
+        plain = sqlite3.connect(path, isolation_level=None)
+        plain.execute("PRAGMA synchronous = OFF")
+        try:
+            plain.execute("UPDATE %s SET %s = ?" % (table, column), (value,))
+        except sqlite3.IntegrityError:  # NOT NULL, UNIQUE: one row then, or not at all
+            try:
+                plain.execute("UPDATE %s SET %s = ? WHERE rowid = (SELECT max(rowid) FROM %s)" % (table, column, table),
+                              (value,))
+            except sqlite3.Error:
+                return
+        finally:
+            plain.close()
+        db = support.Db(path, "me")
+        db.rows("PRAGMA synchronous = OFF")
+        watchdog = threading.Timer(support.PATIENCE_S, db.interrupt)
+        watchdog.start()
+        try:
+            for sql in self.READS + self.VERBS + self.READS[:1]:
+                self.run_one(db, sql)
+            self.assertTrue(watchdog.is_alive(), tell)
+            self.assertEqual(db.one("PRAGMA integrity_check"), "ok", tell)
+        finally:
+            watchdog.cancel()
+            db.close()
+
+    def test_every_column_with_values_that_it_never_has(self):
+        db = support.Db(self.path, "me")
+        db.rows("PRAGMA synchronous = OFF")
+        self.fill(db)
+        db.close()
+        plain = sqlite3.connect(self.path)
+        tables = [row[0] for row in plain.execute(
+            "SELECT name FROM sqlite_schema WHERE type = 'table' AND name LIKE 'msg_store_%'")]
+        columns = [(t, c[1]) for t in tables for c in plain.execute("PRAGMA table_info(%s)" % t)]
+        plain.close()
+        self.assertGreater(len(columns), 40)
+        for i, (table, column) in enumerate(columns):
+            every = 2 if table == "msg_store_message" else 4  # the others hold little
+            for value in self.VALUES[i % every::every]:
+                with self.subTest(table=table, column=column, value=value):
+                    self.spoil(table, column, value, json.dumps([table, column, repr(value)]))
+
+
+class Regressions(support.WalCase):
+    def test_a_scan_does_not_see_what_is_sent_during_it(self):
+        db = self.connect()
+        db.execute("SELECT msg_enqueue('u', value) FROM json_each('[1,2,3]')").fetchall()
+        self.assertEqual(len(db.execute("SELECT msg_enqueue('u', value) FROM msg_messages WHERE topic = 'u'").fetchall()), 3)
+        self.assertEqual(db.execute("SELECT count(*) FROM msg_messages").fetchone(), (6,))
 
 
 if __name__ == "__main__":

@@ -363,5 +363,18 @@ class Pausing(support.Case):
         self.assertEqual([m["value"] for m in a.claims("jobs.*")], [1])
 
 
+class Regressions(support.WalCase):
+    def test_a_topic_that_a_pattern_covers_has_been_listened_to_since_then(self):
+        db, other = self.connect(), self.connect()
+        db.execute("SELECT msg_listen('n.*')")
+        other.execute("SELECT msg_send('n.1', 1)")
+        other.execute("SELECT msg_send('n.2', 2)")
+        other.execute("SELECT msg_send('m', 0)")
+        self.assertEqual(db.execute("SELECT value FROM msg_await('n.*', 100, 1)").fetchall(), [(1,)])
+        self.assertEqual(db.execute("SELECT value FROM msg_await('n.1', 0, 9)").fetchall(), [])
+        self.assertEqual(db.execute("SELECT value FROM msg_await('n.2', 0, 9)").fetchall(), [(2,)])
+        self.assertEqual(db.execute("SELECT value FROM msg_await('m', 0, 9)").fetchall(), [])
+
+
 if __name__ == "__main__":
     support.main()

@@ -260,5 +260,17 @@ class Closing(support.Case):
         self.assertEqual(self.db().one("SELECT count(*) FROM msg_messages"), 4)
 
 
+class Regressions(support.WalCase):
+    def test_the_first_verb_may_be_a_table_form_that_waits(self):
+        for mode in ("wal", "delete"):
+            self.path = os.path.join(self.directory, mode + ".db")
+            first = self.connect()
+            first.execute("PRAGMA journal_mode = " + mode)
+            for form in ("msg_claim('t', 1, 1000, 50)", "msg_await('t', 50)", "msg_request('t', 1, 50)"):
+                db = support.connect(self.path)
+                self.addCleanup(db.close)
+                self.assertEqual(db.execute("SELECT value FROM " + form).fetchall(), [], (mode, form))
+
+
 if __name__ == "__main__":
     support.main()

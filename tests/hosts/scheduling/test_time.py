@@ -1,4 +1,6 @@
 """Time: how long messages live, that expired ones are never handed out, and waits that end without a commit."""
+import time
+
 import support
 from support import HOUR_MS, clock
 
@@ -150,6 +152,18 @@ class Sleepers(support.Case):
         self.assertEqual(b.claim("work", PERIOD_MS)["value"], 0)
         clock.advance(b.one("SELECT until FROM msg_locks") - clock.now_ms() - 200)
         self.assertEqual(support.woken(a.claim, "work", 30000, 15000)["value"], 1)  # the head expires with its lease
+
+
+class Clocks(support.Case):
+    def test_times_far_off_are_what_they_say(self):
+        """What a sender with a wrong clock gave is not stuck in front of others."""
+        a = self.db("a")
+        now, day = int(time.time() * 1000), 86400000
+        for value, at in (("future", now + day), ("past", now - day)):
+            a.rows("INSERT INTO msg_messages(topic, value, exclusive, deliver_at) VALUES ('work', ?, 1, ?)", value, at)
+        a.enqueue("work", "now")
+        self.assertEqual([row["value"] for row in a.claims("work")], ["past", "now"])
+        self.assertEqual(a.column("SELECT state FROM msg_messages WHERE value = 'future'"), ["delayed"])
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """The file beneath: journal modes, other writers, busy timeouts, read-only, exclusive locking, memory."""
 import contextlib
+import ctypes
 import json
 import os
 import sqlite3
@@ -411,6 +412,116 @@ class Life(support.Case):
         os.chmod(self.path, 0o640)
         a.enqueue("work", 1)
         self.assertEqual(stat.S_IMODE(os.stat(self.path).st_mode), 0o640)
+
+
+class Locks(support.Case):
+    def refused(self, worker):
+        worker.rows("PRAGMA busy_timeout = 0")
+        try:
+            worker.rows("BEGIN IMMEDIATE")
+        except sqlite3.OperationalError:
+            return True
+        worker.rows("ROLLBACK")
+        return False
+
+    def test_whatever_msg_does_the_hosts_locks_stay_held(self):
+        """A descriptor of one's own, closed, drops every POSIX lock of the process on that file."""
+        for mode in ("delete", "wal"):
+            path = os.path.join(self.directory, mode + ".db")
+            host, other = self.db(path=path, load=False), self.worker(path=path, load=False)
+            host.rows("PRAGMA journal_mode = " + mode)
+            waiter = self.db("w", path=path)
+            waiter.enqueue("work", 1)
+            waiter.one("SELECT msg_listen('news')")
+            waiting = support.Background(waiter.wait, "news", 600000)
+            support.until(lambda: self.db(path=path).one("SELECT count(*) FROM msg_cursors WHERE state = 'running'"))
+            host.rows("BEGIN IMMEDIATE")
+            self.assertTrue(self.refused(other), mode)
+            for _ in range(3):
+                third = support.Db(path, options={"busy_timeout_ms": 20}, timeout=0)
+                for sql in ("SELECT msg_doctor()", "SELECT count(*) FROM msg_messages", "SELECT msg_config('lease_ms')",
+                            "SELECT count(*) FROM msg_cursors", "SELECT msg_await('news', 20)", "SELECT msg_close()"):
+                    try:
+                        third.rows(sql)
+                    except sqlite3.OperationalError as error:  # what must write meets the lock
+                        self.assertIn("msg: BUSY: ", str(error))
+                self.assertTrue(self.refused(other), (mode, "open"))
+                third.close()
+                self.assertTrue(self.refused(other), (mode, "closed"))
+            host.rows("COMMIT")
+            self.assertFalse(self.refused(other), mode)
+            self.db(path=path).send("news", 2)
+            self.assertEqual(waiting.result()["value"], 2)
+
+
+class HalfRead(support.Case):
+    def test_rows_not_read_to_the_end_hold_up_no_checkpoint(self):
+        """A reader that stays open lets the WAL grow without bound."""
+        a, w = self.db("a"), self.db("w")
+        a.rows("PRAGMA journal_mode = WAL")
+        a.one("SELECT msg_listen('news')")
+        for i in range(5):
+            w.enqueue("work", i)
+            w.send("news", i)
+        for sql in ("SELECT value FROM msg_claim('work', 5)", "SELECT value FROM msg_await('news', 0, 5)"):
+            cursor = a.con.execute(sql)
+            self.assertEqual(cursor.fetchone(), (0,))
+            w.enqueue("other", 1)
+            self.assertEqual(w.rows("PRAGMA wal_checkpoint(TRUNCATE)")[0][0], 0, sql)
+            self.assertEqual([row[0] for row in cursor.fetchall()], [1, 2, 3, 4])
+
+
+class SchemaChange(support.Case):
+    @support.local_only("MongoDB does not read the file")
+    def test_create_temp_table_after_a_schema_change_is_not_called_corrupt(self):
+        node = self.db()
+        node.enqueue("t", 1)
+        self.db().rows("CREATE TABLE other(x)")
+        claim = "CREATE TEMP TABLE job AS SELECT attempts FROM msg_claim('t')"
+        self.assertFails("msg: BUSY: claim: another connection has changed", lambda: node.rows(claim))
+        node.rows(claim)
+        self.assertEqual(node.column("SELECT attempts FROM job"), [1])
+
+
+class Regressions(support.WalCase):
+    @support.local_only("on MongoDB the host's lock is in nobody's way")
+    def test_a_due_message_behind_a_lock_is_an_error_not_nothing(self):
+        db, other = self.connect('{"busy_timeout_ms":200}'), self.connect()
+        self.assertEqual(db.execute("SELECT * FROM msg_claim('late')").fetchall(), [])
+        db.execute("SELECT msg_enqueue('late', 1, '{\"delay_ms\":60000}')")
+        support.clock.advance(60000)
+        other.execute("BEGIN IMMEDIATE")
+        with self.assertRaisesRegex(sqlite3.OperationalError, "msg: BUSY: "):
+            db.execute("SELECT * FROM msg_claim('late')").fetchall()
+        other.execute("COMMIT")
+        self.assertEqual(len(db.execute("SELECT * FROM msg_claim('late')").fetchall()), 1)
+
+    @support.local_only("on MongoDB the host's lock is in nobody's way")
+    def test_the_hosts_busy_time_out_is_not_added_for_each_statement(self):
+        other, waits = self.connect(), []
+
+        @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_int)
+        def time_out(_argument, _count):
+            """This busy handler acts as a busy timeout that is longer than busy_timeout_ms."""
+            waits.append(1)
+            time.sleep(0.15)
+            return 0
+
+        # Python's sqlite3 module cannot install a busy handler.
+        sqlite, db, error = ctypes.CDLL("libsqlite3.so.0"), ctypes.c_void_p(), ctypes.c_char_p()
+        self.assertEqual(sqlite.sqlite3_open(self.path.encode(), ctypes.byref(db)), sqlite3.SQLITE_OK)
+        self.addCleanup(sqlite.sqlite3_close, db)
+        sqlite.sqlite3_enable_load_extension(db, 1)
+        sqlite.sqlite3_load_extension(db, support.MSG_SO.encode(), None, None)
+        opening = b"""SELECT msg_open('local', '{"busy_timeout_ms":100}')"""
+        self.assertEqual(sqlite.sqlite3_exec(db, opening, None, None, None), sqlite3.SQLITE_OK)
+        sqlite.sqlite3_busy_handler(db, time_out, None)
+        other.execute("BEGIN IMMEDIATE")
+        sqlite.sqlite3_exec(db, b"SELECT msg_enqueue('x', 1)", None, None, ctypes.byref(error))
+        self.addCleanup(sqlite.sqlite3_free, error)
+        self.assertIn(b"msg: BUSY: ", error.value)
+        self.assertEqual(len(waits), 1)
+        other.execute("COMMIT")
 
 
 if __name__ == "__main__":

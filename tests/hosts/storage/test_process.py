@@ -205,5 +205,32 @@ class Replaced(support.Case):
         self.assertEqual(a.claim("work")["value"], "new")
 
 
+class Threads(support.Case):
+    def test_one_connection_from_many_threads(self):
+        """Hosts with check_same_thread=False; the cursor thread works beside them."""
+        a, peer = self.db("a"), self.db("b")
+        a.rows("PRAGMA journal_mode = WAL")
+        a.one("SELECT msg_listen('news')")
+        seen, done = [], []
+
+        def work(n):
+            for i in range(25):
+                a.enqueue("work", n * 100 + i)
+                seen.extend(a.values("news"))
+                got = a.claim("work", 30000, 20)
+                if got and a.one("SELECT msg_ack(?, ?)", got["id"], got["token"]):
+                    done.append(got["value"])
+
+        threads = [support.Background(work, n) for n in range(4)]
+        for i in range(30):
+            peer.send("news", i)
+        for thread in threads:
+            thread.result(20 * support.PATIENCE_S)  # The threads make 400 calls, one at a time.
+        seen.extend(a.values("news"))
+        done.extend(a.column("SELECT value FROM msg_claim('work', 100)"))
+        self.assertEqual(sorted(seen), list(range(30)))
+        self.assertEqual(sorted(done), [n * 100 + i for n in range(4) for i in range(25)])
+
+
 if __name__ == "__main__":
     support.main()

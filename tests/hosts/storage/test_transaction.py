@@ -696,5 +696,29 @@ class InsideBegin(support.Case):
         self.assertIn("finish", text)
 
 
+class Regressions(support.WalCase):
+    @support.local_only("the trigger is on the local store's table")
+    def test_a_trigger_that_sends_in_a_circle_is_an_error(self):
+        db = self.connect()
+        db.execute("SELECT msg_enqueue('x', 1)")
+        db.execute("CREATE TRIGGER circle AFTER INSERT ON msg_store_message BEGIN SELECT msg_enqueue('x', 1); END")
+        with self.assertRaisesRegex(sqlite3.OperationalError, "msg: BACKEND: msg_enqueue: called from within itself 16 times"):
+            db.execute("SELECT msg_enqueue('x', 1)").fetchall()
+        db.execute("DROP TRIGGER circle")
+        self.assertEqual(db.execute("SELECT msg_enqueue('x', 2) IS NOT NULL").fetchone(), (1,))
+        self.assertEqual(db.execute("PRAGMA integrity_check").fetchone(), ("ok",))
+
+    def test_listening_begun_by_an_await_is_undone_with_its_transaction_and_begins_again(self):
+        db = self.connect()
+        db.execute("BEGIN")
+        db.execute("SELECT msg_enqueue('x', 1)")
+        db.execute("SELECT msg_await('t', 0)").fetchall()
+        db.execute("ROLLBACK")
+        self.assertIsNone(db.execute("SELECT msg_await('t', 0)").fetchone()[0])
+        self.assertEqual(db.execute("SELECT pattern FROM msg_listeners").fetchall(), [("t",)])
+        self.connect().execute("SELECT msg_send('t', 'heard')")
+        self.assertEqual(db.execute("SELECT value FROM msg_await('t', 2000, 1)").fetchone(), ("heard",))
+
+
 if __name__ == "__main__":
     support.main()
