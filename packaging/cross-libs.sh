@@ -54,8 +54,9 @@ build_libzstd() {
   cp "$1/LICENSE" licenses/zstd.txt
 }
 
-build_snappy() {
-  cmake_install "$1" -DSNAPPY_BUILD_{TESTS,BENCHMARKS}=OFF
+build_snappy() { # Debian's source builds the static library only beside a shared one.
+  cmake_install "$1" -DSNAPPY_BUILD_{TESTS,BENCHMARKS}=OFF -DBUILD_SHARED_LIBS=ON
+  rm -rf bin lib/libsnappy.{so*,dll.a}
   cp "$1/COPYING" licenses/snappy.txt
 }
 
@@ -81,7 +82,7 @@ build_mongo-c-driver() {
     libraries='-lsecur32 -lcrypt32 -lbcrypt -lncrypt -lshlwapi -ldnsapi -lws2_32 -lstdc++'
   fi
   cmake_install "$1" -DCMAKE_PREFIX_PATH="$2" "${flags[@]}" -DENABLE_{STATIC,SRV,SNAPPY,ZSTD,MONGODB_AWS_AUTH}=ON \
-    -DENABLE_ZLIB=SYSTEM -DUSE_BUNDLED_UTF8PROC=OFF \
+    -DENABLE_ZLIB=SYSTEM -DUSE_BUNDLED_UTF8PROC=OFF -DENABLE_EXTRA_ALIGNMENT=OFF \
     -DENABLE_{SHARED,TESTS,EXAMPLES,UNINSTALL,SHM_COUNTERS,CLIENT_SIDE_ENCRYPTION,AUTOMATIC_INIT_AND_CLEANUP}=OFF
   # The generated list lacks some of the static libraries.
   libraries="-lmongoc-static-1.0 -lbson-static-1.0 -lz -lzstd -lsnappy -lutf8proc $libraries"
