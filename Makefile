@@ -11,7 +11,7 @@ export CMAKE_C_COMPILER_LAUNCHER ?= $(shell command -v ccache)
 MSG_SO = $(abspath $(BUILD))/msg.$(if $(filter Darwin,$(shell uname -s)),dylib,so)
 CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="$(SQLITE3)" \
   $(CMAKE_FLAGS) >/dev/null
-C_FILES = find src ext tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
+C_FILES = find src ext packaging tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
 .PHONY: build windows macos run run-mongodb mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
@@ -19,10 +19,10 @@ build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
 	@cmake --build "$(BUILD)" --target msg
 
-windows: deps-windows # cross-build BUILD-windows/msg.dll, with the local store only
+windows: deps-windows # cross-build BUILD-windows/msg.dll
 	@packaging/cross.sh windows-x86_64 "$(BUILD)-windows" $(CMAKE_FLAGS)
 
-macos: deps-macos # cross-build BUILD-macos-arm64/msg.dylib and BUILD-macos-x86_64/msg.dylib, likewise
+macos: deps-macos # cross-build BUILD-macos-arm64/msg.dylib and BUILD-macos-x86_64/msg.dylib, without MongoDB
 	@packaging/cross.sh macos-arm64 "$(BUILD)-macos-arm64" $(CMAKE_FLAGS)
 	@packaging/cross.sh macos-x86_64 "$(BUILD)-macos-x86_64" $(CMAKE_FLAGS)
 
@@ -85,7 +85,7 @@ format: # the C files, in place
 
 format-check: # the C files, and lines of at most 100 columns
 	@$(C_FILES) --dry-run --Werror
-	@! grep -rnE '^.{101,}' src ext tests --include='*.[ch]' # comments, which it leaves alone
+	@! grep -rnE '^.{101,}' src ext packaging tests --include='*.[ch]' # comments, which it leaves alone
 
 clean: # remove BUILD
 	@rm -rf "$(BUILD)"

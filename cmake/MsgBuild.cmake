@@ -57,7 +57,11 @@ function(msg_add_extension target)
     return()
   endif()
   target_link_options(${target} PRIVATE -Wl,-z,nodelete)
-  target_link_options(${target} PRIVATE -Wl,--exclude-libs,ALL) # a static libmongoc stays inside
+  target_link_options(${target} PRIVATE -Wl,--version-script=${PROJECT_SOURCE_DIR}/cmake/exports.map)
+  if(MSG_BUNDLED_OPENSSL)
+    target_sources(${target} PRIVATE ${PROJECT_SOURCE_DIR}/packaging/system_certificates.c)
+    target_link_options(${target} PRIVATE -Wl,-wrap,X509_get_default_cert_file)
+  endif()
   if(NOT MSG_SANITIZE AND NOT MSG_FUZZ) # the sanitizer runtime is the host's
     target_link_options(${target} PRIVATE -Wl,-z,defs)
   endif()

@@ -3,6 +3,7 @@
 # library (MSG_MONGODB_STATIC).
 set(MSG_MONGODB AUTO CACHE STRING "MongoDB adapter: AUTO, ON or OFF")
 option(MSG_MONGODB_STATIC "Link libmongoc's static library" OFF)
+option(MSG_BUNDLED_OPENSSL "Let a static OpenSSL find the certificates of any Linux distribution" OFF)
 set_property(CACHE MSG_MONGODB PROPERTY STRINGS AUTO ON OFF)
 
 # The imported target, or nothing. Debian 12 has no .pc file for the static library.

@@ -4,14 +4,14 @@ const { spawnSync } = require("node:child_process");
 const fs = require("node:fs");
 const os = require("node:os");
 const path = require("node:path");
-const { BUILD_HINT, LIBRARY } = require("./library.js");
+const { BUILD_HINT, LIBRARY, PLATFORM } = require("./library.js");
 
 const root = path.join(__dirname, "..", "..");
 
 function isPrebuilt() {
   // In a checkout the sources may have changed since the last build.
   if (!fs.existsSync(LIBRARY) || fs.existsSync(path.join(root, ".git"))) return false;
-  if (process.platform !== "linux") return true; // Only on Linux may the C library be too old.
+  if (PLATFORM !== "linux") return true; // Only glibc may be too old.
   const ldd = spawnSync("ldd", [LIBRARY], { encoding: "utf8", env: { ...process.env, LC_ALL: "C" } });
   if (ldd.error) return true;
   return ldd.status === 0 && !(ldd.stdout + ldd.stderr).includes("not found");

@@ -1,4 +1,4 @@
-// The place of the compiled extension. A prebuilt one finds its libraries in ../sqlite_msg.libs.
+// The place of the compiled extension.
 "use strict";
 
 const BUNDLE_ERROR =
@@ -8,6 +8,7 @@ const BUNDLE_ERROR =
 // In a bundle that is an ES module, even the next require() would fail, with an error that names no remedy.
 if (typeof __dirname === "undefined") throw new Error(BUNDLE_ERROR);
 
+const fs = require("node:fs");
 const path = require("node:path");
 
 /** @type {Record<string, string>} */
@@ -16,7 +17,20 @@ const FILES = { darwin: "msg.dylib", win32: "msg.dll" };
 const BUILD_HINTS = {
   darwin: "On a Mac the build needs: brew install cmake pkgconf sqlite pcre2 mongo-c-driver",
   win32: "On Windows, install the package that `make dist` builds. It has the extension for x64.",
+  linuxmusl: "On Alpine the build needs: apk add build-base cmake pkgconf sqlite-dev pcre2-dev mongo-c-driver-dev",
 };
+
+/** Tells whether this process runs on musl. A system can have both C libraries, so its files do not tell. */
+function usesMusl() {
+  try {
+    return !/\/libc(\.so\.6|-2\.[\d.]+\.so)/.test(fs.readFileSync("/proc/self/maps", "latin1"));
+  } catch {
+    // A report is the second choice, because it can wait for DNS lookups of the open sockets.
+    return !(/** @type {any} */ (process.report.getReport()).header.glibcVersionRuntime);
+  }
+}
+
+const PLATFORM = process.platform === "linux" && usesMusl() ? "linuxmusl" : process.platform;
 
 /**
  * @param {string} platform
@@ -27,9 +41,10 @@ function libraryFor(platform, arch) {
 }
 
 exports.BUNDLE_ERROR = BUNDLE_ERROR;
+exports.PLATFORM = PLATFORM;
 exports.libraryFor = libraryFor;
-exports.LIBRARY = libraryFor(process.platform, process.arch);
+exports.LIBRARY = libraryFor(PLATFORM, process.arch);
 exports.BUILD_HINT =
-  BUILD_HINTS[process.platform] ??
+  BUILD_HINTS[PLATFORM] ??
   "On Debian and Ubuntu the build needs these packages: " +
     "gcc make cmake pkg-config libsqlite3-dev libpcre2-dev libmongoc-dev";

@@ -69,7 +69,9 @@ check_dist() {
   check_run
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
   need npm command -v npm
-  need dpkg-dev command -v dpkg-shlibdeps
+  check_linux
+  check_windows
+  check_macos
   need file command -v file
 }
 check_bindings() {
@@ -90,7 +92,7 @@ check_drivers() {
 check_packages() {
   check_dist
   check_bindings
-  need git command -v git
+  check_musl
   need golang-go command -v go
   need cargo command -v cargo
   need default-jdk-headless command -v javac
@@ -122,6 +124,16 @@ check_macos() { # The build itself installs zig, from PyPI.
   need lld-14 command -v ld64.lld-14
   need llvm-14 command -v llvm-objdump-14
 }
+check_linux() {
+  check_demo
+  check_sources
+  need perl perl -MFindBin -e '' # OpenSSL's build is written in Perl.
+}
+check_musl() {
+  check_test
+  check_linux
+  need musl-tools compiles musl-gcc
+}
 check_wine() {
   check_windows
   need libcmocka-dev pkg-config --exists cmocka
@@ -148,8 +160,8 @@ check_ci() {
 }
 
 case $goal in
-run | demo | browser | test | test-all | bench | lint | dist | bindings | drivers | packages | windows | macos | wine | sid | newest | ci) "check_${goal/-/_}" ;;
-*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|drivers|packages|windows|macos|wine|sid|newest|ci" >&2 && exit 2 ;;
+run | demo | browser | test | test-all | bench | lint | dist | bindings | drivers | packages | windows | macos | musl | wine | sid | newest | ci) "check_${goal/-/_}" ;;
+*) echo "usage: install-deps.sh run|demo|browser|test|test-all|bench|lint|dist|bindings|drivers|packages|windows|macos|musl|wine|sid|newest|ci" >&2 && exit 2 ;;
 esac
 ((${#missing[@]} + ${#wanted[@]})) || exit 0
 

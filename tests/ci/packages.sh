@@ -13,7 +13,7 @@ jdbc=3.50.3.0
 python=${MSG_PYTHON:-/usr/bin/python3}
 frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alembic~=1.13' 'celery~=5.7' 'rich~=15.0'
   'Flask~=3.1' 'waitress~=3.0' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.0' mypy django-stubs
-  aiosqlite gevent greenlet fastapi uvicorn)
+  aiosqlite gevent greenlet fastapi uvicorn auditwheel)
 better_sqlite3=12
 suite=tests/packages
 
@@ -80,10 +80,23 @@ link_frameworks() {
 step_dist() {
   local dist=$work/source/dist
   make --no-print-directory -C "$work/source" dist
-  install_packages built "$dist"/*linux*.whl "$dist"/*.tgz
+  install_packages built "$dist"/*manylinux*.whl "$dist"/*.tgz
   dpkg-deb --extract "$dist"/*.deb "$work/deb"
   mkdir -p "$work/tarball"
-  tar -xf "$dist"/*-linux-*.tar.gz --strip-components=1 -C "$work/tarball"
+  tar -xf "$dist"/*-linux-"$(uname -m)".tar.gz --strip-components=1 -C "$work/tarball"
+}
+
+# The prebuilt Linux libraries are tested in an sqlite3 for musl, and in one on the oldest supported glibc.
+step_shells() {
+  local libc libs sysroot
+  for libc in glibc musl; do
+    libs=$(tests/ci/cross-test-libs.sh "linux-$libc")
+    ln -sf "$libs/bin/sqlite3" "$work/bin/sqlite3-$libc"
+  done
+  # shellcheck source=tests/ci/conda.sh
+  . tests/ci/conda.sh
+  sysroot=$(cached "$MSG_CACHE/glibc-2.28" conda "$MSG_CACHE/glibc-2.28" 'sysroot_linux-64=2.28')
+  ln -sfn "$sysroot/x86_64-conda-linux-gnu/sysroot/lib64" "$work/glibc"
 }
 
 step_git() { install_packages git "git+file://$work/source" "git+file://$work/source"; }
@@ -101,7 +114,7 @@ step_aarch64() {
 
 step_prepare() {
   tests/ci/install-deps.sh packages
-  run snapshot frameworks examples dist git aarch64
+  run snapshot frameworks examples dist shells git aarch64
 }
 
 # run_tests BUILD NAME_PART...: BUILD is the folder that has tests/bin/host_admin for mongod.py.
@@ -132,7 +145,11 @@ step_test() {
     pkg-config --cflags --libs libmongoc-1.0)
   mkdir -p "$work/tests/bin"
   cc tests/mongo/host_admin.c -o "$work/tests/bin/host_admin" "${mongoc[@]}"
-  run_tests "$work" "${MSG_PACKAGE_TESTS:-test}"
+  if [[ -n ${MSG_PACKAGE_TESTS:-} ]]; then
+    run_tests "$work" "$MSG_PACKAGE_TESTS"
+  else
+    run_tests_except "$work"
+  fi
 }
 
 # Copies the code of both packages and the built library to where pip and npm would put them.
@@ -158,7 +175,7 @@ step_bindings() {
   copy_packages
   # The first three need `make dist` or another language, and the others are too slow for the gate.
   run_tests_except "$PWD/build" \
-    'test_targets\.' \
+    'test_(targets|linux)\.' \
     'test_install\.(?!.*has_the_sql_scripts)' \
     'test_examples\.(?!.*(sqlalchemy|blocks_of_the_manual))' \
     'test_steps_kill\..*test_slow' \
@@ -191,7 +208,7 @@ step_newest() {
   run snapshot frameworks
   install_packages built "git+file://$work/source" "git+file://$work/source"
   run_tests_except "$PWD/build-ci-newest" \
-    'test_targets\.' \
+    'test_(targets|linux)\.' \
     'test_install\.(?!.*a_source_install)' \
     'test_examples\.(?!.*(sqlalchemy|from_the_wheel|from_the_tarball))'
 }

@@ -19,23 +19,6 @@ class Install(Case):
         self.assertEqual(manifest["version"], version)
         self.assertEqual(importlib.metadata.version("sqlite-msg"), version)
 
-    def test_the_wheel_and_the_npm_package_bring_their_libraries(self):
-        node = self.run_program("node", "-p", "require('sqlite-msg').getLoadablePath()").strip()
-        for extension in (sqlite_msg.loadable_path(), node):
-            paths = re.findall(r"=> (\S+)", self.run_program("ldd", extension))
-            system = {Path(p).name.split(".")[0] for p in paths if "sqlite_msg.libs" not in p}
-            self.assertIn("sqlite_msg.libs/libmongoc", " ".join(paths))
-            self.assertIn("sqlite_msg.libs/libpcre2-8", " ".join(paths))
-            self.assertLessEqual(system, {"libc", "libm", "libz", "libresolv", "libstdc++", "libgcc_s"})
-
-    def test_each_bundled_library_has_its_licence(self):
-        node = self.run_program("node", "-p", "require('sqlite-msg').getLoadablePath()").strip()
-        for extension in (sqlite_msg.loadable_path(), node):
-            bundle = Path(extension).parents[1] / "sqlite_msg.libs"
-            libraries = {p.name.split(".")[0].rpartition("-")[0] for p in bundle.glob("*.so*")}
-            self.assertEqual({p.stem for p in bundle.glob("licenses/*.txt")}, libraries)
-            self.assertTrue((bundle / "licenses/common-licenses/Apache-2.0").exists())
-
     def test_the_wheel_installs_the_command(self):
         usage = self.run_program(Path(sys.executable).with_name("sqlite-msg"), "worker", "--help")
         self.assertIn("--processes", usage)

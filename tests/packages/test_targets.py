@@ -1,10 +1,11 @@
-"""The packages for Windows and macOS, as far as Linux can install and inspect them."""
+"""The prebuilt packages of each target, as far as this machine can install and inspect them."""
 
 import base64
 import csv
 import hashlib
 import importlib.metadata
 import json
+import re
 import shutil
 import sys
 import zipfile
@@ -13,14 +14,19 @@ from pathlib import Path
 from installed import SOURCE, WORK, Case
 
 DIST = WORK / "source/dist"
+MONGODB_LIBRARIES = "mongo-c-driver", "snappy", "utf8proc", "zlib", "zstd"
 
 
 class Target:
+    bundled = ()
+    prelude = ""
+
     def assert_is_the_library(self, path, licenses):
         self.assertEqual(path.name, self.file)
         self.assertIn(self.kind, self.run_program("file", "--brief", path))
         self.run_program(SOURCE / "tests/ci/exports.sh", path)
-        self.assertIn("PCRE2 LICENCE", (licenses / "libpcre2-8.txt").read_text())
+        self.assertIn("PCRE2 Licen", (licenses / "pcre2.txt").read_text())
+        self.assertEqual({file.stem for file in licenses.iterdir()}, {"pcre2", *self.bundled})
 
     def pip(self, platform, fails=False):
         command = [sys.executable, "-m", "pip", "install", "--no-index", "--no-deps", "--no-compile", "--target", "."]
@@ -51,7 +57,7 @@ class Target:
     def node(self, arch, script, fails=False):
         """Runs a script as on the target, where it finds no other program."""
         values = json.dumps({"platform": {"value": self.platform}, "arch": {"value": arch}})
-        script = f"Object.defineProperties(process, {values}); {script}"
+        script = f"Object.defineProperties(process, {values}); {self.prelude}; {script}"
         return self.run_program(shutil.which("node"), "-e", script, fails=fails, PATH=self.folder)
 
     def test_the_npm_package_needs_no_other_program_and_finds_its_library(self):
@@ -72,7 +78,44 @@ class Target:
         self.assertTrue((top / "docs/start/platforms.md").exists())
 
 
+class Linux(Target):
+    platform, arch, file, kind = "linux", "x64", "msg.so", "x86-64"
+    bundled = "openssl", *MONGODB_LIBRARIES
+
+    def assert_is_the_library(self, path, licenses):
+        super().assert_is_the_library(path, licenses)
+        dynamic = self.run_program("readelf", "--dynamic", path)
+        self.assertRegex(" ".join(re.findall(r"Shared library: \[(.*)\]", dynamic)), f"^(({self.needs})( |$))+$")
+        self.assertNotRegex(dynamic, "RPATH|RUNPATH")
+
+    def test_the_wheel_is_smaller_than_6_mb(self):
+        [wheel] = DIST.glob(f"*-{self.wheel}.whl")
+        self.assertLess(wheel.stat().st_size, 6_000_000)
+
+
+class Glibc(Linux, Case):
+    wheel, archive, advice = "manylinux_2_28_x86_64", "linux-glibc-x86_64.tar.gz", "On Debian"
+    needs = r"(lib(c|m|dl|pthread|resolv|rt)|ld-linux-x86-64)\.so\.\d"
+
+    def test_auditwheel_confirms_the_tag(self):
+        report = self.run_program(sys.executable, "-m", "auditwheel", "show", *DIST.glob(f"*-{self.wheel}.whl"))
+        self.assertLessEqual(int(re.search(r'tag:\s+"manylinux_2_(\d+)_', report)[1]), 28)
+
+
+class Musl(Linux, Case):
+    wheel, archive, advice = "musllinux_1_2_x86_64", "linux-musl-x86_64.tar.gz", "apk add"
+    needs = r"libc\.so"
+
+    @property
+    def prelude(self):
+        """Debian has no Node.js for musl, so Node.js is shown the memory map of a real musl process."""
+        maps = json.dumps(self.run_program(WORK / "bin/sqlite3-musl", ":memory:", ".shell cat /proc/$PPID/maps"))
+        return f"""const read = fs.readFileSync;
+            fs.readFileSync = (file, how) => (file === "/proc/self/maps" ? {maps} : read(file, how))"""
+
+
 class Windows(Target, Case):
+    bundled = "mingw-w64", *MONGODB_LIBRARIES
     wheel, archive, platform, arch = "win_amd64", "windows-x86_64.zip", "win32", "x64"
     file, kind, advice = "msg.dll", "x86-64", "make dist"
 

@@ -8,10 +8,13 @@
 /* With a 32-bit long the kernel's timespec depends on the call; those take the portable way. */
 #if defined(__linux__) && LONG_MAX > INT32_MAX && !defined(MSG_NO_FUTEX)
 
-#include <linux/futex.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
+
+/* These values are part of the kernel's ABI. A musl system often lacks <linux/futex.h>. */
+enum { FUTEX_WAKE = 1, FUTEX_WAIT_BITSET = 9, FUTEX_PRIVATE_FLAG = 128 };
+#define FUTEX_BITSET_MATCH_ANY UINT32_MAX
 
 #define LONGEST_MS (INT64_C(1000) * 1000 * 3600 * 24 * 365) /* deadlines further off are never */
 

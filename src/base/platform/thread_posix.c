@@ -150,6 +150,23 @@ static void *thread_main(void *arg) {
   return NULL;
 }
 
+/* The default stack of musl has only 128 KiB, and our threads run SQLite and TLS handshakes. */
+static int create_with_stack(msg_thread *t) {
+  enum { MIN_STACK_BYTES = 1 << 20 };
+  pthread_attr_t attributes;
+  size_t bytes = 0;
+  int rc = pthread_attr_init(&attributes);
+  if (rc != 0)
+    return rc;
+  pthread_attr_getstacksize(&attributes, &bytes);
+  if (bytes < MIN_STACK_BYTES)
+    rc = pthread_attr_setstacksize(&attributes, MIN_STACK_BYTES);
+  if (rc == 0)
+    rc = pthread_create(&t->id, &attributes, thread_main, t);
+  pthread_attr_destroy(&attributes);
+  return rc;
+}
+
 /* The mask is inherited, so it is set before the thread exists: no signal slips in. */
 static int create_blocked(msg_thread *t) {
   static const int FAULTS[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGTRAP, SIGABRT, SIGSYS};
@@ -160,7 +177,7 @@ static int create_blocked(msg_thread *t) {
   int rc = pthread_sigmask(SIG_SETMASK, &blocked, &before);
   if (rc != 0)
     return rc;
-  rc = pthread_create(&t->id, NULL, thread_main, t);
+  rc = create_with_stack(t);
   pthread_sigmask(SIG_SETMASK, &before, NULL);
   return rc;
 }

@@ -113,6 +113,8 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
       error->code == TOO_LARGE_FOR_CACHE
           ? ": put fewer messages into one transaction, or enlarge the server's cache"
           : "";
+  if (strstr(error->message, "ENABLE_SASL"))
+    advice = ": for Kerberos, install sqlite-msg from source with the system's libmongoc";
   if (passing || is_unconfirmed(error, reply))
     rc = MSG_UNAVAILABLE;
   if (strstr(error->message, "uthentication failed")) /* wrapped by the search for a server */
