@@ -6,6 +6,8 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 export MSG_CACHE=${MSG_CACHE:-$root/.cache}
 # shellcheck source=tests/ci/debian.sh
 . "$root/tests/ci/debian.sh"
+# shellcheck source=packaging/windows-libs.sh
+. "$root/packaging/windows-libs.sh"
 target=${1:?Name a toolchain file of cmake/toolchains.}
 toolchain=$root/cmake/toolchains/$target.cmake
 [[ -e $toolchain ]] || { echo "'$target' is not a target: there is no file $toolchain." >&2 && exit 2; }
@@ -77,10 +79,7 @@ build_openssl() {
 # $2 has the prefixes of the other libraries.
 build_mongo-c-driver() {
   local flags=(-DENABLE_SSL=OPENSSL -DENABLE_SASL=OFF) libraries='-lssl -lcrypto -lresolv -lc++'
-  if [[ $target == windows-* ]]; then
-    flags=(-DENABLE_SSL=WINDOWS -DENABLE_SASL=SSPI)
-    libraries='-lsecur32 -lcrypt32 -lbcrypt -lncrypt -lshlwapi -ldnsapi -lws2_32 -lstdc++'
-  fi
+  [[ $target != windows-* ]] || windows_mongo-c-driver
   cmake_install "$1" -DCMAKE_PREFIX_PATH="$2" "${flags[@]}" -DENABLE_{STATIC,SRV,SNAPPY,ZSTD,MONGODB_AWS_AUTH}=ON \
     -DENABLE_ZLIB=SYSTEM -DUSE_BUNDLED_UTF8PROC=OFF -DENABLE_EXTRA_ALIGNMENT=OFF \
     -DENABLE_{SHARED,TESTS,EXAMPLES,UNINSTALL,SHM_COUNTERS,CLIENT_SIDE_ENCRYPTION,AUTOMATIC_INIT_AND_CLEANUP}=OFF
@@ -101,7 +100,7 @@ library() {
   local source key
   source=$(debian_source "$1" "$release")
   key=$(cat "${toolchain%-*}"-* "${toolchain%/*}/zig.cmake" - \
-    <<<"$source ${2:-} $(declare -f "build_$1" cmake_install with_toolchain)" | cksum | cut -d ' ' -f 1)
+    <<<"$source ${2:-} $(declare -f {build,"${target%%-*}"}_"$1" cmake_install with_toolchain)" | cksum | cut -d ' ' -f 1)
   cached "$MSG_CACHE/cross-$target-$1-$key" build "$1" "$source" "${@:2}"
 }
 
