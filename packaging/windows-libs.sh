@@ -8,8 +8,7 @@ windows_mongo-c-driver() {
   # libmongoc spells these headers with capitals, which MinGW's files do not have.
   # Its test for PBKDF2 would fail for the same reason.
   for header in Mstcpip.h WinDNS.h Windows.h; do echo "#include <${header,,}>" >"work/$header"; done
-  # On Windows libbson allocates with malloc, so its types must not ask for more alignment.
-  flags=(-DENABLE_SSL=WINDOWS -DENABLE_SASL=SSPI -DHAVE_BCRYPT_PBKDF2=ON -DENABLE_EXTRA_ALIGNMENT=OFF
-    -DCMAKE_C_FLAGS="-I$PWD/work -DUTF8PROC_STATIC")
+  flags=(-DENABLE_SSL=WINDOWS -DENABLE_SASL=SSPI -DHAVE_BCRYPT_PBKDF2=ON -DCMAKE_C_FLAGS="-I$PWD/work -DUTF8PROC_STATIC")
   libraries='-lsecur32 -lcrypt32 -lbcrypt -ldnsapi -lws2_32 -lstdc++'
+  libraries+=' -Wl,--undefined=__imp_gethostname' # libbson needs it, but pkg-config puts libbson after ws2_32.
 }

@@ -11,7 +11,8 @@ if [[ $so == *.dll ]]; then
   headers=$(x86_64-w64-mingw32-objdump -p "$so")
   exported=$(sed -n '/^\[Ordinal\/Name Pointer\] Table/,/^$/s/^\t.* //p' <<<"$headers" | tr '\n' ' ')
   [[ $exported == "sqlite3_msg_init " ]] || complain "exported: $exported"
-  foreign=$(sed -n 's/^\tDLL Name: //p' <<<"$headers" | sed -E '/^(kernel32|advapi32|ntdll|bcrypt|msvcrt)\.dll$/Id')
+  foreign=$(sed -n 's/^\tDLL Name: //p' <<<"$headers" |
+    sed -E '/^(kernel32|advapi32|ntdll|bcrypt|msvcrt|crypt32|secur32|dnsapi|ws2_32)\.dll$/Id')
   [[ -z $foreign ]] || complain "imports from: $foreign"
   exit $rc
 fi

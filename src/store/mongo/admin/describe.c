@@ -25,7 +25,8 @@ struct telling {
   void *arg;
 };
 
-static int tell(const struct telling *t, const char *item, const char *value, const char *advice) {
+static int report(const struct telling *t, const char *item, const char *value,
+                  const char *advice) {
   return t->fn(t->arg, item, value, advice);
 }
 
@@ -33,7 +34,7 @@ static int tell(const struct telling *t, const char *item, const char *value, co
 static int tell_failure(const struct telling *t, const char *item, const bson_error_t *error) {
   msg_err err = MSG_ERR_INIT;
   msg_mongo_fail(t->s->store, item, error, NULL, &err);
-  return tell(t, item, "unknown", err.text);
+  return report(t, item, "unknown", err.text);
 }
 
 static bool command(const struct telling *t, const bson_t *cmd, bson_t *reply, bson_error_t *e) {
@@ -53,7 +54,7 @@ static const char *text_of(const bson_t *doc, const char *path) {
 static int tell_driver(const struct telling *t) {
   char text[80];
   snprintf(text, sizeof text, "%s (msg was built for %s)", mongoc_get_version(), MONGOC_VERSION_S);
-  int rc = tell(t, "libmongoc", text, NULL);
+  int rc = report(t, "libmongoc", text, NULL);
   if (rc != MSG_OK)
     return rc;
   const mongoc_uri_t *uri = mongoc_client_get_uri(t->u->client);
@@ -61,14 +62,14 @@ static int tell_driver(const struct telling *t) {
   for (const mongoc_host_list_t *h = mongoc_uri_get_hosts(uri); h; h = h->next)
     local = local && (h->host[0] == '/' || strcmp(h->host, "localhost") == 0 ||
                       strncmp(h->host, "127.", 4) == 0 || strcmp(h->host, "::1") == 0);
-  return tell(t, "TLS", tls ? "on" : "off",
-              tls || local ? NULL : "messages and names pass in the clear: add tls=true");
+  return report(t, "TLS", tls ? "on" : "off",
+                tls || local ? NULL : "messages and names pass in the clear: add tls=true");
 }
 
 static int tell_options(const struct telling *t) {
   const char *names = t->s->store->unknown_options;
-  return names[0] ? tell(t, "unknown connection options", names,
-                         "libmongoc ignores them: correct the connection string")
+  return names[0] ? report(t, "unknown connection options", names,
+                           "libmongoc ignores them: correct the connection string")
                   : MSG_OK;
 }
 
@@ -83,9 +84,9 @@ static int tell_server(const struct telling *t) {
   snprintf(text, sizeof text, "%s%s", s->plain ? "PoppyDB " : "", version ? version : "unknown");
   bson_destroy(&reply);
   bson_destroy(cmd);
-  return tell(t, "server", text,
-              s->plain ? "it has messages in memory: what came after its last dump is lost with it"
-                       : NULL);
+  return report(
+      t, "server", text,
+      s->plain ? "it has messages in memory: what came after its last dump is lost with it" : NULL);
 }
 
 static void append_hosts(msg_str *s, const bson_t *hello) {
@@ -118,11 +119,11 @@ static int tell_arbiters(const struct telling *t, const bson_t *hello) {
   if (arbiters == 0)
     return MSG_OK;
   snprintf(text, sizeof text, "%d, beside %d members with data", arbiters, with_data);
-  return tell(t, "arbiters", text,
-              with_data > (with_data + arbiters) / 2 + 1
-                  ? NULL
-                  : "majority writes stop when one member with data is lost, and with them all "
-                    "sends and claims: replace the arbiter by a member with data");
+  return report(t, "arbiters", text,
+                with_data > (with_data + arbiters) / 2 + 1
+                    ? NULL
+                    : "majority writes stop when one member with data is lost, and with them all "
+                      "sends and claims: replace the arbiter by a member with data");
 }
 
 static int tell_topology(const struct telling *t) {
@@ -152,7 +153,7 @@ static int tell_topology(const struct telling *t) {
                    "mongod with "
                    "--replSet";
   }
-  int rc = ok ? tell(t, "topology", s.s ? s.s : "", advice) : tell_failure(t, "topology", &error);
+  int rc = ok ? report(t, "topology", s.s ? s.s : "", advice) : tell_failure(t, "topology", &error);
   if (rc == MSG_OK && ok)
     rc = tell_arbiters(t, &reply);
   msg_str_clear(&s);
@@ -164,13 +165,14 @@ static int tell_clock(const struct telling *t) {
   msg_mongo_clock_sample sample;
   char text[80];
   if (!msg_mongo_clock_measure(t->u->client, &sample, NULL))
-    return tell(t, "clock difference", "unknown", NULL);
+    return report(t, "clock difference", "unknown", NULL);
   int64_t offset_ms = sample.offset_ms, within_ms = sample.within_ms;
   snprintf(text, sizeof text, "server %+lld ms, within %lld ms", (long long)offset_ms,
            (long long)within_ms);
-  bool far = offset_ms - within_ms > CLOCK_WARN_MS || offset_ms + within_ms < -CLOCK_WARN_MS;
-  return tell(t, "clock difference", text,
-              far ? "Java nodes judge lives by their own clocks: keep all machines on NTP" : NULL);
+  bool skewed = offset_ms - within_ms > CLOCK_WARN_MS || offset_ms + within_ms < -CLOCK_WARN_MS;
+  return report(t, "clock difference", text,
+                skewed ? "Java nodes judge lives by their own clocks: keep all machines on NTP"
+                       : NULL);
 }
 
 /* Java's locks and marks are written with the server's default. */
@@ -194,35 +196,35 @@ static int tell_concern(const struct telling *t) {
   }
   bson_destroy(&reply);
   if (!t->s->store->replicated)
-    return tell(t, "default write concern", "w: 1 (standalone)", NULL);
+    return report(t, "default write concern", "w: 1 (standalone)", NULL);
   if (!ok && error.code == 13) /* Unauthorized */
-    return tell(t, "default write concern", "unknown",
-                "this user may not see it: give it the role clusterMonitor, or look by "
-                "getDefaultRWConcern that w is 'majority'");
+    return report(t, "default write concern", "unknown",
+                  "this user may not see it: give it the role clusterMonitor, or look by "
+                  "getDefaultRWConcern that w is 'majority'");
   if (!ok)
     return tell_failure(t, "default write concern", &error);
-  return tell(t, "default write concern", text,
-              majority
-                  ? NULL
-                  : "Java nodes' locks can be lost in a failover: run setDefaultRWConcern with "
-                    "w: 'majority'");
+  return report(t, "default write concern", text,
+                majority
+                    ? NULL
+                    : "Java nodes' locks can be lost in a failover: run setDefaultRWConcern with "
+                      "w: 'majority'");
 }
 
 static int tell_layout(const struct telling *t) {
   char text[MSG_MONGO_WARNING_MAX];
   msg_mongo_warning_text(t->s->store, MSG_MONGO_WARN_LAYOUT, text, sizeof text);
   if (!text[0])
-    return tell(t, "layout", t->s->queue->layout->name, NULL);
-  return tell(t, "layout", text,
-              "give all nodes of the queue one layout, or the others another queue");
+    return report(t, "layout", t->s->queue->layout->name, NULL);
+  return report(t, "layout", text,
+                "give all nodes of the queue one layout, or the others another queue");
 }
 
 static int tell_quarantine(const struct telling *t) {
   char text[sizeof t->s->store->quarantine_report];
   if (!msg_mongo_quarantine_report(t->s->store, false, text, sizeof text))
     return MSG_OK;
-  return tell(t, "last undeliverable document", text,
-              "repair or delete the document, and correct the program that wrote it");
+  return report(t, "last undeliverable document", text,
+                "repair or delete the document, and correct the program that wrote it");
 }
 
 static int tell_history(const struct telling *t) {
@@ -230,9 +232,9 @@ static int tell_history(const struct telling *t) {
   msg_mongo_warning_text(t->s->store, MSG_MONGO_WARN_HISTORY, text, sizeof text);
   if (!text[0])
     return MSG_OK;
-  return tell(t, "history", text,
-              "let the user find, insert, update, remove, listIndexes and createIndex in the "
-              "queue's collection sq.runs, and remove any validator from it");
+  return report(t, "history", text,
+                "let the user find, insert, update, remove, listIndexes and createIndex in the "
+                "queue's collection sq.runs, and remove any validator from it");
 }
 
 static int tell_sets(const struct telling *t) {
@@ -240,8 +242,9 @@ static int tell_sets(const struct telling *t) {
   msg_mongo_warning_text(t->s->store, MSG_MONGO_WARN_SETS, text, sizeof text);
   if (!text[0])
     return MSG_OK;
-  return tell(t, "last failed release of waiting jobs", text,
-              "give the user the role readWrite, and remove any validator that refuses the change");
+  return report(
+      t, "last failed release of waiting jobs", text,
+      "give the user the role readWrite, and remove any validator that refuses the change");
 }
 
 int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err *err) {

@@ -2,7 +2,6 @@
 
 #include <errno.h>
 #include <float.h>
-#include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -320,7 +319,7 @@ static void write_member(msg_str *out, const char *prefix, const char *s, size_t
 
 static void write_double(msg_str *out, double d) {
   msg_real_text text = msg_real_format(d);
-  msg_str_append(out, isnan(d) ? "{\"$numberDouble\":\"NaN\"}" : text.s);
+  msg_str_append(out, __builtin_isnan(d) ? "{\"$numberDouble\":\"NaN\"}" : text.s);
 }
 
 /* `it` is NULL for a document that cannot be read. */

@@ -1,6 +1,5 @@
 /* document_read.c - a document, whoever wrote it, as a message: int32, int64 and double alike;
  * null, missing and empty alike; `name` where there is no `topic`. See document.h. */
-#include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -196,7 +195,7 @@ bool msg_mongo_read_value(const bson_iter_t *it, const char *type, msg_value *v)
     v->i = int_at(it, 0);
     return true;
   case BSON_TYPE_DOUBLE:
-    if (isnan(bson_iter_double(it))) /* SQLite would turn NaN into NULL. */
+    if (__builtin_isnan(bson_iter_double(it))) /* SQLite would turn NaN into NULL. */
       return read_json_value(it, v);
     v->type = MSG_REAL;
     v->r = bson_iter_double(it);

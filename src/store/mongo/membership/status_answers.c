@@ -64,7 +64,7 @@ struct telling {
 };
 
 /* Those of one node follow each other, the newest first. */
-static int tell(void *arg, const bson_t *doc, msg_err *err) {
+static int tell_answer(void *arg, const bson_t *doc, msg_err *err) {
   struct telling *t = arg;
   msg_mongo_answer a = {
       msg_mongo_get_text(doc, "sender"), msg_mongo_get_int(doc, "timestamp", 0), {0}};
@@ -86,7 +86,7 @@ int msg_mongo_answers(msg_mongo_session *s, msg_mongo_use *u, const char *asker,
   msg_mongo_places places = {0};
   int rc = places_of(s, u, asker, &places, err);
   if (rc == MSG_OK && places.n)
-    rc = query(s, u, &places, to, tell, &t, err);
+    rc = query(s, u, &places, to, tell_answer, &t, err);
   msg_free(t.last);
   msg_mongo_places_clear(&places);
   return rc;
