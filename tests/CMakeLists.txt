@@ -23,6 +23,8 @@ if(WIN32)
   msg_add_test(sql ${CMAKE_CURRENT_SOURCE_DIR}/sql/test_examples.sh)
   msg_add_test(sql ${CMAKE_CURRENT_SOURCE_DIR}/sql/test_schema.sh)
   msg_add_test(ci ${CMAKE_CURRENT_SOURCE_DIR}/ci/exports.sh)
+  msg_add_test(windows ${CMAKE_CURRENT_SOURCE_DIR}/windows/test_mongodb.py)
+  msg_add_mongodb_fixture()
   return()
 endif()
 

@@ -7,9 +7,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 build=$PWD/build-ci-wine
+export MSG_HOST_ADMIN=$build-linux/tests/bin/host_admin MSG_LINUX_SO=$build-linux/msg.so
 
 step_build() {
   local libs
+  tests/ci/install-deps.sh test
   tests/ci/install-deps.sh wine
   libs=$(tests/ci/wine-libs.sh)
   mkdir -p "$build"
@@ -25,6 +27,9 @@ SH
     -DCMAKE_PREFIX_PATH="$libs;$(packaging/cross-libs.sh windows-x86_64)" \
     -DCMAKE_CROSSCOMPILING_EMULATOR=wine -DMSG_SQLITE3="$build/sqlite3" "$@" >/dev/null
   ninja --quiet -C "$build" -j "$(nproc)"
+  # The MongoDB tests start their servers with host_admin, and exchange jobs with msg.so.
+  cmake -S . -B "$build-linux" -G Ninja -DMSG_WERROR=ON -DCMAKE_BUILD_TYPE=None >/dev/null
+  ninja --quiet -C "$build-linux" -j "$(nproc)" host_admin msg
 }
 
 start_wine() {

@@ -25,6 +25,7 @@ enum { HOUR_S = 3600, HOUR_MS = 3600000, PATIENCE_MS = 30000, URI_MAX = 1200 };
 
 static atomic_int wall_error_s, host_log_lines;
 
+#ifndef _WIN32
 /* Replaces the C library's function, so that a test can step this process's wall clock. */
 /* NOLINTNEXTLINE(readability-inconsistent-declaration-parameter-name) */
 int clock_gettime(clockid_t id, struct timespec *out) {
@@ -33,6 +34,7 @@ int clock_gettime(clockid_t id, struct timespec *out) {
     out->tv_sec += wall_error_s;
   return rc;
 }
+#endif
 
 static void assert_true_time(int64_t ms) {
   int64_t true_ms = msg_clock_now_ms() - INT64_C(1000) * wall_error_s;
@@ -68,6 +70,7 @@ static int open_files(void) {
 }
 
 static void threads_share_pools_that_close_when_idle(void **state) {
+  not_on_windows("it counts the sockets in /proc");
   enum { THREADS = 8 };
   pthread_t threads[THREADS];
   msg_mongo_store *stores[THREADS];
@@ -177,6 +180,7 @@ static void assert_broadcast_arrives(sqlite3 *sender, sqlite3 *listener) {
 }
 
 static void broadcasts_survive_clock_steps(void **state) {
+  not_on_windows("it replaces clock_gettime");
   char uri[URI_MAX];
   (void)state;
   uri_of("appName=clock", uri);
@@ -209,6 +213,7 @@ static void broadcasts_survive_clock_steps(void **state) {
 }
 
 static void ages_follow_the_servers_clock(void **state) {
+  not_on_windows("it replaces clock_gettime");
   char uri[URI_MAX];
   (void)state;
   uri_of("appName=ages", uri);
@@ -308,6 +313,7 @@ static void large_updates_are_split_and_report_their_errors(void **state) {
 }
 
 static void the_hosts_log_handler_stays(void **state) {
+  not_on_windows("msg.dll shares no libmongoc with its host");
   (void)state;
   close_store(open_store(NULL));
   mongoc_log(MONGOC_LOG_LEVEL_WARNING, "host", "a line");

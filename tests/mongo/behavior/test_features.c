@@ -6,10 +6,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include "base/thread.h"
+#include "support/child.h"
 #include "support/host.h"
 #include "support/mongod.h"
 
@@ -174,22 +174,22 @@ static void workers_writer_relay_and_monitor_at_once(void **state) {
   host_close(workers[1]);
 }
 
+static int send_and_exit(void *target) {
+  memmove(uri, target, strlen(target) + 1);
+  path = host_path();
+  a = open_node("a", "concurrent");
+  host_run(a, "SELECT msg_monitor(10), msg_await('news', 10);"
+              "BEGIN; CREATE TABLE orders(n); SELECT msg_enqueue('exit', 1); COMMIT;"
+              "SELECT msg_flush(); SELECT msg_enqueue('exit', 2)");
+  exit(0);
+}
+
 /* This case comes first, because ThreadSanitizer supports fork only before any thread has run. */
 static void exit_without_closing(void **state) {
   (void)state;
   assert_int_equal(fflush(NULL), 0);
-  pid_t child = fork();
+  assert_int_equal(child_wait(child_start(send_and_exit, uri)), 0);
   path = host_path();
-  if (child == 0) {
-    a = open_node("a", "concurrent");
-    host_run(a, "SELECT msg_monitor(10), msg_await('news', 10);"
-                "BEGIN; CREATE TABLE orders(n); SELECT msg_enqueue('exit', 1); COMMIT;"
-                "SELECT msg_flush(); SELECT msg_enqueue('exit', 2)");
-    exit(0);
-  }
-  int status = -1;
-  assert_int_equal(waitpid(child, &status, 0), child);
-  assert_int_equal(status, 0);
   a = open_node("a", "stored");
   assert_int_equal(host_int(a, "SELECT sum(value) FROM msg_jobs WHERE topic = 'exit'"), 3);
   host_close(a);

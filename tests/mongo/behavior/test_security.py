@@ -3,12 +3,13 @@ CA of one's own, and no password where it can be read."""
 import json
 import os
 import shutil
-import subprocess
 import tempfile
 import unittest
 
 from endings import RUNS, check_endings, keep_history
 from harness import HOUR_MS, Background, OwnServer, clock, main, mongod, support, until
+
+import certificates  # The harness puts its folder on the path.
 
 USER, PASSWORD = "shop", "s3cret"
 
@@ -125,30 +126,10 @@ class Rights(OwnServer):
 @unittest.skipUnless(shutil.which("openssl"), "no openssl to make certificates with")
 class Tls(OwnServer):
     @classmethod
-    def openssl(cls, *args):
-        subprocess.run(["openssl", *args], cwd=cls.folder.name, check=True,
-                       stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-
-    @classmethod
     def setUpClass(cls):
-        cls.folder = tempfile.TemporaryDirectory(prefix="msg-test-tls-")
-        cls.addClassCleanup(cls.folder.cleanup)
-        with open(os.path.join(cls.folder.name, "names"), "w") as f:
-            f.write("subjectAltName=IP:127.0.0.1\n")
-        new = ("req", "-newkey", "rsa:2048", "-nodes", "-subj")
-        cls.openssl(*new, "/CN=CA", "-x509", "-days", "2", "-keyout", "ca.key", "-out", "ca.pem")
-        cls.openssl(*new, "/CN=server", "-keyout", "server.key", "-out", "server.csr")
-        cls.openssl("x509", "-req", "-in", "server.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-CAcreateserial",
-                    "-days", "2", "-extfile", "names", "-out", "server.crt")
-        path = {name: os.path.join(cls.folder.name, name) for name in ("ca.pem", "server.pem")}
-        with open(path["server.pem"], "w") as out:
-            for part in ("server.key", "server.crt"):
-                with open(os.path.join(cls.folder.name, part)) as f:
-                    out.write(f.read())
-        cls.ca = path["ca.pem"]
-        cls.how = {"nodes": 1, "options": "&tls=true&tlsCAFile=" + cls.ca, "args": [
-            "--tlsMode", "requireTLS", "--tlsCertificateKeyFile", path["server.pem"], "--tlsCAFile", cls.ca,
-            "--tlsAllowConnectionsWithoutCertificates"]}
+        folder = tempfile.TemporaryDirectory(prefix="msg-test-tls-")
+        cls.addClassCleanup(folder.cleanup)
+        cls.ca, cls.how = certificates.for_cluster(folder.name)
         super().setUpClass()
 
     def test_with_a_ca_of_ones_own(self):
