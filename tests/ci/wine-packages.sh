@@ -2,6 +2,8 @@
 # wine-packages.sh DLL: tests the code of the Python and Node.js packages with conda-forge's Python
 # and Node.js for Windows. Run it through `wine.sh run`. The downloads are kept in $MSG_CACHE.
 set -euo pipefail
+[[ -n ${MSG_TEST_MONGODB_URI:-} ]] || exec /usr/bin/python3 "$(dirname "$0")/../support/mongod.py" run -- "$0" "$@"
+mongodb=${MSG_TEST_MONGODB_URI/\/\?//packages?}
 dll=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/ci/debian.sh
@@ -25,7 +27,8 @@ unset TZDIR PYTHONPATH PYTHONDONTWRITEBYTECODE
 wine winecfg -v win10 2>/dev/null
 
 # Under Wine, Python cannot write to a file of Linux, and Node.js cannot write to a pipe of Linux.
-python() { wine "$@" </dev/null 2>&1 | tr -d '\r'; }
+python() { timeout 900 wine "$@" </dev/null 2>&1 | tr -d '\r'; }
+node() { SQLITE_USE_URI=1 timeout 900 wine "$tools/conda/node.exe" "$@" </dev/null >node.log 2>&1; }
 
 rm -rf "$app"
 mkdir -p "$app/node_modules/sqlite-msg"
@@ -43,8 +46,14 @@ cd "$app"
 python venv/Scripts/python.exe readme.py | tee readme.log
 grep -qF "[('tea',)]" readme.log
 python venv/Scripts/python.exe -m unittest -v test_platforms
+# Python and Node.js have different C runtimes. Each must be able to exit while it is connected to MongoDB.
+sql="SELECT msg_await('news', 10), msg_enqueue('exit', 1)"
+python venv/Scripts/python.exe -c "import ctypes, sqlite3, sqlite_msg, sys
+db = sqlite3.connect('exit.db'); sqlite_msg.load(db, sys.argv[1]); db.execute(sys.argv[2]).fetchall()
+ctypes.pythonapi.Py_IncRef(ctypes.py_object(db))" "$mongodb" "$sql"
 trap 'cat node.log' EXIT
-# These cases need POSIX signals, MongoDB, a VFS of Unix, or sh.
-left_out='a signal (lets|stops)|misuse is refused|the same VFS|a missing library'
-MSG_TARGETS=local SQLITE_USE_URI=1 wine "$tools/conda/node.exe" --test-reporter=spec --test-skip-pattern="$left_out" \
-  node.test.js </dev/null >node.log 2>&1
+node -e "const db = require('better-sqlite3')('exit.db'); require('sqlite-msg').load(db, process.argv[1]);
+db.prepare(process.argv[2]).all(); process.exit()" "$mongodb" "$sql"
+# These cases need POSIX signals, a VFS of Unix, or sh.
+left_out='a signal (lets|stops)|the same VFS|a missing library'
+MSG_TARGETS="local $mongodb" node --test-reporter=spec --test-skip-pattern="$left_out" node.test.js
