@@ -193,11 +193,9 @@ static void the_library_stays_loaded(void **state) {
   assert_non_null(GetModuleHandleA("msg.dll"));
 }
 
-static void the_doctor_and_errors_say_what_windows_lacks(void **state) {
+static void the_doctor_says_what_windows_lacks(void **state) {
   (void)state;
   sqlite3 *db = host_open(in_folder("t.db"));
-  host_fails(db, SQLITE_ERROR, "this build has no MongoDB support: use the target 'local'",
-             "SELECT msg_open('mongodb://queue.invalid/orders')");
   host_run(db, "SELECT msg_open('local', '{\"dispatch\": \"concurrent\"}')");
   assert_int_equal(
       host_int(db, "SELECT count(*) FROM msg_doctor WHERE advice LIKE '%%no effect on Windows%%'"),
@@ -216,7 +214,7 @@ int main(void) {
       CASE(an_exit_of_another_runtime_keeps_sends_and_leases),
       CASE(an_exit_without_handlers_keeps_sends_and_frees_jobs),
       CASE(the_library_stays_loaded),
-      CASE(the_doctor_and_errors_say_what_windows_lacks),
+      CASE(the_doctor_says_what_windows_lacks),
 #endif
       CASE(files_with_names_outside_ascii_are_separate_stores),
       CASE(a_path_may_be_longer_than_260_characters),

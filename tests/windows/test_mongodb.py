@@ -52,7 +52,7 @@ class Plain(Case):
         self.uri = mongod.with_database(mongod.shared_uri(), "windows_" + secrets.token_hex(4))
 
     def test_values_pass_between_windows_and_linux(self):
-        values = """(VALUES (9223372036854775807), (-4294967297), (0.1), (1e300), (9e999), ('é日本😀'), (x'000a1aff'))"""
+        values = "(VALUES (9223372036854775807), (-4294967297), (0.1), (1e300), (9e999), ('é日本😀'), (x'000a1aff'))"
         document = '{"long":9007199254740993,"reals":[0.1,1e+300,1e-07]}'
         send = f"SELECT msg_enqueue('t', column1, '{{\"map\": {document}}}') FROM {values};"
         receive = f"SELECT sum(value IN {values}), group_concat(DISTINCT map) FROM msg_claim('t', 9);"
