@@ -6,8 +6,6 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 export MSG_CACHE=${MSG_CACHE:-$root/.cache}
 # shellcheck source=tests/ci/debian.sh
 . "$root/tests/ci/debian.sh"
-# shellcheck source=packaging/windows-libs.sh
-. "$root/packaging/windows-libs.sh"
 target=${1:?Name a toolchain file of cmake/toolchains.}
 toolchain=$root/cmake/toolchains/$target.cmake
 [[ -e $toolchain ]] || { echo "'$target' is not a target: there is no file $toolchain." >&2 && exit 2; }
@@ -68,8 +66,12 @@ build_utf8proc() {
 }
 
 # This OpenSSL ignores openssl.cnf, which is written for the system's own build and its modules.
+# Windows gets OpenSSL too, because with Secure Channel libmongoc has no TLS 1.3, and permanently
+# adds a tlsCAFile to the trusted roots of the whole machine.
 build_openssl() {
-  (cd work && with_toolchain "$1/Configure" "linux-$(uname -m)" --prefix="${PWD%/*}" --libdir=lib --openssldir=/etc/ssl \
+  local system=mingw64
+  [[ $target != linux-* ]] || system=linux-$(uname -m)
+  (cd work && with_toolchain "$1/Configure" "$system" --prefix="${PWD%/*}" --libdir=lib --openssldir=/etc/ssl \
     no-{shared,module,dso,engine,autoload-config,atexit,async,apps,tests,docs} \
     no-{legacy,quic,dtls,cmp,cms,ct,ts,srp,srtp,comp,bf,cast,idea,mdc2,seed,whirlpool,sm2,sm3,sm4})
   make -C work -j "$(nproc)" install_dev
@@ -78,13 +80,23 @@ build_openssl() {
 
 # $2 has the prefixes of the other libraries.
 build_mongo-c-driver() {
-  local flags=(-DENABLE_SSL=OPENSSL -DENABLE_SASL=OFF) libraries='-lssl -lcrypto -lresolv -lc++'
-  [[ $target != windows-* ]] || windows_mongo-c-driver
-  cmake_install "$1" -DCMAKE_PREFIX_PATH="$2" "${flags[@]}" -DENABLE_{STATIC,SRV,SNAPPY,ZSTD,MONGODB_AWS_AUTH}=ON \
-    -DENABLE_ZLIB=SYSTEM -DUSE_BUNDLED_UTF8PROC=OFF -DENABLE_EXTRA_ALIGNMENT=OFF \
+  local flags=(-DENABLE_SASL=OFF) libraries='-lresolv -lc++' header
+  cp -R "$1" work/source
+  if [[ $target == windows-* ]]; then
+    # libmongoc spells these headers with capitals, which MinGW's files do not have.
+    for header in Mstcpip.h WinDNS.h Windows.h; do echo "#include <${header,,}>" >"work/$header"; done
+    # libmongoc lets d2i_X509 advance a pointer that belongs to the certificate store of Windows.
+    sed -i 's/(const unsigned char \*\*) &\(cert->pbCertEncoded\)/\&(const unsigned char *){\1}/' \
+      work/source/src/libmongoc/src/mongoc/mongoc-openssl.c
+    flags=(-DENABLE_SASL=SSPI -DCMAKE_C_FLAGS="-I$PWD/work -DUTF8PROC_STATIC")
+    libraries='-lsecur32 -lcrypt32 -lbcrypt -ldnsapi -lws2_32 -lstdc++'
+    libraries+=' -Wl,--undefined=__imp_gethostname' # libbson needs it, but pkg-config puts libbson after ws2_32.
+  fi
+  cmake_install work/source -DCMAKE_PREFIX_PATH="$2" "${flags[@]}" -DENABLE_{STATIC,SRV,SNAPPY,ZSTD,MONGODB_AWS_AUTH}=ON \
+    -DENABLE_SSL=OPENSSL -DENABLE_ZLIB=SYSTEM -DUSE_BUNDLED_UTF8PROC=OFF -DENABLE_EXTRA_ALIGNMENT=OFF \
     -DENABLE_{SHARED,TESTS,EXAMPLES,UNINSTALL,SHM_COUNTERS,CLIENT_SIDE_ENCRYPTION,AUTOMATIC_INIT_AND_CLEANUP}=OFF
   # The generated list lacks some of the static libraries.
-  libraries="-lmongoc-static-1.0 -lbson-static-1.0 -lz -lzstd -lsnappy -lutf8proc $libraries"
+  libraries="-lmongoc-static-1.0 -lbson-static-1.0 -lz -lzstd -lsnappy -lutf8proc -lssl -lcrypto $libraries"
   sed -i "s|^Libs:.*|Libs: -L$PWD/lib -L${2//;//lib -L}/lib $libraries|" lib/pkgconfig/libmongoc-static-1.0.pc
   cat "$1"/{COPYING,THIRD_PARTY_NOTICES} "$1"/src/{libbson,libmongoc}/THIRD_PARTY_NOTICES >licenses/mongo-c-driver.txt
 }
@@ -100,7 +112,7 @@ library() {
   local source key
   source=$(debian_source "$1" "$release")
   key=$(cat "${toolchain%-*}"-* "${toolchain%/*}/zig.cmake" - \
-    <<<"$source ${2:-} $(declare -f {build,"${target%%-*}"}_"$1" cmake_install with_toolchain)" | cksum | cut -d ' ' -f 1)
+    <<<"$source ${2:-} $(declare -f "build_$1" cmake_install with_toolchain)" | cksum | cut -d ' ' -f 1)
   cached "$MSG_CACHE/cross-$target-$1-$key" build "$1" "$source" "${@:2}"
 }
 
@@ -109,8 +121,7 @@ prefixes=$(cached "$sqlite-headers" install_sqlite_headers "$sqlite")
 prefixes+=";$(library pcre2)"
 if [[ $target != macos-* ]]; then # zig lacks the frameworks with which libmongoc uses Apple's certificates.
   needed=$(library zlib)
-  for name in libzstd snappy utf8proc; do needed+=";$(library "$name")"; done
-  [[ $target != linux-* ]] || needed+=";$(library openssl)"
+  for name in libzstd snappy utf8proc openssl; do needed+=";$(library "$name")"; done
   prefixes+=";$needed;$(library mongo-c-driver "$needed")"
 fi
 echo "$prefixes"

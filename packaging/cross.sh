@@ -7,7 +7,7 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 prefixes=$("$root/packaging/cross-libs.sh" "$1")
 flags=(-DMSG_MONGODB=OFF)
 [[ $prefixes != *-mongo-c-driver-* ]] || flags=(-DMSG_MONGODB=ON -DMSG_MONGODB_STATIC=ON)
-[[ $prefixes != *-openssl-* ]] || flags+=(-DMSG_BUNDLED_OPENSSL=ON)
+[[ $1 != linux-* ]] || flags+=(-DMSG_BUNDLED_OPENSSL=ON)
 
 # CMake remembers the libraries that it has found, so a build starts again when they change.
 grep -qsF "$prefixes" "$2/CMakeCache.txt" || rm -f "$2/CMakeCache.txt"

@@ -12,7 +12,7 @@ if [[ $so == *.dll ]]; then
   exported=$(sed -n '/^\[Ordinal\/Name Pointer\] Table/,/^$/s/^\t.* //p' <<<"$headers" | tr '\n' ' ')
   [[ $exported == "sqlite3_msg_init " ]] || complain "exported: $exported"
   foreign=$(sed -n 's/^\tDLL Name: //p' <<<"$headers" |
-    sed -E '/^(kernel32|advapi32|ntdll|bcrypt|msvcrt|crypt32|secur32|dnsapi|ws2_32)\.dll$/Id')
+    sed -E '/^(kernel32|user32|advapi32|ntdll|bcrypt|msvcrt|crypt32|secur32|dnsapi|ws2_32)\.dll$/Id')
   [[ -z $foreign ]] || complain "imports from: $foreign"
   exit $rc
 fi

@@ -127,7 +127,6 @@ check_macos() { # The build itself installs zig, from PyPI.
 check_linux() {
   check_demo
   check_sources
-  need perl perl -MFindBin -e '' # OpenSSL's build is written in Perl.
 }
 check_musl() {
   check_test

@@ -13,7 +13,7 @@ step_build() {
   local libs
   tests/ci/install-deps.sh test
   tests/ci/install-deps.sh wine
-  libs=$(tests/ci/wine-libs.sh)
+  libs=$(tests/ci/cross-test-libs.sh windows-x86_64)
   mkdir -p "$build"
   # The shell ends its lines as Windows does.
   cat >"$build/sqlite3" <<SH

@@ -207,6 +207,16 @@ static void the_doctor_says_what_windows_lacks(void **state) {
 
 #define CASE(f) cmocka_unit_test_setup_teardown(f, make_folder, remove_folder)
 
+#ifndef MSG_HAVE_MONGODB
+static void a_build_without_mongodb_says_so(void **state) {
+  (void)state;
+  sqlite3 *db = host_open(in_folder("t.db"));
+  host_fails(db, SQLITE_ERROR, "this build has no MongoDB support: use the target 'local'",
+             "SELECT msg_open('mongodb://queue.invalid/orders')");
+  assert_int_equal(sqlite3_close(db), SQLITE_OK);
+}
+#endif
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       CASE(an_exit_keeps_sends_and_leases),
@@ -215,6 +225,9 @@ int main(void) {
       CASE(an_exit_without_handlers_keeps_sends_and_frees_jobs),
       CASE(the_library_stays_loaded),
       CASE(the_doctor_says_what_windows_lacks),
+#endif
+#ifndef MSG_HAVE_MONGODB
+      CASE(a_build_without_mongodb_says_so),
 #endif
       CASE(files_with_names_outside_ascii_are_separate_stores),
       CASE(a_path_may_be_longer_than_260_characters),

@@ -3,7 +3,6 @@
 import os
 import socketserver
 import struct
-import subprocess
 import sys
 import tempfile
 import threading
@@ -15,11 +14,11 @@ from urllib.parse import quote
 from installed import MONGODB, SOURCE, WORK, Case, column
 
 sys.path.append(str(SOURCE / "tests/support"))
+import certificates
 import mongod
 
 # SASLprep turns the Roman numeral into two letters, so a client without it fails to log in.
 PASSWORD = "pässwört\u2168"
-HOST = "one.cluster.test"
 DEBIAN = "ssl/certs/ca-certificates.crt"
 ROUND_TRIP = (
     "SELECT msg_enqueue('jobs', printf('%.*c', 100000, 'x')) IS NOT NULL;"
@@ -32,16 +31,10 @@ class Server:
 
     @classmethod
     def start(cls):
-        folder = Path(enterModuleContext(tempfile.TemporaryDirectory()))
-        for name in "server", "other":
-            command = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.pem"
-            names = f"subjectAltName=IP:127.0.0.1,DNS:{HOST}"
-            subprocess.run([*command.split(), "-addext", names], cwd=folder, check=True, capture_output=True)
-        cls.certificate, cls.other, both = folder / "server.pem", folder / "other.pem", folder / "both.pem"
-        both.write_text((folder / "server.key").read_text() + cls.certificate.read_text())
-        args = ["--tlsMode", "requireTLS", "--tlsCertificateKeyFile", both, "--tlsCAFile", cls.certificate]
-        args.append("--tlsAllowConnectionsWithoutCertificates")
-        [cls.node] = enterModuleContext(mongod.Cluster(args=args, options=f"&tlsCAFile={cls.certificate}")).nodes
+        ca, how = certificates.for_cluster(enterModuleContext(tempfile.TemporaryDirectory()))
+        cls.other, _ = certificates.for_cluster(enterModuleContext(tempfile.TemporaryDirectory()))
+        cls.ca = Path(ca)
+        [cls.node] = enterModuleContext(mongod.Cluster(**how)).nodes
         cls.admin = enterModuleContext(cls.node.admin())
         user = {"createUser": "shop", "pwd": PASSWORD, "roles": ["root"], "mechanisms": ["SCRAM-SHA-256"]}
         cls.admin.run("admin", user)
@@ -62,7 +55,7 @@ class NameServer(socketserver.BaseRequestHandler):
         query, connection = self.request
         question = query[12 : query.index(0, 12) + 5]
         kind = int.from_bytes(question[-4:-2])
-        host = b"".join(bytes([len(label)]) + label for label in f"{HOST}.".encode().split(b"."))
+        host = b"".join(bytes([len(label)]) + label for label in f"{certificates.HOST}.".encode().split(b"."))
         service = struct.pack("!3H", 0, 0, Server.node.port) + host
         data = {1: bytes([127, 0, 0, 1]), 16: b"\x10authSource=admin", 33: service}.get(kind)
         answer = struct.pack("!3HIH", 0xC00C, kind, 1, 60, len(data)) + data if data else b""
@@ -107,40 +100,40 @@ class Prebuilt:
             self.assertEqual(claimed, [("grüße!", 1)])
 
     def test_the_certificates_of_each_distribution_are_trusted(self):
-        digest = self.run_program("openssl", "x509", "-hash", "-noout", "-in", Server.certificate).strip()
+        digest = self.run_program("openssl", "x509", "-hash", "-noout", "-in", Server.ca).strip()
         red_hat = "pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "pki/tls/certs/ca-bundle.crt"
         for name in DEBIAN, *red_hat, "ssl/ca-bundle.pem", "ssl/cert.pem", f"ssl/certs/{digest}.0":
-            path = self.write_etc(name, Server.certificate.read_text())
+            path = self.write_etc(name, Server.ca.read_text())
             with self.subTest(name):
                 self.assert_works(self.uri())
             path.unlink()
         self.assert_is_not_trusted(self.uri())
 
     def test_a_chosen_file_replaces_the_certificates_of_the_system(self):
-        self.assert_works(self.uri(f"&tlsCAFile={Server.certificate}"))
-        self.assert_works(self.uri(), f"SSL_CERT_FILE={Server.certificate}")
-        self.write_etc(DEBIAN, Server.certificate.read_text())
+        self.assert_works(self.uri(f"&tlsCAFile={Server.ca}"))
+        self.assert_works(self.uri(), f"SSL_CERT_FILE={Server.ca}")
+        self.write_etc(DEBIAN, Server.ca.read_text())
         self.assert_is_not_trusted(self.uri(f"&tlsCAFile={Server.other}"))
         self.assert_is_not_trusted(self.uri(), f"SSL_CERT_FILE={Server.other}")
 
     def test_the_configuration_of_another_openssl_does_no_harm(self):
         self.write_etc("ssl/openssl.cnf", "config_diagnostics = 1\nopenssl_conf = main\n[main]\nunknown = module\n")
-        self.assert_works(self.uri(f"&tlsCAFile={Server.certificate}"))
+        self.assert_works(self.uri(f"&tlsCAFile={Server.ca}"))
 
     def test_a_password_need_not_be_ascii(self):
-        options = f"&tlsCAFile={Server.certificate}&authSource=admin"
+        options = f"&tlsCAFile={Server.ca}&authSource=admin"
         self.assert_works(self.uri(options, f"shop:{quote(PASSWORD)}@"))
         self.assertIn("Authentication failed", self.shell(self.uri(options, f"shop:{quote('ä')}@"), fails=True))
 
     def test_kerberos_is_refused_with_the_remedy(self):
-        uri = self.uri(f"&tlsCAFile={Server.certificate}&authMechanism=GSSAPI", "shop@")
+        uri = self.uri(f"&tlsCAFile={Server.ca}&authMechanism=GSSAPI", "shop@")
         self.assertIn("from source", self.shell(uri, fails=True))
 
     def test_each_compressor_is_used(self):
         for compressor in "snappy", "zlib", "zstd":
             with self.subTest(compressor):
                 before = Server.decompressed_bytes(compressor)
-                self.assert_works(self.uri(f"&tlsCAFile={Server.certificate}&compressors={compressor}"))
+                self.assert_works(self.uri(f"&tlsCAFile={Server.ca}&compressors={compressor}"))
                 self.assertGreater(Server.decompressed_bytes(compressor), before + 100_000)
 
     def test_a_hosted_server_is_found_through_dns(self):
@@ -149,7 +142,7 @@ class Prebuilt:
         threading.Thread(target=names.serve_forever).start()
         self.addCleanup(names.shutdown)
         self.write_etc("resolv.conf", f"nameserver {address}\n")
-        self.write_etc(DEBIAN, Server.certificate.read_text())
+        self.write_etc(DEBIAN, Server.ca.read_text())
         self.assert_works(f"mongodb+srv://shop:{quote(PASSWORD)}@shop.cluster.test/hosted")
 
 

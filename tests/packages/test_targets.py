@@ -14,7 +14,7 @@ from pathlib import Path
 from installed import SOURCE, WORK, Case
 
 DIST = WORK / "source/dist"
-MONGODB_LIBRARIES = "mongo-c-driver", "snappy", "utf8proc", "zlib", "zstd"
+MONGODB_LIBRARIES = "mongo-c-driver", "openssl", "snappy", "utf8proc", "zlib", "zstd"
 
 
 class Target:
@@ -80,7 +80,7 @@ class Target:
 
 class Linux(Target):
     platform, arch, file, kind = "linux", "x64", "msg.so", "x86-64"
-    bundled = "openssl", *MONGODB_LIBRARIES
+    bundled = MONGODB_LIBRARIES
 
     def assert_is_the_library(self, path, licenses):
         super().assert_is_the_library(path, licenses)

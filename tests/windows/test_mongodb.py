@@ -1,12 +1,14 @@
 """msg.dll in sqlite3.exe, with MongoDB servers and a msg.so that run on Linux. tests/ci/wine.sh runs this file."""
 
+import hashlib
 import json
 import os
 import secrets
+import ssl
+import struct
 import subprocess
 import sys
 import tempfile
-import time
 import unittest
 from pathlib import Path
 from urllib.parse import quote
@@ -36,13 +38,12 @@ class Case(unittest.TestCase):
         return (done.stdout + done.stderr).splitlines()[-1]
 
     def check_exits(self, uri):
-        """With a status, `.exit` ends the shell without closing its connection."""
+        """With a status, `.exit` ends the shell without closing its connection. A hang exceeds PATIENCE_S."""
         sql = """SELECT msg_monitor(10), msg_await('news', 10);
             BEGIN; CREATE TABLE IF NOT EXISTS orders(n); SELECT msg_enqueue('exit', 1); COMMIT; SELECT msg_flush();
-            SELECT * FROM msg_claim('exit'); SELECT unixepoch();"""
+            SELECT * FROM msg_claim('exit'); SELECT 'done';"""
         for status in 0, 7:
-            ended_s = int(self.run_sql(WINDOWS, uri, f"{sql}\n.exit {status}"))
-            self.assertLess(time.time() - ended_s, 10)
+            self.assertEqual(self.run_sql(WINDOWS, uri, f"{sql}\n.exit {status}"), "done")
             self.assertEqual(self.status, status)
 
 
@@ -81,13 +82,12 @@ class Plain(Case):
 
 
 class Secure(Case):
-    """Wine's Secure Channel accepts every certificate, so no test can show that a server is distrusted."""
-
     @classmethod
     def setUpClass(cls):
         cls.ca, how = certificates.for_cluster(cls.enterClassContext(tempfile.TemporaryDirectory()))
         cls.cluster = cls.enterClassContext(mongod.Cluster(**how))
-        cls.uri = f"mongodb://{cls.cluster.nodes[0].name}/shop?tls=true"
+        cls.without_ca = f"mongodb://{cls.cluster.nodes[0].name}/shop?tls=true"
+        cls.uri = f"{cls.without_ca}&tlsCAFile={cls.ca}"
 
     def test_scram_with_a_password_that_needs_normalization(self):
         password = "pa\u0308ss日本\u2168"
@@ -98,9 +98,19 @@ class Secure(Case):
             self.assertEqual(self.run_sql(WINDOWS, uri.format(quote(password)), ROUND_TRIP), "300000")
             self.assertIn("AUTH", self.run_sql(WINDOWS, uri.format("wrong"), ""))
 
-    def test_a_ca_file_is_refused(self):
-        for option in "tlsCAFile", "sslCertificateAuthorityFile":
-            self.assertIn("certutil", self.run_sql(WINDOWS, f"{self.uri}&{option}={self.ca}", ""))
+    def test_a_ca_file_is_trusted_only_where_it_is_named(self):
+        self.assertEqual(self.run_sql(WINDOWS, self.uri, ROUND_TRIP), "300000")
+        self.assertIn("certificate verify failed", self.run_sql(WINDOWS, self.without_ca, ""))
+
+    def test_the_certificate_store_of_windows_is_trusted(self):
+        der = ssl.PEM_cert_to_DER_cert(Path(self.ca).read_text())
+        digest = hashlib.sha1(der).digest()
+        key = rf"HKCU\Software\Microsoft\SystemCertificates\CA\Certificates\{digest.hex().upper()}"
+        # A stored certificate is a list of properties, of which 3 is its hash and 32 its content.
+        blob = b"".join(struct.pack("<3I", kind, 1, len(data)) + data for kind, data in [(3, digest), (32, der)])
+        subprocess.check_call(["wine", "reg", "add", key, "/f", "/v", "Blob", "/t", "REG_BINARY", "/d", blob.hex()])
+        self.addCleanup(subprocess.check_call, ["wine", "reg", "delete", key, "/f"])
+        self.assertEqual(self.run_sql(WINDOWS, self.without_ca, ROUND_TRIP), "300000")
 
     def test_exits(self):
         self.check_exits(self.uri)

@@ -90,16 +90,6 @@ static int parse(const char *text, mongoc_uri_t **out, msg_err *err) {
                        "target 'mongodb': the connection string names no database: give "
                        "mongodb://host/database");
   }
-#ifdef MONGOC_ENABLE_SSL_SECURE_CHANNEL
-  /* libmongoc would add the CA to the machine's trusted roots, for all programs and for good. */
-  if (mongoc_uri_get_option_as_utf8(uri, MONGOC_URI_TLSCAFILE, NULL)) {
-    mongoc_uri_destroy(uri);
-    return msg_err_set(err, MSG_UNSUPPORTED,
-                       "target 'mongodb': on Windows, tlsCAFile would make every program trust "
-                       "that CA: give tls=true instead, and install the CA yourself, for example "
-                       "with 'certutil -user -addstore Root FILE'");
-  }
-#endif
   *out = uri;
   return MSG_OK;
 }
