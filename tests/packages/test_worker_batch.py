@@ -134,9 +134,10 @@ class OnBothStores:
             if job.value == 0:
                 sql = "SELECT until FROM msg_locks WHERE id = ?"
                 msg.cancel(self.other, ids[1])
-                for _ in range(2):  # The second renewal shows that the first has ended.
-                    before = column(self.other, sql, ids[2])
-                    until(lambda before=before: column(self.other, sql, ids[2]) > before)
+                before = column(self.other, sql, ids[2])
+                until(lambda: column(self.other, sql, ids[2]) > before)
+                # The store shows a renewal before the renewing thread has read its result.
+                until(lambda: column(self.other, "SELECT msg_claim_state(?, ?)", ids[1], job.token) != ["held"])
 
         seen = []
         ids = self.enqueue(0, 1, 2)
