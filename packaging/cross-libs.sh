@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# cross-libs.sh TARGET: builds the static libraries that a cross-build needs from Debian's source
-# packages, and prints their prefixes as a CMAKE_PREFIX_PATH. A prefix has its licence in licenses/.
+# cross-libs.sh TARGET [CMAKE_FLAG...]: builds the static libraries that a cross-build with these flags needs
+# from Debian's source packages, and prints their prefixes as a CMAKE_PREFIX_PATH.
+# A prefix has its licence in licenses/.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 export MSG_CACHE=${MSG_CACHE:-$root/.cache}
@@ -88,7 +89,8 @@ build_mongo-c-driver() {
     # libmongoc lets d2i_X509 advance a pointer that belongs to the certificate store of Windows.
     sed -i 's/(const unsigned char \*\*) &\(cert->pbCertEncoded\)/\&(const unsigned char *){\1}/' \
       work/source/src/libmongoc/src/mongoc/mongoc-openssl.c
-    flags=(-DENABLE_SASL=SSPI -DCMAKE_C_FLAGS="-I$PWD/work -DUTF8PROC_STATIC")
+    # libmongoc treats warnings as errors, and MinGW warns where it prints a DWORD as an int of the same size.
+    flags=(-DENABLE_SASL=SSPI -DCMAKE_C_FLAGS="-w -I$PWD/work -DUTF8PROC_STATIC")
     libraries='-lsecur32 -lcrypt32 -lbcrypt -ldnsapi -lws2_32 -lstdc++'
     libraries+=' -Wl,--undefined=__imp_gethostname' # libbson needs it, but pkg-config puts libbson after ws2_32.
   fi
@@ -119,7 +121,8 @@ library() {
 sqlite=$(debian_sqlite)
 prefixes=$(cached "$sqlite-headers" install_sqlite_headers "$sqlite")
 prefixes+=";$(library pcre2)"
-if [[ $target != macos-* ]]; then # zig lacks the frameworks with which libmongoc uses Apple's certificates.
+# zig lacks the frameworks with which libmongoc uses Apple's certificates.
+if [[ $target != macos-* && $* != *-DMSG_MONGODB=OFF* ]]; then
   needed=$(library zlib)
   for name in libzstd snappy utf8proc openssl; do needed+=";$(library "$name")"; done
   prefixes+=";$needed;$(library mongo-c-driver "$needed")"

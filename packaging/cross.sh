@@ -4,10 +4,10 @@
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 (($# >= 2)) || { echo "usage: cross.sh TARGET BUILD [CMAKE_FLAG...]" >&2 && exit 2; }
-prefixes=$("$root/packaging/cross-libs.sh" "$1")
+prefixes=$("$root/packaging/cross-libs.sh" "$1" "${@:3}")
 flags=(-DMSG_MONGODB=OFF)
 [[ $prefixes != *-mongo-c-driver-* ]] || flags=(-DMSG_MONGODB=ON -DMSG_MONGODB_STATIC=ON)
-[[ $1 != linux-* ]] || flags+=(-DMSG_BUNDLED_OPENSSL=ON)
+[[ $prefixes != *-linux-*-openssl-* ]] || flags+=(-DMSG_BUNDLED_OPENSSL=ON)
 
 # CMake remembers the libraries that it has found, so a build starts again when they change.
 grep -qsF "$prefixes" "$2/CMakeCache.txt" || rm -f "$2/CMakeCache.txt"
