@@ -293,6 +293,11 @@ static void names_are_plain(void **state) {
   assert_ptr_equal(msg_process_host(), msg_process_host());
 }
 
+/* musl opens a file with the older of these two system calls. */
+static bool hide_files(void) {
+  return deny_syscall(SYS_open, ENOENT) && deny_syscall(SYS_openat, ENOENT);
+}
+
 /* Without /proc: nothing is known of others, but for the numbers that nobody has. */
 static int without_proc(void *arg) {
   const char *parent = arg;
@@ -301,7 +306,7 @@ static int without_proc(void *arg) {
   int prefix = (int)(head - parent + 1 + (long)strcspn(head + 1, ":"));
   snprintf(mine, sizeof mine, "%s", msg_process_self()); /* asked while /proc was there */
   snprintf(gone, sizeof gone, "%.*s:4194303:1", prefix, parent);
-  if (!deny_syscall(SYS_openat, ENOENT))
+  if (!hide_files())
     return SKIPPED;
   return msg_process_liveness(parent) == MSG_UNKNOWN && msg_process_liveness(mine) == MSG_UNKNOWN &&
          msg_process_liveness(gone) == MSG_DEAD;
@@ -310,8 +315,7 @@ static int without_proc(void *arg) {
 static int born_without_proc(void *arg) {
   const char *parent = arg;
   char want[MSG_PROCESS_ID_MAX];
-  if (!deny_syscall(SYS_openat, ENOENT) || !deny_syscall(SYS_readlink, ENOENT) ||
-      !deny_syscall(SYS_readlinkat, ENOENT))
+  if (!hide_files() || !deny_syscall(SYS_readlink, ENOENT) || !deny_syscall(SYS_readlinkat, ENOENT))
     return SKIPPED;
   snprintf(want, sizeof want, "-:-:%d:0", (int)getpid());
   return strcmp(msg_process_self(), want) == 0 &&
