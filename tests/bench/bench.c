@@ -444,9 +444,9 @@ int main(int argc, char **argv) {
     return play(argc, argv);
   if (unknown(argc, argv))
     return refuse(unknown(argc, argv));
+#ifdef M_TRIM_THRESHOLD
   /* Where malloc gives its top back to the system and takes it again with every statement that has
    * a temporary table, which is luck of the layout, the bare claim takes twice as long. */
-#ifdef M_TRIM_THRESHOLD
   mallopt(M_TRIM_THRESHOLD, 64 << 20);
 #endif
   const char *root = getenv("BENCH_DIR") ? getenv("BENCH_DIR")

@@ -10,6 +10,8 @@ cmocka=$(debian_source cmocka)
 
 build() {
   local flags=(-G Ninja --toolchain "$toolchain" --install-prefix "$PWD" -DCMAKE_INSTALL_LIBDIR=lib)
+  # Otherwise zig gives stdin, stdout and stderr the same address in a program for musl.
+  flags+=(-DCMAKE_POSITION_INDEPENDENT_CODE=ON)
   install_sqlite_headers "$sqlite"
   cat >CMakeLists.txt <<CMAKE
 cmake_minimum_required(VERSION 3.25)
