@@ -75,10 +75,10 @@ class Prebuilt:
         return path
 
     def shell(self, target, sql=ROUND_TRIP, variables=(), fails=False):
-        """Runs SQL with an empty environment, and with the test's own folder in the place of /etc."""
+        """Runs SQL with a minimal environment, and with the test's own folder in the place of /etc."""
         [library] = WORK.glob(f"built/node_modules/sqlite-msg/bindings/node/native/{self.platform}-*/lib/msg.so")
         command = ["unshare", "--mount", "sh", "-c", 'mount --bind etc /etc && exec env -i "$@"', "sh", *variables]
-        command += [f"TARGET={target}", *self.sqlite3, "-bail", "shop.db", f".load {library}"]
+        command += [f"TARGET={target}", "HOME=.", *self.sqlite3, "-bail", "shop.db", f".load {library}"]
         return self.run_program(*command, "SELECT 1 WHERE msg_open('env:TARGET') IS NULL", sql, fails=fails)
 
     def uri(self, options="", user=""):
