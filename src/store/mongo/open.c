@@ -90,6 +90,10 @@ static int parse(const char *text, mongoc_uri_t **out, msg_err *err) {
                        "target 'mongodb': the connection string names no database: give "
                        "mongodb://host/database");
   }
+  /* Without a password, OpenSSL would wait for one on the host's terminal or standard input. */
+  if (mongoc_uri_has_option(uri, MONGOC_URI_TLSCERTIFICATEKEYFILE) &&
+      !mongoc_uri_has_option(uri, MONGOC_URI_TLSCERTIFICATEKEYFILEPASSWORD))
+    mongoc_uri_set_option_as_utf8(uri, MONGOC_URI_TLSCERTIFICATEKEYFILEPASSWORD, "");
   *out = uri;
   return MSG_OK;
 }

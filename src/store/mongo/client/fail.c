@@ -115,6 +115,9 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
           : "";
   if (strstr(error->message, "ENABLE_SASL"))
     advice = ": for Kerberos, install sqlite-msg from source with the system's libmongoc";
+  if (strstr(error->message, "initialize TLS state"))
+    advice = ": check that tlsCAFile and tlsCertificateKeyFile name readable PEM files, and that "
+             "an encrypted key has its tlsCertificateKeyFilePassword";
   if (passing || is_unconfirmed(error, reply))
     rc = MSG_UNAVAILABLE;
   if (strstr(error->message, "uthentication failed")) /* wrapped by the search for a server */
