@@ -354,6 +354,25 @@ static void start_may_fail(void **state) {
   assert_int_equal(got, 1);
 }
 
+enum { STACK_KIB = 512 };
+
+static void fill_stack(void *arg) {
+  volatile char stack[STACK_KIB][1024];
+  for (int i = STACK_KIB - 1; i >= 0; i--) {
+    stack[i][0] = 1;
+    *(int *)arg += stack[i][0];
+  }
+}
+
+static void threads_have_more_stack_than_musl_gives(void **state) {
+  (void)state;
+  msg_thread *t = NULL;
+  int filled = 0;
+  assert_int_equal(msg_thread_start(&t, "deep", fill_stack, &filled, NULL), MSG_OK);
+  msg_thread_join(t);
+  assert_int_equal(filled, STACK_KIB);
+}
+
 static int make_all(void *arg) {
   (void)arg;
   msg_mutex *m = msg_mutex_new();
@@ -388,6 +407,7 @@ int main(void) {
       cmocka_unit_test(fork_finds_the_global_lock_free),
       cmocka_unit_test(generation_differs_in_a_child),
       cmocka_unit_test(start_may_fail),
+      cmocka_unit_test(threads_have_more_stack_than_musl_gives),
       cmocka_unit_test(allocation_failures),
   };
   return cmocka_run_group_tests(tests, NULL, NULL);
