@@ -222,6 +222,13 @@ class Node:
             self.process.wait()
         self.process = None
 
+    def keep_profiler_rows(self):
+        """MongoDB 8.3 drops a row of its profiler after waiting 1 ms for a lock. Older servers
+        refuse this command, and so do those that demand a login."""
+        with self.admin() as admin, contextlib.suppress(CommandError):
+            admin.run("admin", {"setParameter": 1,
+                                "internalQueryGlobalProfilingLockDeadlineMs": 60000})
+
     def admin(self):
         return Admin("mongodb://%s%s/?directConnection=true%s" % (
             self.cluster.credentials, self.name, self.cluster.options))
@@ -250,7 +257,7 @@ class Cluster:
                 node.start()
             if self.set_name:
                 self.initiate()
-            self.primary()
+            self.primary().keep_profiler_rows()
         except BaseException:
             self.stop()
             raise
