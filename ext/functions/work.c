@@ -147,6 +147,18 @@ static int run_loop(struct loop *l, msg_err *err) {
   return MSG_OK;
 }
 
+/* If an interrupt stops SQLite from recompiling a nested statement, that statement's read
+ * transaction stays open. The end of any other read closes it, even of an interrupted one. */
+static void end_abandoned_read(msg_connection *c) {
+  sqlite3 *db = msg_connection_db(c);
+  sqlite3_stmt *stmt;
+  if (sqlite3_get_autocommit(db) && sqlite3_txn_state(db, NULL) == SQLITE_TXN_READ &&
+      msg_nested_take(c, MSG_NESTED_TEMP, &stmt, NULL) == MSG_OK) {
+    sqlite3_step(stmt);
+    msg_nested_give(c, stmt);
+  }
+}
+
 static int run(msg_invocation *in, bool answers, msg_err *err) {
   struct loop l = {.worker = {.c = in->c, .function = in->name},
                    .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS, [BATCH] = 1}};
@@ -162,6 +174,7 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
     rc = msg_json_options(in->c, in->argv[2], read_option, &l, err);
   if (rc != MSG_OK)
     return rc;
+  end_abandoned_read(in->c);
   if (!sqlite3_get_autocommit(db) || sqlite3_txn_state(db, NULL) != SQLITE_TXN_NONE)
     return msg_err_set(err, MSG_MISUSE,
                        "%s commits its own transactions: COMMIT first, finish other statements, "
@@ -192,6 +205,7 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
   if (answers)
     msg_node_forget(w->o->node);
   msg_worker_clear(w);
+  end_abandoned_read(in->c);
   w->o->readers--;
   return rc;
 }

@@ -39,6 +39,7 @@ static void an_interrupt_after_any_statement(void **state) {
     if (rc != SQLITE_OK && rc != SQLITE_INTERRUPT)
       fail_msg("statement %d: %s", nth, sqlite3_errmsg(db));
     sqlite3_trace_v2(db, 0, NULL, NULL);
+    assert_int_equal(sqlite3_txn_state(db, NULL), SQLITE_TXN_NONE);
     finish(db);
   }
 }
