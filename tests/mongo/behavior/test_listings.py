@@ -25,6 +25,7 @@ class Listings(Case):
     def fill(self, options):
         sql = "INSERT INTO msg_jobs(topic, options) SELECT 't', ? FROM json_each(?)"
         self.node.rows(sql, options, str([0] * MANY))
+        self.assertEqual(self.node.one("SELECT msg_flush(60000)"), 0)  # A commit does not wait for a slow server.
 
     def cheap(self, sql, *parameters):
         """Returns the rows of a query that must not read the backlog."""
