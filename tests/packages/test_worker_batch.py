@@ -134,8 +134,9 @@ class OnBothStores:
             if job.value == 0:
                 sql = "SELECT until FROM msg_locks WHERE id = ?"
                 msg.cancel(self.other, ids[1])
-                before = column(self.other, sql, ids[2])
-                until(lambda: column(self.other, sql, ids[2]) > before)
+                for _ in range(2):
+                    before = column(self.other, sql, ids[2])
+                    until(lambda before=before: column(self.other, sql, ids[2]) > before)
                 # The store shows a renewal before the renewing thread has read its result.
                 until(lambda: column(self.other, "SELECT msg_claim_state(?, ?)", ids[1], job.token) != ["held"])
 
