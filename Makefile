@@ -13,7 +13,7 @@ CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="
   $(CMAKE_FLAGS) >/dev/null
 C_FILES = find src ext packaging tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build windows macos run run-mongodb mongodb demo test test-all lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
+.PHONY: build windows macos run run-mongodb mongodb demo test test-all test-packages lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -53,6 +53,11 @@ test test-all: deps-test
 	@cmake --build "$(BUILD)"
 	@tests/ci/run-tests.sh "$(BUILD)" $(if $(filter test,$@),-LE '^slow$$')
 	@sed -n '/^NO MONGODB/,/^$$/p' "$(BUILD)/Testing/Temporary/LastTest.log" # what was left out
+
+test-packages: deps-test # the Python and Node.js tests on the local store; TESTS chooses files or cases
+	@grep -qs '^MSG_TESTS:BOOL=ON' "$(BUILD)/CMakeCache.txt" || $(CONFIGURE) -DMSG_TESTS=ON
+	@cmake --build "$(BUILD)" --target msg_test_build
+	@MSG_BUILD="$(BUILD)" MSG_PACKAGE_TESTS="$(TESTS)" tests/ci/packages.sh local
 
 shell: deps-run # sqlite3 on FILE with the extension loaded
 	@$(MAKE) --no-print-directory build

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # packages.sh [STEP...]: builds the packages, installs them outside the checkout as a user would, and
 # runs tests/packages/ on both stores. Without arguments it runs `prepare test`. The steps of
-# `prepare` can be repeated singly. The step `bindings` builds no package: it tests the code of the
-# Python and Node.js packages with build/msg.so. Third-party builds and the results are kept
-# in $MSG_CACHE.
+# `prepare` can be repeated singly. The steps `local`, `mongodb`, `slow` and `all` build no package:
+# they test the code of the Python and Node.js packages with the extension in $MSG_BUILD.
+# $MSG_PACKAGE_TESTS chooses tests by their names. Third-party builds are kept in $MSG_CACHE.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-export MSG_CACHE=${MSG_CACHE:-/var/cache/sqlite-msg}
+export MSG_CACHE=${MSG_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sqlite-msg}
 cache=$MSG_CACHE/packages
 work=$cache/work-$(cksum <<<"$PWD" | cut -d ' ' -f 1)
 jdbc=3.50.3.0
@@ -16,6 +16,9 @@ frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alemb
   aiosqlite gevent greenlet fastapi uvicorn auditwheel)
 better_sqlite3=12
 suite=tests/packages
+build=$(realpath -m "${MSG_BUILD:-build}")
+without=(--without={dist,source}) # A copy of the code cannot run the tests with these needs.
+read -ra chosen <<<"${MSG_PACKAGE_TESTS:-}"
 
 # make dist, pip and npm compile the same sources in folders below $work. ccache makes that one job.
 export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$MSG_CACHE/ccache
@@ -33,19 +36,32 @@ step_snapshot() {
   git -C "$work/source" -c user.name=test -c user.email=test@localhost commit --quiet -m Snapshot
 }
 
-# What the Python and Node.js tests import. better-sqlite3 compiles its own SQLite, unoptimised.
+# The next two functions install what the tests import. They need no network once they have succeeded.
+install_frameworks() (
+  mkdir -p "$cache" && exec 9>"$cache/venv.lock" && flock 9
+  local wanted
+  wanted="$("$python" --version) ${frameworks[*]}"
+  [[ $(cat "$cache/venv/installed" 2>/dev/null) != "$wanted" ]] || exit 0
+  echo "Installing the Python frameworks for the tests into $cache/venv."
+  # pip compiles the modules, which each test would otherwise do again if PYTHONDONTWRITEBYTECODE is set.
+  "$python" -m venv --clear "$cache/venv" && "$cache/venv/bin/pip" install --quiet "${frameworks[@]}" &&
+    echo "$wanted" >"$cache/venv/installed"
+)
+
+install_better_sqlite3() (
+  mkdir -p "$cache/node" && cd "$cache/node" && exec 9>lock && flock 9
+  ! node -e 'require("better-sqlite3")(":memory:")' 2>/dev/null || exit 0
+  node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null || exit 1
+  echo "Compiling better-sqlite3 for the tests in $PWD."
+  rm -rf node_modules
+  CFLAGS=-O0 CXXFLAGS=-O0 npm_config_build_from_source=true \
+    npm_config_nodedir=$(node -p 'path.resolve(process.execPath, "../..")') \
+    npm install --prefix "$PWD" "better-sqlite3@$better_sqlite3"
+)
+
 step_frameworks() {
-  [[ -x $cache/venv/bin/pip ]] || "$python" -m venv "$cache/venv"
-  "$cache/venv/bin/pip" install --quiet --no-compile "${frameworks[@]}"
-  # With PYTHONDONTWRITEBYTECODE set, each process of a test would otherwise compile its framework.
-  "$cache/venv/bin/python" -m compileall -q -j 0 "$cache/venv/lib"
-  mkdir -p "$cache/node"
-  if ! (cd "$cache/node" && node -e 'require("better-sqlite3")(":memory:")' 2>/dev/null); then
-    rm -rf "$cache/node/node_modules"
-    CFLAGS=-O0 CXXFLAGS=-O0 npm_config_build_from_source=true \
-      npm_config_nodedir=$(node -p 'path.resolve(process.execPath, "../..")') \
-      npm install --prefix "$cache/node" "better-sqlite3@$better_sqlite3"
-  fi
+  install_frameworks
+  install_better_sqlite3
 }
 
 # The other drivers use the system's SQLite where they can.
@@ -117,100 +133,104 @@ step_prepare() {
   run snapshot frameworks examples dist shells git aarch64
 }
 
-# run_tests BUILD NAME_PART...: BUILD is the folder that has tests/bin/host_admin for mongod.py.
-# Each part has a process and a database of its own, and fails if it names no test. The tests wait
-# for much of their time, so two parts run at once on each core.
+# run_tests FLAG...: runs the chosen tests of $suite on the packages in $work. The flags are those of package_tests.py.
 run_tests() {
-  # shellcheck disable=SC2016 # The inner shell expands these variables.
-  printf '%s\n' "${@:2}" | MSG_PACKAGES=$work MSG_BUILD=$1 MONGOC_DISABLE_SHM=1 \
-    /usr/bin/python3 tests/support/mongod.py run -- xargs -n 1 -P "${JOBS:-$((2 * $(nproc)))}" bash -c '
-      output=$("$MSG_PACKAGES/built/venv/bin/python" -m unittest discover -v -s "$1" -k "$2" 2>&1)
-      status=$?
-      printf "\n== %s\n%s\n" "$2" "$output"
-      ((status == 0)) && [[ $output != *"Ran 0 tests"* ]]' bash "$suite"
+  local server=(/usr/bin/python3 tests/support/mongod.py run --)
+  [[ " $* " != *" --without=mongodb "* ]] || server=(env -u MSG_TEST_MONGODB_URI)
+  MSG_PACKAGES=$work MSG_BUILD=$build MONGOC_DISABLE_SHM=1 "${server[@]}" "$work/built/venv/bin/python" \
+    tests/ci/package_tests.py --suite="$suite" --times="$MSG_CACHE/packages/times-$step.json" "$@" "${chosen[@]}"
 }
 
-# run_tests_except BUILD REGEX...: runs every test in tests/packages whose name matches no REGEX.
-run_tests_except() {
-  local found parts
-  found=$(MSG_PACKAGES=$work MSG_BUILD=$1 "$work/built/venv/bin/python" tests/ci/package-parts.py "${@:2}")
-  mapfile -t parts <<<"$found"
-  run_tests "$1" "${parts[@]}"
-}
-
-# $MSG_PACKAGE_TESTS selects tests by a part of their name.
 step_test() {
   local mongoc
   read -ra mongoc < <(pkg-config --silence-errors --cflags --libs mongoc2 ||
     pkg-config --cflags --libs libmongoc-1.0)
   mkdir -p "$work/tests/bin"
   cc tests/mongo/host_admin.c -o "$work/tests/bin/host_admin" "${mongoc[@]}"
-  if [[ -n ${MSG_PACKAGE_TESTS:-} ]]; then
-    run_tests "$work" "$MSG_PACKAGE_TESTS"
-  else
-    run_tests_except "$work"
-  fi
+  build=$work run_tests --without={clock,slow}
 }
 
-# Copies the code of both packages and the built library to where pip and npm would put them.
+# copy_packages FOLDER: makes $work a temporary folder there, and copies the code of both packages to where
+# pip and npm would put it. They get the build of the extension whose clock the tests control.
 copy_packages() {
   local site node
-  rm -rf "$work"
+  work=$(mktemp -d "$1/msg-packages-XXXXXX")
+  trap 'rm -rf "$work"' EXIT
   "$python" -m venv --without-pip "$work/built/venv"
   site=$(echo "$work"/built/venv/lib/*/site-packages)
   cp -R bindings/python/sqlite_msg "$site"
-  cp -R build/msg.so sql "$site/sqlite_msg"
+  cp -R "$build/tests/msg.so" sql "$site/sqlite_msg"
   node=$work/built/node_modules/sqlite-msg
   mkdir -p "$node"
   cp -R --parents package.json bindings/node "$node"
-  install -D build/msg.so "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
+  [[ ${without[*]} == *node* ]] ||
+    install -D "$build/tests/msg.so" "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
   link_frameworks "$work/built"
   "$python" -m compileall -q "$site/sqlite_msg" # pip does this too.
 }
 
-step_bindings() {
-  tests/ci/install-deps.sh bindings
-  run frameworks
-  local work=$cache/bindings-${work##*-}
-  copy_packages
-  # The first three need `make dist` or another language, and the others are too slow for the gate.
-  run_tests_except "$PWD/build" \
-    'test_(targets|linux)\.' \
-    'test_install\.(?!.*has_the_sql_scripts)' \
-    'test_examples\.(?!.*(sqlalchemy|blocks_of_the_manual))' \
-    'test_steps_kill\..*test_slow' \
-    'test_django\.MongoDB\.(?!test_the_contract)'
+# go_without WHAT: reports what the tests cannot use here. In CI that is an error.
+go_without() {
+  echo "NOT AVAILABLE: $1" >&2
+  [[ ${MSG_REQUIRE_PACKAGES:-} != 1 ]] || exit 1
 }
 
-# Runs tests/drivers with build/msg.so. $MSG_PACKAGE_TESTS selects tests by a part of their name.
+# test_checkout FLAG...: runs tests on a copy of the packages' code.
+test_checkout() {
+  if ! install_frameworks; then
+    go_without "The Python frameworks could not be installed. That needs python3-venv and access to PyPI."
+    echo "LEFT OUT: all package tests."
+    return "${#chosen[@]}" # It is an error if the caller asked for particular tests.
+  fi
+  if ! install_better_sqlite3; then
+    go_without "Node.js 20 or newer is missing, or npm could not install better-sqlite3."
+    without+=(--without=node)
+  fi
+  copy_packages "${TMPDIR:-/tmp}"
+  run_tests "${without[@]}" "$@"
+}
+
+step_local() {
+  ((${#chosen[@]})) || without+=(--without=slow)
+  test_checkout --without=mongodb
+}
+
+step_mongodb() { test_checkout --only=mongodb --without=slow; }
+
+step_slow() { test_checkout --only=slow; }
+
+step_all() {
+  if [[ ! -x $build/tests/bin/host_admin ]] || ! /usr/bin/python3 tests/support/mongod.py fetch >/dev/null; then
+    go_without "There is no MongoDB server, or the extension was built without libmongoc."
+    without+=(--without=mongodb)
+  fi
+  test_checkout
+}
+
 step_drivers() {
   tests/ci/install-deps.sh drivers
   run frameworks
-  local tools suite=tests/drivers files=(tests/drivers/test_*.py)
+  local tools suite=tests/drivers
   tools=$(tests/ci/drivers.sh)
-  local work=$tools/work-${work##*-} # Node.js finds the npm packages in the folder above.
-  copy_packages
+  copy_packages "$tools"                       # Node.js finds the npm packages in the folder above.
   rm "$work/built/node_modules/better-sqlite3" # That one is built for another Node.js.
-  files=("${files[@]##*/}")
-  [[ -z ${MSG_PACKAGE_TESTS:-} ]] || files=("$MSG_PACKAGE_TESTS")
   # Prisma's command would otherwise download its schema engine and look for updates.
   PATH=$tools/node/bin:$tools/node_modules/.bin:$PATH PYTHONPATH=$PWD/tests/packages \
-    PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1 run_tests "$PWD/build" "${files[@]%py}"
+    PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1 run_tests
 }
 
 # Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the
-# newest frameworks. It leaves out the tests that need `make dist` or another language, and takes
-# host_admin from build-ci-newest.
+# newest frameworks, and runs the examples on them. The other tests run on a copy of the code.
 step_newest() {
-  local work=$cache/newest-${work##*-} frameworks=("${frameworks[@]%~=*}") better_sqlite3=latest
+  work=$cache/newest-${work##*-} frameworks=("${frameworks[@]%~=*}") better_sqlite3=latest
   local cache=$work/frameworks # The snapshot empties $work, so each run takes the newest versions.
   export CCACHE_BASEDIR=$work
   run snapshot frameworks
   install_packages built "git+file://$work/source" "git+file://$work/source"
-  run_tests_except "$PWD/build-ci-newest" \
-    'test_(targets|linux)\.' \
-    'test_install\.(?!.*a_source_install)' \
-    'test_examples\.(?!.*(sqlalchemy|from_the_wheel|from_the_tarball))'
+  chosen=(from_the_wheel from_the_tarball a_source_install)
+  run_tests
+  read -ra chosen <<<"${MSG_PACKAGE_TESTS:-}"
+  test_checkout --without=slow
 }
 
 # Tests the dashboard in Chromium, with the code of the Python package and build/msg.so.
@@ -227,7 +247,7 @@ run() {
   for step; do
     declare -F "step_$step" >/dev/null || { echo "There is no step '$step'." >&2 && exit 2; }
     start=$SECONDS
-    "step_$step"
+    ("step_$step")
     echo "packages: $step took $((SECONDS - start)) s"
   done
 }

@@ -56,4 +56,5 @@ node -e "const db = require('better-sqlite3')('exit.db'); require('sqlite-msg').
 db.prepare(process.argv[2]).all(); process.exit()" "$mongodb" "$sql"
 # These cases need POSIX signals, a VFS of Unix, or sh.
 left_out='a signal (lets|stops)|the same VFS|a missing library'
-MSG_TARGETS="local $mongodb" node --test-reporter=spec --test-skip-pattern="$left_out" node.test.js
+MSG_TEST_TARGET=$mongodb node --test-reporter=spec --test-name-pattern='msg_open changed' node.test.js
+MSG_TEST_TARGET=local node --test-reporter=spec --test-skip-pattern="$left_out" node.test.js

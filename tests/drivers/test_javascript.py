@@ -17,19 +17,31 @@ new Worker(db, "mail", () => {}, { idleMs: 0 }).run().then((done) => console.log
 """
 
 
-class BetterSqlite3(test_node.Node):
+class BetterSqlite3(test_node.Local):
     slow_tests = "1"
 
 
-class NodeSqlite(test_node.Node):
+class NodeSqlite(test_node.Local):
     slow_tests = "1"
     driver = "node:sqlite"
 
 
-class BunSqlite(test_node.Node):
+class BunSqlite(test_node.Local):
     slow_tests = "1"
     runner = ("bun", "test", "--timeout=300000")
     driver = "bun:sqlite"
+
+
+class BetterSqlite3OnMongoDB(BetterSqlite3):
+    target = MONGODB
+
+
+class NodeSqliteOnMongoDB(NodeSqlite):
+    target = MONGODB
+
+
+class BunSqliteOnMongoDB(BunSqlite):
+    target = MONGODB
 
 
 class ScenariosLocal(test_scenarios.Scenarios):

@@ -14,8 +14,23 @@ import sqlite_msg
 
 SOURCE = Path(__file__).resolve().parents[2]
 WORK = Path(os.environ["MSG_PACKAGES"])
-MONGODB = urlsplit(os.environ["MSG_TEST_MONGODB_URI"])._replace(path=f"/p{uuid.uuid4().hex}").geturl()
+# The tests that connect are left out if there is no server, and the others need only a valid URL.
+SERVER = os.environ.get("MSG_TEST_MONGODB_URI") or "mongodb://127.0.0.1:1/?replicaSet=absent"
+MONGODB = urlsplit(SERVER)._replace(path=f"/p{uuid.uuid4().hex}").geturl()
 PATIENCE_S = 120
+
+
+def needs(*what):
+    """Marks a case or a class that not every run includes. NEEDS in tests/ci/package_tests.py lists the choices.
+
+    A class whose `target` is MONGODB needs no mark for that.
+    """
+
+    def mark(test):
+        test.needs = (*getattr(test, "needs", ()), *what)
+        return test
+
+    return mark
 
 
 class Case(unittest.TestCase):

@@ -1,4 +1,4 @@
-// The npm package. $MSG_TARGETS has the target under test and a different one. node_driver.js chooses the driver.
+// The npm package. $MSG_TEST_TARGET is the target under test. node_driver.js chooses the driver.
 "use strict";
 const assert = require("node:assert/strict");
 const { execFileSync } = require("node:child_process");
@@ -12,7 +12,7 @@ const msg = require("sqlite-msg");
 const driver = require("./node_driver.js");
 
 const { codeOf, open } = driver;
-const [target, otherTarget] = process.env.MSG_TARGETS.split(" ");
+const target = process.env.MSG_TEST_TARGET;
 const PATIENCE_MS = 120_000;
 let db, topic, errors;
 
@@ -349,9 +349,19 @@ test("misuse is refused before a claim", async () => {
   db.exec("BEGIN");
   await assert.rejects(worker(record).run(), /Commit first/);
   db.exec("COMMIT");
-  column("SELECT msg_open(?)", otherTarget);
-  await assert.rejects(worker(record).run(), /instead of msg_open/);
 });
+
+if (target !== "local") {
+  test("a store that msg_open changed is refused before a claim", async (t) => {
+    for (const [loaded, opened] of [[target, "local"], ["local", target]]) {
+      const changed = open(`${randomUUID()}.db`);
+      t.after(() => changed.close());
+      msg.load(changed, loaded, { queue: "other" });
+      changed.prepare("SELECT msg_open(?)").all(opened);
+      await assert.rejects(new msg.Worker(changed, topic, record, { idleMs: 0 }).run(), /instead of msg_open/);
+    }
+  });
+}
 
 test("what JSON would lose is refused at any depth", () => {
   for (const lost of [new Set([1]), new Map(), sleep(0), NaN, 1 / 0, new Date(NaN), /a/, Error(), () => {}]) {

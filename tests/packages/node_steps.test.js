@@ -10,7 +10,7 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
 const { codeOf, inTransaction, open } = require("./node_driver.js");
 
-const [target] = process.env.MSG_TARGETS.split(" ");
+const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
 const runsAll = Boolean(process.env.MSG_SLOW_TESTS);
 const slowTest = runsAll ? test : test.skip;

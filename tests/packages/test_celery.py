@@ -12,7 +12,7 @@ from brokers import BrokerCase, Proxy, close, publish, take_all
 from celery import Celery, signals
 from celery.app.task import Context
 from celery.backends.rpc import RPCBackend
-from installed import MONGODB, PATIENCE_S, column, until
+from installed import MONGODB, PATIENCE_S, column, needs, until
 from kombu.exceptions import OperationalError
 from sqlite_msg.celery import MessageTooLarge, QueueFull, Unavailable
 
@@ -467,6 +467,7 @@ class Configuration(BrokerCase):
         (self.folder / "first").rmdir()
         self.assertEqual(path_in("second"), "second/kept.db")
 
+    @needs("mongodb")
     def test_only_mongodb_needs_no_file(self):
         self.url = "sqlitemsg://"
         self.assertRaisesRegex(ValueError, "needs a file", self.channel)

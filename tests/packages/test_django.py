@@ -18,7 +18,7 @@ from urllib.request import ProxyHandler, build_opener
 from zoneinfo import ZoneInfo
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, needs, until
 
 PROJECT = SOURCE / "tests/packages/django_project"
 SHOP = SOURCE / "examples/django_shop"
@@ -66,10 +66,24 @@ class Project(Case):
         return (self.folder / "log").read_text()
 
 
-class Local(Project):
+class OnMongoDB:
+    target = MONGODB
+
+    def setUp(self):
+        super().setUp()
+        self.target = MONGODB.replace("/p", f"/{uuid.uuid4().hex[:8]}", 1)
+
+
+class Contract(Project):
     def test_the_contract_of_a_backend(self):
         self.python("-m", "in_production", "Contract")
 
+
+class ContractOnMongoDB(OnMongoDB, Contract):
+    pass
+
+
+class Local(Project):
     def test_the_worker_command(self):
         self.python("-m", "in_production", "Command")
 
@@ -140,10 +154,9 @@ class Local(Project):
         self.assertIn(local_time, ("02:30", "03:00"))  # The clock skips 02:30 once a year.
 
 
-class MongoDB(Local):
-    def setUp(self):
-        super().setUp()
-        self.target = MONGODB.replace("/p", f"/{uuid.uuid4().hex[:8]}", 1)
+@needs("slow")
+class MongoDB(OnMongoDB, Local):
+    pass
 
 
 class Settings(Project):

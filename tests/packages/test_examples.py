@@ -5,7 +5,7 @@ import shutil
 import sys
 
 import sqlite_msg
-from installed import MONGODB, SOURCE, WORK, Case, column
+from installed import MONGODB, SOURCE, WORK, Case, column, needs
 
 EXAMPLES = SOURCE / "examples"
 EXTENSION = WORK / "deb/usr/lib/sqlite3/msg.so"
@@ -29,33 +29,41 @@ class Local(Case):
     def test_python_from_the_wheel(self):
         self.check(sys.executable, EXAMPLES / "python/orders.py")
 
+    @needs("dist")
     def test_python_from_git(self):
         self.check(WORK / "git/venv/bin/python", EXAMPLES / "python/orders.py")
 
     def test_sqlalchemy(self):
         self.check(sys.executable, EXAMPLES / "python/orders_sqlalchemy.py")
 
+    @needs("node")
     def test_node_from_the_tarball(self):
         self.check("node", shutil.copy(EXAMPLES / "node/orders.mjs", WORK / "built"))
 
+    @needs("dist")
     def test_node_from_git(self):
         self.check("node", shutil.copy(EXAMPLES / "node/orders.mjs", WORK / "git"))
 
+    @needs("dist")
     def test_go(self):
         self.check(WORK / "bin/orders-go", EXTENSION)
 
+    @needs("dist")
     def test_java(self):
         self.check("java", "-cp", f"{WORK}/bin:{WORK}/bin/sqlite-jdbc.jar", "Orders", EXTENSION)
 
+    @needs("dist")
     def test_rust(self):
         self.check(WORK / "bin/orders-rust", WORK / "tarball/lib/sqlite3/msg.so")
 
+    @needs("dist")
     def test_c_with_the_static_library(self):
         command = ["pkg-config", "--cflags", "--libs", "sqlite-msg", "sqlite3"]
         flags = self.run_program(*command, PKG_CONFIG_PATH=WORK / "tarball/lib/pkgconfig")
         self.run_program("cc", "-Wall", "-Werror", EXAMPLES / "c/orders.c", *flags.split())
         self.check("./a.out")
 
+    @needs("dist")
     def test_aarch64_exchanges_jobs_with_this_machine(self):
         with self.connect() as db:
             sqlite_msg.enqueue(db, "to.arm", "Grüße")
@@ -70,6 +78,7 @@ class Local(Case):
         self.assertEqual(column(db, "SELECT value FROM msg_claim('from.arm')"), ["Grüße!"])
         self.assertEqual(column(db, "SELECT value FROM msg_jobs WHERE topic = 'to.arm'"), [])
 
+    @needs("node")
     def test_the_blocks_of_the_manual_that_need_a_package(self):
         block = re.compile(r"<!-- not run here: tests/packages.*?-->\n```(\w+)\n(.*?)```", re.DOTALL)
         programs = {"python": [sys.executable, "-c"], "js": ["node", "--input-type=module", "-e"]}

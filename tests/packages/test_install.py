@@ -9,16 +9,18 @@ import sys
 from pathlib import Path
 
 import sqlite_msg
-from installed import SOURCE, WORK, Case, column
+from installed import SOURCE, WORK, Case, column, needs
 
 
 class Install(Case):
+    @needs("dist")
     def test_all_packages_have_the_version_of_the_extension(self):
         [version] = column(self.connect(), "SELECT msg_version()")
         manifest = json.loads((WORK / "built/node_modules/sqlite-msg/package.json").read_text())
         self.assertEqual(manifest["version"], version)
         self.assertEqual(importlib.metadata.version("sqlite-msg"), version)
 
+    @needs("dist")
     def test_the_wheel_installs_the_command(self):
         usage = self.run_program(Path(sys.executable).with_name("sqlite-msg"), "worker", "--help")
         self.assertIn("--processes", usage)
@@ -30,6 +32,7 @@ class Install(Case):
             shipped = Path(sqlite_msg.script_path(str(script.relative_to(SOURCE / "sql"))))
             self.assertEqual(shipped.read_text(), script.read_text())
 
+    @needs("node")
     def test_the_packages_are_typed(self):
         self.assertTrue(Path(sqlite_msg.__file__).with_name("py.typed").exists())
         package = WORK / "built/node_modules/sqlite-msg"
@@ -37,12 +40,14 @@ class Install(Case):
         exported = self.run_program("node", "-p", "Object.keys(require('sqlite-msg')).join(' ')")
         self.assertCountEqual(re.findall(r"export (?:function|class) (\w+)", types), exported.split())
 
+    @needs("dist")
     def test_the_deb_depends_on_its_libraries(self):
         [deb] = WORK.glob("source/dist/*.deb")
         depends = self.run_program("dpkg-deb", "--field", deb, "Depends")
         self.assertIn("libmongoc", depends)
         self.assertIn("libpcre2-8", depends)
 
+    @needs("dist")
     def test_the_static_library_exports_only_the_entry_point(self):
         archive = WORK / "deb/usr/lib/libsqlite_msg.a"
         symbols = self.run_program("nm", "--extern-only", "--defined-only", archive)
@@ -60,11 +65,13 @@ class Install(Case):
             url = f"git+file://{WORK}/source"
             yield self.run_program(*command, url, fails=True, PKG_CONFIG_LIBDIR=self.folder)
 
+    @needs("source")
     def test_a_source_install_without_libmongoc_names_the_package(self):
         for output in self.failed_source_installs("sqlite3", "libpcre2-8"):
             self.assertIn("libmongoc-dev", output)
             self.assertIn("MSG_MONGODB=OFF", output)
 
+    @needs("source")
     def test_a_source_install_without_pcre2_names_the_package(self):
         for output in self.failed_source_installs("sqlite3"):
             self.assertIn("libpcre2-dev", output)

@@ -5,7 +5,7 @@ import json
 import sqlite3
 
 import sqlite_msg
-from installed import MONGODB, Case, column
+from installed import MONGODB, Case, column, needs
 from test_django import Project
 
 TABLE = "CREATE TABLE outgoing(id INTEGER PRIMARY KEY, topic TEXT NOT NULL, value JSON, options TEXT, error TEXT)"
@@ -68,6 +68,7 @@ class Local(Case):
         asyncio.run(sqlite_msg.Worker(db, "concurrent", handle, concurrency=2, idle_ms=0).run_async())
         self.assertEqual(sorted(seen), [1, 2, 3])
 
+    @needs("node")
     def test_a_busy_node_worker(self):
         self.insert("node", 1, 2, 3, 4, 5)
         self.assert_urgent_row_overtook(json.loads(self.run_program("node", "-e", NODE_WORKER, INSERT)))

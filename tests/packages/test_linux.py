@@ -11,7 +11,7 @@ from pathlib import Path
 from unittest import enterModuleContext
 from urllib.parse import quote
 
-from installed import MONGODB, SOURCE, WORK, Case, column
+from installed import MONGODB, SOURCE, WORK, Case, column, needs
 
 sys.path.append(str(SOURCE / "tests/support"))
 import certificates
@@ -63,6 +63,7 @@ class NameServer(socketserver.BaseRequestHandler):
         connection.sendto(header + question + answer, self.client_address)
 
 
+@needs("dist")
 class Prebuilt:
     def setUp(self):
         super().setUp()

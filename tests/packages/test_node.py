@@ -1,33 +1,32 @@
-"""Runs the tests of the npm package where it is installed."""
+"""Runs the tests of the npm package where it is installed. $NODE_CASE chooses cases by a pattern of their names."""
 
+import os
 import shutil
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 
-from installed import MONGODB, SOURCE, Case
+from installed import MONGODB, SOURCE, Case, needs
 
 
-class Node(Case):
+@needs("node")
+class Local(Case):
     runner = ("node", "--test-reporter=tap")
     driver = "better-sqlite3"
     slow_tests = ""
 
-    def test_on_both_stores(self):
+    def test_package(self):
         self.check("node.test.js")
 
-    def test_steps_and_progress(self):
+    def test_steps(self):
         self.check("node_steps.test.js", MSG_SLOW_TESTS=self.slow_tests)
 
     def check(self, name, **environment):
         shutil.copy(SOURCE / "tests/packages/node_driver.js", self.folder)
         tests = shutil.copy(SOURCE / "tests/packages" / name, self.folder)
-        environment.update(SQLITE_USE_URI="1", MSG_DRIVER=self.driver)
-        start = partial(self.run_program, *self.runner, tests, **environment)
-        with ThreadPoolExecutor() as pool:  # The tests wait for most of their time.
-            runs = {
-                target: pool.submit(start, MSG_TARGETS=f"{target} {other}")
-                for target, other in (("local", MONGODB), (MONGODB, "local"))
-            }
-        for target, run in runs.items():
-            with self.subTest(target=target):
-                self.assertRegex(run.result(), r"# pass [1-9]| [1-9]\d* pass\n")
+        # Only load() gets the target, so a connection that forgets it opens the wrong store.
+        environment.update(SQLITE_USE_URI="1", MSG_DRIVER=self.driver, MSG_TEST_TARGET=self.target, MSG_TARGET="local")
+        flags = [f"--test-name-pattern={pattern}"] if (pattern := os.environ.get("NODE_CASE")) else []
+        output = self.run_program(*self.runner, *flags, tests, **environment)
+        self.assertRegex(output[-300:], r"# pass [1-9]| [1-9]\d* pass\n", f"No case of {name} ran.")
+
+
+class MongoDB(Local):
+    target = MONGODB

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta, timezone
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column
+from installed import MONGODB, PATIENCE_S, Case, column, needs
 
 PATIENCE_MS = PATIENCE_S * 1000
 
@@ -365,6 +365,12 @@ class Local(Case):
         with self.assertRaisesRegex(ValueError, "idle_ms"):
             self.worker(self.record, idle_ms=-1)
         self.assertEqual(msg.Worker(self.db, "empty", self.record, idle_ms=0).run(), 0)
+        self.assert_state([], ["ready"])
+
+    @needs("mongodb")
+    def test_a_store_that_msg_open_changed_is_refused_before_a_claim(self):
+        with self.db:
+            msg.enqueue(self.db, self.topic, 1)
         column(self.db, "SELECT msg_open(?)", MONGODB if self.target == "local" else "local")
         with self.assertRaisesRegex(sqlite3.ProgrammingError, "instead of msg_open"):
             asyncio.run(self.worker(self.record).run_async())

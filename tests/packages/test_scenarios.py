@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, needs, until
 
 HERE = SOURCE / "tests/packages"
 SCENARIOS = json.loads((HERE / "worker_scenarios.json").read_text())
@@ -155,6 +155,7 @@ class Local(Scenarios):
     def test_celery(self):
         self.check_table("celery", sys.executable, HERE / "scenario_worker.py", "celery")
 
+    @needs("node")
     def test_node(self):
         self.check_javascript("node")
 

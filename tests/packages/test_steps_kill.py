@@ -7,7 +7,7 @@ import uuid
 from contextlib import closing
 
 import sqlite_msg as msg
-from installed import MONGODB, Case, column, until
+from installed import MONGODB, Case, column, needs, until
 
 SEED = 39
 STEPS = 5
@@ -87,6 +87,7 @@ class Local(Case):
     def test_a_few_jobs(self):
         self.check(30, ["plain", "async"])
 
+    @needs("slow")
     def test_slow_a_thousand_jobs(self):
         kills = self.check(1000, ["plain", "batch", "async"])
         print(f"{type(self).__name__}: 1,000 jobs wrote 5,000 rows exactly once, with {kills} kills.", file=sys.stderr)

@@ -11,12 +11,13 @@ import sys
 import zipfile
 from pathlib import Path
 
-from installed import SOURCE, WORK, Case
+from installed import SOURCE, WORK, Case, needs
 
 DIST = WORK / "source/dist"
 MONGODB_LIBRARIES = "mongo-c-driver", "openssl", "snappy", "utf8proc", "zlib", "zstd"
 
 
+@needs("dist")
 class Target:
     bundled = ()
     prelude = ""

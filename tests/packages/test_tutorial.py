@@ -7,7 +7,7 @@ from unittest import mock
 from urllib.request import ProxyHandler, build_opener
 
 import sqlite_msg
-from installed import MONGODB, PATIENCE_S, SOURCE, WORK
+from installed import MONGODB, PATIENCE_S, SOURCE, WORK, needs
 
 sys.path.append(str(SOURCE / "tests/sql"))
 import test_readme
@@ -32,6 +32,7 @@ class Tutorial(test_readme.Page):
                 self.dashboard[page] = response.read().decode()
 
 
+@needs("mongodb")
 class Steps(unittest.TestCase):
     def test_every_step(self):
         text = re.sub(r"not run: test_tutorial\.py .* -->", "dashboard -->", test_readme.read("docs/start/tutorial.md"))

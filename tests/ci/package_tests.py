@@ -1,0 +1,157 @@
+"""Chooses and runs the tests of the packages. packages.sh calls it with the Python that has the package installed.
+
+Each class runs in a process of its own, and therefore has its own MongoDB database and clock.
+"""
+
+import argparse
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+import unittest
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryFile
+
+# A test declares these with `needs` from tests/packages/installed.py. Each text says why such a test was left out.
+NEEDS = {
+    "dist": "They need the results of `make dist`. `.ci/run packages` runs them.",
+    "source": "They build the packages from a git URL. `.ci/run packages` runs them.",
+    "mongodb": "They need MongoDB. `make test-all` runs them if it can start a server.",
+    "slow": "They are slow. `make test-all` runs them.",
+    "node": "They need Node.js 20 or newer with its headers, npm and g++.",
+    "clock": "They need the controllable clock, which an installed package lacks.",
+}
+TIMEOUT_S = 900  # This only ends a class that hangs.
+
+
+def reset_signals() -> None:
+    """nohup and a shell's `&` ignore some signals, and the processes that the tests signal would inherit that."""
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    for number in (signal.SIGHUP, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM):
+        signal.signal(number, signal.SIG_DFL)
+
+
+def cases_in(suite: unittest.TestSuite) -> Iterator[unittest.TestCase]:
+    for test in suite:
+        yield from cases_in(test) if isinstance(test, unittest.TestSuite) else [test]
+
+
+def needs_of(case: unittest.TestCase) -> set[str]:
+    method = getattr(case, case.id().rpartition(".")[2])
+    needs = {*getattr(case, "needs", ()), *getattr(method, "needs", ())}
+    if needs - NEEDS.keys():
+        sys.exit(f"{case.id()} has an unknown need. Choose from: {', '.join(NEEDS)}.")
+    return needs if getattr(case, "target", "local") == "local" else needs | {"mongodb"}
+
+
+def load(folder: Path, files: list[str]) -> dict[str, set[str]]:
+    """Returns the needs of each case in these files by its name."""
+    if str(folder) not in sys.path:
+        sys.path.insert(0, str(folder))
+    loader = unittest.TestLoader()
+    suite = loader.loadTestsFromNames(files)
+    if loader.errors:
+        sys.exit("\n".join(map(str, loader.errors)))
+    return {case.id(): needs_of(case) for case in cases_in(suite)}
+
+
+def find(folder: Path, wanted: str) -> dict[str, set[str]]:
+    """Returns the cases whose names contain `wanted`. If it begins with a file, only that file is imported."""
+    files = sorted(path.stem for path in folder.glob("test_*.py"))
+    part = Path(wanted).name.removesuffix(".py")
+    file = part.partition(".")[0]
+    found = {name: needs for name, needs in load(folder, [file] if file in files else files).items() if part in name}
+    if not found:
+        sys.exit(f"No test in {folder} is named like '{wanted}'. Give FILE, FILE.CLASS.CASE or a part of a name.")
+    return {part: found[part]} if part in found else found
+
+
+def choose(options: argparse.Namespace) -> tuple[list[str], list[str]]:
+    """Returns the names of the cases to run, and the lines that say what is left out."""
+    cases = {name: needs for wanted in options.names or [""] for name, needs in find(options.suite, wanted).items()}
+    chosen, lacking = [], Counter()
+    for name, needs in cases.items():
+        if options.only and not needs.intersection(options.only):
+            continue
+        if need := next((need for need in NEEDS if need in needs and need in options.without), None):
+            lacking[need] += 1
+        else:
+            chosen.append(name)
+    return chosen, [f"LEFT OUT: {count} package tests. {NEEDS[need]}" for need, count in lacking.items()]
+
+
+def run_class(names: list[str], environment: dict[str, str]) -> tuple[bool, float, str]:
+    """Returns whether the cases passed, their time and their output."""
+    start = time.monotonic()
+    with TemporaryFile("w+", errors="replace") as log:  # A pipe would stay open in a process that a test left behind.
+        command = [sys.executable, "-X", "faulthandler", "-m", "unittest", "-v", *names]
+        with subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as process:
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(TIMEOUT_S)
+            process.send_signal(signal.SIGABRT)  # If the process still runs, it prints its stacks and ends.
+        log.seek(0)
+        output = log.read()
+    # A handler that calls os._exit(0) must not pass for the cases that never ran.
+    return process.returncode == 0 and bool(re.search(r"^OK\b", output, re.M)), time.monotonic() - start, output
+
+
+def run(names: list[str], environment: dict[str, str], times: dict[str, float]) -> list[str]:
+    """Runs the longest classes first, updates their times, and returns those that failed."""
+    classes = defaultdict(list)
+    for name in names:
+        classes[name.rpartition(".")[0]].append(name)
+    order = sorted(classes, key=lambda name: -times.get(name, TIMEOUT_S))
+    failed = []
+    pool = ThreadPoolExecutor(int(os.environ.get("JOBS") or min(2 * os.cpu_count(), 12)))
+    try:
+        runs = {pool.submit(run_class, classes[name], environment): name for name in order}
+        for finished in as_completed(runs):
+            name = runs[finished]
+            passed, times[name], output = finished.result()
+            print(f"{name:.<55} {'Passed' if passed else 'FAILED'} {len(classes[name]):3} cases {times[name]:6.1f} s")
+            if not passed:
+                failed.append(name)
+                print(output)
+            for reason, count in Counter(re.findall(r"\.\.\. skipped (.*)", output)).items():
+                print(f"    {count} skipped: {reason}")
+    finally:
+        pool.shutdown(cancel_futures=True)
+    return failed
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", help="a file, FILE.CLASS.CASE or any part of such a name")
+    parser.add_argument("--suite", type=lambda text: Path(text).resolve(), required=True, help="the tests' folder")
+    parser.add_argument("--only", action="append", choices=NEEDS, help="run only the tests with one of these needs")
+    parser.add_argument("--without", action="append", choices=NEEDS, default=[], help="leave out tests with this need")
+    parser.add_argument("--times", type=Path, required=True, help="the file that remembers how long each class takes")
+    options = parser.parse_intermixed_args()
+    sys.stdout.reconfigure(line_buffering=True)
+    reset_signals()
+    # This copy is made first, because importing the tests changes the environment.
+    path = os.pathsep.join(filter(None, [str(options.suite), os.environ.get("PYTHONPATH")]))
+    environment = {**os.environ, "PYTHONPATH": path}
+    names, left_out = choose(options)
+    times = {}
+    with suppress(OSError, ValueError):
+        times = json.loads(options.times.read_text())
+    failed = run(names, environment, times)
+    if not options.names:
+        options.times.write_text(json.dumps(times))
+    print("", *left_out, sep="\n")
+    if failed or not names:
+        sys.exit(f"These classes FAILED: {' '.join(failed)}" if failed else "All chosen tests were left out.")
+    print(f"None of the {len(names)} package tests failed.")
+
+
+if __name__ == "__main__":
+    main()
