@@ -15,11 +15,11 @@ gofmt -d "${go_files[@]}" | diff /dev/null - || failed+=(gofmt)
 while read -r folder; do
   go vet -C "$folder" -tags libsqlite3 . || failed+=(go-vet)
 done < <(dirname "${go_files[@]}" | sort -u)
-rubocop --cache false --format quiet "${ruby_files[@]}" || failed+=(rubocop)
+rubocop --config tests/ci/rubocop.yml --cache false --format quiet "${ruby_files[@]}" || failed+=(rubocop)
 for file in "${php_files[@]}"; do
   php -d display_errors=stderr -l "$file" >/dev/null || failed+=(php)
 done
-phpcs -q --standard=phpcs.xml "${php_files[@]}" || failed+=(phpcs)
+phpcs -q --standard=tests/ci/phpcs.xml "${php_files[@]}" || failed+=(phpcs)
 
 if ((${#failed[@]})); then
   echo "lint-languages: findings from ${failed[*]}" >&2
