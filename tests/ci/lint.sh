@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# lint.sh [FILE...]: run clang-tidy, ruff and shellcheck on the given files, or on all files, and
-# mypy and tsc on those that are not tests. Files that existed in version 0.1.0 are exempt.
+# lint.sh [FILE...]: run clang-tidy, ruff, shellcheck and actionlint on the given files, or on all files,
+# and mypy and tsc on those that are not tests. Files that existed in version 0.1.0 are exempt.
 # If one of them is in the Python package, import-linter checks the layers in pyproject.toml.
-# The first use installs pinned versions of ruff, mypy, import-linter and tsc into $MSG_CACHE.
+# The first use installs pinned versions of ruff, mypy, import-linter, tsc and actionlint into $MSG_CACHE.
 set -euo pipefail
 released=38603b4
 # mypy reads the types of those in the second line.
 python_tools=(ruff==0.17.8 mypy==2.5.0 import-linter==2.16
   rich==15.0.0 Flask==3.1.3 SQLAlchemy==2.1.10 aiosqlite==0.22.1 fastapi==0.168.5)
 node_tools=(typescript@5.6.3 @types/node@20.16.11 @types/better-sqlite3@7.6.13)
+actionlint_version=1.7.12
+workflows='^\.github/workflows/.*\.ya?ml$'
 
 root=$(cd "$(dirname "$0")/../.." && pwd)
 files=$(cd "$root" && tests/ci/new-files.sh "$released")
@@ -56,6 +58,14 @@ fi
 if choose '\.sh$'; then
   shellcheck --external-sources --source-path=SCRIPTDIR "${chosen[@]}" || failed+=(shellcheck)
 fi
+if choose "$workflows"; then
+  MSG_CACHE=$cache
+  # shellcheck source=tests/ci/conda.sh
+  . tests/ci/conda.sh
+  actionlint=$cache/actionlint-$actionlint_version
+  cached "$actionlint" conda "$actionlint" "actionlint==$actionlint_version" >/dev/null
+  "$actionlint/bin/actionlint" -oneline "${chosen[@]}" || failed+=(actionlint)
+fi
 if choose '\.pyi?$'; then
   install_tools python
   "$tools/python/bin/ruff" check --quiet --no-cache --output-format=concise "${chosen[@]}" || failed+=(ruff)
@@ -89,4 +99,4 @@ if ((${#failed[@]})); then
   echo "lint: findings from ${failed[*]}" >&2
   exit 1
 fi
-echo "lint: no findings in $(grep -cE '\.([ch]|sh|pyi?|[cm]?[jt]s)$' <<<"$files") new files"
+echo "lint: no findings in $(grep -cE -e "$workflows" -e '\.([ch]|sh|pyi?|[cm]?[jt]s)$' <<<"$files") new files"
