@@ -6,20 +6,25 @@ import re
 import socket
 import sqlite3
 import struct
+import subprocess
+import tempfile
 
 import support
-from released import dump
-from released.build import released_worker
+from released import dump, package_worker
+from released.build import COMMITS, extension, released_worker, sources
+from released.package_worker import STEPS
 
 DECADES_MS = 80 * 365 * 86_400_000  # Lets a delay, lease or life outlast every run of the tests.
 BRIEF_MS = 3000  # Ends after the data is saved, and before any test reads it.
 # The size of a large claim. On MongoDB, version 0.1.0 writes a lease document for 32 jobs or more.
-BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2}
+BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2, "3d2d655": 2}
 SETTINGS = dict.fromkeys(("lease_ms", "default_ttl_ms", "key_window_ms"), DECADES_MS)
 TYPED = ("NULL", "9223372036854775807", "19.99", "'Grüße'", "x'00ff'", "json('[1,{}]')")
 TABLES = {"e213b4c": ["msg_policies", "msg_flow", "msg_schedules", "msg_named_locks", "msg_history"]}
 TABLES["e7dbedf"] = [*TABLES["e213b4c"], "msg_runs", "msg_sets"]
+TABLES["3d2d655"] = [*TABLES["e7dbedf"], "msg_steps"]
 STORED_HIDDEN_COLUMNS = ("max_attempts", "part_of", "wait_for", "on_failure", "keep_ms", "for_pause", "holds")
+STORED_HIDDEN_COLUMNS += ("result_type",)
 
 
 def enqueue_sql(topic, value, **options):
@@ -225,6 +230,70 @@ def fill_zones(node):
     node.rows(insert, "monthly", "TZ=America/New_York 0 18 L * ?", '{"part_of": "closing"}')
 
 
+def steps_sql(node, job):
+    """The statements that record every step of STEPS for a claimed job."""
+    token = node.one("SELECT token FROM msg_locks WHERE id = ?", job)
+    return [
+        f"INSERT INTO msg_steps(id, token, name, result) VALUES ('{job}', '{token}', '{name}', {result})"
+        for name, (result, _) in STEPS.items()
+    ]
+
+
+def fill_steps(node):
+    """Each job records its steps and its progress, and is named after what then happens to it."""
+    jobs = {}
+    for value in ("claimed", "retried", "dead", "done"):
+        enqueue(node, "stepped", value)
+        [[job, token]] = node.rows("SELECT id, token FROM msg_claim('stepped') WHERE renew = 1")
+        for sql in steps_sql(node, job):
+            node.rows(sql)
+        assert node.one("SELECT msg_progress(?, ?, json_object('Grüße', json_array(3, 0.5)))", job, token) == 1
+        support.until(lambda job=job: node.one("SELECT msg_status(?) -> 'progress'", job))
+        jobs[value] = job
+    node.rows("SELECT msg_ack(?), msg_reject(?, 'no stock')", jobs["done"], jobs["dead"])
+    node.rows("INSERT INTO msg_acks(id, action, error, delay_ms) VALUES (?, 'retry', 'timeout', 0)", jobs["retried"])
+
+
+def fill_lost_attempts(node):
+    """The leases of two jobs end, and one of them has no attempt left."""
+    dead, ready = claimed(node, "lost", "dead", max_attempts=1), claimed(node, "lost", "ready")
+    assert node.one("SELECT msg_extend(?, 1)", dead) == 1
+    # The local store remembers a lost claim for a day after the planned end of its lease, so this one stays long.
+    node.rows("DELETE FROM msg_locks WHERE id = ?", ready)
+
+    def is_swept():
+        node.rows("SELECT id FROM msg_claim('lost') WHERE value = 'neither'")
+        return node.one("SELECT count(*) = 2 FROM msg_jobs WHERE topic = 'lost' AND state = value")
+
+    support.until(is_swept)
+
+
+def fill_intake(node):
+    """One row is moved, one is refused, and the others wait."""
+    node.rows("CREATE TABLE outgoing(id INTEGER PRIMARY KEY, topic TEXT NOT NULL, value, options TEXT, error TEXT)")
+    insert = "INSERT INTO outgoing(topic, value, options) VALUES ('intake', {}, ?)"
+    node.rows(insert.format("'invalid'"), '{"priority": "high"}')
+    node.rows(insert.format("'moved'"), None)
+    node.rows("SELECT msg_claim('intake.none')")
+    assert node.rows("SELECT value, error NOTNULL FROM outgoing") == [["invalid", 1]]
+    for value in TYPED:
+        node.rows(insert.format(value), None)
+    node.rows(insert.format("'urgent'"), '{"priority": 1}')
+
+
+def fill_worker_commits(shop, worker):
+    """A busy local worker records its commits once it has noticed another writer in WAL mode."""
+    shop.rows("PRAGMA journal_mode = wal")
+
+    def is_recorded():
+        enqueue(shop, "busy", "done")
+        worker.rows("SELECT msg_yield_ms(100)")
+        worker.rows("INSERT INTO msg_acks(id) SELECT id FROM msg_claim('busy')")
+        return shop.one("SELECT count(*) FROM msg_store_record WHERE kind = 'worker'")
+
+    support.until(is_recorded)
+
+
 def commit(node, *statements):
     """Runs the statements in a transaction that writes the host's file, and therefore its outbox."""
     for sql in ("BEGIN IMMEDIATE", "CREATE TABLE app(x)", *statements, "COMMIT"):
@@ -280,12 +349,38 @@ class Record(support.Case):
 
     def test_e7dbedf(self):
         self.release = "e7dbedf"
+        self.write(self.record(*self.start_workflows(), [self.outboxes, self.workflow_outbox, self.refused_outbox]))
+
+    def test_3d2d655(self):
+        self.release = "3d2d655"
+        shop, worker = self.start_workflows()
+        fill_steps(worker)
+        fill_lost_attempts(worker)
+        self.fill_sleep(shop)
+        if not support.MONGODB:
+            fill_worker_commits(shop, worker)
+            fill_intake(self.node("intake", intake="outgoing"))
+            shop.rows("SELECT msg_create_tables()")
+        outboxes = [self.outboxes, self.workflow_outbox, self.refused_outbox, self.step_outbox, self.intake_outbox]
+        self.write(self.record(shop, worker, outboxes))
+
+    def fill_sleep(self, shop):
+        """The release's own Python package runs a job up to its sleep."""
+        enqueue(shop, "asleep", "sleeper")
+        with tempfile.TemporaryDirectory() as source:
+            unpack = ["tar", "-xm", package_worker.PACKAGE]
+            subprocess.run(unpack, input=sources(COMMITS[self.release]), cwd=source, check=True)
+            runs = package_worker.run(self.path, "asleep", source, extension(self.release))
+        self.assertEqual(runs, [["sleeper", 1, list(STEPS)]])
+
+    def start_workflows(self):
+        """Writes what every release since 0.3.0 has besides messages. Returns the two nodes."""
         shop, worker = self.start()
         fill_runs(shop)
         fill_sets(shop, worker)
         fill_kept_keys(worker)
         fill_zones(shop)
-        self.write(self.record(shop, worker, [self.outboxes, self.workflow_outbox, self.refused_outbox]))
+        return shop, worker
 
     def start(self):
         """Writes what every release since 0.2.0 has besides messages. Returns the two nodes."""
@@ -391,6 +486,33 @@ class Record(support.Case):
         commit(node, f"SELECT msg_ack('{member}')", enqueue_sql("held", "late", part_of="held"))
         self.assertEqual(shop.one("SELECT holds FROM msg_sets WHERE name = 'held'"), 1)
         return lambda: self.save_outboxes(refused=2)
+
+    def step_outbox(self, _shop):
+        """The waiting rows of this file have the steps of two jobs, a send of a step, and a retry with a delay."""
+        node, topic = self.host("steps"), "stepped.relayed"
+        running, retried = (claimed(node, topic, value) for value in ("claimed", "retried"))
+        statements = [
+            *steps_sql(node, running),
+            enqueue_sql("stepped.sent", "once"),
+            *steps_sql(node, retried),
+            f"INSERT INTO msg_acks(id, action, error, delay_ms) VALUES ('{retried}', 'retry', 'later', {DECADES_MS})",
+        ]
+
+        def finish():
+            commit(node, *statements)
+            return self.save_outboxes(steps=len(statements))
+
+        return finish
+
+    def intake_outbox(self, _shop):
+        """One row has moved from the intake table of this file into its outbox."""
+        node = self.host("intake", intake="outgoing")
+
+        def finish():
+            fill_intake(node)
+            return self.save_outboxes(intake=1)
+
+        return finish
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""A node of version 0.3.0 and a new one share a queue on every layout.
+"""Runs test_released_nodes.py on the layouts dual and multi.
 
-The gate runs each file named test_released_*, and has no time for all of these cases.
+The gate runs each file named test_released_*, and has no time for these layouts.
 """
 # test-labels: slow
 
@@ -8,9 +8,12 @@ import support
 import test_released_nodes
 
 
-class EveryLayout(test_released_nodes.MixedVersionsWithWorkflows):
-    skipped_layouts = ()
+def load_tests(loader, _tests, _pattern):
+    return loader.loadTestsFromModule(test_released_nodes)
 
 
 if __name__ == "__main__":
-    support.main()
+    if support.LAYOUT in ("dual", "multi"):
+        support.main()
+    else:
+        print("test_released_nodes.py covers this store.")

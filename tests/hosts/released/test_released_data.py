@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 
 import support
 from record_released import BATCH, DECADES_MS, TABLES
-from released import dump
+from released import dump, package_worker
 
 TYPED = [None, 2**63 - 1, 19.99, "Grüße", b"\x00\xff", "[1,{}]"]
 
@@ -35,10 +35,13 @@ class ReleasedData(support.Case):
     def open_release(self, release):
         """Restores the data, checks that every message reads as it did, and returns the two nodes."""
         self.release = release
+        recorded = dump.read_lines(release, dump.ROWS)
+        # The brief periods of the data must be over, even if this machine's clock is behind that of the recording.
+        recorded_at = min(int(row["timestamp"]) for row in recorded)
+        support.clock.advance(max(0, recorded_at + support.HOUR_MS - support.clock.now_ms()))
         dump.restore(self, release)
         worker, shop = self.db("worker"), self.db("shop")
         worker.rows("CREATE TABLE log(topic)")
-        recorded = dump.read_lines(release, dump.ROWS)
         self.assertEqual(dump.messages(shop, list(recorded[0])), recorded)
         return worker, shop
 
@@ -49,11 +52,19 @@ class ReleasedData(support.Case):
         self.check_release("e213b4c", self.checks_since_0_2_0())
 
     def test_e7dbedf(self):
+        self.check_release("e7dbedf", [*self.checks_since_0_3_0(), self.check_expiry_of_runs])
+
+    def test_3d2d655(self):
+        checks = [*self.checks_since_0_3_0(), self.check_progress, self.check_lost_attempts, self.check_intake]
+        checks += [self.check_steps, self.check_sleep_lasts]
+        if support.MONGODB:
+            checks += [self.check_step_outbox]
+        self.check_release("3d2d655", [*checks, self.check_expiry_of_runs, self.check_sleep_ends])
+
+    def checks_since_0_3_0(self):
         checks = [self.check_statuses, self.check_zones, *self.checks_since_0_2_0()]
         checks += [self.check_runs, self.check_sets, self.check_kept_keys]
-        if support.MONGODB:
-            checks += [self.check_workflow_outbox, self.check_hold]
-        self.check_release("e7dbedf", [*checks, self.check_expiry_of_runs])
+        return [*checks, self.check_workflow_outbox, self.check_hold] if support.MONGODB else checks
 
     def checks_since_0_2_0(self):
         checks = [self.check_schedules, self.check_locks, self.check_policies, self.check_samples]
@@ -72,11 +83,11 @@ class ReleasedData(support.Case):
             with self.subTest(check.__name__):
                 check(worker, shop)
 
-    def open_outbox(self, name):
+    def open_outbox(self, name, options=None):
         """Restores a host file, and returns a node on it."""
         path = f"{self.path}.{name}"
         dump.restore_outbox(self, path, dict(dump.read_lines(self.release, dump.OUTBOXES))[name])
-        return self.db(path=path)
+        return self.db(options=options, path=path)
 
     def assert_states(self, db, topic, **expected):
         """Compares the values of a topic's jobs by state."""
@@ -294,6 +305,74 @@ class ReleasedData(support.Case):
         self.assertEqual(node.one("SELECT msg_flush(20000)"), 0)
         self.assertEqual(shop.rows("SELECT unfinished, waiting, holds FROM msg_sets WHERE name = 'held'"), [(1, 2, 0)])
         self.assertEqual(self.work_off(worker, "held", 3), ["late", "after the hold", "new"])
+
+    def check_progress(self, _worker, shop):
+        """Every job has reported progress, but only that of a current claim shows."""
+        progress = "SELECT value, msg_status(id) -> 'progress' FROM msg_jobs WHERE topic = 'stepped'"
+        self.assertEqual(dict(shop.rows(progress)), {"claimed": '{"Grüße":[3,0.5]}', "retried": None, "dead": None})
+
+    def check_lost_attempts(self, worker, shop):
+        self.assertEqual(worker.rows("SELECT value, attempts, was_lost FROM msg_claim('lost', 2)"), [("ready", 2, 1)])
+        reason = "SELECT reason FROM msg_jobs WHERE topic = 'lost' AND state = 'dead'"
+        self.assertEqual(shop.column(reason), ["max_attempts: the lease ended"])
+
+    def check_intake(self, worker, _shop):
+        """Each row becomes one job, and the refused one does so only when its error is cleared."""
+        options = {"intake": "outgoing"}
+        node = self.open_outbox("intake", options) if support.MONGODB else self.db(options=options)
+
+        def move(left):
+            support.until(lambda: not node.claims("intake.none") and node.column("SELECT value FROM outgoing") == left)
+            self.assertEqual(node.one("SELECT msg_flush(20000)"), 0)
+            return self.work_off(worker, "intake")
+
+        node.rows("UPDATE outgoing SET options = NULL WHERE value = 'invalid'")
+        self.assertEqual(move(left=["invalid"]), ["urgent", "moved", *TYPED])
+        node.rows("UPDATE outgoing SET error = NULL")
+        self.assertEqual(move(left=[]), ["invalid"])
+
+    def assert_replayed(self, db, topic, **attempts):
+        """Today's package finishes the jobs. It gets each recorded result, and calls only the step 'last'."""
+        ids = db.column("SELECT id FROM msg_jobs WHERE topic = ?", topic)
+        expected = [[value, attempt, ["last"]] for value, attempt in attempts.items()]
+        self.assertCountEqual(package_worker.run(db.path, topic), expected)
+        self.assert_states(db, topic)
+        for job in ids:
+            self.assertEqual(db.column("SELECT name FROM msg_steps WHERE id = ?", job), [])
+
+    def check_steps(self, worker, shop):
+        [claim] = shop.rows("SELECT id, token FROM msg_locks WHERE topic = 'stepped'")
+        self.assertFails("EXISTS", worker.rows, "INSERT INTO msg_steps(id, token, name) VALUES (?, ?, 'null')", *claim)
+        self.assertEqual(worker.one("SELECT msg_release(?, ?)", *claim), 1)
+        self.assertEqual(shop.one("SELECT msg_redrive('stepped')"), 1)
+        self.assert_replayed(shop, "stepped", claimed=2, retried=2, dead=1)
+
+    def check_step_outbox(self, worker, shop):
+        topic = "stepped.relayed"
+        steps = "SELECT count(*) FROM msg_steps WHERE id IN (SELECT id FROM msg_jobs WHERE topic = ?)"
+        self.assertEqual(shop.one(steps, topic), 0)
+        node = self.open_outbox("steps")
+        self.assertEqual(node.one("SELECT msg_flush(20000)"), 0)
+        self.assertEqual(self.work_off(worker, "stepped.sent"), ["once"])
+
+        support.clock.advance(24 * support.HOUR_MS)  # This would end a backoff, but the retry has its own delay.
+        self.assert_states(shop, topic, claimed=["claimed"], delayed=["retried"])
+        shop.rows("SELECT msg_release(id, token) FROM msg_locks WHERE topic = ?", topic)
+        shop.rows("UPDATE msg_jobs SET state = 'ready' WHERE topic = ? AND state = 'delayed'", topic)
+        self.assert_replayed(shop, topic, claimed=2, retried=2)
+
+    def check_sleep_lasts(self, _worker, shop):
+        """A job that is woken early calls no step, and goes back to sleep."""
+        self.assert_states(shop, "asleep", delayed=["sleeper"])
+        shop.rows("UPDATE msg_jobs SET state = 'ready' WHERE topic = 'asleep'")
+        self.assertEqual(package_worker.run(self.path, "asleep"), [["sleeper", 1, []]])
+        self.assert_states(shop, "asleep", delayed=["sleeper"])
+
+    def check_sleep_ends(self, _worker, shop):
+        """The recorded deadline counts, and the sleep has cost no attempt."""
+        began = shop.one("SELECT recorded_at FROM msg_steps WHERE name = 'nap'")
+        support.clock.advance(began + package_worker.SLEEP_MS + 2 * support.HOUR_MS - support.clock.now_ms())
+        self.assert_replayed(shop, "asleep", sleeper=1)
 
     def check_expiry_of_runs(self, _worker, shop):
         """The recorded runs last for the keep_ms that applied when they ended."""

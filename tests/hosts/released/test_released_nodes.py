@@ -1,10 +1,11 @@
-"""Nodes of a released version and of this one work on one queue."""
-# test-labels: slow
+"""Nodes of a released version and of this one work on one queue. test_mixed_layouts.py has the other layouts."""
+# test-labels: slow one-layout
 
 import json
 
 import support
 from released.build import released_worker
+from released.package_worker import STEPS
 
 WAIT_MS = support.PATIENCE_S * 1000
 
@@ -165,12 +166,6 @@ class MixedVersionsWithWorkflows(MixedVersionsWithRecords):
     """This release also has history, sets, kept keys and time zones."""
 
     release = "e7dbedf"
-    skipped_layouts = ("dual", "multi")
-
-    def setUp(self):
-        if support.LAYOUT in self.skipped_layouts:
-            self.skipTest("test_mixed_layouts.py covers this layout outside the gate")
-        super().setUp()
 
     def check_all(self, a, start_b):
         a.rows("PRAGMA journal_mode = wal")
@@ -179,6 +174,7 @@ class MixedVersionsWithWorkflows(MixedVersionsWithRecords):
         for check in (self.history, self.sets, self.kept_keys, self.zones):
             with self.subTest(check.__name__):
                 check(a, b)
+        return b
 
     def history(self, a, b):
         [job] = enqueue(a, "kept", [1])
@@ -223,6 +219,53 @@ class MixedVersionsWithWorkflows(MixedVersionsWithRecords):
         # The last day of February begins in Tokyo nine hours before it does in UTC.
         tick = "SELECT strftime('%m-%d %H', next_at / 1000, 'unixepoch', '+33 hours') FROM msg_schedules WHERE name = ?"
         self.assertEqual(a.one(tick, "zoned"), "03-01 00")
+
+
+class MixedVersionsWithSteps(MixedVersionsWithWorkflows):
+    """This release also has steps and progress, and shows what a worker serves."""
+
+    release = "3d2d655"
+
+    def check_all(self, a, start_b):
+        b = super().check_all(a, start_b)
+        for check in (self.steps, self.progress_and_serves):
+            with self.subTest(check.__name__):
+                check(a, b)
+        return b
+
+    def steps(self, a, b):
+        insert = "INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, {})"
+        read = "SELECT name, quote(result), result_type, token, recorded_at FROM msg_steps WHERE id = ? ORDER BY name"
+        [job] = enqueue(a, "stepped", [1])
+        [first] = claim(a, "stepped")
+        for name, (result, _) in STEPS.items():
+            a.rows(insert.format(result), job, first["token"], name)
+        recorded = a.rows(read, job)
+        self.assertEqual([row[0] for row in recorded], sorted(STEPS))
+        self.assertEqual(a.one("SELECT msg_reject(?, 'no stock')", job), 1)
+
+        self.assertEqual(b.one("SELECT msg_redrive('stepped')"), 1)
+        [second] = claim(b, "stepped")
+        self.assertEqual(b.rows(read, job), recorded)
+        self.assertFails("EXISTS", b.rows, insert.format(1), job, second["token"], "null")
+        self.assertFails("LOCKED", a.rows, insert.format(1), job, first["token"], "late")
+        self.assertEqual(ack(b, [second]), 1)
+        self.assertEqual(a.rows(read, job), [])
+
+    def progress_and_serves(self, a, b):
+        enqueue(a, "long", [1])
+        renewed = "SELECT id, token FROM msg_claim('long', 1, 600000, ?) WHERE renew = 1"
+        [[job, token]] = a.rows(renewed, WAIT_MS)
+        self.assertEqual(a.one("SELECT msg_progress(?, ?, json('[3,10]'))", job, token), 1)
+        self.assertEqual(support.until(lambda: b.one("SELECT msg_status(?) -> 'progress'", job)), "[3,10]")
+
+        def serves():
+            a.rows(renewed, 0)  # A claim that finds the file locked does not record its pattern.
+            return b.one("SELECT serves FROM msg_participants WHERE node = 'a'")
+
+        self.assertEqual(support.until(serves), '["long"]')
+        self.assertEqual(b.one("SELECT msg_cancel(?)", job), 1)
+        support.until(lambda: a.one("SELECT msg_claim_state(?, ?)", job, token) == "cancelled")
 
 
 @support.fresh_database

@@ -4,6 +4,7 @@
 from endings import keep_history, runs
 from harness import HOUR_MS, OwnServer, main
 from released.build import released_worker
+from released.package_worker import STEPS
 
 
 class ReleasedRelay(OwnServer):
@@ -56,6 +57,12 @@ class ReleasedRelay(OwnServer):
             self.assertEqual((other.state(job), runs(other, job)), (None, recorded))
 
     def test_version_0_3_0_delivers_results_sets_kept_keys_and_schedules(self):
+        self.check_results_sets_kept_keys_and_schedules("e7dbedf")
+
+    def test_version_0_4_0_delivers_results_sets_kept_keys_and_schedules(self):
+        self.check_results_sets_kept_keys_and_schedules("3d2d655")
+
+    def check_results_sets_kept_keys_and_schedules(self, release):
         other = self.db(path=self.path + ".other")
         keep_history(other, "t")
         job = other.enqueue("t", "finished")
@@ -71,7 +78,7 @@ class ReleasedRelay(OwnServer):
         self.kill_in_commit(worker)
         self.assertEqual(other.state(job), "claimed")
 
-        self.assertEqual(released_worker(self, release="e7dbedf").one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual(released_worker(self, release=release).one("SELECT msg_flush(15000)"), 0)
         self.assertEqual(runs(other, job), [(1, "done", 42, None)])
         self.assertEqual(other.column("SELECT schedule FROM msg_schedules"), ["TZ=Asia/Tokyo @yearly"])
         self.assertEqual(
@@ -95,6 +102,23 @@ class ReleasedRelay(OwnServer):
         released.close()
         self.assertEqual(self.db().one("SELECT msg_retry(?1, 'boom', ?2)", *job), 1)
         self.assertEqual(other.rows("SELECT name, result FROM msg_steps"), [("a", 42)])
+
+    def test_version_0_4_0_delivers_steps(self):
+        other = self.db(path=self.path + ".other")
+        other.enqueue("t")
+        worker = self.worker()
+        [job] = worker.rows("SELECT id, token FROM msg_claim('t', 1, ?)", HOUR_MS)
+        worker.rows("BEGIN")
+        for name, (result, _) in STEPS.items():
+            worker.rows(f"INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, ?, {result})", *job, name)
+        worker.rows("SELECT msg_enqueue('next', 1)")
+        read = "SELECT name, quote(result), result_type, token, recorded_at FROM msg_steps ORDER BY name"
+        recorded = [tuple(row) for row in worker.rows(read)]
+        self.kill_in_commit(worker)
+        self.assertEqual((len(recorded), other.rows(read)), (len(STEPS), []))
+
+        self.assertEqual(released_worker(self, release="3d2d655").one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual((other.claim("next")["value"], other.rows(read)), (1, recorded))
 
 
 if __name__ == "__main__":

@@ -40,5 +40,9 @@ class SharedTableOf030(SharedTable):
     release = "e7dbedf"
 
 
+class SharedTableOf040(SharedTable):
+    release = "3d2d655"
+
+
 if __name__ == "__main__":
     main()

@@ -1,0 +1,75 @@
+"""Runs jobs with steps in a worker of the Python package, which defines how a sleep and a result are stored."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import closing
+from pathlib import Path
+from unittest import mock
+
+import support
+
+PACKAGE = "bindings/python/sqlite_msg"
+SLEEP_MS = 80 * 365 * 86_400_000
+# Each step has its result in SQL and in Python.
+STEPS = {
+    "null": ("NULL", None),
+    "integer": ("9223372036854775807", 2**63 - 1),
+    "real": ("19.99", 19.99),
+    "text/ü": ("'Grüße'", "Grüße"),
+    "blob": ("x'00ff'", b"\x00\xff"),
+    "json": ("json('[1,{}]')", [1, {}]),
+    "boolean": ("json('true')", True),
+    "huge": (f"json('{2**70}')", 2**70),
+}
+
+
+def run(path, topic, source=support.SOURCE, extension=support.MSG_SO):
+    """Works off a topic with the package of a source tree.
+
+    For each run of the handler, it returns the job's value, its attempts and the steps whose functions were called.
+    """
+    with tempfile.TemporaryDirectory() as folder:
+        package = Path(folder, "sqlite_msg")
+        shutil.copytree(Path(source, PACKAGE), package, ignore=shutil.ignore_patterns("msg.so"))
+        (package / "msg.so").symlink_to(Path(extension).resolve())
+        environment = os.environ | {"PYTHONPATH": os.pathsep.join([folder, str(Path(support.__file__).parent)])}
+        return json.loads(subprocess.check_output([sys.executable, __file__, path, topic], env=environment))
+
+
+def main(path, topic):
+    import sqlite_msg
+
+    runs, wrong = [], []
+
+    def handler(job):
+        called = []
+        runs.append([job.value, job.attempts, called])
+
+        def step(name, result):
+            returned = job.step(name, lambda: called.append(name) or result)
+            if repr(returned) != repr(result):
+                wrong.append(f"The step {name!r} of the job {job.value!r} returned {returned!r}, not {result!r}.")
+
+        for name, (_, result) in STEPS.items():
+            step(name, result)
+        if job.value == "sleeper":
+            job.sleep("nap", SLEEP_MS)
+        step("last", None)
+
+    # The package compares the deadline of a sleep with Python's clock.
+    clock = mock.patch("time.time", lambda: support.clock.now_ms() / 1000)
+    with clock, closing(support.connect(path, support.PATIENCE_S, load=False)) as db:
+        layout = {"layout": support.LAYOUT} if support.LAYOUT else {}
+        sqlite_msg.load(db, support.target_of(path), sender_id="package", **layout)
+        sqlite_msg.Worker(db, topic, handler, idle_ms=0, lease_ms=support.HOUR_MS).run()
+    if wrong:
+        sys.exit("\n".join(wrong))
+    print(json.dumps(runs))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
