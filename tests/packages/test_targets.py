@@ -86,7 +86,7 @@ class Linux(Target):
     def assert_is_the_library(self, path, licenses):
         super().assert_is_the_library(path, licenses)
         dynamic = self.run_program("readelf", "--dynamic", path)
-        self.assertRegex(" ".join(re.findall(r"Shared library: \[(.*)\]", dynamic)), f"^(({self.needs})( |$))+$")
+        self.assertRegex(" ".join(re.findall(r"Shared library: \[(.*)\]", dynamic)), f"^(({self.libraries})( |$))+$")
         self.assertNotRegex(dynamic, "RPATH|RUNPATH")
 
     def test_the_wheel_is_smaller_than_6_mb(self):
@@ -96,7 +96,7 @@ class Linux(Target):
 
 class Glibc(Linux, Case):
     wheel, archive, advice = "manylinux_2_28_x86_64", "linux-glibc-x86_64.tar.gz", "On Debian"
-    needs = r"(lib(c|m|dl|pthread|resolv|rt)|ld-linux-x86-64)\.so\.\d"
+    libraries = r"(lib(c|m|dl|pthread|resolv|rt)|ld-linux-x86-64)\.so\.\d"
 
     def test_auditwheel_confirms_the_tag(self):
         report = self.run_program(sys.executable, "-m", "auditwheel", "show", *DIST.glob(f"*-{self.wheel}.whl"))
@@ -105,7 +105,7 @@ class Glibc(Linux, Case):
 
 class Musl(Linux, Case):
     wheel, archive, advice = "musllinux_1_2_x86_64", "linux-musl-x86_64.tar.gz", "apk add"
-    needs = r"libc\.so"
+    libraries = r"libc\.so"
 
     @property
     def prelude(self):
