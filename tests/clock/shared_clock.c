@@ -10,14 +10,18 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "base/gate.h"
 
 /* While the clock is paused, a thread whose deadline has passed in real time sleeps this long. */
 #define PAUSED_SLEEP_MS 5
+/* After the first skip, a thread that sleeps at a gate looks for further ones this often. */
+#define SKIP_POLL_MS 50
 
 struct shared_clock {
   _Atomic int64_t shift_ms;     /* This is added to the wall clock, as by msg_clock_shift. */
   _Atomic int64_t paused_at_ms; /* The monotonic clock stays at this time, unless it is 0. */
+  _Atomic int64_t skipped_ms;   /* This is added to the monotonic clock, and never decreases. */
 };
 
 static const struct shared_clock real_time;
@@ -53,16 +57,23 @@ int64_t __wrap_msg_clock_shifted(void) {
 
 int64_t __wrap_msg_clock_mono_ms(void) {
   int64_t paused_at_ms = shared->paused_at_ms;
-  return paused_at_ms ? paused_at_ms : __real_msg_clock_mono_ms();
+  return (paused_at_ms ? paused_at_ms : __real_msg_clock_mono_ms()) + shared->skipped_ms;
 }
 
 /* The kernel does not know of a pause, so a wait for a deadline that it has passed would spin. */
 static int64_t kernel_deadline_ms(int64_t deadline_ms) {
   int64_t soon_ms = __real_msg_clock_mono_ms() + PAUSED_SLEEP_MS;
+  int64_t skipped_ms = shared->skipped_ms;
+  if (deadline_ms != MSG_NEVER)
+    deadline_ms = deadline_ms > skipped_ms ? deadline_ms - skipped_ms : 0;
   return shared->paused_at_ms && deadline_ms < soon_ms ? soon_ms : deadline_ms;
 }
 
 void __wrap_msg_gate_sleep(msg_gate *gate, uint32_t seen, int64_t deadline_ms) {
+  /* A poll does not return to the caller, because that would hide a missing wake-up. */
+  while (shared->skipped_ms && msg_gate_read(gate) == seen &&
+         __wrap_msg_clock_mono_ms() + SKIP_POLL_MS < deadline_ms)
+    __real_msg_gate_sleep(gate, seen, __real_msg_clock_mono_ms() + SKIP_POLL_MS);
   __real_msg_gate_sleep(gate, seen, kernel_deadline_ms(deadline_ms));
 }
 

@@ -13,7 +13,7 @@ import time
 
 
 class Shared(ctypes.Structure):
-    _fields_ = [("shift_ms", ctypes.c_int64), ("paused_at_ms", ctypes.c_int64)]
+    _fields_ = [("shift_ms", ctypes.c_int64), ("paused_at_ms", ctypes.c_int64), ("skipped_ms", ctypes.c_int64)]
 
     def elapse(self, ms):
         """Moves the monotonic clock forward, and leaves it stopped."""
@@ -49,6 +49,14 @@ def advance(ms):
     A call that is already waiting does not notice the step, and no timeout elapses by it.
     """
     shared.shift_ms += ms
+
+
+def skip(ms):
+    """Moves the monotonic clock forward for good, which makes renewals and other background work due.
+
+    The timeout of a running call elapses too, so skip only while no call that matters is under way.
+    """
+    shared.skipped_ms += ms
 
 
 def reset():
