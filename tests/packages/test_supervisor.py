@@ -5,6 +5,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 import uuid
 from contextlib import closing
 from pathlib import Path
@@ -20,6 +21,13 @@ import sqlite_msg
 tasks = sqlite_msg.Tasks("shop.db", os.environ["TARGET"], queue=os.environ["QUEUE"], lease_ms="1h")
 if Path("broken").exists() and os.getpid() == os.getsid(0):
     sys.exit(3)
+
+def stopped_clock(real=time.monotonic):
+    is_ours = sys._getframe(1).f_globals["__name__"].startswith("sqlite_msg")
+    return float(Path("now").read_text()) if is_ours else real()
+
+if Path("now").exists():
+    time.monotonic = stopped_clock
 
 def announce(name, pid):
     Path(name + ".tmp").write_text(str(pid))
@@ -100,6 +108,18 @@ class Command(Case):
         until((self.folder / name).exists)
         return int((self.folder / name).read_text())
 
+    def stop_clock(self, at=None):
+        """Stop the package's clock in the commands that start from now on, so that only time_out() ends a timeout."""
+        self.now = at or time.monotonic()
+        (self.folder / "now.tmp").write_text(str(self.now))
+        (self.folder / "now.tmp").replace(self.folder / "now")
+
+    def time_out(self, after_s=2):
+        """Wait until a job hangs, and move the clock beyond its timeout and the time to react."""
+        self.pid("hung")
+        (self.folder / "hung").unlink()
+        self.stop_clock(self.now + after_s)
+
     def runs(self, job):
         return self.db.execute("SELECT outcome, error FROM msg_runs WHERE id = ?", (job.id,)).fetchall()
 
@@ -123,7 +143,10 @@ class Local(Command):
     def test_the_timeout_is_named_although_the_job_held_the_write_lock(self):
         self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', 1)")
         job = self.enqueue("hangs", "lock", timeout_ms=200, max_attempts=2)
+        self.stop_clock()
         supervisor = self.start("--processes", "2")
+        for _ in range(2):
+            self.time_out()
         self.assertRaises(msg.JobFailed, job.result, PATIENCE_S * 1000)
         supervisor.terminate()
         self.assertEqual(supervisor.wait(PATIENCE_S), 0)
@@ -134,19 +157,20 @@ class Local(Command):
     def test_a_killed_job_waits_for_its_backoff_beside_other_workers(self):
         self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
         self.db.commit()
+        self.stop_clock()
         self.start("--processes", "2")
         self.start("--processes", "2")
         for how in ("sleep", "gil", "lock"):
             with self.subTest(how):
                 job = self.enqueue("hangs", how, timeout_ms=200, max_attempts=3)
                 pids = [self.pid("hung"), self.pid("program")]
+                self.time_out()
                 until(lambda pids=pids: all(map(has_ended, pids)))
                 until(lambda job=job: self.runs(job))
                 error = "TimeoutError: The handler exceeded its timeout of 200 ms. Its process was killed."
                 self.assertEqual(self.runs(job), [("failed", error)])
                 self.assertEqual([job.status()[name] for name in ("state", "attempts")], ["delayed", 1])
-                for name in ("hung", "program"):
-                    (self.folder / name).unlink()
+                (self.folder / "program").unlink()
         self.assertEqual(column(self.db, "SELECT value FROM done"), [])
 
     def test_a_job_that_holds_the_write_lock_and_the_gil_is_killed(self):

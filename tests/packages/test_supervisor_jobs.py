@@ -4,7 +4,7 @@ import mmap
 import unittest
 
 import test_supervisor
-from installed import MONGODB
+from installed import MONGODB, PATIENCE_S
 from sqlite_msg import Job
 from sqlite_msg._supervise import board
 
@@ -23,6 +23,7 @@ async def naps(how):
     await asyncio.sleep(0.1)
     if how and tasks.current_job.attempts == 1:
         announce("struck", os.getpid())
+        announce("hung", os.getpid())
         time.sleep(9999) if how == "block" else os._exit(1)
     while not Path("struck").exists():
         await asyncio.sleep(0.02)
@@ -30,8 +31,11 @@ async def naps(how):
 
 @tasks.task(max_attempts=1)
 async def hangs_in_thread():
-    import asyncio
-    await asyncio.to_thread(time.sleep, 9999)
+    import asyncio, threading
+    started = threading.Event()
+    call = asyncio.get_running_loop().run_in_executor(None, lambda: started.set() or time.sleep(9999))
+    started.wait()  # The timeout would cancel a call that has not started.
+    await call
 """
 
 
@@ -39,6 +43,12 @@ class Command(test_supervisor.Command):
     def setUp(self):
         super().setUp()
         (self.folder / "shop.py").write_text(test_supervisor.APPLICATION + TASKS)
+
+    def burst_with_a_hung_job(self, *flags, after_s=2):
+        self.stop_clock()
+        supervisor = self.start("--burst", *flags)
+        self.time_out(after_s)
+        self.assertEqual(supervisor.wait(PATIENCE_S), 0, self.log())
 
     def summary(self, *jobs):
         return [(status["state"], status["attempts"]) for status in (job.status() for job in jobs)]
@@ -56,7 +66,7 @@ class Local(Command):
         jobs += [self.enqueue("pid"), self.enqueue("ends", "crash"), self.enqueue("writes")]
         with self.db:
             self.db.execute("INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')")
-        self.burst("--batch", "10")
+        self.burst_with_a_hung_job("--batch", "10")
         done = ("done", 1)
         self.assertEqual(self.summary(*jobs), [done, ("delayed", 1), done, done, ("done", 2), done], self.log())
         self.assertEqual(self.log().count("ERROR"), 2, self.log())
@@ -64,8 +74,8 @@ class Local(Command):
 
     def test_a_timeout_costs_concurrent_jobs_nothing(self):
         jobs = [self.enqueue("naps", None, max_attempts=1), self.enqueue("naps", None, timeout_ms="1h")]
-        hung = self.enqueue("naps", "block", timeout_ms=500, max_attempts=1)
-        self.burst("--concurrency", "3")
+        hung = self.enqueue("naps", "block", timeout_ms="10m", max_attempts=1)
+        self.burst_with_a_hung_job("--concurrency", "3", after_s=602)
         self.assertEqual(self.summary(*jobs, hung), [("done", 1), ("done", 1), ("dead", 1)], self.log())
         self.assertEqual(self.log().count("ERROR"), 1, self.log())
 

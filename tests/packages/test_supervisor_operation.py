@@ -65,7 +65,7 @@ class Signals(Command):
 
 
 class Pid1(Signals):
-    prefix = AS_PID_1
+    prefix = ("env", "-u", "MSG_TEST_CLOCK", *AS_PID_1)  # The new /proc lacks the file of the clock.
 
     def setUp(self):
         if subprocess.run([*AS_PID_1, "true"], capture_output=True, check=False).returncode:
@@ -130,7 +130,7 @@ class Failures(Command):
             "import logging.config, sentry_sdk\nlogging.config.dictConfig({'version': 1})\n"
             "from sentry_sdk.integrations.logging import LoggingIntegration\n"
             f"sentry_sdk.init(dsn='http://key@127.0.0.1:{server.server_port}/1', auto_enabling_integrations=False,\n"
-            "    integrations=[LoggingIntegration(event_level=logging.ERROR)])\n"
+            "    shutdown_timeout=120, integrations=[LoggingIntegration(event_level=logging.ERROR)])\n"
         )
         crash, timeout = self.enqueue("ends", "crash"), self.enqueue("hangs", "sleep", timeout_ms=50, max_attempts=1)
         error = self.enqueue("ends", "unknown", max_attempts=1, priority=2000)
