@@ -10,7 +10,7 @@ from pathlib import Path
 
 import sqlite_msg
 from go_programs import build_go
-from installed import PATIENCE_S, SOURCE, Case, column, until
+from installed import LEASE_MS, PATIENCE_S, SOURCE, Case, column, until
 
 EXAMPLES = SOURCE / "examples"
 EXTENSION = Path(sqlite_msg.loadable_path()).resolve()
@@ -20,7 +20,6 @@ COMMANDS = {
     "ruby": lambda: ["ruby", EXAMPLES / "ruby/worker.rb", EXTENSION],
     "php": lambda: [*PHP, EXAMPLES / "php/worker.php"],
 }
-LEASE_MS = 1500
 CONTENT = b"The content of an upload."
 
 

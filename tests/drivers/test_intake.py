@@ -5,7 +5,7 @@ from pathlib import Path
 
 from example_workers import WorkerCase
 from go_programs import build_go
-from installed import MONGODB, column, until
+from installed import MONGODB, column, outlast_lease, until
 
 PROGRAMS = Path(__file__).parent / "intake"
 
@@ -21,6 +21,7 @@ class Local(WorkerCase):
             self.run_program(*command, f"commit:{self.upload('waiting')}", "rollback:undone")
             worker.kill()
             worker.wait()
+        outlast_lease()
 
         # These transactions compete with the worker, which moves and handles the earlier ones meanwhile.
         self.start_worker(intake="outgoing_jobs")

@@ -5,9 +5,9 @@ import re
 import time
 
 import sqlite_msg
-from example_workers import EXAMPLES, EXTENSION, LEASE_MS, PHP, WorkerCase
+from example_workers import EXAMPLES, EXTENSION, PHP, WorkerCase
 from go_programs import build_go
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, until
+from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, outlast_lease, until
 
 
 def guide(heading):
@@ -111,7 +111,7 @@ class GoWorker(WorkerCase):
         with self.worker_in_job("slow"):
             self.start_worker()
             self.assertEqual(self.attempts_when_done(self.enqueue(self.upload("quick"))), 1)
-            time.sleep(LEASE_MS * 1.5 / 1000)
+            outlast_lease(self.db, "uploads", renewed=True)
         self.assertEqual(self.attempts_when_done(job), 1)
         self.assert_stored("quick", "slow")
 
@@ -146,6 +146,7 @@ class GoWorker(WorkerCase):
         with self.worker_in_job("slow") as worker:
             worker.kill()
             worker.wait()
+        outlast_lease()
         self.start_worker()
         self.assertEqual(self.attempts_when_done(job), 2)
         self.assert_stored("slow")
@@ -162,7 +163,8 @@ class GoWorker(WorkerCase):
         job = self.enqueue("slow")
         with self.worker_in_job("slow", busy_timeout_ms=100):
             self.db.execute("BEGIN IMMEDIATE")
-        time.sleep(LEASE_MS * 1.2 / 1000)
+        outlast_lease(self.db, "uploads", renewed=self.target != "local")
+        time.sleep(0.5)  # The worker's wait for the lock times out several times.
         self.db.execute("COMMIT")
         self.assertEqual(self.attempts_when_done(job), 1)
         # The idle worker meets the lock in its claim.
@@ -177,7 +179,7 @@ class GoWorker(WorkerCase):
         if self.target != "local":
             self.skipTest("The trigger that refuses every settlement needs the tables of the local store.")
         job = self.enqueue("slow")
-        with self.worker_in_job("slow"):
+        with self.worker_in_job("slow", lease_ms=1500):
             self.db.execute(
                 "CREATE TRIGGER refuse BEFORE DELETE ON msg_store_claim BEGIN SELECT RAISE(ABORT, 'not now'); END"
             )

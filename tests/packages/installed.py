@@ -3,6 +3,7 @@
 import os
 import sqlite3
 import subprocess
+import sys
 import tempfile
 import time
 import unittest
@@ -18,6 +19,13 @@ WORK = Path(os.environ["MSG_PACKAGES"])
 SERVER = os.environ.get("MSG_TEST_MONGODB_URI") or "mongodb://127.0.0.1:1/?replicaSet=absent"
 MONGODB = urlsplit(SERVER)._replace(path=f"/p{uuid.uuid4().hex}").geturl()
 PATIENCE_S = 120
+# Only the test clock ends this lease. A renewal that comes within MOST_OF_A_LEASE_MS plus PATIENCE_S is in time.
+LEASE_MS = 600_000
+MOST_OF_A_LEASE_MS = 360_000
+
+sys.path.append(str(SOURCE / "tests/support"))
+os.environ.pop("MSG_TEST_CLOCK", None)  # Classes that run side by side must not share an inherited clock.
+import clock  # noqa: E402
 
 
 def needs(*what):
@@ -39,6 +47,7 @@ class Case(unittest.TestCase):
     target = "local"
 
     def setUp(self):
+        self.addCleanup(clock.reset)
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory(dir=WORK / "built")))
 
     def connect(self, **how):
@@ -73,3 +82,34 @@ def until(condition):
 
 def column(db, sql, *parameters):
     return [row[0] for row in db.execute(sql, parameters).fetchall()]
+
+
+def has_clock():
+    return b"MSG_TEST_CLOCK" in Path(sqlite_msg.loadable_path()).read_bytes()
+
+
+def leases(db, topic):
+    return dict(db.execute("SELECT id, until FROM msg_locks WHERE topic = ?", [topic]).fetchall())
+
+
+def next_renewal(db, topic):
+    """Makes the renewal of leases of LEASE_MS due. Returns the condition that all those of the topic have moved."""
+
+    def have_moved():
+        now = leases(db, topic)
+        return now and all(end > before[id] for id, end in now.items())
+
+    before = leases(db, topic)
+    time.sleep(0.002)  # A renewal in the same millisecond would not move a lease.
+    clock.skip(MOST_OF_A_LEASE_MS)
+    return have_moved
+
+
+def outlast_lease(db=None, topic=None, renewed=False):
+    """Lets more than LEASE_MS pass. If the topic's leases are to be `renewed`, this waits for that before they end."""
+    for _ in range(2):
+        clock.advance(MOST_OF_A_LEASE_MS)
+        if renewed:
+            until(next_renewal(db, topic))
+        else:
+            clock.skip(MOST_OF_A_LEASE_MS)

@@ -11,7 +11,7 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
 const driver = require("./node_driver.js");
 
-const { codeOf, open } = driver;
+const { LEASE_MS, block, codeOf, open, skip } = driver;
 const target = process.env.MSG_TEST_TARGET;
 const PATIENCE_MS = 120_000;
 let db, topic, errors;
@@ -27,12 +27,21 @@ afterEach(() => db.close());
 
 const column = (sql, ...parameters) => db.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
 const record = (job) => db.prepare("INSERT INTO done VALUES (?)").run(job.value);
-const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 const worker = (handler, options) =>
   new msg.Worker(db, topic, handler, { idleMs: 0, onError: (e) => errors.push(e), ...options });
 
 const jobs = (what) => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDER BY value`, topic);
 const aborted = ({ signal }) => (signal.aborted ? undefined : once(signal, "abort"));
+
+const leaseEnd = (job) => column("SELECT until FROM msg_locks WHERE id = ?", job.id)[0];
+
+async function until(condition) {
+  for (const end = Date.now() + PATIENCE_MS; !condition(); await sleep(10)) assert.ok(Date.now() < end, `${condition}`);
+}
+
+function blockUntil(condition) {
+  for (const end = Date.now() + PATIENCE_MS; !condition(); block(10)) assert.ok(Date.now() < end, `${condition}`);
+}
 
 function policy(row, name = topic) {
   const sql = `INSERT INTO msg_policies(topic, ${Object.keys(row)})
@@ -194,17 +203,25 @@ for (const [kind, handler] of Object.entries({
 test("the lease is renewed while the event loop is blocked", async () => {
   msg.enqueue(db, topic, 1);
   const handler = async (job) => {
-    const until = () => column("SELECT until FROM msg_locks WHERE id = ?", job.id)[0];
-    const first = until();
-    while (until() === first && Date.now() < first) block(50);
-    assert.ok(until() > first);
+    const first = leaseEnd(job);
+    skip(LEASE_MS / 2);
+    blockUntil(() => leaseEnd(job) !== first);
+    assert.ok(leaseEnd(job) > first);
   };
-  assert.equal(await worker(handler, { leaseMs: 4000 }).run(), 1, errors[0]);
+  assert.equal(await worker(handler, { leaseMs: LEASE_MS }).run(), 1, errors[0]);
 });
 
-test("a handler may hold the write lock beyond the lease", async () => {
+test("a handler may hold the write lock beyond the lease", async (t) => {
   msg.enqueue(db, topic, 1);
-  await worker((job) => record(job) && block(1500), { leaseMs: 1000 }).run();
+  const handler = (job) => {
+    record(job);
+    for (let i = 0; i < 2; i++) {
+      const first = leaseEnd(job);
+      driver.advance(t, 0.6 * LEASE_MS);
+      if (target !== "local") blockUntil(() => leaseEnd(job) > first); // The lock does not prevent these renewals.
+    }
+  };
+  await worker(handler, { leaseMs: LEASE_MS }).run();
   assertState([1], []);
 });
 
@@ -508,8 +525,9 @@ for (const [kind, handler] of Object.entries({
 
 test("after its timeout a hung handler keeps neither its job nor the worker", async () => {
   msg.enqueueMany(db, topic, [1, 2], { maxAttempts: 1 });
-  const hang = () => new Promise(() => {});
-  assert.equal(await worker(hang, { timeoutMs: 1, leaseMs: 2000 }).run(), 0);
+  // A job is given up after two thirds of its lease. They pass once the worker's transaction has ended.
+  const hang = () => new Promise(() => setImmediate(skip, 0.7 * LEASE_MS));
+  assert.equal(await worker(hang, { timeoutMs: 1, leaseMs: LEASE_MS }).run(), 0);
   assertState([], ["dead", "dead"]);
   assert.deepEqual(errors.map((error) => error.code), ["MSG_TIMEOUT", "MSG_TIMEOUT"]);
 });
@@ -552,14 +570,14 @@ for (const file of ["a file", "memory"]) {
       msg.load(db, target);
     }
     msg.enqueueMany(db, topic, [1, 2]);
-    let renewed = 0;
+    let [started, renewed] = [0, 0];
     const handler = async (job) => {
-      const until = () => column("SELECT until FROM msg_locks WHERE id = ?", job.id)[0];
-      for (const first = until(); until() === first; ) await sleep(50);
-      if (++renewed === 2) concurrent.stop();
-      while (renewed < 2) await sleep(50);
+      const first = leaseEnd(job);
+      if (++started === 2) skip(LEASE_MS / 2);
+      await until(() => leaseEnd(job) > first).finally(() => ++renewed === 2 && concurrent.stop());
+      await until(() => renewed === 2);
     };
-    const concurrent = worker(handler, { concurrency: 3, leaseMs: 4000, idleMs: undefined });
+    const concurrent = worker(handler, { concurrency: 3, leaseMs: LEASE_MS, idleMs: undefined });
     assert.equal(await concurrent.run(), 2, errors[0]);
   });
 }
@@ -774,10 +792,13 @@ test("lost jobs run alone, and ordinary retries together", async () => {
   const handler = async ({ value }) => {
     running.add(value);
     for (const other of running) company[other] = Math.max(company[other] ?? 0, running.size);
-    await sleep(value.startsWith("lost") ? 100 : 2000);
+    if (Object.keys(company).length === 4) concurrent.stop();
+    if (value.startsWith("retried")) await until(() => company["retried 1"] && company["retried 2"]);
+    await sleep(100);
     running.delete(value);
   };
-  assert.equal(await worker(handler, { concurrency: 4, idleMs: 500 }).run(), 4, errors[0]);
+  const concurrent = worker(handler, { concurrency: 4, idleMs: PATIENCE_MS });
+  assert.equal(await concurrent.run(), 4, errors[0]);
   assert.deepEqual(company, { "retried 1": 2, "retried 2": 2, "lost 1": 1, "lost 2": 1 });
 });
 
@@ -836,6 +857,7 @@ test("a handler that never yields sees a cancellation, also inside an iterator o
   msg.enqueueMany(db, topic, ["iterator", "function"]);
   const handler = async (job) => {
     msg.cancel(db, job.id);
+    skip(1000); // The extension looks for a cancellation once a second.
     db.function("poll", () => poll(job));
     if (job.value === "function") seen.push(...column("SELECT poll()"));
     else for (const _ of db.prepare("VALUES (1)").iterate()) seen.push(poll(job));

@@ -1,5 +1,8 @@
 // Gives the tests one way to use the driver that $MSG_DRIVER names. The default is better-sqlite3.
+// It also lets them move the clock of tests/support/clock.py.
 "use strict";
+const fs = require("node:fs");
+const { getLoadablePath } = require("sqlite-msg");
 
 const DRIVERS = {
   "better-sqlite3": () => ({
@@ -28,8 +31,52 @@ const CODES = { 5: "SQLITE_BUSY", 8: "SQLITE_READONLY", 13: "SQLITE_FULL", 19: "
 const name = process.env.MSG_DRIVER ?? "better-sqlite3";
 const driver = DRIVERS[name]();
 
+// A released library has no controllable clock, so there the tests wait out a short lease in real time.
+const hasClock = fs.readFileSync(getLoadablePath()).includes("MSG_TEST_CLOCK");
+const LEASE_MS = hasClock ? 600_000 : 4000;
+const OFFSETS = { shift_ms: 0, skipped_ms: 16 }; // These are members of struct shared_clock.
+
+const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+
+function addToClock(member, ms) {
+  const [file, value] = [fs.openSync(process.env.MSG_TEST_CLOCK, "r+"), new BigInt64Array(1)];
+  const bytes = new Uint8Array(value.buffer);
+  fs.readSync(file, bytes, 0, bytes.length, OFFSETS[member]);
+  value[0] += BigInt(ms);
+  fs.writeSync(file, bytes, 0, bytes.length, OFFSETS[member]);
+  fs.closeSync(file);
+}
+
+/** Moves the monotonic clock that the package reads in this thread. Timers do not notice that. */
+function skipOwnClock(ms) {
+  const earlier = process.hrtime.bigint;
+  process.hrtime.bigint = () => earlier() + BigInt(ms) * 1_000_000n;
+}
+
+/** Lets time pass for renewals and timeouts. */
+function skip(ms) {
+  if (!hasClock) return void block(ms);
+  block(2); // A renewal in the same millisecond would not move a lease.
+  skipOwnClock(ms);
+  addToClock("skipped_ms", ms);
+}
+
+/** Lets time pass for leases too. The wall clock returns to the real time after the test `t`. */
+function advance(t, ms) {
+  if (hasClock) {
+    addToClock("shift_ms", ms);
+    t.after(() => addToClock("shift_ms", -ms));
+  }
+  skip(ms);
+}
+
 module.exports = {
   ...driver,
+  LEASE_MS,
+  advance,
+  block,
+  skip,
+  skipOwnClock,
   name,
   open: (file, options = driver.options) => new driver.Database(file, options),
   codeOf: (error) => CODES[error.errcode & 0xff] ?? error.code,

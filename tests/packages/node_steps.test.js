@@ -8,7 +8,7 @@ const { once } = require("node:events");
 const { afterEach, beforeEach, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
-const { codeOf, inTransaction, open } = require("./node_driver.js");
+const { LEASE_MS, block, codeOf, inTransaction, open, skip } = require("./node_driver.js");
 
 const target = process.env.MSG_TEST_TARGET;
 const isLocal = target === "local";
@@ -34,7 +34,6 @@ const written = () => column("SELECT value FROM done");
 const steps = (id) => column("SELECT name FROM msg_steps WHERE id = ? ORDER BY name", id);
 const jobs = (what) => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDER BY value`, topic);
 const enqueue = (maxAttempts = 1) => msg.enqueue(db, topic, 1, { maxAttempts });
-const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 const run = (handler, options) =>
   new msg.Worker(db, topic, handler, { idleMs: 0, onError: (e) => errors.push(e), ...options }).run();
 const fail = (message) => {
@@ -252,10 +251,12 @@ slowTest("reads, progress and renewals are not the handler's writes", async () =
   const handler = (job) => {
     const until = () => db.prepare("SELECT until FROM msg_locks WHERE id = ?").get(job.id).until;
     job.progress(msg.status(db, job.id).attempts);
-    for (const first = until(); !job.signal.aborted && until() === first; ) block(20);
+    const [first, end] = [until(), Date.now() + PATIENCE_MS];
+    skip(LEASE_MS / 2);
+    for (; !job.signal.aborted && until() === first; block(20)) assert.ok(Date.now() < end);
     job.step("a", write, "a");
   };
-  assert.deepEqual([await run(handler, { leaseMs: 2000 }), errors, written()], [1, [], ["a"]]);
+  assert.deepEqual([await run(handler, { leaseMs: LEASE_MS }), errors, written()], [1, [], ["a"]]);
 });
 
 test("a step waits for the application's transaction, but refuses one that does not end", async () => {
@@ -385,17 +386,22 @@ test("a synchronous handler fails with an async step, which is still recorded", 
 test("a step that ends after the timeout is recorded, and no other starts", async () => {
   const id = enqueue();
   const handler = async (job) => {
-    await job.step("slow", () => (job.signal.aborted ? null : once(job.signal, "abort").then(() => null)));
+    await job.step("slow", async () => {
+      skip(LEASE_MS / 2);
+      if (!job.signal.aborted) await once(job.signal, "abort");
+    });
     await job.step("next", write, "lost");
   };
-  await run(handler, { timeoutMs: 300 });
+  await run(handler, { timeoutMs: LEASE_MS / 2, leaseMs: "1h" });
   assertErrors(/exceeded its timeout/);
   assert.deepEqual([written(), steps(id)], [[], ["slow"]]);
 });
 
 slowTest("after its timeout a hung step keeps neither its job nor the worker", async () => {
   enqueue();
-  await run(async (job) => void job.step("hung", () => new Promise(() => {})), { timeoutMs: 500, leaseMs: 2000 });
+  // A job is given up after two thirds of its lease. They pass once the worker's transaction has ended.
+  const hang = () => new Promise(() => setImmediate(skip, 0.7 * LEASE_MS));
+  await run(async (job) => void job.step("hung", hang), { timeoutMs: 500, leaseMs: LEASE_MS });
   assertErrors(/exceeded its timeout/);
   assert.deepEqual(jobs("state"), ["dead"]);
 });

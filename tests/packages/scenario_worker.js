@@ -1,8 +1,9 @@
 // The Node.js worker for a row of worker_scenarios.json. test_scenarios.py starts it and checks.
 "use strict";
 const { once } = require("node:events");
+const fs = require("node:fs");
 const msg = require("sqlite-msg");
-const { open } = require("./node_driver.js");
+const { block, open, skipOwnClock } = require("./node_driver.js");
 
 const spec = JSON.parse(process.argv[2]);
 
@@ -16,6 +17,14 @@ function connect() {
 const db = connect();
 const other = connect();
 db.exec("PRAGMA foreign_keys = on");
+
+/** Waits while test_scenarios.py moves the clock beyond the lease. */
+function linger() {
+  const waiting = `${spec.file}.waiting`;
+  fs.writeFileSync(waiting, "");
+  while (fs.existsSync(waiting)) block(10);
+  skipOwnClock(spec.options.lease_ms);
+}
 
 // These steps need the write lock to be free, so they run in an async handler.
 const BEFORE_TRANSACTION = {
@@ -32,7 +41,8 @@ const IN_TRANSACTION = {
   write: (job) => void db.prepare("INSERT INTO done VALUES (?)").run(job.value),
   send: (job) => void msg.enqueue(db, `${spec.topic}.out`, job.value),
   violate: () => void db.exec("INSERT INTO child VALUES (1)"),
-  sleep: () => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1500),
+  sleep: () => void block(110), // This exceeds the scenarios' timeouts.
+  linger,
   fail() {
     throw new Error("boom");
   },
@@ -45,7 +55,7 @@ const IN_TRANSACTION = {
   return: () => 42,
   unstorable: () => new Set([1]),
   exit: () => process.exit(3),
-  pause: () => void process.kill(process.pid, "SIGSTOP"),
+  pause: linger,
   kill: () => process.kill(process.pid, "SIGKILL"),
 };
 

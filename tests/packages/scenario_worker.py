@@ -16,6 +16,7 @@ import time
 import traceback
 from contextlib import closing
 from dataclasses import dataclass
+from pathlib import Path
 
 import sqlite_msg as msg
 from sqlite_msg._work import batch as _batch
@@ -44,8 +45,18 @@ def kill():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-def pause():
-    signal.raise_signal(signal.SIGSTOP)
+def sleep():
+    """This exceeds the scenarios' timeouts, and makes a handler count as slow."""
+    time.sleep(0.11)
+
+
+def linger():
+    """Waits while test_scenarios.py moves the clock beyond the lease."""
+    waiting = Path(f"{spec['file']}.waiting")
+    waiting.touch()
+    sleep()
+    while waiting.exists():
+        time.sleep(0.01)
 
 
 def work_with_msg_work():
@@ -57,12 +68,11 @@ def work_with_msg_work():
         "violate": "INSERT INTO child SELECT 1",
         "reject": "SELECT msg_reject(:id, 'card declined')",
         "snooze": "SELECT msg_snooze(:id, '1h')",
-        "sleep": "SELECT sleep(1.5)",
-        "pause": "SELECT pause()",
+        "linger": "SELECT linger()",
+        "pause": "SELECT linger()",
         "kill": "SELECT kill()",
     }
-    db.create_function("sleep", 1, time.sleep)
-    db.create_function("pause", 0, pause)
+    db.create_function("linger", 0, linger)
     db.create_function("kill", 0, kill)
     db.executescript(
         "CREATE TEMP TABLE failing(x);"
@@ -93,9 +103,10 @@ def take_step(step, job, db):
         "fail": lambda: throw(ValueError("boom")),
         "reject": lambda: throw(msg.Reject("card declined")),
         "snooze": lambda: throw(msg.Snooze(3600000.5)),
-        "sleep": lambda: time.sleep(1.5),
+        "sleep": sleep,
+        "linger": linger,
         "exit": lambda: sys.exit(3),
-        "pause": pause,
+        "pause": linger,
         "kill": kill,
         "release": lambda: elsewhere(job, "SELECT msg_release(:id, :token)"),
         "cancel": lambda: elsewhere(job, "DELETE FROM msg_jobs WHERE id = :id"),
@@ -179,14 +190,15 @@ def work_with_the_protocol():
 
 
 def django_task(name):
-    """A task runs in autocommit mode, so it writes in before_commit. A sleep there holds the write lock."""
+    """A task runs in autocommit mode, so it writes in before_commit. Lingering there holds the write lock."""
     from django.db import connection
     from sqlite_msg.django import current_job
 
     job = current_job()
     plain = PlainJob(name, job.id, job.token)
-    in_transaction = {"write", "send", "violate"} | (set() if "timeout_ms" in spec["options"] else {"sleep"})
-    for step in steps_of(plain):
+    steps = steps_of(plain)
+    in_transaction = {"write", "send", "violate", "linger"} | ({"fail"} if "linger" in steps else set())
+    for step in steps:
         result = None
         if step == "await_signal":
             await_signal(job)

@@ -12,7 +12,7 @@ from brokers import BrokerCase, Proxy, close, publish, take_all
 from celery import Celery, signals
 from celery.app.task import Context
 from celery.backends.rpc import RPCBackend
-from installed import MONGODB, PATIENCE_S, column, needs, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, column, leases, needs, next_renewal, until
 from kombu.exceptions import OperationalError
 from sqlite_msg.celery import MessageTooLarge, QueueFull, Unavailable
 
@@ -239,14 +239,19 @@ class Transport(BrokerCase):
             list(pool.map(lambda message: message.ack(), messages))
         self.assertEqual((sorted(message.payload for message in messages), self.states("q")), (list(range(12)), []))
 
+    @needs("clock")
     def test_a_child_sends_after_its_parent_closed_and_leaves_the_claims_alone(self):
         program = """if True:
-            import json, os, sys, time, kombu, sqlite_msg.celery
+            import json, os, sqlite3, sys, kombu, sqlite_msg.celery
+            from installed import next_renewal, until
             connection = kombu.Connection(sys.argv[1], transport_options=json.loads(sys.argv[2]))
             queue = connection.SimpleQueue("q")
             queue.put("held")
             held = queue.get_nowait()
-            time.sleep(0.5)  # A renewal opens a second connection, which a child must not inherit either.
+            db, options = sqlite3.connect("shop.db"), connection.transport_options
+            sqlite_msg.load(db, options["target"], **options["settings"])
+            until(next_renewal(db, "q"))  # A renewal opens a second connection, which a child must not inherit either.
+            db.close()
             if not os.fork():
                 connection.close()
                 sys.exit()
@@ -263,7 +268,7 @@ class Transport(BrokerCase):
             assert os.wait()[1] == 0
         """
         self.db.close()  # SQLite removes the WAL when the last connection that it knows of closes.
-        options = self.options({"journal_mode": "wal"}, lease_ms=1200)
+        options = self.options({"journal_mode": "wal"}, lease_ms=LEASE_MS)
         self.run_python(program, options)
         self.assertEqual(take_all(self.channel()), ["first", "second"])
 
@@ -271,33 +276,35 @@ class Transport(BrokerCase):
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # The process has threads.
             os.waitpid(os.fork() or os._exit(0), 0)
 
-    def wait_for_renewals(self, lease_ms):
-        """Wait for more than the one extension that a new connection makes."""
-        ends = "SELECT until FROM msg_locks WHERE topic = 'q'"
+    def wait_for_renewals(self):
         for _ in range(2):
-            last = max(until(lambda: column(self.db, ends)))
-            until(lambda last=last: max(column(self.db, ends), default=0) > last + lease_ms / 4)
+            until(next_renewal(self.db, "q"))
 
+    @needs("clock")
     def test_a_parent_renews_its_claims_after_a_fork(self):
-        channel = self.channel(lease_ms=600)
+        channel = self.channel(lease_ms=LEASE_MS)
         publish(channel, 1)
         message = channel.basic_get("q")
         self.fork()
-        self.wait_for_renewals(600)
+        self.wait_for_renewals()
         message.ack()
         self.assertEqual(self.states("q"), [])
 
+    @needs("clock")
     def test_a_parent_renews_its_claims_after_a_fork_during_an_outage(self):
         options, begin, end = self.outage()
-        connection = kombu.Connection(self.url, transport_options=options | {"lease_ms": 600})
+        connection = kombu.Connection(self.url, transport_options=options | {"lease_ms": LEASE_MS})
         channel = self.enterContext(connection).ensure_connection(max_retries=9).default_channel
         publish(self.channel(), 1)
-        message = channel.basic_get("q")
+        message = until(lambda: channel.basic_get("q"))
+        [first] = leases(self.db, "q").values()
         begin()
         with self.assertLogs("sqlite_msg", "WARNING") as logs:
             self.fork()
             end()
-            self.wait_for_renewals(600)
+            until(lambda: max(leases(self.db, "q").values()) > first)  # The new connection extends the lease once.
+            self.assertIsNone(channel.basic_get("q"))  # This waits until that connection is ready.
+            self.wait_for_renewals()
         self.assertIn("after a fork", logs.output[0])
         message.ack()
         until(lambda: self.states("q") == [])

@@ -8,7 +8,7 @@ import sys
 
 from brokers import BrokerCase, take_all
 from celery.exceptions import WorkerLostError
-from installed import MONGODB, PATIENCE_S, column, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, column, leases, needs, outlast_lease, until
 from sqlite_msg.celery import MessageTooLarge
 
 APPLICATION = """
@@ -19,6 +19,7 @@ import sqlite_msg.celery
 
 app = Celery("shop", broker="sqlitemsg:///shop.db", backend="rpc://")
 app.conf.update(task_acks_late=True, broker_transport_options=json.loads(os.environ["OPTIONS"]))
+app.conf.worker_proc_alive_timeout = 120
 
 @app.task
 def add(a, b):
@@ -133,15 +134,16 @@ class Worker(BrokerCase):
         until(lambda: self.states("celery") == [])
         self.assertEqual(self.runs("revoked"), [])
 
+    @needs("clock")
     def test_a_blocked_solo_worker_renews_its_leases_and_loses_nothing_when_killed(self):
         self.app.send_task("shop.add", (1, 2), countdown=3600, ignore_result=True)
         result = self.app.send_task("shop.waits", ("a",))
-        worker = self.start("--pool=solo", lease_ms="1500ms")
+        worker = self.start("--pool=solo", lease_ms=f"{LEASE_MS}ms")
         until(lambda: self.runs("a"))
-        ends = "SELECT until FROM msg_locks WHERE topic = 'celery'"
-        last = max(until(lambda: column(self.db, ends)))
-        until(lambda: sum(end > last + 1500 for end in column(self.db, ends)) == 2)
+        outlast_lease(self.db, "celery", renewed=True)
+        self.assertEqual(len(leases(self.db, "celery")), 2)
         self.kill(worker)
+        outlast_lease()
         (self.folder / "go").touch()
         self.start("--pool=threads")
         self.assertEqual((result.get(PATIENCE_S), len(self.runs("a"))), ("a", 2))

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta, timezone
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column, needs
+from installed import LEASE_MS, MONGODB, PATIENCE_S, Case, column, needs, next_renewal, outlast_lease, until
 
 PATIENCE_MS = PATIENCE_S * 1000
 
@@ -219,36 +219,37 @@ class Local(Case):
         self.assertEqual([msg.answers(self.db, sent) for sent in ids], [[], [4]])
         self.assert_state([1], [])
 
+    @needs("clock")
     def test_the_lease_is_renewed_in_the_connections_queue(self):
         def handler(job):
-            sql = "SELECT until FROM msg_locks WHERE id = ?"
-            [first] = column(self.db, sql, job.id)
-            deadline = time.monotonic() + PATIENCE_S
-            while column(self.db, sql, job.id)[0] <= first:
-                self.assertLess(time.monotonic(), deadline)
-                time.sleep(0.05)
+            until(next_renewal(self.db, self.topic))
 
         msg.load(self.db, self.target, queue="other", sender_id="shop")
         self.enqueue(1)
-        self.assertEqual(self.worker(handler, lease_ms=4000).run(), 1)
+        self.assertEqual(self.worker(handler, lease_ms=LEASE_MS).run(), 1)
 
+    @needs("clock")
     def test_a_handler_may_hold_the_write_lock_beyond_the_lease(self):
+        def handler(job):
+            self.record(job)
+            outlast_lease(self.db, self.topic, renewed=self.target != "local")
+
         self.enqueue(1)
-        worker = self.worker(lambda job: (self.record(job), time.sleep(1.5)), lease_ms=1000)
-        self.assertEqual(worker.run(), 1)
+        self.assertEqual(self.worker(handler, lease_ms=LEASE_MS).run(), 1)
         self.assert_state([1], [])
 
+    @needs("clock")
     def test_an_expired_job_is_not_confused_with_the_next_one(self):
         def handler(job):
             self.enqueue("urgent", priority=1)
             with self.db:
                 self.db.execute("DELETE FROM msg_locks WHERE id = ?", (job.id,))
             self.record(job)
-            time.sleep(1)
+            outlast_lease()
             worker.stop()
 
         self.enqueue("slow")
-        worker = self.worker(handler, lease_ms=1000)
+        worker = self.worker(handler, lease_ms=LEASE_MS)
         self.assertEqual(worker.run(), 1)
         self.assert_state(["slow"], ["ready"])
 

@@ -5,6 +5,8 @@ also run each scenario with it, and only they run those that set it. A scenario 
 
 jobs        For each job's value, the steps of its handler. scenario_worker.py shows what they do.
 options     The worker's options.
+outlasts_lease   The clock moves beyond the lease: during the step "linger", during "pause" with the
+            process stopped, or after "kill". Such a scenario runs alone, because all share the clock.
 deliveries  The worker stops after this many. The default is the number of jobs.
 max_attempts, rate_per_s   The topic's policy.
 on_full     The policy of the topic that "send" sends to, which is then full.
@@ -25,9 +27,10 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, needs, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, SOURCE, Case, column, has_clock, needs, outlast_lease, until
 
 HERE = SOURCE / "tests/packages"
 SCENARIOS = json.loads((HERE / "worker_scenarios.json").read_text())
@@ -57,11 +60,17 @@ class Scenarios(Case):
                     del chosen[name]
             elif "batch" not in options and f"{kind} with batch" not in scenario.get("except", {}):
                 chosen[f"{name}, with batch"] = scenario | {"options": options | {"batch": 100}}
+        alone = {name: chosen.pop(name) for name in list(chosen) if chosen[name].get("outlasts_lease")}
         with ThreadPoolExecutor(6) as pool:  # Most of a scenario's time is spent waiting.
             checks = {name: pool.submit(self.check, kind, scenario, command) for name, scenario in chosen.items()}
         for name, check in checks.items():
             with self.subTest(name):
                 check.result()
+        for name, scenario in alone.items():
+            with self.subTest(name):
+                if not has_clock():
+                    self.skipTest("An installed package lacks the controllable clock.")
+                self.check(kind, scenario, command)
 
     def check(self, kind, scenario, command):
         topic = f"django.t{uuid.uuid4().hex}"  # Only Django needs the prefix.
@@ -74,10 +83,11 @@ class Scenarios(Case):
             if kind not in WRAPPED:
                 msg.enqueue_many(db, topic, list(scenario["jobs"]))
             spec = {"file": str(file), "target": self.target, "topic": topic, "jobs": scenario["jobs"]}
-            spec["options"] = scenario.get("options", {})
+            lease = {"lease_ms": LEASE_MS} if scenario.get("outlasts_lease") else {}
+            spec["options"] = scenario.get("options", {}) | lease
             spec["deliveries"] = scenario.get("deliveries", len(scenario["jobs"]))
             spec["max_attempts"] = scenario.get("max_attempts")
-            ended = self.run_worker(command, spec)
+            ended = self.run_worker(db, command, spec)
             output = ended.stdout + ended.stderr
             self.assertEqual(ended.returncode, expected["exit"], output)
             if ended.returncode < 0:
@@ -86,18 +96,31 @@ class Scenarios(Case):
             self.maxDiff = None
             self.assertEqual(found | self.observe(db, kind, topic, expected["left"]), expected, output)
 
-    def run_worker(self, command, spec):
+    def run_worker(self, db, command, spec):
         command, pipes = [*command, json.dumps(spec)], {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         with subprocess.Popen(command, cwd=self.folder, text=True, **pipes) as worker:
             try:
-                if any("pause" in steps for steps in spec["jobs"].values()):
-                    until(lambda: os.waitid(os.P_PID, worker.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT | os.WNOHANG))
-                    time.sleep(1.5 * spec["options"]["lease_ms"] / 1000)
-                    worker.send_signal(signal.SIGCONT)
+                self.pass_time(db, worker, spec)
                 output = worker.communicate(timeout=PATIENCE_S)
             finally:
                 worker.kill()
         return subprocess.CompletedProcess(command, worker.returncode, *output)
+
+    def pass_time(self, db, worker, spec):
+        steps, waiting = {step for steps in spec["jobs"].values() for step in steps}, Path(f"{spec['file']}.waiting")
+        if not steps & {"linger", "pause"}:
+            return
+        until(lambda: waiting.exists() or worker.poll() is not None)
+        if worker.returncode is not None:
+            self.fail(worker.communicate())
+        if "pause" in steps:
+            worker.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, worker.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            outlast_lease()
+            worker.send_signal(signal.SIGCONT)
+        else:  # Only on the local store does the handler's write lock prevent renewals.
+            outlast_lease(db, spec["topic"], renewed=self.target != "local" and "release" not in steps)
+        waiting.unlink()
 
     def prepare(self, db, topic, scenario):
         db.execute(
@@ -111,6 +134,7 @@ class Scenarios(Case):
             msg.enqueue(db, f"{topic}.out", None)
 
     def wait_for_the_lease(self, db, topic):
+        outlast_lease()
         deadline = time.monotonic() + PATIENCE_S
         while not column(db, "SELECT id FROM msg_runs WHERE topic = ?", topic):
             self.assertLess(time.monotonic(), deadline)

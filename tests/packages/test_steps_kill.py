@@ -69,13 +69,15 @@ class Local(Case):
             return column(db, "SELECT count(*) FROM done")[0]
 
         workers, kills = [self.start(kind) for kind in kinds], 0
-        while (goal := rows() + chance.randint(1, 40)) < jobs * STEPS:
+        goal = chance.randint(1, 40)
+        while goal < jobs * STEPS:
             until(lambda goal=goal: rows() >= goal)
             victim = chance.randrange(len(workers))
             self.assertIsNone(workers[victim].poll(), (self.folder / "log").read_text())
             workers[victim].kill()
             workers[victim].wait()
             workers[victim], kills = self.start(kinds[victim]), kills + 1
+            goal = rows() + chance.randint(1, 40)
         until(lambda: column(db, "SELECT count(*) FROM msg_jobs") == [0])
 
         found = db.execute("SELECT * FROM done ORDER BY job, step").fetchall()

@@ -20,7 +20,7 @@ from datetime import date, datetime, timedelta
 from decimal import Decimal
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column
+from installed import LEASE_MS, MONGODB, PATIENCE_S, Case, clock, column, needs, next_renewal
 
 PATIENCE_MS = PATIENCE_S * 1000
 RELEASED_JOB = (
@@ -152,12 +152,17 @@ class OnBothStores:
             self.assert_failed({"raises": "timeout of 50 ms", "swallows": "timeout of 50 ms"})
             column(self.other, "SELECT msg_purge(?)", self.topic)
 
+    @needs("clock")
     def test_a_hung_handler_does_not_keep_its_job(self):
         def handler(job):
+            clock.skip(LEASE_MS * 7 // 10)  # The job is given up after two thirds of its lease.
             asyncio.run(until(lambda: self.left("state") != [("claimed",)]))
+            seen.extend(self.left("state"))  # The timeout would hide an error of the handler.
 
+        seen = []
         self.enqueue(1)
-        self.assertEqual(self.worker(handler, timeout_ms=50, lease_ms=1500).run(), 0)
+        self.assertEqual(self.worker(handler, timeout_ms=50, lease_ms=LEASE_MS).run(), 0)
+        self.assertEqual(seen, [("delayed",)])
         self.assert_failed({1: "timeout of 50 ms"})
 
     def test_concurrent_handlers_share_one_second_connection(self):
@@ -180,15 +185,18 @@ class OnBothStores:
         self.assertEqual(self.written(), [0, 1, 2, *range(5, 12)])
         self.assert_failed({3: "boom", 4: "before_commit"})
 
+    @needs("clock")
     def test_concurrent_leases_are_renewed_while_the_worker_waits_for_more(self):
         async def handler(job):
-            sql = "SELECT until FROM msg_locks WHERE id = ?"
-            first = column(self.other, sql, job.id)
-            await until(lambda: column(self.other, sql, job.id) > first)
-            worker.stop()
+            started.append(job)
+            if len(started) == 2:
+                await until(next_renewal(self.other, self.topic))
+                worker.stop()
+            await until(lambda: job.stopping)
 
+        started = []
         self.enqueue(1, 2)
-        worker = self.worker(handler, concurrency=3, lease_ms=2000, idle_ms=None)
+        worker = self.worker(handler, concurrency=3, lease_ms=LEASE_MS, idle_ms=None)
         self.assertEqual(asyncio.run(worker.run_async()), 2)
 
     def test_cancelling_a_concurrent_worker_refunds_its_jobs(self):
@@ -474,6 +482,7 @@ class OnBothStores:
         expected = [f"INFO:sqlite_msg:Job {id} on {self.topic!r} was cancelled in attempt 1." for id in ids]
         self.assertEqual(logs.output, expected)
 
+    @needs("clock")
     def test_a_lease_outlasts_the_connection_of_a_handler_outside_a_transaction(self):
         class Reconnecting(msg.Worker):
             _handler_in_transaction = False
@@ -481,12 +490,10 @@ class OnBothStores:
         def handler(job):
             worker.db.close()
             worker.db = self.connect()
-            sql = "SELECT until FROM msg_locks WHERE id = ?"
-            first = column(self.other, sql, job.id)
-            asyncio.run(until(lambda: column(self.other, sql, job.id) > first))
+            asyncio.run(until(next_renewal(self.other, self.topic)))
 
         self.enqueue(1)
-        worker = Reconnecting(self.connect(), self.topic, handler, lease_ms=1500, idle_ms=0)
+        worker = Reconnecting(self.connect(), self.topic, handler, lease_ms=LEASE_MS, idle_ms=0)
         self.assertEqual((worker.run(), self.left()), (1, []))
 
     def test_status_result_and_cancel(self):
@@ -568,7 +575,7 @@ class Local(OnBothStores, Queue):
         program = """if True:
             import asyncio, os, sqlite3, sys, sqlite_msg
             async def handler(job):
-                await asyncio.sleep(0.05 if job.value == 3 else 0.2)
+                await asyncio.sleep(0.01 if job.value == 3 else 120 if job.attempts == 1 else 0.05)
                 job.value == 3 and os._exit(9)
             db = sqlite3.connect("shop.db")
             sqlite_msg.load(db)
@@ -581,10 +588,15 @@ class Local(OnBothStores, Queue):
     def test_a_job_that_cannot_be_settled_is_no_longer_renewed(self):
         def handler(job):
             self.db.create_function("msg_retry", 4, lambda *_: 1 / 0)
+            claim.extend((job.id, job.token))
+            worker.stop()  # Otherwise it could claim the job again.
             raise ValueError("boom")
 
+        claim = []
         self.enqueue(1)
-        self.assertEqual(self.worker(handler, lease_ms=900).run(), 0)
+        worker = self.worker(handler, lease_ms=300)
+        self.assertEqual(worker.run(), 0)
+        self.assertEqual(column(self.other, "SELECT msg_claim_state(?, ?)", *claim), ["lost"])
         sql = "SELECT attempts, was_lost FROM msg_claim(?, 1, '1h', ?)"
         self.assertEqual(self.other.execute(sql, [self.topic, PATIENCE_MS]).fetchall(), [(2, 1)])
 
@@ -696,16 +708,15 @@ class Local(OnBothStores, Queue):
                 msg.send(db, "news", 1, recipient="shop")
                 self.assertEqual([message.value for message in subscription], [1])
 
+    @needs("clock")
     def test_concurrent_leases_are_renewed_in_a_database_in_memory(self):
         async def handler(job):
-            sql = "SELECT until FROM msg_locks WHERE token = ?"
-            first = column(self.db, sql, job.token)
-            await until(lambda: column(self.db, sql, job.token) > first)
+            await until(next_renewal(self.db, self.topic))
 
         with closing(sqlite3.connect(":memory:")) as self.db:
             msg.load(self.db, "local")
             self.enqueue(1)
-            self.assertEqual(asyncio.run(self.worker(handler, concurrency=2, lease_ms=1500).run_async()), 1)
+            self.assertEqual(asyncio.run(self.worker(handler, concurrency=2, lease_ms=LEASE_MS).run_async()), 1)
 
     def test_options_are_converted_by_their_meaning(self):
         hour = timedelta(hours=1)

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, column, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, column, leases, needs, next_renewal, until
 from sqlite_msg._work import batch as _batch
 from sqlite_msg._work import claimer as _claimer
 from test_worker import Queue
@@ -50,6 +50,7 @@ class OnBothStores:
         )
 
     def test_a_single_job_is_claimed_in_the_commit_of_the_one_before(self):
+        self.pause(0)
         self.enqueue(1, 2)
         with self.assert_steps("claim ack claim commit ack claim commit claim", "claim ack commit " * 2 + "claim"):
             self.assertEqual(self.worker(lambda job: None).run(), 2)
@@ -128,21 +129,22 @@ class OnBothStores:
         self.assertEqual((self.worker(handler, batch=3).run(), self.left()), (2, []))
         self.assertEqual([msg.status(self.other, id)["state"] for id in ids], ["done", "cancelled", "done"])
 
+    @needs("clock")
     def test_waiting_jobs_are_renewed_and_do_not_start_once_cancelled(self):
         def handler(job):
             seen.append(job.value)
             if job.value == 0:
-                sql = "SELECT until FROM msg_locks WHERE id = ?"
                 msg.cancel(self.other, ids[1])
+                time.sleep(0.1)  # The worker does not ask about a claim that is very young by its own clock.
                 for _ in range(2):
-                    before = column(self.other, sql, ids[2])
-                    until(lambda before=before: column(self.other, sql, ids[2]) > before)
+                    until(next_renewal(self.other, self.topic))
+                self.assertIn(ids[2], leases(self.other, self.topic))
                 # The store shows a renewal before the renewing thread has read its result.
                 until(lambda: column(self.other, "SELECT msg_claim_state(?, ?)", ids[1], job.token) != ["held"])
 
         seen = []
         ids = self.enqueue(0, 1, 2)
-        self.assertEqual((self.worker(handler, batch=3, lease_ms=1500).run(), seen), (2, [0, 2]))
+        self.assertEqual((self.worker(handler, batch=3, lease_ms=LEASE_MS).run(), seen), (2, [0, 2]))
 
     def test_a_stop_leaves_the_other_jobs_in_their_places(self):
         self.enqueue(*range(5))
