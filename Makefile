@@ -1,5 +1,5 @@
 # The front door: a few lines over CMake.
-# May be given: BUILD, SQLITE3, FILE, PREFIX, DESTDIR, JOBS, CMAKE_FLAGS, CLANG_FORMAT, MSG_BENCH, PORT.
+# May be given: BUILD, SQLITE3, FILE, PREFIX, DESTDIR, JOBS, CMAKE_FLAGS, CLANG_FORMAT, MSG_BENCH, PORT, TESTS, NODE_CASE.
 BUILD ?= build
 SQLITE3 ?= sqlite3
 FILE ?= msg.db
@@ -45,14 +45,13 @@ demo: deps-demo # the dashboard on PORT over a small live workload, until Ctrl-C
 	@packaging/venv.sh "$(BUILD)" 'Flask~=3.1' 'waitress~=3.0'
 	@exec "$(BUILD)/venv/bin/python" examples/python/dashboard_demo.py --port "$(PORT)"
 
-test: # build everything, run the tests that are not labelled slow
-test-all: # build everything, run every test
+test: # build everything, test the extension on both stores and the packages on the local store
+test-all: # build everything, also run the slow tests, and the packages on MongoDB
 test-all: deps-test-all
 test test-all: deps-test
 	@$(CONFIGURE) -DMSG_TESTS=ON
 	@cmake --build "$(BUILD)"
-	@tests/ci/run-tests.sh "$(BUILD)" $(if $(filter test,$@),-LE '^slow$$')
-	@sed -n '/^NO MONGODB/,/^$$/p' "$(BUILD)/Testing/Temporary/LastTest.log" # what was left out
+	@tests/ci/make-test.sh "$(BUILD)" $@
 
 test-packages: deps-test # the Python and Node.js tests on the local store; TESTS chooses files or cases
 	@grep -qs '^MSG_TESTS:BOOL=ON' "$(BUILD)/CMakeCache.txt" || $(CONFIGURE) -DMSG_TESTS=ON

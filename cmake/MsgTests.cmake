@@ -35,7 +35,7 @@ function(msg_test_properties name)
     set_tests_properties(${name} PROPERTIES TIMEOUT 1800)
   endif()
   # Long tests start early, so that they do not run alone at the end.
-  if(sequential IN_LIST ARGN OR name MATCHES "\\.local_(file|watch)$")
+  if(sequential IN_LIST ARGN OR name MATCHES "\\.local_(file|memory|watch)$|^ext\\.(intake|interrupt|renewal|work)$")
     set_tests_properties(${name} PROPERTIES COST 50)
   endif()
 endfunction()

@@ -19,9 +19,6 @@ want() { [[ ${CMAKE_FLAGS:-} == *-DMSG_MONGODB=OFF* ]] || "${@:2}" >/dev/null 2>
 compiles() { echo "#include <stdio.h>" | "$1" -x c -fsyntax-only -; }
 links() { echo "int main(void){return 0;}" | "$1" -x c "$2" -o /dev/null -; }
 mongoc_found() { pkg-config --exists mongoc2 || pkg-config --exists 'libmongoc-1.0 >= 1.23'; }
-mongod_found() {
-  [[ -n ${MSG_TEST_MONGODB_URI:-} ]] || command -v mongod || /usr/bin/python3 -c 'import ensurepip'
-}
 archives_known() { [[ -n $(apt-get indextargets 'Origin: Debian') ]]; } # If not, an update follows.
 formats() { [[ $(clang-format-14 --version) == *"version 14."* ]]; }
 
@@ -44,7 +41,8 @@ check_test() {
   need python3 test -x /usr/bin/python3
   need python3-croniter /usr/bin/python3 -c 'import croniter'
   need tzdata test -e /usr/share/zoneinfo/Europe/Berlin
-  want python3-venv mongod_found # the tests' server
+  need python3-venv /usr/bin/python3 -c 'import ensurepip'
+  ! command -v npm >/dev/null || need g++ command -v g++ # npm compiles better-sqlite3 for the tests.
   want openssl command -v openssl
 }
 check_test_all() {
@@ -52,10 +50,7 @@ check_test_all() {
   need chromium command -v chromium
   need prometheus command -v promtool
 }
-check_bench() {
-  check_test
-  need python3-venv /usr/bin/python3 -c 'import ensurepip'
-}
+check_bench() { check_test; }
 check_demo() {
   check_run
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
@@ -104,7 +99,6 @@ check_lint() {
   check_test
   need clang-tidy-14 command -v clang-tidy-14
   need shellcheck command -v shellcheck
-  need python3-venv /usr/bin/python3 -c 'import ensurepip'
   need npm command -v npm
 }
 check_sources() { # This is what it takes to build from Debian's source packages.

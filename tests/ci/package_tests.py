@@ -46,7 +46,7 @@ def cases_in(suite: unittest.TestSuite) -> Iterator[unittest.TestCase]:
 
 def needs_of(case: unittest.TestCase) -> set[str]:
     method = getattr(case, case.id().rpartition(".")[2])
-    needs = {*getattr(case, "needs", ()), *getattr(method, "needs", ())}
+    needs = {*getattr(case, "declared_needs", ()), *getattr(method, "declared_needs", ())}
     if needs - NEEDS.keys():
         sys.exit(f"{case.id()} has an unknown need. Choose from: {', '.join(NEEDS)}.")
     return needs if getattr(case, "target", "local") == "local" else needs | {"mongodb"}
@@ -79,6 +79,7 @@ def choose(options: argparse.Namespace) -> tuple[list[str], list[str]]:
     cases = {name: needs for wanted in options.names or [""] for name, needs in find(options.suite, wanted).items()}
     chosen, lacking = [], Counter()
     for name, needs in cases.items():
+        needs.update(need for need, pattern in options.needs if re.search(pattern, name))
         if options.only and not needs.intersection(options.only):
             continue
         if need := next((need for need in NEEDS if need in needs and need in options.without), None):
@@ -133,6 +134,7 @@ def main() -> None:
     parser.add_argument("--suite", type=lambda text: Path(text).resolve(), required=True, help="the tests' folder")
     parser.add_argument("--only", action="append", choices=NEEDS, help="run only the tests with one of these needs")
     parser.add_argument("--without", action="append", choices=NEEDS, default=[], help="leave out tests with this need")
+    parser.add_argument("--needs", action="append", nargs=2, default=[], help="a need, and a regex of tests with it")
     parser.add_argument("--times", type=Path, required=True, help="the file that remembers how long each class takes")
     options = parser.parse_intermixed_args()
     sys.stdout.reconfigure(line_buffering=True)
@@ -150,7 +152,7 @@ def main() -> None:
     print("", *left_out, sep="\n")
     if failed or not names:
         sys.exit(f"These classes FAILED: {' '.join(failed)}" if failed else "All chosen tests were left out.")
-    print(f"None of the {len(names)} package tests failed.")
+    print(f"0 of {len(names)} package tests failed.")
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # packages.sh [STEP...]: builds the packages, installs them outside the checkout as a user would, and
 # runs tests/packages/ on both stores. Without arguments it runs `prepare test`. The steps of
-# `prepare` can be repeated singly. The steps `local`, `mongodb`, `slow` and `all` build no package:
-# they test the code of the Python and Node.js packages with the extension in $MSG_BUILD.
+# `prepare` can be repeated singly. The steps from `local` to `drivers` build no package: they test
+# the code of the Python and Node.js packages with the extension in $MSG_BUILD.
 # $MSG_PACKAGE_TESTS chooses tests by their names. Third-party builds are kept in $MSG_CACHE.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -17,8 +17,17 @@ frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alemb
 better_sqlite3=12
 suite=tests/packages
 build=$(realpath -m "${MSG_BUILD:-build}")
+library=$build/tests/msg.so # The tests control the clock of this build.
+server=(/usr/bin/python3 tests/support/mongod.py run --)
 without=(--without={dist,source}) # A copy of the code cannot run the tests with these needs.
 read -ra chosen <<<"${MSG_PACKAGE_TESTS:-}"
+released_needs=( # The tests of the last release do not declare these needs themselves.
+  --needs dist '^test_(targets|linux)\.|Install\.test_(all_packages|the_wheel|the_deb|the_static)'
+  --needs dist '^test_examples\..*(from_git|test_(go|java|rust|c_with|aarch64))'
+  --needs source 'Install\.test_a_source_install'
+  --needs mongodb '^test_(django\.MongoDB|tutorial)\.'
+  --needs slow '^test_steps_kill\..*test_slow'
+)
 
 # make dist, pip and npm compile the same sources in folders below $work. ccache makes that one job.
 export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$MSG_CACHE/ccache
@@ -64,15 +73,15 @@ step_frameworks() {
   install_better_sqlite3
 }
 
-# The other drivers use the system's SQLite where they can.
-step_examples() {
+# build_examples FOLDER: the other drivers use the system's SQLite where they can.
+build_examples() {
   [[ -e $cache/sqlite-jdbc-$jdbc.jar ]] || mvn --batch-mode --quiet dependency:copy \
     -Dartifact="org.xerial:sqlite-jdbc:$jdbc" -DoutputDirectory="$cache"
   ln -sf "$cache/sqlite-jdbc-$jdbc.jar" "$work/bin/sqlite-jdbc.jar"
-  javac -cp "$work/bin/sqlite-jdbc.jar" -d "$work/bin" examples/java/Orders.java
-  (cd examples/go &&
+  javac -cp "$work/bin/sqlite-jdbc.jar" -d "$work/bin" "$1/java/Orders.java"
+  (cd "$1/go" &&
     GOCACHE=$cache/go CGO_CFLAGS=-O0 go build -buildvcs=false -tags libsqlite3 -o "$work/bin/orders-go")
-  cargo build --quiet --manifest-path "$work/source/examples/rust/Cargo.toml" --target-dir "$cache/cargo"
+  cargo build --quiet --manifest-path "$1/rust/Cargo.toml" --target-dir "$cache/cargo"
   cp "$cache/cargo/debug/orders" "$work/bin/orders-rust"
 }
 
@@ -130,15 +139,20 @@ step_aarch64() {
 
 step_prepare() {
   tests/ci/install-deps.sh packages
-  run snapshot frameworks examples dist shells git aarch64
+  run snapshot frameworks dist shells git aarch64
 }
 
 # run_tests FLAG...: runs the chosen tests of $suite on the packages in $work. The flags are those of package_tests.py.
 run_tests() {
-  local server=(/usr/bin/python3 tests/support/mongod.py run --)
-  [[ " $* " != *" --without=mongodb "* ]] || server=(env -u MSG_TEST_MONGODB_URI)
   MSG_PACKAGES=$work MSG_BUILD=$build MONGOC_DISABLE_SHM=1 "${server[@]}" "$work/built/venv/bin/python" \
     tests/ci/package_tests.py --suite="$suite" --times="$MSG_CACHE/packages/times-$step.json" "$@" "${chosen[@]}"
+}
+
+# use_release FOLDER: makes $suite that folder of the last release's tests.
+use_release() {
+  rm -rf "$work/released"
+  /usr/bin/python3 tests/ci/released_tests.py tests/ci/released_tests.toml "$work/released"
+  suite=$work/released/tests/$1
 }
 
 step_test() {
@@ -147,11 +161,19 @@ step_test() {
     pkg-config --cflags --libs libmongoc-1.0)
   mkdir -p "$work/tests/bin"
   cc tests/mongo/host_admin.c -o "$work/tests/bin/host_admin" "${mongoc[@]}"
+  build_examples "$work/source/examples"
   build=$work run_tests --without={clock,slow}
 }
 
+# Runs those tests of the last release that need the built packages. It follows the step `test`.
+step_released_dist() {
+  use_release packages
+  build_examples "$work/released/examples"
+  build=$work run_tests "${released_needs[@]}" --only={dist,source}
+}
+
 # copy_packages FOLDER: makes $work a temporary folder there, and copies the code of both packages to where
-# pip and npm would put it. They get the build of the extension whose clock the tests control.
+# pip and npm would put it. They get $library as their extension.
 copy_packages() {
   local site node
   work=$(mktemp -d "$1/msg-packages-XXXXXX")
@@ -159,12 +181,12 @@ copy_packages() {
   "$python" -m venv --without-pip "$work/built/venv"
   site=$(echo "$work"/built/venv/lib/*/site-packages)
   cp -R bindings/python/sqlite_msg "$site"
-  cp -R "$build/tests/msg.so" sql "$site/sqlite_msg"
+  cp -R "$library" sql "$site/sqlite_msg"
   node=$work/built/node_modules/sqlite-msg
   mkdir -p "$node"
   cp -R --parents package.json bindings/node "$node"
   [[ ${without[*]} == *node* ]] ||
-    install -D "$build/tests/msg.so" "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
+    install -D "$library" "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
   link_frameworks "$work/built"
   "$python" -m compileall -q "$site/sqlite_msg" # pip does this too.
 }
@@ -192,6 +214,7 @@ test_checkout() {
 
 step_local() {
   ((${#chosen[@]})) || without+=(--without=slow)
+  server=(env -u MSG_TEST_MONGODB_URI)
   test_checkout --without=mongodb
 }
 
@@ -202,21 +225,50 @@ step_slow() { test_checkout --only=slow; }
 step_all() {
   if [[ ! -x $build/tests/bin/host_admin ]] || ! /usr/bin/python3 tests/support/mongod.py fetch >/dev/null; then
     go_without "There is no MongoDB server, or the extension was built without libmongoc."
-    without+=(--without=mongodb)
+    without+=(--without=mongodb) server=(env -u MSG_TEST_MONGODB_URI)
   fi
   test_checkout
 }
 
-step_drivers() {
+# test_release FLAG...: runs the examples and package tests of the last release on today's code.
+test_release() {
+  run frameworks
+  library=$build/msg.so
+  copy_packages "${TMPDIR:-/tmp}"
+  use_release packages
+  MSG_SO=$library MSG_SOURCE=$work/released bash "$work/released/tests/sql/test_examples.sh"
+  cp -R sql "$work/released" # One test compares the package's scripts with those of its own checkout.
+  run_tests "${released_needs[@]}" "${without[@]}" "$@"
+}
+
+step_released() { test_release --without={mongodb,slow}; }
+
+step_released_rest() { test_release --only={mongodb,slow}; }
+
+# Puts a copy of the packages beside the other drivers and their tools.
+copy_for_drivers() {
   tests/ci/install-deps.sh drivers
   run frameworks
-  local tools suite=tests/drivers
+  local tools
   tools=$(tests/ci/drivers.sh)
   copy_packages "$tools"                       # Node.js finds the npm packages in the folder above.
   rm "$work/built/node_modules/better-sqlite3" # That one is built for another Node.js.
+  PATH=$tools/node/bin:$tools/node_modules/.bin:$PATH
   # Prisma's command would otherwise download its schema engine and look for updates.
-  PATH=$tools/node/bin:$tools/node_modules/.bin:$PATH PYTHONPATH=$PWD/tests/packages \
-    PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1 run_tests
+  export PRISMA_SCHEMA_ENGINE_BINARY=/bin/false CHECKPOINT_DISABLE=1
+}
+
+step_released_drivers() {
+  library=$build/msg.so
+  copy_for_drivers
+  use_release drivers
+  PYTHONPATH=$work/released/tests/packages run_tests
+}
+
+step_drivers() {
+  copy_for_drivers
+  suite=tests/drivers
+  PYTHONPATH=$PWD/tests/packages run_tests
 }
 
 # Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the

@@ -69,7 +69,7 @@ test)
   # The tests of `make test` whose result a newer library or server can change, then the slow tests
   # that depend most on them.
   inside 'run() { tests/ci/run-tests.sh build "$@"; }
-    run -LE "^slow$" -E "^(ci\.(walls|new_files)|sql\.links|mongo\.(layouts|golden_layouts|ambiguous))"
+    run -LE "^slow$" -E "^(ci\.(walls|new_files|package_tests)|sql\.links|mongo\.(layouts|golden_layouts|ambiguous))"
     run -L "^slow$" -R "^(unit\.|ext\.|mongo\.(plans|lag|driver)$)"'
   ;;
 *) echo "usage: sid.sh build|test" >&2 && exit 2 ;;

@@ -239,6 +239,7 @@ static unsigned next_random(void) {
 }
 
 static void find_by_any_terms(void **state) {
+  slow_with_tsan();
   contract *k = *state;
   msg_list all = MSG_LIST_INIT;
   fill(k);

@@ -76,6 +76,7 @@ static void try_forms(sqlite3 *db, const struct denied *d) {
 
 /* Never by a connection of our own, which has no authorizer: data_version shows its writes. */
 static void one_denial_keeps_a_form_on_the_host(void **state) {
+  slow_with_tsan();
   (void)state;
   for (size_t i = 0; i < COUNT(TABLES) * COUNT(KINDS); i++) {
     struct denied d = {KINDS[i % COUNT(KINDS)], TABLES[i / COUNT(KINDS)], NULL};

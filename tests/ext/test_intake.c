@@ -138,6 +138,7 @@ static const char *const CALLS[] = {CLAIM, "BEGIN IMMEDIATE; SELECT msg_claim('n
                                     "SELECT advice FROM msg_doctor WHERE item LIKE '%intake%'"};
 
 static void an_interrupt_after_any_statement(void **state) {
+  slow_with_tsan();
   (void)state;
   for (long nth = 1, left = 0; left <= 0; nth += 3) {
     seen.host = start_with_rows();
@@ -165,6 +166,7 @@ static bool fail_allocation(const char *sql, long nth, bool for_good) {
 }
 
 static void a_failed_allocation(void **state) {
+  slow_with_tsan();
   (void)state;
   finish(start_with_rows()); /* Some memory is allocated once for the process. */
   for (size_t i = 0; i < sizeof CALLS / sizeof CALLS[0]; i++)

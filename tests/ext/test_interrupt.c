@@ -114,6 +114,7 @@ static bool interrupt_at(sqlite3 *db, int n, const char *sql) {
 
 /* Nothing stays open, nothing half done, and the connection goes on. */
 static void every_step(void **state) {
+  slow_with_tsan();
   static const char *const SQL[] = {
       "SELECT msg_send('news', 1)",
       "SELECT msg_await('news', 0)",

@@ -118,6 +118,7 @@ static void connections_close_while_their_progress_is_due(void **state) {
 }
 
 static void a_failed_allocation_loses_no_job(void **state) {
+  slow_with_tsan();
   (void)state;
   bool fired = true;
   for (long nth = 1; fired; nth += 3) {

@@ -29,6 +29,7 @@ static int interrupt_at_zero(unsigned event, void *countdown, void *stmt, void *
 }
 
 static void an_interrupt_after_any_statement(void **state) {
+  slow_with_tsan();
   (void)state;
   for (int nth = 1, countdown = 0; countdown <= 0; nth++) {
     sqlite3 *db = host_open_static(nth % 5 ? ":memory:" : host_path());
@@ -45,6 +46,7 @@ static void an_interrupt_after_any_statement(void **state) {
 }
 
 static void a_failed_allocation(void **state) {
+  slow_with_tsan();
   (void)state;
   bool fired = true;
   for (long nth = 1; fired; nth += 23) {

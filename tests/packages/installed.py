@@ -35,7 +35,7 @@ def needs(*what):
     """
 
     def mark(test):
-        test.needs = (*getattr(test, "needs", ()), *what)
+        test.declared_needs = (*getattr(test, "declared_needs", ()), *what)
         return test
 
     return mark

@@ -3,6 +3,7 @@
 tests/ci/wine-packages.sh runs this file with Python for Windows, so it needs nothing from installed.py.
 """
 
+import ctypes
 import json
 import os
 import signal
@@ -73,6 +74,8 @@ signal.signal(signal.SIGINT, signal.SIG_IGN)
 assert kernel32.GenerateConsoleCtrlEvent(signal.CTRL_C_EVENT, 0)
 """
 KEYS = ("C", "BREAK") if WINDOWS else ("C",)
+if WINDOWS:  # A process that was started with Ctrl-C ignored passes that on to its children.
+    ctypes.windll.kernel32.SetConsoleCtrlHandler(None, False)
 
 
 def until(condition):

@@ -6,6 +6,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdlib.h>
 
 #include <cmocka.h>
 
@@ -24,5 +25,13 @@
 #else
 #define not_on_windows(reason) (void)0
 #endif
+
+/* Begins a case that repeats a call for many faults or inputs, which takes about a minute with
+ * ThreadSanitizer. The leg `tsan` skips such cases, and the leg `tsan_all` runs them. */
+#define slow_with_tsan()                                                                           \
+  do {                                                                                             \
+    if (getenv("MSG_TEST_SHORT_TSAN"))                                                             \
+      skip();                                                                                      \
+  } while (0)
 
 #endif

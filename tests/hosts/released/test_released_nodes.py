@@ -1,5 +1,5 @@
-"""Nodes of a released version and of this one work on one queue. test_mixed_layouts.py has the other layouts."""
-# test-labels: slow one-layout
+"""Nodes of a released version and of this one work on one queue."""
+# test-labels: slow
 
 import json
 

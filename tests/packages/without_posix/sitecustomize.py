@@ -12,6 +12,6 @@ ABSENT = {
 }
 for module, names in ABSENT.items():
     for name in names.split():
-        delattr(module, name)
+        vars(module).pop(name, None)  # macOS has no epoll.
 sys.modules.update(dict.fromkeys(("fcntl", "resource", "termios", "pwd", "grp")))
 sys.modules.pop("selectors", None)

@@ -1,0 +1,107 @@
+"""Checks that package_tests.py and released_tests.py hide no failure and leave nothing out silently."""
+
+import json
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+import released_tests
+
+SAMPLE = """
+import os, signal, subprocess, unittest
+
+class Good(unittest.TestCase):
+    def test_signals(self):
+        for name in ("HUP", "INT", "TERM"):
+            status = subprocess.call(["sh", "-c", f"kill -{name} $$"])
+            self.assertEqual(status, -getattr(signal, "SIG" + name))
+
+class Remote(Good):
+    target = "mongodb://"
+
+class Bad(unittest.TestCase):
+    def test_fails(self):
+        self.fail("the message")
+    test_fails.declared_needs = ["node"]
+
+    def test_exits(self):
+        os._exit(0)
+    test_exits.declared_needs = ["slow"]
+"""
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (self.folder / "test_sample.py").write_text(SAMPLE)
+
+    def check(self, arguments, status, *texts):
+        ignoring_signals = ["sh", "-c", 'trap "" HUP INT TERM; exec "$@"', "sh"]
+        runner = [sys.executable, "-B", Path(__file__).with_name("package_tests.py"), "--suite=.", "--times=times"]
+        command = [*ignoring_signals, *runner, *arguments.split()]
+        done = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, status, done.stdout + done.stderr)
+        for text in texts:
+            self.assertIn(text, done.stdout + done.stderr)
+
+
+class Runner(Case):
+    def test_ignored_signals_are_reset(self):
+        self.check("test_sample.Good.test_signals", 0, "0 of 1 package tests")
+
+    def test_what_is_left_out_is_named(self):
+        self.check("--without=node --without=slow --without=mongodb", 0, "Node.js", "slow", "MongoDB", "0 of 1 ")
+        self.check("--only=mongodb", 0, "test_sample.Remote", "0 of 1 ")
+        self.check("--needs dist Bad --without=dist", 0, "LEFT OUT: 2 ", "0 of 2 ")
+
+    def test_a_failure_or_an_early_exit_fails_the_run(self):
+        self.check("test_fails Good", 1, "the message", "FAILED: test_sample.Bad\n")
+        self.check("test_exits", 1, "FAILED: test_sample.Bad\n")
+
+    def test_a_name_that_runs_nothing_fails_the_run(self):
+        self.check("Good misspelt", 1, "'misspelt'")
+        self.check("Remote --without=mongodb", 1, "All chosen tests were left out.")
+
+    def test_a_file_that_cannot_be_imported_fails_only_runs_that_include_it(self):
+        (self.folder / "test_sample_two.py").write_text("import absent")
+        self.check("Good", 1, "absent")
+        self.check("tests/test_sample.py --only=mongodb", 0, "0 of 1 ")
+
+
+class Released(Case):
+    def leave_out(self, file="test_sample.py", **entry):
+        return released_tests.leave_out(self.folder, {"file": file, **entry})
+
+    def test_only_the_listed_python_is_disabled(self):
+        (self.folder / "test_sample.py").write_text("import _gone" + SAMPLE)
+        self.leave_out(line="import _gone", private_name="_gone")
+        self.assertRegex(self.leave_out(case="Bad.test_exits", private_name="a._b"), r"test_exits.*private.*a\._b")
+        self.check("", 1, "the message")
+        self.assertIn("It was 1.", self.leave_out(case="test_fails", wrong_result="It was 1."))
+        self.check("", 0, "2 skipped")
+
+    def test_only_the_listed_javascript_and_scenario_are_disabled(self):
+        for file, before, after in (
+            ("a.js", 'test("a b", f); test("a", f);', 'test("a b", f); test.skip("a", f);'),
+            ("a.json", json.dumps({"a b": 1, "a": 2}), json.dumps({"a b": 1})),
+        ):
+            (self.folder / file).write_text(before)
+            self.leave_out(file, case="a", wrong_result="It was 1.")
+            self.assertEqual((self.folder / file).read_text(), after)
+
+    def test_an_entry_needs_a_case_that_exists_and_an_allowed_reason(self):
+        for entry in (
+            {"case": "test_fails"},
+            {"case": "test_fails", "flaky": "yes"},
+            {"case": "test_fails", "private_name": "sqlite_msg.Worker"},
+            {"case": "Good.test_fails", "private_name": "_a"},
+            {"line": "os._exit(0)", "wrong_result": "It was 1."},
+        ):
+            with self.subTest(entry), self.assertRaises(ValueError):
+                self.leave_out(**entry)
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,83 @@
+"""released_tests.py LIST FOLDER: unpacks a release from the git history, and disables the cases that LIST leaves out.
+
+released_tests.toml is that list, and describes its format.
+"""
+
+import ast
+import json
+import re
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+REASONS = {"private_name": "It uses the private name", "wrong_result": "It expects a wrong result:"}
+
+
+def the_one(matches: list):
+    if len(matches) != 1:
+        raise ValueError(f"it matches {len(matches)} places in its file instead of one")
+    return matches[0]
+
+
+def skip_python(text: str, case: str) -> str:
+    node = ast.parse(text)
+    for name in case.split("."):
+        definitions = (inner for inner in ast.walk(node) if isinstance(inner, (ast.ClassDef, ast.FunctionDef)))
+        node = the_one([definition for definition in definitions if definition.name == name])
+    lines = text.split("\n")
+    lines.insert(node.lineno - 1, " " * node.col_offset + "@__import__('unittest').skip('It is listed as left out.')")
+    return "\n".join(lines)
+
+
+def skip_javascript(text: str, case: str) -> str:
+    end = the_one(list(re.finditer(rf"\btest(?=\(([\"'`]){re.escape(case)}\1)", text))).end()
+    return f"{text[:end]}.skip{text[end:]}"
+
+
+def remove_scenario(text: str, case: str) -> str:
+    scenarios = json.loads(text)
+    del scenarios[the_one([name for name in scenarios if name == case])]
+    return json.dumps(scenarios)
+
+
+def remove_line(text: str, line: str) -> str:
+    start, end = the_one(list(re.finditer(rf"^ *({re.escape(line)})$", text, re.M))).span(1)
+    return f"{text[:start]}pass{text[end:]}"
+
+
+def leave_out(folder: Path, entry: dict[str, str]) -> str:
+    """Applies one entry of the list, and returns the line that reports it."""
+    forms = [{"file", "line", "private_name"}, *({"file", "case", reason} for reason in REASONS)]
+    if set(entry) not in forms or not all(entry.values()):
+        raise ValueError("give file, case and either private_name or wrong_result, or file, line and private_name")
+    if "private_name" in entry and not re.search(r"\b_|\.js\b", entry["private_name"]):
+        raise ValueError("a private name has a part that begins with an underscore, or names an internal .js file")
+    path = folder / entry["file"]
+    edits = {".py": skip_python, ".js": skip_javascript, ".json": remove_scenario}
+    edit, what = (remove_line, entry["line"]) if "line" in entry else (edits[path.suffix], entry["case"])
+    path.write_text(edit(path.read_text("utf-8"), what), "utf-8")
+    [reason] = REASONS.keys() & entry.keys()
+    return f"LEFT OUT: {entry['file']}: {what}. {REASONS[reason]} {entry[reason]}"
+
+
+def main(listing: Path, folder: Path) -> None:
+    release = tomllib.loads(listing.read_text("utf-8"))
+    commit, entries = release["commit"], release.get("left_out", [])
+    archive = subprocess.run(["git", "archive", commit], stdout=subprocess.PIPE, check=False)
+    if archive.returncode:
+        sys.exit(f"Commit {commit} is missing. Use a full clone (git fetch --unshallow).")
+    folder.mkdir()
+    # The release's own product stays behind, so that no test can use it by mistake.
+    product = [f"--exclude={name}" for name in ("bindings", "ext", "src")]
+    subprocess.run(["tar", "-x", "--anchored", *product], input=archive.stdout, cwd=folder, check=True)
+    for entry in entries:
+        try:
+            print(leave_out(folder, entry))
+        except (OSError, ValueError) as error:
+            sys.exit(f"{listing} has an invalid entry {entry}: {error}.")
+    print(f"{listing} leaves out {len(entries)} cases or lines of commit {commit}.")
+
+
+if __name__ == "__main__":
+    main(*map(Path, sys.argv[1:]))
