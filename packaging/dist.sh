@@ -55,7 +55,7 @@ pack() {
   cp -R "$wheel/sqlite_msg.libs" "$(dirname "$library")/.."
 
   mkdir "$work/$name"
-  cp -R "$built" "$licenses" LICENSE README.md CHANGELOG.md docs sql "$work/$name"
+  cp -R "$built" "$licenses" LICENSE README.md CHANGELOG.md CONTRIBUTING.md docs sql "$work/$name"
   if [[ $4 == win32 ]]; then
     (cd "$work" && python -m zipfile -c "out/$name.zip" "$name")
   else
