@@ -35,7 +35,8 @@ function(msg_test_properties name)
     set_tests_properties(${name} PROPERTIES TIMEOUT 1800)
   endif()
   # Long tests start early, so that they do not run alone at the end.
-  if(sequential IN_LIST ARGN OR name MATCHES "\\.local_(file|memory|watch)$|^ext\\.(intake|interrupt|renewal|work)$")
+  if(sequential IN_LIST ARGN OR name MATCHES "\\.local_(file|memory|watch)$|^ext\\.(intake|interrupt|renewal|work)$"
+      OR name MATCHES "^engine\\.(cursor|push|request|wait)$")
     set_tests_properties(${name} PROPERTIES COST 50)
   endif()
 endfunction()
@@ -95,19 +96,14 @@ function(msg_add_host_reruns script)
   endif()
 endfunction()
 
-# The tests of tests/mongo that depend on the layout. The longest have a short form for CI, and a
-# whole form that is labelled soak.
+# The tests of tests/mongo that depend on the layout. The longest are labelled soak.
 function(msg_add_layout_reruns layout)
   msg_add_rerun(${layout}_groups ${layout} mongo/behavior/test_groups.py LABELS slow)
   msg_add_rerun(${layout}_like_local ${layout} mongo/behavior/test_like_local.py LABELS slow)
   msg_add_rerun(${layout}_lag ${layout} mongo/faults/test_lag.py LABELS slow)
-  msg_add_rerun(${layout}_races ${layout} mongo/interop/test_races.py LABELS slow
-    ENVIRONMENT MSG_RACE_N=200)
-  msg_add_rerun(${layout}_faults ${layout} mongo/faults/test_faults.py LABELS slow
-    ARGS Primary.test_kill_9 Dropped)
-  msg_add_rerun(${layout}_races_whole ${layout} mongo/interop/test_races.py LABELS slow soak)
-  msg_add_rerun(${layout}_faults_whole ${layout} mongo/faults/test_faults.py LABELS slow soak)
-  msg_add_rerun(${layout}_outages_whole ${layout} mongo/faults/test_outages.py LABELS slow soak)
+  msg_add_rerun(${layout}_races ${layout} mongo/interop/test_races.py LABELS slow soak)
+  msg_add_rerun(${layout}_faults ${layout} mongo/faults/test_faults.py LABELS slow soak)
+  msg_add_rerun(${layout}_outages ${layout} mongo/faults/test_outages.py LABELS slow soak)
 endfunction()
 
 # Last: the fixture, and the test that says what did not run for want of a server or of the adapter.
