@@ -1,5 +1,6 @@
 """msg_check_locks finds a second copy of SQLite, and nothing else."""
 
+# test-labels: one-layout
 import ctypes
 import os
 import re

@@ -1,4 +1,5 @@
 """The file beneath: journal modes, other writers, busy timeouts, read-only, exclusive locking, memory."""
+# test-labels: one-layout
 import contextlib
 import ctypes
 import json

@@ -1,6 +1,6 @@
 """The same as test_dependencies_kill.py, with 10,000 members."""
 
-# test-labels: slow
+# test-labels: slow one-layout
 import support
 import test_dependencies_kill
 
