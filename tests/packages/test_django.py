@@ -105,6 +105,23 @@ class Local(Project):
         self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
         self.assertFalse((self.folder / "other.db").exists())
 
+    @needs("mongodb")
+    def test_flush_spares_a_closed_node_and_the_policies_in_mongodb(self):
+        script = f"""if True:
+            import sqlite_msg
+            from django.core.management import call_command
+            from django.db import connection
+            run = connection.cursor().execute
+            sqlite_msg.load(connection.connection, "local")
+            sqlite_msg.enqueue(connection.connection, "local", 1)
+            run("SELECT msg_close()").fetchall()
+            call_command("flush", "--no-input")
+            run("SELECT msg_open('{MONGODB}', json_object('queue', 'flushed'))").fetchall()
+            run("INSERT INTO msg_policies(topic, keep_ms) VALUES ('kept', 1000)")
+            call_command("flush", "--no-input")
+            print(run("SELECT topic FROM msg_policies").fetchall())"""
+        self.assertIn("[('kept',)]", self.manage("shell", "-c", script))
+
     def test_gunicorn_enqueues_in_the_transaction_of_the_request(self):
         self.manage("migrate", "--run-syncdb")
         (self.folder / "preload.py").write_text(

@@ -16,6 +16,8 @@ class Cases:
     def setUp(self):
         with connection.cursor() as cursor:
             self.assertEqual(cursor.execute("SELECT count(*) FROM msg_jobs").fetchall(), [(0,)])
+            # If the previous test's policy were still cached, this test's results would not always be kept.
+            self.assertEqual(cursor.execute("SELECT msg_policy('django.default', 'keep_ms')").fetchall(), [(None,)])
             cursor.execute("INSERT INTO msg_jobs(topic, value) VALUES ('left.behind', 1)")
 
     def test_a_view_enqueues(self):
