@@ -23,8 +23,8 @@ from tempfile import TemporaryFile
 NEEDS = {
     "dist": "They need the results of `make dist`. `.ci/run packages` runs them.",
     "source": "They build the packages from a git URL. `.ci/run packages` runs them.",
-    "mongodb": "They need MongoDB. `make test-all` runs them if it can start a server.",
-    "slow": "They are slow. `make test-all` runs them.",
+    "mongodb": "They need MongoDB. `{command}` runs them if it can start a server.",
+    "slow": "They are slow. `{command}` runs them.",
     "node": "They need Node.js 20 or newer with its headers, npm and g++.",
     "clock": "They need the controllable clock, which an installed package lacks.",
 }
@@ -86,7 +86,9 @@ def choose(options: argparse.Namespace) -> tuple[list[str], list[str]]:
             lacking[need] += 1
         else:
             chosen.append(name)
-    return chosen, [f"LEFT OUT: {count} package tests. {NEEDS[need]}" for need, count in lacking.items()]
+    command = f"MSG_PACKAGE_TESTS='{' '.join(options.names)}' " * bool(options.names) + options.rest
+    reasons = {need: NEEDS[need].format(command=command) for need in lacking}
+    return chosen, [f"LEFT OUT: {count} of the package tests. {reasons[need]}" for need, count in lacking.items()]
 
 
 def run_class(names: list[str], environment: dict[str, str]) -> tuple[bool, float, str]:
@@ -110,7 +112,7 @@ def run(names: list[str], environment: dict[str, str], times: dict[str, float]) 
     for name in names:
         classes[name.rpartition(".")[0]].append(name)
     order = sorted(classes, key=lambda name: -times.get(name, TIMEOUT_S))
-    failed = []
+    failed, skipped = [], Counter()
     pool = ThreadPoolExecutor(int(os.environ.get("JOBS") or min(2 * os.cpu_count(), 12)))
     try:
         runs = {pool.submit(run_class, classes[name], environment): name for name in order}
@@ -121,10 +123,11 @@ def run(names: list[str], environment: dict[str, str], times: dict[str, float]) 
             if not passed:
                 failed.append(name)
                 print(output)
-            for reason, count in Counter(re.findall(r"\.\.\. skipped (.*)", output)).items():
-                print(f"    {count} skipped: {reason}")
+            skipped.update(re.findall(r"\.\.\. skipped (.*)", output))
     finally:
         pool.shutdown(cancel_futures=True)
+    for reason, count in skipped.items():
+        print(f"{count} skipped: {reason}")
     return failed
 
 
@@ -135,6 +138,7 @@ def main() -> None:
     parser.add_argument("--only", action="append", choices=NEEDS, help="run only the tests with one of these needs")
     parser.add_argument("--without", action="append", choices=NEEDS, default=[], help="leave out tests with this need")
     parser.add_argument("--needs", action="append", nargs=2, default=[], help="a need, and a regex of tests with it")
+    parser.add_argument("--rest", default="tests/ci/packages.sh all", help="the command for slow and MongoDB tests")
     parser.add_argument("--times", type=Path, required=True, help="the file that remembers how long each class takes")
     options = parser.parse_intermixed_args()
     sys.stdout.reconfigure(line_buffering=True)
@@ -156,4 +160,7 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except KeyboardInterrupt:
+        sys.exit("The package tests were interrupted.")

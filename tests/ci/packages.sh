@@ -15,6 +15,7 @@ frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alemb
   'Flask~=3.1' 'waitress~=3.0' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.0' mypy django-stubs
   aiosqlite gevent greenlet fastapi uvicorn auditwheel)
 better_sqlite3=12
+no_node="Node.js 20 or newer is missing, or npm could not install better-sqlite3."
 suite=tests/packages
 build=$(realpath -m "${MSG_BUILD:-build}")
 library=$build/tests/msg.so # The tests control the clock of this build.
@@ -70,7 +71,7 @@ install_better_sqlite3() (
 
 step_frameworks() {
   install_frameworks
-  install_better_sqlite3
+  install_better_sqlite3 || { echo "$no_node" >&2 && exit 1; }
 }
 
 # build_examples FOLDER: the other drivers use the system's SQLite where they can.
@@ -205,7 +206,7 @@ test_checkout() {
     return "${#chosen[@]}" # It is an error if the caller asked for particular tests.
   fi
   if ! install_better_sqlite3; then
-    go_without "Node.js 20 or newer is missing, or npm could not install better-sqlite3."
+    go_without "$no_node"
     without+=(--without=node)
   fi
   copy_packages "${TMPDIR:-/tmp}"
@@ -236,12 +237,13 @@ test_release() {
   library=$build/msg.so
   copy_packages "${TMPDIR:-/tmp}"
   use_release packages
+  echo "Running the SQL examples of the release."
   MSG_SO=$library MSG_SOURCE=$work/released bash "$work/released/tests/sql/test_examples.sh"
   cp -R sql "$work/released" # One test compares the package's scripts with those of its own checkout.
   run_tests "${released_needs[@]}" "${without[@]}" "$@"
 }
 
-step_released() { test_release --without={mongodb,slow}; }
+step_released() { test_release --without={mongodb,slow} --rest='tests/ci/packages.sh released_rest'; }
 
 step_released_rest() { test_release --only={mongodb,slow}; }
 

@@ -46,6 +46,13 @@ class Case(unittest.TestCase):
 
     target = "local"
 
+    def run(self, result=None):
+        try:
+            return super().run(result)
+        except KeyboardInterrupt:
+            self.doCleanups()  # unittest would leave the case's workers running.
+            raise
+
     def setUp(self):
         self.addCleanup(clock.reset)
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory(dir=WORK / "built")))
