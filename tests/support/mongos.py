@@ -27,7 +27,10 @@ class ShardedCluster(ExitStack):
         sets = {}
         for name in ("config", *SHARDS):
             role = "--configsvr" if name == "config" else "--shardsvr"
-            sets[name] = Cluster(args=[role, "--setParameter", "orphanCleanupDelaySecs=0"])
+            args = [role, "--setParameter", "orphanCleanupDelaySecs=0"]
+            # By default, a shard gives up moving a chunk when its locks take more than 500 ms.
+            args += ["--setParameter", "migrationLockAcquisitionMaxWaitMS=30000"]
+            sets[name] = Cluster(args=args)
             self.callback(sets[name].stop)
         key = os.path.join(sets["config"].folder, "key")
         with open(os.open(key, os.O_WRONLY | os.O_CREAT, 0o600), "w") as file:
