@@ -170,7 +170,7 @@ static void threads_take_no_signals(void **state) {
     assert_int_equal(sigismember(&before, sig), sigismember(&after, sig));
 }
 
-static int once_flag, inner_flag, fork_flag;
+static int outer_flag, inner_flag, fork_flag;
 static int once_runs, inner_runs, fork_runs; /* no atomics: msg_once orders them */
 
 static void run_inner(void) {
@@ -183,23 +183,23 @@ static void run_slowly(void) {
   once_runs++;
 }
 
-static void call_once(void *arg) {
+static void run_once(void *arg) {
   _Atomic int *wrong = arg;
-  msg_once(&once_flag, run_slowly);
+  msg_once(&outer_flag, run_slowly);
   if (once_runs != 1 || inner_runs != 1)
     ++*wrong;
 }
 
 static int once_runs_in_child(void *arg) {
   (void)arg;
-  msg_once(&once_flag, run_slowly);
+  msg_once(&outer_flag, run_slowly);
   return once_runs;
 }
 
 static void once_runs_once(void **state) {
   (void)state;
   _Atomic int wrong = 0;
-  run_threads(call_once, &wrong);
+  run_threads(run_once, &wrong);
   assert_int_equal(wrong, 0);
   assert_int_equal(once_runs, 1);
 }
@@ -207,7 +207,7 @@ static void once_runs_once(void **state) {
 static void once_does_not_run_again_in_a_child(void **state) {
   not_on_windows("It tests fork.");
   (void)state;
-  msg_once(&once_flag, run_slowly);
+  msg_once(&outer_flag, run_slowly);
   assert_int_equal(child_run(once_runs_in_child, NULL), 1);
 }
 
