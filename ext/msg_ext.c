@@ -59,7 +59,7 @@ static const char *schema_of(const char *target) {
 }
 
 static int enlist(void *connection, msg_err *err) {
-  return msg_outbox_enlist(connection, ((msg_connection *)connection)->txn.buffer.n, err);
+  return msg_undo_enlist(connection, ((msg_connection *)connection)->txn.buffer.n, err);
 }
 
 /* The marker would cost an INSERT into our tables a tenth more, so these report their commit. */
@@ -321,7 +321,7 @@ static void setup(void) {
 
 static int register_all(msg_connection *c) {
   static int (*const REGISTER[])(msg_connection *) = {
-      msg_table_outbox_register,
+      msg_table_marker_register,
       msg_table_messages_register,
       msg_table_queue_register,
       msg_table_receive_register,

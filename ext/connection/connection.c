@@ -75,7 +75,7 @@ int msg_connection_open_channel(msg_connection *c, msg_opened *o, const msg_outb
                                 const char *cluster, bool read_only, msg_err *err) {
   if (!c->txn.ops)
     c->txn = (msg_txn){
-        .ops = ops, .host = c->db, .enlist = msg_outbox_enlist, .arg = c, .warn = msg_log_warning};
+        .ops = ops, .host = c->db, .enlist = msg_undo_enlist, .arg = c, .warn = msg_log_warning};
   return msg_channel_open(&c->txn, o->node, o->session, cluster, read_only, &o->channel, err);
 }
 
@@ -119,7 +119,7 @@ static void connection_free(msg_connection *c) {
   unlist(c);
   if (msg_connection_forked(c))
     return; /* threads, locks and files behind it are the parent's */
-  msg_outbox_clear(c);
+  msg_undo_clear(c);
   msg_nested_close(c);
   while (c->nodes) {
     msg_opened *o = c->nodes;

@@ -85,7 +85,7 @@ typedef struct msg_adapter {
   /** msg_close() calls this with the node's session while the host is still open. May be NULL. */
   void (*before_close)(msg_session *session);
   /** This is called with the node's session before the host commits a transaction that has a marker
-   *  (outbox.h). An error fails the commit. May be NULL. */
+   *  (undo.h). An error fails the commit. May be NULL. */
   int (*before_commit)(msg_session *session, msg_err *err);
   /** msg_table_commit calls this with the node's session after the host's commit. May be NULL. */
   void (*after_commit)(msg_session *session);

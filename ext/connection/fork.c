@@ -66,7 +66,7 @@ void msg_connection_abandon_inherited(msg_connection *c) {
       continue;
     }
     *link = o->next;
-    msg_outbox_forget(c, o);
+    msg_undo_forget(c, o);
     if (c->current == o) {
       c->current = NULL;
       c->current_closed = true;

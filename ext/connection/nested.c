@@ -113,6 +113,24 @@ static int prepare_fixed(msg_connection *c, enum msg_nested_sql which, sqlite3_s
 
 /* --- keeping ------------------------------------------------------------------------------- */
 
+/* Compiling connects the table. It is not run: that would read main, which inside a statement of
+ * the host stays read until that ends. Where it is refused (a locked file, an authorizer) nothing
+ * is kept; the verb itself says why. */
+int msg_nested_connect_owner(msg_connection *c, msg_err *err) {
+  if (c->owner_up)
+    return MSG_OK;
+  msg_err own = MSG_ERR_INIT;
+  sqlite3_stmt *stmt = NULL;
+  int rc = sqlite3_prepare_v2(c->db, "SELECT 1 FROM main.msg_owner", -1, &stmt, NULL);
+  rc = rc == SQLITE_OK ? MSG_OK : msg_sqlite_fail(c->db, rc, "nested statement", &own);
+  sqlite3_finalize(stmt);
+  if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
+    return MSG_OK;
+  if (err)
+    *err = own;
+  return rc;
+}
+
 int msg_nested_take(msg_connection *c, enum msg_nested_sql which, sqlite3_stmt **out,
                     msg_err *err) {
   if (which == MSG_NESTED_EACH && c->nested.fixed[which].busy)

@@ -1,6 +1,6 @@
 /* nested.h - SQL that ext/ itself runs inside a function or table of ours.
  *
- * On the host connection: probes, pragmas, DDL, the outbox's marker. What is kept there is
+ * On the host connection: probes, pragmas, DDL, the undo journal's marker. What is kept there is
  * finalized by msg_owner's xDisconnect, in time for sqlite3_close.
  * On a scratch connection of ours, in memory: JSON. On the host json_each would take a read
  * transaction on main, ask the authorizer, and meet locks.
@@ -43,6 +43,8 @@ typedef struct msg_nested {
   unsigned shape_next; /* slot to replace next */
 } msg_nested;
 
+/** Connects msg_owner. That table is only eponymous, so it stays until the connection closes. */
+int msg_nested_connect_owner(msg_connection *c, msg_err *err);
 /** Check a statement out. Errors: as msg_nested_fail. */
 int msg_nested_take(msg_connection *c, enum msg_nested_sql which, sqlite3_stmt **out, msg_err *err);
 /** Reset, unbind, give back. NULL allowed. */

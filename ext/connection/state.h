@@ -5,7 +5,7 @@
 #include "engine/outbox/channel.h"
 #include "ext/connection/connection.h"
 #include "ext/connection/nested.h"
-#include "ext/connection/outbox.h"
+#include "ext/connection/undo.h"
 
 /* Closed nodes remembered for the text of an error. */
 enum { MSG_CLOSED_NAMES = 8 };
@@ -33,7 +33,7 @@ struct msg_connection {
   char *closed[MSG_CLOSED_NAMES];
   unsigned closed_next;
   msg_nested nested;
-  msg_outbox outbox;
+  msg_undo_journal undo;
   msg_txn txn;
 };
 

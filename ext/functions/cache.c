@@ -122,7 +122,7 @@ static int execute(const context *x, char *sql, const char *parameter, bool *row
 }
 
 /* A rollback brings the deleted rows back, but not always their notices. */
-static void rolled_back(const msg_batch *batch) {
+static void rolled_back(const msg_undo_entry *batch) {
   if (batch->opened)
     msg_cache_mark_stale(batch->opened->cache);
 }
@@ -183,7 +183,7 @@ int msg_run_cache_register(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK && !x.o->cache)
     rc = msg_cache_new(x.o->node, &x.o->cache, err);
   if (rc == MSG_OK)
-    rc = msg_outbox_enter(in->c, x.o, rolled_back, NULL, 0, err);
+    rc = msg_undo_enter(in->c, x.o, rolled_back, NULL, 0, err);
   if (rc == MSG_OK)
     rc = msg_cache_register(x.o->cache, &call, type, table, key, has_rows, err);
   sqlite3_free(table);
@@ -226,7 +226,7 @@ static int prepare_call(void *arg, enum msg_cache_step step, msg_call *out, msg_
 static int evict(void *arg, const char *table, const char *key, const char *ids, msg_err *err) {
   const context *x = arg;
   msg_connection *c = x->in->c;
-  int rc = msg_outbox_enter(c, x->o, rolled_back, NULL, 0, err);
+  int rc = msg_undo_enter(c, x->o, rolled_back, NULL, 0, err);
   if (rc != MSG_OK)
     return rc;
   char *sql = ids ? sqlite3_mprintf(DELETE_BY_KEY, table, table, key)

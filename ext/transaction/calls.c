@@ -16,7 +16,7 @@
 
 /* ---- undone by a ROLLBACK ---- */
 
-static void claims_undone(const msg_batch *b) {
+static void claims_undone(const msg_undo_entry *b) {
   if (!(b->store->ops->caps(b->store) & MSG_CAP_HOST_TXN)) {
     if (b->opened)
       msg_node_give_back(b->opened->node, b->opened->session, b->ids, b->n);
@@ -27,18 +27,18 @@ static void claims_undone(const msg_batch *b) {
   }
 }
 
-static void extension_undone(const msg_batch *b) {
+static void extension_undone(const msg_undo_entry *b) {
   if (b->opened && b->data)
     msg_extend_undo(b->opened->node, b->opened->session, b->data);
 }
 
-static void announcement_undone(const msg_batch *b) {
+static void announcement_undone(const msg_undo_entry *b) {
   if (b->opened)
     b->opened->announced = false;
 }
 
 /* What the engine remembers of the node may be wrong. */
-static void change_undone(const msg_batch *b) {
+static void change_undone(const msg_undo_entry *b) {
   if (b->opened)
     msg_node_forget(b->opened->node);
 }
@@ -46,7 +46,7 @@ static void change_undone(const msg_batch *b) {
 /* ---- sends that a claimed job has kept out ---- */
 
 /* The rollback frees the send. This function only tells these batches from the others. */
-static void kept_undone(const msg_batch *b) {
+static void kept_undone(const msg_undo_entry *b) {
   (void)b;
 }
 
@@ -58,9 +58,9 @@ static int add_kept(void *arg, const msg_node *node, const msg_oid *job, msg_kep
     o = o->next;
   int rc = MSG_OK;
   if (o && !sqlite3_get_autocommit(c->db) &&
-      (rc = msg_outbox_enter(c, o, kept_undone, job, 1, err)) == MSG_OK) {
-    c->outbox.at[c->outbox.n - 1].data = send;
-    c->outbox.keeps = true;
+      (rc = msg_undo_enter(c, o, kept_undone, job, 1, err)) == MSG_OK) {
+    c->undo.at[c->undo.n - 1].data = send;
+    c->undo.keeps = true;
     return MSG_OK;
   }
   msg_free(send);
@@ -68,9 +68,9 @@ static int add_kept(void *arg, const msg_node *node, const msg_oid *job, msg_kep
 }
 
 static const msg_kept_send *find_kept(void *arg, const msg_store *store, const msg_oid *job) {
-  const msg_outbox *box = &((msg_connection *)arg)->outbox;
+  const msg_undo_journal *box = &((msg_connection *)arg)->undo;
   for (size_t i = 0; box->keeps && i < box->n; i++) {
-    const msg_batch *b = &box->at[i];
+    const msg_undo_entry *b = &box->at[i];
     if (b->undone == kept_undone && b->store == store && msg_oid_cmp(b->ids, job) == 0)
       return b->data;
   }
@@ -211,7 +211,7 @@ static int announce(msg_connection *c, msg_opened *o, const msg_call *call, msg_
     o->announced = true;
     o->sent_unannounced = false;
     if (o->schema && quiet.session != o->aside && msg_connection_in_transaction(c, o))
-      rc = msg_outbox_enter(c, o, announcement_undone, NULL, 0, &own);
+      rc = msg_undo_enter(c, o, announcement_undone, NULL, 0, &own);
   }
   if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED && rc != MSG_BUSY && o->schema)
     return MSG_OK;
@@ -375,7 +375,7 @@ static int enter_claims(msg_connection *c, msg_opened *o, const msg_list *list, 
     return msg_err_nomem(err);
   for (size_t i = 0; i < list->n; i++)
     ids[i] = list->at[i].id;
-  int rc = msg_outbox_enter(c, o, claims_undone, ids, list->n, err);
+  int rc = msg_undo_enter(c, o, claims_undone, ids, list->n, err);
   msg_free(ids);
   return rc;
 }
@@ -390,22 +390,22 @@ int msg_connection_claimed(msg_connection *c, msg_opened *o, const msg_list *lis
 
 int msg_connection_extend(msg_connection *c, msg_opened *o, msg_call *call, const msg_settle *how,
                           msg_settle_item *items, size_t n, msg_err *err) {
-  size_t position = c->outbox.n;
-  int rc = call->buffered ? msg_outbox_enter(c, o, extension_undone, NULL, 0, err) : MSG_OK;
+  size_t position = c->undo.n;
+  int rc = call->buffered ? msg_undo_enter(c, o, extension_undone, NULL, 0, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
-  if (c->outbox.n == position) /* No rollback can follow, or the authorizer ignored the marker. */
+  if (c->undo.n == position) /* No rollback can follow, or the authorizer ignored the marker. */
     return msg_node_settle(o->node, call, how, items, n, err);
   msg_leases *before = NULL;
   rc = msg_extend_undoably(o->node, call, how, items, n, &before, err);
-  c->outbox.at[position].data = before;
+  c->undo.at[position].data = before;
   return rc;
 }
 
 int msg_connection_changed(msg_connection *c, msg_opened *o, msg_err *err) {
   if (!o->schema || !msg_connection_in_transaction(c, o))
     return MSG_OK;
-  return msg_outbox_enter(c, o, change_undone, NULL, 0, err);
+  return msg_undo_enter(c, o, change_undone, NULL, 0, err);
 }
 
 int msg_connection_await(msg_connection *c, msg_opened *o, msg_call *call, const char *pattern,

@@ -31,7 +31,7 @@ static void drop(msg_connection *c, msg_opened *o) {
     c->current = NULL;
     c->current_closed = true;
   }
-  msg_outbox_forget(c, o);
+  msg_undo_forget(c, o);
   msg_opened_free(o);
 }
 
@@ -280,7 +280,7 @@ int msg_connection_find_node(msg_connection *c, const char *name, msg_opened **o
   msg_opened *o = NULL;
   int rc = msg_connection_check_fork(c, err);
   if (rc == MSG_OK)
-    rc = msg_outbox_own(c, err);
+    rc = msg_nested_connect_owner(c, err);
   if (rc == MSG_OK)
     rc = msg_import_check(c, err);
   if (rc == MSG_OK)

@@ -6,15 +6,15 @@
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
 
-static void claims_stand(const msg_batch *b) {
+static void claims_stand(const msg_undo_entry *b) {
   msg_renewal_note(b->data, b->n, MSG_CLAIM_COMMITTED);
 }
 
-static void settlements_undone(const msg_batch *b) {
+static void settlements_undone(const msg_undo_entry *b) {
   msg_renewal_note(b->data, b->n, MSG_CLAIM_UNSETTLED);
 }
 
-static void claims_end(const msg_batch *b) {
+static void claims_end(const msg_undo_entry *b) {
   msg_renewal_note(b->data, b->n, MSG_CLAIM_ENDED);
 }
 
@@ -45,7 +45,7 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
     return MSG_OK;
   bool follows = msg_connection_in_transaction(c, o);
   int rc = start(c, o, err);
-  if (rc != MSG_OK || (follows && (rc = msg_outbox_reserve(c, err)) != MSG_OK))
+  if (rc != MSG_OK || (follows && (rc = msg_undo_reserve(c, err)) != MSG_OK))
     return rc;
   msg_claim_key *keys = msg_zalloc(jobs->n * sizeof *keys);
   if (!keys)
@@ -60,7 +60,7 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
   if (rc != MSG_OK)
     msg_renewal_note(keys, jobs->n, MSG_CLAIM_ENDED);
   if (rc == MSG_OK && follows)
-    msg_outbox_add(c, claims_stand, claims_end, keys, jobs->n);
+    msg_undo_add(c, claims_stand, claims_end, keys, jobs->n);
   else
     msg_free(keys);
   return rc;
@@ -96,11 +96,11 @@ int msg_renewing_settle(msg_connection *c, msg_opened *o, msg_call *call, const 
   }
   /* If the commit cannot be followed, the next renewal finds out whether the claim has ended. */
   msg_err own = MSG_ERR_INIT;
-  int reserved = follows ? msg_outbox_reserve(c, &own) : MSG_OK;
+  int reserved = follows ? msg_undo_reserve(c, &own) : MSG_OK;
   if (reserved == MSG_OK)
     msg_renewal_note(keys, done, follows ? MSG_CLAIM_SETTLING : MSG_CLAIM_ENDED);
   if (follows && reserved == MSG_OK)
-    msg_outbox_add(c, claims_end, settlements_undone, keys, done);
+    msg_undo_add(c, claims_end, settlements_undone, keys, done);
   else
     msg_free(keys);
   if (reserved == MSG_NOMEM || reserved == MSG_INTERRUPTED) /* SQLite may have rolled back. */

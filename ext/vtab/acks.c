@@ -9,6 +9,7 @@
 #include "ext/connection/state.h"
 #include "ext/host/values.h"
 #include "ext/transaction/renewing.h"
+#include "ext/vtab/empty_scan.h"
 #include "ext/vtab/tables.h"
 #include "ext/worker/yield.h"
 
@@ -152,85 +153,32 @@ static int acks_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqli
 static int acks_begin(sqlite3_vtab *table) {
   int code = msg_table_begin(table);
   if (code == SQLITE_OK)
-    msg_table_outbox_follow(table);
+    msg_table_marker_follow(table);
   return code;
 }
 
 /* A table in temp can be dropped before its transaction ends. */
 static int acks_disconnect(sqlite3_vtab *table) {
-  msg_outbox *box = &((msg_table *)table)->c->outbox;
-  if (box->reporter == table)
-    box->reporter = NULL;
+  msg_undo_journal *journal = &((msg_table *)table)->c->undo;
+  if (journal->reporter == table)
+    journal->reporter = NULL;
   return msg_table_disconnect(table);
-}
-
-/* --- an empty scan ------------------------------------------------------------------------- */
-
-static int acks_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
-  (void)table;
-  info->estimatedCost = 1;
-  return SQLITE_OK;
-}
-
-static int acks_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
-  (void)table;
-  *out = msg_zalloc(sizeof **out);
-  return *out ? SQLITE_OK : SQLITE_NOMEM;
-}
-
-static int acks_close(sqlite3_vtab_cursor *cursor) {
-  msg_free(cursor);
-  return SQLITE_OK;
-}
-
-static int acks_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
-                       sqlite3_value **argv) {
-  (void)cursor, (void)number, (void)plan, (void)argc, (void)argv;
-  return SQLITE_OK;
-}
-
-static int acks_eof(sqlite3_vtab_cursor *cursor) {
-  (void)cursor;
-  return 1;
-}
-
-static int acks_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int column) {
-  (void)cursor, (void)ctx, (void)column;
-  return SQLITE_OK;
-}
-
-static int acks_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
-  (void)cursor;
-  *out = 0;
-  return SQLITE_OK;
-}
-
-static int acks_next(sqlite3_vtab_cursor *cursor) {
-  (void)cursor;
-  return SQLITE_OK;
 }
 
 static const sqlite3_module MODULE = {
     .iVersion = 2,
     .xCreate = acks_connect,
     .xConnect = acks_connect,
-    .xBestIndex = acks_best_index,
+    MSG_EMPTY_SCAN,
     .xDisconnect = acks_disconnect,
     .xDestroy = acks_disconnect,
-    .xOpen = acks_open,
-    .xClose = acks_close,
-    .xFilter = acks_filter,
-    .xEof = acks_eof,
-    .xColumn = acks_column,
-    .xRowid = acks_rowid,
-    .xNext = acks_next,
     .xUpdate = acks_update,
     .xBegin = acks_begin,
-    .xCommit = msg_table_outbox_commit,
-    .xRollback = msg_table_outbox_rollback,
-    .xSavepoint = msg_table_outbox_savepoint,
-    .xRelease = msg_table_outbox_release,
-    .xRollbackTo = msg_table_outbox_rollback_to,
+    .xCommit = msg_table_marker_commit,
+    .xRollback = msg_table_marker_rollback,
+    .xSavepoint = msg_table_marker_savepoint,
+    .xRelease = msg_table_marker_release,
+    .xRollbackTo = msg_table_marker_rollback_to,
 };
 
 int msg_table_acks_register(msg_connection *c) {

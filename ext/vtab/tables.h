@@ -32,8 +32,8 @@ int msg_table_receive_register(msg_connection *c);
 /* status.c: msg_queues, msg_topics, msg_locks, msg_participants, msg_lanes, msg_listeners;
  * process.c: msg_cursors, msg_stats, msg_settings, msg_doctor */
 int msg_table_status_register(msg_connection *c);
-/* outbox_table.c: msg_outbox, msg_owner */
-int msg_table_outbox_register(msg_connection *c);
+/* marker_table.c: msg_outbox, msg_owner */
+int msg_table_marker_register(msg_connection *c);
 /* functions.c: the scalar functions */
 
 /** Register a module whose xConnect gets c. */
@@ -77,12 +77,12 @@ int msg_table_begin_on(msg_table *t, const char *node);
 int msg_table_commit(sqlite3_vtab *table);
 /** With these methods msg_acks reports its transaction as the marker does, which spares a worker
  *  the marker's cost. Its xBegin calls the first. */
-void msg_table_outbox_follow(sqlite3_vtab *vtab);
-int msg_table_outbox_commit(sqlite3_vtab *vtab);
-int msg_table_outbox_rollback(sqlite3_vtab *vtab);
-int msg_table_outbox_savepoint(sqlite3_vtab *vtab, int level);
-int msg_table_outbox_release(sqlite3_vtab *vtab, int level);
-int msg_table_outbox_rollback_to(sqlite3_vtab *vtab, int level);
+void msg_table_marker_follow(sqlite3_vtab *vtab);
+int msg_table_marker_commit(sqlite3_vtab *vtab);
+int msg_table_marker_rollback(sqlite3_vtab *vtab);
+int msg_table_marker_savepoint(sqlite3_vtab *vtab, int level);
+int msg_table_marker_release(sqlite3_vtab *vtab, int level);
+int msg_table_marker_rollback_to(sqlite3_vtab *vtab, int level);
 /* What an xUpdate does, without the rules that are the same for all. MSG_NOTFOUND: no such row any
  * more, which is no error. */
 typedef int (*msg_table_write)(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err);

@@ -395,7 +395,7 @@ static int run(mover *m, msg_err *err) {
 /* --- when rows move ------------------------------------------------------------------------ */
 
 /* A busy worker may claim only in the transactions that acknowledge its jobs. */
-static void move_after_transaction(const msg_batch *batch) {
+static void move_after_transaction(const msg_undo_entry *batch) {
   msg_intake *intake = batch->opened ? batch->opened->intake : NULL;
   if (!intake || !intake->db || msg_connection_forked(intake->host) ||
       sqlite3_txn_state(intake->host->db, intake->schema) != SQLITE_TXN_NONE)
@@ -407,9 +407,9 @@ static void move_after_transaction(const msg_batch *batch) {
 }
 
 static int defer(msg_intake *intake, msg_err *err) {
-  msg_outbox *box = &intake->host->outbox;
+  msg_undo_journal *box = &intake->host->undo;
   size_t position = box->n;
-  int rc = msg_outbox_enter(intake->host, intake->node, move_after_transaction, NULL, 0, err);
+  int rc = msg_undo_enter(intake->host, intake->node, move_after_transaction, NULL, 0, err);
   if (rc == MSG_OK && box->n > position)
     box->at[position].committed = move_after_transaction;
   return rc;

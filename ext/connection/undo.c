@@ -1,0 +1,175 @@
+#include "ext/connection/undo.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "ext/connection/nested.h"
+#include "ext/connection/state.h"
+
+/* --- entries ------------------------------------------------------------------------------- */
+
+static void entry_clear(msg_undo_entry *entry) {
+  if (entry->store)
+    msg_registry_unref(entry->store);
+  msg_free(entry->ids);
+  msg_free(entry->data);
+  *entry = (msg_undo_entry){0};
+}
+
+/* Newest first: the transaction is walked back. */
+static void cut(msg_undo_journal *journal, size_t n, bool undone) {
+  while (journal->n > n) {
+    msg_undo_entry *entry = &journal->at[--journal->n];
+    if (undone && entry->undone)
+      entry->undone(entry);
+    if (!undone && entry->committed)
+      entry->committed(entry);
+    entry_clear(entry);
+  }
+}
+
+void msg_undo_finish(msg_undo_journal *journal, bool undone) {
+  cut(journal, 0, undone);
+  journal->mark_count = 0;
+  journal->keeps = false;
+  journal->reporter = NULL;
+}
+
+void msg_undo_forget(msg_connection *c, const msg_opened *o) {
+  for (size_t i = 0; i < c->undo.n; i++)
+    if (c->undo.at[i].opened == o)
+      c->undo.at[i].opened = NULL;
+}
+
+void msg_undo_clear(msg_connection *c) {
+  msg_txn_rollback(&c->txn);
+  msg_undo_finish(&c->undo, false);
+  msg_free(c->undo.at);
+  msg_free(c->undo.marks);
+  c->undo = (msg_undo_journal){0};
+}
+
+/* Nests the marker. The entry stands behind the list's end until xUpdate lets it in, which shows in
+ * `open`; from then on it is the list's, whatever becomes of the statement. That is not kept: it
+ * would hold the table, and a temp table that a ROLLBACK removed would not disconnect. */
+static int insert_marker(msg_connection *c, msg_err *err) {
+  sqlite3_stmt *stmt;
+  /* An interrupt inside the write would roll the host's whole transaction back. */
+  if (msg_nested_interrupted(c))
+    return msg_err_set(err, MSG_INTERRUPTED,
+                       "transaction marker: call again if it is still wanted");
+  int rc = msg_nested_prepare(c, "INSERT INTO temp.msg_outbox(marker) VALUES(1)", &stmt, err);
+  if (rc != MSG_OK)
+    return rc;
+  int step;
+  while ((step = sqlite3_step(stmt)) == SQLITE_ROW) /* PRAGMA count_changes */
+    ;
+  if (step != SQLITE_DONE)
+    rc = msg_sqlite_fail(c->db, step, "transaction marker", err);
+  msg_nested_give(c, stmt);
+  return rc;
+}
+
+int msg_undo_enter(msg_connection *c, msg_opened *o, msg_undo_fn undone, const msg_oid *ids,
+                   size_t n, msg_err *err) {
+  msg_undo_journal *journal = &c->undo;
+  msg_undo_entry entry = {.undone = undone, .opened = o, .n = n, .store = msg_node_store(o->node)};
+  if (msg_grow(&journal->at, &journal->cap, journal->n + 1, sizeof *journal->at) != MSG_OK)
+    return msg_err_nomem(err);
+  if (n > 0) {
+    entry.ids = msg_alloc(n * sizeof *entry.ids);
+    if (!entry.ids)
+      return msg_err_nomem(err);
+    memcpy(entry.ids, ids, n * sizeof *entry.ids);
+  }
+  msg_registry_ref(entry.store);
+  journal->at[journal->n] = entry;
+  journal->open = true;
+  int rc = insert_marker(c, err);
+  if (journal->open)
+    entry_clear(&entry);
+  journal->open = false;
+  return rc;
+}
+
+int msg_undo_enlist(void *connection, size_t first_write, msg_err *err) {
+  msg_connection *c = connection;
+  msg_undo_journal *journal = &c->undo;
+  if (journal->joined)
+    return MSG_OK;
+  journal->enlisting = true;
+  journal->first_write = first_write;
+  int rc = insert_marker(c, err);
+  if (rc == MSG_OK && journal->enlisting)
+    rc = msg_err_set(
+        err, MSG_AUTH,
+        "transaction marker: the host's authorizer ignores INSERT on temp.msg_outbox: allow it");
+  journal->enlisting = false;
+  return rc;
+}
+
+int msg_undo_reserve(msg_connection *c, msg_err *err) {
+  msg_undo_journal *journal = &c->undo;
+  if (msg_grow(&journal->at, &journal->cap, journal->n + 1, sizeof *journal->at) != MSG_OK)
+    return msg_err_nomem(err);
+  return journal->reporter ? MSG_OK : msg_undo_enlist(c, c->txn.buffer.n, err);
+}
+
+void msg_undo_add(msg_connection *c, msg_undo_fn committed, msg_undo_fn undone, void *data,
+                  size_t n) {
+  c->undo.at[c->undo.n++] =
+      (msg_undo_entry){.undone = undone, .committed = committed, .data = data, .n = n};
+}
+
+bool msg_undo_accept_marker(msg_undo_journal *journal) {
+  if (journal->enlisting) {
+    journal->enlisting = false;
+    return true;
+  }
+  if (!journal->open)
+    return false;
+  journal->open = false;
+  journal->n++;
+  return true;
+}
+
+/* --- savepoints ---------------------------------------------------------------------------- */
+
+/* The temp and the eponymous table may both take part and both report a level. */
+int msg_undo_savepoint(msg_connection *c, int level) {
+  msg_undo_journal *journal = &c->undo;
+  if (journal->mark_count > 0 && journal->marks[journal->mark_count - 1].level >= level)
+    return MSG_OK;
+  if (msg_grow(&journal->marks, &journal->mark_cap, journal->mark_count + 1,
+               sizeof *journal->marks) != MSG_OK)
+    return MSG_NOMEM;
+  journal->marks[journal->mark_count++] = (msg_undo_mark){
+      level, journal->n, journal->enlisting ? journal->first_write : c->txn.buffer.n};
+  return MSG_OK;
+}
+
+/* Index of the lowest mark at `level` or above. */
+static size_t find_mark(const msg_undo_journal *journal, int level) {
+  size_t i = 0;
+  while (i < journal->mark_count && journal->marks[i].level < level)
+    i++;
+  return i;
+}
+
+void msg_undo_release(msg_undo_journal *journal, int level) {
+  journal->mark_count = find_mark(journal, level);
+}
+
+static bool is_marked(const msg_undo_journal *journal, size_t i, int level) {
+  return i < journal->mark_count && journal->marks[i].level == level;
+}
+
+/* The savepoint stays open, and so does its mark. One without a mark is older than all writes. */
+void msg_undo_rollback_to(msg_connection *c, int level) {
+  msg_undo_journal *journal = &c->undo;
+  size_t i = find_mark(journal, level);
+  msg_undo_mark mark = is_marked(journal, i, level) ? journal->marks[i] : (msg_undo_mark){0};
+  msg_txn_rollback_to(&c->txn, mark.writes);
+  cut(journal, mark.entries, true);
+  journal->mark_count = is_marked(journal, i, level) ? i + 1 : i;
+}
