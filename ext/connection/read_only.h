@@ -4,7 +4,7 @@
 
 #include "ext/connection/connection.h"
 
-/** msg_connection_call runs this for every kind of call except MSG_CALL_READ.
+/** msg_connection_call runs this for every kind of call that can write.
  *  Errors: MSG_READONLY under the setting read_only or PRAGMA query_only. */
 int msg_read_only_check(msg_connection *c, const msg_opened *o, msg_err *err);
 
