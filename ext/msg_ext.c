@@ -371,8 +371,10 @@ static int connect_host(sqlite3 *db, char **error) {
     return err.rc == MSG_NOMEM ? SQLITE_NOMEM : refuse(error, err.text);
   int rc = register_all(c);
   if (rc == SQLITE_OK) {
+    msg_frame frame = msg_frame_enter(c);
     c->preloaded = msg_temp_tables_preload(c);
     msg_import_watch(c, c->preloaded);
+    msg_frame_leave(&frame);
     /* Clears the connection's error code, which would fail sqlite3_open for an auto extension. */
     sqlite3_exec(db, "", NULL, NULL, NULL);
   }

@@ -137,6 +137,20 @@ void msg_connection_unref(void *connection) {
     connection_free(c);
 }
 
+msg_registration *msg_registration_new(msg_connection *c, const void *def) {
+  msg_registration *r = msg_alloc(sizeof *r);
+  if (!r)
+    return NULL;
+  *r = (msg_registration){c, def};
+  msg_connection_ref(c);
+  return r;
+}
+
+void msg_registration_free(void *registration) {
+  msg_connection_unref(((msg_registration *)registration)->c);
+  msg_free(registration);
+}
+
 sqlite3 *msg_connection_db(msg_connection *c) {
   return c->db;
 }
@@ -199,9 +213,4 @@ void msg_connection_table_up(msg_connection *c) {
 void msg_connection_table_down(msg_connection *c) {
   if (--c->up == 0 && !c->owner_up)
     msg_connection_release(c);
-}
-
-void msg_connection_settle_down(msg_connection *c) {
-  if (!c->owner_up)
-    msg_connection_drop_kept(c);
 }

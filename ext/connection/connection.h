@@ -103,6 +103,14 @@ void msg_connection_ref(msg_connection *c);
 void msg_connection_unref(void *connection);
 sqlite3 *msg_connection_db(msg_connection *c);
 
+/* SQLite passes this to a function or module. It holds a reference to the connection. */
+typedef struct msg_registration {
+  msg_connection *c;
+  const void *def; /* This is the static definition of the function or table. */
+} msg_registration;
+msg_registration *msg_registration_new(msg_connection *c, const void *def);
+void msg_registration_free(void *registration);
+
 /** Returns a static text that says why the node can have no session of its own now, or NULL. */
 const char *msg_opened_refusal(const msg_opened *o);
 
@@ -119,7 +127,5 @@ void msg_connection_table_down(msg_connection *c);
 void msg_connection_release(msg_connection *c);
 /** The statements alone; they come back one by one. */
 void msg_connection_drop_kept(msg_connection *c);
-/** At the end of a verb: gives back what no table of ours owns. */
-void msg_connection_settle_down(msg_connection *c);
 
 #endif

@@ -228,28 +228,13 @@ int msg_nested_new_shape(msg_connection *c, unsigned mask, const char *sql, sqli
 
 /* --- interrupt ----------------------------------------------------------------------------- */
 
-#if SQLITE_VERSION_NUMBER >= 3041000
-static bool has_is_interrupted(void) {
-  return sqlite3_libversion_number() >= 3041000;
-}
-static bool is_interrupted(sqlite3 *db) {
-  return sqlite3_is_interrupted(db) != 0;
-}
-#else
-static bool has_is_interrupted(void) {
-  return false;
-}
-static bool is_interrupted(sqlite3 *db) {
-  (void)db;
-  return false;
-}
-#endif
-
 bool msg_nested_interrupted(void *connection) {
   msg_connection *c = connection;
   sqlite3_stmt *stmt;
-  if (has_is_interrupted())
-    return is_interrupted(c->db);
+#if SQLITE_VERSION_NUMBER >= 3041000
+  if (sqlite3_libversion_number() >= 3041000)
+    return sqlite3_is_interrupted(c->db) != 0;
+#endif
   int rc = msg_nested_take(c, MSG_NESTED_PROBE, &stmt, NULL);
   if (rc != MSG_OK)
     return rc == MSG_INTERRUPTED;

@@ -2,7 +2,7 @@
 
 #include <stdio.h>
 
-#include "base/mem.h"
+#include "ext/connection/frame.h"
 #include "ext/connection/state.h"
 #include "ext/host/values.h"
 
@@ -73,30 +73,17 @@ static const msg_function FUNCTIONS[] = {
     {"msg_schedule_next", 1, 2, 0, 0, msg_run_schedule_next},
 };
 
-/* What SQLite carries for one function and number of arguments. */
-typedef struct registration {
-  msg_connection *c; /* a reference */
-  const msg_function *function;
-} registration;
-
-static void registration_free(void *p) {
-  registration *r = p;
-  msg_connection_unref(r->c);
-  msg_free(r);
-}
-
-/* The one door: nested writes must not show in the host's last_insert_rowid(). */
 static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
-  registration *r = sqlite3_user_data(ctx);
+  const msg_registration *r = sqlite3_user_data(ctx);
+  const msg_function *function = r->def;
   msg_connection *c = r->c;
-  sqlite3 *db = msg_connection_db(c);
-  sqlite3_int64 last = sqlite3_last_insert_rowid(db);
-  msg_invocation in = {ctx, c, argc, argv, r->function->name, r->function->verb};
+  msg_frame frame = msg_frame_enter(c);
+  msg_invocation in = {ctx, c, argc, argv, function->name, function->verb};
   msg_err err;
   msg_err_init(&err);
   int rc =
       ++c->depth <= DEPTH_MAX
-          ? r->function->run(&in, &err)
+          ? function->run(&in, &err)
           : msg_err_set(&err, MSG_MISUSE,
                         "%s: called from within itself %d times: look for a trigger that calls it "
                         "on a table of the messages",
@@ -106,22 +93,20 @@ static void run(sqlite3_context *ctx, int argc, sqlite3_value **argv) {
     err.rc = rc;
     msg_result_error(ctx, &err);
   }
-  if (sqlite3_last_insert_rowid(db) != last)
-    sqlite3_set_last_insert_rowid(db, last);
-  msg_connection_settle_down(c);
+  msg_frame_leave(&frame);
+  if (!c->owner_up) /* Nothing would finalize the cached statements before sqlite3_close. */
+    msg_connection_drop_kept(c);
 }
 
 static int register_arity(msg_connection *c, const msg_function *f, int argc) {
   int flags = f->flags;
   if (sqlite3_libversion_number() < RESULT_SUBTYPE_SINCE)
     flags &= ~SQLITE_RESULT_SUBTYPE;
-  registration *r = msg_alloc(sizeof *r);
+  msg_registration *r = msg_registration_new(c, f);
   if (!r)
     return SQLITE_NOMEM;
-  *r = (registration){c, f};
-  msg_connection_ref(c);
   return sqlite3_create_function_v2(msg_connection_db(c), f->name, argc, SQLITE_UTF8 | flags, r,
-                                    run, NULL, NULL, registration_free);
+                                    run, NULL, NULL, msg_registration_free);
 }
 
 int msg_functions_add(msg_connection *c, const msg_function *functions, size_t n) {

@@ -139,14 +139,11 @@ done:
 /* Every call is an INSERT, because there are no rows to update or delete. */
 static int acks_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid) {
   msg_table *t = (msg_table *)table;
-  sqlite3 *db = msg_connection_db(t->c);
+  msg_frame frame = msg_frame_enter(t->c);
   msg_err err = MSG_ERR_INIT;
   (void)argc;
-  *rowid = sqlite3_last_insert_rowid(db); /* The host's last_insert_rowid() stays as it is. */
-  err.rc = settle(t, argv + 2, &err);
-  if (err.rc == MSG_OK)
-    return SQLITE_OK;
-  int code = msg_vtab_error(table, &err);
+  *rowid = frame.last_rowid; /* The host's last_insert_rowid() stays as it is. */
+  int code = msg_table_leave(table, &frame, settle(t, argv + 2, &err), &err);
   return err.rc == MSG_LOCKED ? SQLITE_CONSTRAINT : code;
 }
 

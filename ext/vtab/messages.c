@@ -187,8 +187,10 @@ static int messages_filter(sqlite3_vtab_cursor *cursor, int number, const char *
   msg_err err = MSG_ERR_INIT;
   (void)number;
   msg_browse_stop((msg_browse *)cursor);
+  msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
   int rc = start((msg_browse *)cursor, plan, argc, argv, &err);
-  return rc == MSG_OK ? skip_to_job(cursor) : msg_vtab_error(cursor->pVtab, &err);
+  int code = msg_table_leave(cursor->pVtab, &frame, rc, &err);
+  return code == SQLITE_OK ? skip_to_job(cursor) : code;
 }
 
 /* The borrowed value of a column that is not a field. options and delay_ms are not stored. */

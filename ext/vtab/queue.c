@@ -168,9 +168,8 @@ static int queue_filter(sqlite3_vtab_cursor *cursor, int number, const char *pla
   (void)number;
   leave_row(c);
   msg_browse_stop(&c->browse);
-  int rc = start(c, plan, argc, argv, &err);
-  err.rc = rc;
-  return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
+  msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
+  return msg_table_leave(cursor->pVtab, &frame, start(c, plan, argc, argv, &err), &err);
 }
 
 static int queue_next(sqlite3_vtab_cursor *cursor) {

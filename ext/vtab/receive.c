@@ -283,11 +283,6 @@ static int receive_close(sqlite3_vtab_cursor *cursor) {
   return SQLITE_OK;
 }
 
-static int fail(sqlite3_vtab *table, int rc, msg_err *err) {
-  err->rc = rc;
-  return msg_vtab_error(table, err);
-}
-
 /* Fetches the rows of a run, unless it has them already. In a join the values of the conditions
  * change from call to call, and all calls share the claim's count. */
 static int start(msg_receive_table *t, msg_receive_run *r, const char *plan, sqlite3_value **argv,
@@ -312,23 +307,11 @@ static int too_late(const msg_receive_table *t, msg_err *err) {
                      t->form->name);
 }
 
-static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *plan, int argc,
-                          sqlite3_value **argv) {
-  receive_cursor *c = (receive_cursor *)cursor;
+static int select_run(receive_cursor *c, int bits, const char *plan, int argc, sqlite3_value **argv,
+                      msg_err *err) {
   msg_receive_run *r = NULL;
-  msg_err err = MSG_ERR_INIT;
-  bool created;
-  c->run = NULL;
-  c->at = 0;
-  if (bits & LATE_BIT)
-    return fail(cursor->pVtab, too_late((msg_receive_table *)cursor->pVtab, &err), &err);
-  int rc = msg_temp_tables_make(((msg_table *)cursor->pVtab)->c, &created, &err);
-  if (rc == MSG_OK && created)
-    return SQLITE_SCHEMA; /* compiled anew, it means the table in temp */
-  if (rc == MSG_OK && run_new(bits, argc, argv, &r) != MSG_OK)
-    rc = msg_err_nomem(&err);
-  if (rc != MSG_OK)
-    return fail(cursor->pVtab, rc, &err);
+  if (run_new(bits, argc, argv, &r) != MSG_OK)
+    return msg_err_nomem(err);
   c->run = find_run(c, r);
   if (c->run) {
     run_free(r);
@@ -339,8 +322,23 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   for (int i = 0; i < MSG_RECEIVE_ARGS_MAX; i++)
     if (bits & 1 << i)
       argv++; /* The values of the conditions follow the arguments. */
-  rc = start((msg_receive_table *)cursor->pVtab, c->run, plan, argv, &err);
-  return rc == MSG_OK ? SQLITE_OK : fail(cursor->pVtab, rc, &err);
+  return start((msg_receive_table *)c->base.pVtab, c->run, plan, argv, err);
+}
+
+static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *plan, int argc,
+                          sqlite3_value **argv) {
+  receive_cursor *c = (receive_cursor *)cursor;
+  msg_receive_table *t = (msg_receive_table *)cursor->pVtab;
+  msg_frame frame = msg_frame_enter(t->table.c);
+  msg_err err = MSG_ERR_INIT;
+  bool created = false;
+  c->run = NULL;
+  c->at = 0;
+  int rc = bits & LATE_BIT ? too_late(t, &err) : msg_temp_tables_make(t->table.c, &created, &err);
+  if (rc == MSG_OK && !created)
+    rc = select_run(c, bits, plan, argc, argv, &err);
+  int code = msg_table_leave(cursor->pVtab, &frame, rc, &err);
+  return created ? SQLITE_SCHEMA : code; /* Compiled again, the statement uses the table in temp. */
 }
 
 static int receive_next(sqlite3_vtab_cursor *cursor) {
@@ -351,15 +349,13 @@ static int receive_next(sqlite3_vtab_cursor *cursor) {
   c->at++;
   if (c->at < r->rows.n || r->left == 0)
     return SQLITE_OK;
+  msg_frame frame = msg_frame_enter(t->table.c);
   int rc = t->form->more(t, r, &err);
   r->left = rc == MSG_OK ? r->left - 1 : 0;
-  if (rc == MSG_OK || rc == MSG_TIMEOUT)
-    return SQLITE_OK;
   /* What was handed out is marked, and must reach the caller: many throw rows away when the
    * statement fails. A store out of reach is told by the next statement. */
-  if (rc == MSG_UNAVAILABLE)
-    return SQLITE_OK;
-  return fail(cursor->pVtab, rc, &err);
+  bool ends = rc == MSG_TIMEOUT || rc == MSG_UNAVAILABLE;
+  return msg_table_leave(cursor->pVtab, &frame, ends ? MSG_OK : rc, &err);
 }
 
 static int receive_eof(sqlite3_vtab_cursor *cursor) {

@@ -233,23 +233,19 @@ static int table_rollback_to(sqlite3_vtab *table, int number) {
 
 /* --- the module ---------------------------------------------------------------------------- */
 
-typedef struct registration {
-  msg_connection *c; /* A counted reference. */
-  const msg_record_table_def *def;
-} registration;
-
 static int table_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                          sqlite3_vtab **out, char **text) {
-  const registration *r = aux;
+  const msg_registration *r = aux;
+  const msg_record_table_def *def = r->def;
   msg_err err = MSG_ERR_INIT;
   if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
     return msg_table_refuse(text, &err);
-  int rc = msg_table_connect(db, r->c, r->def->snapshot.sql, sizeof(record_table),
+  int rc = msg_table_connect(db, r->c, def->snapshot.sql, sizeof(record_table),
                              MSG_TABLE_CONSTRAINT, out);
   if (rc == SQLITE_OK) {
     record_table *t = (record_table *)*out;
-    t->def = r->def;
-    t->base.def = &r->def->snapshot;
+    t->def = def;
+    t->base.def = &def->snapshot;
   }
   return rc;
 }
@@ -267,20 +263,12 @@ static void init_module(void) {
   module.xRollbackTo = table_rollback_to;
 }
 
-static void registration_free(void *p) {
-  registration *r = p;
-  msg_connection_unref(r->c);
-  msg_free(r);
-}
-
 int msg_record_table_register(msg_connection *c, const msg_record_table_def *def) {
   static int once;
   msg_once(&once, init_module);
-  registration *r = msg_alloc(sizeof *r);
+  msg_registration *r = msg_registration_new(c, def);
   if (!r)
     return SQLITE_NOMEM;
-  *r = (registration){c, def};
-  msg_connection_ref(c);
   return sqlite3_create_module_v2(msg_connection_db(c), def->snapshot.name, &module, r,
-                                  registration_free);
+                                  msg_registration_free);
 }

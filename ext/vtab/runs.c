@@ -180,7 +180,9 @@ static int runs_filter(sqlite3_vtab_cursor *base, int plan, const char *text, in
   msg_err err = MSG_ERR_INIT;
   (void)text, (void)argc;
   stop(c);
+  msg_frame frame = msg_frame_enter(((msg_table *)base->pVtab)->c);
   err.rc = start(c, (unsigned)plan, argv, &err);
+  msg_frame_leave(&frame);
   return err.rc == MSG_OK ? runs_next(base) : end_or_fail(c, &err);
 }
 

@@ -16,12 +16,6 @@ typedef struct snapshot_cursor {
   size_t at;
 } snapshot_cursor;
 
-/* What the module carries. */
-typedef struct registration {
-  msg_connection *c; /* a reference */
-  const msg_snapshot_def *def;
-} registration;
-
 /* --- rows ---------------------------------------------------------------------------------- */
 
 msg_value *msg_rows_add(msg_rows *rows) {
@@ -56,13 +50,14 @@ void msg_rows_clear(msg_rows *rows) {
 
 static int snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                             sqlite3_vtab **out, char **text) {
-  const registration *r = aux;
+  const msg_registration *r = aux;
+  const msg_snapshot_def *def = r->def;
   msg_err err = MSG_ERR_INIT;
   if (msg_table_no_arguments(argc, argv, &err) != MSG_OK)
     return msg_table_refuse(text, &err);
-  int rc = msg_table_connect(db, r->c, r->def->sql, sizeof(snapshot_table), 0, out);
+  int rc = msg_table_connect(db, r->c, def->sql, sizeof(snapshot_table), 0, out);
   if (rc == SQLITE_OK)
-    ((snapshot_table *)*out)->def = r->def;
+    ((snapshot_table *)*out)->def = def;
   return rc;
 }
 
@@ -152,8 +147,9 @@ static int snapshot_filter(sqlite3_vtab_cursor *cursor, int number, const char *
   c->has_run = true;
   msg_rows_clear(&c->rows);
   c->rows.unused = (unsigned)number;
-  int rc = err.rc = load(c, reads_all ? 0 : argc, argv, &err);
-  return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(cursor->pVtab, &err);
+  msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
+  int rc = load(c, reads_all ? 0 : argc, argv, &err);
+  return msg_table_leave(cursor->pVtab, &frame, rc, &err);
 }
 
 static int snapshot_next(sqlite3_vtab_cursor *cursor) {
@@ -269,12 +265,6 @@ sqlite3_module msg_snapshot_module(void) {
   return READ_ONLY;
 }
 
-static void registration_free(void *p) {
-  registration *r = p;
-  msg_connection_unref(r->c);
-  msg_free(r);
-}
-
 /* Every connection registers the same tables. The global lock guards their list. */
 enum { TABLES_MAX = 64 };
 static const msg_snapshot_def *registered[TABLES_MAX];
@@ -298,12 +288,11 @@ const msg_snapshot_def *msg_snapshot_find(const char *name) {
 }
 
 int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def) {
-  registration *r = msg_alloc(sizeof *r);
+  msg_registration *r = msg_registration_new(c, def);
   if (!r)
     return SQLITE_NOMEM;
-  *r = (registration){c, def};
   find_or_add(def->name, def);
-  msg_connection_ref(c);
   const sqlite3_module *module = def->insert || def->remove || def->update ? &WRITABLE : &READ_ONLY;
-  return sqlite3_create_module_v2(msg_connection_db(c), def->name, module, r, registration_free);
+  return sqlite3_create_module_v2(msg_connection_db(c), def->name, module, r,
+                                  msg_registration_free);
 }

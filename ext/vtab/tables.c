@@ -62,6 +62,12 @@ int msg_table_no_arguments(int argc, const char *const *argv, msg_err *err) {
 
 /* --- acting -------------------------------------------------------------------------------- */
 
+int msg_table_leave(sqlite3_vtab *table, const msg_frame *frame, int rc, msg_err *err) {
+  msg_frame_leave(frame);
+  err->rc = rc;
+  return rc == MSG_OK ? SQLITE_OK : msg_vtab_error(table, err);
+}
+
 int msg_table_call(msg_table *t, const char *node, enum msg_call_kind kind, msg_opened **o,
                    msg_call *call, msg_err *err) {
   int rc = msg_connection_node(t->c, node, o, err);
@@ -75,16 +81,15 @@ int msg_table_begin(sqlite3_vtab *table) {
 int msg_table_begin_on(msg_table *t, const char *node) {
   msg_err err = MSG_ERR_INIT;
   msg_opened *o;
+  msg_frame frame = msg_frame_enter(t->c);
   int rc = msg_connection_node(t->c, node, &o, &err);
   msg_aside_yield(t->c);
   if (rc == MSG_OK && !msg_connection_is_new_sender(t->c, o))
     rc = msg_connection_rights(t->c, o, &err);
   if (rc == MSG_OK && !o->read_only)
     rc = msg_session_lock(o->session, &err);
-  if (rc == MSG_OK || rc == MSG_READONLY || rc == MSG_AUTH)
-    return SQLITE_OK; /* what cannot be written is the write's own to report */
-  err.rc = rc;
-  return msg_vtab_error(&t->base, &err);
+  bool write_reports_it = rc == MSG_READONLY || rc == MSG_AUTH;
+  return msg_table_leave(&t->base, &frame, write_reports_it ? MSG_OK : rc, &err);
 }
 
 int msg_table_commit(sqlite3_vtab *table) {
@@ -97,18 +102,13 @@ int msg_table_commit(sqlite3_vtab *table) {
 int msg_table_update(sqlite3_vtab *table, int argc, sqlite3_value **argv, sqlite3_int64 *rowid,
                      msg_table_write write) {
   msg_connection *c = ((msg_table *)table)->c;
-  sqlite3 *db = msg_connection_db(c);
-  sqlite3_int64 last = sqlite3_last_insert_rowid(db);
+  msg_frame frame = msg_frame_enter(c);
   msg_err err = MSG_ERR_INIT;
   c->table_reports_commit = table->pModule->xCommit == msg_table_commit;
   int rc = write(table, argc, argv, &err);
   c->table_reports_commit = false;
-  sqlite3_set_last_insert_rowid(db, last);
-  *rowid = last;
-  if (rc == MSG_OK || rc == MSG_NOTFOUND)
-    return SQLITE_OK;
-  err.rc = rc;
-  int code = msg_vtab_error(table, &err);
+  *rowid = frame.last_rowid;
+  int code = msg_table_leave(table, &frame, rc == MSG_NOTFOUND ? MSG_OK : rc, &err);
   bool lacks_claim = rc == MSG_LOCKED && ((msg_table *)table)->needs_claim;
   return rc == MSG_EXISTS || lacks_claim ? SQLITE_CONSTRAINT : code;
 }
