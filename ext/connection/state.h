@@ -30,6 +30,7 @@ struct msg_connection {
   msg_opened *nodes;
   msg_opened *current;
   bool current_closed; /* by msg_close: no default is opened behind it */
+  bool open_failed;    /* See msg_connection_open_failed. */
   char *closed[MSG_CLOSED_NAMES];
   unsigned closed_next;
   msg_nested nested;

@@ -62,14 +62,10 @@ static int announce(msg_invocation *in, msg_opened *o, msg_err *err) {
 }
 
 /* A node that the queue refuses is not open, and can be opened otherwise. */
-static int open_node(msg_invocation *in, const msg_settings *settings, msg_err *err) {
+static int open_node(msg_invocation *in, const char *target, const msg_settings *settings,
+                     msg_err *err) {
   msg_opening opening;
-  const char *target = NULL;
-  int rc = MSG_OK;
-  if (msg_in_has(in, 0))
-    rc = msg_in_text(in, 0, "target", &target, err);
-  if (rc == MSG_OK)
-    rc = msg_connection_open(in->c, target, settings, &opening, err);
+  int rc = msg_connection_open(in->c, target, settings, &opening, err);
   if (rc != MSG_OK)
     return rc;
   if (msg_in_has(in, 1))
@@ -86,13 +82,14 @@ static int open_node(msg_invocation *in, const msg_settings *settings, msg_err *
 int msg_run_open(msg_invocation *in, msg_err *err) {
   msg_settings settings;
   msg_settings_init(&settings);
-  bool has_target = msg_in_has(in, 0) && (sqlite3_value_type(in->argv[0]) != SQLITE_TEXT ||
-                                          sqlite3_value_bytes(in->argv[0]) > 0);
-  int rc = has_target ? MSG_OK : msg_connection_env_settings(in->c, &settings, err);
-  if (rc == MSG_OK && in->argc > 1)
-    rc = msg_settings_read(in->c, in->argv[1], &settings, err);
-  if (rc == MSG_OK)
-    rc = open_node(in, &settings, err);
+  /* A target that is not valid text keeps this name, which is not that of the local store. */
+  const char *target = msg_in_has(in, 0) ? "invalid" : "";
+  int rc;
+  if ((target[0] && (rc = msg_in_text(in, 0, "target", &target, err)) != MSG_OK) ||
+      (!target[0] && (rc = msg_connection_env_settings(in->c, &settings, err)) != MSG_OK) ||
+      (in->argc > 1 && (rc = msg_settings_read(in->c, in->argv[1], &settings, err)) != MSG_OK) ||
+      (rc = open_node(in, target, &settings, err)) != MSG_OK)
+    msg_connection_open_failed(in->c, target);
   msg_settings_clear(&settings);
   return rc;
 }

@@ -192,8 +192,18 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
   drop_shut(c);
   adopt(c, o, out);
   c->current = out->o;
-  c->current_closed = false;
+  c->current_closed = c->open_failed = false;
   return MSG_OK;
+}
+
+static bool is_local(const char *target) {
+  return resolve(target, &target, NULL) == MSG_OK &&
+         (strcmp(target, "local") == 0 || strncmp(target, "local:", 6) == 0);
+}
+
+void msg_connection_open_failed(msg_connection *c, const char *target) {
+  if (!c->current && !is_local(target))
+    c->open_failed = true;
 }
 
 /* The first verb of a connection: MSG_TARGET and MSG_OPTIONS, or the defaults. */
@@ -206,6 +216,8 @@ static int open_default(msg_connection *c, msg_opened **out, msg_err *err) {
     rc = msg_connection_open(c, NULL, &settings, &opening, err);
   if (rc == MSG_OK)
     *out = opening.o;
+  else
+    msg_connection_open_failed(c, NULL);
   msg_settings_clear(&settings);
   return rc;
 }
@@ -267,6 +279,10 @@ static int find_current(msg_connection *c, msg_opened **out, msg_err *err) {
   *out = c->current;
   if (*out)
     return MSG_OK;
+  if (c->open_failed && (c->current_closed || is_local(NULL)))
+    return msg_err_set(err, MSG_MISUSE,
+                       "no queue is open, because opening the target failed: call msg_open again, "
+                       "or call msg_open('local') to use a queue in this database");
   if (c->current_closed)
     return msg_err_set(err, MSG_MISUSE, "the node was closed: open one by msg_open");
   return open_default(c, out, err);
