@@ -7,7 +7,6 @@ from unittest import mock
 
 from support import Case, main
 
-QUICK = '{"write_timeout_ms": 100}'
 REFUSAL = "MISUSE: no queue is open, because opening the target failed: call msg_open again"
 OPENERS = (
     "SELECT msg_enqueue('ship', 1)",
@@ -30,9 +29,9 @@ class FailedOpen(Case):
         down = socket.socket()  # Nothing listens on this port.
         self.addCleanup(down.close)
         down.bind(("127.0.0.1", 0))
-        self.uri = f"mongodb://user:secret@127.0.0.1:{down.getsockname()[1]}/shop?serverSelectionTimeoutMS=100"
+        self.uri = f"mongodb://user:secret@127.0.0.1:{down.getsockname()[1]}/shop"
 
-    def failed(self, target, options=QUICK):
+    def failed(self, target, options=None):
         db = self.db(path=":memory:")
         self.assertFails("msg: ", db.one, "SELECT msg_open(?, ?)", target, options)
         return db
@@ -49,7 +48,7 @@ class FailedOpen(Case):
     def test_targets(self):
         misspelled = self.uri.replace("mongodb", "mongo")
         for target in self.uri, self.uri.encode(), misspelled, "mongodb://", "env:SHOP", "env:MSG_TEST_UNSET":
-            with self.subTest(target), mock.patch.dict(os.environ, SHOP=self.uri):
+            with self.subTest(target), mock.patch.dict(os.environ, SHOP="mongodb://"):
                 self.check_needs_an_explicit_open(self.failed(target))
 
     def test_invalid_options(self):
