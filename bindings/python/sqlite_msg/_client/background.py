@@ -2,9 +2,11 @@
 
 import asyncio
 import atexit
+import math
 import queue
 import sqlite3
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -19,6 +21,7 @@ Call = Callable[[sqlite3.Connection], T]
 # A message ends a wait at once. This limit only decides how soon a stop or Ctrl-C is noticed.
 WAIT_MS = 500
 POLL_S = 0.02
+CLOSE_S = 1.0  # A caller waits this long for a second connection to close, which an outage can delay.
 _closing: "WeakSet[threading.Thread]" = WeakSet()
 
 
@@ -77,12 +80,13 @@ class ConnectionThread:
             return
         _closing.add(self._thread)
         self._calls.put(None)
-        if wait_s:
+        if wait_s and self._thread is not threading.current_thread():
             self._thread.join(wait_s)
 
-    async def wait_closed(self) -> None:
-        """Wait after close(). If the caller forked earlier, the child would inherit the connection's lock state."""
-        while self._thread.is_alive():
+    async def wait_closed(self, wait_s: float = math.inf) -> None:
+        """Wait after close(), so that the caller can remove the file, or fork without passing on its locks."""
+        until = time.monotonic() + wait_s
+        while self._thread.is_alive() and time.monotonic() < until:
             await asyncio.sleep(0.001)
 
     def _serve(self) -> None:

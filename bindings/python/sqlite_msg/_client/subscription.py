@@ -10,7 +10,7 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from typing import Any
 
-from .background import POLL_S, WAIT_MS, Background
+from .background import CLOSE_S, POLL_S, WAIT_MS, Background
 from .connection import is_temporary, query, query_messages
 from .messages import Value
 from .options import Duration, duration_ms, encode_options
@@ -67,9 +67,12 @@ class Subscription:
         if self._close.alive and self._background.refusal:
             query(self._db, "SELECT msg_unlisten(?)", self._pattern)
         self._close()
+        if not asyncio._get_running_loop():
+            self._background.close(CLOSE_S)
 
     async def aclose(self) -> None:
         self.close()
+        await self._background.wait_closed(CLOSE_S)
 
     def __enter__(self) -> "Subscription":
         return self
@@ -80,8 +83,10 @@ class Subscription:
     async def __aenter__(self) -> "Subscription":
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, kind: object = None, *_: object) -> None:
         self.close()
+        if kind is not GeneratorExit:  # A coroutine that is being closed cannot wait.
+            await self.aclose()
 
     def __iter__(self) -> "Subscription":
         return self

@@ -3,10 +3,11 @@
 import asyncio
 import logging
 import sqlite3
+import sys
 import time
 from contextlib import ExitStack, suppress
 
-from .._client.background import POLL_S, WAIT_MS, Background
+from .._client.background import CLOSE_S, POLL_S, WAIT_MS, Background
 from .._client.connection import is_temporary, query
 from .attempt import Attempt
 from .batch import Batch
@@ -55,6 +56,14 @@ class Run:
         if self._processor.exit:
             raise self._processor.exit
         return self._processor.done
+
+    async def work_async(self) -> int:
+        """Do what work() does, and wait for the second connection to close without blocking the event loop."""
+        try:
+            return await self.work()
+        finally:
+            if not isinstance(sys.exc_info()[1], GeneratorExit):  # A coroutine that is being closed cannot wait.
+                await self._background.wait_closed(CLOSE_S)
 
     async def _work_in_own_task(self) -> None:
         """A handler's TaskGroup or timeout cancels the task that it runs in, which must not be the caller's."""
@@ -162,4 +171,4 @@ class Run:
         if self._claims_in_background or claimer.held():  # The claim of an interrupted worker may still succeed.
             released = self._background.submit(lambda db: claimer.release(db, claimer.held()))
             released.add_done_callback(lambda _: claimer.abandon(claimer.held(), released.exception()))
-        self._background.close(wait_s=0 if processor.task else 1)
+        self._background.close(wait_s=0 if processor.task else CLOSE_S)

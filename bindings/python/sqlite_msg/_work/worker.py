@@ -126,7 +126,7 @@ class Worker:
                 "undo the writes of other tasks. Give the worker a connection that was opened "
                 "without isolation_level=None and autocommit=True."
             )
-        return await Run(self._plan(), is_async=True).work()
+        return await Run(self._plan(), is_async=True).work_async()
 
     def _plan(self) -> Plan:
         # A framework commits each job by itself, and no transaction is shared across an `await`.
