@@ -1,4 +1,4 @@
-/* flush.c - msg_flush([timeout_ms]): deliver concurrent sends and the outbox; count the rest. */
+/* flush.c - msg_flush and msg_ping, which wait for the server without writing anything new. */
 #include "engine/dispatch/producer.h"
 #include "engine/outbox/channel.h"
 #include "ext/functions/functions.h"
@@ -22,5 +22,13 @@ int msg_run_flush(msg_invocation *in, msg_err *err) {
                            &remaining, err);
   if (rc == MSG_OK)
     sqlite3_result_int64(in->ctx, buffered + remaining);
+  return rc;
+}
+
+int msg_run_ping(msg_invocation *in, msg_err *err) {
+  msg_opened *o;
+  int rc = msg_connection_find_node(in->c, NULL, &o, err);
+  if (rc == MSG_OK && (rc = msg_health_ping(o->session, err)) == MSG_OK)
+    sqlite3_result_int(in->ctx, 1);
   return rc;
 }

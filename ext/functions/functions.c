@@ -68,6 +68,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_cache_unregister", 1, 1, DIRECT, 0, msg_run_cache_unregister},
     {"msg_cache_sync", 0, 1, DIRECT, 0, msg_run_cache_sync},
     {"msg_flush", 0, 1, DIRECT, 0, msg_run_flush},
+    {"msg_ping", 0, 0, DIRECT, 0, msg_run_ping},
     {"msg_lock", 2, 3, DIRECT, 0, msg_run_lock},
     {"msg_unlock", 1, 1, DIRECT, 0, msg_run_unlock},
     {"msg_schedule_next", 1, 2, 0, 0, msg_run_schedule_next},

@@ -192,6 +192,7 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   w->lease_ms = l.option[LEASE_MS] ? l.option[LEASE_MS] : settings.lease_ms;
+  w->idle_ms = l.option[IDLE_MS];
   msg_settings_clear(&settings);
 
   w->o->readers++; /* The handler must not close the node. */

@@ -296,7 +296,7 @@ msg_session *msg_beside_session(msg_connection *c, msg_opened *o) {
     o->beside = msg_zalloc(sizeof *o->beside);
     if (!o->beside)
       return NULL;
-    *o->beside = (beside){{&OPS, o->session->store}, c, o, false};
+    *o->beside = (beside){{.ops = &OPS, .store = o->session->store}, c, o, false};
   }
   if (sqlite3_txn_state(msg_connection_db(c), o->schema) != SQLITE_TXN_READ)
     o->beside->stepped = false;

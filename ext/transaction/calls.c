@@ -162,7 +162,7 @@ static int follow_plan(msg_connection *c, msg_opened *o, msg_call_plan plan, msg
                        msg_err *err) {
   msg_store *store = msg_node_store(o->node);
   bool connects = (plan.actions & MSG_DO_CONNECT) && msg_store_has(store, MSG_CAP_SERVER);
-  int rc = connects ? store->ops->connect(store, err) : MSG_OK;
+  int rc = connects ? msg_health_connect(store, o->session, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
   if ((plan.actions & MSG_DO_WATCH) && !o->attached && !msg_opened_refusal(o)) {

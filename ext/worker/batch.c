@@ -16,12 +16,14 @@ static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
     "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
     "RELEASE msg_job", "ROLLBACK TO msg_job"};
 enum { ROLLBACK_TRIES = 8, YIELD_TRIES = 4, FULL_PAUSE_MS = 10, BUSY_PAUSE_MS = 10 };
+enum { OUTAGE_PAUSE_MS = 50 };
 
 /* One message of the batch. A broadcast request has no claim, and is never settled. */
 typedef struct job {
   const msg_message *m;
   char *error;         /* Once this is set, the handler does not run for the message again. */
   bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
+  bool handled;        /* Its handler has run and left nothing that a rollback would undo. */
   msg_running_job run;
   msg_value result;
 } job;
@@ -251,8 +253,11 @@ static int run_jobs(const msg_worker *w, job *jobs, size_t n, msg_err *err) {
   if (local && jobs->m->token[0] && jobs->m->until_ms <= msg_clock_now_ms())
     rc = settle_open(w, MSG_SETTLE_EXTEND, jobs, n, err);
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    if (!jobs[i].error)
+    if (!jobs[i].error && !jobs[i].handled)
       rc = handle(w, &jobs[i], err);
+  if (rc == MSG_OK && sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE)
+    for (size_t i = 0; i < n; i++)
+      jobs[i].handled = true;
   if (rc == MSG_OK)
     rc = settle_open(w, MSG_SETTLE_ACK, jobs, n, err);
   if (rc == MSG_OK)
@@ -260,6 +265,16 @@ static int run_jobs(const msg_worker *w, job *jobs, size_t n, msg_err *err) {
   if (local)
     session->ops->transaction.hold_leases(session, false);
   return rc;
+}
+
+/* Waits outside a transaction until the server answers again. */
+static int await_server(const msg_worker *w, int64_t deadline_ms, msg_err *err) {
+  int rc = MSG_UNAVAILABLE;
+  while (rc == MSG_UNAVAILABLE && msg_clock_mono_ms() < deadline_ms) {
+    msg_clock_sleep_ms(OUTAGE_PAUSE_MS);
+    rc = msg_nested_interrupted(w->c) ? MSG_INTERRUPTED : msg_health_ping(w->o->session, err);
+  }
+  return stops_worker(rc) ? rc : MSG_OK;
 }
 
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
@@ -272,6 +287,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
 
   int rc = MSG_OK;
   size_t finished = 0, size = n;
+  int64_t patient_until_ms = 0;
   while (rc == MSG_OK && finished < n) {
     job *first = &jobs[finished];
     rc = run_jobs(w, first, size, err);
@@ -299,6 +315,9 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       finished++;
     } else if (rc == MSG_LOCKED) {
       rc = MSG_OK;
+    } else if (rc == MSG_UNAVAILABLE && first->handled) {
+      patient_until_ms = patient_until_ms ? patient_until_ms : msg_clock_mono_ms() + w->idle_ms;
+      rc = await_server(w, patient_until_ms, err);
     } else if (committing) {
       first->stopped_worker = is_resource_error(rc);
     }

@@ -14,6 +14,7 @@ typedef struct msg_worker {
   msg_opened *o;
   const char *function; /* "msg_work" or "msg_serve" */
   int64_t lease_ms;
+  int64_t idle_ms; /* A finished job waits this long for the end of an outage. */
   msg_handler handler;
   sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
   int64_t done;                               /* messages whose success is committed */

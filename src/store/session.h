@@ -79,6 +79,9 @@ struct msg_session_ops {
 struct msg_session {
   const struct msg_session_ops *ops;
   const struct msg_store *store; /* Its capabilities say which of the operations exist. */
+  /* The engine sets these two for a host's session on a server. See msg_health_check. */
+  bool (*holds_write_lock)(const void *caller);
+  const void *caller;
 };
 
 #endif

@@ -18,6 +18,7 @@
 #include "store/watch.h"
 
 typedef struct msg_store msg_store;
+typedef struct msg_health msg_health;
 /* A host's connection, lent: only ext/ and the adapter know its inside. */
 typedef struct msg_host msg_host;
 
@@ -43,7 +44,8 @@ enum {
   MSG_CAP_SEEN_SOON = 1u << 7,     /* Its sessions have seen_soon and still_unseen. */
   MSG_CAP_ASK_LISTENERS = 1u << 8, /* Its sessions have membership.ask_listeners. */
   /* A read can show writes that a failover undoes, unless its filter is `durable`. */
-  MSG_CAP_FAILOVER = 1u << 9
+  MSG_CAP_FAILOVER = 1u << 9,
+  MSG_CAP_JOINS_STEPS = 1u << 10 /* admin.find obeys the `without_step` of its filter. */
 };
 
 /* Any thread may call these operations. */
@@ -70,6 +72,7 @@ struct msg_store_ops {
 /* The first member of an adapter's store object. */
 struct msg_store {
   const struct msg_store_ops *ops;
+  msg_health *_Atomic health; /* This is NULL until msg_health_open. The registry frees it. */
 };
 
 static inline bool msg_store_has(const msg_store *store, unsigned capability) {

@@ -28,7 +28,7 @@ static struct {
 static const struct msg_store_ops OPS;
 static const struct msg_session_ops SESSION_OPS;
 static const struct msg_find_ops FIND_OPS;
-static msg_store the_store = {&OPS};
+static msg_store the_store = {.ops = &OPS};
 
 static void note(const char *fmt, const char *text) {
   size_t n = strlen(ledger.log);
@@ -36,7 +36,7 @@ static void note(const char *fmt, const char *text) {
 }
 
 static void close_store(msg_store *s) {
-  (void)s;
+  s->health = NULL; /* The next test opens this object again. */
 }
 
 static unsigned caps(const msg_store *s) {
@@ -56,7 +56,7 @@ static int open_session(msg_store *store, msg_host *host, const char *queue,
   if (!*out)
     return msg_err_nomem(err);
   (void)store;
-  **out = (msg_session){&SESSION_OPS, &the_store};
+  **out = (msg_session){.ops = &SESSION_OPS, .store = &the_store};
   return MSG_OK;
 }
 

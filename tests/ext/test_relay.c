@@ -151,7 +151,7 @@ static int open_list(msg_connection *c, const char *target, const msg_settings *
       .store_close = close_store, .caps = caps, .place = place, .session_open = open_session};
   msg_store *store = msg_registry_find(target);
   if (!store) {
-    store = msg_alloc(sizeof *store);
+    store = msg_zalloc(sizeof *store);
     store->ops = &OPS;
     assert_int_equal(msg_registry_add(target, store, &store, err), MSG_OK);
   }

@@ -521,7 +521,7 @@ static int fake_session_open(msg_store *store, msg_host *host, const char *queue
   fake_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base = (msg_session){&SESSION_OPS, store};
+  s->base = (msg_session){.ops = &SESSION_OPS, .store = store};
   s->f = (fake *)store;
   *out = &s->base;
   return MSG_OK;

@@ -262,7 +262,7 @@ static int fault_session_open(msg_store *store, msg_host *host, const char *queu
   fault_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base = (msg_session){&SESSION_OPS, store};
+  s->base = (msg_session){.ops = &SESSION_OPS, .store = store};
   s->f = f;
   int rc = f->inner->ops->session_open(f->inner, host, queue, settings, &s->inner, err);
   if (rc == MSG_OK)

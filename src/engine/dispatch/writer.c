@@ -6,6 +6,7 @@
 #include "base/process.h"
 #include "engine/dispatch/dispatcher.h"
 #include "engine/outbox/record.h"
+#include "store/health.h"
 
 /* The record's body is the last serial that a host's transaction has stored for the dispatcher. */
 #define RECORD_KIND "dispatch"
@@ -293,6 +294,8 @@ int msg_writer_wait(msg_dispatcher *d, const msg_call *call, int64_t serial, int
                     bool renew, msg_err *err) {
   int rc = MSG_OK;
   int64_t oldest = 0, deadline_ms = 0;
+  const msg_session *caller = call ? call->session : NULL;
+  const int64_t turn_ms = msg_health_forbids_wait(caller) ? 1 : PROBE_MS;
   msg_mutex_lock(d->mtx);
   if (serial > d->serial)
     serial = d->serial;
@@ -312,8 +315,9 @@ int msg_writer_wait(msg_dispatcher *d, const msg_call *call, int64_t serial, int
       break;
     }
     hurry = !msg_cond_wait_until(d->progress, d->mtx,
-                                 deadline_ms - now_ms < PROBE_MS ? deadline_ms : now_ms + PROBE_MS);
+                                 deadline_ms - now_ms < turn_ms ? deadline_ms : now_ms + turn_ms);
     msg_mutex_unlock(d->mtx);
+    rc = msg_health_check(caller, err);
     if (msg_call_interrupted(call))
       rc =
           msg_err_set(err, MSG_INTERRUPTED, "interrupted while concurrent sends were being stored");

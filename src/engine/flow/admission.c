@@ -188,10 +188,7 @@ int msg_admission_decide(msg_admission *a, msg_session *session, msg_err *err) {
   a->full_topic = NULL;
   for (size_t i = 0; rc == MSG_OK && a->limited && !a->full_topic && i < a->n; i++)
     rc = admit(a, session, i, err);
-  if (rc != MSG_UNAVAILABLE || !a->call->buffered)
-    return rc;
-  msg_policies_note_outage(a->node);
-  return MSG_OK;
+  return rc == MSG_UNAVAILABLE && a->call->buffered ? MSG_OK : rc;
 }
 
 void msg_admission_end(msg_admission *a) {
@@ -205,12 +202,7 @@ void msg_admission_end(msg_admission *a) {
 static bool blocks_consumers(const msg_call *call, msg_session *session) {
   if (!call->buffered)
     return msg_session_is_local(session) && session->ops->transaction.blocks_writers(session);
-  const msg_txn *txn = call->channel->txn;
-  msg_outbox_file file;
-  for (int i = 0; txn->ops->file(txn->host, i, &file); i++)
-    if (file.path[0] && file.written)
-      return true;
-  return false;
+  return msg_channel_holds_write_lock(call->channel);
 }
 
 int msg_admission_wait(const msg_admission *a, msg_session *session, int64_t waited_ms,

@@ -3,9 +3,7 @@
 #include <string.h>
 
 #include "engine/node/node_int.h"
-
-/* After a failed read, buffered sends leave the server alone for this long. */
-#define OUTAGE_PAUSE_MS 10000
+#include "store/health.h"
 
 atomic_uint msg_records_generation;
 
@@ -29,8 +27,6 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   /* The call goes on with the last known policies if it can do without the server or still has
    * time to reach it, and if its user is only allowed to read the messages. */
   bool has_time = now_ms - began_ms < node->policy->settings.write_timeout_ms / 2;
-  if (rc == MSG_UNAVAILABLE && call->buffered)
-    msg_policies_note_outage(node);
   if (rc == MSG_UNAVAILABLE && (call->buffered || (has_time && cache->due_ms))) {
     rc = MSG_OK;
   } else if (rc == MSG_OK || rc == MSG_AUTH) {
@@ -38,20 +34,14 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
     cache->due_ms = now_ms + MSG_POLICIES_REFRESH_MS;
     cache->read_ms = msg_clock_now_ms();
     cache->generation = seen;
-    cache->unreachable_until_ms = 0;
   }
   msg_mutex_unlock(node->mtx);
   msg_policies_release(set);
   return rc;
 }
 
-void msg_policies_note_outage(msg_node *node) {
-  node->policies.unreachable_until_ms = msg_clock_mono_ms() + OUTAGE_PAUSE_MS;
-}
-
 bool msg_policies_offline(const msg_node *node, const msg_call *call) {
-  return call->buffered &&
-         (call->offline || msg_clock_mono_ms() < node->policies.unreachable_until_ms);
+  return call->buffered && (call->offline || msg_health_get(node->store) != MSG_HEALTH_UP);
 }
 
 int msg_policies_acquire(msg_node *node, const msg_call *call, msg_policies **out, msg_err *err) {

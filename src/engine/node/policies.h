@@ -18,7 +18,6 @@ typedef struct msg_policy_cache {
   _Atomic int64_t due_ms;  /* The monotonic time of the next read; 0 before the first. */
   _Atomic int64_t read_ms; /* The wall-clock time of the last read. */
   atomic_uint generation;
-  _Atomic int64_t unreachable_until_ms; /* Monotonic; see msg_policies_offline. */
 } msg_policy_cache;
 
 /** Get the node's policies for a call that is about to write. Release *out afterwards. A buffered
@@ -32,8 +31,6 @@ int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_un
                               msg_policies **out, msg_err *err);
 /** Whether this call is buffered and must not wait for the server. */
 bool msg_policies_offline(const msg_node *node, const msg_call *call);
-/** A buffered call has failed to reach the server, so the next ones shall not try. */
-void msg_policies_note_outage(msg_node *node);
 
 /* Incrementing this makes all nodes of the process read their policies and schedules again. */
 extern atomic_uint msg_records_generation;

@@ -8,6 +8,7 @@
 #include "base/platform/library.h"
 #include "base/thread.h"
 #include "engine/node/node_int.h"
+#include "store/health.h"
 
 typedef struct entry {
   /* immutable after add */
@@ -61,8 +62,11 @@ static void free_entry(entry *e) {
 /* Closes an entry that nobody refers to and that is not linked; links it again if its thread takes
  * too long. */
 static void close_entry(entry *e, int64_t deadline_ms) {
-  if (msg_cursor_stop(e->cursor, deadline_ms)) {
+  bool cursor_stopped = msg_cursor_stop(e->cursor, deadline_ms);
+  if (msg_health_stop(e->store, deadline_ms) && cursor_stopped) {
+    msg_health *health = e->store->health;
     e->store->ops->store_close(e->store);
+    msg_health_free(health);
     free_entry(e);
     return;
   }
@@ -246,6 +250,7 @@ static void at_exit(void) {
   for (uint64_t serial = 0; (e = next_entry(serial)); msg_registry_unref(e->store)) {
     serial = e->serial;
     msg_cursor_stop(e->cursor, deadline_ms);
+    msg_health_stop(e->store, deadline_ms);
   }
 }
 

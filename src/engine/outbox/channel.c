@@ -88,15 +88,21 @@ static int catch_up(msg_channel *channel, enum msg_relay_wait how, int64_t timeo
   if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
     rc = MSG_OK;
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next)
-    rc = msg_relay_wait(f->relay, how, timeout_ms, call, err);
+    rc = msg_relay_wait(f->relay, how, timeout_ms, call ? call : &channel->own_call, err);
   return rc;
 }
 
-bool msg_channel_offline(const msg_channel *channel) {
-  for (const msg_channel_file *f = channel->files; f; f = f->next)
-    if (msg_relay_get_status(f->relay).outage)
+bool msg_channel_holds_write_lock(const void *channel) {
+  const msg_channel *c = channel;
+  msg_outbox_file file;
+  for (int i = 0; c->txn->ops->file(c->txn->host, i, &file); i++)
+    if (file.path[0] && file.written)
       return true;
-  return channel->settings.offline;
+  return c->main_lock != NULL;
+}
+
+bool msg_channel_offline(const msg_channel *channel) {
+  return channel->settings.offline || msg_health_get(channel->store) == MSG_HEALTH_DOWN;
 }
 
 int msg_channel_drain(msg_channel *channel, const msg_call *call, msg_err *err) {
@@ -133,9 +139,14 @@ int msg_channel_open(msg_txn *txn, msg_node *node, msg_session *session, const c
                            .node = node,
                            .store = msg_node_store(node),
                            .session = session,
+                           .own_call.session = session,
                            .read_only = read_only};
   txn->channels = channel;
+  session->holds_write_lock = msg_channel_holds_write_lock;
+  session->caller = channel;
   int rc = msg_node_settings(node, &channel->settings, err);
+  if (rc == MSG_OK)
+    rc = msg_health_open(channel->store, &channel->settings, err);
   if (rc == MSG_OK)
     rc = start(channel, cluster, err);
   if (rc == MSG_OK)
@@ -167,6 +178,7 @@ void msg_channel_close(msg_channel *channel) {
   while (*link != channel)
     link = &(*link)->next;
   *link = channel->next;
+  channel->session->holds_write_lock = NULL;
   while (channel->files) {
     msg_channel_file *f = channel->files;
     channel->files = f->next;

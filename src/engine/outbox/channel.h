@@ -9,6 +9,9 @@
 #include "engine/outbox/buffer.h"
 #include "engine/outbox/relay.h"
 
+/* A lease with less than this left is extended, so that it outlasts the host's commit. */
+enum { MSG_LEASE_MARGIN_MS = 1000 };
+
 typedef struct msg_txn {
   /* The connection sets these before it opens a channel. */
   const msg_outbox_ops *ops;
@@ -42,7 +45,9 @@ typedef struct msg_channel {
   msg_node *node;
   msg_store *store;
   msg_session *session;
-  msg_settings settings; /* as at opening; only those that cannot change are used */
+  msg_call own_call;           /* A wait uses this if it has no call of the host. */
+  msg_outbox_table *main_lock; /* msg_channel_lock_main has taken this lock, if it is not NULL. */
+  msg_settings settings;       /* as at opening; only those that cannot change are used */
   char *destination;
   bool read_only; /* the channel shows the outbox, but delivers nothing */
   msg_channel_file *files;
@@ -66,6 +71,8 @@ int msg_channel_attach(msg_channel *channel, const msg_outbox_file *file, msg_ch
                        msg_err *err);
 /** Catches up with every file of the host. Returns MSG_NOTFOUND if none has an outbox table. */
 int msg_channel_refresh(msg_channel *channel, enum msg_refresh what, msg_err *err);
+/** Tells whether the host or the channel holds the write lock of one of the host's files. */
+bool msg_channel_holds_write_lock(const void *channel);
 /** Is the setting `offline` on, or is the store known to be unreachable? */
 bool msg_channel_offline(const msg_channel *channel);
 /** Waits until the store has everything that was committed to the host's files. */
@@ -108,18 +115,23 @@ int msg_channel_drop_acked(msg_channel *channel, const msg_call *call, msg_list 
 /* ---- steps.c ---- */
 
 /** Lists the steps in the outboxes of the host's files, and then those of the open transaction.
- *  `fn` may run under a backlog's mutex. */
+ *  A sent_ms of MSG_NEVER matches any. `fn` may run under a backlog's mutex. */
 int msg_channel_list_steps(msg_channel *channel, const msg_step_filter *filter, msg_step_fn fn,
                            void *arg, msg_err *err);
+/** Asks in one query whether the store lacks the step, and whether its claim holds past `until_ms`.
+ *  If so, this sets *sent_ms. MSG_NOTFOUND means that only separate queries can tell. */
+int msg_channel_confirm_step(msg_channel *channel, const msg_step *step, int64_t until_ms,
+                             int64_t *sent_ms, msg_err *err);
 /** Confirms that the unit's steps are new, and that their claims still hold.
  *  Errors: MSG_EXISTS, MSG_LOCKED. */
 int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err *err);
 
 /* ---- order.c ---- */
 
-/** Holds the write lock of main, so that no settlement commits there until *out is closed. *out is
- *  NULL if the host has that lock itself, or if it cannot be had. Errors: MSG_BUSY, MSG_NOMEM. */
-int msg_channel_lock_main(msg_channel *channel, msg_outbox_table **out, msg_err *err);
+/** Holds the write lock of main, so that no settlement commits there. This does nothing if the host
+ *  has that lock itself, or if it cannot be had. Errors: MSG_BUSY, MSG_NOMEM. */
+int msg_channel_lock_main(msg_channel *channel, msg_err *err);
+void msg_channel_unlock_main(msg_channel *channel);
 /** Waits for the delivery of what the host's files hold about the job. If `job` is NULL, this waits
  *  for every settlement. Errors: MSG_NOTFOUND if the open transaction has ended the job, or if its
  *  acknowledgement is in the outbox; MSG_BUSY; those of msg_relay_wait. */

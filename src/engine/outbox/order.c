@@ -12,11 +12,10 @@ static int only_temporary(int rc) {
   return rc == MSG_BUSY || rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
 }
 
-int msg_channel_lock_main(msg_channel *channel, msg_outbox_table **out, msg_err *err) {
+int msg_channel_lock_main(msg_channel *channel, msg_err *err) {
   const msg_txn *txn = channel->txn;
   msg_outbox_file file;
   msg_channel_file *attached;
-  *out = NULL;
   txn->ops->file(txn->host, 0, &file);
   if (!channel->settings.outbox || !file.path[0] || file.written || file.read_only)
     return MSG_OK;
@@ -25,7 +24,13 @@ int msg_channel_lock_main(msg_channel *channel, msg_outbox_table **out, msg_err 
     return rc;
   const msg_backlog *b = msg_relay_backlog(attached->relay);
   return only_temporary(b->ops->open(txn->host, &b->file, b->destination, MSG_OUTBOX_LOCK,
-                                     channel->settings.busy_timeout_ms, out, err));
+                                     channel->settings.busy_timeout_ms, &channel->main_lock, err));
+}
+
+void msg_channel_unlock_main(msg_channel *channel) {
+  if (channel->main_lock)
+    channel->txn->ops->close(channel->main_lock);
+  channel->main_lock = NULL;
 }
 
 /* What waits in one file's outbox, in rising order of importance. */
@@ -69,7 +74,8 @@ int msg_channel_await_job(msg_channel *channel, const msg_call *call, const msg_
   int rc = only_temporary(msg_channel_refresh(channel, MSG_REFRESH_ADDED, err));
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
     if (find_waiting(f->relay, job) == NOTHING ||
-        msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, NULL, NULL) == MSG_OK)
+        msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, &channel->own_call, NULL) ==
+            MSG_OK)
       continue;
     /* An acknowledgement always takes effect, so its delivery need not be awaited. */
     if (find_waiting(f->relay, job) == ACKNOWLEDGEMENT)

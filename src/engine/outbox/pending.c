@@ -44,7 +44,7 @@ int msg_channel_pending(msg_channel *channel, msg_pending_fn fn, void *arg, msg_
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
     const msg_backlog *b = msg_relay_backlog(f->relay);
     /* Rows of another process may be delivered already, which only their receipts can tell. */
-    msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, NULL, NULL);
+    msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, RECEIPTS_MS, &channel->own_call, NULL);
     msg_relay_status status = msg_relay_get_status(f->relay);
     msg_pending common = {.file = number++,
                           .attempts = status.attempts,

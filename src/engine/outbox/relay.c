@@ -11,7 +11,7 @@
 
 #define POLL_MS          1000 /* between checks for rows that a dead process has left */
 #define INTERRUPT_MS     50   /* between probes for an interrupt */
-#define PROBE_MS         100  /* a COMMIT waits this long for the end of a known outage */
+#define REFRESH_MS       100  /* After a longer delay, a round reads the file again. */
 #define OTHERS_MS        250  /* another process gets this long to deliver its own batch */
 #define CLOSE_MS         1000 /* a close waits this long for the backlog to drain */
 #define STOP_MS          100  /* and this long for a delivery under way */
@@ -31,7 +31,6 @@ struct msg_relay {
   /* guarded by backlog.mtx */
   bool stop, stopped;
   bool delivering;    /* the thread may be waiting for the network */
-  bool outage;        /* the store did not answer the last probe */
   bool hurry;         /* somebody waits, so the current pause is cut short */
   bool retry_refused; /* msg_flush was called */
   uint64_t rounds, deliveries;
@@ -262,30 +261,26 @@ static int deliver_next(msg_relay *r, msg_session *session, msg_err *err) {
 }
 
 /* One attempt. After a failure it starts with a probe, which tells an outage from other trouble. */
-static int run_round(msg_relay *r, int64_t failures, bool outage, msg_err *err) {
+static int run_round(msg_relay *r, int64_t failures, msg_err *err) {
   msg_store *store = r->store;
   msg_session *session = NULL;
   int64_t start_ms = msg_clock_mono_ms();
-  bool probes = failures > 0 || outage;
-  int rc = msg_store_has(store, MSG_CAP_SERVER) ? store->ops->connect(store, err) : MSG_OK;
+  bool outage = msg_health_get(store) == MSG_HEALTH_DOWN, probes = failures > 0 || outage;
+  int rc = msg_health_connect(store, NULL, err);
   if (rc == MSG_OK)
     rc = msg_retry_open(store, &r->settings, outage ? 0 : failures, &session, err);
-  if (rc == MSG_OK && probes)
+  if (rc == MSG_OK && probes) {
     rc = session->ops->transaction.check(session, &(msg_unit){0}, err);
+    msg_health_report(store, rc == MSG_UNAVAILABLE ? MSG_HEALTH_DOWN : MSG_HEALTH_UP, err);
+  }
 
   msg_mutex_lock(r->backlog.mtx);
-  if (probes || rc != MSG_OK) {
-    r->outage = rc == MSG_UNAVAILABLE;
-    if (r->outage)
-      r->retry.error = *err;
-    msg_cond_broadcast(r->backlog.changed);
-  }
   bool stop = r->stop;
   msg_mutex_unlock(r->backlog.mtx);
 
   /* Another process may have discarded entries while the store was away. */
-  if (rc == MSG_OK && !stop && (probes || msg_clock_mono_ms() - start_ms > PROBE_MS))
-    msg_backlog_refresh(&r->backlog, NULL, MSG_REFRESH_ALL, PROBE_MS, NULL);
+  if (rc == MSG_OK && !stop && (probes || msg_clock_mono_ms() - start_ms > REFRESH_MS))
+    msg_backlog_refresh(&r->backlog, NULL, MSG_REFRESH_ALL, REFRESH_MS, NULL);
   if (rc == MSG_OK)
     rc = deliver_next(r, session, err);
   if (session)
@@ -304,7 +299,7 @@ static void run(void *arg) {
       r->retry_refused = false;
       msg_cond_broadcast(b->changed);
     }
-    if (!b->waiting.first && !r->outage) {
+    if (!b->waiting.first) {
       if (msg_cond_wait_until(b->changed, b->mtx, poll_ms) || r->stop)
         continue;
       msg_mutex_unlock(b->mtx);
@@ -318,11 +313,10 @@ static void run(void *arg) {
 
     msg_err err = MSG_ERR_INIT;
     int64_t failures = r->retry.failures;
-    bool outage = r->outage;
     r->hurry = false;
     r->delivering = true;
     msg_mutex_unlock(b->mtx);
-    err.rc = run_round(r, failures, outage, &err);
+    err.rc = run_round(r, failures, &err);
     msg_mutex_lock(b->mtx);
     r->delivering = false;
     r->rounds++;
@@ -350,35 +344,9 @@ msg_backlog *msg_relay_backlog(msg_relay *relay) {
 msg_relay_status msg_relay_get_status(msg_relay *relay) {
   const msg_backlog *b = &relay->backlog;
   msg_mutex_lock(b->mtx);
-  msg_relay_status status = {b->count, b->bytes, relay->retry.failures, relay->retry.error,
-                             relay->outage};
+  msg_relay_status status = {b->count, b->bytes, relay->retry.failures, relay->retry.error};
   msg_mutex_unlock(b->mtx);
   return status;
-}
-
-void msg_relay_report_outage(msg_relay *relay, const msg_err *error) {
-  msg_mutex_lock(relay->backlog.mtx);
-  relay->outage = true;
-  relay->retry.error = *error;
-  msg_cond_broadcast(relay->backlog.changed);
-  msg_mutex_unlock(relay->backlog.mtx);
-}
-
-int msg_relay_check_outage(msg_relay *relay, msg_err *err) {
-  const msg_backlog *b = &relay->backlog;
-  int64_t deadline_ms = msg_clock_mono_ms() + PROBE_MS;
-  msg_mutex_lock(b->mtx);
-  if (relay->outage) {
-    relay->hurry = true;
-    msg_cond_broadcast(b->changed);
-  }
-  while (relay->outage && msg_cond_wait_until(b->changed, b->mtx, deadline_ms))
-    continue;
-  int rc = relay->outage ? msg_err_set(err, MSG_UNAVAILABLE, "the server is still unreachable: %s",
-                                       relay->retry.error.text)
-                         : MSG_OK;
-  msg_mutex_unlock(b->mtx);
-  return rc;
 }
 
 int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms,
@@ -386,6 +354,8 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
   const msg_backlog *b = &relay->backlog;
   int64_t deadline_ms = msg_clock_add(msg_clock_mono_ms(), timeout_ms);
   int rc = MSG_OK;
+  const msg_session *caller = call ? call->session : NULL;
+  const int64_t turn_ms = msg_health_forbids_wait(caller) ? 1 : INTERRUPT_MS;
   msg_mutex_lock(b->mtx);
   uint64_t serial = b->last_serial, rounds = relay->rounds, deliveries = relay->deliveries;
   if (how == MSG_RELAY_FLUSH && b->refused.first)
@@ -400,8 +370,8 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
     if (how == MSG_RELAY_PROGRESS && relay->deliveries != deliveries)
       deadline_ms = msg_clock_add(now_ms, timeout_ms);
     deliveries = relay->deliveries;
-    bool failing =
-        relay->rounds != rounds && (relay->outage || relay->retry.failures >= LASTING_FAILURES);
+    bool outage = msg_health_get(relay->store) == MSG_HEALTH_DOWN;
+    bool failing = relay->rounds != rounds && (outage || relay->retry.failures >= LASTING_FAILURES);
     if (now_ms >= deadline_ms || relay->stop || (failing && how != MSG_RELAY_FLUSH)) {
       rc = msg_err_set(
           err, MSG_UNAVAILABLE, "committed messages still wait in the outbox (see msg_pending): %s",
@@ -409,8 +379,9 @@ int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms
       break;
     }
     msg_cond_wait_until(b->changed, b->mtx,
-                        deadline_ms - now_ms < INTERRUPT_MS ? deadline_ms : now_ms + INTERRUPT_MS);
+                        deadline_ms - now_ms < turn_ms ? deadline_ms : now_ms + turn_ms);
     msg_mutex_unlock(b->mtx);
+    rc = msg_health_check(caller, err);
     if (msg_call_interrupted(call))
       rc = msg_err_set(err, MSG_INTERRUPTED, "outbox: the wait was interrupted; delivery goes on");
     msg_mutex_lock(b->mtx);
@@ -564,7 +535,7 @@ void msg_relay_finish(msg_relay *relay) {
   msg_global_unlock();
   if (!last)
     return;
-  if (msg_relay_check_outage(relay, NULL) == MSG_OK)
+  if (msg_health_require(relay->store, NULL) == MSG_OK)
     msg_relay_wait(relay, MSG_RELAY_BRIEFLY, CLOSE_MS, NULL, NULL);
   msg_mutex_lock(b->mtx);
   bool delivered = relay->deliveries > 0;

@@ -7,6 +7,7 @@
 
 #include "engine/node/node.h"
 #include "engine/outbox/backlog.h"
+#include "store/health.h"
 
 typedef struct msg_relay msg_relay;
 
@@ -14,7 +15,6 @@ typedef struct msg_relay_status {
   size_t count, bytes; /* of the backlog */
   int64_t attempts;    /* failures since the last progress */
   msg_err error;       /* the last of them */
-  bool outage;         /* The store is known to be unreachable. */
 } msg_relay_status;
 
 /** Finds or starts the relay and takes a reference. The first caller's settings stay in force. */
@@ -29,11 +29,6 @@ void msg_relay_finish(msg_relay *relay);
 msg_backlog *msg_relay_backlog(msg_relay *relay);
 msg_relay_status msg_relay_get_status(msg_relay *relay);
 
-/** Reports that the store did not answer. The relay probes it until it does. */
-void msg_relay_report_outage(msg_relay *relay, const msg_err *error);
-/** Returns MSG_UNAVAILABLE, with the reason, while the store is known to be unreachable. */
-int msg_relay_check_outage(msg_relay *relay, msg_err *err);
-
 /** Waits briefly until the batches of other processes are delivered, unless one transaction can
  *  deliver them together with later ones. A commit calls this with the file's write lock, so that
  *  the next committers queue for that lock instead of all polling the store for their turn. */
@@ -45,7 +40,8 @@ enum msg_relay_wait {
   MSG_RELAY_FLUSH     /* the timeout is fixed, and refused batches are tried again */
 };
 /** Waits until everything that is in the backlog now has been delivered or refused. `call` supplies
- *  the interrupt probe and may be NULL. Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED. */
+ *  the interrupt probe and the session for msg_health_check, and may be NULL.
+ *  Errors: MSG_UNAVAILABLE, MSG_INTERRUPTED. */
 int msg_relay_wait(msg_relay *relay, enum msg_relay_wait how, int64_t timeout_ms,
                    const msg_call *call, msg_err *err);
 

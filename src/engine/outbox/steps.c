@@ -1,14 +1,15 @@
 /* steps.c - the steps that have not reached the server yet, and their check before a commit. */
 #include <string.h>
 
+#include "base/clock.h"
 #include "engine/outbox/channel.h"
 
 static bool is_selected(const msg_step_filter *filter, const msg_step *step) {
   if (!step->name || !filter->id)
     return step->name != NULL;
   return msg_oid_cmp(&step->id, filter->id) == 0 &&
-         (!filter->name ||
-          (step->sent_ms == filter->sent_ms && strcmp(step->name, filter->name) == 0));
+         (!filter->name || ((step->sent_ms == filter->sent_ms || filter->sent_ms == MSG_NEVER) &&
+                            strcmp(step->name, filter->name) == 0));
 }
 
 static int list_entries_locked(const msg_entry *entry, const msg_step_filter *filter,
@@ -53,6 +54,26 @@ int msg_channel_list_steps(msg_channel *channel, const msg_step_filter *filter, 
   return rc;
 }
 
+int msg_channel_confirm_step(msg_channel *channel, const msg_step *step, int64_t until_ms,
+                             int64_t *sent_ms, msg_err *err) {
+  if (!msg_store_has(channel->store, MSG_CAP_JOINS_STEPS))
+    return MSG_NOTFOUND;
+  msg_filter filter;
+  msg_message job;
+  msg_filter_init(&filter);
+  filter.bare = filter.ignores_locks = filter.bounded = true;
+  filter.without_step = step->name;
+  msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
+  int rc = msg_find_by_id(channel->session, filter, &step->id, &job, err);
+  if (rc != MSG_OK) /* The separate queries name the collection that a refusal is about. */
+    return rc == MSG_AUTH || rc == MSG_BACKEND ? MSG_NOTFOUND : rc;
+  bool holds = job.state == MSG_STATE_CLAIMED && strcmp(job.token, step->token) == 0 &&
+               job.until_ms > until_ms;
+  *sent_ms = job.timestamp_ms;
+  msg_message_clear(&job);
+  return holds ? MSG_OK : MSG_NOTFOUND;
+}
+
 int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err *err) {
   msg_session *session = channel->session;
   int rc = MSG_OK;
@@ -64,8 +85,12 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
                                           .items = &item,
                                           .n = 1,
                                           .node = msg_node_id(channel->node)};
-    if ((rc = msg_channel_await_settles(channel, &item, 1, err)) != MSG_OK ||
-        (rc = session->ops->steps.list(session, &same, msg_step_exists, NULL, err)) != MSG_OK)
+    if ((rc = msg_channel_await_settles(channel, &item, 1, err)) != MSG_OK)
+      return rc;
+    int64_t soon_ms = msg_clock_now_ms() + MSG_LEASE_MARGIN_MS, sent_ms;
+    if ((rc = msg_channel_confirm_step(channel, step, soon_ms, &sent_ms, err)) != MSG_NOTFOUND)
+      continue;
+    if ((rc = session->ops->steps.list(session, &same, msg_step_exists, NULL, err)) != MSG_OK)
       return rc;
     /* The lease is checked after the last of a job's steps, so that it outlasts the commit. */
     if (i + 1 == unit->step_count || msg_oid_cmp(&step[1].id, &step->id) != 0 ||

@@ -8,8 +8,6 @@
 #include "base/str.h"
 #include "engine/outbox/channel.h"
 
-/* A lease with less than the margin left is extended, so that it outlasts the host's commit. */
-#define LEASE_MARGIN_MS    1000
 #define LEASE_EXTENSION_MS 5000
 
 /* Completes a call that has buffered writes from index `first` on. A failed call leaves none. */
@@ -131,7 +129,7 @@ static int read_messages(msg_channel *channel, const msg_settle_item *items, siz
   msg_find *find = NULL;
   msg_filter_init(&filter);
   filter.states = states;
-  filter.bare = true;
+  filter.bare = filter.bounded = true;
   filter.ignores_locks = !locks;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)
@@ -218,7 +216,7 @@ int msg_channel_await_settles(const msg_channel *channel, const msg_settle_item 
     msg_mutex_unlock(b->mtx);
     if (found)
       rc = msg_relay_wait(f->relay, refused ? MSG_RELAY_FLUSH : MSG_RELAY_PROGRESS,
-                          channel->settings.write_timeout_ms, NULL, err);
+                          channel->settings.write_timeout_ms, &channel->own_call, err);
   }
   return rc;
 }
@@ -361,7 +359,7 @@ int msg_channel_check_leases(msg_channel *channel, const struct msg_unit_settle 
   size_t n = 0;
   msg_list claims = MSG_LIST_INIT;
   int rc = msg_channel_read_claims(channel, settle->items, settle->n, &claims, err);
-  int64_t soon_ms = msg_clock_now_ms() + LEASE_MARGIN_MS;
+  int64_t soon_ms = msg_clock_now_ms() + MSG_LEASE_MARGIN_MS;
   for (size_t i = 0; rc == MSG_OK && i < settle->n; i++) {
     const msg_message *claim =
         find_claim(&claims, &settle->items[i], settle->how.verb, settle->node);

@@ -216,7 +216,7 @@ static int look(msg_use *u, const msg_call *call, search *s) {
     rc = look_at_channel(call->channel, s);
   if (rc != MSG_OK || s->found)
     return rc;
-  if (msg_store_has(store, MSG_CAP_SERVER) && (rc = store->ops->connect(store, s->err)) != MSG_OK)
+  if ((rc = msg_health_connect(store, call->session, s->err)) != MSG_OK)
     return rc;
   return msg_store_has(store, MSG_CAP_FAILOVER) ? look_at_replica_set(u, msg_call_looks(call), s)
                                                 : look_at_store(u, msg_call_looks(call), false, s);
@@ -224,14 +224,14 @@ static int look(msg_use *u, const msg_call *call, search *s) {
 
 /* --- waiting ------------------------------------------------------------------------------- */
 
-/* A wait outlasts a locked file and an unreachable server. */
+/* A wait outlasts a locked file and an unreachable server, unless it holds a write lock. */
 static int look_until_final(const msg_wait *w, search *s) {
   const msg_channel *channel = w->call->channel;
   for (;;) {
     int rc = look(w->use, w->call, s);
     int64_t now_ms = msg_clock_mono_ms(), left_ms = w->deadline_ms - now_ms;
     bool may_change = rc == MSG_OK ? !s->out->final : rc == MSG_BUSY || rc == MSG_UNAVAILABLE;
-    if (!may_change || left_ms <= 0)
+    if (!may_change || left_ms <= 0 || msg_health_forbids_wait(w->call->session))
       return rc;
     if (w->call->blind ||
         (channel && msg_buffer_find_id(&channel->txn->buffer, channel->store, s->id, false)))

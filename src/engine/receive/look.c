@@ -2,6 +2,7 @@
 
 #include "base/mem.h"
 #include "engine/node/node_int.h"
+#include "store/health.h"
 
 /* Threads of one node that look at once may take everything from under each other's eyes, but one
  * of them always wins. */
@@ -418,11 +419,12 @@ static int look_once(msg_look *l, const msg_unseen *query, bool verify, size_t *
   finding f = {.found = MSG_LIST_INIT, .shares = !query->answers_to && (caps & MSG_CAP_PUSH)};
   int rc = MSG_OK;
   bool soon = f.shares, inbox;
-  while (!(inbox = is_in_inbox(l, query, &f, &soon, &rc, err)) && f.shares && !begin_turn(l))
+  while (!(inbox = is_in_inbox(l, query, &f, &soon, &rc, err)) && f.shares &&
+         (rc = msg_health_check(l->call->session, err)) == MSG_OK && !begin_turn(l))
     ;
   if (inbox && verify)
     soon = false;
-  if (!inbox)
+  if (!inbox && rc == MSG_OK)
     rc = f.shares ? look_in_turn(l, query, &f, err) : look_in_store(l, query, &f, err);
   if (rc == MSG_OK && f.found.n > 0)
     rc = inbox || f.shares ? mark_taken(l, &f, soon, out, err)

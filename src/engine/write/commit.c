@@ -96,7 +96,9 @@ static int retry_lapsed(msg_channel *channel, msg_err *err) {
 }
 
 static int send_directly(const plan *p, msg_err *err) {
-  int rc = p->ordered ? msg_channel_drain(p->channel, NULL, err) : MSG_OK;
+  int rc = msg_health_check(p->channel->session, err);
+  if (rc == MSG_OK && p->ordered)
+    rc = msg_channel_drain(p->channel, NULL, err);
   if (rc == MSG_OK)
     rc = run_directly(p->channel, 0, false, err);
   if (rc == MSG_LOCKED)
@@ -177,7 +179,7 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
 static int check(const plan *p, msg_err *err) {
   msg_channel *channel = p->channel;
   msg_unit_builder builder = {0};
-  int rc = msg_relay_check_outage(p->file->relay, err);
+  int rc = msg_health_require(channel->store, err);
   if (rc == MSG_OK)
     msg_relay_await_others(p->file->relay);
   /* The store can only tell that an id is taken once the earlier commits have reached it. */
@@ -196,7 +198,7 @@ static int check(const plan *p, msg_err *err) {
   for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++)
     rc = msg_channel_check_leases(channel, &builder.unit.settles[i], err);
   if (rc == MSG_UNAVAILABLE)
-    msg_relay_report_outage(p->file->relay, err);
+    msg_health_report(channel->store, MSG_HEALTH_DOWN, err);
   msg_unit_builder_clear(&builder);
   return rc;
 }

@@ -77,16 +77,15 @@ static int store_in_order(msg_use *u, const msg_call *call, const edit *e, msg_e
 /* A worker's commit checks its claim on the server and then writes the outbox, both under the write
  * lock. A cancellation that holds this lock cannot come between these two steps. */
 static int cancel(msg_use *u, const msg_call *call, edit e, msg_err *err) {
-  msg_outbox_table *lock = NULL;
   int rc = msg_handoff_store(u->node, call, e.id, err);
   if (rc == MSG_OK)
-    rc = call->channel ? msg_channel_lock_main(call->channel, &lock, err)
+    rc = call->channel ? msg_channel_lock_main(call->channel, err)
                        : msg_session_lock(call->session, err);
   e.records = u->actor.settings->record_deletes;
   if (rc == MSG_OK)
     rc = store_in_order(u, call, &e, err);
-  if (lock)
-    call->channel->txn->ops->close(lock);
+  if (call->channel)
+    msg_channel_unlock_main(call->channel);
   return rc;
 }
 

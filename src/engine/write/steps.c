@@ -13,7 +13,7 @@ static int find_job(const msg_use *u, msg_session *session, const msg_oid *id, u
   msg_filter filter;
   msg_filter_init(&filter);
   filter.states = states;
-  filter.bare = filter.ignores_locks = true;
+  filter.bare = filter.ignores_locks = filter.bounded = true;
   msg_message_init(out);
   msg_node_count(u->node, MSG_STAT_STORE_CALLS, 1);
   int rc = msg_find_by_id(session, filter, id, out, err);
@@ -149,8 +149,19 @@ static int read_claim(const msg_use *u, msg_session *session, msg_step *step, ms
   return rc == MSG_OK && !holds ? MSG_NOTFOUND : rc;
 }
 
-/* Locally the write lock keeps the answer true. On a server the commit checks the claim again. */
-static int check_claim(msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
+/* Succeeds only if nothing has a step of this name, and the claim holds. A step moves from the
+ * outbox to the store, so this looks there first, although it does not know sent_ms yet. */
+static int confirm_on_server(msg_channel *channel, msg_step *step, msg_err *err) {
+  const msg_step_filter named = {&step->id, step->name, MSG_NEVER, true};
+  int rc = msg_channel_list_steps(channel, &named, msg_step_exists, NULL, err);
+  if (rc != MSG_OK)
+    return rc == MSG_EXISTS ? MSG_NOTFOUND : rc;
+  return msg_channel_confirm_step(channel, step, step->recorded_ms, &step->sent_ms, err);
+}
+
+/* Checks that the claim holds and that the step is new. Locally the write lock keeps the answer
+ * true. On a server the commit checks both again. */
+static int check_in_store(msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
   msg_settle_item claim = {.id = step->id, .token = step->token};
   msg_channel *channel = call->channel;
   int rc = msg_handoff_settle(u, call, &claim, 1, NULL, err);
@@ -161,26 +172,27 @@ static int check_claim(msg_use *u, const msg_call *call, msg_step *step, msg_err
   if (channel && (rc = msg_channel_await_settles(channel, &claim, 1, err)) != MSG_OK)
     return rc;
   step->recorded_ms = call->session->ops->records.now_ms(call->session);
-  rc = read_claim(u, call->session, step, err);
-  if (rc != MSG_NOTFOUND || !step->allow_lapsed ||
-      (rc = msg_route_renew_lapsed(u, call, &claim, err)) != MSG_OK)
+  if (channel && (rc = confirm_on_server(channel, step, err)) != MSG_NOTFOUND)
     return rc;
-  return read_claim(u, call->session, step, err);
+  rc = read_claim(u, call->session, step, err);
+  if (rc == MSG_NOTFOUND && step->allow_lapsed &&
+      (rc = msg_route_renew_lapsed(u, call, &claim, err)) == MSG_OK)
+    rc = read_claim(u, call->session, step, err);
+  const msg_step_filter same = {&step->id, step->name, step->sent_ms, true};
+  bool unstored;
+  return rc == MSG_OK ? gather(u, call, &same, msg_step_exists, NULL, &unstored, err) : rc;
 }
 
 static int add_step(msg_use *u, const msg_call *call, msg_step *step, msg_err *err) {
   char id[MSG_OID_HEX + 1];
   msg_oid_hex(&step->id, id);
-  int rc = check_claim(u, call, step, err);
+  int rc = check_in_store(u, call, step, err);
   if (rc == MSG_NOTFOUND)
     return msg_err_set(err, MSG_LOCKED,
                        "the lease on message '%s' has ended or is not yours, so its step '%s' was "
                        "not recorded: roll back, because another worker may do this job",
                        id, msg_show(step->name).s);
-  const msg_step_filter same = {&step->id, step->name, step->sent_ms, true};
-  bool unstored;
-  if (rc != MSG_OK ||
-      (rc = gather(u, call, &same, msg_step_exists, NULL, &unstored, err)) != MSG_OK)
+  if (rc != MSG_OK)
     return rc;
   return msg_route_write(u, call, call->session, &(msg_unit){.steps = step, .step_count = 1}, err);
 }

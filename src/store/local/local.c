@@ -245,7 +245,7 @@ static int session_open(msg_store *store, msg_host *host, const char *queue,
   int rc = msg_local_session_open(store, host, queue, settings, out, err);
   if (rc != MSG_OK)
     return rc;
-  **out = (msg_session){&SESSION_OPS, store};
+  **out = (msg_session){.ops = &SESSION_OPS, .store = store};
   ((msg_local_session *)*out)->before_commit = msg_local_sets_decide;
   if (host)
     msg_local_holder_session_opened((msg_local_store *)store);

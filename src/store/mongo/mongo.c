@@ -37,7 +37,8 @@ static unsigned caps(const msg_store *base) {
   const msg_mongo_store *store = (const msg_mongo_store *)base;
   return MSG_CAP_OWN | MSG_CAP_WATCH | MSG_CAP_TEND | MSG_CAP_SERVER | MSG_CAP_SEEN_SOON |
          MSG_CAP_ASK_LISTENERS | (store->replicated ? MSG_CAP_WHOLE | MSG_CAP_FAILOVER : 0u) |
-         (store->replicated && !store->sharded ? MSG_CAP_PUSH : 0u);
+         (store->replicated && !store->sharded ? MSG_CAP_PUSH : 0u) |
+         (store->plain || store->sharded ? 0u : MSG_CAP_JOINS_STEPS);
 }
 
 static const char *place(const msg_store *base) {
@@ -84,7 +85,7 @@ static int session_open(msg_store *base, msg_host *host, const char *queue,
   msg_mongo_session *s = msg_zalloc(sizeof *s);
   if (!s)
     return msg_err_nomem(err);
-  s->base = (msg_session){&SESSION_OPS, base};
+  s->base = (msg_session){.ops = &SESSION_OPS, .store = base};
   s->store = (msg_mongo_store *)base;
   int rc = msg_mongo_session_set(s, queue, layout, err);
   if (rc != MSG_OK) {

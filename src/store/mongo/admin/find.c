@@ -21,6 +21,7 @@
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/quarantine.h"
 #include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/lifecycle/steps.h"
 
 struct msg_mongo_find {
   msg_find base;
@@ -89,6 +90,8 @@ static int query_many(struct msg_mongo_find *f, const msg_mongo_places *places,
     msg_mongo_pipe_add(&pipe, "$addFields", real);
     bson_destroy(real);
   }
+  if (f->filter.without_step)
+    msg_mongo_steps_exclude(f->s, &pipe, f->filter.without_step);
   msg_mongo_pipe_add(&pipe, "$sort", sort);
   int rc = msg_mongo_pipe_run(&pipe, &f->u, "find", opts, &cursor, &first, err);
   msg_mongo_rows_begin_merged(&f->rows, cursor, rc == MSG_OK ? first : NULL);
@@ -137,6 +140,8 @@ static int read_row(struct msg_mongo_find *f, msg_message *out, msg_err *err) {
     int rc = msg_mongo_rows_next(&f->rows, &f->u, "find", &doc, err);
     if (rc == MSG_NOTFOUND)
       break;
+    if (f->filter.bounded)
+      msg_mongo_restart_timeout(f->s, &f->u);
     if (rc == MSG_OK)
       rc = msg_mongo_is_acked(f->s, &f->u, &f->acked, doc, &acked, err);
     if (acked)
@@ -306,7 +311,7 @@ static int query(struct msg_mongo_find *f, const msg_mongo_places *places, msg_e
     msg_mongo_browse_append(&filter, &f->filter, f->locks.n > 0, f->s->queue->uses_sets);
     if (narrows && !has_due)
       msg_mongo_browse_narrow(&filter, &f->filter, &f->locks, f->now_ms);
-    if (places->n > 1 || sorts_waiting_jobs(f))
+    if (places->n > 1 || f->filter.without_step || sorts_waiting_jobs(f))
       rc = query_many(f, places, &filter, sort, err);
     else
       query_one(f, places->at[0], &filter, sort);
@@ -344,7 +349,8 @@ int msg_mongo_find(msg_session *base, const msg_filter *filter, msg_find **out, 
   int rc = copy_filter(filter, &f->filter) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   if (rc == MSG_OK && !filter->none && filter->limit != 0) {
     msg_mongo_seen_flush(s);
-    rc = msg_mongo_take(s->store, "find", &f->u, err);
+    rc = filter->bounded ? msg_mongo_take_bounded(s, "find", &f->u, err)
+                         : msg_mongo_take_unbounded(s, "find", &f->u, err);
     if (rc == MSG_OK)
       rc = start(f, err);
   }
@@ -395,7 +401,7 @@ int msg_mongo_get(msg_session *base, const msg_oid *id, msg_message *out, msg_er
     return msg_find_by_id(base, any, id, out, err);
   }
   msg_mongo_seen_flush(s);
-  int rc = msg_mongo_take(s->store, "get", &u, err);
+  int rc = msg_mongo_take_unbounded(s, "get", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = get_at(s, &u, id, out, err);

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/str.h"
+#include "store/health.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/store.h"
 
@@ -122,10 +123,13 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
     rc = MSG_UNAVAILABLE;
   if (strstr(error->message, "uthentication failed")) /* wrapped by the search for a server */
     rc = MSG_AUTH;
+  msg_err own;
+  err = err ? err : &own;
   msg_err_native(err, rc, is_of_server(error) ? MSG_DOMAIN_SERVER : MSG_DOMAIN_MONGOC,
                  (int)error->code, "%s: %s (MongoDB at %s)%s", what, error->message, store->hosts,
                  advice);
-  if (err)
-    err->retry = passing;
+  err->retry = passing;
+  if (rc == MSG_UNAVAILABLE)
+    msg_health_note_error(&store->base, err);
   return rc;
 }

@@ -1,6 +1,10 @@
 /* pool.c - clients on loan, and how long their calls may take. */
 #include "store/mongo/client/pool.h"
+
+#include <string.h>
+
 #include "base/clock.h"
+#include "store/health.h"
 #include "store/mongo/client/chores.h"
 #include "store/mongo/client/cluster.h"
 #include "store/mongo/client/fail.h"
@@ -87,6 +91,10 @@ static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
                          .pool = pool,
                          .client = client,
                          .until_ms = msg_clock_mono_ms() + write_timeout_ms};
+  /* Retries, the server's time limit and the search for a server all end before `until_ms`. */
+  int64_t patience_ms =
+      write_timeout_ms < MSG_MONGO_SELECT_MS ? write_timeout_ms : MSG_MONGO_SELECT_MS;
+  out->overdue_ms = msg_clock_mono_ms() + patience_ms / 2;
   return MSG_OK;
 }
 
@@ -128,12 +136,26 @@ int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out,
   return rc == MSG_OK ? begin(out, what, err) : rc;
 }
 
+static int take_for(const msg_mongo_session *s, bool bounded, const char *what, msg_mongo_use *out,
+                    msg_err *err) {
+  int64_t timeout_ms = bounded ? s->write_timeout_ms : MSG_MONGO_WRITE_MS;
+  *out = (msg_mongo_use){0};
+  int rc = msg_health_check(&s->base, err);
+  if (rc != MSG_OK || (rc = take(s->store, OPERATIONS, what, timeout_ms, out, err)) != MSG_OK)
+    return rc;
+  out->bounded = bounded;
+  msg_mongo_bound(out);
+  return begin(out, what, err);
+}
+
+int msg_mongo_take_unbounded(const msg_mongo_session *s, const char *what, msg_mongo_use *out,
+                             msg_err *err) {
+  return take_for(s, false, what, out, err);
+}
+
 int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,
                            msg_err *err) {
-  int rc = take(s->store, OPERATIONS, what, s->write_timeout_ms, out, err);
-  out->bounded = rc == MSG_OK;
-  msg_mongo_bound(out);
-  return rc == MSG_OK ? begin(out, what, err) : rc;
+  return take_for(s, true, what, out, err);
 }
 
 int msg_mongo_take_cursor(msg_mongo_store *store, const char *what, msg_mongo_use *out,
@@ -175,7 +197,21 @@ void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u) {
   msg_mongo_bound(u);
 }
 
+/* During an election the driver's monitors still reach some server. If they reach none, the outage
+ * is certain. A change stream keeps its client for long, so its late error proves no timeout. */
+static void report_timeout(const msg_mongo_use *u) {
+  size_t n;
+  mongoc_server_description_t **servers = mongoc_client_get_server_descriptions(u->client, &n);
+  bool certain = u->pool == u->store->cluster->operations;
+  for (size_t i = 0; i < n; i++)
+    certain = certain && strcmp(mongoc_server_description_type(servers[i]), "Unknown") == 0;
+  mongoc_server_descriptions_destroy_all(servers, n);
+  msg_health_report(&u->store->base, certain ? MSG_HEALTH_DOWN : MSG_HEALTH_SUSPECTED, NULL);
+}
+
 void msg_mongo_give(msg_mongo_use *u) {
+  if (u->client && msg_health_failed_since(&u->store->base, u->overdue_ms))
+    report_timeout(u);
   forget(u);
   bson_destroy(u->write_opts);
   if (u->bounded)

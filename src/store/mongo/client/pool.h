@@ -10,6 +10,7 @@ typedef struct msg_mongo_use {
   mongoc_client_pool_t *pool;
   mongoc_client_t *client;
   int64_t until_ms;   /* monotonic: nothing is tried again after it */
+  int64_t overdue_ms; /* An error after this monotonic time counts as a timeout. */
   bool bounded;       /* and no answer is waited for */
   bool compensates;   /* The server may finish these writes long after the client's timeout. */
   bson_t *write_opts; /* This is the last result of msg_mongo_write_opts. */
@@ -22,6 +23,9 @@ typedef struct msg_mongo_use {
  *  Each answer may take MSG_MONGO_SOCKET_MS: for looks, which read much, and for threads of ours.
  *  Errors: MSG_UNAVAILABLE none came free; MSG_FORKED. */
 int msg_mongo_take(msg_mongo_store *store, const char *what, msg_mongo_use *out, msg_err *err);
+/** This does the same for a session's call, which msg_health_check may refuse. */
+int msg_mongo_take_unbounded(const msg_mongo_session *s, const char *what, msg_mongo_use *out,
+                             msg_err *err);
 /** The same for a verb whose answers all have to come within the session's write_timeout_ms. Until
  *  the give, no other is taken by this thread. */
 int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,

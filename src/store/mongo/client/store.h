@@ -132,6 +132,7 @@ typedef struct msg_mongo_session {
   char check;            /* implementation_check: 'w', 't', 'i' */
   /* the owner's */
   bool changes_records; /* A commit has proved that the user may write records. */
+  bool reads_receipts;  /* A probe has proved that the user may read the receipts. */
 } msg_mongo_session;
 
 #endif

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "store/health.h"
 
 #define LINGER_MS  250  /* after the last that came: messages go first, */
 #define LINGERS_MS 2000 /* and after the first of them */
@@ -141,7 +142,8 @@ static bool any_handed_locked(const msg_mongo_session *s, uint64_t upto) {
 }
 
 void msg_mongo_seen_flush(msg_mongo_session *s) {
-  msg_mongo_seen_flush_within(s, s->write_timeout_ms);
+  if (!msg_health_forbids_wait(&s->base))
+    msg_mongo_seen_flush_within(s, s->write_timeout_ms);
 }
 
 void msg_mongo_seen_flush_within(msg_mongo_session *s, int64_t timeout_ms) {

@@ -31,6 +31,23 @@ static bson_t *filter_of(const msg_oid *id, int64_t sent_ms, const char *name) {
   return filter;
 }
 
+/* The server builds the same key as filter_of. */
+void msg_mongo_steps_exclude(const msg_mongo_session *s, msg_mongo_pipe *pipe, const char *name) {
+  bson_t *key = BCON_NEW("step", "{", "$concat", "[", "{", "$toString", "$_id", "}", "/", "{",
+                         "$toString", "{", "$convert", "{", "input", "{", "$ifNull", "[",
+                         "$sq.sent", "$timestamp", "]", "}", "to", "long", "onError", BCON_NULL,
+                         "}", "}", "}", "/", "{", "$literal", BCON_UTF8(name), "}", "]", "}");
+  bson_t *lookup = BCON_NEW("from", BCON_UTF8(s->queue->steps), "localField", "step",
+                            "foreignField", "_id", "as", "steps");
+  bson_t *none = BCON_NEW("step", "{", "$ne", BCON_NULL, "}", "steps", "[", "]");
+  msg_mongo_pipe_add(pipe, "$addFields", key);
+  msg_mongo_pipe_add(pipe, "$lookup", lookup);
+  msg_mongo_pipe_add(pipe, "$match", none);
+  bson_destroy(none);
+  bson_destroy(lookup);
+  bson_destroy(key);
+}
+
 /* Reads the members that identify a step. Returns false if the document is no step. */
 static bool read_key(const bson_t *doc, msg_step *out) {
   const char *key = msg_mongo_get_text(doc, "_id");
@@ -70,7 +87,8 @@ int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
                          void *arg, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
-  int rc = msg_mongo_take(s->store, WHAT, &u, err);
+  int rc = filter->name ? msg_mongo_take_bounded(s, WHAT, &u, err)
+                        : msg_mongo_take_unbounded(s, WHAT, &u, err);
   if (rc != MSG_OK)
     return rc;
   bson_t opts = BSON_INITIALIZER;

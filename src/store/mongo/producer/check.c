@@ -50,11 +50,17 @@ int msg_mongo_skip_existing(const msg_mongo_session *s, msg_mongo_use *u, msg_mo
   return rc;
 }
 
-/* A query, unlike a ping, needs our rights and is retried by the driver on a stale connection. */
-static int probe(const msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+/* A query, unlike a ping, needs our rights and is retried by the driver on a stale connection. A
+ * commit that goes on to check a claim finds out by that whether the server answers. */
+static int probe(msg_mongo_session *s, msg_mongo_use *u, const msg_unit *unit, msg_err *err) {
+  bool found, checks_claim = unit->step_count > 0 ||
+                             (unit->settle_count > 0 && unit->settles->how.verb != MSG_SETTLE_FREE);
+  if (checks_claim && s->reads_receipts)
+    return MSG_OK;
   bson_t *filter = BCON_NEW("_id", "outbox");
-  bool found;
-  int rc = msg_mongo_any(u, s->names.keys, "commit", filter, NULL, 0, &found, err);
+  int rc = msg_mongo_any(u, s->names.keys, unit->put_count || checks_claim ? "commit" : "probe",
+                         filter, NULL, 0, &found, err);
+  s->reads_receipts = rc == MSG_OK;
   bson_destroy(filter);
   return rc;
 }
@@ -69,7 +75,7 @@ int msg_mongo_check(msg_session *base, const msg_unit *unit, msg_err *err) {
     rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
     return rc;
-  rc = probe(s, &u, err);
+  rc = probe(s, &u, unit, err);
   if (rc == MSG_OK)
     rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &routes, err);
   if (rc == MSG_OK)
