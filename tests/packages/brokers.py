@@ -1,18 +1,15 @@
 """What the tests of the Celery transport share."""
 
 import json
-import socket
 import sys
-import threading
 import uuid
-from contextlib import suppress
-from urllib.parse import urlsplit
 
 import kombu
 import sqlite_msg as msg
 import sqlite_msg.celery  # noqa: F401 (This registers the URL.)
 from celery import Celery
-from installed import MONGODB, PATIENCE_S, Case, column
+from installed import PATIENCE_S, Case, column
+from proxy import Proxy
 
 
 class BrokerCase(Case):
@@ -63,32 +60,3 @@ def close(channel):
     channel.connection.client.close()
 
 
-class Proxy:
-    """A proxy for the tests' MongoDB server that drops every connection during an outage."""
-
-    def __init__(self, case):
-        parts = urlsplit(MONGODB)
-        self.server, self.down = (parts.hostname, parts.port), threading.Event()
-        self.countdown = []  # An outage begins when each of these byte strings has passed, in their order.
-        self.listening = case.enterContext(socket.create_server(("127.0.0.1", 0)))
-        case.addCleanup(self.listening.shutdown, socket.SHUT_RDWR)
-        address = f"127.0.0.1:{self.listening.getsockname()[1]}"
-        self.target = parts._replace(netloc=address, query="directConnection=true").geturl()
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        with suppress(OSError):
-            while True:
-                ends = self.listening.accept()[0], socket.create_connection(self.server)
-                for direction in (ends, ends[::-1]):
-                    threading.Thread(target=self.copy, args=direction, daemon=True).start()
-
-    def copy(self, source, sink):
-        with source, suppress(OSError):
-            while (data := source.recv(65536)) and not self.down.is_set():
-                if any(text in data for text in self.countdown[:1]):
-                    del self.countdown[:1]
-                    if not self.countdown:
-                        self.down.set()
-                sink.sendall(data)
-            sink.shutdown(socket.SHUT_RDWR)

@@ -8,7 +8,8 @@ from contextlib import chdir
 from unittest import mock
 
 import kombu
-from brokers import BrokerCase, Proxy, close, publish, take_all
+from brokers import BrokerCase, close, publish, take_all
+from proxy import Proxy
 from celery import Celery, signals
 from celery.app.task import Context
 from celery.backends.rpc import RPCBackend

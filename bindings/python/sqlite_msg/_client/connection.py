@@ -206,6 +206,20 @@ def is_temporary(error: BaseException) -> bool:
     return isinstance(error, Exception) and any(text in str(error) for text in _TEMPORARY_ERRORS)
 
 
+def is_outage(error: BaseException) -> bool:
+    """Tell whether an error has the code UNAVAILABLE."""
+    return isinstance(error, Exception) and "msg: UNAVAILABLE" in str(error)
+
+
+def require_server(db: sqlite3.Connection) -> None:
+    """Raise during an outage. Any other error is left to the call that follows, which may need fewer rights."""
+    try:
+        query(db, "SELECT msg_ping()")
+    except sqlite3.DatabaseError as error:
+        if is_outage(error):
+            raise
+
+
 def _fetch(db: sqlite3.Connection, sql: str, parameters: tuple[object, ...]) -> Rows:
     cursor = db.cursor()
     try:

@@ -31,7 +31,7 @@ class Claimer:
         self.waiting: deque[Attempt] = deque()
         self._held: dict[Attempt, None] = {}
         self._plan = plan
-        self._is_local = is_local
+        self.is_local = is_local
         self._most = self._count = plan.batch * plan.concurrency
         # The next jobs are claimed in the transaction that acknowledges the last one.
         self._prefetches = is_local and plan.concurrency == 1 and plan.handler_in_transaction and not plan.transaction
@@ -94,7 +94,7 @@ class Claimer:
 
         A local store needs the write lock. Give it back if it came during a pause, which a batch could fill.
         """
-        if not self._is_local:
+        if not self.is_local:
             query(db, "BEGIN")  # Without the lock, the commit goes straight to the server.
             return
         for tries_left in reversed(range(_BEGIN_TRIES)):

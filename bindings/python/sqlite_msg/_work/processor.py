@@ -18,7 +18,7 @@ from contextvars import copy_context
 from typing import Any
 
 from .._client.background import POLL_S, WAIT_MS
-from .._client.connection import is_temporary, query
+from .._client.connection import is_outage, is_temporary, query, require_server
 from .attempt import Attempt, Job, Outcome, Snooze, call_callbacks, refuse_awaitable, timeout_error
 from .claimer import Claimer
 from .endings import Ending, ending_of, is_dead
@@ -105,6 +105,22 @@ class Processor:
                 warn_at = float("inf")
                 _log.warning("The worker on %r waits for a task that has left a transaction open.", self._plan.topic)
 
+    async def _wait_for_server(self) -> None:
+        """Wait outside a transaction until the server answers. An open transaction must have no writes."""
+        has_waited = False
+        while not self._claimer.is_local:
+            try:
+                return require_server(self.db)
+            except sqlite3.DatabaseError as error:
+                if self.stopped:
+                    raise
+                if not has_waited:
+                    _log.warning("A finished job on %r waits for the server: %s", self._plan.topic, error)
+            has_waited = True
+            commit(self.db)
+            await self.pause(_LOCKED_S)
+            await self.wait_outside_transaction()
+
     def reset_cursors(self) -> bool:
         """Free the lock or snapshot of a cursor that a handler has left open. Tell whether there was one."""
         if not (self._owns_cursors and has_open_cursor(self.db)):
@@ -139,9 +155,23 @@ class Processor:
 
     async def _transact(self, attempt: Attempt, with_handler: bool) -> None:
         """Commit the job's writes with its acknowledgement, or roll back and raise."""
+        if self._plan.transaction and not with_handler:  # A framework may take the write lock when it begins.
+            await self._wait_for_server()
+        while not await self._try_transaction(attempt, with_handler):
+            with_handler = False
+            await self.pause(_LOCKED_S)
+            await self.wait_outside_transaction()
+            await self._wait_for_server()
+
+    async def _try_transaction(self, attempt: Attempt, with_handler: bool) -> bool:
+        """Return False if an outage has failed a transaction that had nothing but the acknowledgement.
+
+        A callback never runs twice, because it may have used up an iterator or the pending changes of an ORM.
+        """
         db, framework = self.db, self._plan.transaction
         marker = Marker(db, self._plan.slot) if framework else None
         is_ours, acknowledged = True, False  # The transaction is not ours if only other tasks wrote in it.
+        can_repeat = False
         try:
             stack = ExitStack() if framework else None
             with stack or (implicit_transactions(db) if with_handler else nullcontext()):
@@ -157,7 +187,8 @@ class Processor:
                             raise
                 elif with_handler:
                     await self.call_handler(attempt)
-                await self.acknowledge(attempt, changes)
+                can_repeat = not attempt.callbacks and not (with_handler and (framework or db.in_transaction))
+                await self.acknowledge(attempt, changes, has_pinged=bool(framework) and not with_handler)
                 if marker:
                     marker.set()
                     acknowledged = True
@@ -169,6 +200,8 @@ class Processor:
             if is_ours and self.is_original_process():
                 rollback(db)
             if not (marker and acknowledged and isinstance(error, Exception) and marker.is_present()):
+                if can_repeat and is_outage(error) and not self.stopped:
+                    return False
                 raise
             _log.exception("Job %s is done, but its transaction failed after the commit.", attempt.job.id)
         if marker and not (acknowledged and marker.is_present()):
@@ -176,6 +209,7 @@ class Processor:
                 "The job's transaction was rolled back although its handler returned. In Django, "
                 "catch a database error only outside an inner atomic block."
             )
+        return True
 
     async def _begin(self, begin: Callable[[], object], is_free: bool) -> None:
         """Begin a framework's transaction. If `is_free`, a failure costs the job no attempt."""
@@ -260,13 +294,15 @@ class Processor:
             while task.cancelling() and not self._is_cancelled():
                 task.uncancel()
 
-    async def acknowledge(self, attempt: Attempt, changes: int) -> None:
+    async def acknowledge(self, attempt: Attempt, changes: int, has_pinged: bool = False) -> None:
         """Run the commit callbacks and acknowledge. `changes` is total_changes before the transaction."""
         db = self.db
         callbacks = attempt.callbacks or []
         has_written = db.in_transaction and db.total_changes != changes
         tries = 0
         while True:
+            if tries or (callbacks and not has_written and not has_pinged):
+                await self._wait_for_server()
             if not db.in_transaction:
                 query(db, "BEGIN")
             try:

@@ -21,7 +21,7 @@ from itertools import takewhile
 from typing import Any, NoReturn, TypeVar, cast
 
 from .._client.background import POLL_S
-from .._client.connection import ask_engine, is_temporary, query, query_messages
+from .._client.connection import ask_engine, is_temporary, query, query_messages, require_server
 from .._client.json_values import json_copy
 from .._client.options import Duration, duration_ms, milliseconds
 from .attempt import Attempt, Snooze, call_callbacks, is_write_cursor, refuse_awaitable
@@ -296,6 +296,8 @@ class Steps:
         has_writes, callbacks = self._has_writes(), step.callbacks or []
         can_repeat = not self._connection().in_transaction
         try:
+            if can_repeat:  # The step waits for the server before it takes the lock or runs a callback.
+                require_server(self._connection())
             with self._transaction():
                 can_repeat = can_repeat and not has_writes and not callbacks
                 with step.calling():

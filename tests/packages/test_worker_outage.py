@@ -1,0 +1,102 @@
+"""Workers whose server goes away between the end of a handler or step and its commit."""
+
+import asyncio
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+
+import sqlite_msg as msg
+from installed import MONGODB, PATIENCE_S, Case, column, until
+from proxy import Proxy
+
+
+class Scenario:
+    """One worker with a file of its own and a single job, whose work waits until the outage has begun."""
+
+    def __init__(self, case, name):
+        self.case, self.name, self.path = case, name, case.folder / f"{name}.db"
+        self.calls, self.pings, self.locked_pings = 0, 0, 0
+
+    def work(self, job, *, writes):
+        self.calls += 1
+        self.case.all_working.wait(PATIENCE_S)
+        if writes:
+            rows = iter([(1,)])  # A second call of the callback would write nothing.
+            job.before_commit(lambda: self.db.executemany("INSERT INTO done VALUES (?)", rows))
+
+    def trace(self, sql):
+        if "msg_ping" in sql:
+            self.pings += 1
+            self.locked_pings += self.db.in_transaction
+
+    @contextmanager
+    def atomic(self):
+        self.db.execute("BEGIN IMMEDIATE")
+        with self.db:
+            yield
+
+    def handle(self, job):
+        writes = "callback" in self.name
+        return job.step("s", self.work, job, writes=writes) if "step" in self.name else self.work(job, writes=writes)
+
+    async def handle_async(self, job):
+        if step := self.handle(job):
+            await step
+
+    def run(self):
+        with closing(sqlite3.connect(self.path)) as self.db:
+            self.db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
+            msg.load(self.db, self.case.proxy.target)
+            with self.db:
+                msg.enqueue(self.db, self.name, 1, max_attempts=1)
+            self.db.set_trace_callback(self.trace)
+            options = {"idle_ms": 0, "lease_ms": "1h", "batch": 2 if "batch" in self.name else 1}
+            options["transaction"] = self.atomic if "framework" in self.name else None
+            if "async" in self.name:
+                done = asyncio.run(msg.Worker(self.db, self.name, self.handle_async, **options).run_async())
+            else:
+                done = msg.Worker(self.db, self.name, self.handle, **options).run()
+            return done, self.calls, column(self.db, "SELECT value FROM done")
+
+
+class MongoDB(Case):
+    target = MONGODB
+
+    def setUp(self):
+        super().setUp()
+        self.proxy = Proxy(self)
+        self.enterContext(self.assertLogs("sqlite_msg", "WARNING"))
+
+    def test_finished_work_waits_without_the_write_lock_and_runs_once(self):
+        ways = ("plain", "step", "batch", "framework", "async", "async.step")
+        scenarios = [Scenario(self, way + writes) for way in ways for writes in ("", ".callback")]
+        self.all_working = threading.Barrier(len(scenarios), self.proxy.down.set)
+        with ThreadPoolExecutor(len(scenarios)) as pool:
+            runs = [pool.submit(each.run) for each in scenarios]
+            try:
+                for each, run in zip(scenarios, runs, strict=True):
+                    until(lambda each=each, run=run: each.pings - each.locked_pings > 2 or run.done())
+                    with closing(sqlite3.connect(each.path, timeout=0)) as application:
+                        application.execute("BEGIN IMMEDIATE")
+            finally:
+                self.proxy.down.clear()
+        for each, run in zip(scenarios, runs, strict=True):
+            self.assertEqual(run.result(), (1, 1, [1] * ("callback" in each.name)), each.name)
+
+    def test_a_commit_that_has_only_the_acknowledgement_is_repeated(self):
+        def trace(sql):
+            if sql == "COMMIT" and not pings:
+                self.proxy.down.set()
+            elif "msg_ping" in sql:
+                pings.append(sql)
+                if len(pings) == 2:
+                    self.proxy.down.clear()
+
+        calls, pings = [], []
+        self.target = self.proxy.target
+        db = self.connect(isolation_level=None)
+        msg.enqueue(db, "repeated", 1, max_attempts=1)
+        db.set_trace_callback(trace)
+        self.assertEqual(msg.Worker(db, "repeated", calls.append, idle_ms=0, lease_ms="1h").run(), 1)
+        self.assertEqual((len(calls), column(db, "SELECT state FROM msg_jobs WHERE topic = 'repeated'")), (1, []))
