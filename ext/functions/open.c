@@ -82,14 +82,14 @@ static int open_node(msg_invocation *in, const char *target, const msg_settings 
 int msg_run_open(msg_invocation *in, msg_err *err) {
   msg_settings settings;
   msg_settings_init(&settings);
-  /* A target that is not valid text keeps this name, which is not that of the local store. */
-  const char *target = msg_in_has(in, 0) ? "invalid" : "";
-  int rc;
-  if ((target[0] && (rc = msg_in_text(in, 0, "target", &target, err)) != MSG_OK) ||
+  const char *target = "";
+  int rc = msg_in_has(in, 0) ? msg_in_text(in, 0, "target", &target, err) : MSG_OK;
+  if (rc != MSG_OK ||
       (!target[0] && (rc = msg_connection_env_settings(in->c, &settings, err)) != MSG_OK) ||
       (in->argc > 1 && (rc = msg_settings_read(in->c, in->argv[1], &settings, err)) != MSG_OK) ||
       (rc = open_node(in, target, &settings, err)) != MSG_OK)
-    msg_connection_open_failed(in->c, target);
+    msg_connection_open_failed(in->c,
+                               in->argc ? (const char *)sqlite3_value_text(in->argv[0]) : NULL);
   msg_settings_clear(&settings);
   return rc;
 }

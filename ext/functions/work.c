@@ -206,7 +206,6 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
   if (answers)
     msg_node_forget(w->o->node);
   msg_worker_clear(w);
-  end_abandoned_read(in->c);
   w->o->readers--;
   return rc;
 }

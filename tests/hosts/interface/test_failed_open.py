@@ -47,7 +47,7 @@ class FailedOpen(Case):
 
     def test_targets(self):
         misspelled = self.uri.replace("mongodb", "mongo")
-        for target in self.uri, self.uri.encode(), misspelled, "mongodb://", "env:SHOP", "env:MSG_TEST_UNSET":
+        for target in self.uri, self.uri.encode(), misspelled, "mongodb://", "env:SHOP":
             with self.subTest(target), mock.patch.dict(os.environ, SHOP="mongodb://"):
                 self.check_needs_an_explicit_open(self.failed(target))
 
@@ -72,6 +72,9 @@ class FailedOpen(Case):
         db = self.failed(self.uri, "{")
         self.assertFails("msg: ", db.one, "SELECT msg_open('local', '{')")
         self.check_needs_an_explicit_open(db)
+
+    def test_a_program_may_fall_back_on_the_default_if_its_variable_is_unset(self):
+        self.assertTrue(self.failed("env:MSG_TEST_UNSET").enqueue("ship"))
 
     def test_the_current_node_stays(self):
         db = self.db("first")
