@@ -33,6 +33,9 @@ typedef struct msg_put {
   bool existed;         /* out: key seen within its window: nothing was added */
   bool claimed;         /* out: a claimed job has made `keeps` add nothing; its lease may be over */
   int64_t keep_ms;      /* With message->replaces: how long its topic keeps history, or 0. */
+  bool stays;           /* In transaction.undo: this send is not taken back. */
+  bool repeated; /* out, also of transaction.check: this process's failed send has stored it. */
+  bool resumes;  /* The store notes here that the key belongs to an unfinished send. */
 } msg_put;
 
 /* What one node may be handed now. */
@@ -165,7 +168,7 @@ typedef struct msg_unit {
   size_t put_count;
   const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */
   bool reached; /* out of a failed apply: something of it may be in the store all the same.
-                 * In of an undo: it was such a failure */
+                 * In an undo it says that the call has timed out. */
 } msg_unit;
 
 /* What an update or a removal expects of its message. The store tests this and writes in one step,

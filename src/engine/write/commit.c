@@ -6,6 +6,7 @@
 #include "engine/flow/admission.h"
 #include "engine/outbox/holds.h"
 #include "engine/write/route.h"
+#include "engine/write/take_back.h"
 #include "store/hold.h"
 
 /* The writes of the transaction to one queue. */
@@ -47,33 +48,58 @@ static int compare_tokens(const void *a, const void *b) {
   return strcmp(((const msg_settle_item *)a)->token, ((const msg_settle_item *)b)->token);
 }
 
-/* Applies the queue's writes from index `from` on, or takes back those that were applied. */
-static int run_directly(msg_channel *channel, size_t from, bool undo, msg_err *err) {
-  msg_txn *txn = channel->txn;
-  msg_session *session = channel->session;
-  msg_unit_builder builder = {.unit.reached = undo && txn->in_doubt};
+static void mark_applied(const msg_channel *channel, size_t from, bool applied) {
+  const msg_buffer *buffer = &channel->txn->buffer;
+  for (size_t i = from; i < buffer->n; i++)
+    if (belongs(buffer->at[i], channel->store, !applied))
+      buffer->at[i]->applied = applied;
+}
+
+static int apply(msg_channel *channel, msg_err *err) {
+  msg_unit_builder builder = {0};
   msg_unit *unit = &builder.unit;
   msg_use use;
-  int rc = build_unit(channel, from, undo, &builder, err);
-  /* The store undoes each run of items with the same token by one set of writes. */
-  for (size_t i = 0; rc == MSG_OK && undo && i < unit->settle_count; i++)
-    qsort(unit->settles[i].items, unit->settles[i].n, sizeof(msg_settle_item), compare_tokens);
-  if (rc == MSG_OK && !undo && (rc = msg_channel_check_steps(channel, unit, err)) != MSG_OK) {
-    msg_unit_builder_clear(&builder);
-    return rc;
-  }
-  if (rc == MSG_OK && (rc = msg_use_begin(&use, channel->node, err)) == MSG_OK) {
-    rc = undo ? MSG_STORE(&use, session, transaction.undo, &use.actor, unit, err)
-              : MSG_STORE(&use, session, transaction.apply, &use.actor, unit, err);
-    msg_use_end(&use);
-  }
-  if (!undo && rc == MSG_OK)
+  int rc = build_unit(channel, 0, false, &builder, err);
+  if (rc != MSG_OK || (rc = msg_channel_check_steps(channel, unit, err)) != MSG_OK ||
+      (rc = msg_use_begin(&use, channel->node, err)) != MSG_OK)
+    goto done;
+  rc = MSG_STORE(&use, channel->session, transaction.apply, &use.actor, unit, err);
+  msg_use_end(&use);
+  if (rc == MSG_OK)
     msg_deliver_put(channel->store, unit);
-  if (!undo)
-    txn->in_doubt = rc != MSG_OK && unit->reached;
-  for (size_t i = from; i < txn->buffer.n; i++)
-    if (belongs(txn->buffer.at[i], channel->store, undo))
-      txn->buffer.at[i]->applied = !undo && (rc == MSG_OK || unit->reached);
+  if (rc == MSG_OK || unit->reached)
+    mark_applied(channel, 0, true);
+  /* A server without transactions also keeps a part of what it refuses, but leaves no doubt. */
+  channel->txn->in_doubt =
+      rc != MSG_OK && unit->reached && msg_store_has(channel->store, MSG_CAP_WHOLE);
+done:
+  msg_unit_builder_clear(&builder);
+  return rc;
+}
+
+static bool ends_job(const msg_txn *txn) {
+  for (size_t i = 0; i < txn->buffer.n; i++)
+    if (msg_record_ends_job(&txn->buffer.at[i]->record))
+      return true;
+  return false;
+}
+
+/* Takes back the queue's applied writes from index `from` on. */
+static int undo(msg_channel *channel, size_t from, msg_err *err) {
+  const msg_txn *txn = channel->txn;
+  msg_unit_builder builder = {.unit.reached = txn->in_doubt};
+  msg_unit *unit = &builder.unit;
+  msg_use use;
+  int rc = build_unit(channel, from, true, &builder, err);
+  if (rc != MSG_OK || (rc = msg_use_begin(&use, channel->node, err)) != MSG_OK)
+    goto done;
+  /* The store undoes each run of items with the same token by one set of writes. */
+  for (size_t i = 0; i < unit->settle_count; i++)
+    qsort(unit->settles[i].items, unit->settles[i].n, sizeof(msg_settle_item), compare_tokens);
+  rc = msg_take_back(&use, channel->session, unit, txn->in_doubt && !ends_job(txn), err);
+  msg_use_end(&use);
+done:
+  mark_applied(channel, from, false);
   msg_unit_builder_clear(&builder);
   return rc;
 }
@@ -92,13 +118,13 @@ static int retry_lapsed(msg_channel *channel, msg_err *err) {
   msg_unit_builder_clear(&builder);
   if (rc != MSG_OK)
     return rc;
-  return any ? run_directly(channel, 0, false, err) : MSG_LOCKED;
+  return any ? apply(channel, err) : MSG_LOCKED;
 }
 
 static int send_directly(const plan *p, msg_err *err) {
   int rc = p->ordered ? msg_channel_drain(p->channel, NULL, err) : MSG_OK;
   if (rc == MSG_OK)
-    rc = run_directly(p->channel, 0, false, err);
+    rc = apply(p->channel, err);
   if (rc == MSG_LOCKED)
     rc = retry_lapsed(p->channel, err);
   return rc == MSG_BUSY ? MSG_UNAVAILABLE : rc; /* On BUSY the host would retry the commit. */
@@ -134,6 +160,7 @@ static int send_unrecorded(msg_txn *txn, const plan *plans, size_t n, msg_err *e
     if (!p->recorded && p->settles == (turn >= n) && (rc = send_directly(p, err)) != MSG_OK)
       failed = p->channel->store;
   }
+  txn->in_doubt = txn->in_doubt || rc == MSG_UNAVAILABLE;
   txn->stands = endings_stand(txn, failed);
   return rc;
 }
@@ -173,6 +200,14 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
   return MSG_OK;
 }
 
+/* A repeated send that the store already has stays out of the outbox, because the relay of another
+ * process would find its id taken. The unit's puts are in the order of the buffer. */
+static void skip_repeated(const msg_buffer *buffer, const msg_unit *unit) {
+  for (size_t i = 0, k = 0; k < unit->put_count; i++)
+    if (&buffer->at[i]->record.message == unit->puts[k].message)
+      buffer->at[i]->applied = unit->puts[k++].repeated;
+}
+
 /* Fails the commit for what the store would refuse. Nothing becomes visible to consumers. */
 static int check(const plan *p, msg_err *err) {
   msg_channel *channel = p->channel;
@@ -195,6 +230,8 @@ static int check(const plan *p, msg_err *err) {
     rc = msg_channel_check_steps(channel, &builder.unit, err);
   for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++)
     rc = msg_channel_check_leases(channel, &builder.unit.settles[i], err);
+  if (rc == MSG_OK)
+    skip_repeated(&channel->txn->buffer, &builder.unit);
   if (rc == MSG_UNAVAILABLE)
     msg_relay_report_outage(p->file->relay, err);
   msg_unit_builder_clear(&builder);
@@ -432,7 +469,7 @@ void msg_txn_rollback_to(msg_txn *txn, size_t writes) {
   for (size_t i = writes; !txn->stands && i < txn->buffer.n; i++) {
     const msg_write *w = txn->buffer.at[i];
     msg_err cause, warning;
-    if (w->applied && run_directly(w->channel, i, true, &cause) != MSG_OK) {
+    if (w->applied && undo(w->channel, i, &cause) != MSG_OK) {
       msg_err_set(&warning, cause.rc, "rolled back, but what was sent may stay: %s", cause.text);
       txn->warn(warning.text);
     }

@@ -6,6 +6,7 @@
 #include "engine/dispatch/producer.h"
 #include "engine/flow/admission.h"
 #include "engine/flow/level.h"
+#include "engine/write/take_back.h"
 
 typedef struct writing {
   msg_use *use;
@@ -50,6 +51,11 @@ int msg_route_store(msg_use *u, msg_session *session, msg_unit *unit, msg_err *e
   rc = MSG_STORE(u, session, put, &u->actor, unit->puts, unit->put_count, err);
   if (rc == MSG_OK)
     msg_deliver_put(u->node->store, unit);
+  if (rc != MSG_UNAVAILABLE || !session->ops->transaction.undo)
+    return rc;
+  msg_unit sends = {.puts = unit->puts, .put_count = unit->put_count, .reached = true};
+  if (msg_take_back(u, session, &sends, true, NULL) != MSG_OK)
+    return msg_err_set(err, MSG_NOMEM, "the send timed out, and may stay because memory ran out");
   return rc;
 }
 

@@ -11,10 +11,10 @@
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/consumer/settle.h"
+#include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
-#include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -224,6 +224,7 @@ static int put_alone(msg_mongo_session *s, const msg_actor *actor, msg_unit *uni
   msg_message now = msg_mongo_stamped(unit->puts[0].message, msg_clock_now_ms());
   msg_put one = {.message = &now};
   int rc = msg_mongo_put(&s->base, actor, &one, 1, err);
+  unit->puts[0].existed = one.existed;
   unit->reached = rc == MSG_UNAVAILABLE;
   return rc;
 }
@@ -278,7 +279,7 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
   if (!unit->receipt && unit->step_count + unit->settle_count + unit->change_count == 0 &&
       unit->put_count == 1 && msg_mongo_is_plain(unit->puts[0].message))
     return put_alone(s, actor, unit, err);
-  int rc = msg_mongo_regrets_recall(s, unit, err);
+  int rc = msg_mongo_compensate_before(s, unit, err);
   if (rc == MSG_OK)
     rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
@@ -289,6 +290,7 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
     unit->reached = rc != MSG_OK && (a.worked || !s->store->replicated);
   }
   if (rc == MSG_OK) {
+    msg_mongo_compensations_forget(s, unit);
     follow_up(s, &u, &a);
     msg_mongo_note_applied(s, unit);
   }
@@ -335,7 +337,8 @@ static int run_alone(msg_mongo_session *s, msg_mongo_work run, void *arg, msg_er
 }
 
 int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
-  int rc = msg_mongo_undo_now(base, actor, unit, err);
+  (void)actor;
+  int rc = msg_mongo_compensate_unit((msg_mongo_session *)base, unit, err);
   if (rc == MSG_OK && unit->step_count > 0)
     rc = run_alone((msg_mongo_session *)base, msg_mongo_steps_undo, unit, err);
   if (rc != MSG_OK || unit->change_count == 0)
@@ -349,10 +352,13 @@ int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, ms
 int msg_mongo_check_unit(msg_session *base, const msg_unit *unit, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   int rc = msg_mongo_check(base, unit, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_mongo_compensations_forget(s, unit);
   bool changes = unit->change_count > 0;
   for (size_t i = 0; !changes && i < unit->put_count; i++)
     changes = unit->puts[i].message->part_of != NULL; /* The relay keeps holds in records. */
-  if (rc != MSG_OK || !changes || s->changes_records)
+  if (!changes || s->changes_records)
     return rc;
   rc = run_alone(s, probe_records, NULL, err);
   s->changes_records = rc == MSG_OK;

@@ -18,8 +18,8 @@
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/consumer/consumer.h"
+#include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/deadline.h"
-#include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/sweep.h"
@@ -57,7 +57,7 @@ static void store_close(msg_store *base) {
     msg_mongo_seers_free(p);
   }
   for (msg_mongo_queue *q = store->queues; q; q = q->next)
-    msg_mongo_regrets_free(q);
+    msg_mongo_compensations_free(q);
   msg_mongo_places_free(store);
   msg_mongo_queues_free(store);
   msg_free(store->met);

@@ -13,7 +13,7 @@
 #include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/format/uri.h"
-#include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/ops.h"
@@ -204,7 +204,7 @@ static void warn_of_options(msg_mongo_store *s) {
     msg_mongo_warn(s, MSG_MONGO_WARN_OPTIONS, text);
 }
 
-static const msg_mongo_task TASKS[] = {msg_mongo_marks_try_locked, msg_mongo_regret_try_locked,
+static const msg_mongo_task TASKS[] = {msg_mongo_marks_try_locked, msg_mongo_compensate_locked,
                                        msg_mongo_leftovers_try_locked, NULL};
 
 static int build(msg_mongo_store *s, const char *text, mongoc_uri_t *uri, msg_err *err) {

@@ -62,7 +62,7 @@ class Ambiguous(OwnServer):
                 self.assertEqual((job["id"], job["value"]), (id, "x"))
 
     def test_a_send_that_waits_or_is_in_a_group(self):
-        for how in ({"key": "k", "wait_for": "empty"}, {"group": "g"}):
+        for how in ({"wait_for": "empty"}, {"group": "g"}):
             self.unknown("commitTransaction", times=1000)
             self.assertRaises(support.sqlite3.Error, self.n.enqueue, "work", "x", **how)
             self.fail_point("off")
@@ -84,11 +84,11 @@ class Ambiguous(OwnServer):
         until(lambda: not self.find({"topic": "late"}))
 
     def test_an_id_sent_again(self):
-        """What is regretted is not what the same id is sent for next."""
+        """The first send stays, and its repetition succeeds at once or later."""
         id = "%024x" % 1
         send = """INSERT INTO msg_messages(id, topic, value, exclusive)
                   VALUES ('%s', 'work', 'x', 1)""" % id
-        for after in (lambda: None, lambda: until(lambda: not self.find({"topic": "work"}))):
+        for after in (lambda: None, lambda: self.stays("work")):
             self.unknown("insert")
             self.assertRaises(support.sqlite3.Error, self.sender.rows, send)
             after()

@@ -165,7 +165,7 @@ const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts) {
 
 /* The driver fixes this limit when the transaction starts, but the commit of a large transaction
  * also gets as long as its writes took. A commit that times out is stopped sooner, by ending its
- * session (regret.h). */
+ * session (compensation.h). */
 int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u) {
   return time_limit_ms(u, TRANSACTION_LIFETIME_MS, WRITE_LIMIT_MIN_MS);
 }

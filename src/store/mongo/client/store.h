@@ -43,8 +43,8 @@ typedef struct msg_mongo_queue {
   atomic_bool uses_sets;              /* This process has seen a sign of members or waiting jobs. */
   atomic_bool uses_steps;             /* This process has written or read a step. */
   /* shared: guarded by the store's mtx */
-  struct msg_mongo_regret *regrets; /* regret.h */
-  struct {                          /* lifecycle/timers.c */
+  struct msg_mongo_compensation *compensations; /* compensation.h */
+  struct {                                      /* lifecycle/timers.c */
     bool set;
     int64_t at_ms; /* the earliest deadline, by the server's clock */
     bool asked;    /* the watcher should query the server for it */

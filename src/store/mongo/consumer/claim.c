@@ -24,9 +24,9 @@
 #include "store/mongo/consumer/consumer.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/group.h"
-#include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
@@ -143,7 +143,7 @@ static int hand_over(msg_list *from, msg_list *out, msg_err *err) {
 
 /* An error after the mark: nothing of it may stay claimed by a caller who does not know. */
 static int give_up(msg_mongo_claiming *c, int rc) {
-  msg_mongo_regret_claim(c->s, c->ids.at, c->ids.n, c->token, c->claim->lease_ms);
+  msg_mongo_compensate_claim(c->s, &c->ids, c->token, c->claim->lease_ms);
   return rc;
 }
 

@@ -3,7 +3,7 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
-#include "store/mongo/lifecycle/regret.h"
+#include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/producer/put_combine.h"
 
 #define IDS_PER_QUERY 10000
@@ -64,7 +64,7 @@ int msg_mongo_check(msg_session *base, const msg_unit *unit, msg_err *err) {
   msg_mongo_routes routes = {0};
   msg_mongo_ids taken = {0};
   msg_mongo_use u;
-  int rc = msg_mongo_regrets_recall(s, unit, err);
+  int rc = msg_mongo_compensate_before(s, unit, err);
   if (rc == MSG_OK)
     rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)

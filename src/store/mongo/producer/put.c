@@ -12,8 +12,8 @@
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
+#include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/group.h"
-#include "store/mongo/lifecycle/regret.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/producer/producer.h"
@@ -62,13 +62,15 @@ static void join_group(msg_mongo_session *s, const msg_message *m, struct msg_mo
     standing->turn = atomic_fetch_add(&s->store->turns, 1) + 1;
 }
 
-/* `now_ms`: server's time by which it was routed. `group` is NULL unless m stands in one. */
-static int build(msg_mongo_session *s, const msg_message *m, int64_t now_ms, bool stamp,
+/* `now_ms`: server's time by which it was routed. `group` is NULL unless the job stands in one. */
+static int build(msg_mongo_session *s, const msg_put *item, int64_t now_ms, bool stamp,
                  struct msg_mongo_group *group, bson_t *doc, msg_err *err) {
+  const msg_message *m = item->message;
   bool later = msg_mongo_is_later(s, m, now_ms);
   msg_mongo_standing standing = {.now_ms = later ? now_ms : INT64_MAX,
                                  .shift_ms = msg_mongo_clock_offset_ms(s->store)};
   msg_message sent = stamp ? msg_mongo_stamped(m, msg_clock_now_ms()) : *m;
+  sent.id = item->id;
   if (group)
     join_group(s, &sent, group, &standing);
   return msg_mongo_document(&sent, &standing, doc, err);
@@ -80,7 +82,7 @@ static int put_one(msg_mongo_session *s, const msg_mongo_routes *r, msg_err *err
   bson_t doc = BSON_INITIALIZER;
   msg_mongo_session at = msg_mongo_session_at(s, r->at[0].place);
   const msg_message *m = r->at[0].items[0]->message;
-  int rc = build(&at, m, r->now_ms, false, NULL, &doc, err);
+  int rc = build(&at, r->at[0].items[0], r->now_ms, false, NULL, &doc, err);
   if (rc == MSG_OK)
     rc = msg_mongo_combine(&at, m, &doc, err);
   bson_destroy(&doc);
@@ -96,6 +98,7 @@ struct putting {
   const msg_mongo_route *route;
   msg_mongo_groups groups; /* head: it has one */
   bool lone_head;          /* the batch is one head, outside a transaction */
+  size_t next;             /* This item of the route begins the next batch. */
 };
 
 /* Finds where the batch's groups end, and which have a head or are about to get one. */
@@ -123,22 +126,33 @@ static struct msg_mongo_group *group_of(struct putting *w, const msg_message *m)
   return in_order(m) ? msg_mongo_groups_add(&w->groups, m->topic, m->group) : NULL;
 }
 
+/* Without a transaction, all senders that find a key pending insert under its id, and one wins. */
+static int id_is_taken(struct putting *w, size_t i, msg_err *err) {
+  const msg_put *item = w->route->items[i];
+  const msg_message *m = item->message;
+  if (w->t->session)
+    return msg_mongo_taken(&item->id, err);
+  if (item->repeated || item->resumes || (m->key && !m->id_given)) {
+    w->next = i + 1; /* The insert has stopped at this item. */
+    return MSG_OK;
+  }
+  int rc = m->key ? msg_mongo_key_abandon(w->t, m, err) : MSG_OK;
+  return rc != MSG_OK ? rc : msg_mongo_taken(&item->id, err);
+}
+
 /* Whose id was refused: the text of the first error holds it. */
-static int refused(struct putting *w, const bson_t *reply, const bson_error_t *error,
-                   msg_err *err) {
+static int refused(struct putting *w, const bson_error_t *error, msg_err *err) {
   const char *message = error->message;
-  (void)reply;
   if (!msg_mongo_is_duplicate_id(error)) {
     /* Another sender became a group's head first, unless the error names an index of the user's. */
     w->t->again = w->groups.n > 0 && (strstr(message, "sq_head") || !strstr(message, "index: "));
     return msg_mongo_fail(w->t->u->store, "send", error, NULL, err);
   }
-  for (size_t i = 0; i < w->route->n; i++) {
-    const msg_oid *id = &w->route->items[i]->message->id;
+  for (size_t i = w->next; i-- > 0;) {
     char hex[MSG_OID_HEX + 1];
-    msg_oid_hex(id, hex);
-    if (strstr(message, hex))
-      return msg_mongo_taken(id, err);
+    msg_oid_hex(&w->route->items[i]->id, hex);
+    if (!w->route->items[i]->existed && strstr(message, hex))
+      return id_is_taken(w, i, err);
   }
   return msg_mongo_fail(w->t->u->store, "send", error, NULL, err);
 }
@@ -151,7 +165,7 @@ static int insert_batch(struct putting *w, bson_t **docs, size_t n, msg_err *err
   const bson_t *opts = msg_mongo_write_opts(w->t->u, &w->t->opts);
   if (!mongoc_collection_insert_many(c, (const bson_t **)docs, n, opts, &reply, &error)) {
     if (msg_mongo_is_duplicate(&error, &reply))
-      rc = refused(w, &reply, &error, err);
+      rc = refused(w, &error, err);
     else
       rc = msg_mongo_txn_fail(w->t, "send", &error, &reply, err);
   }
@@ -179,7 +193,7 @@ static int next_batch(struct putting *w, size_t *i, bson_t **docs, size_t *n, ms
       break;
     w->lone_head = alone;
     docs[*n] = bson_new();
-    rc = build(w->t->s, item->message, w->p->routes->now_ms, w->p->stamp, g, docs[*n], err);
+    rc = build(w->t->s, item, w->p->routes->now_ms, w->p->stamp, g, docs[*n], err);
     bytes += docs[(*n)++]->len;
   }
   return rc;
@@ -189,17 +203,17 @@ static int insert_all(struct putting *w, msg_err *err) {
   size_t most = w->route->n < BATCH_ROWS ? w->route->n : BATCH_ROWS;
   bson_t **docs = msg_alloc(most * sizeof *docs);
   int rc = docs ? MSG_OK : msg_err_nomem(err);
-  for (size_t i = 0; rc == MSG_OK && i < w->route->n;) {
+  while (rc == MSG_OK && w->next < w->route->n) {
     size_t n = 0;
-    rc = next_batch(w, &i, docs, &n, err);
+    rc = next_batch(w, &w->next, docs, &n, err);
     if (rc == MSG_OK && n)
       rc = insert_batch(w, docs, n, err);
-    if (rc == MSG_OK && (i < w->route->n || w->p->n > BATCH_ROWS))
+    if (rc == MSG_OK && (w->next < w->route->n || w->p->n > BATCH_ROWS))
       msg_mongo_restart_timeout(w->t->s, w->t->u);
     if (rc == MSG_EXISTS && w->lone_head && w->t->again) { /* once more, as a follower */
       w->t->again = false;
       rc = MSG_OK;
-      i--;
+      w->next--;
     }
     for (size_t k = 0; k < n; k++)
       bson_destroy(docs[k]);
@@ -226,7 +240,7 @@ static int put_at(msg_mongo_txn *t, msg_mongo_putting *p, const msg_mongo_route 
 int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   msg_mongo_putting *p = arg;
   for (size_t i = 0; i < p->n; i++) {
-    p->items[i].existed = false;
+    p->items[i].existed = p->items[i].resumes = false;
     p->items[i].id = p->items[i].message->id;
   }
   msg_mongo_replaced replaced = {0};
@@ -235,8 +249,13 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
     rc = msg_mongo_keys_enter(t, p->items, p->n, &replaced, err);
   for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++)
     rc = put_at(t, p, &p->routes->at[i], err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_replaced_delete(t, &replaced, err);
+  if (rc != MSG_OK || (rc = msg_mongo_keys_confirm(t, p->items, p->n, err)) != MSG_OK)
+    goto done;
+  rc = msg_mongo_replaced_delete(t, &replaced, err);
+  for (msg_put *item = p->items; item < p->items + p->n; item++)
+    if (item->repeated || msg_oid_cmp(&item->id, &item->message->id) != 0)
+      item->existed = true;
+done:
   msg_mongo_replaced_clear(&replaced);
   return rc;
 }
@@ -335,16 +354,15 @@ static int put(msg_mongo_session *s, const msg_actor *actor, msg_put *items, siz
   return rc;
 }
 
-/* What failed for its caller is not to be there. */
 int msg_mongo_put(msg_session *base, const msg_actor *actor, msg_put *items, size_t n,
                   msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
-  int rc = msg_mongo_regrets_recall(s, &(msg_unit){.puts = items, .put_count = n}, err);
-  if (rc == MSG_OK && (rc = put(s, actor, items, n, err)) == MSG_UNAVAILABLE)
-    msg_mongo_regret_puts(s, items, n);
-  if (rc == MSG_OK) {
-    msg_mongo_note_puts_due(s, items, n);
-    msg_mongo_note_sent(s, items, n);
-  }
-  return rc;
+  const msg_unit unit = {.puts = items, .put_count = n};
+  int rc = msg_mongo_compensate_before(s, &unit, err);
+  if (rc != MSG_OK || (rc = put(s, actor, items, n, err)) != MSG_OK)
+    return rc;
+  msg_mongo_compensations_forget(s, &unit);
+  msg_mongo_note_puts_due(s, items, n);
+  msg_mongo_note_sent(s, items, n);
+  return MSG_OK;
 }

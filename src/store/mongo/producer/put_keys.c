@@ -21,8 +21,9 @@ struct entering {
   bool *left;   /* of a copy, whose key is there or over: not entered */
   size_t n;
   int64_t now_ms, offset_ms;
-  bool resumes; /* without a transaction, an interrupted send may have entered its key already */
-  bool ahead;   /* One of the keys was entered under a clock that ran ahead. */
+  bool resumes;    /* without a transaction, an interrupted send may have entered its key already */
+  bool standalone; /* The server has no transactions. */
+  bool ahead;      /* One of the keys was entered under a clock that ran ahead. */
 };
 
 static int cmp_key(const msg_message *a, const char *topic, const char *key) {
@@ -56,6 +57,16 @@ static bool is_first(const struct entering *e, size_t i) {
          cmp_key(e->at[i]->message, e->at[i - 1]->message->topic, e->at[i - 1]->message->key) != 0;
 }
 
+/* The item completes the send that has entered its key, under that send's id. It must not take the
+ * place of a replacement that may still be under way, so it then takes the key over instead. */
+static void resume(struct entering *e, size_t i, const msg_oid *id, const char *pending) {
+  e->at[i]->resumes = true;
+  e->known[i] = strcmp(pending, "replace") == 0;
+  e->left[i] = !e->known[i];
+  if (e->left[i])
+    e->at[i]->id = *id;
+}
+
 static int note_known(void *arg, const bson_t *doc, msg_err *err) {
   struct entering *e = arg;
   const char *topic = msg_mongo_get_text(doc, "_id.t"), *key = msg_mongo_get_text(doc, "_id.k");
@@ -63,6 +74,7 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
   (void)err;
   if (!topic || !key || !msg_mongo_get_oid(doc, "msg", &id))
     return MSG_OK;
+  const char *pending = e->standalone ? msg_mongo_get_text(doc, "pending") : NULL;
   int64_t until_ms = msg_mongo_get_int(doc, "until", 0);
   if (msg_mongo_get_int(doc, "since", 0) > e->now_ms + MSG_CLOCK_SKEW_MS)
     e->ahead = true;
@@ -74,7 +86,9 @@ static int note_known(void *arg, const bson_t *doc, msg_err *err) {
     bool over = m->keeps || (until_ms <= e->now_ms &&
                              (m->copied || until_ms <= m->timestamp_ms + e->offset_ms));
     e->known[i] = over;
-    if (!over && (m->copied || !e->resumes || msg_oid_cmp(&id, &m->id) != 0))
+    if (!over && pending && !m->copied)
+      resume(e, i, &id, pending);
+    else if (!over && (m->copied || !e->resumes || msg_oid_cmp(&id, &m->id) != 0))
       repeats(e, i, &id);
     else if (!over)
       e->left[i] = true;
@@ -121,6 +135,8 @@ static int restart_windows(msg_mongo_txn *t, const struct entering *e, msg_err *
 static void append_window(bson_t *doc, const msg_mongo_txn *t, const msg_put *item) {
   BSON_APPEND_DATE_TIME(doc, "since", msg_mongo_now_ms(t->s->store));
   BSON_APPEND_DATE_TIME(doc, "until", item->key_until_ms + msg_mongo_clock_offset_ms(t->s->store));
+  if (!t->session)
+    BSON_APPEND_UTF8(doc, "pending", item->message->replaces ? "replace" : "send");
 }
 
 /* Of equal keys in the batch the first counts. An item with `keeps` repeats only an added job. */
@@ -152,7 +168,7 @@ static int take_over(msg_mongo_txn *t, const struct entering *e, const msg_put *
   bson_t filter = BSON_INITIALIZER, set = BSON_INITIALIZER;
   int64_t matched = 0;
   append_key(&filter, "_id", item->message);
-  if (!item->message->keeps)
+  if (!item->message->keeps && !item->resumes)
     BCON_APPEND(&filter, "until", "{", "$lte", BCON_DATE_TIME(e->now_ms), "}");
   msg_mongo_append_oid(&set, "msg", &item->message->id);
   append_window(&set, t, item);
@@ -314,6 +330,7 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_r
                          msg_err *err) {
   struct entering e = {.now_ms = msg_mongo_now_ms(t->s->store),
                        .offset_ms = msg_mongo_clock_offset_ms(t->s->store),
+                       .standalone = !t->session,
                        .resumes = !t->session};
   size_t keys = 0;
   for (size_t i = 0; i < n; i++)
@@ -345,6 +362,41 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_r
   return rc;
 }
 
+int msg_mongo_keys_confirm(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && !t->session && i < n;) {
+    msg_put *keyed[BATCH_KEYS];
+    msg_oid ids[BATCH_KEYS];
+    struct entering e = {.at = keyed};
+    for (; i < n && e.n < BATCH_KEYS; i++) {
+      if (items[i].message->key && !items[i].existed) {
+        ids[e.n] = items[i].id;
+        keyed[e.n++] = &items[i];
+      }
+    }
+    if (e.n == 0)
+      break;
+    bson_t *filter = bson_new(), *change = BCON_NEW("$unset", "{", "pending", BCON_INT32(1), "}");
+    append_keys(filter, &e);
+    msg_mongo_append_ids(filter, "msg", "$in", ids, e.n);
+    rc = msg_mongo_txn_update(t, t->s->names.keys, "send", filter, change, NULL, err);
+    bson_destroy(change);
+    bson_destroy(filter);
+    if (i < n)
+      msg_mongo_restart_timeout(t->s, t->u);
+  }
+  return rc;
+}
+
+int msg_mongo_key_abandon(msg_mongo_txn *t, const msg_message *m, msg_err *err) {
+  bson_t *filter = BCON_NEW("pending", "{", "$exists", BCON_BOOL(true), "}");
+  append_key(filter, "_id", m);
+  msg_mongo_append_oid(filter, "msg", &m->id);
+  int rc = msg_mongo_txn_delete(t, t->s->names.keys, "send", filter, NULL, err);
+  bson_destroy(filter);
+  return rc;
+}
+
 static int duplicate_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   msg_put *item = arg;
   bool known = false, left = false;
@@ -352,6 +404,7 @@ static int duplicate_work(msg_mongo_txn *t, void *arg, msg_err *err) {
                        .known = &known,
                        .left = &left,
                        .n = 1,
+                       .standalone = !t->s->store->replicated,
                        .now_ms = msg_mongo_now_ms(t->s->store),
                        .offset_ms = msg_mongo_clock_offset_ms(t->s->store)};
   item->existed = false;

@@ -39,7 +39,9 @@ int msg_mongo_routes_of(const msg_mongo_session *s, msg_put *items, size_t n, ms
     const msg_message *m = items[i].message;
     msg_mongo_places to = {0};
     rc = msg_mongo_places_put(s, m, msg_mongo_is_later(s, m, out->now_ms), &to, err);
-    for (size_t k = 0; rc == MSG_OK && k < to.n; k++)
+    /* Without a transaction, the first send may have reached only some of several lanes. */
+    bool stored = items[i].repeated && (s->store->replicated || to.n == 1);
+    for (size_t k = 0; rc == MSG_OK && !stored && k < to.n; k++)
       rc = add(out, to.at[k], &items[i], err);
     msg_mongo_places_clear(&to);
   }

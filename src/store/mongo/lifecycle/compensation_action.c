@@ -1,0 +1,209 @@
+#include "store/mongo/lifecycle/compensation_action.h"
+
+#include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/client/transaction_leftovers.h"
+#include "store/mongo/format/change.h"
+#include "store/mongo/format/query.h"
+#include "store/mongo/format/run_document.h"
+#include "store/mongo/lifecycle/group.h"
+#include "store/mongo/lifecycle/transaction.h"
+
+#define WHAT "undo"
+
+struct running {
+  const msg_mongo_action *action;
+  msg_mongo_places places; /* These are all collections of the queue. */
+  const msg_unit *unit;
+  msg_mongo_ids stored; /* This is the result of find_sends. */
+};
+
+static bson_t *filter_of(const char *field, const msg_mongo_ids *ids) {
+  bson_t *filter = bson_new();
+  msg_mongo_append_ids(filter, field, "$in", ids->at, ids->n);
+  return filter;
+}
+
+/* Outside a transaction, these two use the calls that tolerate a lane that is being dropped. */
+static int find_ids(msg_mongo_txn *t, const struct running *r, const bson_t *filter,
+                    msg_mongo_ids *out, msg_err *err) {
+  bson_t *opts = BCON_NEW("projection", "{", "_id", BCON_INT32(1), "}");
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < r->places.n; i++) {
+    const char *name = r->places.at[i]->at.messages;
+    rc = t->session ? msg_mongo_txn_each(t, name, WHAT, filter, opts, msg_mongo_note_id, out, err)
+                    : msg_mongo_each(t->u, name, WHAT, filter, opts, msg_mongo_note_id, out, err);
+  }
+  bson_destroy(opts);
+  return rc;
+}
+
+/* A NULL `change` deletes the messages. */
+static int update(msg_mongo_txn *t, const struct running *r, const bson_t *filter,
+                  const bson_t *change, msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < r->places.n; i++) {
+    const char *name = r->places.at[i]->at.messages;
+    rc = t->session ? msg_mongo_txn_update(t, name, WHAT, filter, change, NULL, err)
+                    : msg_mongo_update(t->u, name, WHAT, filter, change, NULL, err);
+  }
+  return rc;
+}
+
+static bson_t *own_sends(const msg_mongo_action *a) {
+  bson_t *filter = filter_of("_id", &a->ids);
+  bson_t *span = BCON_NEW("$gte", BCON_INT64(a->sends.from_ms), "$lte", BCON_INT64(a->sends.to_ms));
+  BCON_APPEND(filter, "$or", "[", "{", "sq.clock", BCON_DOCUMENT(span), "}", "{", "sq.clock",
+              BCON_NULL, "sq.sent", BCON_DOCUMENT(span), "}", "{", "sq.sent", BCON_NULL,
+              "timestamp", BCON_DOCUMENT(span), "}", "]");
+  bson_destroy(span);
+  return filter;
+}
+
+/* The keys go first, because a key without its message would swallow the next send. */
+static int remove_sends(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const struct running *r = arg;
+  msg_mongo_ids found = {0};
+  bson_t *untaken = own_sends(r->action);
+  BCON_APPEND(untaken, "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "[",
+              BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", BCON_UTF8(MSG_MONGO_BLOCKED), "]", "]", "}");
+  int rc = find_ids(t, r, untaken, &found, err);
+  bson_t *keys = filter_of("msg", &found);
+  if (rc != MSG_OK || found.n == 0 ||
+      (rc = msg_mongo_txn_delete(t, t->s->names.keys, WHAT, keys, NULL, err)) != MSG_OK)
+    goto done;
+  rc = update(t, r, untaken, NULL, err);
+done:
+  bson_destroy(keys);
+  bson_destroy(untaken);
+  msg_mongo_ids_clear(&found);
+  return rc;
+}
+
+static int repair_groups(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  (void)arg, (void)err;
+  if (msg_mongo_is_grouped(s))
+    msg_mongo_groups_repair(s, u, NULL); /* If this fails, the sweep repairs them. */
+  return MSG_OK;
+}
+
+static int find_sends(msg_mongo_txn *t, void *arg, msg_err *err) {
+  struct running *r = arg;
+  bson_t *filter = own_sends(r->action);
+  r->stored.n = 0;
+  int rc = find_ids(t, r, filter, &r->stored, err);
+  bson_destroy(filter);
+  return rc;
+}
+
+/* The transaction only reads. Its commit waits until a majority has what it has read. */
+static int confirm_sends(msg_mongo_session *s, msg_mongo_use *u, struct running *r, msg_err *err) {
+  int rc = msg_mongo_transact(s, u, "send", find_sends, r, err);
+  for (size_t i = 0; rc == MSG_OK && i < r->unit->put_count; i++)
+    if (msg_mongo_ids_have(&r->stored, &r->unit->puts[i].message->id))
+      r->unit->puts[i].repeated = true;
+  msg_mongo_ids_clear(&r->stored);
+  return rc;
+}
+
+/* Only the jobs that are about to be revived lose their run, because a sweep may have recorded the
+ * end of another's claim. The runs go first, so that an interrupted undo finds its jobs again. */
+static int remove_runs(msg_mongo_txn *t, const struct running *r, const bson_t *ended,
+                       msg_err *err) {
+  msg_mongo_ids ids = {0};
+  bson_t keys = BSON_INITIALIZER;
+  int rc = find_ids(t, r, ended, &ids, err);
+  for (size_t i = 0; i < ids.n; i++) {
+    char index[24];
+    bson_snprintf(index, sizeof index, "%zu", i);
+    msg_mongo_append_run_id(&keys, index, &ids.at[i], r->action->claim.token);
+  }
+  bson_t *runs = BCON_NEW("_id", "{", "$in", BCON_ARRAY(&keys), "}");
+  /* A user who may not remove runs must still get the jobs back. */
+  if (rc == MSG_OK && ids.n > 0 &&
+      msg_mongo_delete(t->u, t->s->queue->runs, WHAT, runs, NULL, err) == MSG_UNAVAILABLE)
+    rc = MSG_UNAVAILABLE;
+  bson_destroy(runs);
+  bson_destroy(&keys);
+  msg_mongo_ids_clear(&ids);
+  return rc;
+}
+
+static int revive_jobs(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const struct running *r = arg;
+  bson_t *ended = filter_of("_id", &r->action->ids), *change = msg_mongo_change_redrive();
+  BCON_APPEND(ended, "sq.mark", BCON_UTF8(r->action->claim.token), "sq.state", "{", "$in", "[",
+              "done", "dead", "]", "}");
+  int rc = r->action->claim.has_runs ? remove_runs(t, r, ended, err) : MSG_OK;
+  if (rc == MSG_OK)
+    rc = update(t, r, ended, change, err);
+  bson_destroy(change);
+  bson_destroy(ended);
+  return rc;
+}
+
+/* A group's head is revived as a follower, and the group may have got another head meanwhile. */
+static int reorder_groups(msg_mongo_session *s, msg_mongo_use *u, void *arg, msg_err *err) {
+  const struct running *r = arg;
+  bson_t *revived = filter_of("_id", &r->action->ids);
+  msg_mongo_groups groups = {0};
+  BSON_APPEND_UTF8(revived, "sq.state", "blocked");
+  int rc = msg_mongo_groups_find(s, u, revived, &groups, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_groups_reorder(s, u, &groups, err);
+  msg_mongo_groups_clear(&groups);
+  bson_destroy(revived);
+  return rc;
+}
+
+static int release_claims(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const struct running *r = arg;
+  bson_t *claimed = filter_of("_id", &r->action->ids), *change = msg_mongo_change_unclaim("claim");
+  BCON_APPEND(claimed, "sq.state", "claimed", "sq.token", BCON_UTF8(r->action->claim.token));
+  int rc = update(t, r, claimed, change, err);
+  bson_destroy(change);
+  bson_destroy(claimed);
+  return rc;
+}
+
+/* If the server refuses the command, another attempt would not help. */
+static int end_session(msg_mongo_use *u, const bson_t *lsid, msg_err *err) {
+  bson_t *lsids = BCON_NEW("0", BCON_DOCUMENT(lsid));
+  int rc = msg_mongo_sessions_end(u, lsids, err);
+  bson_destroy(lsids);
+  return rc == MSG_UNAVAILABLE ? rc : MSG_OK;
+}
+
+static int run(msg_mongo_session *s, msg_mongo_use *u, struct running *r, msg_err *err) {
+  int rc = MSG_OK;
+  switch (r->action->kind) {
+  case MSG_MONGO_REMOVE_SENDS:
+    /* A waiting job would start if its members were removed before it. */
+    rc = r->action->sends.waits ? msg_mongo_write_atomically(s, u, WHAT, remove_sends, r, err)
+                                : msg_mongo_alone(s, u, remove_sends, r, err);
+    return rc != MSG_OK ? rc : msg_mongo_places_each(s, u, &r->places, repair_groups, r, err);
+  case MSG_MONGO_CONFIRM_SENDS: return confirm_sends(s, u, r, err);
+  case MSG_MONGO_REVIVE_JOBS: return msg_mongo_alone(s, u, revive_jobs, r, err);
+  case MSG_MONGO_REORDER_GROUPS:
+    return msg_mongo_places_each(s, u, &r->places, reorder_groups, r, err);
+  case MSG_MONGO_RELEASE_CLAIMS: return msg_mongo_alone(s, u, release_claims, r, err);
+  case MSG_MONGO_END_SESSION: return end_session(u, r->action->lsid, err);
+  }
+  return rc;
+}
+
+int msg_mongo_actions_run(msg_mongo_session *s, const msg_mongo_action *actions, size_t n,
+                          const msg_unit *unit, msg_err *err) {
+  struct running r = {.unit = unit};
+  msg_mongo_use u;
+  int rc = msg_mongo_take_bounded(s, WHAT, &u, err);
+  if (rc != MSG_OK)
+    return rc;
+  u.compensates = true;
+  if (actions->kind != MSG_MONGO_END_SESSION)
+    rc = msg_mongo_places_all(s, &u, &r.places, err);
+  for (r.action = actions; rc == MSG_OK && r.action < actions + n; r.action++)
+    rc = run(s, &u, &r, err);
+  msg_mongo_places_clear(&r.places);
+  msg_mongo_give(&u);
+  return rc;
+}
