@@ -120,6 +120,13 @@ def waiting_jobs_wait(job):
                 yield f"started at {claim.end}, before {member.name} had finished", member
 
 
+def jobs_that_stay_keep_their_members(job):
+    if job.final and (job.spec.key or job.spec.id):
+        for member in job.history.members[job.spec.wait_for]:
+            if member.send is job.send and not member.final:
+                yield f"stayed without {member.name}", member
+
+
 def keys_have_one_unfinished_job(job):
     for other in same_key(job):
         both_stored = max(min([j.stored_by(), *(claim.end for claim in j.of("claim"))]) for j in (job, other))
@@ -175,6 +182,7 @@ RULES = (
     rows_commit_once,
     one_acknowledgement_takes_effect,
     waiting_jobs_wait,
+    jobs_that_stay_keep_their_members,
     keys_have_one_unfinished_job,
     failed_claims_cost_no_attempt,
 )

@@ -12,7 +12,8 @@ from history import LEASES_S, Op, Spec
 from network import PATIENCE_S
 from proxy import Loss
 
-TOPICS = list(LEASES_S)
+# Jobs with a given id wait on the topic "last" until the run finishes, because the id of a finished job is free again.
+TOPICS = ["short", "long"]
 COMMIT, WRITES = ("commitTransaction",), ("insert", "update", "delete")
 WAYS = {("ack", "row"): 6, ("ack", "no row"): 5, ("ack", "call"): 2, ("reject", "call"): 1, ("retry", "call"): 2}
 
@@ -25,6 +26,7 @@ class Log:
         self.ops, self.names, self.specs = [], {}, {}
         self.recent, self.sets = [], []  # These are the ids and the sets in the order of their use.
         self.pending = {}  # These are the ids that each file's outbox had at the last look.
+        self.retries = []  # Any client may repeat these failed sends.
         self.finishing = self.finished = False
 
     def now(self):
@@ -57,6 +59,7 @@ class Client:
         self.held = []  # These are the claims that this client has not settled yet.
         # An isolated primary refuses a settlement for an ending that is then rolled back, and the lease goes on.
         self.refused = []
+        self.working_off = False
 
     def rows(self, sql, *args):
         self.worker.start(sql, *args)
@@ -69,6 +72,7 @@ class Client:
         self.rows("CREATE VIRTUAL TABLE temp.acks USING msg_acks")
         actions = {self.send_graph: 2, self.send_one: 4, self.claim: 8, self.settle: 14, self.cancel: 4}
         while not self.log.finishing:
+            self.retry_send()
             [action] = self.random.choices(list(actions), actions.values())
             chance = self.random.random()
             if self.held and chance < 0.04:
@@ -77,6 +81,8 @@ class Client:
             elif self.held and chance < 0.06:
                 with self.losing(self.file, "request", COMMIT):  # Any process of a file could deliver its outbox.
                     self.settle({("ack", "row"): 1})
+            elif 0.87 < chance <= 0.9:
+                self.send_for_retry()
             elif chance > 0.9:
                 choices = (self.name, self.name, self.file), ("request", "reply"), (COMMIT, WRITES, COMMIT + WRITES)
                 with self.losing(*map(self.random.choice, choices)):
@@ -87,15 +93,17 @@ class Client:
 
     def work_off(self):
         self.held += self.refused
+        self.working_off = True
         while not self.log.finished:
             (self.settle if self.held else self.claim)()
             time.sleep(0.02)
 
     @contextlib.contextmanager
     def losing(self, prefix, direction, commands):
-        self.proxies.begin_loss(self.name, Loss(prefix, direction, commands, hangs_up=self.random.random() < 0.5))
+        name = self.name, direction
+        self.proxies.begin_loss(name, Loss(prefix, direction, commands, hangs_up=self.random.random() < 0.5))
         yield
-        self.proxies.end_loss(self.name)
+        self.proxies.end_loss(name)
 
     def observe(self):
         while not self.log.finishing:
@@ -161,6 +169,38 @@ class Client:
             else:
                 self.commit(op)
         self.look_at_outbox()
+        return op
+
+    def send_for_retry(self):
+        """Loses the reply to a send, and delays its compensation so that another client's retry can come first."""
+        name = "retried " + next(self.fresh_names)
+        with self.losing(self.name, "request", ("delete",)):
+            if self.random.random() < 0.5:
+                spec = self.spec(topic="last", id=self.random.randbytes(12).hex())
+                self.log.names[spec.id] = spec.name
+                with self.losing(self.name, "reply", ("insert",)):
+                    op = self.send([spec], ["call"])
+            else:
+                spec = self.spec(key=name, wait_for=name)
+                with self.losing(self.name, "reply", COMMIT):
+                    op = self.send([self.spec(part_of=name), spec], ["no row"])
+            if op.error:
+                self.log.retries.append(spec)
+                time.sleep(self.random.choice([0, 0.3, 0.3]))
+
+    def retry_send(self):
+        try:
+            first = self.log.retries.pop()
+        except IndexError:
+            return
+        spec = first if first.id else self.spec(topic=first.topic, key=first.key, wait_for=first.wait_for)
+        with self.log.record("send", self.file, route="call", label="retry", sends=() if spec.id else (spec,)) as op:
+            try:
+                op.job, op.result = self.enqueue(spec), 1
+            except sqlite3.Error as error:
+                if not spec.id or "msg: EXISTS" not in str(error):
+                    raise
+                op.job, op.result = spec.id, 1
 
     def send_one(self):
         self.send([self.spec(key=self.random.choice([None, "key", "key"]))], ["call", "row", "no row"])
@@ -180,7 +220,7 @@ class Client:
         self.log.sets.append(sets[-2])
 
     def claim(self):
-        topic, claims = self.random.choice(TOPICS), []
+        topic, claims = self.random.choice(list(LEASES_S) if self.working_off else TOPICS), []
         with self.log.record("claim", self.file) as op:
             sql = "SELECT id, token, attempts, value FROM msg_claim(?, ?, ?)"
             claims = self.rows(sql, topic, self.random.randint(1, 3), 1000 * LEASES_S[topic])

@@ -6,7 +6,7 @@ from math import inf
 from typing import Any, Optional
 
 ENDINGS = "done", "dead", "cancelled"
-LEASES_S = {"short": 2, "long": 3600}  # No lease on the topic "long" ends during a run.
+LEASES_S = {"short": 2, "long": 3600, "last": 3600}  # Only a short lease ends during a run.
 
 
 def brief(record):
@@ -25,6 +25,7 @@ class Spec:
     wait_for: Optional[str] = None
     on_failure: Optional[str] = None
     key: Optional[str] = None
+    id: Optional[str] = None
 
     def __repr__(self):
         return f"<{brief(self)}>"
@@ -35,7 +36,8 @@ class Op:
     """One call or transaction, with its times in seconds. A failed one has an error and no result.
 
     kind                 result
-    send                 1; `job` is the job whose id a lone msg_enqueue returned
+    send                 1; `job` is the job whose id a lone msg_enqueue returned or found taken;
+                         the `label` "retry" marks the repetition of a failed send
     claim                the attempt of `job`; a call that returns several jobs has an Op for each
     ack, reject, retry   1, or 0 if the claim of that `attempt` had ended
     cancel, delete       what msg_cancel returned; 1 for any DELETE

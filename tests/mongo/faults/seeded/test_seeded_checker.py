@@ -112,6 +112,8 @@ VIOLATIONS = {
         "a finished job swallows a send": [send(KEPT), *worked_off("j", 1), send(TWIN, time=5)],
         "a send returns a job that is then removed":
             [send(KEPT, **FAILED), at(1, "send", route="call")],
+        "a retry finds its id taken by a job that is then removed":
+            [send(Spec("j", id="1"), **FAILED), at(1, "send", route="call", label="retry", file="b")],
     },
     "only_committed_jobs_exist": {
         "a job is stored twice": [*CANCELLED, final("cancelled")],
@@ -134,6 +136,9 @@ VIOLATIONS = {
         "before a member that a member added":
             [send(WAITING, MEMBER), at(1, "claim", job="m"), ack(2, job="m", sends=(Spec("n", part_of="s"),)),
              final("done", "m", "first"), *worked_off("j", 3), *worked_off("n", 7)],
+    },
+    "jobs_that_stay_keep_their_members": {
+        "half of a commit is removed": [send(Spec("j", key="k", wait_for="s"), MEMBER, **FAILED), *worked_off("j", 1)],
     },
     "keys_have_one_unfinished_job": {
         "two at once": [send(KEPT), send(TWIN, time=1), *worked_off("j", 3), *worked_off("twin", 3)],

@@ -32,6 +32,7 @@ def events(history):
     """Counts what a run must contain to prove anything."""
     jobs = history.jobs.values()
     acks = [(job, ack) for job in jobs for ack in job.of("ack")]
+    calls = [op for op in history.kinds["send"] if op.job and op.result]
     pending = {job for look in history.kinds["outbox"] for job in look.result or ()}
 
     def stood(job, ack):
@@ -46,7 +47,9 @@ def events(history):
         "failed claims": sum(bool(op.error) for op in history.kinds["claim"]),
         "cancellations": sum(op.result == 1 for op in history.kinds["cancel"]),
         "waiting jobs that ran": sum(bool(job.spec.wait_for and job.of("claim")) for job in jobs),
-        "sends that kept a job": sum(op.job not in (None, op.sends[0].name) for op in history.kinds["send"]),
+        "sends that kept a job": sum(op.job != op.sends[0].name for op in calls if op.sends and not op.label),
+        "retries that found their key": sum(op.job != op.sends[0].name for op in calls if op.sends and op.label),
+        "retries with a given id": sum(not op.sends for op in calls),
     }
 
 
