@@ -4,64 +4,28 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
-#include "store/mongo/client/chores.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/lifecycle/compensation_action.h"
 
-#define PAUSE_MS   500     /* This is the shortest time between two runs. */
-#define ARRIVAL_MS 240000  /* A write that has timed out may still arrive for this long. */
-#define GIVE_UP_MS 600000  /* A compensation that never succeeds is dropped after this time. */
-#define REPEAT_MS  3600000 /* A send with a given id can be repeated for this long. */
-#define MERGE_MAX  1000    /* Actions are merged up to this number of ids. */
+#define PAUSE_MS   500    /* This is the shortest time between two runs. */
+#define ARRIVAL_MS 240000 /* A write that has timed out may still arrive for this long. */
+#define GIVE_UP_MS 600000 /* A compensation that never succeeds is dropped after this time. */
 
-/* The actions for one failed call. They run in order, so that no job is revived before the sends of
- * its acknowledgement are gone. The store's mtx guards all fields, and times are monotonic. */
-typedef struct msg_mongo_compensation {
-  struct msg_mongo_compensation *next;
-  msg_mongo_action *actions; /* Their ids are sorted. */
-  size_t n, cap;
-  int64_t since_ms, due_ms;
-  int64_t lease_ms; /* The release of a claim is tried for at least as long as its lease. */
-  bool running;     /* A thread is using the actions without the mutex. */
-  bool succeeded;   /* Further runs only look for writes that have arrived late. */
-} compensation;
-
-static void clear(compensation *c) {
-  for (size_t i = 0; i < c->n; i++) {
-    msg_mongo_ids_clear(&c->actions[i].ids);
-    if (c->actions[i].kind == MSG_MONGO_END_SESSION)
-      bson_destroy(c->actions[i].lsid);
-  }
-  msg_free(c->actions);
-}
+typedef msg_mongo_compensation compensation;
 
 /* --- adding to the queue --------------------------------------------------------------------- */
 
-/* This and the other functions named add_ return false or NULL if memory runs out. */
-static bool add_ids(msg_mongo_action *a, const msg_oid *ids, size_t n) {
-  for (size_t i = 0; i < n; i++)
-    if (!msg_mongo_ids_hold(&a->ids, &ids[i]) && !msg_mongo_ids_insert(&a->ids, &ids[i]))
-      return false;
-  return true;
-}
-
-static msg_mongo_action *add_action(compensation *c, msg_mongo_action action) {
-  if (msg_grow(&c->actions, &c->cap, c->n + 1, sizeof action) != MSG_OK)
-    return NULL;
-  c->actions[c->n] = action;
-  return &c->actions[c->n++];
-}
-
 static bool add_send(compensation *c, enum msg_mongo_action_kind kind, msg_mongo_store *store,
                      const msg_message *m) {
-  if (c->n == 0 && !add_action(c, (msg_mongo_action){.kind = kind, .sends.from_ms = MSG_NEVER}))
+  if (c->n == 0 &&
+      !msg_mongo_compensation_add(c, (msg_mongo_action){.kind = kind, .sends.from_ms = MSG_NEVER}))
     return false;
   msg_mongo_action *a = c->actions;
   int64_t sent_ms = m->timestamp_ms + msg_mongo_clock_offset_ms(store);
   a->sends.from_ms = BSON_MIN(a->sends.from_ms, sent_ms);
   a->sends.to_ms = msg_mongo_now_ms(store);
   a->sends.waits = a->sends.waits || m->wait_for;
-  return add_ids(a, &m->id, 1);
+  return msg_mongo_action_add_ids(a, &m->id, 1);
 }
 
 /* Consecutive items with the same token share an action. */
@@ -69,51 +33,18 @@ static bool add_revivals(compensation *c, const struct msg_unit_settle *settle) 
   msg_mongo_action *a = NULL;
   for (const msg_settle_item *item = settle->items; item < settle->items + settle->n; item++) {
     if (!a || strcmp(a->claim.token, item->token) != 0)
-      a = add_action(c, (msg_mongo_action){.kind = MSG_MONGO_REVIVE_JOBS, .claim.token = ""});
-    if (!a || !add_ids(a, &item->id, 1))
+      a = msg_mongo_compensation_add(
+          c, (msg_mongo_action){.kind = MSG_MONGO_REVIVE_JOBS, .claim.token = ""});
+    if (!a || !msg_mongo_action_add_ids(a, &item->id, 1))
       return false;
     bson_strncpy(a->claim.token, item->token, sizeof a->claim.token);
     a->claim.has_runs = a->claim.has_runs || item->keep_ms > 0;
   }
-  a = add_action(c, (msg_mongo_action){.kind = MSG_MONGO_REORDER_GROUPS});
+  a = msg_mongo_compensation_add(c, (msg_mongo_action){.kind = MSG_MONGO_REORDER_GROUPS});
   for (size_t i = 0; a && i < settle->n; i++)
-    if (!add_ids(a, &settle->items[i].id, 1))
+    if (!msg_mongo_action_add_ids(a, &settle->items[i].id, 1))
       return false;
   return a != NULL;
-}
-
-/* Merging lets one command undo many calls that have failed during an outage. */
-static bool merge_locked(compensation *into, const compensation *c) {
-  msg_mongo_action *a = into->actions;
-  const msg_mongo_action *b = c->actions;
-  if (into->running || into->succeeded || into->n + c->n > 2 || a->kind != b->kind ||
-      a->ids.n + b->ids.n > MERGE_MAX)
-    return false;
-  if (a->kind == MSG_MONGO_RELEASE_CLAIMS)
-    return strcmp(a->claim.token, b->claim.token) == 0 && add_ids(a, b->ids.at, b->ids.n);
-  if (a->kind != MSG_MONGO_REMOVE_SENDS || b->sends.waits)
-    return false;
-  into->since_ms = c->since_ms;
-  a->sends.from_ms = BSON_MIN(a->sends.from_ms, b->sends.from_ms);
-  a->sends.to_ms = BSON_MAX(a->sends.to_ms, b->sends.to_ms);
-  return add_ids(a, b->ids.at, b->ids.n);
-}
-
-/* Returns false if memory or the worker is lacking. The caller clears `c` in either case. */
-static bool enqueue(msg_mongo_session *s, compensation *c) {
-  c->since_ms = msg_clock_mono_ms();
-  c->due_ms = c->since_ms + (c->actions->kind == MSG_MONGO_CONFIRM_SENDS ? REPEAT_MS : 0);
-  msg_mutex_lock(s->store->mtx);
-  compensation **at = &s->queue->compensations;
-  while (*at && !merge_locked(*at, c))
-    at = &(*at)->next;
-  if (!*at && msg_mongo_chores_rouse_locked(s->store) && (*at = msg_alloc(sizeof *c))) {
-    **at = *c;
-    *c = (compensation){0};
-  }
-  bool queued = *at != NULL;
-  msg_mutex_unlock(s->store->mtx);
-  return queued;
 }
 
 int msg_mongo_compensate_unit(msg_mongo_session *s, const msg_unit *unit, msg_err *err) {
@@ -133,13 +64,13 @@ int msg_mongo_compensate_unit(msg_mongo_session *s, const msg_unit *unit, msg_er
   }
   int rc = MSG_OK;
   /* After a timeout the server is probably still away, so the caller does not wait for it. */
-  if (ok && undo.n > 0 && !(unit->reached && enqueue(s, &undo)))
+  if (ok && undo.n > 0 && !(unit->reached && msg_mongo_compensation_enqueue(s, &undo)))
     rc = msg_mongo_actions_run(s, undo.actions, undo.n, NULL, err);
-  if (!ok || (rc == MSG_UNAVAILABLE && !enqueue(s, &undo)) ||
-      (confirm.n > 0 && !enqueue(s, &confirm)))
+  if (!ok || (rc == MSG_UNAVAILABLE && !msg_mongo_compensation_enqueue(s, &undo)) ||
+      (confirm.n > 0 && !msg_mongo_compensation_enqueue(s, &confirm)))
     rc = msg_err_nomem(err);
-  clear(&undo);
-  clear(&confirm);
+  msg_mongo_compensation_clear(&undo);
+  msg_mongo_compensation_clear(&confirm);
   return rc;
 }
 
@@ -148,28 +79,18 @@ void msg_mongo_compensate_claim(msg_mongo_session *s, const msg_mongo_ids *ids, 
   compensation c = {.lease_ms = lease_ms};
   msg_mongo_action a = {.kind = MSG_MONGO_RELEASE_CLAIMS};
   bson_strncpy(a.claim.token, token, sizeof a.claim.token);
-  if (!add_action(&c, a) || !add_ids(c.actions, ids->at, ids->n) || !enqueue(s, &c)) {
+  if (!msg_mongo_compensation_add(&c, a) || !msg_mongo_action_add_ids(c.actions, ids->at, ids->n) ||
+      !msg_mongo_compensation_enqueue(s, &c)) {
     a.ids = *ids;
     msg_mongo_actions_run(s, &a, 1, NULL, NULL); /* If this fails too, the lease ends the claim. */
   }
-  clear(&c);
+  msg_mongo_compensation_clear(&c);
 }
 
 void msg_mongo_undo_claim(msg_session *base, const msg_message *job) {
   msg_oid id = job->id;
   msg_mongo_compensate_claim((msg_mongo_session *)base, &(msg_mongo_ids){&id, 1, 1}, job->token,
                              job->until_ms - job->since_ms);
-}
-
-void msg_mongo_compensate_session(msg_mongo_session *s, const bson_t *lsid) {
-  compensation c = {0};
-  msg_mongo_action a = {.kind = MSG_MONGO_END_SESSION, .lsid = bson_copy(lsid)};
-  bool added = add_action(&c, a);
-  if (!added || !enqueue(s, &c))
-    msg_mongo_actions_run(s, &a, 1, NULL, NULL); /* If this fails too, the server ends it later. */
-  if (!added)
-    bson_destroy(a.lsid);
-  clear(&c);
 }
 
 /* --- running the queue ----------------------------------------------------------------------- */
@@ -179,7 +100,7 @@ static void drop_locked(msg_mongo_queue *q, compensation *c) {
   while (*at != c)
     at = &(*at)->next;
   *at = c->next;
-  clear(c);
+  msg_mongo_compensation_clear(c);
   msg_free(c);
 }
 

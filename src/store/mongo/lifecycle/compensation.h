@@ -17,8 +17,6 @@ void msg_mongo_compensate_claim(msg_mongo_session *s, const msg_mongo_ids *ids, 
                                 int64_t lease_ms);
 /** Implements transaction.undo_claim. */
 void msg_mongo_undo_claim(msg_session *, const msg_message *job);
-/** Ends a server session whose transaction may be open and would block others for a minute. */
-void msg_mongo_compensate_session(msg_mongo_session *s, const bson_t *lsid);
 
 /** Call this before writing or checking a unit. It runs the compensations that could otherwise undo
  *  the unit later, and sets msg_put.repeated. It does no I/O unless one of them names its ids. */

@@ -165,14 +165,6 @@ static int release_claims(msg_mongo_txn *t, void *arg, msg_err *err) {
   return rc;
 }
 
-/* If the server refuses the command, another attempt would not help. */
-static int end_session(msg_mongo_use *u, const bson_t *lsid, msg_err *err) {
-  bson_t *lsids = BCON_NEW("0", BCON_DOCUMENT(lsid));
-  int rc = msg_mongo_sessions_end(u, lsids, err);
-  bson_destroy(lsids);
-  return rc == MSG_UNAVAILABLE ? rc : MSG_OK;
-}
-
 static int run(msg_mongo_session *s, msg_mongo_use *u, struct running *r, msg_err *err) {
   int rc = MSG_OK;
   switch (r->action->kind) {
@@ -186,7 +178,9 @@ static int run(msg_mongo_session *s, msg_mongo_use *u, struct running *r, msg_er
   case MSG_MONGO_REORDER_GROUPS:
     return msg_mongo_places_each(s, u, &r->places, reorder_groups, r, err);
   case MSG_MONGO_RELEASE_CLAIMS: return msg_mongo_alone(s, u, release_claims, r, err);
-  case MSG_MONGO_END_SESSION: return end_session(u, r->action->lsid, err);
+  case MSG_MONGO_END_SESSION:
+    rc = msg_mongo_sessions_end(u, r->action->lsids, err);
+    return rc == MSG_UNAVAILABLE ? rc : MSG_OK; /* After a refusal, another attempt is useless. */
   }
   return rc;
 }

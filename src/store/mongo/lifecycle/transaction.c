@@ -4,7 +4,7 @@
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/transaction_leftovers.h"
-#include "store/mongo/lifecycle/compensation.h"
+#include "store/mongo/lifecycle/compensation_queue.h"
 
 #define PAUSE_MAX_MS        32
 #define BATCH_RETRY_MS      300 /* This is long enough to recognize an orphaned transaction. */
@@ -103,7 +103,7 @@ int msg_mongo_transact(msg_mongo_session *s, msg_mongo_use *u, const char *what,
   }
   int rc = run(&t, what, work, arg, err);
   if (rc != MSG_OK && mongoc_client_session_get_dirty(t.session))
-    msg_mongo_compensate_session(s, mongoc_client_session_get_lsid(t.session));
+    msg_mongo_compensate_session(s, u, mongoc_client_session_get_lsid(t.session));
   mongoc_client_session_destroy(t.session);
   bson_destroy(&t.opts);
   return rc;
