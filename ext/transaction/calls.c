@@ -138,7 +138,7 @@ static void announcement_undone(const msg_undo_entry *entry) {
     entry->opened->announced = false;
 }
 
-/* A local call meets most errors again and reports them itself, but must not wait twice for a lock. */
+/* A local call meets most errors again and reports them, but must not wait twice for a lock. */
 static int announce(msg_connection *c, msg_opened *o, msg_call call, msg_err *err) {
   msg_err own = MSG_ERR_INIT;
   if (call.aside)
@@ -210,7 +210,7 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
       (rc = make_plan(c, o, kind, &plan, err)) != MSG_OK ||
       (rc = follow_plan(c, o, plan, out, err)) != MSG_OK)
     return rc;
-  /* The authorizer can only be asked about tables that exist, and ours may just have been created. */
+  /* The authorizer can only be asked about tables that exist, and ours may be new. */
   if ((plan.actions & MSG_DO_CONNECT) && !o->rights_known) {
     if ((rc = msg_connection_rights(c, o, err)) != MSG_OK)
       return rc;

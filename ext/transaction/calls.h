@@ -6,7 +6,7 @@
 #include "ext/transaction/nodes.h"
 #include "ext/transaction/rollback.h"
 
-/** Chooses the call's sessions and prepares the node. *out is valid until SQLite regains control. */
+/** Chooses the call's sessions and prepares the node. *out is valid until the call returns. */
 int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *out,
                         msg_err *err);
 /** Tells whether a send would be the first call of a nameless local node. A web request often makes

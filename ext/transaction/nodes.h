@@ -21,7 +21,7 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
 /** What followed the opening has failed: undoes it. Others that share the node keep it. Where no
  *  node was current before, none is, and no verb opens one by default. */
 void msg_connection_refuse(msg_connection *c, const msg_opening *opening);
-/** If the target is one for MongoDB, this keeps later calls from opening the local store instead. */
+/** For a MongoDB target, this keeps later calls from opening the local store instead. */
 void msg_connection_open_failed(msg_connection *c, const char *target);
 /** The node a verb acts on: `name` of this connection, or (NULL) the current one, opened by default
  *  if there never was one. Checks fork and file replacement, and (re)creates the temp tables where
