@@ -64,7 +64,7 @@ int msg_table_refuse(char **text, const msg_err *err);
 /** MSG_INVALID if CREATE VIRTUAL TABLE gave arguments. */
 int msg_table_no_arguments(int argc, const char *const *argv, msg_err *err);
 
-/** Leaves the frame of a method, and returns its SQLite code. Unless rc is MSG_OK, it reports err. */
+/** Leaves a method's frame, and returns its SQLite code. Unless rc is MSG_OK, it reports err. */
 int msg_table_leave(sqlite3_vtab *table, const msg_frame *frame, int rc, msg_err *err);
 /** The node to act through (NULL: the current one) and the call for it. */
 int msg_table_call(msg_table *t, const char *node, enum msg_call_kind kind, msg_opened **o,
