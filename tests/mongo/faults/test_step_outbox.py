@@ -113,6 +113,8 @@ class Steps(OwnServer):
         self.me.rows(INSERT, *job, "new", 1)
         self.admin.run(self.database, {"profile": 0})
         commands = self.find({"ns": f"{self.database}.{STEPS}", "command.sort": {"$exists": False}}, "system.profile")
+        pipelines = self.find({"command.pipeline": {"$exists": True}}, "system.profile")
+        commands += [command for command in pipelines if STEPS in str(command["command"]["pipeline"])]
         self.assertEqual(len(commands), 4)
         self.assertLessEqual(max(command.get("docsExamined", 0) for command in commands), 1)
 
