@@ -114,11 +114,28 @@ class Case(support.Case):
         self.admin = self.class_admin()
 
     def find(self, filter=None, collection="msg", **how):
-        if collection == "system.profile":
-            # A forward scan stops at an entry that another client is still writing, and misses the finished
-            # ones behind it. A backward scan sees them all.
-            return self.admin.find(self.database, collection, filter, sort={"$natural": -1}, **how)[::-1]
         return self.admin.find(self.database, collection, filter, **how)
+
+    @contextlib.contextmanager
+    def profiling(self):
+        """Makes the server record its commands, which profile() then returns."""
+        # The collection is never dropped, because a command that is still running would create it anew, and small.
+        if "system.profile" not in self.admin.collections(self.database):
+            self.admin.run(self.database, {"create": "system.profile", "capped": True, "size": 1 << 26})
+        self.admin.run(self.database, {"profile": 2})
+        try:
+            self.find(collection="profile_start")
+            yield
+        finally:
+            self.admin.run(self.database, {"profile": 0})
+
+    def profile(self, filter=None):
+        """Returns the commands that were recorded since profiling() last began, oldest first."""
+        start = f"{self.database}.profile_start"
+        # A forward scan stops at an entry that another client is still writing, and misses the finished
+        # ones behind it. A backward scan sees them all.
+        rows = self.find({"$or": [filter or {}, {"ns": start}]}, "system.profile", sort={"$natural": -1})
+        return rows[: [row.get("ns") for row in rows].index(start)][::-1]
 
     def document(self, id, exact=True):
         found = self.find({"_id": oid(id)}, exact=exact)

@@ -21,12 +21,9 @@ class Backlogs(Case):
 
     def queries(self, call, *args):
         """Returns the result of the call, and the profiler's rows for its queries."""
-        self.admin.run(self.database, {"create": "system.profile", "capped": True, "size": 1 << 26})
-        self.admin.run(self.database, {"profile": 2})
-        result = call(*args)
-        self.admin.run(self.database, {"profile": 0})
-        rows = self.find({"op": "query"}, "system.profile")
-        self.admin.run(self.database, {"drop": "system.profile"})
+        with self.profiling():
+            result = call(*args)
+        rows = self.profile({"op": "query"})
         return result, rows
 
     def test_a_call_reads_about_one_page(self):

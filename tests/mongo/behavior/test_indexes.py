@@ -39,12 +39,10 @@ class OnDemand(Listing):
     def test_a_mark_and_an_ack_touch_few(self):
         n = self.db("n", {"indexes": "lean"})
         n.enqueue("t", "x")
-        self.admin.run(self.database, {"profile": 2})
-        claim = n.claim("t")
-        n.one("SELECT msg_ack(?, ?)", claim["id"], claim["token"])
-        self.admin.run(self.database, {"profile": 0})
-        updates = self.find(collection="system.profile",
-                            filter={"op": "update", "ns": self.database + ".msg"})
+        with self.profiling():
+            claim = n.claim("t")
+            n.one("SELECT msg_ack(?, ?)", claim["id"], claim["token"])
+        updates = self.profile({"op": "update", "ns": self.database + ".msg"})
         keys = [(u.get("keysDeleted", 0), u.get("keysInserted", 0)) for u in updates]
         wide = self.admin.run("admin", {"buildInfo": 1})["versionArray"][0] < 6
         # Out of sq_claim, where a wide one has it at another place, and into sq_due; nothing.

@@ -16,10 +16,9 @@ class LapsedBatches(Case):
         clock.advance(2 * HOUR_MS)
         sweep = "SELECT id FROM msg_claim('t') WHERE value = 'none'"
         until(lambda: not node.rows(sweep) and not self.find({"sq.state": "claimed"}))
-        self.admin.run(self.database, {"profile": 2})
-        self.assertEqual(node.one("SELECT msg_extend(?, '1h', NULL, 1)", claims), MANY)
-        self.admin.run(self.database, {"profile": 0})
-        writes = self.find({"op": "update", "ns": f"{self.database}.msg"}, "system.profile")
+        with self.profiling():
+            self.assertEqual(node.one("SELECT msg_extend(?, '1h', NULL, 1)", claims), MANY)
+        writes = self.profile({"op": "update", "ns": f"{self.database}.msg"})
         self.assertIn(len(writes), range(1, MANY // 4))
 
 

@@ -160,10 +160,9 @@ class Leases(OwnServer):
 
     def examined(self, fn):
         """The most documents or keys of leases that a command of fn() read."""
-        self.admin.run(self.database, {"profile": 2})
-        fn()
-        self.admin.run(self.database, {"profile": 0})
-        rows = self.find(collection="system.profile", filter={"ns": self.database + ".msg_leases"})
+        with self.profiling():
+            fn()
+        rows = self.profile({"ns": self.database + ".msg_leases"})
         self.assertTrue(rows)
         return max(max(r.get("keysExamined", 0), r.get("docsExamined", 0)) for r in rows)
 

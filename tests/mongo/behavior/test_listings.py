@@ -29,12 +29,10 @@ class Listings(Case):
 
     def cheap(self, sql, *parameters):
         """Returns the rows of a query that must not read the backlog."""
-        self.admin.run(self.database, {"profile": 2})
-        rows = self.reader.rows(sql, *parameters)
-        self.admin.run(self.database, {"profile": 0})
+        with self.profiling():
+            rows = self.reader.rows(sql, *parameters)
         # The sweeps in the background name their indexes.
-        reads = self.find({"docsExamined": {"$exists": True}, "command.hint": None}, "system.profile")
-        self.admin.run(self.database, {"drop": "system.profile"})
+        reads = self.profile({"docsExamined": {"$exists": True}, "command.hint": None})
         with self.subTest(sql=sql, parameters=parameters):
             most = max(reads, key=lambda read: read["docsExamined"] + read["keysExamined"])
             self.assertLess(most["docsExamined"] + most["keysExamined"], MANY / 4, most["command"])

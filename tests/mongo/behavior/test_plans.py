@@ -19,13 +19,9 @@ class Profiled(Case):
 
     def profiled(self, fn):
         """The profiler's rows of what fn() made the server do in our collections."""
-        self.admin.run(self.database, {"profile": 2})
-        try:
+        with self.profiling():
             fn()
-        finally:
-            self.admin.run(self.database, {"profile": 0})
-        rows = self.find(collection="system.profile")
-        self.admin.run(self.database, {"drop": "system.profile"})
+        rows = self.profile()
         return [r for r in rows if r.get("ns", "").startswith((self.database + ".msg", self.database + ".dm_"))]
 
 
@@ -193,7 +189,7 @@ class Wide(Profiled):
         self.assertLessEqual(max(r["keysExamined"] for r in looks), 300)
 
     def looks(self):
-        return [r for r in self.find(collection="system.profile") if self.is_look(r)]
+        return [r for r in self.profile() if self.is_look(r)]
 
     @staticmethod
     def is_look(row):

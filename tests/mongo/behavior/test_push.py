@@ -90,15 +90,14 @@ class Push(OwnServer):
         n = self.db("n", {"use_change_stream": False, "poll_pause_ms": 200})
         n.wait("news", 100)
         began, poll = time.monotonic(), {"command.pipeline.0.$collStats": {"$exists": True}}
-        self.admin.run(self.database, {"profile": 2})
-        waiting = Background(n.wait, "news", 15000)
-        until(lambda: len(self.find(poll, "system.profile")) >= 5, support.WAKE_S)
-        self.insert(java_message("news", value="x"))
-        self.assertEqual(waiting.result()["value"], "x")
-        self.admin.run(self.database, {"profile": 0})
-        polls = self.find(poll, "system.profile")
+        with self.profiling():
+            waiting = Background(n.wait, "news", 15000)
+            until(lambda: len(self.profile(poll)) >= 5, support.WAKE_S)
+            self.insert(java_message("news", value="x"))
+            self.assertEqual(waiting.result()["value"], "x")
+        polls = self.profile(poll)
         self.assertIn(len(polls), range(5, int((time.monotonic() - began) / 0.2) + 4))
-        self.assertEqual(self.find({"op": "getmore"}, "system.profile"), [])
+        self.assertEqual(self.profile({"op": "getmore"}), [])
         self.assertEqual(n.column("SELECT how FROM msg_cursors"), ["poll"])
 
     def collect(self, n, count):

@@ -55,13 +55,14 @@ class Storage(Case):
         [run] = self.find({"outcome": "done"}, RUNS)
         self.assertEqual(run["delete_at"]["$date"] - run["finished_at"]["$date"], 7 * 24 * HOUR_MS)
 
-        self.admin.run(self.database, {"profile": 2})
-        self.assertEqual(len(runs(db, job)), 1)
-        self.assertEqual(db.column("SELECT id FROM msg_runs WHERE topic = 'many' AND finished_at > ?", since), [job])
-        for where in ("1", "topic = 'many'", "outcome = 'done'"):
-            self.assertEqual(db.one(f"SELECT id FROM msg_runs WHERE {where} ORDER BY finished_at DESC LIMIT 1"), job)
-        self.admin.run(self.database, {"profile": 0})
-        queries = self.find({"ns": f"{self.database}.{RUNS}"}, "system.profile")
+        with self.profiling():
+            self.assertEqual(len(runs(db, job)), 1)
+            recent = db.column("SELECT id FROM msg_runs WHERE topic = 'many' AND finished_at > ?", since)
+            self.assertEqual(recent, [job])
+            for where in ("1", "topic = 'many'", "outcome = 'done'"):
+                latest = db.one(f"SELECT id FROM msg_runs WHERE {where} ORDER BY finished_at DESC LIMIT 1")
+                self.assertEqual(latest, job)
+        queries = self.profile({"ns": f"{self.database}.{RUNS}"})
         examined = [query["docsExamined"] for query in queries if query["op"] == "query"]
         self.assertEqual(examined[:2] + examined[4:], [1, 1, 1])
         self.assertLess(max(examined), 110)  # The server fills its first batch of 101 documents.
@@ -135,11 +136,9 @@ class Storage(Case):
 class Cost(Case):
     def commands(self, db, sql, *args):
         """Returns what a statement does with messages, policies and runs. The profiler lists no commits."""
-        self.admin.run(self.database, {"profile": 2})
-        db.rows(sql, *args)
-        self.admin.run(self.database, {"profile": 0})
-        rows = self.find(collection="system.profile")
-        self.admin.run(self.database, {"drop": "system.profile"})
+        with self.profiling():
+            db.rows(sql, *args)
+        rows = self.profile()
         commands = []
         for row in rows:
             collection, command = row["ns"].partition(".")[2], row["command"]

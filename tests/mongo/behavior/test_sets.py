@@ -136,10 +136,9 @@ class Races(Sets):
 @support.fresh_database
 class Cost(Sets):
     def profiled(self, fn):
-        self.admin.run(self.database, {"profile": 2})
-        fn()
-        self.admin.run(self.database, {"profile": 0})
-        return self.find(collection="system.profile")
+        with self.profiling():
+            fn()
+        return self.profile()
 
     def test_a_decision_reads_no_finished_member_and_few_others(self):
         self.q.enqueue("m", part_of="s", priority=1)
@@ -162,7 +161,6 @@ class Cost(Sets):
 
         # Now only finished members are left.
         self.admin.delete(self.database, home("m"), {"sq.part_of": "s", "processed_by": []})
-        self.admin.run(self.database, {"drop": "system.profile"})
         rows = self.profiled(lambda: self.q.enqueue("w", wait_for="s", on_failure="run"))
         looks = [row for row in rows if row["command"].get("hint") in ("sq_member", "sq_waiting")]
         self.assertGreaterEqual(len(looks), 3)

@@ -57,11 +57,10 @@ class Dispatch(OwnServer):
 
     def test_only_the_sends_of_that_node_take_its_write_concern(self):
         quick, safe = self.db("quick", {"write_concern": 1, "journal": False}), self.db("safe")
-        self.admin.run(self.database, {"profile": 2})
-        quick.enqueue("t", 1)
-        safe.enqueue("t", 2)
-        self.admin.run(self.database, {"profile": 0})
-        inserts = self.find({"command.insert": "msg"}, collection="system.profile")
+        with self.profiling():
+            quick.enqueue("t", 1)
+            safe.enqueue("t", 2)
+        inserts = self.profile({"command.insert": "msg"})
         concerns = [entry["command"]["writeConcern"] for entry in inserts]
         self.assertEqual([(c["w"], c["j"]) for c in concerns], [(1, False), ("majority", True)])
         # One server cannot satisfy this concern, so a claim or an ack that used it would fail.

@@ -124,13 +124,13 @@ class Healthy(OutageCase):
             locked(db, ACK, self.claimed(db), "COMMIT")
             job = self.claimed(db)
             self.fresh_database = True
-            self.admin.run(self.database, {"profile": 2})
-            for expected, sql in (2, STEP), (4, STEP), (6, ACK):
-                locked(db, sql, job, "COMMIT")
+            for sql in STEP, STEP, ACK:
+                with self.profiling():
+                    locked(db, sql, job, "COMMIT")
                 reads = {"op": {"$ne": "update"}, "command.txnNumber": None}  # The relay writes without the lock.
-                commands = self.admin.find(self.database, "system.profile", reads)
+                commands = self.profile(reads)
                 ours = [each for each in commands if job["id"] in str(each) or "outbox" in str(each["command"])]
-                self.assertEqual(len(ours), expected, ours)
+                self.assertEqual(len(ours), 2, ours)
                 self.assertEqual([each for each in ours if each["docsExamined"] > 1], [])
 
 

@@ -72,13 +72,11 @@ class Writers(OwnServer):
         for options in '{"group": "g"}', '{"part_of": "s"}', '{"wait_for": "s"}':
             with self.subTest(options):
                 self.abandon(("a", 1), ("b", 2, options))
-                self.admin.run(self.database, {"profile": 2})
-                heir = self.db()
-                self.assertEqual(heir.one("SELECT msg_flush()"), 0)
-                heir.close()
-                self.admin.run(self.database, {"profile": 0})
-                inserts = self.find({"command.insert": "msg"}, "system.profile")
-                self.admin.run(self.database, {"drop": "system.profile"})
+                with self.profiling():
+                    heir = self.db()
+                    self.assertEqual(heir.one("SELECT msg_flush()"), 0)
+                    heir.close()
+                inserts = self.profile({"command.insert": "msg"})
                 self.assertEqual([insert["ninserted"] for insert in inserts], [1, 1])
 
     def test_a_kill_during_the_shared_transaction_loses_and_repeats_nothing(self):

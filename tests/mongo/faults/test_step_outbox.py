@@ -108,12 +108,11 @@ class Steps(OwnServer):
         self.me.rows(
             "INSERT INTO msg_steps(id, token, name) SELECT ?, ?, 'x' || key FROM json_each(?)", *job, str([0] * 200)
         )
-        self.admin.run(self.database, {"profile": 2})
-        self.assertEqual(self.me.rows(READ + " AND name = 'new'", self.id), [])
-        self.me.rows(INSERT, *job, "new", 1)
-        self.admin.run(self.database, {"profile": 0})
-        commands = self.find({"ns": f"{self.database}.{STEPS}", "command.sort": {"$exists": False}}, "system.profile")
-        pipelines = self.find({"command.pipeline": {"$exists": True}}, "system.profile")
+        with self.profiling():
+            self.assertEqual(self.me.rows(READ + " AND name = 'new'", self.id), [])
+            self.me.rows(INSERT, *job, "new", 1)
+        commands = self.profile({"ns": f"{self.database}.{STEPS}", "command.sort": {"$exists": False}})
+        pipelines = self.profile({"command.pipeline": {"$exists": True}})
         commands += [command for command in pipelines if STEPS in str(command["command"]["pipeline"])]
         self.assertEqual(len(commands), 4)
         self.assertLessEqual(max(command.get("docsExamined", 0) for command in commands), 1)
