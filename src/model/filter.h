@@ -36,7 +36,6 @@ typedef struct msg_filter {
   bool bare;             /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
   bool ignores_locks;    /* A job that only a Java node's lock holds need not count as claimed. */
   bool durable;          /* A replica set shows only what a failover cannot undo. */
-  bool bounded; /* The caller reads all rows at once, so write_timeout_ms applies to each. */
   /* With MSG_CAP_JOINS_STEPS, this leaves out the jobs that have a step of this borrowed name. */
   const char *without_step;
 } msg_filter;

@@ -10,7 +10,7 @@ enum {
   GRACE_MS = 40,      /* A call waits this long for the end of an outage. Some calls ask twice. */
   PAUSE_MS = 250,     /* The thread pauses this long after a failed probe, unless somebody asks. */
   PROBE_MS = 5000,    /* A probe gets at least this long. */
-  ELECTION_MS = 15000 /* With MongoDB's defaults, an election ends about 12 s after a crash. */
+  ELECTION_MS = 25000 /* With MongoDB's defaults, replacing a silent primary takes about 21 s. */
 };
 
 struct msg_health {

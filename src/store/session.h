@@ -82,6 +82,7 @@ struct msg_session {
   /* The engine sets these two for a host's session on a server. See msg_health_check. */
   bool (*holds_write_lock)(const void *caller);
   const void *caller;
+  bool checks_commit; /* While the engine sets this, write_timeout_ms applies to reads too. */
 };
 
 #endif

@@ -61,7 +61,7 @@ int msg_channel_confirm_step(msg_channel *channel, const msg_step *step, int64_t
   msg_filter filter;
   msg_message job;
   msg_filter_init(&filter);
-  filter.bare = filter.ignores_locks = filter.bounded = true;
+  filter.bare = filter.ignores_locks = true;
   filter.without_step = step->name;
   msg_node_count(channel->node, MSG_STAT_STORE_CALLS, 1);
   int rc = msg_find_by_id(channel->session, filter, &step->id, &job, err);
@@ -88,9 +88,10 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
     if ((rc = msg_channel_await_settles(channel, &item, 1, err)) != MSG_OK)
       return rc;
     int64_t soon_ms = msg_clock_now_ms() + MSG_LEASE_MARGIN_MS, sent_ms;
-    if ((rc = msg_channel_confirm_step(channel, step, soon_ms, &sent_ms, err)) != MSG_NOTFOUND)
+    if ((rc = msg_channel_confirm_step(channel, step, soon_ms, &sent_ms, err)) == MSG_OK)
       continue;
-    if ((rc = session->ops->steps.list(session, &same, msg_step_exists, NULL, err)) != MSG_OK)
+    if (rc != MSG_NOTFOUND ||
+        (rc = session->ops->steps.list(session, &same, msg_step_exists, NULL, err)) != MSG_OK)
       return rc;
     /* The lease is checked after the last of a job's steps, so that it outlasts the commit. */
     if (i + 1 == unit->step_count || msg_oid_cmp(&step[1].id, &step->id) != 0 ||

@@ -129,7 +129,7 @@ static int read_messages(msg_channel *channel, const msg_settle_item *items, siz
   msg_find *find = NULL;
   msg_filter_init(&filter);
   filter.states = states;
-  filter.bare = filter.bounded = true;
+  filter.bare = true;
   filter.ignores_locks = !locks;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < n; i++)

@@ -228,10 +228,12 @@ static int check(const plan *p, msg_err *err) {
   rc = build_unit(channel, 0, false, &builder, err);
   if (rc == MSG_OK)
     rc = channel->session->ops->transaction.check(channel->session, &builder.unit, err);
+  channel->session->checks_commit = true;
   if (rc == MSG_OK)
     rc = msg_channel_check_steps(channel, &builder.unit, err);
   for (size_t i = 0; rc == MSG_OK && i < builder.unit.settle_count; i++)
     rc = msg_channel_check_leases(channel, &builder.unit.settles[i], err);
+  channel->session->checks_commit = false;
   if (rc == MSG_OK)
     skip_repeated(&channel->txn->buffer, &builder.unit);
   if (rc == MSG_UNAVAILABLE)

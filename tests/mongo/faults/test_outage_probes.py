@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from harness import clock, main, until
-from test_outage_locks import ACK, KNOWN, OutageCase, error_of, knows_outage, locked
+from test_outage_locks import ACK, KNOWN, STEP, OutageCase, error_of, knows_outage, locked
 
 
 class Silence(OutageCase):
@@ -34,6 +34,19 @@ class Silence(OutageCase):
 
 
 class Election(OutageCase):
+    def test_a_statement_waits_longer_than_the_write_timeout_but_its_commit_does_not(self):
+        db = self.db(None, {"write_timeout_ms": 3000})
+        job = self.claimed(db)
+        locked(db, STEP, job, "COMMIT")
+        db.rows("SELECT msg_flush()")
+        delay = {"blockConnection": True, "blockTimeMS": 5000, "namespace": f"{self.database}.msg"}
+        self.fail_point("alwaysOn", failCommands=["find", "aggregate"], **delay)
+        db.rows("BEGIN IMMEDIATE")
+        db.rows("INSERT INTO app VALUES (1)")
+        for sql in STEP, ACK:
+            self.assertEqual(db.con.execute(sql, job).rowcount, 1)
+        self.assertFails("UNAVAILABLE", db.rows, "COMMIT")
+
     def test_calls_wait_for_a_primary_for_as_long_as_an_election_can_take(self):
         db = self.db()
         job = self.claimed(db)
@@ -43,7 +56,7 @@ class Election(OutageCase):
             with clock.paused():
                 for _ in range(2):  # At least one probe fails meanwhile.
                     self.assertRegex(error_of(locked, db, ACK, job), "^msg: UNAVAILABLE: find: ")
-            until(lambda: knows_outage(db))
+            until(lambda: knows_outage(db), 60)
         finally:
             with self.cluster.nodes[0].admin() as admin:
                 admin.run("admin", {"replSetFreeze": 0})

@@ -84,8 +84,9 @@ class Subscription:
         return self
 
     async def __aexit__(self, kind: object = None, *_: object) -> None:
-        self.close()
-        if kind is not GeneratorExit:  # A coroutine that is being closed cannot wait.
+        if kind is GeneratorExit:  # A coroutine that is being closed cannot wait.
+            self.close()
+        else:
             await self.aclose()
 
     def __iter__(self) -> "Subscription":

@@ -255,7 +255,7 @@ int msg_mongo_topics(msg_session *base, msg_count_fn fn, void *arg, msg_err *err
   msg_mongo_seen_flush(s);
   int rc = audience_load(s, &audience, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_take_unbounded(s, "count", &u, err);
+    rc = msg_mongo_take_for_call(s, "count", &u, err);
   if (rc == MSG_OK) {
     rc = msg_mongo_places_all(s, &u, &places, err);
     if (rc == MSG_OK)
@@ -305,7 +305,7 @@ struct census {
 
 static int census_load(struct census *all, msg_err *err) {
   msg_mongo_use u;
-  int rc = msg_mongo_take_unbounded(all->s, "count", &u, err);
+  int rc = msg_mongo_take_for_call(all->s, "count", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = queue_names(all->s, &u, &all->names, err);
@@ -354,7 +354,7 @@ static int count_queue(const struct census *all, size_t queue, msg_count *out, m
   size_t n = 0;
   int rc = msg_mongo_session_on(all->s, all->names.at[queue], &on, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_take_unbounded(&on, "count", &u, err);
+    rc = msg_mongo_take_for_call(&on, "count", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_places_all(&on, &u, &places, err);

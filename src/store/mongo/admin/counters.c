@@ -176,7 +176,7 @@ int msg_mongo_counters_sweep(msg_session *base, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u = {0};
   msg_mongo_seen_flush(s);
-  int rc = msg_mongo_take_unbounded(s, KIND, &u, err);
+  int rc = msg_mongo_take_for_call(s, KIND, &u, err);
   if (rc != MSG_OK)
     return rc;
   int64_t now_ms = msg_mongo_now_ms(s->store);

@@ -256,7 +256,7 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
   if (rc == MSG_OK)
     rc = fn(arg, "database", s->store->db, NULL);
   if (rc == MSG_OK)
-    rc = msg_mongo_take_unbounded(s, "doctor", &u, err);
+    rc = msg_mongo_take_for_call(s, "doctor", &u, err);
   if (rc != MSG_OK)
     return rc;
   const struct telling t = {s, &u, fn, arg};

@@ -140,7 +140,7 @@ static int read_row(struct msg_mongo_find *f, msg_message *out, msg_err *err) {
     int rc = msg_mongo_rows_next(&f->rows, &f->u, "find", &doc, err);
     if (rc == MSG_NOTFOUND)
       break;
-    if (f->filter.bounded)
+    if (f->u.bounded)
       msg_mongo_restart_timeout(f->s, &f->u);
     if (rc == MSG_OK)
       rc = msg_mongo_is_acked(f->s, &f->u, &f->acked, doc, &acked, err);
@@ -349,8 +349,7 @@ int msg_mongo_find(msg_session *base, const msg_filter *filter, msg_find **out, 
   int rc = copy_filter(filter, &f->filter) == MSG_OK ? MSG_OK : msg_err_nomem(err);
   if (rc == MSG_OK && !filter->none && filter->limit != 0) {
     msg_mongo_seen_flush(s);
-    rc = filter->bounded ? msg_mongo_take_bounded(s, "find", &f->u, err)
-                         : msg_mongo_take_unbounded(s, "find", &f->u, err);
+    rc = msg_mongo_take_for_call(s, "find", &f->u, err);
     if (rc == MSG_OK)
       rc = start(f, err);
   }
@@ -401,7 +400,7 @@ int msg_mongo_get(msg_session *base, const msg_oid *id, msg_message *out, msg_er
     return msg_find_by_id(base, any, id, out, err);
   }
   msg_mongo_seen_flush(s);
-  int rc = msg_mongo_take_unbounded(s, "get", &u, err);
+  int rc = msg_mongo_take_for_call(s, "get", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = get_at(s, &u, id, out, err);

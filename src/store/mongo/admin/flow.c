@@ -29,7 +29,7 @@ typedef struct scope {
 static int scope_open(scope *c, msg_session *base, const char *topic, msg_err *err) {
   *c = (scope){.filter = bson_new(), .s = (msg_mongo_session *)base};
   msg_mongo_seen_flush(c->s);
-  int rc = msg_mongo_take_unbounded(c->s, "count", &c->u, err);
+  int rc = msg_mongo_take_for_call(c->s, "count", &c->u, err);
   if (rc == MSG_OK)
     rc = msg_mongo_places_all(c->s, &c->u, &c->places, err);
   if (rc != MSG_OK || !topic)

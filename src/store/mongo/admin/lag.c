@@ -244,7 +244,7 @@ int msg_mongo_lag(msg_mongo_session *s, bool backlog, msg_lag_fn fn, void *arg, 
   msg_matches *matches = NULL;
   int rc = msg_matches_read(&s->base, NULL, &matches, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_take_unbounded(s, WHAT, &u, err);
+    rc = msg_mongo_take_for_call(s, WHAT, &u, err);
   if (rc == MSG_OK)
     rc = subscriptions_load(&all, &u, err);
   for (size_t i = 0; rc == MSG_OK && i < all.n; i++)

@@ -149,7 +149,7 @@ static int run(msg_session *base, const msg_actor *actor, const char *what,
   msg_mongo_session *s = (msg_mongo_session *)base;
   struct acting w = {.actor = actor, .pattern = pattern, .act = act};
   msg_mongo_use u;
-  int rc = msg_mongo_take_unbounded(s, what, &u, err);
+  int rc = msg_mongo_take_for_call(s, what, &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_sets_detect(s, &u, err);

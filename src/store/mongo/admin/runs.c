@@ -63,7 +63,7 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
   if (!l)
     return msg_err_nomem(err);
   l->base.ops = &LISTING_OPS;
-  int rc = msg_mongo_take_unbounded(s, "runs", &l->u, err);
+  int rc = msg_mongo_take_for_call(s, "runs", &l->u, err);
   if (rc != MSG_OK) {
     msg_free(l);
     return rc;

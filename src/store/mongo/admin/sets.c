@@ -93,7 +93,7 @@ int msg_mongo_sets(msg_session *base, const char *name, msg_set_fn fn, void *arg
   msg_mongo_use u;
   if (name && !msg_utf8_valid(name, strlen(name)))
     return MSG_OK;
-  int rc = msg_mongo_take_unbounded(s, "count", &u, err);
+  int rc = msg_mongo_take_for_call(s, "count", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_sets_detect(s, &u, err);

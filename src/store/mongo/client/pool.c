@@ -148,9 +148,9 @@ static int take_for(const msg_mongo_session *s, bool bounded, const char *what, 
   return begin(out, what, err);
 }
 
-int msg_mongo_take_unbounded(const msg_mongo_session *s, const char *what, msg_mongo_use *out,
-                             msg_err *err) {
-  return take_for(s, false, what, out, err);
+int msg_mongo_take_for_call(const msg_mongo_session *s, const char *what, msg_mongo_use *out,
+                            msg_err *err) {
+  return take_for(s, s->base.checks_commit, what, out, err);
 }
 
 int msg_mongo_take_bounded(msg_mongo_session *s, const char *what, msg_mongo_use *out,

@@ -103,7 +103,7 @@ static int first(msg_mongo_session *s, const bson_t *due, msg_mongo_at_fn look, 
                  msg_err *err) {
   struct soonest w = {.at_ms = MSG_NEVER, .now_ms = msg_mongo_now_ms(s->store)};
   msg_mongo_use u;
-  int rc = msg_mongo_take_unbounded(s, "look for a deadline", &u, err);
+  int rc = msg_mongo_take_for_call(s, "look for a deadline", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = due ? msg_mongo_wherever(s, &u, due, look, &w, err)

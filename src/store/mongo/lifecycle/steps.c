@@ -87,8 +87,7 @@ int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
                          void *arg, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
-  int rc = filter->name ? msg_mongo_take_bounded(s, WHAT, &u, err)
-                        : msg_mongo_take_unbounded(s, WHAT, &u, err);
+  int rc = msg_mongo_take_for_call(s, WHAT, &u, err);
   if (rc != MSG_OK)
     return rc;
   bson_t opts = BSON_INITIALIZER;

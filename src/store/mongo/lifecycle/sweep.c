@@ -420,7 +420,7 @@ int msg_mongo_sweep_groups(msg_mongo_session *s, int *moved, msg_err *err) {
   while (rc == MSG_OK && (p = next_grouped(s))) {
     msg_mongo_session at = msg_mongo_session_at(s, p);
     int passed = 0;
-    rc = msg_mongo_take_unbounded(s, "look at groups", &u, err);
+    rc = msg_mongo_take_for_call(s, "look at groups", &u, err);
     if (rc == MSG_OK)
       rc = tend_groups(&at, &u, &passed, err);
     *moved += passed;

@@ -220,7 +220,7 @@ int msg_mongo_lanes(msg_session *base, msg_lane_fn fn, void *arg, msg_err *err) 
   struct lanes all = {.s = s};
   msg_mongo_use u;
   msg_mongo_seen_flush(s);
-  int rc = msg_mongo_take_unbounded(s, "lanes", &u, err);
+  int rc = msg_mongo_take_for_call(s, "lanes", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = load(&all, &u, err);
@@ -271,7 +271,7 @@ int msg_mongo_lane_drop(msg_session *base, const char *lane, msg_err *err) {
   char *owner = NULL;
   msg_mongo_use u;
   msg_mongo_seen_flush(s);
-  int rc = msg_mongo_take_unbounded(s, "drop lane", &u, err);
+  int rc = msg_mongo_take_for_call(s, "drop lane", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = drop(s, &u, lane, &owner, err);

@@ -375,7 +375,7 @@ static int tell_all(msg_mongo_session *s, msg_listener_fn fn, void *arg, msg_err
   struct telling t = {.s = s, .fn = fn, .arg = arg};
   int rc = msg_mongo_own_list(s->store, s->queue, &own, &t.own_count, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_take_unbounded(s, "listeners", &u, err);
+    rc = msg_mongo_take_for_call(s, "listeners", &u, err);
   if (rc == MSG_OK) {
     t.own = own;
     rc = tell_elsewhere(&t, &u, err);

@@ -29,7 +29,7 @@ int msg_mongo_presence_list(msg_session *base, msg_participant_fn fn, void *arg,
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_people people = {0};
   msg_mongo_use u;
-  int rc = msg_mongo_take_unbounded(s, "participants", &u, err);
+  int rc = msg_mongo_take_for_call(s, "participants", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_mongo_people_load(s, &u, &people, err);
