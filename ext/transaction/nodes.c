@@ -196,12 +196,12 @@ int msg_connection_open(msg_connection *c, const char *target, const msg_setting
   return MSG_OK;
 }
 
-static bool begins_with(const char *target, const char *prefix) {
-  return resolve(target, &target, NULL) == MSG_OK && strncmp(target, prefix, strlen(prefix)) == 0;
+static bool is_like(const char *target, const char *pattern) {
+  return resolve(target, &target, NULL) == MSG_OK && sqlite3_strlike(pattern, target, 0) == 0;
 }
 
 void msg_connection_open_failed(msg_connection *c, const char *target) {
-  if (!c->current && begins_with(target, "mongo"))
+  if (!c->current && is_like(target, "%mongo%") && !is_like(target, "local%"))
     c->open_failed = true;
 }
 
@@ -278,7 +278,7 @@ static int find_current(msg_connection *c, msg_opened **out, msg_err *err) {
   *out = c->current;
   if (*out)
     return MSG_OK;
-  if (c->open_failed && (c->current_closed || begins_with(NULL, "local")))
+  if (c->open_failed && (c->current_closed || is_like(NULL, "local%")))
     return msg_err_set(err, MSG_MISUSE,
                        "no queue is open, because opening the target failed: call msg_open again, "
                        "or call msg_open('local') to use a queue in this database");

@@ -46,8 +46,8 @@ class FailedOpen(Case):
         self.assertEqual(db.column("SELECT value FROM msg_jobs"), [2])
 
     def test_targets(self):
-        misspelled = self.uri.replace("mongodb", "mongo")
-        for target in self.uri, self.uri.encode(), misspelled, "mongodb://", "env:SHOP":
+        misspelled = [self.uri.replace("mongodb", each) for each in ("mongo", "MongoDB", " mongodb", '"mongodb')]
+        for target in self.uri, self.uri.encode(), *misspelled, "mongodb://", "env:SHOP":
             with self.subTest(target), mock.patch.dict(os.environ, SHOP="mongodb://"):
                 self.check_needs_an_explicit_open(self.failed(target))
 
