@@ -22,6 +22,7 @@ SQLITE_EXTENSION_INIT1
 #include "ext/vtab/pending.h"
 #include "ext/vtab/tables.h"
 #include "ext/worker/intake.h"
+#include "store/health.h"
 #include "store/local/db/connect.h"
 #include "store/local/db/host.h"
 #ifdef MSG_HAVE_MONGODB
@@ -219,10 +220,21 @@ static void stop_first(void) {
   stop_first_rc = msg_engine_stop_first(NULL);
 }
 
+/* A host with a connection for each request would wait under the write lock in every request. So
+ * the process keeps this store for good, and later connections learn of the outage from it. */
+static void keep_unreachable(const char *target, const char *key, const msg_settings *settings,
+                             const msg_err *error) {
+  msg_store *store;
+  if (msg_mongo_open_unconnected(target, &store, NULL) == MSG_OK &&
+      msg_registry_add(key, store, &store, NULL) == MSG_OK &&
+      msg_health_open(store, settings, NULL) == MSG_OK)
+    msg_health_report(store, MSG_HEALTH_DOWN, error);
+}
+
 /* With a reference. One for each queue and layout: all nodes of a store get what its cursor
  * thread tells. */
-static int find_mongo(const char *target, const msg_settings *settings, msg_store **out,
-                      msg_err *err) {
+static int find_mongo(msg_connection *c, const char *target, const msg_settings *settings,
+                      msg_store **out, msg_err *err) {
   char key[MSG_MONGO_KEY_MAX + sizeof "#standard#" + MSG_QUEUE_MAX], *end;
   msg_store *made = NULL;
   int rc = msg_mongo_identify(target, key, err);
@@ -239,6 +251,8 @@ static int find_mongo(const char *target, const msg_settings *settings, msg_stor
     return MSG_OK;
   rc = settings->offline ? msg_mongo_open_unconnected(target, &made, err)
                          : msg_mongo_open(target, &made, err);
+  if (rc == MSG_UNAVAILABLE && sqlite3_txn_state(msg_connection_db(c), NULL) == SQLITE_TXN_WRITE)
+    keep_unreachable(target, key, settings, err);
   return rc == MSG_OK ? msg_registry_add(key, made, out, err) : rc;
 }
 
@@ -246,7 +260,7 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
                       msg_opened *o, msg_err *err) {
   const char *queue = msg_settings_queue(settings);
   msg_store *store;
-  int rc = find_mongo(target, settings, &store, err);
+  int rc = find_mongo(c, target, settings, &store, err);
   if (rc != MSG_OK)
     return rc;
   rc = msg_node_open(store, settings, &o->node, err);

@@ -3,6 +3,7 @@
 #include "base/process.h"
 #include "engine/node/follow.h"
 #include "engine/node/node_int.h"
+#include "store/health.h"
 
 msg_participant msg_node_participant(const msg_node *node) {
   static char implementation[] = "sqlite-msg";
@@ -37,6 +38,8 @@ int msg_node_withdraw(msg_node *node, msg_call *call, msg_err *err) {
   if (rc != MSG_OK)
     return rc;
   msg_cursor_leaves(node->cursor);
+  if ((rc = msg_health_require(node->store, err)) != MSG_OK)
+    return rc; /* The announcement expires by itself, so no close waits through an outage. */
   msg_node_count(node, MSG_STAT_STORE_CALLS, 1);
   rc = call->session->ops->membership.presence_withdraw(call->session, node->id, false, err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;

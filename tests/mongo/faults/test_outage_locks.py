@@ -105,6 +105,8 @@ class Outage(OutageCase):
         self.assertIn("UNAVAILABLE", error_of(locked, db, "SELECT msg_enqueue('t', 2)", (), "COMMIT"))
         self.assertTrue(knows_outage(db))
         self.assertEqual(db.one("SELECT msg_ack(?)", job["id"]), 1)
+        db.close()  # A close does not ask, because each connection of a stopping worker would wait.
+        self.assertEqual(len(self.find(collection="msg_participants")), 1)
 
     def test_a_sql_handler_without_writes_runs_once(self):
         db, failures = self.db(), []
