@@ -16,12 +16,13 @@ static int read_key(const msg_invocation *in, msg_claim_key *key, msg_err *err) 
 
 int msg_run_claim_timeout(msg_invocation *in, msg_err *err) {
   msg_claim_key key;
-  int64_t timeout_ms = 0;
+  int64_t timeout_ms = 0, elapsed_ms = 0;
   int rc = read_key(in, &key, err);
   if (rc != MSG_OK ||
-      (rc = msg_in_int(in, 2, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err)) != MSG_OK)
+      (rc = msg_in_int(in, 2, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err)) != MSG_OK ||
+      (rc = msg_in_int(in, 3, "elapsed_ms", 0, MSG_DURATION_MAX_MS, &elapsed_ms, err)) != MSG_OK)
     return rc;
-  sqlite3_result_int(in->ctx, msg_renewal_set_timeout(&key, timeout_ms));
+  sqlite3_result_int(in->ctx, msg_renewal_set_timeout(&key, timeout_ms, elapsed_ms));
   if (timeout_ms == 0 && msg_in_has(in, 2))
     msg_renewal_note(&key, 1, MSG_CLAIM_ABANDONED);
   return MSG_OK;

@@ -43,7 +43,7 @@ static const msg_function FUNCTIONS[] = {
     {"msg_reject", 2, 4, 0, MSG_SETTLE_REJECT, msg_run_reject},
     {"msg_retry", 2, 4, 0, MSG_SETTLE_RELEASE, msg_run_retry},
     {"msg_snooze", 2, 3, 0, MSG_SETTLE_RELEASE, msg_run_snooze},
-    {"msg_claim_timeout", 3, 3, DIRECT, 0, msg_run_claim_timeout},
+    {"msg_claim_timeout", 3, 4, DIRECT, 0, msg_run_claim_timeout},
     {"msg_claim_state", 2, 2, DIRECT, 0, msg_run_claim_state},
     {"msg_progress", 3, 3, DIRECT | TAKES_VALUE, 0, msg_run_progress},
     {"msg_duration_ms", 1, 1, 0, 0, msg_run_duration_ms},

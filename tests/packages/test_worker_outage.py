@@ -2,12 +2,15 @@
 
 import asyncio
 import sqlite3
+import sys
 import threading
+import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, Case, column, until
+from installed import MONGODB, PATIENCE_S, Case, column, needs, until
 from proxy import Proxy
 
 
@@ -100,3 +103,52 @@ class MongoDB(Case):
         db.set_trace_callback(trace)
         self.assertEqual(msg.Worker(db, "repeated", calls.append, idle_ms=0, lease_ms="1h").run(), 1)
         self.assertEqual((len(calls), column(db, "SELECT state FROM msg_jobs WHERE topic = 'repeated'")), (1, []))
+
+
+TASKS = """
+import asyncio, os, pathlib, time
+import sqlite_msg
+
+tasks = sqlite_msg.Tasks("shop.db", queue=os.environ["QUEUE"])
+
+def charge():
+    pathlib.Path(tasks.current_job.id).touch(exist_ok=False)
+    while not os.path.exists("outage"):
+        time.sleep(0.01)
+
+@tasks.task(timeout_ms="5s")
+def blocking():
+    tasks.current_job.step("charge", charge)
+    time.sleep(3600)
+
+@tasks.task(timeout_ms="5s")
+async def waiting():
+    await tasks.current_job.step("charge", asyncio.to_thread, charge)
+    await asyncio.sleep(3600)
+"""
+
+
+@needs("slow")
+class Timeouts(Case):
+    target = MONGODB
+
+    def test_the_timeout_pauses_while_a_step_waits_for_the_server_and_then_goes_on(self):
+        proxy, queue = Proxy(self), f"q{uuid.uuid4().hex}"
+        (self.folder / "shop.py").write_text(TASKS)
+        db = self.enterContext(closing(msg.Tasks(self.folder / "shop.db", self.target, queue=queue).connect()))
+        command = [sys.executable, "-m", "sqlite_msg", "worker", "shop:tasks", "--processes", "1", "--burst"]
+        for task, flags in ("blocking", []), ("waiting", []), ("waiting", ["--concurrency", "2"]):
+            with self.subTest(task, flags=flags), ThreadPoolExecutor(1) as pool:
+                with db:
+                    job = msg.enqueue(db, f"tasks.{task}", {"args": [], "kwargs": {}}, max_attempts=1)
+                self.assertEqual(column(db, "SELECT msg_flush()"), [0])
+                run = pool.submit(self.run_program, *command, *flags, MSG_TARGET=proxy.target, QUEUE=queue)
+                until((self.folder / job).exists)
+                proxy.down.set()
+                (self.folder / "outage").touch()
+                time.sleep(8)  # The supervisor's clock cannot be moved.
+                (self.folder / "outage").unlink()
+                proxy.down.clear()
+                run.result()
+                self.assertEqual(column(db, "SELECT name FROM msg_steps WHERE id = ?", job), ["charge"])
+                self.assertIn("timeout of 5000 ms", column(db, "SELECT reason FROM msg_jobs WHERE id = ?", job)[0])

@@ -130,13 +130,13 @@ void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event 
   msg_global_unlock();
 }
 
-bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms) {
+bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms, int64_t elapsed_ms) {
   int64_t now_ms = msg_clock_mono_ms();
   msg_global_lock();
   claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
   if (c && state_of(c, now_ms) == MSG_CLAIM_HELD) {
     c->timeout_ms = timeout_ms;
-    c->deadline_ms = timeout_ms ? now_ms + timeout_ms : MSG_NEVER;
+    c->deadline_ms = timeout_ms ? now_ms + timeout_ms - elapsed_ms : MSG_NEVER;
   }
   msg_global_unlock();
   return c != NULL;

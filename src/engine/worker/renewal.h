@@ -56,7 +56,7 @@ size_t msg_renewal_find(const msg_node *node, const msg_settle_item *items, size
 /** Apply an event to those of the claims that the table has. */
 void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event);
 /** Start the claim's clock, or stop it with 0. These two return false for an unknown claim. */
-bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms);
+bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms, int64_t elapsed_ms);
 bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out);
 
 /** Do on `session` what is due for the claims on the node's queue. This is for a connection that

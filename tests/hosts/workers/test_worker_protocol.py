@@ -274,6 +274,12 @@ class State(Case):
         until(lambda: self.left(hung) == [("delayed", 1, "The handler exceeded its timeout of 50 ms.")])
         self.assertEqual((self.state(stopped), self.state(hung)), ("held", "timed_out"))
 
+    def test_a_clock_resumes_with_the_time_that_has_elapsed(self):
+        job = self.claim()
+        for elapsed, state in ("1h", "held"), ("2h", "timed_out"):
+            self.me.rows("SELECT msg_claim_timeout(?, ?, '2h', ?)", job["id"], job["token"], elapsed)
+            self.assertEqual(self.state(job), state)
+
     def test_a_timeout_of_zero_lets_the_lease_end(self):
         job = self.claim(300)
         self.assertEqual((self.timeout(job, 0), self.state(job)), (1, "lost"))

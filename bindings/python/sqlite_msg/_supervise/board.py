@@ -108,6 +108,10 @@ class Writer:
         if (row := self._rows.get((job.id, job.token))) is not None and os.getpid() == self._pid:
             self._states[row] = time.monotonic() + self._timeouts_s[row] if is_running else _RETURNED
 
+    def move_deadline(self, job: Job, deadline: float) -> None:
+        if (row := self._rows.get((job.id, job.token))) is not None and os.getpid() == self._pid:
+            self._states[row] = deadline
+
     def remove(self, job: Job) -> None:
         if (row := self._rows.pop((job.id, job.token), None)) is not None and os.getpid() == self._pid:
             self._states[row] = _FREE

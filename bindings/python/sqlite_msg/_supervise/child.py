@@ -100,6 +100,7 @@ class Child:
 
     def note_start(self, job: Job, name: str, timeout_ms: int | None) -> None:
         self.board.start(job, name, timeout_ms)
+        job._attempt.on_deadline = lambda deadline: self.board.move_deadline(job, deadline)
         if not self._is_working:
             self._is_working = True
             self._report("working")

@@ -35,6 +35,7 @@ _FRESH_S = 0.05  # The engine does not learn of a loss sooner, so a quick job ne
 _STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
 _ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {})"
 _opening_steps = threading.Lock()  # Two threads of a handler may make its first call of step() together.
+_pausing = threading.Lock()  # This guards the timeout of an attempt while parallel steps pause and resume it.
 
 
 class StepRunner(Protocol):
@@ -189,7 +190,11 @@ class Attempt:
         self.has_written: Callable[[], bool] = bool  # An async handler has itself written in the open transaction.
         self._new_steps: Callable[[Attempt], StepRunner] | None = None
         self._hooks: EnteredHooks | None = None
-        self._deadline: float | None = None
+        self.has_server = False
+        self.on_deadline: Callable[[float], object] = bool  # This learns that a pause has moved the deadline.
+        self._deadline: float | None = None  # This is infinite during a pause.
+        self._paused_by: frozenset[object] = frozenset()
+        self._left_at_pause_s = 0.0
 
     def start(self, timeout_ms: int | None, new_steps: Callable[["Attempt"], StepRunner]) -> None:
         """Note that the handler begins. A batch that was rolled back starts its attempts again."""
@@ -244,9 +249,23 @@ class Attempt:
         """Return the time until the timeout."""
         return math.inf if self._deadline is None else self._deadline - time.monotonic()
 
-    def expire(self) -> None:
-        """Let the timeout end now. An event loop may fire its timer slightly early."""
-        self._deadline = 0
+    def pause_timeout(self, step: object) -> None:
+        """Stop the timeout while a step waits for the server. Killing its process would lose the step's result."""
+        with _pausing:
+            self._paused_by |= {step}
+            if self.has_server and 0 < (left_s := self.left_s()) < math.inf:
+                self._left_at_pause_s, self._deadline = left_s, math.inf
+                self._set_clock(None)
+                self.on_deadline(self._deadline)
+
+    def resume_timeout(self, step: object) -> None:
+        """End the step's pause, if it has one."""
+        with _pausing:
+            self._paused_by -= {step}
+            if self.timeout_ms and self._deadline == math.inf and not self._paused_by:
+                self._deadline = time.monotonic() + self._left_at_pause_s
+                self._set_clock(self.timeout_ms, int(self.timeout_ms - self._left_at_pause_s * 1000))
+                self.on_deadline(self._deadline)
 
     def finish(self) -> None:
         """Note that the handler has ended. The wait for the commit is not part of the timeout."""
@@ -258,16 +277,16 @@ class Attempt:
         """End the renewal of a claim that could not be settled. Otherwise it would last as long as its connection."""
         self._set_clock(0)
 
-    def _set_clock(self, timeout_ms: int | None) -> None:
+    def _set_clock(self, timeout_ms: int | None, elapsed_ms: int = 0) -> None:
         if self.renewed_by:
-            ask_engine("SELECT msg_claim_timeout(?, ?, ?)", self.job.id, self.job.token, timeout_ms)
+            ask_engine("SELECT msg_claim_timeout(?, ?, ?, ?)", self.job.id, self.job.token, timeout_ms, elapsed_ms)
 
     def is_lost(self) -> bool:
         """Tell whether the job was cancelled or has lost its lease. This never waits."""
         if not self.lost and time.monotonic() - self.claimed_at >= _FRESH_S and self.renewed_by == os.getpid():
             state = ask_engine("SELECT msg_claim_state(?, ?)", self.job.id, self.job.token)
             if state == "timed_out":
-                self.expire()
+                self._deadline = 0
             elif state != "held":
                 self.lost = True
         return self.lost

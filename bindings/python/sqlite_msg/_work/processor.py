@@ -252,6 +252,7 @@ class Processor:
         timeout_ms = plan.timeout_of(job)
         plan.started(job, timeout_ms)
         attempt.is_stopping, attempt.pause_s = self._is_stopping, self._claimer.pause_s
+        attempt.has_server = not self._claimer.is_local
         attempt.start(timeout_ms, plan.open_steps)
         started_at, cause = time.perf_counter(), None
         try:
@@ -279,10 +280,14 @@ class Processor:
         if self._plan.shares_commits:
             refuse_awaitable(attempt.result, "With batch, a handler that returns an awaitable must be an `async def`.")
         task, attempt.blocked_loop = _current_task(), None
+        timer: asyncio.TimerHandle | None
 
         def cancel() -> None:
-            attempt.expire()
-            task.cancel()
+            nonlocal timer
+            if attempt.timed_out():
+                task.cancel()
+            else:  # A step has paused the timeout, or the timer has fired slightly early.
+                timer = task.get_loop().call_later(min(attempt.left_s(), _LOCKED_S), cancel)
 
         timer = None if attempt.timeout_ms is None else task.get_loop().call_later(attempt.timeout_ms / 1000, cancel)
         try:

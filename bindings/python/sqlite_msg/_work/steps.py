@@ -231,6 +231,14 @@ class Steps:
             step.callbacks = None
             _current.set(outer)
             self._running.discard(step)
+            self._attempt.resume_timeout(step)
+
+    @contextmanager
+    def _waiting_for_server(self, step: _Step) -> Iterator[None]:
+        """Pause the job's timeout. If the block fails, the pause lasts until the step's next try or its end."""
+        self._attempt.pause_timeout(step)
+        yield
+        self._attempt.resume_timeout(step)
 
     def _begin(self, step: _Step) -> list[Any]:
         """Return a list with the step's stored result, or an empty one if its function has to run."""
@@ -240,7 +248,8 @@ class Steps:
                 "transaction. Move the writes into a step, or behind the last one."
             )
         try:
-            found = self._look_up(step)
+            with self._waiting_for_server(step):
+                found = self._look_up(step)
         except Exception as error:
             if is_temporary(error):
                 raise _TryAgain from error
@@ -296,8 +305,9 @@ class Steps:
         has_writes, callbacks = self._has_writes(), step.callbacks or []
         can_repeat = not self._connection().in_transaction
         try:
-            if can_repeat:  # The step waits for the server before it takes the lock or runs a callback.
-                require_server(self._connection())
+            if can_repeat and self._attempt.has_server:
+                with self._waiting_for_server(step):  # This happens before the step takes the lock or runs a callback.
+                    require_server(self._connection())
             with self._transaction():
                 can_repeat = can_repeat and not has_writes and not callbacks
                 with step.calling():
