@@ -249,6 +249,10 @@ class Attempt:
         """Return the time until the timeout."""
         return math.inf if self._deadline is None else self._deadline - time.monotonic()
 
+    def expire(self) -> None:
+        """Let the timeout end now."""
+        self._deadline = 0
+
     def pause_timeout(self, step: object) -> None:
         """Stop the timeout while a step waits for the server. Killing its process would lose the step's result."""
         with _pausing:
@@ -286,7 +290,7 @@ class Attempt:
         if not self.lost and time.monotonic() - self.claimed_at >= _FRESH_S and self.renewed_by == os.getpid():
             state = ask_engine("SELECT msg_claim_state(?, ?)", self.job.id, self.job.token)
             if state == "timed_out":
-                self._deadline = 0
+                self.expire()
             elif state != "held":
                 self.lost = True
         return self.lost
