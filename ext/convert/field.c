@@ -98,17 +98,6 @@ static int json_array(msg_connection *c, char *const *texts, size_t n, msg_value
   return rc;
 }
 
-static msg_value json(const char *text) {
-  msg_value v = msg_value_text(text);
-  v.json = text != NULL;
-  return v;
-}
-
-/* Zero, or "never", is how a message says that it has none. */
-static msg_value time_or_null(int64_t ms) {
-  return ms == 0 || ms == MSG_NEVER ? (msg_value){0} : msg_value_int(ms);
-}
-
 static int oid_value(const msg_oid *id, msg_value *out, msg_err *err) {
   if (msg_oid_is_zero(id))
     return MSG_OK;
@@ -124,53 +113,15 @@ static int recipients_value(msg_connection *c, const msg_message *m, msg_value *
   return m->recipients ? json_array(c, m->recipients, m->recipient_count, out, err) : MSG_OK;
 }
 
-static msg_value value_of(const msg_message *m) {
-  msg_value v = m->value;
-  v.owned = false;
-  return v;
-}
-
 int msg_field_value(msg_connection *c, const msg_message *m, enum msg_field f, msg_value *out,
                     msg_err *err) {
-  msg_value v = {0};
-  *out = v;
+  *out = msg_message_field(m, f);
   switch (f) {
   case MSG_FIELD_ID: return oid_value(&m->id, out, err);
   case MSG_FIELD_IN_ANSWER_TO: return oid_value(&m->in_answer_to, out, err);
   case MSG_FIELD_RECIPIENTS: return recipients_value(c, m, out, err);
-  case MSG_FIELD_TOPIC: v = msg_value_text(m->topic); break;
-  case MSG_FIELD_VALUE: v = value_of(m); break;
-  case MSG_FIELD_MSG: v = msg_value_text(m->msg); break;
-  case MSG_FIELD_MAP: v = json(m->map); break;
-  case MSG_FIELD_ADDITIONAL: v = json(m->additional); break;
-  case MSG_FIELD_SENDER: v = msg_value_text(m->sender); break;
-  case MSG_FIELD_SENDER_HOST: v = msg_value_text(m->sender_host); break;
-  case MSG_FIELD_PROCESSED_BY: v = json(m->processed_by); break;
-  case MSG_FIELD_EXCLUSIVE: v = msg_value_int(m->exclusive); break;
-  case MSG_FIELD_PRIORITY: v = msg_value_int(m->priority); break;
-  case MSG_FIELD_TIMESTAMP: v = msg_value_int(m->timestamp_ms); break;
-  case MSG_FIELD_TTL: v = msg_value_int(m->timing_out ? m->ttl_ms : 0); break; /* Morphium: 0 */
-  case MSG_FIELD_TIMING_OUT: v = msg_value_int(m->timing_out); break;
-  case MSG_FIELD_DELETE_AT: v = time_or_null(m->delete_at_ms); break;
-  case MSG_FIELD_DELETE_AFTER_PROCESSING: v = msg_value_int(m->delete_after_processing); break;
-  case MSG_FIELD_DELETE_AFTER_PROCESSING_TIME:
-    v = msg_value_int(m->delete_after_processing_ms);
-    break;
-  case MSG_FIELD_DELIVER_AT: v = msg_value_int(m->deliver_at_ms); break;
-  case MSG_FIELD_KEY: v = msg_value_text(m->key); break;
-  case MSG_FIELD_GROUP: v = msg_value_text(m->group); break;
-  case MSG_FIELD_STATE: v = msg_value_text(msg_state_name(m->state)); break;
-  case MSG_FIELD_ATTEMPTS: v = msg_value_int(m->attempts); break;
-  case MSG_FIELD_REASON: v = msg_value_text(m->reason); break;
-  case MSG_FIELD_OWNER: v = msg_value_text(m->owner); break;
-  case MSG_FIELD_TOKEN: v = msg_value_text(m->token[0] ? m->token : NULL); break;
-  case MSG_FIELD_SINCE: v = time_or_null(m->since_ms); break;
-  case MSG_FIELD_UNTIL: v = time_or_null(m->until_ms); break;
-  case MSG_FIELD_SEQ: v = time_or_null(m->seq); break;
-  case MSG_FIELD_COUNT: break;
+  default: return MSG_OK;
   }
-  *out = v;
-  return MSG_OK;
 }
 
 void msg_result_field(sqlite3_context *ctx, msg_connection *c, const msg_message *m,

@@ -5,42 +5,7 @@
 
 #include "base/str.h"
 #include "ext/connection/connection.h"
-#include "model/message.h"
-
-/* In the column order of msg_messages. */
-enum msg_field {
-  MSG_FIELD_ID,
-  MSG_FIELD_TOPIC,
-  MSG_FIELD_VALUE,
-  MSG_FIELD_MSG,
-  MSG_FIELD_MAP,
-  MSG_FIELD_ADDITIONAL,
-  MSG_FIELD_SENDER,
-  MSG_FIELD_SENDER_HOST,
-  MSG_FIELD_RECIPIENTS,
-  MSG_FIELD_IN_ANSWER_TO,
-  MSG_FIELD_PROCESSED_BY,
-  MSG_FIELD_EXCLUSIVE,
-  MSG_FIELD_PRIORITY,
-  MSG_FIELD_TIMESTAMP,
-  MSG_FIELD_TTL,
-  MSG_FIELD_TIMING_OUT,
-  MSG_FIELD_DELETE_AT,
-  MSG_FIELD_DELETE_AFTER_PROCESSING,
-  MSG_FIELD_DELETE_AFTER_PROCESSING_TIME,
-  MSG_FIELD_DELIVER_AT,
-  MSG_FIELD_KEY,
-  MSG_FIELD_GROUP,
-  MSG_FIELD_STATE,
-  MSG_FIELD_ATTEMPTS,
-  MSG_FIELD_REASON,
-  MSG_FIELD_OWNER,
-  MSG_FIELD_TOKEN,
-  MSG_FIELD_SINCE,
-  MSG_FIELD_UNTIL,
-  MSG_FIELD_SEQ,
-  MSG_FIELD_COUNT
-};
+#include "model/message_field.h"
 
 /** Unquoted column name. Static. */
 const char *msg_field_name(enum msg_field f);

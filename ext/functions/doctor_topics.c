@@ -183,7 +183,7 @@ int msg_doctor_topics(msg_node *node, msg_session *session, msg_doctor_fn fn, vo
   examination x = {.node = node, .session = session, .fn = fn, .arg = arg};
   int rc;
   if ((rc = load_policies(&x, err)) != MSG_OK ||
-      (rc = session->ops->admin.topics(session, check_topic, &x, err)) != MSG_OK ||
+      (rc = session->ops->admin.topics(session, NULL, check_topic, &x, err)) != MSG_OK ||
       (rc = check_idle_pauses(&x)) != MSG_OK ||
       (x.limited && (rc = msg_level_list(session, check_level, &x, err)) != MSG_OK))
     goto done;

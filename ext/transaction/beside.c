@@ -191,8 +191,8 @@ static int claimable(msg_session *s, const msg_actor *a, const msg_claim *c, boo
   return target(s)->ops->claimable(target(s), a, c, out, err);
 }
 
-static int topics(msg_session *s, msg_count_fn fn, void *arg, msg_err *err) {
-  return target(s)->ops->admin.topics(target(s), fn, arg, err);
+static int topics(msg_session *s, const char *topic, msg_count_fn fn, void *arg, msg_err *err) {
+  return target(s)->ops->admin.topics(target(s), topic, fn, arg, err);
 }
 
 static int queues(msg_session *s, msg_count_fn fn, void *arg, msg_err *err) {

@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "engine/write/edit.h"
 #include "ext/connection/state.h"
+#include "ext/vtab/plan.h"
 
 int msg_browse_disconnect(sqlite3_vtab *table) {
   msg_rowids_clear(&((msg_browse_table *)table)->rowids);
@@ -31,7 +32,7 @@ static void drop_row(msg_browse *b) {
   b->eof = true;
 }
 
-void msg_browse_stop(msg_browse *b) {
+static void stop(msg_browse *b) {
   drop_row(b);
   if (b->find)
     b->find->ops->find_close(b->find);
@@ -44,7 +45,7 @@ void msg_browse_stop(msg_browse *b) {
 int msg_browse_close(sqlite3_vtab_cursor *cursor) {
   msg_browse *b = (msg_browse *)cursor;
   ((msg_browse_table *)cursor->pVtab)->cursors--;
-  msg_browse_stop(b);
+  stop(b);
   msg_free(b);
   return SQLITE_OK;
 }
@@ -86,9 +87,7 @@ static void remember(msg_browse_table *t, msg_opened *o) {
   t->through = o;
 }
 
-int msg_browse_start(msg_browse *b, msg_opened *o, msg_call *call, const msg_filter *f,
-                     msg_err *err) {
-  msg_browse_stop(b);
+static int start(msg_browse *b, msg_opened *o, msg_call *call, const msg_filter *f, msg_err *err) {
   remember((msg_browse_table *)b->base.pVtab, o);
   if (f->none)
     return MSG_OK;
@@ -98,6 +97,30 @@ int msg_browse_start(msg_browse *b, msg_opened *o, msg_call *call, const msg_fil
   b->opened = o;
   o->readers++;
   return advance(b, err);
+}
+
+int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
+                      sqlite3_value **argv) {
+  msg_browse_table *t = (msg_browse_table *)cursor->pVtab;
+  msg_err err = MSG_ERR_INIT;
+  msg_filter f;
+  msg_opened *o;
+  msg_call call;
+  const char *node = NULL;
+  (void)argc;
+  stop((msg_browse *)cursor);
+  msg_frame frame = msg_frame_enter(t->table.c);
+  msg_filter_init(&f);
+  f.jobs = t->jobs;
+  int rc = msg_plan_filter(t->table.c, number, plan, argv, &f, &node, &err);
+  if (rc == MSG_OK && t->topic && msg_filter_add_topic(&f, t->topic) != MSG_OK)
+    rc = msg_err_nomem(&err);
+  if (rc == MSG_OK)
+    rc = msg_table_call(&t->table, node ? node : t->node, MSG_CALL_READ, &o, &call, &err);
+  if (rc == MSG_OK)
+    rc = start((msg_browse *)cursor, o, &call, &f, &err);
+  msg_filter_clear(&f);
+  return msg_table_leave(cursor->pVtab, &frame, rc, &err);
 }
 
 /* --- writing ------------------------------------------------------------------------------- */

@@ -11,6 +11,8 @@
  * it was read from; so the table remembers through which node its open cursors read. */
 typedef struct msg_browse_table {
   msg_table table;
+  bool jobs;                /* The table shows only unfinished jobs and dead letters. */
+  const char *topic, *node; /* Unless these are NULL, it shows that topic through that node. */
   unsigned cursors;
   msg_opened *through; /* of the latest cursor; NULL before the first. It may have been closed */
   bool mixed;          /* cursors open at the same time read through different nodes */
@@ -35,11 +37,9 @@ int msg_browse_next(sqlite3_vtab_cursor *cursor);
 int msg_browse_eof(sqlite3_vtab_cursor *cursor);
 int msg_browse_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out);
 
-/** Stop what the cursor was reading and let go of its node. */
-void msg_browse_stop(msg_browse *b);
-/** Begin to read through `o` and stand on the first row, or at the end. */
-int msg_browse_start(msg_browse *b, msg_opened *o, msg_call *call, const msg_filter *f,
-                     msg_err *err);
+/** xFilter for a plan of msg_plan_best. */
+int msg_browse_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
+                      sqlite3_value **argv);
 
 /** What an UPDATE or DELETE acts on: the message of a row, through the node it was read by. */
 typedef struct msg_target {

@@ -18,7 +18,6 @@
 
 typedef struct messages_table {
   msg_browse_table browse;
-  bool jobs;
   int visible;                 /* the number of leading columns that are not hidden */
   int order[MSG_COLUMN_COUNT]; /* the field or MSG_COLUMN_* at each declared position */
   msg_postponed postponed;
@@ -38,20 +37,6 @@ static const struct {
     [MSG_COLUMN_PART_OF] = {"part_of", "TEXT"},
     [MSG_COLUMN_WAIT_FOR] = {"wait_for", "TEXT"},
     [MSG_COLUMN_ON_FAILURE] = {"on_failure", "TEXT"},
-};
-
-static const unsigned char PUSH[MSG_COLUMN_COUNT] = {
-    [MSG_FIELD_ID] = MSG_PUSH_ID,
-    [MSG_FIELD_TOPIC] = MSG_PUSH_TOPIC,
-    [MSG_FIELD_SENDER] = MSG_PUSH_SENDER,
-    [MSG_FIELD_STATE] = MSG_PUSH_STATE,
-    [MSG_FIELD_TIMESTAMP] = MSG_PUSH_TIMESTAMP,
-    [MSG_FIELD_DELIVER_AT] = MSG_PUSH_DELIVER_AT,
-    [MSG_FIELD_PRIORITY] = MSG_PUSH_PRIORITY,
-    [MSG_FIELD_SEQ] = MSG_PUSH_SEQ,
-    [MSG_COLUMN_NODE] = MSG_PUSH_NODE,
-    [MSG_COLUMN_PART_OF] = MSG_PUSH_PART_OF,
-    [MSG_COLUMN_WAIT_FOR] = MSG_PUSH_WAIT_FOR,
 };
 
 /* --- life ---------------------------------------------------------------------------------- */
@@ -96,7 +81,7 @@ static int choose_columns(messages_table *t, int argc, const char *const *argv, 
   int rc = MSG_OK;
   for (int i = 0; i < MSG_COLUMN_COUNT; i++)
     t->order[i] = i;
-  if (!t->jobs) {
+  if (!t->browse.jobs) {
     t->visible = MSG_FIELD_COUNT;
     return msg_table_no_arguments(argc, argv, err);
   }
@@ -111,7 +96,7 @@ static int choose_columns(messages_table *t, int argc, const char *const *argv, 
 
 static int messages_connect(sqlite3 *db, void *aux, int argc, const char *const *argv,
                             sqlite3_vtab **out, char **text) {
-  messages_table t = {.jobs = sqlite3_stricmp(argv[0], "msg_jobs") == 0};
+  messages_table t = {.browse.jobs = sqlite3_stricmp(argv[0], "msg_jobs") == 0};
   msg_err err = MSG_ERR_INIT;
   if (choose_columns(&t, argc, argv, &err) != MSG_OK)
     return msg_table_refuse(text, &err);
@@ -121,7 +106,7 @@ static int messages_connect(sqlite3 *db, void *aux, int argc, const char *const 
   int rc = msg_table_connect(db, aux, sql, sizeof t, MSG_TABLE_CONSTRAINT, out);
   msg_free(sql);
   if (rc == SQLITE_OK) {
-    t.browse = *(msg_browse_table *)*out;
+    t.browse.table = *(msg_table *)*out;
     *(messages_table *)*out = t;
   }
   return rc;
@@ -132,7 +117,7 @@ static int messages_connect(sqlite3 *db, void *aux, int argc, const char *const 
 static int messages_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   unsigned char push[MSG_COLUMN_COUNT];
   for (int i = 0; i < MSG_COLUMN_COUNT; i++)
-    push[i] = PUSH[((messages_table *)table)->order[i]];
+    push[i] = (unsigned char)((messages_table *)table)->order[i];
   return msg_plan_best(info, push, MSG_COLUMN_COUNT);
 }
 
@@ -146,51 +131,6 @@ static int messages_close(sqlite3_vtab_cursor *cursor) {
   if (t->browse.cursors == 1)
     msg_postponed_clear(&t->postponed);
   return msg_browse_close(cursor);
-}
-
-static int start(msg_browse *b, const char *plan, int argc, sqlite3_value **argv, msg_err *err) {
-  msg_table *t = (msg_table *)b->base.pVtab;
-  msg_filter f;
-  msg_opened *o;
-  msg_call call;
-  const char *node = NULL;
-  msg_filter_init(&f);
-  int rc = msg_plan_filter(plan, argc, argv, &f, &node, err);
-  if (((messages_table *)t)->jobs)
-    f.limit = -1; /* The store would count the rows that skip_to_job passes over. */
-  if (rc == MSG_OK)
-    rc = msg_table_call(t, node, MSG_CALL_READ, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = msg_browse_start(b, o, &call, &f, err);
-  msg_filter_clear(&f);
-  return rc;
-}
-
-static int skip_to_job(sqlite3_vtab_cursor *cursor) {
-  const msg_browse *b = (msg_browse *)cursor;
-  int rc = SQLITE_OK;
-  if (!((messages_table *)cursor->pVtab)->jobs)
-    return rc;
-  while (rc == SQLITE_OK && !b->eof &&
-         (!b->m.exclusive || b->m.state == MSG_STATE_PROCESSED || b->m.state == MSG_STATE_EXPIRED))
-    rc = msg_browse_next(cursor);
-  return rc;
-}
-
-static int messages_next(sqlite3_vtab_cursor *cursor) {
-  int rc = msg_browse_next(cursor);
-  return rc == SQLITE_OK ? skip_to_job(cursor) : rc;
-}
-
-static int messages_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
-                           sqlite3_value **argv) {
-  msg_err err = MSG_ERR_INIT;
-  (void)number;
-  msg_browse_stop((msg_browse *)cursor);
-  msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
-  int rc = start((msg_browse *)cursor, plan, argc, argv, &err);
-  int code = msg_table_leave(cursor->pVtab, &frame, rc, &err);
-  return code == SQLITE_OK ? skip_to_job(cursor) : code;
 }
 
 /* The borrowed value of a column that is not a field. options and delay_ms are not stored. */
@@ -367,7 +307,7 @@ static int insert(msg_browse_table *t, sqlite3_value **columns, msg_err *err) {
   const char *node;
   int64_t delete_at_ms;
   msg_options_init(&o);
-  enum msg_verb verb = ((messages_table *)t)->jobs ? MSG_VERB_ENQUEUE : MSG_VERB_SEND;
+  enum msg_verb verb = t->jobs ? MSG_VERB_ENQUEUE : MSG_VERB_SEND;
   int rc = msg_insert_read(t->table.c, verb, columns, &o, &delete_at_ms, err);
   if (rc == MSG_OK)
     rc = read_topic(&o, columns[MSG_FIELD_TOPIC], err);
@@ -406,8 +346,8 @@ static const sqlite3_module MODULE = {
     .xDestroy = msg_browse_disconnect,
     .xOpen = messages_open,
     .xClose = messages_close,
-    .xFilter = messages_filter,
-    .xNext = messages_next,
+    .xFilter = msg_browse_filter,
+    .xNext = msg_browse_next,
     .xEof = msg_browse_eof,
     .xColumn = messages_column,
     .xRowid = msg_browse_rowid,

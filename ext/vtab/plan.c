@@ -1,58 +1,73 @@
 #include "ext/vtab/plan.h"
 
-#include "base/mem.h"
-#include "base/str.h"
+#include "ext/vtab/tables.h"
 
-const char *const msg_push_names[MSG_PUSH_COUNT] = {
-    [MSG_PUSH_ID] = "id",
-    [MSG_PUSH_TOPIC] = "topic",
-    [MSG_PUSH_SENDER] = "sender",
-    [MSG_PUSH_STATE] = "state",
-    [MSG_PUSH_TIMESTAMP] = "timestamp",
-    [MSG_PUSH_DELIVER_AT] = "deliver_at",
-    [MSG_PUSH_PRIORITY] = "priority",
-    [MSG_PUSH_SEQ] = "seq",
-    [MSG_PUSH_PART_OF] = "part_of",
-    [MSG_PUSH_WAIT_FOR] = "wait_for",
-    [MSG_PUSH_NODE] = "node",
+const char *const msg_plan_operators[] = {"=", "<>", "<", "<=", ">", ">=", "=null", "<>null"};
+const char *const msg_plan_orders[][2] = {
+    [MSG_ORDER_ID] = {"by_id", "by_id_desc"},
+    [MSG_ORDER_SEQ] = {"oldest", "newest"},
+    [MSG_ORDER_TIMESTAMP] = {"by_timestamp", "by_timestamp_desc"},
+    [MSG_ORDER_DELIVER_AT] = {"by_deliver_at", "by_deliver_at_desc"},
+    [MSG_ORDER_DELIVERY] = {"order", NULL},
 };
 
-/* The filter has room for a list of values of these columns. */
-static bool takes_list(enum msg_push p) {
-  return p == MSG_PUSH_ID || p == MSG_PUSH_TOPIC || p == MSG_PUSH_SENDER || p == MSG_PUSH_STATE;
+const char *msg_plan_name(int column) {
+  switch (column) {
+  case MSG_COLUMN_NODE: return "node";
+  case MSG_COLUMN_PART_OF: return "part_of";
+  case MSG_COLUMN_WAIT_FOR: return "wait_for";
+  default: return column < MSG_FIELD_COUNT ? msg_field_name((enum msg_field)column) : "";
+  }
 }
 
-bool msg_push_is_text(enum msg_push p) {
-  return takes_list(p) || p == MSG_PUSH_PART_OF || p == MSG_PUSH_WAIT_FOR || p == MSG_PUSH_NODE;
+static bool is_among(int column, unsigned fields) {
+  return column < MSG_FIELD_COUNT && (fields >> column & 1);
+}
+
+bool msg_plan_is_text(int column) {
+  return !is_among(column, MSG_TERM_INTEGERS | MSG_FIELD_BIT(SEQ));
 }
 
 /* --- xBestIndex ---------------------------------------------------------------------------- */
 
 struct best {
   sqlite3_index_info *info;
-  const unsigned char *push; /* by column */
-  int columns;
-  msg_str plan;
+  const unsigned char *columns;
+  int count;
+  sqlite3_str *plan;
   int argc;
   bool exact; /* the store applies every term, if its value turns out to have the column's type */
-  double rows;
-  int limit;   /* constraint index, or -1 */
-  bool offset; /* there is one */
+  int text_bounds, literal_bounds;
+  double examined, rows;
+  bool finds_one;
+  int limit, offset; /* constraint index, or -1 */
 };
 
-static enum msg_push push_of(const struct best *b, int column) {
-  return column >= 0 && column < b->columns ? (enum msg_push)b->push[column] : MSG_PUSH_NO;
+static int column_at(const struct best *b, int position) {
+  return position >= 0 && position < b->count ? b->columns[position] : MSG_COLUMN_COUNT;
 }
 
-static const char *op_word(unsigned char op) {
-  switch (op) {
-  case SQLITE_INDEX_CONSTRAINT_EQ: return "=";
-  case SQLITE_INDEX_CONSTRAINT_LT: return "<";
-  case SQLITE_INDEX_CONSTRAINT_LE: return "<=";
-  case SQLITE_INDEX_CONSTRAINT_GT: return ">";
-  case SQLITE_INDEX_CONSTRAINT_GE: return ">=";
-  default: return NULL;
-  }
+static bool operator_of(unsigned char constraint, enum msg_term_op *op) {
+  static const unsigned char CONSTRAINTS[] = {
+      SQLITE_INDEX_CONSTRAINT_EQ,     SQLITE_INDEX_CONSTRAINT_NE,       SQLITE_INDEX_CONSTRAINT_LT,
+      SQLITE_INDEX_CONSTRAINT_LE,     SQLITE_INDEX_CONSTRAINT_GT,       SQLITE_INDEX_CONSTRAINT_GE,
+      SQLITE_INDEX_CONSTRAINT_ISNULL, SQLITE_INDEX_CONSTRAINT_ISNOTNULL};
+  for (*op = MSG_TERM_IN; *op <= MSG_TERM_NOT_NULL; (*op)++)
+    if (CONSTRAINTS[*op] == constraint)
+      return true;
+  return false;
+}
+
+static bool is_bound(enum msg_term_op op) {
+  return op >= MSG_TERM_LT && op <= MSG_TERM_GE;
+}
+
+static bool store_compares(int column, enum msg_term_op op) {
+  if (column == MSG_COLUMN_PART_OF || column == MSG_COLUMN_WAIT_FOR)
+    return op == MSG_TERM_IN;
+  if (column == MSG_FIELD_ID || column == MSG_FIELD_SEQ)
+    return op == MSG_TERM_IN || is_bound(op);
+  return is_among(column, MSG_TERM_TEXTS | MSG_TERM_INTEGERS | MSG_FIELD_BIT(STATE));
 }
 
 static bool is_literal(sqlite3_index_info *info, int i) {
@@ -60,110 +75,156 @@ static bool is_literal(sqlite3_index_info *info, int i) {
   return sqlite3_vtab_rhs_value(info, i, &v) == SQLITE_OK && v;
 }
 
-/* May the term narrow the filter, and (*exact) is it all of the term? A row value (a, b) < (x, y)
- * arrives as a <= x, and no flag tells, so a closed range is exact only with a literal. Text
- * against a column of numeric affinity compares as numbers: an upper bound could then lose rows, a
- * lower bound only gives too many, and equality is the same either way. */
-static bool judge(sqlite3_index_info *info, int i, enum msg_push push, bool *exact) {
-  unsigned char op = info->aConstraint[i].op;
-  bool literal = is_literal(info, i);
-  bool below = op == SQLITE_INDEX_CONSTRAINT_LT || op == SQLITE_INDEX_CONSTRAINT_LE;
-  bool closed = op == SQLITE_INDEX_CONSTRAINT_LE || op == SQLITE_INDEX_CONSTRAINT_GE;
-  if (op == SQLITE_INDEX_CONSTRAINT_EQ)
-    return *exact = true;
-  if (msg_push_is_text(push)) {
-    *exact = literal && push == MSG_PUSH_ID;
-    return push == MSG_PUSH_ID && (literal || !below);
-  }
-  *exact = literal || !closed;
-  return true;
-}
-
-static double selectivity(enum msg_push push, unsigned char op, bool list) {
-  if (op != SQLITE_INDEX_CONSTRAINT_EQ)
-    return 1.0 / 4;
-  switch (push) {
-  case MSG_PUSH_ID:
-  case MSG_PUSH_SEQ: return list ? 1e-4 : 1e-6;
-  case MSG_PUSH_TOPIC:
-  case MSG_PUSH_SENDER: return list ? 0.1 : 0.05;
-  case MSG_PUSH_PART_OF:
-  case MSG_PUSH_WAIT_FOR: return 1e-3;
-  case MSG_PUSH_NODE: return 1;
+/* Returns the share of the messages that a term is expected to admit. Most jobs of a large queue
+ * are ready or delayed. */
+static double selectivity(const struct best *b, int i, int column, enum msg_term_op op, bool list) {
+  if (op != MSG_TERM_IN)
+    return is_bound(op) ? 0.25 : 0.5;
+  switch (column) {
+  case MSG_FIELD_ID:
+  case MSG_FIELD_KEY:
+  case MSG_FIELD_SEQ: return list ? 1e-4 : 1e-6;
+  case MSG_FIELD_TOPIC:
+  case MSG_FIELD_SENDER: return list ? 0.1 : 0.05;
+  case MSG_FIELD_OWNER:
+  case MSG_FIELD_GROUP:
+  case MSG_COLUMN_PART_OF:
+  case MSG_COLUMN_WAIT_FOR: return 1e-3;
+  case MSG_FIELD_STATE:
+    return msg_table_compares_with(b->info, i, "ready") ||
+                   msg_table_compares_with(b->info, i, "delayed")
+               ? 0.5
+           : is_literal(b->info, i) ? 2e-3
+                                    : 0.1;
   default: return list ? 0.4 : 0.2;
   }
 }
 
-static void add_term(struct best *b, int i, enum msg_push push) {
-  unsigned char op = b->info->aConstraint[i].op;
-  bool list =
-      takes_list(push) && op == SQLITE_INDEX_CONSTRAINT_EQ && sqlite3_vtab_in(b->info, i, 1);
-  msg_str_appendf(&b->plan, "%s%s%s", b->argc ? " " : "", msg_push_names[push],
-                  list ? "[]" : op_word(op));
+static void add_word(struct best *b, const char *word) {
+  sqlite3_str_appendf(b->plan, "%s%s", sqlite3_str_length(b->plan) ? " " : "", word);
+}
+
+static void add_argument(struct best *b, int i, const char *word) {
+  add_word(b, word);
   b->info->aConstraintUsage[i].argvIndex = ++b->argc;
-  b->info->aConstraintUsage[i].omit = push == MSG_PUSH_NODE;
-  b->rows *= selectivity(push, op, list);
+}
+
+static void add_term(struct best *b, int i, int column, enum msg_term_op op) {
+  const unsigned indexed = MSG_FIELD_BIT(ID) | MSG_FIELD_BIT(SEQ) | MSG_FIELD_BIT(TOPIC) |
+                           MSG_FIELD_BIT(STATE) | MSG_TERM_OF_CLAIM;
+  bool literal = is_literal(b->info, i);
+  bool list =
+      is_among(column, ~MSG_FIELD_BIT(SEQ)) && op == MSG_TERM_IN && sqlite3_vtab_in(b->info, i, 1);
+  add_argument(b, i, msg_plan_name(column));
+  sqlite3_str_appendall(b->plan, list ? "[]" : msg_plan_operators[op]);
+  double share = selectivity(b, i, column, op, list);
+  b->rows *= share;
+  b->finds_one |= op == MSG_TERM_IN && !list && (column == MSG_FIELD_ID || column == MSG_FIELD_SEQ);
+  if (!is_among(column, ~indexed))
+    b->examined *= share;
+  if (is_bound(op) && msg_plan_is_text(column)) {
+    b->text_bounds++;
+    b->literal_bounds += literal;
+  }
+  /* A row value (a, b) < (x, y) arrives as a <= x, and no flag tells, so a closed range is exact
+   * only with a literal. SQLite does not report the collation of <>. */
+  if (op == MSG_TERM_NE || (!literal && (op == MSG_TERM_LE || op == MSG_TERM_GE)))
+    b->exact = false;
 }
 
 static int look_at(struct best *b, int i) {
   const struct sqlite3_index_constraint *term = &b->info->aConstraint[i];
+  int column = column_at(b, term->iColumn);
+  enum msg_term_op op;
   if (term->op == SQLITE_INDEX_CONSTRAINT_LIMIT || term->op == SQLITE_INDEX_CONSTRAINT_OFFSET) {
-    if (term->op == SQLITE_INDEX_CONSTRAINT_OFFSET)
-      b->offset = true;
-    else if (term->usable)
-      b->limit = i;
-    return SQLITE_OK;
-  }
-  enum msg_push push = op_word(term->op) ? push_of(b, term->iColumn) : MSG_PUSH_NO;
-  if (push == MSG_PUSH_NODE && term->op == SQLITE_INDEX_CONSTRAINT_EQ) {
+    *(term->op == SQLITE_INDEX_CONSTRAINT_LIMIT ? &b->limit : &b->offset) = i;
+    b->exact = b->exact && term->usable;
+  } else if (column == MSG_COLUMN_NODE && term->op == SQLITE_INDEX_CONSTRAINT_EQ) {
     if (!term->usable)
       return SQLITE_CONSTRAINT;
-    add_term(b, i, push);
-    return SQLITE_OK;
+    add_argument(b, i, "node=");
+    b->info->aConstraintUsage[i].omit = 1;
+  } else if (term->usable && operator_of(term->op, &op) && store_compares(column, op) &&
+             sqlite3_stricmp(sqlite3_vtab_collation(b->info, i), "BINARY") == 0) {
+    add_term(b, i, column, op);
+  } else {
+    b->exact = false;
   }
-  bool exact = false;
-  if (push != MSG_PUSH_NO && push != MSG_PUSH_NODE && term->usable &&
-      sqlite3_stricmp(sqlite3_vtab_collation(b->info, i), "BINARY") == 0 &&
-      judge(b->info, i, push, &exact))
-    add_term(b, i, push);
-  b->exact = b->exact && exact;
   return SQLITE_OK;
 }
 
 /* The word for the ORDER BY, NULL if the store has no such order. */
 static const char *order_word(const struct best *b) {
-  static const enum msg_push DELIVERY[] = {MSG_PUSH_PRIORITY, MSG_PUSH_DELIVER_AT, MSG_PUSH_SEQ};
-  const sqlite3_index_info *info = b->info;
-  int n = info->nOrderBy;
-  if (n == 1 && push_of(b, info->aOrderBy[0].iColumn) == MSG_PUSH_SEQ)
-    return info->aOrderBy[0].desc ? "newest" : "oldest";
-  for (int i = 0; i < n; i++)
-    if (i >= 3 || info->aOrderBy[i].desc || push_of(b, info->aOrderBy[i].iColumn) != DELIVERY[i])
-      return NULL;
-  return "order";
+  static const struct {
+    int n, fields[3];
+  } KEYS[] = {
+      [MSG_ORDER_ID] = {1, {MSG_FIELD_ID}},
+      [MSG_ORDER_SEQ] = {1, {MSG_FIELD_SEQ}},
+      [MSG_ORDER_TIMESTAMP] = {2, {MSG_FIELD_TIMESTAMP, MSG_FIELD_SEQ}},
+      [MSG_ORDER_DELIVER_AT] = {2, {MSG_FIELD_DELIVER_AT, MSG_FIELD_SEQ}},
+      [MSG_ORDER_DELIVERY] = {3, {MSG_FIELD_PRIORITY, MSG_FIELD_DELIVER_AT, MSG_FIELD_SEQ}},
+  };
+  const struct sqlite3_index_orderby *by = b->info->aOrderBy;
+  int n = b->info->nOrderBy;
+  for (int order = MSG_ORDER_ID; order <= MSG_ORDER_DELIVERY; order++) {
+    bool fits = n <= KEYS[order].n;
+    for (int i = 0; fits && i < n; i++) {
+      int column = column_at(b, by[i].iColumn);
+      if (i == n - 1) /* A computed time has more ties, which a further key would have to order. */
+        column &= ~MSG_PLAN_DERIVED;
+      fits = column == KEYS[order].fields[i] && by[i].desc == by[0].desc;
+    }
+    if (fits)
+      return msg_plan_orders[order][by[0].desc != 0];
+  }
+  return NULL;
 }
 
-static void add_word(struct best *b, const char *word) {
-  msg_str_appendf(&b->plan, "%s%s", b->plan.n ? " " : "", word);
-}
-
-/* SQLite counts LIMIT again by itself, so one that turns out not to be exact may be dropped. An
- * OFFSET may not, and in an arm of a UNION ALL it would not be the arm's own: it stays with SQLite,
- * and so does the LIMIT beside it. */
+/* SQLite applies LIMIT and OFFSET by itself, so the store only stops after their sum. A limit that
+ * turns out not to be exact may be dropped. */
 static void add_limit(struct best *b) {
-  if (b->limit < 0 || b->offset || !b->exact)
+  if (b->limit < 0 || !b->exact)
     return;
-  add_word(b, "limit");
-  b->info->aConstraintUsage[b->limit].argvIndex = ++b->argc;
+  add_argument(b, b->limit, "limit");
+  if (b->offset >= 0)
+    add_argument(b, b->offset, "offset");
 }
 
-int msg_plan_best(sqlite3_index_info *info, const unsigned char *push, int columns) {
-  struct best b = {
-      .info = info, .push = push, .columns = columns, .exact = true, .rows = 1e6, .limit = -1};
+/* Lists the fields that the statement reads, unless it reads all. */
+static void add_fields(struct best *b) {
+  unsigned used = 0;
+  for (int i = 0; i < b->count; i++) {
+    int column = b->columns[i] & ~MSG_PLAN_DERIVED;
+    if (!(b->info->colUsed >> (i < 63 ? i : 63) & 1))
+      continue;
+    if (column < MSG_FIELD_COUNT)
+      used |= 1U << column;
+    else if (column == MSG_COLUMN_DELETE_AFTER_MS) /* The stores always read the other options. */
+      used |= MSG_FIELD_BIT(DELETE_AFTER_PROCESSING) | MSG_FIELD_BIT(DELETE_AFTER_PROCESSING_TIME);
+  }
+  if (used == MSG_FIELDS_ALL)
+    return;
+  add_word(b, "fields(");
+  for (int field = 0; field < MSG_FIELD_COUNT; field++)
+    if (is_among(field, used))
+      sqlite3_str_appendf(b->plan, "%s%s", msg_plan_name(field), used >> field > 1 ? "," : "");
+  sqlite3_str_appendall(b->plan, ")");
+}
+
+int msg_plan_best(sqlite3_index_info *info, const unsigned char *columns, int count) {
+  struct best b = {.info = info,
+                   .columns = columns,
+                   .count = count,
+                   .plan = sqlite3_str_new(NULL),
+                   .exact = true,
+                   .examined = MSG_TABLE_ROWS,
+                   .rows = MSG_TABLE_ROWS,
+                   .limit = -1,
+                   .offset = -1};
   for (int i = 0; i < info->nConstraint; i++) {
     int rc = look_at(&b, i);
     if (rc != SQLITE_OK) {
-      msg_str_clear(&b.plan);
+      sqlite3_free(sqlite3_str_finish(b.plan));
       return rc;
     }
   }
@@ -174,14 +235,10 @@ int msg_plan_best(sqlite3_index_info *info, const unsigned char *push, int colum
     add_word(&b, order);
     info->orderByConsumed = 1;
   }
-  msg_str_append(&b.plan, "");
-  char *plan = msg_str_take(&b.plan);
-  info->idxStr = plan ? sqlite3_mprintf("%s", plan) : NULL;
-  msg_free(plan);
-  if (!info->idxStr)
-    return SQLITE_NOMEM;
-  info->needToFreeIdxStr = 1;
-  info->estimatedRows = b.rows < 1 ? 1 : (sqlite3_int64)b.rows;
-  info->estimatedCost = 30 + 2 * b.rows;
-  return SQLITE_OK;
+  add_fields(&b);
+  info->idxNum = b.text_bounds && b.text_bounds == b.literal_bounds ? MSG_PLAN_LITERAL_BOUNDS : 0;
+  msg_table_estimate(info, b.examined, b.rows);
+  if (!b.finds_one && info->estimatedRows < 10) /* A join with msg_claim must claim first. */
+    info->estimatedRows = 10;
+  return msg_table_set_plan(info, b.plan);
 }

@@ -3,36 +3,86 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "ext/connection/nested.h"
 #include "ext/host/values.h"
 #include "ext/vtab/plan.h"
 
-/* --- xFilter: values ----------------------------------------------------------------------- */
-
-enum fit {
-  FIT_OK,
-  FIT_NEVER,  /* no row compares true */
-  FIT_UNKNOWN /* what SQLite makes of it depends on affinities: leave the term to it */
-};
-
 struct scan {
+  msg_connection *c;
   msg_filter *f;
+  bool literal_bounds;
   bool exact; /* every term so far */
   int64_t limit;
   const char *node;
 };
 
-/* Neither names nor ids hold NUL, so text that does equals none of them. */
-static enum fit fit_text(sqlite3_value *v, const char **out) {
+/* --- xFilter: values ----------------------------------------------------------------------- */
+
+/* The functions of this section add a value to a term, unless no row can compare true with it.
+ * They return MSG_NOTFOUND if only SQLite can tell, for example because affinities decide. */
+
+/* SQLite compares an integer with a real by their exact values. */
+static int add_real(msg_term *t, double r) {
+  if (fabs(r) >= 9e18 || (floor(r) != r && t->op == MSG_TERM_NE))
+    return MSG_NOTFOUND;
+  if (floor(r) != r && t->op == MSG_TERM_IN)
+    return MSG_OK;
+  bool rounds_up = t->op == MSG_TERM_LT || t->op == MSG_TERM_GE;
+  return msg_term_add(t, msg_value_int((int64_t)(rounds_up ? ceil(r) : floor(r))));
+}
+
+static int add_value(msg_term *t, sqlite3_value *v) {
   int type = sqlite3_value_type(v);
   if (type == SQLITE_NULL)
-    return FIT_NEVER;
+    return MSG_OK;
+  if (!msg_plan_is_text((int)t->field))
+    return type == SQLITE_INTEGER ? msg_term_add(t, msg_value_int(sqlite3_value_int64(v)))
+           : type == SQLITE_FLOAT ? add_real(t, sqlite3_value_double(v))
+                                  : MSG_NOTFOUND;
   if (type != SQLITE_TEXT)
-    return FIT_UNKNOWN;
+    return MSG_NOTFOUND;
   const char *text = (const char *)sqlite3_value_text(v);
   if (!text)
-    return FIT_UNKNOWN;
-  *out = text;
-  return strlen(text) == (size_t)sqlite3_value_bytes(v) ? FIT_OK : FIT_NEVER;
+    return MSG_NOMEM;
+  if (strlen(text) == (size_t)sqlite3_value_bytes(v))
+    return msg_term_add(t, msg_value_text(text));
+  /* Neither names nor ids hold NUL, so text that does equals none of them. */
+  return t->op == MSG_TERM_IN ? MSG_OK : MSG_NOTFOUND;
+}
+
+static int add_list(msg_term *t, sqlite3_value *list, msg_err *err) {
+  sqlite3_value *v = NULL;
+  int rc = sqlite3_vtab_in_first(list, &v);
+  for (; rc == SQLITE_OK && v; rc = sqlite3_vtab_in_next(list, &v)) {
+    int added = add_value(t, v);
+    if (added != MSG_OK)
+      return added;
+  }
+  if (rc == SQLITE_NOMEM)
+    return MSG_NOMEM;
+  if (rc == SQLITE_OK || rc == SQLITE_DONE)
+    return MSG_OK;
+  return msg_err_native(err, MSG_BACKEND, MSG_DOMAIN_SQLITE, rc, "cannot read an IN list: %s",
+                        sqlite3_errstr(rc));
+}
+
+/* --- xFilter: narrowing the filter --------------------------------------------------------- */
+
+/* The functions of this section return MSG_NOTFOUND if the filter admits more than the term. */
+
+static void narrow_states(msg_filter *f, unsigned states) {
+  f->states = f->states ? f->states & states : states;
+  f->none = f->none || f->states == 0;
+}
+
+static int state_term(msg_filter *f, msg_term *t) {
+  unsigned states = 0;
+  msg_term_sort(t);
+  for (enum msg_state state = 0; state < MSG_STATE_COUNT; state++)
+    if (msg_term_admits(t, msg_value_text(msg_state_name(state))))
+      states |= 1U << state;
+  narrow_states(f, states);
+  return MSG_OK;
 }
 
 /* Bytes of lower-case hex at the start of text, the form in which ids are shown. */
@@ -40,203 +90,105 @@ static size_t hex_length(const char *text) {
   return strspn(text, "0123456789abcdef");
 }
 
-/* One equal value into `one`, a filter that holds only this term. */
-static int add_equal(msg_filter *one, enum msg_push push, sqlite3_value *v, enum fit *fit) {
-  const char *text = NULL;
-  msg_oid id;
-  enum msg_state state;
-  *fit = fit_text(v, &text);
-  if (*fit != FIT_OK)
-    return MSG_OK;
-  switch (push) {
-  case MSG_PUSH_TOPIC: return msg_filter_add_topic(one, text);
-  case MSG_PUSH_SENDER: return msg_filter_add_sender(one, text);
-  case MSG_PUSH_ID:
-    if (hex_length(text) == MSG_OID_HEX && msg_oid_parse(text, &id))
-      return msg_filter_add_id(one, &id);
-    break;
-  default:
-    if (msg_state_parse(text, &state))
-      one->states |= 1u << state;
+/* Of two lists of ids, the filter keeps the shorter one. */
+static int id_list(msg_filter *f, const msg_term *t) {
+  bool is_second = f->id_count > 0;
+  if (is_second && f->id_count <= t->n)
+    return MSG_NOTFOUND;
+  f->id_count = 0;
+  for (size_t i = 0; i < t->n; i++) {
+    msg_oid id;
+    if (hex_length(t->values[i].p) == MSG_OID_HEX && msg_oid_parse(t->values[i].p, &id) &&
+        msg_filter_add_id(f, &id) != MSG_OK)
+      return MSG_NOMEM;
   }
-  return MSG_OK;
-}
-
-static int add_list(msg_filter *one, enum msg_push push, sqlite3_value *list, enum fit *fit,
-                    msg_err *err) {
-  sqlite3_value *v = NULL;
-  int rc = sqlite3_vtab_in_first(list, &v);
-  for (; rc == SQLITE_OK && v; rc = sqlite3_vtab_in_next(list, &v)) {
-    enum fit each;
-    if (add_equal(one, push, v, &each) != MSG_OK)
-      return msg_err_nomem(err);
-    if (each == FIT_UNKNOWN)
-      *fit = FIT_UNKNOWN;
-  }
-  if (rc == SQLITE_NOMEM)
-    return msg_err_nomem(err);
-  if (rc == SQLITE_OK || rc == SQLITE_DONE)
-    return MSG_OK;
-  return msg_err_native(err, MSG_BACKEND, MSG_DOMAIN_SQLITE, rc, "cannot read an IN list: %s",
-                        sqlite3_errstr(rc));
-}
-
-/* --- xFilter: cutting the filter ----------------------------------------------------------- */
-
-static bool holds(char *const *at, size_t n, const char *text) {
-  for (size_t i = 0; i < n; i++)
-    if (strcmp(at[i], text) == 0)
-      return true;
-  return false;
-}
-
-/* Cut the list at/n, absent if it is NULL, to what `other` holds too, or take `other` over. */
-static void cut_texts(char ***at, size_t *n, char ***other, size_t *other_n) {
-  if (!*at) {
-    *at = *other;
-    *n = *other_n;
-    *other = NULL;
-    *other_n = 0;
-    return;
-  }
-  size_t kept = 0;
-  for (size_t i = 0; i < *n; i++) {
-    if (holds(*other, *other_n, (*at)[i]))
-      (*at)[kept++] = (*at)[i];
-    else
-      msg_free((*at)[i]);
-  }
-  *n = kept;
-}
-
-static void cut_ids(msg_filter *f, msg_filter *one) {
-  if (!f->ids) {
-    f->ids = one->ids;
-    f->id_count = one->id_count;
-    one->ids = NULL;
-    one->id_count = 0;
-    return;
-  }
-  size_t kept = 0;
-  for (size_t i = 0; i < f->id_count; i++) {
-    bool both = false;
-    for (size_t j = 0; !both && j < one->id_count; j++)
-      both = msg_oid_cmp(&f->ids[i], &one->ids[j]) == 0;
-    if (both)
-      f->ids[kept++] = f->ids[i];
-  }
-  f->id_count = kept;
-}
-
-static bool cut_equal(msg_filter *f, enum msg_push push, msg_filter *one) {
-  switch (push) {
-  case MSG_PUSH_TOPIC:
-    cut_texts(&f->topics, &f->topic_count, &one->topics, &one->topic_count);
-    return f->topic_count > 0;
-  case MSG_PUSH_SENDER:
-    cut_texts(&f->senders, &f->sender_count, &one->senders, &one->sender_count);
-    return f->sender_count > 0;
-  case MSG_PUSH_ID: cut_ids(f, one); return f->id_count > 0;
-  default: f->states = f->states ? f->states & one->states : one->states; return f->states != 0;
-  }
-}
-
-static int equal_term(struct scan *s, enum msg_push push, bool list, sqlite3_value *v,
-                      msg_err *err) {
-  msg_filter one;
-  enum fit fit = FIT_OK;
-  msg_filter_init(&one);
-  int rc = list ? add_list(&one, push, v, &fit, err) : add_equal(&one, push, v, &fit);
-  if (rc == MSG_OK && fit == FIT_UNKNOWN)
-    s->exact = false;
-  else if (rc == MSG_OK && !s->f->none && !cut_equal(s->f, push, &one))
-    s->f->none = true;
-  msg_filter_clear(&one);
-  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
+  f->none = f->none || f->id_count == 0;
+  return is_second ? MSG_NOTFOUND : MSG_OK;
 }
 
 /* An id compares as its text. Shorter text is less than every id that begins with it. */
-static void id_range(struct scan *s, const char *op, sqlite3_value *v) {
-  const char *text = NULL;
+static int id_range(msg_filter *f, const msg_term *t) {
   char padded[MSG_OID_HEX + 1] = "000000000000000000000000";
   msg_oid id;
-  enum fit fit = fit_text(v, &text);
-  size_t n = fit == FIT_OK ? strlen(text) : 0;
-  if (fit == FIT_NEVER && sqlite3_value_type(v) == SQLITE_NULL)
-    s->f->none = true;
-  if (fit != FIT_OK || n > MSG_OID_HEX || hex_length(text) != n) {
-    s->exact = false;
-    return;
-  }
-  memcpy(padded, text, n);
+  size_t n = t->values->n;
+  if (n > MSG_OID_HEX || hex_length(t->values->p) != n)
+    return MSG_NOTFOUND;
+  memcpy(padded, t->values->p, n);
   msg_oid_parse(padded, &id);
-  bool whole = n == MSG_OID_HEX;
-  bool closed = op[1] == '=';
-  if (op[0] == '>') {
-    s->exact = s->exact && (closed || !whole);
-    if (!s->f->has_id_lo || msg_oid_cmp(&id, &s->f->id_lo) > 0)
-      s->f->id_lo = id;
-    s->f->has_id_lo = true;
-  } else {
-    s->exact = s->exact && closed && whole;
-    if (!s->f->has_id_hi || msg_oid_cmp(&id, &s->f->id_hi) < 0)
-      s->f->id_hi = id;
-    s->f->has_id_hi = true;
+  msg_filter_cut_ids(f, t->op >= MSG_TERM_GT ? &id : NULL, t->op >= MSG_TERM_GT ? NULL : &id);
+  return msg_term_admits(t, msg_value_text(padded)) ? MSG_OK : MSG_NOTFOUND;
+}
+
+static int seq_term(msg_filter *f, const msg_term *t) {
+  int64_t i = t->values->i;
+  if (t->op != MSG_TERM_LT && t->op != MSG_TERM_LE)
+    msg_range_cut(&f->seq, i + (t->op == MSG_TERM_GT && i < INT64_MAX), INT64_MAX);
+  if (t->op != MSG_TERM_GT && t->op != MSG_TERM_GE)
+    msg_range_cut(&f->seq, INT64_MIN, i - (t->op == MSG_TERM_LT && i > INT64_MIN));
+  f->none = f->none || f->seq.lo > f->seq.hi;
+  return MSG_OK;
+}
+
+/* The store may return more than the jobs of the set, so the term is not exact. */
+static int set_term(char **set, const msg_term *t) {
+  return *set || (*set = msg_strdup(t->values->p)) ? MSG_NOTFOUND : MSG_NOMEM;
+}
+
+/* Against a column of numeric affinity, a text that reads as a number is less than any other text.
+ * That changes nothing if the bound sorts after the digits. Otherwise a lower bound gives too many
+ * rows, and an upper bound would lose some. A file in UTF-16 sorts all but ASCII differently. */
+static int check_text_bound(struct scan *s, const msg_term *t, msg_err *err) {
+  char encoded[8];
+  if (!s->literal_bounds && (unsigned char)t->values->p[0] <= '9') {
+    s->exact = false;
+    if (t->op <= MSG_TERM_LE)
+      return MSG_NOTFOUND;
   }
+  if (t->field == MSG_FIELD_ID)
+    return MSG_OK;
+  int rc = msg_nested_text(s->c, "SELECT hex('a')", encoded, sizeof encoded, err);
+  return rc == MSG_OK && strcmp(encoded, "61") != 0 ? MSG_NOTFOUND : rc;
 }
 
-static const msg_range EMPTY = {1, 0};
-
-static msg_range int_range(const char *op, int64_t i) {
-  bool closed = op[0] == '=' || op[1] == '=';
-  if (op[0] == '<')
-    return closed           ? (msg_range){INT64_MIN, i}
-           : i == INT64_MIN ? EMPTY
-                            : (msg_range){INT64_MIN, i - 1};
-  if (op[0] == '>')
-    return closed           ? (msg_range){i, INT64_MAX}
-           : i == INT64_MAX ? EMPTY
-                            : (msg_range){i + 1, INT64_MAX};
-  return (msg_range){i, i};
-}
-
-/* SQLite compares an integer with a real by their exact values. */
-static msg_range real_range(const char *op, double r) {
-  const msg_range all = {INT64_MIN, INT64_MAX};
-  const double edge = 9223372036854775808.0;
-  if (r >= edge)
-    return op[0] == '<' ? all : EMPTY;
-  if (r < -edge)
-    return op[0] == '>' ? all : EMPTY;
-  double floored = floor(r);
-  int64_t i = (int64_t)floored;
-  if (floored == r)
-    return int_range(op, i);
-  return op[0] == '=' ? EMPTY : int_range(op[0] == '<' ? "<=" : ">", i);
-}
-
-static void int_term(struct scan *s, msg_range *range, const char *op, sqlite3_value *v) {
-  msg_range cut;
-  switch (sqlite3_value_type(v)) {
-  case SQLITE_NULL: s->f->none = true; return;
-  case SQLITE_INTEGER: cut = int_range(op, sqlite3_value_int64(v)); break;
-  case SQLITE_FLOAT: cut = real_range(op, sqlite3_value_double(v)); break;
-  default: s->exact = false; return;
+static int narrow(struct scan *s, msg_term *t, msg_err *err) {
+  msg_filter *f = s->f;
+  int rc = MSG_OK;
+  if (t->n == 0 && t->op < MSG_TERM_IS_NULL) {
+    f->none = true;
+    return MSG_OK;
   }
-  msg_range_cut(range, cut.lo, cut.hi);
-  if (range->lo > range->hi)
-    s->f->none = true;
+  if (t->n && t->op >= MSG_TERM_LT && t->values->type == MSG_TEXT &&
+      (rc = check_text_bound(s, t, err)) != MSG_OK)
+    return rc;
+  switch ((int)t->field) {
+  case MSG_COLUMN_PART_OF: return set_term(&f->part_of, t);
+  case MSG_COLUMN_WAIT_FOR: return set_term(&f->wait_for, t);
+  case MSG_FIELD_ID: return t->op == MSG_TERM_IN ? id_list(f, t) : id_range(f, t);
+  case MSG_FIELD_SEQ: return seq_term(f, t);
+  case MSG_FIELD_STATE: return state_term(f, t);
+  default: break;
+  }
+  if (t->field == MSG_FIELD_TOPIC && t->op == MSG_TERM_IN && !f->topics) {
+    for (size_t i = 0; rc == MSG_OK && i < t->n; i++)
+      rc = msg_filter_add_topic(f, t->values[i].p);
+    return rc;
+  }
+  if (MSG_TERM_OF_CLAIM >> t->field & 1 && t->op != MSG_TERM_IS_NULL)
+    narrow_states(f, 1U << MSG_STATE_CLAIMED);
+  return f->term_count < MSG_FILTER_TERMS_MAX ? msg_filter_add_term(f, t) : MSG_NOTFOUND;
 }
 
 /* --- xFilter: the words -------------------------------------------------------------------- */
 
-static msg_range *range_of(msg_filter *f, enum msg_push push) {
-  switch (push) {
-  case MSG_PUSH_TIMESTAMP: return &f->timestamp_ms;
-  case MSG_PUSH_DELIVER_AT: return &f->deliver_at_ms;
-  case MSG_PUSH_PRIORITY: return &f->priority;
-  default: return &f->seq;
-  }
+static bool is_word(const char *word, size_t n, const char *text) {
+  return text && text[0] == word[0] && strncmp(text, word, n) == 0 && text[n] == '\0';
+}
+
+static int column_named(const char *name, size_t n) {
+  int column = 0;
+  while (column < MSG_COLUMN_COUNT && !is_word(name, n, msg_plan_name(column)))
+    column++;
+  return column;
 }
 
 static int node_term(struct scan *s, sqlite3_value *v, msg_err *err) {
@@ -246,68 +198,66 @@ static int node_term(struct scan *s, sqlite3_value *v, msg_err *err) {
   return msg_arg_text(v, "column node", &s->node, err);
 }
 
-/* The store may return more than the jobs of the set, so the term is not exact. */
-static int set_term(struct scan *s, char **set, sqlite3_value *v, msg_err *err) {
-  const char *name = NULL;
-  enum fit fit = fit_text(v, &name);
-  s->exact = false;
-  s->f->none = s->f->none || fit == FIT_NEVER;
-  if (fit != FIT_OK || *set)
-    return MSG_OK;
-  *set = msg_strdup(name);
-  return *set ? MSG_OK : msg_err_nomem(err);
-}
-
 /* word: "topic=" and so on. */
-static int term(struct scan *s, const char *word, sqlite3_value *v, msg_err *err) {
-  size_t n = strcspn(word, "=[<>");
-  const char *op = word + n;
-  size_t push = MSG_PUSH_ID;
-  while (push < MSG_PUSH_COUNT - 1 &&
-         (strncmp(msg_push_names[push], word, n) != 0 || msg_push_names[push][n] != '\0'))
-    push++;
-  if (push == MSG_PUSH_NODE)
-    return node_term(s, v, err);
-  if (push == MSG_PUSH_PART_OF || push == MSG_PUSH_WAIT_FOR)
-    return set_term(s, push == MSG_PUSH_PART_OF ? &s->f->part_of : &s->f->wait_for, v, err);
-  if (!msg_push_is_text((enum msg_push)push))
-    int_term(s, range_of(s->f, (enum msg_push)push), op, v);
-  else if (op[0] == '=' || op[0] == '[')
-    return equal_term(s, (enum msg_push)push, op[0] == '[', v, err);
-  else
-    id_range(s, op, v);
-  return MSG_OK;
+static int term(struct scan *s, const char *word, size_t n, sqlite3_value *v, msg_err *err) {
+  size_t length = strcspn(word, "=[<>");
+  msg_term t = {.field = (enum msg_field)column_named(word, length), .op = MSG_TERM_NOT_NULL};
+  while (t.op > MSG_TERM_IN && !is_word(word + length, n - length, msg_plan_operators[t.op]))
+    t.op--;
+  int rc = MSG_OK;
+  if (t.op < MSG_TERM_IS_NULL)
+    rc = word[length] == '[' ? add_list(&t, v, err) : add_value(&t, v);
+  if (rc == MSG_OK)
+    rc = narrow(s, &t, err);
+  msg_term_clear(&t);
+  s->exact = s->exact && rc == MSG_OK;
+  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
-static int word_term(struct scan *s, const char *word, int *argc, sqlite3_value **argv,
-                     msg_err *err) {
-  if (strcmp(word, "order") == 0) {
-    s->f->ordered = true;
-  } else if (strcmp(word, "newest") == 0) {
-    s->f->descending_seq = true;
-  } else if (strcmp(word, "oldest") == 0) {
-    s->f->ascending_seq = true;
-  } else if (strcmp(word, "limit") == 0) {
-    s->limit = sqlite3_value_int64(argv[(*argc)++]);
-  } else {
-    return term(s, word, argv[(*argc)++], err);
-  }
-  return MSG_OK;
-}
-
-int msg_plan_filter(const char *plan, int argc, sqlite3_value **argv, msg_filter *f,
-                    const char **node, msg_err *err) {
-  struct scan s = {.f = f, .exact = true, .limit = -1};
-  char word[32];
-  int at = 0, rc = MSG_OK;
-  for (const char *p = plan ? plan : ""; *p && rc == MSG_OK && at <= argc;) {
-    size_t n = strcspn(p, " ");
-    if (n < sizeof word) {
-      memcpy(word, p, n);
-      word[n] = '\0';
-      rc = word_term(&s, word, &at, argv, err);
+static bool read_order(msg_filter *f, const char *word, size_t n) {
+  for (enum msg_order order = MSG_ORDER_ID; order <= MSG_ORDER_DELIVERY; order++) {
+    f->descending = is_word(word, n, msg_plan_orders[order][1]);
+    if (f->descending || is_word(word, n, msg_plan_orders[order][0])) {
+      f->order = order;
+      return true;
     }
-    p += n + (p[n] == ' ');
+  }
+  return false;
+}
+
+static void read_fields(msg_filter *f, const char *list) {
+  f->unused = MSG_FIELDS_ALL;
+  for (size_t n; (n = strcspn(list, ",)")) > 0; list += n + 1)
+    f->unused &= ~(1U << column_named(list, n));
+  f->bare = f->unused & MSG_FIELD_BIT(PROCESSED_BY);
+}
+
+static void add_offset(struct scan *s, int64_t offset) {
+  if (s->limit >= 0 && offset > 0)
+    s->limit = offset < INT64_MAX - s->limit ? s->limit + offset : -1;
+}
+
+int msg_plan_filter(msg_connection *c, int number, const char *plan, sqlite3_value **argv,
+                    msg_filter *f, const char **node, msg_err *err) {
+  struct scan s = {.c = c,
+                   .f = f,
+                   .literal_bounds = number & MSG_PLAN_LITERAL_BOUNDS,
+                   .exact = true,
+                   .limit = -1};
+  int rc = MSG_OK;
+  for (const char *word = plan ? plan : ""; *word && rc == MSG_OK;) {
+    size_t n = strcspn(word, " ");
+    if (is_word(word, n, "limit"))
+      s.limit = sqlite3_value_int64(*argv++);
+    else if (is_word(word, n, "offset"))
+      add_offset(&s, sqlite3_value_int64(*argv++));
+    else if (is_word(word, n, "node="))
+      rc = node_term(&s, *argv++, err);
+    else if (word[n - 1] == ')')
+      read_fields(f, word + strlen("fields("));
+    else if (!read_order(f, word, n))
+      rc = term(&s, word, n, *argv++, err);
+    word += n + (word[n] == ' ');
   }
   if (rc == MSG_OK && s.exact && s.limit >= 0)
     f->limit = s.limit;

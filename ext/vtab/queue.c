@@ -9,6 +9,8 @@
  * msg_deliver_at, msg_key, msg_group, and msg_options, the options of a send as JSON. DELETE
  * removes. A payload is not changed once sent. */
 
+#include <string.h>
+
 #include "base/mem.h"
 #include "ext/convert/field.h"
 #include "ext/host/values.h"
@@ -21,18 +23,12 @@
 static const struct {
   const char *name;
   enum msg_field field;
-  enum msg_push push;
 } HIDDEN[] = {
-    {"msg_state", MSG_FIELD_STATE, MSG_PUSH_STATE},
-    {"msg_priority", MSG_FIELD_PRIORITY, MSG_PUSH_PRIORITY},
-    {"msg_timestamp", MSG_FIELD_TIMESTAMP, MSG_PUSH_TIMESTAMP},
-    {"msg_deliver_at", MSG_FIELD_DELIVER_AT, MSG_PUSH_DELIVER_AT},
-    {"msg_sender", MSG_FIELD_SENDER, MSG_PUSH_SENDER},
-    {"msg_attempts", MSG_FIELD_ATTEMPTS, MSG_PUSH_NO},
-    {"msg_owner", MSG_FIELD_OWNER, MSG_PUSH_NO},
-    {"msg_key", MSG_FIELD_KEY, MSG_PUSH_NO},
-    {"msg_group", MSG_FIELD_GROUP, MSG_PUSH_NO},
-    {"msg_seq", MSG_FIELD_SEQ, MSG_PUSH_SEQ},
+    {"msg_state", MSG_FIELD_STATE},         {"msg_priority", MSG_FIELD_PRIORITY},
+    {"msg_timestamp", MSG_FIELD_TIMESTAMP}, {"msg_deliver_at", MSG_FIELD_DELIVER_AT},
+    {"msg_sender", MSG_FIELD_SENDER},       {"msg_attempts", MSG_FIELD_ATTEMPTS},
+    {"msg_owner", MSG_FIELD_OWNER},         {"msg_key", MSG_FIELD_KEY},
+    {"msg_group", MSG_FIELD_GROUP},         {"msg_seq", MSG_FIELD_SEQ},
 };
 enum { HIDDEN_COUNT = sizeof HIDDEN / sizeof HIDDEN[0] };
 
@@ -76,9 +72,10 @@ static char *declaration(const msg_queue_def *def) {
 }
 
 static void fill_push(queue_table *t) {
-  t->push[0] = MSG_PUSH_ID;
+  memset(t->push, MSG_PLAN_DERIVED | MSG_FIELD_VALUE, sizeof t->push);
+  t->push[0] = MSG_FIELD_ID;
   for (size_t i = 0; i < HIDDEN_COUNT; i++)
-    t->push[1 + t->def.n + i] = (unsigned char)HIDDEN[i].push;
+    t->push[1 + t->def.n + i] = (unsigned char)HIDDEN[i].field;
 }
 
 static int make(sqlite3 *db, msg_connection *c, msg_queue_def *def, sqlite3_vtab **out) {
@@ -92,6 +89,8 @@ static int make(sqlite3 *db, msg_connection *c, msg_queue_def *def, sqlite3_vtab
   queue_table *t = (queue_table *)*out;
   t->def = *def;
   *def = (msg_queue_def){0};
+  t->browse.topic = t->def.topic;
+  t->browse.node = t->def.node;
   fill_push(t);
   return SQLITE_OK;
 }
@@ -142,34 +141,10 @@ static void leave_row(queue_cursor *c) {
   c->loaded = c->empty = false;
 }
 
-static int start(queue_cursor *c, const char *plan, int argc, sqlite3_value **argv, msg_err *err) {
-  queue_table *t = (queue_table *)c->browse.base.pVtab;
-  msg_filter f;
-  msg_opened *o;
-  msg_call call;
-  const char *node = NULL;
-  msg_filter_init(&f);
-  f.bare = true;
-  int rc = msg_plan_filter(plan, argc, argv, &f, &node, err);
-  if (rc == MSG_OK && msg_filter_add_topic(&f, t->def.topic) != MSG_OK)
-    rc = msg_err_nomem(err);
-  if (rc == MSG_OK)
-    rc = msg_table_call(&t->browse.table, t->def.node, MSG_CALL_READ, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = msg_browse_start(&c->browse, o, &call, &f, err);
-  msg_filter_clear(&f);
-  return rc;
-}
-
 static int queue_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
                         sqlite3_value **argv) {
-  queue_cursor *c = (queue_cursor *)cursor;
-  msg_err err = MSG_ERR_INIT;
-  (void)number;
-  leave_row(c);
-  msg_browse_stop(&c->browse);
-  msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
-  return msg_table_leave(cursor->pVtab, &frame, start(c, plan, argc, argv, &err), &err);
+  leave_row((queue_cursor *)cursor);
+  return msg_browse_filter(cursor, number, plan, argc, argv);
 }
 
 static int queue_next(sqlite3_vtab_cursor *cursor) {

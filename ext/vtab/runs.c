@@ -43,9 +43,10 @@ static int runs_connect(sqlite3 *db, void *aux, int argc, const char *const *arg
 /* --- planning ------------------------------------------------------------------------------ */
 
 /* The conditions that go to the store, in the order of their arguments. SQLite checks them again,
- * so the store may return more rows. A plan has one bit for each that it uses. */
+ * so the store may return more rows. A plan has one bit for each that it uses. Its highest bits
+ * tell which columns the statement reads. */
 enum condition { BY_ID, BY_TOPIC, BY_OUTCOME, FROM, TO, AT, CONDITIONS };
-enum { NEWEST_FIRST = 1 << CONDITIONS };
+enum { NEWEST_FIRST = 1 << CONDITIONS, USED_SHIFT = CONDITIONS + 1 };
 
 static enum condition condition_of(sqlite3_index_info *info, int i) {
   const struct sqlite3_index_constraint *c = &info->aConstraint[i];
@@ -65,8 +66,13 @@ static enum condition condition_of(sqlite3_index_info *info, int i) {
 }
 
 static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
-  static const int64_t SELECTIVITY[CONDITIONS] = {500000, 10, 2, 4, 4, 100};
-  int64_t rows = 1000000;
+  static const struct {
+    const char *word;
+    double share;
+  } TERMS[CONDITIONS] = {{"id=", 1e-6},           {"topic=", 0.05},        {"outcome=", 0.01},
+                         {"finished_at>=", 0.25}, {"finished_at<=", 0.25}, {"finished_at=", 1e-4}};
+  sqlite3_str *words = sqlite3_str_new(NULL);
+  double rows = MSG_TABLE_ROWS;
   unsigned plan = 0;
   int arguments = 0;
   (void)table;
@@ -78,14 +84,19 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
       continue;
     plan |= 1U << wanted;
     info->aConstraintUsage[i].argvIndex = ++arguments;
-    rows = rows / SELECTIVITY[wanted] + 1;
+    sqlite3_str_appendf(words, "%s%s", arguments > 1 ? " " : "", TERMS[wanted].word);
+    bool admits_most = wanted == BY_OUTCOME && msg_table_compares_with(info, i, "done");
+    rows *= admits_most ? 0.9 : TERMS[wanted].share;
   }
   info->orderByConsumed =
       info->nOrderBy == 1 && info->aOrderBy[0].iColumn == FINISHED_AT && info->aOrderBy[0].desc;
-  info->idxNum = (int)plan | (info->orderByConsumed ? NEWEST_FIRST : 0);
-  info->estimatedRows = rows;
-  info->estimatedCost = (double)rows;
-  return SQLITE_OK;
+  if (info->orderByConsumed) {
+    plan |= NEWEST_FIRST;
+    sqlite3_str_appendall(words, arguments ? " newest" : "newest");
+  }
+  info->idxNum = (int)(plan | (info->colUsed & ((1U << RUN_KEY) - 1)) << USED_SHIFT);
+  msg_table_estimate(info, rows, rows);
+  return msg_table_set_plan(info, words);
 }
 
 /* Errors: MSG_NOTFOUND if no row can meet the condition. */
@@ -161,6 +172,11 @@ static int start(cursor *c, unsigned plan, sqlite3_value **argv, msg_err *err) {
   msg_oid id;
   msg_call call;
   filter.newest_first = plan & NEWEST_FIRST;
+  unsigned unused = ~plan >> USED_SHIFT;
+  filter.omits_value = unused >> VALUE & 1;
+  filter.omits_result = unused >> RESULT & 1;
+  filter.omits_error = unused >> ERROR & 1;
+  filter.omits_detail = unused >> DETAIL & 1;
   for (enum condition condition = BY_ID; condition < CONDITIONS; condition++) {
     int rc = plan & 1U << condition ? narrow(&filter, &id, condition, *argv++, err) : MSG_OK;
     if (rc != MSG_OK)

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/str.h"
 #include "base/thread.h"
 #include "ext/host/values.h"
 
@@ -61,19 +62,32 @@ static int snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const 
   return rc;
 }
 
+static void append_column_name(sqlite3_str *out, const msg_snapshot_def *def, int column) {
+  const char *name = def->sql;
+  for (int i = 0; i <= column; i++)
+    name += strcspn(name, "(,") + 1;
+  name += *name == ' ';
+  sqlite3_str_append(out, name, (int)strcspn(name, " ,)"));
+}
+
 /* Makes a term on the column an argument of xFilter. SQLite still tests the term, so the cursor may
  * return other rows as well. */
 static bool use_term(sqlite3_index_info *info, const msg_snapshot_def *def, int column,
-                     int argument) {
+                     sqlite3_str *plan) {
   for (int i = 0; i < info->nConstraint; i++) {
     const struct sqlite3_index_constraint *term = &info->aConstraint[i];
     bool narrows = term->op == SQLITE_INDEX_CONSTRAINT_EQ
                        ? def->can_load_one
                        : def->can_load_from && (term->op == SQLITE_INDEX_CONSTRAINT_GE ||
                                                 term->op == SQLITE_INDEX_CONSTRAINT_GT);
-    if (term->usable && term->iColumn == column && narrows && !sqlite3_vtab_in(info, i, -1) &&
+    /* SQLite runs the cursor for each value of a list, which pays only in a large table. */
+    if (term->usable && term->iColumn == column && narrows &&
+        (!sqlite3_vtab_in(info, i, -1) || (def->second_key && column == 0)) &&
         sqlite3_stricmp(sqlite3_vtab_collation(info, i), "BINARY") == 0) {
-      info->aConstraintUsage[i].argvIndex = argument;
+      info->aConstraintUsage[i].argvIndex = column ? 2 : 1;
+      sqlite3_str_appendall(plan, column ? " " : "");
+      append_column_name(plan, def, column);
+      sqlite3_str_appendall(plan, term->op == SQLITE_INDEX_CONSTRAINT_EQ ? "=" : ">=");
       return true;
     }
   }
@@ -83,13 +97,17 @@ static bool use_term(sqlite3_index_info *info, const msg_snapshot_def *def, int 
 static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   info->idxNum = (int)(~info->colUsed & INT32_MAX);
   info->estimatedRows = 50;
-  info->estimatedCost = 1000;
+  info->estimatedCost = 20; /* Running the cursor again costs less than a query of the store. */
   const msg_snapshot_def *def = ((snapshot_table *)table)->def;
-  if (!use_term(info, def, 0, 1) || !def->second_key)
-    return SQLITE_OK;
-  /* Such a table can be large, so a join should give it the keys. */
-  info->estimatedCost = use_term(info, def, def->second_key, 2) ? 1 : 10;
-  return SQLITE_OK;
+  sqlite3_str *plan = sqlite3_str_new(NULL);
+  bool has_key = use_term(info, def, 0, plan);
+  if (def->second_key) { /* Such a table can be large, so a join should give it the keys. */
+    double rows = !has_key                                     ? MSG_TABLE_ROWS / 50
+                  : use_term(info, def, def->second_key, plan) ? 1
+                                                               : 3;
+    msg_table_estimate(info, rows, rows);
+  }
+  return msg_table_set_plan(info, plan);
 }
 
 /* --- reading ------------------------------------------------------------------------------- */
@@ -99,12 +117,16 @@ static int snapshot_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
   if (!c)
     return SQLITE_NOMEM;
   c->rows.columns = ((snapshot_table *)table)->def->columns;
+  ((snapshot_table *)table)->cursors++;
   *out = &c->base;
   return SQLITE_OK;
 }
 
 static int snapshot_close(sqlite3_vtab_cursor *cursor) {
   msg_rows_clear(&((snapshot_cursor *)cursor)->rows);
+  snapshot_table *t = (snapshot_table *)cursor->pVtab;
+  if (--t->cursors == 0)
+    msg_texts_clear(&t->numbered);
   msg_free(cursor);
   return SQLITE_OK;
 }
@@ -169,9 +191,24 @@ static int snapshot_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, in
   return SQLITE_OK;
 }
 
+/* SQLite opens a cursor for each side of an OR, and takes equal rowids for the same row. */
+static int number_by_keys(snapshot_cursor *c, int second_key, sqlite3_int64 *out) {
+  const msg_value *row = &c->rows.cells[c->at * (size_t)c->rows.columns];
+  msg_texts *numbered = &((snapshot_table *)c->base.pVtab)->numbered;
+  msg_str keys = MSG_STR_INIT;
+  msg_str_appendf(&keys, "%s/%s", row[0].p, row[second_key].p);
+  const char *kept = keys.nomem ? NULL : msg_texts_keep(numbered, keys.s);
+  msg_str_clear(&keys);
+  for (*out = 1; kept && numbered->at[*out - 1] != kept;)
+    ++*out;
+  return kept ? SQLITE_OK : SQLITE_NOMEM;
+}
+
 static int snapshot_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
-  *out = (sqlite3_int64)((snapshot_cursor *)cursor)->at + 1;
-  return SQLITE_OK;
+  snapshot_cursor *c = (snapshot_cursor *)cursor;
+  int second_key = ((snapshot_table *)cursor->pVtab)->def->second_key;
+  *out = (sqlite3_int64)c->at + 1;
+  return second_key && !c->loaded ? number_by_keys(c, second_key, out) : SQLITE_OK;
 }
 
 /* --- writing ------------------------------------------------------------------------------- */

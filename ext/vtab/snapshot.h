@@ -56,6 +56,8 @@ const msg_snapshot_def *msg_snapshot_find(const char *name);
 typedef struct msg_snapshot_table {
   msg_table table;
   const msg_snapshot_def *def;
+  unsigned cursors;
+  msg_texts numbered; /* These are the keys of the rows that the open cursors have numbered. */
 } msg_snapshot_table;
 sqlite3_module msg_snapshot_module(void);
 

@@ -86,7 +86,9 @@ static int load_queues(msg_table *t, msg_rows *rows, msg_err *err) {
 static int load_topics(msg_table *t, msg_rows *rows, msg_err *err) {
   struct reading r;
   int rc = begin(t, rows, &r, err);
-  return rc == MSG_OK ? r.call.session->ops->admin.topics(r.call.session, add_topic, &r, err) : rc;
+  return rc == MSG_OK
+             ? r.call.session->ops->admin.topics(r.call.session, rows->key, add_topic, &r, err)
+             : rc;
 }
 
 /* --- msg_locks ----------------------------------------------------------------------------- */
@@ -116,6 +118,7 @@ static int load_locks(msg_table *t, msg_rows *rows, msg_err *err) {
   msg_filter_init(&f);
   f.states = 1u << MSG_STATE_CLAIMED;
   f.bare = true;
+  f.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(TOKEN) | MSG_TERM_OF_CLAIM);
   rc = r.call.session->ops->admin.find(r.call.session, &f, &find, err);
   msg_filter_clear(&f);
   if (rc != MSG_OK)
@@ -351,7 +354,8 @@ static const msg_snapshot_def TABLES[] = {
     {.name = "msg_topics",
      .sql = "CREATE TABLE x(topic TEXT, " COUNTS ", paused INTEGER, note TEXT)",
      .columns = COUNT_CELLS + 2,
-     .load = load_topics},
+     .load = load_topics,
+     .can_load_one = true},
     {.name = "msg_locks",
      .sql = "CREATE TABLE x(id TEXT PRIMARY KEY NOT NULL, topic TEXT, owner TEXT, token TEXT,"
             " since INTEGER, until INTEGER) WITHOUT ROWID",

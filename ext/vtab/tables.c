@@ -60,6 +60,33 @@ int msg_table_no_arguments(int argc, const char *const *argv, msg_err *err) {
                      argv[0], argv[0]);
 }
 
+/* --- planning ------------------------------------------------------------------------------ */
+
+void msg_table_estimate(sqlite3_index_info *info, double examined, double returned) {
+  info->estimatedCost = 30 + 0.7 * examined + 1.3 * returned;
+  /* A term that SQLite tests itself saves nothing here, but leaves fewer rows to join. */
+  for (int i = 0; i < info->nConstraint; i++) {
+    const struct sqlite3_index_constraint *term = &info->aConstraint[i];
+    if (term->usable && !info->aConstraintUsage[i].argvIndex &&
+        term->op != SQLITE_INDEX_CONSTRAINT_LIMIT && term->op != SQLITE_INDEX_CONSTRAINT_OFFSET)
+      returned /= 4;
+  }
+  info->estimatedRows = returned < 1 ? 1 : (sqlite3_int64)returned;
+}
+
+bool msg_table_compares_with(sqlite3_index_info *info, int i, const char *text) {
+  sqlite3_value *v = NULL;
+  return sqlite3_vtab_rhs_value(info, i, &v) == SQLITE_OK &&
+         sqlite3_stricmp((const char *)sqlite3_value_text(v), text) == 0;
+}
+
+int msg_table_set_plan(sqlite3_index_info *info, sqlite3_str *plan) {
+  int rc = sqlite3_str_errcode(plan);
+  info->idxStr = sqlite3_str_finish(plan);
+  info->needToFreeIdxStr = 1;
+  return rc;
+}
+
 /* --- acting -------------------------------------------------------------------------------- */
 
 int msg_table_leave(sqlite3_vtab *table, const msg_frame *frame, int rc, msg_err *err) {

@@ -12,6 +12,8 @@
 /* ---- registering: one function a file; each returns an SQLite code ---- */
 /* acks.c: msg_acks */
 int msg_table_acks_register(msg_connection *c);
+/* job_list.c: msg_job_list */
+int msg_table_job_list_register(msg_connection *c);
 /* messages.c: msg_messages, msg_jobs */
 int msg_table_messages_register(msg_connection *c);
 /* named_locks.c: msg_named_locks */
@@ -63,6 +65,16 @@ int msg_table_disconnect(sqlite3_vtab *table);
 int msg_table_refuse(char **text, const msg_err *err);
 /** MSG_INVALID if CREATE VIRTUAL TABLE gave arguments. */
 int msg_table_no_arguments(int argc, const char *const *argv, msg_err *err);
+
+/* Plans assume that a queue has this many messages, and as many runs. */
+#define MSG_TABLE_ROWS 1e6
+/** Sets the cost of one query of the store, which examines some rows and returns fewer. All tables
+ *  use this scale, so that a join starts from its small side. */
+void msg_table_estimate(sqlite3_index_info *info, double examined, double returned);
+/** Tells whether constraint `i` compares its column with this literal text. */
+bool msg_table_compares_with(sqlite3_index_info *info, int i, const char *text);
+/** Ends `plan`, and makes it the text that EXPLAIN QUERY PLAN shows. Returns an SQLite code. */
+int msg_table_set_plan(sqlite3_index_info *info, sqlite3_str *plan);
 
 /** Leaves a method's frame, and returns its SQLite code. Unless rc is MSG_OK, it reports err. */
 int msg_table_leave(sqlite3_vtab *table, const msg_frame *frame, int rc, msg_err *err);

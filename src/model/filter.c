@@ -4,15 +4,8 @@
 
 #include "base/mem.h"
 
-#define RANGE_ALL                                                                                  \
-  { INT64_MIN, INT64_MAX }
-
 void msg_filter_init(msg_filter *f) {
-  *f = (msg_filter){.priority = RANGE_ALL,
-                    .timestamp_ms = RANGE_ALL,
-                    .deliver_at_ms = RANGE_ALL,
-                    .seq = RANGE_ALL,
-                    .limit = -1};
+  *f = (msg_filter){.seq = {INT64_MIN, INT64_MAX}, .limit = -1};
 }
 
 static void free_texts(char **at, size_t n) {
@@ -23,7 +16,9 @@ static void free_texts(char **at, size_t n) {
 
 void msg_filter_clear(msg_filter *f) {
   free_texts(f->topics, f->topic_count);
-  free_texts(f->senders, f->sender_count);
+  for (size_t i = 0; i < f->term_count; i++)
+    msg_term_clear(&f->terms[i]);
+  msg_free(f->terms);
   msg_free(f->part_of);
   msg_free(f->wait_for);
   msg_free(f->ids);
@@ -39,22 +34,31 @@ static int make_room(void *array, size_t count, size_t size) {
   return msg_grow(array, &cap, count + 1, size);
 }
 
-static int add_text(char ***at, size_t *n, const char *text) {
-  char *copy = msg_strdup(text);
-  if (!copy || make_room(at, *n, sizeof **at) != MSG_OK) {
+int msg_filter_add_topic(msg_filter *f, const char *topic) {
+  char *copy = msg_strdup(topic);
+  if (!copy || make_room(&f->topics, f->topic_count, sizeof *f->topics) != MSG_OK) {
     msg_free(copy);
     return MSG_NOMEM;
   }
-  (*at)[(*n)++] = copy;
+  f->topics[f->topic_count++] = copy;
   return MSG_OK;
 }
 
-int msg_filter_add_topic(msg_filter *f, const char *topic) {
-  return add_text(&f->topics, &f->topic_count, topic);
+int msg_filter_add_term(msg_filter *f, const msg_term *term) {
+  msg_term copy = {.field = term->field, .op = term->op};
+  int rc = make_room(&f->terms, f->term_count, sizeof *f->terms);
+  for (size_t i = 0; rc == MSG_OK && i < term->n; i++)
+    rc = msg_term_add(&copy, term->values[i]);
+  msg_term_sort(&copy);
+  if (rc == MSG_OK)
+    f->terms[f->term_count++] = copy;
+  else
+    msg_term_clear(&copy);
+  return rc;
 }
 
-int msg_filter_add_sender(msg_filter *f, const char *sender) {
-  return add_text(&f->senders, &f->sender_count, sender);
+int msg_filter_compare(msg_filter *f, enum msg_field field, enum msg_term_op op, msg_value v) {
+  return msg_filter_add_term(f, &(msg_term){.field = field, .op = op, .values = &v, .n = 1});
 }
 
 int msg_filter_add_id(msg_filter *f, const msg_oid *id) {
@@ -62,6 +66,33 @@ int msg_filter_add_id(msg_filter *f, const msg_oid *id) {
     return MSG_NOMEM;
   f->ids[f->id_count++] = *id;
   return MSG_OK;
+}
+
+int msg_filter_copy(msg_filter *out, const msg_filter *f) {
+  *out = *f;
+  out->topics = NULL;
+  out->terms = NULL;
+  out->ids = NULL;
+  out->topic_count = out->term_count = out->id_count = 0;
+  out->part_of = msg_strdup(f->part_of);
+  out->wait_for = msg_strdup(f->wait_for);
+  int rc = (f->part_of && !out->part_of) || (f->wait_for && !out->wait_for) ? MSG_NOMEM : MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < f->topic_count; i++)
+    rc = msg_filter_add_topic(out, f->topics[i]);
+  for (size_t i = 0; rc == MSG_OK && i < f->term_count; i++)
+    rc = msg_filter_add_term(out, &f->terms[i]);
+  for (size_t i = 0; rc == MSG_OK && i < f->id_count; i++)
+    rc = msg_filter_add_id(out, &f->ids[i]);
+  return rc;
+}
+
+void msg_filter_cut_ids(msg_filter *f, const msg_oid *lo, const msg_oid *hi) {
+  if (lo && (!f->has_id_lo || msg_oid_cmp(lo, &f->id_lo) > 0))
+    f->id_lo = *lo;
+  if (hi && (!f->has_id_hi || msg_oid_cmp(hi, &f->id_hi) < 0))
+    f->id_hi = *hi;
+  f->has_id_lo = f->has_id_lo || lo;
+  f->has_id_hi = f->has_id_hi || hi;
 }
 
 void msg_range_cut(msg_range *r, int64_t lo, int64_t hi) {
@@ -95,11 +126,14 @@ static bool id_ok(const msg_filter *f, const msg_oid *id) {
 }
 
 bool msg_filter_match(const msg_filter *f, const msg_message *m) {
+  for (size_t i = 0; i < f->term_count; i++)
+    if (!msg_term_admits(&f->terms[i], msg_message_field(m, f->terms[i].field)))
+      return false;
+  if (f->jobs &&
+      (!m->exclusive || m->state == MSG_STATE_PROCESSED || m->state == MSG_STATE_EXPIRED))
+    return false;
   return !f->none && id_ok(f, &m->id) && (f->states == 0 || (f->states >> m->state & 1) != 0) &&
-         in_range(&f->priority, m->priority) && in_range(&f->timestamp_ms, m->timestamp_ms) &&
-         in_range(&f->deliver_at_ms, m->deliver_at_ms) && in_range(&f->seq, m->seq) &&
-         (!f->part_of || in_texts(&f->part_of, 1, m->part_of)) &&
+         in_range(&f->seq, m->seq) && (!f->part_of || in_texts(&f->part_of, 1, m->part_of)) &&
          (!f->wait_for || in_texts(&f->wait_for, 1, m->wait_for)) &&
-         in_texts(f->topics, f->topic_count, m->topic) &&
-         in_texts(f->senders, f->sender_count, m->sender);
+         in_texts(f->topics, f->topic_count, m->topic);
 }

@@ -9,33 +9,47 @@
 #include "base/clock.h"
 #include "base/err.h"
 #include "base/oid.h"
-#include "model/message.h"
+#include "model/term.h"
 
 /* Closed integer range; lo > hi matches nothing. */
 typedef struct msg_range {
   int64_t lo, hi;
 } msg_range;
 
+/* Messages with equal values come in the order of their seq. */
+enum msg_order {
+  MSG_ORDER_ANY,
+  MSG_ORDER_ID,
+  MSG_ORDER_SEQ,
+  MSG_ORDER_TIMESTAMP,
+  MSG_ORDER_DELIVER_AT,
+  MSG_ORDER_DELIVERY /* This order is by priority, then by deliver_at. */
+};
+
+/* A caller gives a store no more terms than this. */
+enum { MSG_FILTER_TERMS_MAX = 32 };
+
 typedef struct msg_filter {
   bool none; /* contradiction: no rows */
   char **topics;
-  size_t topic_count; /* any of; NULL: all */
-  char **senders;
-  size_t sender_count;
+  size_t topic_count;       /* any of; NULL: all */
   char *part_of, *wait_for; /* The job is a member of that set, or waits for it. NULL: any. */
   msg_oid *ids;
   size_t id_count;
   bool has_id_lo, has_id_hi; /* closed range on id */
   msg_oid id_lo, id_hi;
   unsigned states; /* bit 1<<enum msg_state; 0: all */
-  msg_range priority, timestamp_ms, deliver_at_ms, seq;
-  bool ordered;          /* wanted in delivery order: priority, deliver_at, seq */
-  bool descending_seq;   /* wanted newest first (only with !ordered) */
-  bool ascending_seq;    /* wanted oldest first (only with !ordered and !descending_seq) */
-  int64_t limit, offset; /* -1 / 0: none; set only when the store applies every term exactly */
-  bool bare;             /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
-  bool ignores_locks;    /* A job that only a Java node's lock holds need not count as claimed. */
-  bool durable;          /* A replica set shows only what a failover cannot undo. */
+  msg_range seq;
+  bool jobs;       /* It admits only unfinished jobs and dead letters. */
+  msg_term *terms; /* All of them must be true. */
+  size_t term_count;
+  enum msg_order order;
+  bool descending;
+  int64_t limit;      /* -1: none; set only when the store applies every term exactly */
+  unsigned unused;    /* The caller does not read these fields, so the store may leave them out. */
+  bool bare;          /* nobody looks at processed_by: leave it NULL (it costs look-ups) */
+  bool ignores_locks; /* A job that only a Java node's lock holds need not count as claimed. */
+  bool durable;       /* A replica set shows only what a failover cannot undo. */
   /* With MSG_CAP_JOINS_STEPS, this leaves out the jobs that have a step of this borrowed name. */
   const char *without_step;
 } msg_filter;
@@ -46,12 +60,18 @@ void msg_filter_init(msg_filter *f);
 void msg_filter_clear(msg_filter *f);
 /** Append one more (copied): MSG_OK, or MSG_NOMEM with f unchanged. */
 int msg_filter_add_topic(msg_filter *f, const char *topic);
-int msg_filter_add_sender(msg_filter *f, const char *sender);
+int msg_filter_add_term(msg_filter *f, const msg_term *term);
 int msg_filter_add_id(msg_filter *f, const msg_oid *id);
+/** Adds a term with one value. Errors: MSG_NOMEM. */
+int msg_filter_compare(msg_filter *f, enum msg_field field, enum msg_term_op op, msg_value v);
+/** Makes a deep copy, which the caller clears also after MSG_NOMEM. */
+int msg_filter_copy(msg_filter *out, const msg_filter *f);
+/** Narrows the closed range on id. A bound may be NULL. */
+void msg_filter_cut_ids(msg_filter *f, const msg_oid *lo, const msg_oid *hi);
 /** Narrow r to its cut with [lo, hi]. */
 void msg_range_cut(msg_range *r, int64_t lo, int64_t hi);
 /** Does the filter admit m? Used by stores without an index for a term, and by tests.
- *  Not for limit/offset/order. A message without topic or sender matches no list of them. */
+ *  Not for limit/order. A message without topic matches no list of them. */
 bool msg_filter_match(const msg_filter *f, const msg_message *m);
 
 #endif

@@ -31,7 +31,8 @@ struct msg_admin_ops {
   /** Dead letters back to ready, attempts 0. */
   int (*redrive)(msg_session *, const msg_actor *, const msg_pattern *, int64_t *count, msg_err *);
 
-  int (*topics)(msg_session *, msg_count_fn, void *arg, msg_err *);
+  /** Count the messages of each topic. Unless `topic` is NULL, read only that topic. */
+  int (*topics)(msg_session *, const char *topic, msg_count_fn, void *arg, msg_err *);
   int (*queues)(msg_session *, msg_count_fn, void *arg, msg_err *); /* every queue of the place */
   /** List the sets that have a member, a waiting job or a hold, in the order of their names. Unless
    *  `name` is NULL, list only that set. */

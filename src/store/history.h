@@ -33,6 +33,8 @@ typedef struct msg_run_filter {
   enum msg_outcome outcome; /* MSG_OUTCOME_NONE selects every outcome. */
   bool newest_first;        /* The runs come by descending finished_ms. */
   bool durable;             /* A replica set shows only what a failover cannot undo. */
+  /* The caller does not read these members of a run, so the store may leave them out. */
+  bool omits_value, omits_result, omits_error, omits_detail;
 } msg_run_filter;
 #define MSG_RUN_FILTER_INIT                                                                        \
   { .to_ms = INT64_MAX }

@@ -38,8 +38,16 @@ static void announce(contract *k, msg_session *s, const char *node, const char *
 
 static void topics_are(contract *k, const char *want) {
   struct table t = {.text = ""};
-  OK(k->s->ops->admin.topics(k->s, note, &t, &k->err));
+  OK(k->s->ops->admin.topics(k->s, NULL, note, &t, &k->err));
   assert_string_equal(t.text, want);
+  struct table singly = {.text = ""};
+  OK(k->s->ops->admin.topics(k->s, "missing", note, &singly, &k->err));
+  for (const char *line = want; *line; line = strchr(line, '\n') + 1) {
+    char topic[64];
+    snprintf(topic, sizeof topic, "%.*s", (int)strcspn(line, ":"), line);
+    OK(k->s->ops->admin.topics(k->s, topic, note, &singly, &k->err));
+  }
+  assert_string_equal(singly.text, want);
 }
 
 static void topics_of_an_empty_place(void **state) {
@@ -93,7 +101,7 @@ static void topics_know_the_oldest(void **state) {
   PUT(.topic = "t", .exclusive = true);
   contract_pass(k, 5000);
   PUT(.topic = "t", .exclusive = true);
-  OK(k->s->ops->admin.topics(k->s, note, &t, &k->err));
+  OK(k->s->ops->admin.topics(k->s, NULL, note, &t, &k->err));
   assert_true(t.oldest_ms >= before_ms && t.oldest_ms < before_ms + 4000);
 }
 
@@ -102,10 +110,10 @@ static void the_oldest_counts_from_when_it_was_due(void **state) {
   struct table early = {.text = ""}, due = {.text = ""};
   int64_t before_ms = msg_clock_now_ms();
   PUT(.topic = "t", .exclusive = true, .delay_ms = 600000);
-  OK(k->s->ops->admin.topics(k->s, note, &early, &k->err));
+  OK(k->s->ops->admin.topics(k->s, NULL, note, &early, &k->err));
   assert_int_equal(early.oldest_ms, 0);
   contract_pass(k, 700000);
-  OK(k->s->ops->admin.topics(k->s, note, &due, &k->err));
+  OK(k->s->ops->admin.topics(k->s, NULL, note, &due, &k->err));
   assert_true(due.oldest_ms >= before_ms + 599000 && due.oldest_ms < before_ms + 700000);
 }
 
@@ -114,7 +122,7 @@ static void topics_know_their_oldest_claim(void **state) {
   struct table t = {.text = ""};
   PUT(.topic = "t", .text = "first", .exclusive = true, .priority = 1);
   PUT(.topic = "t", .text = "second", .exclusive = true);
-  OK(k->s->ops->admin.topics(k->s, note, &t, &k->err));
+  OK(k->s->ops->admin.topics(k->s, NULL, note, &t, &k->err));
   assert_int_equal(t.claimed_since_ms, 0);
   contract_pass(k, 600000);
   int64_t before_ms = msg_clock_now_ms();
@@ -122,7 +130,7 @@ static void topics_know_their_oldest_claim(void **state) {
   int64_t after_ms = msg_clock_now_ms();
   contract_pass(k, 5000);
   assert_string_equal(contract_claimed(k, "a", "t", 1), "second");
-  OK(k->s->ops->admin.topics(k->s, note, &t, &k->err));
+  OK(k->s->ops->admin.topics(k->s, NULL, note, &t, &k->err));
   assert_in_range(t.claimed_since_ms, before_ms - 1000, after_ms + 1000);
 }
 

@@ -76,15 +76,19 @@ static int by_seq(const void *a, const void *b) {
 
 static void check_order(const msg_filter *f, const msg_list *got) {
   for (size_t i = 1; i < got->n; i++) {
-    const msg_message *x = &got->at[i - 1], *y = &got->at[i];
-    if (f->ordered)
+    const msg_message *x = &got->at[i - !f->descending], *y = &got->at[i - f->descending];
+    if (f->order == MSG_ORDER_DELIVERY)
       assert_true(x->priority < y->priority ||
                   (x->priority == y->priority &&
                    (x->deliver_at_ms < y->deliver_at_ms ||
                     (x->deliver_at_ms == y->deliver_at_ms && x->seq < y->seq))));
-    else if (f->descending_seq)
-      assert_true(x->seq > y->seq);
-    else if (f->ascending_seq)
+    else if (f->order == MSG_ORDER_ID)
+      assert_true(msg_oid_cmp(&x->id, &y->id) < 0);
+    else if (f->order == MSG_ORDER_TIMESTAMP && x->timestamp_ms != y->timestamp_ms)
+      assert_true(x->timestamp_ms < y->timestamp_ms);
+    else if (f->order == MSG_ORDER_DELIVER_AT && x->deliver_at_ms != y->deliver_at_ms)
+      assert_true(x->deliver_at_ms < y->deliver_at_ms);
+    else if (f->order != MSG_ORDER_ANY)
       assert_true(x->seq < y->seq);
   }
 }
@@ -111,22 +115,19 @@ static void check(contract *k, const msg_list *all, const msg_filter *f) {
   msg_list_clear(&want);
 }
 
-/* Limit and offset cut the ordered rows. */
-static void check_limit(contract *k, msg_filter *f, int64_t limit, int64_t offset) {
+/* A limit cuts the ordered rows. */
+static void check_limit(contract *k, msg_filter *f, int64_t limit) {
   msg_list whole = MSG_LIST_INIT, part = MSG_LIST_INIT;
   f->limit = -1;
-  f->offset = 0;
   find_all(k, f, &whole);
   f->limit = limit;
-  f->offset = offset;
   find_all(k, f, &part);
-  size_t from = (size_t)offset < whole.n ? (size_t)offset : whole.n;
-  size_t n = whole.n - from;
+  size_t n = whole.n;
   if (limit >= 0 && (size_t)limit < n)
     n = (size_t)limit;
   assert_int_equal(part.n, n);
   for (size_t i = 0; i < n; i++)
-    assert_true(same_id(&part.at[i], &whole.at[from + i]));
+    assert_true(same_id(&part.at[i], &whole.at[i]));
   msg_list_clear(&whole);
   msg_list_clear(&part);
 }
@@ -136,6 +137,11 @@ static void load(contract *k, msg_list *all) {
   msg_filter_init(&f);
   find_all(k, &f, all);
   msg_filter_clear(&f);
+}
+
+static void add_range(msg_filter *f, enum msg_field field, int64_t lo, int64_t hi) {
+  assert_int_equal(msg_filter_compare(f, field, MSG_TERM_GE, msg_value_int(lo)), MSG_OK);
+  assert_int_equal(msg_filter_compare(f, field, MSG_TERM_LE, msg_value_int(hi)), MSG_OK);
 }
 
 /* ---- tests ---- */
@@ -172,10 +178,14 @@ static void find_by_one_term(void **state) {
       r.lo = r.lo == INT64_MIN ? r.lo : r.lo + by;
       r.hi = r.hi == INT64_MAX ? r.hi : r.hi + by;
       msg_filter_init(&f);
-      *(column == 0   ? &f.seq
-        : column == 1 ? &f.timestamp_ms
-        : column == 2 ? &f.deliver_at_ms
-                      : &f.priority) = r;
+      if (column == 0)
+        f.seq = r;
+      else
+        add_range(&f,
+                  column == 1   ? MSG_FIELD_TIMESTAMP
+                  : column == 2 ? MSG_FIELD_DELIVER_AT
+                                : MSG_FIELD_PRIORITY,
+                  r.lo, r.hi);
       check(k, &all, &f);
       msg_filter_clear(&f);
     }
@@ -199,7 +209,9 @@ static void add_random_terms(msg_filter *f, const msg_list *all, unsigned (*next
   for (unsigned n = terms & 3; n > 1; n--)
     assert_int_equal(msg_filter_add_topic(f, topics[next() % 5]), MSG_OK);
   if ((terms >> 2 & 3) == 0)
-    assert_int_equal(msg_filter_add_sender(f, senders[next() % 3]), MSG_OK);
+    assert_int_equal(
+        msg_filter_compare(f, MSG_FIELD_SENDER, MSG_TERM_IN, msg_value_text(senders[next() % 3])),
+        MSG_OK);
   if ((terms >> 4 & 3) == 0)
     for (unsigned n = next() % 20; n; n--)
       assert_int_equal(msg_filter_add_id(f, &all->at[next() % all->n].id), MSG_OK);
@@ -219,16 +231,22 @@ static void add_random_ranges(msg_filter *f, const msg_list *all, unsigned (*nex
   const msg_message *m = &all->at[next() % all->n];
   unsigned terms = next();
   if ((terms & 7) == 0)
-    msg_range_cut(&f->priority, m->priority, INT64_MAX);
+    add_range(f, MSG_FIELD_PRIORITY, m->priority, INT64_MAX);
   if ((terms >> 3 & 7) == 0)
-    msg_range_cut(&f->timestamp_ms, INT64_MIN, m->timestamp_ms);
+    add_range(f, MSG_FIELD_TIMESTAMP, INT64_MIN, m->timestamp_ms);
   if ((terms >> 6 & 7) == 0)
     msg_range_cut(&f->seq, m->seq, INT64_MAX);
   if ((terms >> 9 & 7) == 0)
-    msg_range_cut(&f->deliver_at_ms, m->deliver_at_ms - 20, m->deliver_at_ms + 20);
-  f->ordered = terms >> 12 & 1;
-  f->descending_seq = !f->ordered && (terms >> 13 & 1);
-  f->ascending_seq = !f->ordered && !f->descending_seq && (terms >> 14 & 1);
+    add_range(f, MSG_FIELD_DELIVER_AT, m->deliver_at_ms - 20, m->deliver_at_ms + 20);
+  f->order = next() % (MSG_ORDER_DELIVERY + 1);
+  f->descending = f->order != MSG_ORDER_ANY && (terms >> 13 & 1);
+  f->jobs = (terms >> 14 & 3) == 0;
+  msg_term term = {.field = next() % MSG_FIELD_COUNT, .op = next() % (MSG_TERM_NOT_NULL + 1)};
+  msg_value v = msg_message_field(m, term.field);
+  term.values = &v;
+  term.n = term.op < MSG_TERM_IS_NULL;
+  if ((MSG_TERM_TEXTS | MSG_TERM_INTEGERS) >> term.field & 1 && (!term.n || v.type != MSG_NULL))
+    assert_int_equal(msg_filter_add_term(f, &term), MSG_OK);
 }
 
 static unsigned seed;
@@ -251,8 +269,8 @@ static void find_by_any_terms(void **state) {
     add_random_terms(&f, &all, next_random);
     add_random_ranges(&f, &all, next_random);
     check(k, &all, &f);
-    if (f.ordered || f.descending_seq)
-      check_limit(k, &f, (int64_t)(next_random() % 12) - 1, next_random() % 4 * 3);
+    if (f.order != MSG_ORDER_ANY)
+      check_limit(k, &f, (int64_t)(next_random() % 12) - 1);
     msg_filter_clear(&f);
   }
   msg_list_clear(&all);
@@ -263,6 +281,7 @@ static void find_by_very_many_names(void **state) {
   msg_list all = MSG_LIST_INIT;
   msg_filter f;
   char name[32];
+  msg_term from = {.field = MSG_FIELD_SENDER, .op = MSG_TERM_IN};
   fill(k);
   load(k, &all);
   msg_filter_init(&f);
@@ -270,17 +289,17 @@ static void find_by_very_many_names(void **state) {
     msg_oid id = msg_oid_new();
     snprintf(name, sizeof name, "none%d", i);
     assert_int_equal(msg_filter_add_topic(&f, i == 20000 ? "a" : i == 30000 ? "B" : name), MSG_OK);
-    assert_int_equal(msg_filter_add_sender(&f, i == 39999 ? "s1" : name), MSG_OK);
+    assert_int_equal(msg_term_add(&from, msg_value_text(i == 39999 ? "s1" : name)), MSG_OK);
     assert_int_equal(msg_filter_add_id(&f, i < (int)all.n && i % 2 ? &all.at[i].id : &id), MSG_OK);
   }
-  f.ordered = true;
+  assert_int_equal(msg_filter_add_term(&f, &from), MSG_OK);
+  msg_term_clear(&from);
+  f.order = MSG_ORDER_DELIVERY;
   check(k, &all, &f);
-  check_limit(k, &f, 3, 1);
-  check_limit(k, &f, 3, 0);
-  check_limit(k, &f, 0, 0);
+  check_limit(k, &f, 3);
+  check_limit(k, &f, 0);
   f.none = true;
   f.limit = -1;
-  f.offset = 0;
   check(k, &all, &f);
   msg_filter_clear(&f);
   msg_list_clear(&all);

@@ -79,7 +79,7 @@ static void ranges_stay_within_their_kind_and_queue(void **state) {
   LISTED("b=2 ", .kind = "kk");
 
   int topics = 0;
-  OK(k->s->ops->admin.topics(k->s, count_row, &topics, &k->err));
+  OK(k->s->ops->admin.topics(k->s, NULL, count_row, &topics, &k->err));
   assert_int_equal(topics, 0);
 }
 

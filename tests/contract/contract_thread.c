@@ -301,7 +301,7 @@ static void mixer(void *arg) {
     msg_message m;
     putter(w);
     msg_filter_init(&f);
-    f.ordered = true;
+    f.order = MSG_ORDER_DELIVERY;
     int rc = w->s->ops->admin.find(w->s, &f, &find, &err);
     for (int n = 0; rc == MSG_OK && n < 10; n++)
       if ((rc = find->ops->find_next(find, &m, &err)) == MSG_OK)

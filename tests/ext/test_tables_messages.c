@@ -19,7 +19,7 @@ static const char *plan_of(const char *query) {
   out[0] = '\0';
   while (sqlite3_step(stmt) == SQLITE_ROW) {
     const char *detail = (const char *)sqlite3_column_text(stmt, 3);
-    const char *words = strstr(detail, "INDEX 0:");
+    const char *words = strstr(detail, "INDEX ");
     size_t n = strlen(out);
     if (words)
       snprintf(out + n, sizeof out - n, "%s%s", n ? " / " : "", words + 8);
@@ -41,11 +41,11 @@ static void the_plan_says_what_the_store_does(void **state) {
       {"SELECT * FROM msg_messages WHERE topic IN ('a', 'b')", "topic[]"},
       {"SELECT * FROM msg_messages WHERE topic IN (SELECT name FROM sqlite_schema)", "topic[]"},
       {"SELECT * FROM msg_messages WHERE topic COLLATE NOCASE = 'a'", ""},
-      {"SELECT * FROM msg_messages WHERE topic > 'a'", ""},
+      {"SELECT * FROM msg_messages WHERE topic > 'a'", "topic>"},
       {"SELECT * FROM msg_messages WHERE topic IS 'a'", ""},
       {"SELECT * FROM msg_messages WHERE id = ?1 AND state = 'dead'", "id= state="},
       {"SELECT * FROM msg_messages WHERE id > ?1", "id>"},
-      {"SELECT * FROM msg_messages WHERE id < ?1", ""},
+      {"SELECT * FROM msg_messages WHERE id < ?1", "id<"},
       {"SELECT * FROM msg_messages WHERE id BETWEEN '64' AND '65'", "id>= id<="},
       {"SELECT * FROM msg_messages WHERE sender = 'me' AND priority < 5", "sender= priority<"},
       {"SELECT * FROM msg_messages WHERE timestamp >= ?1 AND deliver_at <= ?2",
@@ -62,8 +62,16 @@ static void the_plan_says_what_the_store_does(void **state) {
       {"SELECT * FROM msg_messages ORDER BY seq", "oldest"},
       {"SELECT * FROM msg_messages ORDER BY seq DESC LIMIT 3", "limit newest"},
       {"SELECT * FROM msg_messages WHERE topic = 'a' LIMIT 3", "topic= limit"},
-      {"SELECT * FROM msg_messages WHERE topic = 'a' LIMIT 3 OFFSET 1", "topic="},
-      {"SELECT * FROM msg_messages WHERE topic > 'a' LIMIT 3", ""},
+      {"SELECT * FROM msg_messages WHERE topic = 'a' LIMIT 3 OFFSET 1", "topic= limit offset"},
+      {"SELECT * FROM msg_messages WHERE topic > 'a' LIMIT 3", "topic> limit"},
+      {"SELECT * FROM msg_messages WHERE key IN (?1, ?2) AND attempts > 2", "key[] attempts>"},
+      {"SELECT * FROM msg_messages WHERE state <> 'dead' LIMIT 3", "state<>"},
+      {"SELECT * FROM msg_messages WHERE owner NOT NULL", "owner<>null"},
+      {"SELECT count(*) FROM msg_jobs", "fields()"},
+      {"SELECT id FROM msg_jobs ORDER BY timestamp DESC LIMIT 5",
+       "limit by_timestamp_desc fields(id,timestamp)"},
+      {"SELECT error FROM msg_job_list ORDER BY due", "by_deliver_at fields(deliver_at,reason)"},
+      {"SELECT id FROM msg_job_list ORDER BY due, seq", "fields(id,deliver_at,seq) +sort"},
       {"SELECT * FROM msg_messages WHERE topic = 'a' AND value = 1 LIMIT 3", "topic="},
       {"SELECT * FROM msg_messages WHERE priority <= 3 LIMIT 3", "priority<= limit"},
       {"SELECT * FROM msg_messages WHERE priority <= ?1 LIMIT 3", "priority<="},

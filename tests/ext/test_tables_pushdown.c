@@ -105,8 +105,10 @@ static void put(struct query *q, const char *format, ...) {
   assert_true(q->n < TEXT);
 }
 
-static const char *const TEXT_COLUMNS[] = {"id", "id", "topic", "topic", "sender", "state"};
-static const char *const INT_COLUMNS[] = {"priority", "deliver_at", "timestamp", "seq"};
+static const char *const TEXT_COLUMNS[] = {"id",     "id",    "topic", "topic",
+                                           "sender", "state", "owner", "\"group\""};
+static const char *const INT_COLUMNS[] = {"priority", "deliver_at", "timestamp",
+                                          "seq",      "attempts",   "until"};
 static const char *const TEXT_VALUES[] = {"'a'",
                                           "'A'",
                                           "'b'",
@@ -269,6 +271,8 @@ static const char *const TOTAL[] = {"priority, deliver_at, seq",
                                     "priority DESC, seq",
                                     "value, seq DESC",
                                     "priority, seq",
+                                    "id DESC",
+                                    "timestamp DESC, seq DESC",
                                     "deliver_at DESC, priority, seq"};
 
 static void simple(struct query *q) {

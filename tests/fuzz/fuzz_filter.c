@@ -25,9 +25,17 @@ static bool cut(msg_range *r, int64_t value, bytes *b) {
   return value >= lo && value <= hi;
 }
 
+static bool between(msg_filter *f, enum msg_field field, int64_t value, bytes *b) {
+  int64_t lo = bytes_i64(b), hi = bytes_i64(b);
+  must(msg_filter_compare(f, field, MSG_TERM_GE, msg_value_int(lo)) == MSG_OK);
+  must(msg_filter_compare(f, field, MSG_TERM_LE, msg_value_int(hi)) == MSG_OK);
+  return value >= lo && value <= hi;
+}
+
 /* The lists of wishes: any of the names, so one match in a list is enough. */
 struct lists {
   bool topic, sender, id, has_topic, has_sender, has_id;
+  msg_term senders;
 };
 
 static bool lists_admit(const struct lists *l) {
@@ -41,7 +49,7 @@ static void add_name(msg_filter *f, const msg_message *m, struct lists *l, uint8
     l->has_topic = true;
     l->topic |= m->topic && strcmp(m->topic, name) == 0;
   } else {
-    must(msg_filter_add_sender(f, name) == MSG_OK);
+    must(msg_term_add(&l->senders, msg_value_text(name)) == MSG_OK);
     l->has_sender = true;
     l->sender |= m->sender && strcmp(m->sender, name) == 0;
   }
@@ -61,9 +69,9 @@ static bool add_term(msg_filter *f, const msg_message *m, struct lists *l, bytes
   case 0: add_name(f, m, l, which); return true;
   case 1: add_id(f, m, l, which); return true;
   case 2: f->states |= 1u << which % MSG_STATE_COUNT; return true; /* judged at the end */
-  case 3: return cut(&f->priority, m->priority, b);
-  case 4: return cut(&f->timestamp_ms, m->timestamp_ms, b);
-  case 5: return cut(&f->deliver_at_ms, m->deliver_at_ms, b);
+  case 3: return between(f, MSG_FIELD_PRIORITY, m->priority, b);
+  case 4: return between(f, MSG_FIELD_TIMESTAMP, m->timestamp_ms, b);
+  case 5: return between(f, MSG_FIELD_DELIVER_AT, m->deliver_at_ms, b);
   case 6: return cut(&f->seq, m->seq, b);
   default:
     if (f->has_id_lo)
@@ -78,12 +86,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
   bytes b = {data, size};
   msg_message m;
   msg_filter f;
-  struct lists l = {0};
+  struct lists l = {.senders.field = MSG_FIELD_SENDER};
   bool admits = true;
   take_message(&b, &m);
   msg_filter_init(&f);
   while (b.n > 0)
     admits &= add_term(&f, &m, &l, &b);
+  must(!l.has_sender || msg_filter_add_term(&f, &l.senders) == MSG_OK);
+  msg_term_clear(&l.senders);
   admits &= lists_admit(&l) && (f.states == 0 || (f.states & 1u << m.state));
   must(msg_filter_match(&f, &m) == admits);
   f.none = true;

@@ -204,7 +204,8 @@ PASS(redrive, admin.redrive,
      p, count, err)
 PASS(sets, admin.sets, (msg_session * s, const char *name, msg_set_fn fn, void *arg, msg_err *err),
      name, fn, arg, err)
-PASS(topics, admin.topics, (msg_session * s, msg_count_fn fn, void *arg, msg_err *err), fn, arg,
+PASS(topics, admin.topics,
+     (msg_session * s, const char *topic, msg_count_fn fn, void *arg, msg_err *err), topic, fn, arg,
      err)
 PASS(queues, admin.queues, (msg_session * s, msg_count_fn fn, void *arg, msg_err *err), fn, arg,
      err)

@@ -211,7 +211,7 @@ static int update_topics(changed_policy *c, msg_err *err) {
   if (governs)
     note_topic(c, t.topic);
   else
-    rc = limits ? session->ops->admin.topics(session, note_count, c, err)
+    rc = limits ? session->ops->admin.topics(session, NULL, note_count, c, err)
                 : session->ops->flow.untrack(session, note_topic, c, err);
   if (rc == MSG_OK && c->topics.n > 0 && !governs)
     rc = msg_policies_load(session, &all, err);
@@ -281,7 +281,7 @@ int msg_level_list(msg_session *session, msg_level_fn fn, void *arg, msg_err *er
   topic_list topics = {0};
   int rc = msg_policies_load(session, &policies, err);
   if (rc == MSG_OK)
-    rc = session->ops->admin.topics(session, add_count, &topics, err);
+    rc = session->ops->admin.topics(session, NULL, add_count, &topics, err);
   if (rc == MSG_OK)
     rc = session->ops->records.list(session, &records, add_record, &topics, err);
   if (rc == MSG_OK && topics.n > 0)

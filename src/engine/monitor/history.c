@@ -181,7 +181,7 @@ static int add_depth(void *arg, const msg_count *count) {
 
 int msg_measure_depths(msg_session *s, msg_tally *out, msg_err *err) {
   depths d = {out, s->ops->records.now_ms(s)};
-  int rc = s->ops->admin.topics(s, add_depth, &d, err);
+  int rc = s->ops->admin.topics(s, NULL, add_depth, &d, err);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 

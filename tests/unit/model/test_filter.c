@@ -35,8 +35,8 @@ static int teardown(void **state) {
 static void admits_everything_at_first(void **state) {
   (void)state;
   assert_true(msg_filter_match(&f, &m));
-  assert_true(f.limit == -1 && f.offset == 0);
-  assert_false(f.ordered || f.descending_seq || f.none);
+  assert_true(f.limit == -1);
+  assert_false(f.order || f.descending || f.none);
   m.priority = INT32_MIN;
   m.timestamp_ms = INT64_MIN;
   m.deliver_at_ms = m.seq = INT64_MAX;
@@ -61,9 +61,13 @@ static void topics(void **state) {
 
 static void senders(void **state) {
   (void)state;
-  assert_int_equal(msg_filter_add_sender(&f, "N1"), MSG_OK);
+  msg_value names[] = {msg_value_text("z"), msg_value_text("N1"), msg_value_text("n1")};
+  msg_term term = {.field = MSG_FIELD_SENDER, .op = MSG_TERM_IN, .values = names, .n = 2};
+  assert_int_equal(msg_filter_add_term(&f, &term), MSG_OK);
   assert_false(msg_filter_match(&f, &m));
-  assert_int_equal(msg_filter_add_sender(&f, "n1"), MSG_OK);
+  msg_filter_clear(&f);
+  term.n = 3;
+  assert_int_equal(msg_filter_add_term(&f, &term), MSG_OK);
   assert_true(msg_filter_match(&f, &m));
   m.sender = NULL;
   assert_false(msg_filter_match(&f, &m));
@@ -118,11 +122,23 @@ static void range_is_closed(msg_range *r, int64_t value) {
   *r = all;
 }
 
+static void compares(enum msg_field field, int64_t value) {
+  /* For each operator, these are the results for a smaller, an equal and a greater constant. */
+  static const char *const RESULTS[] = {"010", "101", "001", "011", "100", "110"};
+  for (enum msg_term_op op = MSG_TERM_IN; op <= MSG_TERM_GE; op++) {
+    for (int i = 0; i < 3; i++) {
+      assert_int_equal(msg_filter_compare(&f, field, op, msg_value_int(value + i - 1)), MSG_OK);
+      assert_int_equal(msg_filter_match(&f, &m), RESULTS[op][i] == '1');
+      msg_filter_clear(&f);
+    }
+  }
+}
+
 static void ranges(void **state) {
   (void)state;
-  range_is_closed(&f.priority, 10);
-  range_is_closed(&f.timestamp_ms, 20);
-  range_is_closed(&f.deliver_at_ms, 30);
+  compares(MSG_FIELD_PRIORITY, 10);
+  compares(MSG_FIELD_TIMESTAMP, 20);
+  compares(MSG_FIELD_DELIVER_AT, 30);
   range_is_closed(&f.seq, 40);
 }
 
@@ -142,10 +158,12 @@ static void cuts(void **state) {
 static void terms_are_anded(void **state) {
   (void)state;
   assert_int_equal(msg_filter_add_topic(&f, "orders"), MSG_OK);
-  assert_int_equal(msg_filter_add_sender(&f, "n1"), MSG_OK);
+  assert_int_equal(msg_filter_compare(&f, MSG_FIELD_SENDER, MSG_TERM_IN, msg_value_text("n1")),
+                   MSG_OK);
   assert_int_equal(msg_filter_add_id(&f, &m.id), MSG_OK);
   f.states = 1u << MSG_STATE_DEAD;
-  f.priority = (msg_range){0, 10};
+  assert_int_equal(msg_filter_compare(&f, MSG_FIELD_PRIORITY, MSG_TERM_LE, msg_value_int(10)),
+                   MSG_OK);
   assert_true(msg_filter_match(&f, &m));
   m.priority = 11;
   assert_false(msg_filter_match(&f, &m));
@@ -183,7 +201,7 @@ static int add_many(void *arg) {
     if (all.topic_count != i + (rc == MSG_OK))
       rc = MSG_CORRUPT;
     if (rc == MSG_OK)
-      rc = msg_filter_add_sender(&all, "s");
+      rc = msg_filter_compare(&all, MSG_FIELD_SENDER, MSG_TERM_IN, msg_value_text("s"));
     if (rc == MSG_OK)
       rc = msg_filter_add_id(&all, &id);
   }
@@ -194,7 +212,7 @@ static int add_many(void *arg) {
 static void allocation_failures(void **state) {
   (void)state;
   fail_alloc_install();
-  assert_int_equal(fail_alloc_each(add_many, NULL), 40 + 3 * 3);
+  assert_int_equal(fail_alloc_each(add_many, NULL), 60 + 3 * 3);
   fail_alloc_remove();
 }
 

@@ -10,9 +10,10 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/local/db/reading.h"
+#include "store/local/lifecycle/lease.h"
 
-#define NAMES_MAX     MSG_LOCAL_NAMES_MAX
-#define PARAMETER_MAX (2 * NAMES_MAX + 32)
+#define NAMES_MAX     100 /* This many topics are bound one by one, and more as a JSON array. */
+#define PARAMETER_MAX (NAMES_MAX + MSG_FILTER_TERMS_MAX + 16)
 
 /* ?1 is the queue, ?2 the time of the browse: what is past delete_at is shown as expired, what is
  * past its delay as ready. */
@@ -62,6 +63,47 @@ static const struct arm whole[] = {
     {ANY, "live", "m.state = 8", NULL},   {ANY, "other", OTHER "1", NULL},
 };
 
+/* These are the values of the fields that terms can compare. */
+#define CLAIM(column) "(SELECT h." column " FROM @.msg_store_claim AS h WHERE h.seq = $seq)"
+#define LEASE(column)                                                                              \
+  "(SELECT l." column " FROM @.msg_store_claim AS l WHERE l.seq = " CLAIM("lease") ")"
+static const char *const FIELDS[MSG_FIELD_COUNT] = {
+    [MSG_FIELD_TOPIC] = "$topic",
+    [MSG_FIELD_SENDER] = "$sender",
+    [MSG_FIELD_KEY] = "$key",
+    [MSG_FIELD_GROUP] = "$grp",
+    [MSG_FIELD_REASON] = "$reason",
+    [MSG_FIELD_EXCLUSIVE] = "$exclusive",
+    [MSG_FIELD_PRIORITY] = "$priority",
+    [MSG_FIELD_TIMESTAMP] = "$timestamp",
+    [MSG_FIELD_DELIVER_AT] = "$deliver_at",
+    [MSG_FIELD_DELETE_AT] = "nullif($delete_at, 0)",
+    [MSG_FIELD_ATTEMPTS] =
+        "coalesce(iif($state IN (1, 6), " CLAIM("attempts") ", NULL), $attempts)",
+    [MSG_FIELD_OWNER] = LEASE("owner"),
+    [MSG_FIELD_SINCE] = LEASE("since"),
+    [MSG_FIELD_UNTIL] = MSG_LOCAL_LEASE_END(CLAIM("lease")),
+};
+
+/* Each arm selects the keys of the order after the seq. */
+static const struct {
+  const char *columns, *by[2]; /* The second clause is for a descending order. */
+} ORDERS[] = {
+    [MSG_ORDER_ANY] = {"NULL", {NULL, NULL}},
+    [MSG_ORDER_ID] = {"$id", {"2", "2 DESC"}},
+    [MSG_ORDER_SEQ] = {"NULL", {"1", "1 DESC"}},
+    [MSG_ORDER_TIMESTAMP] = {"$timestamp", {"2, 1", "2 DESC, 1 DESC"}},
+    [MSG_ORDER_DELIVER_AT] = {"$deliver_at", {"2, 1", "2 DESC, 1 DESC"}},
+    [MSG_ORDER_DELIVERY] = {"$priority, $deliver_at", {"2, 3, 1", "2 DESC, 3 DESC, 1 DESC"}},
+};
+
+/* This finds the topics that have ready jobs by skipping through their table. */
+#define NEXT_TOPIC(after)                                                                          \
+  "(SELECT min(topic) FROM @.msg_store_ready WHERE queue = ?1 AND topic > " after ")"
+#define READY_TOPICS                                                                               \
+  "WITH RECURSIVE topics(t) AS (SELECT '' UNION ALL SELECT " NEXT_TOPIC(                           \
+      "t") " FROM topics WHERE t NOT NULL) SELECT t FROM topics"
+
 /* ---- the text of the statement ---- */
 
 struct parameter {
@@ -70,14 +112,14 @@ struct parameter {
 };
 
 struct text {
-  bool one;      /* a seq that is given: SQLite needs no help */
+  const msg_filter *filter;
   bool may_wait; /* The current arm can have jobs whose deliver_at is raised while they wait. */
   msg_str sql;
   msg_str terms; /* what every arm repeats; "$column" for a column of the message */
   msg_str sets;  /* These terms select by part_of and wait_for, and then lead the only arm. */
   struct parameter at[PARAMETER_MAX];
   int n;
-  msg_str ids; /* JSON array */
+  msg_texts lists; /* These JSON arrays are parameters. */
   char id_lo[MSG_OID_HEX + 1], id_hi[MSG_OID_HEX + 1];
 };
 
@@ -106,26 +148,65 @@ static void term_range(struct text *t, const char *column, const msg_range *r) {
     msg_str_appendf(&t->terms, " AND $%s <= ?%d", column, add_number(t, r->hi));
 }
 
-static void term_names(struct text *t, const char *column, char *const *names, size_t n) {
-  if (n == 0 || n > NAMES_MAX)
-    return;
-  msg_str_appendf(&t->terms, " AND $%s IN (", column);
-  for (size_t i = 0; i < n; i++)
-    msg_str_appendf(&t->terms, "%s?%d", i ? ", " : "", add_text(t, names[i]));
-  msg_str_append(&t->terms, ")");
+/* Takes over `items`, in which a comma precedes each JSON value. */
+static void term_list(struct text *t, const char *column, msg_str *items) {
+  msg_str_append(items, "]");
+  if (!items->nomem)
+    items->s[0] = '[';
+  const char *kept = items->nomem ? NULL : msg_texts_keep(&t->lists, items->s);
+  t->terms.nomem = t->terms.nomem || !kept;
+  msg_str_appendf(&t->terms, " AND %s IN (SELECT value FROM json_each(?%d))", column,
+                  add_text(t, kept));
+  msg_str_clear(items);
+}
+
+static void add_item(msg_str *items, msg_value v) {
+  msg_str_append(items, ",");
+  if (v.type == MSG_TEXT)
+    msg_str_append_json(items, v.p);
+  else
+    msg_str_appendf(items, "%lld", (long long)v.i);
+}
+
+static void term_topics(struct text *t, const msg_filter *f) {
+  msg_str items = MSG_STR_INIT;
+  for (size_t i = 0; i < f->topic_count; i++) {
+    if (f->topic_count > NAMES_MAX)
+      add_item(&items, msg_value_text(f->topics[i]));
+    else
+      msg_str_appendf(&t->terms, "%s?%d", i ? ", " : " AND $topic IN (", add_text(t, f->topics[i]));
+  }
+  if (f->topic_count > NAMES_MAX)
+    term_list(t, "$topic", &items);
+  else if (f->topic_count)
+    msg_str_append(&t->terms, ")");
 }
 
 static void term_ids(struct text *t, const msg_filter *f) {
   char hex[MSG_OID_HEX + 1];
-  if (f->id_count == 0)
-    return;
+  msg_str items = MSG_STR_INIT;
   for (size_t i = 0; i < f->id_count; i++) {
     msg_oid_hex(&f->ids[i], hex);
-    msg_str_appendf(&t->ids, "%s\"%s\"", i ? "," : "[", hex);
+    add_item(&items, msg_value_text(hex));
   }
-  msg_str_append(&t->ids, "]");
-  msg_str_appendf(&t->terms, " AND m.id IN (SELECT value FROM json_each(?%d))",
-                  add_text(t, t->ids.s));
+  if (f->id_count)
+    term_list(t, "m.id", &items);
+}
+
+static void term_field(struct text *t, const msg_term *term) {
+  static const char *const OPERATORS[] = {"=", "<>", "<", "<=", ">", ">=", "IS NULL", "NOT NULL"};
+  const msg_value *v = term->values;
+  if (term->n > 1) {
+    msg_str items = MSG_STR_INIT;
+    for (size_t i = 0; i < term->n; i++)
+      add_item(&items, v[i]);
+    term_list(t, FIELDS[term->field], &items);
+    return;
+  }
+  msg_str_appendf(&t->terms, " AND %s %s", FIELDS[term->field], OPERATORS[term->op]);
+  if (term->n)
+    msg_str_appendf(&t->terms, " ?%d",
+                    v->type == MSG_TEXT ? add_text(t, v->p) : add_number(t, v->i));
 }
 
 static void term_id_range(struct text *t, const msg_filter *f) {
@@ -152,12 +233,10 @@ static void build_terms(struct text *t, const msg_filter *f) {
   term_id_range(t, f);
   term_set(t, "part_of", "member", f->part_of);
   term_set(t, "wait_for", "waiter", f->wait_for);
-  term_names(t, "topic", f->topics, f->topic_count);
-  term_names(t, "sender", f->senders, f->sender_count);
+  term_topics(t, f);
   term_range(t, "seq", &f->seq);
-  term_range(t, "priority", &f->priority);
-  term_range(t, "timestamp", &f->timestamp_ms);
-  term_range(t, "deliver_at", &f->deliver_at_ms);
+  for (size_t i = 0; i < f->term_count; i++)
+    term_field(t, &f->terms[i]);
 }
 
 /* A column of the message, in an arm whose rows are of the table; NULL: of messages. */
@@ -196,30 +275,56 @@ static void put_where(struct text *t, const struct table *table, const char *whe
   put(t, " = ?1 AND (");
   put(t, where);
   put(t, ")");
+  if (t->filter->jobs && !table) /* The two tables hold only unfinished jobs. */
+    put(t, " AND m.exclusive AND (m.state IN (6, 7) OR " ALIVE ")");
   if (t->terms.n)
     put_terms(t, table, t->terms.s);
   if (t->sets.n)
     put(t, t->sets.s);
 }
 
+static void put_result(struct text *t, const struct table *table) {
+  put_terms(t, table, "SELECT $seq AS seq, ");
+  put_terms(t, table, ORDERS[t->filter->order].columns);
+}
+
+static void put_order(struct text *t) {
+  const msg_filter *f = t->filter;
+  if (f->order != MSG_ORDER_ANY)
+    msg_str_appendf(&t->sql, " ORDER BY %s", ORDERS[f->order].by[f->descending]);
+  if (f->limit >= 0)
+    msg_str_appendf(&t->sql, " LIMIT %lld", (long long)f->limit);
+}
+
 /* index: the end of its name; NULL: by number, if that can be. */
 static void put_select(struct text *t, const char *index, const char *where) {
   t->may_wait = !index || (strcmp(index, "mortal") != 0 && strcmp(index, "live") != 0);
-  put_terms(t, NULL, "SELECT $seq AS seq, $priority AS priority, $deliver_at AS deliver_at");
+  put_result(t, NULL);
   put(t, " FROM @.msg_store_message AS m");
   if (index)
     msg_str_appendf(&t->sql, " INDEXED BY msg_store_message_%s", index);
-  else if (!t->one)
+  else
     msg_str_append(&t->sql, " NOT INDEXED");
   put_where(t, NULL, where);
 }
 
+static bool wants_next(const msg_filter *f) {
+  return f->order == MSG_ORDER_DELIVERY && f->limit >= 0;
+}
+
+/* With a list of topics and its own LIMIT, an arm reads only the first jobs of each topic. */
 static void put_table(struct text *t, const struct table *table) {
-  put(t, "SELECT ");
-  put_terms(t, table, "$seq AS seq, $priority AS priority, $deliver_at AS deliver_at");
+  bool limited = table == &READY_TABLE && wants_next(t->filter) && t->filter->topic_count != 1;
+  put(t, limited ? "SELECT * FROM (" : "");
+  put_result(t, table);
   put(t, " FROM @.");
   msg_str_appendf(&t->sql, "%s AS %s", table->name, table->as);
   put_where(t, table, table->rows);
+  if (!limited)
+    return;
+  put(t, t->filter->topic_count ? "" : " AND r.topic IN (" READY_TOPICS ")");
+  put_order(t);
+  put(t, ")");
 }
 
 static void put_union(struct text *t, const struct arm *a, size_t n, unsigned states) {
@@ -248,13 +353,19 @@ static void put_together(struct text *t, const char *index, unsigned states) {
   msg_str_clear(&any);
 }
 
-static void build(struct text *t, const msg_filter *f, bool limited) {
+static void build(struct text *t, const msg_filter *f) {
   const char *id = f->id_count || f->has_id_lo || f->has_id_hi ? "id" : NULL;
   bool led = id || f->part_of || f->wait_for || f->seq.lo != INT64_MIN || f->seq.hi != INT64_MAX;
   unsigned states = f->states & ANY ? f->states & ANY : ANY;
-  t->one = f->seq.lo == f->seq.hi;
+  t->filter = f;
   build_terms(t, f);
-  if (states == ANY && (led || f->topic_count == 0))
+  /* One pass over the table is the cheapest way to nearly all messages, and needs no sort. */
+  if (!led && !f->topic_count && !wants_next(f) && states & BIT(READY) &&
+      __builtin_popcount(states) >= MSG_STATE_COUNT - 2) {
+    led = true;
+    id = f->order == MSG_ORDER_ID ? "id" : NULL;
+  }
+  if (states == ANY && led)
     put_select(t, id, "1");
   else if (states == ANY)
     put_union(t, whole, sizeof whole / sizeof *whole, states);
@@ -262,16 +373,7 @@ static void build(struct text *t, const msg_filter *f, bool limited) {
     put_together(t, id, states);
   else
     put_union(t, arms, sizeof arms / sizeof *arms, states);
-  if (f->ordered)
-    put(t, " ORDER BY priority, deliver_at, seq");
-  else if (f->descending_seq)
-    put(t, " ORDER BY seq DESC");
-  else if (f->ascending_seq)
-    put(t, " ORDER BY seq");
-  if (limited)
-    msg_str_appendf(&t->sql, " LIMIT ?%d", add_number(t, f->limit));
-  if (limited)
-    msg_str_appendf(&t->sql, " OFFSET ?%d", add_number(t, f->offset));
+  put_order(t);
 }
 
 static int bind(const struct text *t, sqlite3_stmt *stmt) {
@@ -283,16 +385,16 @@ static int bind(const struct text *t, sqlite3_stmt *stmt) {
 }
 
 int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int64_t now_ms,
-                          bool limited, sqlite3_stmt **out, msg_err *err) {
+                          sqlite3_stmt **out, msg_err *err) {
   struct text *t = msg_zalloc(sizeof *t); /* large for a stack that may be a coroutine's */
   sqlite3_stmt *stmt = NULL;
   if (!t)
     return msg_err_nomem(err);
   add_text(t, s->queue);
   add_number(t, now_ms);
-  build(t, filter, limited);
+  build(t, filter);
   int rc = SQLITE_NOMEM;
-  if (!t->sql.nomem && !t->terms.nomem && !t->sets.nomem && !t->ids.nomem) {
+  if (!t->sql.nomem && !t->terms.nomem && !t->sets.nomem) {
     rc = msg_schema_prepare(s->db, s->schema, t->sql.s, 0, &stmt);
     if (rc == SQLITE_OK)
       rc = bind(t, stmt);
@@ -300,7 +402,7 @@ int msg_local_browse_open(msg_local_session *s, const msg_filter *filter, int64_
   msg_str_clear(&t->sql);
   msg_str_clear(&t->terms);
   msg_str_clear(&t->sets);
-  msg_str_clear(&t->ids);
+  msg_texts_clear(&t->lists);
   msg_free(t);
   if (rc == SQLITE_OK) {
     *out = stmt;

@@ -17,12 +17,16 @@
 #define SINCE     MSG_LOCAL_WAITING_SINCE
 #define UNEXPIRED "(delete_at IS NULL OR delete_at > ?2)"
 
+/* ?3 is the one topic to count, or NULL. A blob sorts after every text. */
+#define COUNTED " BETWEEN coalesce(?3, '') AND coalesce(?3, x'')"
+#define WANTED  "queue = ?1 AND topic" COUNTED
+
 /* DELAYED, but its time has come and nobody has swept. */
-#define DUE "state = 4 AND due <= ?2 AND " UNEXPIRED " AND queue = ?1"
+#define DUE "state = 4 AND due <= ?2 AND " UNEXPIRED " AND " WANTED
 
 /* DELAYED, but only because it waits for a set. */
 #define AWAITS_SET                                                                                 \
-  "state = 4 AND due >= " MSG_LOCAL_WAIT_OFFSET_SQL " AND " UNEXPIRED " AND queue = ?1"
+  "state = 4 AND due >= " MSG_LOCAL_WAIT_OFFSET_SQL " AND " UNEXPIRED " AND " WANTED
 
 /* This counts ready jobs on an index that has deliver_at. The job that was due first has waited
  * longest, unless its deliver_at precedes its sending. Only then are other rows read. */
@@ -31,14 +35,14 @@
   " (SELECT timestamp FROM @.msg_store_message WHERE seq = first) THEN earliest ELSE"              \
   " (SELECT min((SELECT " SINCE " FROM @.msg_store_message AS w WHERE w.seq = m.seq))" from        \
   " AND topic = t.topic) END AS since FROM (SELECT topic, count(*) AS n,"                          \
-  " min(deliver_at) AS earliest, seq AS first" from " GROUP BY topic) AS t"
+  " min(deliver_at) AS earliest, seq AS first" from " AND topic" COUNTED " GROUP BY topic) AS t"
 
 /* With a join instead of subqueries, outdated statistics could make SQLite scan the messages. */
 /* clang-format off */
 #define CLAIMS(kind, n, since)                                                                     \
   "SELECT " MSG_LOCAL_MESSAGE("topic", "c.seq") " AS of, " kind ", 0, " n ", min((" since "))"     \
   " FROM @.msg_store_claim AS c WHERE c.lease NOT NULL AND " MSG_LOCAL_MESSAGE("queue", "c.seq")   \
-  " = ?1 GROUP BY of"
+  " = ?1 AND (?3 IS NULL OR of = ?3) GROUP BY of"
 
 /* Each arm counts one stored state on an index that is ordered by topic. The last arms correct the
  * counts for messages that have expired or become due, but have not been swept yet. */
@@ -50,18 +54,18 @@ static const char sql_topics[] =
     READY_JOBS(" FROM @.msg_store_ready AS m WHERE queue = ?1")
     " UNION ALL " READY_JOBS(OF("mortal") "state = 2 AND queue = ?1 AND " UNEXPIRED)
     " UNION ALL SELECT topic, 'r', 1, count(*), min(" SINCE ") FILTER (WHERE " UNEXPIRED ")"
-    OF("live") "state = 8 AND queue = ?1 GROUP BY topic"
+    OF("live") "state = 8 AND " WANTED " GROUP BY topic"
     " UNION ALL SELECT topic, " KIND ", state = 9, count(*), min(" SINCE ") FILTER (WHERE"
     " state <> 4 AND (state <> 5 OR deliver_at <= ?2)"
     " AND " UNEXPIRED ")" OF("other") MSG_LOCAL_OTHER
-    " AND queue = ?1 AND (state <> 9 OR " WAITING ") GROUP BY topic, state"
+    " AND " WANTED " AND (state <> 9 OR " WAITING ") GROUP BY topic, state"
     " UNION ALL " CLAIMS("'c'", "count(*)",
                          "SELECT " SINCE " FROM @.msg_store_message WHERE seq = c.seq")
     " UNION ALL " CLAIMS("'lease'", "0", "SELECT since FROM @.msg_store_claim WHERE seq = c.lease")
     " UNION ALL SELECT topic, 'x', 0, count(*), NULL" OF("dead")
-    "state = 7 AND queue = ?1 GROUP BY topic"
+    "state = 7 AND " WANTED " GROUP BY topic"
     " UNION ALL SELECT topic, " KIND ", state IN (8, 9), -count(*), NULL" OF("expiry")
-    "delete_at IS NOT NULL AND state <> 6 AND state <> 2 AND delete_at <= ?2 AND queue = ?1"
+    "delete_at IS NOT NULL AND state <> 6 AND state <> 2 AND delete_at <= ?2 AND " WANTED
     " AND (state <> 9 OR " WAITING ") GROUP BY topic, state"
     " UNION ALL SELECT topic, 'd', 0, -count(*), NULL" OF("delayed") AWAITS_SET " GROUP BY topic"
     " UNION ALL SELECT topic, 'b', 0, count(*), NULL" OF("delayed") AWAITS_SET " GROUP BY topic"
@@ -96,6 +100,7 @@ static const char sql_queues[] =
 /* clang-format on */
 
 struct counts {
+  const char *topic; /* Unless this is NULL, only that topic is counted. */
   msg_count *at;
   size_t n, cap;
   msg_local_audience audience;
@@ -108,7 +113,7 @@ static void counts_clear(struct counts *c) {
   msg_free(c->at);
   msg_local_audience_clear(&c->audience);
   msg_local_names_clear(&c->alive);
-  memset(c, 0, sizeof *c);
+  *c = (struct counts){.topic = c->topic};
 }
 
 static msg_count *counts_add(struct counts *c, sqlite3_stmt *stmt, msg_err *err) {
@@ -163,7 +168,7 @@ static int topics_load(msg_local_session *s, void *arg, msg_err *err) {
   counts_clear(c);
   int rc = people_load(s, c, err);
   if (rc == MSG_OK)
-    rc = msg_local_bound(s, sql_topics, &stmt, err, "ti", s->queue, msg_clock_now_ms());
+    rc = msg_local_bound(s, sql_topics, &stmt, err, "tit", s->queue, msg_clock_now_ms(), c->topic);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     msg_count *row = counts_add(c, stmt, err);
     if (!row) {
@@ -186,7 +191,7 @@ static int queue_load(msg_local_session *s, struct counts *c, msg_count *row, ms
   int rc = people_load(s, c, err);
   s->queue = own;
   if (rc == MSG_OK)
-    rc = msg_local_bound(s, sql_topics, &stmt, err, "ti", row->name, msg_clock_now_ms());
+    rc = msg_local_bound(s, sql_topics, &stmt, err, "tit", row->name, msg_clock_now_ms(), c->topic);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
     count_read(stmt, row);
   msg_local_done(s, stmt);
@@ -220,8 +225,9 @@ static int give(struct counts *c, int rc, msg_count_fn fn, void *arg) {
   return rc;
 }
 
-int msg_local_topics(msg_session *base, msg_count_fn fn, void *arg, msg_err *err) {
-  struct counts c = {0};
+int msg_local_topics(msg_session *base, const char *topic, msg_count_fn fn, void *arg,
+                     msg_err *err) {
+  struct counts c = {.topic = topic};
   int rc = msg_local_read((msg_local_session *)base, "topics", topics_load, &c, err);
   return give(&c, rc, fn, arg);
 }

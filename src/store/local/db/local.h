@@ -70,7 +70,7 @@ int msg_local_unlisten(msg_session *, const msg_actor *, const char *, msg_err *
 int msg_local_listeners(msg_session *, msg_listener_fn, void *, msg_err *);
 int msg_local_unseen(msg_session *, const msg_actor *, const msg_unseen *, msg_list *, msg_err *);
 int msg_local_seen(msg_session *, const msg_actor *, const msg_list *, bool *, msg_err *);
-int msg_local_topics(msg_session *, msg_count_fn, void *, msg_err *);
+int msg_local_topics(msg_session *, const char *topic, msg_count_fn, void *, msg_err *);
 int msg_local_queues(msg_session *, msg_count_fn, void *, msg_err *);
 int msg_local_deadline(msg_session *, int64_t *, msg_err *);
 int msg_local_describe(msg_session *, msg_describe_fn, void *, msg_err *);

@@ -183,18 +183,21 @@ int msg_local_sweep_due(msg_local_session *s, int64_t now_ms, bool *due, msg_err
 #define MSG_LOCAL_MAX_ATTEMPTS "redriven >> 32"
 /** Columns of msg_store_message in the order msg_local_read_row expects; use as "SELECT "
  * MSG_LOCAL_COLUMNS " FROM @.msg_store_message AS m ...". */
-#define MSG_LOCAL_COLUMNS                                                                          \
-  MSG_LOCAL_COLUMNS_OF(MSG_LOCAL_HELD("lease"),                                                    \
-                       "coalesce(" MSG_LOCAL_HELD("attempts") ", attempts)")
+#define MSG_LOCAL_COLUMNS MSG_LOCAL_HELD_COLUMNS(MSG_LOCAL_PAYLOAD)
+/** These columns have NULL in place of the payload. */
+#define MSG_LOCAL_LIGHT_COLUMNS MSG_LOCAL_HELD_COLUMNS("NULL, NULL, NULL, NULL, NULL")
 /** The same of a message that nobody holds. */
-#define MSG_LOCAL_FREE_COLUMNS MSG_LOCAL_COLUMNS_OF("NULL", "attempts")
-#define MSG_LOCAL_COLUMNS_OF(lease, attempts)                                                      \
+#define MSG_LOCAL_FREE_COLUMNS MSG_LOCAL_COLUMNS_OF("NULL", "attempts", MSG_LOCAL_PAYLOAD)
+#define MSG_LOCAL_PAYLOAD      "msg, value, json, map, additional"
+#define MSG_LOCAL_HELD_COLUMNS(payload)                                                            \
+  MSG_LOCAL_COLUMNS_OF(MSG_LOCAL_HELD("lease"),                                                    \
+                       "coalesce(" MSG_LOCAL_HELD("attempts") ", attempts)", payload)
+#define MSG_LOCAL_COLUMNS_OF(lease, attempts, payload)                                             \
   "seq, id, topic, state, priority, deliver_at, " lease ", delete_at, " attempts ", grp, sender,"  \
   " sender_host, exclusive, timestamp, ttl, timing_out, delete_after, in_answer_to,"               \
   " CASE WHEN recipients IS NOT NULL THEN"                                                         \
   " (SELECT group_concat(value, char(10)) FROM json_each(recipients)) END,"                        \
-  " msg, value, json, map, additional, key, reason, " MSG_LOCAL_MAX_ATTEMPTS                       \
-  ", " MSG_LOCAL_IN_SETS
+  " " payload ", key, reason, " MSG_LOCAL_MAX_ATTEMPTS ", " MSG_LOCAL_IN_SETS
 /** Read one row (statement positioned on it) into *out, which it initialises. state is as shown at
  * `now`: ready when its delay is over, expired when delete_at <= now and not claimed; processed_by
  * stays NULL, and so does what its lease says (lease.h). Errors: MSG_NOMEM; MSG_CORRUPT a stored id

@@ -19,7 +19,7 @@ int msg_mongo_redrive(msg_session *, const msg_actor *, const msg_pattern *, int
  *  Their number is added to *count. */
 int msg_mongo_redrive_matching(msg_mongo_session *, msg_mongo_use *, bson_t *filter, int64_t *count,
                                msg_err *);
-int msg_mongo_topics(msg_session *, msg_count_fn, void *, msg_err *);
+int msg_mongo_topics(msg_session *, const char *topic, msg_count_fn, void *, msg_err *);
 int msg_mongo_queues(msg_session *, msg_count_fn, void *, msg_err *);
 int msg_mongo_describe(msg_session *, msg_describe_fn, void *, msg_err *);
 

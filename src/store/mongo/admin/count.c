@@ -7,6 +7,7 @@
 #include "store/mongo/admin/count.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/catalog/place_topics.h"
 #include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
@@ -151,13 +152,17 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
 }
 
 static int run_count(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_places *places,
-                     bool by_topic, msg_mongo_row_fn row, void *arg, msg_err *err) {
-  bson_t name = BSON_INITIALIZER;
+                     bool by_topic, const char *topic, msg_mongo_row_fn row, void *arg,
+                     msg_err *err) {
+  bson_t name = BSON_INITIALIZER, filter = BSON_INITIALIZER;
+  if (topic)
+    msg_mongo_append_topics(&filter, (char *const *)&topic, 1);
   if (by_topic)
     BCON_APPEND(&name, "$ifNull", "[", BCON_UTF8("$topic"), BCON_UTF8("$name"), "]");
   else
     BCON_APPEND(&name, "$literal", BCON_NULL);
-  int rc = msg_mongo_count_by(s, u, places, NULL, &name, row, arg, err);
+  int rc = msg_mongo_count_by(s, u, places, &filter, &name, row, arg, err);
+  bson_destroy(&filter);
   bson_destroy(&name);
   return rc;
 }
@@ -246,12 +251,15 @@ static int give_topic(void *arg, const bson_t *doc, msg_err *err) {
   return l->fn(l->arg, &c);
 }
 
-int msg_mongo_topics(msg_session *base, msg_count_fn fn, void *arg, msg_err *err) {
+int msg_mongo_topics(msg_session *base, const char *topic, msg_count_fn fn, void *arg,
+                     msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
   struct audience audience = {0};
   msg_mongo_places places = {0};
   struct listing l = {&audience, fn, arg};
+  if (topic && !msg_utf8_valid(topic, strlen(topic)))
+    return MSG_OK;
   msg_mongo_seen_flush(s);
   int rc = audience_load(s, &audience, err);
   if (rc == MSG_OK)
@@ -259,7 +267,7 @@ int msg_mongo_topics(msg_session *base, msg_count_fn fn, void *arg, msg_err *err
   if (rc == MSG_OK) {
     rc = msg_mongo_places_all(s, &u, &places, err);
     if (rc == MSG_OK)
-      rc = run_count(s, &u, &places, true, give_topic, &l, err);
+      rc = run_count(s, &u, &places, true, topic, give_topic, &l, err);
     msg_mongo_give(&u);
   }
   msg_mongo_places_clear(&places);
@@ -363,7 +371,7 @@ static int count_queue(const struct census *all, size_t queue, msg_count *out, m
       places.at[n++] = places.at[i];
   places.n = n;
   if (rc == MSG_OK)
-    rc = run_count(&on, &u, &places, false, note_queue, out, err);
+    rc = run_count(&on, &u, &places, false, NULL, note_queue, out, err);
   msg_mongo_places_clear(&places);
   msg_mongo_give(&u);
   return rc;

@@ -7,13 +7,15 @@
 #include "store/mongo/format/driver.h"
 #include "store/mongo/lifecycle/locks.h"
 
-/** Append it. `locked`: Java nodes hold some messages, of which no field tells. */
-void msg_mongo_browse_append(bson_t *out, const msg_filter *f, bool locked, bool uses_sets);
-/** No index covers sq.state, because every claim would have to update it. If `f` asks for one
- *  state, add conditions on indexed fields that this state implies to the finished `filter`. */
-void msg_mongo_browse_narrow(bson_t *filter, const msg_filter *f, const msg_mongo_locks *locks,
-                             int64_t now_ms);
-/** The filter's order, as far as the server can give it. To be destroyed. */
-bson_t *msg_mongo_browse_sort(const msg_filter *f);
+/** Each function returns a document that the caller destroys. `may_wait` says that some documents
+ *  may have sq.deliver_at. */
+bson_t *msg_mongo_browse_query(const msg_filter *f, const msg_mongo_locks *locks, int64_t now_ms,
+                               bool may_wait);
+/** No index covers sq.state, because every claim would have to update it. For one state, this gives
+ *  conditions on indexed fields that the state implies. For several it gives NULL, because a query
+ *  that reads their indexes in turn could miss a job that changes its state. */
+bson_t *msg_mongo_browse_implied(unsigned states, const msg_mongo_locks *locks, int64_t now_ms);
+/** The projection has what the caller reads and what the filter checks. NULL means everything. */
+bson_t *msg_mongo_browse_projection(const msg_filter *f);
 
 #endif

@@ -56,6 +56,18 @@ static void listing_close(msg_runs *base) {
 
 static const struct msg_runs_ops LISTING_OPS = {listing_next, listing_close};
 
+static void append_projection(bson_t *opts, const msg_run_filter *f) {
+  static const char *const FIELDS[] = {"value", "result", "error", "detail"};
+  const bool omitted[] = {f->omits_value, f->omits_result, f->omits_error, f->omits_detail};
+  bson_t fields = BSON_INITIALIZER;
+  for (size_t i = 0; i < sizeof FIELDS / sizeof *FIELDS; i++)
+    if (omitted[i])
+      BSON_APPEND_INT32(&fields, FIELDS[i], 0);
+  if (!bson_empty(&fields))
+    BSON_APPEND_DOCUMENT(opts, "projection", &fields);
+  bson_destroy(&fields);
+}
+
 int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_runs **out,
                         msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
@@ -92,6 +104,8 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
     BCON_APPEND(&opts, "sort", "{", "finished_at", BCON_INT32(order), "}", "allowDiskUse",
                 BCON_BOOL(true));
   }
+  if (!s->store->plain)
+    append_projection(&opts, filter);
   if (filter->durable)
     msg_mongo_append_majority(s->store, &opts);
   rc = msg_mongo_query_first(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first,

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "store/mongo/client/run.h"
-#include "store/mongo/format/document.h"
+#include "store/mongo/format/query.h"
 
 #define TAG          "at"
 #define UNIONS_MAX   100        /* in one pipeline, of which the server takes 1,000 stages */
@@ -19,11 +19,11 @@ static void append_stage(bson_t *stages, uint32_t *n, const char *name, const bs
   bson_append_document_end(stages, &stage);
 }
 
-static void append_limit(bson_t *stages, uint32_t *n) {
-  char buffer[16];
-  const char *key;
-  bson_uint32_to_string((*n)++, &key, buffer, sizeof buffer);
-  BCON_APPEND(stages, key, "{", "$limit", BCON_INT32(1), "}");
+static void append_each(bson_t *stages, uint32_t *n, const bson_t *each, bool limits) {
+  bson_iter_t it;
+  for (bool any = each && bson_iter_init(&it, each); any && bson_iter_next(&it);)
+    if (limits || strcmp(bson_iter_key(&it), "$limit") != 0)
+      msg_mongo_append_item(stages, n, BCON_NEW(bson_iter_key(&it), BCON_ITER(&it)));
 }
 
 /* Those of place number i. */
@@ -32,8 +32,9 @@ static void append_part(const msg_mongo_pipe *p, bson_t *stages, uint32_t *n, si
   const msg_mongo_places *places = p->places;
   if (match)
     append_stage(stages, n, "$match", match);
+  append_each(stages, n, match ? p->each : NULL, true);
   if (p->one)
-    append_limit(stages, n);
+    msg_mongo_append_item(stages, n, BCON_NEW("$limit", BCON_INT32(1)));
   if (project)
     append_stage(stages, n, "$project", project);
   if (places->n > 1 || places->at[i]->kind == MSG_MONGO_LANES) {
@@ -83,6 +84,7 @@ static void append_parts(const msg_mongo_pipe *p, bson_t *stages, uint32_t *n, s
 static void append_filtered_once(msg_mongo_pipe *p, const bson_t *match, const bson_t *project) {
   append_parts(p, &p->stages, &p->n, 0, p->places->n, NULL, NULL);
   msg_mongo_pipe_add(p, "$match", match);
+  append_each(&p->stages, &p->n, p->each, false);
   if (!project)
     return;
   bson_t *tagged = BCON_NEW(TAG, BCON_INT32(1), "lane", BCON_INT32(1));
@@ -104,6 +106,12 @@ void msg_mongo_pipe_begin(msg_mongo_pipe *p, const msg_mongo_places *places, con
                           const bson_t *project) {
   *p = (msg_mongo_pipe){.places = places};
   begin(p, match, project);
+}
+
+void msg_mongo_pipe_begin_each(msg_mongo_pipe *p, const msg_mongo_places *places,
+                               const bson_t *match, const bson_t *each) {
+  *p = (msg_mongo_pipe){.places = places, .each = each};
+  begin(p, match, NULL);
 }
 
 void msg_mongo_pipe_begin_locks(msg_mongo_pipe *p, const msg_mongo_places *places,

@@ -13,6 +13,7 @@ typedef struct msg_mongo_pipe {
   bson_t doc, stages; /* stages is within doc */
   uint32_t n;
   const msg_mongo_places *places;
+  const bson_t *each;
   bool locks, one;
 } msg_mongo_pipe;
 
@@ -20,6 +21,10 @@ typedef struct msg_mongo_pipe {
  *  several, "at" tells the place's number. To be run, which ends it. */
 void msg_mongo_pipe_begin(msg_mongo_pipe *p, const msg_mongo_places *places, const bson_t *match,
                           const bson_t *project);
+/** Begins a pipeline in which the fields of `each` are further stages at every place. A $limit
+ *  among them only saves work, and may be left out. */
+void msg_mongo_pipe_begin_each(msg_mongo_pipe *p, const msg_mongo_places *places,
+                               const bson_t *match, const bson_t *each);
 /** The same of their locks. */
 void msg_mongo_pipe_begin_locks(msg_mongo_pipe *p, const msg_mongo_places *places,
                                 const bson_t *match);

@@ -7,6 +7,23 @@
 
 /* ---- pieces ---- */
 
+void msg_mongo_append_item(bson_t *array, uint32_t *n, bson_t *item) {
+  char buffer[16];
+  const char *key;
+  bson_uint32_to_string((*n)++, &key, buffer, sizeof buffer);
+  BSON_APPEND_DOCUMENT(array, key, item);
+  bson_destroy(item);
+}
+
+bson_t *msg_mongo_join(const char *op, bson_t *a, bson_t *b) {
+  if (!a || !b)
+    return a ? a : b;
+  bson_t *both = BCON_NEW(op, "[", BCON_DOCUMENT(a), BCON_DOCUMENT(b), "]");
+  bson_destroy(a);
+  bson_destroy(b);
+  return both;
+}
+
 void msg_mongo_append_oids(bson_t *doc, const char *key, const msg_oid *ids, size_t n) {
   bson_t array;
   char buffer[16];

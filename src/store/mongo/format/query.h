@@ -9,6 +9,11 @@
 #include "store/records.h"
 #include "store/types.h"
 
+/** Appends a document to an array that has *n items, and destroys the document. */
+void msg_mongo_append_item(bson_t *array, uint32_t *n, bson_t *item);
+/** Returns {op: [a, b]} for "$and" or "$or", and destroys both. If one is NULL, it returns the
+ *  other. */
+bson_t *msg_mongo_join(const char *op, bson_t *a, bson_t *b);
 /** key: [ids] */
 void msg_mongo_append_oids(bson_t *doc, const char *key, const msg_oid *ids, size_t n);
 /** key: {op: [ids]}, op "$in" or "$nin". */

@@ -131,7 +131,7 @@ static int do_find(scene *k) {
   if (rc == MSG_OK)
     rc = msg_filter_add_id(&f, &k->ids[0]);
   f.states = 3;
-  f.ordered = true;
+  f.order = MSG_ORDER_DELIVERY;
   if (rc == MSG_OK)
     rc = drain_find(k, &f);
   msg_filter_clear(&f);
@@ -267,7 +267,7 @@ static int count_row(void *arg, const msg_count *row) {
 }
 
 static int do_topics(scene *k) {
-  return k->s->ops->admin.topics(k->s, count_row, &k->rows, &k->err);
+  return k->s->ops->admin.topics(k->s, NULL, count_row, &k->rows, &k->err);
 }
 
 static int do_queues(scene *k) {

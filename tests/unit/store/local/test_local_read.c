@@ -215,12 +215,17 @@ static void finds_go_by_their_indexes(void **state) {
   msg_filter_clear(&f);
   msg_filter_init(&f);
   f.seq.lo = 1;
-  f.descending_seq = true;
+  f.order = MSG_ORDER_SEQ;
+  f.descending = true;
   f.states = 1u << MSG_STATE_READY;
   PLAN_HAS(&f, "INTEGER PRIMARY KEY (rowid>?)");
   assert_null(strstr(plan_of(&f), "TEMP B-TREE"));
   f.seq.hi = 1;
-  PLAN_HAS(&f, "INTEGER PRIMARY KEY (rowid=?)");
+  int planned = seen_count;
+  sqlite3_trace_v2(a.db, SQLITE_TRACE_STMT, note_statement, NULL);
+  find(&a, &f);
+  sqlite3_trace_v2(a.db, 0, NULL, NULL);
+  assert_int_equal(seen_count, planned); /* The kept statement reads one seq. */
   msg_filter_clear(&f);
 }
 
@@ -243,7 +248,7 @@ static void every_plan_goes_by_an_index(void **state) {
   msg_unseen u = {.answers_to = &id, .max = 1};
   assert_int_equal(s->ops->unseen(s, &a.actor, &u, &list, &a.err), MSG_OK);
   assert_int_equal(s->ops->membership.presence_put(s, &p, &a.err), MSG_OK);
-  assert_int_equal(s->ops->admin.topics(s, no_count, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->admin.topics(s, NULL, no_count, &n, &a.err), MSG_OK);
   assert_int_equal(s->ops->admin.queues(s, no_count, &n, &a.err), MSG_OK);
   assert_int_equal(s->ops->membership.lanes(s, no_lane, &n, &a.err), MSG_OK);
   assert_int_equal(s->ops->membership.presence_list(s, no_person, &n, &a.err), MSG_OK);
@@ -429,7 +434,7 @@ static void nothing_to_read_makes_nothing(void **state) {
   assert_int_equal(find(&a, &f), 0);
   assert_int_equal(s->ops->get(s, &id, &m, &a.err), MSG_NOTFOUND);
   assert_int_equal(look(&a, "t", 1, &list), MSG_OK);
-  assert_int_equal(s->ops->admin.topics(s, no_count, &n, &a.err), MSG_OK);
+  assert_int_equal(s->ops->admin.topics(s, NULL, no_count, &n, &a.err), MSG_OK);
   assert_int_equal(s->ops->admin.queues(s, no_count, &n, &a.err), MSG_OK);
   assert_int_equal(s->ops->membership.lanes(s, no_lane, &n, &a.err), MSG_OK);
   assert_int_equal(s->ops->membership.presence_list(s, no_person, &n, &a.err), MSG_OK);
@@ -499,7 +504,7 @@ static void a_browse_goes_on_beside_writes(void **state) {
   msg_message m;
   size_t n = 0;
   msg_filter_init(&f);
-  f.ordered = true;
+  f.order = MSG_ORDER_DELIVERY;
   for (int i = 0; i < 20; i++)
     send(&a, "t", "x", i % 2 ? "a" : NULL);
   assert_int_equal(a.session->ops->admin.find(a.session, &f, &found, &a.err), MSG_OK);

@@ -1,0 +1,285 @@
+#include "store/mongo/admin/scan.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/mem.h"
+#include "base/sort.h"
+#include "store/mongo/admin/find_browse.h"
+#include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/catalog/set_catalog.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/lifecycle/quarantine.h"
+#include "store/mongo/lifecycle/seen_marks.h"
+#include "store/mongo/lifecycle/steps.h"
+
+#define SORT_TIME "sort_time"
+
+/* A statement can stop at any row, so each batch is only a few times what it has read so far. */
+enum { FIRST_BATCH = 101, BATCH_GROWTH = 4, BATCH_MAX = 1 << 20 };
+
+/* ---- beginning and ending ---- */
+
+/* Of the topics' places, those of a wanted topic. None is made: most that are asked for may not be
+ * there. */
+static void mark_wanted(const msg_mongo_session *s, const msg_filter *f,
+                        const msg_mongo_places *places, bool *wanted) {
+  msg_mongo_at at;
+  for (size_t t = 0; t < f->topic_count; t++) {
+    if (msg_mongo_topic_at(s, f->topics[t], &at, NULL) != MSG_OK)
+      continue; /* A topic without a valid collection name can still have messages in a lane. */
+    for (size_t i = 0; i < places->n; i++)
+      wanted[i] = wanted[i] || strcmp(places->at[i]->at.messages, at.messages) == 0;
+  }
+}
+
+/* A topic's place is looked at if its topic is wanted. */
+static int places_of(msg_mongo_session *s, msg_mongo_use *u, const msg_filter *f,
+                     msg_mongo_places *out, msg_err *err) {
+  int rc = msg_mongo_places_all(s, u, out, err);
+  if (rc != MSG_OK || !s->queue->layout->topics || !f->topic_count)
+    return rc;
+  bool *wanted = msg_zalloc((out->n + 1) * sizeof *wanted);
+  if (!wanted)
+    return msg_err_nomem(err);
+  mark_wanted(s, f, out, wanted);
+  size_t n = 0;
+  for (size_t i = 0; i < out->n; i++)
+    if (out->at[i]->kind != MSG_MONGO_TOPIC || wanted[i])
+      out->at[n++] = out->at[i];
+  out->n = n;
+  msg_free(wanted);
+  return rc;
+}
+
+static bool may_be_locked(const msg_filter *f) {
+  return f->states == 0 || f->states & (1U << MSG_STATE_CLAIMED | 1U << MSG_STATE_READY |
+                                        1U << MSG_STATE_PROCESSED | 1U << MSG_STATE_EXPIRED);
+}
+
+static int note_found(void *found, const bson_t *doc, msg_err *err) {
+  (void)doc;
+  (void)err;
+  *(bool *)found = true;
+  return MSG_OK;
+}
+
+/* A sweep moves a due job from one index to another, and a query that reads these in turn could
+ * miss it in both. The ready jobs are therefore found by those indexes only while none is due. */
+static int find_due(msg_mongo_scan *scan, bool *found, msg_err *err) {
+  bson_t *due = BCON_NEW("sq.until", "{", "$lte", BCON_DATE_TIME(scan->now_ms), "}", "sq.state",
+                         "{", "$ne", "done", "}");
+  bson_t *only_id = BCON_NEW("_id", BCON_INT32(1));
+  msg_mongo_pipe pipe;
+  msg_mongo_pipe_begin_one(&pipe, &scan->places, due, only_id);
+  int rc = msg_mongo_pipe_each(&pipe, &scan->u, "find", note_found, found, err);
+  bson_destroy(only_id);
+  bson_destroy(due);
+  return rc;
+}
+
+int msg_mongo_scan_begin(msg_mongo_scan *scan, msg_mongo_session *s, const msg_filter *f,
+                         msg_err *err) {
+  *scan = (msg_mongo_scan){.s = s, .now_ms = msg_mongo_now_ms(s->store)};
+  bool uses_deliver_at = f->order == MSG_ORDER_DELIVERY || f->order == MSG_ORDER_DELIVER_AT;
+  for (size_t i = 0; i < f->term_count; i++)
+    uses_deliver_at = uses_deliver_at || f->terms[i].field == MSG_FIELD_DELIVER_AT;
+  msg_mongo_seen_flush(s);
+  int rc = msg_mongo_take_for_call(s, "find", &scan->u, err);
+  if (rc == MSG_OK)
+    rc = places_of(s, &scan->u, f, &scan->places, err);
+  if (rc == MSG_OK && uses_deliver_at)
+    rc = msg_mongo_sets_detect(s, &scan->u, err);
+  if (rc == MSG_OK && scan->places.n && !f->ignores_locks && may_be_locked(f))
+    rc = msg_mongo_locks_read(&scan->u, &scan->places, f->id_count == 1 ? f->ids : NULL,
+                              scan->now_ms, &scan->locks, err);
+  return rc;
+}
+
+int msg_mongo_scan_whole(msg_mongo_scan *scan, const msg_filter *f, msg_mongo_part *out,
+                         msg_err *err) {
+  bool has_due = false;
+  *out = (msg_mongo_part){.may_wait = scan->s->queue->uses_sets};
+  if (scan->s->store->plain || f->id_count || f->part_of || f->wait_for)
+    return MSG_OK;
+  int rc = f->states == 1U << MSG_STATE_READY ? find_due(scan, &has_due, err) : MSG_OK;
+  if (rc == MSG_OK && !has_due)
+    out->query = msg_mongo_browse_implied(f->states, &scan->locks, scan->now_ms);
+  return rc;
+}
+
+void msg_mongo_scan_end(msg_mongo_scan *scan) {
+  msg_mongo_rows_end(&scan->rows);
+  msg_mongo_give(&scan->u);
+  msg_mongo_places_clear(&scan->places);
+  msg_mongo_locks_clear(&scan->locks);
+  msg_mongo_acked_clear(&scan->acked);
+}
+
+/* ---- queries ---- */
+
+struct query {
+  bson_t *filter, *sort, *opts;
+  bson_t *projection, *time; /* These may be NULL. `time` computes SORT_TIME. */
+};
+
+/* A document's timestamp is its time of delivery, unless the job waits for a set. */
+static bson_t *computed_time(const msg_mongo_scan *scan, const msg_filter *f, bool may_wait) {
+  if (f->order < MSG_ORDER_TIMESTAMP || (f->order == MSG_ORDER_DELIVERY && !may_wait))
+    return NULL;
+  const char *override = f->order == MSG_ORDER_TIMESTAMP ? "$sq.sent" : "$sq.deliver_at";
+  bson_t *stored = BCON_NEW("$ifNull", "[", BCON_UTF8(override), "$timestamp", "]");
+  if (scan->s->store->plain)
+    return stored;
+  bson_t *number = BCON_NEW("$convert", "{", "input", BCON_DOCUMENT(stored), "to", "long",
+                            "onError", BCON_INT32(0), "onNull", BCON_INT32(0), "}");
+  bson_destroy(stored);
+  return number;
+}
+
+static void query_one(msg_mongo_scan *scan, const struct query *q) {
+  BSON_APPEND_DOCUMENT(q->opts, "sort", q->sort);
+  if (q->projection)
+    BSON_APPEND_DOCUMENT(q->opts, "projection", q->projection);
+  if (scan->most < INT64_MAX)
+    BSON_APPEND_INT64(q->opts, "limit", scan->most);
+  msg_mongo_rows_begin(
+      &scan->rows, msg_mongo_query(&scan->u, scan->places.at[0]->at.messages, q->filter, q->opts));
+}
+
+/* The limit applies at each place, so that no copy of a message in several lanes is cut off. */
+static int query_many(msg_mongo_scan *scan, const msg_filter *f, const struct query *q,
+                      msg_err *err) {
+  bson_t each = BSON_INITIALIZER;
+  msg_mongo_pipe pipe;
+  mongoc_cursor_t *cursor;
+  const bson_t *first = NULL;
+  if (q->time)
+    BCON_APPEND(&each, "$addFields", "{", SORT_TIME, BCON_DOCUMENT(q->time), "}");
+  if (scan->most < INT64_MAX && !f->without_step)
+    BCON_APPEND(&each, "$sort", BCON_DOCUMENT(q->sort), "$limit", BCON_INT64(scan->most));
+  if (q->projection) {
+    BSON_APPEND_INT32(q->projection, SORT_TIME, 1);
+    BSON_APPEND_DOCUMENT(&each, "$project", q->projection);
+  }
+  msg_mongo_pipe_begin_each(&pipe, &scan->places, q->filter, &each);
+  if (f->without_step)
+    msg_mongo_steps_exclude(scan->s, &pipe, f->without_step);
+  msg_mongo_pipe_add(&pipe, "$sort", q->sort);
+  int rc = msg_mongo_pipe_run(&pipe, &scan->u, "find", q->opts, &cursor, &first, err);
+  msg_mongo_rows_begin_merged(&scan->rows, cursor, rc == MSG_OK ? first : NULL);
+  bson_destroy(&each);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+int msg_mongo_scan_query(msg_mongo_scan *scan, const msg_filter *f, const msg_mongo_part *part,
+                         int64_t most, msg_err *err) {
+  struct query q = {.filter = msg_mongo_join(
+                        "$and",
+                        msg_mongo_browse_query(f, &scan->locks, scan->now_ms, part->may_wait),
+                        part->query ? bson_copy(part->query) : NULL),
+                    .sort = bson_new(),
+                    .opts = BCON_NEW("allowDiskUse", BCON_BOOL(true)),
+                    .projection = scan->s->store->plain ? NULL : msg_mongo_browse_projection(f),
+                    .time = computed_time(scan, f, part->may_wait)};
+  int direction = f->descending ? -1 : 1, rc = MSG_OK;
+  if (f->order == MSG_ORDER_DELIVERY)
+    BSON_APPEND_INT32(q.sort, "priority", direction);
+  if (f->order >= MSG_ORDER_TIMESTAMP)
+    BSON_APPEND_INT32(q.sort, q.time ? SORT_TIME : "timestamp", direction);
+  BSON_APPEND_INT32(q.sort, "_id", direction);
+  int64_t expected = most < INT64_MAX ? most : f->limit;
+  if (expected > 0 && expected < BATCH_MAX)
+    BSON_APPEND_INT64(q.opts, "batchSize", expected + 1);
+  if (f->durable)
+    msg_mongo_append_majority(scan->s->store, q.opts);
+  msg_mongo_rows_end(&scan->rows);
+  scan->read = 0;
+  scan->most = most;
+  if (scan->places.n > 1 || f->without_step || q.time)
+    rc = query_many(scan, f, &q, err);
+  else
+    query_one(scan, &q);
+  bson_t *documents[] = {q.filter, q.sort, q.opts, q.projection, q.time};
+  for (size_t i = 0; i < sizeof documents / sizeof(bson_t *); i++)
+    bson_destroy(documents[i]);
+  return rc;
+}
+
+int msg_mongo_scan_next(msg_mongo_scan *scan, const msg_filter *f, msg_message *out, msg_err *err) {
+  const bson_t *doc;
+  while (scan->rows.cursor && scan->read < scan->most) {
+    bool acked = false;
+    int rc = msg_mongo_rows_next(&scan->rows, &scan->u, "find", &doc, err);
+    if (rc != MSG_OK)
+      return rc;
+    if (++scan->read < BATCH_MAX && !f->id_count)
+      mongoc_cursor_set_batch_size(scan->rows.cursor,
+                                   (uint32_t)(FIRST_BATCH + scan->read * BATCH_GROWTH));
+    if (scan->u.bounded)
+      msg_mongo_restart_timeout(scan->s, &scan->u);
+    rc = msg_mongo_is_acked(scan->s, &scan->u, &scan->acked, doc, &acked, err);
+    if (acked)
+      continue;
+    if (rc == MSG_OK)
+      rc = msg_mongo_message(doc, scan->now_ms, f->bare, out, err);
+    if (rc == MSG_CORRUPT) {
+      msg_mongo_quarantine_foreign_id(scan->s->store);
+      continue;
+    }
+    if (rc == MSG_OK)
+      rc = msg_mongo_locks_apply(&scan->locks, out, err);
+    if (rc != MSG_OK)
+      return rc;
+    if (msg_message_uses_sets(out))
+      scan->s->queue->uses_sets = true;
+    if (msg_filter_match(f, out))
+      return MSG_OK;
+    msg_message_clear(out);
+  }
+  return MSG_NOTFOUND;
+}
+
+/* ---- ties ---- */
+
+bool msg_mongo_scan_ties(const msg_filter *f, const msg_message *a, const msg_message *b) {
+  return msg_oid_seconds(&a->id) == msg_oid_seconds(&b->id) &&
+         (f->order != MSG_ORDER_TIMESTAMP || a->timestamp_ms == b->timestamp_ms) &&
+         (f->order < MSG_ORDER_DELIVER_AT || a->deliver_at_ms == b->deliver_at_ms) &&
+         (f->order != MSG_ORDER_DELIVERY || a->priority == b->priority);
+}
+
+static int by_seq(const void *left, const void *right) {
+  const msg_message *a = left, *b = right;
+  return a->seq == b->seq ? msg_oid_cmp(&a->id, &b->id) : a->seq < b->seq ? -1 : 1;
+}
+
+static int by_timestamp(const void *left, const void *right) {
+  const msg_message *a = left, *b = right;
+  return a->timestamp_ms == b->timestamp_ms  ? by_seq(a, b)
+         : a->timestamp_ms < b->timestamp_ms ? -1
+                                             : 1;
+}
+
+static int by_deliver_at(const void *left, const void *right) {
+  const msg_message *a = left, *b = right;
+  return a->deliver_at_ms == b->deliver_at_ms  ? by_seq(a, b)
+         : a->deliver_at_ms < b->deliver_at_ms ? -1
+                                               : 1;
+}
+
+void msg_mongo_scan_sort(const msg_filter *f, msg_list *list) {
+  if (f->order == MSG_ORDER_DELIVERY)
+    msg_list_sort(list);
+  else
+    msg_sort(list->at, list->n, sizeof *list->at,
+             f->order == MSG_ORDER_SEQ         ? by_seq
+             : f->order == MSG_ORDER_TIMESTAMP ? by_timestamp
+                                               : by_deliver_at);
+  for (size_t i = 0; f->descending && i < list->n / 2; i++) {
+    msg_message m = list->at[i];
+    list->at[i] = list->at[list->n - 1 - i];
+    list->at[list->n - 1 - i] = m;
+  }
+}

@@ -1,0 +1,218 @@
+"""Seeded random queries give the same rows on the queue's tables as on plain copies of them.
+
+MSG_PUSHDOWN="SEED QUERIES" runs other or more queries.
+"""
+
+import os
+import random
+
+import support
+from support import HOUR_MS, clock
+
+SEED, QUERIES = map(int, os.environ.get("MSG_PUSHDOWN", "1 300").split())
+TEXTS = ["id", "topic", "state", "sender", "owner", "key", '"group"', "reason", "part_of", "wait_for"]
+NUMBERS = ["seq", "exclusive", "priority", "attempts", "timestamp", "deliver_at", "delete_at", "since", "until"]
+HIDDEN = ["part_of", "wait_for", "on_failure", "ttl_ms", "recipient", "max_attempts", "delete_after_processing_ms"]
+ORDERS = ["id", "seq", "timestamp, seq", "deliver_at, seq", "attempts, seq", *["priority, deliver_at, seq"] * 3]
+ODD_VALUES = ["NULL", "''", "5", "'5'", "0.5", "-1", "x'61'", "'$a'", "9223372036854775807", "CAST(x'ff' AS TEXT)"]
+NAMES = ["a", "A", "5", "05", "$a", "\u0100", "it's"]
+TOPICS = ["mail", "mail.eu", "5"]
+
+
+class Pushdown(support.Case):
+    def setUp(self):
+        super().setUp()
+        self.random = random.Random(SEED)
+        self.counters = self.random.sample(range(1000), 1000)
+        self.start = clock.now_ms()
+
+    def some(self, **choices):
+        return {name: self.random.choice(values) for name, values in choices.items() if self.random.random() < 0.25}
+
+    def new_id(self):
+        """Three processes share two seconds, so that MongoDB's order of ids is not that of seq."""
+        return f"6500000{self.random.randrange(2)}{self.random.randrange(3):010x}{self.counters.pop():06x}"
+
+    def fill(self):
+        db = self.db("me", {"use_change_stream": False})
+        for i in range(90):
+            options = self.some(
+                priority=[-1, 5, 7], key=NAMES, ttl_ms=[2 * HOUR_MS, 99 * HOUR_MS], msg=["m"], map=[{"a": 1}]
+            )
+            options |= self.some(recipients=[["me"], ["me", "you"]], additional=[[1]])
+            if i % 7 == 0:
+                options |= {"delete_after_processing": True, "delete_after_processing_ms": 9}
+            if i % 4:
+                options["deliver_at"] = self.start + self.random.choice([-9, -9, -9, 2 * HOUR_MS, 50 * HOUR_MS])
+            topic, value = self.random.choice(TOPICS), self.random.choice([i, str(i), i / 2, b"a", None])
+            if i % 6 == 0:
+                db.send(topic, value, id=self.new_id(), **{"ttl_ms": 99 * HOUR_MS, **options})
+            else:
+                options |= {"recipients": ["me"]} if "recipients" in options else self.some(group=NAMES[:3])
+                db.enqueue(topic, value, id=self.new_id(), **options, **self.some(max_attempts=[9]))
+        if not (support.MONGODB and support.is_poppydb(self.class_admin())):
+            db.enqueue("mail", part_of="s", delay_ms=50 * HOUR_MS)
+            db.enqueue("mail", wait_for="s", deliver_at=self.start - 99, on_failure="run", priority=-1)
+            db.enqueue("5", wait_for="s")
+        for topic in TOPICS:
+            dead, retried, _ = db.claims(topic, 3, 20 * HOUR_MS)
+            db.one("SELECT msg_reject(?, ?)", dead["id"], self.random.choice(NAMES))
+            db.one("SELECT msg_release(?, '30h')", retried["id"])
+        holder = self.db("you", {"use_change_stream": False})
+        holder.claims("mail", 2, 21 * HOUR_MS)
+        if support.MONGODB:
+            self.add_java_documents()
+        return db
+
+    def add_java_documents(self):
+        import harness  # noqa: PLC0415 - Importing it selects MongoDB.
+
+        admin, database = self.class_admin(), support.database_of(self.path)
+        recorded = ["exclusive_never_expiring", "exclusive_running", "exclusive_processed", "broadcast_new", "umlauts"]
+        variants = [{}, {"topic": None}, {"recipients": []}, {"processed_by": None}, {"exclusive": None}]
+        variants += [{"sender": None}, {"delete_at": None}, {"priority": harness.long(5)}]
+        for i in range(40):
+            topic = self.random.choice(TOPICS)
+            document = harness.golden(recorded[i % 5]) | {"_id": harness.oid(self.new_id()), "topic": topic}
+            document |= {"name": topic, "timestamp": harness.long(self.start - 9), "ttl": harness.long(99 * HOUR_MS)}
+            document |= {"delete_at": harness.date(self.start + 98 * HOUR_MS), **variants[i % 8]}
+            admin.insert(database, harness.home(topic), document)
+            if i % 10 == 1:
+                lock = {"_id": document["_id"], "lock_id": "java", "delete_at": harness.date(self.start + 9 * HOUR_MS)}
+                admin.insert(database, harness.locks(topic), lock)
+
+    def term(self):
+        pick = self.random.choice
+        column = pick([*TEXTS, *NUMBERS, "state", "state", "topic", "value"])
+        values = [pick(self.values[column] if self.random.random() < 0.9 else ODD_VALUES) for _ in range(3)]
+        if self.random.random() < 0.3:
+            values = [f"(SELECT {value})" for value in values]  # The plan does not know such a value.
+        forms = ["= {}", "= {}", "IN ({}, {}, {})", "IN ({}, {})", "<> {}", "< {}", "<= {}", "> {}", ">= {}"]
+        forms += ["BETWEEN {} AND {}", "IS NULL", "NOT NULL", "COLLATE NOCASE <> {}", "GLOB 'mai*'"]
+        return f"{column} {pick(forms).format(*values)}"
+
+    def query(self):
+        pick = self.random.choice
+        sql = f"SELECT id, {pick(self.columns)} FROM @"
+        if terms := [self.term() for _ in range(pick([0, 1, 1, 1, 2]))] + pick([[], [], [], ["state = 'ready'"]]):
+            sql += " WHERE " + pick([" AND ", " AND ", " OR "]).join(terms)
+        if self.random.random() < 0.4:
+            return sql
+        direction = pick(["", "", " DESC"])
+        sql += " ORDER BY " + pick(ORDERS).replace(",", direction + ",") + direction
+        return sql + pick(["", " LIMIT 1", " LIMIT 5", " LIMIT 25", " LIMIT 3 OFFSET 20"])
+
+    def compare(self, db, count):
+        self.columns = [f'"{name}"' for name in db.column("SELECT name FROM pragma_table_info('msg_messages')")] + HIDDEN
+        db.rows(f"CREATE TEMP TABLE messages AS SELECT {', '.join(self.columns)} FROM msg_messages")
+        db.rows("CREATE TEMP VIEW jobs AS SELECT * FROM messages WHERE exclusive AND state NOT IN ('processed', 'expired')")
+        self.values = {
+            name: db.column(f"SELECT DISTINCT quote({name}) FROM messages") for name in [*TEXTS, *NUMBERS, "value"]
+        }
+        self.assertGreaterEqual(len(self.values["state"]), 5)
+        with_rows = 0
+        for _ in range(count):
+            sql, table = self.query(), self.random.choice(["jobs", "messages"])
+            expected = db.rows(sql.replace("@", table))
+            sql = sql.replace("@", "msg_" + table)
+            (self.assertEqual if "ORDER" in sql else self.assertCountEqual)(db.rows(sql), expected, sql)
+            with_rows += bool(expected)
+        self.assertGreater(with_rows, count / 3)
+
+    def test_random_queries(self):
+        self.compare(self.fill(), QUERIES)
+
+    def test_random_queries_before_a_sweep(self):
+        self.fill()
+        for db in self.dbs:
+            db.close()
+        clock.advance(3 * HOUR_MS)
+        self.compare(self.db("reader", {"read_only": True}), QUERIES // 2)
+
+    def test_bounds_on_text_follow_the_encoding_of_the_file(self):
+        db = self.db(load=False)
+        db.con.executescript("PRAGMA encoding = 'UTF-16le'; CREATE TABLE t(x)")
+        db = self.db()
+        for key in "\u0100", "b":
+            db.enqueue("t", key=key)
+        self.assertEqual(db.column("SELECT key FROM msg_jobs WHERE key < 'a'"), ["\u0100"])
+
+    def test_a_key_compares_with_a_column_of_numbers(self):
+        db = self.db()
+        for key in "7", "07", "x":
+            db.enqueue("t", key=key)
+        db.con.executescript("CREATE TEMP TABLE orders(n INTEGER); INSERT INTO orders VALUES (7), (' a')")
+        for operator in "=", "<":
+            self.assertEqual(db.column(f"SELECT key FROM orders CROSS JOIN msg_jobs ON key {operator} n"), ["7", "07"])
+
+    def test_steps_of_several_jobs(self):
+        db = self.db()
+        a, b, _ = (db.enqueue("t") for _ in range(3))
+        for job in db.claims("t", 3, HOUR_MS):
+            db.rows("INSERT INTO msg_steps(id, token, name) VALUES (?1, ?2, 'x'), (?1, ?2, 'y')", job["id"], job["token"])
+        for terms in "id IN (?1, ?2)", "id = ?1 OR id = ?2", "id = ?1 OR (id = ?2 AND name = 'y') OR id = ?2":
+            rows = db.rows(f"SELECT id, name FROM msg_steps WHERE {terms}", a, b)
+            self.assertCountEqual(rows, [(a, "x"), (a, "y"), (b, "x"), (b, "y")], terms)
+
+    def test_joins_start_from_the_small_side(self):
+        db = self.db()
+        db.rows("CREATE TEMP TABLE orders(id INTEGER PRIMARY KEY)")
+        for small, large, terms in [
+            ("msg_runs", "msg_jobs", "s.id = l.id AND outcome = 'dead' AND finished_at > 5"),
+            ("msg_runs", "msg_jobs", "s.id = l.id AND outcome IN ('dead', 'failed')"),
+            ("msg_runs", "msg_jobs", "s.id = l.id AND outcome <> 'done'"),
+            ("msg_runs", "msg_job_list", "s.id = l.id AND outcome = 'failed' AND l.topic = 't'"),
+            ("msg_jobs", "msg_runs", "s.id = l.id AND state = 'dead'"),
+            ("msg_jobs", "msg_runs", "s.id = l.id AND state IN ('dead', 'claimed')"),
+            ("msg_jobs", "msg_runs", "s.id = l.id AND key = 'k'"),
+            ("msg_jobs", "msg_runs", "s.id = l.id AND attempts > 2"),
+            ("msg_jobs", "msg_steps", "s.id = l.id AND state = 'dead'"),
+            ("msg_steps", "msg_jobs", "s.id = l.id"),
+            ("msg_locks", "msg_jobs", "s.id = l.id"),
+            ("msg_sets", "msg_jobs", "name = part_of"),
+            ("msg_participants", "msg_jobs", "s.node = owner"),
+            ("msg_claim('t')", "msg_jobs", "s.id = l.id AND l.key = 'k' AND state = 'claimed' AND l.topic = 't'"),
+            # No index has these columns, so the jobs must be read only once.
+            ("msg_jobs", "msg_participants", "sender = l.node"),
+            ("msg_jobs", "orders", "key = l.id"),
+        ]:
+            for tables in f"{small} AS s, {large} AS l", f"{large} AS l, {small} AS s":
+                with self.subTest(tables=tables, terms=terms):
+                    plan = db.rows(f"EXPLAIN QUERY PLAN SELECT * FROM {tables} WHERE {terms}")
+                    self.assertRegex(plan[0][3], "^SCAN s ")
+
+    def test_plans_show_what_the_store_does(self):
+        db = self.db()
+        for sql, words in {
+            "msg_topics WHERE topic = 't'": "topic=",
+            "msg_steps WHERE id = 'a' AND name = 'b'": "id= name=",
+            "msg_runs WHERE outcome = 'dead' ORDER BY finished_at DESC": "outcome= newest",
+        }.items():
+            self.assertEqual(db.rows(f"EXPLAIN QUERY PLAN SELECT * FROM {sql}")[0][3].partition(":")[2], words)
+
+    @support.local_only("It counts the steps of SQLite's virtual machine.")
+    def test_local_cost_does_not_grow_with_the_backlog(self):
+        db = self.db()
+        db.enqueue("rare")
+        order = "ORDER BY priority, deliver_at, seq LIMIT 5"
+        queries = [f"msg_jobs {order}", f"msg_job_list WHERE topic IN ('t0', 't1') AND state = 'ready' {order}"]
+        queries += ["msg_topics WHERE topic = 'rare'", "msg_jobs WHERE owner = 'x'", "msg_jobs WHERE state <> 'ready'"]
+        queries += ["msg_jobs WHERE state <> 'dead' ORDER BY seq DESC LIMIT 5"]
+
+        def steps(query):
+            ticks = []
+            db.con.set_progress_handler(lambda: ticks.append(1), 1)
+            db.rows(f"SELECT * FROM {query}")
+            db.con.set_progress_handler(None, 1)
+            return len(ticks)
+
+        fill = "INSERT INTO msg_jobs(topic) SELECT 't' || (key % 2) FROM json_each(?)"
+        db.rows(fill, str([0] * 50))
+        before = {query: steps(query) for query in queries}
+        db.rows(fill, str([0] * 2000))
+        for query in queries:
+            self.assertLess(steps(query), before[query] + 500, query)
+
+
+if __name__ == "__main__":
+    support.main()

@@ -1,0 +1,90 @@
+"""What queries make the server examine and return, by its profiler."""
+
+from harness import HOUR_MS, Case, date, java_message, main, now_ms, support
+
+MANY = 1000
+NEXT = "ORDER BY priority, deliver_at, seq LIMIT 5"
+
+
+@support.fresh_database
+class QueryCost(Case):
+    def fill(self, layout="standard"):
+        """The jobs have one time of delivery, so that only their seq orders them."""
+        node = self.db("me", {"use_change_stream": False, "layout": layout})
+        node.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+        sql = "INSERT INTO msg_jobs(topic, value, deliver_at) SELECT 'mail', ?, ? FROM json_each(?)"
+        node.rows(sql, "x" * 1000, now_ms(), str([0] * MANY))
+        self.assertEqual(node.one("SELECT msg_flush(60000)"), 0)
+        node.enqueue("rare", key="k", group="g", priority=5, ttl_ms=HOUR_MS)
+        node.enqueue("later", part_of="s", delay_ms=HOUR_MS)
+        node.enqueue("later", wait_for="s", priority=2000)
+        node.rows("SELECT msg_reject(id, 'bounced', token) FROM msg_claim('mail', 3, '1h', '20s')")
+        node.claim("rare", HOUR_MS)
+        self.reader = self.db("reader", {"read_only": True, "layout": layout})
+
+    def check(self, sql, rows, **most):
+        with self.subTest(sql=sql):
+            with self.profiling():
+                self.assertEqual(len(self.reader.rows(sql)), rows)
+            # The sweeps in the background name their indexes.
+            reads = self.profile({"docsExamined": {"$exists": True}, "command.hint": None})
+            self.assertTrue(reads)
+            for figure, limit in most.items():
+                self.assertLess(sum(read.get(figure, 0) for read in reads), limit, figure)
+
+    def test_filters_reach_the_server(self):
+        self.fill()
+        soon = now_ms() + HOUR_MS // 2
+        for terms, rows in {
+            "state IN ('dead', 'claimed')": 4,
+            "state <> 'ready'": 6,
+            "owner IN ('me', 'you')": 1,
+            "key = 'k'": 1,
+            "key GLOB 'k*'": 1,
+            '"group" NOT NULL': 1,
+            "attempts > 0": 4,
+            "attempts IN (1, 3)": 4,
+            "priority IN (5, 2000)": 2,
+            "priority <> 1000": 2,
+            f"timestamp > {soon}": 0,
+            f"deliver_at > {soon}": 1,
+            f"delete_at > {soon}": 1,
+            f"since < {soon} AND until > {soon}": 1,
+            "key = 'k' OR reason = 'bounced'": 4,
+        }.items():
+            self.check(f"SELECT * FROM msg_jobs WHERE {terms}", rows, nreturned=50)
+        self.check("SELECT count(*) FROM msg_jobs", 1, responseLength=200 * MANY)
+        self.check("SELECT * FROM msg_topics WHERE topic = 'rare'", 1, docsExamined=50)
+        self.check("SELECT * FROM msg_jobs JOIN msg_runs USING (id) WHERE outcome = 'dead'", 3, docsExamined=50)
+
+    def check_limits(self, layout):
+        self.fill(layout)
+        for terms in "", "WHERE state = 'ready'", "WHERE topic = 'mail'", "WHERE topic = 'mail' AND state = 'ready'":
+            for table in "msg_job_list", "msg_messages":
+                self.check(f"SELECT * FROM {table} {terms} {NEXT}", 5, docsExamined=100, keysExamined=MANY / 4)
+        for order in "seq", "seq DESC", "id DESC", "timestamp DESC", "due":
+            self.check(f"SELECT * FROM msg_job_list ORDER BY {order} LIMIT 5", 5, nreturned=150)
+
+    def test_a_limit_reads_few_jobs(self):
+        self.check_limits("standard")
+
+    def test_a_limit_reads_few_jobs_of_several_collections(self):
+        self.check_limits("multi")
+
+    def test_the_limit_applies_after_the_check(self):
+        done = [java_message("t", exclusive=True, ttl_ms=0, priority=1, processed_by=["java"]) for _ in range(99)]
+        self.insert(*done, *[java_message("t", exclusive=True, ttl_ms=0) for _ in range(9)])
+        self.assertEqual(self.db().column(f"SELECT priority FROM msg_jobs {NEXT}"), [1000] * 5)
+
+    def test_numbers_of_other_types_are_found(self):
+        reader = self.db("reader", {"read_only": True})
+        for timestamp in 6, 7.5, date(8), 9:
+            self.insert(java_message("t", exclusive=1, ttl_ms=0, priority=None, timestamp=timestamp))
+        sql = "SELECT timestamp FROM msg_jobs WHERE priority = 1000 AND timestamp {} ORDER BY timestamp DESC LIMIT 2"
+        self.assertEqual(reader.column(sql.format("IN (7, 8)")), [8, 7])
+        self.assertEqual(reader.column(sql.format("<= 7")), [7, 6])
+        self.assertEqual(reader.column(sql.format("> 0")), [9, 8])
+
+
+if __name__ == "__main__":
+    main()
