@@ -60,6 +60,12 @@ test-packages: deps-test # the Python and Node.js tests on the local store; TEST
 
 shell: deps-run # sqlite3 on FILE with the extension loaded
 	@$(MAKE) --no-print-directory build
+	@printf '%s\n' 'sqlite-msg is loaded. Try these lines, or read docs/guides/shell.md.' \
+	  "  .mode box --wrap 36 --ww" \
+	  "  SELECT name, summary FROM msg_help WHERE kind = 'table';" \
+	  "  INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'hello');" \
+	  "  SELECT * FROM msg_job_list;" \
+	  "  SELECT * FROM msg_backlogs;" >&2
 	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' "$(FILE)"
 
 bench: deps-bench # ten minutes of figures beside their baselines; MSG_BENCH: all, python, local, mongo, sharded, or names of benches

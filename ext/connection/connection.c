@@ -128,6 +128,7 @@ static void connection_free(msg_connection *c) {
   }
   for (size_t i = 0; i < MSG_CLOSED_NAMES; i++)
     msg_free(c->closed[i]);
+  msg_free(c->help);
   msg_free(c);
 }
 
@@ -149,6 +150,13 @@ msg_registration *msg_registration_new(msg_connection *c, const void *def) {
 void msg_registration_free(void *registration) {
   msg_connection_unref(((msg_registration *)registration)->c);
   msg_free(registration);
+}
+
+int msg_connection_add_help(msg_connection *c, msg_help help) {
+  if (msg_grow(&c->help, &c->help_capacity, c->help_count + 1, sizeof help) != MSG_OK)
+    return SQLITE_NOMEM;
+  c->help[c->help_count++] = help;
+  return SQLITE_OK;
 }
 
 sqlite3 *msg_connection_db(msg_connection *c) {

@@ -111,6 +111,13 @@ typedef struct msg_registration {
 msg_registration *msg_registration_new(msg_connection *c, const void *def);
 void msg_registration_free(void *registration);
 
+/* This is a row of the table msg_help. A table whose usage is NULL gets a plain SELECT there. */
+typedef struct msg_help {
+  const char *kind, *name, *usage, *summary;
+} msg_help;
+/** Adds the static texts of a function or table to msg_help. Returns an SQLite code. */
+int msg_connection_add_help(msg_connection *c, msg_help help);
+
 /** Returns a static text that says why the node can have no session of its own now, or NULL. */
 const char *msg_opened_refusal(const msg_opened *o);
 

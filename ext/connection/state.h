@@ -36,6 +36,8 @@ struct msg_connection {
   msg_nested nested;
   msg_undo_journal undo;
   msg_txn txn;
+  msg_help *help;
+  size_t help_count, help_capacity;
 };
 
 /** What was filled of a node, half-built ones too. */

@@ -23,6 +23,7 @@ typedef struct msg_function {
   int flags;
   int verb;
   msg_function_run run;
+  const char *usage, *summary; /* The table msg_help shows these. */
 } msg_function;
 
 /* open.c */
@@ -108,6 +109,10 @@ int msg_in_value(const msg_invocation *in, int i, msg_value *out, msg_err *err);
 /** Node (NULL: the current one) and call in one. */
 int msg_in_call(const msg_invocation *in, const char *node, enum msg_call_kind kind, msg_opened **o,
                 msg_call *call, msg_err *err);
+
+/** These describe option i of msg_work and msg_listen. After the last option, the name is NULL. */
+msg_option_help msg_work_option_help(size_t i);
+msg_option_help msg_listen_option_help(size_t i);
 
 /** Registers every scalar function on the connection. Returns an SQLite result code. */
 int msg_functions_register(msg_connection *c);

@@ -18,6 +18,17 @@ struct listen_options {
   char *node, *match;
 };
 
+msg_option_help msg_listen_option_help(size_t i) {
+  static const msg_option_help HELP[] = {
+      {"msg_listen", "catch_up", "true",
+       "Also delivers the earlier broadcasts that have not expired."},
+      {"msg_listen", "node", "\"ann\"", "Chooses which node of this connection subscribes."},
+      {"msg_listen", "match", "\"^error\"",
+       "Delivers only the broadcasts whose text matches this regular expression."},
+  };
+  return i < sizeof HELP / sizeof HELP[0] ? HELP[i] : (msg_option_help){0};
+}
+
 static int read_listen_option(void *arg, const char *key, const msg_value *v, bool is_bool,
                               msg_err *err) {
   static const char *const KNOWN[] = {"catch_up", "node", "match"};

@@ -18,10 +18,20 @@ enum option { MAX, IDLE_MS, BATCH, LEASE_MS, OPTIONS };
 static const struct {
   const char *name;
   int64_t lo, hi;
-} RULES[OPTIONS] = {{"max", 0, INT64_MAX},
-                    {"idle_ms", 0, MSG_DURATION_MAX_MS},
-                    {"batch", 1, 1000},
-                    {"lease_ms", 1, MSG_DURATION_MAX_MS}};
+  const char *example, *summary;
+} RULES[OPTIONS] = {
+    {"max", 0, INT64_MAX, "100", "Ends the worker after this many deliveries."},
+    {"idle_ms", 0, MSG_DURATION_MAX_MS, "0",
+     "Ends the worker after this long without a job. With 0 it does what is ready."},
+    {"batch", 1, 1000, "50", "Lets the worker take up to this many jobs in one transaction."},
+    {"lease_ms", 1, MSG_DURATION_MAX_MS, "\"1m\"", "Limits how long a dead worker keeps its jobs."},
+};
+
+msg_option_help msg_work_option_help(size_t i) {
+  if (i >= OPTIONS)
+    return (msg_option_help){0};
+  return (msg_option_help){"msg_work", RULES[i].name, RULES[i].example, RULES[i].summary};
+}
 
 struct loop {
   msg_worker worker;

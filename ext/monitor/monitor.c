@@ -136,6 +136,7 @@ static int load_history(msg_table *t, msg_rows *rows, msg_err *err) {
 
 static const msg_snapshot_def HISTORY = {
     .name = "msg_history",
+    .summary = "Lists the samples that msg_sample and msg_monitor have recorded.",
     .sql = "CREATE TABLE x(time INTEGER, topic TEXT, depth INTEGER, ready INTEGER, delayed INTEGER,"
            " claimed INTEGER, blocked INTEGER, dead INTEGER, oldest_age_ms INTEGER, sent INTEGER,"
            " acked INTEGER, expired INTEGER, dead_lettered INTEGER, missed INTEGER,"
@@ -145,10 +146,14 @@ static const msg_snapshot_def HISTORY = {
     .can_load_from = true};
 
 static const msg_function FUNCTIONS[] = {
-    {"msg_sample", 0, 0, SQLITE_DIRECTONLY, 0, run_sample},
-    {"msg_monitor", 1, 2, SQLITE_DIRECTONLY, 0, run_monitor},
-    {"msg_metrics", 0, 0, 0, METRICS, run_export},
-    {"msg_report", 0, 0, 0, REPORT, run_export},
+    {"msg_sample", 0, 0, SQLITE_DIRECTONLY, 0, run_sample, "msg_sample()",
+     "Records a sample of each topic in msg_history."},
+    {"msg_monitor", 1, 2, SQLITE_DIRECTONLY, 0, run_monitor, "msg_monitor(interval_ms [, keep_ms])",
+     "Keeps recording samples in msg_history in the background."},
+    {"msg_metrics", 0, 0, 0, METRICS, run_export, "msg_metrics()",
+     "Returns the metrics of the queue in the format of Prometheus."},
+    {"msg_report", 0, 0, 0, REPORT, run_export, "msg_report()",
+     "Returns a report on the queue as an HTML page."},
 };
 
 int msg_monitor_register(msg_connection *c) {

@@ -179,5 +179,7 @@ static const sqlite3_module MODULE = {
 };
 
 int msg_table_acks_register(msg_connection *c) {
-  return msg_table_register(c, "msg_acks", &MODULE);
+  return msg_table_register(
+      c, "msg_acks", &MODULE, "INSERT INTO msg_acks(id, token, action) VALUES (:id, :token, 'ack')",
+      "Settles a claim with the action ack, retry, reject, snooze or release.");
 }

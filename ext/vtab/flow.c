@@ -84,6 +84,7 @@ static int load_senders(msg_table *t, msg_rows *rows, msg_err *err) {
 
 const msg_snapshot_def msg_flow_table = {
     .name = "msg_flow",
+    .summary = "Shows how full each topic is, compared with its policy.",
     .sql = "CREATE TABLE x(topic TEXT, policy TEXT, depth INTEGER, high_water INTEGER,"
            " is_full INTEGER, paused INTEGER, dropped INTEGER)",
     .columns = 7,
@@ -92,6 +93,7 @@ const msg_snapshot_def msg_flow_table = {
 
 const msg_snapshot_def msg_senders_table = {
     .name = "msg_senders",
+    .summary = "Shows each sender's share of a topic.",
     .sql = "CREATE TABLE x(topic TEXT, sender TEXT, depth INTEGER, share REAL, fair_share INTEGER)",
     .columns = SENDER_COLUMNS,
     .load = load_senders,

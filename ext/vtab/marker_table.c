@@ -193,6 +193,9 @@ static const sqlite3_module OWNER_MODULE = {
 };
 
 int msg_table_marker_register(msg_connection *c) {
-  int rc = msg_table_register(c, NAME, &MARKER_MODULE);
-  return rc == SQLITE_OK ? msg_table_register(c, OWNER, &OWNER_MODULE) : rc;
+  int rc = msg_table_register(c, NAME, &MARKER_MODULE, NULL,
+                              "This table is internal. The table msg_pending shows the outbox.");
+  return rc == SQLITE_OK
+             ? msg_table_register(c, OWNER, &OWNER_MODULE, NULL, "This table is internal.")
+             : rc;
 }

@@ -417,6 +417,13 @@ static const sqlite3_module MODULE = {
 };
 
 int msg_table_messages_register(msg_connection *c) {
-  int rc = msg_table_register(c, "msg_messages", &MODULE);
-  return rc == SQLITE_OK ? msg_table_register(c, "msg_jobs", &MODULE) : rc;
+  int rc = msg_table_register(c, "msg_messages", &MODULE,
+                              "INSERT INTO msg_messages(topic, value) VALUES ('news', 'hello')",
+                              "Lists every message with all its columns. INSERT broadcasts one.");
+  return rc == SQLITE_OK
+             ? msg_table_register(
+                   c, "msg_jobs", &MODULE,
+                   "INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'hello')",
+                   "Holds the unfinished jobs. INSERT enqueues one, and DELETE cancels one.")
+             : rc;
 }

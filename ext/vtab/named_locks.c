@@ -48,6 +48,7 @@ static int remove_row(msg_table *table, const char *name, msg_err *err) {
 int msg_table_named_locks_register(msg_connection *c) {
   static const msg_snapshot_def table = {
       .name = "msg_named_locks",
+      .summary = "Lists the named locks with their owners. DELETE frees one.",
       .sql = "CREATE TABLE x(name TEXT PRIMARY KEY NOT NULL, owner TEXT, fence INTEGER,"
              " since INTEGER, until INTEGER) WITHOUT ROWID",
       .columns = COLUMNS,

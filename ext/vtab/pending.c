@@ -79,6 +79,7 @@ static int discard(msg_table *t, const char *key, msg_err *err) {
 int msg_table_pending_register(msg_connection *c) {
   static const msg_snapshot_def DEFINITION = {
       .name = "msg_pending",
+      .summary = "Lists the writes that wait in the outbox for MongoDB. DELETE discards one.",
       .sql = "CREATE TABLE x(entry TEXT HIDDEN PRIMARY KEY NOT NULL, id TEXT, topic TEXT,"
              " age_ms INTEGER, attempts INTEGER, last_error TEXT, state TEXT, operation TEXT,"
              " value) WITHOUT ROWID",

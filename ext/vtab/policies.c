@@ -36,6 +36,8 @@ static int encode(const msg_record_row *row, char **body, msg_err *err) {
 static const msg_record_table_def TABLE = {
     .snapshot =
         {.name = "msg_policies",
+         .usage = "INSERT INTO msg_policies(topic, max_attempts) VALUES ('mail', 5)",
+         .summary = "Holds the limits of topics, and their rules for retries and history.",
          .sql =
              "CREATE TABLE x(topic TEXT PRIMARY KEY NOT NULL, high_water INTEGER, low_water "
              "INTEGER,"

@@ -128,16 +128,19 @@ static int load_doctor(msg_table *t, msg_rows *rows, msg_err *err) {
 
 const msg_snapshot_def msg_process_tables[] = {
     {.name = "msg_cursors",
+     .summary = "Shows how this process watches each store for changes.",
      .sql = "CREATE TABLE x(store TEXT, state TEXT, how TEXT, last_event INTEGER,"
             " token_age_ms INTEGER, lag_ms INTEGER, restarts INTEGER, last_error TEXT,"
             " waiters INTEGER, store_id INTEGER HIDDEN, is_current INTEGER HIDDEN)",
      .columns = 11,
      .load = load_cursors},
     {.name = "msg_stats",
+     .summary = "Lists the counters of this connection's nodes.",
      .sql = "CREATE TABLE x(node TEXT, name TEXT, value INTEGER)",
      .columns = 3,
      .load = load_stats},
     {.name = "msg_settings",
+     .summary = "Lists the settings of the current node. UPDATE changes a runtime setting.",
      .sql = "CREATE TABLE x(name TEXT PRIMARY KEY NOT NULL, value, \"default\" TEXT, unit TEXT,"
             " runtime INTEGER, help TEXT) WITHOUT ROWID",
      .columns = 6,
@@ -145,6 +148,8 @@ const msg_snapshot_def msg_process_tables[] = {
      .update = change_setting,
      .changing = 1},
     {.name = "msg_doctor",
+     .usage = "SELECT * FROM msg_doctor WHERE advice IS NOT NULL",
+     .summary = "Lists findings about the host, the store and the queue, with advice.",
      .sql = "CREATE TABLE x(item TEXT, value TEXT, advice TEXT)",
      .columns = 3,
      .load = load_doctor},

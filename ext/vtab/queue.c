@@ -308,5 +308,8 @@ static const sqlite3_module MODULE = {
 };
 
 int msg_table_queue_register(msg_connection *c) {
-  return msg_table_register(c, "msg_queue", &MODULE);
+  return msg_table_register(
+      c, "msg_queue", &MODULE,
+      "CREATE VIRTUAL TABLE mail USING msg_queue(topic='mail', address TEXT)",
+      "Shows one topic as a table, with the keys of its JSON values as columns.");
 }

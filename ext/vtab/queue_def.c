@@ -123,6 +123,17 @@ static int set_flag(bool *flag, bool *given, const char *usage, const char *argu
   return MSG_OK;
 }
 
+msg_option_help msg_queue_option_help(size_t i) {
+  static const msg_option_help HELP[] = {
+      {"msg_queue", "topic", "'mail'", "Names the topic that a typed queue shows."},
+      {"msg_queue", "node", "'ann'", "Chooses which node of this connection a typed queue uses."},
+      {"msg_queue", "exclusive", "0",
+       "Makes a typed queue send broadcasts instead of jobs if it is 0."},
+      {"msg_queue", "hide_id", "1", "Hides the column msg_id of a typed queue."},
+  };
+  return i < sizeof HELP / sizeof HELP[0] ? HELP[i] : (msg_option_help){0};
+}
+
 /* Takes value over. */
 static int set_option(msg_queue_def *def, const char *argument, const char *name, char *value,
                       msg_err *err) {

@@ -6,6 +6,7 @@
 #include <stddef.h>
 
 #include "base/err.h"
+#include "model/options.h"
 
 /* json_object() takes two arguments a column, and an older SQLite at most 127. */
 enum { MSG_QUEUE_COLUMNS_MAX = 60 };
@@ -44,5 +45,7 @@ void msg_queue_def_clear(msg_queue_def *def);
 
 /** Name of a type in a declaration, "" for MSG_QUEUE_ANY. */
 const char *msg_queue_type_name(enum msg_queue_type type);
+/** Describes option i of msg_queue. After the last option, the name is NULL. */
+msg_option_help msg_queue_option_help(size_t i);
 
 #endif

@@ -396,12 +396,21 @@ static const sqlite3_module REQUEST_MODULE = FORM(request_connect);
 static const sqlite3_module ANSWERS_MODULE = FORM(answers_connect);
 
 int msg_table_receive_register(msg_connection *c) {
-  int rc = msg_table_register(c, msg_receive_await.name, &AWAIT_MODULE);
+  int rc = msg_table_register(
+      c, msg_receive_await.name, &AWAIT_MODULE, "SELECT topic, value FROM msg_await('news', '5s')",
+      "Waits for broadcasts and direct messages, and returns a row for each.");
   if (rc == SQLITE_OK)
-    rc = msg_table_register(c, msg_receive_claim.name, &CLAIM_MODULE);
+    rc = msg_table_register(
+        c, msg_receive_claim.name, &CLAIM_MODULE,
+        "SELECT id, token, value FROM msg_claim('mail', 10)",
+        "Leases jobs, and returns a row for each. WHERE renew = 1 keeps the leases.");
   if (rc == SQLITE_OK)
-    rc = msg_table_register(c, msg_receive_request.name, &REQUEST_MODULE);
+    rc = msg_table_register(c, msg_receive_request.name, &REQUEST_MODULE,
+                            "SELECT sender, value FROM msg_request('price', 'tea', '5s')",
+                            "Sends a request, and returns a row for each answer.");
   if (rc == SQLITE_OK)
-    rc = msg_table_register(c, msg_receive_answers.name, &ANSWERS_MODULE);
+    rc = msg_table_register(c, msg_receive_answers.name, &ANSWERS_MODULE,
+                            "SELECT sender, value FROM msg_answers(:id, '5s')",
+                            "Returns a row for each answer to an earlier send.");
   return rc;
 }

@@ -265,5 +265,7 @@ static const sqlite3_module MODULE = {
 };
 
 int msg_table_runs_register(msg_connection *c) {
-  return msg_table_register(c, "msg_runs", &MODULE);
+  return msg_table_register(
+      c, "msg_runs", &MODULE, NULL,
+      "Lists the attempts that have ended, for topics whose policy sets keep_ms.");
 }

@@ -115,6 +115,9 @@ static int encode(const msg_record_row *row, char **body, msg_err *err) {
 
 const msg_record_table_def msg_schedules_table = {
     .snapshot = {.name = "msg_schedules",
+                 .usage = "INSERT INTO msg_schedules(name, schedule, topic) VALUES ('daily', '0 6 "
+                          "* * *', 'mail')",
+                 .summary = "Holds the recurring jobs.",
                  .sql = "CREATE TABLE x(name TEXT PRIMARY KEY NOT NULL, schedule TEXT, topic TEXT,"
                         " value, options TEXT, next_at INTEGER) WITHOUT ROWID",
                  .columns = COLUMNS,

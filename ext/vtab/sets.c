@@ -27,6 +27,7 @@ static int load(msg_table *table, msg_rows *rows, msg_err *err) {
 int msg_table_sets_register(msg_connection *c) {
   static const msg_snapshot_def table = {
       .name = "msg_sets",
+      .summary = "Counts the members of each set, and the jobs that wait for it.",
       .sql = "CREATE TABLE x(name TEXT, unfinished INTEGER, dead INTEGER, waiting INTEGER,"
              " holds INTEGER HIDDEN)",
       .columns = COLUMNS,

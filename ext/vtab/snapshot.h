@@ -31,6 +31,7 @@ void msg_rows_clear(msg_rows *rows);
 /* One table. */
 typedef struct msg_snapshot_def {
   const char *name;
+  const char *usage, *summary; /* The struct msg_help explains these. */
   const char *sql; /* CREATE TABLE x(...); with writes: WITHOUT ROWID, the first column the key */
   int columns;
   int (*load)(msg_table *t, msg_rows *rows, msg_err *err);

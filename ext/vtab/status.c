@@ -345,20 +345,24 @@ static int load_listeners(msg_table *t, msg_rows *rows, msg_err *err) {
 
 static const msg_snapshot_def TABLES[] = {
     {.name = "msg_queues",
+     .summary = "Counts the messages of each queue by state.",
      .sql = "CREATE TABLE x(queue TEXT, " COUNTS ")",
      .columns = COUNT_CELLS,
      .load = load_queues},
     {.name = "msg_topics",
+     .summary = "Counts the messages of each topic by state.",
      .sql = "CREATE TABLE x(topic TEXT, " COUNTS ", paused INTEGER, note TEXT)",
      .columns = COUNT_CELLS + 2,
      .load = load_topics},
     {.name = "msg_locks",
+     .summary = "Lists the claimed jobs with their owners. DELETE frees a job.",
      .sql = "CREATE TABLE x(id TEXT PRIMARY KEY NOT NULL, topic TEXT, owner TEXT, token TEXT,"
             " since INTEGER, until INTEGER) WITHOUT ROWID",
      .columns = 6,
      .load = load_locks,
      .remove = free_lock},
     {.name = "msg_participants",
+     .summary = "Lists the nodes and whether they are alive. DELETE withdraws a dead one.",
      .sql = "CREATE TABLE x(node TEXT PRIMARY KEY NOT NULL, host TEXT, pid INTEGER,"
             " implementation TEXT, layout TEXT, started_at INTEGER, last_seen INTEGER,"
             " heartbeat_age_ms INTEGER, alive INTEGER, automatic INTEGER, serves TEXT HIDDEN)"
@@ -367,6 +371,7 @@ static const msg_snapshot_def TABLES[] = {
      .load = load_participants,
      .remove = withdraw_participant},
     {.name = "msg_lanes",
+     .summary = "Counts the direct messages of each recipient.",
      .sql = "CREATE TABLE x(lane TEXT PRIMARY KEY NOT NULL, owner TEXT, depth INTEGER,"
             " oldest_age_ms INTEGER, owner_alive INTEGER, orphan INTEGER, indexed INTEGER)"
             " WITHOUT ROWID",
@@ -374,6 +379,7 @@ static const msg_snapshot_def TABLES[] = {
      .load = load_lanes,
      .remove = drop_lane},
     {.name = "msg_listeners",
+     .summary = "Lists the subscriptions of all nodes.",
      .sql = "CREATE TABLE x(node TEXT, pattern TEXT, here INTEGER, backlog INTEGER HIDDEN,"
             " missed INTEGER HIDDEN, match TEXT HIDDEN)",
      .columns = 6,

@@ -66,6 +66,7 @@ static int insert(msg_table *t, sqlite3_value **columns, msg_err *err) {
 int msg_table_steps_register(msg_connection *c) {
   static const msg_snapshot_def DEFINITION = {
       .name = "msg_steps",
+      .summary = "Lists the finished steps of each job. A worker records one with INSERT.",
       .sql = "CREATE TABLE x(id TEXT, token TEXT, name TEXT, result, recorded_at INTEGER,"
              " result_type TEXT HIDDEN, allow_lapsed INTEGER HIDDEN)",
       .columns = COLUMNS,

@@ -12,6 +12,8 @@
 /* ---- registering: one function a file; each returns an SQLite code ---- */
 /* acks.c: msg_acks */
 int msg_table_acks_register(msg_connection *c);
+/* help.c: msg_help */
+int msg_table_help_register(msg_connection *c);
 /* messages.c: msg_messages, msg_jobs */
 int msg_table_messages_register(msg_connection *c);
 /* named_locks.c: msg_named_locks */
@@ -37,8 +39,9 @@ int msg_table_status_register(msg_connection *c);
 int msg_table_marker_register(msg_connection *c);
 /* functions.c: the scalar functions */
 
-/** Register a module whose xConnect gets c. */
-int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module);
+/** Register a module whose xConnect gets c. The struct msg_help explains the two texts. */
+int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module,
+                       const char *usage, const char *summary);
 
 /* ---- for the modules ---- */
 /* First member of every table. */

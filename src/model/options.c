@@ -48,6 +48,7 @@ struct key {
   enum kind kind;
   unsigned verbs;
   int64_t lo, hi; /* KIND_INT */
+  const char *example, *summary;
 };
 
 #define BIT(i)  (1u << (i))
@@ -62,31 +63,67 @@ static const char *const VERBS[] = {"msg_send", "msg_enqueue", "msg_request", "m
 #define VERB_COUNT (sizeof VERBS / sizeof VERBS[0])
 
 static const struct key KEYS[KEY_COUNT] = {
-    [KEY_EXCLUSIVE] = {"exclusive", KIND_BOOL, TO_ANY, 0, 0},
-    [KEY_PRIORITY] = {"priority", KIND_INT, ALL, INT32_MIN, INT32_MAX},
-    [KEY_TTL] = {"ttl_ms", KIND_INT, ALL, 1, MSG_DURATION_MAX_MS},
-    [KEY_TIMING_OUT] = {"timing_out", KIND_BOOL, ALL, 0, 0},
-    [KEY_DELAY] = {"delay_ms", KIND_INT, SEND | ENQUEUE, 0, MSG_DURATION_MAX_MS},
-    [KEY_DELIVER_AT] = {"deliver_at", KIND_INT, SEND | ENQUEUE, 0, MSG_TIME_MAX_MS},
-    [KEY_RECIPIENT] = {"recipient", KIND_TEXT, TO_ANY, 0, 0},
-    [KEY_RECIPIENTS] = {"recipients", KIND_TEXTS, TO_ANY, 0, 0},
-    [KEY_KEY] = {"key", KIND_TEXT, SEND | ENQUEUE, 0, 0},
-    [KEY_GROUP] = {"group", KIND_TEXT, TO_ANY, 0, 0},
-    [KEY_MSG] = {"msg", KIND_TEXT, ALL, 0, 0},
-    [KEY_MAP] = {"map", KIND_OBJECT, ALL, 0, 0},
-    [KEY_ADDITIONAL] = {"additional", KIND_ARRAY, ALL, 0, 0},
-    [KEY_IN_ANSWER_TO] = {"in_answer_to", KIND_ID, SEND | ENQUEUE, 0, 0},
-    [KEY_DELETE_AFTER] = {"delete_after_processing", KIND_BOOL, ALL, 0, 0},
-    [KEY_DELETE_AFTER_MS] = {"delete_after_processing_ms", KIND_INT, ALL, 0, INT32_MAX},
-    [KEY_ID] = {"id", KIND_ID, ALL, 0, 0},
-    [KEY_MAX_ATTEMPTS] = {"max_attempts", KIND_INT, TO_ANY, 1, INT32_MAX},
-    [KEY_ANSWERS] = {"answers", KIND_INT, REQUEST, 1, INT32_MAX},
-    [KEY_NODE] = {"node", KIND_TEXT, ALL, 0, 0},
-    [KEY_ON_DUPLICATE] = {"on_duplicate", KIND_TEXT, SEND | ENQUEUE, 0, 0},
-    [KEY_PART_OF] = {"part_of", KIND_TEXT, SEND | ENQUEUE, 0, 0},
-    [KEY_WAIT_FOR] = {"wait_for", KIND_TEXT, SEND | ENQUEUE, 0, 0},
-    [KEY_ON_FAILURE] = {"on_failure", KIND_TEXT, SEND | ENQUEUE, 0, 0},
+    [KEY_EXCLUSIVE] = {"exclusive", KIND_BOOL, TO_ANY, 0, 0, "true",
+                       "Makes the message a job, which only one worker gets."},
+    [KEY_PRIORITY] = {"priority", KIND_INT, ALL, INT32_MIN, INT32_MAX, "10",
+                      "Orders the messages, the lowest number first. The default is 1000."},
+    [KEY_TTL] = {"ttl_ms", KIND_INT, ALL, 1, MSG_DURATION_MAX_MS, "\"1h\"",
+                 "Lets the message expire this long after it is due, without a dead letter."},
+    [KEY_TIMING_OUT] = {"timing_out", KIND_BOOL, ALL, 0, 0, "false",
+                        "Keeps the message from expiring if it is false."},
+    [KEY_DELAY] = {"delay_ms", KIND_INT, SEND | ENQUEUE, 0, MSG_DURATION_MAX_MS, "\"10m\"",
+                   "Delivers the message after this delay."},
+    [KEY_DELIVER_AT] = {"deliver_at", KIND_INT, SEND | ENQUEUE, 0, MSG_TIME_MAX_MS,
+                        "\"2040-01-31 09:00:00\"",
+                        "Delivers the message at this time, by default in UTC."},
+    [KEY_RECIPIENT] = {"recipient", KIND_TEXT, TO_ANY, 0, 0, "\"ann\"",
+                       "Addresses the message to one node."},
+    [KEY_RECIPIENTS] = {"recipients", KIND_TEXTS, TO_ANY, 0, 0, "[\"ann\", \"bob\"]",
+                        "Addresses the message to several nodes."},
+    [KEY_KEY] = {"key", KIND_TEXT, SEND | ENQUEUE, 0, 0, "\"order-7\"",
+                 "Drops later sends to the topic with the same key within key_window_ms."},
+    [KEY_GROUP] = {"group", KIND_TEXT, TO_ANY, 0, 0, "\"user-7\"",
+                   "Runs the jobs of this group one at a time, in the order of sending."},
+    [KEY_MSG] = {"msg", KIND_TEXT, ALL, 0, 0, "\"note\"", "Sends a text beside the value."},
+    [KEY_MAP] = {"map", KIND_OBJECT, ALL, 0, 0, "{\"user\": 7}",
+                 "Sends a JSON object beside the value."},
+    [KEY_ADDITIONAL] = {"additional", KIND_ARRAY, ALL, 0, 0, "[1, 2]",
+                        "Sends a JSON array beside the value."},
+    [KEY_IN_ANSWER_TO] = {"in_answer_to", KIND_ID, SEND | ENQUEUE, 0, 0,
+                          "\"0123456789abcdef01234567\"",
+                          "Makes the message an answer to the one with this id."},
+    [KEY_DELETE_AFTER] = {"delete_after_processing", KIND_BOOL, ALL, 0, 0, "true",
+                          "Removes the message once a node has taken it."},
+    [KEY_DELETE_AFTER_MS] = {"delete_after_processing_ms", KIND_INT, ALL, 0, INT32_MAX, "\"1m\"",
+                             "Delays the removal. It needs the option delete_after_processing."},
+    [KEY_ID] = {"id", KIND_ID, ALL, 0, 0, "\"0123456789abcdef01234567\"",
+                "Gives the message this id of 24 hexadecimal digits."},
+    [KEY_MAX_ATTEMPTS] = {"max_attempts", KIND_INT, TO_ANY, 1, INT32_MAX, "3",
+                          "Limits how often the job is delivered before it becomes a dead letter."},
+    [KEY_ANSWERS] = {"answers", KIND_INT, REQUEST, 1, INT32_MAX, "3",
+                     "Lets a request wait for this many answers."},
+    [KEY_NODE] = {"node", KIND_TEXT, ALL, 0, 0, "\"ann\"",
+                  "Chooses which node of this connection sends."},
+    [KEY_ON_DUPLICATE] =
+        {"on_duplicate", KIND_TEXT, SEND | ENQUEUE, 0, 0, "\"replace\"",
+         "Sets the rule for duplicates: ignore, keep or replace. It needs the option key."},
+    [KEY_PART_OF] = {"part_of", KIND_TEXT, SEND | ENQUEUE, 0, 0, "\"photos\"",
+                     "Makes the job a member of this set."},
+    [KEY_WAIT_FOR] = {"wait_for", KIND_TEXT, SEND | ENQUEUE, 0, 0, "\"photos\"",
+                      "Holds the job back until the members of this set have ended."},
+    [KEY_ON_FAILURE] =
+        {"on_failure", KIND_TEXT, SEND | ENQUEUE, 0, 0, "\"run\"",
+         "Lets the job fail or run if a member is dead. It needs the option wait_for."},
 };
+
+msg_option_help msg_send_option_help(size_t i) {
+  if (i >= KEY_COUNT)
+    return (msg_option_help){0};
+  const struct key *k = &KEYS[i];
+  enum msg_verb verb = k->verbs & ENQUEUE ? MSG_VERB_ENQUEUE : MSG_VERB_REQUEST;
+  return (msg_option_help){VERBS[i == KEY_EXCLUSIVE ? MSG_VERB_SEND : verb], k->name, k->example,
+                           k->summary};
+}
 
 void msg_options_init(msg_options *o) {
   *o = (msg_options){.m = MSG_MESSAGE_INIT};

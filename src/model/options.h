@@ -24,6 +24,14 @@ typedef struct msg_options {
 /* The verb an options object belongs to: a key of another verb is an error that says so. */
 enum msg_verb { MSG_VERB_SEND, MSG_VERB_ENQUEUE, MSG_VERB_REQUEST, MSG_VERB_REPLY };
 
+/* The table msg_help shows these static texts for an option. */
+typedef struct msg_option_help {
+  const char *function; /* This is one of the functions that take the option. */
+  const char *name, *example, *summary;
+} msg_option_help;
+/** Describes option i of a send. After the last option, the name is NULL. */
+msg_option_help msg_send_option_help(size_t i);
+
 void msg_options_init(msg_options *o);
 void msg_options_clear(msg_options *o);
 /** Set one key. Booleans come as MSG_INT 0/1 with `is_bool`; 0 and 1 themselves do too.

@@ -55,6 +55,7 @@ static const char *const STATEMENTS[] = {
     "SELECT msg_redrive('*')",
     "SELECT msg_config('lease_ms', 7)",
     "SELECT msg_doctor()",
+    "SELECT count(*) FROM msg_help",
     "SELECT msg_close()",
     "BEGIN; SELECT msg_claim('work'); SAVEPOINT a; SELECT msg_enqueue('work', 2); ROLLBACK",
     "BEGIN; SELECT msg_claim('work'); SELECT msg_listen('a'); SELECT msg_claim('work'); ROLLBACK",

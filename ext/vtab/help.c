@@ -1,0 +1,90 @@
+/* help.c - the table msg_help, which collects its texts from where each name is declared. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "ext/connection/state.h"
+#include "ext/functions/functions.h"
+#include "ext/vtab/queue_def.h"
+#include "ext/vtab/snapshot.h"
+
+enum { KIND, NAME, USAGE, SUMMARY, COLUMNS };
+enum { USAGE_SIZE = 160 };
+enum option_syntax { JSON_MEMBER, MODULE_ARGUMENT };
+
+static void add_row(msg_rows *rows, msg_help help) {
+  msg_value *row = msg_rows_add(rows);
+  if (!row)
+    return;
+  char select[USAGE_SIZE];
+  snprintf(select, sizeof select, "SELECT * FROM %s", help.name);
+  msg_rows_text(rows, &row[KIND], help.kind);
+  msg_rows_text(rows, &row[NAME], help.name);
+  msg_rows_text(rows, &row[USAGE], help.usage ? help.usage : select);
+  msg_rows_text(rows, &row[SUMMARY], help.summary);
+}
+
+static void add_options(msg_rows *rows, msg_option_help (*describe)(size_t),
+                        enum option_syntax syntax) {
+  for (size_t i = 0; describe(i).name; i++) {
+    msg_option_help option = describe(i);
+    char usage[USAGE_SIZE];
+    snprintf(usage, sizeof usage,
+             syntax == JSON_MEMBER ? "%s(..., '{\"%s\": %s}')" : "%s(..., %s=%s)", option.function,
+             option.name, option.example);
+    add_row(rows, (msg_help){"option", option.name, usage, option.summary});
+  }
+}
+
+static bool needs_quotes(const char *value) {
+  return strspn(value, "0123456789") == 0 && strcmp(value, "true") != 0 &&
+         strcmp(value, "false") != 0 && strcmp(value, "null") != 0;
+}
+
+static void add_setting(msg_rows *rows, const msg_setting_info *setting) {
+  char usage[USAGE_SIZE];
+  bool quoted = needs_quotes(setting->dflt);
+  if (setting->runtime)
+    snprintf(usage, sizeof usage, quoted ? "msg_config('%s', '%s')" : "msg_config('%s', %s)",
+             setting->name, setting->dflt);
+  else
+    snprintf(usage, sizeof usage,
+             quoted ? "msg_open(..., '{\"%s\": \"%s\"}')" : "msg_open(..., '{\"%s\": %s}')",
+             setting->name, setting->dflt);
+  add_row(rows, (msg_help){"setting", setting->name, usage, setting->help});
+}
+
+static int compare_rows(const void *left, const void *right) {
+  const msg_value *a = left, *b = right;
+  int order = 0;
+  for (int column = KIND; order == 0 && column <= USAGE; column++)
+    order = strcmp(a[column].p, b[column].p);
+  return order;
+}
+
+static int load(msg_table *table, msg_rows *rows, msg_err *err) {
+  for (size_t i = 0; i < table->c->help_count; i++)
+    add_row(rows, table->c->help[i]);
+  add_options(rows, msg_send_option_help, JSON_MEMBER);
+  add_options(rows, msg_work_option_help, JSON_MEMBER);
+  add_options(rows, msg_listen_option_help, JSON_MEMBER);
+  add_options(rows, msg_queue_option_help, MODULE_ARGUMENT);
+  for (size_t i = 0; i < msg_settings_count(); i++)
+    add_setting(rows, msg_settings_info(i));
+  if (rows->nomem)
+    return msg_err_nomem(err);
+  qsort(rows->cells, rows->n, COLUMNS * sizeof *rows->cells, compare_rows);
+  return MSG_OK;
+}
+
+int msg_table_help_register(msg_connection *c) {
+  static const msg_snapshot_def table = {
+      .name = "msg_help",
+      .usage = "SELECT usage, summary FROM msg_help WHERE name LIKE '%claim%'",
+      .summary = "Describes every function, table, option and setting.",
+      .sql = "CREATE TABLE x(kind TEXT, name TEXT, usage TEXT, summary TEXT)",
+      .columns = COLUMNS,
+      .load = load,
+  };
+  return msg_snapshot_register(c, &table);
+}

@@ -1,0 +1,114 @@
+"""msg_help describes every name, and its usages agree with what the extension accepts."""
+
+# test-labels: local-only
+import os
+import re
+from pathlib import Path
+from unittest import mock
+
+from support import SOURCE, Case, Db, main
+
+# These statements stand for the usages of options, whose other arguments are left out.
+CALLS = {
+    "msg_send": "SELECT msg_send('t', 1, {})",
+    "msg_enqueue": "SELECT msg_enqueue('t', 1, {})",
+    "msg_request": "SELECT * FROM msg_request('t', 1, 1, {})",
+    "msg_listen": "SELECT msg_listen('t', {})",
+    "msg_work": "SELECT msg_work('t', 'SELECT 1', json_set({}, '$.idle_ms', 0))",
+    "msg_queue": "CREATE VIRTUAL TABLE q USING msg_queue(a TEXT, {})",
+}
+
+
+def argument_counts(usage: str) -> set[int]:
+    """Returns the counts as pragma_function_list shows them. A call may end before each bracket."""
+    if "..." in usage:
+        return {-1}
+    return {len(re.findall(r"\w+", usage[: end.start()])) - 1 for end in re.finditer(r"[\[)]", usage)}
+
+
+class Help(Case):
+    def fresh(self) -> Db:
+        return self.db("ann", path=":memory:")
+
+    def entries(self, kind: str) -> list[tuple[str, str, str]]:
+        rows = self.db().rows("SELECT name, usage, summary FROM msg_help WHERE kind = ?", kind)
+        self.assertTrue(rows)
+        return rows
+
+    def test_rows_are_sorted_and_have_short_sentences(self) -> None:
+        rows = self.db().rows("SELECT * FROM msg_help")
+        self.assertEqual(rows, sorted(set(rows)))
+        self.assertEqual({row[0] for row in rows}, {"function", "table", "option", "setting"})
+        for kind, name, usage, summary in rows:
+            with self.subTest(name):
+                self.assertIn(name, usage)
+                self.assertRegex(summary or "", r"^[A-Z].+\.$")
+                self.assertLessEqual(len(summary), 160 if kind == "setting" else 80)
+
+    def test_every_function_has_a_usage_with_its_argument_counts(self) -> None:
+        self.assertCountEqual(
+            [(name, count) for name, usage, _ in self.entries("function") for count in argument_counts(usage)],
+            self.db().rows("SELECT name, narg FROM pragma_function_list WHERE name GLOB 'msg_*'"),
+        )
+
+    def test_functions_name_their_arguments_as_the_manual_does(self) -> None:
+        pages = ("docs/reference/functions.md", "docs/guides/cache.md")
+        manual = "".join(Path(SOURCE, page).read_text("utf-8") for page in pages)
+        signatures = [re.findall(r"\w+", call) for call in re.findall(r"`(msg_\w+\(.*?\))`", manual)]
+        longest = {name: usage for name, usage, _ in self.entries("function")}
+        self.assertEqual([usage for usage in longest.values() if re.findall(r"\w+", usage) not in signatures], [])
+
+    def test_every_table_has_a_usage_that_runs(self) -> None:
+        modules = self.db().column("SELECT name FROM pragma_module_list WHERE name GLOB 'msg_*'")
+        self.assertCountEqual([name for name, _, _ in self.entries("table")], modules)
+        for name, usage, _ in self.entries("table"):
+            with self.subTest(name):
+                db = self.fresh()
+                db.enqueue("t")
+                db.con.execute(usage.replace("'5s'", "1"), db.claim("t")).fetchall()
+
+    def test_every_option_that_an_error_offers_has_a_row(self) -> None:
+        def family(function: str) -> str:
+            return "msg_send" if function in {"msg_enqueue", "msg_request"} else function
+
+        known = set()
+        for function, sql in CALLS.items():
+            unknown = "zzzzzzzz=1" if function == "msg_queue" else "json_object('zzzzzzzz', 1)"
+            error = self.assertFails("known are ", self.fresh().rows, sql.format(unknown))
+            known |= {(family(function), name) for name in error.split("known are ")[1].split(", ")}
+        self.assertCountEqual([(family(usage.split("(")[0]), name) for name, usage, _ in self.entries("option")], known)
+
+    def test_the_example_of_every_option_is_accepted(self) -> None:
+        examples = {name: usage[:-1].split("(..., ")[1] for name, usage, _ in self.entries("option")}
+        for name, usage, summary in self.entries("option"):
+            with self.subTest(usage):
+                function, example = usage[:-1].split("(..., ")
+                if needed := re.search(r"needs the option (\w+)", summary):
+                    example = f"json_patch({example}, {examples[needed[1]]})"
+                if function == "msg_queue" and name != "topic":
+                    example += ", " + examples["topic"]
+                self.assertIn(name, example)
+                self.fresh().rows(CALLS[function].format(example))
+
+    def test_every_setting_has_a_usage_that_sets_its_default(self) -> None:
+        settings = "SELECT name, value FROM msg_settings WHERE name <> 'sender_id'"
+        defaults = self.db().rows(settings)
+        described = [(name, summary) for name, _, summary in self.entries("setting")]
+        self.assertCountEqual(described, self.db().rows("SELECT name, help FROM msg_settings"))
+        for _, usage, _ in self.entries("setting"):
+            db = self.db(path=":memory:")
+            db.rows("SELECT " + usage.replace("...", "'local'"))
+            self.assertEqual(db.rows(settings), defaults, usage)
+
+    def test_it_opens_no_node_and_creates_nothing(self) -> None:
+        for target in ("local", "nonsense"):
+            with mock.patch.dict(os.environ, MSG_TARGET=target):
+                db = self.db()
+                self.assertTrue(db.rows("SELECT * FROM msg_help"))
+                self.assertIsNone(db.one("SELECT msg_node_serial()"))
+                self.assertEqual(db.rows("SELECT name FROM temp.sqlite_schema"), [])
+                self.assertEqual([file.stat().st_size for file in Path(self.directory).iterdir()], [0])
+
+
+if __name__ == "__main__":
+    main()
