@@ -15,6 +15,7 @@
 #include "ext/functions/doctor_sets.h"
 #include "ext/functions/doctor_topics.h"
 #include "ext/functions/functions.h"
+#include "ext/functions/stray_jobs.h"
 #include "ext/transaction/dispatch.h"
 
 /* One listing under way. */
@@ -122,6 +123,8 @@ static int tell_connection(const struct examination *x, msg_err *err) {
   int rc = tell_trust(x, err);
   if (rc == MSG_OK)
     rc = tell_hidden_tables(x, err);
+  if (rc == MSG_OK)
+    rc = msg_doctor_stray_jobs(x->c, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = tell_unattended_outbox(x, err);
   if (rc != MSG_OK)

@@ -217,6 +217,11 @@ static void dependencies(void **state) {
   each_allocation(send, "SELECT msg_doctor()");
 }
 
+static void stray_jobs(void **state) {
+  (void)state;
+  each_allocation("SELECT msg_open(); CREATE TABLE msg_jobs(topic, value)", "SELECT msg_doctor()");
+}
+
 static void history(void **state) {
   static const char setup[] =
       "INSERT INTO msg_policies(topic, keep_ms) VALUES('*', '1d');"
@@ -261,6 +266,7 @@ int main(void) {
       cmocka_unit_test(first_verbs_in_a_file),
       cmocka_unit_test(policies),
       cmocka_unit_test(dependencies),
+      cmocka_unit_test(stray_jobs),
       cmocka_unit_test(history),
       cmocka_unit_test(loading),
   };
