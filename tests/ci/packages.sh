@@ -253,6 +253,8 @@ copy_for_drivers() {
   run frameworks
   local tools
   tools=$(tests/ci/drivers.sh)
+  MSG_DATA_TOOLS=$(tests/ci/data-tools.sh)
+  export MSG_DATA_TOOLS
   copy_packages "$tools"                       # Node.js finds the npm packages in the folder above.
   rm "$work/built/node_modules/better-sqlite3" # That one is built for another Node.js.
   PATH=$tools/node/bin:$tools/node_modules/.bin:$PATH

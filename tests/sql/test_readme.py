@@ -17,7 +17,7 @@ Comments right before a block change that:
                                      terminal
   <!-- terminal NAME, keeps running -->  one command that must run until the next such block of its terminal, or the
                                      end of the page
-The blocks of a page share one directory, where msg.so, build/msg.so and the repository's sql/ are found.
+The blocks of a page share one directory, where msg.so, build/msg.so and the repository's sql/ and examples/ are found.
 """
 import glob
 import os
@@ -143,7 +143,8 @@ class Page:
         os.mkdir(os.path.join(self.directory, "build"))
         for name in ("msg.so", "build/msg.so"):
             os.symlink(MSG_SO, os.path.join(self.directory, name))
-        os.symlink(os.path.join(SOURCE, "sql"), os.path.join(self.directory, "sql"))
+        for name in ("sql", "examples"):
+            os.symlink(os.path.join(SOURCE, name), os.path.join(self.directory, name))
         self.shells, self.waiting, self.errors = {}, None, []
         self.running = {}
         self.database = 0
@@ -191,6 +192,7 @@ class Page:
         """Starts a command that keeps running. One that names its own target does not get the test's options."""
         self.stop(name)
         env = {key: value for key, value in os.environ.items() if key != "MSG_OPTIONS" or "MSG_TARGET=" not in command}
+        env["TMPDIR"] = self.directory  # The command will be killed, so it cannot remove its temporary files.
         command = re.sub(r"\bsqlite3\b", SQLITE3, command)
         process = subprocess.Popen("exec env " + command, shell=True, cwd=self.directory, env=env,
                                    stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
