@@ -111,5 +111,7 @@ static const sqlite3_module MODULE = {
 };
 
 int msg_table_job_list_register(msg_connection *c) {
-  return msg_table_register(c, "msg_job_list", &MODULE);
+  return msg_table_register(c, "msg_job_list", &MODULE,
+                            "SELECT * FROM msg_job_list ORDER BY due LIMIT 20",
+                            "Lists the unfinished jobs and dead letters in short rows.");
 }

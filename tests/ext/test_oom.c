@@ -55,6 +55,7 @@ static const char *const STATEMENTS[] = {
     "SELECT msg_redrive('*')",
     "SELECT msg_config('lease_ms', 7)",
     "SELECT msg_doctor()",
+    "SELECT count(*) FROM msg_help",
     "SELECT msg_close()",
     "BEGIN; SELECT msg_claim('work'); SAVEPOINT a; SELECT msg_enqueue('work', 2); ROLLBACK",
     "BEGIN; SELECT msg_claim('work'); SELECT msg_listen('a'); SELECT msg_claim('work'); ROLLBACK",
@@ -216,6 +217,11 @@ static void dependencies(void **state) {
   each_allocation(send, "SELECT msg_doctor()");
 }
 
+static void stray_jobs(void **state) {
+  (void)state;
+  each_allocation("SELECT msg_open(); CREATE TABLE msg_jobs(topic, value)", "SELECT msg_doctor()");
+}
+
 static void history(void **state) {
   static const char setup[] =
       "INSERT INTO msg_policies(topic, keep_ms) VALUES('*', '1d');"
@@ -260,6 +266,7 @@ int main(void) {
       cmocka_unit_test(first_verbs_in_a_file),
       cmocka_unit_test(policies),
       cmocka_unit_test(dependencies),
+      cmocka_unit_test(stray_jobs),
       cmocka_unit_test(history),
       cmocka_unit_test(loading),
   };
