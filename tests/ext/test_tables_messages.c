@@ -19,10 +19,10 @@ static const char *plan_of(const char *query) {
   out[0] = '\0';
   while (sqlite3_step(stmt) == SQLITE_ROW) {
     const char *detail = (const char *)sqlite3_column_text(stmt, 3);
-    const char *words = strstr(detail, "INDEX ");
+    const char *words = strchr(detail, ':');
     size_t n = strlen(out);
     if (words)
-      snprintf(out + n, sizeof out - n, "%s%s", n ? " / " : "", words + 8);
+      snprintf(out + n, sizeof out - n, "%s%s", n ? " / " : "", words + 1);
     else if (strstr(detail, "B-TREE"))
       snprintf(out + n, sizeof out - n, " +sort");
   }

@@ -57,7 +57,7 @@ class Pushdown(support.Case):
         for topic in TOPICS:
             dead, retried, _ = db.claims(topic, 3, 20 * HOUR_MS)
             db.one("SELECT msg_reject(?, ?)", dead["id"], self.random.choice(NAMES))
-            db.one("SELECT msg_release(?, '30h')", retried["id"])
+            db.one("INSERT INTO msg_acks(id, action, delay_ms) VALUES (?, 'release', '30h')", retried["id"])
         holder = self.db("you", {"use_change_stream": False})
         holder.claims("mail", 2, 21 * HOUR_MS)
         if support.MONGODB:

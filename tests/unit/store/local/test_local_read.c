@@ -221,7 +221,7 @@ static void finds_go_by_their_indexes(void **state) {
   PLAN_HAS(&f, "INTEGER PRIMARY KEY (rowid>?)");
   assert_null(strstr(plan_of(&f), "TEMP B-TREE"));
   f.seq.hi = 1;
-  int planned = seen_count;
+  size_t planned = seen_count;
   sqlite3_trace_v2(a.db, SQLITE_TRACE_STMT, note_statement, NULL);
   find(&a, &f);
   sqlite3_trace_v2(a.db, 0, NULL, NULL);
