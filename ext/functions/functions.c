@@ -59,6 +59,8 @@ static const msg_function FUNCTIONS[] = {
     {"msg_unlisten", 1, 1, 0, 0, msg_run_unlisten},
     {"msg_pause", 1, 1, 0, 0, msg_run_pause},
     {"msg_resume", 1, 1, 0, 0, msg_run_resume},
+    {"msg_pause_topic", 1, 1, DIRECT | GIVES_JSON, true, msg_run_pause_topic},
+    {"msg_resume_topic", 1, 1, DIRECT | GIVES_JSON, false, msg_run_pause_topic},
     {"msg_purge", 1, 1, DIRECT, 0, msg_run_purge},
     {"msg_redrive", 1, 1, DIRECT, 0, msg_run_redrive},
     {"msg_policy", 1, 2, 0, 0, msg_run_policy},

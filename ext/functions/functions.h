@@ -81,6 +81,8 @@ int msg_run_check_locks(msg_invocation *in, msg_err *err);
 /** Fails with MSG_MISUSE if a second copy of SQLite has one of the connection's files open.
  *  Sets `warning` if such a file was deleted while in use. */
 int msg_check_locks(msg_connection *c, msg_err *warning, msg_err *err);
+/* pause_topic.c: verb is true to pause, and false to resume. */
+int msg_run_pause_topic(msg_invocation *in, msg_err *err);
 /* topics.c */
 int msg_run_listen(msg_invocation *in, msg_err *err);
 int msg_run_unlisten(msg_invocation *in, msg_err *err);

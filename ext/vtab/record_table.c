@@ -6,6 +6,7 @@
 #include "base/thread.h"
 #include "engine/node/policies.h"
 #include "engine/outbox/channel.h"
+#include "engine/write/records.h"
 #include "ext/host/values.h"
 
 typedef struct record_table {
@@ -20,38 +21,22 @@ typedef struct view {
   const msg_record_table_def *def;
   msg_node *node;
   msg_call call;
-  const msg_buffer *buffer;
   msg_rows *rows;
 } view;
 
 /* A statement that writes must see the earlier commits, or a DELETE would miss a pending INSERT. */
 static int open_view(record_table *t, enum msg_call_kind kind, view *v, msg_err *err) {
-  static const msg_buffer empty;
   msg_opened *o;
   int rc = msg_table_call(&t->base.table, NULL, kind, &o, &v->call, err);
   if (rc != MSG_OK)
     return rc;
   v->def = t->def;
   v->node = o->node;
-  v->buffer = o->channel ? &o->channel->txn->buffer : &empty;
   if (!o->channel || !t->writing || t->delivered == o)
     return MSG_OK;
   rc = msg_channel_deliver_changes(o->channel, &v->call, err);
   t->delivered = rc == MSG_OK ? o : NULL;
   return rc;
-}
-
-static const msg_change *find_change(const view *v, const char *name) {
-  return msg_buffer_find_change(v->buffer, msg_node_store(v->node), v->def->kind, name);
-}
-
-/* Returns NULL unless write `i` of the transaction is a change of this table. */
-static const msg_change *change_at(const view *v, size_t i) {
-  const msg_write *w = v->buffer->at[i];
-  const msg_change *c = &w->record.change;
-  return c->kind && w->store == msg_node_store(v->node) && strcmp(c->kind, v->def->kind) == 0
-             ? c
-             : NULL;
 }
 
 /* --- reading ------------------------------------------------------------------------------- */
@@ -64,16 +49,15 @@ static void add_row(const view *v, const char *name, const char *body) {
   v->def->show(body, v->rows, row);
 }
 
-static int add_unchanged(void *arg, const msg_named_record *record, msg_err *err) {
+static int add_record(void *arg, const msg_named_record *record, msg_err *err) {
   const view *v = arg;
-  if (!find_change(v, record->name))
-    add_row(v, record->name, record->body);
+  add_row(v, record->name, record->body);
   return v->rows->nomem ? msg_err_nomem(err) : MSG_OK;
 }
 
 /* Leaves *body NULL if there is no such row. */
 static int read_body(const view *v, const char *name, char **body, msg_err *err) {
-  const msg_change *c = find_change(v, name);
+  const msg_change *c = msg_records_find_change(&v->call, v->def->kind, name);
   int64_t version;
   if (!c)
     return v->call.session->ops->records.get(v->call.session, v->def->kind, name, body, &version,
@@ -98,14 +82,7 @@ int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err) {
     return rc;
   if (rows->key && msg_key_check("name", rows->key, NULL) == MSG_OK)
     return load_one(&v, rows->key, err);
-  const msg_record_range all = {.kind = v.def->kind};
-  rc = v.call.session->ops->records.list(v.call.session, &all, add_unchanged, &v, err);
-  for (size_t i = 0; rc == MSG_OK && i < v.buffer->n; i++) {
-    const msg_change *c = change_at(&v, i);
-    if (c && c->body && c == find_change(&v, c->name))
-      add_row(&v, c->name, c->body);
-  }
-  return rc;
+  return msg_records_list(&v.call, v.def->kind, add_record, &v, err);
 }
 
 int msg_record_table_read(msg_connection *c, const msg_record_table_def *def, msg_rows *rows,
@@ -118,11 +95,7 @@ int msg_record_table_read(msg_connection *c, const msg_record_table_def *def, ms
 
 /* Asks the store only for the record that would fill the table, so that it sends no others. */
 static int check_room(const view *v, const char *name, msg_err *err) {
-  int64_t room = (int64_t)v->def->max_rows;
-  for (size_t i = 0; i < v->buffer->n; i++) {
-    const msg_change *c = change_at(v, i);
-    room -= c ? (c->body != NULL) - (c->previous != NULL) : 0;
-  }
+  int64_t room = (int64_t)v->def->max_rows - msg_records_added(&v->call, v->def->kind);
   const msg_record_range last = {.kind = v->def->kind, .skip = (size_t)room - 1, .limit = 1};
   msg_session *session = v->call.session;
   int rc = room > 0

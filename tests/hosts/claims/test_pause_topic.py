@@ -1,0 +1,83 @@
+"""msg_pause_topic and msg_resume_topic bind all workers, and keep the limits of each topic."""
+
+import json
+
+import support
+from support import clock
+
+
+class PauseTopic(support.Case):
+    def setUp(self) -> None:
+        super().setUp()
+        self.n = self.db()
+        self.n.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('a.*', 5), ('a.own', 6), ('*.europe', 7)")
+        self.n.rows("INSERT INTO msg_policies(topic, keep_ms) VALUES ('a.kept', 9000)")
+        self.before = self.policies()
+
+    def policies(self) -> list[tuple]:
+        return self.n.rows("SELECT *, keep_ms, for_pause FROM msg_policies ORDER BY topic")
+
+    def call(self, verb: str, topic: str | None) -> list[str]:
+        return json.loads(self.n.one(f"SELECT msg_{verb}_topic(?)", topic))
+
+    def test_a_pause_keeps_the_limits_and_resuming_restores_the_policies(self) -> None:
+        limits = {"a.plain": 5, "a.kept": 5, "a.own": 6, "a.europe": 7, "b.europe": 7, "b": None}
+        for topic in limits:
+            self.n.enqueue(topic)
+        cases = {topic: [topic] for topic in limits}
+        cases |= {"a.*": ["a.*", "a.europe", "a.own"], "*": ["*", "*.europe", "a.*", "a.own"]}
+        sql = "SELECT msg_policy(?1, 'paused') = msg_topic_matches(?2, ?1), msg_policy(?1, 'max_claimed')"
+        for name, changed in cases.items():
+            self.assertEqual([self.call("pause", name), self.call("pause", name)], [changed, []])
+            for topic, limit in limits.items():
+                self.assertEqual(self.n.rows(sql, topic, name), [(1, limit)], (name, topic))
+            self.assertEqual([self.call("resume", name), self.call("resume", name)], [changed, []])
+            self.assertEqual(self.policies(), self.before)
+
+    def test_it_binds_another_process(self) -> None:
+        self.n.enqueue("a.plain")
+        self.call("pause", "a.plain")
+        self.assertEqual(self.worker().rows("SELECT topic FROM msg_claim('*')"), [])
+        self.call("resume", "a.plain")
+        self.assertEqual(self.worker().rows("SELECT topic FROM msg_claim('*')"), [["a.plain"]])
+
+    def test_it_resumes_what_version_0_4_has_paused(self) -> None:
+        self.n.rows(
+            "INSERT OR REPLACE INTO msg_policies(topic, max_claimed, keep_ms, paused, for_pause)"
+            " VALUES ('a.plain', 5, NULL, 1, 1), ('a.kept', 5, 9000, 1, 1), ('a.own', 6, NULL, 1, 0)"
+        )
+        released = self.policies()
+        names = self.call("resume", "*")
+        self.assertEqual(self.policies(), self.before)
+        for name in names:
+            self.call("pause", name)
+        self.assertEqual(self.policies(), released)
+
+    def test_it_is_part_of_the_transaction(self) -> None:
+        paused = "SELECT msg_policy('c.1', 'paused')"
+        other = self.db()
+        for ending, expected in ("ROLLBACK", 0), ("COMMIT", 1):
+            with clock.paused():  # No cache of the policies expires by itself.
+                self.n.rows("BEGIN")
+                self.assertEqual([self.call("pause", "c.1"), self.call("pause", "c.1")], [["c.1"], []])
+                self.n.rows(paused)
+                self.assertEqual(other.one(paused), 0)
+                self.n.rows(ending)
+                self.assertEqual([self.n.one(paused), other.one(paused)], [expected] * 2)
+
+    def test_refusals(self) -> None:
+        self.call("pause", "a.*")
+        self.assertFails("paused by the policy 'a.*'", self.call, "resume", "a.plain")
+        for topic in None, "", "a[":
+            self.assertFails("msg: INVALID:", self.call, "pause", topic)
+        self.assertFails("msg: READONLY:", self.db(options={"read_only": True}).one, "SELECT msg_pause_topic('b')")
+
+    @support.local_only("The limit is the engine's, and filling a server is slow.")
+    def test_the_number_of_policies_is_limited(self) -> None:
+        self.n.rows("INSERT INTO msg_policies(topic) SELECT 't' || key FROM json_each(?)", str([0] * 996))
+        self.assertFails("at most 1000 policies", self.call, "pause", "t*")
+        self.assertEqual(self.call("pause", "t1"), ["t1"])
+
+
+if __name__ == "__main__":
+    support.main()
