@@ -62,7 +62,7 @@ static int choose_overlapped(void *arg, const msg_count *topic) {
   if (!msg_pattern_match(p->target, topic->name))
     return MSG_OK;
   const policy_row *row = limits_of(p, topic->name);
-  if (!row || row == p->target_limits || is_paused(row) || covers(p->target, row->pattern))
+  if (row == p->target_limits || is_paused(row) || (row && covers(p->target, row->pattern)))
     return MSG_OK;
   return msg_texts_add(p->names, topic->name);
 }

@@ -34,6 +34,12 @@ class PauseTopic(support.Case):
             self.assertEqual([self.call("resume", name), self.call("resume", name)], [changed, []])
             self.assertEqual(self.policies(), self.before)
 
+    def test_a_pattern_that_only_matches_the_text_of_another_spares_no_topic(self) -> None:
+        self.n.enqueue("long")
+        self.call("pause", "?")
+        self.call("pause", "*")
+        self.assertEqual(self.n.claims("long"), [])
+
     def test_it_binds_another_process(self) -> None:
         self.n.enqueue("a.plain")
         self.call("pause", "a.plain")
