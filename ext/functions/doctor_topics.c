@@ -1,12 +1,14 @@
 /* One count of the topics finds the candidates. Messages are read only for the few topics that get
- * a row about a long claim. */
+ * a row about a long claim, and by the diagnosis of backlogs. */
 #include "ext/functions/doctor_topics.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "base/str.h"
 #include "base/texts.h"
 #include "engine/flow/level.h"
+#include "engine/monitor/diagnosis.h"
 
 enum { ROWS_MAX = 10, MINUTE_MS = 60000, LONG_CLAIM_MS = 60 * MINUTE_MS, TEXT_MAX = 400 };
 enum finding { FULL, PAUSED, LONG_CLAIM, FINDINGS };
@@ -50,8 +52,11 @@ static int report_policy_pause(examination *x, const char *topic, int64_t ready,
   char text[TEXT_MAX];
   snprintf(text, sizeof text, "%s: %lld ready, paused by the policy '%s'", msg_show(topic).s,
            (long long)ready, msg_show(policy).s);
-  return report(x, PAUSED, text,
-                "no worker can claim from it: set paused = 0 in that row of msg_policies");
+  msg_str advice = MSG_STR_INIT;
+  msg_advise_resuming(&advice, policy);
+  int rc = advice.nomem ? MSG_NOMEM : report(x, PAUSED, text, advice.s);
+  msg_str_clear(&advice);
+  return rc;
 }
 
 static int check_pauses(examination *x, const msg_count *topic, const struct msg_policy_row *row) {
@@ -110,13 +115,15 @@ static int64_t long_claim_minutes(const examination *x, int64_t since_ms) {
 }
 
 static int report_claim(const examination *x, const msg_message *job, int64_t minutes) {
-  char text[TEXT_MAX], id[MSG_OID_HEX + 1];
+  char text[TEXT_MAX], advice[TEXT_MAX], id[MSG_OID_HEX + 1];
   msg_oid_hex(&job->id, id);
   snprintf(text, sizeof text, "%s: job %s, claimed by %s for %lld minutes", msg_show(job->topic).s,
            id, msg_show(job->owner).s, (long long)minutes);
-  return x->fn(x->arg, KINDS[LONG_CLAIM].item, text,
-               "if its worker hangs or is gone, stop that worker and free the job with "
-               "DELETE FROM msg_locks WHERE id = ...");
+  snprintf(advice, sizeof advice,
+           "if its worker hangs or is gone, stop that worker and free the job with "
+           "DELETE FROM msg_locks WHERE id = '%s';",
+           id);
+  return x->fn(x->arg, KINDS[LONG_CLAIM].item, text, advice);
 }
 
 /* Names one job of the topic, unless its long claims have ended since they were counted. */
@@ -142,6 +149,22 @@ static int check_claims(const examination *x, const char *topic, msg_err *err) {
   }
   find->ops->find_close(find);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+/* ---- backlogs ---- */
+
+/* Advice makes a finding a warning. Other backlogs can be normal, and a pause has its own item. */
+static int report_backlog(void *arg, const msg_diagnosis *d) {
+  const examination *x = arg;
+  msg_str text = MSG_STR_INIT;
+  msg_str_appendf(&text, "%s: %.*s", d->topic, (int)strlen(d->explanation) - 1, d->explanation);
+  if (!text.nomem)
+    msg_utf8_repair(text.s);
+  int rc = text.nomem ? MSG_NOMEM
+                      : x->fn(x->arg, d->stalled ? "stalled topic" : "backlog", text.s,
+                              d->stalled ? d->advice : NULL);
+  msg_str_clear(&text);
+  return rc;
 }
 
 /* ---- all topics ---- */
@@ -191,6 +214,8 @@ int msg_doctor_topics(msg_node *node, msg_session *session, msg_doctor_fn fn, vo
     rc = check_claims(&x, x.stalled.at[i], err);
   for (enum finding kind = 0; rc == MSG_OK && kind < FINDINGS; kind++)
     rc = report_omitted(&x, kind);
+  if (rc == MSG_OK)
+    rc = msg_diagnose(session, NULL, report_backlog, &x, err);
 done:
   msg_texts_clear(&x.stalled);
   msg_texts_clear(&x.pausing);

@@ -93,6 +93,7 @@ static const struct section {
   const char *title, *table;
   const msg_record_table_def *records; /* Without this or a table, it is the dead letters. */
 } SECTIONS[] = {{.title = "Topics", .table = "msg_topics"},
+                {.title = "Backlogs", .table = "msg_backlogs"},
                 {.title = "Flow control", .table = "msg_flow"},
                 {.title = "Senders", .table = "msg_senders"},
                 {.title = "Listeners", .table = "msg_listeners"},
@@ -168,6 +169,16 @@ static void write_table(msg_str *out, const msg_snapshot_def *def, const msg_row
                     ROWS_MAX, def->name);
 }
 
+/* The rest of the report is still useful to a user who may not read one part. */
+static int write_if_forbidden(msg_str *out, int rc, const msg_err *err) {
+  if (rc != MSG_AUTH)
+    return rc;
+  msg_str_append(out, "<p>This part is not readable: ");
+  msg_html_text(out, err->text);
+  msg_str_append(out, "</p>");
+  return MSG_OK;
+}
+
 static int write_section(msg_connection *c, size_t index, msg_str *out, msg_err *err) {
   const struct section *section = &SECTIONS[index];
   const msg_snapshot_def *def = section->records ? &section->records->snapshot
@@ -182,7 +193,9 @@ static int write_section(msg_connection *c, size_t index, msg_str *out, msg_err 
   if (rows.nomem)
     rc = msg_err_nomem(err);
   msg_str_appendf(out, "<section id='s%zu'><h2>%s</h2>", index, section->title);
-  if (rc == MSG_OK && rows.n > 0)
+  if (rc != MSG_OK)
+    rc = write_if_forbidden(out, rc, err);
+  else if (rows.n > 0)
     write_table(out, def, &rows);
   else
     msg_str_append(out, "<p>None.</p>");
@@ -204,7 +217,7 @@ int msg_report_write(msg_connection *c, msg_session *s, const char *queue, msg_s
   for (size_t i = 0; i < sections; i++)
     msg_str_appendf(out, "<a href='#s%zu'>%s</a>", i, SECTIONS[i].title);
   msg_str_append(out, "</nav>\n");
-  int rc = msg_charts_write(s, out, err);
+  int rc = write_if_forbidden(out, msg_charts_write(s, out, err), err);
   for (size_t i = 0; rc == MSG_OK && i < sections; i++)
     rc = write_section(c, i, out, err);
   msg_str_append(out, "</body></html>\n");

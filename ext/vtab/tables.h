@@ -22,6 +22,8 @@ int msg_table_runs_register(msg_connection *c);
 int msg_table_schedules_register(msg_connection *c);
 /* sets.c: msg_sets */
 int msg_table_sets_register(msg_connection *c);
+/* backlogs.c: msg_backlogs */
+int msg_table_backlogs_register(msg_connection *c);
 /* steps.c: msg_steps */
 int msg_table_steps_register(msg_connection *c);
 /* policies.c: msg_policies */

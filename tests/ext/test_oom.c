@@ -202,6 +202,12 @@ static void policies(void **state) {
                   "SELECT msg_claim('t*')");
   each_allocation(setup, "SELECT * FROM msg_policies, msg_flow, msg_senders");
   each_allocation(setup, "DELETE FROM msg_policies");
+  each_allocation(setup, "SELECT msg_pause_topic('*'), msg_resume_topic('*')");
+  each_allocation(
+      "INSERT INTO msg_policies(topic, max_claimed) VALUES('t', 1);"
+      "INSERT INTO msg_jobs(topic, timestamp, deliver_at) VALUES('t', 9, 9), ('t', 9, 9);"
+      "SELECT msg_sample(), msg_claim('t')",
+      "SELECT * FROM msg_backlogs");
   each_allocation(FILLED, "REPLACE INTO msg_policies(topic, high_water) VALUES('w*', 1)");
 }
 

@@ -1,0 +1,263 @@
+/* Each rule either writes its explanation and advice and returns the cause, or returns NULL. The
+ * first rule that applies decides. tests/hosts/monitoring/test_advice.py runs the statements. */
+#include "engine/monitor/diagnosis.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/real.h"
+#include "engine/monitor/evidence.h"
+
+enum { STALLED_MS = 60000 };
+static const char NO_WORKER[] = "no_worker", UNKNOWN[] = "unknown";
+
+typedef struct finding {
+  msg_str text, advice;
+} finding;
+
+/* ---- wording ---- */
+
+/* Appends SQL that has `name` as a string literal between two fixed parts. */
+static void append_sql(msg_str *out, const char *before, const char *name, const char *after) {
+  msg_str_appendf(out, "%s'", before);
+  for (; *name; name++)
+    msg_str_appendn(out, *name == '\'' ? "''" : name, *name == '\'' ? 2 : 1);
+  msg_str_appendf(out, "'%s", after);
+}
+
+/* printf would write the decimal separator of the host's locale. */
+static msg_real_text number(double value) {
+  msg_real_text text = msg_real_format(value);
+  char *point = strchr(text.s, '.');
+  if (point && strcmp(point, ".0") == 0)
+    *point = '\0';
+  return text;
+}
+
+/* Rounds to a whole number, but keeps at least two digits. */
+static msg_real_text rounded(double value) {
+  double scale = 1;
+  while (value > 0 && value * scale < 10)
+    scale *= 10;
+  int64_t halves = (int64_t)(2 * value * scale), whole = (halves + 1) / 2;
+  return number((double)whole / scale);
+}
+
+/* Returns how long the due jobs take at this rate, in its two largest units, such as "3m 20s". */
+static msg_shown drain_time(const msg_evidence *e, double per_s) {
+  static const long long SECONDS[] = {86400, 3600, 60, 1};
+  static const char UNITS[] = "dhms";
+  double exact = (double)(e->count.ready + e->count.blocked + e->count.claimed) / per_s;
+  long long seconds = exact < 1 ? 1 : (long long)(exact < 1e15 ? exact : 1e15);
+  size_t i = 0;
+  while (i < 3 && seconds < SECONDS[i])
+    i++;
+  msg_shown text;
+  int n = snprintf(text.s, sizeof text.s, "%lld%c", seconds / SECONDS[i], UNITS[i]);
+  long long rest = i < 3 ? seconds % SECONDS[i] / SECONDS[i + 1] : 0;
+  if (rest > 0)
+    snprintf(text.s + n, sizeof text.s - (size_t)n, " %lld%c", rest, UNITS[i + 1]);
+  return text;
+}
+
+/* ---- rates ---- */
+
+static double per_second(int64_t count, int64_t span_ms) {
+  return span_ms > 0 ? 1000 * (double)count / (double)span_ms : 0;
+}
+
+static double ended_per_s(const msg_evidence *e) {
+  return e->samples.span_ms > 0 ? per_second(e->samples.acked + e->samples.dead, e->samples.span_ms)
+                                : per_second(e->runs.done + e->runs.dead, e->runs.span_ms);
+}
+
+/* Continues a sentence with how fast the backlog changes, and returns the cause that this shows. */
+static const char *append_pace(const msg_evidence *e, msg_str *text) {
+  double ended = ended_per_s(e), sent = per_second(e->samples.sent, e->samples.span_ms);
+  if (ended <= 0) {
+    msg_str_append(text, e->samples.span_ms > 0 || e->runs.all > 0
+                             ? "; no job is known to have ended recently"
+                             : "; how fast jobs arrive and end is not known without samples");
+    return UNKNOWN;
+  }
+  if (e->samples.span_ms == 0 || e->count.broadcasts > 0) { /* Broadcasts count as sent too. */
+    msg_str_appendf(text,
+                    "; %s/s end, so it would drain in %s if no more came, but how many arrive is "
+                    "not known",
+                    rounded(ended).s, drain_time(e, ended).s);
+    return UNKNOWN;
+  }
+  if (sent < ended) {
+    msg_str_appendf(text,
+                    "; jobs end faster than they arrive (%s/s in, %s/s out), so it drains in %s",
+                    rounded(sent).s, rounded(ended).s, drain_time(e, ended - sent).s);
+    return "draining";
+  }
+  msg_str_appendf(
+      text,
+      "; jobs arrive %s they end (%s/s in, %s/s out), and it would drain in %s if no more came",
+      sent > ended ? "faster than" : "as fast as", rounded(sent).s, rounded(ended).s,
+      drain_time(e, ended).s);
+  return "growing";
+}
+
+/* ---- the rules ---- */
+
+void msg_advise_resuming(msg_str *advice, const char *policy) {
+  append_sql(advice,
+             "to let workers claim all that this policy covers, run SELECT msg_resume_topic(",
+             policy, ");");
+}
+
+static const char *paused(const msg_evidence *e, finding *f) {
+  if (!e->policy->paused)
+    return NULL;
+  msg_str_appendf(&f->text, "It is paused by the policy '%s'", e->policy_name);
+  msg_advise_resuming(&f->advice, e->policy_name);
+  return "paused";
+}
+
+static const char *failing(const msg_evidence *e, finding *f) {
+  long long waiting = e->failed, runs = e->runs.all, lost = e->runs.lost;
+  if (e->mostly_failed)
+    msg_str_appendf(&f->text, "At least %lld %s for a retry", waiting,
+                    waiting == 1 ? "job has failed and waits" : "jobs have failed and wait");
+  else if (2 * lost > runs)
+    msg_str_appendf(&f->text, "A worker died or lost its lease in %lld of %lld recent attempts",
+                    lost, runs);
+  else if (2 * e->runs.done < runs)
+    msg_str_appendf(&f->text, "Its jobs fail: %lld of %lld recent attempts did",
+                    runs - e->runs.done, runs);
+  else if (e->samples.dead > e->samples.acked)
+    msg_str_appendf(&f->text, "Its jobs fail: %s/s become dead letters, and %s/s succeed",
+                    rounded(per_second(e->samples.dead, e->samples.span_ms)).s,
+                    rounded(per_second(e->samples.acked, e->samples.span_ms)).s);
+  else if (waiting > 0 && e->samples.span_ms > 0 && e->samples.acked == 0)
+    msg_str_appendf(&f->text,
+                    "Its jobs fail: none has succeeded recently, and at least %lld will be retried",
+                    waiting);
+  else
+    return NULL;
+  append_sql(&f->advice,
+             "to see the errors, run SELECT reason, count(*) FROM msg_messages WHERE topic = ",
+             e->count.name, " AND attempts > 0 GROUP BY reason;");
+  return "failing";
+}
+
+static const char *unknown_worker(finding *f, const char *text) {
+  msg_str_append(&f->text, text);
+  msg_str_append(&f->advice, "check that a worker for this topic is running");
+  return UNKNOWN;
+}
+
+static const char *unclaimed(const msg_evidence *e, finding *f) {
+  if (!e->ready_overdue || e->served)
+    return NULL;
+  if (e->claims > 0 && e->claims == e->claims_of_dead_nodes)
+    return unknown_worker(
+        f, "The workers that have claimed its jobs show no sign of life, and no other is known");
+  if (e->claims > 0 || e->count.claimed > 0)
+    return NULL;
+  if (ended_per_s(e) > 0 || e->runs.all > e->runs.lost) {
+    const char *cause = failing(e, f);
+    if (cause)
+      return cause;
+    return unknown_worker(f, "Its jobs ran recently, but no live worker is known to serve it now");
+  }
+  if (e->lacks_records)
+    return unknown_worker(
+        f, "None of its jobs is running, and its policy and its workers cannot be read");
+  msg_str_append(&f->text, "Nobody claims it: none of its jobs is running, and no live worker is "
+                           "known to serve it");
+  if (e->has_silent_worker)
+    msg_str_append(&f->text, ", though a node that runs other jobs does not say what it serves");
+  msg_str_append(&f->advice, "start a worker for this topic, or cancel its jobs");
+  return NO_WORKER;
+}
+
+static const char *limited(const msg_evidence *e, finding *f) {
+  long long most = e->policy->max_claimed;
+  double rate = e->policy->rate_per_s;
+  if (most > 0 && e->count.claimed >= most) {
+    msg_str_appendf(&f->text, "It is at the limit max_claimed = %lld of the policy '%s'", most,
+                    e->policy_name);
+    append_pace(e, &f->text);
+    append_sql(&f->advice,
+               "if the topics of this policy may run more jobs at once, run "
+               "UPDATE msg_policies SET max_claimed = 2 * max_claimed WHERE topic = ",
+               e->policy_name, ";");
+    return "max_claimed";
+  }
+  if (e->group_overdue) {
+    msg_str_append(&f->text, "Its jobs wait in groups, which run one job at a time");
+    append_pace(e, &f->text);
+    msg_str_append(&f->advice, "spread the jobs over more groups, or make them faster");
+    return "group";
+  }
+  /* A worker with nothing to do also shows that the limit holds it back. */
+  if (rate <= 0 || (ended_per_s(e) < 0.8 * rate && !e->has_idle_worker))
+    return NULL;
+  msg_str_appendf(
+      &f->text,
+      "It is limited to rate_per_s = %s of the policy '%s', and needs %s or more to drain",
+      number(rate).s, e->policy_name, drain_time(e, rate).s);
+  append_sql(&f->advice,
+             "if the topics of this policy may run faster, run "
+             "UPDATE msg_policies SET rate_per_s = 2 * rate_per_s WHERE topic = ",
+             e->policy_name, ";");
+  return "rate_per_s";
+}
+
+static const char *slow(const msg_evidence *e, finding *f) {
+  if (e->claims > 0) {
+    msg_str_appendf(&f->text, "%lld of its jobs %s running", (long long)e->claims,
+                    e->claims == 1 ? "is" : "are");
+  } else if (ended_per_s(e) > 0 || e->count.claimed > 0) {
+    msg_str_append(&f->text, "Its jobs are being claimed");
+  } else if (e->has_idle_worker) {
+    msg_str_append(&f->text, "A live worker has asked for its jobs, but runs none at this moment");
+  } else {
+    msg_str_appendf(&f->text, "Its workers are busy with '%s'%s", e->busy_with,
+                    e->busy_with_more ? " and other topics" : "");
+    msg_str_append(&f->advice, "add workers, or give this topic its own");
+    return "busy";
+  }
+  const char *cause = append_pace(e, &f->text);
+  if (e->failed > 0)
+    msg_str_appendf(&f->text, "; at least %lld failed and will be retried", (long long)e->failed);
+  if (e->samples.span_ms == 0 && !e->lacks_records)
+    msg_str_append(&f->advice, "to measure the rates, run this twice, some seconds apart: "
+                               "SELECT msg_sample();");
+  else if (strcmp(cause, "draining") != 0)
+    msg_str_append(&f->advice, "check that its workers make progress, and add more if they do");
+  return cause;
+}
+
+typedef struct receiver {
+  msg_diagnosis_fn fn;
+  void *arg;
+} receiver;
+
+static int diagnose(void *arg, const msg_evidence *e) {
+  const receiver *to = arg;
+  finding f = {0};
+  const char *cause;
+  if (!(cause = paused(e, &f)) && !(cause = unclaimed(e, &f)) && !(cause = failing(e, &f)) &&
+      !(cause = limited(e, &f)))
+    cause = slow(e, &f);
+  if (e->policy->high_water > 0 && e->count.depth >= e->policy->high_water)
+    msg_str_appendf(&f.text, "; it is also full, at high_water = %lld",
+                    (long long)e->policy->high_water);
+  msg_str_append(&f.text, ".");
+  const msg_diagnosis diagnosis = {e->count.name, cause, f.text.s, f.advice.s,
+                                   cause == NO_WORKER && e->oldest_age_ms >= STALLED_MS};
+  int rc = f.text.nomem || f.advice.nomem ? MSG_NOMEM : to->fn(to->arg, &diagnosis);
+  msg_str_clear(&f.text);
+  msg_str_clear(&f.advice);
+  return rc;
+}
+
+int msg_diagnose(msg_session *session, const char *topic, msg_diagnosis_fn fn, void *arg,
+                 msg_err *err) {
+  return msg_evidence_list(session, topic, diagnose, &(receiver){fn, arg}, err);
+}

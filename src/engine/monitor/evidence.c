@@ -1,0 +1,303 @@
+#include "engine/monitor/evidence.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "engine/monitor/history.h"
+#include "engine/node/serving.h"
+
+enum {
+  OVERDUE_MS = 10000,
+  RECENT_MS = 60000,
+  ROWS_MAX = 200, /* The failures of a topic are estimated from this many jobs or runs. */
+  FEW_RUNS = 10,
+  SHORTEST_SPAN_MS = 10000
+};
+
+typedef struct claim {
+  const char *owner, *topic;
+  msg_evidence *evidence; /* This is NULL if the topic has no backlog. */
+} claim;
+
+typedef struct survey {
+  msg_session *session;
+  const char *only_topic;
+  int64_t now_ms;
+  msg_evidence *topics;
+  size_t n, cap;
+  claim *claims;
+  size_t claim_count, claim_cap;
+  msg_texts serving;
+  msg_texts texts; /* The topics and the claims borrow these. */
+  bool has_silent_worker;
+} survey;
+
+static int optional(int rc) {
+  return rc == MSG_AUTH || rc == MSG_CORRUPT ? MSG_OK : rc;
+}
+
+/* ---- jobs ---- */
+
+/* Passes the jobs that match to `fn`, which can return MSG_NOTFOUND to end the listing. */
+static int each_job(const survey *s, const msg_filter *filter,
+                    int (*fn)(void *arg, const msg_message *job), void *arg, msg_err *err) {
+  msg_find *find;
+  msg_message job;
+  int rc = s->session->ops->admin.find(s->session, filter, &find, err);
+  if (rc != MSG_OK)
+    return rc;
+  while (rc == MSG_OK && (rc = find->ops->find_next(find, &job, err)) == MSG_OK) {
+    if (job.exclusive && msg_filter_match(filter, &job))
+      rc = fn(arg, &job);
+    msg_message_clear(&job);
+  }
+  find->ops->find_close(find);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+/* The filter borrows `topic`, which may be NULL, and must not be cleared. */
+static msg_filter filter_of(char **topic, enum msg_state state) {
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.topics = topic;
+  filter.topic_count = topic != NULL;
+  filter.states = 1U << (unsigned)state;
+  filter.bare = true;
+  return filter;
+}
+
+static int note_overdue(void *found, const msg_message *job) {
+  if (job->state == MSG_STATE_BLOCKED && job->wait_for)
+    return MSG_OK;
+  *(bool *)found = true;
+  return MSG_NOTFOUND;
+}
+
+static int find_overdue(const survey *s, msg_evidence *e, msg_err *err) {
+  if (e->oldest_age_ms < OVERDUE_MS)
+    return MSG_OK;
+  if (e->count.claimed + e->count.blocked + e->count.broadcasts == 0) {
+    e->ready_overdue = e->count.ready > 0; /* No other kind of message can be the oldest. */
+    return MSG_OK;
+  }
+  msg_filter filter = filter_of(&e->count.name, MSG_STATE_READY);
+  filter.timestamp_ms.hi = filter.deliver_at_ms.hi = s->now_ms - OVERDUE_MS;
+  int rc = e->count.ready > 0 ? each_job(s, &filter, note_overdue, &e->ready_overdue, err) : MSG_OK;
+  if (rc != MSG_OK || e->ready_overdue || e->count.blocked == 0)
+    return rc;
+  filter.states = 1U << (unsigned)MSG_STATE_BLOCKED;
+  return each_job(s, &filter, note_overdue, &e->group_overdue, err);
+}
+
+static int note_failure(void *failed, const msg_message *job) {
+  *(int64_t *)failed += job->attempts > 0 && job->reason;
+  return MSG_OK;
+}
+
+/* Estimates how many of the `total` jobs in a state have failed. */
+static int estimate_failed(const survey *s, msg_evidence *e, enum msg_state state, int64_t total,
+                           int64_t *estimate, msg_err *err) {
+  msg_filter filter = filter_of(&e->count.name, state);
+  filter.limit = ROWS_MAX;
+  int64_t failed = 0;
+  int rc = total > 0 ? each_job(s, &filter, note_failure, &failed, err) : MSG_OK;
+  e->failed += failed;
+  *estimate = total > ROWS_MAX ? failed * total / ROWS_MAX : failed;
+  return rc;
+}
+
+static int add_topic(void *arg, const msg_count *count) {
+  survey *s = arg;
+  if (s->only_topic && strcmp(s->only_topic, count->name) != 0)
+    return MSG_OK;
+  msg_evidence e = {.count = *count,
+                    .oldest_age_ms = count->oldest_ms ? s->now_ms - count->oldest_ms : 0};
+  e.count.ready -= count->broadcasts;
+  e.count.name = msg_texts_keep(&s->texts, count->name);
+  if (!e.count.name || msg_grow(&s->topics, &s->cap, s->n + 1, sizeof e) != MSG_OK)
+    return MSG_NOMEM;
+  s->topics[s->n++] = e;
+  return MSG_OK;
+}
+
+static int keep_backlogs(survey *s, msg_err *err) {
+  size_t kept = 0;
+  for (size_t i = 0; i < s->n; i++) {
+    msg_evidence e = s->topics[i];
+    int64_t delayed = 0, ready = 0;
+    int rc = find_overdue(s, &e, err);
+    bool overdue = e.ready_overdue || e.group_overdue;
+    if (rc == MSG_OK)
+      rc = estimate_failed(s, &e, MSG_STATE_DELAYED, e.count.delayed, &delayed, err);
+    if (rc == MSG_OK && overdue)
+      rc = estimate_failed(s, &e, MSG_STATE_READY, e.count.ready, &ready, err);
+    if (rc != MSG_OK)
+      return rc;
+    /* Jobs that were only scheduled for later count on neither side. */
+    e.mostly_failed = e.failed > 0 && delayed + ready >= e.count.ready - ready + e.count.claimed;
+    if (overdue || e.mostly_failed)
+      s->topics[kept++] = e;
+  }
+  s->n = kept;
+  return MSG_OK;
+}
+
+/* ---- rates ---- */
+
+static int read_runs(const survey *s, msg_evidence *e, msg_err *err) {
+  const msg_run_filter filter = {.topic = e->count.name,
+                                 .from_ms = s->now_ms - RECENT_MS,
+                                 .to_ms = INT64_MAX,
+                                 .newest_first = true};
+  msg_runs *runs;
+  msg_run run;
+  int rc = s->session->ops->history.find(s->session, &filter, &runs, err);
+  if (rc != MSG_OK)
+    return rc;
+  for (int i = 0; i < ROWS_MAX && (rc = runs->ops->next(runs, &run, err)) == MSG_OK; i++) {
+    if (run.outcome == MSG_OUTCOME_CANCELLED)
+      continue;
+    e->runs.done += run.outcome == MSG_OUTCOME_DONE;
+    e->runs.dead += run.outcome == MSG_OUTCOME_DEAD;
+    e->runs.lost += run.outcome == MSG_OUTCOME_LOST;
+    /* After a few runs, the workers may have only just started, and one quick run is no rate. */
+    bool few = ++e->runs.all < FEW_RUNS;
+    int64_t span_ms = s->now_ms - (few && run.started_ms ? run.started_ms : run.finished_ms);
+    int64_t shortest_ms = few ? SHORTEST_SPAN_MS : 1;
+    e->runs.span_ms = span_ms > shortest_ms ? span_ms : shortest_ms;
+  }
+  runs->ops->close(runs);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+/* A monitor that samples rarely is not late before two of its intervals have passed. */
+static int add_sample(void *arg, const msg_sample *sample) {
+  const survey *s = arg;
+  int64_t age_ms = s->now_ms - sample->at_ms;
+  if (sample->interval_ms == 0 || (age_ms > RECENT_MS && age_ms > 2 * sample->interval_ms))
+    return MSG_OK;
+  for (msg_evidence *e = s->topics; e < s->topics + s->n; e++) {
+    const msg_tally_row *row = msg_tally_find(&sample->topics, e->count.name);
+    if (!row)
+      continue;
+    e->samples.sent += row->figure[MSG_FIGURE_SENT];
+    e->samples.acked += row->figure[MSG_FIGURE_ACKED];
+    e->samples.dead += row->figure[MSG_FIGURE_DEAD_LETTERED];
+    e->samples.span_ms += sample->interval_ms;
+  }
+  return MSG_OK;
+}
+
+/* ---- workers ---- */
+
+static int add_claim(void *arg, const msg_message *job) {
+  survey *s = arg;
+  claim c = {.owner = msg_texts_keep(&s->texts, job->owner ? job->owner : ""),
+             .topic = msg_texts_keep(&s->texts, job->topic ? job->topic : "")};
+  if (!c.owner || !c.topic ||
+      msg_grow(&s->claims, &s->claim_cap, s->claim_count + 1, sizeof c) != MSG_OK)
+    return MSG_NOMEM;
+  for (size_t i = 0; !c.evidence && i < s->n; i++)
+    if (strcmp(s->topics[i].count.name, c.topic) == 0)
+      c.evidence = &s->topics[i];
+  if (c.evidence)
+    c.evidence->claims++;
+  s->claims[s->claim_count++] = c;
+  return MSG_OK;
+}
+
+/* Keeps the first of the topics in byte order, and notes whether they differ. */
+static void note_busy(const char **first, bool *several, const char *topic) {
+  int order = *first ? strcmp(topic, *first) : 0;
+  *several = *several || order != 0;
+  if (order <= 0)
+    *first = topic;
+}
+
+static int add_served(const survey *s, const char *text, const char *running, bool runs_more) {
+  msg_pattern *pattern;
+  int rc = msg_pattern_new(text, &pattern, NULL);
+  if (rc != MSG_OK) /* A pattern that only another version accepts matches nothing. */
+    return rc == MSG_NOMEM ? rc : MSG_OK;
+  for (msg_evidence *e = s->topics; e < s->topics + s->n; e++) {
+    if (!msg_pattern_match(pattern, e->count.name))
+      continue;
+    e->served = true;
+    e->busy_with_more = e->busy_with_more || runs_more;
+    if (running)
+      note_busy(&e->busy_with, &e->busy_with_more, running);
+    else
+      e->has_idle_worker = true;
+  }
+  msg_pattern_free(pattern);
+  return MSG_OK;
+}
+
+static int add_participant(void *arg, const msg_participant *node) {
+  survey *s = arg;
+  const char *running = NULL;
+  bool runs_more = false, serves = false;
+  for (size_t i = 0; i < s->claim_count; i++) {
+    const claim *c = &s->claims[i];
+    if (strcmp(c->owner, node->node) != 0)
+      continue;
+    if (node->alive)
+      note_busy(&running, &runs_more, c->topic);
+    else if (c->evidence)
+      c->evidence->claims_of_dead_nodes++;
+  }
+  for (size_t i = 0; node->alive && i < s->serving.n; i++) {
+    const char *pattern = msg_serving_pattern(s->serving.at[i], node);
+    if (pattern && add_served(s, pattern, running, runs_more) != MSG_OK)
+      return MSG_NOMEM;
+    serves = serves || pattern;
+  }
+  s->has_silent_worker = s->has_silent_worker || (running && !serves);
+  return MSG_OK;
+}
+
+static int read_workers(survey *s, msg_err *err) {
+  const msg_filter claimed = filter_of(NULL, MSG_STATE_CLAIMED);
+  int rc;
+  if ((rc = each_job(s, &claimed, add_claim, s, err)) != MSG_OK ||
+      (rc = optional(msg_serving_load(s->session, &s->serving, err))) != MSG_OK)
+    return rc;
+  return s->session->ops->membership.presence_list(s->session, add_participant, s, err);
+}
+
+/* ---- all together ---- */
+
+static int report(const survey *s, msg_evidence_fn fn, void *arg, msg_err *err) {
+  msg_policies *policies = NULL;
+  int loaded = msg_policies_load(s->session, &policies, err), rc = optional(loaded);
+  for (msg_evidence *e = s->topics; rc == MSG_OK && e < s->topics + s->n; e++) {
+    const struct msg_policy_row *row = msg_policies_match(policies, e->count.name);
+    e->policy = row ? &row->policy : &msg_topic_policy_none;
+    e->policy_name = row ? msg_pattern_text(row->pattern) : NULL;
+    e->lacks_records = loaded != MSG_OK;
+    e->has_silent_worker = s->has_silent_worker;
+    if ((rc = optional(read_runs(s, e, err))) == MSG_OK)
+      rc = fn(arg, e);
+  }
+  msg_policies_release(policies);
+  return rc;
+}
+
+int msg_evidence_list(msg_session *session, const char *topic, msg_evidence_fn fn, void *arg,
+                      msg_err *err) {
+  survey s = {
+      .session = session, .only_topic = topic, .now_ms = session->ops->records.now_ms(session)};
+  int rc;
+  if ((rc = session->ops->admin.topics(session, add_topic, &s, err)) != MSG_OK ||
+      (rc = keep_backlogs(&s, err)) != MSG_OK || s.n == 0 || (rc = read_workers(&s, err)) != MSG_OK)
+    goto done;
+  rc = optional(msg_history_list(session, s.now_ms - RECENT_MS, add_sample, &s, err));
+  if (rc == MSG_OK)
+    rc = report(&s, fn, arg, err);
+done:
+  msg_texts_clear(&s.serving);
+  msg_texts_clear(&s.texts);
+  msg_free(s.claims);
+  msg_free(s.topics);
+  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
+}

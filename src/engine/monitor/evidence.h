@@ -1,0 +1,46 @@
+/* evidence.h - finds the topics that have a backlog, and reads the facts that can explain it.
+ *
+ * A topic has a backlog once a job has waited ten seconds, or while at least half of its work is
+ * failed jobs that wait for a retry. */
+#ifndef MSG_ENGINE_MONITOR_EVIDENCE_H
+#define MSG_ENGINE_MONITOR_EVIDENCE_H
+
+#include "store/policy_set.h"
+#include "store/store.h"
+
+typedef struct msg_evidence {
+  msg_count count; /* Its `ready` leaves out the broadcasts. */
+  int64_t oldest_age_ms;
+  const char *policy_name; /* This is NULL if no policy applies. */
+  const msg_topic_policy *policy;
+  bool lacks_records; /* The policies, and what the workers serve, could not be read. */
+
+  bool ready_overdue; /* A ready job has waited too long. */
+  bool group_overdue; /* Only a job that is blocked by its group has. */
+  int64_t failed;     /* At least this many jobs have failed and wait for a retry. */
+  bool mostly_failed;
+
+  struct {
+    int64_t all, done, dead, lost, span_ms;
+  } runs; /* These count the attempts that have ended in the last minute. */
+  struct {
+    int64_t sent, acked, dead, span_ms;
+  } samples; /* These count the events of the recent samples. Without any, span_ms is 0. */
+
+  int64_t claims, claims_of_dead_nodes;
+  bool served;           /* A live worker has asked for the topic's jobs. */
+  bool has_idle_worker;  /* Such a worker holds no claim. */
+  const char *busy_with; /* This is the first topic of which such workers hold a claim, or NULL. */
+  bool busy_with_more;
+  bool has_silent_worker; /* A live node holds claims, but does not say what it serves. */
+} msg_evidence;
+
+/* Receives borrowed evidence. A non-zero return stops the listing. */
+typedef int (*msg_evidence_fn)(void *arg, const msg_evidence *evidence);
+
+/** List the topics that have a backlog, or only `topic` unless that is NULL. This writes nothing.
+ *  Policies, samples and runs that are forbidden or damaged are left out of the evidence. */
+int msg_evidence_list(msg_session *session, const char *topic, msg_evidence_fn fn, void *arg,
+                      msg_err *err);
+
+#endif
