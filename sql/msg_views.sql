@@ -5,6 +5,7 @@
 -- The age of a message counts from when it was due, but not from before it was sent.
 --
 --   msg_check              every trouble found now, one row a kind: start here
+--   msg_check_backlogs     why the jobs of each topic wait, as in msg_backlogs
 --   msg_check_unclaimed    ready for more than a minute, and nobody takes it
 --   msg_check_long_claims  claimed for more than a minute
 --   msg_check_retries      delivered at least three times, and not done
@@ -15,20 +16,27 @@
 --   msg_check_lanes        direct messages for a node that is not alive
 --   msg_dashboard          one row a topic
 --   msg_dashboard_ages     how long the due messages have waited, by topic
+--
+-- No view joins two of the extension's tables, because SQLite would scan one of them for each row of the other.
+-- Conditions compare plain columns, so that the store can apply them.
+
+-- The views use these names, because a table of yours may be called msg_backlogs or msg_flow.
+CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_check_backlogs USING msg_backlogs;
+CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_dashboard_flow USING msg_flow;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_now AS
   SELECT CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER) AS now;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_check_unclaimed AS
   SELECT topic, id, now - max(timestamp, deliver_at) AS age_ms, priority, sender, attempts
-  FROM msg_messages, msg_now
-  WHERE state = 'ready' AND exclusive AND max(timestamp, deliver_at) < now - 60000
+  FROM msg_now CROSS JOIN msg_messages
+  WHERE state = 'ready' AND exclusive = 1 AND timestamp < now - 60000 AND deliver_at < now - 60000
   ORDER BY age_ms DESC;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_check_long_claims AS
   SELECT m.topic, m.id, m.owner, now - m.since AS age_ms, m.until - now AS left_ms, m.attempts,
-         coalesce(p.alive, 0) AS owner_alive
-  FROM msg_now, msg_messages AS m LEFT JOIN msg_participants AS p ON p.node = m.owner
+         coalesce(m.owner IN (SELECT node FROM msg_participants WHERE alive), 0) AS owner_alive
+  FROM msg_now CROSS JOIN msg_messages AS m
   WHERE m.state = 'claimed' AND m.since < now - 60000
   ORDER BY age_ms DESC;
 
@@ -46,20 +54,18 @@ CREATE TEMP VIEW IF NOT EXISTS msg_check_dead AS
   ORDER BY messages DESC;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_check_blocked AS
-  SELECT head.topic, head."group", head.state AS head_state, head.id AS head, head.owner,
-         count(*) AS waiting
-  FROM msg_messages AS head
-  JOIN msg_messages AS follower
-    ON follower.topic = head.topic AND follower."group" = head."group" AND follower.state = 'blocked'
-  WHERE head."group" IS NOT NULL AND head.state IN ('delayed', 'claimed')
-  GROUP BY head.id
+  SELECT topic, "group", state AS head_state, id AS head, owner, waiting
+  FROM (SELECT topic, "group", state, id, owner, sum(state = 'blocked') OVER (PARTITION BY topic, "group") AS waiting
+        FROM msg_messages
+        WHERE state IN ('delayed', 'claimed', 'blocked') AND "group" >= '')
+  WHERE state <> 'blocked' AND waiting > 0
   ORDER BY waiting DESC;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_check_deaf AS
   SELECT m.topic, count(*) AS messages, max(now - max(m.timestamp, m.deliver_at)) AS oldest_age_ms
-  FROM msg_now, msg_messages AS m LEFT JOIN msg_topics AS t ON t.topic = m.topic
-  WHERE m.state = 'ready' AND NOT m.exclusive AND m.recipients IS NULL AND m.processed_by = '[]'
-    AND coalesce(t.listeners, 0) = 0
+  FROM msg_now CROSS JOIN msg_messages AS m
+  WHERE m.state = 'ready' AND m.exclusive = 0 AND m.recipients IS NULL AND m.processed_by = '[]'
+    AND m.topic NOT IN (SELECT topic FROM msg_topics WHERE listeners > 0)
   GROUP BY m.topic
   ORDER BY messages DESC;
 
@@ -75,19 +81,35 @@ CREATE TEMP VIEW IF NOT EXISTS msg_check_lanes AS
   WHERE orphan AND depth > 0
   ORDER BY depth DESC;
 
+-- Unclaimed jobs can be many, so their number is that of all ready jobs less those of the last minute.
 CREATE TEMP VIEW IF NOT EXISTS msg_check AS
-  SELECT 'unclaimed' AS trouble, count(*) AS found, 'start a worker that claims the topic' AS "what to do",
-         'msg_check_unclaimed' AS "more in"
-  FROM msg_check_unclaimed HAVING count(*)
+  WITH total AS MATERIALIZED (
+    SELECT sum(ready - broadcasts) AS ready, sum(dead) AS dead FROM msg_topics
+  ), ready_job AS NOT MATERIALIZED (
+    SELECT timestamp, deliver_at, now - 60000 AS cutoff FROM msg_now CROSS JOIN msg_messages
+    WHERE state = 'ready' AND exclusive = 1
+  )
+  SELECT 'unclaimed' AS trouble,
+         max(1, ready - (SELECT count(*) FROM ready_job WHERE timestamp >= cutoff)
+                      - (SELECT count(*) FROM ready_job WHERE timestamp < cutoff AND deliver_at >= cutoff)) AS found,
+         'follow the advice on their backlogs' AS "what to do", 'msg_check_unclaimed' AS "more in"
+  FROM total WHERE EXISTS (SELECT 1 FROM ready_job WHERE timestamp < cutoff AND deliver_at < cutoff)
   UNION ALL
-  SELECT 'claimed for long', count(*), 'a worker is slow or hangs; DELETE FROM msg_locks frees a claim',
-         'msg_check_long_claims' FROM msg_check_long_claims HAVING count(*)
+  SELECT 'backlog: ' || cause, count(*), min(topic) || ': ' || advice, 'msg_check_backlogs'
+  FROM msg_check_backlogs WHERE advice IS NOT NULL GROUP BY cause
   UNION ALL
-  SELECT 'retried', count(*), 'look at the worker''s errors; msg_reject(id, reason) ends it',
-         'msg_check_retries' FROM msg_check_retries HAVING count(*)
+  SELECT 'claimed for long', n,
+         printf('if the worker of the oldest claim hangs, stop it and run DELETE FROM msg_locks WHERE id = %Q;', id),
+         'msg_check_long_claims' FROM (SELECT count(*) AS n, max(age_ms), id FROM msg_check_long_claims) WHERE n
   UNION ALL
-  SELECT 'dead letters', sum(messages), 'mend the reason, then msg_redrive(topic), or msg_purge(topic)',
-         'msg_check_dead' FROM msg_check_dead HAVING count(*)
+  SELECT 'retried', n,
+         printf('read the worker''s errors; to give up the job with most attempts, run SELECT msg_cancel(%Q);', id),
+         'msg_check_retries' FROM (SELECT count(*) AS n, max(attempts), id FROM msg_check_retries) WHERE n
+  UNION ALL
+  SELECT 'dead letters', dead,
+         'mend the cause and retry them all with SELECT msg_redrive(''*''); ' ||
+         'or discard them all with DELETE FROM msg_messages WHERE state = ''dead'';',
+         'msg_check_dead' FROM total WHERE dead
   UNION ALL
   SELECT 'groups held up', count(*), 'the head of the group must be settled first',
          'msg_check_blocked' FROM msg_check_blocked HAVING count(*)
@@ -98,11 +120,14 @@ CREATE TEMP VIEW IF NOT EXISTS msg_check AS
   SELECT 'participants gone', count(*), 'DELETE FROM msg_participants WHERE NOT alive',
          'msg_check_participants' FROM msg_check_participants HAVING count(*)
   UNION ALL
-  SELECT 'orphaned lanes', count(*), 'start the node again, or purge its messages',
-         'msg_check_lanes' FROM msg_check_lanes HAVING count(*);
+  SELECT 'orphaned lanes', n,
+         printf('start the node of the deepest lane again, or discard what was sent to it alone with ' ||
+                'DELETE FROM msg_messages WHERE recipients = json_array(%Q) AND state = ''ready'';', owner),
+         'msg_check_lanes' FROM (SELECT count(*) AS n, max(depth), owner FROM msg_check_lanes) WHERE n;
 
 CREATE TEMP VIEW IF NOT EXISTS msg_dashboard AS
-  SELECT t.topic, t.depth, t.ready, t.claimed, t.delayed, t.dead, t.listeners, t.paused,
+  SELECT t.topic, t.depth, t.ready, t.claimed, t.delayed, t.dead, t.listeners,
+         t.paused OR t.topic IN (SELECT topic FROM msg_dashboard_flow WHERE paused) AS paused,
          round(t.oldest_age_ms / 1000.0, 1) AS oldest_s
   FROM msg_topics AS t
   ORDER BY t.depth DESC, t.topic;
@@ -111,7 +136,7 @@ CREATE TEMP VIEW IF NOT EXISTS msg_dashboard_ages AS
   SELECT topic, count(*) AS waiting,
          sum(age < 1000) AS "under 1 s", sum(age >= 1000 AND age < 60000) AS "under 1 min",
          sum(age >= 60000 AND age < 3600000) AS "under 1 h", sum(age >= 3600000) AS "older"
-  FROM (SELECT topic, now - max(timestamp, deliver_at) AS age FROM msg_messages, msg_now
-        WHERE state IN ('ready', 'claimed') OR (state = 'blocked' AND deliver_at <= now))
+  FROM (SELECT topic, now - max(timestamp, deliver_at) AS age FROM msg_now CROSS JOIN msg_messages
+        WHERE state IN ('ready', 'claimed', 'blocked') AND (state <> 'blocked' OR deliver_at <= now))
   GROUP BY topic
   ORDER BY waiting DESC;

@@ -129,7 +129,7 @@ static int tell_connection(const struct examination *x, msg_err *err) {
   return tell(x, "temp tables", x->c->temp_up ? "made" : "not made yet",
               x->c->temp_up ? NULL
                             : "waits in SELECT * FROM msg_await(...) hold a read transaction: run "
-                              "SELECT msg_open('local') as a statement of its own first");
+                              "SELECT msg_config('queue') as a statement of its own first");
 }
 
 /* --- the node ------------------------------------------------------------------------------ */

@@ -64,6 +64,13 @@ def is_poppydb(admin):
     return "poppyDB" in admin.run("admin", {"hello": 1})
 
 
+def read_views(db):
+    """Creates the views of msg_views.sql, on the test's clock."""
+    db.con.create_function("test_now", 0, clock.now_ms, deterministic=True)
+    with open(os.path.join(SOURCE, "sql", "msg_views.sql"), encoding="utf-8") as script:
+        db.con.executescript("CREATE TEMP VIEW msg_now AS SELECT test_now() AS now;" + script.read())
+
+
 def local_only(why):
     return unittest.skipIf(MONGODB, why)
 
