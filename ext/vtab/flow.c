@@ -72,9 +72,10 @@ static int load_senders(msg_table *t, msg_rows *rows, msg_err *err) {
   msg_opened *o;
   msg_call call;
   int rc = msg_table_call(t, NULL, MSG_CALL_READ, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = msg_policies_load(call.session, &policies, err);
-  if (rc == MSG_OK)
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_policies_load(call.session, &policies, err);
+  if (rc == MSG_OK || rc == MSG_AUTH) /* Only fair_share needs the policies. */
     rc = call.session->ops->flow.senders(call.session, NULL, add_sender, rows, err);
   if (rc == MSG_OK)
     fill_shares(rows, policies);

@@ -281,9 +281,9 @@ int msg_level_list(msg_session *session, msg_level_fn fn, void *arg, msg_err *er
   topic_list topics = {0};
   int rc = msg_policies_load(session, &policies, err);
   if (rc == MSG_OK)
-    rc = session->ops->admin.topics(session, add_count, &topics, err);
-  if (rc == MSG_OK)
     rc = session->ops->records.list(session, &records, add_record, &topics, err);
+  if (rc == MSG_OK || rc == MSG_AUTH) /* A user who may not read records still sees the depths. */
+    rc = session->ops->admin.topics(session, add_count, &topics, err);
   if (rc == MSG_OK && topics.n > 0)
     qsort(topics.at, topics.n, sizeof *topics.at, compare_topics);
   for (size_t i = 0; rc == MSG_OK && i < topics.n;) {

@@ -174,9 +174,9 @@ int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *
   msg_tally totals = {0}, gauges = {0};
   listing l = {.queue = queue, .out = out};
   bool enabled = false;
-  int rc;
-  if ((rc = s->ops->counters.read(s, &enabled, &totals, err)) != MSG_OK ||
-      (rc = msg_measure_depths(s, &gauges, err)) != MSG_OK ||
+  int rc = s->ops->counters.read(s, &enabled, &totals, err);
+  /* A user who may not read the counters still gets the gauges. */
+  if ((rc != MSG_OK && rc != MSG_AUTH) || (rc = msg_measure_depths(s, &gauges, err)) != MSG_OK ||
       (rc = s->ops->membership.presence_list(s, add_alive, &l.alive, err)) != MSG_OK)
     goto done;
   add_empty_rows(&gauges, &totals);

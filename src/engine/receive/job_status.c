@@ -171,6 +171,8 @@ static int look_at_store(msg_use *u, msg_session *session, bool durable, search 
     rc = set_status(s->out, msg_state_name(job.state), &run, s->err);
     if (rc == MSG_OK && job.reason)
       rc = look_at_runs(u, session, &job, s);
+    if (rc == MSG_AUTH) /* The runs only add details to the state of a job that still exists. */
+      rc = MSG_OK;
     s->out->progress = job.progress;
     job.progress = NULL;
   }

@@ -84,13 +84,43 @@ class Rights(OwnServer):
         keep_history(a)
         check_endings(self, a, "work")
 
-    def test_jobs_end_without_the_rights_for_their_runs(self):
-        keep_history(self.open("operator"))
+    def allow_only_messages_and(self, *optional):
         actions = ["find", "insert", "update", "remove", "createIndex", "listIndexes"]
-        names = ["msg", "msg_lck", "msg_keys", "msg_leases", "msg_participants", "sq.records.msg"]
+        names = ["msg", "msg_lck", "msg_keys", "msg_leases", "msg_participants", *optional]
         privileges = [{"resource": {"db": self.database, "collection": name}, "actions": actions} for name in names]
         self.admin.run(self.database, {"createRole": "narrow", "privileges": privileges, "roles": []})
         self.admin.run(self.database, {"updateUser": USER, "roles": ["narrow"]})
+
+    def test_inspection_shows_the_rest_without_the_optional_collections(self):
+        operator = self.open("operator")
+        keep_history(operator)
+        dead, done = operator.enqueue("dead"), operator.enqueue("done")
+        operator.rows("SELECT msg_reject(id, 'declined', token) FROM msg_claim('dead')")
+        operator.rows("SELECT msg_ack(id, token) FROM msg_claim('done')")
+        operator.enqueue("work", part_of="set")
+        operator.rows("SELECT msg_pause_topic('work'), msg_sample()")
+        clock.advance(HOUR_MS // 2)
+        self.allow_only_messages_and()
+        a = self.open("a")
+        self.assertEqual(a.rows("SELECT topic, cause FROM msg_backlogs"), [("work", "unknown")])
+        self.assertEqual(a.rows("SELECT name, unfinished FROM msg_sets"), [("set", 1)])
+        self.assertEqual(a.rows("SELECT topic, sender FROM msg_senders"), [("work", "operator")])
+        self.assertEqual(a.one("SELECT msg_status(?) ->> 'error'", dead), "declined")
+        self.assertEqual(a.one("SELECT value FROM msg_doctor WHERE item = 'policies'"), "not readable")
+        self.assertIn('topic="work",state="ready"} 1', a.one("SELECT msg_metrics()"))
+        self.assertRegex(a.one("SELECT msg_report()"), "(?s)Schedules</h2><p>This part is not readable.*declined")
+        support.read_views(a)
+        self.assertEqual(a.column("SELECT topic FROM msg_dashboard"), ["work", "dead"])
+        self.assertIn("dead letters", a.column("SELECT trouble FROM msg_check"))
+        # A worker would repeat a step, or wait for a result in vain, if these were empty.
+        for table in "msg_steps", "msg_runs":
+            self.assertFails("msg: AUTH:", a.rows, f"SELECT * FROM {table} WHERE id = ?", dead)
+        self.assertFails("msg: AUTH:", a.rows, "SELECT msg_status(?)", done)
+        self.assertFails("msg: AUTH:", a.rows, "SELECT msg_resume_topic('work')")
+
+    def test_jobs_end_without_the_rights_for_their_runs(self):
+        keep_history(self.open("operator"))
+        self.allow_only_messages_and("sq.records.msg")
         a = self.open("a")
         a.rows("CREATE TABLE app(x)")
         for sql in "SELECT msg_ack(?)", "INSERT INTO app VALUES (msg_ack(?))", "DELETE FROM msg_jobs WHERE id = ?":

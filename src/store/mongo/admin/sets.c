@@ -75,6 +75,8 @@ static int read_rows(msg_mongo_txn *t, void *arg, msg_err *err) {
   msg_texts_clear(&l->names);
   l->weights = (msg_set){.holds = 1};
   int rc = msg_mongo_holds_each(t, add_hold, l, err);
+  if (rc == MSG_AUTH) /* A user who may not read records still sees the members. */
+    rc = MSG_OK;
   if (rc == MSG_OK && t->s->queue->uses_sets)
     rc = msg_mongo_set_places(t, &places, err);
   for (size_t i = 0; rc == MSG_OK && i < places.n; i++)
