@@ -24,7 +24,7 @@ WITHOUT_EXTRA = [
 WITHOUT_BACKLOGS = [
     sys.executable,
     "-c",
-    "import sys; from sqlite_msg._admin import backlog; backlog.WAIT_MS = 10**9\n"
+    "import sys; from sqlite_msg._admin import overview; overview.backlogs = lambda *_: {}\n"
     "from sqlite_msg._cli.command import main; sys.exit(main())",
 ]
 HOSTILE = "[bold red]:smile:[/x]\x1b]0;title\x07\x9b\u202e\r"
@@ -217,7 +217,8 @@ class Local(CommandCase):
         self.assertEqual(self.call("resume", "--topic", "mail.eu"), "Resumed 1 topic: mail.eu\n")
         until(lambda: column(self.db, flow) == ["0,50"])
         if self.target == "local":  # A busy server may cause warnings of its own.
-            self.assertEqual(self.call("doctor", "--quiet", command=WITHOUT_BACKLOGS), "")
+            column(self.db, "SELECT msg_cancel(?)", id)  # On a slow machine, its topic would count as stalled.
+            self.assertEqual(self.call("doctor", "--quiet"), "")
         self.assertIn("11 topics?", self.call("pause", *"abcdefghijk", status=1))
 
     def test_looking_changes_nothing(self):

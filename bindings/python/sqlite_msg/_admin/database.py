@@ -3,7 +3,7 @@
 import os
 import re
 import sqlite3
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -22,7 +22,9 @@ _URL = re.compile(
     """,
     re.IGNORECASE | re.VERBOSE,
 )
-_TABLES = {f"msg_{name}" for name in "jobs runs steps sets schedules policies history named_locks pending".split()}
+_TABLES = {
+    f"msg_{name}" for name in "jobs runs steps sets schedules policies history named_locks pending backlogs".split()
+}
 _TWO_STORES = (
     "No target is given, so this is the file's local queue, but the file has also sent messages to MongoDB."
     " Give its URL or 'local' as the target."
@@ -34,6 +36,10 @@ class AdminError(Exception):
 
     def __init__(self, message: str) -> None:
         super().__init__(" ".join(redact(message).splitlines()))
+
+
+class ForbiddenError(AdminError):
+    """The user lacks a right that the statement needs."""
 
 
 def redact(text: str) -> str:
@@ -76,6 +82,7 @@ class Database:
                 )
             uri += "?mode=rw" if write else "?mode=ro"
         self.write = write
+        self.on_warning: Callable[[str], None] | None = None  # It receives what is added to `warning` later.
         with self.errors():
             self.connection = sqlite3.connect(uri, uri=True, isolation_level=None)
         try:
@@ -135,17 +142,31 @@ class Database:
         try:
             yield
         except (sqlite3.Error, OverflowError) as error:
-            raise AdminError(f"{self.name}: {str(error).removeprefix('msg: ')}") from None
+            kind = ForbiddenError if str(error).startswith("msg: AUTH:") else AdminError
+            raise kind(f"{self.name}: {str(error).removeprefix('msg: ')}") from None
         except UnicodeError:
             raise AdminError("A name or value is not valid UTF-8.") from None
 
     @contextmanager
-    def transaction(self) -> Iterator[None]:
-        """Commit the statements of the body together, or none of them."""
+    def optional(self, what: str) -> Iterator[None]:
+        """End the body with a warning instead of an error if the user may not read `what`."""
+        try:
+            yield
+        except ForbiddenError:
+            sentence = f"This user may not read the {what}, so they are left out."
+            if sentence not in (self.warning or ""):
+                self.warning = f"{self.warning or ''} {sentence}".lstrip()
+                if self.on_warning:
+                    self.on_warning(sentence)
+
+    @contextmanager
+    def transaction(self, *, commit: bool = True) -> Iterator[None]:
+        """Commit the statements of the body together, or none of them. Without `commit`, only try them."""
         self.change("BEGIN IMMEDIATE")
         try:
             yield
-            self.change("COMMIT")
+            if commit:
+                self.change("COMMIT")
         finally:
             if self.connection.in_transaction:
                 self.connection.rollback()
@@ -159,6 +180,13 @@ class Database:
 
     def rows(self, sql: str, *parameters: object) -> list[Row]:
         return list(self.stream(sql, *parameters))
+
+    def optional_rows(self, what: str, sql: str, *parameters: object) -> list[Row]:
+        """Return the rows, or none and a warning if the user may not read `what`."""
+        rows = []
+        with self.optional(what):
+            rows = self.rows(sql, *parameters)
+        return rows
 
     def value(self, sql: str, *parameters: object) -> Any:
         """Return the first column of the first row, or None."""

@@ -119,8 +119,11 @@ def keep_ms(db: Database, topic: str) -> int:
 
 
 def history_is_on(db: Database) -> bool:
-    """Tell whether any policy has a keep_ms, so that jobs leave runs."""
-    return db.value("SELECT 1 FROM msg_policies WHERE keep_ms > 0 LIMIT 1") is not None
+    """Tell whether any policy has a keep_ms, so that jobs leave runs. Policies that are forbidden may have one."""
+    is_on = True
+    with db.optional("policies"):
+        is_on = db.value("SELECT 1 FROM msg_policies WHERE keep_ms > 0 LIMIT 1") is not None
+    return is_on
 
 
 def _require_history(db: Database, topic: str | None) -> None:

@@ -66,10 +66,15 @@ def _ids_named(db: Database, which: Filter) -> list[str]:
     return [row["id"] for row in page.rows if row["id"].endswith(part)]
 
 
+def _readable_runs(db: Database, which: Filter, after: str) -> Scan:
+    with db.optional("runs"):
+        yield from scan_runs(db, which, after)
+
+
 def _scan_both(db: Database, which: Filter, after: str | None) -> Scan:
     match = parse_position(after, "(?P<job>[^.]*)[.](?P<run>[^.]*)")
     positions = match.groupdict() if match else {"job": "", "run": ""}
-    live, ended = scan_jobs(db, which, positions["job"]), scan_runs(db, which, positions["run"])
+    live, ended = scan_jobs(db, which, positions["job"]), _readable_runs(db, which, positions["run"])
     with closing(live), closing(ended):
         merged = heapq.merge(zip(repeat("run"), ended), zip(repeat("job"), live), key=lambda each: -each[1][0])
         for kind, (at, position, row) in merged:
@@ -85,7 +90,7 @@ def job(db: Database, id: str) -> Row | None:
     id = job_id(id)
     with db.errors():
         found = status(db.connection, id)
-    attempts = db.rows(f"SELECT {RUN_COLUMNS}, detail FROM msg_runs WHERE id = ?", id)
+    attempts = db.optional_rows("runs", f"SELECT {RUN_COLUMNS}, detail FROM msg_runs WHERE id = ?", id)
     columns = f"{JOB_COLUMNS}, {TASK} AS task, timestamp AS sent_at, seq, sender, max_attempts"
     live = db.rows(f"SELECT {columns} FROM msg_jobs WHERE id = ?", id)
     if found is None and not attempts:
@@ -100,15 +105,18 @@ def job(db: Database, id: str) -> Row | None:
 
 def step_names(db: Database, id: str) -> list[str]:
     """Return the names of a job's steps, oldest first, without reading their results."""
-    return [row["name"] for row in db.stream("SELECT name FROM msg_steps WHERE id = ?", job_id(id))]
+    return [row["name"] for row in db.optional_rows("steps", "SELECT name FROM msg_steps WHERE id = ?", job_id(id))]
 
 
 def steps(db: Database, id: str, names: Sequence[str] | None = None, *, cut: int | None = None) -> list[Row]:
     """Return a job's steps, oldest first, or only those in `names`, in that order. `cut` shortens the results."""
     sql = "SELECT name, recorded_at, result, result_type FROM msg_steps WHERE id = ?"
-    if names is None:
-        return [shortened(row, cut) for row in db.stream(sql, job_id(id))]
-    return [shortened(row, cut) for name in names for row in db.rows(f"{sql} AND name = ?", job_id(id), name)]
+    if names is not None:
+        return [shortened(row, cut) for name in names for row in db.rows(f"{sql} AND name = ?", job_id(id), name)]
+    rows = []
+    with db.optional("steps"):
+        rows = [shortened(row, cut) for row in db.stream(sql, job_id(id))]
+    return rows
 
 
 def dead_letters(db: Database, which: Filter = EVERYTHING) -> DeadLetters:

@@ -1,18 +1,17 @@
 """The state of a queue as a whole: its topics, their samples, and the tables that stay short."""
 
+import json
 from collections import defaultdict
 
-from .backlog import Workers, explain
+from .backlog import backlogs
 from .database import Database, Row, redact
 from .filters import is_pattern, where
 from .formatting import now_ms
 from .pausing import policies, policy_of
 
 RATE_WINDOW_MS = 60_000
-STALLED_MS = 60_000  # The doctor allows this long for a worker to start.
 _COUNTS = ("depth", "ready", "delayed", "claimed", "blocked", "dead", "broadcasts", "listeners")
 _EVENTS = ("sent", "acked", "dead_lettered")
-_UNREADABLE = ("not open", "not reachable", "not readable", "damaged")
 _PEAKS = ("oldest_age_ms", "wait_p50_ms", "wait_p99_ms")
 _POINT = ", ".join(
     [
@@ -35,12 +34,13 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
     condition, parameters = where({"time >= ?": now_ms() - span_ms, "topic = ?": topic})
     sql = f"SELECT topic, {_POINT} FROM msg_history WHERE {condition} GROUP BY time / ?, topic ORDER BY 2"
     series: defaultdict[str, list[Row]] = defaultdict(list)
-    for point in db.rows(sql, *parameters, max(1, span_ms // points)):
+    for point in db.optional_rows("samples", sql, *parameters, max(1, span_ms // points)):
         series[point.pop("topic")].append(point)
     rules = {row["topic"]: row for row in policies(db)}
     found = {row["topic"]: row for row in counts}
     # The samples count the topics beyond their limit as "*".
     names = {*found, *(name for name in (*series, *rules) if not is_pattern(name))}
+    causes = backlogs(db, topic)
     rows = []
     for name in sorted(names) if topic is None else [topic]:
         policy = policy_of(db, name) if rules else None
@@ -51,10 +51,10 @@ def topics(db: Database, topic: str | None = None, *, span_ms: int = 900_000, po
                 "policy": policy,
                 **_recent(series[name]),
                 "samples": series[name],
+                "backlog": causes.get(name),
             }
         )
-    nodes = Workers(db)
-    return [{**row, "backlog": explain(db, row, rules.get(row["policy"], {}), nodes)} for row in rows]
+    return rows
 
 
 def samples(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000, points: int = 120) -> list[Row]:
@@ -68,7 +68,7 @@ def samples(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000,
     peaks = ", ".join(f"max({c}) AS {c}" for c in ("interval_ms", *_PEAKS))
     totals = f"SELECT time, {sums}, {peaks} FROM msg_history WHERE {condition} GROUP BY time"
     sql = f"SELECT {_POINT} FROM ({totals}) GROUP BY time / ? ORDER BY 1"
-    return db.rows(sql, *parameters, max(1, span_ms // points))
+    return db.optional_rows("samples", sql, *parameters, max(1, span_ms // points))
 
 
 def _recent(series: list[Row]) -> Row:
@@ -85,7 +85,8 @@ def samples_are_on(db: Database) -> bool:
     """Tell whether any sample is stored. msg_monitor() and msg_sample() record them."""
     # The store reads all samples of the period, so the shorter periods come first.
     starts = (now_ms() - 5000, now_ms() - 300_000, 0)
-    return any(db.value("SELECT 1 FROM msg_history WHERE time >= ? LIMIT 1", start) for start in starts)
+    sql = "SELECT 1 FROM msg_history WHERE time >= ? LIMIT 1"
+    return any(db.optional_rows("samples", sql, start) for start in starts)
 
 
 def schedules(db: Database) -> list[Row]:
@@ -98,7 +99,14 @@ def workers(db: Database, *, limit: int = 1000) -> list[Row]:
     Each has the patterns that it `serves` or None, the number of jobs that it has `claimed`, and these by topic
     as `running`.
     """
-    return Workers(db).nodes[:limit]
+    claims = db.rows("SELECT owner, topic, count(*) AS count, min(since) AS since, id FROM msg_locks GROUP BY 1, 2")
+    order = "alive DESC, serves IS NULL, last_seen DESC, node"
+    rows = db.rows(f"SELECT *, serves FROM msg_participants ORDER BY {order}")[:limit]
+    for row in rows:
+        row["serves"] = row["serves"] and sorted(set(json.loads(row["serves"])))
+        row["running"] = [claim for claim in claims if claim["owner"] == row["node"]]
+        row["claimed"] = sum(claim["count"] for claim in row["running"])
+    return rows
 
 
 def listeners(db: Database, *, limit: int = 1000) -> list[Row]:
@@ -111,7 +119,7 @@ def locks(db: Database, *, limit: int = 1000) -> list[Row]:
 
 
 def named_locks(db: Database, *, limit: int = 1000) -> list[Row]:
-    return db.rows("SELECT * FROM msg_named_locks ORDER BY name LIMIT ?", limit)
+    return db.optional_rows("named locks", "SELECT * FROM msg_named_locks ORDER BY name LIMIT ?", limit)
 
 
 def lanes(db: Database, *, limit: int = 1000) -> list[Row]:
@@ -130,18 +138,7 @@ def doctor(db: Database) -> list[Row]:
     for row in db.rows("SELECT item, value, advice FROM msg_doctor"):
         shown = {name: redact(text) if isinstance(text, str) else text for name, text in row.items()}
         rows.append({**shown, "warning": row["advice"] is not None and row["item"] != "store version"})
-    if not any(row["value"] in _UNREADABLE for row in rows if row["item"] in ("store", "policies")):
-        rows += [_backlog_finding(topic) for topic in topics(db) if topic["backlog"]]
     return sorted(rows, key=lambda row: not row["warning"])
-
-
-def _backlog_finding(topic: Row) -> Row:
-    """Only a missing worker is a warning. Other backlogs can be normal, and msg_doctor warns of a pause."""
-    value = redact(f"{topic['topic']}: {topic['backlog']['text'].removesuffix('.')}")
-    if topic["backlog"]["cause"] != "no_worker" or (topic["oldest_age_ms"] or 0) < STALLED_MS:
-        return {"item": "backlog", "value": value, "advice": None, "warning": False}
-    advice = "start a worker for this topic, or cancel its jobs"
-    return {"item": "stalled topic", "value": value, "advice": advice, "warning": True}
 
 
 def metrics(db: Database) -> str:

@@ -23,6 +23,7 @@ def add_queue_arguments(parser: argparse.ArgumentParser) -> None:
 def open_queue(arguments: argparse.Namespace, *, write: bool = False, **settings: object) -> admin.Database:
     os.environ.setdefault("MONGOC_DISABLE_SHM", "1")  # libmongoc can warn on stderr about its shared counters.
     db = admin.Database(arguments.file, arguments.target, settings | settings_of(arguments), write=write)
+    db.on_warning = note
     if db.warning:
         note(db.warning)
     return db

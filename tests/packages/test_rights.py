@@ -1,0 +1,50 @@
+"""The commands and the dashboard serve a MongoDB user who may not read the records, runs and steps."""
+
+import sys
+
+import sqlite_msg
+from installed import Case, column, needs
+from sqlite_msg.web import create_app
+from web_support import PAGES
+
+# isort: split
+import mongod  # The module `installed` puts its folder on the path.
+
+
+@needs("mongodb")
+class NarrowRole(Case):
+    def setUp(self) -> None:
+        super().setUp()
+        key = self.folder / "key"
+        key.touch(0o600)
+        key.write_text("0123456789abcdef")
+        [server] = self.enterContext(mongod.Cluster(nodes=1, args=["--keyFile", str(key)])).nodes
+        with server.admin() as admin:
+            admin.run("admin", {"createUser": "root", "pwd": "r", "roles": ["root"]})
+        actions = ["find", "insert", "update", "remove", "listIndexes", "createIndex", "changeStream"]
+        names = ["msg", "msg_lck", "msg_leases", "msg_keys", "msg_participants"]
+        rights = [{"resource": {"db": "app", "collection": name}, "actions": actions} for name in names]
+        rights.append({"resource": {"db": "app", "collection": ""}, "actions": ["listCollections"]})
+        with mongod.Admin(f"mongodb://root:r@{server.name}/?directConnection=true") as admin:
+            admin.run("app", {"createRole": "queue", "privileges": rights, "roles": []})
+            admin.run("app", {"createUser": "shop", "pwd": "p", "roles": ["queue"]})
+        self.target = f"mongodb://shop:p@{server.name}/app?replicaSet=rs0"
+
+    def command(self, name: str, *arguments: str, fails: bool = False) -> str:
+        return self.run_program(sys.executable, "-m", "sqlite_msg", name, self.target, *arguments, fails=fails)
+
+    def test_the_rest_is_shown_and_what_is_missing_is_named(self) -> None:
+        db = self.connect(isolation_level=None)
+        job = sqlite_msg.enqueue(db, "mail", "welcome")
+        column(db, "SELECT msg_reject(id, 'declined', token) FROM msg_claim('mail', 1, '1h')")
+        shown = self.command("show", job)
+        for words in "welcome", "declined", "may not read the runs", "may not read the steps":
+            self.assertIn(words, shown)
+        for arguments in ["status"], ["dead"], ["jobs", "--search=welcome"]:
+            self.assertIn("mail", self.command(*arguments))
+        self.assertIn("AUTH", self.command("runs", fails=True))
+        client = create_app(self.folder / "shop.db", self.target).test_client()
+        for page in {*PAGES, "topic?topic=mail", "metrics"} - {"runs", "schedules"}:
+            self.assertEqual(client.get(f"/{page}").status_code, 200, page)
+        self.assertRegex(client.get(f"/jobs/{job}").text, "(?s)may not read the steps.*welcome")
+        self.assertIn("Retried 1 job", self.command("retry", job))
