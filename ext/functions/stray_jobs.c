@@ -26,7 +26,7 @@ static int list_columns(msg_connection *c, char *out, size_t size, msg_err *err)
 }
 
 int msg_doctor_stray_jobs(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err) {
-  char name[16], columns[512] = "", count[24];
+  char name[16], columns[512] = "", count[24], copy[48];
   int rc = msg_nested_text(c,
                            "SELECT name FROM main.sqlite_schema"
                            " WHERE type = 'table' AND rootpage > 0 AND lower(name) = 'msg_jobs'",
@@ -35,6 +35,11 @@ int msg_doctor_stray_jobs(msg_connection *c, msg_doctor_fn fn, void *arg, msg_er
     rc = list_columns(c, columns, sizeof columns, err);
   if (rc == MSG_OK && columns[0])
     rc = msg_nested_text(c, "SELECT count(*) FROM main.msg_jobs", count, sizeof count, err);
+  if (rc == MSG_OK && columns[0]) /* The rows of an earlier copy must not be inserted again. */
+    rc = msg_nested_text(c,
+                         "SELECT 'msg_jobs_copy' || iif(max(lower(name) = 'msg_jobs_copy'), '_' || "
+                         "max(rowid), '') FROM main.sqlite_schema",
+                         copy, sizeof copy, err);
   if (rc != MSG_OK || !columns[0]) /* An unreadable table must not suppress the other findings. */
     return rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
   /* The SQL deletes nothing, because newer shells continue after a failed statement. Without the
@@ -42,10 +47,10 @@ int msg_doctor_stray_jobs(msg_connection *c, msg_doctor_fn fn, void *arg, msg_er
   char *advice = sqlite3_mprintf(
       "These rows are in an ordinary table named msg_jobs, where no worker sees them. "
       "To enqueue them and keep a copy, run this as one line: "
-      "PRAGMA legacy_alter_table = ON; ALTER TABLE main.msg_jobs RENAME TO msg_jobs_copy; "
+      "PRAGMA legacy_alter_table = ON; ALTER TABLE main.msg_jobs RENAME TO %s; "
       "PRAGMA legacy_alter_table = OFF; "
-      "INSERT INTO msg_jobs(%s) SELECT %s FROM main.msg_jobs_copy;",
-      columns, columns);
+      "INSERT INTO msg_jobs(%s) SELECT %s FROM main.%s;",
+      copy, columns, columns, copy);
   rc = advice ? fn(arg, "jobs outside the queue", count, advice) : msg_err_nomem(err);
   sqlite3_free(advice);
   return rc;

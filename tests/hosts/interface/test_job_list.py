@@ -19,7 +19,9 @@ class JobList(support.Case):
         )
         [row] = db.dicts("SELECT * FROM msg_job_list WHERE key = 'k' AND due > datetime('now')")
         self.assertEqual(list(row), ["id", "topic", "state", "attempts", "due", "value", "error"])
-        self.assertEqual(db.column("SELECT id FROM msg_job_list WHERE error = ?", "Declined: " + "x" * 30 + "..."), [dead])
+        self.assertEqual(
+            db.column("SELECT id FROM msg_job_list WHERE error = ?", "Declined: " + "x" * 30 + "..."), [dead]
+        )
 
     def test_a_value_is_one_short_line(self):
         db = self.db()

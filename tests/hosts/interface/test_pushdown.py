@@ -103,9 +103,13 @@ class Pushdown(support.Case):
         return sql + pick(["", " LIMIT 1", " LIMIT 5", " LIMIT 25", " LIMIT 3 OFFSET 20"])
 
     def compare(self, db, count):
-        self.columns = [f'"{name}"' for name in db.column("SELECT name FROM pragma_table_info('msg_messages')")] + HIDDEN
+        self.columns = [
+            f'"{name}"' for name in db.column("SELECT name FROM pragma_table_info('msg_messages')")
+        ] + HIDDEN
         db.rows(f"CREATE TEMP TABLE messages AS SELECT {', '.join(self.columns)} FROM msg_messages")
-        db.rows("CREATE TEMP VIEW jobs AS SELECT * FROM messages WHERE exclusive AND state NOT IN ('processed', 'expired')")
+        db.rows(
+            "CREATE TEMP VIEW jobs AS SELECT * FROM messages WHERE exclusive AND state NOT IN ('processed', 'expired')"
+        )
         self.values = {
             name: db.column(f"SELECT DISTINCT quote({name}) FROM messages") for name in [*TEXTS, *NUMBERS, "value"]
         }
@@ -149,7 +153,9 @@ class Pushdown(support.Case):
         db = self.db()
         a, b, _ = (db.enqueue("t") for _ in range(3))
         for job in db.claims("t", 3, HOUR_MS):
-            db.rows("INSERT INTO msg_steps(id, token, name) VALUES (?1, ?2, 'x'), (?1, ?2, 'y')", job["id"], job["token"])
+            db.rows(
+                "INSERT INTO msg_steps(id, token, name) VALUES (?1, ?2, 'x'), (?1, ?2, 'y')", job["id"], job["token"]
+            )
         for terms in "id IN (?1, ?2)", "id = ?1 OR id = ?2", "id = ?1 OR (id = ?2 AND name = 'y') OR id = ?2":
             rows = db.rows(f"SELECT id, name FROM msg_steps WHERE {terms}", a, b)
             self.assertCountEqual(rows, [(a, "x"), (a, "y"), (b, "x"), (b, "y")], terms)

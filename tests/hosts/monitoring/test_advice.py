@@ -290,6 +290,7 @@ def advice_in_the_source() -> str:
 class Completeness(unittest.TestCase):
     def test_every_advised_statement_has_a_case(self) -> None:
         text = advice_in_the_source().replace("waits in SELECT * FROM msg_await(", "")  # This describes the trouble.
+        text = re.sub("keep a copy, run this as one line: .*", "", text, count=1)  # test_stray_jobs.py runs this.
         for words in FOLLOWED:
             self.assertEqual(text.count(words), 1, words)
             text = text.replace(words, "")

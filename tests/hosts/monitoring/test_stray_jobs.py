@@ -58,10 +58,10 @@ class StrayJobs(Case):
         self.plain().executescript("CREATE TABLE msg_jobs(topic, value); INSERT INTO msg_jobs VALUES ('t', 1), ('', 2)")
         self.assertIn("msg: INVALID", self.follow_advice(2))
         self.plain().execute("CREATE TABLE msg_jobs AS SELECT 't' AS topic, 3 AS value")
-        self.assertIn("already another table", self.follow_advice(1))
+        self.assertEqual(self.follow_advice(1), "")
         self.assertEqual(self.db().rows("SELECT * FROM msg_jobs"), [("t", 3)])
         self.assertEqual(self.db().rows("SELECT * FROM msg_jobs_copy"), [("t", 1), ("", 2)])
-        self.assertEqual(self.db().rows("SELECT id FROM msg_messages"), [])
+        self.assertEqual(self.db().rows("SELECT value FROM msg_messages"), [(3,)])
 
     def test_other_tables_of_that_name_get_no_such_advice(self) -> None:
         db = self.db()

@@ -1,4 +1,4 @@
-/* scan.h - the queries of one browse. The server narrows and sorts, and each message that it returns
+/* scan.h - the queries of one browse. The server narrows and sorts, and each returned message
  * is checked against the filter again.
  *
  * The server orders equal keys by _id, which consists of seconds, process and counter. The seq

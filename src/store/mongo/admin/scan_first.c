@@ -1,4 +1,4 @@
-/* scan_first.c - ORDER BY with a small LIMIT. It reads the first messages of each part of the queue,
+/* scan_first.c - ORDER BY with a small LIMIT. It reads the first messages of each part,
  * and keeps the first of all. The limit counts only the messages that the filter admits. */
 #include <string.h>
 
