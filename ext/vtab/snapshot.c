@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "base/mem.h"
-#include "base/str.h"
 #include "base/thread.h"
 #include "ext/host/values.h"
 
@@ -126,7 +125,7 @@ static int snapshot_close(sqlite3_vtab_cursor *cursor) {
   msg_rows_clear(&((snapshot_cursor *)cursor)->rows);
   snapshot_table *t = (snapshot_table *)cursor->pVtab;
   if (--t->cursors == 0)
-    msg_texts_clear(&t->numbered);
+    msg_row_numbers_clear(&t->numbers);
   msg_free(cursor);
   return SQLITE_OK;
 }
@@ -191,24 +190,14 @@ static int snapshot_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, in
   return SQLITE_OK;
 }
 
-/* SQLite opens a cursor for each side of an OR, and takes equal rowids for the same row. */
-static int number_by_keys(snapshot_cursor *c, int second_key, sqlite3_int64 *out) {
-  const msg_value *row = &c->rows.cells[c->at * (size_t)c->rows.columns];
-  msg_texts *numbered = &((snapshot_table *)c->base.pVtab)->numbered;
-  msg_str keys = MSG_STR_INIT;
-  msg_str_appendf(&keys, "%s/%s", row[0].p, row[second_key].p);
-  const char *kept = keys.nomem ? NULL : msg_texts_keep(numbered, keys.s);
-  msg_str_clear(&keys);
-  for (*out = 1; kept && numbered->at[*out - 1] != kept;)
-    ++*out;
-  return kept ? SQLITE_OK : SQLITE_NOMEM;
-}
-
 static int snapshot_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
-  snapshot_cursor *c = (snapshot_cursor *)cursor;
-  int second_key = ((snapshot_table *)cursor->pVtab)->def->second_key;
+  const snapshot_cursor *c = (snapshot_cursor *)cursor;
+  snapshot_table *t = (snapshot_table *)cursor->pVtab;
+  const msg_value *row = &c->rows.cells[c->at * (size_t)c->rows.columns];
   *out = (sqlite3_int64)c->at + 1;
-  return second_key && !c->loaded ? number_by_keys(c, second_key, out) : SQLITE_OK;
+  if (t->def->can_load_one || t->def->can_load_from)
+    *out = msg_row_number(&t->numbers, row, &row[t->def->can_load_from ? 1 : t->def->second_key]);
+  return *out ? SQLITE_OK : SQLITE_NOMEM;
 }
 
 /* --- writing ------------------------------------------------------------------------------- */

@@ -5,6 +5,7 @@
 #ifndef MSG_EXT_SNAPSHOT_H
 #define MSG_EXT_SNAPSHOT_H
 
+#include "ext/vtab/row_numbers.h"
 #include "ext/vtab/tables.h"
 
 /* Rows being gathered; the first failure to allocate sticks. */
@@ -42,9 +43,10 @@ typedef struct msg_snapshot_def {
   /** UPDATE of `value`, column `changing`, the only one that may be; NULL: none may. */
   int (*update)(msg_table *t, const char *key, sqlite3_value *value, msg_err *err);
   int changing;
-  bool can_load_one;  /* `load` observes rows->key. The key is the first column, and is text. */
-  bool can_load_from; /* `load` observes rows->from. The first column is an integer. */
-  int second_key;     /* Unless this is 0, `load` observes rows->second_key for that text column. */
+  bool can_load_one; /* `load` observes rows->key. The key is the first column, and is text. */
+  /* `load` observes rows->from. The first column is an integer, and the first two are unique. */
+  bool can_load_from;
+  int second_key; /* Unless this is 0, `load` observes rows->second_key for that text column. */
 } msg_snapshot_def;
 
 /** def is static. Returns an SQLite code. */
@@ -58,7 +60,7 @@ typedef struct msg_snapshot_table {
   msg_table table;
   const msg_snapshot_def *def;
   unsigned cursors;
-  msg_texts numbered; /* These are the keys of the rows that the open cursors have numbered. */
+  msg_row_numbers numbers; /* They last while a cursor is open. */
 } msg_snapshot_table;
 sqlite3_module msg_snapshot_module(void);
 

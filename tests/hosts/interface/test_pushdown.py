@@ -160,6 +160,23 @@ class Pushdown(support.Case):
             rows = db.rows(f"SELECT id, name FROM msg_steps WHERE {terms}", a, b)
             self.assertCountEqual(rows, [(a, "x"), (a, "y"), (b, "x"), (b, "y")], terms)
 
+    def test_outer_joins_recognize_the_rows_that_have_matched(self):
+        db = self.db()
+        for name in "abc":
+            db.enqueue(name, part_of=name)
+            db.rows("INSERT INTO msg_steps(id, token, name) SELECT id, token, 'x' FROM msg_claim(?, 1, '9h')", name)
+            db.enqueue(name)
+            db.rows("SELECT msg_pause_topic(?), msg_sample()", name)
+            clock.advance(60000)
+        keys = {"topics": "topic", "backlogs": "topic", "policies": "topic", "sets": "name", "history": "time"}
+        for table, key in (keys | {"steps": "id", "jobs": "id"}).items():
+            db.rows(f"CREATE TEMP TABLE {table} AS SELECT {key} FROM msg_{table}")
+            operator = ">=" if table == "history" else "="
+            sql = f"SELECT last, {key} FROM (SELECT max({key}) AS last FROM {table}) FULL JOIN @ ON {key} {operator} last"
+            expected = db.rows(sql.replace("@", table))
+            self.assertGreater(len(expected), 2)
+            self.assertCountEqual(db.rows(sql.replace("@", f"msg_{table}")), expected, table)
+
     def test_joins_start_from_the_small_side(self):
         db = self.db()
         db.rows("CREATE TEMP TABLE orders(id INTEGER PRIMARY KEY)")
