@@ -11,13 +11,14 @@
 #include "engine/monitor/diagnosis.h"
 
 enum { ROWS_MAX = 10, MINUTE_MS = 60000, LONG_CLAIM_MS = 60 * MINUTE_MS, TEXT_MAX = 400 };
-enum finding { FULL, PAUSED, LONG_CLAIM, FINDINGS };
+enum finding { FULL, PAUSED, NOT_PAUSED, LONG_CLAIM, FINDINGS };
 
 static const struct {
   const char *item, *full_list;
 } KINDS[FINDINGS] = {
     [FULL] = {"full topic", "msg_flow lists them all"},
     [PAUSED] = {"paused topic", "msg_policies and msg_topics list them all"},
+    [NOT_PAUSED] = {"topic not paused", "pausing the pattern again pauses them all"},
     [LONG_CLAIM] = {"long claim", "msg_locks lists all claims"},
 };
 
@@ -75,6 +76,27 @@ static int check_pauses(examination *x, const msg_count *topic, const struct msg
            (long long)topic->ready);
   return report(x, PAUSED, text,
                 "this node takes nothing from it: call msg_resume with the argument of msg_pause");
+}
+
+/* Only one policy applies to a topic. If two patterns overlap, the pause of one therefore misses a
+ * topic of the other that was empty at that time. */
+static int check_missed_pause(examination *x, const char *topic, const struct msg_policy_row *row) {
+  for (size_t i = 0; row && !row->policy.paused && i < x->policies->n; i++) {
+    const struct msg_policy_row *pause = &x->policies->rows[i];
+    if (!pause->policy.paused || !pause->policy.for_pause ||
+        !msg_pattern_match(pause->pattern, topic))
+      continue;
+    char text[TEXT_MAX];
+    msg_str advice = MSG_STR_INIT;
+    snprintf(text, sizeof text, "%s: the policy '%s' overrides the pause of '%s'",
+             msg_show(topic).s, msg_show(msg_pattern_text(row->pattern)).s,
+             msg_show(msg_pattern_text(pause->pattern)).s);
+    msg_advise_pausing(&advice, topic);
+    int rc = advice.nomem ? MSG_NOMEM : report(x, NOT_PAUSED, text, advice.s);
+    msg_str_clear(&advice);
+    return rc;
+  }
+  return MSG_OK;
 }
 
 /* A forgotten pause will hold up the next job, so it is named even while nothing waits. */
@@ -187,6 +209,8 @@ static int check_topic(void *arg, const msg_count *topic) {
       msg_texts_add(&x->stalled, topic->name) != MSG_OK)
     return MSG_NOMEM;
   int rc = check_claimed_in_vain(x, topic);
+  if (rc == MSG_OK)
+    rc = check_missed_pause(x, topic->name, row);
   return rc == MSG_OK ? check_pauses(x, topic, row) : rc;
 }
 

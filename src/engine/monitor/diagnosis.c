@@ -109,6 +109,10 @@ void msg_advise_resuming(msg_str *advice, const char *policy) {
              policy, ");");
 }
 
+void msg_advise_pausing(msg_str *advice, const char *topic) {
+  append_sql(advice, "to stop its workers too, run SELECT msg_pause_topic(", topic, ");");
+}
+
 static const char *paused(const msg_evidence *e, finding *f) {
   if (!e->policy->paused)
     return NULL;
