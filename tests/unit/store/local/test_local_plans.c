@@ -46,12 +46,13 @@ static int is_statement(const char *text) {
 
 /* A part of one must not look like something else. */
 static void check_rest(const char *text) {
-  static const char *const known[] = {"CREATE ", "DROP TRIGGER ", "EXPLAIN ",
-                                      "INSERT INTO @.msg_store(version",
-                                      "UPDATE @.msg_store SET version = %d",
-                                      /* parts of find.c's */
-                                      "m.state ", " FROM @.msg_store_message AS w",
-                                      " FROM @.msg_store_message AS m", " AND m.seq IN (", NULL};
+  static const char *const known[] = {
+      "CREATE ", "DROP TRIGGER ", "EXPLAIN ", "INSERT INTO @.msg_store(version",
+      "UPDATE @.msg_store SET version = %d",
+      /* parts of find.c's */
+      "m.state ", " FROM @.msg_store_message AS w", " FROM @.msg_store_message AS m",
+      " AND m.seq IN (", " AND r.topic IN (", "coalesce(iif($state ", "(SELECT l.",
+      "(((SELECT h.lease ", NULL};
   if (strstr(text, "@.msg_store") && !begins(text, known))
     fail_msg("what is this? %s", text);
 }

@@ -227,6 +227,14 @@ static void finds_go_by_their_indexes(void **state) {
   sqlite3_trace_v2(a.db, 0, NULL, NULL);
   assert_int_equal(seen_count, planned); /* The kept statement reads one seq. */
   msg_filter_clear(&f);
+  f.states = 1u << MSG_STATE_CLAIMED;
+  for (enum msg_field field = 0; field < MSG_FIELD_COUNT; field++)
+    if ((MSG_TERM_OF_CLAIM | MSG_FIELD_BIT(ATTEMPTS)) >> field & 1)
+      assert_int_equal(
+          msg_filter_add_term(&f, &(msg_term){.field = field, .op = MSG_TERM_NOT_NULL}), MSG_OK);
+  PLAN_HAS(&f, "SEARCH h USING INTEGER PRIMARY KEY (rowid=?)",
+           "SEARCH l USING INTEGER PRIMARY KEY (rowid=?)");
+  msg_filter_clear(&f);
 }
 
 static void every_plan_goes_by_an_index(void **state) {
