@@ -172,7 +172,9 @@ class Pushdown(support.Case):
         for table, key in (keys | {"steps": "id", "jobs": "id"}).items():
             db.rows(f"CREATE TEMP TABLE {table} AS SELECT {key} FROM msg_{table}")
             operator = ">=" if table == "history" else "="
-            sql = f"SELECT last, {key} FROM (SELECT max({key}) AS last FROM {table}) FULL JOIN @ ON {key} {operator} last"
+            sql = (
+                f"SELECT last, {key} FROM (SELECT max({key}) AS last FROM {table}) FULL JOIN @ ON {key} {operator} last"
+            )
             expected = db.rows(sql.replace("@", table))
             self.assertGreater(len(expected), 2)
             self.assertCountEqual(db.rows(sql.replace("@", f"msg_{table}")), expected, table)
