@@ -134,6 +134,10 @@ static int do_find(scene *k) {
   f.order = MSG_ORDER_DELIVERY;
   if (rc == MSG_OK)
     rc = drain_find(k, &f);
+  if (rc == MSG_OK) /* One id uses a kept statement, whereas a list builds its own. */
+    rc = msg_filter_add_id(&f, &k->ids[0]);
+  if (rc == MSG_OK)
+    rc = drain_find(k, &f);
   msg_filter_clear(&f);
   return rc;
 }
