@@ -32,6 +32,8 @@ int msg_run_close(msg_invocation *in, msg_err *err);
 int msg_run_node_serial(msg_invocation *in, msg_err *err);
 int msg_run_config(msg_invocation *in, msg_err *err);
 int msg_run_version(msg_invocation *in, msg_err *err);
+/* connection_state.c */
+int msg_run_connection_state(msg_invocation *in, msg_err *err);
 /* create_tables.c */
 int msg_run_create_tables(msg_invocation *in, msg_err *err);
 /* doctor.c */
@@ -72,6 +74,7 @@ int msg_run_progress(msg_invocation *in, msg_err *err);
 int msg_run_duration_ms(msg_invocation *in, msg_err *err);
 /* job_status.c */
 int msg_run_status(msg_invocation *in, msg_err *err);
+int msg_run_attempt_state(msg_invocation *in, msg_err *err);
 int msg_run_cancel(msg_invocation *in, msg_err *err);
 /* work.c */
 int msg_run_work(msg_invocation *in, msg_err *err);

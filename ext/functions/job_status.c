@@ -1,4 +1,4 @@
-/* The functions about one job: msg_status says what has become of it, and msg_cancel ends it. */
+/* The functions that say what has become of one job, and msg_cancel, which ends it. */
 #include "engine/receive/job_status.h"
 #include "engine/write/edit.h"
 #include "ext/connection/nested.h"
@@ -51,24 +51,44 @@ done:
   return rc;
 }
 
-int msg_run_status(msg_invocation *in, msg_err *err) {
-  msg_oid id;
-  int64_t timeout_ms = 0;
-  int rc = msg_in_int(in, 1, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
-  if (rc != MSG_OK || !msg_in_has(in, 0))
-    return rc;
-  rc = msg_in_id(in, &id, err);
-  if (rc != MSG_OK)
-    return rc;
+/* A NULL id leaves the zeroed *status that of an unknown job. The caller clears it in any case. */
+static int read_status(msg_invocation *in, int64_t timeout_ms, msg_oid *id, msg_job_status *status,
+                       msg_err *err) {
   msg_opened *o;
   msg_call call;
-  rc = msg_in_call(in, NULL, timeout_ms > 0 ? MSG_CALL_POLL : MSG_CALL_PEEK, &o, &call, err);
+  if (!msg_in_has(in, 0))
+    return MSG_OK;
+  int rc = msg_in_id(in, id, err);
   if (rc != MSG_OK)
     return rc;
+  rc = msg_in_call(in, NULL, timeout_ms > 0 ? MSG_CALL_POLL : MSG_CALL_PEEK, &o, &call, err);
+  return rc == MSG_OK ? msg_node_job_status(o->node, &call, id, timeout_ms, status, err) : rc;
+}
+
+int msg_run_status(msg_invocation *in, msg_err *err) {
+  msg_oid id;
   msg_job_status status = {0};
-  rc = msg_node_job_status(o->node, &call, &id, timeout_ms, &status, err);
+  int64_t timeout_ms = 0;
+  int rc = msg_in_int(in, 1, "timeout_ms", 0, MSG_DURATION_MAX_MS, &timeout_ms, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = read_status(in, timeout_ms, &id, &status, err);
   if (rc == MSG_OK && status.state)
     rc = result_status(in, &id, &status, err);
+  msg_job_status_clear(&status);
+  return rc;
+}
+
+int msg_run_attempt_state(msg_invocation *in, msg_err *err) {
+  msg_oid id;
+  msg_job_status status = {0};
+  int64_t attempt = 0;
+  int rc = msg_arg_int(in->argv[1], "msg_attempt_state: attempt", 1, INT32_MAX, &attempt, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = read_status(in, 0, &id, &status, err);
+  if (rc == MSG_OK)
+    sqlite3_result_text(in->ctx, msg_job_status_after(&status, attempt), -1, SQLITE_STATIC);
   msg_job_status_clear(&status);
   return rc;
 }

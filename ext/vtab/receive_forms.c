@@ -119,6 +119,22 @@ const msg_receive_form msg_receive_await = {
 
 /* --- msg_claim(pattern, count, lease_ms, wait_ms, node, isolate, prefetch, renew) ---------- */
 
+static int isolate_arg(const msg_receive_table *t, const msg_receive_run *r, int i,
+                       enum msg_isolation *out, msg_err *err) {
+  const bool is_text = r->args[i] && sqlite3_value_type(r->args[i]) == SQLITE_TEXT;
+  const char *text = is_text ? (const char *)sqlite3_value_text(r->args[i]) : NULL;
+  if (text && sqlite3_stricmp(text, "lost") == 0) {
+    *out = MSG_ISOLATE_LOST;
+    return MSG_OK;
+  }
+  bool isolates = false;
+  int rc = bool_arg(t, r, i, &isolates, err);
+  *out = isolates ? MSG_ISOLATE_REDELIVERED : MSG_ISOLATE_NONE;
+  if (rc == MSG_INVALID)
+    return msg_err_set(err, rc, "msg_claim: isolate is not a boolean: give it 0, 1 or 'lost'");
+  return rc;
+}
+
 static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   const char *pattern, *node;
   int64_t count = 1, lease_ms = 0, wait_ms = 0;
@@ -136,7 +152,7 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   if (rc == MSG_OK)
     rc = node_arg(t, r, 4, &node, err);
   size_t before = r->rows.n, missing = at_most(count, r->limit) - before;
-  if (rc != MSG_OK || (rc = bool_arg(t, r, 5, &options.isolate, err)) != MSG_OK ||
+  if (rc != MSG_OK || (rc = isolate_arg(t, r, 5, &options.isolate, err)) != MSG_OK ||
       (rc = bool_arg(t, r, 6, &prefetch, err)) != MSG_OK ||
       (rc = bool_arg(t, r, 7, &renew, err)) != MSG_OK || missing == 0)
     return rc;

@@ -74,10 +74,13 @@ typedef struct msg_await_options {
   bool skips_answers; /* It leaves the answers that are addressed to the node. */
 } msg_await_options;
 
+/* These are the jobs that a claim hands out alone. Both kinds include the jobs with one attempt. */
+enum msg_isolation { MSG_ISOLATE_NONE, MSG_ISOLATE_REDELIVERED, MSG_ISOLATE_LOST };
+
 typedef struct msg_claim_options {
-  bool brief;            /* msg_claim.brief is enough. */
-  bool isolate;          /* See msg_retry_claim. */
-  msg_selector selector; /* The claim leases only the messages that pass this. */
+  bool brief;                 /* msg_claim.brief is enough. */
+  enum msg_isolation isolate; /* See msg_retry_claim. */
+  msg_selector selector;      /* The claim leases only the messages that pass this. */
   /* Unless NULL, the claim calls this whenever it has found nothing. An error ends it. */
   int (*on_empty)(void *arg, msg_err *err);
   void *on_empty_arg;

@@ -97,7 +97,7 @@ typedef struct msg_use {
   msg_node *node;
   msg_policy *policy; /* in force at the last begin or refresh */
   msg_actor actor;
-  bool isolates; /* Only a claim sets and reads this; see msg_retry_claim. */
+  enum msg_isolation isolates; /* Only a claim sets and reads this; see msg_retry_claim. */
   bool isolated; /* msg_retry_claim has met a job that must be alone, which ends the batch. */
 } msg_use;
 

@@ -22,6 +22,10 @@ void msg_job_status_clear(msg_job_status *status) {
   *status = (msg_job_status){0};
 }
 
+const char *msg_job_status_after(const msg_job_status *status, int64_t attempt) {
+  return status->attempts > attempt ? "superseded" : status->state;
+}
+
 /* Replaces the status by a copy of the run's fields. */
 static int set_status(msg_job_status *out, const char *state, const msg_run *run, msg_err *err) {
   msg_job_status_clear(out);

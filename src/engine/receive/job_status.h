@@ -21,5 +21,8 @@ typedef struct msg_job_status {
 int msg_node_job_status(msg_node *node, msg_call *call, const msg_oid *id, int64_t timeout_ms,
                         msg_job_status *out, msg_err *err);
 void msg_job_status_clear(msg_job_status *status);
+/** Return the state in which the attempt with this number has left the job, as static text. It is
+ *  "superseded" once a later attempt has begun, and NULL for an unknown job. */
+const char *msg_job_status_after(const msg_job_status *status, int64_t attempt);
 
 #endif

@@ -125,8 +125,10 @@ static int claim_within_limits(msg_use *u, const msg_policies *set, msg_session 
 }
 
 static bool needs_isolation(const msg_use *u, const msg_policies *set, const msg_message *job) {
-  if (job->attempts > 1 || job->max_attempts)
-    return job->attempts > 1 || job->max_attempts == 1;
+  if (u->isolates == MSG_ISOLATE_LOST ? job->was_lost : job->attempts > 1)
+    return true;
+  if (job->max_attempts)
+    return job->max_attempts == 1;
   return topic_limit(set, job->topic, u->actor.settings->max_attempts) == 1;
 }
 

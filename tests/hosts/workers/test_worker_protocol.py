@@ -299,6 +299,18 @@ class Lost(Case):
         self.settle(claimed[1], action="retry", delay_ms=0)
         self.assertEqual(self.me.dicts(claim)[0]["was_lost"], 0)
 
+    def test_isolating_only_lost_jobs_lets_ordinary_retries_share_a_claim(self):
+        jobs = [self.claim(renew=0) for _ in range(4)]
+        for n in (0, 1, 3):
+            self.settle(jobs[n], action="release")
+        clock.advance(HOUR_MS + 1000)
+        self.sweep(jobs[2])
+        ids = [job["id"] for job in jobs] + [self.me.enqueue("t", 1, max_attempts=most) for most in (2, 1, None)]
+        claim = "SELECT id FROM msg_claim('t', 10, '1h') WHERE isolate = 'lost'"
+        claims = [[ids.index(id) for id in self.me.column(claim)] for _ in range(6)]
+        self.assertEqual(claims, [[0, 1], [2], [3, 4], [5], [6], []])
+        self.assertFails("0, 1 or 'lost'", self.me.rows, "SELECT id FROM msg_claim('t') WHERE isolate = 'last'")
+
     def test_a_dead_letter_says_that_its_lease_ended(self):
         job = self.claim(renew=0, max_attempts=1)
         clock.advance(HOUR_MS + 1000)
@@ -307,6 +319,43 @@ class Lost(Case):
 
 
 class ForPrograms(Case):
+    def test_the_state_in_which_an_attempt_has_left_its_job(self):
+        def state(job, attempt=1):
+            return self.other.one("SELECT msg_attempt_state(?, ?)", job["id"], attempt)
+
+        for action, most, expected in ("ack", 2, "done"), ("retry", 2, "delayed"), ("retry", 1, "dead"):
+            job = self.claim(max_attempts=most)
+            self.assertEqual(state(job), "claimed")
+            self.settle(job, action=action)
+            self.assertEqual(state(job), expected)
+        job = self.claim()
+        self.settle(job, action="release")
+        self.me.rows("SELECT msg_reject(id, 'no', token) FROM msg_claim('t')")
+        self.assertEqual([state(job), state(job, 2)], ["superseded", "dead"])
+        job = self.claim()
+        self.me.rows("SELECT msg_cancel(?)", job["id"])
+        self.assertEqual([state(job), state({"id": "1" * 24}), state({"id": None})], ["cancelled", None, None])
+        for bad in (0, None, "first"):
+            self.assertFails("INVALID: msg_attempt_state: attempt", state, job, bad)
+
+    def test_the_state_of_the_connection(self):
+        with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+            db.enable_load_extension(True)
+            db.load_extension(support.MSG_SO)
+
+            def state():
+                return db.execute("SELECT value FROM json_each(msg_connection_state())").fetchall()
+
+            self.assertEqual(state(), [(0,), (0,)])
+            cursors = [db.execute("VALUES (1), (2), (3)") for _ in range(2)]
+            self.assertEqual(state(), [(0,), (2,)])
+            db.execute("BEGIN")
+            cursors[0].close()
+            self.assertEqual(state(), [(1,), (1,)])
+            self.assertEqual(cursors[1].fetchall(), [(1,), (2,), (3,)])
+            self.assertEqual(state(), [(1,), (0,)])
+            self.assertEqual(db.execute("SELECT msg_node_serial()").fetchall(), [(None,)])
+
     def test_durations(self):
         self.assertEqual(
             self.me.rows("SELECT msg_duration_ms('1m30s'), msg_duration_ms('250'), msg_duration_ms(NULL)"),
