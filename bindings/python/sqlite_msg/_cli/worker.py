@@ -12,7 +12,7 @@ from typing import Any
 
 from .._client.connection import ask_engine
 from .._supervise import reloading, startup
-from .._supervise.child import Child, Limits
+from .._supervise.child import Child
 from .._supervise.logs import configure_logging
 from .._supervise.signals import exiting_on_signal
 from .._supervise.supervisor import supervise
@@ -29,15 +29,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     startup.add_arguments(parser)
     # This abbreviation would otherwise be ambiguous.
     parser.add_argument("--b", dest="burst", action="store_true", help=argparse.SUPPRESS)
-    startup.add_count(parser, "--concurrency", 1000, 1, "run N async tasks at a time in each process (default: 1)")
     parser.add_argument(
         "--only", action="append", metavar="PATTERN", help="run only the tasks whose names match; may be repeated"
     )
 
 
 def run(arguments: argparse.Namespace) -> int:
-    if arguments.batch > 1 and arguments.concurrency > 1:
-        raise UsageError("--batch cannot be combined with --concurrency, which claims several jobs by itself.")
+    if refusal := startup.refusal(vars(arguments)):
+        raise UsageError(refusal)
     sys.path.insert(0, os.getcwd())  # A console script does not look there by itself.
     if not arguments.reload:
         return _supervise(arguments)
@@ -57,7 +56,7 @@ def _supervise_reloaded(arguments: argparse.Namespace) -> int:
 
 
 def _supervise(arguments: argparse.Namespace) -> int:
-    options = {"batch": arguments.batch, "concurrency": arguments.concurrency, "only": arguments.only or ()}
+    options = startup.worker_options(vars(arguments)) | {"only": arguments.only or ()}
     with exiting_on_signal():
         tasks = _import_tasks(arguments.tasks)
         configure_logging()
@@ -72,7 +71,7 @@ def _supervise(arguments: argparse.Namespace) -> int:
         names = ", ".join(task.name for task in tasks._tasks.values() if _matches(pattern, task.topic))
         _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
     work = partial(_work, arguments.tasks, options)
-    return supervise(work, tasks.connect, arguments.processes, Limits(arguments.burst, arguments.max_tasks))
+    return supervise(work, tasks.connect, arguments.processes, startup.limits(vars(arguments)))
 
 
 def _matches(pattern: str, topic: str) -> bool:

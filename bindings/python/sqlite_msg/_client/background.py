@@ -31,6 +31,13 @@ def _join_closing_threads() -> None:
         thread.join()
 
 
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
 def call_in_thread(function: Callable[[], T], name: str) -> "Future[T]":
     """Run `function` in a new daemon thread. The returned future cannot be cancelled."""
     outcome: Future[T] = Future()
@@ -52,10 +59,10 @@ class ConnectionThread:
     The first call also starts the thread, which from then on runs `timer` whenever it has been idle for WAIT_MS.
     """
 
-    def __init__(self, connect: Callable[[], sqlite3.Connection], timer: Call[None] | None = None) -> None:
+    def __init__(self, connect: Callable[[], sqlite3.Connection]) -> None:
         self._connect = connect
         self._db: sqlite3.Connection | None = None
-        self._timer = timer
+        self.timer: Call[None] | None = None
         self._calls: queue.SimpleQueue[tuple[Call[Any], Future[Any]] | None] = queue.SimpleQueue()
         # An executor would refuse calls once the main thread has ended.
         self._thread = threading.Thread(target=self._serve, name="sqlite-msg", daemon=True)
@@ -105,10 +112,10 @@ class ConnectionThread:
         """Wait for a call to run, or return None after close()."""
         while True:
             try:
-                return self._calls.get(timeout=WAIT_MS / 1000 if self._timer else None)
+                return self._calls.get(timeout=WAIT_MS / 1000 if self.timer else None)
             except queue.Empty:
-                if self._timer and self._db:
-                    self._timer(self._db)
+                if self.timer and self._db:
+                    self.timer(self._db)
 
     def _fail(self, future: "Future[Any]", error: BaseException) -> None:
         future.set_exception(error)
@@ -117,9 +124,9 @@ class ConnectionThread:
 class Background(ConnectionThread):
     """A thread with a second connection beside `db`. If there is a `refusal`, every submitted call fails."""
 
-    def __init__(self, db: sqlite3.Connection, timer: Call[None] | None = None) -> None:
+    def __init__(self, db: sqlite3.Connection) -> None:
         second = SecondConnection(db)
-        super().__init__(second.open, timer)
+        super().__init__(second.open)
         self.is_local, self.refusal = second.is_local, second.refusal
 
 

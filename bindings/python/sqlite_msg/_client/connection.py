@@ -153,6 +153,11 @@ def query_messages(db: sqlite3.Connection, sql: str, *parameters: object) -> Row
         db.text_factory = factory
 
 
+def quoted(name: str) -> str:
+    """Return the name of a schema as an SQL identifier."""
+    return '"{}"'.format(name.replace('"', '""'))
+
+
 def ask_engine(sql: str, *parameters: object) -> Any:
     """Return the single value of a query that needs no store. Any thread may call this at any time."""
     lock, db = _private.get(os.getpid()) or _private.setdefault(os.getpid(), (threading.RLock(), _open_private()))
@@ -178,7 +183,11 @@ def refusal_of_option(name: str) -> str | None:
 
 def _open_private() -> sqlite3.Connection:
     db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
-    load(db)
+    try:
+        load(db)
+    except BaseException:
+        db.close()
+        raise
     with suppress(sqlite3.OperationalError):  # MSG_OPTIONS may make every store read-only.
         query(db, "SELECT msg_open('local')")  # Otherwise a query could open the store of MSG_TARGET.
     return db

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
+from .private_names import require
+
 if TYPE_CHECKING:
     import aiosqlite
     from sqlalchemy import Connection, Engine
@@ -58,7 +60,8 @@ async def write_on_async(host: AsyncHost, write: Callable[[sqlite3.Connection], 
 async def call_in_aiosqlite(db: Any, function: Callable[[sqlite3.Connection], T]) -> T:
     """Call `function` in the caller's context. A later commit or rollback waits for it, even after a cancellation."""
     # aiosqlite has no public way to run a function in its thread.
-    return cast(T, await db._execute(copy_context().run, function, db._conn))
+    execute, inner = require("aiosqlite", db, "_execute"), require("aiosqlite", db, "_conn")
+    return cast(T, await execute(copy_context().run, function, inner))
 
 
 def prepare_connections(engine: Any, prepare: Callable[[sqlite3.Connection], None]) -> None:

@@ -56,6 +56,17 @@ def duration_ms(name: str, value: object, least: int = 0) -> int:
     return min(number, MAX_DURATION_MS)
 
 
+def checked_duration(name: str, value: object, least: int = 0) -> int | str:
+    """Do what duration_ms() does, but keep text as it is in a Python that cannot load the extension.
+
+    Such a Python may still define tasks and call them directly.
+    """
+    try:
+        return duration_ms(name, value, least)
+    except sqlite3.NotSupportedError:
+        return str(value)
+
+
 def encode_options(options: Mapping[str, object]) -> str:
     """Return options or settings as the JSON that the extension reads."""
     converted = {name: milliseconds(name, value) for name, value in options.items()}

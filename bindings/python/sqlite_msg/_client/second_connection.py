@@ -4,7 +4,7 @@ import json
 import os
 import sqlite3
 
-from .connection import load, query, target_of
+from .connection import load, query, quoted, target_of
 
 _STORE = "SELECT store_id, store FROM msg_cursors WHERE is_current"
 _SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings WHERE name <> 'journal_mode'"
@@ -28,7 +28,7 @@ class SecondConnection:
         if only_reads:
             self._pragmas = {"query_only": 1}
         else:
-            names = ["fullfsync", "checkpoint_fullfsync", *(f"{_quoted(name)}.synchronous" for name in self._files)]
+            names = ["fullfsync", "checkpoint_fullfsync", *(f"{quoted(name)}.synchronous" for name in self._files)]
             self._pragmas = {name: query(db, f"PRAGMA {name}")[0][0] for name in names}
         self._store_id: int | None = None
         self._settings: dict[str, object] = {}
@@ -75,7 +75,3 @@ class SecondConnection:
             db.close()
             raise
         return db
-
-
-def _quoted(name: str) -> str:
-    return '"{}"'.format(name.replace('"', '""'))

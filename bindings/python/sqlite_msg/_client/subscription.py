@@ -10,7 +10,7 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from typing import Any
 
-from .background import CLOSE_S, POLL_S, WAIT_MS, Background
+from .background import CLOSE_S, POLL_S, WAIT_MS, Background, running_loop
 from .connection import is_temporary, query, query_messages
 from .messages import Value
 from .options import Duration, duration_ms, encode_options
@@ -67,7 +67,7 @@ class Subscription:
         if self._close.alive and self._background.refusal:
             query(self._db, "SELECT msg_unlisten(?)", self._pattern)
         self._close()
-        if not asyncio._get_running_loop():
+        if not running_loop():
             self._background.close(CLOSE_S)
 
     async def aclose(self) -> None:

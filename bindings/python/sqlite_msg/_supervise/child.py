@@ -1,16 +1,23 @@
 """A worker process of the supervisor: it lists its jobs on a board, and ends when the supervisor does."""
 
 import io
+import itertools
 import os
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Literal, NamedTuple
 
 from .._work.attempt import Outcome
+from .._work.executors import Executor, Threads
+from .._work.loops import HandlerLoop
+from .._work.scopes import Scope
 from .._work.signals import on_shutdown_signal
-from .._work.worker import Job, Worker
+from .._work.state import RunState
+from .._work.worker import MAX_JOBS, Job, Worker, check_count
 from . import board
 from .burst import is_held_back
 from .logs import configure_logging
@@ -20,21 +27,67 @@ _pid = os.getpid()
 
 _HELD_BACK_MS = 250  # A burst waits this long for a limit to lift before it looks at the queue again.
 
-# A process reports its first job, and how its worker has ended. A "spent" one has reached `max_tasks`.
+# A process reports its first job, and how its worker has ended. A "spent" one is to be replaced.
 Report = Literal["working", "finished", "spent", "failed"]
 
 
 class Limits(NamedTuple):
-    """When a worker process ends without being asked to."""
+    """When and how a worker process ends without a signal."""
 
     burst: bool = False
     max_tasks: int | None = None
+    is_concurrent: bool = False  # The process's other jobs can finish while one of them hangs.
 
 
+@dataclass(eq=False)
 class SupervisedWorker(Worker):
-    """A worker that logs every attempt, and tells its supervisor, if it has one, which jobs it holds and runs."""
+    """The worker of tasks. It logs every attempt, and tells its supervisor, if any, which jobs it holds and runs.
 
-    _child: "Child | None" = None
+    threads: how many sync tasks run at a time, beside up to `concurrency` async ones.
+    """
+
+    threads: int | None = field(default=None, kw_only=True)
+    _child: "Child | None" = field(default=None, init=False)
+    _loop: HandlerLoop = field(init=False)  # The async tasks run on this.
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if self.threads is not None:
+            check_count("threads", self.threads)
+        if self.batch > 1 and self._slots() > 1:
+            raise ValueError("batch cannot be combined with threads, which claims several jobs by itself.")
+
+    def run(self) -> int:
+        try:
+            if self._slots() > 1:
+                self._loop.get()  # Several threads will use it.
+            return self._run()
+        finally:
+            self._loop.release()
+
+    def _is_stopped(self) -> bool:
+        return self._stopped or self._loop.is_closed()
+
+    def _slots(self) -> int:
+        if self.threads and self.concurrency > 1:
+            return min(self.threads + self.concurrency, MAX_JOBS)
+        return self.threads or self.concurrency
+
+    def _new_executors(self, scope: Scope) -> Sequence[Executor]:
+        if self._slots() == 1:
+            return super()._new_executors(scope)
+        return self._new_threads(scope.state, self.threads or 1), self._new_async_executor(scope)
+
+    def _new_async_executor(self, scope: Scope) -> Executor:
+        """A thread waits for each async task, which therefore behaves as in a worker with one slot."""
+        return self._new_threads(scope.state, self.concurrency)
+
+    def _new_threads(self, state: RunState, size: int) -> Executor:
+        return Threads(state, size, partial(self._new_thread_scope, state))
+
+    def _new_thread_scope(self, state: RunState) -> Scope:
+        """Return the scope of the calling thread, which has a connection of its own."""
+        raise NotImplementedError
 
     def _name_of(self, job: Job) -> str:
         """Return what the log calls the job. This must not raise."""
@@ -75,7 +128,7 @@ class Child:
         self._pipe = pipe
         self._limits = limits
         self._is_working = self._stopped = self._is_spent = False
-        self._ended_jobs = 0
+        self._ended_jobs = itertools.count(1)  # Several threads may advance this.
         self._on_stop: Callable[[], object] = bool
 
     def run(self, worker: SupervisedWorker) -> None:
@@ -107,10 +160,12 @@ class Child:
 
     def note_end(self, job: Job) -> None:
         self.board.remove(job)
-        self._ended_jobs += 1
-        if self._ended_jobs == self._limits.max_tasks:
-            self._is_spent = True
-            self._stop()
+        if next(self._ended_jobs) == self._limits.max_tasks:
+            self._retire()
+
+    def _retire(self) -> None:
+        self._is_spent = True
+        self._stop()
 
     def _stop(self) -> None:
         self._stopped = True
@@ -125,7 +180,7 @@ class Child:
             while order := self._pipe.recv():
                 if order == "halt":
                     halt()
-                self._stop()
+                (self._retire if order == "retire" else self._stop)()
         kill_group(os.getpid())
 
 

@@ -16,6 +16,7 @@ from .child import Child, Limits, Report
 from .process_group import Connection, ProcessGroup
 
 _TIMEOUT_GRACE_S = 1  # A handler has this long to react to its timeout before it is killed.
+_DRAIN_S = 5  # Its other jobs then have this long to finish.
 _HALT_S = 2  # A process that still runs its job is killed after this long, even if the job is not settled.
 _HALTED_S = 30  # This is the same limit for a process that has halted.
 _EXIT_GRACE_S = 10  # A process whose worker has ended has this long to exit.
@@ -39,6 +40,8 @@ class Process:
         self.halted_at: float | None = None
         self._stable_at = time.monotonic() + _STABLE_S
         self._exit_by = math.inf
+        self._is_concurrent = limits.is_concurrent
+        self._drained_by: float | None = None
         self.pipe, theirs = Pipe()
         with theirs:
             self.popen = ProcessGroup(_BOOTSTRAP, theirs, board.SIZE)
@@ -63,6 +66,18 @@ class Process:
 
     def is_hung(self) -> bool:
         return not self.ending and time.monotonic() >= self._board.first_timeout() + _TIMEOUT_GRACE_S
+
+    def drain(self) -> bool:
+        """Let a process that hangs claim no more. Tell whether its other jobs have finished or had their time."""
+        if not self._is_concurrent:
+            return True
+        if self._drained_by is None:
+            self._drained_by = time.perf_counter() + _DRAIN_S
+            self._send("retire")
+            return False  # It may still start a job before it has read that.
+        now = time.monotonic()
+        others = [job for job in self.jobs() if job.has_started and not job.timed_out_before(now)]
+        return not others or time.perf_counter() >= self._drained_by
 
     def jobs(self) -> list[board.Entry]:
         """Return the jobs that the process has claimed and not settled."""

@@ -3,12 +3,14 @@
 import argparse
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import wait
 from functools import partial
+from typing import Any
 
 from .._client.background import call_in_thread
 from .._client.connection import is_temporary
+from .child import Limits
 from .signals import reap_orphans
 from .supervisor import POLL_S
 
@@ -17,14 +19,32 @@ _log = logging.getLogger("sqlite_msg")
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags that both commands have."""
-    add_count(parser, "--processes", 256, 1, "run N worker processes (default: 1)")
-    add_count(parser, "--batch", 1000, 1, "claim N jobs at a time, which is faster for short tasks (default: 1)")
-    add_count(parser, "--max-tasks", 10**9, None, "replace a process after N jobs (default: never)")
+    _add_count(parser, "--processes", 256, 1, "run N worker processes (default: 1)")
+    _add_count(parser, "--threads", 1000, None, "run N sync tasks at a time in each process (default: 1)")
+    _add_count(parser, "--concurrency", 1000, 1, "run N async tasks at a time in each process (default: 1)")
+    _add_count(parser, "--batch", 1000, 1, "claim N jobs at a time, which is faster for short tasks (default: 1)")
+    _add_count(parser, "--max-tasks", 10**9, None, "replace a process after N jobs (default: never)")
     parser.add_argument("--burst", action="store_true", help="exit when no job is ready")
     parser.add_argument("--reload", action="store_true", help="restart when a Python file changes, for development")
 
 
-def add_count(parser: argparse.ArgumentParser, flag: str, most: int, default: int | None, help: str) -> None:
+def refusal(flags: Mapping[str, Any]) -> str | None:
+    """Return why these flags cannot be combined, or None."""
+    for name in ("threads", "concurrency"):
+        if flags["batch"] > 1 and (flags[name] or 1) > 1:
+            return f"--batch cannot be combined with --{name}, which claims several jobs by itself."
+    return None
+
+
+def worker_options(flags: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: flags[name] for name in ("threads", "concurrency", "batch")}
+
+
+def limits(flags: Mapping[str, Any]) -> Limits:
+    return Limits(flags["burst"], flags["max_tasks"], max(flags["threads"] or 1, flags["concurrency"]) > 1)
+
+
+def _add_count(parser: argparse.ArgumentParser, flag: str, most: int, default: int | None, help: str) -> None:
     parser.add_argument(flag, type=partial(_count, most), default=default, metavar="N", help=help)
 
 

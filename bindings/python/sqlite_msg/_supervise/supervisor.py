@@ -95,7 +95,7 @@ class _Slot:
         elif process.halted_at is not None:
             if not self._is_settling() or process.must_end():
                 self._remove(process)
-        elif process.is_hung():
+        elif process.is_hung() and process.drain():
             self._halt(process)
 
     def _halt(self, process: Process) -> None:

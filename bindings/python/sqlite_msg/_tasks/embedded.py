@@ -9,14 +9,12 @@ from concurrent.futures import Future
 from contextlib import closing
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._client.background import call_in_thread
 from .._client.connection import is_temporary
+from .registry import Registry
 from .worker import TaskWorker
-
-if TYPE_CHECKING:
-    from .tasks import Tasks
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -26,7 +24,7 @@ _RESTART_S = 1
 class EmbeddedWorker:
     """Runs tasks for the duration of a `with` or `async with` block. Tasks.worker() returns it."""
 
-    def __init__(self, tasks: "Tasks", **options: Any) -> None:
+    def __init__(self, tasks: Registry, **options: Any) -> None:
         self._tasks, self._options = tasks, options
         self._stopped = threading.Event()
         self._worker: TaskWorker | None = None

@@ -26,8 +26,7 @@ _READ = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 _FOR_UPDATE = " /* FOR UPDATE */"
-# In a batch, the undone writes may be those of other jobs. The words "inside this transaction" make
-# batch.py run the job again by itself, at no cost.
+# In a batch, the undone writes may be those of other jobs, so batch.py runs the job again by itself, at no cost.
 _UNDONE = (
     "A rollback has undone what the task had committed, or written on tasks.db, inside this transaction. "
     "Those writes last only once the job is done. To undo a part of a task, use `with session.begin_nested():`."

@@ -4,14 +4,14 @@ import asyncio
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from .._client.background import running_loop
 from .._client.connection import query
 from .._work.attempt import Attempt
 from .._work.steps import Steps
-
-if TYPE_CHECKING:
-    from .session import TaskSession
+from .running import session_of
+from .scopes import ReadingScope
 
 T = TypeVar("T")
 
@@ -21,30 +21,24 @@ class TaskSteps(Steps):
 
     _shares_connection = False
 
-    def __init__(
-        self, attempt: Attempt, db: sqlite3.Connection, session: Callable[[], "TaskSession | None"], shares_loop: bool
-    ) -> None:
-        super().__init__(attempt, db)
-        self._session, self._shares_loop = session, shares_loop
-
-    def _connection(self) -> sqlite3.Connection:
-        return self._attempt.connection() if self._attempt.connection else self._db
+    def __init__(self, attempt: Attempt, shares_loop: bool) -> None:
+        super().__init__(attempt)
+        self._shares_loop = shares_loop
 
     def _progress_connection(self) -> sqlite3.Connection | None:
-        return None if self._shares_loop and asyncio._get_running_loop() else self._connection()
+        return None if self._shares_loop and running_loop() else super()._progress_connection()
 
     def _in_thread(self, function: Callable[[], T]) -> Awaitable[T] | None:
         return asyncio.to_thread(function) if self._shares_loop else None
 
     def _has_writes(self) -> bool:
-        session = self._session()
+        session = session_of(self._job)
         return super()._has_writes() or bool(session and session.is_unfinished())
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
         db = self._connection()
-        # The dispatcher lends an async task a connection that can only read.
-        only_reads = self._attempt.connection and query(db, "PRAGMA query_only") == [(1,)]
+        only_reads = isinstance(self._attempt.scope, ReadingScope)
         if only_reads:
             query(db, "PRAGMA query_only = 0")
         try:
@@ -53,17 +47,17 @@ class TaskSteps(Steps):
         finally:
             if only_reads:
                 query(db, "PRAGMA query_only = 1")
-        if session := self._session():
+        if session := session_of(self._job):
             session.start_over()
 
     def _write(self, callbacks: list[Callable[[], object]]) -> None:
-        if session := self._session():
+        if session := session_of(self._job):
             session.close()  # The callbacks see the function's changes.
         super()._write(callbacks)
-        if session := self._session():
+        if session := session_of(self._job):
             session.finish()
 
     def _undo(self) -> None:
         super()._undo()
-        if session := self._session():
+        if session := session_of(self._job):
             session.start_over()

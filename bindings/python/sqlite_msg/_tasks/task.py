@@ -1,7 +1,6 @@
 """A registered function, and enqueueing its calls."""
 
 import inspect
-import os
 import re
 import sqlite3
 import sys
@@ -10,18 +9,16 @@ from collections.abc import Callable, Iterable
 from copy import copy
 from dataclasses import dataclass
 from functools import lru_cache, update_wrapper
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar
 
-from .._client.connection import _opened, load, query, store_and_queue
+from .._client.connection import query
 from .._client.hosts import AsyncHost, Host, write_on, write_on_async
 from .._client.json_values import check_json, json_copy
 from .._client.messages import enqueue
-from .._client.options import duration_ms, encode_options
+from .._client.options import checked_duration, encode_options
 from .calls import PREFIX, all_or_nothing, warn_of_unknown
+from .database import Database, open_queue
 from .task_job import TaskJob
-
-if TYPE_CHECKING:
-    from .tasks import Tasks
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -32,7 +29,7 @@ class Task(Generic[P, R]):
 
     def __init__(
         self,
-        tasks: "Tasks",
+        tasks: Database,
         function: Callable[P, R],
         name: str | None,
         schedule: str | None,
@@ -56,7 +53,7 @@ class Task(Generic[P, R]):
         self._options = dict(options)  # One decorator may register several functions.
         self._timeout_ms = checked_timeout(self._options.pop("timeout_ms", None))
         warn_of_unknown(self._options)
-        self._call_timeout_ms: int | None = None
+        self._call_timeout_ms: int | str | None = None
         self._after: tuple[Call, ...] | None = None
         if schedule is not None:
             self._check_arguments(0)
@@ -148,32 +145,8 @@ class Call:
         return await write_on_async(db, self.enqueue)
 
 
-def open_queue(tasks: "Tasks", db: sqlite3.Connection) -> None:
-    """Open the tasks' queue on `db`. Refuse a connection whose jobs no worker would see."""
-    if id(db) not in _opened:
-        settings = dict(tasks._settings)
-        if getattr(db, "in_transaction", False):
-            settings.pop("journal_mode", None)  # It cannot change now. The workers will set it.
-        load(db, tasks.target, **settings)
-    store, queue = store_and_queue(db)
-    target = tasks.target or os.environ.get("MSG_TARGET") or "local"
-    own_queue = tasks._settings.get("queue", "msg")
-    if target == "local" and store != tasks.path and not _is_same_file(store, tasks.path):
-        found, wanted = store if _is_file(store) else "MongoDB", tasks.path
-    elif target.startswith("mongodb") and _is_file(store):
-        found, wanted = store, "MongoDB"
-    elif queue != own_queue and ("queue" in tasks._settings or "MSG_OPTIONS" not in os.environ):
-        found, wanted = f"the queue {queue!r}", f"the queue {own_queue!r}"
-    else:
-        return
-    raise sqlite3.ProgrammingError(
-        f"This connection sends jobs to {found}, but the workers of these tasks use {wanted}. "
-        "Give Tasks() the same file, target and queue as the connection."
-    )
-
-
-def checked_timeout(value: object) -> int | None:
-    return None if value is None else duration_ms("timeout_ms", value, 1)
+def checked_timeout(value: object) -> int | str | None:
+    return None if value is None else checked_duration("timeout_ms", value, 1)
 
 
 def _argument_check(name: str, function: Callable[..., object]) -> Callable[..., None]:
@@ -194,14 +167,3 @@ def _argument_check(name: str, function: Callable[..., object]) -> Callable[...,
             raise TypeError(f"The task {name!r} cannot be called this way: {error}.") from None
 
     return check
-
-
-def _is_file(store: str) -> bool:
-    return store == ":memory:" or os.path.isabs(store)
-
-
-def _is_same_file(one: str, other: str) -> bool:
-    try:
-        return os.path.samefile(one, other)
-    except OSError:
-        return False

@@ -1,19 +1,18 @@
 """An enqueued call of a task: its status, its result, and cancelling it."""
 
 import sqlite3
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._client.connection import load, query
 from .._client.options import Duration
 from .._client.results import cancel, is_id, poll_for_result, status, wait_for_result
 from .._client.shared_reader import SharedReader
 from .calls import PATTERN, keep_history
-
-if TYPE_CHECKING:
-    from .tasks import Tasks
+from .database import Database
+from .running import running
 
 
 @dataclass(frozen=True)
@@ -23,7 +22,7 @@ class TaskJob:
     dependencies: the jobs that after() enqueued with it, in their order.
     """
 
-    _tasks: "Tasks" = field(repr=False)
+    _tasks: Database = field(repr=False)
     id: str
     dependencies: tuple["TaskJob", ...] = field(default=(), repr=False, compare=False)
 
@@ -69,10 +68,11 @@ class TaskJob:
 
     def _locking_connection(self) -> sqlite3.Connection | None:
         """Return the running task's connection, if it has a transaction open."""
-        with suppress(RuntimeError):  # No task is running.
-            db = self._tasks.db
-            return db if db.in_transaction else None
-        return None
+        current = running.get()
+        if not current or current.tasks is not self._tasks or current.has_ended:
+            return None
+        db = current.job._attempt.scope.opened
+        return db if db and db.in_transaction else None
 
     def _connect_to_read(self) -> sqlite3.Connection:
         """Unlike Tasks.connect(), this neither announces a node nor sets the journal mode, which are writes."""

@@ -1,19 +1,15 @@
 """Tasks: registered functions whose calls are jobs on the topic `tasks.NAME`."""
 
-import logging
-import os
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
-from .._client.connection import query
-from .._client.coordination import schedule, unschedule
-from .._work.worker import Job
-from .calls import PATTERN, PREFIX, keep_history
+from .._work.attempt import Job
 from .embedded import EmbeddedWorker
-from .running import Running, WorkerConnection, running
-from .task import Task, open_queue
+from .registry import Registry
+from .running import Running, running
+from .task import Task
 from .task_job import TaskJob
 from .worker import TaskWorker
 
@@ -23,34 +19,13 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_log = logging.getLogger("sqlite_msg")
 
-
-class Tasks:
+class Tasks(Registry):
     """The tasks of an application, and the database file and queue that hold their jobs.
 
     target and settings: as for load().
     on_connect: prepares each connection that this object opens, for example with pragmas.
     """
-
-    def __init__(
-        self,
-        path: str | os.PathLike[str],
-        target: str | None = None,
-        *,
-        on_connect: Callable[[sqlite3.Connection], object] | None = None,
-        **settings: object,
-    ) -> None:
-        if os.fspath(path) in ("", ":memory:") or "://" in os.fspath(path):
-            raise ValueError(
-                "Tasks() needs the path of a database file, which workers can open too. "
-                "A MongoDB URI goes into the second argument."
-            )
-        self.path = os.path.abspath(path)
-        self.target = target
-        self._on_connect = on_connect
-        self._settings = settings
-        self._tasks: dict[str, Task[..., Any]] = {}  # The key is the topic.
 
     @overload
     def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
@@ -92,30 +67,13 @@ class Tasks:
     @property
     def db(self) -> sqlite3.Connection:
         """The running task's connection. Its writes commit with the job's acknowledgement."""
-        current = self._current("db")
-        own = current.job._attempt.connection
-        return own() if own else current.db
+        return self._current("db").connection()
 
     def session(self) -> "Session":
         """Return the running task's SQLAlchemy session. Its changes commit with the job's acknowledgement."""
-        return self._current("session()").session()
-
-    def connect(self) -> sqlite3.Connection:
-        """Open a new connection to the file, with the extension loaded."""
-        return self._prepared(sqlite3.connect(self.path))
-
-    def _connect_worker(self) -> sqlite3.Connection:
-        return self._prepared(WorkerConnection(self.path))
-
-    def _prepared(self, db: sqlite3.Connection) -> sqlite3.Connection:
-        try:
-            if self._on_connect:
-                self._on_connect(db)
-            open_queue(self, db)
-        except BaseException:
-            db.close()
-            raise
-        return db
+        current = self._current("session()")
+        session: Session = current.open_session(current)
+        return session
 
     def job(self, id: str) -> TaskJob:
         """Return the job with this id, for example in a later request."""
@@ -131,33 +89,15 @@ class Tasks:
         """Do what drain() does without blocking the event loop, on which the async tasks run."""
         return await EmbeddedWorker(self, idle_ms=0).drain()
 
-    def worker(self, *, concurrency: int = 1, batch: int = 1, only: str | Sequence[str] = ()) -> EmbeddedWorker:
+    def worker(
+        self, *, threads: int | None = None, concurrency: int = 1, batch: int = 1, only: str | Sequence[str] = ()
+    ) -> EmbeddedWorker:
         """Return a worker that runs in a thread of this process during a `with` or `async with` block.
 
         With `async with`, the async tasks run on the caller's event loop. Leaving the block waits for
         the running jobs. The arguments are the flags of the worker command.
         """
-        return EmbeddedWorker(self, concurrency=concurrency, batch=batch, only=only)
-
-    def _declare(self, db: sqlite3.Connection) -> None:
-        """Store the tasks' schedules, and the policy that keeps their history."""
-        stored = {name for (name,) in query(db, "SELECT name FROM msg_schedules")}
-        for task in self._tasks.values():
-            try:
-                with db:
-                    keep_history(db, task.topic, PATTERN)
-                    if task._schedule is not None:
-                        value = task.call()._value
-                        schedule(db, task.topic, task._schedule, task.topic, value, **task._options)
-                    elif task.topic in stored:
-                        unschedule(db, task.topic)
-            except sqlite3.Error as error:
-                error.args = (f"{error} (while declaring the task {task.name!r})",)
-                raise
-        for name in sorted(stored - self._tasks.keys()):
-            if name.startswith(PREFIX):
-                # It may belong to a newer deployment, so only a person can decide to delete it.
-                _log.warning("The schedule %r has no task. Remove it with unschedule().", name)
+        return EmbeddedWorker(self, threads=threads, concurrency=concurrency, batch=batch, only=only)
 
     def _current(self, attribute: str) -> Running:
         if (current := running.get()) and current.tasks is self:

@@ -8,24 +8,26 @@ from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
-from .._client.background import POLL_S
+from .._client.background import POLL_S, running_loop
+from .._client.options import duration_ms
 from .._supervise.child import SupervisedWorker
 from .._work.attempt import Attempt, Job, Outcome, Snooze
+from .._work.executors import EventLoop, Executor
 from .._work.loops import HandlerLoop, noting_threads
-from .._work.plan import Dispatch, Plan
+from .._work.scopes import Scope
+from .._work.state import RunState
 from .._work.worker import is_async
 from .calls import PATTERN, PREFIX, UnknownTasks
-from .running import Running, running
+from .registry import Registry
+from .running import Running, WorkerConnection, running, session_of
+from .scopes import ReadingScope, ThreadScope
 from .steps import TaskSteps
-from .task import checked_timeout
 
 if TYPE_CHECKING:
-    from sqlalchemy import Engine
-
     from .session import TaskSession
-    from .tasks import Tasks
 
 
 class TaskWorker(SupervisedWorker):
@@ -36,7 +38,7 @@ class TaskWorker(SupervisedWorker):
 
     def __init__(
         self,
-        tasks: "Tasks",
+        tasks: Registry,
         db: sqlite3.Connection,
         *,
         only: Sequence[str] = (),
@@ -46,23 +48,19 @@ class TaskWorker(SupervisedWorker):
         super().__init__(db, topic_of(tasks, only), self._run_task, **options)
         self._tasks = tasks
         self._unknown = UnknownTasks()
-        self._loop = HandlerLoop(loop, in_thread=self.concurrency > 1)
-        self._shares_loop = loop is not None or self.concurrency > 1
+        self._loop = HandlerLoop(loop, in_thread=self._slots() > 1)
+        self._shares_loop = loop is not None or self._slots() > 1
         self._blocks_loop = False  # The worker runs in a thread whose event loop is running.
         self._refused: str | None = None  # This task was async, and could therefore not run.
-        self._engine: Engine | None = None
-        self._session: TaskSession | None = None  # It belongs to the running attempt.
-        self._in_handler = False  # Otherwise _around() encloses the commit callbacks.
+        self._free: list[WorkerConnection] = []  # Concurrent async tasks borrow these.
 
     def run(self) -> int:
-        with suppress(RuntimeError):
-            self._blocks_loop = bool(asyncio.get_running_loop())
+        self._blocks_loop = running_loop() is not None
         try:
-            if self.concurrency > 1:
-                self._loop.get()  # Several threads will use it.
-            done = asyncio.run(self.run_async()) if self.concurrency > 1 else super().run()
+            done = super().run()
         finally:
-            self._loop.release()
+            while self._free:
+                self._free.pop().close()
         if self._refused:
             raise RuntimeError(
                 f"drain() cannot run the async task {self._refused!r} inside a running event loop, so its job "
@@ -70,18 +68,19 @@ class TaskWorker(SupervisedWorker):
             )
         return done
 
-    def _plan(self) -> Plan:
-        dispatch = Dispatch(self._loop, self._is_async_task, self._tasks._connect_worker)
-        return replace(
-            super()._plan(),
-            dispatch=dispatch if self.concurrency > 1 else None,
-            is_stopped=lambda: self._stopped or self._loop.is_closed(),
-        )
+    def _new_thread_scope(self, state: RunState) -> Scope:
+        return ThreadScope(state, self._tasks._connect_worker)
+
+    def _new_async_executor(self, scope: Scope) -> Executor:
+        if self.concurrency == 1:
+            return super()._new_async_executor(scope)
+        new_scope = partial(ReadingScope, scope, self._tasks._connect_worker, self._free)
+        return EventLoop(scope.state, self.concurrency, self._loop.get(), new_scope)
 
     def _name_of(self, job: Job) -> str:
         return job.topic.removeprefix(PREFIX)
 
-    def _is_async_task(self, job: Job) -> bool:
+    def _is_async_job(self, job: Job) -> bool:
         task = self._tasks._tasks.get(job.topic)
         return task is not None and is_async(task._function)
 
@@ -90,7 +89,7 @@ class TaskWorker(SupervisedWorker):
             if (timeout_ms := _parse(job)[2]) is not None:
                 return timeout_ms
         task = self._tasks._tasks.get(job.topic)
-        return task._timeout_ms if task else None
+        return cast(int | None, task._timeout_ms) if task else None  # It is text only where no worker can run.
 
     def _run_task(self, job: Job) -> object:
         task = self._tasks._tasks.get(job.topic)
@@ -106,7 +105,7 @@ class TaskWorker(SupervisedWorker):
             self._refused = self._name_of(job)
             self.stop()
             raise Snooze(0)
-        if self.concurrency > 1 and self._is_async_task(job):
+        if isinstance(job._attempt.scope, ReadingScope):  # This call is on the loop already.
             return self._await_task(job, value)
         return self._loop.run(job, self._await_task(job, value))
 
@@ -123,61 +122,64 @@ class TaskWorker(SupervisedWorker):
 
     @contextmanager
     def _around(self, job: Job) -> Iterator[None]:
-        current = Running(self._tasks, job, self.db, self._open_session)
+        current, is_handler = Running(self._tasks, job, self._open_session), job._attempt.is_in_handler()
         token = running.set(current)
         try:
             with super()._around(job):
                 yield
-                if self._session:
+                if session := session_of(job):
                     current.has_ended = True  # What the task has left running must not use the session any more.
                     current = replace(current, has_ended=False)
                     running.set(current)
-                    self._finish_session(job, self._session)
+                    _finish_session(job, session, is_handler)
         finally:
-            self._in_handler = False
             current.has_ended = True
             running.reset(token)
+            if current.cleanup:
+                current.cleanup.close()
 
     def _open_steps(self, attempt: Attempt) -> TaskSteps:
-        return TaskSteps(attempt, self.db, lambda: self._session, self._shares_loop)
+        return TaskSteps(attempt, self._shares_loop)
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
-        self._discard_session()  # A batch may have rolled back an attempt without ending it.
-        self._in_handler = True
+        _discard_session(job)  # A batch may have rolled back an attempt without ending it.
         super()._started(job, timeout_ms)
 
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
-        self._discard_session()
+        _discard_session(job)
         super()._ended(job, outcome, error)
 
-    def _open_session(self) -> "TaskSession":
-        if self.concurrency > 1:
+    def _open_session(self, current: Running) -> "TaskSession":
+        if self.concurrency > 1 and (not self.threads or current.job._attempt.is_async):
             raise RuntimeError(
-                "tasks.session() cannot be used with --concurrency, because its jobs have no transaction of "
-                "their own. Run this task in a worker without it, which --only can select, and add --processes."
+                "With --concurrency, tasks.session() needs a sync task and --threads. Run an async task that "
+                "uses it in a worker without --concurrency, which --only can select, and add --processes."
             )
-        if not self._session:
-            from .session import TaskSession, engine_on  # SQLAlchemy is optional.
+        from .session import TaskSession, engine_on  # SQLAlchemy is optional.
 
-            self._engine = self._engine or engine_on(self.db)
-            self._session = TaskSession(self._engine, self.db)
-        return self._session
-
-    def _finish_session(self, job: Job, session: "TaskSession") -> None:
-        callbacks = job._attempt.callbacks
-        if self._in_handler and callbacks is not None and (callbacks or session.has_changes()):
-            # The worker waits for the write lock before the callbacks, and comes here again after them.
-            callbacks.insert(0, session.close)
-        else:
-            session.finish()
-
-    def _discard_session(self) -> None:
-        session, self._session = self._session, None
-        if session:
-            session.discard()
+        db = cast(WorkerConnection, current.connection())
+        if not db.session:
+            db.engine = db.engine or engine_on(db)
+            db.session = TaskSession(db.engine, db)
+        return cast(TaskSession, db.session)
 
 
-def topic_of(tasks: "Tasks", only: Sequence[str]) -> str:
+def _finish_session(job: Job, session: "TaskSession", is_handler: bool) -> None:
+    callbacks = job._attempt.callbacks
+    if is_handler and callbacks is not None and (callbacks or session.has_changes()):
+        # The worker waits for the write lock before the callbacks, and comes here again after them.
+        callbacks.insert(0, session.close)
+    else:
+        session.finish()
+
+
+def _discard_session(job: Job) -> None:
+    if session := session_of(job):
+        cast(WorkerConnection, job._attempt.scope.db).session = None
+        session.discard()
+
+
+def topic_of(tasks: Registry, only: Sequence[str]) -> str:
     """Return the pattern of the topics whose tasks have a name that matches one of `only`."""
     patterns = [only] if isinstance(only, str) else list(only)
     names = [task.name for task in tasks._tasks.values()]
@@ -200,5 +202,6 @@ def _parse(job: Job) -> tuple[list[Any], dict[str, Any], int | None]:
         if isinstance(value, dict) and value.keys() <= {"args", "kwargs", "timeout_ms"}:
             args, kwargs = value.get("args", []), value.get("kwargs", {})
             if isinstance(args, list) and isinstance(kwargs, dict):
-                return args, kwargs, checked_timeout(value.get("timeout_ms"))
+                timeout_ms = value.get("timeout_ms")
+                return args, kwargs, None if timeout_ms is None else duration_ms("timeout_ms", timeout_ms, 1)
     raise ValueError('The value of a task\'s job must be JSON like {"args": [], "kwargs": {}}.')

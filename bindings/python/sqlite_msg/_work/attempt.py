@@ -18,6 +18,8 @@ from datetime import date
 from functools import partial
 from typing import Any, Literal, NoReturn, ParamSpec, Protocol, TypeVar
 
+from .._client import errors
+from .._client.background import running_loop
 from .._client.connection import ask_engine, query, query_messages
 from .._client.hooks import EnteredHooks, run_hooks
 from .._client.messages import Value, _bind
@@ -46,6 +48,16 @@ class StepRunner(Protocol):
     def progress(self, value: object) -> None: ...
     def take_callback(self, callback: Callable[[], object]) -> bool: ...
     def close(self, error: BaseException | None) -> None: ...
+
+
+class JobScope(Protocol):
+    """What a job needs from its Scope in scopes.py, which imports this module."""
+
+    @property
+    def db(self) -> sqlite3.Connection: ...
+    @property
+    def opened(self) -> sqlite3.Connection | None: ...
+    async def commit(self, attempt: "Attempt") -> None: ...
 
 
 class _Claimed:
@@ -161,8 +173,14 @@ class Reject(Exception):
     """A handler raises this to undo its writes and make its job a dead letter without another attempt."""
 
 
+class NotStarted(Snooze):
+    """The worker could not start the job's handler."""
+
+
 class Attempt:
     """One delivery of a job. Times are those of time.monotonic()."""
+
+    scope: JobScope  # A job has this from its start.
 
     def __init__(self, row: tuple[Any, ...], renewed_by: int | None) -> None:
         job = self.job = object.__new__(Job)  # The constructor of a frozen dataclass is slow.
@@ -181,11 +199,15 @@ class Attempt:
         self.callbacks: list[Callable[[], object]] | None = None
         self.result: Any = None
         self.kept_result: tuple[str, Value] | None = None
+        self.is_async: bool | None = None  # This says which executor runs the job, once the worker has asked.
+        self.error: BaseException | None = None  # The handler, a callback or the commit has raised this.
+        self.is_interrupted = False  # That error has interrupted the worker, and is not the job's fault.
+        self.outcome: Outcome = "released"
         self.is_dead = False  # The attempt has made its job a dead letter.
         self.context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
-        self.connection: Callable[[], sqlite3.Connection] | None = None  # This replaces the worker's connection.
         self.steps: StepRunner | None = None  # Only a handler that uses steps or progress has this.
-        self.blocked_loop: asyncio.AbstractEventLoop | None = None  # This loop waits for a sync handler.
+        self.loop: asyncio.AbstractEventLoop | None = None  # This loop awaits an async handler.
+        self._blocked_loop: asyncio.AbstractEventLoop | None = None  # This loop was running when the handler began.
         self.shares_transaction = False  # The handler runs in the transaction of earlier jobs of its batch.
         self.has_written: Callable[[], bool] = bool  # An async handler has itself written in the open transaction.
         self._new_steps: Callable[[Attempt], StepRunner] | None = None
@@ -206,12 +228,25 @@ class Attempt:
 
     def __enter__(self) -> None:
         """Enclose the call of the handler. Leaving raises the ending that a step has decided on, if any."""
-        self.blocked_loop = asyncio._get_running_loop()
+        self.loop, self._blocked_loop = None, running_loop()
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         self._new_steps = None
         if self.steps:
             self.steps.close(error)
+
+    def is_in_handler(self) -> bool:
+        """Tell the call of the handler from that of its commit callbacks."""
+        return self._new_steps is not None
+
+    def is_in_coroutine(self) -> bool:
+        """Tell whether the handler's code that is running can await.
+
+        A running loop is not enough, because a library such as Playwright leaves one set beside sync code.
+        """
+        if (loop := running_loop()) is None:
+            return False
+        return loop is self.loop or (loop is not self._blocked_loop and asyncio.current_task() is not None)
 
     def open_steps(self) -> StepRunner | None:
         """Return the handler's steps, or None if it has ended."""
@@ -234,6 +269,19 @@ class Attempt:
     def leave_hooks(self, error: BaseException | None) -> None:
         if self._hooks:
             self.in_context(self._hooks.leave, error)
+
+    def report(self, ended: Callable[[Job, Outcome, BaseException | None], None]) -> None:
+        """Tell the worker and the hooks how the settled job has ended."""
+        error, self.error = self.error, None
+        if error is None:
+            self.in_context(ended, self.job, self.outcome, None)
+        elif not isinstance(error, NotStarted):
+            frames = error.__traceback__
+            try:
+                raise error  # The receivers of Django's signal find the error in sys.exc_info().
+            except BaseException:
+                self.in_context(ended, self.job, self.outcome, error.with_traceback(frames))
+        self.leave_hooks(error)
 
     def in_context(self, function: Callable[..., object], *arguments: object) -> None:
         if self.context is None:
@@ -315,7 +363,8 @@ class Attempt:
             except (ValueError, OverflowError, sqlite3.DataError, sqlite3.InterfaceError) as error:
                 self._warn_of_result(error)  # SQLite cannot take this text or number.
             except sqlite3.OperationalError as error:
-                if "malformed JSON" not in str(error):  # SQLite limits the depth of JSON.
+                # SQLite limits the depth of JSON. Any other error of the statement has a code of its own.
+                if bound[0] == "?" or errors.engine_code(error) or errors.result_code(error) != errors.ERROR:
                     raise
                 self._warn_of_result(error)
         query(db, _ACK.format("NULL"), job.id, job.token)
@@ -344,11 +393,10 @@ def claim(
     topic: str,
     count: int,
     lease_ms: int | None,
-    wait_ms: int = 0,
-    *,
-    isolate: bool = False,
-    prefetch: bool = False,
-    renew: bool = False,
+    wait_ms: int,
+    isolate: bool | str,
+    prefetch: bool,
+    renew: bool,
 ) -> list[Attempt]:
     """Claim jobs. With `renew`, the engine keeps their leases until they are settled or `db` closes."""
     rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew)

@@ -1,23 +1,21 @@
-"""Committing the jobs of a batch in groups.
+"""The transaction scope of a batch, which commits its jobs in groups.
 
 A job whose handler wrote nothing needs no transaction, so its acknowledgement is deferred to the end
 of its group. A job that wrote leaves its transaction open for the next handlers, but only if the
 recent handlers were quick, because nobody can commit that transaction while a handler runs.
 """
 
-import json
 import logging
 import math
-import re
 import sqlite3
 import threading
 import time
-from collections import defaultdict
 
+from .._client import errors
 from .._client.connection import query
 from .attempt import Attempt
-from .claimer import Claimer
-from .processor import Processor
+from .handler import call_handler
+from .scopes import Scope
 from .steps import RunAlone
 from .transaction import Marker, commit, implicit_transactions, rollback
 
@@ -27,75 +25,82 @@ _GROUP_S = 0.003  # A group starts no further handler after this time.
 _OVERDUE_S = 0.1  # The second connection makes the deferred acknowledgements that are older than this.
 _SLOW_S = 0.05  # A handler that takes this long counts as slow.
 _QUICK_NEEDED = 100  # This many quick handlers must follow the start, and each _SLOW_S of a slow handler.
-# A shared transaction causes these errors in a handler that runs BEGIN or writes on another connection.
-_NEEDS_NO_TRANSACTION = re.compile("(within a|inside this) transaction|is locked|msg: (BUSY|LOCKED)")
 
 
-class Batch:
-    """Runs the waiting jobs of a worker with `batch`."""
+class Batch(Scope):
+    """Runs a group of the waiting jobs on the connection of `single`, which runs the jobs that must be alone."""
 
-    def __init__(self, processor: Processor, claimer: Claimer) -> None:
-        self._processor = processor
-        self._claimer = claimer
+    def __init__(self, single: Scope) -> None:
+        super().__init__(single.state)
+        self._single, self._claimer = single, single.state.claimer
+        self.refusal_of_async = (
+            single.refusal_of_async or "With batch, a handler that returns an awaitable must be an `async def`."
+        )
         self._quick_needed: float = _QUICK_NEEDED  # It is infinite once handlers need their own transactions.
-        # These four belong to the running group.
+        self._suspect: Attempt | None = None  # This job may have failed only because it shared a transaction.
+        # These three belong to the running group.
         self._began_at = 0.0
         self._shared: list[Attempt] = []  # These jobs are acknowledged in the open transaction.
-        self._committed: list[Attempt] = []
-        self._failures: list[tuple[Attempt, BaseException]] = []
+        self._finished: list[Attempt] = []  # These are committed, or have failed.
         # The worker appends to `_deferred` without the lock, and takes the lock only outside a transaction.
         self._deferred: list[Attempt] = []
         self._lock = threading.Lock()  # It guards the acknowledgement of `_deferred`.
+        self.state.background.timer = self._acknowledge_overdue
 
-    async def process_group(self) -> None:
-        """Run at least one waiting job, and settle all that have run."""
-        processor, db = self._processor, self._processor.db
-        self._shared, self._committed, self._failures = [], [], []
+    async def run(self, attempt: Attempt) -> list[Attempt]:
+        if attempt.alone:
+            await self._single.run(attempt)
+            if attempt is self._suspect and attempt.error is None:
+                self._quick_needed = math.inf
+            return [attempt]
+        db, self._shared, self._finished = self.db, [], []
         with implicit_transactions(db):
             try:
-                await self._run_handlers()
+                await self._run_handlers(db, attempt)
                 if self._shared:
                     self._commit_shared()
             finally:
-                if processor.is_original_process():
+                if self.state.is_original_process():
                     rollback(db)
-        for attempt in self._committed:
-            processor.count_as_done(attempt)
-        await self._acknowledge_deferred()
-        while self._failures:
-            await processor.give_back(*self._failures.pop())
+        with self._lock:
+            deferred, self._deferred = self._deferred, []
+        return deferred + self._finished
 
-    async def _run_handlers(self) -> None:
+    async def commit(self, attempt: Attempt) -> None:
+        await self._single.commit(attempt)
+
+    async def wait_until_free(self) -> None:
+        await self._single.wait_until_free()
+
+    async def _run_handlers(self, db: sqlite3.Connection, attempt: Attempt) -> None:
         """Run handlers until the group has to end."""
-        processor, db, waiting = self._processor, self._processor.db, self._claimer.waiting
-        marker = Marker(db, 0)
+        state, waiting, marker = self.state, self._claimer.waiting, Marker(db, 0)
         now = self._began_at = time.perf_counter()  # monotonic() may have steps of 16 ms on Windows.
         while True:
-            attempt, started_at = waiting.popleft(), now
+            attempt.scope, started_at = self, now
             try:
                 await (self._run_in_savepoint if self._shared else self._run_outside_transaction)(db, attempt, marker)
             except BaseException as error:
-                if not processor.is_original_process():
-                    raise
-                self._failures.append((attempt, error))
+                self._note_failure(attempt, error)
             now = time.perf_counter()
             if now - started_at >= _SLOW_S:
                 self._quick_needed = max(self._quick_needed, int(_QUICK_NEEDED * (now - started_at) / _SLOW_S))
             elif self._quick_needed:
                 self._quick_needed -= 1
-            if self._failures or processor.stopped or not waiting or waiting[0].alone or waiting[0].is_lost():
+            if attempt.error is not None or state.stopped or not waiting or waiting[0].alone or waiting[0].is_lost():
                 return
             if now - self._began_at >= _GROUP_S or (self._shared and (self._quick_needed or self._claimer.pause_s(db))):
                 return
+            attempt = waiting.popleft()
 
     async def _run_outside_transaction(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
         """Run a job that holds no lock and no snapshot until it writes."""
         changes = db.total_changes
-        await self._processor.call_handler(attempt)
+        await call_handler(self.state, attempt, self.refusal_of_async)
         if not db.in_transaction and db.total_changes != changes:
             self._quick_needed = math.inf  # The next handler's rollback would repeat what this one has committed.
         if db.in_transaction or attempt.callbacks or db.total_changes != changes:
-            await self._processor.acknowledge(attempt, changes)
+            await self.acknowledge(attempt, changes)
             marker.set()
             self._shared.append(attempt)
         else:
@@ -113,29 +118,29 @@ class Batch:
             return
         attempt.shares_transaction = True
         try:
-            await self._processor.call_handler(attempt)
-            await self._processor.acknowledge(attempt, -1)
+            await call_handler(self.state, attempt, self.refusal_of_async)
+            await self.acknowledge(attempt, -1)
         except BaseException as failure:
-            if not self._processor.is_original_process():
+            if not self.state.is_original_process():
                 raise
             error = failure
         attempt.shares_transaction = False
-        runs_again = isinstance(error, RunAlone) or _needs_no_transaction(error)
-        if runs_again:
+        if isinstance(error, RunAlone):
             self._quick_needed = math.inf
+        if runs_again := isinstance(error, RunAlone) or _may_need_own_transaction(error):
+            self._suspect = attempt
             self._repeat(attempt)
         try:
             if error:
                 query(db, "ROLLBACK TO msg_job")
             query(db, "RELEASE msg_job")
         except sqlite3.Error as failure:
-            if "no such savepoint" not in str(failure):
+            if errors.result_code(failure) != errors.ERROR:  # That code means that the savepoint is gone.
                 rollback(db)
                 error = error or failure
             # The handler or SQLite has ended the transaction. What is open now is this job's alone.
             if marker.is_present():
-                self._committed += self._shared
-                self._shared = []
+                self._note_commit()
                 self._quick_needed = math.inf
             else:
                 self._repeat_shared()
@@ -147,18 +152,23 @@ class Batch:
             raise error
         self._shared.append(attempt)
 
-    def _commit(self) -> None:
-        """Commit, and claim the next batch only if nothing else of this group is left to settle."""
-        goes_on = not (self._failures or self._deferred or self._processor.stopped)
-        self._claimer.commit(self._processor.db, goes_on)
+    def _note_failure(self, attempt: Attempt, error: BaseException) -> None:
+        self.state.note_failure(attempt, error)
+        self._finished.append(attempt)
+
+    def _note_commit(self) -> None:
+        for attempt in self._shared:
+            attempt.acknowledged = True
+        self._finished += self._shared
+        self._shared = []
 
     def _commit_shared(self) -> None:
         try:
-            self._commit()
-            self._committed += self._shared
+            self._claimer.commit(self.db, settled=len(self._shared))
+            self._note_commit()
         except sqlite3.Error as error:
             if len(self._shared) == 1:
-                self._failures.append((self._shared[0], error))
+                self._note_failure(self._shared[0], error)
             else:  # A refused commit does not name the job at fault.
                 _log.warning("A batch on %r is repeated job by job: %s", self._shared[0].job.topic, error)
                 self._repeat_shared()
@@ -171,29 +181,7 @@ class Batch:
         attempt.alone = True
         self._claimer.waiting.appendleft(attempt)
 
-    async def _acknowledge_deferred(self) -> None:
-        processor, db = self._processor, self._processor.db
-        with self._lock:
-            deferred, self._deferred = self._deferred, []
-        remaining = [attempt for attempt in deferred if not attempt.acknowledged]
-        try:
-            if remaining:
-                self._claimer.begin(db)
-            if remaining and _acknowledge_all(db, remaining):
-                self._commit()
-                for attempt in remaining:
-                    attempt.acknowledged = True
-        except sqlite3.Error:
-            pass  # Each job meets the error again below, where it is waited out or reported.
-        finally:
-            rollback(db)
-        for attempt in deferred:
-            if attempt.acknowledged:
-                processor.count_as_done(attempt)
-            else:
-                await processor.process(attempt, has_run=True)
-
-    def acknowledge_overdue(self, db: sqlite3.Connection) -> None:
+    def _acknowledge_overdue(self, db: sqlite3.Connection) -> None:
         """Acknowledge the jobs that wait behind a slow handler. This runs on the second connection."""
         with self._lock:
             if time.perf_counter() - self._began_at < _OVERDUE_S:
@@ -213,29 +201,13 @@ class Batch:
                     self._claimer.forget(attempt)
 
 
-def _needs_no_transaction(error: BaseException | None) -> bool:
-    """Tell whether a handler may have failed only because a transaction was open when it started."""
-    causes = (error, error and error.__cause__)  # Frameworks wrap the driver's error.
-    return any(isinstance(each, sqlite3.Error) and _NEEDS_NO_TRANSACTION.search(str(each)) for each in causes)
+def _may_need_own_transaction(error: BaseException | None) -> bool:
+    """Tell whether a handler may have failed only because a transaction was open when it started.
 
-
-def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
-    """Acknowledge jobs in the open transaction. Return False if one is lost, or its result cannot be stored."""
-    by_token = defaultdict(list)
-    for attempt in attempts:
-        by_token[attempt.job.token].append(attempt)
-    for token, jobs in by_token.items():
-        for start in range(0, len(jobs), 100):  # SQLite limits a function to 127 arguments.
-            part = jobs[start : start + 100]
-            ids = json.dumps([attempt.job.id for attempt in part], separators=(",", ":"))
-            sql, results = "SELECT msg_ack(?, ?)", []
-            if any(attempt.kept_result for attempt in part):
-                bound = [attempt.kept_result or ("?", None) for attempt in part]
-                sql = f"SELECT msg_ack_results(?, ?, {', '.join(placeholder for placeholder, _ in bound)})"
-                results = [result for _, result in bound]
-            try:
-                if query(db, sql, ids, token, *results) != [(len(part),)]:
-                    return False
-            except (ValueError, OverflowError):  # SQLite cannot take this text or number.
-                return False
-    return True
+    That happens if it runs BEGIN, writes on another connection or rolls back. SQLite has no code for all of these.
+    """
+    if (cause := errors.driver_error(error)) is None:
+        return False
+    if code := errors.engine_code(cause):
+        return code in ("BUSY", "LOCKED", "MISUSE")
+    return isinstance(cause, sqlite3.OperationalError)

@@ -5,17 +5,18 @@ import logging
 import sqlite3
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 
 from .._client.connection import query
+from .._client.options import duration_ms
 from .attempt import Attempt, claim
-from .plan import Plan
-from .transaction import TAKE_WRITE_LOCK, commit, rollback
+from .base import BaseWorker
+from .transaction import commit
 
 _log = logging.getLogger("sqlite_msg")
 
-_BEGIN_TRIES = 4
 _WORKS_S = 0.004  # A handler that takes this long does more than write.
 _LONG_PAUSE_MS = 100  # Only the rare, long pause of msg_yield_ms reaches this.
 
@@ -27,36 +28,47 @@ class Claimer:
     and copied by single dict operations.
     """
 
-    def __init__(self, plan: Plan, is_local: bool) -> None:
+    def __init__(self, worker: BaseWorker, is_local: bool, is_async: bool, is_stopped: Callable[[], bool]) -> None:
         self.waiting: deque[Attempt] = deque()
+        self.pending: Future[list[Attempt]] | None = None  # The second connection is making this claim.
         self._held: dict[Attempt, None] = {}
-        self._plan = plan
-        self.is_local = is_local
-        self._most = self._count = plan.batch * plan.concurrency
-        # The next jobs are claimed in the transaction that acknowledges the last one.
-        self._prefetches = is_local and plan.concurrency == 1 and plan.handler_in_transaction and not plan.transaction
+        self._worker, self._slots, self.is_local, self._is_stopped = worker, worker._slots(), is_local, is_stopped
+        self._lease_ms = duration_ms("lease_ms", worker.lease_ms) if worker.lease_ms else None
+        self._most = self._count = worker.batch * self._slots
+        # A crash costs the whole of a batch an attempt. Concurrent jobs share that risk however they were claimed.
+        self._isolate = "lost" if self._slots > 1 else worker.batch > 1
+        keeps_connection = worker._handler_in_transaction or self._slots > 1
+        # The next jobs are claimed in the transaction that acknowledges the last ones.
+        self._prefetches = is_local and keeps_connection and not (is_async and self._slots > 1)
         # The worker would hold the file's write lock for most of the time if it never paused.
-        self._yields = (is_local or plan.batch > 1) and plan.handler_in_transaction
+        self._yields = (is_local or worker.batch > 1) and keeps_connection
         self._busy_since: float | None = None  # The worker has had a backlog since this time.
         self._least_pause_ms = 0
         if not is_local:
             # The usual msg_acks locks the file, so even a job that wrote nothing would go through the outbox.
             with suppress(sqlite3.DatabaseError):  # An authorizer may forbid this.
-                query(plan.connection(), "CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_acks USING msg_acks")
+                query(worker.db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_acks USING msg_acks")
+
+    def room(self, settled: int = 0) -> int:
+        """Return how many jobs may be claimed, if this many of the held ones count as settled."""
+        if self.pending:
+            return 0
+        held = len(self._held) - settled
+        if self._slots == 1:
+            return 0 if held else self._most
+        return 0 if any(attempt.was_lost for attempt in self.held()) else self._slots - held
 
     def claim(self, db: sqlite3.Connection, room: int, wait_ms: int, prefetch: bool = False) -> list[Attempt]:
-        """Claim one batch, or one job for each of `room` concurrent handlers."""
         if self._busy_since is not None:
             wait_ms = 0  # Only an empty claim shows that the backlog has ended.
-        plan, count = self._plan, min(room * self._plan.batch, self._count)
-        attempts = claim(
-            db, plan.topic, count, plan.lease_ms, wait_ms, isolate=self._most > 1, prefetch=prefetch, renew=True
-        )
+        worker, count = self._worker, min(room, self._count)
+        options = self._isolate, prefetch, worker._renews_leases
+        attempts = claim(db, worker.topic, count, self._lease_ms, wait_ms, *options)
         if not attempts:
-            self._busy_since = None
+            self._busy_since, self._count = None, self._most
             return attempts
         self._held.update(dict.fromkeys(attempts))
-        plan.claimed([attempt.job for attempt in attempts])
+        worker._claimed([attempt.job for attempt in attempts])
         # A claim that isolates a job has to give back the others, so the next one asks for few.
         self._count = min(self._most, 2 * (len(attempts) if len(attempts) < count else self._count))
         if self._yields and self._busy_since is None:
@@ -89,28 +101,12 @@ class Claimer:
         for attempt in attempts:
             self.forget(attempt)
 
-    def begin(self, db: sqlite3.Connection) -> None:
-        """Begin the transaction that acknowledges a batch.
-
-        A local store needs the write lock. Give it back if it came during a pause, which a batch could fill.
-        """
-        if not self.is_local:
-            query(db, "BEGIN")  # Without the lock, the commit goes straight to the server.
-            return
-        for tries_left in reversed(range(_BEGIN_TRIES)):
-            query(db, "BEGIN")
-            query(db, TAKE_WRITE_LOCK)
-            if not tries_left or not (pause_s := self.pause_s(db)):
-                return
-            rollback(db)
-            time.sleep(pause_s)
-
-    def commit(self, db: sqlite3.Connection, goes_on: bool) -> None:
-        """Commit acknowledgements and, if the worker `goes_on`, the claim of the next jobs."""
+    def commit(self, db: sqlite3.Connection, settled: int) -> None:
+        """Commit the acknowledgement of this many jobs on the worker's own connection, with the next claim."""
         attempts = []
         try:
-            if self._prefetches and goes_on and not self.waiting:
-                attempts = self.claim(db, 1, 0, prefetch=True)
+            if self._prefetches and not self._is_stopped() and (room := self.room(settled)):
+                attempts = self.claim(db, room, 0, prefetch=True)
         except sqlite3.Error:
             # The loop meets the error again. It is the job's only if it has ended the transaction.
             if not db.in_transaction:
@@ -123,13 +119,15 @@ class Claimer:
             raise
         self.waiting.extend(attempts)
 
-    def note_handler(self, db: sqlite3.Connection, seconds: float) -> None:
-        """Count the work of a handler as a pause.
+    def note_handler(self, seconds: float) -> None:
+        """Count the work of a handler as a pause, if the worker has waited for it.
 
         One that has written may have held the lock all the time, so the long pauses remain for it.
         """
+        if self._slots > 1:
+            return
         self._least_pause_ms = _LONG_PAUSE_MS if seconds >= _WORKS_S else 0
-        if seconds >= _WORKS_S and self._busy_since is not None and not db.in_transaction:
+        if seconds >= _WORKS_S and self._busy_since is not None and not self._worker.db.in_transaction:
             self._busy_since = time.monotonic()
 
     def pause_s(self, db: sqlite3.Connection) -> float:

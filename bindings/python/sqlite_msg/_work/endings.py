@@ -1,27 +1,22 @@
 """What an error means for its job. "States and endings" in docs/guides/workers.md has the rules."""
 
-import inspect
-import linecache
-import re
+import os
+import shutil
 import sqlite3
-import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
-from .._client.connection import query
+from .._client import errors
+from .._client.connection import query, quoted, store_and_queue
 from .._client.options import duration_ms
 from .attempt import Job, Outcome, Reject, Snooze, detail_of, reason_of
+from .transaction import TAKE_WRITE_LOCK, rollback
 
 _FULL_DELAY_MS = 250
-# Python 3.10 has no error codes. SQLite reports trouble with its own files by these texts.
-_FAULT = re.compile(
-    "database or disk is full|disk I/O error|attempt to write a readonly database|"
-    "database disk image is malformed|file is not a database|msg: (IO|READONLY|CORRUPT):"
-)
-_CORRUPT_VTAB = 267  # This code is about a single table.
-_DRIVER_CALL = re.compile(r"([\w.]+|super\(\))\.(?:execute|fetch|commit)")
+_LEAST_ROOM_BYTES = 2**20  # A file that can grow by less than this counts as full.
+_DAMAGE = (errors.CORRUPT, errors.NOTADB, errors.IOERR)
 
 
 @dataclass(frozen=True)
@@ -49,22 +44,13 @@ def ending_of(
             return Ending(error, "snoozed", snooze, (_delay_ms(error),))
         except (TypeError, ValueError) as invalid:
             invalid.__cause__, error = error, invalid
-    elif isinstance(error, Exception) and not isinstance(error, Reject):
-        for each in (error, error.__cause__):  # Frameworks wrap the driver's error and keep it as the cause.
-            if isinstance(each, sqlite3.Error) and str(each).endswith(" [WOULD_WAIT]"):
-                return Ending(error, "snoozed", snooze, (_FULL_DELAY_MS,))
-            if each is not None and _is_fault(db, each):
-                return Ending(error, "released", snooze, (0,), stops_worker=True)
+    elif isinstance(error, Exception) and not isinstance(error, Reject) and (cause := errors.driver_error(error)):
+        if errors.engine_code(cause) == "FULL" and str(cause).endswith(" [WOULD_WAIT]"):
+            return Ending(error, "snoozed", snooze, (_FULL_DELAY_MS,))
+        if _is_fault_of_queue(db, cause):
+            return Ending(error, "released", snooze, (0,), stops_worker=True)
     function = "msg_reject" if isinstance(error, Reject) or is_final(job, error) else "msg_retry"
     return Ending(error, "failed", f"SELECT {function}(?1, ?3, ?2, ?4)", (reason_of(error), detail_of(error)))
-
-
-def is_dead(db: sqlite3.Connection, job: Job) -> bool:
-    """Tell whether this attempt has made its job a dead letter."""
-    sql = "SELECT json_extract(msg_status(?), '$.state', '$.attempts') = json_array('dead', ?)"
-    with suppress(sqlite3.Error):
-        return query(db, sql, job.id, job.attempts) == [(1,)]
-    return False
 
 
 def _decision_in(error: BaseException) -> BaseException | None:
@@ -85,29 +71,42 @@ def _delay_ms(snooze: Snooze) -> int:
     return duration_ms("delay_ms", delay)
 
 
-def _is_fault(db: sqlite3.Connection, error: BaseException) -> bool:
-    """Tell whether `db` has run out of memory, or its file is full, damaged, read-only or unreadable."""
-    if isinstance(error, MemoryError):  # The driver reports SQLite's lack of memory as Python's.
-        return _connection_of(error) is db
-    if not isinstance(error, sqlite3.Error) or getattr(error, "sqlite_errorcode", None) == _CORRUPT_VTAB:
-        return False
-    return bool(_FAULT.match(str(error))) and _connection_of(error) in (db, None)
+def _is_fault_of_queue(db: sqlite3.Connection, error: sqlite3.Error) -> bool:
+    """Tell whether the queue's own file is as full, damaged or read-only as `error` says.
 
-
-def _connection_of(error: BaseException) -> sqlite3.Connection | None:
-    """Return the connection that the failing line of source has called, if that line names one.
-
-    The driver's errors do not refer to their connection.
+    An error names neither its connection nor its file, so this checks the file. In doubt, the fault is the job's.
     """
-    with suppress(ValueError, LookupError, AttributeError):
-        *_, (frame, number) = traceback.walk_tb(error.__traceback__)
-        path = _DRIVER_CALL.findall(linecache.getline(frame.f_code.co_filename, number))[0]
-        name, *attributes = path.replace("super()", "self").split(".")
-        found = {**frame.f_globals, **frame.f_locals}[name]
-        for attribute in attributes:
-            found = inspect.getattr_static(found, attribute)
-        if isinstance(found, sqlite3.Cursor):
-            return found.connection
-        if isinstance(found, sqlite3.Connection):
-            return found
-    return None
+    code = errors.result_code(error)
+    is_about_table = getattr(error, "sqlite_errorcode", None) == errors.CORRUPT_VTAB
+    if code not in (errors.READONLY, errors.FULL, *_DAMAGE) or is_about_table:
+        return False
+    was_in_transaction = db.in_transaction
+    try:
+        if code == errors.READONLY:
+            query(db, TAKE_WRITE_LOCK)
+        if code in (errors.FULL, errors.IOERR) and any(_is_full(db, *file) for file in _files_of_queue(db)):
+            return True
+        if code in _DAMAGE:
+            return any(query(db, f"PRAGMA {name}.quick_check(1)") != [("ok",)] for name, _ in _files_of_queue(db))
+    except sqlite3.Error as failure:
+        return errors.result_code(failure) in (errors.READONLY, *_DAMAGE)
+    finally:
+        if not was_in_transaction:
+            rollback(db)
+    return False
+
+
+def _files_of_queue(db: sqlite3.Connection) -> list[tuple[str, str]]:
+    """Return the quoted schema and the path of the main file, and of an attached one that has the queue."""
+    store, _ = store_and_queue(db)
+    files = query(db, "PRAGMA database_list")
+    return [(quoted(name), path) for _, name, path in files if name == "main" or path == store]
+
+
+def _is_full(db: sqlite3.Connection, schema: str, path: str) -> bool:
+    names = "max_page_count", "page_count", "freelist_count", "page_size"
+    most, used, free, size = (query(db, f"PRAGMA {schema}.{name}")[0][0] for name in names)
+    with suppress(OSError):
+        if path and shutil.disk_usage(os.path.dirname(path)).free < _LEAST_ROOM_BYTES:
+            return True
+    return bool((most - used + free) * size < _LEAST_ROOM_BYTES)

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from typing import Any
 
-from .attempt import Job, Snooze
+from .attempt import Attempt, Job, Snooze
 
 _WATCH_S = 0.25
 
@@ -110,14 +110,6 @@ class HandlerLoop:
             if task.cancel():  # Ctrl-C has interrupted the loop.
                 loop.run_until_complete(asyncio.wait([task]))
 
-    async def run_async(self, job: Job, awaitable: Awaitable[object]) -> object:
-        """Do what run() does, from another event loop. The awaitable applies the job's timeout itself."""
-        running = self._submit(outcome_of(job, awaitable, with_timeout=False))
-        waiting = asyncio.wrap_future(running)
-        while not waiting.done() and not self.is_closed():
-            await asyncio.wait([waiting], timeout=4 * _WATCH_S)
-        return _result(running)
-
     def _submit(self, outcome: "Coroutine[Any, Any, Future[object]]") -> "Future[Future[object]]":
         try:
             return asyncio.run_coroutine_threadsafe(outcome, self.get())
@@ -131,32 +123,43 @@ def _result(running: "Future[Future[object]]") -> object:
     if running.cancelled():
         raise Snooze(0)
     if not running.done():
-        raise RuntimeError("The application closed its event loop while the task was running.")
+        raise closed_loop_error()
     return running.result().result()
 
 
-async def outcome_of(job: Job, awaitable: Awaitable[object], with_timeout: bool = True) -> "Future[object]":
-    """Await a handler, and cancel it when its job has timed out or is cancelled.
+def closed_loop_error() -> RuntimeError:
+    return RuntimeError("The application closed its event loop while the task was running.")
 
-    Its result or error comes back in a finished future, because a SystemExit would end the loop.
-    """
+
+async def watched(attempt: Attempt, awaitable: Awaitable[object], on_loss: bool) -> object:
+    """Await a handler. Cancel it once when it has timed out or, with `on_loss`, when its job is cancelled or lost."""
     task: Any = asyncio.current_task()
-    loop, outcome = task.get_loop(), Future[object]()
+    loop = attempt.loop = task.get_loop()
+    if not on_loss and attempt.timeout_ms is None:
+        return await awaitable
     timer: asyncio.TimerHandle
 
     def watch() -> None:
         nonlocal timer
-        if not job.cancelled:
-            timer = loop.call_later(min(_WATCH_S, job._attempt.left_s()), watch)
-        elif with_timeout or not job._attempt.timed_out():  # A second cancellation would interrupt its cleanup.
+        if attempt.job.cancelled if on_loss else attempt.timed_out():
             task.cancel()
+        else:  # A step may have paused the timeout, or the timer has fired slightly early.
+            timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
 
-    timer = loop.call_later(min(_WATCH_S, job._attempt.left_s()), watch)
+    timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
     try:
-        outcome.set_result(await awaitable)
+        return await awaitable
+    finally:
+        timer.cancel()
+
+
+async def outcome_of(job: Job, awaitable: Awaitable[object]) -> "Future[object]":
+    """Await a task. Its result or error comes back in a finished future, because a SystemExit would end the loop."""
+    outcome = Future[object]()
+    try:
+        outcome.set_result(await watched(job._attempt, awaitable, on_loss=True))
     except BaseException as error:
         outcome.set_exception(error)
-    timer.cancel()
     return outcome
 
 

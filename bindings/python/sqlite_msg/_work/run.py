@@ -1,61 +1,64 @@
-"""The worker loop: claim jobs, and pass them to processor.py or, in a batch, to batch.py."""
+"""The pipeline of every worker: claim, execute, commit, settle.
+
+Two things vary: the executor (executors.py) and the transaction scope (scopes.py and batch.py). The stages are
+written once, as coroutines. Under Worker.run() they never suspend, because their waits block instead.
+"""
 
 import asyncio
 import logging
 import sqlite3
 import sys
 import time
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 
-from .._client.background import CLOSE_S, POLL_S, WAIT_MS, Background
-from .._client.connection import is_temporary, query
+from .._client.background import CLOSE_S, POLL_S, WAIT_MS
+from .._client.connection import is_temporary
+from .._client.options import duration_ms
 from .attempt import Attempt
-from .batch import Batch
-from .claimer import Claimer
-from .dispatcher import Dispatcher
-from .plan import Plan
-from .processor import Processor
+from .executors import Executor
+from .scopes import Scope
+from .settler import Settler
 from .signals import on_shutdown_signal
 
 _log = logging.getLogger("sqlite_msg")
 
+_BUSY_WAIT_MS = 100  # While jobs run, a claim waits at least this long, whatever `idle_ms` says.
+
 
 class Run:
-    """One call of Worker.run() or Worker.run_async()."""
+    """One call of Worker.run() or Worker.run_async().
 
-    def __init__(self, plan: Plan, is_async: bool) -> None:
-        if plan.connection().in_transaction:
-            raise sqlite3.ProgrammingError(
-                "A worker cannot start inside a transaction. Commit first, and do not open its "
-                "connection with autocommit=False."
-            )
-        [(warning,)] = query(plan.connection(), "SELECT msg_check_locks()")
-        if warning:
-            _log.warning("%s", warning)
-        self._plan = plan
-        timer = (lambda db: self._batch.acknowledge_overdue(db)) if plan.shares_commits else None
-        self._background = Background(plan.connection(), timer)
-        # An event loop must not wait for jobs. And a claim is renewed only until its connection
-        # closes, which a framework may do to that of a handler outside a transaction.
-        self._claims_in_background = (is_async or not plan.handler_in_transaction) and not self._background.refusal
-        self._claimer = Claimer(plan, self._background.is_local)
-        self._processor = Processor(plan, self._claimer, is_async)
-        self._batch: Batch = Batch(self._processor, self._claimer)
+    scope: that of the worker's own connection.
+    executors: one for all handlers, or one for the sync and one for the async ones.
+    """
+
+    def __init__(self, scope: Scope, executors: Sequence[Executor]) -> None:
+        state, worker = scope.state, scope.state.worker
+        self._scope, self._executors, self._state, self._claimer = scope, executors, state, state.claimer
+        self._settler = Settler(scope)
+        self._idle_ms = None if worker.idle_ms is None else duration_ms("idle_ms", worker.idle_ms)
+        self._was_idle = self._is_idle = False  # The former says that no job was held when the last claim began.
+        self._last_was_lost = False  # This is about the job that started last.
+        # A claim must not block an event loop or a settlement while it waits for jobs.
+        self._may_block = not state.task and worker._slots() == 1
+        # And a claim is renewed only until its connection closes, which a framework may do.
+        needs_own_connection = not self._may_block or not worker._handler_in_transaction
+        self._claims_in_background = needs_own_connection and not state.background.refusal
 
     async def work(self) -> int:
+        state = self._state
         with ExitStack() as stack:
             stack.callback(self._close)
-            if self._plan.handle_signals:
-                stack.enter_context(on_shutdown_signal(self._plan.stop))
-            if self._processor.task:
-                await asyncio.create_task(self._work_in_own_task())
-            else:
-                if self._plan.shares_commits and not self._background.refusal:
-                    self._background.submit(lambda _: None).result()  # Fail before claiming, if at all.
-                await self._work_in_turn()
-        if self._processor.exit:
-            raise self._processor.exit
-        return self._processor.done
+            if state.worker.handle_signals:
+                stack.enter_context(on_shutdown_signal(state.worker.stop))
+            if state.background.timer and not state.background.refusal and not state.task:
+                state.background.submit(lambda _: None).result()  # Fail before claiming, if at all.
+            # A handler's TaskGroup or timeout cancels the task that it runs in, which must not be the caller's.
+            await (asyncio.create_task(self._work()) if state.task else self._work())
+        if state.exit is not None:
+            raise state.exit
+        return self._settler.done
 
     async def work_async(self) -> int:
         """Do what work() does, and wait for the second connection to close without blocking the event loop."""
@@ -63,112 +66,130 @@ class Run:
             return await self.work()
         finally:
             if not isinstance(sys.exc_info()[1], GeneratorExit):  # A coroutine that is being closed cannot wait.
-                await self._background.wait_closed(CLOSE_S)
+                await self._state.background.wait_closed(CLOSE_S)
 
-    async def _work_in_own_task(self) -> None:
-        """A handler's TaskGroup or timeout cancels the task that it runs in, which must not be the caller's."""
+    async def _work(self) -> None:
+        state, cancellations = self._state, 0
+        while not self._is_over():
+            try:
+                await self._claim()
+                await self._execute()
+                if state.finished:
+                    await self._settler.settle(self._conclude)
+                    await self._yield_write_lock()
+            except GeneratorExit:
+                raise
+            except BaseException as error:  # The jobs that are running still have to be settled.
+                state.end_with(error)
+            if state.cancellations() > cancellations:
+                cancellations = state.cancellations()
+                for executor in self._executors:
+                    executor.cancel()
+
+    def _is_over(self) -> bool:
+        state = self._state
+        if not (self._is_idle or state.stopped) or state.finished or self._is_running():
+            return False
+        return not self._claimer.pending or state.exit is not None
+
+    def _is_running(self) -> bool:
+        return any(executor.running for executor in self._executors)
+
+    # --- Claim ---
+
+    async def _claim(self) -> None:
+        """Ask for a job for each free slot, and wait a short while for that or for a running job to finish."""
+        state, claimer, longest_s = self._state, self._claimer, WAIT_MS / 1000
+        if not state.stopped and (room := claimer.room()):
+            self._was_idle = not claimer.held()
+            wait_ms = min(WAIT_MS, max(self._idle_left_ms(), 0 if self._was_idle else _BUSY_WAIT_MS))
+            if self._claims_in_background:
+                claimer.pending = state.background.submit(lambda db: claimer.claim(db, room, wait_ms))
+                claimer.pending.add_done_callback(state.wake)
+            elif self._may_block:
+                return await self._receive(lambda: claimer.claim(self._scope.db, room, wait_ms))
+            else:  # Without a second connection, this claim also renews the leases of the running jobs.
+                await self._receive(lambda: claimer.claim(self._scope.db, room, 0) if self._scope.is_free() else [])
+                longest_s = POLL_S
+        if not (state.finished or self._is_idle or self._next() or (claimer.pending and claimer.pending.done())):
+            await state.wait(longest_s)
+            for executor in self._executors:
+                executor.check()
+        if (pending := claimer.pending) and pending.done():
+            claimer.pending = None
+            await self._receive(pending.result)
+
+    async def _receive(self, claim: Callable[[], list[Attempt]]) -> None:
+        """Take the jobs of a claim, and outlast a locked file or an outage."""
         try:
-            await (self._work_concurrently() if self._plan.concurrency > 1 else self._work_in_turn())
-        except (SystemExit, KeyboardInterrupt) as error:  # A task would raise these past the caller.
-            self._processor.exit = error
+            attempts = claim()
+        except sqlite3.OperationalError as error:
+            if not self._scope.reset_cursors() and not is_temporary(error):
+                raise
+            _log.warning("A claim on %r failed and will be repeated: %s", self._state.worker.topic, error)
+            await self._scope.pause_for_lock(WAIT_MS / 1000)
+        else:
+            self._claimer.waiting.extend(attempts)
+            self._is_idle = not attempts and self._was_idle and self._idle_left_ms() == 0
 
-    async def _work_in_turn(self) -> None:
-        processor, waiting = self._processor, self._claimer.waiting
-        while not processor.stopped:
-            if not waiting:
-                waiting.extend(await self._claim(1))
-            if not waiting:
-                if self._idle_left_ms() == 0:
-                    break
-                continue
-            await processor.wait_outside_transaction()
-            if processor.stopped:
-                break
-            if self._plan.shares_commits and not waiting[0].alone and not waiting[0].is_lost():
-                await self._batch.process_group()
+    def _idle_left_ms(self) -> int:
+        if self._idle_ms is None:
+            return WAIT_MS
+        return max(0, self._idle_ms - int((time.monotonic() - self._settler.idle_since) * 1000))
+
+    # --- Execute and commit ---
+
+    async def _execute(self) -> None:
+        while attempt := self._next():
+            self._claimer.waiting.remove(attempt)
+            if attempt.is_lost():
+                await self._scope.wait_until_free()
+                self._claimer.release(self._scope.db, [attempt])  # The engine remembers a claim until it is settled.
+                attempt.leave_hooks(None)
             else:
-                await processor.process(waiting.popleft())
-            await self._yield_write_lock()
+                self._last_was_lost = bool(attempt.was_lost)
+                await self._executor_of(attempt).start(attempt)
 
-    async def _work_concurrently(self) -> None:
-        processor = self._processor
-        dispatch = self._plan.dispatch
-        dispatcher = dispatch and Dispatcher(self._plan, dispatch, self._claimer, processor)
-        running: set[asyncio.Task[None]] = set()
-        try:
-            while not processor.stopped:
-                was_idle, room = not running, self._plan.concurrency - len(running)
-                attempts = await self._claim(room) if room else []
-                for attempt in attempts:
-                    if attempt.was_lost and running:  # It may crash the process again, so it runs alone.
-                        await asyncio.wait(running)
-                    if not processor.stopped:
-                        running.add(task := asyncio.create_task((dispatcher or processor).process(attempt)))
-                        if attempt.was_lost:
-                            await asyncio.wait([task])
-                if was_idle and not attempts and self._idle_left_ms() == 0:
-                    break
-                if running and not attempts and (not room or self._idle_left_ms() == 0):
-                    await asyncio.wait(running, timeout=5 * POLL_S if room else None, return_when="FIRST_COMPLETED")
-                for task in [task for task in running if task.done()]:
-                    running.remove(task)
-                    task.result()
-                await self._yield_write_lock()
-        except asyncio.CancelledError:
-            for task in running:
-                task.cancel()
-            raise
-        finally:
-            await asyncio.gather(*running, return_exceptions=True)
-            if dispatcher:
-                dispatcher.close()
+    def _next(self) -> Attempt | None:
+        """Return the first waiting job that may start now."""
+        if not self._claimer.waiting or self._state.stopped or not any(each.has_room() for each in self._executors):
+            return None
+        for attempt in self._claimer.waiting:
+            if (attempt.was_lost or self._last_was_lost) and self._is_running():
+                break  # A lost job may crash the process again, so it runs alone.
+            if self._executor_of(attempt).has_room():
+                return attempt
+        return None
+
+    def _executor_of(self, attempt: Attempt) -> Executor:
+        if attempt.is_async is None:
+            attempt.is_async = len(self._executors) > 1 and self._state.worker._is_async_job(attempt.job)
+        return self._executors[attempt.is_async]
+
+    # --- After the settlement ---
+
+    def _conclude(self, attempt: Attempt) -> None:
+        self._executor_of(attempt).conclude(attempt)
 
     async def _yield_write_lock(self) -> None:
         """Let other connections write, and other tasks run, although the worker has a backlog."""
-        processor = self._processor
-        pause_s = 0 if processor.stopped else self._claimer.pause_s(processor.db)
-        if pause_s or processor.task:
-            await processor.pause(pause_s)
-
-    async def _claim(self, room: int) -> list[Attempt]:
-        """Return the next jobs, or none after a short wait. Outlast a locked file or an outage."""
-        processor, claim = self._processor, self._claimer.claim
-        wait_ms = min(WAIT_MS, self._idle_left_ms())
-        while not processor.stopped:
-            try:
-                if self._claims_in_background:
-                    claimed = self._background.submit(lambda db: claim(db, room, wait_ms))
-                    return await asyncio.wrap_future(claimed) if processor.task else claimed.result()
-                if not processor.task:
-                    return claim(processor.db, room, wait_ms)
-                await asyncio.sleep(0)
-                # Without a second connection, this claim also renews the leases of the running jobs.
-                attempts = [] if processor.db.in_transaction else claim(processor.db, room, 0)
-                await asyncio.sleep(0 if attempts else POLL_S)
-                return attempts
-            except sqlite3.OperationalError as error:
-                if not processor.reset_cursors() and not is_temporary(error):
-                    raise
-                _log.warning("A claim on %r failed and will be repeated: %s", self._plan.topic, error)
-                await processor.pause_for_lock(WAIT_MS / 1000)
-        return []
-
-    def _idle_left_ms(self) -> int:
-        if self._plan.idle_ms is None:
-            return WAIT_MS
-        return max(0, self._plan.idle_ms - int((time.monotonic() - self._processor.idle_since) * 1000))
+        pause_s = 0 if self._state.stopped else self._claimer.pause_s(self._scope.db)
+        if pause_s or self._state.task:
+            await self._state.pause(pause_s)
 
     def _close(self) -> None:
-        """Give back the jobs that were not started."""
-        processor, claimer = self._processor, self._claimer
-        if not processor.is_original_process():
+        """Give back the jobs that were not started, or were interrupted."""
+        state, claimer = self._state, self._claimer
+        if not state.is_original_process():
             return
+        for executor in self._executors:
+            executor.close()
         for attempt in claimer.held():  # A batch may have started it, and rolled it back.
             attempt.leave_hooks(None)
         with suppress(sqlite3.ProgrammingError):  # A handler may have closed the connection.
-            if not processor.db.in_transaction:
-                claimer.release(processor.db, claimer.held())
-        if self._claims_in_background or claimer.held():  # The claim of an interrupted worker may still succeed.
-            released = self._background.submit(lambda db: claimer.release(db, claimer.held()))
+            if self._scope.is_free():
+                claimer.release(self._scope.db, claimer.held())
+        if claimer.pending or claimer.held():  # The claim of an interrupted worker may still succeed.
+            released = state.background.submit(lambda db: claimer.release(db, claimer.held()))
             released.add_done_callback(lambda _: claimer.abandon(claimer.held(), released.exception()))
-        self._background.close(wait_s=0 if processor.task else CLOSE_S)
+        state.background.close(wait_s=0 if state.task else CLOSE_S)

@@ -1,6 +1,6 @@
 """The steps and the progress of one attempt. docs/guides/steps.md has the rules.
 
-As in processor.py, the protocol is written once, as coroutines that never suspend for a sync caller.
+As in run.py, the protocol is written once, as coroutines that never suspend for a sync caller.
 Tasks and Django subclass Steps, because they reach their connection and its transaction in other ways.
 """
 
@@ -22,15 +22,23 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from .._client.background import POLL_S
 from .._client.connection import ask_engine, is_temporary, query, query_messages, require_server
+from .._client.errors import engine_code
 from .._client.json_values import json_copy
 from .._client.options import Duration, duration_ms, milliseconds
 from .attempt import Attempt, Snooze, call_callbacks, is_write_cursor, refuse_awaitable
-from .transaction import TAKE_WRITE_LOCK, commit, has_open_cursor, implicit_transactions, rollback, run_blocking
+from .transaction import (
+    LOCKED_S,
+    TAKE_WRITE_LOCK,
+    commit,
+    has_open_cursor,
+    implicit_transactions,
+    rollback,
+    run_blocking,
+)
 
 T = TypeVar("T")
 
 _NAME_BYTES = 255
-_RETRY_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
 _OTHER_TRANSACTION_S = 10  # An async step waits this long for another task's transaction on its connection.
 _LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?"
 _RECORD = "INSERT INTO msg_steps(id, token, allow_lapsed, name, result) VALUES (?, ?, 1, ?, {})"
@@ -88,8 +96,8 @@ class Steps:
     # This says that an open transaction may belong to another asyncio task of the application.
     _shares_connection = True
 
-    def __init__(self, attempt: Attempt, db: sqlite3.Connection, refusal: str | None = None) -> None:
-        self._attempt, self._job, self._db, self._refusal = attempt, attempt.job, db, refusal
+    def __init__(self, attempt: Attempt, refusal: str | None = None) -> None:
+        self._attempt, self._job, self._refusal = attempt, attempt.job, refusal
         self._runs: dict[str, Coroutine[Any, Any, Any]] = {}  # The key is the step's name.
         self._unstarted: dict[_Step, object] = {}  # The value is the asyncio task that has yet to await the step.
         self._running: set[_Step] = set()
@@ -172,8 +180,7 @@ class Steps:
             raise outer.refusal
         if name in self._runs:
             raise ValueError(f"This attempt has already used the step name {name!r}. Give each step its own name.")
-        loop = asyncio._get_running_loop()
-        return _Step(self, name, function, loop not in (None, self._attempt.blocked_loop), is_sleep)
+        return _Step(self, name, function, self._attempt.is_in_coroutine(), is_sleep)
 
     def _start(self, step: _Step) -> Any:
         run = self._runs[step.name] = self._run(step)
@@ -318,10 +325,10 @@ class Steps:
                 self._refuse_open_cursor(step)
                 raise _TryAgain from error
             self._undo()
-            if str(error).startswith("msg: LOCKED:"):
+            if engine_code(error) == "LOCKED":
                 self._end_attempt(sqlite3.IntegrityError(_LOST.format(step.name)))
             # On MongoDB, the record of an earlier attempt can arrive late, and the first result counts.
-            if str(error).startswith("msg: EXISTS:") and (found := self._look_up(step)):
+            if engine_code(error) == "EXISTS" and (found := self._look_up(step)):
                 return found[0]
             raise
         return result
@@ -349,13 +356,13 @@ class Steps:
                 if self._attempt.is_stopping() and not is_first:
                     self._end_attempt(Snooze(0))
             is_first = False
-            await step.pause(_RETRY_S)
+            await step.pause(LOCKED_S)
 
     async def _call_from_loop(self, function: Callable[[], T]) -> T:
         if (call := self._in_thread(function)) is None:
             await asyncio.sleep(0)  # The steps of one gather() all begin before a sleep among them ends the attempt.
             until = time.monotonic() + _OTHER_TRANSACTION_S * self._shares_connection
-            while self._db.in_transaction and not self._attempt.has_written() and time.monotonic() < until:
+            while self._connection().in_transaction and not self._attempt.has_written() and time.monotonic() < until:
                 await asyncio.sleep(POLL_S)
             return function()
         running = asyncio.ensure_future(call)
@@ -368,7 +375,7 @@ class Steps:
     def _calling_step(self) -> _Step | None:
         if (step := _current.get()) and step.owner is self:
             return step
-        if asyncio._get_running_loop() not in (None, self._attempt.blocked_loop):
+        if self._attempt.is_in_coroutine():
             return None
         # A thread that a step's function has started does not inherit its context.
         return next((step for step in self._running.copy() if not step.is_async), None)
@@ -409,11 +416,11 @@ class Steps:
     # --- What the subclasses override ---
 
     def _connection(self) -> sqlite3.Connection:
-        return self._db
+        return self._attempt.scope.db
 
     def _progress_connection(self) -> sqlite3.Connection | None:
         """Return the handler's connection, unless using it here could wait."""
-        return self._db
+        return self._attempt.scope.opened
 
     def _in_thread(self, function: Callable[[], T]) -> Awaitable[T] | None:
         """Call `function` outside the event loop, or return None if the loop's thread uses the connection."""

@@ -2,6 +2,7 @@
 
 import gc
 import itertools
+import json
 import sqlite3
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator
@@ -15,6 +16,8 @@ from .._client.connection import LEGACY_TRANSACTION_CONTROL, query
 T = TypeVar("T")
 
 TAKE_WRITE_LOCK = "INSERT INTO main.msg_acks(id) SELECT NULL WHERE 0"
+LOCKED_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
+_DEFAULT_BUSY_MS = 5000  # This is the busy timeout of sqlite3.connect().
 
 # These are the connection's attributes, with their values for autocommit and for implicit transactions.
 _MODES = (("autocommit", True, LEGACY_TRANSACTION_CONTROL), ("isolation_level", None, "DEFERRED"))
@@ -40,12 +43,9 @@ def undo_job(db: sqlite3.Connection) -> None:
 
 
 def has_open_cursor(db: sqlite3.Connection) -> bool:
-    """Tell whether a cursor has unread rows. SQLite then refuses to replace a collation."""
-    try:
-        for _ in range(2):
-            db.create_collation("sqlite_msg_probe", lambda *_: 0)
-    except sqlite3.Error as error:
-        return isinstance(error, sqlite3.OperationalError)  # A closed connection raises another error.
+    """Tell whether a cursor has unread rows."""
+    with suppress(sqlite3.Error):  # The connection may be closed.
+        return bool(json.loads(query(db, "SELECT msg_connection_state()")[0][0])["open_statements"])
     return False
 
 
@@ -55,6 +55,24 @@ def reset_cursors(db: sqlite3.Connection) -> None:
         if isinstance(cursor, sqlite3.Cursor):
             with suppress(sqlite3.Error):
                 sqlite3.Cursor.execute(cursor, "")
+
+
+@contextmanager
+def waiting_half_a_lease(db: sqlite3.Connection) -> Iterator[None]:
+    """Let a task's writes wait longer for a busy file, unless the application has chosen a busy timeout.
+
+    A failed write would repeat what the task has done. The worker's own calls keep the short wait, and try again.
+    """
+    if query(db, "PRAGMA busy_timeout") != [(_DEFAULT_BUSY_MS,)]:
+        yield
+        return
+    half_ms = int(query(db, "SELECT msg_config('lease_ms')")[0][0]) // 2
+    query(db, f"PRAGMA busy_timeout = {min(max(half_ms, _DEFAULT_BUSY_MS), 2**31 - 1)}")
+    try:
+        yield
+    finally:
+        with suppress(sqlite3.ProgrammingError):  # The task has closed the connection.
+            query(db, f"PRAGMA busy_timeout = {_DEFAULT_BUSY_MS}")
 
 
 def is_autocommit(db: sqlite3.Connection) -> bool:

@@ -1,31 +1,28 @@
-"""The workers' public interface. run.py has the loop."""
+"""The workers' public interface, which chooses the scope and the executors of the pipeline in run.py."""
 
+import asyncio
 import inspect
 import logging
 import sqlite3
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from dataclasses import KW_ONLY, dataclass, field
-from typing import ClassVar
+from dataclasses import dataclass
 
 from .._client.connection import query
-from .._client.options import Duration, duration_ms, encode_options
-from .attempt import Attempt, Job, Outcome, Snooze, job_fields
-from .plan import Plan
+from .._client.options import duration_ms, encode_options
+from .attempt import Job, Snooze
+from .base import BaseWorker
+from .batch import Batch
+from .executors import EventLoop, Executor, Inline
 from .run import Run
-from .steps import Steps
+from .scopes import ConcurrentScope, FrameworkScope, Scope, SharedFrameworkScope, SharedScope
+from .state import RunState
 from .transaction import is_autocommit, run_blocking
 
 __all__ = ["Job", "Snooze", "Worker", "serve", "work"]
 
 _log = logging.getLogger("sqlite_msg")
 
-_MAX_JOBS = 1000
-_NO_CONTEXT = nullcontext()
-_NO_STEPS = (
-    "job.step() and job.sleep() cannot be used with transaction=, because a step has to commit "
-    "while its handler runs. Give this topic a worker without that option."
-)
+MAX_JOBS = 1000
 
 
 def work(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
@@ -44,8 +41,13 @@ def is_async(function: Callable[..., object]) -> bool:
     return any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
 
 
+def check_count(name: str, value: object) -> None:
+    if type(value) is not int or not 1 <= value <= MAX_JOBS:
+        raise ValueError(f"{name} must be an integer from 1 to {MAX_JOBS}, not {value!r}.")
+
+
 @dataclass(eq=False)
-class Worker:
+class Worker(BaseWorker):
     """Runs `handler(job)` for each job of a topic or pattern.
 
     The handler's writes on `db` commit together with the acknowledgement, and its return value is
@@ -61,21 +63,6 @@ class Worker:
     handle_signals: stop on SIGINT and SIGTERM, when the worker runs in the main thread.
     """
 
-    db: sqlite3.Connection
-    topic: str
-    handler: Callable[[Job], object]
-    _: KW_ONLY
-    lease_ms: Duration | None = None
-    idle_ms: Duration | None = None
-    timeout_ms: Duration | None = None
-    concurrency: int = 1
-    batch: int = 1
-    transaction: Callable[[], AbstractContextManager[object]] | None = None
-    handle_signals: bool = True
-    _stopped: bool = field(default=False, init=False, repr=False)
-    # If a subclass turns this off, only the commit callbacks and the acknowledgement are in the transaction.
-    _handler_in_transaction: ClassVar[bool] = True
-
     def __post_init__(self) -> None:
         if not callable(self.handler):
             raise TypeError("The handler must be a function that takes a job.")
@@ -84,10 +71,8 @@ class Worker:
         for name, least in (("lease_ms", 1), ("idle_ms", 0), ("timeout_ms", 1)):
             if (value := getattr(self, name)) is not None:
                 setattr(self, name, duration_ms(name, value, least))
-        for name in ("concurrency", "batch"):
-            value = getattr(self, name)
-            if type(value) is not int or not 1 <= value <= _MAX_JOBS:
-                raise ValueError(f"{name} must be an integer from 1 to {_MAX_JOBS}, not {value!r}.")
+        check_count("concurrency", self.concurrency)
+        check_count("batch", self.batch)
         if self.concurrency > 1 and self.transaction:
             raise ValueError(
                 "concurrency cannot be combined with transaction=, because the handlers would share "
@@ -99,10 +84,6 @@ class Worker:
                 "free handler at once. Leave one of them out."
             )
 
-    def stop(self) -> None:
-        """Let the worker finish its running jobs and return. Any thread may call this."""
-        self._stopped = True
-
     def run(self) -> int:
         """Work until stopped or idle, and return the number of acknowledged jobs."""
         if is_async(self.handler):
@@ -110,9 +91,9 @@ class Worker:
         if self.concurrency > 1:
             raise ValueError(
                 "concurrency needs an async handler and `await worker.run_async()`. "
-                "For other handlers, start more processes."
+                "For other handlers, start more processes, or use Tasks with threads."
             )
-        return run_blocking(Run(self._plan(), is_async=False).work())
+        return self._run()
 
     async def run_async(self) -> int:
         """Do what run() does, but wait without blocking the event loop. The handler may be async.
@@ -126,70 +107,35 @@ class Worker:
                 "undo the writes of other tasks. Give the worker a connection that was opened "
                 "without isolation_level=None and autocommit=True."
             )
-        return await Run(self._plan(), is_async=True).work_async()
+        return await self._new_run(is_async=True).work_async()
 
-    def _plan(self) -> Plan:
-        # A framework commits each job by itself, and no transaction is shared across an `await`.
-        can_share = self._handler_in_transaction and not self.transaction and not is_async(self.handler)
-        return Plan(
-            connection=lambda: self.db,
-            slot=id(self),
-            topic=self.topic,
-            handler=self.handler,
-            lease_ms=duration_ms("lease_ms", self.lease_ms) if self.lease_ms else None,
-            idle_ms=None if self.idle_ms is None else duration_ms("idle_ms", self.idle_ms),
-            concurrency=self.concurrency,
-            batch=self.batch,
-            transaction=self.transaction,
-            handle_signals=self.handle_signals,
-            handler_in_transaction=self._handler_in_transaction,
-            shares_commits=self.batch > 1 and can_share,
-            stop=self.stop,
-            is_stopped=lambda: self._stopped,
-            timeout_of=self._timeout_of,
-            claimed=self._claimed,
-            started=self._started,
-            around=self._around,
-            open_steps=self._open_steps,
-            is_final=self._is_final,
-            ended=self._ended,
-        )
+    def _run(self) -> int:
+        return run_blocking(self._new_run(is_async=False).work())
 
-    # The subclasses in this package override the following methods, which must not raise.
+    def _new_run(self, is_async: bool) -> Run:
+        self._check_connection()
+        scope = self._new_scope(RunState(self, is_async))
+        return Run(scope, self._new_executors(scope))
 
-    def _timeout_of(self, job: Job) -> int | None:
-        return None if self.timeout_ms is None else duration_ms("timeout_ms", self.timeout_ms)
+    def _check_connection(self) -> None:
+        if self.db.in_transaction:
+            raise sqlite3.ProgrammingError(
+                "A worker cannot start inside a transaction. Commit first, and do not open its "
+                "connection with autocommit=False."
+            )
+        [(warning,)] = query(self.db, "SELECT msg_check_locks()")
+        if warning:
+            _log.warning("%s", warning)
 
-    def _claimed(self, jobs: Sequence[Job]) -> None:
-        """The worker has claimed these jobs, in a transaction that may still be open."""
+    def _new_scope(self, state: RunState) -> Scope:
+        """Return the scope of the worker's own connection."""
+        if self.transaction:
+            return (SharedFrameworkScope if state.task else FrameworkScope)(state, self.transaction)
+        scope = SharedScope(state) if state.task else Scope(state)
+        # No transaction is shared across an `await`.
+        return Batch(scope) if self.batch > 1 and not is_async(self.handler) else scope
 
-    def _started(self, job: Job, timeout_ms: int | None) -> None:
-        """The handler is about to run."""
-
-    def _around(self, job: Job) -> AbstractContextManager[object]:
-        """Enclose the handler, and later the commit callbacks, but not the waits for the write lock."""
-        return _NO_CONTEXT
-
-    def _open_steps(self, attempt: Attempt) -> Steps:
-        """The handler has made its first call of step(), sleep() or progress()."""
-        return Steps(attempt, self.db, _NO_STEPS if self.transaction else None)
-
-    def _is_final(self, job: Job, error: BaseException) -> bool:
-        """Tell whether this failure makes the job a dead letter, whatever attempts it has left."""
-        return False
-
-    def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
-        """The job is settled, or is no longer this worker's."""
-        if outcome in ("failed", "lost", "cancelled"):
-            ending = "was cancelled" if outcome == "cancelled" else "failed"
-            line = f"Job %s on %r {ending} in attempt %d."
-            self._log_attempt(job, job.topic, outcome, error, line, job.id, job.topic, job.attempts)
-
-    def _log_attempt(
-        self, job: Job, name: str, outcome: Outcome, error: BaseException | None, line: str, *values: object
-    ) -> None:
-        """Log `line` with the job's fields. A failure is an error, and has its traceback."""
-        failed, attempt = outcome in ("failed", "lost"), job._attempt
-        fields = job_fields(job.id, name, job.attempts, attempt.elapsed_s() * 1000, outcome, attempt.is_dead)
-        level = logging.ERROR if failed else logging.INFO
-        _log.log(level, line, *values, exc_info=error if failed else None, extra=fields)
+    def _new_executors(self, scope: Scope) -> Sequence[Executor]:
+        if self.concurrency == 1:
+            return [Inline(scope)]
+        return [EventLoop(scope.state, self.concurrency, asyncio.get_running_loop(), lambda: ConcurrentScope(scope))]

@@ -6,6 +6,7 @@ from typing import Any
 
 from celery.backends.rpc import ResultConsumer, RPCBackend
 
+from .._client.private_names import require
 from . import _gevent
 
 _CELERY_MAX_RETRIES = 20
@@ -27,6 +28,8 @@ def stop_polling_when_greenlet_ends(callback: object) -> None:
     if link := getattr(greenlet, "link", None):
         for receiver in getattr(getattr(callback, "__self__", None), "callbacks", ()):
             if isinstance(results := getattr(receiver, "__self__", None), ResultConsumer):
+                for name in ("_pending_results", "_connection", "_consumer"):
+                    require("Celery", results, name)
                 link(lambda _, results=results: _stop_polling(results))
 
 

@@ -16,17 +16,18 @@ _MAIL_S = 10  # A process goes on after this long. By default, Django waits for 
 class _FinalFailures(logging.Handler):
     """Passes the record of a dead letter to the handlers that mail the errors of Django's own logger."""
 
-    _mailed_id: str | None = None
+    _mailed = threading.local()  # Its `id` is that of the last job that has failed for good in this thread.
 
     def is_not_mailed_yet(self, record: logging.LogRecord) -> bool:
         """Django 6 logs an error of its own, with the job's id and no traceback, when a task has failed."""
-        return not (self._mailed_id and isinstance(record.args, tuple) and record.args[:1] == (self._mailed_id,))
+        mailed_id = getattr(self._mailed, "id", None)
+        return not (mailed_id and isinstance(record.args, tuple) and record.args[:1] == (mailed_id,))
 
     def handle(self, record: logging.LogRecord) -> bool:
         """This takes no handler's lock, so a mail server that hangs holds up no other thread and no exit."""
         if not getattr(record, "job_final", False) or _mail_handlers(_log):  # Those have the record already.
             return False
-        self._mailed_id = getattr(record, "job_id", None)
+        self._mailed.id = getattr(record, "job_id", None)
         thread = threading.Thread(target=self.emit, args=[record], name="sqlite-msg-mail", daemon=True)
         thread.start()
         thread.join(_MAIL_S)

@@ -12,7 +12,8 @@ from django.utils import timezone
 from .._client.messages import enqueue
 from .._client.options import duration_ms
 from . import _api
-from ._database import is_testing, not_sqlite, queue_connection
+from ._database import not_sqlite, queue_connection
+from ._private_names import is_testing
 from ._results import PREFIX, new_result, read_result
 from ._task import Task, find_task
 

@@ -3,7 +3,6 @@
 import os
 import re
 import sqlite3
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -13,14 +12,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from .._client.connection import load, target_of
+from ._private_names import is_testing
 
 Connection = Any  # This is Django's DatabaseWrapper, whose `connection` is the sqlite3.Connection.
-
-
-def is_testing() -> bool:
-    """Every test runner calls setup_test_environment(), and only this private attribute shows that."""
-    utils = sys.modules.get("django.test.utils")
-    return hasattr(getattr(utils, "_TestState", None), "saved_data")
 
 
 def prepare(connection: Connection, **_: object) -> None:

@@ -13,6 +13,7 @@ from django.conf import settings
 from .._client.connection import query, query_messages
 from .._client.results import ResultTruncated, status
 from . import _api
+from ._private_names import return_value_of, set_return_value
 from ._task import find_task
 
 PREFIX = "django."
@@ -39,7 +40,7 @@ class TaskResult(_api.TaskResult):
     def progress(self) -> Any:
         """What the running task has last passed to current_job().progress(), or None."""
         # refresh() copies only Django's fields, and a running task has no return value yet.
-        return self._return_value if self.status == _api.TaskResultStatus.RUNNING else None
+        return return_value_of(self) if self.status == _api.TaskResultStatus.RUNNING else None
 
 
 def parse_call(value: object) -> Call:
@@ -121,8 +122,8 @@ def result_of(db: sqlite3.Connection, found: dict[str, Any], call: Call) -> _api
         finished_at=_time(found["finished_at"]),
         worker_ids=[node for node, _ in starts],
         errors=[_task_error(*run[2:]) for run in runs if run[2] not in ("claimed", "done")],
-        _return_value=json.loads(value) if isinstance(value, bytes) else value,
     )
+    set_return_value(result, json.loads(value) if isinstance(value, bytes) else value)
     return result
 
 

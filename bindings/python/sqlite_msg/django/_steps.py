@@ -13,6 +13,7 @@ from .._work.attempt import Attempt
 from .._work.steps import Steps
 from .._work.transaction import TAKE_WRITE_LOCK
 from ._database import Connection, in_transaction, queue_connection
+from ._private_names import atomic_depth
 
 T = TypeVar("T")
 
@@ -20,8 +21,8 @@ T = TypeVar("T")
 class DjangoSteps(Steps):
     """`test_depths` has the number of atomic blocks that enclose drain(), for each database alias."""
 
-    def __init__(self, attempt: Attempt, db: sqlite3.Connection, alias: str, test_depths: dict[str, int]) -> None:
-        super().__init__(attempt, db)
+    def __init__(self, attempt: Attempt, alias: str, test_depths: dict[str, int]) -> None:
+        super().__init__(attempt)
         self._alias, self._test_depths = alias, test_depths
 
     def _connection(self) -> sqlite3.Connection:
@@ -40,7 +41,7 @@ class DjangoSteps(Steps):
 
     def _is_in_transaction_of_task(self, connection: Connection) -> bool:
         if depth := self._test_depths.get(connection.alias):
-            return len(connection.atomic_blocks) > depth
+            return atomic_depth(connection) > depth
         return in_transaction(connection)
 
     def _around_function(self) -> AbstractContextManager[object]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
-from .._client.options import duration_ms
+from .._client.options import checked_duration
 from .._tasks.calls import warn_of_unknown
 from . import _api
 
@@ -40,7 +40,7 @@ class Task(_Base[P, R]):
     def __post_init__(self) -> None:
         super().__post_init__()
         if self.options.get("timeout_ms") is not None:
-            duration_ms("timeout_ms", self.options["timeout_ms"], 1)
+            checked_duration("timeout_ms", self.options["timeout_ms"], 1)
 
     def using(self, **options: Any) -> "Task[P, R]":
         """Return this task with other options, which may be Django's or ours."""

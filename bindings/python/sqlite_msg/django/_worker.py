@@ -2,18 +2,17 @@
 
 import inspect
 import logging
-import os
 import re
 import sqlite3
+import threading
 from collections.abc import Awaitable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
-from contextvars import ContextVar, copy_context
-from functools import partial
+from contextvars import ContextVar
 from typing import Any
 
 import django
-from asgiref.sync import SyncToAsync, async_to_sync
+from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import close_old_connections, connections, reset_queries, transaction
@@ -26,14 +25,19 @@ from .._client.options import duration_ms
 from .._client.results import status
 from .._supervise.child import Child, SupervisedWorker
 from .._tasks.calls import UnknownTasks, keep_history
-from .._work.attempt import Attempt, Job, Outcome, claim
-from .._work.endings import ending_of, is_dead
+from .._work.attempt import Attempt, Job, Outcome
 from .._work.loops import HandlerLoop, outcome_of
+from .._work.scopes import Scope
+from .._work.state import RunState
+from .._work.transaction import waiting_half_a_lease
 from . import _api
 from ._admins import configure_worker_logging
+from ._asgiref import awaiting_on
 from ._backend import Backend
 from ._database import closing_cursors, in_transaction, queue_connection
+from ._private_names import atomic_depth, keep_open, never_obsolete, set_return_value
 from ._results import PREFIX, parse_call, result_of, storable_result, update
+from ._scopes import DjangoScope, DrainScope
 from ._steps import DjangoSteps
 from ._task import find_task, scheduled
 
@@ -56,35 +60,49 @@ class TaskWorker(SupervisedWorker):
 
     _handler_in_transaction = False
 
-    def __init__(self, backend: Backend, queues: Sequence[str], batch: int = 1) -> None:
+    def __init__(self, backend: Backend, queues: Sequence[str], **options: Any) -> None:
         self._backend = backend
         self._unknown = UnknownTasks()
         self._loop = HandlerLoop(in_thread=True)
-        self._result: _api.TaskResult | None = None  # This belongs to the running task.
-        self._raised: BaseException | None = None  # So does this.
+        self._thread = threading.local()  # Its `db` is the thread's connection, as it was when last seen.
+        # These two have the running tasks, and the errors that those have raised themselves.
+        self._results: dict[Attempt, _api.TaskResult] = {}
+        self._raised: dict[Attempt, BaseException] = {}
         self._test_depths: dict[str, int] = {}  # This counts the atomic blocks around drain(), for each alias.
         names = "|".join(map(re.escape, queues))
         topic = f"/^{re.escape(PREFIX)}({names})$/" if queues else _PATTERN
-        atomic = partial(transaction.atomic, using=backend.database)
-        super().__init__(self._connect(), topic, self._handle, transaction=atomic, batch=batch)
+        super().__init__(self._connect(), topic, self._handle, **options)
 
-    def run(self) -> int:
-        try:
-            return super().run()
-        finally:
-            self._loop.release()
+    @property
+    def db(self) -> sqlite3.Connection:
+        return getattr(self._thread, "db", None) or self._connect()
+
+    @db.setter
+    def db(self, db: sqlite3.Connection) -> None:
+        self._thread.db = db
 
     def _connect(self) -> sqlite3.Connection:
-        with queue_connection(self._backend.database) as db:
-            connections[self._backend.database].close_at = None  # CONN_MAX_AGE would reopen it for each task.
-            return db
+        """Return the connection that Django has for this thread now. A task may have closed the previous one."""
+        with queue_connection(self._backend.database) as self.db:
+            keep_open(connections[self._backend.database])  # CONN_MAX_AGE would reopen it for each task.
+            return self.db
+
+    def _new_scope(self, state: RunState) -> Scope:
+        return DjangoScope(state, self._backend.database)
+
+    _new_thread_scope = _new_scope
+
+    def _is_async_job(self, job: Job) -> bool:
+        with suppress(Exception, SystemExit):  # The job meets an error of its module again.
+            return inspect.iscoroutinefunction(find_task(_field(job, "task")).func)
+        return False
 
     def _handle(self, job: Job) -> object:
         """Run a task, and clean up the connections as Django does around a request."""
         reset_queries()
         close_old_connections()
         try:
-            with closing_cursors(connections[self._backend.database]):
+            with waiting_half_a_lease(self._connect()), closing_cursors(connections[self._backend.database]):
                 return self.call(job)
         finally:
             left_open = [each for each in connections.all(initialized_only=True) if in_transaction(each)]
@@ -92,14 +110,13 @@ class TaskWorker(SupervisedWorker):
                 each.close()
                 each.connect()  # Only this ends an atomic block that was never left.
             close_old_connections()
-            self.db = self._connect()  # The task may have closed the connection.
+            self._connect()
             if left_open:
                 raise transaction.TransactionManagementError("The task left a transaction open, so it was rolled back.")
 
     def call(self, job: Job) -> object:
         """Call the task that `job` names, and return the job's result."""
-        self._result = self._raised = None
-        db = self.db = self._connect()
+        db = self._connect()
         keep_history(db, job.topic, _PATTERN)
         _commit_unless_atomic(self._backend)
         found = status(db, job.id)
@@ -108,7 +125,7 @@ class TaskWorker(SupervisedWorker):
         job._attempt.protect_from_progress(db)
         call = parse_call(job.value)
         try:
-            result = self._result = result_of(db, found, call)
+            result = self._results[job._attempt] = result_of(db, found, call)
         except LookupError as error:
             self._unknown.refuse(call["task"], error)
         task = result.task
@@ -120,22 +137,15 @@ class TaskWorker(SupervisedWorker):
                 returned = self._await(job, task.acall(*args, **result.kwargs))
             else:
                 returned = task.call(*args, **result.kwargs)
-            update(result, _return_value=_api.normalize_json(returned))
+            set_return_value(result, _api.normalize_json(returned))
             return storable_result(returned)
         finally:
             _running.reset(running)
 
     def _await(self, job: Job, awaitable: Awaitable[object]) -> object:
         """Await a task on the loop of this process, while its calls of the ORM come back to this thread."""
-        # async_to_sync() starts a new loop unless these name one, as they do inside sync_to_async().
-        thread = vars(SyncToAsync.threadlocal)
-        before = thread.copy()
-        thread.update(main_event_loop=self._loop.get(), main_event_loop_pid=os.getpid())
-        try:
+        with awaiting_on(self._loop.get()):
             outcome: Future[object] = async_to_sync(outcome_of)(job, awaitable)
-        finally:
-            thread.clear()
-            thread.update(before)
         return outcome.result()
 
     @contextmanager
@@ -145,17 +155,19 @@ class TaskWorker(SupervisedWorker):
             with super()._around(job):
                 yield
         except BaseException as error:
-            self._raised = error if self._result else None
+            if job._attempt in self._results:
+                self._raised[job._attempt] = error
             raise
 
     def _open_steps(self, attempt: Attempt) -> DjangoSteps:
-        return DjangoSteps(attempt, self.db, self._backend.database, self._test_depths)
+        return DjangoSteps(attempt, self._backend.database, self._test_depths)
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Django's tasks need not be repeatable, so one that raises is retried only on request."""
         # Python replaces a StopIteration with a RuntimeError on its way through the worker's coroutines.
-        is_replaced = isinstance(self._raised, StopIteration) and isinstance(error, RuntimeError)
-        if not (error is self._raised or is_replaced) or _field(job, "max_attempts"):
+        raised = self._raised.get(job._attempt)
+        is_replaced = isinstance(raised, StopIteration) and isinstance(error, RuntimeError)
+        if not (error is raised or is_replaced) or _field(job, "max_attempts"):
             return False
         with suppress(sqlite3.Error):
             return query(self.db, "SELECT msg_policy(?, 'max_attempts')", job.topic) == [(None,)]
@@ -171,8 +183,8 @@ class TaskWorker(SupervisedWorker):
 
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
         super()._ended(job, outcome, error)
-        result, self._result, self._raised = self._result, None, None
-        if not result:
+        self._raised.pop(job._attempt, None)
+        if not (result := self._results.pop(job._attempt, None)):
             return
         try:
             if outcome == "done":
@@ -181,9 +193,28 @@ class TaskWorker(SupervisedWorker):
                 result.refresh()
             if result.is_finished:
                 _api.task_finished.send_robust(type(self._backend), task_result=result)
-            self.db = self._connect()
+            self._connect()
         except Exception as failure:
             _log.warning("The signal task_finished was not sent for job %s: %r", job.id, failure)
+
+
+class DrainWorker(TaskWorker):
+    """Runs the ready tasks in the thread and the transaction of a test, without timeouts."""
+
+    _handler_in_transaction = True
+    _renews_leases = False  # No other connection could see the claims of the test's transaction.
+
+    def _handle(self, job: Job) -> object:
+        return self.call(job)
+
+    def _check_connection(self) -> None:
+        """The test's transaction may be open."""
+
+    def _new_scope(self, state: RunState) -> Scope:
+        return DrainScope(state, self._backend.database)
+
+    def _timeout_of(self, job: Job) -> None:
+        return None
 
 
 def _field(job: Job, name: str) -> Any:
@@ -229,7 +260,7 @@ def _commit_unless_atomic(backend: Backend) -> None:
         connections[backend.database].commit()
 
 
-def work(alias: str, queues: Sequence[str], batch: int, child: Child) -> None:
+def work(alias: str, queues: Sequence[str], options: dict[str, Any], child: Child) -> None:
     """This is the program of a worker process."""
     for database in settings.DATABASES.values():
         if database.get("ENGINE", "").endswith("sqlite3"):
@@ -238,56 +269,18 @@ def work(alias: str, queues: Sequence[str], batch: int, child: Child) -> None:
     django.setup()
     autodiscover_modules("tasks")
     configure_worker_logging()
-    child.run(TaskWorker(our_backend(alias), queues, batch))
+    child.run(TaskWorker(our_backend(alias), queues, **options))
 
 
 def drain(backend: str = "default", queues: Sequence[str] = ()) -> int:
     """Run tasks in this thread until none is ready, and return how many succeeded.
 
-    This is for tests. Worker.run() commits, so it could not run in the transaction of a TestCase.
+    This is for tests, and joins the transaction of a TestCase.
     """
-    worker = TaskWorker(our_backend(backend), queues)
-    done = 0
+    worker = DrainWorker(our_backend(backend), queues, lease_ms=_DRAIN_LEASE_MS, idle_ms=0, handle_signals=False)
     with ExitStack() as stack:
-        stack.callback(worker._loop.release)
         for each in connections.all(initialized_only=True):
-            if each.in_atomic_block:  # A task's close_old_connections() would end the test's transaction.
-                worker._test_depths[each.alias] = len(each.atomic_blocks)
-                each.close_if_unusable_or_obsolete = lambda: None
-                stack.callback(vars(each).pop, "close_if_unusable_or_obsolete", None)
-        while attempts := claim(worker._connect(), worker.topic, 1, _DRAIN_LEASE_MS):
-            done += copy_context().run(_run_in_test, worker, attempts[0])
-    return done
-
-
-def _run_in_test(worker: TaskWorker, attempt: Attempt) -> bool:
-    job = attempt.job
-    worker._started(job, None)
-    attempt.start(None, worker._open_steps)
-    try:
-        with worker._around(job):
-            attempt.enter_hooks()
-            with attempt:
-                attempt.result = worker.call(job)
-            with transaction.atomic(using=worker._backend.database):
-                for callback in attempt.callbacks or []:
-                    callback()
-                attempt.acknowledge(worker._connect())
-    except KeyboardInterrupt:
-        raise
-    except BaseException as error:
-        # The ORM marks a TestCase's transaction as broken after an error, but SQLite undoes only the statement.
-        connections[worker._backend.database].needs_rollback = False
-        ending = ending_of(worker._connect(), job, error, worker._is_final)
-        ending.settle(worker._connect(), job)
-        attempt.is_dead = is_dead(worker._connect(), job)
-        worker._ended(job, ending.outcome, ending.error)
-        attempt.leave_hooks(ending.error)
-        if ending.stops_worker:
-            raise
-        return False
-    finally:
-        attempt.callbacks = None
-    worker._ended(job, "done", None)
-    attempt.leave_hooks(None)
-    return True
+            if each.in_atomic_block:
+                worker._test_depths[each.alias] = atomic_depth(each)
+                stack.enter_context(never_obsolete(each))
+        return worker.run()

@@ -4,7 +4,7 @@ import logging
 import os
 import sqlite3
 import sys
-from argparse import ArgumentParser
+from argparse import SUPPRESS, ArgumentParser
 from functools import partial
 from typing import Any
 
@@ -16,14 +16,13 @@ from django.db import Error, connections
 from django.utils.module_loading import autodiscover_modules
 
 from ...._client.connection import query
-from ...._supervise import reloading
-from ...._supervise.child import Limits
+from ...._supervise import reloading, startup
 from ...._supervise.signals import exiting_on_signal
-from ...._supervise.startup import add_arguments, declare_when_available
 from ...._supervise.supervisor import supervise
 from ..._admins import configure_worker_logging
 from ..._backend import Backend
-from ..._database import is_testing, queue_connection
+from ..._database import queue_connection
+from ..._private_names import is_testing
 from ..._worker import declare, drain, our_backend, work
 
 _log = logging.getLogger("sqlite_msg")
@@ -33,7 +32,9 @@ class Command(BaseCommand):
     help = "Runs tasks in supervised worker processes until SIGINT or SIGTERM."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        add_arguments(parser)
+        startup.add_arguments(parser)
+        # This abbreviation would otherwise be ambiguous.
+        parser.add_argument("--t", dest="traceback", action="store_true", help=SUPPRESS)
         parser.add_argument("--backend", metavar="ALIAS", help="run only the QUEUES of this entry of TASKS")
         parser.add_argument(
             "--queue-name", action="append", metavar="NAME", help="run only this queue; may be repeated (default: all)"
@@ -53,6 +54,8 @@ class Command(BaseCommand):
             super().check(*args, **options)
 
     def handle(self, **options: Any) -> None:
+        if refusal := startup.refusal(options):
+            raise CommandError(refusal)
         try:
             backend = our_backend(options["backend"] or "default")
             queues = options["queue_name"] or (sorted(backend.queues) if options["backend"] else [])
@@ -90,11 +93,10 @@ def _supervise(backend: Backend, queues: list[str], options: dict[str, Any]) -> 
         autodiscover_modules("tasks")
         configure_worker_logging()
         connections.close_all()
-        declare_when_available(partial(_declare, backend), options["burst"])
+        startup.declare_when_available(partial(_declare, backend), options["burst"])
         _log.info("Starting workers for these queues: %s", ", ".join(queues) or "all")
-    program = partial(work, backend.alias, queues, options["batch"])
-    limits = Limits(options["burst"], options["max_tasks"])
-    if supervise(program, partial(_connect, backend.database), options["processes"], limits):
+    program = partial(work, backend.alias, queues, startup.worker_options(options))
+    if supervise(program, partial(_connect, backend.database), options["processes"], startup.limits(options)):
         raise CommandError("The worker processes could not start.")
 
 

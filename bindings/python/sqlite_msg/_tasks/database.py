@@ -1,0 +1,85 @@
+"""The database file and the queue that hold the jobs of an application's tasks."""
+
+import os
+import sqlite3
+from collections.abc import Callable
+from typing import TypeVar
+
+from .._client.connection import _opened, load, store_and_queue
+from .running import WorkerConnection
+
+Connection = TypeVar("Connection", bound=sqlite3.Connection)
+
+
+class Database:
+    """The part of Tasks that opens connections. Tasks describes the arguments."""
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        target: str | None = None,
+        *,
+        on_connect: Callable[[sqlite3.Connection], object] | None = None,
+        **settings: object,
+    ) -> None:
+        if os.fspath(path) in ("", ":memory:") or "://" in os.fspath(path):
+            raise ValueError(
+                "Tasks() needs the path of a database file, which workers can open too. "
+                "A MongoDB URI goes into the second argument."
+            )
+        self.path = os.path.abspath(path)
+        self.target = target
+        self._on_connect = on_connect
+        self._settings = settings
+
+    def connect(self) -> sqlite3.Connection:
+        """Open a new connection to the file, with the extension loaded."""
+        return self._prepared(sqlite3.connect(self.path))
+
+    def _connect_worker(self) -> WorkerConnection:
+        return self._prepared(WorkerConnection(self.path))
+
+    def _prepared(self, db: Connection) -> Connection:
+        try:
+            if self._on_connect:
+                self._on_connect(db)
+            open_queue(self, db)
+        except BaseException:
+            db.close()
+            raise
+        return db
+
+
+def open_queue(tasks: Database, db: sqlite3.Connection) -> None:
+    """Open the tasks' queue on `db`. Refuse a connection whose jobs no worker would see."""
+    if id(db) not in _opened:
+        settings = dict(tasks._settings)
+        if getattr(db, "in_transaction", False):
+            settings.pop("journal_mode", None)  # It cannot change now. The workers will set it.
+        load(db, tasks.target, **settings)
+    store, queue = store_and_queue(db)
+    target = tasks.target or os.environ.get("MSG_TARGET") or "local"
+    own_queue = tasks._settings.get("queue", "msg")
+    if target == "local" and store != tasks.path and not _is_same_file(store, tasks.path):
+        found, wanted = store if _is_file(store) else "MongoDB", tasks.path
+    elif target.startswith("mongodb") and _is_file(store):
+        found, wanted = store, "MongoDB"
+    elif queue != own_queue and ("queue" in tasks._settings or "MSG_OPTIONS" not in os.environ):
+        found, wanted = f"the queue {queue!r}", f"the queue {own_queue!r}"
+    else:
+        return
+    raise sqlite3.ProgrammingError(
+        f"This connection sends jobs to {found}, but the workers of these tasks use {wanted}. "
+        "Give Tasks() the same file, target and queue as the connection."
+    )
+
+
+def _is_file(store: str) -> bool:
+    return store == ":memory:" or os.path.isabs(store)
+
+
+def _is_same_file(one: str, other: str) -> bool:
+    try:
+        return os.path.samefile(one, other)
+    except OSError:
+        return False

@@ -1,0 +1,41 @@
+"""The part of Tasks that a worker needs: the registered functions, and what it stores for them when it starts."""
+
+import logging
+import sqlite3
+from functools import cached_property
+from typing import Any
+
+from .._client.connection import query
+from .._client.coordination import schedule, unschedule
+from .calls import PATTERN, PREFIX, keep_history
+from .database import Database
+from .task import Task
+
+_log = logging.getLogger("sqlite_msg")
+
+
+class Registry(Database):
+    @cached_property
+    def _tasks(self) -> dict[str, Task[..., Any]]:
+        """The key is the topic."""
+        return {}
+
+    def _declare(self, db: sqlite3.Connection) -> None:
+        """Store the tasks' schedules, and the policy that keeps their history."""
+        stored = {name for (name,) in query(db, "SELECT name FROM msg_schedules")}
+        for task in self._tasks.values():
+            try:
+                with db:
+                    keep_history(db, task.topic, PATTERN)
+                    if task._schedule is not None:
+                        value = task.call()._value
+                        schedule(db, task.topic, task._schedule, task.topic, value, **task._options)
+                    elif task.topic in stored:
+                        unschedule(db, task.topic)
+            except sqlite3.Error as error:
+                error.args = (f"{error} (while declaring the task {task.name!r})",)
+                raise
+        for name in sorted(stored - self._tasks.keys()):
+            if name.startswith(PREFIX):
+                # It may belong to a newer deployment, so only a person can decide to delete it.
+                _log.warning("The schedule %r has no task. Remove it with unschedule().", name)

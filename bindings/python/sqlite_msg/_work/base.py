@@ -1,0 +1,93 @@
+"""A worker as the pipeline sees it: its options, and the methods that tasks and Django override."""
+
+import logging
+import sqlite3
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import KW_ONLY, dataclass, field
+from typing import ClassVar
+
+from .._client.options import Duration, duration_ms
+from .attempt import Attempt, Job, Outcome, job_fields
+from .steps import Steps
+
+_log = logging.getLogger("sqlite_msg")
+
+_NO_CONTEXT = nullcontext()
+_NO_STEPS = (
+    "job.step() and job.sleep() cannot be used with transaction=, because a step has to commit "
+    "while its handler runs. Give this topic a worker without that option."
+)
+
+
+@dataclass(eq=False)
+class BaseWorker:
+    """Worker describes the fields. The methods must not raise, and may be called in several threads at once."""
+
+    db: sqlite3.Connection
+    topic: str
+    handler: Callable[[Job], object]
+    _: KW_ONLY
+    lease_ms: Duration | None = None
+    idle_ms: Duration | None = None
+    timeout_ms: Duration | None = None
+    concurrency: int = 1
+    batch: int = 1
+    transaction: Callable[[], AbstractContextManager[object]] | None = None
+    handle_signals: bool = True
+    _stopped: bool = field(default=False, init=False, repr=False)
+    # If a subclass turns this off, a handler commits by itself, and may close and replace `db`.
+    _handler_in_transaction: ClassVar[bool] = True
+    _renews_leases: ClassVar[bool] = True
+
+    def stop(self) -> None:
+        """Let the worker finish its running jobs and return. Any thread may call this."""
+        self._stopped = True
+
+    def _is_stopped(self) -> bool:
+        return self._stopped
+
+    def _slots(self) -> int:
+        """Return how many jobs may be under way at a time."""
+        return self.concurrency
+
+    def _is_async_job(self, job: Job) -> bool:
+        """Choose between the two executors of a worker that has one for sync and one for async handlers."""
+        return False
+
+    def _timeout_of(self, job: Job) -> int | None:
+        return None if self.timeout_ms is None else duration_ms("timeout_ms", self.timeout_ms)
+
+    def _claimed(self, jobs: Sequence[Job]) -> None:
+        """The worker has claimed these jobs, in a transaction that may still be open."""
+
+    def _started(self, job: Job, timeout_ms: int | None) -> None:
+        """The handler is about to run."""
+
+    def _around(self, job: Job) -> AbstractContextManager[object]:
+        """Enclose the handler, and later the commit callbacks, but not the waits for the write lock."""
+        return _NO_CONTEXT
+
+    def _open_steps(self, attempt: Attempt) -> Steps:
+        """The handler has made its first call of step(), sleep() or progress()."""
+        return Steps(attempt, _NO_STEPS if self.transaction else None)
+
+    def _is_final(self, job: Job, error: BaseException) -> bool:
+        """Tell whether this failure makes the job a dead letter, whatever attempts it has left."""
+        return False
+
+    def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
+        """The job is settled, or is no longer this worker's."""
+        if outcome in ("failed", "lost", "cancelled"):
+            ending = "was cancelled" if outcome == "cancelled" else "failed"
+            line = f"Job %s on %r {ending} in attempt %d."
+            self._log_attempt(job, job.topic, outcome, error, line, job.id, job.topic, job.attempts)
+
+    def _log_attempt(
+        self, job: Job, name: str, outcome: Outcome, error: BaseException | None, line: str, *values: object
+    ) -> None:
+        """Log `line` with the job's fields. A failure is an error, and has its traceback."""
+        failed, attempt = outcome in ("failed", "lost"), job._attempt
+        fields = job_fields(job.id, name, job.attempts, attempt.elapsed_s() * 1000, outcome, attempt.is_dead)
+        level = logging.ERROR if failed else logging.INFO
+        _log.log(level, line, *values, exc_info=error if failed else None, extra=fields)

@@ -1,0 +1,137 @@
+"""The last stage: settling finished jobs on the worker's own connection, together where that is possible."""
+
+import json
+import logging
+import sqlite3
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+
+from .._client.connection import is_temporary, query
+from .attempt import Attempt, NotStarted, Outcome
+from .endings import Ending, ending_of
+from .scopes import Scope
+from .transaction import LOCKED_S, TAKE_WRITE_LOCK, rollback
+
+_log = logging.getLogger("sqlite_msg")
+
+_BEGIN_TRIES = 4
+_MOST_RESULTS = 100  # SQLite limits a function to 127 arguments.
+
+
+class Settler:
+    """Brings each finished job to an ending that docs/guides/workers.md describes."""
+
+    def __init__(self, scope: Scope) -> None:
+        self._scope, self._state, self._claimer = scope, scope.state, scope.state.claimer
+        self.done = 0
+        self.idle_since = time.monotonic()
+
+    async def settle(self, conclude: Callable[[Attempt], None]) -> None:
+        """Settle the jobs that have finished by now. Those that finish meanwhile form the next group."""
+        finished = list(self._state.finished)
+        if len(finished) > 1:
+            plain = [each for each in finished if not each.acknowledged and each.error is None and not each.callbacks]
+            if len(plain) > 1 and self._state.exit is None:
+                with suppress(Exception):  # Each job meets the error again, where it is waited out or reported.
+                    await self._acknowledge_together(plain)
+            finished.sort(key=lambda each: not each.acknowledged)
+        for attempt in finished:
+            del self._state.finished[attempt]
+            try:
+                if not attempt.acknowledged and attempt.error is None:
+                    await (attempt.scope if attempt.callbacks else self._scope).commit(attempt)
+                if attempt.acknowledged:
+                    attempt.outcome, attempt.error = "done", None
+                    self.done += 1
+                    self._claimer.forget(attempt)
+                elif attempt.error is not None:
+                    await self._give_back(attempt, attempt.error)
+            finally:
+                if not isinstance(attempt.error, NotStarted):
+                    self.idle_since = time.monotonic()
+                if self._state.is_original_process():
+                    conclude(attempt)
+
+    async def _acknowledge_together(self, attempts: list[Attempt]) -> None:
+        """Acknowledge all these jobs in one commit, or none of them."""
+        db = await self._begin()
+        try:
+            parts = (attempts[start : start + _MOST_RESULTS] for start in range(0, len(attempts), _MOST_RESULTS))
+            if all(_acknowledge_all(db, part) for part in parts):
+                self._claimer.commit(db, settled=len(attempts))
+                for attempt in attempts:
+                    attempt.acknowledged = True
+        finally:
+            rollback(db)
+
+    async def _begin(self) -> sqlite3.Connection:
+        """A local store needs the write lock. Give it back if it came during a pause, which a group could fill."""
+        db = self._scope.db
+        for tries_left in reversed(range(_BEGIN_TRIES)):
+            await self._scope.wait_until_free()
+            query(db, "BEGIN")
+            if not self._claimer.is_local:
+                break  # Without the lock, the commit goes straight to the server.
+            try:
+                query(db, TAKE_WRITE_LOCK)
+            except BaseException:
+                rollback(db)
+                raise
+            if not tries_left or not (pause_s := self._claimer.pause_s(db)):
+                break
+            rollback(db)
+            await self._state.pause(pause_s)
+        return db
+
+    async def _give_back(self, attempt: Attempt, error: BaseException) -> None:
+        """Settle a job whose writes are undone. The end of the run gives back one that was interrupted."""
+        self._scope.reset_cursors()
+        if attempt.is_interrupted:
+            return
+        await self._scope.wait_until_free()
+        ending = ending_of(self._scope.db, attempt.job, error, self._state.worker._is_final)
+        attempt.error = ending.error
+        attempt.outcome = await self._write_ending(attempt, ending)
+        if ending.stops_worker:
+            self._state.end_with(ending.error)
+
+    async def _write_ending(self, attempt: Attempt, ending: Ending) -> Outcome:
+        """Outlast a locked file or an outage, unless the worker is stopped."""
+        while True:
+            try:
+                was_ours = ending.settle(self._scope.db, attempt.job)
+                break
+            except sqlite3.Error as error:
+                if self._state.stopped or not is_temporary(error):
+                    self._claimer.abandon([attempt], error)
+                    return "lost"
+                _log.warning("The release of job %s failed and will be repeated: %s", attempt.job.id, error)
+            traceback.clear_frames(ending.error.__traceback__)  # The handler's variables may hold the lock.
+            await self._scope.pause_for_lock(LOCKED_S)
+            await self._scope.wait_until_free()
+        self._claimer.forget(attempt)
+        was_ours = was_ours or attempt.timed_out()  # The engine fails the job of a handler that hangs.
+        if was_ours and ending.outcome != "failed":
+            return ending.outcome
+        job_state: str | None = "unknown"
+        with suppress(sqlite3.Error):
+            sql = "SELECT msg_attempt_state(?, ?)"
+            [(job_state,)] = query(self._scope.db, sql, attempt.job.id, attempt.job.attempts)
+        attempt.is_dead, attempt.lost = job_state == "dead", not was_ours
+        if was_ours:
+            return "failed"
+        return "cancelled" if job_state in ("cancelled", None) else "lost"  # Without a history, it is just gone.
+
+
+def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
+    """Acknowledge jobs in the open transaction. Return False if one of them is lost."""
+    token, jobs = attempts[0].job.token, [attempt.job for attempt in attempts]
+    claims = [job.id if job.token == token else {"id": job.id, "token": job.token} for job in jobs]
+    sql, results = "SELECT msg_ack(?, ?)", []
+    if any(attempt.kept_result for attempt in attempts):
+        bound = [attempt.kept_result or ("?", None) for attempt in attempts]
+        sql = f"SELECT msg_ack_results(?, ?, {', '.join(placeholder for placeholder, _ in bound)})"
+        results = [result for _, result in bound]
+    return query(db, sql, json.dumps(claims, separators=(",", ":")), token, *results) == [(len(attempts),)]
