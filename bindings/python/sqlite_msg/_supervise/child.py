@@ -5,8 +5,8 @@ import itertools
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal, NamedTuple
@@ -37,6 +37,19 @@ class Limits(NamedTuple):
     burst: bool = False
     max_tasks: int | None = None
     is_concurrent: bool = False  # The process's other jobs can finish while one of them hangs.
+
+
+class _RunningOnBoard(NamedTuple):
+    """Encloses a job's own code. A wait for the write lock may be the fault of another process."""
+
+    writer: board.Writer
+    job: Job
+
+    def __enter__(self) -> None:
+        self.writer.set_running(self.job, True)
+
+    def __exit__(self, *_: object) -> None:
+        self.writer.set_running(self.job, False)
 
 
 @dataclass(eq=False)
@@ -102,15 +115,8 @@ class SupervisedWorker(Worker):
         if self._child:
             self._child.note_start(job, self._name_of(job), timeout_ms)
 
-    @contextmanager
-    def _around(self, job: Job) -> Iterator[None]:
-        if self._child:
-            self._child.board.set_running(job, True)
-        try:
-            yield
-        finally:
-            if self._child:  # A wait for the write lock may be the fault of another process.
-                self._child.board.set_running(job, False)
+    def _around(self, job: Job) -> AbstractContextManager[object]:
+        return _RunningOnBoard(self._child.board, job) if self._child else super()._around(job)
 
     def _ended(self, job: Job, outcome: Outcome, error: BaseException | None) -> None:
         if self._child:

@@ -86,7 +86,8 @@ class TaskWorker(SupervisedWorker):
 
     def _timeout_of(self, job: Job) -> int | None:
         with suppress(ValueError, TypeError):  # _run_task fails such a job.
-            if (timeout_ms := _parse(job)[2]) is not None:
+            *_, timeout_ms = job._attempt.call = _parse(job)
+            if timeout_ms is not None:
                 return timeout_ms
         task = self._tasks._tasks.get(job.topic)
         return cast(int | None, task._timeout_ms) if task else None  # It is text only where no worker can run.
@@ -95,7 +96,7 @@ class TaskWorker(SupervisedWorker):
         task = self._tasks._tasks.get(job.topic)
         if task is None:
             self._unknown.refuse(job.topic, LookupError(f"This worker has no task named {self._name_of(job)!r}."))
-        args, kwargs, _ = _parse(job)
+        args, kwargs, _ = job._attempt.call or _parse(job)
         value = task(*args, **kwargs)
         if not inspect.isawaitable(value):
             return value

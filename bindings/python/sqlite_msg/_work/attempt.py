@@ -180,7 +180,36 @@ class NotStarted(Snooze):
 class Attempt:
     """One delivery of a job. Times are those of time.monotonic()."""
 
+    # The class has the initial values, because setting them all for each job would be slow.
     scope: JobScope  # A job has this from its start.
+    is_async: bool | None = None  # This says which executor runs the job, once the worker has asked.
+    call: Any = None  # The worker of tasks keeps the job's parsed value here.
+    lost = acknowledged = False  # The second connection's thread writes these too.
+    alone = False  # A shared transaction was rolled back, so the job runs again in its own.
+    shares_transaction = False  # The handler runs in the transaction of earlier jobs of its batch.
+    told = False  # The handler has seen job.cancelled, so its work may be incomplete.
+    timeout_ms: int | None = None
+    callbacks: list[Callable[[], object]] | None = None
+    result: Any = None
+    kept_result: tuple[str, Value] | None = None
+    error: BaseException | None = None  # The handler, a callback or the commit has raised this.
+    is_interrupted = False  # That error has interrupted the worker, and is not the job's fault.
+    outcome: Outcome = "released"
+    is_dead = False  # The attempt has made its job a dead letter.
+    context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
+    steps: StepRunner | None = None  # Only a handler that uses steps or progress has this.
+    loop: asyncio.AbstractEventLoop | None = None  # This loop awaits an async handler.
+    has_server = False
+    is_stopping: Callable[[], bool] = bool
+    pause_s: Callable[[sqlite3.Connection], float]  # This is Claimer.pause_s from the job's start.
+    has_written: Callable[[], bool] = bool  # An async handler has itself written in the open transaction.
+    on_deadline: Callable[[float], object] = bool  # This learns that a pause has moved the deadline.
+    _blocked_loop: asyncio.AbstractEventLoop | None = None  # This loop was running when the handler began.
+    _new_steps: Callable[["Attempt"], StepRunner] | None = None
+    _hooks: EnteredHooks | None = None
+    _deadline: float | None = None  # This is infinite during a pause.
+    _paused_by: frozenset[object] = frozenset()
+    _left_at_pause_s = 0.0
 
     def __init__(self, row: tuple[Any, ...], renewed_by: int | None) -> None:
         job = self.job = object.__new__(Job)  # The constructor of a frozen dataclass is slow.
@@ -190,33 +219,6 @@ class Attempt:
         self.was_lost: int = row[-1]  # The previous attempt ended without a settlement, perhaps in a crash.
         self.renewed_by = renewed_by  # This is the id of the process whose engine renews the claim.
         self.claimed_at = self.started_at = time.monotonic()
-        self.lost = self.acknowledged = False  # The second connection's thread writes these too.
-        self.is_stopping: Callable[[], bool] = bool
-        self.pause_s: Callable[[sqlite3.Connection], float] = _no_pause  # A worker sets its Claimer.pause_s.
-        self.alone = False  # A shared transaction was rolled back, so the job runs again in its own.
-        self.told = False  # The handler has seen job.cancelled, so its work may be incomplete.
-        self.timeout_ms: int | None = None
-        self.callbacks: list[Callable[[], object]] | None = None
-        self.result: Any = None
-        self.kept_result: tuple[str, Value] | None = None
-        self.is_async: bool | None = None  # This says which executor runs the job, once the worker has asked.
-        self.error: BaseException | None = None  # The handler, a callback or the commit has raised this.
-        self.is_interrupted = False  # That error has interrupted the worker, and is not the job's fault.
-        self.outcome: Outcome = "released"
-        self.is_dead = False  # The attempt has made its job a dead letter.
-        self.context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
-        self.steps: StepRunner | None = None  # Only a handler that uses steps or progress has this.
-        self.loop: asyncio.AbstractEventLoop | None = None  # This loop awaits an async handler.
-        self._blocked_loop: asyncio.AbstractEventLoop | None = None  # This loop was running when the handler began.
-        self.shares_transaction = False  # The handler runs in the transaction of earlier jobs of its batch.
-        self.has_written: Callable[[], bool] = bool  # An async handler has itself written in the open transaction.
-        self._new_steps: Callable[[Attempt], StepRunner] | None = None
-        self._hooks: EnteredHooks | None = None
-        self.has_server = False
-        self.on_deadline: Callable[[float], object] = bool  # This learns that a pause has moved the deadline.
-        self._deadline: float | None = None  # This is infinite during a pause.
-        self._paused_by: frozenset[object] = frozenset()
-        self._left_at_pause_s = 0.0
 
     def start(self, timeout_ms: int | None, new_steps: Callable[["Attempt"], StepRunner]) -> None:
         """Note that the handler begins. A batch that was rolled back starts its attempts again."""
@@ -402,10 +404,6 @@ def claim(
     rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew)
     renewed_by = os.getpid() if renew else None
     return [Attempt(row, renewed_by) for row in rows]
-
-
-def _no_pause(_: sqlite3.Connection) -> float:
-    return 0
 
 
 def is_write_cursor(result: object) -> bool:

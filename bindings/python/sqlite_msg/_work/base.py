@@ -88,6 +88,6 @@ class BaseWorker:
     ) -> None:
         """Log `line` with the job's fields. A failure is an error, and has its traceback."""
         failed, attempt = outcome in ("failed", "lost"), job._attempt
-        fields = job_fields(job.id, name, job.attempts, attempt.elapsed_s() * 1000, outcome, attempt.is_dead)
-        level = logging.ERROR if failed else logging.INFO
-        _log.log(level, line, *values, exc_info=error if failed else None, extra=fields)
+        if _log.isEnabledFor(level := logging.ERROR if failed else logging.INFO):
+            fields = job_fields(job.id, name, job.attempts, attempt.elapsed_s() * 1000, outcome, attempt.is_dead)
+            _log.log(level, line, *values, exc_info=error if failed else None, extra=fields)

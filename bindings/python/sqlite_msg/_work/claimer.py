@@ -81,7 +81,7 @@ class Claimer:
 
     def forget(self, attempt: Attempt) -> None:
         self._held.pop(attempt, None)
-        attempt.callbacks = attempt.result = attempt.renewed_by = None
+        attempt.call = attempt.callbacks = attempt.result = attempt.renewed_by = None
 
     def abandon(self, attempts: Sequence[Attempt], error: BaseException | None) -> None:
         for attempt in attempts:

@@ -72,7 +72,8 @@ class Run:
         state, cancellations = self._state, 0
         while not self._is_over():
             try:
-                await self._claim()
+                if not (self._may_block and self._claimer.waiting):
+                    await self._claim()
                 await self._execute()
                 if state.finished:
                     await self._settler.settle(self._conclude)
@@ -81,7 +82,7 @@ class Run:
                 raise
             except BaseException as error:  # The jobs that are running still have to be settled.
                 state.end_with(error)
-            if state.cancellations() > cancellations:
+            if state.task and state.cancellations() > cancellations:
                 cancellations = state.cancellations()
                 for executor in self._executors:
                     executor.cancel()
@@ -100,7 +101,8 @@ class Run:
     async def _claim(self) -> None:
         """Ask for a job for each free slot, and wait a short while for that or for a running job to finish."""
         state, claimer, longest_s = self._state, self._claimer, WAIT_MS / 1000
-        if not state.stopped and (room := claimer.room()):
+        # A claim costs about the same for one job as for many, so it waits for a settlement that frees more slots.
+        if (room := claimer.room()) > len(state.finished) and not state.stopped:
             self._was_idle = not claimer.held()
             wait_ms = min(WAIT_MS, max(self._idle_left_ms(), 0 if self._was_idle else _BUSY_WAIT_MS))
             if self._claims_in_background:
@@ -152,7 +154,9 @@ class Run:
 
     def _next(self) -> Attempt | None:
         """Return the first waiting job that may start now."""
-        if not self._claimer.waiting or self._state.stopped or not any(each.has_room() for each in self._executors):
+        if not self._claimer.waiting or self._state.stopped:
+            return None
+        if not (self._executors[0].has_room() or self._executors[-1].has_room()):
             return None
         for attempt in self._claimer.waiting:
             if (attempt.was_lost or self._last_was_lost) and self._is_running():
@@ -169,7 +173,7 @@ class Run:
     # --- After the settlement ---
 
     def _conclude(self, attempt: Attempt) -> None:
-        self._executor_of(attempt).conclude(attempt)
+        self._executors[bool(attempt.is_async)].conclude(attempt)
 
     async def _yield_write_lock(self) -> None:
         """Let other connections write, and other tasks run, although the worker has a backlog."""

@@ -29,14 +29,18 @@ class Settler:
         self.idle_since = time.monotonic()
 
     async def settle(self, conclude: Callable[[Attempt], None]) -> None:
-        """Settle the jobs that have finished by now. Those that finish meanwhile form the next group."""
+        """Settle jobs that have finished by now. Those that finish meanwhile form the next group.
+
+        Jobs that need a commit each have a turn of their own, so that the claim for a group's slots need not wait.
+        """
         finished = list(self._state.finished)
         if len(finished) > 1:
-            plain = [each for each in finished if not each.acknowledged and each.error is None and not each.callbacks]
-            if len(plain) > 1 and self._state.exit is None:
+            are_single = _needs_own_commit(finished[0])
+            finished = [each for each in finished if _needs_own_commit(each) == are_single]
+            group = [] if are_single else [each for each in finished if not each.acknowledged]
+            if len(group) > 1 and self._state.exit is None:
                 with suppress(Exception):  # Each job meets the error again, where it is waited out or reported.
-                    await self._acknowledge_together(plain)
-            finished.sort(key=lambda each: not each.acknowledged)
+                    await self._acknowledge_together(group)
         for attempt in finished:
             del self._state.finished[attempt]
             try:
@@ -51,7 +55,7 @@ class Settler:
             finally:
                 if not isinstance(attempt.error, NotStarted):
                     self.idle_since = time.monotonic()
-                if self._state.is_original_process():
+                if attempt.acknowledged or self._state.is_original_process():
                     conclude(attempt)
 
     async def _acknowledge_together(self, attempts: list[Attempt]) -> None:
@@ -123,6 +127,10 @@ class Settler:
         if was_ours:
             return "failed"
         return "cancelled" if job_state in ("cancelled", None) else "lost"  # Without a history, it is just gone.
+
+
+def _needs_own_commit(attempt: Attempt) -> bool:
+    return not attempt.acknowledged and (attempt.error is not None or bool(attempt.callbacks))
 
 
 def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
