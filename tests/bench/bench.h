@@ -74,6 +74,8 @@ void bench_python_worker(void);
 void bench_python_fairness(void);
 void bench_python_tasks(void);
 void bench_mongo_tasks(void);
+void bench_python_waiting(void);
+void bench_mongo_waiting(void);
 int bench_role_peers(int argc, char **argv);
 void bench_local_send(void);
 void bench_local_plain(void);

@@ -64,3 +64,11 @@ void bench_python_tasks(void) {
 void bench_mongo_tasks(void) {
   run("mongo_tasks");
 }
+
+void bench_python_waiting(void) {
+  run("waiting");
+}
+
+void bench_mongo_waiting(void) {
+  run("mongo_waiting");
+}

@@ -1,13 +1,39 @@
-"""The application of task_queues.py: one task on each product, with the product's own defaults.
+"""The application of task_queues.py: the same tasks on each product, with the product's own defaults.
 
 The files are in the current folder, and $BENCH_TARGET names our store.
 """
 
+import asyncio
 import os
 import time
 
 import sqlite_msg
 from huey import SqliteHuey
+
+ENDED = os.path.abspath("ended")  # Each task that waits adds a byte to this file.
+WAIT_S = 0.05
+
+
+def note_end(number: int) -> int:
+    with open(ENDED, "ab", buffering=0) as file:
+        file.write(b".")
+    return number
+
+
+def blocking(number: int) -> int:
+    time.sleep(WAIT_S)
+    return note_end(number)
+
+
+async def awaiting(number: int) -> int:
+    await asyncio.sleep(WAIT_S)
+    return note_end(number)
+
+
+def writing(number: int) -> int:
+    time.sleep(WAIT_S)
+    tasks.db.execute("INSERT INTO sent VALUES (?)", [number])
+    return note_end(number)
 
 
 def now(_number: int) -> float:
@@ -18,3 +44,5 @@ tasks = sqlite_msg.Tasks("tasks.db", os.environ.get("BENCH_TARGET"), journal_mod
 our_task = tasks.task(now)
 huey = SqliteHuey(filename=os.path.abspath("huey.db"))
 huey_task = huey.task()(now)
+our_waiting = {function.__name__: tasks.task(function) for function in (blocking, awaiting, writing)}
+huey_blocking = huey.task()(blocking)

@@ -21,6 +21,8 @@ from figures import FOLDER, report
 
 ROUNDS = 3
 WAIT_S = 120
+SLOTS = 50
+WARM_UP_S, WINDOW_S = 1, 4
 
 
 class Queue(NamedTuple):
@@ -75,12 +77,13 @@ def hueys() -> Iterator[Queue]:
 
 
 @contextmanager
-def workers(queue: Queue) -> Iterator[None]:
-    command = [sys.executable, "-B", "-m", *queue.worker_command.split()]
+def workers(worker_command: str) -> Iterator[int]:
+    """Run the command, and yield its process id."""
+    command = [sys.executable, "-B", "-m", *worker_command.split()]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent)}
     with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
-            yield
+            yield process.pid
         finally:
             process.terminate()
 
@@ -92,7 +95,7 @@ def drain(product: Product, count: int) -> Rates:
         start = time.perf_counter()
         jobs = [queue.enqueue(number) for number in range(count)]
         seconds = time.perf_counter() - start
-        with workers(queue):
+        with workers(queue.worker_command):
             # The last job comes first, because reading the others meanwhile would compete with the workers.
             times = [queue.result(job) for job in reversed(jobs)]
     return Rates(count / seconds, count / (max(times) - min(times)))
@@ -106,7 +109,7 @@ def drain_in_turn(count: int, *products: Product) -> list[Rates]:
 
 def start_ms(product: Product) -> float:
     """Return the median time from an enqueue until the task runs, after half a second without a task."""
-    with product() as queue, workers(queue):
+    with product() as queue, workers(queue.worker_command):
         queue.result(queue.enqueue(0))
         delays = []
         for number in range(9):
@@ -135,3 +138,58 @@ def bench_mongo_tasks() -> None:
     report("tasks run by 2 processes : the local store", two.run, local.run, "/s", ">= 150 absolute")
     report("the same with --batch 100 : without", batch.run, two.run, "/s", ">= 600 absolute")
     report("tasks enqueued : the local store", two.enqueued, local.enqueued, "/s", ">= 0 x")
+
+
+class Waiting(NamedTuple):
+    """One process that runs SLOTS tasks at a time, each of which waits 50 ms."""
+
+    rate: float
+    megabytes: float
+
+
+def megabytes(pid: int) -> float:
+    """Return the resident memory of a process and its children."""
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
+    return pages * os.sysconf("SC_PAGESIZE") / 1e6 + sum(megabytes(int(child)) for child in children)
+
+
+def waiting(task: str, on_mongodb: bool) -> Waiting:
+    """Count the tasks that end within WINDOW_S. `task` is a key of our_waiting, or "huey"."""
+    with new_app(new_database() if on_mongodb and task != "huey" else "local") as app:
+        numbers = range(1200 * (WARM_UP_S + WINDOW_S))
+        if task == "huey":
+            command = f"huey.bin.huey_consumer task_app.huey --workers {SLOTS} --worker-type thread"
+            for number in numbers:
+                app.huey_blocking(number)
+        else:
+            command = f"sqlite_msg worker task_app:tasks --{'concurrency' if task == 'awaiting' else 'threads'} {SLOTS}"
+            with closing(app.tasks.connect()) as db, db:
+                db.executescript("PRAGMA journal_mode = wal; CREATE TABLE sent(number)")
+                for number in numbers:
+                    app.our_waiting[task].enqueue(db, number)
+        with workers(command) as pid:
+            deadline = time.monotonic() + WAIT_S
+            while not os.path.exists(app.ENDED) and time.monotonic() < deadline:
+                time.sleep(0.02)
+            time.sleep(WARM_UP_S)
+            before = os.path.getsize(app.ENDED)
+            time.sleep(WINDOW_S)
+            return Waiting((os.path.getsize(app.ENDED) - before) / WINDOW_S, megabytes(pid))
+
+
+def bench_waiting(on_mongodb: bool = False) -> None:
+    tasks = "huey", "blocking", "awaiting", "writing"
+    rounds = [[waiting(task, on_mongodb) for task in tasks] for _ in range(ROUNDS)]
+    medians = (Waiting(*map(median, zip(*turns, strict=True))) for turns in zip(*rounds, strict=True))
+    huey, blocking, awaiting, writing = medians
+    aim = ">= 0.5 x" if on_mongodb else ">= 1 x"
+    report("tasks of 50 ms with --threads 50 : huey", blocking.rate, huey.rate, "/s", aim)
+    report("async ones with --concurrency 50 : huey", awaiting.rate, huey.rate, "/s", aim)
+    report("threads whose tasks write a row : huey without", writing.rate, huey.rate, "/s", ">= 0 x")
+    report("memory with --threads 50 : huey", blocking.megabytes, huey.megabytes, "MB", "<= 100 absolute")
+    report("the same when the tasks write : huey", writing.megabytes, huey.megabytes, "MB", "<= 100 absolute")
+
+
+def bench_mongo_waiting() -> None:
+    bench_waiting(on_mongodb=True)

@@ -7,7 +7,7 @@ import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 from datetime import datetime, timedelta, timezone
 from unittest import mock
 
@@ -319,6 +319,39 @@ class OnBothStores:
         self.assertRaisesRegex(RuntimeError, "only while", self.late.result)
         self.assert_failed({0: "beside it in another thread"})
         self.assertEqual((self.written(), self.steps_of(id)), ([1], ["thread"]))
+
+    def test_a_sync_handler_has_sync_steps_beside_a_loop_that_a_library_has_set(self):
+        async def awaits(job):
+            return await job.step("b", asyncio.sleep, 0, 2)
+
+        def handler(job):
+            with closing(asyncio.new_event_loop()) as loop:
+                asyncio._set_running_loop(loop)  # Playwright's sync API does this.
+                try:
+                    first = job.step("a", self.write, 1)
+                finally:
+                    asyncio._set_running_loop(None)
+            return [first, asyncio.run(awaits(job))]
+
+        [id] = self.enqueue(0)
+        self.succeed(handler)
+        self.assertEqual((self.written(), msg.result(self.other, id, "60s")), ([1], [1, 2]))
+
+    def test_steps_reuse_the_compiled_statements(self):
+        def authorize(action, table, *_):
+            compiled.append(table)
+            return sqlite3.SQLITE_OK
+
+        def handler(job):
+            for number in range(20):
+                job.step(str(number), self.write, number)
+                counts.append(compiled.count("done"))
+
+        compiled, counts = [], []
+        self.enqueue(0)
+        self.db.set_authorizer(authorize)
+        self.succeed(handler)
+        self.assertEqual(counts[5], counts[-1])
 
     def test_a_sync_handler_has_sync_steps_under_run_async(self):
         self.enqueue(1, 2)

@@ -98,7 +98,7 @@ class Local(Case):
             with suppress(Exception):
                 await self.tasks.current_job.sleep("wait", "1h")
 
-        for how in ({}, {"batch": 5}, {"concurrency": 3}, {"on_application_loop": True}):
+        for how in ({}, {"batch": 5}, {"concurrency": 3}, {"threads": 3}, {"on_application_loop": True}):
             with self.subTest(**how):
                 self.db.executescript("DELETE FROM rows; DELETE FROM msg_jobs")
                 jobs = [self.enqueue(sync, "s"), self.enqueue(parallel, "p"), self.enqueue(sleeps)]
@@ -173,15 +173,17 @@ class Local(Case):
             if job.attempts == 2:
                 job.step("unflushed", int)
 
-        job = self.enqueue(orm)
-        for name in "in a block", "unflushed":
-            self.assert_done(0)
-            self.assertRegex(job.status()["error"], f"'{name}' cannot begin.*uncommitted", job.status()["detail"])
-            rows = self.db.execute("SELECT * FROM rows").fetchall()
-            self.assertEqual(rows, [("a", "changed"), ("b", None), ("c", None)])
-            self.make_ready()
-        self.assert_done(1)
-        self.assertEqual(self.written(), ["a", "b", "c", "last"])
+        for how in {}, {"threads": 2, "concurrency": 2}:
+            self.db.execute("DELETE FROM rows")
+            job = self.enqueue(orm)
+            for name in "in a block", "unflushed":
+                self.assert_done(0, **how)
+                self.assertRegex(job.status()["error"], f"'{name}' cannot begin.*uncommitted", job.status()["detail"])
+                rows = self.db.execute("SELECT * FROM rows").fetchall()
+                self.assertEqual(rows, [("a", "changed"), ("b", None), ("c", None)])
+                self.make_ready()
+            self.assert_done(1, **how)
+            self.assertEqual(self.written(), ["a", "b", "c", "last"])
 
     def test_the_status_shows_the_progress_of_concurrent_tasks(self):
         def shows(job):

@@ -254,6 +254,8 @@ class Processes(Command):
             ("shop:tasks", ["--processes", "0"], "from 1 to 256"),
             ("shop:tasks", ["--max-tasks", "0"], "from 1 to"),
             ("shop:tasks", ["--batch", "2", "--concurrency", "2"], "cannot be combined"),
+            ("shop:tasks", ["--batch", "2", "--threads", "2"], "cannot be combined with --threads"),
+            ("shop:tasks", ["--threads", "0"], "from 1 to 1,000"),
             ("shop:tasks", ["--only", "wait"], "matches no task"),
             ("shop:tasks", ["--reload", "--burst"], "cannot be combined"),
         ):

@@ -4,11 +4,15 @@ import mmap
 import unittest
 
 import test_supervisor
-from installed import MONGODB, PATIENCE_S
+from installed import MONGODB, PATIENCE_S, until
 from sqlite_msg import Job
 from sqlite_msg._supervise import board
 
 TASKS = """
+if Path("patient").exists():
+    from sqlite_msg._supervise import process
+    process._DRAIN_S = 9999
+
 @tasks.task
 def pid():
     return os.getpid()
@@ -28,6 +32,21 @@ async def naps(how):
     while not Path("struck").exists():
         await asyncio.sleep(0.02)
     await asyncio.sleep(0.1)
+
+@tasks.task
+def until_stopping(name):
+    announce(name, os.getpid())
+    late_runs = "SELECT 1 FROM msg_jobs WHERE topic = 'tasks.late' AND state = 'claimed'"
+    while not tasks.current_job.stopping or tasks.db.execute(late_runs).fetchall():
+        time.sleep(0.01)
+    write()
+    return os.getpid()
+
+@tasks.task(max_attempts=1)
+def late():
+    announce("hung", os.getpid())
+    while not tasks.current_job.stopping:
+        time.sleep(0.01)
 
 @tasks.task(max_attempts=1)
 async def hangs_in_thread():
@@ -79,6 +98,22 @@ class Local(Command):
         self.assertEqual(self.summary(*jobs, hung), [("done", 1), ("done", 1), ("dead", 1)], self.log())
         self.assertEqual(self.log().count("ERROR"), 1, self.log())
 
+    def test_the_other_threads_finish_before_a_process_is_killed_for_a_timeout(self):
+        (self.folder / "patient").touch()
+        for name, arguments, error in ("hangs", ["sleep"], "Its process was killed"), ("late", [], r"100 ms\.$"):
+            healthy = [self.enqueue("until_stopping", f"{name}{n}") for n in range(2)]
+            hung = self.enqueue(name, *arguments, timeout_ms=100, max_attempts=1)
+            waiting = self.enqueue("pid")
+            self.stop_clock()
+            supervisor = self.start("--burst", "--threads", "3")
+            [pid] = {self.pid(f"{name}{n}") for n in range(2)}
+            self.time_out()
+            self.assertEqual(supervisor.wait(PATIENCE_S), 0, self.log())
+            self.assertEqual(self.summary(*healthy, hung, waiting), [("done", 1)] * 2 + [("dead", 1), ("done", 1)])
+            self.assertEqual([job.result(0) == pid for job in (*healthy, waiting)], [True, True, False])
+            self.assertRegex(hung.status()["error"], error)
+            self.assertNotIn("WARNING", self.log())
+
     def test_a_burst_waits_only_for_limits_that_lift(self):
         for name, rate, most, paused in (("pid", 2, 1, 0), ("paused", 1, 1, 1), ("other", 1, 1, 0), ("later", 1, 1, 0)):
             sql = "INSERT INTO msg_policies(topic, rate_per_s, max_claimed, paused) VALUES (?, ?, ?, ?)"
@@ -104,6 +139,15 @@ class Processes(Command):
         self.burst("--concurrency", "2")
         self.assertEqual(self.summary(*jobs), [("done", 2), ("done", 2), ("done", 1)], self.log())
         self.assertEqual(self.log().count("(attempt 1) lost"), 2, self.log())
+
+    def test_threads_combine_with_processes_and_concurrency(self):
+        jobs = [self.enqueue("until_stopping", f"thread{n}") for n in range(2)]
+        supervisor = self.start("--processes", "2", "--threads", "2", "--concurrency", "2")
+        until(lambda: all((self.folder / f"thread{n}").exists() for n in range(2)))
+        (self.folder / "struck").touch()
+        self.enqueue("naps", None).result(PATIENCE_S * 1000)
+        supervisor.terminate()
+        self.assertEqual((supervisor.wait(PATIENCE_S), self.summary(*jobs)), (0, [("done", 1)] * 2), self.log())
 
     def test_a_burst_leaves_the_tasks_that_only_excludes(self):
         self.db.execute("INSERT INTO msg_policies(topic, max_claimed) VALUES ('*', 1)")

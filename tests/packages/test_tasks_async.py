@@ -42,8 +42,8 @@ class Local(test_hooks.WithTasks):
         for mode in (None, *test_hooks.MODES):
             jobs = [self.enqueue(task) for task in (note_loop, own_loop, note_loop)]
             self.tasks.drain() if mode is None else self.work_on(jobs, **mode)
-        self.assertEqual(loops, [loops[0]] * 8)
-        self.assertEqual(self.done(), ["own"] * 4)
+        self.assertEqual(loops, [loops[0]] * 10)
+        self.assertEqual(self.done(), ["own"] * 5)
 
     def test_concurrent_tasks_overlap_beside_a_slow_sync_task_and_write_at_their_commit(self):
         @self.tasks.task

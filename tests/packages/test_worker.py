@@ -37,6 +37,16 @@ async def until(condition):
         await asyncio.sleep(0.01)
 
 
+def add_damaged_table(db, path):
+    """Creates the table `rows`, and overwrites its page in the file."""
+    db.executescript("CREATE TABLE rows(x); INSERT INTO rows VALUES (1); PRAGMA wal_checkpoint(truncate)")
+    [page] = column(db, "SELECT rootpage FROM sqlite_master WHERE name = 'rows'")
+    [size] = column(db, "PRAGMA page_size")
+    # Closing the file in this process would drop SQLite's locks.
+    program = f"import os, sys; os.pwrite(os.open(sys.argv[1], os.O_WRONLY), b'?' * {size}, {(page - 1) * size})"
+    subprocess.run([sys.executable, "-c", program, path], check=True)
+
+
 class Queue(Case):
     def setUp(self):
         super().setUp()
@@ -409,6 +419,34 @@ class OnBothStores:
         self.assertEqual(self.worker(handler).run(), 0)
         self.assert_failed({"full": "disk is full", "memory": "MemoryError", "missing": "unable to open"})
         self.assertEqual(self.left("attempts"), [(1,)] * 3)
+
+    def test_another_file_that_is_damaged_full_or_read_only_fails_only_its_job(self):
+        def handler(job):
+            with closing(sqlite3.connect(upload)) as source:
+                if job.value == "copied":
+                    self.db.executemany("INSERT INTO done VALUES (?)", source.execute("SELECT x FROM rows"))
+                source.executescript("PRAGMA max_page_count = 1; PRAGMA query_only = " + str(job.value == "read-only"))
+                if job.value != "attached":
+                    source.execute("CREATE TABLE more(x)")
+            self.db.execute("ATTACH ? AS upload", [str(upload)])
+            self.db.execute("INSERT INTO done SELECT x FROM upload.rows")
+
+        upload = self.folder / "upload.db"
+        with closing(sqlite3.connect(upload)) as db:
+            add_damaged_table(db, upload)
+        self.enqueue("full", "read-only", "copied", "attached")
+        self.assertEqual(self.worker(handler).run(), 0)
+        reasons = {"full": "disk is full", "read-only": "readonly", "copied": "malformed", "attached": "malformed"}
+        self.assert_failed(reasons)
+        self.assertEqual((self.left("attempts"), self.written()), ([(1,)] * 4, []))
+
+    def test_damage_in_the_queues_own_file_ends_the_run_and_costs_no_attempt(self):
+        add_damaged_table(self.db, self.folder / "shop.db")
+        self.db = self.connect()
+        self.enqueue(1, max_attempts=1)
+        worker = self.worker(lambda job: self.db.execute("SELECT * FROM rows").fetchall())
+        self.assertRaisesRegex(sqlite3.DatabaseError, "malformed", worker.run)
+        self.assertEqual(self.left(), [(1, "ready", 0)])
 
     def test_only_lost_jobs_run_alone(self):
         async def handler(job):

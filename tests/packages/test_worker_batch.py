@@ -240,6 +240,18 @@ class OnBothStores:
             self.assertEqual((self.worker(handler, batch=10).run(), self.left()), (4, []))
         self.assertEqual(self.written(), list(range(8)))
 
+    def test_an_error_that_the_shared_transaction_did_not_cause_does_not_end_the_sharing(self):
+        def handler(job):
+            seen.append((job.value, self.db.in_transaction))
+            self.db.execute("SELECT * FROM missing") if job.value == 1 else self.record(job)
+
+        seen = []
+        self.share()
+        self.enqueue(0, 1, 2, 3)
+        self.assertEqual(self.worker(handler, batch=10).run(), 3)
+        self.assertEqual(seen, [(0, False), (1, True), (1, False), (2, False), (3, True)])
+        self.assertEqual(self.left(), [(1, "delayed", 1)])
+
 
 class Local(OnBothStores, Queue):
     def test_a_job_that_kills_its_worker_is_the_only_dead_letter(self):

@@ -315,6 +315,29 @@ class Command(Case):
         self.assertEqual([summary(result) for result, _ in expected], [ending for _, ending in expected], log)
         self.assertEqual(notes(), ["before", "between", "committed"])
 
+    def test_threads_and_concurrency(self):
+        meetings = [tasks.meet.enqueue(text) for text in "abc"]
+        expected = [(result, ["SUCCESSFUL", 1]) for result in (*meetings, *map(tasks.meet_async.enqueue, "de"))]
+        expected += [
+            (tasks.note_at_commit.enqueue("f", False), ["SUCCESSFUL", 1]),
+            (tasks.note_at_commit.enqueue("never", True), ["FAILED", 1, ValueError]),
+            (tasks.leave_transaction_open.enqueue(), ["FAILED", 1, transaction.TransactionManagementError]),
+            (tasks.use_the_orm.enqueue(), ["SUCCESSFUL", 1]),
+            (tasks.fail.enqueue(), ["FAILED", 1, tasks.Refused]),
+        ]
+        log = self.work("--threads", "3", "--concurrency", "2")
+        self.assertEqual([summary(result) for result, _ in expected], [ending for _, ending in expected], log)
+        self.assertEqual(sorted(notes()), [*"abcdef", "shared"])
+        _, threads, cache_clients = zip(*(result.return_value for result in meetings), strict=True)
+        self.assertEqual((len(set(threads)), len(set(cache_clients))), (3, 3))
+
+    def test_tasks_keep_their_cache_client_and_the_projects_busy_timeout(self):
+        results = [tasks.count_cache_uses.enqueue() for _ in range(3)]
+        self.work()
+        [timeout_ms] = sql("PRAGMA busy_timeout")
+        found = [backend.get_result(result.id).return_value for result in results]
+        self.assertEqual(found, [[uses, timeout_ms] for uses in (1, 2, 3)])
+
     def test_queues_and_schedules(self):
         sql("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('django.app.tasks.echo', '@yearly', 'x')")
         sql("INSERT INTO msg_schedules(name, schedule, topic) VALUES ('django.newer.task', '@yearly', 'x')")
@@ -341,6 +364,7 @@ class Command(Case):
     def test_wrong_flags(self):
         self.assertRaisesRegex(CommandError, "'post'", call_command, "msg_worker", "--queue-name", "post")
         self.assertRaisesRegex(CommandError, "'absent'", call_command, "msg_worker", "--backend", "absent")
+        self.assertRaisesRegex(CommandError, "combined", call_command, "msg_worker", "--batch", "2", "--threads", "2")
 
 
 class Steps(Case):

@@ -2,12 +2,14 @@ import asyncio
 import os
 import sqlite3
 import sys
+import threading
 import time
 from contextlib import closing, suppress
 from pathlib import Path
 
 import sqlite_msg
 import sqlite_msg.django
+from django.core.cache import caches
 from django.db import close_old_connections, connection, connections, transaction
 from sqlite_msg.django import current_job
 
@@ -220,3 +222,27 @@ def show_progress(context):
         time.sleep(0.02)
         context.task_result.refresh()
     return context.task_result.progress
+
+
+meeting = threading.Barrier(3, timeout=120)
+async_meeting = []
+
+
+@task
+def meet(text):
+    meeting.wait()
+    return [current_job().step("note", note_in_step, text), threading.get_ident(), id(caches["default"])]
+
+
+@task
+async def meet_async(text):
+    async_meeting.append(await Note.objects.acreate(text=text))
+    while len(async_meeting) < 2:
+        await asyncio.sleep(0.01)
+
+
+@task
+def count_cache_uses():
+    client = caches["default"]
+    client.uses = getattr(client, "uses", 0) + 1
+    return [client.uses, connection.cursor().execute("PRAGMA busy_timeout").fetchall()[0][0]]
