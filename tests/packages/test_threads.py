@@ -16,6 +16,7 @@ from installed import MONGODB, PATIENCE_S, Case, column, until
 from proxy import Proxy
 from sqlite_msg._client import errors
 from sqlite_msg._tasks.worker import TaskWorker
+from sqlite_msg._work.endings import Ending
 
 
 class Threaded(test_hooks.WithTasks):
@@ -43,7 +44,12 @@ class Threaded(test_hooks.WithTasks):
             self.connections.clear()
             db.set_trace_callback(self.trace)
             self.worker = TaskWorker(self.tasks, db, idle_ms=0, handle_signals=False, **options)
+            self.worker._new_scope = self.new_scope
             return self.worker.run()
+
+    def new_scope(self, state):
+        self.state = state
+        return TaskWorker._new_scope(self.worker, state)
 
     def trace(self, sql):
         self.statements.append(sql)
@@ -88,17 +94,12 @@ class Local(Threaded):
             self.statements.append(sql)
             if sql == "BEGIN" and not is_settling.is_set():
                 is_settling.set()
-                until(lambda: len(states[0].finished) == count - 1)
+                until(lambda: len(self.state.finished) == count - 1)
 
-        def new_scope(worker, state, original=TaskWorker._new_scope):
-            states.append(state)
-            return original(worker, state)
-
-        tokens, calls, states, self.trace = set(), [], [], trace
+        tokens, calls, self.trace = set(), [], trace
         started, is_settling, task = threading.Barrier(count, timeout=PATIENCE_S), threading.Event(), self.task(wait)
         jobs = [self.enqueue(task, number) for number in range(count)]
-        with mock.patch.object(TaskWorker, "_new_scope", new_scope):
-            self.drain(threads=count)
+        self.drain(threads=count)
         self.assertEqual((len(tokens), sorted(calls)), (1, list(range(count))))
         return jobs
 
@@ -198,6 +199,41 @@ class Local(Threaded):
         jobs = [self.enqueue(task) for _ in range(2)]
         self.assertEqual((self.drain(threads=2), self.done()), (1, [1]))
         self.assertIn("tasks.db of another thread", "".join(job.status()["error"] or "" for job in jobs))
+
+    def test_a_task_cannot_break_the_connection_for_the_later_ones(self):
+        def act(how):
+            if how == "close":
+                self.tasks.db.close()
+            if how == "query_only":
+                self.tasks.db.execute("PRAGMA query_only = 1")
+            self.record(how)
+
+        async def closes_at_commit():
+            self.tasks.current_job.before_commit(lambda: self.tasks.db.close())
+
+        task = self.task(act)
+        for options, careless in ({}, ["close"]), ({"concurrency": 2}, ["close", "query_only"]):
+            jobs = [self.enqueue(self.task(closes_at_commit)), *(self.enqueue(task, how) for how in careless)]
+            self.enqueue(task, "healthy")
+            self.assertEqual(self.drain(**options), 1)
+            for job in jobs[:2]:
+                self.assertIn("cannot close tasks.db", job.status()["error"])
+        self.assertEqual(self.done(), ["healthy"] * 2)
+
+    def test_a_stopping_worker_waits_for_a_failing_store_once_and_not_for_each_job(self):
+        def fail(*_):
+            calls.append(1)
+            until(lambda: len(calls) > 1 or len(self.state.finished) == 4)
+            raise sqlite3.OperationalError("database is locked")
+
+        calls, meeting = [], threading.Barrier(5, lambda: self.worker.stop(), PATIENCE_S)
+        task = self.task(lambda: meeting.wait() / 0)
+        for _ in range(5):
+            self.enqueue(task)
+        with mock.patch.object(Ending, "settle", fail):
+            self.assertEqual(self.drain(threads=5), 0)
+        outcomes = [record.job_outcome for record in self.logs if hasattr(record, "job_outcome")]
+        self.assertEqual((len(calls), outcomes), (1, ["lost"] * 5))
 
     def test_an_exit_ends_the_run_after_the_other_threads_have_finished(self):
         def act(exits):

@@ -300,6 +300,7 @@ class Command(Case):
 
     def test_endings(self):
         expected = [
+            (tasks.close_the_drivers_connection.enqueue(), ["SUCCESSFUL", 1]),
             (tasks.let_another_write.enqueue(), ["SUCCESSFUL", 1]),
             (tasks.note_at_commit.enqueue("committed", False), ["SUCCESSFUL", 1]),
             (tasks.note_at_commit.enqueue("never", True), ["FAILED", 1, ValueError]),

@@ -73,6 +73,11 @@ class WorkerConnection(sqlite3.Connection):
         super().__init__(path, check_same_thread=False)  # A task and its worker may have different threads.
         _in_worker.set(True)
 
+    def close(self) -> None:
+        if (current := running.get()) and (self.owner or self is current.job._attempt.scope.opened):
+            raise sqlite3.ProgrammingError("A task cannot close tasks.db, which later tasks need. Leave it open.")
+        super().close()
+
     cursor = _guarded("cursor")
     execute = _guarded("execute")
     executemany = _guarded("executemany")

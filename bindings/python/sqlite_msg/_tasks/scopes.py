@@ -51,6 +51,12 @@ class ThreadScope(_OwnScope):
     def close(self) -> None:
         self._cleanup.close()
 
+    def _fail(self, attempt: Attempt, error: BaseException) -> None:
+        super()._fail(attempt, error)
+        if _is_read_only(error):  # A task may have left query_only on, which would fail all later ones.
+            self.close()
+            self._db = None
+
     def _open(self) -> WorkerConnection:
         """A task that runs alone has its connection already, so a locked file or an outage must not fail this one."""
         while True:
@@ -99,7 +105,7 @@ class ReadingScope(_OwnScope):
             await self._call(attempt)
         except Exception as error:
             attempt.callbacks = None
-            if self._db and (cause := errors.driver_error(error)) and errors.result_code(cause) == errors.READONLY:
+            if self._db and _is_read_only(error):
                 raise sqlite3.ProgrammingError(
                     "With concurrency, an async task cannot write while it runs. Pass a function with "
                     "the writes to tasks.current_job.before_commit()."
@@ -111,3 +117,7 @@ class ReadingScope(_OwnScope):
                 query(self._db, "PRAGMA query_only = 0")
                 if not attempt.callbacks:  # In some journal modes, a cursor would block the worker's commit.
                     self.reset_cursors()
+
+
+def _is_read_only(error: BaseException) -> bool:
+    return (cause := errors.driver_error(error)) is not None and errors.result_code(cause) == errors.READONLY

@@ -104,6 +104,6 @@ class Tasks(Registry):
             current.refuse_if_ended()
             return current
         raise RuntimeError(
-            f"tasks.{attribute} exists only while a worker runs a task. "
+            f"tasks.{attribute} exists only while a worker runs a task, and not in the task's own threads. "
             "In a test, enqueue the task and call tasks.drain()."
         )

@@ -56,11 +56,13 @@ class TaskWorker(SupervisedWorker):
 
     def run(self) -> int:
         self._blocks_loop = running_loop() is not None
+        outer = running.set(None)  # A task may have started this worker.
         try:
             done = super().run()
         finally:
             while self._free:
                 self._free.pop().close()
+            running.reset(outer)
         if self._refused:
             raise RuntimeError(
                 f"drain() cannot run the async task {self._refused!r} inside a running event loop, so its job "

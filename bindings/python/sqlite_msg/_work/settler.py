@@ -26,6 +26,8 @@ class Settler:
     def __init__(self, scope: Scope) -> None:
         self._scope, self._state, self._claimer = scope, scope.state, scope.state.claimer
         self.done = 0
+        # These jobs were waiting when a stopping worker gave up on the store. Each would only wait as long again.
+        self._given_up: dict[Attempt, sqlite3.Error] = {}
         self.idle_since = time.monotonic()
 
     async def settle(self, conclude: Callable[[Attempt], None]) -> None:
@@ -38,12 +40,16 @@ class Settler:
             are_single = _needs_own_commit(finished[0])
             finished = [each for each in finished if _needs_own_commit(each) == are_single]
             group = [] if are_single else [each for each in finished if not each.acknowledged]
-            if len(group) > 1 and self._state.exit is None:
+            if len(group) > 1 and self._state.exit is None and not self._given_up:
                 with suppress(Exception):  # Each job meets the error again, where it is waited out or reported.
                     await self._acknowledge_together(group)
         for attempt in finished:
             del self._state.finished[attempt]
             try:
+                if self._given_up and (failure := self._given_up.pop(attempt, None)):
+                    self._claimer.abandon([attempt], failure)
+                    attempt.outcome, attempt.error = "lost", attempt.error or failure
+                    continue
                 if not attempt.acknowledged and attempt.error is None:
                     await (attempt.scope if attempt.callbacks else self._scope).commit(attempt)
                 if attempt.acknowledged:
@@ -110,6 +116,8 @@ class Settler:
             except sqlite3.Error as error:
                 if self._state.stopped or not is_temporary(error):
                     self._claimer.abandon([attempt], error)
+                    if is_temporary(error):
+                        self._given_up |= {each: error for each in list(self._state.finished) if not each.acknowledged}
                     return "lost"
                 _log.warning("The release of job %s failed and will be repeated: %s", attempt.job.id, error)
             traceback.clear_frames(ending.error.__traceback__)  # The handler's variables may hold the lock.

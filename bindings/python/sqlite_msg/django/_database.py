@@ -74,6 +74,15 @@ def closing_cursors(connection: Connection) -> Iterator[None]:
                 cursor.close()
 
 
+def forget_closed() -> None:
+    """Let Django open again each SQLite connection that was closed behind its back."""
+    for connection in connections.all(initialized_only=True):
+        try:
+            in_transaction(connection)
+        except sqlite3.ProgrammingError:
+            connection.close()
+
+
 def in_transaction(connection: Connection) -> bool:
     return bool(connection.in_atomic_block or getattr(connection.connection, "in_transaction", False))
 

@@ -4,12 +4,11 @@ import inspect
 import logging
 import re
 import sqlite3
-import threading
 from collections.abc import Awaitable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, cast
 
 import django
 from asgiref.sync import async_to_sync
@@ -34,7 +33,7 @@ from . import _api
 from ._admins import configure_worker_logging
 from ._asgiref import awaiting_on
 from ._backend import Backend
-from ._database import closing_cursors, in_transaction, queue_connection
+from ._database import closing_cursors, forget_closed, in_transaction, queue_connection
 from ._private_names import atomic_depth, keep_open, never_obsolete, set_return_value
 from ._results import PREFIX, parse_call, result_of, storable_result, update
 from ._scopes import DjangoScope, DrainScope
@@ -64,7 +63,6 @@ class TaskWorker(SupervisedWorker):
         self._backend = backend
         self._unknown = UnknownTasks()
         self._loop = HandlerLoop(in_thread=True)
-        self._thread = threading.local()  # Its `db` is the thread's connection, as it was when last seen.
         # These two have the running tasks, and the errors that those have raised themselves.
         self._results: dict[Attempt, _api.TaskResult] = {}
         self._raised: dict[Attempt, BaseException] = {}
@@ -75,17 +73,17 @@ class TaskWorker(SupervisedWorker):
 
     @property
     def db(self) -> sqlite3.Connection:
-        return getattr(self._thread, "db", None) or self._connect()
+        """This is the connection that Django has for the calling thread. A task may have closed the previous one."""
+        return cast(sqlite3.Connection, connections[self._backend.database].connection or self._connect())
 
     @db.setter
-    def db(self, db: sqlite3.Connection) -> None:
-        self._thread.db = db
+    def db(self, _: sqlite3.Connection) -> None:
+        """Django keeps the connection."""
 
     def _connect(self) -> sqlite3.Connection:
-        """Return the connection that Django has for this thread now. A task may have closed the previous one."""
-        with queue_connection(self._backend.database) as self.db:
+        with queue_connection(self._backend.database) as db:
             keep_open(connections[self._backend.database])  # CONN_MAX_AGE would reopen it for each task.
-            return self.db
+            return db
 
     def _new_scope(self, state: RunState) -> Scope:
         return DjangoScope(state, self._backend.database)
@@ -105,6 +103,7 @@ class TaskWorker(SupervisedWorker):
             with waiting_half_a_lease(self._connect()), closing_cursors(connections[self._backend.database]):
                 return self.call(job)
         finally:
+            forget_closed()
             left_open = [each for each in connections.all(initialized_only=True) if in_transaction(each)]
             for each in left_open:
                 each.close()
@@ -193,7 +192,6 @@ class TaskWorker(SupervisedWorker):
                 result.refresh()
             if result.is_finished:
                 _api.task_finished.send_robust(type(self._backend), task_result=result)
-            self._connect()
         except Exception as failure:
             _log.warning("The signal task_finished was not sent for job %s: %r", job.id, failure)
 

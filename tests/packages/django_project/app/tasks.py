@@ -127,6 +127,11 @@ def leave_iterator_open():
 
 
 @task
+def close_the_drivers_connection():
+    connection.connection.close()
+
+
+@task
 def stop_iteration():
     next(iter([]))
 
