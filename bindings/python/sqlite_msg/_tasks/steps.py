@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from .._client.background import running_loop
 from .._client.connection import query
@@ -12,6 +12,7 @@ from .._work.attempt import Attempt
 from .._work.steps import Steps
 from .running import session_of
 from .scopes import ReadingScope
+from .task import Task
 
 T = TypeVar("T")
 
@@ -21,9 +22,9 @@ class TaskSteps(Steps):
 
     _shares_connection = False
 
-    def __init__(self, attempt: Attempt, shares_loop: bool) -> None:
+    def __init__(self, attempt: Attempt, task: Task[..., Any] | None, shares_loop: bool) -> None:
         super().__init__(attempt)
-        self._shares_loop = shares_loop
+        self._task, self._shares_loop = task, shares_loop
 
     def _progress_connection(self) -> sqlite3.Connection | None:
         return None if self._shares_loop and running_loop() else super()._progress_connection()

@@ -90,6 +90,10 @@ class Task(Generic[P, R]):
             )
         return task
 
+    def _run(self, args: list[Any], kwargs: dict[str, Any]) -> object:
+        """Call the function with a job's stored arguments, and return the job's result or an awaitable of it."""
+        return self(*args, **kwargs)
+
     def _value_of(self, args: tuple[object, ...], kwargs: dict[str, object]) -> dict[str, object]:
         self._check_arguments(len(args), *kwargs)
         value: dict[str, object] = {"args": args, "kwargs": kwargs}

@@ -99,7 +99,7 @@ class TaskWorker(SupervisedWorker):
         if task is None:
             self._unknown.refuse(job.topic, LookupError(f"This worker has no task named {self._name_of(job)!r}."))
         args, kwargs, _ = job._attempt.call or _parse(job)
-        value = task(*args, **kwargs)
+        value = task._run(args, kwargs)
         if not inspect.isawaitable(value):
             return value
         if self._blocks_loop:
@@ -142,7 +142,7 @@ class TaskWorker(SupervisedWorker):
                 current.cleanup.close()
 
     def _open_steps(self, attempt: Attempt) -> TaskSteps:
-        return TaskSteps(attempt, self._shares_loop)
+        return TaskSteps(attempt, self._tasks._tasks.get(attempt.job.topic), self._shares_loop)
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         _discard_session(job)  # A batch may have rolled back an attempt without ending it.

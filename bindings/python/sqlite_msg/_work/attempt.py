@@ -193,6 +193,7 @@ class Attempt:
     result: Any = None
     kept_result: tuple[str, Value] | None = None
     error: BaseException | None = None  # The handler, a callback or the commit has raised this.
+    fatal_error: BaseException | None = None  # If the attempt fails, this makes its job a dead letter at once.
     is_interrupted = False  # That error has interrupted the worker, and is not the job's fault.
     outcome: Outcome = "released"
     is_dead = False  # The attempt has made its job a dead letter.

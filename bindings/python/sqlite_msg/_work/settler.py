@@ -101,7 +101,8 @@ class Settler:
         if attempt.is_interrupted:
             return
         await self._scope.wait_until_free()
-        ending = ending_of(self._scope.db, attempt.job, error, self._state.worker._is_final)
+        is_final = (lambda *_: True) if attempt.fatal_error else self._state.worker._is_final
+        ending = ending_of(self._scope.db, attempt.job, attempt.fatal_error or error, is_final)
         attempt.error = ending.error
         attempt.outcome = await self._write_ending(attempt, ending)
         if ending.stops_worker:

@@ -210,8 +210,8 @@ class Steps:
                 result = found[0] if found else await self._run_and_record(step)
                 if step.is_sleep and not isinstance(result, int):
                     raise ValueError(f"The job already has a step {step.name!r}. Give the sleep a name of its own.")
-            if not step.is_sleep:
-                return result
+                if not step.is_sleep:
+                    return self._load(step.name, step.function, result)
             if (left_ms := result - _now_ms()) > 0:
                 self._end_attempt(Snooze(left_ms))
             return None
@@ -279,7 +279,7 @@ class Steps:
                 with step.calling():
                     if inspect.isawaitable(returned := step.function()):
                         returned = await returned
-                result = _stored_form(step, returned)
+                result = self._stored_form(step, returned)
             except Exception:
                 await self._use_connection(step, self._refuse_direct_writes)
                 raise
@@ -292,7 +292,7 @@ class Steps:
                     returned = step.function()
                 if inspect.isawaitable(returned):
                     refuse_awaitable(returned, f"The step {step.name!r} is async, so it needs an async handler.")
-                result = _stored_form(step, returned)
+                result = self._stored_form(step, returned)
                 return await self._use_connection(step, lambda _: self._commit(step, result))
             except BaseException:
                 with self._lock:
@@ -300,6 +300,20 @@ class Steps:
                     if not self._is_closed and os.getpid() == self._pid:
                         self._undo()
                 raise
+
+    def _stored_form(self, step: _Step, result: object) -> Any:
+        """Return a function's result as a replay will read it. A retry would only repeat the function's effect."""
+        if is_write_cursor(result):
+            return None
+        try:
+            if not step.is_sleep:
+                result = self._dump(step.name, step.function, result)
+            if isinstance(result, bytes | bytearray):
+                return bytes(result)
+            return json_copy(result, f"the result of the step {step.name!r}")
+        except Exception as error:
+            self._attempt.fatal_error = error
+            raise
 
     def _commit(self, step: _Step, result: Any) -> Any:
         """Commit the step's writes with its record, and return the result that counts."""
@@ -415,6 +429,14 @@ class Steps:
 
     # --- What the subclasses override ---
 
+    def _dump(self, name: str, function: Callable[[], object], result: object) -> object:
+        """Convert what a step's function has returned to bytes or JSON. An error makes the job a dead letter."""
+        return result
+
+    def _load(self, name: str, function: Callable[[], object], stored: Any) -> Any:
+        """Convert a step's stored result to what job.step() returns."""
+        return stored
+
     def _connection(self) -> sqlite3.Connection:
         return self._attempt.scope.db
 
@@ -461,15 +483,6 @@ def _deadline_of(until: Duration | date) -> int:
     if (isinstance(until, timedelta) and until < timedelta()) or (isinstance(until, int | float) and until < 0):
         return _now_ms()
     return _now_ms() + duration_ms("The duration of sleep()", milliseconds("delay_ms", until))
-
-
-def _stored_form(step: _Step, result: object) -> Any:
-    """Return a function's result as a replay will return it."""
-    if is_write_cursor(result):
-        return None
-    if isinstance(result, bytes | bytearray):
-        return bytes(result)
-    return json_copy(result, f"the result of the step {step.name!r}")
 
 
 def _json_text(value: object) -> str:
