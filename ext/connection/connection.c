@@ -13,6 +13,7 @@
 
 /* guarded by the global lock: the connections of this process */
 static msg_connection *connections;
+static int64_t last_serial;
 
 /* --- life ---------------------------------------------------------------------------------- */
 
@@ -36,6 +37,7 @@ int msg_connection_new(sqlite3 *db, msg_connection **out, msg_err *err) {
   c->refs = 1;
   c->generation = msg_fork_generation();
   msg_global_lock();
+  c->serial = ++last_serial;
   c->next = connections;
   connections = c;
   msg_fork_set_hook_locked(hold_allocator);
@@ -51,6 +53,18 @@ msg_connection *msg_connection_find(sqlite3 *db) {
     c = c->next;
   msg_global_unlock();
   return c;
+}
+
+/* A closing connection holds its mutex until it has left the list. */
+msg_connection *msg_connection_try_enter(int64_t serial, bool *is_busy) {
+  msg_global_lock();
+  msg_connection *c = connections;
+  while (c && c->serial != serial)
+    c = c->next;
+  sqlite3_mutex *mutex = c ? sqlite3_db_mutex(c->db) : NULL;
+  *is_busy = c && (!mutex || sqlite3_mutex_try(mutex) != SQLITE_OK);
+  msg_global_unlock();
+  return *is_busy ? NULL : c;
 }
 
 static void unlist(msg_connection *c) {

@@ -3,6 +3,7 @@
 
 #include "base/mem.h"
 #include "base/str.h"
+#include "engine/worker/completions.h"
 #include "ext/connection/state.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
@@ -58,6 +59,20 @@ int msg_run_claim_state(msg_invocation *in, msg_err *err) {
   if (!msg_renewal_state(&key, &state) && (rc = read_state(in, &key, &state, err)) != MSG_OK)
     return rc;
   sqlite3_result_text(in->ctx, NAMES[state], -1, SQLITE_STATIC);
+  return MSG_OK;
+}
+
+int msg_run_completion_state(msg_invocation *in, msg_err *err) {
+  static const char *const NAMES[] = {NULL, "pending", "committed"};
+  msg_claim_key key;
+  bool forget = false;
+  int rc = read_key(in, &key, err);
+  if (rc != MSG_OK ||
+      (in->argc > 2 && (rc = msg_arg_bool(in->argv[2], "forget", &forget, err)) != MSG_OK))
+    return rc;
+  sqlite3_result_text(in->ctx, NAMES[msg_completion_state(&key)], -1, SQLITE_STATIC);
+  if (forget)
+    msg_completion_end(&key, MSG_COMPLETION_NONE);
   return MSG_OK;
 }
 

@@ -1,4 +1,5 @@
-/* msg_connection_state tells a worker what most drivers do not: what its connection has open. */
+/* These functions tell a worker what most drivers do not: what a connection has open. */
+#include "ext/connection/state.h"
 #include "ext/functions/functions.h"
 
 static int count_running_statements(sqlite3 *db) {
@@ -11,11 +12,33 @@ static int count_running_statements(sqlite3 *db) {
 int msg_run_connection_state(msg_invocation *in, msg_err *err) {
   (void)err;
   sqlite3 *db = sqlite3_context_db_handle(in->ctx);
-  char json[64];
+  char json[96];
   /* The statement that calls this function is running too, and is not counted. */
-  sqlite3_snprintf(sizeof json, json, "{\"in_transaction\":%s,\"open_statements\":%d}",
-                   sqlite3_get_autocommit(db) ? "false" : "true", count_running_statements(db) - 1);
+  sqlite3_snprintf(sizeof json, json,
+                   "{\"in_transaction\":%s,\"open_statements\":%d,\"serial\":%lld}",
+                   sqlite3_get_autocommit(db) ? "false" : "true", count_running_statements(db) - 1,
+                   (long long)in->c->serial);
   sqlite3_result_text(in->ctx, json, -1, SQLITE_TRANSIENT);
   sqlite3_result_subtype(in->ctx, 'J');
+  return MSG_OK;
+}
+
+/* A file's data version changes with each commit, so it tells one transaction from the next. */
+int msg_run_write_transaction(msg_invocation *in, msg_err *err) {
+  int64_t serial = 0;
+  int rc = msg_in_int(in, 0, "serial", 1, INT64_MAX, &serial, err);
+  bool is_busy = false;
+  const msg_connection *c = rc == MSG_OK ? msg_connection_try_enter(serial, &is_busy) : NULL;
+  if (!is_busy)
+    sqlite3_result_int(in->ctx, 0);
+  if (!c)
+    return rc;
+  const char *schema = c->current && c->current->schema ? c->current->schema : "main";
+  unsigned version = 0;
+  if (sqlite3_txn_state(c->db, schema) == SQLITE_TXN_WRITE) {
+    sqlite3_file_control(c->db, schema, SQLITE_FCNTL_DATA_VERSION, &version);
+    sqlite3_result_int64(in->ctx, (int64_t)version + 1);
+  }
+  sqlite3_mutex_leave(sqlite3_db_mutex(c->db));
   return MSG_OK;
 }

@@ -34,6 +34,7 @@ int msg_run_config(msg_invocation *in, msg_err *err);
 int msg_run_version(msg_invocation *in, msg_err *err);
 /* connection_state.c */
 int msg_run_connection_state(msg_invocation *in, msg_err *err);
+int msg_run_write_transaction(msg_invocation *in, msg_err *err);
 /* create_tables.c */
 int msg_run_create_tables(msg_invocation *in, msg_err *err);
 /* doctor.c */
@@ -70,6 +71,7 @@ int msg_run_snooze(msg_invocation *in, msg_err *err);
 /* claim_state.c */
 int msg_run_claim_timeout(msg_invocation *in, msg_err *err);
 int msg_run_claim_state(msg_invocation *in, msg_err *err);
+int msg_run_completion_state(msg_invocation *in, msg_err *err);
 int msg_run_progress(msg_invocation *in, msg_err *err);
 int msg_run_duration_ms(msg_invocation *in, msg_err *err);
 /* job_status.c */

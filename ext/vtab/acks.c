@@ -8,6 +8,7 @@
 #include "base/str.h"
 #include "ext/connection/state.h"
 #include "ext/host/values.h"
+#include "ext/transaction/completing.h"
 #include "ext/transaction/renewing.h"
 #include "ext/vtab/empty_scan.h"
 #include "ext/vtab/tables.h"
@@ -38,6 +39,7 @@ static const struct action {
   msg_settle how;
 } ACTIONS[] = {
     {"ack", 1U << RESULT, {.verb = MSG_SETTLE_ACK}},
+    {"complete", 1U << RESULT, {.verb = MSG_SETTLE_ACK}},
     {"retry",
      1U << DELAY_MS | 1U << ERROR_TEXT | 1U << DETAIL,
      {.verb = MSG_SETTLE_RELEASE, .backoff = true, .failed = true, .reason = MSG_RUN_UNKNOWN}},
@@ -67,7 +69,7 @@ static bool is_given(sqlite3_value *v) {
   return sqlite3_value_type(v) != SQLITE_NULL;
 }
 
-static int read_action(sqlite3_value **columns, msg_settle *how, msg_err *err) {
+static int read_action(sqlite3_value **columns, msg_settle *how, bool *completes, msg_err *err) {
   const struct action *action = ACTIONS;
   const char *name = action->name;
   int rc = MSG_OK;
@@ -77,7 +79,8 @@ static int read_action(sqlite3_value **columns, msg_settle *how, msg_err *err) {
   while (strcmp(name, action->name) != 0)
     if (++action == ACTIONS + sizeof ACTIONS / sizeof *ACTIONS)
       return msg_err_set(err, MSG_INVALID,
-                         "column action is '%s': give ack, retry, reject, snooze or release",
+                         "column action is '%s': give ack, retry, reject, snooze, release or "
+                         "complete",
                          msg_show(name).s);
   for (unsigned i = RESULT; i < COLUMNS; i++)
     if (NAMES[i] && is_given(columns[i]) && !(action->columns & 1U << i))
@@ -85,6 +88,7 @@ static int read_action(sqlite3_value **columns, msg_settle *how, msg_err *err) {
                          "column %s does not apply to the action '%s': leave it NULL", NAMES[i],
                          name);
   *how = action->how;
+  *completes = strcmp(name, "complete") == 0;
   if (is_given(columns[DELAY_MS])) {
     rc = msg_arg_int(columns[DELAY_MS], "column delay_ms", 0, MSG_DURATION_MAX_MS, &how->delay_ms,
                      err);
@@ -104,6 +108,7 @@ static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
   msg_value result = {0}, error = {0}, detail = {0};
   msg_settle_item item = {.token = is_given(columns[TOKEN]) ? token : NULL, .result = &result};
   const char *node = NULL;
+  bool completes = false;
   msg_opened *o;
   msg_call call;
   int rc;
@@ -111,7 +116,7 @@ static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
       (item.token && (rc = msg_arg_token(columns[TOKEN], "column token", token, err)) != MSG_OK) ||
       (is_given(columns[NODE]) &&
        (rc = msg_arg_text(columns[NODE], "column node", &node, err)) != MSG_OK) ||
-      (rc = read_action(columns, &how, err)) != MSG_OK ||
+      (rc = read_action(columns, &how, &completes, err)) != MSG_OK ||
       (rc = msg_value_read(columns[RESULT], &result, err)) != MSG_OK ||
       (rc = msg_run_truncate(&result, MSG_RUN_FIELD_MAX, err)) != MSG_OK ||
       (rc = msg_arg_report(columns[ERROR_TEXT], &error, err)) != MSG_OK ||
@@ -120,7 +125,9 @@ static int settle(msg_table *t, sqlite3_value **columns, msg_err *err) {
     goto done;
   how.reason = error.n > 0 ? error.p : how.reason;
   how.detail = detail.p;
-  rc = msg_renewing_settle(t->c, o, &call, &how, &item, 1, err);
+  how.allow_lapsed |= completes;
+  rc = completes ? msg_completing_settle(t->c, o, &call, &how, &item, err)
+                 : msg_renewing_settle(t->c, o, &call, &how, &item, 1, err);
   if (rc == MSG_OK)
     rc = msg_worker_note_settled(t->c, o, err);
 done:
@@ -181,5 +188,5 @@ static const sqlite3_module MODULE = {
 int msg_table_acks_register(msg_connection *c) {
   return msg_table_register(
       c, "msg_acks", &MODULE, "INSERT INTO msg_acks(id, token, action) VALUES (:id, :token, 'ack')",
-      "Settles a claim with the action ack, retry, reject, snooze or release.");
+      "Settles a claim with the action ack, complete, retry, reject, snooze or release.");
 }

@@ -67,6 +67,64 @@ ENDINGS = [
 ]
 
 
+class Completions(Case):
+    def completion(self, job, forget=0):
+        return self.me.one("SELECT msg_completion_state(?, ?, ?)", job["id"], job["token"], forget)
+
+    def complete(self, job, db=None):
+        self.settle(job, db or self.other, action="complete", result=7)
+
+    def test_the_state_follows_the_transaction_also_without_history_or_renewal(self):
+        self.me.rows("DELETE FROM msg_policies")
+        for renew in (1, 0):
+            job = self.claim(renew=renew)
+            for begin, undo in (("BEGIN", "ROLLBACK"), ("BEGIN", None), ("SAVEPOINT s", "ROLLBACK TO s")):
+                self.other.rows(begin)
+                self.other.rows("INSERT INTO done VALUES (1)")
+                if undo:
+                    self.complete(job)
+                    self.assertEqual(self.completion(job), "pending")
+                    self.other.rows(undo)
+                self.assertIsNone(self.completion(job))
+            self.complete(job)
+            self.other.rows("COMMIT")
+            self.assertIsNone(self.completion(job | {"token": "1" * 24}))
+            self.assertEqual((self.state(job), self.left(job)), ("lost", []))
+            self.assertEqual([self.completion(job, forget) for forget in (0, 1, 0)], ["committed", "committed", None])
+
+    def test_a_lapsed_lease_counts_until_another_worker_takes_the_job(self):
+        for is_taken in (False, True):
+            job = self.claim(renew=0)
+            clock.advance(2 * HOUR_MS)
+            if is_taken:
+                until(lambda: self.me.rows("SELECT id FROM msg_claim('t')"))
+            self.other.rows("BEGIN")
+            if is_taken:
+                self.assertFails("LOCKED", self.complete, job)
+            else:
+                self.complete(job)
+            self.other.rows("COMMIT")
+            self.assertEqual(self.completion(job), None if is_taken else "committed")
+
+    def test_refusals_leave_the_claim_held(self):
+        job, elsewhere = self.claim(), self.db(options={"queue": "elsewhere"})
+        self.assertFails("MISUSE: complete: the connection is in autocommit", self.complete, job)
+        elsewhere.rows("BEGIN")
+        self.assertFails("MISUSE: complete: the job belongs to another file or queue", self.complete, job, elsewhere)
+        elsewhere.rows("ROLLBACK")
+        self.other.rows("BEGIN")
+        self.assertFails("INVALID: complete: column token", self.complete, job | {"token": None})
+        self.complete(job)
+        self.assertFails("MISUSE: complete: the job has been completed", self.complete, job)
+        self.other.rows("ROLLBACK")
+        self.assertEqual((self.state(job), self.completion(job)), ("held", None))
+        self.timeout(job, 1)
+        until(lambda: self.state(job) == "timed_out")
+        self.other.rows("BEGIN")
+        self.assertFails("LOCKED: complete: the attempt has exceeded", self.complete, job)
+        self.other.rows("ROLLBACK")
+
+
 class Actions(Case):
     def test_each_action_commits_or_rolls_back_also_after_its_lease(self):
         for columns, expected in ENDINGS:
@@ -344,7 +402,7 @@ class ForPrograms(Case):
             db.load_extension(support.MSG_SO)
 
             def state():
-                return db.execute("SELECT value FROM json_each(msg_connection_state())").fetchall()
+                return db.execute("SELECT value FROM json_each(msg_connection_state()) LIMIT 2").fetchall()
 
             self.assertEqual(state(), [(0,), (0,)])
             cursors = [db.execute("VALUES (1), (2), (3)") for _ in range(2)]
@@ -355,6 +413,26 @@ class ForPrograms(Case):
             self.assertEqual(cursors[1].fetchall(), [(1,), (2,), (3,)])
             self.assertEqual(state(), [(1,), (0,)])
             self.assertEqual(db.execute("SELECT msg_node_serial()").fetchall(), [(None,)])
+
+    def test_the_write_transaction_of_another_connection(self):
+        def look():
+            return self.other.one("SELECT msg_write_transaction(?)", serial)
+
+        serial = self.me.one("SELECT msg_connection_state() ->> 'serial'")
+        self.assertNotEqual(serial, self.other.one("SELECT msg_connection_state() ->> 'serial'"))
+        seen = []
+        for value in range(2):
+            self.me.rows("BEGIN")
+            self.me.rows("SELECT * FROM done")
+            self.assertEqual(look(), 0)
+            self.me.rows("INSERT INTO done VALUES (?)", value)
+            seen.append(look())
+            self.me.rows("INSERT INTO done VALUES (?)", value)
+            self.assertEqual(look(), seen[-1])
+            self.me.rows("COMMIT")
+        self.assertEqual(len({0, *seen}), 3)
+        self.assertEqual(self.other.rows("SELECT msg_write_transaction(1 << 50)"), [(0,)])
+        self.assertFails("INVALID", self.other.rows, "SELECT msg_write_transaction('mine')")
 
     def test_durations(self):
         self.assertEqual(
