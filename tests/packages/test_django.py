@@ -83,6 +83,16 @@ class ContractOnMongoDB(OnMongoDB, Contract):
     pass
 
 
+class Complete(Project):
+    def test_complete_and_atomic_blocks(self):
+        wal = "DATABASES['default']['OPTIONS']['init_command'] = 'PRAGMA journal_mode = wal'"
+        self.python("-m", "in_production", "Complete", CHANGE_SETTINGS=wal)
+
+
+class CompleteOnMongoDB(OnMongoDB, Complete):
+    pass
+
+
 class Local(Project):
     def test_the_worker_command(self):
         self.python("-m", "in_production", "Command")
@@ -101,7 +111,7 @@ class Local(Project):
         in_files = "for alias in DATABASES: DATABASES[alias]['TEST'] = {'NAME': f'test_{alias}.db'}"
         for flags, change in (([], ""), (["--parallel=2"], ""), (["--parallel=2"], in_files)):
             with self.subTest(flags=flags, change=change):
-                self.assertIn("Ran 8 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
+                self.assertIn("Ran 10 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
         self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
         self.assertFalse((self.folder / "other.db").exists())
 

@@ -390,6 +390,31 @@ class Steps(Case):
         self.assertEqual((reporting.errors, sorted(notes())), ([], ["b", "c", "new"]))
 
 
+class Complete(Case):
+    def test_the_rows_of_the_block_commit_with_the_job_or_not_at_all(self):
+        for flags in [], ["--threads=3", "--concurrency=2"]:
+            Note.objects.all().delete()
+            done = {how: tasks.complete.enqueue(how) for how in ("plain", "connection", "fails later")}
+            done["async"] = tasks.complete_in_thread.enqueue()
+            failed = [tasks.complete.enqueue(how) for how in ("outside", "rolled back", "refused")]
+            call_command("msg_worker", "--burst", *flags)
+            for how, result in done.items():
+                self.assertEqual((summary(result), result.return_value), (["SUCCESSFUL", 1], [how]))
+            self.assertEqual([summary(result)[:2] for result in failed], [["FAILED", 1]] * 3)
+            self.assertIn("transaction.atomic", failed[0].errors[0].traceback)
+            self.assertCountEqual(notes(), [*done, "not cancelled"])
+
+    def test_a_callback_is_dropped_with_its_block(self):
+        tasks.note_in_blocks.enqueue()
+        self.assertEqual((drain(), notes()), (1, ["outer", "last"]))
+
+    def test_a_block_that_keeps_the_write_lock_is_named(self):
+        result = tasks.keep_the_lock.enqueue()
+        with open("log", "w") as log:
+            subprocess.run([sys.executable, "-m", "django", "msg_worker", "--burst"], stderr=log, check=True)
+        self.assertIn(f"app.tasks.keep_the_lock {result.id} has held", Path("log").read_text())
+
+
 class PlainWorker(Case):
     def test_a_slow_handler_runs_once_and_blocks_no_writer(self):
         def handle(job):

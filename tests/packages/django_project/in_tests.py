@@ -46,6 +46,17 @@ class Cases:
             self.assertEqual((drain(), Note.objects.count()), (2, 4))
         self.assertEqual(tasks.in_steps.get_result(results[0].id).return_value, ["sync", "sync again"])
 
+    def test_complete_and_callbacks_in_blocks(self):
+        results = [tasks.complete.enqueue(how) for how in ("plain", "fails later", "outside", "rolled back")]
+        tasks.note_in_blocks.enqueue()
+        with self.assertLogs(level="ERROR"):
+            self.assertEqual(drain(), 3)
+        for result in results:
+            result.refresh()
+        self.assertEqual([result.status for result in results], ["SUCCESSFUL"] * 2 + ["FAILED"] * 2)
+        self.assertEqual(results[1].return_value, ["fails later"])
+        self.assertCountEqual(Note.objects.values_list("text", flat=True), ["plain", "fails later", "outer", "last"])
+
 
 class InTransaction(Cases, TestCase):
     databases = {"default", "other"}

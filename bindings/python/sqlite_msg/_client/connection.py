@@ -2,11 +2,13 @@
 
 import atexit
 import inspect
+import json
 import os
 import sqlite3
 import sys
 import threading
 from contextlib import closing, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache
 from operator import methodcaller
@@ -38,6 +40,7 @@ class _Opened:
     """The target that load() opened. SQL cannot tell it, because it may hold a password."""
 
     target: str | None = None
+    connection_serial: int = 0
     serial: int | None = None  # This is the node whose store and queue are in `place`.
     place: tuple[str, str] = ("", "")
 
@@ -46,6 +49,9 @@ class _Opened:
 _opened: "WeakValueDictionary[int, _Opened]" = WeakValueDictionary()
 # The key is the process id. A forked child must neither use nor close its parent's connection.
 _private: dict[int, "tuple[threading.RLock, sqlite3.Connection]"] = {}
+_MOST_LOADED = 15
+# These are the serial numbers of the last connections that the running job has loaded the extension into.
+loaded_by_job: ContextVar[list[int] | None] = ContextVar("loaded_by_job", default=None)
 
 
 def loadable_path() -> str:
@@ -116,8 +122,18 @@ def _load(db: sqlite3.Connection, target: str | None, settings: dict[str, object
     elif id(db) in _opened:
         return
     opened = _opened[id(db)] = _Opened(target)
+    with suppress(sqlite3.DatabaseError):  # An authorizer may forbid this.
+        opened.connection_serial = json.loads(query(db, "SELECT msg_connection_state()")[0][0])["serial"]
+        if (loaded := loaded_by_job.get()) is not None:
+            loaded[:] = *loaded[-_MOST_LOADED:], opened.connection_serial
     # The connection owns this function, which keeps the entry alive until the connection closes.
     db.create_function("sqlite_msg_loaded", 0, lambda: opened is not None)
+
+
+def serial_of(db: sqlite3.Connection | None) -> int:
+    """Return the serial number of a connection that load() has seen, or else 0. Any thread may call this."""
+    opened = _opened.get(id(db))
+    return opened.connection_serial if opened else 0
 
 
 def target_of(db: sqlite3.Connection) -> str | None:

@@ -3,6 +3,7 @@
 import sqlite3
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
@@ -47,14 +48,47 @@ def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
 
 async def write_on_async(host: AsyncHost, write: Callable[[sqlite3.Connection], T]) -> T:
     """Do what write_on() does, in the thread of the host's connection."""
-    if is_aiosqlite(host):
-        return await call_in_aiosqlite(host, lambda db: _write(db, write))
     if not is_async_host(host):
         raise _wrong_host(
             host, "an AsyncSession, an AsyncConnection or an aiosqlite connection", "Otherwise use enqueue()."
         )
+    return await call_async(host, lambda inner: write_on(inner, write))
+
+
+async def call_async(host: AsyncHost, function: Callable[[Host], T]) -> T:
+    """Call `function` with the sync session or connection behind an async one."""
+    if is_aiosqlite(host):
+        return await call_in_aiosqlite(host, function)
     target: Any = host() if callable(host) else host  # Calling an async_scoped_session returns its session.
-    return cast(T, await target.run_sync(write_on, write))
+    return cast(T, await target.run_sync(function))
+
+
+def end_with(host: Host, write: Callable[[sqlite3.Connection], None]) -> None:
+    """Do what write_on() does, after the host's other writes, and only where `write` cannot commit without them."""
+    if _is_a(host, "sqlalchemy.orm", "Session", "scoped_session"):
+        cast("Session", host).flush()
+        host = _connection_of(host)
+    if _is_a(host, "sqlalchemy", "Connection") and cast("Connection", host).in_nested_transaction():
+        raise sqlite3.ProgrammingError(
+            "job.complete() cannot run inside begin_nested(), because that block can commit or roll back "
+            "without the other writes. Call it in the outermost transaction."
+        )
+    write_on(host, write)
+
+
+def roll_back(host: Any) -> None:
+    """Roll the host's transaction back. This follows another error, which a failure here must not hide."""
+    with suppress(Exception):
+        host.rollback()
+        if getattr(host, "autocommit", None) is True and host.in_transaction:  # Then rollback() does nothing.
+            host.execute("ROLLBACK")
+
+
+def sqlite3_connection_of(driver: object) -> sqlite3.Connection | None:
+    """Return the connection that `driver` is, or that aiosqlite has wrapped in it."""
+    if is_aiosqlite(driver):
+        driver = require("aiosqlite", driver, "_conn")
+    return driver if isinstance(driver, sqlite3.Connection) else None
 
 
 async def call_in_aiosqlite(db: Any, function: Callable[[sqlite3.Connection], T]) -> T:

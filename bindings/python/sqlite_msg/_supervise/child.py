@@ -102,10 +102,6 @@ class SupervisedWorker(Worker):
         """Return the scope of the calling thread, which has a connection of its own."""
         raise NotImplementedError
 
-    def _name_of(self, job: Job) -> str:
-        """Return what the log calls the job. This must not raise."""
-        return job.topic
-
     def _claimed(self, jobs: Sequence[Job]) -> None:
         if self._child:
             for job in jobs:

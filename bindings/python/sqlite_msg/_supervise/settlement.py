@@ -47,6 +47,7 @@ class Settlement(threading.Thread):
         self._connect, self._failed, self._innocent, self._death = connect, failed, innocent, death
         self._noticed_at = time.monotonic()
         self._is_final: dict[Entry, bool | None] = {}  # None means that the job has ended in another way.
+        self._done: set[Entry] = set()  # A job can go on running after job.complete().
 
     def run(self) -> None:
         try:
@@ -75,6 +76,8 @@ class Settlement(threading.Thread):
         for job in self._failed:
             found = query(db, _IS_FINAL, job.id, job.attempts)
             self._is_final[job] = bool(found[0][0]) if found else None
+            if not found and query(db, "SELECT msg_attempt_state(?, ?)", job.id, job.attempts) == [("done",)]:
+                self._done.add(job)
             with db:
                 if not self._death:  # The job waits for its backoff. It may have blocked the renewals of its lease.
                     query(db, _RETRY, job.id, job.token, _timeout_error(job))
@@ -90,6 +93,8 @@ class Settlement(threading.Thread):
             return
         outcome: Outcome = "lost" if self._death else "failed"
         cause = f"Its process {self._death}." if self._death else _timeout_error(job)
+        if job in self._done:
+            outcome, cause = "done", f"The job was completed, but its handler did not return. {cause}"
         cause += " The job is now a dead letter." if is_final else ""
         duration_ms = (self._noticed_at - job.started_at) * 1000
         fields = job_fields(job.id, job.name, job.attempts, duration_ms, outcome, bool(is_final))

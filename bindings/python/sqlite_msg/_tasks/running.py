@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
+from .._client import errors
 from .._work.attempt import Job
 from .._work.transaction import waiting_half_a_lease
 
@@ -19,12 +20,14 @@ class Running:
     job: Job
     open_session: Callable[["Running"], Any]
     has_ended: bool = False
+    has_used_db: bool = False
     cleanup: ExitStack | None = None  # This restores the connection when the task has ended.
 
     def connection(self) -> sqlite3.Connection:
         """Return `tasks.db`. A long wait for the file would stop the loop of an async task."""
         attempt = self.job._attempt
         db = attempt.scope.db
+        self.has_used_db = True
         if not self.cleanup and attempt.is_in_handler() and not attempt.loop:
             self.cleanup = ExitStack()
             self.cleanup.enter_context(waiting_half_a_lease(db))
@@ -52,11 +55,18 @@ def _guarded(name: str) -> Callable[..., Any]:
                 raise sqlite3.ProgrammingError(
                     "This connection is the tasks.db of another thread. Read tasks.db in each task, and do not keep it."
                 )
+            if completion := current.job._attempt.completion:
+                completion.protect(self)
         elif not _in_worker.get():
             raise sqlite3.ProgrammingError(
                 "tasks.db belongs to its task. In another thread, use tasks.connect() or asyncio.to_thread()."
             )
-        return method(self, *args, **kwargs)
+        try:
+            return method(self, *args, **kwargs)
+        except sqlite3.OperationalError as error:
+            if current and errors.result_code(error) == errors.READONLY:
+                current.job._attempt.refuse_after_completion("The task cannot write on tasks.db")
+            raise
 
     return guarded
 

@@ -21,6 +21,7 @@ from .._work.scopes import Scope
 from .._work.state import RunState
 from .._work.worker import is_async
 from .calls import PATTERN, PREFIX, UnknownTasks
+from .completion import TaskCompletion, has_writes
 from .registry import Registry
 from .running import Running, WorkerConnection, running, session_of
 from .scopes import ReadingScope, ThreadScope
@@ -130,7 +131,7 @@ class TaskWorker(SupervisedWorker):
         try:
             with super()._around(job):
                 yield
-                if session := session_of(job):
+                if (session := session_of(job)) and not job._attempt.completion:
                     current.has_ended = True  # What the task has left running must not use the session any more.
                     current = replace(current, has_ended=False)
                     running.set(current)
@@ -143,6 +144,12 @@ class TaskWorker(SupervisedWorker):
 
     def _open_steps(self, attempt: Attempt) -> TaskSteps:
         return TaskSteps(attempt, self._tasks._tasks.get(attempt.job.topic), self._shares_loop)
+
+    def _open_completion(self, attempt: Attempt) -> TaskCompletion:
+        return TaskCompletion(attempt, self._tasks)
+
+    def _has_writes(self, attempt: Attempt) -> bool:
+        return has_writes(attempt)
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         _discard_session(job)  # A batch may have rolled back an attempt without ending it.

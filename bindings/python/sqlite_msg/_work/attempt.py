@@ -20,8 +20,9 @@ from typing import Any, Literal, NoReturn, ParamSpec, Protocol, TypeVar
 
 from .._client import errors
 from .._client.background import running_loop
-from .._client.connection import ask_engine, query, query_messages
+from .._client.connection import ask_engine, loaded_by_job, query, query_messages
 from .._client.hooks import EnteredHooks, run_hooks
+from .._client.hosts import AsyncHost, Host
 from .._client.messages import Value, _bind
 from .._client.options import Duration
 
@@ -36,7 +37,9 @@ _DETAIL_LENGTH = 30_000
 _FRESH_S = 0.05  # The engine does not learn of a loss sooner, so a quick job need not ask.
 _STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
 _ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {})"
-_opening_steps = threading.Lock()  # Two threads of a handler may make its first call of step() together.
+_COMPLETE = "INSERT INTO msg_acks(id, token, action, result) VALUES (?, ?, 'complete', {})"
+COMPLETED = "{}, because job.complete() has ended the job. Do that work before job.complete(), or in another job."
+_opening = threading.Lock()  # Two threads of a handler may make its first call of step() or complete() together.
 _pausing = threading.Lock()  # This guards the timeout of an attempt while parallel steps pause and resume it.
 
 
@@ -47,7 +50,23 @@ class StepRunner(Protocol):
     def sleep(self, name: str, until: Duration | date) -> Any: ...
     def progress(self, value: object) -> None: ...
     def take_callback(self, callback: Callable[[], object]) -> bool: ...
+    def require_none_running(self) -> None: ...
     def close(self, error: BaseException | None) -> None: ...
+
+
+class Completer(Protocol):
+    """What a job needs from Completion in completion.py, which imports this module."""
+
+    is_accepted: bool
+
+    def complete(self, host: Any, result: object) -> None: ...
+    async def complete_async(self, host: Any, result: object) -> None: ...
+    def state(self) -> str | None: ...
+    def is_committed(self) -> bool: ...
+    def protect(self, db: sqlite3.Connection) -> None: ...
+    async def roll_back_async(self) -> None: ...
+    def close(self, error: BaseException | None) -> None: ...
+    def forget(self) -> None: ...
 
 
 class JobScope(Protocol):
@@ -57,6 +76,11 @@ class JobScope(Protocol):
     def db(self) -> sqlite3.Connection: ...
     @property
     def opened(self) -> sqlite3.Connection | None: ...
+    @property
+    def watched(self) -> sqlite3.Connection | None: ...
+    def has_writes(self) -> bool: ...
+    def adopt(self, callback: Callable[[], object]) -> Callable[[], object]: ...
+    def new_completion(self, attempt: "Attempt") -> Completer: ...
     async def commit(self, attempt: "Attempt") -> None: ...
 
 
@@ -96,9 +120,10 @@ class Job(_Claimed):
     def cancelled(self) -> bool:
         """Whether the job has timed out, was cancelled or has lost its lease. If so, stop working."""
         attempt: Attempt | None = getattr(self, "_attempt", None)
-        if attempt and (attempt.is_lost() or attempt.timed_out()):
-            attempt.told = True
-        return bool(attempt and attempt.told)
+        if not attempt or not (attempt.told or attempt.is_lost() or attempt.timed_out()) or attempt.is_completed():
+            return False
+        attempt.told = True
+        return True
 
     @property
     def stopping(self) -> bool:
@@ -118,9 +143,23 @@ class Job(_Claimed):
             raise RuntimeError(
                 "before_commit() works only while the handler runs, on the job that the worker passed to it."
             )
-        if not (attempt.steps and attempt.steps.take_callback(callback)):
-            attempt.callbacks.append(callback)
+        attempt.refuse_after_completion("before_commit() cannot add a function")
+        adopted = attempt.scope.adopt(callback)
+        if not (attempt.steps and attempt.steps.take_callback(adopted)):
+            attempt.callbacks.append(adopted)
         return callback
+
+    def complete(self, db: "Host | None" = None, /, result: object = None) -> None:
+        """Make the job done in your own transaction on `db`, which you then commit. Its writes commit only once.
+
+        `db` is whatever enqueue() takes, and in Django the default is the current atomic block.
+        If this raises, for example because another worker has the job, that transaction is rolled back.
+        """
+        self._completion().complete(db, result)
+
+    async def complete_async(self, db: AsyncHost, /, result: object = None) -> None:
+        """Do what complete() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+        await self._completion().complete_async(db, result)
 
     def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Return the stored result of this step. Without one, call `function`, and commit its writes with its result.
@@ -147,6 +186,17 @@ class Job(_Claimed):
         if attempt and (steps := attempt.open_steps()):
             return steps
         raise RuntimeError(f"{method}() works only while the handler runs, on the job that the worker passed to it.")
+
+    def _completion(self) -> Completer:
+        attempt: Attempt | None = getattr(self, "_attempt", None)
+        if not attempt:
+            raise RuntimeError("complete() works only on the job that the worker passed to the handler.")
+        with _opening:
+            # A call after the handler's end only rolls its transaction back, and must not change the job's ending.
+            completion = attempt.completion or attempt.scope.new_completion(attempt)
+            if attempt.is_in_handler():
+                attempt.completion = completion
+        return completion
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_map": getattr(self, "_map", None)}
@@ -199,6 +249,10 @@ class Attempt:
     is_dead = False  # The attempt has made its job a dead letter.
     context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
     steps: StepRunner | None = None  # Only a handler that uses steps or progress has this.
+    completion: Completer | None = None  # Only a handler that has called complete() has this.
+    loaded: list[int]  # From the job's start, this is what loaded_by_job has in its context.
+    is_in_callbacks = False
+    has_kept_lock = False  # The log has said that the job holds the write lock for too long.
     loop: asyncio.AbstractEventLoop | None = None  # This loop awaits an async handler.
     has_server = False
     is_stopping: Callable[[], bool] = bool
@@ -224,7 +278,10 @@ class Attempt:
     def start(self, timeout_ms: int | None, new_steps: Callable[["Attempt"], StepRunner]) -> None:
         """Note that the handler begins. A batch that was rolled back starts its attempts again."""
         self.timeout_ms, self.callbacks, self.started_at = timeout_ms, [], time.monotonic()
-        self.steps, self._new_steps = None, new_steps
+        self.loaded = []
+        loaded_by_job.set(self.loaded)
+        self.steps = self.completion = None
+        self._new_steps = new_steps
         self._deadline = None if timeout_ms is None else self.started_at + timeout_ms / 1000
         if timeout_ms is not None:
             self._set_clock(timeout_ms)  # The engine fails the job if its handler hangs.
@@ -242,6 +299,13 @@ class Attempt:
         """Tell the call of the handler from that of its commit callbacks."""
         return self._new_steps is not None
 
+    def is_completed(self) -> bool:
+        return self.completion is not None and self.completion.is_committed()
+
+    def refuse_after_completion(self, what: str) -> None:
+        if self.completion and self.completion.is_accepted:
+            raise RuntimeError(COMPLETED.format(what))
+
     def is_in_coroutine(self) -> bool:
         """Tell whether the handler's code that is running can await.
 
@@ -256,7 +320,7 @@ class Attempt:
         if not (new_steps := self._new_steps):
             return None
         if not self.steps:
-            with _opening_steps:
+            with _opening:
                 self.steps = self.steps or new_steps(self)
         return self.steps
 
@@ -342,7 +406,7 @@ class Attempt:
             state = ask_engine("SELECT msg_claim_state(?, ?)", self.job.id, self.job.token)
             if state == "timed_out":
                 self.expire()
-            elif state != "held":
+            elif state != "held" and not (self.completion and self.completion.state()):
                 self.lost = True
         return self.lost
 
@@ -354,27 +418,32 @@ class Attempt:
         """Prepare for a later acknowledgement. The next handler may change the returned object."""
         self.callbacks = None
         if self.result is not None:
-            self.kept_result, self.result = self._bind_result(), None
+            self.kept_result, self.result = self._bind_result(self.result), None
 
     def acknowledge(self, db: sqlite3.Connection) -> None:
+        self._insert_ack(db, _ACK, self.kept_result or self._bind_result(self.result))
+
+    def complete(self, db: sqlite3.Connection, result: object) -> None:
+        self._insert_ack(db, _COMPLETE, self._bind_result(result))
+
+    def _insert_ack(self, db: sqlite3.Connection, sql: str, bound: tuple[str, Value] | None) -> None:
         """Acknowledge the job. A result that cannot be stored is left out."""
         job = self.job
-        if bound := self.kept_result or self._bind_result():
+        if bound:
             try:
-                query(db, _ACK.format(bound[0]), job.id, job.token, bound[1])
+                query(db, sql.format(bound[0]), job.id, job.token, bound[1])
                 return
             except (ValueError, OverflowError, sqlite3.DataError, sqlite3.InterfaceError) as error:
-                self._warn_of_result(error)  # SQLite cannot take this text or number.
+                self.warn_of_result(error)  # SQLite cannot take this text or number.
             except sqlite3.OperationalError as error:
                 # SQLite limits the depth of JSON. Any other error of the statement has a code of its own.
                 if bound[0] == "?" or errors.engine_code(error) or errors.result_code(error) != errors.ERROR:
                     raise
-                self._warn_of_result(error)
-        query(db, _ACK.format("NULL"), job.id, job.token)
+                self.warn_of_result(error)
+        query(db, sql.format("NULL"), job.id, job.token)
 
-    def _bind_result(self) -> tuple[str, Value] | None:
+    def _bind_result(self, result: Any) -> tuple[str, Value] | None:
         """Return the placeholder and the parameter, or None if the result is neither a value nor JSON."""
-        result = self.result
         if result is None or is_write_cursor(result):
             return None
         if isinstance(result, bool):
@@ -384,10 +453,10 @@ class Attempt:
                 raise TypeError(f"An object of type {type(result).__name__} is neither a value nor JSON.")
             return _bind(bytes(result) if isinstance(result, bytearray) else result)
         except Exception as error:  # Encoding runs the methods of the result's own classes.
-            self._warn_of_result(error)
+            self.warn_of_result(error)
             return None
 
-    def _warn_of_result(self, error: Exception) -> None:
+    def warn_of_result(self, error: Exception) -> None:
         _log.warning("The result of job %s on %r cannot be stored: %s", self.job.id, self.job.topic, reason_of(error))
 
 

@@ -9,6 +9,7 @@ from typing import ClassVar
 
 from .._client.options import Duration, duration_ms
 from .attempt import Attempt, Job, Outcome, job_fields
+from .completion import Completion
 from .steps import Steps
 
 _log = logging.getLogger("sqlite_msg")
@@ -36,6 +37,7 @@ class BaseWorker:
     transaction: Callable[[], AbstractContextManager[object]] | None = None
     handle_signals: bool = True
     _stopped: bool = field(default=False, init=False, repr=False)
+    _warned_of_discards: set[str] = field(default_factory=set, init=False, repr=False)  # These are topics.
     # If a subclass turns this off, a handler commits by itself, and may close and replace `db`.
     _handler_in_transaction: ClassVar[bool] = True
     _renews_leases: ClassVar[bool] = True
@@ -55,6 +57,10 @@ class BaseWorker:
         """Choose between the two executors of a worker that has one for sync and one for async handlers."""
         return False
 
+    def _name_of(self, job: Job) -> str:
+        """Return what the log calls the job."""
+        return job.topic
+
     def _timeout_of(self, job: Job) -> int | None:
         return None if self.timeout_ms is None else duration_ms("timeout_ms", self.timeout_ms)
 
@@ -71,6 +77,14 @@ class BaseWorker:
     def _open_steps(self, attempt: Attempt) -> Steps:
         """The handler has made its first call of step(), sleep() or progress()."""
         return Steps(attempt, _NO_STEPS if self.transaction else None)
+
+    def _open_completion(self, attempt: Attempt) -> Completion:
+        """The handler has made its first call of complete()."""
+        return Completion(attempt)
+
+    def _has_writes(self, attempt: Attempt) -> bool:
+        """Tell whether the handler has writes that wait for the job's acknowledgement."""
+        return attempt.scope.has_writes()
 
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Tell whether this failure makes the job a dead letter, whatever attempts it has left."""

@@ -66,6 +66,10 @@ class Batch(Scope):
             deferred, self._deferred = self._deferred, []
         return deferred + self._finished
 
+    @property
+    def watched(self) -> sqlite3.Connection | None:
+        return self._single.watched
+
     async def commit(self, attempt: Attempt) -> None:
         await self._single.commit(attempt)
 
@@ -95,7 +99,7 @@ class Batch(Scope):
 
     async def _run_outside_transaction(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
         """Run a job that holds no lock and no snapshot until it writes."""
-        changes = db.total_changes
+        changes = self._changes = db.total_changes
         await call_handler(self.state, attempt, self.refusal_of_async)
         if not db.in_transaction and db.total_changes != changes:
             self._quick_needed = math.inf  # The next handler's rollback would repeat what this one has committed.
@@ -116,7 +120,7 @@ class Batch(Scope):
             self._shared.append(attempt)
             self._repeat_shared()
             return
-        attempt.shares_transaction = True
+        attempt.shares_transaction, self._changes = True, db.total_changes
         try:
             await call_handler(self.state, attempt, self.refusal_of_async)
             await self.acknowledge(attempt, -1)

@@ -2,15 +2,19 @@
 
 import asyncio
 import inspect
+import logging
 import sqlite3
 import time
 from contextvars import copy_context
 from typing import Any
 
 from .attempt import Attempt, call_callbacks, refuse_awaitable, timeout_error
+from .endings import _decision_in
 from .loops import watched
 from .state import RunState
 from .transaction import stepwise
+
+_log = logging.getLogger("sqlite_msg")
 
 
 async def call_handler(state: RunState, attempt: Attempt, refusal: str | None) -> None:
@@ -20,7 +24,29 @@ async def call_handler(state: RunState, attempt: Attempt, refusal: str | None) -
     """
     if attempt.context is None:
         attempt.context = copy_context()
-    await stepwise(_call(state, attempt, refusal), context=attempt.context)
+    try:
+        await stepwise(_call(state, attempt, refusal), context=attempt.context)
+    except BaseException as error:
+        if attempt.completion:
+            attempt.completion.close(error)
+        if decision := _decision_in(error):
+            _warn_of_discarded_writes(state, attempt, decision)
+        raise
+    if attempt.completion:
+        attempt.completion.close(None)
+
+
+def _warn_of_discarded_writes(state: RunState, attempt: Attempt, decision: BaseException) -> None:
+    worker, job = state.worker, attempt.job
+    if job.topic not in worker._warned_of_discards and worker._has_writes(attempt):
+        worker._warned_of_discards.add(job.topic)
+        _log.warning(
+            "The job %s %s raised %s, which discards its writes on the worker's connection, even those after which "
+            "it has called session.commit(). To keep writes, make them in a step or on a connection of your own.",
+            worker._name_of(job),
+            job.id,
+            type(decision).__name__,
+        )
 
 
 def run_callbacks(state: RunState, attempt: Attempt) -> None:
@@ -28,7 +54,11 @@ def run_callbacks(state: RunState, attempt: Attempt) -> None:
         with state.worker._around(attempt.job):
             call_callbacks(attempt.callbacks or [])
 
-    attempt.in_context(run)
+    attempt.is_in_callbacks = True
+    try:
+        attempt.in_context(run)
+    finally:
+        attempt.is_in_callbacks = False
 
 
 async def _call(state: RunState, attempt: Attempt, refusal: str | None) -> None:
@@ -53,6 +83,8 @@ async def _call(state: RunState, attempt: Attempt, refusal: str | None) -> None:
     finally:
         attempt.finish()
     claimer.note_handler(time.perf_counter() - started_at)
+    if cause is None and attempt.completion and attempt.is_completed():
+        return
     if timeout_ms is not None and attempt.timed_out():
         raise timeout_error(timeout_ms) from cause
     if attempt.told:

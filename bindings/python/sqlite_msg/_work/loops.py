@@ -3,6 +3,7 @@
 import asyncio
 import atexit
 import os
+import sys
 import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
@@ -135,22 +136,26 @@ async def watched(attempt: Attempt, awaitable: Awaitable[object], on_loss: bool)
     """Await a handler. Cancel it once when it has timed out or, with `on_loss`, when its job is cancelled or lost."""
     task: Any = asyncio.current_task()
     loop = attempt.loop = task.get_loop()
-    if not on_loss and attempt.timeout_ms is None:
-        return await awaitable
-    timer: asyncio.TimerHandle
+    timer: asyncio.TimerHandle | None = None
 
     def watch() -> None:
         nonlocal timer
+        if attempt.is_completed():
+            return
         if attempt.job.cancelled if on_loss else attempt.timed_out():
             task.cancel()
         else:  # A step may have paused the timeout, or the timer has fired slightly early.
             timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
 
-    timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
+    if on_loss or attempt.timeout_ms is not None:
+        timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
     try:
         return await awaitable
     finally:
-        timer.cancel()
+        if timer:
+            timer.cancel()
+        if attempt.completion and not isinstance(sys.exc_info()[1], GeneratorExit):
+            await attempt.completion.roll_back_async()
 
 
 async def outcome_of(job: Job, awaitable: Awaitable[object]) -> "Future[object]":

@@ -20,6 +20,7 @@ from .executors import Executor
 from .scopes import Scope
 from .settler import Settler
 from .signals import on_shutdown_signal
+from .write_locks import warning_of_long_locks
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -50,6 +51,7 @@ class Run:
         state = self._state
         with ExitStack() as stack:
             stack.callback(self._close)
+            stack.enter_context(warning_of_long_locks(self._claimer.held, state.worker._name_of))
             if state.worker.handle_signals:
                 stack.enter_context(on_shutdown_signal(state.worker.stop))
             if state.background.timer and not state.background.refusal and not state.task:

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 
 from .._client.background import POLL_S, WAIT_MS
 from .._client.connection import is_outage, is_temporary, query, require_server
-from .attempt import Attempt, NotStarted
+from .attempt import Attempt, Completer, NotStarted
 from .handler import call_handler, run_callbacks
 from .state import RunState
 from .transaction import (
@@ -54,6 +54,24 @@ class Scope:
     def opened(self) -> sqlite3.Connection | None:
         """This is `db`, or None if that has yet to be opened."""
         return self.db
+
+    @property
+    def watched(self) -> sqlite3.Connection | None:
+        """This is `opened` if an open transaction there is the running job's. Any thread may read it."""
+        return self.opened
+
+    def has_writes(self) -> bool:
+        """Tell whether the running handler has changed rows in the open transaction."""
+        with suppress(sqlite3.ProgrammingError):  # The handler has closed the connection.
+            return bool((db := self.opened) and db.in_transaction and db.total_changes != self._changes)
+        return False
+
+    def adopt(self, callback: Callable[[], object]) -> Callable[[], object]:
+        """Return what to call for a function that the handler passes to before_commit()."""
+        return callback
+
+    def new_completion(self, attempt: Attempt) -> Completer:
+        return self.state.worker._open_completion(attempt)
 
     async def run(self, attempt: Attempt) -> list[Attempt]:
         """Execute the job, and commit it if it has to. Return the jobs that are finished, even if they have failed."""
@@ -197,6 +215,7 @@ class SharedScope(Scope):
 
     refusal_of_async = None
     _owns_transaction = False  # An open transaction may have writes of the current job.
+    watched = None
 
     async def wait_until_free(self) -> None:
         warn_at = time.monotonic() + _WARN_AFTER_S
@@ -236,11 +255,14 @@ class SharedScope(Scope):
 class ConcurrentScope(Scope):
     """The connection of run_async() while several handlers run. They cannot write, and `main` commits for them."""
 
-    refusal_of_async = None
+    refusal_of_async = watched = None
 
     def __init__(self, main: Scope) -> None:
         super().__init__(main.state)
         self._main = main
+
+    def has_writes(self) -> bool:
+        return False
 
     async def commit(self, attempt: Attempt) -> None:
         await self._main.commit(attempt)
@@ -273,7 +295,7 @@ class FrameworkScope(Scope):
         try:
             with ExitStack() as stack:
                 await self._begin(stack, is_free=with_handler)
-                changes = db.total_changes
+                changes = self._changes = db.total_changes
                 if with_handler:
                     await self._call(attempt)
                 await self.acknowledge(attempt, changes, has_pinged=not with_handler)

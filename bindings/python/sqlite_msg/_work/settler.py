@@ -17,6 +17,7 @@ from .transaction import LOCKED_S, TAKE_WRITE_LOCK, rollback
 _log = logging.getLogger("sqlite_msg")
 
 _BEGIN_TRIES = 4
+_LATE_COMMIT_S = 1
 _MOST_RESULTS = 100  # SQLite limits a function to 127 arguments.
 
 
@@ -52,13 +53,15 @@ class Settler:
                     continue
                 if not attempt.acknowledged and attempt.error is None:
                     await (attempt.scope if attempt.callbacks else self._scope).commit(attempt)
+                if not attempt.acknowledged and attempt.error is not None:
+                    await self._give_back(attempt, attempt.error)
                 if attempt.acknowledged:
                     attempt.outcome, attempt.error = "done", None
                     self.done += 1
                     self._claimer.forget(attempt)
-                elif attempt.error is not None:
-                    await self._give_back(attempt, attempt.error)
             finally:
+                if attempt.completion:
+                    attempt.completion.forget()
                 if not isinstance(attempt.error, NotStarted):
                     self.idle_since = time.monotonic()
                 if attempt.acknowledged or self._state.is_original_process():
@@ -107,6 +110,12 @@ class Settler:
         attempt.outcome = await self._write_ending(attempt, ending)
         if ending.stops_worker:
             self._state.end_with(ending.error)
+        if attempt.completion and attempt.outcome in ("lost", "cancelled"):
+            # A thread that outlived the handler may have committed, and the engine learns that a moment later.
+            until = time.monotonic() + _LATE_COMMIT_S
+            while attempt.completion.state() == "pending" and time.monotonic() < until:
+                await self._state.pause(LOCKED_S)
+            attempt.acknowledged = attempt.is_completed()
 
     async def _write_ending(self, attempt: Attempt, ending: Ending) -> Outcome:
         """Outlast a locked file or an outage, unless the worker is stopped."""

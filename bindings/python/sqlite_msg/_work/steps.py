@@ -22,7 +22,7 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from .._client.background import POLL_S
 from .._client.connection import ask_engine, is_temporary, query, query_messages, require_server
-from .._client.errors import engine_code
+from .._client.errors import BUSY, ERROR, driver_error, engine_code, result_code
 from .._client.json_values import json_copy
 from .._client.options import Duration, duration_ms, milliseconds
 from .attempt import Attempt, Snooze, call_callbacks, is_write_cursor, refuse_awaitable
@@ -35,6 +35,7 @@ from .transaction import (
     rollback,
     run_blocking,
 )
+from .write_locks import BlockedStep
 
 T = TypeVar("T")
 
@@ -139,6 +140,15 @@ class Steps:
         step.callbacks.append(callback)
         return True
 
+    def require_none_running(self) -> None:
+        """Raise unless job.complete() may end the job now."""
+        if self._refusal:
+            raise RuntimeError("job.complete() cannot be used with transaction=, which commits with the job anyway.")
+        if self._attempt.shares_transaction or self._ending:
+            self._end_attempt(RunAlone())
+        if running := [step.name for step in self._running.copy()]:
+            raise RuntimeError(f"job.complete() cannot run inside or beside the step {running[0]!r}. Call it last.")
+
     def close(self, error: BaseException | None) -> None:
         """Note that the handler has returned or raised `error`, and raise if a step has decided otherwise."""
         self._is_closed = True
@@ -207,7 +217,8 @@ class Steps:
                 if step.is_async:
                     await self._refuse_skipped_steps(step)
                 found = await self._use_connection(step, self._begin)
-                result = found[0] if found else await self._run_and_record(step)
+                with self._explaining_own_lock(step):
+                    result = found[0] if found else await self._run_and_record(step)
                 if step.is_sleep and not isinstance(result, int):
                     raise ValueError(f"The job already has a step {step.name!r}. Give the sleep a name of its own.")
                 if not step.is_sleep:
@@ -239,6 +250,16 @@ class Steps:
             _current.set(outer)
             self._running.discard(step)
             self._attempt.resume_timeout(step)
+
+    @contextmanager
+    def _explaining_own_lock(self, step: _Step) -> Iterator[None]:
+        """Replace the error of a locked file that the step does not wait out, because it has had an effect."""
+        try:
+            yield
+        except Exception as error:
+            if _is_busy(error) and not self._has_writes():
+                BlockedStep(self._attempt, step.name).refuse_own_lock()
+            raise
 
     @contextmanager
     def _waiting_for_server(self, step: _Step) -> Iterator[None]:
@@ -351,7 +372,14 @@ class Steps:
         placeholder = "?"
         if isinstance(result, bool | dict | list) or (isinstance(result, int) and result.bit_length() > 63):
             placeholder, result = "json(?)", _json_text(result)
-        query(self._connection(), _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
+        try:
+            query(self._connection(), _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
+        except sqlite3.Error as error:
+            # SQLite limits the depth of JSON. Any other error of the statement has a code of its own.
+            is_too_deep = placeholder != "?" and not engine_code(error) and result_code(error) == ERROR
+            if is_too_deep or isinstance(error, sqlite3.DataError):
+                self._attempt.fatal_error = error
+            raise
 
     async def _use_connection(self, step: _Step, operation: Callable[[_Step], T]) -> T:
         """Call `operation` where the connection may be used, and outlast a locked file or an outage."""
@@ -361,11 +389,14 @@ class Steps:
                 self._require_open(step.name)
                 return operation(step)
 
-        is_first = True
+        is_first, blocked = True, BlockedStep(self._attempt, step.name)
         while True:
             try:
                 return await self._call_from_loop(locked) if step.is_async else locked()
-            except _TryAgain:
+            except _TryAgain as failure:
+                if _is_busy(failure.__cause__):
+                    blocked.refuse_own_lock()
+                    blocked.refuse_lock_of_process()
                 self._require_attempt(step.name)
                 if self._attempt.is_stopping() and not is_first:
                     self._end_attempt(Snooze(0))
@@ -400,6 +431,7 @@ class Steps:
 
     def _require_attempt(self, name: str) -> None:
         self._require_open(name)
+        self._attempt.refuse_after_completion(f"The step {name!r} cannot run")
         if self._ending or self._job.cancelled:
             self._end_attempt(sqlite3.IntegrityError(_LOST.format(name)))
 
@@ -475,6 +507,10 @@ class Steps:
 
     def _undo(self) -> None:
         rollback(self._connection())
+
+
+def _is_busy(error: BaseException | None) -> bool:
+    return (cause := driver_error(error)) is not None and result_code(cause) == BUSY
 
 
 def _deadline_of(until: Duration | date) -> int:

@@ -42,7 +42,8 @@ def queue_connection(alias: str) -> Iterator[sqlite3.Connection]:
     if connection.vendor != "sqlite":
         raise ImproperlyConfigured(not_sqlite(alias))
     close_inherited()
-    connection.validate_no_broken_transaction()
+    if connection.in_atomic_block or connection.connection:  # Otherwise the next connection starts afresh.
+        connection.validate_no_broken_transaction()
     if is_testing() and not _is_test_database(connection):
         raise ImproperlyConfigured(
             f"A test cannot use the tasks in the real database {alias!r}. Derive it from TestCase or "

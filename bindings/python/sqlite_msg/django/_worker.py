@@ -25,6 +25,7 @@ from .._client.results import status
 from .._supervise.child import Child, SupervisedWorker
 from .._tasks.calls import UnknownTasks, keep_history
 from .._work.attempt import Attempt, Job, Outcome
+from .._work.completion import NotCommittedError
 from .._work.loops import HandlerLoop, outcome_of
 from .._work.scopes import Scope
 from .._work.state import RunState
@@ -33,6 +34,7 @@ from . import _api
 from ._admins import configure_worker_logging
 from ._asgiref import awaiting_on
 from ._backend import Backend
+from ._completion import DjangoCompletion
 from ._database import closing_cursors, forget_closed, in_transaction, queue_connection
 from ._private_names import atomic_depth, keep_open, never_obsolete, set_return_value
 from ._results import PREFIX, parse_call, result_of, storable_result, update
@@ -136,6 +138,8 @@ class TaskWorker(SupervisedWorker):
                 returned = self._await(job, task.acall(*args, **result.kwargs))
             else:
                 returned = task.call(*args, **result.kwargs)
+            if job._attempt.completion:
+                return returned
             set_return_value(result, _api.normalize_json(returned))
             return storable_result(returned)
         finally:
@@ -161,12 +165,15 @@ class TaskWorker(SupervisedWorker):
     def _open_steps(self, attempt: Attempt) -> DjangoSteps:
         return DjangoSteps(attempt, self._backend.database, self._test_depths)
 
+    def _open_completion(self, attempt: Attempt) -> DjangoCompletion:
+        return DjangoCompletion(attempt, self._backend.database, self._test_depths, self._results.get(attempt))
+
     def _is_final(self, job: Job, error: BaseException) -> bool:
         """Django's tasks need not be repeatable, so one that raises is retried only on request."""
         # Python replaces a StopIteration with a RuntimeError on its way through the worker's coroutines.
         raised = self._raised.get(job._attempt)
         is_replaced = isinstance(raised, StopIteration) and isinstance(error, RuntimeError)
-        if not (error is raised or is_replaced) or _field(job, "max_attempts"):
+        if not (error is raised or is_replaced or isinstance(error, NotCommittedError)) or _field(job, "max_attempts"):
             return False
         with suppress(sqlite3.Error):
             return query(self.db, "SELECT msg_policy(?, 'max_attempts')", job.topic) == [(None,)]
@@ -209,7 +216,7 @@ class DrainWorker(TaskWorker):
         """The test's transaction may be open."""
 
     def _new_scope(self, state: RunState) -> Scope:
-        return DrainScope(state, self._backend.database)
+        return DrainScope(state, self._backend.database, self._test_depths)
 
     def _timeout_of(self, job: Job) -> None:
         return None

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import sqlite_msg
 import sqlite_msg.django
+from asgiref.sync import sync_to_async
 from django.core.cache import caches
 from django.db import close_old_connections, connection, connections, transaction
 from sqlite_msg.django import current_job
@@ -251,3 +252,53 @@ def count_cache_uses():
     client = caches["default"]
     client.uses = getattr(client, "uses", 0) + 1
     return [client.uses, connection.cursor().execute("PRAGMA busy_timeout").fetchall()[0][0]]
+
+
+@task
+def complete(how):
+    job = current_job()
+    if how == "outside":
+        job.complete()
+    with suppress(KeyError), transaction.atomic():
+        Note.objects.create(text=how)
+        if how == "refused":
+            job.before_commit(print)
+            with suppress(RuntimeError), transaction.atomic():
+                job.complete()
+            return
+        job.complete(connection if how == "connection" else None, result=[how])
+        if how == "rolled back":
+            raise KeyError
+    if how == "fails later":
+        raise Refused
+
+
+@task
+async def complete_in_thread():
+    await sync_to_async(complete.call)("async")
+    await asyncio.sleep(0.6)  # The worker looks at the claim every 0.25 s.
+    await Note.objects.acreate(text="not cancelled")
+
+
+@task
+def note_in_blocks():
+    def note_later(text):
+        current_job().before_commit(lambda: Note.objects.create(text=text))
+
+    with suppress(ZeroDivisionError), transaction.atomic():
+        transaction.on_commit(lambda: 1 / 0)
+        note_later("outer")
+        with suppress(KeyError), transaction.atomic():
+            note_later("inner")
+            raise KeyError
+    with suppress(KeyError), transaction.atomic(using="other"):
+        note_later("other")
+        raise KeyError
+    note_later("last")
+
+
+@task
+def keep_the_lock():
+    with transaction.atomic():
+        while "has held the write lock" not in Path("log").read_text():
+            time.sleep(0.05)

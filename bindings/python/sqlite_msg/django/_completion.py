@@ -1,0 +1,67 @@
+"""job.complete() in a Django task, where it joins the current atomic block."""
+
+from typing import Any
+
+from django.db import connections, transaction
+
+from .._work.attempt import Attempt
+from .._work.completion import Completion
+from . import _api
+from ._database import in_transaction, queue_connection
+from ._private_names import atomic_depth, set_return_value
+from ._results import storable_result
+
+
+class DjangoCompletion(Completion):
+    """`test_depths` has the number of atomic blocks that enclose drain(), for each database alias."""
+
+    def __init__(
+        self, attempt: Attempt, alias: str, test_depths: dict[str, int], task_result: _api.TaskResult | None
+    ) -> None:
+        super().__init__(attempt)
+        self._alias, self._test_depth, self._task_result = alias, test_depths.get(alias, 0), task_result
+
+    def complete(self, host: Any, result: object) -> None:
+        if host is not None and not hasattr(host, "in_atomic_block"):
+            return super().complete(host, result)
+        connection = connections[self._alias]
+        try:
+            if host is not None and host.alias != self._alias:
+                raise ValueError(f"job.complete() can join only the database of the queue, which is {self._alias!r}.")
+            if not self._is_in_block_of_task():
+                raise transaction.TransactionManagementError(
+                    "job.complete() needs the transaction that writes the task's rows. "
+                    f"Call it inside `with transaction.atomic(using={self._alias!r}):`."
+                )
+            self._check(host)
+            with queue_connection(self._alias) as db:
+                self._acknowledge(db, result)
+        except BaseException:
+            if self._is_in_block_of_task():
+                if connection.in_atomic_block:
+                    transaction.set_rollback(True, using=self._alias)
+                if atomic_depth(connection) != 1 and not self._test_depth:
+                    connection.close()  # Only this keeps an outer block from committing if the task catches the error.
+            raise
+        self._accept(None)
+
+    def state(self) -> str | None:
+        state = super().state()
+        if state == "pending" and self._test_depth and not self._attempt.is_in_handler():
+            return "committed"  # The test's transaction never commits.
+        return state
+
+    def _is_in_block_of_task(self) -> bool:
+        connection = connections[self._alias]
+        return atomic_depth(connection) > self._test_depth if self._test_depth else in_transaction(connection)
+
+    def _is_own(self, host: object) -> bool:
+        return False
+
+    def _connection_to_protect(self) -> None:
+        """The task's later writes commit by themselves, as all its others do."""
+
+    def _stored_form(self, result: object) -> object:
+        stored = storable_result(result)
+        set_return_value(self._task_result, _api.normalize_json(result))
+        return stored

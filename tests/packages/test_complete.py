@@ -1,0 +1,533 @@
+"""job.complete(), which makes a job done in the task's own transaction."""
+
+import asyncio
+import logging
+import sqlite3
+import threading
+import time
+from contextlib import closing, suppress
+from decimal import Decimal
+from unittest import mock
+
+import aiosqlite
+import sqlite_msg as msg
+import test_supervisor
+import test_threads
+from installed import MONGODB, PATIENCE_S, column, until
+from proxy import Proxy
+from sqlalchemy import Integer, NullPool, create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, scoped_session, sessionmaker
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Row(Base):
+    __tablename__ = "done"
+    value = mapped_column(Integer, primary_key=True)
+
+
+def insert(value):
+    return text(f"INSERT INTO done VALUES ({value})")
+
+
+class WithEngine(test_threads.Threaded):
+    def setUp(self):
+        super().setUp()
+        self.engine = self.new_engine()
+        self.async_engine = create_async_engine(f"sqlite+aiosqlite:///{self.tasks.path}", poolclass=NullPool)
+
+    def new_engine(self, **options):
+        engine = create_engine(f"sqlite:///{self.tasks.path}", connect_args={"timeout": PATIENCE_S}, **options)
+        self.addCleanup(engine.dispose)
+        return engine
+
+    def run_task(self, function, **options):
+        """Returns the job of one attempt at function(job)."""
+
+        async def call_async():
+            return await function(self.tasks.current_job)
+
+        is_async = asyncio.iscoroutinefunction(function)
+        task_options = {name: options.pop(name) for name in ["timeout_ms"] if name in options}
+        job = self.enqueue(self.task(call_async if is_async else lambda: function(self.tasks.current_job), **task_options))
+        self.logs.clear()
+        self.drain(**options)
+        return job
+
+    def complete(self, job, value=1):
+        with Session(self.engine) as session, session.begin():
+            session.add(Row(value=value))
+            job.complete(session, result=value)
+
+    def assertFailed(self, job, pattern, rows=()):
+        status = job.status()
+        self.assertEqual((status["state"], status["attempts"], self.done()), ("delayed", 1, list(rows)))
+        self.assertRegex(status["error"], pattern)
+
+    def assertDone(self, job, result=1, rows=(1,)):
+        self.assertEqual((job.result("60s"), self.done()), (result, list(rows)))
+        self.assertEqual([each.job_outcome for each in self.logs if hasattr(each, "job_outcome")], ["done"])
+
+    def messages(self, level):
+        return [record.getMessage() for record in self.logs if record.levelno == level]
+
+
+class Local(WithEngine):
+    def test_each_host_commits_its_rows_with_the_job_in_each_kind_of_worker(self):
+        def session(job):
+            self.complete(job)
+
+        def scoped(job):
+            session = scoped_session(sessionmaker(self.engine))
+            session.add(Row(value=1))
+            job.complete(session, result=1)
+            session.commit()
+
+        def connection(job):
+            with self.engine.begin() as connection:
+                connection.execute(insert(1))
+                job.complete(connection, result=1)
+
+        def driver(job):
+            with closing(sqlite3.connect(self.tasks.path)) as db, db:
+                db.execute("INSERT INTO done VALUES (1)")
+                job.complete(db, result=1)
+
+        async def async_session(job):
+            async with AsyncSession(self.async_engine) as session, session.begin():
+                session.add(Row(value=1))
+                await job.complete_async(session, result=1)
+
+        async def async_driver(job):
+            async with aiosqlite.connect(self.tasks.path) as db:
+                await db.execute("INSERT INTO done VALUES (1)")
+                await job.complete_async(db, result=1)
+                await db.commit()
+
+        async def in_thread(job):
+            await asyncio.to_thread(self.complete, job)
+
+        for function in session, scoped, connection, driver, async_session, async_driver, in_thread:
+            for options in {}, {"threads": 2}, {"concurrency": 2}, {"batch": 5}:
+                with self.subTest(function=function.__name__, **options):
+                    self.assertDone(self.run_task(function, **options))
+                    self.assertEqual(self.messages(logging.WARNING) + self.messages(logging.ERROR), [])
+                with self.db:
+                    self.db.execute("DELETE FROM done")
+
+    def test_many_threads_commit_each_row_once(self):
+        task = self.task(lambda number: self.complete(self.tasks.current_job, number))
+        jobs = [self.enqueue(task, number) for number in range(60)]
+        self.assertEqual(self.drain(threads=12), 60)
+        self.assertEqual(([job.result(0) for job in jobs], self.done()), (list(range(60)), list(range(60))))
+
+    def test_a_plain_worker_needs_no_history(self):
+        def handler(job):
+            with closing(self.tasks.connect()) as own, own:
+                own.execute("INSERT INTO done VALUES (1)")
+                job.complete(own)
+            with self.assertRaisesRegex(sqlite3.OperationalError, "readonly"):
+                self.db.execute("INSERT INTO done VALUES (2)")
+
+        with self.db:
+            id = msg.enqueue(self.db, "plain", 1)
+        self.assertEqual(msg.Worker(self.db, "plain", handler, idle_ms=0).run(), 1)
+        self.assertEqual((msg.status(self.db, id), self.done(), self.logs), (None, [1], []))
+        self.assertEqual(column(self.db, "PRAGMA query_only"), [0])
+
+    def test_the_attempt_fails_unless_a_transaction_commits(self):
+        kept = []
+
+        def rolls_back(job):
+            with Session(self.engine) as session:
+                session.add(Row(value=1))
+                job.complete(session)
+
+        def leaves_open(job):
+            kept.append(session := Session(self.engine))
+            session.add(Row(value=1))
+            job.complete(session)
+
+        async def leaves_open_async(job):
+            kept.append(session := AsyncSession(self.async_engine))
+            session.add(Row(value=1))
+            await job.complete_async(session)
+
+        def catches_the_refusal(job):
+            with suppress(sqlite3.ProgrammingError):
+                job.complete(self.tasks.db)
+            self.record(1)
+
+        def rolls_a_savepoint_back(job):
+            with closing(self.tasks.connect()) as db, db:
+                db.executescript("BEGIN; SAVEPOINT inner")
+                job.complete(db)
+                db.execute("ROLLBACK TO inner")
+
+        for function in rolls_back, leaves_open, leaves_open_async, catches_the_refusal, rolls_a_savepoint_back:
+            for options in {}, {"threads": 2, "concurrency": 2}:
+                with self.subTest(function=function.__name__, **options):
+                    self.assertFailed(self.run_task(function, **options), "no transaction with that call has committed")
+
+    def test_a_rolled_back_call_may_be_repeated_but_a_committed_one_may_not(self):
+        def task(job):
+            with Session(self.engine) as session:
+                session.add(Row(value=5))
+                job.complete(session, result=5)
+            self.complete(job)
+            with self.assertRaisesRegex(sqlite3.OperationalError, "completed already"):
+                self.complete(job, 2)
+
+        self.assertDone(self.run_task(task))
+        self.assertEqual(self.messages(logging.ERROR), [])
+
+    def test_a_refusal_rolls_the_transaction_back(self):
+        def after(prepare):
+            def task(job):
+                with Session(self.engine) as session:
+                    session.add(Row(value=1))
+                    try:
+                        prepare(job, session)
+                        job.complete(session)
+                    finally:
+                        session.commit()  # Nothing must be left to commit.
+
+            return task
+
+        def time_out(job, _):
+            job._attempt.expire()
+
+        def write_in_session(*_):
+            self.tasks.session().add(Row(value=2))
+
+        for pattern, prepare in (
+            ("begin_nested", lambda _, session: (session.execute(insert(3)), session.begin_nested())),
+            ("before_commit", lambda job, _: job.before_commit(print)),
+            ("tasks.db", lambda *_: self.record(2)),
+            ("tasks.db", write_in_session),
+            ("timeout", time_out),
+            ("inside or beside the step 'a'", lambda job, session: job.step("a", job.complete, session)),
+        ):
+            with self.subTest(pattern):
+                self.assertFailed(self.run_task(after(prepare), timeout_ms="1h"), pattern)
+
+    def test_autocommit_and_wrong_hosts_are_refused(self):
+        autocommit = self.new_engine(isolation_level="AUTOCOMMIT")
+
+        def on(connect):
+            def task(job):
+                with closing(connect()) as host:
+                    job.complete(host)
+
+            return task
+
+        def other_queue():
+            db = sqlite3.connect(self.tasks.path)
+            msg.load(db, self.target, queue="other")
+            return db
+
+        async def without_await(job):
+            job.complete(AsyncSession(self.async_engine))
+
+        async def sync_host(job):
+            await job.complete_async(Session(self.engine))
+
+        for pattern, function in (
+            ("autocommit", on(lambda: sqlite3.connect(self.tasks.path, isolation_level=None))),
+            ("autocommit", on(lambda: Session(autocommit))),
+            ("the queue 'other'", on(other_queue)),
+            ("of your own", lambda job: job.complete(self.tasks.db)),
+            ("of your own", lambda job: job.complete(self.tasks.session())),
+            ("An engine has no transaction", lambda job: job.complete(self.engine)),
+            ("needs a sqlite3.Connection", lambda job: job.complete()),
+            ("Await job.complete_async", without_await),
+            ("Otherwise call job.complete", sync_host),
+        ):
+            with self.subTest(pattern):
+                self.assertFailed(self.run_task(function), pattern)
+
+    def test_a_job_that_is_no_longer_ours_commits_no_row(self):
+        def task(job):
+            self.tasks.job(job.id).cancel()
+            self.complete(job)
+
+        job = self.run_task(task)
+        self.assertEqual((job.status()["state"], self.done()), ("cancelled", []))
+
+    def test_a_call_after_the_handler_has_ended_commits_no_row(self):
+        jobs = []
+        job = self.run_task(lambda job: jobs.append(job) or 7)
+        self.assertRaisesRegex(RuntimeError, "only while the handler runs", self.complete, jobs[0])
+        self.assertEqual((job.result(0), self.done()), (7, []))
+
+    def test_whatever_follows_the_commit_is_only_logged(self):
+        def raises(error):
+            raise error
+
+        def early_cursor(job):
+            cursor = self.tasks.db.cursor()
+            self.complete(job)
+            cursor.execute("INSERT INTO done VALUES (2)")
+
+        for pattern, later in (
+            ("mail", lambda job: raises(OSError("mail"))),
+            ("Snooze", lambda job: raises(msg.Snooze(0))),
+            ("Reject", lambda job: raises(msg.Reject())),
+            ("The step 'a' cannot run", lambda job: job.step("a", self.fail)),
+            ("The step 'a' cannot run", lambda job: job.sleep("a", 1)),
+            ("before_commit.. cannot add", lambda job: job.before_commit(self.fail)),
+            ("cannot write on tasks.db", lambda job: self.record(2)),
+            ("cannot write on tasks.db", lambda job: self.tasks.session().execute(insert(2))),
+            ("were undone", lambda job: self.tasks.session().add(Row(value=2))),
+            ("readonly", None),
+        ):
+            for options in {}, {"threads": 2}:
+                with self.subTest(pattern, **options):
+                    task = (lambda job, later=later: self.complete(job) or later(job)) if later else early_cursor
+                    self.assertDone(self.run_task(task, **options))
+                    [record] = [each for each in self.logs if each.levelno > logging.INFO]
+                    self.assertRegex(repr(record.exc_info[1]), pattern)
+                with self.db:
+                    self.db.execute("DELETE FROM done")
+
+    def test_the_next_task_writes_on_tasks_db_again(self):
+        def first():
+            self.complete(self.tasks.current_job)
+            self.tasks.db.execute("SELECT 1").fetchall()
+
+        self.enqueue(self.task(first))
+        self.enqueue(self.task(lambda: self.record(2)))
+        self.assertEqual((self.drain(), self.done()), (2, [1, 2]))
+
+    def test_a_completed_job_is_never_cancelled(self):
+        async def task(job):
+            await asyncio.to_thread(self.complete, job)
+            job._attempt.expire()
+            await asyncio.sleep(0.8)  # The worker looks at the claim every 0.25 s.
+            seen.append(job.cancelled)
+
+        seen = []
+        self.assertDone(self.run_task(task, timeout_ms="1h"))
+        self.assertEqual((seen, self.messages(logging.ERROR)), ([False], []))
+
+    def test_a_thread_that_commits_after_its_handler_has_failed_makes_the_job_done(self):
+        def task(job):
+            def commit_late():
+                with Session(self.engine) as session, session.begin():
+                    session.add(Row(value=1))
+                    job.complete(session, result=1)
+                    has_completed.set()
+                    until(lambda: not job._attempt.is_in_handler() and job._attempt.error)
+
+            threads.append(threading.Thread(target=commit_late))
+            threads[0].start()
+            has_completed.wait(PATIENCE_S)
+            raise OSError("gave up")
+
+        threads, has_completed = [], threading.Event()
+        job = self.run_task(task)
+        threads[0].join()
+        self.assertDone(job)
+
+    def test_a_result_that_is_not_stored_is_reported(self):
+        def unstorable(job):
+            with Session(self.engine) as session, session.begin():
+                job.complete(session, result=Decimal(1))
+
+        for pattern, task in ("cannot be stored", unstorable), ("Pass it to", lambda job: self.complete(job, None) or 5):
+            self.assertIsNone(self.run_task(task).result("60s"))
+            self.assertRegex(*self.messages(logging.WARNING), pattern)
+
+    def test_a_step_whose_result_cannot_be_stored_makes_a_dead_letter(self):
+        def task(job):
+            with suppress(TypeError):
+                job.step("charge", lambda: calls.append(1) or Decimal(1))
+
+        for result in Decimal(1), "x" * 2**21:
+            status = self.run_task(lambda job, result=result: job.step("charge", lambda: result)).status()
+            self.assertEqual((status["state"], status["attempts"]), ("dead", 1))
+            self.assertIn("charge", status["error"])
+        calls = []
+        self.assertEqual((self.run_task(task).status()["state"], calls), ("dead", [1]))
+
+
+class MongoDB(Local):
+    target = MONGODB
+
+    def test_a_thread_that_commits_after_its_handler_has_failed_makes_the_job_done(self):
+        self.skipTest("On MongoDB the worker's retry needs no write lock, so either side may win.")
+
+    def test_an_outage_commits_no_row(self):
+        def task(job):
+            with Session(self.engine) as session:
+                session.add(Row(value=5))
+                proxy.down.set()
+                with self.assertRaisesRegex(sqlite3.OperationalError, "UNAVAILABLE"):
+                    job.complete(session)
+                session.commit()
+            proxy.down.clear()
+            until(is_up)
+            self.complete(job)
+
+        def is_up():
+            with suppress(sqlite3.OperationalError):
+                return self.tasks.db.execute("SELECT msg_ping()").fetchall()
+
+        proxy = Proxy(self)
+        self.tasks.target = proxy.target
+        self.assertDone(self.run_task(task))
+
+
+class Locks(WithEngine):
+    def warnings(self):
+        return [line for line in self.messages(logging.WARNING) if "write lock" in line]
+
+    def test_a_job_that_keeps_the_write_lock_is_named_while_it_does(self):
+        def on_tasks_db(job):
+            self.record(1)
+            until(self.warnings)
+
+        def in_callback(job):
+            job.before_commit(lambda: until(self.warnings))
+
+        def on_engine(job):
+            with self.new_engine().begin() as connection:
+                connection.execute(insert(1))
+                until(self.warnings)
+
+        def without_a_write(job):
+            with closing(self.tasks.connect()) as db:
+                db.execute("BEGIN IMMEDIATE")
+                until(self.warnings)
+
+        async def on_async_engine(job):
+            async with self.async_engine.begin() as connection:
+                await connection.execute(insert(1))
+                await asyncio.to_thread(until, self.warnings)
+
+        for function in on_tasks_db, in_callback, on_engine, without_a_write, on_async_engine:
+            with self.subTest(function.__name__):
+                job = self.run_task(function)
+                [warning] = self.warnings()
+                self.assertRegex(warning, f"{job.id} has held .* job.complete")
+                self.assertEqual(job.status()["state"], "done")
+
+    def test_jobs_that_wait_for_the_lock_or_only_read_are_not_named(self):
+        def holds():
+            self.record(0)
+            is_locked.set()
+            until(self.warnings)
+            time.sleep(1)  # This leaves the time for a wrong warning.
+            is_over.set()
+
+        def waits(write):
+            is_locked.wait(PATIENCE_S)
+            write()
+
+        def reads():
+            self.tasks.db.executescript("BEGIN; SELECT * FROM done")
+            is_over.wait(PATIENCE_S)
+
+        is_locked, is_over = threading.Event(), threading.Event()
+        others = lambda: waits(lambda: self.record(1)), lambda: waits(lambda: self.complete(self.tasks.current_job, 2))
+        holder, *_ = [self.enqueue(self.task(function)) for function in (holds, reads, *others)]
+        self.assertEqual(self.drain(threads=4), 4)
+        self.assertEqual([holder.id in warning for warning in self.warnings()], [True])
+
+    def test_a_step_that_its_own_task_blocks_fails_with_the_remedy(self):
+        def on_engine(job, function):
+            with self.engine.begin() as connection:
+                connection.execute(insert(1))
+                job.step("charge", function)
+
+        def on_driver(job, function):
+            with closing(sqlite3.connect(self.tasks.path)) as db:
+                db.execute("INSERT INTO done VALUES (1)")
+                job.step("charge", function)
+
+        self.tasks._on_connect = lambda db: db.execute("PRAGMA busy_timeout = 50")
+        self.enterContext(mock.patch("sqlite_msg._work.write_locks._SUSPECT_S", 0.2))
+        for block, function, state in (
+            (on_engine, int, "dead"),
+            (on_engine, lambda: self.record(2), "dead"),
+            (on_driver, int, "delayed"),
+        ):
+            for options in {}, {"threads": 2}:
+                status = self.run_task(lambda job, b=block, f=function: b(job, f), **options).status()
+                self.assertEqual((status["state"], self.done()), (state, []))
+                self.assertRegex(status["error"], "'charge' cannot commit.*Commit that transaction before")
+
+    def test_a_step_outlasts_the_lock_of_a_request(self):
+        def request():
+            with self.engine.begin() as connection:
+                connection.execute(insert(1))
+                is_locked.set()
+                time.sleep(1)
+
+        def task(job):
+            thread.start()
+            is_locked.wait(PATIENCE_S)
+            return job.step("charge", lambda: 1)
+
+        self.tasks._on_connect = lambda db: db.execute("PRAGMA busy_timeout = 50")
+        self.enterContext(mock.patch("sqlite_msg._work.write_locks._SUSPECT_S", 0.2))
+        is_locked, thread = threading.Event(), threading.Thread(target=request)
+        self.assertDone(self.run_task(task))
+        thread.join()
+
+    def test_discarded_writes_are_reported_once_for_each_task(self):
+        def ending(write, error):
+            write()
+            raise error
+
+        writes = lambda: self.record(1), lambda: self.tasks.session().add(Row(value=1))
+        for options in {}, {"threads": 2}, {"batch": 9}:
+            for error in msg.Snooze("1h"), msg.Reject():
+                for write, count in (writes[0], 1), (writes[1], 1), (int, 0):
+                    task = self.task(lambda write=write, error=error: ending(write, error))
+                    for _ in range(3):
+                        self.enqueue(task)
+                    self.logs.clear()
+                    self.drain(**options)
+                    expected = f"raised {type(error).__name__}, which discards"
+                    self.assertEqual([expected in line for line in self.messages(logging.WARNING)], [True] * count)
+
+
+APPLICATION = """
+import os, sqlite3, time
+import sqlite_msg
+
+tasks = sqlite_msg.Tasks("shop.db", os.environ["TARGET"], queue=os.environ["QUEUE"], lease_ms="1h")
+
+@tasks.task(max_attempts=3)
+def ends(when):
+    job, db = tasks.current_job, sqlite3.connect("shop.db", timeout=60)
+    with db:
+        db.execute("INSERT INTO done VALUES (?)", [when])
+        job.complete(db, result=job.attempts)
+        if when == "before" and job.attempts == 1:
+            os._exit(9)
+    if when == "after":
+        os._exit(9)
+    if when == "hangs":
+        time.sleep(9999)
+"""
+
+
+class Kills(test_supervisor.Command):
+    def test_rows_commit_once_whenever_the_process_ends(self):
+        (self.folder / "shop.py").write_text(APPLICATION)
+        jobs = [self.enqueue("ends", "before"), self.enqueue("ends", "after")]
+        jobs.append(self.enqueue("ends", "hangs", timeout_ms=3000, delay_ms=0))
+        self.burst()
+        self.assertEqual([job.result("60s") for job in jobs][:2], [2, 1])
+        self.assertEqual(column(self.db, "SELECT value FROM done ORDER BY 1"), ["after", "before", "hangs"])
+        for job in jobs[1:]:
+            self.assertRegex(self.log(), f"{job.id} .* done: The job was completed, but its handler did not return")
+
+
+class KillsOnMongoDB(Kills):
+    target = MONGODB
