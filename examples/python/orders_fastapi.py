@@ -1,5 +1,6 @@
 """Take orders with FastAPI and SQLAlchemy, and ship them in a task. Run: uvicorn orders_fastapi:app"""
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -9,7 +10,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 tasks = sqlite_msg.Tasks("shop.db", journal_mode="wal")
-engine = create_async_engine("sqlite+aiosqlite:///shop.db")
+engine = create_async_engine("sqlite+aiosqlite:///shop.db", connect_args={"timeout": 30})
 new_session = async_sessionmaker(engine, expire_on_commit=False)
 
 
@@ -24,18 +25,27 @@ class Order(Base):
     shipped: Mapped[bool] = mapped_column(default=False)
 
 
+async def buy_label(order_id: int) -> str:
+    await asyncio.sleep(0.1)  # The carrier is slow, and meanwhile the task holds no lock.
+    return f"label-{order_id}"
+
+
 @tasks.task
-def ship(order_id: int) -> None:
-    order = tasks.session().get_one(Order, order_id)
-    print("shipping", order.item)  # Slow work goes here, where no lock is held.
-    order.shipped = True  # This change commits with the job's acknowledgement.
+async def ship(order_id: int) -> None:
+    job = tasks.current_job
+    # Ordinary code runs at least once. A step keeps its result, so a retry does not buy a second label.
+    label = await job.step("label", buy_label, order_id)
+    async with new_session.begin() as session:
+        order = await session.get_one(Order, order_id)
+        order.shipped = True
+        await job.complete_async(session, result=label)  # The writes of this transaction commit once.
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with engine.begin() as connection:
         await connection.run_sync(Base.metadata.create_all)
-    async with tasks.worker():
+    async with tasks.worker(concurrency=10):
         yield
     await engine.dispose()
 

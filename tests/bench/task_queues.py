@@ -145,6 +145,7 @@ class Waiting(NamedTuple):
 
     rate: float
     megabytes: float
+    slowest_commit_s: float
 
 
 def megabytes(pid: int) -> float:
@@ -175,18 +176,22 @@ def waiting(task: str, on_mongodb: bool) -> Waiting:
             time.sleep(WARM_UP_S)
             before = os.path.getsize(app.ENDED)
             time.sleep(WINDOW_S)
-            return Waiting((os.path.getsize(app.ENDED) - before) / WINDOW_S, megabytes(pid))
+            rate, memory = (os.path.getsize(app.ENDED) - before) / WINDOW_S, megabytes(pid)
+        commits = Path(app.COMMITS).read_text().split() if task == "completing" else []
+        return Waiting(rate, memory, max(map(float, commits), default=0))
 
 
 def bench_waiting(on_mongodb: bool = False) -> None:
-    tasks = "huey", "blocking", "awaiting", "writing"
+    tasks = "huey", "blocking", "awaiting", "writing", "completing"
     rounds = [[waiting(task, on_mongodb) for task in tasks] for _ in range(ROUNDS)]
     medians = (Waiting(*map(median, zip(*turns, strict=True))) for turns in zip(*rounds, strict=True))
-    huey, blocking, awaiting, writing = medians
+    huey, blocking, awaiting, writing, completing = medians
     aim = ">= 0.5 x" if on_mongodb else ">= 1 x"
     report("tasks of 50 ms with --threads 50 : huey", blocking.rate, huey.rate, "/s", aim)
     report("async ones with --concurrency 50 : huey", awaiting.rate, huey.rate, "/s", aim)
     report("threads whose tasks write a row : huey without", writing.rate, huey.rate, "/s", ">= 0 x")
+    report("the same with job.complete : with tasks.db", completing.rate, writing.rate, "/s", ">= 0 x")
+    report("its slowest transaction : the busy timeout", completing.slowest_commit_s, 30, "s", "<= 15 absolute")
     report("memory with --threads 50 : huey", blocking.megabytes, huey.megabytes, "MB", "<= 100 absolute")
     report("the same when the tasks write : huey", writing.megabytes, huey.megabytes, "MB", "<= 100 absolute")
 
