@@ -11,7 +11,7 @@ import sys
 import threading
 import unittest
 import uuid
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 
 import aiosqlite
@@ -34,6 +34,15 @@ class Row(Base):
 
 def insert(name):
     return sa.insert(Row).values(name=name)
+
+
+@contextmanager
+def listening(target, name, listener):
+    sa.event.listen(target, name, listener)
+    try:
+        yield
+    finally:
+        sa.event.remove(target, name, listener)
 
 
 # The first run enqueues through each host, and is killed in its first task, which has committed its session.
@@ -477,6 +486,111 @@ class Local(Case):
             with self.assertLogs("sqlite_msg", "INFO") as logs, self.tasks.worker(batch=50):
                 until(lambda: sum(hasattr(record, "job_outcome") for record in logs.records) == 130)
         self.assertCountEqual(self.rows(), [str(n) for n in range(130) if n not in (110, 115)])
+
+    def assert_atomic(self):
+        """Check that a task's writes before, in and after its session commit only with its job."""
+
+        def task(divisor):
+            self.tasks.db.execute("INSERT INTO rows VALUES ('a', NULL)")
+            self.tasks.session().execute(insert("b"))
+            self.tasks.session().commit()
+            self.tasks.session().execute(insert("c"))
+            self.tasks.db.execute("INSERT INTO rows VALUES ('d', NULL)")
+            return 1 / divisor
+
+        self.assertIn("ZeroDivisionError", self.attempt(lambda: task(0)))
+        self.assertEqual(self.rows(), [])
+        self.assertIsNone(self.attempt(lambda: task(1)))
+        self.assertEqual(self.rows(), ["a", "b", "c", "d"])
+
+    def test_a_listener_on_all_engines_cannot_end_the_transaction(self):
+        def in_with(db):
+            with db:
+                pass
+
+        actions = {
+            "isolation_level": lambda db: setattr(db, "isolation_level", None),
+            "autocommit": lambda db: setattr(db, "autocommit", True),
+            "no autocommit": lambda db: setattr(db, "autocommit", False),
+            "commit": lambda db: db.commit(),
+            "cursor's connection": lambda db: db.cursor().connection.commit(),
+            "SQL": lambda db: db.cursor().execute("/* a */ commit"),
+            "script": lambda db: db.executescript("SELECT ';'; END; SELECT 2 -- b"),
+            "with": in_with,
+        }
+        rollbacks = {"rollback": lambda db: db.rollback(), "ROLLBACK": lambda db: db.execute("ROLLBACK")}
+        for target, name in ((sa.Engine, "connect"), (sa.Pool, "checkout")):
+            for what, action in (actions | rollbacks).items():
+                with self.subTest(name, what=what), listening(target, name, lambda db, *_, act=action: act(db)):
+                    self.assert_atomic()
+        for name in ("engine_connect", "begin", "commit"):
+            for what, action in actions.items():
+
+                def listener(connection, *, action=action):
+                    action(connection.connection.dbapi_connection)
+
+                with self.subTest(name, what=what), listening(sa.Engine, name, listener):
+                    self.assert_atomic()
+
+    def test_the_recipe_that_begins_in_a_listener_works(self):
+        with (
+            listening(sa.Engine, "connect", lambda db, _: setattr(db, "isolation_level", None)),
+            listening(sa.Engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN")),
+        ):
+            self.assert_atomic()
+
+    def test_a_listener_on_all_engines_still_prepares_the_connection(self):
+        def prepare(db, _):
+            if isinstance(db, sqlite3.Connection):
+                db.executescript("PRAGMA synchronous = normal; PRAGMA foreign_keys = on")
+                db.create_function("answer", 0, lambda: 42)
+                msg.load(db)
+
+        @self.tasks.task(max_attempts=1)
+        def read(writes_first):
+            if writes_first:
+                self.tasks.db.execute("INSERT INTO rows VALUES (random(), NULL)")
+            self.note.enqueue(self.tasks.session(), 1)
+            return list(self.tasks.session().execute(sa.text("SELECT answer(), * FROM pragma_foreign_keys")).one())
+
+        # SQLite ignores this pragma inside a transaction, so there it takes effect only for the next job.
+        for writes_first, expected in ((False, [[42, 1], [42, 1]]), (True, [[42, 0], [42, 1]])):
+            for threads in (None, 1):
+                with self.subTest(writes_first=writes_first, threads=threads), listening(sa.Engine, "connect", prepare):
+                    with self.db:
+                        jobs = [read.enqueue(self.db, writes_first) for _ in range(2)]
+                    with self.tasks.worker(threads=threads):
+                        self.assertCountEqual([job.result(PATIENCE_S * 1000) for job in jobs], expected)
+
+    def test_a_listener_commits_a_transaction_of_its_own(self):
+        def task():
+            self.tasks.session().execute(insert("undone"))
+            raise ZeroDivisionError
+
+        def prepare(db, _):
+            with db:
+                db.execute("INSERT INTO rows VALUES ('a', NULL)")
+            db.executescript("BEGIN; INSERT INTO rows VALUES ('b', NULL); COMMIT")
+
+        with listening(sa.Engine, "connect", prepare):
+            self.assertIn("ZeroDivisionError", self.attempt(task))
+        self.assertEqual(self.rows(), ["a", "b"])
+
+    def test_a_session_replaces_no_sql_function(self):
+        def task():
+            self.tasks.db.create_function("regexp", -1, lambda *_: "own")
+            self.tasks.db.create_function("FLOOR", 1, lambda _: "own")
+            self.assertEqual(self.tasks.session().scalar(sa.text("SELECT 'a' REGEXP 'b'")), "own")
+            self.assertEqual(self.tasks.db.execute("SELECT 'a' REGEXP 'b', floor(1)").fetchall(), [("own", "own")])
+
+        self.assertIsNone(self.attempt(task))
+
+    def test_a_session_adds_the_sql_functions_that_are_missing(self):
+        def task():
+            query = sa.select(sa.literal("milk").regexp_match("^m"), sa.func.floor(7.5))
+            self.assertEqual(tuple(self.tasks.session().execute(query).one()), (True, 7))
+
+        self.assertIsNone(self.attempt(task))
 
     def test_concurrency_refuses_a_session(self):
         task = self.tasks.task(name="refused", max_attempts=1)(lambda: self.tasks.session())

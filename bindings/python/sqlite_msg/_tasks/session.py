@@ -8,6 +8,7 @@ import re
 import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 from sqlalchemy import Engine, StaticPool, create_engine, event
@@ -16,9 +17,10 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.orm import Session, SessionTransactionOrigin
 
-from .._client.connection import begin_implicitly
+from .._client.connection import begin_implicitly, query
 from .._work.transaction import Marker, undo_job
-from .running import running
+from .lent_connection import LentConnection
+from .running import WorkerConnection, running
 
 _MARKER_SLOT = 1
 _READ = re.compile(
@@ -58,8 +60,14 @@ class _Dialect(SQLiteDialect_pysqlite):
         add_functions: Any = super().on_connect()
 
         def prepare(db: Any) -> None:
-            with suppress(sqlite3.OperationalError):  # SQLite keeps its own floor() if the task has a cursor open.
-                add_functions(db)
+            """Add regexp() and floor() only where they are missing, because tasks.db shares the functions."""
+            present = {(name, count) for name, _, _, _, count, _ in query(db._db, "PRAGMA function_list")}
+
+            def add_if_missing(name: str, count: int, *args: Any, **kwargs: Any) -> None:
+                if not present & {(name, count), (name, -1)}:
+                    db.create_function(name, count, *args, **kwargs)
+
+            add_functions(SimpleNamespace(create_function=add_if_missing))
 
         return prepare
 
@@ -67,9 +75,12 @@ class _Dialect(SQLiteDialect_pysqlite):
 registry.register("sqlite.msg_task", __name__, "_Dialect")
 
 
-def engine_on(db: sqlite3.Connection) -> Engine:
+def engine_on(db: WorkerConnection) -> Engine:
     """Return the engine for the sessions of one worker."""
-    return create_engine("sqlite+msg_task://", creator=lambda: db, poolclass=StaticPool, pool_reset_on_return=None)
+    lent = LentConnection(db)
+    engine = create_engine("sqlite+msg_task://", creator=lambda: lent, poolclass=StaticPool, pool_reset_on_return=None)
+    engine.update_execution_options(msg_lent=lent)
+    return engine
 
 
 class TaskSession(Session):
@@ -77,7 +88,9 @@ class TaskSession(Session):
 
     def __init__(self, engine: Engine, db: sqlite3.Connection) -> None:
         self._db = db
-        self._connection = engine.connect()
+        self._lent: LentConnection = engine.get_execution_options()["msg_lent"]
+        with self._lent.opening_session():
+            self._connection = engine.connect()
         self._marker: Marker | None = None  # It precedes the session's writes, so it is undone with them.
         self._must_keep = False  # The transaction has writes that a rollback of the session must not undo.
         self._has_written = False  # The session has written since its own transaction began.
@@ -152,12 +165,13 @@ class TaskSession(Session):
             raise sqlite3.OperationalError(self._failure or _UNDONE)
 
     def discard(self) -> None:
-        """End the session without a statement. The worker commits or undoes its writes."""
+        """End the session without ending a transaction. The worker commits or undoes its writes."""
         self._has_ended = True
         if self._connection.in_nested_transaction():
             self._connection.invalidate()  # Closing would roll back to a savepoint that may be gone.
         super().close()
         self._connection.close()
+        self._lent.repeat_pragmas()
 
     def _commit_without_expiry(self) -> None:
         expires, self.expire_on_commit = self.expire_on_commit, False
