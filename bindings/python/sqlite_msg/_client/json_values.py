@@ -10,9 +10,9 @@ T = TypeVar("T")
 _SEQUENCES = (list, tuple)
 
 
-def json_copy(value: T, what: str) -> T:
+def json_copy(value: T, what: str, advice: str = "") -> T:
     """Return `value` as a worker would read it. Refuse what check_json() refuses."""
-    check_json(value, what)
+    check_json(value, what, advice)
     try:
         copy: T = json.loads(json.dumps(value))
     except (ValueError, RecursionError) as error:  # Python limits the digits of an integer.
@@ -20,12 +20,12 @@ def json_copy(value: T, what: str) -> T:
     return copy
 
 
-def check_json(value: object, what: str) -> None:
+def check_json(value: object, what: str, advice: str = "") -> None:
     """Raise TypeError for what JSON cannot hold or would change. This encodes nothing."""
     try:
         _check_items((value,))
     except (TypeError, ValueError, RecursionError) as error:
-        raise _not_json(what, error) from None
+        raise _not_json(what, error, advice) from None
 
 
 def _check_items(items: Iterable[object]) -> None:
@@ -48,9 +48,9 @@ def _check_items(items: Iterable[object]) -> None:
             raise ValueError(f"{item} is not a finite number")
 
 
-def _not_json(what: str, error: Exception) -> TypeError:
+def _not_json(what: str, error: Exception, advice: str = "") -> TypeError:
     reason = "it contains itself, or is nested too deeply" if isinstance(error, RecursionError) else error
     return TypeError(
         f"JSON cannot hold {what}: {reason}. Use strings, finite numbers, booleans, None, "
-        "lists, and dicts with string keys."
+        f"lists, and dicts with string keys. {advice}".rstrip()
     )

@@ -63,16 +63,18 @@ def result(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) 
     the result, and TimeoutError if it has not ended in time. Without a timeout, an unknown id raises
     TimeoutError at once.
     """
-    return wait_for_result(lambda: db, id, timeout_ms)
+    return wait_until_done(lambda: db, id, timeout_ms)["result"]
 
 
-def wait_for_result(connection: Callable[[], sqlite3.Connection], id: str, timeout_ms: Duration | None) -> Any:
-    """Do what result() does. The wait outlasts a locked file or an outage, also in `connection()`."""
+def wait_until_done(
+    connection: Callable[[], sqlite3.Connection], id: str, timeout_ms: Duration | None
+) -> dict[str, Any]:
+    """Wait as result() does, and return the status. This outlasts a locked file or an outage, also in `connection`."""
     wait, wait_ms = _Wait(id, timeout_ms), 0
     while True:
         try:
             if ended := wait.ending(_status(connection(), id, wait_ms)):
-                return _result_of(id, ended)
+                return _require_result(id, ended)
         except sqlite3.OperationalError as error:
             wait.outlast(error)
             time.sleep(POLL_S)
@@ -83,18 +85,18 @@ def wait_for_result(connection: Callable[[], sqlite3.Connection], id: str, timeo
 async def result_async(db: sqlite3.Connection, id: str, timeout_ms: Duration | None = None) -> Any:
     """Do what result() does on a second connection, so that the event loop and `db` stay free."""
     second = SecondConnection(db, only_reads=True)
-    return await poll_for_result(SharedReader(second.key, second.open), id, timeout_ms)
+    return (await poll_until_done(SharedReader(second.key, second.open), id, timeout_ms))["result"]
 
 
-async def poll_for_result(reader: SharedReader, id: str, timeout_ms: Duration | None) -> Any:
-    """Do what wait_for_result() does, but pause in the event loop, so that other waits can use the connection."""
+async def poll_until_done(reader: SharedReader, id: str, timeout_ms: Duration | None) -> dict[str, Any]:
+    """Do what wait_until_done() does, but pause in the event loop, so that other waits can use the connection."""
     wait = _Wait(id, timeout_ms)
     async with reader:
         while True:
             try:
                 found = await reader.read(lambda db: status(db, id), min(wait.lasted_ms(), wait.left_ms()))
                 if ended := wait.ending(found):
-                    return _result_of(id, ended)
+                    return _require_result(id, ended)
             except sqlite3.OperationalError as error:
                 wait.outlast(error)
             # The pause is that of msg_status. A crowd stretches it, so that the store's load stops growing.
@@ -150,12 +152,12 @@ class _Wait:
             raise TimeoutError(f"Job {self._id} could not be read (timeout_ms={self._limit_ms}): {error}") from error
 
 
-def _result_of(id: str, found: dict[str, Any]) -> Any:
+def _require_result(id: str, found: dict[str, Any]) -> dict[str, Any]:
     if found["state"] != "done":
         raise (JobFailed if found["state"] == "dead" else JobCancelled)(id, found)
     if found["truncated"]:
         raise ResultTruncated(id, found)
-    return found["result"]
+    return found
 
 
 def _status(db: sqlite3.Connection, id: str, wait_ms: int) -> dict[str, Any] | None:

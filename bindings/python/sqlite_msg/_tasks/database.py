@@ -3,7 +3,7 @@
 import os
 import sqlite3
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from .._client.connection import _opened, load, store_and_queue
 from .running import WorkerConnection
@@ -20,6 +20,7 @@ class Database:
         target: str | None = None,
         *,
         on_connect: Callable[[sqlite3.Connection], object] | None = None,
+        pydantic: bool = False,
         **settings: object,
     ) -> None:
         if os.fspath(path) in ("", ":memory:") or "://" in os.fspath(path):
@@ -30,11 +31,16 @@ class Database:
         self.path = os.path.abspath(path)
         self.target = target
         self._on_connect = on_connect
+        self._pydantic = pydantic
         self._settings = settings
 
     def connect(self) -> sqlite3.Connection:
         """Open a new connection to the file, with the extension loaded."""
         return self._prepared(sqlite3.connect(self.path))
+
+    def _result_in(self, status: dict[str, Any]) -> Any:
+        """Return the result of a job that is done."""
+        return status["result"]
 
     def _connect_worker(self) -> WorkerConnection:
         return self._prepared(WorkerConnection(self.path))

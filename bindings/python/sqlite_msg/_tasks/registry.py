@@ -20,6 +20,12 @@ class Registry(Database):
         """The key is the topic."""
         return {}
 
+    def _result_in(self, status: dict[str, Any]) -> Any:
+        task = self._tasks.get(status["topic"])
+        if task and task._conversion:
+            return task._conversion.result.load(status["result"], f"the stored result of the task {task.name!r}")
+        return super()._result_in(status)
+
     def _declare(self, db: sqlite3.Connection) -> None:
         """Store the tasks' schedules, and the policy that keeps their history."""
         stored = {name for (name,) in query(db, "SELECT name FROM msg_schedules")}

@@ -26,6 +26,16 @@ class TaskSteps(Steps):
         super().__init__(attempt)
         self._task, self._shares_loop = task, shares_loop
 
+    def _dump(self, name: str, function: Callable[[], object], result: object) -> object:
+        if self._task and self._task._conversion:
+            return self._task._conversion.result_of(function).dump(result, f"the result of the step {name!r}")
+        return result
+
+    def _load(self, name: str, function: Callable[[], object], stored: Any) -> Any:
+        if self._task and self._task._conversion:
+            return self._task._conversion.result_of(function).load(stored, f"the stored result of the step {name!r}")
+        return stored
+
     def _progress_connection(self) -> sqlite3.Connection | None:
         return None if self._shares_loop and running_loop() else super()._progress_connection()
 

@@ -3,25 +3,33 @@
 import inspect
 import re
 import sqlite3
-import sys
 import uuid
-from collections.abc import Callable, Iterable
+import weakref
+from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
 from dataclasses import dataclass
-from functools import lru_cache, update_wrapper
-from typing import Any, Generic, ParamSpec, TypeVar
+from functools import update_wrapper
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
 
 from .._client.connection import query
 from .._client.hosts import AsyncHost, Host, write_on, write_on_async
 from .._client.json_values import check_json, json_copy
 from .._client.messages import enqueue
 from .._client.options import checked_duration, encode_options
+from .._work.attempt import Attempt, Reject, is_write_cursor
 from .calls import PREFIX, all_or_nothing, warn_of_unknown
 from .database import Database, open_queue
+from .parameters import UnusableAnnotation, argument_check
+from .running import Running, running
 from .task_job import TaskJob
+
+if TYPE_CHECKING:
+    from .conversion import Conversion
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_ADVICE = "Or annotate the parameters, and give Tasks() or this task pydantic=True."
 
 
 class Task(Generic[P, R]):
@@ -33,6 +41,7 @@ class Task(Generic[P, R]):
         function: Callable[P, R],
         name: str | None,
         schedule: str | None,
+        pydantic: bool,
         options: dict[str, object],
     ) -> None:
         if not callable(function):
@@ -48,7 +57,12 @@ class Task(Generic[P, R]):
         self.topic = PREFIX + self.name
         self._tasks = tasks
         self._function = function
-        self._check_arguments = _argument_check(self.name, function)
+        self._check_arguments = argument_check(self.name, function)
+        self._conversion: Conversion | None = None
+        if pydantic:
+            from . import conversion  # pydantic is optional.
+
+            self._conversion = conversion.Conversion(self.name, function)
         self._schedule = schedule
         self._options = dict(options)  # One decorator may register several functions.
         self._timeout_ms = checked_timeout(self._options.pop("timeout_ms", None))
@@ -71,7 +85,7 @@ class Task(Generic[P, R]):
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> "Call":
         """Describe a call for another task's after(), without enqueueing it."""
-        return Call(self, json_copy(self._value_of(args, kwargs), f"the arguments of the task {self.name!r}"))
+        return Call(self, json_copy(self._value_of(args, kwargs), f"the arguments of the task {self.name!r}", _ADVICE))
 
     def using(self, **options: object) -> "Task[P, R]":
         """Return this task with another timeout_ms or other options of a send."""
@@ -92,11 +106,49 @@ class Task(Generic[P, R]):
 
     def _run(self, args: list[Any], kwargs: dict[str, Any]) -> object:
         """Call the function with a job's stored arguments, and return the job's result or an awaitable of it."""
-        return self(*args, **kwargs)
+        if not self._conversion:
+            return self(*args, **kwargs)
+        try:
+            self._check_arguments(len(args), *kwargs)
+            args, kwargs = self._conversion.arguments(args, kwargs, dump=False)
+        except UnusableAnnotation:
+            raise  # A later deployment can mend this, so the job is retried.
+        except TypeError as error:
+            raise Reject(str(error)) from None
+        attempt = cast(Running, running.get()).job._attempt
+        value = self(*args, **kwargs)
+        if not inspect.isawaitable(value):
+            return self._job_result(attempt, value)
+        awaitable = self._await_job_result(attempt, value)
+        if inspect.iscoroutine(value):
+            weakref.finalize(awaitable, value.close)  # The worker may close `awaitable` without starting it.
+        return awaitable
+
+    async def _await_job_result(self, attempt: Attempt, value: Awaitable[object]) -> object:
+        return self._job_result(attempt, await value)
+
+    def _job_result(self, attempt: Attempt, value: object) -> object:
+        """Leave out a result that cannot be converted. An error would run the task again."""
+        if getattr(attempt, "completion", None) or is_write_cursor(value):
+            return value
+        try:
+            return self._dump_result(value)
+        except Exception as error:  # The conversion runs the application's validators.
+            attempt._warn_of_result(error)
+            return None
+
+    def _dump_result(self, value: object) -> object:
+        """Return the stored form of a result, or raise TypeError if it does not fit the function's annotation."""
+        form = self._conversion and self._conversion.result
+        if not form or value is None or not (form.adapter or form.problem):
+            return value
+        return form.dump(value, f"the result of the task {self.name!r}")
 
     def _value_of(self, args: tuple[object, ...], kwargs: dict[str, object]) -> dict[str, object]:
         self._check_arguments(len(args), *kwargs)
         value: dict[str, object] = {"args": args, "kwargs": kwargs}
+        if self._conversion:
+            value["args"], value["kwargs"] = self._conversion.arguments(args, kwargs, dump=True)
         if self._call_timeout_ms is not None:
             value["timeout_ms"] = self._call_timeout_ms
         return value
@@ -105,7 +157,7 @@ class Task(Generic[P, R]):
         self, db: sqlite3.Connection, args: tuple[object, ...], kwargs: dict[str, object]
     ) -> TaskJob:
         value = self._value_of(args, kwargs)
-        check_json(value, f"the arguments of the task {self.name!r}")
+        check_json(value, f"the arguments of the task {self.name!r}", _ADVICE)
         return self._enqueue(db, value)
 
     def _enqueue(self, db: sqlite3.Connection, value: dict[str, object]) -> TaskJob:
@@ -151,23 +203,3 @@ class Call:
 
 def checked_timeout(value: object) -> int | str | None:
     return None if value is None else checked_duration("timeout_ms", value, 1)
-
-
-def _argument_check(name: str, function: Callable[..., object]) -> Callable[..., None]:
-    """Return a function that takes a call's number of positional arguments and its keywords, and refuses a misfit."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        # Annotations stay unevaluated, because they may name what only a type checker imports.
-        signature = inspect.signature(function, annotation_format=Format.STRING)
-    else:
-        signature = inspect.signature(function)
-
-    @lru_cache
-    def check(count: int, *keywords: str) -> None:
-        try:
-            signature.bind(*range(count), **dict.fromkeys(keywords))
-        except TypeError as error:
-            raise TypeError(f"The task {name!r} cannot be called this way: {error}.") from None
-
-    return check

@@ -8,7 +8,7 @@ from typing import Any
 
 from .._client.connection import load, query
 from .._client.options import Duration
-from .._client.results import cancel, is_id, poll_for_result, status, wait_for_result
+from .._client.results import cancel, is_id, poll_until_done, status, wait_until_done
 from .._client.shared_reader import SharedReader
 from .calls import PATTERN, keep_history
 from .database import Database
@@ -40,11 +40,12 @@ class TaskJob:
         """Wait for the function's return value. Raise JobFailed, ResultTruncated or TimeoutError without it."""
         with ExitStack() as stack:
             connection = cache(lambda: stack.enter_context(closing(self._connect_to_read())))
-            return wait_for_result(connection, self.id, timeout_ms)
+            return self._tasks._result_in(wait_until_done(connection, self.id, timeout_ms))
 
     async def result_async(self, timeout_ms: Duration | None = None) -> Any:
         """Do what result() does without blocking the event loop. All waits of one Tasks share a connection."""
-        return await poll_for_result(SharedReader(self._tasks, self._connect_to_read), self.id, timeout_ms)
+        reader = SharedReader(self._tasks, self._connect_to_read)
+        return self._tasks._result_in(await poll_until_done(reader, self.id, timeout_ms))
 
     def cancel(self) -> bool:
         """Cancel the job at once, and return whether it was unfinished.

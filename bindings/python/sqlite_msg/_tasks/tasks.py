@@ -25,6 +25,7 @@ class Tasks(Registry):
 
     target and settings: as for load().
     on_connect: prepares each connection that this object opens, for example with pragmas.
+    pydantic: converts the tasks' arguments, results and step results by their annotations.
     """
 
     @overload
@@ -32,7 +33,14 @@ class Tasks(Registry):
 
     @overload
     def task(
-        self, function: None = None, /, *, name: str | None = None, schedule: str | None = None, **options: object
+        self,
+        function: None = None,
+        /,
+        *,
+        name: str | None = None,
+        schedule: str | None = None,
+        pydantic: bool | None = None,
+        **options: object,
     ) -> Callable[[Callable[P, R]], Task[P, R]]: ...
 
     def task(
@@ -42,17 +50,19 @@ class Tasks(Registry):
         *,
         name: str | None = None,
         schedule: str | None = None,
+        pydantic: bool | None = None,
         **options: object,
     ) -> object:
         """Register a function. Use this as a decorator, with or without arguments.
 
         name: what jobs call the task. The default is the function's name, without its module.
         schedule: a cron expression. Workers then call the function without arguments at each tick.
+        pydantic: whether to convert this task's values by their annotations. The default is that of Tasks().
         options: timeout_ms, and the options of a send.
         """
 
         def register(function: Callable[P, R]) -> Task[P, R]:
-            task = Task(self, function, name, schedule, options)
+            task = Task(self, function, name, schedule, self._pydantic if pydantic is None else pydantic, options)
             if self._tasks.setdefault(task.topic, task) is not task:
                 raise ValueError(f"A task named {task.name!r} exists. Give one of them a name=.")
             return task
