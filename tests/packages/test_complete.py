@@ -52,7 +52,8 @@ class WithEngine(test_threads.Threaded):
 
         is_async = asyncio.iscoroutinefunction(function)
         task_options = {name: options.pop(name) for name in ["timeout_ms"] if name in options}
-        job = self.enqueue(self.task(call_async if is_async else lambda: function(self.tasks.current_job), **task_options))
+        task = self.task(call_async if is_async else lambda: function(self.tasks.current_job), **task_options)
+        job = self.enqueue(task)
         self.logs.clear()
         self.drain(**options)
         return job
@@ -337,9 +338,23 @@ class Local(WithEngine):
             with Session(self.engine) as session, session.begin():
                 job.complete(session, result=Decimal(1))
 
-        for pattern, task in ("cannot be stored", unstorable), ("Pass it to", lambda job: self.complete(job, None) or 5):
+        def returns(job):
+            self.complete(job, None)
+            return 5
+
+        for pattern, task in ("cannot be stored", unstorable), ("Pass it to", returns):
             self.assertIsNone(self.run_task(task).result("60s"))
             self.assertRegex(*self.messages(logging.WARNING), pattern)
+
+    def test_pydantic_converts_the_result(self):
+        def price() -> Decimal:
+            with self.engine.begin() as connection:
+                self.tasks.current_job.complete(connection, result=Decimal("9.90"))
+            return Decimal("9.90")
+
+        job = self.enqueue(self.task(price, pydantic=True))
+        self.drain()
+        self.assertEqual((repr(job.result("60s")), self.messages(logging.WARNING)), ("Decimal('9.90')", []))
 
     def test_a_step_whose_result_cannot_be_stored_makes_a_dead_letter(self):
         def task(job):

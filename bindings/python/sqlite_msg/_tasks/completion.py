@@ -36,6 +36,6 @@ class TaskCompletion(Completion):
     def _stored_form(self, result: object) -> object:
         try:
             return None if result is None else self._tasks._tasks[self._job.topic]._dump_result(result)
-        except (TypeError, ValueError) as error:
+        except Exception as error:  # The conversion runs the application's validators.
             self._attempt.warn_of_result(error)
             return None

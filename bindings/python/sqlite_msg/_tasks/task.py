@@ -129,12 +129,12 @@ class Task(Generic[P, R]):
 
     def _job_result(self, attempt: Attempt, value: object) -> object:
         """Leave out a result that cannot be converted. An error would run the task again."""
-        if getattr(attempt, "completion", None) or is_write_cursor(value):
+        if attempt.completion or is_write_cursor(value):
             return value
         try:
             return self._dump_result(value)
         except Exception as error:  # The conversion runs the application's validators.
-            attempt._warn_of_result(error)
+            attempt.warn_of_result(error)
             return None
 
     def _dump_result(self, value: object) -> object:
