@@ -16,6 +16,7 @@ SQLITE_EXTENSION_INIT1
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
 #include "ext/connection/temp.h"
+#include "ext/functions/doctor.h"
 #include "ext/functions/functions.h"
 #include "ext/monitor/monitor.h"
 #include "ext/transaction/aside.h"
@@ -25,6 +26,7 @@ SQLITE_EXTENSION_INIT1
 #include "store/health.h"
 #include "store/local/db/connect.h"
 #include "store/local/db/host.h"
+#include "store/local/db/lock_probe.h"
 #ifdef MSG_HAVE_MONGODB
 #include "store/local/outbox/table.h"
 #include "store/mongo/destination.h"
@@ -175,6 +177,12 @@ static void bind_aside_local(msg_opened *o) {
 static void close_local(msg_opened *o) {
   msg_free(o->host);
   msg_free(o->schema);
+}
+
+static int stays_locked(msg_connection *c, const char *schema, bool *locked, msg_err *err) {
+  const msg_host host = {
+      .db = c->db, .schema = schema, .interrupted = msg_nested_interrupted, .arg = c};
+  return msg_local_stays_locked(&host, locked, err);
 }
 
 /* msg_file(schema) tells the packages whether and how a second connection may open a database. */
@@ -335,6 +343,7 @@ static void setup(void) {
   msg_pattern_set_glob(glob);
   msg_pattern_set_warn(msg_log_warning);
   msg_connection_set_adapters(ADAPTERS, sizeof ADAPTERS / sizeof ADAPTERS[0]);
+  msg_doctor_set_lock_probe(stays_locked);
   /* The first handler runs last, and so after the dispatch buffer has stored its claimed jobs. */
   (void)msg_at_exit(keep_leases_at_exit);
 }

@@ -119,6 +119,27 @@ static int tell_unattended_outbox(const struct examination *x, msg_err *err) {
               "only a node on that MongoDB queue shows and delivers them: open one on this file");
 }
 
+static msg_lock_probe stays_locked;
+
+void msg_doctor_set_lock_probe(msg_lock_probe probe) {
+  stays_locked = probe;
+}
+
+/* A node on MongoDB needs the write lock too, for its outbox. */
+static int tell_write_lock(const struct examination *x, bool *locked, msg_err *err) {
+  const char *schema = NULL;
+  if (x->o)
+    schema = x->o->channel ? x->o->channel->settings.outbox_file : x->o->schema;
+  int rc = stays_locked(x->c, schema ? schema : "main", locked, err);
+  if (rc != MSG_OK || !*locked)
+    return rc;
+  return tell(x, "write lock", "another connection has kept the file locked for over a second",
+              "a job or request keeps a write transaction open during slow work, so all other "
+              "writers wait: commit before the slow work. In a Python task, use your own "
+              "connection or engine, and finish with job.complete(). The worker's log names a job "
+              "that holds the lock for more than a second");
+}
+
 static int tell_connection(const struct examination *x, msg_err *err) {
   int rc = tell_trust(x, err);
   if (rc == MSG_OK)
@@ -318,11 +339,17 @@ int msg_doctor_rows(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err
       *err = found;
     return opened;
   }
+  bool locked = false;
   int rc = tell_process(&x, err);
+  if (rc == MSG_OK)
+    rc = tell_write_lock(&x, &locked, err);
   if (rc == MSG_OK)
     rc = tell_connection(&x, err);
   if (rc == MSG_OK)
     rc = opened == MSG_OK ? tell_store(&x, err) : tell(&x, "store", "not open", found.text);
+  /* With a rollback journal, a large or exclusive transaction keeps readers out as well. */
+  if (rc == MSG_BUSY && locked)
+    rc = tell(&x, "store", "not readable", err ? err->text : NULL);
   if (rc == MSG_OK)
     rc = msg_engine_cursors(tell_cursor, &x, err);
   return rc;
