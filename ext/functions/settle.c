@@ -10,6 +10,7 @@
 #include "ext/host/values.h"
 #include "ext/transaction/renewing.h"
 #include "ext/worker/yield.h"
+#include "model/unknown_task.h"
 
 typedef char token_text[MSG_OID_HEX + 1];
 
@@ -319,5 +320,13 @@ int msg_run_snooze(msg_invocation *in, msg_err *err) {
       msg_arg_int(in->argv[1], "msg_snooze: delay_ms", 0, MSG_DURATION_MAX_MS, &how.delay_ms, err);
   if (how.delay_ms == 0)
     how.delay_ms = MSG_DELAY_REQUEUE;
-  return run(in, rc, 2, &how, err);
+  msg_value task = {0};
+  msg_str reason = MSG_STR_INIT;
+  if (rc == MSG_OK && msg_in_has(in, 3) && (rc = msg_arg_report(in->argv[3], &task, err)) == MSG_OK)
+    msg_str_appendf(&reason, MSG_REASON_UNKNOWN_TASK "%s", task.p);
+  how.reason = reason.s;
+  rc = run(in, reason.nomem ? msg_err_nomem(err) : rc, 2, &how, err);
+  msg_str_clear(&reason);
+  msg_value_clear(&task);
+  return rc;
 }

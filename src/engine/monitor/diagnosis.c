@@ -7,9 +7,10 @@
 
 #include "base/real.h"
 #include "engine/monitor/evidence.h"
+#include "model/unknown_task.h"
 
 enum { STALLED_MS = 60000 };
-static const char NO_WORKER[] = "no_worker", UNKNOWN[] = "unknown";
+static const char NO_WORKER[] = "no_worker", UNKNOWN_TASK[] = "unknown_task", UNKNOWN[] = "unknown";
 
 typedef struct finding {
   msg_str text, advice;
@@ -119,6 +120,24 @@ static const char *paused(const msg_evidence *e, finding *f) {
   msg_str_appendf(&f->text, "It is paused by the policy '%s'", e->policy_name);
   msg_advise_resuming(&f->advice, e->policy_name);
   return "paused";
+}
+
+static void append_unknown_tasks(const msg_evidence *e, msg_str *text, const char *start) {
+  long long jobs = e->unknown_tasks.jobs;
+  msg_str_appendf(text, "%s %lld %s because no worker that claimed %s", start, jobs,
+                  jobs == 1 ? "job waits" : "jobs wait",
+                  jobs == 1 ? "it knows its task" : "them knows their task");
+}
+
+static const char *unknown_task(const msg_evidence *e, finding *f) {
+  if (!e->unknown_tasks.dominate)
+    return NULL;
+  append_unknown_tasks(e, &f->text, "At least");
+  append_sql(&f->advice,
+             "start a worker that has imported the task, or cancel its jobs; to see which task it "
+             "is, run SELECT DISTINCT reason FROM msg_messages WHERE topic = ",
+             e->count.name, " AND reason GLOB '" MSG_REASON_UNKNOWN_TASK "*';");
+  return UNKNOWN_TASK;
 }
 
 static const char *failing(const msg_evidence *e, finding *f) {
@@ -246,15 +265,18 @@ static int diagnose(void *arg, const msg_evidence *e) {
   const receiver *to = arg;
   finding f = {0};
   const char *cause;
-  if (!(cause = paused(e, &f)) && !(cause = unclaimed(e, &f)) && !(cause = failing(e, &f)) &&
-      !(cause = limited(e, &f)))
+  if (!(cause = paused(e, &f)) && !(cause = unknown_task(e, &f)) && !(cause = unclaimed(e, &f)) &&
+      !(cause = failing(e, &f)) && !(cause = limited(e, &f)))
     cause = slow(e, &f);
+  if (cause != UNKNOWN_TASK && e->unknown_tasks.jobs > 0)
+    append_unknown_tasks(e, &f.text, "; also, at least");
   if (e->policy->high_water > 0 && e->count.depth >= e->policy->high_water)
     msg_str_appendf(&f.text, "; it is also full, at high_water = %lld",
                     (long long)e->policy->high_water);
   msg_str_append(&f.text, ".");
-  const msg_diagnosis diagnosis = {e->count.name, cause, f.text.s, f.advice.s,
-                                   cause == NO_WORKER && e->oldest_age_ms >= STALLED_MS};
+  bool stalled = (cause == NO_WORKER && e->oldest_age_ms >= STALLED_MS) ||
+                 (cause == UNKNOWN_TASK && e->unknown_tasks.oldest_age_ms >= STALLED_MS);
+  const msg_diagnosis diagnosis = {e->count.name, cause, f.text.s, f.advice.s, stalled};
   int rc = f.text.nomem || f.advice.nomem ? MSG_NOMEM : to->fn(to->arg, &diagnosis);
   msg_str_clear(&f.text);
   msg_str_clear(&f.advice);

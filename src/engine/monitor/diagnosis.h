@@ -8,7 +8,7 @@ typedef struct msg_diagnosis {
   const char *topic, *cause;
   const char *explanation; /* This is one sentence with its full stop. */
   const char *advice;      /* It may end with an SQL statement. It is NULL if no action is due. */
-  bool stalled;            /* The topic has had no worker for longer than one needs to start. */
+  bool stalled;            /* Its jobs have lacked a worker for longer than one needs to start. */
 } msg_diagnosis;
 
 /* Receives a borrowed diagnosis. A non-zero return stops the listing. */

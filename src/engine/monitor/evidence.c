@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "engine/monitor/history.h"
 #include "engine/node/serving.h"
+#include "model/unknown_task.h"
 
 enum {
   OVERDUE_MS = 10000,
@@ -62,7 +63,7 @@ static msg_filter filter_of(char **topic, enum msg_state state) {
   filter.states = 1U << (unsigned)state;
   filter.bare = filter.jobs = true;
   filter.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(OWNER) |
-                    MSG_FIELD_BIT(ATTEMPTS) | MSG_FIELD_BIT(REASON));
+                    MSG_FIELD_BIT(ATTEMPTS) | MSG_FIELD_BIT(REASON) | MSG_FIELD_BIT(TIMESTAMP));
   return filter;
 }
 
@@ -94,20 +95,66 @@ static int find_overdue(const survey *s, msg_evidence *e, msg_err *err) {
   return each_job(s, &filter, note_overdue, &e->group_overdue, err);
 }
 
-static int note_failure(void *failed, const msg_message *job) {
-  *(int64_t *)failed += job->attempts > 0 && job->reason;
-  return MSG_OK;
+typedef struct reasons {
+  int64_t failed, unknown_tasks;
+  int64_t first_sent_ms; /* This is the earliest send among the unknown tasks. */
+} reasons;
+
+static int note_reason(void *arg, const msg_message *job) {
+  reasons *found = arg;
+  if (!msg_reason_is_unknown_task(job->reason))
+    found->failed += job->attempts > 0 && job->reason;
+  else if (found->unknown_tasks++ == 0 || job->timestamp_ms < found->first_sent_ms)
+    found->first_sent_ms = job->timestamp_ms;
+  return found->unknown_tasks < ROWS_MAX ? MSG_OK : MSG_NOTFOUND;
 }
 
-/* Estimates how many of the `total` jobs in a state have failed. */
-static int estimate_failed(const survey *s, msg_evidence *e, enum msg_state state, int64_t total,
-                           int64_t *estimate, msg_err *err) {
+/* Counts the reasons of the first jobs of the `total` in a state. */
+static int count_reasons(const survey *s, msg_evidence *e, enum msg_state state, int64_t total,
+                         reasons *out, msg_err *err) {
   msg_filter filter = filter_of(&e->count.name, state);
   filter.limit = ROWS_MAX;
-  int64_t failed = 0;
-  int rc = total > 0 ? each_job(s, &filter, note_failure, &failed, err) : MSG_OK;
-  e->failed += failed;
-  *estimate = total > ROWS_MAX ? failed * total / ROWS_MAX : failed;
+  return total > 0 ? each_job(s, &filter, note_reason, out, err) : MSG_OK;
+}
+
+static int64_t extrapolate(int64_t counted, int64_t total) {
+  return total > ROWS_MAX ? counted * total / ROWS_MAX : counted;
+}
+
+/* A few postponed jobs can hide among many that were scheduled for later. */
+static int find_unknown_tasks(const survey *s, msg_evidence *e, reasons *out, msg_err *err) {
+  msg_filter filter = filter_of(&e->count.name, MSG_STATE_DELAYED);
+  msg_value from = msg_value_text(MSG_REASON_UNKNOWN_TASK);
+  msg_value to = msg_value_text(MSG_REASON_UNKNOWN_TASK_END);
+  msg_term terms[] = {{.field = MSG_FIELD_REASON, .op = MSG_TERM_GE, .values = &from, .n = 1},
+                      {.field = MSG_FIELD_REASON, .op = MSG_TERM_LT, .values = &to, .n = 1}};
+  filter.terms = terms;
+  filter.term_count = sizeof terms / sizeof *terms;
+  return each_job(s, &filter, note_reason, out, err);
+}
+
+/* The reason of a ready job no longer holds it back, since a newer worker may be the next. */
+static int weigh_reasons(const survey *s, msg_evidence *e, bool overdue, msg_err *err) {
+  reasons delayed = {0}, ready = {0};
+  int rc = count_reasons(s, e, MSG_STATE_DELAYED, e->count.delayed, &delayed, err);
+  if (rc == MSG_OK && overdue)
+    rc = count_reasons(s, e, MSG_STATE_READY, e->count.ready, &ready, err);
+  int64_t retries = extrapolate(delayed.failed, e->count.delayed);
+  int64_t due_retries = extrapolate(ready.failed, e->count.ready);
+  int64_t postponed = extrapolate(delayed.unknown_tasks, e->count.delayed);
+  e->failed = delayed.failed + ready.failed;
+  /* Jobs that were only scheduled for later count on neither side. */
+  e->mostly_failed =
+      e->failed > 0 && retries + due_retries >= e->count.ready - due_retries + e->count.claimed;
+
+  if (rc == MSG_OK && postponed == 0 && e->count.delayed > ROWS_MAX)
+    rc = find_unknown_tasks(s, e, &delayed, err);
+  if (delayed.unknown_tasks > 0) {
+    e->unknown_tasks.jobs = delayed.unknown_tasks;
+    e->unknown_tasks.oldest_age_ms = s->now_ms - delayed.first_sent_ms;
+    e->unknown_tasks.dominate =
+        !(overdue || e->mostly_failed) || postponed > retries + e->count.ready + e->count.blocked;
+  }
   return rc;
 }
 
@@ -127,18 +174,11 @@ static int keep_backlogs(survey *s, msg_err *err) {
   size_t kept = 0;
   for (size_t i = 0; i < s->n; i++) {
     msg_evidence e = s->topics[i];
-    int64_t delayed = 0, ready = 0;
     int rc = find_overdue(s, &e, err);
     bool overdue = e.ready_overdue || e.group_overdue;
-    if (rc == MSG_OK)
-      rc = estimate_failed(s, &e, MSG_STATE_DELAYED, e.count.delayed, &delayed, err);
-    if (rc == MSG_OK && overdue)
-      rc = estimate_failed(s, &e, MSG_STATE_READY, e.count.ready, &ready, err);
-    if (rc != MSG_OK)
+    if (rc != MSG_OK || (rc = weigh_reasons(s, &e, overdue, err)) != MSG_OK)
       return rc;
-    /* Jobs that were only scheduled for later count on neither side. */
-    e.mostly_failed = e.failed > 0 && delayed + ready >= e.count.ready - ready + e.count.claimed;
-    if (overdue || e.mostly_failed)
+    if (overdue || e.mostly_failed || e.unknown_tasks.jobs > 0)
       s->topics[kept++] = e;
   }
   s->n = kept;

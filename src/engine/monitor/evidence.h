@@ -1,7 +1,7 @@
 /* evidence.h - finds the topics that have a backlog, and reads the facts that can explain it.
  *
- * A topic has a backlog once a job has waited ten seconds, or while at least half of its work is
- * failed jobs that wait for a retry. */
+ * A topic has a backlog once a job has waited ten seconds, while at least half of its work is
+ * failed jobs that wait for a retry, or while a job is postponed because its task is unknown. */
 #ifndef MSG_ENGINE_MONITOR_EVIDENCE_H
 #define MSG_ENGINE_MONITOR_EVIDENCE_H
 
@@ -19,6 +19,11 @@ typedef struct msg_evidence {
   bool group_overdue; /* Only a job that is blocked by its group has. */
   int64_t failed;     /* At least this many jobs have failed and wait for a retry. */
   bool mostly_failed;
+  struct {
+    int64_t jobs;          /* At least this many are postponed by workers that lack their task. */
+    int64_t oldest_age_ms; /* The first of these was sent so long ago. */
+    bool dominate;         /* They are the only backlog, or the larger part of it. */
+  } unknown_tasks;
 
   struct {
     int64_t all, done, dead, lost, span_ms;

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/outbox/channel.h"
+#include "model/unknown_task.h"
 
 /* No watch reports the end of a job, so a wait polls after a tenth of the time that it has lasted.
  * The longest pause lets an interrupt end the wait within 100 ms. */
@@ -173,7 +174,7 @@ static int look_at_store(msg_use *u, msg_session *session, bool durable, search 
     const msg_run run = run_so_far(&job);
     live = true;
     rc = set_status(s->out, msg_state_name(job.state), &run, s->err);
-    if (rc == MSG_OK && job.reason)
+    if (rc == MSG_OK && job.reason && !msg_reason_is_unknown_task(job.reason))
       rc = look_at_runs(u, session, &job, s);
     if (rc == MSG_AUTH) /* The runs only add details to the state of a job that still exists. */
       rc = MSG_OK;

@@ -110,6 +110,14 @@ class Advice(Queue):
             self.settle(topic, action, 3)
         self.assertEqual(self.follow(backlog("failing"), ends=False), [("broken", 3)])
 
+    @follows("run SELECT DISTINCT reason")
+    def test_an_unknown_task(self) -> None:
+        for topic, text in (TOPIC, "one"), (TOPIC, "one"), ("unrelated", "other"):
+            self.add(topic, 1)
+            self.postpone(topic, text)
+        query = backlog("unknown_task") + " AND topic <> 'unrelated'"
+        self.assertEqual(self.follow(query, ends=False), [("unknown_task: one",)])
+
     @follows("UPDATE msg_policies SET max_claimed")
     def test_max_claimed(self) -> None:
         self.policy(TOPIC, max_claimed=1, high_water=50)

@@ -24,6 +24,10 @@ class Queue(support.Case):
         for job in self.n.claims(topic, count, HOUR_MS):
             self.n.rows(sql, job["id"], job["token"], action, "broken" if action in ("retry", "reject") else None)
 
+    def postpone(self, topic: str, text: str = "invoice", count: int = 1) -> None:
+        for job in self.n.claims(topic, count, HOUR_MS):
+            self.assertEqual(self.n.one("SELECT msg_snooze(?, '1h', ?, ?)", job["id"], job["token"], text), 1)
+
     def policy(self, topic: str, **limits: object) -> None:
         sql = f"INSERT INTO msg_policies(topic, {', '.join(limits)}) VALUES (?{', ?' * len(limits)})"
         self.n.rows(sql, topic, *limits.values())
@@ -128,6 +132,58 @@ class Causes(Queue):
         self.settle("b", "ack")
         self.settle("b", "reject", 2)
         self.check("b", "failing", "2 of 3")
+
+    def test_an_unknown_task_is_a_warning_after_a_minute(self) -> None:
+        id = self.n.enqueue("a", max_attempts=1)
+        self.postpone("a")
+        job = self.n.rows("SELECT state, attempts, reason FROM msg_jobs WHERE id = ?", id)
+        self.assertEqual(job, [("delayed", 0, "unknown_task: invoice")])
+        self.check("a", "unknown_task", r"^At least 1 job waits because no worker that claimed it knows its task\.$")
+        findings = "SELECT item, advice NOT NULL FROM msg_doctor WHERE value LIKE 'a: %'"
+        self.assertEqual(self.n.rows(findings), [("backlog", 0)])
+        clock.advance(61_000)
+        self.assertEqual(self.n.rows(findings), [("stalled topic", 1)])
+        clock.advance(2 * HOUR_MS)
+        self.assertEqual(self.n.column("SELECT cause FROM msg_backlogs WHERE explanation LIKE '%its task%'"), [])
+
+    def test_the_next_claim_removes_the_reason_of_an_unknown_task(self) -> None:
+        self.policy("a", keep_ms="1d", backoff_ms=0)
+        id = self.n.enqueue("a")
+        self.n.rows("SELECT msg_retry(id, 'broken', token, 'traceback') FROM msg_claim('a')")
+        self.postpone("a")
+        status = "SELECT s ->> 'state', s ->> 'error', s ->> 'detail' FROM (SELECT msg_status(?) AS s)"
+        self.assertEqual(self.n.rows(status, id), [("delayed", "unknown_task: invoice", None)])
+        self.check("a", "unknown_task", "1 job waits")
+        self.n.rows("UPDATE msg_jobs SET state = 'ready'")
+        self.assertEqual(self.n.claim("a")["attempts"], 2)
+        self.assertEqual(self.n.rows(status, id), [("claimed", None, None)])
+        self.n.rows("SELECT msg_snooze(?, '1h')", id)
+        self.assertEqual(self.n.rows("SELECT state, reason FROM msg_jobs"), [("delayed", None)])
+        self.assertEqual(self.n.rows("SELECT * FROM msg_backlogs"), [])
+        self.assertEqual(self.n.column("SELECT error FROM msg_runs"), ["broken"])
+
+    def test_a_late_postponement_leaves_the_lost_run_alone(self) -> None:
+        self.policy("a", keep_ms="1d")
+        self.n.enqueue("a")
+        job = self.n.claim("a")
+        clock.advance(HOUR_MS)
+        support.until(lambda: self.n.claim("a"))
+        self.assertEqual(self.n.one("SELECT msg_snooze(?, 1, ?, 'invoice')", job["id"], job["token"]), 0)
+        self.assertEqual(self.n.column("SELECT error FROM msg_runs"), ["the lease ended"])
+
+    def test_an_unknown_task_is_found_among_scheduled_jobs(self) -> None:
+        sql = "INSERT INTO msg_jobs(topic, deliver_at) SELECT 'a', ? FROM json_each(?)"
+        self.n.rows(sql, clock.now_ms() + HOUR_MS // 2, str([0] * 250))
+        self.n.enqueue("a")
+        self.postpone("a")
+        self.check("a", "unknown_task", "1 job waits")
+
+    def test_unknown_tasks_do_not_hide_a_larger_backlog(self) -> None:
+        self.add("a", 5)
+        self.postpone("a", count=2)
+        self.policy("a", max_claimed=1)
+        self.serve("a")
+        self.check("a", "max_claimed", "; also, at least 2 jobs wait because no worker that claimed them knows")
 
 
 class Views(Queue):

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import NoReturn
 
 from .._client.connection import query, refusal_of_option
-from .._work.attempt import Snooze
+from .._work.endings import UnknownTask
 from .._work.transaction import commit, is_autocommit, rollback
 
 _log = logging.getLogger("sqlite_msg")
@@ -61,7 +61,7 @@ class UnknownTasks:
         if name not in self._met_at:
             _log.warning("%s For an hour, its jobs wait for a newer worker without losing an attempt.", error)
         if now - self._met_at.setdefault(name, now) < _UNKNOWN_S:
-            raise Snooze(_UNKNOWN_DELAY_MS) from error
+            raise UnknownTask(_UNKNOWN_DELAY_MS, error) from error
         raise error
 
 

@@ -19,6 +19,14 @@ _LEAST_ROOM_BYTES = 2**20  # A file that can grow by less than this counts as fu
 _DAMAGE = (errors.CORRUPT, errors.NOTADB, errors.IOERR)
 
 
+class UnknownTask(Snooze):
+    """The worker lacks the job's task. The job shows the text of `error` as its reason while it waits."""
+
+    def __init__(self, delay_ms: int, error: LookupError) -> None:
+        super().__init__(delay_ms)
+        self.text = reason_of(error).partition(": ")[2]
+
+
 @dataclass(frozen=True)
 class Ending:
     """How to settle a job whose handler, callback or commit has raised `error`."""
@@ -39,6 +47,8 @@ def ending_of(
 ) -> Ending:
     snooze = "SELECT msg_snooze(?1, ?3, ?2)"
     error = _decision_in(error) or error
+    if isinstance(error, UnknownTask):
+        return Ending(error, "snoozed", "SELECT msg_snooze(?1, ?3, ?2, ?4)", (error.delay_ms, error.text))
     if isinstance(error, Snooze):
         try:
             return Ending(error, "snoozed", snooze, (_delay_ms(error),))

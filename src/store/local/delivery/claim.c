@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/str.h"
+#include "model/unknown_task.h"
 #include "store/local/db/reading.h"
 #include "store/local/delivery/candidates.h"
 #include "store/local/lifecycle/counters.h"
@@ -205,11 +206,20 @@ static int bury_poison(msg_local_session *s, struct claiming *c, msg_err *err) {
 
 /* ---- leasing ---- */
 
+static int forget_unknown_task(msg_local_session *s, msg_message *m, msg_err *err) {
+  if (!msg_reason_is_unknown_task(m->reason))
+    return MSG_OK;
+  msg_free(m->reason);
+  m->reason = NULL;
+  return msg_local_exec(s, "UPDATE @.msg_store_message SET reason = NULL WHERE seq = ?1", NULL, err,
+                        "i", m->seq);
+}
+
 /* As the row will be. */
 static int show_lease(msg_local_session *s, const struct claiming *c, msg_message *m,
                       msg_err *err) {
   int rc = msg_local_lapsed_last(s, m, &m->was_lost, err);
-  if (rc != MSG_OK)
+  if (rc != MSG_OK || (rc = forget_unknown_task(s, m, err)) != MSG_OK)
     return rc;
   m->owner = c->claim->brief ? NULL : msg_strdup(c->actor->node);
   if (!m->owner && !c->claim->brief)

@@ -155,7 +155,8 @@ static int settle_item(msg_local_session *s, struct settling *w, msg_settle_item
   else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_EXTEND && w->how->allow_lapsed)
     rc = msg_local_lapsed_restore(s, w->actor, item, w->now_ms,
                                   msg_clock_add(w->now_ms, w->how->lease_ms), err);
-  else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_RELEASE && w->how->reason)
+  else if (rc == MSG_NOTFOUND && w->how->verb == MSG_SETTLE_RELEASE && w->how->reason &&
+           !w->how->refund)
     return msg_local_runs_amend(s, item, w->how, err);
   if (rc == MSG_OK && w->how->verb == MSG_SETTLE_ACK)
     rc = msg_local_count(s, found.queue, found.topic, MSG_FIGURE_ACKED, 1, err);

@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "base/process.h"
+#include "model/unknown_task.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_topics.h"
@@ -30,6 +31,7 @@
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
 #include "store/mongo/lifecycle/timers.h"
+#include "store/mongo/lifecycle/transaction.h"
 #include "store/mongo/membership/watch_interest.h"
 
 #define ROUND_MAX   5000 /* messages */
@@ -211,6 +213,30 @@ static int pick(msg_mongo_claiming *c, size_t count, bool *tried, msg_err *err) 
   return rc;
 }
 
+/* Few jobs have this reason, so a second write for them is cheaper than a test in every mark. */
+static int forget_unknown_tasks(msg_mongo_claiming *c, size_t from, msg_err *err) {
+  msg_mongo_ids ids = {0};
+  int rc = MSG_OK;
+  for (size_t i = from; rc == MSG_OK && i < c->got.n; i++) {
+    msg_message *job = &c->got.at[i];
+    if (!msg_reason_is_unknown_task(job->reason))
+      continue;
+    msg_free(job->reason);
+    job->reason = NULL;
+    rc = msg_mongo_ids_add(&ids, &job->id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+  }
+  if (rc == MSG_OK && ids.n > 0) {
+    bson_t *filter = BCON_NEW("sq.token", BCON_UTF8(c->token));
+    bson_t *change = BCON_NEW("0", "{", "$unset", "[", BCON_UTF8("sq.reason"), "]", "}");
+    msg_mongo_append_ids(filter, "_id", "$in", ids.at, ids.n);
+    rc = msg_mongo_update_batch(c->s, c->u, "claim", ids.n, filter, change, err);
+    bson_destroy(change);
+    bson_destroy(filter);
+  }
+  msg_mongo_ids_clear(&ids);
+  return rc;
+}
+
 /* Marks those that were picked at one spot. */
 static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
   size_t before = c->got.n;
@@ -224,6 +250,8 @@ static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
   rc = msg_mongo_mark_claimed(c, err);
   if (rc == MSG_OK)
     rc = msg_mongo_read_back(c, err);
+  if (rc == MSG_OK)
+    rc = forget_unknown_tasks(c, before, err);
   if (rc == MSG_OK)
     return MSG_OK;
   msg_list_truncate(&c->got, before);
