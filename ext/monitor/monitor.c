@@ -1,15 +1,18 @@
-/* msg_sample, msg_monitor, msg_metrics, msg_report and the table msg_history. */
+/* msg_sample, msg_monitor, msg_metrics, msg_report and the tables msg_history and msg_rates. */
 #include "ext/monitor/monitor.h"
 
 #include "base/mem.h"
 #include "engine/monitor/history.h"
 #include "engine/monitor/metrics.h"
 #include "engine/monitor/monitor.h"
+#include "engine/monitor/rates.h"
 #include "ext/functions/functions.h"
+#include "ext/host/values.h"
 #include "ext/monitor/report.h"
 #include "ext/vtab/snapshot.h"
 
 #define INTERVAL_MIN_MS 10
+#define SPAN_DEFAULT_MS 3600000
 #define DURATION_MAX_MS (INT64_C(3650) * 86400000)
 
 static int run_sample(msg_invocation *in, msg_err *err) {
@@ -145,6 +148,53 @@ static const msg_snapshot_def HISTORY = {
     .load = load_history,
     .can_load_from = true};
 
+static int add_rate(void *rows, const msg_rate *rate) {
+  msg_value *cell = msg_rows_add(rows);
+  if (!cell)
+    return MSG_NOMEM;
+  *cell++ = msg_value_int(rate->at_ms);
+  *cell++ = msg_value_int(rate->interval_ms);
+  *cell++ = msg_value_int(rate->done);
+  *cell++ = msg_value_int(rate->failed);
+  *cell++ = msg_value_int(rate->dead);
+  *cell++ = known(rate->waits > 0, rate->wait_p50_ms);
+  *cell = known(rate->waits > 0, rate->wait_p99_ms);
+  return MSG_OK;
+}
+
+static bool is_given(sqlite3_value *argument) {
+  return argument && sqlite3_value_type(argument) != SQLITE_NULL;
+}
+
+static int load_rates(msg_table *t, msg_rows *rows, msg_err *err) {
+  enum { SPAN, TOPIC };
+  msg_opened *o;
+  msg_call call;
+  int64_t span_ms = SPAN_DEFAULT_MS;
+  const char *topic = NULL;
+  int rc = MSG_OK;
+  if (is_given(rows->arguments[SPAN]))
+    rc =
+        msg_arg_int(rows->arguments[SPAN], "msg_rates: span_ms", 1, DURATION_MAX_MS, &span_ms, err);
+  if (rc == MSG_OK && is_given(rows->arguments[TOPIC]))
+    rc = msg_arg_text(rows->arguments[TOPIC], "msg_rates: topic", &topic, err);
+  if (rc != MSG_OK || (topic && msg_topic_check(topic, NULL) != MSG_OK))
+    return rc; /* A name that no topic can have has no runs. */
+  rc = msg_table_call(t, NULL, MSG_CALL_READ, &o, &call, err);
+  return rc == MSG_OK ? msg_rates_list(call.session, topic, span_ms, add_rate, rows, err) : rc;
+}
+
+static const msg_snapshot_def RATES = {
+    .name = "msg_rates",
+    .usage = "SELECT * FROM msg_rates('1h', 'mail')",
+    .summary = "Counts recent attempts over time from the runs, without samples.",
+    .sql = "CREATE TABLE x(time INTEGER, interval_ms INTEGER, acked INTEGER, failed INTEGER,"
+           " dead_lettered INTEGER, wait_p50_ms INTEGER, wait_p99_ms INTEGER, span_ms HIDDEN,"
+           " topic HIDDEN)",
+    .columns = 7,
+    .arguments = 2,
+    .load = load_rates};
+
 static const msg_function FUNCTIONS[] = {
     {"msg_sample", 0, 0, SQLITE_DIRECTONLY, 0, run_sample, "msg_sample()",
      "Records a sample of each topic in msg_history."},
@@ -158,5 +208,7 @@ static const msg_function FUNCTIONS[] = {
 
 int msg_monitor_register(msg_connection *c) {
   int rc = msg_functions_add(c, FUNCTIONS, sizeof FUNCTIONS / sizeof FUNCTIONS[0]);
-  return rc == SQLITE_OK ? msg_snapshot_register(c, &HISTORY) : rc;
+  if (rc == SQLITE_OK)
+    rc = msg_snapshot_register(c, &HISTORY);
+  return rc == SQLITE_OK ? msg_snapshot_register(c, &RATES) : rc;
 }

@@ -93,11 +93,32 @@ static bool use_term(sqlite3_index_info *info, const msg_snapshot_def *def, int 
   return false;
 }
 
+/* Bit i of the plan's number says that argument i is given. */
+static int plan_arguments(const msg_snapshot_def *def, sqlite3_index_info *info) {
+  info->idxNum = 0;
+  for (int argument = 0, given = 0; argument < def->arguments; argument++) {
+    for (int i = 0; i < info->nConstraint; i++) {
+      const struct sqlite3_index_constraint *term = &info->aConstraint[i];
+      if (term->iColumn != def->columns + argument || term->op != SQLITE_INDEX_CONSTRAINT_EQ)
+        continue;
+      if (!term->usable)
+        return SQLITE_CONSTRAINT;
+      info->aConstraintUsage[i].argvIndex = ++given;
+      info->aConstraintUsage[i].omit = true;
+      info->idxNum |= 1 << argument;
+      break;
+    }
+  }
+  return SQLITE_OK;
+}
+
 static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   info->idxNum = (int)(~info->colUsed & INT32_MAX);
   info->estimatedRows = 50;
   info->estimatedCost = 20; /* Running the cursor again costs less than a query of the store. */
   const msg_snapshot_def *def = ((snapshot_table *)table)->def;
+  if (def->arguments)
+    return plan_arguments(def, info);
   sqlite3_str *plan = sqlite3_str_new(NULL);
   bool has_key = use_term(info, def, 0, plan);
   if (def->second_key) { /* Such a table can be large, so a join should give it the keys. */
@@ -147,7 +168,7 @@ static int load(snapshot_cursor *c, int key_count, sqlite3_value **keys, msg_err
   int rc = t->def->load(&t->table, &c->rows, err);
   if (c->rows.nomem)
     rc = msg_err_nomem(err);
-  c->loaded = rc == MSG_OK && !c->rows.key && !c->rows.from;
+  c->loaded = rc == MSG_OK && !c->rows.key && !c->rows.from && !t->def->arguments;
   c->rows.key = c->rows.second_key = NULL;
   if (rc != MSG_OK)
     msg_rows_clear(&c->rows);
@@ -164,10 +185,13 @@ static int snapshot_filter(sqlite3_vtab_cursor *cursor, int number, const char *
     return SQLITE_OK;
   /* A join runs the cursor many times, so the second run reads all rows for the later ones,
    * unless the table can be large. */
-  bool reads_all = c->has_run && !((snapshot_table *)cursor->pVtab)->def->second_key;
+  const msg_snapshot_def *def = ((snapshot_table *)cursor->pVtab)->def;
+  bool reads_all = c->has_run && !def->second_key;
   c->has_run = true;
   msg_rows_clear(&c->rows);
   c->rows.unused = (unsigned)number;
+  for (int i = 0, given = 0; i < def->arguments; i++)
+    c->rows.arguments[i] = number & 1 << i ? argv[given++] : NULL;
   msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
   int rc = load(c, reads_all ? 0 : argc, argv, &err);
   return msg_table_leave(cursor->pVtab, &frame, rc, &err);
@@ -185,7 +209,7 @@ static int snapshot_eof(sqlite3_vtab_cursor *cursor) {
 
 static int snapshot_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int column) {
   const snapshot_cursor *c = (const snapshot_cursor *)cursor;
-  if (!sqlite3_vtab_nochange(ctx))
+  if (column < c->rows.columns && !sqlite3_vtab_nochange(ctx))
     msg_result_value(ctx, &c->rows.cells[c->at * (size_t)c->rows.columns + (size_t)column]);
   return SQLITE_OK;
 }

@@ -8,6 +8,8 @@
 #include "ext/vtab/row_numbers.h"
 #include "ext/vtab/tables.h"
 
+enum { MSG_SNAPSHOT_ARGUMENTS_MAX = 2 };
+
 /* Rows being gathered; the first failure to allocate sticks. */
 typedef struct msg_rows {
   int columns;
@@ -18,6 +20,7 @@ typedef struct msg_rows {
   const char *key;        /* If this is not NULL, the statement needs only the row with this key. */
   const char *second_key; /* If `key` is set too, it needs only the row with both keys. */
   int64_t from;           /* Unless this is 0, it needs no row whose first column is less. */
+  sqlite3_value *arguments[MSG_SNAPSHOT_ARGUMENTS_MAX]; /* One that is not given is NULL. */
 } msg_rows;
 
 /** A row of NULLs; NULL when memory is, or was, out. */
@@ -47,6 +50,9 @@ typedef struct msg_snapshot_def {
   /* `load` observes rows->from. The first column is an integer, and the first two are unique. */
   bool can_load_from;
   int second_key; /* Unless this is 0, `load` observes rows->second_key for that text column. */
+  /* This many hidden columns follow the `columns`, and make the table a table-valued function. It
+   * is loaded for each run, and `load` observes rows->arguments but not rows->unused. */
+  int arguments;
 } msg_snapshot_def;
 
 /** def is static. Returns an SQLite code. */

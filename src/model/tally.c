@@ -148,3 +148,11 @@ int64_t msg_wait_bucket_limit_ms(int bucket) {
   unsigned step = (unsigned)bucket - 1;
   return (int64_t)((uint64_t)(5 + step % 4) << (step / 4 - 1));
 }
+
+int64_t msg_wait_percentile_ms(const int64_t *buckets, int64_t waits, int percent) {
+  int64_t rank = (waits * percent + 99) / 100;
+  int bucket = 0;
+  while (bucket < MSG_WAIT_BUCKETS - 1 && (rank -= buckets[bucket]) > 0)
+    bucket++;
+  return msg_wait_bucket_limit_ms(bucket);
+}

@@ -72,5 +72,7 @@ int msg_tally_corrupt(msg_err *err);
 int msg_wait_bucket(int64_t wait_ms);
 /** Return the longest wait that falls into a bucket. */
 int64_t msg_wait_bucket_limit_ms(int bucket);
+/** Return a percentile of a histogram that has `waits` entries in MSG_WAIT_BUCKETS buckets. */
+int64_t msg_wait_percentile_ms(const int64_t *buckets, int64_t waits, int percent);
 
 #endif

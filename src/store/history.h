@@ -35,6 +35,7 @@ typedef struct msg_run_filter {
   bool durable;             /* A replica set shows only what a failover cannot undo. */
   /* The caller does not read these members of a run, so the store may leave them out. */
   bool omits_value, omits_result, omits_error, omits_detail;
+  size_t batch; /* Unless this is 0, a server sends at most this many runs at a time. */
 } msg_run_filter;
 #define MSG_RUN_FILTER_INIT                                                                        \
   { .to_ms = INT64_MAX }

@@ -209,6 +209,12 @@ static void policies(void **state) {
       "INSERT INTO msg_jobs(topic, timestamp, deliver_at) VALUES('t', 9, 9), ('t', 9, 9);"
       "SELECT msg_sample(), msg_claim('t')",
       "SELECT * FROM msg_backlogs");
+  each_allocation("SELECT msg_enqueue('t', 1)",
+                  "SELECT msg_snooze(id, 0, token, 'task') FROM msg_claim('t');"
+                  "SELECT msg_claim('t')");
+  each_allocation("INSERT INTO msg_policies(topic, keep_ms) VALUES('t', '1d');"
+                  "SELECT msg_enqueue('t', 1); SELECT msg_ack(id, token) FROM msg_claim('t')",
+                  "SELECT * FROM msg_rates('1h', 't')");
   each_allocation(FILLED, "REPLACE INTO msg_policies(topic, high_water) VALUES('w*', 1)");
 }
 

@@ -4,7 +4,9 @@ import contextlib
 import html
 import io
 import json
+import sqlite3
 
+import sqlite_msg
 from installed import MONGODB, clock, column, needs
 from sqlite_msg._cli.command import main
 from sqlite_msg.web import create_app
@@ -60,10 +62,49 @@ class Local(WebCase):
             for word in words:
                 self.assertIn(word, html.unescape(body))
 
+    def test_a_job_whose_task_the_worker_lacks_says_so(self):
+        old, new = (sqlite_msg.Tasks(self.file, self.target, **self.settings) for _ in range(2))
+        old.task(name="mail")(lambda: None)
+        invoice = new.task(name="invoice")(lambda: sqlite_msg.status(new.db, new.current_job.id)["error"])
+        job = invoice.enqueue(self.db)
+        with self.assertLogs("sqlite_msg", "WARNING"):
+            self.assertEqual(old.drain(), 0)
+        reason = "unknown_task: This worker has no task named 'invoice'."
+        self.assertEqual([job.status()[key] for key in ("state", "attempts", "error")], ["delayed", 0, reason])
+        self.assertIn(reason, self.command("show", job.id))
+        self.assertEqual(json.loads(self.command("status", "--json"))[0]["backlog"]["cause"], "unknown_task")
+        self.db.execute("UPDATE msg_jobs SET state = 'ready'")
+        self.assertEqual(new.drain(), 1)
+        self.assertEqual([job.status()[key] for key in ("state", "result", "error")], ["done", None, None])
+
+    def test_the_commands_and_the_doctors_page_work_while_the_file_is_locked(self):
+        self.add("mail")
+        with contextlib.closing(sqlite3.connect(self.file, isolation_level=None)) as writer:
+            writer.execute("BEGIN IMMEDIATE")
+            self.assertRegex(self.command("doctor"), r"Warning: write lock: .* job\.complete\(\)")
+            self.assertEqual(json.loads(self.command("status", "--json"))[0]["ready"], 3)
+            self.assertIn("commit before the slow work", self.get("/doctor"))
+        self.assertNotIn("write lock", self.command("doctor"))
+
+    def test_a_lock_that_keeps_readers_out_is_explained(self):
+        file = self.folder / "journal.db"
+        with contextlib.closing(sqlite3.connect(file, isolation_level=None)) as writer:
+            writer.executescript("CREATE TABLE t(x); BEGIN EXCLUSIVE")
+            with contextlib.redirect_stderr(io.StringIO()) as errors:
+                self.assertEqual(main(["doctor", str(file), f"--target={self.target}"]), 1)
+        self.assertRegex(errors.getvalue(), "database is locked: another connection .* commit before the slow work")
+
     def test_the_chart_shows_the_jobs_that_still_wait(self):
         point = {"time": 0, "interval_ms": 1000, "oldest_age_ms": 60_000, "wait_p50_ms": 3, "wait_p99_ms": 3}
         waits = charts([point], HOUR_MS, 0)[-1]
         self.assertEqual((waits.lines[0].latest, waits.y_labels[0]), ("1m", "1m"))
+
+    def test_readings_and_rates_do_not_break_each_others_lines(self):
+        rates = [{"time": time, "interval_ms": 2000, "acked_per_s": 4, "wait_p50_ms": 3} for time in (0, 2000, 4000)]
+        readings = [{"time": time, "interval_ms": 2000, "depth": 1, "oldest_age_ms": 9} for time in (1000, 3000)]
+        drawn = charts(sorted(rates + readings, key=lambda point: point["time"]), HOUR_MS, 4000)
+        lines = [(line.latest, line.stroke.count("M"), line.stroke.count(",")) for c in drawn for line in c.lines]
+        self.assertEqual(lines, [("1", 1, 2), ("4", 1, 3), ("9ms", 1, 2), ("3ms", 1, 3)])
 
 
 class MongoDB(Local):

@@ -216,6 +216,17 @@ class Local(Dashboard):
         self.db.execute("INSERT INTO msg_acks(id, token) SELECT id, token FROM msg_claim('t')")
         self.assertIn("2 of 3 left", self.get("/sets"))
 
+    def test_without_samples_the_charts_come_from_the_runs(self):
+        self.db.execute("REPLACE INTO msg_policies(topic, keep_ms) VALUES ('*', '1d')")
+        sqlite_msg.enqueue_many(self.db, "t", [1, 2, 3])
+        self.db.execute("INSERT INTO msg_acks(id, token) SELECT id, token FROM msg_claim('t', 3)")
+        until(lambda: column(self.db, "SELECT total(acked) FROM msg_rates") == [3])
+        for address in ("/", "/?span=5m", "/topic?topic=t&span=1d"):
+            page = self.get(address)
+            self.assertRegex(page, r"(?s)Done: (?!0\n)\d.*Median: .*newest attempts in the history")
+            self.assertNotRegex(page, "No samples|Sent: |slowest topic")
+        self.assertIn("No samples", self.get("/topic?topic=other"))
+
     def test_charts_with_and_without_samples(self):
         sqlite_msg.enqueue_many(self.db, "t", [1, 2, 3])
         self.assertIn("Unfinished: 3", self.get("/"))

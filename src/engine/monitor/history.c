@@ -208,14 +208,6 @@ static int add_depths(msg_session *s, const msg_sample *last, bool background, m
   return MSG_OK;
 }
 
-static int64_t percentile_ms(const int64_t *buckets, int64_t waits, int percent) {
-  int64_t rank = (waits * percent + 99) / 100;
-  int bucket = 0;
-  while (bucket < MSG_WAIT_BUCKETS - 1 && (rank -= buckets[bucket]) > 0)
-    bucket++;
-  return msg_wait_bucket_limit_ms(bucket);
-}
-
 static void add_events(const msg_tally_row *total, const msg_tally_row *before, msg_tally *out) {
   int64_t events[MSG_FIGURE_COUNT], waits = 0;
   for (int figure = 0; figure < MSG_FIGURE_COUNT; figure++) {
@@ -228,9 +220,10 @@ static void add_events(const msg_tally_row *total, const msg_tally_row *before, 
   }
   msg_tally_row *row = waits ? msg_tally_row_of(out, total->topic) : NULL;
   if (row) {
+    const int64_t *buckets = &events[MSG_FIGURE_BUCKET_0];
     row->figure[MSG_FIGURE_WAITS] = waits;
-    row->figure[MSG_FIGURE_WAIT_P50_MS] = percentile_ms(&events[MSG_FIGURE_BUCKET_0], waits, 50);
-    row->figure[MSG_FIGURE_WAIT_P99_MS] = percentile_ms(&events[MSG_FIGURE_BUCKET_0], waits, 99);
+    row->figure[MSG_FIGURE_WAIT_P50_MS] = msg_wait_percentile_ms(buckets, waits, 50);
+    row->figure[MSG_FIGURE_WAIT_P99_MS] = msg_wait_percentile_ms(buckets, waits, 99);
   }
 }
 

@@ -1,15 +1,16 @@
 """Opening a queue for an operator, and running statements with errors that can be shown."""
 
+import json
 import os
 import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from .._client.connection import load
+from .._client.connection import is_temporary, load
 from .wal_files import would_lock_out_owner
 
 Row = dict[str, Any]
@@ -23,7 +24,8 @@ _URL = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _TABLES = {
-    f"msg_{name}" for name in "jobs runs steps sets schedules policies history named_locks pending backlogs".split()
+    f"msg_{name}"
+    for name in "jobs runs steps sets schedules policies history rates named_locks pending backlogs".split()
 }
 _TWO_STORES = (
     "No target is given, so this is the file's local queue, but the file has also sent messages to MongoDB."
@@ -97,6 +99,8 @@ class Database:
         try:
             self.value("PRAGMA schema_version")
         except AdminError as error:
+            if is_temporary(error):
+                raise AdminError(f"{error}{self._explain_lock()}") from error.__context__
             if "readonly database" not in str(error):
                 raise
             try:
@@ -107,6 +111,17 @@ class Database:
                     f"{self.name}: SQLite cannot read this file without write access to it and its folder, because"
                     " it is an idle WAL file or a writer was killed. Run this as the file's owner."
                 ) from None
+
+    def _explain_lock(self) -> str:
+        """Return the doctor's finding about a lock that keeps even readers out, or nothing. No table can be read."""
+        with suppress(sqlite3.Error):
+            self.connection.execute("PRAGMA busy_timeout = 0")
+            load(self.connection, "local", read_only=True, busy_timeout_ms=0)
+        with suppress(AdminError):
+            for finding in json.loads(self.value("SELECT msg_doctor()")):
+                if finding["item"] == "write lock":
+                    return f": {finding['value']}. Advice: {finding['advice']}"
+        return ""
 
     def _load(self, target: str | None, settings: dict[str, Any]) -> None:
         self.connection.text_factory = lambda data: data.decode(errors="surrogateescape")

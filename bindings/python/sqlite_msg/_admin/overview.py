@@ -71,6 +71,12 @@ def samples(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000,
     return db.optional_rows("samples", sql, *parameters, max(1, span_ms // points))
 
 
+def rates(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000) -> list[Row]:
+    """Return the rows of msg_rates as points like those of samples(). They need runs instead of samples."""
+    per_s = ", ".join(f"1000.0 * {c} / interval_ms AS {c}_per_s" for c in ("acked", "failed", "dead_lettered"))
+    return db.optional_rows("history", f"SELECT *, {per_s} FROM msg_rates(?, ?)", span_ms, topic)
+
+
 def _recent(series: list[Row]) -> Row:
     """A monitor that samples less than once a minute is not late before two of its intervals have passed."""
     now = now_ms()

@@ -39,13 +39,17 @@ class Chart:
 
 
 def charts(points: Sequence[admin.Row], span_ms: int, now: int) -> list[Chart]:
-    """Return the charts of depth, rates and waiting time. A short history fills the width."""
+    """Return the charts of depth, rates and waiting time. A short history fills the width.
+
+    Points from different sources may alternate, so a line skips those that lack its column.
+    """
     age_ms = now - points[0]["time"]
     span_ms = min(span_ms, 2 * _time_step(max(age_ms, 60_000) / 2))
     depth = [Series("depth", "Unfinished", "ready"), Series("dead", "Dead", "dead")]
     rates = [
         Series("sent_per_s", "Sent", "sent"),
         Series("acked_per_s", "Done", "done"),
+        Series("failed_per_s", "Failed", "failed"),
         Series("dead_lettered_per_s", "Dead", "dead"),
     ]
     # The percentiles cover only the jobs that were claimed, so alone they would hide those that still wait.
@@ -54,18 +58,20 @@ def charts(points: Sequence[admin.Row], span_ms: int, now: int) -> list[Chart]:
         Series("wait_p50_ms", "Median", "median"),
         Series("wait_p99_ms", "p99", "claimed"),
     ]
-    points = [{**point, "oldest_age_ms": point["oldest_age_ms"] or 0} for point in points]
+    points = [{**point, "oldest_age_ms": 0} if point.get("oldest_age_ms", 0) is None else point for point in points]
     x_labels = [f"{admin.format_duration(span_ms)} ago", admin.format_duration(span_ms / 2), "now"]
     xs = [round(min(100, max(0, 100 - 100 * (now - point["time"]) / span_ms)), 2) for point in points]
 
     def chart(title: str, series: list[Series], text: Callable[[float], str], step: Callable[[float], float]) -> Chart:
         series = [each for each in series if any(point.get(each.column) is not None for point in points)]
         half = step(max((point.get(each.column) or 0 for point in points for each in series), default=0) / 2)
-        tips = []
-        for left, x, point in zip([max(0, xs[0] - 1), *xs], xs, points, strict=False):
+        shown = [(x, point) for x, point in zip(xs, points, strict=True) if any(s.column in point for s in series)]
+        tips: list[tuple[float, float, str]] = []
+        for i, (x, point) in enumerate(shown):
+            left = shown[i - 1][0] if i else max(0, x - 1)
             values = [f"{s.label}: {text(point[s.column])}" for s in series if point.get(s.column) is not None]
             tips.append((left, round(max(0, x - left), 2), "\n".join([admin.format_time(point["time"]), *values])))
-        lines = [_line(each, points, xs, 2 * half, text) for each in series]
+        lines = [_line(each, points, xs, 2 * half, text, now) for each in series]
         return Chart(title, lines, [text(2 * half), text(half), "0"], x_labels, tips)
 
     return [
@@ -75,14 +81,20 @@ def charts(points: Sequence[admin.Row], span_ms: int, now: int) -> list[Chart]:
     ]
 
 
+def is_current(point: admin.Row, now: int) -> bool:
+    """A monitor that samples less than once a minute is not late before two of its intervals have passed."""
+    return bool(now - point["time"] <= max(60_000, 2 * (point["interval_ms"] or 0)))
+
+
 def _line(
-    series: Series, points: Sequence[admin.Row], xs: list[float], top: float, text: Callable[[float], str]
+    series: Series, points: Sequence[admin.Row], xs: list[float], top: float, text: Callable[[float], str], now: int
 ) -> Line:
     """The line breaks where a value is missing, and where nothing was recorded for a while."""
     segments: list[list[tuple[float, float]]] = []
     previous = None
-    for x, point in zip(xs, points, strict=True):
-        value = point.get(series.column)
+    own = [(x, point) for x, point in zip(xs, points, strict=True) if series.column in point]
+    for x, point in own:
+        value = point[series.column]
         if value is not None:
             if previous is None or point["time"] - previous > 2 * (point["interval_ms"] or 0):
                 segments.append([])
@@ -93,7 +105,8 @@ def _line(
         path = " ".join(f"{x},{y}" for x, y in segment)
         stroke += f"M{path}h0"  # The empty step makes a single point visible.
         area += f"M{path}V100H{segment[0][0]}Z"
-    latest = points[-1].get(series.column)
+    last = own[-1][1]
+    latest = last[series.column] if is_current(last, now) else None
     return Line(series, "–" if latest is None else text(latest), stroke, area, segments[-1][-1])
 
 

@@ -8,7 +8,7 @@ from flask import Blueprint, Response, abort, redirect, render_template, request
 from flask.typing import ResponseReturnValue
 
 from .. import _admin as admin
-from ._charts import charts
+from ._charts import charts, is_current
 from ._request import PREVIEW, chosen, database, filter_arguments, here, site
 
 pages = Blueprint("pages", __name__)
@@ -134,7 +134,7 @@ def metrics() -> Response:
 
 
 def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
-    """Return the counts and charts. Where the samples end, the counts that this process has shown continue them."""
+    """Return the counts and charts. Where the samples end, the runs and the counts shown so far continue them."""
     span = request.args.get("span", "1h")
     if span not in SPANS:
         abort(400, f"The span must be one of {', '.join(SPANS)}.")
@@ -144,7 +144,8 @@ def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
         age_ms = now - points[0]["time"] + SPANS[span] // _CHART_POINTS
         points = admin.samples(database(), topic, span_ms=min(age_ms, SPANS[span]), points=_CHART_POINTS)
     last = points[-1]["time"] if points else None
-    sampling = bool(points) and now - points[-1]["time"] <= max(60_000, 2 * (points[-1]["interval_ms"] or 0))
+    sampling = bool(points) and is_current(points[-1], now)
+    rates = [] if sampling else admin.rates(database(), topic, span_ms=now - last if last else SPANS[span])
     if not sampling or len(points) == 1:
         reading = {name: counts[name] for name in ("depth", "dead", "oldest_age_ms")}
         site().readings.append({**reading, "topic": topic, "time": now, "interval_ms": _READING_INTERVAL_MS})
@@ -153,11 +154,12 @@ def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
         points += readings[:: -(len(readings) // _CHART_POINTS + 1)][::-1]
     return {
         "counts": counts,
-        "charts": charts(points, SPANS[span], now),
+        "charts": charts(sorted(points + rates, key=lambda point: point["time"]), SPANS[span], now),
         "spans": SPANS,
         "span": span,
         "sampling": sampling,
         "last_sample": last,
+        "rates_since": rates[0]["time"] - rates[0]["interval_ms"] if rates else None,
     }
 
 

@@ -59,7 +59,12 @@ enum column {
 /* The index of these two is newest_first. */
 static const char *const SQL_BY_ID[] = {BY_ID("ASC"), BY_ID("DESC")};
 static const char *const SQL_MERGED[] = {MERGED("ASC", ">", "<= ?4"), MERGED("DESC", "<", ">= ?3")};
-static const char SQL_AT[] = COLUMNS "@.msg_store_run WHERE seq = ?1";
+/* SQLite does not read the pages of a large column that is left out. */
+#define UNLESS(omitted, column) "CASE WHEN NOT " omitted " THEN " column " END"
+static const char SQL_AT[] =
+    "SELECT seq, id, topic, node, " UNLESS("?2", "error") ", " UNLESS("?3", "detail") ", outcome,"
+    " attempt, sent_at, started_at, finished_at, json, " UNLESS("?4", "result") ", "
+    UNLESS("?5", "value") " FROM @.msg_store_run WHERE seq = ?1";
 static const char SQL_ALL[] =
     COLUMNS "@.msg_store_run NOT INDEXED" WANTED "finished_at BETWEEN ?3 AND ?4 ORDER BY seq";
 /* clang-format on */
@@ -117,7 +122,10 @@ static int read_run(sqlite3_stmt *stmt, msg_run *out, msg_err *err) {
 static int look_up(listing *l, msg_err *err) {
   msg_local_done(l->s, l->run);
   l->run = NULL;
-  int rc = msg_local_bound(l->s, SQL_AT, &l->run, err, "i", sqlite3_column_int64(l->stmt, 0));
+  const msg_run_filter *f = &l->filter;
+  int rc = msg_local_bound(l->s, SQL_AT, &l->run, err, "iiiii", sqlite3_column_int64(l->stmt, 0),
+                           (int64_t)f->omits_error, (int64_t)f->omits_detail,
+                           (int64_t)f->omits_result, (int64_t)f->omits_value);
   return rc == MSG_OK ? msg_local_row(l->s, l->run, err) : rc;
 }
 

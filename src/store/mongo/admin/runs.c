@@ -106,6 +106,8 @@ int msg_mongo_runs_find(msg_session *base, const msg_run_filter *filter, msg_run
   }
   if (!s->store->plain)
     append_projection(&opts, filter);
+  if (filter->batch)
+    BSON_APPEND_INT64(&opts, "batchSize", (int64_t)filter->batch);
   if (filter->durable)
     msg_mongo_append_majority(s->store, &opts);
   rc = msg_mongo_query_first(&l->u, s->queue->runs, "runs", query, &opts, &l->cursor, &l->first,
