@@ -83,7 +83,8 @@ class Local(WebCase):
             writer.execute("BEGIN IMMEDIATE")
             self.assertRegex(self.command("doctor"), r"Warning: write lock: .* job\.complete\(\)")
             self.assertEqual(json.loads(self.command("status", "--json"))[0]["ready"], 3)
-            self.assertIn("commit before the slow work", self.get("/doctor"))
+            client = create_app(self.file, self.target, **self.settings).test_client()
+            self.assertIn("commit before the slow work", client.get("/doctor").text)
         self.assertNotIn("write lock", self.command("doctor"))
 
     def test_a_lock_that_keeps_readers_out_is_explained(self):

@@ -74,7 +74,7 @@ def samples(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000,
 def rates(db: Database, topic: str | None = None, *, span_ms: int = 3_600_000) -> list[Row]:
     """Return the rows of msg_rates as points like those of samples(). They need runs instead of samples."""
     per_s = ", ".join(f"1000.0 * {c} / interval_ms AS {c}_per_s" for c in ("acked", "failed", "dead_lettered"))
-    return db.optional_rows("history", f"SELECT *, {per_s} FROM msg_rates(?, ?)", span_ms, topic)
+    return db.optional_rows("runs", f"SELECT *, {per_s} FROM msg_rates(?, ?)", span_ms, topic)
 
 
 def _recent(series: list[Row]) -> Row:
