@@ -46,7 +46,7 @@ def ending_of(
     db: sqlite3.Connection, job: Job, error: BaseException, is_final: Callable[[Job, BaseException], bool]
 ) -> Ending:
     snooze = "SELECT msg_snooze(?1, ?3, ?2)"
-    error = _decision_in(error) or error
+    error = decision_in(error) or error
     if isinstance(error, UnknownTask):
         return Ending(error, "snoozed", "SELECT msg_snooze(?1, ?3, ?2, ?4)", (error.delay_ms, error.text))
     if isinstance(error, Snooze):
@@ -63,11 +63,11 @@ def ending_of(
     return Ending(error, "failed", f"SELECT {function}(?1, ?3, ?2, ?4)", (reason_of(error), detail_of(error)))
 
 
-def _decision_in(error: BaseException) -> BaseException | None:
+def decision_in(error: BaseException) -> BaseException | None:
     """Return a Reject or Snooze, also if it is the only error of a TaskGroup."""
     if any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):  # Python 3.10 has none built in.
         first, *others = error.exceptions  # type: ignore[attr-defined]
-        return None if others else _decision_in(first)
+        return None if others else decision_in(first)
     return error if isinstance(error, Reject | Snooze) else None
 
 

@@ -9,7 +9,7 @@ from contextvars import copy_context
 from typing import Any
 
 from .attempt import Attempt, call_callbacks, refuse_awaitable, timeout_error
-from .endings import _decision_in
+from .endings import decision_in
 from .loops import watched
 from .state import RunState
 from .transaction import stepwise
@@ -29,7 +29,7 @@ async def call_handler(state: RunState, attempt: Attempt, refusal: str | None) -
     except BaseException as error:
         if attempt.completion:
             attempt.completion.close(error)
-        if decision := _decision_in(error):
+        if decision := decision_in(error):
             _warn_of_discarded_writes(state, attempt, decision)
         raise
     if attempt.completion:
