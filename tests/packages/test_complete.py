@@ -18,6 +18,7 @@ from proxy import Proxy
 from sqlalchemy import Integer, NullPool, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, scoped_session, sessionmaker
+from sqlite_msg._work.write_locks import BlockedStep
 
 
 class Base(DeclarativeBase):
@@ -492,6 +493,19 @@ class Locks(WithEngine):
         is_locked, thread = threading.Event(), threading.Thread(target=request)
         self.assertDone(self.run_task(task))
         thread.join()
+
+    def test_a_step_is_not_blamed_for_a_transaction_that_began_during_its_wait(self):
+        def task(job):
+            with closing(self.tasks.connect()) as db:
+                blocked = BlockedStep(job._attempt, "charge")
+                for _ in range(2):
+                    db.commit()
+                    db.execute("INSERT INTO done VALUES (1)")
+                    blocked.refuse_own_lock()
+                self.assertRaisesRegex(RuntimeError, "its own task", blocked.refuse_own_lock)
+            return 1
+
+        self.assertDone(self.run_task(task))
 
     def test_discarded_writes_are_reported_once_for_each_task(self):
         def ending(write, error):

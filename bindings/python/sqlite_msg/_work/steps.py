@@ -254,11 +254,12 @@ class Steps:
     @contextmanager
     def _explaining_own_lock(self, step: _Step) -> Iterator[None]:
         """Replace the error of a locked file that the step does not wait out, because it has had an effect."""
+        blocked = BlockedStep(self._attempt, step.name)
         try:
             yield
         except Exception as error:
-            if _is_busy(error) and not self._has_writes():
-                BlockedStep(self._attempt, step.name).refuse_own_lock()
+            if _is_busy(error):
+                blocked.refuse_own_lock()
             raise
 
     @contextmanager

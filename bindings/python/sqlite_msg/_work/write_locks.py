@@ -64,9 +64,9 @@ def _listen_to_pools() -> None:
         event.listen(pool.Pool, name, forget)
 
 
-def _write_transactions(attempt: Attempt) -> dict[object, int | None]:
+def _write_transactions(attempt: Attempt, with_scope: bool = True) -> dict[object, int | None]:
     """Return what msg_write_transaction() says of each of the job's connections. Any thread may call this."""
-    serials = {*attempt.loaded, serial_of(attempt.scope.watched)}
+    serials, of_scope = set(attempt.loaded), serial_of(attempt.scope.watched)
     found: dict[object, int | None] = {}
     for key, checkout in _checkouts.copy().items():
         if checkout.owner is attempt.loaded:
@@ -74,6 +74,7 @@ def _write_transactions(attempt: Attempt) -> dict[object, int | None]:
                 serials.add(serial)
             elif _checkouts.get(key) is checkout:  # Its pool may close it as soon as it is back.
                 found[key, checkout.changes] = _has_written(checkout.db, checkout.changes)
+    (serials.add if with_scope else serials.discard)(of_scope)
     return found | {serial: ask_engine("SELECT msg_write_transaction(?)", serial) for serial in serials if serial}
 
 
@@ -132,10 +133,12 @@ class BlockedStep:
     def __init__(self, attempt: Attempt, name: str) -> None:
         self._attempt, self._name = attempt, name
         self._suspects: dict[tuple[int, int], float] = {}  # These were first seen at this time.
+        self._own = self._own_transactions()
 
     def refuse_own_lock(self) -> None:
-        """Raise if a transaction of the task has the lock. The step's own transaction must have ended."""
-        if any(_write_transactions(self._attempt).values()):
+        """Raise if one transaction of the task has had the lock during the whole wait, unlike a parallel branch."""
+        earlier, self._own = self._own, self._own_transactions()
+        if earlier & self._own:
             # Each further attempt would call the step's function, and then fail in the same way.
             error = self._attempt.fatal_error = self._error("its own task has")
             raise error
@@ -152,6 +155,9 @@ class BlockedStep:
         self._suspects = {suspect: self._suspects.get(suspect, now) for suspect in suspects}
         if any(now - since >= _SUSPECT_S for since in self._suspects.values()):
             raise self._error("its task, or other code of this process, has")
+
+    def _own_transactions(self) -> set[tuple[object, int | None]]:
+        return {each for each in _write_transactions(self._attempt, with_scope=False).items() if each[1]}
 
     def _error(self, subject: str) -> RuntimeError:
         return RuntimeError(
