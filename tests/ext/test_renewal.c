@@ -1,8 +1,10 @@
 /* test_renewal.c - the renewal thread beside workers that settle, roll back, poll and close. */
 #include "support/cmocka_compat.h"
 
+#include <stdatomic.h>
 #include <stdio.h>
 
+#include "base/thread.h"
 #include "support/fail_alloc.h"
 #include "support/host.h"
 #include "support/timing.h"
@@ -143,9 +145,76 @@ static void a_failed_allocation_loses_no_job(void **state) {
   }
 }
 
+static void a_failed_allocation_never_misreports_a_completion(void **state) {
+  slow_with_tsan();
+  (void)state;
+  bool fired = true;
+  for (long nth = 1; fired; nth += 2) {
+    long before = fail_alloc_live();
+    sqlite3 *db = host_open_static(":memory:");
+    host_run(db, "INSERT INTO msg_jobs(topic) VALUES ('t');"
+                 "CREATE TABLE job AS SELECT id, token FROM msg_claim('t') WHERE renew = 1");
+    fail_alloc_arm(nth, false);
+    sqlite3_exec(db,
+                 "BEGIN; INSERT INTO msg_acks(id, token, action) SELECT *, 'complete' FROM job;"
+                 "COMMIT",
+                 NULL, NULL, NULL);
+    fired = fail_alloc_disarm();
+    if (!sqlite3_get_autocommit(db))
+      host_run(db, "ROLLBACK");
+    bool is_done = host_int(db, "SELECT count(*) FROM msg_jobs") == 0;
+    assert_string_equal(host_text(db, "SELECT quote(msg_completion_state(id, token, 1)) FROM job"),
+                        is_done ? "'committed'" : "NULL");
+    host_close(db);
+    assert_int_equal(fail_alloc_live(), before);
+  }
+}
+
+typedef struct watcher {
+  sqlite3 *db;
+  atomic_llong serial; /* The thread looks at this connection, until the number is negative. */
+  atomic_llong seen;   /* It has last seen this one hold the write lock. */
+} watcher;
+
+static void watch(void *arg) {
+  watcher *w = arg;
+  sqlite3_stmt *stmt = NULL;
+  sqlite3_prepare_v2(w->db, "SELECT msg_write_transaction(?)", -1, &stmt, NULL);
+  for (long long serial; (serial = w->serial) > 0; sqlite3_reset(stmt)) {
+    sqlite3_bind_int64(stmt, 1, serial);
+    if (sqlite3_step(stmt) == SQLITE_ROW && sqlite3_column_int64(stmt, 0) > 0)
+      w->seen = serial;
+  }
+  sqlite3_finalize(stmt);
+}
+
+static void connections_complete_and_close_while_a_thread_looks_at_them(void **state) {
+  (void)state;
+  const char *path = host_path();
+  watcher w = {.db = open_reporter(path, 0), .serial = INT32_MAX};
+  msg_thread *thread;
+  assert_int_equal(msg_thread_start(&thread, "watcher", watch, &w, NULL), MSG_OK);
+  for (int round = 0; round < 20; round++) {
+    sqlite3 *db = open_reporter(path, SQLITE_OPEN_FULLMUTEX);
+    w.serial = host_int(db, "SELECT msg_connection_state() ->> 'serial'");
+    host_run(db, "CREATE TEMP TABLE job AS SELECT id, token FROM msg_claim('t') WHERE renew = 1;"
+                 "BEGIN; INSERT INTO msg_acks(id, token, action) SELECT *, 'complete' FROM job");
+    assert_eventually(w.seen == w.serial);
+    host_run(db, "COMMIT");
+    assert_string_equal(host_text(db, "SELECT msg_completion_state(id, token, 1) FROM job"),
+                        "committed");
+    host_close(db);
+  }
+  w.serial = -1;
+  msg_thread_join(thread);
+  host_close(w.db);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(a_failed_allocation_loses_no_job),
+      cmocka_unit_test(a_failed_allocation_never_misreports_a_completion),
+      cmocka_unit_test(connections_complete_and_close_while_a_thread_looks_at_them),
       cmocka_unit_test(connections_of_one_node_come_and_go),
       cmocka_unit_test(progress_never_fails_a_transaction),
       cmocka_unit_test(a_statement_that_reads_temp_can_report),
