@@ -32,7 +32,7 @@ static int check(const msg_connection *c, const msg_claim_key *key, msg_err *err
   return MSG_OK;
 }
 
-/* Two nodes may reach one queue by different URIs, so this only explains a claim that is missing. */
+/* Two nodes may reach one queue by different URIs, so this only explains a missing claim. */
 static int explain_missing(const msg_opened *o, const msg_claim_key *key, msg_err *err) {
   enum msg_claim_state state;
   if (!msg_renewal_state(key, &state) || msg_progress_belongs_to(key, o->node))
@@ -52,7 +52,7 @@ int msg_completing_settle(msg_connection *c, msg_opened *o, msg_call *call, cons
   key->id = item->id;
   memcpy(key->token, item->token, sizeof key->token);
   int rc = check(c, key, err);
-  /* Unlike msg_renewing_settle, this leaves a missing claim renewed, because it may be elsewhere. */
+  /* A claim that is missing here may be in another queue, so its renewal must go on. */
   if (rc == MSG_OK && !msg_progress_belongs_to(key, o->node))
     rc = msg_node_settle(o->node, call, how, item, 1, err);
   else if (rc == MSG_OK)

@@ -345,7 +345,8 @@ class Local(WithEngine):
 
         for pattern, task in ("cannot be stored", unstorable), ("Pass it to", returns):
             self.assertIsNone(self.run_task(task).result("60s"))
-            self.assertRegex(*self.messages(logging.WARNING), pattern)
+            [warning] = self.messages(logging.WARNING)
+            self.assertRegex(warning, pattern)
 
     def test_pydantic_converts_the_result(self):
         def price() -> Decimal:
@@ -489,7 +490,6 @@ class Locks(WithEngine):
             return job.step("charge", lambda: 1)
 
         self.tasks._on_connect = lambda db: db.execute("PRAGMA busy_timeout = 50")
-        self.enterContext(mock.patch("sqlite_msg._work.write_locks._SUSPECT_S", 0.2))
         is_locked, thread = threading.Event(), threading.Thread(target=request)
         self.assertDone(self.run_task(task))
         thread.join()
@@ -506,6 +506,50 @@ class Locks(WithEngine):
             return 1
 
         self.assertDone(self.run_task(task))
+
+    def test_the_thread_that_looks_for_locks_never_touches_a_connection(self):
+        """With a newer SQLite that would wait for a running statement, and stop all threads meanwhile."""
+
+        class Watched(sqlite3.Connection):
+            def __getattribute__(self, name):
+                threads.add(threading.current_thread().name)
+                return super().__getattribute__(name)
+
+        def task(job):
+            with engine.begin() as connection:
+                connection.execute(insert(1))
+                until(self.warnings)
+            return 1
+
+        threads, engine = set(), create_engine(f"sqlite:///{self.tasks.path}", connect_args={"factory": Watched})
+        self.addCleanup(engine.dispose)
+        self.assertDone(self.run_task(task))
+        self.assertEqual(threads, {threading.current_thread().name})
+
+    def test_a_transaction_that_a_failed_task_leaves_open_is_rolled_back(self):
+        def in_scoped_session(job):
+            scoped.add(Row(value=5))
+            scoped.flush()
+            raise OSError("mail")
+
+        def on_connection(job):
+            kept.append(self.engine.connect())
+            kept[-1].execute(insert(5))
+            raise OSError("mail")
+
+        def commits(job):
+            scoped.add(Row(value=1))
+            scoped.commit()
+            return 1
+
+        scoped, kept = scoped_session(sessionmaker(self.engine)), []
+        for function in in_scoped_session, on_connection:
+            for options in {}, {"threads": 2}:
+                job = self.run_task(function, **options)
+                self.assertFailed(job, "mail")
+                [warning] = self.messages(logging.WARNING)
+                self.assertRegex(warning, f"{job.id} has left .* was rolled back")
+        self.assertDone(self.run_task(commits))
 
     def test_discarded_writes_are_reported_once_for_each_task(self):
         def ending(write, error):

@@ -1,4 +1,4 @@
-/* completions.h - which claims of this process a completion has ended, and whether it has committed.
+/* completions.h - the completions of this process, and whether they have committed.
  *
  * A completion is an acknowledgement in a transaction that the job's own code ends, so its worker
  * has to find out what became of it. The store cannot tell: without a history the job is just gone,

@@ -19,7 +19,7 @@ _log = logging.getLogger("sqlite_msg")
 
 _NOT_COMMITTED = (
     "The handler called job.complete(), but no transaction with that call has committed. "
-    "Commit the transaction before the handler returns, and do not catch the errors of job.complete()."
+    "Call it before the commit, inside the block that writes your rows, and do not catch its errors."
 )
 _OWN_CONNECTION = (
     "job.complete() needs a connection or session of your own. The writes on the worker's connection, which "

@@ -9,10 +9,12 @@ from contextvars import copy_context
 from typing import Any
 
 from .attempt import Attempt, call_callbacks, refuse_awaitable, timeout_error
+from .checkouts import checkouts
 from .endings import decision_in
 from .loops import watched
 from .state import RunState
 from .transaction import stepwise
+from .write_locks import end_open_transactions
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -27,13 +29,24 @@ async def call_handler(state: RunState, attempt: Attempt, refusal: str | None) -
     try:
         await stepwise(_call(state, attempt, refusal), context=attempt.context)
     except BaseException as error:
-        if attempt.completion:
-            attempt.completion.close(error)
+        _close(state, attempt, error)
         if decision := decision_in(error):
             _warn_of_discarded_writes(state, attempt, decision)
         raise
-    if attempt.completion:
-        attempt.completion.close(None)
+    if attempt.completion or checkouts:
+        _close(state, attempt, None)
+
+
+def _close(state: RunState, attempt: Attempt, error: BaseException | None) -> None:
+    try:
+        if attempt.completion:
+            attempt.completion.close(error)
+    except BaseException as ending:
+        error = ending
+        raise
+    finally:
+        if checkouts and hasattr(attempt, "loaded") and state.is_original_process():
+            end_open_transactions(attempt, state.worker._name_of(attempt.job), has_failed=error is not None)
 
 
 def _warn_of_discarded_writes(state: RunState, attempt: Attempt, decision: BaseException) -> None:

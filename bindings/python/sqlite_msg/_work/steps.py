@@ -254,7 +254,7 @@ class Steps:
     @contextmanager
     def _explaining_own_lock(self, step: _Step) -> Iterator[None]:
         """Replace the error of a locked file that the step does not wait out, because it has had an effect."""
-        blocked = BlockedStep(self._attempt, step.name)
+        blocked = BlockedStep(self._attempt, step.name, step.is_async)
         try:
             yield
         except Exception as error:
@@ -388,16 +388,19 @@ class Steps:
         def locked() -> T:
             with self._lock:
                 self._require_open(step.name)
-                return operation(step)
+                try:
+                    return operation(step)
+                except _TryAgain as failure:
+                    if _is_busy(failure.__cause__):
+                        blocked.refuse_own_lock()
+                        blocked.refuse_unknown_lock(self._connection())
+                    raise
 
-        is_first, blocked = True, BlockedStep(self._attempt, step.name)
+        is_first, blocked = True, BlockedStep(self._attempt, step.name, step.is_async)
         while True:
             try:
                 return await self._call_from_loop(locked) if step.is_async else locked()
-            except _TryAgain as failure:
-                if _is_busy(failure.__cause__):
-                    blocked.refuse_own_lock()
-                    blocked.refuse_lock_of_process()
+            except _TryAgain:
                 self._require_attempt(step.name)
                 if self._attempt.is_stopping() and not is_first:
                     self._end_attempt(Snooze(0))
