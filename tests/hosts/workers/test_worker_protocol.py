@@ -402,7 +402,8 @@ class ForPrograms(Case):
             db.load_extension(support.MSG_SO)
 
             def state():
-                return db.execute("SELECT value FROM json_each(msg_connection_state()) LIMIT 2").fetchall()
+                sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key <> 'serial'"
+                return db.execute(sql).fetchall()
 
             self.assertEqual(state(), [(0,), (0,)])
             cursors = [db.execute("VALUES (1), (2), (3)") for _ in range(2)]

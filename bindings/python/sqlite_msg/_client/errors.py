@@ -37,3 +37,8 @@ def engine_code(error: BaseException) -> str | None:
     """Return the code of docs/reference/errors.md with which an error of the extension begins."""
     found = _ENGINE_CODE.match(str(error))
     return found[1] if found else None
+
+
+def is_json_too_deep(error: sqlite3.Error, placeholder: str) -> bool:
+    """Tell whether an INSERT into one of our tables has failed in json(?). Any other failure has a code of its own."""
+    return placeholder != "?" and not engine_code(error) and result_code(error) == ERROR

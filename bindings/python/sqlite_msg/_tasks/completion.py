@@ -34,8 +34,4 @@ class TaskCompletion(Completion):
         open_queue(self._tasks, db)
 
     def _stored_form(self, result: object) -> object:
-        try:
-            return None if result is None else self._tasks._tasks[self._job.topic]._dump_result(result)
-        except Exception as error:  # The conversion runs the application's validators.
-            self._attempt.warn_of_result(error)
-            return None
+        return self._tasks._tasks[self._job.topic]._stored_result(self._attempt, result)

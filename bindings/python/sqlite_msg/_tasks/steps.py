@@ -8,7 +8,6 @@ from typing import Any, TypeVar
 
 from .._client.background import running_loop
 from .._client.connection import query
-from .._client.json_values import check_json
 from .._work.attempt import Attempt
 from .._work.steps import Steps
 from .running import session_of
@@ -17,13 +16,12 @@ from .task import Task
 
 T = TypeVar("T")
 
-_ADVICE = "Or annotate the return value of the step's function, and give Tasks() or this task pydantic=True."
-
 
 class TaskSteps(Steps):
     """With `shares_loop`, other tasks or the application use the event loop, so a step must not block it."""
 
     _shares_connection = False
+    _json_advice = "Or annotate the return value of the step's function, and give Tasks() or this task pydantic=True."
 
     def __init__(self, attempt: Attempt, task: Task[..., Any] | None, shares_loop: bool) -> None:
         super().__init__(attempt)
@@ -32,8 +30,6 @@ class TaskSteps(Steps):
     def _dump(self, name: str, function: Callable[[], object], result: object) -> object:
         if self._task and self._task._conversion:
             return self._task._conversion.result_of(function).dump(result, f"the result of the step {name!r}")
-        if not isinstance(result, bytes | bytearray):
-            check_json(result, f"the result of the step {name!r}", _ADVICE)
         return result
 
     def _load(self, name: str, function: Callable[[], object], stored: Any) -> Any:

@@ -128,21 +128,18 @@ class Task(Generic[P, R]):
         return self._job_result(attempt, await value)
 
     def _job_result(self, attempt: Attempt, value: object) -> object:
-        """Leave out a result that cannot be converted. An error would run the task again."""
-        if attempt.completion or is_write_cursor(value):
-            return value
+        return value if attempt.completion or is_write_cursor(value) else self._stored_result(attempt, value)
+
+    def _stored_result(self, attempt: Attempt, value: object) -> object:
+        """Return the stored form of a result. Leave out one that does not fit, because an error would rerun the job."""
         try:
-            return self._dump_result(value)
+            form = self._conversion and self._conversion.result
+            if not form or value is None or not (form.adapter or form.problem):
+                return value
+            return form.dump(value, f"the result of the task {self.name!r}")
         except Exception as error:  # The conversion runs the application's validators.
             attempt.warn_of_result(error)
             return None
-
-    def _dump_result(self, value: object) -> object:
-        """Return the stored form of a result, or raise TypeError if it does not fit the function's annotation."""
-        form = self._conversion and self._conversion.result
-        if not form or value is None or not (form.adapter or form.problem):
-            return value
-        return form.dump(value, f"the result of the task {self.name!r}")
 
     def _value_of(self, args: tuple[object, ...], kwargs: dict[str, object]) -> dict[str, object]:
         self._check_arguments(len(args), *kwargs)

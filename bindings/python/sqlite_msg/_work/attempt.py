@@ -436,8 +436,7 @@ class Attempt:
             except (ValueError, OverflowError, sqlite3.DataError, sqlite3.InterfaceError) as error:
                 self.warn_of_result(error)  # SQLite cannot take this text or number.
             except sqlite3.OperationalError as error:
-                # SQLite limits the depth of JSON. Any other error of the statement has a code of its own.
-                if bound[0] == "?" or errors.engine_code(error) or errors.result_code(error) != errors.ERROR:
+                if not errors.is_json_too_deep(error, bound[0]):
                     raise
                 self.warn_of_result(error)
         query(db, sql.format("NULL"), job.id, job.token)

@@ -22,7 +22,7 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from .._client.background import POLL_S
 from .._client.connection import ask_engine, is_temporary, query, query_messages, require_server
-from .._client.errors import BUSY, ERROR, driver_error, engine_code, result_code
+from .._client.errors import BUSY, driver_error, engine_code, is_json_too_deep, result_code
 from .._client.json_values import json_copy
 from .._client.options import Duration, duration_ms, milliseconds
 from .attempt import Attempt, Snooze, call_callbacks, is_write_cursor, refuse_awaitable
@@ -96,6 +96,7 @@ class Steps:
 
     # This says that an open transaction may belong to another asyncio task of the application.
     _shares_connection = True
+    _json_advice = ""  # This ends the error about a result that JSON cannot hold.
 
     def __init__(self, attempt: Attempt, refusal: str | None = None) -> None:
         self._attempt, self._job, self._refusal = attempt, attempt.job, refusal
@@ -332,7 +333,7 @@ class Steps:
                 result = self._dump(step.name, step.function, result)
             if isinstance(result, bytes | bytearray):
                 return bytes(result)
-            return json_copy(result, f"the result of the step {step.name!r}")
+            return json_copy(result, f"the result of the step {step.name!r}", self._json_advice)
         except Exception as error:
             self._attempt.fatal_error = error
             raise
@@ -376,9 +377,7 @@ class Steps:
         try:
             query(self._connection(), _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
         except sqlite3.Error as error:
-            # SQLite limits the depth of JSON. Any other error of the statement has a code of its own.
-            is_too_deep = placeholder != "?" and not engine_code(error) and result_code(error) == ERROR
-            if is_too_deep or isinstance(error, sqlite3.DataError):
+            if is_json_too_deep(error, placeholder) or isinstance(error, sqlite3.DataError):
                 self._attempt.fatal_error = error
             raise
 

@@ -7,7 +7,7 @@ from django.db import connections, transaction
 from .._work.attempt import Attempt
 from .._work.completion import Completion
 from . import _api
-from ._database import in_transaction, queue_connection
+from ._database import in_transaction_of_task, queue_connection
 from ._private_names import atomic_depth, set_return_value
 from ._results import storable_result
 
@@ -28,7 +28,7 @@ class DjangoCompletion(Completion):
         try:
             if host is not None and host.alias != self._alias:
                 raise ValueError(f"job.complete() can join only the database of the queue, which is {self._alias!r}.")
-            if not self._is_in_block_of_task():
+            if not in_transaction_of_task(connection, self._test_depth):
                 raise transaction.TransactionManagementError(
                     "job.complete() needs the transaction that writes the task's rows. "
                     f"Call it inside `with transaction.atomic(using={self._alias!r}):`."
@@ -37,7 +37,7 @@ class DjangoCompletion(Completion):
             with queue_connection(self._alias) as db:
                 self._acknowledge(db, result)
         except BaseException:
-            if self._is_in_block_of_task():
+            if in_transaction_of_task(connection, self._test_depth):
                 if connection.in_atomic_block:
                     transaction.set_rollback(True, using=self._alias)
                 if atomic_depth(connection) != 1 and not self._test_depth:
@@ -50,10 +50,6 @@ class DjangoCompletion(Completion):
         if state == "pending" and self._test_depth and not self._attempt.is_in_handler():
             return "committed"  # The test's transaction never commits.
         return state
-
-    def _is_in_block_of_task(self) -> bool:
-        connection = connections[self._alias]
-        return atomic_depth(connection) > self._test_depth if self._test_depth else in_transaction(connection)
 
     def _is_own(self, host: object) -> bool:
         return False

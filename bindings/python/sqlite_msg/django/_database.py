@@ -12,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from .._client.connection import load, target_of
-from ._private_names import is_testing
+from ._private_names import atomic_depth, is_testing
 
 Connection = Any  # This is Django's DatabaseWrapper, whose `connection` is the sqlite3.Connection.
 
@@ -86,6 +86,11 @@ def forget_closed() -> None:
 
 def in_transaction(connection: Connection) -> bool:
     return bool(connection.in_atomic_block or getattr(connection.connection, "in_transaction", False))
+
+
+def in_transaction_of_task(connection: Connection, test_depth: int) -> bool:
+    """Do what in_transaction() does, but ignore the `test_depth` atomic blocks that enclose drain()."""
+    return atomic_depth(connection) > test_depth if test_depth else in_transaction(connection)
 
 
 def not_sqlite(alias: str) -> str:

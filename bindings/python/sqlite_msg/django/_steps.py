@@ -12,8 +12,7 @@ from .._client.connection import query
 from .._work.attempt import Attempt
 from .._work.steps import Steps
 from .._work.transaction import TAKE_WRITE_LOCK
-from ._database import Connection, in_transaction, queue_connection
-from ._private_names import atomic_depth
+from ._database import in_transaction_of_task, queue_connection
 
 T = TypeVar("T")
 
@@ -37,12 +36,8 @@ class DjangoSteps(Steps):
 
     def _has_writes(self) -> bool:
         """Look at all databases, because a block that rolls back in any of them would undo a recorded step."""
-        return any(map(self._is_in_transaction_of_task, connections.all(initialized_only=True)))
-
-    def _is_in_transaction_of_task(self, connection: Connection) -> bool:
-        if depth := self._test_depths.get(connection.alias):
-            return atomic_depth(connection) > depth
-        return in_transaction(connection)
+        opened = connections.all(initialized_only=True)
+        return any(in_transaction_of_task(each, self._test_depths.get(each.alias, 0)) for each in opened)
 
     def _around_function(self) -> AbstractContextManager[object]:
         return nullcontext()  # The function runs in autocommit mode, as the rest of its task does.
