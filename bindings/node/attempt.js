@@ -4,8 +4,9 @@ const { inspect } = require("node:util");
 const { isAsyncFunction, isNativeError } = require("node:util/types");
 const { evaluate, inTransaction, query } = require("./connection.js");
 const { bind, convertOption } = require("./convert.js");
-const { isResourceError } = require("./drivers/observe.js");
+const { fileCodeOf } = require("./drivers/index.js");
 const { checkCallback, checkCallbackResult, isPromise, Reject, Snooze } = require("./handler.js");
+const { completeStatement } = require("./statement.js");
 const { Steps } = require("./steps.js");
 /** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {import("./index.js").Job} Job */
@@ -15,6 +16,9 @@ const REASON_LENGTH = 2000;
 const DETAIL_LENGTH = 1_000_000;
 const MAX_CAUSES = 100;
 const FULL_TOPIC_DELAY_MS = 250;
+const NOT_COMMITTED =
+  "The handler called job.completeStatement(), but no transaction with that statement has committed. " +
+  "Run it in the transaction that writes your rows, await that transaction, and do not catch its errors.";
 
 /** Reads a monotonic clock. */
 function nowMs() {
@@ -79,29 +83,30 @@ function parseMap(text) {
 /**
  * @typedef {object} Context What the attempts of a worker share.
  * @property {Connection} db
- * @property {import("./index.js").Handler} handler
+ * @property {import("./access.js").Access} access
  * @property {number} leaseMs
- * @property {number} [timeoutMs]
  * @property {() => boolean} isStopping
- * @property {(error: unknown) => void} halt Ends the worker with this error, once its running jobs have ended.
- * @property {(name: string) => Promise<void>} beforeStep Waits until a step of an async handler may start.
- * @property {<T>(attempt: Attempt, action: (transaction: Transaction) => T) => Promise<T | undefined>} withTransaction
- *   Begins a transaction, which `action` ends. It gives up if the worker is stopped while the file is locked.
+ * @property {() => Promise<void>} pause Gives the event loop and other writers their turn.
  */
+/** @typedef {{handler: import("./index.js").Handler, timeoutMs?: number}} Work */
 
 class Attempt {
   /** @type {"claimed" | "running" | "acknowledged" | "failed"} */
   state = "claimed";
   /** @type {unknown} Why the attempt failed. */
   error;
-  /** @type {Error | undefined} Why the job was acknowledged without its result. */
-  resultError;
+  /** @type {Error | undefined} What went wrong although the job is done. */
+  lateError;
   /** @type {Job} */
   job;
   /** The job's previous attempt ended without a settlement, so this job may be what kills workers. */
   wasLost;
   /** The handler has called a step, so the job cannot share a transaction. */
   usesSteps = false;
+  /** The handler has called job.completeStatement(), so only that statement can make the job done. */
+  isCompleting = false;
+  /** The attempt has met an error that would fail every other job too. */
+  haltsWorker = false;
   /** @type {Transaction | undefined} The transaction in which the handler is running at this moment. */
   transaction;
   /** @type {Steps | undefined} */
@@ -109,6 +114,7 @@ class Attempt {
   #hasProgress = false;
   #claimedAt = nowMs();
   #context;
+  #work;
   /** @type {any} The handler, then a promise or a function that it returned, then the result. */
   #next;
   /** @type {AbortController | undefined} */
@@ -116,8 +122,8 @@ class Attempt {
   /** @type {Error | undefined} */
   #abortReason;
   #isLost = false;
-  /** The attempt has met an error that may fail every other job too. */
-  #haltsWorker = false;
+  #isAskingStore = false;
+  #completesWithResult = false;
   /** @type {((error: unknown) => void) | undefined} */
   #stopWaiting;
   #deadline = Infinity;
@@ -126,11 +132,13 @@ class Attempt {
 
   /**
    * @param {Context} context
+   * @param {Work} work
    * @param {any} row A row of msg_claim.
    */
-  constructor(context, { was_lost: wasLost, map, ...row }) {
+  constructor(context, work, { was_lost: wasLost, map, ...row }) {
     this.#context = context;
-    this.#next = context.handler;
+    this.#work = work;
+    this.#next = work.handler;
     this.wasLost = Boolean(wasLost);
     this.job = {
       ...row,
@@ -139,14 +147,25 @@ class Attempt {
       step: (name, action, ...parameters) => this.#useSteps().run(name, action, parameters),
       sleep: (name, until) => this.#useSteps().sleep(name, until),
       progress: (value) => this.#reportProgress(value),
+      completeStatement: (result) => this.#completeStatement(result),
     };
-    Object.defineProperty(this.job, "stopping", { get: context.isStopping });
-    Object.defineProperty(this.job, "signal", { get: () => this.#signal() });
+    Object.defineProperty(this.job, "stopping", { get: context.isStopping, enumerable: true });
+    Object.defineProperty(this.job, "signal", { get: () => this.#signal(), enumerable: true });
   }
 
   /** Tells whether the next part of the handler has to run outside of a transaction. */
   get isAsync() {
     return isAsyncFunction(this.#next) || isPromise(this.#next);
+  }
+
+  /** Tells whether the handler has ended without a commit callback, so that only its result is left. */
+  get isFinished() {
+    return this.state === "running" && typeof this.#next !== "function" && !isPromise(this.#next);
+  }
+
+  /** @returns {unknown} */
+  get result() {
+    return this.#next;
   }
 
   /** Awaits the asynchronous parts that come next. */
@@ -173,7 +192,7 @@ class Attempt {
     this.transaction = transaction;
     try {
       while (typeof this.#next === "function" && !this.isAsync) {
-        const isCallback = this.state === "running";
+        const isCallback = this.state === "running" && !this.#next.isHandler;
         const value = this.#call();
         if (isCallback) checkCallbackResult(value);
         this.#advance(value);
@@ -187,6 +206,11 @@ class Attempt {
   acknowledge() {
     const { db } = this.#context;
     const { id, token } = this.job;
+    if (this.isCompleting) {
+      if (!this.#completionState()) throw new Error(NOT_COMMITTED);
+      this.state = "acknowledged";
+      return;
+    }
     /** @param {[string, unknown]} result */
     const insert = ([placeholder, result]) => {
       const sql = `INSERT INTO msg_acks(id, token, allow_lapsed, result)
@@ -196,20 +220,45 @@ class Attempt {
     try {
       insert(bind(this.#next ?? null));
     } catch (error) {
-      if (!inTransaction(db) || this.#next === undefined || isResourceError(db, error)) throw error;
+      if (!inTransaction(db) || this.#next === undefined || fileCodeOf(error)) throw error;
       insert(bind(null)); // A result that cannot be stored does not fail its job.
-      const message = `Job ${id} is done, but its result cannot be stored. ${describe(error, REASON_LENGTH)}`;
-      this.resultError = Object.assign(new Error(message, { cause: error }), { code: "MSG_RESULT_LOST" });
+      this.#noteLostResult(describe(error, REASON_LENGTH), { cause: error });
     }
     this.state = "acknowledged";
+  }
+
+  /** Tells whether the handler has left the job to a transaction of its own. A commit callback may also be that. */
+  get awaitsCompletion() {
+    return this.isCompleting && (this.isFinished || this.#completionState() !== null);
+  }
+
+  /** Decides the ending of a handler that has called job.completeStatement(). Returns false while it is open. */
+  endCompletion() {
+    const state = this.#completionState();
+    if (state === "pending") return false;
+    if (state === null) {
+      if (this.state === "running") this.fail(new Error(NOT_COMMITTED));
+      return true;
+    }
+    this.#completionState(true);
+    const done = `Job ${this.job.id} is done, but`;
+    if (this.state === "failed") {
+      this.lateError = new Error(`${done} its handler has failed after that.`, { cause: this.error });
+    } else if (typeof this.#next === "function") {
+      this.lateError = new Error(`${done} its commit callback has not run. Write before job.completeStatement().`);
+    } else if (this.#next !== undefined && !isPromise(this.#next) && !this.#completesWithResult) {
+      this.#noteLostResult("Pass it to job.completeStatement(result) instead of returning it.");
+    }
+    this.state = "acknowledged";
+    return true;
   }
 
   /** Lets the handler run again, because the transaction of its batch was rolled back. */
   reset() {
     this.state = "claimed";
-    this.#next = this.#context.handler;
-    this.#steps = undefined;
-    this.resultError = undefined;
+    this.#next = this.#work.handler;
+    this.#steps = this.lateError = undefined;
+    this.isCompleting = false;
   }
 
   /**
@@ -227,9 +276,27 @@ class Attempt {
     this.state = "failed";
     this.error = nowMs() >= this.#deadline ? this.#timeoutError(error) : error;
     this.#stopClock();
-    const fault = this.#findCause((cause) => isResourceError(this.#context.db, cause));
-    this.#haltsWorker = fault !== undefined;
-    if (fault) this.#context.halt(fault);
+  }
+
+  /** Returns the failure or one of its causes, if that may be about the worker's own file. */
+  get fileError() {
+    return this.state === "failed" ? this.#findCause((cause) => fileCodeOf(cause) !== undefined) : undefined;
+  }
+
+  /**
+   * Stops the job's clock while `wait` lasts, because a wait for the server is not the handler's time.
+   * @template T
+   * @param {Promise<T>} wait
+   */
+  async withoutTimeout(wait) {
+    const leftMs = this.#deadline - nowMs();
+    if (this.#context.access.isLocal || leftMs <= 0 || leftMs === Infinity) return wait;
+    this.#stopClock();
+    try {
+      return await wait;
+    } finally {
+      if (this.state === "running") this.#startClock(leftMs);
+    }
   }
 
   /** Tells whether the handler has taken its signal, reported progress or timed out, so that a check matters. */
@@ -239,23 +306,42 @@ class Attempt {
 
   /** Asks whether the job is still this worker's. The extension also makes the writes that its thread cannot. */
   check() {
-    const { db } = this.#context;
+    const { db, access } = this.#context;
     const { id, token } = this.job;
-    let state = "held";
+    // The extension forgets a settled claim, and would then ask the server about it.
+    if (!access.isLocal && (this.isFinished || this.state === "acknowledged" || this.state === "failed")) return;
+    if (this.isCompleting && this.#completionState() === "committed") {
+      this.#isLost = true;
+      return this.#poll();
+    }
     try {
       const ask = () => evaluate(db, "msg_claim_state(?, ?)", id, token);
-      state = this.transaction ? this.transaction.ignoreWrites(ask) : ask();
-      // This state is final, so only the store tells when the extension has given up the job.
-      const sql = "SELECT 1 FROM msg_locks WHERE id = ? AND token = ?";
-      if (state === "timed_out" && query(db, sql, id, token).length === 0) state = "lost";
+      const state = this.transaction ? this.transaction.ignoreWrites(ask) : ask();
+      if (state === "timed_out") this.#askStore();
+      this.#noteState(state === "cancelled" || state === "lost");
     } catch {
       // The next check tries again. If the claim is lost meanwhile, the acknowledgement reports it.
+      this.#noteState(false);
     }
+  }
+
+  /** A timeout is a claim's final state, so only the store tells when the extension has given up the job. */
+  #askStore() {
+    if (this.#isAskingStore) return;
+    this.#isAskingStore = true;
+    this.#context.access
+      .query("SELECT 1 FROM msg_locks WHERE id = ? AND token = ?", this.job.id, this.job.token)
+      .then((rows) => this.#noteState(rows.length === 0), () => {})
+      .finally(() => (this.#isAskingStore = false));
+  }
+
+  /** @param {boolean} isLost */
+  #noteState(isLost) {
     if (this.state === "acknowledged" || this.state === "failed") return;
-    this.#isLost ||= state === "cancelled" || state === "lost";
+    this.#isLost ||= isLost;
     this.#poll();
     if (!this.#isLost) return;
-    const error = new Error(`Job ${id} was cancelled, or its lease was lost.`);
+    const error = new Error(`Job ${this.job.id} was cancelled, or its lease was lost.`);
     this.#abort(Object.assign(error, { name: "AbortError", code: "MSG_LOST" }));
   }
 
@@ -272,30 +358,24 @@ class Attempt {
 
   /** Tells whether the attempt ended in a way that costs no attempt and is not the job's error. */
   get isPostponed() {
-    return this.state !== "failed" || this.#haltsWorker || this.#delay() !== undefined;
+    return this.state !== "failed" || this.haltsWorker || this.#delay() !== undefined;
   }
 
-  /** The statement that returns the job for free. If it may have caused the worker's error, it goes last. */
-  get release() {
-    const parameters = [this.job.id, this.job.token, this.#haltsWorker ? 0 : null];
-    return /** @type {[string, ...unknown[]]} */ (["SELECT msg_release(?, ?, ?, 1)", ...parameters]);
-  }
-
-  /** Settles a job that is not done. Unlike msg_acks, these functions reach MongoDB without writing to the file. */
-  giveBack() {
-    const { db } = this.#context;
+  /**
+   * The statement that settles a job that is not done. Unlike msg_acks, these functions reach MongoDB
+   * without writing to the file.
+   * @returns {[string, ...unknown[]]}
+   */
+  get ending() {
     const { id, token } = this.job;
-    if (this.state !== "failed" || this.#haltsWorker) return void query(db, ...this.release);
+    // A job that may have caused the worker's error goes behind the others.
+    if (this.haltsWorker) return ["SELECT msg_release(?, ?, 0, 1)", id, token];
+    if (this.state !== "failed") return ["SELECT msg_release(?, ?, NULL, 1)", id, token];
     const delay = this.#delay();
-    try {
-      if (delay !== undefined) return void query(db, "SELECT msg_snooze(?, ?, ?)", id, delay, token);
-    } catch (error) {
-      if (!String(error).includes("delay_ms")) throw error;
-      this.fail(error); // The delay of the snooze is not valid.
-    }
+    if (delay !== undefined) return ["SELECT msg_snooze(?, ?, ?)", id, delay, token];
     const stacks = withCauses(this.error).map((error) => describe(error, DETAIL_LENGTH, true));
     const sql = `SELECT ${this.error instanceof Reject ? "msg_reject" : "msg_retry"}(?, ?, ?, ?)`;
-    query(db, sql, id, describe(this.error, REASON_LENGTH), token, stacks.join("\nCaused by: "));
+    return [sql, id, describe(this.error, REASON_LENGTH), token, stacks.join("\nCaused by: ")];
   }
 
   /** Ends the renewal of a claim that could not be settled, so that its job returns when the lease ends. */
@@ -309,7 +389,11 @@ class Attempt {
    */
   #findCause(matches) {
     const isDecided = this.#abortReason || this.error instanceof Reject || this.error instanceof Snooze;
-    return isDecided ? undefined : withCauses(this.error).find(matches);
+    try {
+      return isDecided ? undefined : withCauses(this.error).find(matches);
+    } catch {
+      return undefined; // A getter has failed.
+    }
   }
 
   /** Returns the delay of a failure that only postpones the job. */
@@ -324,6 +408,33 @@ class Attempt {
     }
     const isFull = this.#findCause((cause) => /msg: FULL: .* \[WOULD_WAIT\]/s.test(describe(cause, REASON_LENGTH)));
     return isFull ? FULL_TOPIC_DELAY_MS : undefined;
+  }
+
+  /** @param {unknown} result */
+  #completeStatement(result) {
+    if (this.state !== "running" || this.isFinished) {
+      throw new Error(`job.completeStatement() came after the end of job ${this.job.id}'s handler. Await it.`);
+    }
+    this.#steps?.checkCompletion();
+    this.#poll();
+    if (this.#abortReason) throw this.#abortReason;
+    this.isCompleting = true;
+    this.#completesWithResult = result !== undefined;
+    return completeStatement(this.job, result);
+  }
+
+  /** @returns {"pending" | "committed" | null} */
+  #completionState(forgets = false) {
+    return evaluate(this.#context.db, "msg_completion_state(?, ?, ?)", this.job.id, this.job.token, +forgets);
+  }
+
+  /**
+   * @param {string} reason
+   * @param {ErrorOptions} [options]
+   */
+  #noteLostResult(reason, options) {
+    const error = new Error(`Job ${this.job.id} is done, but its result cannot be stored. ${reason}`, options);
+    this.lateError = Object.assign(error, { code: "MSG_RESULT_LOST" });
   }
 
   #useSteps() {
@@ -350,12 +461,9 @@ class Attempt {
   }
 
   #call() {
-    const { timeoutMs } = this.#context;
-    if (this.state === "claimed" && timeoutMs !== undefined) {
-      this.#deadline = nowMs() + timeoutMs;
-      this.#timer = setTimeout(() => this.#timeOut(), timeoutMs);
-      this.#setTimeout(timeoutMs);
-    }
+    const { timeoutMs } = this.#work;
+    // The extension gives back a job that could not start because another one was hanging.
+    if (this.state === "claimed" && timeoutMs !== undefined && !this.#startClock(timeoutMs)) throw new Snooze(0);
     this.state = "running";
     const next = this.#next;
     return next(this.job);
@@ -372,10 +480,22 @@ class Attempt {
     }
     this.#poll();
     if (this.#abortReason) throw this.#abortReason;
+    if (typeof value === "function" && this.#next.isHandler) return; // A task's async schema has come first.
     this.#steps?.checkOutcome();
     // The handler has ended in time. Its commit callback and the wait for a lock do not count.
     this.#stopClock();
     checkCallback(value);
+  }
+
+  /**
+   * Returns whether the extension still holds the claim.
+   * @param {number} leftMs
+   */
+  #startClock(leftMs) {
+    const { timeoutMs = 0 } = this.#work;
+    this.#deadline = nowMs() + leftMs;
+    this.#timer = setTimeout(() => this.#timeOut(), leftMs);
+    return this.#setTimeout(timeoutMs, Math.floor(timeoutMs - leftMs));
   }
 
   #stopClock() {
@@ -386,14 +506,14 @@ class Attempt {
   }
 
   /** @param {number | null} ms After this time the extension stops renewing, and retries a hung job. */
-  #setTimeout(ms) {
-    evaluate(this.#context.db, "msg_claim_timeout(?, ?, ?)", this.job.id, this.job.token, ms);
+  #setTimeout(ms, elapsedMs = 0) {
+    return evaluate(this.#context.db, "msg_claim_timeout(?, ?, ?, ?)", this.job.id, this.job.token, ms, elapsedMs);
   }
 
   /** @param {unknown} [cause] What the handler threw after its timeout. */
   #timeoutError(cause) {
     const error = new Error(
-      `The handler exceeded its timeout of ${this.#context.timeoutMs} ms.`,
+      `The handler exceeded its timeout of ${this.#work.timeoutMs} ms.`,
       cause === undefined || cause === this.#abortReason ? {} : { cause },
     );
     return Object.assign(error, { name: "TimeoutError", code: "MSG_TIMEOUT" });

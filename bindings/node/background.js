@@ -2,13 +2,34 @@
 "use strict";
 const path = require("node:path");
 const threads = require("node:worker_threads");
-const { filesOf, query, storeOf, targets } = require("./connection.js");
+const { evaluate, filesOf, query, storeOf, targets } = require("./connection.js");
 const { sourceOf } = require("./drivers/index.js");
 /** @typedef {import("./index.js").Connection} Connection */
-/** @typedef {{resolve: (rows: any[]) => void, reject: (error: unknown) => void}} Call */
+/** @typedef {{resolve: (rows: any[]) => void, reject: (error: unknown) => void, yields?: boolean}} Call */
+/** @typedef {{sql: string, parameters: unknown[]}} Statement */
+/**
+ * @typedef {object} Acknowledgement One transaction of a worker, which fails unless it acknowledges all its jobs.
+ * @property {Array<Statement & {count: number}>} acks
+ * @property {boolean} isLocal
+ * @property {Statement} [claim] Its rows are the reply.
+ * @property {number} [busyMs] The worker has had a backlog for this long.
+ */
+/** @typedef {(Statement & {yields?: true}) | Acknowledgement} Message The next call ends a wait that yields. */
 
-const MAX_POOL_THREADS = 16;
 const POOL_LINGER_MS = 250;
+const EXIT_POLL_MS = 20;
+const EXIT_LIMIT_MS = 60_000;
+// These are the indexes of the numbers that a thread shares, and the values of its phase.
+const [REPLIES, SERIAL, PHASE] = [0, 1, 2];
+const [IDLE, BUSY, EXITING] = [0, 1, 2];
+
+/** @type {Set<Background>} */
+const live = new Set();
+
+/** better-sqlite3 aborts the process if it throws in a thread that is being ended, so an exit waits for each call. */
+function finishBackgroundCalls() {
+  live.forEach((background) => background.finishCall());
+}
 
 /**
  * Returns what a second connection needs to reach the same queue as `db`.
@@ -17,9 +38,12 @@ const POOL_LINGER_MS = 250;
 function describe(db) {
   const settings = query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'");
   const files = filesOf(db);
+  const shared = files.filter(({ filename }) => filename);
+  const pragmas = ["fullfsync", "checkpoint_fullfsync"];
+  for (const { name } of shared) pragmas.push(`"${name.replaceAll('"', '""')}".synchronous`);
   return {
-    files: Object.fromEntries(files.filter((f) => f.filename).map((f) => [f.name, f.filename])),
-    pragmas: ["fullfsync", "checkpoint_fullfsync"].map((name) => `${name} = ${query(db, `PRAGMA ${name}`)[0][name]}`),
+    files: Object.fromEntries(shared.map(({ name, filename }) => [name, filename])),
+    pragmas: pragmas.map((name) => `${name} = ${Object.values(query(db, `PRAGMA ${name}`)[0])[0]}`),
     target: targets.get(db),
     settings: Object.fromEntries(settings.map((row) => [row.name, row.value])),
     store: storeOf(db, files),
@@ -31,10 +55,11 @@ function describe(db) {
  * process alive only while a call or close() is waiting for it.
  */
 class Background {
+  #db;
   #thread;
   #port;
-  /** The thread counts its replies here, so that querySync() can sleep until the next one. */
-  #replyCount = new Int32Array(new SharedArrayBuffer(4));
+  /** The thread counts its replies here, and shows the serial number of its connection and whether it is in a call. */
+  #shared = new Int32Array(new SharedArrayBuffer(12));
   /** @type {Call[]} */
   #calls = [];
   /** @type {Promise<unknown>} */
@@ -49,7 +74,7 @@ class Background {
    */
   constructor(db, description = describe(db)) {
     const { port1, port2: port } = new threads.MessageChannel();
-    const workerData = { driver: sourceOf(db), port, replyCount: this.#replyCount, ...description };
+    const workerData = { driver: sourceOf(db), port, shared: this.#shared, ...description };
     const program = path.join(__dirname, "thread.js");
     this.#thread = new threads.Worker(program, { workerData, transferList: [port], execArgv: [] });
     this.#thread.on("error", (error) => {
@@ -60,6 +85,9 @@ class Background {
     this.#port = port1.on("message", (message) => this.#receive(message));
     this.#port.unref();
     this.#thread.unref();
+    this.#db = db;
+    live.add(this);
+    this.#exited.then(() => live.delete(this));
   }
 
   /**
@@ -69,7 +97,19 @@ class Background {
    * @returns {Promise<any[]>}
    */
   query(sql, ...parameters) {
-    return new Promise((resolve, reject) => this.#start(sql, parameters, { resolve, reject }));
+    return this.call({ sql, parameters });
+  }
+
+  /**
+   * @param {Message} message
+   * @param {(rows: any[]) => void} [onRows] Unlike the promise, this gets the reply even as the process exits.
+   * @returns {Promise<any[]>}
+   */
+  call(message, onRows) {
+    return new Promise((resolve, reject) => {
+      const yields = "yields" in message;
+      this.#start(message, { resolve: (rows) => void (onRows?.(rows), resolve(rows)), reject, yields });
+    });
   }
 
   /**
@@ -81,22 +121,37 @@ class Background {
   querySync(sql, ...parameters) {
     /** @type {{rows?: any[], error?: unknown}} */
     const reply = {};
-    this.#start(sql, parameters, {
+    this.#start({ sql, parameters }, {
       resolve: (rows) => (reply.rows = rows),
       reject: (error) => (reply.error = error),
     });
     for (;;) {
-      const count = Atomics.load(this.#replyCount, 0);
+      const count = Atomics.load(this.#shared, REPLIES);
       this.#receivePending();
       if (reply.error) throw reply.error;
       if (reply.rows) return reply.rows;
-      Atomics.wait(this.#replyCount, 0, count);
+      Atomics.wait(this.#shared, REPLIES, count);
     }
   }
 
   /** Takes the thread's messages without waiting for the event loop. */
   #receivePending() {
     for (let next; (next = threads.receiveMessageOnPort(this.#port)); ) this.#receive(next.message);
+  }
+
+  /** Ends the wait of the running call, takes its reply, and lets no other call begin. */
+  finishCall() {
+    const endsAt = performance.now() + EXIT_LIMIT_MS; // A thread that has crashed stays in its call.
+    while (performance.now() < endsAt && Atomics.compareExchange(this.#shared, PHASE, IDLE, EXITING) === BUSY) {
+      this.#wake();
+      Atomics.wait(this.#shared, PHASE, BUSY, EXIT_POLL_MS);
+    }
+    this.#receivePending();
+  }
+
+  #wake() {
+    const serial = Atomics.load(this.#shared, SERIAL);
+    if (serial > 0) evaluate(this.#db, "msg_wake(?)", serial);
   }
 
   async close() {
@@ -108,15 +163,16 @@ class Background {
   }
 
   /**
-   * @param {string} sql
-   * @param {unknown[]} parameters
+   * @param {Message} message
    * @param {Call} call
    */
-  #start(sql, parameters, call) {
+  #start(message, call) {
     if (this.#failure) throw this.#failure;
-    this.#port.postMessage({ sql, parameters });
+    this.#port.postMessage(message);
+    const last = this.#calls.at(-1);
     this.#calls.push(call);
     this.#thread.ref();
+    if (last?.yields) this.#wake();
   }
 
   /** @param {{rows: any[], error?: {message: string, fields: object}}} message */
@@ -125,7 +181,7 @@ class Background {
     if (this.#calls.length === 0 && !this.#isClosed) this.#thread.unref();
     if (error) return call?.reject(Object.assign(new Error(error.message), error.fields));
     for (const row of rows) {
-      if (row.value instanceof Uint8Array) row.value = Buffer.from(row.value);
+      for (const name in row) if (row[name] instanceof Uint8Array) row[name] = Buffer.from(row[name]);
     }
     return call?.resolve(rows);
   }
@@ -138,37 +194,41 @@ class Background {
  * @property {Map<Background, NodeJS.Timeout>} idle Each thread with the timer that closes it.
  * @property {Array<(value?: unknown) => void>} waiting
  */
-/** @type {WeakMap<Connection, Pool>} */
-const pools = new WeakMap();
 
 /**
- * Runs a waiting statement on a pooled thread. Starting a thread costs more than a request does.
- * @param {Connection} db
- * @param {string} sql
- * @param {unknown[]} parameters
+ * Makes a pool of threads for each connection, because starting a thread costs more than a request does.
+ * The returned function describes a connection once, and gives a function that runs statements in its pool.
+ * @param {number} maxThreads
+ * @returns {(db: Connection) => Background["query"]}
  */
-async function queryInPool(db, sql, ...parameters) {
-  const description = describe(db);
-  const key = JSON.stringify(description);
-  const last = pools.get(db);
-  /** @type {Pool} */
-  const pool = last?.key === key ? last : { key, busy: 0, idle: new Map(), waiting: [] };
-  pools.set(db, pool);
-  if (pool.busy < MAX_POOL_THREADS) pool.busy++;
-  else await new Promise((resolve) => pool.waiting.push(resolve));
-  try {
-    const thread = [...pool.idle.keys()].pop() ?? new Background(db, description);
-    clearTimeout(pool.idle.get(thread));
-    pool.idle.delete(thread);
-    return await thread.query(sql, ...parameters).finally(() => {
-      const close = () => pool.idle.delete(thread) && thread.close();
-      pool.idle.set(thread, setTimeout(close, POOL_LINGER_MS));
-    });
-  } finally {
-    const next = pool.waiting.shift();
-    if (next) next();
-    else pool.busy--;
-  }
+function pooled(maxThreads) {
+  /** @type {WeakMap<Connection, Pool>} */
+  const pools = new WeakMap();
+  return (db) => {
+    const description = describe(db);
+    const key = JSON.stringify(description);
+    const last = pools.get(db);
+    /** @type {Pool} */
+    const pool = last?.key === key ? last : { key, busy: 0, idle: new Map(), waiting: [] };
+    pools.set(db, pool);
+    return async (sql, ...parameters) => {
+      if (pool.busy < maxThreads) pool.busy++;
+      else await new Promise((resolve) => pool.waiting.push(resolve));
+      try {
+        const thread = [...pool.idle.keys()].pop() ?? new Background(db, description);
+        clearTimeout(pool.idle.get(thread));
+        pool.idle.delete(thread);
+        return await thread.query(sql, ...parameters).finally(() => {
+          const close = () => pool.idle.delete(thread) && thread.close();
+          pool.idle.set(thread, setTimeout(close, POOL_LINGER_MS));
+        });
+      } finally {
+        const next = pool.waiting.shift();
+        if (next) next();
+        else pool.busy--;
+      }
+    };
+  };
 }
 
-module.exports = { Background, queryInPool };
+module.exports = { Background, finishBackgroundCalls, pooled, BUSY, IDLE, PHASE, REPLIES, SERIAL };

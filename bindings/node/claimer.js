@@ -5,7 +5,7 @@ const { inTransaction, query } = require("./connection.js");
 
 const BEGIN_TRIES = 4;
 const CLAIM = `SELECT id, token, topic, value, sender, attempts, "key", "group", map, was_lost
-  FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1`;
+  FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1 AND 0 <= ?`;
 
 class Claimer {
   /** @type {Attempt[]} The jobs that are claimed and not started, in order. */
@@ -13,8 +13,7 @@ class Claimer {
   /** @type {Set<Attempt>} All jobs that are claimed and not settled. */
   attempts = new Set();
   #context;
-  background;
-  #options;
+  #plan;
   /** The next claim asks for at most this many jobs. */
   #limit = Infinity;
   #beginTries = 0;
@@ -23,53 +22,61 @@ class Claimer {
 
   /**
    * @param {import("./attempt.js").Context} context
-   * @param {import("./background.js").Background | undefined} background Runs the claims, which may wait.
-   * @param {{topic: string, batch: number, concurrency: number, isLocal: boolean}} options
+   * @param {import("./run.js").Plan} plan
    */
-  constructor(context, background, options) {
+  constructor(context, plan) {
     this.#context = context;
-    this.background = background;
-    this.#options = options;
+    this.#plan = plan;
   }
 
   /**
-   * Claims one batch, or one job for each of `room` concurrent handlers.
+   * Claims one batch, or one job for each of `room` concurrent handlers. Returns how many jobs it has got.
    * @param {number} room
    * @param {number} waitMs
    */
   async claim(room, waitMs) {
-    const { db, leaseMs } = this.#context;
-    const { topic, batch, concurrency } = this.#options;
-    const count = Math.min(room * batch, this.#limit);
+    const { db, access } = this.#context;
     // Only an empty claim shows that the backlog has ended.
-    const limitMs = this.#busySince === undefined ? waitMs : 0;
-    const parameters = [topic, count, leaseMs, limitMs, +(batch * concurrency > 1), 0];
-    this.#add(await (this.background?.query(CLAIM, ...parameters) ?? query(db, CLAIM, ...parameters)), count);
+    const { sql, parameters, add } = this.#statement(room, this.#busySince === undefined ? waitMs : 0, false);
+    if (!access.background) return add(query(db, sql, ...parameters));
+    const startedAt = nowMs();
+    const { length } = await access.background.call({ sql, parameters, yields: true }, add);
+    if (length > 0) access.answeredAt = Math.max(access.answeredAt, startedAt);
+    return length;
   }
 
   /**
-   * Commits the acknowledgements of a worker that goes on. On the local store, the same
-   * transaction claims its next jobs.
+   * Plans the claim that replaces this many jobs in the transaction that acknowledges them.
+   * Only a local store has such a transaction.
+   * @param {number} count
    */
+  prefetch(count) {
+    const { access, isStopping } = this.#context;
+    const busyMs = this.#busyMs();
+    if (!access.isLocal || busyMs === undefined || isStopping() || this.waiting.length > 0) return { add() {} };
+    const { add, ...claim } = this.#statement(count, 0, true);
+    return { claim, busyMs, add };
+  }
+
+  /** Commits acknowledgements on the application's connection, with the next claim of a worker that has one slot. */
   commit() {
-    const { db, leaseMs } = this.#context;
-    const { topic, batch, concurrency, isLocal } = this.#options;
-    const count = Math.min(batch, this.#limit);
+    const { db } = this.#context;
+    const { claim, add } = this.prefetch(1);
     /** @type {any[] | undefined} */
     let rows;
     try {
-      if (isLocal && concurrency === 1) rows = query(db, CLAIM, topic, count, leaseMs, 0, +(batch > 1), 1);
+      if (claim && this.#plan.concurrency === 1) rows = query(db, claim.sql, ...claim.parameters);
     } catch (error) {
       // The loop meets the error again. It is the job's only if it has ended the transaction.
       if (!inTransaction(db)) throw error;
     }
     query(db, "COMMIT");
-    if (rows) this.#add(rows, count);
+    if (rows) add(rows);
   }
 
   /** Notes that a slow handler has left the write lock free, which is as good as a pause. */
   noteFreeLock() {
-    if (this.#busySince !== undefined && this.#options.concurrency === 1) this.#busySince = nowMs();
+    if (this.#busySince !== undefined && this.#plan.concurrency === 1) this.#busySince = nowMs();
   }
 
   /**
@@ -77,8 +84,8 @@ class Claimer {
    * @returns {number}
    */
   pauseMs() {
-    if (this.#busySince === undefined) return 0;
-    return query(this.#context.db, "SELECT msg_yield_ms(?) AS ms", Math.floor(nowMs() - this.#busySince))[0].ms;
+    const busyMs = this.#busyMs();
+    return busyMs === undefined ? 0 : query(this.#context.db, "SELECT msg_yield_ms(?) AS ms", busyMs)[0].ms;
   }
 
   /** Tells whether a batch gives back the write lock, because it came during a pause that it could fill. */
@@ -88,24 +95,46 @@ class Claimer {
     return false;
   }
 
+  #busyMs() {
+    return this.#busySince === undefined ? undefined : Math.floor(nowMs() - this.#busySince);
+  }
+
+  /**
+   * Returns a claim, and the function that takes its rows.
+   * @param {number} room
+   * @param {number} waitMs
+   * @param {boolean} isPrefetch
+   */
+  #statement(room, waitMs, isPrefetch) {
+    const { pattern, onlyTopics = [], batch, concurrency, hasTimeouts } = this.#plan;
+    const count = Math.min(room * batch, this.#limit);
+    // A crash costs the whole of a batch an attempt. Concurrent jobs share that risk however they were claimed.
+    const isolate = concurrency > 1 ? "lost" : +(batch > 1);
+    return {
+      sql: onlyTopics.length > 0 ? `${CLAIM} AND topic IN (${onlyTopics.map(() => "?")})` : CLAIM,
+      parameters: [pattern, count, this.#context.leaseMs, waitMs, isolate, +isPrefetch, +hasTimeouts, ...onlyTopics],
+      add: (/** @type {any[]} */ rows) => this.#add(rows, count),
+    };
+  }
+
   /**
    * @param {any[]} rows
    * @param {number} count How many jobs the claim asked for.
    */
   #add(rows, count) {
-    const { batch, isLocal } = this.#options;
     if (rows.length === 0) {
       this.#busySince = undefined;
-      return;
+      return 0;
     }
-    if (isLocal || batch > 1) this.#busySince ??= nowMs();
+    if (this.#context.access.isLocal || this.#plan.batch > 1) this.#busySince ??= nowMs();
     // A claim that isolates a job has to give back the others, so the next one asks for few.
     this.#limit = Math.max(2 * rows.length, rows.length < count ? 0 : this.#limit);
     for (const row of rows) {
-      const attempt = new Attempt(this.#context, row);
+      const attempt = new Attempt(this.#context, this.#plan.handlerOf(row.topic), row);
       this.attempts.add(attempt);
       this.waiting.push(attempt);
     }
+    return rows.length;
   }
 }
 

@@ -65,9 +65,36 @@ function query(db, sql, ...parameters) {
   return rows;
 }
 
-/** @param {Connection} db */
+/**
+ * @param {Connection} db
+ * @returns {boolean}
+ */
 function inTransaction(db) {
-  return adapterOf(db).inTransaction();
+  return adapterOf(db).inTransaction() ?? stateOf(db).in_transaction;
+}
+
+/**
+ * @param {Connection} db
+ * @returns {{in_transaction: boolean, open_statements: number, serial: number, data_version: number}}
+ */
+function stateOf(db) {
+  return JSON.parse(query(db, "SELECT msg_connection_state() AS json")[0].json);
+}
+
+/**
+ * Runs `action` so that a locked file makes it fail at once.
+ * @template T
+ * @param {Connection} db
+ * @param {() => T} action
+ */
+function withoutWaiting(db, action) {
+  const [{ timeout }] = query(db, "PRAGMA busy_timeout");
+  db.exec("PRAGMA busy_timeout = 0");
+  try {
+    return action();
+  } finally {
+    db.exec(`PRAGMA busy_timeout = ${timeout}`);
+  }
 }
 
 /** @param {Connection} db */
@@ -145,7 +172,7 @@ function isTemporary(error) {
  * @param {Connection} db
  */
 function isFree(db) {
-  return !inTransaction(db) && !adapterOf(db).hasOpenIterator();
+  return !inTransaction(db) && !(adapterOf(db).hasOpenIterator?.() ?? stateOf(db).open_statements > 0);
 }
 
 /**
@@ -185,6 +212,8 @@ module.exports = {
   load,
   milliseconds,
   query,
+  stateOf,
   storeOf,
   targets,
+  withoutWaiting,
 };

@@ -97,17 +97,19 @@ function convertOption(name, given) {
 
 /**
  * Returns options as the JSON that the extension reads.
- * @param {Record<string, unknown>} [options]
+ * @param {object} [options]
+ * @param {object} [defaults] These apply where an option is absent or undefined.
  */
-function encodeOptions(options = {}) {
+function encodeOptions(options = {}, defaults = {}) {
   if (typeof options !== "object" || hidesContent(options)) {
     throw new TypeError("The options must be a plain object.");
   }
-  const entries = Object.entries(options ?? {}).map(([name, value]) => {
+  const given = [...Object.entries(defaults), ...Object.entries(options ?? {})];
+  const entries = given.filter(([, value]) => value !== undefined).map(([name, value]) => {
     const sqlName = name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
     return [sqlName, convertOption(sqlName, value)];
   });
   return toJson(Object.fromEntries(entries), "the options");
 }
 
-module.exports = { bind, convertOption, encodeOptions, whole };
+module.exports = { bind, convertOption, encodeOptions, toJson, whole };

@@ -18,7 +18,20 @@ class Snooze extends Error {
   }
 }
 
-/** @param {any} value */
+/** @param {unknown} handler */
+function checkHandler(handler) {
+  if (typeof handler !== "function") {
+    throw new TypeError("The handler must be a function. A worker takes a topic and a handler, or an array of tasks.");
+  }
+  if (isGeneratorFunction(handler)) {
+    throw new TypeError("The handler is a generator, which would never run. Remove its `*`.");
+  }
+}
+
+/**
+ * @param {any} value
+ * @returns {value is PromiseLike<any>}
+ */
 function isPromise(value) {
   return typeof value?.then === "function";
 }
@@ -44,4 +57,4 @@ function checkCallbackResult(value) {
   throw new TypeError(`The commit callback returned a promise. ${CALLBACK_ADVICE}`);
 }
 
-module.exports = { checkCallback, checkCallbackResult, isPromise, Reject, Snooze };
+module.exports = { checkCallback, checkCallbackResult, checkHandler, isPromise, Reject, Snooze };

@@ -55,7 +55,13 @@ export interface Message {
 }
 
 /** A value after JSON.stringify and JSON.parse. */
-type Parsed<T> = T extends { toJSON(): infer Json } ? Json : T extends object ? { [K in keyof T]: Parsed<T[K]> } : T;
+type Parsed<T> = T extends string | number | boolean
+  ? T
+  : T extends { toJSON(): infer Json }
+    ? Json
+    : T extends object
+      ? { [K in keyof T]: Parsed<T[K]> }
+      : T;
 
 /** What job.step() gives for a function that returns `T`, both on the first run and on a replay. */
 export type StepResult<T> = 0 extends 1 & T
@@ -108,6 +114,12 @@ export interface Job extends Message {
   sleep(name: string, until: Duration | Date): void | Promise<void>;
   /** Sets the `progress` of the job's status: up to 4,096 bytes as JSON, or null for none. It never waits. */
   progress(value: Payload): void;
+  /**
+   * Returns the statement that makes the job done with this result, for the ORM's transaction that writes the
+   * job's rows. From this call on, the attempt fails unless such a transaction commits. If the statement
+   * fails, the job is no longer this worker's, so let that error roll the transaction back.
+   */
+  completeStatement(result?: Payload): Statement;
 }
 
 /**
@@ -162,6 +174,9 @@ export interface EnqueueStatement {
   strings: TemplateStringsArray;
   parameters: Value[];
 }
+
+/** A statement that an ORM runs in its own transaction. */
+export type Statement = EnqueueStatement;
 
 /** Returns what enqueue() would run, so that an ORM can run it in its own transaction. */
 export function enqueueStatement(topic: string, value: Payload, options?: SendOptions): EnqueueStatement;
@@ -310,12 +325,71 @@ export function lock(
 /** Frees a lock and returns whether this node still held it. */
 export function unlock(db: Connection, name: string): boolean;
 
-/** Runs a handler for each job of a topic or pattern. */
+/** What a task uses of a Standard Schema, such as those of zod, Valibot and ArkType. */
+export interface Schema<Input, Output> {
+  readonly "~standard": {
+    readonly validate: (value: unknown) => Validation<Output> | Promise<Validation<Output>>;
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+  };
+}
+
+type Validation<T> = { readonly value: T; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
+
+interface Issue {
+  readonly message: string;
+  readonly path?: ReadonlyArray<PropertyKey | { readonly key: PropertyKey }> | undefined;
+}
+
+/** The options of a task's job. Unlike SendOptions, this type refuses a misspelt name. */
+export type JobOptions = {
+  [K in keyof SendOptions as string extends K ? never : Exclude<K, "exclusive">]?: SendOptions[K] | undefined;
+} & Partial<{ id: string; map: Record<string, unknown>; msg: string; additional: unknown[]; node: string }>;
+
+/** The defaults of a task's jobs, and the timeout that replaces the worker's for them. */
+export type TaskOptions = Omit<JobOptions, "id"> & { timeoutMs?: Duration | undefined };
+
+/** A kind of job. Its name is the topic, and its payload is stored as JSON. */
+export interface Task<Input, Result, Data = any> {
+  readonly name: string;
+  /** The function that was given to defineTask(), for your tests. */
+  handler(data: Data, job: Job): unknown;
+  /** Adds a job and returns its id. It is part of the open transaction. A wrong payload throws a TypeError. */
+  enqueue(db: Connection, data: Input, options?: JobOptions): string;
+  /** Returns what enqueue() would run, so that an ORM can run it in its own transaction. */
+  statement(data: Input, options?: JobOptions): EnqueueStatement;
+  /** Does what the function result() does. A worker keeps the results of its tasks for seven days by default. */
+  result(db: Connection, id: string, timeoutMs?: Duration): Promise<Result>;
+}
+
+/**
+ * Defines a task. The payload's JSON is checked against `schema` when a job is added, and again in the worker,
+ * which gives the handler the schema's output. A schema that is async is checked only there.
+ */
+export function defineTask<Input, Data, Result>(
+  name: string,
+  options: TaskOptions & { schema: Schema<Input, Data> },
+  handler: (data: Data, job: Job) => Result,
+): Task<Input, StepResult<Awaited<Result>>, Data>;
+export function defineTask<Data = void, Result = unknown>(
+  name: string,
+  options: TaskOptions & { schema?: undefined },
+  handler: (data: Data, job: Job) => Result,
+): Task<Stored<Data>, StepResult<Awaited<Result>>, Data>;
+export function defineTask<Data = void, Result = unknown>(
+  name: string,
+  handler: (data: Data, job: Job) => Result,
+): Task<Stored<Data>, StepResult<Awaited<Result>>, Data>;
+
+/** Without a schema the handler gets the parsed JSON, so a type such as Date cannot be part of the payload. */
+type Stored<Data> = [Data] extends [Parsed<Data>] ? Data : Data & Parsed<Data>;
+
+/** Runs a handler for each job of a topic or pattern, or runs the jobs of some tasks. */
 export class Worker {
+  constructor(db: Connection, tasks: readonly Task<never, unknown>[], options?: Omit<WorkerOptions, "batch">);
   constructor(db: Connection, topic: string, handler: Handler, options?: WorkerOptions);
   /**
    * Works until stopped or idle, and resolves to the number of acknowledged jobs. It rejects if its
-   * connection lacks memory or its file is full, damaged, read-only or unreadable, which costs no attempt.
+   * file is full, damaged, read-only or unreadable, which costs no attempt. A stopped worker can run again.
    */
   run(): Promise<number>;
   /** Lets the worker finish its running jobs and return. */

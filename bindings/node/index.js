@@ -8,6 +8,7 @@ const { answers, enqueue, enqueueMany, reply, request, send } = require("./messa
 const { enqueueStatement } = require("./statement.js");
 const { cancel, JobCancelled, JobFailed, result, ResultTruncated, status } = require("./status.js");
 const { subscribe } = require("./subscription.js");
+const { defineTask } = require("./task.js");
 const { serve, work, Worker } = require("./worker.js");
 
 module.exports = {
@@ -25,6 +26,7 @@ module.exports = {
   request,
   send,
   Worker,
+  defineTask,
   lock,
   unlock,
   schedule,

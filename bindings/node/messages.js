@@ -1,11 +1,12 @@
 // Sending: jobs, broadcasts, requests and replies.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
-const { queryInPool } = require("./background.js");
+const { pooled } = require("./background.js");
 const { atomically, milliseconds, query } = require("./connection.js");
 const { bind, convertOption, encodeOptions } = require("./convert.js");
 
 const MAX_POLL_MS = 100;
+const requestPoolOf = pooled(16);
 
 /**
  * Wraps a SQL function that sends one message. Unlike an INSERT, it returns the message's id.
@@ -44,7 +45,7 @@ async function request(db, topic, value, timeoutMs, options) {
   const [placeholder, parameter] = bind(value);
   const sql = `SELECT value FROM msg_request(?, ${placeholder}, ?, ?)`;
   const limit = convertOption("timeout_ms", timeoutMs);
-  const [answer] = await queryInPool(db, sql, topic, parameter, limit, encodeOptions(options));
+  const [answer] = await requestPoolOf(db)(sql, topic, parameter, limit, encodeOptions(options));
   if (!answer) {
     const error = new Error(`The request on '${topic}' got no answer (timeoutMs: ${timeoutMs}).`);
     throw Object.assign(error, { code: "MSG_TIMEOUT" });

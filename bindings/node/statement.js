@@ -1,18 +1,44 @@
-// An enqueue as SQL and parameters, which an ORM runs in its own transaction.
+// Statements as SQL and parameters, which an ORM runs in its own transaction.
 "use strict";
 const { bind, encodeOptions } = require("./convert.js");
+
+/**
+ * @param {string} sql
+ * @param {any[]} parameters
+ * @returns {import("./index.js").Statement}
+ */
+function statementOf(sql, parameters) {
+  return { sql, strings: Object.assign(sql.split("?"), { raw: sql.split("?") }), parameters };
+}
+
+/**
+ * Does what bind() does, for a driver that binds every number as a float.
+ * @param {unknown} value
+ * @param {string} [subject]
+ * @returns {[string, unknown]}
+ */
+function bindForOrm(value, subject) {
+  const [placeholder, parameter] = bind(value, subject);
+  return [Number.isSafeInteger(parameter) ? "CAST(? AS INTEGER)" : placeholder, parameter];
+}
 
 /** @type {typeof import("./index.js").enqueueStatement} */
 function enqueueStatement(topic, value, options) {
   if (typeof topic !== "string") {
     throw new TypeError("The first argument of enqueueStatement() is the topic. It takes no connection.");
   }
-  const [placeholder, parameter] = bind(value);
-  // Drivers bind every number as a float.
-  const expression = Number.isSafeInteger(parameter) ? "CAST(? AS INTEGER)" : placeholder;
-  const sql = `SELECT msg_enqueue(?, ${expression}, ?) AS id`;
-  const strings = Object.assign(sql.split("?"), { raw: sql.split("?") });
-  return { sql, strings, parameters: [topic, parameter, encodeOptions(options)] };
+  const [expression, parameter] = bindForOrm(value);
+  return statementOf(`SELECT msg_enqueue(?, ${expression}, ?) AS id`, [topic, parameter, encodeOptions(options)]);
 }
 
-module.exports = { enqueueStatement };
+/**
+ * @param {{id: string, token: string}} job
+ * @param {unknown} result
+ */
+function completeStatement({ id, token }, result) {
+  const [expression, parameter] = bindForOrm(result ?? null, "the job's result");
+  const sql = `INSERT INTO msg_acks(id, token, action, result) VALUES (?, ?, 'complete', ${expression})`;
+  return statementOf(sql, [id, token, parameter]);
+}
+
+module.exports = { completeStatement, enqueueStatement, statementOf };

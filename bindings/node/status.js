@@ -1,9 +1,13 @@
 // What became of a job: its status, its result, and cancelling it.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
-const { isTemporary, milliseconds, query } = require("./connection.js");
+const { pooled } = require("./background.js");
+const { evaluate, inTransaction, isTemporary, milliseconds, query, storeOf } = require("./connection.js");
 
 const MAX_POLL_MS = 100;
+const ANSWER_GRACE_MS = 3000; // A look that began before the timeout may take this much longer.
+const STATUS = "SELECT msg_status(?) AS json";
+const resultPoolOf = pooled(4);
 const ID = /^[0-9a-f]{24}$/i;
 
 class JobFailed extends Error {
@@ -38,15 +42,59 @@ class ResultTruncated extends Error {
   }
 }
 
-/** @type {typeof import("./index.js").status} */
-function status(db, id) {
-  const [{ json }] = query(db, "SELECT msg_status(?) AS json", ID.test(id) ? id : null);
+/**
+ * @param {import("./index.js").Connection} db
+ * @param {any[]} rows The rows of STATUS.
+ */
+function parseStatus(db, [{ json }]) {
   const found = JSON.parse(json);
   if (found?.result_type === "blob") found.result = Buffer.from(found.result.$binary, "base64");
   if (found?.result_type === "integer" && !Number.isSafeInteger(found.result)) {
-    found.result = query(db, "SELECT ? ->> 'result' AS exact", json)[0].exact;
+    found.result = evaluate(db, "? ->> 'result'", json);
   }
   return found;
+}
+
+/** @type {typeof import("./index.js").status} */
+function status(db, id) {
+  return parseStatus(db, query(db, STATUS, ID.test(id) ? id : null));
+}
+
+/**
+ * Returns a function that reads a job's status, in a thread if that could wait for the server or a lock.
+ * @param {import("./index.js").Connection} db
+ * @param {string} id
+ */
+function statusReader(db, id) {
+  const { isLocal, refusal } = storeOf(db);
+  const neverWaits = isLocal && query(db, "PRAGMA journal_mode")[0].journal_mode === "wal";
+  let queryInPool = refusal || neverWaits || !ID.test(id) ? undefined : resultPoolOf(db);
+  return async () => {
+    try {
+      // The application's open transaction may have added the job.
+      const mayBeHidden = inTransaction(db);
+      const found = queryInPool && parseStatus(db, await queryInPool(STATUS, id));
+      if (queryInPool) return found ?? (mayBeHidden ? undefined : null);
+    } catch (/** @type {any} */ error) {
+      if (!error.isUnreachable) throw error;
+      queryInPool = undefined;
+    }
+    return status(db, id);
+  };
+}
+
+/**
+ * Returns what `promise` gives, or undefined if that takes longer than `ms`.
+ * @template T
+ * @param {Promise<T>} promise
+ * @param {number} ms
+ * @returns {Promise<T | undefined>}
+ */
+function within(promise, ms) {
+  return new Promise((resolve, reject) => {
+    const timer = ms < 2 ** 31 ? setTimeout(resolve, ms, undefined) : undefined;
+    promise.then(resolve, reject).finally(() => clearTimeout(timer));
+  });
 }
 
 /**
@@ -56,11 +104,12 @@ function status(db, id) {
 async function result(db, id, timeoutMs) {
   const limitMs = timeoutMs === undefined ? Infinity : milliseconds(db, "timeoutMs", timeoutMs);
   const deadline = performance.now() + limitMs;
+  const read = statusReader(db, id);
   for (let pauseMs = 1; ; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
     const leftMs = deadline - performance.now();
     let found;
     try {
-      found = status(db, id);
+      found = await within(read(), Math.max(0, deadline + ANSWER_GRACE_MS - performance.now()));
     } catch (error) {
       if (!isTemporary(error) || leftMs <= 0) throw error;
     }
@@ -68,10 +117,10 @@ async function result(db, id, timeoutMs) {
     if (found?.state === "done") return found.result;
     if (found?.state === "dead") throw new JobFailed(id, found);
     if (found?.state === "cancelled") throw new JobCancelled(id, found);
-    if (leftMs <= 0 || (found === null && timeoutMs === undefined)) {
-      const message = found
-        ? `Job ${id} is still ${found.state} after ${limitMs} ms.`
-        : `Job ${id} is unknown. A finished job is known only while a policy's keep_ms keeps it.`;
+    if (leftMs <= 0 || performance.now() >= deadline + ANSWER_GRACE_MS || (found === null && timeoutMs === undefined)) {
+      let message = `The store has not told the state of job ${id} within ${limitMs} ms.`;
+      if (found) message = `Job ${id} is still ${found.state} after ${limitMs} ms.`;
+      if (found === null) message = `Job ${id} is unknown. A finished job is known only for a policy's keep_ms.`;
       throw Object.assign(new Error(message), { code: "MSG_TIMEOUT" });
     }
     await sleep(Math.min(pauseMs, leftMs));

@@ -10,10 +10,12 @@ const { checkCallback, checkCallbackResult, isPromise, Snooze } = require("./han
 /**
  * @typedef {object} Step A step whose function has to run.
  * @property {string} name
+ * @property {boolean} [mayBeStored] The step has not been looked up yet.
  * @property {Error} [refusal] The function has called another step. It fails even if it catches this error.
  */
 
 const MAX_NAME_BYTES = 255;
+const LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?";
 /** @type {AsyncLocalStorage<Step>} This tells a step inside another from one that runs in parallel. */
 const currentStep = new AsyncLocalStorage();
 
@@ -39,6 +41,14 @@ function checkName(name) {
   const isText = typeof name === "string" && !/[\0\p{Surrogate}]/u.test(name);
   if (isText && name !== "" && Buffer.byteLength(name) <= MAX_NAME_BYTES) return;
   throw new TypeError(`The first argument of a step is its name. Give it 1 to ${MAX_NAME_BYTES} bytes of text.`);
+}
+
+/**
+ * @param {any[]} rows
+ * @returns {{result: any} | undefined}
+ */
+function storedIn([row]) {
+  return row && { result: row.result_type === "json" ? JSON.parse(row.result) : row.result };
 }
 
 class Steps {
@@ -72,10 +82,12 @@ class Steps {
   run(name, action, parameters) {
     const stored = this.#guard(() => {
       if (typeof action !== "function") throw new TypeError("The second argument of job.step() must be a function.");
-      return this.#lookUp(name);
+      this.#check(name);
+      return this.#attempt.transaction && this.#lookUp(name);
     });
-    if (!stored) return this.#start({ name }, () => action(...parameters), isAsyncFunction(action));
-    return this.#attempt.transaction && !isAsyncFunction(action) ? stored.result : Promise.resolve(stored.result);
+    if (stored) return isAsyncFunction(action) ? Promise.resolve(stored.result) : stored.result;
+    const step = { name, mayBeStored: !this.#attempt.transaction };
+    return this.#start(step, () => action(...parameters), isAsyncFunction(action));
   }
 
   /**
@@ -86,6 +98,7 @@ class Steps {
    */
   sleep(name, until) {
     const deadline = this.#guard(() => {
+      this.#check(name);
       const stored = this.#lookUp(name);
       const time = stored ? stored.result : this.#deadlineOf(name, until);
       if (!Number.isInteger(time) || Number.isNaN(new Date(time).getTime())) {
@@ -117,6 +130,13 @@ class Steps {
     if (!this.isRunning) return;
     const [{ name }] = this.#running;
     throw new TypeError(`The handler ended before its step '${name}'. Make the handler async, and await the step.`);
+  }
+
+  /** Throws if the steps do not allow the handler to complete its job now. */
+  checkCompletion() {
+    const [step] = this.#running;
+    if (step) this.#end(new Error(`job.completeStatement() came during step '${step.name}'. Call it after the steps.`));
+    this.checkOutcome();
   }
 
   /**
@@ -157,12 +177,11 @@ class Steps {
   }
 
   /**
-   * Checks that a step may start now, and returns its stored result if it has one.
+   * Checks that a step may start now.
    * @param {string} name
-   * @returns {{result: any} | undefined}
    */
-  #lookUp(name) {
-    const { job, state, transaction } = this.#attempt;
+  #check(name) {
+    const { job, state, transaction, isCompleting } = this.#attempt;
     checkName(name);
     const outer = currentStep.getStore();
     if (outer && this.#running.has(outer)) {
@@ -172,12 +191,25 @@ class Steps {
     if (this.#ending) throw this.#ending.error;
     if (state !== "running") throw new Error(`Step '${name}' came after the end of job ${job.id}'s handler. Await it.`);
     if (this.#names.has(name)) throw new Error(`Job ${job.id} has two steps named '${name}'. Give each its own name.`);
+    if (isCompleting) throw new Error(`Step '${name}' came after job.completeStatement(). Complete the job last.`);
     this.#names.add(name);
     transaction?.checkStep(name);
     this.#attempt.throwIfAborted();
-    const sql = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?";
-    const [row] = query(this.#context.db, sql, job.id, name);
-    return row && { result: row.result_type === "json" ? JSON.parse(row.result) : row.result };
+  }
+
+  /**
+   * Returns a step's stored result at once. A locked file or an outage snoozes the job.
+   * @param {string} name
+   */
+  #lookUp(name) {
+    const { db, access } = this.#context;
+    try {
+      // During a known outage this call fails at once, but a read outside of a transaction would wait.
+      if (!access.isLocal && !this.#attempt.transaction) query(db, "SELECT msg_ping()");
+      return storedIn(query(db, LOOK_UP, this.#attempt.job.id, name));
+    } catch (error) {
+      throw isTemporary(error) ? new Snooze(0) : error;
+    }
   }
 
   /**
@@ -249,9 +281,29 @@ class Steps {
    * @param {boolean} isAsync
    */
   async #runAsync(step, action, isAsync) {
-    await this.#context.beforeStep(step.name).catch((error) => Promise.reject(this.#end(error)));
+    const stored = await this.#prepare(step).catch((error) => Promise.reject(this.#end(error)));
+    if (stored) return stored.result;
     if (isAsync) return this.#recordLater(step, currentStep.run(step, action));
     return this.#commitAlone(step, action);
+  }
+
+  /**
+   * Waits until a step of an async handler may start, and returns its stored result if it has one. An open
+   * transaction or iterator may be the handler's own and never end, so the step waits only as long as for a lock.
+   * @param {Step} step
+   */
+  async #prepare({ name, mayBeStored }) {
+    const { db, access, pause } = this.#context;
+    await pause();
+    if (!(await access.untilTransactionEnds(query(db, "PRAGMA busy_timeout")[0].timeout))) {
+      throw new Error(`The connection has a transaction or an iterator open. End it before step '${name}'.`);
+    }
+    if (!mayBeStored) return undefined;
+    const lookUp = () => access.read(LOOK_UP, this.#attempt.job.id, name);
+    const rows = await this.#attempt.withoutTimeout(access.persist(lookUp));
+    if (!rows) throw new Snooze(0); // The worker was stopped during an outage.
+    this.#attempt.throwIfAborted();
+    return storedIn(rows);
   }
 
   /**
@@ -270,8 +322,9 @@ class Steps {
    * @param {() => unknown} action
    */
   async #commitAlone(step, action) {
-    const outcome = await this.#context
-      .withTransaction(this.#attempt, (transaction) => this.#commit(transaction, step, action))
+    const { access } = this.#context;
+    const outcome = await this.#attempt
+      .withoutTimeout(access.transaction([this.#attempt], (transaction) => this.#commit(transaction, step, action)))
       .catch((error) => Promise.reject(this.#end(error)));
     if (!outcome) throw this.#end(new Snooze(0)); // The worker was stopped while the file was locked.
     if ("error" in outcome) throw outcome.error;

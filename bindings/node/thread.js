@@ -1,11 +1,14 @@
 // The program of a background thread: it runs the statements that background.js sends.
 "use strict";
 const { workerData } = require("node:worker_threads");
-const { load, query, storeOf } = require("./connection.js");
+const { BUSY, IDLE, PHASE, REPLIES, SERIAL } = require("./background.js");
+const { inTransaction, load, query, stateOf, storeOf } = require("./connection.js");
 const { open } = require("./drivers/index.js");
 
 /** @type {import("node:worker_threads").MessagePort} */
 const port = workerData.port;
+/** @type {Int32Array} */
+const shared = workerData.shared;
 /** @type {(import("./index.js").Connection & {close(): void}) | undefined} */
 let connection;
 
@@ -25,11 +28,13 @@ function connect() {
     // The setting offline needs the outbox in the main file.
     load(db, workerData.target, main ? workerData.settings : { ...workerData.settings, offline: false });
     if (storeOf(db).id !== workerData.store.id) {
-      throw new Error(
+      const error = new Error(
         "This connection's store was opened in SQL, so a second connection cannot find it. " +
           "Open it with load(db, target) instead of msg_open.",
       );
+      throw Object.assign(error, { isUnreachable: true });
     }
+    Atomics.store(shared, SERIAL, stateOf(db).serial);
   } catch (error) {
     db.close();
     throw error;
@@ -37,23 +42,52 @@ function connect() {
   return db;
 }
 
-/** @param {{sql: string, parameters: unknown[]}} call */
-function answer({ sql, parameters }) {
+/**
+ * Acknowledges jobs, and returns those that replace them.
+ * @param {import("./index.js").Connection} db
+ * @param {import("./background.js").Acknowledgement} message
+ */
+function acknowledge(db, { acks, isLocal, claim, busyMs }) {
+  const pauseMs = busyMs === undefined ? 0 : query(db, "SELECT msg_yield_ms(?) AS ms", busyMs)[0].ms;
+  if (pauseMs > 0) Atomics.wait(shared, PHASE, BUSY, pauseMs);
+  // Without the write lock, a commit goes straight to MongoDB.
+  query(db, isLocal ? "BEGIN IMMEDIATE" : "BEGIN");
   try {
-    return { rows: query((connection ??= connect()), sql, ...parameters) };
-  } catch (error) {
-    const failure = /** @type {Error} */ (error);
-    return { error: { message: failure.message, fields: { ...failure } } }; // Each driver has its own fields for the code.
+    for (const { sql, parameters, count } of acks) {
+      if (query(db, sql, ...parameters)[0].count !== count) throw new Error("One of the claims has ended.");
+    }
+    const rows = claim ? query(db, claim.sql, ...claim.parameters) : [];
+    query(db, "COMMIT");
+    return rows;
+  } finally {
+    if (inTransaction(db)) query(db, "ROLLBACK");
   }
 }
 
-port.on("message", (call) => {
-  if (call === "close") {
-    connection?.close();
-    port.close();
-  } else {
-    port.postMessage(answer(call));
-    Atomics.add(workerData.replyCount, 0, 1);
-    Atomics.notify(workerData.replyCount, 0);
+/** @param {import("./background.js").Message} message */
+function answer(message) {
+  try {
+    const db = (connection ??= connect());
+    return { rows: "acks" in message ? acknowledge(db, message) : query(db, message.sql, ...message.parameters) };
+  } catch (/** @type {any} */ error) {
+    // Each driver has its own fields for the code.
+    return { error: { message: error.message, fields: { ...error, name: error.name, code: error.code } } };
+  }
+}
+
+port.on("message", (message) => {
+  if (Atomics.compareExchange(shared, PHASE, IDLE, BUSY) !== IDLE) return;
+  try {
+    if (message === "close") {
+      connection?.close();
+      port.close();
+    } else {
+      port.postMessage(answer(message));
+      Atomics.add(shared, REPLIES, 1);
+      Atomics.notify(shared, REPLIES);
+    }
+  } finally {
+    Atomics.store(shared, PHASE, IDLE);
+    Atomics.notify(shared, PHASE);
   }
 });

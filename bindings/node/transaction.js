@@ -3,7 +3,7 @@
 const { nowMs } = require("./attempt.js");
 const { evaluate, inTransaction, query } = require("./connection.js");
 const { adapterOf } = require("./drivers/index.js");
-const { recordIterators } = require("./drivers/observe.js");
+const { recordIterators } = require("./drivers/iterators.js");
 const { isPromise } = require("./handler.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./claimer.js").Claimer} Claimer */
@@ -31,6 +31,7 @@ class Transaction {
   constructor(db, attempts) {
     this.#db = db;
     this.#attempts = attempts;
+    adapterOf(db).observeIterators?.();
     query(db, CREATE_MARKER);
     query(db, "BEGIN IMMEDIATE");
   }
@@ -48,7 +49,7 @@ class Transaction {
         if (attempt.state === "claimed" && isStopped()) break;
         attempt.checkIfOld();
         this.#runInSavepoint(attempt, isBatch);
-        if (isBatch && (attempt.usesSteps || nowMs() >= endsAt || claimer.pauseMs() > 0)) break;
+        if (isBatch && (attempt.usesSteps || attempt.fileError || nowMs() >= endsAt || claimer.pauseMs() > 0)) break;
       }
       this.#commit(commit);
       return true;

@@ -35,7 +35,7 @@ int msg_connection_new(sqlite3 *db, msg_connection **out, msg_err *err) {
     return msg_err_nomem(err);
   c->db = db;
   c->refs = 1;
-  c->generation = msg_fork_generation();
+  c->generation = c->first_generation = msg_fork_generation();
   msg_global_lock();
   c->serial = ++last_serial;
   c->next = connections;
@@ -55,12 +55,28 @@ msg_connection *msg_connection_find(sqlite3 *db) {
   return c;
 }
 
-/* A closing connection holds its mutex until it has left the list. */
-msg_connection *msg_connection_try_enter(int64_t serial, bool *is_busy) {
-  msg_global_lock();
+static msg_connection *find_serial_locked(int64_t serial) {
   msg_connection *c = connections;
   while (c && c->serial != serial)
     c = c->next;
+  return c;
+}
+
+bool msg_connection_wake(int64_t serial) {
+  int generation = msg_fork_generation();
+  msg_global_lock();
+  msg_connection *c = find_serial_locked(serial);
+  bool is_found = c && c->first_generation == generation;
+  if (is_found)
+    msg_waker_set_locked(&c->waker);
+  msg_global_unlock();
+  return is_found;
+}
+
+/* A closing connection holds its mutex until it has left the list. */
+msg_connection *msg_connection_try_enter(int64_t serial, bool *is_busy) {
+  msg_global_lock();
+  msg_connection *c = find_serial_locked(serial);
   sqlite3_mutex *mutex = c ? sqlite3_db_mutex(c->db) : NULL;
   *is_busy = c && (!mutex || sqlite3_mutex_try(mutex) != SQLITE_OK);
   msg_global_unlock();

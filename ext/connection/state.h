@@ -14,7 +14,9 @@ struct msg_connection {
   /* immutable after new */
   sqlite3 *db;
   int64_t serial;
+  int first_generation; /* This is msg_fork_generation() of the process that opened it. */
   struct msg_connection *next; /* guarded by the global lock */
+  msg_waker waker;             /* guarded by the global lock */
   /* the rest: the thread inside the connection */
   int generation; /* msg_fork_generation() of the process that it belongs to */
   int refs;
@@ -46,6 +48,8 @@ void msg_opened_free(msg_opened *o);
 /** Returns the connection with this serial number, whose mutex the caller must then leave. This
  *  never waits. It sets *is_busy and returns NULL if the connection is in use or has no mutex. */
 msg_connection *msg_connection_try_enter(int64_t serial, bool *is_busy);
+/** Ends a wait of the connection with this serial number. Returns false if there is none such. */
+bool msg_connection_wake(int64_t serial);
 /** Tells whether the connection still belongs to the parent of this process. */
 bool msg_connection_forked(const msg_connection *c);
 /** Lets a child take the connection over if its databases and messages are all in memory.

@@ -1,4 +1,4 @@
-/* These functions tell a worker what most drivers do not: what a connection has open. */
+/* These functions do what most drivers cannot: tell what a connection has open, or wake it. */
 #include "ext/connection/state.h"
 #include "ext/functions/functions.h"
 
@@ -12,12 +12,15 @@ static int count_running_statements(sqlite3 *db) {
 int msg_run_connection_state(msg_invocation *in, msg_err *err) {
   (void)err;
   sqlite3 *db = sqlite3_context_db_handle(in->ctx);
-  char json[96];
+  unsigned version = 0;
+  sqlite3_file_control(db, "main", SQLITE_FCNTL_DATA_VERSION, &version);
+  char json[128];
   /* The statement that calls this function is running too, and is not counted. */
   sqlite3_snprintf(sizeof json, json,
-                   "{\"in_transaction\":%s,\"open_statements\":%d,\"serial\":%lld}",
+                   "{\"in_transaction\":%s,\"open_statements\":%d,\"serial\":%lld,"
+                   "\"data_version\":%u}",
                    sqlite3_get_autocommit(db) ? "false" : "true", count_running_statements(db) - 1,
-                   (long long)in->c->serial);
+                   (long long)in->c->serial, version);
   sqlite3_result_text(in->ctx, json, -1, SQLITE_TRANSIENT);
   sqlite3_result_subtype(in->ctx, 'J');
   return MSG_OK;
@@ -41,4 +44,12 @@ int msg_run_write_transaction(msg_invocation *in, msg_err *err) {
   }
   sqlite3_mutex_leave(sqlite3_db_mutex(c->db));
   return MSG_OK;
+}
+
+int msg_run_wake(msg_invocation *in, msg_err *err) {
+  int64_t serial = 0;
+  int rc = msg_in_int(in, 0, "serial", 1, INT64_MAX, &serial, err);
+  if (rc == MSG_OK)
+    sqlite3_result_int(in->ctx, msg_connection_wake(serial));
+  return rc;
 }

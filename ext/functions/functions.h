@@ -35,6 +35,9 @@ int msg_run_version(msg_invocation *in, msg_err *err);
 /* connection_state.c */
 int msg_run_connection_state(msg_invocation *in, msg_err *err);
 int msg_run_write_transaction(msg_invocation *in, msg_err *err);
+int msg_run_wake(msg_invocation *in, msg_err *err);
+/* file_fault.c */
+int msg_run_file_fault(msg_invocation *in, msg_err *err);
 /* create_tables.c */
 int msg_run_create_tables(msg_invocation *in, msg_err *err);
 /* doctor.c */

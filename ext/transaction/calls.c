@@ -100,6 +100,7 @@ static int fill_call(msg_connection *c, msg_opened *o, msg_call_plan plan, msg_c
                      .blind = plan.place == MSG_PLACE_SNAPSHOT,
                      .interrupted = msg_nested_interrupted,
                      .arg = c,
+                     .waker = &c->waker,
                      .warn = msg_log_warning,
                      .running = o->running,
                      .kept = o->schema ? &msg_kept_sends : NULL,

@@ -17,15 +17,18 @@ void msg_policies_release(msg_policies *set) {
   msg_free(set);
 }
 
-/* The Python package stores a default of seven days for its tasks (keep_history in calls.py).
- * Released versions mark those rows only by their spelling. With another keep_ms, such a row is the
- * application's own. */
+/* The packages store a default of seven days for their tasks (keep_history in calls.py, and
+ * task.js). They mark those rows only by their spelling: "tasks.**", "django.**", or a name whose
+ * first character is in brackets. With another keep_ms, such a row is the application's own. */
 static bool is_task_default(const char *name, int64_t keep_ms) {
-  static const char *const PREFIXES[] = {"tasks.**", "[t]asks.", "django.**", "[d]jango."};
-  for (size_t i = 0; i < sizeof PREFIXES / sizeof PREFIXES[0]; i++)
-    if (strncmp(name, PREFIXES[i], strlen(PREFIXES[i])) == 0)
-      return keep_ms == TASK_KEEP_MS;
-  return false;
+  if (keep_ms != TASK_KEEP_MS)
+    return false;
+  if (name[0] != '[' || !name[1])
+    return strcmp(name, "tasks.**") == 0 || strcmp(name, "django.**") == 0;
+  const char *end = name + 2;
+  while ((*end & 0xC0) == 0x80) /* These bytes continue a character. */
+    end++;
+  return *end == ']' && !strpbrk(end, "*?[");
 }
 
 int msg_policies_add_record(void *set_out, const msg_named_record *record, msg_err *err) {

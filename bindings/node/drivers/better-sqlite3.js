@@ -1,34 +1,25 @@
 // The adapter for better-sqlite3.
 "use strict";
-const { isResourceCode, noteIterator, wrap } = require("./observe.js");
+const { noteIterator, wrap } = require("./iterators.js");
 
 const NAME = "better-sqlite3";
-/** @type {WeakSet<object>} The prototypes whose methods are wrapped. */
+/** @type {WeakSet<object>} The prototypes that are wrapped, and the connections that are known to use them. */
 const observed = new WeakSet();
 
-/** @param {any} error */
-const isResource = (error) => error?.name === "SqliteError" && isResourceCode(error.code);
 /** @param {unknown} error */
 const isRefusal = (error) => String(error).includes("busy executing a query");
 
 /**
- * Statements name their connection, so wrapping the prototypes also covers those that exist already.
+ * Statements name their connection, so wrapping their prototype also covers those that exist already.
  * @param {any} db
  */
-function observe(db) {
-  const connection = Object.getPrototypeOf(db);
-  if (observed.has(connection)) return;
-  const sample = db.prepare("SELECT 1");
-  observed.add(connection);
-  wrap(connection, ["exec", "prepare"], { isResource, connectionOf: (self) => self });
-  const statement = Object.getPrototypeOf(sample);
-  if (observed.has(statement)) return; // A subclass has the same statements.
-  observed.add(statement);
-  const rows = sample.iterate();
-  rows.return();
-  wrap(statement, ["run", "get", "all"], { isResource, connectionOf: (self) => self.database });
-  wrap(statement, ["iterate"], { isResource, connectionOf: (self) => self.database, onResult: noteIterator });
-  wrap(Object.getPrototypeOf(rows), ["next"], { isResource, connectionOf: (self) => self.statement.database });
+function observeIterators(db) {
+  if (observed.has(db)) return;
+  const prototype = Object.getPrototypeOf(db.prepare("SELECT 1"));
+  observed.add(db);
+  if (observed.has(prototype)) return;
+  observed.add(prototype);
+  wrap(prototype, ["iterate"], (iterator, statement) => noteIterator(iterator, statement.database));
 }
 
 /**
@@ -45,7 +36,7 @@ function moduleOf(db) {
 }
 
 /**
- * The driver shows an open iterator only by refusing to write.
+ * The driver refuses to write even for an iterator that has not started, which SQLite does not know of.
  * @param {any} db
  */
 function hasOpenIterator(db) {
@@ -88,6 +79,6 @@ module.exports = {
       }
     },
     isRefusal,
-    observe: () => observe(db),
+    observeIterators: () => observeIterators(db),
   }),
 };

@@ -1,6 +1,6 @@
 // What the adapters for node:sqlite and bun:sqlite share.
 "use strict";
-const { noteIterator, wrap } = require("./observe.js");
+const { noteIterator, wrap } = require("./iterators.js");
 
 const BUSY_TIMEOUT_MS = 5000; // This is the default of better-sqlite3.
 // Some versions of node:sqlite bind an empty array as NULL unless it has memory behind it.
@@ -41,67 +41,32 @@ function all(statement, parameters) {
 }
 
 /**
- * Asks SQLite for what these drivers do not tell. The statement has no effect, because it always fails: for an
- * open transaction, or else for another running statement, or else because NULL is no filename.
- * @param {any} db
- * @returns {"transaction" | "iterator" | undefined}
- */
-function activityOf(db) {
-  try {
-    db.exec("VACUUM INTO NULL");
-  } catch (error) {
-    if (String(error).includes("within a transaction")) return "transaction";
-    if (String(error).includes("statements in progress")) return "iterator";
-    if (!String(error).includes("non-text filename")) throw error;
-  }
-  return undefined;
-}
-
-/**
  * Statements do not name their connection, so each one is wrapped when it is prepared.
  * @param {any} db
- * @param {(error: any) => boolean} isResource
  */
-function observe(db, isResource) {
-  const how = { isResource, connectionOf: () => db };
+function observeIterators(db) {
   /** @type {WeakSet<object>} Bun's query() returns the same statement again. */
   const observed = new WeakSet();
-  /** @param {Iterator<unknown>} iterator */
-  const onIterator = (iterator) => {
-    wrap(iterator, ["next"], how);
-    noteIterator(iterator, db);
-  };
-  /** @param {object} statement */
-  const onStatement = (statement) => {
-    if (observed.has(statement)) return;
+  wrap(db, ["prepare", "query", "createTagStore"], (statement) => {
+    if (!observed.has(statement)) wrap(statement, ["iterate", Symbol.iterator], (rows) => noteIterator(rows, db));
     observed.add(statement);
-    wrap(statement, ["run", "get", "all", "values", "raw"], how);
-    wrap(statement, ["iterate", Symbol.iterator], { ...how, onResult: onIterator });
-  };
-  wrap(db, ["exec", "run"], how);
-  wrap(db, ["prepare", "query", "createTagStore"], { ...how, onResult: onStatement });
+  });
 }
 
 /**
  * Prepares a connection, and returns the part of its adapter that is the same for both drivers.
  * @param {any} db
  * @param {string} name
- * @param {(error: any) => boolean} isResource
- * @returns {Pick<import("./contract.js").Adapter, "module" | "hasOpenIterator" | "despiteIterators" | "observe">}
+ * @returns {Pick<import("./contract.js").Adapter, "module" | "despiteIterators">}
  */
-function adaptBuiltIn(db, name, isResource) {
+function adaptBuiltIn(db, name) {
   // Without a timeout, any write of the application would fail while a worker's second connection claims.
   const pragma = db.prepare("PRAGMA busy_timeout");
   const [timeoutMs] = Object.values(pragma.get());
   pragma.finalize?.();
   if (Number(timeoutMs) === 0) db.exec(`PRAGMA busy_timeout = ${BUSY_TIMEOUT_MS}`);
-  observe(db, isResource);
-  return {
-    module: () => name,
-    hasOpenIterator: () => activityOf(db) === "iterator",
-    despiteIterators: (action) => action(),
-    observe() {}, // It has begun above, so that it covers the statements that are prepared before a worker starts.
-  };
+  observeIterators(db);
+  return { module: () => name, despiteIterators: (action) => action() };
 }
 
-module.exports = { activityOf, adaptBuiltIn, all, builtIn };
+module.exports = { adaptBuiltIn, all, builtIn };

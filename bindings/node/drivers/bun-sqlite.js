@@ -1,12 +1,9 @@
 // The adapter for bun:sqlite.
 "use strict";
 const { adaptBuiltIn, all, builtIn } = require("./built-in.js");
-const { isResourceCode } = require("./observe.js");
 
 const NAME = "bun:sqlite";
 
-/** @param {any} error */
-const isResource = (error) => error?.name === "SQLiteError" && isResourceCode(error.code);
 /** @param {unknown} error The driver refuses any use of a connection inside one of its user-defined functions. */
 const isRefusal = (error) => String(error).includes("busy executing a query");
 
@@ -48,7 +45,7 @@ module.exports = {
     return new Database(filename, constants.SQLITE_OPEN_READWRITE | constants.SQLITE_OPEN_URI);
   },
   adapt(db) {
-    const shared = adaptBuiltIn(db, NAME, isResource);
+    const shared = adaptBuiltIn(db, NAME);
     /** @type {any[]} */
     const statements = [];
     // A statement that is not finalized would keep the connection open, with its transaction and its locks.

@@ -24,13 +24,14 @@ export interface Adapter {
    */
   prepare(sql: string): (parameters: unknown[]) => any[];
   isOpen(): boolean;
-  inTransaction(): boolean;
-  /** Tells whether the application is in the middle of a statement. It is called only outside a transaction. */
-  hasOpenIterator(): boolean;
+  /** Returns undefined if the driver cannot tell. The extension is then asked. */
+  inTransaction(): boolean | undefined;
+  /** Tells whether the application is in the middle of a statement, if the driver knows more than SQLite. */
+  hasOpenIterator?(): boolean;
   /** Runs `action` so that it may write while an iterator is open. */
   despiteIterators<T>(action: () => T): T;
   /** Tells whether the driver has refused a statement because another one is running. */
   isRefusal(error: unknown): boolean;
-  /** Makes sure that from now on the connection reports its iterators and resource errors to observe.js. */
-  observe(): void;
+  /** Makes the connection report its iterators to iterators.js, unless adapt() has done so. */
+  observeIterators?(): void;
 }

@@ -4,6 +4,8 @@
 /** @typedef {{name: string, module: string}} Source Identifies a driver, also to another thread. */
 
 const DRIVERS = [require("./better-sqlite3.js"), require("./node-sqlite.js"), require("./bun-sqlite.js")];
+/** @type {Record<string, number>} */
+const FILE_CODES = { READONLY: 8, IOERR: 10, CORRUPT: 11, FULL: 13, NOTADB: 26 };
 /** @type {WeakMap<Connection, import("./contract.js").Adapter>} */
 const adapters = new WeakMap();
 
@@ -43,4 +45,20 @@ function open({ name, module }, filename) {
   return driver.open(module, filename);
 }
 
-module.exports = { adapterOf, open, sourceOf };
+/**
+ * Returns SQLite's result code if a driver's error may be about a full, damaged, read-only or unreadable file.
+ * An extended code of SQLITE_CORRUPT, such as that of FTS5, is only about one table or index.
+ * @param {any} error
+ * @returns {number | undefined}
+ */
+function fileCodeOf(error) {
+  const name = /^SQLITE_(READONLY|IOERR|FULL|NOTADB|CORRUPT$)/.exec(error?.code)?.[1];
+  if (name) return FILE_CODES[name];
+  if (error?.code !== "ERR_SQLITE_ERROR") return undefined;
+  // node:sqlite gives the extended code as a number.
+  const code = error.errcode & 0xff;
+  const isAboutTable = code === FILE_CODES.CORRUPT && error.errcode !== code;
+  return Object.values(FILE_CODES).includes(code) && !isAboutTable ? code : undefined;
+}
+
+module.exports = { adapterOf, FILE_CODES, fileCodeOf, open, sourceOf };

@@ -1,18 +1,8 @@
 // The adapter for node:sqlite.
 "use strict";
-const { activityOf, adaptBuiltIn, all, builtIn } = require("./built-in.js");
+const { adaptBuiltIn, all, builtIn } = require("./built-in.js");
 
 const NAME = "node:sqlite";
-const [NOMEM, READONLY, IOERR, CORRUPT, FULL] = [7, 8, 10, 11, 13];
-
-/**
- * The driver gives the extended result code as a number, whose low byte is the primary code.
- * @param {any} error
- */
-function isResource(error) {
-  if (error?.code !== "ERR_SQLITE_ERROR") return false;
-  return error.errcode === CORRUPT || [NOMEM, READONLY, IOERR, FULL].includes(error.errcode & 0xff);
-}
 
 /**
  * Before Node.js 22.15, only an error shows that a connection is closed.
@@ -56,7 +46,7 @@ module.exports = {
     };
     const isOpen = () => db.isOpen ?? canExecute(db);
     return {
-      ...adaptBuiltIn(db, NAME, isResource),
+      ...adaptBuiltIn(db, NAME),
       loadExtension: (path) => loadExtension(db, path),
       prepare(sql) {
         let statement = prepare(sql);
@@ -73,7 +63,7 @@ module.exports = {
       isRefusal: () => false,
       isOpen,
       // Node.js 22.16 has added isTransaction.
-      inTransaction: () => isOpen() && (db.isTransaction ?? activityOf(db) === "transaction"),
+      inTransaction: () => isOpen() && db.isTransaction,
     };
   },
 };

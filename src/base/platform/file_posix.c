@@ -9,6 +9,7 @@
 #include <limits.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "base/err.h"
@@ -19,6 +20,11 @@ bool msg_file_identify(const char *path, msg_file_id *out) {
     return false;
   *out = (msg_file_id){(uint64_t)status.st_dev, (uint64_t)status.st_ino};
   return true;
+}
+
+uint64_t msg_file_free_bytes(const char *path) {
+  struct statvfs disk;
+  return statvfs(path, &disk) == 0 ? (uint64_t)disk.f_bavail * disk.f_frsize : UINT64_MAX;
 }
 
 /* One read may return less than a file has, as in /proc or on a network file system. */

@@ -39,6 +39,16 @@ done:
   return file;
 }
 
+uint64_t msg_file_free_bytes(const char *path) {
+  enum { LONGEST = 1024 };
+  wchar_t file[LONGEST], volume[LONGEST];
+  ULARGE_INTEGER bytes;
+  bool is_known = MultiByteToWideChar(CP_UTF8, 0, path, -1, file, LONGEST) &&
+                  GetVolumePathNameW(file, volume, LONGEST) &&
+                  GetDiskFreeSpaceExW(volume, &bytes, NULL, NULL);
+  return is_known ? bytes.QuadPart : UINT64_MAX;
+}
+
 /* Locks belong to the handle that took them, so closing this one drops none. */
 bool msg_file_identify(const char *path, msg_file_id *out) {
   HANDLE file = open_file(path, FILE_READ_ATTRIBUTES);

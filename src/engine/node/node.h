@@ -24,6 +24,15 @@ typedef struct msg_running_job {
   bool needs_room; /* A send of the handler met a full topic whose on_full is 'wait'. */
 } msg_running_job;
 
+/* With this, another thread ends a connection's wait early. The global lock guards both members. */
+typedef struct msg_waker {
+  bool is_set;           /* The current wait, or else the next one, ends as at its timeout. */
+  struct msg_gate *gate; /* A wait is sleeping on this gate, unless it is NULL. */
+} msg_waker;
+
+/** Thread: any that holds the global lock. */
+void msg_waker_set_locked(msg_waker *waker);
+
 /* What a caller lends for one call. */
 typedef struct msg_call {
   /* Verbs run here. */
@@ -60,6 +69,7 @@ typedef struct msg_call {
   /* Probed every 90 ms or sooner while a verb waits; NULL: never. */
   bool (*interrupted)(void *arg);
   void *arg;
+  msg_waker *waker; /* It may be NULL. */
   /* Told what users should read; NULL: nobody is. */
   void (*warn)(const char *text);
 } msg_call;

@@ -1,5 +1,6 @@
 #include "base/clock.h"
 #include "base/str.h"
+#include "base/thread.h"
 #include "engine/node/follow.h"
 #include "engine/node/node_int.h"
 
@@ -115,19 +116,44 @@ static int sleep_until_look(msg_wait *w, int64_t look_ms, msg_err *err) {
   }
 }
 
+void msg_waker_set_locked(msg_waker *waker) {
+  waker->is_set = true;
+  if (waker->gate)
+    msg_gate_move(waker->gate);
+}
+
+/* Tells the waker where the wait sleeps now. Returns whether it was set, and clears it. */
+static bool is_woken(msg_waker *waker, msg_gate *gate) {
+  if (!waker)
+    return false;
+  msg_global_lock();
+  bool was_set = waker->is_set;
+  *waker = (msg_waker){.gate = was_set ? NULL : gate};
+  msg_global_unlock();
+  return was_set;
+}
+
+static int nothing_came(const msg_wait *w, msg_err *err) {
+  return msg_err_set(err, MSG_TIMEOUT, "%s on '%s': nothing came", w->verb, msg_show(w->topic).s);
+}
+
 int msg_wait_again(msg_wait *w, msg_err *err) {
   msg_node *node = w->use->node;
   if (w->waits && w->call->blind)
     return msg_wait_blind(w->verb, w->topic, err);
   if (!w->waits || w->last)
-    return msg_err_set(err, MSG_TIMEOUT, "%s on '%s': nothing came", w->verb, msg_show(w->topic).s);
+    return nothing_came(w, err);
   if (!w->entered) {
     w->entered = true;
     msg_cursor_count_waiter(node->cursor, 1);
   }
   bool watched = msg_cursor_rouse(node->cursor, &w->use->policy->settings, msg_follow);
   int64_t look_ms = watched ? MSG_NEVER : next_poll(w);
+  if (is_woken(w->call->waker, node->changes))
+    return nothing_came(w, err);
   int rc = sleep_until_look(w, w->look_ms < look_ms ? w->look_ms : look_ms, err);
+  if (is_woken(w->call->waker, NULL) && rc == MSG_OK)
+    return nothing_came(w, err);
   if (rc == MSG_OK)
     msg_use_refresh(w->use);
   return rc;

@@ -1,22 +1,16 @@
 """What an error means for its job. "States and endings" in docs/guides/workers.md has the rules."""
 
-import os
-import shutil
 import sqlite3
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
 from .._client import errors
-from .._client.connection import query, quoted, store_and_queue
+from .._client.connection import query
 from .._client.options import duration_ms
 from .attempt import Job, Outcome, Reject, Snooze, detail_of, reason_of
-from .transaction import TAKE_WRITE_LOCK, rollback
 
 _FULL_DELAY_MS = 250
-_LEAST_ROOM_BYTES = 2**20  # A file that can grow by less than this counts as full.
-_DAMAGE = (errors.CORRUPT, errors.NOTADB, errors.IOERR)
 
 
 class UnknownTask(Snooze):
@@ -82,41 +76,9 @@ def _delay_ms(snooze: Snooze) -> int:
 
 
 def _is_fault_of_queue(db: sqlite3.Connection, error: sqlite3.Error) -> bool:
-    """Tell whether the queue's own file is as full, damaged or read-only as `error` says.
-
-    An error names neither its connection nor its file, so this checks the file. In doubt, the fault is the job's.
-    """
-    code = errors.result_code(error)
-    is_about_table = getattr(error, "sqlite_errorcode", None) == errors.CORRUPT_VTAB
-    if code not in (errors.READONLY, errors.FULL, *_DAMAGE) or is_about_table:
-        return False
-    was_in_transaction = db.in_transaction
+    """Tell whether the queue's own file is as full, damaged or read-only as `error` says."""
+    code = getattr(error, "sqlite_errorcode", None) or errors.result_code(error)
     try:
-        if code == errors.READONLY:
-            query(db, TAKE_WRITE_LOCK)
-        if code in (errors.FULL, errors.IOERR) and any(_is_full(db, *file) for file in _files_of_queue(db)):
-            return True
-        if code in _DAMAGE:
-            return any(query(db, f"PRAGMA {name}.quick_check(1)") != [("ok",)] for name, _ in _files_of_queue(db))
-    except sqlite3.Error as failure:
-        return errors.result_code(failure) in (errors.READONLY, *_DAMAGE)
-    finally:
-        if not was_in_transaction:
-            rollback(db)
-    return False
-
-
-def _files_of_queue(db: sqlite3.Connection) -> list[tuple[str, str]]:
-    """Return the quoted schema and the path of the main file, and of an attached one that has the queue."""
-    store, _ = store_and_queue(db)
-    files = query(db, "PRAGMA database_list")
-    return [(quoted(name), path) for _, name, path in files if name == "main" or path == store]
-
-
-def _is_full(db: sqlite3.Connection, schema: str, path: str) -> bool:
-    names = "max_page_count", "page_count", "freelist_count", "page_size"
-    most, used, free, size = (query(db, f"PRAGMA {schema}.{name}")[0][0] for name in names)
-    with suppress(OSError):
-        if path and shutil.disk_usage(os.path.dirname(path)).free < _LEAST_ROOM_BYTES:
-            return True
-    return bool((most - used + free) * size < _LEAST_ROOM_BYTES)
+        return bool(query(db, "SELECT msg_file_fault(?)", code)[0][0])
+    except sqlite3.Error:
+        return False  # In doubt, the fault is the job's.

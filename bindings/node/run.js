@@ -1,0 +1,321 @@
+// The pipeline of one Worker.run(): claim, execute, commit, settle.
+// docs/guides/workers.md lists the states and endings that all workers share.
+"use strict";
+const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
+const { Access, POLL_MS } = require("./access.js");
+const { nowMs } = require("./attempt.js");
+const { finishBackgroundCalls } = require("./background.js");
+const { Claimer } = require("./claimer.js");
+const { isFree, isOpen, query } = require("./connection.js");
+const { Snooze } = require("./handler.js");
+const { Settler } = require("./settler.js");
+const { keepResults } = require("./task.js");
+const { Transaction } = require("./transaction.js");
+/** @typedef {import("./attempt.js").Attempt} Attempt */
+/** @typedef {import("./index.js").Job} Job */
+/**
+ * @typedef {object} Plan What a worker claims, and how it runs the jobs.
+ * @property {string} pattern
+ * @property {string[]} [onlyTopics] The pattern matches other topics besides these.
+ * @property {string[]} taskNames
+ * @property {(topic: string) => import("./attempt.js").Work} handlerOf
+ * @property {boolean} isAsync No handler starts in a transaction.
+ * @property {boolean} hasTimeouts
+ * @property {number} [leaseMs]
+ * @property {number} idleMs
+ * @property {number} concurrency
+ * @property {number} batch
+ * @property {(error: unknown, job?: Job) => void} onError
+ */
+
+// A new job ends a wait at once. This limit only decides how soon an idle worker notices stop().
+const WAIT_MS = 500;
+const BUSY_WAIT_MS = 100; // While jobs run, a claim waits at least this long, whatever idleMs says.
+const CHECK_MS = 200;
+const SLOW_MS = 4; // An async handler that takes this long is as good as a pause.
+const POSTPONE_MS = 1000;
+const DRAIN_AFTER_MS = 60_000;
+const MAX_POSTPONED = 1000;
+
+/** @type {Set<Run>} A lease outlasts a normal exit, so these give back their jobs then. */
+const runs = new Set();
+process.prependListener("exit", (code) => {
+  Transaction.inHandler?.abandon();
+  finishBackgroundCalls();
+  runs.forEach((run) => run.settleAtExit(code));
+});
+
+class Run {
+  #db;
+  #plan;
+  #isStopped;
+  #access;
+  #claimer;
+  #settler;
+  #leaseMs;
+  /** @type {unknown[]} An error that ends the run lets the running jobs finish first. */
+  #errors = [];
+  /** @type {Set<Attempt[]>} Each slot that is in use has one job, or one batch. */
+  #slots = new Set();
+  /** @type {Map<string, number>} When each lost job was first postponed. */
+  #postponed = new Map();
+  /** The last postponed job is ready again at this time. */
+  #dueAt = 0;
+  #idleAt;
+  #isIdle = false;
+  #isClaiming = false;
+  #done = 0;
+  #wake = () => {};
+
+  /**
+   * @param {import("./index.js").Connection} db
+   * @param {Plan} plan
+   * @param {() => boolean} isStopped
+   */
+  constructor(db, plan, isStopped) {
+    const isStopping = () => this.#isStopping;
+    this.#db = db;
+    this.#plan = plan;
+    this.#isStopped = isStopped;
+    this.#leaseMs = plan.leaseMs ?? query(db, "SELECT msg_config('lease_ms') AS ms")[0].ms;
+    this.#idleAt = performance.now() + plan.idleMs;
+    const access = (this.#access = new Access(db, { onError: plan.onError, isStopping }));
+    const pause = () => this.#pause();
+    this.#claimer = new Claimer({ db, access, leaseMs: this.#leaseMs, isStopping, pause }, plan);
+    this.#settler = new Settler(access, this.#claimer);
+  }
+
+  /** Keeps up to `concurrency` jobs, or one batch, in progress. Returns the number of jobs done. */
+  async work() {
+    const checks = setInterval(() => this.#check(), Math.min(CHECK_MS, this.#leaseMs / 6));
+    runs.add(this);
+    try {
+      await keepResults(this.#access, this.#plan);
+      for (;;) {
+        this.#startWaitingJobs();
+        this.#claimForFreeSlots();
+        if (this.#slots.size === 0 && !this.#isClaiming) break;
+        await new Promise((resolve) => (this.#wake = () => resolve(undefined)));
+      }
+      await this.#settle(this.#claimer.waiting.splice(0));
+    } finally {
+      clearInterval(checks);
+      runs.delete(this);
+      await this.#access.background?.close();
+    }
+    if (this.#errors.length > 0) throw this.#errors[0];
+    return this.#done;
+  }
+
+  get #isStopping() {
+    return this.#isStopped() || this.#errors.length > 0;
+  }
+
+  /** Without a second connection the extension has no thread, so these checks also renew the leases. */
+  #check() {
+    const isAlone = !this.#access.background;
+    if (isAlone && (!isOpen(this.#db) || !isFree(this.#db))) return;
+    for (const attempt of this.#claimer.attempts) if (isAlone || attempt.isWatched) attempt.check();
+  }
+
+  /**
+   * Lets the loop go on when `promise` has ended.
+   * @param {Promise<unknown>} promise
+   * @param {() => void} onEnd
+   */
+  #follow(promise, onEnd) {
+    promise
+      .catch((error) => this.#errors.push(error))
+      .finally(() => {
+        onEnd();
+        this.#wake();
+      });
+  }
+
+  // --- Claim ---
+
+  #claimForFreeSlots() {
+    const room = this.#plan.concurrency - this.#slots.size;
+    const isBlocked = this.#claimer.waiting.length > 0 || this.#runsLostJob;
+    if (room === 0 || isBlocked || this.#isClaiming || this.#isIdle || this.#isStopping) return;
+    this.#isClaiming = true;
+    this.#follow(this.#claim(room), () => (this.#isClaiming = false));
+  }
+
+  /** @param {number} room */
+  async #claim(room) {
+    const [access, claimer] = [this.#access, this.#claimer];
+    // The idle time starts when the last running job ends, which may be at any moment.
+    const idleLeftMs = Math.max(this.#idleAt, this.#dueAt) - performance.now();
+    const leftMs = this.#slots.size > 0 ? Math.max(this.#plan.idleMs, BUSY_WAIT_MS) : idleLeftMs;
+    const waitMs = Math.min(WAIT_MS, Math.max(0, Math.ceil(leftMs)));
+    const claim = () => claimer.claim(room, access.background ? waitMs : 0);
+    // A job that cannot start yet is left to the other workers.
+    const needsConnection = !access.background || !this.#plan.isAsync;
+    const claimWhenFree = () => access.whenFree(claim, () => this.#isStopping);
+    const count = await access.persist(needsConnection ? claimWhenFree : claim, true);
+    if (!isOpen(this.#db)) throw new TypeError("The worker's connection is not open. Stop the worker before closing.");
+    this.#isIdle = count === 0 && waitMs === 0;
+    if (!access.background) await (count ? nextTurn() : sleep(POLL_MS));
+  }
+
+  // --- Execute and commit ---
+
+  /** A lost job may kill the process again, so it runs alone. No other job can then lose an attempt. */
+  get #runsLostJob() {
+    const [first] = this.#slots;
+    return first !== undefined && first[0].wasLost && first[0].error === undefined;
+  }
+
+  #startWaitingJobs() {
+    const { waiting } = this.#claimer;
+    while (waiting.length > 0 && this.#slots.size < this.#plan.concurrency && !this.#runsLostJob && !this.#isStopping) {
+      if (waiting[0].wasLost && this.#slots.size > 0 && !this.#postpone(waiting[0])) return;
+      const attempts = waiting.splice(0, this.#plan.batch);
+      this.#slots.add(attempts);
+      this.#follow(this.#process(attempts), () => {
+        this.#slots.delete(attempts);
+        this.#idleAt = performance.now() + this.#plan.idleMs;
+      });
+    }
+  }
+
+  /**
+   * Snoozes a lost job that has met a busy worker. After a minute it returns false, and the job waits for the others.
+   * @param {Attempt} attempt
+   */
+  #postpone(attempt) {
+    const since = this.#postponed.get(attempt.job.id) ?? nowMs();
+    if (nowMs() - since >= DRAIN_AFTER_MS) return false;
+    this.#postponed.set(attempt.job.id, since);
+    if (this.#postponed.size > MAX_POSTPONED) this.#postponed.delete(this.#postponed.keys().next().value ?? "");
+    attempt.fail(new Snooze(POSTPONE_MS));
+    return true;
+  }
+
+  /**
+   * Runs the handlers of one job, or of as much of a batch as one transaction takes, and settles those jobs.
+   * @param {Attempt[]} attempts
+   */
+  async #process(attempts) {
+    const [isPostponed, { waiting }] = [attempts[0].state === "failed", this.#claimer];
+    let hasPaused = false;
+    try {
+      if (attempts.length > 1 && (await this.#commit(attempts, attempts))) {
+        // A job that has called a step stays, and runs again alone.
+        const unstarted = attempts.findIndex(({ state, usesSteps }) => state === "claimed" && !usesSteps);
+        if (unstarted >= 0) waiting.push(...attempts.splice(unstarted));
+      }
+      for (const attempt of attempts) await this.#haltForFault(attempt);
+      for (const attempt of attempts.filter(({ state }) => state !== "failed")) {
+        hasPaused = await this.#execute(attempt, attempts);
+        await this.#haltForFault(attempt);
+      }
+    } finally {
+      await this.#settle(attempts);
+    }
+    if (isPostponed) this.#dueAt = performance.now() + POSTPONE_MS + POLL_MS;
+    if (hasPaused) return;
+    // A signal that came during a synchronous handler is seen in the next poll phase, which lies
+    // between two turns of the event loop.
+    await nextTurn();
+    await this.#pause();
+  }
+
+  /**
+   * Runs the parts of a handler. No transaction stays open across an await, where it would take in the
+   * application's writes. Returns true if the second connection has acknowledged the job.
+   * @param {Attempt} attempt
+   * @param {Attempt[]} batch
+   */
+  async #execute(attempt, batch) {
+    while (attempt.state === "running" || (attempt.state === "claimed" && !this.#isStopping)) {
+      if (attempt.isAsync) {
+        const startedAt = nowMs();
+        await attempt.runAsync();
+        if (nowMs() - startedAt >= SLOW_MS) this.#claimer.noteFreeLock();
+      } else if (attempt.awaitsCompletion) break;
+      else if (attempt.isFinished && (await this.#settler.acknowledge(attempt))) return true;
+      else if ((await this.#commit([attempt], batch)) === undefined) attempt.reset();
+    }
+    return false;
+  }
+
+  /**
+   * Runs the synchronous parts of these jobs in a transaction on the application's connection.
+   * @param {Attempt[]} attempts
+   * @param {Attempt[]} batch
+   */
+  #commit(attempts, batch) {
+    const claimer = this.#claimer;
+    const isDone = () => batch.every(({ state }) => state === "acknowledged");
+    const worker = {
+      isBatch: this.#plan.batch > 1,
+      isStopped: () => this.#isStopping,
+      claimer,
+      commit: () => (isDone() ? claimer.commit() : query(this.#db, "COMMIT")),
+    };
+    return this.#access.transaction(attempts, (transaction) => transaction.run(worker));
+  }
+
+  /**
+   * Gives the event loop and other writers their turn.
+   * @returns {Promise<void>}
+   */
+  #pause() {
+    const pauseMs = this.#isStopping ? 0 : this.#claimer.pauseMs();
+    return pauseMs > 0 ? sleep(pauseMs) : nextTurn();
+  }
+
+  // --- Settle ---
+
+  /**
+   * Ends the run if the attempt has met an error that would fail every other job too.
+   * @param {Attempt} attempt
+   */
+  async #haltForFault(attempt) {
+    const error = attempt.fileError;
+    if (!error || !(await this.#settler.isFaultOfFile(error))) return;
+    attempt.haltsWorker = true;
+    this.#errors.push(error);
+  }
+
+  /**
+   * Gives back the jobs that are not done, and reports their failures.
+   * @param {Attempt[]} attempts
+   */
+  async #settle(attempts) {
+    /** @type {Array<[unknown, Job]>} These are reported last, because onError may throw. */
+    const failures = [];
+    for (const attempt of attempts) {
+      if (attempt.isCompleting) await this.#access.when(() => attempt.endCompletion());
+      if (attempt.state === "acknowledged") {
+        this.#done++;
+        if (attempt.lateError) failures.push([attempt.lateError, attempt.job]);
+      } else {
+        const isSettled = await this.#settler.giveBack(attempt).catch((e) => void failures.push([e, attempt.job]));
+        if (!isSettled) attempt.abandon();
+        if (!attempt.isPostponed) failures.push([attempt.error, attempt.job]);
+      }
+      this.#claimer.attempts.delete(attempt);
+    }
+    for (const [error, job] of failures) this.#plan.onError(error, job);
+  }
+
+  /** @param {number} code */
+  settleAtExit(code) {
+    const error = new Error(`The process exited with code ${code} during the job.`);
+    for (const attempt of this.#claimer.attempts) {
+      try {
+        if (attempt.isCompleting) attempt.endCompletion();
+        else if (attempt.isFinished && isFree(this.#db)) attempt.acknowledge();
+        if (attempt.state === "running") attempt.fail(error);
+        if (attempt.state !== "acknowledged") query(this.#db, ...attempt.ending);
+      } catch (failure) {
+        this.#plan.onError(failure, attempt.job); // The job returns when its lease ends.
+      }
+    }
+  }
+}
+
+module.exports = { Run };

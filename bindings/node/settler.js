@@ -1,0 +1,128 @@
+// Settling jobs outside of the application's connection: finished ones together, and the others one by one.
+"use strict";
+const { setImmediate: nextTurn } = require("node:timers/promises");
+const { inTurns } = require("./access.js");
+const { isOpen, isTemporary, query, withoutWaiting } = require("./connection.js");
+const { bind } = require("./convert.js");
+const { FILE_CODES, fileCodeOf } = require("./drivers/index.js");
+const { Snooze } = require("./handler.js");
+/** @typedef {import("./attempt.js").Attempt} Attempt */
+/** @typedef {{attempt: Attempt, placeholder: string, result: unknown}} Finished */
+
+const MAX_RESULTS = 100; // SQLite may limit a call to 127 arguments.
+
+/**
+ * Returns the statements that acknowledge these jobs, each with the count that it must give.
+ * @param {Finished[]} group
+ */
+function acknowledgements(group) {
+  // With one kind of placeholder in each statement, only few statements have to be compiled.
+  return ["?", "json(?)"].flatMap((kind) => {
+    const statements = [];
+    for (const rest = group.filter(({ placeholder }) => placeholder === kind); rest.length > 0; ) {
+      const part = rest.splice(0, MAX_RESULTS);
+      const claims = JSON.stringify(part.map(({ attempt: { job } }) => ({ id: job.id, token: job.token })));
+      const sql = `SELECT msg_ack_results(?, NULL, ${part.map(() => kind)}) AS count`;
+      statements.push({ sql, parameters: [claims, ...part.map(({ result }) => result)], count: part.length });
+    }
+    return statements;
+  });
+}
+
+class Settler {
+  #access;
+  #claimer;
+  #inTurn = inTurns();
+  /** @type {{group: Finished[], sent: Promise<void>} | undefined} More jobs can join this group. */
+  #next;
+
+  /**
+   * @param {import("./access.js").Access} access
+   * @param {import("./claimer.js").Claimer} claimer
+   */
+  constructor(access, claimer) {
+    this.#access = access;
+    this.#claimer = claimer;
+  }
+
+  /**
+   * Acknowledges a job that has no commit callback, and returns whether that has worked. Otherwise the
+   * job needs a transaction of its own, which also finds out what is wrong.
+   * @param {Attempt} attempt
+   */
+  async acknowledge(attempt) {
+    const { db, background } = this.#access;
+    let placeholder, result;
+    try {
+      [placeholder, result] = bind(attempt.result ?? null);
+    } catch {
+      return false;
+    }
+    // The handler's writes may be part of a transaction that is still open.
+    if (!background || !(await this.#access.untilTransactionEnds()) || !isOpen(db)) return false;
+    if (!this.#next) {
+      /** @type {Finished[]} */
+      const group = [];
+      const send = () => {
+        this.#next = undefined;
+        return this.#send(background, group);
+      };
+      this.#next = { group, sent: this.#inTurn(() => nextTurn().then(send)) };
+    }
+    this.#next.group.push({ attempt, placeholder, result });
+    await this.#next.sent;
+    return attempt.state === "acknowledged";
+  }
+
+  /**
+   * Gives back a job that is not done, and returns whether that has worked.
+   * @param {Attempt} attempt
+   */
+  async giveBack(attempt) {
+    const access = this.#access;
+    const settle = () => access.query(...attempt.ending);
+    /** @param {unknown} error */
+    const failForInvalidDelay = (error) => {
+      if (!(attempt.error instanceof Snooze && String(error).includes("msg: INVALID"))) throw error;
+      attempt.fail(error);
+      return settle();
+    };
+    await access.untilTransactionEnds();
+    return Boolean(await this.#inTurn(() => access.persist(() => settle().catch(failForInvalidDelay))));
+  }
+
+  /**
+   * Tells whether the worker's own file is as full, damaged or read-only as `error` says.
+   * @param {unknown} error
+   */
+  async isFaultOfFile(error) {
+    const access = this.#access;
+    const [sql, code] = ["SELECT msg_file_fault(?) AS found", fileCodeOf(error)];
+    // The first two may concern only the application's connection. A search for damage reads the whole file.
+    const rows = code === FILE_CODES.READONLY || code === FILE_CODES.FULL
+      ? access.whenFree(() => withoutWaiting(access.db, () => query(access.db, sql, code)))
+      : access.query(sql, code);
+    return rows.then(([{ found }]) => found === 1, () => false);
+  }
+
+  /**
+   * @param {import("./background.js").Background} background
+   * @param {Finished[]} group
+   */
+  async #send(background, group) {
+    const acknowledge = () => {
+      const { claim, busyMs, add } = this.#claimer.prefetch(group.length);
+      const message = { acks: acknowledgements(group), claim, busyMs, isLocal: this.#access.isLocal };
+      return background.call(message, (rows) => {
+        for (const { attempt } of group) attempt.state = "acknowledged";
+        add(rows);
+      });
+    };
+    /** @param {unknown} error */
+    const skipUnlessTemporary = (error) => isTemporary(error) && Promise.reject(error);
+    const outcome = await this.#access.persist(() => acknowledge().catch(skipUnlessTemporary));
+    if (outcome === false && group.length > 1) for (const each of group) await this.#send(background, [each]);
+  }
+}
+
+module.exports = { Settler };
