@@ -152,7 +152,7 @@ class Run {
     const claim = () => claimer.claim(room, access.background ? waitMs : 0);
     // A job that cannot start yet is left to the other workers.
     const needsConnection = !access.background || !this.#plan.isAsync;
-    const claimWhenFree = () => access.whenFree(claim, () => this.#isStopping);
+    const claimWhenFree = async () => access.whenFree(claim, () => this.#isStopping);
     const count = await access.persist(needsConnection ? claimWhenFree : claim, true);
     if (!isOpen(this.#db)) throw new TypeError("The worker's connection is not open. Stop the worker before closing.");
     this.#isIdle = count === 0 && waitMs === 0;

@@ -85,6 +85,7 @@ function defineTask(name, options, handler) {
   }
   /** @type {import("./index.js").Task<any, any>["statement"]} */
   const statement = (data, overrides) => {
+    if (typeof data?.prepare === "function") throw new TypeError(`${name}.statement() takes no connection.`);
     const json = toJson(data ?? null, `the payload of task '${name}'`);
     if (json === undefined) throw new TypeError(`JSON cannot hold the payload of task '${name}', a ${typeof data}.`);
     const outcome = schema?.["~standard"].validate(JSON.parse(json)) ?? {};

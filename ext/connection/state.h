@@ -14,7 +14,7 @@ struct msg_connection {
   /* immutable after new */
   sqlite3 *db;
   int64_t serial;
-  int first_generation; /* This is msg_fork_generation() of the process that opened it. */
+  int first_generation;        /* This is msg_fork_generation() of the process that opened it. */
   struct msg_connection *next; /* guarded by the global lock */
   msg_waker waker;             /* guarded by the global lock */
   /* the rest: the thread inside the connection */

@@ -8,7 +8,8 @@ cd "$(dirname "$0")/../.."
 nodejs='nodejs=26'
 # Prisma's adapter needs version 12 of better-sqlite3. Another version beside it would be a second copy of SQLite.
 modules=(better-sqlite3@12 bun@1.5 drizzle-kit@0.31 drizzle-orm@0.45 esbuild@0.28 kysely@0.29 libsql@0.5 @libsql/client@0.18
-  prisma@7.10 @prisma/client@7.10 @prisma/adapter-better-sqlite3@7.10)
+  prisma@7.10 @prisma/client@7.10 @prisma/adapter-better-sqlite3@7.10 piscina@5.4 tsx@4.23 typescript@7.1 valibot@1.6
+  zod@4.6)
 
 install() {
   conda "$PWD/node" "$nodejs"

@@ -210,11 +210,40 @@ static void connections_complete_and_close_while_a_thread_looks_at_them(void **s
   host_close(w.db);
 }
 
+static void wake(void *arg) {
+  watcher *w = arg;
+  sqlite3_stmt *stmt = NULL;
+  sqlite3_prepare_v2(w->db, "SELECT msg_wake(?)", -1, &stmt, NULL);
+  for (long long serial; (serial = w->serial) > 0; sqlite3_reset(stmt)) {
+    sqlite3_bind_int64(stmt, 1, serial);
+    sqlite3_step(stmt);
+  }
+  sqlite3_finalize(stmt);
+}
+
+static void connections_wait_and_close_while_a_thread_wakes_them(void **state) {
+  (void)state;
+  const char *path = host_path();
+  watcher w = {.db = open_reporter(path, 0), .serial = INT32_MAX};
+  msg_thread *thread;
+  assert_int_equal(msg_thread_start(&thread, "waker", wake, &w, NULL), MSG_OK);
+  for (int round = 0; round < 20; round++) {
+    sqlite3 *db = open_reporter(path, SQLITE_OPEN_NOMUTEX);
+    w.serial = host_int(db, "SELECT msg_connection_state() ->> 'serial'");
+    assert_int_equal(host_int(db, "SELECT msg_claim('none', 1, '1m', '1d') IS NULL"), 1);
+    host_close(db);
+  }
+  w.serial = -1;
+  msg_thread_join(thread);
+  host_close(w.db);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(a_failed_allocation_loses_no_job),
       cmocka_unit_test(a_failed_allocation_never_misreports_a_completion),
       cmocka_unit_test(connections_complete_and_close_while_a_thread_looks_at_them),
+      cmocka_unit_test(connections_wait_and_close_while_a_thread_wakes_them),
       cmocka_unit_test(connections_of_one_node_come_and_go),
       cmocka_unit_test(progress_never_fails_a_transaction),
       cmocka_unit_test(a_statement_that_reads_temp_can_report),

@@ -18,6 +18,12 @@ class Local(Case):
     def test_steps(self):
         self.check("node_steps.test.js", MSG_SLOW_TESTS=self.slow_tests)
 
+    def test_tasks(self):
+        self.check("node_tasks.test.js")
+
+    def test_event_loop(self):
+        self.check("node_loop.test.js")
+
     def check(self, name, **environment):
         shutil.copy(SOURCE / "tests/packages/node_driver.js", self.folder)
         tests = shutil.copy(SOURCE / "tests/packages" / name, self.folder)

@@ -402,7 +402,7 @@ class ForPrograms(Case):
             db.load_extension(support.MSG_SO)
 
             def state():
-                sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key <> 'serial'"
+                sql = "SELECT value FROM json_each(msg_connection_state()) WHERE key NOT IN ('serial', 'data_version')"
                 return db.execute(sql).fetchall()
 
             self.assertEqual(state(), [(0,), (0,)])
@@ -434,6 +434,51 @@ class ForPrograms(Case):
         self.assertEqual(len({0, *seen}), 3)
         self.assertEqual(self.other.rows("SELECT msg_write_transaction(1 << 50)"), [(0,)])
         self.assertFails("INVALID", self.other.rows, "SELECT msg_write_transaction('mine')")
+
+    def test_the_data_version_tells_one_transaction_from_the_next(self):
+        def version():
+            return self.me.one("SELECT msg_connection_state() ->> 'data_version'")
+
+        self.me.rows("BEGIN IMMEDIATE")
+        first = version()
+        self.me.rows("INSERT INTO done VALUES (1)")
+        self.assertEqual(version(), first)
+        self.me.rows("COMMIT")
+        self.me.rows("BEGIN IMMEDIATE")
+        self.assertNotEqual(version(), first)
+        self.me.rows("COMMIT")
+
+    def test_waking_another_connection(self):
+        serial = self.me.one("SELECT msg_connection_state() ->> 'serial'")
+        for sql in ("SELECT msg_claim('t', 1, '1m', '1d')", "SELECT msg_await('t', '1d')"):
+            waiting = self.me.running(sql)
+            self.assertEqual(self.other.one("SELECT msg_wake(?)", serial), 1)
+            self.assertEqual(waiting.result(), [(None,)])
+            self.other.one("SELECT msg_wake(?)", serial)  # This one comes before the wait.
+            self.assertIsNone(self.me.one(sql))
+        waiting = self.me.running("SELECT value FROM msg_claim('t', 1, '1m', '1d')")
+        self.other.enqueue("t", 7)
+        self.assertEqual(waiting.result(), [(7,)])
+        self.assertEqual(self.other.one("SELECT msg_wake(1 << 50)"), 0)
+        self.assertFails("INVALID", self.other.rows, "SELECT msg_wake('mine')")
+
+    def test_the_faults_of_the_file(self):
+        def confirmed():
+            return [name for name, code in codes.items() if self.me.one("SELECT msg_file_fault(?)", code)]
+
+        codes = {"error": 1, "read-only": 8, "write": 778, "damaged": 11, "full": 13, "table": 267}
+        self.assertEqual(confirmed(), [])
+        self.me.rows("PRAGMA query_only = 1")
+        self.assertEqual(confirmed(), ["read-only"])
+        self.me.rows("PRAGMA query_only = 0")
+        self.me.rows("PRAGMA max_page_count = 500")
+        self.assertEqual(confirmed(), ["write", "full"])
+        self.me.rows("PRAGMA max_page_count = 100000")
+        self.me.rows("CREATE TABLE checked(x CHECK (x > 0))")
+        self.me.rows("PRAGMA ignore_check_constraints = 1")
+        self.me.rows("INSERT INTO checked VALUES (0)")
+        self.me.rows("PRAGMA ignore_check_constraints = 0")
+        self.assertEqual(confirmed(), ["write", "damaged"])
 
     def test_durations(self):
         self.assertEqual(

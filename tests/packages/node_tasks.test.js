@@ -1,0 +1,232 @@
+// defineTask() and job.completeStatement() of the npm package. It runs as node.test.js does.
+"use strict";
+const assert = require("node:assert/strict");
+const { randomUUID } = require("node:crypto");
+const { once } = require("node:events");
+const { afterEach, beforeEach, test } = require("node:test");
+const { setTimeout: sleep } = require("node:timers/promises");
+const msg = require("sqlite-msg");
+const { open } = require("./node_driver.js");
+
+const target = process.env.MSG_TEST_TARGET;
+const WEEK_MS = 7 * 86_400_000;
+// `other` is a second connection, which sees only what is committed.
+let db, other, name, errors;
+
+beforeEach(() => {
+  name = randomUUID();
+  errors = [];
+  [db, other] = [open(`${name}.db`), open(`${name}.db`)];
+  db.exec("PRAGMA journal_mode = wal; PRAGMA synchronous = off; CREATE TABLE done(value)");
+  for (const connection of [db, other]) msg.load(connection, target, { queue: "tasks" });
+});
+afterEach(() => [db, other].forEach((connection) => connection.close()));
+
+const column = (sql, ...parameters) => other.prepare(sql).all(...parameters).map((row) => Object.values(row)[0]);
+const write = (value, connection = db) => void connection.prepare("INSERT INTO done VALUES (?)").run(value);
+const written = () => column("SELECT value FROM done");
+const jobs = (what, topic = name) => column(`SELECT ${what} FROM msg_jobs WHERE topic = ? ORDER BY value`, topic);
+const run = (tasks, options) =>
+  new msg.Worker(db, tasks, { idleMs: 0, onError: (e) => errors.push(e), ...options }).run();
+const schemaOf = (validate) => ({ "~standard": { version: 1, vendor: "test", validate } });
+
+function assertErrors(...patterns) {
+  assert.equal(errors.length, patterns.length, errors.map((error) => error.stack).join("\n"));
+  patterns.forEach((pattern, i) => assert.match(String(errors[i]), pattern));
+}
+
+/** This schema doubles the number `order.id`. */
+function checkOrder(data) {
+  if (typeof data?.order?.id === "number") return { value: 2 * data.order.id };
+  return { issues: [{ message: "Expected a number", path: ["order", { key: "id" }] }] };
+}
+
+test("one worker runs several tasks, each with its own options, and keeps their results", async () => {
+  const ship = msg.defineTask(name, { maxAttempts: 5, priority: 3 }, async (data, job) => [data, job.topic]);
+  const mail = msg.defineTask(`${name}.(mail)+`, (data) => write(data) ?? new Date(0));
+  const values = [{ a: [1] }, "text", "[1]", 7, true, null];
+  const ids = values.map((value) => ship.enqueue(db, value, { priority: 4, maxAttempts: undefined }));
+  const { sql, parameters } = mail.statement("to");
+  const mailId = db.prepare(sql).get(...parameters).id;
+  const strangers = [`${name}x`, `x${name}`, `${name}_mail`];
+  for (const topic of strangers) msg.enqueue(db, topic, 1);
+  assert.deepEqual(new Set(jobs("priority || ' ' || max_attempts")), new Set(["4 5"]));
+  assert.deepEqual(jobs("value").sort(), values.map((value) => JSON.stringify(value)).sort());
+  assert.equal(await run([ship, mail], { concurrency: 3 }), 7, errors[0]);
+  assert.deepEqual(await Promise.all(ids.map((id) => ship.result(db, id))), values.map((value) => [value, name]));
+  assert.deepEqual([await mail.result(db, mailId), written()], [new Date(0).toJSON(), ["to"]]);
+  assert.deepEqual(strangers.flatMap((topic) => jobs("state || attempts", topic)), Array(3).fill("ready0"));
+});
+
+test("any keep_ms overrides the default of seven days", async () => {
+  const [first, second] = ["ü", "a"].map((letter) => msg.defineTask(`${letter}${name}`, () => {}));
+  const kept = () => [first, second].map((task) => column("SELECT msg_policy(?, 'keep_ms')", task.name)[0]);
+  await run([first]);
+  assert.deepEqual(kept(), [WEEK_MS, null]);
+  db.prepare("INSERT INTO msg_policies(topic, keep_ms) VALUES (?, 5000)").run(`*${name}`);
+  await run([first, second]);
+  assert.deepEqual(kept(), [5000, 5000]);
+});
+
+test("a worker takes more tasks than a pattern can name, and no other topic", async () => {
+  const tasks = Array.from({ length: 40 }, (_, i) => msg.defineTask(`${name}.${i}`, async () => {}));
+  msg.enqueue(db, `${name}.40`, 1);
+  for (const task of [tasks[0], tasks[39]]) task.enqueue(db);
+  assert.deepEqual([await run(tasks), errors, jobs("state || attempts", `${name}.40`)], [2, [], ["ready0"]]);
+});
+
+for (const [kind, handlerOf] of Object.entries({
+  synchronous: (action) => action,
+  async: (action) => async (data) => () => action(data),
+  "promise-returning": (action) => (data) => sleep(1).then(() => () => action(data)),
+})) {
+  for (const isAsync of [false, true]) {
+    test(`${isAsync ? "an async" : "a"} schema transforms once, and refuses a wrong payload: ${kind}`, async () => {
+      const schema = schemaOf(isAsync ? async (data) => checkOrder(data) : checkOrder);
+      const task = msg.defineTask(name, { schema, timeoutMs: "1h" }, handlerOf((data) => write(data)));
+      task.enqueue(db, { order: { id: 4 } });
+      assert.deepEqual(jobs("value"), ['{"order":{"id":4}}']);
+      const wrong = { order: { id: { toJSON: () => "4" } } };
+      if (isAsync) task.enqueue(db, wrong);
+      else {
+        assert.throws(() => task.enqueue(db, wrong), { name: "TypeError", code: "MSG_INVALID_PAYLOAD" });
+        assert.throws(() => task.statement(wrong), /order\.id: Expected a number/);
+        msg.enqueue(db, name, wrong);
+      }
+      msg.enqueue(db, name, "no JSON");
+      assert.deepEqual([await run([task]), written()], [1, [8]]);
+      assert.deepEqual(jobs("state || attempts"), ["dead1", "dead1"]);
+      assert.match(jobs("reason").join("\n"), /is not JSON.*\n.*order\.id: Expected a number/);
+    });
+  }
+}
+
+test("a task's timeout replaces the worker's", async () => {
+  const handler = async (_, { signal }) => signal.aborted || once(signal, "abort");
+  const tasks = [msg.defineTask(name, { timeoutMs: 20 }, handler), msg.defineTask(`${name}2`, handler)];
+  for (const task of tasks) task.enqueue(db, null, { maxAttempts: 1 });
+  await run(tasks, { timeoutMs: 30 });
+  assertErrors(/timeout of 20 ms/, /timeout of 30 ms/);
+});
+
+test("a wrong definition, payload or worker is refused", () => {
+  const [handler, task] = [() => {}, msg.defineTask(name, { attempts: 3 }, () => {})];
+  for (const wrong of ["", "a*", "/a/", "ü".repeat(128), "a\0", db]) {
+    assert.throws(() => msg.defineTask(wrong, handler), /the task's name/);
+  }
+  assert.throws(() => msg.defineTask(name, {}), /must be a function/);
+  assert.throws(() => msg.defineTask(name, { schema: {} }, handler), /Standard Schema/);
+  assert.throws(() => msg.defineTask(name, schemaOf(checkOrder), handler), /as \{ schema \}/);
+  assert.throws(() => task.enqueue(db, 1), /attempts/);
+  assert.throws(() => task.enqueue({ id: 1 }), /first argument must be a connection/);
+  assert.throws(() => task.statement(db), /takes no connection/);
+  for (const value of [handler, { a: new Map() }, NaN]) assert.throws(() => task.enqueue(db, value), /JSON cannot hold/);
+  assert.throws(() => run([]), /1 to 1000 tasks/);
+  assert.throws(() => run([task, handler]), /Element 1/);
+  assert.throws(() => run([task, task]), /two tasks/);
+  assert.throws(() => run([task], { batch: 2 }), /batch/);
+  assert.throws(() => run([msg.defineTask(name, { timeoutMs: "soon" }, handler)]), /timeoutMs of task/);
+  assert.throws(() => new msg.Worker(db, task), /an array of tasks/);
+  assert.deepEqual(jobs("id"), []);
+});
+
+/** Does what an async ORM does: it writes a row and completes the job in one transaction. */
+async function transaction(connection, job, { end = "COMMIT", result = 7 } = {}) {
+  connection.exec("BEGIN IMMEDIATE");
+  try {
+    write(job.attempts, connection);
+    const { sql, parameters } = job.completeStatement(result);
+    connection.prepare(sql).run(...parameters);
+    await sleep(20);
+    connection.exec(end);
+  } catch (error) {
+    connection.exec("ROLLBACK");
+    throw error;
+  }
+}
+
+async function runOne(handler, options) {
+  const task = msg.defineTask(name, { maxAttempts: 1, ...options }, handler);
+  const id = task.enqueue(db);
+  const count = await run([task]);
+  const { state, result } = msg.status(other, id);
+  assert.equal(count, +(state === "done"));
+  return [state, result, written()];
+}
+
+for (const [kind, connectionOf] of Object.entries({ "the worker's": () => db, another: () => other })) {
+  test(`a handler completes its job on ${kind} connection`, async () => {
+    const handler = async (_, job) => {
+      await job.step("first", () => {});
+      await transaction(connectionOf(), job, { result: { a: 1 } });
+      assert.equal(job.signal.aborted, false);
+    };
+    assert.deepEqual([await runOne(handler), errors], [["done", { a: 1 }, [1]], []]);
+  });
+
+  test(`the worker waits for a transaction that is not awaited on ${kind} connection`, async () => {
+    assert.deepEqual(await runOne(async (_, job) => void transaction(connectionOf(), job)), ["done", 7, [1]]);
+  });
+}
+
+test("a job whose completion was rolled back or never ran fails", async () => {
+  assert.deepEqual(await runOne(async (_, job) => transaction(db, job, { end: "ROLLBACK" })), ["dead", null, []]);
+  assert.deepEqual(await runOne((_, job) => write("lost") ?? void job.completeStatement()), ["dead", null, []]);
+  assert.deepEqual(await runOne(async (_, job) => job.completeStatement() && (() => write(1))), ["dead", null, []]);
+  assertErrors(...Array(3).fill(/no transaction with that statement has committed/));
+});
+
+test("a transaction can be repeated after its rollback", async () => {
+  const handler = async (_, job) => {
+    await transaction(db, job, { end: "ROLLBACK" });
+    await transaction(db, job);
+  };
+  assert.deepEqual([await runOne(handler), errors], [["done", 7, [1]], []]);
+});
+
+test("a synchronous handler and a commit callback can complete their job", async () => {
+  const complete = (job) => {
+    const { sql, parameters } = job.completeStatement(7);
+    write(db.prepare(sql).run(...parameters).changes);
+  };
+  assert.deepEqual(await runOne((_, job) => complete(job)), ["done", 7, [1]]);
+  assert.deepEqual([await runOne(async () => complete), errors], [["done", 7, [1, 1]], []]);
+});
+
+test("a completed job stays done, whatever its handler does next", async () => {
+  const endings = [
+    [() => assert.fail("late"), /is done, but its handler has failed/],
+    [() => () => write("lost"), /commit callback has not run/],
+    [(job) => job.step("late", () => write("lost")), /is done, but its handler has failed/],
+    [(job) => transaction(db, job), /is done, but its handler has failed/],
+    [() => new Promise(() => {}), /is done, but its handler has failed/, { timeoutMs: "2s" }],
+  ];
+  for (const [i, [ending, , options]] of endings.entries()) {
+    const outcome = await runOne(async (_, job) => transaction(db, job).then(() => ending(job)), options);
+    assert.deepEqual(outcome, ["done", 7, Array(i + 1).fill(1)]);
+  }
+  assertErrors(...endings.map(([, pattern]) => pattern));
+});
+
+test("a return value after a completion is reported unless the statement has a result", async () => {
+  const handler = async (_, job) => {
+    const { sql, parameters } = job.completeStatement();
+    db.exec("BEGIN IMMEDIATE");
+    db.prepare(sql).run(...parameters);
+    db.exec("COMMIT");
+    return 7;
+  };
+  assert.deepEqual([await runOne(handler), errors.map(({ code }) => code)], [["done", null, []], ["MSG_RESULT_LOST"]]);
+});
+
+test("a completion is refused outside a transaction, in a step, and after a cancellation", async () => {
+  const outside = async (_, job) => {
+    const { sql, parameters } = job.completeStatement();
+    db.prepare(sql).run(...parameters);
+  };
+  assert.deepEqual(await runOne(outside), ["dead", null, []]);
+  assert.deepEqual(await runOne(async (_, job) => job.step("a", async () => transaction(db, job))), ["dead", null, []]);
+  const cancelled = async (_, job) => msg.cancel(other, job.id) && transaction(db, job);
+  assert.deepEqual(await runOne(cancelled), ["cancelled", null, []]);
+  assertErrors(/msg: MISUSE/, /during step 'a'/, /msg: LOCKED|was cancelled/);
+});
