@@ -79,7 +79,7 @@ for arch in arm64 x86_64; do
   oldest=$(llvm-objdump-14 --macho --private-headers "$build-macos-$arch/msg.dylib" | awk '$1 == "minos" {print $2}')
   pack "macos-$arch" msg.dylib "macosx_${oldest/./_}_$arch" darwin "${arch/x86_64/x64}"
 done
-(cd "$work/package" && npm pack --silent --pack-destination "$work/out")
+packaging/npm-prebuilt.sh "$work/package" "$work/out"
 
 cmake --build "$build" --target msg_static >/dev/null
 cpack --config "$build/CPackConfig.cmake" -B "$work/cpack"

@@ -1,4 +1,5 @@
-// The install script compiles the extension, unless the package brings one that works here.
+// Compiles the extension, unless the package brings one that works here. This is the install script
+// of the source package. The prebuilt package has none, so there the user runs this file if necessary.
 "use strict";
 const { spawnSync } = require("node:child_process");
 const fs = require("node:fs");

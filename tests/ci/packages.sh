@@ -15,6 +15,7 @@ frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alemb
   'Flask~=3.1' 'waitress~=3.0' tzdata 'sentry-sdk~=3.1' 'opentelemetry-sdk~=1.46' 'watchfiles~=1.0' mypy django-stubs
   aiosqlite gevent greenlet fastapi uvicorn auditwheel)
 better_sqlite3=12
+pnpm=12
 no_node="Node.js 20 or newer is missing, or npm could not install better-sqlite3."
 suite=tests/packages
 build=$(realpath -m "${MSG_BUILD:-build}")
@@ -107,6 +108,7 @@ step_dist() {
   local dist=$work/source/dist
   make --no-print-directory -C "$work/source" dist
   install_packages built "$dist"/*manylinux*.whl "$dist"/*.tgz
+  npm install --loglevel=error --prefix "$work/pnpm" "pnpm@$pnpm"
   dpkg-deb --extract "$dist"/*.deb "$work/deb"
   mkdir -p "$work/tarball"
   tar -xf "$dist"/*-linux-"$(uname -m)".tar.gz --strip-components=1 -C "$work/tarball"

@@ -6,6 +6,7 @@ import re
 import shutil
 import sqlite3
 import sys
+import tarfile
 from pathlib import Path
 
 import sqlite_msg
@@ -83,3 +84,64 @@ class Install(Case):
 
         with self.assertRaisesRegex(sqlite3.NotSupportedError, "enable-loadable-sqlite-extensions"):
             self.connect(factory=Restricted)
+
+
+@needs("dist")
+class PrebuiltNpmPackage(Case):
+    """The package has no install script, so the user compiles where it has no library that works."""
+
+    LOAD = """const db = require("better-sqlite3")(":memory:");
+        require("sqlite-msg").load(db);
+        console.log(db.prepare("SELECT msg_duration_ms('2s')").pluck().get())"""
+
+    def setUp(self) -> None:
+        super().setUp()
+        [self.tarball] = WORK.glob("source/dist/*.tgz")
+        (self.folder / "package.json").write_text("{}")
+
+    def install_with_npm(self) -> None:
+        self.run_program("npm", "install", "--offline", "--cache", "cache", self.tarball)
+
+    def install_with_pnpm(self) -> None:
+        self.run_program(WORK / "pnpm/node_modules/.bin/pnpm", "add", "--offline", "--store-dir=store", self.tarball)
+
+    def assert_the_error_names_a_command_that_works(self, disguise: str, cause: str) -> None:
+        """`disguise` is a script that makes each Node.js process see another system."""
+        (self.folder / "disguise.js").write_text(disguise)
+        system = {"NODE_OPTIONS": "--require ./disguise.js"}
+        error = self.run_program("node", "-e", self.LOAD, fails=True, **system)
+        self.assertIn(cause, error)
+        self.assertNotIn("pnpm approve-builds", error)
+        [command] = re.findall(r"^  (node .*)$", error, re.MULTILINE)
+        self.run_program("sh", "-c", command, CMAKE_BUILD_TYPE="None", **system)
+        self.assertEqual(self.run_program("node", "-e", self.LOAD, **system), "2000\n")
+
+    @staticmethod
+    def with_glibc(version: str) -> str:
+        maps = f"7f0000000000-7f00001c4000 r-xp 00000000 fd:00 1234 /usr/lib64/libc-{version}.so"
+        return f"""const fs = require("node:fs"), read = fs.readFileSync;
+            fs.readFileSync = (file, how) => (file === "/proc/self/maps" ? "{maps}" : read(file, how))"""
+
+    def test_it_has_no_script(self) -> None:
+        with tarfile.open(self.tarball) as tarball:
+            self.assertFalse(json.load(tarball.extractfile("package/package.json")).get("scripts"))
+            self.assertNotIn("package/binding.gyp", tarball.getnames())  # That file implies a script.
+
+    def test_pnpm_installs_it_without_an_approval(self) -> None:
+        self.install_with_pnpm()
+        self.assertTrue((self.folder / "node_modules/sqlite-msg").is_symlink())
+        self.assertEqual(self.run_program("node", "-e", self.LOAD), "2000\n")
+
+    def test_the_oldest_supported_glibc_gets_the_prebuilt_library(self) -> None:
+        self.install_with_npm()
+        self.assertEqual(self.run_program("node", "-e", f"{self.with_glibc('2.28')}; {self.LOAD}"), "2000\n")
+
+    def test_an_older_glibc_gets_the_command_that_compiles(self) -> None:
+        self.install_with_npm()
+        cause = "needs glibc 2.28 or newer, but this system has 2.27."
+        self.assert_the_error_names_a_command_that_works(self.with_glibc("2.27"), cause)
+
+    def test_another_processor_gets_the_command_that_compiles(self) -> None:
+        self.install_with_pnpm()
+        disguise = 'Object.defineProperty(process, "arch", { value: "riscv64" })'
+        self.assert_the_error_names_a_command_that_works(disguise, "no prebuilt library for linux-riscv64.")
