@@ -23,12 +23,19 @@ enum {
 /* Some ORMs insert an empty text where the application has given none. */
 #define IS_PENDING "(error IS NULL OR error = '')"
 
+/* ORMs store missing options as JSON null. It may be JSONB, which is one zero byte, or text, or a
+ * blob of UTF-8, which trim() would misread in a database with another encoding. */
+#define OPTIONS                                                                                    \
+  "CASE WHEN options IN (x'00', x'6e756c6c') OR trim(options, char(9, 10, 13, 32)) = 'null'"       \
+  " THEN NULL ELSE options END"
+
 enum statement { SCAN, LAST_ID, READ, DELETE, MARK, STATEMENTS };
 static const char *const SQL[STATEMENTS] = {
     [SCAN] = ("SELECT _rowid_, CAST(coalesce(topic, '') AS TEXT), " IS_PENDING
               " FROM main.\"%w\" WHERE _rowid_ >= ?1 ORDER BY _rowid_"),
     [LAST_ID] = "SELECT max(_rowid_) FROM main.\"%w\" WHERE _rowid_ >= ?1",
-    [READ] = ("SELECT topic, value, options FROM main.\"%w\" WHERE _rowid_ = ?1 AND " IS_PENDING),
+    [READ] = ("SELECT topic, value, " OPTIONS " FROM main.\"%w\""
+              " WHERE _rowid_ = ?1 AND " IS_PENDING),
     [DELETE] = "DELETE FROM main.\"%w\" WHERE _rowid_ = ?1",
     [MARK] = "UPDATE main.\"%w\" SET error = ?2 WHERE _rowid_ = ?1",
 };

@@ -1,13 +1,21 @@
 """Drivers that cannot load the extension enqueue through an intake table, beside a worker in another process."""
 
+import json
+import re
 import shutil
 from pathlib import Path
 
 from example_workers import WorkerCase
 from go_programs import build_go
-from installed import MONGODB, column, outlast_lease, until
+from installed import MONGODB, SOURCE, column, outlast_lease, until
 
 PROGRAMS = Path(__file__).parent / "intake"
+PAGE = (SOURCE / "docs/guides/intake.md").read_text("utf-8")
+# The open transaction makes the client take another connection from its pool.
+PRINT_TIMEOUTS = """
+for (const connection of [await db.transaction("deferred"), db]) {
+  console.log((await connection.execute("PRAGMA busy_timeout")).rows[0].timeout);
+}"""
 
 
 class Local(WorkerCase):
@@ -44,6 +52,18 @@ class Local(WorkerCase):
 
     def test_the_client_of_libsql(self):
         self.check("node", shutil.copy(PROGRAMS / "upload.mjs", self.folder))
+
+    def test_the_example_for_libsql_enqueues_and_sets_the_timeout_of_each_connection(self) -> None:
+        [table] = re.findall(r"^CREATE TABLE outgoing_jobs.*", PAGE, re.MULTILINE)
+        [example] = re.findall(r"^```js\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+        self.db.executescript(f"{table} CREATE TABLE orders(item TEXT)")
+        printed = self.run_program("node", "--input-type=module", "-e", example + PRINT_TIMEOUTS)
+        self.assertEqual(printed.split(), ["5000", "5000"])
+        self.assertEqual(column(self.db, "SELECT item FROM orders"), ["tea"])
+        worker = self.connect(isolation_level=None)
+        settings = json.dumps({"queue": self.queue, "intake": "outgoing_jobs"})
+        column(worker, "SELECT msg_open(?, ?)", self.target, settings)
+        self.assertEqual(column(worker, "SELECT value FROM msg_claim('mail')"), ["shop@example.org"])
 
 
 class MongoDB(Local):

@@ -116,7 +116,7 @@ static void rows_that_stay_are_not_read_by_every_look(void **state) {
 static sqlite3 *start_with_rows(void) {
   sqlite3 *db = start();
   host_run(db, "INSERT INTO outgoing(topic, value, options) VALUES ('t', 1, '{\"key\": \"k\"}'),"
-               " ('t', 2, '{'), ('full', 3, NULL), ('full', 4, NULL), ('t', '5', NULL)");
+               " ('t', 2, '{'), ('full', 3, NULL), ('full', 4, NULL), ('t', '5', 'null')");
   return db;
 }
 

@@ -1,10 +1,9 @@
 // This program records uploads with libsql's client. Each argument is commit:PATH or rollback:PATH.
 import { createClient } from '@libsql/client';
 
-const db = createClient({ url: 'file:shop.db' });
+const db = createClient({ url: 'file:shop.db', timeout: 60000 });
 for (const argument of process.argv.slice(2)) {
   const [ending, path] = argument.split(':');
-  await db.execute('PRAGMA busy_timeout = 60000'); // Each transaction takes the client's connection with it.
   const transaction = await db.transaction('write');
   await transaction.execute({ sql: 'INSERT INTO uploads VALUES (?)', args: [path] });
   await transaction.execute({ sql: "INSERT INTO outgoing_jobs(topic, value) VALUES ('uploads', ?)", args: [path] });

@@ -152,6 +152,16 @@ class Rows(IntakeCase):
             self.app.execute(f"""INSERT INTO "{quoted}"(topic, value, options) VALUES ('t', ?, '')""", [stored])
             self.assertEqual(self.take(self.node(intake=name)), [stored])
 
+    def test_json_null_means_no_options(self):
+        nulls = ["null", " null\r\n", b"null", b"null\n", b"\0"]  # The last one is JSONB.
+        self.insert_rows([("t", n, null) for n, null in enumerate(nulls)])
+        self.assertEqual((self.take(self.node()), self.left()), (list(range(len(nulls))), []))
+
+    def test_options_in_a_blob_apply(self):
+        self.insert_rows([("t", "plain", b"null"), ("t", "urgent", b'{"priority": 1}')])
+        self.insert_rows([("t", "next", '{"priority": 2}'.encode("utf-16"))])
+        self.assertEqual(self.take(self.node()), ["urgent", "next", "plain"])
+
     def test_options_are_those_of_msg_enqueue(self):
         db = self.node()
         self.insert("t", "late", delay_ms="1h")
@@ -232,6 +242,9 @@ class InvalidRows(IntakeCase):
             ("t\0", None, "NUL"),
             ("t", "{", "not well-formed JSON"),
             ("t", b"\xff", "options"),
+            ("t", '"null"', "give it an object"),
+            ("t", "null\0", "NUL"),
+            ("t", b"\0\0", "NUL"),
             ("t", "[1]", "give it an object"),
             ("t", '{"prority": 1}', "priority"),
             ("t", '{"priority": "high"}', "priority"),
