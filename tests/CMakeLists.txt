@@ -52,6 +52,7 @@ target_link_libraries(bench PRIVATE msg_mongodb)
 # The benchmarks divide times by counts that are enum constants, which is valid C.
 target_compile_options(bench PRIVATE $<$<C_COMPILER_ID:Clang>:-Wno-enum-float-conversion>)
 target_compile_definitions(bench PRIVATE BENCH_PYTHON="${MSG_PYTHON}" BENCH_PEERS="${CMAKE_CURRENT_SOURCE_DIR}/bench/peers.py"
+  BENCH_NODE="${CMAKE_CURRENT_SOURCE_DIR}/bench/node.sh"
   BENCH_MONGOD="${CMAKE_CURRENT_SOURCE_DIR}/support/mongod.py" BENCH_BUILD="${PROJECT_BINARY_DIR}")
 if(TARGET host_admin)
   add_dependencies(bench host_admin) # starts the servers

@@ -255,6 +255,7 @@ static const struct {
                {"python", "python_fairness", bench_python_fairness},
                {"python", "python_tasks", bench_python_tasks},
                {"python", "python_waiting", bench_python_waiting},
+               {"node", "node_waiting", bench_node_waiting},
                {"local", "local_send", bench_local_send},
                {"local", "local_plain", bench_local_plain},
                {"local", "local_dispatch", bench_local_dispatch},
@@ -279,6 +280,7 @@ static const struct {
                {"mongo", "mongo_history", MONGO(bench_mongo_history)},
                {"mongo", "mongo_tasks", MONGO(bench_mongo_tasks)},
                {"mongo", "mongo_waiting", MONGO(bench_mongo_waiting)},
+               {"mongo", "mongo_node_waiting", MONGO(bench_mongo_node_waiting)},
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
                {"mongo", "mongo_flow", MONGO(bench_mongo_flow)},
                {"mongo", "mongo_idle", MONGO(bench_mongo_idle)},
@@ -293,6 +295,7 @@ static const struct {
   const char *name;
   bench_role run;
 } roles[] = {{"peers", bench_role_peers},
+             {"node", bench_role_node},
              {"waiter", bench_role_waiter},
              {"bare-waiter", bench_role_bare_waiter},
              {"idle", bench_role_idle},
@@ -348,7 +351,7 @@ static const char *unknown(int argc, char **argv) {
 }
 
 static int refuse(const char *name) {
-  fprintf(stderr, "no bench '%s': there are all, python, local, mongo, sharded", name);
+  fprintf(stderr, "no bench '%s': there are all, python, node, local, mongo, sharded", name);
   for (size_t i = 0; i < sizeof benches / sizeof *benches; i++)
     fprintf(stderr, ", %s", benches[i].name);
   fputs("\n", stderr);
@@ -425,6 +428,10 @@ static void run_wanted(int argc, char **argv) {
   if (any_wanted("python", argc, argv)) {
     head("from Python", "none");
     run("python", argc, argv);
+  }
+  if (any_wanted("node", argc, argv)) {
+    head("from Node.js", "none");
+    run("node", argc, argv);
   }
   if (any_wanted("local", argc, argv)) {
     head("on SQLite " SQLITE_VERSION, "bare SQL on the extension's columns and indexes");

@@ -1,4 +1,4 @@
-/* Runs the benchmarks of peers.py in the environment from `make bench`, and reports them. */
+/* Runs the benchmarks of peers.py and node_worker.js, and reports them. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,28 +13,38 @@ int bench_role_peers(int argc, char **argv) {
   bench_die(python, "it cannot be started: run make bench, which creates it");
 }
 
-static void report(char *line) {
+int bench_role_node(int argc, char **argv) {
+  (void)argc;
+  execl(BENCH_NODE, BENCH_NODE, MSG_SO_PATH, argv[0], argv[1], (char *)NULL);
+  bench_die(BENCH_NODE, "it cannot be started");
+}
+
+static void report(const char *role, char *line) {
   enum { FIGURE, OURS, BASELINE, UNIT, AIM, FIELDS };
   char *field[FIELDS], *kind = NULL;
   for (int i = 0; i < FIELDS; i++)
     if (!(field[i] = strsep(&line, "\t")))
-      bench_die("peers.py", "a line has too few fields");
+      bench_die(role, "a line has too few fields");
   double aim = strtod(field[AIM] + strlen(">="), &kind);
   (strstr(kind, "absolute") ? bench_absolute : bench_ratio)(
       field[FIGURE], strtod(field[OURS], NULL), strtod(field[BASELINE], NULL), field[UNIT],
       field[AIM][0] == '>' ? BENCH_AT_LEAST : BENCH_AT_MOST, aim);
 }
 
-static void run(const char *name) {
+static void run_role(const char *role, const char *name) {
   char line[256];
-  int fd, pid = bench_spawn(&fd, "peers", name, bench_path(""));
+  int fd, pid = bench_spawn(&fd, role, name, bench_path(""));
   FILE *figures = fdopen(fd, "r");
   if (!figures)
-    bench_die("peers.py", "its output cannot be read");
+    bench_die(role, "its output cannot be read");
   while (fgets(line, sizeof line, figures))
-    report(line);
+    report(role, line);
   (void)fclose(figures);
   bench_wait(pid);
+}
+
+static void run(const char *name) {
+  run_role("peers", name);
 }
 
 void bench_python_idle(void) {
@@ -71,4 +81,12 @@ void bench_python_waiting(void) {
 
 void bench_mongo_waiting(void) {
   run("mongo_waiting");
+}
+
+void bench_node_waiting(void) {
+  run_role("node", "waiting");
+}
+
+void bench_mongo_node_waiting(void) {
+  run_role("node", "mongo_waiting");
 }

@@ -49,7 +49,7 @@ if choose '\.[ch]$'; then
   mongoc=$(pkg-config --exists mongoc2 && echo mongoc2 || echo libmongoc-1.0)
   read -ra flags <<<"$(pkg-config --cflags sqlite3 libpcre2-8 cmocka "$mongoc" | sed -E 's/(^| )-I/ -isystem /g')"
   flags+=(-xc -std=c11 -fno-caret-diagnostics -I. -Isrc -Itests -Ibindings/c -D_GNU_SOURCE -DMSG_HAVE_MONGODB=1)
-  for macro in MSG_VERSION MSG_SO_PATH BENCH_PYTHON BENCH_PEERS BENCH_MONGOD BENCH_BUILD; do
+  for macro in MSG_VERSION MSG_SO_PATH BENCH_PYTHON BENCH_PEERS BENCH_NODE BENCH_MONGOD BENCH_BUILD; do
     flags+=("-D$macro=\"lint\"")
   done
   printf '%s\n' "${chosen[@]}" | xargs -P "$(nproc)" -I {} clang-tidy-14 --quiet {} -- "${flags[@]}" ||

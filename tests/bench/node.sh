@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# node.sh LIBRARY NAME FOLDER: runs the benchmark NAME of node_worker.js in FOLDER, on a copy of this
+# checkout's npm package that has LIBRARY as its extension. peers.c starts it.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+MSG_CACHE=${MSG_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sqlite-msg}
+# shellcheck source=tests/ci/debian.sh
+. tests/ci/debian.sh
+library=$1 name=$2 folder=$3
+better_sqlite3=12
+
+if ! command -v npm >/dev/null || ! node -e 'process.exit(+(parseInt(process.versions.node) < 20))'; then
+  echo "The benchmarks of Node.js are left out, because they need npm and Node.js 20 or newer." >&2
+  exit 0
+fi
+
+# The tests compile their better-sqlite3 without optimization, so the benchmarks need their own.
+install_driver() {
+  env -u CFLAGS -u CXXFLAGS JOBS=max npm_config_build_from_source=true \
+    npm_config_nodedir="$(node -p 'path.resolve(process.execPath, "../..")')" \
+    npm install --no-audit --no-fund --prefix . "better-sqlite3@$better_sqlite3"
+  node -e 'require("better-sqlite3")(":memory:")'
+}
+driver=$MSG_CACHE/bench-better-sqlite3-$better_sqlite3-abi$(node -p process.versions.modules)
+[[ -e $driver/.complete ]] || echo "Compiling better-sqlite3 in $driver. This takes a few minutes." >&2
+cached "$driver" install_driver >/dev/null
+
+package=$folder/node_modules/sqlite-msg
+mkdir -p "$package"
+cp -R --parents package.json bindings/node "$package"
+install -D "$library" "$(node -p 'require(path.resolve(process.argv[1])).LIBRARY' "$package/bindings/node/library.js")"
+ln -sfn "$driver/node_modules/better-sqlite3" "$folder/node_modules/better-sqlite3"
+cp tests/bench/node_worker.js "$folder"
+cd "$folder"
+exec node node_worker.js "$name"
