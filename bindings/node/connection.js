@@ -1,10 +1,9 @@
 // Loading the extension, and running statements on the application's connection.
 "use strict";
 const fs = require("node:fs");
-const path = require("node:path");
 const { encodeOptions, whole } = require("./convert.js");
 const { adapterOf, open, sourceOf } = require("./drivers/index.js");
-const { BUILD_HINT, BUNDLE_ERROR, LIBRARY } = require("./library.js");
+const { explainMissingLibrary, LIBRARY } = require("./library.js");
 /** @typedef {import("./index.js").Connection} Connection */
 
 /**
@@ -19,19 +18,7 @@ let spare;
 
 /** @type {typeof import("./index.js").getLoadablePath} */
 function getLoadablePath() {
-  if (!fs.existsSync(LIBRARY)) {
-    const script = path.join(__dirname, "install.js");
-    if (!fs.existsSync(script)) throw new Error(BUNDLE_ERROR);
-    const quoted = process.platform === "win32" ? `"${script}"` : `'${script.replaceAll("'", "'\\''")}'`;
-    throw new Error(
-      `The sqlite-msg extension is missing: ${LIBRARY}\n` +
-        "The package manager has probably skipped its install script. Build it with this command:\n" +
-        `  node ${quoted}\n` +
-        "Or allow the script (pnpm: `pnpm approve-builds`), and run `npm rebuild sqlite-msg` or " +
-        "`pnpm rebuild sqlite-msg`.\n" +
-        BUILD_HINT,
-    );
-  }
+  if (!fs.existsSync(LIBRARY)) throw new Error(explainMissingLibrary());
   return LIBRARY;
 }
 
