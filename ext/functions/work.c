@@ -108,7 +108,7 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
 static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
   if (w->o->schema)
     return msg_worker_process(w, batch, err);
-  int rc = msg_renewing_claimed(w->c, w->o, batch, err);
+  int rc = msg_renewing_claimed(w->c, w->o, batch, false, err);
   if (rc == MSG_OK)
     rc = msg_worker_process(w, batch, err);
   else

@@ -40,7 +40,8 @@ static int start(msg_connection *c, msg_opened *o, msg_err *err) {
                           &o->renewal, err);
 }
 
-int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs, msg_err *err) {
+int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
+                         bool release_on_hang, msg_err *err) {
   if (jobs->n == 0 || !jobs->at->token[0])
     return MSG_OK;
   bool follows = msg_connection_in_transaction(c, o);
@@ -50,12 +51,13 @@ int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
   msg_claim_key *keys = msg_zalloc(jobs->n * sizeof *keys);
   if (!keys)
     return msg_err_nomem(err);
+  const msg_renewal_options options = {.uncommitted = follows && o->schema,
+                                       .release_on_hang = release_on_hang};
   for (size_t i = 0; rc == MSG_OK && i < jobs->n; i++) {
     const msg_message *job = &jobs->at[i];
     keys[i].id = job->id;
     memcpy(keys[i].token, job->token, sizeof job->token);
-    rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, follows && o->schema,
-                         err);
+    rc = msg_renewal_add(o->renewal, &keys[i], job->until_ms - job->since_ms, options, err);
   }
   if (rc != MSG_OK)
     msg_renewal_note(keys, jobs->n, MSG_CLAIM_ENDED);
@@ -73,7 +75,7 @@ int msg_renewing_extended(msg_connection *c, msg_opened *o, const msg_settle_ite
     msg_claim_key key = {.id = items[i].id};
     memcpy(key.token, items[i].token, sizeof key.token);
     if (items[i].done)
-      rc = msg_renewal_add(o->renewal, &key, lease_ms, false, err);
+      rc = msg_renewal_add(o->renewal, &key, lease_ms, (msg_renewal_options){0}, err);
   }
   return rc;
 }

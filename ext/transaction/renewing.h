@@ -6,7 +6,8 @@
 #include "ext/transaction/calls.h"
 
 /** Renew the claims among `jobs`, which the connection has just made. A rollback ends that. */
-int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs, msg_err *err);
+int msg_renewing_claimed(msg_connection *c, msg_opened *o, const msg_list *jobs,
+                         bool release_on_hang, msg_err *err);
 /** Renew the items that an extension by `lease_ms` has just done. */
 int msg_renewing_extended(msg_connection *c, msg_opened *o, const msg_settle_item *items, size_t n,
                           int64_t lease_ms, msg_err *err);

@@ -50,8 +50,9 @@ static char *declaration(const msg_receive_form *f) {
     msg_str_append(&sql, ", ");
   }
   for (int i = 0; i < f->arg_count; i++)
-    msg_str_appendf(&sql, "%s%s HIDDEN", i ? ", " : "", f->args[i]);
-  msg_str_append(&sql, f->claims ? ", was_lost INTEGER HIDDEN)" : ")");
+    msg_str_appendf(&sql, "%s%s%s HIDDEN", i ? ", " : "", f->args[i],
+                    i == MSG_RECEIVE_WAS_LOST ? " INTEGER" : "");
+  msg_str_append(&sql, ")");
   return msg_str_take(&sql);
 }
 
@@ -105,7 +106,8 @@ static bool find_arguments(const sqlite3_index_info *info, int first, int count,
     } else if (term->op != SQLITE_INDEX_CONSTRAINT_OFFSET && arg < 0) {
       continue; /* for plan_conditions */
     } else if (term->op == SQLITE_INDEX_CONSTRAINT_OFFSET ||
-               term->op != SQLITE_INDEX_CONSTRAINT_EQ || arg >= count) {
+               term->op != SQLITE_INDEX_CONSTRAINT_EQ || arg >= count ||
+               arg == MSG_RECEIVE_WAS_LOST) {
       *all = false;
     } else if (!term->usable) {
       return false;
@@ -162,16 +164,19 @@ static int best_of_none(sqlite3_index_info *info) {
 
 static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   const msg_receive_form *form = ((msg_receive_table *)table)->form;
-  int given[MSG_RECEIVE_ARGS_MAX] = {-1, -1, -1, -1, -1, -1, -1, -1};
+  int given[MSG_RECEIVE_ARGS_MAX] = {-1, -1, -1, -1, -1, -1, -1, -1, -1, -1};
   int limit = -1, argc = 0;
   bool all = info->nOrderBy == 0;
   if (!find_arguments(info, field_count(form), form->arg_count, given, &limit, &all))
     return best_of_none(info);
-  /* SQLite would test any other term on `renew` after the claim, and drop the leased jobs. */
-  int renew = form->arg_count - 1;
-  if (form->claims && given[renew] < 0 && info->colUsed & UINT64_C(1) << (ALL_FIELDS + renew)) {
+  /* SQLite would test any other term on these after the claim, and drop the leased jobs. */
+  for (int i = MSG_RECEIVE_RENEW; i < form->arg_count; i++) {
+    if (i == MSG_RECEIVE_WAS_LOST || given[i] >= 0 ||
+        !(info->colUsed & UINT64_C(1) << (ALL_FIELDS + i)))
+      continue;
     msg_err err = MSG_ERR_INIT;
-    msg_err_set(&err, MSG_INVALID, "msg_claim: renew is an argument: write WHERE renew = 1");
+    msg_err_set(&err, MSG_INVALID, "msg_claim: %s is an argument: write WHERE %s = 1",
+                form->args[i], form->args[i]);
     return msg_vtab_error(table, &err);
   }
   for (int i = 0; i < MSG_RECEIVE_ARGS_MAX; i++) {
@@ -369,7 +374,7 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
   int arg = column - field_count(t->form);
   if (arg < 0)
     msg_result_field(ctx, t->table.c, &c->run->rows.at[c->at], FIELDS[column]);
-  else if (arg == t->form->arg_count)
+  else if (arg == MSG_RECEIVE_WAS_LOST)
     sqlite3_result_int(ctx, c->run->rows.at[c->at].was_lost);
   else if (c->run->args[arg])
     sqlite3_result_value(ctx, c->run->args[arg]);

@@ -4,7 +4,11 @@
 
 #include "ext/vtab/tables.h"
 
-enum { MSG_RECEIVE_ARGS_MAX = 8 };
+enum { MSG_RECEIVE_ARGS_MAX = 10 };
+
+/* These are positions among the hidden columns of msg_claim. `was_lost` is a result, which stands
+ * between the arguments because a released column keeps its position. */
+enum { MSG_RECEIVE_RENEW = 7, MSG_RECEIVE_WAS_LOST, MSG_RECEIVE_RELEASE_ON_HANG };
 
 typedef struct msg_receive_form msg_receive_form;
 

@@ -139,7 +139,7 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   const char *pattern, *node;
   int64_t count = 1, lease_ms = 0, wait_ms = 0;
   msg_claim_options options = {.brief = r->brief, .selector = r->selector};
-  bool prefetch = false, renew = false;
+  bool prefetch = false, renew = false, release_on_hang = false;
   msg_opened *o;
   msg_call call;
   int rc = topic_arg(t, r, true, &pattern, err);
@@ -154,7 +154,9 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   size_t before = r->rows.n, missing = at_most(count, r->limit) - before;
   if (rc != MSG_OK || (rc = isolate_arg(t, r, 5, &options.isolate, err)) != MSG_OK ||
       (rc = bool_arg(t, r, 6, &prefetch, err)) != MSG_OK ||
-      (rc = bool_arg(t, r, 7, &renew, err)) != MSG_OK || missing == 0)
+      (rc = bool_arg(t, r, MSG_RECEIVE_RENEW, &renew, err)) != MSG_OK ||
+      (rc = bool_arg(t, r, MSG_RECEIVE_RELEASE_ON_HANG, &release_on_hang, err)) != MSG_OK ||
+      missing == 0)
     return rc;
   if (r->started)
     wait_ms = 0;
@@ -176,16 +178,18 @@ static int claim_start(msg_receive_table *t, msg_receive_run *r, msg_err *err) {
   /* A prefetched job starts only after the commit, so a rollback must not count its attempt. */
   if (!(prefetch && o->schema))
     rc = msg_connection_claimed(t->table.c, o, &added, err);
-  return rc == MSG_OK && renew ? msg_renewing_claimed(t->table.c, o, &added, err) : rc;
+  return rc == MSG_OK && renew ? msg_renewing_claimed(t->table.c, o, &added, release_on_hang, err)
+                               : rc;
 }
 
-const msg_receive_form msg_receive_claim = {
-    "msg_claim",
-    {"pattern", "count", "lease_ms", "wait_ms", "node", "isolate", "prefetch", "renew"},
-    8,
-    true,
-    claim_start,
-    NULL};
+const msg_receive_form msg_receive_claim = {"msg_claim",
+                                            {"pattern", "count", "lease_ms", "wait_ms", "node",
+                                             "isolate", "prefetch", "renew", "was_lost",
+                                             "release_on_hang"},
+                                            10,
+                                            true,
+                                            claim_start,
+                                            NULL};
 
 /* --- msg_request(topic, value, timeout_ms, options) ------------------------------- */
 

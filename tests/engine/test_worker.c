@@ -24,7 +24,8 @@ static void leases_are_renewed_until_the_claims_end(void **state) {
     assert_int_equal(peer_claim(&worker, "t", 0, 1, &jobs), MSG_OK);
     msg_claim_key key = {.id = jobs.at->id};
     memcpy(key.token, jobs.at->token, sizeof key.token);
-    assert_int_equal(msg_renewal_add(renewals[round % 2], &key, 30, false, NULL), MSG_OK);
+    assert_int_equal(msg_renewal_add(renewals[round % 2], &key, 30, (msg_renewal_options){0}, NULL),
+                     MSG_OK);
     assert_eventually(msg_node_stat(worker.node, MSG_STAT_EXTENDED) >= before + 3);
     assert_true(msg_renewal_state(&key, &found));
     assert_int_equal(found, MSG_CLAIM_HELD);

@@ -53,6 +53,35 @@ static void connections_of_one_node_come_and_go(void **state) {
   host_close(other);
 }
 
+/* The worker starts jobs while the thread releases them. Exactly one of the two gets each job. */
+static void a_job_behind_a_hung_one_is_either_started_or_released(void **state) {
+  (void)state;
+  sqlite3 *db = open_worker(host_path());
+  host_run(db, "PRAGMA journal_mode = wal; INSERT INTO msg_jobs(topic) VALUES ('hung');"
+               "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 300)"
+               " INSERT INTO msg_jobs(topic) SELECT 't' FROM n");
+  host_run(db, "CREATE TEMP TABLE job(id, token, started)");
+  host_run(db, "SELECT msg_claim_timeout(id, token, 1) FROM msg_claim('hung') WHERE renew = 1");
+  host_run(db, "INSERT INTO job SELECT id, token, 0"
+               " FROM msg_claim('t', 300, 150) WHERE renew = 1 AND release_on_hang = 1");
+  int64_t started = 0;
+  for (int row = 1; row <= 30; row++) {
+    started += host_int(db,
+                        "UPDATE job SET started = msg_claim_timeout(id, token, '1h')"
+                        " WHERE rowid = %d RETURNING started",
+                        row);
+    host_sleep_ms(3);
+  }
+  assert_eventually(host_int(db, "SELECT count(*) FROM msg_jobs WHERE topic = 't'"
+                                 " AND state = 'ready' AND attempts = 0") == 300 - started);
+  assert_int_equal(host_int(db, "SELECT count(*) FROM job"
+                                " WHERE msg_claim_state(id, token) = iif(started, 'held', 'lost')"),
+                   300);
+  assert_int_equal(host_int(db, "SELECT sum(msg_claim_timeout(id, token, '1h')) FROM job"),
+                   started);
+  host_close(db);
+}
+
 static sqlite3 *open_reporter(const char *path, int flags) {
   sqlite3 *db = host_plain(path, SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | flags);
   host_load(db);
@@ -245,6 +274,7 @@ int main(void) {
       cmocka_unit_test(connections_complete_and_close_while_a_thread_looks_at_them),
       cmocka_unit_test(connections_wait_and_close_while_a_thread_wakes_them),
       cmocka_unit_test(connections_of_one_node_come_and_go),
+      cmocka_unit_test(a_job_behind_a_hung_one_is_either_started_or_released),
       cmocka_unit_test(progress_never_fails_a_transaction),
       cmocka_unit_test(a_statement_that_reads_temp_can_report),
       cmocka_unit_test(connections_close_while_their_progress_is_due),

@@ -64,7 +64,7 @@ void msg_claim_finish_locked(claim *c, enum msg_claim_state state, int64_t now_m
 }
 
 int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t lease_ms,
-                    bool uncommitted, msg_err *err) {
+                    msg_renewal_options options, msg_err *err) {
   int64_t now_ms = msg_clock_mono_ms();
   claim *c = msg_alloc(sizeof *c);
   if (!c)
@@ -76,7 +76,9 @@ int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t leas
                .renewed_ms = now_ms,
                .check_at_ms = now_ms + CHECK_MS,
                .deadline_ms = MSG_NEVER,
-               .uncommitted = uncommitted};
+               .stopped_ms = now_ms,
+               .uncommitted = options.uncommitted,
+               .release_on_hang = options.release_on_hang};
   c->renew_at_ms = now_ms + third_of(c);
   msg_global_lock();
   claim *known = msg_claim_find_locked(&key->id, key->token, NULL);
@@ -120,7 +122,11 @@ void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event 
     case MSG_CLAIM_COMMITTED: c->uncommitted = false; break;
     case MSG_CLAIM_SETTLING: c->settling = true; break;
     case MSG_CLAIM_UNSETTLED: c->settling = false; break;
-    case MSG_CLAIM_ABANDONED: msg_claim_finish_locked(c, MSG_CLAIM_LOST, now_ms); break;
+    case MSG_CLAIM_ABANDONED:
+      c->abandoned = true;
+      if (!c->released) /* The release may still have to be written. */
+        msg_claim_finish_locked(c, MSG_CLAIM_LOST, now_ms);
+      break;
     case MSG_CLAIM_ENDED: msg_claim_remove_locked(c); continue;
     }
     /* The transaction may have put off a renewal. */
@@ -134,12 +140,15 @@ bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms, int64
   int64_t now_ms = msg_clock_mono_ms();
   msg_global_lock();
   claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
-  if (c && state_of(c, now_ms) == MSG_CLAIM_HELD) {
+  bool is_known = c && !c->released;
+  if (is_known && now_ms < c->deadline_ms) {
+    if (c->deadline_ms != MSG_NEVER)
+      c->stopped_ms = now_ms;
     c->timeout_ms = timeout_ms;
     c->deadline_ms = timeout_ms ? now_ms + timeout_ms - elapsed_ms : MSG_NEVER;
   }
   msg_global_unlock();
-  return c != NULL;
+  return is_known;
 }
 
 bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out) {

@@ -23,9 +23,12 @@ typedef struct claim {
   msg_renewal *owner;
   int64_t lease_ms, renewed_ms, renew_at_ms, check_at_ms;
   int64_t timeout_ms, deadline_ms;
+  int64_t stopped_ms;         /* While there is no deadline, the clock has stood since this time. */
   enum msg_claim_state state; /* Any state but MSG_CLAIM_HELD ends the work on the claim. */
-  bool uncommitted, settling;
-  char *progress;         /* This is the JSON text that was last reported, or NULL. */
+  bool uncommitted, settling, release_on_hang;
+  bool abandoned; /* The worker has tried to settle the claim, or has given it up. */
+  bool released;  /* The claim counts as lost. The store learns that before `state` changes. */
+  char *progress; /* This is the JSON text that was last reported, or NULL. */
   bool progress_changed;  /* The store does not have it yet, */
   int64_t progress_at_ms; /* and gets it no sooner than this. */
   int64_t report_at_ms;   /* The thread next tries to write it then. A reporter may be sooner. */
@@ -61,7 +64,14 @@ static inline int64_t third_of(const claim *c) {
 }
 
 static inline enum msg_claim_state state_of(const claim *c, int64_t now_ms) {
+  if (c->released)
+    return MSG_CLAIM_LOST;
   return c->state == MSG_CLAIM_HELD && now_ms >= c->deadline_ms ? MSG_CLAIM_TIMED_OUT : c->state;
+}
+
+/* A handler may hang on after its job was retried or cancelled, so the state does not matter. */
+static inline bool hangs(const claim *c, int64_t now_ms) {
+  return now_ms >= c->deadline_ms && !c->settling && !c->abandoned;
 }
 
 /* While the file is locked, the thread moves renew_at_ms on, but this time stays. */

@@ -21,7 +21,7 @@ static msg_renewal *renewals; /* The global lock guards this list of all handles
 typedef struct task {
   msg_claim_key key;
   int64_t lease_ms, timeout_ms;
-  bool renews, checks, gives_up, reports;
+  bool renews, checks, gives_up, releases, reports;
   int rc;       /* This is the result of the write, and MSG_LOCKED if the claim was gone. */
   bool absent;  /* The read has not found the job. */
   bool doubted; /* The read has found the job without this claim. */
@@ -34,6 +34,7 @@ typedef struct round_state {
   msg_err *failure; /* This may be NULL. */
   bool in_transaction;
   int64_t now_ms;
+  enum { HANG_UNKNOWN, HANG_NONE, HANG_FOUND } hang;
   task *tasks;
   size_t n, cap;
 } round_state;
@@ -42,31 +43,58 @@ static bool covers(const round_state *r, const msg_renewal *renewal) {
   return r->renewer ? renewal->renewer == r->renewer : shares_queue(renewal->node, r->node);
 }
 
+/* A worker may claim on several connections, so this looks at all that share the queue. */
+static bool finds_hang_locked(round_state *r) {
+  if (r->hang != HANG_UNKNOWN)
+    return r->hang == HANG_FOUND;
+  bool found = false;
+  for (const msg_renewal *renewal = renewals; renewal; renewal = renewal->next)
+    if (shares_queue(renewal->node, r->node))
+      for (const claim *c = renewal->claims; c && !found; c = c->next)
+        found = hangs(c, r->now_ms);
+  r->hang = found ? HANG_FOUND : HANG_NONE;
+  return found;
+}
+
+/* The wait of a third of the lease spares the jobs that a responsive worker is about to start or
+ * to settle. */
+static bool is_stuck_locked(round_state *r, const claim *c) {
+  return c->release_on_hang && state_of(c, r->now_ms) == MSG_CLAIM_HELD && !c->uncommitted &&
+         !c->settling && c->deadline_ms == MSG_NEVER && r->now_ms >= c->stopped_ms + third_of(c) &&
+         finds_hang_locked(r);
+}
+
 /* Adds a task for the claim if one is due, and moves the claim's times on. */
 static void plan_locked(round_state *r, claim *c) {
   task t = {.key = c->key, .lease_ms = c->lease_ms, .timeout_ms = c->timeout_ms};
   bool timed_out = r->now_ms >= c->deadline_ms;
+  if (r->renewer && is_stuck_locked(r, c)) {
+    c->released = true; /* This precedes the write, so that the worker cannot start the job. */
+    c->renew_at_ms = r->now_ms;
+  }
   if (r->now_ms >= c->check_at_ms) {
     c->check_at_ms = r->now_ms + CHECK_MS;
     t.checks = !c->uncommitted && !c->settling && !timed_out;
   }
   if (r->now_ms >= c->renew_at_ms || (r->in_transaction && r->now_ms >= stale_at(c, r->now_ms))) {
     c->renew_at_ms = r->now_ms + third_of(c);
+    t.releases = c->released && !c->settling && !r->in_transaction;
     /* A local transaction that has claimed or settled holds the write lock until its end. */
-    t.renews = !timed_out && (!c->uncommitted || r->in_transaction) &&
+    t.renews = !timed_out && !t.releases && (!c->uncommitted || r->in_transaction) &&
                !(c->settling && msg_store_has(r->node->store, MSG_CAP_HOST_TXN));
     /* The handler hangs, and its lease is about to end without a recorded reason. */
     t.gives_up = timed_out && !c->uncommitted && !c->settling && !r->in_transaction &&
                  r->now_ms >= c->renewed_ms + 2 * third_of(c);
   }
   t.reports = r->renewer && c->progress_changed && r->now_ms >= c->report_at_ms;
-  if (t.renews || t.checks || t.gives_up || t.reports)
+  if (t.renews || t.checks || t.gives_up || t.releases || t.reports)
     r->tasks[r->n++] = t;
 }
 
 /* Returns when the next round is due. */
 static int64_t collect_locked(round_state *r) {
   int64_t due_ms = MSG_NEVER;
+  r->hang = HANG_UNKNOWN;
   for (msg_renewal *renewal = renewals; renewal; renewal = renewal->next) {
     if (!covers(r, renewal))
       continue;
@@ -75,8 +103,11 @@ static int64_t collect_locked(round_state *r) {
       for (claim *c = renewal->claims, *next; c; c = next) {
         next = c->next;
         if (c->state != MSG_CLAIM_HELD && r->now_ms >= c->renew_at_ms) {
-          msg_claim_remove_locked(c);
-          continue;
+          if (!(c->release_on_hang && hangs(c, r->now_ms))) {
+            msg_claim_remove_locked(c);
+            continue;
+          }
+          msg_claim_finish_locked(c, c->state, r->now_ms); /* Later claims must find the hang. */
         }
         if (msg_grow(&r->tasks, &r->cap, r->n + 1, sizeof *r->tasks) == MSG_OK)
           plan_locked(r, c);
@@ -101,7 +132,11 @@ static void note_failure(const round_state *r, int rc, msg_err *err) {
     *r->failure = *err;
 }
 
-/* Consecutive renewals of the same length share a store call. After a failure,
+static bool shares_call(const task *first, const task *t) {
+  return first->releases ? t->releases : t->renews && t->lease_ms == first->lease_ms;
+}
+
+/* Consecutive releases share a store call, and so do renewals of the same length. After a failure,
  * the remaining ones fail without a call. */
 static void write_tasks(const round_state *r) {
   int rc = MSG_OK;
@@ -110,9 +145,10 @@ static void write_tasks(const round_state *r) {
     task *first = &r->tasks[i];
     char reason[80];
     msg_settle how = {.verb = MSG_SETTLE_EXTEND, .lease_ms = first->lease_ms};
-    for (n = 0;
-         n < CHUNK && i + n < r->n && first[n].renews && first[n].lease_ms == first->lease_ms;)
+    for (n = 0; n < CHUNK && i + n < r->n && shares_call(first, &first[n]);)
       n++;
+    if (first->releases)
+      how = (msg_settle){.verb = MSG_SETTLE_RELEASE, .refund = true};
     if (first->gives_up) {
       (void)snprintf(reason, sizeof reason, "The handler exceeded its timeout of %lld ms.",
                      (long long)first->timeout_ms);
@@ -175,7 +211,7 @@ static void apply_locked(const round_state *r, const task *t) {
   bool in_lease = r->now_ms < c->renewed_ms + c->lease_ms;
   if (t->renews && t->rc == MSG_OK)
     c->renewed_ms = r->now_ms;
-  if (t->absent || t->rc == MSG_LOCKED || (t->gives_up && t->rc == MSG_OK)) {
+  if (t->absent || t->rc == MSG_LOCKED || ((t->gives_up || t->releases) && t->rc == MSG_OK)) {
     msg_claim_finish_locked(c, t->absent && in_lease ? MSG_CLAIM_CANCELLED : MSG_CLAIM_LOST,
                             r->now_ms);
   } else if (t->rc != MSG_OK) {

@@ -26,6 +26,14 @@ enum msg_claim_event {
   MSG_CLAIM_ENDED      /* The settlement has committed, or the claim was rolled back. */
 };
 
+typedef struct msg_renewal_options {
+  bool
+      uncommitted; /* No other connection can see the claim, so it waits for MSG_CLAIM_COMMITTED. */
+  /* The thread releases the claim for free if its clock has stood for a third of its lease, while a
+   * claim of this process on the same queue is past its timeout and unsettled. */
+  bool release_on_hang;
+} msg_renewal_options;
+
 /* This keeps a host connection out of transactions while another thread writes to its file. */
 typedef struct msg_host_guard {
   /** Return true if the connection has no transaction, and keep it so until `leave`. This must not
@@ -44,10 +52,9 @@ bool msg_renewal_is_threaded(const msg_renewal *renewal);
 void msg_renewal_stop_thread(msg_renewal *renewal);
 /** Forget the handle's claims, whose leases then end by themselves. NULL is allowed. */
 void msg_renewal_close(msg_renewal *renewal);
-/** Renew a claim from now on, unless the table has it already. One that is `uncommitted`,
- *  so that no other connection can see it, waits for MSG_CLAIM_COMMITTED. Errors: MSG_NOMEM. */
+/** Renew a claim from now on, unless the table has it already. Errors: MSG_NOMEM. */
 int msg_renewal_add(msg_renewal *renewal, const msg_claim_key *key, int64_t lease_ms,
-                    bool uncommitted, msg_err *err);
+                    msg_renewal_options options, msg_err *err);
 
 /** Fill in the key of each item that the table has, leave the others' tokens empty, and return the
  *  number of the former. An item without a token means a claim of `node`. */
@@ -55,7 +62,8 @@ size_t msg_renewal_find(const msg_node *node, const msg_settle_item *items, size
                         msg_claim_key *keys);
 /** Apply an event to those of the claims that the table has. */
 void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event event);
-/** Start the claim's clock, or stop it with 0. These two return false for an unknown claim. */
+/** Start the claim's clock, or stop it with 0. These two return false for an unknown claim, and
+ *  the first also for one that was released because of a hang. */
 bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms, int64_t elapsed_ms);
 bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out);
 

@@ -345,6 +345,116 @@ class State(Case):
         self.assertEqual(self.left(job), [("ready", 1, None)])
 
 
+class Hangs(Case):
+    LEASE_MS = 30 * HOUR_MS
+
+    def claim_many(self, count, db=None, release_on_hang=1):
+        for _ in range(count):
+            self.me.enqueue("t", 1)
+        sql = "SELECT id, token FROM msg_claim('t', ?, ?) WHERE renew = 1 AND release_on_hang = ?"
+        return (db or self.me).dicts(sql, count, self.LEASE_MS, release_on_hang)
+
+    def pass_a_third(self, *kept):
+        """Lets a third of the lease pass, and waits until the thread has renewed the `kept` jobs."""
+        before = [self.end_of(job) for job in kept]
+        clock.advance(1000)
+        clock.skip(self.LEASE_MS // 3)
+        until(lambda: all(self.end_of(job) > end for job, end in zip(kept, before, strict=True)))
+        self.assertEqual([self.state(job) for job in kept], ["held"] * len(kept))
+
+    def await_release(self, *jobs):
+        until(lambda: all(self.left(job) == [("ready", 0, None)] for job in jobs))
+
+    def test_only_jobs_whose_clock_stands_are_released_to_their_places(self):
+        hung, running, finished, unstarted = self.claim_many(4)
+        [elsewhere], [plain] = self.claim_many(1, self.db()), self.claim_many(1, release_on_hang=0)
+        later = self.me.enqueue("t", 1)
+        self.timeout(running, 2147483647)
+        self.timeout(finished, "1h")
+        self.timeout(finished, None)
+        self.pass_a_third(hung, running, finished, unstarted, elsewhere, plain)
+        self.timeout(hung, 1)
+        released = finished, unstarted, elsewhere
+        self.await_release(*released)
+        self.pass_a_third(running, plain)
+        self.assertEqual([(self.timeout(job, "1h"), self.state(job)) for job in released], [(0, "lost")] * 3)
+        self.assertEqual(self.me.rows("SELECT id FROM msg_runs WHERE id <> ?", hung["id"]), [])
+        self.assertFails("not yours", self.settle, finished)
+        again = self.other.column("SELECT id FROM msg_claim('t', 9)")
+        self.assertEqual(again, [job["id"] for job in released] + [later])
+
+    def test_a_job_that_has_just_finished_or_been_claimed_is_spared(self):
+        hung, old, finished = self.claim_many(3)
+        self.timeout(finished, 2147483647)
+        self.pass_a_third(hung, old, finished)
+        self.timeout(finished, None)
+        [new] = self.claim_many(1)
+        self.timeout(hung, 1)
+        self.await_release(old)
+        self.assertEqual([self.state(finished), self.state(new)], ["held", "held"])
+        self.pass_a_third()
+        self.await_release(finished, new)
+
+    def test_a_hang_outlasts_the_retry_until_the_worker_settles_or_gives_up(self):
+        retry = "SELECT msg_retry(:id, 'late', :token)"
+        for end in retry, "SELECT msg_claim_timeout(:id, :token, 0)":
+            [hung] = self.claim_many(1)
+            self.timeout(hung, 1)
+            clock.skip(self.LEASE_MS)
+            until(lambda job=hung: self.left(job)[0][0] == "delayed")
+            for _ in range(2):
+                [stuck] = self.claim_many(1)
+                self.pass_a_third()
+                self.await_release(stuck)
+                self.me.rows("DELETE FROM msg_jobs")
+            self.me.con.execute(end, hung).fetchall()
+            [healthy] = self.claim_many(1)
+            self.pass_a_third(healthy)
+            self.settle(healthy)
+
+    def test_a_handler_hangs_although_its_job_was_cancelled(self):
+        hung, stuck = self.claim_many(2)
+        self.timeout(hung, "1h")
+        self.other.rows("SELECT msg_cancel(?)", hung["id"])
+        until(lambda: self.state(hung) == "cancelled")
+        self.pass_a_third()
+        self.await_release(stuck)
+
+    def test_a_hang_on_another_queue_releases_nothing(self):
+        hung, [healthy] = self.claim(db=self.db(options={"queue": "elsewhere"})), self.claim_many(1)
+        self.timeout(hung, 1)
+        self.pass_a_third(healthy)
+
+    def test_a_released_job_is_still_known_as_lost(self):
+        lost = self.claim(renew=0)
+        clock.advance(HOUR_MS + 1000)
+        self.sweep(lost)
+        sql = "SELECT was_lost, attempts FROM msg_claim('t', 1, ?) WHERE renew = 1 AND release_on_hang = 1"
+        self.assertEqual(self.me.rows(sql, self.LEASE_MS), [(1, 2)])
+        self.timeout(self.claim(), 1)
+        self.pass_a_third()
+        until(lambda: self.left(lost) == [("ready", 1, None)])
+        self.assertEqual(self.other.rows(sql, self.LEASE_MS), [(1, 2)])
+
+    @support.local_only("Only a local release needs the write lock.")
+    def test_a_job_cannot_start_while_its_release_waits_for_the_lock(self):
+        hung, stuck = self.claim_many(2)
+        self.timeout(hung, 1)
+        self.other.rows("BEGIN IMMEDIATE")
+        clock.skip(self.LEASE_MS // 3)
+        until(lambda: self.state(stuck) == "lost")
+        self.assertEqual([self.timeout(stuck, ms) for ms in ("1h", 0)], [0, 0])
+        clock.advance(2 * self.LEASE_MS)
+        self.other.rows("COMMIT")
+        self.await_release(stuck)
+
+    def test_a_wrong_term_claims_nothing(self):
+        job, sql = {"id": self.me.enqueue("t", 1)}, "SELECT id FROM msg_claim('t') WHERE renew = 1 AND release_on_hang"
+        self.assertFails("write WHERE release_on_hang = 1", self.me.rows, sql)
+        self.assertFails("release_on_hang is not a boolean", self.me.rows, f"{sql} = 'x'")
+        self.assertEqual(self.left(job), [("ready", 0, None)])
+
+
 class Lost(Case):
     def test_was_lost_tells_a_crash_from_a_failure_and_outlasts_isolation(self):
         jobs = [self.claim(renew=0) for _ in range(3)]
