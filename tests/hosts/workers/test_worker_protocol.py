@@ -456,6 +456,18 @@ class Hangs(Case):
 
 
 class Lost(Case):
+    def test_postponing_a_lost_job_is_free_and_keeps_it_lost(self):
+        lost = self.claim(renew=0, max_attempts=2)
+        clock.advance(HOUR_MS + 1000)
+        self.sweep(lost)
+        claim = "SELECT id, token, was_lost, attempts FROM msg_claim('t', 5, '1h') WHERE renew = 1 AND isolate = 'lost'"
+        ways = "msg_snooze(?1, 1000, ?2)", "msg_snooze(?1, 0, ?2)", "msg_release(?1, ?2, NULL, 1)"
+        for way in (*ways, "msg_release(?1, ?2, 1000, 1)") * 2 + ("msg_ack(?1, ?2)",):
+            self.assertEqual(self.me.rows("SELECT attempt, outcome FROM msg_runs"), [(1, "lost")])
+            [(id, token, was_lost, attempts)] = until(lambda: self.me.rows(claim))
+            self.assertEqual((was_lost, attempts, self.me.one(f"SELECT {way}", id, token)), (1, 2, 1), way)
+            clock.advance(2000)
+
     def test_was_lost_tells_a_crash_from_a_failure_and_outlasts_isolation(self):
         jobs = [self.claim(renew=0) for _ in range(3)]
         self.settle(jobs[0], action="release")

@@ -117,12 +117,14 @@ bson_t *msg_mongo_change_demote(void) {
                   BCON_UTF8("sq.head"), "]", "}");
 }
 
-/* Remembers a claim that ends without its worker, for consumer/lapsed.c. */
+/* Remembers a claim that ends without its worker, for consumer/lapsed.c. The end of a delay
+ * keeps the record of the latest attempt, so that a snoozed job is still known as lost. */
 static void append_lapsed(bson_t *set, const char *mark) {
   BCON_APPEND(set, "sq.lapsed", "{", "$cond", "[", "{", "$eq", "[", "$sq.state", "claimed", "]",
               "}", "{", "token", "$sq.token", "owner", "$sq.owner", "since", "$sq.since", "until",
               "$sq.until", "limit", "$sq.limit", "attempts", "$sq.attempts", "mark",
-              BCON_UTF8(mark), "}", "$$REMOVE", "]", "}");
+              BCON_UTF8(mark), "}", "{", "$cond", "[", "{", "$eq", "[", "$sq.lapsed.attempts",
+              "$sq.attempts", "]", "}", "$sq.lapsed", "$$REMOVE", "]", "}", "]", "}");
 }
 
 /* `limit` is an expression for the attempts at which the message dies. It is destroyed here. */
