@@ -102,10 +102,18 @@ class SupervisedWorker(Worker):
         """Return the scope of the calling thread, which has a connection of its own."""
         raise NotImplementedError
 
+    def _may_hang(self) -> bool:
+        """Any task may have a timeout. A supervisor kills the process for it, and gives back the other jobs."""
+        return not self._child
+
     def _claimed(self, jobs: Sequence[Job]) -> None:
         if self._child:
             for job in jobs:
                 self._child.board.add(job)
+
+    def _postponed(self, job: Job) -> None:
+        if self._child:
+            self._child.board.remove(job)
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         if self._child:

@@ -35,6 +35,7 @@ _log = logging.getLogger("sqlite_msg")
 _REASON_LENGTH = 2000
 _DETAIL_LENGTH = 30_000
 _FRESH_S = 0.05  # The engine does not learn of a loss sooner, so a quick job need not ask.
+_NO_TIMEOUT_MS = 2**31 - 1  # A clock with this timeout only tells the engine that the job is running.
 _STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
 _ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {})"
 _COMPLETE = "INSERT INTO msg_acks(id, token, action, result) VALUES (?, ?, 'complete', {})"
@@ -208,7 +209,7 @@ class Job(_Claimed):
 
 _FIELDS = [column.name for column in fields(Job)]
 _COLUMNS = ", ".join(f'"{name}"' for name in _FIELDS)
-_CLAIM = f"SELECT {_COLUMNS}, map, was_lost FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?)"
+_CLAIM = f"SELECT {_COLUMNS}, map, was_lost FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?) WHERE release_on_hang = ?"
 
 
 class Snooze(Exception):
@@ -236,6 +237,7 @@ class Attempt:
     call: Any = None  # The worker of tasks keeps the job's parsed value here.
     lost = acknowledged = False  # The second connection's thread writes these too.
     alone = False  # A shared transaction was rolled back, so the job runs again in its own.
+    is_kept = False  # The job was lost, and the worker waits for its running jobs instead of postponing it.
     shares_transaction = False  # The handler runs in the transaction of earlier jobs of its batch.
     told = False  # The handler has seen job.cancelled, so its work may be incomplete.
     timeout_ms: int | None = None
@@ -266,13 +268,14 @@ class Attempt:
     _paused_by: frozenset[object] = frozenset()
     _left_at_pause_s = 0.0
 
-    def __init__(self, row: tuple[Any, ...], renewed_by: int | None) -> None:
+    def __init__(self, row: tuple[Any, ...], renewed_by: int | None, release_on_hang: bool) -> None:
         job = self.job = object.__new__(Job)  # The constructor of a frozen dataclass is slow.
         job.__dict__.update(zip(_FIELDS, row))
         object.__setattr__(job, "_attempt", self)
         object.__setattr__(job, "_map", row[-2])
         self.was_lost: int = row[-1]  # The previous attempt ended without a settlement, perhaps in a crash.
         self.renewed_by = renewed_by  # This is the id of the process whose engine renews the claim.
+        self.release_on_hang = release_on_hang  # While another job hangs, only a running clock keeps the claim.
         self.claimed_at = self.started_at = time.monotonic()
 
     def start(self, timeout_ms: int | None, new_steps: Callable[["Attempt"], StepRunner]) -> None:
@@ -282,9 +285,12 @@ class Attempt:
         loaded_by_job.set(self.loaded)
         self.steps = self.completion = None
         self._new_steps = new_steps
-        self._deadline = None if timeout_ms is None else self.started_at + timeout_ms / 1000
-        if timeout_ms is not None:
+        if self.release_on_hang:
+            if not self._set_clock(timeout_ms or _NO_TIMEOUT_MS):
+                raise NotStarted(0)  # The engine has given the job back.
+        elif timeout_ms is not None:
             self._set_clock(timeout_ms)  # The engine fails the job if its handler hangs.
+        self._deadline = None if timeout_ms is None else self.started_at + timeout_ms / 1000
 
     def __enter__(self) -> None:
         """Enclose the call of the handler. Leaving raises the ending that a step has decided on, if any."""
@@ -374,7 +380,7 @@ class Attempt:
             self._paused_by |= {step}
             if self.has_server and 0 < (left_s := self.left_s()) < math.inf:
                 self._left_at_pause_s, self._deadline = left_s, math.inf
-                self._set_clock(None)
+                self._set_clock(_NO_TIMEOUT_MS if self.release_on_hang else None)
                 self.on_deadline(self._deadline)
 
     def resume_timeout(self, step: object) -> None:
@@ -388,17 +394,24 @@ class Attempt:
 
     def finish(self) -> None:
         """Note that the handler has ended. The wait for the commit is not part of the timeout."""
-        if self._deadline is not None and not self.timed_out():
+        if (self._deadline is not None or self.release_on_hang) and not self.timed_out():
             self._deadline = None
             self._set_clock(None)
+
+    def set_in_callbacks(self, is_in_callbacks: bool) -> None:
+        """Note that the commit callbacks begin or end. They have no timeout, but the job counts as running."""
+        self.is_in_callbacks = is_in_callbacks
+        if self.release_on_hang and self.callbacks:
+            self._set_clock(_NO_TIMEOUT_MS if is_in_callbacks else None)
 
     def abandon(self) -> None:
         """End the renewal of a claim that could not be settled. Otherwise it would last as long as its connection."""
         self._set_clock(0)
 
-    def _set_clock(self, timeout_ms: int | None, elapsed_ms: int = 0) -> None:
-        if self.renewed_by:
-            ask_engine("SELECT msg_claim_timeout(?, ?, ?, ?)", self.job.id, self.job.token, timeout_ms, elapsed_ms)
+    def _set_clock(self, timeout_ms: int | None, elapsed_ms: int = 0) -> bool:
+        """Return whether the engine renews the claim."""
+        sql = "SELECT msg_claim_timeout(?, ?, ?, ?)"
+        return bool(self.renewed_by and ask_engine(sql, self.job.id, self.job.token, timeout_ms, elapsed_ms))
 
     def is_lost(self) -> bool:
         """Tell whether the job was cancelled or has lost its lease. This never waits."""
@@ -468,11 +481,12 @@ def claim(
     isolate: bool | str,
     prefetch: bool,
     renew: bool,
+    release_on_hang: bool,
 ) -> list[Attempt]:
     """Claim jobs. With `renew`, the engine keeps their leases until they are settled or `db` closes."""
-    rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew)
+    rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew, release_on_hang)
     renewed_by = os.getpid() if renew else None
-    return [Attempt(row, renewed_by) for row in rows]
+    return [Attempt(row, renewed_by, release_on_hang) for row in rows]
 
 
 def is_write_cursor(result: object) -> bool:

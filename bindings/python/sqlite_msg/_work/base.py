@@ -64,8 +64,15 @@ class BaseWorker:
     def _timeout_of(self, job: Job) -> int | None:
         return None if self.timeout_ms is None else duration_ms("timeout_ms", self.timeout_ms)
 
+    def _may_hang(self) -> bool:
+        """Tell whether a handler can outlast a timeout without its process being killed."""
+        return self.timeout_ms is not None
+
     def _claimed(self, jobs: Sequence[Job]) -> None:
         """The worker has claimed these jobs, in a transaction that may still be open."""
+
+    def _postponed(self, job: Job) -> None:
+        """The worker has given this job back without starting it."""
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         """The handler is about to run."""

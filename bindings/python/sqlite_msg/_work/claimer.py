@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from .._client.connection import query
 from .._client.options import duration_ms
-from .attempt import Attempt, claim
+from .attempt import Attempt, Job, claim
 from .base import BaseWorker
 from .transaction import commit
 
@@ -19,6 +19,31 @@ _log = logging.getLogger("sqlite_msg")
 
 _WORKS_S = 0.004  # A handler that takes this long does more than write.
 _LONG_PAUSE_MS = 100  # Only the rare, long pause of msg_yield_ms reaches this.
+_POSTPONE_MS = 1000  # A busy worker snoozes a lost job for this long.
+_POSTPONE_FOR_S = 60  # After doing so for this long, it waits for its running jobs instead.
+_DUE_AFTER_S = 1.05  # By then the store has certainly ended that snooze.
+_MOST_POSTPONED = 4096
+
+
+class Postponements:
+    """Remembers since when a worker has been postponing each lost job."""
+
+    def __init__(self) -> None:
+        self.due_at = 0.0  # All the postponed jobs are ready again at this time.
+        self._since: dict[tuple[str, int], float] = {}  # A job that is lost again has another number of attempts.
+
+    def allows(self, job: Job) -> bool:
+        """Tell whether the job may be postponed. If so, remember it, and otherwise forget it."""
+        key, now = (job.id, job.attempts), time.monotonic()
+        if key not in self._since and len(self._since) >= _MOST_POSTPONED:
+            oldest = next(iter(self._since))
+            if now - self._since[oldest] < _POSTPONE_FOR_S:
+                return False  # If recent jobs were forgotten, none might ever get its turn.
+            del self._since[oldest]
+        if now - self._since.setdefault(key, now) < _POSTPONE_FOR_S:
+            return True
+        del self._since[key]
+        return False
 
 
 class Claimer:
@@ -31,12 +56,14 @@ class Claimer:
     def __init__(self, worker: BaseWorker, is_local: bool, is_async: bool, is_stopped: Callable[[], bool]) -> None:
         self.waiting: deque[Attempt] = deque()
         self.pending: Future[list[Attempt]] | None = None  # The second connection is making this claim.
+        self.postponements = Postponements()
         self._held: dict[Attempt, None] = {}
         self._worker, self._slots, self.is_local, self._is_stopped = worker, worker._slots(), is_local, is_stopped
         self._lease_ms = duration_ms("lease_ms", worker.lease_ms) if worker.lease_ms else None
         self._most = self._count = worker.batch * self._slots
         # A crash costs the whole of a batch an attempt. Concurrent jobs share that risk however they were claimed.
         self._isolate = "lost" if self._slots > 1 else worker.batch > 1
+        self._release_on_hang = self._most > 1 and worker._renews_leases and worker._may_hang()
         keeps_connection = worker._handler_in_transaction or self._slots > 1
         # The next jobs are claimed in the transaction that acknowledges the last ones.
         self._prefetches = is_local and keeps_connection and not (is_async and self._slots > 1)
@@ -62,7 +89,7 @@ class Claimer:
         if self._busy_since is not None:
             wait_ms = 0  # Only an empty claim shows that the backlog has ended.
         worker, count = self._worker, min(room, self._count)
-        options = self._isolate, prefetch, worker._renews_leases
+        options = self._isolate, prefetch, worker._renews_leases, self._release_on_hang
         attempts = claim(db, worker.topic, count, self._lease_ms, wait_ms, *options)
         if not attempts:
             self._busy_since, self._count = None, self._most
@@ -100,6 +127,14 @@ class Claimer:
             self.abandon(attempts, error)
         for attempt in attempts:
             self.forget(attempt)
+
+    def postpone(self, db: sqlite3.Connection, attempt: Attempt) -> None:
+        """Snooze a waiting job for a moment, at no cost of an attempt."""
+        query(db, "SELECT msg_snooze(?, ?, ?)", attempt.job.id, _POSTPONE_MS, attempt.job.token)
+        self.postponements.due_at = time.monotonic() + _DUE_AFTER_S
+        self.waiting.remove(attempt)
+        self.forget(attempt)
+        self._worker._postponed(attempt.job)
 
     def commit(self, db: sqlite3.Connection, settled: int) -> None:
         """Commit the acknowledgement of this many jobs on the worker's own connection, with the next claim."""

@@ -67,11 +67,11 @@ def run_callbacks(state: RunState, attempt: Attempt) -> None:
         with state.worker._around(attempt.job):
             call_callbacks(attempt.callbacks or [])
 
-    attempt.is_in_callbacks = True
+    attempt.set_in_callbacks(True)
     try:
         attempt.in_context(run)
     finally:
-        attempt.is_in_callbacks = False
+        attempt.set_in_callbacks(False)
 
 
 async def _call(state: RunState, attempt: Attempt, refusal: str | None) -> None:

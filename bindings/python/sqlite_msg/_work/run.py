@@ -39,7 +39,7 @@ class Run:
         self._scope, self._executors, self._state, self._claimer = scope, executors, state, state.claimer
         self._settler = Settler(scope)
         self._idle_ms = None if worker.idle_ms is None else duration_ms("idle_ms", worker.idle_ms)
-        self._was_idle = self._is_idle = False  # The former says that no job was held when the last claim began.
+        self._was_idle = self._is_idle = False  # The former says that the last claim began with no job left.
         self._last_was_lost = False  # This is about the job that started last.
         # A claim must not block an event loop or a settlement while it waits for jobs.
         self._may_block = not state.task and worker._slots() == 1
@@ -75,6 +75,7 @@ class Run:
         while not self._is_over():
             try:
                 if not (self._may_block and self._claimer.waiting):
+                    await self._postpone_lost_job()
                     await self._claim()
                 await self._execute()
                 if state.finished:
@@ -100,12 +101,29 @@ class Run:
 
     # --- Claim ---
 
+    async def _postpone_lost_job(self) -> None:
+        """A lost job has to run alone, and nothing is claimed while it waits. So a busy worker gives it back."""
+        claimer = self._claimer
+        attempt = next((each for each in claimer.waiting if each.was_lost), None) if claimer.waiting else None
+        if not attempt or not self._is_running() or self._state.stopped:
+            return
+        attempt.is_kept = attempt.is_kept or not claimer.postponements.allows(attempt.job)
+        if attempt.is_kept and not attempt.is_lost():  # The engine releases it if a running job hangs.
+            return
+        await self._scope.wait_until_free()
+        try:
+            claimer.postpone(self._scope.db, attempt)
+        except sqlite3.OperationalError as error:
+            if not self._scope.reset_cursors() and not is_temporary(error):
+                raise
+            _log.warning("Postponing job %s failed and will be repeated: %s", attempt.job.id, error)
+
     async def _claim(self) -> None:
         """Ask for a job for each free slot, and wait a short while for that or for a running job to finish."""
         state, claimer, longest_s = self._state, self._claimer, WAIT_MS / 1000
         # A claim costs about the same for one job as for many, so it waits for a settlement that frees more slots.
         if (room := claimer.room()) > len(state.finished) and not state.stopped:
-            self._was_idle = not claimer.held()
+            self._was_idle = not claimer.held() and time.monotonic() >= claimer.postponements.due_at
             wait_ms = min(WAIT_MS, max(self._idle_left_ms(), 0 if self._was_idle else _BUSY_WAIT_MS))
             if self._claims_in_background:
                 claimer.pending = state.background.submit(lambda db: claimer.claim(db, room, wait_ms))
