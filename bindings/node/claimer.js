@@ -5,7 +5,7 @@ const { inTransaction, query } = require("./connection.js");
 
 const BEGIN_TRIES = 4;
 const CLAIM = `SELECT id, token, topic, value, sender, attempts, "key", "group", map, was_lost
-  FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1 AND 0 <= ?`;
+  FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1 AND release_on_hang = ?`;
 
 class Claimer {
   /** @type {Attempt[]} The jobs that are claimed and not started, in order. */
