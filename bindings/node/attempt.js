@@ -284,19 +284,19 @@ class Attempt {
   }
 
   /**
-   * Stops the job's clock while `wait` lasts, because a wait for the server is not the handler's time.
+   * Stops the job's clock during a wait for the server, which is not the handler's time.
    * @template T
-   * @param {Promise<T>} wait
+   * @param {(resume: () => void) => Promise<T>} wait It calls `resume` before it runs the handler's code.
    */
   async withoutTimeout(wait) {
     const leftMs = this.#deadline - nowMs();
-    if (this.#context.access.isLocal || leftMs <= 0 || leftMs === Infinity) return wait;
-    this.#stopClock();
-    try {
-      return await wait;
-    } finally {
-      if (this.state === "running") this.#startClock(leftMs);
-    }
+    let isStopped = !this.#context.access.isLocal && leftMs > 0 && leftMs < Infinity;
+    const resume = () => {
+      if (isStopped && this.state === "running") this.#startClock(leftMs);
+      isStopped = false;
+    };
+    if (isStopped) this.#stopClock();
+    return wait(resume).finally(resume);
   }
 
   /** Tells whether the handler has taken its signal, reported progress or timed out, so that a check matters. */

@@ -300,7 +300,7 @@ class Steps {
     }
     if (!mayBeStored) return undefined;
     const lookUp = () => access.read(LOOK_UP, this.#attempt.job.id, name);
-    const rows = await this.#attempt.withoutTimeout(access.persist(lookUp));
+    const rows = await this.#attempt.withoutTimeout(() => access.persist(lookUp));
     if (!rows) throw new Snooze(0); // The worker was stopped during an outage.
     this.#attempt.throwIfAborted();
     return storedIn(rows);
@@ -324,7 +324,12 @@ class Steps {
   async #commitAlone(step, action) {
     const { access } = this.#context;
     const outcome = await this.#attempt
-      .withoutTimeout(access.transaction([this.#attempt], (transaction) => this.#commit(transaction, step, action)))
+      .withoutTimeout((resume) =>
+        access.transaction([this.#attempt], (transaction) => {
+          resume();
+          return this.#commit(transaction, step, action);
+        }),
+      )
       .catch((error) => Promise.reject(this.#end(error)));
     if (!outcome) throw this.#end(new Snooze(0)); // The worker was stopped while the file was locked.
     if ("error" in outcome) throw outcome.error;

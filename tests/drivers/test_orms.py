@@ -11,10 +11,11 @@ from installed import MONGODB, SOURCE, Case, column
 PAGE = (SOURCE / "docs/guides/orms.md").read_text("utf-8")
 TABLES = """PRAGMA journal_mode = wal;
 CREATE TABLE orders(id INTEGER PRIMARY KEY, item TEXT CHECK (item NOT LIKE 'bad%'));
-CREATE TABLE shipments(item TEXT)"""
+CREATE TABLE shipments(id INTEGER PRIMARY KEY, item TEXT)"""
 DRIZZLE_SCHEMA = """
 import { integer, sqliteTable, text } from "drizzle-orm/sqlite-core";
 export const orders = sqliteTable("orders", { id: integer().primaryKey(), item: text() });
+export const shipments = sqliteTable("shipments", { id: integer().primaryKey(), item: text() });
 """
 PRISMA_SCHEMA = """
 generator client {
@@ -27,6 +28,10 @@ datasource db {
   provider = "sqlite"
 }
 model orders {
+  id Int @id @default(autoincrement())
+  item String
+}
+model shipments {
   id Int @id @default(autoincrement())
   item String
 }
@@ -46,10 +51,20 @@ console.log(JSON.stringify(outcomes.map(({ value, reason }) => value ?? String(r
 """
 DIE_IN_THE_COMMIT = """
 await placeOrder("tea");
-await new Worker(db, "ship", async () => () => {
-  db.exec("INSERT INTO shipments VALUES ('lost')");
-  process.kill(process.pid, "SIGKILL");
-}, { leaseMs: 500 }).run();
+db.function("die", () => process.kill(process.pid, "SIGKILL"));
+db.exec("CREATE TEMP TRIGGER dying AFTER INSERT ON shipments BEGIN SELECT die(); END");
+await new Worker(db, [ship], { leaseMs: 500 }).run();
+"""
+# The first attempt loses its job before its transaction.
+LOSE_THE_JOB = """
+await placeOrder("tea");
+const late = defineTask("ship", async (data, job) => {
+  if (job.attempts === 1) db.prepare("SELECT msg_release(?, ?)").get(job.id, job.token);
+  else losing.stop();
+  await ship.handler(data, job);
+});
+const losing = new Worker(db, [late], { onError: (error, job) => console.log(job.attempts) });
+await losing.run();
 """
 SHIP_ONE = """
 const running = worker.run();
@@ -58,6 +73,7 @@ worker.stop();
 await running;
 """
 VALUES = """
+import { enqueueStatement } from "sqlite-msg";
 const scalars = [null, 7, 2n ** 62n + 1n, 0.5, "it's ? $1", "2026-01-01T00:00:00.000Z", Buffer.from([0, 255])];
 for (const value of [...scalars, { a: [1] }, true]) {
   const statement = enqueueStatement("ship", value, { priority: 3 });
@@ -96,6 +112,10 @@ class Orm:
     def test_a_killed_worker_writes_once(self):
         self.assertEqual(self.run_script(DIE_IN_THE_COMMIT, fails=True), "")
         self.run_script(SHIP_ONE)
+        self.assertEqual(column(self.connect(), "SELECT item FROM shipments"), ["tea"])
+
+    def test_a_job_that_is_lost_before_its_completion_writes_once(self):
+        self.assertEqual(self.run_script(LOSE_THE_JOB), "1\n")
         self.assertEqual(column(self.connect(), "SELECT item FROM shipments"), ["tea"])
 
     def test_values_keep_their_type(self):
