@@ -97,7 +97,6 @@ class Run {
         if (this.#slots.size === 0 && !this.#isClaiming) break;
         await new Promise((resolve) => (this.#wake = () => resolve(undefined)));
       }
-      await this.#settle(this.#claimer.waiting.splice(0));
     } finally {
       clearInterval(checks);
       runs.delete(this);
@@ -171,13 +170,21 @@ class Run {
     const { waiting } = this.#claimer;
     while (waiting.length > 0 && this.#slots.size < this.#plan.concurrency && !this.#runsLostJob && !this.#isStopping) {
       if (waiting[0].wasLost && this.#slots.size > 0 && !this.#postpone(waiting[0])) return;
-      const attempts = waiting.splice(0, this.#plan.batch);
-      this.#slots.add(attempts);
-      this.#follow(this.#process(attempts), () => {
-        this.#slots.delete(attempts);
-        this.#idleAt = performance.now() + this.#plan.idleMs;
-      });
+      this.#occupySlot(waiting.splice(0, this.#plan.batch), (attempts) => this.#process(attempts));
     }
+    if (waiting.length > 0 && this.#isStopping) this.#occupySlot(waiting.splice(0), (all) => this.#release(all));
+  }
+
+  /**
+   * @param {Attempt[]} attempts
+   * @param {(attempts: Attempt[]) => Promise<void>} action
+   */
+  #occupySlot(attempts, action) {
+    this.#slots.add(attempts);
+    this.#follow(action(attempts), () => {
+      this.#slots.delete(attempts);
+      this.#idleAt = performance.now() + this.#plan.idleMs;
+    });
   }
 
   /**
@@ -300,6 +307,15 @@ class Run {
       this.#claimer.attempts.delete(attempt);
     }
     for (const [error, job] of failures) this.#plan.onError(error, job);
+  }
+
+  /** @param {Attempt[]} attempts These jobs have not started. */
+  async #release(attempts) {
+    const isReleased = await this.#settler.release(attempts).catch(this.#plan.onError);
+    for (const attempt of attempts) {
+      if (!isReleased) attempt.abandon();
+      this.#claimer.attempts.delete(attempt);
+    }
   }
 
   /** @param {number} code */

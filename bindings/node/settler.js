@@ -1,4 +1,4 @@
-// Settling jobs outside of the application's connection: finished ones together, and the others one by one.
+// Settling jobs outside of the application's connection: finished ones together, and failed ones singly.
 "use strict";
 const { setImmediate: nextTurn } = require("node:timers/promises");
 const { inTurns } = require("./access.js");
@@ -11,6 +11,11 @@ const { Snooze } = require("./handler.js");
 
 const MAX_RESULTS = 100; // SQLite may limit a call to 127 arguments.
 
+/** @param {Attempt[]} attempts */
+function claimsOf(attempts) {
+  return JSON.stringify(attempts.map(({ job }) => ({ id: job.id, token: job.token })));
+}
+
 /**
  * Returns the statements that acknowledge these jobs, each with the count that it must give.
  * @param {Finished[]} group
@@ -21,7 +26,7 @@ function acknowledgements(group) {
     const statements = [];
     for (const rest = group.filter(({ placeholder }) => placeholder === kind); rest.length > 0; ) {
       const part = rest.splice(0, MAX_RESULTS);
-      const claims = JSON.stringify(part.map(({ attempt: { job } }) => ({ id: job.id, token: job.token })));
+      const claims = claimsOf(part.map(({ attempt }) => attempt));
       const sql = `SELECT msg_ack_results(?, NULL, ${part.map(() => kind)}) AS count`;
       statements.push({ sql, parameters: [claims, ...part.map(({ result }) => result)], count: part.length });
     }
@@ -89,6 +94,15 @@ class Settler {
     };
     await access.untilTransactionEnds();
     return Boolean(await this.#inTurn(() => access.persist(() => settle().catch(failForInvalidDelay))));
+  }
+
+  /**
+   * Returns jobs to their places for free, and tells whether that has worked.
+   * @param {Attempt[]} attempts
+   */
+  async release(attempts) {
+    const release = () => this.#access.query("SELECT msg_release(?, NULL, NULL, 1)", claimsOf(attempts));
+    return Boolean(await this.#inTurn(() => this.#access.persist(release)));
   }
 
   /**

@@ -96,8 +96,8 @@ int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_un
     const struct msg_unit_settle *s = &unit->settles[i];
     if (s->how.verb == MSG_SETTLE_EXTEND)
       continue;
-    bool needed = !cache->due_ms || cache->generation != msg_records_generation ||
-                  msg_policies_known_to_keep(node) ||
+    bool is_unknown = !cache->due_ms || cache->generation != msg_records_generation;
+    bool needed = is_unknown || msg_policies_known_to_keep(node) ||
                   (msg_session_is_local(call->session) && known_to_limit(node));
     const char *checked = NULL;
     for (size_t k = 0; !needed && k < s->n; k++) {
@@ -106,8 +106,11 @@ int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_un
         needed = !is_known_since_claim(node, &s->how, token);
       checked = token;
     }
+    /* A settlement needs the server anyway. Without the policies, its run would not be recorded. */
+    msg_call reading = *call;
+    reading.buffered = call->buffered && (!is_unknown || call->offline);
     if (needed)
-      return msg_policies_acquire(node, call, out, err);
+      return msg_policies_acquire(node, &reading, out, err);
   }
   return MSG_OK;
 }

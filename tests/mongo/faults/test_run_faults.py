@@ -4,6 +4,7 @@ import sqlite3
 
 from endings import RUNS, ack, keep_history, runs
 from harness import HOUR_MS, OwnServer, clock, main, support, until
+from test_outage_locks import error_of
 
 DONE = [(1, "done", 42, None)]
 ACK = "INSERT INTO msg_acks(id, token, result) VALUES (?, ?, 42)"
@@ -30,6 +31,21 @@ class Faults(OwnServer):
         worker.kill()
         self.fail_point("off")
         self.admin.run("admin", {"killAllSessions": []})  # The worker has left its transaction open.
+
+    def test_a_connection_that_cannot_read_the_policies_does_not_drop_the_run(self):
+        _, job, token = self.claim_in_worker()
+        db = self.db("fresh", {"write_timeout_ms": 1000})
+        self.stall("find", namespace=f"{self.database}.sq.records.msg")
+        db.rows("BEGIN IMMEDIATE")
+        with self.assertRaisesRegex(sqlite3.OperationalError, "UNAVAILABLE"):
+            db.rows(ACK, job, token)
+            self.fail_point("off")
+            db.rows("COMMIT")
+        db.con.rollback()
+        self.fail_point("off")
+        until(lambda: not error_of(db.rows, "SELECT msg_ping()"))
+        db.rows(ACK, job, token)
+        self.assertEqual(runs(self.other, job), DONE)
 
     def kill_after_commit(self, worker, job, token, command="update", collection="msg_keys"):
         worker.rows("BEGIN")
