@@ -299,17 +299,19 @@ class Attempt {
     return wait(resume).finally(resume);
   }
 
-  /** Tells whether the handler has taken its signal, reported progress or timed out, so that a check matters. */
+  /**
+   * Tells whether the handler has taken its signal, reported progress or timed out, so that a check matters.
+   * After its end, a check could take the second connection's settlement for a loss.
+   */
   get isWatched() {
+    if (this.state !== "running" || this.isFinished) return false;
     return this.#controller !== undefined || this.#hasProgress || this.#abortReason !== undefined;
   }
 
   /** Asks whether the job is still this worker's. The extension also makes the writes that its thread cannot. */
   check() {
-    const { db, access } = this.#context;
+    const { db } = this.#context;
     const { id, token } = this.job;
-    // The extension forgets a settled claim, and would then ask the server about it.
-    if (!access.isLocal && (this.isFinished || this.state === "acknowledged" || this.state === "failed")) return;
     if (this.isCompleting && this.#completionState() === "committed") {
       this.#isLost = true;
       return this.#poll();
@@ -544,7 +546,7 @@ class Attempt {
     if (this.#abortReason) this.#controller.abort(this.#abortReason);
     // These two members also work in a handler that never yields to the event loop.
     const aborted = () => {
-      if (this.state === "running" && !this.#abortReason) this.check();
+      if (this.isWatched && !this.#abortReason) this.check();
       return this.#abortReason !== undefined;
     };
     const throwIfAborted = () => {
