@@ -35,7 +35,7 @@ const CHECK_MS = 200;
 const SLOW_MS = 4; // An async handler that takes this long is as good as a pause.
 const POSTPONE_MS = 1000;
 const DRAIN_AFTER_MS = 60_000;
-const MAX_POSTPONED = 1000;
+const MAX_POSTPONED = 4096;
 
 /** @type {Set<Run>} A lease outlasts a normal exit, so these give back their jobs then. */
 const runs = new Set();
@@ -192,10 +192,18 @@ class Run {
    * @param {Attempt} attempt
    */
   #postpone(attempt) {
-    const since = this.#postponed.get(attempt.job.id) ?? nowMs();
+    // If the snoozes themselves made the worker busy, lost jobs would postpone each other.
+    if ([...this.#slots].every(([other]) => other.wasLost)) return false;
+    const key = `${attempt.job.id} ${attempt.job.attempts}`;
+    if (!this.#postponed.has(key) && this.#postponed.size >= MAX_POSTPONED) {
+      // If recent jobs were forgotten, none might ever get its turn.
+      const [[oldest, oldestSince]] = this.#postponed;
+      if (nowMs() - oldestSince < DRAIN_AFTER_MS) return false;
+      this.#postponed.delete(oldest);
+    }
+    const since = this.#postponed.get(key) ?? nowMs();
     if (nowMs() - since >= DRAIN_AFTER_MS) return false;
-    this.#postponed.set(attempt.job.id, since);
-    if (this.#postponed.size > MAX_POSTPONED) this.#postponed.delete(this.#postponed.keys().next().value ?? "");
+    this.#postponed.set(key, since);
     attempt.fail(new Snooze(POSTPONE_MS));
     return true;
   }

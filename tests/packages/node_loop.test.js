@@ -221,6 +221,43 @@ test("a busy worker postpones a lost job for free, and drains for it after a min
   assert.deepEqual(seen, [["long", 1, 1], ["quick", 1, 2], ["lost", 2, 1], ["late", 1, 1]]);
 });
 
+test("a worker that only postpones lost jobs does not count as busy", async () => {
+  db.prepare("UPDATE msg_policies SET backoff_ms = 0 WHERE topic = ?").run(topic);
+  msg.enqueueMany(db, topic, ["first", "second"]);
+  const claims = other.prepare("SELECT id, token FROM msg_claim(?, 2, '1h')").all(topic);
+  const lose = async ({ id, token }) => {
+    column("SELECT msg_extend(?, 1, ?)", id, token);
+    await until(() => msg.status(other, id).attempts === 2);
+    return column("SELECT token FROM msg_locks WHERE id = ?", id)[0];
+  };
+  const [seen, waitForAll] = [[], barrier(3)];
+  const handler = async (job) => {
+    seen.push(job.token);
+    if (job.value !== "healthy") return;
+    await waitForAll();
+    const { sql, parameters } = job.completeStatement();
+    other.exec("BEGIN IMMEDIATE");
+    other.prepare(sql).run(...parameters);
+    other.exec("COMMIT");
+  };
+  msg.enqueue(db, topic, "healthy");
+  const tested = worker(handler, { concurrency: 5, idleMs: Infinity });
+  const running = tested.run();
+  await until(() => seen.length === 1);
+  db.exec("BEGIN"); // The snooze of the first job waits for this transaction.
+  const first = await lose(claims[0]);
+  msg.enqueue(other, topic, "healthy");
+  await waitForAll();
+  for (let i = 0; i < 10; i++) await sleep(30); // The healthy jobs leave their slots.
+  const second = await lose(claims[1]);
+  await sleep(100);
+  db.exec("COMMIT");
+  await until(() => seen.length === 4);
+  tested.stop();
+  // A job that was postponed runs with a new token.
+  assert.deepEqual([await running, seen.includes(first), seen.includes(second), errors], [4, false, true, []]);
+});
+
 /** Starts a program with a worker's connection. `output` collects what it prints. */
 function start(t, source) {
   const program = `const [target, topic] = process.argv.slice(-2), msg = require("sqlite-msg"), fs = require("fs");
