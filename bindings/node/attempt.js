@@ -95,6 +95,8 @@ class Attempt {
   state = "claimed";
   /** @type {unknown} Why the attempt failed. */
   error;
+  /** @type {unknown} This error makes the job a dead letter at once, whatever else has failed. */
+  fatalError;
   /** @type {Error | undefined} What went wrong although the job is done. */
   lateError;
   /** @type {Job} */
@@ -274,7 +276,7 @@ class Attempt {
   /** @param {unknown} error */
   fail(error) {
     this.state = "failed";
-    this.error = nowMs() >= this.#deadline ? this.#timeoutError(error) : error;
+    this.error = this.fatalError ?? (nowMs() >= this.#deadline ? this.#timeoutError(error) : error);
     this.#stopClock();
   }
 
@@ -376,7 +378,7 @@ class Attempt {
     const delay = this.#delay();
     if (delay !== undefined) return ["SELECT msg_snooze(?, ?, ?)", id, delay, token];
     const stacks = withCauses(this.error).map((error) => describe(error, DETAIL_LENGTH, true));
-    const sql = `SELECT ${this.error instanceof Reject ? "msg_reject" : "msg_retry"}(?, ?, ?, ?)`;
+    const sql = `SELECT ${this.fatalError || this.error instanceof Reject ? "msg_reject" : "msg_retry"}(?, ?, ?, ?)`;
     return [sql, id, describe(this.error, REASON_LENGTH), token, stacks.join("\nCaused by: ")];
   }
 

@@ -378,14 +378,22 @@ class Steps {
     if (refusal) throw refusal;
     const { db } = this.#context;
     const { id, token } = this.#attempt.job;
-    const [placeholder, parameter] = bind(value, `the result of step '${name}'`);
-    const [{ result }] = query(db, `SELECT ${placeholder} AS result`, parameter);
-    if (typeof value === "string" && result !== value) {
-      throw new TypeError(`The result of step '${name}' is text that the driver would change. Return it in an array.`);
+    let isConverted = false;
+    try {
+      const [placeholder, parameter] = bind(value, `the result of step '${name}'`);
+      const [{ result }] = query(db, `SELECT ${placeholder} AS result`, parameter);
+      if (typeof value === "string" && result !== value) {
+        throw new TypeError(`The result of step '${name}' is text that the driver would change. Put it in an array.`);
+      }
+      isConverted = true;
+      const sql = `INSERT INTO msg_steps(id, token, name, allow_lapsed, result) VALUES (?, ?, ?, 1, ${placeholder})`;
+      query(db, sql, id, token, name, parameter);
+      return placeholder === "?" ? result : JSON.parse(result);
+    } catch (error) {
+      // A retry would repeat the function's effect, and get a result of the same kind.
+      if (!isConverted || String(error).includes("msg: TOOBIG")) this.#attempt.fatalError ??= error;
+      throw error;
     }
-    const sql = `INSERT INTO msg_steps(id, token, name, allow_lapsed, result) VALUES (?, ?, ?, 1, ${placeholder})`;
-    query(db, sql, id, token, name, parameter);
-    return placeholder === "?" ? result : JSON.parse(result);
   }
 }
 

@@ -174,6 +174,16 @@ for (const [kind, handlerOf] of Object.entries(KINDS)) {
     assert.deepEqual([written(), jobs("id").map(steps)], [[], cases.map(() => ["first"])]);
   });
 
+  test(`a step whose result cannot be stored is not repeated: ${kind}`, async () => {
+    const [results, calls] = [[NaN, { a: new Map() }, [1n], 2n ** 70n, "\ud800", "x".repeat(2 ** 20 + 1)], []];
+    msg.enqueueMany(db, topic, results.keys(), { maxAttempts: 3 });
+    const handler = handlerOf(function* (job, as) {
+      yield job.step("charge", as(() => calls.push(job.value) && results[job.value]));
+    });
+    assert.equal(await run(handler), 0);
+    assert.deepEqual([calls, jobs("state || attempts")], [[...results.keys()], results.map(() => "dead1")]);
+  });
+
   test(`a step whose claim is lost commits nothing: ${kind}`, async () => {
     const id = enqueue(2);
     const handler = handlerOf(function* (job, as) {
