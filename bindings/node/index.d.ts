@@ -59,9 +59,18 @@ type Parsed<T> = T extends string | number | boolean
   ? T
   : T extends { toJSON(): infer Json }
     ? Json
-    : T extends object
-      ? { [K in keyof T]: Parsed<T[K]> }
-      : T;
+    : T extends readonly unknown[]
+      ? ParsedArray<T>
+      : T extends object
+        ? { [K in keyof T]: Parsed<T[K]> }
+        : T;
+
+/** TypeScript maps an array eagerly, which never ends for a recursive type. So only a tuple is mapped. */
+type ParsedArray<T extends readonly unknown[]> = readonly T[number][] extends T
+  ? readonly Parsed<T[number]>[]
+  : T[number][] extends T
+    ? Parsed<T[number]>[]
+    : { [K in keyof T]: Parsed<T[K]> };
 
 /** What job.step() gives for a function that returns `T`, both on the first run and on a replay. */
 export type StepResult<T> = 0 extends 1 & T

@@ -44,6 +44,14 @@ mail.enqueue(db, { to: 7 });
 const loose = defineTask("loose", async (data: { fields: Record<string, unknown>; rest: any }) => data.fields);
 loose.enqueue(db, { fields: { a: 1 }, rest: 2 });
 
+type Tree<Leaf> = Leaf | Tree<Leaf>[] | { [key: string]: Tree<Leaf> };
+declare const tree: Tree<Date>;
+const recursive = defineTask("recursive", async (_: Tree<number>) => tree);
+export const parsed: Promise<Tree<string>> = recursive.result(db, recursive.enqueue(db, [1, { a: [2] }]));
+defineTask("json", { schema: z.json() }, async (data) => data).result(db, id);
+const pair = defineTask("pair", (): [Date, readonly Date[]] => [new Date(), []]);
+isSame<Awaited<ReturnType<typeof pair.result>>, [string, readonly string[]]>(true);
+
 const sweep = defineTask("sweep", { priority: 1 }, async () => {});
 sweep.enqueue(db);
 
