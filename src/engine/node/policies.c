@@ -108,7 +108,8 @@ int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_un
     }
     /* A settlement needs the server anyway. Without the policies, its run would not be recorded. */
     msg_call reading = *call;
-    reading.buffered = call->buffered && (!is_unknown || call->offline);
+    reading.buffered = call->buffered && !is_unknown;
+    reading.offline = false;
     if (needed)
       return msg_policies_acquire(node, &reading, out, err);
   }

@@ -47,6 +47,15 @@ class Faults(OwnServer):
         db.rows(ACK, job, token)
         self.assertEqual(runs(self.other, job), DONE)
 
+    def test_an_offline_connection_that_has_not_claimed_records_the_run(self):
+        _, job, token = self.claim_in_worker()
+        db = self.db("fresh", {"offline": True})
+        db.rows("BEGIN IMMEDIATE")
+        db.rows(ACK, job, token)
+        db.rows("COMMIT")
+        db.rows("SELECT msg_flush()")
+        self.assertEqual(runs(self.other, job), DONE)
+
     def kill_after_commit(self, worker, job, token, command="update", collection="msg_keys"):
         worker.rows("BEGIN")
         worker.rows("INSERT INTO app VALUES (1)")
