@@ -374,20 +374,12 @@ export interface Task<Input, Result, Data = any> {
  * Defines a task. The payload's JSON is checked against `schema` when a job is added, and again in the worker,
  * which gives the handler the schema's output. A schema that is async is checked only there.
  */
-export function defineTask<Input, Data, Result>(
+export function defineTask<Data = void, Result = unknown, Input = Stored<Data>>(
   name: string,
-  options: TaskOptions & { schema: Schema<Input, Data> },
-  handler: (data: Data, job: Job) => Result,
+  ...definition:
+    | [handler: (data: Data, job: Job) => Result]
+    | [options: TaskOptions & { schema?: Schema<Input, Data> | undefined }, handler: (data: Data, job: Job) => Result]
 ): Task<Input, StepResult<Awaited<Result>>, Data>;
-export function defineTask<Data = void, Result = unknown>(
-  name: string,
-  options: TaskOptions & { schema?: undefined },
-  handler: (data: Data, job: Job) => Result,
-): Task<Stored<Data>, StepResult<Awaited<Result>>, Data>;
-export function defineTask<Data = void, Result = unknown>(
-  name: string,
-  handler: (data: Data, job: Job) => Result,
-): Task<Stored<Data>, StepResult<Awaited<Result>>, Data>;
 
 /** Without a schema the handler gets the parsed JSON, so a type such as Date cannot be part of the payload. */
 type Stored<Data> = [Data] extends [Parsed<Data>] ? Data : Data & Parsed<Data>;
