@@ -15,6 +15,8 @@ const MAX_NAME_BYTES = 255;
 const MAX_PATTERN_BYTES = 512;
 const MAX_TASKS = 1000; // A claim tests this many topics before it leases a job.
 const MAX_ISSUES = 10;
+const WITHOUT_HISTORY = "SELECT value FROM json_each(?) WHERE msg_policy(value, 'keep_ms') IS NULL";
+const KEEP_HISTORY = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) SELECT value, '7d' FROM json_each(?)";
 
 /** @type {WeakMap<object, {handler: import("./index.js").Handler, timeoutMs?: import("./index.js").Duration}>} */
 const definitions = new WeakMap();
@@ -48,7 +50,7 @@ function adapt(name, schema, handler) {
   const validate = (job) => {
     let value;
     try {
-      value = job.json();
+      value = job.value === null ? undefined : job.json();
     } catch (cause) {
       throw new Reject(`The payload of task '${name}' is not JSON.`, { cause });
     }
@@ -86,9 +88,9 @@ function defineTask(name, options, handler) {
   /** @type {import("./index.js").Task<any, any>["statement"]} */
   const statement = (data, overrides) => {
     if (typeof data?.prepare === "function") throw new TypeError(`${name}.statement() takes no connection.`);
-    const json = toJson(data ?? null, `the payload of task '${name}'`);
+    const json = data === undefined ? null : toJson(data, `the payload of task '${name}'`);
     if (json === undefined) throw new TypeError(`JSON cannot hold the payload of task '${name}', a ${typeof data}.`);
-    const outcome = schema?.["~standard"].validate(JSON.parse(json)) ?? {};
+    const outcome = schema?.["~standard"].validate(json === null ? undefined : JSON.parse(json)) ?? {};
     if (isPromise(outcome)) outcome.then(undefined, () => {}); // Only the worker can wait for this one.
     else outputOf(name, outcome, TypeError);
     return statementOf("SELECT msg_enqueue(?, json(?), ?) AS id", [name, json, encodeOptions(overrides, defaults)]);
@@ -152,14 +154,12 @@ function patternOf(names) {
  */
 async function keepResults(access, { taskNames, onError }) {
   const keep = async () => {
-    for (const name of taskNames) {
-      const [{ ms }] = await access.query("SELECT msg_policy(?, 'keep_ms') AS ms", name);
-      const sql = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, '7d')";
-      if (ms === null) await access.query(sql, name.replace(/^./u, "[$&]"));
-    }
+    const missing = await access.query(WITHOUT_HISTORY, JSON.stringify(taskNames));
+    const patterns = missing.map(({ value }) => value.replace(/^./u, "[$&]"));
+    if (patterns.length > 0) await access.query(KEEP_HISTORY, JSON.stringify(patterns));
   };
   try {
-    await access.persist(keep, true);
+    if (taskNames.length > 0) await access.persist(keep, true);
   } catch (cause) {
     onError(new Error(`The tasks' results may not be kept. Give them a policy with keep_ms. ${cause}`, { cause }));
   }

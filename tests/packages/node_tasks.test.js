@@ -101,6 +101,14 @@ for (const [kind, handlerOf] of Object.entries({
   }
 }
 
+test("a missing payload stays undefined, so that a schema can give its default", async () => {
+  const schema = schemaOf((value = "default") => ({ value }));
+  const task = msg.defineTask(name, { schema }, async (data) => [data]);
+  const ids = [task.enqueue(db), task.enqueue(db, null)];
+  await run([task]);
+  assert.deepEqual(await Promise.all(ids.map((id) => task.result(db, id))), [["default"], [null]]);
+});
+
 test("a task's timeout replaces the worker's", async () => {
   const handler = async (_, { signal }) => signal.aborted || once(signal, "abort");
   const tasks = [msg.defineTask(name, { timeoutMs: 20 }, handler), msg.defineTask(`${name}2`, handler)];
