@@ -6,7 +6,7 @@ const { Access, POLL_MS } = require("./access.js");
 const { nowMs } = require("./attempt.js");
 const { finishBackgroundCalls } = require("./background.js");
 const { Claimer } = require("./claimer.js");
-const { isFree, isOpen, query } = require("./connection.js");
+const { isFree, isOpen, isTemporary, query } = require("./connection.js");
 const { Snooze } = require("./handler.js");
 const { Settler } = require("./settler.js");
 const { keepResults } = require("./task.js");
@@ -337,6 +337,7 @@ class Run {
         if (attempt.state !== "acknowledged") query(this.#db, ...attempt.ending);
       } catch (failure) {
         this.#plan.onError(failure, attempt.job); // The job returns when its lease ends.
+        if (isTemporary(failure)) return; // Each further job would delay the exit for as long.
       }
     }
   }

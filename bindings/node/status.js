@@ -7,6 +7,12 @@ const { evaluate, inTransaction, isTemporary, milliseconds, query, storeOf } = r
 const MAX_POLL_MS = 100;
 const ANSWER_GRACE_MS = 3000; // A look that began before the timeout may take this much longer.
 const STATUS = "SELECT msg_status(?) AS json";
+// A job that the server still has is done if its acknowledgement is in the outbox.
+const UNFINISHED = `SELECT id, state FROM msg_jobs
+  WHERE id IN (SELECT value FROM json_each(?) EXCEPT SELECT id FROM msg_pending) AND state <> 'dead'`;
+const BATCH_PAUSE_MS = 20;
+/** @type {WeakMap<object, {ids: Set<string>, rows: Promise<Map<string, any>>, next: Promise<unknown>}>} */
+const lastBatches = new WeakMap();
 const resultPoolOf = pooled(4);
 const ID = /^[0-9a-f]{24}$/i;
 
@@ -61,6 +67,30 @@ function status(db, id) {
 }
 
 /**
+ * Returns the job's id and state if the queue still has it and it is not dead. All waits of a connection
+ * share one query at a time, so that their number delays no result.
+ * @param {import("./index.js").Connection} db
+ * @param {ReturnType<typeof resultPoolOf>} queryInPool
+ * @param {string} id
+ */
+async function findUnfinished(db, queryInPool, id) {
+  let batch = lastBatches.get(db);
+  if (!batch?.ids.size) {
+    const ids = new Set();
+    const send = async () => {
+      const sent = queryInPool(UNFINISHED, JSON.stringify([...ids]));
+      ids.clear(); // The next call begins another batch.
+      return new Map((await sent).map((row) => [row.id, row]));
+    };
+    const rows = Promise.resolve(batch?.next).then(send);
+    const pause = () => sleep(BATCH_PAUSE_MS);
+    lastBatches.set(db, (batch = { ids, rows, next: rows.then(pause, pause) }));
+  }
+  batch.ids.add(id);
+  return (await batch.rows).get(id);
+}
+
+/**
  * Returns a function that reads a job's status, in a thread if that could wait for the server or a lock.
  * @param {import("./index.js").Connection} db
  * @param {string} id
@@ -71,6 +101,8 @@ function statusReader(db, id) {
   let queryInPool = refusal || neverWaits || !ID.test(id) ? undefined : resultPoolOf(db);
   return async () => {
     try {
+      const unfinished = queryInPool && (await findUnfinished(db, queryInPool, id));
+      if (unfinished) return unfinished;
       // The application's open transaction may have added the job.
       const mayBeHidden = inTransaction(db);
       const found = queryInPool && parseStatus(db, await queryInPool(STATUS, id));

@@ -140,12 +140,12 @@ function proxyThread() {
 }
 
 /** Connects `db` to the server through a proxy, and returns the function that sets its mode. */
-async function useProxy() {
+async function useProxy(onAsk = () => {}) {
   const [url, mode] = [new URL(target), new Int32Array(new SharedArrayBuffer(4))];
   const workerData = { host: url.hostname, port: Number(url.port), mode };
   const proxy = new threads.Worker(`(${proxyThread})()`, { eval: true, workerData, execArgv: [] });
   const [port] = await once(proxy, "message");
-  proxy.on("message", () => proxy.postMessage("go")).unref();
+  proxy.on("message", () => (onAsk(), proxy.postMessage("go"))).unref();
   db.close();
   db = open(`${topic}-proxy.db`);
   db.exec("PRAGMA journal_mode = wal; CREATE TABLE done(value)");
@@ -182,6 +182,18 @@ if (!isLocal) {
     assert.deepEqual(calls.sort(), ["callback", "step"]);
     assert.deepEqual(errors.map(String).filter((text) => !text.includes("UNAVAILABLE")), ["Error: planned"]);
     assert.deepEqual(ids.map((id) => msg.status(other, id).attempts), [1, 1, 1, 1]);
+  });
+
+  test("waits for results share their calls to the server", async () => {
+    let packets = 0;
+    const setMode = await useProxy(() => packets++);
+    msg.enqueueMany(other, topic, Array(500).keys());
+    const ids = jobs("id");
+    setMode("ask");
+    await Promise.all(ids.map((id) => assert.rejects(msg.result(db, id, 0), { code: "MSG_TIMEOUT" })));
+    await assert.rejects(msg.result(db, "0".repeat(24)), /is unknown/); // This call comes after all the others.
+    setMode("pass");
+    assert.ok(packets < ids.length, `${packets} packets`);
   });
 
   test("result() works for a store that msg_open has opened", async (t) => {
@@ -320,6 +332,21 @@ test("an exit acknowledges a finished job, and survives a hook that removes the 
     new msg.Worker(own, topic, async () => void setTimeout(process.exit, 100, 3)).run();`);
   assert.deepEqual(await removing.ended, [3, null], removing.output);
 });
+
+if (isLocal) {
+  test("an exit waits for a locked file once, and not once for each job", async (t) => {
+    msg.enqueueMany(db, topic, [1, 2, 3]);
+    const exiting = start(t, `const locker = driver.open(topic + ".db");
+      process.on("exit", () => locker.exec("COMMIT"));
+      db.exec("PRAGMA busy_timeout = 1");
+      const lockAndExit = async () => {
+        locker.exec("PRAGMA busy_timeout = ${PATIENCE_MS}; BEGIN IMMEDIATE");
+        process.exit();
+      };
+      new msg.Worker(db, topic, lockAndExit, { concurrency: 3, onError: () => say("failed.") }).run();`);
+    assert.deepEqual([await exiting.ended, exiting.output.match(/failed\./g)], [[0, null], ["failed."]]);
+  });
+}
 
 test("a stop holds for one run", async () => {
   const stopped = worker(async () => stopped.stop());
