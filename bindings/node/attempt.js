@@ -7,6 +7,7 @@ const { bind, convertOption } = require("./convert.js");
 const { fileCodeOf } = require("./drivers/index.js");
 const { checkCallback, checkCallbackResult, isPromise, Reject, Snooze } = require("./handler.js");
 const { completeStatement } = require("./statement.js");
+const { completing } = require("./status.js");
 const { Steps } = require("./steps.js");
 /** @typedef {import("./index.js").Connection} Connection */
 /** @typedef {import("./index.js").Job} Job */
@@ -238,6 +239,7 @@ class Attempt {
   endCompletion() {
     const state = this.#completionState();
     if (state === "pending") return false;
+    if (completing.get(this.job.id) === this.job.token) completing.delete(this.job.id);
     if (state === null) {
       if (this.state === "running") this.fail(new Error(NOT_COMMITTED));
       return true;
@@ -423,6 +425,7 @@ class Attempt {
     this.#poll();
     if (this.#abortReason) throw this.#abortReason;
     this.isCompleting = true;
+    completing.set(this.job.id, this.job.token);
     this.#completesWithResult = result !== undefined;
     return completeStatement(this.job, result);
   }

@@ -14,6 +14,8 @@ const BATCH_PAUSE_MS = 20;
 /** @type {WeakMap<object, {ids: Set<string>, rows: Promise<Map<string, any>>, next: Promise<unknown>}>} */
 const lastBatches = new WeakMap();
 const resultPoolOf = pooled(4);
+/** @type {Map<string, string>} The tokens of the running jobs that have called job.completeStatement(). */
+const completing = new Map();
 const ID = /^[0-9a-f]{24}$/i;
 
 class JobFailed extends Error {
@@ -111,7 +113,10 @@ function statusReader(db, id) {
       if (!error.isUnreachable) throw error;
       queryInPool = undefined;
     }
-    return status(db, id);
+    // An ORM shares the connection, which shows a completion that may still be rolled back.
+    const token = completing.get(id);
+    const isUndecided = token && evaluate(db, "msg_completion_state(?, ?)", id, token) === "pending";
+    return isUndecided ? { state: "claimed" } : status(db, id);
   };
 }
 
@@ -164,4 +169,4 @@ function cancel(db, id) {
   return ID.test(id) && Boolean(query(db, "SELECT msg_cancel(?) AS cancelled", id)[0].cancelled);
 }
 
-module.exports = { cancel, JobCancelled, JobFailed, result, ResultTruncated, status };
+module.exports = { cancel, completing, JobCancelled, JobFailed, result, ResultTruncated, status };

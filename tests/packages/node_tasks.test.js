@@ -184,6 +184,18 @@ test("a job whose completion was rolled back or never ran fails", async () => {
   assertErrors(...Array(3).fill(/no transaction with that statement has committed/));
 });
 
+test("result() does not take a completion that has not committed", async () => {
+  let seen;
+  const handler = async (_, job) => {
+    const { sql, parameters } = job.completeStatement("paid");
+    db.exec("BEGIN IMMEDIATE");
+    db.prepare(sql).run(...parameters);
+    seen = await msg.result(db, job.id, 0).catch((error) => error.code);
+    db.exec("ROLLBACK");
+  };
+  assert.deepEqual([await runOne(handler), seen], [["dead", null, []], "MSG_TIMEOUT"]);
+});
+
 test("a transaction can be repeated after its rollback", async () => {
   const handler = async (_, job) => {
     await transaction(db, job, { end: "ROLLBACK" });
