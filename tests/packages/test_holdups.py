@@ -10,7 +10,7 @@ from contextlib import closing
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import LEASE_MS, MONGODB, PATIENCE_S, clock, column, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, clock, column, needs, until
 from sqlite_msg._client.background import call_in_thread
 from sqlite_msg._work import claimer
 from test_threads import Threaded
@@ -33,9 +33,9 @@ class LostJobs:
             return has_ended
 
         def has_ended():
-            if may_end.is_set():
+            if is_over := may_end.is_set():
                 self.events.append("long ended")
-            return may_end.is_set()
+            return is_over
 
         self.events, is_long_running, may_end = [], threading.Event(), threading.Event()
         self.begin, self.lost = begin, self.send("lost")
@@ -142,15 +142,19 @@ class Workers(LostJobs, Queue):
         self.assertEqual(calls, [(1, 1, True), (2, 1, False), (3, 1, False)])
         self.assert_failed({1: "exceeded its timeout"})
 
+    @needs("clock")
     def test_a_blocked_event_loop_gives_back_the_jobs_that_have_not_started(self):
         self.check_hang(lambda worker: asyncio.run(worker.run_async()), is_async=True, concurrency=3)
 
+    @needs("clock")
     def test_a_blocked_batch_gives_back_the_jobs_that_have_not_started(self):
         self.check_hang(msg.Worker.run, is_async=False, batch=3)
 
+    @needs("clock")
     def test_a_blocked_async_batch_gives_back_the_jobs_that_have_not_started(self):
         self.check_hang(lambda worker: asyncio.run(worker.run_async()), is_async=True, batch=3)
 
+    @needs("clock")
     def test_a_commit_callback_keeps_its_job_beside_a_hung_one(self):
         def callback():
             clock.skip(LEASE_MS // 2)
@@ -222,6 +226,7 @@ class Tasks(LostJobs, Threaded):
         self.assertEqual((done, self.calls), (len(jobs) - 1, [1]))
         self.assertEqual(self.summary(jobs), [("delayed", 1)] + [("done", 1)] * done)
 
+    @needs("clock")
     def test_a_hung_task_gives_back_the_job_that_waits_behind_it(self):
         def note():
             self.calls.append(self.tasks.current_job.attempts)
@@ -238,6 +243,7 @@ class AsyncTasks(Tasks):
 
         return run
 
+    @needs("clock")
     def test_a_hung_task_gives_back_the_job_that_waits_behind_it(self):
         async def hang():
             self.hang()
