@@ -1,11 +1,10 @@
 """Opening a queue for an operator, and running statements with errors that can be shown."""
 
-import json
 import os
 import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -27,6 +26,11 @@ _TABLES = {
     f"msg_{name}"
     for name in "jobs runs steps sets schedules policies history rates named_locks pending backlogs".split()
 }
+# msg_doctor cannot give this advice, because newer versions of SQLite run no SELECT under such a lock.
+_LOCKED = (
+    "another connection keeps the file locked, even for readers. If a job or request does slow work in a write"
+    " transaction, commit before the slow work. In WAL mode, a writer does not keep readers out."
+)
 _TWO_STORES = (
     "No target is given, so this is the file's local queue, but the file has also sent messages to MongoDB."
     " Give its URL or 'local' as the target."
@@ -100,7 +104,7 @@ class Database:
             self.value("PRAGMA schema_version")
         except AdminError as error:
             if is_temporary(error):
-                raise AdminError(f"{error}{self._explain_lock()}") from error.__context__
+                raise AdminError(f"{error}: {_LOCKED}") from error.__context__
             if "readonly database" not in str(error):
                 raise
             try:
@@ -111,17 +115,6 @@ class Database:
                     f"{self.name}: SQLite cannot read this file without write access to it and its folder, because"
                     " it is an idle WAL file or a writer was killed. Run this as the file's owner."
                 ) from None
-
-    def _explain_lock(self) -> str:
-        """Return the doctor's finding about a lock that keeps even readers out, or nothing. No table can be read."""
-        with suppress(sqlite3.Error):
-            self.connection.execute("PRAGMA busy_timeout = 0")
-            load(self.connection, "local", read_only=True, busy_timeout_ms=0)
-        with suppress(AdminError):
-            for finding in json.loads(self.value("SELECT msg_doctor()")):
-                if finding["item"] == "write lock":
-                    return f": {finding['value']}. Advice: {finding['advice']}"
-        return ""
 
     def _load(self, target: str | None, settings: dict[str, Any]) -> None:
         self.connection.text_factory = lambda data: data.decode(errors="surrogateescape")
