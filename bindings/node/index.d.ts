@@ -372,7 +372,7 @@ export interface Task<Input, Result, Data = any> {
 
 /**
  * Defines a task. The payload's JSON is checked against `schema` when a job is added, and again in the worker,
- * which gives the handler the schema's output. A schema that is async is checked only there.
+ * which gives the handler the schema's output. Only the worker waits for an async schema.
  */
 export function defineTask<Data = void, Result = unknown, Input = Stored<Data>>(
   name: string,

@@ -57,7 +57,7 @@ class Run {
   #errors = [];
   /** @type {Set<Attempt[]>} Each slot that is in use has one job, or one batch. */
   #slots = new Set();
-  /** @type {Map<string, number>} When each lost job was first postponed. */
+  /** @type {Map<string, number>} When each lost job was first postponed, by its id and attempt. */
   #postponed = new Map();
   /** The last postponed job is ready again at this time. */
   #dueAt = 0;
@@ -188,7 +188,7 @@ class Run {
   }
 
   /**
-   * Snoozes a lost job that has met a busy worker. After a minute it returns false, and the job waits for the others.
+   * Snoozes a lost job that has met a busy worker. Returns false if the job must wait for the others instead.
    * @param {Attempt} attempt
    */
   #postpone(attempt) {
