@@ -43,7 +43,8 @@ static const msg_record_table_def TABLE = {
              "INTEGER,"
              " on_full TEXT, wait_ms INTEGER, fair INTEGER, paused INTEGER, max_claimed INTEGER,"
              " rate_per_s REAL, max_attempts INTEGER, backoff_ms INTEGER, backoff_max_ms INTEGER,"
-             " keep_ms INTEGER HIDDEN, for_pause INTEGER HIDDEN) WITHOUT ROWID",
+             " keep_ms INTEGER HIDDEN, for_pause INTEGER HIDDEN, fair_groups INTEGER HIDDEN)"
+             " WITHOUT ROWID",
          .columns = 1 + MSG_POLICY_COLUMNS,
          .load = msg_record_table_load,
          .can_load_one = true},

@@ -46,6 +46,7 @@ static const struct column {
     {FIELD(backoff_max_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
     {FIELD(keep_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
     {FIELD(for_pause), BOOLEAN, 0, 1},
+    {FIELD(fair_groups), BOOLEAN, 0, 1},
 };
 
 static int64_t get_integer(const msg_topic_policy *policy, const struct column *c) {

@@ -5,7 +5,7 @@
 #include "model/topic.h"
 #include "model/value.h"
 
-enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 13 };
+enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 14 };
 /* These numbers are stored. */
 enum msg_on_full { MSG_ON_FULL_REJECT = 0, MSG_ON_FULL_WAIT = 1, MSG_ON_FULL_DROP_OLDEST = 2 };
 
@@ -17,6 +17,7 @@ typedef struct msg_topic_policy {
   int64_t max_attempts, backoff_ms, backoff_max_ms;
   int64_t keep_ms;   /* 0 turns off the history that a less specific row turns on. */
   int64_t for_pause; /* The limits are a copy of inherited ones, and end with the pause. */
+  int64_t fair_groups; /* A job that becomes the first of its group is due no earlier than then. */
 } msg_topic_policy;
 
 /* The policy of a topic that no row matches. */

@@ -53,6 +53,7 @@ int msg_policies_add_record(void *set_out, const msg_named_record *record, msg_e
   set->names += msg_pattern_kind_of(row.pattern) == MSG_PATTERN_EXACT;
   set->pauses |= row.policy.paused != 0;
   set->limits_claims |= row.policy.max_claimed > 0 || row.policy.rate_per_s > 0;
+  set->has_fair_groups |= row.policy.fair_groups != 0;
   set->keeps_history |= row.policy.keep_ms > 0;
   return MSG_OK;
 }

@@ -1,5 +1,5 @@
 /* policy_set.h - the stored topic policies of a queue, and finding the one for a topic. The engine
- * applies them. Adapters only ask how long a topic's history is kept. */
+ * applies them. Adapters only ask how long a topic's history is kept, and if its groups are fair. */
 #ifndef MSG_STORE_POLICY_SET_H
 #define MSG_STORE_POLICY_SET_H
 
@@ -21,6 +21,7 @@ typedef struct msg_policies {
   } * rows; /* The `names` exact topics come first and are sorted. Patterns follow by precedence. */
   size_t n, cap, names;
   bool pauses, limits_claims, keeps_history; /* These say whether any row does so. */
+  bool has_fair_groups;
 } msg_policies;
 
 /** Read the policies from the store, without a cache. Release *out afterwards. */

@@ -73,7 +73,15 @@ struct msg_store_ops {
 struct msg_store {
   const struct msg_store_ops *ops;
   msg_health *_Atomic health; /* This is NULL until msg_health_open. The registry frees it. */
+  /* The engine sets these two when it reads policies, and never clears them. */
+  atomic_bool has_read_policies, has_seen_fair_groups;
 };
+
+/** Tell whether an adapter has to read the policies before it promotes a job in its group. A worker
+ *  reads them for its claims, so a queue without fair_groups needs no second read. */
+static inline bool msg_store_may_have_fair_groups(const msg_store *store) {
+  return !store->has_read_policies || store->has_seen_fair_groups;
+}
 
 static inline bool msg_store_has(const msg_store *store, unsigned capability) {
   return (store->ops->caps(store) & capability) != 0;

@@ -20,6 +20,10 @@ static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   node->stats[MSG_STAT_POLICY_READS]++;
   rc = msg_policies_load(session, &set, err);
   int64_t now_ms = msg_clock_mono_ms();
+  if (set && set->has_fair_groups)
+    node->store->has_seen_fair_groups = true;
+  if (rc == MSG_OK || rc == MSG_AUTH)
+    node->store->has_read_policies = true;
 
   msg_mutex_lock(node->mtx);
   if (rc == MSG_OK)

@@ -281,6 +281,21 @@ static int other_head(msg_local_session *s, const msg_local_item *item, msg_loca
   return rc == MSG_OK ? msg_local_item_read(s, stmt, out, err) : rc;
 }
 
+static bool is_head(const msg_local_item *item) {
+  return item->grouped && item->state != MSG_LOCAL_BLOCKED && item->state != MSG_LOCAL_DEAD;
+}
+
+/* With fair_groups, a new head goes behind the jobs that are ready already. */
+static int make_head(msg_local_session *s, msg_local_item *item, int64_t now_ms, msg_err *err) {
+  const msg_policies *policies = NULL;
+  int rc = MSG_OK;
+  if (!is_head(item) && !item->waiting && msg_store_may_have_fair_groups(s->base.store))
+    rc = msg_local_runs_policies(s, item->queue, &policies, err);
+  if (msg_policies_find(policies, item->topic)->fair_groups && item->deliver_at_ms < now_ms)
+    item->deliver_at_ms = now_ms;
+  return rc == MSG_OK ? set_state(s, item, msg_local_free_state(item, now_ms), err) : rc;
+}
+
 /* The head has left: the oldest follower becomes it. */
 static int promote(msg_local_session *s, const msg_local_item *gone, int64_t now_ms, msg_err *err) {
   static const char sql[] =
@@ -291,7 +306,7 @@ static int promote(msg_local_session *s, const msg_local_item *gone, int64_t now
   if (rc == MSG_OK)
     rc = msg_local_item_read(s, stmt, &next, err);
   if (rc == MSG_OK)
-    rc = set_state(s, &next, msg_local_free_state(&next, now_ms), err);
+    rc = make_head(s, &next, now_ms, err);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
@@ -314,11 +329,7 @@ static int free_grouped(msg_local_session *s, msg_local_item *item, int64_t now_
   }
   if (!headless)
     rc = set_state(s, &head, MSG_LOCAL_BLOCKED, err);
-  return rc == MSG_OK ? set_state(s, item, msg_local_free_state(item, now_ms), err) : rc;
-}
-
-static bool is_head(const msg_local_item *item) {
-  return item->grouped && item->state != MSG_LOCAL_BLOCKED && item->state != MSG_LOCAL_DEAD;
+  return rc == MSG_OK ? make_head(s, item, now_ms, err) : rc;
 }
 
 /* ---- moves ---- */

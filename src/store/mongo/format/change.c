@@ -279,10 +279,13 @@ static void append_placed(bson_t *set, const bson_t *now) {
   bson_destroy(timestamp);
 }
 
-bson_t *msg_mongo_change_promote(void) {
+bson_t *msg_mongo_change_promote(bool fair) {
   bson_t now, *set = BCON_NEW("sq.head", BCON_BOOL(true), "sq.yields", BCON_UTF8("$$REMOVE"));
   msg_mongo_now_expr(&now, 0);
   append_placed(set, &now);
+  if (fair)
+    BCON_APPEND(set, "timestamp", "{", "$max", "[", "$timestamp", "{", "$toLong",
+                BCON_DOCUMENT(&now), "}", "]", "}");
   bson_t *p = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(set), "}");
   bson_destroy(set);
   return finish(p, &now);

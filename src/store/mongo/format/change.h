@@ -28,8 +28,9 @@ bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const 
 /** The lease ends at until_ms or, if that is 0, lease_ms from now. */
 bson_t *msg_mongo_change_extend(const char *mark, const msg_settle *how);
 bson_t *msg_mongo_change_bury(const char *mark, const char *reason);
-/** A follower becomes its group's head: ready, or delayed until its time. */
-bson_t *msg_mongo_change_promote(void);
+/** A follower becomes its group's head: ready, or delayed until its time. If `fair` is set, a
+ *  delivery time in the past becomes the present. */
+bson_t *msg_mongo_change_promote(bool fair);
 /** A head becomes a follower: now, or if it is claimed, when it is free again. */
 bson_t *msg_mongo_change_yield(void);
 /** An expired head becomes a follower, which no claim takes and no sweep promotes. */

@@ -3,6 +3,7 @@
 #include "store/mongo/client/updates.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
+#include "store/mongo/lifecycle/ending.h"
 #include "store/mongo/lifecycle/locks.h"
 
 #include <string.h>
@@ -292,20 +293,39 @@ int msg_mongo_groups_find_ends(msg_mongo_session *s, msg_mongo_use *u, msg_mongo
 
 /* ---- promotion ---- */
 
-/* A group that has a head refuses a second one (11000). */
-static int crown(msg_mongo_txn *t, void *arg, msg_err *err) {
-  const msg_mongo_ids *ids = arg;
-  bson_t *change = msg_mongo_change_promote();
-  msg_mongo_updates updates;
-  msg_mongo_updates_begin(&updates, t, t->s->names.messages, "promote in groups");
+/* The next job of each group, divided by whether its topic has fair_groups. */
+struct promotion {
+  msg_policies *policies;
+  msg_mongo_ids plain, fair;
+};
+
+static int note_next(void *arg, const bson_t *doc, msg_err *err) {
+  struct promotion *p = arg;
+  bool fair = msg_policies_find(p->policies, msg_mongo_get_text(doc, "topic"))->fair_groups;
+  return msg_mongo_note_id(fair ? &p->fair : &p->plain, doc, err);
+}
+
+static void add_promotions(msg_mongo_updates *updates, const msg_mongo_ids *ids, bool fair) {
+  if (ids->n == 0)
+    return;
+  bson_t *change = msg_mongo_change_promote(fair);
   for (size_t i = 0; i < ids->n; i++) {
     bson_t filter = BSON_INITIALIZER;
     msg_mongo_append_oid(&filter, "_id", &ids->at[i]);
     BSON_APPEND_UTF8(&filter, "sq.state", "blocked");
-    msg_mongo_updates_add(&updates, &filter, change, MSG_MONGO_WRITE_ONE);
+    msg_mongo_updates_add(updates, &filter, change, MSG_MONGO_WRITE_ONE);
     bson_destroy(&filter);
   }
   bson_destroy(change);
+}
+
+/* A group that has a head refuses a second one (11000). */
+static int crown(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const struct promotion *p = arg;
+  msg_mongo_updates updates;
+  msg_mongo_updates_begin(&updates, t, t->s->names.messages, "promote in groups");
+  add_promotions(&updates, &p->plain, false);
+  add_promotions(&updates, &p->fair, true);
   int rc = msg_mongo_updates_finish(&updates, NULL);
   if (rc == MSG_OK || rc == MSG_EXISTS)
     return MSG_OK;
@@ -319,17 +339,21 @@ static int crown(msg_mongo_txn *t, void *arg, msg_err *err) {
 int msg_mongo_groups_promote(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_groups *g,
                              msg_err *err) {
   msg_mongo_groups headless = {0};
-  msg_mongo_ids ids = {0};
+  struct promotion p = {0};
   int rc = g->n ? msg_mongo_alone(s, u, find_heads, g, err) : MSG_OK;
   if (rc == MSG_OK)
     rc = copy_headless(g, &headless, err);
-  struct end_query next = {new_follower_filter(s), OLDEST, msg_mongo_note_id, &ids};
+  if (rc == MSG_OK && headless.n > 0 && msg_store_may_have_fair_groups(&s->store->base))
+    rc = msg_mongo_policies_load(s, u, &p.policies, err);
+  struct end_query next = {new_follower_filter(s), OLDEST, note_next, &p};
   if (rc == MSG_OK)
     rc = query_ends(s, u, &headless, &next, err);
   bson_destroy(next.filter);
-  if (rc == MSG_OK && ids.n)
-    rc = msg_mongo_alone(s, u, crown, &ids, err);
-  msg_mongo_ids_clear(&ids);
+  if (rc == MSG_OK && p.plain.n + p.fair.n > 0)
+    rc = msg_mongo_alone(s, u, crown, &p, err);
+  msg_mongo_ids_clear(&p.plain);
+  msg_mongo_ids_clear(&p.fair);
+  msg_policies_release(p.policies);
   msg_mongo_groups_clear(&headless);
   return rc;
 }
