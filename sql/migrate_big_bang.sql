@@ -35,7 +35,7 @@ DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
 DROP TABLE IF EXISTS temp.migrate_with_steps;
-CREATE TEMP TABLE migrate_with_steps AS SELECT DISTINCT id FROM msg_steps;
+CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
 DROP TABLE IF EXISTS temp.migrate_kept;
 CREATE TEMP TABLE migrate_kept AS
   SELECT id, topic, "group", part_of, wait_for, id IN migrate_with_steps AS has_steps FROM msg_jobs

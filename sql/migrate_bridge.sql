@@ -46,7 +46,7 @@ COMMIT;
 -- What is ready on the old side is nobody's from here on. A claim tests a list of up to 1,000 ids before it leases a job, and the
 -- empty id makes it wait and sweep even if nothing is ready. The list is read first, or its snapshot would be too old to write on.
 DROP TABLE IF EXISTS temp.migrate_with_steps;
-CREATE TEMP TABLE migrate_with_steps AS SELECT DISTINCT id FROM msg_steps;
+CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
 DROP TABLE IF EXISTS temp.migrate_ready;
 CREATE TEMP TABLE migrate_ready AS
   SELECT id FROM msg_jobs
@@ -60,7 +60,7 @@ CREATE TEMP TABLE migrate_taken AS
   WHERE id IN (SELECT '' UNION ALL SELECT id FROM migrate_ready);
 -- A worker may have recorded a first step between the list and the claim. Such a job returns to the old side.
 DROP TABLE IF EXISTS temp.migrate_with_steps;
-CREATE TEMP TABLE migrate_with_steps AS SELECT DISTINCT id FROM msg_steps;
+CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
 BEGIN IMMEDIATE;
 UPDATE msg_jobs SET state = 'ready' WHERE node = 'old' AND state = 'dead' AND reason = 'migrate: in transit' AND id IN migrate_with_steps;
 COMMIT;

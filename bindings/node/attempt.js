@@ -5,7 +5,7 @@ const { isAsyncFunction, isNativeError } = require("node:util/types");
 const { evaluate, inTransaction, query } = require("./connection.js");
 const { bind, convertOption } = require("./convert.js");
 const { fileCodeOf } = require("./drivers/index.js");
-const { checkCallback, checkCallbackResult, isPromise, Reject, Snooze } = require("./handler.js");
+const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Reject, Snooze } = require("./handler.js");
 const { completeStatement } = require("./statement.js");
 const { completing } = require("./status.js");
 const { Steps } = require("./steps.js");
@@ -149,6 +149,7 @@ class Attempt {
       json: () => JSON.parse(row.value),
       step: (name, action, ...parameters) => this.#useSteps().run(name, action, parameters),
       sleep: (name, until) => this.#useSteps().sleep(name, until),
+      wait: (name, timeoutMs) => this.#useSteps().wait(name, timeoutMs),
       progress: (value) => this.#reportProgress(value),
       completeStatement: (result) => this.#completeStatement(result),
     };
@@ -378,7 +379,8 @@ class Attempt {
     if (this.haltsWorker) return ["SELECT msg_release(?, ?, 0, 1)", id, token];
     if (this.state !== "failed") return ["SELECT msg_release(?, ?, NULL, 1)", id, token];
     const delay = this.#delay();
-    if (delay !== undefined) return ["SELECT msg_snooze(?, ?, ?)", id, delay, token];
+    const names = this.error instanceof NamedSnooze ? this.error.names : [null, null];
+    if (delay !== undefined) return ["SELECT msg_snooze(?, ?, ?, NULL, ?, ?)", id, delay, token, ...names];
     const stacks = withCauses(this.error).map((error) => describe(error, DETAIL_LENGTH, true));
     const sql = `SELECT ${this.fatalError || this.error instanceof Reject ? "msg_reject" : "msg_retry"}(?, ?, ?, ?)`;
     return [sql, id, describe(this.error, REASON_LENGTH), token, stacks.join("\nCaused by: ")];

@@ -18,6 +18,18 @@ class Snooze extends Error {
   }
 }
 
+/** The job waits for a signal or for the end of a sleep, which its status names. */
+class NamedSnooze extends Snooze {
+  /**
+   * @param {number} deadline
+   * @param {{signal?: string, sleep?: string}} names
+   */
+  constructor(deadline, { signal, sleep }) {
+    super(new Date(deadline));
+    this.names = [signal ?? null, sleep ?? null];
+  }
+}
+
 /** @param {unknown} handler */
 function checkHandler(handler) {
   if (typeof handler !== "function") {
@@ -57,4 +69,4 @@ function checkCallbackResult(value) {
   throw new TypeError(`The commit callback returned a promise. ${CALLBACK_ADVICE}`);
 }
 
-module.exports = { checkCallback, checkCallbackResult, checkHandler, isPromise, Reject, Snooze };
+module.exports = { checkCallback, checkCallbackResult, checkHandler, isPromise, NamedSnooze, Reject, Snooze };

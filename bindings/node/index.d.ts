@@ -121,6 +121,11 @@ export interface Job extends Message {
    * handler catches that. The handler then runs again from its beginning, and this call returns.
    */
   sleep(name: string, until: Duration | Date): void | Promise<void>;
+  /**
+   * Returns the value of the job's signal `name`, or null after the timeout. Until then it throws as sleep()
+   * does. Every later run gets the same outcome. In an async handler the result is a promise.
+   */
+  wait<T = unknown>(name: string, timeoutMs?: Duration | Date): T | null | Promise<T | null>;
   /** Sets the `progress` of the job's status: up to 4,096 bytes as JSON, or null for none. It never waits. */
   progress(value: Payload): void;
   /**
@@ -254,6 +259,8 @@ export interface Status {
   finished_at: number | null;
   /** What the running handler has reported with job.progress(). Without a report, the key is absent. */
   progress?: any;
+  /** What job.wait() or job.sleep() has postponed the job for. Otherwise the key is absent. */
+  wait?: { signal?: string; sleep?: string; until: number };
 }
 
 /** Returns null for an unknown id. A finished job is known while a policy's keep_ms keeps it. */
@@ -268,6 +275,15 @@ export function result(db: Connection, id: string, timeoutMs?: Duration): Promis
 
 /** Cancels an unfinished job and returns whether this call did so. It spares dead letters. */
 export function cancel(db: Connection, id: string): boolean;
+
+/**
+ * Sends a value, by default true, to a job's wait(). Of several signals with one name, the first counts.
+ * It returns false if the job is done, cancelled or unknown.
+ */
+export function signal(db: Connection, id: string, name: string, value?: NonNullable<Payload>): boolean;
+
+/** Returns what signal() would run, for an ORM's transaction. Its row has the column `accepted`. */
+export function signalStatement(id: string, name: string, value?: NonNullable<Payload>): Statement;
 
 /** The job that result() waited for has ended without a result. */
 export class JobFailed extends Error {

@@ -5,8 +5,8 @@ const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { Reject, Snooze } = require("./handler.js");
 const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
-const { enqueueStatement } = require("./statement.js");
-const { cancel, JobCancelled, JobFailed, result, ResultTruncated, status } = require("./status.js");
+const { enqueueStatement, signalStatement } = require("./statement.js");
+const { cancel, JobCancelled, JobFailed, result, ResultTruncated, signal, status } = require("./status.js");
 const { subscribe } = require("./subscription.js");
 const { defineTask } = require("./task.js");
 const { serve, work, Worker } = require("./worker.js");
@@ -34,6 +34,8 @@ module.exports = {
   status,
   result,
   cancel,
+  signal,
+  signalStatement,
   JobFailed,
   JobCancelled,
   ResultTruncated,

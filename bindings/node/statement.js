@@ -2,6 +2,8 @@
 "use strict";
 const { bind, encodeOptions } = require("./convert.js");
 
+const ID = /^[0-9a-f]{24}$/i;
+
 /**
  * @param {string} sql
  * @param {any[]} parameters
@@ -41,4 +43,15 @@ function completeStatement({ id, token }, result) {
   return statementOf(sql, [id, token, parameter]);
 }
 
-module.exports = { completeStatement, enqueueStatement, statementOf };
+/**
+ * A value that is passed as undefined is refused, so that a missing field of a request approves nothing.
+ * @type {typeof import("./index.js").signalStatement}
+ */
+function signalStatement(id, name, ...value) {
+  if (typeof id !== "string") throw new TypeError("The id of a signal's job must be a string.");
+  const [expression, parameter] = bindForOrm(value.length > 0 ? value[0] : true, `the value of signal '${name}'`);
+  const sql = `SELECT msg_signal(?, ?, ${expression}) AS accepted`;
+  return statementOf(sql, [ID.test(id) ? id : null, name, parameter]);
+}
+
+module.exports = { completeStatement, enqueueStatement, ID, signalStatement, statementOf };

@@ -1,8 +1,9 @@
-// What became of a job: its status, its result, and cancelling it.
+// What became of a job: its status, its result, and signalling or cancelling it.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
 const { pooled } = require("./background.js");
 const { evaluate, inTransaction, isTemporary, milliseconds, query, storeOf } = require("./connection.js");
+const { ID, signalStatement } = require("./statement.js");
 
 const MAX_POLL_MS = 100;
 const ANSWER_GRACE_MS = 3000; // A look that began before the timeout may take this much longer.
@@ -16,7 +17,6 @@ const lastBatches = new WeakMap();
 const resultPoolOf = pooled(4);
 /** @type {Map<string, string>} The tokens of the running jobs that have called job.completeStatement(). */
 const completing = new Map();
-const ID = /^[0-9a-f]{24}$/i;
 
 class JobFailed extends Error {
   name = "JobFailed";
@@ -169,4 +169,10 @@ function cancel(db, id) {
   return ID.test(id) && Boolean(query(db, "SELECT msg_cancel(?) AS cancelled", id)[0].cancelled);
 }
 
-module.exports = { cancel, completing, JobCancelled, JobFailed, result, ResultTruncated, status };
+/** @type {typeof import("./index.js").signal} */
+function signal(db, id, name, ...value) {
+  const { sql, parameters } = signalStatement(id, name, ...value);
+  return Boolean(query(db, sql, ...parameters)[0].accepted);
+}
+
+module.exports = { cancel, completing, JobCancelled, JobFailed, result, ResultTruncated, signal, status };

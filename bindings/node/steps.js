@@ -1,11 +1,11 @@
-// job.step() and job.sleep() for one attempt. The extension stores the steps in msg_steps.
+// job.step(), job.sleep() and job.wait() for one attempt. The extension stores the steps in msg_steps.
 "use strict";
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { setImmediate: nextTurn } = require("node:timers/promises");
 const { isAsyncFunction, isDate } = require("node:util/types");
 const { isTemporary, milliseconds, query } = require("./connection.js");
 const { bind } = require("./convert.js");
-const { checkCallback, checkCallbackResult, isPromise, Snooze } = require("./handler.js");
+const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Snooze } = require("./handler.js");
 /** @typedef {import("./transaction.js").Transaction} Transaction */
 /**
  * @typedef {object} Step A step whose function has to run.
@@ -15,7 +15,10 @@ const { checkCallback, checkCallbackResult, isPromise, Snooze } = require("./han
  */
 
 const MAX_NAME_BYTES = 255;
+const MAX_SIGNAL_NAME_BYTES = 200;
+const NO_TIMEOUT = "36000d"; // This is close to the longest delay of a job.
 const LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?";
+const LOOK_UP_SIGNAL = "SELECT value AS result, value_type AS result_type FROM msg_signals WHERE id = ? AND name = ?";
 /** @type {AsyncLocalStorage<Step>} This tells a step inside another from one that runs in parallel. */
 const currentStep = new AsyncLocalStorage();
 
@@ -37,10 +40,10 @@ class StepPromise extends Promise {
  * The extension would refuse such a name only after the step's function has had its effects.
  * @param {unknown} name
  */
-function checkName(name) {
+function checkName(name, kind = "step", maxBytes = MAX_NAME_BYTES) {
   const isText = typeof name === "string" && !/[\0\p{Surrogate}]/u.test(name);
-  if (isText && name !== "" && Buffer.byteLength(name) <= MAX_NAME_BYTES) return;
-  throw new TypeError(`The first argument of a step is its name. Give it 1 to ${MAX_NAME_BYTES} bytes of text.`);
+  if (isText && name !== "" && Buffer.byteLength(name) <= maxBytes) return;
+  throw new TypeError(`The first argument of a ${kind} is its name. Give it 1 to ${maxBytes} bytes of text.`);
 }
 
 /**
@@ -97,18 +100,50 @@ class Steps {
    * @param {number | string | Date} until
    */
   sleep(name, until) {
-    const deadline = this.#guard(() => {
+    const deadline = this.#storeDeadline(name, until, "Sleep");
+    if (deadline > Date.now()) throw this.#end(new NamedSnooze(deadline, { sleep: name }));
+    return this.#attempt.transaction ? undefined : Promise.resolve();
+  }
+
+  /**
+   * Throws at once, as sleep() does, until the signal or the deadline has come. Then it records the outcome.
+   * @param {string} signal
+   * @param {number | string | Date} [timeoutMs]
+   */
+  wait(signal, timeoutMs) {
+    this.#guard(() => checkName(signal, "wait", MAX_SIGNAL_NAME_BYTES));
+    const deadline = this.#storeDeadline(`signal:${signal}:deadline`, timeoutMs ?? NO_TIMEOUT, "Wait");
+    const name = `signal:${signal}:outcome`;
+    const stored = this.#guard(() => this.#lookUp(name));
+    if (stored) return this.#attempt.transaction ? stored.result : Promise.resolve(stored.result);
+    const outcome = () => {
+      const isOver = deadline <= Date.now();
+      const found = this.#guard(() => this.#lookUp(signal, LOOK_UP_SIGNAL));
+      if (!found && !isOver) throw this.#end(new NamedSnooze(deadline, { signal }));
+      return found ? found.result : null;
+    };
+    outcome(); // The step reads again, because this may see a signal that an ORM's transaction then rolls back.
+    return this.#start({ name }, outcome, false);
+  }
+
+  /**
+   * Returns the stored deadline of a sleep or a wait. Without one, it starts the step that records it.
+   * @param {string} name
+   * @param {number | string | Date} until
+   * @param {"Sleep" | "Wait"} kind
+   * @returns {number}
+   */
+  #storeDeadline(name, until, kind) {
+    return this.#guard(() => {
       this.#check(name);
       const stored = this.#lookUp(name);
-      const time = stored ? stored.result : this.#deadlineOf(name, until);
+      const time = stored ? stored.result : this.#deadlineOf(`The time of ${kind.toLowerCase()} '${name}'`, until);
       if (!Number.isInteger(time) || Number.isNaN(new Date(time).getTime())) {
-        throw new RangeError(`Sleep '${name}' has no valid deadline. Give it a finite time, and a name of its own.`);
+        throw new RangeError(`${kind} '${name}' has no valid deadline. Give it a finite time, and a name of its own.`);
       }
       if (!stored) this.#start({ name }, () => time, false);
       return time;
     });
-    if (deadline > Date.now()) throw this.#end(new Snooze(new Date(deadline)));
-    return this.#attempt.transaction ? undefined : Promise.resolve();
   }
 
   get isRunning() {
@@ -198,28 +233,28 @@ class Steps {
   }
 
   /**
-   * Returns a step's stored result at once. A locked file or an outage snoozes the job.
+   * Returns a step's stored result, or a signal, at once. A locked file or an outage snoozes the job.
    * @param {string} name
    */
-  #lookUp(name) {
+  #lookUp(name, sql = LOOK_UP) {
     const { db, access } = this.#context;
     try {
       // During a known outage this call fails at once, but a read outside of a transaction would wait.
       if (!access.isLocal && !this.#attempt.transaction) query(db, "SELECT msg_ping()");
-      return storedIn(query(db, LOOK_UP, this.#attempt.job.id, name));
+      return storedIn(query(db, sql, this.#attempt.job.id, name));
     } catch (error) {
       throw isTemporary(error) ? new Snooze(0) : error;
     }
   }
 
   /**
-   * @param {string} name
+   * @param {string} subject Names `until` in an error.
    * @param {number | string | Date} until
    */
-  #deadlineOf(name, until) {
+  #deadlineOf(subject, until) {
     if (isDate(until)) return until.getTime();
     const duration = typeof until === "number" ? Math.max(0, until) : until;
-    return Date.now() + milliseconds(this.#context.db, `The time of sleep '${name}'`, duration);
+    return Date.now() + milliseconds(this.#context.db, subject, duration);
   }
 
   /**

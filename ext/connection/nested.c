@@ -27,7 +27,8 @@ static const char *const SQL[MSG_NESTED_COUNT] = {
     [MSG_NESTED_FACT] = "SELECT json_object('item', ?1, 'value', ?2, 'advice', ?3)",
     /* A result that is marked as JSON can be malformed, and is then shown as a string. */
     [MSG_NESTED_STATUS] =
-        "SELECT iif(json_valid(?15) AND ?15 <> 'null', json_insert(o, '$.progress', json(?15)), o)"
+        "SELECT iif(json_valid(?15) AND ?15 <> 'null', json_insert(o, '$.progress', json(?15)),"
+        " iif(?17 ISNULL, o, json_insert(o, '$.wait', json_object(?16, ?17, 'until', ?18))))"
         " FROM (SELECT json_object('id', ?1, 'topic', ?2, 'state', ?3, 'attempts', ?4,"
         " 'result', json(iif(?6 AND json_valid(?5), ?5, json_quote(?5))),"
         " 'result_type', iif(?6 AND NOT json_valid(?5), 'text', ?7),"

@@ -80,6 +80,7 @@ int msg_run_duration_ms(msg_invocation *in, msg_err *err);
 /* job_status.c */
 int msg_run_status(msg_invocation *in, msg_err *err);
 int msg_run_attempt_state(msg_invocation *in, msg_err *err);
+int msg_run_signal(msg_invocation *in, msg_err *err);
 int msg_run_cancel(msg_invocation *in, msg_err *err);
 /* work.c */
 int msg_run_work(msg_invocation *in, msg_err *err);

@@ -1,6 +1,7 @@
-/* The functions that say what has become of one job, and msg_cancel, which ends it. */
+/* The functions that say what has become of one job, and those that cancel or signal it. */
 #include "engine/receive/job_status.h"
 #include "engine/write/edit.h"
+#include "engine/write/signals.h"
 #include "ext/connection/nested.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
@@ -29,7 +30,10 @@ static int result_status(msg_invocation *in, const msg_oid *id, const msg_job_st
                               msg_value_int(s->sent_ms),
                               msg_value_int(s->started_ms),
                               msg_value_int(s->finished_ms),
-                              msg_value_text(s->progress)};
+                              msg_value_text(s->progress),
+                              msg_value_text(s->signal ? "signal" : "sleep"),
+                              msg_value_text(s->signal ? s->signal : s->sleep),
+                              msg_value_int(s->until_ms)};
   sqlite3_stmt *stmt = NULL;
   int code = SQLITE_OK;
   rc = msg_nested_take(in->c, MSG_NESTED_STATUS, &stmt, err);
@@ -104,6 +108,27 @@ int msg_run_cancel(msg_invocation *in, msg_err *err) {
   if (rc != MSG_OK || (rc = msg_in_call(in, NULL, MSG_CALL_WRITE, &o, &call, err)) != MSG_OK)
     return rc;
   rc = msg_edit_cancel(o->node, &call, &id, err);
+  sqlite3_result_int(in->ctx, rc == MSG_OK);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
+int msg_run_signal(msg_invocation *in, msg_err *err) {
+  msg_value value = msg_value_text("true");
+  const char *name;
+  msg_oid id;
+  msg_opened *o;
+  msg_call call;
+  int rc;
+  value.json = true;
+  sqlite3_result_int(in->ctx, 0);
+  if (!msg_in_has(in, 0))
+    return MSG_OK;
+  if ((rc = msg_in_id(in, &id, err)) != MSG_OK ||
+      (rc = msg_in_text(in, 1, "name", &name, err)) != MSG_OK ||
+      (in->argc > 2 && (rc = msg_in_value(in, 2, &value, err)) != MSG_OK) ||
+      (rc = msg_in_call(in, NULL, MSG_CALL_SEND, &o, &call, err)) != MSG_OK)
+    return rc;
+  rc = msg_node_signal(o->node, &call, &id, name, &value, err);
   sqlite3_result_int(in->ctx, rc == MSG_OK);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }

@@ -221,7 +221,7 @@ static int run(msg_invocation *in, int rc, int token_at, const msg_settle *how, 
   struct batch b = {0};
   if (rc == MSG_OK)
     rc = read_ids(in, token_at, &b, err);
-  if (rc == MSG_OK && in->argc > 4)
+  if (rc == MSG_OK && how->verb == MSG_SETTLE_EXTEND && in->argc > 4)
     rc = msg_arg_bool(in->argv[4], "msg_extend: renew", &b.renew, err);
   for (size_t i = 0; rc == MSG_OK && b.renew && i < b.n; i++)
     if (!b.tokens[i][0])
@@ -325,6 +325,10 @@ int msg_run_snooze(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK && msg_in_has(in, 3) && (rc = msg_arg_report(in->argv[3], &task, err)) == MSG_OK)
     msg_str_appendf(&reason, MSG_REASON_UNKNOWN_TASK "%s", task.p);
   how.reason = reason.s;
+  if (rc == MSG_OK && msg_in_has(in, 4))
+    rc = msg_in_text(in, 4, "signal", &how.signal, err);
+  if (rc == MSG_OK && msg_in_has(in, 5))
+    rc = msg_in_text(in, 5, "sleep", &how.sleep, err);
   rc = run(in, reason.nomem ? msg_err_nomem(err) : rc, 2, &how, err);
   msg_str_clear(&reason);
   msg_value_clear(&task);

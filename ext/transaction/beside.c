@@ -167,7 +167,7 @@ static int history_find(msg_session *s, const msg_run_filter *f, msg_runs **out,
   return target(s)->ops->history.find(target(s), f, out, err);
 }
 
-/* This session has no `steps.put`, because `atomically` writes steps on the session behind it. */
+/* This session writes no steps or signals, because `atomically` uses the session behind it. */
 static int steps_list(msg_session *s, const msg_step_filter *f, msg_step_fn fn, void *arg,
                       msg_err *err) {
   return target(s)->ops->steps.list(target(s), f, fn, arg, err);

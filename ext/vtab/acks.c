@@ -25,13 +25,13 @@ enum {
   ERROR_TEXT,
   DETAIL,
   REFUND,
+  SIGNAL,
+  SLEEP,
   COLUMNS
 };
-static const char *const NAMES[COLUMNS] = {[RESULT] = "result",
-                                           [DELAY_MS] = "delay_ms",
-                                           [ERROR_TEXT] = "error",
-                                           [DETAIL] = "detail",
-                                           [REFUND] = "refund"};
+static const char *const NAMES[COLUMNS] = {
+    [RESULT] = "result", [DELAY_MS] = "delay_ms", [ERROR_TEXT] = "error", [DETAIL] = "detail",
+    [REFUND] = "refund", [SIGNAL] = "signal",     [SLEEP] = "sleep"};
 
 static const struct action {
   const char *name;
@@ -47,7 +47,7 @@ static const struct action {
      1U << ERROR_TEXT | 1U << DETAIL,
      {.verb = MSG_SETTLE_REJECT, .reason = MSG_RUN_UNKNOWN}},
     {"snooze",
-     1U << DELAY_MS,
+     1U << DELAY_MS | 1U << SIGNAL | 1U << SLEEP,
      {.verb = MSG_SETTLE_RELEASE, .refund = true, .delay_ms = MSG_DELAY_REQUEUE}},
     {"release", 1U << DELAY_MS | 1U << REFUND, {.verb = MSG_SETTLE_RELEASE}},
 };
@@ -61,7 +61,7 @@ static int acks_connect(sqlite3 *db, void *aux, int argc, const char *const *arg
       db, aux,
       "CREATE TABLE x(id TEXT, token TEXT, node TEXT HIDDEN, allow_lapsed INTEGER HIDDEN,"
       " result HIDDEN, action TEXT HIDDEN, delay_ms INTEGER HIDDEN, error TEXT HIDDEN,"
-      " detail TEXT HIDDEN, refund INTEGER HIDDEN)",
+      " detail TEXT HIDDEN, refund INTEGER HIDDEN, signal TEXT HIDDEN, sleep TEXT HIDDEN)",
       sizeof(msg_table), MSG_TABLE_CONSTRAINT, out);
 }
 
@@ -94,7 +94,13 @@ static int read_action(sqlite3_value **columns, msg_settle *how, bool *completes
                      err);
     how->delay_ms = how->delay_ms ? how->delay_ms : MSG_DELAY_REQUEUE;
     how->backoff = false;
+  } else if (is_given(columns[SIGNAL])) {
+    how->delay_ms = MSG_DURATION_MAX_MS;
   }
+  if (rc == MSG_OK && is_given(columns[SIGNAL]))
+    rc = msg_arg_text(columns[SIGNAL], "column signal", &how->signal, err);
+  if (rc == MSG_OK && is_given(columns[SLEEP]))
+    rc = msg_arg_text(columns[SLEEP], "column sleep", &how->sleep, err);
   if (rc == MSG_OK && is_given(columns[REFUND]))
     rc = msg_arg_bool(columns[REFUND], "column refund", &how->refund, err);
   return rc == MSG_OK

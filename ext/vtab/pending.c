@@ -44,7 +44,7 @@ static int add_row(void *arg, const msg_pending *entry) {
   } else if (entry->record && entry->record->step.name) {
     msg_oid_hex(&entry->record->step.id, text);
     msg_rows_text(rows, &row[ID], text);
-    msg_rows_text(rows, &row[OPERATION], "step");
+    msg_rows_text(rows, &row[OPERATION], entry->record->step.is_signal ? "signal" : "step");
     msg_rows_text(rows, &row[VALUE], entry->record->step.name);
   } else if (entry->record) {
     const msg_message *m = &entry->record->message;

@@ -1,8 +1,10 @@
-/* msg_steps: an INSERT records a step of a claimed job, and a SELECT reads the steps of jobs. */
+/* msg_steps: an INSERT records a step of a claimed job, and a SELECT reads the steps of jobs.
+ * msg_signals lists their signals in the same way. */
 #include <string.h>
 
 #include "base/str.h"
 #include "engine/worker/renewal.h"
+#include "engine/write/signals.h"
 #include "engine/write/steps.h"
 #include "ext/host/values.h"
 #include "ext/vtab/snapshot.h"
@@ -24,8 +26,24 @@ static int add_row(void *arg, const msg_step *step, msg_err *err) {
   return msg_rows_status(rows);
 }
 
-static int load(msg_table *t, msg_rows *rows, msg_err *err) {
-  const unsigned results = 1U << RESULT | 1U << RESULT_TYPE;
+enum { SIGNAL_ID, SIGNAL_NAME, VALUE, SENT_AT, VALUE_TYPE, SIGNAL_COLUMNS };
+
+static int add_signal_row(void *arg, const msg_step *signal, msg_err *err) {
+  msg_rows *rows = arg;
+  char id[MSG_OID_HEX + 1];
+  msg_value *row = msg_rows_add(rows);
+  if (!row || msg_value_copy(&row[VALUE], &signal->result) != MSG_OK)
+    return msg_err_nomem(err);
+  msg_oid_hex(&signal->id, id);
+  msg_rows_text(rows, &row[SIGNAL_ID], id);
+  msg_rows_text(rows, &row[SIGNAL_NAME], signal->name);
+  row[SENT_AT] = msg_value_int(signal->recorded_ms);
+  row[VALUE_TYPE] = msg_value_text(msg_value_type_name(&signal->result));
+  return msg_rows_status(rows);
+}
+
+/* `results` has a bit for each column that needs the stored value. */
+static int load(msg_table *t, msg_rows *rows, bool signals, unsigned results, msg_err *err) {
   msg_oid id;
   msg_opened *o;
   msg_call call;
@@ -33,11 +51,25 @@ static int load(msg_table *t, msg_rows *rows, msg_err *err) {
     return MSG_OK;
   msg_step_filter filter = {.id = rows->key ? &id : NULL,
                             .name = rows->second_key,
-                            .omits_results = (rows->unused & results) == results};
+                            .omits_results = (rows->unused & results) == results,
+                            .signals = signals};
   if (filter.name && !msg_utf8_valid(filter.name, strlen(filter.name)))
     return MSG_OK;
   int rc = msg_table_call(t, NULL, MSG_CALL_READ, &o, &call, err);
-  return rc == MSG_OK ? msg_node_list_steps(o->node, &call, filter, add_row, rows, err) : rc;
+  /* A worker looks for its signal before it waits, and so learns here if none can ever come. */
+  if (rc == MSG_OK && signals && filter.id && filter.name)
+    rc = msg_signal_check(&call, filter.name, err);
+  if (rc != MSG_OK)
+    return rc;
+  return msg_node_list_steps(o->node, &call, filter, signals ? add_signal_row : add_row, rows, err);
+}
+
+static int load_steps(msg_table *t, msg_rows *rows, msg_err *err) {
+  return load(t, rows, false, 1U << RESULT | 1U << RESULT_TYPE, err);
+}
+
+static int load_signals(msg_table *t, msg_rows *rows, msg_err *err) {
+  return load(t, rows, true, 1U << VALUE | 1U << VALUE_TYPE, err);
 }
 
 static int insert(msg_table *t, sqlite3_value **columns, msg_err *err) {
@@ -70,9 +102,18 @@ int msg_table_steps_register(msg_connection *c) {
       .sql = "CREATE TABLE x(id TEXT, token TEXT, name TEXT, result, recorded_at INTEGER,"
              " result_type TEXT HIDDEN, allow_lapsed INTEGER HIDDEN)",
       .columns = COLUMNS,
-      .load = load,
+      .load = load_steps,
       .insert = insert,
       .can_load_one = true,
       .second_key = NAME};
-  return msg_snapshot_register(c, &DEFINITION);
+  static const msg_snapshot_def SIGNALS = {
+      .name = "msg_signals",
+      .summary = "Lists the signals that msg_signal has sent to unfinished and dead jobs.",
+      .sql = "CREATE TABLE x(id TEXT, name TEXT, value, sent_at INTEGER, value_type TEXT HIDDEN)",
+      .columns = SIGNAL_COLUMNS,
+      .load = load_signals,
+      .can_load_one = true,
+      .second_key = SIGNAL_NAME};
+  int code = msg_snapshot_register(c, &DEFINITION);
+  return code == SQLITE_OK ? msg_snapshot_register(c, &SIGNALS) : code;
 }

@@ -28,7 +28,7 @@ int msg_table_schedules_register(msg_connection *c);
 int msg_table_sets_register(msg_connection *c);
 /* backlogs.c: msg_backlogs */
 int msg_table_backlogs_register(msg_connection *c);
-/* steps.c: msg_steps */
+/* steps.c: msg_steps, msg_signals */
 int msg_table_steps_register(msg_connection *c);
 /* policies.c: msg_policies */
 int msg_table_policies_register(msg_connection *c);

@@ -67,6 +67,7 @@ typedef struct msg_message {
   char token[MSG_OID_HEX + 1]; /* claim: "" if none */
   int64_t since_ms, until_ms;  /* claim: start and lease end; 0 if none */
   char *progress;              /* From get: the JSON text that the claim has reported, or NULL. */
+  char *signal, *sleep;        /* From get: one may name what it is snoozed for until deliver_at. */
   bool was_lost;               /* From a claim: the previous attempt ended without a settlement. */
   int32_t owner_max_attempts;  /* To put a claimed job: the setting of its owner. */
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a

@@ -1,7 +1,10 @@
 #include "model/step.h"
 
+#include <string.h>
+
 #include "base/mem.h"
 #include "base/str.h"
+#include "model/topic.h"
 
 int msg_step_copy(msg_step *out, const msg_step *step, msg_err *err) {
   *out = *step;
@@ -16,6 +19,15 @@ void msg_step_clear(msg_step *step) {
   msg_free((char *)step->name);
   msg_value_clear(&step->result);
   *step = (msg_step){0};
+}
+
+int msg_step_check_name(const char *kind, const char *name, int max_bytes, msg_err *err) {
+  size_t length = strlen(name);
+  if (length > 0 && length <= (size_t)max_bytes && msg_utf8_valid(name, length))
+    return MSG_OK;
+  return msg_err_set(err, MSG_INVALID,
+                     "'%s' is not a valid name for a %s: give 1 to %d bytes of UTF-8",
+                     msg_show(name).s, kind, max_bytes);
 }
 
 int msg_step_exists(void *unused, const msg_step *step, msg_err *err) {

@@ -15,8 +15,8 @@ typedef struct msg_topic_policy {
   int64_t paused, max_claimed;
   double rate_per_s;
   int64_t max_attempts, backoff_ms, backoff_max_ms;
-  int64_t keep_ms;   /* 0 turns off the history that a less specific row turns on. */
-  int64_t for_pause; /* The limits are a copy of inherited ones, and end with the pause. */
+  int64_t keep_ms;     /* 0 turns off the history that a less specific row turns on. */
+  int64_t for_pause;   /* The limits are a copy of inherited ones, and end with the pause. */
   int64_t fair_groups; /* A job that becomes the first of its group is due no earlier than then. */
 } msg_topic_policy;
 

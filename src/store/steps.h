@@ -1,4 +1,4 @@
-/* steps.h - the session operations for the steps of jobs.
+/* steps.h - the session operations for the steps and signals of jobs.
  *
  * An adapter keeps a step for as long as its job is stored, and removes it with the job or some
  * time later. The engine checks the claim, and hides the steps of jobs that have gone. */
@@ -15,6 +15,7 @@ typedef struct msg_step_filter {
   const char *name;  /* NULL selects all steps of the job, and sent_ms is then ignored. */
   int64_t sent_ms;
   bool omits_results; /* The caller reads no result. */
+  bool signals;       /* This selects the signals instead of the steps. */
 } msg_step_filter;
 
 /* Receives one borrowed step and must not call the store. An error ends the listing. */
@@ -26,6 +27,10 @@ struct msg_step_ops {
   /** Store a new step in the host's transaction. Without MSG_CAP_HOST_TXN this is NULL, and
    *  transaction.apply stores those of a unit's steps that do not exist yet. */
   int (*put)(msg_session *, const msg_step *, msg_err *);
+  /** Store a signal unless its job has one of that name, and end the job's wait for it. Without
+   *  MSG_CAP_HOST_TXN this is NULL, and transaction.apply does so for the jobs that still exist.
+   *  Errors: MSG_NOTFOUND if the job has gone. */
+  int (*signal)(msg_session *, const msg_step *, msg_err *);
 };
 
 #endif

@@ -124,6 +124,9 @@ typedef struct msg_settle {
   /* EXTEND of items with tokens, without allow_lapsed: unless NULL, this JSON text becomes the
    * progress of their claims. */
   const char *progress;
+  /* RELEASE with a delay: at most one of these names what the job waits for. The signal ends the
+   * delay, also if the job has it already. The name of a sleep is only shown. */
+  const char *signal, *sleep;
 } msg_settle;
 
 /* Consecutive outbox batches of one writer. The store records that it has handled them. */
@@ -149,7 +152,13 @@ typedef struct msg_change {
   const char *previous; /* The body that an undo restores. NULL means that there was no record. */
 } msg_change;
 
-/* Steps, settlements, record changes and sends that are written as one, in that order. */
+/* A signal for a job. Its sent_ms is 0 if the same transaction sends the job. */
+typedef struct msg_signal {
+  msg_step step;
+  const msg_message *job; /* Only `topic`, `recipients` and `exclusive` are set for certain. */
+} msg_signal;
+
+/* Steps, settlements, record changes, sends and signals that are written as one, in that order. */
 typedef struct msg_unit {
   msg_step *steps;
   size_t step_count;
@@ -166,6 +175,8 @@ typedef struct msg_unit {
   size_t change_count;
   msg_put *puts; /* in order */
   size_t put_count;
+  msg_signal *signals;
+  size_t signal_count;
   const msg_receipt *receipt; /* NULL unless the unit comes from the outbox */
   bool reached; /* out of a failed apply: something of it may be in the store all the same.
                  * In an undo it says that the call has timed out. */

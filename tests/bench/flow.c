@@ -120,3 +120,7 @@ static sqlite3 *open_file(const char *name) {
 void bench_local_flow(void) {
   bench_flow(open_file, 1000000);
 }
+
+void bench_local_tenants(void) {
+  bench_tenants(open_file);
+}

@@ -8,5 +8,8 @@
 void bench_flow(sqlite3 *(*open)(const char *name), int deep);
 void bench_local_flow(void);
 void bench_mongo_flow(void);
+void bench_tenants(sqlite3 *(*open)(const char *name));
+void bench_local_tenants(void);
+void bench_mongo_tenants(void);
 
 #endif

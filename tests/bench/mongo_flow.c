@@ -9,3 +9,7 @@ static sqlite3 *open_node(const char *name) {
 void bench_mongo_flow(void) {
   bench_flow(open_node, 20000);
 }
+
+void bench_mongo_tenants(void) {
+  bench_tenants(open_node);
+}

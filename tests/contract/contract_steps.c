@@ -11,7 +11,7 @@ static void put_step(contract *k, const msg_oid *id, int64_t sent_ms, const char
   msg_step step = {*id,
                    sent_ms,
                    name,
-                   "aaaaaaaaaaaaaaaaaaaaaaaa",
+                   .token = "aaaaaaaaaaaaaaaaaaaaaaaa",
                    .recorded_ms = 7,
                    .result = msg_value_text(result)};
   const msg_actor actor = contract_actor(k, "w");
@@ -51,9 +51,10 @@ static void steps_are_listed_by_job_and_name(void **state) {
   put_step(k, &second, 1, "a", "z");
   assert_string_equal(listed(k, (msg_step_filter){0}), "1/a=w 1/b/c=x 2/a=y 1/a=z ");
   assert_string_equal(listed(k, (msg_step_filter){.id = &first}), "1/a=w 1/b/c=x 2/a=y ");
-  assert_string_equal(listed(k, (msg_step_filter){&first, "a", 2, false}), "2/a=y ");
-  assert_string_equal(listed(k, (msg_step_filter){&first, "a", 2, true}), "2/a= ");
-  assert_string_equal(listed(k, (msg_step_filter){&first, "b", 1, false}), "");
+  assert_string_equal(listed(k, (msg_step_filter){&first, "a", 2, .omits_results = false}),
+                      "2/a=y ");
+  assert_string_equal(listed(k, (msg_step_filter){&first, "a", 2, .omits_results = true}), "2/a= ");
+  assert_string_equal(listed(k, (msg_step_filter){&first, "b", 1, .omits_results = false}), "");
   assert_int_equal(
       k->s->ops->steps.list(k->s, &(msg_step_filter){0}, msg_step_exists, NULL, &k->err),
       MSG_EXISTS);
@@ -91,8 +92,68 @@ static void progress_belongs_to_one_claim(void **state) {
   msg_list_clear(&claims);
 }
 
+static void put_signal(contract *k, const msg_message *job, const char *name, const char *value) {
+  msg_signal signal = {{job->id, job->timestamp_ms, name, true, .result = msg_value_text(value)},
+                       job};
+  const msg_actor actor = contract_actor(k, "w");
+  if (k->s->ops->steps.signal)
+    OK(k->s->ops->steps.signal(k->s, &signal.step, &k->err));
+  else
+    OK(k->s->ops->transaction.apply(k->s, &actor,
+                                    &(msg_unit){.signals = &signal, .signal_count = 1}, &k->err));
+}
+
+static void wait_for(contract *k, const msg_message *claim, const char *signal) {
+  const msg_actor actor = contract_actor(k, "w");
+  const msg_settle how = {MSG_SETTLE_RELEASE, HOUR_MS, .refund = true, .signal = signal};
+  msg_settle_item item = {.id = claim->id, .token = claim->token};
+  OK(k->s->ops->settle(k->s, &actor, &how, &item, 1, &k->err));
+  assert_true(item.done);
+}
+
+static void assert_wait(contract *k, const msg_oid *id, enum msg_state state, const char *signal) {
+  msg_message job;
+  OK(k->s->ops->get(k->s, id, &job, &k->err));
+  assert_int_equal(job.state, state);
+  assert_string_equal(job.signal ? job.signal : "none", signal);
+  msg_message_clear(&job);
+}
+
+static int append_signal(void *text, const msg_step *signal, msg_err *err) {
+  size_t n = strlen(text);
+  (void)err;
+  (void)snprintf((char *)text + n, TEXT_MAX - n, "%s=%s ", signal->name, signal->result.p);
+  return MSG_OK;
+}
+
+static void a_signal_ends_the_wait_for_it_in_either_order(void **state) {
+  contract *k = *state;
+  if (!msg_store_has(k->s->store, MSG_CAP_WHOLE))
+    skip();
+  msg_list claims = MSG_LIST_INIT;
+  char text[TEXT_MAX] = "";
+  const msg_oid id = PUT(.topic = "t", .exclusive = true);
+  contract_claim(k, k->s, "w", "t", 1, HOUR_MS, &claims);
+  wait_for(k, claims.at, "b");
+  put_signal(k, claims.at, "a", "first");
+  put_signal(k, claims.at, "a", "second");
+  assert_wait(k, &id, MSG_STATE_DELAYED, "b");
+  put_signal(k, claims.at, "b", "x");
+  assert_wait(k, &id, MSG_STATE_READY, "none");
+  contract_claim(k, k->s, "w", "t", 1, HOUR_MS, &claims);
+  wait_for(k, &claims.at[1], "a");
+  assert_wait(k, &id, MSG_STATE_READY, "none");
+
+  const msg_step_filter signals = {.id = &id, .signals = true};
+  OK(k->s->ops->steps.list(k->s, &signals, append_signal, text, &k->err));
+  assert_string_equal(text, "a=first b=x ");
+  assert_string_equal(listed(k, (msg_step_filter){0}), "");
+  msg_list_clear(&claims);
+}
+
 static const struct CMUnitTest tests[] = {
     cmocka_unit_test(steps_are_listed_by_job_and_name),
     cmocka_unit_test(progress_belongs_to_one_claim),
+    cmocka_unit_test(a_signal_ends_the_wait_for_it_in_either_order),
 };
 const contract_group contract_steps = {"steps", tests, sizeof tests / sizeof *tests};

@@ -230,6 +230,7 @@ PASS(history_remove, history.remove,
 PASS(steps_list, steps.list,
      (msg_session * s, const msg_step_filter *f, msg_step_fn fn, void *arg, msg_err *err), f, fn,
      arg, err)
+PASS(steps_signal, steps.signal, (msg_session * s, const msg_step *step, msg_err *err), step, err)
 PASS(steps_put, steps.put, (msg_session * s, const msg_step *step, msg_err *err), step, err)
 PASS(counters_enable, counters.enable, (msg_session * s, bool on, msg_err *err), on, err)
 PASS(counters_add, counters.add, (msg_session * s, const msg_tally *t, msg_err *err), t, err)
@@ -451,6 +452,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .history.find = pass_history_find,
     .history.remove = pass_history_remove,
     .steps.list = pass_steps_list,
+    .steps.signal = pass_steps_signal,
     .steps.put = pass_steps_put,
     .counters.enable = pass_counters_enable,
     .counters.add = pass_counters_add,

@@ -5,6 +5,7 @@ import sys as _sys
 from ._client.connection import load, load_async, loadable_path
 from ._client.coordination import lock, schedule, unlock, unschedule
 from ._client.hooks import around_enqueue, around_run, remove_hook
+from ._client.job_signals import signal, signal_async
 from ._client.messages import (
     Payload,
     Value,
@@ -62,6 +63,8 @@ __all__ = [
     "script_path",
     "send",
     "serve",
+    "signal",
+    "signal_async",
     "status",
     "subscribe",
     "unlock",

@@ -111,10 +111,10 @@ const msg_change *msg_buffer_find_change(const msg_buffer *buffer, const msg_sto
 }
 
 const msg_step *msg_buffer_find_step(const msg_buffer *buffer, const msg_store *store,
-                                     const msg_oid *id, const char *name) {
+                                     const msg_oid *id, const char *name, bool is_signal) {
   const msg_write *w = buffer->cap ? *step_bucket(buffer, id, name) : NULL;
   while (w && (w->store != store || !equals(w->record.step.name, name) ||
-               msg_oid_cmp(&w->record.step.id, id) != 0))
+               w->record.step.is_signal != is_signal || msg_oid_cmp(&w->record.step.id, id) != 0))
     w = w->chain[MSG_BY_KEY];
   return w ? &w->record.step : NULL;
 }

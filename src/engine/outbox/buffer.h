@@ -40,9 +40,9 @@ const msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *
 /** Finds the newest change of a named record. Returns NULL if there is none. */
 const msg_change *msg_buffer_find_change(const msg_buffer *buffer, const msg_store *store,
                                          const char *kind, const char *name);
-/** Finds a step of a job. Returns NULL if there is none. */
+/** Finds a step or a signal of a job. Returns NULL if there is none. */
 const msg_step *msg_buffer_find_step(const msg_buffer *buffer, const msg_store *store,
-                                     const msg_oid *id, const char *name);
+                                     const msg_oid *id, const char *name, bool is_signal);
 /** Keeps the first `n` writes. With 0 it frees all memory. */
 void msg_buffer_truncate(msg_buffer *buffer, size_t n);
 

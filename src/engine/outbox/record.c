@@ -33,6 +33,7 @@ static const struct field {
   size_t offset, size;
 } FIELDS[] = {
     FIELD(SETTLES_TAG, FLAG, settles),
+    FIELD(STEP_TAG, TEXT, step.name),
     FIELD(ID_TAG, BYTES, message.id),
     FIELD(3, TEXT, message.topic),
     FIELD(4, TEXT, message.msg),
@@ -93,7 +94,6 @@ static const struct field {
     FIELD(PART_OF_TAG, TEXT, message.part_of),
     FIELD(WAIT_FOR_TAG, TEXT, message.wait_for),
     FIELD(102, FLAG, message.runs_on_failure),
-    FIELD(STEP_TAG, TEXT, step.name),
     FIELD(STEP_ID_TAG, BYTES, step.id),
     FIELD(112, NUMBER, step.sent_ms),
     FIELD(113, BYTES, step.token),
@@ -103,6 +103,9 @@ static const struct field {
     FIELD(117, NUMBER, step.result.i),
     FIELD(118, NUMBER, step.result.r),
     FIELD(119, PAYLOAD, step.result.p),
+    FIELD(120, FLAG, step.is_signal),
+    FIELD(121, TEXT, how.signal),
+    FIELD(122, TEXT, how.sleep),
 };
 #define FIELDS_END (FIELDS + sizeof FIELDS / sizeof FIELDS[0])
 
@@ -112,6 +115,8 @@ void msg_record_clear(msg_record *record) {
   msg_step_clear(&record->step);
   msg_free((char *)record->how.reason);
   msg_free((char *)record->how.detail);
+  msg_free((char *)record->how.signal);
+  msg_free((char *)record->how.sleep);
   msg_free((char *)record->change.kind);
   msg_free((char *)record->change.name);
   msg_free((char *)record->change.body);
@@ -221,7 +226,7 @@ static bool is_complete(const msg_record *record) {
     return false;
   if (record->step.name)
     return !record->step.token[MSG_OID_HEX] && is_value(&record->step.result) && !record->settles &&
-           !record->change.kind;
+           !record->change.kind && (m->topic || !record->step.is_signal);
   if (record->change.kind)
     return record->change.name && !record->settles;
   return record->settles ? m->owner && (unsigned)record->how.verb <= MSG_SETTLE_FREE
@@ -333,12 +338,20 @@ static bool settles_alike(const struct msg_unit_settle *s, const msg_record *r) 
          s->how.refund == r->how.refund && s->how.allow_lapsed == r->how.allow_lapsed &&
          s->how.max_attempts == r->how.max_attempts && same_text(s->how.reason, r->how.reason) &&
          s->how.failed == r->how.failed && same_text(s->how.detail, r->how.detail) &&
+         same_text(s->how.signal, r->how.signal) && same_text(s->how.sleep, r->how.sleep) &&
          s->max_attempts == r->max_attempts && strcmp(s->node, r->message.owner) == 0;
 }
 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err) {
   msg_unit *u = &builder->unit;
   const msg_message *m = &record->message;
+  if (msg_record_kind(record) == MSG_RECORD_SIGNAL) {
+    if (msg_grow(&u->signals, &builder->signal_cap, u->signal_count + 1, sizeof *u->signals) !=
+        MSG_OK)
+      return msg_err_nomem(err);
+    u->signals[u->signal_count++] = (msg_signal){record->step, m};
+    return MSG_OK;
+  }
   if (record->step.name) {
     if (msg_grow(&u->steps, &builder->step_cap, u->step_count + 1, sizeof *u->steps) != MSG_OK)
       return msg_err_nomem(err);
@@ -389,6 +402,7 @@ void msg_unit_builder_clear(msg_unit_builder *builder) {
     msg_free(builder->unit.settles[i].items);
   msg_free(builder->unit.settles);
   msg_free(builder->unit.steps);
+  msg_free(builder->unit.signals);
   msg_free(builder->unit.changes);
   msg_free(builder->unit.puts);
   *builder = (msg_unit_builder){0};

@@ -9,10 +9,11 @@
 #define MSG_BATCH_RECORDS 1000
 #define MSG_BATCH_BYTES   ((size_t)4 * 1024 * 1024)
 
-/* A send, a settled claim, a step or a change of a named record. The record owns its texts. */
+/* A send, a settled claim, a step, a signal or a change of a named record. The record owns its texts. */
 typedef struct msg_record {
   bool settles;
-  /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node. */
+  /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node.
+   * A signal uses its job's topic, recipients and `exclusive`, which tell where the job is. */
   msg_message message;
   int64_t key_until_ms; /* of a send */
   msg_settle how;       /* of a settle */
@@ -23,21 +24,25 @@ typedef struct msg_record {
   int64_t keep_ms;
   msg_value result;
   int64_t settled_ms; /* The time of the settlement, by the store's clock. */
-  msg_step step;      /* Its name is NULL in the other records. */
+  msg_step step;      /* This is a step or a signal. Its name is NULL in the other records. */
 } msg_record;
 
 /* The kinds are in the order in which a transaction's records are delivered. */
 enum msg_record_kind {
   MSG_RECORD_STEP,
   MSG_RECORD_SETTLE,
+  MSG_RECORD_WAIT, /* This is a snooze that names a signal or a sleep. */
   MSG_RECORD_CHANGE,
   MSG_RECORD_SEND,
+  MSG_RECORD_SIGNAL,
   MSG_RECORD_KINDS
 };
 
 static inline enum msg_record_kind msg_record_kind(const msg_record *record) {
   if (record->step.name)
-    return MSG_RECORD_STEP;
+    return record->step.is_signal ? MSG_RECORD_SIGNAL : MSG_RECORD_STEP;
+  if (record->how.signal || record->how.sleep)
+    return MSG_RECORD_WAIT;
   return record->settles       ? MSG_RECORD_SETTLE
          : record->change.kind ? MSG_RECORD_CHANGE
                                : MSG_RECORD_SEND;
@@ -56,7 +61,7 @@ size_t msg_record_encode(const msg_record *record, void *out);
 int msg_record_decode(const void *body, size_t size, msg_record *out, msg_err *err);
 /** Reads only the id of a stored send or settlement. Returns false if the record has none. */
 bool msg_record_id(const void *body, size_t size, msg_oid *id);
-/** Reads only the job's id of a stored step. Returns false if the record is no step. */
+/** Reads only the job's id of a stored step or signal. Returns false for any other record. */
 bool msg_record_step_id(const void *body, size_t size, msg_oid *id);
 /** Tells whether a stored record is a settlement. */
 bool msg_record_settles(const void *body, size_t size);
@@ -68,7 +73,7 @@ bool msg_record_is_plain_send(const void *body, size_t size);
 /* Collects records into a unit for the store. The unit borrows from them. Start with zeroes. */
 typedef struct msg_unit_builder {
   msg_unit unit;
-  size_t put_cap, change_cap, settle_cap, item_cap, step_cap;
+  size_t put_cap, change_cap, settle_cap, item_cap, step_cap, signal_cap;
 } msg_unit_builder;
 
 int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, msg_err *err);
@@ -76,7 +81,7 @@ void msg_unit_builder_clear(msg_unit_builder *builder);
 
 /** Does the unit need a transaction, because it is more than only sends or only settlements? */
 static inline bool msg_unit_is_compound(const msg_unit *unit) {
-  return unit->step_count + unit->change_count > 0 ||
+  return unit->step_count + unit->change_count + unit->signal_count > 0 ||
          (unit->settle_count > 0 && unit->put_count > 0);
 }
 /** Returns MSG_LOCKED if a compound unit has a settlement that was not done. */

@@ -100,6 +100,21 @@ static msg_receipt *receipt_for(delivery *d, const msg_outbox_row *row, size_t m
   return receipt;
 }
 
+/* The store would drop a signal whose job it has refused, so the signal is refused with the job. */
+static int check_signal_locked(const msg_relay *r, const msg_record *record, msg_err *err) {
+  if (msg_record_kind(record) != MSG_RECORD_SIGNAL || record->step.sent_ms != 0)
+    return MSG_OK;
+  for (const msg_entry *entry = r->backlog.refused.first; entry; entry = entry->next) {
+    msg_oid id;
+    if (msg_record_id(entry->body, entry->row.size, &id) && msg_oid_cmp(&id, &record->step.id) == 0)
+      return msg_err_set(err, MSG_INVALID,
+                         "the job of the signal '%s' was refused: remove the cause of that, and "
+                         "call msg_flush()",
+                         msg_show(record->step.name).s);
+  }
+  return MSG_OK;
+}
+
 static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *d) {
   d->first = entry->row;
   msg_receipt *receipt = receipt_for(d, &entry->row, 1);
@@ -128,7 +143,8 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
       return;
     }
     msg_record *record = &d->records[d->n++];
-    if (msg_record_decode(row->body, row->size, record, &d->error) != MSG_OK)
+    if (msg_record_decode(row->body, row->size, record, &d->error) != MSG_OK ||
+        check_signal_locked(r, record, &d->error) != MSG_OK)
       return;
     bytes += row->size;
     if (msg_record_kind(record) == MSG_RECORD_SEND)

@@ -5,8 +5,10 @@
 #include "engine/outbox/channel.h"
 
 static bool is_selected(const msg_step_filter *filter, const msg_step *step) {
-  if (!step->name || !filter->id)
-    return step->name != NULL;
+  if (!step->name || step->is_signal != filter->signals)
+    return false;
+  if (!filter->id)
+    return true;
   return msg_oid_cmp(&step->id, filter->id) == 0 &&
          (!filter->name || ((step->sent_ms == filter->sent_ms || filter->sent_ms == MSG_NEVER) &&
                             strcmp(step->name, filter->name) == 0));
@@ -45,7 +47,8 @@ int msg_channel_list_steps(msg_channel *channel, const msg_step_filter *filter, 
   }
   const msg_buffer *buffer = &channel->txn->buffer;
   if (rc == MSG_OK && filter->id && filter->name) {
-    const msg_step *own = msg_buffer_find_step(buffer, channel->store, filter->id, filter->name);
+    const msg_step *own =
+        msg_buffer_find_step(buffer, channel->store, filter->id, filter->name, filter->signals);
     return own && is_selected(filter, own) ? fn(arg, own, err) : MSG_OK;
   }
   for (size_t i = 0; rc == MSG_OK && i < buffer->n; i++)
@@ -79,7 +82,7 @@ int msg_channel_check_steps(msg_channel *channel, const msg_unit *unit, msg_err 
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < unit->step_count; i++) {
     const msg_step *step = &unit->steps[i];
-    const msg_step_filter same = {&step->id, step->name, step->sent_ms, true};
+    const msg_step_filter same = {&step->id, step->name, step->sent_ms, .omits_results = true};
     msg_settle_item item = {.id = step->id, .token = step->token};
     const struct msg_unit_settle claim = {.how.allow_lapsed = step->allow_lapsed,
                                           .items = &item,

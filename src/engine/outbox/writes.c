@@ -98,6 +98,22 @@ int msg_channel_buffer_change(msg_channel *channel, const msg_change *c, msg_err
   return msg_err_nomem(err);
 }
 
+static int buffer_signal(msg_channel *channel, const msg_signal *signal, msg_err *err) {
+  msg_buffer *buffer = &channel->txn->buffer;
+  if (msg_buffer_find_step(buffer, channel->store, &signal->step.id, signal->step.name, true))
+    return MSG_OK;
+  const msg_message address = {.topic = signal->job->topic,
+                               .recipients = signal->job->recipients,
+                               .recipient_count = signal->job->recipient_count,
+                               .exclusive = true};
+  msg_write w = {.channel = channel, .store = channel->store};
+  if (msg_step_copy(&w.record.step, &signal->step, err) == MSG_OK &&
+      msg_message_copy(&w.record.message, &address) == MSG_OK)
+    return msg_buffer_add(buffer, &w, err);
+  msg_record_clear(&w.record);
+  return msg_err_nomem(err);
+}
+
 int msg_channel_discard(msg_channel *channel, int64_t file, int64_t seq, int64_t batch,
                         msg_err *err) {
   size_t first = channel->txn->buffer.n;
@@ -284,8 +300,11 @@ static int buffer_settle(msg_channel *channel, const msg_actor *actor, const msg
   m->owner = msg_strdup(actor->node);
   memcpy(m->token, claim->token, sizeof m->token);
   w.record.how.reason = msg_strdup(how->reason);
+  w.record.how.signal = msg_strdup(how->signal);
+  w.record.how.sleep = msg_strdup(how->sleep);
   if (add_run(channel->session, actor, how, item, claim, &w.record) && m->owner &&
-      (m->topic || !claim->topic) && (w.record.how.reason || !how->reason))
+      (m->topic || !claim->topic) && (w.record.how.reason || !how->reason) &&
+      (w.record.how.signal || !how->signal) && (w.record.how.sleep || !how->sleep))
     return msg_buffer_add(&channel->txn->buffer, &w, err);
   msg_record_clear(&w.record);
   return msg_err_nomem(err);
@@ -334,8 +353,10 @@ int msg_channel_write(msg_channel *channel, const msg_actor *actor, msg_unit *un
     rc = msg_channel_buffer_change(channel, &unit->changes[i], err);
   if (rc == MSG_OK)
     rc = buffer_puts(channel, unit->puts, unit->put_count, err);
+  for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++)
+    rc = buffer_signal(channel, &unit->signals[i], err);
   /* A full outbox must not keep an operator from pausing a topic, or a worker from settling. */
-  if (rc == MSG_OK && unit->put_count > 0)
+  if (rc == MSG_OK && unit->put_count + unit->signal_count > 0)
     rc = check_room(channel, actor->settings->outbox_max_bytes, err);
   return end_call(channel->txn, first, rc, err);
 }

@@ -19,6 +19,8 @@ void msg_job_status_clear(msg_job_status *status) {
   msg_free(status->error);
   msg_free(status->detail);
   msg_free(status->progress);
+  msg_free(status->signal);
+  msg_free(status->sleep);
   msg_value_clear(&status->result);
   *status = (msg_job_status){0};
 }
@@ -180,6 +182,12 @@ static int look_at_store(msg_use *u, msg_session *session, bool durable, search 
       rc = MSG_OK;
     s->out->progress = job.progress;
     job.progress = NULL;
+    if (job.state == MSG_STATE_DELAYED || job.state == MSG_STATE_BLOCKED) {
+      s->out->signal = job.signal;
+      s->out->sleep = job.sleep;
+      s->out->until_ms = job.deliver_at_ms;
+      job.signal = job.sleep = NULL;
+    }
   }
   s->out->final = live ? job.state == MSG_STATE_DEAD : s->out->state != NULL;
   msg_message_clear(&job);

@@ -9,7 +9,9 @@ typedef struct msg_job_status {
   const char *state; /* This text is static. */
   bool final;        /* The store has the job as done, dead or cancelled. */
   char *topic, *node, *error, *detail;
-  char *progress; /* This is JSON text, or NULL. */
+  char *progress;       /* This is JSON text, or NULL. */
+  char *signal, *sleep; /* One of these may name what the job waits for until until_ms. */
+  int64_t until_ms;
   int32_t attempts;
   int64_t sent_ms, started_ms, finished_ms; /* A time is 0 if it is unknown or has not come. */
   msg_value result;

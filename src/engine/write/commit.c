@@ -193,7 +193,8 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
       p->channel = w->channel;
     p->count++;
     p->bytes += w->size;
-    p->ordered = p->ordered || msg_route_is_ordered(&w->record.message) || w->settles_member;
+    p->ordered = p->ordered || msg_route_is_ordered(&w->record.message) || w->settles_member ||
+                 w->record.step.is_signal;
     p->settles = p->settles || w->record.settles;
     p->given_ids = p->given_ids || w->record.message.id_given;
     if (!msg_record_ends_hold(&w->record)) /* A discard also has to work during an outage. */
@@ -284,8 +285,8 @@ static int record(const plan *p, msg_err *err) {
   int rc = msg_backlog_clean(b, p->table, p->count + MSG_BATCH_RECORDS, err);
   /* Steps go first, because a retry needs them, and then settles, whose leases are running. Each
    * kind gets batches of its own, so that a refused send cannot hold back an ack and make its
-   * finished job run again, and so that an older version, which refuses steps and changes, holds
-   * back no job. */
+   * finished job run again, and so that an older version, which refuses the newer kinds, holds
+   * back no job. Signals go last, because their jobs may be among the sends. */
   for (unsigned kind = 0; kind < MSG_RECORD_KINDS; kind++) {
     size_t count = 0, bytes = 0;
     for (size_t i = 0; rc == MSG_OK && i < txn->buffer.n; i++) {

@@ -46,6 +46,8 @@ int msg_route_store(msg_use *u, msg_session *session, msg_unit *unit, msg_err *e
     rc = msg_unit_check_settled(unit, err);
   for (size_t i = 0; rc == MSG_OK && i < unit->change_count; i++)
     rc = store_change(u, session, &unit->changes[i], err);
+  for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++) /* These come without sends. */
+    rc = MSG_STORE(u, session, steps.signal, &unit->signals[i].step, err);
   if (rc != MSG_OK || unit->put_count == 0)
     return rc;
   rc = MSG_STORE(u, session, put, &u->actor, unit->puts, unit->put_count, err);

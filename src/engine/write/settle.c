@@ -6,6 +6,7 @@
 #include "engine/write/keep.h"
 #include "engine/write/retry.h"
 #include "engine/write/route.h"
+#include "engine/write/signals.h"
 
 static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
                           size_t n) {
@@ -21,14 +22,18 @@ static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_s
   msg_node_count(node, MSG_STAT_LATE, (int64_t)n - done);
 }
 
-static int check_settle(const msg_settle *how, msg_err *err) {
+static int check_settle(const msg_call *call, const msg_settle *how, msg_err *err) {
   if (how->verb == MSG_SETTLE_RELEASE && how->delay_ms < MSG_DELAY_REQUEUE)
     return msg_err_set(err, MSG_INVALID, "release: a delay of %lld ms is negative",
                        (long long)how->delay_ms);
   if (how->verb == MSG_SETTLE_EXTEND && how->lease_ms <= 0)
     return msg_err_set(err, MSG_INVALID, "extend: a lease of %lld ms: give 1 or more",
                        (long long)how->lease_ms);
-  return MSG_OK;
+  if (how->signal && how->sleep)
+    return msg_err_set(err, MSG_INVALID, "a snooze has both a signal and a sleep: give only one");
+  if (how->sleep)
+    return msg_step_check_name("sleep", how->sleep, MSG_STEP_NAME_MAX, err);
+  return how->signal ? msg_signal_check(call, how->signal, err) : MSG_OK;
 }
 
 static int settle_once(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
@@ -186,7 +191,7 @@ static int settle_distinct(msg_use *u, msg_call *call, const msg_settle *how,
 int msg_node_settle(msg_node *node, msg_call *call, const msg_settle *how, msg_settle_item *items,
                     size_t n, msg_err *err) {
   msg_use u;
-  int rc = check_settle(how, err);
+  int rc = check_settle(call, how, err);
   if (rc == MSG_OK && how->reason && msg_store_has(node->store, MSG_CAP_SERVER))
     rc = call->session->ops->validate_reason(call->session, how->reason, err);
   if (rc == MSG_OK)

@@ -126,11 +126,8 @@ int msg_node_list_steps(msg_node *node, const msg_call *call, msg_step_filter fi
 /* --- recording ----------------------------------------------------------------------------- */
 
 static int check_step(const msg_step *step, msg_err *err) {
-  size_t length = strlen(step->name);
-  if (length == 0 || length > MSG_STEP_NAME_MAX || !msg_utf8_valid(step->name, length))
-    return msg_err_set(err, MSG_INVALID,
-                       "'%s' is not a valid name for a step: give 1 to %d bytes of UTF-8",
-                       msg_show(step->name).s, MSG_STEP_NAME_MAX);
+  if (msg_step_check_name("step", step->name, MSG_STEP_NAME_MAX, err) != MSG_OK)
+    return MSG_INVALID;
   if (step->result.n > MSG_STEP_RESULT_MAX)
     return msg_err_set(err, MSG_TOOBIG,
                        "the result of step '%s' has %zu bytes, and the limit is %d: store it in a "
@@ -152,7 +149,7 @@ static int read_claim(const msg_use *u, msg_session *session, msg_step *step, ms
 /* Succeeds only if nothing has a step of this name, and the claim holds. A step moves from the
  * outbox to the store, so this looks there first, although it does not know sent_ms yet. */
 static int confirm_on_server(msg_channel *channel, msg_step *step, msg_err *err) {
-  const msg_step_filter named = {&step->id, step->name, MSG_NEVER, true};
+  const msg_step_filter named = {&step->id, step->name, MSG_NEVER, .omits_results = true};
   int rc = msg_channel_list_steps(channel, &named, msg_step_exists, NULL, err);
   if (rc != MSG_OK)
     return rc == MSG_EXISTS ? MSG_NOTFOUND : rc;
@@ -178,7 +175,7 @@ static int check_in_store(msg_use *u, const msg_call *call, msg_step *step, msg_
   if (rc == MSG_NOTFOUND && step->allow_lapsed &&
       (rc = msg_route_renew_lapsed(u, call, &claim, err)) == MSG_OK)
     rc = read_claim(u, call->session, step, err);
-  const msg_step_filter same = {&step->id, step->name, step->sent_ms, true};
+  const msg_step_filter same = {&step->id, step->name, step->sent_ms, .omits_results = true};
   bool unstored;
   return rc == MSG_OK ? gather(u, call, &same, msg_step_exists, NULL, &unstored, err) : rc;
 }

@@ -13,6 +13,7 @@
 #include "store/local/lifecycle/holder.h"
 #include "store/local/lifecycle/lag.h"
 #include "store/local/lifecycle/sets.h"
+#include "store/local/lifecycle/signals.h"
 #include "store/local/lifecycle/steps.h"
 #include "store/local/tables.h"
 
@@ -226,6 +227,7 @@ static const struct msg_session_ops SESSION_OPS = {
     .history.find = msg_local_history_find,
     .history.remove = msg_local_history_remove,
     .steps.list = msg_local_steps_list,
+    .steps.signal = msg_local_signal,
     .steps.put = msg_local_steps_put,
     .counters.enable = msg_local_counters_enable,
     .counters.add = msg_local_counters_add,

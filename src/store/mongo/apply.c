@@ -16,6 +16,7 @@
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/locks.h"
 #include "store/mongo/lifecycle/sets.h"
+#include "store/mongo/lifecycle/signals.h"
 #include "store/mongo/lifecycle/steps.h"
 #include "store/mongo/lifecycle/timers.h"
 #include "store/mongo/lifecycle/transaction.h"
@@ -191,6 +192,8 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
     rc = msg_mongo_records_change(t, a->unit->changes, a->unit->change_count, false, err);
   if (rc == MSG_OK && p.n > 0)
     rc = msg_mongo_put_work(t, &p, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_signals_add(t, a->unit, err);
   if (rc == MSG_OK && receipt && !t->session)
     rc = msg_mongo_outbox_receipt_write(t, receipt, err);
   a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */
@@ -253,7 +256,7 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
     writes_records = writes_records || unit->changes[i].body;
   if (rc == MSG_OK && unit->receipt && s->store->sharded && writes_records)
     rc = msg_mongo_alone(s, u, probe_records, NULL, err);
-  if (rc == MSG_OK && s->store->sharded && unit->step_count > 0)
+  if (rc == MSG_OK && s->store->sharded && unit->step_count + unit->signal_count > 0)
     rc = msg_mongo_alone(s, u, msg_mongo_steps_create, NULL, err);
   if (rc == MSG_OK && !(a->splits = msg_zalloc((unit->settle_count + 1) * sizeof *a->splits)))
     rc = msg_err_nomem(err);
@@ -277,7 +280,7 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
   msg_oid_hex(&nobody, a.nobody);
   unit->reached = false;
   if (!unit->receipt && unit->step_count + unit->settle_count + unit->change_count == 0 &&
-      unit->put_count == 1 && msg_mongo_is_plain(unit->puts[0].message))
+      unit->signal_count == 0 && unit->put_count == 1 && msg_mongo_is_plain(unit->puts[0].message))
     return put_alone(s, actor, unit, err);
   int rc = msg_mongo_compensate_before(s, unit, err);
   if (rc == MSG_OK)
@@ -352,6 +355,10 @@ int msg_mongo_undo(msg_session *base, const msg_actor *actor, msg_unit *unit, ms
 int msg_mongo_check_unit(msg_session *base, const msg_unit *unit, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   int rc = msg_mongo_check(base, unit, err);
+  if (rc == MSG_OK && unit->signal_count > 0 && !s->writes_signals) {
+    rc = run_alone(s, msg_mongo_steps_create, NULL, err);
+    s->writes_signals = rc == MSG_OK;
+  }
   if (rc != MSG_OK)
     return rc;
   msg_mongo_compensations_forget(s, unit);

@@ -4,7 +4,7 @@ Every function takes a Database first, returns plain dicts, and leaves no transa
 milliseconds since 1970. Whatever the operator can put right is an AdminError with a message of one line.
 """
 
-from .actions import Action, Selection, apply, run_schedule, select
+from .actions import Action, Selection, apply, run_schedule, select, signal
 from .database import AdminError, Database, Row, redact
 from .effects import (
     NOTES,
@@ -28,7 +28,19 @@ from .formatting import (
     parse_time,
     printable,
 )
-from .listings import DeadLetters, dead_letters, job, jobs, runs, search, searches_both, sets, step_names, steps
+from .listings import (
+    DeadLetters,
+    dead_letters,
+    job,
+    jobs,
+    runs,
+    search,
+    searches_both,
+    sets,
+    signals,
+    step_names,
+    steps,
+)
 from .overview import (
     doctor,
     lanes,
@@ -102,6 +114,8 @@ __all__ = [
     "select",
     "sentences",
     "sets",
+    "signal",
+    "signals",
     "step_names",
     "steps",
     "to_pause",

@@ -1,4 +1,4 @@
-"""Retrying and cancelling jobs in short transactions, and running a schedule now."""
+"""Retrying and cancelling jobs in short transactions, signalling one, and running a schedule now."""
 
 import json
 import sys
@@ -10,7 +10,7 @@ from graphlib import CycleError, TopologicalSorter
 from typing import Literal, NamedTuple
 
 from .database import AdminError, Database
-from .filters import Filter, job_states
+from .filters import Filter, job_id, job_states
 from .formatting import now_ms
 from .scanning import read_page, scan_jobs
 
@@ -114,3 +114,14 @@ def run_schedule(db: Database, name: str) -> None:
     """Make a schedule due, so that the next claim enqueues its job."""
     if not db.change("UPDATE msg_schedules SET next_at = ? WHERE name = ?", now_ms(), name):
         raise AdminError(f"There is no schedule named {name!r}.")
+
+
+def signal(db: Database, id: str, name: str, value: str) -> bool:
+    """Send a signal whose value is JSON text. Return False if the job has one of that name already."""
+    if not db.value("SELECT json_valid(?)", value):
+        raise AdminError('The value of the signal is not JSON. Write it as true, 7, "text" or {"by": 7}.')
+    with db.transaction():
+        is_new = not db.value("SELECT 1 FROM msg_signals WHERE id = ? AND name = ?", job_id(id), name)
+        if not db.value("SELECT msg_signal(?, ?, json(?))", job_id(id), name, value):
+            raise AdminError(f"{db.name} has no unfinished or dead job {id}, so the signal was not sent.")
+    return is_new

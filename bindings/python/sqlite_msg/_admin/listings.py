@@ -100,7 +100,7 @@ def job(db: Database, id: str) -> Row | None:
     keys += " finished_at priority deliver_at owner since until key group part_of wait_for seq sender max_attempts task"
     known = {"id": id, "state": "gone", "attempts": last.get("attempt"), **last, **(found or {}), **(live or [{}])[0]}
     row = {key: known.get(key) for key in keys.split()}
-    return {**row, "call": format_call(row), "runs": attempts}
+    return {**row, "call": format_call(row), "runs": attempts, "wait": known.get("wait")}
 
 
 def step_names(db: Database, id: str) -> list[str]:
@@ -117,6 +117,12 @@ def steps(db: Database, id: str, names: Sequence[str] | None = None, *, cut: int
     with db.optional("steps"):
         rows = [shortened(row, cut) for row in db.stream(sql, job_id(id))]
     return rows
+
+
+def signals(db: Database, id: str, *, cut: int | None = None) -> list[Row]:
+    """Return a job's signals, oldest first. They are stored with its steps, and so need the same right."""
+    sql = "SELECT name, sent_at, value, value_type FROM msg_signals WHERE id = ?"
+    return [shortened(row, cut) for row in db.optional_rows("steps", sql, job_id(id))]
 
 
 def dead_letters(db: Database, which: Filter = EVERYTHING) -> DeadLetters:

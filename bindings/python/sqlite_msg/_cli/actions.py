@@ -1,4 +1,4 @@
-"""The subcommands that change jobs and topics: `retry`, `cancel`, `pause` and `resume`."""
+"""The subcommands that change jobs and topics: `retry`, `cancel`, `signal`, `pause` and `resume`."""
 
 import argparse
 import re
@@ -83,6 +83,24 @@ def _confirmed(db: admin.Database, selection: admin.Selection, yes: bool) -> adm
         return selection
     _confirm(f"{selection.action.capitalize()} {output.counted(len(selection.jobs), 'job')}?")
     return admin.select(db, selection.action, selection.which, confirmed={job.id for job in selection.jobs})
+
+
+def add_signal_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("id", metavar="ID")
+    parser.add_argument("name", metavar="NAME")
+    parser.add_argument("value", nargs="?", default="true", metavar="JSON", help="default: true")
+    output.add_json_argument(parser)
+
+
+def signal(arguments: argparse.Namespace) -> int:
+    with open_queue(arguments, write=True) as db:
+        wait = (admin.job(db, arguments.id) or {}).get("wait") or {}
+        is_new = admin.signal(db, arguments.id, arguments.name, arguments.value)
+    summary = "Sent the signal." if is_new else "The job has this signal already, and keeps its first value."
+    print(output.as_json({"sent": is_new}) if arguments.json else summary, flush=True)
+    if wait.get("signal", arguments.name) != arguments.name:
+        output.note(f"The job still waits for the signal {wait['signal']!r}.")
+    return 0
 
 
 def pause(arguments: argparse.Namespace) -> int:

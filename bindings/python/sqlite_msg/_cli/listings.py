@@ -150,14 +150,21 @@ def show(arguments: argparse.Namespace) -> int:
             hint = "" if admin.history_is_on(db) else f" {admin.HISTORY_HINT}"
             raise admin.AdminError(f"{db.name} has no job {arguments.id}.{hint}")
         steps = admin.steps(db, job["id"], cut=None if arguments.json else _CUT)
+        signals = admin.signals(db, job["id"], cut=None if arguments.json else _CUT)
     if arguments.json:
-        print(output.as_json({**job, "steps": steps}))
+        print(output.as_json({**job, "steps": steps, "signals": signals}))
         return 0
-    _print_fields(job, "id topic task state progress call value result error attempts max_attempts priority key")
+    if wait := job["wait"]:
+        kind = "signal" if "signal" in wait else "sleep"
+        job["wait"] = f"{kind} {wait[kind]!r}, until {admin.format_time(wait['until'])}"
+    _print_fields(job, "id topic task state wait progress call value result error attempts max_attempts priority key")
     _print_fields(job, "group part_of wait_for sender sent_at deliver_at node started_at until finished_at")
     if steps:
         print("\nSteps:")
         output.print_table([_step_cells(step) for step in steps], "")
+    if signals:
+        print("\nSignals:")
+        output.print_table([_signal_cells(signal) for signal in signals], "")
     for run in job["runs"]:
         took = "" if run["duration_ms"] is None else f" after {admin.format_duration(run['duration_ms'])}"
         print(f"\nAttempt {run['attempt']}: {admin.format_value(run['outcome'])}{took}")
@@ -171,6 +178,11 @@ def _step_cells(step: admin.Row) -> output.Cells:
         "recorded": output.time_cell(step["recorded_at"]),
         "result": admin.format_value(step["result"], _CUT),
     }
+
+
+def _signal_cells(signal: admin.Row) -> output.Cells:
+    value = admin.format_value(signal["value"], _CUT)
+    return {"name": signal["name"], "sent": output.time_cell(signal["sent_at"]), "value": value}
 
 
 def _print_fields(row: admin.Row, names: str) -> None:

@@ -30,7 +30,7 @@ def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
         return _write(host, write)
     if is_async_host(host):
         raise TypeError(
-            f"This call cannot use the async {_name_of(host)}. Use `await enqueue_async(...)`, "
+            f"This call cannot use the async {_name_of(host)}. Use `await enqueue_async(...)` or `signal_async`, "
             "or make the call inside SQLAlchemy's `run_sync`."
         )
     if _is_a(host, "sqlalchemy.orm", "Session", "scoped_session"):
@@ -50,7 +50,9 @@ async def write_on_async(host: AsyncHost, write: Callable[[sqlite3.Connection], 
     """Do what write_on() does, in the thread of the host's connection."""
     if not is_async_host(host):
         raise _wrong_host(
-            host, "an AsyncSession, an AsyncConnection or an aiosqlite connection", "Otherwise use enqueue()."
+            host,
+            "an AsyncSession, an AsyncConnection or an aiosqlite connection",
+            "Otherwise use enqueue() or signal().",
         )
     return await call_async(host, lambda inner: write_on(inner, write))
 

@@ -20,6 +20,13 @@ def json_copy(value: T, what: str, advice: str = "") -> T:
     return copy
 
 
+def bind_exactly(value: object) -> tuple[str, object]:
+    """Return an SQL placeholder and a parameter that keep the type of bytes or of a checked JSON value."""
+    if isinstance(value, bool | dict | list | tuple) or (isinstance(value, int) and value.bit_length() > 63):
+        return "json(?)", json.dumps(value, ensure_ascii=False)
+    return "?", value
+
+
 def check_json(value: object, what: str, advice: str = "") -> None:
     """Raise TypeError for what JSON cannot hold or would change. This encodes nothing."""
     try:

@@ -1,4 +1,4 @@
-"""An enqueued call of a task: its status, its result, and cancelling it."""
+"""An enqueued call of a task: its status, its result, and signalling or cancelling it."""
 
 import sqlite3
 from contextlib import ExitStack, closing
@@ -7,17 +7,19 @@ from functools import cache
 from typing import Any
 
 from .._client.connection import load, query
+from .._client.hosts import AsyncHost, Host, write_on, write_on_async
+from .._client.job_signals import signal
 from .._client.options import Duration
 from .._client.results import cancel, is_id, poll_until_done, status, wait_until_done
 from .._client.shared_reader import SharedReader
 from .calls import PATTERN, keep_history
-from .database import Database
+from .database import Database, open_queue
 from .running import running
 
 
 @dataclass(frozen=True)
 class TaskJob:
-    """An enqueued call. Its methods use a connection of their own, so commit before them.
+    """An enqueued call. Its methods without `db` use a connection of their own, so commit before them.
 
     dependencies: the jobs that after() enqueued with it, in their order.
     """
@@ -46,6 +48,15 @@ class TaskJob:
         """Do what result() does without blocking the event loop. All waits of one Tasks share a connection."""
         reader = SharedReader(self._tasks, self._connect_to_read)
         return self._tasks._result_in(await poll_until_done(reader, self.id, timeout_ms))
+
+    def signal(self, db: Host, name: str, value: object = True) -> bool:
+        """Do what sqlite_msg.signal() does. Like enqueue(), this opens the tasks' queue on `db`, and needs a commit."""
+        write_on(db, lambda inner: open_queue(self._tasks, inner))
+        return signal(db, self.id, name, value)
+
+    async def signal_async(self, db: AsyncHost, name: str, value: object = True) -> bool:
+        """Do what signal() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+        return await write_on_async(db, lambda inner: self.signal(inner, name, value))
 
     def cancel(self) -> bool:
         """Cancel the job at once, and return whether it was unfinished.

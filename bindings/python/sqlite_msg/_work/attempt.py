@@ -49,6 +49,7 @@ class StepRunner(Protocol):
 
     def step(self, name: str, function: Callable[[], object]) -> Any: ...
     def sleep(self, name: str, until: Duration | date) -> Any: ...
+    def wait(self, name: str, timeout_ms: Duration | date | None) -> Any: ...
     def progress(self, value: object) -> None: ...
     def take_callback(self, callback: Callable[[], object]) -> bool: ...
     def require_none_running(self) -> None: ...
@@ -176,6 +177,13 @@ class Job(_Claimed):
         """
         return self._steps("sleep").sleep(name, until)
 
+    def wait(self, name: str, timeout_ms: Duration | date | None = None) -> Any:
+        """Return the value of the job's signal `name`, or None after the timeout. In an async handler, await this.
+
+        Until then the job is postponed as by sleep(). Every later run gets the same outcome.
+        """
+        return self._steps("wait").wait(name, timeout_ms)
+
     def progress(self, value: object) -> None:
         """Show a small JSON value in the job's status while this attempt runs. None clears it. This never waits."""
         attempt: Attempt | None = getattr(self, "_attempt", None)
@@ -222,6 +230,14 @@ class Snooze(Exception):
 
 class Reject(Exception):
     """A handler raises this to undo its writes and make its job a dead letter without another attempt."""
+
+
+class NamedSnooze(Snooze):
+    """The job waits for a signal or for the end of a sleep, which its status names."""
+
+    def __init__(self, delay_ms: int, signal: str | None = None, sleep: str | None = None) -> None:
+        super().__init__(delay_ms)
+        self.names = signal, sleep
 
 
 class NotStarted(Snooze):

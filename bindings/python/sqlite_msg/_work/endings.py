@@ -8,7 +8,7 @@ from datetime import timedelta
 from .._client import errors
 from .._client.connection import query
 from .._client.options import duration_ms
-from .attempt import Job, Outcome, Reject, Snooze, detail_of, reason_of
+from .attempt import Job, NamedSnooze, Outcome, Reject, Snooze, detail_of, reason_of
 
 _FULL_DELAY_MS = 250
 
@@ -45,7 +45,8 @@ def ending_of(
         return Ending(error, "snoozed", "SELECT msg_snooze(?1, ?3, ?2, ?4)", (error.delay_ms, error.text))
     if isinstance(error, Snooze):
         try:
-            return Ending(error, "snoozed", snooze, (_delay_ms(error),))
+            names = error.names if isinstance(error, NamedSnooze) else (None, None)
+            return Ending(error, "snoozed", "SELECT msg_snooze(?1, ?3, ?2, NULL, ?4, ?5)", (_delay_ms(error), *names))
         except (TypeError, ValueError) as invalid:
             invalid.__cause__, error = error, invalid
     elif isinstance(error, Exception) and not isinstance(error, Reject) and (cause := errors.driver_error(error)):

@@ -23,9 +23,9 @@ from typing import Any, NoReturn, TypeVar, cast
 from .._client.background import POLL_S
 from .._client.connection import ask_engine, is_temporary, query, query_messages, require_server
 from .._client.errors import BUSY, driver_error, engine_code, is_json_too_deep, result_code
-from .._client.json_values import json_copy
+from .._client.json_values import bind_exactly, json_copy
 from .._client.options import Duration, duration_ms, milliseconds
-from .attempt import Attempt, Snooze, call_callbacks, is_write_cursor, refuse_awaitable
+from .attempt import Attempt, NamedSnooze, Snooze, call_callbacks, is_write_cursor, refuse_awaitable
 from .transaction import (
     LOCKED_S,
     TAKE_WRITE_LOCK,
@@ -40,12 +40,15 @@ from .write_locks import BlockedStep
 T = TypeVar("T")
 
 _NAME_BYTES = 255
+_SIGNAL_NAME_BYTES = 200
+_NO_TIMEOUT = "36000d"  # This is close to the longest delay of a job.
 _OTHER_TRANSACTION_S = 10  # An async step waits this long for another task's transaction on its connection.
 _LOOK_UP = "SELECT result, result_type FROM msg_steps WHERE id = ? AND name = ?"
+_LOOK_UP_SIGNAL = "SELECT value, value_type FROM msg_signals WHERE id = ? AND name = ?"
 _RECORD = "INSERT INTO msg_steps(id, token, allow_lapsed, name, result) VALUES (?, ?, 1, ?, {})"
 _PROGRESS = "SELECT msg_progress(?, ?, json(?))"
 _LOST = "The job was cancelled, timed out or lost its lease before its step {!r} was recorded."
-_AWAIT = "In an async handler, write `await job.step(...)` and `await job.sleep(...)`."
+_AWAIT = "In an async handler, write `await job.step(...)` and `await job.sleep(...)`. Await job.wait() too."
 _START_TURNS = 3  # A step that was passed to create_task() or wait_for() starts within so many turns of the loop.
 
 
@@ -67,7 +70,8 @@ class _Step:
     name: str
     function: Callable[[], object]
     is_async: bool  # A coroutine has called it, so the function runs on an event loop.
-    is_sleep: bool
+    is_sleep: bool  # This is also true for a wait. The function is then ours, and returns the deadline.
+    signal: str | None = None  # The step waits for this signal.
     callbacks: list[Callable[[], object]] | None = field(default_factory=list)  # This is None after the step.
     yield_s: float = 0  # The step first leaves the write lock to other connections for this long.
     own_error: Exception | None = None  # The function or a callback has raised this, so the handler may go on.
@@ -117,12 +121,20 @@ class Steps:
 
     def sleep(self, name: str, until: Duration | date) -> Any:
         with self._failing_attempt():
-            deadline = _deadline_of(until)
+            deadline = _deadline_of("The duration of sleep()", until)
             step = self._create(name, lambda: deadline, is_sleep=True)
         return self._start(step)
 
+    def wait(self, name: str, timeout_ms: Duration | date | None) -> Any:
+        with self._failing_attempt():
+            _check_name("signal", name, _SIGNAL_NAME_BYTES)
+            deadline = _deadline_of("The timeout_ms of wait()", _NO_TIMEOUT if timeout_ms is None else timeout_ms)
+            step = self._create(f"signal:{name}:deadline", lambda: deadline, is_sleep=True)
+            step.signal = name
+        return self._start(step)
+
     def progress(self, value: object) -> None:
-        text = None if value is None else _json_text(json_copy(value, "the job's progress"))
+        text = None if value is None else json.dumps(json_copy(value, "the job's progress"), ensure_ascii=False)
         if self._is_closed:
             return
         # The engine delays its write while the calling connection has a transaction open.
@@ -178,8 +190,7 @@ class Steps:
     def _create(self, name: str, function: Callable[[], object], is_sleep: bool) -> _Step:
         if self._refusal:
             raise RuntimeError(self._refusal)
-        if not isinstance(name, str) or "\0" in name or not 1 <= len(name.encode()) <= _NAME_BYTES:
-            raise ValueError(f"The name of a step must be text of 1 to {_NAME_BYTES} bytes, not {name!r}.")
+        _check_name("step", name, _NAME_BYTES)
         self._require_attempt(name)
         if self._attempt.shares_transaction:
             self._end_attempt(RunAlone())
@@ -224,14 +235,29 @@ class Steps:
                     raise ValueError(f"The job already has a step {step.name!r}. Give the sleep a name of its own.")
                 if not step.is_sleep:
                     return self._load(step.name, step.function, result)
+                if step.signal:
+                    return await self._outcome_of_wait(step, result)
             if (left_ms := result - _now_ms()) > 0:
-                self._end_attempt(Snooze(left_ms))
+                self._end_attempt(NamedSnooze(left_ms, sleep=step.name))
             return None
         except (Exception, AttemptEnded):
             # The end of the attempt would discard the results of parallel steps, whose effects would then repeat.
             while step.is_async and any(other.is_async for other in self._running.copy()) and not self._is_closed:
                 await asyncio.sleep(POLL_S)
             raise
+
+    async def _outcome_of_wait(self, step: _Step, deadline: int) -> Any:
+        """Turn the step that has recorded the deadline into the one that records the signal's value, or None."""
+        step.name = f"signal:{step.signal}:outcome"
+        if found := await self._use_connection(step, self._begin):
+            return found[0]
+        left_ms = deadline - _now_ms()  # This precedes the read, so that a signal before the deadline counts.
+        found = await self._use_connection(step, lambda _: self._begin(step, step.signal))
+        if not found and left_ms > 0:
+            self._end_attempt(NamedSnooze(left_ms, signal=step.signal))
+        step.function = lambda: found[0] if found else None
+        with self._explaining_own_lock(step):
+            return await self._run_and_record(step)
 
     @contextmanager
     def _as_running(self, step: _Step) -> Iterator[None]:
@@ -270,8 +296,8 @@ class Steps:
         yield
         self._attempt.resume_timeout(step)
 
-    def _begin(self, step: _Step) -> list[Any]:
-        """Return a list with the step's stored result, or an empty one if its function has to run."""
+    def _begin(self, step: _Step, signal: str | None = None) -> list[Any]:
+        """Return a list with the step's stored result, or with the value of `signal`. It is empty without one."""
         if self._has_writes():
             raise RuntimeError(
                 f"The step {step.name!r} cannot begin, because the handler has uncommitted writes or an open "
@@ -279,7 +305,7 @@ class Steps:
             )
         try:
             with self._waiting_for_server(step):
-                found = self._look_up(step)
+                found = self._look_up(step, signal)
         except Exception as error:
             if is_temporary(error):
                 raise _TryAgain from error
@@ -290,8 +316,9 @@ class Steps:
                 self._refuse_open_cursor(step)
         return found
 
-    def _look_up(self, step: _Step) -> list[Any]:
-        rows = query_messages(self._connection(), _LOOK_UP, self._job.id, step.name)
+    def _look_up(self, step: _Step, signal: str | None = None) -> list[Any]:
+        sql = _LOOK_UP_SIGNAL if signal else _LOOK_UP
+        rows = query_messages(self._connection(), sql, self._job.id, signal or step.name)
         return [json.loads(result) if kind == "json" else result for result, kind in rows]
 
     async def _run_and_record(self, step: _Step) -> Any:
@@ -371,9 +398,7 @@ class Steps:
         return result
 
     def _record(self, step: _Step, result: Any) -> None:
-        placeholder = "?"
-        if isinstance(result, bool | dict | list) or (isinstance(result, int) and result.bit_length() > 63):
-            placeholder, result = "json(?)", _json_text(result)
+        placeholder, result = bind_exactly(result)
         try:
             query(self._connection(), _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
         except sqlite3.Error as error:
@@ -516,16 +541,17 @@ def _is_busy(error: BaseException | None) -> bool:
     return (cause := driver_error(error)) is not None and result_code(cause) == BUSY
 
 
-def _deadline_of(until: Duration | date) -> int:
+def _check_name(kind: str, name: object, max_bytes: int) -> None:
+    if not isinstance(name, str) or "\0" in name or not 1 <= len(name.encode()) <= max_bytes:
+        raise ValueError(f"The name of a {kind} must be text of 1 to {max_bytes} bytes, not {name!r}.")
+
+
+def _deadline_of(what: str, until: Duration | date) -> int:
     if isinstance(until, date):
         return cast(int, milliseconds("deliver_at", until))
     if (isinstance(until, timedelta) and until < timedelta()) or (isinstance(until, int | float) and until < 0):
         return _now_ms()
-    return _now_ms() + duration_ms("The duration of sleep()", milliseconds("delay_ms", until))
-
-
-def _json_text(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False)
+    return _now_ms() + duration_ms(what, milliseconds("delay_ms", until))
 
 
 def _now_ms() -> int:

@@ -9,6 +9,7 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
+from .._client.job_signals import signal
 from .._client.messages import enqueue
 from .._client.options import duration_ms
 from . import _api
@@ -62,6 +63,11 @@ class Backend(_api.BaseTaskBackend):
     def get_result(self, result_id: str) -> _api.TaskResult:
         with queue_connection(self.database) as db:
             return read_result(db, result_id, self._uncommitted)
+
+    def signal(self, result_id: str, name: str, value: object = True) -> bool:
+        """Do what sqlite_msg.signal() does in the database's current transaction, or at once if there is none."""
+        with queue_connection(self.database) as db:
+            return signal(db, result_id, name, value)
 
     def check(self, **_: object) -> Iterator[checks.CheckMessage]:
         if not apps.is_installed("sqlite_msg.django"):

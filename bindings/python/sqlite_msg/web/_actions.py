@@ -19,6 +19,7 @@ _LISTED = 10
 _NOTICES = {
     "retry": ("{jobs} queued to run again.", "No job was queued to run again."),
     "cancel": ("{jobs} cancelled.", "No job was cancelled."),
+    "signal": ("The signal was sent.", "The job has this signal already, and keeps its first value."),
     "pause": ("The topic is paused. Running jobs finish, and new ones wait.", "The topic was already paused."),
     "resume": ("The pause has ended.", "The topic was not paused."),
     "run": ("The schedule is due. Its job is enqueued when any worker next looks for work.", ""),
@@ -69,6 +70,12 @@ def change_jobs(action: admin.Action) -> ResponseReturnValue:
     selection = admin.select(db, action, which, confirmed=None if ids is None else set(map(admin.job_id, ids)))
     done, notes = admin.apply_with_notes(db, selection)
     return _done(action, done, **notes)
+
+
+@actions.post("/signal")
+def signal() -> ResponseReturnValue:
+    is_new = admin.signal(database(), _required("id"), _required("name"), request.form.get("value") or "true")
+    return _done("signal", int(is_new))
 
 
 @actions.post("/pause")

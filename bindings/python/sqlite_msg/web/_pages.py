@@ -74,7 +74,10 @@ def job(id: str) -> tuple[str, int]:
     found = admin.job(database(), id)
     attempts = _numbered(lambda _: found["runs"][::-1] if found else [])
     history_is_on = admin.history_is_on(database())
-    page = render_template("job.html", id=id, job=found, runs=attempts, history_is_on=history_is_on, **_steps(id))
+    signals = _numbered(lambda _: admin.signals(database(), id, cut=PREVIEW)[::-1], "page3")
+    page = render_template(
+        "job.html", id=id, job=found, runs=attempts, history_is_on=history_is_on, signals=signals, **_steps(id)
+    )
     return page, 200 if found or "did" in request.args else 404  # An action may just have removed the job.
 
 

@@ -8,6 +8,7 @@
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/sets.h"
+#include "store/local/lifecycle/signals.h"
 #include "store/local/lifecycle/steps.h"
 
 static const char sql_at[] =
@@ -206,6 +207,14 @@ struct getting {
   bool found;
 };
 
+/* These details must not stop a host whose authorizer does not know their table. */
+static int read_progress_or_wait(msg_local_session *s, msg_message *job, msg_err *err) {
+  int rc = job->state == MSG_STATE_DELAYED || job->state == MSG_STATE_BLOCKED
+               ? msg_local_wait_read(s, job, err)
+               : msg_local_progress_read(s, &job->id, job->token, &job->progress, err);
+  return rc == MSG_AUTH ? MSG_OK : rc;
+}
+
 static int get_work(msg_local_session *s, void *arg, msg_err *err) {
   struct getting *g = arg;
   msg_local_takers takers = {0};
@@ -217,7 +226,7 @@ static int get_work(msg_local_session *s, void *arg, msg_err *err) {
   }
   msg_local_done(s, stmt);
   msg_local_takers_clear(&takers);
-  if (g->found && (rc = msg_local_progress_read(s, g->out, err)) != MSG_OK)
+  if (g->found && (rc = read_progress_or_wait(s, g->out, err)) != MSG_OK)
     msg_message_clear(g->out);
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }

@@ -5,6 +5,7 @@
 #include "store/local/admin/redrive.h"
 #include "store/local/db/reading.h"
 #include "store/local/lifecycle/move.h"
+#include "store/local/lifecycle/signals.h"
 
 struct updating {
   const msg_oid *id;
@@ -163,6 +164,9 @@ static int update_work(msg_local_session *s, void *arg, msg_err *err) {
     rc = make_ready(s, &item, u, w->now_ms, err);
   if (rc == MSG_OK && item.state == MSG_LOCAL_READY)
     rc = msg_local_ready_remove(s, &item, err);
+  if (rc == MSG_OK && u->has_deliver_at && item.deliver_at_ms > w->now_ms &&
+      u->deliver_at_ms > w->now_ms)
+    rc = msg_local_wait_move(s, w->id, item.deliver_at_ms, u->deliver_at_ms, err);
   if (rc == MSG_OK && u->has_deliver_at)
     rc = set_deliver_at(s, &item, u->deliver_at_ms, w->now_ms, err);
   if (rc == MSG_OK && u->has_ttl)

@@ -14,6 +14,7 @@
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
 #include "store/local/lifecycle/runs.h"
+#include "store/local/lifecycle/signals.h"
 #include "store/local/lifecycle/steps.h"
 
 /* Theirs, while the lease holds: by token, else by the node's own name. (A join might scan the
@@ -100,7 +101,8 @@ static int bury(msg_local_session *s, const struct settling *w, const msg_local_
   return rc == MSG_OK ? msg_local_item_set_dead(s, item, reason, w->now_ms, err) : rc;
 }
 
-static int release(msg_local_session *s, struct settling *w, msg_local_item *item, msg_err *err) {
+static int release(msg_local_session *s, struct settling *w, const msg_oid *id,
+                   msg_local_item *item, msg_err *err) {
   static const char sql[] = "UPDATE @.msg_store_message SET reason = ?2 WHERE seq = ?1";
   const char *error = w->how->reason;
   int64_t max_attempts = item->max_attempts ? item->max_attempts : w->how->max_attempts;
@@ -123,7 +125,8 @@ static int release(msg_local_session *s, struct settling *w, msg_local_item *ite
     item->deliver_at_ms = w->now_ms;
   else if (w->how->delay_ms > 0)
     item->deliver_at_ms = msg_clock_add(w->now_ms, w->how->delay_ms);
-  return msg_local_item_free(s, item, w->now_ms, err);
+  rc = msg_local_wait_begin(s, id, item, w->how, w->now_ms, err);
+  return rc == MSG_OK ? msg_local_item_free(s, item, w->now_ms, err) : rc;
 }
 
 static int settle_owned(msg_local_session *s, struct settling *w, const msg_settle_item *named,
@@ -133,13 +136,15 @@ static int settle_owned(msg_local_session *s, struct settling *w, const msg_sett
   case MSG_SETTLE_ACK:
     rc = record(s, w, item, false, NULL, named->result, err);
     return rc == MSG_OK ? msg_local_item_drop(s, item, w->now_ms, err) : rc;
-  case MSG_SETTLE_RELEASE: return release(s, w, item, err);
+  case MSG_SETTLE_RELEASE: return release(s, w, &named->id, item, err);
   case MSG_SETTLE_REJECT: return bury(s, w, item, w->how->reason, err);
   case MSG_SETTLE_FREE:
     rc = record(s, w, item, false, MSG_RUN_FREED, NULL, err);
     return rc == MSG_OK ? msg_local_item_lapse(s, item, w->now_ms, err) : rc;
   case MSG_SETTLE_EXTEND:
-    rc = w->how->progress ? msg_local_progress_put(s, named, w->how->progress, err) : MSG_OK;
+    rc = w->how->progress
+             ? msg_local_progress_put(s, &named->id, named->token, w->how->progress, err)
+             : MSG_OK;
     return rc == MSG_OK ? extend(s, w, item, err) : rc;
   }
   return msg_err_set(err, MSG_INVALID, "unknown way to settle: %d", (int)w->how->verb);

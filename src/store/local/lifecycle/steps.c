@@ -32,6 +32,12 @@ static int create_tables(msg_local_session *s, msg_err *err) {
 
 /* --- steps --------------------------------------------------------------------------------- */
 
+/* Converts a job's timestamp to the column sent_at, or back. The column is negative for a signal,
+ * so that no version takes the row for a step of the job. */
+static int64_t convert_sent_at(int64_t value, bool is_signal) {
+  return is_signal ? -1 - value : value;
+}
+
 typedef struct listing {
   const msg_step_filter *filter;
   msg_step_fn fn;
@@ -44,11 +50,15 @@ enum { ID, SENT_AT, NAME, TOKEN, RECORDED_AT, JSON, RESULT };
 static int pass_row(const listing *l, sqlite3_stmt *row, msg_err *err) {
   const char *id = (const char *)sqlite3_column_text(row, ID);
   const char *token = (const char *)sqlite3_column_text(row, TOKEN);
-  msg_step step = {.sent_ms = sqlite3_column_int64(row, SENT_AT),
+  bool is_signal = l->filter->signals;
+  msg_step step = {.sent_ms = convert_sent_at(sqlite3_column_int64(row, SENT_AT), is_signal),
+                   .is_signal = is_signal,
                    .name = (const char *)sqlite3_column_text(row, NAME),
                    .recorded_ms = sqlite3_column_int64(row, RECORDED_AT)};
   if (!id || !token || !step.name)
     return msg_err_nomem(err);
+  if (is_signal != (token[0] == '\0'))
+    return MSG_OK;
   sqlite3_snprintf(sizeof step.token, step.token, "%s", token);
   int rc = msg_local_column_value(row, RESULT, &step.result, err);
   step.result.json = step.result.type == MSG_TEXT && sqlite3_column_int(row, JSON) != 0;
@@ -68,7 +78,7 @@ static int list_work(msg_local_session *s, void *arg, msg_err *err) {
   sqlite3_stmt *stmt = NULL;
   const char *sql = f->name ? sql_one : sql_job;
   rc = msg_local_bound(s, f->id ? sql : sql_all, &stmt, err, "diti", f->id ? f->id : &(msg_oid){0},
-                       f->sent_ms, f->name, (int64_t)f->omits_results);
+                       convert_sent_at(f->sent_ms, f->signals), f->name, (int64_t)f->omits_results);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
     rc = pass_row(l, stmt, err);
   msg_local_done(s, stmt);
@@ -81,13 +91,27 @@ int msg_local_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
                         &(listing){filter, fn, arg}, err);
 }
 
-static int put_work(msg_local_session *s, void *arg, msg_err *err) {
+static int note_found(void *found, const msg_step *step, msg_err *err) {
+  (void)step, (void)err;
+  *(bool *)found = true;
+  return MSG_OK;
+}
+
+int msg_local_steps_has_signal(msg_local_session *s, const msg_oid *id, int64_t sent_ms,
+                               const char *name, bool *out, msg_err *err) {
+  const msg_step_filter filter = {id, name, sent_ms, .omits_results = true, .signals = true};
+  *out = false;
+  return list_work(s, &(listing){&filter, note_found, out}, err);
+}
+
+int msg_local_steps_insert(msg_local_session *s, void *arg, msg_err *err) {
   static const char sql[] = "INSERT INTO @.msg_store_step VALUES(NULL, ?, ?, ?, ?, ?, ?, ?)";
   const msg_step *step = arg;
   sqlite3_stmt *stmt = NULL;
   int rc = create_tables(s, err);
   if (rc != MSG_OK ||
-      (rc = msg_local_bound(s, sql, &stmt, err, "dittii", &step->id, step->sent_ms, step->name,
+      (rc = msg_local_bound(s, sql, &stmt, err, "dittii", &step->id,
+                            convert_sent_at(step->sent_ms, step->is_signal), step->name,
                             step->token, step->recorded_ms, (int64_t)step->result.json)) != MSG_OK)
     return rc;
   int code = msg_local_bind_value(stmt, sqlite3_bind_parameter_count(stmt), &step->result);
@@ -100,33 +124,32 @@ static int put_work(msg_local_session *s, void *arg, msg_err *err) {
 }
 
 int msg_local_steps_put(msg_session *base, const msg_step *step, msg_err *err) {
-  return msg_local_quiet_write((msg_local_session *)base, "msg_steps", true, put_work, (void *)step,
-                               err);
+  return msg_local_quiet_write((msg_local_session *)base, "msg_steps", true, msg_local_steps_insert,
+                               (void *)step, err);
 }
 
 /* --- progress ------------------------------------------------------------------------------ */
 
-int msg_local_progress_put(msg_local_session *s, const msg_settle_item *claim, const char *progress,
-                           msg_err *err) {
+int msg_local_progress_put(msg_local_session *s, const msg_oid *id, const char *token,
+                           const char *value, msg_err *err) {
   static const char sql[] = "INSERT OR REPLACE INTO @.msg_store_progress VALUES(?, ?, ?)";
   int rc = create_tables(s, err);
-  return rc == MSG_OK ? msg_local_exec(s, sql, NULL, err, "dtt", &claim->id, claim->token, progress)
-                      : rc;
+  return rc == MSG_OK ? msg_local_exec(s, sql, NULL, err, "dtt", id, token, value) : rc;
 }
 
-int msg_local_progress_read(msg_local_session *s, msg_message *job, msg_err *err) {
+int msg_local_progress_read(msg_local_session *s, const msg_oid *id, const char *token, char **out,
+                            msg_err *err) {
   static const char sql[] = "SELECT value FROM @.msg_store_progress WHERE id = ?1 AND token = ?2";
   bool exists = false, nomem = false;
-  int rc = job->token[0] ? msg_local_has_table(s, "msg_store_progress", &exists, err) : MSG_OK;
+  int rc = token[0] ? msg_local_has_table(s, "msg_store_progress", &exists, err) : MSG_OK;
   if (rc != MSG_OK || !exists)
     return rc;
   sqlite3_stmt *stmt = NULL;
-  rc = msg_local_bound(s, sql, &stmt, err, "dt", &job->id, job->token);
+  rc = msg_local_bound(s, sql, &stmt, err, "dt", id, token);
   if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK)
-    job->progress = msg_local_column_dup(stmt, 0, &nomem);
+    *out = msg_local_column_dup(stmt, 0, &nomem);
   msg_local_done(s, stmt);
   if (nomem)
     return msg_err_nomem(err);
-  /* Progress must not stop a host whose authorizer does not know the table. */
-  return rc == MSG_NOTFOUND || rc == MSG_AUTH ? MSG_OK : rc;
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }

@@ -138,6 +138,8 @@ static void append_standing(const struct changing *w, bson_t *set, bool *goes_ou
   BSON_APPEND_INT64(set, "timestamp", at_ms);
   BCON_APPEND(set, "sq.sent", "{", "$ifNull", "[", BCON_UTF8("$sq.sent"), BCON_UTF8("$timestamp"),
               "]", "}");
+  if (late && (w->m.signal || w->m.sleep) && w->m.deliver_at_ms > msg_mongo_now_ms(w->s->store))
+    BSON_APPEND_INT64(set, "sq.wait.until", at_ms);
   if (!placed)
     return;
   if (late) {

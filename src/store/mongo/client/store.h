@@ -131,6 +131,7 @@ typedef struct msg_mongo_session {
   bool lean;             /* only the indexes that we need */
   char check;            /* implementation_check: 'w', 't', 'i' */
   /* the owner's */
+  bool writes_signals;  /* The user has proved the right to store signals. */
   bool changes_records; /* A commit has proved that the user may write records. */
   bool reads_receipts;  /* A probe has proved that the user may read the receipts. */
 } msg_mongo_session;

@@ -1,5 +1,6 @@
 #include "store/mongo/format/change.h"
 
+#include "base/hash.h"
 #include "model/options.h"
 #include "model/run.h"
 #include "store/mongo/format/query.h"
@@ -127,6 +128,62 @@ static void append_lapsed(bson_t *set, const char *mark) {
               "$sq.attempts", "]", "}", "$sq.lapsed", "$$REMOVE", "]", "}", "]", "}");
 }
 
+static void append_stage(bson_t *pipeline, const bson_t *set) {
+  char buffer[16];
+  const char *key;
+  bson_uint32_to_string(bson_count_keys(pipeline), &key, buffer, sizeof buffer);
+  BCON_APPEND(pipeline, key, "{", "$set", BCON_DOCUMENT(set), "}");
+}
+
+/* Hashes keep a job's list of signals within the room that MSG_MONGO_DOCUMENT_MAX leaves. */
+static int64_t signal_hash(const char *name) {
+  return (int64_t)(msg_hash_text(MSG_HASH_INIT, name) >> 1);
+}
+
+/* Adds a stage that ends the delay of a job which both has this signal and waits for it. The snooze
+ * and the signal each end with this stage, so whichever writes the document second wakes the job. */
+static void append_wake(bson_t *pipeline, const char *signal) {
+  bson_t now;
+  msg_mongo_now_expr(&now, 0);
+  bson_t *wakes = BCON_NEW("$and", "[", "{", "$in", "[", BCON_INT64(signal_hash(signal)), "{",
+                           "$ifNull", "[", "$sq.signals", "[", "]", "]", "}", "]", "}", "{", "$eq",
+                           "[", "$sq.wait.signal", "{", "$literal", BCON_UTF8(signal), "}", "]",
+                           "}", "{", "$eq", "[", "$sq.wait.until", "$timestamp", "]", "}", "{",
+                           "$in", "[", "$sq.state", "[", "delayed", "blocked", "]", "]", "}", "]");
+  bson_t *ready = BCON_NEW("$and", "[", BCON_DOCUMENT(wakes), "{", "$eq", "[", "$sq.state",
+                           "delayed", "]", "}", "]");
+  bson_t *set =
+      BCON_NEW("timestamp", "{", "$cond", "[", BCON_DOCUMENT(wakes), "{", "$toLong",
+               BCON_DOCUMENT(&now), "}", "$timestamp", "]", "}", "processed_by", "{", "$cond", "[",
+               BCON_DOCUMENT(ready), "[", "]", "$processed_by", "]", "}", "sq.state", "{", "$cond",
+               "[", BCON_DOCUMENT(ready), "$$REMOVE", "$sq.state", "]", "}", "sq.until", "{",
+               "$cond", "[", BCON_DOCUMENT(ready), "$$REMOVE", "$sq.until", "]", "}");
+  append_stage(pipeline, set);
+  bson_destroy(set);
+  bson_destroy(ready);
+  bson_destroy(wakes);
+  bson_destroy(&now);
+}
+
+/* Records what a snoozed job waits for. $mergeObjects makes this replace the earlier wait. */
+static void append_wait(bson_t *pipeline, const msg_settle *how) {
+  bson_t *set = BCON_NEW(
+      "sq.wait", "{", "$mergeObjects", "[", "{", how->signal ? "signal" : "sleep", "{", "$literal",
+      BCON_UTF8(how->signal ? how->signal : how->sleep), "}", "until", "$timestamp", "}", "]", "}");
+  append_stage(pipeline, set);
+  bson_destroy(set);
+  if (how->signal)
+    append_wake(pipeline, how->signal);
+}
+
+bson_t *msg_mongo_change_signal(const char *name) {
+  bson_t *p = BCON_NEW("0", "{", "$set", "{", "sq.signals", "{", "$setUnion", "[", "{", "$ifNull",
+                       "[", "$sq.signals", "[", "]", "]", "}", "[", BCON_INT64(signal_hash(name)),
+                       "]", "]", "}", "}", "}");
+  append_wake(p, name);
+  return p;
+}
+
 /* `limit` is an expression for the attempts at which the message dies. It is destroyed here. */
 static bson_t *end_claim(const char *mark, const msg_settle *how, bool lapses, bson_t *limit) {
   bson_t now, until, others = BSON_INITIALIZER, dead = BSON_INITIALIZER, set = BSON_INITIALIZER;
@@ -179,6 +236,8 @@ static bson_t *end_claim(const char *mark, const msg_settle *how, bool lapses, b
   BCON_APPEND(p, moves ? "4" : "3", "{", "$unset", "[", UNSET_CLAIM, BCON_UTF8("sq.dies"),
               BCON_UTF8("sq.by"), BCON_UTF8("sq.to"), "]", "}");
   append_yielding(p, moves ? "5" : "4");
+  if (delayed && (how->signal || how->sleep))
+    append_wait(p, how);
   bson_destroy(&back);
   bson_destroy(&others);
   bson_destroy(&late);

@@ -25,6 +25,8 @@ bson_t *msg_mongo_change_unclaim(const char *mark);
  *  Without a recorded limit the next claim decides. `node` is NULL in a sweep. */
 bson_t *msg_mongo_change_release(const char *mark, const msg_settle *how, const char *node,
                                  int64_t max_attempts);
+/** The job notes that it has this signal, and stops waiting for it. */
+bson_t *msg_mongo_change_signal(const char *name);
 /** The lease ends at until_ms or, if that is 0, lease_ms from now. */
 bson_t *msg_mongo_change_extend(const char *mark, const msg_settle *how);
 bson_t *msg_mongo_change_bury(const char *mark, const char *reason);

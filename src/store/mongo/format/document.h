@@ -23,6 +23,8 @@
  *   sq.mark      the call that changed it last
  *   sq.at        when it was done
  *   sq.progress, progress_token   the last progress as JSON text, and the claim that reported it
+ *   sq.signals   the hashes of the names of the job's signals
+ *   sq.wait      {signal or sleep, until}: why it is snoozed, while `until` equals `timestamp`
  * `timestamp` is the time from which it may be delivered: Java nodes count ttl from there.
  *
  * What Java nodes must not see is pre-marked: processed_by holds one name that no node can have.

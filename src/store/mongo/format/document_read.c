@@ -312,6 +312,17 @@ static bool read_dependency(const char *key, const bson_iter_t *it, msg_message 
   return true;
 }
 
+static bool read_wait(const bson_iter_t *wait, msg_message *m) {
+  bson_iter_t it;
+  if (!BSON_ITER_HOLDS_DOCUMENT(wait) || !bson_iter_recurse(wait, &it) ||
+      !bson_iter_find(&it, "until") || int_at(&it, 0) != m->deliver_at_ms)
+    return true;
+  if (bson_iter_recurse(wait, &it) && bson_iter_find(&it, "signal"))
+    return copy_text(&it, &m->signal);
+  return !bson_iter_recurse(wait, &it) || !bson_iter_find(&it, "sleep") ||
+         copy_text(&it, &m->sleep);
+}
+
 static bool read_ours(const bson_iter_t *field, msg_message *m, const char **state,
                       const char **type) {
   bson_iter_t it, lapsed;
@@ -351,6 +362,8 @@ static bool read_ours(const bson_iter_t *field, msg_message *m, const char **sta
       m->delete_at_ms = int_at(&it, m->delete_at_ms);
     else if (strcmp(key, "to") == 0)
       ok = copy_recipients(&it, m);
+    else if (strcmp(key, "wait") == 0)
+      ok = read_wait(&it, m);
     else if (strcmp(key, "progress") == 0 && BSON_ITER_HOLDS_UTF8(&it))
       progress = bson_iter_utf8(&it, NULL);
     else if (strcmp(key, "progress_token") == 0 && BSON_ITER_HOLDS_UTF8(&it))

@@ -22,10 +22,17 @@ enum {
 
 /* --- documents ----------------------------------------------------------------------------- */
 
-static bson_t *filter_of(const msg_oid *id, int64_t sent_ms, const char *name) {
+/* This follows the job's id in a key. Versions without signals sweep both kinds of documents, but
+ * list only those with a token. */
+static char separator(bool is_signal) {
+  return is_signal ? ':' : '/';
+}
+
+static bson_t *filter_of(const msg_oid *id, int64_t sent_ms, const char *name, bool is_signal) {
   char hex[MSG_OID_HEX + 1];
   msg_oid_hex(id, hex);
-  char *key = bson_strdup_printf("%s/%lld/%s", hex, (long long)sent_ms, name);
+  char *key =
+      bson_strdup_printf("%s%c%lld/%s", hex, separator(is_signal), (long long)sent_ms, name);
   bson_t *filter = BCON_NEW("_id", BCON_UTF8(key));
   bson_free(key);
   return filter;
@@ -57,11 +64,13 @@ static bool read_key(const bson_t *doc, msg_step *out) {
   memcpy(hex, key, MSG_OID_HEX);
   out->sent_ms = strtoll(key + MSG_OID_HEX + 1, &end, 10);
   out->name = end + 1;
+  out->is_signal = key[MSG_OID_HEX] == separator(true);
   return *end == '/' && msg_oid_parse(hex, &out->id);
 }
 
 typedef struct listing {
   msg_mongo_queue *queue;
+  bool signals;
   msg_step_fn fn;
   void *arg;
 } listing;
@@ -71,7 +80,7 @@ static int pass_document(void *arg, const bson_t *doc, msg_err *err) {
   const char *token = msg_mongo_get_text(doc, "token");
   msg_step step = {.recorded_ms = msg_mongo_get_int(doc, "recorded_at", 0)};
   bson_iter_t result;
-  if (!token || !*token || !read_key(doc, &step))
+  if (!token || !read_key(doc, &step) || step.is_signal != l->signals || (!*token && !l->signals))
     return MSG_OK;
   l->queue->uses_steps = true;
   (void)snprintf(step.token, sizeof step.token, "%s", token);
@@ -91,11 +100,13 @@ int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
   if (rc != MSG_OK)
     return rc;
   bson_t opts = BSON_INITIALIZER;
-  bson_t *query = filter->id && filter->name ? filter_of(filter->id, filter->sent_ms, filter->name)
-                                             : bson_new();
+  bson_t *query = filter->id && filter->name
+                      ? filter_of(filter->id, filter->sent_ms, filter->name, filter->signals)
+                      : bson_new();
   if (filter->id && !filter->name) {
-    char first[MSG_OID_HEX + 1], end[MSG_OID_HEX + 2];
-    msg_oid_hex(filter->id, first);
+    char hex[MSG_OID_HEX + 1], first[MSG_OID_HEX + 2], end[MSG_OID_HEX + 3];
+    msg_oid_hex(filter->id, hex);
+    (void)snprintf(first, sizeof first, "%s%c", hex, separator(filter->signals));
     (void)snprintf(end, sizeof end, "%s~", first);
     BCON_APPEND(query, "_id", "{", "$gt", BCON_UTF8(first), "$lt", BCON_UTF8(end), "}");
   }
@@ -103,7 +114,7 @@ int msg_mongo_steps_list(msg_session *base, const msg_step_filter *filter, msg_s
     BCON_APPEND(&opts, "projection", "{", "token", BCON_INT32(1), "recorded_at", BCON_INT32(1),
                 "}");
   rc = msg_mongo_each(&u, s->queue->steps, WHAT, query, &opts, pass_document,
-                      &(listing){s->queue, fn, arg}, err);
+                      &(listing){s->queue, filter->signals, fn, arg}, err);
   bson_destroy(query);
   bson_destroy(&opts);
   msg_mongo_give(&u);
@@ -119,7 +130,7 @@ static int add_step(msg_mongo_updates *updates, const msg_step *step, msg_err *e
   int rc = msg_mongo_append_value(doc, "result", &step->result, err);
   if (type)
     BSON_APPEND_UTF8(doc, "result_type", type);
-  bson_t *filter = filter_of(&step->id, step->sent_ms, step->name);
+  bson_t *filter = filter_of(&step->id, step->sent_ms, step->name, step->is_signal);
   bson_t *change = BCON_NEW("$setOnInsert", BCON_DOCUMENT(doc));
   if (rc == MSG_OK)
     msg_mongo_updates_add(updates, filter, change, MSG_MONGO_UPSERT);
@@ -145,7 +156,7 @@ int msg_mongo_steps_undo(msg_mongo_txn *t, void *unit, msg_err *err) {
   const msg_unit *u = unit;
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < u->step_count; i++) {
-    bson_t *filter = filter_of(&u->steps[i].id, u->steps[i].sent_ms, u->steps[i].name);
+    bson_t *filter = filter_of(&u->steps[i].id, u->steps[i].sent_ms, u->steps[i].name, false);
     BSON_APPEND_UTF8(filter, "token", u->steps[i].token);
     rc = msg_mongo_txn_delete(t, t->s->queue->steps, WHAT, filter, NULL, err);
     bson_destroy(filter);

@@ -1,0 +1,57 @@
+#include "store/mongo/lifecycle/signals.h"
+
+#include "store/mongo/catalog/place.h"
+#include "store/mongo/client/pool.h"
+#include "store/mongo/format/change.h"
+#include "store/mongo/lifecycle/steps.h"
+
+#define WHAT "msg_signal"
+
+typedef struct delivery {
+  msg_step signal;
+  bool has_job;
+} delivery;
+
+/* A job with another timestamp only reuses the id. One that was sent together with its signal got
+ * its timestamp when it was stored. */
+static int note_job(void *arg, const bson_t *doc, msg_err *err) {
+  delivery *d = arg;
+  (void)err;
+  int64_t sent_ms = msg_mongo_get_int(doc, "sq.sent", msg_mongo_get_int(doc, "timestamp", 0));
+  if (d->signal.sent_ms == 0)
+    d->signal.sent_ms = sent_ms;
+  d->has_job = d->signal.sent_ms == sent_ms;
+  return MSG_OK;
+}
+
+static int deliver_in(msg_mongo_txn *t, const char *collection, delivery *d, msg_err *err) {
+  bson_t filter = BSON_INITIALIZER, *change = msg_mongo_change_signal(d->signal.name);
+  bson_t *opts =
+      BCON_NEW("projection", "{", "timestamp", BCON_INT32(1), "sq.sent", BCON_INT32(1), "}");
+  msg_mongo_append_oid(&filter, "_id", &d->signal.id);
+  int rc = msg_mongo_txn_each(t, collection, WHAT, &filter, opts, note_job, d, err);
+  if (rc == MSG_OK && d->has_job)
+    rc = msg_mongo_txn_update(t, collection, WHAT, &filter, change, NULL, err);
+  if (rc == MSG_OK && d->has_job)
+    rc = msg_mongo_steps_add(t, &(msg_unit){.steps = &d->signal, .step_count = 1}, err);
+  bson_destroy(opts);
+  bson_destroy(change);
+  bson_destroy(&filter);
+  return rc;
+}
+
+int msg_mongo_signals_add(msg_mongo_txn *t, const msg_unit *unit, msg_err *err) {
+  enum { PROGRESS = 100 }; /* The timeout starts again after so many signals. */
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++) {
+    delivery d = {.signal = unit->signals[i].step};
+    msg_mongo_places places = {0};
+    rc = msg_mongo_places_ever(t->s, unit->signals[i].job, &places, err);
+    for (size_t k = 0; rc == MSG_OK && !d.has_job && k < places.n; k++)
+      rc = deliver_in(t, places.at[k]->at.messages, &d, err);
+    msg_mongo_places_clear(&places);
+    if (rc == MSG_OK && (i + 1) % PROGRESS == 0)
+      msg_mongo_restart_timeout(t->s, t->u);
+  }
+  return rc;
+}
