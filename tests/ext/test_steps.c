@@ -1,4 +1,4 @@
-/* test_steps.c - steps and progress when an allocation fails. */
+/* test_steps.c - steps, signals and progress when an allocation fails. */
 /* test-labels: slow sequential */
 #include "support/cmocka_compat.h"
 
@@ -35,9 +35,33 @@ static void a_failed_allocation_keeps_a_step_with_its_rows(void **state) {
   }
 }
 
+static void a_failed_allocation_loses_no_wake_up(void **state) {
+  (void)state;
+  bool fired = true;
+  for (long nth = 1; fired; nth++) {
+    long before = fail_alloc_live();
+    sqlite3 *db = host_open_static(":memory:");
+    char work[256];
+    host_run(db, "INSERT INTO msg_jobs(topic) VALUES ('t')");
+    const char *id = host_text(db, "SELECT quote(id) FROM msg_claim('t')");
+    (void)snprintf(work, sizeof work,
+                   "SELECT msg_snooze(%s, '1h', NULL, NULL, 'go'); SELECT msg_status(%s);"
+                   "SELECT msg_signal(%s, 'go', 'text'); SELECT * FROM msg_signals",
+                   id, id, id);
+    fail_alloc_arm(nth, false);
+    sqlite3_exec(db, work, NULL, NULL, NULL);
+    fired = fail_alloc_disarm();
+    assert_int_equal(host_int(db, "SELECT count(*) FROM msg_signals"),
+                     host_int(db, "SELECT count(*) FROM msg_jobs WHERE state = 'ready'"));
+    host_close(db);
+    assert_int_equal(fail_alloc_live(), before);
+  }
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
       cmocka_unit_test(a_failed_allocation_keeps_a_step_with_its_rows),
+      cmocka_unit_test(a_failed_allocation_loses_no_wake_up),
   };
   fail_alloc_install_sqlite();
   return cmocka_run_group_tests(tests, NULL, NULL);

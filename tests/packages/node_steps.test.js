@@ -1,4 +1,4 @@
-// job.step(), job.sleep() and job.progress() of the npm package. It runs as node.test.js does.
+// job.step(), job.sleep(), job.wait() and job.progress() of the npm package. It runs as node.test.js does.
 // The gate has no time for all of it. tests/drivers runs the rest too, by setting $MSG_SLOW_TESTS.
 "use strict";
 const assert = require("node:assert/strict");
@@ -90,6 +90,26 @@ const RESULTS = [
 ];
 
 for (const [kind, handlerOf] of Object.entries(KINDS)) {
+  test(`a wait returns its signal, and keeps a timeout: ${kind}`, async () => {
+    const id = enqueue();
+    const seen = [];
+    const handler = handlerOf(function* (job) {
+      seen.push([yield job.wait("early"), yield job.wait("late", 0)]);
+      seen.push(yield job.wait("go", "3d"));
+      yield job.sleep("rest", "1h");
+    });
+    assert.equal(msg.signal(other, id, "early", false), true);
+    await run(handler);
+    msg.signal(other, id, "late");
+    assert.equal(msg.status(other, id).wait.signal, "go");
+    const { sql, parameters } = msg.signalStatement(id, "go", { by: 7 });
+    assert.deepEqual(column(sql, ...parameters), [1]);
+    await run(handler);
+    assertErrors();
+    assert.deepEqual(seen, [[false, null], [false, null], { by: 7 }]);
+    assert.equal(msg.status(other, id).wait.sleep, "rest");
+  });
+
   test(`a result is the same on the first run and on a replay: ${kind}`, async () => {
     enqueue(2);
     const seen = [];
@@ -549,4 +569,25 @@ slowTest("with workers that are killed, each step's row is written exactly once"
   const expected = [...Array(count).keys()].flatMap((job) => [0, 1, 2, 3, 4].map((i) => `${job}.${i}`));
   assert.deepEqual([written().sort(), jobs("state")], [expected.sort(), []]);
   assert.ok(kills >= 3, `Only ${kills} workers were killed.`);
+});
+
+test("a wait ignores a signal that a transaction on its connection rolls back", async () => {
+  const id = enqueue();
+  await run(async (job) => {
+    db.exec("BEGIN IMMEDIATE");
+    msg.signal(db, id, "go");
+    const answer = job.wait("go");
+    db.exec("ROLLBACK");
+    write(await answer);
+  });
+  assertErrors();
+  assert.deepEqual([written(), msg.status(other, id).wait.signal], [[], "go"]);
+});
+
+test("a signal needs a job, and a value that is not missing", () => {
+  const id = enqueue();
+  assert.equal(msg.signal(db, "no id", "go"), false);
+  assert.throws(() => msg.signal(db, id, "go", undefined), /undefined/);
+  assert.throws(() => msg.signal(db, id, "go", null), /take for a timeout/);
+  assert.deepEqual(column("SELECT name FROM msg_signals WHERE id = ?", id), []);
 });

@@ -173,6 +173,15 @@ class Local(CommandCase):
             [("blob", {"$binary": "/w=="}, "blob"), ("long", "x" * 500, "text"), (f"text{HOSTILE}", HOSTILE, "text")],
         )
 
+    def test_a_waiting_job_is_shown_and_signalled(self):
+        id = sqlite_msg.enqueue(self.db, "t", "value")
+        column(self.db, "SELECT msg_snooze(id, '1h', token, NULL, 'go') FROM msg_claim('t')")
+        self.assertRegex(self.call("show", id), r"\nwait +signal 'go', until 20")
+        self.assertIn("not JSON", self.call("signal", id, "go", "yes", status=1))
+        self.assertIn("not sent", self.call("signal", "1" * 24, "go", status=1))
+        self.assertEqual([self.listed("signal", id, "go", value)["sent"] for value in ("[7]", "8")], [True, False])
+        self.assertRegex(self.call("show", id), r"(?s)state +ready.*Signals:\nNAME +SENT +VALUE\ngo .* \[7\]")
+
     def test_values_come_from_arguments_and_standard_input(self):
         id = self.call("enqueue", "a", "--priority", "5", "--key", "k", "--", "-007", command=WITHOUT_EXTRA).strip()
         self.assertEqual(column(self.db, "SELECT priority || key FROM msg_jobs WHERE id = ?", id), ["5k"])

@@ -135,6 +135,18 @@ class Local(Dashboard):
         self.assertEqual(["Long results are cut" in page for page in pages], [True, False, False])
         self.assertLess(len(pages[0]), 30_000)
 
+    def test_the_page_of_a_waiting_job_sends_its_signal(self):
+        id, token = self.job_with_steps({})
+        column(self.db, "SELECT msg_snooze(?, '1h', ?, NULL, ?)", id, token, name := markup("signal"))
+        waiting = self.get(f"/jobs/{id}")
+        self.assertRegex(text(waiting), r"Waits for the signal .* Until 20")
+        page = self.press(waiting, "Send signal")
+        self.assertIn("The signal was sent.", page)
+        self.assertNotIn(name, waiting + page)
+        self.assertEqual(self.db.execute("SELECT name, value FROM msg_signals").fetchall(), [(name, "true")])
+        self.assertEqual(self.state(id), "ready")
+        self.assertIn("keeps its first value", self.press(waiting, "Send signal"))
+
     def test_retrying_and_cancelling_one_job(self):
         id, other = self.dead_letter("t", "boom"), self.dead_letter("other", "boom")
         page = self.press(self.get(f"/jobs/{id}"), "Retry")

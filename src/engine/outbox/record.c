@@ -16,7 +16,8 @@ enum {
   PART_OF_TAG = 100,
   WAIT_FOR_TAG = 101,
   STEP_TAG = 110,
-  STEP_ID_TAG = 111
+  STEP_ID_TAG = 111,
+  SIGNAL_TAG = 120
 };
 
 enum type { FLAG, NUMBER, BYTES, TEXT, PAYLOAD, RECIPIENTS };
@@ -33,7 +34,7 @@ static const struct field {
   size_t offset, size;
 } FIELDS[] = {
     FIELD(SETTLES_TAG, FLAG, settles),
-    FIELD(STEP_TAG, TEXT, step.name),
+    FIELD(SIGNAL_TAG, FLAG, step.is_signal),
     FIELD(ID_TAG, BYTES, message.id),
     FIELD(3, TEXT, message.topic),
     FIELD(4, TEXT, message.msg),
@@ -94,6 +95,7 @@ static const struct field {
     FIELD(PART_OF_TAG, TEXT, message.part_of),
     FIELD(WAIT_FOR_TAG, TEXT, message.wait_for),
     FIELD(102, FLAG, message.runs_on_failure),
+    FIELD(STEP_TAG, TEXT, step.name),
     FIELD(STEP_ID_TAG, BYTES, step.id),
     FIELD(112, NUMBER, step.sent_ms),
     FIELD(113, BYTES, step.token),
@@ -103,7 +105,6 @@ static const struct field {
     FIELD(117, NUMBER, step.result.i),
     FIELD(118, NUMBER, step.result.r),
     FIELD(119, PAYLOAD, step.result.p),
-    FIELD(120, FLAG, step.is_signal),
     FIELD(121, TEXT, how.signal),
     FIELD(122, TEXT, how.sleep),
 };
@@ -299,8 +300,10 @@ bool msg_record_id(const void *body, size_t size, msg_oid *id) {
 }
 
 bool msg_record_step_id(const void *body, size_t size, msg_oid *id) {
-  const uint8_t *bytes = body; /* The name of a step is its first field. */
-  return size > 1 && bytes[1] == STEP_TAG && read_id(body, size, STEP_ID_TAG, id);
+  /* A step begins with its name. A signal must not, or older versions would read it as a step. */
+  const uint8_t *bytes = body;
+  return size > 1 && (bytes[1] == STEP_TAG || bytes[1] == SIGNAL_TAG) &&
+         read_id(body, size, STEP_ID_TAG, id);
 }
 
 bool msg_record_settles(const void *body, size_t size) {

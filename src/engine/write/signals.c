@@ -45,7 +45,7 @@ static int check_value(const char *name, const msg_value *value, msg_err *err) {
                               : value->type == MSG_REAL && !isfinite(value->r))
     return msg_err_set(err, MSG_INVALID,
                        "a worker could not store the value of the signal '%s': give a finite "
-                       "number, UTF-8 text, JSON or a blob",
+                       "number, UTF-8 text without NUL, JSON or a blob",
                        msg_show(name).s);
   return MSG_OK;
 }

@@ -199,6 +199,7 @@ class Storing(Case):
             "'go', json('null')": "take for a timeout",
             "'go', 1e999": "finite",
             "'go', CAST(x'ff' AS TEXT)": "UTF-8",
+            "'go', char(0)": "without NUL",
             "'go', zeroblob(262145)": "TOOBIG",
         }.items():
             self.assertFails(error, self.me.rows, f"SELECT msg_signal(?, {arguments})", id)

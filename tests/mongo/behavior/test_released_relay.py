@@ -103,6 +103,25 @@ class ReleasedRelay(OwnServer):
         self.assertEqual(self.db().one("SELECT msg_retry(?1, 'boom', ?2)", *job), 1)
         self.assertEqual(other.rows("SELECT name, result FROM msg_steps"), [("a", 42)])
 
+    def test_version_0_4_0_refuses_only_the_signal_and_the_wait(self):
+        other, worker = self.db(path=self.path + ".other"), self.worker()
+        waiting, done = other.enqueue("t"), other.enqueue("t")
+        [[token], _] = worker.rows("SELECT token FROM msg_claim('t', 2, ?)", HOUR_MS)
+        worker.rows("BEGIN IMMEDIATE")
+        worker.rows("SELECT msg_signal(?, 'a', 'signal')", waiting)
+        worker.rows("INSERT INTO msg_steps(id, token, name, result) VALUES (?, ?, 'a', 'step')", waiting, token)
+        worker.rows("SELECT msg_snooze(?, '1h', NULL, NULL, 'a'), msg_ack(?), msg_enqueue('next', 1)", waiting, done)
+        self.kill_in_commit(worker)
+
+        released = released_worker(self, release="3d2d655")
+        self.assertEqual(released.one("SELECT msg_flush(15000)"), 2)
+        self.assertEqual((other.claim("next")["value"], other.state(done)), (1, None))
+        self.assertEqual(released.one("SELECT group_concat(result) FROM msg_steps WHERE id = ?", waiting), "step")
+        released.close()
+        self.assertEqual((self.db().one("SELECT msg_flush(15000)"), other.state(waiting)), (0, "ready"))
+        released = released_worker(self, release="3d2d655")
+        self.assertEqual(released.one("SELECT group_concat(result) FROM msg_steps"), "step")
+
     def test_version_0_4_0_delivers_steps(self):
         other = self.db(path=self.path + ".other")
         other.enqueue("t")

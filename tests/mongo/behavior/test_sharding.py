@@ -174,6 +174,14 @@ class EitherKey:
         self.assertEqual(db.rows("SELECT id, name, result FROM msg_steps"), [(job[0], "a", 1)])
         self.assertEqual(db.one("SELECT msg_cancel(?)", job[0]), 1)
 
+    def test_a_signal_wakes_a_job_on_another_shard(self):
+        db = self.node()
+        id = db.enqueue(RIGHT)
+        db.rows("SELECT msg_snooze(id, '1h', token, NULL, 'go') FROM msg_claim(?)", RIGHT)
+        self.assertEqual(db.one("SELECT msg_signal(?, 'go', 7)", id), 1)
+        self.assertEqual((db.state(id), db.column("SELECT value FROM msg_signals")), ("ready", [7]))
+        self.assertEqual(db.one("SELECT msg_cancel(?)", id), 1)
+
     def test_a_job_waits_for_members_on_both_shards(self):
         db, worker = self.node(offline=True), self.node()
         db.rows("BEGIN")

@@ -41,6 +41,20 @@ class Standalone(OwnServer):
         self.assertEqual(n.state(n.enqueue("t", **options)), "ready")
         self.assertFails("EXISTS", lambda: n.enqueue("t", **options))
 
+    def test_signals_are_refused_but_a_sleep_has_its_name(self):
+        n = self.db("a")
+        id = n.enqueue("t")
+        n.claim("t")
+        for sql in (
+            "SELECT msg_signal(?, 'go')",
+            "SELECT msg_snooze(?, '1h', NULL, NULL, 'go')",
+            "SELECT * FROM msg_signals WHERE id = ? AND name = 'go'",
+        ):
+            self.assertFails("UNSUPPORTED: signals need a server with transactions", n.rows, sql, id)
+        self.assertEqual(n.rows("SELECT * FROM msg_signals WHERE id = ?", id), [])
+        n.rows("SELECT msg_snooze(?, '1h', NULL, NULL, NULL, 'rest')", id)
+        self.assertEqual(n.one("SELECT msg_status(?) ->> '$.wait.sleep'", id), "rest")
+
     def test_claim_ack_reject_redrive(self):
         n = self.db("a")
         n.enqueue("t", "work")

@@ -71,6 +71,14 @@ class PoppyDb(Case):
         n.rows(two)
         self.assertEqual(len(self.find()), 6)
 
+    def test_groups_take_turns_and_a_sleep_has_its_name(self):
+        n = self.node()
+        n.rows("INSERT INTO msg_policies(topic, fair_groups) VALUES ('t', 1)")
+        last = [n.enqueue("t", group=group) for group in "aab"][-1]
+        n.rows("SELECT msg_ack(id, token) FROM msg_claim('t')")
+        n.rows("SELECT msg_snooze(id, '1h', token, NULL, NULL, 'rest') FROM msg_claim('t')")
+        self.assertEqual(n.one("SELECT msg_status(?) ->> '$.wait.sleep'", last), "rest")
+
     def test_senders_begin_a_group_together(self):
         """One message becomes the head. There is no transaction to run again for the others."""
         nodes, groups = [self.node() for _ in range(3)], 20

@@ -46,6 +46,15 @@ class Cases:
             self.assertEqual((drain(), Note.objects.count()), (2, 4))
         self.assertEqual(tasks.in_steps.get_result(results[0].id).return_value, ["sync", "sync again"])
 
+    def test_signals(self):
+        result = tasks.wait_for_approval.enqueue()
+        for rolls_back in True, False:
+            self.assertEqual(drain(), 0)
+            with transaction.atomic():
+                self.assertTrue(result.task.get_backend().signal(result.id, "approval", [rolls_back]))
+                transaction.set_rollback(rolls_back)
+        self.assertEqual((drain(), result.task.get_result(result.id).return_value), (1, [False]))
+
     def test_complete_and_callbacks_in_blocks(self):
         results = [tasks.complete.enqueue(how) for how in ("plain", "fails later", "outside", "rolled back")]
         tasks.note_in_blocks.enqueue()

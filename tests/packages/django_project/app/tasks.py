@@ -193,6 +193,11 @@ def in_steps(duration):
 
 
 @task
+def wait_for_approval():
+    return current_job().wait("approval", "3d")
+
+
+@task
 def step_in_block():
     with suppress(RuntimeError), transaction.atomic(using="other"):
         current_job().step("in a block", note_in_step, "refused")
