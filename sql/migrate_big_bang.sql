@@ -18,7 +18,7 @@
 --
 -- Jobs with part_of or wait_for stay on the old side, and so do their FIFO groups, because a set cannot span two queues. They count
 -- as left, and a row before the summary reports them. Let workers finish them there. The same holds for jobs that have
--- steps, which would repeat those steps on the new side.
+-- steps or signals, because a copy on the new side has none.
 .bail on
 .timeout 10000
 -- A job that moves is not cancelled. The WHERE keeps the statement from printing a row.

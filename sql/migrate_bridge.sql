@@ -15,7 +15,7 @@
 -- on the old side, then due. Within a group the order holds on the new side; while workers of both sides take from one group
 -- there is no order between them. What is delayed, dead or claimed stays until it is ready, or the last step comes.
 -- Jobs with part_of or wait_for stay on the old side, because a set cannot span two queues. A pass prints their number when it has
--- changed. Jobs with steps stay too, because they would repeat those. Keep workers on the old side until they are done.
+-- changed. Jobs with steps or signals stay too, because a copy has none. Keep workers on the old side until they are done.
 -- Broadcasts go both ways, directs and answers to where their recipient is, each once, as the same message (id, sender and
 -- times): so nobody gets one twice, and what was asked on one side is answered from the other. Who has seen what is told to
 -- the other side with every pass: a node that moves under its own name stays away for one pass.

@@ -49,6 +49,9 @@ function completeStatement({ id, token }, result) {
  */
 function signalStatement(id, name, ...value) {
   if (typeof id !== "string") throw new TypeError("The id of a signal's job must be a string.");
+  if (value.length > 0 && (value[0] === undefined || Number.isNaN(value[0]))) {
+    throw new TypeError(`The value of signal '${name}' is ${value[0]}. Give another, or leave it out to send true.`);
+  }
   const [expression, parameter] = bindForOrm(value.length > 0 ? value[0] : true, `the value of signal '${name}'`);
   const sql = `SELECT msg_signal(?, ?, ${expression}) AS accepted`;
   return statementOf(sql, [ID.test(id) ? id : null, name, parameter]);

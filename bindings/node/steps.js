@@ -65,6 +65,8 @@ class Steps {
   #failures = [];
   /** @type {{error: unknown} | undefined} The attempt ends with this error, even if the handler catches it. */
   #ending;
+  /** @type {Map<string, unknown>} What job.wait() has returned for each signal. */
+  #waits = new Map();
   #onStepEnd = () => {};
 
   /**
@@ -112,10 +114,22 @@ class Steps {
    */
   wait(signal, timeoutMs) {
     this.#guard(() => checkName(signal, "wait", MAX_SIGNAL_NAME_BYTES));
+    if (this.#waits.has(signal)) {
+      throw this.#end(new Error(`The job has already waited for '${signal}'. In a loop, put the round into the name.`));
+    }
     const deadline = this.#storeDeadline(`signal:${signal}:deadline`, timeoutMs ?? NO_TIMEOUT, "Wait");
+    this.#waits.set(signal, this.#outcomeOfWait(signal, deadline));
+    return this.#waits.get(signal);
+  }
+
+  /**
+   * @param {string} signal
+   * @param {number} deadline
+   */
+  #outcomeOfWait(signal, deadline) {
     const name = `signal:${signal}:outcome`;
     const stored = this.#guard(() => this.#lookUp(name));
-    if (stored) return this.#attempt.transaction ? stored.result : Promise.resolve(stored.result);
+    if (stored) return this.#attempt.transaction ? stored.result : StepPromise.resolve(stored.result);
     const outcome = () => {
       const isOver = deadline <= Date.now();
       const found = this.#guard(() => this.#lookUp(signal, LOOK_UP_SIGNAL));
@@ -186,7 +200,21 @@ class Steps {
 
   #endIfFailureIsUnseen() {
     const unseen = this.#failures.find(({ promise }) => !promise.isAwaited);
-    if (unseen) this.#end(unseen.error);
+    const error = unseen ? unseen.error : this.#errorOfSkippedWait();
+    if (unseen || error) this.#end(error);
+  }
+
+  /**
+   * A promise is truthy, so a missing await would approve anything. The first wait of a race is not
+   * awaited either, because the next one throws before the race begins.
+   */
+  #errorOfSkippedWait() {
+    const [signal] = [...this.#waits].find(([, wait]) => wait instanceof StepPromise && !wait.isAwaited) ?? [];
+    if (!signal) return undefined;
+    return new TypeError(
+      `The wait for '${signal}' was not awaited, or ran beside another wait or a sleep. Await one after the other. ` +
+        "For either of two events, use one name with two values, or the timeout.",
+    );
   }
 
   /**
@@ -334,6 +362,8 @@ class Steps {
       throw new Error(`The connection has a transaction or an iterator open. End it before step '${name}'.`);
     }
     if (!mayBeStored) return undefined;
+    const skipped = this.#errorOfSkippedWait();
+    if (skipped) throw skipped;
     const lookUp = () => access.read(LOOK_UP, this.#attempt.job.id, name);
     const rows = await this.#attempt.withoutTimeout(() => access.persist(lookUp));
     if (!rows) throw new Snooze(0); // The worker was stopped during an outage.

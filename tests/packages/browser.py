@@ -95,6 +95,16 @@ class Local(WebCase):
         self.assertEqual(self.state(id), "done")
         self.assertEqual(self.browser.get_log("browser"), [])
 
+    def test_the_value_of_a_signal_outlasts_the_updates_and_is_sent(self):
+        id, token = self.job_with_steps({})
+        self.db.execute("SELECT msg_snooze(?, '3d', ?, NULL, 'approval')", [id, token]).fetchall()
+        self.open(f"jobs/{id}")
+        self.browser.find_element(By.NAME, "value").send_keys('{"by":7}')
+        self.let_updates_pass()
+        self.control("Send signal").click()
+        until(lambda: self.shows("The signal was sent."))
+        self.assertEqual(self.db.execute("SELECT value FROM msg_signals").fetchall(), [('{"by":7}',)])
+
     def test_the_keyboard_confirms_a_change_of_many_jobs(self):
         ids = [self.dead_letter(markup("topic"), markup("error")) for _ in range(3)]
         self.open("dead")

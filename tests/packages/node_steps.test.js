@@ -584,6 +584,32 @@ test("a wait ignores a signal that a transaction on its connection rolls back", 
   assert.deepEqual([written(), msg.status(other, id).wait.signal], [[], "go"]);
 });
 
+test("a wait that is not awaited, raced or repeated fails its job", async () => {
+  const handlers = [
+    async (job) => job.wait("go") && (await job.step("pay", async () => write("paid"))),
+    async (job) => job.wait("go") && (() => write("paid")),
+    async (job) => Promise.race([job.wait("go"), job.wait("never")]),
+    async (job) => Promise.race([job.wait("go"), job.sleep("timer", "1h")]),
+    async (job) => [await job.wait("go"), await job.wait("go")],
+  ];
+  for (const handler of handlers) {
+    msg.signal(db, enqueue(2), "go", false);
+    await run(handler);
+  }
+  assertErrors(...Array(8).fill(/'go' was not awaited/), /already waited/, /already waited/);
+  assert.deepEqual(written(), []);
+});
+
+test("a wait may run beside a step", async () => {
+  const id = enqueue();
+  const handler = async (job) => write(String(await Promise.all([job.step("a", async () => 1), job.wait("go")])));
+  await run(handler);
+  msg.signal(db, id, "go", 2);
+  await run(handler);
+  assertErrors();
+  assert.deepEqual(written(), ["1,2"]);
+});
+
 test("a signal needs a job, and a value that is not missing", () => {
   const id = enqueue();
   assert.equal(msg.signal(db, "no id", "go"), false);

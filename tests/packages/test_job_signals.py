@@ -72,12 +72,12 @@ class Local(Queue):
         self.worker(handler).run()
         self.assertEqual(seen, [None, None])
 
-    def test_parallel_waits_get_their_values_unchanged_on_every_run(self):
+    def test_async_waits_get_their_values_unchanged_on_every_run(self):
         values, seen = [value for value in UNCHANGED if value not in (None, "ü\0x")], []
 
         async def handler(job):
-            seen.append(await asyncio.gather(*(job.wait(str(n)) for n in range(len(values)))))
-            await job.wait("end")
+            seen.append([await job.wait(str(n)) for n in range(len(values))])
+            await asyncio.gather(job.wait("end"), job.step("beside", int))
 
         [id] = self.enqueue(0)
         for signals in [], enumerate(values), [("end", 1)]:
@@ -92,8 +92,18 @@ class Local(Queue):
         id, *_ = self.enqueue(0, 1, 2)
         self.assertRaisesRegex(sqlite3.Error, "take for a timeout", msg.signal, self.other, id, "a", None)
         self.assertRaisesRegex(TypeError, "JSON cannot hold", msg.signal, self.other, id, "a", {1})
+        self.assertRaisesRegex(TypeError, "id as text", msg.signal, self.other, None, "a")
         self.worker(lambda job: handlers[job.value](job)).run()
         self.assert_failed({0: "1 to 200 bytes", 1: "timeout_ms of wait", 2: "already"})
+
+    def test_a_wait_that_is_raced_or_not_awaited_fails_its_job(self):
+        async def handler(job):
+            with closing(job.wait("a")):
+                [lambda: job.wait("b"), lambda: job.sleep("b", 1), lambda: job.complete(self.db)][job.value]()
+
+        self.enqueue(0, 1, 2)
+        asyncio.run(self.worker(handler).run_async())
+        self.assert_failed({0: "beside another wait", 1: "beside another wait", 2: "came before the wait"})
 
     def test_a_task_gets_a_signal_from_an_async_session(self):
         from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine

@@ -139,7 +139,7 @@ class Local(Dashboard):
         id, token = self.job_with_steps({})
         column(self.db, "SELECT msg_snooze(?, '1h', ?, NULL, ?)", id, token, name := markup("signal"))
         waiting = self.get(f"/jobs/{id}")
-        self.assertRegex(text(waiting), r"Waits for the signal .* Until 20")
+        self.assertRegex(text(waiting), r"Waits for the signal.* Until ?20")
         page = self.press(waiting, "Send signal")
         self.assertIn("The signal was sent.", page)
         self.assertNotIn(name, waiting + page)

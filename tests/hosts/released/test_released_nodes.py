@@ -270,7 +270,7 @@ class MixedVersionsWithSteps(MixedVersionsWithWorkflows):
 
 @support.fresh_database
 class NewerFeatures(support.Case):
-    """A node of version 0.2.0 leaves alone what it does not know."""
+    """A released node leaves alone what it does not know."""
 
     def test_a_released_node_does_not_claim_a_waiting_job(self):
         new, old = self.worker("a"), released_worker(self, "b", release="e213b4c")
@@ -290,6 +290,19 @@ class NewerFeatures(support.Case):
         while len(values) < 3 and (jobs := claim(new, "t", 10)):
             values += [job["value"] for job in jobs]
         self.assertCountEqual(values, [1, 2, 3])
+
+    def test_version_0_4_0_sees_no_signal_and_its_backoff_is_no_wait(self):
+        new, old = self.worker("a"), released_worker(self, "b", release="3d2d655")
+        new.rows("INSERT INTO msg_policies(topic, fair_groups) VALUES ('t', 1)")
+        job = new.one("SELECT msg_enqueue('t', 1, json_object('group', 'g'))")
+        claim(new, "t")
+        new.rows("SELECT msg_snooze(?1, '1h', NULL, NULL, 'go'), msg_signal(?1, 'other')", job)
+        old.rows("UPDATE msg_jobs SET state = 'ready'")
+        claim(old, "t")
+        self.assertEqual(old.rows("SELECT * FROM msg_steps"), [])
+        self.assertEqual(old.one("SELECT msg_release(?, NULL, '2h')", job), 1)
+        self.assertEqual(new.one("SELECT msg_signal(?, 'go')", job), 1)
+        self.assertEqual(new.one("SELECT msg_status(?) ->> 'state'", job), "delayed")
 
     def test_a_released_node_leaves_a_schedule_with_newer_syntax_to_the_others(self):
         new, old = self.worker("a"), released_worker(self, "b", release="e213b4c")

@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 from app import tasks
 from app.models import Note
+from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import IntegrityError, connection, transaction
@@ -51,7 +52,7 @@ class Cases:
         for rolls_back in True, False:
             self.assertEqual(drain(), 0)
             with transaction.atomic():
-                self.assertTrue(result.task.get_backend().signal(result.id, "approval", [rolls_back]))
+                self.assertTrue(async_to_sync(result.task.get_backend().asignal)(result.id, "approval", [rolls_back]))
                 transaction.set_rollback(rolls_back)
         self.assertEqual((drain(), result.task.get_result(result.id).return_value), (1, [False]))
 

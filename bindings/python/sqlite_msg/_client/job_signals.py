@@ -13,6 +13,8 @@ def signal(db: Host, id: str, name: str, value: object = True) -> bool:
 
     Return False if the job is done, cancelled or unknown. Of several signals with one name, the first counts.
     """
+    if not isinstance(id, str):
+        raise TypeError(f"signal() needs the job's id as text, not {type(id).__name__}.")
     if not isinstance(value, bytes | bytearray):
         check_json(value, f"the value of the signal {name!r}")
     placeholder, parameter = bind_exactly(value)

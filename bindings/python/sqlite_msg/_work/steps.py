@@ -129,8 +129,7 @@ class Steps:
         with self._failing_attempt():
             _check_name("signal", name, _SIGNAL_NAME_BYTES)
             deadline = _deadline_of("The timeout_ms of wait()", _NO_TIMEOUT if timeout_ms is None else timeout_ms)
-            step = self._create(f"signal:{name}:deadline", lambda: deadline, is_sleep=True)
-            step.signal = name
+            step = self._create(f"signal:{name}:deadline", lambda: deadline, is_sleep=True, signal=name)
         return self._start(step)
 
     def progress(self, value: object) -> None:
@@ -161,6 +160,8 @@ class Steps:
             self._end_attempt(RunAlone())
         if running := [step.name for step in self._running.copy()]:
             raise RuntimeError(f"job.complete() cannot run inside or beside the step {running[0]!r}. Call it last.")
+        if waits := [step.signal for step in self._unstarted.copy() if step.signal]:
+            self._end_attempt(RuntimeError(f"job.complete() came before the wait for {waits[0]!r}. {_AWAIT}"))
 
     def close(self, error: BaseException | None) -> None:
         """Note that the handler has returned or raised `error`, and raise if a step has decided otherwise."""
@@ -187,7 +188,7 @@ class Steps:
                 self._ending = self._ending or error
             raise
 
-    def _create(self, name: str, function: Callable[[], object], is_sleep: bool) -> _Step:
+    def _create(self, name: str, function: Callable[[], object], is_sleep: bool, signal: str | None = None) -> _Step:
         if self._refusal:
             raise RuntimeError(self._refusal)
         _check_name("step", name, _NAME_BYTES)
@@ -200,9 +201,23 @@ class Steps:
                 "Call one after the other."
             )
             raise outer.refusal
+        if signal and name in self._runs:
+            raise ValueError(f"This attempt has already waited for {signal!r}. In a loop, put the round into the name.")
         if name in self._runs:
             raise ValueError(f"This attempt has already used the step name {name!r}. Give each step its own name.")
-        return _Step(self, name, function, self._attempt.is_in_coroutine(), is_sleep)
+        step = _Step(self, name, function, self._attempt.is_in_coroutine(), is_sleep, signal)
+        if step.is_async and is_sleep:
+            self._refuse_parallel_wait(step)
+        return step
+
+    def _refuse_parallel_wait(self, step: _Step) -> None:
+        """A job wakes for one name only, so a race of a wait with another one or with a sleep would never end."""
+        for other, task in self._unstarted.items():
+            if other.is_sleep and task is asyncio.current_task() and (signal := step.signal or other.signal):
+                raise RuntimeError(
+                    f"The wait for {signal!r} cannot run beside another wait or a sleep. Await one after the other. "
+                    "For either of two events, use one name with two values, or timeout_ms."
+                )
 
     def _start(self, step: _Step) -> Any:
         run = self._runs[step.name] = self._run(step)

@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -68,6 +69,9 @@ class Backend(_api.BaseTaskBackend):
         """Do what sqlite_msg.signal() does in the database's current transaction, or at once if there is none."""
         with queue_connection(self.database) as db:
             return signal(db, result_id, name, value)
+
+    async def asignal(self, result_id: str, name: str, value: object = True) -> bool:
+        return bool(await sync_to_async(self.signal)(result_id, name, value))
 
     def check(self, **_: object) -> Iterator[checks.CheckMessage]:
         if not apps.is_installed("sqlite_msg.django"):
