@@ -151,6 +151,13 @@ class Storing(Case):
             self.assertEqual(self.signals(ids[0]), [(begin, 1)])
             self.assertIn((begin, 1), self.signals(first))
 
+    def test_a_job_keeps_a_signal_that_came_while_it_was_blocked(self):
+        first = self.start(group="g", part_of="s")
+        ids = [self.me.enqueue("t", group="g"), self.me.enqueue("t", wait_for="s")]
+        self.assertEqual([(self.signal(id), *self.state(id)) for id in ids], [(1, "blocked", None)] * 2)
+        self.me.rows("SELECT msg_ack(?, ?)", *first)
+        self.assertEqual([self.signals(self.claim()[0]) for _ in ids], [[("go", 1)]] * 2)
+
     def test_signals_and_steps_have_separate_names(self):
         id, token = self.start()
         self.other.rows("BEGIN")
