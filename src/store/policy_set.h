@@ -1,5 +1,5 @@
 /* policy_set.h - the stored topic policies of a queue, and finding the one for a topic. The engine
- * applies them. Adapters only ask how long a topic's history is kept, and if its groups are fair. */
+ * applies them. Adapters only ask for a topic's keep_ms and fair_groups. */
 #ifndef MSG_STORE_POLICY_SET_H
 #define MSG_STORE_POLICY_SET_H
 

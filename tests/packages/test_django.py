@@ -111,7 +111,7 @@ class Local(Project):
         in_files = "for alias in DATABASES: DATABASES[alias]['TEST'] = {'NAME': f'test_{alias}.db'}"
         for flags, change in (([], ""), (["--parallel=2"], ""), (["--parallel=2"], in_files)):
             with self.subTest(flags=flags, change=change):
-                self.assertIn("Ran 10 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
+                self.assertIn("Ran 12 tests", self.manage("test", "in_tests", *flags, CHANGE_SETTINGS=change))
         self.assertEqual(column(db, "SELECT value || attempts FROM msg_jobs"), ["real0"])
         self.assertFalse((self.folder / "other.db").exists())
 

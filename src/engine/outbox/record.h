@@ -9,7 +9,7 @@
 #define MSG_BATCH_RECORDS 1000
 #define MSG_BATCH_BYTES   ((size_t)4 * 1024 * 1024)
 
-/* A send, a settled claim, a step, a signal or a change of a named record. The record owns its texts. */
+/* A send, a settled claim, a step, a signal or a change of a named record. It owns its texts. */
 typedef struct msg_record {
   bool settles;
   /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node.

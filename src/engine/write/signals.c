@@ -1,6 +1,6 @@
 #include "engine/write/signals.h"
 
-#include <math.h>
+#include <float.h>
 #include <string.h>
 
 #include "engine/dispatch/handoff.h"
@@ -41,8 +41,9 @@ static int check_value(const char *name, const msg_value *value, msg_err *err) {
                        "the value of the signal '%s' has %zu bytes, and the limit is %d: store it "
                        "in a table or file, and send its key",
                        msg_show(name).s, value->n, MSG_SIGNAL_VALUE_MAX);
-  if (value->type == MSG_TEXT ? !msg_utf8_valid(value->p, value->n)
-                              : value->type == MSG_REAL && !isfinite(value->r))
+  if (value->type == MSG_TEXT
+          ? !msg_utf8_valid(value->p, value->n)
+          : value->type == MSG_REAL && (value->r > DBL_MAX || value->r < -DBL_MAX))
     return msg_err_set(err, MSG_INVALID,
                        "a worker could not store the value of the signal '%s': give a finite "
                        "number, UTF-8 text without NUL, JSON or a blob",
@@ -120,7 +121,7 @@ static int read_job(msg_use *u, const msg_call *call, const msg_oid *id, msg_mes
 }
 
 /* Sets signal->job if the open transaction sends the job to a server. If the server will drop that
- * send for its key, the signal gets the id of the earlier job, which a local send returns itself. */
+ * send for its key, the signal gets the id of the earlier job, which a local send returns. */
 static int find_own_send(msg_use *u, const msg_call *call, msg_signal *signal, msg_err *err) {
   msg_channel *channel = call->channel;
   const msg_write *own =

@@ -7,8 +7,8 @@
 /** Record a step in the host's transaction. This sets step->sent_ms and step->recorded_ms.
  *  Errors: MSG_LOCKED if the claim has ended; MSG_EXISTS; MSG_INVALID; MSG_TOOBIG. */
 int msg_node_add_step(msg_node *node, msg_call *call, msg_step *step, msg_err *err);
-/** List the steps or signals of unfinished and dead jobs, by job and then by time. They include those of the
- *  open transaction and of the outbox. filter.sent_ms is ignored. */
+/** List the steps or signals of unfinished and dead jobs, by job and then by time. They include
+ *  those of the open transaction and of the outbox. filter.sent_ms is ignored. */
 int msg_node_list_steps(msg_node *node, const msg_call *call, msg_step_filter filter,
                         msg_step_fn fn, void *arg, msg_err *err);
 

@@ -141,7 +141,7 @@ static int64_t signal_hash(const char *name) {
 }
 
 /* Adds a stage that ends the delay of a job which both has this signal and waits for it. The snooze
- * and the signal each end with this stage, so whichever writes the document second wakes the job. */
+ * and the signal each end with this stage, so whichever is written second wakes the job. */
 static void append_wake(bson_t *pipeline, const char *signal) {
   bson_t now;
   msg_mongo_now_expr(&now, 0);
