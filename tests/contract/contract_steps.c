@@ -151,9 +151,31 @@ static void a_signal_ends_the_wait_for_it_in_either_order(void **state) {
   msg_list_clear(&claims);
 }
 
+static void the_signal_of_a_dropped_send_goes_to_the_job_with_its_key(void **state) {
+  contract *k = *state;
+  if (k->s->ops->steps.signal || !msg_store_has(k->s->store, MSG_CAP_WHOLE))
+    skip(); /* A local send returns the id of the earlier job at once. */
+  const contract_spec spec = {.topic = "t", .exclusive = true, .key = "k"};
+  const msg_oid id = contract_put(k, k->s, &spec);
+  const msg_actor actor = contract_actor(k, "w");
+  char text[TEXT_MAX] = "";
+  msg_message dropped;
+  contract_message(&spec, &dropped);
+  msg_put put = {.message = &dropped, .key_until_ms = dropped.timestamp_ms + HOUR_MS};
+  msg_signal signal = {{dropped.id, 0, "a", true, .result = msg_value_text("x")}, &dropped};
+  msg_unit unit = {.puts = &put, .put_count = 1, .signals = &signal, .signal_count = 1};
+  OK(k->s->ops->transaction.apply(k->s, &actor, &unit, &k->err));
+  assert_true(put.existed);
+  const msg_step_filter signals = {.id = &id, .signals = true};
+  OK(k->s->ops->steps.list(k->s, &signals, append_signal, text, &k->err));
+  assert_string_equal(text, "a=x ");
+  msg_message_clear(&dropped);
+}
+
 static const struct CMUnitTest tests[] = {
     cmocka_unit_test(steps_are_listed_by_job_and_name),
     cmocka_unit_test(progress_belongs_to_one_claim),
     cmocka_unit_test(a_signal_ends_the_wait_for_it_in_either_order),
+    cmocka_unit_test(the_signal_of_a_dropped_send_goes_to_the_job_with_its_key),
 };
 const contract_group contract_steps = {"steps", tests, sizeof tests / sizeof *tests};

@@ -95,7 +95,7 @@ const msg_write *msg_buffer_find_key(const msg_buffer *buffer, const msg_store *
   if (!m->key || !buffer->cap)
     return NULL;
   const msg_write *w = *key_bucket(buffer, m->topic, m->key);
-  while (w && (w->store != store || !equals(w->record.message.key, m->key) ||
+  while (w && (w->store != store || w->record.step.name || !equals(w->record.message.key, m->key) ||
                !equals(w->record.message.topic, m->topic)))
     w = w->chain[MSG_BY_KEY];
   return w;

@@ -13,7 +13,8 @@
 typedef struct msg_record {
   bool settles;
   /* A settle uses the claim's id, topic, token and timestamp_ms. Its owner is the settling node.
-   * A signal uses its job's topic, recipients and `exclusive`, which tell where the job is. */
+   * A signal uses its job's topic, recipients and `exclusive`, which tell where the job is.
+   * If the store may drop the job's send as a duplicate, it also uses key, keeps and timestamp. */
   msg_message message;
   int64_t key_until_ms; /* of a send */
   msg_settle how;       /* of a settle */

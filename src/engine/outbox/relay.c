@@ -147,8 +147,9 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
         check_signal_locked(r, record, &d->error) != MSG_OK)
       return;
     bytes += row->size;
-    if (msg_record_kind(record) == MSG_RECORD_SEND)
-      record->key_until_ms -= msg_message_correct_times(&record->message, ahead_ms, now_ms);
+    if (msg_record_kind(record) != MSG_RECORD_SEND)
+      continue;
+    record->key_until_ms -= msg_message_correct_times(&record->message, ahead_ms, now_ms);
     if (record->message.key && record->key_until_ms < keys_until_ms)
       keys_until_ms = record->key_until_ms;
   }

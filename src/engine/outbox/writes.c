@@ -102,10 +102,15 @@ static int buffer_signal(msg_channel *channel, const msg_signal *signal, msg_err
   msg_buffer *buffer = &channel->txn->buffer;
   if (msg_buffer_find_step(buffer, channel->store, &signal->step.id, signal->step.name, true))
     return MSG_OK;
-  const msg_message address = {.topic = signal->job->topic,
-                               .recipients = signal->job->recipients,
-                               .recipient_count = signal->job->recipient_count,
-                               .exclusive = true};
+  msg_message address = {.topic = signal->job->topic,
+                         .recipients = signal->job->recipients,
+                         .recipient_count = signal->job->recipient_count,
+                         .exclusive = true};
+  if (signal->step.sent_ms == 0 && signal->job->key && !signal->job->replaces) {
+    address.key = signal->job->key;
+    address.keeps = signal->job->keeps;
+    address.timestamp_ms = signal->job->timestamp_ms;
+  }
   msg_write w = {.channel = channel, .store = channel->store};
   if (msg_step_copy(&w.record.step, &signal->step, err) == MSG_OK &&
       msg_message_copy(&w.record.message, &address) == MSG_OK)

@@ -24,6 +24,7 @@
 #include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put.h"
+#include "store/mongo/producer/put_keys.h"
 
 #define RECLAIM_MS 10000 /* the lease under which a late ack is applied */
 #define NOT_VALID  121   /* the server's DocumentValidationFailure */
@@ -171,6 +172,31 @@ static int settle_all(msg_mongo_txn *t, struct applying *a, size_t number, msg_e
   return rc;
 }
 
+/* Another sender may have stored the key of a job that was sent together with its signal. That
+ * send was then dropped as a duplicate, so the signal goes to the job that has the key. */
+static int signal_one(msg_mongo_txn *t, msg_signal signal, msg_err *err) {
+  msg_put send = {.message = signal.job};
+  bool has_job = false;
+  int rc = msg_mongo_signal_add(t, &signal, &has_job, err);
+  if (rc == MSG_OK && !has_job && signal.step.sent_ms == 0 && signal.job->key)
+    rc = msg_mongo_key_find(t, &send, err);
+  if (rc != MSG_OK || !send.existed)
+    return rc;
+  signal.step.id = send.id;
+  return msg_mongo_signal_add(t, &signal, &has_job, err);
+}
+
+static int signal_all(msg_mongo_txn *t, const msg_unit *unit, msg_err *err) {
+  enum { PROGRESS = 100 }; /* The timeout starts again after so many signals. */
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++) {
+    rc = signal_one(t, unit->signals[i], err);
+    if (rc == MSG_OK && (i + 1) % PROGRESS == 0)
+      msg_mongo_restart_timeout(t->s, t->u);
+  }
+  return rc;
+}
+
 static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
   struct applying *a = arg;
   msg_mongo_putting p = {.actor = a->actor,
@@ -193,7 +219,7 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
   if (rc == MSG_OK && p.n > 0)
     rc = msg_mongo_put_work(t, &p, err);
   if (rc == MSG_OK)
-    rc = msg_mongo_signals_add(t, a->unit, err);
+    rc = signal_all(t, a->unit, err);
   if (rc == MSG_OK && receipt && !t->session)
     rc = msg_mongo_outbox_receipt_write(t, receipt, err);
   a->worked = a->worked || rc == MSG_OK; /* An earlier run may have committed. */

@@ -69,6 +69,29 @@ class Signals(OwnServer):
         self.admin.run("admin", {"killAllSessions": []})
         self.assertEqual((worker.rows(SIGNAL, id, None), self.values(id)), ([[1, None]], [7]))
 
+    def test_a_signal_goes_to_the_job_that_takes_its_key_before_the_commit(self):
+        me = self.db()
+        for topic, options in ("window", {}), ("keep", {"on_duplicate": "keep"}):
+            me.rows("BEGIN IMMEDIATE")
+            id = me.enqueue(topic, key="k", **options)
+            for number in range(100):  # Some of these share a hash bucket with the key.
+                me.rows("SELECT msg_signal(?, ?, 7)", id, f"go{number}")
+                self.assertEqual(me.enqueue(topic, key="k", **options), id)
+            winner = self.elsewhere.enqueue(topic, key="k", **options)
+            me.rows("COMMIT")
+            self.assertEqual(me.column("SELECT id FROM msg_jobs WHERE topic = ?", topic), [winner])
+            self.assertEqual(self.values(winner), [7] * 100)
+
+    def test_a_signal_for_a_stored_job_never_goes_to_the_next_job_with_its_key(self):
+        me = self.db()
+        first = me.enqueue("t", key="k", on_duplicate="keep")
+        me.rows("BEGIN IMMEDIATE")
+        me.rows(SIGNAL, first, None)
+        self.elsewhere.rows("SELECT msg_cancel(?)", first)
+        second = self.elsewhere.enqueue("t", key="k", on_duplicate="keep")
+        me.rows("COMMIT")
+        self.assertEqual((second != first, self.values(second)), (True, []))
+
     def test_nodes_that_could_lose_a_signal_or_its_rows_are_refused(self):
         job = self.start()
         self.assertFails("UNSUPPORTED: an offline node", self.db(options={"offline": True}).rows, SIGNAL, *job)

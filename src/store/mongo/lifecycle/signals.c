@@ -1,7 +1,6 @@
 #include "store/mongo/lifecycle/signals.h"
 
 #include "store/mongo/catalog/place.h"
-#include "store/mongo/client/pool.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/lifecycle/steps.h"
 
@@ -40,18 +39,13 @@ static int deliver_in(msg_mongo_txn *t, const char *collection, delivery *d, msg
   return rc;
 }
 
-int msg_mongo_signals_add(msg_mongo_txn *t, const msg_unit *unit, msg_err *err) {
-  enum { PROGRESS = 100 }; /* The timeout starts again after so many signals. */
-  int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++) {
-    delivery d = {.signal = unit->signals[i].step};
-    msg_mongo_places places = {0};
-    rc = msg_mongo_places_ever(t->s, unit->signals[i].job, &places, err);
-    for (size_t k = 0; rc == MSG_OK && !d.has_job && k < places.n; k++)
-      rc = deliver_in(t, places.at[k]->at.messages, &d, err);
-    msg_mongo_places_clear(&places);
-    if (rc == MSG_OK && (i + 1) % PROGRESS == 0)
-      msg_mongo_restart_timeout(t->s, t->u);
-  }
+int msg_mongo_signal_add(msg_mongo_txn *t, const msg_signal *signal, bool *has_job, msg_err *err) {
+  delivery d = {.signal = signal->step};
+  msg_mongo_places places = {0};
+  int rc = msg_mongo_places_ever(t->s, signal->job, &places, err);
+  for (size_t i = 0; rc == MSG_OK && !d.has_job && i < places.n; i++)
+    rc = deliver_in(t, places.at[i]->at.messages, &d, err);
+  msg_mongo_places_clear(&places);
+  *has_job = d.has_job;
   return rc;
 }

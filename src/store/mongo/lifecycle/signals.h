@@ -4,7 +4,7 @@
 
 #include "store/mongo/client/work.h"
 
-/** Deliver the unit's signals, and skip those whose job has gone. */
-int msg_mongo_signals_add(msg_mongo_txn *t, const msg_unit *unit, msg_err *err);
+/** Deliver a signal. If the store lacks its job, nothing is written and *has_job is false. */
+int msg_mongo_signal_add(msg_mongo_txn *t, const msg_signal *signal, bool *has_job, msg_err *err);
 
 #endif

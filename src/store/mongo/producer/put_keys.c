@@ -397,8 +397,7 @@ int msg_mongo_key_abandon(msg_mongo_txn *t, const msg_message *m, msg_err *err) 
   return rc;
 }
 
-static int duplicate_work(msg_mongo_txn *t, void *arg, msg_err *err) {
-  msg_put *item = arg;
+int msg_mongo_key_find(msg_mongo_txn *t, msg_put *item, msg_err *err) {
   bool known = false, left = false;
   struct entering e = {.at = &item,
                        .known = &known,
@@ -409,6 +408,10 @@ static int duplicate_work(msg_mongo_txn *t, void *arg, msg_err *err) {
                        .offset_ms = msg_mongo_clock_offset_ms(t->s->store)};
   item->existed = false;
   return item->message->keeps ? msg_mongo_keep_find(t, &item, 1, err) : find_known(t, &e, err);
+}
+
+static int duplicate_work(msg_mongo_txn *t, void *item, msg_err *err) {
+  return msg_mongo_key_find(t, item, err);
 }
 
 int msg_mongo_find_duplicate(msg_session *base, msg_put *item, msg_err *err) {

@@ -14,6 +14,8 @@ int msg_mongo_keys_enter(msg_mongo_txn *t, msg_put *items, size_t n, msg_mongo_r
 /** Without a transaction a key is entered as `pending`, and the next send with that key stores the
  *  message if it is missing. Call this when the messages are stored. */
 int msg_mongo_keys_confirm(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *err);
+/** Sets `existed` and `id` if the item repeats an earlier send. Nothing is written. */
+int msg_mongo_key_find(msg_mongo_txn *t, msg_put *item, msg_err *err);
 /** Removes the pending key of a message whose id belongs to another message. */
 int msg_mongo_key_abandon(msg_mongo_txn *t, const msg_message *m, msg_err *err);
 
