@@ -7,6 +7,7 @@ import time
 import harness
 from harness import STATUS_TOPIC, Case, OwnServer, date, golden, java_message, long, main, now_ms, oid, support, until
 from intercept import intercepted
+from mongod_cluster import CommandError
 
 
 class Registry(Case):
@@ -246,7 +247,13 @@ class Lanes(Registry):
         return name
 
     def indexes(self, collection):
-        reply = self.admin.run(self.database, {"listIndexes": collection})
+        """A lane has no indexes for a moment if a sweeper renames it just as its owner opens."""
+        try:
+            reply = self.admin.run(self.database, {"listIndexes": collection})
+        except CommandError as error:
+            if error.code != 26:  # NamespaceNotFound
+                raise
+            return set()
         return {i["name"] for i in reply["cursor"]["firstBatch"]}
 
 
@@ -347,7 +354,7 @@ class Slow(Lanes, OwnServer):
         id = sender.send("t", "x", recipient="owner")
         self.let_rename(lane)
         self.assertEqual(owner.wait(None, 20000)["id"], id)
-        until(lambda: lane in self.collections() and "delete_at_1" in self.indexes(lane))
+        until(lambda: "delete_at_1" in self.indexes(lane))
 
     def test_by_copies_where_a_rename_replaces(self):
         """PoppyDB, as which this server poses to the sweeper: nothing is renamed to where new messages may be."""
