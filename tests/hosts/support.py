@@ -160,16 +160,27 @@ class Db:
                         yield "%s %s" % (collection, documents)
 
     def running(self, sql):
-        """Starts sql in the background. Returns once it runs, because SQLite ignores an earlier interrupt."""
-        started = threading.Event()
+        """Starts sql in the background. Returns once it runs, because SQLite ignores an earlier interrupt.
+
+        The result's event `rolled_back` is set when the call runs ROLLBACK. Another thread cannot ask
+        `in_transaction` instead, because in newer versions of SQLite that waits for the call to end.
+        """
+        started, rolled_back = threading.Event(), threading.Event()
+
+        def trace(text):
+            if text == sql:
+                started.set()
+            elif text.removeprefix("-- ") == "ROLLBACK":
+                rolled_back.set()
 
         def run():
-            self.con.set_trace_callback(lambda text: text == sql and started.set())
+            self.con.set_trace_callback(trace)
             try:
                 return self.rows(sql)
             finally:
                 self.con.set_trace_callback(None)
         background = Background(run)
+        background.rolled_back = rolled_back
         until(started.is_set)
         return background
 

@@ -113,7 +113,7 @@ class Outage(OutageCase):
         db.con.create_function("charge", 0, lambda: failures.append(self.stall("find")))
         db.enqueue("t", 1)
         running = db.running("""SELECT msg_work('t', 'SELECT charge()', '{"max": 1}')""")
-        until(lambda: failures and not db.con.in_transaction)
+        until(lambda: failures and running.rolled_back.is_set())
         self.fail_point("off")
         self.assertEqual((running.result(), len(failures)), ([(1,)], 1))
         self.assertEqual(db.rows("SELECT * FROM msg_jobs"), [])
