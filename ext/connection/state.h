@@ -30,6 +30,10 @@ struct msg_connection {
   bool evicting;           /* msg_cache_sync is deleting rows, so triggers send no notices */
   /* The xUpdate of a table with msg_table_commit is running. */
   bool table_reports_commit;
+  struct msg_restarts { /* These belong to vtab/restart.c. The times are monotonic. */
+    int count;
+    int64_t first_ms, last_ms;
+  } restarts;
   msg_opened *nodes;
   msg_opened *current;
   bool current_closed; /* by msg_close: no default is opened behind it */

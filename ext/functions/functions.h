@@ -46,6 +46,7 @@ int msg_run_doctor(msg_invocation *in, msg_err *err);
 int msg_run_send(msg_invocation *in, msg_err *err);
 int msg_run_duplicate_of(msg_invocation *in, msg_err *err);
 int msg_run_reply(msg_invocation *in, msg_err *err);
+int msg_run_call(msg_invocation *in, msg_err *err);
 int msg_run_request(msg_invocation *in, msg_err *err);
 /* cache.c */
 int msg_run_cache_invalidate(msg_invocation *in, msg_err *err);

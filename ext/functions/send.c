@@ -1,8 +1,12 @@
+#include <string.h>
+
+#include "base/str.h"
 #include "ext/connection/temp.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
 #include "ext/transaction/dispatch.h"
+#include "model/rpc.h"
 
 /* A send being made up: from arguments to a filled message. */
 struct sending {
@@ -95,6 +99,57 @@ int msg_run_request(msg_invocation *in, msg_err *err) {
   msg_list_clear(&answers);
   msg_options_clear(&s.options);
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
+}
+
+static int send_call(msg_invocation *in, struct sending *s, msg_list *answers, msg_err *err) {
+  msg_message *m = &s->options.m;
+  int rc;
+  if ((rc = msg_options_finish(&s->options, MSG_VERB_CALL, err)) != MSG_OK ||
+      (rc = msg_connection_node(in->c, s->options.node, &s->o, err)) != MSG_OK ||
+      (rc = msg_connection_waiting_call(in->c, s->o, MSG_CALL_REQUEST, &m->ttl_ms, &s->call,
+                                        err)) != MSG_OK ||
+      (rc = msg_node_fill(s->o->node, m, &s->options, err)) != MSG_OK)
+    return rc;
+  /* Receiving the answer must not lock the host's transaction, which may make further calls. */
+  if (s->call.aside)
+    s->call.session = s->call.aside;
+  s->call.aside = NULL;
+  return msg_node_request(s->o->node, &s->call, m, m->ttl_ms, 1, NULL, answers, err);
+}
+
+static int return_answer(msg_invocation *in, const msg_message *answer, msg_err *err) {
+  static const char PREFIX[] = "msg: ";
+  const char *error = msg_rpc_error(answer);
+  if (!error) {
+    msg_result_value(in->ctx, &answer->value);
+    return MSG_OK;
+  }
+  /* Programs search an error for its code, so the handler's code must not look like the call's. */
+  if (strncmp(error, PREFIX, strlen(PREFIX)) == 0)
+    error += strlen(PREFIX);
+  return msg_err_set(err, MSG_REMOTE, "the handler of '%s' failed: %s", msg_show(answer->topic).s,
+                     error);
+}
+
+int msg_run_call(msg_invocation *in, msg_err *err) {
+  if (!msg_in_has(in, 2))
+    return msg_err_set(err, MSG_INVALID, "msg_call: timeout_ms is null: give one, such as '2s'");
+  struct sending s = {0};
+  msg_list answers = MSG_LIST_INIT;
+  msg_options_init(&s.options);
+  int rc = msg_in_int(in, 2, "timeout_ms", 1, MSG_DURATION_MAX_MS, &s.options.call_timeout_ms, err);
+  if (rc == MSG_OK && (rc = read_arguments(in, 3, &s, err)) == MSG_OK &&
+      (rc = send_call(in, &s, &answers, err)) == MSG_OK)
+    rc = return_answer(in, answers.at, err);
+  if (rc == MSG_TIMEOUT || (rc == MSG_BUSY && err->retry))
+    rc = msg_err_set(
+        err, MSG_NO_ANSWER, "the call to '%s' got no answer within %lld ms%s, or raise the timeout",
+        msg_show(s.options.m.topic).s, (long long)s.options.call_timeout_ms,
+        rc == MSG_BUSY ? ", because the file stayed locked: keep transactions and handlers short"
+                       : ", but its handler may have run: check the topic's responders");
+  msg_list_clear(&answers);
+  msg_options_clear(&s.options);
+  return rc;
 }
 
 static int reply(struct sending *s, const msg_oid *id, const msg_value *value, msg_oid *answer,

@@ -26,6 +26,15 @@ static int await_timeout(msg_opened *o, int64_t *timeout_ms, msg_err *err) {
   return rc;
 }
 
+static int begin_wait(msg_invocation *in, int64_t *timeout_ms, msg_opened **o, msg_call *call,
+                      msg_err *err) {
+  enum msg_call_kind kind = *timeout_ms == 0 ? MSG_CALL_LOOK : MSG_CALL_WAIT;
+  int rc = msg_connection_node(in->c, NULL, o, err);
+  if (rc != MSG_OK || (rc = await_timeout(*o, timeout_ms, err)) != MSG_OK)
+    return rc;
+  return msg_connection_waiting_call(in->c, *o, kind, timeout_ms, call, err);
+}
+
 static int give(msg_invocation *in, int rc, const msg_list *list, bool claimed, msg_err *err) {
   if (rc == MSG_OK && list->n > 0)
     return msg_result_message(in->ctx, in->c, &list->at[0], claimed, err);
@@ -44,9 +53,7 @@ int msg_run_await(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = check_one(in, 2, "max", err);
   if (rc == MSG_OK)
-    rc = msg_in_call(in, NULL, timeout_ms == 0 ? MSG_CALL_LOOK : MSG_CALL_WAIT, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = await_timeout(o, &timeout_ms, err);
+    rc = begin_wait(in, &timeout_ms, &o, &call, err);
   if (rc == MSG_OK)
     rc = msg_connection_await(in->c, o, &call, pattern, timeout_ms, 1, NULL, &list, err);
   rc = give(in, rc, &list, false, err);
@@ -90,7 +97,7 @@ int msg_run_answers(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK)
     rc = check_one(in, 2, "max", err);
   if (rc == MSG_OK)
-    rc = msg_in_call(in, NULL, timeout_ms == 0 ? MSG_CALL_LOOK : MSG_CALL_WAIT, &o, &call, err);
+    rc = begin_wait(in, &timeout_ms, &o, &call, err);
   if (rc == MSG_OK)
     rc = msg_node_answers(o->node, &call, &id, timeout_ms, 1, 1, &list, err);
   if (rc == MSG_OK)

@@ -1,6 +1,7 @@
 /* work.c - msg_work and msg_serve: their arguments, and the loop that receives batches. */
 #include <string.h>
 
+#include "base/mem.h"
 #include "base/str.h"
 #include "engine/worker/serve.h"
 #include "ext/connection/nested.h"
@@ -11,6 +12,7 @@
 #include "ext/worker/batch.h"
 #include "ext/worker/yield.h"
 #include "model/coerce.h"
+#include "model/rpc.h"
 
 enum { OUTAGE_PAUSE_MS = 90 };
 
@@ -104,10 +106,31 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
   return rc;
 }
 
+/* A batch that is repeated frees the write lock for a moment. A call has no second attempt, so its
+ * lease must not have ended by then. If the extension fails, the first lease still applies. */
+static void lease_calls_until_expiry(const msg_worker *w, const msg_list *batch) {
+  msg_settle how = {.verb = MSG_SETTLE_EXTEND};
+  msg_settle_item *items = NULL;
+  size_t n = 0, cap = 0;
+  for (const msg_message *m = batch->at; m < batch->at + batch->n; m++) {
+    if (!msg_rpc_is_call(m) || m->delete_at_ms <= m->until_ms ||
+        msg_grow(&items, &cap, n + 1, sizeof *items) != MSG_OK)
+      continue;
+    items[n++] = (msg_settle_item){.id = m->id, .token = m->token};
+    how.lease_ms = m->ttl_ms > how.lease_ms ? m->ttl_ms : how.lease_ms;
+  }
+  msg_err ignored = MSG_ERR_INIT;
+  if (n > 0)
+    msg_node_settle(w->o->node, &(msg_call){.session = w->o->session}, &how, items, n, &ignored);
+  msg_free(items);
+}
+
 /* On the local store the write lock protects the claims, so they need no renewal. */
 static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
-  if (w->o->schema)
+  if (w->o->schema) {
+    lease_calls_until_expiry(w, batch);
     return msg_worker_process(w, batch, err);
+  }
   int rc = msg_renewing_claimed(w->c, w->o, batch, false, err);
   if (rc == MSG_OK)
     rc = msg_worker_process(w, batch, err);

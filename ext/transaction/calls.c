@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "base/patience.h"
 #include "base/str.h"
 #include "ext/connection/intake.h"
 #include "ext/connection/read_only.h"
@@ -226,6 +227,26 @@ int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kin
     out->intake = o->intake;
   }
   return msg_dispatch_prepare(c, o, kind, out, err);
+}
+
+int msg_connection_waiting_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind,
+                                int64_t *timeout_ms, msg_call *out, msg_err *err) {
+  const struct msg_transaction_ops *ops = &o->session->ops->transaction;
+  if (o->announced || !o->schema || ops->blocks_writers(o->session))
+    return msg_connection_call(c, o, kind, out, err);
+  msg_patience backoff = msg_patience_of(*timeout_ms);
+  for (;;) {
+    ops->try_lock_only(o->session, kind == MSG_CALL_REQUEST); /* A call has to end on time. */
+    int rc = msg_connection_call(c, o, kind, out, err);
+    ops->try_lock_only(o->session, false);
+    if (rc != MSG_BUSY ||
+        (rc = msg_patience_wait(&backoff, msg_nested_interrupted(c), "announce", err)) != MSG_OK)
+      return rc;
+    if (msg_waker_take(&c->waker))
+      return MSG_TIMEOUT;
+    int64_t left_ms = backoff.until_ms - msg_clock_mono_ms();
+    *timeout_ms = left_ms > 0 ? left_ms : 1;
+  }
 }
 
 /* With the registry on, a released version may refuse to answer a node that is no participant. */

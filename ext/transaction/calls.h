@@ -9,6 +9,10 @@
 /** Chooses the call's sessions and prepares the node. *out is valid until the call returns. */
 int msg_connection_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind, msg_call *out,
                         msg_err *err);
+/** Does the same for a call with a timeout. A node's first call writes its announcement, which
+ *  outside a transaction may wait that long for a locked file. *timeout_ms is then the rest. */
+int msg_connection_waiting_call(msg_connection *c, msg_opened *o, enum msg_call_kind kind,
+                                int64_t *timeout_ms, msg_call *out, msg_err *err);
 /** Tells whether a send would be the first call of a nameless local node. A web request often makes
  *  no other, so that send leaves the announcement, the temp tables and most questions to the
  *  authorizer to the next call. Closing the connection then writes nothing. */

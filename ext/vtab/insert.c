@@ -81,6 +81,7 @@ static const struct column {
     {MSG_COLUMN_PART_OF, "part_of", KIND_TEXT},
     {MSG_COLUMN_WAIT_FOR, "wait_for", KIND_TEXT},
     {MSG_COLUMN_ON_FAILURE, "on_failure", KIND_TEXT},
+    {MSG_COLUMN_CALL_TIMEOUT_MS, "call_timeout_ms", KIND_INT},
     {MSG_COLUMN_DELETE_AFTER_MS, "delete_after_processing_ms", KIND_INT},
 };
 
@@ -215,6 +216,11 @@ static void take_field(msg_options *to, msg_options *from, int field) {
     a->runs_on_failure = b->runs_on_failure;
     to->has_on_failure = true;
     break;
+  case MSG_COLUMN_CALL_TIMEOUT_MS:
+    if (a->ttl_ms == to->call_timeout_ms) /* That lifetime came with the replaced timeout. */
+      to->has_ttl = false;
+    to->call_timeout_ms = from->call_timeout_ms;
+    break;
   case MSG_FIELD_EXCLUSIVE:
     a->exclusive = b->exclusive;
     to->has_exclusive = true;
@@ -247,6 +253,7 @@ static void take_field(msg_options *to, msg_options *from, int field) {
     break;
   case MSG_FIELD_DELETE_AFTER_PROCESSING:
     a->delete_after_processing = b->delete_after_processing;
+    to->has_delete_after = true;
     break;
   case MSG_COLUMN_DELETE_AFTER_MS:
   case MSG_FIELD_DELETE_AFTER_PROCESSING_TIME:

@@ -37,6 +37,7 @@ static const struct {
     [MSG_COLUMN_PART_OF] = {"part_of", "TEXT"},
     [MSG_COLUMN_WAIT_FOR] = {"wait_for", "TEXT"},
     [MSG_COLUMN_ON_FAILURE] = {"on_failure", "TEXT"},
+    [MSG_COLUMN_CALL_TIMEOUT_MS] = {"call_timeout_ms", "INTEGER"},
 };
 
 /* --- life ---------------------------------------------------------------------------------- */

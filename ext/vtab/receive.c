@@ -13,6 +13,7 @@
 #include "ext/vtab/conditions.h"
 #include "ext/vtab/receive.h"
 #include "ext/vtab/rowids.h"
+#include "model/rpc.h"
 
 enum {
   LIMIT_BIT = 1 << MSG_RECEIVE_ARGS_MAX,
@@ -52,7 +53,7 @@ static char *declaration(const msg_receive_form *f) {
   for (int i = 0; i < f->arg_count; i++)
     msg_str_appendf(&sql, "%s%s%s HIDDEN", i ? ", " : "", f->args[i],
                     i == MSG_RECEIVE_WAS_LOST ? " INTEGER" : "");
-  msg_str_append(&sql, ")");
+  msg_str_append(&sql, f->claims ? ")" : ", call_error TEXT HIDDEN)");
   return msg_str_take(&sql);
 }
 
@@ -358,8 +359,8 @@ static int receive_next(sqlite3_vtab_cursor *cursor) {
   int rc = t->form->more(t, r, &err);
   r->left = rc == MSG_OK ? r->left - 1 : 0;
   /* What was handed out is marked, and must reach the caller: many throw rows away when the
-   * statement fails. A store out of reach is told by the next statement. */
-  bool ends = rc == MSG_TIMEOUT || rc == MSG_UNAVAILABLE;
+   * statement fails. The next statement reports an outage or a locked file. */
+  bool ends = rc == MSG_TIMEOUT || rc == MSG_UNAVAILABLE || rc == MSG_BUSY;
   return msg_table_leave(cursor->pVtab, &frame, ends ? MSG_OK : rc, &err);
 }
 
@@ -376,6 +377,8 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
     msg_result_field(ctx, t->table.c, &c->run->rows.at[c->at], FIELDS[column]);
   else if (arg == MSG_RECEIVE_WAS_LOST)
     sqlite3_result_int(ctx, c->run->rows.at[c->at].was_lost);
+  else if (arg == t->form->arg_count)
+    sqlite3_result_text(ctx, msg_rpc_error(&c->run->rows.at[c->at]), -1, SQLITE_TRANSIENT);
   else if (c->run->args[arg])
     sqlite3_result_value(ctx, c->run->args[arg]);
   return SQLITE_OK;

@@ -66,8 +66,10 @@ static int await_rows(msg_receive_table *t, msg_receive_run *r, size_t n, int64_
   if (rc == MSG_OK)
     rc = node_arg(t, r, 3, &node, err);
   if (rc == MSG_OK)
-    rc =
-        msg_table_call(&t->table, node, timeout_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK, &o, &call, err);
+    rc = msg_connection_node(t->table.c, node, &o, err);
+  if (rc == MSG_OK)
+    rc = msg_connection_waiting_call(t->table.c, o, timeout_ms ? MSG_CALL_WAIT : MSG_CALL_LOOK,
+                                     &timeout_ms, &call, err);
   if (rc != MSG_OK)
     return rc;
   const msg_await_options options = {.goes_on = goes_on};

@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "ext/connection/state.h"
 #include "ext/transaction/aside.h"
+#include "ext/vtab/restart.h"
 
 int msg_table_register(msg_connection *c, const char *name, const sqlite3_module *module,
                        const char *usage, const char *summary) {
@@ -116,10 +117,12 @@ int msg_table_begin_on(msg_table *t, const char *node) {
   msg_aside_yield(t->c);
   if (rc == MSG_OK && !msg_connection_is_new_sender(t->c, o))
     rc = msg_connection_rights(t->c, o, &err);
+  bool restarts = false;
   if (rc == MSG_OK && !o->read_only)
-    rc = msg_session_lock(o->session, &err);
+    rc = msg_lock_or_restart(t->c, o, &restarts, &err);
   bool write_reports_it = rc == MSG_READONLY || rc == MSG_AUTH;
-  return msg_table_leave(&t->base, &frame, write_reports_it ? MSG_OK : rc, &err);
+  int code = msg_table_leave(&t->base, &frame, write_reports_it ? MSG_OK : rc, &err);
+  return restarts ? SQLITE_SCHEMA : code;
 }
 
 int msg_table_commit(sqlite3_vtab *table) {

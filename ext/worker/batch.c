@@ -10,6 +10,7 @@
 #include "ext/transaction/calls.h"
 #include "ext/transaction/unfinished.h"
 #include "ext/worker/yield.h"
+#include "model/rpc.h"
 
 enum control { BEGIN, BEGIN_IMMEDIATE, COMMIT, ROLLBACK, SAVEPOINT, RELEASE, ROLLBACK_TO };
 static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
@@ -125,13 +126,8 @@ static int reply(const msg_worker *w, const msg_message *request, const msg_valu
                  msg_err *err) {
   msg_call call;
   msg_oid id;
-  msg_options options;
-  msg_options_init(&options);
-  /* An answer inherits the request's lifetime, so this one would otherwise stay forever. */
-  options.m.delete_after_processing = !request->timing_out;
   int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
-  return rc == MSG_OK ? msg_node_reply(w->o->node, &call, &request->id, value, &options, &id, err)
-                      : rc;
+  return rc == MSG_OK ? msg_node_reply(w->o->node, &call, &request->id, value, NULL, &id, err) : rc;
 }
 
 static bool succeeded(const job *j) {
@@ -144,6 +140,9 @@ static int handle(const msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
   bool wants_result = w->handler.answers || msg_policies_known_to_keep(w->o->node);
   int violations = 0, unused;
+  if (msg_rpc_is_call(j->m) &&
+      j->m->delete_at_ms <= w->o->session->ops->records.now_ms(w->o->session))
+    return fail(w, j, "the call expired before its handler could start", err);
   int rc = execute(w, SAVEPOINT, err);
   if (rc != MSG_OK)
     return rc;

@@ -26,6 +26,8 @@ enum msg_rc {
   MSG_FORKED,      /* called in a child of the process that opened it */
   MSG_BACKEND,     /* the store refused */
   MSG_FULL,        /* the topic has reached its high_water */
+  MSG_REMOTE,      /* The handler of a call has failed. */
+  MSG_NO_ANSWER,   /* A call has timed out, and its handler may have run. */
   /* outcomes: SQL NULL or 0, never an error of a verb */
   MSG_NOTFOUND,
   MSG_TIMEOUT,

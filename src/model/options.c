@@ -7,6 +7,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "model/coerce.h"
+#include "model/rpc.h"
 #include "model/topic.h"
 
 /* msg_options_set goes in four steps: find the key among those of the verb, check the value by
@@ -40,6 +41,7 @@ enum key_id {
   KEY_PART_OF,
   KEY_WAIT_FOR,
   KEY_ON_FAILURE,
+  KEY_CALL_TIMEOUT,
   KEY_COUNT
 };
 
@@ -56,10 +58,12 @@ struct key {
 #define ENQUEUE BIT(MSG_VERB_ENQUEUE)
 #define REQUEST BIT(MSG_VERB_REQUEST)
 #define REPLY   BIT(MSG_VERB_REPLY)
-#define ALL     (SEND | ENQUEUE | REQUEST | REPLY)
-#define TO_ANY  (SEND | ENQUEUE | REQUEST)
+#define CALL    BIT(MSG_VERB_CALL)
+#define ALL     (SEND | ENQUEUE | REQUEST | REPLY | CALL)
+#define TO_ANY  (SEND | ENQUEUE | REQUEST | CALL)
 
-static const char *const VERBS[] = {"msg_send", "msg_enqueue", "msg_request", "msg_reply"};
+static const char *const VERBS[] = {"msg_send", "msg_enqueue", "msg_request", "msg_reply",
+                                    "msg_call"};
 #define VERB_COUNT (sizeof VERBS / sizeof VERBS[0])
 
 static const struct key KEYS[KEY_COUNT] = {
@@ -114,6 +118,9 @@ static const struct key KEYS[KEY_COUNT] = {
     [KEY_ON_FAILURE] =
         {"on_failure", KIND_TEXT, SEND | ENQUEUE, 0, 0, "\"run\"",
          "Lets the job fail or run if a member is dead. It needs the option wait_for."},
+    [KEY_CALL_TIMEOUT] = {"call_timeout_ms", KIND_INT, SEND | ENQUEUE, 1, MSG_DURATION_MAX_MS,
+                          "\"2s\"",
+                          "Sends what msg_call would send with this timeout, but does not wait."},
 };
 
 msg_option_help msg_send_option_help(size_t i) {
@@ -351,6 +358,7 @@ static void apply_bool(msg_options *o, enum key_id id, bool b) {
     o->has_timing_out = true;
   } else {
     o->m.delete_after_processing = b;
+    o->has_delete_after = true;
   }
 }
 
@@ -374,6 +382,7 @@ static void apply_int(msg_options *o, enum key_id id, int64_t i) {
     break;
   case KEY_DELETE_AFTER_MS: o->m.delete_after_processing_ms = (int32_t)i; break;
   case KEY_MAX_ATTEMPTS: o->m.max_attempts = (int32_t)i; break;
+  case KEY_CALL_TIMEOUT: o->call_timeout_ms = i; break;
   default: o->answers = (int32_t)i; break;
   }
 }
@@ -488,6 +497,9 @@ bool msg_options_is_array(const char *key) {
 }
 
 int msg_options_finish(msg_options *o, enum msg_verb verb, msg_err *err) {
+  int rc = o->call_timeout_ms ? msg_rpc_make_call(o, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
   if (given(o, KEY_RECIPIENTS) && o->m.recipient_count == 0)
     return msg_err_set(err, MSG_INVALID,
                        "option 'recipients' is empty: name a node, or leave it out for everybody");

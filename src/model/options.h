@@ -14,15 +14,16 @@
 typedef struct msg_options {
   msg_message m; /* the fields set so far, on top of msg_message_init */
   bool has_exclusive, has_priority, has_ttl, has_timing_out, has_delay, has_deliver_at,
-      has_on_failure;
+      has_on_failure, has_delete_after;
   int64_t delay_ms;
-  int32_t answers; /* msg_request: answers wanted; 0 unset */
-  char *node;      /* option `node`: act as this node of the connection */
-  uint32_t given;  /* private: one bit a key seen */
+  int64_t call_timeout_ms; /* Unless this is 0, the message is a call (rpc.h). */
+  int32_t answers;         /* msg_request: answers wanted; 0 unset */
+  char *node;              /* option `node`: act as this node of the connection */
+  uint32_t given;          /* private: one bit a key seen */
 } msg_options;
 
 /* The verb an options object belongs to: a key of another verb is an error that says so. */
-enum msg_verb { MSG_VERB_SEND, MSG_VERB_ENQUEUE, MSG_VERB_REQUEST, MSG_VERB_REPLY };
+enum msg_verb { MSG_VERB_SEND, MSG_VERB_ENQUEUE, MSG_VERB_REQUEST, MSG_VERB_REPLY, MSG_VERB_CALL };
 
 /* The table msg_help shows these static texts for an option. */
 typedef struct msg_option_help {
@@ -44,7 +45,7 @@ void msg_options_clear(msg_options *o);
  *                 msg_options_add), group (text).
  *  Send, enqueue: delay_ms (0 to 100 years), deliver_at (ms since the epoch, to the year 9999),
  *                 key (text), in_answer_to (24 hex digits), part_of and wait_for (text),
- *                 on_failure ('fail' or 'run').
+ *                 on_failure ('fail' or 'run'), call_timeout_ms (1 to 100 years).
  *  Request:       answers (1..2147483647).
  *  Errors: MSG_INVALID: unknown key (names the nearest known one), key of another verb, given
  *          twice, wrong type, out of range, contradiction (delay_ms and deliver_at; recipient and
@@ -58,7 +59,8 @@ int msg_options_add(msg_options *o, enum msg_verb verb, const char *key, const m
 /** True when the key takes an array, element by element. */
 bool msg_options_is_array(const char *key);
 /** After the last key: checks what only the whole shows (empty recipients; a group needs exclusive;
- *  delete_after_processing_ms needs delete_after_processing), and makes an enqueue exclusive. */
+ *  delete_after_processing_ms needs delete_after_processing), and makes an enqueue exclusive.
+ *  It also gives a call its fields, and may run again after further keys. */
 int msg_options_finish(msg_options *o, enum msg_verb verb, msg_err *err);
 
 /** The known name nearest to `name`, the first of equals; NULL: none near enough. Counts edits of

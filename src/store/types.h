@@ -68,7 +68,8 @@ typedef struct msg_claim {
   int64_t lease_ms; /* > 0 */
   bool waits;       /* for what comes: the watch shall tell it */
   /* The store may leave out sender_host, in_answer_to, map, additional and owner. The
-   * caller does not read them, and an answer to the message does not need them. */
+   * caller does not read them, and an answer to the message does not need them. A job with
+   * a lifetime keeps its map, which tells whether it is a call. */
   bool brief;
   /* Not 0: only these, which were pushed and match; the store need not look for others. */
   const msg_oid *offered;

@@ -7,6 +7,7 @@
 #include "engine/flow/level.h"
 #include "engine/node/node_int.h"
 #include "engine/outbox/channel.h"
+#include "model/rpc.h"
 #include "model/topic.h"
 
 enum {
@@ -223,6 +224,8 @@ int msg_admission_wait(const msg_admission *a, msg_session *session, int64_t wai
              "send again; SELECT msg_enqueue(...) and msg_send(...) can wait";
   else if (left_ms <= 0)
     advice = "it did not drain within wait_ms, so check its consumers";
+  else if (msg_rpc_is_call(a->puts->message) && waited_ms >= a->puts->message->ttl_ms)
+    advice = "it did not drain within the call's timeout, so check its responders";
   if (advice) {
     bool would_wait = p->on_full == MSG_ON_FULL_WAIT && a->unstored < p->high_water;
     if (a->call->running)

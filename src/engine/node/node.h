@@ -32,6 +32,8 @@ typedef struct msg_waker {
 
 /** Thread: any that holds the global lock. */
 void msg_waker_set_locked(msg_waker *waker);
+/** Returns whether the waker was set, and clears it. */
+bool msg_waker_take(msg_waker *waker);
 
 /* What a caller lends for one call. */
 typedef struct msg_call {

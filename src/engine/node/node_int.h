@@ -7,6 +7,7 @@
 
 #include <stdatomic.h>
 
+#include "base/patience.h"
 #include "base/thread.h"
 #include "engine/node/audience.h"
 #include "engine/node/claims.h"
@@ -142,6 +143,7 @@ typedef struct msg_wait {
   uint32_t mark;
   int64_t look_ms;   /* monotonic: the next sleep ends at the latest */
   int64_t intake_ms; /* monotonic: when the intake table is read again */
+  msg_patience lock_backoff;
 } msg_wait;
 
 /** Probes for interruption. Errors: MSG_INVALID negative time-out, MSG_INTERRUPTED,
@@ -155,6 +157,12 @@ void msg_wait_mark(msg_wait *w);
 /** After a look that found nothing: sleep until another may find more; the policy is fresh then.
  *  Errors: MSG_TIMEOUT, MSG_MISUSE (blind), MSG_INTERRUPTED, MSG_SHUTDOWN, MSG_UNAVAILABLE. */
 int msg_wait_again(msg_wait *w, msg_err *err);
+/** Pauses after a step has failed with MSG_BUSY, so that the step can be repeated.
+ *  Errors: MSG_BUSY, which leaves *err alone, after the deadline or inside a transaction;
+ *  MSG_TIMEOUT after msg_wake; MSG_INTERRUPTED; MSG_SHUTDOWN. */
+int msg_wait_for_lock(msg_wait *w, msg_err *err);
+/** Tells whether the call uses a local file, and holds nothing that another writer waits for. */
+bool msg_wait_may_outlast_lock(const msg_wait *w);
 void msg_wait_end(msg_wait *w);
 /** What a blind call gets. Returns MSG_MISUSE. */
 int msg_wait_blind(const char *verb, const char *topic, msg_err *err);
@@ -233,5 +241,8 @@ int msg_reserve_copy(msg_node *node, msg_oid **out, size_t *n, msg_err *err);
 /** Put one filled message by `session`, one of the call's; *id is the one in the store. */
 int msg_send_one(msg_use *u, const msg_call *call, msg_session *session, const msg_message *m,
                  msg_oid *id, msg_err *err);
+/** Does what msg_node_reply does, for a request that the caller has already. */
+int msg_send_answer(msg_use *u, const msg_call *call, msg_message *request, const msg_value *value,
+                    const msg_options *options, msg_oid *id, msg_err *err);
 
 #endif

@@ -3,10 +3,11 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "model/rpc.h"
 
 struct msg_recent_item {
   msg_oid id;
-  bool timing_out, delete_after_processing, has_msg;
+  bool timing_out, delete_after_processing, has_msg, is_call;
   int32_t delete_after_processing_ms, priority;
   int64_t ttl_ms;
   size_t bytes;
@@ -28,6 +29,7 @@ static msg_recent_item *new_item(const msg_message *m) {
       .timing_out = m->timing_out,
       .delete_after_processing = m->delete_after_processing,
       .has_msg = m->msg != NULL,
+      .is_call = msg_rpc_is_call(m),
       .delete_after_processing_ms = m->delete_after_processing_ms,
       .priority = m->priority,
       .ttl_ms = m->ttl_ms,
@@ -102,6 +104,11 @@ static const msg_recent_item *find(const msg_recent *r, const msg_oid *id) {
 
 bool msg_recent_has(const msg_recent *r, const msg_oid *id) {
   return find(r, id) != NULL;
+}
+
+bool msg_recent_may_be_call(const msg_recent *r, const msg_oid *id) {
+  const msg_recent_item *item = find(r, id);
+  return !item || item->is_call;
 }
 
 int msg_recent_get(const msg_recent *r, const msg_oid *id, msg_message *out) {

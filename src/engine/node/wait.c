@@ -45,6 +45,7 @@ int msg_wait_begin(msg_wait *w, msg_use *use, msg_call *call, const char *verb, 
   w->look_ms = MSG_NEVER;
   w->begin_ms = msg_clock_mono_ms();
   w->deadline_ms = msg_clock_add(w->begin_ms, timeout_ms);
+  w->lock_backoff = msg_patience_of(timeout_ms);
   int rc = msg_wait_probe(w, err);
   return rc == MSG_OK ? poll_intake(w, err) : rc;
 }
@@ -133,6 +134,10 @@ static bool is_woken(msg_waker *waker, msg_gate *gate) {
   return was_set;
 }
 
+bool msg_waker_take(msg_waker *waker) {
+  return is_woken(waker, NULL);
+}
+
 static int nothing_came(const msg_wait *w, msg_err *err) {
   return msg_err_set(err, MSG_TIMEOUT, "%s on '%s': nothing came", w->verb, msg_show(w->topic).s);
 }
@@ -157,6 +162,21 @@ int msg_wait_again(msg_wait *w, msg_err *err) {
   if (rc == MSG_OK)
     msg_use_refresh(w->use);
   return rc;
+}
+
+bool msg_wait_may_outlast_lock(const msg_wait *w) {
+  msg_session *session = w->call->session;
+  return w->waits && msg_session_is_local(session) &&
+         !session->ops->transaction.blocks_writers(session);
+}
+
+int msg_wait_for_lock(msg_wait *w, msg_err *err) {
+  if (!msg_wait_may_outlast_lock(w))
+    return MSG_BUSY;
+  int rc = msg_patience_wait(&w->lock_backoff, false, w->verb, err);
+  if (rc != MSG_OK)
+    return rc;
+  return is_woken(w->call->waker, NULL) ? nothing_came(w, err) : msg_wait_probe(w, err);
 }
 
 void msg_wait_end(msg_wait *w) {

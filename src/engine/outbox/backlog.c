@@ -260,12 +260,14 @@ static void drop_locked(msg_backlog *b, const msg_row_keys *sorted, bool listed,
   msg_cond_broadcast(b->changed);
 }
 
-void msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded) {
+uint64_t msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded) {
   msg_mutex_lock(b->mtx);
   if (discarded->n > 0)
     drop_locked(b, discarded, true, b->last_serial);
   append_locked(b, added);
+  uint64_t serial = b->last_serial;
   msg_mutex_unlock(b->mtx);
+  return serial;
 }
 
 void msg_backlog_delivered_locked(msg_backlog *b, const msg_receipt *receipt, int64_t last) {

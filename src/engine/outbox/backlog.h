@@ -78,8 +78,8 @@ void msg_backlog_clear(msg_backlog *b);
 /** Numbers a new batch. The caller holds the file's write lock, so numbers follow commit order. */
 int64_t msg_backlog_next_batch(msg_backlog *b);
 /** Takes over the entries of a transaction that has committed, and drops those it discarded,
- *  whose keys must be sorted. */
-void msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded);
+ *  whose keys must be sorted. Returns the serial of the backlog's newest entry. */
+uint64_t msg_backlog_committed(msg_backlog *b, msg_entries *added, const msg_row_keys *discarded);
 /** Adds the table's rows that are not known yet. The table must show no uncommitted row. */
 int msg_backlog_load(msg_backlog *b, msg_outbox_table *table, msg_err *err);
 /** Deletes up to `most` delivered rows from the table. */

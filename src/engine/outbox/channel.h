@@ -33,8 +33,9 @@ typedef struct msg_txn {
 typedef struct msg_channel_file {
   struct msg_channel_file *next;
   msg_relay *relay;
-  int64_t first_batch; /* 0 if nothing was recorded */
-  bool awaited;        /* the commit waits for their delivery */
+  uint64_t last_serial; /* The rows that the channel has committed end with this entry. */
+  int64_t first_batch;  /* 0 if nothing was recorded */
+  bool awaited;         /* the commit waits for their delivery */
   msg_entries added;
   msg_row_keys discarded;
 } msg_channel_file;
@@ -137,6 +138,9 @@ void msg_channel_unlock_main(msg_channel *channel);
  *  acknowledgement is in the outbox; MSG_BUSY; those of msg_relay_wait. */
 int msg_channel_await_job(msg_channel *channel, const msg_call *call, const msg_oid *job,
                           msg_err *err);
+/** Waits for at most write_timeout_ms until the rows that this connection has committed for the
+ *  queue are delivered or refused. `call` may be NULL. Errors: those of msg_relay_wait. */
+int msg_channel_await_own(const msg_channel *channel, const msg_call *call, msg_err *err);
 
 /* ---- write/commit.c ---- */
 

@@ -85,3 +85,27 @@ int msg_channel_await_job(msg_channel *channel, const msg_call *call, const msg_
   }
   return rc;
 }
+
+static bool has_own_rows(const msg_channel_file *f) {
+  const msg_backlog *b = msg_relay_backlog(f->relay);
+  msg_mutex_lock(b->mtx);
+  bool waiting = b->waiting.first && b->waiting.first->serial <= f->last_serial;
+  msg_mutex_unlock(b->mtx);
+  return waiting;
+}
+
+int msg_channel_await_own(const msg_channel *channel, const msg_call *call, msg_err *err) {
+  const int64_t deadline_ms = msg_clock_mono_ms() + channel->settings.write_timeout_ms;
+  for (const msg_channel *c = channel->txn->channels; c; c = c->next) {
+    for (const msg_channel_file *f = c->files; f && c->store == channel->store; f = f->next) {
+      if (!has_own_rows(f))
+        continue;
+      int64_t left_ms = deadline_ms - msg_clock_mono_ms();
+      int rc = msg_relay_wait(f->relay, MSG_RELAY_BRIEFLY, left_ms > 0 ? left_ms : 0,
+                              call ? call : &channel->own_call, err);
+      if (rc == MSG_INTERRUPTED || (rc != MSG_OK && has_own_rows(f)))
+        return rc;
+    }
+  }
+  return MSG_OK;
+}

@@ -225,7 +225,9 @@ int msg_node_await(msg_node *node, msg_call *call, const char *pattern, int64_t 
     msg_look_begin(&look, &u, call);
     look.goes_on = w.waits || (options && options->goes_on);
     look.skips_answers = options && options->skips_answers;
-    rc = await(&look, &w, compiled, max, out, err);
+    do
+      rc = await(&look, &w, compiled, max, out, err);
+    while (rc == MSG_BUSY && (rc = msg_wait_for_lock(&w, err)) == MSG_OK);
     msg_look_end(&look);
     msg_wait_end(&w);
   }

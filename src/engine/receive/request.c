@@ -1,4 +1,8 @@
 #include "engine/node/node_int.h"
+#include "model/rpc.h"
+
+/* A call waits this long for the lock with which it removes its answer. */
+enum { RECEIPT_MS = 1000 };
 
 /* A request under way: the answers that have come are in out, from index `before` on. */
 typedef struct quest {
@@ -6,21 +10,39 @@ typedef struct quest {
   size_t wanted, enough, before; /* The wait ends with `enough` answers. */
   msg_list *out;
   msg_look look;
+  bool skips_busy_timeout; /* A local call polls for the lock, so that it can end on time. */
 } quest;
 
 static size_t got(const quest *q) {
   return q->out->n - q->before;
 }
 
+static void try_lock_only(const msg_wait *w, const quest *q, bool on) {
+  if (q->skips_busy_timeout)
+    w->call->session->ops->transaction.try_lock_only(w->call->session, on);
+}
+
+static int send_request(msg_wait *w, const quest *q, const msg_message *request, msg_oid *stored,
+                        msg_err *err) {
+  int rc;
+  do {
+    try_lock_only(w, q, true);
+    rc = msg_send_one(w->use, w->call, msg_call_looks(w->call), request, stored, err);
+    try_lock_only(w, q, false);
+  } while (rc == MSG_BUSY && q->skips_busy_timeout && (rc = msg_wait_for_lock(w, err)) == MSG_OK);
+  return rc;
+}
+
 /* An answer may be there before the put returns, so the id is spoken for first. With a key seen
  * before, it is another request's id whose answers count, also those that are there already. */
-static int ask(msg_use *u, msg_call *call, const msg_message *request, quest *q, msg_err *err) {
+static int ask(msg_wait *w, const msg_message *request, quest *q, msg_err *err) {
+  msg_use *u = w->use;
   msg_oid stored;
   q->id = request->id;
   int rc = msg_reserve_add(u->node, &q->id, err);
   if (rc != MSG_OK)
     return rc;
-  rc = msg_send_one(u, call, msg_call_looks(call), request, &stored, err);
+  rc = send_request(w, q, request, &stored, err);
   if (rc == MSG_OK && msg_oid_cmp(&stored, &q->id) != 0) {
     rc = msg_reserve_add(u->node, &stored, err);
     msg_reserve_drop(u->node, &q->id);
@@ -32,20 +54,35 @@ static int ask(msg_use *u, msg_call *call, const msg_message *request, quest *q,
   return rc;
 }
 
+/* If the file stays locked, a call reads its answer without a receipt, and leaves it to expire. */
+static int take_answers(msg_wait *w, quest *q, msg_err *err) {
+  const msg_unseen query = {.answers_to = &q->id, .max = q->wanted - got(q)};
+  const int64_t until_ms = q->skips_busy_timeout ? msg_clock_mono_ms() + RECEIPT_MS : MSG_NEVER;
+  int rc;
+  do {
+    try_lock_only(w, q, true);
+    rc = msg_look_take(&q->look, &query, q->out, err);
+    try_lock_only(w, q, false);
+  } while (rc == MSG_BUSY && msg_clock_mono_ms() < until_ms &&
+           (rc = msg_wait_for_lock(w, err)) == MSG_OK);
+  if (rc == MSG_BUSY && q->skips_busy_timeout)
+    return MSG_STORE(w->use, w->call->session, unseen, &w->use->actor, &query, q->out, err);
+  return rc;
+}
+
 static int collect(msg_wait *w, quest *q, msg_err *err) {
   int rc = MSG_OK;
   while (rc == MSG_OK) {
     msg_wait_mark(w);
     if (w->last) /* a stream may be behind the store */
       q->look.looked.epoch = 0;
-    msg_unseen query = {.answers_to = &q->id, .max = q->wanted - got(q)};
-    rc = msg_look_take(&q->look, &query, q->out, err);
+    rc = take_answers(w, q, err);
     if (rc == MSG_OK && got(q) >= q->enough)
       return MSG_OK;
     if (rc == MSG_OK)
       rc = msg_wait_again(w, err);
   }
-  return rc == MSG_TIMEOUT && got(q) > 0 ? MSG_OK : rc;
+  return (rc == MSG_TIMEOUT || rc == MSG_BUSY) && got(q) > 0 ? MSG_OK : rc;
 }
 
 /* Leaves the list as it was. */
@@ -68,7 +105,7 @@ static int why_unanswered(const msg_use *u, const msg_call *call, const msg_mess
 static int request_and_collect(msg_use *u, msg_call *call, const msg_message *request, msg_wait *w,
                                quest *q, msg_oid *id, msg_err *err) {
   msg_node *node = u->node;
-  int rc = ask(u, call, request, q, err);
+  int rc = ask(w, request, q, err);
   if (rc != MSG_OK)
     return rc;
   msg_node_count(node, MSG_STAT_REQUESTS, 1);
@@ -102,6 +139,7 @@ int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64
   rc = msg_wait_begin(&w, &u, call, "request", request->topic, timeout_ms, err);
   if (rc == MSG_OK) {
     msg_look_begin(&q.look, &u, call);
+    q.skips_busy_timeout = msg_rpc_is_call(request) && msg_wait_may_outlast_lock(&w);
     msg_look_news(&q.look);
     rc = request_and_collect(&u, call, request, &w, &q, id, err);
     msg_look_end(&q.look);

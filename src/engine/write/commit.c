@@ -14,7 +14,7 @@ typedef struct plan {
   msg_channel *channel; /* of those that wrote, the one with the strictest settings */
   size_t count, bytes;  /* of the writes that have not been sent directly yet */
   bool ordered;         /* A write must not overtake the outbox. */
-  bool given_ids, settles;
+  bool follows_own_rows, given_ids, settles;
   bool offline;            /* every writing node is, and no record is changed */
   msg_channel_file *file;  /* where the writes are recorded */
   msg_outbox_table *table; /* open on that file; NULL if they are sent directly */
@@ -125,6 +125,8 @@ static int send_directly(const plan *p, msg_err *err) {
   int rc = msg_health_check(p->channel->session, err);
   if (rc == MSG_OK && p->ordered)
     rc = msg_channel_drain(p->channel, NULL, err);
+  else if (rc == MSG_OK && p->follows_own_rows)
+    rc = msg_channel_await_own(p->channel, NULL, err);
   if (rc == MSG_OK)
     rc = apply(p->channel, err);
   if (rc == MSG_LOCKED)
@@ -195,6 +197,8 @@ static int make_plans(const msg_buffer *buffer, plan *plans, size_t *n, msg_err 
     p->bytes += w->size;
     p->ordered = p->ordered || msg_route_is_ordered(&w->record.message) || w->settles_member ||
                  w->record.step.is_signal;
+    p->follows_own_rows |= msg_record_kind(&w->record) == MSG_RECORD_SEND &&
+                           msg_route_follows_own_rows(&w->record.message);
     p->settles = p->settles || w->record.settles;
     p->given_ids = p->given_ids || w->record.message.id_given;
     if (!msg_record_ends_hold(&w->record)) /* A discard also has to work during an outage. */
@@ -436,7 +440,7 @@ static void reset(msg_txn *txn) {
     for (msg_channel_file *f = c->files; f; f = f->next) {
       msg_entries_clear(&f->added);
       msg_free(f->discarded.at);
-      *f = (msg_channel_file){.next = f->next, .relay = f->relay};
+      *f = (msg_channel_file){.next = f->next, .relay = f->relay, .last_serial = f->last_serial};
     }
   }
   txn->recorded = txn->in_doubt = txn->stands = false;
@@ -447,8 +451,11 @@ void msg_txn_commit(msg_txn *txn) {
   bool delivered = true;
   for (const msg_channel *c = txn->channels; txn->recorded && c; c = c->next) {
     for (msg_channel_file *f = c->files; f; f = f->next) {
-      bool waits = f->added.first && f->awaited;
-      msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
+      bool adds = f->added.first != NULL, waits = adds && f->awaited;
+      uint64_t serial =
+          msg_backlog_committed(msg_relay_backlog(f->relay), &f->added, &f->discarded);
+      if (adds)
+        f->last_serial = serial;
       if (waits && msg_relay_wait(f->relay, MSG_RELAY_PROGRESS, c->settings.write_timeout_ms, NULL,
                                   &err) != MSG_OK) {
         txn->warn(err.text);

@@ -3,6 +3,7 @@
 #include "base/mem.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/write/route.h"
+#include "model/rpc.h"
 
 int64_t msg_retry_delay(const msg_topic_policy *policy, int32_t attempts, uint64_t random) {
   int64_t delay = policy->backoff_ms, cap = policy->backoff_max_ms;
@@ -128,7 +129,7 @@ static bool needs_isolation(const msg_use *u, const msg_policies *set, const msg
   if (u->isolates == MSG_ISOLATE_LOST ? job->was_lost : job->attempts > 1)
     return true;
   if (job->max_attempts)
-    return job->max_attempts == 1;
+    return job->max_attempts == 1 && !msg_rpc_is_call(job);
   return topic_limit(set, job->topic, u->actor.settings->max_attempts) == 1;
 }
 

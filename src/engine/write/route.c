@@ -123,6 +123,9 @@ static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *u
     if (rc == MSG_OK && !*taken && call->channel && !call->buffered)
       rc = await_outbox(call, s, err);
   }
+  for (size_t i = 0; rc == MSG_OK && call->channel && !call->buffered && i < unit->put_count; i++)
+    if (msg_route_follows_own_rows(unit->puts[i].message))
+      rc = msg_channel_await_own(call->channel, call, err);
   if (rc == MSG_OK && !call->holds_file)
     rc = defer_send(u, call, unit, taken, err);
   if (rc != MSG_OK || *taken || unit->put_count == 0)

@@ -26,6 +26,12 @@ static inline bool msg_route_is_ordered(const msg_message *m) {
   return m->group || m->keeps || m->replaces || msg_message_uses_sets(m);
 }
 
+/** Listeners expect a connection's messages in the order of its commits, so a broadcast or direct
+ *  message does not overtake that connection's rows in the outbox. */
+static inline bool msg_route_follows_own_rows(const msg_message *m) {
+  return !m->exclusive && msg_oid_is_zero(&m->in_answer_to);
+}
+
 /** Choose the file whose outbox takes the channel's buffered writes at the commit. `needs_outbox`
  *  says that the server cannot take them now. MSG_NOTFOUND means that they go straight to it. */
 int msg_route_outbox_file(const msg_channel *channel, bool needs_outbox, msg_outbox_file *file,

@@ -236,7 +236,9 @@ static void build_answer(msg_message *request, const msg_value *value, msg_optio
                       ? INT32_MIN
                       : request->priority - ANSWER_PRIORITY_STEP;
   if (!a->delete_after_processing) {
-    a->delete_after_processing = request->delete_after_processing;
+    /* An answer inherits the request's lifetime, so without one it would stay for ever. */
+    a->delete_after_processing =
+        request->delete_after_processing || (!request->timing_out && !o->has_delete_after);
     a->delete_after_processing_ms = request->delete_after_processing_ms;
   }
   if (!o->has_ttl && !o->has_timing_out) {
@@ -245,6 +247,17 @@ static void build_answer(msg_message *request, const msg_value *value, msg_optio
     o->has_timing_out = true;
     o->has_ttl = a->timing_out && a->ttl_ms > 0;
   }
+}
+
+int msg_send_answer(msg_use *u, const msg_call *call, msg_message *request, const msg_value *value,
+                    const msg_options *options, msg_oid *id, msg_err *err) {
+  msg_options answer = options ? *options : (msg_options){.m = MSG_MESSAGE_INIT};
+  build_answer(request, value, &answer);
+  int rc = fill(u, &answer.m, &answer, err);
+  if (rc != MSG_OK || (rc = msg_send_one(u, call, call->session, &answer.m, id, err)) != MSG_OK)
+    return rc;
+  msg_node_count(u->node, MSG_STAT_REPLIES, 1);
+  return MSG_OK;
 }
 
 int msg_node_reply(msg_node *node, msg_call *call, const msg_oid *id, const msg_value *value,
@@ -256,15 +269,9 @@ int msg_node_reply(msg_node *node, msg_call *call, const msg_oid *id, const msg_
     return rc;
   rc = find_request(&u, call, id, &request, err);
   if (rc == MSG_OK) {
-    msg_options answer = options ? *options : (msg_options){.m = MSG_MESSAGE_INIT};
-    build_answer(&request, value, &answer);
-    rc = fill(&u, &answer.m, &answer, err);
-    if (rc == MSG_OK)
-      rc = msg_send_one(&u, call, call->session, &answer.m, out, err);
+    rc = msg_send_answer(&u, call, &request, value, options, out, err);
     msg_message_clear(&request);
   }
-  if (rc == MSG_OK)
-    msg_node_count(node, MSG_STAT_REPLIES, 1);
   msg_use_end(&u);
   return rc;
 }

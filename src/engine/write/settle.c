@@ -3,6 +3,7 @@
 
 #include "base/mem.h"
 #include "base/sort.h"
+#include "engine/write/failed_calls.h"
 #include "engine/write/keep.h"
 #include "engine/write/retry.h"
 #include "engine/write/route.h"
@@ -36,10 +37,32 @@ static int check_settle(const msg_call *call, const msg_settle *how, msg_err *er
   return how->signal ? msg_signal_check(call, how->signal, err) : MSG_OK;
 }
 
-static int settle_once(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+static int settle_jobs(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                        size_t n, msg_err *err) {
   return how->verb == MSG_SETTLE_RELEASE ? msg_retry_release(u, call, how, items, n, err)
                                          : msg_route_settle(u, call, how, items, n, err);
+}
+
+/* Failed calls end one by one. The ordinary jobs between them are settled together. */
+static int settle_once(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
+                       size_t n, msg_err *err) {
+  if (!how->failed && how->verb != MSG_SETTLE_REJECT)
+    return settle_jobs(u, call, how, items, n, err);
+  msg_list calls = MSG_LIST_INIT;
+  size_t first = 0;
+  int rc = msg_failed_calls_find(u, call, items, n, &calls, err);
+  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
+    size_t k = 0;
+    while (k < calls.n && msg_oid_cmp(&calls.at[k].id, &items[i].id) != 0)
+      k++;
+    if (k == calls.n)
+      continue;
+    if (i == first || (rc = settle_jobs(u, call, how, items + first, i - first, err)) == MSG_OK)
+      rc = msg_failed_call_end(u, call, how, &items[i], &calls.at[k], err);
+    first = i + 1;
+  }
+  msg_list_clear(&calls);
+  return rc == MSG_OK && first < n ? settle_jobs(u, call, how, items + first, n - first, err) : rc;
 }
 
 /* Takes back the jobs whose settlement came too late, and settles them again. */

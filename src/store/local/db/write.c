@@ -308,7 +308,7 @@ static int attempt(msg_local_session *s, bool many, msg_local_work work, void *a
     msg_local_forget_policies(s);
   /* SQLite refuses to change PRAGMA synchronous inside a transaction. */
   int rc = s->own && sqlite3_get_autocommit(s->db) ? msg_local_habits_keep(s, err) : MSG_OK;
-  if (rc == MSG_OK && (many || !s->schema_known))
+  if (rc == MSG_OK && (many || s->tries_only || !s->schema_known))
     return attempt_many(s, work, arg, p, err);
   if (rc == MSG_OK)
     rc = mark(s, err);

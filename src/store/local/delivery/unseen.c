@@ -87,11 +87,12 @@ struct look {
   const msg_unseen *u;
   int64_t now_ms;
   msg_list *out;
-  size_t before;   /* out->n before the call */
-  bool committed;  /* the snapshot holds nothing that may be rolled back */
-  bool all_heard;  /* no topic was skipped, and there was nothing new in any */
-  bool only_one;   /* The node has a single subscription. */
-  int64_t horizon; /* no broadcast up to this number is new; -1: unknown */
+  size_t before;    /* out->n before the call */
+  bool committed;   /* the snapshot holds nothing that may be rolled back */
+  bool all_heard;   /* no topic was skipped, and there was nothing new in any */
+  bool only_one;    /* The node has a single subscription. */
+  int64_t horizon;  /* no broadcast up to this number is new; -1: unknown */
+  bool needs_sweep; /* See find_due. */
   msg_local_firsts first;
 };
 
@@ -363,32 +364,58 @@ static void forget(struct look *k) {
   msg_list_truncate(k->out, k->before);
 }
 
+/* Sets k->needs_sweep if a delayed message that the await may want is due. */
+static int find_due(msg_local_session *s, struct look *k, msg_err *err) {
+  static const char sql[] =
+      "SELECT topic FROM @.msg_store_message INDEXED BY msg_store_message_delayed WHERE state = 4"
+      " AND due <= ?1 AND NOT exclusive AND queue = ?2 AND (in_answer_to NOT NULL OR NOT ?3)";
+  const msg_unseen *u = k->u;
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "iti", k->now_ms, s->queue,
+                           (int64_t)(u->answers_to != NULL));
+  while (rc == MSG_OK && !k->needs_sweep && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    const char *topic = (const char *)sqlite3_column_text(stmt, 0);
+    k->needs_sweep = !topic || !u->pattern || msg_pattern_match(u->pattern, topic);
+  }
+  msg_local_done(s, stmt);
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+}
+
 static int unseen_work(msg_local_session *s, void *arg, msg_err *err) {
   struct look *k = arg;
   forget(k);
   msg_local_firsts_clear(&k->first);
+  k->needs_sweep = false;
   int rc = k->u->answers_to ? MSG_OK : look_broadcasts(s, k, err);
   if (rc == MSG_OK)
     rc = look_directs(s, k, err);
   if (rc != MSG_OK)
     return rc;
   msg_local_firsts_trim(&k->first);
-  return read_rows(s, k, err);
+  rc = read_rows(s, k, err);
+  return rc == MSG_OK && !k->first.full ? find_due(s, k, err) : rc;
 }
 
-/* What became due since the last look must not be slept through: whoever comes back with less
- * than he may have forces a look. */
-static int read_on(msg_local_session *s, struct look *k, bool backlog, msg_err *err) {
-  int rc = MSG_OK;
-  bool looked = s->swept_at_ms == k->now_ms && !backlog;
-  for (int round = 0; round < ROUNDS_MAX && !looked; round++) {
-    if (k->out->n - k->before >= k->u->max)
-      return MSG_OK;
-    rc = msg_local_sweep(s, k->now_ms, true, &backlog, err);
-    if (rc == MSG_OK && s->swept > 0)
-      rc = msg_local_read(s, "await", unseen_work, k, err);
-    looked = rc != MSG_OK || s->swept == 0 || !backlog;
+/* A delayed message that is due must not be slept through, so this sweep waits for the lock. */
+static int read_on(msg_local_session *s, struct look *k, msg_err *err) {
+  for (int round = 0; round < ROUNDS_MAX && k->needs_sweep; round++) {
+    bool backlog;
+    int rc = msg_local_sweep(s, k->now_ms, true, &backlog, err);
+    if (rc != MSG_OK || (rc = msg_local_read(s, "await", unseen_work, k, err)) != MSG_OK ||
+        !backlog)
+      return rc;
   }
+  return MSG_OK;
+}
+
+/* This sweep only cleans up, so it does not wait in the host's busy handler either. */
+static int sweep_if_unlocked(msg_local_session *s, int64_t now_ms, msg_err *err) {
+  const bool tries_only = s->tries_only, try_failed = s->try_failed;
+  bool backlog;
+  s->tries_only = !msg_local_blocks_writers(&s->base);
+  int rc = msg_local_sweep(s, now_ms, false, &backlog, err);
+  s->tries_only = tries_only;
+  s->try_failed = try_failed;
   return rc;
 }
 
@@ -398,13 +425,12 @@ int msg_local_unseen(msg_session *base, const msg_actor *actor, const msg_unseen
   struct look k = {
       .actor = actor, .u = u, .now_ms = msg_clock_now_ms(), .out = out, .before = out->n};
   k.first.max = u->max;
-  bool backlog;
-  int rc = msg_local_sweep(s, k.now_ms, false, &backlog, err);
+  int rc = sweep_if_unlocked(s, k.now_ms, err);
   k.committed = sqlite3_txn_state(s->db, s->schema_raw) == SQLITE_TXN_NONE;
   if (rc == MSG_OK)
     rc = msg_local_read(s, "await", unseen_work, &k, err);
   if (rc == MSG_OK)
-    rc = read_on(s, &k, backlog, err);
+    rc = read_on(s, &k, err);
   if (rc != MSG_OK)
     forget(&k);
   msg_local_firsts_clear(&k.first);
