@@ -9,6 +9,7 @@ struct msg_pattern {
   enum msg_pattern_kind kind;
   msg_regex *regex; /* MSG_PATTERN_REGEX */
   bool matches_undecided;
+  atomic_int extra_refs;
   atomic_bool warned; /* An undecided topic has been reported. */
   bool (*test)(void *arg, const char *topic);
   void *arg;
@@ -128,9 +129,16 @@ msg_pattern *msg_pattern_new_predicate(bool (*test)(void *arg, const char *topic
   return p;
 }
 
+msg_pattern *msg_pattern_ref(const msg_pattern *p) {
+  msg_pattern *shared = (msg_pattern *)p;
+  atomic_fetch_add(&shared->extra_refs, 1);
+  return shared;
+}
+
 void msg_pattern_free(msg_pattern *p) {
-  if (p)
-    msg_regex_free(p->regex);
+  if (!p || atomic_fetch_sub(&p->extra_refs, 1) > 0)
+    return;
+  msg_regex_free(p->regex);
   msg_free(p);
 }
 

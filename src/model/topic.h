@@ -59,6 +59,8 @@ void msg_pattern_include_undecided(msg_pattern *p);
 int msg_pattern_new_exact(const char *topic, msg_pattern **out);
 /** A pattern without a text, only for msg_pattern_match, which asks `test`. NULL: out of memory. */
 msg_pattern *msg_pattern_new_predicate(bool (*test)(void *arg, const char *topic), void *arg);
+/** Adds a reference, which msg_pattern_free gives back. */
+msg_pattern *msg_pattern_ref(const msg_pattern *p);
 void msg_pattern_free(msg_pattern *p);
 const char *msg_pattern_text(const msg_pattern *p);
 enum msg_pattern_kind msg_pattern_kind_of(const msg_pattern *p);

@@ -92,6 +92,10 @@ void bench_local_wait(void);
 /** Opens a node in the file or database `name`, with the options of msg_open. */
 typedef sqlite3 *(*bench_opener)(const char *name, const char *options);
 void bench_wait_end(bench_opener open);
+sqlite3 *bench_open_local(const char *name, const char *options);
+void bench_rooms(bench_opener open);
+void bench_local_rooms(void);
+void bench_mongo_rooms(void);
 void bench_local_wait_end(void);
 void bench_mongo_wait_end(void);
 void bench_sharded_wake(void);

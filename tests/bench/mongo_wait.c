@@ -13,6 +13,10 @@ void bench_mongo_wait_end(void) {
   bench_wait_end(mongo_node);
 }
 
+void bench_mongo_rooms(void) {
+  bench_rooms(mongo_node);
+}
+
 /* Runs the statement argv[0] until it is stopped, and prints a line whenever it has a row. */
 int bench_role_sharded_waiter(int argc, char **argv) {
   (void)argc;

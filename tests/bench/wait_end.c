@@ -65,7 +65,7 @@ void bench_wait_end(bench_opener open) {
   bench_close(db);
 }
 
-static sqlite3 *open_local(const char *name, const char *options) {
+sqlite3 *bench_open_local(const char *name, const char *options) {
   char sql[100];
   sqlite3 *db = bench_open(name, "NORMAL", false);
   bench_load(db);
@@ -75,5 +75,5 @@ static sqlite3 *open_local(const char *name, const char *options) {
 }
 
 void bench_local_wait_end(void) {
-  bench_wait_end(open_local);
+  bench_wait_end(bench_open_local);
 }

@@ -27,6 +27,15 @@ static bool knows_listen(msg_node *node, const char *pattern) {
   return known;
 }
 
+/* A pattern to which the node listens is compiled already. */
+static int compile_pattern(msg_node *node, const char *text, msg_pattern **out, msg_err *err) {
+  msg_mutex_lock(node->mtx);
+  const msg_listening *known = find_listen_locked(node, text);
+  *out = known ? msg_pattern_ref(known->pattern) : NULL;
+  msg_mutex_unlock(node->mtx);
+  return *out ? MSG_OK : msg_pattern_new(text, out, err);
+}
+
 /* Without memory it is asked again next time: no harm done. Nothing of it was pushed yet. */
 static void remember_listen(msg_node *node, const char *pattern) {
   msg_listening new = {.since_ms = msg_clock_mono_ms()};
@@ -218,7 +227,7 @@ int msg_node_await(msg_node *node, msg_call *call, const char *pattern, int64_t 
   if (max == 0)
     rc = msg_err_set(err, MSG_INVALID, "await: a maximum of 0 messages: give 1 or more");
   if (rc == MSG_OK && pattern)
-    rc = msg_pattern_new(pattern, &compiled, err);
+    rc = compile_pattern(node, pattern, &compiled, err);
   if (rc == MSG_OK)
     rc = msg_wait_begin(&w, &u, call, "await", pattern, timeout_ms, err);
   if (rc == MSG_OK) {

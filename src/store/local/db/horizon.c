@@ -15,8 +15,9 @@ static msg_local_horizon *find(const msg_local_session *s, const char *node, con
 }
 
 int64_t msg_local_horizon_get(const msg_local_session *s, const char *node, const char *only,
-                              int64_t starts) {
+                              int64_t starts, int64_t *topics) {
   const msg_local_horizon *h = find(s, node, only);
+  *topics = h ? h->topics : 0;
   return h && h->starts == starts ? h->seq : -1;
 }
 
@@ -43,7 +44,7 @@ static msg_local_horizon *add(msg_local_session *s, const char *node, const char
 }
 
 void msg_local_horizon_set(msg_local_session *s, const char *node, const char *only, int64_t starts,
-                           int64_t seq) {
+                           int64_t seq, int64_t topics) {
   msg_local_horizon *h = find(s, node, only);
   if (!h)
     h = add(s, node, only);
@@ -51,6 +52,7 @@ void msg_local_horizon_set(msg_local_session *s, const char *node, const char *o
     return;
   h->starts = starts;
   h->seq = seq;
+  h->topics = topics;
 }
 
 void msg_local_horizons_free(msg_local_session *s) {

@@ -211,6 +211,53 @@ int msg_local_audience_load(msg_local_session *s, const char *node, msg_local_au
   return rc;
 }
 
+static bool column_is(sqlite3_stmt *stmt, int column, const char *text) {
+  const char *stored = (const char *)sqlite3_column_text(stmt, column);
+  return stored && strcmp(stored, text) == 0;
+}
+
+/* Returns MSG_NOTFOUND unless the table has exactly the listeners in `kept`. */
+static int compare_listeners(msg_local_session *s, const char *node, const msg_local_audience *kept,
+                             msg_err *err) {
+  static const char sql_node[] = "SELECT start, pattern FROM @.msg_store_listener"
+                                 " WHERE queue = ?1 AND node = ?2 ORDER BY pattern";
+  static const char sql_all[] = "SELECT start, pattern, node FROM @.msg_store_listener"
+                                " WHERE queue = ?1 ORDER BY node, pattern";
+  if (kept->n == 0 || (node && strcmp(kept->at->node, node) != 0))
+    return MSG_NOTFOUND;
+  sqlite3_stmt *stmt = NULL;
+  bool row = false;
+  const msg_local_listener *l = kept->at, *end = l + kept->n;
+  int rc =
+      msg_local_bound(s, node ? sql_node : sql_all, &stmt, err, node ? "tt" : "t", s->queue, node);
+  while (rc == MSG_OK && (rc = msg_local_step(s, stmt, &row, err)) == MSG_OK && row && l < end &&
+         sqlite3_column_int64(stmt, 0) == l->start && column_is(stmt, 1, l->pattern) &&
+         (node || column_is(stmt, 2, l->node)))
+    l++;
+  msg_local_done(s, stmt);
+  return rc == MSG_OK && (row || l < end) ? MSG_NOTFOUND : rc;
+}
+
+int msg_local_audience_take(msg_local_session *s, const char *node, msg_local_audience *out,
+                            msg_err *err) {
+  msg_local_audience *kept = node ? &s->node_listeners : &s->queue_listeners;
+  *out = *kept;
+  *kept = (msg_local_audience)MSG_LOCAL_AUDIENCE_INIT;
+  int rc = compare_listeners(s, node, out, err);
+  if (rc != MSG_NOTFOUND)
+    return rc;
+  msg_local_audience_clear(out);
+  if ((rc = msg_local_audience_load(s, node, out, err)) != MSG_OK)
+    msg_local_audience_clear(out);
+  return rc;
+}
+
+void msg_local_audience_give(msg_local_session *s, const char *node, const msg_local_audience *l) {
+  msg_local_audience *kept = node ? &s->node_listeners : &s->queue_listeners;
+  msg_local_audience_clear(kept); /* A call from a trigger may have left its own. */
+  *kept = *l;
+}
+
 static bool listens(const msg_local_audience *l, size_t n, const char *node) {
   for (size_t i = 0; i < n; i++)
     if (strcmp(l->at[i].node, node) == 0)

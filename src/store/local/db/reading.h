@@ -41,11 +41,6 @@ typedef struct msg_local_listener {
   int64_t start;         /* hears what has a higher number; negative: catches up */
 } msg_local_listener;
 
-/* Ordered by node; strangers come last. */
-typedef struct msg_local_audience {
-  msg_local_listener *at;
-  size_t n, cap;
-} msg_local_audience;
 #define MSG_LOCAL_AUDIENCE_INIT                                                                    \
   { 0 }
 
@@ -53,6 +48,11 @@ typedef struct msg_local_audience {
  *  failure. */
 int msg_local_audience_load(msg_local_session *s, const char *node, msg_local_audience *out,
                             msg_err *err);
+/** Does the same, but reuses the session's last result if the table still agrees with it, so that
+ *  no pattern is compiled again. Give *out back, also after a failure. */
+int msg_local_audience_take(msg_local_session *s, const char *node, msg_local_audience *out,
+                            msg_err *err);
+void msg_local_audience_give(msg_local_session *s, const char *node, const msg_local_audience *l);
 /** Append the nodes of the queue that have marks and listen to nothing: said to have seen something
  *  elsewhere, or listeners once. Their pattern matches no topic. */
 int msg_local_audience_add_strangers(msg_local_session *s, msg_local_audience *out, msg_err *err);

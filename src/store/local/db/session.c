@@ -6,6 +6,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/local/db/horizon.h"
+#include "store/local/db/reading.h"
 
 /* ---- statements ---- */
 
@@ -312,6 +313,8 @@ void msg_local_session_close(msg_session *session) {
     return;
   msg_local_session_release(session);
   msg_local_horizons_free(s);
+  msg_local_audience_clear(&s->node_listeners);
+  msg_local_audience_clear(&s->queue_listeners);
   msg_local_forget_policies(s);
   if (s->own)
     sqlite3_close_v2(s->db);

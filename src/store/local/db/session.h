@@ -13,6 +13,12 @@ enum { MSG_LOCAL_SLOTS = 128 };
 
 typedef struct msg_local_store msg_local_store;
 
+/* Ordered by node; strangers come last. */
+typedef struct msg_local_audience {
+  struct msg_local_listener *at;
+  size_t n, cap;
+} msg_local_audience;
+
 typedef struct msg_local_session {
   msg_session base;
   /* immutable after open */
@@ -58,7 +64,8 @@ typedef struct msg_local_session {
   struct msg_local_horizon
       *horizon; /* horizon.h: how far there is nothing new, by node and pattern */
   size_t horizons;
-  struct {       /* These belong to lifecycle/runs.c. */
+  msg_local_audience node_listeners, queue_listeners; /* See msg_local_audience_take. */
+  struct {                                            /* These belong to lifecycle/runs.c. */
     char *queue; /* Unless it is NULL, this write has read `policies` for that queue. */
     msg_policies *policies;
     int added; /* The runs that were written since old ones were last removed. */

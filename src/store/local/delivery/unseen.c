@@ -11,9 +11,8 @@
 #include "store/local/delivery/firsts.h"
 #include "store/local/delivery/lane.h"
 
-#define SINCE_MAX  1000 /* messages read one by one rather than topic by topic */
-#define TOPICS_FEW 4    /* with fewer topics, */
-#define SINCE_FEW  8    /* this replaces SINCE_MAX */
+/* Visiting a topic costs about as much as passing over so many rows, or testing so many. */
+enum { SKIPS_PER_TOPIC = 16, TESTS_PER_TOPIC = 4 };
 
 #define LIVE "@.msg_store_message AS m INDEXED BY msg_store_message_live"
 
@@ -55,13 +54,15 @@ static const char sql_moved[] =
     " msg_store_message_moved WHERE m.moved IS NOT NULL AND m.state = 8 AND m.queue = ?1"
     " AND m.topic = ?2" LEFT_OF("m.priority") " ORDER BY m.priority, m.deliver_at, m.seq LIMIT ?7";
 
-/* What came since a look that found nothing, number by number. */
+/* The next broadcast from number ?3 to ?5 that is delivered before (?6, ?7). The last column tells
+ * whether the node has yet to receive it. */
 static const char sql_since[] =
-    "SELECT m.priority, m.deliver_at, m.seq, m.topic FROM @.msg_store_message AS m"
-    " WHERE m.seq = ?3 AND m.state = 8 AND m.queue = ?1 AND m.sender <> ?2"
+    "SELECT m.priority, m.deliver_at, m.seq, m.topic, m.sender <> ?2"
     " AND (m.delete_at IS NULL OR m.delete_at > ?4)"
     " AND NOT EXISTS (SELECT 1 FROM @.msg_store_seen AS s WHERE s.queue = ?1 AND s.node = ?2"
-    " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?2);
+    " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?2)
+    " FROM @.msg_store_message AS m NOT INDEXED WHERE m.seq BETWEEN ?3 AND ?5"
+    " AND (m.priority, m.deliver_at) < (?6, ?7) AND m.state = 8 AND m.queue = ?1 ORDER BY m.seq";
 static const char sql_last[] = "SELECT " MSG_LOCAL_LAST_SEQ ", store_id FROM @.msg_store";
 
 /* Those in the node's lane, and those of others to everybody, whatever it listens to. */
@@ -89,7 +90,8 @@ struct look {
   msg_list *out;
   size_t before;    /* out->n before the call */
   bool committed;   /* the snapshot holds nothing that may be rolled back */
-  bool all_heard;   /* no topic was skipped, and there was nothing new in any */
+  int64_t unread;   /* No broadcast with a lower number is new. It is 0 if that is unknown. */
+  int64_t topics;   /* This counts the topics that look_each has visited. */
   bool only_one;    /* The node has a single subscription. */
   int64_t horizon;  /* no broadcast up to this number is new; -1: unknown */
   bool needs_sweep; /* See find_due. */
@@ -120,11 +122,12 @@ static int bind_topic(msg_local_session *s, const char *sql, const struct look *
                          (int64_t)k->only_one);
 }
 
-static int push_rows(msg_local_session *s, struct look *k, sqlite3_stmt *stmt, bool *wanted,
-                     msg_err *err) {
+static int push_rows(msg_local_session *s, struct look *k, sqlite3_stmt *stmt, bool by_seq,
+                     bool *wanted, msg_err *err) {
   int rc = MSG_OK;
   while (rc == MSG_OK && *wanted && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
-    k->all_heard = false;
+    int64_t lowest = by_seq ? sqlite3_column_int64(stmt, 2) : 0;
+    k->unread = lowest < k->unread ? lowest : k->unread;
     rc = push_row(k, stmt, wanted, err);
   }
   return rc == MSG_NOTFOUND ? MSG_OK : rc;
@@ -136,7 +139,7 @@ static int look_moved(msg_local_session *s, struct look *k, const msg_local_list
   bool wanted = true;
   int rc = bind_topic(s, sql_moved, k, l, topic, &stmt, err);
   if (rc == MSG_OK)
-    rc = push_rows(s, k, stmt, &wanted, err);
+    rc = push_rows(s, k, stmt, false, &wanted, err);
   msg_local_done(s, stmt);
   return rc;
 }
@@ -148,9 +151,13 @@ static int look_in_order(msg_local_session *s, struct look *k, const msg_local_l
   int rc = msg_local_bound(s, sql_priorities, &priorities, err, "tt", s->queue, topic);
   if (rc == MSG_OK)
     rc = bind_topic(s, sql_broadcasts, k, l, topic, &stmt, err);
-  while (rc == MSG_OK && wanted && (rc = msg_local_row(s, priorities, err)) == MSG_OK) {
+  while (rc == MSG_OK && (rc = msg_local_row(s, priorities, err)) == MSG_OK) {
+    if (!wanted) {
+      k->unread = 0; /* The remaining priorities may have older broadcasts. */
+      break;
+    }
     sqlite3_bind_int64(stmt, 9, sqlite3_column_int64(priorities, 0));
-    rc = push_rows(s, k, stmt, &wanted, err);
+    rc = push_rows(s, k, stmt, true, &wanted, err);
     sqlite3_reset(stmt);
   }
   msg_local_done(s, stmt);
@@ -160,10 +167,8 @@ static int look_in_order(msg_local_session *s, struct look *k, const msg_local_l
 
 static int look_topic(msg_local_session *s, struct look *k, const msg_local_listener *l,
                       const char *topic, msg_err *err) {
-  if (paused(k->u, topic)) {
-    k->all_heard = false;
+  if (paused(k->u, topic))
     return MSG_OK;
-  }
   int rc = look_moved(s, k, l, topic, err);
   return rc == MSG_OK ? look_in_order(s, k, l, topic, err) : rc;
 }
@@ -182,6 +187,7 @@ static int look_matching(msg_local_session *s, struct look *k, const msg_local_l
     rc = msg_err_nomem(err);
   while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
     const char *topic = (const char *)sqlite3_column_text(stmt, 0);
+    k->topics++;
     if (!topic)
       rc = msg_err_nomem(err);
     else if (strncmp(topic, l->pattern, prefix) != 0)
@@ -196,46 +202,47 @@ static int look_matching(msg_local_session *s, struct look *k, const msg_local_l
 /* ---- broadcasts, by number ---- */
 
 /* Is it for one of the node's patterns that are looked for? */
-static bool heard(const msg_local_audience *mine, const char *only, const char *topic,
-                  int64_t seq) {
-  for (size_t i = 0; i < mine->n; i++) {
-    const msg_local_listener *l = &mine->at[i];
-    if (l->start < seq && (!only || strcmp(only, l->pattern) == 0) &&
-        msg_local_listener_match(l, topic))
+static bool heard(const msg_local_audience *mine, const char *topic, int64_t seq) {
+  for (size_t i = 0; i < mine->n; i++)
+    if (mine->at[i].start < seq && msg_local_listener_match(&mine->at[i], topic))
       return true;
-  }
   return false;
 }
 
-static int push_heard(struct look *k, const msg_local_audience *mine, const char *only,
-                      sqlite3_stmt *stmt, msg_err *err) {
-  const char *topic = (const char *)sqlite3_column_text(stmt, 3);
-  bool wanted;
-  if (!topic)
-    return msg_err_nomem(err);
-  if (!heard(mine, only, topic, sqlite3_column_int64(stmt, 2)))
-    return MSG_OK;
-  k->all_heard = false;
-  return paused(k->u, topic) ? MSG_OK : push_row(k, stmt, &wanted, err);
-}
-
+/* Reads the broadcasts above the horizon. Gives up with MSG_TOOBIG after so many of no use that
+ * look_each is cheaper. */
 static int look_since(msg_local_session *s, struct look *k, const msg_local_audience *mine,
-                      const char *only, int64_t horizon, int64_t last, msg_err *err) {
+                      int64_t last, msg_err *err) {
+  if (k->horizon == last)
+    return MSG_OK;
+  int64_t tests = TESTS_PER_TOPIC * (k->topics + 1);
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_since, &stmt, err, "ttii", s->queue, k->actor->node, horizon,
-                           k->now_ms);
-  for (int64_t seq = horizon + 1; rc == MSG_OK && seq <= last; seq++) {
-    sqlite3_bind_int64(stmt, 3, seq);
-    if ((rc = msg_local_row(s, stmt, err)) == MSG_OK)
-      rc = push_heard(k, mine, only, stmt, err);
-    if (k->all_heard)
+  int rc = msg_local_bound(s, sql_since, &stmt, err, "ttiiiii", s->queue, k->actor->node,
+                           k->horizon + 1, k->now_ms, last, INT64_MAX, INT64_MAX);
+  while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    const int64_t seq = sqlite3_column_int64(stmt, 2);
+    const char *topic = (const char *)sqlite3_column_text(stmt, 3);
+    bool wanted = false;
+    if (!topic) {
+      rc = msg_err_nomem(err);
+    } else if (sqlite3_column_int(stmt, 4) && heard(mine, topic, seq) && !paused(k->u, topic)) {
+      k->unread = seq < k->unread ? seq : k->unread;
+      rc = push_row(k, stmt, &wanted, err);
+    } else if (tests-- == 0) {
+      rc = MSG_TOOBIG;
+    }
+    if (k->unread > seq)
       k->horizon = seq;
-    sqlite3_reset(stmt);
-    if (rc == MSG_NOTFOUND)
-      rc = MSG_OK;
+    if (wanted && k->first.full) {
+      const msg_rank *worst = &k->first.at[k->first.max - 1];
+      sqlite3_reset(stmt);
+      sqlite3_bind_int64(stmt, 3, seq + 1);
+      sqlite3_bind_int64(stmt, 6, worst->priority);
+      sqlite3_bind_int64(stmt, 7, worst->deliver_at_ms);
+    }
   }
   msg_local_done(s, stmt);
-  return rc;
+  return rc == MSG_NOTFOUND ? MSG_OK : rc;
 }
 
 /* ---- broadcasts ---- */
@@ -254,12 +261,11 @@ static int last_seq(msg_local_session *s, int64_t *out, int64_t *store, msg_err 
 }
 
 static int look_each(msg_local_session *s, struct look *k, const msg_local_audience *mine,
-                     const char *only, msg_err *err) {
+                     msg_err *err) {
   int rc = MSG_OK;
+  k->topics = (int64_t)mine->n;
   for (size_t i = 0; rc == MSG_OK && i < mine->n; i++) {
     const msg_local_listener *l = &mine->at[i];
-    if (only && strcmp(only, l->pattern) != 0)
-      continue;
     rc = is_exact(l) ? look_topic(s, k, l, l->pattern, err) : look_matching(s, k, l, err);
   }
   return rc;
@@ -267,37 +273,58 @@ static int look_each(msg_local_session *s, struct look *k, const msg_local_audie
 
 /* As look_each, but from the horizon on where that is known and near. */
 static int look_beyond(msg_local_session *s, struct look *k, const msg_local_audience *mine,
-                       const char *only, int64_t since_max, msg_err *err) {
+                       msg_err *err) {
+  const char *only = k->u->pattern ? msg_pattern_text(k->u->pattern) : "";
   int64_t starts, last;
   int rc = last_seq(s, &last, &starts, err);
   if (rc != MSG_OK)
     return rc;
   for (size_t i = 0; i < mine->n; i++)
     if (mine->at[i].start < 0)
-      starts ^= mine->at[i].start;
-  int64_t horizon = msg_local_horizon_get(s, k->actor->node, only ? only : "", starts);
+      starts = (int64_t)((uint64_t)starts + (uint64_t)mine->at[i].start);
+  for (size_t i = 0; i < k->u->paused_count; i++)
+    starts = (int64_t)(msg_hash_text((uint64_t)starts, msg_pattern_text(k->u->paused[i])) + 1);
+  int64_t horizon = msg_local_horizon_get(s, k->actor->node, only, starts, &k->topics);
   k->horizon = last > 0 && last >= horizon ? horizon : -1;
-  bool near = k->horizon >= 0 && last - horizon <= since_max;
-  k->all_heard = true;
-  rc = near ? look_since(s, k, mine, only, horizon, last, err) : look_each(s, k, mine, only, err);
+  k->unread = last + 1;
+  bool near = k->horizon >= 0 && last - horizon <= SKIPS_PER_TOPIC * k->topics;
+  if (!near || (rc = look_since(s, k, mine, last, err)) == MSG_TOOBIG)
+    rc = look_each(s, k, mine, err);
   if (rc == MSG_OK && k->committed)
-    msg_local_horizon_set(s, k->actor->node, only ? only : "", starts,
-                          k->all_heard ? last : k->horizon);
+    msg_local_horizon_set(s, k->actor->node, only, starts,
+                          k->unread > k->horizon ? k->unread - 1 : k->horizon, k->topics);
   return rc;
 }
 
+/* An await with a pattern needs only that one of the node's subscriptions. */
+static int look_for_pattern(msg_local_session *s, struct look *k, msg_err *err) {
+  static const char sql[] =
+      "SELECT start, (SELECT 1 FROM @.msg_store_listener WHERE queue = ?1 AND node = ?2"
+      " AND pattern <> ?3) FROM @.msg_store_listener WHERE queue = ?1 AND node = ?2"
+      " AND pattern = ?3";
+  msg_local_listener l = {.pattern = (char *)msg_pattern_text(k->u->pattern),
+                          .compiled = (msg_pattern *)k->u->pattern};
+  sqlite3_stmt *stmt = NULL;
+  int rc = msg_local_bound(s, sql, &stmt, err, "ttt", s->queue, k->actor->node, l.pattern);
+  if (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
+    l.start = sqlite3_column_int64(stmt, 0);
+    k->only_one = !sqlite3_column_int(stmt, 1);
+  }
+  msg_local_done(s, stmt);
+  if (rc != MSG_OK)
+    return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return look_beyond(s, k, &(msg_local_audience){.at = &l, .n = 1}, err);
+}
+
 static int look_broadcasts(msg_local_session *s, struct look *k, msg_err *err) {
-  msg_local_audience mine = MSG_LOCAL_AUDIENCE_INIT;
-  const char *only = k->u->pattern ? msg_pattern_text(k->u->pattern) : NULL;
-  int rc = msg_local_audience_load(s, k->actor->node, &mine, err);
+  if (k->u->pattern)
+    return look_for_pattern(s, k, err);
+  msg_local_audience mine;
+  int rc = msg_local_audience_take(s, k->actor->node, &mine, err);
   k->only_one = mine.n == 1;
-  size_t costly = 0; /* one topic is one seek */
-  for (size_t i = 0; rc == MSG_OK && i < mine.n; i++)
-    if (!only || strcmp(only, mine.at[i].pattern) == 0)
-      costly += is_exact(&mine.at[i]) ? 1 : TOPICS_FEW;
-  if (rc == MSG_OK && costly > 0)
-    rc = look_beyond(s, k, &mine, only, costly < TOPICS_FEW ? SINCE_FEW : SINCE_MAX, err);
-  msg_local_audience_clear(&mine);
+  if (rc == MSG_OK && mine.n > 0)
+    rc = look_beyond(s, k, &mine, err);
+  msg_local_audience_give(s, k->actor->node, &mine);
   return rc;
 }
 

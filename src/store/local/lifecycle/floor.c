@@ -164,7 +164,7 @@ static int compact_topic(msg_local_session *s, const char *node, const msg_local
 static int compact_marks(msg_local_session *s, const char *node, struct marks *marks,
                          int64_t now_ms, int64_t *left, msg_err *err) {
   msg_local_audience mine = MSG_LOCAL_AUDIENCE_INIT;
-  int rc = msg_local_audience_load(s, node, &mine, err);
+  int rc = msg_local_audience_take(s, node, &mine, err);
   if (marks->n > 1)
     qsort(marks->at, marks->n, sizeof *marks->at, by_topic);
   for (size_t i = 0, n; rc == MSG_OK && i < marks->n; i += n) {
@@ -173,7 +173,7 @@ static int compact_marks(msg_local_session *s, const char *node, struct marks *m
       n++;
     rc = compact_topic(s, node, &mine, m, n, now_ms, left, err);
   }
-  msg_local_audience_clear(&mine);
+  msg_local_audience_give(s, node, &mine);
   return rc;
 }
 
@@ -238,14 +238,14 @@ int msg_local_advance_floor(msg_local_session *s, const char *node, const msg_li
   const msg_message *first = &list->at[0];
   int64_t floor = 0;
   *count = 0;
-  int rc = msg_local_audience_load(s, node, &mine, err);
+  int rc = msg_local_audience_take(s, node, &mine, err);
   const msg_local_listener *l = rc == MSG_OK ? only_listener(&mine, first->topic) : NULL;
   if (l && (rc = read_floor(s, l, first->topic, first->priority, &floor, err)) == MSG_OK)
     rc = count_consecutive(s, node, list, floor, now_ms, count, err);
   if (l && rc == MSG_OK && *count > 0)
     rc = msg_local_exec(s, sql_set_floor, NULL, err, "tttiti", s->queue, node, first->topic,
                         (int64_t)first->priority, l->pattern, list->at[*count - 1].seq);
-  msg_local_audience_clear(&mine);
+  msg_local_audience_give(s, node, &mine);
   return rc;
 }
 

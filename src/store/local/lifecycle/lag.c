@@ -145,7 +145,7 @@ static int count_missed(msg_local_session *s, const msg_local_listener *l, filte
 static int count_queue(msg_local_session *s, batch *b, msg_err *err) {
   msg_local_audience listeners = MSG_LOCAL_AUDIENCE_INIT;
   msg_tally tally = {0};
-  int rc = msg_local_audience_load(s, NULL, &listeners, err);
+  int rc = msg_local_audience_take(s, NULL, &listeners, err);
   for (size_t i = 0; rc == MSG_OK && i < listeners.n; i++) {
     filter f = {0};
     rc = count_missed(s, &listeners.at[i], &f, b, &tally, err);
@@ -157,7 +157,7 @@ static int count_queue(msg_local_session *s, batch *b, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_local_count_tally(s, s->queue, &tally, err);
   msg_tally_clear(&tally);
-  msg_local_audience_clear(&listeners);
+  msg_local_audience_give(s, NULL, &listeners);
   return rc;
 }
 

@@ -58,7 +58,10 @@ static void append_expr(const struct looking *l, bson_t *one, const msg_mongo_li
     BCON_APPEND(&and_, "3", "{", "$ne", "[", BCON_UTF8("$sender"), "{", "$literal", BCON_UTF8(me),
                 "}", "]", "}");
   bool since = others && others->since_ms > INT64_MIN;
-  if (since) /* by its sending: timestamp is the delivery */
+  if (since && others->since)
+    BCON_APPEND(&and_, "4", "{", "$gt", "[", "{", "$ifNull", "[", "$sq.sent", "$timestamp", "]",
+                "}", BCON_DOCUMENT(others->since), "]", "}");
+  else if (since) /* by its sending: timestamp is the delivery */
     BCON_APPEND(&and_, "4", "{", "$gt", "[", "{", "$ifNull", "[", BCON_UTF8("$sq.sent"),
                 BCON_UTF8("$timestamp"), "]", "}", BCON_INT64(others->since_ms), "]", "}");
   if (others && others->before_count) {
@@ -135,20 +138,78 @@ static void append_broadcasts(const struct looking *l, const msg_mongo_listen *l
 
 static int append_listen(struct looking *l, const msg_mongo_listen *listen, bson_t *any, int *n,
                          msg_err *err) {
-  msg_pattern *pattern = NULL;
   msg_texts topics = {0};
-  int rc = msg_pattern_new(listen->pattern, &pattern, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_topics_of(l->s, l->u, pattern, l->q->paused, l->q->paused_count, &topics, err);
+  int rc = msg_mongo_topics_of(l->s, l->u, listen->pattern, l->q->paused, l->q->paused_count,
+                               &topics, err);
   if (rc == MSG_OK && topics.n)
     append_broadcasts(l, listen, &topics, any, n);
   msg_texts_clear(&topics);
-  msg_pattern_free(pattern);
   return rc;
 }
 
-static bool is_wanted(const struct looking *l, const msg_mongo_listen *listen) {
-  return !l->q->pattern || strcmp(msg_pattern_text(l->q->pattern), listen->pattern) == 0;
+/* The server plans each branch separately, so a node's exact subscriptions share one. */
+struct exact_listens {
+  msg_texts topics;
+  bson_t starts; /* This array has the since_ms of each topic. */
+  int64_t latest_ms;
+  msg_mongo_ids before;
+};
+
+static bool shares_branch(const struct looking *l, const msg_mongo_listen *listen) {
+  return l->listen_count > 1 && msg_pattern_kind_of(listen->pattern) == MSG_PATTERN_EXACT &&
+         !listen->inherited && !l->s->store->plain;
+}
+
+static int add_exact(struct looking *l, const msg_mongo_listen *listen, struct exact_listens *e,
+                     msg_err *err) {
+  const size_t index = e->topics.n;
+  int rc = msg_mongo_topics_of(l->s, l->u, listen->pattern, l->q->paused, l->q->paused_count,
+                               &e->topics, err);
+  if (rc != MSG_OK || e->topics.n == index)
+    return rc;
+  char buffer[16];
+  const char *key;
+  bson_uint32_to_string((uint32_t)index, &key, buffer, sizeof buffer);
+  BSON_APPEND_INT64(&e->starts, key, listen->since_ms);
+  e->latest_ms = listen->since_ms > e->latest_ms ? listen->since_ms : e->latest_ms;
+  for (size_t i = 0; i < listen->before_count; i++)
+    if (msg_mongo_ids_add(&e->before, &listen->before[i]) != MSG_OK)
+      return msg_err_nomem(err);
+  return MSG_OK;
+}
+
+static void append_exact(const struct looking *l, const struct exact_listens *e, bson_t *any,
+                         int *n) {
+  bson_t search = BSON_INITIALIZER;
+  msg_mongo_append_texts(&search, "0", "$literal", e->topics.at, e->topics.n, false);
+  BCON_APPEND(&search, "1", "{", "$ifNull", "[", "$topic", "$name", "]", "}");
+  bson_t *start = BCON_NEW("$arrayElemAt", "[", "{", "$literal", BCON_ARRAY(&e->starts), "}", "{",
+                           "$indexOfArray", BCON_ARRAY(&search), "}", "]");
+  const msg_mongo_listen all = {.since_ms = e->latest_ms,
+                                .since = start,
+                                .before = e->before.at,
+                                .before_count = e->before.n};
+  append_broadcasts(l, &all, &e->topics, any, n);
+  bson_destroy(start);
+  bson_destroy(&search);
+}
+
+static int append_listens(struct looking *l, bson_t *any, int *n, msg_err *err) {
+  struct exact_listens e = {.latest_ms = INT64_MIN};
+  bson_init(&e.starts);
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < l->listen_count; i++) {
+    const msg_mongo_listen *listen = &l->listens[i];
+    if (!l->homes[i] || l->homes[i] == l->s->place)
+      rc = shares_branch(l, listen) ? add_exact(l, listen, &e, err)
+                                    : append_listen(l, listen, any, n, err);
+  }
+  if (rc == MSG_OK && e.topics.n > 0)
+    append_exact(l, &e, any, n);
+  msg_texts_clear(&e.topics);
+  bson_destroy(&e.starts);
+  msg_mongo_ids_clear(&e.before);
+  return rc;
 }
 
 /* An answer is addressed to me, or to everybody: by sq_answer. */
@@ -168,10 +229,8 @@ static int append_filter(struct looking *l, bson_t *filter, int *n, msg_err *err
   }
   BSON_APPEND_ARRAY_BEGIN(filter, "$or", &any);
   int rc = l->s->place->kind == MSG_MONGO_TOPIC ? MSG_OK : append_directs(l, &any, n, err);
-  bool here = l->s->place->kind != MSG_MONGO_LANES;
-  for (size_t i = 0; rc == MSG_OK && here && i < l->listen_count; i++)
-    if ((!l->homes[i] || l->homes[i] == l->s->place) && is_wanted(l, &l->listens[i]))
-      rc = append_listen(l, &l->listens[i], &any, n, err);
+  if (rc == MSG_OK && l->s->place->kind != MSG_MONGO_LANES)
+    rc = append_listens(l, &any, n, err);
   bson_append_array_end(filter, &any);
   return rc;
 }
@@ -316,16 +375,10 @@ static int places_of(msg_mongo_session *s, struct looking *l, msg_mongo_places *
     rc = msg_err_nomem(err);
   for (size_t i = 0; rc == MSG_OK && i < l->listen_count; i++) {
     size_t before = out->n;
-    msg_pattern *pattern;
-    if (!is_wanted(l, &l->listens[i]))
-      continue;
-    rc = msg_pattern_new(l->listens[i].pattern, &pattern, err);
-    if (rc == MSG_OK) {
-      rc = msg_mongo_places_of(s, l->u, pattern, NULL, out, err);
-      if (out->n > before && msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT)
-        l->homes[i] = out->at[before];
-      msg_pattern_free(pattern);
-    }
+    const msg_pattern *pattern = l->listens[i].pattern;
+    rc = msg_mongo_places_of(s, l->u, pattern, NULL, out, err);
+    if (out->n > before && msg_pattern_kind_of(pattern) == MSG_PATTERN_EXACT)
+      l->homes[i] = out->at[before];
   }
   return rc == MSG_OK && s->queue->main ? msg_mongo_places_add(out, s->queue->main, err) : rc;
 }
@@ -347,9 +400,9 @@ static int drop_idle_places(struct looking *l, msg_mongo_places *places, msg_err
 
 static int unseen(msg_mongo_session *s, struct looking *l, msg_list *out, msg_err *err) {
   msg_mongo_places places = {0};
-  int rc = l->q->answers_to
-               ? MSG_OK
-               : msg_mongo_listens(s, l->u, l->actor->node, &l->listens, &l->listen_count, err);
+  int rc = l->q->answers_to ? MSG_OK
+                            : msg_mongo_listens(s, l->actor->node, l->q->pattern, &l->listens,
+                                                &l->listen_count, err);
   if (rc == MSG_OK && !l->q->answers_to)
     rc = msg_mongo_sweep_apart(s, l->u, err);
   if (rc == MSG_OK)

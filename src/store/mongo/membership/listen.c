@@ -43,6 +43,7 @@ struct beginning {
   const msg_pattern *pattern;
   int64_t since_ms, youngest_ms, epoch_ms;
   msg_mongo_ids before;
+  bool inherited;
 };
 
 static int note_visible(void *arg, const bson_t *doc, msg_err *err) {
@@ -136,6 +137,7 @@ static int covered_since(struct beginning *b, bool *found_out, msg_err *err) {
     b->since_ms = first->since_ms;
     b->youngest_ms = first->start_ms;
     b->epoch_ms = first->epoch_ms;
+    b->inherited = first->before_count > 0;
     b->before = (msg_mongo_ids){before, first->before_count, first->before_count + 1};
   }
   msg_mutex_unlock(t->mtx);
@@ -159,7 +161,8 @@ static int add(msg_mongo_session *s, const char *node, msg_pattern *compiled, st
   msg_mongo_tend *t = s->store->tend;
   msg_mongo_heard h = {s->queue,    msg_strdup(node), msg_strdup(msg_pattern_text(compiled)),
                        compiled,    b->since_ms,      b->before.at,
-                       b->before.n, start_of(b),      b->epoch_ms};
+                       b->before.n, start_of(b),      b->epoch_ms,
+                       b->inherited};
   int rc = h.node && h.pattern ? MSG_OK : MSG_NOMEM;
   msg_mutex_lock(t->mtx);
   if (rc == MSG_OK && find_locked(t, s->queue, node, h.pattern) < t->heard_count)
@@ -247,29 +250,33 @@ int msg_mongo_unlisten(msg_session *base, const msg_actor *actor, const char *pa
 
 /* If the server's clock was set back, the listener's start moves back with it. Otherwise new
  * broadcasts would seem to be older than the listener. */
-static int64_t corrected_since_ms(const msg_mongo_session *s, const msg_mongo_heard *h) {
+static int64_t corrected_since_ms(const msg_mongo_heard *h, int64_t epoch_ms) {
   if (h->since_ms == INT64_MIN)
     return INT64_MIN;
-  int64_t expected_ms = h->epoch_ms + msg_clock_mono_ms();
-  int64_t back_ms = expected_ms - msg_mongo_now_ms(s->store);
+  int64_t back_ms = h->epoch_ms - epoch_ms;
   return back_ms > MSG_CLOCK_SKEW_MS / 2 ? h->since_ms - back_ms : h->since_ms;
 }
 
-int msg_mongo_listens(msg_mongo_session *s, msg_mongo_use *u, const char *node,
+int msg_mongo_listens(msg_mongo_session *s, const char *node, const msg_pattern *only,
                       msg_mongo_listen **out, size_t *n, msg_err *err) {
   msg_mongo_tend *t = s->store->tend;
-  (void)u;
+  const int64_t mono_ms = msg_clock_mono_ms(), epoch_ms = msg_mongo_now_ms(s->store) - mono_ms;
   msg_mutex_lock(t->mtx);
   msg_mongo_listen *list = msg_zalloc((t->heard_count + 1) * sizeof *list);
   size_t count = 0;
   bool ok = list != NULL;
   for (size_t i = 0; ok && i < t->heard_count; i++) {
     const msg_mongo_heard *h = &t->heard[i];
-    if (h->queue != s->queue || strcmp(h->node, node) != 0)
+    if (h->queue != s->queue || strcmp(h->node, node) != 0 ||
+        (only && strcmp(h->pattern, msg_pattern_text(only)) != 0))
       continue;
-    list[count] = (msg_mongo_listen){msg_strdup(h->pattern), corrected_since_ms(s, h),
-                                     copy_ids(h->before, h->before_count), h->before_count};
-    ok = list[count].pattern && list[count].before;
+    list[count] = (msg_mongo_listen){msg_pattern_ref(h->compiled),
+                                     corrected_since_ms(h, epoch_ms),
+                                     copy_ids(h->before, h->before_count),
+                                     h->before_count,
+                                     h->inherited,
+                                     NULL};
+    ok = list[count].before != NULL;
     count++;
   }
   msg_mutex_unlock(t->mtx);
@@ -284,7 +291,7 @@ int msg_mongo_listens(msg_mongo_session *s, msg_mongo_use *u, const char *node,
 
 void msg_mongo_listens_free(msg_mongo_listen *l, size_t n) {
   for (size_t i = 0; l && i < n; i++) {
-    msg_free(l[i].pattern);
+    msg_pattern_free(l[i].pattern);
     msg_free(l[i].before);
   }
   msg_free(l);

@@ -16,6 +16,7 @@ typedef struct msg_mongo_heard { /* one node's listening to one pattern */
   size_t before_count;
   int64_t start_ms; /* since_ms and `before` as one time, for other processes. It is at least 0. */
   int64_t epoch_ms; /* The server's time minus the monotonic clock when since_ms was set. */
+  bool inherited;   /* See msg_mongo_listen. */
 } msg_mongo_heard;
 
 typedef struct msg_mongo_own { /* a node announced by this process */
