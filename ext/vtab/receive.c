@@ -163,11 +163,28 @@ static int best_of_none(sqlite3_index_info *info) {
   return SQLITE_OK;
 }
 
+/* SQLite turns a surplus argument into such a term, which would drop what the call receives. */
+static bool compares_call_error(const sqlite3_index_info *info, const msg_receive_form *form) {
+  for (int i = 0; i < info->nConstraint; i++)
+    if (info->aConstraint[i].op == SQLITE_INDEX_CONSTRAINT_EQ &&
+        info->aConstraint[i].iColumn == field_count(form) + form->arg_count)
+      return true;
+  return false;
+}
+
 static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   const msg_receive_form *form = ((msg_receive_table *)table)->form;
   int given[MSG_RECEIVE_ARGS_MAX] = {-1, -1, -1, -1, -1, -1, -1, -1, -1, -1};
   int limit = -1, argc = 0;
   bool all = info->nOrderBy == 0;
+  if (compares_call_error(info, form)) {
+    msg_err err = MSG_ERR_INIT;
+    msg_err_set(&err, MSG_INVALID,
+                "%s has too many arguments, or a condition on call_error: give at most %d, and "
+                "only select that column",
+                form->name, form->arg_count);
+    return msg_vtab_error(table, &err);
+  }
   if (!find_arguments(info, field_count(form), form->arg_count, given, &limit, &all))
     return best_of_none(info);
   /* SQLite would test any other term on these after the claim, and drop the leased jobs. */

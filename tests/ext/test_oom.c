@@ -39,6 +39,9 @@ static const char *const STATEMENTS[] = {
     "SELECT * FROM msg_claim('work', 10)",
     "SELECT * FROM msg_await('news', 0, 10)",
     "SELECT msg_request('ask', 1, 1)",
+    "INSERT INTO msg_jobs(topic, call_timeout_ms) VALUES ('call', '1h');"
+    "SELECT msg_retry(id, 'bad') FROM msg_claim('call'); SELECT call_error FROM msg_await('call', "
+    "0)",
     "SELECT msg_reply('aaaaaaaaaaaaaaaaaaaaaaaa', 'answer')",
     "SELECT msg_ack('aaaaaaaaaaaaaaaaaaaaaaaa')",
     "SELECT msg_ack('[\"aaaaaaaaaaaaaaaaaaaaaaaa\", {\"id\": \"aaaaaaaaaaaaaaaaaaaaaaab\"}]')",

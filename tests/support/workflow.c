@@ -4,6 +4,7 @@
 
 #include <pthread.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "support/host.h"
 
@@ -160,6 +161,36 @@ static void list_what_workers_serve(sqlite3 *db) {
   expect(db, "SELECT count(*) FROM msg_participants WHERE serves = '[\"idle.*\"]'", "1");
 }
 
+static void call_a_responder(sqlite3 *db, sqlite3 *other) {
+  role responder = {.sql = "SELECT msg_serve('abs', 'SELECT abs(:value)', '{\"max\": 2}')",
+                    .db = other};
+  assert_int_equal(pthread_create(&responder.thread, NULL, play, &responder), 0);
+  expect(db, "SELECT msg_call('abs', -7, '2m', '{\"map\": {\"a\": 1}}')", "7");
+  assert_non_null(strstr(host_text(db, "SELECT msg_call('abs', 1 << 63, '2m')"), "REMOTE"));
+  pthread_join(responder.thread, NULL);
+  assert_string_equal(responder.got, "1");
+  assert_non_null(strstr(host_text(db, "SELECT msg_call('abs', 1, 1)"), "NO_ANSWER"));
+}
+
+/* On the local store, both the listener and the publisher have to wait for the lock. */
+static void publish_beside_a_writer(sqlite3 *db, sqlite3 *other) {
+  role roles[] = {
+      {.sql = "SELECT value FROM msg_await(NULL, '2m', 1)", .expected = "news", .db = other},
+      {.sql = "INSERT INTO msg_messages(topic) SELECT 'c' FROM album",
+       .expected = "none",
+       .db = other}};
+  host_run(other, "SELECT msg_listen('a'), msg_listen('b')");
+  host_run(db, "SELECT msg_send('b', 'news')");
+  for (role *r = roles; r < roles + 2; r++) {
+    host_run(db, "BEGIN IMMEDIATE; INSERT INTO album VALUES (1)");
+    assert_int_equal(pthread_create(&r->thread, NULL, play, r), 0);
+    sqlite3_sleep(100);
+    host_run(db, "COMMIT");
+    pthread_join(r->thread, NULL);
+    assert_string_equal(r->got, r->expected);
+  }
+}
+
 void workflow_run(const char *target, const char *layout) {
   const char *path = host_path();
   sqlite3 *db = open_node(path, target, layout);
@@ -173,5 +204,9 @@ void workflow_run(const char *target, const char *layout) {
   find_a_cycle(db);
   list_each_state(db);
   list_what_workers_serve(db);
+  sqlite3 *other = open_node(path, target, layout);
+  call_a_responder(db, other);
+  publish_beside_a_writer(db, other);
+  host_close(other);
   host_close(db);
 }

@@ -78,6 +78,21 @@ class Cost(support.Case):
                 with self.subTest(backlog=name, call=call):
                     self.assertLess(many[i] - few[i], 2 * (MANY - FEW))  # A scan takes 3 or more.
 
+    def test_an_await_does_not_visit_the_topics_that_it_has_read(self):
+        for subscription, awaited in ("'room.*'", "room.*"), ("'room.' || value", "room.0"), ("'room.' || value", None):
+            costs = []
+            for rooms in FEW, MANY:
+                db, numbers = self.db("peer", path=":memory:"), json.dumps(list(range(rooms)))
+                db.open("me")
+                db.rows(f"SELECT msg_listen({subscription}) FROM json_each(?)", numbers)
+                for room in [*range(rooms), 0, 0]:
+                    db.send(f"room.{room}", node="peer", ttl_ms="1h")
+                    self.assertTrue(db.wait(f"room.{room}" if awaited == "room.0" else awaited))
+                db.send("room.0", node="peer")
+                costs.append(steps(db, "SELECT msg_await(?, 0)", awaited))
+            # Without a topic, the await reads each subscription in 5 steps. A visit takes over 100.
+            self.assertLess(costs[1] - costs[0], (2 if awaited else 7) * (MANY - FEW), awaited)
+
     def test_a_claim_is_linear_in_the_limited_topics_of_its_pattern(self):
         for policy, limit in ("max_claimed", 1), ("max_claimed", 9), ("rate_per_s", 0.0001):
             costs = []

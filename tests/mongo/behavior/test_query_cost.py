@@ -57,6 +57,17 @@ class QueryCost(Case):
         self.check("SELECT * FROM msg_topics WHERE topic = 'rare'", 1, docsExamined=50)
         self.check("SELECT * FROM msg_jobs JOIN msg_runs USING (id) WHERE outcome = 'dead'", 3, docsExamined=50)
 
+    def test_exact_subscriptions_share_one_branch(self):
+        node, topics = self.db(None, {"use_change_stream": False}), [f"$room.{n}" for n in range(50)]
+        for topic in topics:
+            node.rows("SELECT msg_listen(?)", topic)
+        self.db().send(topics[-1], "news")
+        with self.profiling():
+            self.assertEqual(node.wait()["value"], "news")
+        [query] = self.profile({"command.filter.$or.topic.$in": topics[0]})
+        _directs, broadcasts = query["command"]["filter"]["$or"]
+        self.assertEqual(broadcasts["topic"], {"$in": topics})
+
     def check_limits(self, layout):
         self.fill(layout)
         for terms in "", "WHERE state = 'ready'", "WHERE topic = 'mail'", "WHERE topic = 'mail' AND state = 'ready'":

@@ -270,6 +270,30 @@ class Commits(OutboxCase):
             self.assertEqual(job["value"], expected)
             commit(db, f"SELECT msg_ack('{job['id']}')")
 
+    def test_a_broadcast_does_not_overtake_the_commits_of_its_connection(self):
+        listener, db, neighbour = self.elsewhere(), self.db(), self.db()
+        listener.rows("SELECT msg_listen('door')")
+        db.send("door", "first", ttl_ms="1h")
+        self.stall("update", namespace=f"{self.database}.msg_keys")
+        commit(db, "SELECT msg_send('door', 'open')")
+        for sql in "SELECT msg_send('door', 'early')", "INSERT INTO msg_messages(topic) VALUES ('door')":
+            self.assertFails("wait in the outbox", db.rows, sql)
+        db.enqueue("jobs")
+        neighbour.send("window")
+        self.fail_point("off")
+        self.assertEqual(db.one("SELECT msg_flush(20000)"), 0)
+        db.send("door", "shut")
+        self.assertEqual(listener.values("door"), ["first", "open", "shut"])
+
+    @support.fresh_database
+    def test_a_broadcast_does_not_wait_for_refused_rows(self):
+        db = self.db()
+        db.send("t", "a")
+        self.admin.run(self.database, {"collMod": "msg", "validator": {"value": {"$ne": "b"}}})
+        commit(db, "SELECT msg_send('t', 'b')")
+        db.send("t", "c")
+        self.assertEqual((values(db, "t"), db.column("SELECT state FROM msg_pending")), (["a", "c"], ["refused"]))
+
     def test_where_the_outbox_goes(self):
         def outboxes(db):
             return db.column("SELECT schema FROM pragma_table_list('msg_store_outbox')")

@@ -306,6 +306,16 @@ class Requests(Case):
         self.assertEqual(n.one("SELECT msg_request('ask', 'q', 10000, ?)", options), "yes")
         self.assertEqual(sum(len(j.owned) for j in nodes), 1)
 
+    def test_java_answers_or_rejects_a_call(self):
+        self.java("Java_1", topics=["ask"], answer=lambda m: str(m["map_value"])).start()
+        n = self.db("c-node")
+        self.assertEqual(n.one("SELECT msg_call('ask', 'q', '1m')"), "{'_call': True}")
+        calling = Background(n.one, "SELECT msg_call('other', 'q', '1m')")
+        [call] = until(lambda: self.find({"topic": "other"}))
+        self.insert(java_message("other", msg="message rejected by listener", value="sold out",
+                                 in_answer_to=call["_id"], recipients=["c-node"]))
+        self.assertFails("msg: REMOTE: the handler of 'other' failed: sold out", calling.result)
+
     def test_several_java_nodes_answer_a_broadcast_request(self):
         for i in range(3):
             self.java("Java_%d" % i, topics=["ask"], answer=lambda m, i=i: "yes%d" % i).start()

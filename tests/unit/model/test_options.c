@@ -117,7 +117,7 @@ static void exclusive(void **state) {
       "option 'exclusive' is false, but msg_enqueue sends to one owner: use msg_send");
   bad(REPLY, "exclusive", BOOL(1),
       "option 'exclusive' is not for msg_reply: use it with msg_send, "
-      "msg_enqueue, msg_request");
+      "msg_enqueue, msg_request, msg_call");
   bad(SEND, "exclusive", INT(2), "option 'exclusive' takes true or false, not integer");
   bad(SEND, "exclusive", INT(-1), "option 'exclusive' takes true or false, not integer");
   bad(SEND, "exclusive", TEXT("maybe"), "option 'exclusive' takes true or false, not text");
@@ -205,7 +205,7 @@ static void one_recipient(void **state) {
   bad(SEND, "recipient", JSON("[\"a\"]"), "option 'recipient' takes text, not a JSON array");
   bad(REPLY, "recipient", TEXT("a"),
       "option 'recipient' is not for msg_reply: use it with msg_send, "
-      "msg_enqueue, msg_request");
+      "msg_enqueue, msg_request, msg_call");
 }
 
 static void many_recipients(void **state) {
@@ -236,7 +236,7 @@ static void many_recipients(void **state) {
           "timing_out, delay_ms, deliver_at, recipient, recipients, key, group, "
           "msg, map, additional, in_answer_to, delete_after_processing, "
           "delete_after_processing_ms, id, max_attempts, node, on_duplicate, part_of, wait_for, "
-          "on_failure");
+          "on_failure, call_timeout_ms");
   msg_err err = MSG_ERR_INIT;
   assert_int_equal(msg_options_add(&o, SEND, "recipients", NULL, &err), MSG_INVALID);
   assert_string_equal(err.text, "option 'recipients' is given twice: keep one");
@@ -276,7 +276,7 @@ static void key_and_group(void **state) {
       "option 'key' is not for msg_request: use it with msg_send, msg_enqueue");
   bad(REPLY, "group", TEXT("a"),
       "option 'group' is not for msg_reply: use it with msg_send, "
-      "msg_enqueue, msg_request");
+      "msg_enqueue, msg_request, msg_call");
 }
 
 static void texts(void **state) {
@@ -369,7 +369,7 @@ static void unknown_keys(void **state) {
       "unknown option 'answer\\x0a': known are exclusive, priority, ttl_ms, timing_out, delay_ms, "
       "deliver_at, recipient, recipients, key, group, msg, map, additional, in_answer_to, "
       "delete_after_processing, delete_after_processing_ms, id, max_attempts, node, on_duplicate, "
-      "part_of, wait_for, on_failure");
+      "part_of, wait_for, on_failure, call_timeout_ms");
   bad(REPLY, "", INT(1),
       "unknown option '': known are priority, ttl_ms, timing_out, msg, map, "
       "additional, delete_after_processing, delete_after_processing_ms, id, node");

@@ -12,7 +12,7 @@
 #include "store/local/delivery/lane.h"
 
 /* Visiting a topic costs about as much as passing over so many rows, or testing so many. */
-enum { SKIPS_PER_TOPIC = 16, TESTS_PER_TOPIC = 4 };
+enum { SKIPS_PER_TOPIC = 8, TESTS_PER_TOPIC = 4 };
 
 #define LIVE "@.msg_store_message AS m INDEXED BY msg_store_message_live"
 
@@ -54,15 +54,15 @@ static const char sql_moved[] =
     " msg_store_message_moved WHERE m.moved IS NOT NULL AND m.state = 8 AND m.queue = ?1"
     " AND m.topic = ?2" LEFT_OF("m.priority") " ORDER BY m.priority, m.deliver_at, m.seq LIMIT ?7";
 
-/* The next broadcast from number ?3 to ?5 that is delivered before (?6, ?7). The last column tells
+/* The broadcast with the number ?3, if it is delivered before (?5, ?6). The last column tells
  * whether the node has yet to receive it. */
 static const char sql_since[] =
     "SELECT m.priority, m.deliver_at, m.seq, m.topic, m.sender <> ?2"
     " AND (m.delete_at IS NULL OR m.delete_at > ?4)"
     " AND NOT EXISTS (SELECT 1 FROM @.msg_store_seen AS s WHERE s.queue = ?1 AND s.node = ?2"
     " AND s.seq = m.seq) AND NOT " MSG_LOCAL_PASSED(?1, ?2)
-    " FROM @.msg_store_message AS m NOT INDEXED WHERE m.seq BETWEEN ?3 AND ?5"
-    " AND (m.priority, m.deliver_at) < (?6, ?7) AND m.state = 8 AND m.queue = ?1 ORDER BY m.seq";
+    " FROM @.msg_store_message AS m WHERE m.seq = ?3"
+    " AND (m.priority, m.deliver_at) < (?5, ?6) AND m.state = 8 AND m.queue = ?1";
 static const char sql_last[] = "SELECT " MSG_LOCAL_LAST_SEQ ", store_id FROM @.msg_store";
 
 /* Those in the node's lane, and those of others to everybody, whatever it listens to. */
@@ -209,40 +209,44 @@ static bool heard(const msg_local_audience *mine, const char *topic, int64_t seq
   return false;
 }
 
-/* Reads the broadcasts above the horizon. Gives up with MSG_TOOBIG after so many of no use that
- * look_each is cheaper. */
+static int push_heard(struct look *k, const msg_local_audience *mine, sqlite3_stmt *stmt,
+                      int64_t *tests_left, msg_err *err) {
+  const int64_t seq = sqlite3_column_int64(stmt, 2);
+  const char *topic = (const char *)sqlite3_column_text(stmt, 3);
+  bool wanted;
+  if (!topic)
+    return msg_err_nomem(err);
+  if (!sqlite3_column_int(stmt, 4) || !heard(mine, topic, seq) || paused(k->u, topic))
+    return --*tests_left < 0 ? MSG_TOOBIG : MSG_OK;
+  k->unread = seq < k->unread ? seq : k->unread;
+  return push_row(k, stmt, &wanted, err);
+}
+
+/* Reads the broadcasts above the horizon. After so many of no use that look_each is cheaper, this
+ * gives up with MSG_TOOBIG. */
 static int look_since(msg_local_session *s, struct look *k, const msg_local_audience *mine,
                       int64_t last, msg_err *err) {
-  if (k->horizon == last)
-    return MSG_OK;
-  int64_t tests = TESTS_PER_TOPIC * (k->topics + 1);
+  int64_t tests_left = TESTS_PER_TOPIC * k->topics;
   sqlite3_stmt *stmt = NULL;
-  int rc = msg_local_bound(s, sql_since, &stmt, err, "ttiiiii", s->queue, k->actor->node,
-                           k->horizon + 1, k->now_ms, last, INT64_MAX, INT64_MAX);
-  while (rc == MSG_OK && (rc = msg_local_row(s, stmt, err)) == MSG_OK) {
-    const int64_t seq = sqlite3_column_int64(stmt, 2);
-    const char *topic = (const char *)sqlite3_column_text(stmt, 3);
-    bool wanted = false;
-    if (!topic) {
-      rc = msg_err_nomem(err);
-    } else if (sqlite3_column_int(stmt, 4) && heard(mine, topic, seq) && !paused(k->u, topic)) {
-      k->unread = seq < k->unread ? seq : k->unread;
-      rc = push_row(k, stmt, &wanted, err);
-    } else if (tests-- == 0) {
-      rc = MSG_TOOBIG;
-    }
+  int rc = msg_local_bound(s, sql_since, &stmt, err, "ttiiii", s->queue, k->actor->node, k->horizon,
+                           k->now_ms, INT64_MAX, INT64_MAX);
+  for (int64_t seq = k->horizon + 1; rc == MSG_OK && seq <= last; seq++) {
+    sqlite3_bind_int64(stmt, 3, seq);
+    if ((rc = msg_local_row(s, stmt, err)) == MSG_OK)
+      rc = push_heard(k, mine, stmt, &tests_left, err);
     if (k->unread > seq)
       k->horizon = seq;
-    if (wanted && k->first.full) {
+    sqlite3_reset(stmt);
+    if (rc == MSG_NOTFOUND) {
+      rc = MSG_OK;
+    } else if (k->first.full) {
       const msg_rank *worst = &k->first.at[k->first.max - 1];
-      sqlite3_reset(stmt);
-      sqlite3_bind_int64(stmt, 3, seq + 1);
-      sqlite3_bind_int64(stmt, 6, worst->priority);
-      sqlite3_bind_int64(stmt, 7, worst->deliver_at_ms);
+      sqlite3_bind_int64(stmt, 5, worst->priority);
+      sqlite3_bind_int64(stmt, 6, worst->deliver_at_ms);
     }
   }
   msg_local_done(s, stmt);
-  return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  return rc;
 }
 
 /* ---- broadcasts ---- */
