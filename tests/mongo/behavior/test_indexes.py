@@ -52,8 +52,8 @@ class OnDemand(Listing):
 @support.fresh_database
 class Lost(Case):
     def test_a_group_keeps_one_head(self):
-        """A process that only sends does not learn of the loss."""
-        sender = self.worker("sender")
+        """Without a change stream, a sender does not learn of the loss before its next heartbeat."""
+        sender = self.worker("sender", {"use_change_stream": False})
         send = """SELECT msg_enqueue('t', ?, '{"group": "g"}')"""
         sender.rows(send, "dropped")
         self.admin.run(self.database, {"drop": "msg"})

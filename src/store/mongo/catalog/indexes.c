@@ -14,6 +14,7 @@
 #include "store/mongo/format/query.h"
 
 #define CREATE_MS 10000
+#define REPAIR_MS 100 /* The change stream is not read during a repair. */
 #define TRUST_MS  250 /* less than PoppyDB takes to start */
 
 enum { MORPHIUM = 1, UNIQUE = 2, TTL = 4, NARROW = 8, WIDE = 16 };
@@ -103,6 +104,7 @@ struct listing {
   uint64_t there;      /* Bit i says that index i exists. */
   msg_shown lacks_ttl; /* The name of an index that stands in for the TTL index but has no TTL. */
   bool unique;         /* The index that should be unique exists and is so. */
+  bool exists;         /* The collection exists. */
 };
 
 static int look(msg_mongo_use *u, const char *collection, const char *what,
@@ -115,6 +117,7 @@ static int look(msg_mongo_use *u, const char *collection, const char *what,
   *out = (struct listing){0};
   while (mongoc_cursor_next(cursor, &doc)) {
     const char *name = msg_mongo_get_text(doc, "name");
+    out->exists = true;
     for (size_t i = 0; name && i < n; i++) {
       if (strcmp(name, want[i].name) != 0 && (needs_its_name(&want[i]) || !has_keys(doc, &want[i])))
         continue;
@@ -225,7 +228,7 @@ static bool is_ours(const struct index *x) {
 
 static bool is_building(msg_mongo_session *s) {
   msg_mutex_lock(s->store->mtx);
-  bool is = s->place->building;
+  bool is = s->place && s->place->building;
   msg_mutex_unlock(s->store->mtx);
   return is;
 }
@@ -280,8 +283,11 @@ static int ensure_as(msg_mongo_session *s, msg_mongo_use *u, const char *collect
   return MSG_OK;
 }
 
+/* SKIP returns MSG_NOTFOUND for a collection that does not exist. */
+enum if_absent { CREATE, SKIP };
+
 static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *collection,
-                       const struct index *want, size_t n, msg_err *err) {
+                       const struct index *want, size_t n, enum if_absent if_absent, msg_err *err) {
   struct listing found;
   bool narrow = true, any = false;
   for (size_t i = 0; i < n; i++)
@@ -289,6 +295,8 @@ static int ensure_once(msg_mongo_session *s, msg_mongo_use *u, const char *colle
   if (!any)
     return MSG_OK;
   int rc = look(u, collection, "look at indexes", want, n, &found, err);
+  if (rc == MSG_OK && !found.exists && if_absent == SKIP)
+    return MSG_NOTFOUND;
   uint64_t there = found.there;
   for (size_t i = 0; i < n; i++)
     if (want[i].flags & OF_SETS && there >> i & 1)
@@ -308,7 +316,7 @@ static int ensure(msg_mongo_session *s, msg_mongo_use *u, const char *collection
                   const struct index *want, size_t n, msg_err *err) {
   msg_err own = MSG_ERR_INIT;
   for (int attempt = 0; attempt < MSG_MONGO_GONE_MAX; attempt++) {
-    if (ensure_once(s, u, collection, want, n, &own) == MSG_OK)
+    if (ensure_once(s, u, collection, want, n, CREATE, &own) == MSG_OK)
       return MSG_OK;
     if (own.domain != MSG_DOMAIN_SERVER || !msg_mongo_is_gone(own.native))
       break;
@@ -455,8 +463,37 @@ int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
     msg_mutex_lock(s->store->mtx);
     s->place->indexed = true;
     s->place->indexed_at_ms = began_ms;
+    s->place->lean = s->lean;
     s->place->building = false;
     msg_mutex_unlock(s->store->mtx);
   }
   return rc;
+}
+
+/* A missing collection is left to the next write, or a lane would return after its owner closed. */
+static void repair(msg_mongo_session *at, msg_mongo_use *u, const char *collection,
+                   const struct index *want, size_t n) {
+  if (ensure_once(at, u, collection, want, n, SKIP, NULL) == MSG_NOTFOUND)
+    msg_mongo_forget_indexes(at);
+}
+
+void msg_mongo_indexes_repair(msg_mongo_session *s, msg_mongo_use *u, size_t *turn) {
+  msg_mongo_places places = {0};
+  if (s->queue->run_indexes_due_ms)
+    ensure_once(s, u, s->queue->runs, of_runs, COUNT(of_runs), SKIP, NULL);
+  msg_mongo_places_all(s, u, &places, NULL);
+  int64_t end_ms = msg_clock_mono_ms() + REPAIR_MS;
+  for (size_t i = 0; i < places.n && msg_clock_mono_ms() < end_ms; i++) {
+    msg_mongo_session at = msg_mongo_session_at(s, places.at[(*turn)++ % places.n]);
+    msg_mutex_lock(s->store->mtx);
+    bool used = at.place->indexed_at_ms != 0;
+    at.lean = at.place->lean;
+    msg_mutex_unlock(s->store->mtx);
+    if (!used)
+      continue;
+    repair(&at, u, at.names.messages, of_messages, COUNT(of_messages));
+    repair(&at, u, at.names.locks, of_locks, COUNT(of_locks));
+    repair(&at, u, at.names.keys, of_keys, COUNT(of_keys));
+  }
+  msg_mongo_places_clear(&places);
 }

@@ -10,6 +10,10 @@
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** Create the queue's collection of runs and its indexes, if they are missing. */
 int msg_mongo_run_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+/** Restores the indexes that this process has used, because a write recreates a dropped collection
+ *  without them. One call checks as many collections as it has time for, and the next continues at
+ *  *turn. Errors are ignored. */
+void msg_mongo_indexes_repair(msg_mongo_session *s, msg_mongo_use *u, size_t *turn);
 /** From now on they are made for groups, for directs, for answers, too. */
 void msg_mongo_need_groups(msg_mongo_session *s);
 void msg_mongo_need_directs(msg_mongo_session *s);

@@ -19,6 +19,7 @@ typedef struct msg_mongo_place {
   /* shared: guarded by the store's mtx */
   bool indexed;          /* its indexes were seen or made */
   int64_t indexed_at_ms; /* when they were looked for, monotonic */
+  bool lean;             /* That check left out Morphium's indexes. */
   bool building;         /* some that were seen could not be used */
   unsigned needs;        /* which of them somebody needed */
   bool grouped;          /* a message with a group was met */

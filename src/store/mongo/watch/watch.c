@@ -222,9 +222,11 @@ static int take_event(mongo_watch *w, bson_iter_t *event, msg_err *err) {
   else if (is_of_many(w) && collection) { /* one of many: the stream goes on */
     forget(w, collection);
     rc = tell_change(w);
-  } else
+  } else {
+    forget(w, w->session->names.messages);
     return msg_err_set(err, MSG_CORRUPT, "watch '%s': its stream ends with '%s' (MongoDB at %s)",
                        w->session->queue->name, type, w->store->hosts);
+  }
   return rc == MSG_OK ? MSG_OK : msg_err_nomem(err);
 }
 

@@ -2,6 +2,7 @@
 
 #include "base/clock.h"
 #include "store/mongo/admin/counters.h"
+#include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/set_catalog.h"
 #include "store/mongo/client/clock.h"
@@ -154,7 +155,8 @@ static void look_for_groups(msg_mongo_upkeep *k) {
 static void beat(msg_mongo_upkeep *k, bool claims) {
   msg_mongo_use u;
   if (msg_mongo_take(k->session->store, "announce", &u, NULL) == MSG_OK) {
-    msg_mongo_heartbeat(k->session, &u, NULL);
+    if (msg_mongo_heartbeat(k->session, &u, NULL) == MSG_OK && msg_clock_mono_ms() >= k->beat_ms)
+      msg_mongo_indexes_repair(k->session, &u, &k->repair_turn);
     if (claims)
       msg_mongo_rivals_load(k->session, &u, &k->rivals, NULL);
   }
