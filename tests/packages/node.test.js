@@ -883,6 +883,7 @@ test("the result of a cancelled or unknown job is an error", async () => {
   assert.equal(msg.status(db, "1".repeat(24)), null);
   for (const id of ["abc", "", "\0", 7]) assert.equal(msg.status(db, id), null);
   await assert.rejects(msg.result(db, "1".repeat(24)), /keep_ms/);
+  await assert.rejects(msg.result(db, "1".repeat(24)), /duplicate key can return an id that is never stored/);
 });
 
 test("each subscription receives the broadcasts from its start on", async () => {
