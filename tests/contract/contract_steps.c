@@ -93,8 +93,8 @@ static void progress_belongs_to_one_claim(void **state) {
 }
 
 static void put_signal(contract *k, const msg_message *job, const char *name, const char *value) {
-  msg_signal signal = {{job->id, job->timestamp_ms, name, true, .result = msg_value_text(value)},
-                       job};
+  msg_signal signal = {
+      {job->id, job->timestamp_ms, name, true, .result = msg_value_text(value)}, job, 0};
   const msg_actor actor = contract_actor(k, "w");
   if (k->s->ops->steps.signal)
     OK(k->s->ops->steps.signal(k->s, &signal.step, &k->err));
@@ -162,7 +162,7 @@ static void the_signal_of_a_dropped_send_goes_to_the_job_with_its_key(void **sta
   msg_message dropped;
   contract_message(&spec, &dropped);
   msg_put put = {.message = &dropped, .key_until_ms = dropped.timestamp_ms + HOUR_MS};
-  msg_signal signal = {{dropped.id, 0, "a", true, .result = msg_value_text("x")}, &dropped};
+  msg_signal signal = {{dropped.id, 0, "a", true, .result = msg_value_text("x")}, &dropped, 0};
   msg_unit unit = {.puts = &put, .put_count = 1, .signals = &signal, .signal_count = 1};
   OK(k->s->ops->transaction.apply(k->s, &actor, &unit, &k->err));
   assert_true(put.existed);
@@ -172,10 +172,34 @@ static void the_signal_of_a_dropped_send_goes_to_the_job_with_its_key(void **sta
   msg_message_clear(&dropped);
 }
 
+static void a_signal_without_its_send_goes_only_to_a_job_from_before_its_commit(void **state) {
+  contract *k = *state;
+  if (k->s->ops->steps.signal || !msg_store_has(k->s->store, MSG_CAP_WHOLE))
+    skip(); /* The local store has no outbox. */
+  contract_spec spec = {.topic = "t", .exclusive = true, .key = "k", .to = "a"};
+  const msg_oid id = contract_put(k, k->s, &spec);
+  const msg_actor actor = contract_actor(k, "w");
+  const msg_value x = msg_value_text("x");
+  char text[TEXT_MAX] = "";
+  msg_message job;
+  spec.to = "b";
+  contract_message(&spec, &job);
+  msg_signal sent[] = {{{job.id, 0, "unknown", true, .result = x}, &job, 0},
+                       {{job.id, 0, "early", true, .result = x}, &job, job.timestamp_ms - HOUR_MS},
+                       {{job.id, 0, "late", true, .result = x}, &job, job.timestamp_ms + HOUR_MS}};
+  msg_unit unit = {.signals = sent, .signal_count = 3};
+  OK(k->s->ops->transaction.apply(k->s, &actor, &unit, &k->err));
+  const msg_step_filter signals = {.id = &id, .signals = true};
+  OK(k->s->ops->steps.list(k->s, &signals, append_signal, text, &k->err));
+  assert_string_equal(text, "late=x ");
+  msg_message_clear(&job);
+}
+
 static const struct CMUnitTest tests[] = {
     cmocka_unit_test(steps_are_listed_by_job_and_name),
     cmocka_unit_test(progress_belongs_to_one_claim),
     cmocka_unit_test(a_signal_ends_the_wait_for_it_in_either_order),
     cmocka_unit_test(the_signal_of_a_dropped_send_goes_to_the_job_with_its_key),
+    cmocka_unit_test(a_signal_without_its_send_goes_only_to_a_job_from_before_its_commit),
 };
 const contract_group contract_steps = {"steps", tests, sizeof tests / sizeof *tests};

@@ -352,7 +352,7 @@ int msg_unit_builder_add(msg_unit_builder *builder, const msg_record *record, ms
     if (msg_grow(&u->signals, &builder->signal_cap, u->signal_count + 1, sizeof *u->signals) !=
         MSG_OK)
       return msg_err_nomem(err);
-    u->signals[u->signal_count++] = (msg_signal){record->step, m};
+    u->signals[u->signal_count++] = (msg_signal){record->step, m, record->committed_ms};
     return MSG_OK;
   }
   if (record->step.name) {

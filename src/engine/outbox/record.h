@@ -26,6 +26,8 @@ typedef struct msg_record {
   msg_value result;
   int64_t settled_ms; /* The time of the settlement, by the store's clock. */
   msg_step step;      /* This is a step or a signal. Its name is NULL in the other records. */
+  /* The relay sets this for a signal, from its row. It is not part of the stored form. */
+  int64_t committed_ms;
 } msg_record;
 
 /* The kinds are in the order in which a transaction's records are delivered. */

@@ -115,6 +115,13 @@ static int check_signal_locked(const msg_relay *r, const msg_record *record, msg
   return MSG_OK;
 }
 
+/* Only the delivery of a send learns which job has its key, so it takes the next signals along. */
+static bool joins_sends(const delivery *d, const msg_outbox_row *last, const msg_outbox_row *row) {
+  msg_oid job;
+  return d->n > 0 && msg_record_kind(&d->records[d->n - 1]) == MSG_RECORD_SEND &&
+         row->created_ms == last->created_ms && msg_record_step_id(row->body, row->size, &job);
+}
+
 static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *d) {
   d->first = entry->row;
   msg_receipt *receipt = receipt_for(d, &entry->row, 1);
@@ -127,13 +134,14 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
   int64_t now_ms = msg_clock_now_ms(), newest_ms = r->backlog.last_created_ms;
   int64_t set_back_ms = r->backlog.set_back_ms + (newest_ms > now_ms ? newest_ms - now_ms : 0);
   size_t bytes = 0;
-  for (; entry; entry = entry->next) {
+  for (const msg_entry *last = entry; entry; last = entry, entry = entry->next) {
     const msg_outbox_row *row = &entry->row;
     int64_t ahead_ms = set_back_ms - entry->set_back_ms; /* The clock went back by this since. */
     if (row->batch != receipt->last || msg_oid_cmp(&row->writer, &receipt->writer) != 0) {
-      bool full = single || d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
+      bool full = d->n >= MSG_BATCH_RECORDS || bytes >= MSG_BATCH_BYTES ||
                   row->created_ms - ahead_ms >= keys_until_ms;
-      if (full || !(receipt = receipt_for(d, row, most)))
+      if (single || (full && !joins_sends(d, &last->row, row)) ||
+          !(receipt = receipt_for(d, row, most)))
         return;
       receipt->last = row->batch;
     }
@@ -147,6 +155,7 @@ static void gather_locked(const msg_relay *r, const msg_entry *entry, delivery *
         check_signal_locked(r, record, &d->error) != MSG_OK)
       return;
     bytes += row->size;
+    record->committed_ms = ahead_ms == 0 ? row->created_ms : 0;
     if (msg_record_kind(record) != MSG_RECORD_SEND)
       continue;
     record->key_until_ms -= msg_message_correct_times(&record->message, ahead_ms, now_ms);

@@ -172,25 +172,44 @@ static int settle_all(msg_mongo_txn *t, struct applying *a, size_t number, msg_e
   return rc;
 }
 
+static const msg_put *find_put(const msg_unit *unit, const msg_oid *id) {
+  for (size_t i = 0; i < unit->put_count; i++)
+    if (msg_oid_cmp(&unit->puts[i].message->id, id) == 0)
+      return &unit->puts[i];
+  return NULL;
+}
+
 /* Another sender may have stored the key of a job that was sent together with its signal. That
- * send was then dropped as a duplicate, so the signal goes to the job that has the key. */
-static int signal_one(msg_mongo_txn *t, msg_signal signal, msg_err *err) {
-  msg_put send = {.message = signal.job};
+ * send was then dropped as a duplicate, so the signal goes to the job that it repeats. */
+static int signal_one(msg_mongo_txn *t, const msg_unit *unit, msg_signal signal, msg_err *err) {
   bool has_job = false;
   int rc = msg_mongo_signal_add(t, &signal, &has_job, err);
-  if (rc == MSG_OK && !has_job && signal.step.sent_ms == 0 && signal.job->key)
+  if (rc != MSG_OK || has_job || signal.step.sent_ms != 0 || !signal.job->key)
+    return rc;
+
+  const msg_put *own = find_put(unit, &signal.step.id);
+  msg_put send = own ? *own : (msg_put){.message = signal.job};
+  int64_t before_ms = MSG_NEVER;
+  /* If an earlier unit had the send, a job that is newer than the commit may be its successor. */
+  if (!own && signal.committed_ms > 0) {
+    before_ms = signal.committed_ms + msg_mongo_clock_offset_ms(t->s->store);
     rc = msg_mongo_key_find(t, &send, err);
+  }
   if (rc != MSG_OK || !send.existed)
     return rc;
+  const msg_put *other = find_put(unit, &send.id);
+  if (other && (!own || other > own))
+    return MSG_OK; /* A later send has replaced or followed the signal's job. */
   signal.step.id = send.id;
-  return msg_mongo_signal_add(t, &signal, &has_job, err);
+  signal.job = other ? other->message : signal.job;
+  return msg_mongo_signal_redirect(t, &signal, before_ms, err);
 }
 
 static int signal_all(msg_mongo_txn *t, const msg_unit *unit, msg_err *err) {
   enum { PROGRESS = 100 }; /* The timeout starts again after so many signals. */
   int rc = MSG_OK;
   for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++) {
-    rc = signal_one(t, unit->signals[i], err);
+    rc = signal_one(t, unit, unit->signals[i], err);
     if (rc == MSG_OK && (i + 1) % PROGRESS == 0)
       msg_mongo_restart_timeout(t->s, t->u);
   }

@@ -151,6 +151,14 @@ class Storing(Case):
             self.assertEqual(self.signals(ids[0]), [(begin, 1)])
             self.assertIn((begin, 1), self.signals(first))
 
+    def test_a_replacement_does_not_get_the_signal_of_the_job_that_it_replaces(self):
+        self.me.rows("BEGIN IMMEDIATE")
+        self.assertEqual(self.me.one("SELECT msg_signal(?, 'go')", self.me.enqueue("t", key="k")), 1)
+        later = self.me.enqueue("t", key="k", on_duplicate="replace")
+        self.me.rows("COMMIT")
+        self.assertEqual(self.me.column("SELECT id FROM msg_jobs"), [later])
+        self.assertEqual(self.me.column("SELECT name FROM msg_signals WHERE id = ?", later), [])
+
     def test_a_job_keeps_a_signal_that_came_while_it_was_blocked(self):
         first = self.start(group="g", part_of="s")
         ids = [self.me.enqueue("t", group="g"), self.me.enqueue("t", wait_for="s")]

@@ -1,24 +1,29 @@
 """Signals on MongoDB: their way through the outbox, kills, and the nodes that may not send them."""
 
 # test-labels: one-layout
-from harness import OwnServer, main, until
+import json
+
+from harness import HOUR_MS, OwnServer, clock, main, until
 
 SIGNAL = "SELECT msg_signal(?1, 'go', 7), ?2"
 WAIT = "INSERT INTO msg_acks(id, token, action, signal) VALUES (?, ?, 'snooze', 'go')"
+BATCH = 1000  # An outbox batch ends after this many records.
 
 
-class Signals(OwnServer):
+class TwoFiles(OwnServer):
     def setUp(self):
         super().setUp()
         self.plain().executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
         self.elsewhere = self.db(path=self.path + ".elsewhere")
 
+    def values(self, id):
+        return self.elsewhere.column("SELECT value FROM msg_signals WHERE id = ?", id)
+
+
+class Signals(TwoFiles):
     def start(self, topic="t"):
         self.elsewhere.enqueue(topic)
         return tuple(self.elsewhere.rows("SELECT id, token FROM msg_claim(?, 1, '1h')", topic)[0])
-
-    def values(self, id):
-        return self.elsewhere.column("SELECT value FROM msg_signals WHERE id = ?", id)
 
     def test_a_kill_of_either_side_loses_no_wake_up(self):
         for killed, other in (SIGNAL, WAIT), (WAIT, SIGNAL):
@@ -114,6 +119,155 @@ class Signals(OwnServer):
         self.assertEqual(self.profile({"$or": [policies, {"ns": f"{self.database}.sq.steps.msg"}]}), [])
         worker.rows("SELECT msg_snooze(id, '1h', token) FROM msg_claim('t')")
         self.assertEqual([each for each in self.find() if {"wait", "signals"} & set(each["sq"])], [])
+
+
+class Keys(TwoFiles):
+    """One transaction sends a job with a key, and a signal for that job."""
+
+    def begin(self, topic="t", others=BATCH, **options):
+        """With a full batch of other sends, the relay delivers the job and its signal separately."""
+        sender = self.worker()
+        sender.rows("BEGIN IMMEDIATE")
+        [[id]] = sender.rows("SELECT msg_enqueue(?, 1, ?)", topic, json.dumps({"key": "k", **options}))
+        sender.rows("SELECT count(msg_enqueue('other', 1)) FROM json_each(?)", str([0] * others))
+        self.assertEqual(sender.rows(SIGNAL, id, None), [[1, None]])
+        return sender, id
+
+    def kill_before_signal(self, sender):
+        """The steps of the clock order the commit among the other file's sends."""
+        clock.advance(5000)
+        held = self.hold("update")
+        sender.start("COMMIT")
+        self.kill_at_signal(sender, held)
+        clock.advance(5000)
+
+    def kill_at_signal(self, worker, held):
+        signal = {"currentOp": 1, "ns": f"{self.database}.msg", "op": "update"}
+        until(lambda: "sq.signals" in str(self.admin.run("admin", signal)["inprog"]))
+        worker.kill()
+        held.release()
+        self.admin.run("admin", {"killAllSessions": []})
+
+    def recover(self):
+        heir = self.db()
+        self.assertEqual(heir.one("SELECT msg_flush(60000)"), 0)
+        heir.close()
+
+    def replace(self, id, topic="t", **options):
+        self.assertEqual(self.elsewhere.one("SELECT msg_cancel(?)", id), 1)
+        later = self.elsewhere.enqueue(topic, key="k", **options)
+        self.assertEqual(self.elsewhere.state(later), "ready")
+        return later
+
+    def expire_key(self):
+        """The server's TTL index does not follow the tests' clock."""
+        clock.advance(HOUR_MS)
+        self.admin.delete(self.database, "msg_keys", {"_id.k": "k"})
+
+    def test_a_separated_signal_reaches_the_job_that_took_the_key(self):
+        for mode in "ignore", "keep":
+            sender, _ = self.begin(mode, on_duplicate=mode)
+            winner = self.elsewhere.enqueue(mode, key="k", on_duplicate=mode)
+            self.kill_before_signal(sender)
+            self.recover()
+            self.assertEqual(self.values(winner), [7])
+
+    def test_a_separated_signal_never_reaches_a_later_job(self):
+        for mode, dropped in ("ignore", False), ("ignore", True), ("keep", False), ("keep", True):
+            with self.subTest(topic := f"{mode}{dropped}"):
+                sender, id = self.begin(topic, on_duplicate=mode)
+                first = self.elsewhere.enqueue(topic, key="k", on_duplicate=mode) if dropped else id
+                self.kill_before_signal(sender)
+                later = self.replace(first, topic, on_duplicate=mode)
+                self.recover()
+                self.assertEqual(self.values(later), [])
+
+    def test_a_later_job_does_not_seem_older_after_the_clock_is_set_back(self):
+        clock.advance(HOUR_MS)
+        sender, id = self.begin()
+        self.kill_before_signal(sender)
+        clock.reset()
+        later = self.replace(id)
+        self.recover()
+        self.assertEqual(self.values(later), [])
+
+    def test_a_signal_follows_its_send_after_the_clock_is_set_back(self):
+        clock.advance(HOUR_MS)
+        sender, _ = self.begin(others=0)
+        clock.reset()
+        winner = self.elsewhere.enqueue("t", key="k")
+        clock.advance(HOUR_MS)
+        self.kill_before_signal(sender)
+        # The send's corrected time is within the winner's window, which ends before the delivery.
+        clock.reset()
+        held = self.hold("update")
+        offline = self.worker(None, {"offline": True})
+        offline.rows("SELECT msg_enqueue('other', 1)")  # This row tells the relay that the clock went back.
+        self.kill_at_signal(offline, held)
+        clock.advance(2 * HOUR_MS)
+        self.recover()
+        self.assertEqual(self.elsewhere.column("SELECT id FROM msg_jobs WHERE topic = 't'"), [winner])
+        self.assertEqual(self.values(winner), [7])
+
+    def test_a_full_delivery_does_not_end_between_the_sends_and_their_signals(self):
+        sender, id = self.begin(others=BATCH - 1)
+        winner = self.elsewhere.enqueue("t", key="k")
+        self.kill_before_signal(sender)
+        self.expire_key()
+        self.recover()
+        self.assertEqual((self.values(id), self.values(winner)), ([7], []))
+
+    def test_a_separated_signal_is_dropped_once_the_key_has_expired(self):
+        sender, id = self.begin()
+        winner = self.elsewhere.enqueue("t", key="k")
+        self.kill_before_signal(sender)
+        self.expire_key()
+        self.recover()
+        self.assertEqual((self.elsewhere.state(id), self.values(winner)), (None, []))
+
+    def test_a_job_that_takes_the_key_after_the_commit_gets_the_signal(self):
+        sender, _ = self.begin(others=0)
+        self.kill_before_signal(sender)
+        winner = self.elsewhere.enqueue("t", key="k")
+        self.recover()
+        self.assertEqual(self.values(winner), [7])
+
+    def test_a_separated_signal_is_dropped_if_the_key_was_taken_after_the_commit(self):
+        sender, id = self.begin()
+        reached = self.stall("commitTransaction")
+        sender.start("COMMIT")
+        reached()
+        sender.kill()
+        self.fail_point("off")
+        self.admin.run("admin", {"killAllSessions": []})
+        clock.advance(5000)
+        winner = self.elsewhere.enqueue("t", key="k")
+        self.recover()
+        self.assertEqual(self.elsewhere.one("SELECT count(*) FROM msg_jobs WHERE topic = 'other'"), BATCH)
+        self.assertEqual((self.elsewhere.state(id), self.values(winner)), (None, []))
+
+    def test_a_redirected_signal_is_kept_beyond_the_limit(self):
+        sender, _ = self.begin(others=0)
+        self.elsewhere.rows("BEGIN IMMEDIATE")
+        winner = self.elsewhere.enqueue("t", key="k")
+        self.elsewhere.rows("SELECT msg_signal(?, 's' || key, 7) FROM json_each(?)", winner, str([0] * 1000))
+        self.elsewhere.rows("COMMIT")
+        self.assertEqual(self.elsewhere.one("SELECT msg_flush(60000)"), 0)
+        sender.rows("COMMIT")
+        self.assertEqual(self.values(winner), [7] * 1001)
+        self.assertFails("limit of 1000", self.elsewhere.rows, "SELECT msg_signal(?, 'more')", winner)
+
+    def test_a_signal_reaches_a_job_with_other_recipients(self):
+        for layout in "standard", "dual", "multi":
+            options = {"layout": layout, "queue": layout}
+            me, rival = self.db(options=options), self.db(options=options, path=self.path + ".elsewhere")
+            for key, mine, theirs in ("k", ["a"], ["b"]), ("l", None, ["b"]), ("m", ["a"], None):
+                with self.subTest(layout=layout, mine=mine, theirs=theirs):
+                    me.rows("BEGIN IMMEDIATE")
+                    me.rows(SIGNAL, me.enqueue("t", key=key, recipients=mine), None)
+                    winner = rival.enqueue("t", key=key, recipients=theirs)
+                    me.rows("COMMIT")
+                    self.assertEqual(me.column("SELECT value FROM msg_signals WHERE id = ?", winner), [7])
 
 
 if __name__ == "__main__":

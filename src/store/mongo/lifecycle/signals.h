@@ -6,5 +6,9 @@
 
 /** Deliver a signal. If the store lacks its job, nothing is written and *has_job is false. */
 int msg_mongo_signal_add(msg_mongo_txn *t, const msg_signal *signal, bool *has_job, msg_err *err);
+/** Deliver a signal to a job whose recipients may differ from those of signal->job. Nothing is
+ *  written unless that job was sent before `before_ms`, by the server's clock. */
+int msg_mongo_signal_redirect(msg_mongo_txn *t, const msg_signal *signal, int64_t before_ms,
+                              msg_err *err);
 
 #endif
