@@ -79,7 +79,7 @@ static const msg_setting_info INFO[] = {
      false},
     {"registry_enabled", "",
      "Whether the node tracks who is listening. The registry checks and "
-     "dm_cleanup_orphans_on_startup need this.",
+     "a part of dm_cleanup_orphans_on_startup need this.",
      "false", false},
     {"registry_check_topics", "",
      "What to do with a broadcast to a topic that has no listener: ignore, warn or throw.",
@@ -92,8 +92,9 @@ static const msg_setting_info INFO[] = {
      "for their topics.",
      "30", false},
     {"dm_cleanup_orphans_on_startup", "",
-     "Whether to drop the empty direct-message collections of dead nodes. It needs the MongoDB "
-     "layout dual and registry_enabled.",
+     "Whether to drop the empty direct-message collections of dead nodes. Unless the node had an "
+     "automatic id and its process is known to have ended, this needs the MongoDB layout dual and "
+     "registry_enabled.",
      "true", false},
     {"read_only", "", "Whether every call that would change the queue is refused.", "false", false},
     {"outbox", "",

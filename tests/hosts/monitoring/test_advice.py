@@ -80,6 +80,15 @@ class Advice(Queue):
         self.assertEqual(self.statement(query), None if ends else sql)
         return rows
 
+    @unittest.skipUnless(support.LAYOUT in ("dual", "multi"), "Only these layouts have a collection for each lane.")
+    @follows("the empty ones with DELETE")
+    def test_orphaned_lanes(self) -> None:
+        self.n.send("late", recipient="host-program-1-12345678901")
+        self.n.send("late", recipient="named")
+        self.n.rows("SELECT msg_purge('late')")
+        self.follow(doctor("orphaned lanes"))
+        self.assertIn("named", self.n.column("SELECT owner FROM msg_lanes"))
+
     @follows("covers, run SELECT msg_resume_topic(")
     def test_a_pause(self) -> None:
         self.add(TOPIC)

@@ -16,6 +16,7 @@
 #include "store/mongo/lifecycle/lease_acked.h"
 #include "store/mongo/lifecycle/seen_marks.h"
 #include "store/mongo/membership/membership.h"
+#include "store/mongo/membership/presence_people.h"
 
 /* ---- counting by the server ---- */
 
@@ -391,5 +392,39 @@ int msg_mongo_queues(msg_session *base, msg_count_fn fn, void *arg, msg_err *err
       rc = fn(arg, &c);
   }
   census_clear(&all);
+  return rc;
+}
+
+/* ---- orphaned lanes ---- */
+
+/* Removes the lanes of a queue's live nodes from the list, and everything that is not a lane. */
+static int keep_orphans(msg_mongo_session *s, msg_mongo_use *u, const char *queue,
+                        msg_mongo_places *places) {
+  msg_mongo_session on;
+  msg_mongo_people people;
+  size_t n = 0;
+  if (msg_mongo_session_on(s, queue, &on, NULL) != MSG_OK)
+    return MSG_OK;
+  int rc = msg_mongo_people_load(&on, u, &people, NULL);
+  for (size_t i = 0; i < places->n; i++)
+    if (places->at[i]->kind == MSG_MONGO_LANES &&
+        !msg_mongo_people_own_lane(&on, &people, places->at[i]->at.messages))
+      places->at[n++] = places->at[i];
+  places->n = n;
+  msg_mongo_people_clear(&people);
+  return rc;
+}
+
+int msg_mongo_orphaned_lanes(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out) {
+  msg_texts queues = {0};
+  int rc = msg_mongo_places_all(s, u, out, NULL);
+  if (rc != MSG_OK)
+    return rc;
+  rc = msg_texts_add(&queues, s->queue->name);
+  if (rc == MSG_OK && s->queue->layout->topics) /* On multi, all queues share the lanes. */
+    rc = queue_names(s, u, &queues, NULL);
+  for (size_t i = 0; rc == MSG_OK && i < queues.n; i++)
+    rc = keep_orphans(s, u, queues.at[i], out);
+  msg_texts_clear(&queues);
   return rc;
 }

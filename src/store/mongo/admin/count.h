@@ -14,5 +14,7 @@ int msg_mongo_count_by(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_p
 void msg_mongo_count_read(const bson_t *doc, msg_count *out);
 /** Append the computed field "st", the message's state, to the document of an $addFields. */
 void msg_mongo_count_append_state(bson_t *set);
+/** Lists the lanes without a live owner. The caller clears *out, also after a failure. */
+int msg_mongo_orphaned_lanes(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_places *out);
 
 #endif

@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/mongo/admin/admin.h"
+#include "store/mongo/admin/count.h"
 #include "store/mongo/admin/sets.h"
 #include "store/mongo/admin/shard_keys.h"
 #include "store/mongo/catalog/indexes.h"
@@ -13,9 +14,11 @@
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/lifecycle/quarantine.h"
+#include "store/mongo/membership/lane.h"
 #include "store/mongo/membership/tend.h"
 
 #define CLOCK_WARN_MS 1000
+#define LANES_LISTED  10
 
 /* One listing under way. */
 struct telling {
@@ -247,6 +250,30 @@ static int tell_sets(const struct telling *t) {
       "give the user the role readWrite, and remove any validator that refuses the change");
 }
 
+/* A named node may return to its lane, so only automatic ids cause a warning. The advice lists
+ * them, because on multi msg_lanes also shows the lanes of other queues as orphans. */
+static int tell_lanes(const struct telling *t) {
+  msg_mongo_places lanes = {0};
+  msg_str advice = MSG_STR_INIT;
+  bool known = t->s->queue->layout->lanes && msg_mongo_orphaned_lanes(t->s, t->u, &lanes) == MSG_OK;
+  size_t n = known ? lanes.n : 0, listed = 0;
+  msg_str_append(&advice, "if their nodes have ended, drop the empty ones with DELETE FROM "
+                          "msg_lanes WHERE orphan AND NOT depth AND lane IN (");
+  for (size_t i = 0; i < n && listed < LANES_LISTED; i++) {
+    const char *lane = lanes.at[i]->at.messages;
+    if (msg_mongo_lane_is_automatic(lane) && !strchr(lane, '\''))
+      msg_str_appendf(&advice, "%s'%s'", listed++ ? ", " : "", lane);
+  }
+  msg_str_append(&advice, ")");
+  char text[24];
+  snprintf(text, sizeof text, "%zu", n);
+  int rc =
+      n ? report(t, "orphaned lanes", text, listed && !advice.nomem ? advice.s : NULL) : MSG_OK;
+  msg_str_clear(&advice);
+  msg_mongo_places_clear(&lanes);
+  return rc;
+}
+
 int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
   msg_mongo_use u;
@@ -261,8 +288,8 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
     return rc;
   const struct telling t = {s, &u, fn, arg};
   static int (*const TELLERS[])(const struct telling *) = {
-      tell_driver,  tell_options, tell_server,     tell_topology, tell_clock,
-      tell_concern, tell_layout,  tell_quarantine, tell_history,  tell_sets};
+      tell_driver, tell_options,    tell_server,  tell_topology, tell_clock, tell_concern,
+      tell_layout, tell_quarantine, tell_history, tell_sets,     tell_lanes};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
   if (rc == MSG_OK && s->store->sharded)

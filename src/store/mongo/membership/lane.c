@@ -195,11 +195,18 @@ bool msg_mongo_lane_is_aside(const char *collection) {
   return end_of_home(collection) != NULL;
 }
 
-/* A plain server's rename replaces what has that name: nothing may have it. */
+bool msg_mongo_lane_is_automatic(const char *lane) {
+  const char *last = strrchr(lane, '-');
+  return last && strspn(last + 1, "0123456789") > 10;
+}
+
+/* The name must be unique on a plain server, whose rename replaces its target. It must also be
+ * unique for an automatic id, whose lane many processes try to drop at once: a slow one could
+ * otherwise drop a newer collection than the one that it found empty. */
 static void name_aside(const msg_mongo_store *s, const char *home, char *out, size_t size) {
   char unique[MSG_OID_HEX + 1] = "";
   msg_oid id = msg_oid_new();
-  if (s->plain)
+  if (s->plain || msg_mongo_lane_is_automatic(home))
     msg_oid_hex(&id, unique);
   snprintf(out, size, "%s" ASIDE "%s", home, unique);
 }

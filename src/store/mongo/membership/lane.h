@@ -20,6 +20,11 @@ int msg_mongo_lanes_keep(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 void msg_mongo_append_no_keeper(bson_t *filter);
 /** Is it one that is about to be dropped? */
 bool msg_mongo_lane_is_aside(const char *collection);
+/** Returns whether the name ends like an automatic id, in ten random digits and a counter. */
+bool msg_mongo_lane_is_automatic(const char *lane);
+/** Drops the empty lanes of automatic nodes whose process is known to have ended. Returns true if
+ *  it ran out of time and should be called again soon. Errors are ignored. */
+bool msg_mongo_lanes_drop_ended(msg_mongo_session *s, msg_mongo_use *u);
 /** Drop a lane, unless something is in it or its owner lives: *dropped. Whoever sends meanwhile
  *  makes a new one. */
 int msg_mongo_lane_drop_empty(msg_mongo_session *s, msg_mongo_use *u, const char *lane,

@@ -4,14 +4,18 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/mem.h"
+#include "base/process.h"
 #include "base/str.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
 #include "store/mongo/catalog/place_pipe.h"
+#include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/clock.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/updates.h"
 #include "store/mongo/format/document.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/seen_marks.h"
@@ -316,4 +320,93 @@ int msg_mongo_lanes_sweep(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) 
   msg_mongo_places_clear(&places);
   msg_mongo_people_clear(&people);
   return rc;
+}
+
+/* --- lanes of ended processes -------------------------------------------------------------- */
+
+/* Only its own machine can tell that a process has ended, and any node may prune its participant
+ * before the lane is empty. A tombstone in the collection of keys therefore records the fact. It
+ * outlasts the lane, which a late answer can create again. */
+#define TOMBSTONE "lane:"
+enum { HOUR_MS = 3600000, DROP_MS = 200 };
+
+/* The expiry moves once an hour, so most renewals change nothing. */
+static int write_tombstones(msg_mongo_txn *t, void *arg, msg_err *err) {
+  const msg_texts *ids = arg;
+  int64_t until_ms = (msg_mongo_now_ms(t->s->store) / HOUR_MS + 2) * HOUR_MS;
+  bson_t *change = BCON_NEW("$set", "{", "until", BCON_DATE_TIME(until_ms), "}");
+  msg_mongo_updates updates;
+  msg_mongo_updates_begin(&updates, t, t->s->names.keys, "drop lane");
+  for (size_t i = 0; i < ids->n; i++) {
+    bson_t *filter = BCON_NEW("_id", BCON_UTF8(ids->at[i]));
+    msg_mongo_updates_add(&updates, filter, change, MSG_MONGO_UPSERT);
+    bson_destroy(filter);
+  }
+  bson_destroy(change);
+  return msg_mongo_updates_finish(&updates, err);
+}
+
+static int read_tombstone(void *ids, const bson_t *doc, msg_err *err) {
+  const char *id = msg_mongo_get_text(doc, "_id");
+  return !id || msg_texts_add(ids, id) == MSG_OK ? MSG_OK : msg_err_nomem(err);
+}
+
+/* A participant overrides the tombstone, because a named node may have taken over the id. */
+static bool has_ended(const msg_mongo_session *s, const msg_mongo_people *people, const char *lane,
+                      bool has_tombstone) {
+  for (size_t i = 0; i < people->n; i++) {
+    const msg_participant *p = &people->at[i];
+    if (!msg_mongo_queue_is_lane_of(s->queue, p->node, lane))
+      continue;
+    return p->automatic && !p->alive &&
+           (has_tombstone || msg_process_liveness(p->process) == MSG_DEAD);
+  }
+  return has_tombstone;
+}
+
+bool msg_mongo_lanes_drop_ended(msg_mongo_session *s, msg_mongo_use *u) {
+  msg_mongo_people people = {0};
+  msg_mongo_places all = {0}, ended = {0};
+  msg_texts tombstones = {0}, renewed = {0};
+  bson_t *range = BCON_NEW("_id", "{", "$gt", TOMBSTONE, "$lt", TOMBSTONE "~", "}");
+  bool more = false;
+  if (msg_mongo_places_all(s, u, &all, NULL) != MSG_OK ||
+      msg_mongo_people_load(s, u, &people, NULL) != MSG_OK ||
+      msg_mongo_each(u, s->names.keys, "drop lane", range, NULL, read_tombstone, &tombstones,
+                     NULL) != MSG_OK)
+    goto done;
+
+  for (size_t i = 0; i < all.n; i++) {
+    const char *name = all.at[i]->at.messages;
+    if (all.at[i]->kind != MSG_MONGO_LANES || !msg_mongo_lane_is_automatic(name))
+      continue;
+    /* An interrupted drop leaves the lane with a suffix that begins with a tilde. */
+    size_t length =
+        msg_mongo_lane_is_aside(name) ? (size_t)(strrchr(name, '~') - name) : strlen(name);
+    char id[sizeof TOMBSTONE + MSG_MONGO_NAME_MAX];
+    snprintf(id, sizeof id, TOMBSTONE "%.*s", (int)length, name);
+    if (has_ended(s, &people, id + strlen(TOMBSTONE), msg_texts_have(&tombstones, id)) &&
+        msg_texts_add(&renewed, id) == MSG_OK)
+      msg_mongo_places_add(&ended, all.at[i], NULL);
+  }
+  if (ended.n == 0 || msg_mongo_alone(s, u, write_tombstones, &renewed, NULL) != MSG_OK)
+    goto done;
+
+  /* Only a drop ends the round early, so that lanes with messages cannot starve the others. */
+  int64_t end_ms = msg_clock_mono_ms() + DROP_MS;
+  for (size_t i = 0; i < ended.n && !more; i++) {
+    bool dropped;
+    if (msg_mongo_lane_drop_empty(s, u, ended.at[i]->at.messages, &dropped, NULL) ==
+        MSG_UNAVAILABLE)
+      break;
+    more = dropped && msg_clock_mono_ms() >= end_ms;
+  }
+done:
+  bson_destroy(range);
+  msg_texts_clear(&renewed);
+  msg_texts_clear(&tombstones);
+  msg_mongo_places_clear(&ended);
+  msg_mongo_places_clear(&all);
+  msg_mongo_people_clear(&people);
+  return more;
 }

@@ -175,6 +175,18 @@ static void keep_lanes(msg_mongo_upkeep *k) {
   k->lanes_ms = msg_clock_mono_ms() + (kept ? MSG_MONGO_RENEW_MS : RETRY_MS);
 }
 
+static void drop_ended_lanes(msg_mongo_upkeep *k) {
+  msg_mongo_session *s = k->session;
+  msg_mongo_use u;
+  k->ended_lanes_ms = MSG_NEVER;
+  if (!s->queue->layout->lanes || !s->sweeps || k->settings->read_only ||
+      msg_mongo_take(s->store, "drop lane", &u, NULL) != MSG_OK)
+    return;
+  if (msg_mongo_lanes_drop_ended(s, &u))
+    k->ended_lanes_ms = msg_clock_mono_ms() + RETRY_MS;
+  msg_mongo_give(&u);
+}
+
 static msg_mongo_session with_short_timeout(const msg_mongo_upkeep *k) {
   msg_mongo_session hurried = *k->session;
   if (hurried.write_timeout_ms > PUBLISH_TIMEOUT_MS)
@@ -224,6 +236,8 @@ void msg_mongo_upkeep_finish(msg_mongo_upkeep *k) {
 bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
   int64_t mono_ms = msg_clock_mono_ms();
   bool claims = msg_mongo_interest_claims(k->session);
+  if (mono_ms >= k->beat_ms || mono_ms >= k->ended_lanes_ms)
+    drop_ended_lanes(k); /* It needs the participants that the heartbeat prunes. */
   if (mono_ms >= k->beat_ms || claims != k->claims)
     beat(k, claims);
   if (atomic_exchange(&k->lanes_doubted, false) || mono_ms >= k->lanes_ms)

@@ -24,7 +24,8 @@ typedef struct msg_mongo_upkeep {
   int64_t lanes_ms;             /* monotonic: when to look whether our lanes are there; MSG_NEVER */
   int64_t publish_ms, expiry_ms; /* When events are next published, and expiry is checked. */
   msg_mongo_step_sweep steps;
-  size_t repair_turn; /* The next repair of indexes continues here. */
+  int64_t ended_lanes_ms; /* Monotonic: when to drop lanes without waiting for a heartbeat. */
+  size_t repair_turn;     /* The next repair of indexes continues here. */
   /* shared: atomic */
   atomic_bool lanes_doubted; /* they are to be looked at now */
 } msg_mongo_upkeep;
