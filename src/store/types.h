@@ -157,8 +157,7 @@ typedef struct msg_change {
 typedef struct msg_signal {
   msg_step step;
   const msg_message *job; /* Only `topic`, `recipients` and `exclusive` are set for certain. */
-  int64_t
-      committed_ms; /* The local time at which it entered the outbox, or 0 if that is unknown. */
+  int64_t committed_ms;   /* When it entered the outbox by the local clock, or 0 if unknown. */
 } msg_signal;
 
 /* Steps, settlements, record changes, sends and signals that are written as one, in that order. */
