@@ -16,6 +16,7 @@ COMMITS = {
     "e213b4c": "e213b4ccd05c8aee57d7d73359cbef6e1e59338c",
     "e7dbedf": "e7dbedfc6f7bea114fd775aa12cde3db01c6b11b",
     "3d2d655": "3d2d655adab661f2c456fd12f8fee92b08a25a40",
+    "79beee4": "79beee4baed2f8a93cb5228b9719216ca0a16406",
 }
 
 

@@ -1,4 +1,4 @@
-"""Runs jobs with steps in a worker of the Python package, which defines how a sleep and a result are stored."""
+"""Runs jobs with steps in a worker of the Python package, which defines how sleeps, waits and results are stored."""
 
 import json
 import os
@@ -25,6 +25,9 @@ STEPS = {
     "boolean": ("json('true')", True),
     "huge": (f"json('{2**70}')", 2**70),
 }
+SIGNALS = {name: values for name, values in STEPS.items() if name != "null"}  # A signal cannot be NULL.
+# A job with one of these values waits for signals, and expects this outcome of its last wait.
+WAITERS = {"approved": {"by": "Jürgen"}, "forgotten": None}
 
 
 def run(path, topic, source=support.SOURCE, extension=support.MSG_SO):
@@ -49,18 +52,24 @@ def main(path, topic):
         called = []
         runs.append([job.value, job.attempts, called])
 
-        def step(name, result):
-            returned = job.step(name, lambda: called.append(name) or result)
+        def compare(name, returned, result):
             if repr(returned) != repr(result):
                 wrong.append(f"The step {name!r} of the job {job.value!r} returned {returned!r}, not {result!r}.")
+
+        def step(name, result):
+            compare(name, job.step(name, lambda: called.append(name) or result), result)
 
         for name, (_, result) in STEPS.items():
             step(name, result)
         if job.value == "sleeper":
             job.sleep("nap", SLEEP_MS)
+        if job.value in WAITERS:
+            compare("early", job.wait("early"), True)
+            compare("missed", job.wait("missed", 0), None)
+            compare("approval", job.wait("approval", SLEEP_MS), WAITERS[job.value])
         step("last", None)
 
-    # The package compares the deadline of a sleep with Python's clock.
+    # The package compares the deadline of a sleep or a wait with Python's clock.
     clock = mock.patch("time.time", lambda: support.clock.now_ms() / 1000)
     with clock, closing(support.connect(path, support.PATIENCE_S, load=False)) as db:
         layout = {"layout": support.LAYOUT} if support.LAYOUT else {}

@@ -12,19 +12,20 @@ import tempfile
 import support
 from released import dump, package_worker
 from released.build import COMMITS, extension, released_worker, sources
-from released.package_worker import STEPS
+from released.package_worker import SIGNALS, STEPS, WAITERS
 
 DECADES_MS = 80 * 365 * 86_400_000  # Lets a delay, lease or life outlast every run of the tests.
 BRIEF_MS = 3000  # Ends after the data is saved, and before any test reads it.
 # The size of a large claim. On MongoDB, version 0.1.0 writes a lease document for 32 jobs or more.
-BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2, "3d2d655": 2}
+BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2, "3d2d655": 2, "79beee4": 2}
 SETTINGS = dict.fromkeys(("lease_ms", "default_ttl_ms", "key_window_ms"), DECADES_MS)
 TYPED = ("NULL", "9223372036854775807", "19.99", "'Grüße'", "x'00ff'", "json('[1,{}]')")
 TABLES = {"e213b4c": ["msg_policies", "msg_flow", "msg_schedules", "msg_named_locks", "msg_history"]}
 TABLES["e7dbedf"] = [*TABLES["e213b4c"], "msg_runs", "msg_sets"]
 TABLES["3d2d655"] = [*TABLES["e7dbedf"], "msg_steps"]
+TABLES["79beee4"] = [*TABLES["3d2d655"], "msg_signals"]
 STORED_HIDDEN_COLUMNS = ("max_attempts", "part_of", "wait_for", "on_failure", "keep_ms", "for_pause", "holds")
-STORED_HIDDEN_COLUMNS += ("result_type",)
+STORED_HIDDEN_COLUMNS += ("result_type", "value_type", "fair_groups")
 
 
 def enqueue_sql(topic, value, **options):
@@ -294,6 +295,56 @@ def fill_worker_commits(shop, worker):
     support.until(is_recorded)
 
 
+def signals_sql(job):
+    """The statements that send every signal of SIGNALS to a job."""
+    return [f"SELECT msg_signal('{job}', '{name}', {value})" for name, (value, _) in SIGNALS.items()]
+
+
+def wait_sql(job, column="signal"):
+    """The statement that makes a claimed job wait for the signal 'text/ü', or sleep under that name."""
+    return f"INSERT INTO msg_acks(id, action, delay_ms, {column}) VALUES ('{job}', 'snooze', {DECADES_MS}, 'text/ü')"
+
+
+def fill_signals(node):
+    """Each job is named after what happens to it. Two are ready, because a signal came before or after their wait."""
+    values = ("claimed", "dead", "signal first", "wait first", "waiting", "sleeping", "retried")
+    jobs = {value: claimed(node, "signalled", value) for value in values}
+    signal = "SELECT msg_signal(?, 'text/ü', 'Grüße')"
+
+    # The wait of this job stays in the store, but no longer applies.
+    node.rows(wait_sql(jobs["retried"]))
+    node.rows("UPDATE msg_jobs SET state = 'ready' WHERE id = ?", jobs["retried"])
+    assert node.rows("SELECT msg_release(id, token, ?) FROM msg_claim('signalled')", DECADES_MS + 1) == [[1]]
+
+    for sql in signals_sql(jobs["claimed"]):
+        node.rows(sql)
+    for value in ("dead", "signal first"):
+        node.rows(signal, jobs[value])
+    for value in ("signal first", "wait first", "waiting"):
+        node.rows(wait_sql(jobs[value]))
+    node.rows(signal, jobs["wait first"])
+    node.rows("SELECT msg_signal(?, 'other'), msg_reject(?, 'no stock')", jobs["waiting"], jobs["dead"])
+    node.rows(wait_sql(jobs["sleeping"], "sleep"))
+
+
+def fill_fair_groups(node):
+    """The group 'a' has had its turn, so its second job is behind the first jobs of the other groups."""
+    node.rows("INSERT INTO msg_policies(topic, fair_groups) VALUES ('tenants', 1)")
+    for value in ("a1", "a2", "a3", "b1", "b2", "c1"):
+        enqueue(node, "tenants", value, group=value[0])
+    sent_at = node.one("SELECT max(timestamp) FROM msg_jobs WHERE topic = 'tenants'")
+    support.until(lambda: support.clock.now_ms() > sent_at + 100)  # Turns that begin at the same time have no order.
+    assert node.rows("SELECT value, msg_ack(id, token) FROM msg_claim('tenants')") == [["a1", 1]]
+
+
+def fill_pause(node):
+    """The paused topic has a copy of the limits of a pattern."""
+    node.rows("INSERT INTO msg_policies(topic, max_claimed, fair_groups) VALUES ('mail.*', 1, 1)")
+    for value in ("first", "second"):
+        enqueue(node, "mail.eu", value)
+    assert node.one("SELECT msg_pause_topic('mail.eu')") == '["mail.eu"]'
+
+
 def commit(node, *statements):
     """Runs the statements in a transaction that writes the host's file, and therefore its outbox."""
     for sql in ("BEGIN IMMEDIATE", "CREATE TABLE app(x)", *statements, "COMMIT"):
@@ -353,6 +404,19 @@ class Record(support.Case):
 
     def test_3d2d655(self):
         self.release = "3d2d655"
+        self.write(self.record(*self.start_steps(), self.outboxes_since_0_4_0()))
+
+    def test_79beee4(self):
+        self.release = "79beee4"
+        shop, worker = self.start_steps()
+        fill_signals(worker)
+        self.fill_waits(shop)
+        fill_fair_groups(shop)
+        fill_pause(shop)
+        self.write(self.record(shop, worker, [*self.outboxes_since_0_4_0(), self.signal_outbox]))
+
+    def start_steps(self):
+        """Writes what every release since 0.4.0 has besides messages. Returns the two nodes."""
         shop, worker = self.start_workflows()
         fill_steps(worker)
         fill_lost_attempts(worker)
@@ -361,17 +425,28 @@ class Record(support.Case):
             fill_worker_commits(shop, worker)
             fill_intake(self.node("intake", intake="outgoing"))
             shop.rows("SELECT msg_create_tables()")
-        outboxes = [self.outboxes, self.workflow_outbox, self.refused_outbox, self.step_outbox, self.intake_outbox]
-        self.write(self.record(shop, worker, outboxes))
+        return shop, worker
+
+    def outboxes_since_0_4_0(self):
+        return [self.outboxes, self.workflow_outbox, self.refused_outbox, self.step_outbox, self.intake_outbox]
 
     def fill_sleep(self, shop):
         """The release's own Python package runs a job up to its sleep."""
         enqueue(shop, "asleep", "sleeper")
+        self.assertEqual(self.run_package("asleep"), [["sleeper", 1, list(STEPS)]])
+
+    def fill_waits(self, shop):
+        """The release's own Python package runs two jobs up to their last wait. One signal then comes too late."""
+        for value in WAITERS:
+            shop.rows("SELECT msg_signal(?, 'early')", enqueue(shop, "awaiting", value))
+        self.assertEqual(self.run_package("awaiting"), [[value, 1, list(STEPS)] for value in WAITERS])
+        self.assertEqual(shop.one("SELECT sum(msg_signal(id, 'missed')) FROM msg_jobs WHERE topic = 'awaiting'"), 2)
+
+    def run_package(self, topic):
         with tempfile.TemporaryDirectory() as source:
             unpack = ["tar", "-xm", package_worker.PACKAGE]
             subprocess.run(unpack, input=sources(COMMITS[self.release]), cwd=source, check=True)
-            runs = package_worker.run(self.path, "asleep", source, extension(self.release))
-        self.assertEqual(runs, [["sleeper", 1, list(STEPS)]])
+            return package_worker.run(self.path, topic, source, extension(self.release))
 
     def start_workflows(self):
         """Writes what every release since 0.3.0 has besides messages. Returns the two nodes."""
@@ -501,6 +576,28 @@ class Record(support.Case):
         def finish():
             commit(node, *statements)
             return self.save_outboxes(steps=len(statements))
+
+        return finish
+
+    def signal_outbox(self, _shop):
+        """The waiting rows of this file have signals, two waits, a sleep, a keyed job with its signal, and a pause."""
+        node, topic = self.host("signals"), "signalled.relayed"
+        jobs = {value: claimed(node, topic, value) for value in ("signal first", "wait first", "waiting", "sleeping")}
+        node.rows("SELECT msg_signal(?, 'text/ü')", jobs["signal first"])
+        node.rows(wait_sql(jobs["wait first"]))
+        self.assertEqual(node.one("SELECT msg_flush(20000)"), 0)
+        statements = [
+            *signals_sql(jobs["wait first"]),
+            wait_sql(jobs["signal first"]),
+            wait_sql(jobs["waiting"]),
+            wait_sql(jobs["sleeping"], "sleep"),
+            "SELECT msg_pause_topic('mail.us')",
+            f"SELECT msg_signal(({enqueue_sql(topic, 'duplicate', key='k')}), 'by key', 7)",  # This writes two rows.
+        ]
+
+        def finish():
+            commit(node, *statements)
+            return self.save_outboxes(signals=len(statements) + 1)
 
         return finish
 

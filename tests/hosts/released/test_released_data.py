@@ -55,11 +55,19 @@ class ReleasedData(support.Case):
         self.check_release("e7dbedf", [*self.checks_since_0_3_0(), self.check_expiry_of_runs])
 
     def test_3d2d655(self):
+        self.check_release("3d2d655", [*self.checks_since_0_4_0(), self.check_expiry_of_runs, self.check_sleep_ends])
+
+    def test_79beee4(self):
+        checks = [self.check_name_of_sleep, *self.checks_since_0_4_0(), self.check_pause, self.check_fair_groups]
+        checks += [self.check_signals, self.check_waits]
+        if support.MONGODB:
+            checks += [self.check_signal_outbox]
+        self.check_release("79beee4", [*checks, self.check_expiry_of_runs, self.check_sleep_ends, self.check_wait_ends])
+
+    def checks_since_0_4_0(self):
         checks = [*self.checks_since_0_3_0(), self.check_progress, self.check_lost_attempts, self.check_intake]
         checks += [self.check_steps, self.check_sleep_lasts]
-        if support.MONGODB:
-            checks += [self.check_step_outbox]
-        self.check_release("3d2d655", [*checks, self.check_expiry_of_runs, self.check_sleep_ends])
+        return [*checks, self.check_step_outbox] if support.MONGODB else checks
 
     def checks_since_0_3_0(self):
         checks = [self.check_statuses, self.check_zones, *self.checks_since_0_2_0()]
@@ -132,7 +140,7 @@ class ReleasedData(support.Case):
         self.assertEqual(self.work_off(worker, "sensor.a"), [3, 4])
 
         self.assertEqual(worker.claims("paused.1"), [])
-        shop.rows("UPDATE msg_policies SET paused = 0 WHERE paused")
+        shop.rows("UPDATE msg_policies SET paused = 0 WHERE paused AND NOT for_pause")
         self.assertEqual(self.work_off(shop, "paused.1"), [1, 2, 3])
 
         self.assertEqual(worker.claims("limited"), [])
@@ -373,6 +381,97 @@ class ReleasedData(support.Case):
         began = shop.one("SELECT recorded_at FROM msg_steps WHERE name = 'nap'")
         support.clock.advance(began + package_worker.SLEEP_MS + 2 * support.HOUR_MS - support.clock.now_ms())
         self.assert_replayed(shop, "asleep", sleeper=1)
+
+    def check_pause(self, worker, shop):
+        """Resuming removes the copied limits, and those of the pattern apply again."""
+        self.assertEqual(worker.claims("mail.eu"), [])
+        self.assertEqual(shop.one("SELECT msg_resume_topic('mail.eu')"), '["mail.eu"]')
+        self.assertEqual(shop.column("SELECT topic FROM msg_policies WHERE topic GLOB 'mail*'"), ["mail.*"])
+        self.assertEqual([job["value"] for job in shop.claims("mail.eu")], ["first"])
+
+    def check_fair_groups(self, worker, _shop):
+        """The job 'a2' keeps its recorded turn, and the groups go on taking turns."""
+        served = []
+        while job := worker.claim("tenants"):
+            support.clock.advance(1000)  # Turns that begin at the same time have no order.
+            self.assertEqual(worker.one("SELECT msg_ack(?)", job["id"]), 1)
+            served.append(job["value"])
+        self.assertEqual(served, ["b1", "c1", "a2", "b2", "a3"])
+
+    def assert_waits(self, db, topic, **expected):
+        """Compares what the jobs of a topic wait or sleep for, by their values."""
+        waits = {}
+        for value, until, status in db.rows(
+            "SELECT value, deliver_at, msg_status(id) FROM msg_jobs WHERE topic = ?", topic
+        ):
+            if wait := json.loads(status).get("wait"):
+                self.assertEqual(wait.pop("until"), until, value)
+                waits[value] = wait
+        self.assertEqual(waits, expected)
+
+    def check_name_of_sleep(self, _worker, shop):
+        self.assert_waits(shop, "asleep", sleeper={"sleep": "nap"})
+
+    def assert_signal_wakes_only_the_waiting_job(self, worker, shop, topic):
+        self.assert_waits(shop, topic, waiting={"signal": "text/ü"}, sleeping={"sleep": "text/ü"})
+        for job in shop.column("SELECT id FROM msg_jobs WHERE topic = ?", topic):
+            self.assertEqual(shop.one("SELECT msg_signal(?, 'text/ü', 'today')", job), 1)
+        self.assertEqual(self.work_off(worker, topic), ["waiting"])
+
+    def check_signals(self, worker, shop):
+        topic = "signalled"
+        jobs = dict(shop.rows("SELECT value, id FROM msg_jobs WHERE topic = ?", topic))
+        self.assertCountEqual(self.work_off(worker, topic), ["signal first", "wait first"])
+
+        # A recorded signal ends a new wait at once, and keeps its value when it is sent again.
+        self.assertEqual(shop.one("SELECT msg_redrive(?)", topic), 1)
+        self.assertEqual(worker.claim(topic)["value"], "dead")
+        for value in ("claimed", "dead"):
+            job = jobs[value]
+            self.assertEqual(worker.one("SELECT msg_snooze(?, '1h', NULL, NULL, 'text/ü')", job), 1)
+            self.assertEqual(shop.state(job), "ready")
+            self.assertEqual(shop.one("SELECT msg_signal(?, 'text/ü', 'again')", job), 1)
+            self.assertEqual(shop.one("SELECT value FROM msg_signals WHERE id = ? AND name = 'text/ü'", job), "Grüße")
+            self.assertEqual(self.work_off(worker, topic), [value])
+            self.assertEqual(shop.rows("SELECT name FROM msg_signals WHERE id = ?", job), [])
+
+        self.assert_signal_wakes_only_the_waiting_job(worker, shop, topic)
+        self.assert_states(shop, topic, delayed=["retried", "sleeping"])
+
+    def check_signal_outbox(self, worker, shop):
+        """Another job takes the key of the recorded send first, and therefore gets its signal."""
+        topic = "signalled.relayed"
+        self.assert_states(shop, topic, claimed=["signal first", "sleeping", "waiting"], delayed=["wait first"])
+        woken = shop.one("SELECT id FROM msg_jobs WHERE topic = ? AND state = 'delayed'", topic)
+        winner = shop.enqueue(topic, "winner", key="k")
+        self.assertEqual(self.open_outbox("signals").one("SELECT msg_flush(20000)"), 0)
+
+        signals = "SELECT name, value, value_type FROM msg_signals WHERE id = ?"
+        types = ["integer", "real", "text", "blob", "json", "json", "json"]
+        sent = [shop.one(f"SELECT {value}") for value, _ in package_worker.SIGNALS.values()]
+        self.assertCountEqual(shop.rows(signals, woken), zip(package_worker.SIGNALS, sent, types, strict=True))
+        self.assertEqual(shop.rows(signals, winner), [("by key", 7, "integer")])
+        self.assertCountEqual(self.work_off(worker, topic), ["signal first", "wait first", "winner"])
+        self.assert_signal_wakes_only_the_waiting_job(worker, shop, topic)
+
+        pause = "SELECT paused, for_pause, max_claimed, fair_groups FROM msg_policies WHERE topic = 'mail.us'"
+        self.assertEqual(shop.rows(pause), [(1, 1, 1, 1)])
+
+    def check_waits(self, _worker, shop):
+        """Today's package finishes the job that gets its signal. The other one is woken early, and waits again."""
+        topic, approval = "awaiting", {"signal": "approval"}
+        self.assert_waits(shop, topic, approved=approval, forgotten=approval)
+        jobs = dict(shop.rows("SELECT value, id FROM msg_jobs WHERE topic = ?", topic))
+        value = json.dumps(package_worker.WAITERS["approved"])
+        self.assertEqual(shop.one("SELECT msg_signal(?, 'approval', json(?))", jobs["approved"], value), 1)
+        shop.rows("UPDATE msg_jobs SET state = 'ready' WHERE id = ?", jobs["forgotten"])
+        self.assertCountEqual(package_worker.run(self.path, topic), [["approved", 1, ["last"]], ["forgotten", 1, []]])
+        self.assert_states(shop, topic, delayed=["forgotten"])
+        self.assert_waits(shop, topic, forgotten=approval)
+
+    def check_wait_ends(self, _worker, shop):
+        """The clock is past the recorded deadline, so the wait returns None. It has cost no attempt."""
+        self.assert_replayed(shop, "awaiting", forgotten=1)
 
     def check_expiry_of_runs(self, _worker, shop):
         """The recorded runs last for the keep_ms that applied when they ended."""

@@ -5,7 +5,7 @@ import json
 
 import support
 from released.build import released_worker
-from released.package_worker import STEPS
+from released.package_worker import SIGNALS, STEPS
 
 WAIT_MS = support.PATIENCE_S * 1000
 
@@ -266,6 +266,57 @@ class MixedVersionsWithSteps(MixedVersionsWithWorkflows):
         self.assertEqual(support.until(serves), '["long"]')
         self.assertEqual(b.one("SELECT msg_cancel(?)", job), 1)
         support.until(lambda: a.one("SELECT msg_claim_state(?, ?)", job, token) == "cancelled")
+
+
+class MixedVersionsWithSignals(MixedVersionsWithSteps):
+    """This release also has signals, fair groups and msg_pause_topic."""
+
+    release = "79beee4"
+
+    def check_all(self, a, start_b):
+        a.rows("PRAGMA journal_mode = wal")
+        a.rows("INSERT INTO msg_policies(topic, fair_groups) VALUES ('tenants*', 1)")
+        a.rows("SELECT msg_pause_topic('tenants')")
+        b = super().check_all(a, start_b)
+        for check in (self.signals, self.pause_and_fair_groups):
+            with self.subTest(check.__name__):
+                check(a, b)
+        return b
+
+    def signals(self, a, b):
+        wait = "SELECT msg_snooze(?, '1h', NULL, NULL, ?, ?)"
+        read = "SELECT name, quote(value), value_type, sent_at FROM msg_signals WHERE id = ? ORDER BY name"
+        [job] = enqueue(a, "stepped", [1])
+        claim(a, "stepped")
+        self.assertEqual(a.one(wait, job, "go", None), 1)
+        for name, (value, _) in SIGNALS.items():
+            self.assertEqual(b.one(f"SELECT msg_signal(?, ?, {value})", job, name), 1)
+        sent = b.rows(read, job)
+        self.assertEqual([row[0] for row in sent], sorted(SIGNALS))
+        self.assertEqual(a.rows(read, job), sent)
+        self.assertEqual(b.one("SELECT msg_status(?) ->> '$.wait.signal'", job), "go")
+
+        self.assertEqual(b.one("SELECT msg_signal(?, 'go')", job), 1)
+        self.assertEqual([each["attempts"] for each in claim(a, "stepped")], [1])
+        self.assertEqual(a.one(wait, job, "text/ü", None), 1)  # This signal has come before its wait.
+        self.assertEqual([each["attempts"] for each in claim(a, "stepped")], [1])
+
+        self.assertEqual(a.one(wait, job, None, "nap"), 1)
+        self.assertEqual(b.one("SELECT msg_signal(?, 'nap')", job), 1)
+        self.assertEqual(b.one("SELECT msg_status(?) ->> '$.wait.sleep'", job), "nap")
+        self.assertEqual(a.one("SELECT msg_cancel(?)", job), 1)
+        self.assertEqual(b.rows(read, job), [])
+
+    def pause_and_fair_groups(self, a, b):
+        enqueue(a, "tenants", ["x1", "x2"], group="x")
+        enqueue(a, "tenants", ["y1"], group="y")
+        self.assertEqual(claim(b, "tenants", wait_ms=100), [])  # The wait also makes the next turn later than 'y1'.
+        self.assertEqual(b.one("SELECT msg_resume_topic('tenants')"), '["tenants"]')
+        self.assertEqual(a.rows("SELECT topic FROM msg_policies WHERE topic GLOB 'tenants*'"), [["tenants*"]])
+        for node, value in ((b, "x1"), (a, "y1"), (a, "x2")):
+            jobs = claim(node, "tenants")
+            self.assertEqual([job["value"] for job in jobs], [value])
+            self.assertEqual(ack(node, jobs), 1)
 
 
 @support.fresh_database

@@ -4,7 +4,7 @@
 from endings import keep_history, runs
 from harness import HOUR_MS, OwnServer, main
 from released.build import released_worker
-from released.package_worker import STEPS
+from released.package_worker import SIGNALS, STEPS
 
 
 class ReleasedRelay(OwnServer):
@@ -61,6 +61,9 @@ class ReleasedRelay(OwnServer):
 
     def test_version_0_4_0_delivers_results_sets_kept_keys_and_schedules(self):
         self.check_results_sets_kept_keys_and_schedules("3d2d655")
+
+    def test_version_0_5_0_delivers_results_sets_kept_keys_and_schedules(self):
+        self.check_results_sets_kept_keys_and_schedules("79beee4")
 
     def check_results_sets_kept_keys_and_schedules(self, release):
         other = self.db(path=self.path + ".other")
@@ -123,6 +126,12 @@ class ReleasedRelay(OwnServer):
         self.assertEqual(released.one("SELECT group_concat(result) FROM msg_steps"), "step")
 
     def test_version_0_4_0_delivers_steps(self):
+        self.check_steps("3d2d655")
+
+    def test_version_0_5_0_delivers_steps(self):
+        self.check_steps("79beee4")
+
+    def check_steps(self, release):
         other = self.db(path=self.path + ".other")
         other.enqueue("t")
         worker = self.worker()
@@ -136,8 +145,33 @@ class ReleasedRelay(OwnServer):
         self.kill_in_commit(worker)
         self.assertEqual((len(recorded), other.rows(read)), (len(STEPS), []))
 
-        self.assertEqual(released_worker(self, release="3d2d655").one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual(released_worker(self, release=release).one("SELECT msg_flush(15000)"), 0)
         self.assertEqual((other.claim("next")["value"], other.rows(read)), (1, recorded))
+
+    def test_version_0_5_0_delivers_signals_waits_and_a_pause(self):
+        other, worker = self.db(path=self.path + ".other"), self.worker()
+        worker.rows("INSERT INTO msg_policies(topic, fair_groups) VALUES ('mail.*', 1)")
+        jobs = woken, waiting, sleeping = [other.enqueue("t") for _ in range(3)]
+        worker.rows("SELECT id FROM msg_claim('t', 3, ?)", HOUR_MS)
+        worker.rows("BEGIN IMMEDIATE")
+        for name, (value, _) in SIGNALS.items():
+            worker.rows(f"SELECT msg_signal(?, ?, {value})", woken, name)
+        for wait in (woken, "text/ü", None), (waiting, "go", None), (sleeping, None, "nap"):
+            worker.rows("SELECT msg_snooze(?, '1h', NULL, NULL, ?, ?)", *wait)
+        worker.rows("SELECT msg_pause_topic('mail.eu')")
+        read = "SELECT name, quote(value), value_type, sent_at FROM msg_signals WHERE id = ? ORDER BY name"
+        sent = [tuple(row) for row in worker.rows(read, woken)]
+        self.kill_in_commit(worker)
+        self.assertEqual((len(sent), other.rows(read, woken)), (len(SIGNALS), []))
+        self.assertEqual([other.state(job) for job in jobs], ["claimed"] * 3)
+
+        self.assertEqual(released_worker(self, release="79beee4").one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual(other.rows(read, woken), sent)
+        self.assertEqual([other.state(job) for job in jobs], ["ready", "delayed", "delayed"])
+        self.assertEqual(other.one("SELECT msg_status(?) ->> '$.wait.sleep'", sleeping), "nap")
+        self.assertEqual((other.one("SELECT msg_signal(?, 'go')", waiting), other.state(waiting)), (1, "ready"))
+        paused = "SELECT topic, for_pause, fair_groups FROM msg_policies WHERE paused"
+        self.assertEqual(other.rows(paused), [("mail.eu", 1, 1)])
 
 
 if __name__ == "__main__":

@@ -44,5 +44,9 @@ class SharedTableOf040(SharedTable):
     release = "3d2d655"
 
 
+class SharedTableOf050(SharedTable):
+    release = "79beee4"
+
+
 if __name__ == "__main__":
     main()
