@@ -79,7 +79,6 @@ def choose(options: argparse.Namespace) -> tuple[list[str], list[str]]:
     cases = {name: needs for wanted in options.names or [""] for name, needs in find(options.suite, wanted).items()}
     chosen, lacking = [], Counter()
     for name, needs in cases.items():
-        needs.update(need for need, pattern in options.needs if re.search(pattern, name))
         if options.only and not needs.intersection(options.only):
             continue
         if need := next((need for need in NEEDS if need in needs and need in options.without), None):
@@ -137,7 +136,6 @@ def main() -> None:
     parser.add_argument("--suite", type=lambda text: Path(text).resolve(), required=True, help="the tests' folder")
     parser.add_argument("--only", action="append", choices=NEEDS, help="run only the tests with one of these needs")
     parser.add_argument("--without", action="append", choices=NEEDS, default=[], help="leave out tests with this need")
-    parser.add_argument("--needs", action="append", nargs=2, default=[], help="a need, and a regex of tests with it")
     parser.add_argument("--rest", default="tests/ci/packages.sh all", help="the command for slow and MongoDB tests")
     parser.add_argument("--times", type=Path, required=True, help="the file that remembers how long each class takes")
     options = parser.parse_intermixed_args()

@@ -22,6 +22,8 @@ class Remote(Good):
     target = "mongodb://"
 
 class Bad(unittest.TestCase):
+    declared_needs = ["dist"]
+
     def test_fails(self):
         self.fail("the message")
     test_fails.declared_needs = ["node"]
@@ -54,7 +56,7 @@ class Runner(Case):
     def test_what_is_left_out_is_named(self):
         self.check("--without=node --without=slow --without=mongodb", 0, "Node.js", "slow", "MongoDB", "0 of 1 ")
         self.check("--only=mongodb", 0, "test_sample.Remote", "0 of 1 ")
-        self.check("--needs dist Bad --without=dist", 0, "LEFT OUT: 2 ", "0 of 2 ")
+        self.check("--without=dist", 0, "LEFT OUT: 2 ", "0 of 2 ")
 
     def test_a_failure_or_an_early_exit_fails_the_run(self):
         self.check("test_fails Good", 1, "the message", "FAILED: test_sample.Bad\n")

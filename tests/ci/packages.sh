@@ -23,13 +23,6 @@ library=$build/tests/msg.so # The tests control the clock of this build.
 server=(/usr/bin/python3 tests/support/mongod.py run --)
 without=(--without={dist,source}) # A copy of the code cannot run the tests with these needs.
 read -ra chosen <<<"${MSG_PACKAGE_TESTS:-}"
-released_needs=( # The tests of the last release do not declare these needs themselves.
-  --needs dist '^test_(targets|linux)\.|Install\.test_(all_packages|the_wheel|the_deb|the_static)'
-  --needs dist '^test_examples\..*(from_git|test_(go|java|rust|c_with|aarch64))'
-  --needs source 'Install\.test_a_source_install'
-  --needs mongodb '^test_(django\.MongoDB|tutorial)\.'
-  --needs slow '^test_steps_kill\..*test_slow'
-)
 
 # make dist, pip and npm compile the same sources in folders below $work. ccache makes that one job.
 export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$MSG_CACHE/ccache
@@ -172,7 +165,7 @@ step_test() {
 step_released_dist() {
   use_release packages
   build_examples "$work/released/examples"
-  build=$work run_tests "${released_needs[@]}" --only={dist,source}
+  build=$work run_tests --only={dist,source}
 }
 
 # copy_packages FOLDER: makes $work a temporary folder there, and copies the code of both packages to where
@@ -236,13 +229,12 @@ step_all() {
 # test_release FLAG...: runs the examples and package tests of the last release on today's code.
 test_release() {
   run frameworks
-  library=$build/msg.so
   copy_packages "${TMPDIR:-/tmp}"
   use_release packages
   echo "Running the SQL examples of the release."
-  MSG_SO=$library MSG_SOURCE=$work/released bash "$work/released/tests/sql/test_examples.sh"
+  MSG_SO=$build/msg.so MSG_SOURCE=$work/released bash "$work/released/tests/sql/test_examples.sh"
   cp -R sql "$work/released" # One test compares the package's scripts with those of its own checkout.
-  run_tests "${released_needs[@]}" "${without[@]}" "$@"
+  run_tests "${without[@]}" "$@"
 }
 
 step_released() { test_release --without={mongodb,slow} --rest='tests/ci/packages.sh released_rest'; }
@@ -265,7 +257,6 @@ copy_for_drivers() {
 }
 
 step_released_drivers() {
-  library=$build/msg.so
   copy_for_drivers
   use_release drivers
   PYTHONPATH=$work/released/tests/packages run_tests
