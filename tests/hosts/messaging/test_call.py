@@ -17,7 +17,8 @@ class CallCase(support.Case):
         self.caller, self.responder = self.db(), self.db()
 
     def call(self, value=None, timeout="1h", **options):
-        return self.caller.one("SELECT msg_call('t', ?, ?, ?)", value, timeout, json.dumps(options))
+        sql = "SELECT msg_call('t', ?, ?, ?)"
+        return Background(self.caller.one, sql, value, timeout, json.dumps(options)).result()
 
     def send(self, *values, timeout="1h"):
         return [self.caller.enqueue("t", value, call_timeout_ms=timeout) for value in values]
@@ -215,7 +216,7 @@ class LockedFile(CallCase):
         self.caller = self.db(None, {"busy_timeout_ms": 15000}, timeout=15)
 
     def test_calls_end_while_a_slow_handler_holds_the_lock(self):
-        started, finish = threading.Event(), threading.Event()
+        started, finish, newcomer = threading.Event(), threading.Event(), self.db(timeout=15)
         self.addCleanup(finish.set)
         self.responder.con.create_function("slow", 0, lambda: started.set() or finish.wait())
         served = self.serve("SELECT slow()")
@@ -224,7 +225,7 @@ class LockedFile(CallCase):
         clock.advance(2 * HOUR_MS)
         clock.skip(2 * HOUR_MS)
         self.assertFails("its handler may have run", calling.result, support.WAKE_S)
-        for db in self.caller, self.db(timeout=15):
+        for db in self.caller, newcomer:
             error = self.assertFails("msg: NO_ANSWER", support.woken, db.one, "SELECT msg_call('t', 1, 50)")
             self.assertIn("the file stayed locked", error)
         finish.set()
