@@ -222,10 +222,11 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
     if (!j->error || !j->m->token[0])
       continue;
     msg_call call;
+    bool waits_for_room = j->run.needs_room && !msg_rpc_is_call(j->m);
     msg_settle how = {.verb = MSG_SETTLE_RELEASE,
                       .backoff = true,
-                      .refund = j->run.needs_room,
-                      .failed = !j->run.needs_room,
+                      .refund = waits_for_room,
+                      .failed = !waits_for_room,
                       .reason = j->error,
                       .allow_lapsed = true};
     msg_settle_item item = {.id = j->m->id, .token = j->m->token};

@@ -8,7 +8,7 @@ import unittest
 from test_readme import SOURCE, read
 
 PAGE = read("docs/reference/errors.md")
-RESULTS = dict(re.findall(r"^\| `([A-Z]+)` \| (.*?) \| (?:No|Maybe) \| .+ \|$", PAGE, re.MULTILINE))
+RESULTS = dict(re.findall(r"^\| `([A-Z_]+)` \| (.*?) \| (?:No|Maybe) \| .+ \|$", PAGE, re.MULTILINE))
 
 
 class Codes(unittest.TestCase):

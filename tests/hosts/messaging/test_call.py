@@ -33,7 +33,8 @@ class CallCase(support.Case):
         return [dict(rows)[each] for each in ids]
 
     def assert_nothing_stays(self):
-        until(lambda: not self.caller.rows("SELECT id FROM msg_messages WHERE state <> 'expired'"))
+        sql = "SELECT id FROM msg_messages WHERE state <> 'expired' AND topic <> 'morphium.status_info'"
+        until(lambda: not self.caller.rows(sql))
 
 
 class Calling(CallCase):
@@ -74,6 +75,13 @@ class Calling(CallCase):
         self.caller.rows("INSERT INTO msg_policies(topic, high_water, on_full, wait_ms) VALUES ('t', 1, 'wait', '1h')")
         self.send(1)
         self.assertFails("msg: FULL", support.woken, self.call, 2, 50)
+
+    def test_a_handler_that_meets_a_full_topic_fails_its_call(self):
+        self.caller.rows("INSERT INTO msg_policies(topic, high_water, on_full) VALUES ('full', 1, 'wait')")
+        self.responder.enqueue("full")
+        served = self.serve("SELECT msg_enqueue('full', 1)")
+        self.assertFails("msg: REMOTE: the handler of 't' failed: FULL", self.call)
+        served.result()
 
     def test_a_statement_or_transaction_can_make_several_calls(self):
         served = self.serve("SELECT 2 * :value", 4)

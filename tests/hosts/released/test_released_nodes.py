@@ -323,6 +323,17 @@ class MixedVersionsWithSignals(MixedVersionsWithSteps):
 class NewerFeatures(support.Case):
     """A released node leaves alone what it does not know."""
 
+    def test_a_released_node_answers_a_call(self):
+        new = self.db("new")
+        for release in "0.1.0", "79beee4":
+            old = released_worker(self, "old", release=release)
+            calling = support.Background(new.one, "SELECT msg_call('double', 21, '1h')")
+            [call] = claim(old, "double")
+            old.rows("SELECT msg_reply(?, ?)", call["id"], 2 * call["value"])
+            self.assertEqual((old.one("SELECT msg_ack(?)", call["id"]), calling.result()), (1, 42))
+            old.close()
+        support.until(lambda: not new.rows("SELECT id FROM msg_messages"))
+
     def test_a_released_node_does_not_claim_a_waiting_job(self):
         new, old = self.worker("a"), released_worker(self, "b", release="e213b4c")
         new.rows("CREATE TABLE log(topic)")

@@ -6,7 +6,7 @@ import sqlite3
 # These are SQLite's result codes. Python names them only from version 3.11 on.
 ERROR, BUSY, READONLY, IOERR, CORRUPT, FULL, NOTADB = 1, 5, 8, 10, 11, 13, 26
 
-_ENGINE_CODE = re.compile("msg: ([A-Z]+):")
+_ENGINE_CODE = re.compile("msg: ([A-Z_]+):")
 # The errors of Python 3.10 have no result code, so there the fixed text of a code stands for it.
 _TEXTS = {
     BUSY: "msg: BUSY:|database is locked|.* SQL statements in progress",
