@@ -127,7 +127,7 @@ class Calling(CallCase):
             for sql, argument in {
                 "SELECT msg_call('t', 1, 9, ?)": json.dumps({name: value}),
                 "SELECT msg_send('t', 1, ?)": json.dumps({name: value, "call_timeout_ms": 9}),
-                f"INSERT INTO msg_messages(topic, call_timeout_ms, {name}) VALUES ('t', 9, ? ->> '$')": json.dumps(value),
+                f"INSERT INTO msg_messages(topic, call_timeout_ms, {name}) SELECT 't', 9, ?->>'$'": json.dumps(value),
             }.items():
                 self.assertFails(f"msg: INVALID: option '{name}'", self.caller.rows, sql, argument)
         self.assertFails("'answers' is not for msg_call", lambda: self.call(answers=2))

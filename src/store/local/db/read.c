@@ -181,13 +181,6 @@ static int listener_read(sqlite3_stmt *stmt, msg_local_listener *l, msg_err *err
   return MSG_OK;
 }
 
-static void listener_clear(msg_local_listener *l) {
-  msg_free(l->node);
-  msg_free(l->quoted);
-  msg_free(l->pattern);
-  msg_pattern_free(l->compiled);
-}
-
 static int listeners_read(msg_local_session *s, sqlite3_stmt *stmt, msg_local_audience *out,
                           msg_err *err) {
   int rc = MSG_OK;
@@ -284,21 +277,10 @@ int msg_local_audience_add_strangers(msg_local_session *s, msg_local_audience *o
   size_t kept = listeners;
   for (size_t i = listeners; i < out->n; i++) {
     if (listens(out, listeners, out->at[i].node))
-      listener_clear(&out->at[i]);
+      msg_local_listener_clear(&out->at[i]);
     else
       out->at[kept++] = out->at[i];
   }
   out->n = kept;
   return MSG_OK;
-}
-
-void msg_local_audience_clear(msg_local_audience *l) {
-  for (size_t i = 0; i < l->n; i++)
-    listener_clear(&l->at[i]);
-  msg_free(l->at);
-  memset(l, 0, sizeof *l);
-}
-
-bool msg_local_listener_match(const msg_local_listener *l, const char *topic) {
-  return l->compiled && msg_pattern_match(l->compiled, topic);
 }

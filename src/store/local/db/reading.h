@@ -33,17 +33,6 @@ int msg_local_exec(msg_local_session *s, const char *sql, int64_t *changed, msg_
                    const char *types, ...);
 
 /* ---- listeners ---- */
-typedef struct msg_local_listener {
-  char *node;
-  char *quoted; /* node as JSON string */
-  char *pattern;
-  msg_pattern *compiled; /* NULL: matches nothing here (another libc's regular expression) */
-  int64_t start;         /* hears what has a higher number; negative: catches up */
-} msg_local_listener;
-
-#define MSG_LOCAL_AUDIENCE_INIT                                                                    \
-  { 0 }
-
 /** Of one node, or (NULL) of the whole queue. *out: empty before; the caller's, also after a
  *  failure. */
 int msg_local_audience_load(msg_local_session *s, const char *node, msg_local_audience *out,
@@ -56,8 +45,6 @@ void msg_local_audience_give(msg_local_session *s, const char *node, const msg_l
 /** Append the nodes of the queue that have marks and listen to nothing: said to have seen something
  *  elsewhere, or listeners once. Their pattern matches no topic. */
 int msg_local_audience_add_strangers(msg_local_session *s, msg_local_audience *out, msg_err *err);
-void msg_local_audience_clear(msg_local_audience *l);
-bool msg_local_listener_match(const msg_local_listener *l, const char *topic);
 
 /* ---- statements ---- */
 /* They must not depend on the statistics of an ANALYZE, which may have met a table that was nearly

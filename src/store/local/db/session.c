@@ -6,7 +6,6 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "store/local/db/horizon.h"
-#include "store/local/db/reading.h"
 
 /* ---- statements ---- */
 

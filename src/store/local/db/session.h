@@ -4,6 +4,7 @@
 #define MSG_LOCAL_SESSION_H
 
 #include "base/thread.h"
+#include "store/local/db/audience.h"
 #include "store/local/db/habits.h"
 #include "store/local/db/host.h"
 #include "store/local/db/schema.h"
@@ -12,12 +13,6 @@
 enum { MSG_LOCAL_SLOTS = 128 };
 
 typedef struct msg_local_store msg_local_store;
-
-/* Ordered by node; strangers come last. */
-typedef struct msg_local_audience {
-  struct msg_local_listener *at;
-  size_t n, cap;
-} msg_local_audience;
 
 typedef struct msg_local_session {
   msg_session base;
@@ -64,8 +59,9 @@ typedef struct msg_local_session {
   struct msg_local_horizon
       *horizon; /* horizon.h: how far there is nothing new, by node and pattern */
   size_t horizons;
-  msg_local_audience node_listeners, queue_listeners; /* See msg_local_audience_take. */
-  struct {                                            /* These belong to lifecycle/runs.c. */
+  /* These two belong to msg_local_audience_take. */
+  msg_local_audience node_listeners, queue_listeners;
+  struct {       /* These belong to lifecycle/runs.c. */
     char *queue; /* Unless it is NULL, this write has read `policies` for that queue. */
     msg_policies *policies;
     int added; /* The runs that were written since old ones were last removed. */

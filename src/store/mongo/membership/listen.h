@@ -12,7 +12,7 @@ typedef struct msg_mongo_listen {
   bool inherited; /* `before` is that of an earlier pattern, so it has ids of other topics too. */
   const bson_t *since; /* In a query, this expression replaces since_ms unless it is NULL. */
 } msg_mongo_listen;
-/** The patterns of a node in this queue, or `only` that one; the caller's (msg_mongo_listens_free). */
+/** Lists a node's patterns in this queue, or `only` that one, for msg_mongo_listens_free. */
 int msg_mongo_listens(msg_mongo_session *s, const char *node, const msg_pattern *only,
                       msg_mongo_listen **out, size_t *n, msg_err *err);
 void msg_mongo_listens_free(msg_mongo_listen *l, size_t n);
