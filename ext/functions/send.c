@@ -101,20 +101,34 @@ int msg_run_request(msg_invocation *in, msg_err *err) {
   return rc == MSG_TIMEOUT ? MSG_OK : rc;
 }
 
+/* The timeout counts from the call's timestamp, so the caller waits until the call expires. */
 static int send_call(msg_invocation *in, struct sending *s, msg_list *answers, msg_err *err) {
   msg_message *m = &s->options.m;
   int rc;
   if ((rc = msg_options_finish(&s->options, MSG_VERB_CALL, err)) != MSG_OK ||
       (rc = msg_connection_node(in->c, s->options.node, &s->o, err)) != MSG_OK ||
-      (rc = msg_connection_waiting_call(in->c, s->o, MSG_CALL_REQUEST, &m->ttl_ms, &s->call,
-                                        err)) != MSG_OK ||
       (rc = msg_node_fill(s->o->node, m, &s->options, err)) != MSG_OK)
     return rc;
-  /* Receiving the answer must not lock the host's transaction, which may make further calls. */
-  if (s->call.aside)
-    s->call.session = s->call.aside;
-  s->call.aside = NULL;
-  return msg_node_request(s->o->node, &s->call, m, m->ttl_ms, 1, NULL, answers, err);
+  int64_t left_ms = m->ttl_ms;
+  const int64_t deadline_ms = msg_clock_mono_ms() + left_ms;
+  rc = msg_connection_waiting_call(in->c, s->o, MSG_CALL_REQUEST, &left_ms, &s->call, err);
+  if (rc == MSG_OK) {
+    /* Receiving the answer must not lock the host's transaction, which may make further calls. */
+    if (s->call.aside)
+      s->call.session = s->call.aside;
+    s->call.aside = NULL;
+    left_ms = deadline_ms - msg_clock_mono_ms();
+    rc = left_ms > 0 ? msg_node_request(s->o->node, &s->call, m, left_ms, 1, NULL, answers, err)
+                     : MSG_TIMEOUT;
+  }
+  bool stayed_locked = rc == MSG_BUSY && msg_clock_mono_ms() >= deadline_ms;
+  if (rc != MSG_TIMEOUT && !stayed_locked)
+    return rc;
+  return msg_err_set(
+      err, MSG_NO_ANSWER, "the call to '%s' got no answer within %lld ms, %s, or raise the timeout",
+      msg_show(m->topic).s, (long long)m->ttl_ms,
+      stayed_locked ? "because the file stayed locked: keep transactions and handlers short"
+                    : "but its handler may have run: check the topic's responders");
 }
 
 static int return_answer(msg_invocation *in, const msg_message *answer, msg_err *err) {
@@ -141,12 +155,6 @@ int msg_run_call(msg_invocation *in, msg_err *err) {
   if (rc == MSG_OK && (rc = read_arguments(in, 3, &s, err)) == MSG_OK &&
       (rc = send_call(in, &s, &answers, err)) == MSG_OK)
     rc = return_answer(in, answers.at, err);
-  if (rc == MSG_TIMEOUT || (rc == MSG_BUSY && err->retry))
-    rc = msg_err_set(
-        err, MSG_NO_ANSWER, "the call to '%s' got no answer within %lld ms%s, or raise the timeout",
-        msg_show(s.options.m.topic).s, (long long)s.options.call_timeout_ms,
-        rc == MSG_BUSY ? ", because the file stayed locked: keep transactions and handlers short"
-                       : ", but its handler may have run: check the topic's responders");
   msg_list_clear(&answers);
   msg_options_clear(&s.options);
   return rc;

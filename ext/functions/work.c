@@ -106,8 +106,8 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
   return rc;
 }
 
-/* A batch that is repeated frees the write lock for a moment. A call has no second attempt, so its
- * lease must not have ended by then. If the extension fails, the first lease still applies. */
+/* A batch frees the write lock if it is repeated or split. A call has no second attempt, so its
+ * lease must not have ended by then. If extending it fails, the first lease still applies. */
 static void lease_calls_until_expiry(const msg_worker *w, const msg_list *batch) {
   msg_settle how = {.verb = MSG_SETTLE_EXTEND};
   msg_settle_item *items = NULL;

@@ -17,7 +17,7 @@ static const char *const CONTROL_SQL[MSG_WORKER_CONTROLS] = {
     "BEGIN",           "BEGIN IMMEDIATE",    "COMMIT", "ROLLBACK", "SAVEPOINT msg_job",
     "RELEASE msg_job", "ROLLBACK TO msg_job"};
 enum { ROLLBACK_TRIES = 8, YIELD_TRIES = 4, FULL_PAUSE_MS = 10, BUSY_PAUSE_MS = 10 };
-enum { OUTAGE_PAUSE_MS = 50 };
+enum { OUTAGE_PAUSE_MS = 50, ANSWER_DELAY_MS = 50 };
 
 /* One message of the batch. A broadcast request has no claim, and is never settled. */
 typedef struct job {
@@ -237,9 +237,25 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
   return rc;
 }
 
+/* Callers are waiting, so slow handlers end a transaction with calls early. That lowers *n. */
+static int handle_all(const msg_worker *w, job *jobs, size_t *n, msg_err *err) {
+  const int64_t commit_at_ms = msg_clock_mono_ms() + ANSWER_DELAY_MS;
+  bool has_call = false;
+  for (size_t i = 0; i < *n; i++) {
+    int rc = jobs[i].error || jobs[i].handled ? MSG_OK : handle(w, &jobs[i], err);
+    if (rc != MSG_OK)
+      return rc;
+    has_call = has_call || msg_rpc_is_call(jobs[i].m);
+    if (has_call && msg_clock_mono_ms() >= commit_at_ms)
+      *n = i + 1;
+  }
+  return MSG_OK;
+}
+
 /* Begins a transaction and does everything in it but the commit. MSG_LOCKED means that the
  * transaction must be repeated, without the jobs that have failed so far. */
-static int run_jobs(const msg_worker *w, job *jobs, size_t n, msg_err *err) {
+static int run_jobs(const msg_worker *w, job *jobs, size_t *size, msg_err *err) {
+  size_t n = *size;
   msg_session *session = w->o->session;
   bool local = msg_session_is_local(session);
   for (size_t i = 0; i < n; i++)
@@ -252,9 +268,9 @@ static int run_jobs(const msg_worker *w, job *jobs, size_t n, msg_err *err) {
   /* Another worker may have taken the jobs while this one waited for the lock. */
   if (local && jobs->m->token[0] && jobs->m->until_ms <= msg_clock_now_ms())
     rc = settle_open(w, MSG_SETTLE_EXTEND, jobs, n, err);
-  for (size_t i = 0; rc == MSG_OK && i < n; i++)
-    if (!jobs[i].error && !jobs[i].handled)
-      rc = handle(w, &jobs[i], err);
+  if (rc == MSG_OK)
+    rc = handle_all(w, jobs, size, err);
+  n = *size;
   if (rc == MSG_OK && sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE)
     for (size_t i = 0; i < n; i++)
       jobs[i].handled = true;
@@ -286,11 +302,13 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
     jobs[i].m = &messages->at[i];
 
   int rc = MSG_OK;
-  size_t finished = 0, size = n;
+  size_t finished = 0;
+  bool singly = false;
   int64_t patient_until_ms = 0;
   while (rc == MSG_OK && finished < n) {
     job *first = &jobs[finished];
-    rc = run_jobs(w, first, size, err);
+    size_t size = singly ? 1 : n - finished;
+    rc = run_jobs(w, first, &size, err);
     bool committing = rc == MSG_OK;
     if (committing)
       rc = execute_waiting(w, COMMIT, err);
@@ -306,7 +324,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
      * connection runs no statement until this call has ended. */
     bool refused = committing && !stops_worker(rc);
     if (size > 1 && (refused || (is_resource_error(rc) && rc != MSG_NOMEM))) {
-      size = 1;
+      singly = true;
       rc = MSG_OK;
     } else if (refused && !first->error) {
       rc = fail(w, first, err->text, err);

@@ -57,16 +57,16 @@ static int ask(msg_wait *w, const msg_message *request, quest *q, msg_err *err) 
 /* If the file stays locked, a call reads its answer without a receipt, and leaves it to expire. */
 static int take_answers(msg_wait *w, quest *q, msg_err *err) {
   const msg_unseen query = {.answers_to = &q->id, .max = q->wanted - got(q)};
-  const int64_t until_ms = q->skips_busy_timeout ? msg_clock_mono_ms() + RECEIPT_MS : MSG_NEVER;
+  int64_t until_ms = msg_clock_mono_ms() + RECEIPT_MS;
+  until_ms = until_ms < w->deadline_ms ? until_ms : w->deadline_ms - 1;
   int rc;
   do {
     try_lock_only(w, q, true);
     rc = msg_look_take(&q->look, &query, q->out, err);
     try_lock_only(w, q, false);
-  } while (rc == MSG_BUSY && msg_clock_mono_ms() < until_ms &&
-           (rc = msg_wait_for_lock(w, err)) == MSG_OK);
-  if (rc == MSG_BUSY && q->skips_busy_timeout)
-    return MSG_STORE(w->use, w->call->session, unseen, &w->use->actor, &query, q->out, err);
+    if (rc == MSG_BUSY && q->skips_busy_timeout && msg_clock_mono_ms() >= until_ms)
+      rc = MSG_STORE(w->use, w->call->session, unseen, &w->use->actor, &query, q->out, err);
+  } while (rc == MSG_BUSY && (rc = msg_wait_for_lock(w, err)) == MSG_OK);
   return rc;
 }
 
@@ -117,7 +117,7 @@ static int request_and_collect(msg_use *u, msg_call *call, const msg_message *re
     msg_look_handed(node, q->out, q->before, MSG_STAT_ANSWERS);
   else if (rc == MSG_TIMEOUT)
     msg_node_count(node, MSG_STAT_TIMEOUTS, 1);
-  if (rc == MSG_TIMEOUT)
+  if (rc == MSG_TIMEOUT && !msg_rpc_is_call(request))
     rc = why_unanswered(u, call, request, err);
   if (rc != MSG_OK)
     give_up(q);

@@ -74,7 +74,7 @@ class Calling(CallCase):
     def test_a_call_waits_for_room_only_until_its_timeout(self):
         self.caller.rows("INSERT INTO msg_policies(topic, high_water, on_full, wait_ms) VALUES ('t', 1, 'wait', '1h')")
         self.send(1)
-        self.assertFails("msg: FULL", support.woken, self.call, 2, 50)
+        self.assertFails("msg: FULL", support.woken, self.call, 2, 1000)
 
     def test_a_handler_that_meets_a_full_topic_fails_its_call(self):
         self.caller.rows("INSERT INTO msg_policies(topic, high_water, on_full) VALUES ('full', 1, 'wait')")
@@ -160,6 +160,19 @@ class Answering(CallCase):
         self.assertEqual(self.errors(ids), [None, "the call expired before its handler could start"])
         self.assertEqual(self.caller.column("SELECT value FROM done"), [1])
 
+    def test_answers_do_not_wait_for_the_end_of_a_slow_batch(self):
+        committed = []
+
+        def work(ms):
+            committed.append(self.caller.one("SELECT count(*) FROM done"))
+            clock.shared.elapse(ms)
+
+        self.responder.con.create_function("work", 1, work)
+        ids = self.send(0, 60, 0, 0)
+        with clock.paused():
+            self.assertEqual(self.serve("SELECT work(:value); " + RECORD, 4, batch=4).result(), 4)
+        self.assertEqual((committed, self.errors(ids)), ([0, 0, 2, 2], [None] * 4))
+
     def test_calls_share_an_isolating_claim(self):
         for isolate in 1, "lost":
             ids = self.send(1, 2, 3)
@@ -234,7 +247,7 @@ class LockedFile(CallCase):
         clock.skip(2 * HOUR_MS)
         self.assertFails("its handler may have run", calling.result, support.WAKE_S)
         for db in self.caller, newcomer:
-            error = self.assertFails("msg: NO_ANSWER", support.woken, db.one, "SELECT msg_call('t', 1, 50)")
+            error = self.assertFails("msg: NO_ANSWER", support.woken, db.one, "SELECT msg_call('t', 1, 1000)")
             self.assertIn("the file stayed locked", error)
         finish.set()
         served.result()
@@ -248,6 +261,13 @@ class LockedFile(CallCase):
         self.caller.con.set_trace_callback(answer_and_lock)
         self.assertEqual(support.woken(self.call), 42)
         self.assertTrue(self.responder.con.in_transaction)
+
+    def test_a_reader_of_a_rollback_journal_also_causes_no_answer(self):
+        caller, reader = (self.db(None, {"busy_timeout_ms": 20}, self.path + "2", timeout=0) for _ in range(2))
+        reader.con.executescript("BEGIN; SELECT * FROM sqlite_schema")
+        self.assertFails("msg: NO_ANSWER", caller.one, "SELECT msg_call('t', 1, 100)")
+        reader.rows("COMMIT")
+        self.assertEqual(caller.rows("SELECT id FROM msg_messages"), [])
 
 
 if __name__ == "__main__":

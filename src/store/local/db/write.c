@@ -143,8 +143,6 @@ static int lock(msg_local_session *s, bool *missing, msg_err *err) {
   msg_local_done(s, reading);
   s->tries_only = s->tries_only && rc == MSG_BUSY;
   s->try_failed |= s->tries_only;
-  if (s->tries_only) /* The read that forbade waiting was our own, and has ended. */
-    err->retry = true;
   if (rc != MSG_OK && s->vanished) {
     s->vanished = false;
     *missing = true;
