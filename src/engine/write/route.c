@@ -110,6 +110,11 @@ static int await_outbox(const msg_call *call, const struct msg_unit_settle *s, m
   return rc == MSG_OK ? msg_channel_await_members(call->channel, call, s->items, s->n, err) : rc;
 }
 
+static bool awaits_own_rows(const msg_call *call, const msg_unit *unit) {
+  return call->channel && !call->buffered && unit->put_count == 1 &&
+         msg_route_follows_own_rows(unit->puts->message);
+}
+
 /* Sets *taken if the dispatch buffer has taken the unit. Otherwise this stores what waits there or
  * in the outbox and must not be overtaken. */
 static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *unit, bool *taken,
@@ -123,9 +128,8 @@ static int dispatch_or_drain(msg_use *u, const msg_call *call, const msg_unit *u
     if (rc == MSG_OK && !*taken && call->channel && !call->buffered)
       rc = await_outbox(call, s, err);
   }
-  for (size_t i = 0; rc == MSG_OK && call->channel && !call->buffered && i < unit->put_count; i++)
-    if (msg_route_follows_own_rows(unit->puts[i].message))
-      rc = msg_channel_await_own(call->channel, call, err);
+  if (rc == MSG_OK && awaits_own_rows(call, unit))
+    rc = msg_channel_await_own(call->channel, call, err);
   if (rc == MSG_OK && !call->holds_file)
     rc = defer_send(u, call, unit, taken, err);
   if (rc != MSG_OK || *taken || unit->put_count == 0)
@@ -178,10 +182,14 @@ static int write_when_admitted(msg_use *u, const msg_call *call, msg_session *se
   }
 }
 
-/* The deferred sends got their time when they were stored, and this one must sort after them. */
+/* Deferred sends and outbox rows get their time when they are stored. This one sorts after them. */
 static int write_restamped(msg_use *u, const msg_call *call, msg_session *session, msg_unit *unit,
                            msg_err *err) {
-  const msg_message *given = unit->puts[0].message, restamped = msg_dispatch_restamped(given);
+  const msg_message *given = unit->puts[0].message;
+  msg_message restamped = msg_dispatch_restamped(given);
+  const int64_t waited_ms = restamped.timestamp_ms - given->timestamp_ms;
+  if (awaits_own_rows(call, unit) && waited_ms > 0) /* The wait does not use up its lifetime. */
+    restamped.delete_at_ms = msg_clock_add(given->delete_at_ms, waited_ms);
   unit->puts[0].message = &restamped;
   int rc = write_when_admitted(u, call, session, unit, err);
   unit->puts[0].message = given;
@@ -200,7 +208,7 @@ int msg_route_write(msg_use *u, const msg_call *call, msg_session *session, msg_
     rc = msg_policies_for_settling(u->node, &routed, unit, &policies, err);
   u->actor.policies = policies;
   if (rc == MSG_OK && !taken)
-    rc = call->producer && unit->put_count == 1
+    rc = (call->producer && unit->put_count == 1) || awaits_own_rows(&routed, unit)
              ? write_restamped(u, &routed, session, unit, err)
              : write_when_admitted(u, &routed, session, unit, err);
   u->actor.policies = NULL;

@@ -285,6 +285,21 @@ class Commits(OutboxCase):
         db.send("door", "shut")
         self.assertEqual(listener.values("door"), ["first", "open", "shut"])
 
+    def test_a_broadcast_that_has_waited_is_dated_after_the_outbox(self):
+        listener, db = self.elsewhere(), self.db("offline", {**OFFLINE, "write_timeout_ms": 60000})
+        listener.rows("SELECT msg_listen('door')")
+        db.open("online", {"write_timeout_ms": 60000})
+        commit(db, "SELECT msg_send('door', 'first')")
+        receipt = self.hold("update", "msg_keys")
+        db.send("door", "open", node="offline")
+        receipt.arrived()
+        shutting = db.running("SELECT msg_send('door', 'shut')")
+        time.sleep(0.1)
+        receipt.release()
+        shutting.result()
+        self.assertEqual(listener.values("door"), ["first", "open", "shut"])
+        self.assertEqual(db.column("SELECT DISTINCT delete_at - timestamp FROM msg_messages"), [30000])
+
     @support.fresh_database
     def test_a_broadcast_does_not_wait_for_refused_rows(self):
         db = self.db()
