@@ -92,9 +92,8 @@ static const msg_setting_info INFO[] = {
      "for their topics.",
      "30", false},
     {"dm_cleanup_orphans_on_startup", "",
-     "Whether to drop the empty direct-message collections of dead nodes. Unless the node had an "
-     "automatic id and its process is known to have ended, this needs the MongoDB layout dual and "
-     "registry_enabled.",
+     "Whether to drop the empty lanes of unnamed nodes whose process has ended. On the layout dual "
+     "with registry_enabled, this applies to all dead nodes.",
      "true", false},
     {"read_only", "", "Whether every call that would change the queue is refused.", "false", false},
     {"outbox", "",
