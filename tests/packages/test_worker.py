@@ -18,9 +18,11 @@ import unittest
 from contextlib import closing, contextmanager
 from datetime import date, datetime, timedelta
 from decimal import Decimal
+from unittest import mock
 
 import sqlite_msg as msg
 from installed import LEASE_MS, MONGODB, PATIENCE_S, Case, clock, column, needs, next_renewal
+from sqlite_msg._work.claimer import Claimer
 
 PATIENCE_MS = PATIENCE_S * 1000
 RELEASED_JOB = (
@@ -797,6 +799,20 @@ class Local(OnBothStores, Queue):
         with self.assertRaisesRegex(ValueError, "run_async"):
             self.worker(str, concurrency=2).run()
         self.assertEqual(self.worker(str, timeout_ms="1m 1.5s").timeout_ms, 61_500)
+
+    def test_a_backlog_can_end_while_the_worker_computes_its_pause(self):
+        claimer = Claimer(msg.Worker(self.db, "t", print), True, False, lambda: False)
+        msg.enqueue(self.db, "t", 1)
+        self.db.commit()
+        self.assertEqual(len(claimer.claim(self.db, 1, 0)), 1)
+
+        def claim_nothing():
+            self.assertEqual(claimer.claim(self.db, 1, 0), [])
+            return time.monotonic()
+
+        with mock.patch("sqlite_msg._work.claimer.time", monotonic=claim_nothing):
+            self.assertLess(claimer.pause_s(self.db), 1)
+        self.assertEqual(claimer.pause_s(self.db), 0)
 
 
 class MongoDB(OnBothStores, Queue):

@@ -167,9 +167,10 @@ class Claimer:
 
     def pause_s(self, db: sqlite3.Connection) -> float:
         """Return how long the worker should pause now, so that other connections can write."""
-        if self._busy_since is None:
+        busy_since = self._busy_since  # A claim on the second connection can reset it at any time.
+        if busy_since is None:
             return 0
-        busy_ms = int((time.monotonic() - self._busy_since) * 1000)
+        busy_ms = int((time.monotonic() - busy_since) * 1000)
         try:
             pause_ms = int(query(db, "SELECT msg_yield_ms(?)", busy_ms)[0][0])
         except sqlite3.OperationalError:
