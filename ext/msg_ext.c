@@ -352,16 +352,27 @@ static void setup(void) {
 
 static int register_all(msg_connection *c) {
   static int (*const REGISTER[])(msg_connection *) = {
-      msg_table_marker_register,      msg_table_messages_register,
-      msg_table_job_list_register,    msg_table_queue_register,
-      msg_table_receive_register,     msg_table_status_register,
-      msg_table_help_register,        msg_table_acks_register,
-      msg_table_runs_register,        msg_table_pending_register,
-      msg_table_policies_register,    msg_table_schedules_register,
-      msg_table_named_locks_register, msg_table_backlogs_register,
-      msg_table_sets_register,        msg_table_steps_register,
-      msg_functions_register,         msg_monitor_register,
-      msg_sparkline_register,         register_file,
+      msg_table_marker_register,
+      msg_table_messages_register,
+      msg_table_job_list_register,
+      msg_table_queue_register,
+      msg_table_receive_register,
+      msg_table_status_register,
+      msg_table_help_register,
+      msg_table_acks_register,
+      msg_table_runs_register,
+      msg_table_pending_register,
+      msg_table_policies_register,
+      msg_table_schedules_register,
+      msg_table_named_locks_register,
+      msg_table_backlogs_register,
+      msg_table_sets_register,
+      msg_table_steps_register,
+      msg_table_subscriptions_register,
+      msg_functions_register,
+      msg_monitor_register,
+      msg_sparkline_register,
+      register_file,
   };
   int rc = SQLITE_OK;
   for (size_t i = 0; rc == SQLITE_OK && i < sizeof REGISTER / sizeof REGISTER[0]; i++)

@@ -7,7 +7,7 @@
 static const struct {
   const char *name, *type;
   bool read_only;
-} FIELDS[MSG_FIELD_COUNT] = {
+} FIELDS[] = {
     [MSG_FIELD_ID] = {"id", "TEXT", false},
     [MSG_FIELD_TOPIC] = {"topic", "TEXT", false},
     [MSG_FIELD_VALUE] = {"value", "", false},
@@ -38,6 +38,8 @@ static const struct {
     [MSG_FIELD_SINCE] = {"since", "INTEGER", true},
     [MSG_FIELD_UNTIL] = {"until", "INTEGER", true},
     [MSG_FIELD_SEQ] = {"seq", "INTEGER", true},
+    [MSG_FIELD_EVENT_ID] = {"event_id", "TEXT", true},
+    [MSG_FIELD_EVENT_TOPIC] = {"event_topic", "TEXT", true},
 };
 
 const char *msg_field_name(enum msg_field f) {

@@ -13,6 +13,7 @@
 #include "ext/connection/state.h"
 #include "ext/functions/doctor_schedules.h"
 #include "ext/functions/doctor_sets.h"
+#include "ext/functions/doctor_subscriptions.h"
 #include "ext/functions/doctor_topics.h"
 #include "ext/functions/functions.h"
 #include "ext/functions/stray_jobs.h"
@@ -309,6 +310,8 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = msg_doctor_sets(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_schedules(call.session, x->fn, x->arg, err);
+  if (rc == MSG_OK)
+    rc = msg_doctor_subscriptions(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = tell_missed(x);
   if (rc == MSG_OK)

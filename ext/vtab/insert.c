@@ -351,6 +351,10 @@ static int check_read_only(sqlite3_value **fields, msg_err *err) {
       return msg_err_set(err, MSG_INVALID,
                          "column %s is read only: the store sets it, leave it out",
                          msg_field_name((enum msg_field)f));
+  if (!is_unset(fields[MSG_COLUMN_EVENT_ID]) || !is_unset(fields[MSG_COLUMN_EVENT_TOPIC]))
+    return msg_err_set(err, MSG_INVALID,
+                       "columns event_id and event_topic are read only: leave them out, and copy "
+                       "the job's key to keep them");
   return MSG_OK;
 }
 

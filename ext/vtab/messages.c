@@ -38,6 +38,8 @@ static const struct {
     [MSG_COLUMN_WAIT_FOR] = {"wait_for", "TEXT"},
     [MSG_COLUMN_ON_FAILURE] = {"on_failure", "TEXT"},
     [MSG_COLUMN_CALL_TIMEOUT_MS] = {"call_timeout_ms", "INTEGER"},
+    [MSG_COLUMN_EVENT_ID] = {"event_id", "TEXT"},
+    [MSG_COLUMN_EVENT_TOPIC] = {"event_topic", "TEXT"},
 };
 
 /* --- life ---------------------------------------------------------------------------------- */
@@ -149,6 +151,8 @@ static msg_value extra_value(const msg_opened *o, const msg_message *m, int colu
     return m->recipient_count == 1 ? msg_value_text(m->recipients[0]) : null;
   case MSG_COLUMN_DELETE_AFTER_MS:
     return m->delete_after_processing ? msg_value_int(m->delete_after_processing_ms) : null;
+  case MSG_COLUMN_EVENT_ID: return msg_message_field(m, MSG_FIELD_EVENT_ID);
+  case MSG_COLUMN_EVENT_TOPIC: return msg_message_field(m, MSG_FIELD_EVENT_TOPIC);
   default: return null;
   }
 }

@@ -199,6 +199,8 @@ static void add_fields(struct best *b) {
       continue;
     if (column < MSG_FIELD_COUNT)
       used |= 1U << column;
+    else if (column == MSG_COLUMN_EVENT_ID || column == MSG_COLUMN_EVENT_TOPIC)
+      used |= MSG_FIELD_BIT(KEY) | MSG_FIELD_BIT(EXCLUSIVE);
     else if (column == MSG_COLUMN_DELETE_AFTER_MS) /* The stores always read the other options. */
       used |= MSG_FIELD_BIT(DELETE_AFTER_PROCESSING) | MSG_FIELD_BIT(DELETE_AFTER_PROCESSING_TIME);
   }

@@ -41,6 +41,18 @@ static int field_count(const msg_receive_form *f) {
   return f->claims ? ALL_FIELDS : ALL_FIELDS - CLAIM_FIELDS;
 }
 
+/* Tells whether a column shows a field of the message. Those of a claim's event come last. */
+static bool field_at(const msg_receive_form *f, int column, enum msg_field *out) {
+  const int past_arguments = column - field_count(f) - f->arg_count;
+  if (column >= 0 && column < field_count(f))
+    *out = FIELDS[column];
+  else if (f->claims && past_arguments >= 0)
+    *out = past_arguments == 0 ? MSG_FIELD_EVENT_ID : MSG_FIELD_EVENT_TOPIC;
+  else
+    return false;
+  return true;
+}
+
 /* --- life ---------------------------------------------------------------------------------- */
 
 static char *declaration(const msg_receive_form *f) {
@@ -53,7 +65,8 @@ static char *declaration(const msg_receive_form *f) {
   for (int i = 0; i < f->arg_count; i++)
     msg_str_appendf(&sql, "%s%s%s HIDDEN", i ? ", " : "", f->args[i],
                     i == MSG_RECEIVE_WAS_LOST ? " INTEGER" : "");
-  msg_str_append(&sql, f->claims ? ")" : ", call_error TEXT HIDDEN)");
+  msg_str_append(&sql, f->claims ? ", event_id TEXT HIDDEN, event_topic TEXT HIDDEN)"
+                                 : ", call_error TEXT HIDDEN)");
   return msg_str_take(&sql);
 }
 
@@ -104,11 +117,10 @@ static bool find_arguments(const sqlite3_index_info *info, int first, int count,
     int arg = term->iColumn - first;
     if (term->op == SQLITE_INDEX_CONSTRAINT_LIMIT) {
       *limit = term->usable ? i : -1;
-    } else if (term->op != SQLITE_INDEX_CONSTRAINT_OFFSET && arg < 0) {
+    } else if (term->op != SQLITE_INDEX_CONSTRAINT_OFFSET && (arg < 0 || arg >= count)) {
       continue; /* for plan_conditions */
     } else if (term->op == SQLITE_INDEX_CONSTRAINT_OFFSET ||
-               term->op != SQLITE_INDEX_CONSTRAINT_EQ || arg >= count ||
-               arg == MSG_RECEIVE_WAS_LOST) {
+               term->op != SQLITE_INDEX_CONSTRAINT_EQ || arg == MSG_RECEIVE_WAS_LOST) {
       *all = false;
     } else if (!term->usable) {
       return false;
@@ -143,10 +155,13 @@ static int plan_conditions(const msg_receive_table *t, sqlite3_index_info *info,
   sqlite3_str *plan = sqlite3_str_new(NULL);
   for (int i = 0; i < info->nConstraint; i++) {
     int column = info->aConstraint[i].iColumn, op = info->aConstraint[i].op;
+    int arg = column - field_count(t->form);
+    enum msg_field field;
     if (op == SQLITE_INDEX_CONSTRAINT_LIMIT || op == SQLITE_INDEX_CONSTRAINT_OFFSET ||
-        column >= field_count(t->form))
+        (arg >= 0 && arg < t->form->arg_count))
       continue;
-    if (!t->form->claims || column < 0 || !msg_conditions_plan(info, i, FIELDS[column], plan, argc))
+    if (!t->form->claims || !field_at(t->form, column, &field) ||
+        !msg_conditions_plan(info, i, field, plan, argc))
       *all = false;
   }
   int rc = sqlite3_str_errcode(plan);
@@ -177,7 +192,7 @@ static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   int given[MSG_RECEIVE_ARGS_MAX] = {-1, -1, -1, -1, -1, -1, -1, -1, -1, -1};
   int limit = -1, argc = 0;
   bool all = info->nOrderBy == 0;
-  if (compares_call_error(info, form)) {
+  if (!form->claims && compares_call_error(info, form)) {
     msg_err err = MSG_ERR_INIT;
     msg_err_set(&err, MSG_INVALID,
                 "%s has too many arguments, or a condition on call_error: give at most %d, and "
@@ -390,8 +405,9 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
   const receive_cursor *c = (const receive_cursor *)cursor;
   const msg_receive_table *t = (const msg_receive_table *)cursor->pVtab;
   int arg = column - field_count(t->form);
-  if (arg < 0)
-    msg_result_field(ctx, t->table.c, &c->run->rows.at[c->at], FIELDS[column]);
+  enum msg_field field;
+  if (field_at(t->form, column, &field))
+    msg_result_field(ctx, t->table.c, &c->run->rows.at[c->at], field);
   else if (arg == MSG_RECEIVE_WAS_LOST)
     sqlite3_result_int(ctx, c->run->rows.at[c->at].was_lost);
   else if (arg == t->form->arg_count)

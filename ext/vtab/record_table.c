@@ -112,11 +112,10 @@ static int put_row(const view *v, const msg_change *old, msg_record_row *row, ms
   const msg_record_table_def *def = v->def;
   bool replaces = sqlite3_vtab_on_conflict(msg_connection_db(row->c)) == SQLITE_REPLACE;
   char *taken = NULL, *body = NULL;
-  row->updates = old->name != NULL;
   row->renames = row->updates && strcmp(old->name, row->name) != 0;
   /* The store is not asked for a name that `encode` is going to refuse. */
-  bool may_collide =
-      (!row->updates || row->renames) && msg_key_check("name", row->name, NULL) == MSG_OK;
+  bool may_collide = (!row->updates || row->renames) &&
+                     (def->make_name || msg_key_check("name", row->name, NULL) == MSG_OK);
   int rc = may_collide ? read_body(v, row->name, &taken, err) : MSG_OK;
   if (rc != MSG_OK)
     return rc;
@@ -143,7 +142,7 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
   const char *key_column = t->def->key_column;
   view v;
   msg_change old = {.kind = t->def->kind};
-  char *old_body = NULL;
+  char *old_body = NULL, *made_name = NULL;
   int rc = open_view(t, MSG_CALL_WRITE, &v, err);
   if (rc == MSG_OK && sqlite3_value_type(argv[0]) != SQLITE_NULL)
     rc = msg_arg_text(argv[0], key_column, &old.name, err);
@@ -161,12 +160,18 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
                           .node = v.node,
                           .session = v.call.session,
                           .name = old.name,
-                          .columns = argv + 2};
-    if (!old.name || !sqlite3_value_nochange(row.columns[0]))
+                          .columns = argv + 2,
+                          .updates = old.name != NULL};
+    if (t->def->make_name) {
+      rc = t->def->make_name(&row, &made_name, err);
+      row.name = made_name;
+    } else if (msg_record_row_gives(&row, 0)) {
       rc = msg_arg_text(row.columns[0], key_column, &row.name, err);
+    }
     if (rc == MSG_OK)
       rc = put_row(&v, &old, &row, err);
   }
+  msg_free(made_name);
   msg_free(old_body);
   return rc;
 }

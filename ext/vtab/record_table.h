@@ -17,6 +17,11 @@ typedef struct msg_record_row {
   bool renames;
 } msg_record_row;
 
+/** Tells whether the statement gives the column a value, which may be NULL. */
+static inline bool msg_record_row_gives(const msg_record_row *row, int column) {
+  return !row->updates || !sqlite3_value_nochange(row->columns[column]);
+}
+
 typedef struct msg_record_table_def {
   msg_snapshot_def snapshot; /* Its `load` must be msg_record_table_load. */
   const char *kind;
@@ -25,6 +30,9 @@ typedef struct msg_record_table_def {
   const char *too_many; /* Continues the error "a queue has at most N". */
   /** Fill all columns but the first. */
   void (*show)(const char *body, msg_rows *rows, msg_value *row);
+  /** Unless this is NULL, it validates the columns that make up the record's name, and allocates
+   *  that name. In an UPDATE, row->name is still the old one. */
+  int (*make_name)(const msg_record_row *row, char **name, msg_err *err);
   /** Validate the row and its name, and allocate the body to store. */
   int (*encode)(const msg_record_row *row, char **body, msg_err *err);
 } msg_record_table_def;

@@ -24,19 +24,16 @@ static void show(const char *body, msg_rows *rows, msg_value *row) {
   msg_message_clear(&s.job);
 }
 
-static bool is_given(const msg_record_row *row, int column) {
-  return !row->updates || !sqlite3_value_nochange(row->columns[column]);
-}
-
 static int read_timing(const msg_record_row *row, const msg_schedule *old, msg_schedule *s,
                        msg_err *err) {
   const char *expression = old->expression;
   int64_t first_ms = MSG_NEVER;
   msg_value next = {0};
-  int rc = is_given(row, NEXT_AT) ? msg_value_read(row->columns[NEXT_AT], &next, err) : MSG_OK;
+  int rc = msg_record_row_gives(row, NEXT_AT) ? msg_value_read(row->columns[NEXT_AT], &next, err)
+                                              : MSG_OK;
   if (rc == MSG_OK && !msg_coerce_is_unset(&next))
     rc = msg_arg_int(row->columns[NEXT_AT], "column next_at", 1, MSG_TIME_MAX_MS, &first_ms, err);
-  if (rc == MSG_OK && is_given(row, SCHEDULE))
+  if (rc == MSG_OK && msg_record_row_gives(row, SCHEDULE))
     rc = msg_arg_text(row->columns[SCHEDULE], "column schedule", &expression, err);
   if (rc != MSG_OK)
     return rc;
@@ -73,11 +70,11 @@ static int merge(const msg_record_row *row, const msg_schedule *old, char **body
   msg_options options;
   msg_options_init(&options);
   int rc = read_timing(row, old, &s, err);
-  if (rc == MSG_OK && is_given(row, TOPIC))
+  if (rc == MSG_OK && msg_record_row_gives(row, TOPIC))
     rc = msg_arg_text(row->columns[TOPIC], "column topic", &topic, err);
   if (rc == MSG_OK)
     rc = msg_topic_check(topic, err);
-  if (rc == MSG_OK && is_given(row, OPTIONS)) {
+  if (rc == MSG_OK && msg_record_row_gives(row, OPTIONS)) {
     rc = read_options(row, topic, &options, &text, err);
     s.job = options.m;
     s.options = json = msg_strndup(text.n ? text.p : "", text.n);
@@ -86,7 +83,7 @@ static int merge(const msg_record_row *row, const msg_schedule *old, char **body
   }
   s.job.topic = (char *)topic;
   s.job.value = old->job.value;
-  if (rc == MSG_OK && is_given(row, VALUE))
+  if (rc == MSG_OK && msg_record_row_gives(row, VALUE))
     rc = msg_value_read(row->columns[VALUE], &s.job.value, err);
   if (rc == MSG_OK && msg_store_has(row->session->store, MSG_CAP_SERVER))
     rc = row->session->ops->validate(row->session, &s.job, err);

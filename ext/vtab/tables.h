@@ -22,6 +22,8 @@ int msg_table_messages_register(msg_connection *c);
 int msg_table_named_locks_register(msg_connection *c);
 /* runs.c: msg_runs */
 int msg_table_runs_register(msg_connection *c);
+/* subscriptions.c: msg_subscriptions */
+int msg_table_subscriptions_register(msg_connection *c);
 /* schedules.c: msg_schedules */
 int msg_table_schedules_register(msg_connection *c);
 /* sets.c: msg_sets */

@@ -7,10 +7,11 @@
 #include "base/str.h"
 #include "ext/connection/nested.h"
 #include "ext/host/values.h"
+#include "model/message_field.h"
 
-enum parameter { ID, TOPIC, VALUE, SENDER, ATTEMPTS, MSG, MAP, PARAMETERS };
-static const char *const NAMES[PARAMETERS] = {":id",       ":topic", ":value", ":sender",
-                                              ":attempts", ":msg",   ":map"};
+enum parameter { ID, TOPIC, VALUE, SENDER, ATTEMPTS, MSG, MAP, EVENT_ID, EVENT_TOPIC, PARAMETERS };
+static const char *const NAMES[PARAMETERS] = {
+    ":id", ":topic", ":value", ":sender", ":attempts", ":msg", ":map", ":event_id", ":event_topic"};
 
 struct msg_handler_statement {
   sqlite3_stmt *stmt;
@@ -84,10 +85,11 @@ int msg_handler_compile(msg_connection *c, const char *function, const char *sql
       return rc;
     const char *unknown = find_parameters(s), *compiled = sqlite3_sql(s->stmt);
     if (unknown)
-      return msg_err_set(err, MSG_INVALID,
-                         "%s: statement %zu of the handler has the unknown parameter '%s': use "
-                         ":id, :topic, :value, :sender, :attempts, :msg or :map",
-                         function, handler->n, msg_show(unknown).s);
+      return msg_err_set(
+          err, MSG_INVALID,
+          "%s: statement %zu of the handler has the unknown parameter '%s': use "
+          ":id, :topic, :value, :sender, :attempts, :msg, :map, :event_id or :event_topic",
+          function, handler->n, msg_show(unknown).s);
     if (!compiled)
       return msg_err_nomem(err);
     sql += strlen(compiled);
@@ -127,6 +129,11 @@ static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *
   case MSG: return sqlite3_bind_text(stmt, i, m->msg, -1, SQLITE_STATIC);
   case MAP: return sqlite3_bind_text(stmt, i, m->map, -1, SQLITE_STATIC);
   case ATTEMPTS: return sqlite3_bind_int(stmt, i, m->token[0] ? m->attempts : 1);
+  case EVENT_ID:
+  case EVENT_TOPIC: {
+    msg_value v = msg_message_field(m, p == EVENT_ID ? MSG_FIELD_EVENT_ID : MSG_FIELD_EVENT_TOPIC);
+    return msg_bind_value(stmt, i, &v, SQLITE_STATIC);
+  }
   default: return msg_bind_value(stmt, i, &m->value, SQLITE_STATIC);
   }
 }

@@ -159,7 +159,23 @@ SELECT msg_status(job) ->> 'state' AS state, msg_status(job) ->> 'result' AS res
 check "failed attempts" "$(value "SELECT count(*) FROM msg_runs WHERE outcome = 'failed'")" 1
 check "the summary's result" "$(value "SELECT msg_status(job) ->> 'result' FROM summary")" "$total"
 
-title "6. Look inside"
+title "6. Publish and subscribe: two services each handle every event, although they start later"
+note "The publisher does not know the services. Each subscription turns an event into a job of its own."
+run main "
+CREATE TABLE handled(service TEXT, event TEXT, topic TEXT, name TEXT);
+INSERT OR IGNORE INTO msg_subscriptions(name, topic) VALUES ('billing', 'market.*'), ('shipping', 'market.opened');"
+run publisher "
+INSERT INTO msg_messages(topic, value) SELECT 'market.opened', name FROM entry WHERE list = '3166-1';"
+countries=$(value "SELECT count(*) FROM entry WHERE list = '3166-1'")
+for service in billing shipping; do
+  run "$service" "
+SELECT msg_work('$service', 'INSERT INTO handled VALUES (:topic, :event_id, :event_topic, :value)',
+                json_object('batch', $batch_size, 'idle_ms', 0)) AS handled;"
+  check "events handled by $service, and different ones" \
+    "$(value "SELECT count(*), count(DISTINCT event) FROM handled WHERE service = '$service'")" "$countries|$countries"
+done
+
+title "7. Look inside"
 run main "
 SELECT msg_open('$target', '{\"sender_id\":\"inspector\"}');
 SELECT * FROM msg_queues;
@@ -168,7 +184,7 @@ SELECT * FROM msg_participants;
 .read '$here/../msg_views.sql'
 SELECT * FROM msg_check;"
 
-title "7. Look back: the workers recorded samples"
+title "8. Look back: the workers recorded samples"
 report=${DEMO_REPORT:-$(cd "$(dirname "$msg_so")" && pwd)/queues.html}
 run main "
 SELECT msg_sample() > 0 AS sampled;

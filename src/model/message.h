@@ -99,6 +99,10 @@ size_t msg_message_bytes(const msg_message *m);
 const char *msg_state_name(enum msg_state s);
 bool msg_state_parse(const char *s, enum msg_state *out);
 
+static inline bool msg_message_is_broadcast(const msg_message *m) {
+  return !m->exclusive && m->recipient_count == 0 && msg_oid_is_zero(&m->in_answer_to);
+}
+
 static inline bool msg_message_is_unfinished_job(const msg_message *m) {
   return m->exclusive && m->state != MSG_STATE_PROCESSED && m->state != MSG_STATE_DEAD &&
          m->state != MSG_STATE_EXPIRED;

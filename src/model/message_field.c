@@ -1,5 +1,7 @@
 #include "model/message_field.h"
 
+#include "model/subscription.h"
+
 static msg_value json(const char *text) {
   msg_value v = msg_value_text(text);
   v.json = text != NULL;
@@ -46,6 +48,10 @@ msg_value msg_message_field(const msg_message *m, enum msg_field f) {
   case MSG_FIELD_SINCE: return time_or_null(m->since_ms);
   case MSG_FIELD_UNTIL: return time_or_null(m->until_ms);
   case MSG_FIELD_SEQ: return time_or_null(m->seq);
+  case MSG_FIELD_EVENT_ID:
+    return msg_job_event_topic(m) ? (msg_value){.type = MSG_TEXT, .p = m->key, .n = MSG_OID_HEX}
+                                  : (msg_value){0};
+  case MSG_FIELD_EVENT_TOPIC: return msg_value_text(msg_job_event_topic(m));
   default: return (msg_value){0};
   }
 }

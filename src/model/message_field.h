@@ -36,7 +36,10 @@ enum msg_field {
   MSG_FIELD_SINCE,
   MSG_FIELD_UNTIL,
   MSG_FIELD_SEQ,
-  MSG_FIELD_COUNT
+  MSG_FIELD_COUNT,
+  /* These two are parts of the key of a subscription's job. No filter or plan names them. */
+  MSG_FIELD_EVENT_ID,
+  MSG_FIELD_EVENT_TOPIC
 };
 
 /* A set of fields has one bit for each. */
@@ -44,7 +47,7 @@ enum msg_field {
 #define MSG_FIELDS_ALL      (MSG_FIELD_BIT(COUNT) - 1)
 
 /** Returns a value that borrows from `m`. It is NULL for id, in_answer_to and recipients, whose
- *  text would have to be allocated. */
+ *  text would have to be allocated. The text of event_id has no terminator. */
 msg_value msg_message_field(const msg_message *m, enum msg_field f);
 
 #endif

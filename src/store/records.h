@@ -10,6 +10,7 @@
 #ifndef MSG_STORE_RECORDS_H
 #define MSG_STORE_RECORDS_H
 
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -59,6 +60,10 @@ struct msg_record_ops {
   /** Return the store's time in milliseconds since the epoch. This does no I/O. */
   int64_t (*now_ms)(msg_session *);
 };
+
+/* Whoever changes a policy, schedule or subscription increments this, so that all nodes and
+ * sessions of the process read those again. */
+extern atomic_uint msg_records_generation;
 
 /** A msg_record_fn that ends a listing with MSG_EXISTS at its first record. It sets no text. */
 static inline int msg_record_report_existence(void *arg, const msg_named_record *record,

@@ -19,8 +19,15 @@ struct msg_session_ops {
    *  Only with MSG_CAP_SERVER. Errors: MSG_INVALID, MSG_TOOBIG, MSG_NOMEM. */
   int (*validate)(msg_session *, const msg_message *, msg_err *);
   int (*validate_reason)(msg_session *, const char *reason, msg_err *);
+  /** Refuse a new subscription whose jobs the store could not make. Only with MSG_CAP_SERVER.
+   *  Errors: MSG_UNSUPPORTED, MSG_INVALID. */
+  int (*check_subscription)(msg_session *, const char *name, msg_err *);
+  /** Make the jobs of events that other clients have stored without them. *due_ms receives the
+   *  monotonic time for the next call, or MSG_NEVER if the queue has no subscriptions. The error
+   *  must not be NULL. Only with MSG_CAP_SERVER. */
+  int (*copy_events)(msg_session *, int64_t *due_ms, msg_err *);
   /** All or nothing, atomic, in order; durable on return (within a host transaction: with it).
-   *  n > 0.
+   *  n > 0. A broadcast that is added also gives each matching subscription a job (subscriptions.h).
    *  Errors: MSG_EXISTS a given id is taken (text names it). */
   int (*put)(msg_session *, const msg_actor *, msg_put *items, size_t n, msg_err *);
   /** Set `existed`, `id` and `claimed` as `put` would, but add nothing. The message has a key and

@@ -36,6 +36,7 @@ typedef struct msg_put {
   bool stays;           /* In transaction.undo: this send is not taken back. */
   bool repeated; /* out, also of transaction.check: this process's failed send has stored it. */
   bool resumes;  /* The store notes here that the key belongs to an unfinished send. */
+  bool has_jobs; /* The store notes here that it makes jobs for subscriptions from the message. */
 } msg_put;
 
 /* What one node may be handed now. */

@@ -186,13 +186,19 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
   if (rc == MSG_OK && p.due.n > 0)
     rc = run_due(wait, session, &p, &own);
   msg_texts_clear(&p.due);
+  int64_t copy_due_ms = MSG_NEVER;
+  if ((rc == MSG_OK || concerns_only_the_schedule(rc)) &&
+      msg_store_has(session->store, MSG_CAP_SERVER)) {
+    int copied = session->ops->copy_events(session, &copy_due_ms, &own);
+    rc = copied == MSG_OK ? rc : copied;
+  }
 
   bool unused = rc == MSG_OK && p.schedules == 0;
   int64_t now_ms = msg_clock_mono_ms();
   int64_t refresh_ms =
       unused && !msg_session_is_local(session) ? UNUSED_REMOTE_REFRESH_MS : REFRESH_MS;
-  scheduler->due_ms =
-      now_ms + earlier(refresh_ms, p.next_ms - session->ops->records.now_ms(session));
+  scheduler->due_ms = earlier(
+      copy_due_ms, now_ms + earlier(refresh_ms, p.next_ms - session->ops->records.now_ms(session)));
   scheduler->generation = seen;
   scheduler->unused = unused;
 

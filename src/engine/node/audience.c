@@ -9,6 +9,7 @@
 #include "base/process.h"
 #include "base/str.h"
 #include "engine/node/node_int.h"
+#include "store/subscriptions.h"
 
 #define PAUSE_MS 25 /* between two looks for answers */
 
@@ -148,6 +149,14 @@ static int look(struct checking *c, msg_err *err) {
   return rc == MSG_EXISTS ? MSG_OK : rc;
 }
 
+static int look_for_subscription(struct checking *c, msg_err *err) {
+  msg_subscriptions *set = NULL;
+  int rc = msg_subscriptions_load(c->session, NULL, &set, err);
+  c->reached = msg_subscriptions_match(set, NULL, c->name);
+  msg_subscriptions_release(set);
+  return rc;
+}
+
 /* --- asking -------------------------------------------------------------------------------- */
 
 static int64_t patience_ms(const msg_settings *s) {
@@ -227,6 +236,8 @@ static int check(struct checking *c, const char *name, bool topic, const char *h
   if (is_granted(c))
     return MSG_OK;
   int rc = look(c, err);
+  if (rc == MSG_OK && !c->reached && topic)
+    rc = look_for_subscription(c, err);
   if (rc == MSG_OK && !c->reached && msg_store_has(c->session->store, MSG_CAP_ASK_LISTENERS))
     rc = ask(c, err);
   if (rc != MSG_OK)
@@ -251,7 +262,7 @@ int msg_audience_check(msg_use *u, const msg_call *call, msg_session *session, c
   int rc = msg_session_lock(session, err);
   if (rc != MSG_OK || strcmp(m->topic, MSG_TOPIC_STATUS) == 0)
     return rc;
-  if (m->recipient_count == 0 && !m->exclusive && msg_oid_is_zero(&m->in_answer_to))
+  if (msg_message_is_broadcast(m))
     rc = check(&c, m->topic, true, msg_settings_registry_check_topics(s), err);
   for (size_t i = 0; rc == MSG_OK && i < m->recipient_count; i++)
     if (strcmp(m->recipients[i], u->node->id) != 0)

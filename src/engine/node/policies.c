@@ -5,8 +5,6 @@
 #include "engine/node/node_int.h"
 #include "store/health.h"
 
-atomic_uint msg_records_generation;
-
 static int refresh(msg_node *node, const msg_call *call, msg_err *err) {
   msg_policy_cache *cache = &node->policies;
   msg_session *session = msg_call_looks(call);

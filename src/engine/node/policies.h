@@ -32,7 +32,4 @@ int msg_policies_for_settling(msg_node *node, const msg_call *call, const msg_un
 /** Whether this call is buffered and must not wait for the server. */
 bool msg_policies_offline(const msg_node *node, const msg_call *call);
 
-/* Incrementing this makes all nodes of the process read their policies and schedules again. */
-extern atomic_uint msg_records_generation;
-
 #endif

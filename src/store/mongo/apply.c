@@ -23,6 +23,7 @@
 #include "store/mongo/producer/check.h"
 #include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
+#include "store/mongo/producer/publish.h"
 #include "store/mongo/producer/put.h"
 #include "store/mongo/producer/put_keys.h"
 
@@ -36,6 +37,7 @@
 struct applying {
   const msg_actor *actor; /* of the settle that is being applied */
   msg_unit *unit;
+  msg_fanout *jobs;
   msg_mongo_routes routes;      /* of its puts */
   msg_mongo_split *splits;      /* of each of its settles */
   char nobody[MSG_OID_HEX + 1]; /* a mark that no document bears */
@@ -222,7 +224,8 @@ static int work(msg_mongo_txn *t, void *arg, msg_err *err) {
                          .items = a->unit->puts,
                          .n = a->unit->put_count,
                          .routes = &a->routes,
-                         .stamp = true};
+                         .stamp = true,
+                         .jobs = a->jobs};
   int rc = MSG_OK;
   /* In a transaction the receipt goes first, to stop a replay early. Without one it goes last, so
    * that an interruption repeats the batch instead of losing it. */
@@ -291,6 +294,8 @@ static int prepare(msg_mongo_session *s, msg_mongo_use *u, struct applying *a, m
   const msg_unit *unit = a->unit;
   int rc = msg_mongo_routes_of(s, unit->puts, unit->put_count, &a->routes, err);
   if (rc == MSG_OK)
+    rc = msg_mongo_routes_add_jobs(s, a->jobs, &a->routes, err);
+  if (rc == MSG_OK)
     rc = msg_mongo_routes_ready(s, u, &a->routes, err);
   if (rc == MSG_OK && unit->receipt && !s->store->replicated)
     rc = msg_mongo_skip_existing(s, u, &a->routes, err);
@@ -317,19 +322,13 @@ static void applying_clear(struct applying *a) {
   msg_mongo_routes_clear(&a->routes);
 }
 
-static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
-  struct applying a = {.actor = actor, .unit = unit};
+static int write_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
+                      msg_fanout *jobs, msg_err *err) {
+  struct applying a = {.actor = actor, .unit = unit, .jobs = jobs};
   msg_oid nobody = msg_oid_new();
   msg_mongo_use u;
   msg_oid_hex(&nobody, a.nobody);
-  unit->reached = false;
-  if (!unit->receipt && unit->step_count + unit->settle_count + unit->change_count == 0 &&
-      unit->signal_count == 0 && unit->put_count == 1 && msg_mongo_is_plain(unit->puts[0].message))
-    return put_alone(s, actor, unit, err);
-  int rc = msg_mongo_compensate_before(s, unit, err);
-  if (rc == MSG_OK)
-    rc = msg_mongo_take_bounded(s, "commit", &u, err);
+  int rc = msg_mongo_take_bounded(s, "commit", &u, err);
   if (rc != MSG_OK)
     return rc;
   rc = prepare(s, &u, &a, err);
@@ -347,9 +346,18 @@ static int apply_now(msg_session *base, const msg_actor *actor, msg_unit *unit, 
   return rc;
 }
 
+static int apply_now(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit, msg_err *err) {
+  unit->reached = false;
+  if (!unit->receipt && unit->step_count + unit->settle_count + unit->change_count == 0 &&
+      unit->signal_count == 0 && unit->put_count == 1 && msg_mongo_is_plain(unit->puts[0].message))
+    return put_alone(s, actor, unit, err);
+  int rc = msg_mongo_compensate_before(s, unit, err);
+  return rc == MSG_OK ? msg_mongo_publish(s, actor, unit, write_unit, err) : rc;
+}
+
 int msg_mongo_apply(msg_session *base, const msg_actor *actor, msg_unit *unit, msg_err *err) {
   msg_mongo_session *s = (msg_mongo_session *)base;
-  int rc = apply_now(base, actor, unit, err);
+  int rc = apply_now(s, actor, unit, err);
   if (rc == MSG_BACKEND && unit->receipt && err && err->native == NOT_VALID)
     rc = err->rc = MSG_INVALID;
   if (rc == MSG_BACKEND && unit->receipt && err && err->native == CACHE_FULL)

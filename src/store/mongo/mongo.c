@@ -27,9 +27,11 @@
 #include "store/mongo/membership/tend.h"
 #include "store/mongo/open.h"
 #include "store/mongo/ops.h"
+#include "store/mongo/producer/copy_events.h"
 #include "store/mongo/producer/outbox_receipt.h"
 #include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
+#include "store/mongo/producer/subscriptions.h"
 #include "store/mongo/producer/validate.h"
 #include "store/mongo/watch/watch.h"
 
@@ -113,6 +115,8 @@ static const struct msg_session_ops SESSION_OPS = {
     .session_close = session_close,
     .validate = msg_mongo_validate,
     .validate_reason = msg_mongo_validate_reason,
+    .check_subscription = msg_mongo_check_subscription,
+    .copy_events = msg_mongo_copy_events,
     .put = msg_mongo_put,
     .find_duplicate = msg_mongo_find_duplicate,
     .get = msg_mongo_get,

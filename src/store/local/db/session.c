@@ -314,6 +314,7 @@ void msg_local_session_close(msg_session *session) {
   msg_local_horizons_free(s);
   msg_local_audience_clear(&s->node_listeners);
   msg_local_audience_clear(&s->queue_listeners);
+  msg_subscriptions_release(s->subscriptions.set);
   msg_local_forget_policies(s);
   if (s->own)
     sqlite3_close_v2(s->db);

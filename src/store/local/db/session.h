@@ -8,6 +8,7 @@
 #include "store/local/db/habits.h"
 #include "store/local/db/host.h"
 #include "store/local/db/schema.h"
+#include "store/subscriptions.h"
 
 /* Statements of the hot verbs, kept between calls. One slot a text; released by session_release. */
 enum { MSG_LOCAL_SLOTS = 128 };
@@ -68,6 +69,11 @@ typedef struct msg_local_session {
     int64_t swept_at_ms;
     int64_t numbered, numbered_at_ms; /* So many runs got a number in that millisecond. */
   } history;
+  struct msg_local_subscriptions { /* These belong to delivery/subscriptions.c. */
+    msg_subscriptions *set;
+    int64_t checksum, read_ms;
+    unsigned data_version, generation;
+  } subscriptions;
 } msg_local_session;
 
 /** Drop the policies that an earlier write has read. */

@@ -7,6 +7,7 @@
 #include "base/str.h"
 #include "store/local/db/reading.h"
 #include "store/local/db/reset.h"
+#include "store/local/delivery/subscriptions.h"
 #include "store/local/lifecycle/counters.h"
 #include "store/local/lifecycle/lease.h"
 #include "store/local/lifecycle/move.h"
@@ -38,6 +39,9 @@ struct batch {
   msg_put *items;
   size_t n;
   int64_t now_ms;
+  bool counted;
+  bool atomic; /* Without this, the batch is one message that is written without a savepoint. */
+  const msg_subscriptions *subscriptions;
 };
 
 /* ---- recipients as JSON ---- */
@@ -426,11 +430,41 @@ static int drop_replaced(msg_local_session *s, const msg_message *m, int64_t kee
   return rc;
 }
 
+/* ---- subscriptions ---- */
+
+/* SQLite keeps the effects of a failed INSERT of one row inside BEGIN, and allows us no savepoint
+ * there. The event and its first `n` jobs are therefore removed explicitly. */
+static void drop_event(msg_local_session *s, const msg_put *event, const msg_fanout *fanout,
+                       size_t n, int64_t now_ms) {
+  msg_local_item item;
+  for (size_t i = 0; i <= n && !sqlite3_get_autocommit(s->db); i++)
+    if (msg_local_item_find(s, i < n ? &fanout->jobs[i].put.id : &event->id, &item, NULL) == MSG_OK)
+      msg_local_item_drop(s, &item, now_ms, NULL);
+}
+
+static int put_jobs(msg_local_session *s, const struct batch *b, msg_put *event, msg_err *err) {
+  msg_fanout fanout = {0};
+  size_t n = 0;
+  int rc = msg_fanout_add(&fanout, b->subscriptions, NULL, event, err);
+  for (; rc == MSG_OK && n < fanout.n; n++) {
+    const msg_message *job = &fanout.jobs[n].message;
+    enum msg_local_state state = state_of(job, b->now_ms);
+    rc = (is_ready(job, state) ? insert_ready : insert)(s, job, state, err);
+  }
+  for (size_t i = 0; rc == MSG_OK && b->counted && i < n; i++)
+    rc = msg_local_count_sent(s, &fanout.jobs[i].put, 1, err);
+  if (rc != MSG_OK)
+    drop_event(s, event, &fanout, n, b->now_ms);
+  msg_fanout_clear(&fanout);
+  return rc;
+}
+
 /* ---- the verb ---- */
 
 /* The insert goes first: where it fails because the id is taken, nothing was written even if a
  * statement of the host's is the transaction and cannot be undone alone. */
-static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err *err) {
+static int put_one(msg_local_session *s, const struct batch *b, msg_put *item, msg_err *err) {
+  const int64_t now_ms = b->now_ms;
   const msg_message *m = item->message;
   int found = MSG_NOTFOUND;
   if (m->key && !m->replaces)
@@ -453,6 +487,8 @@ static int put_one(msg_local_session *s, msg_put *item, int64_t now_ms, msg_err 
     rc = finish(s, m, state, err);
   if (rc == MSG_OK && msg_message_uses_sets(m))
     rc = msg_local_sets_add(s, m, err);
+  if (rc == MSG_OK && b->subscriptions)
+    rc = put_jobs(s, b, item, err);
   if (rc == MSG_OK && m->replaces)
     rc = drop_replaced(s, m, item->keep_ms, now_ms, err);
   return rc == MSG_OK && remembers ? remember_key(s, item, err) : rc;
@@ -464,19 +500,38 @@ static int is_counted(msg_local_session *s, int64_t now_ms, bool *counted, msg_e
   return s->uncounted_at_ms == now_ms ? MSG_OK : msg_local_is_counting(s, counted, err);
 }
 
-static int put_work(msg_local_session *s, void *arg, msg_err *err) {
+static int put_all(msg_local_session *s, void *arg, msg_err *err) {
   struct batch *b = arg;
-  bool counted;
-  int rc = msg_local_restore_sequence(s, err);
-  if (rc != MSG_OK)
-    return rc;
-  rc = is_counted(s, b->now_ms, &counted, err);
-  s->uncounted_at_ms = counted ? 0 : b->now_ms;
+  int rc = is_counted(s, b->now_ms, &b->counted, err);
+  s->uncounted_at_ms = b->counted ? 0 : b->now_ms;
   for (size_t i = 0; rc == MSG_OK && i < b->n; i++)
-    rc = put_one(s, &b->items[i], b->now_ms, err);
+    rc = put_one(s, b, &b->items[i], err);
   if (rc == MSG_OK)
     rc = compact_receipts(s, b, err);
-  return rc == MSG_OK && counted ? msg_local_count_sent(s, b->items, b->n, err) : rc;
+  return rc == MSG_OK && b->counted ? msg_local_count_sent(s, b->items, b->n, err) : rc;
+}
+
+static int put_work(msg_local_session *s, void *arg, msg_err *err) {
+  struct batch *b = arg;
+  bool has_broadcast = false;
+  for (size_t i = 0; !has_broadcast && i < b->n; i++)
+    has_broadcast = msg_message_is_broadcast(b->items[i].message);
+  int rc = msg_local_restore_sequence(s, err);
+  if (rc == MSG_OK && has_broadcast)
+    rc = msg_local_subscriptions_refresh(s, b->now_ms, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_subscriptions *set = has_broadcast ? s->subscriptions.set : NULL;
+  b->subscriptions = set;
+  if (!set)
+    return put_all(s, b, err);
+  set->refs++; /* A user's trigger on our table could send, and so replace the session's set. */
+  if (b->atomic || !msg_subscriptions_match(set, NULL, b->items[0].message->topic))
+    rc = put_all(s, b, err);
+  else
+    rc = msg_local_quiet_write(s, "send", true, put_all, b, err);
+  msg_subscriptions_release(set);
+  return rc;
 }
 
 int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, size_t n,
@@ -500,5 +555,6 @@ int msg_local_put(msg_session *base, const msg_actor *actor, msg_put *items, siz
   bool simple = n == 1 && !first->key && !needs_finish(first) && !msg_message_uses_sets(first);
   if (!simple && (rc = msg_local_require_rights(s, err)) != MSG_OK)
     return rc;
-  return msg_local_write(s, "send", !locked || !simple, put_work, &b, err);
+  b.atomic = !locked || !simple;
+  return msg_local_write(s, "send", b.atomic, put_work, &b, err);
 }

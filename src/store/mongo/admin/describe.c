@@ -240,14 +240,23 @@ static int tell_history(const struct telling *t) {
                 "queue's collection sq.runs, and remove any validator from it");
 }
 
-static int tell_sets(const struct telling *t) {
+static int tell_refusal(const struct telling *t, enum msg_mongo_warning_kind kind,
+                        const char *item) {
   char text[MSG_MONGO_WARNING_MAX];
-  msg_mongo_warning_text(t->s->store, MSG_MONGO_WARN_SETS, text, sizeof text);
+  msg_mongo_warning_text(t->s->store, kind, text, sizeof text);
   if (!text[0])
     return MSG_OK;
   return report(
-      t, "last failed release of waiting jobs", text,
+      t, item, text,
       "give the user the role readWrite, and remove any validator that refuses the change");
+}
+
+static int tell_sets(const struct telling *t) {
+  return tell_refusal(t, MSG_MONGO_WARN_SETS, "last failed release of waiting jobs");
+}
+
+static int tell_events(const struct telling *t) {
+  return tell_refusal(t, MSG_MONGO_WARN_EVENTS, "last refused job of a subscription");
 }
 
 /* A named node may return to its lane, so only automatic ids cause a warning. The advice lists
@@ -288,8 +297,8 @@ int msg_mongo_describe(msg_session *base, msg_describe_fn fn, void *arg, msg_err
     return rc;
   const struct telling t = {s, &u, fn, arg};
   static int (*const TELLERS[])(const struct telling *) = {
-      tell_driver, tell_options,    tell_server,  tell_topology, tell_clock, tell_concern,
-      tell_layout, tell_quarantine, tell_history, tell_sets,     tell_lanes};
+      tell_driver, tell_options,    tell_server,  tell_topology, tell_clock,  tell_concern,
+      tell_layout, tell_quarantine, tell_history, tell_sets,     tell_events, tell_lanes};
   for (size_t i = 0; rc == MSG_OK && i < sizeof TELLERS / sizeof TELLERS[0]; i++)
     rc = TELLERS[i](&t);
   if (rc == MSG_OK && s->store->sharded)

@@ -67,6 +67,11 @@ static const struct index of_messages[] = {
     {"sq_member", {"sq.part_of", "sq.state", "processed_by"}, OF_SETS, "sq.part_of"},
     {"sq_waiting", {"sq.state", "sq.wait_for", "sq.on_failure"}, OF_SETS, "sq.deliver_at"},
 };
+/* Before MongoDB 6.0 this index cannot leave out the jobs. */
+static const struct index of_events[] = {
+    {"sq_event", {"sq.fanout", "topic", "recipients", "timestamp", "_id"}, NARROW, "exclusive"},
+    {"sq_event", {"sq.fanout", "exclusive", "topic", "recipients", "timestamp", "_id"}, WIDE, NULL},
+};
 static const struct index of_locks[] = {
     {"delete_at_1", {"delete_at"}, TTL, NULL},
     {"lock_id_1", {"lock_id"}, MORPHIUM, NULL},
@@ -153,6 +158,8 @@ static void append_partial(bson_t *doc, const char *field) {
   } else if (strcmp(field, "processed_by") == 0) { /* as claims ask */
     BSON_APPEND_BOOL(&filter, "exclusive", true);
     msg_mongo_append_untaken(&filter);
+  } else if (strcmp(field, "exclusive") == 0) {
+    BCON_APPEND(&filter, "exclusive", "{", "$in", "[", BCON_BOOL(false), BCON_NULL, "]", "}");
   } else {
     BSON_APPEND_DOCUMENT_BEGIN(&filter, field, &condition);
     if (strcmp(field, "recipients") == 0)
@@ -446,6 +453,16 @@ int msg_mongo_check_groups(msg_mongo_session *s, msg_err *err) {
 
 int msg_mongo_run_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
   return ensure(s, u, s->queue->runs, of_runs, COUNT(of_runs), err);
+}
+
+int msg_mongo_event_index(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {
+  enum { ABSENT_RETRY_MS = 5000, FAILED_RETRY_MS = 60000 };
+  if (msg_clock_mono_ms() < s->place->event_index_due_ms)
+    return MSG_OK;
+  int rc = ensure_once(s, u, s->names.messages, of_events, COUNT(of_events), SKIP, err);
+  int64_t retry_ms = msg_clock_mono_ms() + (rc == MSG_NOTFOUND ? ABSENT_RETRY_MS : FAILED_RETRY_MS);
+  s->place->event_index_due_ms = rc == MSG_OK ? MSG_NEVER : retry_ms;
+  return rc == MSG_UNAVAILABLE ? rc : MSG_OK;
 }
 
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err) {

@@ -10,6 +10,9 @@
 int msg_mongo_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** Create the queue's collection of runs and its indexes, if they are missing. */
 int msg_mongo_run_indexes(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
+/** Creates sq_event at the session's place if that is due (event_index_due_ms). A refusal is no
+ *  error, because events can also be found without the index. */
+int msg_mongo_event_index(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
 /** Restores the indexes that this process has used, because a write recreates a dropped collection
  *  without them. One call checks as many collections as it has time for, and the next continues at
  *  *turn. Errors are ignored. */

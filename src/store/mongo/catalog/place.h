@@ -16,6 +16,8 @@ typedef struct msg_mongo_place {
   msg_mongo_queue *queue;       /* immutable, as the next two */
   enum msg_mongo_goes kind;
   msg_mongo_at at;
+  /* The index sq_event is looked for at this monotonic time. MSG_NEVER means that it exists. */
+  _Atomic int64_t event_index_due_ms;
   /* shared: guarded by the store's mtx */
   bool indexed;          /* its indexes were seen or made */
   int64_t indexed_at_ms; /* when they were looked for, monotonic */

@@ -6,9 +6,11 @@
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/catalog/queue.h"
 #include "store/mongo/client/events.h"
+#include "store/subscriptions.h"
 
 static void queue_free(msg_mongo_queue *q) {
   msg_mongo_event_log_free(q->events);
+  msg_subscriptions_release(q->subscriptions.set);
   msg_free(q->name);
   msg_free(q);
 }

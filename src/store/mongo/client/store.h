@@ -42,7 +42,13 @@ typedef struct msg_mongo_queue {
   _Atomic int64_t run_indexes_due_ms; /* Monotonic: when to check the indexes of runs again. */
   atomic_bool uses_sets;              /* This process has seen a sign of members or waiting jobs. */
   atomic_bool uses_steps;             /* This process has written or read a step. */
+  _Atomic int64_t copy_due_ms;        /* Events are copied next at this monotonic time. */
   /* shared: guarded by the store's mtx */
+  struct msg_mongo_subscriptions { /* These belong to producer/subscriptions.c. */
+    struct msg_subscriptions *set;
+    int64_t due_ms; /* The set is read again at this monotonic time. */
+    unsigned generation;
+  } subscriptions;
   struct msg_mongo_compensation *compensations; /* compensation.h */
   struct {                                      /* lifecycle/timers.c */
     bool set;

@@ -14,6 +14,7 @@ enum msg_mongo_warning_kind {
   MSG_MONGO_WARN_OPTIONS, /* The connection string has unknown options. */
   MSG_MONGO_WARN_HISTORY, /* The server has refused a run or its indexes. */
   MSG_MONGO_WARN_SETS,    /* The server has refused a decision about a set. */
+  MSG_MONGO_WARN_EVENTS,  /* The server has refused the job of a subscription. */
   MSG_MONGO_WARN_KINDS
 };
 

@@ -8,6 +8,7 @@
 #include "base/str.h"
 #include "model/dependency.h"
 #include "model/options.h"
+#include "model/subscription.h"
 #include "model/topic.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/document_json.h"
@@ -142,9 +143,12 @@ static int64_t stored_timestamp(const msg_mongo_standing *st, const struct ours 
 static void append_ours(bson_t *doc, const msg_message *m, const msg_mongo_standing *st,
                         const struct ours *o) {
   bson_t sq;
-  if (!needs_ours(m, o))
+  const bool is_flagged = st->has_jobs || (m->copied && msg_message_is_broadcast(m));
+  if (!is_flagged && !needs_ours(m, o))
     return;
   BSON_APPEND_DOCUMENT_BEGIN(doc, "sq", &sq);
+  if (is_flagged)
+    BSON_APPEND_BOOL(&sq, "fanout", st->has_jobs);
   if (o->claimed)
     append_claim(&sq, m, st->shift_ms);
   else if (o->dead)
@@ -261,7 +265,8 @@ int msg_mongo_document(const msg_message *m, const msg_mongo_standing *st, bson_
     return rc;
   append_times(doc, m, st, &o);
   append_ours(doc, m, st, &o);
-  if (doc->len > MSG_MONGO_DOCUMENT_MAX)
+  /* The largest event must still fit into its job, which adds a key and a topic of its own. */
+  if (doc->len > MSG_MONGO_DOCUMENT_MAX + (msg_job_event_topic(m) ? 4 * MSG_TOPIC_MAX : 0))
     return msg_err_set(err, MSG_TOOBIG,
                        "a message of %u bytes on topic '%s': MongoDB keeps at most %u", doc->len,
                        msg_show(m->topic).s, (unsigned)MSG_MONGO_DOCUMENT_MAX);

@@ -25,6 +25,8 @@
  *   sq.progress, progress_token   the last progress as JSON text, and the claim that reported it
  *   sq.signals   the hashes of the names of the job's signals
  *   sq.wait      {signal or sleep, until}: why it is snoozed, while `until` equals `timestamp`
+ *   sq.fanout    of a broadcast: true once subscriptions have their jobs; false if it makes none
+ *   sq.subscribers   the subscriptions that got their jobs one by one, before sq.fanout was set
  * `timestamp` is the time from which it may be delivered: Java nodes count ttl from there.
  *
  * What Java nodes must not see is pre-marked: processed_by holds one name that no node can have.
@@ -48,6 +50,7 @@
 /* Where a message stands when it is put. */
 typedef struct msg_mongo_standing {
   bool head, blocked; /* of a group; at most one */
+  bool has_jobs;      /* The transaction also stores the jobs of this broadcast. */
   int64_t turn;       /* sq.turn; 0: none */
   int64_t sent_ms;    /* sq.sent, if that is later than the message's own time; otherwise 0 */
   int64_t now_ms;     /* later delivery: delayed */

@@ -66,6 +66,8 @@ static int remove_sends(msg_mongo_txn *t, void *arg, msg_err *err) {
   bson_t *untaken = own_sends(r->action);
   BCON_APPEND(untaken, "processed_by", "{", "$in", "[", BCON_NULL, "[", "]", "[",
               BCON_UTF8(MSG_MONGO_DELAYED), "]", "[", BCON_UTF8(MSG_MONGO_BLOCKED), "]", "]", "}");
+  /* A broadcast that has made jobs stays, because workers may have handled them. */
+  BCON_APPEND(untaken, "sq.fanout", "{", "$ne", BCON_BOOL(true), "}", "sq.subscribers", BCON_NULL);
   int rc = find_ids(t, r, untaken, &found, err);
   bson_t *keys = filter_of("msg", &found);
   if (rc != MSG_OK || found.n == 0 ||

@@ -12,11 +12,9 @@
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/fail.h"
 #include "store/mongo/client/pool.h"
-#include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/timers.h"
-#include "store/mongo/producer/producer.h"
 #include "store/mongo/producer/put_combine.h"
 #include "store/mongo/producer/put_keys.h"
 #include "store/mongo/producer/unique_ids.h"
@@ -62,14 +60,16 @@ static void join_group(msg_mongo_session *s, const msg_message *m, struct msg_mo
     standing->turn = atomic_fetch_add(&s->store->turns, 1) + 1;
 }
 
-/* `now_ms`: server's time by which it was routed. `group` is NULL unless the job stands in one. */
-static int build(msg_mongo_session *s, const msg_put *item, int64_t now_ms, bool stamp,
+/* `now_ms`: server's time by which it was routed. `group` is NULL unless the job stands in one.
+ * Unless `stamp_ms` is 0, the message is sent at that time. */
+static int build(msg_mongo_session *s, const msg_put *item, int64_t now_ms, int64_t stamp_ms,
                  struct msg_mongo_group *group, bson_t *doc, msg_err *err) {
   const msg_message *m = item->message;
   bool later = msg_mongo_is_later(s, m, now_ms);
-  msg_mongo_standing standing = {.now_ms = later ? now_ms : INT64_MAX,
+  msg_mongo_standing standing = {.has_jobs = item->has_jobs,
+                                 .now_ms = later ? now_ms : INT64_MAX,
                                  .shift_ms = msg_mongo_clock_offset_ms(s->store)};
-  msg_message sent = stamp ? msg_mongo_stamped(m, msg_clock_now_ms()) : *m;
+  msg_message sent = stamp_ms ? msg_mongo_stamped(m, stamp_ms) : *m;
   sent.id = item->id;
   if (group)
     join_group(s, &sent, group, &standing);
@@ -82,7 +82,7 @@ static int put_one(msg_mongo_session *s, const msg_mongo_routes *r, msg_err *err
   bson_t doc = BSON_INITIALIZER;
   msg_mongo_session at = msg_mongo_session_at(s, r->at[0].place);
   const msg_message *m = r->at[0].items[0]->message;
-  int rc = build(&at, r->at[0].items[0], r->now_ms, false, NULL, &doc, err);
+  int rc = build(&at, r->at[0].items[0], r->now_ms, 0, NULL, &doc, err);
   if (rc == MSG_OK)
     rc = msg_mongo_combine(&at, m, &doc, err);
   bson_destroy(&doc);
@@ -101,6 +101,12 @@ struct putting {
   size_t next;             /* This item of the route begins the next batch. */
 };
 
+static int64_t stamp_of(const msg_mongo_putting *p) {
+  if (!p->stamp)
+    return 0;
+  return p->stamp_ms ? p->stamp_ms : msg_clock_now_ms();
+}
+
 /* Finds where the batch's groups end, and which have a head or are about to get one. */
 static int read_groups(struct putting *w, msg_err *err) {
   int64_t from_ms = msg_mongo_now_ms(w->t->s->store);
@@ -111,8 +117,9 @@ static int read_groups(struct putting *w, msg_err *err) {
       continue;
     if (!msg_mongo_groups_add(&w->groups, m->topic, m->group))
       return msg_err_nomem(err);
-    if (!w->p->stamp && !m->copied && m->timestamp_ms + offset_ms < from_ms)
-      from_ms = m->timestamp_ms + offset_ms;
+    int64_t sent_ms = w->p->stamp ? stamp_of(w->p) : m->timestamp_ms;
+    if (!m->copied && sent_ms + offset_ms < from_ms)
+      from_ms = sent_ms + offset_ms;
   }
   if (w->groups.n == 0)
     return MSG_OK;
@@ -193,7 +200,7 @@ static int next_batch(struct putting *w, size_t *i, bson_t **docs, size_t *n, ms
       break;
     w->lone_head = alone;
     docs[*n] = bson_new();
-    rc = build(w->t->s, item, w->p->routes->now_ms, w->p->stamp, g, docs[*n], err);
+    rc = build(w->t->s, item, w->p->routes->now_ms, stamp_of(w->p), g, docs[*n], err);
     bytes += docs[(*n)++]->len;
   }
   return rc;
@@ -247,6 +254,10 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   int rc = msg_mongo_set_places_add(t, p->items, p->n, err);
   if (rc == MSG_OK)
     rc = msg_mongo_keys_enter(t, p->items, p->n, &replaced, err);
+  if (p->jobs && p->jobs->n > 0)
+    p->stamp_ms = msg_clock_now_ms();
+  for (size_t i = 0; p->jobs && i < p->jobs->n; i++)
+    p->jobs->jobs[i].put.existed = p->jobs->jobs[i].event->existed;
   for (size_t i = 0; rc == MSG_OK && i < p->routes->n; i++)
     rc = put_at(t, p, &p->routes->at[i], err);
   if (rc != MSG_OK || (rc = msg_mongo_keys_confirm(t, p->items, p->n, err)) != MSG_OK)
@@ -311,6 +322,13 @@ void msg_mongo_put_groups(msg_mongo_session *s, msg_mongo_use *u, const msg_mong
     rc = groups_at(s, u, &r->at[i], NULL);
 }
 
+void msg_mongo_note_jobs(msg_mongo_session *s, const msg_fanout *jobs) {
+  for (size_t i = 0; i < jobs->n; i++) {
+    msg_mongo_note_puts_due(s, &jobs->jobs[i].put, 1);
+    msg_mongo_note_sent(s, &jobs->jobs[i].put, 1);
+  }
+}
+
 static int put_many(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p, msg_err *err) {
   int rc = check_ids(p->items, p->n, err);
   if (rc == MSG_OK)
@@ -324,11 +342,13 @@ static int put_many(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_putting *p
   return rc;
 }
 
-static int put(msg_mongo_session *s, const msg_actor *actor, msg_put *items, size_t n,
-               msg_err *err) {
+int msg_mongo_put_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
+                       msg_fanout *jobs, msg_err *err) {
+  msg_put *items = unit->puts;
+  const size_t n = unit->put_count;
   msg_mongo_use u;
   msg_mongo_routes routes;
-  msg_mongo_putting p = {.actor = actor, .items = items, .n = n, .routes = &routes};
+  msg_mongo_putting p = {.actor = actor, .items = items, .n = n, .routes = &routes, .jobs = jobs};
   int rc = MSG_OK;
   if (msg_mongo_clock_is_stale(s->store)) {
     /* Taking a client measures the server's clock, by which the documents are then built. */
@@ -339,12 +359,12 @@ static int put(msg_mongo_session *s, const msg_actor *actor, msg_put *items, siz
     rc = msg_mongo_routes_of(s, items, n, &routes, err);
   if (rc != MSG_OK)
     return rc;
-  if (n == 1 && routes.n == 1 && msg_mongo_is_plain(items[0].message) &&
+  if (n == 1 && jobs->n == 0 && routes.n == 1 && msg_mongo_is_plain(items[0].message) &&
       !msg_mongo_needs_reservation(s->store, items[0].message)) {
     items[0].id = items[0].message->id;
     items[0].existed = false;
     rc = put_one(s, &routes, err);
-  } else {
+  } else if ((rc = msg_mongo_routes_add_jobs(s, jobs, &routes, err)) == MSG_OK) {
     rc = msg_mongo_take_bounded(s, "send", &u, err);
     if (rc == MSG_OK)
       rc = put_many(s, &u, &p, err);
@@ -352,17 +372,4 @@ static int put(msg_mongo_session *s, const msg_actor *actor, msg_put *items, siz
   }
   msg_mongo_routes_clear(&routes);
   return rc;
-}
-
-int msg_mongo_put(msg_session *base, const msg_actor *actor, msg_put *items, size_t n,
-                  msg_err *err) {
-  msg_mongo_session *s = (msg_mongo_session *)base;
-  const msg_unit unit = {.puts = items, .put_count = n};
-  int rc = msg_mongo_compensate_before(s, &unit, err);
-  if (rc != MSG_OK || (rc = put(s, actor, items, n, err)) != MSG_OK)
-    return rc;
-  msg_mongo_compensations_forget(s, &unit);
-  msg_mongo_note_puts_due(s, items, n);
-  msg_mongo_note_sent(s, items, n);
-  return MSG_OK;
 }

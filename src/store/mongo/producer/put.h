@@ -12,13 +12,20 @@ typedef struct msg_mongo_putting {
   size_t n;
   const msg_mongo_routes *routes; /* of the items */
   bool stamp;                     /* what was due at once is sent now */
+  msg_fanout *jobs; /* Unless this is NULL, the routes also have these jobs of the items. */
+  int64_t stamp_ms; /* The work sets this if there are jobs, so that they get their event's time. */
 } msg_mongo_putting;
 
+/** Writes the sends of the unit, and the jobs that subscriptions get for them. */
+int msg_mongo_put_unit(msg_mongo_session *s, const msg_actor *actor, msg_unit *unit,
+                       msg_fanout *jobs, msg_err *err);
 /** A work: adds all of them. */
 int msg_mongo_put_work(msg_mongo_txn *t, void *putting, msg_err *err);
 
 /** After the transaction: a group whose head went meanwhile gets another. */
 void msg_mongo_put_groups(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r);
+/** After the transaction, this counts the jobs that were added and notes when they fall due. */
+void msg_mongo_note_jobs(msg_mongo_session *s, const msg_fanout *jobs);
 /** `now_ms` in place of when the call was made; a given delivery time stays. Borrows from m. */
 msg_message msg_mongo_stamped(const msg_message *m, int64_t now_ms);
 /** One insert is enough for it: no key, no group, no set. */

@@ -31,22 +31,35 @@ static int add(msg_mongo_routes *r, msg_mongo_place *p, msg_put *item, msg_err *
   return MSG_OK;
 }
 
+static int route_item(const msg_mongo_session *s, msg_put *item, msg_mongo_routes *r,
+                      msg_err *err) {
+  const msg_message *m = item->message;
+  msg_mongo_places to = {0};
+  int rc = msg_mongo_places_put(s, m, msg_mongo_is_later(s, m, r->now_ms), &to, err);
+  /* Without a transaction, the first send may have reached only some of several lanes. */
+  bool stored = item->repeated && (s->store->replicated || to.n == 1);
+  for (size_t k = 0; rc == MSG_OK && !stored && k < to.n; k++)
+    rc = add(r, to.at[k], item, err);
+  msg_mongo_places_clear(&to);
+  return rc;
+}
+
 int msg_mongo_routes_of(const msg_mongo_session *s, msg_put *items, size_t n, msg_mongo_routes *out,
                         msg_err *err) {
   int rc = MSG_OK;
   *out = (msg_mongo_routes){.now_ms = msg_mongo_now_ms(s->store)};
-  for (size_t i = 0; rc == MSG_OK && i < n; i++) {
-    const msg_message *m = items[i].message;
-    msg_mongo_places to = {0};
-    rc = msg_mongo_places_put(s, m, msg_mongo_is_later(s, m, out->now_ms), &to, err);
-    /* Without a transaction, the first send may have reached only some of several lanes. */
-    bool stored = items[i].repeated && (s->store->replicated || to.n == 1);
-    for (size_t k = 0; rc == MSG_OK && !stored && k < to.n; k++)
-      rc = add(out, to.at[k], &items[i], err);
-    msg_mongo_places_clear(&to);
-  }
+  for (size_t i = 0; rc == MSG_OK && i < n; i++)
+    rc = route_item(s, &items[i], out, err);
   if (rc != MSG_OK)
     msg_mongo_routes_clear(out);
+  return rc;
+}
+
+int msg_mongo_routes_add_jobs(const msg_mongo_session *s, msg_fanout *jobs, msg_mongo_routes *r,
+                              msg_err *err) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < jobs->n; i++)
+    rc = route_item(s, &jobs->jobs[i].put, r, err);
   return rc;
 }
 

@@ -4,6 +4,7 @@
 
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/pool.h"
+#include "store/subscriptions.h"
 
 /* What goes to one place. */
 typedef struct msg_mongo_route {
@@ -24,6 +25,9 @@ bool msg_mongo_is_later(const msg_mongo_session *s, const msg_message *m, int64_
  *  Errors: MSG_INVALID as msg_mongo_at_topic. */
 int msg_mongo_routes_of(const msg_mongo_session *s, msg_put *items, size_t n, msg_mongo_routes *out,
                         msg_err *err);
+/** Adds the jobs of subscriptions to the routes, which the caller clears also after a failure. */
+int msg_mongo_routes_add_jobs(const msg_mongo_session *s, msg_fanout *jobs, msg_mongo_routes *r,
+                              msg_err *err);
 void msg_mongo_routes_clear(msg_mongo_routes *r);
 /** Make the places ready: indexes, and no topic in another's. Outside of a transaction. */
 int msg_mongo_routes_ready(const msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_routes *r,

@@ -1,0 +1,73 @@
+#include "store/mongo/producer/subscriptions.h"
+
+#include <string.h>
+
+#include "base/clock.h"
+#include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/producer/check.h"
+
+static msg_subscriptions *retain(msg_subscriptions *set) {
+  if (set)
+    set->refs++;
+  return set;
+}
+
+int msg_mongo_subscriptions_acquire(msg_mongo_session *s, msg_subscriptions **out, msg_err *err) {
+  struct msg_mongo_subscriptions *known = &s->queue->subscriptions;
+  const unsigned generation = msg_records_generation;
+  const int64_t now_ms = msg_clock_mono_ms();
+  msg_mutex_lock(s->store->mtx);
+  const bool is_fresh = now_ms < known->due_ms && generation == known->generation;
+  *out = is_fresh ? retain(known->set) : NULL;
+  msg_mutex_unlock(s->store->mtx);
+  if (is_fresh || !s->store->replicated)
+    return MSG_OK;
+
+  int rc = msg_subscriptions_load(&s->base, NULL, out, err);
+  if (rc != MSG_OK)
+    return rc;
+  msg_mutex_lock(s->store->mtx);
+  const struct msg_mongo_subscriptions old = *known;
+  *known = (struct msg_mongo_subscriptions){retain(*out), now_ms + MSG_MONGO_SUBSCRIPTIONS_MS,
+                                            generation};
+  msg_mutex_unlock(s->store->mtx);
+  if (old.generation != generation)
+    s->queue->copy_due_ms = 0;
+  msg_subscriptions_release(old.set);
+  return MSG_OK;
+}
+
+/* Another subscription owns its collection even while that has no job in it. */
+static int check_other_names(msg_mongo_session *s, const char *name, msg_err *err) {
+  msg_subscriptions *set = NULL;
+  msg_mongo_at own, other;
+  int rc = msg_mongo_topic_at(s, name, &own, err);
+  if (rc == MSG_OK)
+    rc = msg_subscriptions_load(&s->base, NULL, &set, err);
+  for (size_t i = 0; rc == MSG_OK && set && i < set->names.n; i++) {
+    const char *taken = set->names.at[i];
+    if (strcmp(taken, name) != 0 && msg_mongo_topic_at(s, taken, &other, NULL) == MSG_OK &&
+        strcmp(own.messages, other.messages) == 0)
+      rc = msg_err_set(err, MSG_INVALID,
+                       "it would share the collection '%s' of layout 'multi' with the subscription "
+                       "'%s': choose another name",
+                       msg_show(own.messages).s, msg_show(taken).s);
+  }
+  msg_subscriptions_release(set);
+  return rc;
+}
+
+int msg_mongo_check_subscription(msg_session *base, const char *name, msg_err *err) {
+  msg_mongo_session *s = (msg_mongo_session *)base;
+  if (!s->store->replicated)
+    return msg_err_set(err, MSG_UNSUPPORTED,
+                       "it needs transactions, which the server at %s does not have: use a MongoDB "
+                       "replica set, which may have a single member",
+                       s->store->hosts);
+  int rc = s->queue->layout->topics ? check_other_names(s, name, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  const msg_message job = {.topic = (char *)name, .exclusive = true};
+  return msg_mongo_check(base, &(msg_unit){.puts = &(msg_put){.message = &job}, .put_count = 1},
+                         err);
+}

@@ -1,0 +1,173 @@
+#include "store/mongo/producer/unflagged.h"
+
+#include <string.h>
+
+#include "base/mem.h"
+#include "model/options.h"
+#include "store/mongo/catalog/indexes.h"
+#include "store/mongo/catalog/place_catalog.h"
+#include "store/mongo/catalog/place_topics.h"
+#include "store/mongo/client/clock.h"
+#include "store/mongo/client/run.h"
+#include "store/mongo/format/document_json.h"
+
+#define WHAT "copy events"
+enum { READ_ROWS = 1000, READ_BYTES = 16 << 20, BAD_VALUE = 2 };
+
+typedef struct reading {
+  msg_mongo_store *store;
+  bson_t *filter;
+  msg_mongo_unflagged *out;
+  size_t bytes;
+} reading;
+
+/* --- where to look --------------------------------------------------------------------------- */
+
+static int add_stored_topics(msg_mongo_session *at, msg_mongo_use *u, void *topics, msg_err *err) {
+  return msg_mongo_topics_of(at, u, NULL, NULL, 0, topics, err);
+}
+
+/* The server does not know our patterns, so they are matched here against the stored topics. */
+static int find_topics(msg_mongo_session *s, msg_mongo_use *u, const msg_subscriptions *set,
+                       const char *only, msg_texts *out, msg_err *err) {
+  msg_texts candidates = {0};
+  msg_mongo_places places = {0};
+  bool has_pattern = false;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < set->n; i++) {
+    const msg_pattern *pattern = set->rows[i].pattern;
+    if (msg_pattern_kind_of(pattern) != MSG_PATTERN_EXACT)
+      has_pattern = true;
+    else
+      rc = msg_texts_add(&candidates, msg_pattern_text(pattern));
+  }
+  if (rc == MSG_OK && has_pattern &&
+      (rc = msg_mongo_places_of(s, u, NULL, NULL, &places, err)) == MSG_OK)
+    rc = msg_mongo_places_each(s, u, &places, add_stored_topics, &candidates, err);
+  msg_texts_sort_unique(&candidates);
+  for (size_t i = 0; rc == MSG_OK && i < candidates.n; i++) {
+    const char *topic = candidates.at[i];
+    if (topic[0] && msg_utf8_valid(topic, strlen(topic)) &&
+        msg_subscriptions_match(set, only, topic))
+      rc = msg_texts_add(out, topic);
+  }
+  msg_mongo_places_clear(&places);
+  msg_texts_clear(&candidates);
+  return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
+}
+
+static int find_places(msg_mongo_session *s, const msg_texts *topics, msg_mongo_places *out,
+                       msg_err *err) {
+  for (size_t i = 0; i < topics->n; i++) /* A topic that the layout refuses has no events. */
+    if (msg_mongo_places_put(s, &(msg_message){.topic = topics->at[i]}, false, out, NULL) ==
+        MSG_NOMEM)
+      return msg_err_nomem(err);
+  return MSG_OK;
+}
+
+/* A delayed broadcast has a placeholder in `recipients`, so it is copied when it falls due. */
+static bson_t *filter_of(const msg_texts *topics, const char *only) {
+  bson_t *filter = BCON_NEW("sq.fanout", BCON_NULL, "recipients", BCON_NULL, "in_answer_to",
+                            BCON_NULL, "exclusive", "{", "$in", "[", BCON_BOOL(false), BCON_NULL,
+                            "]", "}", "_id", "{", "$type", "objectId", "}");
+  msg_mongo_append_topics(filter, topics->at, topics->n);
+  if (only)
+    BCON_APPEND(filter, "sq.subscribers", "{", "$ne", BCON_UTF8(only), "}");
+  return filter;
+}
+
+/* --- reading --------------------------------------------------------------------------------- */
+
+/* Another client can store JSON that we cannot write, such as an empty key. The jobs of its event
+ * then are dead letters, which keep that JSON as a string between `open` and `close`. */
+static int quote_if_refused(msg_message *m, const char *field, char **json, const char *open,
+                            const char *close) {
+  bson_t scratch = BSON_INITIALIZER;
+  msg_err why = MSG_ERR_INIT;
+  int rc = *json ? msg_mongo_json_append(&scratch, field, *json, &why) : MSG_OK;
+  bson_destroy(&scratch);
+  if (rc != MSG_INVALID)
+    return rc;
+  msg_str quoted = MSG_STR_INIT;
+  msg_str_append(&quoted, open);
+  msg_str_append_json(&quoted, *json);
+  msg_str_append(&quoted, close);
+  msg_free(*json);
+  *json = msg_str_take(&quoted);
+  msg_free(m->reason);
+  m->reason = msg_strdup(why.text);
+  m->state = MSG_STATE_DEAD;
+  return *json && m->reason ? MSG_OK : MSG_NOMEM;
+}
+
+static int64_t local_time(const reading *r, int64_t server_ms) {
+  return BSON_MIN(BSON_MAX(server_ms, 0), MSG_TIME_MAX_MS) - msg_mongo_clock_offset_ms(r->store);
+}
+
+static int read_event(void *arg, const bson_t *doc, msg_err *err) {
+  reading *r = arg;
+  msg_message *m = msg_list_add(&r->out->events);
+  if (!m || msg_mongo_message(doc, msg_mongo_now_ms(r->store), true, m, err) != MSG_OK ||
+      quote_if_refused(m, "map", &m->map, "{\"json\":", "}") != MSG_OK ||
+      quote_if_refused(m, "additional", &m->additional, "[", "]") != MSG_OK)
+    return msg_err_nomem(err);
+  m->timestamp_ms = local_time(r, m->timestamp_ms);
+  m->deliver_at_ms = local_time(r, m->deliver_at_ms);
+  r->bytes += doc->len;
+  r->out->has_more = r->bytes >= READ_BYTES || r->out->events.n >= READ_ROWS;
+  return r->bytes >= READ_BYTES ? MSG_NOTFOUND : MSG_OK;
+}
+
+static int query(msg_mongo_session *at, msg_mongo_use *u, reading *r, bool hints, msg_err *err) {
+  bson_t *opts = BCON_NEW("sort", "{", "timestamp", BCON_INT32(1), "_id", BCON_INT32(1), "}",
+                          "allowDiskUse", BCON_BOOL(true));
+  msg_mongo_append_limit(opts, READ_ROWS);
+  if (hints)
+    BSON_APPEND_UTF8(opts, "hint", "sq_event");
+  int rc = msg_mongo_each(u, at->names.messages, WHAT, r->filter, opts, read_event, r, err);
+  bson_destroy(opts);
+  return rc;
+}
+
+static int read_place(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
+  reading *r = arg;
+  if (r->bytes >= READ_BYTES)
+    return MSG_OK;
+  const bool is_indexed = at->place->event_index_due_ms == MSG_NEVER;
+  int rc = query(at, u, r, is_indexed, err);
+  if (rc == MSG_OK)
+    msg_mongo_restart_timeout(at, u);
+  if (!is_indexed || rc != MSG_BACKEND || err->native != BAD_VALUE)
+    return rc;
+  at->place->event_index_due_ms = 0; /* The index was dropped, or is still being built. */
+  return query(at, u, r, false, err);
+}
+
+static int create_index(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err *err) {
+  (void)arg;
+  return msg_mongo_event_index(at, u, err);
+}
+
+int msg_mongo_unflagged_read(msg_mongo_session *s, msg_mongo_use *u, const msg_subscriptions *set,
+                             const char *only, msg_mongo_unflagged *out, msg_err *err) {
+  reading r = {.store = s->store, .out = out};
+  msg_texts topics = {0};
+  msg_mongo_places all = {0}, matching = {0};
+  int rc;
+  if ((rc = find_topics(s, u, set, only, &topics, err)) != MSG_OK ||
+      (rc = find_places(s, &topics, &all, err)) != MSG_OK ||
+      (rc = msg_mongo_places_each(s, u, &all, create_index, NULL, err)) != MSG_OK)
+    goto done;
+  r.filter = filter_of(&topics, only);
+  if (all.n > 1 &&
+      (rc = msg_mongo_places_matching(u, WHAT, &all, r.filter, &matching, err)) != MSG_OK)
+    goto done;
+  rc = msg_mongo_places_each(s, u, all.n > 1 ? &matching : &all, read_place, &r, err);
+  msg_list_sort(&out->events);
+done:
+  bson_destroy(r.filter);
+  msg_mongo_places_clear(&matching);
+  msg_mongo_places_clear(&all);
+  msg_texts_clear(&topics);
+  return rc;
+}

@@ -1,0 +1,3 @@
+#include "store/records.h"
+
+atomic_uint msg_records_generation;
