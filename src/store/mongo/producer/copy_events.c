@@ -22,10 +22,11 @@ typedef struct pass {
   msg_mongo_session *s;
   msg_mongo_use u;
   msg_subscriptions *set;
-  const char *only; /* Unless this is NULL, only the subscription of this name gets jobs. */
-  int64_t end_ms;
-  size_t flagged;  /* This counts the events that the pass has flagged, or marked for a name. */
-  bool unfinished; /* The time has ended before the events did. */
+  const char *only;  /* Unless this is NULL, only the subscription of this name gets jobs. */
+  int64_t end_ms;    /* The pass ends at this monotonic time. */
+  int64_t before_ms; /* Unless this is 0, the pass leaves out later events. */
+  size_t flagged;    /* This counts the events that the pass has flagged, or marked for a name. */
+  bool unfinished;   /* The time has ended before the events did. */
 } pass;
 
 /* --- one transaction ------------------------------------------------------------------------- */
@@ -178,7 +179,7 @@ static int copy_list(pass *p, const msg_list *list, msg_err *err) {
 static int copy_all(pass *p, msg_err *err) {
   for (;;) {
     const size_t before = p->flagged;
-    msg_mongo_unflagged found = {0};
+    msg_mongo_unflagged found = {.before_ms = p->before_ms};
     msg_mongo_restart_timeout(p->s, &p->u);
     int rc = msg_mongo_unflagged_read(p->s, &p->u, p->set, p->only, &found, err);
     if (rc == MSG_OK)
@@ -193,8 +194,7 @@ static int copy_all(pass *p, msg_err *err) {
   }
 }
 
-static int run_pass(pass *p, int64_t duration_ms, msg_err *err) {
-  p->end_ms = msg_clock_mono_ms() + duration_ms;
+static int run_pass(pass *p, msg_err *err) {
   int rc = msg_mongo_take_bounded(p->s, WHAT, &p->u, err);
   if (rc != MSG_OK)
     return rc;
@@ -213,10 +213,10 @@ static int run_pass(pass *p, int64_t duration_ms, msg_err *err) {
 }
 
 void msg_mongo_copy_events_now(msg_mongo_session *s) {
-  pass p = {.s = s};
+  pass p = {.s = s, .end_ms = MSG_NEVER, .before_ms = msg_mongo_now_ms(s->store) + PASS_MS};
   msg_err ignored = MSG_ERR_INIT;
   if (msg_mongo_subscriptions_acquire(s, &p.set, &ignored) == MSG_OK && p.set)
-    run_pass(&p, s->write_timeout_ms, &ignored);
+    run_pass(&p, &ignored);
   msg_subscriptions_release(p.set);
 }
 
@@ -231,7 +231,8 @@ int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err) {
   int64_t now_ms = msg_clock_mono_ms(), was_due_ms = *shared_due_ms;
   if (now_ms >= was_due_ms && atomic_compare_exchange_strong(shared_due_ms, &was_due_ms,
                                                              now_ms + MSG_MONGO_SUBSCRIPTIONS_MS)) {
-    rc = run_pass(&p, PASS_MS, err);
+    p.end_ms = now_ms + PASS_MS;
+    rc = run_pass(&p, err);
     /* The short pause lets a worker handle some jobs while it copies a backlog. */
     *shared_due_ms =
         msg_clock_mono_ms() + (p.unfinished ? PASS_MS / 5 : MSG_MONGO_SUBSCRIPTIONS_MS);

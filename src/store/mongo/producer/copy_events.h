@@ -26,7 +26,7 @@ static inline bool msg_mongo_is_refusal(int rc) {
 
 /** Implements copy_events of store/session.h. */
 int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err);
-/** Copies for up to write_timeout_ms, and leaves the rest and any failure to the next claim. */
+/** Copies all events that are due by now. After a failure, it leaves the rest to the claims. */
 void msg_mongo_copy_events_now(msg_mongo_session *s);
 
 #endif

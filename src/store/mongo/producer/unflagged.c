@@ -159,6 +159,8 @@ int msg_mongo_unflagged_read(msg_mongo_session *s, msg_mongo_use *u, const msg_s
       (rc = msg_mongo_places_each(s, u, &all, create_index, NULL, err)) != MSG_OK)
     goto done;
   r.filter = filter_of(&topics, only);
+  if (out->before_ms)
+    BCON_APPEND(r.filter, "timestamp", "{", "$lt", BCON_INT64(out->before_ms), "}");
   if (all.n > 1 &&
       (rc = msg_mongo_places_matching(u, WHAT, &all, r.filter, &matching, err)) != MSG_OK)
     goto done;

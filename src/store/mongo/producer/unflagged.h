@@ -6,8 +6,9 @@
 #include "store/subscriptions.h"
 
 typedef struct msg_mongo_unflagged {
-  msg_list events; /* They are in delivery order, and are dated by this machine's clock. */
-  bool has_more;   /* A limit has ended the reading. */
+  int64_t before_ms; /* The caller can set this time of the server to leave out later events. */
+  msg_list events;   /* They are in delivery order, and are dated by this machine's clock. */
+  bool has_more;     /* A limit has ended the reading. */
 } msg_mongo_unflagged;
 
 /** Reads the oldest such events that match the set. Unless `only` is NULL, it is the one name that
