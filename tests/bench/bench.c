@@ -63,10 +63,12 @@ void bench_exec(sqlite3 *db, const char *sql) {
     die(sql, db);
 }
 
+const char *bench_library = MSG_SO_PATH;
+
 void bench_load(sqlite3 *db) {
   char *text = NULL;
   sqlite3_enable_load_extension(db, 1);
-  if (sqlite3_load_extension(db, MSG_SO_PATH, NULL, &text) != SQLITE_OK)
+  if (sqlite3_load_extension(db, bench_library, NULL, &text) != SQLITE_OK)
     die(text ? text : "load", db);
 }
 
@@ -267,6 +269,7 @@ static const struct {
                {"local", "local_tenants", bench_local_tenants},
                {"local", "local_await", bench_local_await},
                {"local", "local_rooms", bench_local_rooms},
+               {"local", "local_subscriptions", bench_local_subscriptions},
                {"local", "local_wait", bench_local_wait},
                {"local", "local_wait_end", bench_local_wait_end},
                {"local", "local_match", bench_local_match},
@@ -287,6 +290,7 @@ static const struct {
                {"mongo", "mongo_flow", MONGO(bench_mongo_flow)},
                {"mongo", "mongo_tenants", MONGO(bench_mongo_tenants)},
                {"mongo", "mongo_rooms", MONGO(bench_mongo_rooms)},
+               {"mongo", "mongo_subscriptions", MONGO(bench_mongo_subscriptions)},
                {"mongo", "mongo_idle", MONGO(bench_mongo_idle)},
                {"mongo", "mongo_wait_end", MONGO(bench_mongo_wait_end)},
                {"mongo", "mongo_topics", MONGO(bench_mongo_topics)},

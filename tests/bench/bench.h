@@ -23,7 +23,8 @@ double bench_resident_mib(void); /* the memory of this process */
 /** Open `name` in the run's directory. product: load msg.so and open the node; else bare. Dies with
  *  a message on failure. */
 sqlite3 *bench_open(const char *name, const char *synchronous, bool product);
-void bench_load(sqlite3 *db); /* msg.so */
+extern const char *bench_library; /* New connections load this build of the extension. */
+void bench_load(sqlite3 *db);     /* msg.so */
 /** Make `name` with the product's schema and leave it closed. */
 void bench_make(const char *name);
 /** The same for a floor: of the shape of bare.h. */
@@ -96,6 +97,9 @@ sqlite3 *bench_open_local(const char *name, const char *options);
 void bench_rooms(bench_opener open);
 void bench_local_rooms(void);
 void bench_mongo_rooms(void);
+void bench_subscriptions(bench_opener open);
+void bench_local_subscriptions(void);
+void bench_mongo_subscriptions(void);
 void bench_local_wait_end(void);
 void bench_mongo_wait_end(void);
 void bench_sharded_wake(void);

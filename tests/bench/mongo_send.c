@@ -206,3 +206,7 @@ void bench_mongo_threads(void) {
     bare_close(&floor[i].b);
   }
 }
+
+void bench_mongo_subscriptions(void) {
+  bench_subscriptions(mongo_node);
+}
