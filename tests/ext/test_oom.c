@@ -42,6 +42,8 @@ static const char *const STATEMENTS[] = {
     "INSERT INTO msg_jobs(topic, call_timeout_ms) VALUES ('call', '1h');"
     "SELECT msg_retry(id, 'bad') FROM msg_claim('call'); SELECT call_error FROM msg_await('call', "
     "0)",
+    "REPLACE INTO msg_subscriptions(name, topic) VALUES ('a', 'ne*'), ('b', 'news');"
+    "SELECT msg_send('news', 1); SELECT event_id FROM msg_claim('a'); SELECT msg_doctor()",
     "SELECT msg_reply('aaaaaaaaaaaaaaaaaaaaaaaa', 'answer')",
     "SELECT msg_ack('aaaaaaaaaaaaaaaaaaaaaaaa')",
     "SELECT msg_ack('[\"aaaaaaaaaaaaaaaaaaaaaaaa\", {\"id\": \"aaaaaaaaaaaaaaaaaaaaaaab\"}]')",

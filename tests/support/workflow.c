@@ -191,6 +191,31 @@ static void publish_beside_a_writer(sqlite3 *db, sqlite3 *other) {
   }
 }
 
+/* The publisher and the worker share the subscriptions of the process while a third changes them. */
+static void publish_while_subscriptions_change(sqlite3 *db, sqlite3 *other, sqlite3 *third) {
+  role roles[] = {
+      {.sql = "SELECT count(msg_send('order.placed', value)) FROM json_each('[1,2,3,4,5,6,7,8]')",
+       .expected = "8",
+       .db = other},
+      {.sql = "SELECT msg_work('billing', 'INSERT INTO invoices VALUES (:event_topic, :value)',"
+              " '{\"max\": 8, \"idle_ms\": 120000, \"lease_ms\": 600000}')",
+       .expected = "8",
+       .db = third}};
+  host_run(db, "CREATE TABLE invoices(topic, value);"
+               "INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')");
+  for (role *r = roles; r < roles + 2; r++)
+    assert_int_equal(pthread_create(&r->thread, NULL, play, r), 0);
+  for (int i = 0; i < 4; i++)
+    host_run(db, "INSERT INTO msg_subscriptions(name, topic) VALUES ('audit', '/paid%d/')", i);
+  for (role *r = roles; r < roles + 2; r++)
+    pthread_join(r->thread, NULL);
+  for (role *r = roles; r < roles + 2; r++)
+    assert_string_equal(r->got, r->expected);
+  expect(db, "SELECT sum(value) || max(topic) FROM invoices", "36order.placed");
+  expect(db, "SELECT count(*) FROM msg_jobs WHERE event_id NOT NULL", "0");
+  expect(db, "SELECT value FROM msg_doctor WHERE item = 'unserved subscription'", "audit");
+}
+
 void workflow_run(const char *target, const char *layout) {
   const char *path = host_path();
   sqlite3 *db = open_node(path, target, layout);
@@ -207,6 +232,9 @@ void workflow_run(const char *target, const char *layout) {
   sqlite3 *other = open_node(path, target, layout);
   call_a_responder(db, other);
   publish_beside_a_writer(db, other);
+  sqlite3 *third = open_node(path, target, layout);
+  publish_while_subscriptions_change(db, other, third);
+  host_close(third);
   host_close(other);
   host_close(db);
 }

@@ -91,6 +91,15 @@ class Rights(OwnServer):
         self.admin.run(self.database, {"createRole": "narrow", "privileges": privileges, "roles": []})
         self.admin.run(self.database, {"updateUser": USER, "roles": ["narrow"]})
 
+    def test_workers_copy_the_events_of_a_publisher_that_cannot_read_the_subscriptions(self):
+        self.open("operator").rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
+        self.allow_only_messages_and()
+        a = self.open("a")
+        event = a.send("order.placed")
+        self.assertIsNone(a.claim("billing"))
+        self.admin.run(self.database, {"updateUser": USER, "roles": ["readWrite"]})
+        self.assertEqual(a.claim("billing", wait_ms=20000)["event_id"], event)
+
     def test_inspection_shows_the_rest_without_the_optional_collections(self):
         operator = self.open("operator")
         keep_history(operator)

@@ -77,6 +77,12 @@ class Standalone(OwnServer):
                 n.con.commit()
         self.assertEqual((self.find(), n.rows("SELECT * FROM msg_sets")), ([], []))
 
+    def test_subscriptions_are_refused(self):
+        n = self.db("a")
+        sql = "INSERT OR IGNORE INTO msg_subscriptions(name, topic) VALUES ('billing', '*')"
+        self.assertFails("UNSUPPORTED: subscription 'billing': it needs transactions", n.rows, sql)
+        self.assertEqual(n.rows("SELECT * FROM msg_subscriptions"), [])
+
     def test_a_request(self):
         node = JavaNode(self.database, "Java_1", topics=["ask"], answer=lambda m: "a").start()
         self.addCleanup(node.stop)
