@@ -196,6 +196,27 @@ class EitherKey:
             self.assertEqual(worker.one("SELECT msg_ack(?)", claims), 501)
         self.assertEqual(worker.claim(RIGHT + ".zip", 600000, 15000)["id"], job)
 
+    def test_an_event_gives_the_subscriptions_on_both_shards_one_job_each(self):
+        db, offline, topics = self.node(), self.node(offline=True), (LEFT + ".event", RIGHT + ".event")
+        self.addCleanup(db.rows, "DELETE FROM msg_subscriptions")
+        for name in LEFT, RIGHT:
+            db.rows("INSERT INTO msg_subscriptions(name, topic) VALUES (?, '*.event')", name)
+        events = [node.send(topic) for node in (db, offline) for topic in topics]
+        self.assertEqual(offline.one("SELECT msg_flush(15000)"), 0)
+        count = self.fail_commits({"times": 2}, writeConcernError={"code": 91, "errmsg": "lost"})
+        events += commit(db, lambda: [db.send(topic) for topic in topics])
+        self.until_commit(count)
+        self.assertEqual(db.one("SELECT msg_flush(15000)"), 0)
+
+        from_java = [java_message(topic, ttl_ms=600000) for topic in topics * 20]
+        cluster.admin.insert(self.database, "msg", *from_java)
+        events += [event["_id"]["$oid"] for event in from_java]
+        for rival in self.remote(), self.remote():
+            rival.start("SELECT msg_claim('idle', 1, '1h', '1h')")
+        until(lambda: not cluster.admin.find(self.database, "msg", {"exclusive": False, "sq.fanout": None}))
+        for name in LEFT, RIGHT:
+            self.assertCountEqual(db.column("SELECT event_id FROM msg_claim(?, 100, '1h')", name), events)
+
     def test_a_commit_whose_reply_is_lost_is_delivered_once(self):
         db = self.node()
         db.enqueue(LEFT, "first")

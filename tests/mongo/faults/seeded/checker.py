@@ -89,6 +89,14 @@ def only_committed_jobs_exist(job):
         yield ("exists although its transaction did not commit",)
 
 
+def events_reach_all_subscriptions(job):
+    """The jobs of an event exist together or not at all, even if its send has failed."""
+    if job.spec.event and not job.final:
+        siblings = [job.history.jobs[spec.name] for spec in job.send.sends if spec.event == job.spec.event]
+        if not sent(job) and any(sibling.of("final", "claim") for sibling in siblings):
+            yield "is missing although its event has made a job", *siblings
+
+
 def rows_commit_once(job):
     rows = [(row.file, row.label) for row in job.of("row")]
     if Counter(rows) != Counter((ack.file, ack.label) for ack in job.row_acks()):
@@ -179,6 +187,7 @@ RULES = (
     cancel_tells_the_truth,
     committed_jobs_finish,
     only_committed_jobs_exist,
+    events_reach_all_subscriptions,
     rows_commit_once,
     one_acknowledgement_takes_effect,
     waiting_jobs_wait,

@@ -8,12 +8,13 @@ import sqlite3
 import time
 from dataclasses import asdict, replace
 
-from history import LEASES_S, Op, Spec
+from history import LEASES_S, Op, Spec, job_name
 from network import PATIENCE_S
 from proxy import Loss
 
 # Jobs with a given id wait on the topic "last" until the run finishes, because the id of a finished job is free again.
 TOPICS = ["short", "long"]
+EVENT_TOPIC = "order.placed"  # Each of TOPICS subscribes to it.
 COMMIT, WRITES = ("commitTransaction",), ("insert", "update", "delete")
 WAYS = {("ack", "row"): 6, ("ack", "no row"): 5, ("ack", "call"): 2, ("reject", "call"): 1, ("retry", "call"): 2}
 
@@ -41,6 +42,13 @@ class Log:
             op.result, op.error = None, str(error)
         op.end = self.now()
         self.ops.append(op)
+
+    def event(self, name):
+        """Returns the jobs that a new event is to make."""
+        value = "event " + name
+        specs = [Spec(job_name(value, topic), topic, event=value) for topic in TOPICS]
+        self.specs.update((spec.name, spec) for spec in specs)
+        return specs
 
     def named(self):
         def name(value):
@@ -70,7 +78,8 @@ class Client:
 
     def work(self):
         self.rows("CREATE VIRTUAL TABLE temp.acks USING msg_acks")
-        actions = {self.send_graph: 2, self.send_one: 4, self.claim: 8, self.settle: 14, self.cancel: 4}
+        actions = {self.send_graph: 2, self.send_one: 4, self.claim: 9, self.settle: 16, self.cancel: 4}
+        actions[self.send_event] = 2
         while not self.log.finishing:
             self.retry_send()
             [action] = self.random.choices(list(actions), actions.values())
@@ -100,7 +109,7 @@ class Client:
 
     @contextlib.contextmanager
     def losing(self, prefix, direction, commands):
-        name = self.name, direction
+        name = next(self.fresh_names)
         self.proxies.begin_loss(name, Loss(prefix, direction, commands, hangs_up=self.random.random() < 0.5))
         yield
         self.proxies.end_loss(name)
@@ -124,8 +133,9 @@ class Client:
 
     def look_at_outbox(self):
         with self.log.record("outbox", self.file, client=self.name) as op:
-            op.result = [id for [id] in self.rows("SELECT id FROM msg_pending")]
-            self.log.pending[self.file] = op.result
+            rows = self.rows("SELECT id, topic FROM msg_pending")
+            op.result = [id for id, _ in rows]
+            self.log.pending[self.file] = [id for id, topic in rows if topic != EVENT_TOPIC]
 
     def spec(self, **options):
         options = {"topic": self.random.choice(TOPICS), "max_attempts": self.random.choice([1, 2, 20]), **options}
@@ -139,6 +149,10 @@ class Client:
             options["on_duplicate"] = "keep"
         return self.one("SELECT msg_enqueue(?, ?, ?)", spec.topic, spec.name, json.dumps(options))
 
+    def publish(self, value):
+        id = self.one("""SELECT msg_send(?, ?, '{"ttl_ms": "1h"}')""", EVENT_TOPIC, value)
+        self.log.names[id] = value
+
     def commit(self, op, claim=None):
         """Runs a transaction with the operation's sends. A row of its own takes it through the outbox."""
         ids = []
@@ -148,7 +162,9 @@ class Client:
                 self.rows("INSERT INTO work VALUES (?, ?)", op.job, op.label)
             if claim:
                 self.rows("INSERT INTO temp.acks(id, token, result) VALUES (?, ?, ?)", op.job, claim["token"], op.label)
-            for spec in op.sends:
+            for value in {spec.event for spec in op.sends if spec.event}:
+                self.publish(value)
+            for spec in (spec for spec in op.sends if not spec.event):
                 ids.append(self.enqueue(spec))
                 self.log.names[ids[-1]] = spec.name
             self.log.recent += ids
@@ -163,7 +179,10 @@ class Client:
 
     def send(self, specs, routes):
         with self.log.record("send", self.file, route=self.random.choice(routes), sends=tuple(specs)) as op:
-            if op.route == "call":
+            if op.route == "call" and specs[0].event:
+                self.publish(specs[0].event)
+                op.result = 1
+            elif op.route == "call":
                 op.job, op.result = self.enqueue(*specs), 1
                 self.log.recent.append(op.job)
             else:
@@ -205,6 +224,11 @@ class Client:
     def send_one(self):
         self.send([self.spec(key=self.random.choice([None, "key", "key"]))], ["call", "row", "no row"])
 
+    def send_event(self):
+        """A quarter of the events lose the replies to their commit."""
+        with self.losing(self.file, "reply", COMMIT if self.random.random() < 0.25 else ()):
+            self.send(self.log.event(next(self.fresh_names)), ["call", "row", "no row"])
+
     def send_graph(self):
         """Each job waits for an older set than its own, which may be of an earlier graph, so there is no cycle."""
         sets, specs = self.log.sets[-1:], []
@@ -224,15 +248,17 @@ class Client:
         with self.log.record("claim", self.file) as op:
             sql = "SELECT id, token, attempts, value FROM msg_claim(?, ?, ?)"
             claims = self.rows(sql, topic, self.random.randint(1, 3), 1000 * LEASES_S[topic])
-        for id, token, attempt, name in claims:
-            self.log.names[id] = name
+        for id, token, attempt, value in claims:
+            self.log.names[id] = name = job_name(value, topic)
             self.log.ops.append(replace(op, job=id, result=attempt))
             self.log.recent.append(id)
             self.held.append({"id": id, "token": token, "attempt": attempt, "spec": self.log.specs[name]})
 
     def successors(self, spec):
-        """A successor joins the set of its job or takes over its key."""
+        """A successor joins the set of its job or takes over its key. Some handlers publish an event instead."""
         count = 0 if self.log.finishing else self.random.choice([0, 0, 0, 1, 1, 2])
+        if count == 1 and self.random.random() < 0.2:
+            return tuple(self.log.event(next(self.fresh_names)))
         return tuple(self.spec(topic=spec.topic, part_of=spec.part_of, key=key) for key in [spec.key, None][:count])
 
     def settle(self, ways=WAYS):
@@ -274,8 +300,9 @@ class Client:
             self.log.ops.append(Op("row", self.file, self.log.now(), self.log.now(), job, label=label))
 
     def record_final_states(self):
-        for job, name in self.rows("SELECT id, value FROM msg_jobs UNION SELECT id, value FROM msg_runs"):
-            self.log.names[job] = name
+        sql = "SELECT id, value, topic FROM msg_jobs UNION SELECT id, value, topic FROM msg_runs"
+        for job, value, topic in self.rows(sql):
+            self.log.names[job] = job_name(value, topic)
             status = json.loads(self.one("SELECT msg_status(?)", job) or "{}")
             if status:
                 now = self.log.now()

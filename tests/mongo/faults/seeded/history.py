@@ -9,6 +9,11 @@ ENDINGS = "done", "dead", "cancelled"
 LEASES_S = {"short": 2, "long": 3600, "last": 3600}  # Only a short lease ends during a run.
 
 
+def job_name(value, topic):
+    """The jobs of an event share its value, so their names add their topics."""
+    return f"{value} on {topic}" if value.startswith("event ") else value
+
+
 def brief(record):
     shown = (field.name for field in fields(record) if getattr(record, field.name) != field.default)
     return " ".join(f"{name}={getattr(record, name)!r}" for name in shown)
@@ -26,6 +31,7 @@ class Spec:
     on_failure: Optional[str] = None
     key: Optional[str] = None
     id: Optional[str] = None
+    event: Optional[str] = None  # A subscription makes the job from the broadcast that has this value.
 
     def __repr__(self):
         return f"<{brief(self)}>"
@@ -55,7 +61,8 @@ class Op:
     job: Optional[str] = None
     result: Any = None
     error: Optional[str] = None
-    route: Optional[str] = None  # This is "row" or "no row" for a transaction, and "call" for a lone function.
+    # The route is "row" or "no row" for a transaction, "call" for a lone function, and "java" for a raw document.
+    route: Optional[str] = None
     attempt: Optional[int] = None
     label: Optional[str] = None
     sends: tuple = ()
@@ -142,6 +149,8 @@ class Job:
 
     def stored_by(self, file=None):
         """Returns a time by which a send had committed the job, so that this file or else the server had it."""
+        if self.spec.event:  # An outbox has only the event, and a Java node's event is copied later.
+            return min((claim.end for claim in self.of("claim")), default=inf)
         sends = [op for op in self.of("send") if op.result == 1]
         if self.send and self.send.result == 1 and (self.final or not self.spec.key):
             sends.append(self.send)
@@ -177,7 +186,7 @@ class History:
         """
         if op.route != "row":
             return op.end
-        names = {op.job, *(spec.name for spec in op.sends)}
+        names = {op.job, *(spec.event or spec.name for spec in op.sends)}
         looks = (look for look in self.kinds["outbox"] if look.file == op.file and look.start >= op.end)
         clear = (look for look in looks if not look.error and names.isdisjoint(look.result))
         return next((look.end for look in clear if client in (None, look.client)), inf)

@@ -51,6 +51,7 @@ MEMBER, WAITING = Spec("m", part_of="s"), Spec("j", wait_for="s")
 MEMBER_DIES = [at(1, "claim", job="m"), at(2, "reject", job="m"), final("dead", "m")]
 KEPT, TWIN = Spec("j", key="k"), Spec("twin", key="k")
 ISOLATION, B_STRANDED = Op("isolation", None, 4, 6), Op("isolation", "b", 4, 6)
+EVENT = Spec("j", event="e"), Spec("k", event="e")
 SENT_LATE = [send(Spec("j"), time=4.2), *worked_off("j", 8)]
 
 # fmt: off
@@ -108,6 +109,7 @@ VIOLATIONS = {
     },
     "committed_jobs_finish": {
         "a job vanishes": SENT,
+        "a subscription misses an event": [send(*EVENT), *worked_off("j", 1)],
         "a job is stuck": [*CLAIMED, final("claimed")],
         "a finished job swallows a send": [send(KEPT), *worked_off("j", 1), send(TWIN, time=5)],
         "a send returns a job that is then removed":
@@ -118,6 +120,9 @@ VIOLATIONS = {
     "only_committed_jobs_exist": {
         "a job is stored twice": [*CANCELLED, final("cancelled")],
         "a send outlives its rolled-back row": [send(Spec("j"), route="row", **FAILED), *worked_off("j", 1)],
+    },
+    "events_reach_all_subscriptions": {
+        "a failed send makes one job of two": [send(*EVENT, **FAILED), *worked_off("j", 1)],
     },
     "rows_commit_once": {
         "two rows in one file":
@@ -168,6 +173,8 @@ ALLOWED = {
         [*CLAIMED, ack(2, sends=NEXT, **FAILED), final("done", label="first"), *worked_off("next", 3)],
     "a job runs after a dead member":
         [send(Spec("j", wait_for="s", on_failure="run"), MEMBER), *MEMBER_DIES, *worked_off("j", 5)],
+    "a failed event makes all its jobs": [send(*EVENT, **FAILED), *worked_off("j", 1), *worked_off("k", 1)],
+    "a failed event makes no job": [send(*EVENT, **FAILED)],
     "a job dies with its member": [send(WAITING, MEMBER), *MEMBER_DIES, final("dead")],
     "an unfinished job swallows a send": [send(KEPT), send(TWIN, time=1), *worked_off("j", 3)],
     "a failed claim outlasts its lease": [SHORT, at(3, "claim", 2), *CANCELLED[1:]],

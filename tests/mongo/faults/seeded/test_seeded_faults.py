@@ -15,8 +15,8 @@ from itertools import product
 from unittest import mock
 
 from checker import check
-from clients import Client, Log
-from harness import Background, main, mongod, support, until
+from clients import EVENT_TOPIC, TOPICS, Client, Log
+from harness import HOUR_MS, MAJORITY, Background, home, java_message, main, mongod, support, until
 from history import History
 from network import PATIENCE_S, Network
 
@@ -33,6 +33,7 @@ def events(history):
     jobs = history.jobs.values()
     acks = [(job, ack) for job in jobs for ack in job.of("ack")]
     calls = [op for op in history.kinds["send"] if op.job and op.result]
+    event_jobs = [job for job in jobs if job.spec.event and job.of("claim")]
     pending = {job for look in history.kinds["outbox"] for job in look.result or ()}
 
     def stood(job, ack):
@@ -50,6 +51,10 @@ def events(history):
         "sends that kept a job": sum(op.job != op.sends[0].name for op in calls if op.sends and not op.label),
         "retries that found their key": sum(op.job != op.sends[0].name for op in calls if op.sends and op.label),
         "retries with a given id": sum(not op.sends for op in calls),
+        "events through an outbox": sum(job.send.route == "row" for job in event_jobs),
+        "events with an ack": sum(job.send.kind == "ack" for job in event_jobs),
+        "events of Java": sum(job.send.route == "java" for job in event_jobs),
+        "failed events that stood": sum(bool(job.send.error) for job in event_jobs),
     }
 
 
@@ -79,6 +84,20 @@ class SeededFaults(unittest.TestCase):
         goal = acks() + ROUND_ACKS
         time.sleep(ROUND_S)
         until(lambda: acks() >= goal, PATIENCE_S)
+
+    def on_primary(self, command):
+        with self.network.primary().admin() as admin:
+            return admin.run(support.database_of(os.path.join(self.folder, FILES[0])), command)
+
+    def publish_as_java(self, name):
+        specs = tuple(self.log.event(name))
+        event = java_message(EVENT_TOPIC, value=specs[0].event, ttl_ms=HOUR_MS)
+        with self.log.record("send", route="java", sends=specs, result=1):
+            self.on_primary({"insert": home(EVENT_TOPIC), "documents": [event], "writeConcern": MAJORITY})
+
+    def has_events_to_copy(self):
+        query = {"topic": EVENT_TOPIC, "sq.fanout": None}
+        return mongod.plain(self.on_primary({"count": home(EVENT_TOPIC), "query": query})["n"]) > 0
 
     def isolate_primary(self, stranded):
         """The clients write to a primary without a majority, which is then replaced and rolls those writes back.
@@ -113,6 +132,8 @@ class SeededFaults(unittest.TestCase):
 
         def idle():
             time.sleep(0.2)
+            if self.has_events_to_copy():
+                return False
             unfinished = "SELECT count(*) FROM msg_jobs WHERE state <> 'dead'"
             return not any(judge.one("SELECT msg_flush()") or judge.one(unfinished) for judge in judges)
 
@@ -134,12 +155,16 @@ class SeededFaults(unittest.TestCase):
         for judge in judges:
             judge.rows("PRAGMA journal_mode = WAL")
             judge.rows("CREATE TABLE work(job, label)")
-        judges[0].rows("INSERT INTO msg_policies(topic, keep_ms, backoff_ms) VALUES ('*', '7d', 0)")
+        judges[0].rows("INSERT INTO msg_policies(topic, keep_ms, backoff_ms, max_attempts) VALUES ('*', '7d', 0, 20)")
+        for name in TOPICS:
+            judges[0].rows("INSERT INTO msg_subscriptions(name, topic) VALUES (?, 'order.*')", name)
         workers = [self.client(file + n) for file, n in product(FILES, "123")]
         observers = [self.client(file + "observer") for file in FILES]
         self.threads = [Background(w.work) for w in workers] + [Background(o.observe) for o in observers]
         for turn in range(MAX_ROUNDS):
             self.await_work()
+            for n in range(5):  # The workers copy these while the primary is being isolated.
+                self.publish_as_java(f"java {turn}.{n}")
             self.isolate_primary(stranded=self.random.choice(FILES) if turn % 2 else None)
             if self.log.now() > MIN_S and all(self.events().values()):
                 break
