@@ -112,7 +112,7 @@ static int put_row(const view *v, const msg_change *old, msg_record_row *row, ms
   const msg_record_table_def *def = v->def;
   bool replaces = sqlite3_vtab_on_conflict(msg_connection_db(row->c)) == SQLITE_REPLACE;
   char *taken = NULL, *body = NULL;
-  row->renames = row->updates && strcmp(old->name, row->name) != 0;
+  row->renames = old->name && strcmp(old->name, row->name) != 0;
   /* The store is not asked for a name that `encode` is going to refuse. */
   bool may_collide = (!row->updates || row->renames) &&
                      (def->make_name || msg_key_check("name", row->name, NULL) == MSG_OK);

@@ -137,7 +137,8 @@ class Jobs(SubscriptionCase):
     def test_a_condition_on_the_event_leases_only_what_it_selects(self):
         self.subscribe()
         ids = [self.n.send(topic, topic) for topic in ("order.a", "order.b", "order.c")]
-        self.assertEqual(self.n.column("SELECT value FROM msg_claim('billing') WHERE event_id = ?", ids[2]), ["order.c"])
+        sql = "SELECT value FROM msg_claim('billing') WHERE event_id = ?"
+        self.assertEqual(self.n.column(sql, ids[2]), ["order.c"])
         sql = "SELECT value FROM msg_claim('billing', 9) WHERE event_topic GLOB '*b'"
         self.assertEqual(self.n.column(sql), ["order.b"])
         self.assertEqual(self.n.column("SELECT state FROM msg_jobs WHERE event_topic = 'order.a'"), ["ready"])

@@ -6,7 +6,6 @@ On MongoDB every process has a file of its own, one publisher is offline, and Ja
 
 import collections
 import itertools
-import json
 import os
 import random
 import subprocess
@@ -68,7 +67,8 @@ class Kill(support.Case):
             plain.close()
         operator = self.db()
         operator.rows("INSERT INTO msg_policies(topic, max_attempts, backoff_ms) VALUES ('*', 1000, 0)")
-        operator.rows("INSERT INTO msg_subscriptions SELECT value, 'order.*', NULL FROM json_each(?)", json.dumps(SERVICES))
+        for service in SERVICES:
+            operator.rows("INSERT INTO msg_subscriptions(name, topic) VALUES (?, 'order.*')", service)
 
         killers, from_java = [Background(self.kill_repeatedly, *process) for process in zip(roles, paths)], []
         while MONGODB and any(killer.thread.is_alive() for killer in killers):

@@ -220,7 +220,8 @@ class Publishing(EventCase):
         publisher = self.db(None, {"outbox": False}, timeout=0)
         publisher.con.executescript("CREATE TABLE orders(id); BEGIN; INSERT INTO orders VALUES (1)")
         publisher.rows("INSERT INTO msg_messages(topic, value) VALUES (?, 'stays'), ('other', 'goes')", TOPIC)
-        publisher.rows("INSERT INTO msg_messages(topic, value, timestamp) VALUES (?, 'moved', ?)", TOPIC, clock.now_ms())
+        sql = "INSERT INTO msg_messages(topic, value, timestamp) VALUES (?, 'moved', ?)"
+        publisher.rows(sql, TOPIC, clock.now_ms())
         self.plain().executescript("BEGIN; SELECT * FROM orders")
         self.assertFails("locked", publisher.rows, "COMMIT")
         publisher.rows("ROLLBACK")
@@ -228,7 +229,8 @@ class Publishing(EventCase):
         self.assert_each_has(["stays"])
 
     def test_the_layout_multi_refuses_names(self):
-        first, second = self.db(None, {"layout": "multi", "queue": "q"}), self.worker(None, {"layout": "multi", "queue": "q"})
+        settings = {"layout": "multi", "queue": "q"}
+        first, second = self.db(None, settings), self.worker(None, settings)
         sql = "INSERT INTO msg_subscriptions(name, topic) VALUES (?, '*')"
         first.enqueue("c-d")
         first.rows(sql, "a-b")
