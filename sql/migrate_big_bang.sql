@@ -34,6 +34,11 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
+-- A moved event makes no jobs. On MongoDB, this claim first makes those that the events of other clients still lack.
+DROP TABLE IF EXISTS temp.migrate_subscribed;
+CREATE TEMP TABLE migrate_subscribed AS SELECT 1 FROM msg_subscriptions LIMIT 1;
+SELECT 1 FROM migrate_subscribed WHERE msg_claim('migrate.probe', 1, 1000, 2000) NOT NULL;
+
 DROP TABLE IF EXISTS temp.migrate_with_steps;
 CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
 DROP TABLE IF EXISTS temp.migrate_kept;

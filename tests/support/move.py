@@ -334,6 +334,25 @@ class Moves:
         self.mover().run(".read '%s'\nDELETE FROM msg_jobs WHERE node = 'new' AND id = '%s';\n" % (BIG_BANG, id))
         self.assertEqual(there.rows("SELECT id, outcome FROM msg_runs"), [(id, "cancelled")])
 
+    def test_the_bridge_carries_a_call_and_its_answer(self):
+        caller, responder = self.side("old", "shop"), self.side("new", "till")
+        call = caller.enqueue("price", 2, call_timeout_ms="1h")
+        self.mover().run(".read '%s'\n" % BRIDGE)
+        self.assertEqual(responder.one("""SELECT msg_serve('price', 'SELECT 120 * :value', '{"idle_ms": 0}')"""), 1)
+        self.mover().run(".read '%s'\n" % BRIDGE)
+        answer = "SELECT in_answer_to, value, call_error FROM msg_await('price', '20s')"
+        self.assertEqual(caller.rows(answer), [(call, 240, None)])
+
+    def test_both_scripts_keep_one_job_for_an_event(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        for side in db, there:
+            side.rows("INSERT OR IGNORE INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
+        for script in BRIDGE, BIG_BANG:
+            event = db.send("order.placed", ttl_ms=600000)
+            self.mover().run(".read '%s'\n" % script)
+            self.assertEqual(db.claims("billing"), [])
+            self.assertEqual(there.column("SELECT event_id FROM msg_claim('billing', 9) WHERE msg_ack(id, token)"), [event])
+
     def test_big_bang_that_dies_anywhere(self):
         """After each statement that writes: begun anew, it moves everything, and nothing is there twice."""
         db, there = self.side("old", "shop"), self.side("new", "till")

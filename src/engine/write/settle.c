@@ -8,6 +8,7 @@
 #include "engine/write/retry.h"
 #include "engine/write/route.h"
 #include "engine/write/signals.h"
+#include "store/in_transit.h"
 
 static void count_settled(msg_node *node, enum msg_settle_verb verb, const msg_settle_item *items,
                           size_t n) {
@@ -46,7 +47,8 @@ static int settle_jobs(msg_use *u, msg_call *call, const msg_settle *how, msg_se
 /* Failed calls end one by one. The ordinary jobs between them are settled together. */
 static int settle_once(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *items,
                        size_t n, msg_err *err) {
-  if (!how->failed && how->verb != MSG_SETTLE_REJECT)
+  const bool moves = how->reason && strcmp(how->reason, MSG_REASON_IN_TRANSIT) == 0;
+  if (moves || (!how->failed && how->verb != MSG_SETTLE_REJECT))
     return settle_jobs(u, call, how, items, n, err);
   msg_list calls = MSG_LIST_INIT;
   size_t first = 0;
@@ -86,9 +88,11 @@ static int settle(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_
   for (size_t i = 0; rc == MSG_OK && how->verb != MSG_SETTLE_EXTEND && i < n; i++) {
     if (!items[i].done)
       continue;
-    if (call->running && msg_oid_cmp(&items[i].id, &call->running->id) == 0)
-      *call->running =
-          (msg_running_job){.id = items[i].id, .is_job = true, .settled = true, .verb = how->verb};
+    if (call->running && msg_oid_cmp(&items[i].id, &call->running->id) == 0) {
+      call->running->settled = true;
+      call->running->verb = how->verb;
+      call->running->needs_room = false;
+    }
     rc = msg_keep_repeat(u, call, &items[i].id, err);
   }
   return rc;

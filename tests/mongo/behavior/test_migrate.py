@@ -4,7 +4,7 @@ import os
 import sys
 import unittest
 
-from harness import OwnServer, main, mongod, support
+from harness import OwnServer, java_message, main, mongod, support
 
 sys.path.insert(1, os.path.join(support.SOURCE, "tests", "support"))
 import move  # noqa: E402
@@ -40,6 +40,14 @@ class MongodbToLocal(move.Moves, Base):
     def setUp(self):
         super().setUp()
         self.old, self.new = self.database_side(), self.file_side()
+
+    def test_a_java_event_that_no_worker_has_copied_gets_its_job(self):
+        self.side("old", "shop").rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
+        event = java_message("order.placed", ttl_ms=600000)
+        self.insert(event)
+        self.assertEqual(self.mover().big_bang()["left"], 0)
+        jobs = self.side("new", "till").column("SELECT event_id FROM msg_claim('billing', 9)")
+        self.assertEqual(jobs, [event["_id"]["$oid"]])
 
 
 class StandardToMulti(move.Moves, Base):
