@@ -146,11 +146,14 @@ static int handle(const msg_worker *w, job *j, msg_err *err) {
   int rc = execute(w, SAVEPOINT, err);
   if (rc != MSG_OK)
     return rc;
+  msg_free(j->run.rejection);
   j->run = (msg_running_job){.id = j->m->id, .is_job = j->m->exclusive};
   w->o->running = &j->run;
   msg_value_clear(&j->result);
   rc = msg_handler_run(&w->handler, j->m, wants_result ? &j->result : NULL, err);
   w->o->running = NULL;
+  if (j->run.rejection && rc == MSG_OK) /* A function in the handler has ignored the error. */
+    rc = MSG_REMOTE;
   if (rc == MSG_BUSY && (err->native & 0xFF) == SQLITE_BUSY && !msg_worker_locks(w)) {
     msg_clock_sleep_ms(BUSY_PAUSE_MS);
     return MSG_LOCKED;
@@ -176,7 +179,7 @@ static int handle(const msg_worker *w, job *j, msg_err *err) {
     return rc;
   /* After a plain SQLITE_CORRUPT, SQLite refuses all further writes of the transaction. */
   can_undo = can_undo && !sqlite3_get_autocommit(db) && err->native != SQLITE_CORRUPT;
-  rc = fail(w, j, err->text, err);
+  rc = fail(w, j, j->run.rejection ? j->run.rejection : err->text, err);
   if (rc != MSG_OK)
     return rc;
   rc = can_undo ? execute(w, ROLLBACK_TO, err) : MSG_LOCKED;
@@ -348,6 +351,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   for (size_t i = 0; i < n; i++) {
     needs_room |= jobs[i].run.needs_room;
     msg_free(jobs[i].error);
+    msg_free(jobs[i].run.rejection);
     msg_value_clear(&jobs[i].result);
   }
   msg_free(jobs);

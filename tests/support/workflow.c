@@ -162,11 +162,14 @@ static void list_what_workers_serve(sqlite3 *db) {
 }
 
 static void call_a_responder(sqlite3 *db, sqlite3 *other) {
-  role responder = {.sql = "SELECT msg_serve('abs', 'SELECT abs(:value)', '{\"max\": 2}')",
-                    .db = other};
+  role responder = {
+      .sql = "SELECT msg_serve('abs', 'SELECT msg_reject(:id, ''zero'') WHERE :value = 0;"
+             " SELECT abs(:value)', '{\"max\": 3}')",
+      .db = other};
   assert_int_equal(pthread_create(&responder.thread, NULL, play, &responder), 0);
   expect(db, "SELECT msg_call('abs', -7, '2m', '{\"map\": {\"a\": 1}}')", "7");
   assert_non_null(strstr(host_text(db, "SELECT msg_call('abs', 1 << 63, '2m')"), "REMOTE"));
+  assert_non_null(strstr(host_text(db, "SELECT msg_call('abs', 0, '2m')"), "failed: zero"));
   pthread_join(responder.thread, NULL);
   assert_string_equal(responder.got, "1");
   assert_non_null(strstr(host_text(db, "SELECT msg_call('abs', 1, 1)"), "NO_ANSWER"));
@@ -191,15 +194,18 @@ static void publish_beside_a_writer(sqlite3 *db, sqlite3 *other) {
   }
 }
 
-/* The publisher and the worker share the subscriptions of the process while a third changes them. */
+#define PUBLISH(n) "INSERT INTO msg_messages(topic, value) VALUES ('order.placed', " #n ");"
+
+/* The publisher and the worker share the process's subscriptions while a third changes them. */
 static void publish_while_subscriptions_change(sqlite3 *db, sqlite3 *other, sqlite3 *third) {
   role roles[] = {
-      {.sql = "SELECT count(msg_send('order.placed', value)) FROM json_each('[1,2,3,4,5,6,7,8]')",
-       .expected = "8",
+      {.sql =
+           PUBLISH(1) PUBLISH(2) PUBLISH(3) PUBLISH(4) "SELECT length(msg_send('order.paid', 5))",
+       .expected = "24",
        .db = other},
       {.sql = "SELECT msg_work('billing', 'INSERT INTO invoices VALUES (:event_topic, :value)',"
-              " '{\"max\": 8, \"idle_ms\": 120000, \"lease_ms\": 600000}')",
-       .expected = "8",
+              " '{\"max\": 5, \"idle_ms\": 120000, \"lease_ms\": 600000}')",
+       .expected = "5",
        .db = third}};
   host_run(db, "CREATE TABLE invoices(topic, value);"
                "INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')");
@@ -211,7 +217,7 @@ static void publish_while_subscriptions_change(sqlite3 *db, sqlite3 *other, sqli
     pthread_join(r->thread, NULL);
   for (role *r = roles; r < roles + 2; r++)
     assert_string_equal(r->got, r->expected);
-  expect(db, "SELECT sum(value) || max(topic) FROM invoices", "36order.placed");
+  expect(db, "SELECT sum(value) || max(topic) FROM invoices", "15order.placed");
   expect(db, "SELECT count(*) FROM msg_jobs WHERE event_id NOT NULL", "0");
   expect(db, "SELECT value FROM msg_doctor WHERE item = 'unserved subscription'", "audit");
 }

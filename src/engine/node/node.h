@@ -22,6 +22,7 @@ typedef struct msg_running_job {
   bool settled;
   enum msg_settle_verb verb;
   bool needs_room; /* A send of the handler met a full topic whose on_full is 'wait'. */
+  char *rejection; /* The worker frees this reason, for which the handler has rejected its call. */
 } msg_running_job;
 
 /* With this, another thread ends a connection's wait early. The global lock guards both members. */

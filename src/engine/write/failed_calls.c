@@ -1,5 +1,7 @@
 #include "engine/write/failed_calls.h"
 
+#include "base/mem.h"
+#include "base/str.h"
 #include "engine/dispatch/handoff.h"
 #include "engine/write/route.h"
 #include "model/rpc.h"
@@ -41,8 +43,19 @@ int msg_failed_calls_find(msg_use *u, msg_call *call, msg_settle_item *items, si
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
 }
 
+/* An error promises the caller that the handler's writes were undone. The handler therefore fails
+ * here, and its worker ends the call after the rollback. */
+static int fail_handler(msg_running_job *running, const char *reason, msg_err *err) {
+  msg_free(running->rejection);
+  running->rejection = msg_strdup(reason ? reason : MSG_RPC_REJECTED);
+  return running->rejection ? msg_err_set(err, MSG_REMOTE, "the handler has rejected its call")
+                            : msg_err_nomem(err);
+}
+
 int msg_failed_call_end(msg_use *u, msg_call *call, const msg_settle *how, msg_settle_item *item,
                         msg_message *request, msg_err *err) {
+  if (call->running && msg_oid_cmp(&call->running->id, &item->id) == 0)
+    return fail_handler(call->running, how->reason, err);
   const msg_value error = msg_value_text(how->reason);
   const msg_settle ack = {.verb = MSG_SETTLE_ACK, .allow_lapsed = how->allow_lapsed};
   msg_settle_item claim = {.id = item->id, .token = item->token, .result = &error};

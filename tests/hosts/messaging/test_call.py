@@ -1,6 +1,8 @@
 """A call ends with its answer, with the handler's error or with NO_ANSWER, and leaves nothing behind."""
 
+import contextlib
 import json
+import sqlite3
 import threading
 
 import support
@@ -50,6 +52,23 @@ class Calling(CallCase):
         self.assertFails("msg: REMOTE: the handler of 't' failed: CHECK constraint", support.woken, self.call, "bad")
         self.assertEqual((served.result(), self.caller.rows("SELECT * FROM done")), (0, []))
         self.assert_nothing_stays()
+
+    def test_a_handler_that_rejects_its_call_is_undone(self):
+        def reject_quietly(id):
+            with contextlib.suppress(sqlite3.Error):
+                self.responder.rows("SELECT msg_reject(?, 'sold out')", id)
+
+        self.responder.con.create_function("reject_quietly", 1, reject_quietly)
+        for rejection in (
+            "SELECT msg_reject(:id, 'sold out')",
+            "SELECT msg_retry(:id, 'sold out')",
+            "INSERT INTO msg_acks(id, action, error) VALUES (:id, 'reject', 'sold out')",
+            "SELECT reject_quietly(:id)",
+        ):
+            ids = self.send(1)
+            self.assertEqual(self.serve(f"{RECORD}; SELECT msg_enqueue('other', 1); {rejection}").result(), 0)
+            self.assertEqual((self.errors(ids), self.caller.rows("SELECT * FROM done")), (["sold out"], []))
+            self.assert_nothing_stays()
 
     def test_an_error_has_only_the_code_of_the_call(self):
         served = self.serve("SELECT msg_send('no*', 1)")
