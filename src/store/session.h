@@ -27,7 +27,7 @@ struct msg_session_ops {
    *  must not be NULL. Only with MSG_CAP_SERVER. */
   int (*copy_events)(msg_session *, int64_t *due_ms, msg_err *);
   /** All or nothing, atomic, in order; durable on return (within a host transaction: with it).
-   *  n > 0. A broadcast that is added also gives each matching subscription a job (subscriptions.h).
+   *  n > 0. An added broadcast also gives each matching subscription a job (subscriptions.h).
    *  Errors: MSG_EXISTS a given id is taken (text names it). */
   int (*put)(msg_session *, const msg_actor *, msg_put *items, size_t n, msg_err *);
   /** Set `existed`, `id` and `claimed` as `put` would, but add nothing. The message has a key and

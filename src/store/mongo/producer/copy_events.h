@@ -18,7 +18,7 @@ static inline size_t msg_mongo_insert_bytes(const msg_message *m) {
   return msg_message_bytes(m) + 1024;
 }
 
-/** Tells whether a transaction has failed for what it contained, and has certainly not committed. */
+/** Tells whether a transaction has failed for its contents, and has certainly not committed. */
 static inline bool msg_mongo_is_refusal(int rc) {
   return rc == MSG_AUTH || rc == MSG_BACKEND || rc == MSG_EXISTS || rc == MSG_INVALID ||
          rc == MSG_TOOBIG || rc == MSG_UNSUPPORTED;
