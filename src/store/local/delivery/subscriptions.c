@@ -8,10 +8,9 @@ static int read_checksum(msg_local_session *s, int64_t *checksum, msg_err *err) 
                             " WHERE queue = ?1 AND kind = '" MSG_SUBSCRIPTION_KIND "'";
   sqlite3_stmt *stmt = NULL;
   bool exists = false;
-  int rc = msg_local_has_table(s, "msg_store_record", &exists, err);
   /* Only a statement makes SQLite notice a table that another connection has created. */
-  if (rc == MSG_OK && !exists &&
-      (rc = msg_local_has_row(s, "SELECT 1 FROM @.msg_store WHERE 0", &exists, err)) == MSG_OK)
+  int rc = msg_local_has_row(s, "SELECT 1 FROM @.msg_store WHERE 0", &exists, err);
+  if (rc == MSG_OK)
     rc = msg_local_has_table(s, "msg_store_record", &exists, err);
   if (rc != MSG_OK || !exists)
     return rc;
