@@ -66,7 +66,8 @@ class Crashes(OutboxCase):
         steps = {"buffered": False, "check": False, "record": False,
                  "update": True, "insert": True, "commitTransaction": True, "delivered": True}
         for layout in LAYOUTS:
-            options = {"layout": layout, "queue": layout, "indexes": "lean"}
+            # Dropping the lane of a killed worker updates the collection of the receipts too.
+            options = {"layout": layout, "queue": layout, "indexes": "lean", "dm_cleanup_orphans_on_startup": False}
             other = self.elsewhere(**options)
             for step, commits in steps.items():
                 with self.subTest(layout=layout, step=step):
