@@ -32,6 +32,13 @@ class ReleasedData(support.Case):
             values += [job["value"] for job in jobs]
         return values
 
+    def claim_all(self, db, topic, awaited):
+        """Claims what is ready, and waits for `awaited` jobs in all, because another node's sweep may be under way."""
+        claimed = []
+        while jobs := db.claims(topic, wait_ms=support.PATIENCE_S * 1000 if len(claimed) < awaited else 0):
+            claimed += jobs
+        return claimed
+
     def open_release(self, release):
         """Restores the data, checks that every message reads as it did, and returns the two nodes."""
         self.release = release
@@ -179,7 +186,7 @@ class ReleasedData(support.Case):
         self.assertEqual(shop.column("SELECT value FROM msg_jobs WHERE topic = 'relayed'"), ["delayed"])
 
         support.clock.advance(support.HOUR_MS)  # This ends the backoff of the retry.
-        attempts = {job["value"]: job["attempts"] for job in worker.claims("settled")}
+        attempts = {job["value"]: job["attempts"] for job in self.claim_all(worker, "settled", 2)}
         self.assertEqual(attempts, {"retry": 2, "snooze": 1})
         self.assertEqual(
             shop.rows("SELECT value, state, reason FROM msg_jobs WHERE topic = 'settled' ORDER BY value"),
@@ -294,7 +301,7 @@ class ReleasedData(support.Case):
 
         support.clock.advance(support.HOUR_MS)  # This ends the backoff of the retry.
         ready = ["child", "clean-up", "original", "replacement", "retry", "successor"]
-        self.assertEqual(sorted(job["value"] for job in worker.claims(topic)), ready)
+        self.assertEqual(sorted(job["value"] for job in self.claim_all(worker, topic, len(ready))), ready)
         waiting = ["after the child", "after the family"]
         self.assert_states(shop, topic, claimed=ready, blocked=waiting, dead=["dies", "reject"])
         self.assertEqual(worker.one("SELECT msg_ack(id, token) FROM msg_jobs WHERE part_of = 'family'"), 1)
