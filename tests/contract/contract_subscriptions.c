@@ -1,4 +1,6 @@
 /* contract_subscriptions.c - the jobs that `put` and `copy_events` make for subscriptions. */
+#include <string.h>
+
 #include "contract/contract.h"
 #include "model/subscription.h"
 
@@ -121,12 +123,34 @@ static void events_without_jobs_are_copied_once(void **state) {
   assert_jobs(k, "a b c", "a c");
 }
 
+/* On MongoDB, the publisher then copies the event to each subscription separately. */
+static void the_jobs_of_an_event_may_exceed_a_transaction(void **state) {
+  enum { SIZE = 9 << 20 };
+  contract *k = *state;
+  subscribe_two(k);
+  char *text = calloc(SIZE + 1, 1);
+  assert_non_null(text);
+  memset(text, 'x', SIZE);
+  k->settings.write_timeout_ms = 60000;
+  msg_session *patient = contract_session(k, "msg");
+  contract_put(k, patient, &(contract_spec){.topic = "order.placed", .text = text});
+  free(text);
+  msg_list jobs = MSG_LIST_INIT;
+  contract_claim(k, patient, "w", "billing", 9, HOUR_MS, &jobs);
+  contract_claim(k, patient, "w", "shipping", 9, HOUR_MS, &jobs);
+  assert_int_equal(jobs.n, 2);
+  assert_string_not_equal(jobs.at[0].topic, jobs.at[1].topic);
+  assert_int_equal(jobs.at[1].value.n, SIZE);
+  msg_list_clear(&jobs);
+}
+
 static const struct CMUnitTest tests[] = {
     cmocka_unit_test(each_name_gets_one_job_for_a_matching_event),
     cmocka_unit_test(a_job_names_its_event_and_outlasts_it),
     cmocka_unit_test(only_a_broadcast_that_is_added_makes_jobs),
     cmocka_unit_test(a_lifetime_counts_from_the_delivery_time),
     cmocka_unit_test(events_without_jobs_are_copied_once),
+    cmocka_unit_test(the_jobs_of_an_event_may_exceed_a_transaction),
 };
 const contract_group contract_subscriptions = {"subscriptions", tests,
                                                sizeof tests / sizeof *tests};

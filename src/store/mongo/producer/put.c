@@ -263,9 +263,11 @@ int msg_mongo_put_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   if (rc != MSG_OK || (rc = msg_mongo_keys_confirm(t, p->items, p->n, err)) != MSG_OK)
     goto done;
   rc = msg_mongo_replaced_delete(t, &replaced, err);
-  for (msg_put *item = p->items; item < p->items + p->n; item++)
+  for (size_t i = 0; i < p->n; i++) {
+    msg_put *item = &p->items[i];
     if (item->repeated || msg_oid_cmp(&item->id, &item->message->id) != 0)
       item->existed = true;
+  }
 done:
   msg_mongo_replaced_clear(&replaced);
   return rc;
