@@ -34,10 +34,20 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
--- A moved event makes no jobs. On MongoDB, this claim first makes those that the events of other clients still lack.
+-- A moved event makes no jobs. On MongoDB, claims first make those that the events of other clients still lack.
+-- The script claims until a claim adds no job. If that takes more than 30 claims, the events stay and count as left.
 DROP TABLE IF EXISTS temp.migrate_subscribed;
-CREATE TEMP TABLE migrate_subscribed AS SELECT 1 FROM msg_subscriptions LIMIT 1;
-SELECT 1 FROM migrate_subscribed WHERE msg_claim('migrate.probe', 1, 1000, 2000) NOT NULL;
+CREATE TEMP TABLE migrate_subscribed AS SELECT DISTINCT name FROM msg_subscriptions WHERE (SELECT same FROM migrate_same) = 0;
+DROP TABLE IF EXISTS temp.migrate_copying;
+CREATE TEMP TABLE migrate_copying AS
+  WITH RECURSIVE progress(claims, jobs, jobs_before) AS (
+    SELECT 0, (SELECT total(depth + dead) FROM msg_topics WHERE topic IN migrate_subscribed), -1
+    WHERE EXISTS (SELECT 1 FROM migrate_subscribed)
+    UNION ALL
+    -- The mention of `claims` makes SQLite count again for each row.
+    SELECT claims + 1, (SELECT total(depth + dead) FROM msg_topics WHERE topic IN migrate_subscribed AND claims NOT NULL), jobs
+    FROM progress WHERE CASE WHEN jobs <> jobs_before AND claims < 30 THEN msg_claim('migrate.probe', 1, 1000, 2000) IS NULL END)
+  SELECT jobs <> jobs_before AS unfinished FROM progress ORDER BY claims DESC LIMIT 1;
 
 DROP TABLE IF EXISTS temp.migrate_with_steps;
 CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
@@ -57,6 +67,7 @@ CREATE TEMP TABLE migrate_row AS
      WHERE node = 'old' AND state IN ('ready', 'delayed', 'blocked', 'dead') AND (SELECT same FROM migrate_same) = 0
        AND id NOT IN (SELECT id FROM main.migrate_copied)
        AND id NOT IN (SELECT id FROM migrate_kept)
+       AND (exclusive OR NOT EXISTS (SELECT 1 FROM migrate_copying WHERE unfinished))
        AND ("group" IS NULL OR reason IS 'migrate: in transit'
             OR (topic, "group") NOT IN (SELECT topic, "group" FROM migrate_kept WHERE "group" NOT NULL))
      ORDER BY timestamp, seq LIMIT 20000);

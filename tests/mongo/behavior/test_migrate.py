@@ -41,13 +41,29 @@ class MongodbToLocal(move.Moves, Base):
         super().setUp()
         self.old, self.new = self.database_side(), self.file_side()
 
-    def test_a_java_event_that_no_worker_has_copied_gets_its_job(self):
+    def slow_backlog_of_java_events(self):
+        """Stores events for three copying transactions, of which the first two outlast one claim of the script."""
         self.side("old", "shop").rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
-        event = java_message("order.placed", ttl_ms=600000)
-        self.insert(event)
+        events = [java_message("order.placed", ttl_ms=600000) for _ in range(2001)]
+        self.insert(*events)
+        self.fail_point({"times": 2}, failCommands=["commitTransaction"], blockConnection=True, blockTimeMS=1100)
+        return [event["_id"]["$oid"] for event in events]
+
+    def assert_one_job_for_each(self, events):
+        self.assertCountEqual(self.side("new", "till").column("SELECT event_id FROM msg_jobs"), events)
+
+    def test_java_events_that_no_worker_has_copied_get_their_jobs(self):
+        events = self.slow_backlog_of_java_events()
         self.assertEqual(self.mover().big_bang()["left"], 0)
-        jobs = self.side("new", "till").column("SELECT event_id FROM msg_claim('billing', 9)")
-        self.assertEqual(jobs, [event["_id"]["$oid"]])
+        self.assert_one_job_for_each(events)
+
+    def test_events_stay_until_all_their_jobs_are_made(self):
+        events = self.slow_backlog_of_java_events()
+        with open(move.BIG_BANG, encoding="utf-8") as script:
+            with_one_claim = script.read().replace("claims < 30", "claims < 1")
+        self.assertEqual(self.mover().run(with_one_claim)[-1]["left"], len(events))
+        self.assertEqual(self.mover().big_bang()["left"], 0)
+        self.assert_one_job_for_each(events)
 
 
 class StandardToMulti(move.Moves, Base):
