@@ -207,7 +207,10 @@ int main(void) {
   };
   use_mongodb();
   int failed = cmocka_run_group_tests(exits, NULL, NULL);
-  failed += cmocka_run_group_tests_name("mongodb", tests, open_nodes, close_nodes);
   (void)snprintf(uri, sizeof uri, "local");
-  return failed + cmocka_run_group_tests_name("local", tests, open_nodes, close_nodes);
+  failed += cmocka_run_group_tests_name("local", tests, open_nodes, close_nodes);
+  /* MongoDB comes last, so that the process exits before its unused pools begin to close. During
+   * that close, ThreadSanitizer would report the threads that libmongoc has not yet joined. */
+  use_mongodb();
+  return failed + cmocka_run_group_tests_name("mongodb", tests, open_nodes, close_nodes);
 }
