@@ -50,7 +50,8 @@ class MongodbToLocal(move.Moves, Base):
         return [event["_id"]["$oid"] for event in events]
 
     def assert_one_job_for_each(self, events):
-        self.assertCountEqual(self.side("new", "till").column("SELECT event_id FROM msg_jobs"), events)
+        claimed = self.side("new", "till").column("SELECT event_id FROM msg_claim('billing', ?)", len(events) + 1)
+        self.assertCountEqual(claimed, events)
 
     def test_java_events_that_no_worker_has_copied_get_their_jobs(self):
         events = self.slow_backlog_of_java_events()
