@@ -41,13 +41,16 @@ static int field_count(const msg_receive_form *f) {
   return f->claims ? ALL_FIELDS : ALL_FIELDS - CLAIM_FIELDS;
 }
 
-/* Tells whether a column shows a field of the message. Those of a claim's event come last. */
+/* These hidden columns of a claim follow its arguments. */
+enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT };
+
+/* Tells whether a column shows a field of the message. */
 static bool field_at(const msg_receive_form *f, int column, enum msg_field *out) {
   const int past_arguments = column - field_count(f) - f->arg_count;
   if (column >= 0 && column < field_count(f))
     *out = FIELDS[column];
-  else if (f->claims && past_arguments >= 0)
-    *out = past_arguments == 0 ? MSG_FIELD_EVENT_ID : MSG_FIELD_EVENT_TOPIC;
+  else if (f->claims && (past_arguments == EVENT_ID || past_arguments == EVENT_TOPIC))
+    *out = past_arguments == EVENT_ID ? MSG_FIELD_EVENT_ID : MSG_FIELD_EVENT_TOPIC;
   else
     return false;
   return true;
@@ -65,7 +68,8 @@ static char *declaration(const msg_receive_form *f) {
   for (int i = 0; i < f->arg_count; i++)
     msg_str_appendf(&sql, "%s%s%s HIDDEN", i ? ", " : "", f->args[i],
                     i == MSG_RECEIVE_WAS_LOST ? " INTEGER" : "");
-  msg_str_append(&sql, f->claims ? ", event_id TEXT HIDDEN, event_topic TEXT HIDDEN)"
+  msg_str_append(&sql, f->claims ? ", event_id TEXT HIDDEN, event_topic TEXT HIDDEN,"
+                                   " call_timeout_ms INTEGER HIDDEN)"
                                  : ", call_error TEXT HIDDEN)");
   return msg_str_take(&sql);
 }
@@ -146,7 +150,9 @@ static bool is_brief(const sqlite3_index_info *info, const msg_receive_form *for
     default: break;
     }
   }
-  return form->claims;
+  /* The map tells whether a job is a call. */
+  return form->claims &&
+         !(info->colUsed & UINT64_C(1) << (ALL_FIELDS + form->arg_count + CALL_TIMEOUT));
 }
 
 /* Passes a claim's terms on the message's columns to xFilter. Clears *all if any term is left. */
@@ -401,6 +407,12 @@ static int receive_eof(sqlite3_vtab_cursor *cursor) {
   return !c->run || c->at >= c->run->rows.n;
 }
 
+static void result_call_timeout(sqlite3_context *ctx, const msg_message *job) {
+  if (msg_rpc_is_call(job))
+    sqlite3_result_int64(ctx,
+                         job->delete_at_ms > job->since_ms ? job->delete_at_ms - job->since_ms : 0);
+}
+
 static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int column) {
   const receive_cursor *c = (const receive_cursor *)cursor;
   const msg_receive_table *t = (const msg_receive_table *)cursor->pVtab;
@@ -412,6 +424,8 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
     sqlite3_result_int(ctx, c->run->rows.at[c->at].was_lost);
   else if (arg == t->form->arg_count)
     sqlite3_result_text(ctx, msg_rpc_error(&c->run->rows.at[c->at]), -1, SQLITE_TRANSIENT);
+  else if (arg == t->form->arg_count + CALL_TIMEOUT)
+    result_call_timeout(ctx, &c->run->rows.at[c->at]);
   else if (c->run->args[arg])
     sqlite3_result_value(ctx, c->run->args[arg]);
   return SQLITE_OK;

@@ -222,6 +222,8 @@ int msg_admission_wait(const msg_admission *a, msg_session *session, int64_t wai
   else if (blocks_consumers(a->call, session))
     advice = "waiting in this transaction or statement would block the consumers, so end it and "
              "send again; SELECT msg_enqueue(...) and msg_send(...) can wait";
+  else if (msg_rpc_is_call(a->puts->message) && a->call->buffered)
+    advice = "waiting would delay the other calls of this transaction, so call again later";
   else if (left_ms <= 0)
     advice = "it did not drain within wait_ms, so check its consumers";
   else if (msg_rpc_is_call(a->puts->message) && waited_ms >= a->puts->message->ttl_ms)

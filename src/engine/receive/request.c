@@ -131,6 +131,11 @@ int msg_node_request(msg_node *node, msg_call *call, msg_message *request, int64
   quest q = {.wanted = answers, .enough = answers, .before = out->n, .out = out};
   if (answers == 0)
     return msg_err_set(err, MSG_INVALID, "request: 0 answers wanted: give 1 or more");
+  if (call->blind && call->running)
+    return msg_err_set(err, MSG_MISUSE,
+                       "request on '%s': a handler holds the file's write lock, so it cannot wait "
+                       "for an answer: enqueue a job instead, or handle this topic in your program",
+                       msg_show(request->topic).s);
   if (call->blind)
     return msg_wait_blind("request", request->topic, err);
   int rc = msg_use_begin(&u, node, err);

@@ -95,6 +95,13 @@ class Calling(CallCase):
         self.send(1)
         self.assertFails("msg: FULL", support.woken, self.call, 2, 1000)
 
+    def test_a_call_in_a_transaction_does_not_wait_for_room(self):
+        self.caller.rows("INSERT INTO msg_policies(topic, high_water, on_full, wait_ms) VALUES ('t', 2, 'wait', '1h')")
+        self.send(1, 2)
+        self.caller.rows("BEGIN")
+        self.assertFails("msg: FULL", lambda: Background(self.send, 3).result())
+        self.caller.rows("ROLLBACK")
+
     def test_a_handler_that_meets_a_full_topic_fails_its_call(self):
         self.caller.rows("INSERT INTO msg_policies(topic, high_water, on_full) VALUES ('full', 1, 'wait')")
         self.responder.enqueue("full")
@@ -171,6 +178,14 @@ class Answering(CallCase):
         self.send(1)
         self.serve("SELECT until - since >= ttl_ms FROM msg_jobs WHERE id = :id").result()
         self.assertEqual(self.caller.values("t"), [1])
+
+    def test_a_claim_tells_how_long_the_caller_still_waits(self):
+        self.send(1)
+        self.caller.enqueue("t", 2, ttl_ms="1h", map={"_call": True})
+        clock.advance(HOUR_MS // 2)
+        left = dict(self.responder.rows("SELECT value, call_timeout_ms FROM msg_claim('t', 2)"))
+        self.assertTrue(HOUR_MS // 4 < left.pop(1) <= HOUR_MS // 2 + 1000)
+        self.assertEqual(left, {2: None})
 
     def test_a_call_that_expires_in_a_batch_does_not_start(self):
         self.responder.con.create_function("slow", 0, lambda: clock.advance(120000))
@@ -269,6 +284,11 @@ class LockedFile(CallCase):
             error = self.assertFails("msg: NO_ANSWER", support.woken, db.one, "SELECT msg_call('t', 1, 1000)")
             self.assertIn("the file stayed locked", error)
         finish.set()
+        served.result()
+
+    def test_a_handler_is_told_that_it_cannot_call(self):
+        served = self.serve("SELECT msg_call('other', 1, '1h')")
+        self.assertFails("a handler holds the file's write lock", self.call)
         served.result()
 
     def test_an_answer_is_returned_although_the_file_stays_locked(self):
