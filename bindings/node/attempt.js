@@ -2,10 +2,11 @@
 "use strict";
 const { inspect } = require("node:util");
 const { isAsyncFunction, isNativeError } = require("node:util/types");
-const { evaluate, inTransaction, query } = require("./connection.js");
+const { atomically, evaluate, inTransaction, query } = require("./connection.js");
 const { bind, convertOption } = require("./convert.js");
 const { fileCodeOf } = require("./drivers/index.js");
 const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Reject, Snooze } = require("./handler.js");
+const { events, parseLike, withHidden } = require("./received.js");
 const { completeStatement } = require("./statement.js");
 const { completing } = require("./status.js");
 const { Steps } = require("./steps.js");
@@ -68,20 +69,6 @@ function withCauses(error) {
 }
 
 /**
- * Reads a message's map. Any program may have written it, so anything but a JSON object counts as empty.
- * @param {any} text
- * @returns {Record<string, unknown>}
- */
-function parseMap(text) {
-  try {
-    const map = JSON.parse(text);
-    return map !== null && typeof map === "object" && !Array.isArray(map) ? map : {};
-  } catch {
-    return {};
-  }
-}
-
-/**
  * @typedef {object} Context What the attempts of a worker share.
  * @property {Connection} db
  * @property {import("./access.js").Access} access
@@ -89,7 +76,7 @@ function parseMap(text) {
  * @property {() => boolean} isStopping
  * @property {() => Promise<void>} pause Gives the event loop and other writers their turn.
  */
-/** @typedef {{handler: import("./index.js").Handler, timeoutMs?: number}} Work */
+/** @typedef {{handler: import("./index.js").Handler, timeoutMs?: number, answers?: boolean}} Work */
 
 class Attempt {
   /** @type {"claimed" | "running" | "acknowledged" | "failed"} */
@@ -116,6 +103,8 @@ class Attempt {
   #steps;
   #hasProgress = false;
   #claimedAt = nowMs();
+  /** The job is a call whose caller stops waiting at this time. */
+  #expiresAt;
   #context;
   #work;
   /** @type {any} The handler, then a promise or a function that it returned, then the result. */
@@ -137,24 +126,46 @@ class Attempt {
    * @param {Context} context
    * @param {Work} work
    * @param {any} row A row of msg_claim.
+   * @param {number} ageMs How long ago it was claimed.
    */
-  constructor(context, work, { was_lost: wasLost, map, ...row }) {
+  constructor(context, work, row, ageMs) {
+    const { id, token, topic, value, sender, attempts, key, group, msg, timestamp } = row;
     this.#context = context;
     this.#work = work;
     this.#next = work.handler;
-    this.wasLost = Boolean(wasLost);
-    this.job = {
-      ...row,
-      map: parseMap(map),
-      json: () => JSON.parse(row.value),
+    this.wasLost = Boolean(row.was_lost);
+    this.#expiresAt = this.#claimedAt - ageMs + (row.call_timeout_ms ?? Infinity);
+    this.job = /** @type {Job} */ ({
+      id,
+      token,
+      topic,
+      value,
+      sender,
+      attempts,
+      key,
+      group,
+      map: parseLike(row.map, {}),
+      json: () => JSON.parse(value),
       step: (name, action, ...parameters) => this.#useSteps().run(name, action, parameters),
       sleep: (name, until) => this.#useSteps().sleep(name, until),
       wait: (name, timeoutMs) => this.#useSteps().wait(name, timeoutMs),
       progress: (value) => this.#reportProgress(value),
       completeStatement: (result) => this.#completeStatement(result),
-    };
+    });
     Object.defineProperty(this.job, "stopping", { get: context.isStopping, enumerable: true });
     Object.defineProperty(this.job, "signal", { get: () => this.#signal(), enumerable: true });
+    withHidden(this.job, { msg, additional: parseLike(row.additional, []), timestamp });
+    if (row.event_id !== null) events.set(this.job, { id: row.event_id, topic: row.event_topic });
+  }
+
+  /** Tells whether the job is a call that has not started and that nobody waits for any more. */
+  get isExpired() {
+    return this.state === "claimed" && this.#expiresAt < Infinity && nowMs() >= this.#expiresAt;
+  }
+
+  /** Tells whether the result is an answer, which has to commit with the acknowledgement. */
+  get answers() {
+    return this.#work.answers === true;
   }
 
   /** Tells whether the next part of the handler has to run outside of a transaction. */
@@ -221,6 +232,16 @@ class Attempt {
         VALUES (?, ?, 1, ${placeholder})`;
       query(db, sql, id, token, result);
     };
+    if (this.answers) {
+      const answer = bind(this.#next ?? null, "the responder's answer");
+      // An exit acknowledges outside of a transaction.
+      atomically(db, () => {
+        query(db, `SELECT msg_reply(?, ${answer[0]})`, id, answer[1]);
+        insert(answer);
+      });
+      this.state = "acknowledged";
+      return;
+    }
     try {
       insert(bind(this.#next ?? null));
     } catch (error) {
@@ -420,6 +441,12 @@ class Attempt {
 
   /** @param {unknown} result */
   #completeStatement(result) {
+    if (this.answers) {
+      throw new Error(
+        `The responder of '${this.job.topic}' cannot use job.completeStatement(), which sends no answer. ` +
+          "Write in a commit callback, and return the answer from it.",
+      );
+    }
     if (this.state !== "running" || this.isFinished) {
       throw new Error(`job.completeStatement() came after the end of job ${this.job.id}'s handler. Await it.`);
     }

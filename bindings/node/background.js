@@ -5,7 +5,9 @@ const threads = require("node:worker_threads");
 const { evaluate, filesOf, query, storeOf, targets } = require("./connection.js");
 const { sourceOf } = require("./drivers/index.js");
 /** @typedef {import("./index.js").Connection} Connection */
-/** @typedef {{resolve: (rows: any[]) => void, reject: (error: unknown) => void, yields?: boolean}} Call */
+/** @typedef {(rows: any[], ageMs: number) => void} OnRows The rows have waited this long for the event loop. */
+/** @typedef {{resolve: OnRows, reject: (error: unknown) => void, yields?: boolean}} Call */
+/** @typedef {{message: string, fields: object}} Failure An error on its way from a thread. */
 /** @typedef {{sql: string, parameters: unknown[]}} Statement */
 /**
  * @typedef {object} Acknowledgement One transaction of a worker, which fails unless it acknowledges all its jobs.
@@ -14,7 +16,22 @@ const { sourceOf } = require("./drivers/index.js");
  * @property {Statement} [claim] Its rows are the reply.
  * @property {number} [busyMs] The worker has had a backlog for this long.
  */
-/** @typedef {(Statement & {yields?: true}) | Acknowledgement} Message The next call ends a wait that yields. */
+/**
+ * @typedef {object} Calls One transaction that sends remote calls. Each gets a row, with an `id` or an `error` if any.
+ * @property {Array<{topic: string, payload: [string, unknown], options: string, endsAt: number}>} calls
+ * @property {Int32Array} states Each call is UNSENT until the thread has TAKEN it or its caller has LEFT.
+ * @property {boolean} isLocal
+ */
+/** @typedef {(Statement & {yields?: true}) | Acknowledgement | Calls} Message The next call ends a wait that yields. */
+/**
+ * @typedef {object} Description What a second connection needs to reach a queue.
+ * @property {Record<string, string | undefined>} files
+ * @property {string[]} pragmas
+ * @property {boolean} [skipsSync] Nothing that it commits has to outlast a power failure.
+ * @property {string | null} [target]
+ * @property {Record<string, unknown>} settings
+ * @property {{id?: number, isLocal: boolean, refusal?: string}} store
+ */
 
 const POOL_LINGER_MS = 250;
 const EXIT_POLL_MS = 20;
@@ -22,6 +39,7 @@ const EXIT_LIMIT_MS = 60_000;
 // These are the indexes of the numbers that a thread shares, and the values of its phase.
 const [REPLIES, SERIAL, PHASE] = [0, 1, 2];
 const [IDLE, BUSY, EXITING] = [0, 1, 2];
+const [UNSENT, TAKEN, LEFT] = [0, 1, 2];
 
 /** @type {Set<Background>} */
 const live = new Set();
@@ -31,12 +49,24 @@ function finishBackgroundCalls() {
   live.forEach((background) => background.finishCall());
 }
 
+/** @param {Failure} failure */
+function errorOf({ message, fields }) {
+  return Object.assign(new Error(message), fields);
+}
+
+/** @param {Connection} db */
+function settingsOf(db) {
+  const rows = query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'");
+  return Object.fromEntries(rows.map((row) => [row.name, row.value]));
+}
+
 /**
- * Returns what a second connection needs to reach the same queue as `db`.
+ * Describes a second connection with the same files and settings as `db`.
  * @param {Connection} db
+ * @returns {Description}
  */
 function describe(db) {
-  const settings = query(db, "SELECT name, value FROM msg_settings WHERE name <> 'journal_mode'");
+  const settings = settingsOf(db);
   const files = filesOf(db);
   const shared = files.filter(({ filename }) => filename);
   const pragmas = ["fullfsync", "checkpoint_fullfsync"];
@@ -45,7 +75,7 @@ function describe(db) {
     files: Object.fromEntries(shared.map(({ name, filename }) => [name, filename])),
     pragmas: pragmas.map((name) => `${name} = ${Object.values(query(db, `PRAGMA ${name}`)[0])[0]}`),
     target: targets.get(db),
-    settings: Object.fromEntries(settings.map((row) => [row.name, row.value])),
+    settings,
     store: storeOf(db, files),
   };
 }
@@ -65,12 +95,14 @@ class Background {
   /** @type {Promise<unknown>} */
   #exited;
   #isClosed = false;
+  /** @type {boolean | undefined} */
+  #keepsAlive;
   /** @type {unknown} */
   #failure;
 
   /**
    * @param {Connection} db
-   * @param {ReturnType<typeof describe>} description
+   * @param {Description} description
    */
   constructor(db, description = describe(db)) {
     const { port1, port2: port } = new threads.MessageChannel();
@@ -102,13 +134,13 @@ class Background {
 
   /**
    * @param {Message} message
-   * @param {(rows: any[]) => void} [onRows] Unlike the promise, this gets the reply even as the process exits.
+   * @param {OnRows} [onRows] Unlike the promise, this gets the reply even as the process exits.
    * @returns {Promise<any[]>}
    */
   call(message, onRows) {
     return new Promise((resolve, reject) => {
       const yields = "yields" in message;
-      this.#start(message, { resolve: (rows) => void (onRows?.(rows), resolve(rows)), reject, yields });
+      this.#start(message, { resolve: (rows, ageMs) => void (onRows?.(rows, ageMs), resolve(rows)), reject, yields });
     });
   }
 
@@ -143,13 +175,40 @@ class Background {
   finishCall() {
     const endsAt = performance.now() + EXIT_LIMIT_MS; // A thread that has crashed stays in its call.
     while (performance.now() < endsAt && Atomics.compareExchange(this.#shared, PHASE, IDLE, EXITING) === BUSY) {
-      this.#wake();
+      this.wake();
       Atomics.wait(this.#shared, PHASE, BUSY, EXIT_POLL_MS);
     }
     this.#receivePending();
   }
 
-  #wake() {
+  /**
+   * Ends the waits of all calls, and blocks until they have replied.
+   * @param {number} limitMs
+   */
+  endWaits(limitMs) {
+    for (const endsAt = performance.now() + limitMs; performance.now() < endsAt; ) {
+      const count = Atomics.load(this.#shared, REPLIES);
+      this.#receivePending();
+      if (this.#calls.length === 0) return;
+      this.wake();
+      Atomics.wait(this.#shared, REPLIES, count, EXIT_POLL_MS);
+    }
+  }
+
+  /** @param {boolean} keepsAlive From now on this, and not an open call, decides whether the process lives. */
+  keepAlive(keepsAlive) {
+    if (keepsAlive === this.#keepsAlive) return;
+    this.#keepsAlive = keepsAlive;
+    this.#updateRef();
+  }
+
+  #updateRef() {
+    if (this.#isClosed || (this.#keepsAlive ?? this.#calls.length > 0)) this.#thread.ref();
+    else this.#thread.unref();
+  }
+
+  /** Ends the thread's wait, or else its next one. */
+  wake() {
     const serial = Atomics.load(this.#shared, SERIAL);
     if (serial > 0) evaluate(this.#db, "msg_wake(?)", serial);
   }
@@ -171,19 +230,19 @@ class Background {
     this.#port.postMessage(message);
     const last = this.#calls.at(-1);
     this.#calls.push(call);
-    this.#thread.ref();
-    if (last?.yields) this.#wake();
+    this.#updateRef();
+    if (last?.yields) this.wake();
   }
 
-  /** @param {{rows: any[], error?: {message: string, fields: object}}} message */
-  #receive({ rows, error }) {
+  /** @param {{rows: any[], at: number, error?: Failure}} message */
+  #receive({ rows, at, error }) {
     const call = this.#calls.shift();
-    if (this.#calls.length === 0 && !this.#isClosed) this.#thread.unref();
-    if (error) return call?.reject(Object.assign(new Error(error.message), error.fields));
+    this.#updateRef();
+    if (error) return call?.reject(errorOf(error));
     for (const row of rows) {
       for (const name in row) if (row[name] instanceof Uint8Array) row[name] = Buffer.from(row[name]);
     }
-    return call?.resolve(rows);
+    return call?.resolve(rows, Math.max(0, Date.now() - at));
   }
 }
 
@@ -231,4 +290,18 @@ function pooled(maxThreads) {
   };
 }
 
-module.exports = { Background, finishBackgroundCalls, pooled, BUSY, IDLE, PHASE, REPLIES, SERIAL };
+module.exports = {
+  Background,
+  errorOf,
+  finishBackgroundCalls,
+  pooled,
+  settingsOf,
+  BUSY,
+  IDLE,
+  LEFT,
+  PHASE,
+  REPLIES,
+  SERIAL,
+  TAKEN,
+  UNSENT,
+};

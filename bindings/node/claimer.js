@@ -2,9 +2,10 @@
 "use strict";
 const { Attempt, nowMs } = require("./attempt.js");
 const { inTransaction, query } = require("./connection.js");
+const { COLUMNS } = require("./received.js");
 
 const BEGIN_TRIES = 4;
-const CLAIM = `SELECT id, token, topic, value, sender, attempts, "key", "group", map, was_lost
+const CLAIM = `SELECT ${COLUMNS}, token, attempts, "key", "group", was_lost, event_id, event_topic, call_timeout_ms
   FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1 AND release_on_hang = ?`;
 
 class Claimer {
@@ -113,15 +114,16 @@ class Claimer {
     return {
       sql: onlyTopics.length > 0 ? `${CLAIM} AND topic IN (${onlyTopics.map(() => "?")})` : CLAIM,
       parameters: [pattern, count, this.#context.leaseMs, waitMs, isolate, +isPrefetch, +hasTimeouts, ...onlyTopics],
-      add: (/** @type {any[]} */ rows) => this.#add(rows, count),
+      add: (/** @type {any[]} */ rows, ageMs = 0) => this.#add(rows, count, ageMs),
     };
   }
 
   /**
    * @param {any[]} rows
    * @param {number} count How many jobs the claim asked for.
+   * @param {number} ageMs How long ago that was.
    */
-  #add(rows, count) {
+  #add(rows, count, ageMs) {
     if (rows.length === 0) {
       this.#busySince = undefined;
       return 0;
@@ -130,7 +132,7 @@ class Claimer {
     // A claim that isolates a job has to give back the others, so the next one asks for few.
     this.#limit = Math.max(2 * rows.length, rows.length < count ? 0 : this.#limit);
     for (const row of rows) {
-      const attempt = new Attempt(this.#context, this.#plan.handlerOf(row.topic), row);
+      const attempt = new Attempt(this.#context, this.#plan.handlerOf(row.topic), row, ageMs);
       this.attempts.add(attempt);
       this.waiting.push(attempt);
     }

@@ -178,13 +178,13 @@ function filesOf(db) {
 /**
  * Identifies the connection's store, and says why no second connection can reach it, if none can.
  * @param {Connection} db
- * @returns {{id: number, isLocal: boolean, refusal?: string}}
+ * @returns {{id: number, isLocal: boolean, filename?: string, refusal?: string}}
  */
 function storeOf(db, files = filesOf(db)) {
   const [row] = query(db, "SELECT store_id, store FROM msg_cursors WHERE is_current");
   if (row.store === ":memory:") return { id: row.store_id, isLocal: true, refusal: "the database is in memory" };
   const local = files.find(({ file }) => file === row.store);
-  return { id: row.store_id, isLocal: local !== undefined, refusal: local?.refusal };
+  return { id: row.store_id, isLocal: local !== undefined, filename: local?.filename, refusal: local?.refusal };
 }
 
 module.exports = {

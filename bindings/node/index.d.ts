@@ -50,6 +50,14 @@ export interface Message {
   topic: string;
   value: Value;
   sender: string;
+  /** The send's `msg`. Java programs put their text here. */
+  msg: string | null;
+  /** The send's `map`, such as tracing headers. It is empty without one. */
+  map: Record<string, unknown>;
+  /** The send's `additional`. It is empty without one. */
+  additional: unknown[];
+  /** When the message was sent, in milliseconds since 1970. */
+  timestamp: number;
   /** Parses a value that was sent as an object, an array or JSON text. */
   json(): any;
 }
@@ -239,6 +247,55 @@ export interface Subscription extends Iterable<Message>, AsyncIterableIterator<M
 /** Receives the broadcasts that are sent to a topic or pattern from now on. */
 export function subscribe(db: Connection, pattern: string, options?: SubscribeOptions): Subscription;
 
+export interface ListenOptions {
+  /** Beyond this many unread messages, the listener drops its oldest. The default is 10,000. */
+  buffer?: number | undefined;
+  /** Closes the listener, which ends its loop. */
+  signal?: AbortSignal | undefined;
+}
+
+/** This is AsyncDisposable if the project's libraries declare that. */
+type Disposal = SymbolConstructor extends { readonly asyncDispose: infer Key extends symbol }
+  ? { [K in Key]: () => Promise<void> }
+  : {};
+
+/** Leaving a `for await` loop closes the listener. Only a pending read keeps the process alive. */
+export interface Listener extends AsyncIterable<Message>, Disposal {
+  /** Waits for a message. If the signal aborts, it rejects with its reason, and the next read gets that message. */
+  next(options?: { signal?: AbortSignal | undefined }): Promise<IteratorResult<Message, undefined>>;
+  /** Ends the loop, and drops the unread messages. */
+  close(): void;
+  /** How many messages were dropped because the buffer was full. */
+  readonly missed: number;
+}
+
+/**
+ * Resolves to a listener that gets every broadcast to a topic or pattern from then on. All listeners of a queue
+ * share one thread. It waits out a locked file or an outage.
+ */
+export function listen(db: Connection, pattern: string, options?: ListenOptions): Promise<Listener>;
+
+/**
+ * Calls the responder of a topic, outside of the open transaction, and resolves to its answer. It rejects with
+ * RemoteError, with the signal's reason, or with an error whose name is "TimeoutError" and whose code is "MSG_TIMEOUT".
+ */
+export function call(
+  db: Connection,
+  topic: string,
+  value: Payload,
+  timeoutMs: Duration,
+  options?: SendOptions & { signal?: AbortSignal | undefined },
+): Promise<Message>;
+
+/** The handler of a call has failed. */
+export class RemoteError extends Error {
+  constructor(topic: string, reason: string);
+  code: "MSG_REMOTE";
+  topic: string;
+  /** The handler's error, as text. */
+  reason: string;
+}
+
 /** The fields of msg_status. */
 export interface Status {
   id: string;
@@ -400,9 +457,52 @@ export function defineTask<Data = void, Result = unknown, Input = Stored<Data>>(
 /** Without a schema the handler gets the parsed JSON, so a type such as Date cannot be part of the payload. */
 type Stored<Data> = [Data] extends [Parsed<Data>] ? Data : Data & Parsed<Data>;
 
-/** Runs a handler for each job of a topic or pattern, or runs the jobs of some tasks. */
+/** A responder or a subscriber, which a worker runs as it does a task. */
+export interface Service<Received = Message> {
+  /** The topic of its jobs. */
+  readonly name: string;
+  /** The function that it was defined with, for your tests. */
+  handler(message: Received, job: Job): unknown;
+}
+
+/** With a schema, a message has that schema's output for its JSON value as `data`. */
+export type MessageWith<Data> = [Data] extends [never] ? Message : Message & { data: Data };
+
+export interface ServiceOptions<Data> {
+  /** A value that does not match is rejected before the handler runs. */
+  schema?: Schema<unknown, Data> | undefined;
+  /** This replaces the worker's timeout. */
+  timeoutMs?: Duration | undefined;
+}
+
+/**
+ * Defines the handler of the calls to a topic. What it returns, or what its commit callback returns, is the answer,
+ * which commits with its writes. If it throws, the caller gets a RemoteError.
+ */
+export function defineResponder<Data = never>(
+  topic: string,
+  ...definition:
+    | [handler: (request: Message, job: Job) => unknown]
+    | [options: ServiceOptions<Data>, handler: (request: MessageWith<Data>, job: Job) => unknown]
+): Service<MessageWith<Data>>;
+
+/**
+ * Defines a durable subscription, which a worker declares when it starts. Each event becomes a job on the topic
+ * `name`. The handler's message has the event's own id and topic.
+ */
+export function defineSubscriber<Data = never>(
+  pattern: string | readonly string[],
+  options: ServiceOptions<Data> & { name: string },
+  handler: (event: MessageWith<Data>, job: Job) => unknown,
+): Service<MessageWith<Data>>;
+
+/** Runs a handler for each job of a topic or pattern, or runs the jobs of some tasks, responders and subscribers. */
 export class Worker {
-  constructor(db: Connection, tasks: readonly Task<never, unknown>[], options?: Omit<WorkerOptions, "batch">);
+  constructor(
+    db: Connection,
+    tasks: readonly (Task<never, unknown> | Service<any>)[],
+    options?: Omit<WorkerOptions, "batch">,
+  );
   constructor(db: Connection, topic: string, handler: Handler, options?: WorkerOptions);
   /**
    * Works until stopped or idle, and resolves to the number of acknowledged jobs. It rejects if its

@@ -1,14 +1,16 @@
 // The public interface, which index.d.ts documents.
 "use strict";
 require("./library.js"); // This comes first, because it explains why a bundle cannot work.
+const { call, RemoteError } = require("./call.js");
 const { getLoadablePath, load } = require("./connection.js");
 const { lock, schedule, unlock, unschedule } = require("./coordination.js");
 const { Reject, Snooze } = require("./handler.js");
+const { listen } = require("./listener.js");
 const { answers, enqueue, enqueueMany, reply, request, send } = require("./messages.js");
 const { enqueueStatement, signalStatement } = require("./statement.js");
 const { cancel, JobCancelled, JobFailed, result, ResultTruncated, signal, status } = require("./status.js");
 const { subscribe } = require("./subscription.js");
-const { defineTask } = require("./task.js");
+const { defineResponder, defineSubscriber, defineTask } = require("./task.js");
 const { serve, work, Worker } = require("./worker.js");
 
 module.exports = {
@@ -40,4 +42,9 @@ module.exports = {
   JobCancelled,
   ResultTruncated,
   subscribe,
+  listen,
+  call,
+  RemoteError,
+  defineResponder,
+  defineSubscriber,
 };

@@ -9,7 +9,7 @@ const { Claimer } = require("./claimer.js");
 const { isFree, isOpen, isTemporary, query } = require("./connection.js");
 const { Snooze } = require("./handler.js");
 const { Settler } = require("./settler.js");
-const { keepResults } = require("./task.js");
+const { declareSubscriptions, keepResults } = require("./task.js");
 const { Transaction } = require("./transaction.js");
 /** @typedef {import("./attempt.js").Attempt} Attempt */
 /** @typedef {import("./index.js").Job} Job */
@@ -17,7 +17,8 @@ const { Transaction } = require("./transaction.js");
  * @typedef {object} Plan What a worker claims, and how it runs the jobs.
  * @property {string} pattern
  * @property {string[]} [onlyTopics] The pattern matches other topics besides these.
- * @property {string[]} taskNames
+ * @property {string[]} taskNames The topics that keep their history.
+ * @property {Array<{name: string, topic: string}>} [subscriptions]
  * @property {(topic: string) => import("./attempt.js").Work} handlerOf
  * @property {boolean} isAsync No handler starts in a transaction.
  * @property {boolean} hasTimeouts
@@ -44,6 +45,16 @@ process.prependListener("exit", (code) => {
   finishBackgroundCalls();
   runs.forEach((run) => run.settleAtExit(code));
 });
+
+/** @param {Attempt} attempt If its answer cannot be sent, the caller gets that error instead. */
+function acknowledgeAtExit(attempt) {
+  try {
+    attempt.acknowledge();
+  } catch (error) {
+    if (!attempt.answers || isTemporary(error)) throw error;
+    attempt.fail(error);
+  }
+}
 
 class Run {
   #db;
@@ -90,6 +101,7 @@ class Run {
     const checks = setInterval(() => this.#check(), Math.min(CHECK_MS, this.#leaseMs / 6));
     runs.add(this);
     try {
+      await declareSubscriptions(this.#access, this.#plan);
       await keepResults(this.#access, this.#plan);
       for (;;) {
         this.#startWaitingJobs();
@@ -218,7 +230,7 @@ class Run {
     try {
       if (attempts.length > 1 && (await this.#commit(attempts, attempts))) {
         // A job that has called a step stays, and runs again alone.
-        const unstarted = attempts.findIndex(({ state, usesSteps }) => state === "claimed" && !usesSteps);
+        const unstarted = attempts.findIndex((each) => each.state === "claimed" && !each.usesSteps && !each.isExpired);
         if (unstarted >= 0) waiting.push(...attempts.splice(unstarted));
       }
       for (const attempt of attempts) await this.#haltForFault(attempt);
@@ -244,7 +256,7 @@ class Run {
    * @param {Attempt[]} batch
    */
   async #execute(attempt, batch) {
-    while (attempt.state === "running" || (attempt.state === "claimed" && !this.#isStopping)) {
+    while (attempt.state === "running" || (attempt.state === "claimed" && !this.#isStopping && !attempt.isExpired)) {
       if (attempt.isAsync) {
         const startedAt = nowMs();
         await attempt.runAsync();
@@ -332,7 +344,7 @@ class Run {
     for (const attempt of this.#claimer.attempts) {
       try {
         if (attempt.isCompleting) attempt.endCompletion();
-        else if (attempt.isFinished && isFree(this.#db)) attempt.acknowledge();
+        else if (attempt.isFinished && isFree(this.#db)) acknowledgeAtExit(attempt);
         if (attempt.state === "running") attempt.fail(error);
         if (attempt.state !== "acknowledged") query(this.#db, ...attempt.ending);
       } catch (failure) {

@@ -17,12 +17,16 @@ function claimsOf(attempts) {
 }
 
 /**
- * Returns the statements that acknowledge these jobs, each with the count that it must give.
+ * Returns the statements that answer and acknowledge these jobs, each with the count that it must give.
  * @param {Finished[]} group
  */
 function acknowledgements(group) {
+  const replies = group.filter(({ attempt }) => attempt.answers).map(({ attempt, placeholder, result }) => {
+    const sql = `SELECT count(msg_reply(?, ${placeholder})) AS count`;
+    return { sql, parameters: [attempt.job.id, result], count: 1 };
+  });
   // With one kind of placeholder in each statement, only few statements have to be compiled.
-  return ["?", "json(?)"].flatMap((kind) => {
+  const acks = ["?", "json(?)"].flatMap((kind) => {
     const statements = [];
     for (const rest = group.filter(({ placeholder }) => placeholder === kind); rest.length > 0; ) {
       const part = rest.splice(0, MAX_RESULTS);
@@ -32,6 +36,7 @@ function acknowledgements(group) {
     }
     return statements;
   });
+  return [...replies, ...acks];
 }
 
 class Settler {
@@ -127,9 +132,9 @@ class Settler {
     const acknowledge = () => {
       const { claim, busyMs, add } = this.#claimer.prefetch(group.length);
       const message = { acks: acknowledgements(group), claim, busyMs, isLocal: this.#access.isLocal };
-      return background.call(message, (rows) => {
+      return background.call(message, (rows, ageMs) => {
         for (const { attempt } of group) attempt.state = "acknowledged";
-        add(rows);
+        add(rows, ageMs);
       });
     };
     /** @param {unknown} error */

@@ -4,12 +4,17 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { Background } = require("./background.js");
 const { isTemporary, milliseconds } = require("./connection.js");
 const { encodeOptions } = require("./convert.js");
+const { COLUMNS, messageOf, withHidden } = require("./received.js");
 /** @typedef {import("./index.js").Message} Message */
 
-// A new message ends a wait at once. This limit only decides how soon the thread notices close().
-const WAIT_MS = 250;
+const WAIT_MS = 250; // A new message ends a wait at once.
+const CLOSE_MS = 500; // In an outage, close() blocks for this long.
+const MANY = 20;
 // A message counts as received once it is read, so none is read ahead.
-const AWAIT = "SELECT id, topic, value, sender FROM msg_await(?, ?, 1) LIMIT 1";
+const AWAIT = `SELECT ${COLUMNS} FROM msg_await(?, ?, 1) LIMIT 1`;
+
+let openCount = 0;
+let hasWarned = false;
 
 /** @type {typeof import("./index.js").subscribe} */
 function subscribe(db, pattern, options) {
@@ -19,9 +24,20 @@ function subscribe(db, pattern, options) {
   const background = new Background(db);
   let isClosed = false;
   const close = () => {
-    if (!isClosed) background.close();
+    if (isClosed) return;
     isClosed = true;
+    openCount--;
+    // A wait that went on would take a message from the other connections of a named node.
+    background.endWaits(CLOSE_MS);
+    background.close();
   };
+  if (++openCount > MANY && !hasWarned) {
+    hasWarned = true;
+    console.error(
+      `sqlite-msg: This process has more than ${MANY} open subscriptions, each with a thread and a connection. ` +
+        "Use listen() instead of subscribe(), which is made for that.",
+    );
+  }
   try {
     background.querySync("SELECT msg_listen(?, ?)", pattern, encoded);
   } catch (error) {
@@ -40,7 +56,10 @@ function subscribe(db, pattern, options) {
 
   /** @type {(row?: any) => IteratorResult<Message, undefined>} Without a row, the loop ends. */
   const step = (row) => {
-    if (row) return { done: false, value: { ...row, json: () => JSON.parse(row.value) } };
+    if (row) {
+      const { id, topic, value, sender, json, ...others } = messageOf(row);
+      return { done: false, value: withHidden({ id, topic, value, sender, json }, others) };
+    }
     close();
     return { done: true, value: undefined };
   };

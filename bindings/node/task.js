@@ -1,9 +1,11 @@
 // Tasks: a topic with its handler, the options of its jobs and the schema of their payloads.
+// Responders and subscribers are tasks whose handlers get a message.
 "use strict";
 const { isAsyncFunction } = require("node:util/types");
 const { query } = require("./connection.js");
 const { encodeOptions, toJson } = require("./convert.js");
 const { checkHandler, isPromise, Reject } = require("./handler.js");
+const { events } = require("./received.js");
 const { statementOf } = require("./statement.js");
 const { result } = require("./status.js");
 /** @typedef {import("./index.js").Job} Job */
@@ -17,53 +19,84 @@ const MAX_TASKS = 1000; // A claim tests this many topics before it leases a job
 const MAX_ISSUES = 10;
 const WITHOUT_HISTORY = "SELECT value FROM json_each(?) WHERE msg_policy(value, 'keep_ms') IS NULL";
 const KEEP_HISTORY = "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) SELECT value, '7d' FROM json_each(?)";
+const SUBSCRIBE = `INSERT OR IGNORE INTO msg_subscriptions(name, topic)
+  SELECT value ->> 'name', value ->> 'topic' FROM json_each(?)`;
 
-/** @type {WeakMap<object, {handler: import("./index.js").Handler, timeoutMs?: import("./index.js").Duration}>} */
+/**
+ * @typedef {object} Definition
+ * @property {import("./index.js").Handler} handler
+ * @property {import("./index.js").Duration} [timeoutMs]
+ * @property {boolean} [answers] It is a responder.
+ * @property {readonly string[]} [patterns] It is a subscriber to these.
+ */
+/** @type {WeakMap<object, Definition>} */
 const definitions = new WeakMap();
 
 /**
  * Returns the output of a schema, or throws an error that names the wrong fields.
- * @param {string} name
+ * @param {string} subject
  * @param {Outcome} outcome
  * @param {new (message: string) => Error} ErrorClass
  */
-function outputOf(name, outcome, ErrorClass) {
+function outputOf(subject, outcome, ErrorClass) {
   const { issues } = outcome;
   if (!issues) return outcome.value;
   const lines = issues.slice(0, MAX_ISSUES).map(({ message, path = [] }) => {
     const field = Array.from(path, (part) => String(typeof part === "object" ? part.key : part)).join(".");
     return field ? `${field}: ${message}` : message;
   });
-  const error = new ErrorClass(`The JSON payload of task '${name}' does not match its schema: ${lines.join("; ")}`);
+  const error = new ErrorClass(`The JSON payload of ${subject} does not match its schema: ${lines.join("; ")}`);
   throw Object.assign(error, { code: "MSG_INVALID_PAYLOAD", issues });
 }
 
 /**
  * Makes a worker's handler from that of a task. It is async if the task's is.
- * @param {string} name
+ * @param {string} subject Names the task in an error.
  * @param {Schema | undefined} schema
  * @param {(data: unknown, job: Job) => unknown} handler
  * @returns {import("./index.js").Handler}
  */
-function adapt(name, schema, handler) {
+function adapt(subject, schema, handler, isAsync = isAsyncFunction(handler)) {
   /** @param {Job} job */
   const validate = (job) => {
     let value;
     try {
       value = job.value === null ? undefined : job.json();
     } catch (cause) {
-      throw new Reject(`The payload of task '${name}' is not JSON.`, { cause });
+      throw new Reject(`The payload of ${subject} is not JSON.`, { cause });
     }
     return schema ? schema["~standard"].validate(value) : { value };
   };
   /** @type {(outcome: Outcome, job: Job) => unknown} */
-  const run = (outcome, job) => handler(outputOf(name, outcome, Reject), job);
-  if (isAsyncFunction(handler)) return async (job) => run(await validate(job), job);
+  const run = (outcome, job) => handler(outputOf(subject, outcome, Reject), job);
+  if (isAsync) return async (job) => run(await validate(job), job);
   return (job) => {
     const outcome = validate(job);
     if (!isPromise(outcome)) return run(outcome, job);
     return outcome.then((checked) => Object.assign(() => run(checked, job), { isHandler: true }));
   };
+}
+
+/**
+ * @param {unknown} name
+ * @param {string} where Begins the error, by saying which argument the name is.
+ */
+function checkName(name, where) {
+  if (typeof name === "string" && NAME.test(name) && Buffer.byteLength(name) <= MAX_NAME_BYTES) return;
+  throw new TypeError(
+    `${where} Give it up to ${MAX_NAME_BYTES} bytes of text that begin with a letter or digit, and have no *, ? or [.`,
+  );
+}
+
+/**
+ * @param {string} subject
+ * @param {any} options
+ */
+function checkSchema(subject, options) {
+  const schema = options?.schema;
+  if (options?.["~standard"] || (schema !== undefined && typeof schema?.["~standard"]?.validate !== "function")) {
+    throw new TypeError(`Give ${subject} its schema as { schema }, and use a Standard Schema such as zod's.`);
+  }
 }
 
 /**
@@ -74,17 +107,11 @@ function adapt(name, schema, handler) {
  */
 function defineTask(name, options, handler) {
   if (typeof options === "function" && handler === undefined) return defineTask(name, {}, options);
-  if (typeof name !== "string" || !NAME.test(name) || Buffer.byteLength(name) > MAX_NAME_BYTES) {
-    throw new TypeError(
-      `The first argument of defineTask() is the task's name. Give it up to ${MAX_NAME_BYTES} bytes of text ` +
-        "that begin with a letter or digit, and have no *, ? or [.",
-    );
-  }
+  checkName(name, "The first argument of defineTask() is the task's name.");
   checkHandler(handler);
   const { schema, timeoutMs, ...defaults } = options ?? {};
-  if (options?.["~standard"] || (schema !== undefined && typeof schema?.["~standard"]?.validate !== "function")) {
-    throw new TypeError(`Give task '${name}' its schema as { schema }, and use a Standard Schema such as zod's.`);
-  }
+  const subject = `task '${name}'`;
+  checkSchema(subject, options);
   /** @type {import("./index.js").Task<any, any>["statement"]} */
   const statement = (data, overrides) => {
     if (typeof data?.prepare === "function") throw new TypeError(`${name}.statement() takes no connection.`);
@@ -92,7 +119,7 @@ function defineTask(name, options, handler) {
     if (json === undefined) throw new TypeError(`JSON cannot hold the payload of task '${name}', a ${typeof data}.`);
     const outcome = schema?.["~standard"].validate(json === null ? undefined : JSON.parse(json)) ?? {};
     if (isPromise(outcome)) outcome.then(undefined, () => {}); // Only the worker can wait for this one.
-    else outputOf(name, outcome, TypeError);
+    else outputOf(subject, outcome, TypeError);
     return statementOf("SELECT msg_enqueue(?, json(?), ?) AS id", [name, json, encodeOptions(overrides, defaults)]);
   };
   /** @type {import("./index.js").Task<any, any>} */
@@ -106,8 +133,55 @@ function defineTask(name, options, handler) {
     },
     result: (db, id, limitMs) => result(db, id, limitMs),
   };
-  definitions.set(task, { handler: adapt(name, schema, handler), timeoutMs });
+  definitions.set(task, { handler: adapt(subject, schema, handler), timeoutMs });
   return Object.freeze(task);
+}
+
+/**
+ * Defines a responder or a subscriber.
+ * @param {string} name
+ * @param {any} options
+ * @param {any} handler
+ * @param {Pick<Definition, "answers" | "patterns">} role
+ */
+function defineService(name, options, handler, role) {
+  const subject = `${role.answers ? "responder" : "subscriber"} '${name}'`;
+  checkHandler(handler);
+  checkSchema(subject, options);
+  const { schema, timeoutMs, ...others } = options ?? {};
+  const [unknown] = Object.keys(others);
+  if (unknown) throw new TypeError(`'${unknown}' is not an option of ${subject}. Use schema or timeoutMs.`);
+  /** @type {(job: Job, more?: object) => unknown} */
+  const run = (job, more) => {
+    const { id, topic, value, sender, msg, map, additional, timestamp, json } = job;
+    const event = role.patterns && events.get(job);
+    return handler({ id, topic, value, sender, msg, map, additional, timestamp, json, ...event, ...more }, job);
+  };
+  const isAsync = isAsyncFunction(handler);
+  /** @type {import("./index.js").Handler} */
+  let adapted = isAsync ? async (job) => run(job) : (job) => run(job);
+  if (schema) adapted = adapt(subject, schema, (data, job) => run(job, { data }), isAsync);
+  const service = Object.freeze({ name, handler });
+  definitions.set(service, { ...role, handler: adapted, timeoutMs });
+  return service;
+}
+
+/** @type {(topic: string, options: any, handler?: any) => import("./index.js").Service<any>} */
+function defineResponder(topic, options, handler) {
+  if (typeof options === "function" && handler === undefined) return defineResponder(topic, {}, options);
+  checkName(topic, "The first argument of defineResponder() is its topic.");
+  return defineService(topic, options, handler, { answers: true });
+}
+
+/** @type {(pattern: string | readonly string[], options: any, handler: any) => import("./index.js").Service<any>} */
+function defineSubscriber(pattern, options, handler) {
+  const patterns = [pattern].flat();
+  if (patterns.length === 0 || patterns.some((each) => typeof each !== "string")) {
+    throw new TypeError("The first argument of defineSubscriber() must be a topic or pattern, or an array of them.");
+  }
+  const { name, ...others } = options ?? {};
+  checkName(name, "defineSubscriber() needs the option name, which is the topic of the subscriber's jobs.");
+  return defineService(name, others, handler, { patterns });
 }
 
 /**
@@ -118,11 +192,14 @@ function definitionsOf(tasks) {
   if (tasks.length === 0 || tasks.length > MAX_TASKS) {
     throw new RangeError(`A worker takes 1 to ${MAX_TASKS} tasks, not ${tasks.length}.`);
   }
-  /** @type {Map<string, NonNullable<ReturnType<typeof definitions.get>>>} */
+  /** @type {Map<string, Definition>} */
   const found = new Map();
   for (const [index, task] of tasks.entries()) {
     const definition = definitions.get(task);
-    if (!definition) throw new TypeError(`Element ${index} of the worker's tasks does not come from defineTask().`);
+    if (!definition) {
+      const makers = "defineTask(), defineResponder() or defineSubscriber()";
+      throw new TypeError(`Element ${index} of the worker's tasks does not come from ${makers}.`);
+    }
     if (found.has(task.name)) throw new TypeError(`The worker has two tasks named '${task.name}'. Rename one.`);
     found.set(task.name, definition);
   }
@@ -165,4 +242,31 @@ async function keepResults(access, { taskNames, onError }) {
   }
 }
 
-module.exports = { defineTask, definitionsOf, keepResults, patternOf };
+/**
+ * Stores the patterns of the worker's subscribers. It deletes none, because an older replica may still need them.
+ * @param {import("./access.js").Access} access
+ * @param {import("./run.js").Plan} plan
+ */
+async function declareSubscriptions(access, { subscriptions = [], onError }) {
+  if (subscriptions.length === 0) return;
+  const declare = async () => {
+    await access.query(SUBSCRIBE, JSON.stringify(subscriptions));
+    return access.query("SELECT name, topic FROM msg_subscriptions");
+  };
+  for (const { name, topic } of (await access.persist(declare, true)) ?? []) {
+    const own = subscriptions.filter((each) => each.name === name);
+    if (own.length === 0 || own.some((each) => each.topic === topic)) continue;
+    const problem = `Subscriber '${name}' still gets the events of '${topic}', which its code does not name.`;
+    onError(new Error(`${problem} If it no longer needs them, delete that row of msg_subscriptions.`));
+  }
+}
+
+module.exports = {
+  declareSubscriptions,
+  defineResponder,
+  defineSubscriber,
+  defineTask,
+  definitionsOf,
+  keepResults,
+  patternOf,
+};

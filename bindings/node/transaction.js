@@ -47,6 +47,7 @@ class Transaction {
       const starting = this.#isShared && claimer.givesLockBack() ? [] : this.#attempts;
       for (const attempt of starting) {
         if (attempt.state === "claimed" && isStopped()) break;
+        if (attempt.isExpired) continue;
         attempt.checkIfOld();
         this.#runInSavepoint(attempt, isBatch);
         if (isBatch && (attempt.usesSteps || attempt.fileError || nowMs() >= endsAt || claimer.pauseMs() > 0)) break;

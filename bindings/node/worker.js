@@ -108,17 +108,18 @@ function planForTasks(db, tasks, given = {}) {
   if (options.batch > 1) throw new TypeError("batch cannot be combined with tasks. Use concurrency.");
   const entries = Array.from(definitionsOf(tasks), ([name, task]) => {
     const ownMs = readDuration(db, `timeoutMs of task '${name}'`, task.timeoutMs, MAX_TIMER_MS);
-    return { name, handler: task.handler, timeoutMs: ownMs ?? timeoutMs };
+    return { ...task, name, timeoutMs: ownMs ?? timeoutMs };
   });
   const hasTimeouts = entries.some((entry) => entry.timeoutMs !== undefined);
   // When one job hangs, the extension tells the running ones from the others by their clocks.
   if (hasTimeouts) for (const entry of entries) entry.timeoutMs ??= MAX_TIMER_MS;
   const byName = new Map(entries.map((entry) => [entry.name, entry]));
-  const taskNames = [...byName.keys()];
+  const taskNames = entries.filter(({ answers }) => !answers).map(({ name }) => name);
+  const subscriptions = entries.flatMap(({ name, patterns = [] }) => patterns.map((topic) => ({ name, topic })));
   /** @param {string} topic */
   const handlerOf = (topic) => /** @type {import("./attempt.js").Work} */ (byName.get(topic));
   const isAsync = entries.every(({ handler }) => isAsyncFunction(handler));
-  return { ...options, ...patternOf(taskNames), taskNames, handlerOf, isAsync, hasTimeouts };
+  return { ...options, ...patternOf([...byName.keys()]), taskNames, subscriptions, handlerOf, isAsync, hasTimeouts };
 }
 
 class Worker {

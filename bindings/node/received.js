@@ -1,0 +1,50 @@
+// Making messages from the rows of msg_await and msg_claim.
+"use strict";
+/** @typedef {import("./index.js").Message} Message */
+
+const COLUMNS = "id, topic, value, sender, msg, map, additional, timestamp";
+
+/** @type {WeakMap<object, {id: string, topic: string}>} The event from which a durable subscription has made a job. */
+const events = new WeakMap();
+
+/**
+ * Reads a message's `map` or `additional`. Any program may have written it, so JSON of another kind counts as empty.
+ * @template {object} T
+ * @param {string | null} text
+ * @param {T} empty
+ * @returns {T}
+ */
+function parseLike(text, empty) {
+  try {
+    const value = text === null ? null : JSON.parse(text);
+    return value !== null && typeof value === "object" && Array.isArray(value) === Array.isArray(empty) ? value : empty;
+  } catch {
+    return empty;
+  }
+}
+
+/**
+ * @param {any} row It has the COLUMNS.
+ * @returns {Message}
+ */
+function messageOf(row) {
+  const { id, topic, value, sender, msg, timestamp } = row;
+  const [map, additional] = [parseLike(row.map, {}), parseLike(row.additional, [])];
+  return { id, topic, value, sender, msg, map, additional, timestamp, json: () => JSON.parse(value) };
+}
+
+/**
+ * Adds properties that comparing, spreading and JSON.stringify do not see.
+ * @template {object} T
+ * @template {Record<string, unknown>} Hidden
+ * @param {T} object
+ * @param {Hidden} hidden
+ */
+function withHidden(object, hidden) {
+  for (const name in hidden) {
+    Object.defineProperty(object, name, { value: hidden[name], writable: true, configurable: true });
+  }
+  return /** @type {T & Hidden} */ (object);
+}
+
+module.exports = { COLUMNS, events, messageOf, parseLike, withHidden };
