@@ -179,7 +179,7 @@ function defineSubscriber(pattern, options, handler) {
   if (patterns.length === 0 || patterns.some((each) => typeof each !== "string")) {
     throw new TypeError("The first argument of defineSubscriber() must be a topic or pattern, or an array of them.");
   }
-  const { name, ...others } = options ?? {};
+  const { name, ...others } = { ...options };
   checkName(name, "defineSubscriber() needs the option name, which is the topic of the subscriber's jobs.");
   return defineService(name, others, handler, { patterns });
 }

@@ -40,9 +40,9 @@ def block(library):
 
 class Tasks(Case):
     def test_the_types(self):
-        shutil.copy(SOURCE / "tests/drivers/tasks_types.ts", self.folder)
+        files = [shutil.copy(path, self.folder) for path in SOURCE.glob("tests/drivers/*_types.ts")]
         flags = "--strict --exactOptionalPropertyTypes --noEmit --skipLibCheck --target es2022 --module nodenext"
-        self.assertEqual(self.run_program("tsc", *flags.split(), "tasks_types.ts"), "")
+        self.assertEqual(self.run_program("tsc", *flags.split(), *files), "")
 
     def test_the_example_with_a_schema(self):
         (self.folder / "main.mts").write_text(code := block("zod"))
