@@ -1,4 +1,4 @@
-"""Work queues, broadcasts and requests on the application's own sqlite3 connection."""
+"""Jobs, events and calls on the application's own sqlite3 connection."""
 
 import sys as _sys
 
@@ -6,6 +6,7 @@ from ._client.connection import load, load_async, loadable_path
 from ._client.coordination import lock, schedule, unlock, unschedule
 from ._client.hooks import around_enqueue, around_run, remove_hook
 from ._client.job_signals import signal, signal_async
+from ._client.listeners import Listener, listen
 from ._client.messages import (
     Payload,
     Value,
@@ -19,6 +20,7 @@ from ._client.messages import (
     send,
 )
 from ._client.options import Duration
+from ._client.remote_calls import RemoteError, call, call_async
 from ._client.results import JobCancelled, JobFailed, ResultTruncated, cancel, result, result_async, status
 from ._client.scripts import script_path
 from ._client.subscription import Message, Subscription, subscribe
@@ -31,9 +33,11 @@ __all__ = [
     "Job",
     "JobCancelled",
     "JobFailed",
+    "Listener",
     "Message",
     "Payload",
     "Reject",
+    "RemoteError",
     "ResultTruncated",
     "Snooze",
     "Subscription",
@@ -45,10 +49,13 @@ __all__ = [
     "answers",
     "around_enqueue",
     "around_run",
+    "call",
+    "call_async",
     "cancel",
     "enqueue",
     "enqueue_async",
     "enqueue_many",
+    "listen",
     "load",
     "load_async",
     "loadable_path",

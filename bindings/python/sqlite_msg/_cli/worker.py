@@ -16,8 +16,9 @@ from .._supervise.child import Child
 from .._supervise.logs import configure_logging
 from .._supervise.signals import exiting_on_signal
 from .._supervise.supervisor import supervise
+from .._tasks.selection import topics_of
 from .._tasks.tasks import Tasks
-from .._tasks.worker import TaskWorker, topic_of
+from .._tasks.worker import TaskWorker
 from . import UsageError, output
 
 _log = logging.getLogger("sqlite_msg")
@@ -61,14 +62,15 @@ def _supervise(arguments: argparse.Namespace) -> int:
         tasks = _import_tasks(arguments.tasks)
         configure_logging()
         try:
-            pattern = topic_of(tasks, options["only"])
+            pattern, only_topics = topics_of(tasks, options["only"])
         except ValueError as error:
             raise UsageError(f"--only: {error}") from None
         try:
             startup.declare_when_available(partial(_declare, tasks), arguments.burst)
         except sqlite3.Error as error:
             raise UsageError(f"{tasks.path}: {error}") from error
-        names = ", ".join(task.name for task in tasks._tasks.values() if _matches(pattern, task.topic))
+        topics = only_topics or [topic for topic in tasks._tasks if _matches(pattern, topic)]
+        names = ", ".join(tasks._tasks[topic].name for topic in topics)
         _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
     work = partial(_work, arguments.tasks, options)
     return supervise(work, tasks.connect, arguments.processes, startup.limits(vars(arguments)))

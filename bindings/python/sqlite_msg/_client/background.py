@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 from weakref import WeakSet
 
+from .connection import ask_engine, serial_of
 from .second_connection import SecondConnection
 
 T = TypeVar("T")
@@ -80,6 +81,11 @@ class ConnectionThread:
         if self._db:
             with suppress(sqlite3.ProgrammingError):
                 self._db.interrupt()
+
+    def wake(self) -> None:
+        """End the wait that is running, or else the next one, as if its timeout had passed."""
+        if serial := serial_of(self._db):
+            ask_engine("SELECT msg_wake(?)", serial)
 
     def close(self, wait_s: float = 0) -> None:
         """Close the connection and end the thread after the submitted calls."""

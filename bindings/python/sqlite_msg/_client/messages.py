@@ -24,7 +24,7 @@ def enqueue(db: Host, topic: str, value: Payload, **options: object) -> str:
     """Add a job for one worker and return its id. Like an INSERT, it needs a commit."""
     if not enqueue_hooks:
         return _write(db, "msg_enqueue", topic, value, options)
-    with _in_hooks(topic, options):
+    with in_enqueue_hooks(topic, options):
         return _write(db, "msg_enqueue", topic, value, options)
 
 
@@ -49,7 +49,7 @@ def enqueue_many(db: Host, topic: str, values: Iterable[Payload], **options: obj
                 ((topic, parameter, encoded) for _, parameter in run),
             )
 
-    with _in_hooks(topic, options):
+    with in_enqueue_hooks(topic, options):
         write_on(db, insert)
 
 
@@ -94,7 +94,7 @@ def answers(
 
 
 @contextmanager
-def _in_hooks(topic: str, options: dict[str, object]) -> Iterator[None]:
+def in_enqueue_hooks(topic: str, options: dict[str, object]) -> Iterator[None]:
     """Run the body inside the enqueue hooks, and add their headers to the `map` of `options`."""
     given = options.get("map")
     headers = dict(given) if isinstance(given, dict) else {}

@@ -8,6 +8,17 @@ from .connection import load, query, quoted, target_of
 
 _STORE = "SELECT store_id, store FROM msg_cursors WHERE is_current"
 _SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings WHERE name <> 'journal_mode'"
+# A shared node is unnamed, and what it sends must never wait in the outbox.
+_SHARED = {"sender_id": False, "catch_up": False, "offline": False, "outbox": False, "intake": None}
+
+
+def will_open_mongodb(db: sqlite3.Connection) -> bool:
+    """Tell whether the connection's next call would open the server of MSG_TARGET, and so could wait for it."""
+    return os.environ.get("MSG_TARGET", "").startswith("mongodb") and _has_no_node(db)
+
+
+def _has_no_node(db: sqlite3.Connection) -> bool:
+    return target_of(db) is None and query(db, "SELECT msg_node_serial()") == [(None,)]
 
 
 class SecondConnection:
@@ -15,11 +26,12 @@ class SecondConnection:
 
     It leaves out the files that the extension allows no second connection to open. If the messages
     are in such a file, `refusal` gives the reason. With `only_reads`, the second connection never
-    writes, and describing `db` waits neither for a file nor for a server.
+    writes, and describing `db` waits neither for a file nor for a server. The same holds with `is_shared`,
+    which is for the listeners and calls of a whole process.
     """
 
-    def __init__(self, db: sqlite3.Connection, only_reads: bool = False) -> None:
-        self._target = target_of(db)
+    def __init__(self, db: sqlite3.Connection, only_reads: bool = False, is_shared: bool = False) -> None:
+        self._target, self._is_shared = target_of(db), is_shared
         databases = [
             (name, path, json.loads(query(db, "SELECT msg_file(?)", name)[0][0]))
             for _, name, path in query(db, "PRAGMA database_list")
@@ -28,14 +40,16 @@ class SecondConnection:
         if only_reads:
             self._pragmas = {"query_only": 1}
         else:
-            names = ["fullfsync", "checkpoint_fullfsync", *(f"{quoted(name)}.synchronous" for name in self._files)]
+            names = ["fullfsync", "checkpoint_fullfsync"]
+            names += [] if is_shared else [f"{quoted(name)}.synchronous" for name in self._files]
             self._pragmas = {name: query(db, f"PRAGMA {name}")[0][0] for name in names}
         self._store_id: int | None = None
         self._settings: dict[str, object] = {}
         self.is_local = False
         self.refusal: str | None = None
-        is_reachable = "main" in self._files or os.environ.get("MSG_TARGET", "").startswith("mongodb")
-        if only_reads and is_reachable and self._target is None and query(db, "SELECT msg_node_serial()") == [(None,)]:
+        if (only_reads and "main" in self._files and _has_no_node(db)) or (
+            (only_reads or is_shared) and will_open_mongodb(db)
+        ):
             return  # Both connections will open the default store. The queries below would do so now.
 
         [(self._store_id, place)] = query(db, _STORE)
@@ -65,7 +79,11 @@ class SecondConnection:
                 query(db, "ATTACH ? AS ?", self._files[name], name)
             for name, value in self._pragmas.items():
                 query(db, f"PRAGMA {name} = {value}")
-            load(db, self._target, **self._settings)
+            for name in self._files if self._is_shared and self.is_local else ():
+                # No receipt or call has to outlive its process, and in WAL mode this cannot damage the file.
+                if query(db, f"PRAGMA {quoted(name)}.journal_mode") == [("wal",)]:
+                    query(db, f"PRAGMA {quoted(name)}.synchronous = NORMAL")
+            load(db, self._target, **(self._settings | _SHARED if self._is_shared else self._settings))
             if self._store_id not in (None, query(db, _STORE)[0][0]):
                 raise sqlite3.ProgrammingError(
                     "This connection's store was opened in SQL, so a second connection cannot "

@@ -8,18 +8,25 @@ import time
 import weakref
 from concurrent.futures import Future, wait
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 from .background import CLOSE_S, POLL_S, WAIT_MS, Background, running_loop
 from .connection import is_temporary, query, query_messages
+from .content import CONTENT_COLUMNS, Content
 from .messages import Value
 from .options import Duration, duration_ms, encode_options
 
 _log = logging.getLogger("sqlite_msg")
 
+MESSAGE_COLUMNS = f"id, topic, value, sender, {CONTENT_COLUMNS}"
+_MOST_SUBSCRIPTIONS = 20
+_END_OF_WAIT_S = 0.1  # A woken wait ends at once, unless a locked file or an outage holds it.
+_open: "weakref.WeakSet[Subscription]" = weakref.WeakSet()
+
 
 @dataclass(frozen=True)
-class Message:
+class Message(Content):
     """A received message. The fields are columns of msg_await."""
 
     id: str
@@ -30,6 +37,22 @@ class Message:
     def json(self) -> Any:
         """Parse a value that was sent as a dict, a list or JSON text."""
         return json.loads(self.value) if isinstance(self.value, str | bytes) else self.value
+
+
+def message_of(row: tuple[Any, ...]) -> Message:
+    """Return the message in a row that begins with MESSAGE_COLUMNS."""
+    message = Message(*row[:4])
+    message._set_content(row[4:])
+    return message
+
+
+@cache
+def _warn_of_many_subscriptions() -> None:
+    _log.warning(
+        "This process has more than %d open subscriptions, and each has a thread and a connection. "
+        "Use sqlite_msg.listen(), whose listeners share one.",
+        _MOST_SUBSCRIPTIONS,
+    )
 
 
 def subscribe(
@@ -61,12 +84,20 @@ class Subscription:
         except BaseException:
             self._close()
             raise
+        _open.add(self)
+        if len(_open) > _MOST_SUBSCRIPTIONS:
+            _warn_of_many_subscriptions()
 
     def close(self) -> None:
         """Stop listening, and end a loop that is waiting."""
         if self._close.alive and self._background.refusal:
             query(self._db, "SELECT msg_unlisten(?)", self._pattern)
         self._close()
+        _open.discard(self)
+        if (pending := self._pending) and not pending.done():
+            # With a sender_id, this wait would take a later message from the node's other connections.
+            self._background.wake()
+            wait([pending], _END_OF_WAIT_S)
         if not running_loop():
             self._background.close(CLOSE_S)
 
@@ -154,11 +185,11 @@ class Subscription:
 def _receive(db: sqlite3.Connection, pattern: str, wait_ms: int) -> Message | None:
     """Wait for one message. Outlast a locked file or an outage."""
     try:
-        rows = query_messages(db, "SELECT id, topic, value, sender FROM msg_await(?, ?, 1)", pattern, wait_ms)
+        rows = query_messages(db, f"SELECT {MESSAGE_COLUMNS} FROM msg_await(?, ?, 1)", pattern, wait_ms)
     except sqlite3.OperationalError as error:
         if not is_temporary(error):
             raise
         _log.warning("A wait on %r failed and will be repeated: %s", pattern, error)
         time.sleep(wait_ms / 1000)
         return None
-    return Message(*rows[0]) if rows else None
+    return message_of(rows[0]) if rows else None

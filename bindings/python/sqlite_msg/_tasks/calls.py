@@ -33,11 +33,11 @@ def warn_of_unknown(options: Iterable[str]) -> None:
         warnings.warn(f"{refusal} ({advice})", stacklevel=level)
 
 
-def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:
+def keep_history(db: sqlite3.Connection, topic: str, pattern: str | None = None) -> None:
     """Keep the runs of `topic` for seven days, unless a policy gives it a keep_ms.
 
-    One row serves all topics of `pattern`, which matches the topic and ends with "*". The topic gets
-    a row of its own if other policies set keep_ms, since older versions may prefer the pattern's row to them.
+    One row serves all topics of `pattern`, which matches the topic and ends with "*". The topic gets a row of its own
+    without a pattern, or if other policies set keep_ms, since older versions may prefer the pattern's row to them.
     The engine knows both rows by their spelling (policy_set.c), and lets any other keep_ms override them.
     """
     if query(db, "SELECT msg_policy(?, 'keep_ms')", topic) != [(None,)]:
@@ -45,7 +45,7 @@ def keep_history(db: sqlite3.Connection, topic: str, pattern: str) -> None:
     # msg_policy() may not show a row that another process has just added, but the table does.
     matches = query(db, "SELECT msg_topic_matches(topic, ?) FROM msg_policies WHERE keep_ms IS NOT NULL", topic)
     if (1,) not in matches:
-        row = f"[{topic[0]}]{topic[1:]}" if matches else f"{pattern}*"
+        row = f"[{topic[0]}]{topic[1:]}" if matches or not pattern else f"{pattern}*"
         query(db, "INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES (?, ?)", row, _KEEP)
 
 

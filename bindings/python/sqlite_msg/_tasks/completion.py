@@ -19,6 +19,14 @@ class TaskCompletion(Completion):
         super().__init__(attempt)
         self._tasks = tasks
 
+    def _check(self, host: object) -> None:
+        if self._attempt.is_answering:
+            raise RuntimeError(
+                "A responder cannot use job.complete(), because its return value is the answer. "
+                "Write on tasks.db or tasks.session(), or commit your own transaction before you return."
+            )
+        super()._check(host)
+
     def _is_own(self, host: object) -> bool:
         return super()._is_own(host) or (host is not None and host is session_of(self._job))
 

@@ -9,6 +9,7 @@ from .._client.connection import query
 from .._client.coordination import schedule, unschedule
 from .calls import PATTERN, PREFIX, keep_history
 from .database import Database
+from .receivers import Receiver
 from .task import Task
 
 _log = logging.getLogger("sqlite_msg")
@@ -27,11 +28,14 @@ class Registry(Database):
         return super()._result_in(status)
 
     def _declare(self, db: sqlite3.Connection) -> None:
-        """Store the tasks' schedules, and the policy that keeps their history."""
+        """Store the tasks' schedules and subscriptions, and the policy that keeps their history."""
         stored = {name for (name,) in query(db, "SELECT name FROM msg_schedules")}
         for task in self._tasks.values():
             try:
                 with db:
+                    if isinstance(task, Receiver):
+                        task._declare(db)
+                        continue
                     keep_history(db, task.topic, PATTERN)
                     if task._schedule is not None:
                         value = task.call()._value

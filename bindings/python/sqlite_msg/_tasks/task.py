@@ -115,8 +115,10 @@ class Task(Generic[P, R]):
             raise  # A later deployment can mend this, so the job is retried.
         except TypeError as error:
             raise Reject(str(error)) from None
-        attempt = cast(Running, running.get()).job._attempt
-        value = self(*args, **kwargs)
+        return self._finish(cast(Running, running.get()).job._attempt, self(*args, **kwargs))
+
+    def _finish(self, attempt: Attempt, value: object) -> object:
+        """Return the job's result for what the function has returned, or an awaitable of it."""
         if not inspect.isawaitable(value):
             return self._job_result(attempt, value)
         awaitable = self._await_job_result(attempt, value)

@@ -5,8 +5,11 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
+from .._client.options import Duration
+from .._client.subscription import Message
 from .._work.attempt import Job
 from .embedded import EmbeddedWorker
+from .receivers import Receiver, Responder, Subscriber
 from .registry import Registry
 from .running import Running, running
 from .task import Task
@@ -18,6 +21,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Handler = TypeVar("Handler", bound=Callable[[Message], object])
 
 
 class Tasks(Registry):
@@ -68,6 +72,55 @@ class Tasks(Registry):
             return task
 
         return register if function is None else register(function)
+
+    def responder(
+        self, topic: str, /, *, timeout_ms: Duration | None = None, pydantic: bool | None = None
+    ) -> Callable[[Handler], Handler]:
+        """Register a function that answers the calls on `topic`. It takes a Message, and returns the answer.
+
+        The answer commits with the function's writes. If it raises, the caller gets a RemoteError.
+        """
+        if callable(topic):
+            raise TypeError('A responder needs its topic. Write @tasks.responder("topic").')
+
+        def register(function: Handler) -> Handler:
+            self._add(Responder(self, function, topic, self._pydantic if pydantic is None else pydantic, timeout_ms))
+            return function
+
+        return register
+
+    def subscriber(
+        self,
+        pattern: str | Sequence[str],
+        /,
+        *,
+        name: str,
+        timeout_ms: Duration | None = None,
+        pydantic: bool | None = None,
+    ) -> Callable[[Handler], Handler]:
+        """Register a function that handles each broadcast on a topic, a pattern or a list of them as a job.
+
+        It takes the event as a Message. A worker creates the durable subscription when it starts.
+        name: the topic of the jobs. All workers with this name share them, so do not change it later.
+        """
+        patterns = list(pattern) if isinstance(pattern, list | tuple) else [pattern]
+        if not patterns or not all(isinstance(each, str) for each in patterns):
+            raise TypeError(f"The subscriber {name!r} needs a topic, a pattern or a list of them, not {pattern!r}.")
+
+        def register(function: Handler) -> Handler:
+            subscriber = Subscriber(self, function, name, self._pydantic if pydantic is None else pydantic, timeout_ms)
+            subscriber.patterns = patterns
+            self._add(subscriber)
+            return function
+
+        return register
+
+    def _add(self, receiver: Receiver) -> None:
+        if self._tasks.setdefault(receiver.topic, receiver) is not receiver:
+            raise ValueError(
+                f"A responder or subscriber named {receiver.name!r} exists. Give each its own name, "
+                "and give one subscriber a list if it needs several patterns."
+            )
 
     @property
     def current_job(self) -> Job:

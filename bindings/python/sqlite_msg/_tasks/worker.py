@@ -2,12 +2,10 @@
 
 import asyncio
 import inspect
-import re
 import sqlite3
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from fnmatch import fnmatchcase
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -20,11 +18,13 @@ from .._work.loops import HandlerLoop, noting_threads
 from .._work.scopes import Scope
 from .._work.state import RunState
 from .._work.worker import is_async
-from .calls import PATTERN, PREFIX, UnknownTasks
+from .calls import PREFIX, UnknownTasks
 from .completion import TaskCompletion, has_writes
+from .receivers import Receiver
 from .registry import Registry
 from .running import Running, WorkerConnection, running, session_of
 from .scopes import ReadingScope, ThreadScope
+from .selection import topics_of
 from .steps import TaskSteps
 
 if TYPE_CHECKING:
@@ -46,8 +46,9 @@ class TaskWorker(SupervisedWorker):
         loop: asyncio.AbstractEventLoop | None = None,
         **options: Any,
     ) -> None:
-        super().__init__(db, topic_of(tasks, only), self._run_task, **options)
-        self._tasks = tasks
+        pattern, only_topics = topics_of(tasks, only)
+        super().__init__(db, pattern, self._run_task, **options)
+        self._tasks, self._only_topics = tasks, only_topics
         self._unknown = UnknownTasks()
         self._loop = HandlerLoop(loop, in_thread=self._slots() > 1)
         self._shares_loop = loop is not None or self._slots() > 1
@@ -88,19 +89,23 @@ class TaskWorker(SupervisedWorker):
         return task is not None and is_async(task._function)
 
     def _timeout_of(self, job: Job) -> int | None:
-        with suppress(ValueError, TypeError):  # _run_task fails such a job.
-            *_, timeout_ms = job._attempt.call = _parse(job)
-            if timeout_ms is not None:
-                return timeout_ms
         task = self._tasks._tasks.get(job.topic)
+        if not isinstance(task, Receiver):
+            with suppress(ValueError, TypeError):  # _run_task fails such a job.
+                *_, timeout_ms = job._attempt.call = _parse(job)
+                if timeout_ms is not None:
+                    return timeout_ms
         return cast(int | None, task._timeout_ms) if task else None  # It is text only where no worker can run.
 
     def _run_task(self, job: Job) -> object:
         task = self._tasks._tasks.get(job.topic)
         if task is None:
             self._unknown.refuse(job.topic, LookupError(f"This worker has no task named {self._name_of(job)!r}."))
-        args, kwargs, _ = job._attempt.call or _parse(job)
-        value = task._run(args, kwargs)
+        if isinstance(task, Receiver):
+            value = task._receive(job)
+        else:
+            args, kwargs, _ = job._attempt.call or _parse(job)
+            value = task._run(args, kwargs)
         if not inspect.isawaitable(value):
             return value
         if self._blocks_loop:
@@ -187,22 +192,6 @@ def _discard_session(job: Job) -> None:
     if session := session_of(job):
         cast(WorkerConnection, job._attempt.scope.db).session = None
         session.discard()
-
-
-def topic_of(tasks: Registry, only: Sequence[str]) -> str:
-    """Return the pattern of the topics whose tasks have a name that matches one of `only`."""
-    patterns = [only] if isinstance(only, str) else list(only)
-    names = [task.name for task in tasks._tasks.values()]
-    for pattern in patterns:
-        if not re.fullmatch(r"[\w.:*?-]+", pattern) or not any(fnmatchcase(name, pattern) for name in names):
-            raise ValueError(
-                f"The pattern {pattern!r} matches no task. Give a task's name, in which * and ? may stand "
-                f"for other characters. The tasks are: {', '.join(names) or 'none'}."
-            )
-    if len(patterns) <= 1:
-        return PREFIX + patterns[0] if patterns else PATTERN
-    regex = str.maketrans({".": r"\.", "*": ".*", "?": "."})
-    return f"/^{PREFIX.translate(regex)}({'|'.join(patterns).translate(regex)})$/"
 
 
 def _parse(job: Job) -> tuple[list[Any], dict[str, Any], int | None]:

@@ -10,7 +10,7 @@ import sqlite3
 import threading
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, fields
@@ -21,6 +21,7 @@ from typing import Any, Literal, NoReturn, ParamSpec, Protocol, TypeVar
 from .._client import errors
 from .._client.background import running_loop
 from .._client.connection import ask_engine, loaded_by_job, query, query_messages
+from .._client.content import CONTENT_COLUMNS, Content
 from .._client.hooks import EnteredHooks, run_hooks
 from .._client.hosts import AsyncHost, Host
 from .._client.messages import Value, _bind
@@ -86,12 +87,11 @@ class JobScope(Protocol):
     async def commit(self, attempt: "Attempt") -> None: ...
 
 
-class _Claimed:
-    """The slots keep the attempt and the map out of a job's fields and out of vars(job)."""
+class _Claimed(Content):
+    """The slot keeps the attempt out of a job's fields and out of vars(job)."""
 
-    __slots__ = ("_attempt", "_map")
+    __slots__ = ("_attempt",)
     _attempt: "Attempt"
-    _map: str | None
 
 
 @dataclass(frozen=True)
@@ -110,13 +110,6 @@ class Job(_Claimed):
     def json(self) -> Any:
         """Parse a value that was sent as a dict, a list or JSON text."""
         return json.loads(self.value) if isinstance(self.value, str | bytes) else self.value
-
-    @property
-    def map(self) -> dict[str, Any]:
-        """The message's map, which has the headers of the enqueue hooks. It is empty if none was sent."""
-        with suppress(AttributeError, TypeError, ValueError, RecursionError):
-            return dict(json.loads(self._map or "{}"))
-        return {}
 
     @property
     def cancelled(self) -> bool:
@@ -207,17 +200,13 @@ class Job(_Claimed):
                 attempt.completion = completion
         return completion
 
-    def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"_map": getattr(self, "_map", None)}
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        for name, value in state.items():
-            object.__setattr__(self, name, value)
-
 
 _FIELDS = [column.name for column in fields(Job)]
 _COLUMNS = ", ".join(f'"{name}"' for name in _FIELDS)
-_CLAIM = f"SELECT {_COLUMNS}, map, was_lost FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?) WHERE release_on_hang = ?"
+_CLAIM = (
+    f"SELECT {_COLUMNS}, {CONTENT_COLUMNS}, event_id, event_topic, call_timeout_ms, was_lost "
+    "FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?) WHERE release_on_hang = ?"
+)
 
 
 class Snooze(Exception):
@@ -260,6 +249,7 @@ class Attempt:
     callbacks: list[Callable[[], object]] | None = None
     result: Any = None
     kept_result: tuple[str, Value] | None = None
+    is_answering = False  # The job is a request, and `kept_result` is its answer.
     error: BaseException | None = None  # The handler, a callback or the commit has raised this.
     fatal_error: BaseException | None = None  # If the attempt fails, this makes its job a dead letter at once.
     is_interrupted = False  # That error has interrupted the worker, and is not the job's fault.
@@ -288,7 +278,9 @@ class Attempt:
         job = self.job = object.__new__(Job)  # The constructor of a frozen dataclass is slow.
         job.__dict__.update(zip(_FIELDS, row))
         object.__setattr__(job, "_attempt", self)
-        object.__setattr__(job, "_map", row[-2])
+        job._set_content(row[len(_FIELDS) :])
+        self.event: tuple[str | None, ...] = row[-4:-2]  # A subscription has copied the event with this id and topic.
+        self._call_timeout_ms: int | None = row[-2]  # If the job is a call, its caller waits this long after the claim.
         self.was_lost: int = row[-1]  # The previous attempt ended without a settlement, perhaps in a crash.
         self.renewed_by = renewed_by  # This is the id of the process whose engine renews the claim.
         self.release_on_hang = release_on_hang  # While another job hangs, only a running clock keeps the claim.
@@ -439,6 +431,11 @@ class Attempt:
                 self.lost = True
         return self.lost
 
+    def is_obsolete(self) -> bool:
+        """Tell whether a job that has waited in the worker must not start, because it is lost or its caller has left."""
+        timeout_ms = self._call_timeout_ms
+        return self.is_lost() or (timeout_ms is not None and time.monotonic() >= self.claimed_at + timeout_ms / 1000)
+
     def timed_out(self) -> bool:
         deadline = self._deadline
         return deadline is not None and time.monotonic() >= deadline
@@ -449,7 +446,14 @@ class Attempt:
         if self.result is not None:
             self.kept_result, self.result = self._bind_result(self.result), None
 
+    def send_answer(self, db: sqlite3.Connection) -> None:
+        """Answer in the transaction of the acknowledgement, so that no caller hears of writes that are undone."""
+        placeholder, parameter = self.kept_result or ("?", None)
+        query(db, f"SELECT msg_reply(?, {placeholder})", self.job.id, parameter)
+
     def acknowledge(self, db: sqlite3.Connection) -> None:
+        if self.is_answering:
+            self.send_answer(db)
         self._insert_ack(db, _ACK, self.kept_result or self._bind_result(self.result))
 
     def complete(self, db: sqlite3.Connection, result: object) -> None:
@@ -474,12 +478,8 @@ class Attempt:
         """Return the placeholder and the parameter, or None if the result is neither a value nor JSON."""
         if result is None or is_write_cursor(result):
             return None
-        if isinstance(result, bool):
-            return "json(?)", json.dumps(result)
         try:
-            if not isinstance(result, _STORABLE):
-                raise TypeError(f"An object of type {type(result).__name__} is neither a value nor JSON.")
-            return _bind(bytes(result) if isinstance(result, bytearray) else result)
+            return bind_result(result)
         except Exception as error:  # Encoding runs the methods of the result's own classes.
             self.warn_of_result(error)
             return None
@@ -498,11 +498,23 @@ def claim(
     prefetch: bool,
     renew: bool,
     release_on_hang: bool,
+    only_topics: Sequence[str],
 ) -> list[Attempt]:
     """Claim jobs. With `renew`, the engine keeps their leases until they are settled or `db` closes."""
-    rows = query_messages(db, _CLAIM, topic, count, lease_ms, wait_ms, isolate, prefetch, renew, release_on_hang)
+    sql = f"{_CLAIM} AND topic IN ({', '.join('?' * len(only_topics))})" if only_topics else _CLAIM
+    options = isolate, prefetch, renew, release_on_hang
+    rows = query_messages(db, sql, topic, count, lease_ms, wait_ms, *options, *only_topics)
     renewed_by = os.getpid() if renew else None
     return [Attempt(row, renewed_by, release_on_hang) for row in rows]
+
+
+def bind_result(result: Any) -> tuple[str, Value]:
+    """Return the SQL placeholder and the parameter of what a handler has returned."""
+    if isinstance(result, bool):
+        return "json(?)", json.dumps(result)
+    if result is not None and not isinstance(result, _STORABLE):
+        raise TypeError(f"An object of type {type(result).__name__} is neither a value nor JSON.")
+    return _bind(bytes(result) if isinstance(result, bytearray) else result)
 
 
 def is_write_cursor(result: object) -> bool:

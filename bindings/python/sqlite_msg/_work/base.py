@@ -38,6 +38,8 @@ class BaseWorker:
     handle_signals: bool = True
     _stopped: bool = field(default=False, init=False, repr=False)
     _warned_of_discards: set[str] = field(default_factory=set, init=False, repr=False)  # These are topics.
+    # If `topic` matches more than the worker serves, a claim takes only these.
+    _only_topics: Sequence[str] = field(default=(), init=False, repr=False)
     # If a subclass turns this off, a handler commits by itself, and may close and replace `db`.
     _handler_in_transaction: ClassVar[bool] = True
     _renews_leases: ClassVar[bool] = True

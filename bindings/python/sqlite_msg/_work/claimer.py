@@ -89,7 +89,7 @@ class Claimer:
         if self._busy_since is not None:
             wait_ms = 0  # Only an empty claim shows that the backlog has ended.
         worker, count = self._worker, min(room, self._count)
-        options = self._isolate, prefetch, worker._renews_leases, self._release_on_hang
+        options = self._isolate, prefetch, worker._renews_leases, self._release_on_hang, worker._only_topics
         attempts = claim(db, worker.topic, count, self._lease_ms, wait_ms, *options)
         if not attempts:
             self._busy_since, self._count = None, self._most

@@ -164,7 +164,7 @@ class Run:
     async def _execute(self) -> None:
         while attempt := self._next():
             self._claimer.waiting.remove(attempt)
-            if attempt.is_lost():
+            if attempt.is_obsolete():
                 await self._scope.wait_until_free()
                 self._claimer.release(self._scope.db, [attempt])  # The engine remembers a claim until it is settled.
                 attempt.leave_hooks(None)

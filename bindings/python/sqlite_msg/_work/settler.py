@@ -153,6 +153,9 @@ def _needs_own_commit(attempt: Attempt) -> bool:
 
 def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:
     """Acknowledge jobs in the open transaction. Return False if one of them is lost."""
+    for attempt in attempts:
+        if attempt.is_answering:
+            attempt.send_answer(db)
     token, jobs = attempts[0].job.token, [attempt.job for attempt in attempts]
     claims = [job.id if job.token == token else {"id": job.id, "token": job.token} for job in jobs]
     sql, results = "SELECT msg_ack(?, ?)", []

@@ -1,0 +1,180 @@
+"""A thread with an unnamed node, which all listeners or all calls of a process share for one queue."""
+
+import asyncio
+import atexit
+import logging
+import os
+import sqlite3
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
+
+from .background import CLOSE_S
+from .connection import ask_engine, query, query_messages, serial_of
+from .errors import BUSY, engine_code, result_code
+from .hosts import call_in_aiosqlite, is_aiosqlite, wrong_host
+from .second_connection import SecondConnection, will_open_mongodb
+from .subscription import MESSAGE_COLUMNS
+
+if TYPE_CHECKING:
+    import aiosqlite
+
+Node = TypeVar("Node", bound="SharedNode")
+BusHost: TypeAlias = "sqlite3.Connection | aiosqlite.Connection"
+Waiter: TypeAlias = "asyncio.Future[None] | threading.Event"
+
+_log = logging.getLogger("sqlite_msg")
+
+BATCH = 1000
+_RETRY_S = 0.1
+# Without a LIMIT, an await would commit for each row.
+_AWAIT = f"SELECT {MESSAGE_COLUMNS}, {{}} FROM msg_await(NULL, ?, {BATCH}) LIMIT {BATCH}"
+
+# The key is the process id, because a forked child has none of its parent's threads. The lock guards the table and
+# each node's users. Nobody waits while holding it. It is reentrant, since garbage collection may end a coroutine.
+_processes: dict[int, "tuple[threading.RLock, dict[Hashable, SharedNode]]"] = {}
+
+
+def _this_process() -> "tuple[threading.RLock, dict[Hashable, SharedNode]]":
+    return _processes.get(os.getpid()) or _processes.setdefault(os.getpid(), (threading.RLock(), {}))
+
+
+@atexit.register
+def _stop_nodes() -> None:
+    lock, nodes = _this_process()
+    with lock:
+        running = list(nodes.values())
+    for node in running:
+        node.is_stopped = True
+        node.wake()
+    for node in running:
+        node.thread.join(CLOSE_S)
+
+
+class Queue:
+    """The queue of a connection. Finding it out waits neither for a locked file nor for a server."""
+
+    def __init__(self, db: sqlite3.Connection, kind: "type[SharedNode]") -> None:
+        if not isinstance(db, sqlite3.Connection):
+            advice = "With SQLAlchemy or Tasks, open one connection for this when the application starts."
+            raise wrong_host(db, "a sqlite3.Connection, or in async code one of aiosqlite", advice)
+        sql = "SELECT store_id, msg_config('queue') FROM msg_cursors WHERE is_current"
+        self.key = (kind, None if will_open_mongodb(db) else query(db, sql)[0])
+        node = _this_process()[1].get(self.key)
+        self.second: SecondConnection = node.second if node else SecondConnection(db, is_shared=True)
+
+    @staticmethod
+    async def of(db: BusHost, kind: "type[SharedNode]") -> "Queue":
+        if is_aiosqlite(db):
+            return await call_in_aiosqlite(db, lambda inner: Queue(inner, kind))
+        return Queue(cast(sqlite3.Connection, db), kind)
+
+
+class SharedNode:
+    """Runs `_step` on its own connection until it has no users. It outlasts a locked file or an outage."""
+
+    purpose = ""  # The thread's name and the log use this.
+
+    def __init__(self, queue: Queue) -> None:
+        self.second = queue.second
+        self.lock, self._nodes = _this_process()
+        self.pid = os.getpid()
+        self.is_stopped = False
+        self.obstacle: sqlite3.Error | None = None  # The last step has met this temporary error.
+        self.thread = threading.Thread(target=self._serve, name=f"sqlite-msg-{self.purpose}", daemon=True)
+        self._key = queue.key
+        self._db: sqlite3.Connection | None = None  # A forked child inherits this reference, and so never closes it.
+
+    @classmethod
+    @contextmanager
+    def joining(cls: type[Node], queue: Queue) -> Iterator[Node]:
+        """Yield the queue's node with the lock held, so that it cannot end before the caller has become its user."""
+        lock, nodes = _this_process()
+        with lock:
+            if not (node := nodes.get(queue.key)):
+                node = cls(queue)
+                node.thread.start()
+                nodes[queue.key] = node
+            yield cast(Node, node)
+
+    def wake(self) -> None:
+        """End the thread's current or next wait for messages. This takes another lock, so do not hold `lock`."""
+        if serial := serial_of(self._db):
+            ask_engine("SELECT msg_wake(?)", serial)
+
+    def _may_pass(self, error: BaseException) -> bool:
+        """Tell whether an error comes from a locked file or an outage. A local file that is gone stays away."""
+        is_outage = engine_code(error) == "UNAVAILABLE" and not self.second.is_local
+        return isinstance(error, sqlite3.Error) and (is_outage or result_code(error) == BUSY)
+
+    def _receive(self, db: sqlite3.Connection, more_columns: str, wait_ms: int) -> list[tuple[Any, ...]]:
+        return query_messages(db, _AWAIT.format(more_columns), wait_ms)
+
+    def _serve(self) -> None:
+        try:
+            while not self._ends():
+                self._try_step()
+        except BaseException as error:
+            with self.lock:
+                del self._nodes[self._key]
+                self._fail_users(error)
+        if self._db:
+            with closing(self._db):
+                self._db = None
+
+    def _ends(self) -> bool:
+        with self.lock:
+            if self._is_used() and not self.is_stopped:
+                return False
+            del self._nodes[self._key]
+            return True
+
+    def _try_step(self) -> None:
+        try:
+            if not self._db:
+                self._db = self.second.open()
+            self._step(self._db)
+            self.obstacle = None
+        except sqlite3.OperationalError as error:
+            if not self._may_pass(error):
+                raise
+            if not self.obstacle:
+                _log.warning("The %s of this process wait for the queue: %s", self.purpose, error)
+            self.obstacle = error
+            time.sleep(_RETRY_S)
+
+    # --- What the subclasses implement ---
+
+    def _is_used(self) -> bool:
+        """The lock is held."""
+        raise NotImplementedError
+
+    def _step(self, db: sqlite3.Connection) -> None:
+        """Do what the users have asked for, and receive one batch."""
+        raise NotImplementedError
+
+    def _fail_users(self, error: BaseException) -> None:
+        """The lock is held, and the node has ended."""
+        raise NotImplementedError
+
+
+def wake_waiters(waiters: Iterable[Waiter]) -> None:
+    """Wake these waiters from any thread, with one call into each event loop."""
+    by_loop: defaultdict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = defaultdict(list)
+    for waiter in waiters:
+        if isinstance(waiter, threading.Event):
+            waiter.set()
+        else:
+            by_loop[waiter.get_loop()].append(waiter)
+    for loop, futures in by_loop.items():
+        with suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(resolve, *futures)
+
+
+def resolve(*futures: "asyncio.Future[None]") -> None:
+    for future in futures:
+        if not future.done():
+            future.set_result(None)

@@ -1,0 +1,87 @@
+"""Responders and subscribers: tasks whose jobs are calls or copies of events, and whose argument is a Message."""
+
+import logging
+import re
+import sqlite3
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from .._client.connection import query
+from .._client.subscription import Message, message_of
+from .._work.attempt import Attempt, Job, bind_result, is_write_cursor
+from .calls import PREFIX, keep_history
+from .database import Database
+from .task import Task
+
+_log = logging.getLogger("sqlite_msg")
+
+
+class Receiver(Task[[Message], Any]):
+    """A task whose topic is its name. Other programs send its jobs, so their value can be anything."""
+
+    def __init__(
+        self, tasks: Database, function: Callable[[Message], Any], name: str, pydantic: bool, timeout_ms: object
+    ) -> None:
+        kind = type(self).__name__.lower()
+        if not isinstance(name, str) or not re.fullmatch(r"\w[\w.:-]*", name) or name.startswith(PREFIX):
+            raise ValueError(
+                f"{name!r} cannot be the topic of a {kind}'s jobs. Use a name of letters, digits and _.:- that "
+                f"begins with a letter or digit, and not with {PREFIX!r}."
+            )
+        super().__init__(tasks, function, name, None, pydantic, {"timeout_ms": timeout_ms})
+        self.topic = name
+        try:
+            self._check_arguments(1)
+        except TypeError:
+            raise TypeError(f"The {kind} {name!r} must take one argument, which is the message.") from None
+
+    def _receive(self, job: Job) -> object:
+        """Call the function, and return the job's result or an awaitable of it."""
+        return self._finish(job._attempt, self(self._message_of(job)))
+
+    def _message_of(self, job: Job) -> Message:
+        return _message_with(job.id, job.topic, job)
+
+    def _declare(self, db: sqlite3.Connection) -> None:
+        """Store what a worker needs before its first claim."""
+
+
+class Responder(Receiver):
+    def _receive(self, job: Job) -> object:
+        job._attempt.is_answering = True
+        return super()._receive(job)
+
+    def _job_result(self, attempt: Attempt, value: object) -> None:
+        """Unlike a task's result, an answer that cannot be stored fails the attempt, and so reaches the caller."""
+        if is_write_cursor(value):
+            value = None
+        form = self._conversion and self._conversion.result
+        if form and value is not None and (form.adapter or form.problem):
+            value = form.dump(value, f"the answer of the responder {self.name!r}")
+        attempt.kept_result = bind_result(value)
+
+
+class Subscriber(Receiver):
+    patterns: Sequence[str] = ()
+
+    def _message_of(self, job: Job) -> Message:
+        event_id, event_topic = job._attempt.event
+        return _message_with(event_id or job.id, event_topic or job.topic, job)
+
+    def _declare(self, db: sqlite3.Connection) -> None:
+        keep_history(db, self.topic)
+        stored = {topic for (topic,) in query(db, "SELECT topic FROM msg_subscriptions WHERE name = ?", self.topic)}
+        for pattern in sorted(set(self.patterns) - stored):
+            query(db, "INSERT OR IGNORE INTO msg_subscriptions(name, topic) VALUES (?, ?)", self.topic, pattern)
+        for pattern in sorted(stored.difference(self.patterns)):
+            # It may belong to a newer deployment, so only a person can decide to delete it.
+            _log.warning(
+                "The subscriber %r also gets the events of %r, which its code does not name. "
+                "To end that, delete the row from msg_subscriptions.",
+                self.name,
+                pattern,
+            )
+
+
+def _message_with(id: str, topic: str, job: Job) -> Message:
+    return message_of((id, topic, job.value, job.sender, job._map, *job._extras))
