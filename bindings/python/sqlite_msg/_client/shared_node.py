@@ -8,7 +8,7 @@ import sqlite3
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
@@ -35,10 +35,10 @@ _AWAIT = f"SELECT {MESSAGE_COLUMNS}, {{}} FROM msg_await(NULL, ?, {BATCH}) LIMIT
 
 # The key is the process id, because a forked child has none of its parent's threads. The lock guards the table and
 # each node's users. Nobody waits while holding it. It is reentrant, since garbage collection may end a coroutine.
-_processes: dict[int, "tuple[threading.RLock, dict[Hashable, SharedNode]]"] = {}
+_processes: dict[int, "tuple[threading.RLock, dict[object, SharedNode]]"] = {}
 
 
-def _this_process() -> "tuple[threading.RLock, dict[Hashable, SharedNode]]":
+def _this_process() -> "tuple[threading.RLock, dict[object, SharedNode]]":
     return _processes.get(os.getpid()) or _processes.setdefault(os.getpid(), (threading.RLock(), {}))
 
 
@@ -62,7 +62,7 @@ class Queue:
             advice = "With SQLAlchemy or Tasks, open one connection for this when the application starts."
             raise wrong_host(db, "a sqlite3.Connection, or in async code one of aiosqlite", advice)
         sql = "SELECT store_id, msg_config('queue') FROM msg_cursors WHERE is_current"
-        self.key = (kind, None if will_open_mongodb(db) else query(db, sql)[0])
+        self.key: object = (kind, None if will_open_mongodb(db) else query(db, sql)[0])
         node = _this_process()[1].get(self.key)
         self.second: SecondConnection = node.second if node else SecondConnection(db, is_shared=True)
 

@@ -103,7 +103,7 @@ class Tasks(Registry):
         It takes the event as a Message. A worker creates the durable subscription when it starts.
         name: the topic of the jobs. All workers with this name share them, so do not change it later.
         """
-        patterns = list(pattern) if isinstance(pattern, list | tuple) else [pattern]
+        patterns: list[Any] = list(pattern) if isinstance(pattern, list | tuple) else [pattern]
         if not patterns or not all(isinstance(each, str) for each in patterns):
             raise TypeError(f"The subscriber {name!r} needs a topic, a pattern or a list of them, not {pattern!r}.")
 

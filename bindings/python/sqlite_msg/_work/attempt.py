@@ -432,7 +432,7 @@ class Attempt:
         return self.lost
 
     def is_obsolete(self) -> bool:
-        """Tell whether a job that has waited in the worker must not start, because it is lost or its caller has left."""
+        """Tell whether a waiting job must not start, because it is lost or its caller has left."""
         timeout_ms = self._call_timeout_ms
         return self.is_lost() or (timeout_ms is not None and time.monotonic() >= self.claimed_at + timeout_ms / 1000)
 

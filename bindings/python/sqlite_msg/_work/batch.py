@@ -91,7 +91,9 @@ class Batch(Scope):
                 self._quick_needed = max(self._quick_needed, int(_QUICK_NEEDED * (now - started_at) / _SLOW_S))
             elif self._quick_needed:
                 self._quick_needed -= 1
-            if attempt.error is not None or state.stopped or not waiting or waiting[0].alone or waiting[0].is_obsolete():
+            if attempt.error is not None or state.stopped or not waiting:
+                return
+            if waiting[0].alone or waiting[0].is_obsolete():
                 return
             if now - self._began_at >= _GROUP_S or (self._shared and (self._quick_needed or self._claimer.pause_s(db))):
                 return
