@@ -2,7 +2,8 @@
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { Background, settingsOf } = require("./background.js");
-const { evaluate, isTemporary, query, storeOf, targets } = require("./connection.js");
+const { evaluate, isTemporary, query, storeOf, targets, withoutWaiting } = require("./connection.js");
+const { adapterOf } = require("./drivers/index.js");
 const { COLUMNS } = require("./received.js");
 /** @typedef {import("./index.js").Connection} Connection */
 
@@ -15,6 +16,8 @@ const SETTINGS = { sender_id: false, catch_up: false, offline: false, outbox: fa
 
 /** @type {WeakMap<AbortSignal, Set<() => void>>} */
 const abortActions = new WeakMap();
+/** @type {WeakMap<Connection, {serial: number, key: string}>} A key holds until the connection opens another node. */
+const keys = new WeakMap();
 
 /**
  * Calls `action` when `signal` aborts, and returns the function that prevents that. Hundreds of calls may
@@ -40,7 +43,38 @@ function defaultTarget() {
  * @param {Connection} db
  */
 function wouldConnect(db) {
-  return query(db, "SELECT msg_node_serial() AS serial")[0].serial === null && defaultTarget().startsWith("mongodb");
+  return serialOf(db) === null && defaultTarget().startsWith("mongodb");
+}
+
+/** @param {Connection} db */
+function serialOf(db) {
+  return query(db, "SELECT msg_node_serial() AS serial")[0].serial;
+}
+
+/**
+ * Runs statements that need no file, although SQLite would wait for a locked one to read its schema.
+ * @template T
+ * @param {Connection} db
+ * @param {() => T} action
+ */
+function atOnce(db, action) {
+  return adapterOf(db).despiteIterators(() => withoutWaiting(db, action));
+}
+
+/**
+ * Identifies the queue of `db`.
+ * @param {Connection} db
+ */
+function keyOf(db) {
+  const known = keys.get(db);
+  if (known && known.serial === serialOf(db)) return known.key;
+  if (wouldConnect(db)) return `${defaultTarget()} ${process.env.MSG_OPTIONS}`;
+  const key = atOnce(db, () => {
+    query(db, "SELECT msg_config('queue')"); // This creates msg_cursors in temp, where it needs no lock.
+    return query(db, KEY)[0].key;
+  });
+  keys.set(db, { serial: serialOf(db), key });
+  return key;
 }
 
 /**
@@ -84,7 +118,7 @@ class Hub {
 
   /** @param {Connection} db */
   constructor(db) {
-    const description = describe(db);
+    const description = atOnce(db, () => describe(db));
     this.isLocal = description.store.isLocal;
     this.background = new Background(db, description);
     this.background.keepAlive(false);
@@ -98,7 +132,7 @@ class Hub {
    * @param {new (hub: Hub) => T} Kind
    */
   static clientOf(db, clients, Kind) {
-    const key = wouldConnect(db) ? `${defaultTarget()} ${process.env.MSG_OPTIONS}` : query(db, KEY)[0].key;
+    const key = keyOf(db);
     let client = clients.get(key);
     if (!client) {
       const hub = new Hub(db);

@@ -482,7 +482,7 @@ export interface ServiceOptions<Data> {
 export function defineResponder<Data = never>(
   topic: string,
   ...definition:
-    | [handler: (request: Message, job: Job) => unknown]
+    | [handler: (request: MessageWith<Data>, job: Job) => unknown]
     | [options: ServiceOptions<Data>, handler: (request: MessageWith<Data>, job: Job) => unknown]
 ): Service<MessageWith<Data>>;
 

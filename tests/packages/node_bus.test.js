@@ -102,7 +102,8 @@ async function runProgram(body, { loads = true, env } = {}) {
     (async () => { ${body} })();`;
   fs.writeFileSync(`${topic}.cjs`, program);
   const options = { timeout: PATIENCE_MS, env: { ...process.env, ...env } };
-  return (await promisify(execFile)(process.execPath, [`${topic}.cjs`], options)).stdout.trim();
+  const explain = (error) => assert.fail(`${error} Signal: ${error.signal}. Output: ${error.stdout}`);
+  return (await promisify(execFile)(process.execPath, [`${topic}.cjs`], options).catch(explain)).stdout.trim();
 }
 
 /** Starts a proxy for the MongoDB server. It has a thread, because this one blocks in its statements. */
@@ -258,6 +259,18 @@ for (const journal of ["wal", "delete"]) {
     assert.equal((await waiting).value, "done");
   });
 }
+
+testIf(isLocal)("listen() opens the default store of a locked file without blocking", async () => {
+  const [fresh, writer] = [open(`${topic}-new.db`), open(`${topic}-new.db`)];
+  cleanups.push(() => [fresh, writer].forEach((connection) => connection.close()));
+  fresh.exec("CREATE TABLE t(x); PRAGMA busy_timeout = 600000");
+  msg.load(fresh);
+  writer.exec("BEGIN EXCLUSIVE");
+  setTimeout(() => writer.exec("COMMIT"), 300);
+  const listener = await listen(topic, {}, fresh);
+  msg.send(fresh, topic, 1);
+  assert.deepEqual(await read(listener), [1]);
+});
 
 testIf(!isLocal)("listeners and calls outlast an outage, which is reported once", async () => {
   const { to, setDown } = await startProxy();
