@@ -77,6 +77,8 @@ void bench_python_tasks(void);
 void bench_mongo_tasks(void);
 void bench_python_waiting(void);
 void bench_mongo_waiting(void);
+void bench_python_bus(void);
+void bench_mongo_bus(void);
 void bench_node_waiting(void);
 void bench_mongo_node_waiting(void);
 int bench_role_peers(int argc, char **argv);

@@ -83,6 +83,14 @@ void bench_mongo_waiting(void) {
   run("mongo_waiting");
 }
 
+void bench_python_bus(void) {
+  run("bus");
+}
+
+void bench_mongo_bus(void) {
+  run("mongo_bus");
+}
+
 void bench_node_waiting(void) {
   run_role("node", "waiting");
 }

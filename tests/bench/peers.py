@@ -10,13 +10,15 @@ import sqlite3
 import sys
 import threading
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from statistics import median, quantiles
 
+import bus
 import sqlite_msg
 import task_queues
+from children import processes
 from figures import FOLDER, report
 from huey import SqliteHuey
 from huey.consumer import Worker as HueyWorker
@@ -75,25 +77,6 @@ def enqueue_together(db, count):
 def put_together(lite, count):
     with lite.transaction("IMMEDIATE"):
         repeat(count, lambda: lite.put(VALUE))
-
-
-@contextmanager
-def processes(count, target):
-    """Runs `target(ready)` in new processes, and begins the block when all have called ready()."""
-    barrier = multiprocessing.Barrier(count + 1)
-    children = [multiprocessing.Process(target=target, args=(barrier.wait,)) for _ in range(count)]
-    try:
-        for child in children:
-            child.start()
-        barrier.wait(120)
-        yield children
-        if not all(child.is_alive() for child in children):
-            sys.exit("A worker ended before the measurement did.")
-    finally:
-        for child in children:
-            if child.pid:
-                child.kill()
-                child.join()
 
 
 def bench_enqueue():
@@ -252,4 +235,4 @@ def bench_fairness():
 
 if __name__ == "__main__":
     multiprocessing.set_start_method("fork")
-    {**vars(task_queues), **globals()}["bench_" + sys.argv[1]]()
+    {**vars(bus), **vars(task_queues), **globals()}["bench_" + sys.argv[1]]()

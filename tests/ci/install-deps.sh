@@ -50,13 +50,16 @@ check_test_all() {
   need chromium command -v chromium
   need prometheus command -v promtool
 }
-check_bench() { check_test; }
+check_bench() {
+  check_test
+  need nats-server command -v nats-server
+}
 check_demo() {
   check_run
   need python3-venv /usr/bin/python3 -c 'import ensurepip'
 }
 check_browser() {
-  check_demo
+  check_bindings
   need chromium command -v chromium
   need chromium-driver command -v chromedriver
 }
@@ -171,12 +174,15 @@ command -v apt-get >/dev/null || unable "missing (Debian's package names): ${mis
 ((${#root[@]} == 0)) || sudo -n true 2>/dev/null || unable "missing packages; run:  ${line# }"
 echo "installing: ${missing[*]} ${wanted[*]}"
 "${root[@]}" apt-get update -q
-if [[ " ${missing[*]} " == *" prometheus "* ]]; then
-  # Installing this package would start a server, so only promtool is taken from it.
-  read -ra missing <<<"${missing[*]/prometheus/}"
-  unpacked=$(mktemp -d)
-  trap 'rm -rf "$unpacked"' EXIT
-  (cd "$unpacked" && apt-get download -q prometheus && dpkg-deb -x prometheus_*.deb .)
-  "${root[@]}" install "$unpacked/usr/bin/promtool" /usr/local/bin/
-fi
+unpacked=$(mktemp -d)
+trap 'rm -rf "$unpacked"' EXIT
+# take_program PACKAGE PATH: installing this package would start a server, so only one program is taken from it.
+take_program() {
+  [[ " ${missing[*]} " == *" $1 "* ]] || return 0
+  read -ra missing <<<"${missing[*]/$1/}"
+  (cd "$unpacked" && apt-get download -q "$1" && dpkg-deb -x "$1"_*.deb .)
+  "${root[@]}" install "$unpacked$2" /usr/local/bin/
+}
+take_program prometheus /usr/bin/promtool
+take_program nats-server /usr/sbin/nats-server
 "${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends "${missing[@]}" "${wanted[@]}"
