@@ -168,21 +168,25 @@ step_released_dist() {
   build=$work run_tests --only={dist,source}
 }
 
+copy_node_package() {
+  local node=$work/built/node_modules/sqlite-msg
+  mkdir -p "$node"
+  cp -R --parents package.json bindings/node "$node"
+  [[ ${without[*]} == *node* ]] ||
+    install -D "$library" "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
+}
+
 # copy_packages FOLDER: makes $work a temporary folder there, and copies the code of both packages to where
 # pip and npm would put it. They get $library as their extension.
 copy_packages() {
-  local site node
+  local site
   work=$(mktemp -d "$1/msg-packages-XXXXXX")
   trap 'rm -rf "$work"' EXIT
   "$python" -m venv --without-pip "$work/built/venv"
   site=$(echo "$work"/built/venv/lib/*/site-packages)
   cp -R bindings/python/sqlite_msg "$site"
   cp -R "$library" sql "$site/sqlite_msg"
-  node=$work/built/node_modules/sqlite-msg
-  mkdir -p "$node"
-  cp -R --parents package.json bindings/node "$node"
-  [[ ${without[*]} == *node* ]] ||
-    install -D "$library" "$(node -p 'require(process.argv[1]).LIBRARY' "$node/bindings/node/library.js")"
+  copy_node_package
   link_frameworks "$work/built"
   "$python" -m compileall -q "$site/sqlite_msg" # pip does this too.
 }
@@ -282,13 +286,17 @@ step_newest() {
   test_checkout --without=slow
 }
 
-# Tests the dashboard in Chromium, with the code of the Python package and build/msg.so.
+# Tests the dashboard and examples/bus in Chromium, with the code of both packages and $MSG_BUILD/msg.so.
 step_browser() {
   tests/ci/install-deps.sh browser
-  packaging/venv.sh build 'Flask~=3.1' 'waitress~=3.0' 'selenium~=4.25'
-  mkdir -p build/browser/built
-  MSG_PACKAGES=$PWD/build/browser MSG_BUILD=$PWD/build MONGOC_DISABLE_SHM=1 /usr/bin/python3 tests/support/mongod.py run -- \
-    build/venv/bin/python -m unittest discover -v -s tests/packages -p browser.py
+  install_better_sqlite3 || { echo "$no_node" >&2 && exit 1; }
+  packaging/venv.sh "$build" 'Flask~=3.1' 'waitress~=3.0' 'selenium~=4.25' fastapi uvicorn
+  work=$build/browser library=$build/msg.so
+  rm -rf "$work"
+  copy_node_package
+  ln -s "$cache/node/node_modules/better-sqlite3" "$work/built/node_modules/"
+  MSG_PACKAGES=$work MSG_BUILD=$build MONGOC_DISABLE_SHM=1 "${server[@]}" \
+    "$build/venv/bin/python" -m unittest discover -v -s tests/packages -p 'browser*.py' "${chosen[@]/#/-k}"
 }
 
 run() {

@@ -1,20 +1,15 @@
 """The dashboard in headless Chromium, against real workers. The leg `browser` of .ci/run runs this."""
 
 import json
-import os
-import shutil
-import tempfile
 from urllib.parse import urlsplit
 
 import sqlite_msg
+from chromium import start_chromium
 from installed import MONGODB, PATIENCE_S, until
 from selenium import webdriver
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from web_support import WebCase, markup
-
-FLAGS = """--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking
-    --disable-component-update --disable-sync --window-size=1280,800""".split()
 
 SHOP = """
 import json, os, sqlite_msg
@@ -40,14 +35,7 @@ WATCH = """{
 class Local(WebCase):
     @classmethod
     def setUpClass(cls):
-        options = webdriver.ChromeOptions()
-        options.binary_location = shutil.which("chromium")
-        profile = cls.enterClassContext(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
-        for flag in (*FLAGS, f"--user-data-dir={profile}", *(["--no-sandbox"] if os.geteuid() == 0 else [])):
-            options.add_argument(flag)
-        cls.browser = webdriver.Chrome(options, webdriver.ChromeService(shutil.which("chromedriver")))
-        cls.addClassCleanup(cls.browser.quit)
-        cls.browser.implicitly_wait(PATIENCE_S)
+        cls.browser = start_chromium(cls)
         cls.browser.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": WATCH})
 
     def setUp(self):
