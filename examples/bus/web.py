@@ -72,7 +72,7 @@ async def order_events() -> AsyncIterator[str]:
         yield "event: ready\ndata:\n\n"
         while not server.should_exit:  # uvicorn cannot stop until every stream has ended.
             try:
-                event = await asyncio.wait_for(events.__anext__(), 1)  # A timeout loses no event.
+                event = await asyncio.wait_for(anext(events), 1)  # A timeout loses no event.
             except asyncio.TimeoutError:
                 yield ":\n\n"  # This comment keeps proxies from closing an idle stream.
             else:

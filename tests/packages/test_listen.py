@@ -10,6 +10,7 @@ import sqlite3
 import sys
 import threading
 import time
+from contextlib import closing
 from dataclasses import astuple
 from unittest import mock
 
@@ -83,7 +84,8 @@ class Local(Case):
 
     def test_the_node_has_no_name_and_does_not_catch_up(self):
         async def main():
-            db = self.connect()
+            db = self.enterContext(closing(sqlite3.connect(self.folder / "shop.db")))
+            msg.load(db)
             self.assertEqual(column(db, "SELECT msg_config('sender_id')"), ["web"])
             self.send("news", "old")
             await asyncio.sleep(0.01)
@@ -95,7 +97,7 @@ class Local(Case):
                     msg.send(db, "news", "own")
                 self.assertEqual(await values(news, 1), ["own"])
 
-        with mock.patch.dict(os.environ, MSG_OPTIONS='{"sender_id": "web"}'):
+        with mock.patch.dict(os.environ, MSG_TARGET=self.target, MSG_OPTIONS='{"sender_id": "web"}'):
             run(main())
 
     def test_listeners_that_come_and_go_miss_nothing(self):
@@ -220,6 +222,18 @@ class Local(Case):
         ready = threading.Event()
         run(main())
 
+    def test_an_async_send_is_part_of_its_transaction(self):
+        async def main():
+            async with aiosqlite.connect(self.folder / "shop.db") as db:
+                await msg.load_async(db, self.target)
+                async with await msg.listen(db, "t") as events:
+                    for value, end in ("undone", db.rollback), ("kept", db.commit):
+                        await msg.send_async(db, "t", value)
+                        await end()
+                    self.assertEqual(await values(events, 1), ["kept"])
+
+        run(main())
+
     def test_bad_input_fails_only_its_own_listen(self):
         async def main():
             async with await msg.listen(self.db, "t") as events:
@@ -329,6 +343,11 @@ class OnlyLocal(Case):
         msg.load(db)
         self.assertRaisesRegex(sqlite3.NotSupportedError, "in memory", run, msg.listen(db, "t"))
         self.assertRaisesRegex(sqlite3.NotSupportedError, "in memory", msg.call, db, "t", 1, "1h")
+
+    def test_a_connection_without_the_extension_is_told_so(self):
+        db = sqlite3.connect(self.folder / "shop.db")
+        self.addCleanup(db.close)
+        self.assertRaisesRegex(sqlite3.OperationalError, "not loaded", run, msg.listen(db, "t"))
 
     def test_listeners_learn_that_their_file_is_gone(self):
         async def main():

@@ -18,6 +18,7 @@ from ._client.messages import (
     request,
     request_async,
     send,
+    send_async,
 )
 from ._client.options import Duration
 from ._client.remote_calls import RemoteError, call, call_async
@@ -69,6 +70,7 @@ __all__ = [
     "schedule",
     "script_path",
     "send",
+    "send_async",
     "serve",
     "signal",
     "signal_async",

@@ -43,6 +43,7 @@ class _Opened:
     connection_serial: int = 0
     serial: int | None = None  # This is the node whose store and queue are in `place`.
     place: tuple[str, str] = ("", "")
+    store_id: int = 0
 
 
 # The key is id(connection). A connection accepts neither attributes nor weak references.
@@ -142,14 +143,25 @@ def target_of(db: sqlite3.Connection) -> str | None:
 
 
 def store_and_queue(db: sqlite3.Connection) -> tuple[str, str]:
-    """Return where the current node sends to. msg_cursors is slow, so this reads it once for each node."""
+    """Return where the current node sends to."""
+    return _with_current_node(db).place
+
+
+def queue_key(db: sqlite3.Connection) -> tuple[int, str]:
+    """Identify the current node's queue within this process. Unlike a path, this tells a file from its replacement."""
+    opened = _with_current_node(db)
+    return opened.store_id, opened.place[1]
+
+
+def _with_current_node(db: sqlite3.Connection) -> _Opened:
+    """msg_cursors is slow, so this reads it once for each node."""
     opened = _opened.get(id(db)) or _Opened()
     [(serial,)] = query(db, "SELECT msg_node_serial()")
     if serial is None or serial != opened.serial:
-        sql = "SELECT store, msg_config('queue'), msg_node_serial() FROM msg_cursors WHERE is_current"
-        [(store, queue, serial)] = query(db, sql)
-        opened.place, opened.serial = (store, queue), serial
-    return opened.place
+        sql = "SELECT store, store_id, msg_config('queue'), msg_node_serial() FROM msg_cursors WHERE is_current"
+        [(store, store_id, queue, serial)] = query(db, sql)
+        opened.place, opened.store_id, opened.serial = (store, queue), store_id, serial
+    return opened
 
 
 def query(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:

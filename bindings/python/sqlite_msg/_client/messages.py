@@ -58,6 +58,11 @@ def send(db: Host, topic: str, value: Payload, **options: object) -> str:
     return _write(db, "msg_send", topic, value, options)
 
 
+async def send_async(db: AsyncHost, topic: str, value: Payload, **options: object) -> str:
+    """Do what send() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+    return await write_on_async(db, lambda inner: send(inner, topic, value, **options))
+
+
 def reply(db: Host, message_id: str, value: Payload, **options: object) -> str:
     """Answer a message and return the answer's id. Like an INSERT, it needs a commit."""
     return _write(db, "msg_reply", message_id, value, options)

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import date, datetime, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from numbers import Real
 
 Duration = int | float | str | timedelta
@@ -44,10 +45,8 @@ def duration_ms(name: str, value: object, least: int = 0) -> int:
     """Return a duration that the package itself measures, such as '30s', as a number."""
     number = milliseconds(name, value)
     if isinstance(number, str):
-        from .connection import ask_engine  # That module imports this one.
-
         with suppress(sqlite3.OperationalError, UnicodeError):
-            number = ask_engine("SELECT msg_duration_ms(?)", number)
+            number = _parse_duration(number)
     if not isinstance(number, int) or isinstance(number, bool) or number < least:
         raise ValueError(
             f"{name} must be an integer of at least {least}, a timedelta or a duration such as "
@@ -71,6 +70,13 @@ def encode_options(options: Mapping[str, object]) -> str:
     """Return options or settings as the JSON that the extension reads."""
     converted = {name: milliseconds(name, value) for name, value in options.items()}
     return json.dumps(converted, allow_nan=False)
+
+
+@lru_cache
+def _parse_duration(text: str) -> object:
+    from .connection import ask_engine  # That module imports this one.
+
+    return ask_engine("SELECT msg_duration_ms(?)", text)
 
 
 def _whole(ms: float) -> int:

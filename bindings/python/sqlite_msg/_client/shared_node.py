@@ -13,9 +13,9 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
 from .background import CLOSE_S
-from .connection import ask_engine, query, query_messages, serial_of
+from .connection import ask_engine, query_messages, queue_key, serial_of
 from .errors import BUSY, engine_code, result_code
-from .hosts import call_in_aiosqlite, is_aiosqlite, wrong_host
+from .hosts import call_in_aiosqlite, is_aiosqlite, write_on, wrong_host
 from .second_connection import SecondConnection, will_open_mongodb
 from .subscription import MESSAGE_COLUMNS
 
@@ -61,8 +61,8 @@ class Queue:
         if not isinstance(db, sqlite3.Connection):
             advice = "With SQLAlchemy or Tasks, open one connection for this when the application starts."
             raise wrong_host(db, "a sqlite3.Connection, or in async code one of aiosqlite", advice)
-        sql = "SELECT store_id, msg_config('queue') FROM msg_cursors WHERE is_current"
-        self.key: object = (kind, None if will_open_mongodb(db) else query(db, sql)[0])
+        # write_on() explains the error of a connection without the extension.
+        self.key: object = kind, write_on(db, lambda _: None if will_open_mongodb(db) else queue_key(db))
         node = _this_process()[1].get(self.key)
         self.second: SecondConnection = node.second if node else SecondConnection(db, is_shared=True)
 
