@@ -174,7 +174,8 @@ class Hub {
           // The callers that have got their answers can now make their next calls, which then share a commit.
           await nextTurn();
         } catch (error) {
-          if (!isTemporary(error)) throw error;
+          // A local file that was deleted or replaced stays away.
+          if (!isTemporary(error) || (this.isLocal && String(error).includes("msg: UNAVAILABLE"))) throw error;
           this.outage = { error, since: this.outage?.since ?? performance.now() };
           client.onOutage?.(this.outage);
           await sleep(this.isLocal ? RETRY_MS.local : RETRY_MS.server, undefined, { ref: false });

@@ -292,6 +292,13 @@ testIf(!isLocal)("listeners and calls outlast an outage, which is reported once"
   assert.deepEqual(written(), ["waits"]);
 });
 
+testIf(isLocal)("listeners learn that their file is gone", async () => {
+  const body = `const listener = await msg.listen(db, topic);
+    (await import("node:fs")).unlinkSync(db.prepare("PRAGMA database_list").get().file);
+    console.log(await listener.next().catch((error) => /msg: \\w+/.exec(error.message)[0]));`;
+  assert.equal(await runProgram(body), "msg: UNAVAILABLE");
+});
+
 testIf(!isLocal)("listen() does not open a default store on the event loop", async () => {
   const { to, setDown } = await startProxy();
   setDown(true);
