@@ -35,9 +35,18 @@ DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
 -- A moved event makes no jobs. On MongoDB, claims first make those that the events of other clients still lack.
--- The script claims until a claim adds no job. If that takes more than 30 claims, the events stay and count as left.
+-- The script claims until a claim adds no job. If that takes more than 30 claims, or if the server refuses a job, the
+-- events stay and count as left. So does a delayed event without jobs, which gets them when it falls due.
 DROP TABLE IF EXISTS temp.migrate_subscribed;
 CREATE TEMP TABLE migrate_subscribed AS SELECT DISTINCT name FROM msg_subscriptions WHERE (SELECT same FROM migrate_same) = 0;
+DROP TABLE IF EXISTS temp.migrate_event;
+CREATE TEMP TABLE migrate_event AS
+  SELECT id, state = 'delayed' AND id NOT IN
+           (SELECT event_id FROM msg_jobs WHERE node = 'old' AND topic IN migrate_subscribed AND event_id NOT NULL) AS is_early
+  FROM msg_messages AS event
+  WHERE EXISTS (SELECT 1 FROM migrate_subscribed) AND (SELECT value = 'mongodb' FROM msg_doctor WHERE item = 'store')
+    AND node = 'old' AND NOT exclusive AND recipients IS NULL AND in_answer_to IS NULL AND state IN ('ready', 'delayed')
+    AND EXISTS (SELECT 1 FROM msg_subscriptions AS s WHERE msg_topic_matches(s.topic, event.topic));
 DROP TABLE IF EXISTS temp.migrate_copying;
 CREATE TEMP TABLE migrate_copying AS
   WITH RECURSIVE progress(claims, jobs, jobs_before) AS (
@@ -48,6 +57,8 @@ CREATE TEMP TABLE migrate_copying AS
     SELECT claims + 1, (SELECT total(depth + dead) FROM msg_topics WHERE topic IN migrate_subscribed AND claims NOT NULL), jobs
     FROM progress WHERE CASE WHEN jobs <> jobs_before AND claims < 30 THEN msg_claim('migrate.probe', 1, 1000, 2000) IS NULL END)
   SELECT jobs <> jobs_before AS unfinished FROM progress ORDER BY claims DESC LIMIT 1;
+DELETE FROM migrate_event WHERE NOT is_early AND NOT EXISTS (SELECT 1 FROM migrate_copying WHERE unfinished)
+  AND NOT EXISTS (SELECT 1 FROM msg_doctor WHERE item = 'last refused job of a subscription');
 
 DROP TABLE IF EXISTS temp.migrate_with_steps;
 CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
@@ -67,7 +78,7 @@ CREATE TEMP TABLE migrate_row AS
      WHERE node = 'old' AND state IN ('ready', 'delayed', 'blocked', 'dead') AND (SELECT same FROM migrate_same) = 0
        AND id NOT IN (SELECT id FROM main.migrate_copied)
        AND id NOT IN (SELECT id FROM migrate_kept)
-       AND (exclusive OR NOT EXISTS (SELECT 1 FROM migrate_copying WHERE unfinished))
+       AND id NOT IN (SELECT id FROM migrate_event)
        AND ("group" IS NULL OR reason IS 'migrate: in transit'
             OR (topic, "group") NOT IN (SELECT topic, "group" FROM migrate_kept WHERE "group" NOT NULL))
      ORDER BY timestamp, seq LIMIT 20000);
@@ -124,6 +135,8 @@ SELECT 1 WHERE msg_config('record_deletes', 1) IS NULL;
 SELECT 'jobs with part_of or wait_for stay on the old side' AS note, members, waiting
   FROM (SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_kept) WHERE members + waiting > 0;
 SELECT 'jobs with steps stay on the old side' AS note, count(*) AS jobs FROM migrate_kept WHERE has_steps GROUP BY has_steps;
+SELECT 'events that may lack their jobs stay on the old side' AS note, events
+  FROM (SELECT count(*) AS events FROM migrate_event) WHERE events > 0;
 SELECT (SELECT count(*) FROM migrate_row WHERE id NOT IN (SELECT id FROM migrate_left)) AS moved,
        (SELECT count(*) FROM migrate_left) AS "left",
        (SELECT count(*) FROM migrate_left WHERE state = 'claimed') AS claimed,

@@ -66,6 +66,23 @@ class MongodbToLocal(move.Moves, Base):
         self.assertEqual(self.mover().big_bang()["left"], 0)
         self.assert_one_job_for_each(events)
 
+    def test_an_event_stays_while_its_job_is_refused_or_not_due(self):
+        old = self.side("old", "shop")
+        old.rows("SELECT msg_send('order.later', 1, json_object('delay_ms', '1h'))")
+        old.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
+        for topic in "order.copied", "other":
+            old.rows("SELECT msg_send(?, 1, json_object('delay_ms', '1h'))", topic)
+        refused = java_message("order.placed", ttl_ms=600000)
+        self.insert(refused)
+        self.admin.run(self.database, {"collMod": "msg", "validator": {"topic": {"$ne": "billing"}}, "validationLevel": "moderate"})
+        left = "SELECT topic FROM msg_messages WHERE topic NOT LIKE 'morphium.%' AND state <> 'expired'"
+        self.mover().big_bang()
+        self.assertCountEqual(old.column(left), ["order.later", "order.copied", "order.placed"])
+        self.admin.run(self.database, {"collMod": "msg", "validator": {}})
+        self.mover().big_bang()
+        self.assertIn("order.later", old.column(left))
+        self.assert_one_job_for_each([refused["_id"]["$oid"]])
+
 
 class StandardToMulti(move.Moves, Base):
     """In one database."""
