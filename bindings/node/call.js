@@ -145,7 +145,8 @@ function call(db, topic, value, timeoutMs, options) {
     /** @type {OpenCall} */
     const open = {
       topic,
-      payload: bind(value),
+      // The caller may reuse its buffer before the thread has got it.
+      payload: bind(value instanceof Uint8Array ? Uint8Array.from(value) : value),
       options: encodeOptions(sendOptions),
       deadline: performance.now() + limitMs,
       end(error, answer) {

@@ -12,7 +12,7 @@ const LOCK_WAIT_MS = 100; // The hub repeats a short wait, so that it notices a 
 const RETRY_MS = { local: 5, server: 250 };
 const KEY = "SELECT store_id || ' ' || msg_config('queue') AS key FROM msg_cursors WHERE is_current";
 const AWAIT = `SELECT ${COLUMNS}, recipients, in_answer_to, call_error FROM msg_await(NULL, ?, 1000) LIMIT 1000`;
-const SETTINGS = { sender_id: false, catch_up: false, offline: false, outbox: false, outbox_file: null, intake: null };
+const SETTINGS = { sender_id: null, catch_up: false, offline: false, outbox: false, outbox_file: null, intake: null };
 
 /** @type {WeakMap<AbortSignal, Set<() => void>>} */
 const abortActions = new WeakMap();

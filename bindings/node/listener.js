@@ -9,12 +9,15 @@ const { messageOf } = require("./received.js");
 const BUFFER = 10_000;
 const TURN_MS = 10;
 const LOCK_WARNING_MS = 5000;
+const ABANDON_MS = 1000;
 const WILDCARD = /[*?[]|^\/.*\/$/s;
 const MATCHES = `SELECT pattern.value AS pattern, topic.value AS topic FROM json_each(?) pattern, json_each(?) topic
   WHERE msg_topic_matches(pattern.value, topic.value)`;
 
 /** @type {Map<string, Router>} */
 const routers = new Map();
+/** @type {FinalizationRegistry<Inbox>} */
+const forgotten = new FinalizationRegistry((inbox) => inbox.abandon());
 /** @type {{endsAt: number, next: Promise<void>} | undefined} Listeners have read in this turn of the event loop. */
 let turn;
 
@@ -224,6 +227,12 @@ class Inbox {
     this.end({});
   }
 
+  /** Closes a listener that the application has dropped, once its pending reads have got their messages. */
+  abandon() {
+    if (this.#waiting.size > 0) setTimeout(() => this.abandon(), ABANDON_MS).unref();
+    else if (!this.ending) this.end({});
+  }
+
   #take() {
     const position = this.#first++ % this.#size;
     const row = this.#rows[position];
@@ -257,6 +266,7 @@ async function listen(db, pattern, options) {
     [Symbol.asyncIterator]: () => listener,
     ...(Symbol.asyncDispose && { [Symbol.asyncDispose]: async () => close() }),
   };
+  forgotten.register(listener, inbox);
   return listener;
 }
 

@@ -6,6 +6,8 @@
 #include "base/str.h"
 
 #define MARKER "\"_call\":"
+/* A caller is waiting, so its call goes ahead of the ordinary jobs that the same worker has. */
+#define CALL_PRIORITY 100
 
 /* Returns the value of the map's own member _call, or NULL. A map is JSON without white space. */
 static const char *find_marker(const char *map) {
@@ -79,6 +81,8 @@ int msg_rpc_make_call(msg_options *o, msg_err *err) {
     return rc;
   m->exclusive = m->delete_after_processing = o->has_ttl = true;
   m->max_attempts = 1;
+  if (!o->has_priority)
+    m->priority = CALL_PRIORITY;
   m->ttl_ms = o->call_timeout_ms;
   if (is_marked(m->map))
     return MSG_OK;

@@ -26,10 +26,8 @@ struct rule {
 static const msg_setting_info INFO[] = {
     {"queue", "", "The name of the queue. Queues have separate messages, topics and policies.",
      "msg", false},
-    {"sender_id", "",
-     "The name of this node. If it is null or false, a unique name is generated. Only false "
-     "overrides MSG_OPTIONS.",
-     "null", false},
+    {"sender_id", "", "The name of this node. If it is null, a unique name is generated.", "null",
+     false},
     {"catch_up", "",
      "Whether a new subscription also gets earlier broadcasts that have not expired. With auto, it "
      "does if sender_id is set.",
@@ -447,12 +445,6 @@ int msg_settings_set(msg_settings *s, const char *name, const msg_value *v, bool
     return msg_err_set(err, MSG_MISUSE,
                        "setting '%s' is fixed while the node is open: give it to msg_open",
                        INFO[i].name);
-  /* Null would leave a name from MSG_OPTIONS in place. */
-  if (field(s, i) == &s->sender_id && is_bool && v->i == 0) {
-    msg_free(s->sender_id);
-    s->sender_id = NULL;
-    return MSG_OK;
-  }
   msg_value value = *v;
   if (RULES[i].kind == KIND_INT || RULES[i].kind == KIND_MEMBERS)
     msg_coerce_int(name, &value);

@@ -292,6 +292,18 @@ testIf(!isLocal)("listeners and calls outlast an outage, which is reported once"
   assert.deepEqual(written(), ["waits"]);
 });
 
+testIf(!process.versions.bun)("a dropped listener closes, but only after its pending read", async () => {
+  const body = `require("node:v8").setFlagsFromString("--expose-gc");
+    const gc = require("node:vm").runInNewContext("gc"), sleep = require("node:timers/promises").setTimeout;
+    const patterns = () => db.prepare("SELECT pattern FROM msg_listeners WHERE pattern LIKE 'dropped.%'").all();
+    const reading = await msg.listen(db, "dropped.reading").then((listener) => [listener.next()]);
+    await msg.listen(db, "dropped.idle").then(() => {});
+    while (patterns().length > 1) gc(), await sleep(20);
+    msg.send(db, "dropped.reading", "read");
+    console.log(patterns()[0].pattern, (await reading[0]).value.value);`;
+  assert.equal(await runProgram(body), "dropped.reading read");
+});
+
 testIf(isLocal)("listeners learn that their file is gone", async () => {
   const body = `const listener = await msg.listen(db, topic);
     (await import("node:fs")).unlinkSync(db.prepare("PRAGMA database_list").get().file);
@@ -353,6 +365,13 @@ test("unanswered calls delay no others, and end by their timer or signal", async
   assert.equal((await call(0)).value, null); // The late answer comes before this one.
   controller.abort("bye");
   assert.deepEqual(await Promise.all(unanswered), Array(20).fill("bye"));
+});
+
+test("a reused buffer is sent as it was", async () => {
+  respond(async ({ value }) => value[0]);
+  const buffer = Buffer.alloc(1);
+  const answers = await Promise.all([1, 2, 3].map((byte) => call(buffer.fill(byte))));
+  assert.deepEqual(answers.map(({ value }) => value), [1, 2, 3]);
 });
 
 test("a wrong argument fails only its own call", async () => {
@@ -453,8 +472,8 @@ test("an exit answers the calls whose handlers have ended, and fails the others"
 for (const options of [{ batch: 10 }, { concurrency: 10 }]) {
   test(`a call that expires in a worker does not run (${Object.keys(options)})`, async () => {
     msg.enqueueMany(db, topic, ["a"]);
-    msg.enqueue(db, topic, "b", { callTimeoutMs: 2000 });
-    msg.enqueue(db, topic, "c", { callTimeoutMs: PATIENCE_MS });
+    msg.enqueue(db, topic, "b", { callTimeoutMs: 2000, priority: 1000 });
+    msg.enqueue(db, topic, "c", { callTimeoutMs: PATIENCE_MS, priority: 1000 });
     const handler = ({ value }) => void (write(value), block(value === "a" ? 2100 : 0));
     assert.equal(await new msg.Worker(db, topic, handler, { idleMs: 0, onError, ...options }).run(), 2);
     assert.deepEqual([written(), errors, jobs("state").filter((state) => state !== "expired")], [["a", "c"], [], []]);

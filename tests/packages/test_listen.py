@@ -275,7 +275,9 @@ class Local(Case):
             "asyncio.run(echo(*parent, 'parent'))\n"
         )
         output = self.run_program(sys.executable, "forks.py")
-        self.assertEqual(output.splitlines(), ["This listener was opened before fork()", "child", "parent"])
+        warning, *lines = output.splitlines()
+        self.assertIn("forks while its listeners have the queue's file open", warning)
+        self.assertEqual(lines, ["This listener was opened before fork()", "child", "parent"])
 
     def test_messages_and_jobs_have_what_java_sends(self):
         async def listened():
@@ -336,6 +338,23 @@ class OnlyLocal(Case):
                 writer.execute("BEGIN EXCLUSIVE")
                 run(main())
                 until(lambda: not threads())
+
+    def test_a_writer_does_not_block_the_first_use_of_a_connection(self):
+        async def main():
+            listening = await turns_while_pending(msg.listen(first, "t"))
+            with self.assertRaisesRegex(TimeoutError, "not sent"):
+                await msg.call_async(second, "t", 1, 50)
+            writer.commit()
+            await (await listening).aclose()
+
+        writer = self.connect()
+        writer.execute("CREATE TABLE t(x)")
+        first, second = (self.enterContext(closing(sqlite3.connect(self.folder / "shop.db", 600))) for _ in range(2))
+        msg.load(first)
+        msg.load(second)
+        writer.execute("BEGIN EXCLUSIVE")
+        run(main())
+        self.assertEqual(column(first, "PRAGMA busy_timeout"), [600_000])
 
     def test_a_file_with_one_connection_is_refused(self):
         db = sqlite3.connect(":memory:")

@@ -225,6 +225,46 @@ class Calls(Bus):
             self.assertEqual(msg.request(self.db, "t", "", LONG, exclusive=True, map={"n": 3}), 3)
         until(lambda: column(self.db, "SELECT result FROM msg_runs WHERE outcome = 'done'") == [3])
 
+    def test_a_call_goes_ahead_of_a_backlog(self):
+        ran = []
+        self.tasks.subscriber("e", name="billing")(lambda event: ran.append(event.value))
+        self.tasks.responder("t")(lambda request: ran.append(request.value))
+        with self.db:
+            msg.enqueue_many(self.db, "billing", ["job"] * 2)
+            msg.enqueue(self.db, "t", "last", call_timeout_ms=LONG, priority=1001)
+            msg.enqueue(self.db, "t", "call", call_timeout_ms=LONG)
+        self.tasks.drain()
+        self.assertEqual(ran, ["call", "job", "job", "last"])
+
+    def test_a_reused_buffer_is_sent_as_it_was(self):
+        async def ask(byte):
+            buffer[0] = byte
+            return (await msg.call_async(self.db, "t", buffer, LONG)).value
+
+        async def main():
+            return await asyncio.gather(*map(ask, b"abc"))
+
+        buffer = bytearray(1)
+        self.tasks.responder("t")(lambda request: request.value)
+        with self.tasks.worker():
+            self.assertEqual(run(main()), [b"a", b"b", b"c"])
+
+    def test_a_child_inherits_no_open_file_from_an_earlier_call(self):
+        program = f"""if True:
+            import os, sqlite3, warnings, sqlite_msg as msg
+            warnings.simplefilter("ignore", DeprecationWarning)
+            db = msg.Tasks("forks.db", {self.target!r}, queue={self.queue!r}).connect()
+            db.executescript("PRAGMA journal_mode = wal; CREATE TABLE t(x)")
+            try:
+                msg.call(db, "nobody", 1, 1000)
+            except TimeoutError:
+                db.close()
+            if not os.fork():
+                # The last connection to a file removes its log when it closes.
+                os._exit(os.path.exists("forks.db-wal"))
+            print(os.wait()[1])"""
+        self.assertEqual(self.run_program(sys.executable, "-c", program), "0\n")
+
     def test_the_enqueue_hooks_enclose_a_call(self):
         @msg.around_enqueue
         def trace(_topic, headers):

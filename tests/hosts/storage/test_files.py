@@ -395,9 +395,6 @@ class Life(support.Case):
             os.environ.update(saved)
         id = w.one("SELECT msg_enqueue('work', 1)")
         self.assertEqual(w.one("SELECT sender FROM msg_messages WHERE id = ?", id), "from-environment")
-        self.assertEqual(w.one("SELECT msg_open(NULL, json_object('sender_id', NULL))"), "from-environment")
-        self.assertNotEqual(w.one("SELECT msg_open(NULL, json_object('sender_id', json('false')))"), "from-environment")
-        self.assertIsNone(w.one("SELECT msg_config('sender_id')"))
 
     def test_a_target_may_be_read_from_the_environment(self):
         saved = dict(os.environ)

@@ -74,7 +74,8 @@ class MongodbToLocal(move.Moves, Base):
             old.rows("SELECT msg_send(?, 1, json_object('delay_ms', '1h'))", topic)
         refused = java_message("order.placed", ttl_ms=600000)
         self.insert(refused)
-        self.admin.run(self.database, {"collMod": "msg", "validator": {"topic": {"$ne": "billing"}}, "validationLevel": "moderate"})
+        validator = {"topic": {"$ne": "billing"}}
+        self.admin.run(self.database, {"collMod": "msg", "validator": validator, "validationLevel": "moderate"})
         left = "SELECT topic FROM msg_messages WHERE topic NOT LIKE 'morphium.%' AND state <> 'expired'"
         self.mover().big_bang()
         self.assertCountEqual(old.column(left), ["order.later", "order.copied", "order.placed"])

@@ -7,7 +7,8 @@ import os
 import sqlite3
 import sys
 import threading
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache
@@ -149,17 +150,34 @@ def store_and_queue(db: sqlite3.Connection) -> tuple[str, str]:
 
 def queue_key(db: sqlite3.Connection) -> tuple[int, str]:
     """Identify the current node's queue within this process. Unlike a path, this tells a file from its replacement."""
-    opened = _with_current_node(db)
+    opened = _with_current_node(db, at_once=True)
     return opened.store_id, opened.place[1]
 
 
-def _with_current_node(db: sqlite3.Connection) -> _Opened:
+@contextmanager
+def without_waiting(db: sqlite3.Connection) -> Iterator[None]:
+    """Run statements that need no file, although SQLite would wait for a locked one to read its schema."""
+    [(timeout_ms,)] = query(db, "PRAGMA busy_timeout")
+    if not timeout_ms:  # Another thread that shares the connection may be in here, and will restore the timeout.
+        yield
+        return
+    query(db, "PRAGMA busy_timeout = 0")
+    try:
+        yield
+    finally:
+        query(db, f"PRAGMA busy_timeout = {timeout_ms}")
+
+
+def _with_current_node(db: sqlite3.Connection, at_once: bool = False) -> _Opened:
     """msg_cursors is slow, so this reads it once for each node."""
     opened = _opened.get(id(db)) or _Opened()
     [(serial,)] = query(db, "SELECT msg_node_serial()")
     if serial is None or serial != opened.serial:
         sql = "SELECT store, store_id, msg_config('queue'), msg_node_serial() FROM msg_cursors WHERE is_current"
-        [(store, store_id, queue, serial)] = query(db, sql)
+        with without_waiting(db) if at_once else nullcontext():
+            if at_once:
+                query(db, "SELECT msg_config('queue')")  # This creates msg_cursors in temp, where it needs no lock.
+            [(store, store_id, queue, serial)] = query(db, sql)
         opened.place, opened.store_id, opened.serial = (store, queue), store_id, serial
     return opened
 

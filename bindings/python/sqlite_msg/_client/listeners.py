@@ -179,7 +179,7 @@ class _Receiver(SharedNode):
             self._changed.add(inbox.pattern)
         return not others
 
-    def _is_used(self) -> bool:
+    def has_users(self) -> bool:
         while self.abandoned:
             self.remove(self.abandoned.pop())
         return bool(self.inboxes)

@@ -19,12 +19,11 @@ from .options import Duration, duration_ms, encode_options
 from .shared_node import BATCH, BusHost, Queue, SharedNode, Waiter, resolve, wake_waiters
 from .subscription import Message, message_of
 
-_LINGER_S = 5  # The node stays open for this long after its last call, because opening it costs more than a call.
 _SEND = "SELECT msg_enqueue(?, {}, json_set(?, '$.call_timeout_ms', ?))"
 
 
 class RemoteError(Exception):
-    """The handler of a call has failed, and its writes were undone. `reason` is its error as text."""
+    """The handler of a call has failed, and its uncommitted writes were undone. `reason` is its error as text."""
 
     def __init__(self, topic: str, reason: str) -> None:
         super().__init__(topic, reason)
@@ -88,7 +87,8 @@ class _Call:
 
     def __init__(self, waiter: Waiter, topic: str, value: Payload, timeout_ms: int, options: dict[str, object]) -> None:
         self.waiter, self.topic, self.timeout_ms = waiter, topic, timeout_ms
-        self.placeholder, self.parameter = _bind(value)
+        # The caller may reuse its buffer before the thread has sent it.
+        self.placeholder, self.parameter = _bind(bytes(value) if isinstance(value, bytearray | memoryview) else value)
         self.options = encode_options(options) if options else "{}"
         self.deadline = time.monotonic() + timeout_ms / 1000
         self.id: str | None = None  # The call has this once it may have been stored.
@@ -102,9 +102,9 @@ class _Call:
         if self.caller.remove(self):
             advice = "Check its responders, or raise the timeout. The handler may have run."
         elif self.caller.second.is_local:
-            advice = "It was not sent, probably because the file stayed locked. Commit your writes before a call."
+            advice = "It was not sent, because the file was locked or the timeout is too short. Commit before a call."
         else:
-            advice = "It was not sent, probably because the server did not answer."
+            advice = "It was not sent, because the server did not answer in time."
         cause = copy.copy(self.caller.obstacle)
         raise TimeoutError(f"The call to {self.topic!r} got no answer within {self.timeout_ms} ms. {advice}") from cause
 
@@ -116,13 +116,13 @@ class _Caller(SharedNode):
     """Sends the waiting calls in one transaction for each topic, and hands the answers to their callers."""
 
     purpose = "calls"
+    linger_s = 5  # Opening a node costs more than a call.
 
     def __init__(self, queue: Queue) -> None:
         super().__init__(queue)
-        # The lock guards these three.
+        # The lock guards these two.
         self._unsent: dict[_Call, None] = {}
         self._sent: dict[str, _Call] = {}  # The key is the call's id.
-        self._used_at = time.monotonic()
 
     def add(self, call: _Call) -> bool:
         """Return whether no other call waits to be sent. The lock is held."""
@@ -134,11 +134,10 @@ class _Caller(SharedNode):
         with self.lock:
             self._unsent.pop(call, None)
             self._sent.pop(call.id or "", None)
-            self._used_at = time.monotonic()
             return call.id is not None
 
-    def _is_used(self) -> bool:
-        return bool(self._unsent or self._sent) or time.monotonic() < self._used_at + _LINGER_S
+    def has_users(self) -> bool:
+        return bool(self._unsent or self._sent)
 
     def _step(self, db: sqlite3.Connection) -> None:
         by_topic = defaultdict(list)

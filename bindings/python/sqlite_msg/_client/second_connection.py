@@ -4,12 +4,12 @@ import json
 import os
 import sqlite3
 
-from .connection import load, query, quoted, target_of
+from .connection import ask_engine, load, query, quoted, target_of
 
 _STORE = "SELECT store_id, store FROM msg_cursors WHERE is_current"
 _SETTINGS = "SELECT json_group_object(name, value) FROM msg_settings WHERE name <> 'journal_mode'"
 # A shared node is unnamed, and what it sends must never wait in the outbox.
-_SHARED = {"sender_id": False, "catch_up": False, "offline": False, "outbox": False, "intake": None}
+_SHARED = {"sender_id": None, "catch_up": False, "offline": False, "outbox": False, "outbox_file": None, "intake": None}
 
 
 def will_open_mongodb(db: sqlite3.Connection) -> bool:
@@ -26,12 +26,11 @@ class SecondConnection:
 
     It leaves out the files that the extension allows no second connection to open. If the messages
     are in such a file, `refusal` gives the reason. With `only_reads`, the second connection never
-    writes, and describing `db` waits neither for a file nor for a server. The same holds with `is_shared`,
-    which is for the listeners and calls of a whole process.
+    writes, and describing `db` waits neither for a file nor for a server.
     """
 
-    def __init__(self, db: sqlite3.Connection, only_reads: bool = False, is_shared: bool = False) -> None:
-        self._target, self._is_shared = target_of(db), is_shared
+    def __init__(self, db: sqlite3.Connection, only_reads: bool = False) -> None:
+        self._target = target_of(db)
         databases = [
             (name, path, json.loads(query(db, "SELECT msg_file(?)", name)[0][0]))
             for _, name, path in query(db, "PRAGMA database_list")
@@ -40,16 +39,12 @@ class SecondConnection:
         if only_reads:
             self._pragmas = {"query_only": 1}
         else:
-            names = ["fullfsync", "checkpoint_fullfsync"]
-            names += [] if is_shared else [f"{quoted(name)}.synchronous" for name in self._files]
-            self._pragmas = {name: query(db, f"PRAGMA {name}")[0][0] for name in names}
+            self._pragmas = {name: query(db, f"PRAGMA {name}")[0][0] for name in self._pragma_names()}
         self._store_id: int | None = None
         self._settings: dict[str, object] = {}
         self.is_local = False
         self.refusal: str | None = None
-        if (only_reads and "main" in self._files and _has_no_node(db)) or (
-            (only_reads or is_shared) and will_open_mongodb(db)
-        ):
+        if self._leaves_store_closed(db, only_reads):
             return  # Both connections will open the default store. The queries below would do so now.
 
         [(self._store_id, place)] = query(db, _STORE)
@@ -61,6 +56,16 @@ class SecondConnection:
         self._settings = json.loads(query(db, _SETTINGS)[0][0])
         if "main" not in self._files:
             self._settings["offline"] = False  # That setting needs the outbox in the main file.
+
+    def _pragma_names(self) -> list[str]:
+        return ["fullfsync", "checkpoint_fullfsync", *(f"{quoted(name)}.synchronous" for name in self._files)]
+
+    def _leaves_store_closed(self, db: sqlite3.Connection, only_reads: bool) -> bool:
+        return only_reads and (_has_no_node(db) if "main" in self._files else will_open_mongodb(db))
+
+    def _prepare(self, db: sqlite3.Connection) -> None:
+        for name, value in self._pragmas.items():
+            query(db, f"PRAGMA {name} = {value}")
 
     @property
     def key(self) -> str:
@@ -77,13 +82,8 @@ class SecondConnection:
         try:
             for name in self._files.keys() - {"main"}:
                 query(db, "ATTACH ? AS ?", self._files[name], name)
-            for name, value in self._pragmas.items():
-                query(db, f"PRAGMA {name} = {value}")
-            for name in self._files if self._is_shared and self.is_local else ():
-                # No receipt or call has to outlive its process, and in WAL mode this cannot damage the file.
-                if query(db, f"PRAGMA {quoted(name)}.journal_mode") == [("wal",)]:
-                    query(db, f"PRAGMA {quoted(name)}.synchronous = NORMAL")
-            load(db, self._target, **(self._settings | _SHARED if self._is_shared else self._settings))
+            self._prepare(db)
+            load(db, self._target, **self._settings)
             if self._store_id not in (None, query(db, _STORE)[0][0]):
                 raise sqlite3.ProgrammingError(
                     "This connection's store was opened in SQL, so a second connection cannot "
@@ -93,3 +93,30 @@ class SecondConnection:
             db.close()
             raise
         return db
+
+
+class SharedConnection(SecondConnection):
+    """The connection of a process's listeners or calls. Describing `db` waits for no server."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        super().__init__(db)
+        if self._store_id is None:
+            self._settings = json.loads(ask_engine("SELECT json(?)", os.environ.get("MSG_OPTIONS") or "{}"))
+        self._settings |= _SHARED
+        # Without a target, MSG_OPTIONS would supply the settings that are None.
+        self._target = self._target or os.environ.get("MSG_TARGET") or "local"
+        if not self.is_local:
+            self._files = {}
+
+    def _pragma_names(self) -> list[str]:
+        return ["fullfsync", "checkpoint_fullfsync"]  # Reading `synchronous` fails while the file is locked.
+
+    def _leaves_store_closed(self, db: sqlite3.Connection, only_reads: bool) -> bool:
+        return will_open_mongodb(db)
+
+    def _prepare(self, db: sqlite3.Connection) -> None:
+        super()._prepare(db)
+        for schema in map(quoted, self._files):
+            # No receipt or call has to outlive its process, and in WAL mode this cannot damage the file.
+            if query(db, f"PRAGMA {schema}.journal_mode") == [("wal",)]:
+                query(db, f"PRAGMA {schema}.synchronous = NORMAL")

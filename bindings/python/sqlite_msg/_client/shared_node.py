@@ -10,13 +10,14 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import cache
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
 from .background import CLOSE_S
-from .connection import ask_engine, query_messages, queue_key, serial_of
+from .connection import ask_engine, query_messages, queue_key, serial_of, without_waiting
 from .errors import BUSY, engine_code, result_code
 from .hosts import call_in_aiosqlite, is_aiosqlite, write_on, wrong_host
-from .second_connection import SecondConnection, will_open_mongodb
+from .second_connection import SharedConnection, will_open_mongodb
 from .subscription import MESSAGE_COLUMNS
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ _log = logging.getLogger("sqlite_msg")
 
 BATCH = 1000
 _RETRY_S = 0.1
+_FORK_WAIT_S = 30  # Closing may wait for a locked file.
 # Without a LIMIT, an await would commit for each row.
 _AWAIT = f"SELECT {MESSAGE_COLUMNS}, {{}} FROM msg_await(NULL, ?, {BATCH}) LIMIT {BATCH}"
 
@@ -42,16 +44,49 @@ def _this_process() -> "tuple[threading.RLock, dict[object, SharedNode]]":
     return _processes.get(os.getpid()) or _processes.setdefault(os.getpid(), (threading.RLock(), {}))
 
 
+def _running_nodes() -> "list[SharedNode]":
+    """This includes the nodes that have left the table and are closing their connection."""
+    return [thread.node for thread in threading.enumerate() if isinstance(thread, _Thread) and thread.is_alive()]
+
+
 @atexit.register
 def _stop_nodes() -> None:
-    lock, nodes = _this_process()
-    with lock:
-        running = list(nodes.values())
-    for node in running:
+    nodes = _running_nodes()
+    for node in nodes:
         node.is_stopped = True
         node.wake()
-    for node in running:
+    for node in nodes:
         node.thread.join(CLOSE_S)
+
+
+def _close_before_fork() -> None:
+    """A child that inherits an open file can lose its commits, and the application cannot close these connections."""
+    for node in _running_nodes():
+        with node.lock:
+            is_used = node.has_users()
+        if node.second.is_local and is_used:
+            _warn_of_fork(node.purpose)
+        elif node.second.is_local and node.thread is not threading.current_thread():
+            node.linger_s = 0
+            node.wake()
+            node.thread.join(_FORK_WAIT_S)
+
+
+@cache
+def _warn_of_fork(purpose: str) -> None:
+    _log.warning(
+        "This process forks while its %s have the queue's file open. A child that writes to this file can lose its "
+        "commits. Fork earlier, or start processes with multiprocessing's method 'spawn'.",
+        purpose,
+    )
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_close_before_fork)
+
+
+class _Thread(threading.Thread):
+    node: "SharedNode"
 
 
 class Queue:
@@ -64,7 +99,11 @@ class Queue:
         # write_on() explains the error of a connection without the extension.
         self.key: object = kind, write_on(db, lambda _: None if will_open_mongodb(db) else queue_key(db))
         node = _this_process()[1].get(self.key)
-        self.second: SecondConnection = node.second if node else SecondConnection(db, is_shared=True)
+        if node:
+            self.second: SharedConnection = node.second
+        else:
+            with without_waiting(db):
+                self.second = SharedConnection(db)
 
     @staticmethod
     async def of(db: BusHost, kind: "type[SharedNode]") -> "Queue":
@@ -77,6 +116,7 @@ class SharedNode:
     """Runs `_step` on its own connection until it has no users. It outlasts a locked file or an outage."""
 
     purpose = ""  # The thread's name and the log use this.
+    linger_s = 0.0  # The node stays open for this long after its last user.
 
     def __init__(self, queue: Queue) -> None:
         self.second = queue.second
@@ -84,7 +124,9 @@ class SharedNode:
         self.pid = os.getpid()
         self.is_stopped = False
         self.obstacle: sqlite3.Error | None = None  # The last step has met this temporary error.
-        self.thread = threading.Thread(target=self._serve, name=f"sqlite-msg-{self.purpose}", daemon=True)
+        self.thread = _Thread(target=self._serve, name=f"sqlite-msg-{self.purpose}", daemon=True)
+        self.thread.node = self
+        self._used_at = time.monotonic()
         self._key = queue.key
         self._db: sqlite3.Connection | None = None  # A forked child inherits this reference, and so never closes it.
 
@@ -127,7 +169,9 @@ class SharedNode:
 
     def _ends(self) -> bool:
         with self.lock:
-            if self._is_used() and not self.is_stopped:
+            if is_used := self.has_users():
+                self._used_at = time.monotonic()
+            if not self.is_stopped and (is_used or time.monotonic() < self._used_at + self.linger_s):
                 return False
             del self._nodes[self._key]
             return True
@@ -142,13 +186,14 @@ class SharedNode:
             if not self._may_pass(error):
                 raise
             if not self.obstacle:
-                _log.warning("The %s of this process wait for the queue: %s", self.purpose, error)
+                advice = " Check that you have committed your own writes." if self.second.is_local else ""
+                _log.warning("The %s of this process wait for the queue.%s Cause: %s", self.purpose, advice, error)
             self.obstacle = error
             time.sleep(_RETRY_S)
 
     # --- What the subclasses implement ---
 
-    def _is_used(self) -> bool:
+    def has_users(self) -> bool:
         """The lock is held."""
         raise NotImplementedError
 
