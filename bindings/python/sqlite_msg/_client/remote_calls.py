@@ -45,6 +45,7 @@ def call(db: sqlite3.Connection, topic: str, value: Payload, timeout_ms: Duratio
             "Call before you write, or commit first."
         )
     with _opened(queue, ended, topic, value, timeout_ms, options) as opened:
+        opened.caller.wake()
         ended.wait(min(opened.timeout_ms / 1000, threading.TIMEOUT_MAX))
         return opened.outcome()
 
@@ -54,6 +55,7 @@ async def call_async(db: BusHost, topic: str, value: Payload, timeout_ms: Durati
     queue, loop = await Queue.of(db, _Caller), asyncio.get_running_loop()
     ended = loop.create_future()
     with _opened(queue, ended, topic, value, timeout_ms, options) as opened:
+        opened.caller.wake_after_turn(loop)
         timer = loop.call_later(opened.timeout_ms / 1000, resolve, ended)
         try:
             await ended
@@ -71,10 +73,8 @@ def _opened(
     with in_enqueue_hooks(topic, options):
         opened = _Call(waiter, topic, value, duration_ms("timeout_ms", timeout_ms, 1), options)
         with _Caller.joining(queue) as caller:
-            is_first = caller.add(opened)
+            caller.add(opened)
         try:
-            if is_first:  # Otherwise the thread will look again before it waits.
-                caller.wake()
             yield opened
         finally:
             caller.remove(opened)
@@ -120,14 +120,25 @@ class _Caller(SharedNode):
 
     def __init__(self, queue: Queue) -> None:
         super().__init__(queue)
+        self._waking: set[asyncio.AbstractEventLoop] = set()  # Each loop adds and removes only itself.
         # The lock guards these two.
         self._unsent: dict[_Call, None] = {}
         self._sent: dict[str, _Call] = {}  # The key is the call's id.
 
-    def add(self, call: _Call) -> bool:
-        """Return whether no other call waits to be sent. The lock is held."""
+    def add(self, call: _Call) -> None:
+        """The lock is held."""
         call.caller, self._unsent[call] = self, None
-        return len(self._unsent) == 1
+
+    def wake_after_turn(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Let the loop's other ready tasks make their calls first, so that they all share one commit."""
+
+        def wake() -> None:
+            self._waking.discard(loop)
+            self.wake()
+
+        if loop not in self._waking:
+            self._waking.add(loop)
+            loop.call_soon(wake)
 
     def remove(self, call: _Call) -> bool:
         """Forget the call, and return whether it may have been sent."""
