@@ -327,7 +327,7 @@ static int play(int argc, char **argv) {
   return 127;
 }
 
-/* A run without arguments leaves these out, so that it takes about 25 minutes. */
+/* A run without arguments leaves these out, so that it takes about 27 minutes. */
 static bool is_long(const char *name) {
   static const char *const LONG[] = {"local_match",  "local_monitor",       "mongo_callers",
                                      "mongo_ramp",   "mongo_flow",          "mongo_idle",

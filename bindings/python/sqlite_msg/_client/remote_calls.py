@@ -91,7 +91,8 @@ class _Call:
         self.placeholder, self.parameter = _bind(bytes(value) if isinstance(value, bytearray | memoryview) else value)
         self.options = encode_options(options) if options else "{}"
         self.deadline = time.monotonic() + timeout_ms / 1000
-        self.id: str | None = None  # The call has this once it may have been stored.
+        self.is_taken = False  # The thread has begun to send the call, so it may be stored.
+        self.id = ""
         self.ending: Message | BaseException | None = None
 
     def outcome(self) -> Message:
@@ -144,8 +145,8 @@ class _Caller(SharedNode):
         """Forget the call, and return whether it may have been sent."""
         with self.lock:
             self._unsent.pop(call, None)
-            self._sent.pop(call.id or "", None)
-            return call.id is not None
+            self._sent.pop(call.id, None)
+            return call.is_taken
 
     def has_users(self) -> bool:
         return bool(self._unsent or self._sent)
@@ -194,8 +195,10 @@ class _Caller(SharedNode):
 
     def _insert(self, db: sqlite3.Connection, call: _Call) -> None:
         """Leave out a call whose caller has left, or is about to."""
-        if call not in self._unsent or (left_ms := math.ceil((call.deadline - time.monotonic()) * 1000)) < 1:
-            return
+        with self.lock:
+            if call not in self._unsent or (left_ms := math.ceil((call.deadline - time.monotonic()) * 1000)) < 1:
+                return
+            call.is_taken = True
         [(id,)] = query(db, _SEND.format(call.placeholder), call.topic, call.parameter, call.options, left_ms)
         with self.lock:
             call.id = id
@@ -205,8 +208,8 @@ class _Caller(SharedNode):
     def _take_back(self, calls: list[_Call]) -> None:
         with self.lock:
             for call in calls:
-                self._sent.pop(call.id or "", None)
-                call.id = None
+                self._sent.pop(call.id, None)
+                call.is_taken = False
 
     def _end(self, endings: _Endings) -> None:
         for call, ending in endings.items():

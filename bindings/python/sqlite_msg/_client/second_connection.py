@@ -14,7 +14,10 @@ _SHARED = {"sender_id": None, "catch_up": False, "offline": False, "outbox": Fal
 
 def will_open_mongodb(db: sqlite3.Connection) -> bool:
     """Tell whether the connection's next call would open the server of MSG_TARGET, and so could wait for it."""
-    return os.environ.get("MSG_TARGET", "").startswith("mongodb") and _has_no_node(db)
+    target = os.environ.get("MSG_TARGET", "")
+    if target.startswith("env:"):
+        target = os.environ.get(target.removeprefix("env:"), "")
+    return target.startswith("mongodb") and _has_no_node(db)
 
 
 def _has_no_node(db: sqlite3.Connection) -> bool:
