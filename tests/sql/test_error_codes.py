@@ -25,7 +25,7 @@ class Codes(unittest.TestCase):
 
     def test_every_code_of_the_node_package_has_a_row(self):
         source = "".join(read(path) for path in glob.glob(os.path.join(SOURCE, "bindings", "node", "*.js")))
-        self.assertEqual(set(re.findall(r"`(MSG_\w+)` \|", PAGE)), set(re.findall(r'code: "(\w+)"', source)))
+        self.assertEqual(set(re.findall(r"`(MSG_\w+)` \|", PAGE)), set(re.findall(r'"(MSG_\w+)"', source)))
 
 
 if __name__ == "__main__":
