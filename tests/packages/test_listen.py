@@ -349,9 +349,10 @@ class OnlyLocal(Case):
 
         writer = self.connect()
         writer.execute("CREATE TABLE t(x)")
-        first, second = (self.enterContext(closing(sqlite3.connect(self.folder / "shop.db", 600))) for _ in range(2))
-        msg.load(first)
-        msg.load(second)
+        first, second = (sqlite3.connect(self.folder / "shop.db", timeout=600) for _ in range(2))
+        for db in first, second:
+            self.addCleanup(db.close)
+            msg.load(db)
         writer.execute("BEGIN EXCLUSIVE")
         run(main())
         self.assertEqual(column(first, "PRAGMA busy_timeout"), [600_000])
