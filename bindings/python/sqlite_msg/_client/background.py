@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from .connection import ask_engine, serial_of
+from .connection import wake_connection
 from .second_connection import SecondConnection
 
 T = TypeVar("T")
@@ -54,6 +54,25 @@ def call_in_thread(function: Callable[[], T], name: str) -> "Future[T]":
     return outcome
 
 
+class AsyncClosing:
+    """An async context manager that calls aclose(), or close() where it cannot wait."""
+
+    def close(self) -> None:
+        raise NotImplementedError
+
+    async def aclose(self) -> None:
+        raise NotImplementedError
+
+    async def __aenter__(self: T) -> T:
+        return self
+
+    async def __aexit__(self, kind: object = None, *_: object) -> None:
+        if kind is GeneratorExit:  # A coroutine that is being closed cannot wait.
+            self.close()
+        else:
+            await self.aclose()
+
+
 class ConnectionThread:
     """A thread with a connection of its own, which `connect` opens there for the first call.
 
@@ -83,9 +102,7 @@ class ConnectionThread:
                 self._db.interrupt()
 
     def wake(self) -> None:
-        """End the wait that is running, or else the next one, as if its timeout had passed."""
-        if serial := serial_of(self._db):
-            ask_engine("SELECT msg_wake(?)", serial)
+        wake_connection(self._db)
 
     def close(self, wait_s: float = 0) -> None:
         """Close the connection and end the thread after the submitted calls."""

@@ -138,6 +138,12 @@ def serial_of(db: sqlite3.Connection | None) -> int:
     return opened.connection_serial if opened else 0
 
 
+def wake_connection(db: sqlite3.Connection | None) -> None:
+    """End the connection's running wait, or else its next one, as if it had timed out. Any thread may call this."""
+    if serial := serial_of(db):
+        ask_engine("SELECT msg_wake(?)", serial)
+
+
 def target_of(db: sqlite3.Connection) -> str | None:
     """Return the target that load() opened on `db`."""
     return _opened.get(id(db), _Opened()).target

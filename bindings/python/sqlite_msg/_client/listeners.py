@@ -12,7 +12,7 @@ import weakref
 from collections import defaultdict, deque
 from collections.abc import Callable
 
-from .background import CLOSE_S, WAIT_MS
+from .background import CLOSE_S, WAIT_MS, AsyncClosing
 from .connection import query, query_messages
 from .shared_node import BusHost, Queue, SharedNode, wake_waiters
 from .subscription import Message, message_of
@@ -47,7 +47,7 @@ async def listen(db: BusHost, pattern: str, *, buffer: int = 10_000) -> "Listene
     return listener
 
 
-class Listener:
+class Listener(AsyncClosing):
     """An async iterator of messages, and an async context manager that closes it. A cancelled read loses nothing."""
 
     def __init__(self, inbox: "_Inbox") -> None:
@@ -70,15 +70,6 @@ class Listener:
         self.close()
         while not receiver.inboxes and receiver.thread.is_alive() and time.monotonic() < until:
             await asyncio.sleep(0.001)
-
-    async def __aenter__(self) -> "Listener":
-        return self
-
-    async def __aexit__(self, kind: object = None, *_: object) -> None:
-        if kind is GeneratorExit:  # A coroutine that is being closed cannot wait.
-            self.close()
-        else:
-            await self.aclose()
 
     def __aiter__(self) -> "Listener":
         return self

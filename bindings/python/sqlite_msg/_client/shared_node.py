@@ -14,7 +14,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 
 from .background import CLOSE_S
-from .connection import ask_engine, query_messages, queue_key, serial_of, without_waiting
+from .connection import query_messages, queue_key, wake_connection, without_waiting
 from .errors import BUSY, engine_code, result_code
 from .hosts import call_in_aiosqlite, is_aiosqlite, write_on, wrong_host
 from .second_connection import SharedConnection, will_open_mongodb
@@ -144,8 +144,7 @@ class SharedNode:
 
     def wake(self) -> None:
         """End the thread's current or next wait for messages. This takes another lock, so do not hold `lock`."""
-        if serial := serial_of(self._db):
-            ask_engine("SELECT msg_wake(?)", serial)
+        wake_connection(self._db)
 
     def _may_pass(self, error: BaseException) -> bool:
         """Tell whether an error comes from a locked file or an outage. A local file that is gone stays away."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any
 
-from .background import CLOSE_S, POLL_S, WAIT_MS, Background, running_loop
+from .background import CLOSE_S, POLL_S, WAIT_MS, AsyncClosing, Background, running_loop
 from .connection import is_temporary, query, query_messages
 from .content import CONTENT_COLUMNS, Content
 from .messages import Value
@@ -66,7 +66,7 @@ def subscribe(
     return Subscription(db, pattern, None if idle_ms is None else duration_ms("idle_ms", idle_ms), options)
 
 
-class Subscription:
+class Subscription(AsyncClosing):
     """An iterator and an async iterator of messages, and a context manager that closes it."""
 
     def __init__(self, db: sqlite3.Connection, pattern: str, idle_ms: int | None, options: dict[str, object]) -> None:
@@ -110,15 +110,6 @@ class Subscription:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    async def __aenter__(self) -> "Subscription":
-        return self
-
-    async def __aexit__(self, kind: object = None, *_: object) -> None:
-        if kind is GeneratorExit:  # A coroutine that is being closed cannot wait.
-            self.close()
-        else:
-            await self.aclose()
 
     def __iter__(self) -> "Subscription":
         return self
