@@ -15,6 +15,7 @@ from dataclasses import astuple
 from unittest import mock
 
 import aiosqlite
+import sqlalchemy
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, Case, column, until
 from proxy import Proxy
@@ -368,6 +369,10 @@ class OnlyLocal(Case):
         db = sqlite3.connect(self.folder / "shop.db")
         self.addCleanup(db.close)
         self.assertRaisesRegex(sqlite3.OperationalError, "not loaded", run, msg.listen(db, "t"))
+
+    def test_an_engine_is_told_to_open_a_connection(self):
+        engine = sqlalchemy.create_engine("sqlite://")
+        self.assertRaisesRegex(TypeError, "not Engine.*open one connection", run, msg.listen(engine, "t"))
 
     def test_listeners_learn_that_their_file_is_gone(self):
         async def main():

@@ -42,14 +42,14 @@ def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
             connection.begin()  # Otherwise SQLAlchemy would not know of the write, and its commit() would do nothing.
         return _call_with_driver(connection.connection.dbapi_connection, lambda db: _write(db, write))
     if not hasattr(host, "cursor") and not isinstance(host, sqlite3.Cursor):
-        raise wrong_host(host, "a sqlite3.Connection as its first argument, or SQLAlchemy's Session or Connection")
+        raise _wrong_host(host, "a sqlite3.Connection as its first argument, or SQLAlchemy's Session or Connection")
     return _write(cast(sqlite3.Connection, host), write)  # A wrapper or another build of the driver works too.
 
 
 async def write_on_async(host: AsyncHost, write: Callable[[sqlite3.Connection], T]) -> T:
     """Do what write_on() does, in the thread of the host's connection."""
     if not is_async_host(host):
-        raise wrong_host(
+        raise _wrong_host(
             host,
             "an AsyncSession, an AsyncConnection or an aiosqlite connection",
             "Otherwise use enqueue(), send() or signal().",
@@ -167,7 +167,7 @@ def _require_sqlite(engine: "Engine") -> None:
         )
 
 
-def wrong_host(host: object, wanted: str, advice: str = "") -> TypeError:
+def _wrong_host(host: object, wanted: str, advice: str = "") -> TypeError:
     if is_engine(host):
         advice = "An engine has no transaction, so pass the session or connection that writes your rows."
     return TypeError(f"This call needs {wanted}, not {_name_of(host)}. {advice}".rstrip())

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
 from .background import CLOSE_S
 from .connection import query_messages, queue_key, wake_connection, without_waiting
 from .errors import BUSY, engine_code, result_code
-from .hosts import call_in_aiosqlite, is_aiosqlite, write_on, wrong_host
+from .hosts import call_in_aiosqlite, is_aiosqlite, write_on
 from .second_connection import SharedConnection, will_open_mongodb
 from .subscription import MESSAGE_COLUMNS
 
@@ -94,8 +94,10 @@ class Queue:
 
     def __init__(self, db: sqlite3.Connection, kind: "type[SharedNode]") -> None:
         if not isinstance(db, sqlite3.Connection):
-            advice = "With SQLAlchemy or Tasks, open one connection for this when the application starts."
-            raise wrong_host(db, "a sqlite3.Connection, or in async code one of aiosqlite", advice)
+            raise TypeError(
+                f"This call needs a connection of sqlite3, or in async code of aiosqlite, not {type(db).__qualname__}. "
+                "With SQLAlchemy or Tasks, open one connection for this when the application starts."
+            )
         # write_on() explains the error of a connection without the extension.
         self.key: object = kind, write_on(db, lambda _: None if will_open_mongodb(db) else queue_key(db))
         node = _this_process()[1].get(self.key)
