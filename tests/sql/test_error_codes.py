@@ -25,7 +25,8 @@ class Codes(unittest.TestCase):
 
     def test_every_code_of_the_node_package_has_a_row(self):
         source = "".join(read(path) for path in glob.glob(os.path.join(SOURCE, "bindings", "node", "*.js")))
-        self.assertEqual(set(re.findall(r"`(MSG_\w+)` \|", PAGE)), set(re.findall(r'"(MSG_\w+)"', source)))
+        codes = re.findall(r'code(?:: | = .*\()"(\w+)"', source)  # A class field has its value in a cast.
+        self.assertEqual(set(re.findall(r"`(MSG_\w+)` \|", PAGE)), set(codes))
 
 
 if __name__ == "__main__":
