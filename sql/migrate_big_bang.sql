@@ -57,6 +57,8 @@ CREATE TEMP TABLE migrate_copying AS
     SELECT claims + 1, (SELECT total(depth + dead) FROM msg_topics WHERE topic IN migrate_subscribed AND claims NOT NULL), jobs
     FROM progress WHERE CASE WHEN jobs <> jobs_before AND claims < 30 THEN msg_claim('migrate.probe', 1, 1000, 2000) IS NULL END)
   SELECT jobs <> jobs_before AS unfinished FROM progress ORDER BY claims DESC LIMIT 1;
+DROP TABLE IF EXISTS temp.migrate_listed;
+CREATE TEMP TABLE migrate_listed AS SELECT id FROM migrate_event;
 DELETE FROM migrate_event WHERE NOT is_early AND NOT EXISTS (SELECT 1 FROM migrate_copying WHERE unfinished)
   AND NOT EXISTS (SELECT 1 FROM msg_doctor WHERE item = 'last refused job of a subscription');
 
@@ -82,6 +84,13 @@ CREATE TEMP TABLE migrate_row AS
        AND ("group" IS NULL OR reason IS 'migrate: in transit'
             OR (topic, "group") NOT IN (SELECT topic, "group" FROM migrate_kept WHERE "group" NOT NULL))
      ORDER BY timestamp, seq LIMIT 20000);
+-- An event that was published during the claims above may lack its jobs too.
+INSERT INTO migrate_event
+  SELECT id, 0 FROM migrate_row AS event
+  WHERE EXISTS (SELECT 1 FROM migrate_subscribed) AND (SELECT value = 'mongodb' FROM msg_doctor WHERE item = 'store')
+    AND id NOT IN migrate_listed AND NOT exclusive AND recipients IS NULL AND in_answer_to IS NULL AND state IN ('ready', 'delayed')
+    AND EXISTS (SELECT 1 FROM msg_subscriptions AS s WHERE msg_topic_matches(s.topic, event.topic));
+DELETE FROM migrate_row WHERE id IN (SELECT id FROM migrate_event);
 CREATE INDEX temp.migrate_row_order ON migrate_row(timestamp, seq); -- for a sorter would forget which values are JSON
 DROP TABLE IF EXISTS temp.migrate_there;
 CREATE TEMP TABLE migrate_there AS

@@ -4,7 +4,7 @@ import os
 import sys
 import unittest
 
-from harness import OwnServer, java_message, main, mongod, support
+from harness import Background, OwnServer, java_message, main, mongod, support, until
 
 sys.path.insert(1, os.path.join(support.SOURCE, "tests", "support"))
 import move  # noqa: E402
@@ -65,6 +65,24 @@ class MongodbToLocal(move.Moves, Base):
         self.assertEqual(self.mover().run(with_one_claim)[-1]["left"], len(events))
         self.assertEqual(self.mover().big_bang()["left"], 0)
         self.assert_one_job_for_each(events)
+
+    def test_an_event_that_comes_during_the_run_stays_until_it_has_its_job(self):
+        self.side("old", "shop").rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'order.*')")
+        event = java_message("order.placed", ttl_ms=600000)
+        reached, published = (os.path.join(self.directory, name) for name in ("reached", "published"))
+        after_claims = "DROP TABLE IF EXISTS temp.migrate_with_steps;"
+        waiter = os.path.join(self.directory, "wait.sh")
+        with open(waiter, "w", encoding="utf-8") as file:
+            file.write(f"touch {reached}; until [ -e {published} ]; do sleep 0.05; done")
+        pause = f".system timeout 20 sh {waiter}\n"
+        with open(move.BIG_BANG, encoding="utf-8") as script:
+            running = Background(self.mover().run, script.read().replace(after_claims, pause + after_claims))
+        until(lambda: os.path.exists(reached))
+        self.insert(event)
+        open(published, "w").close()
+        self.assertEqual(running.result()[-1]["left"], 1)
+        self.assertEqual(self.mover().big_bang()["left"], 0)
+        self.assert_one_job_for_each([event["_id"]["$oid"]])
 
     def test_an_event_stays_while_its_job_is_refused_or_not_due(self):
         old = self.side("old", "shop")
