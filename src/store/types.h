@@ -75,7 +75,8 @@ typedef struct msg_claim {
   /* Not 0: only these, which were pushed and match; the store need not look for others. */
   const msg_oid *offered;
   size_t offered_count;
-  msg_selector selector; /* never together with `offered` */
+  bool offers_likely_free; /* They number at most `count`, and need no check before the write. */
+  msg_selector selector;   /* never together with `offered` */
   /* Unless this is NULL, `claim` leaves the jobs with a greater priority number alone. It is never
    * set together with `offered`, nor for another operation. */
   const int64_t *max_priority;

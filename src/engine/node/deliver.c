@@ -64,7 +64,7 @@ bool msg_deliver(msg_store *store, msg_event *event) {
   if (!parcel)
     return false;
   if (parcel->message.exclusive)
-    msg_offer(store, parcel, msg_clock_mono_ms() + event->turn_ms);
+    msg_offer(store, (struct msg_offer){parcel, msg_clock_mono_ms(), event->turn_ms}, false);
   else
     msg_nodes_each(store, deliver_to, parcel);
   msg_parcel_unref(parcel);

@@ -77,10 +77,11 @@ struct msg_node {
   msg_looked looked;    /* for everything listened to */
   msg_inbox inbox;      /* filled while somebody looks */
   int looks;
-  int64_t looked_ms;               /* monotonic: the end of the last */
-  msg_cond *looked_on;             /* a look at the store is over */
-  uint64_t puts;                   /* by this process, which the node is to get */
-  struct msg_bid *bids;            /* claims that wait: offer.h */
+  int64_t looked_ms;    /* monotonic: the end of the last */
+  msg_cond *looked_on;  /* a look at the store is over */
+  uint64_t puts;        /* by this process, which the node is to get */
+  struct msg_bid *bids; /* claims that wait: offer.h */
+  int extra_turns; /* This delays the offers for which other processes go first. See offer.c. */
   msg_pattern *vain[MSG_VAIN_MAX]; /* claims that found nothing, oldest first */
   size_t vain_count;
   msg_recent recent;

@@ -4,6 +4,13 @@
 
 #include "base/mem.h"
 
+/* By then, the process with the first turn has taken a job, unless it is busy. */
+#define MARK_MS 60
+/* While the others keep taking the jobs, a node adds up to this many turns to its own, but at most
+ * this time. */
+#define EXTRA_TURNS_MAX 3
+#define EXTRA_MS_MAX    1000
+
 void msg_bid_open(msg_bid *b, msg_node *node, const msg_pattern *pattern, size_t count) {
   *b = (msg_bid){.node = node, .pattern = pattern};
   b->most = count < MSG_OFFERS_MAX ? count : MSG_OFFERS_MAX;
@@ -23,7 +30,7 @@ void msg_bid_close(msg_bid *b, const msg_list *got, size_t from) {
   msg_mutex_unlock(node->mtx);
   for (size_t i = 0; i < b->n; i++) {
     if (!msg_list_has(got, from, &b->at[i].parcel->message.id))
-      msg_offer(node->store, b->at[i].parcel, b->at[i].at_ms);
+      msg_offer(node->store, b->at[i], true);
     msg_parcel_unref(b->at[i].parcel);
   }
   msg_free(b->at);
@@ -37,37 +44,69 @@ bool msg_bid_look(msg_bid *b) {
   return look;
 }
 
+static int64_t due_locked(const msg_bid *b, size_t i) {
+  int64_t extra_ms = b->at[i].turn_ms * b->node->extra_turns;
+  return b->at[i].came_ms + b->at[i].turn_ms + (extra_ms < EXTRA_MS_MAX ? extra_ms : EXTRA_MS_MAX);
+}
+
 int64_t msg_bid_due(msg_bid *b) {
   int64_t at_ms = MSG_NEVER;
   msg_mutex_lock(b->node->mtx);
   for (size_t i = 0; i < b->n; i++)
-    at_ms = b->at[i].at_ms < at_ms ? b->at[i].at_ms : at_ms;
+    at_ms = due_locked(b, i) < at_ms ? due_locked(b, i) : at_ms;
   msg_mutex_unlock(b->node->mtx);
   return at_ms;
 }
 
-size_t msg_bid_take(msg_bid *b, int64_t now_ms, msg_oid ids[MSG_OFFERS_MAX]) {
-  size_t kept = 0, taken = 0;
+/* Offers that precede a due one are included, so that a lone worker keeps the order. */
+static size_t count_to_check_locked(const msg_bid *b, int64_t now_ms) {
+  size_t n = b->n;
+  while (n > 0 && due_locked(b, n - 1) > now_ms)
+    n--;
+  if (n == 0)
+    return 0;
+  const int64_t priority = b->at[n - 1].parcel->message.priority;
+  for (size_t i = n; i < b->n; i++)
+    if (b->at[i].came_ms + MARK_MS <= now_ms || b->at[i].parcel->message.priority < priority)
+      n = i + 1;
+  return n;
+}
+
+size_t msg_bid_list(msg_bid *b, int64_t now_ms, msg_oid ids[MSG_OFFERS_MAX], bool *likely_free) {
   msg_mutex_lock(b->node->mtx);
-  for (size_t i = 0; i < b->n; i++) {
-    if (b->at[i].at_ms > now_ms) {
-      b->at[kept++] = b->at[i];
-      continue;
-    }
-    ids[taken++] = b->at[i].parcel->message.id;
-    msg_parcel_unref(b->at[i].parcel);
+  size_t n = count_to_check_locked(b, now_ms);
+  *likely_free = n <= b->most;
+  for (size_t i = 0; i < n; i++) {
+    ids[i] = b->at[i].parcel->message.id;
+    *likely_free = *likely_free && b->at[i].turn_ms == 0;
   }
-  b->n = kept;
   msg_mutex_unlock(b->node->mtx);
-  return taken;
+  return n;
+}
+
+void msg_bid_tried(msg_bid *b, size_t n, bool won) {
+  msg_node *node = b->node;
+  bool had_first_turn = false;
+  msg_mutex_lock(node->mtx);
+  for (size_t i = 0; i < n; i++)
+    had_first_turn = had_first_turn || b->at[i].turn_ms == 0;
+  if (!had_first_turn)
+    node->extra_turns = won ? 0 : node->extra_turns + (node->extra_turns < EXTRA_TURNS_MAX);
+  if (!won) {
+    for (size_t i = 0; i < n; i++)
+      msg_parcel_unref(b->at[i].parcel);
+    b->n -= n;
+    memmove(b->at, b->at + n, b->n * sizeof *b->at);
+  }
+  msg_mutex_unlock(node->mtx);
 }
 
 /* --- offering ------------------------------------------------------------------------------ */
 
 typedef struct offering {
-  msg_parcel *parcel;
-  int64_t at_ms;
-  bool taken;
+  struct msg_offer offer;
+  bool overfills; /* No claim has room, so one gets more offers than it wants jobs. */
+  bool wakes, taken;
 } offering;
 
 static bool wants_locked(const msg_node *node, const msg_bid *b, const msg_message *m) {
@@ -76,10 +115,11 @@ static bool wants_locked(const msg_node *node, const msg_bid *b, const msg_messa
 }
 
 static bool put_locked(msg_bid *b, const offering *o) {
-  if (b->n >= b->most || msg_grow(&b->at, &b->cap, b->n + 1, sizeof *b->at) != MSG_OK)
+  size_t limit = o->overfills && b->most > 0 ? MSG_OFFERS_MAX : b->most;
+  if (b->n >= limit || msg_grow(&b->at, &b->cap, b->n + 1, sizeof *b->at) != MSG_OK)
     return false;
-  msg_parcel_ref(o->parcel);
-  b->at[b->n++] = (struct msg_offer){o->parcel, o->at_ms};
+  msg_parcel_ref(o->offer.parcel);
+  b->at[b->n++] = o->offer;
   return true;
 }
 
@@ -91,18 +131,22 @@ static void offer_to(msg_node *node, void *arg) {
     return;
   msg_mutex_lock(node->mtx);
   for (msg_bid *b = node->bids; b && !o->taken; b = b->next) {
-    if (!wants_locked(node, b, &o->parcel->message))
+    if (!wants_locked(node, b, &o->offer.parcel->message))
       continue;
     o->taken = put_locked(b, o);
-    b->look = b->look || !o->taken;
-    rings = true;
+    b->look = b->look || (!o->taken && (o->overfills || b->most == 0));
+    rings = rings || o->taken || b->look;
   }
+  node->inbox.rung = node->inbox.rung || (rings && !o->wakes);
   msg_mutex_unlock(node->mtx);
-  if (rings)
+  if (rings && o->wakes)
     msg_gate_move(node->changes);
 }
 
-void msg_offer(msg_store *store, msg_parcel *parcel, int64_t at_ms) {
-  offering o = {.parcel = parcel, .at_ms = at_ms};
+void msg_offer(msg_store *store, struct msg_offer offer, bool wakes) {
+  offering o = {.offer = offer, .wakes = wakes};
   msg_nodes_each(store, offer_to, &o);
+  o.overfills = true;
+  if (!o.taken)
+    msg_nodes_each(store, offer_to, &o);
 }

@@ -1,6 +1,10 @@
 /* offer.h - exclusive messages that a store's watch pushed. Each is offered to one claim that waits
  * in this process, so that the others need not even look; it starts with them, and what it leaves
- * goes to the next. Private to engine/. */
+ * goes to the next. Private to engine/.
+ *
+ * Every process hears of every job, and the store tells each one when its turn is. An offer that
+ * had to wait for its turn has mostly been taken by then. Such offers are therefore collected, and
+ * when the first of them is due, one query checks them all. */
 #ifndef MSG_ENGINE_OFFER_H
 #define MSG_ENGINE_OFFER_H
 
@@ -8,17 +12,20 @@
 
 #define MSG_OFFERS_MAX 100
 
+struct msg_offer {
+  msg_parcel *parcel;
+  int64_t came_ms; /* monotonic */
+  int64_t turn_ms; /* Other processes go first for this long. */
+};
+
 /* A waiting claim. Owner: its caller, on whose stack it is; guarded by the node's mutex from open
  * to close. */
 typedef struct msg_bid {
   struct msg_bid *next;
   msg_node *node;
   const msg_pattern *pattern;
-  size_t most; /* offers it takes */
-  struct msg_offer {
-    msg_parcel *parcel;
-    int64_t at_ms; /* monotonic: others go first until then */
-  } * at;
+  size_t most; /* The claim wants this many jobs. It gets more offers if no claim has room. */
+  struct msg_offer *at;
   size_t n, cap;
   bool look; /* there was one more: only a look at the store tells */
 } msg_bid;
@@ -31,10 +38,15 @@ void msg_bid_close(msg_bid *b, const msg_list *got, size_t from);
 bool msg_bid_look(msg_bid *b);
 /** When the first offer is due, MSG_NEVER if there is none. Monotonic. */
 int64_t msg_bid_due(msg_bid *b);
-/** Take the ids of those due at `now_ms`, and return their number. */
-size_t msg_bid_take(msg_bid *b, int64_t now_ms, msg_oid ids[MSG_OFFERS_MAX]);
+/** Copy the ids of the first offers, among them all that are due, and return their number, or 0 if
+ *  none is due. *likely_free tells that the claim has the first turn for each of them, and wants
+ *  them all. */
+size_t msg_bid_list(msg_bid *b, int64_t now_ms, msg_oid ids[MSG_OFFERS_MAX], bool *likely_free);
+/** Report whether the claim has won any of the first `n` offers. If not, they are dropped. */
+void msg_bid_tried(msg_bid *b, size_t n, bool won);
 
-/** Offer one of the store's messages at `at_ms`. Owns nothing. Thread: any, no lock held. */
-void msg_offer(msg_store *store, msg_parcel *parcel, int64_t at_ms);
+/** Offer one of the store's messages. Without `wakes`, the claim sleeps until msg_deliver_ring, so
+ *  that it sees all jobs that arrived together. Owns nothing. Thread: any, no lock held. */
+void msg_offer(msg_store *store, struct msg_offer offer, bool wakes);
 
 #endif

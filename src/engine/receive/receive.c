@@ -318,18 +318,31 @@ static int claim_offered(claiming *c, msg_list *out, msg_err *err) {
   msg_use *u = c->use;
   msg_oid ids[MSG_OFFERS_MAX];
   msg_claim query = *c->query;
+  const size_t before = out->n;
   query.offered = ids;
-  query.offered_count = msg_bid_take(&c->bid, c->wait->last ? MSG_NEVER : msg_clock_mono_ms(), ids);
+  query.offered_count = msg_bid_list(&c->bid, c->wait->last ? MSG_NEVER : msg_clock_mono_ms(), ids,
+                                     &query.offers_likely_free);
   if (query.offered_count == 0)
     return MSG_OK;
   int rc = msg_retry_claim(u, c->policies, c->call->session, &query, out, err);
+  msg_bid_tried(&c->bid, query.offered_count, out->n > before);
   if (rc != MSG_OK)
     msg_cursor_lose(u->node->cursor);
   return rc;
 }
 
+/* Offers lack the payload, so a claim with a selector takes none and queries the store. */
+static void open_bid(claiming *c) {
+  const msg_claim *query = c->query;
+  msg_bid_open(&c->bid, c->use->node, query->pattern, query->selector.test ? 0 : query->count);
+}
+
 static int claim_unthrottled(claiming *c, msg_list *out, msg_err *err) {
   msg_use *u = c->use;
+  if (c->wait->waits && c->policy && c->policy != u->policy) { /* A topic may be paused now. */
+    msg_bid_close(&c->bid, out, out->n);
+    open_bid(c);
+  }
   bool offered = c->wait->waits && c->epoch != 0 && c->policy == u->policy &&
                  c->epoch == msg_cursor_epoch(u->node->cursor) && !msg_bid_look(&c->bid);
   if (!offered)
@@ -445,9 +458,8 @@ static int claim(claiming *c, msg_list *out, msg_err *err) {
   const size_t before = out->n;
   msg_claim *query = c->query;
   query->waits = c->wait->waits;
-  /* Offers lack the payload, so a claim with a selector takes none and queries the store. */
   if (query->waits)
-    msg_bid_open(&c->bid, c->use->node, query->pattern, query->selector.test ? 0 : query->count);
+    open_bid(c);
   int rc = claim_until(c, out, err);
   if (query->waits)
     msg_bid_close(&c->bid, out, before);

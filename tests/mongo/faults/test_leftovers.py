@@ -1,5 +1,6 @@
 """What a client leaves open when it dies before a commit, or is cut off, is in nobody's way."""
 import json
+import time
 
 from harness import Background, OwnServer, clock, java_message, main, until
 
@@ -70,6 +71,53 @@ class Leftovers(OwnServer):
             "admin", {"currentOp": 1, "op": "update", "ns": self.database + ".msg"})["inprog"])
         self.assertEqual(n.claim("work")["attempts"], 1)
         until(lambda: self.find({"topic": "news", "processed_by": "default"}))
+
+    def test_workers_and_listeners_go_on_after_kills_under_load(self):
+        """The survivors keep the default timeout, so a call that is held up for five seconds fails the test."""
+        count, victims = 10 * N, [self.worker(f"dead-{i}") for i in range(3)]
+        self.n.claim("work")  # This creates the indexes.
+        self.insert(*[java_message("work", exclusive=True, ttl_ms=0) for _ in range(count)])
+        self.insert(*[java_message("news", ttl_ms=0) for _ in range(N)])
+        ids = [row[0] for row in victims[0].rows("SELECT id FROM msg_claim('work', ?, 600000)", N)]
+        self.die_before_the_commit(victims[0], "SELECT msg_ack(?)", json.dumps(ids))
+        self.die_before_the_commit(victims[1], "SELECT id FROM msg_await('news', 0, 100)")
+        self.die_before_the_commit(victims[2], "SELECT id FROM msg_claim('work', ?)", N)
+        workers = [self.worker(f"w-{i}", {"write_timeout_ms": 5000}) for i in range(4)]
+        listener = self.db("default")
+        for worker in workers:
+            worker.start("""SELECT msg_work('work', 'SELECT 1', '{"idle_ms": 0, "batch": 10}')""")
+        self.assertEqual(len(listener.values("news")), N)
+        self.n.send("news", "more")
+        self.assertEqual(listener.wait("news", 5000)["value"], "more")
+        self.assertEqual(sum(worker.result()[0][0] for worker in workers), count - N)
+        until(lambda: len(self.find({"processed_by": "default"})) == N + 1)
+
+    def test_jobs_that_a_dead_process_was_removing_are_removed(self):
+        self.insert(*[java_message("work", exclusive=True, ttl_ms=0) for _ in range(N)])
+        worker = self.worker("dead")
+        ids = [row[0] for row in worker.rows("SELECT id FROM msg_claim('work', ?, 60000)", N)]
+        worker.rows("SELECT msg_ack(?)", json.dumps(ids))
+        self.fail_point("alwaysOn", failCommands=["commitTransaction"], closeConnection=True)
+        before = self.entered()
+        clock.advance(60000)
+        until(lambda: self.entered() > before)
+        worker.kill()
+        self.fail_point("off")
+        clock.advance(60000)
+        until(lambda: self.n.claim("work") or not self.find())
+
+    def test_slow_calls_check_for_orphans_less_and_less_often(self):
+        self.n.claim("work")
+        self.fail_point("alwaysOn", failCommands=["find"], blockConnection=True, blockTimeMS=400,
+                        namespace=self.database + ".msg")
+
+        def aggregates():
+            return self.admin.run("admin", {"serverStatus": 1})["metrics"]["aggStageCounters"]["$currentOp"]
+
+        before, end = aggregates(), time.monotonic() + 5
+        while time.monotonic() < end:
+            self.n.claim("work")
+        self.assertIn(aggregates() - before, range(1, 8))
 
     def test_a_key_is_free(self):
         self.die_before_the_commit(self.worker("dead"), "SELECT msg_enqueue('t', 1, ?)", '{"key": "k"}')

@@ -38,6 +38,7 @@ void msg_mongo_places_free(msg_mongo_store *store) {
     msg_mongo_ids_clear(&p->claiming);
     msg_mongo_ids_clear(&p->skipped);
     msg_texts_clear(&p->topics);
+    msg_free(p->finished.at);
     msg_free(p);
   }
 }

@@ -37,6 +37,11 @@ typedef struct msg_mongo_place {
   struct msg_mongo_sweep_timers *sweep_timers; /* lifecycle/sweep.c */
   struct msg_mongo_seer *seers;                /* lifecycle/seen_marks.c */
   msg_mongo_ids claiming;                      /* consumer/claim_hold.c; sorted ids being claimed */
+  struct msg_mongo_finished_list {             /* lifecycle/finished.c */
+    struct msg_mongo_finished *at;
+    size_t n, cap;
+    int64_t first_ms, paused_until_ms; /* A removal waits for both times, by the server's clock. */
+  } finished;
 } msg_mongo_place;
 
 /* Some of them, borrowed: they live as long as the store. */

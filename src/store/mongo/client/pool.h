@@ -13,6 +13,7 @@ typedef struct msg_mongo_use {
   int64_t overdue_ms; /* An error after this monotonic time counts as a timeout. */
   bool bounded;       /* and no answer is waited for */
   bool compensates;   /* The server may finish these writes long after the client's timeout. */
+  bool yields; /* A transaction that meets another fails with MSG_LOCKED, and is not repeated. */
   bson_t *write_opts; /* This is the last result of msg_mongo_write_opts. */
   /* guarded by the store's mtx */
   struct msg_mongo_use *next, **link; /* link: NULL not in the list */

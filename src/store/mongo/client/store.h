@@ -20,7 +20,6 @@
 #define MSG_MONGO_WRITE_MS   5000  /* a majority write for which nobody waits */
 #define MSG_MONGO_POOL_MS    5000  /* a free client */
 #define MSG_MONGO_AWAIT_MS   1000  /* one round of a change stream */
-#define MSG_MONGO_KEPT_MS    10000 /* a settled message stays so long, so that a retry sees it */
 #define MSG_MONGO_OPERATIONS 64    /* clients for operations */
 #define MSG_MONGO_CURSORS    64    /* clients for cursor threads */
 
@@ -79,6 +78,7 @@ typedef struct msg_mongo_worker {
 /* When the worker writes receipts; see lifecycle/seen_marks.h. Times are monotonic, 0 if unset. */
 typedef struct msg_mongo_receipts {
   uint64_t handed;  /* messages handed out so far */
+  uint64_t awaited; /* A flush waits for the receipts up to this number. */
   int64_t first_ms; /* when the oldest unwritten receipt was added */
   int64_t due_ms;   /* the worker collects receipts until then */
   bool behind;      /* the last batch was full, so the next one does not wait */
@@ -119,6 +119,10 @@ typedef struct msg_mongo_store {
   msg_mongo_receipts receipts;
   struct msg_mongo_use *uses; /* transaction_leftovers.h: calls under way, */
   int64_t minded_ms;          /* monotonic: the marker looks at them then; 0 it does not */
+  struct msg_mongo_orphan_check {
+    int64_t at_ms;       /* The marker last looked at this monotonic time. */
+    int64_t interval_ms; /* It does not look again for this long. */
+  } orphan_check;
 } msg_mongo_store;
 
 typedef struct msg_mongo_session {

@@ -8,6 +8,12 @@
 #define PAUSE_US  200000  /* between two writes of a transaction; */
 #define SILENT_US 3000000 /* no client that lives pauses for so long */
 
+/* On an overloaded server every call is slow, and the checks of all processes would slow it
+ * further. So the interval between two checks doubles for as long as they follow each other
+ * closely. */
+#define INTERVAL_MIN_MS 150
+#define INTERVAL_MAX_MS 2400
+
 int msg_mongo_sessions_end(msg_mongo_use *u, const bson_t *lsids, msg_err *err) {
   bson_t *command = BCON_NEW("killSessions", BCON_ARRAY(lsids));
   bson_error_t error;
@@ -77,10 +83,13 @@ void msg_mongo_leftovers_end(msg_mongo_store *store) {
 }
 
 bool msg_mongo_leftovers_try_locked(msg_mongo_store *store, int64_t *next_ms) {
-  int64_t now_ms = msg_clock_mono_ms();
+  struct msg_mongo_orphan_check *last = &store->orphan_check;
+  int64_t now_ms = msg_clock_mono_ms(), allowed_ms = last->at_ms + last->interval_ms;
   bool any = false;
   store->minded_ms = 0;
   for (msg_mongo_use *u = store->uses; u; u = u->next) {
+    if (u->look_ms < allowed_ms)
+      u->look_ms = allowed_ms;
     if (u->look_ms <= now_ms) {
       any = true;
       u->look_ms = now_ms + (now_ms - u->since_ms);
@@ -92,6 +101,11 @@ bool msg_mongo_leftovers_try_locked(msg_mongo_store *store, int64_t *next_ms) {
     *next_ms = store->minded_ms;
   if (!any || store->worker.stop)
     return false;
+  if (now_ms > allowed_ms + INTERVAL_MAX_MS)
+    last->interval_ms = INTERVAL_MIN_MS;
+  else if (last->interval_ms < INTERVAL_MAX_MS)
+    last->interval_ms *= 2;
+  last->at_ms = now_ms;
   msg_mutex_unlock(store->mtx);
   msg_mongo_leftovers_end(store);
   msg_mutex_lock(store->mtx);

@@ -9,9 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/clock.h"
 #include "base/mem.h"
-#include "base/process.h"
 #include "model/unknown_task.h"
 #include "store/mongo/catalog/indexes.h"
 #include "store/mongo/catalog/place_catalog.h"
@@ -27,6 +25,7 @@
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/compensation.h"
 #include "store/mongo/lifecycle/ending.h"
+#include "store/mongo/lifecycle/finished.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
@@ -36,12 +35,7 @@
 
 #define ROUND_MAX   5000 /* messages */
 #define MANY_PLACES 8
-
-/* A claim that loses keeps to the delivery order for this long, or for this many rounds. */
-#define IN_ORDER_MS     500
-#define IN_ORDER_LOSSES 32
-#define SPREAD_BATCHES  16  /* It then chooses among this many batches, */
-#define LOSSES_MAX      256 /* and fails after this many rounds. */
+#define LOSSES_MAX  256 /* A claim fails after this many lost rounds. */
 
 void msg_mongo_claiming_go(msg_mongo_claiming *c, size_t spot) {
   c->s = &c->spots[spot].s;
@@ -186,28 +180,13 @@ static int pick_everywhere(msg_mongo_claiming *c, size_t count, bool *tried, msg
   return rc;
 }
 
-/* Moves a random batch of the candidates to the front, so that rivals stop colliding. */
-static void prefer_random_batch(msg_mongo_claiming *c, size_t count) {
-  uint32_t random;
-  if (count == 0 || c->picked_count <= count)
-    return;
-  msg_process_random(&random, sizeof random);
-  size_t first = random % (c->picked_count / count) * count;
-  for (size_t i = 0; i < count; i++) {
-    msg_mongo_candidate front = c->picked[i];
-    c->picked[i] = c->picked[first + i];
-    c->picked[first + i] = front;
-  }
-}
-
 /* *tried: there may be something that others of this process are not at. */
 static int pick(msg_mongo_claiming *c, size_t count, bool *tried, msg_err *err) {
-  size_t later = c->spreads ? (SPREAD_BATCHES - 1) * count : 0;
-  size_t asked = msg_mongo_claiming_ask(c, count + (later < ROUND_MAX ? later : ROUND_MAX));
+  size_t batch = msg_mongo_window_draw(c) % (ROUND_MAX / count);
+  size_t asked = msg_mongo_claiming_ask(c, (batch + 1) * count);
   int rc = pick_everywhere(c, asked, tried, err);
   size_t found = c->picked_count;
-  if (c->spreads)
-    prefer_random_batch(c, count);
+  msg_mongo_window_choose(c, count, batch);
   msg_mongo_claiming_hold(c, count);
   *tried = *tried && (found == 0 || found >= asked || c->picked_count > 0);
   return rc;
@@ -252,6 +231,8 @@ static int win_at(msg_mongo_claiming *c, size_t spot, msg_err *err) {
     rc = msg_mongo_read_back(c, err);
   if (rc == MSG_OK)
     rc = forget_unknown_tasks(c, before, err);
+  if (rc == MSG_OK && c->got.n > before)
+    msg_mongo_finished_expect(c->s, c->got.at + before, c->got.n - before);
   if (rc == MSG_OK)
     return MSG_OK;
   msg_list_truncate(&c->got, before);
@@ -270,6 +251,8 @@ static int play_round(msg_mongo_claiming *c, size_t count, msg_list *out, size_t
   for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++)
     rc = win_at(c, i, err);
   c->losses += c->picked_count > 0 && c->got.n == 0;
+  if (rc == MSG_OK)
+    msg_mongo_window_adapt(c);
   msg_mongo_claiming_let_go(c);
   *won = c->got.n;
   return c->got.n ? hand_over(&c->got, out, err) : rc;
@@ -289,9 +272,8 @@ static int sweep_after_miss(msg_mongo_claiming *c, bool *more, msg_err *err) {
  * and the queue moves, so the timeout starts again. */
 static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
   const size_t count = c->claim->count;
-  bool looked = false;
+  bool looked = c->among_offers; /* A sweep cannot free an offered job. */
   size_t got = 0;
-  const int64_t spread_at_ms = msg_clock_mono_ms() + IN_ORDER_MS;
   while (got < count) {
     size_t won, ask = count - got < ROUND_MAX ? count - got : ROUND_MAX;
     bool tried, more = false;
@@ -312,8 +294,6 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
       return MSG_UNAVAILABLE;
     }
     if (tried) {
-      c->spreads =
-          c->losses >= IN_ORDER_LOSSES || (c->losses > 1 && msg_clock_mono_ms() >= spread_at_ms);
       msg_mongo_restart_timeout(c->s, c->u);
       continue;
     }
@@ -336,7 +316,8 @@ static int ready(msg_mongo_session *s, msg_mongo_claiming *c, msg_err *err) {
     msg_mongo_claiming_go(c, i);
     rc = msg_mongo_indexes(c->s, c->u, err);
     if (rc == MSG_OK)
-      rc = msg_mongo_sweep_throttled(c->s, c->u, &c->spots[i].swept, err);
+      rc = msg_mongo_sweep_throttled(c->s, c->u, msg_mongo_window_rivals(c), &c->spots[i].swept,
+                                     err);
   }
   return rc;
 }
@@ -353,7 +334,8 @@ static size_t spot_of(msg_mongo_session *s, msg_mongo_claiming *c, msg_mongo_pla
   return i;
 }
 
-/* They stand for steps 1 and 2. *known: it is known where all of them are. */
+/* If they are likely free, they stand for steps 1 and 2. *known: it is known where all of them
+ * are. */
 static int take_offered(msg_mongo_session *s, msg_mongo_claiming *c, bool *known, msg_err *err) {
   const msg_claim *q = c->claim;
   int rc = MSG_OK;
@@ -361,7 +343,7 @@ static int take_offered(msg_mongo_session *s, msg_mongo_claiming *c, bool *known
   if (!c->spots)
     return msg_err_nomem(err);
   *known = true;
-  for (size_t i = 0; rc == MSG_OK && *known && i < q->offered_count && i < q->count; i++) {
+  for (size_t i = 0; rc == MSG_OK && *known && i < q->offered_count; i++) {
     msg_mongo_candidate x = {.id = q->offered[i]};
     msg_mongo_place *p = msg_mongo_last_met(s, &x.id);
     *known = p != NULL;
@@ -374,6 +356,10 @@ static int take_offered(msg_mongo_session *s, msg_mongo_claiming *c, bool *known
 static int win_offered(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
   int rc = MSG_OK;
   c->s = &c->spots[0].s;
+  if (!c->claim->offers_likely_free) {
+    c->among_offers = true;
+    return play(c, out, err);
+  }
   msg_mongo_claiming_hold(c, c->picked_count);
   for (size_t i = 0; rc == MSG_OK && i < c->spot_count; i++) {
     msg_mongo_claiming_go(c, i);

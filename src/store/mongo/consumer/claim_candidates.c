@@ -24,12 +24,15 @@
 void msg_mongo_append_ready(bson_t *filter, const msg_mongo_claiming *c, char *const *topics,
                             size_t n) {
   char *me[] = {(char *)c->actor->node};
-  if (msg_mongo_is_unnamed(c->s))
+  if (c->among_offers)
+    msg_mongo_append_ids(filter, "_id", "$in", c->claim->offered, c->claim->offered_count);
+  else if (msg_mongo_is_unnamed(c->s))
     msg_mongo_append_topics(filter, topics, n);
   else
     msg_mongo_append_texts(filter, "topic", "$in", topics, n, false);
   BSON_APPEND_BOOL(filter, "exclusive", true);
-  BCON_APPEND(filter, "_id", "{", "$type", BCON_UTF8("objectId"), "}");
+  if (!c->among_offers)
+    BCON_APPEND(filter, "_id", "{", "$type", BCON_UTF8("objectId"), "}");
   msg_mongo_append_untaken(filter);
   msg_mongo_append_texts(filter, "recipients", "$in", me, 1, true);
   msg_mongo_append_alive(filter, c->now_ms);
@@ -94,8 +97,9 @@ static int note_selected(void *arg, const bson_t *doc, msg_err *err) {
 static int query_candidates(msg_mongo_claiming *c, char *const *topics, size_t n, int64_t skip,
                             int64_t limit, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
-  bson_t *opts = BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
-                          BCON_INT32(1), "}", "hint", BCON_UTF8("sq_claim"));
+  bson_t *opts =
+      BCON_NEW("sort", "{", "priority", BCON_INT32(1), "timestamp", BCON_INT32(1), "_id",
+               BCON_INT32(1), "}", "hint", BCON_UTF8(c->among_offers ? "_id_" : "sq_claim"));
   int rc;
   msg_mongo_append_ready(&filter, c, topics, n);
   c->seen = 0;
@@ -133,6 +137,8 @@ static int page(msg_mongo_claiming *c, int64_t skip, int64_t limit, msg_err *err
   int rc = MSG_OK;
   size_t most = 0;
   c->n = 0;
+  if (c->among_offers)
+    return query_candidates(c, NULL, 0, skip, limit, err);
   for (size_t i = 0; rc == MSG_OK && i < c->topics.n; i += MSG_MONGO_TOPICS_MAX) {
     size_t n = c->topics.n - i;
     n = n < MSG_MONGO_TOPICS_MAX ? n : MSG_MONGO_TOPICS_MAX;

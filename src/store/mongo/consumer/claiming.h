@@ -1,5 +1,5 @@
 /* claiming.h - a claim at work, shared by the files it is in: claim_candidates.c, claim_owner.c,
- * claim_mark.c, claim_hold.c, claim.c, claimable.c. */
+ * claim_mark.c, claim_hold.c, claim_window.c, claim.c, claimable.c. */
 #ifndef MSG_MONGO_CLAIMING_H
 #define MSG_MONGO_CLAIMING_H
 
@@ -24,13 +24,13 @@ typedef struct msg_mongo_claiming {
   msg_mongo_use *u;
   const msg_actor *actor;
   const msg_claim *claim;
-  bool peeks; /* A job that has used up its attempts stays a candidate, and is not buried. */
+  bool peeks;        /* A job that has used up its attempts stays a candidate, and is not buried. */
+  bool among_offers; /* Only the offered jobs are candidates, and the spots have no topics. */
   msg_mongo_claim_spot *spots;
   size_t spot_count;
   msg_mongo_candidate *picked; /* of a round, in order of delivery */
   size_t picked_count, picked_cap;
-  int losses;   /* rounds that tried to mark jobs and won none */
-  bool spreads; /* The claim has lost for so long that it also tries later jobs. */
+  int losses; /* rounds that tried to mark jobs and won none */
   /* the one at work: borrowed from its spot */
   msg_mongo_session *s;
   msg_texts topics;
@@ -71,6 +71,18 @@ size_t msg_mongo_claiming_ask(msg_mongo_claiming *c, size_t count);
 void msg_mongo_claiming_hold(msg_mongo_claiming *c, size_t count);
 /** Nothing is picked any more. */
 void msg_mongo_claiming_let_go(msg_mongo_claiming *c);
+
+/* ---- claim_window.c ---- */
+
+/** Estimate how many processes compete with this claim, including its own. */
+size_t msg_mongo_window_rivals(const msg_mongo_claiming *c);
+/** Return the number of the batch that the next round should take. The first batch is 0. */
+size_t msg_mongo_window_draw(const msg_mongo_claiming *c);
+/** Move that batch of c->picked to the front, or an earlier one if too few jobs have the priority
+ *  of the first. A batch has `count` jobs. */
+void msg_mongo_window_choose(msg_mongo_claiming *c, size_t count, size_t batch);
+/** Widen or narrow the window, by how many of c->picked are in c->got. */
+void msg_mongo_window_adapt(const msg_mongo_claiming *c);
 
 /* ---- the steps ---- */
 

@@ -355,7 +355,7 @@ static int unseen_at(msg_mongo_session *at, msg_mongo_use *u, void *arg, msg_err
     return rc;
   if (l->q->answers_to)
     return before < l->q->max ? look_at(l, err) : MSG_OK;
-  rc = msg_mongo_sweep_throttled(at, u, &swept, err);
+  rc = msg_mongo_sweep_throttled(at, u, 1, &swept, err);
   if (rc == MSG_OK)
     rc = look_at(l, err);
   if (rc == MSG_OK)

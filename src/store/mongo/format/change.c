@@ -51,14 +51,20 @@ bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t leas
 }
 
 bson_t *msg_mongo_change_ack(const char *mark) {
-  bson_t now;
+  bson_t now, kept;
   msg_mongo_now_expr(&now, 0);
-  /* a head that is done is due at once: its group needs another */
+  msg_mongo_now_expr(&kept, MSG_MONGO_KEPT_MS);
+  /* A head does not stay for the rest of its lease, because its group may still need another. */
+  bson_t *removable =
+      BCON_NEW("$max", "[", "{", "$cond", "[", BCON_UTF8("$sq.head"), BCON_DOCUMENT(&now),
+               BCON_UTF8("$sq.until"), "]", "}", BCON_DOCUMENT(&kept), "]");
   bson_t *p =
       BCON_NEW("0", "{", "$set", "{", "sq.state", BCON_UTF8("done"), "sq.mark", BCON_UTF8(mark),
-               "sq.at", BCON_DOCUMENT(&now), "sq.until", "{", "$cond", "[", BCON_UTF8("$sq.head"),
-               BCON_DOCUMENT(&now), BCON_UTF8("$sq.until"), "]", "}", "}", "}", "1", "{", "$unset",
-               "[", BCON_UTF8("sq.head"), BCON_UTF8("sq.life"), "]", "}");
+               "sq.at", BCON_DOCUMENT(&now), "sq.until", "{", "$add", "[", BCON_DOCUMENT(removable),
+               BCON_INT64(MSG_MONGO_OWNER_FIRST_MS), "]", "}", "}", "}", "1", "{", "$unset", "[",
+               BCON_UTF8("sq.head"), BCON_UTF8("sq.life"), "]", "}");
+  bson_destroy(removable);
+  bson_destroy(&kept);
   return finish(p, &now);
 }
 

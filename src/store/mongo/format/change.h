@@ -8,6 +8,10 @@
 
 #define MSG_MONGO_DONE_MS 60000 /* a message outlives a claim by so much, whatever its ttl */
 
+/* a settled message stays so long, so that a retry sees it */
+#define MSG_MONGO_KEPT_MS        10000
+#define MSG_MONGO_OWNER_FIRST_MS 5000 /* See lifecycle/finished.h. */
+
 /** Claim it for `node`. `mortal`: some may have a delete_at, which the claim has to outlive. */
 bson_t *msg_mongo_change_claim(const char *node, const char *token, int64_t lease_ms,
                                int64_t max_attempts, bool mortal);

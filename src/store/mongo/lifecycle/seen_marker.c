@@ -158,8 +158,11 @@ bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   msg_mongo_seen_list l;
   r->due_ms = r->first_ms = 0;
   msg_mongo_marks_gather_locked(store, BATCH, &l, &r->behind);
-  if (!l.place)
+  if (!l.place) {
+    if (r->due_ms && r->due_ms < *next_ms)
+      *next_ms = r->due_ms;
     return false;
+  }
 
   /* A few receipts are a plain write, which waits behind an orphaned transaction. This thread
    * ends those for the whole process, so its first try is short. */

@@ -7,7 +7,7 @@
 #include "store/health.h"
 
 #define LINGER_MS  250  /* after the last that came: messages go first, */
-#define LINGERS_MS 2000 /* and after the first of them */
+#define LINGERS_MS 1750 /* and after the first of them */
 
 /* ---- a node's, by their ids ---- */
 
@@ -103,6 +103,7 @@ int msg_mongo_marks_take(msg_mongo_session *s, const char *node, const msg_list 
 void msg_mongo_marks_hand_out(msg_mongo_session *s, const char *node, const msg_list *list,
                               const bool *mine, const bool *won) {
   bool any = false;
+  const int64_t now_ms = msg_clock_mono_ms();
   msg_mutex_lock(s->store->mtx);
   msg_mongo_seer *seer = find_locked(s->place, node);
   for (size_t i = 0; seer && i < list->n; i++) {
@@ -110,6 +111,7 @@ void msg_mongo_marks_hand_out(msg_mongo_session *s, const char *node, const msg_
       struct msg_mongo_mark *m = mark_of(seer, &list->at[i].id);
       m->state = MSG_MONGO_HANDED;
       m->number = ++s->store->receipts.handed;
+      m->handed_ms = now_ms;
     } else if (mine[i]) {
       drop(seer, &list->at[i].id);
     }
@@ -152,6 +154,7 @@ void msg_mongo_seen_flush_within(msg_mongo_session *s, int64_t timeout_ms) {
   const uint64_t upto = s->store->receipts.handed;
   if (any_handed_locked(s, upto)) { /* now */
     s->store->receipts.due_ms = 0;
+    s->store->receipts.awaited = upto;
     msg_cond_broadcast(s->store->worker.changed);
   }
   while (any_handed_locked(s, upto) && msg_clock_mono_ms() < deadline_ms)
@@ -198,37 +201,57 @@ static bool add_part(msg_mongo_seen_list *l, const char *node, bool deletes, msg
   return msg_texts_add(&l->at[i].nodes, node) == MSG_OK;
 }
 
+typedef struct gathering {
+  const msg_mongo_store *store;
+  int64_t now_ms;
+  bool left_young;
+} gathering;
+
+/* A receipt waits a little even in a steady stream, so that the answer to its message is stored
+ * first. */
+static bool is_ready(gathering *g, const struct msg_mongo_mark *m, bool deletes) {
+  if (m->state != MSG_MONGO_HANDED || m->deletes != deletes)
+    return false;
+  bool ready = m->handed_ms + LINGER_MS <= g->now_ms || m->number <= g->store->receipts.awaited ||
+               g->store->worker.stop;
+  g->left_young = g->left_young || !ready;
+  return ready;
+}
+
 /* The first of a node's, those that go after processing or the others. What no memory is there for
  * waits. */
-static void gather_of(msg_mongo_seer *seer, bool deletes, size_t max, msg_mongo_seen_list *l,
-                      bool *full) {
+static void gather_of(gathering *g, msg_mongo_seer *seer, bool deletes, size_t max,
+                      msg_mongo_seen_list *l, bool *full) {
   msg_mongo_ids ids = {0};
   size_t end = 0;
   for (; end < seer->n && ids.n < max; end++)
-    if (seer->at[end].state == MSG_MONGO_HANDED && seer->at[end].deletes == deletes &&
+    if (is_ready(g, &seer->at[end], deletes) &&
         msg_mongo_ids_add(&ids, &seer->at[end].id) != MSG_OK)
       break;
   *full = *full || ids.n == max;
   if (ids.n && add_part(l, seer->node, deletes, &ids))
     for (size_t i = 0; i < end; i++)
-      if (seer->at[i].state == MSG_MONGO_HANDED && seer->at[i].deletes == deletes)
+      if (is_ready(g, &seer->at[i], deletes))
         seer->at[i].state = MSG_MONGO_WRITING;
   msg_mongo_ids_clear(&ids);
 }
 
 void msg_mongo_marks_gather_locked(msg_mongo_store *store, size_t max, msg_mongo_seen_list *out,
                                    bool *full) {
+  gathering g = {.store = store, .now_ms = msg_clock_mono_ms()};
   *out = (msg_mongo_seen_list){0};
   *full = false;
   for (msg_mongo_place *p = store->places; p && out->n == 0; p = p->next) {
     for (msg_mongo_seer *seer = p->seers; seer; seer = seer->next) {
-      gather_of(seer, false, max, out, full);
-      gather_of(seer, true, max, out, full);
+      gather_of(&g, seer, false, max, out, full);
+      gather_of(&g, seer, true, max, out, full);
     }
     out->place = p;
   }
   if (out->n == 0)
     out->place = NULL;
+  if (out->n == 0 && g.left_young)
+    linger_locked(store);
 }
 
 void msg_mongo_marks_written_locked(const msg_mongo_seen_list *l, bool written) {

@@ -19,9 +19,10 @@ typedef struct msg_mongo_seer {
       MSG_MONGO_HANDED, /* out: for the marker */
       MSG_MONGO_WRITING /* by the marker */
     } state;
-    bool deletes;    /* the message goes after processing */
-    uint64_t number; /* of the hand-out, in the store */
-  } * at;            /* by their ids */
+    bool deletes;      /* the message goes after processing */
+    uint64_t number;   /* of the hand-out, in the store */
+    int64_t handed_ms; /* monotonic */
+  } * at;              /* by their ids */
   size_t n, cap;
 } msg_mongo_seer;
 

@@ -10,9 +10,11 @@
 #include "store/mongo/client/events.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/run.h"
+#include "store/mongo/client/transaction_leftovers.h"
 #include "store/mongo/format/change.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/ending.h"
+#include "store/mongo/lifecycle/finished.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/lease.h"
 #include "store/mongo/lifecycle/sets.h"
@@ -25,6 +27,7 @@
 #define PASS_MS   500  /* between looks for heads that Java nodes took, and ... */
 #define TIDY_MS   1000 /* for documents of leases; */
 #define REPAIR_MS 3000 /* for groups without head; */
+#define ORPHAN_MS 1000 /* A process that blocks a removal for this long may have died. */
 #define SHARE     20   /* at most one part of so many of the time */
 #define BATCH     256
 
@@ -202,17 +205,6 @@ static int remove_over(msg_mongo_session *s, msg_mongo_use *u, const struct due 
   return rc;
 }
 
-static int remove_done(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids,
-                       msg_err *err) {
-  bson_t filter = BSON_INITIALIZER;
-  msg_mongo_append_ids(&filter, "_id", "$in", ids->at, ids->n);
-  msg_mongo_append_done(&filter);
-  append_past(&filter, "$sq.at", MSG_MONGO_KEPT_MS);
-  int rc = msg_mongo_update_batch(s, u, "sweep", ids->n, &filter, NULL, err);
-  bson_destroy(&filter);
-  return rc;
-}
-
 static int put_off(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_ids *ids, msg_err *err) {
   bson_t filter = BSON_INITIALIZER;
   bson_t *change = BCON_NEW("0", "{", "$set", "{", "sq.until", "{", "$add", "[",
@@ -310,19 +302,9 @@ static int move(msg_mongo_session *s, msg_mongo_use *u, struct due *d, msg_err *
     rc = demote_heads(s, u, &d->heads, err);
   if (rc == MSG_OK && d->groups.n)
     rc = msg_mongo_groups_promote(s, u, &d->groups, err);
-  if (rc == MSG_OK && d->over.n)
-    rc = remove_over(s, u, d, err);
   if (rc == MSG_OK && d->settled.n)
     rc = note_settled(s, u, &d->settled, err);
-  if (rc == MSG_OK && d->done.n)
-    rc = remove_done(s, u, &d->done, err);
-  if (rc == MSG_OK && d->recent.n)
-    rc = put_off(s, u, &d->recent, err);
   return rc;
-}
-
-static size_t count_of(const struct due *d) {
-  return d->over.n + d->back.n + d->settled.n + d->done.n + d->recent.n + d->leased.n;
 }
 
 /* ---- when ---- */
@@ -339,6 +321,8 @@ typedef struct msg_mongo_sweep_timers {
   msg_mongo_turn passed;   /* for heads that Java nodes took */
   msg_mongo_turn repaired; /* for groups without head */
   msg_mongo_turn tidied;   /* for leases that are over */
+  msg_oid contested; /* The latest removal that met another process began with this message. */
+  int64_t orphan_check_ms; /* This is a monotonic time. */
 } sweep_timers;
 
 /* Returns NULL when memory is out. */
@@ -446,14 +430,53 @@ static int tidy(msg_mongo_session *s, msg_mongo_use *u, msg_mongo_turn *turn, ms
   return rc;
 }
 
+/* Tells whether removals have been stuck at this message for a while. */
+static bool suspects_orphan(msg_mongo_session *s, sweep_timers *timers, const msg_oid *first) {
+  int64_t now_ms = msg_clock_mono_ms();
+  msg_mutex_lock(s->store->mtx);
+  bool same = msg_oid_cmp(&timers->contested, first) == 0;
+  bool stuck = same && now_ms >= timers->orphan_check_ms;
+  timers->contested = *first;
+  if (stuck || !same)
+    timers->orphan_check_ms = now_ms + ORPHAN_MS;
+  msg_mutex_unlock(s->store->mtx);
+  return stuck;
+}
+
+/* No claim or await depends on these writes. All processes find the same messages, so one that
+ * meets another leaves them to it. Adds the number of messages that it has written to *n. */
+static int remove_or_yield(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers,
+                           struct due *d, size_t *n, msg_err *err) {
+  msg_err own = MSG_ERR_INIT;
+  u->yields = true;
+  int rc = d->over.n ? remove_over(s, u, d, &own) : MSG_OK;
+  if (rc == MSG_OK && d->done.n)
+    rc = msg_mongo_remove_done(s, u, &d->done, &own);
+  if (rc == MSG_OK && d->recent.n)
+    rc = put_off(s, u, &d->recent, &own);
+  u->yields = false;
+  if (rc == MSG_OK)
+    *n += d->over.n + d->done.n + d->recent.n;
+  else if (rc != MSG_LOCKED && err)
+    *err = own;
+  if (rc != MSG_LOCKED)
+    return rc;
+  if (suspects_orphan(s, timers, d->over.n ? d->over.at : d->done.n ? d->done.at : d->recent.at))
+    msg_mongo_leftovers_end(s->store);
+  return MSG_OK;
+}
+
 /* Adds the number of due messages to *n. Sets *again if moving them makes another one due. */
-static int move_due(msg_mongo_session *s, msg_mongo_use *u, size_t *n, bool *again, msg_err *err) {
+static int move_due(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, size_t *n,
+                    bool *again, msg_err *err) {
   struct due d = {.now_ms = msg_mongo_now_ms(s->store)};
   int rc = look(s, u, &d, err);
   skip_running_claims(s, &d.back);
-  size_t count = count_of(&d);
-  if (rc == MSG_OK && count)
+  size_t count = d.back.n + d.settled.n + d.leased.n;
+  if (rc == MSG_OK)
     rc = move(s, u, &d, err);
+  if (rc == MSG_OK)
+    rc = remove_or_yield(s, u, timers, &d, &count, err);
   if (rc == MSG_OK && count)
     msg_mongo_restart_timeout(s, u);
   if (rc == MSG_OK && d.groups.n)
@@ -469,9 +492,12 @@ static int sweep(msg_mongo_session *s, msg_mongo_use *u, sweep_timers *timers, i
   size_t n = 0;
   int passed = 0;
   bool again;
-  int rc = move_due(s, u, &n, &again, err);
+  int rc = msg_mongo_finished_remove(s, u, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = move_due(s, u, timers, &n, &again, err);
   if (rc == MSG_OK && again)
-    rc = move_due(s, u, &n, &again, err);
+    rc = move_due(s, u, timers, &n, &again, err);
   if (rc == MSG_OK && is_leased(s))
     rc = tidy(s, u, &timers->tidied, err);
   if (rc == MSG_OK && msg_mongo_is_grouped(s))
@@ -491,11 +517,12 @@ int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err 
   return sweep(s, u, timers, moved, err);
 }
 
-int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, bool *swept, msg_err *err) {
+int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sharers, bool *swept,
+                              msg_err *err) {
   sweep_timers *timers = timers_of(s);
   if (!timers)
     return msg_err_nomem(err);
-  *swept = is_turn(s, &timers->swept, PAUSE_MS, false);
+  *swept = is_turn(s, &timers->swept, PAUSE_MS * (int64_t)sharers, false);
   return *swept ? sweep(s, u, timers, NULL, err) : MSG_OK;
 }
 

@@ -9,8 +9,10 @@
 int msg_mongo_sweep(msg_mongo_session *s, msg_mongo_use *u, int *moved, msg_err *err);
 /** Sweeps unless this process began a sweep of the collection in the last 50 ms. If *swept is
  *  false, the next query can miss a due message, and a sweep after that query cannot tell: another
- *  sweep may move the message in between. So an empty result needs a sweep and a second query. */
-int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, bool *swept, msg_err *err);
+ *  sweep may move the message in between. So an empty result needs a sweep and a second query.
+ *  `sharers` estimates how many busy processes sweep the collection, and multiplies the pause. */
+int msg_mongo_sweep_throttled(msg_mongo_session *s, msg_mongo_use *u, size_t sharers, bool *swept,
+                              msg_err *err);
 /** Call this after a query found nothing. It sweeps, and checks for documents of old Java nodes,
  *  which have a `name` but no `topic`. It sets *again if a second query could find more, and never
  *  clears it. `swept` is the result of msg_mongo_sweep_throttled before the first query. */

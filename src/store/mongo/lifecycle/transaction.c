@@ -8,6 +8,7 @@
 
 #define PAUSE_MAX_MS        32
 #define BATCH_RETRY_MS      300 /* This is long enough to recognize an orphaned transaction. */
+#define WRITE_CONFLICT      112
 #define NO_SUCH_TRANSACTION 251
 #define TOO_LARGE_FOR_CACHE 388
 
@@ -61,6 +62,8 @@ static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *ar
       else
         mongoc_client_session_abort_transaction(t->session, NULL);
     }
+    if (rc != MSG_OK && t->u->yields && err && err->native == WRITE_CONFLICT)
+      return MSG_LOCKED;
     if (t->restarts && t->again) {
       t->restarts = false;
       msg_mongo_restart_timeout(t->s, t->u);
@@ -146,8 +149,9 @@ static int run_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, s
 
 int msg_mongo_write_batch(msg_mongo_session *s, msg_mongo_use *u, const char *what, size_t n,
                           msg_mongo_work work, void *arg, msg_err *err) {
-  /* A plain write that goes to several shards can miss a document whose chunk is moving. */
-  if (!s->store->sharded && n < MSG_MONGO_BATCH_MIN)
+  /* A plain write that goes to several shards can miss a document whose chunk is moving. It also
+   * cannot yield, because it waits on the server. */
+  if (!s->store->sharded && !u->yields && n < MSG_MONGO_BATCH_MIN)
     return msg_mongo_alone(s, u, work, arg, err);
   struct batch batch = {work, arg, msg_clock_mono_ms() + BATCH_RETRY_MS, false};
   return run_batch(s, u, what, batch, err);

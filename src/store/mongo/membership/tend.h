@@ -26,6 +26,15 @@ typedef struct msg_mongo_own { /* a node announced by this process */
   int64_t update_ms;
 } msg_mongo_own;
 
+/* A claim chooses among this many first jobs. It belongs to consumer/claim_window.c. */
+typedef struct msg_mongo_window {
+  double batches;
+  int64_t forget_ms; /* At this monotonic time, the window closes. */
+  msg_oid left;      /* Unless this is zero, the latest round passed over this first job. */
+  unsigned rounds;
+  bool lost_last; /* The latest round was lost. */
+} msg_mongo_window;
+
 typedef struct msg_mongo_tend {
   msg_mutex *mtx;
   _Atomic uint64_t interest; /* moves when it widens: watch_interest.h */
@@ -39,6 +48,7 @@ typedef struct msg_mongo_tend {
     msg_mongo_queue *queue;
     msg_pattern *pattern;
     bool waited; /* by a claim that waits */
+    msg_mongo_window window;
   } * claimed;
   size_t claimed_count, claimed_cap;
   struct msg_mongo_open_cursor *streams; /* open ones: watch_interest.h */

@@ -246,8 +246,9 @@ void msg_mongo_interest_end(msg_mongo_store *store, const msg_mongo_open_cursor 
 
 /* --- claims -------------------------------------------------------------------------------- */
 
-static struct msg_mongo_claimed *claimed_locked(const msg_mongo_tend *t,
-                                                const msg_mongo_queue *queue, const char *pattern) {
+struct msg_mongo_claimed *msg_mongo_claimed_locked(const msg_mongo_tend *t,
+                                                   const msg_mongo_queue *queue,
+                                                   const char *pattern) {
   for (size_t i = 0; i < t->claimed_count; i++)
     if (t->claimed[i].queue == queue &&
         strcmp(msg_pattern_text(t->claimed[i].pattern), pattern) == 0)
@@ -260,7 +261,7 @@ static struct msg_mongo_claimed *add_locked(msg_mongo_tend *t, msg_mongo_queue *
                                             msg_pattern **pattern) {
   if (msg_grow(&t->claimed, &t->claimed_cap, t->claimed_count + 1, sizeof *t->claimed) != MSG_OK)
     return NULL;
-  t->claimed[t->claimed_count] = (struct msg_mongo_claimed){queue, *pattern, false};
+  t->claimed[t->claimed_count] = (struct msg_mongo_claimed){.queue = queue, .pattern = *pattern};
   *pattern = NULL;
   return &t->claimed[t->claimed_count++];
 }
@@ -271,13 +272,13 @@ void msg_mongo_interest_claim(msg_mongo_session *s, const msg_pattern *pattern, 
   const char *text = msg_pattern_text(pattern);
   msg_pattern *copy = NULL;
   msg_mutex_lock(t->mtx);
-  const struct msg_mongo_claimed *at = claimed_locked(t, s->queue, text);
+  const struct msg_mongo_claimed *at = msg_mongo_claimed_locked(t, s->queue, text);
   bool known = at && (at->waited || !waits);
   msg_mutex_unlock(t->mtx);
   if (known || msg_pattern_new(text, &copy, NULL) != MSG_OK)
     return;
   msg_mutex_lock(t->mtx);
-  struct msg_mongo_claimed *c = claimed_locked(t, s->queue, text);
+  struct msg_mongo_claimed *c = msg_mongo_claimed_locked(t, s->queue, text);
   c = c ? c : add_locked(t, s->queue, &copy);
   bool wider = c && waits && !c->waited;
   if (wider)

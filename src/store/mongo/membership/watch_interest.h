@@ -3,7 +3,7 @@
 #ifndef MSG_MONGO_WATCH_INTEREST_H
 #define MSG_MONGO_WATCH_INTEREST_H
 
-#include "store/mongo/client/store.h"
+#include "store/mongo/membership/tend.h"
 
 #define MSG_MONGO_ROUND_MS 500 /* one getMore: a stop waits no longer */
 
@@ -29,6 +29,10 @@ void msg_mongo_interest_end(msg_mongo_store *store, const msg_mongo_open_cursor 
                             int64_t replied_ms);
 /** The pattern is claimed from now on; `waits`: by a claim that waits, which streams tell. */
 void msg_mongo_interest_claim(msg_mongo_session *s, const msg_pattern *pattern, bool waits);
+/** Return the entry that the function above has made, or NULL. Holds: the mutex in tend.h. */
+struct msg_mongo_claimed *msg_mongo_claimed_locked(const msg_mongo_tend *t,
+                                                   const msg_mongo_queue *queue,
+                                                   const char *pattern);
 /** Does or did a claim wait in this process? */
 bool msg_mongo_interest_claims(const msg_mongo_session *s);
 /** Append the topics that claims wait or waited for. False: none. */

@@ -11,6 +11,7 @@
 #include "store/mongo/client/run.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/lifecycle/deadline.h"
+#include "store/mongo/lifecycle/finished.h"
 #include "store/mongo/lifecycle/group.h"
 #include "store/mongo/lifecycle/sets.h"
 #include "store/mongo/lifecycle/sweep.h"
@@ -157,12 +158,23 @@ static void beat(msg_mongo_upkeep *k, bool claims) {
   if (msg_mongo_take(k->session->store, "announce", &u, NULL) == MSG_OK) {
     if (msg_mongo_heartbeat(k->session, &u, NULL) == MSG_OK && msg_clock_mono_ms() >= k->beat_ms)
       msg_mongo_indexes_repair(k->session, &u, &k->repair_turn);
-    if (claims)
-      msg_mongo_rivals_load(k->session, &u, &k->rivals, NULL);
   }
   msg_mongo_give(&u);
   k->claims = claims;
   k->beat_ms = msg_clock_mono_ms() + msg_mongo_beat_ms(k->session);
+  k->rivals_ms = 0;
+}
+
+/* Workers mostly start together, so a new one asks at growing intervals until the heartbeats take
+ * over. */
+static void load_rivals(msg_mongo_upkeep *k) {
+  msg_mongo_use u;
+  if (msg_mongo_take(k->session->store, "watch", &u, NULL) == MSG_OK)
+    msg_mongo_rivals_load(k->session, &u, &k->rivals, NULL);
+  msg_mongo_give(&u);
+  if (k->rivals_pause_ms < msg_mongo_beat_ms(k->session))
+    k->rivals_pause_ms += k->rivals_pause_ms + RETRY_MS;
+  k->rivals_ms = msg_clock_mono_ms() + k->rivals_pause_ms;
 }
 
 /* Lanes of ours that somebody dropped, hastily, are made anew, and their keepers renewed. */
@@ -240,11 +252,15 @@ bool msg_mongo_upkeep_tend(msg_mongo_upkeep *k, bool streams) {
     drop_ended_lanes(k); /* It needs the participants that the heartbeat prunes. */
   if (mono_ms >= k->beat_ms || claims != k->claims)
     beat(k, claims);
+  if (claims && mono_ms >= k->rivals_ms)
+    load_rivals(k);
   if (atomic_exchange(&k->lanes_doubted, false) || mono_ms >= k->lanes_ms)
     keep_lanes(k);
   msg_mongo_registry_tend(k->session);
   sweep_steps(k);
   if (mono_ms >= k->publish_ms) {
+    msg_mongo_session hurried = with_short_timeout(k);
+    msg_mongo_finished_remove_all(&hurried, mono_ms + MSG_MONGO_ROUND_MS);
     sweep_for_listeners(k);
     publish(k);
   }

@@ -15,13 +15,14 @@ typedef struct msg_mongo_upkeep {
   const msg_settings *settings;
   const atomic_bool *stop; /* a sweep ends */
   /* by tend */
-  msg_texts rivals;             /* other processes with claims that wait: claim_rivals.h */
-  bool claims;                  /* wait here: told to them */
-  int64_t due_ms;               /* store's clock: the next deadline */
-  int64_t beat_ms;              /* monotonic: the next heartbeat, ... */
-  int64_t refresh_ms, asked_ms; /* and the next refresh, the last time the server was asked */
-  bool asked;                   /* it shall be asked soon */
-  int64_t lanes_ms;             /* monotonic: when to look whether our lanes are there; MSG_NEVER */
+  msg_texts rivals;                   /* other processes with claims that wait: claim_rivals.h */
+  int64_t rivals_ms, rivals_pause_ms; /* They are read again at this monotonic time. */
+  bool claims;                        /* wait here: told to them */
+  int64_t due_ms;                     /* store's clock: the next deadline */
+  int64_t beat_ms;                    /* monotonic: the next heartbeat, ... */
+  int64_t refresh_ms, asked_ms;       /* and the next refresh, the last time the server was asked */
+  bool asked;                         /* it shall be asked soon */
+  int64_t lanes_ms; /* monotonic: when to look whether our lanes are there; MSG_NEVER */
   int64_t publish_ms, expiry_ms; /* When events are next published, and expiry is checked. */
   msg_mongo_step_sweep steps;
   int64_t ended_lanes_ms; /* Monotonic: when to drop lanes without waiting for a heartbeat. */
