@@ -86,6 +86,20 @@ static void yield_to_other_connections(struct loop *l, int64_t batch_began_ms) {
     msg_clock_sleep_ms(pause_ms);
 }
 
+/* Takes a request that is already waiting, for as long as the batch of answers has room.
+ * Otherwise this stores the answers, and returns MSG_NOTFOUND. */
+static int receive_for_batch(struct loop *l, msg_call *call, msg_list *out, msg_err *err) {
+  msg_worker *w = &l->worker;
+  const msg_await_options options = {.goes_on = true, .skips_answers = true};
+  int rc = w->answers && msg_answer_batch_is_open(w->answers)
+               ? msg_node_await(w->o->node, call, l->pattern, 0, 1, &options, out, err)
+               : MSG_TIMEOUT;
+  if (rc != MSG_TIMEOUT)
+    return rc;
+  rc = msg_worker_flush_answers(w, false, err);
+  return rc == MSG_OK ? MSG_NOTFOUND : rc;
+}
+
 static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out, msg_err *err) {
   msg_worker *w = &l->worker;
   msg_call call;
@@ -99,9 +113,12 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
   if (!w->handler.answers)
     return msg_node_claim(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, &options, out,
                           err);
-  rc = msg_serve_receive(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, &options,
-                         l->jobs_first, out, err);
-  l->jobs_first = !l->jobs_first;
+  rc = receive_for_batch(l, &call, out, err);
+  if (rc == MSG_NOTFOUND) {
+    rc = msg_serve_receive(w->o->node, &call, l->pattern, count, w->lease_ms, wait_ms, &options,
+                           l->jobs_first, out, err);
+    l->jobs_first = !l->jobs_first;
+  }
   msg_list_keep(out, is_request, NULL);
   return rc;
 }
@@ -147,11 +164,12 @@ static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
 static int run_loop(struct loop *l, msg_err *err) {
   int64_t left = l->option[MAX], idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
   bool outage = false;
-  while (left > 0) {
+  while (left > 0 || l->worker.answers) {
     msg_list batch = MSG_LIST_INIT;
     int64_t count = left < l->option[BATCH] ? left : l->option[BATCH];
     int64_t wait_ms = idle_at_ms - msg_clock_mono_ms();
-    int rc = receive(l, (size_t)count, wait_ms > 0 ? wait_ms : 0, &batch, err);
+    int rc = left > 0 ? receive(l, (size_t)count, wait_ms > 0 ? wait_ms : 0, &batch, err)
+                      : msg_worker_flush_answers(&l->worker, false, err);
     if (rc == MSG_OK && batch.n > 0) {
       int64_t began_ms = msg_clock_mono_ms();
       rc = process(&l->worker, &batch, err);
@@ -165,8 +183,8 @@ static int run_loop(struct loop *l, msg_err *err) {
       break;
 
     /* A worker outlasts a locked file or an unreachable server for as long as it may be idle. */
-    bool temporary =
-        (rc == MSG_BUSY || rc == MSG_UNAVAILABLE) && left > 0 && msg_clock_mono_ms() < idle_at_ms;
+    bool temporary = (rc == MSG_BUSY || rc == MSG_UNAVAILABLE) && (left > 0 || l->worker.answers) &&
+                     msg_clock_mono_ms() < idle_at_ms;
     if (rc != MSG_OK && !temporary)
       return rc;
     if (temporary && !outage)
@@ -194,7 +212,7 @@ static void end_abandoned_read(msg_connection *c) {
 
 static int run(msg_invocation *in, bool answers, msg_err *err) {
   struct loop l = {.worker = {.c = in->c, .function = in->name},
-                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS, [BATCH] = 1}};
+                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS}};
   msg_worker *w = &l.worker;
   sqlite3 *db = msg_connection_db(in->c);
   const char *sql;
@@ -226,12 +244,16 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
     return rc;
   w->lease_ms = l.option[LEASE_MS] ? l.option[LEASE_MS] : settings.lease_ms;
   w->idle_ms = l.option[IDLE_MS];
+  w->batches_answers = !l.option[BATCH] && w->o->channel;
+  l.option[BATCH] = l.option[BATCH] ? l.option[BATCH] : 1;
   msg_settings_clear(&settings);
 
   w->o->readers++; /* The handler must not close the node. */
   rc = msg_worker_prepare(w, sql, answers, err);
   if (rc == MSG_OK)
     rc = run_loop(&l, err);
+  msg_err ignored = MSG_ERR_INIT; /* Answers are left only if the loop has failed. */
+  msg_worker_flush_answers(w, true, &ignored);
   if (rc == MSG_OK)
     sqlite3_result_int64(in->ctx, w->done);
   if (rc == MSG_INTERRUPTED)

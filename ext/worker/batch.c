@@ -6,7 +6,9 @@
 #include "base/patience.h"
 #include "base/str.h"
 #include "engine/node/policies.h"
+#include "engine/outbox/channel.h"
 #include "ext/connection/state.h"
+#include "ext/host/errors.h"
 #include "ext/transaction/calls.h"
 #include "ext/transaction/unfinished.h"
 #include "ext/worker/yield.h"
@@ -122,12 +124,36 @@ static int fail(const msg_worker *w, job *j, const char *text, msg_err *err) {
   return MSG_OK;
 }
 
-static int reply(const msg_worker *w, const msg_message *request, const msg_value *value,
-                 msg_err *err) {
+/* An answer cannot join a batch if it has to commit with an acknowledgement or other writes. */
+static bool may_batch_answer(const msg_worker *w, const msg_message *request) {
+  return w->batches_answers && !request->token[0] && !w->o->channel->settings.offline &&
+         w->o->channel->txn->buffer.n == 0 && sqlite3_txn_state(w->c->db, NULL) != SQLITE_TXN_WRITE;
+}
+
+static int reply(msg_worker *w, const msg_message *request, const msg_value *value, msg_err *err) {
   msg_call call;
   msg_oid id;
   int rc = msg_connection_call(w->c, w->o, MSG_CALL_WRITE, &call, err);
-  return rc == MSG_OK ? msg_node_reply(w->o->node, &call, &request->id, value, NULL, &id, err) : rc;
+  if (rc != MSG_OK)
+    return rc;
+  if (may_batch_answer(w, request)) {
+    w->answers = w->answers ? w->answers : msg_answer_batch_begin(w->o->node);
+    call.answer_batch = w->answers;
+  }
+  return msg_node_reply(w->o->node, &call, &request->id, value, NULL, &id, err);
+}
+
+int msg_worker_flush_answers(msg_worker *w, bool last, msg_err *err) {
+  if (!w->answers)
+    return MSG_OK;
+  int64_t refused = 0;
+  int rc = msg_answer_batch_flush(w->answers, msg_log_warning, &refused, err);
+  w->done -= refused;
+  if (rc == MSG_OK || last) {
+    w->done -= (int64_t)msg_answer_batch_free(w->answers);
+    w->answers = NULL;
+  }
+  return rc;
 }
 
 static bool succeeded(const job *j) {
@@ -136,7 +162,7 @@ static bool succeeded(const job *j) {
 
 /* Runs the handler in a savepoint. MSG_LOCKED means that the transaction must be repeated,
  * because the handler's failure ended it, or because another connection has locked the file. */
-static int handle(const msg_worker *w, job *j, msg_err *err) {
+static int handle(msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
   bool wants_result = w->handler.answers || msg_policies_known_to_keep(w->o->node);
   int violations = 0, unused;
@@ -241,7 +267,7 @@ static int retry_failed(const msg_worker *w, const job *jobs, size_t n, msg_err 
 }
 
 /* Callers are waiting, so slow handlers end a transaction with calls early. That lowers *n. */
-static int handle_all(const msg_worker *w, job *jobs, size_t *n, msg_err *err) {
+static int handle_all(msg_worker *w, job *jobs, size_t *n, msg_err *err) {
   const int64_t commit_at_ms = msg_clock_mono_ms() + ANSWER_DELAY_MS;
   bool has_call = false;
   for (size_t i = 0; i < *n; i++) {
@@ -257,7 +283,7 @@ static int handle_all(const msg_worker *w, job *jobs, size_t *n, msg_err *err) {
 
 /* Begins a transaction and does everything in it but the commit. MSG_LOCKED means that the
  * transaction must be repeated, without the jobs that have failed so far. */
-static int run_jobs(const msg_worker *w, job *jobs, size_t *size, msg_err *err) {
+static int run_jobs(msg_worker *w, job *jobs, size_t *size, msg_err *err) {
   size_t n = *size;
   msg_session *session = w->o->session;
   bool local = msg_session_is_local(session);

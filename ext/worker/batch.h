@@ -5,6 +5,7 @@
 #ifndef MSG_EXT_WORKER_BATCH_H
 #define MSG_EXT_WORKER_BATCH_H
 
+#include "engine/write/answer_batch.h"
 #include "ext/worker/handler.h"
 
 enum { MSG_WORKER_CONTROLS = 7 };
@@ -18,7 +19,9 @@ typedef struct msg_worker {
   msg_handler handler;
   sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
   int64_t done;                               /* messages whose success is committed */
-  bool has_backlog; /* The worker has not had to wait since its last batch. */
+  bool has_backlog;          /* The worker has not had to wait since its last batch. */
+  bool batches_answers;      /* The answers to broadcasts and direct messages may share a write. */
+  msg_answer_batch *answers; /* Unless this is NULL, it has answers that may not be stored yet. */
 } msg_worker;
 
 /** Compile the handler and the control statements. Clear the worker also after a failure. */
@@ -28,6 +31,9 @@ bool msg_worker_locks(const msg_worker *w);
 /** Process the messages. A failing handler is not an error. After an error no transaction is open,
  *  and the unfinished jobs have been given back. */
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err);
+/** Store w->answers. After MSG_UNAVAILABLE they stay for another call, unless this is the
+ *  `last`. */
+int msg_worker_flush_answers(msg_worker *w, bool last, msg_err *err);
 void msg_worker_clear(msg_worker *w);
 
 #endif

@@ -58,6 +58,8 @@ typedef struct msg_call {
   bool holds_file;
   /* This send may return before it is stored. */
   bool may_defer;
+  /* Unless NULL, the call sends an answer that may join this batch: see write/answer_batch.h. */
+  struct msg_answer_batch *answer_batch;
   /* A wait could see nothing new (the host's transaction already holds a snapshot): waiting verbs
    * with a time-out above 0 that find nothing at once return MSG_MISUSE with the cure. */
   bool blind;

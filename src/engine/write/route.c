@@ -6,6 +6,7 @@
 #include "engine/dispatch/producer.h"
 #include "engine/flow/admission.h"
 #include "engine/flow/level.h"
+#include "engine/write/answer_batch.h"
 #include "engine/write/take_back.h"
 
 typedef struct writing {
@@ -78,6 +79,15 @@ int msg_route_outbox_file(const msg_channel *channel, bool needs_outbox, msg_out
 
 /* --- the dispatch buffer --------------------------------------------------------------------- */
 
+static int has_high_water(msg_use *u, const msg_call *call, const msg_message *m, bool *has,
+                          msg_err *err) {
+  msg_policies *policies = NULL;
+  int rc = msg_policies_acquire(u->node, call, &policies, err);
+  *has = msg_policies_find(policies, m->topic)->high_water != MSG_POLICY_UNSET;
+  msg_policies_release(policies);
+  return rc;
+}
+
 /* A send whose result depends on the contents of the store must go there at once. */
 static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bool *deferred,
                       msg_err *err) {
@@ -87,10 +97,8 @@ static int defer_send(msg_use *u, const msg_call *call, const msg_unit *unit, bo
   if (!msg_settings_concurrent(&u->policy->settings, m->exclusive) || m->key ||
       msg_route_is_ordered(m) || m->id_given || !msg_oid_is_zero(&m->in_answer_to))
     return MSG_OK;
-  msg_policies *policies = NULL;
-  int rc = msg_policies_acquire(u->node, call, &policies, err);
-  bool limited = msg_policies_find(policies, m->topic)->high_water != MSG_POLICY_UNSET;
-  msg_policies_release(policies);
+  bool limited;
+  int rc = has_high_water(u, call, m, &limited, err);
   if (rc != MSG_OK || limited)
     return rc;
   return msg_producer_defer(u, call, m, deferred, err);
@@ -196,8 +204,19 @@ static int write_restamped(msg_use *u, const msg_call *call, msg_session *sessio
   return rc;
 }
 
+/* The batch bypasses flow control and the outbox, so it refuses an answer that needs either. */
+static bool batch_answer(msg_use *u, const msg_call *call, const msg_message *answer) {
+  msg_err ignored = MSG_ERR_INIT;
+  bool limited;
+  return has_high_water(u, call, answer, &limited, &ignored) == MSG_OK && !limited &&
+         msg_channel_await_own(call->channel, call, &ignored) == MSG_OK &&
+         msg_answer_batch_add(call->answer_batch, answer);
+}
+
 int msg_route_write(msg_use *u, const msg_call *call, msg_session *session, msg_unit *unit,
                     msg_err *err) {
+  if (call->answer_batch && unit->put_count == 1 && batch_answer(u, call, unit->puts->message))
+    return MSG_OK;
   /* On a server only a commit makes the parts of a unit atomic, so it gets one of its own. */
   msg_call routed = *call;
   routed.buffered = call->buffered || (call->channel && msg_unit_is_compound(unit));
