@@ -68,10 +68,10 @@ shell: deps-run # sqlite3 on FILE with the extension loaded
 	  "  SELECT * FROM msg_backlogs;" >&2
 	@"$(SQLITE3)" -cmd '.load "$(MSG_SO)"' "$(FILE)"
 
-bench: deps-bench # 27 minutes of figures beside their baselines; MSG_BENCH: all, python, node, local, mongo, sharded, or names of benches
+bench: deps-bench # 35 minutes of figures beside their baselines; MSG_BENCH: all, python, node, local, mongo, sharded, or names of benches
 	@$(CONFIGURE) -DMSG_TESTS=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo
 	@cmake --build "$(BUILD)" --target msg bench
-	@packaging/venv.sh "$(BUILD)" huey==3.5.5 litequeue==0.9 nats-py==2.17.0
+	@packaging/venv.sh "$(BUILD)" huey==3.5.5 litequeue==0.9 nats-py==2.17.0 pymongo==4.20.3
 	@MONGOC_DISABLE_SHM=1 "$(BUILD)/bench/bench" $(MSG_BENCH)
 
 dist: # wheels and archives for Linux, macOS and Windows, the npm package and a .deb, in dist/

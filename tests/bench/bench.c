@@ -288,6 +288,9 @@ static const struct {
                {"mongo", "mongo_waiting", MONGO(bench_mongo_waiting)},
                {"mongo", "mongo_node_waiting", MONGO(bench_mongo_node_waiting)},
                {"mongo", "mongo_bus", MONGO(bench_mongo_bus)},
+               {"mongo", "mongo_scale", MONGO(bench_mongo_scale)},
+               {"mongo", "mongo_scale_kinds", MONGO(bench_mongo_scale_kinds)},
+               {"mongo", "mongo_serve", MONGO(bench_mongo_serve)},
                {"mongo", "mongo_calls", MONGO(bench_mongo_calls)},
                {"mongo", "mongo_flow", MONGO(bench_mongo_flow)},
                {"mongo", "mongo_tenants", MONGO(bench_mongo_tenants)},
@@ -299,7 +302,8 @@ static const struct {
                {"mongo", "mongo_history_depth", MONGO(bench_mongo_history_depth)},
                {"mongo", "mongo_monitor", MONGO(bench_mongo_monitor)},
                {"mongo", "mongo_depth", MONGO(bench_mongo_depth)},
-               {"sharded", "sharded_wake", MONGO(bench_sharded_wake)}};
+               {"sharded", "sharded_wake", MONGO(bench_sharded_wake)},
+               {"sharded", "sharded_scale", MONGO(bench_sharded_scale)}};
 
 static const struct {
   const char *name;
@@ -327,12 +331,12 @@ static int play(int argc, char **argv) {
   return 127;
 }
 
-/* A run without arguments leaves these out, so that it takes about 27 minutes. */
+/* A run without arguments leaves these out, so that it takes about 35 minutes. */
 static bool is_long(const char *name) {
-  static const char *const LONG[] = {"local_match",  "local_monitor",       "mongo_callers",
-                                     "mongo_ramp",   "mongo_flow",          "mongo_idle",
-                                     "mongo_topics", "mongo_history_depth", "mongo_monitor",
-                                     "mongo_depth",  "sharded_wake"};
+  static const char *const LONG[] = {
+      "local_match",       "local_monitor", "mongo_callers",       "mongo_ramp",    "mongo_flow",
+      "mongo_idle",        "mongo_topics",  "mongo_history_depth", "mongo_monitor", "mongo_depth",
+      "mongo_scale_kinds", "sharded_wake",  "sharded_scale"};
   for (size_t i = 0; i < sizeof LONG / sizeof *LONG; i++)
     if (!strcmp(name, LONG[i]))
       return true;

@@ -91,6 +91,22 @@ void bench_mongo_bus(void) {
   run("mongo_bus");
 }
 
+void bench_mongo_scale(void) {
+  run("mongo_scale");
+}
+
+void bench_mongo_scale_kinds(void) {
+  run("mongo_scale_kinds");
+}
+
+void bench_sharded_scale(void) {
+  run("sharded_scale");
+}
+
+void bench_mongo_serve(void) {
+  run("mongo_serve");
+}
+
 void bench_node_waiting(void) {
   run_role("node", "waiting");
 }
