@@ -45,8 +45,9 @@ class OnDemand(Listing):
         updates = self.profile({"op": "update", "ns": self.database + ".msg"})
         keys = [(u.get("keysDeleted", 0), u.get("keysInserted", 0)) for u in updates]
         wide = self.admin.run("admin", {"buildInfo": 1})["versionArray"][0] < 6
-        # Out of sq_claim, where a wide one has it at another place, and into sq_due; nothing.
-        self.assertEqual(keys, [(1, 2 if wide else 1), (0, 0)])
+        # Out of sq_claim, where a wide one has it at another place, and into sq_due.
+        # The acknowledgement moves its key in sq_due, so that other processes leave the removal to this one.
+        self.assertEqual(keys, [(1, 2 if wide else 1), (1, 1)])
 
 
 @support.fresh_database

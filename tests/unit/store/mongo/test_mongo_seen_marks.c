@@ -22,6 +22,7 @@ static int setup(void **state) {
   r->store.mtx = msg_mutex_new();
   r->store.worker.changed = msg_cond_new();
   assert_true(r->store.mtx && r->store.worker.changed);
+  r->store.receipts.awaited = UINT64_MAX; /* As during a flush, no receipt is too young. */
   r->place.queue = &r->queue;
   r->store.places = &r->place;
   r->session = (msg_mongo_session){.store = &r->store, .queue = &r->queue, .place = &r->place};
@@ -143,11 +144,27 @@ static void who_has_seen_the_same_is_one(void **state) {
   written(r, &l, true);
 }
 
+static void a_young_receipt_waits_unless_a_flush_asks_for_it(void **state) {
+  struct rig *r = *state;
+  msg_mongo_seen_list l;
+  take(r, "a", "123", true);
+  r->store.receipts.awaited = 1;
+  r->place.seers->at[0].handed_ms += 60000;
+  r->place.seers->at[1].handed_ms += 60000;
+  r->place.seers->at[2].handed_ms -= 250;
+  assert_string_equal(gather(r, 9, &l), "a:13");
+  written(r, &l, true);
+  r->store.receipts.due_ms = 0;
+  assert_string_equal(gather(r, 9, &l), "");
+  assert_true(r->store.receipts.due_ms > 0);
+}
+
 int main(void) {
 #define TEST(t) cmocka_unit_test_setup_teardown(t, setup, teardown)
   const struct CMUnitTest tests[] = {
       TEST(a_message_is_taken_once_a_node),
       TEST(what_is_not_won_is_free),
+      TEST(a_young_receipt_waits_unless_a_flush_asks_for_it),
       TEST(what_is_written_goes_and_what_is_not_stays),
       TEST(who_has_seen_the_same_is_one),
   };
