@@ -4,10 +4,10 @@
 
 #include "base/mem.h"
 
-/* By then, the process with the first turn has taken a job, unless it is busy. */
+/* The process with the first turn takes a new job within this time, unless it is busy. */
 #define MARK_MS 60
-/* While the others keep taking the jobs, a node adds up to this many turns to its own, but at most
- * this time. */
+/* A node that keeps finding its offers taken waits longer for its turn. It adds a multiple of the
+ * usual wait, within these two limits. */
 #define EXTRA_TURNS_MAX 3
 #define EXTRA_MS_MAX    1000
 

@@ -16,7 +16,7 @@ struct msg_answer_batch {
   bool closed;
   /* Once the batch is closed, the rest belongs to the thread until that is joined. */
   msg_list answers;
-  size_t finished; /* The first answers have been stored or refused. */
+  size_t finished; /* This many answers have been stored or refused. */
 };
 
 /* A write that times out is not taken back, because the same answers are written again. */

@@ -1,6 +1,6 @@
 /* answer_batch.h - stores the answers to requests that were waiting together in one write.
  *
- * * A responder still receives and handles one request at a time, so a batch holds only finished
+ * A responder still receives and handles one request at a time, so a batch holds only finished
  * answers. A thread writes the batch after 20 ms at the latest, so that a slow handler cannot delay
  * the answers before its own. The functions belong to the responder's thread. */
 #ifndef MSG_ENGINE_WRITE_ANSWER_BATCH_H

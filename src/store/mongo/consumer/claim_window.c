@@ -11,7 +11,7 @@
 #define WINDOW_MAX     64   /* batches */
 #define FORGET_MS      3000 /* The window closes after this long without a sign of a rival. */
 #define WINS_TO_NARROW 16   /* A win takes this part off the window. */
-#define FIRST_EVERY    8    /* Such a round takes the first batch, so that no job starves. */
+#define FIRST_EVERY    8    /* One in this many rounds takes the first batch, so no job starves. */
 
 /* A claim that has lost this many rounds also chooses among less urgent jobs. Otherwise a distant
  * worker would never win if each job has a priority of its own. */

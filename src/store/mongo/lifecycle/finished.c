@@ -9,7 +9,7 @@
 
 #define BATCH          500
 #define PAUSE_MS       2000 /* This follows a batch that was not full. */
-#define HANDLER_MS     1000 /* A job that is not kept for its lease is expected to end this soon. */
+#define HANDLER_MS     1000 /* A claimed job is expected to be acknowledged within this time. */
 #define REMEMBERED_MAX 100000
 
 struct msg_mongo_finished {

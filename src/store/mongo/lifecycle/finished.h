@@ -10,6 +10,7 @@
 #include "store/mongo/catalog/place.h"
 #include "store/mongo/client/pool.h"
 
+/** Remember jobs that this process has just claimed. */
 void msg_mongo_finished_expect(msg_mongo_session *s, const msg_message *claimed, size_t n);
 /** Remove a batch of this process's jobs from the session's collection, if their time has come. */
 int msg_mongo_finished_remove(msg_mongo_session *s, msg_mongo_use *u, msg_err *err);
