@@ -137,13 +137,15 @@ static int reply(msg_worker *w, const msg_message *request, const msg_value *val
   if (rc != MSG_OK)
     return rc;
   if (may_batch_answer(w, request)) {
-    w->answers = w->answers ? w->answers : msg_answer_batch_begin(w->o->node);
+    w->answers = w->answers ? w->answers : msg_answer_batch_begin(w->o->node, w->o->session);
     call.answer_batch = w->answers;
   }
   return msg_node_reply(w->o->node, &call, &request->id, value, NULL, &id, err);
 }
 
 int msg_worker_flush_answers(msg_worker *w, bool last, msg_err *err) {
+  if (msg_connection_forked(w->c)) /* The batch and its thread belong to the parent. */
+    w->answers = NULL;
   if (!w->answers)
     return MSG_OK;
   int64_t refused = 0;
@@ -156,6 +158,10 @@ int msg_worker_flush_answers(msg_worker *w, bool last, msg_err *err) {
   return rc;
 }
 
+static int64_t store_now_ms(const msg_worker *w) {
+  return w->o->session->ops->records.now_ms(w->o->session);
+}
+
 static bool succeeded(const job *j) {
   return !j->error && (!j->run.settled || j->run.verb == MSG_SETTLE_ACK);
 }
@@ -166,8 +172,7 @@ static int handle(msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
   bool wants_result = w->handler.answers || msg_policies_known_to_keep(w->o->node);
   int violations = 0, unused;
-  if (msg_rpc_is_call(j->m) &&
-      j->m->delete_at_ms <= w->o->session->ops->records.now_ms(w->o->session))
+  if (msg_rpc_is_call(j->m) && j->m->delete_at_ms <= store_now_ms(w))
     return fail(w, j, "the call expired before its handler could start", err);
   int rc = execute(w, SAVEPOINT, err);
   if (rc != MSG_OK)
@@ -322,6 +327,12 @@ static int await_server(const msg_worker *w, int64_t deadline_ms, msg_err *err) 
   return stops_worker(rc) ? rc : MSG_OK;
 }
 
+/* A job returns to the queue if the worker gives up, but a broadcast would be lost. */
+static bool outlasts_outage(const msg_worker *w, const job *j) {
+  bool has_expired = j->m->delete_at_ms > 0 && j->m->delete_at_ms <= store_now_ms(w);
+  return j->handled || (!j->m->token[0] && !has_expired);
+}
+
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   const size_t n = messages->n;
   job *jobs = msg_zalloc(n * sizeof *jobs);
@@ -362,7 +373,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       finished++;
     } else if (rc == MSG_LOCKED) {
       rc = MSG_OK;
-    } else if (rc == MSG_UNAVAILABLE && first->handled) {
+    } else if (rc == MSG_UNAVAILABLE && outlasts_outage(w, first)) {
       patient_until_ms = patient_until_ms ? patient_until_ms : msg_clock_mono_ms() + w->idle_ms;
       rc = await_server(w, patient_until_ms, err);
     } else if (committing) {

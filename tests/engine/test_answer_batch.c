@@ -20,7 +20,7 @@ static int set_up(void **state) {
   peer_send(&s.caller, "ask", "second");
   s.responder.await.goes_on = true;
   assert_int_equal(peer_await(&s.responder, "ask", 0, 1, &s.received), MSG_OK);
-  s.batch = msg_answer_batch_begin(s.responder.node);
+  s.batch = msg_answer_batch_begin(s.responder.node, s.responder.session);
   assert_non_null(s.batch);
   *state = &s;
   return 0;

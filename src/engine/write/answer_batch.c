@@ -2,16 +2,18 @@
 
 #include "base/clock.h"
 #include "base/mem.h"
+#include "engine/node/exit_guard.h"
 #include "engine/node/node_int.h"
 
 #define OPEN_MS 20
 
 struct msg_answer_batch {
   msg_use use;
-  msg_session *session;
-  int64_t close_ms;   /* monotonic */
-  msg_thread *thread; /* This is NULL if no thread is running. */
-  msg_mutex *mtx;     /* It guards `closed`, and `answers` until then. */
+  msg_session *session;        /* This is the responder's. */
+  msg_session *thread_session; /* This is NULL if the batch was closed from the start. */
+  int64_t close_ms;            /* monotonic */
+  msg_thread *thread;          /* This is NULL if no thread is running. */
+  msg_mutex *mtx;              /* It guards `closed`, and `answers` until then. */
   msg_cond *closing;
   bool closed;
   /* Once the batch is closed, the rest belongs to the thread until that is joined. */
@@ -20,7 +22,7 @@ struct msg_answer_batch {
 };
 
 /* A write that times out is not taken back, because the same answers are written again. */
-static int put(msg_answer_batch *b, size_t n, msg_err *err) {
+static int put(msg_answer_batch *b, msg_session *session, size_t n, msg_err *err) {
   msg_unit unit = {.puts = msg_zalloc(n * sizeof *unit.puts), .put_count = n};
   if (!unit.puts)
     return msg_err_nomem(err);
@@ -28,7 +30,7 @@ static int put(msg_answer_batch *b, size_t n, msg_err *err) {
     const msg_message *answer = &b->answers.at[b->finished + i];
     unit.puts[i] = (msg_put){.message = answer, .id = answer->id};
   }
-  int rc = MSG_STORE(&b->use, b->session, put, &b->use.actor, unit.puts, n, err);
+  int rc = MSG_STORE(&b->use, session, put, &b->use.actor, unit.puts, n, err);
   if (rc == MSG_OK)
     msg_deliver_put(b->use.node->store, &unit);
   msg_free(unit.puts);
@@ -43,11 +45,24 @@ static void write_when_closed(void *arg) {
     ;
   b->closed = true;
   msg_mutex_unlock(b->mtx);
-  if (b->answers.n > 0 && put(b, b->answers.n, &ignored) == MSG_OK)
+  if (b->answers.n > 0 && put(b, b->thread_session, b->answers.n, &ignored) == MSG_OK)
     b->finished = b->answers.n;
+  msg_exit_guard_leave();
 }
 
-msg_answer_batch *msg_answer_batch_begin(msg_node *node) {
+/* If a handler ends the process, the exit waits until the thread has stored the answers. */
+static bool start_thread(msg_answer_batch *b) {
+  msg_exit_guard_install(b->use.node->store);
+  if (msg_node_open_session(b->use.node, -1, &b->thread_session, NULL) != MSG_OK ||
+      !msg_exit_guard_enter())
+    return false;
+  if (msg_thread_start(&b->thread, "msg-answers", write_when_closed, b, NULL) == MSG_OK)
+    return true;
+  msg_exit_guard_leave();
+  return false;
+}
+
+msg_answer_batch *msg_answer_batch_begin(msg_node *node, msg_session *session) {
   msg_mutex_lock(node->mtx);
   bool more = node->inbox.n > 0;
   msg_mutex_unlock(node->mtx);
@@ -56,12 +71,12 @@ msg_answer_batch *msg_answer_batch_begin(msg_node *node) {
     msg_free(b);
     return NULL;
   }
+  b->session = session;
   b->close_ms = msg_clock_mono_ms() + OPEN_MS;
   b->closed = !more;
   b->mtx = msg_mutex_new();
   b->closing = msg_cond_new();
-  if (b->mtx && b->closing && msg_node_open_session(node, -1, &b->session, NULL) == MSG_OK &&
-      (!more || msg_thread_start(&b->thread, "msg-answers", write_when_closed, b, NULL) == MSG_OK))
+  if (b->mtx && b->closing && (!more || start_thread(b)))
     return b;
   msg_answer_batch_free(b);
   return NULL;
@@ -99,7 +114,7 @@ int msg_answer_batch_flush(msg_answer_batch *b, void (*warn)(const char *text), 
                            msg_err *err) {
   join(b);
   for (; b->finished < b->answers.n; b->finished++) {
-    int rc = put(b, 1, err);
+    int rc = put(b, b->session, 1, err);
     if (rc == MSG_UNAVAILABLE)
       return rc;
     if (rc != MSG_OK && rc != MSG_EXISTS) {
@@ -112,8 +127,8 @@ int msg_answer_batch_flush(msg_answer_batch *b, void (*warn)(const char *text), 
 
 size_t msg_answer_batch_free(msg_answer_batch *b) {
   size_t unstored = b->answers.n - b->finished;
-  if (b->session)
-    b->session->ops->session_close(b->session);
+  if (b->thread_session)
+    b->thread_session->ops->session_close(b->thread_session);
   msg_list_clear(&b->answers);
   msg_cond_free(b->closing);
   msg_mutex_free(b->mtx);

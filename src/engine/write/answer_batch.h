@@ -11,8 +11,9 @@
 typedef struct msg_answer_batch msg_answer_batch;
 
 /** Begin a batch, which is open only if the store has pushed more messages for the node. After a
- *  failure this returns NULL, and the caller stores its answer as usual. */
-msg_answer_batch *msg_answer_batch_begin(msg_node *node);
+ *  failure this returns NULL, and the caller stores its answer as usual. A flush uses
+ *  `session`, which must outlive the batch. */
+msg_answer_batch *msg_answer_batch_begin(msg_node *node, msg_session *session);
 /** Tell whether the batch still waits for more answers. */
 bool msg_answer_batch_is_open(msg_answer_batch *batch);
 /** Copy the answer into the batch. A closed batch takes it too, so that it outlasts an outage until

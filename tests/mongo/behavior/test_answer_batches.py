@@ -137,6 +137,23 @@ class AnswerBatches(OwnServer):
     def test_a_lone_answer_outlasts_an_outage(self):
         self.answer_in_an_outage(1, last=0)
 
+    def test_an_answer_with_rows_outlasts_an_outage(self):
+        self.responder.rows("CREATE TABLE seen(value)")
+        self.insert(java_message("ask", value="0", ttl_ms=600000))
+
+        def begin_outage(_):
+            if len(self.handled) == 1:
+                self.fail_point("alwaysOn", failCommands=["find", "aggregate", "insert", "ping"], errorCode=91)
+
+        self.during, before = begin_outage, self.entered()
+        sql = "INSERT INTO seen VALUES (:value); SELECT handle(:value)"
+        serving = Background(lambda: self.serve(sql, max=1, idle_ms=600000))
+        until(lambda: self.entered() > before + 6)
+        self.fail_point("off")
+        self.assertEqual(serving.result(), 1)
+        until(lambda: self.answers() == [0])
+        self.assertEqual(self.responder.rows("SELECT * FROM seen"), [("0",)])
+
     def test_a_lost_reply_doubles_no_answer(self):
         self.ask()
         unconfirmed = {"code": 100, "errmsg": "too few members"}

@@ -83,7 +83,7 @@ static int rc_of_server(uint32_t code) {
   case 64:    /* WriteConcernFailed: it may be there all the same */
   case 100:   /* UnsatisfiableWriteConcern */
   case 11601: /* Interrupted: a part of the write may have been applied */
-  case 112: return MSG_UNAVAILABLE;
+  case MSG_MONGO_WRITE_CONFLICT: return MSG_UNAVAILABLE;
   default: return MSG_BACKEND;
   }
 }
@@ -109,7 +109,8 @@ int msg_mongo_fail(const msg_mongo_store *store, const char *what, const bson_er
   int rc = rc_of(error);
   bool passing = msg_mongo_is_passing(error, reply) ||
                  msg_mongo_has_label(reply, "TransientTransactionError") ||
-                 error->domain == MONGOC_ERROR_SERVER_SELECTION || error->code == 112;
+                 error->domain == MONGOC_ERROR_SERVER_SELECTION ||
+                 error->code == MSG_MONGO_WRITE_CONFLICT;
   const char *advice =
       error->code == TOO_LARGE_FOR_CACHE
           ? ": put fewer messages into one transaction, or enlarge the server's cache"

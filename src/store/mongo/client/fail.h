@@ -6,6 +6,7 @@
 
 /* Codes of the server after which a new run may help. */
 enum {
+  MSG_MONGO_WRITE_CONFLICT = 112,
   MSG_MONGO_INTERRUPTED = 11601 /* ended as left over (transaction_leftovers.h), unless committed */
 };
 

@@ -3,14 +3,14 @@
 #include <ctype.h>
 
 #include "base/clock.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/plain.h"
 #include "store/mongo/client/pool.h"
 #include "store/mongo/client/statement.h"
 #include "store/mongo/eval/plain_match.h"
 #include "store/mongo/eval/plain_order.h"
 
-#define PAUSE_MS       1
-#define WRITE_CONFLICT 112
+#define PAUSE_MS 1
 
 static bool is_pipeline(const bson_t *change) {
   bson_iter_t it;
@@ -261,7 +261,8 @@ bool msg_mongo_swap(msg_mongo_use *u, const char *collection, const bson_t *filt
   while ((ok = try_all(&w, &missed, reply, error)) && missed && msg_clock_mono_ms() < u->until_ms)
     msg_clock_sleep_ms(PAUSE_MS);
   if (ok && missed) {
-    bson_set_error(error, MONGOC_ERROR_SERVER, WRITE_CONFLICT, "others were faster all the time");
+    bson_set_error(error, MONGOC_ERROR_SERVER, MSG_MONGO_WRITE_CONFLICT,
+                   "others were faster all the time");
     ok = false;
   }
   if (ok) {

@@ -8,8 +8,9 @@
 #define PAUSE_MS 50
 
 static bool is_transient(const bson_error_t *error, const bson_t *reply) {
-  return msg_mongo_has_label(reply, "TransientTransactionError") || error->code == 112 ||
-         error->code == MSG_MONGO_INTERRUPTED || msg_mongo_is_passing(error, reply);
+  return msg_mongo_has_label(reply, "TransientTransactionError") ||
+         error->code == MSG_MONGO_WRITE_CONFLICT || error->code == MSG_MONGO_INTERRUPTED ||
+         msg_mongo_is_passing(error, reply);
 }
 
 int msg_mongo_txn_fail(msg_mongo_txn *t, const char *what, const bson_error_t *error,

@@ -8,7 +8,6 @@
 
 #define PAUSE_MAX_MS        32
 #define BATCH_RETRY_MS      300 /* This is long enough to recognize an orphaned transaction. */
-#define WRITE_CONFLICT      112
 #define NO_SUCH_TRANSACTION 251
 #define TOO_LARGE_FOR_CACHE 388
 
@@ -62,7 +61,7 @@ static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *ar
       else
         mongoc_client_session_abort_transaction(t->session, NULL);
     }
-    if (rc != MSG_OK && t->u->yields && err && err->native == WRITE_CONFLICT)
+    if (rc != MSG_OK && t->u->yields && err && err->native == MSG_MONGO_WRITE_CONFLICT)
       return MSG_LOCKED;
     if (t->restarts && t->again) {
       t->restarts = false;
