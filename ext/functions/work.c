@@ -5,6 +5,7 @@
 #include "base/str.h"
 #include "engine/worker/serve.h"
 #include "ext/connection/nested.h"
+#include "ext/connection/state.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/transaction/renewing.h"
@@ -16,7 +17,7 @@
 
 enum { OUTAGE_PAUSE_MS = 90 };
 
-enum option { MAX, IDLE_MS, BATCH, LEASE_MS, OPTIONS };
+enum option { MAX, IDLE_MS, BATCH, LEASE_MS, RUN, OPTIONS };
 static const struct {
   const char *name;
   int64_t lo, hi;
@@ -27,6 +28,8 @@ static const struct {
      "Ends the worker after this long without a job. With 0 it does what is ready."},
     {"batch", 1, 1000, "50", "Lets the worker take up to this many jobs in one transaction."},
     {"lease_ms", 1, MSG_DURATION_MAX_MS, "\"1m\"", "Limits how long a dead worker keeps its jobs."},
+    {"run", 0, 0, "\"SELECT upper(:value)\"",
+     "Runs this SELECT before a job's transaction. Its value becomes :result."},
 };
 
 msg_option_help msg_work_option_help(size_t i) {
@@ -37,11 +40,21 @@ msg_option_help msg_work_option_help(size_t i) {
 
 struct loop {
   msg_worker worker;
-  const char *pattern;
+  const char *pattern, *sql;
   int64_t option[OPTIONS];
+  char *run;
   bool jobs_first;
   int64_t busy_since_ms; /* monotonic */
 };
+
+static int read_run(struct loop *l, const msg_value *v, msg_err *err) {
+  if (v->type != MSG_TEXT)
+    return msg_err_set(err, MSG_INVALID, "%s: option 'run' takes the text of one SELECT",
+                       l->worker.function);
+  msg_free(l->run);
+  l->run = msg_strdup(v->p);
+  return l->run ? MSG_OK : msg_err_nomem(err);
+}
 
 static int read_option(void *arg, const char *key, const msg_value *v, bool is_bool, msg_err *err) {
   struct loop *l = arg;
@@ -50,10 +63,12 @@ static int read_option(void *arg, const char *key, const msg_value *v, bool is_b
     i++;
   if (i == OPTIONS)
     return msg_err_set(err, MSG_INVALID,
-                       "%s: unknown option '%s': known are max, idle_ms, batch, lease_ms",
+                       "%s: unknown option '%s': known are max, idle_ms, batch, lease_ms, run",
                        l->worker.function, msg_show(key).s);
   if (msg_coerce_is_unset(v))
     return MSG_OK;
+  if (i == RUN)
+    return read_run(l, v, err);
   msg_value number = *v;
   msg_coerce_int(key, &number);
   if (is_bool || number.type != MSG_INT || number.i < RULES[i].lo || number.i > RULES[i].hi)
@@ -108,6 +123,7 @@ static int receive(struct loop *l, size_t count, int64_t wait_ms, msg_list *out,
     rc = msg_connection_call(w->c, w->o, MSG_CALL_WAIT, &call, err);
   if (rc != MSG_OK)
     return rc;
+  call.waker = &w->c->waker; /* While the waker is reserved, no other call gets it. */
   const msg_claim_options options = {
       .brief = !w->handler.reads_map, .on_empty = note_idle, .on_empty_arg = l, .is_worker = true};
   if (!w->handler.answers)
@@ -142,9 +158,9 @@ static void lease_calls_until_expiry(const msg_worker *w, const msg_list *batch)
   msg_free(items);
 }
 
-/* On the local store the write lock protects the claims, so they need no renewal. */
+/* Without `run`, the write lock of the local store protects the claims, which need no renewal. */
 static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
-  if (w->o->schema) {
+  if (w->o->schema && !w->handler.has_run) {
     lease_calls_until_expiry(w, batch);
     return msg_worker_process(w, batch, err);
   }
@@ -164,7 +180,7 @@ static int process(msg_worker *w, const msg_list *batch, msg_err *err) {
 static int run_loop(struct loop *l, msg_err *err) {
   int64_t left = l->option[MAX], idle_at_ms = msg_clock_mono_ms() + l->option[IDLE_MS];
   bool outage = false;
-  while (left > 0 || l->worker.answers) {
+  while ((left > 0 || l->worker.answers) && !msg_worker_is_stopping(&l->worker)) {
     msg_list batch = MSG_LIST_INIT;
     int64_t count = left < l->option[BATCH] ? left : l->option[BATCH];
     int64_t wait_ms = idle_at_ms - msg_clock_mono_ms();
@@ -210,21 +226,31 @@ static void end_abandoned_read(msg_connection *c) {
   }
 }
 
-static int run(msg_invocation *in, bool answers, msg_err *err) {
-  struct loop l = {.worker = {.c = in->c, .function = in->name},
-                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS}};
-  msg_worker *w = &l.worker;
-  sqlite3 *db = msg_connection_db(in->c);
-  const char *sql;
-  msg_settings settings;
-  msg_call call;
-  int rc = msg_in_text(in, 0, "topic", &l.pattern, err);
-  if (rc == MSG_OK)
-    rc = msg_in_text(in, 1, "sql", &sql, err);
+static int read_arguments(msg_invocation *in, struct loop *l, msg_err *err) {
+  int rc = msg_in_text(in, 0, "topic", &l->pattern, err);
   if (rc == MSG_OK && in->argc > 2)
-    rc = msg_json_options(in->c, in->argv[2], read_option, &l, err);
+    rc = msg_json_options(in->c, in->argv[2], read_option, l, err);
   if (rc != MSG_OK)
     return rc;
+  if (l->run && l->option[BATCH] > 1)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s: with the option run, a worker takes one message at a time: leave out "
+                       "batch, and start more workers",
+                       in->name);
+  if (l->run && !msg_in_has(in, 1))
+    return MSG_OK;
+  return msg_in_text(in, 1, "sql", &l->sql, err);
+}
+
+static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) {
+  msg_worker *w = &l->worker;
+  sqlite3 *db = msg_connection_db(in->c);
+  msg_settings settings;
+  msg_call call;
+  if (in->c->waker.stays_set)
+    return msg_err_set(err, MSG_MISUSE,
+                       "%s cannot run inside another worker: give it a connection of its own",
+                       in->name);
   end_abandoned_read(in->c);
   if (!sqlite3_get_autocommit(db) || sqlite3_txn_state(db, NULL) != SQLITE_TXN_NONE)
     return msg_err_set(err, MSG_MISUSE,
@@ -232,7 +258,8 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
                        "and call it in a SELECT that reads no table",
                        in->name);
   msg_err warning = MSG_ERR_INIT;
-  if ((rc = msg_check_locks(in->c, &warning, err)) != MSG_OK)
+  int rc = msg_check_locks(in->c, &warning, err);
+  if (rc != MSG_OK)
     return rc;
   if (warning.rc != MSG_OK)
     sqlite3_log(SQLITE_WARNING, "msg: %s", warning.text);
@@ -242,16 +269,20 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
     rc = msg_node_settings(w->o->node, &settings, err);
   if (rc != MSG_OK)
     return rc;
-  w->lease_ms = l.option[LEASE_MS] ? l.option[LEASE_MS] : settings.lease_ms;
-  w->idle_ms = l.option[IDLE_MS];
-  w->batches_answers = !l.option[BATCH] && w->o->channel;
-  l.option[BATCH] = l.option[BATCH] ? l.option[BATCH] : 1;
+  w->lease_ms = l->option[LEASE_MS] ? l->option[LEASE_MS] : settings.lease_ms;
+  w->idle_ms = l->run && l->option[IDLE_MS] < w->lease_ms ? w->lease_ms : l->option[IDLE_MS];
+  w->batches_answers = !l->run && !l->option[BATCH] && w->o->channel;
+  l->option[BATCH] = l->option[BATCH] ? l->option[BATCH] : 1;
   msg_settings_clear(&settings);
 
   w->o->readers++; /* The handler must not close the node. */
-  rc = msg_worker_prepare(w, sql, answers, err);
+  rc = msg_worker_prepare(w, l->run, l->sql, answers, err);
+  if (l->run)
+    msg_waker_reserve(&in->c->waker, true);
   if (rc == MSG_OK)
-    rc = run_loop(&l, err);
+    rc = run_loop(l, err);
+  if (l->run)
+    msg_waker_reserve(&in->c->waker, false);
   msg_err ignored = MSG_ERR_INIT; /* Answers are left only if the loop has failed. */
   msg_worker_flush_answers(w, true, &ignored);
   if (rc == MSG_OK)
@@ -262,6 +293,16 @@ static int run(msg_invocation *in, bool answers, msg_err *err) {
     msg_node_forget(w->o->node);
   msg_worker_clear(w);
   w->o->readers--;
+  return rc;
+}
+
+static int run(msg_invocation *in, bool answers, msg_err *err) {
+  struct loop l = {.worker = {.c = in->c, .function = in->name},
+                   .option = {[MAX] = INT64_MAX, [IDLE_MS] = MSG_DURATION_MAX_MS}};
+  int rc = read_arguments(in, &l, err);
+  if (rc == MSG_OK)
+    rc = work(in, &l, answers, err);
+  msg_free(l.run);
   return rc;
 }
 

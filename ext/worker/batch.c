@@ -28,13 +28,15 @@ typedef struct job {
   bool stopped_worker; /* Its handler or its commit met an error that stops the worker. */
   bool handled;        /* Its handler has run and left nothing that a rollback would undo. */
   msg_running_job run;
+  msg_value run_value; /* This is the value of the option `run`. */
   msg_value result;
 } job;
 
 /* --- the transaction ----------------------------------------------------------------------- */
 
-int msg_worker_prepare(msg_worker *w, const char *sql, bool answers, msg_err *err) {
-  int rc = msg_handler_compile(w->c, w->function, sql, answers, &w->handler, err);
+int msg_worker_prepare(msg_worker *w, const char *run, const char *sql, bool answers,
+                       msg_err *err) {
+  int rc = msg_handler_compile(w->c, w->function, run, sql, answers, &w->handler, err);
   for (int i = 0; rc == MSG_OK && i < MSG_WORKER_CONTROLS; i++)
     rc = msg_nested_prepare(w->c, CONTROL_SQL[i], &w->control[i], err);
   return rc;
@@ -48,6 +50,10 @@ void msg_worker_clear(msg_worker *w) {
 
 bool msg_worker_locks(const msg_worker *w) {
   return msg_session_is_local(w->o->session) || w->handler.writes;
+}
+
+bool msg_worker_is_stopping(const msg_worker *w) {
+  return w->handler.has_run && msg_waker_take(&w->c->waker);
 }
 
 static int execute(const msg_worker *w, enum control which, msg_err *err) {
@@ -166,22 +172,58 @@ static bool succeeded(const job *j) {
   return !j->error && (!j->run.settled || j->run.verb == MSG_SETTLE_ACK);
 }
 
+static int fail_if_expired(const msg_worker *w, job *j, msg_err *err) {
+  return msg_rpc_is_call(j->m) && j->m->delete_at_ms <= store_now_ms(w)
+             ? fail(w, j, "the call expired before its handler could start", err)
+             : MSG_OK;
+}
+
+static void note_running(const msg_worker *w, job *j) {
+  msg_free(j->run.rejection);
+  j->run = (msg_running_job){.id = j->m->id, .is_job = j->m->exclusive};
+  w->o->running = &j->run;
+}
+
+/* Executes the option `run`, outside a transaction. */
+static int run_first(const msg_worker *w, job *j, msg_err *err) {
+  sqlite3 *db = w->c->db;
+  int rc = fail_if_expired(w, j, err);
+  if (rc != MSG_OK || j->error)
+    return rc;
+  note_running(w, j);
+  rc = msg_handler_run_first(&w->handler, j->m, &j->run_value, err);
+  w->o->running = NULL;
+  if (!sqlite3_get_autocommit(db)) {
+    roll_back(w);
+    j->run.settled = false;
+    if (rc == MSG_OK)
+      rc = msg_err_set(err, MSG_BACKEND, "a function in run has left a transaction open");
+  }
+  j->stopped_worker = is_resource_error(rc);
+  if (stops_worker(rc))
+    return rc;
+  /* From the snapshot of that statement, the worker could never get the write lock. */
+  if (sqlite3_txn_state(db, NULL) != SQLITE_TXN_NONE)
+    return msg_err_set(err, MSG_MISUSE,
+                       "%s: a function in run has left a statement unfinished: reset it",
+                       w->function);
+  if (j->run.settled || (rc == MSG_OK && !j->run.rejection))
+    return MSG_OK;
+  return fail(w, j, j->run.rejection ? j->run.rejection : err->text, err);
+}
+
 /* Runs the handler in a savepoint. MSG_LOCKED means that the transaction must be repeated,
  * because the handler's failure ended it, or because another connection has locked the file. */
 static int handle(msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
   bool wants_result = w->handler.answers || msg_policies_known_to_keep(w->o->node);
   int violations = 0, unused;
-  if (msg_rpc_is_call(j->m) && j->m->delete_at_ms <= store_now_ms(w))
-    return fail(w, j, "the call expired before its handler could start", err);
-  int rc = execute(w, SAVEPOINT, err);
-  if (rc != MSG_OK)
+  int rc = w->handler.has_run ? MSG_OK : fail_if_expired(w, j, err);
+  if (rc != MSG_OK || j->error || (rc = execute(w, SAVEPOINT, err)) != MSG_OK)
     return rc;
-  msg_free(j->run.rejection);
-  j->run = (msg_running_job){.id = j->m->id, .is_job = j->m->exclusive};
-  w->o->running = &j->run;
+  note_running(w, j);
   msg_value_clear(&j->result);
-  rc = msg_handler_run(&w->handler, j->m, wants_result ? &j->result : NULL, err);
+  rc = msg_handler_run(&w->handler, j->m, &j->run_value, wants_result ? &j->result : NULL, err);
   w->o->running = NULL;
   if (j->run.rejection && rc == MSG_OK) /* A function in the handler has ignored the error. */
     rc = MSG_REMOTE;
@@ -317,10 +359,14 @@ static int run_jobs(msg_worker *w, job *jobs, size_t *size, msg_err *err) {
   return rc;
 }
 
-/* Waits outside a transaction until the server answers again. */
-static int await_server(const msg_worker *w, int64_t deadline_ms, msg_err *err) {
+/* Waits outside a transaction until the server answers again. A worker that is asked to stop waits
+ * only for the length of a lease, after which its job belongs to the other workers. */
+static int await_server(const msg_worker *w, int64_t *deadline_ms, msg_err *err) {
   int rc = MSG_UNAVAILABLE;
-  while (rc == MSG_UNAVAILABLE && msg_clock_mono_ms() < deadline_ms) {
+  while (rc == MSG_UNAVAILABLE && msg_clock_mono_ms() < *deadline_ms) {
+    int64_t lease_end_ms = msg_clock_mono_ms() + w->lease_ms;
+    if (lease_end_ms < *deadline_ms && msg_worker_is_stopping(w))
+      *deadline_ms = lease_end_ms;
     msg_clock_sleep_ms(OUTAGE_PAUSE_MS);
     rc = msg_nested_interrupted(w->c) ? MSG_INTERRUPTED : msg_health_ping(w->o->session, err);
   }
@@ -330,7 +376,7 @@ static int await_server(const msg_worker *w, int64_t deadline_ms, msg_err *err) 
 /* A job returns to the queue if the worker gives up, but a broadcast would be lost. */
 static bool outlasts_outage(const msg_worker *w, const job *j) {
   bool has_expired = j->m->delete_at_ms > 0 && j->m->delete_at_ms <= store_now_ms(w);
-  return j->handled || (!j->m->token[0] && !has_expired);
+  return j->handled || w->handler.has_run || (!j->m->token[0] && !has_expired);
 }
 
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
@@ -341,8 +387,9 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
   for (size_t i = 0; i < n; i++)
     jobs[i].m = &messages->at[i];
 
-  int rc = MSG_OK;
-  size_t finished = 0;
+  int rc = w->handler.has_run ? run_first(w, jobs, err) : MSG_OK;
+  size_t finished = jobs->run.settled; /* If `run` has settled its job, that has committed. */
+  w->done += finished && succeeded(jobs);
   bool singly = false;
   int64_t patient_until_ms = 0;
   while (rc == MSG_OK && finished < n) {
@@ -375,7 +422,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
       rc = MSG_OK;
     } else if (rc == MSG_UNAVAILABLE && outlasts_outage(w, first)) {
       patient_until_ms = patient_until_ms ? patient_until_ms : msg_clock_mono_ms() + w->idle_ms;
-      rc = await_server(w, patient_until_ms, err);
+      rc = await_server(w, &patient_until_ms, err);
     } else if (committing) {
       first->stopped_worker = is_resource_error(rc);
     }
@@ -389,6 +436,7 @@ int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err) {
     needs_room |= jobs[i].run.needs_room;
     msg_free(jobs[i].error);
     msg_free(jobs[i].run.rejection);
+    msg_value_clear(&jobs[i].run_value);
     msg_value_clear(&jobs[i].result);
   }
   msg_free(jobs);

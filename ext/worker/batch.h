@@ -1,7 +1,8 @@
 /* batch.h - runs a handler for a batch of messages, and settles them in the same transaction.
  *
  * The claims are committed before that transaction begins, so that a job that kills its worker
- * still uses up its attempts. */
+ * still uses up its attempts. With the option `run`, a batch has one message, and `run` is executed
+ * once before the transaction, however often that is repeated. */
 #ifndef MSG_EXT_WORKER_BATCH_H
 #define MSG_EXT_WORKER_BATCH_H
 
@@ -25,9 +26,11 @@ typedef struct msg_worker {
 } msg_worker;
 
 /** Compile the handler and the control statements. Clear the worker also after a failure. */
-int msg_worker_prepare(msg_worker *w, const char *sql, bool answers, msg_err *err);
+int msg_worker_prepare(msg_worker *w, const char *run, const char *sql, bool answers, msg_err *err);
 /** Return whether a batch takes the file's write lock when it begins. */
 bool msg_worker_locks(const msg_worker *w);
+/** Return whether the worker has the option `run`, and msg_wake has asked it to stop. */
+bool msg_worker_is_stopping(const msg_worker *w);
 /** Process the messages. A failing handler is not an error. After an error no transaction is open,
  *  and the unfinished jobs have been given back. */
 int msg_worker_process(msg_worker *w, const msg_list *messages, msg_err *err);

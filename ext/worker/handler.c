@@ -9,9 +9,24 @@
 #include "ext/host/values.h"
 #include "model/message_field.h"
 
-enum parameter { ID, TOPIC, VALUE, SENDER, ATTEMPTS, MSG, MAP, EVENT_ID, EVENT_TOPIC, PARAMETERS };
-static const char *const NAMES[PARAMETERS] = {
-    ":id", ":topic", ":value", ":sender", ":attempts", ":msg", ":map", ":event_id", ":event_topic"};
+enum parameter {
+  ID,
+  TOPIC,
+  VALUE,
+  SENDER,
+  ATTEMPTS,
+  MSG,
+  MAP,
+  EVENT_ID,
+  EVENT_TOPIC,
+  RESULT,
+  PARAMETERS
+};
+static const char *const NAMES[PARAMETERS] = {":id",          ":topic", ":value", ":sender",
+                                              ":attempts",    ":msg",   ":map",   ":event_id",
+                                              ":event_topic", ":result"};
+
+enum { SUBJECT_MAX = 80 }; /* An error begins with a subject, which names the statement. */
 
 struct msg_handler_statement {
   sqlite3_stmt *stmt;
@@ -63,44 +78,83 @@ static const char *find_parameters(struct msg_handler_statement *s) {
   return NULL;
 }
 
-int msg_handler_compile(msg_connection *c, const char *function, const char *sql, bool answers,
+/* Adds the first statement of *sql to the handler, and moves *sql to the next one. */
+static int compile_next(msg_connection *c, const char *subject, const char **sql,
                         msg_handler *handler, msg_err *err) {
-  handler->answers = answers;
-  for (sql = next_statement(sql); *sql; sql = next_statement(sql)) {
-    if (msg_grow(&handler->statements, &handler->cap, handler->n + 1,
-                 sizeof *handler->statements) != MSG_OK)
-      return msg_err_nomem(err);
-    struct msg_handler_statement *s = &handler->statements[handler->n++];
-    *s = (struct msg_handler_statement){0};
+  if (msg_grow(&handler->statements, &handler->cap, handler->n + 1, sizeof *handler->statements) !=
+      MSG_OK)
+    return msg_err_nomem(err);
+  struct msg_handler_statement *s = &handler->statements[handler->n++];
+  *s = (struct msg_handler_statement){0};
+  int rc = msg_nested_prepare(c, *sql, &s->stmt, err);
+  if (rc == MSG_BACKEND)
+    return msg_err_set(err, MSG_INVALID, "%s does not compile: %s", subject,
+                       sqlite3_errmsg(msg_connection_db(c)));
+  if (rc != MSG_OK)
+    return rc;
+  const char *unknown = find_parameters(s), *compiled = sqlite3_sql(s->stmt);
+  if (unknown)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s has the unknown parameter '%s': use :id, :topic, :value, :sender, "
+                       ":attempts, :msg, :map, :event_id or :event_topic%s",
+                       subject, msg_show(unknown).s, handler->has_run ? ", or :result" : "");
+  if (s->index[RESULT] && !handler->has_run)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s has the unknown parameter ':result': only the SQL that follows the "
+                       "option run can use it",
+                       subject);
+  if (!compiled)
+    return msg_err_nomem(err);
+  *sql = next_statement(*sql + strlen(compiled));
+  handler->writes = handler->writes || !sqlite3_stmt_readonly(s->stmt);
+  handler->reads_map = handler->reads_map || s->index[MAP];
+  if (sqlite3_column_count(s->stmt) > 0)
+    handler->result = s->stmt;
+  return MSG_OK;
+}
+
+static int compile_run(msg_connection *c, const char *function, const char *run,
+                       msg_handler *handler, msg_err *err) {
+  char subject[SUBJECT_MAX];
+  (void)snprintf(subject, sizeof subject, "%s: the option run", function);
+  const char *rest = next_statement(run);
+  int rc = is_allowed(rest) ? compile_next(c, subject, &rest, handler, err) : MSG_OK;
+  if (rc != MSG_OK)
+    return rc;
+  if (handler->n == 0 || handler->writes || *rest)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s is '%s': give it one SELECT, and put the writes into the argument sql",
+                       subject, msg_show(run).s);
+  handler->has_run = true;
+  return MSG_OK;
+}
+
+static int compile_sql(msg_connection *c, const char *function, const char *sql,
+                       msg_handler *handler, msg_err *err) {
+  sql = next_statement(sql);
+  if (!*sql)
+    return msg_err_set(err, MSG_INVALID, "%s: the handler is empty: give it a SQL statement%s",
+                       function, handler->has_run ? ", or NULL" : "");
+  int rc = MSG_OK;
+  for (size_t number = 1; rc == MSG_OK && *sql; number++) {
+    char subject[SUBJECT_MAX];
+    (void)snprintf(subject, sizeof subject, "%s: statement %zu of the handler", function, number);
     if (!is_allowed(sql))
-      return msg_err_set(err, MSG_INVALID,
-                         "%s: statement %zu of the handler is '%s': use SELECT, INSERT, UPDATE or "
-                         "DELETE",
-                         function, handler->n, msg_show(sql).s);
-    int rc = msg_nested_prepare(c, sql, &s->stmt, err);
-    if (rc == MSG_BACKEND)
-      return msg_err_set(err, MSG_INVALID, "%s: statement %zu of the handler does not compile: %s",
-                         function, handler->n, sqlite3_errmsg(msg_connection_db(c)));
-    if (rc != MSG_OK)
-      return rc;
-    const char *unknown = find_parameters(s), *compiled = sqlite3_sql(s->stmt);
-    if (unknown)
-      return msg_err_set(
-          err, MSG_INVALID,
-          "%s: statement %zu of the handler has the unknown parameter '%s': use "
-          ":id, :topic, :value, :sender, :attempts, :msg, :map, :event_id or :event_topic",
-          function, handler->n, msg_show(unknown).s);
-    if (!compiled)
-      return msg_err_nomem(err);
-    sql += strlen(compiled);
-    handler->writes = handler->writes || !sqlite3_stmt_readonly(s->stmt);
-    handler->reads_map = handler->reads_map || s->index[MAP];
-    if (sqlite3_column_count(s->stmt) > 0)
-      handler->result = s->stmt;
+      return msg_err_set(err, MSG_INVALID, "%s is '%s': use SELECT, INSERT, UPDATE or DELETE",
+                         subject, msg_show(sql).s);
+    rc = compile_next(c, subject, &sql, handler, err);
   }
-  if (handler->n == 0)
-    return msg_err_set(err, MSG_INVALID, "%s: the handler is empty: give it a SQL statement",
-                       function);
+  return rc;
+}
+
+int msg_handler_compile(msg_connection *c, const char *function, const char *run, const char *sql,
+                        bool answers, msg_handler *handler, msg_err *err) {
+  handler->answers = answers;
+  int rc = run ? compile_run(c, function, run, handler, err) : MSG_OK;
+  if (rc == MSG_OK && sql)
+    rc = compile_sql(c, function, sql, handler, err);
+  if (rc != MSG_OK)
+    return rc;
   if (answers && sqlite3_column_count(handler->result) != 1)
     return msg_err_set(err, MSG_INVALID,
                        "%s: the handler returns %d columns, but an answer is one value: end it "
@@ -118,7 +172,8 @@ void msg_handler_clear(msg_handler *handler) {
 
 /* --- running ------------------------------------------------------------------------------- */
 
-static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *m) {
+static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *m,
+                const msg_value *run_value) {
   char id[MSG_OID_HEX + 1];
   switch (p) {
   case ID:
@@ -134,6 +189,7 @@ static int bind(sqlite3_stmt *stmt, int i, enum parameter p, const msg_message *
     msg_value v = msg_message_field(m, p == EVENT_ID ? MSG_FIELD_EVENT_ID : MSG_FIELD_EVENT_TOPIC);
     return msg_bind_value(stmt, i, &v, SQLITE_STATIC);
   }
+  case RESULT: return msg_bind_value(stmt, i, run_value, SQLITE_STATIC);
   default: return msg_bind_value(stmt, i, &m->value, SQLITE_STATIC);
   }
 }
@@ -155,11 +211,11 @@ int msg_handler_fail(sqlite3 *db, int code, const char *what, msg_err *err) {
 
 /* Steps to the end, because any row may have an effect. `answer` may be NULL. */
 static int run_statement(const struct msg_handler_statement *s, const msg_message *m,
-                         msg_value *answer, msg_err *err) {
+                         const msg_value *run_value, msg_value *answer, msg_err *err) {
   int code = SQLITE_OK, rc = MSG_OK;
   for (enum parameter p = ID; code == SQLITE_OK && p < PARAMETERS; p++)
     if (s->index[p])
-      code = bind(s->stmt, s->index[p], p, m);
+      code = bind(s->stmt, s->index[p], p, m, run_value);
   if (code == SQLITE_OK)
     code = sqlite3_step(s->stmt);
   if (code == SQLITE_ROW && answer) {
@@ -183,12 +239,20 @@ static int run_statement(const struct msg_handler_statement *s, const msg_messag
   return rc;
 }
 
-int msg_handler_run(const msg_handler *handler, const msg_message *m, msg_value *answer,
-                    msg_err *err) {
+int msg_handler_run_first(const msg_handler *handler, const msg_message *m, msg_value *run_value,
+                          msg_err *err) {
+  return run_statement(handler->statements, m, NULL, run_value, err);
+}
+
+int msg_handler_run(const msg_handler *handler, const msg_message *m, const msg_value *run_value,
+                    msg_value *answer, msg_err *err) {
   int rc = MSG_OK;
-  for (size_t i = 0; rc == MSG_OK && i < handler->n; i++) {
+  if (answer && handler->has_run && handler->result == handler->statements->stmt &&
+      msg_value_copy(answer, run_value) != MSG_OK)
+    return msg_err_nomem(err);
+  for (size_t i = handler->has_run; rc == MSG_OK && i < handler->n; i++) {
     const struct msg_handler_statement *s = &handler->statements[i];
-    rc = run_statement(s, m, s->stmt == handler->result ? answer : NULL, err);
+    rc = run_statement(s, m, run_value, s->stmt == handler->result ? answer : NULL, err);
   }
   return rc;
 }

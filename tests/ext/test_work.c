@@ -1,6 +1,7 @@
 /* test_work.c - a worker that is interrupted or runs out of memory at any point loses nothing. */
 #include "support/cmocka_compat.h"
 
+#include "base/thread.h"
 #include "support/fail_alloc.h"
 #include "support/host.h"
 #include "support/timing.h"
@@ -10,6 +11,10 @@ static const char SETUP[] =
     "INSERT INTO msg_jobs(topic, value, max_attempts) VALUES ('t', 1, 9), ('t', 2, 1), ('t', 3, 9)";
 static const char SERVE[] = "SELECT msg_serve('t', 'INSERT INTO done VALUES (:value) RETURNING 7',"
                             " '{\"batch\": 2, \"idle_ms\": 0}')";
+
+static const char SERVE_WITH_RUN[] =
+    "SELECT msg_serve('t', 'INSERT INTO done VALUES (:result) RETURNING 7',"
+    " '{\"run\": \"SELECT :value\", \"idle_ms\": 0}')";
 
 static void finish(sqlite3 *db) {
   assert_true(sqlite3_get_autocommit(db));
@@ -30,13 +35,12 @@ static int interrupt_at_zero(unsigned event, void *countdown, void *stmt, void *
 
 static void an_interrupt_after_any_statement(void **state) {
   slow_with_tsan();
-  (void)state;
   for (int nth = 1, countdown = 0; countdown <= 0; nth++) {
     sqlite3 *db = host_open_static(nth % 5 ? ":memory:" : host_path());
     host_run(db, SETUP);
     countdown = nth;
     sqlite3_trace_v2(db, SQLITE_TRACE_PROFILE, interrupt_at_zero, &countdown);
-    int rc = sqlite3_exec(db, SERVE, NULL, NULL, NULL);
+    int rc = sqlite3_exec(db, *state, NULL, NULL, NULL);
     if (rc != SQLITE_OK && rc != SQLITE_INTERRUPT)
       fail_msg("statement %d: %s", nth, sqlite3_errmsg(db));
     sqlite3_trace_v2(db, 0, NULL, NULL);
@@ -47,14 +51,13 @@ static void an_interrupt_after_any_statement(void **state) {
 
 static void a_failed_allocation(void **state) {
   slow_with_tsan();
-  (void)state;
   bool fired = true;
   for (long nth = 1; fired; nth += 23) {
     long before = fail_alloc_live();
     sqlite3 *db = host_open_static(":memory:");
     host_run(db, SETUP);
     fail_alloc_arm(nth, false);
-    sqlite3_exec(db, SERVE, NULL, NULL, NULL);
+    sqlite3_exec(db, *state, NULL, NULL, NULL);
     fired = fail_alloc_disarm();
     assert_true(sqlite3_get_autocommit(db));
     host_run(db, "SELECT msg_open(); DELETE FROM msg_locks"); /* as if the leases had ended */
@@ -186,10 +189,41 @@ static void a_busy_worker_pauses_beside_another_writer(void **state) {
   finish(db);
 }
 
+static void work_until_woken(void *db) {
+  sqlite3_exec(db,
+               "SELECT msg_work('t', 'INSERT INTO done VALUES (:result)',"
+               " '{\"run\": \"SELECT :value * 10\"}')",
+               NULL, NULL, NULL);
+}
+
+static void another_thread_stops_a_worker_with_run(void **state) {
+  (void)state;
+  const char *path = host_path();
+  sqlite3 *db = host_open_static(path);
+  host_run(db, "PRAGMA journal_mode = WAL");
+  host_run(db, SETUP);
+  sqlite3 *app = host_open_static(path);
+  char *wake = sqlite3_mprintf("SELECT msg_wake(%d)",
+                               (int)host_int(db, "SELECT msg_connection_state() ->> 'serial'"));
+  msg_thread *worker;
+  assert_int_equal(msg_thread_start(&worker, "worker", work_until_woken, db, NULL), MSG_OK);
+  assert_eventually(host_int(app, "SELECT count(*) FROM done") == 3);
+  assert_int_equal(host_int(app, wake), 1);
+  msg_thread_join(worker);
+  assert_int_equal(sqlite3_errcode(db), SQLITE_OK);
+  assert_int_equal(host_int(app, "SELECT count(*) FROM msg_jobs"), 0);
+  sqlite3_free(wake);
+  host_close(app);
+  host_close(db);
+}
+
 int main(void) {
   const struct CMUnitTest tests[] = {
-      cmocka_unit_test(an_interrupt_after_any_statement),
-      cmocka_unit_test(a_failed_allocation),
+      cmocka_unit_test_prestate(an_interrupt_after_any_statement, (void *)SERVE),
+      cmocka_unit_test_prestate(an_interrupt_after_any_statement, (void *)SERVE_WITH_RUN),
+      cmocka_unit_test_prestate(a_failed_allocation, (void *)SERVE),
+      cmocka_unit_test_prestate(a_failed_allocation, (void *)SERVE_WITH_RUN),
+      cmocka_unit_test(another_thread_stops_a_worker_with_run),
       cmocka_unit_test(a_busy_worker_pauses_beside_another_writer),
       cmocka_unit_test(no_result_code_blocks_a_topic),
       cmocka_unit_test(a_table_that_fails_after_the_statement_fails_that_job),

@@ -25,16 +25,20 @@ typedef struct msg_running_job {
   char *rejection; /* The worker frees this reason, for which the handler has rejected its call. */
 } msg_running_job;
 
-/* With this, another thread ends a connection's wait early. The global lock guards both members. */
+/* With this, another thread ends a connection's wait early. The global lock guards all members,
+ * but the connection's thread may read `stays_set` without it. */
 typedef struct msg_waker {
+  bool stays_set;        /* A worker has reserved the waker as its request to stop. */
   bool is_set;           /* The current wait, or else the next one, ends as at its timeout. */
   struct msg_gate *gate; /* A wait is sleeping on this gate, unless it is NULL. */
 } msg_waker;
 
 /** Thread: any that holds the global lock. */
 void msg_waker_set_locked(msg_waker *waker);
-/** Returns whether the waker was set, and clears it. */
+/** Returns whether the waker was set, and clears it unless it is reserved. */
 bool msg_waker_take(msg_waker *waker);
+/** Begin or end the reservation. Its end clears the waker. */
+void msg_waker_reserve(msg_waker *waker, bool reserves);
 
 /* What a caller lends for one call. */
 typedef struct msg_call {

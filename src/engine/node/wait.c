@@ -123,19 +123,27 @@ void msg_waker_set_locked(msg_waker *waker) {
     msg_gate_move(waker->gate);
 }
 
-/* Tells the waker where the wait sleeps now. Returns whether it was set, and clears it. */
+/* Tells the waker where the wait sleeps now. Otherwise this is msg_waker_take. */
 static bool is_woken(msg_waker *waker, msg_gate *gate) {
   if (!waker)
     return false;
   msg_global_lock();
   bool was_set = waker->is_set;
-  *waker = (msg_waker){.gate = was_set ? NULL : gate};
+  waker->is_set = was_set && waker->stays_set;
+  waker->gate = was_set ? NULL : gate;
   msg_global_unlock();
   return was_set;
 }
 
 bool msg_waker_take(msg_waker *waker) {
   return is_woken(waker, NULL);
+}
+
+void msg_waker_reserve(msg_waker *waker, bool reserves) {
+  msg_global_lock();
+  waker->stays_set = reserves;
+  waker->is_set = waker->is_set && reserves;
+  msg_global_unlock();
 }
 
 static int nothing_came(const msg_wait *w, msg_err *err) {

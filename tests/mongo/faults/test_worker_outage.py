@@ -2,6 +2,7 @@
 # test-labels: slow
 
 import contextlib
+import json
 
 from harness import OwnServer, clock, support
 
@@ -53,6 +54,51 @@ class Worker(OwnServer):
         self.assertEqual(db.one("""SELECT msg_work('t', ?, '{"max":2, "batch":2}')""", sql), 1)
         self.assertEqual(db.column("SELECT value FROM done"), [1])
         self.assertEqual(db.rows("SELECT value, owner FROM msg_jobs"), [(2, "other")])
+
+
+class Run(OwnServer):
+    """An outage begins while the option run is executed."""
+
+    def setUp(self):
+        super().setUp()
+        self.me, self.other, self.calls = self.db("me"), self.db("other", path=self.path + "2"), []
+        self.me.con.create_function("handle", 1, self.handle)
+        self.me.rows("CREATE TABLE done(value)")
+        self.serial = self.me.one("SELECT msg_connection_state() ->> 'serial'")
+
+    def handle(self, value):
+        self.calls.append(value)
+        commands = ["find", "aggregate", "insert", "update", "delete", "findAndModify", "ping"]
+        self.fail_point("alwaysOn", failCommands=commands, errorCode=50)
+        return value
+
+    def start(self, function, sql, **options):
+        options = json.dumps({"run": "SELECT handle(:value)", **options})
+        before = self.entered()
+        working = support.Background(self.me.one, f"SELECT {function}('t', ?, ?)", sql, options)
+        support.until(lambda: self.entered() > before + 8)
+        return working
+
+    def test_only_the_transaction_is_repeated(self):
+        cases = [(f, sql) for f in ("msg_work", "msg_serve") for sql in (None, "INSERT INTO done VALUES (:result)")]
+        for number, (function, sql) in enumerate(cases):
+            id = self.other.enqueue("t", number)
+            working = self.start(function, sql, idle_ms=0, max=1, lease_ms=600000)
+            self.fail_point("off")
+            self.assertEqual((working.result(), self.me.one("SELECT msg_flush()")), (1, 0))
+            if function == "msg_serve":
+                self.assertEqual(self.other.column("SELECT value FROM msg_answers(?, '20s')", id), [number])
+        self.assertEqual((self.calls, self.me.column("SELECT value FROM done")), ([0, 1, 2, 3], [1, 3]))
+        self.assertEqual(self.other.rows("SELECT value FROM msg_jobs"), [])
+
+    def test_a_wake_ends_the_wait_after_one_lease(self):
+        self.other.enqueue("t", 7)
+        working = self.start("msg_work", "INSERT INTO done VALUES (:result)", lease_ms=300)
+        self.other.rows("SELECT msg_wake(?)", self.serial)
+        self.assertEqual(working.result(), 0)
+        self.fail_point("off")
+        self.assertEqual((self.calls, self.me.rows("SELECT * FROM done")), ([7], []))
+        self.assertEqual(self.other.claim("t", wait_ms=20000)["value"], 7)
 
 
 if __name__ == "__main__":
