@@ -37,6 +37,11 @@ bool msg_cond_wait_until(msg_cond *c, msg_mutex *m, int64_t deadline_ms);
  *  Errors: MSG_NOMEM, MSG_BACKEND (errno domain). */
 int msg_thread_start(msg_thread **out, const char *name, void (*run)(void *), void *arg,
                      msg_err *err);
+/** Block the same signals in the calling thread, which a library has started for us. */
+void msg_thread_block_signals(void);
+/** Call run(arg) with those signals blocked, so that the threads that it starts inherit the mask.
+ *  A signal for the calling thread waits meanwhile, so `run` must be quick. */
+void msg_thread_without_signals(void (*run)(void *), void *arg);
 /** Join and free. NULL allowed. Never from the thread itself. */
 void msg_thread_join(msg_thread *t);
 /** Set *stop under `m`, wake the waiters of `c`, and join the thread. NULL does nothing. */

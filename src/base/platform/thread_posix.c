@@ -167,14 +167,31 @@ static int create_with_stack(msg_thread *t) {
   return rc;
 }
 
-/* The mask is inherited, so it is set before the thread exists: no signal slips in. */
-static int create_blocked(msg_thread *t) {
+static int block_signals(sigset_t *before) {
   static const int FAULTS[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGTRAP, SIGABRT, SIGSYS};
-  sigset_t blocked, before;
+  sigset_t blocked;
   sigfillset(&blocked);
   for (size_t i = 0; i < sizeof FAULTS / sizeof FAULTS[0]; i++)
     sigdelset(&blocked, FAULTS[i]);
-  int rc = pthread_sigmask(SIG_SETMASK, &blocked, &before);
+  return pthread_sigmask(SIG_SETMASK, &blocked, before);
+}
+
+void msg_thread_block_signals(void) {
+  block_signals(NULL);
+}
+
+void msg_thread_without_signals(void (*run)(void *), void *arg) {
+  sigset_t before;
+  int rc = block_signals(&before);
+  run(arg);
+  if (rc == 0)
+    pthread_sigmask(SIG_SETMASK, &before, NULL);
+}
+
+/* The mask is inherited, so it is set before the thread exists: no signal slips in. */
+static int create_blocked(msg_thread *t) {
+  sigset_t before;
+  int rc = block_signals(&before);
   if (rc != 0)
     return rc;
   rc = create_with_stack(t);

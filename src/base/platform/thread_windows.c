@@ -84,6 +84,13 @@ static unsigned __stdcall thread_main(void *arg) {
   return 0;
 }
 
+/* Windows has no signal masks. */
+void msg_thread_block_signals(void) {}
+
+void msg_thread_without_signals(void (*run)(void *), void *arg) {
+  run(arg);
+}
+
 int msg_thread_start(msg_thread **out, const char *name, void (*run)(void *), void *arg,
                      msg_err *err) {
   msg_thread *t = msg_alloc(sizeof *t);

@@ -140,6 +140,13 @@ void msg_mongo_driver_start(void) {
 
 /* ---- opening ---- */
 
+/* A monitor thread calls this. If a handshake on one of the host's threads has revealed its server,
+ * it has inherited that thread's signal mask. */
+static void on_heartbeat(const mongoc_apm_server_heartbeat_started_t *event) {
+  (void)event;
+  msg_thread_block_signals();
+}
+
 static mongoc_client_pool_t *new_pool(const mongoc_uri_t *base, bool poppydb, int32_t socket_ms,
                                       bson_error_t *error) {
   mongoc_uri_t *uri = mongoc_uri_copy(base);
@@ -147,8 +154,13 @@ static mongoc_client_pool_t *new_pool(const mongoc_uri_t *base, bool poppydb, in
   mongoc_uri_set_option_as_int32(uri, MONGOC_URI_HEARTBEATFREQUENCYMS,
                                  poppydb ? NO_HEARTBEAT_MS : HEARTBEAT_MS);
   mongoc_client_pool_t *pool = mongoc_client_pool_new_with_error(uri, error);
-  if (pool)
+  if (pool) {
+    mongoc_apm_callbacks_t *callbacks = mongoc_apm_callbacks_new();
+    mongoc_apm_set_server_heartbeat_started_cb(callbacks, on_heartbeat);
+    mongoc_client_pool_set_apm_callbacks(pool, callbacks, NULL);
+    mongoc_apm_callbacks_destroy(callbacks);
     mongoc_client_pool_set_error_api(pool, MONGOC_ERROR_API_VERSION_2);
+  }
   mongoc_uri_destroy(uri);
   return pool;
 }

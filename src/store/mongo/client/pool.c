@@ -66,6 +66,24 @@ static void set_write_concern(mongoc_client_t *client, int64_t timeout_ms, bool 
 
 enum purpose { OPERATIONS, CURSORS };
 
+struct pop {
+  mongoc_client_pool_t *pool;
+  mongoc_client_t *client;
+};
+
+static void try_pop(void *arg) {
+  struct pop *p = arg;
+  p->client = mongoc_client_pool_try_pop(p->pool);
+}
+
+/* A pool's first client starts libmongoc's monitor threads, which must not take the host's signals.
+ * A pool that makes its caller wait has started them already. */
+static mongoc_client_t *pop(mongoc_client_pool_t *pool) {
+  struct pop p = {.pool = pool};
+  msg_thread_without_signals(try_pop, &p);
+  return p.client ? p.client : mongoc_client_pool_pop(pool);
+}
+
 /* waitQueueTimeoutMS bounds the pop. */
 static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
                 int64_t write_timeout_ms, msg_mongo_use *out, msg_err *err) {
@@ -77,7 +95,7 @@ static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
     return msg_err_set(err, MSG_UNAVAILABLE, "%s: not connected yet (MongoDB at %s)", what,
                        store->hosts);
   mongoc_client_pool_t *pool = purpose == CURSORS ? cluster->cursors : cluster->operations;
-  mongoc_client_t *client = mongoc_client_pool_pop(pool);
+  mongoc_client_t *client = pop(pool);
   if (!client) {
     msg_err_set(err, MSG_UNAVAILABLE, "%s: no connection came free in %d ms (MongoDB at %s)", what,
                 MSG_MONGO_POOL_MS, store->hosts);
