@@ -36,7 +36,7 @@ endfunction()
 
 # SQLite's headers without its library.
 function(msg_sqlite_headers target)
-  target_include_directories(${target} SYSTEM PRIVATE ${SQLITE3_INCLUDE_DIRS})
+  target_include_directories(${target} SYSTEM PRIVATE ${MSG_SQLITE_HEADER_DIR} ${MSG_SQLITE_INCLUDE_DIRS})
 endfunction()
 
 # msg_add_extension(TARGET SOURCE...) links a loadable msg.so.
@@ -47,7 +47,7 @@ function(msg_add_extension target)
     add_library(${target} MODULE ${ARGN})
   endif()
   msg_setup(${target})
-  target_link_libraries(${target} PRIVATE PkgConfig::PCRE2 msg_mongodb $<$<NOT:$<BOOL:${APPLE}>>:m>)
+  target_link_libraries(${target} PRIVATE PkgConfig::MSG_PCRE2 msg_mongodb $<$<NOT:$<BOOL:${APPLE}>>:m>)
   set_target_properties(${target} PROPERTIES PREFIX "" OUTPUT_NAME msg C_VISIBILITY_PRESET hidden)
   if(WIN32)
     return()

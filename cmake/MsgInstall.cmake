@@ -1,5 +1,8 @@
 # What is installed, and how CPack packages it.
 
+include(CMakePackageConfigHelpers)
+include(GNUInstallDirs)
+
 install(TARGETS msg LIBRARY DESTINATION lib/sqlite3)
 install(DIRECTORY sql/ DESTINATION ${CMAKE_INSTALL_DATADIR}/sqlite-msg USE_SOURCE_PERMISSIONS)
 install(FILES README.md CHANGELOG.md CONTRIBUTING.md LICENSE DESTINATION ${CMAKE_INSTALL_DATADIR}/doc/sqlite-msg)
@@ -10,20 +13,6 @@ install(FILES man/msg.7 DESTINATION ${CMAKE_INSTALL_MANDIR}/man7)
 install(TARGETS msg LIBRARY DESTINATION sqlite_msg COMPONENT python EXCLUDE_FROM_ALL)
 install(DIRECTORY sql DESTINATION sqlite_msg COMPONENT python EXCLUDE_FROM_ALL)
 
-# The static library is msg_core linked into one object in which only the entry point is global.
-# Internal names such as msg_free would otherwise collide with those of the application.
-set(archive ${PROJECT_BINARY_DIR}/libsqlite_msg.a)
-if(APPLE)
-  add_custom_command(OUTPUT ${archive} DEPENDS msg_core VERBATIM
-    COMMAND ${CMAKE_COMMAND} -E copy $<TARGET_FILE:msg_core> ${archive})
-else()
-  add_custom_command(OUTPUT ${archive} DEPENDS msg_core BYPRODUCTS sqlite_msg.o VERBATIM
-    COMMAND ${CMAKE_LINKER} -r --whole-archive $<TARGET_FILE:msg_core> -o sqlite_msg.o
-    COMMAND ${CMAKE_OBJCOPY} --keep-global-symbol=sqlite3_msg_init sqlite_msg.o
-    COMMAND ${CMAKE_AR} rcs ${archive} sqlite_msg.o)
-endif()
-add_custom_target(msg_static DEPENDS ${archive})
-
 set(MSG_PC_REQUIRES "")
 if(MSG_HAVE_MONGODB AND mongoc_version VERSION_GREATER_EQUAL 2)
   set(MSG_PC_REQUIRES mongoc2)
@@ -31,7 +20,11 @@ elseif(MSG_HAVE_MONGODB)
   set(MSG_PC_REQUIRES libmongoc-1.0)
 endif()
 configure_file(bindings/c/sqlite-msg.pc.in sqlite-msg.pc @ONLY)
-install(FILES ${archive} DESTINATION lib OPTIONAL)
+configure_file(bindings/c/sqlite_msg-config.cmake.in sqlite_msg-config.cmake @ONLY)
+write_basic_package_version_file(sqlite_msg-config-version.cmake COMPATIBILITY AnyNewerVersion)
+install(TARGETS msg_static ARCHIVE DESTINATION lib OPTIONAL)
+install(FILES ${PROJECT_BINARY_DIR}/sqlite_msg-config.cmake ${PROJECT_BINARY_DIR}/sqlite_msg-config-version.cmake
+  DESTINATION lib/cmake/sqlite_msg)
 install(FILES ${PROJECT_BINARY_DIR}/sqlite-msg.pc DESTINATION lib/pkgconfig)
 install(FILES bindings/c/sqlite_msg.h DESTINATION include)
 

@@ -136,7 +136,7 @@ function(msg_add_program target dir)
   set_target_properties(${target} PROPERTIES RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/${dir})
   target_include_directories(${target} PRIVATE ${PROJECT_SOURCE_DIR}/tests)
   target_compile_definitions(${target} PRIVATE MSG_SO_PATH="$<TARGET_FILE:msg>")
-  target_link_libraries(${target} PRIVATE PkgConfig::SQLITE3 ${CMAKE_DL_LIBS} m)
+  target_link_libraries(${target} PRIVATE PkgConfig::MSG_SQLITE ${CMAKE_DL_LIBS} m)
   add_dependencies(${target} msg)
 endfunction()
 

@@ -55,19 +55,17 @@ int msg_local_stmt(msg_local_session *s, const char *sql, sqlite3_stmt **out, ms
 }
 
 /* A host without the deprecated function shows it by running the statement; one that may not run is
- * taken to be expired. */
+ * taken to be expired. The static library cannot know whether its host has that function. */
 static bool is_expired(sqlite3_stmt *stmt, bool may_run) {
-  (void)may_run;
 #ifndef SQLITE_CORE
-  if (!sqlite3_api->expired) {
-    if (!may_run)
-      return true;
-    bool ran = sqlite3_step(stmt) == SQLITE_ROW;
-    sqlite3_reset(stmt);
-    return !ran || sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_REPREPARE, 1) > 0;
-  }
+  if (sqlite3_api->expired)
+    return sqlite3_expired(stmt) != 0;
 #endif
-  return sqlite3_expired(stmt) != 0;
+  if (!may_run)
+    return true;
+  bool ran = sqlite3_step(stmt) == SQLITE_ROW;
+  sqlite3_reset(stmt);
+  return !ran || sqlite3_stmt_status(stmt, SQLITE_STMTSTATUS_REPREPARE, 1) > 0;
 }
 
 static void drop(msg_local_session *s, size_t at) {
