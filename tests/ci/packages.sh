@@ -68,15 +68,16 @@ step_frameworks() {
   install_better_sqlite3 || { echo "$no_node" >&2 && exit 1; }
 }
 
-# build_examples FOLDER: the other drivers use the system's SQLite where they can.
+# build_examples EXAMPLES PROGRAMS: the latter has the Go and Rust programs that load the extension.
+# The other drivers use the system's SQLite where they can.
 build_examples() {
   [[ -e $cache/sqlite-jdbc-$jdbc.jar ]] || mvn --batch-mode --quiet dependency:copy \
     -Dartifact="org.xerial:sqlite-jdbc:$jdbc" -DoutputDirectory="$cache"
   ln -sf "$cache/sqlite-jdbc-$jdbc.jar" "$work/bin/sqlite-jdbc.jar"
   javac -cp "$work/bin/sqlite-jdbc.jar" -d "$work/bin" "$1/java/Orders.java"
-  (cd "$1/go" &&
+  (cd "$2/go" &&
     GOCACHE=$cache/go CGO_CFLAGS=-O0 go build -buildvcs=false -tags libsqlite3 -o "$work/bin/orders-go")
-  cargo build --quiet --manifest-path "$1/rust/Cargo.toml" --target-dir "$cache/cargo"
+  cargo build --quiet --manifest-path "$2/rust/Cargo.toml" --target-dir "$cache/cargo"
   cp "$cache/cargo/debug/orders" "$work/bin/orders-rust"
 }
 
@@ -157,14 +158,14 @@ step_test() {
     pkg-config --cflags --libs libmongoc-1.0)
   mkdir -p "$work/tests/bin"
   cc tests/mongo/host_admin.c -o "$work/tests/bin/host_admin" "${mongoc[@]}"
-  build_examples "$work/source/examples"
+  build_examples "$work"/source/{examples,tests/packages/programs}
   build=$work run_tests --without={clock,slow}
 }
 
 # Runs those tests of the last release that need the built packages. It follows the step `test`.
 step_released_dist() {
   use_release packages
-  build_examples "$work/released/examples"
+  build_examples "$work"/released/{examples,examples}
   build=$work run_tests --only={dist,source}
 }
 

@@ -1,4 +1,4 @@
-"""Runs the Go, Ruby and PHP workers of examples/, which store the checksums of uploaded files."""
+"""Runs the Ruby and PHP workers of examples/, which store the checksums of uploaded files."""
 
 import contextlib
 import hashlib
@@ -9,14 +9,12 @@ import uuid
 from pathlib import Path
 
 import sqlite_msg
-from go_programs import build_go
 from installed import LEASE_MS, PATIENCE_S, SOURCE, Case, column, until
 
 EXAMPLES = SOURCE / "examples"
 EXTENSION = Path(sqlite_msg.loadable_path()).resolve()
 PHP = ["php", "-d", f"sqlite3.extension_dir={EXTENSION.parent}"]
 COMMANDS = {
-    "go": lambda: [build_go(EXAMPLES / "go", "./worker"), EXTENSION],
     "ruby": lambda: ["ruby", EXAMPLES / "ruby/worker.rb", EXTENSION],
     "php": lambda: [*PHP, EXAMPLES / "php/worker.php"],
 }

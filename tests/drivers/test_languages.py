@@ -1,11 +1,11 @@
-"""The Go, Ruby and PHP programs of docs/guides/languages.md and of examples/, with the real drivers."""
+"""Go, Ruby and PHP programs that load the extension, among them those of docs/guides/languages.md."""
 
 import json
 import re
 import time
 
 import sqlite_msg
-from example_workers import EXAMPLES, EXTENSION, PHP, WorkerCase
+from example_workers import EXTENSION, PHP, WorkerCase
 from go_programs import build_go
 from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, outlast_lease, until
 
@@ -42,7 +42,7 @@ class Enqueueing(Case):
         self.assertEqual(self.jobs(), ["tea", "tea"])
 
     def test_go_commits_and_rolls_back(self):
-        self.run_program(build_go(EXAMPLES / "go", "."), EXTENSION)
+        self.run_program(build_go(SOURCE / "tests/packages/programs/go", "."), EXTENSION)
         self.assertEqual(column(self.db, "SELECT item FROM orders ORDER BY 1"), ["milk", "tea"])
         self.assertEqual(column(self.db, "SELECT item FROM shipments ORDER BY 1"), ["milk", "tea"])
         self.assertEqual(self.jobs(), [])
@@ -87,10 +87,8 @@ class EnqueueingOnMongoDB(Enqueueing):
     target = MONGODB
 
 
-class GoWorker(WorkerCase):
-    """What every worker must do. The subclasses run these tests in the other languages and on MongoDB."""
-
-    language = "go"
+class RubyWorker(WorkerCase):
+    """What every worker must do. The subclasses run these tests in PHP and on MongoDB."""
 
     def enqueue(self, path):
         return sqlite_msg.enqueue(self.db, "uploads", path)
@@ -134,7 +132,7 @@ class GoWorker(WorkerCase):
         with self.worker_in_job("slow") as worker:
             waiting = self.enqueue(self.upload("quick"))
             worker.terminate()
-            time.sleep(0.5)  # Go handles a signal in another thread.
+            time.sleep(0.5)  # The worker needs a moment to notice the signal.
         self.assertEqual(worker.wait(PATIENCE_S), 0)
         self.assertEqual(self.attempts_when_done(job), 1)
         self.assertEqual(self.status(waiting)["attempts"], 0)
@@ -189,16 +187,8 @@ class GoWorker(WorkerCase):
         self.assert_stored("slow")
 
 
-class RubyWorker(GoWorker):
-    language = "ruby"
-
-
-class PhpWorker(GoWorker):
+class PhpWorker(RubyWorker):
     language = "php"
-
-
-class GoWorkerOnMongoDB(GoWorker):
-    target = MONGODB
 
 
 class RubyWorkerOnMongoDB(RubyWorker):

@@ -60,7 +60,7 @@ class Local(Case):
     def test_c_with_the_static_library(self):
         command = ["pkg-config", "--cflags", "--libs", "sqlite-msg", "sqlite3"]
         flags = self.run_program(*command, PKG_CONFIG_PATH=WORK / "tarball/lib/pkgconfig")
-        self.run_program("cc", "-Wall", "-Werror", EXAMPLES / "c/orders.c", *flags.split())
+        self.run_program("cc", "-Wall", "-Werror", SOURCE / "tests/packages/programs/c/orders.c", *flags.split())
         self.check("./a.out")
 
     @needs("dist")
