@@ -150,8 +150,6 @@ static int reply(msg_worker *w, const msg_message *request, const msg_value *val
 }
 
 int msg_worker_flush_answers(msg_worker *w, bool last, msg_err *err) {
-  if (msg_connection_forked(w->c)) /* The batch and its thread belong to the parent. */
-    w->answers = NULL;
   if (!w->answers)
     return MSG_OK;
   int64_t refused = 0;

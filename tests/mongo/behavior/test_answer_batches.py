@@ -1,9 +1,12 @@
 """Without the option batch, msg_serve stores waiting answers together, but loses and repeats no request for that."""
 
 import json
+import os
+import subprocess
+import sys
 import time
 
-from harness import Background, OwnServer, clock, java_message, main, until
+from harness import Background, OwnServer, clock, java_message, main, support, until
 
 COUNT = 30
 ALL = list(range(COUNT))
@@ -174,6 +177,17 @@ class AnswerBatches(OwnServer):
         self.responder = self.db("doomed")
         self.assertEqual(self.serve("SELECT :value + 0"), COUNT)
         self.assertEqual(self.answers(), ALL)
+
+    def test_a_handler_that_exits_loses_no_earlier_answer(self):
+        self.ask()
+        script = """if True:
+            import ctypes, sys, support
+            db = support.Db(sys.argv[1], "leaving")
+            db.con.create_function("handle", 1, lambda value: ctypes.CDLL(None).exit(0) if value == "5" else value)
+            db.rows("SELECT msg_serve('ask', 'SELECT handle(:value)')")"""
+        environment = {**os.environ, "PYTHONPATH": os.path.dirname(support.__file__)}
+        subprocess.run([sys.executable, "-c", script, self.path], env=environment, timeout=60, check=True)
+        self.assertEqual(self.answers(), ALL[:5])
 
     def test_a_receipt_waits_for_a_moment_even_when_older_ones_are_written(self):
         self.ask()
