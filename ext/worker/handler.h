@@ -17,8 +17,8 @@ typedef struct msg_handler {
  *  `function` begins error texts. Clear the zeroed *handler afterwards, also after a failure. */
 int msg_handler_compile(msg_connection *c, const char *function, const char *run, const char *sql,
                         bool answers, msg_handler *handler, msg_err *err);
-/** Execute the option `run` for `m`. *run_value receives its first value, if there is a row, and the
- *  caller clears it. The text of an error is SQLite's own. */
+/** Execute the option `run` for `m`. *run_value receives its first value, if there is a row, and
+ *  the caller clears it. The text of an error is SQLite's own. */
 int msg_handler_run_first(const msg_handler *handler, const msg_message *m, msg_value *run_value,
                           msg_err *err);
 /** Run the other statements in the same way, with `run_value` as :result. Unless `answer` is NULL,

@@ -133,7 +133,7 @@ class Failures(Case):
         self.assertEqual(([job[:3] for job in self.jobs()], self.done()), ([(1, "dead", 1), (2, "delayed", 0)], []))
 
     def test_an_open_transaction_is_rolled_back_and_fails_the_attempt(self):
-        self.during = lambda value: value == 1 and (self.me.rows("BEGIN"), self.me.rows("INSERT INTO done VALUES (0, 0)"))
+        self.during = lambda value: value == 1 and self.me.con.executescript("BEGIN; INSERT INTO done VALUES (0, 0)")
         self.app.enqueue("t", 1), self.app.enqueue("t", 2)
         self.assertEqual(self.work(), 1)
         self.assertEqual(self.jobs(), [(1, "delayed", 1, "a function in run has left a transaction open")])
@@ -156,11 +156,15 @@ class Failures(Case):
 
     def test_nothing_commits_after_a_lost_claim(self):
         def take(_):
-            self.app.rows("DELETE FROM msg_locks WHERE id = ?", id)
+            self.app.rows("DELETE FROM msg_locks")
             self.app.rows("SELECT msg_ack(?)", self.app.claim("t")["id"])
 
-        for self.during in take, lambda _: self.app.rows("SELECT msg_cancel(?)", id):
-            id = self.app.enqueue("t", 1)
+        def cancel(_):
+            self.app.rows("SELECT msg_cancel(?)", self.app.one("SELECT id FROM msg_jobs"))
+
+        for loss in take, cancel:
+            self.during = loss
+            self.app.enqueue("t", 1)
             self.assertEqual(self.work(RECORD + "; SELECT msg_enqueue('t', 'next')"), 0)
             self.assertEqual((self.done(), self.jobs()), ([], []))
         self.assertEqual(self.handled, [1, 1])
