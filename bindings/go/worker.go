@@ -1,0 +1,131 @@
+package sqlitemsg
+
+import (
+	"context"
+	"database/sql/driver"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"strings"
+	"time"
+)
+
+// Handler does the work for one message, outside a transaction. An error or a panic fails the attempt.
+//
+// The result is stored as database/sql stores an argument. A struct, a map or a slice becomes JSON.
+// Stopping the worker does not cancel ctx, so that the handler can finish.
+type Handler func(ctx context.Context, message Message) (any, error)
+
+// Options are the optional parts of a worker.
+type Options struct {
+	// Commit is SQL that commits together with the acknowledgement. It gets the handler's result as :result.
+	Commit string
+	// Max ends the worker after this many deliveries.
+	Max int64
+	// Idle ends the worker after this long without a message.
+	Idle time.Duration
+	// Lease limits how long a dead worker keeps its job. The default is the setting lease_ms.
+	Lease time.Duration
+}
+
+type rejection struct{ error }
+
+func (r rejection) Unwrap() error { return r.error }
+
+// Reject marks a handler's error as one that no retry can cure. The job becomes a dead letter at once.
+// Reject(nil) is nil.
+func Reject(err error) error {
+	if err == nil {
+		return nil
+	}
+	return rejection{err}
+}
+
+// Work handles the jobs of a topic or pattern one at a time. When ctx ends, it finishes its job and returns nil.
+func (db *DB) Work(ctx context.Context, topic string, handler Handler, options Options) error {
+	return db.run(ctx, "msg_work", topic, handler, options)
+}
+
+// Serve is like Work, but handles calls and requests, and sends the handler's result as the answer.
+func (db *DB) Serve(ctx context.Context, topic string, handler Handler, options Options) error {
+	return db.run(ctx, "msg_serve", topic, handler, options)
+}
+
+func (db *DB) run(ctx context.Context, function, topic string, handler Handler, options Options) error {
+	c, err := db.connect()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	err = c.RegisterFunc("msg_go_handler", func(arguments ...any) (any, error) {
+		row := make([]driver.Value, len(arguments))
+		for i, argument := range arguments {
+			row[i] = argument
+		}
+		return c.handle(context.WithoutCancel(ctx), handler, newMessage(row))
+	}, false)
+	if err != nil || ctx.Err() != nil {
+		return err
+	}
+	defer c.wakeWhenDone(ctx)()
+	_, err = c.query("SELECT "+function+"(?, nullif(?, ''), ?)", topic, options.Commit, options.json())
+	return err
+}
+
+func (o Options) json() string {
+	all := map[string]any{"run": "SELECT msg_go_handler(" + messageParameters + ")"}
+	if o.Max != 0 {
+		all["max"] = o.Max
+	}
+	if o.Idle != 0 {
+		all["idle_ms"] = o.Idle.Milliseconds()
+	}
+	if o.Lease != 0 {
+		all["lease_ms"] = o.Lease.Milliseconds()
+	}
+	text, _ := json.Marshal(all) // Texts and integers cannot fail.
+	return string(text)
+}
+
+// reasonOf returns a text that msg_reject accepts, whatever the failure quotes.
+func reasonOf(failure string) string {
+	if failure == "" {
+		return "the handler failed"
+	}
+	return strings.ToValidUTF8(strings.ReplaceAll(failure[:min(len(failure), 4000)], "\x00", "\uFFFD"), "\uFFFD")
+}
+
+// handle calls the handler in a goroutine, so that neither a panic nor runtime.Goexit unwinds through SQLite.
+func (c *connection) handle(ctx context.Context, handler Handler, message Message) (any, error) {
+	var result any
+	failure, isRejected := "the handler called runtime.Goexit", false
+	log := slog.With("topic", message.Topic, "id", message.ID, "attempt", message.Attempts)
+	succeeded := make(chan bool, 1)
+	go func() {
+		defer close(succeeded)
+		defer func() {
+			if cause := recover(); cause != nil {
+				failure, log = fmt.Sprint("panic: ", cause), log.With("stack", string(debug.Stack()))
+			}
+		}()
+		value, err := handler(ctx, message)
+		if err == nil {
+			result, err = sqlValue(value)
+		}
+		if err != nil { // The error's methods may panic too.
+			failure, isRejected = err.Error(), errors.As(err, &rejection{})
+		}
+		succeeded <- err == nil
+	}()
+	if <-succeeded {
+		return result, nil
+	}
+	failure = reasonOf(failure)
+	log.ErrorContext(ctx, "sqlitemsg: a handler failed", "error", failure)
+	if isRejected { // If this fails, the error below still fails the attempt.
+		_, _ = c.query("SELECT msg_reject(?, ?)", message.ID, failure)
+	}
+	return nil, errors.New(failure)
+}
