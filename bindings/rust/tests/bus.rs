@@ -1,0 +1,233 @@
+//! These tests use the store that MSG_TARGET names.
+
+use rusqlite::types::{FromSql, Null, Value};
+use rusqlite::{Connection, Params};
+use sqlite_msg::{Listener, Reject, Worker};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const RECORD: &str = "INSERT INTO done VALUES (:result)";
+
+fn column<T: FromSql>(db: &Connection, sql: &str, arguments: impl Params) -> Vec<T> {
+    let mut statement = db.prepare(sql).unwrap();
+    let rows = statement.query_map(arguments, |row| row.get(0)).unwrap();
+    rows.map(Result::unwrap).collect()
+}
+
+fn texts(db: &Connection, sql: &str) -> Vec<String> {
+    column(db, sql, [])
+}
+
+fn connect(folder: &TempDir) -> Connection {
+    sqlite_msg::register().unwrap();
+    let db = Connection::open(folder.path().join("app.db")).unwrap();
+    db.busy_timeout(Duration::from_secs(60)).unwrap();
+    let queue = folder.path().file_name().unwrap().to_str().unwrap();
+    let open = "SELECT msg_open(NULL, json_object('queue', lower(?)))";
+    column::<String>(&db, open, [queue]);
+    db
+}
+
+fn start() -> (TempDir, Connection, Worker) {
+    let folder = TempDir::with_prefix("q").unwrap();
+    let db = connect(&folder);
+    db.execute_batch(
+        "PRAGMA journal_mode = wal;
+         CREATE TABLE done(value);
+         INSERT INTO msg_policies(topic, backoff_ms) VALUES ('*', '1h')",
+    )
+    .unwrap();
+    let worker = Worker::new(connect(&folder)).unwrap();
+    (folder, db, worker)
+}
+
+fn enqueue(db: &Connection, values: &[impl rusqlite::ToSql]) {
+    for value in values {
+        column::<String>(db, "SELECT msg_enqueue('t', ?)", [value]);
+    }
+}
+
+#[test]
+fn values_arrive_and_return_unchanged() {
+    let (_folder, db, worker) = start();
+    let values = [
+        Value::Null,
+        Value::Integer(1 << 62),
+        Value::Real(0.1),
+        Value::Text("Grüße'); --\0".into()),
+        Value::Blob(vec![]),
+        Value::Blob(vec![0, 255]),
+    ];
+    enqueue(&db, &values);
+    let worker = worker.commit(RECORD).max(6);
+    worker.work("t", |job| Ok(job.value.clone())).unwrap();
+    assert_eq!(column::<Value>(&db, "SELECT * FROM done", []), values);
+}
+
+#[test]
+fn every_failure_costs_only_its_job() {
+    let (_folder, db, worker) = start();
+    enqueue(&db, &["error", "format", "panic", "reject", "good"]);
+    let worker = worker.commit(RECORD).max(5);
+    let ended = worker.work("t", |job| match job.get::<String>()?.as_str() {
+        "error" => Err("not now".into()),
+        "format" => panic!("attempt {}", job.attempts),
+        "panic" => panic!("oh no"),
+        "reject" => Err(Reject("never".into()).into()),
+        _ => Ok("good"),
+    });
+    assert_eq!(ended, Ok(()));
+    let jobs = "SELECT state || ': ' || reason FROM msg_jobs ORDER BY value";
+    let expected = [
+        "delayed: not now",
+        "delayed: panic: attempt 1",
+        "delayed: panic: oh no",
+        "dead: never",
+    ];
+    assert_eq!(texts(&db, jobs), expected);
+    assert_eq!(texts(&db, "SELECT * FROM done"), ["good"]);
+}
+
+#[test]
+fn stopping_finishes_the_job_and_takes_no_other() {
+    let (folder, db, worker) = start();
+    enqueue(&db, &["first", "second"]);
+    let (stop, other) = (worker.stop_handle(), connect(&folder));
+    let ended = worker.commit(RECORD).work("t", move |job| {
+        stop.stop()?;
+        other.execute("INSERT INTO done VALUES ('by the handler')", [])?;
+        Ok(job.value.clone())
+    });
+    assert_eq!(ended, Ok(()));
+    let late = Worker::new(connect(&folder)).unwrap();
+    late.stop_handle().stop().unwrap();
+    late.work("t", |_| Ok(Null)).unwrap();
+    assert_eq!(
+        texts(&db, "SELECT * FROM done"),
+        ["by the handler", "first"]
+    );
+    assert_eq!(
+        texts(&db, "SELECT value || attempts FROM msg_jobs"),
+        ["second0"]
+    );
+}
+
+#[test]
+fn a_responder_answers_and_stops_while_idle() {
+    let (_folder, db, worker) = start();
+    let stop = worker.stop_handle();
+    let responder = thread::spawn(|| {
+        worker.serve("price", |call| match call.get::<String>()?.as_str() {
+            "tea" => Ok(120),
+            _ => Err(Reject("sold out".into()).into()),
+        })
+    });
+    let call = |item| {
+        db.query_row("SELECT msg_call('price', ?, '1m')", [item], |row| {
+            row.get(0)
+        })
+    };
+    assert_eq!(call("tea"), Ok(120));
+    let error = call("milk").unwrap_err().to_string();
+    assert_eq!(
+        error,
+        "msg: REMOTE: the handler of 'price' failed: sold out"
+    );
+    stop.stop().unwrap();
+    assert_eq!(responder.join().unwrap(), Ok(()));
+}
+
+#[test]
+fn a_subscriber_gets_the_fields_of_its_event() {
+    let (_folder, db, worker) = start();
+    let subscribe = "INSERT INTO msg_subscriptions(name, topic) VALUES ('t', 'order.*')";
+    db.execute(subscribe, []).unwrap();
+    let event = texts(
+        &db,
+        r#"SELECT msg_send('order.placed', 7, '{"msg": "m", "map": {"a":1}}')"#,
+    );
+    let (sender, jobs) = mpsc::channel();
+    let worker = worker
+        .idle(Duration::from_secs(1))
+        .lease(Duration::from_secs(60));
+    worker
+        .work("t", move |job| Ok(sender.send(job.clone()).is_ok()))
+        .unwrap();
+    let job = jobs.try_recv().unwrap();
+    assert_eq!(
+        (
+            job.id.len(),
+            job.topic.as_str(),
+            job.get::<i64>().unwrap(),
+            job.attempts
+        ),
+        (24, "t", 7, 1)
+    );
+    assert_eq!(
+        (job.event_id.as_ref(), job.event_topic.as_deref()),
+        (event.first(), Some("order.placed"))
+    );
+    assert_eq!(job.msg.as_deref(), Some("m"));
+    assert!(job.sender.is_some() && job.map.unwrap().contains(r#""a":1"#));
+}
+
+#[test]
+fn a_listener_gets_each_event_once_until_it_is_stopped() {
+    let (folder, db, _) = start();
+    let mut listener = Listener::new(connect(&folder), &["a.*", "b"]).unwrap();
+    let stop = listener.stop_handle();
+    let publisher = thread::spawn(move || {
+        for i in 0..250 {
+            let send = r#"SELECT msg_send(iif(?1 % 2, 'a.x', 'b'), ?1, '{"ttl_ms": "1h"}')"#;
+            column::<String>(&db, send, [i]);
+        }
+    });
+    let mut seen: Vec<i64> = listener
+        .by_ref()
+        .take(250)
+        .map(|event| event.unwrap().get().unwrap())
+        .collect();
+    seen.sort();
+    assert_eq!(seen, Vec::from_iter(0..250));
+    publisher.join().unwrap();
+    thread::spawn(move || {
+        thread::sleep(Duration::from_millis(100));
+        stop.stop().unwrap();
+    });
+    assert_eq!(listener.next(), None);
+}
+
+#[test]
+fn a_text_that_is_not_utf8_arrives_as_a_blob() {
+    let (folder, db, _) = start();
+    let listener = Listener::new(connect(&folder), &["a"]).unwrap();
+    texts(
+        &db,
+        "SELECT msg_send('a', column1) FROM (VALUES (1), (CAST(x'ff' AS TEXT)), (2))",
+    );
+    let values: Vec<_> = listener.take(3).map(|event| event.unwrap().value).collect();
+    assert_eq!(values, [1.into(), Value::Blob(vec![255]), 2.into()]);
+}
+
+#[test]
+fn any_text_rejects_a_job() {
+    let (_folder, db, worker) = start();
+    enqueue(&db, &[0, 1, 2]);
+    let reasons = [String::new(), "a\0b".into(), "ü".repeat(9_000_000)];
+    let worker = worker.max(3).idle(Duration::MAX);
+    let ended = worker.work::<Null>("t", move |job| {
+        Err(Reject(reasons[job.get::<u8>()? as usize].clone()).into())
+    });
+    assert_eq!(ended, Ok(()));
+    let dead = "SELECT substr(reason, 1, 3) FROM msg_jobs WHERE state = 'dead' ORDER BY value";
+    assert_eq!(texts(&db, dead), ["the", "a\u{fffd}b", "üüü"]);
+}
+
+#[test]
+fn a_mistake_in_the_sql_is_reported() {
+    let (_folder, _db, worker) = start();
+    let ended = worker.commit("DELETE FROM missing").work("t", |_| Ok(Null));
+    assert!(ended.unwrap_err().to_string().contains("no such table"));
+}
