@@ -11,7 +11,7 @@ export CMAKE_C_COMPILER_LAUNCHER ?= $(shell command -v ccache)
 MSG_SO = $(abspath $(BUILD))/msg.$(if $(filter Darwin,$(shell uname -s)),dylib,so)
 CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="$(SQLITE3)" \
   $(CMAKE_FLAGS) >/dev/null
-C_FILES = find src ext packaging tests -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
+C_FILES = find src ext packaging tests examples -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
 .PHONY: build windows macos run run-mongodb mongodb demo test test-all test-packages lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
@@ -85,7 +85,7 @@ uninstall: # what install put there
 	@rm -rfv "$(DESTDIR)$(PREFIX)/lib/sqlite3/$(notdir $(MSG_SO))" "$(DESTDIR)$(PREFIX)/share/man/man7/msg.7" \
 	  "$(DESTDIR)$(PREFIX)/share/sqlite-msg" "$(DESTDIR)$(PREFIX)/share/doc/sqlite-msg" \
 	  "$(DESTDIR)$(PREFIX)/include/sqlite_msg.h" "$(DESTDIR)$(PREFIX)/lib/libsqlite_msg.a" \
-	  "$(DESTDIR)$(PREFIX)/lib/pkgconfig/sqlite-msg.pc"
+	  "$(DESTDIR)$(PREFIX)/lib/pkgconfig/sqlite-msg.pc" "$(DESTDIR)$(PREFIX)/lib/cmake/sqlite_msg"
 
 lint: deps-lint # static analysis of the files added since version 0.1.0
 	@tests/ci/lint.sh
@@ -95,7 +95,7 @@ format: # the C files, in place
 
 format-check: # the C files, and lines of at most 100 columns
 	@$(C_FILES) --dry-run --Werror
-	@! grep -rnE '^.{101,}' src ext packaging tests --include='*.[ch]' # comments, which it leaves alone
+	@! grep -rnE '^.{101,}' src ext packaging tests examples --include='*.[ch]' # comments, which it leaves alone
 
 clean: # remove BUILD
 	@rm -rf "$(BUILD)"
