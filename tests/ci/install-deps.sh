@@ -81,7 +81,10 @@ check_bindings() {
 }
 check_drivers() {
   check_bindings
+  check_sources
   need golang-go command -v go
+  need "cargo rust-clippy" cargo clippy --version
+  need rustfmt cargo fmt --version
   need "ruby ruby-sqlite3 ruby-activerecord" ruby -rsqlite3 -ractive_record -e ''
   need rubocop command -v rubocop
   need "php-cli php-sqlite3" php -r 'new SQLite3(":memory:");'

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # packages.sh [STEP...]: builds the packages, installs them outside the checkout as a user would, and
 # runs tests/packages/ on both stores. Without arguments it runs `prepare test`. The steps of
-# `prepare` can be repeated singly. The steps from `local` to `drivers` build no package: they test
+# `prepare` can be repeated singly. The steps from `local` to `embedding` build no package: they test
 # the code of the Python and Node.js packages with the extension in $MSG_BUILD.
 # $MSG_PACKAGE_TESTS chooses tests by their names. Third-party builds are kept in $MSG_CACHE.
 set -euo pipefail
@@ -271,6 +271,15 @@ step_drivers() {
   copy_for_drivers
   suite=tests/drivers
   PYTHONPATH=$PWD/tests/packages run_tests
+}
+
+# Builds and runs the programs in C, Go and Rust. One class runs at a time, because each build needs all cores.
+step_embedding() {
+  tests/ci/install-deps.sh drivers
+  run frameworks
+  copy_packages "${TMPDIR:-/tmp}"
+  suite=tests/embedding
+  JOBS=1 PYTHONPATH=$PWD/tests/packages run_tests
 }
 
 # Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the
