@@ -33,8 +33,8 @@ typedef struct contract_adapter {
    *  where the store goes by this process's clock. */
   void (*clock_shift)(void *place, msg_store *store, int64_t shift_ms);
   bool sharded; /* Calls are expensive, and the watch repeats a change at each poll for a while. */
-  /* A claim that has lasted long may skip ahead of the delivery order. */
-  bool slow_claims_skip;
+  /* Claims that compete keep the order of priorities, but not the order within one. */
+  bool rivals_reorder;
 } contract_adapter;
 
 enum { CONTRACT_SESSIONS = 16 };

@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "contract/contract.h"
-#include "support/planned_clock.h"
 
 enum { THREADS = 4, MESSAGES_MAX = 400 };
 #define MESSAGES contract_scaled(MESSAGES_MAX)
@@ -200,10 +199,7 @@ static void claimer(void *arg) {
   int last = -1;
   for (int idle = 0; idle < 3 && !w->failed;) {
     msg_list list = MSG_LIST_INIT;
-    if (w->k->adapter->slow_claims_skip) /* On the planned clock, no claim is slow. */
-      planned_clock_start();
     int rc = w->s->ops->claim(w->s, &actor, &claim, &list, &err);
-    planned_clock_stop();
     if (rc != MSG_OK)
       fail_at(w, __LINE__, rc, &err);
     idle = list.n ? 0 : idle + 1;
@@ -237,7 +233,12 @@ static void claims_have_one_winner(void **state) {
   static int owners[THREADS][MESSAGES_MAX];
   memset(owners, 0, sizeof owners);
   contract_needs(k, MSG_CAP_OWN);
-  put_numbered(k, MESSAGES, true, 0);
+  for (int i = 0; i < MESSAGES; i++) {
+    char text[16];
+    snprintf(text, sizeof text, "%d", i);
+    PUT(.topic = "t", .text = text, .exclusive = true,
+        .priority = k->adapter->rivals_reorder ? i + 1 : 0);
+  }
   for (int i = 0; i < THREADS; i++) {
     w[i].node = nodes[i];
     w[i].owners = owners[i];

@@ -82,7 +82,7 @@ int main(void) {
                                    .session = session,
                                    .session_end = session_end,
                                    .teardown = teardown,
-                                   .slow_claims_skip = true};
+                                   .rivals_reorder = true};
   const char *uri = mongod_uri();
   msg_pattern_set_glob(sqlite3_strglob);
   const char *prepared = getenv("MSG_TEST_SHARDED_DATABASE");
