@@ -101,13 +101,13 @@ func reasonOf(failure string) string {
 func (c *connection) handle(ctx context.Context, handler Handler, message Message) (any, error) {
 	var result any
 	failure, isRejected := "the handler called runtime.Goexit", false
-	log := slog.With("topic", message.Topic, "id", message.ID, "attempt", message.Attempts)
+	var stack []any // After a panic, this is an attribute for the log.
 	succeeded := make(chan bool, 1)
 	go func() {
 		defer close(succeeded)
 		defer func() {
 			if cause := recover(); cause != nil {
-				failure, log = fmt.Sprint("panic: ", cause), log.With("stack", string(debug.Stack()))
+				failure, stack = fmt.Sprint("panic: ", cause), []any{"stack", string(debug.Stack())}
 			}
 		}()
 		value, err := handler(ctx, message)
@@ -123,6 +123,7 @@ func (c *connection) handle(ctx context.Context, handler Handler, message Messag
 		return result, nil
 	}
 	failure = reasonOf(failure)
+	log := slog.With("topic", message.Topic, "id", message.ID, "attempt", message.Attempts).With(stack...)
 	log.ErrorContext(ctx, "sqlitemsg: a handler failed", "error", failure)
 	if isRejected { // If this fails, the error below still fails the attempt.
 		_, _ = c.query("SELECT msg_reject(?, ?)", message.ID, failure)

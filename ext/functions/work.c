@@ -247,7 +247,7 @@ static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) 
   sqlite3 *db = msg_connection_db(in->c);
   msg_settings settings;
   msg_call call;
-  if (in->c->waker.stays_set)
+  if (in->c->waker.is_reserved)
     return msg_err_set(err, MSG_MISUSE,
                        "%s cannot run inside another worker: give it a connection of its own",
                        in->name);

@@ -101,7 +101,7 @@ static int fill_call(msg_connection *c, msg_opened *o, msg_call_plan plan, msg_c
                      .blind = plan.place == MSG_PLACE_SNAPSHOT,
                      .interrupted = msg_nested_interrupted,
                      .arg = c,
-                     .waker = c->waker.stays_set ? NULL : &c->waker,
+                     .waker = c->waker.is_reserved ? NULL : &c->waker,
                      .warn = msg_log_warning,
                      .running = o->running,
                      .kept = o->schema ? &msg_kept_sends : NULL,
@@ -242,7 +242,7 @@ int msg_connection_waiting_call(msg_connection *c, msg_opened *o, enum msg_call_
     if (rc != MSG_BUSY ||
         (rc = msg_patience_wait(&backoff, msg_nested_interrupted(c), "announce", err)) != MSG_OK)
       return rc;
-    if (!c->waker.stays_set && msg_waker_take(&c->waker))
+    if (!c->waker.is_reserved && msg_waker_take(&c->waker))
       return MSG_TIMEOUT;
     int64_t left_ms = backoff.until_ms - msg_clock_mono_ms();
     *timeout_ms = left_ms > 0 ? left_ms : 1;

@@ -26,9 +26,9 @@ typedef struct msg_running_job {
 } msg_running_job;
 
 /* With this, another thread ends a connection's wait early. The global lock guards all members,
- * but the connection's thread may read `stays_set` without it. */
+ * but the connection's thread may read `is_reserved` without it. */
 typedef struct msg_waker {
-  bool stays_set;        /* A worker has reserved the waker as its request to stop. */
+  bool is_reserved;      /* A worker with the option `run` stops when `is_set` is true. */
   bool is_set;           /* The current wait, or else the next one, ends as at its timeout. */
   struct msg_gate *gate; /* A wait is sleeping on this gate, unless it is NULL. */
 } msg_waker;
@@ -37,7 +37,8 @@ typedef struct msg_waker {
 void msg_waker_set_locked(msg_waker *waker);
 /** Returns whether the waker was set, and clears it unless it is reserved. */
 bool msg_waker_take(msg_waker *waker);
-/** Begin or end the reservation. Its end clears the waker. */
+/** Reserve the waker for a worker, or end the reservation and clear the waker. A reserved waker
+ *  stays set until then, and the handler's own waits do not use it. */
 void msg_waker_reserve(msg_waker *waker, bool reserves);
 
 /* What a caller lends for one call. */

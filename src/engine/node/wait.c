@@ -123,13 +123,14 @@ void msg_waker_set_locked(msg_waker *waker) {
     msg_gate_move(waker->gate);
 }
 
-/* Tells the waker where the wait sleeps now. Otherwise this is msg_waker_take. */
+/* Tells the waker where the wait sleeps now. Returns whether the waker was set, and clears it
+ * unless it is reserved. */
 static bool is_woken(msg_waker *waker, msg_gate *gate) {
   if (!waker)
     return false;
   msg_global_lock();
   bool was_set = waker->is_set;
-  waker->is_set = was_set && waker->stays_set;
+  waker->is_set = was_set && waker->is_reserved;
   waker->gate = was_set ? NULL : gate;
   msg_global_unlock();
   return was_set;
@@ -141,7 +142,7 @@ bool msg_waker_take(msg_waker *waker) {
 
 void msg_waker_reserve(msg_waker *waker, bool reserves) {
   msg_global_lock();
-  waker->stays_set = reserves;
+  waker->is_reserved = reserves;
   waker->is_set = waker->is_set && reserves;
   msg_global_unlock();
 }
