@@ -29,6 +29,18 @@ int msg_run_claim_timeout(msg_invocation *in, msg_err *err) {
   return MSG_OK;
 }
 
+int msg_run_claim_pause(msg_invocation *in, msg_err *err) {
+  msg_claim_key key;
+  bool pauses = false;
+  int rc = read_key(in, &key, err);
+  if (rc != MSG_OK || (rc = msg_arg_bool(in->argv[2], "paused", &pauses, err)) != MSG_OK)
+    return rc;
+  int64_t left_ms = msg_renewal_pause(&key, pauses);
+  if (left_ms != MSG_NEVER)
+    sqlite3_result_int64(in->ctx, left_ms);
+  return MSG_OK;
+}
+
 /* The store tells only whether a claim that this process does not renew still holds. */
 static int read_state(const msg_invocation *in, const msg_claim_key *key, enum msg_claim_state *out,
                       msg_err *err) {

@@ -28,9 +28,13 @@ static bool means_damage(int code) {
   return code == SQLITE_CORRUPT || code == SQLITE_NOTADB || code == SQLITE_IOERR;
 }
 
-static bool is_full(sqlite3 *db, const char *schema) {
+static bool is_disk_full(sqlite3 *db, const char *schema) {
   const char *path = sqlite3_db_filename(db, schema);
-  if (path && *path && msg_file_free_bytes(path) < LEAST_ROOM_BYTES)
+  return path && *path && msg_file_free_bytes(path) < LEAST_ROOM_BYTES;
+}
+
+static bool is_full(sqlite3 *db, const char *schema) {
+  if (is_disk_full(db, schema))
     return true;
   int64_t most = 0, used = 0, unused = 0, size = 0;
   return ask(db, "PRAGMA \"%w\".max_page_count", schema, &most) == SQLITE_ROW &&
@@ -71,5 +75,13 @@ int msg_run_file_fault(msg_invocation *in, msg_err *err) {
   sqlite3_result_int(in->ctx, (code == SQLITE_READONLY && is_read_only(db)) ||
                                   confirms(db, "main", code) ||
                                   (is_attached && confirms(db, queue, code)));
+  return MSG_OK;
+}
+
+int msg_run_disk_full(msg_invocation *in, msg_err *err) {
+  (void)err;
+  sqlite3 *db = in->c->db;
+  const char *queue = in->c->current ? in->c->current->schema : NULL;
+  sqlite3_result_int(in->ctx, is_disk_full(db, "main") || (queue && is_disk_full(db, queue)));
   return MSG_OK;
 }

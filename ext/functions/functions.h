@@ -38,6 +38,7 @@ int msg_run_write_transaction(msg_invocation *in, msg_err *err);
 int msg_run_wake(msg_invocation *in, msg_err *err);
 /* file_fault.c */
 int msg_run_file_fault(msg_invocation *in, msg_err *err);
+int msg_run_disk_full(msg_invocation *in, msg_err *err);
 /* create_tables.c */
 int msg_run_create_tables(msg_invocation *in, msg_err *err);
 /* doctor.c */
@@ -74,6 +75,7 @@ int msg_run_retry(msg_invocation *in, msg_err *err);
 int msg_run_snooze(msg_invocation *in, msg_err *err);
 /* claim_state.c */
 int msg_run_claim_timeout(msg_invocation *in, msg_err *err);
+int msg_run_claim_pause(msg_invocation *in, msg_err *err);
 int msg_run_claim_state(msg_invocation *in, msg_err *err);
 int msg_run_completion_state(msg_invocation *in, msg_err *err);
 int msg_run_progress(msg_invocation *in, msg_err *err);

@@ -42,7 +42,7 @@ static int field_count(const msg_receive_form *f) {
 }
 
 /* These hidden columns of a claim follow its arguments. */
-enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT };
+enum { EVENT_ID, EVENT_TOPIC, CALL_TIMEOUT, RUNS_ALONE };
 
 /* Tells whether a column shows a field of the message. */
 static bool field_at(const msg_receive_form *f, int column, enum msg_field *out) {
@@ -69,7 +69,7 @@ static char *declaration(const msg_receive_form *f) {
     msg_str_appendf(&sql, "%s%s%s HIDDEN", i ? ", " : "", f->args[i],
                     i == MSG_RECEIVE_WAS_LOST ? " INTEGER" : "");
   msg_str_append(&sql, f->claims ? ", event_id TEXT HIDDEN, event_topic TEXT HIDDEN,"
-                                   " call_timeout_ms INTEGER HIDDEN)"
+                                   " call_timeout_ms INTEGER HIDDEN, runs_alone INTEGER HIDDEN)"
                                  : ", call_error TEXT HIDDEN)");
   return msg_str_take(&sql);
 }
@@ -426,6 +426,8 @@ static int receive_column(sqlite3_vtab_cursor *cursor, sqlite3_context *ctx, int
     sqlite3_result_text(ctx, msg_rpc_error(&c->run->rows.at[c->at]), -1, SQLITE_TRANSIENT);
   else if (arg == t->form->arg_count + CALL_TIMEOUT)
     result_call_timeout(ctx, &c->run->rows.at[c->at]);
+  else if (arg == t->form->arg_count + RUNS_ALONE)
+    sqlite3_result_int(ctx, c->run->rows.at[c->at].runs_alone);
   else if (c->run->args[arg])
     sqlite3_result_value(ctx, c->run->args[arg]);
   return SQLITE_OK;

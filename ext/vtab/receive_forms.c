@@ -125,15 +125,17 @@ static int isolate_arg(const msg_receive_table *t, const msg_receive_run *r, int
                        enum msg_isolation *out, msg_err *err) {
   const bool is_text = r->args[i] && sqlite3_value_type(r->args[i]) == SQLITE_TEXT;
   const char *text = is_text ? (const char *)sqlite3_value_text(r->args[i]) : NULL;
-  if (text && sqlite3_stricmp(text, "lost") == 0) {
-    *out = MSG_ISOLATE_LOST;
+  const bool is_lost = text && sqlite3_stricmp(text, "lost") == 0;
+  if (is_lost || (text && sqlite3_stricmp(text, "suspect") == 0)) {
+    *out = is_lost ? MSG_ISOLATE_LOST : MSG_ISOLATE_SUSPECT;
     return MSG_OK;
   }
   bool isolates = false;
   int rc = bool_arg(t, r, i, &isolates, err);
   *out = isolates ? MSG_ISOLATE_REDELIVERED : MSG_ISOLATE_NONE;
   if (rc == MSG_INVALID)
-    return msg_err_set(err, rc, "msg_claim: isolate is not a boolean: give it 0, 1 or 'lost'");
+    return msg_err_set(err, rc,
+                       "msg_claim: isolate is not a boolean: give it 0, 1, 'lost' or 'suspect'");
   return rc;
 }
 

@@ -69,6 +69,7 @@ typedef struct msg_message {
   char *progress;              /* From get: the JSON text that the claim has reported, or NULL. */
   char *signal, *sleep;        /* From get: one may name what it is snoozed for until deliver_at. */
   bool was_lost;               /* From a claim: the previous attempt ended without a settlement. */
+  bool runs_alone;             /* From a claim that isolates: it may have killed its worker. */
   int32_t owner_max_attempts;  /* To put a claimed job: the setting of its owner. */
   /* To put: one that was sent before, elsewhere. Sender, times, who has seen it, attempts and a
    * dead letter's state stay, and its key is remembered, but finds nothing. */

@@ -94,8 +94,13 @@ typedef struct msg_await_options {
   bool skips_answers; /* It leaves the answers that are addressed to the node. */
 } msg_await_options;
 
-/* These are the jobs that a claim hands out alone. Both kinds include the jobs with one attempt. */
-enum msg_isolation { MSG_ISOLATE_NONE, MSG_ISOLATE_REDELIVERED, MSG_ISOLATE_LOST };
+/* These are the jobs that a claim hands out alone. All kinds include the jobs with one attempt. */
+enum msg_isolation {
+  MSG_ISOLATE_NONE,
+  MSG_ISOLATE_REDELIVERED,
+  MSG_ISOLATE_LOST,
+  MSG_ISOLATE_SUSPECT /* A lost job is suspect from its third attempt, or with few attempts left. */
+};
 
 typedef struct msg_claim_options {
   bool brief;                 /* msg_claim.brief is enough. */

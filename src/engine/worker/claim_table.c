@@ -142,13 +142,36 @@ bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms, int64
   claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
   bool is_known = c && !c->released;
   if (is_known && now_ms < c->deadline_ms) {
-    if (c->deadline_ms != MSG_NEVER)
+    if (c->deadline_ms != MSG_NEVER || c->pauses > 0)
       c->stopped_ms = now_ms;
+    c->pauses = 0;
     c->timeout_ms = timeout_ms;
     c->deadline_ms = timeout_ms ? now_ms + timeout_ms - elapsed_ms : MSG_NEVER;
   }
   msg_global_unlock();
   return is_known;
+}
+
+static int64_t left_of(const claim *c, int64_t now_ms) {
+  if (!c || c->deadline_ms == MSG_NEVER)
+    return MSG_NEVER;
+  return c->deadline_ms > now_ms ? c->deadline_ms - now_ms : 0;
+}
+
+int64_t msg_renewal_pause(const msg_claim_key *key, bool pauses) {
+  int64_t now_ms = msg_clock_mono_ms();
+  msg_global_lock();
+  claim *c = msg_claim_find_locked(&key->id, key->token, NULL);
+  if (c && pauses && now_ms < c->deadline_ms && c->pauses++ == 0) {
+    c->left_ms = left_of(c, now_ms);
+    c->deadline_ms = MSG_NEVER;
+  } else if (c && !pauses && c->pauses > 0 && --c->pauses == 0) {
+    c->stopped_ms = now_ms;
+    c->deadline_ms = c->left_ms == MSG_NEVER ? MSG_NEVER : now_ms + c->left_ms;
+  }
+  int64_t left_ms = left_of(c, now_ms);
+  msg_global_unlock();
+  return left_ms;
 }
 
 bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out) {

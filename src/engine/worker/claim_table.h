@@ -23,6 +23,7 @@ typedef struct claim {
   msg_renewal *owner;
   int64_t lease_ms, renewed_ms, renew_at_ms, check_at_ms;
   int64_t timeout_ms, deadline_ms;
+  int64_t pauses, left_ms;    /* During a pause there is no deadline, and this time is left. */
   int64_t stopped_ms;         /* While there is no deadline, the clock has stood since this time. */
   enum msg_claim_state state; /* Any state but MSG_CLAIM_HELD ends the work on the claim. */
   bool uncommitted, settling, release_on_hang;

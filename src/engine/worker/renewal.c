@@ -60,8 +60,8 @@ static bool finds_hang_locked(round_state *r) {
  * to settle. */
 static bool is_stuck_locked(round_state *r, const claim *c) {
   return c->release_on_hang && state_of(c, r->now_ms) == MSG_CLAIM_HELD && !c->uncommitted &&
-         !c->settling && c->deadline_ms == MSG_NEVER && r->now_ms >= c->stopped_ms + third_of(c) &&
-         finds_hang_locked(r);
+         !c->settling && c->deadline_ms == MSG_NEVER && c->pauses == 0 &&
+         r->now_ms >= c->stopped_ms + third_of(c) && finds_hang_locked(r);
 }
 
 /* Adds a task for the claim if one is due, and moves the claim's times on. */

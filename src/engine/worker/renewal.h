@@ -66,6 +66,9 @@ void msg_renewal_note(const msg_claim_key *keys, size_t n, enum msg_claim_event 
  *  the first also for one that was released because of a hang. */
 bool msg_renewal_set_timeout(const msg_claim_key *key, int64_t timeout_ms, int64_t elapsed_ms);
 bool msg_renewal_state(const msg_claim_key *key, enum msg_claim_state *out);
+/** Begin or end one of the clock's pauses, which may overlap. A paused claim counts as running.
+ *  Returns the time until the timeout, or MSG_NEVER if the clock is not running afterwards. */
+int64_t msg_renewal_pause(const msg_claim_key *key, bool pauses);
 
 /** Do on `session` what is due for the claims on the node's queue. This is for a connection that
  *  keeps the thread out of the file, or that can have no thread. What fails is tried again later,

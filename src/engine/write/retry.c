@@ -125,12 +125,23 @@ static int claim_within_limits(msg_use *u, const msg_policies *set, msg_session 
   return MSG_OK;
 }
 
+static int64_t limit_of(const msg_use *u, const msg_policies *set, const msg_message *job) {
+  return job->max_attempts ? job->max_attempts
+                           : topic_limit(set, job->topic, u->actor.settings->max_attempts);
+}
+
+/* One kill loses all the jobs of a worker, and is rarely their fault. So a job may share its second
+ * attempt, provided that another crash would leave it two more. */
+static bool must_run_alone(const msg_use *u, const msg_policies *set, const msg_message *job) {
+  if (!job->was_lost || u->isolates != MSG_ISOLATE_SUSPECT)
+    return job->was_lost;
+  return job->attempts > 2 || limit_of(u, set, job) - job->attempts < 2;
+}
+
 static bool needs_isolation(const msg_use *u, const msg_policies *set, const msg_message *job) {
-  if (u->isolates == MSG_ISOLATE_LOST ? job->was_lost : job->attempts > 1)
+  if (u->isolates == MSG_ISOLATE_REDELIVERED ? job->attempts > 1 : job->runs_alone)
     return true;
-  if (job->max_attempts)
-    return job->max_attempts == 1 && !msg_rpc_is_call(job);
-  return topic_limit(set, job->topic, u->actor.settings->max_attempts) == 1;
+  return limit_of(u, set, job) == 1 && !(job->max_attempts && msg_rpc_is_call(job));
 }
 
 int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
@@ -142,6 +153,8 @@ int msg_retry_claim(msg_use *u, const msg_policies *set, msg_session *session,
   int rc = claim_within_limits(u, set, session, query, out, err);
   if (rc != MSG_OK || !u->isolates)
     return rc;
+  for (size_t i = kept; i < out->n; i++)
+    out->at[i].runs_alone = must_run_alone(u, set, &out->at[i]);
   while (kept < out->n && !needs_isolation(u, set, &out->at[kept]))
     kept++;
   u->isolated = kept < out->n;

@@ -39,6 +39,9 @@ class Case(support.Case):
     def timeout(self, job, duration):
         return self.me.one("SELECT msg_claim_timeout(?, ?, ?)", job["id"], job["token"], duration)
 
+    def pause(self, job, paused):
+        return self.me.one("SELECT msg_claim_pause(?, ?, ?)", job["id"], job["token"], paused)
+
     def stat(self, name):
         return self.me.one("SELECT value FROM msg_stats WHERE name = ?", name)
 
@@ -338,6 +341,24 @@ class State(Case):
             self.me.rows("SELECT msg_claim_timeout(?, ?, '2h', ?)", job["id"], job["token"], elapsed)
             self.assertEqual(self.state(job), state)
 
+    def test_a_clock_stands_until_the_last_of_its_pauses_ends(self):
+        job = self.claim(100 * HOUR_MS)
+        self.timeout(job, "2h")
+        clock.skip(HOUR_MS // 2)
+        self.assertEqual([self.pause(job, paused) for paused in (1, 1, 0)], [None] * 3)
+        clock.skip(3 * HOUR_MS)
+        for _ in range(2):  # An end without a pause changes nothing.
+            self.assertTrue(HOUR_MS < self.pause(job, 0) <= 1.5 * HOUR_MS)
+        clock.skip(2 * HOUR_MS)
+        self.assertEqual((self.pause(job, 1), self.state(job)), (0, "timed_out"))
+
+    def test_stopping_a_clock_ends_its_pauses(self):
+        job = self.claim()
+        self.timeout(job, "1h")
+        self.pause(job, 1)
+        self.timeout(job, None)
+        self.assertEqual([self.pause(job, 0), self.pause(self.claim(renew=0), 1)], [None, None])
+
     def test_a_timeout_of_zero_lets_the_lease_end(self):
         job = self.claim(300)
         self.assertEqual((self.timeout(job, 0), self.state(job)), (1, "lost"))
@@ -382,6 +403,19 @@ class Hangs(Case):
         self.assertFails("not yours", self.settle, finished)
         again = self.other.column("SELECT id FROM msg_claim('t', 9)")
         self.assertEqual(again, [job["id"] for job in released] + [later])
+
+    def test_a_job_whose_clock_is_paused_counts_as_running(self):
+        hung, timed, untimed, unstarted = self.claim_many(4)
+        self.timeout(timed, "1h")
+        for job in timed, untimed:
+            self.pause(job, 1)
+        self.pass_a_third(hung, timed, untimed, unstarted)
+        self.timeout(hung, 1)
+        self.await_release(unstarted)
+        self.pass_a_third(timed, untimed)
+        self.pause(untimed, 0)
+        self.pass_a_third()
+        self.await_release(untimed)
 
     def test_a_job_that_has_just_finished_or_been_claimed_is_spared(self):
         hung, old, finished = self.claim_many(3)
@@ -489,7 +523,21 @@ class Lost(Case):
         claim = "SELECT id FROM msg_claim('t', 10, '1h') WHERE isolate = 'lost'"
         claims = [[ids.index(id) for id in self.me.column(claim)] for _ in range(6)]
         self.assertEqual(claims, [[0, 1], [2], [3, 4], [5], [6], []])
-        self.assertFails("0, 1 or 'lost'", self.me.rows, "SELECT id FROM msg_claim('t') WHERE isolate = 'last'")
+        self.assertFails("'lost' or 'suspect'", self.me.rows, "SELECT id FROM msg_claim('t') WHERE isolate = 'last'")
+
+    def test_a_lost_job_is_suspect_from_its_third_attempt_or_with_fewer_than_three_left(self):
+        def lose_all(claimed):
+            clock.advance(HOUR_MS + 1000)
+            for job in claimed:
+                self.sweep(job)
+            sql = "SELECT id, runs_alone FROM msg_claim('t', 9, '1h') WHERE isolate = 'suspect'"
+            claims = list(iter(lambda: self.me.rows(sql), []))
+            return sorted([(ids.index(id), alone) for id, alone in claim] for claim in claims)
+
+        jobs = [self.claim(renew=0, max_attempts=most) for most in (None, 4, 3)]
+        ids = [job["id"] for job in jobs]
+        self.assertEqual(lose_all(jobs), [[(0, 0), (1, 0)], [(2, 1)]])
+        self.assertEqual(lose_all(jobs), [[(0, 1)], [(1, 1)], [(2, 1)]])
 
     def test_a_dead_letter_says_that_its_lease_ended(self):
         job = self.claim(renew=0, max_attempts=1)
