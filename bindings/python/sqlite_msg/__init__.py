@@ -26,7 +26,8 @@ from ._client.results import JobCancelled, JobFailed, ResultTruncated, cancel, r
 from ._client.scripts import script_path
 from ._client.subscription import Message, Subscription, subscribe
 from ._tasks import Task, TaskJob, Tasks
-from ._work.attempt import Job, Reject, Snooze
+from ._work.attempt import Job
+from ._work.endings import Reject, Snooze
 from ._work.worker import Worker, serve, work
 
 __all__ = [

@@ -11,7 +11,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal, NamedTuple
 
-from .._work.attempt import Outcome
+from .._work.attempt import Attempt
+from .._work.checkouts import follow_sqlalchemy
+from .._work.endings import Outcome
 from .._work.executors import Executor, Threads
 from .._work.loops import HandlerLoop
 from .._work.scopes import Scope
@@ -106,10 +108,10 @@ class SupervisedWorker(Worker):
         """Any task may have a timeout. A supervisor kills the process for it, and gives back the other jobs."""
         return not self._child
 
-    def _claimed(self, jobs: Sequence[Job]) -> None:
+    def _claimed(self, attempts: Sequence[Attempt]) -> None:
         if self._child:
-            for job in jobs:
-                self._child.board.add(job)
+            for attempt in attempts:
+                self._child.board.add(attempt.job)
 
     def _postponed(self, job: Job) -> None:
         if self._child:
@@ -118,6 +120,10 @@ class SupervisedWorker(Worker):
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         if self._child:
             self._child.note_start(job, self._name_of(job), timeout_ms)
+
+    def _moved_deadline(self, job: Job, deadline: float) -> None:
+        if self._child:
+            self._child.board.move_deadline(job, deadline)
 
     def _around(self, job: Job) -> AbstractContextManager[object]:
         return _RunningOnBoard(self._child.board, job) if self._child else super()._around(job)
@@ -144,7 +150,8 @@ class Child:
     def run(self, worker: SupervisedWorker) -> None:
         """Run `worker` until it is stopped or spent, or in a burst until no job is left for it."""
         configure_logging()
-        worker._child = self
+        follow_sqlalchemy(has_no_queries=True)
+        worker._child, worker.isolate = self, "suspect"
         if self._limits.burst:
             worker.idle_ms = 0
         self.on_stop(worker.stop)
@@ -163,7 +170,6 @@ class Child:
 
     def note_start(self, job: Job, name: str, timeout_ms: int | None) -> None:
         self.board.start(job, name, timeout_ms)
-        job._attempt.on_deadline = lambda deadline: self.board.move_deadline(job, deadline)
         if not self._is_working:
             self._is_working = True
             self._report("working")

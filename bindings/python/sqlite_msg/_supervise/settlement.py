@@ -9,7 +9,9 @@ from collections.abc import Callable
 from contextlib import closing
 
 from .._client.connection import query
-from .._work.attempt import Outcome, job_fields, timeout_reason
+from .._work.attempt import job_fields
+from .._work.endings import Outcome
+from .._work.reasons import timeout_reason
 from .board import Entry
 
 _log = logging.getLogger("sqlite_msg")

@@ -8,7 +8,7 @@ from typing import Any
 
 from .._client.connection import query
 from .._client.subscription import Message, message_of
-from .._work.attempt import Attempt, Job, bind_result, is_write_cursor
+from .._work.attempt import Attempt, Job, is_write_cursor
 from .calls import PREFIX, keep_history
 from .database import Database
 from .task import Task
@@ -48,7 +48,7 @@ class Receiver(Task[[Message], Any]):
 
 class Responder(Receiver):
     def _receive(self, job: Job) -> object:
-        job._attempt.is_answering = True
+        job._attempt.keep_answer(None)
         return super()._receive(job)
 
     def _job_result(self, attempt: Attempt, value: object) -> None:
@@ -58,7 +58,7 @@ class Responder(Receiver):
         form = self._conversion and self._conversion.result
         if form and value is not None and (form.adapter or form.problem):
             value = form.dump(value, f"the answer of the responder {self.name!r}")
-        attempt.kept_result = bind_result(value)
+        attempt.keep_answer(value)
 
 
 class Subscriber(Receiver):

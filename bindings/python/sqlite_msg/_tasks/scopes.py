@@ -37,7 +37,7 @@ class _OwnScope(Scope):
     def _open(self) -> WorkerConnection:
         raise NotImplementedError
 
-    def _end_transaction(self) -> None:
+    def _end_transaction(self, attempt: Attempt) -> None:
         commit(self.db)  # Only the worker's own connection claims.
 
 
@@ -101,10 +101,11 @@ class ReadingScope(_OwnScope):
         return db
 
     async def _execute(self, attempt: Attempt) -> None:
+        needs_cursors = False
         try:
             await self._call(attempt)
+            needs_cursors = bool(attempt.callbacks)
         except Exception as error:
-            attempt.callbacks = None
             if self._db and _is_read_only(error):
                 raise sqlite3.ProgrammingError(
                     "With concurrency, an async task cannot write while it runs. Pass a function with "
@@ -115,7 +116,7 @@ class ReadingScope(_OwnScope):
             if self._db:
                 rollback(self._db)
                 query(self._db, "PRAGMA query_only = 0")
-                if not attempt.callbacks:  # In some journal modes, a cursor would block the worker's commit.
+                if not needs_cursors:  # In some journal modes, a cursor would block the worker's commit.
                     self.reset_cursors()
 
 

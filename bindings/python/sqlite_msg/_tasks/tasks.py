@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 from .._client.options import Duration
 from .._client.subscription import Message
 from .._work.attempt import Job
+from .._work.base import Isolation
 from .embedded import EmbeddedWorker
 from .receivers import Receiver, Responder, Subscriber
 from .registry import Registry
@@ -153,14 +154,20 @@ class Tasks(Registry):
         return await EmbeddedWorker(self, idle_ms=0).drain()
 
     def worker(
-        self, *, threads: int | None = None, concurrency: int = 1, batch: int = 1, only: str | Sequence[str] = ()
+        self,
+        *,
+        threads: int | None = None,
+        concurrency: int = 1,
+        batch: int = 1,
+        only: str | Sequence[str] = (),
+        isolate: Isolation = "lost",
     ) -> EmbeddedWorker:
         """Return a worker that runs in a thread of this process during a `with` or `async with` block.
 
         With `async with`, the async tasks run on the caller's event loop. Leaving the block waits for
-        the running jobs. The arguments are the flags of the worker command.
+        the running jobs. `isolate` is as for Worker, and the other arguments are the flags of the worker command.
         """
-        return EmbeddedWorker(self, threads=threads, concurrency=concurrency, batch=batch, only=only)
+        return EmbeddedWorker(self, threads=threads, concurrency=concurrency, batch=batch, only=only, isolate=isolate)
 
     def _current(self, attribute: str) -> Running:
         if (current := running.get()) and current.tasks is self:

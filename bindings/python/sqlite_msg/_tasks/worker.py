@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING, Any, cast
 from .._client.background import POLL_S, running_loop
 from .._client.options import duration_ms
 from .._supervise.child import SupervisedWorker
-from .._work.attempt import Attempt, Job, Outcome, Snooze
+from .._work.attempt import Attempt, Job
+from .._work.base import Kind
+from .._work.endings import Outcome, Snooze
 from .._work.executors import EventLoop, Executor
-from .._work.loops import HandlerLoop, noting_threads
+from .._work.loops import HandlerLoop, noting_threads, with_steps
 from .._work.scopes import Scope
 from .._work.state import RunState
 from .._work.worker import is_async
@@ -24,11 +26,13 @@ from .receivers import Receiver
 from .registry import Registry
 from .running import Running, WorkerConnection, running, session_of
 from .scopes import ReadingScope, ThreadScope
-from .selection import topics_of
+from .selection import chosen_tasks, pattern_of, topics_of
 from .steps import TaskSteps
 
 if TYPE_CHECKING:
     from .session import TaskSession
+
+_MOST_TOPICS = 1000  # A claim tests up to this many topics before it leases a job.
 
 
 class TaskWorker(SupervisedWorker):
@@ -48,7 +52,7 @@ class TaskWorker(SupervisedWorker):
     ) -> None:
         pattern, only_topics = topics_of(tasks, only)
         super().__init__(db, pattern, self._run_task, **options)
-        self._tasks, self._only_topics = tasks, only_topics
+        self._tasks, self._only, self._only_topics = tasks, only, only_topics
         self._unknown = UnknownTasks()
         self._loop = HandlerLoop(loop, in_thread=self._slots() > 1)
         self._shares_loop = loop is not None or self._slots() > 1
@@ -88,12 +92,21 @@ class TaskWorker(SupervisedWorker):
         task = self._tasks._tasks.get(job.topic)
         return task is not None and is_async(task._function)
 
+    def _kinds(self) -> dict[bool, Kind]:
+        topics: dict[bool, list[str]] = {}
+        for task in chosen_tasks(self._tasks, self._only):
+            topics.setdefault(is_async(task._function), []).append(task.topic)
+        if any(len(each) > _MOST_TOPICS for each in topics.values()):
+            return {}
+        sizes = self.threads or 1, self.concurrency
+        return {key: Kind(sizes[key], *pattern_of(each)) for key, each in topics.items()}
+
     def _timeout_of(self, job: Job) -> int | None:
         task = self._tasks._tasks.get(job.topic)
-        if not isinstance(task, Receiver):
+        may_have_own = not isinstance(job.value, str) or "timeout_ms" in job.value  # Most jobs are parsed only once.
+        if may_have_own and not isinstance(task, Receiver):
             with suppress(ValueError, TypeError):  # _run_task fails such a job.
-                *_, timeout_ms = job._attempt.call = _parse(job)
-                if timeout_ms is not None:
+                if (timeout_ms := _parse(job)[2]) is not None:
                     return timeout_ms
         return cast(int | None, task._timeout_ms) if task else None  # It is text only where no worker can run.
 
@@ -104,7 +117,7 @@ class TaskWorker(SupervisedWorker):
         if isinstance(task, Receiver):
             value = task._receive(job)
         else:
-            args, kwargs, _ = job._attempt.call or _parse(job)
+            args, kwargs, _ = _parse(job)
             value = task._run(args, kwargs)
         if not inspect.isawaitable(value):
             return value
@@ -121,7 +134,7 @@ class TaskWorker(SupervisedWorker):
     async def _await_task(self, job: Job, awaitable: Awaitable[object]) -> object:
         with noting_threads() as threads:
             try:
-                return await awaitable
+                return await with_steps(job._attempt, awaitable)
             finally:
                 if current := running.get():
                     current.has_ended = True  # The worker's thread will know this too late for the loop's next step.

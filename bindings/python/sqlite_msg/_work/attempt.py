@@ -9,10 +9,8 @@ import os
 import sqlite3
 import threading
 import time
-import traceback
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from contextvars import Context
+from contextvars import Context, copy_context
 from dataclasses import dataclass, fields
 from datetime import date
 from functools import partial
@@ -20,21 +18,23 @@ from typing import Any, Literal, NoReturn, ParamSpec, Protocol, TypeVar
 
 from .._client import errors
 from .._client.background import running_loop
-from .._client.connection import ask_engine, loaded_by_job, query, query_messages
+from .._client.connection import ask_engine, loaded_by_job, query
 from .._client.content import CONTENT_COLUMNS, Content
 from .._client.hooks import EnteredHooks, run_hooks
 from .._client.hosts import AsyncHost, Host
 from .._client.messages import Value, _bind
 from .._client.options import Duration
+from .endings import DONE, Ending, NotStarted, Outcome, Reject, Snooze
+from .reasons import detail_of, reason_of
+
+__all__ = ["Job", "Reject", "Snooze", "detail_of"]  # Earlier versions have defined these here, and pickles name them.
 
 P = ParamSpec("P")
 Callback = TypeVar("Callback", bound=Callable[[], object])
-Outcome = Literal["done", "failed", "lost", "cancelled", "snoozed", "released"]
+Phase = Literal["claimed", "running", "returned", "committing", "settled"]
 
 _log = logging.getLogger("sqlite_msg")
 
-_REASON_LENGTH = 2000
-_DETAIL_LENGTH = 30_000
 _FRESH_S = 0.05  # The engine does not learn of a loss sooner, so a quick job need not ask.
 _NO_TIMEOUT_MS = 2**31 - 1  # A clock with this timeout only tells the engine that the job is running.
 _STORABLE = (str, int, float, bytes, bytearray, dict, list, tuple)
@@ -42,7 +42,7 @@ _ACK = "INSERT INTO msg_acks(id, token, allow_lapsed, result) VALUES (?, ?, 1, {
 _COMPLETE = "INSERT INTO msg_acks(id, token, action, result) VALUES (?, ?, 'complete', {})"
 COMPLETED = "{}, because job.complete() has ended the job. Do that work before job.complete(), or in another job."
 _opening = threading.Lock()  # Two threads of a handler may make its first call of step() or complete() together.
-_pausing = threading.Lock()  # This guards the timeout of an attempt while parallel steps pause and resume it.
+_pausing = threading.Lock()  # This guards the deadline of an attempt while parallel steps pause and resume it.
 
 
 class StepRunner(Protocol):
@@ -54,6 +54,7 @@ class StepRunner(Protocol):
     def progress(self, value: object) -> None: ...
     def take_callback(self, callback: Callable[[], object]) -> bool: ...
     def require_none_running(self) -> None: ...
+    async def finish_async(self, error: Exception) -> None: ...
     def close(self, error: BaseException | None) -> None: ...
 
 
@@ -75,6 +76,8 @@ class Completer(Protocol):
 class JobScope(Protocol):
     """What a job needs from its Scope in scopes.py, which imports this module."""
 
+    is_shared: bool
+
     @property
     def db(self) -> sqlite3.Connection: ...
     @property
@@ -82,9 +85,31 @@ class JobScope(Protocol):
     @property
     def watched(self) -> sqlite3.Connection | None: ...
     def has_writes(self) -> bool: ...
+    def has_awaited_writes(self) -> bool: ...
     def adopt(self, callback: Callable[[], object]) -> Callable[[], object]: ...
-    def new_completion(self, attempt: "Attempt") -> Completer: ...
     async def commit(self, attempt: "Attempt") -> None: ...
+
+
+class JobWorker(Protocol):
+    """What a job needs from BaseWorker in base.py, which imports this module."""
+
+    def _is_async_job(self, job: "Job") -> bool: ...
+    def _moved_deadline(self, job: "Job", deadline: float) -> None: ...
+    def _open_steps(self, attempt: "Attempt") -> StepRunner: ...
+    def _open_completion(self, attempt: "Attempt") -> Completer: ...
+
+
+class JobClaimer(Protocol):
+    """What a job needs from Claimer in claimer.py, which imports this module."""
+
+    is_local: bool
+    is_stopped: Callable[[], bool]
+    release_on_hang: bool
+    renewed_by: int | None
+
+    @property
+    def worker(self) -> JobWorker: ...
+    def pause_s(self, db: sqlite3.Connection) -> float: ...
 
 
 class _Claimed(Content):
@@ -115,16 +140,13 @@ class Job(_Claimed):
     def cancelled(self) -> bool:
         """Whether the job has timed out, was cancelled or has lost its lease. If so, stop working."""
         attempt: Attempt | None = getattr(self, "_attempt", None)
-        if not attempt or not (attempt.told or attempt.is_lost() or attempt.timed_out()) or attempt.is_completed():
-            return False
-        attempt.told = True
-        return True
+        return bool(attempt and attempt.tell_if_cancelled())
 
     @property
     def stopping(self) -> bool:
         """Whether the worker is stopping, and waits for this handler. A long one may raise Snooze(0)."""
         attempt: Attempt | None = getattr(self, "_attempt", None)
-        return bool(attempt and attempt.is_stopping())
+        return bool(attempt and attempt.claimer.is_stopped())
 
     def before_commit(self, callback: Callback) -> Callback:
         """Call `callback()` in the acknowledgement's transaction, if the handler succeeds.
@@ -193,125 +215,163 @@ class Job(_Claimed):
         attempt: Attempt | None = getattr(self, "_attempt", None)
         if not attempt:
             raise RuntimeError("complete() works only on the job that the worker passed to the handler.")
-        with _opening:
-            # A call after the handler's end only rolls its transaction back, and must not change the job's ending.
-            completion = attempt.completion or attempt.scope.new_completion(attempt)
-            if attempt.is_in_handler():
-                attempt.completion = completion
-        return completion
+        return attempt.open_completion()
 
 
 _FIELDS = [column.name for column in fields(Job)]
 _COLUMNS = ", ".join(f'"{name}"' for name in _FIELDS)
-_CLAIM = (
-    f"SELECT {_COLUMNS}, {CONTENT_COLUMNS}, event_id, event_topic, call_timeout_ms, was_lost "
+CLAIM = (
+    f"SELECT {_COLUMNS}, {CONTENT_COLUMNS}, event_id, event_topic, call_timeout_ms, runs_alone "
     "FROM msg_claim(?, ?, ?, ?, NULL, ?, ?, ?) WHERE release_on_hang = ?"
 )
 
 
-class Snooze(Exception):
-    """A handler raises this to undo its writes and postpone its job without losing an attempt."""
-
-    def __init__(self, delay_ms: Duration | date) -> None:
-        super().__init__(delay_ms)
-        self.delay_ms = delay_ms
-
-
-class Reject(Exception):
-    """A handler raises this to undo its writes and make its job a dead letter without another attempt."""
-
-
-class NamedSnooze(Snooze):
-    """The job waits for a signal or for the end of a sleep, which its status names."""
-
-    def __init__(self, delay_ms: int, signal: str | None = None, sleep: str | None = None) -> None:
-        super().__init__(delay_ms)
-        self.names = signal, sleep
-
-
-class NotStarted(Snooze):
-    """The worker could not start the job's handler."""
-
-
 class Attempt:
-    """One delivery of a job. Times are those of time.monotonic()."""
+    """One delivery of a job. Only its own methods assign its attributes. Times are those of time.monotonic().
+
+    The phase is "claimed" until the handler is called, "running" until that has ended, and then "returned", except
+    that it is "committing" during the commit callbacks. It is "settled" once the worker no longer holds the claim.
+    The ending is None for as long as the job may still be acknowledged.
+    """
 
     # The class has the initial values, because setting them all for each job would be slow.
+    phase: Phase = "claimed"
+    ending: Ending | None = None
     scope: JobScope  # A job has this from its start.
-    is_async: bool | None = None  # This says which executor runs the job, once the worker has asked.
-    call: Any = None  # The worker of tasks keeps the job's parsed value here.
-    lost = acknowledged = False  # The second connection's thread writes these too.
-    alone = False  # A shared transaction was rolled back, so the job runs again in its own.
-    is_kept = False  # The job was lost, and the worker waits for its running jobs instead of postponing it.
-    shares_transaction = False  # The handler runs in the transaction of earlier jobs of its batch.
-    told = False  # The handler has seen job.cancelled, so its work may be incomplete.
+    context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
+    loop: asyncio.AbstractEventLoop | None = None  # This loop awaits an async handler.
+    loaded: Sequence[int] = ()  # This is what loaded_by_job has in the job's context.
     timeout_ms: int | None = None
+    told = False  # The handler has seen job.cancelled, so its work may be incomplete.
     callbacks: list[Callable[[], object]] | None = None
+    steps: StepRunner | None = None  # Only a handler that uses steps or progress has this.
+    completion: Completer | None = None  # Only a handler that has called complete() has this.
     result: Any = None
     kept_result: tuple[str, Value] | None = None
     is_answering = False  # The job is a request, and `kept_result` is its answer.
-    error: BaseException | None = None  # The handler, a callback or the commit has raised this.
-    fatal_error: BaseException | None = None  # If the attempt fails, this makes its job a dead letter at once.
-    is_interrupted = False  # That error has interrupted the worker, and is not the job's fault.
-    outcome: Outcome = "released"
-    is_dead = False  # The attempt has made its job a dead letter.
-    context: Context | None = None  # The handler, its callbacks, the hooks and the log line run in this.
-    steps: StepRunner | None = None  # Only a handler that uses steps or progress has this.
-    completion: Completer | None = None  # Only a handler that has called complete() has this.
-    loaded: list[int]  # From the job's start, this is what loaded_by_job has in its context.
-    is_in_callbacks = False
-    has_kept_lock = False  # The log has said that the job holds the write lock for too long.
-    loop: asyncio.AbstractEventLoop | None = None  # This loop awaits an async handler.
-    has_server = False
-    is_stopping: Callable[[], bool] = bool
-    pause_s: Callable[[sqlite3.Connection], float]  # This is Claimer.pause_s from the job's start.
-    has_written: Callable[[], bool] = bool  # An async handler has itself written in the open transaction.
-    on_deadline: Callable[[float], object] = bool  # This learns that a pause has moved the deadline.
-    _blocked_loop: asyncio.AbstractEventLoop | None = None  # This loop was running when the handler began.
-    _new_steps: Callable[["Attempt"], StepRunner] | None = None
-    _hooks: EnteredHooks | None = None
+    _is_async: bool | None = None
+    _is_lost = False
     _deadline: float | None = None  # This is infinite during a pause.
-    _paused_by: frozenset[object] = frozenset()
-    _left_at_pause_s = 0.0
+    _blocked_loop: asyncio.AbstractEventLoop | None = None  # This loop was running when the handler began.
+    _hooks: EnteredHooks | None = None
 
-    def __init__(self, row: tuple[Any, ...], renewed_by: int | None, release_on_hang: bool) -> None:
+    def __init__(self, row: tuple[Any, ...], claimer: JobClaimer) -> None:
         job = self.job = object.__new__(Job)  # The constructor of a frozen dataclass is slow.
         job.__dict__.update(zip(_FIELDS, row))
         object.__setattr__(job, "_attempt", self)
         job._set_content(row[len(_FIELDS) :])
+        self.claimer = claimer
         self.event: tuple[str | None, ...] = row[-4:-2]  # A subscription has copied the event with this id and topic.
         self._call_timeout_ms: int | None = row[-2]  # If the job is a call, its caller waits this long after the claim.
-        self.was_lost: int = row[-1]  # The previous attempt ended without a settlement, perhaps in a crash.
-        self.renewed_by = renewed_by  # This is the id of the process whose engine renews the claim.
-        self.release_on_hang = release_on_hang  # While another job hangs, only a running clock keeps the claim.
-        self.claimed_at = self.started_at = time.monotonic()
+        self.runs_alone: int = row[-1]  # The job may have caused the crash that has ended its previous attempt.
+        self._claimed_at = self._started_at = time.monotonic()
 
-    def start(self, timeout_ms: int | None, new_steps: Callable[["Attempt"], StepRunner]) -> None:
-        """Note that the handler begins. A batch that was rolled back starts its attempts again."""
-        self.timeout_ms, self.callbacks, self.started_at = timeout_ms, [], time.monotonic()
-        self.loaded = []
+    @property
+    def is_async(self) -> bool:
+        """This says which executor runs the job, if the worker has two."""
+        if self._is_async is None:
+            self._is_async = self.claimer.worker._is_async_job(self.job)
+        return self._is_async
+
+    # --- The phase ---
+
+    def assign(self, scope: JobScope) -> Context:
+        """Note whose connection the job uses from now on, and return the job's context."""
+        self.scope = scope
+        if self.context is None:
+            self.context = copy_context()
+        return self.context
+
+    def start(self, timeout_ms: int | None) -> None:
+        """Note that the handler begins. The engine fails the job if the handler hangs past its timeout."""
+        self.timeout_ms, self.callbacks, self._started_at = timeout_ms, [], time.monotonic()
+        self.loaded, self._blocked_loop = [], running_loop()
         loaded_by_job.set(self.loaded)
-        self.steps = self.completion = None
-        self._new_steps = new_steps
-        if self.release_on_hang:
+        if self.claimer.release_on_hang:  # While another job hangs, only a running clock keeps the claim.
             if not self._set_clock(timeout_ms or _NO_TIMEOUT_MS):
                 raise NotStarted(0)  # The engine has given the job back.
         elif timeout_ms is not None:
-            self._set_clock(timeout_ms)  # The engine fails the job if its handler hangs.
-        self._deadline = None if timeout_ms is None else self.started_at + timeout_ms / 1000
+            self._set_clock(timeout_ms)
+        self._deadline = None if timeout_ms is None else self._started_at + timeout_ms / 1000
+        self.phase = "running"
 
-    def __enter__(self) -> None:
-        """Enclose the call of the handler. Leaving raises the ending that a step has decided on, if any."""
-        self.loop, self._blocked_loop = None, running_loop()
+    def await_on(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
 
-    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        self._new_steps = None
+    def finish(self, result: object, error: BaseException | None = None) -> None:
+        """Note that the handler has returned or raised, and raise if a step has decided on another ending."""
+        self.phase, self.result = "returned", result
         if self.steps:
             self.steps.close(error)
 
+    def stop_clock(self) -> None:
+        """The wait for the commit is not part of the timeout."""
+        if (self._deadline is not None or self.claimer.release_on_hang) and not self.timed_out():
+            self._deadline = None
+            self._set_clock(None)
+
+    def set_in_callbacks(self, is_in_callbacks: bool) -> None:
+        """Note that the commit callbacks begin or end. They have no timeout, but the job counts as running."""
+        self.phase = "committing" if is_in_callbacks else "returned"
+        if self.claimer.release_on_hang and self.callbacks:
+            self._pause_clock(is_in_callbacks)
+
+    def reset(self) -> None:
+        """Let the handler run again, because the transaction of its batch was rolled back."""
+        self.phase = "claimed"
+        self.ending = self.steps = self.completion = self.loop = None
+
+    def forget(self) -> None:
+        """Note that the job is settled, or is no longer this worker's."""
+        self.phase, self.callbacks, self.result = "settled", None, None
+
     def is_in_handler(self) -> bool:
-        """Tell the call of the handler from that of its commit callbacks."""
-        return self._new_steps is not None
+        return self.phase == "running"
+
+    # --- The ending ---
+
+    @property
+    def error(self) -> BaseException | None:
+        return self.ending.error if self.ending else None
+
+    def decide(self, error: BaseException, is_final: bool = False) -> None:
+        """Let the attempt end with `error`, whatever its running handler does next.
+
+        The first error stays, but a failure replaces a snooze, and a final failure replaces both.
+        """
+        replaces_snooze = isinstance(self.error, Snooze) and not isinstance(error, Snooze)
+        if not self.ending or replaces_snooze or (is_final and not self.ending.is_final):
+            self.ending = Ending("released", error, is_final)
+
+    def fail(self, error: BaseException, is_interruption: bool = False) -> None:
+        """Note the error that has ended the handler, a callback or the commit. A job that is done stays so."""
+        self.callbacks = None
+        if self.ending is DONE:
+            _log.error("Job %s is done, but its handler has failed after that.", self.job.id, exc_info=error)
+        elif is_interruption or not (self.ending and self.ending.is_final):
+            self.ending = Ending("released", error, stops_worker=is_interruption)
+
+    def end(self, ending: Ending) -> None:
+        """Note that the acknowledgement has committed, or what has become of a job that has failed."""
+        self.ending, self.callbacks = ending, None
+
+    def report(self, ended: Callable[[Job, Outcome, BaseException | None], None]) -> None:
+        """Tell the worker and the hooks how the settled job has ended."""
+        ending = self.ending or Ending("released")
+        if (error := ending.error) is None:
+            self.in_context(ended, self.job, ending.outcome, None)
+        else:
+            self.ending = ending._replace(error=None)  # Its traceback has the handler's variables.
+            if not isinstance(error, NotStarted):
+                frames = error.__traceback__
+                try:
+                    raise error  # The receivers of Django's signal find the error in sys.exc_info().
+                except BaseException:
+                    self.in_context(ended, self.job, ending.outcome, error.with_traceback(frames))
+        if self._hooks:
+            self.leave_hooks(error)
+
+    # --- What the handler uses ---
 
     def is_completed(self) -> bool:
         return self.completion is not None and self.completion.is_committed()
@@ -331,19 +391,27 @@ class Attempt:
 
     def open_steps(self) -> StepRunner | None:
         """Return the handler's steps, or None if it has ended."""
-        if not (new_steps := self._new_steps):
+        if self.phase != "running":
             return None
         if not self.steps:
             with _opening:
-                self.steps = self.steps or new_steps(self)
+                self.steps = self.steps or self.claimer.worker._open_steps(self)
         return self.steps
+
+    def open_completion(self) -> Completer:
+        with _opening:
+            # A call after the handler's end only rolls its transaction back, and must not change the job's ending.
+            completion = self.completion or self.claimer.worker._open_completion(self)
+            if self.phase == "running":
+                self.completion = completion
+        return completion
 
     def protect_from_progress(self, db: sqlite3.Connection) -> None:
         """Name the handler's connection to the engine, if another one has claimed the job and threads may report."""
         query(db, "SELECT msg_progress(?, ?, NULL)", self.job.id, self.job.token)
 
     def enter_hooks(self) -> None:
-        if run_hooks and not self._hooks:
+        if not self._hooks:
             self._hooks = EnteredHooks()
             self._hooks.enter(run_hooks, self.job)
 
@@ -351,28 +419,17 @@ class Attempt:
         if self._hooks:
             self.in_context(self._hooks.leave, error)
 
-    def report(self, ended: Callable[[Job, Outcome, BaseException | None], None]) -> None:
-        """Tell the worker and the hooks how the settled job has ended."""
-        error, self.error = self.error, None
-        if error is None:
-            self.in_context(ended, self.job, self.outcome, None)
-        elif not isinstance(error, NotStarted):
-            frames = error.__traceback__
-            try:
-                raise error  # The receivers of Django's signal find the error in sys.exc_info().
-            except BaseException:
-                self.in_context(ended, self.job, self.outcome, error.with_traceback(frames))
-        self.leave_hooks(error)
-
     def in_context(self, function: Callable[..., object], *arguments: object) -> None:
         if self.context is None:
             function(*arguments)
         else:
             self.context.run(function, *arguments)
 
+    # --- The timeout and the claim ---
+
     def elapsed_s(self) -> float:
         """Return the time since the handler began."""
-        return time.monotonic() - self.started_at
+        return time.monotonic() - self._started_at
 
     def left_s(self) -> float:
         """Return the time until the timeout."""
@@ -382,69 +439,66 @@ class Attempt:
         """Let the timeout end now."""
         self._deadline = 0
 
-    def pause_timeout(self, step: object) -> None:
-        """Stop the timeout while a step waits for the server. Killing its process would lose the step's result."""
+    def timed_out(self) -> bool:
+        deadline = self._deadline
+        return deadline is not None and time.monotonic() >= deadline
+
+    def pause_timeout(self, is_paused: bool) -> None:
+        """Begin or end one step's wait for the server. Killing its process would lose the step's result."""
+        if self.claimer.is_local or self._deadline is None:
+            return
         with _pausing:
-            self._paused_by |= {step}
-            if self.has_server and 0 < (left_s := self.left_s()) < math.inf:
-                self._left_at_pause_s, self._deadline = left_s, math.inf
-                self._set_clock(_NO_TIMEOUT_MS if self.release_on_hang else None)
-                self.on_deadline(self._deadline)
-
-    def resume_timeout(self, step: object) -> None:
-        """End the step's pause, if it has one."""
-        with _pausing:
-            self._paused_by -= {step}
-            if self.timeout_ms and self._deadline == math.inf and not self._paused_by:
-                self._deadline = time.monotonic() + self._left_at_pause_s
-                self._set_clock(self.timeout_ms, int(self.timeout_ms - self._left_at_pause_s * 1000))
-                self.on_deadline(self._deadline)
-
-    def finish(self) -> None:
-        """Note that the handler has ended. The wait for the commit is not part of the timeout."""
-        if (self._deadline is not None or self.release_on_hang) and not self.timed_out():
-            self._deadline = None
-            self._set_clock(None)
-
-    def set_in_callbacks(self, is_in_callbacks: bool) -> None:
-        """Note that the commit callbacks begin or end. They have no timeout, but the job counts as running."""
-        self.is_in_callbacks = is_in_callbacks
-        if self.release_on_hang and self.callbacks:
-            self._set_clock(_NO_TIMEOUT_MS if is_in_callbacks else None)
+            left_ms = self._pause_clock(is_paused)
+            if self.phase == "running" and not self.timed_out():
+                self._deadline = math.inf if left_ms is None else time.monotonic() + left_ms / 1000
+                self.claimer.worker._moved_deadline(self.job, self._deadline)
 
     def abandon(self) -> None:
         """End the renewal of a claim that could not be settled. Otherwise it would last as long as its connection."""
         self._set_clock(0)
 
-    def _set_clock(self, timeout_ms: int | None, elapsed_ms: int = 0) -> bool:
+    def _set_clock(self, timeout_ms: int | None) -> bool:
         """Return whether the engine renews the claim."""
-        sql = "SELECT msg_claim_timeout(?, ?, ?, ?)"
-        return bool(self.renewed_by and ask_engine(sql, self.job.id, self.job.token, timeout_ms, elapsed_ms))
+        sql = "SELECT msg_claim_timeout(?, ?, ?)"
+        return bool(self.claimer.renewed_by and ask_engine(sql, self.job.id, self.job.token, timeout_ms))
+
+    def _pause_clock(self, is_paused: bool) -> Any:
+        return ask_engine("SELECT msg_claim_pause(?, ?, ?)", self.job.id, self.job.token, is_paused)
 
     def is_lost(self) -> bool:
         """Tell whether the job was cancelled or has lost its lease. This never waits."""
-        if not self.lost and time.monotonic() - self.claimed_at >= _FRESH_S and self.renewed_by == os.getpid():
-            state = ask_engine("SELECT msg_claim_state(?, ?)", self.job.id, self.job.token)
+        if self.phase == "settled":
+            return self.ending is not None and self.ending.outcome in ("lost", "cancelled")
+        if time.monotonic() - self._claimed_at >= _FRESH_S and self.claimer.renewed_by == os.getpid():
+            state = "lost" if self._is_lost else ask_engine("SELECT msg_claim_state(?, ?)", self.job.id, self.job.token)
             if state == "timed_out":
                 self.expire()
             elif state != "held" and not (self.completion and self.completion.state()):
-                self.lost = True
-        return self.lost
+                self._is_lost = True
+        return self._is_lost
+
+    def tell_if_cancelled(self) -> bool:
+        """Tell the handler whether it should stop. If so, its job can no longer be acknowledged."""
+        if is_cancelled := (self.told or self.is_lost() or self.timed_out()) and not self.is_completed():
+            self.told = True
+        return is_cancelled
 
     def is_obsolete(self) -> bool:
         """Tell whether a waiting job must not start, because it is lost or its caller has left."""
         timeout_ms = self._call_timeout_ms
-        return self.is_lost() or (timeout_ms is not None and time.monotonic() >= self.claimed_at + timeout_ms / 1000)
+        return self.is_lost() or (timeout_ms is not None and time.monotonic() >= self._claimed_at + timeout_ms / 1000)
 
-    def timed_out(self) -> bool:
-        deadline = self._deadline
-        return deadline is not None and time.monotonic() >= deadline
+    # --- The result ---
 
     def keep_result(self) -> None:
         """Prepare for a later acknowledgement. The next handler may change the returned object."""
         self.callbacks = None
         if self.result is not None:
             self.kept_result, self.result = self._bind_result(self.result), None
+
+    def keep_answer(self, value: object) -> None:
+        """Let the acknowledgement also answer the job with `value`. Raise if that cannot be sent."""
+        self.is_answering, self.kept_result = True, bind_result(value)
 
     def send_answer(self, db: sqlite3.Connection) -> None:
         """Answer in the transaction of the acknowledgement, so that no caller hears of writes that are undone."""
@@ -488,26 +542,6 @@ class Attempt:
         _log.warning("The result of job %s on %r cannot be stored: %s", self.job.id, self.job.topic, reason_of(error))
 
 
-def claim(
-    db: sqlite3.Connection,
-    topic: str,
-    count: int,
-    lease_ms: int | None,
-    wait_ms: int,
-    isolate: bool | str,
-    prefetch: bool,
-    renew: bool,
-    release_on_hang: bool,
-    only_topics: Sequence[str],
-) -> list[Attempt]:
-    """Claim jobs. With `renew`, the engine keeps their leases until they are settled or `db` closes."""
-    sql = f"{_CLAIM} AND topic IN ({', '.join('?' * len(only_topics))})" if only_topics else _CLAIM
-    options = isolate, prefetch, renew, release_on_hang
-    rows = query_messages(db, sql, topic, count, lease_ms, wait_ms, *options, *only_topics)
-    renewed_by = os.getpid() if renew else None
-    return [Attempt(row, renewed_by, release_on_hang) for row in rows]
-
-
 def bind_result(result: Any) -> tuple[str, Value]:
     """Return the SQL placeholder and the parameter of what a handler has returned."""
     if isinstance(result, bool):
@@ -548,38 +582,3 @@ def job_fields(
         "job_outcome": outcome,
         "job_final": final,
     }
-
-
-def timeout_reason(timeout_ms: int | None) -> str:
-    """Return the `reason` of an attempt that timed out."""
-    return reason_of(timeout_error(timeout_ms))
-
-
-def timeout_error(timeout_ms: int | None) -> TimeoutError:
-    return TimeoutError(f"The handler exceeded its timeout of {timeout_ms} ms.")
-
-
-def reason_of(error: BaseException) -> str:
-    reason = type(error).__name__
-    with suppress(BaseException):  # The error's __str__ may fail.
-        reason += f": {error}"
-    return _storable(reason[:_REASON_LENGTH])
-
-
-def detail_of(error: BaseException) -> str | None:
-    """Return the traceback with its causes. A long one keeps the first cause and the last error."""
-    try:
-        parts = traceback.format_exception(error)
-    except BaseException:  # Formatting reads attributes of the error, which may fail.
-        return None
-    if sum(map(len, parts)) > _DETAIL_LENGTH:  # A long message must not displace the error's name and frames.
-        parts = [_cut_middle(part, _DETAIL_LENGTH // 4) for part in parts]
-    return _storable(_cut_middle("".join(parts), _DETAIL_LENGTH))
-
-
-def _cut_middle(text: str, length: int) -> str:
-    return text if len(text) <= length else f"{text[: length // 2]}\n[cut]\n{text[-length // 2 :]}"
-
-
-def _storable(text: str) -> str:
-    return text.replace("\0", "?").encode(errors="replace").decode()

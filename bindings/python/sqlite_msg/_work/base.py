@@ -5,11 +5,12 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
-from typing import ClassVar
+from typing import ClassVar, Literal, NamedTuple
 
 from .._client.options import Duration, duration_ms
-from .attempt import Attempt, Job, Outcome, job_fields
+from .attempt import Attempt, Job, job_fields
 from .completion import Completion
+from .endings import Outcome
 from .steps import Steps
 
 _log = logging.getLogger("sqlite_msg")
@@ -19,6 +20,16 @@ _NO_STEPS = (
     "job.step() and job.sleep() cannot be used with transaction=, because a step has to commit "
     "while its handler runs. Give this topic a worker without that option."
 )
+
+Isolation = Literal["lost", "suspect"]
+
+
+class Kind(NamedTuple):
+    """The sync or the async tasks of a worker, of which `size` run at a time. A claim finds them by the other two."""
+
+    size: int
+    pattern: str
+    only_topics: Sequence[str]
 
 
 @dataclass(eq=False)
@@ -36,6 +47,7 @@ class BaseWorker:
     batch: int = 1
     transaction: Callable[[], AbstractContextManager[object]] | None = None
     handle_signals: bool = True
+    isolate: Isolation = "lost"
     _stopped: bool = field(default=False, init=False, repr=False)
     _warned_of_discards: set[str] = field(default_factory=set, init=False, repr=False)  # These are topics.
     # If `topic` matches more than the worker serves, a claim takes only these.
@@ -59,6 +71,10 @@ class BaseWorker:
         """Choose between the two executors of a worker that has one for sync and one for async handlers."""
         return False
 
+    def _kinds(self) -> dict[bool, Kind]:
+        """Return the kinds of jobs by the answer of _is_async_job(), if their topics tell them apart."""
+        return {}
+
     def _name_of(self, job: Job) -> str:
         """Return what the log calls the job."""
         return job.topic
@@ -70,7 +86,7 @@ class BaseWorker:
         """Tell whether a handler can outlast a timeout without its process being killed."""
         return self.timeout_ms is not None
 
-    def _claimed(self, jobs: Sequence[Job]) -> None:
+    def _claimed(self, attempts: Sequence[Attempt]) -> None:
         """The worker has claimed these jobs, in a transaction that may still be open."""
 
     def _postponed(self, job: Job) -> None:
@@ -78,6 +94,9 @@ class BaseWorker:
 
     def _started(self, job: Job, timeout_ms: int | None) -> None:
         """The handler is about to run."""
+
+    def _moved_deadline(self, job: Job, deadline: float) -> None:
+        """A pause has moved the end of the job's timeout."""
 
     def _around(self, job: Job) -> AbstractContextManager[object]:
         """Enclose the handler, and later the commit callbacks, but not the waits for the write lock."""
@@ -112,5 +131,6 @@ class BaseWorker:
         """Log `line` with the job's fields. A failure is an error, and has its traceback."""
         failed, attempt = outcome in ("failed", "lost"), job._attempt
         if _log.isEnabledFor(level := logging.ERROR if failed else logging.INFO):
-            fields = job_fields(job.id, name, job.attempts, attempt.elapsed_s() * 1000, outcome, attempt.is_dead)
+            is_dead = failed and attempt.ending is not None and attempt.ending.is_final
+            fields = job_fields(job.id, name, job.attempts, attempt.elapsed_s() * 1000, outcome, is_dead)
             _log.log(level, line, *values, exc_info=error if failed else None, extra=fields)

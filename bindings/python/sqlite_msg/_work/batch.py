@@ -14,7 +14,7 @@ import time
 from .._client import errors
 from .._client.connection import query
 from .attempt import Attempt
-from .handler import call_handler
+from .endings import DONE
 from .scopes import Scope
 from .steps import RunAlone
 from .transaction import Marker, commit, implicit_transactions, rollback
@@ -38,6 +38,7 @@ class Batch(Scope):
         )
         self._quick_needed: float = _QUICK_NEEDED  # It is infinite once handlers need their own transactions.
         self._suspect: Attempt | None = None  # This job may have failed only because it shared a transaction.
+        self._alone: set[Attempt] = set()  # A shared transaction was rolled back, so these run again in their own.
         # These three belong to the running group.
         self._began_at = 0.0
         self._shared: list[Attempt] = []  # These jobs are acknowledged in the open transaction.
@@ -48,7 +49,8 @@ class Batch(Scope):
         self.state.background.timer = self._acknowledge_overdue
 
     async def run(self, attempt: Attempt) -> list[Attempt]:
-        if attempt.alone:
+        if attempt in self._alone:
+            self._alone.remove(attempt)
             await self._single.run(attempt)
             if attempt is self._suspect and attempt.error is None:
                 self._quick_needed = math.inf
@@ -81,7 +83,7 @@ class Batch(Scope):
         state, waiting, marker = self.state, self._claimer.waiting, Marker(db, 0)
         now = self._began_at = time.perf_counter()  # monotonic() may have steps of 16 ms on Windows.
         while True:
-            attempt.scope, started_at = self, now
+            started_at = now
             try:
                 await (self._run_in_savepoint if self._shared else self._run_outside_transaction)(db, attempt, marker)
             except BaseException as error:
@@ -91,9 +93,9 @@ class Batch(Scope):
                 self._quick_needed = max(self._quick_needed, int(_QUICK_NEEDED * (now - started_at) / _SLOW_S))
             elif self._quick_needed:
                 self._quick_needed -= 1
-            if attempt.error is not None or state.stopped or not waiting:
+            if attempt.ending or state.stopped or not waiting:
                 return
-            if waiting[0].alone or waiting[0].is_obsolete():
+            if waiting[0] in self._alone or waiting[0].is_obsolete():
                 return
             if now - self._began_at >= _GROUP_S or (self._shared and (self._quick_needed or self._claimer.pause_s(db))):
                 return
@@ -102,7 +104,9 @@ class Batch(Scope):
     async def _run_outside_transaction(self, db: sqlite3.Connection, attempt: Attempt, marker: Marker) -> None:
         """Run a job that holds no lock and no snapshot until it writes."""
         changes = self._changes = db.total_changes
-        await call_handler(self.state, attempt, self.refusal_of_async)
+        await self._call(attempt)
+        if attempt.ending:  # The handler has completed the job.
+            return self._finished.append(attempt)
         if not db.in_transaction and db.total_changes != changes:
             self._quick_needed = math.inf  # The next handler's rollback would repeat what this one has committed.
         if db.in_transaction or attempt.callbacks or db.total_changes != changes:
@@ -122,15 +126,15 @@ class Batch(Scope):
             self._shared.append(attempt)
             self._repeat_shared()
             return
-        attempt.shares_transaction, self._changes = True, db.total_changes
+        self.is_shared, self._changes = True, db.total_changes
         try:
-            await call_handler(self.state, attempt, self.refusal_of_async)
+            await self._call(attempt)
             await self.acknowledge(attempt, -1)
         except BaseException as failure:
             if not self.state.is_original_process():
                 raise
             error = failure
-        attempt.shares_transaction = False
+        self.is_shared = False
         if isinstance(error, RunAlone):
             self._quick_needed = math.inf
         if runs_again := isinstance(error, RunAlone) or _may_need_own_transaction(error):
@@ -164,13 +168,13 @@ class Batch(Scope):
 
     def _note_commit(self) -> None:
         for attempt in self._shared:
-            attempt.acknowledged = True
+            attempt.end(DONE)
         self._finished += self._shared
         self._shared = []
 
     def _commit_shared(self) -> None:
         try:
-            self._claimer.commit(self.db, settled=len(self._shared))
+            self._claimer.commit(self.db, settled=self._shared)
             self._note_commit()
         except sqlite3.Error as error:
             if len(self._shared) == 1:
@@ -184,7 +188,8 @@ class Batch(Scope):
             self._repeat(self._shared.pop())
 
     def _repeat(self, attempt: Attempt) -> None:
-        attempt.alone = True
+        attempt.reset()
+        self._alone.add(attempt)
         self._claimer.waiting.appendleft(attempt)
 
     def _acknowledge_overdue(self, db: sqlite3.Connection) -> None:
@@ -192,7 +197,7 @@ class Batch(Scope):
         with self._lock:
             if time.perf_counter() - self._began_at < _OVERDUE_S:
                 return
-            for attempt in [each for each in self._deferred if not each.acknowledged and not each.lost]:
+            for attempt in [each for each in self._deferred if not each.ending]:
                 try:
                     query(db, "BEGIN")
                     attempt.acknowledge(db)
@@ -201,9 +206,9 @@ class Batch(Scope):
                     rollback(db)
                     if not isinstance(error, sqlite3.IntegrityError):
                         return
-                    attempt.lost = True
+                    attempt.fail(error)
                 else:
-                    attempt.acknowledged = True
+                    attempt.end(DONE)
                     self._claimer.forget(attempt)
 
 

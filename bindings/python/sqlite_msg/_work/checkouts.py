@@ -12,13 +12,14 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache
 from typing import Any
 
 from .._client.connection import loaded_by_job
 from .._client.hosts import sqlite3_connection_of
 
 _numbers = itertools.count(1)
+_followed: set[str] = set()  # These modules have our listeners.
+_following = threading.Lock()  # This guards `_followed`.
 
 
 @dataclass(eq=False)
@@ -35,35 +36,51 @@ class Checkout:
 checkouts: dict[int, Checkout] = {}
 
 
-def follow_sqlalchemy() -> None:
-    """Begin to listen, if the application has imported SQLAlchemy."""
-    with suppress(ImportError):  # Another thread is still importing it.
-        if "sqlalchemy" in sys.modules:
-            _listen_to_engines()
-        if "sqlalchemy.orm" in sys.modules:
-            _listen_to_sessions()
+def follow_sqlalchemy(has_no_queries: bool = False) -> None:
+    """Begin to listen, if the application has imported SQLAlchemy.
+
+    Adding a listener fails the query of a thread that is inside another listener of the same class and event. So
+    while other threads may have queries, this leaves such events alone.
+    """
+    is_safe = has_no_queries or threading.active_count() == 1
+    with suppress(ImportError), _following:  # Another thread is still importing it.
+        for module, listen in ("sqlalchemy", _listen_to_engines), ("sqlalchemy.orm", _listen_to_sessions):
+            if module in sys.modules and module not in _followed and listen(is_safe):
+                _followed.add(module)
 
 
-@cache
-def _listen_to_engines() -> None:
+def _listen_to_engines(is_safe: bool) -> bool:
     from sqlalchemy import event  # An application may use version 1 for another database, which has these paths too.
-    from sqlalchemy.engine import Engine
+    from sqlalchemy.engine import Engine, create_engine
     from sqlalchemy.pool import Pool
 
+    engine, names = create_engine("sqlite://"), ("checkin", "close", "detach")  # It has the listeners of its class.
+    others = engine.dispatch.engine_connect, *(getattr(engine.pool.dispatch, name) for name in ("checkout", *names))
+    if any(others) and not is_safe:
+        return False
     event.listen(Pool, "checkout", _note_checkout)
-    for name in ("checkin", "close", "detach"):
+    for name in names:
         event.listen(Pool, name, lambda _, record: record and checkouts.pop(id(record.info), None))
-    event.listen(Engine, "after_cursor_execute", _note_statement)
-    for name in ("commit", "rollback"):
-        event.listen(Engine, name, _note_end)
+    event.listen(Engine, "engine_connect", _listen_to_connection, named=True)
+    return True
 
 
-@cache
-def _listen_to_sessions() -> None:
+def _listen_to_connection(conn: Any, **_: object) -> None:
+    """Applications often log by listeners of these events on the class Engine, so ours are on the job's connection."""
+    if _checkout_of_job(conn):
+        from sqlalchemy import event
+
+        for name, listener in ("after_cursor_execute", _note_statement), ("commit", _note_end), ("rollback", _note_end):
+            event.listen(conn, name, listener)
+
+
+def _listen_to_sessions(is_safe: bool) -> bool:
     from sqlalchemy import event
     from sqlalchemy.orm import Session
 
-    event.listen(Session, "after_begin", _note_session)
+    if is_safe := is_safe or not Session().dispatch.after_begin:
+        event.listen(Session, "after_begin", _note_session)
+    return is_safe
 
 
 def _note_checkout(_: object, record: Any, __: object) -> None:

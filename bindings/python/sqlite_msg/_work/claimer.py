@@ -2,6 +2,7 @@
 
 import json
 import logging
+import os
 import sqlite3
 import time
 from collections import deque
@@ -9,9 +10,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 
-from .._client.connection import query
+from .._client.connection import query, query_messages
 from .._client.options import duration_ms
-from .attempt import Attempt, Job, claim
+from .attempt import CLAIM, Attempt, Job
 from .base import BaseWorker
 from .transaction import commit
 
@@ -23,6 +24,8 @@ _POSTPONE_MS = 1000  # A busy worker snoozes a lost job for this long.
 _POSTPONE_FOR_S = 60  # After doing so for this long, it waits for its running jobs instead.
 _DUE_AFTER_S = 1.05  # By then the store has certainly ended that snooze.
 _MOST_POSTPONED = 4096
+
+Room = tuple[int, bool | None]  # This is a number of jobs, and their kind unless any will do.
 
 
 class Postponements:
@@ -55,15 +58,20 @@ class Claimer:
 
     def __init__(self, worker: BaseWorker, is_local: bool, is_async: bool, is_stopped: Callable[[], bool]) -> None:
         self.waiting: deque[Attempt] = deque()
-        self.pending: Future[list[Attempt]] | None = None  # The second connection is making this claim.
+        self.pending: Future[list[Attempt]] | None = None  # The second connection is making a claim,
+        self.pending_room: Room = 0, None  # for this room.
         self.postponements = Postponements()
         self._held: dict[Attempt, None] = {}
-        self._worker, self._slots, self.is_local, self._is_stopped = worker, worker._slots(), is_local, is_stopped
+        self.worker, self._slots, self.is_local, self.is_stopped = worker, worker._slots(), is_local, is_stopped
+        self._kinds = worker._kinds() if self._slots > 1 else {}
+        self._backlog_kind: bool | None = None  # The last claim was for all kinds, and has found only this one.
         self._lease_ms = duration_ms("lease_ms", worker.lease_ms) if worker.lease_ms else None
         self._most = self._count = worker.batch * self._slots
         # A crash costs the whole of a batch an attempt. Concurrent jobs share that risk however they were claimed.
-        self._isolate = "lost" if self._slots > 1 else worker.batch > 1
-        self._release_on_hang = self._most > 1 and worker._renews_leases and worker._may_hang()
+        self._isolate = worker.isolate if self._slots > 1 else worker.batch > 1
+        # The engine of this process renews the leases, until their jobs are settled or their connection closes.
+        self.renewed_by = os.getpid() if worker._renews_leases else None
+        self.release_on_hang = self._most > 1 and worker._renews_leases and worker._may_hang()
         keeps_connection = worker._handler_in_transaction or self._slots > 1
         # The next jobs are claimed in the transaction that acknowledges the last ones.
         self._prefetches = is_local and keeps_connection and not (is_async and self._slots > 1)
@@ -76,26 +84,48 @@ class Claimer:
             with suppress(sqlite3.DatabaseError):  # An authorizer may forbid this.
                 query(worker.db, "CREATE VIRTUAL TABLE IF NOT EXISTS temp.msg_acks USING msg_acks")
 
-    def room(self, settled: int = 0) -> int:
-        """Return how many jobs may be claimed, if this many of the held ones count as settled."""
-        if self.pending:
-            return 0
-        held = len(self._held) - settled
+    def room(self, settled: Sequence[Attempt] = ()) -> Room:
+        """Return what may be claimed, if these of the held jobs count as settled."""
+        asked, asked_kind = self.pending_room if self.pending else (0, None)
+        free = self._slots - len(self._held) + len(settled) - asked
+        if free <= 0 or (asked and asked_kind is None):
+            return 0, None
         if self._slots == 1:
-            return 0 if held else self._most
-        return 0 if any(attempt.was_lost for attempt in self.held()) else self._slots - held
+            return self._most, None
+        held = self.held()
+        if any(attempt.runs_alone for attempt in held):
+            return 0, None
+        rooms = {key: kind.size for key, kind in self._kinds.items() if key is not asked_kind}
+        for attempt in set(held).difference(settled) if rooms else ():
+            if attempt.is_async in rooms:
+                rooms[attempt.is_async] -= 1
+        rooms = {key: min(room, free) for key, room in rooms.items() if room > 0}
+        if len(rooms) < len(self._kinds):
+            return next(((room, key) for key, room in rooms.items()), (0, None))
+        # A claim for all kinds must fit the fullest one, so every second claim serves the other kind's backlog.
+        least, key = min(rooms.values(), default=free), self._backlog_kind
+        return (rooms[key], key) if key is not None and rooms[key] > least else (least, None)
 
-    def claim(self, db: sqlite3.Connection, room: int, wait_ms: int, prefetch: bool = False) -> list[Attempt]:
-        if self._busy_since is not None:
-            wait_ms = 0  # Only an empty claim shows that the backlog has ended.
-        worker, count = self._worker, min(room, self._count)
-        options = self._isolate, prefetch, worker._renews_leases, self._release_on_hang, worker._only_topics
-        attempts = claim(db, worker.topic, count, self._lease_ms, wait_ms, *options)
+    def claim(
+        self, db: sqlite3.Connection, room: int, wait_ms: int, kind: bool | None = None, prefetch: bool = False
+    ) -> list[Attempt]:
+        if self._busy_since is not None and kind is None:
+            wait_ms = 0  # Only an empty claim for all kinds shows that the backlog has ended.
+        worker, count = self.worker, min(room, self._count)
+        pattern, topics = (worker.topic, worker._only_topics) if kind is None else self._kinds[kind][1:]
+        sql = f"{CLAIM} AND topic IN ({', '.join('?' * len(topics))})" if topics else CLAIM
+        options = self._isolate, prefetch, worker._renews_leases, self.release_on_hang, *topics
+        rows = query_messages(db, sql, pattern, count, self._lease_ms, wait_ms, *options)
+        attempts = [Attempt(row, self) for row in rows]
+        if len(self._kinds) > 1:
+            found = {attempt.is_async for attempt in attempts}
+            self._backlog_kind = found.pop() if kind is None and len(attempts) == count and len(found) == 1 else None
         if not attempts:
-            self._busy_since, self._count = None, self._most
+            if kind is None:
+                self._busy_since, self._count = None, self._most
             return attempts
         self._held.update(dict.fromkeys(attempts))
-        worker._claimed([attempt.job for attempt in attempts])
+        worker._claimed(attempts)
         # A claim that isolates a job has to give back the others, so the next one asks for few.
         self._count = min(self._most, 2 * (len(attempts) if len(attempts) < count else self._count))
         if self._yields and self._busy_since is None:
@@ -108,7 +138,7 @@ class Claimer:
 
     def forget(self, attempt: Attempt) -> None:
         self._held.pop(attempt, None)
-        attempt.call = attempt.callbacks = attempt.result = attempt.renewed_by = None
+        attempt.forget()
 
     def abandon(self, attempts: Sequence[Attempt], error: BaseException | None) -> None:
         for attempt in attempts:
@@ -134,14 +164,14 @@ class Claimer:
         self.postponements.due_at = time.monotonic() + _DUE_AFTER_S
         self.waiting.remove(attempt)
         self.forget(attempt)
-        self._worker._postponed(attempt.job)
+        self.worker._postponed(attempt.job)
 
-    def commit(self, db: sqlite3.Connection, settled: int) -> None:
-        """Commit the acknowledgement of this many jobs on the worker's own connection, with the next claim."""
+    def commit(self, db: sqlite3.Connection, settled: Sequence[Attempt]) -> None:
+        """Commit the acknowledgement of these jobs on the worker's own connection, with the next claim."""
         attempts = []
         try:
-            if self._prefetches and not self._is_stopped() and (room := self.room(settled)):
-                attempts = self.claim(db, room, 0, prefetch=True)
+            if self._prefetches and not self.is_stopped() and (room := self.room(settled))[0]:
+                attempts = self.claim(db, room[0], 0, room[1], prefetch=True)
         except sqlite3.Error:
             # The loop meets the error again. It is the job's only if it has ended the transaction.
             if not db.in_transaction:
@@ -162,7 +192,7 @@ class Claimer:
         if self._slots > 1:
             return
         self._least_pause_ms = _LONG_PAUSE_MS if seconds >= _WORKS_S else 0
-        if seconds >= _WORKS_S and self._busy_since is not None and not self._worker.db.in_transaction:
+        if seconds >= _WORKS_S and self._busy_since is not None and not self.worker.db.in_transaction:
             self._busy_since = time.monotonic()
 
     def pause_s(self, db: sqlite3.Connection) -> float:

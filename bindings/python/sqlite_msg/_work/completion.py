@@ -13,7 +13,9 @@ from typing import Any
 
 from .._client.connection import ask_engine, query
 from .._client.hosts import call_async, end_with, is_async_host, roll_back
-from .attempt import COMPLETED, Attempt, timeout_error
+from .attempt import COMPLETED, Attempt
+from .endings import DONE
+from .reasons import timeout_error
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -28,10 +30,6 @@ _OWN_CONNECTION = (
 _OTHER_WRITES = (
     "job.complete() cannot commit {}, which would be lost. Make those writes in the transaction that you pass to it."
 )
-
-
-class Completed(Exception):
-    """This takes a completed job past the commit of its scope, which rolls back instead."""
 
 
 class NotCommittedError(RuntimeError):
@@ -107,7 +105,7 @@ class Completion:
         self._roll_back_left_open()
 
     def close(self, error: BaseException | None) -> None:
-        """Note that the handler has returned or raised `error`. Raise, unless that error is the attempt's ending."""
+        """Note that the handler has returned or raised `error`. A job whose completion has committed is done."""
         attempt = self._attempt
         if os.getpid() != self._pid:
             return
@@ -120,15 +118,11 @@ class Completion:
             if error is None:
                 raise NotCommittedError(_NOT_COMMITTED)
             return
-        attempt.acknowledged = True
+        attempt.end(DONE)
         if error is None and self._has_writes():
-            error = RuntimeError(COMPLETED.format("The later writes on the worker's connection were undone"))
-        if error is not None:
-            _log.error("Job %s is done, but its handler has failed after that.", self._job.id, exc_info=error)
-        elif attempt.result is not None and not self._has_result:
+            raise RuntimeError(COMPLETED.format("The later writes on the worker's connection were undone"))
+        if error is None and attempt.result is not None and not self._has_result:
             _log.warning("The return value of job %s is not stored. Pass it to job.complete(result=...).", self._job.id)
-        if error is None or isinstance(error, Exception):
-            raise Completed
 
     def forget(self) -> None:
         ask_engine("SELECT msg_completion_state(?, ?, 1)", self._job.id, self._job.token)

@@ -1,16 +1,44 @@
-"""What an error means for its job. "States and endings" in docs/guides/workers.md has the rules."""
+"""How an attempt ends. "States and endings" in docs/guides/workers.md has the rules."""
 
 import sqlite3
-from collections.abc import Callable
-from dataclasses import dataclass
-from datetime import timedelta
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import date, timedelta
+from typing import Literal, NamedTuple
 
 from .._client import errors
 from .._client.connection import query
-from .._client.options import duration_ms
-from .attempt import Job, NamedSnooze, Outcome, Reject, Snooze, detail_of, reason_of
+from .._client.options import Duration, duration_ms
+from .reasons import detail_of, reason_of
+
+Outcome = Literal["done", "failed", "lost", "cancelled", "snoozed", "released"]
 
 _FULL_DELAY_MS = 250
+_MOST_CAUSES = 100
+
+
+class Snooze(Exception):
+    """A handler raises this to undo its writes and postpone its job without losing an attempt."""
+
+    def __init__(self, delay_ms: Duration | date) -> None:
+        super().__init__(delay_ms)
+        self.delay_ms = delay_ms
+
+
+class Reject(Exception):
+    """A handler raises this to undo its writes and make its job a dead letter without another attempt."""
+
+
+class NamedSnooze(Snooze):
+    """The job waits for a signal or for the end of a sleep, which its status names."""
+
+    def __init__(self, delay_ms: int, signal: str | None = None, sleep: str | None = None) -> None:
+        super().__init__(delay_ms)
+        self.names = signal, sleep
+
+
+class NotStarted(Snooze):
+    """The worker could not start the job's handler."""
 
 
 class UnknownTask(Snooze):
@@ -21,49 +49,65 @@ class UnknownTask(Snooze):
         self.text = reason_of(error).partition(": ")[2]
 
 
-@dataclass(frozen=True)
-class Ending:
-    """How to settle a job whose handler, callback or commit has raised `error`."""
+class Ending(NamedTuple):
+    """The ending of an attempt. After an error, it is "released" until ending_of() has said how to settle the job."""
 
-    error: BaseException
     outcome: Outcome
-    sql: str
-    arguments: tuple[object, ...]
-    stops_worker: bool = False  # The error would fail the other jobs too.
+    error: BaseException | None = None  # The handler, a callback or the commit has raised this.
+    is_final: bool = False  # The job becomes a dead letter.
+    stops_worker: bool = False  # The error is not the job's fault, and would fail the other jobs too.
+    sql: str = ""
+    arguments: tuple[object, ...] = ()
 
-    def settle(self, db: sqlite3.Connection, job: Job) -> bool:
+    def settle(self, db: sqlite3.Connection, id: str, token: str) -> bool:
         """Return whether the job was still ours. Unlike msg_acks, a function needs no file on MongoDB."""
-        return bool(query(db, self.sql, job.id, job.token, *self.arguments)[0][0])
+        return bool(query(db, self.sql, id, token, *self.arguments)[0][0])
 
 
-def ending_of(
-    db: sqlite3.Connection, job: Job, error: BaseException, is_final: Callable[[Job, BaseException], bool]
-) -> Ending:
-    snooze = "SELECT msg_snooze(?1, ?3, ?2)"
+DONE = Ending("done")
+
+
+def ending_of(db: sqlite3.Connection, error: BaseException, is_final: bool) -> Ending:
+    """Return how to settle a job that has failed with `error`. With `is_final`, a failure makes it a dead letter."""
+    snooze = "SELECT msg_snooze(?1, ?3, ?2, ?4, ?5, ?6)"
     error = decision_in(error) or error
-    if isinstance(error, UnknownTask):
-        return Ending(error, "snoozed", "SELECT msg_snooze(?1, ?3, ?2, ?4)", (error.delay_ms, error.text))
     if isinstance(error, Snooze):
         try:
+            text = error.text if isinstance(error, UnknownTask) else None
             names = error.names if isinstance(error, NamedSnooze) else (None, None)
-            return Ending(error, "snoozed", "SELECT msg_snooze(?1, ?3, ?2, NULL, ?4, ?5)", (_delay_ms(error), *names))
+            return Ending("snoozed", error, sql=snooze, arguments=(_delay_ms(error), text, *names))
         except (TypeError, ValueError) as invalid:
             invalid.__cause__, error = error, invalid
-    elif isinstance(error, Exception) and not isinstance(error, Reject) and (cause := errors.driver_error(error)):
-        if errors.engine_code(cause) == "FULL" and str(cause).endswith(" [WOULD_WAIT]"):
-            return Ending(error, "snoozed", snooze, (_FULL_DELAY_MS,))
-        if _is_fault_of_queue(db, cause):
-            return Ending(error, "released", snooze, (0,), stops_worker=True)
-    function = "msg_reject" if isinstance(error, Reject) or is_final(job, error) else "msg_retry"
-    return Ending(error, "failed", f"SELECT {function}(?1, ?3, ?2, ?4)", (reason_of(error), detail_of(error)))
+    elif isinstance(error, Exception) and not isinstance(error, Reject):
+        for cause in _driver_errors(error):
+            if errors.engine_code(cause) == "FULL" and str(cause).endswith(" [WOULD_WAIT]"):
+                return Ending("snoozed", error, sql=snooze, arguments=(_FULL_DELAY_MS, None, None, None))
+            if _is_fault_of_queue(db, cause):
+                return Ending("released", error, stops_worker=True, sql=snooze, arguments=(0, None, None, None))
+    sql = f"SELECT {'msg_reject' if is_final or isinstance(error, Reject) else 'msg_retry'}(?1, ?3, ?2, ?4)"
+    return Ending("failed", error, sql=sql, arguments=(reason_of(error), detail_of(error)))
 
 
 def decision_in(error: BaseException) -> BaseException | None:
     """Return a Reject or Snooze, also if it is the only error of a TaskGroup."""
-    if any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):  # Python 3.10 has none built in.
-        first, *others = error.exceptions  # type: ignore[attr-defined]
-        return None if others else decision_in(first)
+    if members := _members_of(error):
+        return None if members[1:] else decision_in(members[0])
     return error if isinstance(error, Reject | Snooze) else None
+
+
+def _members_of(error: BaseException) -> tuple[BaseException, ...]:
+    is_group = any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__)  # Python 3.10 has none.
+    return error.exceptions if is_group else ()  # type: ignore[attr-defined]
+
+
+def _driver_errors(error: BaseException) -> Iterator[sqlite3.Error]:
+    """Yield the errors of sqlite3 among `error` and its causes, however deeply they are wrapped."""
+    found = [error]
+    for each in found:
+        if isinstance(each, sqlite3.Error):
+            yield each
+        if len(found) < _MOST_CAUSES:
+            found += [cause for cause in (each.__cause__, *_members_of(each)) if cause is not None]
 
 
 def _delay_ms(snooze: Snooze) -> int:
@@ -79,7 +123,6 @@ def _delay_ms(snooze: Snooze) -> int:
 def _is_fault_of_queue(db: sqlite3.Connection, error: sqlite3.Error) -> bool:
     """Tell whether the queue's own file is as full, damaged or read-only as `error` says."""
     code = getattr(error, "sqlite_errorcode", None) or errors.result_code(error)
-    try:
-        return bool(query(db, "SELECT msg_file_fault(?)", code)[0][0])
-    except sqlite3.Error:
-        return False  # In doubt, the fault is the job's.
+    with suppress(sqlite3.Error):  # In doubt, the fault is the job's.
+        return query(db, "SELECT msg_file_fault(?)", code) == [(1,)]
+    return False

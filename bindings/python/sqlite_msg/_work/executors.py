@@ -10,7 +10,8 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, NoReturn
 
-from .attempt import Attempt, NotStarted
+from .attempt import Attempt
+from .endings import NotStarted
 from .loops import closed_loop_error
 from .scopes import Scope
 from .state import RunState
@@ -106,8 +107,8 @@ class Threads(Executor):
             except BaseException as error:
                 if not state.is_original_process():
                     _exit_forked_child(error)
-                if attempt.context is None:
-                    attempt.error = NotStarted(0)
+                if attempt.phase == "claimed":
+                    attempt.fail(NotStarted(0))
                 state.end_with(error)
             state.finish(attempt)
             settled.wait()
@@ -145,7 +146,7 @@ class EventLoop(Executor):
     def check(self) -> None:
         if self._loop.is_closed():
             for attempt in self.running.keys() - self._state.finished.keys():
-                attempt.error = closed_loop_error()
+                attempt.fail(closed_loop_error())
                 self._finish(attempt)
 
     def cancel(self) -> None:
@@ -161,8 +162,8 @@ class EventLoop(Executor):
         self._tasks[attempt].add_done_callback(on_done)
 
     def _finish(self, attempt: Attempt) -> None:
-        if attempt.context is None:  # Its task was cancelled, or its loop closed, before the handler began.
-            attempt.error = NotStarted(0)
+        if attempt.phase == "claimed":  # Its task was cancelled, or its loop closed, before the handler began.
+            attempt.fail(NotStarted(0))
         self._state.finish(attempt)
 
 

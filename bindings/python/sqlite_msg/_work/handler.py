@@ -5,13 +5,15 @@ import inspect
 import logging
 import sqlite3
 import time
-from contextvars import copy_context
+from collections.abc import Awaitable
 from typing import Any
 
-from .attempt import Attempt, call_callbacks, refuse_awaitable, timeout_error
+from .._client.hooks import run_hooks
+from .attempt import Attempt, JobScope, call_callbacks, refuse_awaitable
 from .checkouts import checkouts
-from .endings import decision_in
+from .endings import DONE, decision_in
 from .loops import watched
+from .reasons import timeout_error
 from .state import RunState
 from .transaction import stepwise
 from .write_locks import end_open_transactions
@@ -19,18 +21,17 @@ from .write_locks import end_open_transactions
 _log = logging.getLogger("sqlite_msg")
 
 
-async def call_handler(state: RunState, attempt: Attempt, refusal: str | None) -> None:
-    """Run the handler in a copy of the current context, and raise if its job must not be acknowledged.
+async def call_handler(state: RunState, scope: JobScope, attempt: Attempt, refusal: str | None) -> None:
+    """Run the handler in a copy of the current context, and raise if it has failed.
 
+    If this returns, the attempt has an ending only if the handler has completed the job itself.
     refusal: why the handler may not return an awaitable, or None if it may.
     """
-    if attempt.context is None:
-        attempt.context = copy_context()
     try:
-        await stepwise(_call(state, attempt, refusal), context=attempt.context)
+        await stepwise(_call(state, attempt, refusal), context=attempt.assign(scope))
     except BaseException as error:
         _close(state, attempt, error)
-        if decision := decision_in(error):
+        if attempt.ending is not DONE and (decision := decision_in(error)):
             _warn_of_discarded_writes(state, attempt, decision)
         raise
     if attempt.completion or checkouts:
@@ -41,12 +42,10 @@ def _close(state: RunState, attempt: Attempt, error: BaseException | None) -> No
     try:
         if attempt.completion:
             attempt.completion.close(error)
-    except BaseException as ending:
-        error = ending
-        raise
     finally:
-        if checkouts and hasattr(attempt, "loaded") and state.is_original_process():
-            end_open_transactions(attempt, state.worker._name_of(attempt.job), has_failed=error is not None)
+        if checkouts and state.is_original_process():
+            is_over = error is not None or attempt.completion is not None
+            end_open_transactions(attempt, state.worker._name_of(attempt.job), rolls_back=is_over)
 
 
 def _warn_of_discarded_writes(state: RunState, attempt: Attempt, decision: BaseException) -> None:
@@ -78,23 +77,28 @@ async def _call(state: RunState, attempt: Attempt, refusal: str | None) -> None:
     worker, claimer, job = state.worker, state.claimer, attempt.job
     timeout_ms = worker._timeout_of(job)
     worker._started(job, timeout_ms)
-    attempt.is_stopping, attempt.pause_s, attempt.has_server = state.is_stopping, claimer.pause_s, not claimer.is_local
-    attempt.start(timeout_ms, worker._open_steps)
+    attempt.start(timeout_ms)
     started_at, cause = time.perf_counter(), None
     try:
-        with worker._around(job), attempt:
-            attempt.enter_hooks()
-            attempt.result = worker.handler(job)
-            if attempt.result is not None and inspect.isawaitable(attempt.result):
-                if refusal:
-                    refuse_awaitable(attempt.result, refusal)
-                await _await_result(state, attempt)
+        with worker._around(job):
+            try:
+                if run_hooks:
+                    attempt.enter_hooks()
+                result = worker.handler(job)
+                if result is not None and inspect.isawaitable(result):
+                    if refusal:
+                        refuse_awaitable(result, refusal)
+                    result = await _await_result(state, attempt, result)
+            except BaseException as error:
+                attempt.finish(None, error)
+                raise
+            attempt.finish(result)
     except (Exception, asyncio.CancelledError) as error:
         if not attempt.timed_out() or state.is_interruption(error):
             raise
         cause = error
     finally:
-        attempt.finish()
+        attempt.stop_clock()
     claimer.note_handler(time.perf_counter() - started_at)
     if cause is None and attempt.completion and attempt.is_completed():
         return
@@ -104,11 +108,11 @@ async def _call(state: RunState, attempt: Attempt, refusal: str | None) -> None:
         raise sqlite3.IntegrityError("The job was cancelled or lost its lease while its handler ran.")
 
 
-async def _await_result(state: RunState, attempt: Attempt) -> None:
+async def _await_result(state: RunState, attempt: Attempt, awaitable: Awaitable[object]) -> object:
     task: Any = asyncio.current_task()
     try:
         # The handlers of run_async() are cancelled only by their timeout, and tasks also by the loss of their job.
-        attempt.result = await watched(attempt, attempt.result, on_loss=not state.task)
+        return await watched(attempt, awaitable, on_loss=not state.task)
     finally:
         # A failed TaskGroup leaves its request behind too, which would confuse the next handler's timeouts.
         while hasattr(task, "uncancel") and task.cancelling() and not state.is_cancelled():

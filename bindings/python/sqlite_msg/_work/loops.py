@@ -12,7 +12,8 @@ from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from typing import Any
 
-from .attempt import Attempt, Job, Snooze
+from .attempt import Attempt, Job
+from .endings import Snooze
 
 _WATCH_S = 0.25
 
@@ -135,7 +136,7 @@ def closed_loop_error() -> RuntimeError:
 async def watched(attempt: Attempt, awaitable: Awaitable[object], on_loss: bool) -> object:
     """Await a handler. Cancel it once when it has timed out or, with `on_loss`, when its job is cancelled or lost."""
     task: Any = asyncio.current_task()
-    loop = attempt.loop = task.get_loop()
+    attempt.await_on(loop := task.get_loop())
     timer: asyncio.TimerHandle | None = None
 
     def watch() -> None:
@@ -150,12 +151,22 @@ async def watched(attempt: Attempt, awaitable: Awaitable[object], on_loss: bool)
     if on_loss or attempt.timeout_ms is not None:
         timer = loop.call_later(min(_WATCH_S, attempt.left_s()), watch)
     try:
-        return await awaitable
+        return await with_steps(attempt, awaitable)
     finally:
         if timer:
             timer.cancel()
         if attempt.completion and not isinstance(sys.exc_info()[1], GeneratorExit):
             await attempt.completion.roll_back_async()
+
+
+async def with_steps(attempt: Attempt, awaitable: Awaitable[object]) -> object:
+    """Await a handler and, if it fails, the steps that it has left running."""
+    try:
+        return await awaitable
+    except Exception as error:
+        if attempt.steps:
+            await attempt.steps.finish_async(error)
+        raise
 
 
 async def outcome_of(job: Job, awaitable: Awaitable[object]) -> "Future[object]":

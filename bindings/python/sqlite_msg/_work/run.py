@@ -20,7 +20,7 @@ from .executors import Executor
 from .scopes import Scope
 from .settler import Settler
 from .signals import on_shutdown_signal
-from .write_locks import warning_of_long_locks
+from .write_locks import LockWatcher
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -40,7 +40,9 @@ class Run:
         self._settler = Settler(scope)
         self._idle_ms = None if worker.idle_ms is None else duration_ms("idle_ms", worker.idle_ms)
         self._was_idle = self._is_idle = False  # The former says that the last claim began with no job left.
-        self._last_was_lost = False  # This is about the job that started last.
+        self._last_runs_alone = False  # This is about the job that started last.
+        self._kept: Attempt | None = None  # The worker waits for its running jobs instead of postponing this one.
+        self._locks = LockWatcher(state.claimer.held, worker._name_of)
         # A claim must not block an event loop or a settlement while it waits for jobs.
         self._may_block = not state.task and worker._slots() == 1
         # And a claim is renewed only until its connection closes, which a framework may do.
@@ -51,7 +53,7 @@ class Run:
         state = self._state
         with ExitStack() as stack:
             stack.callback(self._close)
-            stack.enter_context(warning_of_long_locks(self._claimer.held, state.worker._name_of))
+            stack.enter_context(self._locks)
             if state.worker.handle_signals:
                 stack.enter_context(on_shutdown_signal(state.worker.stop))
             if state.background.timer and not state.background.refusal and not state.task:
@@ -104,12 +106,13 @@ class Run:
     async def _postpone_lost_job(self) -> None:
         """A lost job has to run alone, and nothing is claimed while it waits. So a busy worker gives it back."""
         claimer = self._claimer
-        attempt = next((each for each in claimer.waiting if each.was_lost), None) if claimer.waiting else None
+        attempt = next((each for each in claimer.waiting if each.runs_alone), None) if claimer.waiting else None
         if not attempt or not self._is_running() or self._state.stopped:
             return
-        attempt.is_kept = attempt.is_kept or not claimer.postponements.allows(attempt.job)
-        if attempt.is_kept and not attempt.is_lost():  # The engine releases it if a running job hangs.
-            return
+        if attempt is self._kept or not claimer.postponements.allows(attempt.job):
+            self._kept = attempt
+            if not attempt.is_lost():  # The engine releases it if a running job hangs.
+                return
         await self._scope.wait_until_free()
         try:
             claimer.postpone(self._scope.db, attempt)
@@ -122,16 +125,21 @@ class Run:
         """Ask for a job for each free slot, and wait a short while for that or for a running job to finish."""
         state, claimer, longest_s = self._state, self._claimer, WAIT_MS / 1000
         # A claim costs about the same for one job as for many, so it waits for a settlement that frees more slots.
-        if (room := claimer.room()) > len(state.finished) and not state.stopped:
-            self._was_idle = not claimer.held() and time.monotonic() >= claimer.postponements.due_at
+        room, kind = claimer.room()
+        if room and claimer.pending:
+            state.background.wake()  # That claim waits only for the other kind of job.
+        elif room > len(state.finished) and not state.stopped:
+            self._was_idle = kind is None and not claimer.held() and time.monotonic() >= claimer.postponements.due_at
             wait_ms = min(WAIT_MS, max(self._idle_left_ms(), 0 if self._was_idle else _BUSY_WAIT_MS))
             if self._claims_in_background:
-                claimer.pending = state.background.submit(lambda db: claimer.claim(db, room, wait_ms))
+                claimer.pending = state.background.submit(lambda db: claimer.claim(db, room, wait_ms, kind))
+                claimer.pending_room = room, kind
                 claimer.pending.add_done_callback(state.wake)
             elif self._may_block:
                 return await self._receive(lambda: claimer.claim(self._scope.db, room, wait_ms))
             else:  # Without a second connection, this claim also renews the leases of the running jobs.
-                await self._receive(lambda: claimer.claim(self._scope.db, room, 0) if self._scope.is_free() else [])
+                is_free = self._scope.is_free()
+                await self._receive(lambda: claimer.claim(self._scope.db, room, 0, kind) if is_free else [])
                 longest_s = POLL_S
         if not (state.finished or self._is_idle or self._next() or (claimer.pending and claimer.pending.done())):
             await state.wait(longest_s)
@@ -152,6 +160,8 @@ class Run:
             await self._scope.pause_for_lock(WAIT_MS / 1000)
         else:
             self._claimer.waiting.extend(attempts)
+            if attempts:
+                self._locks.wake()
             self._is_idle = not attempts and self._was_idle and self._idle_left_ms() == 0
 
     def _idle_left_ms(self) -> int:
@@ -169,7 +179,7 @@ class Run:
                 self._claimer.release(self._scope.db, [attempt])  # The engine remembers a claim until it is settled.
                 attempt.leave_hooks(None)
             else:
-                self._last_was_lost = bool(attempt.was_lost)
+                self._last_runs_alone = bool(attempt.runs_alone)
                 await self._executor_of(attempt).start(attempt)
 
     def _next(self) -> Attempt | None:
@@ -179,21 +189,19 @@ class Run:
         if not (self._executors[0].has_room() or self._executors[-1].has_room()):
             return None
         for attempt in self._claimer.waiting:
-            if (attempt.was_lost or self._last_was_lost) and self._is_running():
+            if (attempt.runs_alone or self._last_runs_alone) and self._is_running():
                 break  # A lost job may crash the process again, so it runs alone.
             if self._executor_of(attempt).has_room():
                 return attempt
         return None
 
     def _executor_of(self, attempt: Attempt) -> Executor:
-        if attempt.is_async is None:
-            attempt.is_async = len(self._executors) > 1 and self._state.worker._is_async_job(attempt.job)
-        return self._executors[attempt.is_async]
+        return self._executors[len(self._executors) > 1 and attempt.is_async]
 
     # --- After the settlement ---
 
     def _conclude(self, attempt: Attempt) -> None:
-        self._executors[bool(attempt.is_async)].conclude(attempt)
+        self._executor_of(attempt).conclude(attempt)
 
     async def _yield_write_lock(self) -> None:
         """Let other connections write, and other tasks run, although the worker has a backlog."""

@@ -13,7 +13,8 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 
 from .._client.background import POLL_S, WAIT_MS
 from .._client.connection import is_outage, is_temporary, query, require_server
-from .attempt import Attempt, Completer, NotStarted
+from .attempt import Attempt
+from .endings import DONE, NotStarted
 from .handler import call_handler, run_callbacks
 from .state import RunState
 from .transaction import (
@@ -39,6 +40,7 @@ class Scope:
     """The worker's own connection, which nothing else uses. A transaction begins at the handler's first write."""
 
     refusal_of_async: str | None = "An async handler needs `await worker.run_async()`."
+    is_shared = False  # The running handler is in the transaction of earlier jobs of its batch.
 
     def __init__(self, state: RunState) -> None:
         self.state = state
@@ -66,19 +68,21 @@ class Scope:
             return bool((db := self.opened) and db.in_transaction and db.total_changes != self._changes)
         return False
 
+    def has_awaited_writes(self) -> bool:
+        """Tell whether an async handler has itself written in a transaction that other asyncio tasks may share."""
+        return False
+
     def adopt(self, callback: Callable[[], object]) -> Callable[[], object]:
         """Return what to call for a function that the handler passes to before_commit()."""
         return callback
 
-    def new_completion(self, attempt: Attempt) -> Completer:
-        return self.state.worker._open_completion(attempt)
-
     async def run(self, attempt: Attempt) -> list[Attempt]:
         """Execute the job, and commit it if it has to. Return the jobs that are finished, even if they have failed."""
-        attempt.scope = self
         try:
             await self._execute(attempt)
-            if not attempt.acknowledged and not attempt.callbacks:
+            if attempt.completion:  # Its own transaction has made the job done, so this one must not commit.
+                self._undo()
+            elif not attempt.ending and not attempt.callbacks:
                 attempt.keep_result()
         except BaseException as error:
             self._fail(attempt, error)
@@ -87,7 +91,7 @@ class Scope:
     async def commit(self, attempt: Attempt) -> None:
         """Commit by itself a job whose handler has ended outside a transaction."""
         if attempt.callbacks:
-            attempt.scope = self  # They must write on this connection.
+            attempt.assign(self)  # They must write on this connection.
         try:
             while not await self._try_commit(attempt):
                 await self.state.pause(LOCKED_S)
@@ -155,19 +159,19 @@ class Scope:
         with implicit_transactions(db) if db else nullcontext():
             self._changes = db.total_changes if db else 0
             await self._call(attempt)
-            if attempt.callbacks or ((db := self.opened) and db.in_transaction):
+            if not attempt.ending and (attempt.callbacks or ((db := self.opened) and db.in_transaction)):
                 await self._commit(attempt)
 
     async def _call(self, attempt: Attempt) -> None:
-        await call_handler(self.state, attempt, self.refusal_of_async)
+        await call_handler(self.state, self, attempt, self.refusal_of_async)
 
     async def _commit(self, attempt: Attempt) -> None:
         await self.acknowledge(attempt, self._changes)
-        self._end_transaction()
-        attempt.acknowledged = True
+        self._end_transaction(attempt)
+        attempt.end(DONE)
 
-    def _end_transaction(self) -> None:
-        self.state.claimer.commit(self.db, settled=1)
+    def _end_transaction(self, attempt: Attempt) -> None:
+        self.state.claimer.commit(self.db, [attempt])
 
     async def _try_commit(self, attempt: Attempt) -> bool:
         """Return False if an outage has failed a transaction that had nothing but the acknowledgement.
@@ -182,7 +186,7 @@ class Scope:
             if attempt.callbacks or not is_outage(error) or self.state.stopped:
                 raise
             self._undo()
-        return attempt.acknowledged
+        return attempt.ending is DONE
 
     async def _wait_for_server(self) -> None:
         """Wait outside a transaction until the server answers. An open transaction must have no writes."""
@@ -202,12 +206,12 @@ class Scope:
 
     def _fail(self, attempt: Attempt, error: BaseException) -> None:
         self.state.note_failure(attempt, error)
-        with suppress(sqlite3.ProgrammingError):  # The handler has closed the connection.
-            self._undo()
+        self._undo()
 
     def _undo(self) -> None:
-        if db := self.opened:
-            rollback(db)
+        with suppress(sqlite3.ProgrammingError):  # The handler has closed the connection.
+            if db := self.opened:
+                rollback(db)
 
 
 class SharedScope(Scope):
@@ -215,7 +219,11 @@ class SharedScope(Scope):
 
     refusal_of_async = None
     _owns_transaction = False  # An open transaction may have writes of the current job.
+    _writes: AsyncWrites | None = None  # These belong to the job that started last.
     watched = None
+
+    def has_awaited_writes(self) -> bool:
+        return bool(self._writes and self._writes.is_certain())
 
     async def wait_until_free(self) -> None:
         warn_at = time.monotonic() + _WARN_AFTER_S
@@ -231,10 +239,13 @@ class SharedScope(Scope):
 
     async def _call(self, attempt: Attempt) -> None:
         with AsyncWrites(self.db, -id(self.state.worker)) as writes:
-            attempt.has_written = writes.is_certain
+            self._writes = writes
             attempt.protect_from_progress(self.db)
             try:
                 await stepwise(super()._call(attempt), writes.step)
+                if attempt.ending:
+                    self._owns_transaction = writes.pending
+                    return
                 writes.running = False
                 while writes.others_are_writing():
                     await asyncio.sleep(POLL_S)
@@ -313,7 +324,7 @@ class FrameworkScope(Scope):
                 "The job's transaction was rolled back although its handler returned. In Django, "
                 "catch a database error only outside an inner atomic block."
             )
-        attempt.acknowledged = True
+        attempt.end(DONE)
 
     async def _begin(self, stack: ExitStack, is_free: bool) -> None:
         """Begin the framework's transaction. If `is_free`, a failure costs the job no attempt."""

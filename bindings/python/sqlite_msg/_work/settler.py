@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from .._client.connection import is_temporary, query
-from .attempt import Attempt, NotStarted, Outcome
-from .endings import Ending, ending_of
+from .attempt import Attempt
+from .endings import DONE, Ending, NotStarted, ending_of
 from .scopes import Scope
 from .transaction import LOCKED_S, TAKE_WRITE_LOCK, rollback
 
@@ -18,6 +18,7 @@ _log = logging.getLogger("sqlite_msg")
 
 _BEGIN_TRIES = 4
 _LATE_COMMIT_S = 1
+_FULL_DISK_S = 0.5
 _MOST_RESULTS = 100  # SQLite limits a function to 127 arguments.
 
 
@@ -40,7 +41,7 @@ class Settler:
         if len(finished) > 1:
             are_single = _needs_own_commit(finished[0])
             finished = [each for each in finished if _needs_own_commit(each) == are_single]
-            group = [] if are_single else [each for each in finished if not each.acknowledged]
+            group = [] if are_single else [each for each in finished if not each.ending]
             if len(group) > 1 and self._state.exit is None and not self._given_up:
                 with suppress(Exception):  # Each job meets the error again, where it is waited out or reported.
                     await self._acknowledge_together(group)
@@ -49,22 +50,21 @@ class Settler:
             try:
                 if self._given_up and (failure := self._given_up.pop(attempt, None)):
                     self._claimer.abandon([attempt], failure)
-                    attempt.outcome, attempt.error = "lost", attempt.error or failure
+                    attempt.end(Ending("lost", attempt.error or failure))
                     continue
-                if not attempt.acknowledged and attempt.error is None:
+                if not attempt.ending:
                     await (attempt.scope if attempt.callbacks else self._scope).commit(attempt)
-                if not attempt.acknowledged and attempt.error is not None:
-                    await self._give_back(attempt, attempt.error)
-                if attempt.acknowledged:
-                    attempt.outcome, attempt.error = "done", None
+                if attempt.ending and attempt.ending is not DONE:
+                    await self._give_back(attempt, attempt.ending)
+                if attempt.ending is DONE:
                     self.done += 1
                     self._claimer.forget(attempt)
             finally:
                 if attempt.completion:
                     attempt.completion.forget()
-                if not isinstance(attempt.error, NotStarted):
+                if attempt.ending is DONE or not isinstance(attempt.error, NotStarted):
                     self.idle_since = time.monotonic()
-                if attempt.acknowledged or self._state.is_original_process():
+                if attempt.ending is DONE or self._state.is_original_process():
                     conclude(attempt)
 
     async def _acknowledge_together(self, attempts: list[Attempt]) -> None:
@@ -73,9 +73,9 @@ class Settler:
         try:
             parts = (attempts[start : start + _MOST_RESULTS] for start in range(0, len(attempts), _MOST_RESULTS))
             if all(_acknowledge_all(db, part) for part in parts):
-                self._claimer.commit(db, settled=len(attempts))
+                self._claimer.commit(db, attempts)
                 for attempt in attempts:
-                    attempt.acknowledged = True
+                    attempt.end(DONE)
         finally:
             rollback(db)
 
@@ -98,57 +98,69 @@ class Settler:
             await self._state.pause(pause_s)
         return db
 
-    async def _give_back(self, attempt: Attempt, error: BaseException) -> None:
+    async def _give_back(self, attempt: Attempt, failure: Ending) -> None:
         """Settle a job whose writes are undone. The end of the run gives back one that was interrupted."""
         self._scope.reset_cursors()
-        if attempt.is_interrupted:
+        if failure.stops_worker or (error := failure.error) is None:
             return
         await self._scope.wait_until_free()
-        is_final = (lambda *_: True) if attempt.fatal_error else self._state.worker._is_final
-        ending = ending_of(self._scope.db, attempt.job, attempt.fatal_error or error, is_final)
-        attempt.error = ending.error
-        attempt.outcome = await self._write_ending(attempt, ending)
+        ending = ending_of(self._scope.db, error, failure.is_final or self._state.worker._is_final(attempt.job, error))
+        attempt.end(settled := await self._write_ending(attempt, ending))
         if ending.stops_worker:
-            self._state.end_with(ending.error)
-        if attempt.completion and attempt.outcome in ("lost", "cancelled"):
+            self._state.end_with(error)
+        if attempt.completion and settled.outcome in ("lost", "cancelled"):
             # A thread that outlived the handler may have committed, and the engine learns that a moment later.
             until = time.monotonic() + _LATE_COMMIT_S
             while attempt.completion.state() == "pending" and time.monotonic() < until:
                 await self._state.pause(LOCKED_S)
-            attempt.acknowledged = attempt.is_completed()
+            if attempt.is_completed():
+                attempt.end(DONE)
 
-    async def _write_ending(self, attempt: Attempt, ending: Ending) -> Outcome:
-        """Outlast a locked file or an outage, unless the worker is stopped."""
+    async def _write_ending(self, attempt: Attempt, ending: Ending) -> Ending:
+        """Outlast a locked file, an outage or a full disk, unless the worker is stopped. Return what has happened."""
+        job = attempt.job
         while True:
             try:
-                was_ours = ending.settle(self._scope.db, attempt.job)
+                was_ours = ending.settle(self._scope.db, job.id, job.token)
                 break
             except sqlite3.Error as error:
+                if not is_temporary(error) and await self._waited_for_space(error):
+                    continue
                 if self._state.stopped or not is_temporary(error):
                     self._claimer.abandon([attempt], error)
                     if is_temporary(error):
-                        self._given_up |= {each: error for each in list(self._state.finished) if not each.acknowledged}
-                    return "lost"
-                _log.warning("The release of job %s failed and will be repeated: %s", attempt.job.id, error)
-            traceback.clear_frames(ending.error.__traceback__)  # The handler's variables may hold the lock.
+                        finished = list(self._state.finished)
+                        self._given_up |= {each: error for each in finished if each.ending is not DONE}
+                    return Ending("lost", ending.error)
+                _log.warning("The release of job %s failed and will be repeated: %s", job.id, error)
+            traceback.clear_frames(getattr(ending.error, "__traceback__", None))  # They may hold the lock.
             await self._scope.pause_for_lock(LOCKED_S)
             await self._scope.wait_until_free()
         self._claimer.forget(attempt)
         was_ours = was_ours or attempt.timed_out()  # The engine fails the job of a handler that hangs.
         if was_ours and ending.outcome != "failed":
-            return ending.outcome
+            return ending
         job_state: str | None = "unknown"
         with suppress(sqlite3.Error):
-            sql = "SELECT msg_attempt_state(?, ?)"
-            [(job_state,)] = query(self._scope.db, sql, attempt.job.id, attempt.job.attempts)
-        attempt.is_dead, attempt.lost = job_state == "dead", not was_ours
-        if was_ours:
-            return "failed"
-        return "cancelled" if job_state in ("cancelled", None) else "lost"  # Without a history, it is just gone.
+            [(job_state,)] = query(self._scope.db, "SELECT msg_attempt_state(?, ?)", job.id, job.attempts)
+        is_gone = job_state in ("cancelled", None)  # Without a history, a cancelled job is just gone.
+        return Ending("failed" if was_ours else "cancelled" if is_gone else "lost", ending.error, job_state == "dead")
+
+    async def _waited_for_space(self, error: sqlite3.Error) -> bool:
+        """Wait while the disk is full, and tell whether it was. A job that is not given back loses an attempt."""
+        has_waited = False
+        with suppress(sqlite3.Error):
+            while not self._state.worker._is_stopped() and query(self._scope.db, "SELECT msg_disk_full()") == [(1,)]:
+                if not has_waited:
+                    _log.error("The disk is full, so the worker waits for space to give back its jobs: %s", error)
+                has_waited = True
+                await self._state.pause(_FULL_DISK_S)
+        await self._scope.wait_until_free()
+        return has_waited
 
 
 def _needs_own_commit(attempt: Attempt) -> bool:
-    return not attempt.acknowledged and (attempt.error is not None or bool(attempt.callbacks))
+    return attempt.ending is not DONE and bool(attempt.ending or attempt.callbacks)
 
 
 def _acknowledge_all(db: sqlite3.Connection, attempts: list[Attempt]) -> bool:

@@ -65,8 +65,8 @@ class RunState:
         """Keep the error of a job for its settlement. SystemExit and its like also end the run."""
         if not self.is_original_process():
             raise error  # A child that the handler has forked is exiting, and the job is not its own.
-        attempt.error, attempt.is_interrupted = error, self.is_interruption(error)
-        if attempt.is_interrupted or not isinstance(error, Exception | asyncio.CancelledError):
+        attempt.fail(error, is_interruption := self.is_interruption(error))
+        if is_interruption or not isinstance(error, Exception | asyncio.CancelledError):
             self.end_with(error)
 
     def finish(self, attempt: Attempt) -> None:

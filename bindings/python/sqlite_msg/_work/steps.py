@@ -25,7 +25,8 @@ from .._client.connection import ask_engine, is_temporary, query, query_messages
 from .._client.errors import BUSY, driver_error, engine_code, is_json_too_deep, result_code
 from .._client.json_values import bind_exactly, json_copy
 from .._client.options import Duration, duration_ms, milliseconds
-from .attempt import Attempt, NamedSnooze, Snooze, call_callbacks, is_write_cursor, refuse_awaitable
+from .attempt import Attempt, call_callbacks, is_write_cursor, refuse_awaitable
+from .endings import NamedSnooze, Snooze
 from .transaction import (
     LOCKED_S,
     TAKE_WRITE_LOCK,
@@ -74,6 +75,7 @@ class _Step:
     signal: str | None = None  # The step waits for this signal.
     callbacks: list[Callable[[], object]] | None = field(default_factory=list)  # This is None after the step.
     yield_s: float = 0  # The step first leaves the write lock to other connections for this long.
+    pauses_timeout: bool = False
     own_error: Exception | None = None  # The function or a callback has raised this, so the handler may go on.
     refusal: Exception | None = None  # The function has called a step, and fails even if it catches this error.
 
@@ -107,7 +109,6 @@ class Steps:
         self._runs: dict[str, Coroutine[Any, Any, Any]] = {}  # The key is the step's name.
         self._unstarted: dict[_Step, object] = {}  # The value is the asyncio task that has yet to await the step.
         self._running: set[_Step] = set()
-        self._ending: Exception | None = None  # The attempt ends with this, whatever its handler does next.
         self._is_closed = False
         self._pid = os.getpid()
         self._lock = threading.RLock()  # A step holds this while it uses the connection.
@@ -156,12 +157,20 @@ class Steps:
         """Raise unless job.complete() may end the job now."""
         if self._refusal:
             raise RuntimeError("job.complete() cannot be used with transaction=, which commits with the job anyway.")
-        if self._attempt.shares_transaction or self._ending:
-            self._end_attempt(RunAlone())
+        if self._attempt.scope.is_shared or self._attempt.ending:
+            self._end_attempt(self._attempt.error or RunAlone())
         if running := [step.name for step in self._running.copy()]:
             raise RuntimeError(f"job.complete() cannot run inside or beside the step {running[0]!r}. Call it last.")
         if waits := [step.signal for step in self._unstarted.copy() if step.signal]:
             self._end_attempt(RuntimeError(f"job.complete() came before the wait for {waits[0]!r}. {_AWAIT}"))
+
+    async def finish_async(self, error: Exception) -> None:
+        """Let the running steps of a handler that has failed end, so that a retry does not repeat them."""
+        attempt = self._attempt
+        while any(step.is_async for step in self._running.copy()) and not (attempt.is_lost() or attempt.timed_out()):
+            if not attempt.ending:
+                attempt.decide(error)  # No further step starts.
+            await asyncio.sleep(POLL_S)
 
     def close(self, error: BaseException | None) -> None:
         """Note that the handler has returned or raised `error`, and raise if a step has decided otherwise."""
@@ -170,8 +179,8 @@ class Steps:
             pass
         if isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit | asyncio.CancelledError):
             return
-        if self._ending:
-            raise self._ending
+        if (decided := self._attempt.error) is not None:
+            raise decided
         for name, run in self._runs.items():
             if error is None and inspect.getcoroutinestate(run) != inspect.CORO_CLOSED:
                 raise RuntimeError(f"The handler returned before its step {name!r} had ended. {_AWAIT}")
@@ -179,13 +188,13 @@ class Steps:
     # --- The protocol ---
 
     @contextmanager
-    def _failing_attempt(self, step: _Step | None = None) -> Iterator[None]:
+    def _failing_attempt(self, step: _Step | None = None, is_final: bool = False) -> Iterator[None]:
         """Let any error but the step's own fail the attempt. A handler that caught it would skip the step."""
         try:
             yield
         except Exception as error:
-            if not step or error is not step.own_error:
-                self._ending = self._ending or error
+            if not self._is_closed and (not step or error is not step.own_error):
+                self._attempt.decide(error, is_final)
             raise
 
     def _create(self, name: str, function: Callable[[], object], is_sleep: bool, signal: str | None = None) -> _Step:
@@ -193,7 +202,7 @@ class Steps:
             raise RuntimeError(self._refusal)
         _check_name("step", name, _NAME_BYTES)
         self._require_attempt(name)
-        if self._attempt.shares_transaction:
+        if self._attempt.scope.is_shared:
             self._end_attempt(RunAlone())
         if (outer := self._calling_step()) and outer.callbacks is not None:
             outer.refusal = RuntimeError(
@@ -291,7 +300,7 @@ class Steps:
             step.callbacks = None
             _current.set(outer)
             self._running.discard(step)
-            self._attempt.resume_timeout(step)
+            self._pause_timeout(step, False)
 
     @contextmanager
     def _explaining_own_lock(self, step: _Step) -> Iterator[None]:
@@ -301,15 +310,24 @@ class Steps:
             yield
         except Exception as error:
             if _is_busy(error):
-                blocked.refuse_own_lock()
+                self._refuse_own_lock(blocked)
             raise
 
     @contextmanager
     def _waiting_for_server(self, step: _Step) -> Iterator[None]:
         """Pause the job's timeout. If the block fails, the pause lasts until the step's next try or its end."""
-        self._attempt.pause_timeout(step)
+        self._pause_timeout(step, True)
         yield
-        self._attempt.resume_timeout(step)
+        self._pause_timeout(step, False)
+
+    def _pause_timeout(self, step: _Step, is_paused: bool) -> None:
+        if step.pauses_timeout != is_paused:
+            step.pauses_timeout = is_paused
+            self._attempt.pause_timeout(is_paused)
+
+    def _refuse_own_lock(self, blocked: BlockedStep) -> None:
+        with self._failing_attempt(is_final=True):  # Each further attempt would call the function, and fail alike.
+            blocked.refuse_own_lock()
 
     def _begin(self, step: _Step, signal: str | None = None) -> list[Any]:
         """Return a list with the step's stored result, or with the value of `signal`. It is empty without one."""
@@ -326,7 +344,7 @@ class Steps:
                 raise _TryAgain from error
             raise
         if not found:
-            step.yield_s = self._attempt.pause_s(self._connection())
+            step.yield_s = self._attempt.claimer.pause_s(self._connection())
             if not step.is_async:  # A parallel task may be reading at this moment.
                 self._refuse_open_cursor(step)
         return found
@@ -349,7 +367,7 @@ class Steps:
                 await self._use_connection(step, self._refuse_direct_writes)
                 raise
             if self._attempt.timed_out():  # The timeout has cancelled the function, which may have caught that.
-                self._attempt.told = True
+                self._attempt.tell_if_cancelled()
             return await self._use_connection(step, lambda _: self._commit(step, result))
         with self._around_function():
             try:
@@ -370,15 +388,12 @@ class Steps:
         """Return a function's result as a replay will read it. A retry would only repeat the function's effect."""
         if is_write_cursor(result):
             return None
-        try:
+        with self._failing_attempt(is_final=True):
             if not step.is_sleep:
                 result = self._dump(step.name, step.function, result)
             if isinstance(result, bytes | bytearray):
                 return bytes(result)
             return json_copy(result, f"the result of the step {step.name!r}", self._json_advice)
-        except Exception as error:
-            self._attempt.fatal_error = error
-            raise
 
     def _commit(self, step: _Step, result: Any) -> Any:
         """Commit the step's writes with its record, and return the result that counts."""
@@ -391,7 +406,7 @@ class Steps:
         has_writes, callbacks = self._has_writes(), step.callbacks or []
         can_repeat = not self._connection().in_transaction
         try:
-            if can_repeat and self._attempt.has_server:
+            if can_repeat and not self._attempt.claimer.is_local:
                 with self._waiting_for_server(step):  # This happens before the step takes the lock or runs a callback.
                     require_server(self._connection())
             with self._transaction():
@@ -418,7 +433,7 @@ class Steps:
             query(self._connection(), _RECORD.format(placeholder), self._job.id, self._job.token, step.name, result)
         except sqlite3.Error as error:
             if is_json_too_deep(error, placeholder) or isinstance(error, sqlite3.DataError):
-                self._attempt.fatal_error = error
+                self._attempt.decide(error, is_final=True)
             raise
 
     async def _use_connection(self, step: _Step, operation: Callable[[_Step], T]) -> T:
@@ -431,7 +446,7 @@ class Steps:
                     return operation(step)
                 except _TryAgain as failure:
                     if _is_busy(failure.__cause__):
-                        blocked.refuse_own_lock()
+                        self._refuse_own_lock(blocked)
                         blocked.refuse_unknown_lock(self._connection())
                     raise
 
@@ -441,7 +456,7 @@ class Steps:
                 return await self._call_from_loop(locked) if step.is_async else locked()
             except _TryAgain:
                 self._require_attempt(step.name)
-                if self._attempt.is_stopping() and not is_first:
+                if self._attempt.claimer.is_stopped() and not is_first:
                     self._end_attempt(Snooze(0))
             is_first = False
             await step.pause(LOCKED_S)
@@ -449,8 +464,8 @@ class Steps:
     async def _call_from_loop(self, function: Callable[[], T]) -> T:
         if (call := self._in_thread(function)) is None:
             await asyncio.sleep(0)  # The steps of one gather() all begin before a sleep among them ends the attempt.
-            until = time.monotonic() + _OTHER_TRANSACTION_S * self._shares_connection
-            while self._connection().in_transaction and not self._attempt.has_written() and time.monotonic() < until:
+            until, scope = time.monotonic() + _OTHER_TRANSACTION_S * self._shares_connection, self._attempt.scope
+            while self._connection().in_transaction and not scope.has_awaited_writes() and time.monotonic() < until:
                 await asyncio.sleep(POLL_S)
             return function()
         running = asyncio.ensure_future(call)
@@ -475,12 +490,13 @@ class Steps:
     def _require_attempt(self, name: str) -> None:
         self._require_open(name)
         self._attempt.refuse_after_completion(f"The step {name!r} cannot run")
-        if self._ending or self._job.cancelled:
-            self._end_attempt(sqlite3.IntegrityError(_LOST.format(name)))
+        if self._attempt.ending or self._job.cancelled:
+            self._end_attempt(self._attempt.error or sqlite3.IntegrityError(_LOST.format(name)))
 
-    def _end_attempt(self, ending: Exception) -> NoReturn:
-        self._ending = self._ending or ending
-        raise AttemptEnded(repr(self._ending))
+    def _end_attempt(self, error: BaseException) -> NoReturn:
+        if not self._is_closed:
+            self._attempt.decide(error)
+        raise AttemptEnded(repr(self._attempt.error or error))
 
     def _refuse_direct_writes(self, step: _Step) -> None:
         """Parallel steps share the connection, so only the end of the attempt can undo such writes safely."""

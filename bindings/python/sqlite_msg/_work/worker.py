@@ -9,9 +9,10 @@ from dataclasses import dataclass
 
 from .._client.connection import query
 from .._client.options import duration_ms, encode_options
-from .attempt import Job, Snooze
+from .attempt import Job
 from .base import BaseWorker
 from .batch import Batch
+from .endings import Snooze
 from .executors import EventLoop, Executor, Inline
 from .run import Run
 from .scopes import ConcurrentScope, FrameworkScope, Scope, SharedFrameworkScope, SharedScope
@@ -61,6 +62,7 @@ class Worker(BaseWorker):
     batch: how many jobs share one claim. Quick jobs also share their commits.
     transaction: a framework's transaction to run the handler in, such as Django's `atomic`.
     handle_signals: stop on SIGINT and SIGTERM, when the worker runs in the main thread.
+    isolate: which jobs a concurrent worker runs alone after a crash: all "lost" ones, or only the "suspect" ones.
     """
 
     def __post_init__(self) -> None:
@@ -73,6 +75,8 @@ class Worker(BaseWorker):
                 setattr(self, name, duration_ms(name, value, least))
         check_count("concurrency", self.concurrency)
         check_count("batch", self.batch)
+        if self.isolate not in ("lost", "suspect"):
+            raise ValueError(f"isolate must be 'lost' or 'suspect', not {self.isolate!r}.")
         if self.concurrency > 1 and self.transaction:
             raise ValueError(
                 "concurrency cannot be combined with transaction=, because the handlers would share "

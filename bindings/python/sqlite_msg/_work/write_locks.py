@@ -9,9 +9,10 @@ import logging
 import sqlite3
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
+from weakref import WeakSet
 
 from .._client.connection import ask_engine, query, serial_of
 from .._client.hosts import roll_back
@@ -47,8 +48,8 @@ def _write_transactions(attempt: Attempt, with_scope: bool = True) -> dict[objec
     return found | {serial: ask_engine("SELECT msg_write_transaction(?)", serial) for serial in serials if serial}
 
 
-def end_open_transactions(attempt: Attempt, name: str, has_failed: bool) -> None:
-    """Name a job whose handler has left a write transaction of SQLAlchemy open, and undo that of a failed one.
+def end_open_transactions(attempt: Attempt, name: str, rolls_back: bool) -> None:
+    """Name a job whose handler has left a write transaction of SQLAlchemy open, and perhaps undo it.
 
     Such a transaction keeps the lock, which the job's own settlement may need.
     """
@@ -57,7 +58,7 @@ def end_open_transactions(attempt: Attempt, name: str, has_failed: bool) -> None
         if not checkout.transaction or checkout.db is own or serial_of(checkout.db) == (serial_of(own) or None):
             continue
         user = checkout.user and checkout.user()
-        if is_undone := bool(has_failed and user and checkout.thread == threading.get_ident()):
+        if is_undone := bool(rolls_back and user and checkout.thread == threading.get_ident()):
             roll_back(user)
         _log.warning(
             "The job %s %s has left a write transaction open, which %s. Open each session in a `with` block.",
@@ -67,47 +68,49 @@ def end_open_transactions(attempt: Attempt, name: str, has_failed: bool) -> None
         )
 
 
-@contextmanager
-def warning_of_long_locks(held: Callable[[], list[Attempt]], name_of: Callable[[Any], str]) -> Iterator[None]:
-    """While the body runs, a thread warns of each of the `held` jobs whose own code keeps the write lock."""
-    ended = threading.Event()
+class LockWatcher:
+    """During its `with` block, a thread warns of each of the `held` jobs whose own code keeps the write lock."""
 
-    def watch() -> None:
-        locks: dict[tuple[Attempt, object], tuple[int, float]] = {}
-        while not ended.wait(_LOOK_S):
+    def __init__(self, held: Callable[[], list[Attempt]], name_of: Callable[[Any], str]) -> None:
+        self._held, self._name_of = held, name_of
+        self._ended, self._has_jobs = threading.Event(), threading.Event()
+        self.wake = self._has_jobs.set  # The thread sleeps from the moment when no job is held until this is called.
+        self._thread = threading.Thread(target=self._watch, name="sqlite-msg-locks", daemon=True)
+        # This has the write transaction of each job and connection, and the time when it was first seen.
+        self._locks: dict[tuple[Attempt, object], tuple[int, float]] = {}
+        self._warned: WeakSet[Attempt] = WeakSet()
+
+    def __enter__(self) -> None:
+        follow_sqlalchemy()
+        self._thread.start()
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+        self.wake()
+        self._thread.join()
+
+    def _watch(self) -> None:
+        while not self._ended.is_set() and self._has_jobs.wait() and not self._ended.wait(_LOOK_S):
+            self._has_jobs.clear()
             follow_sqlalchemy()
-            locks = _look(held(), locks, name_of)
+            earlier, self._locks = self._locks, {}
+            for attempt in self._held():
+                self.wake()
+                if attempt.phase in ("running", "committing") and attempt not in self._warned:
+                    self._look(attempt, earlier)
 
-    follow_sqlalchemy()
-    thread = threading.Thread(target=watch, name="sqlite-msg-locks", daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        thread.join()
-
-
-def _look(
-    attempts: list[Attempt], earlier: dict[tuple[Attempt, object], tuple[int, float]], name_of: Callable[[Any], str]
-) -> dict[tuple[Attempt, object], tuple[int, float]]:
-    """Return the write transaction of each job and connection, and the time when it was first seen."""
-    locks, now = {}, time.monotonic()
-    for attempt in attempts:
-        if attempt.has_kept_lock or not (attempt.is_in_handler() or attempt.is_in_callbacks):
-            continue
+    def _look(self, attempt: Attempt, earlier: dict[tuple[Attempt, object], tuple[int, float]]) -> None:
+        now = time.monotonic()
         for connection, transaction in _write_transactions(attempt).items():
             known, since = earlier.get((attempt, connection), (0, now))
             if transaction not in (None, known):  # A connection that is running a statement gives no answer.
                 known, since = transaction or 0, now
+            if known and now - since >= _WARN_AFTER_S:
+                self._warned.add(attempt)
+                line = "The job %s %s has held the write lock for more than a second, so all other writers wait. %s"
+                return _log.warning(line, self._name_of(attempt.job), attempt.job.id, _REMEDY)
             if known:
-                locks[attempt, connection] = known, since
-                attempt.has_kept_lock |= now - since >= _WARN_AFTER_S
-        if attempt.has_kept_lock:
-            job, name = attempt.job, name_of(attempt.job)
-            line = "The job %s %s has held the write lock for more than a second, so all other writers wait. %s"
-            _log.warning(line, name, job.id, _REMEDY)
-    return locks
+                self._locks[attempt, connection] = known, since
 
 
 class BlockedStep:
@@ -126,9 +129,7 @@ class BlockedStep:
         """Raise if one transaction of the task has had the lock during the whole wait."""
         earlier, self._own = self._own, self._own_transactions()
         if earlier & self._own:
-            # Each further attempt would call the step's function, and then fail in the same way.
-            error = self._attempt.fatal_error = self._error("its own task has")
-            raise error
+            raise self._error("its own task has")
 
     def refuse_unknown_lock(self, db: sqlite3.Connection) -> None:
         """Raise if nobody has committed for a long time, and the process has a connection that cannot be asked."""

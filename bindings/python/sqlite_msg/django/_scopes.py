@@ -10,6 +10,7 @@ from django.core.cache import caches
 from django.db import connections, transaction
 
 from .._work.attempt import Attempt
+from .._work.endings import DONE
 from .._work.handler import run_callbacks
 from .._work.scopes import FrameworkScope, Scope
 from .._work.state import RunState
@@ -73,15 +74,20 @@ class DrainScope(_InBlocks):
 
     async def _execute(self, attempt: Attempt) -> None:
         await self._call(attempt)
-        with transaction.atomic(using=self._alias):
-            run_callbacks(self.state, attempt)
-            attempt.acknowledge(self.db)
-        attempt.acknowledged = True
+        if not attempt.ending:
+            with transaction.atomic(using=self._alias):
+                run_callbacks(self.state, attempt)
+                attempt.acknowledge(self.db)
+            attempt.end(DONE)
 
     def _fail(self, attempt: Attempt, error: BaseException) -> None:
+        self._undo()
+        if isinstance(error, KeyboardInterrupt):
+            self.state.note_failure(attempt, error)
+        else:
+            attempt.fail(error)  # A task that exits fails, and the test goes on.
+
+    def _undo(self) -> None:
         # The ORM marks a TestCase's transaction as broken after an error, but SQLite undoes only the statement.
         if connections[self._alias].in_atomic_block:
             transaction.set_rollback(False, using=self._alias)
-        attempt.error = error  # A task that exits fails, and the test goes on.
-        if isinstance(error, KeyboardInterrupt):
-            self.state.note_failure(attempt, error)

@@ -24,8 +24,9 @@ from .._client.options import duration_ms
 from .._client.results import status
 from .._supervise.child import Child, SupervisedWorker
 from .._tasks.calls import UnknownTasks, keep_history
-from .._work.attempt import Attempt, Job, Outcome
+from .._work.attempt import Attempt, Job
 from .._work.completion import NotCommittedError
+from .._work.endings import Outcome
 from .._work.loops import HandlerLoop, outcome_of
 from .._work.scopes import Scope
 from .._work.state import RunState
