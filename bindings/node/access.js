@@ -146,7 +146,7 @@ class Access {
    * @param {(transaction: Transaction) => T} action
    */
   transaction(attempts, action) {
-    const isUnstarted = attempts[0].state === "claimed";
+    const isUnstarted = attempts[0].phase === "claimed";
     const since = isUnstarted ? -Infinity : nowMs();
     const isCancelled = () => isUnstarted && this.#worker.isStopping();
     const run = async () => {

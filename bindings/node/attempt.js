@@ -18,6 +18,7 @@ const REASON_LENGTH = 2000;
 const DETAIL_LENGTH = 1_000_000;
 const MAX_CAUSES = 100;
 const FULL_TOPIC_DELAY_MS = 250;
+const FRESH_MS = 50; // The extension does not learn of a loss sooner, so a new claim needs no check.
 const NOT_COMMITTED =
   "The handler called job.completeStatement(), but no transaction with that statement has committed. " +
   "Run it in the transaction that writes your rows, await that transaction, and do not catch its errors.";
@@ -77,38 +78,54 @@ function withCauses(error) {
  * @property {() => Promise<void>} pause Gives the event loop and other writers their turn.
  */
 /** @typedef {{handler: import("./index.js").Handler, timeoutMs?: number, answers?: boolean}} Work */
+/**
+ * The phase of an attempt, with what the worker does next:
+ * - "claimed": It calls the handler.
+ * - "running": It is inside that call.
+ * - "awaiting": It awaits `promise`.
+ * - "validated": It calls `action`, which is the handler of a task whose async schema has come first.
+ * - "committing": It calls `action`, which is the commit callback.
+ * - "returned": It acknowledges the job with `result`.
+ * - "ended": It commits the acknowledgement, or gives back the job.
+ * @typedef {{phase: "claimed" | "running" | "ended"}
+ *   | {phase: "awaiting", promise: Promise<unknown>}
+ *   | {phase: "validated" | "committing", action: Function}
+ *   | {phase: "returned", result: unknown}} State
+ */
+/**
+ * @typedef {object} Ending
+ * @property {"done" | "failed"} outcome
+ * @property {unknown} [error]
+ * @property {boolean} [isFinal] The job becomes a dead letter at once.
+ * @property {boolean} [haltsWorker] The error would fail every other job too.
+ */
 
+/** Only the methods of an attempt assign its fields. */
 class Attempt {
-  /** @type {"claimed" | "running" | "acknowledged" | "failed"} */
-  state = "claimed";
-  /** @type {unknown} Why the attempt failed. */
-  error;
-  /** @type {unknown} This error makes the job a dead letter at once, whatever else has failed. */
-  fatalError;
+  /** @type {State} */
+  #state = { phase: "claimed" };
+  /** @type {Ending | undefined} A step may decide this before the phase is "ended". */
+  #ending;
   /** @type {Error | undefined} What went wrong although the job is done. */
   lateError;
   /** @type {Job} */
   job;
-  /** The job's previous attempt ended without a settlement, so this job may be what kills workers. */
-  wasLost;
+  /** The job may have caused the crash that has ended its previous attempt. */
+  runsAlone;
   /** The handler has called a step, so the job cannot share a transaction. */
   usesSteps = false;
   /** The handler has called job.completeStatement(), so only that statement can make the job done. */
   isCompleting = false;
-  /** The attempt has met an error that would fail every other job too. */
-  haltsWorker = false;
   /** @type {Transaction | undefined} The transaction in which the handler is running at this moment. */
   transaction;
   /** @type {Steps | undefined} */
   #steps;
   #hasProgress = false;
-  #claimedAt = nowMs();
+  #claimedAt;
   /** The job is a call whose caller stops waiting at this time. */
   #expiresAt;
   #context;
   #work;
-  /** @type {any} The handler, then a promise or a function that it returned, then the result. */
-  #next;
   /** @type {AbortController | undefined} */
   #controller;
   /** @type {Error | undefined} */
@@ -118,7 +135,8 @@ class Attempt {
   #completesWithResult = false;
   /** @type {((error: unknown) => void) | undefined} */
   #stopWaiting;
-  #deadline = Infinity;
+  /** @type {number | undefined} This is infinite during a pause. */
+  #deadline;
   /** @type {NodeJS.Timeout | undefined} */
   #timer;
 
@@ -132,9 +150,9 @@ class Attempt {
     const { id, token, topic, value, sender, attempts, key, group, msg, timestamp } = row;
     this.#context = context;
     this.#work = work;
-    this.#next = work.handler;
-    this.wasLost = Boolean(row.was_lost);
-    this.#expiresAt = this.#claimedAt - ageMs + (row.call_timeout_ms ?? Infinity);
+    this.runsAlone = Boolean(row.runs_alone);
+    this.#claimedAt = nowMs() - ageMs;
+    this.#expiresAt = this.#claimedAt + (row.call_timeout_ms ?? Infinity);
     this.job = /** @type {Job} */ ({
       id,
       token,
@@ -158,9 +176,30 @@ class Attempt {
     if (row.event_id !== null) events.set(this.job, { id: row.event_id, topic: row.event_topic });
   }
 
-  /** Tells whether the job is a call that has not started and that nobody waits for any more. */
-  get isExpired() {
-    return this.state === "claimed" && this.#expiresAt < Infinity && nowMs() >= this.#expiresAt;
+  get phase() {
+    return this.#state.phase;
+  }
+
+  /** Tells whether the handler has started and the attempt has not ended. */
+  get isActive() {
+    return this.phase !== "claimed" && this.phase !== "ended";
+  }
+
+  /** Returns how the attempt has ended, if it has. */
+  get outcome() {
+    return this.phase === "ended" ? this.#ending?.outcome : undefined;
+  }
+
+  get error() {
+    return this.#ending?.error;
+  }
+
+  /** Tells whether a waiting job must not start, because it is lost or its caller has left. */
+  isObsolete() {
+    if (this.phase !== "claimed") return false;
+    const now = nowMs();
+    if (now - this.#claimedAt >= FRESH_MS) this.check();
+    return this.#isLost || now >= this.#expiresAt;
   }
 
   /** Tells whether the result is an answer, which has to commit with the acknowledgement. */
@@ -170,25 +209,18 @@ class Attempt {
 
   /** Tells whether the next part of the handler has to run outside of a transaction. */
   get isAsync() {
-    return isAsyncFunction(this.#next) || isPromise(this.#next);
+    return this.phase === "awaiting" || (this.phase === "claimed" && isAsyncFunction(this.#work.handler));
   }
 
-  /** Tells whether the handler has ended without a commit callback, so that only its result is left. */
-  get isFinished() {
-    return this.state === "running" && typeof this.#next !== "function" && !isPromise(this.#next);
-  }
-
-  /** @returns {unknown} */
   get result() {
-    return this.#next;
+    return this.#state.phase === "returned" ? this.#state.result : undefined;
   }
 
   /** Awaits the asynchronous parts that come next. */
   async runAsync() {
     try {
       while (this.isAsync) {
-        const promise = typeof this.#next === "function" ? this.#call() : this.#next;
-        const value = await this.#wait(promise);
+        const value = await this.#wait(this.#state.phase === "awaiting" ? this.#state.promise : this.#callHandler());
         if (this.#steps?.isRunning) await this.#wait(this.#steps.finish());
         this.#advance(value);
       }
@@ -206,12 +238,9 @@ class Attempt {
     this.#steps?.checkOutcome();
     this.transaction = transaction;
     try {
-      while (typeof this.#next === "function" && !this.isAsync) {
-        const isCallback = this.state === "running" && !this.#next.isHandler;
-        const value = this.#call();
-        if (isCallback) checkCallbackResult(value);
-        this.#advance(value);
-      }
+      if (this.phase === "claimed" && !this.isAsync) this.#advance(this.#callHandler());
+      if (this.#state.phase === "validated") this.#advance(this.#state.action());
+      while (this.#state.phase === "committing") this.#advance(this.#callBack(this.#state.action));
     } finally {
       this.transaction = undefined;
     }
@@ -223,8 +252,7 @@ class Attempt {
     const { id, token } = this.job;
     if (this.isCompleting) {
       if (!this.#completionState()) throw new Error(NOT_COMMITTED);
-      this.state = "acknowledged";
-      return;
+      return this.succeed();
     }
     /** @param {[string, unknown]} result */
     const insert = ([placeholder, result]) => {
@@ -233,28 +261,33 @@ class Attempt {
       query(db, sql, id, token, result);
     };
     if (this.answers) {
-      const answer = bind(this.#next ?? null, "the responder's answer");
+      const answer = bind(this.result ?? null, "the responder's answer");
       // An exit acknowledges outside of a transaction.
       atomically(db, () => {
         query(db, `SELECT msg_reply(?, ${answer[0]})`, id, answer[1]);
         insert(answer);
       });
-      this.state = "acknowledged";
-      return;
+      return this.succeed();
     }
     try {
-      insert(bind(this.#next ?? null));
+      insert(bind(this.result ?? null));
     } catch (error) {
-      if (!inTransaction(db) || this.#next === undefined || fileCodeOf(error)) throw error;
+      if (!inTransaction(db) || this.result === undefined || fileCodeOf(error)) throw error;
       insert(bind(null)); // A result that cannot be stored does not fail its job.
       this.#noteLostResult(describe(error, REASON_LENGTH), { cause: error });
     }
-    this.state = "acknowledged";
+    return this.succeed();
+  }
+
+  /** Notes the acknowledgement. If its transaction does not commit, the attempt is failed or reset after all. */
+  succeed() {
+    this.#state = { phase: "ended" };
+    this.#ending = { outcome: "done" };
   }
 
   /** Tells whether the handler has left the job to a transaction of its own. A commit callback may also be that. */
   get awaitsCompletion() {
-    return this.isCompleting && (this.isFinished || this.#completionState() !== null);
+    return this.isCompleting && (this.phase === "returned" || this.#completionState() !== null);
   }
 
   /** Decides the ending of a handler that has called job.completeStatement(). Returns false while it is open. */
@@ -263,28 +296,43 @@ class Attempt {
     if (state === "pending") return false;
     if (completing.get(this.job.id) === this.job.token) completing.delete(this.job.id);
     if (state === null) {
-      if (this.state === "running") this.fail(new Error(NOT_COMMITTED));
+      if (this.isActive) this.fail(new Error(NOT_COMMITTED));
       return true;
     }
     this.#completionState(true);
     const done = `Job ${this.job.id} is done, but`;
-    if (this.state === "failed") {
+    if (this.outcome === "failed") {
       this.lateError = new Error(`${done} its handler has failed after that.`, { cause: this.error });
-    } else if (typeof this.#next === "function") {
+    } else if (this.phase === "committing") {
       this.lateError = new Error(`${done} its commit callback has not run. Write before job.completeStatement().`);
-    } else if (this.#next !== undefined && !isPromise(this.#next) && !this.#completesWithResult) {
+    } else if (this.result !== undefined && !this.#completesWithResult) {
       this.#noteLostResult("Pass it to job.completeStatement(result) instead of returning it.");
     }
-    this.state = "acknowledged";
+    this.succeed();
     return true;
   }
 
   /** Lets the handler run again, because the transaction of its batch was rolled back. */
   reset() {
-    this.state = "claimed";
-    this.#next = this.#work.handler;
-    this.#steps = this.lateError = undefined;
+    this.#state = { phase: "claimed" };
+    this.#ending = this.#steps = this.lateError = undefined;
     this.isCompleting = false;
+  }
+
+  /**
+   * Lets the attempt end with `error`, whatever its running handler does next, and returns that error.
+   * The first error stays, but a failure replaces a snooze, and a final failure replaces both.
+   * @param {unknown} error
+   */
+  decide(error, isFinal = false) {
+    const replaces = this.error instanceof Snooze || (isFinal && !this.#ending?.isFinal);
+    if (this.isActive && (!this.#ending || replaces)) this.#ending = { outcome: "failed", error, isFinal };
+    return error;
+  }
+
+  /** Throws the error that decide() has kept. */
+  throwIfDecided() {
+    if (this.isActive && this.#ending) throw this.error;
   }
 
   /**
@@ -292,36 +340,42 @@ class Attempt {
    * @param {unknown} error
    */
   failAfterSteps(error) {
-    const ending = this.#steps ? this.#steps.stop(error) : error;
-    if (this.#steps?.isRunning && !this.#isLost) this.#next = Promise.resolve();
-    else this.fail(ending);
+    if (this.#ending?.outcome !== "failed") this.#ending = { outcome: "failed", error };
+    this.#steps?.endIfFailureIsUnseen();
+    if (this.#steps?.isRunning && !this.#isLost) this.#state = { phase: "awaiting", promise: Promise.resolve() };
+    else this.fail(this.error);
   }
 
   /** @param {unknown} error */
   fail(error) {
-    this.state = "failed";
-    this.error = this.fatalError ?? (nowMs() >= this.#deadline ? this.#timeoutError(error) : error);
+    this.#state = { phase: "ended" };
+    if (!this.#ending?.isFinal) {
+      this.#ending = { outcome: "failed", error: this.#isOverdue ? this.#timeoutError(error) : error };
+    }
     this.#stopClock();
+  }
+
+  /** Notes that the failure is not the job's fault. */
+  haltWorker() {
+    this.#ending = { outcome: "failed", error: this.error, haltsWorker: true };
   }
 
   /** Returns the failure or one of its causes, if that may be about the worker's own file. */
   get fileError() {
-    return this.state === "failed" ? this.#findCause((cause) => fileCodeOf(cause) !== undefined) : undefined;
+    return this.outcome === "failed" ? this.#findCause((cause) => fileCodeOf(cause) !== undefined) : undefined;
   }
 
   /**
-   * Stops the job's clock during a wait for the server, which is not the handler's time.
+   * Pauses the job's clock during a wait for the server, which is not the handler's time.
    * @template T
    * @param {(resume: () => void) => Promise<T>} wait It calls `resume` before it runs the handler's code.
    */
   async withoutTimeout(wait) {
-    const leftMs = this.#deadline - nowMs();
-    let isStopped = !this.#context.access.isLocal && leftMs > 0 && leftMs < Infinity;
+    let isPaused = this.#pauseClock(true);
     const resume = () => {
-      if (isStopped && this.state === "running") this.#startClock(leftMs);
-      isStopped = false;
+      if (isPaused) this.#pauseClock(false);
+      isPaused = false;
     };
-    if (isStopped) this.#stopClock();
     return wait(resume).finally(resume);
   }
 
@@ -330,7 +384,7 @@ class Attempt {
    * After its end, a check could take the second connection's settlement for a loss.
    */
   get isWatched() {
-    if (this.state !== "running" || this.isFinished) return false;
+    if (!this.isActive || this.phase === "returned") return false;
     return this.#controller !== undefined || this.#hasProgress || this.#abortReason !== undefined;
   }
 
@@ -365,7 +419,7 @@ class Attempt {
 
   /** @param {boolean} isLost */
   #noteState(isLost) {
-    if (this.state === "acknowledged" || this.state === "failed") return;
+    if (this.phase === "ended") return;
     this.#isLost ||= isLost;
     this.#poll();
     if (!this.#isLost) return;
@@ -379,6 +433,11 @@ class Attempt {
     if (this.#abortReason) throw this.#abortReason;
   }
 
+  /** Throws if the handler may have stopped its work early, because it has a signal that is aborted. */
+  throwIfSignalled() {
+    if (this.#controller && this.#abortReason) throw this.decide(this.#abortReason);
+  }
+
   /** Checks the claim unless it is too young to need a renewal. */
   checkIfOld() {
     if (nowMs() - this.#claimedAt >= this.#context.leaseMs / 3) this.check();
@@ -386,7 +445,7 @@ class Attempt {
 
   /** Tells whether the attempt ended in a way that costs no attempt and is not the job's error. */
   get isPostponed() {
-    return this.state !== "failed" || this.haltsWorker || this.#delay() !== undefined;
+    return this.outcome !== "failed" || this.#ending?.haltsWorker || this.#delay() !== undefined;
   }
 
   /**
@@ -394,16 +453,17 @@ class Attempt {
    * without writing to the file.
    * @returns {[string, ...unknown[]]}
    */
-  get ending() {
+  get settlement() {
     const { id, token } = this.job;
     // A job that may have caused the worker's error goes behind the others.
-    if (this.haltsWorker) return ["SELECT msg_release(?, ?, 0, 1)", id, token];
-    if (this.state !== "failed") return ["SELECT msg_release(?, ?, NULL, 1)", id, token];
+    if (this.#ending?.haltsWorker) return ["SELECT msg_release(?, ?, 0, 1)", id, token];
+    if (this.outcome !== "failed") return ["SELECT msg_release(?, ?, NULL, 1)", id, token];
     const delay = this.#delay();
     const names = this.error instanceof NamedSnooze ? this.error.names : [null, null];
     if (delay !== undefined) return ["SELECT msg_snooze(?, ?, ?, NULL, ?, ?)", id, delay, token, ...names];
     const stacks = withCauses(this.error).map((error) => describe(error, DETAIL_LENGTH, true));
-    const sql = `SELECT ${this.fatalError || this.error instanceof Reject ? "msg_reject" : "msg_retry"}(?, ?, ?, ?)`;
+    const isFinal = this.#ending?.isFinal || this.error instanceof Reject;
+    const sql = `SELECT ${isFinal ? "msg_reject" : "msg_retry"}(?, ?, ?, ?)`;
     return [sql, id, describe(this.error, REASON_LENGTH), token, stacks.join("\nCaused by: ")];
   }
 
@@ -432,7 +492,7 @@ class Attempt {
       try {
         return Number(delayMs) < 0 ? 0 : (convertOption("delay_ms", delayMs) ?? null);
       } catch (error) {
-        this.error = error;
+        this.fail(error);
       }
     }
     const isFull = this.#findCause((cause) => /msg: FULL: .* \[WOULD_WAIT\]/s.test(describe(cause, REASON_LENGTH)));
@@ -447,7 +507,7 @@ class Attempt {
           "Write in a commit callback, and return the answer from it.",
       );
     }
-    if (this.state !== "running" || this.isFinished) {
+    if (!this.isActive || this.phase === "returned") {
       throw new Error(`job.completeStatement() came after the end of job ${this.job.id}'s handler. Await it.`);
     }
     this.#steps?.checkCompletion();
@@ -496,54 +556,81 @@ class Attempt {
     });
   }
 
-  #call() {
-    const { timeoutMs } = this.#work;
-    // The extension gives back a job that could not start because another one was hanging.
-    if (this.state === "claimed" && timeoutMs !== undefined && !this.#startClock(timeoutMs)) throw new Snooze(0);
-    this.state = "running";
-    const next = this.#next;
-    return next(this.job);
+  /** @returns {any} */
+  #callHandler() {
+    const { handler, timeoutMs } = this.#work;
+    if (timeoutMs !== undefined) {
+      this.#setDeadline(timeoutMs);
+      // The extension gives back a job that could not start because another one was hanging.
+      if (!this.#setTimeout(timeoutMs)) throw new Snooze(0);
+    }
+    this.#state = { phase: "running" };
+    return handler(this.job);
   }
 
-  /** @param {unknown} value What the handler or its commit callback returned. */
+  /** @param {Function} callback It has no timeout, but the job counts as running. */
+  #callBack(callback) {
+    const isPaused = this.#pauseClock(true);
+    try {
+      const value = callback(this.job);
+      checkCallbackResult(value);
+      return value;
+    } finally {
+      if (isPaused) this.#pauseClock(false);
+    }
+  }
+
+  /** @param {any} value What the handler or its commit callback returned. */
   #advance(value) {
-    this.#next = value;
     if (isPromise(value)) {
-      // If the transaction fails, nobody awaits this promise.
-      this.#next = Promise.resolve(value);
-      this.#next.catch(() => {});
+      const promise = Promise.resolve(value);
+      promise.catch(() => {}); // If the transaction fails, nobody awaits this promise.
+      this.#state = { phase: "awaiting", promise };
       return;
     }
+    if (typeof value !== "function") this.#state = { phase: "returned", result: value };
+    else this.#state = { phase: value.isHandler ? "validated" : "committing", action: value };
     this.#poll();
     if (this.#abortReason) throw this.#abortReason;
-    if (typeof value === "function" && this.#next.isHandler) return; // A task's async schema has come first.
+    if (this.phase === "validated") return;
     this.#steps?.checkOutcome();
     // The handler has ended in time. Its commit callback and the wait for a lock do not count.
     this.#stopClock();
     checkCallback(value);
   }
 
+  /** @param {number} [leftMs] */
+  #setDeadline(leftMs) {
+    clearTimeout(this.#timer);
+    this.#deadline = leftMs === undefined ? undefined : nowMs() + leftMs;
+    if (Number.isFinite(leftMs)) this.#timer = setTimeout(() => this.#timeOut(), leftMs);
+  }
+
+  get #isOverdue() {
+    return this.#deadline !== undefined && nowMs() >= this.#deadline;
+  }
+
   /**
-   * Returns whether the extension still holds the claim.
-   * @param {number} leftMs
+   * Returns whether the job has a clock to pause. The extension counts the pauses, which may overlap.
+   * @param {boolean} isPaused
    */
-  #startClock(leftMs) {
-    const { timeoutMs = 0 } = this.#work;
-    this.#deadline = nowMs() + leftMs;
-    this.#timer = setTimeout(() => this.#timeOut(), leftMs);
-    return this.#setTimeout(timeoutMs, Math.floor(timeoutMs - leftMs));
+  #pauseClock(isPaused) {
+    const { db, access } = this.#context;
+    if (access.isLocal || this.#work.timeoutMs === undefined) return false;
+    const leftMs = evaluate(db, "msg_claim_pause(?, ?, ?)", this.job.id, this.job.token, +isPaused);
+    if (this.#deadline !== undefined && !this.#isOverdue) this.#setDeadline(leftMs ?? Infinity);
+    return true;
   }
 
   #stopClock() {
-    if (this.#deadline === Infinity) return;
-    clearTimeout(this.#timer);
-    this.#deadline = Infinity;
+    if (this.#deadline === undefined) return;
+    this.#setDeadline(undefined);
     this.#setTimeout(null);
   }
 
   /** @param {number | null} ms After this time the extension stops renewing, and retries a hung job. */
-  #setTimeout(ms, elapsedMs = 0) {
-    return evaluate(this.#context.db, "msg_claim_timeout(?, ?, ?, ?)", this.job.id, this.job.token, ms, elapsedMs);
+  #setTimeout(ms) {
+    return evaluate(this.#context.db, "msg_claim_timeout(?, ?, ?)", this.job.id, this.job.token, ms);
   }
 
   /** @param {unknown} [cause] What the handler threw after its timeout. */
@@ -557,7 +644,7 @@ class Attempt {
 
   /** A handler that blocks the event loop also blocks the timer, so this reads the clock. */
   #poll() {
-    if (nowMs() >= this.#deadline) this.#timeOut();
+    if (this.#isOverdue) this.#timeOut();
   }
 
   #timeOut() {

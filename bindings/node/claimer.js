@@ -5,7 +5,7 @@ const { inTransaction, query } = require("./connection.js");
 const { COLUMNS } = require("./received.js");
 
 const BEGIN_TRIES = 4;
-const CLAIM = `SELECT ${COLUMNS}, token, attempts, "key", "group", was_lost, event_id, event_topic, call_timeout_ms
+const CLAIM = `SELECT ${COLUMNS}, token, attempts, "key", "group", runs_alone, event_id, event_topic, call_timeout_ms
   FROM msg_claim(?, ?, ?, ?) WHERE isolate = ? AND prefetch = ? AND renew = 1 AND release_on_hang = ?`;
 
 class Claimer {
@@ -110,7 +110,7 @@ class Claimer {
     const { pattern, onlyTopics = [], batch, concurrency, hasTimeouts } = this.#plan;
     const count = Math.min(room * batch, this.#limit);
     // A crash costs the whole of a batch an attempt. Concurrent jobs share that risk however they were claimed.
-    const isolate = concurrency > 1 ? "lost" : +(batch > 1);
+    const isolate = concurrency > 1 ? this.#plan.isolate : +(batch > 1);
     return {
       sql: onlyTopics.length > 0 ? `${CLAIM} AND topic IN (${onlyTopics.map(() => "?")})` : CLAIM,
       parameters: [pattern, count, this.#context.leaseMs, waitMs, isolate, +isPrefetch, +hasTimeouts, ...onlyTopics],

@@ -160,11 +160,13 @@ export interface WorkerOptions {
   idleMs?: Duration;
   /** Abort `job.signal` after this long. The attempt then fails, whatever the handler returns. */
   timeoutMs?: Duration;
-  /**
-   * How many async handlers run at once, up to 1,000. The default is 1. A job whose last attempt
-   * was lost, as in a crash, runs alone.
-   */
+  /** How many async handlers run at once, up to 1,000. The default is 1. */
   concurrency?: number;
+  /**
+   * Which jobs a concurrent worker runs alone after a crash: all "lost" ones (the default), or only the
+   * "suspect" ones, which are in their third attempt or later, or have fewer than three left.
+   */
+  isolate?: "lost" | "suspect";
   /**
    * How many jobs share a claim and, if quick, a commit: 1 (the default) to 1,000. It needs a synchronous
    * handler, and excludes `timeoutMs` and `concurrency`.

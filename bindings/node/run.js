@@ -26,6 +26,7 @@ const { Transaction } = require("./transaction.js");
  * @property {number} idleMs
  * @property {number} concurrency
  * @property {number} batch
+ * @property {"lost" | "suspect"} isolate
  * @property {(error: unknown, job?: Job) => void} onError
  */
 
@@ -93,7 +94,7 @@ class Run {
     const access = (this.#access = new Access(db, { onError: plan.onError, isStopping }));
     const pause = () => this.#pause();
     this.#claimer = new Claimer({ db, access, leaseMs: this.#leaseMs, isStopping, pause }, plan);
-    this.#settler = new Settler(access, this.#claimer);
+    this.#settler = new Settler(access, this.#claimer, { isStopped, onError: plan.onError });
   }
 
   /** Keeps up to `concurrency` jobs, or one batch, in progress. Returns the number of jobs done. */
@@ -175,13 +176,13 @@ class Run {
   /** A lost job may kill the process again, so it runs alone. No other job can then lose an attempt. */
   get #runsLostJob() {
     const [first] = this.#slots;
-    return first !== undefined && first[0].wasLost && first[0].error === undefined;
+    return first !== undefined && first[0].runsAlone && first[0].outcome !== "failed";
   }
 
   #startWaitingJobs() {
     const { waiting } = this.#claimer;
     while (waiting.length > 0 && this.#slots.size < this.#plan.concurrency && !this.#runsLostJob && !this.#isStopping) {
-      if (waiting[0].wasLost && this.#slots.size > 0 && !this.#postpone(waiting[0])) return;
+      if (waiting[0].runsAlone && this.#slots.size > 0 && !this.#postpone(waiting[0])) return;
       this.#occupySlot(waiting.splice(0, this.#plan.batch), (attempts) => this.#process(attempts));
     }
     if (waiting.length > 0 && this.#isStopping) this.#occupySlot(waiting.splice(0), (all) => this.#release(all));
@@ -205,7 +206,7 @@ class Run {
    */
   #postpone(attempt) {
     // If the snoozes themselves made the worker busy, lost jobs would postpone each other.
-    if ([...this.#slots].every(([other]) => other.wasLost)) return false;
+    if ([...this.#slots].every(([other]) => other.runsAlone)) return false;
     const key = `${attempt.job.id} ${attempt.job.attempts}`;
     if (!this.#postponed.has(key) && this.#postponed.size >= MAX_POSTPONED) {
       // If recent jobs were forgotten, none might ever get its turn.
@@ -225,16 +226,16 @@ class Run {
    * @param {Attempt[]} attempts
    */
   async #process(attempts) {
-    const [isPostponed, { waiting }] = [attempts[0].state === "failed", this.#claimer];
+    const [isPostponed, { waiting }] = [attempts[0].outcome === "failed", this.#claimer];
     let hasPaused = false;
     try {
       if (attempts.length > 1 && (await this.#commit(attempts, attempts))) {
         // A job that has called a step stays, and runs again alone.
-        const unstarted = attempts.findIndex((each) => each.state === "claimed" && !each.usesSteps && !each.isExpired);
+        const unstarted = attempts.findIndex((job) => job.phase === "claimed" && !job.usesSteps && !job.isObsolete());
         if (unstarted >= 0) waiting.push(...attempts.splice(unstarted));
       }
       for (const attempt of attempts) await this.#haltForFault(attempt);
-      for (const attempt of attempts.filter(({ state }) => state !== "failed")) {
+      for (const attempt of attempts.filter(({ outcome }) => outcome !== "failed")) {
         hasPaused = await this.#execute(attempt, attempts);
         await this.#haltForFault(attempt);
       }
@@ -256,13 +257,13 @@ class Run {
    * @param {Attempt[]} batch
    */
   async #execute(attempt, batch) {
-    while (attempt.state === "running" || (attempt.state === "claimed" && !this.#isStopping && !attempt.isExpired)) {
+    while (attempt.isActive || (attempt.phase === "claimed" && !this.#isStopping && !attempt.isObsolete())) {
       if (attempt.isAsync) {
         const startedAt = nowMs();
         await attempt.runAsync();
         if (nowMs() - startedAt >= SLOW_MS) this.#claimer.noteFreeLock();
       } else if (attempt.awaitsCompletion) break;
-      else if (attempt.isFinished && (await this.#settler.acknowledge(attempt))) return true;
+      else if (attempt.phase === "returned" && (await this.#settler.acknowledge(attempt))) return true;
       else if ((await this.#commit([attempt], batch)) === undefined) attempt.reset();
     }
     return false;
@@ -275,7 +276,7 @@ class Run {
    */
   #commit(attempts, batch) {
     const claimer = this.#claimer;
-    const isDone = () => batch.every(({ state }) => state === "acknowledged");
+    const isDone = () => batch.every(({ outcome }) => outcome === "done");
     const worker = {
       isBatch: this.#plan.batch > 1,
       isStopped: () => this.#isStopping,
@@ -303,7 +304,7 @@ class Run {
   async #haltForFault(attempt) {
     const error = attempt.fileError;
     if (!error || !(await this.#settler.isFaultOfFile(error))) return;
-    attempt.haltsWorker = true;
+    attempt.haltWorker();
     this.#errors.push(error);
   }
 
@@ -316,7 +317,7 @@ class Run {
     const failures = [];
     for (const attempt of attempts) {
       if (attempt.isCompleting) await this.#access.when(() => attempt.endCompletion());
-      if (attempt.state === "acknowledged") {
+      if (attempt.outcome === "done") {
         this.#done++;
         if (attempt.lateError) failures.push([attempt.lateError, attempt.job]);
       } else {
@@ -344,9 +345,9 @@ class Run {
     for (const attempt of this.#claimer.attempts) {
       try {
         if (attempt.isCompleting) attempt.endCompletion();
-        else if (attempt.isFinished && isFree(this.#db)) acknowledgeAtExit(attempt);
-        if (attempt.state === "running") attempt.fail(error);
-        if (attempt.state !== "acknowledged") query(this.#db, ...attempt.ending);
+        else if (attempt.phase === "returned" && isFree(this.#db)) acknowledgeAtExit(attempt);
+        if (attempt.isActive) attempt.fail(error);
+        if (attempt.outcome !== "done") query(this.#db, ...attempt.settlement);
       } catch (failure) {
         this.#plan.onError(failure, attempt.job); // The job returns when its lease ends.
         if (isTemporary(failure)) return; // Each further job would delay the exit for as long.

@@ -1,6 +1,6 @@
 // Settling jobs outside of the application's connection: finished ones together, and failed ones singly.
 "use strict";
-const { setImmediate: nextTurn } = require("node:timers/promises");
+const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { inTurns } = require("./access.js");
 const { isOpen, isTemporary, query, withoutWaiting } = require("./connection.js");
 const { bind } = require("./convert.js");
@@ -10,6 +10,7 @@ const { Snooze } = require("./handler.js");
 /** @typedef {{attempt: Attempt, placeholder: string, result: unknown}} Finished */
 
 const MAX_RESULTS = 100; // SQLite may limit a call to 127 arguments.
+const FULL_DISK_MS = 500;
 
 /** @param {Attempt[]} attempts */
 function claimsOf(attempts) {
@@ -42,6 +43,7 @@ function acknowledgements(group) {
 class Settler {
   #access;
   #claimer;
+  #worker;
   #inTurn = inTurns();
   /** @type {{group: Finished[], sent: Promise<void>} | undefined} More jobs can join this group. */
   #next;
@@ -49,8 +51,10 @@ class Settler {
   /**
    * @param {import("./access.js").Access} access
    * @param {import("./claimer.js").Claimer} claimer
+   * @param {{isStopped: () => boolean, onError: (error: unknown) => void}} worker
    */
-  constructor(access, claimer) {
+  constructor(access, claimer, worker) {
+    this.#worker = worker;
     this.#access = access;
     this.#claimer = claimer;
   }
@@ -81,7 +85,7 @@ class Settler {
     }
     this.#next.group.push({ attempt, placeholder, result });
     await this.#next.sent;
-    return attempt.state === "acknowledged";
+    return attempt.outcome === "done";
   }
 
   /**
@@ -90,7 +94,7 @@ class Settler {
    */
   async giveBack(attempt) {
     const access = this.#access;
-    const settle = () => access.query(...attempt.ending);
+    const settle = () => this.#withSpace(() => access.query(...attempt.settlement));
     /** @param {unknown} error */
     const failForInvalidDelay = (error) => {
       if (!(attempt.error instanceof Snooze && String(error).includes("msg: INVALID"))) throw error;
@@ -107,7 +111,23 @@ class Settler {
    */
   async release(attempts) {
     const release = () => this.#access.query("SELECT msg_release(?, NULL, NULL, 1)", claimsOf(attempts));
-    return Boolean(await this.#inTurn(() => this.#access.persist(release)));
+    return Boolean(await this.#inTurn(() => this.#access.persist(() => this.#withSpace(release))));
+  }
+
+  /**
+   * Repeats a settlement that has met a full disk, because a job that is not given back loses an attempt.
+   * @param {() => Promise<any[]>} settle
+   * @returns {Promise<any[]>}
+   */
+  #withSpace(settle) {
+    const { isStopped, onError } = this.#worker;
+    const mustWait = async () => !isStopped() && (await this.#access.query("SELECT msg_disk_full() AS full"))[0].full;
+    return settle().catch(async (cause) => {
+      if (isTemporary(cause) || !(await mustWait())) throw cause;
+      onError(new Error("The disk is full, so the worker waits for space to give back its jobs.", { cause }));
+      while (await mustWait()) await sleep(FULL_DISK_MS);
+      return this.#withSpace(settle);
+    });
   }
 
   /**
@@ -133,7 +153,7 @@ class Settler {
       const { claim, busyMs, add } = this.#claimer.prefetch(group.length);
       const message = { acks: acknowledgements(group), claim, busyMs, isLocal: this.#access.isLocal };
       return background.call(message, (rows, ageMs) => {
-        for (const { attempt } of group) attempt.state = "acknowledged";
+        for (const { attempt } of group) attempt.succeed();
         add(rows, ageMs);
       });
     };

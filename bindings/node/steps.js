@@ -11,6 +11,7 @@ const { checkCallback, checkCallbackResult, isPromise, NamedSnooze, Snooze } = r
  * @typedef {object} Step A step whose function has to run.
  * @property {string} name
  * @property {boolean} [mayBeStored] The step has not been looked up yet.
+ * @property {boolean} [isComplete] The function has ended before any abort, and has no commit callback.
  * @property {Error} [refusal] The function has called another step. It fails even if it catches this error.
  */
 
@@ -34,6 +35,17 @@ class StepPromise extends Promise {
     this.isAwaited = true;
     return super.then(onResult, onError);
   }
+}
+
+/**
+ * Returns a promise of `result` that also waits for the step `first`. A failure of either has ended the attempt.
+ * @param {unknown} first
+ * @param {unknown} result
+ */
+function after(first, result) {
+  const promise = new StepPromise((resolve) => resolve(Promise.all([first, result]).then(([, value]) => value)));
+  Promise.prototype.then.call(promise, undefined, () => {});
+  return promise;
 }
 
 /**
@@ -63,8 +75,6 @@ class Steps {
   #running = new Set();
   /** @type {Array<{promise: StepPromise, error: unknown}>} */
   #failures = [];
-  /** @type {{error: unknown} | undefined} The attempt ends with this error, even if the handler catches it. */
-  #ending;
   /** @type {Map<string, unknown>} What job.wait() has returned for each signal. */
   #waits = new Map();
   #onStepEnd = () => {};
@@ -102,9 +112,9 @@ class Steps {
    * @param {number | string | Date} until
    */
   sleep(name, until) {
-    const deadline = this.#storeDeadline(name, until, "Sleep");
+    const { deadline, recorded } = this.#storeDeadline(name, until, "Sleep");
     if (deadline > Date.now()) throw this.#end(new NamedSnooze(deadline, { sleep: name }));
-    return this.#attempt.transaction ? undefined : Promise.resolve();
+    return this.#attempt.transaction ? undefined : after(recorded, undefined);
   }
 
   /**
@@ -117,8 +127,9 @@ class Steps {
     if (this.#waits.has(signal)) {
       throw this.#end(new Error(`The job has already waited for '${signal}'. In a loop, put the round into the name.`));
     }
-    const deadline = this.#storeDeadline(`signal:${signal}:deadline`, timeoutMs ?? NO_TIMEOUT, "Wait");
-    this.#waits.set(signal, this.#outcomeOfWait(signal, deadline));
+    const { deadline, recorded } = this.#storeDeadline(`signal:${signal}:deadline`, timeoutMs ?? NO_TIMEOUT, "Wait");
+    const outcome = this.#outcomeOfWait(signal, deadline);
+    this.#waits.set(signal, this.#attempt.transaction ? outcome : after(recorded, outcome));
     return this.#waits.get(signal);
   }
 
@@ -129,7 +140,7 @@ class Steps {
   #outcomeOfWait(signal, deadline) {
     const name = `signal:${signal}:outcome`;
     const stored = this.#guard(() => this.#lookUp(name));
-    if (stored) return this.#attempt.transaction ? stored.result : StepPromise.resolve(stored.result);
+    if (stored) return stored.result;
     const outcome = () => {
       const isOver = deadline <= Date.now();
       const found = this.#guard(() => this.#lookUp(signal, LOOK_UP_SIGNAL));
@@ -141,11 +152,11 @@ class Steps {
   }
 
   /**
-   * Returns the stored deadline of a sleep or a wait. Without one, it starts the step that records it.
+   * Returns the stored deadline of a sleep or a wait. Without one, `recorded` is the step that records it.
    * @param {string} name
    * @param {number | string | Date} until
    * @param {"Sleep" | "Wait"} kind
-   * @returns {number}
+   * @returns {{deadline: number, recorded: unknown}}
    */
   #storeDeadline(name, until, kind) {
     return this.#guard(() => {
@@ -155,8 +166,7 @@ class Steps {
       if (!Number.isInteger(time) || Number.isNaN(new Date(time).getTime())) {
         throw new RangeError(`${kind} '${name}' has no valid deadline. Give it a finite time, and a name of its own.`);
       }
-      if (!stored) this.#start({ name }, () => time, false);
-      return time;
+      return { deadline: time, recorded: stored || this.#start({ name }, () => time, false) };
     });
   }
 
@@ -174,8 +184,8 @@ class Steps {
 
   /** Throws if the steps do not allow the job to be acknowledged. */
   checkOutcome() {
-    this.#endIfFailureIsUnseen();
-    if (this.#ending) throw this.#ending.error;
+    this.endIfFailureIsUnseen();
+    this.#attempt.throwIfDecided();
     if (!this.isRunning) return;
     const [{ name }] = this.#running;
     throw new TypeError(`The handler ended before its step '${name}'. Make the handler async, and await the step.`);
@@ -188,17 +198,7 @@ class Steps {
     this.checkOutcome();
   }
 
-  /**
-   * Lets no further step start, because the handler has failed. Returns the error that ends the attempt.
-   * @param {unknown} error
-   */
-  stop(error) {
-    this.#ending ??= { error };
-    this.#endIfFailureIsUnseen();
-    return this.#ending.error;
-  }
-
-  #endIfFailureIsUnseen() {
+  endIfFailureIsUnseen() {
     const unseen = this.#failures.find(({ promise }) => !promise.isAwaited);
     const error = unseen ? unseen.error : this.#errorOfSkippedWait();
     if (unseen || error) this.#end(error);
@@ -217,13 +217,9 @@ class Steps {
     );
   }
 
-  /**
-   * Decides how the attempt ends. The first error stays, but a failure replaces a snooze.
-   * @param {unknown} error
-   */
+  /** @param {unknown} error The attempt ends with this, even if the handler catches it. */
   #end(error) {
-    if (!this.#ending || this.#ending.error instanceof Snooze) this.#ending = { error };
-    return error;
+    return this.#attempt.decide(error);
   }
 
   /**
@@ -244,15 +240,15 @@ class Steps {
    * @param {string} name
    */
   #check(name) {
-    const { job, state, transaction, isCompleting } = this.#attempt;
+    const { job, isActive, transaction, isCompleting } = this.#attempt;
     checkName(name);
     const outer = currentStep.getStore();
     if (outer && this.#running.has(outer)) {
       outer.refusal = new Error(`Step '${name}' is inside step '${outer.name}'. Call it from the handler instead.`);
       throw outer.refusal;
     }
-    if (this.#ending) throw this.#ending.error;
-    if (state !== "running") throw new Error(`Step '${name}' came after the end of job ${job.id}'s handler. Await it.`);
+    this.#attempt.throwIfDecided();
+    if (!isActive) throw new Error(`Step '${name}' came after the end of job ${job.id}'s handler. Await it.`);
     if (this.#names.has(name)) throw new Error(`Job ${job.id} has two steps named '${name}'. Give each its own name.`);
     if (isCompleting) throw new Error(`Step '${name}' came after job.completeStatement(). Complete the job last.`);
     this.#names.add(name);
@@ -309,13 +305,15 @@ class Steps {
    */
   #track(step, running) {
     const promise = new StepPromise((resolve) => resolve(running));
-    // Unlike the override, this `then` does not count as an await.
-    Promise.prototype.then
-      .call(promise, undefined, (error) => this.#failures.push({ promise, error }))
-      .finally(() => {
-        this.#running.delete(step);
-        this.#onStepEnd();
-      });
+    const end = () => {
+      this.#running.delete(step);
+      this.#onStepEnd();
+    };
+    // Unlike the override, this `then` does not count as an await. It runs before the handler goes on.
+    Promise.prototype.then.call(promise, end, (error) => {
+      this.#failures.push({ promise, error });
+      end();
+    });
     return promise;
   }
 
@@ -378,6 +376,8 @@ class Steps {
    */
   async #recordLater(step, promise) {
     const value = await promise;
+    this.#attempt.throwIfSignalled();
+    step.isComplete = typeof value !== "function";
     return this.#commitAlone(step, () => value);
   }
 
@@ -419,6 +419,7 @@ class Steps {
         this.#guard(() => checkCallbackResult(value));
       }
       hasReturned = true;
+      if (!step.isComplete) this.#attempt.throwIfSignalled();
       if (!isPromise(value)) return value;
       const promise = Promise.resolve(value);
       promise.catch(() => {}); // If the transaction fails, nobody awaits this promise.
@@ -456,7 +457,7 @@ class Steps {
       return placeholder === "?" ? result : JSON.parse(result);
     } catch (error) {
       // A retry would repeat the function's effect, and get a result of the same kind.
-      if (!isConverted || String(error).includes("msg: TOOBIG")) this.#attempt.fatalError ??= error;
+      if (!isConverted || String(error).includes("msg: TOOBIG")) this.#attempt.decide(error, true);
       throw error;
     }
   }

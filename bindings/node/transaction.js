@@ -46,8 +46,8 @@ class Transaction {
     try {
       const starting = this.#isShared && claimer.givesLockBack() ? [] : this.#attempts;
       for (const attempt of starting) {
-        if (attempt.state === "claimed" && isStopped()) break;
-        if (attempt.isExpired) continue;
+        if (attempt.phase === "claimed" && isStopped()) break;
+        if (attempt.isObsolete()) continue;
         attempt.checkIfOld();
         this.#runInSavepoint(attempt, isBatch);
         if (isBatch && (attempt.usesSteps || attempt.fileError || nowMs() >= endsAt || claimer.pauseMs() > 0)) break;
@@ -57,7 +57,7 @@ class Transaction {
     } catch (error) {
       this.#rollBack();
       // A refused commit does not name the job at fault, so each job of a batch has to run alone.
-      for (const attempt of this.#attempts.filter(({ state }) => state !== "failed")) {
+      for (const attempt of this.#attempts.filter(({ outcome }) => outcome !== "failed")) {
         if (this.#isShared) attempt.reset();
         else attempt.failAfterSteps(error);
       }
@@ -72,7 +72,7 @@ class Transaction {
       this.#commit();
     } catch {
       this.#rollBack();
-      for (const attempt of this.#attempts) if (attempt.state === "acknowledged") attempt.reset();
+      for (const attempt of this.#attempts) if (attempt.outcome === "done") attempt.reset();
     }
   }
 
@@ -221,7 +221,7 @@ class Transaction {
   /** @param {() => unknown} commit */
   #commit(commit = () => query(this.#db, "COMMIT")) {
     // The write lock has kept the extension's thread from renewing the other leases. A check does it.
-    this.#attempts.find(({ state }) => state !== "acknowledged")?.checkIfOld();
+    this.#attempts.find(({ outcome }) => outcome !== "done")?.checkIfOld();
     this.#despiteIterators(commit);
   }
 

@@ -64,13 +64,15 @@ function readDuration(db, name, given, most) {
  * @param {import("./index.js").WorkerOptions} given
  */
 function readOptions(db, given) {
-  const { idleMs = Infinity, concurrency, batch, handleSignals = true } = given;
+  const { idleMs = Infinity, concurrency, batch, isolate = "lost", handleSignals = true } = given;
+  if (!["lost", "suspect"].includes(isolate)) throw new TypeError('The option isolate must be "lost" or "suspect".');
   const options = {
     leaseMs: readDuration(db, "leaseMs", given.leaseMs, Number.MAX_SAFE_INTEGER),
     idleMs: milliseconds(db, "idleMs", idleMs),
     timeoutMs: readDuration(db, "timeoutMs", given.timeoutMs, MAX_TIMER_MS),
     concurrency: checkRange("concurrency", concurrency, MAX_JOBS) ?? 1,
     batch: checkRange("batch", batch, MAX_JOBS) ?? 1,
+    isolate,
     handleSignals,
     onError: given.onError ?? printError,
   };

@@ -413,18 +413,23 @@ test("a synchronous handler fails with an async step, which is still recorded", 
   assert.deepEqual(written(), ["a", "a"]);
 });
 
-test("a step that ends after the timeout is recorded, and no other starts", async () => {
-  const id = enqueue();
+test("a step that ends after the timeout is recorded unless the handler has its signal", async () => {
+  const endings = {
+    unaware: () => sleep(20),
+    told: ({ signal }) => signal.aborted || once(signal, "abort"),
+    "told in its callback": (job) => () => job.signal.aborted,
+  };
+  const ids = Object.keys(endings).map((name) => msg.enqueue(db, topic, name, { maxAttempts: 1 }));
   const handler = async (job) => {
     await job.step("slow", async () => {
       skip(LEASE_MS / 2);
-      if (!job.signal.aborted) await once(job.signal, "abort");
+      return endings[job.value](job);
     });
     await job.step("next", write, "lost");
   };
   await run(handler, { timeoutMs: LEASE_MS / 2, leaseMs: "1h" });
-  assertErrors(/exceeded its timeout/);
-  assert.deepEqual([written(), steps(id)], [[], ["slow"]]);
+  assertErrors(...ids.map(() => /exceeded its timeout/));
+  assert.deepEqual([written(), ids.map(steps)], [[], [["slow"], [], []]]);
 });
 
 slowTest("after its timeout a hung step keeps neither its job nor the worker", async () => {
