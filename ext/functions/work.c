@@ -17,7 +17,7 @@
 
 enum { OUTAGE_PAUSE_MS = 90 };
 
-enum option { MAX, IDLE_MS, BATCH, LEASE_MS, RUN, OPTIONS };
+enum option { MAX, IDLE_MS, BATCH, LEASE_MS, RUN, TIMEOUT_MS, OPTIONS };
 static const struct {
   const char *name;
   int64_t lo, hi;
@@ -30,6 +30,8 @@ static const struct {
     {"lease_ms", 1, MSG_DURATION_MAX_MS, "\"1m\"", "Limits how long a dead worker keeps its jobs."},
     {"run", 0, 0, "\"SELECT upper(:value)\"",
      "Runs this SELECT before a job's transaction. Its value becomes :result."},
+    {"timeout_ms", 1, MSG_DURATION_MAX_MS, "\"5m\"",
+     "Fails the attempt if run takes this long. This needs the option run."},
 };
 
 msg_option_help msg_work_option_help(size_t i) {
@@ -63,7 +65,8 @@ static int read_option(void *arg, const char *key, const msg_value *v, bool is_b
     i++;
   if (i == OPTIONS)
     return msg_err_set(err, MSG_INVALID,
-                       "%s: unknown option '%s': known are max, idle_ms, batch, lease_ms, run",
+                       "%s: unknown option '%s': known are max, idle_ms, batch, lease_ms, run, "
+                       "timeout_ms",
                        l->worker.function, msg_show(key).s);
   if (msg_coerce_is_unset(v))
     return MSG_OK;
@@ -237,6 +240,11 @@ static int read_arguments(msg_invocation *in, struct loop *l, msg_err *err) {
                        "%s: with the option run, a worker takes one message at a time: leave out "
                        "batch, and start more workers",
                        in->name);
+  if (!l->run && l->option[TIMEOUT_MS])
+    return msg_err_set(err, MSG_INVALID,
+                       "%s: timeout_ms limits only the option run: move the slow work there, or "
+                       "leave out timeout_ms",
+                       in->name);
   if (l->run && !msg_in_has(in, 1))
     return MSG_OK;
   return msg_in_text(in, 1, "sql", &l->sql, err);
@@ -271,6 +279,7 @@ static int work(msg_invocation *in, struct loop *l, bool answers, msg_err *err) 
     return rc;
   w->lease_ms = l->option[LEASE_MS] ? l->option[LEASE_MS] : settings.lease_ms;
   w->idle_ms = l->run && l->option[IDLE_MS] < w->lease_ms ? w->lease_ms : l->option[IDLE_MS];
+  w->timeout_ms = l->option[TIMEOUT_MS];
   w->batches_answers = !l->run && !l->option[BATCH] && w->o->channel;
   l->option[BATCH] = l->option[BATCH] ? l->option[BATCH] : 1;
   msg_settings_clear(&settings);

@@ -7,6 +7,7 @@
 #include "base/str.h"
 #include "engine/node/policies.h"
 #include "engine/outbox/channel.h"
+#include "engine/worker/renewal.h"
 #include "ext/connection/state.h"
 #include "ext/host/errors.h"
 #include "ext/transaction/calls.h"
@@ -182,14 +183,28 @@ static void note_running(const msg_worker *w, job *j) {
   w->o->running = &j->run;
 }
 
+/* Executes `run` under the claim's timer, with which the renewal retries a job that hangs. A
+ * broadcast has no claim, so the worker reads the clock itself to tell whether `run` is late. */
+static int run_timed(const msg_worker *w, job *j, bool *is_late, msg_err *err) {
+  msg_claim_key key = {.id = j->m->id};
+  memcpy(key.token, j->m->token, sizeof key.token);
+  const int64_t began_ms = msg_clock_mono_ms();
+  msg_renewal_set_timeout(&key, w->timeout_ms, 0);
+  int rc = msg_handler_run_first(&w->handler, j->m, &j->run_value, err);
+  msg_renewal_set_timeout(&key, 0, 0);
+  *is_late = w->timeout_ms > 0 && msg_clock_mono_ms() - began_ms >= w->timeout_ms;
+  return rc;
+}
+
 /* Executes the option `run`, outside a transaction. */
 static int run_first(const msg_worker *w, job *j, msg_err *err) {
   sqlite3 *db = w->c->db;
   int rc = fail_if_expired(w, j, err);
   if (rc != MSG_OK || j->error)
     return rc;
+  bool is_late;
   note_running(w, j);
-  rc = msg_handler_run_first(&w->handler, j->m, &j->run_value, err);
+  rc = run_timed(w, j, &is_late, err);
   w->o->running = NULL;
   if (!sqlite3_get_autocommit(db)) {
     roll_back(w);
@@ -205,6 +220,11 @@ static int run_first(const msg_worker *w, job *j, msg_err *err) {
     return msg_err_set(err, MSG_MISUSE,
                        "%s: a function in run has left a statement unfinished: reset it",
                        w->function);
+  if (is_late) {
+    j->run.needs_room = false; /* The attempt counts, even if `run` has met a full topic. */
+    rc = msg_err_set(err, MSG_TIMEOUT, "The handler exceeded its timeout of %lld ms.",
+                     (long long)w->timeout_ms);
+  }
   if (j->run.settled || (rc == MSG_OK && !j->run.rejection))
     return MSG_OK;
   return fail(w, j, j->run.rejection ? j->run.rejection : err->text, err);

@@ -16,7 +16,8 @@ typedef struct msg_worker {
   msg_opened *o;
   const char *function; /* "msg_work" or "msg_serve" */
   int64_t lease_ms;
-  int64_t idle_ms; /* A finished job waits this long for the end of an outage. */
+  int64_t idle_ms;    /* A finished job waits this long for the end of an outage. */
+  int64_t timeout_ms; /* This limits the option `run`, unless it is 0. */
   msg_handler handler;
   sqlite3_stmt *control[MSG_WORKER_CONTROLS]; /* BEGIN, COMMIT and so on */
   int64_t done;                               /* messages whose success is committed */

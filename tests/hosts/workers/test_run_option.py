@@ -92,6 +92,8 @@ class Results(Case):
         self.app.enqueue("t", 1)
         for text, arguments in [
             ("one message at a time", {"batch": 2}),
+            ("timeout_ms limits only the option run", {"sql": "SELECT 1", "run": None, "timeout_ms": 1}),
+            ("'timeout_ms' takes an integer from 1", {"timeout_ms": 0}),
             ("text of one SELECT", {"run": 7}),
             ("one SELECT", {"run": "SELECT 1; SELECT 2"}),
             ("NUL", {"run": "SELECT 1\0; SELECT 2"}),
@@ -173,6 +175,66 @@ class Failures(Case):
         self.during = lambda value: value == 1 and clock.advance(61000)
         self.call(1), self.app.enqueue("t", 2)
         self.assertEqual((self.serve(RECORD, lease_ms="1h"), self.done(), self.jobs()), (2, [(1, 1), (2, 2)], []))
+
+
+class Timeouts(Case):
+    """The lease is longer than any test, so only the test clock makes a timeout or a renewal due."""
+
+    ERROR = "The handler exceeded its timeout of 600000 ms."
+
+    def work(self, *arguments, **options):
+        return super().work(*arguments, timeout_ms="10m", lease_ms="1h", **options)
+
+    def test_a_late_run_fails_its_attempt_and_each_job_has_its_own_time(self):
+        self.during = lambda value: clock.skip(600_000 if value in (1, "{") else 400_000)
+        for value in 1, 2, 3, "{":
+            self.app.enqueue("t", value)
+        self.assertEqual(self.work(run="SELECT json(handle(:value))"), 2)
+        self.assertEqual(self.jobs(), [(1, "delayed", 1, self.ERROR), ("{", "delayed", 1, self.ERROR)])
+        self.assertEqual(self.done(), [(2, "2"), (3, "3")])
+
+    def hang_until(self, condition):
+        clock.skip(3_000_000)
+        until(condition)
+
+    def test_a_job_is_retried_while_run_hangs(self):
+        retried, seen = [("delayed", 1, self.ERROR)], []
+
+        def hang(_):
+            self.hang_until(lambda: self.app.rows("SELECT state, attempts, reason FROM msg_jobs") == retried)
+            seen.append("retried")
+
+        self.during = hang
+        self.app.enqueue("t", 1)
+        self.assertEqual((self.work(), seen, self.done(), self.jobs()), (0, ["retried"], [], [(1, *retried[0])]))
+
+    def test_a_late_run_leaves_the_next_attempt_alone(self):
+        def hang(_):
+            self.hang_until(lambda: self.app.one("SELECT state FROM msg_jobs") == "ready")
+            self.app.claim("t")
+            self.me.rows("SELECT msg_reject(?, 'late')", id)
+
+        self.during = hang
+        self.app.rows("UPDATE msg_policies SET backoff_ms = 1")
+        id = self.app.enqueue("t", 1)
+        self.assertEqual((self.work(), self.done(), self.jobs()), (0, [], [(1, "claimed", 2, self.ERROR)]))
+
+    def test_a_caller_gets_the_error_and_a_broadcast_gets_no_answer(self):
+        self.during = lambda _: clock.skip(600_000)
+        id = self.call(1)
+        self.assertEqual((self.serve(RECORD), self.answer(id)), (0, [(self.ERROR, self.ERROR)]))
+        self.me.rows("SELECT msg_listen('t')")
+        self.app.send("t", 2)
+        self.assertEqual((self.serve(RECORD, max=1, idle_ms="1h"), self.handled, self.done()), (0, [1, 2], []))
+
+    def test_the_timer_stops_when_run_returns(self):
+        self.me.con.create_function("slow", 0, lambda: clock.skip(600_000))
+        self.me.con.create_function("token", 0, lambda: token[0])
+        token = []
+        self.during = lambda _: token.append(self.app.one("SELECT token FROM msg_jobs"))
+        self.app.enqueue("t", 1)
+        self.assertEqual(self.work("SELECT slow(); INSERT INTO done VALUES (1, msg_claim_state(:id, token()))"), 1)
+        self.assertEqual(self.done(), [(1, "held")])
 
 
 class Locks(Case):
