@@ -126,6 +126,16 @@ func TestAnyTextRejectsAJob(t *testing.T) {
 		[]any{"the", "a\uFFFDb", "a\uFFFDb", "xx€"})
 }
 
+func TestATimeoutEndsTheContextAndFailsTheAttempt(t *testing.T) {
+	db := open(t)
+	enqueue(t, db, "slow")
+	same(t, db.Work(background, "t", func(ctx context.Context, _ msg.Message) (any, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}, msg.Options{Max: 1, Timeout: 20 * time.Millisecond}), nil)
+	same(t, column(t, db, "SELECT reason FROM msg_jobs"), []any{"The handler exceeded its timeout of 20 ms."})
+}
+
 func TestStoppingFinishesTheJobAndTakesNoOther(t *testing.T) {
 	db := open(t)
 	enqueue(t, db, "first", "second")

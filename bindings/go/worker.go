@@ -28,6 +28,8 @@ type Options struct {
 	Idle time.Duration
 	// Lease limits how long a dead worker keeps its job. The default is the setting lease_ms.
 	Lease time.Duration
+	// Timeout fails an attempt whose handler takes this long, and is the deadline of the handler's ctx.
+	Timeout time.Duration
 }
 
 type rejection struct{ error }
@@ -64,7 +66,12 @@ func (db *DB) run(ctx context.Context, function, topic string, handler Handler, 
 		for i, argument := range arguments {
 			row[i] = argument
 		}
-		return c.handle(context.WithoutCancel(ctx), handler, newMessage(row))
+		ctx, cancel := context.WithoutCancel(ctx), func() {}
+		if options.Timeout != 0 {
+			ctx, cancel = context.WithTimeout(ctx, options.Timeout)
+		}
+		defer cancel()
+		return c.handle(ctx, handler, newMessage(row))
 	}, false)
 	if err != nil || ctx.Err() != nil {
 		return err
@@ -79,11 +86,10 @@ func (o Options) json() string {
 	if o.Max != 0 {
 		all["max"] = o.Max
 	}
-	if o.Idle != 0 {
-		all["idle_ms"] = o.Idle.Milliseconds()
-	}
-	if o.Lease != 0 {
-		all["lease_ms"] = o.Lease.Milliseconds()
+	for name, duration := range map[string]time.Duration{"idle_ms": o.Idle, "lease_ms": o.Lease, "timeout_ms": o.Timeout} {
+		if duration != 0 {
+			all[name] = duration.Milliseconds()
+		}
 	}
 	text, _ := json.Marshal(all) // Texts and integers cannot fail.
 	return string(text)

@@ -32,6 +32,7 @@ pub struct Worker {
     max: Option<u32>,
     idle: Option<Duration>,
     lease: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 impl Worker {
@@ -44,6 +45,7 @@ impl Worker {
             max: None,
             idle: None,
             lease: None,
+            timeout: None,
         })
     }
 
@@ -68,6 +70,12 @@ impl Worker {
     /// Limits how long a dead worker keeps its job. The default is the setting `lease_ms`.
     pub fn lease(mut self, duration: Duration) -> Self {
         self.lease = Some(duration);
+        self
+    }
+
+    /// Fails an attempt whose handler takes this long. The handler is not interrupted.
+    pub fn timeout(mut self, duration: Duration) -> Self {
+        self.timeout = Some(duration);
         self
     }
 
@@ -106,18 +114,18 @@ impl Worker {
                 handle(context, &mut *handler.borrow_mut())
             })?;
         let sql = format!(
-            "SELECT {function}(?, ?, json_object('max', ?, 'idle_ms', ?, 'lease_ms', ?,
+            "SELECT {function}(?, ?, json_object('max', ?, 'idle_ms', ?, 'lease_ms', ?, 'timeout_ms', ?,
                'run', 'SELECT msg_rust_handler({PARAMETERS})'))"
         );
-        let (idle_ms, lease_ms) = (self.idle.and_then(millis), self.lease.and_then(millis));
-        let arguments = params![topic, self.commit, self.max, idle_ms, lease_ms];
+        let [idle, lease, timeout] = [self.idle, self.lease, self.timeout].map(millis);
+        let arguments = params![topic, self.commit, self.max, idle, lease, timeout];
         self.db.query_row(&sql, arguments, |_| Ok(()))
     }
 }
 
 /// `Duration::MAX` gives `None`, which means the default.
-fn millis(duration: Duration) -> Option<i64> {
-    duration.as_millis().try_into().ok()
+fn millis(duration: Option<Duration>) -> Option<i64> {
+    duration?.as_millis().try_into().ok()
 }
 
 /// Returns a text that `msg_reject` accepts, whatever the error quotes.

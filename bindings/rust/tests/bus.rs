@@ -91,6 +91,20 @@ fn every_failure_costs_only_its_job() {
 }
 
 #[test]
+fn a_late_handler_fails_its_attempt() {
+    let (_folder, db, worker) = start();
+    enqueue(&db, &["slow"]);
+    let timeout = Duration::from_millis(20);
+    let ended = worker.max(1).timeout(timeout).work("t", move |_| {
+        thread::sleep(timeout);
+        Ok(Null)
+    });
+    assert_eq!(ended, Ok(()));
+    let expected = ["The handler exceeded its timeout of 20 ms."];
+    assert_eq!(texts(&db, "SELECT reason FROM msg_jobs"), expected);
+}
+
+#[test]
 fn stopping_finishes_the_job_and_takes_no_other() {
     let (folder, db, worker) = start();
     enqueue(&db, &["first", "second"]);
