@@ -123,7 +123,7 @@ func TestAnyTextRejectsAJob(t *testing.T) {
 		return nil, msg.Reject(errors.New(reasons[job.Value.(int64)]))
 	}, msg.Options{Max: 4}), nil)
 	same(t, column(t, db, "SELECT substr(reason, 1, 3) FROM msg_jobs WHERE state = 'dead' ORDER BY value"),
-		[]any{"the", "a\uFFFDb", "a\uFFFDb", "xx€"})
+		[]any{"unk", `a\0`, "a?b", "xx€"})
 }
 
 func TestATimeoutEndsTheContextAndFailsTheAttempt(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
-	"strings"
 	"time"
 )
 
@@ -95,14 +94,6 @@ func (o Options) json() string {
 	return string(text)
 }
 
-// reasonOf returns a text that msg_reject accepts, whatever the failure quotes.
-func reasonOf(failure string) string {
-	if failure == "" {
-		return "the handler failed"
-	}
-	return strings.ToValidUTF8(strings.ReplaceAll(failure[:min(len(failure), 4000)], "\x00", "\uFFFD"), "\uFFFD")
-}
-
 // handle calls the handler in a goroutine, so that neither a panic nor runtime.Goexit unwinds through SQLite.
 func (c *connection) handle(ctx context.Context, handler Handler, message Message) (any, error) {
 	var result any
@@ -128,9 +119,8 @@ func (c *connection) handle(ctx context.Context, handler Handler, message Messag
 	if <-succeeded {
 		return result, nil
 	}
-	failure = reasonOf(failure)
 	log := slog.With("topic", message.Topic, "id", message.ID, "attempt", message.Attempts).With(stack...)
-	log.ErrorContext(ctx, "sqlitemsg: a handler failed", "error", failure)
+	log.ErrorContext(ctx, "sqlitemsg: a handler failed", "error", fmt.Sprintf("%.4000s", failure))
 	if isRejected { // If this fails, the error below still fails the attempt.
 		_, _ = c.query("SELECT msg_reject(?, ?)", message.ID, failure)
 	}

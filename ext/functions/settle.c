@@ -5,6 +5,7 @@
 #include "base/mem.h"
 #include "base/str.h"
 #include "ext/connection/nested.h"
+#include "ext/connection/state.h"
 #include "ext/convert/json.h"
 #include "ext/functions/functions.h"
 #include "ext/host/values.h"
@@ -298,7 +299,20 @@ static int run_with_detail(msg_invocation *in, int rc, msg_settle *how, msg_err 
   return rc;
 }
 
+/* A worker with the option `run` passes on a handler's error, which may be any text. If that were
+ * refused, the job would be retried. */
+static int reject_for_any_reason(msg_invocation *in, msg_err *err) {
+  msg_value reason;
+  int rc = msg_arg_report(in->argv[1], &reason, err);
+  msg_settle how = {.verb = MSG_SETTLE_REJECT, .reason = reason.n > 0 ? reason.p : MSG_RUN_UNKNOWN};
+  rc = run_with_detail(in, rc, &how, err);
+  msg_value_clear(&reason);
+  return rc;
+}
+
 int msg_run_reject(msg_invocation *in, msg_err *err) {
+  if (in->c->waker.is_reserved)
+    return reject_for_any_reason(in, err);
   msg_settle how = {.verb = MSG_SETTLE_REJECT};
   int rc = msg_in_text(in, 1, "reason", &how.reason, err);
   if (rc == MSG_OK && !how.reason[0])

@@ -128,14 +128,6 @@ fn millis(duration: Option<Duration>) -> Option<i64> {
     duration?.as_millis().try_into().ok()
 }
 
-/// Returns a text that `msg_reject` accepts, whatever the error quotes.
-fn reason_of(error: &dyn Error) -> String {
-    match error.to_string().replace('\0', "\u{fffd}") {
-        text if text.is_empty() => "the handler failed".into(),
-        text => text.chars().take(4000).collect(),
-    }
-}
-
 fn handle<T>(
     context: &Context,
     handler: &mut impl FnMut(&Message) -> HandlerResult<T>,
@@ -150,13 +142,14 @@ fn handle<T>(
             format!("panic: {}", text.unwrap_or("it has no text")).into()
         }
     };
-    let (id, topic, reason) = (&message.id, &message.topic, reason_of(&*error));
-    log::error!("The handler of '{topic}' failed for message {id}: {reason}");
+    let (id, topic, reason) = (&message.id, &message.topic, error.to_string());
+    log::error!("The handler of '{topic}' failed for message {id}: {reason:.4000}");
     if error.is::<Reject>() {
         // SAFETY: The connection stays in this thread, and does not outlive this call.
         let db = unsafe { context.get_connection() }?;
         // If this fails, the error below still fails the attempt.
         let _ = db.query_row("SELECT msg_reject(?, ?)", [id, &reason], |_| Ok(()));
     }
-    Err(rusqlite::Error::UserFunctionError(reason.into()))
+    let text = reason.replace('\0', "\\0"); // rusqlite drops the text of an error that has a NUL.
+    Err(rusqlite::Error::UserFunctionError(text.into()))
 }

@@ -72,7 +72,7 @@ fn every_failure_costs_only_its_job() {
     enqueue(&db, &["error", "format", "panic", "reject", "good"]);
     let worker = worker.commit(RECORD).max(5);
     let ended = worker.work("t", |job| match job.get::<String>()?.as_str() {
-        "error" => Err("not now".into()),
+        "error" => Err("not\0now".into()),
         "format" => panic!("attempt {}", job.attempts),
         "panic" => panic!("oh no"),
         "reject" => Err(Reject("never".into()).into()),
@@ -81,7 +81,7 @@ fn every_failure_costs_only_its_job() {
     assert_eq!(ended, Ok(()));
     let jobs = "SELECT state || ': ' || reason FROM msg_jobs ORDER BY value";
     let expected = [
-        "delayed: not now",
+        "delayed: not\\0now",
         "delayed: panic: attempt 1",
         "delayed: panic: oh no",
         "dead: never",
@@ -236,7 +236,7 @@ fn any_text_rejects_a_job() {
     });
     assert_eq!(ended, Ok(()));
     let dead = "SELECT substr(reason, 1, 3) FROM msg_jobs WHERE state = 'dead' ORDER BY value";
-    assert_eq!(texts(&db, dead), ["the", "a\u{fffd}b", "üüü"]);
+    assert_eq!(texts(&db, dead), ["unk", "a\\0", "üüü"]);
 }
 
 #[test]

@@ -134,6 +134,24 @@ class Failures(Case):
         self.assertEqual(self.work(run="SELECT iif(:value = 1, msg_reject(:id, 'no'), msg_snooze(:id, '1h'))"), 0)
         self.assertEqual(([job[:3] for job in self.jobs()], self.done()), ([(1, "dead", 1), (2, "delayed", 0)], []))
 
+    def test_any_reason_rejects_a_job_or_a_call_but_only_in_such_a_worker(self):
+        huge = "replace(hex(zeroblob(9000000)), '00', 'ü')"
+        for reason, expected in [
+            ("NULL", "^unknown error$"),
+            ("''", "^unknown error$"),
+            ("'a' || char(0) || 'b'", r"^a\\0b$"),
+            ("CAST(x'61ff62' AS TEXT)", r"^a\?b$"),
+            (huge, r"(?s)^üü.*\[truncated from 18000000 bytes\]$"),
+        ]:
+            with self.subTest(reason):
+                job, call = self.app.enqueue("t", 1), self.call(2)
+                self.assertEqual(self.serve(run=f"SELECT msg_reject(:id, {reason})"), 0)
+                self.me.rows("SELECT msg_flush()")
+                stored = self.app.one("SELECT reason FROM msg_jobs WHERE id = ? AND state = 'dead'", job)
+                self.assertRegex(stored, expected)
+                self.assertEqual(self.answer(call), [(stored, stored)])
+        self.assertFails("reason is empty", self.me.one, "SELECT msg_reject(?, '')", job)
+
     def test_an_open_transaction_is_rolled_back_and_fails_the_attempt(self):
         self.during = lambda value: value == 1 and self.me.con.executescript("BEGIN; INSERT INTO done VALUES (0, 0)")
         self.app.enqueue("t", 1), self.app.enqueue("t", 2)
