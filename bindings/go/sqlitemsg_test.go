@@ -62,7 +62,7 @@ func enqueue(t *testing.T, db *msg.DB, values ...any) {
 
 func TestValuesArriveAndReturnUnchanged(t *testing.T) {
 	db := open(t)
-	values := []any{nil, int64(1) << 62, 0.1, "", "Grüße'); --", "a\x00b", []byte{0, 255}}
+	values := []any{[]byte{}, nil, int64(1) << 62, 0.1, "", "Grüße'); --", "a\x00b", []byte{0, 255}}
 	enqueue(t, db, values...)
 	var got []any
 	same(t, db.Work(background, "t", func(_ context.Context, job msg.Message) (any, error) {
@@ -75,14 +75,14 @@ func TestValuesArriveAndReturnUnchanged(t *testing.T) {
 
 func TestOtherResultsAreConverted(t *testing.T) {
 	db := open(t)
-	results := []any{7, true, struct{ Cents int }{120}, time.Unix(0, 0).UTC(), sql.NullString{}, (*int)(nil)}
-	enqueue(t, db, 0, 1, 2, 3, 4, 5)
+	results := []any{7, true, struct{ Cents int }{120}, time.Unix(0, 0).UTC(), sql.NullString{}, (*int)(nil), []byte(nil)}
+	enqueue(t, db, 0, 1, 2, 3, 4, 5, 6)
 	same(t, db.Work(background, "t", func(_ context.Context, job msg.Message) (any, error) {
 		var i int
 		err := job.JSON(&i)
 		return results[i], err
-	}, msg.Options{Commit: record, Max: 6}), nil)
-	same(t, column(t, db, "SELECT * FROM done"), []any{int64(7), int64(1), `{"Cents":120}`, "1970-01-01T00:00:00Z", nil, nil})
+	}, msg.Options{Commit: record, Max: 7}), nil)
+	same(t, column(t, db, "SELECT * FROM done"), []any{int64(7), int64(1), `{"Cents":120}`, "1970-01-01T00:00:00Z", nil, nil, nil})
 }
 
 func TestEveryFailureCostsOnlyItsJob(t *testing.T) {

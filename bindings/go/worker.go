@@ -60,18 +60,18 @@ func (db *DB) run(ctx context.Context, function, topic string, handler Handler, 
 		return err
 	}
 	defer c.Close()
-	err = c.RegisterFunc("msg_go_handler", func(arguments ...any) (any, error) {
-		row := make([]driver.Value, len(arguments))
-		for i, argument := range arguments {
-			row[i] = argument
-		}
+	var blob []byte // go-sqlite3 turns an empty blob into NULL, so a second function tells them apart.
+	err = c.RegisterFunc("msg_go_handler", func(row ...driver.Value) (any, error) {
 		ctx, cancel := context.WithoutCancel(ctx), func() {}
 		if options.Timeout != 0 {
 			ctx, cancel = context.WithTimeout(ctx, options.Timeout)
 		}
 		defer cancel()
-		return c.handle(ctx, handler, newMessage(row))
+		result, err := c.handle(ctx, handler, newMessage(row))
+		blob, _ = result.([]byte)
+		return result, err
 	}, false)
+	err = errors.Join(err, c.RegisterFunc("msg_go_is_blob", func() bool { return blob != nil }, false))
 	if err != nil || ctx.Err() != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (db *DB) run(ctx context.Context, function, topic string, handler Handler, 
 }
 
 func (o Options) json() string {
-	all := map[string]any{"run": "SELECT msg_go_handler(" + messageParameters + ")"}
+	all := map[string]any{"run": "SELECT ifnull(msg_go_handler(" + messageParameters + "), iif(msg_go_is_blob(), x'', NULL))"}
 	if o.Max != 0 {
 		all["max"] = o.Max
 	}
