@@ -29,15 +29,20 @@ export CMAKE_C_COMPILER_LAUNCHER=ccache CCACHE_BASEDIR=$work CCACHE_DIR=$MSG_CAC
 export CC=gcc CMAKE_GENERATOR=Ninja # The commands must be the same, and pip and npm choose differently.
 export npm_config_audit=false npm_config_fund=false npm_config_update_notifier=false
 
-# A git repository of the working tree, including changes that are not committed.
-step_snapshot() {
-  rm -rf "$work"
-  mkdir -p "$work"/{source,bin,tmp}
+# Makes $work/source a git repository of the working tree, including changes that are not committed.
+copy_source() {
+  mkdir "$work/source"
   git ls-files -z --cached --others --exclude-standard |
     tar -c --null --ignore-failed-read -T - | tar -x -C "$work/source"
   git -C "$work/source" init --quiet --initial-branch=main
   git -C "$work/source" add --all
   git -C "$work/source" -c user.name=test -c user.email=test@localhost commit --quiet -m Snapshot
+}
+
+step_snapshot() {
+  rm -rf "$work"
+  mkdir -p "$work"/{bin,tmp}
+  copy_source
 }
 
 # The next two functions install what the tests import. They need no network once they have succeeded.
@@ -278,6 +283,7 @@ step_embedding() {
   tests/ci/install-deps.sh drivers
   run frameworks
   copy_packages "${TMPDIR:-/tmp}"
+  copy_source
   suite=tests/embedding
   JOBS=1 PYTHONPATH=$PWD/tests/packages run_tests
 }

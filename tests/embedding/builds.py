@@ -12,6 +12,7 @@ from installed import SOURCE, WORK
 
 CACHE = Path(os.environ["MSG_CACHE"])
 BUILD = Path(os.environ["MSG_BUILD"])
+REPOSITORY = WORK / "source"  # tests/ci/packages.sh has made this snapshot of the working tree.
 TOOLS = {
     "HOST_CC": "ccache gcc",  # Only cargo reads this.
     "CCACHE_BASEDIR": str(WORK),
@@ -62,22 +63,12 @@ def guide(page, language):
 
 
 def with_paths(code):
-    return code.replace("/path/to/sqlite-msg", str(repository()))
+    return code.replace("/path/to/sqlite-msg", str(REPOSITORY))
 
 
 def cmake(folder, *flags, source="."):
     run("cmake", "-S", source, "-B", "build", "-G", "Ninja", *flags, cwd=folder)
     run("cmake", "--build", "build", cwd=folder)
-
-
-@once
-def repository(folder):
-    """A git repository of the working tree, including changes that are not committed."""
-    files = "git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T -"
-    run("sh", "-c", f'{files} | tar -x -C "$0"', folder, cwd=SOURCE)
-    run("git", "init", "--initial-branch=main", cwd=folder)
-    run("git", "add", "--all", cwd=folder)
-    run("git", "-c", "user.name=test", "-c", "user.email=test@localhost", "commit", "-m", "Snapshot", cwd=folder)
 
 
 @once
@@ -88,7 +79,7 @@ def prefix(folder):
 
 @once
 def prefix_without_mongodb(folder):
-    cmake(folder, "-DMSG_MONGODB=OFF", "-DMSG_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None", source=repository())
+    cmake(folder, "-DMSG_MONGODB=OFF", "-DMSG_TESTS=OFF", "-DCMAKE_BUILD_TYPE=None", source=REPOSITORY)
     run("cmake", "--install", "build", "--prefix", folder, cwd=folder)
 
 

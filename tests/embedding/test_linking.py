@@ -61,7 +61,7 @@ class Packages(Case):
         self.assertIn("ok", run("go", "test", "-race", "-count=1", cwd=package, MSG_TARGET=self.target, **installed))
 
     def test_rust(self):
-        crate = builds.repository() / "bindings/rust"
+        crate = builds.REPOSITORY / "bindings/rust"
         output = run("cargo", "test", "--features=mongodb", "--test=bus", cwd=crate, MSG_TARGET=self.target)
         self.assertRegex(output, r"ok\. [1-9]\d* passed")
 
