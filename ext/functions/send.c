@@ -17,10 +17,12 @@ struct sending {
 
 /* Everything that only reads the arguments, so that bad input changes nothing. */
 static int read_arguments(msg_invocation *in, int options_at, struct sending *s, msg_err *err) {
-  const char *topic;
+  const char *topic = NULL;
   int rc = msg_in_text(in, 0, "topic", &topic, err);
   if (rc == MSG_OK)
     rc = msg_topic_check(topic, err);
+  s->options.m.topic = (char *)(uintptr_t)topic;
+  s->options.m.lent = true;
   msg_value none = {0};
   s->options.m.value = none;
   if (rc == MSG_OK && options_at > 1)
@@ -31,8 +33,6 @@ static int read_arguments(msg_invocation *in, int options_at, struct sending *s,
     return rc;
   if (in->verb == MSG_VERB_ENQUEUE)
     s->options.m.exclusive = true;
-  s->options.m.topic = (char *)(uintptr_t)topic;
-  s->options.m.lent = true;
   return MSG_OK;
 }
 

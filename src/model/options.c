@@ -9,6 +9,7 @@
 #include "model/coerce.h"
 #include "model/rpc.h"
 #include "model/topic.h"
+#include "model/topic_policy.h"
 
 /* msg_options_set goes in four steps: find the key among those of the verb, check the value by
  * itself, check it against what was given before, apply. Only the last step writes, so a refusal
@@ -173,7 +174,8 @@ static int wrong_verb(enum msg_verb verb, const struct key *k, msg_err *err) {
                      VERBS[verb], list);
 }
 
-static int find_key(enum msg_verb verb, const char *name, enum key_id *out, msg_err *err) {
+static int find_key(const msg_options *o, enum msg_verb verb, const char *name, enum key_id *out,
+                    msg_err *err) {
   for (size_t i = 0; i < KEY_COUNT; i++) {
     if (strcmp(KEYS[i].name, name) != 0)
       continue;
@@ -182,7 +184,13 @@ static int find_key(enum msg_verb verb, const char *name, enum key_id *out, msg_
     *out = (enum key_id)i;
     return MSG_OK;
   }
-  return unknown_key(verb, name, err);
+  int column;
+  if (msg_topic_policy_column_named(name, &column, err) != MSG_OK)
+    return unknown_key(verb, name, err);
+  return msg_err_set(err, MSG_INVALID,
+                     "unknown option '%s': it is a policy of the topic, so set it with INSERT INTO "
+                     "msg_policies(topic, %s) VALUES ('%s', ...)",
+                     name, name, o->m.topic ? msg_show(o->m.topic).s : "TOPIC");
 }
 
 /* --- checking the value -------------------------------------------------------------------- */
@@ -436,7 +444,7 @@ static int apply(msg_options *o, enum key_id id, const msg_value *v, msg_err *er
 int msg_options_set(msg_options *o, enum msg_verb verb, const char *key, const msg_value *v,
                     bool is_bool, msg_err *err) {
   enum key_id id;
-  int rc = find_key(verb, key, &id, err);
+  int rc = find_key(o, verb, key, &id, err);
   /* Empty text is a value only of msg. */
   if (rc != MSG_OK || (id == KEY_MSG ? v->type == MSG_NULL : msg_coerce_is_unset(v)))
     return rc;
@@ -469,7 +477,7 @@ static int start_array(msg_options *o, enum msg_verb verb, enum key_id id, msg_e
 int msg_options_add(msg_options *o, enum msg_verb verb, const char *key, const msg_value *v,
                     msg_err *err) {
   enum key_id id;
-  int rc = find_key(verb, key, &id, err);
+  int rc = find_key(o, verb, key, &id, err);
   if (rc != MSG_OK)
     return rc;
   if (KEYS[id].kind != KIND_TEXTS)

@@ -35,6 +35,11 @@ function assertErrors(...patterns) {
   patterns.forEach((pattern, i) => assert.match(String(errors[i]), pattern));
 }
 
+test("a policy among the options of a task shows the row to write", () => {
+  const task = msg.defineTask(name, { backoffMs: 5 }, () => {});
+  assert.throws(() => task.enqueue(db), new RegExp(`msg_policies\\(topic, backoff_ms\\) VALUES \\('${name}', `));
+});
+
 /** This schema doubles the number `order.id`. */
 function checkOrder(data) {
   if (typeof data?.order?.id === "number") return { value: 2 * data.order.id };

@@ -218,7 +218,7 @@ def ask_engine(sql: str, *parameters: object) -> Any:
 
 
 @cache
-def refusal_of_option(name: str) -> str | None:
+def refusal_of_option(name: str, topic: str = "TOPIC") -> str | None:
     """Return the engine's error if msg_enqueue has no option of this name. This opens no store."""
     errors = []
     # A Python that cannot load the extension may still import tasks, for example for another Django backend.
@@ -227,7 +227,7 @@ def refusal_of_option(name: str) -> str | None:
         # No option has an empty name, so both sends fail while they read their arguments.
         for options in ({"": None}, {name: None, "": None}):
             try:
-                query(db, "SELECT msg_enqueue('t', NULL, ?)", encode_options(options))
+                query(db, "SELECT msg_enqueue(?, NULL, ?)", topic, encode_options(options))
             except sqlite3.Error as error:
                 errors.append(str(error))
     return errors[1] if len(set(errors)) == 2 else None

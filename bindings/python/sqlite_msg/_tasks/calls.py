@@ -23,14 +23,14 @@ _UNKNOWN_S = 3600
 _UNKNOWN_DELAY_MS = 60_000
 
 
-def warn_of_unknown(options: Iterable[str]) -> None:
+def warn_of_unknown(options: Iterable[str], topic: str = "TOPIC") -> None:
     """Warn the user of a decorator about each name that is no option of msg_enqueue."""
-    for refusal in filter(None, map(refusal_of_option, options)):
+    for name in filter(refusal_of_option, options):
         level = 2
         while sys._getframe(level - 1).f_globals.get("__name__", "").startswith("sqlite_msg."):
             level += 1
         advice = "Enqueueing this task will fail. Besides the options of a send, it takes timeout_ms and schedule."
-        warnings.warn(f"{refusal} ({advice})", stacklevel=level)
+        warnings.warn(f"{refusal_of_option(name, topic)} ({advice})", stacklevel=level)
 
 
 def keep_history(db: sqlite3.Connection, topic: str, pattern: str | None = None) -> None:
