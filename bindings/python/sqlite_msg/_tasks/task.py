@@ -5,7 +5,7 @@ import re
 import sqlite3
 import uuid
 import weakref
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from copy import copy
 from dataclasses import dataclass
 from functools import update_wrapper
@@ -41,9 +41,12 @@ class Task(Generic[P, R]):
         function: Callable[P, R],
         name: str | None,
         schedule: str | None,
-        pydantic: bool,
-        options: dict[str, object],
+        pydantic: bool | Mapping[str, object] = False,
+        options: Mapping[str, object] | None = None,
     ) -> None:
+        if isinstance(pydantic, Mapping):  # In version 0.4.0, the fifth argument was `options`.
+            options = pydantic
+            pydantic = False
         if not callable(function):
             raise TypeError("task() takes a function. Give a name as task(name=...).")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -64,9 +67,9 @@ class Task(Generic[P, R]):
 
             self._conversion = conversion.Conversion(self.name, function)
         self._schedule = schedule
-        self._options = dict(options)  # One decorator may register several functions.
+        self._options = dict(options or {})  # One decorator may register several functions.
         self._timeout_ms = checked_timeout(self._options.pop("timeout_ms", None))
-        warn_of_unknown(self._options)
+        warn_of_unknown(self._options, self.topic)
         self._call_timeout_ms: int | str | None = None
         self._after: tuple[Call, ...] | None = None
         if schedule is not None:
