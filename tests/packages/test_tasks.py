@@ -168,6 +168,42 @@ class Local(Case):
         self.assertEqual([job.cancel(), job.cancel()], [True, False])
         self.assertRaises(msg.JobCancelled, job.result)
 
+    def test_cancel_joins_the_transaction_of_a_request(self):
+        job = self.enqueue(self.echo)
+        if self.target == "local":  # MongoDB cancels at once.
+            self.assertTrue(job.cancel(self.db))
+            self.db.rollback()
+            self.assertEqual(job.status()["state"], "ready")
+        with self.plain() as db:
+            db.execute("INSERT INTO done VALUES ('cancelled')")
+            self.assertEqual([job.cancel(db), job.cancel(db)], [True, False])
+        self.assertRaises(msg.JobCancelled, job.result, "10s")
+
+    def test_cancel_async_takes_an_async_session(self):
+        from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+        async def cancel(job):
+            engine = create_async_engine(f"sqlite+aiosqlite:///{self.tasks.path}")
+            async with AsyncSession(engine) as session, session.begin():
+                self.assertRaisesRegex(TypeError, "cancel_async", job.cancel, session)
+                self.assertTrue(await job.cancel_async(session))
+            await engine.dispose()
+
+        asyncio.run(cancel(job := self.enqueue(self.echo)))
+        self.assertRaises(msg.JobCancelled, job.result, "10s")
+
+    def test_connect_sets_a_busy_timeout_that_on_connect_may_change(self):
+        self.assertEqual(self.sql("PRAGMA busy_timeout"), [(30_000,)])
+        self.tasks = self.new_tasks(on_connect=lambda db: db.execute("PRAGMA busy_timeout = 70"))
+        self.assertEqual(self.sql("PRAGMA busy_timeout"), [(70,)])
+
+    def test_a_policy_among_the_options_shows_the_row_to_write(self):
+        for name in "backoff_ms", "backoff_max_ms", "rate_per_s":
+            advice = rf"INSERT INTO msg_policies\(topic, {name}\) VALUES \('tasks.{name}', "
+            with self.assertWarnsRegex(UserWarning, advice):
+                task = self.tasks.task(name=name, **{name: 5})(lambda: None)
+            self.assertRaisesRegex(sqlite3.Error, advice, self.enqueue, task)
+
     def test_database_work_commits_with_the_job(self):
         tasks = self.new_tasks(on_connect=lambda db: db.create_function("twice", 1, lambda n: 2 * n))
 

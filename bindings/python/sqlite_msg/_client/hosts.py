@@ -30,8 +30,8 @@ def write_on(host: Host, write: Callable[[sqlite3.Connection], T]) -> T:
         return _write(host, write)
     if is_async_host(host):
         raise TypeError(
-            f"This call cannot use the async {_name_of(host)}. Use `await enqueue_async(...)`, `send_async` or "
-            "`signal_async`, or make the call inside SQLAlchemy's `run_sync`."
+            f"This call cannot use the async {_name_of(host)}. Use `await enqueue_async(...)`, `send_async`, "
+            "`signal_async` or `cancel_async`, or make the call inside SQLAlchemy's `run_sync`."
         )
     if _is_a(host, "sqlalchemy.orm", "Session", "scoped_session"):
         host = _connection_of(host)
@@ -52,7 +52,7 @@ async def write_on_async(host: AsyncHost, write: Callable[[sqlite3.Connection], 
         raise _wrong_host(
             host,
             "an AsyncSession, an AsyncConnection or an aiosqlite connection",
-            "Otherwise use enqueue(), send() or signal().",
+            "Otherwise use enqueue(), send(), signal() or cancel().",
         )
     return await call_async(host, lambda inner: write_on(inner, write))
 

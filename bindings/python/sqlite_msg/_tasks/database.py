@@ -35,8 +35,11 @@ class Database:
         self._settings = settings
 
     def connect(self) -> sqlite3.Connection:
-        """Open a new connection to the file, with the extension loaded."""
-        return self._prepared(sqlite3.connect(self.path))
+        """Open a new connection to the file, with the extension loaded and a busy timeout of 30 s."""
+        return self._prepared(sqlite3.connect(self.path, timeout=30))
+
+    def _stored_signal(self, name: str, value: object) -> object:
+        return value
 
     def _result_in(self, status: dict[str, Any]) -> Any:
         """Return the result of a job that is done."""
@@ -67,8 +70,8 @@ def open_queue(tasks: Database, db: sqlite3.Connection) -> None:
     target = tasks.target or os.environ.get("MSG_TARGET") or "local"
     own_queue = tasks._settings.get("queue", "msg")
     if target == "local" and store != tasks.path and not _is_same_file(store, tasks.path):
-        found, wanted = store if _is_file(store) else "MongoDB", tasks.path
-    elif target.startswith("mongodb") and _is_file(store):
+        found, wanted = store if is_file(store) else "MongoDB", tasks.path
+    elif target.startswith("mongodb") and is_file(store):
         found, wanted = store, "MongoDB"
     elif queue != own_queue and ("queue" in tasks._settings or "MSG_OPTIONS" not in os.environ):
         found, wanted = f"the queue {queue!r}", f"the queue {own_queue!r}"
@@ -80,7 +83,7 @@ def open_queue(tasks: Database, db: sqlite3.Connection) -> None:
     )
 
 
-def _is_file(store: str) -> bool:
+def is_file(store: str) -> bool:
     return store == ":memory:" or os.path.isabs(store)
 
 

@@ -6,14 +6,14 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any
 
-from .._client.connection import load, query
+from .._client.connection import load, query, store_and_queue
 from .._client.hosts import AsyncHost, Host, write_on, write_on_async
 from .._client.job_signals import signal
 from .._client.options import Duration
 from .._client.results import cancel, is_id, poll_until_done, status, wait_until_done
 from .._client.shared_reader import SharedReader
 from .calls import PATTERN, keep_history
-from .database import Database, open_queue
+from .database import Database, is_file, open_queue
 from .running import running
 
 
@@ -52,26 +52,40 @@ class TaskJob:
     def signal(self, db: Host, name: str, value: object = True) -> bool:
         """Do what sqlite_msg.signal() does. Like enqueue(), this opens the tasks' queue on `db`, and needs a commit."""
         write_on(db, lambda inner: open_queue(self._tasks, inner))
-        return signal(db, self.id, name, value)
+        return signal(db, self.id, name, self._tasks._stored_signal(name, value))
 
     async def signal_async(self, db: AsyncHost, name: str, value: object = True) -> bool:
         """Do what signal() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
         return await write_on_async(db, lambda inner: self.signal(inner, name, value))
 
-    def cancel(self) -> bool:
-        """Cancel the job at once, and return whether it was unfinished.
+    def cancel(self, db: "Host | None" = None) -> bool:
+        """Cancel the job, and return whether it was unfinished. On `db`, this needs a commit, like a DELETE.
 
-        A task that has written holds the file's write lock, so its cancellation commits with its writes.
+        Without `db` it acts at once, except in a task that has written, where it commits with those writes.
         """
         if not is_id(self.id):
             return False
-        if db := self._locking_connection():
+        if db is not None or (db := self._locking_connection()):
+            return write_on(db, self._cancel_on)
+        with closing(self._tasks.connect()) as own, own:
+            self._keep_history(own)
+            own.commit()
+            return cancel(own, self.id)
+
+    async def cancel_async(self, db: AsyncHost) -> bool:
+        """Do what cancel() does in the transaction of an AsyncSession, an AsyncConnection or aiosqlite."""
+        return await write_on_async(db, self.cancel)
+
+    def _cancel_on(self, db: sqlite3.Connection) -> bool:
+        open_queue(self._tasks, db)
+        if is_file(store_and_queue(db)[0]):
             self._keep_history(db)
-            return cancel(db, self.id)
-        with closing(self._tasks.connect()) as db, db:
-            self._keep_history(db)
-            db.commit()
-            return cancel(db, self.id)
+        else:  # MongoDB cancels at once, but would get the policy only after the caller's commit.
+            with closing(sqlite3.connect(":memory:", isolation_level=None)) as own:
+                open_queue(self._tasks, own)
+                self._keep_history(own)
+                query(own, "SELECT msg_flush()")
+        return cancel(db, self.id)
 
     def _keep_history(self, db: sqlite3.Connection) -> None:
         """No worker may have started yet, and without history a cancelled job would become unknown."""
