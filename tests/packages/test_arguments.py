@@ -21,7 +21,17 @@ from zoneinfo import ZoneInfo
 import aiosqlite
 import sqlite_msg as msg
 from installed import MONGODB, PATIENCE_S, Case, column
-from pydantic import BaseModel, ConfigDict, Field, SecretStr, computed_field
+from pydantic import (
+    AliasChoices,
+    AliasPath,
+    BaseModel,
+    ConfigDict,
+    Field,
+    RootModel,
+    SecretStr,
+    computed_field,
+    model_validator,
+)
 
 if TYPE_CHECKING:
     from fractions import Fraction
@@ -53,6 +63,29 @@ class Order(BaseModel):
 
 class Rush(Order):
     fee: int = 1
+
+
+class Change(BaseModel, frozen=True):
+    name: str | None = None
+    city: str | None = Field(None, alias="town")
+
+
+class Move(BaseModel):
+    first: Change
+    rest: dict[UUID, list[Change]] = {}
+    note: str | None = None
+
+
+@dataclass
+class Batch:
+    changes: RootModel[frozenset[Change]]
+
+
+class Event(BaseModel):
+    read: int | None = Field(None, validation_alias=AliasChoices("Read", "READ"))
+    written: int | None = Field(None, serialization_alias="Written")
+    deep: int | None = Field(None, validation_alias=AliasPath("path", 1, "end"))
+    both: int = Field(0, alias="Both")
 
 
 class Login(BaseModel):
@@ -139,6 +172,80 @@ class Local(Case):
         self.assertEqual(json.loads(value), {"args": [], "kwargs": {"value": stored}})
         self.tasks.drain()
         self.assertEqual([job.status()["result"], self.new_tasks().job(job.id).result(0)], [stored, stored])
+
+    def test_unset_fields_of_none_arrive_unset_in_arguments_steps_and_results(self):
+        change = Change(name=None)
+        for annotation, value, part in (
+            (Change, change, lambda got: got),
+            (Move, Move(first=change), lambda got: got.first),
+            (Move, Move(first=Change(), rest={ID: [Change(town="Oslo"), change]}), lambda got: got.rest[ID][1]),
+            (Batch, Batch(RootModel[frozenset[Change]]({change})), lambda got: min(got.changes.root)),
+        ):
+
+            def step(given) -> annotation:
+                return given
+
+            def update(given: annotation) -> annotation:
+                self.calls[:] = given, self.tasks.current_job.step("step", step, given)
+                return given
+
+            with self.subTest(value):
+                for got in self.result(self.task(update), value), *self.calls:
+                    self.assertEqual((got, part(got).model_dump(exclude_unset=True)), (value, {"name": None}))
+
+    def test_other_unset_fields_are_stored(self):
+        class Defaults(BaseModel):
+            plain: int = 1
+            made: int | None = Field(default_factory=lambda: None)
+            missing: int | None = None
+
+        class Picky(BaseModel):
+            city: str | None = None
+
+            @model_validator(mode="before")
+            @classmethod
+            def need_city(cls, data):
+                return {"city": data["city"]}
+
+        class Twin(BaseModel, extra="forbid"):
+            name: str | None = None
+
+        for annotation, value, stored in (
+            (Defaults, Defaults(), {"plain": 1, "made": None}),
+            (Picky, Picky.model_construct(), {"city": None}),
+            (Twin | Change, Change(), {"name": None, "town": None}),
+        ):
+            with self.subTest(annotation):
+                self.assertEqual(self.echo(annotation).call(value)._value["args"], [stored])
+
+    def test_a_model_may_have_one_way_aliases(self):
+        for given in {"READ": 1}, {"Read": None}, {"written": 2, "Both": 3}, {"path": [0, {"end": 4}], "written": 5}:
+            with self.subTest(given):
+                [got] = self.result(self.echo(list[Event]), [event := Event(**given)])
+                self.assertEqual((got, got.model_fields_set), (event, event.model_fields_set | {"both"}))
+
+    def test_a_signal_takes_what_an_argument_takes(self):
+        self.tasks = self.new_tasks()
+        job = self.task(lambda: self.tasks.current_job.wait("go"), pydantic=True).enqueue(self.db)
+        (loop := []).append(loop)
+        for wrong in Login(password=SECRET), [object()], float("nan"), loop:
+            self.assertRaisesRegex(TypeError, "the signal 'go'", job.signal, self.db, "go", wrong)
+        self.assertRaises(TypeError, self.new_tasks().job(job.id).signal, self.db, "go", ID)
+        self.assertTrue(job.signal(self.db, "go", {ID: [Change(name="Ann"), DAY, {Size.LARGE}, None], 7: b"\xff"}))
+        self.tasks.drain()
+        self.assertEqual(job.result(0), {str(ID): [{"name": "Ann"}, "2030-05-01", ["L"], None], "7": "_w=="})
+
+    def test_the_constructor_of_task_takes_the_arguments_of_each_release(self):
+        def echo(value: UUID): ...
+
+        first = {"tasks": self.tasks, "function": echo, "name": None, "schedule": None}
+        for rest in {}, {"pydantic": False}, {"pydantic": True}:
+            given = [*first.items(), *rest.items(), ("options", {"priority": 7})]
+            for count in range(len(given) + 1):
+                task = msg.Task(*dict(given[:count]).values(), **dict(given[count:]))
+                id = task.enqueue(self.db, str(ID)).id
+                self.assertEqual(column(self.db, "SELECT priority FROM msg_jobs WHERE id = ?", id), [7])
+                self.assertRaises(TypeError, task.call, 7 if rest.get("pydantic") else ID)
 
     def test_a_value_may_come_back_in_an_equivalent_form(self):
         repeated = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"), fold=1)

@@ -4,9 +4,11 @@ import dataclasses
 import inspect
 import json
 import sys
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from datetime import datetime
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from inspect import Parameter
 from itertools import takewhile
 from types import SimpleNamespace
@@ -16,7 +18,7 @@ from .._client.json_values import check_json
 from .parameters import UnusableAnnotation, signature_of, wrapper_of
 
 try:
-    from pydantic import BaseModel, ConfigDict, TypeAdapter, ValidationError
+    from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, RootModel, TypeAdapter, ValidationError
 except ImportError as error:
     raise ImportError(
         "pydantic=True needs pydantic 2.10 or newer. Install it with: pip install 'sqlite-msg[pydantic]'"
@@ -24,6 +26,7 @@ except ImportError as error:
 
 _CONFIG = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", defer_build=True)
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+_COLLECTIONS = (list, tuple, set, frozenset, deque)
 
 
 class Form:
@@ -48,9 +51,15 @@ class Form:
             check_json(value, what, advice)
             return value
         [valid] = _attempt(what, self.adapter.validate_python, (value,))
-        dump = partial(self.adapter.dump_python, mode="json", by_alias=True, round_trip=True, warnings=False)
-        [stored] = _attempt(what, dump, (valid,))
-        if not _is_same(value if exact else valid, self.load(stored, what)):
+        dump = partial(self.adapter.dump_python, mode="json", round_trip=True, warnings=False)
+        [full] = _attempt(what, partial(dump, by_alias=True), (valid,))
+        for is_sparse, as_input in (True, False), (True, True), (False, False), (False, True):
+            with suppress(Exception):  # The application's validators may fail in any way on a form that is new to them.
+                stored = _reshaped(valid, dump((valid,), by_alias=False)[0] if as_input else full, is_sparse, as_input)
+                if _is_same(value if exact else valid, self.load(stored, what), is_sparse):
+                    break
+        else:
+            self.load(full, what)  # Its error would name the field.
             raise TypeError(
                 f"JSON cannot hold {what}: this {type(value).__name__} would not come back equal. Annotate its exact "
                 "type, and pass an id instead of a secret or of an object with excluded or private fields."
@@ -149,6 +158,64 @@ class Conversion:
         return [each for each in found if each not in supplied] + rest
 
 
+def dump_signal(value: Any, what: str) -> object:
+    """Return the stored form of a signal's value. It has no annotation, so each part is converted by its own type."""
+    if value is None or isinstance(value, str | int | float):
+        return value
+    if isinstance(value, dict):
+        pairs = [(dump_signal(key, what), dump_signal(item, what)) for key, item in value.items()]
+        return {key if isinstance(key, str) else json.dumps(key): item for key, item in pairs}
+    if isinstance(value, _COLLECTIONS):
+        return [dump_signal(item, what) for item in value]
+    return _form_of(type(value)).dump(value, what)
+
+
+_form_of: Callable[[type], Form] = lru_cache(lambda kind: Form(kind, kind))
+
+
+def _reshaped(value: Any, stored: Any, is_sparse: bool, as_input: bool) -> Any:
+    """Return another form of `stored`, which is the dump of `value`.
+
+    is_sparse: leave out each unset field whose value and default are None, so that it arrives unset.
+    as_input: the dump has the names of the fields, which become the aliases that validation reads.
+    """
+    reshape = partial(_reshaped, is_sparse=is_sparse, as_input=as_input)
+    if isinstance(value, RootModel):
+        return reshape(value.root, stored)
+    if isinstance(stored, list) and isinstance(value, _COLLECTIONS) and len(value) == len(stored):
+        return list(map(reshape, value, stored))
+    if not isinstance(stored, dict):
+        return stored
+    if isinstance(value, dict):
+        items = [value[key] for key in stored] if value.keys() == stored.keys() else value.values()
+        return dict(zip(stored, map(reshape, items, stored.values()))) if len(value) == len(stored) else stored
+    fields = getattr(type(value), "__pydantic_fields__", {})
+    names = {} if as_input else {field.serialization_alias: name for name, field in fields.items()}
+    result: dict[str, Any] = {}
+    for key, item in stored.items():
+        name: str = names.get(key) or key
+        field, part = fields.get(name), getattr(value, name, None)
+        is_unset = isinstance(value, BaseModel) and name not in value.model_fields_set
+        if not (is_sparse and is_unset and field and field.default is None and part is None):
+            alias = field.validation_alias if field and as_input else None
+            alias = alias.choices[0] if isinstance(alias, AliasChoices) else alias
+            _put(result, alias.path if isinstance(alias, AliasPath) else [alias or key], reshape(part, item))
+    return result
+
+
+def _put(holder: Any, path: Sequence[str | int], item: object) -> object:
+    """Return `holder`, or else a new dict or list, with `item` at the end of `path`."""
+    if not path:
+        return item
+    if isinstance(key := path[0], str):
+        holder = {} if holder is None else holder
+        holder.setdefault(key)
+    else:
+        holder = [*(holder or ()), *[None] * (max(key + 1, -key) - len(holder or ()))]
+    holder[key] = _put(holder[key], path[1:], item)
+    return holder
+
+
 def _attempt(what: str, convert: Callable[[Any], Any], value: object) -> Any:
     try:
         return convert(value)
@@ -178,18 +245,24 @@ def _evaluate(function: Any, annotation: object) -> Any:
     return get_args(hint)[-1] if get_origin(hint) in (Awaitable, Coroutine) else hint
 
 
-def _is_same(one: Any, other: Any) -> bool:
-    """Unlike ==, this lets a tuple equal a list, and compares all fields, whatever a class's __eq__ does."""
+def _is_same(one: Any, other: Any, keeps_set: bool) -> bool:
+    """Unlike ==, this lets a tuple equal a list, and compares all fields, whatever a class's __eq__ does.
+
+    keeps_set: each field that is set in `one` must be set in `other`.
+    """
+    same = partial(_is_same, keeps_set=keeps_set)
     if isinstance(one, list | tuple) and isinstance(other, list | tuple):
-        return len(one) == len(other) and all(map(_is_same, one, other))
+        return len(one) == len(other) and all(map(same, one, other))
     if isinstance(one, dict) and isinstance(other, dict):
-        return one.keys() == other.keys() and all(_is_same(one[key], other[key]) for key in one)
+        return one.keys() == other.keys() and all(same(one[key], other[key]) for key in one)
     if isinstance(one, datetime) and isinstance(other, datetime):
         return one.isoformat() == other.isoformat() or one == other  # == fails in the hour that a zone repeats.
     if isinstance(one, BaseModel):
+        if keeps_set and not one.model_fields_set <= getattr(other, "model_fields_set", set()):
+            return False
         names = [*type(one).model_fields, "__pydantic_extra__", "__pydantic_private__"]
     elif dataclasses.is_dataclass(one):
         names = [field.name for field in dataclasses.fields(one)]
     else:
         return bool(one == other)
-    return type(one) is type(other) and all(_is_same(getattr(one, name), getattr(other, name)) for name in names)
+    return type(one) is type(other) and all(same(getattr(one, name), getattr(other, name)) for name in names)

@@ -2,6 +2,7 @@
 
 import logging
 import sqlite3
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
@@ -20,6 +21,15 @@ class Registry(Database):
     def _tasks(self) -> dict[str, Task[..., Any]]:
         """The key is the topic."""
         return {}
+
+    def _stored_signal(self, name: str, value: object) -> object:
+        uses_pydantic = self._pydantic or any(task._conversion for task in self._tasks.values())
+        if uses_pydantic and not isinstance(value, bytes | bytearray):
+            from .conversion import dump_signal  # pydantic is optional.
+
+            with suppress(RecursionError):  # signal() explains this one.
+                return dump_signal(value, f"the value of the signal {name!r}")
+        return value
 
     def _result_in(self, status: dict[str, Any]) -> Any:
         task = self._tasks.get(status["topic"])
