@@ -177,10 +177,23 @@ class Local(CommandCase):
         id = sqlite_msg.enqueue(self.db, "t", "value")
         column(self.db, "SELECT msg_snooze(id, '1h', token, NULL, 'go') FROM msg_claim('t')")
         self.assertRegex(self.call("show", id), r"\nwait +signal 'go', until 20")
+        self.assertRegex(self.call("jobs"), " signal 'go' or 20")
         self.assertIn("not JSON", self.call("signal", id, "go", "yes", status=1))
         self.assertIn("not sent", self.call("signal", "1" * 24, "go", status=1))
         self.assertEqual([self.listed("signal", id, "go", value)["sent"] for value in ("[7]", "8")], [True, False])
         self.assertRegex(self.call("show", id), r"(?s)state +ready.*Signals:\nNAME +SENT +VALUE\ngo .* \[7\]")
+
+    def test_a_wait_without_a_timeout_shows_no_date(self):
+        id = sqlite_msg.enqueue(self.db, "t", "value")
+        sqlite_msg.Worker(self.db, "t", lambda job: (job.progress(5), job.wait("go")), idle_ms=0).run()
+        shown = "".join(self.call(*each) for each in (["jobs"], ["show", id], ["status"], ["runs"], ["doctor"]))
+        self.assertRegex(shown, r"(?s) signal 'go'  .*wait +signal 'go', no timeout.*signal:go:deadline .* no timeout")
+        self.assertNotRegex(shown, r"\b2[1-9]\d\d-\d\d-|\b\d{5}d\b")
+        sqlite_msg.enqueue(self.db, "t", "value", deliver_at="2130-01-01")
+        self.assertIn("2130-01-01", self.call("jobs"))
+        self.call("signal", id, "go")
+        self.assertIn("keeps its first value", self.call("signal", id, "go", "7"))
+        self.assertNotRegex(self.call("show", id), r"\b2[1-9]\d\d-\d\d-")
 
     def test_values_come_from_arguments_and_standard_input(self):
         id = self.call("enqueue", "a", "--priority", "5", "--key", "k", "--", "-007", command=WITHOUT_EXTRA).strip()

@@ -53,9 +53,9 @@ class Dashboard(WebCase):
         self.assertEqual(response.status_code, status, text(response.text))
         return response.text
 
-    def press(self, page, label):
+    def press(self, page, label, **typed):
         address, fields = form(page, label)
-        response = self.client.post(address, data=fields)
+        response = self.client.post(address, data={**fields, **typed})
         self.assertEqual(response.status_code, 303, text(response.text))
         return self.get(response.location)
 
@@ -140,12 +140,24 @@ class Local(Dashboard):
         column(self.db, "SELECT msg_snooze(?, '1h', ?, NULL, ?)", id, token, name := markup("signal"))
         waiting = self.get(f"/jobs/{id}")
         self.assertRegex(text(waiting), r"Waits for the signal.* Until ?20")
-        page = self.press(waiting, "Send signal")
+        self.assertIn('<input name="value" required autocomplete="off">', waiting)
+        address, fields = form(waiting, "Send signal")
+        self.assertIn("not JSON", self.client.post(address, data={**fields, "value": ""}).text)
+        self.assertIn(f"Waits for {name}", text(listing := self.get("/jobs")))
+        page = self.press(waiting, "Send signal", value="false")
         self.assertIn("The signal was sent.", page)
-        self.assertNotIn(name, waiting + page)
-        self.assertEqual(self.db.execute("SELECT name, value FROM msg_signals").fetchall(), [(name, "true")])
+        self.assertNotIn(name, waiting + listing + page)
+        self.assertEqual(self.db.execute("SELECT name, value FROM msg_signals").fetchall(), [(name, "false")])
         self.assertEqual(self.state(id), "ready")
-        self.assertIn("keeps its first value", self.press(waiting, "Send signal"))
+        self.assertIn("keeps its first value", self.press(waiting, "Send signal", value="true"))
+
+    def test_no_page_shows_a_date_for_a_wait_without_a_timeout(self):
+        self.keep_history()
+        id = sqlite_msg.enqueue(self.db, "t", "value")
+        sqlite_msg.Worker(self.db, "t", lambda job: job.wait("go"), idle_ms=0).run()
+        self.assertIn("Waits for go", text(self.get("/topic?topic=t")))
+        for address in *PAGES, f"jobs/{id}", "topic?topic=t", "jobs?search=value", f"confirm/cancel?id={id}":
+            self.assertNotRegex(self.get(f"/{address}"), r"\b2[1-9]\d\d-\d\d-|\b\d{5}d\b", address)
 
     def test_retrying_and_cancelling_one_job(self):
         id, other = self.dead_letter("t", "boom"), self.dead_letter("other", "boom")

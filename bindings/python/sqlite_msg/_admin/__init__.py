@@ -31,6 +31,7 @@ from .formatting import (
 from .listings import (
     DeadLetters,
     dead_letters,
+    due_time,
     job,
     jobs,
     runs,
@@ -76,6 +77,7 @@ __all__ = [
     "apply_with_notes",
     "dead_letters",
     "doctor",
+    "due_time",
     "format_ago",
     "format_duration",
     "format_time",

@@ -2,6 +2,7 @@
 
 import heapq
 import math
+import re
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import closing
@@ -13,10 +14,12 @@ from .calls import TASK, format_call
 from .database import Database, Row, redact
 from .error_groups import error_group, error_kind
 from .filters import EVERYTHING, Filter, id_part, job_id, job_states
+from .formatting import now_ms
 from .scanning import JOB_COLUMNS, RUN_COLUMNS, Page, Scan, parse_position, read_page, scan_jobs, scan_runs, shortened
 
 SEARCH_S = 1.2  # This leaves time to start a command and to show its result within two seconds.
 DEAD_LETTER_LIMIT = 10_000
+_ENDLESS_MS = 50 * 365 * 86_400_000  # A wait without a timeout is stored as one of about 100 years.
 
 
 @dataclass(frozen=True)
@@ -31,8 +34,20 @@ class DeadLetters:
 def jobs(
     db: Database, which: Filter = EVERYTHING, *, after: str | None = None, limit: int = 50, cut: int | None = None
 ) -> Page:
-    """Return unfinished and dead jobs, newest first. `cut` shortens values and errors to that length."""
-    return read_page(scan_jobs(db, which, after), limit, cut, SEARCH_S if which.search else None)
+    """Return unfinished and dead jobs, newest first, each with the `signal` that it waits for, or None.
+
+    `cut` shortens values and errors to that length.
+    """
+    page = read_page(scan_jobs(db, which, after), limit, cut, SEARCH_S if which.search else None)
+    sql = "SELECT json_extract(msg_status(?), '$.wait.signal')"
+    for row in page.rows:
+        row["signal"] = db.value(sql, row["id"]) if row["state"] in ("delayed", "blocked") else None
+    return page
+
+
+def due_time(ms: int | None, signal: str | None) -> int | None:
+    """Return the time at which a job is due, or None if it waits for `signal` without a timeout."""
+    return None if signal and ms and ms > now_ms() + _ENDLESS_MS else ms
 
 
 def runs(
@@ -112,11 +127,18 @@ def steps(db: Database, id: str, names: Sequence[str] | None = None, *, cut: int
     """Return a job's steps, oldest first, or only those in `names`, in that order. `cut` shortens the results."""
     sql = "SELECT name, recorded_at, result, result_type FROM msg_steps WHERE id = ?"
     if names is not None:
-        return [shortened(row, cut) for name in names for row in db.rows(f"{sql} AND name = ?", job_id(id), name)]
+        return [_shown(row, cut) for name in names for row in db.rows(f"{sql} AND name = ?", job_id(id), name)]
     rows = []
     with db.optional("steps"):
-        rows = [shortened(row, cut) for row in db.stream(sql, job_id(id))]
+        rows = [_shown(row, cut) for row in db.stream(sql, job_id(id))]
     return rows
+
+
+def _shown(step: Row, cut: int | None) -> Row:
+    signal = re.fullmatch("signal:(.+):deadline", step["name"])
+    if cut and signal and isinstance(step["result"], int) and due_time(step["result"], signal[1]) is None:
+        step["result"] = "no timeout"
+    return shortened(step, cut)
 
 
 def signals(db: Database, id: str, *, cut: int | None = None) -> list[Row]:

@@ -29,10 +29,11 @@ def _add_list_arguments(parser: argparse.ArgumentParser) -> None:
 
 def jobs(arguments: argparse.Namespace) -> int:
     def cells(job: admin.Row) -> output.Cells:
+        due = output.time_cell(admin.due_time(job["deliver_at"], job["signal"]) if job["state"] == "delayed" else None)
         return {
             **{name: job[name] for name in ("id", "topic", "state", "attempts")},
             "sent": output.time_cell(job["sent_at"]),
-            "due": output.time_cell(job["deliver_at"] if job["state"] == "delayed" else None),
+            "due": " or ".join(filter(None, [job["signal"] and f"signal {job['signal']!r}", due])),
             **_value_and_error(job),
         }
 
@@ -156,7 +157,8 @@ def show(arguments: argparse.Namespace) -> int:
         return 0
     if wait := job["wait"]:
         kind = "signal" if "signal" in wait else "sleep"
-        job["wait"] = f"{kind} {wait[kind]!r}, until {admin.format_time(wait['until'])}"
+        until = job["deliver_at"] = admin.due_time(wait["until"], wait.get("signal"))
+        job["wait"] = f"{kind} {wait[kind]!r}, " + (f"until {admin.format_time(until)}" if until else "no timeout")
     _print_fields(job, "id topic task state wait progress call value result error attempts max_attempts priority key")
     _print_fields(job, "group part_of wait_for sender sent_at deliver_at node started_at until finished_at")
     if steps:

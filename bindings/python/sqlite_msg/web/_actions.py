@@ -74,7 +74,7 @@ def change_jobs(action: admin.Action) -> ResponseReturnValue:
 
 @actions.post("/signal")
 def signal() -> ResponseReturnValue:
-    is_new = admin.signal(database(), _required("id"), _required("name"), request.form.get("value") or "true")
+    is_new = admin.signal(database(), _required("id"), _required("name"), request.form.get("value", "true"))
     return _done("signal", int(is_new))
 
 

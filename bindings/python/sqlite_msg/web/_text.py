@@ -45,6 +45,7 @@ def block(value: object) -> str:
 FILTERS: dict[str, Callable[..., object]] = {
     "ago": admin.format_ago,
     "block": block,
+    "due": admin.due_time,
     "duration": admin.format_duration,
     "line": admin.format_value,
     "number": number,
