@@ -2,6 +2,7 @@
 "use strict";
 const { once } = require("node:events");
 const fs = require("node:fs");
+const { setTimeout: sleep } = require("node:timers/promises");
 const msg = require("sqlite-msg");
 const { block, open, skipOwnClock } = require("./node_driver.js");
 
@@ -18,13 +19,39 @@ const db = connect();
 const other = connect();
 db.exec("PRAGMA foreign_keys = on");
 
-/** Waits while test_scenarios.py moves the clock beyond the lease. */
+/** Waits while test_scenarios.py moves the clock or begins an outage. */
 function linger() {
   const waiting = `${spec.file}.waiting`;
   fs.writeFileSync(waiting, "");
   while (fs.existsSync(waiting)) block(10);
-  skipOwnClock(spec.options.lease_ms);
+  skipOwnClock(spec.options.lease_ms ?? 0);
 }
+
+function wrap(action) {
+  try {
+    action();
+  } catch (cause) {
+    throw new Error("outer", { cause: new Error("inner", { cause }) });
+  }
+}
+
+function complete(job, end) {
+  const { sql, parameters } = job.completeStatement();
+  other.exec("BEGIN IMMEDIATE");
+  try {
+    other.prepare("INSERT INTO done VALUES (?)").run(job.value);
+    other.prepare(sql).run(...parameters);
+  } finally {
+    other.exec(end);
+  }
+}
+
+const write = (job) => void db.prepare("INSERT INTO done VALUES (?)").run(job.value);
+const effect = (job) => fs.appendFileSync(`${spec.file}.effects`, `${job.value}\n`);
+const charge = (job) => effect(job) ?? write;
+const awaitSignal = ({ signal }) => signal.aborted || once(signal, "abort");
+let hasSnoozed = false;
+let cancelled;
 
 // These steps need the write lock to be free, so they run in an async handler.
 const BEFORE_TRANSACTION = {
@@ -34,11 +61,26 @@ const BEFORE_TRANSACTION = {
     other.prepare("DELETE FROM msg_locks WHERE id = ?").run(job.id);
     other.prepare("SELECT id FROM msg_claim(?, 1, 600000)").all(spec.topic);
   },
-  await_signal: ({ signal }) => signal.aborted || once(signal, "abort"),
+  await_signal: awaitSignal,
+  hang: linger,
+  outage: linger,
+  signal: (job) => msg.signal(other, job.id, "go"),
+  step: (job) => job.step("charge", async () => charge(job)),
+  partial_step: (job) => job.step("pages", async () => (await awaitSignal(job)) && write),
+  unstorable_step: (job) => job.step("tags", async () => new Set([1])),
+  step_beside_failure: (job) =>
+    Promise.all([job.step("charge", async () => charge(await sleep(200, job))), sleep(100).then(IN_TRANSACTION.fail)]),
+  long_sleep: (job) => job.sleep("rest", "1h"),
+  past_sleep: (job) => job.sleep("rest", 0),
+  wait: (job) => job.wait("go", "1h"),
+  caught_wait: (job) => (async () => job.wait("go"))().catch(() => {}),
+  complete: (job) => complete(job, "COMMIT"),
+  undone_complete: (job) => complete(job, "ROLLBACK"),
 };
 
 const IN_TRANSACTION = {
-  write: (job) => void db.prepare("INSERT INTO done VALUES (?)").run(job.value),
+  write,
+  effect,
   send: (job) => void msg.enqueue(db, `${spec.topic}.out`, job.value),
   violate: () => void db.exec("INSERT INTO child VALUES (1)"),
   sleep: () => void block(110), // This exceeds the scenarios' timeouts.
@@ -51,6 +93,24 @@ const IN_TRANSACTION = {
   },
   snooze() {
     throw new msg.Snooze(3_600_000.5);
+  },
+  wrapped_send: (job) => wrap(() => IN_TRANSACTION.send(job)),
+  wrapped_reject: () => wrap(IN_TRANSACTION.reject),
+  bad_snooze() {
+    throw new msg.Snooze("soon");
+  },
+  snooze_once() {
+    if (hasSnoozed) return;
+    hasSnoozed = true;
+    throw new msg.Snooze(0);
+  },
+  cancel_c(job) {
+    const { id } = db.prepare("SELECT id FROM msg_jobs WHERE topic = ? AND value = 'c'").get(job.topic);
+    cancelled = [id, db.prepare("SELECT token FROM msg_locks WHERE id = ?").get(id).token];
+    db.prepare("DELETE FROM msg_jobs WHERE id = ?").run(id);
+  },
+  await_loss_of_c() {
+    while (db.prepare("SELECT msg_claim_state(?, ?) AS state").get(...cancelled).state === "held") block(10);
   },
   return: () => 42,
   unstorable: () => new Set([1]),
@@ -72,7 +132,10 @@ const isEarly = (step) => step in BEFORE_TRANSACTION;
 async function asyncHandler(job) {
   const steps = start(job);
   for (const step of steps.filter(isEarly)) await BEFORE_TRANSACTION[step](job);
-  return () => finish(job, steps.filter((step) => !isEarly(step)));
+  const rest = steps.filter((step) => !isEarly(step));
+  // After a completion no callback runs, and a result alone needs none.
+  if (steps.includes("complete") || rest.every((step) => step === "return")) return finish(job, rest);
+  return () => finish(job, rest);
 }
 
 const needsAsync = Object.values(spec.jobs).flat().some(isEarly);

@@ -6,6 +6,7 @@ test_scenarios.py describes SPEC and the steps.
 """
 
 import asyncio
+import inspect
 import json
 import logging
 import os
@@ -14,7 +15,7 @@ import sqlite3
 import sys
 import time
 import traceback
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,7 +26,7 @@ _batch._QUICK_NEEDED = 0  # Jobs that write share a transaction from the start.
 
 kind, spec = sys.argv[1], json.loads(sys.argv[2])
 topic = spec["topic"]
-worker = None
+worker, snoozed, cancelled = None, [], []
 
 
 def connect(**how):
@@ -51,7 +52,7 @@ def sleep():
 
 
 def linger():
-    """Waits while test_scenarios.py moves the clock beyond the lease."""
+    """Waits while test_scenarios.py moves the clock or begins an outage."""
     waiting = Path(f"{spec['file']}.waiting")
     waiting.touch()
     sleep()
@@ -94,7 +95,88 @@ def await_signal(job):
         time.sleep(0.01)
 
 
-def take_step(step, job, db):
+def effect(job):
+    with open(f"{spec['file']}.effects", "a") as file:
+        print(job.value, file=file)
+
+
+def wrap(action):
+    try:
+        try:
+            action()
+        except Exception as error:
+            raise LookupError("inner") from error
+    except LookupError as error:
+        raise RuntimeError("outer") from error
+
+
+def snooze_once():
+    if not snoozed:
+        snoozed.append(True)
+        raise msg.Snooze(0)
+
+
+def cancel_c(db):
+    sql = "SELECT id, token FROM msg_locks WHERE id IN (SELECT id FROM msg_jobs WHERE topic = ? AND value = 'c')"
+    cancelled.extend(db.execute(sql, [topic]).fetchone())
+    db.execute("DELETE FROM msg_jobs WHERE id = ?", cancelled[:1])
+
+
+def complete(job, real, end):
+    with closing(connect()) as own:
+        own.execute("INSERT INTO done VALUES (?)", [job.value])
+        real.complete(own)
+        end(own)
+
+
+def use_job(step, job, real, db):
+    """Takes a step that needs the package's Job, which is `real`. An async handler awaits what this returns."""
+
+    def charge():
+        effect(job)
+        real.before_commit(lambda: take_step("write", job, db))
+
+    def stop_early():
+        await_signal(real)
+        real.before_commit(lambda: take_step("write", job, db))
+
+    async def fail_beside_step():
+        async def slowly():
+            await asyncio.sleep(0.2)
+            charge()
+
+        async def fail():
+            await asyncio.sleep(0.1)
+            raise ValueError("boom")
+
+        await asyncio.gather(real.step("charge", slowly), fail())
+
+    async def caught(awaitable):
+        with suppress(BaseException):
+            await awaitable
+
+    def caught_wait():
+        with suppress(BaseException):
+            return caught(real.wait("go"))
+        return None
+
+    actions = {
+        "step": lambda: real.step("charge", charge),
+        "partial_step": lambda: real.step("pages", stop_early),
+        "unstorable_step": lambda: real.step("tags", lambda: {1}),
+        "step_beside_failure": fail_beside_step,
+        "long_sleep": lambda: real.sleep("rest", "1h"),
+        "past_sleep": lambda: real.sleep("rest", 0),
+        "wait": lambda: real.wait("go", "1h"),
+        "caught_wait": caught_wait,
+        "complete": lambda: complete(job, real, sqlite3.Connection.commit),
+        "undone_complete": lambda: complete(job, real, sqlite3.Connection.rollback),
+    }
+    returned = actions[step]()
+    return returned if inspect.isawaitable(returned) else None
+
+
+def take_step(step, job, db, real=None):
     """Returns the handler's result, if this is its last step."""
     actions = {
         "write": lambda: db.execute("INSERT INTO done VALUES (?)", [job.value]),
@@ -112,10 +194,22 @@ def take_step(step, job, db):
         "cancel": lambda: elsewhere(job, "DELETE FROM msg_jobs WHERE id = :id"),
         "steal": lambda: elsewhere(job, "DELETE FROM msg_locks WHERE id = :id", "SELECT msg_claim(:topic, 1, '10m')"),
         "await_signal": lambda: await_signal(job),
+        "effect": lambda: effect(job),
+        "wrapped_send": lambda: wrap(actions["send"]),
+        "wrapped_reject": lambda: wrap(actions["reject"]),
+        "bad_snooze": lambda: throw(msg.Snooze("soon")),
+        "snooze_once": snooze_once,
+        "hang": linger,
+        "outage": linger,
+        "signal": lambda: elsewhere(job, "SELECT msg_signal(:id, 'go', 1)"),
+        "cancel_c": lambda: cancel_c(db),
+        "await_loss_of_c": lambda: await_signal(PlainJob("c", *cancelled)),
     }
     results = {"return": 42, "unstorable": {"tags": {"a"}}}
-    if step not in results:
+    if step in actions:
         actions[step]()
+    elif step not in results:
+        return use_job(step, job, real or job, db)
     return results.get(step)
 
 
@@ -135,7 +229,8 @@ async def handle_async(job):
         await asyncio.sleep(0)
         while step == "await_signal" and not job.cancelled:
             await asyncio.sleep(0.01)
-        result = take_step(step, job, db)
+        if inspect.isawaitable(result := take_step(step, job, db)):
+            result = await result and None
     return result
 
 
@@ -205,7 +300,7 @@ def django_task(name):
         elif step in in_transaction:
             job.before_commit(lambda step=step: take_step(step, plain, connection.connection))
         else:
-            result = take_step(step, plain, connection.connection)
+            result = take_step(step, plain, connection.connection, job)
     return result
 
 

@@ -5,14 +5,16 @@ also run each scenario with it, and only they run those that set it. A scenario 
 
 jobs        For each job's value, the steps of its handler. scenario_worker.py shows what they do.
 options     The worker's options.
-outlasts_lease   The clock moves beyond the lease: during the step "linger", during "pause" with the
-            process stopped, or after "kill". Such a scenario runs alone, because all share the clock.
+outlasts_lease   The clock moves beyond the lease: during the step "linger" or "hang", during "pause" with
+            the process stopped, or after "kill". Such a scenario runs alone, because all share the clock.
 deliveries  The worker stops after this many. The default is the number of jobs.
 max_attempts, rate_per_s   The topic's policy.
 on_full     The policy of the topic that "send" sends to, which is then full.
+only        The workers that have what the scenario uses. The default is all.
 except      The workers that cannot run the scenario, and why. "node with batch" runs it only without.
 expect      What differs from NOTHING below. `left` has the state, the attempts and a pattern of
-            the reason of each unfinished job, and `runs` the outcomes in msg_runs.
+            the reason of each unfinished job, and `runs` the outcomes in msg_runs. `effects` has what the
+            handlers have done outside the database.
 expect_of   What a kind of worker changes in `expect`.
 """
 
@@ -30,11 +32,25 @@ from contextlib import closing
 from pathlib import Path
 
 import sqlite_msg as msg
-from installed import LEASE_MS, MONGODB, PATIENCE_S, SOURCE, Case, column, has_clock, needs, outlast_lease, until
+from installed import (
+    LEASE_MS,
+    MONGODB,
+    PATIENCE_S,
+    SOURCE,
+    Case,
+    clock,
+    column,
+    has_clock,
+    needs,
+    outlast_lease,
+    until,
+)
+from proxy import Proxy
 
 HERE = SOURCE / "tests/packages"
 SCENARIOS = json.loads((HERE / "worker_scenarios.json").read_text())
-NOTHING = {"exit": 0, "count": 0, "written": [], "sent": [], "left": {}, "runs": {}, "results": {}}
+NOTHING = {"exit": 0, "count": 0, "written": [], "sent": [], "effects": [], "left": {}, "runs": {}, "results": {}}
+OUTAGE_S = 1.5
 WITH_BATCH = ("c", "python", "asyncio", "node")
 # A framework wraps a job's value in a message of its own, and its worker program sends the jobs.
 WRAPPED = {"django": "value ->> '$.args[0]'", "celery": "value ->> '$.headers.id'"}
@@ -46,6 +62,10 @@ CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED);
 """
 
 
+def outages_of(scenario):
+    return sum(steps.count("outage") for steps in scenario["jobs"].values())
+
+
 class Scenarios(Case):
     def check_javascript(self, *runtime):
         shutil.copy(HERE / "node_driver.js", self.folder)
@@ -55,7 +75,9 @@ class Scenarios(Case):
         chosen = {name: scenario for name, scenario in SCENARIOS.items() if kind not in scenario.get("except", {})}
         for name, scenario in list(chosen.items()):
             options = scenario.get("options", {})
-            if kind not in WITH_BATCH:
+            if kind not in scenario.get("only", [kind]) or (self.target == "local" and outages_of(scenario)):
+                del chosen[name]
+            elif kind not in WITH_BATCH:
                 if "batch" in options:
                     del chosen[name]
             elif "batch" not in options and f"{kind} with batch" not in scenario.get("except", {}):
@@ -82,42 +104,60 @@ class Scenarios(Case):
             self.prepare(db, topic, scenario)
             if kind not in WRAPPED:
                 msg.enqueue_many(db, topic, list(scenario["jobs"]))
-            spec = {"file": str(file), "target": self.target, "topic": topic, "jobs": scenario["jobs"]}
+            proxy = Proxy(self) if outages_of(scenario) else None
+            spec = {"file": str(file), "target": (proxy or self).target, "topic": topic, "jobs": scenario["jobs"]}
             lease = {"lease_ms": LEASE_MS} if scenario.get("outlasts_lease") else {}
             spec["options"] = scenario.get("options", {}) | lease
             spec["deliveries"] = scenario.get("deliveries", len(scenario["jobs"]))
             spec["max_attempts"] = scenario.get("max_attempts")
-            ended = self.run_worker(db, command, spec)
+            ended = self.run_worker(db, command, spec, proxy)
             output = ended.stdout + ended.stderr
             self.assertEqual(ended.returncode, expected["exit"], output)
             if ended.returncode < 0:
                 self.wait_for_the_lease(db, topic)
             found = {"exit": ended.returncode, "count": 0 if ended.returncode else int(ended.stdout.split()[-1])}
+            effects = Path(f"{file}.effects")
+            found["effects"] = effects.read_text().split() if effects.exists() else []
             self.maxDiff = None
             self.assertEqual(found | self.observe(db, kind, topic, expected["left"]), expected, output)
 
-    def run_worker(self, db, command, spec):
+    def run_worker(self, db, command, spec, proxy):
         command, pipes = [*command, json.dumps(spec)], {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         with subprocess.Popen(command, cwd=self.folder, text=True, **pipes) as worker:
             try:
                 self.pass_time(db, worker, spec)
+                for _ in range(outages_of(spec)):
+                    waiting = self.await_handler(worker, spec)
+                    proxy.down.set()
+                    waiting.unlink()
+                    time.sleep(OUTAGE_S)
+                    proxy.down.clear()
                 output = worker.communicate(timeout=PATIENCE_S)
             finally:
                 worker.kill()
         return subprocess.CompletedProcess(command, worker.returncode, *output)
 
-    def pass_time(self, db, worker, spec):
-        steps, waiting = {step for steps in spec["jobs"].values() for step in steps}, Path(f"{spec['file']}.waiting")
-        if not steps & {"linger", "pause"}:
-            return
+    def await_handler(self, worker, spec):
+        """Returns the file for whose removal a handler waits."""
+        waiting = Path(f"{spec['file']}.waiting")
         until(lambda: waiting.exists() or worker.poll() is not None)
         if worker.returncode is not None:
             self.fail(worker.communicate())
+        return waiting
+
+    def pass_time(self, db, worker, spec):
+        steps = {step for steps in spec["jobs"].values() for step in steps}
+        if not steps & {"linger", "pause", "hang"}:
+            return
+        waiting = self.await_handler(worker, spec)
         if "pause" in steps:
             worker.send_signal(signal.SIGSTOP)
             os.waitid(os.P_PID, worker.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
             outlast_lease()
             worker.send_signal(signal.SIGCONT)
+        elif "hang" in steps:
+            clock.skip(LEASE_MS * 3 // 4)
+            until(lambda: not column(db, "SELECT id FROM msg_locks WHERE topic = ?", spec["topic"]))
         else:  # Only on the local store does the handler's write lock prevent renewals.
             outlast_lease(db, spec["topic"], renewed=self.target != "local" and "release" not in steps)
         waiting.unlink()

@@ -73,7 +73,7 @@ def _supervise(arguments: argparse.Namespace) -> int:
         names = ", ".join(tasks._tasks[topic].name for topic in topics)
         _log.info("Starting workers on %s for these tasks: %s", tasks.path, names or "none")
     work = partial(_work, arguments.tasks, options)
-    return supervise(work, tasks.connect, arguments.processes, startup.limits(vars(arguments)))
+    return supervise(work, tasks._connect_worker, arguments.processes, startup.limits(vars(arguments)))
 
 
 def _matches(pattern: str, topic: str) -> bool:
@@ -81,7 +81,7 @@ def _matches(pattern: str, topic: str) -> bool:
 
 
 def _declare(tasks: Tasks) -> None:
-    with closing(tasks.connect()) as db:
+    with closing(tasks._connect_worker()) as db:  # A longer wait for the file would delay a signal.
         tasks._declare(db)
 
 
