@@ -190,9 +190,14 @@ def _with_current_node(db: sqlite3.Connection, at_once: bool = False) -> _Opened
 
 def query(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:
     """Run a statement to its end. Return tuples and str, whatever the connection's factories are."""
-    if db.text_factory is not str:
+    if db.text_factory is not str and db.text_factory is not _decode:
         return query_messages(db, sql, *parameters)
-    return _fetch(db, sql, parameters)
+    cursor = db.cursor()
+    try:
+        cursor.row_factory = None
+        return cursor.execute(sql, parameters).fetchall()
+    finally:
+        cursor.close()
 
 
 def query_messages(db: sqlite3.Connection, sql: str, *parameters: object) -> Rows:
@@ -200,7 +205,7 @@ def query_messages(db: sqlite3.Connection, sql: str, *parameters: object) -> Row
     factory = db.text_factory
     db.text_factory = _decode
     try:
-        return _fetch(db, sql, parameters)
+        return query(db, sql, *parameters)
     finally:
         db.text_factory = factory
 
@@ -279,12 +284,3 @@ def require_server(db: sqlite3.Connection) -> None:
     except sqlite3.DatabaseError as error:
         if is_outage(error):
             raise
-
-
-def _fetch(db: sqlite3.Connection, sql: str, parameters: tuple[object, ...]) -> Rows:
-    cursor = db.cursor()
-    try:
-        cursor.row_factory = None
-        return cursor.execute(sql, parameters).fetchall()
-    finally:
-        cursor.close()

@@ -12,7 +12,7 @@ from .._client.connection import is_temporary, query
 from .._work.attempt import Attempt
 from .._work.scopes import Scope
 from .._work.state import RunState
-from .._work.transaction import LOCKED_S, commit, implicit_transactions, rollback
+from .._work.transaction import LOCKED_S, commit, ImplicitTransactions, rollback
 from .running import WorkerConnection
 
 
@@ -67,7 +67,7 @@ class ThreadScope(_OwnScope):
                 if not is_temporary(error) or self.state.stopped or running_loop():
                     raise
             time.sleep(LOCKED_S)
-        self._cleanup.enter_context(implicit_transactions(db))
+        self._cleanup.enter_context(ImplicitTransactions(db))
         self._changes, db.owner = db.total_changes, self
         return db
 

@@ -508,7 +508,7 @@ class Attempt:
     def acknowledge(self, db: sqlite3.Connection) -> None:
         if self.is_answering:
             self.send_answer(db)
-        self._insert_ack(db, _ACK, self.kept_result or self._bind_result(self.result))
+        self._insert_ack(db, _ACK, self.kept_result if self.result is None else self._bind_result(self.result))
 
     def complete(self, db: sqlite3.Connection, result: object) -> None:
         self._insert_ack(db, _COMPLETE, self._bind_result(result))

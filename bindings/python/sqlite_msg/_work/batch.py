@@ -17,7 +17,7 @@ from .attempt import Attempt
 from .endings import DONE
 from .scopes import Scope
 from .steps import RunAlone
-from .transaction import Marker, commit, implicit_transactions, rollback
+from .transaction import Marker, commit, ImplicitTransactions, rollback
 
 _log = logging.getLogger("sqlite_msg")
 
@@ -56,7 +56,7 @@ class Batch(Scope):
                 self._quick_needed = math.inf
             return [attempt]
         db, self._shared, self._finished = self.db, [], []
-        with implicit_transactions(db):
+        with ImplicitTransactions(db):
             try:
                 await self._run_handlers(db, attempt)
                 if self._shared:

@@ -28,7 +28,7 @@ async def call_handler(state: RunState, scope: JobScope, attempt: Attempt, refus
     refusal: why the handler may not return an awaitable, or None if it may.
     """
     try:
-        await stepwise(_call(state, attempt, refusal), context=attempt.assign(scope))
+        await stepwise(_call(state, attempt, refusal), attempt.assign(scope).run)
     except BaseException as error:
         _close(state, attempt, error)
         if attempt.ending is not DONE and (decision := decision_in(error)):

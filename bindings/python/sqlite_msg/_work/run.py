@@ -37,7 +37,7 @@ class Run:
     def __init__(self, scope: Scope, executors: Sequence[Executor]) -> None:
         state, worker = scope.state, scope.state.worker
         self._scope, self._executors, self._state, self._claimer = scope, executors, state, state.claimer
-        self._settler = Settler(scope)
+        self._settler, self._has_kinds = Settler(scope), len(executors) > 1
         self._idle_ms = None if worker.idle_ms is None else duration_ms("idle_ms", worker.idle_ms)
         self._was_idle = self._is_idle = False  # The former says that the last claim began with no job left.
         self._last_runs_alone = False  # This is about the job that started last.
@@ -180,28 +180,27 @@ class Run:
                 attempt.leave_hooks(None)
             else:
                 self._last_runs_alone = bool(attempt.runs_alone)
-                await self._executor_of(attempt).start(attempt)
+                await self._executors[self._has_kinds and attempt.is_async].start(attempt)
 
     def _next(self) -> Attempt | None:
         """Return the first waiting job that may start now."""
         if not self._claimer.waiting or self._state.stopped:
             return None
-        if not (self._executors[0].has_room() or self._executors[-1].has_room()):
+        if self._has_kinds and not any(executor.has_room() for executor in self._executors):
             return None
         for attempt in self._claimer.waiting:
             if (attempt.runs_alone or self._last_runs_alone) and self._is_running():
                 break  # A lost job may crash the process again, so it runs alone.
-            if self._executor_of(attempt).has_room():
+            if self._executors[self._has_kinds and attempt.is_async].has_room():
                 return attempt
+            if not self._has_kinds:
+                break
         return None
-
-    def _executor_of(self, attempt: Attempt) -> Executor:
-        return self._executors[len(self._executors) > 1 and attempt.is_async]
 
     # --- After the settlement ---
 
     def _conclude(self, attempt: Attempt) -> None:
-        self._executor_of(attempt).conclude(attempt)
+        self._executors[self._has_kinds and attempt.is_async].conclude(attempt)
 
     async def _yield_write_lock(self) -> None:
         """Let other connections write, and other tasks run, although the worker has a backlog."""

@@ -9,7 +9,7 @@ import logging
 import sqlite3
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 
 from .._client.background import POLL_S, WAIT_MS
 from .._client.connection import is_outage, is_temporary, query, require_server
@@ -24,7 +24,8 @@ from .transaction import (
     Marker,
     commit,
     has_open_cursor,
-    implicit_transactions,
+    ImplicitTransactions,
+    inside,
     refusing_writes,
     reset_cursors,
     rollback,
@@ -55,7 +56,7 @@ class Scope:
     @property
     def opened(self) -> sqlite3.Connection | None:
         """This is `db`, or None if that has yet to be opened."""
-        return self.db
+        return self.state.worker.db
 
     @property
     def watched(self) -> sqlite3.Connection | None:
@@ -156,7 +157,7 @@ class Scope:
 
     async def _execute(self, attempt: Attempt) -> None:
         db = self.opened
-        with implicit_transactions(db) if db else nullcontext():
+        with ImplicitTransactions(db):
             self._changes = db.total_changes if db else 0
             await self._call(attempt)
             if not attempt.ending and (attempt.callbacks or ((db := self.opened) and db.in_transaction)):
@@ -242,7 +243,7 @@ class SharedScope(Scope):
             self._writes = writes
             attempt.protect_from_progress(self.db)
             try:
-                await stepwise(super()._call(attempt), writes.step)
+                await stepwise(super()._call(attempt), inside(writes.step))
                 if attempt.ending:
                     self._owns_transaction = writes.pending
                     return
@@ -279,7 +280,7 @@ class ConcurrentScope(Scope):
         await self._main.commit(attempt)
 
     async def _execute(self, attempt: Attempt) -> None:
-        await stepwise(self._call(attempt), lambda: refusing_writes(self.db))
+        await stepwise(self._call(attempt), inside(lambda: refusing_writes(self.db)))
 
     def _undo(self) -> None:
         """An open transaction belongs to another task."""

@@ -42,7 +42,7 @@ class RunState:
         return self.cancellations() > 0
 
     def is_stopping(self) -> bool:
-        return self.stopped or self.is_cancelled()
+        return self.stopped or (self.task is not None and self.is_cancelled())
 
     def is_original_process(self) -> bool:
         """Tell the worker's process from a child that a handler has forked."""

@@ -32,7 +32,7 @@ from .transaction import (
     TAKE_WRITE_LOCK,
     commit,
     has_open_cursor,
-    implicit_transactions,
+    ImplicitTransactions,
     rollback,
     run_blocking,
 )
@@ -544,7 +544,7 @@ class Steps:
 
     def _around_function(self) -> AbstractContextManager[object]:
         """Enclose a sync step, whose function may write on the connection."""
-        return implicit_transactions(self._connection())
+        return ImplicitTransactions(self._connection())
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:

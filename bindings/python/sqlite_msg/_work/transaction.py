@@ -6,8 +6,7 @@ import json
 import sqlite3
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from contextvars import Context
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
 
@@ -19,8 +18,6 @@ TAKE_WRITE_LOCK = "INSERT INTO main.msg_acks(id) SELECT NULL WHERE 0"
 LOCKED_S = 0.11  # SQLite's busy handler sleeps for up to 100 ms between its attempts.
 _DEFAULT_BUSY_MS = 5000  # This is the busy timeout of sqlite3.connect().
 
-# These are the connection's attributes, with their values for autocommit and for implicit transactions.
-_MODES = (("autocommit", True, LEGACY_TRANSACTION_CONTROL), ("isolation_level", None, "DEFERRED"))
 _numbers = itertools.count(1)
 
 
@@ -79,24 +76,30 @@ def is_autocommit(db: sqlite3.Connection) -> bool:
     return db.isolation_level is None or getattr(db, "autocommit", None) is True
 
 
-def implicit_transactions(db: sqlite3.Connection) -> AbstractContextManager[object]:
+class ImplicitTransactions:
     """Begin at the first write, also in autocommit mode, so that slow work holds no lock."""
-    return _leave_autocommit(db) if is_autocommit(db) else nullcontext()
 
+    def __init__(self, db: Any) -> None:
+        self._db = db
 
-@contextmanager
-def _leave_autocommit(db: sqlite3.Connection) -> Iterator[None]:
-    changed = [mode for mode in _MODES if getattr(db, mode[0], mode[2]) is mode[1]]
-    for name, _, implicit in changed:
-        setattr(db, name, implicit)
-    try:
-        yield
-    finally:
+    def __enter__(self) -> None:
+        db = self._db
+        self._had_autocommit = getattr(db, "autocommit", None) is True
+        self._had_no_level = db is not None and db.isolation_level is None
+        if self._had_autocommit:
+            db.autocommit = LEGACY_TRANSACTION_CONTROL
+        if self._had_no_level:
+            db.isolation_level = "DEFERRED"
+
+    def __exit__(self, *_: object) -> None:
         try:
-            rollback(db)  # Returning to autocommit would commit an open transaction.
+            if self._had_autocommit or self._had_no_level:
+                rollback(self._db)  # Returning to autocommit would commit an open transaction.
         finally:
-            for name, autocommit, _ in reversed(changed):
-                setattr(db, name, autocommit)
+            if self._had_no_level:
+                self._db.isolation_level = None
+            if self._had_autocommit:
+                self._db.autocommit = True
 
 
 class Marker:
@@ -213,22 +216,28 @@ def refusing_writes(db: sqlite3.Connection) -> Iterator[None]:
         )
 
 
+def inside(manager: Callable[[], AbstractContextManager[object]]) -> Callable[..., Any]:
+    """Return a `run` for stepwise() that encloses each stretch in `manager()`."""
+
+    def run(resume: Callable[[Any], Any], value: object) -> Any:
+        with manager(), suppress(StopIteration):  # The manager must not take the coroutine's end for an error.
+            return resume(value)
+        raise StopIteration
+
+    return run
+
+
 @types.coroutine
-def stepwise(
-    coroutine: Coroutine[Any, Any, Any],
-    step: Callable[[], AbstractContextManager[object]] = nullcontext,
-    context: Context | None = None,
-) -> Generator[Any, Any, Any]:
-    """Await `coroutine`, and run each stretch between two of its suspensions inside `step()` and `context`."""
+def stepwise(coroutine: Coroutine[Any, Any, Any], run: Callable[..., Any]) -> Generator[Any, Any, None]:
+    """Await `coroutine`, and call each stretch between two of its suspensions through `run`, such as Context.run."""
     resume: Callable[[Any], Any] = coroutine.send
     value: Any = None
     try:
         while True:
-            with step():
-                try:
-                    waiting_for = resume(value) if context is None else context.run(resume, value)
-                except StopIteration as returned:
-                    return returned.value
+            try:
+                waiting_for = run(resume, value)
+            except StopIteration:
+                return
             try:
                 resume, value = coroutine.send, (yield waiting_for)
             except BaseException as error:
