@@ -184,6 +184,28 @@ if (!isLocal) {
     assert.deepEqual(ids.map((id) => msg.status(other, id).attempts), [1, 1, 1, 1]);
   });
 
+  test("a job whose step waits for the server keeps its claim while another job hangs", async () => {
+    const [setMode, started] = [await useProxy(), []];
+    let mayEnd = false;
+    const hung = msg.defineTask(`${topic}.hung`, { timeoutMs: LEASE_MS / 10 }, async () => until(() => mayEnd));
+    const healthy = msg.defineTask(topic, { timeoutMs: LEASE_MS / 5 }, async (_, job) => {
+      started.push(job);
+      await job.step("charge", async () => setMode("drop"));
+    });
+    hung.enqueue(other, null, { maxAttempts: 2 });
+    healthy.enqueue(other, null);
+    const options = { concurrency: 2, idleMs: 0, leaseMs: LEASE_MS, onError: (e) => errors.push(e) };
+    const running = new msg.Worker(db, [hung, healthy], options).run();
+    await until(() => errors.length > 0);
+    skip(LEASE_MS / 2);
+    await sleep(2500); // The extension's thread would release the job in its next round.
+    const [state] = column("SELECT msg_claim_state(?, ?)", started[0].id, started[0].token);
+    setMode("pass");
+    mayEnd = true;
+    await running;
+    assert.deepEqual([state, started.length, msg.status(other, started[0].id).state], ["held", 1, "done"]);
+  });
+
   test("waits for results share their calls to the server", async () => {
     let packets = 0;
     const setMode = await useProxy(() => packets++);
@@ -231,6 +253,26 @@ test("a busy worker postpones a lost job for free, and drains for it after a min
   db.prepare("UPDATE msg_policies SET backoff_ms = 0 WHERE topic = ?").run(topic);
   assert.equal(await worker(handler, { concurrency: 5 }).run(), 4, errors[0]);
   assert.deepEqual(seen, [["long", 1, 1], ["quick", 1, 2], ["lost", 2, 1], ["late", 1, 1]]);
+});
+
+test("with isolate, lost jobs resume together unless they are suspect", async () => {
+  for (const [value, maxAttempts] of [["a", 4], ["b", 4], ["last", 3]]) msg.enqueue(db, topic, value, { maxAttempts });
+  for (const { id, token } of db.prepare("SELECT id, token FROM msg_claim(?, 3, '1h')").all(topic)) {
+    column("SELECT msg_extend(?, 1, ?)", id, token);
+  }
+  await sleep(50);
+  const [running, company, meet] = [new Set(), {}, barrier(2)];
+  const handler = async ({ value }) => {
+    running.add(value);
+    await (value === "last" ? sleep(50) : meet());
+    company[value] = running.size;
+    await sleep(50);
+    running.delete(value);
+    if (Object.keys(company).length === 3) tested.stop();
+  };
+  const tested = worker(handler, { concurrency: 5, isolate: "suspect", idleMs: PATIENCE_MS });
+  assert.deepEqual([await tested.run(), company], [3, { a: 2, b: 2, last: 1 }]);
+  assert.throws(() => worker(handler, { isolate: true }), /"lost" or "suspect"/);
 });
 
 test("a worker that only postpones lost jobs does not count as busy", async () => {
