@@ -12,7 +12,8 @@ from pathlib import Path
 from unittest import mock
 
 import sqlite_msg as msg
-from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, needs, until
+from installed import LEASE_MS, MONGODB, PATIENCE_S, SOURCE, Case, clock, column, needs, until
+from proxy import Proxy
 from sqlite_msg._work import write_locks
 from test_threads import Threaded
 
@@ -160,6 +161,28 @@ class Local(Threaded):
 
 class MongoDB(Local):
     target = MONGODB
+
+    @needs("clock")
+    def test_a_hang_releases_no_job_that_an_outage_has_kept_waiting(self):
+        def await_a_round():
+            """The third call of the renewal's thread from now on begins after one of its rounds has ended."""
+            sql = "SELECT value FROM msg_stats WHERE name = 'store_calls'"
+            before = column(db, sql)[0]
+            until(lambda: column(db, sql)[0] >= before + 3)
+
+        proxy, db = Proxy(self), self.enterContext(closing(sqlite3.connect(":memory:", isolation_level=None)))
+        msg.load(db, proxy.target, queue="hang", write_timeout_ms=1000)
+        msg.enqueue_many(db, "t", ["hung", "finished"])
+        claim = "SELECT id, token FROM msg_claim('t', 2, ?) WHERE renew = 1 AND release_on_hang = 1"
+        hung, finished = db.execute(claim, [LEASE_MS]).fetchall()
+        proxy.down.set()
+        column(db, "SELECT msg_claim_timeout(?, ?, ?)", *hung, LEASE_MS // 3)
+        for _ in range(2):
+            clock.skip(LEASE_MS // 5)
+            await_a_round()
+        self.assertEqual(column(db, "SELECT msg_claim_state(?, ?)", *hung), ["timed_out"])
+        self.assertEqual(column(db, "SELECT msg_claim_state(?, ?)", *finished), ["held"])
+        proxy.down.clear()
 
 
 class Process(Case):

@@ -34,6 +34,7 @@ typedef struct round_state {
   msg_err *failure; /* This may be NULL. */
   bool in_transaction;
   int64_t now_ms;
+  int64_t outage_ms; /* A store call of the thread has last met an outage at this time. */
   enum { HANG_UNKNOWN, HANG_NONE, HANG_FOUND } hang;
   task *tasks;
   size_t n, cap;
@@ -57,11 +58,12 @@ static bool finds_hang_locked(round_state *r) {
 }
 
 /* The wait of a third of the lease spares the jobs that a responsive worker is about to start or
- * to settle. */
+ * to settle. No worker can do that during an outage, so the wait begins anew after one. */
 static bool is_stuck_locked(round_state *r, const claim *c) {
+  int64_t since_ms = c->stopped_ms > r->outage_ms ? c->stopped_ms : r->outage_ms;
   return c->release_on_hang && state_of(c, r->now_ms) == MSG_CLAIM_HELD && !c->uncommitted &&
          !c->settling && c->deadline_ms == MSG_NEVER && c->pauses == 0 &&
-         r->now_ms >= c->stopped_ms + third_of(c) && finds_hang_locked(r);
+         r->now_ms >= since_ms + third_of(c) && finds_hang_locked(r);
 }
 
 /* Adds a task for the claim if one is due, and moves the claim's times on. */
@@ -126,8 +128,10 @@ static int note_buffered(void *arg, const msg_message *m) {
   return MSG_OK;
 }
 
-static void note_failure(const round_state *r, int rc, msg_err *err) {
+static void note_failure(round_state *r, int rc, msg_err *err) {
   err->rc = rc;
+  if (rc == MSG_UNAVAILABLE)
+    r->outage_ms = msg_clock_mono_ms();
   if (r->failure && rc != MSG_OK && rc != MSG_NOTFOUND)
     *r->failure = *err;
 }
@@ -138,7 +142,7 @@ static bool shares_call(const task *first, const task *t) {
 
 /* Consecutive releases share a store call, and so do renewals of the same length. After a failure,
  * the remaining ones fail without a call. */
-static void write_tasks(const round_state *r) {
+static void write_tasks(round_state *r) {
   int rc = MSG_OK;
   msg_settle_item items[CHUNK];
   for (size_t i = 0, n; i < r->n; i += n ? n : 1) {
@@ -173,7 +177,7 @@ static void write_tasks(const round_state *r) {
 }
 
 /* A read costs less than a renewal, and works while another connection has the write lock. */
-static void read_tasks(const round_state *r, task *tasks, size_t n) {
+static void read_tasks(round_state *r, task *tasks, size_t n) {
   msg_filter filter;
   msg_find *find = NULL;
   msg_message m;

@@ -12,7 +12,7 @@ from .._client.connection import is_temporary, query
 from .._work.attempt import Attempt
 from .._work.scopes import Scope
 from .._work.state import RunState
-from .._work.transaction import LOCKED_S, commit, ImplicitTransactions, rollback
+from .._work.transaction import LOCKED_S, ImplicitTransactions, commit, rollback
 from .running import WorkerConnection
 
 

@@ -16,7 +16,8 @@ from .._client.hosts import AsyncHost, Host, write_on, write_on_async
 from .._client.json_values import check_json, json_copy
 from .._client.messages import enqueue
 from .._client.options import checked_duration, encode_options
-from .._work.attempt import Attempt, Reject, is_write_cursor
+from .._work.attempt import Attempt, is_write_cursor
+from .._work.endings import Reject
 from .calls import PREFIX, all_or_nothing, warn_of_unknown
 from .database import Database, open_queue
 from .parameters import UnusableAnnotation, argument_check

@@ -468,7 +468,7 @@ class Attempt:
     def is_lost(self) -> bool:
         """Tell whether the job was cancelled or has lost its lease. This never waits."""
         if self.phase == "settled":
-            return self.ending is not None and self.ending.outcome in ("lost", "cancelled")
+            return self._is_lost or (self.ending is not None and self.ending.outcome in ("lost", "cancelled"))
         if time.monotonic() - self._claimed_at >= _FRESH_S and self.claimer.renewed_by == os.getpid():
             state = "lost" if self._is_lost else ask_engine("SELECT msg_claim_state(?, ?)", self.job.id, self.job.token)
             if state == "timed_out":

@@ -17,7 +17,7 @@ from .attempt import Attempt
 from .endings import DONE
 from .scopes import Scope
 from .steps import RunAlone
-from .transaction import Marker, commit, ImplicitTransactions, rollback
+from .transaction import ImplicitTransactions, Marker, commit, rollback
 
 _log = logging.getLogger("sqlite_msg")
 

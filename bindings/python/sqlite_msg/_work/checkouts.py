@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 from .._client.connection import loaded_by_job
 from .._client.hosts import sqlite3_connection_of
@@ -51,11 +51,12 @@ def follow_sqlalchemy(has_no_queries: bool = False) -> None:
 
 def _listen_to_engines(is_safe: bool) -> bool:
     from sqlalchemy import event  # An application may use version 1 for another database, which has these paths too.
-    from sqlalchemy.engine import Engine, create_engine
-    from sqlalchemy.pool import Pool
+    from sqlalchemy.engine import Engine, default, make_url
+    from sqlalchemy.pool import NullPool, Pool
 
-    engine, names = create_engine("sqlite://"), ("checkin", "close", "detach")  # It has the listeners of its class.
-    others = engine.dispatch.engine_connect, *(getattr(engine.pool.dispatch, name) for name in ("checkout", *names))
+    pool, names = NullPool(cast(Any, object)), ("checkin", "close", "detach")  # It has only its class's listeners.
+    engine = Engine(pool, default.DefaultDialect(), make_url("sqlite://"))
+    others = engine.dispatch.engine_connect, *(getattr(pool.dispatch, name) for name in ("checkout", *names))
     if any(others) and not is_safe:
         return False
     event.listen(Pool, "checkout", _note_checkout)

@@ -109,8 +109,8 @@ class Claimer:
     def claim(
         self, db: sqlite3.Connection, room: int, wait_ms: int, kind: bool | None = None, prefetch: bool = False
     ) -> list[Attempt]:
-        if self._busy_since is not None and kind is None:
-            wait_ms = 0  # Only an empty claim for all kinds shows that the backlog has ended.
+        if (self._busy_since is not None) if kind is None else kind is self._backlog_kind:
+            wait_ms = 0  # Only an empty claim shows that the backlog has ended.
         worker, count = self.worker, min(room, self._count)
         pattern, topics = (worker.topic, worker._only_topics) if kind is None else self._kinds[kind][1:]
         sql = f"{CLAIM} AND topic IN ({', '.join('?' * len(topics))})" if topics else CLAIM

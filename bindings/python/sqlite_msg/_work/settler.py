@@ -133,7 +133,8 @@ class Settler:
                         self._given_up |= {each: error for each in finished if each.ending is not DONE}
                     return Ending("lost", ending.error)
                 _log.warning("The release of job %s failed and will be repeated: %s", job.id, error)
-            traceback.clear_frames(getattr(ending.error, "__traceback__", None))  # They may hold the lock.
+            if ending.error is not None:  # The handler's variables may hold the lock.
+                traceback.clear_frames(ending.error.__traceback__)
             await self._scope.pause_for_lock(LOCKED_S)
             await self._scope.wait_until_free()
         self._claimer.forget(attempt)

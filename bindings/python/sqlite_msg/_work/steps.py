@@ -30,9 +30,9 @@ from .endings import NamedSnooze, Snooze
 from .transaction import (
     LOCKED_S,
     TAKE_WRITE_LOCK,
+    ImplicitTransactions,
     commit,
     has_open_cursor,
-    ImplicitTransactions,
     rollback,
     run_blocking,
 )
