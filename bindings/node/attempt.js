@@ -340,7 +340,8 @@ class Attempt {
    * @param {unknown} error
    */
   failAfterSteps(error) {
-    if (this.#ending?.outcome !== "failed") this.#ending = { outcome: "failed", error };
+    const isFinal = error instanceof Reject && !this.#isOverdue;
+    if (this.#ending?.outcome !== "failed") this.#ending = { outcome: "failed", error, isFinal };
     this.#steps?.endIfFailureIsUnseen();
     if (this.#steps?.isRunning && !this.#isLost) this.#state = { phase: "awaiting", promise: Promise.resolve() };
     else this.fail(this.error);

@@ -193,6 +193,7 @@ class Steps {
 
   /** Throws if the steps do not allow the handler to complete its job now. */
   checkCompletion() {
+    this.#attempt.throwIfDecided();
     const [step] = this.#running;
     if (step) this.#end(new Error(`job.completeStatement() came during step '${step.name}'. Call it after the steps.`));
     this.checkOutcome();

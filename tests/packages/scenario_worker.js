@@ -70,6 +70,10 @@ const BEFORE_TRANSACTION = {
   unstorable_step: (job) => job.step("tags", async () => new Set([1])),
   step_beside_failure: (job) =>
     Promise.all([job.step("charge", async () => charge(await sleep(200, job))), sleep(100).then(IN_TRANSACTION.fail)]),
+  failure_beside_wait: (job) =>
+    Promise.all([job.step("charge", async () => sleep(50).then(IN_TRANSACTION.fail)), job.wait("go")]),
+  rejection_beside_timeout: (job) =>
+    Promise.all([job.step("hang", async () => awaitSignal(job)), sleep(50).then(IN_TRANSACTION.reject)]),
   long_sleep: (job) => job.sleep("rest", "1h"),
   past_sleep: (job) => job.sleep("rest", 0),
   wait: (job) => job.wait("go", "1h"),

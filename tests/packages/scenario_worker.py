@@ -151,6 +151,10 @@ def use_job(step, job, real, db):
 
         await asyncio.gather(real.step("charge", slowly), fail())
 
+    async def later(step):
+        await asyncio.sleep(0.05)
+        take_step(step, job, db)
+
     async def caught(awaitable):
         with suppress(BaseException):
             await awaitable
@@ -165,6 +169,8 @@ def use_job(step, job, real, db):
         "partial_step": lambda: real.step("pages", stop_early),
         "unstorable_step": lambda: real.step("tags", lambda: {1}),
         "step_beside_failure": fail_beside_step,
+        "failure_beside_wait": lambda: asyncio.gather(real.step("charge", later, "fail"), real.wait("go")),
+        "rejection_beside_timeout": lambda: asyncio.gather(real.step("hang", asyncio.sleep, 999), later("reject")),
         "long_sleep": lambda: real.sleep("rest", "1h"),
         "past_sleep": lambda: real.sleep("rest", 0),
         "wait": lambda: real.wait("go", "1h"),

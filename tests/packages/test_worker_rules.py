@@ -26,7 +26,27 @@ def handler(job):
     db.execute("INSERT INTO done VALUES (zeroblob(99999))")
 logging.basicConfig(stream=sys.stdout)
 sqlite_msg.load(db := sqlite3.connect("disk/shop.db"), "local")
-sqlite_msg.Worker(db, "t", handler, batch=5).run()
+sqlite_msg.Worker(db, "tasks.t", handler, batch=5).run()
+"""
+FILLING_THREADS = """
+import contextlib, logging, sqlite_msg, sys, threading
+from sqlite_msg._tasks.worker import TaskWorker
+def fill():
+    with contextlib.suppress(OSError), open("disk/filler", "wb", 0) as filler:
+        while True:
+            filler.write(bytes(1 << 20))
+tasks, before, after = sqlite_msg.Tasks("disk/shop.db", "local"), threading.Barrier(2, fill), threading.Barrier(2)
+@tasks.task
+def t():
+    db = tasks.db
+    before.wait()
+    try:
+        with db:
+            db.execute("INSERT INTO done VALUES (zeroblob(99999))")
+    finally:
+        after.wait()
+logging.basicConfig(stream=sys.stdout)
+TaskWorker(tasks, tasks._connect_worker(), threads=2).run()
 """
 FILLING_NODE = """
 const [msg, fs, db] = [require("sqlite-msg"), require("node:fs"), require("./node_driver.js").open("disk/shop.db")];
@@ -37,7 +57,7 @@ function handler() {
   db.exec("INSERT INTO done VALUES (zeroblob(99999))");
 }
 msg.load(db, "local");
-new msg.Worker(db, "t", handler, { batch: 5, onError: (error) => console.log(error.message) }).run();
+new msg.Worker(db, "tasks.t", handler, { batch: 5, onError: (error) => console.log(error.message) }).run();
 """
 # A worker starts while another thread's query is inside a listener of the application.
 STARTING = """
@@ -77,12 +97,13 @@ class Local(Threaded):
                 await asyncio.sleep(0.01)
 
         tasks = {"sync": self.task(blocks), "async": self.task(waits)}
-        for first, second in ("sync", "async"), ("async", "sync"):
-            started, may_end, sizes = [], {kind: threading.Event() for kind in tasks}, {"sync": 2, "async": 5}
+        for first, second, threads in ("sync", "async", 2), ("async", "sync", None):
+            started, may_end = [], {kind: threading.Event() for kind in tasks}
+            sizes = {"sync": threads or 1, "async": 5}
             jobs = [self.enqueue(tasks[kind]) for kind in (first, second) for _ in range(9)]
-            with self.tasks.worker(threads=2, concurrency=5):
+            with self.tasks.worker(threads=threads, concurrency=5):
                 try:
-                    until(lambda started=started: len(started) == 7)
+                    until(lambda started=started, sizes=sizes: len(started) == sum(sizes.values()))
                     self.assertEqual({kind: self.held(task) for kind, task in tasks.items()}, sizes)
                     may_end[second].set()
                     [job.result(PATIENCE_S * 1000) for job in jobs[9:]]
@@ -221,7 +242,7 @@ class Process(Case):
         db.executescript("PRAGMA journal_mode = wal; CREATE TABLE done(value)")
         msg.load(db, "local")
         with db:
-            msg.enqueue_many(db, "t", [1, 2], max_attempts=2)
+            msg.enqueue_many(db, "tasks.t", [{}, {}], max_attempts=2)
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         with subprocess.Popen(command, cwd=self.folder, text=True, **pipes) as worker:
             try:
@@ -234,6 +255,9 @@ class Process(Case):
 
     def test_a_full_disk_costs_no_attempt(self):
         self.check_full_disk(sys.executable, "-u", "-c", FILLING_PYTHON)
+
+    def test_a_full_disk_costs_concurrent_jobs_no_attempt(self):
+        self.check_full_disk(sys.executable, "-u", "-c", FILLING_THREADS)
 
     @needs("node")
     def test_a_full_disk_costs_no_attempt_in_node(self):

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Literal, NamedTuple
 
 from .._work.attempt import Attempt
+from .._work.base import MAX_JOBS
 from .._work.checkouts import follow_sqlalchemy
 from .._work.endings import Outcome
 from .._work.executors import Executor, Threads
@@ -19,7 +20,7 @@ from .._work.loops import HandlerLoop
 from .._work.scopes import Scope
 from .._work.signals import on_shutdown_signal
 from .._work.state import RunState
-from .._work.worker import MAX_JOBS, Job, Worker, check_count
+from .._work.worker import Job, Worker, check_count
 from . import board
 from .burst import is_held_back
 from .logs import configure_logging

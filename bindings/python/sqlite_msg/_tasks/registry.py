@@ -28,7 +28,7 @@ class Registry(Database):
             from .conversion import dump_signal  # pydantic is optional.
 
             with suppress(RecursionError):  # signal() explains this one.
-                return dump_signal(value, f"the value of the signal {name!r}")
+                return dump_signal(value, f"the signal {name!r}")
         return value
 
     def _result_in(self, status: dict[str, Any]) -> Any:

@@ -15,6 +15,8 @@ from .steps import Steps
 
 _log = logging.getLogger("sqlite_msg")
 
+MAX_JOBS = 1000
+
 _NO_CONTEXT = nullcontext()
 _NO_STEPS = (
     "job.step() and job.sleep() cannot be used with transaction=, because a step has to commit "

@@ -13,7 +13,7 @@ from contextlib import suppress
 from .._client.connection import query, query_messages
 from .._client.options import duration_ms
 from .attempt import CLAIM, Attempt, Job
-from .base import BaseWorker
+from .base import MAX_JOBS, BaseWorker
 from .transaction import commit
 
 _log = logging.getLogger("sqlite_msg")
@@ -64,6 +64,8 @@ class Claimer:
         self._held: dict[Attempt, None] = {}
         self.worker, self._slots, self.is_local, self.is_stopped = worker, worker._slots(), is_local, is_stopped
         self._kinds = worker._kinds() if self._slots > 1 else {}
+        if self._kinds:
+            self._slots = max(self._slots, min(sum(kind.size for kind in self._kinds.values()), MAX_JOBS))
         self._backlog_kind: bool | None = None  # The last claim was for all kinds, and has found only this one.
         self._lease_ms = duration_ms("lease_ms", worker.lease_ms) if worker.lease_ms else None
         self._most = self._count = worker.batch * self._slots

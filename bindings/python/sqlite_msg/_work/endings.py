@@ -67,8 +67,12 @@ class Ending(NamedTuple):
 DONE = Ending("done")
 
 
-def ending_of(db: sqlite3.Connection, error: BaseException, is_final: bool) -> Ending:
-    """Return how to settle a job that has failed with `error`. With `is_final`, a failure makes it a dead letter."""
+def ending_of(db: sqlite3.Connection, error: BaseException, is_final: bool, was_full: bool) -> Ending:
+    """Return how to settle a job that has failed with `error`.
+
+    is_final: a failure makes the job a dead letter.
+    was_full: the disk has been full during the attempt, although it may have space by now.
+    """
     snooze = "SELECT msg_snooze(?1, ?3, ?2, ?4, ?5, ?6)"
     error = decision_in(error) or error
     if isinstance(error, Snooze):
@@ -82,7 +86,7 @@ def ending_of(db: sqlite3.Connection, error: BaseException, is_final: bool) -> E
         for cause in _driver_errors(error):
             if errors.engine_code(cause) == "FULL" and str(cause).endswith(" [WOULD_WAIT]"):
                 return Ending("snoozed", error, sql=snooze, arguments=(_FULL_DELAY_MS, None, None, None))
-            if _is_fault_of_queue(db, cause):
+            if (was_full and errors.result_code(cause) in (errors.FULL, errors.IOERR)) or _is_fault_of_queue(db, cause):
                 return Ending("released", error, stops_worker=True, sql=snooze, arguments=(0, None, None, None))
     sql = f"SELECT {'msg_reject' if is_final or isinstance(error, Reject) else 'msg_retry'}(?1, ?3, ?2, ?4)"
     return Ending("failed", error, sql=sql, arguments=(reason_of(error), detail_of(error)))

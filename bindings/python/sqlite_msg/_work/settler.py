@@ -30,6 +30,7 @@ class Settler:
         self.done = 0
         # These jobs were waiting when a stopping worker gave up on the store. Each would only wait as long again.
         self._given_up: dict[Attempt, sqlite3.Error] = {}
+        self._met_full_disk: set[Attempt] = set()  # The worker held these when it last waited for space.
         self.idle_since = time.monotonic()
 
     async def settle(self, conclude: Callable[[Attempt], None]) -> None:
@@ -104,7 +105,8 @@ class Settler:
         if failure.stops_worker or (error := failure.error) is None:
             return
         await self._scope.wait_until_free()
-        ending = ending_of(self._scope.db, error, failure.is_final or self._state.worker._is_final(attempt.job, error))
+        is_final = failure.is_final or self._state.worker._is_final(attempt.job, error)
+        ending = ending_of(self._scope.db, error, is_final, was_full=attempt in self._met_full_disk)
         attempt.end(settled := await self._write_ending(attempt, ending))
         if ending.stops_worker:
             self._state.end_with(error)
@@ -154,7 +156,7 @@ class Settler:
             while not self._state.worker._is_stopped() and query(self._scope.db, "SELECT msg_disk_full()") == [(1,)]:
                 if not has_waited:
                     _log.error("The disk is full, so the worker waits for space to give back its jobs: %s", error)
-                has_waited = True
+                has_waited, self._met_full_disk = True, set(self._claimer.held())
                 await self._state.pause(_FULL_DISK_S)
         await self._scope.wait_until_free()
         return has_waited

@@ -26,7 +26,7 @@ from .._client.errors import BUSY, driver_error, engine_code, is_json_too_deep, 
 from .._client.json_values import bind_exactly, json_copy
 from .._client.options import Duration, duration_ms, milliseconds
 from .attempt import Attempt, call_callbacks, is_write_cursor, refuse_awaitable
-from .endings import NamedSnooze, Snooze
+from .endings import NamedSnooze, Reject, Snooze, decision_in
 from .transaction import (
     LOCKED_S,
     TAKE_WRITE_LOCK,
@@ -109,7 +109,7 @@ class Steps:
         self._runs: dict[str, Coroutine[Any, Any, Any]] = {}  # The key is the step's name.
         self._unstarted: dict[_Step, object] = {}  # The value is the asyncio task that has yet to await the step.
         self._running: set[_Step] = set()
-        self._is_closed = False
+        self._is_closed = self._has_failed_step = False
         self._pid = os.getpid()
         self._lock = threading.RLock()  # A step holds this while it uses the connection.
 
@@ -169,7 +169,7 @@ class Steps:
         attempt = self._attempt
         while any(step.is_async for step in self._running.copy()) and not (attempt.is_lost() or attempt.timed_out()):
             if not attempt.ending:
-                attempt.decide(error)  # No further step starts.
+                attempt.decide(error, isinstance(decision_in(error), Reject))  # No further step starts.
             await asyncio.sleep(POLL_S)
 
     def close(self, error: BaseException | None) -> None:
@@ -179,6 +179,8 @@ class Steps:
             pass
         if isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit | asyncio.CancelledError):
             return
+        if self._has_failed_step and isinstance(error, Exception):
+            self._attempt.decide(error)  # A sleep beside that step must not hide its error.
         if (decided := self._attempt.error) is not None:
             raise decided
         for name, run in self._runs.items():
@@ -264,10 +266,22 @@ class Steps:
             if (left_ms := result - _now_ms()) > 0:
                 self._end_attempt(NamedSnooze(left_ms, sleep=step.name))
             return None
-        except (Exception, AttemptEnded):
-            # The end of the attempt would discard the results of parallel steps, whose effects would then repeat.
-            while step.is_async and any(other.is_async for other in self._running.copy()) and not self._is_closed:
+        except (Exception, AttemptEnded) as error:
+            self._has_failed_step |= error is step.own_error
+            if step.is_async:
+                await self._wait_for_parallel_steps(error)
+            raise
+
+    async def _wait_for_parallel_steps(self, error: BaseException) -> None:
+        """The end of the attempt would discard their results, and their effects would then repeat."""
+        try:
+            while any(other.is_async for other in self._running.copy()) and not self._is_closed:
                 await asyncio.sleep(POLL_S)
+            if self._has_failed_step and isinstance(error, AttemptEnded):
+                await asyncio.sleep(2 * POLL_S)  # The error of that step reaches the handler first.
+        except asyncio.CancelledError:
+            if isinstance(error, Reject) and not self._is_closed:
+                self._attempt.decide(error, is_final=True)
             raise
 
     async def _outcome_of_wait(self, step: _Step, deadline: int) -> Any:
@@ -469,11 +483,13 @@ class Steps:
                 await asyncio.sleep(POLL_S)
             return function()
         running = asyncio.ensure_future(call)
+        running.add_done_callback(lambda _: running.cancelled() or running.exception())  # Otherwise asyncio may log it.
         try:
-            return await asyncio.shield(running)
+            await asyncio.wait([running])
         finally:
             if not running.done():  # A cancelled step must not leave a transaction running beside its handler.
                 await asyncio.wait([running])
+        return running.result()
 
     def _calling_step(self) -> _Step | None:
         if (step := _current.get()) and step.owner is self:

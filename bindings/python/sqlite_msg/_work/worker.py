@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from .._client.connection import query
 from .._client.options import duration_ms, encode_options
 from .attempt import Job
-from .base import BaseWorker
+from .base import MAX_JOBS, BaseWorker
 from .batch import Batch
 from .endings import Snooze
 from .executors import EventLoop, Executor, Inline
@@ -22,8 +22,6 @@ from .transaction import is_autocommit, run_blocking
 __all__ = ["Job", "Snooze", "Worker", "serve", "work"]
 
 _log = logging.getLogger("sqlite_msg")
-
-MAX_JOBS = 1000
 
 
 def work(db: sqlite3.Connection, topic: str, sql: str, **options: object) -> int:
