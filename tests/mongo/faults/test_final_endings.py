@@ -114,6 +114,22 @@ class FailedCommits(EndingsCase):
         self.assertFails("locked", db.rows, "INSERT INTO msg_acks(id, token) VALUES (?, ?)", job, token)
         self.assertEqual(self.status(job), "done")
 
+    def test_a_commit_that_fails_with_its_rows_counts_as_an_attempt(self):
+        path = self.path + ".journal"
+        db, reader = self.in_queue(path, outbox=False, max_attempts=2), self.db(path=path, load=False)
+        db.con.executescript("CREATE TABLE app(x); PRAGMA busy_timeout = 0")
+        reader.rows("BEGIN")
+        reader.rows("SELECT * FROM app")
+        for ending, options in (ACK, {}), (REJECT, {"group": "g"}), (ACK, {"max_attempts": 3}):
+            job, attempts = self.other.enqueue("t", **options), []
+            while len(attempts) < 5 and (claim := db.claim("t", HOUR_MS)):
+                attempts.append(claim["attempts"])
+                db.con.executescript("BEGIN IMMEDIATE; INSERT INTO app VALUES (1)")
+                db.rows(ending, job, claim["token"])
+                self.assertFails("locked", db.rows, "COMMIT")
+                db.rows("ROLLBACK")
+            self.assertEqual((attempts, self.status(job)), ([1, 2, 3][: options.get("max_attempts", 2)], "dead"))
+
     def two_queues(self):
         """Returns a connection whose current node is on the test's queue, and whose node "second" is on another."""
         db = self.db("second", {**IMPATIENT, "queue": "second"})

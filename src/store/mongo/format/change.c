@@ -383,7 +383,7 @@ static void append_waiting(bson_t *set, const bson_t *now) {
               "}");
 }
 
-bson_t *msg_mongo_change_redrive(void) {
+bson_t *msg_mongo_change_revive(void) {
   bson_t now, waiting = BSON_INITIALIZER, placed = BSON_INITIALIZER, set = BSON_INITIALIZER;
   bson_t *ttl = milliseconds("$ttl");
   bson_t *grouped = BCON_NEW("$gt", "[", BCON_UTF8("$sq.group"), BCON_NULL, "]");
@@ -399,8 +399,7 @@ bson_t *msg_mongo_change_redrive(void) {
               BCON_DOCUMENT(due), BCON_UTF8("$ttl"), "]", "}", BCON_NULL, "]", "}");
   bson_t *p = BCON_NEW("0", "{", "$set", BCON_DOCUMENT(&waiting), "}", "1", "{", "$set",
                        BCON_DOCUMENT(&placed), "}", "2", "{", "$set", BCON_DOCUMENT(&set), "}", "3",
-                       "{", "$unset", "[", UNSET_CLAIM, BCON_UTF8("sq.attempts"),
-                       BCON_UTF8("sq.reason"), "]", "}");
+                       "{", "$unset", "[", UNSET_CLAIM, BCON_UTF8("sq.reason"), "]", "}");
   bson_destroy(due);
   bson_destroy(&waiting);
   bson_destroy(grouped);
@@ -408,4 +407,10 @@ bson_t *msg_mongo_change_redrive(void) {
   bson_destroy(&set);
   bson_destroy(&placed);
   return finish(p, &now);
+}
+
+bson_t *msg_mongo_change_redrive(void) {
+  bson_t *p = msg_mongo_change_revive();
+  BCON_APPEND(p, "4", "{", "$unset", "[", BCON_UTF8("sq.attempts"), "]", "}");
+  return p;
 }

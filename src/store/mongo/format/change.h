@@ -43,6 +43,9 @@ bson_t *msg_mongo_change_yield(void);
 bson_t *msg_mongo_change_demote(void);
 /** From the dead: ready or delayed; in a group, a follower. A job with wait_for waits again. */
 bson_t *msg_mongo_change_redrive(void);
+/** The same for a job whose ending is undone. It keeps its attempts, so the next claim makes it a
+ *  dead letter if they have reached the limit. */
+bson_t *msg_mongo_change_revive(void);
 /** A job stops waiting for its set. If it is `apart`, it stays delayed until the sweep moves it. */
 bson_t *msg_mongo_change_end_wait(bool apart);
 

@@ -132,7 +132,7 @@ static int remove_runs(msg_mongo_txn *t, const struct running *r, const bson_t *
 
 static int revive_jobs(msg_mongo_txn *t, void *arg, msg_err *err) {
   const struct running *r = arg;
-  bson_t *ended = filter_of("_id", &r->action->ids), *change = msg_mongo_change_redrive();
+  bson_t *ended = filter_of("_id", &r->action->ids), *change = msg_mongo_change_revive();
   BCON_APPEND(ended, "sq.mark", BCON_UTF8(r->action->claim.token), "sq.state", "{", "$in", "[",
               "done", "dead", "]", "}");
   int rc = r->action->claim.has_runs ? remove_runs(t, r, ended, err) : MSG_OK;
