@@ -144,7 +144,7 @@ static const msg_function FUNCTIONS[] = {
      "Removes all unclaimed messages of a topic, both waiting jobs and dead letters."},
     {"msg_redrive", 1, 1, DIRECT, 0, msg_run_redrive, "msg_redrive(topic)",
      "Makes the dead letters of a topic ready again, and returns their number."},
-    {"msg_policy", 1, 2, 0, 0, msg_run_policy, "msg_policy(topic [, column])",
+    {"msg_policy", 1, 3, 0, 0, msg_run_policy, "msg_policy(topic [, column [, node]])",
      "Returns which policy applies to a topic, or the value of one of its columns."},
     {"msg_topic_matches", 2, 2, 0, 0, msg_run_topic_matches, "msg_topic_matches(pattern, topic)",
      "Returns 1 if the name or pattern selects the topic, or else 0."},

@@ -173,7 +173,7 @@ int msg_run_redrive(msg_invocation *in, msg_err *err) {
 /* --- msg_policy ---------------------------------------------------------------------------- */
 
 int msg_run_policy(msg_invocation *in, msg_err *err) {
-  const char *topic, *name = NULL;
+  const char *topic, *name = NULL, *node = NULL;
   msg_opened *o;
   msg_call call;
   msg_policies *policies = NULL;
@@ -182,7 +182,8 @@ int msg_run_policy(msg_invocation *in, msg_err *err) {
                        (rc = msg_topic_policy_column_named(name, &column, err)) != MSG_OK))
     return rc;
   if ((rc = msg_in_text(in, 0, "topic", &topic, err)) != MSG_OK ||
-      (rc = msg_in_call(in, NULL, MSG_CALL_READ, &o, &call, err)) != MSG_OK ||
+      (msg_in_has(in, 2) && (rc = msg_in_text(in, 2, "node", &node, err)) != MSG_OK) ||
+      (rc = msg_in_call(in, node, MSG_CALL_READ, &o, &call, err)) != MSG_OK ||
       (rc = msg_policies_acquire(o->node, &call, &policies, err)) != MSG_OK)
     return rc;
   const struct msg_policy_row *row = name && strcmp(name, "keep_ms") == 0

@@ -119,8 +119,7 @@ static column describe_column(const char *sql, const msg_rows *rows, size_t inde
   char *suffix = strrchr(c.name, ' ');
   c.omitted = strcmp(c.name, "token") == 0; /* A token would let the reader settle the claim. */
   c.is_duration = suffix && strcmp(suffix, " ms") == 0;
-  c.is_time = (suffix && strcmp(suffix, " at") == 0) || strcmp(c.name, "since") == 0 ||
-              strcmp(c.name, "until") == 0 || strcmp(c.name, "last seen") == 0;
+  c.is_time = msg_snapshot_is_time(sql);
   if (c.is_duration)
     *suffix = '\0';
   c.is_number = true;
@@ -148,9 +147,9 @@ static void write_cell(msg_str *out, const column *c, const msg_value *v) {
 
 static void write_table(msg_str *out, const msg_snapshot_def *def, const msg_rows *rows) {
   column columns[COLUMNS_MAX];
-  size_t n = 0;
+  size_t n = 0, shown = (size_t)(def->columns - def->has_node);
   msg_str_append(out, "<table><tr>");
-  for (const char *sql = strchr(def->sql, '('); sql && n < (size_t)def->columns && n < COLUMNS_MAX;
+  for (const char *sql = strchr(def->sql, '('); sql && n < shown && n < COLUMNS_MAX;
        sql = strchr(sql + 1, ','), n++) {
     columns[n] = describe_column(sql, rows, n);
     if (!columns[n].omitted)

@@ -7,6 +7,8 @@
 #include "base/hash.h"
 #include "base/mem.h"
 #include "ext/host/values.h"
+#include "ext/vtab/time_bounds.h"
+#include "model/term.h"
 
 enum { OP_IN = 0 }; /* Not one of SQLite's operator codes. */
 /* A longer IN list is left to SQLite, because every test builds the list again. */
@@ -133,6 +135,10 @@ int msg_conditions_compile(msg_connection *c, const char *plan, sqlite3_value **
     t.collation = rest;
     if (msg_grow(&out->at, &out->cap, out->n + 1, sizeof *out->at) != MSG_OK)
       return msg_err_nomem(err);
+    bool bounds_time =
+        t.field < MSG_FIELD_COUNT && (MSG_TERM_TIMES >> t.field & 1) && msg_is_bound(t.op);
+    if (bounds_time && msg_time_bounds_check(argv, 1, err) != MSG_OK)
+      return err->rc;
     if (has_operand(t.op))
       rc = read_values(&t, *argv++, &out->hash);
     if (rc == SQLITE_OK && t.n <= LIST_MAX &&

@@ -1,8 +1,12 @@
 /* msg_policies: one row for each topic or pattern. */
 #include "engine/node/policies.h"
+#include "engine/write/pause.h"
 #include "ext/host/values.h"
 #include "ext/vtab/flow.h"
 #include "ext/vtab/record_table.h"
+#include "model/coerce.h"
+
+enum { PAUSED = 6, COLUMNS = 1 + MSG_POLICY_COLUMNS + 1 };
 
 static void show(const char *body, msg_rows *rows, msg_value *row) {
   msg_topic_policy policy = msg_topic_policy_decode(body);
@@ -18,7 +22,6 @@ static int encode(const msg_record_row *row, char **body, msg_err *err) {
   msg_value values[MSG_POLICY_COLUMNS];
   msg_pattern *pattern = NULL;
   int rc = msg_pattern_new(row->name, &pattern, err);
-  msg_pattern_free(pattern);
   for (int k = 0; rc == MSG_OK && k < MSG_POLICY_COLUMNS; k++) {
     if (row->updates && sqlite3_value_nochange(row->columns[1 + k]))
       values[k] = msg_topic_policy_column(&old, k);
@@ -27,8 +30,16 @@ static int encode(const msg_record_row *row, char **body, msg_err *err) {
   }
   if (rc == MSG_OK)
     rc = msg_topic_policy_from_row(row->name, values, &policy, err);
+  /* A row that only kept history until now begins to override other policies, like a new one. */
+  bool is_new = !row->updates || row->renames || msg_topic_policy_only_keeps(&old);
+  if (rc == MSG_OK && is_new &&
+      (row->updates ? !msg_record_row_gives(row, PAUSED)
+                    : msg_coerce_is_unset(&values[PAUSED - 1])))
+    rc = msg_pause_inherit(row->call, pattern, &policy, err);
+  msg_pattern_free(pattern);
   if (rc != MSG_OK)
     return rc;
+  policy.pauses_new = policy.pauses_new && policy.paused;
   *body = msg_topic_policy_encode(&policy);
   return *body ? MSG_OK : msg_err_nomem(err);
 }
@@ -43,11 +54,12 @@ static const msg_record_table_def TABLE = {
              "INTEGER,"
              " on_full TEXT, wait_ms INTEGER, fair INTEGER, paused INTEGER, max_claimed INTEGER,"
              " rate_per_s REAL, max_attempts INTEGER, backoff_ms INTEGER, backoff_max_ms INTEGER,"
-             " keep_ms INTEGER HIDDEN, for_pause INTEGER HIDDEN, fair_groups INTEGER HIDDEN)"
-             " WITHOUT ROWID",
-         .columns = 1 + MSG_POLICY_COLUMNS,
+             " keep_ms INTEGER HIDDEN, for_pause INTEGER HIDDEN, fair_groups INTEGER HIDDEN,"
+             " pauses_new INTEGER HIDDEN, node TEXT HIDDEN) WITHOUT ROWID",
+         .columns = COLUMNS,
          .load = msg_record_table_load,
-         .can_load_one = true},
+         .can_load_one = true,
+         .has_node = true},
     .kind = MSG_POLICY_KIND,
     .key_column = "msg_policies: column topic",
     .max_rows = MSG_POLICIES_MAX,

@@ -13,12 +13,14 @@
 #include "ext/vtab/conditions.h"
 #include "ext/vtab/receive.h"
 #include "ext/vtab/rowids.h"
+#include "ext/vtab/time_bounds.h"
 #include "model/rpc.h"
 
 enum {
   LIMIT_BIT = 1 << MSG_RECEIVE_ARGS_MAX,
   LATE_BIT = LIMIT_BIT << 1,
-  BRIEF_BIT = LATE_BIT << 1 /* the statement reads none of what a brief claim leaves out */
+  BRIEF_BIT = LATE_BIT << 1,   /* the statement reads none of what a brief claim leaves out */
+  BOUNDS_UNIT = BRIEF_BIT << 1 /* The higher bits count the last arguments, which bound times. */
 };
 
 typedef struct receive_cursor {
@@ -176,6 +178,13 @@ static int plan_conditions(const msg_receive_table *t, sqlite3_index_info *info,
   return rc;
 }
 
+static uint64_t time_columns(const msg_receive_form *form) {
+  uint64_t columns = 0;
+  for (int i = 0; i < field_count(form); i++)
+    columns |= (uint64_t)(MSG_TERM_TIMES >> FIELDS[i] & 1) << i;
+  return columns;
+}
+
 /* So dear that any other order of the tables is taken; if there is none, xFilter says why. */
 static int best_of_none(sqlite3_index_info *info) {
   info->idxNum = LATE_BIT;
@@ -233,6 +242,7 @@ static int receive_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
     info->aConstraintUsage[limit].argvIndex = ++argc;
     info->aConstraintUsage[limit].omit = 1;
   }
+  info->idxNum += BOUNDS_UNIT * msg_time_bounds_plan(info, time_columns(form));
   if (is_brief(info, form))
     info->idxNum |= BRIEF_BIT;
   info->estimatedRows = 10;
@@ -378,7 +388,11 @@ static int receive_filter(sqlite3_vtab_cursor *cursor, int bits, const char *pla
   bool created = false;
   c->run = NULL;
   c->at = 0;
-  int rc = bits & LATE_BIT ? too_late(t, &err) : msg_temp_tables_make(t->table.c, &created, &err);
+  int bounds = bits / BOUNDS_UNIT;
+  argc -= bounds;
+  int rc = bits & LATE_BIT ? too_late(t, &err) : msg_time_bounds_check(argv + argc, bounds, &err);
+  if (rc == MSG_OK)
+    rc = msg_temp_tables_make(t->table.c, &created, &err);
   if (rc == MSG_OK && !created)
     rc = select_run(c, bits, plan, argc, argv, &err);
   int code = msg_table_leave(cursor->pVtab, &frame, rc, &err);

@@ -25,9 +25,10 @@ typedef struct view {
 } view;
 
 /* A statement that writes must see the earlier commits, or a DELETE would miss a pending INSERT. */
-static int open_view(record_table *t, enum msg_call_kind kind, view *v, msg_err *err) {
+static int open_view(record_table *t, const char *node, enum msg_call_kind kind, view *v,
+                     msg_err *err) {
   msg_opened *o;
-  int rc = msg_table_call(&t->base.table, NULL, kind, &o, &v->call, err);
+  int rc = msg_table_call(&t->base.table, node, kind, &o, &v->call, err);
   if (rc != MSG_OK)
     return rc;
   v->def = t->def;
@@ -47,6 +48,7 @@ static void add_row(const view *v, const char *name, const char *body) {
     return;
   msg_rows_text(v->rows, &row[0], name);
   v->def->show(body, v->rows, row);
+  msg_rows_text(v->rows, &row[v->rows->columns - 1], msg_node_id(v->node));
 }
 
 static int add_record(void *arg, const msg_named_record *record, msg_err *err) {
@@ -77,12 +79,12 @@ static int load_one(const view *v, const char *name, msg_err *err) {
 
 int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err) {
   view v = {.rows = rows};
-  int rc = open_view((record_table *)table, MSG_CALL_READ, &v, err);
+  int rc = open_view((record_table *)table, rows->node, MSG_CALL_READ, &v, err);
   if (rc != MSG_OK)
     return rc;
   if (rows->key && msg_key_check("name", rows->key, NULL) == MSG_OK)
     return load_one(&v, rows->key, err);
-  return msg_records_list(&v.call, v.def->kind, add_record, &v, err);
+  return msg_records_list(&v.call, &(msg_record_range){.kind = v.def->kind}, add_record, &v, err);
 }
 
 int msg_record_table_read(msg_connection *c, const msg_record_table_def *def, msg_rows *rows,
@@ -137,13 +139,46 @@ static int put_row(const view *v, const msg_change *old, msg_record_row *row, ms
   return rc;
 }
 
+/* An INSERT writes through the node that it names. Other writes go where their row was read. */
+static int find_writing_node(record_table *t, int argc, sqlite3_value **argv, const char **out,
+                             msg_err *err) {
+  const char *table = t->def->snapshot.name, *given = NULL;
+  sqlite3_value *column = argv[argc - 1];
+  int rc = argc > 1 && sqlite3_value_type(column) != SQLITE_NULL
+               ? msg_arg_text(column, "column node", &given, err)
+               : MSG_OK;
+  *out = given;
+  if (rc != MSG_OK || sqlite3_value_type(argv[0]) == SQLITE_NULL)
+    return rc;
+  if (t->base.mixed)
+    return msg_err_set(
+        err, MSG_MISUSE,
+        "%s is being read through two nodes, so it is not clear whose row to change: "
+        "collect the names in a table of your own first",
+        table);
+  msg_opened *o = t->base.through;
+  rc = o ? msg_connection_again(t->base.table.c, o, err)
+         : msg_connection_node(t->base.table.c, NULL, &o, err);
+  if (rc != MSG_OK)
+    return rc;
+  if (given && strcmp(given, msg_node_id(o->node)) != 0)
+    return msg_err_set(err, MSG_INVALID,
+                       "%s: column node cannot be changed: insert the row for the other node",
+                       table);
+  *out = t->base.through ? msg_node_id(o->node) : NULL;
+  return MSG_OK;
+}
+
 static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_err *err) {
   record_table *t = (record_table *)table;
   const char *key_column = t->def->key_column;
   view v;
   msg_change old = {.kind = t->def->kind};
   char *old_body = NULL, *made_name = NULL;
-  int rc = open_view(t, MSG_CALL_WRITE, &v, err);
+  const char *node = NULL;
+  int rc = find_writing_node(t, argc, argv, &node, err);
+  if (rc == MSG_OK)
+    rc = open_view(t, node, MSG_CALL_WRITE, &v, err);
   if (rc == MSG_OK && sqlite3_value_type(argv[0]) != SQLITE_NULL)
     rc = msg_arg_text(argv[0], key_column, &old.name, err);
   if (rc == MSG_OK && old.name)
@@ -158,7 +193,7 @@ static int write_row(sqlite3_vtab *table, int argc, sqlite3_value **argv, msg_er
   } else {
     msg_record_row row = {.c = t->base.table.c,
                           .node = v.node,
-                          .session = v.call.session,
+                          .call = &v.call,
                           .name = old.name,
                           .columns = argv + 2,
                           .updates = old.name != NULL};

@@ -1,5 +1,6 @@
 /* record_table.h - writable tables whose rows are the records of one kind. The first column is the
- * record's name. The engine writes the changes, so they commit and roll back like sends. */
+ * record's name, and the last is the hidden `node`. The engine writes the changes, so they commit
+ * and roll back like sends. */
 #ifndef MSG_EXT_RECORD_TABLE_H
 #define MSG_EXT_RECORD_TABLE_H
 
@@ -9,7 +10,7 @@
 typedef struct msg_record_row {
   msg_connection *c;
   msg_node *node;
-  msg_session *session;
+  const msg_call *call;
   const char *name;
   sqlite3_value **columns;
   const char *old_body; /* The record that is updated or replaced, or NULL. */
@@ -23,12 +24,12 @@ static inline bool msg_record_row_gives(const msg_record_row *row, int column) {
 }
 
 typedef struct msg_record_table_def {
-  msg_snapshot_def snapshot; /* Its `load` must be msg_record_table_load. */
+  msg_snapshot_def snapshot; /* It has `has_node`, and its `load` is msg_record_table_load. */
   const char *kind;
   const char *key_column; /* Names the first column in errors. */
   size_t max_rows;
   const char *too_many; /* Continues the error "a queue has at most N". */
-  /** Fill all columns but the first. */
+  /** Fill all columns but the first and the last. */
   void (*show)(const char *body, msg_rows *rows, msg_value *row);
   /** Unless this is NULL, it validates the columns that make up the record's name, and allocates
    *  that name. In an UPDATE, row->name is still the old one. */

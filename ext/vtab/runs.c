@@ -3,6 +3,7 @@
 #include "ext/connection/state.h"
 #include "ext/host/values.h"
 #include "ext/vtab/tables.h"
+#include "ext/vtab/time_bounds.h"
 
 enum column {
   ID,
@@ -96,6 +97,7 @@ static int runs_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   }
   info->idxNum = (int)(plan | (info->colUsed & ((1U << RUN_KEY) - 1)) << USED_SHIFT);
   msg_table_estimate(info, rows, rows);
+  msg_time_bounds_plan(info, 1U << SENT_AT | 1U << STARTED_AT | 1U << FINISHED_AT);
   return msg_table_set_plan(info, words);
 }
 
@@ -120,6 +122,8 @@ static int narrow(msg_run_filter *filter, msg_oid *id, enum condition condition,
     filter->outcome = msg_outcome_parse(v.type == MSG_TEXT ? v.p : NULL);
     return filter->outcome == MSG_OUTCOME_NONE ? MSG_NOTFOUND : MSG_OK;
   }
+  if (condition != AT && (rc = msg_time_bounds_check(&arg, 1, err)) != MSG_OK)
+    return rc;
   int type = sqlite3_value_numeric_type(arg);
   if (type != SQLITE_INTEGER && type != SQLITE_FLOAT)
     return MSG_OK;
@@ -167,7 +171,7 @@ static int runs_next(sqlite3_vtab_cursor *base) {
   return err.rc == MSG_OK ? SQLITE_OK : end_or_fail(c, &err);
 }
 
-static int start(cursor *c, unsigned plan, sqlite3_value **argv, msg_err *err) {
+static int start(cursor *c, unsigned plan, int argc, sqlite3_value **argv, msg_err *err) {
   msg_run_filter filter = MSG_RUN_FILTER_INIT;
   msg_oid id;
   msg_call call;
@@ -177,12 +181,13 @@ static int start(cursor *c, unsigned plan, sqlite3_value **argv, msg_err *err) {
   filter.omits_result = unused >> RESULT & 1;
   filter.omits_error = unused >> ERROR & 1;
   filter.omits_detail = unused >> DETAIL & 1;
-  for (enum condition condition = BY_ID; condition < CONDITIONS; condition++) {
-    int rc = plan & 1U << condition ? narrow(&filter, &id, condition, *argv++, err) : MSG_OK;
-    if (rc != MSG_OK)
-      return rc;
-  }
-  int rc = msg_table_call((msg_table *)c->base.pVtab, NULL, MSG_CALL_READ, &c->opened, &call, err);
+  int rc = MSG_OK, used = 0;
+  for (enum condition condition = BY_ID; rc == MSG_OK && condition < CONDITIONS; condition++)
+    if (plan & 1U << condition)
+      rc = narrow(&filter, &id, condition, argv[used++], err);
+  if (rc != MSG_OK || (rc = msg_time_bounds_check(argv + used, argc - used, err)) != MSG_OK)
+    return rc;
+  rc = msg_table_call((msg_table *)c->base.pVtab, NULL, MSG_CALL_READ, &c->opened, &call, err);
   if (rc != MSG_OK)
     return rc;
   rc = call.session->ops->history.find(call.session, &filter, &c->runs, err);
@@ -194,10 +199,10 @@ static int runs_filter(sqlite3_vtab_cursor *base, int plan, const char *text, in
                        sqlite3_value **argv) {
   cursor *c = (cursor *)base;
   msg_err err = MSG_ERR_INIT;
-  (void)text, (void)argc;
+  (void)text;
   stop(c);
   msg_frame frame = msg_frame_enter(((msg_table *)base->pVtab)->c);
-  err.rc = start(c, (unsigned)plan, argv, &err);
+  err.rc = start(c, (unsigned)plan, argc, argv, &err);
   msg_frame_leave(&frame);
   return err.rc == MSG_OK ? runs_next(base) : end_or_fail(c, &err);
 }

@@ -7,7 +7,7 @@
 #include "ext/vtab/record_table.h"
 #include "model/coerce.h"
 
-enum { NAME, SCHEDULE, TOPIC, VALUE, OPTIONS, NEXT_AT, COLUMNS };
+enum { NAME, SCHEDULE, TOPIC, VALUE, OPTIONS, NEXT_AT, NODE, COLUMNS };
 
 /* An unreadable schedule shows only its name, so that it can still be deleted or replaced. */
 static void show(const char *body, msg_rows *rows, msg_value *row) {
@@ -38,7 +38,7 @@ static int read_timing(const msg_record_row *row, const msg_schedule *old, msg_s
   if (rc != MSG_OK)
     return rc;
   return msg_schedule_plan(s, row->name, expression, old->job.topic ? old : NULL, first_ms,
-                           row->session->ops->records.now_ms(row->session), err);
+                           row->call->session->ops->records.now_ms(row->call->session), err);
 }
 
 /* Fills o->m as a send would. *text receives the options as JSON text, unless they are NULL. */
@@ -85,8 +85,8 @@ static int merge(const msg_record_row *row, const msg_schedule *old, char **body
   s.job.value = old->job.value;
   if (rc == MSG_OK && msg_record_row_gives(row, VALUE))
     rc = msg_value_read(row->columns[VALUE], &s.job.value, err);
-  if (rc == MSG_OK && msg_store_has(row->session->store, MSG_CAP_SERVER))
-    rc = row->session->ops->validate(row->session, &s.job, err);
+  if (rc == MSG_OK && msg_store_has(row->call->session->store, MSG_CAP_SERVER))
+    rc = row->call->session->ops->validate(row->call->session, &s.job, err);
   if (rc == MSG_OK)
     rc = msg_schedule_encode(&s, body, err);
   msg_free(json);
@@ -116,10 +116,11 @@ const msg_record_table_def msg_schedules_table = {
                           "* * *', 'mail')",
                  .summary = "Holds the recurring jobs.",
                  .sql = "CREATE TABLE x(name TEXT PRIMARY KEY NOT NULL, schedule TEXT, topic TEXT,"
-                        " value, options TEXT, next_at INTEGER) WITHOUT ROWID",
+                        " value, options TEXT, next_at INTEGER, node TEXT HIDDEN) WITHOUT ROWID",
                  .columns = COLUMNS,
                  .load = msg_record_table_load,
-                 .can_load_one = true},
+                 .can_load_one = true,
+                 .has_node = true},
     .kind = MSG_SCHEDULE_KIND,
     .key_column = "msg_schedules: column name",
     .max_rows = MSG_SCHEDULES_MAX,

@@ -5,14 +5,21 @@
 #include "base/mem.h"
 #include "base/thread.h"
 #include "ext/host/values.h"
+#include "ext/vtab/time_bounds.h"
 
 typedef msg_snapshot_table snapshot_table;
+
+/* xFilter receives the keys or arguments, then a node, and then the bounds on times. The number of
+ * a plan has a bit for each unused column or given argument, then NODE_BIT, and then the count of
+ * those bounds. */
+enum { NODE_BIT = 1 << 20, BOUNDS_UNIT = NODE_BIT << 1 };
 
 typedef struct snapshot_cursor {
   sqlite3_vtab_cursor base;
   msg_rows rows;
   bool loaded; /* `rows` has all rows of the table. */
   bool has_run;
+  msg_opened *named; /* The last run has named this node, unless this is NULL. */
   size_t at;
 } snapshot_cursor;
 
@@ -61,12 +68,36 @@ static int snapshot_connect(sqlite3 *db, void *aux, int argc, const char *const 
   return rc;
 }
 
+static const char *next_column(const char *sql) {
+  sql += strcspn(sql, "(,") + 1;
+  return sql + (*sql == ' ');
+}
+
 static void append_column_name(sqlite3_str *out, const msg_snapshot_def *def, int column) {
   const char *name = def->sql;
   for (int i = 0; i <= column; i++)
-    name += strcspn(name, "(,") + 1;
-  name += *name == ' ';
+    name = next_column(name);
   sqlite3_str_append(out, name, (int)strcspn(name, " ,)"));
+}
+
+bool msg_snapshot_is_time(const char *sql) {
+  static const char *const NAMES[] = {"time",  "depth_time", "since",
+                                      "until", "last_seen",  "last_event"};
+  size_t n = strcspn(sql, " ,)");
+  for (size_t i = 0; i < sizeof NAMES / sizeof *NAMES; i++)
+    if (strlen(NAMES[i]) == n && strncmp(sql, NAMES[i], n) == 0)
+      return true;
+  return n > 3 && strncmp(sql + n - 3, "_at", 3) == 0;
+}
+
+static uint64_t time_columns(const msg_snapshot_def *def) {
+  uint64_t columns = 0;
+  const char *sql = def->sql;
+  for (int i = 0; i < def->columns; i++) {
+    sql = next_column(sql);
+    columns |= (uint64_t)msg_snapshot_is_time(sql) << i;
+  }
+  return columns;
 }
 
 /* Makes a term on the column an argument of xFilter. SQLite still tests the term, so the cursor may
@@ -112,15 +143,25 @@ static int plan_arguments(const msg_snapshot_def *def, sqlite3_index_info *info)
   return SQLITE_OK;
 }
 
-static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
-  info->idxNum = (int)(~info->colUsed & INT32_MAX);
-  info->estimatedRows = 50;
-  info->estimatedCost = 20; /* Running the cursor again costs less than a query of the store. */
-  const msg_snapshot_def *def = ((snapshot_table *)table)->def;
-  if (def->arguments)
-    return plan_arguments(def, info);
+/* Returns the term that names a node, or -1. */
+static int find_node_term(const msg_snapshot_def *def, const sqlite3_index_info *info) {
+  for (int i = 0; def->has_node && i < info->nConstraint; i++)
+    if (info->aConstraint[i].iColumn == def->columns - 1 &&
+        info->aConstraint[i].op == SQLITE_INDEX_CONSTRAINT_EQ)
+      return i;
+  return -1;
+}
+
+static int plan_keys(const msg_snapshot_def *def, sqlite3_index_info *info) {
+  int node = find_node_term(def, info);
+  if (node >= 0 && !info->aConstraint[node].usable)
+    return SQLITE_CONSTRAINT;
   sqlite3_str *plan = sqlite3_str_new(NULL);
   bool has_key = use_term(info, def, 0, plan);
+  if (node >= 0) {
+    info->aConstraintUsage[node].argvIndex = has_key + 1;
+    info->idxNum |= NODE_BIT;
+  }
   if (def->second_key) { /* Such a table can be large, so a join should give it the keys. */
     double rows = !has_key                                     ? MSG_TABLE_ROWS / 50
                   : use_term(info, def, def->second_key, plan) ? 1
@@ -130,6 +171,16 @@ static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
   return msg_table_set_plan(info, plan);
 }
 
+static int snapshot_best_index(sqlite3_vtab *table, sqlite3_index_info *info) {
+  const msg_snapshot_def *def = ((snapshot_table *)table)->def;
+  info->idxNum = (int)(~info->colUsed & (NODE_BIT - 1));
+  info->estimatedRows = 50;
+  info->estimatedCost = 20; /* Running the cursor again costs less than a query of the store. */
+  int rc = def->arguments ? plan_arguments(def, info) : plan_keys(def, info);
+  info->idxNum += BOUNDS_UNIT * msg_time_bounds_plan(info, time_columns(def));
+  return rc;
+}
+
 /* --- reading ------------------------------------------------------------------------------- */
 
 static int snapshot_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
@@ -137,7 +188,9 @@ static int snapshot_open(sqlite3_vtab *table, sqlite3_vtab_cursor **out) {
   if (!c)
     return SQLITE_NOMEM;
   c->rows.columns = ((snapshot_table *)table)->def->columns;
-  ((snapshot_table *)table)->cursors++;
+  snapshot_table *t = (snapshot_table *)table;
+  if (t->cursors++ == 0)
+    t->has_read = t->mixed = false;
   *out = &c->base;
   return SQLITE_OK;
 }
@@ -169,10 +222,47 @@ static int load(snapshot_cursor *c, int key_count, sqlite3_value **keys, msg_err
   if (c->rows.nomem)
     rc = msg_err_nomem(err);
   c->loaded = rc == MSG_OK && !c->rows.key && !c->rows.from && !t->def->arguments;
-  c->rows.key = c->rows.second_key = NULL;
+  c->rows.key = c->rows.second_key = c->rows.node = NULL;
   if (rc != MSG_OK)
     msg_rows_clear(&c->rows);
   return rc;
+}
+
+/* Notes the node that the statement names, or the current one if `value` is NULL. */
+static int choose_node(snapshot_cursor *c, sqlite3_value *value, const char **name, msg_err *err) {
+  snapshot_table *t = (snapshot_table *)c->base.pVtab;
+  msg_opened *named = NULL;
+  int rc = value ? msg_arg_text(value, "column node", name, err) : MSG_OK;
+  if (rc != MSG_OK ||
+      (value && (rc = msg_connection_find_node(t->table.c, *name, &named, err)) != MSG_OK))
+    return rc;
+  c->loaded = c->loaded && c->named == named;
+  t->mixed = t->mixed || (t->has_read && t->through != named);
+  t->has_read = true;
+  t->through = c->named = named;
+  return MSG_OK;
+}
+
+static int run(snapshot_cursor *c, int number, int argc, sqlite3_value **argv, msg_err *err) {
+  const msg_snapshot_def *def = ((snapshot_table *)c->base.pVtab)->def;
+  int bounds = def->can_load_from ? argc : number / BOUNDS_UNIT; /* That key is a bound too. */
+  int rc = msg_time_bounds_check(argv + argc - bounds, bounds, err);
+  argc -= number / BOUNDS_UNIT;
+  const char *node = NULL;
+  if (rc == MSG_OK)
+    rc = choose_node(c, number & NODE_BIT ? argv[--argc] : NULL, &node, err);
+  if (rc != MSG_OK || c->loaded)
+    return rc;
+  /* A join runs the cursor many times, so the second run reads all rows for the later ones,
+   * unless the table can be large. */
+  bool reads_all = c->has_run && !def->second_key;
+  c->has_run = true;
+  msg_rows_clear(&c->rows);
+  c->rows.unused = (unsigned)number;
+  for (int i = 0, given = 0; i < def->arguments; i++)
+    c->rows.arguments[i] = number & 1 << i ? argv[given++] : NULL;
+  c->rows.node = node;
+  return load(c, reads_all ? 0 : argc, argv, err);
 }
 
 static int snapshot_filter(sqlite3_vtab_cursor *cursor, int number, const char *plan, int argc,
@@ -181,19 +271,8 @@ static int snapshot_filter(sqlite3_vtab_cursor *cursor, int number, const char *
   msg_err err = MSG_ERR_INIT;
   (void)plan;
   c->at = 0;
-  if (c->loaded)
-    return SQLITE_OK;
-  /* A join runs the cursor many times, so the second run reads all rows for the later ones,
-   * unless the table can be large. */
-  const msg_snapshot_def *def = ((snapshot_table *)cursor->pVtab)->def;
-  bool reads_all = c->has_run && !def->second_key;
-  c->has_run = true;
-  msg_rows_clear(&c->rows);
-  c->rows.unused = (unsigned)number;
-  for (int i = 0, given = 0; i < def->arguments; i++)
-    c->rows.arguments[i] = number & 1 << i ? argv[given++] : NULL;
   msg_frame frame = msg_frame_enter(((msg_table *)cursor->pVtab)->c);
-  int rc = load(c, reads_all ? 0 : argc, argv, &err);
+  int rc = run(c, number, argc, argv, &err);
   return msg_table_leave(cursor->pVtab, &frame, rc, &err);
 }
 

@@ -20,6 +20,7 @@ typedef struct msg_rows {
   const char *key;        /* If this is not NULL, the statement needs only the row with this key. */
   const char *second_key; /* If `key` is set too, it needs only the row with both keys. */
   int64_t from;           /* Unless this is 0, it needs no row whose first column is less. */
+  const char *node;       /* The statement names this node, unless this is NULL. */
   sqlite3_value *arguments[MSG_SNAPSHOT_ARGUMENTS_MAX]; /* One that is not given is NULL. */
 } msg_rows;
 
@@ -49,11 +50,16 @@ typedef struct msg_snapshot_def {
   bool can_load_one; /* `load` observes rows->key. The key is the first column, and is text. */
   /* `load` observes rows->from. The first column is an integer, and the first two are unique. */
   bool can_load_from;
+  /* The last of the `columns` is the hidden `node`, and `load` observes rows->node. */
+  bool has_node;
   int second_key; /* Unless this is 0, `load` observes rows->second_key for that text column. */
   /* This many hidden columns follow the `columns`, and make the table a table-valued function. It
    * is loaded for each run, and `load` observes rows->arguments but not rows->unused. */
   int arguments;
 } msg_snapshot_def;
+
+/** Tells whether the column that is declared at the start of `sql` is a time, by its name. */
+bool msg_snapshot_is_time(const char *sql);
 
 /** def is static. Returns an SQLite code. */
 int msg_snapshot_register(msg_connection *c, const msg_snapshot_def *def);
@@ -66,6 +72,10 @@ typedef struct msg_snapshot_table {
   msg_table table;
   const msg_snapshot_def *def;
   unsigned cursors;
+  /* A write gets only a row's key, so the table notes through which named node its open cursors
+   * read. That is NULL for the current node. The node may have been closed since. */
+  msg_opened *through;
+  bool has_read, mixed;    /* `mixed` says that they have read through different nodes. */
   msg_row_numbers numbers; /* They last while a cursor is open. */
 } msg_snapshot_table;
 sqlite3_module msg_snapshot_module(void);

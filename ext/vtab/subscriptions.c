@@ -5,7 +5,7 @@
 #include "model/coerce.h"
 #include "model/subscription.h"
 
-enum { RECORD, NAME, TOPIC, TTL_MS, COLUMNS };
+enum { RECORD, NAME, TOPIC, TTL_MS, NODE, COLUMNS };
 
 static void show(const char *body, msg_rows *rows, msg_value *row) {
   msg_subscription s;
@@ -56,7 +56,7 @@ static int read_ttl(sqlite3_value *column, int64_t *ttl_ms, msg_err *err) {
 }
 
 static int encode(const msg_record_row *row, char **body, msg_err *err) {
-  msg_session *session = row->session;
+  msg_session *session = row->call->session;
   msg_subscription s;
   msg_subscription_decode(row->name, row->old_body, &s);
   if (!row->old_body)
@@ -80,9 +80,10 @@ static const msg_record_table_def TABLE = {
                           "('billing', 'order.*')",
                  .summary = "Turns each matching broadcast into a job for a service.",
                  .sql = "CREATE TABLE x(name_and_topic TEXT HIDDEN PRIMARY KEY NOT NULL, name TEXT,"
-                        " topic TEXT, ttl_ms INTEGER) WITHOUT ROWID",
+                        " topic TEXT, ttl_ms INTEGER, node TEXT HIDDEN) WITHOUT ROWID",
                  .columns = COLUMNS,
-                 .load = msg_record_table_load},
+                 .load = msg_record_table_load,
+                 .has_node = true},
     .kind = MSG_SUBSCRIPTION_KIND,
     .key_column = "msg_subscriptions: column name_and_topic",
     .max_rows = MSG_SUBSCRIPTIONS_MAX,

@@ -1,5 +1,6 @@
 /* The parsers avoid strtod and strptime, which depend on the host program's locale. */
 #include "model/coerce.h"
+#include "base/real.h"
 #include "base/str.h"
 
 #include <inttypes.h>
@@ -198,6 +199,19 @@ int msg_coerce_check_unit(const char *name, const msg_value *given, msg_err *err
     return MSG_OK;
   return msg_err_set(err, MSG_INVALID, "%s is %" PRId64 ", which looks like %s", name, number,
                      unit);
+}
+
+bool msg_coerce_is_date(const msg_value *v) {
+  if (v->type != MSG_TEXT)
+    return false;
+  const char *text = after_spaces(v->p), *mark = text + strspn(text, DIGITS);
+  char *end = NULL;
+  int64_t ms = 0;
+  msg_real_parse(text, &end);
+  if (!*after_spaces(end))
+    return false;
+  return (mark > text && *mark && strchr("-/.", *mark)) || parse_time(text, &ms) ||
+         msg_strcasecmp(text, "now") == 0;
 }
 
 void msg_coerce_bool(msg_value *v) {

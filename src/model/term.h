@@ -9,8 +9,10 @@
   (MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(SENDER) | MSG_FIELD_BIT(OWNER) | MSG_FIELD_BIT(KEY) |      \
    MSG_FIELD_BIT(GROUP) | MSG_FIELD_BIT(REASON))
 #define MSG_TERM_INTEGERS                                                                          \
-  (MSG_FIELD_BIT(EXCLUSIVE) | MSG_FIELD_BIT(PRIORITY) | MSG_FIELD_BIT(ATTEMPTS) |                  \
-   MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(DELIVER_AT) | MSG_FIELD_BIT(DELETE_AT) |               \
+  (MSG_FIELD_BIT(EXCLUSIVE) | MSG_FIELD_BIT(PRIORITY) | MSG_FIELD_BIT(ATTEMPTS) | MSG_TERM_TIMES)
+/* These fields are times in milliseconds since 1970. */
+#define MSG_TERM_TIMES                                                                             \
+  (MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(DELIVER_AT) | MSG_FIELD_BIT(DELETE_AT) |               \
    MSG_FIELD_BIT(SINCE) | MSG_FIELD_BIT(UNTIL))
 /* These fields are NULL unless the message is claimed. */
 #define MSG_TERM_OF_CLAIM (MSG_FIELD_BIT(OWNER) | MSG_FIELD_BIT(SINCE) | MSG_FIELD_BIT(UNTIL))

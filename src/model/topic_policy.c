@@ -47,6 +47,7 @@ static const struct column {
     {FIELD(keep_ms), INTEGER, 0, MSG_DURATION_MAX_MS},
     {FIELD(for_pause), BOOLEAN, 0, 1},
     {FIELD(fair_groups), BOOLEAN, 0, 1},
+    {FIELD(pauses_new), BOOLEAN, 0, 1},
 };
 
 static int64_t get_integer(const msg_topic_policy *policy, const struct column *c) {
@@ -148,17 +149,32 @@ msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column) {
   return value == MSG_POLICY_UNSET ? (msg_value){0} : msg_value_int(value);
 }
 
+static bool is_set(const msg_topic_policy *policy, const struct column *c) {
+  return c->type == RATE ? policy->rate_per_s > 0
+                         : get_integer(policy, c) != get_integer(&msg_topic_policy_none, c);
+}
+
 bool msg_topic_policy_only_keeps(const msg_topic_policy *policy) {
-  int set = policy->rate_per_s > 0;
+  int set = 0;
   for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
-    set += c->type != RATE && get_integer(policy, c) != get_integer(&msg_topic_policy_none, c);
+    set += is_set(policy, c);
   return set == 1 && policy->keep_ms != MSG_POLICY_UNSET;
+}
+
+void msg_topic_policy_append_dropped(msg_str *out, const msg_topic_policy *wider,
+                                     const msg_topic_policy *policy) {
+  msg_topic_policy limits = *wider;
+  limits.paused = limits.for_pause = limits.pauses_new = 0;
+  limits.keep_ms = MSG_POLICY_UNSET; /* This one is inherited. */
+  for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
+    if (is_set(&limits, c) && !is_set(policy, c))
+      msg_str_appendf(out, "%s%s", out->n ? ", " : "", c->name);
 }
 
 char *msg_topic_policy_encode(const msg_topic_policy *policy) {
   msg_str body = MSG_STR_INIT;
   for (const struct column *c = COLUMNS; c < COLUMNS + MSG_POLICY_COLUMNS; c++)
-    if (c->type != RATE && get_integer(policy, c) != get_integer(&msg_topic_policy_none, c))
+    if (c->type != RATE && is_set(policy, c))
       msg_str_appendf(&body, "%s=%lld ", c->name, (long long)get_integer(policy, c));
   if (policy->rate_per_s > 0)
     msg_str_appendf(&body, "rate_per_s=%s", msg_real_format(policy->rate_per_s).s);
@@ -192,4 +208,19 @@ size_t msg_topic_policy_specificity(const msg_pattern *pattern) {
   }
   /* Among equals, a pattern without '*' is narrower. */
   return 2 * literals + !strchr(text, '*');
+}
+
+static bool has_only_stars(const msg_pattern *pattern) {
+  return msg_pattern_kind_of(pattern) != MSG_PATTERN_REGEX &&
+         !strpbrk(msg_pattern_text(pattern), "?[");
+}
+
+/* "a?" matches the text "a*" but does not cover it, because only "*" stands for any wildcard. */
+bool msg_topic_policy_covers(const msg_pattern *wide, const msg_pattern *narrow) {
+  const char *text = msg_pattern_text(narrow);
+  if (strcmp(msg_pattern_text(wide), "*") == 0 || strcmp(msg_pattern_text(wide), text) == 0)
+    return true;
+  bool comparable = msg_pattern_kind_of(narrow) == MSG_PATTERN_EXACT ||
+                    (has_only_stars(wide) && has_only_stars(narrow));
+  return comparable && msg_pattern_match(wide, text);
 }

@@ -2,10 +2,11 @@
 #ifndef MSG_MODEL_TOPIC_POLICY_H
 #define MSG_MODEL_TOPIC_POLICY_H
 
+#include "base/str.h"
 #include "model/topic.h"
 #include "model/value.h"
 
-enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 14 };
+enum { MSG_POLICY_UNSET = -1, MSG_POLICY_COLUMNS = 15 };
 /* These numbers are stored. */
 enum msg_on_full { MSG_ON_FULL_REJECT = 0, MSG_ON_FULL_WAIT = 1, MSG_ON_FULL_DROP_OLDEST = 2 };
 
@@ -18,6 +19,7 @@ typedef struct msg_topic_policy {
   int64_t keep_ms;     /* 0 turns off the history that a less specific row turns on. */
   int64_t for_pause;   /* The limits are a copy of inherited ones, and end with the pause. */
   int64_t fair_groups; /* A job that becomes the first of its group is due no earlier than then. */
+  int64_t pauses_new;  /* A new policy that this paused one covers begins as paused. */
 } msg_topic_policy;
 
 /* The policy of a topic that no row matches. */
@@ -34,6 +36,10 @@ msg_value msg_topic_policy_column(const msg_topic_policy *policy, int column);
 /** Report whether the policy sets keep_ms, and has the default in every other column. */
 bool msg_topic_policy_only_keeps(const msg_topic_policy *policy);
 
+/** Append the names of the limits and rules that `wider` sets and `policy` lacks. */
+void msg_topic_policy_append_dropped(msg_str *out, const msg_topic_policy *wider,
+                                     const msg_topic_policy *policy);
+
 /** Return the stored form, which the caller frees with msg_free, or NULL if memory is out. */
 char *msg_topic_policy_encode(const msg_topic_policy *policy);
 /** A stored value that is out of range counts as unset. */
@@ -41,5 +47,7 @@ msg_topic_policy msg_topic_policy_decode(const char *body);
 
 /** Rank a policy's topic: a name is above all patterns, which rank by their literal characters. */
 size_t msg_topic_policy_specificity(const msg_pattern *pattern);
+/** Tells whether `narrow` selects nothing beyond `wide`, as far as their texts show that. */
+bool msg_topic_policy_covers(const msg_pattern *wide, const msg_pattern *narrow);
 
 #endif

@@ -34,9 +34,12 @@ typedef struct msg_named_record {
 typedef struct msg_record_range {
   const char *kind;
   const char *from, *to; /* NULL leaves that end open. */
-  bool descending;       /* Only `list` reads this field and the next two. */
+  bool descending;       /* Only `list` reads this field and the following ones. */
   size_t skip;           /* The number of records to leave out at the start. */
   size_t limit;          /* 0 means all. */
+  /* Unless this is NULL, only the records whose body contains it are listed. It must have no
+   * character that is special in a regular expression. */
+  const char *containing;
 } msg_record_range;
 
 /* Receives one borrowed record and must not call the store. A non-zero return stops the listing,

@@ -43,11 +43,11 @@ static int pass_unchanged(void *arg, const msg_named_record *record, msg_err *er
                                                                  : l->fn(l->arg, record, err);
 }
 
-int msg_records_list(const msg_call *call, const char *kind, msg_record_fn fn, void *arg,
-                     msg_err *err) {
-  const msg_record_range all = {.kind = kind};
+int msg_records_list(const msg_call *call, const msg_record_range *range, msg_record_fn fn,
+                     void *arg, msg_err *err) {
+  const char *kind = range->kind;
   listing l = {call, kind, fn, arg};
-  int rc = call->session->ops->records.list(call->session, &all, pass_unchanged, &l, err);
+  int rc = call->session->ops->records.list(call->session, range, pass_unchanged, &l, err);
   const msg_change *c;
   for (size_t i = 0; rc == MSG_OK && (c = next_change(call->channel, kind, &i));)
     if (c->body && c == msg_records_find_change(call, kind, c->name))

@@ -9,8 +9,9 @@
 const msg_change *msg_records_find_change(const msg_call *call, const char *kind, const char *name);
 /** Return how many more records of the kind the buffered changes add than they remove. */
 int64_t msg_records_added(const msg_call *call, const char *kind);
-/** List the records of a kind. Those that have a buffered change come last. */
-int msg_records_list(const msg_call *call, const char *kind, msg_record_fn fn, void *arg,
-                     msg_err *err);
+/** List the records of a kind. Those that have a buffered change come last, and are listed even if
+ *  they are outside the range. */
+int msg_records_list(const msg_call *call, const msg_record_range *range, msg_record_fn fn,
+                     void *arg, msg_err *err);
 
 #endif

@@ -40,6 +40,45 @@ class PauseTopic(support.Case):
         self.call("pause", "*")
         self.assertEqual(self.n.claims("long"), [])
 
+    def paused(self, *topics: str) -> list[int]:
+        return [self.n.one("SELECT msg_policy(?, 'paused')", topic) for topic in topics]
+
+    def test_a_policy_that_is_declared_during_a_pause_is_paused_until_the_pause_ends(self) -> None:
+        self.call("pause", "a.*")
+        self.db().con.executescript("""
+            INSERT OR IGNORE INTO msg_policies(topic) VALUES ('a.new'), ('a.kept'), ('a.sub.*'), ('b');
+            UPDATE msg_policies SET max_attempts = 5 WHERE topic IN ('a.new', 'a.kept');
+            INSERT OR REPLACE INTO msg_policies(topic, max_attempts) VALUES ('a.own', 5), ('a.*', 5), ('a.late', 5);
+            INSERT INTO msg_policies(topic) VALUES ('renamed');
+            UPDATE msg_policies SET topic = 'a.renamed' WHERE topic = 'renamed';
+            INSERT INTO msg_policies(topic, paused) VALUES ('a.free', 0);
+            UPDATE msg_policies SET max_attempts = 5 WHERE topic = 'a.free';
+            INSERT INTO msg_policies(topic, keep_ms) VALUES ('a.history', 5)""")
+        paused = ["a.*", "a.kept", "a.late", "a.new", "a.own", "a.renamed", "a.sub.*"]
+        self.assertEqual(self.n.column("SELECT topic FROM msg_policies WHERE paused"), paused)
+        self.assertEqual(self.paused("a.history", "a.free", "b"), [1, 0, 0])
+        self.assertEqual(self.call("resume", "a.*"), paused)
+        self.n.rows("INSERT INTO msg_policies(topic) VALUES ('a.after')")
+        self.assertEqual(self.n.rows("SELECT topic FROM msg_policies WHERE paused OR pauses_new"), [])
+        self.assertEqual(self.n.one("SELECT count(*) FROM msg_policies WHERE max_attempts = 5"), 6)
+
+    def test_replacing_the_paused_row_by_one_for_history_keeps_the_pause(self) -> None:
+        self.n.con.executescript("""BEGIN; SELECT msg_pause_topic('*');
+            INSERT OR REPLACE INTO msg_policies(topic, keep_ms) VALUES ('*', 5); COMMIT""")
+        self.assertEqual(self.paused("b"), [1])
+        self.call("resume", "*")
+        self.assertEqual(self.n.rows("SELECT msg_policy('b'), msg_policy('b', 'keep_ms')"), [(None, 5)])
+
+    def test_only_the_function_marks_a_pause_and_any_end_of_it_removes_the_mark(self) -> None:
+        self.n.con.executescript("""INSERT INTO msg_policies(topic, paused, for_pause) VALUES ('c.*', 1, 1);
+            INSERT INTO msg_policies(topic) VALUES ('c.1')""")
+        self.assertEqual(self.paused("c.1"), [0])
+        self.assertEqual(self.call("pause", "c.*"), ["c.1"])
+        self.assertEqual(self.n.rows("SELECT for_pause, pauses_new FROM msg_policies WHERE topic = 'c.*'"), [(1, 1)])
+        self.n.con.executescript("""UPDATE msg_policies SET paused = NULL WHERE topic = 'c.*';
+            INSERT INTO msg_policies(topic) VALUES ('c.2')""")
+        self.assertEqual(self.paused("c.2", "c.3"), [0, 0])
+
     def test_it_binds_another_process(self) -> None:
         self.n.enqueue("a.plain")
         self.call("pause", "a.plain")

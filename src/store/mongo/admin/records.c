@@ -98,6 +98,8 @@ int msg_mongo_record_list(msg_session *base, const msg_record_range *range, msg_
   listing l = {.kind = range->kind, .fn = fn, .arg = arg};
   bson_t *filter = msg_mongo_record_range(range);
   bson_t *opts = BCON_NEW("sort", "{", "_id", BCON_INT32(range->descending ? -1 : 1), "}");
+  if (range->containing)
+    BCON_APPEND(filter, "body", "{", "$regex", BCON_UTF8(range->containing), "}");
   if (range->skip)
     BSON_APPEND_INT64(opts, "skip", (int64_t)range->skip);
   if (range->limit)

@@ -1,0 +1,41 @@
+#include "ext/vtab/time_bounds.h"
+
+#include "base/str.h"
+#include "ext/host/values.h"
+#include "model/coerce.h"
+
+enum { ADDED_MAX = 255 }; /* Their count has to fit into the number of a plan. */
+
+bool msg_is_bound(int op) {
+  return op == SQLITE_INDEX_CONSTRAINT_LT || op == SQLITE_INDEX_CONSTRAINT_LE ||
+         op == SQLITE_INDEX_CONSTRAINT_GT || op == SQLITE_INDEX_CONSTRAINT_GE;
+}
+
+int msg_time_bounds_plan(sqlite3_index_info *info, uint64_t times) {
+  int argc = 0, added = 0;
+  for (int i = 0; i < info->nConstraint; i++)
+    argc += info->aConstraintUsage[i].argvIndex > 0;
+  for (int i = 0; i < info->nConstraint && added < ADDED_MAX; i++) {
+    const struct sqlite3_index_constraint *term = &info->aConstraint[i];
+    bool is_time = (unsigned)term->iColumn < 64 && (times >> (unsigned)term->iColumn & 1U);
+    if (is_time && term->usable && msg_is_bound(term->op) && !info->aConstraintUsage[i].argvIndex)
+      info->aConstraintUsage[i].argvIndex = argc + ++added;
+  }
+  return added;
+}
+
+int msg_time_bounds_check(sqlite3_value **bounds, int count, msg_err *err) {
+  for (int i = 0; i < count; i++) {
+    msg_value v;
+    int rc = msg_value_read(bounds[i], &v, err);
+    if (rc != MSG_OK)
+      return rc;
+    if (msg_coerce_is_date(&v))
+      return msg_err_set(err, MSG_INVALID,
+                         "a time column is compared with the text '%s', but times are milliseconds "
+                         "since 1970: convert the date, as in 1000 * unixepoch('now', '-1 day') or "
+                         "1000 * unixepoch('2030-01-31')",
+                         msg_show(v.p).s);
+  }
+  return MSG_OK;
+}

@@ -1,0 +1,73 @@
+"""A time column that is compared with a date in text fails, instead of matching all rows or none."""
+
+import datetime
+
+import support
+
+REFUSAL = "1000 * unixepoch("
+JOB_TIMES = ["timestamp", "deliver_at", "delete_at", "since", "until"]
+TIMES = {
+    "msg_jobs": JOB_TIMES,
+    "msg_messages": JOB_TIMES,
+    "msg_job_list": ["timestamp", "deliver_at"],
+    "typed": ["msg_timestamp", "msg_deliver_at"],
+    "msg_runs": ["sent_at", "started_at", "finished_at"],
+    "msg_locks": ["since", "until"],
+    "msg_named_locks": ["since", "until"],
+    "msg_participants": ["started_at", "last_seen"],
+    "msg_schedules": ["next_at"],
+    "msg_steps": ["recorded_at"],
+    "msg_signals": ["sent_at"],
+    "msg_history": ["time", "depth_time"],
+    "msg_rates('1h', 'mail')": ["time"],
+    "msg_cursors": ["last_event"],
+    "msg_claim('mail')": ["timestamp", "deliver_at", "delete_at", "until"],
+    "msg_await('news', 0)": ["timestamp", "deliver_at", "delete_at"],
+}
+
+
+class TimeBounds(support.Case):
+    def setUp(self):
+        super().setUp()
+        self.n = self.db()
+        self.n.con.executescript("""
+            CREATE VIRTUAL TABLE temp.typed USING msg_queue(topic='mail', address TEXT);
+            INSERT INTO msg_policies(topic, keep_ms) VALUES ('mail', '1d');
+            INSERT INTO msg_schedules(name, schedule, topic) VALUES ('yearly', '@yearly', 'other');
+            INSERT INTO msg_jobs(topic) VALUES ('mail'), ('mail'), ('mail');
+            SELECT msg_ack(id, token) FROM msg_claim('mail');
+            SELECT id FROM msg_claim('mail', 1, '1h')""")
+
+    def test_every_time_column_refuses_a_date_with_every_operator(self):
+        for table, columns in TIMES.items():
+            for column in columns:
+                for term in "< ?", "<= ?", "> ?", ">= ?", f"> 0 AND {column} > ?", "BETWEEN 0 AND ?":
+                    with self.subTest(table=table, column=column, term=term):
+                        sql = f"SELECT * FROM {table} WHERE {column} {term} LIMIT 1"
+                        self.assertIn("msg: INVALID", self.assertFails(REFUSAL, self.n.rows, sql, "2030-01-31"))
+        self.assertEqual(len(self.n.claims("mail")), 1)
+
+    def test_a_delete_changes_nothing_for_any_spelling_of_a_date(self):
+        now = datetime.datetime.now(datetime.UTC)
+        dates = [str(now), now.isoformat(), "20300131T0800", " 2030-01", "31.01.2030", "1/31/2030", "now"]
+        for table, column in ("msg_jobs", "timestamp"), ("msg_runs", "finished_at"), ("msg_locks", "since"):
+            before = self.n.rows(f"SELECT * FROM {table}")
+            for date in dates:
+                self.assertFails(REFUSAL, self.n.rows, f"DELETE FROM {table} WHERE {column} < ?", date)
+            self.assertFails(REFUSAL, self.n.rows, f"DELETE FROM {table} WHERE datetime('now', '-1 day') > {column}")
+            self.assertEqual(self.n.rows(f"SELECT * FROM {table}"), before)
+
+    def test_numbers_stay_valid_also_in_text(self):
+        counts = {"msg_jobs": 2, "msg_runs": 1, "msg_locks": 1, "msg_schedules": 1}
+        for table, count in counts.items():
+            sql = f"SELECT count(*) FROM {table} WHERE {TIMES[table][0]} > ?"
+            for small in 5, "5", "20300131", "1.5", " 2e3 ", "-1":
+                self.assertEqual(self.n.one(sql, small), count, (table, small))
+            self.assertEqual(self.n.one(sql, "9000000000000"), 0)
+        self.assertEqual(self.n.one("SELECT count(*) FROM msg_job_list WHERE due > '2020-01-01'"), 2)
+        self.assertEqual(self.n.one("SELECT count(*) FROM msg_rates('1h', 'mail') WHERE time > 5 AND acked"), 1)
+        self.assertEqual(self.n.one("SELECT count(*) FROM msg_claim('mail') WHERE until > '5'"), 1)
+
+
+if __name__ == "__main__":
+    support.main()
