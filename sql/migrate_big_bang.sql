@@ -14,11 +14,11 @@
 -- A message stays the same: id, value and its type, msg, map, additional, sender, recipients, in_answer_to, priority, times,
 -- life, key, group and its order, attempts; a dead letter with its reason; of a broadcast, who has seen it. An exclusive message
 -- is on the new side first with a delivery 6,338 years late, then gone on the old side, then due.
--- Not kept: listeners, pauses, and the memory of keys whose message is done.
+-- Not kept: listeners, and the memory of keys whose message is done.
 --
--- Jobs with part_of or wait_for stay on the old side, and so do their FIFO groups, because a set cannot span two queues. They count
--- as left, and a row before the summary reports them. Let workers finish them there. The same holds for jobs that have
--- steps or signals, because a copy on the new side has none.
+-- Policies with their pauses, subscriptions and schedules arrive first, unless the new side has a row of that name. The schedules
+-- are then deleted on the old side. A job that cannot move whole stays there with its FIFO group, and counts as left. The rows
+-- before the summary say why, and what to do. The table temp.migrate_left has the ids of all that stays.
 .bail on
 .timeout 10000
 -- A job that moves is not cancelled. The WHERE keeps the statement from printing a row.
@@ -34,19 +34,66 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
 
+-- Policies and subscriptions go before any job, and the rows that the new side has stay as they are. A shell copies each row
+-- once. Paused rows go last, because a paused pattern would pause the rows after it.
+CREATE TEMP TABLE IF NOT EXISTS migrate_declared(name TEXT PRIMARY KEY) WITHOUT ROWID;
+DROP TABLE IF EXISTS temp.migrate_policy;
+CREATE TEMP TABLE migrate_policy AS
+  SELECT *, keep_ms, for_pause, fair_groups, pauses_new, json_array(topic, paused) AS name FROM msg_policies
+  WHERE node = 'old' AND topic <> 'migrate.probe' AND json_array(topic, paused) NOT IN migrate_declared;
+DROP TABLE IF EXISTS temp.migrate_subscription;
+CREATE TEMP TABLE migrate_subscription AS
+  SELECT *, name_and_topic FROM msg_subscriptions WHERE node = 'old' AND name_and_topic NOT IN migrate_declared;
+BEGIN IMMEDIATE;
+INSERT OR IGNORE INTO msg_policies(topic, high_water, low_water, on_full, wait_ms, fair, paused, max_claimed, rate_per_s,
+                                   max_attempts, backoff_ms, backoff_max_ms, keep_ms, for_pause, fair_groups, pauses_new, node)
+  SELECT topic, high_water, low_water, on_full, wait_ms, fair, nullif(paused, 0), max_claimed, rate_per_s,
+         max_attempts, backoff_ms, backoff_max_ms, keep_ms, for_pause, fair_groups, pauses_new, 'new'
+  FROM migrate_policy ORDER BY paused;
+INSERT OR IGNORE INTO msg_subscriptions(name, topic, ttl_ms, node) SELECT name, topic, ttl_ms, 'new' FROM migrate_subscription;
+COMMIT;
+-- Running workers read the policies once a second. This claim finds nothing, and gives them that time.
+SELECT id FROM (SELECT 1 FROM migrate_policy LIMIT 1) CROSS JOIN msg_claim('migrate.probe', 1, 1000, 1500, 'new');
+INSERT INTO migrate_declared SELECT name FROM migrate_policy UNION SELECT name_and_topic FROM migrate_subscription;
+
+-- Schedules move before the first claim on the old side, which would send their ticks once more. Two layouts of one queue share
+-- their schedules, and a policy that appears on both sides reveals that.
+DROP TABLE IF EXISTS temp.migrate_schedule;
+CREATE TEMP TABLE migrate_schedule AS
+  SELECT *, CASE typeof(value) WHEN 'text' THEN json_quote(value) = value ELSE 0 END AS json FROM msg_schedules WHERE node = 'old';
+BEGIN IMMEDIATE;
+DELETE FROM msg_policies WHERE node = 'old' AND topic = 'migrate.probe';
+INSERT OR IGNORE INTO msg_policies(topic, keep_ms, node) SELECT 'migrate.probe', 0, 'new' FROM migrate_schedule LIMIT 1;
+COMMIT;
+DELETE FROM migrate_schedule WHERE NOT EXISTS (SELECT 1 FROM msg_policies WHERE node = 'new' AND topic = 'migrate.probe');
+DELETE FROM migrate_schedule WHERE EXISTS (SELECT 1 FROM msg_policies WHERE node = 'old' AND topic = 'migrate.probe');
+BEGIN IMMEDIATE;
+DELETE FROM msg_policies WHERE node = 'new' AND topic = 'migrate.probe';
+INSERT OR IGNORE INTO msg_schedules(name, schedule, topic, value, options, next_at, node)
+  SELECT name, schedule, topic, CASE WHEN json THEN json(value) ELSE value END, options, next_at, 'new'
+  FROM migrate_schedule WHERE schedule NOT NULL;
+COMMIT;
+DROP TABLE IF EXISTS temp.migrate_arrived;
+CREATE TEMP TABLE migrate_arrived AS SELECT name FROM msg_schedules WHERE node = 'new' INTERSECT SELECT name FROM migrate_schedule;
+BEGIN IMMEDIATE;
+DELETE FROM msg_schedules WHERE node = 'old' AND name IN migrate_arrived;
+COMMIT;
+
 -- A moved event makes no jobs. On MongoDB, claims first make those that the events of other clients still lack.
 -- The script claims until a claim adds no job. If that takes more than 30 claims, or if the server refuses a job, the
 -- events stay and count as left. So does a delayed event without jobs, which gets them when it falls due.
 DROP TABLE IF EXISTS temp.migrate_subscribed;
 CREATE TEMP TABLE migrate_subscribed AS SELECT DISTINCT name FROM msg_subscriptions WHERE (SELECT same FROM migrate_same) = 0;
+CREATE TEMP VIEW IF NOT EXISTS migrate_subscribed_event AS
+  SELECT id, state FROM msg_messages AS event
+  WHERE EXISTS (SELECT 1 FROM migrate_subscribed) AND (SELECT value = 'mongodb' FROM msg_doctor WHERE item = 'store')
+    AND node = 'old' AND NOT exclusive AND recipients IS NULL AND in_answer_to IS NULL AND state IN ('ready', 'delayed')
+    AND EXISTS (SELECT 1 FROM msg_subscriptions AS s WHERE msg_topic_matches(s.topic, event.topic));
 DROP TABLE IF EXISTS temp.migrate_event;
 CREATE TEMP TABLE migrate_event AS
   SELECT id, state = 'delayed' AND id NOT IN
            (SELECT event_id FROM msg_jobs WHERE node = 'old' AND topic IN migrate_subscribed AND event_id NOT NULL) AS is_early
-  FROM msg_messages AS event
-  WHERE EXISTS (SELECT 1 FROM migrate_subscribed) AND (SELECT value = 'mongodb' FROM msg_doctor WHERE item = 'store')
-    AND node = 'old' AND NOT exclusive AND recipients IS NULL AND in_answer_to IS NULL AND state IN ('ready', 'delayed')
-    AND EXISTS (SELECT 1 FROM msg_subscriptions AS s WHERE msg_topic_matches(s.topic, event.topic));
+  FROM migrate_subscribed_event;
 DROP TABLE IF EXISTS temp.migrate_copying;
 CREATE TEMP TABLE migrate_copying AS
   WITH RECURSIVE progress(claims, jobs, jobs_before) AS (
@@ -64,10 +111,18 @@ DELETE FROM migrate_event WHERE NOT is_early AND NOT EXISTS (SELECT 1 FROM migra
 
 DROP TABLE IF EXISTS temp.migrate_with_steps;
 CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
+DROP TABLE IF EXISTS temp.migrate_unpaused;
+CREATE TEMP TABLE migrate_unpaused AS
+  SELECT topic FROM msg_topics WHERE msg_policy(topic, 'paused') AND NOT msg_policy(topic, 'paused', 'new');
 DROP TABLE IF EXISTS temp.migrate_kept;
 CREATE TEMP TABLE migrate_kept AS
-  SELECT id, topic, "group", part_of, wait_for, id IN migrate_with_steps AS has_steps FROM msg_jobs
-  WHERE node = 'old' AND (coalesce(part_of, wait_for) NOT NULL OR id IN migrate_with_steps) AND (SELECT same FROM migrate_same) = 0;
+  SELECT id, topic, "group", part_of, wait_for, id IN migrate_with_steps AS has_steps,
+         CASE WHEN state IN ('delayed', 'blocked') AND deliver_at > 1000 * unixepoch()
+                   AND msg_status(id) ->> '$.wait.signal' NOT NULL THEN 'signal'
+              WHEN coalesce(part_of, wait_for) NOT NULL THEN 'set'
+              WHEN id IN migrate_with_steps THEN 'steps'
+              WHEN topic IN migrate_unpaused THEN 'paused' END AS cause
+  FROM msg_jobs WHERE node = 'old' AND cause NOT NULL AND (SELECT same FROM migrate_same) = 0;
 
 -- What is to go, and what is there already.
 DROP TABLE IF EXISTS temp.migrate_row;
@@ -86,10 +141,7 @@ CREATE TEMP TABLE migrate_row AS
      ORDER BY timestamp, seq LIMIT 20000);
 -- An event that was published during the claims above may lack its jobs too.
 INSERT INTO migrate_event
-  SELECT id, 0 FROM migrate_row AS event
-  WHERE EXISTS (SELECT 1 FROM migrate_subscribed) AND (SELECT value = 'mongodb' FROM msg_doctor WHERE item = 'store')
-    AND id NOT IN migrate_listed AND NOT exclusive AND recipients IS NULL AND in_answer_to IS NULL AND state IN ('ready', 'delayed')
-    AND EXISTS (SELECT 1 FROM msg_subscriptions AS s WHERE msg_topic_matches(s.topic, event.topic));
+  SELECT id, 0 FROM migrate_subscribed_event WHERE id NOT IN migrate_listed AND +id IN (SELECT id FROM migrate_row);
 DELETE FROM migrate_row WHERE id IN (SELECT id FROM migrate_event);
 CREATE INDEX temp.migrate_row_order ON migrate_row(timestamp, seq); -- for a sorter would forget which values are JSON
 DROP TABLE IF EXISTS temp.migrate_there;
@@ -131,7 +183,7 @@ DELETE FROM msg_messages WHERE node = 'old' AND state <> 'claimed'
 COMMIT;
 DROP TABLE IF EXISTS temp.migrate_left;
 CREATE TEMP TABLE migrate_left AS
-  SELECT id, state FROM msg_messages
+  SELECT id, state, topic, "group" FROM msg_messages
   WHERE node = 'old' AND state IN ('ready', 'delayed', 'blocked', 'dead', 'claimed') AND (SELECT same FROM migrate_same) = 0;
 BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND deliver_at >= 200000000000000 AND id IN (SELECT id FROM migrate_left);
@@ -141,6 +193,24 @@ UPDATE msg_messages SET deliver_at = strftime('%Y-%m-%d %H:%M:%f', (deliver_at -
 COMMIT;
 
 SELECT 1 WHERE msg_config('record_deletes', 1) IS NULL;
+WITH remedy(cause, reason, remedy) AS (VALUES
+  ('signal', 'it waits for a signal', 'send the signal on the old side, and keep a worker there until the job is done'),
+  ('set', 'a set cannot span two queues', 'keep a worker on the old side until the set is done'),
+  ('steps', 'a copy would lose its steps or signals', 'keep a worker on the old side until the job is done'),
+  ('paused', 'a policy of the new side lacks its pause', 'pause the topic there or resume it here, and read this script again'),
+  ('claimed', 'a worker holds it', 'read this script again when the worker is done or its lease has ended'),
+  ('event', 'its subscriptions may lack their jobs', 'read this script again when it is due and msg_doctor reports no refusal'),
+  ('group', 'another job of its group stays', 'read this script again when that job is done'),
+  ('later', 'it did not fit into this run', 'read this script again'))
+SELECT topic, count(*) AS staying, min(id) AS example, reason, remedy
+  FROM (SELECT id, m.topic, CASE WHEN kept.cause NOT NULL THEN kept.cause WHEN state = 'claimed' THEN 'claimed'
+                                 WHEN id IN (SELECT id FROM migrate_event) THEN 'event'
+                                 WHEN (m.topic, m."group") IN (SELECT topic, "group" FROM migrate_kept WHERE "group" NOT NULL)
+                                 THEN 'group' ELSE 'later' END AS cause
+        FROM migrate_left AS m LEFT JOIN migrate_kept AS kept USING (id)) JOIN remedy USING (cause)
+  GROUP BY topic, cause;
+SELECT 'this schedule stays on the old side' AS note, name, 'declare it on the new side, and read this script again' AS remedy
+  FROM migrate_schedule WHERE name NOT IN migrate_arrived;
 SELECT 'jobs with part_of or wait_for stay on the old side' AS note, members, waiting
   FROM (SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_kept) WHERE members + waiting > 0;
 SELECT 'jobs with steps stay on the old side' AS note, count(*) AS jobs FROM migrate_kept WHERE has_steps GROUP BY has_steps;

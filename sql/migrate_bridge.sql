@@ -20,7 +20,8 @@
 -- times): so nobody gets one twice, and what was asked on one side is answered from the other. Who has seen what is told to
 -- the other side with every pass: a node that moves under its own name stays away for one pass.
 --
--- Not kept: the order between two sides that send to one group, listeners, pauses, and the memory of keys whose message is done.
+-- Policies and subscriptions are copied unless the new side has them. Schedules and paused jobs stay until the last step.
+-- Not kept: the order between two sides that send to one group, listeners, and the memory of keys whose message is done.
 -- A pass reads the ids of both sides. Layouts that share their messages, as standard and dual in one database do, need no
 -- bridge for these: it carries directs and answers alone.
 .bail on
@@ -37,6 +38,28 @@ CREATE TEMP TABLE IF NOT EXISTS migrate_same AS
 BEGIN IMMEDIATE;
 DELETE FROM msg_messages WHERE node = 'new' AND topic = 'migrate.probe';
 COMMIT;
+
+-- Policies and subscriptions go before any job, and the rows that the new side has stay as they are. A shell copies each row
+-- once. Paused rows go last, because a paused pattern would pause the rows after it.
+CREATE TEMP TABLE IF NOT EXISTS migrate_declared(name TEXT PRIMARY KEY) WITHOUT ROWID;
+DROP TABLE IF EXISTS temp.migrate_policy;
+CREATE TEMP TABLE migrate_policy AS
+  SELECT *, keep_ms, for_pause, fair_groups, pauses_new, json_array(topic, paused) AS name FROM msg_policies
+  WHERE node = 'old' AND topic <> 'migrate.probe' AND json_array(topic, paused) NOT IN migrate_declared;
+DROP TABLE IF EXISTS temp.migrate_subscription;
+CREATE TEMP TABLE migrate_subscription AS
+  SELECT *, name_and_topic FROM msg_subscriptions WHERE node = 'old' AND name_and_topic NOT IN migrate_declared;
+BEGIN IMMEDIATE;
+INSERT OR IGNORE INTO msg_policies(topic, high_water, low_water, on_full, wait_ms, fair, paused, max_claimed, rate_per_s,
+                                   max_attempts, backoff_ms, backoff_max_ms, keep_ms, for_pause, fair_groups, pauses_new, node)
+  SELECT topic, high_water, low_water, on_full, wait_ms, fair, nullif(paused, 0), max_claimed, rate_per_s,
+         max_attempts, backoff_ms, backoff_max_ms, keep_ms, for_pause, fair_groups, pauses_new, 'new'
+  FROM migrate_policy ORDER BY paused;
+INSERT OR IGNORE INTO msg_subscriptions(name, topic, ttl_ms, node) SELECT name, topic, ttl_ms, 'new' FROM migrate_subscription;
+COMMIT;
+-- Running workers read the policies once a second. This claim finds nothing, and gives them that time.
+SELECT id FROM (SELECT 1 FROM migrate_policy LIMIT 1) CROSS JOIN msg_claim('migrate.probe', 1, 1000, 1500, 'new');
+INSERT INTO migrate_declared SELECT name FROM migrate_policy UNION SELECT name_and_topic FROM migrate_subscription;
 
 -- What a bridge died over would wait for its lease's end, and so would the groups behind it.
 BEGIN IMMEDIATE;

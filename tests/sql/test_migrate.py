@@ -14,6 +14,18 @@ class LocalToLocal(move.Moves, support.Case):
         self.old = move.Side("local", path=os.path.join(self.directory, "old.db"))
         self.new = move.Side("local", path=os.path.join(self.directory, "new.db"))
 
+    def test_paused_jobs_stay_if_a_policy_of_the_new_side_would_let_them_run(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        held = db.enqueue("sms")
+        db.enqueue("mail")
+        db.rows("SELECT msg_pause_topic('*')")
+        there.rows("INSERT INTO msg_policies(topic, max_attempts) VALUES ('sms', 5)")
+        listed, summary = self.mover().run(".read '%s'\n" % move.BIG_BANG)
+        self.assertEqual((listed["example"], summary["moved"], summary["left"]), (held, 1, 1))
+        there.rows("SELECT msg_pause_topic('sms')")
+        self.assertEqual(self.mover().big_bang()["left"], 0)
+        self.assertEqual(there.claims("*"), [])
+
 
 if __name__ == "__main__":
     support.main()

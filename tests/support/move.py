@@ -303,8 +303,9 @@ class Moves:
         report = {"note": "jobs with part_of or wait_for stay on the old side", "members": 2, "waiting": 1}
         for script, left in (BRIDGE, "left_on_old"), (BIG_BANG, "left"):
             moving = db.enqueue("t", "plain")
-            note, summary = self.mover().run(".read '%s'\n" % script)
+            *listed, note, summary = self.mover().run(".read '%s'\n" % script)
             self.assertEqual(note, report)
+            self.assertEqual([(row["topic"], row["staying"]) for row in listed], [("bad", 1), ("t", 1), ("t", 2)] * (script == BIG_BANG))
             self.assertEqual((summary["moved"], summary[left]), (1, 4))
             self.assert_same_rows(self.rows(db), staying)
             self.assertEqual(there.column("SELECT id FROM msg_claim('t', 9) WHERE msg_ack(id, token)"), [moving])
@@ -318,9 +319,72 @@ class Moves:
         for script, notes in (BRIDGE, []), (BIG_BANG, [{"note": "jobs with steps stay on the old side", "jobs": 2}]):
             moving = db.enqueue("t", "plain")
             *printed, summary = self.mover().run(".read '%s'\n" % script)
-            self.assertEqual((printed, summary["moved"]), (notes, 1))
+            self.assertEqual(([row for row in printed if "note" in row], summary["moved"]), (notes, 1))
             self.assertEqual(db.column("SELECT id FROM msg_jobs JOIN msg_steps USING (id) WHERE state = 'ready' ORDER BY 1"), ids)
             self.assertEqual(there.column("SELECT id FROM msg_claim('t', 9) WHERE msg_ack(id, token)"), [moving])
+
+    def test_a_job_that_waits_for_a_signal_stays_with_its_group(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        waiting, behind = (db.enqueue("refund", group="g") for _ in range(2))
+        job = db.claim("refund")
+        db.rows("INSERT INTO msg_acks(id, token, action, signal) VALUES (?, ?, 'snooze', 'approval')", job["id"], job["token"])
+        later = db.enqueue("refund", delay_ms="1h")
+        *listed, summary = self.mover().run(".read '%s'\n" % BIG_BANG)
+        self.assertEqual([(row["example"], row["reason"]) for row in listed],
+                         [(behind, "another job of its group stays"), (waiting, "it waits for a signal")])
+        self.assertEqual(summary, {"moved": 1, "left": 2, "claimed": 0, "same_messages": 0})
+        self.assertEqual(there.column("SELECT id FROM msg_jobs"), [later])
+        db.rows("SELECT msg_signal(?, 'approval')", waiting)
+        self.assertEqual(db.column("SELECT id FROM msg_claim('refund') WHERE msg_ack(id, token)"), [waiting])
+        self.assertEqual(self.mover().big_bang()["left"], 0)
+
+    def test_both_scripts_copy_policies_and_subscriptions_and_keep_those_of_the_new_side(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        policies = "SELECT *, keep_ms, for_pause, fair_groups, pauses_new FROM msg_policies"
+        subscriptions = "SELECT * FROM msg_subscriptions"
+        for script in BRIDGE, BIG_BANG:
+            for side in db, there:
+                side.con.executescript("DELETE FROM msg_policies; DELETE FROM msg_subscriptions")
+            db.con.executescript("""
+                INSERT INTO msg_policies VALUES ('a.*', 9, 5, 'wait', 7, 1, 0, 3, 0.5, 4, 10, 20);
+                INSERT INTO msg_policies(topic, keep_ms, fair_groups) VALUES ('a.kept', '1d', NULL), ('b', 0, 1);
+                SELECT msg_pause_topic('*');
+                SELECT msg_resume_topic('b');
+                INSERT INTO msg_policies(topic, max_attempts) VALUES ('own', 2);
+                INSERT INTO msg_subscriptions VALUES ('billing', 'order.*', '1h'), ('own', 'x', 5)""")
+            there.con.executescript("""REPLACE INTO msg_policies(topic, max_attempts, paused) VALUES ('own', 8, 0);
+                                       REPLACE INTO msg_subscriptions VALUES ('own', 'x', 8)""")
+            wanted = [[row for row in db.rows(sql) if row[0] != "own"] + [row for row in there.rows(sql) if row[0] == "own"]
+                      for sql in (policies, subscriptions)]
+            self.mover().run(".read '%s'\n" % script)
+            self.assertEqual([there.rows(policies), there.rows(subscriptions)], wanted)
+
+    def test_a_running_worker_of_the_new_side_claims_no_paused_job(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        db.enqueue("charge")
+        db.rows("SELECT msg_pause_topic('charge')")
+        moving = Background(self.mover().big_bang)
+        while moving.thread.is_alive():
+            self.assertEqual(there.claims("charge", wait_ms=50), [])
+        self.assertEqual(moving.result()["moved"], 1)
+        there.rows("SELECT msg_resume_topic('charge')")
+        self.assertEqual(len(there.claims("charge")), 1)
+
+    def test_big_bang_moves_the_schedules_even_if_it_dies(self):
+        db, there = self.side("old", "shop"), self.side("new", "till")
+        schedules = "SELECT *, json_quote(value) FROM msg_schedules"
+        pieces = Mover.pieces(BIG_BANG)
+        first, last = (next(n for n, piece in enumerate(pieces) if name in piece)
+                       for name in ("migrate_schedule", "migrate_subscribed"))
+        for after in [n + 1 for n in range(first, last) if pieces[n].strip() == "COMMIT;"]:
+            db.con.executescript("""INSERT INTO msg_schedules VALUES
+                ('json', '@daily', 't', json('[1]'), '{"priority": 3}', '2100-01-01'), ('text', '@hourly', 't', '[1]', NULL, '2100-01-02')""")
+            wanted = db.rows(schedules)
+            self.mover().crash(BIG_BANG, after)
+            self.assertEqual(len(self.mover().run(".read '%s'\n" % BIG_BANG)), 1)
+            self.assertEqual([there.rows(schedules), there.rows("SELECT * FROM msg_policies")], [wanted, []])
+            there.rows("DELETE FROM msg_schedules")
+            self.assertEqual(db.rows(schedules), [])
 
     def test_a_moved_job_is_neither_dead_nor_cancelled(self):
         db, there = self.side("old", "shop"), self.side("new", "till")
