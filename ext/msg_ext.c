@@ -279,6 +279,10 @@ static int open_mongo(msg_connection *c, const char *target, const msg_settings 
   int rc = find_mongo(c, target, settings, &store, err);
   if (rc != MSG_OK)
     return rc;
+  /* The queue works in any mode, so a file that cannot be switched does not fail the open. */
+  msg_err why = MSG_ERR_INIT;
+  if (settings->journal_mode && set_journal_mode(c, "main", settings->journal_mode, &why) != MSG_OK)
+    sqlite3_log(SQLITE_WARNING, "msg: journal_mode was not applied: %s", why.text);
   rc = msg_node_open(store, settings, &o->node, err);
   if (rc == MSG_OK)
     rc = store->ops->session_open(store, NULL, queue, settings, &o->session, err);

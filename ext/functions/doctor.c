@@ -11,6 +11,7 @@
 #include "ext/connection/intake.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
+#include "ext/functions/doctor_queues.h"
 #include "ext/functions/doctor_schedules.h"
 #include "ext/functions/doctor_sets.h"
 #include "ext/functions/doctor_subscriptions.h"
@@ -35,9 +36,7 @@ static int tell(const struct examination *x, const char *item, const char *value
 /* --- the process --------------------------------------------------------------------------- */
 
 static int tell_threading(const struct examination *x) {
-  if (sqlite3_threadsafe() == 1)
-    return tell(x, "threading", "serialized", NULL);
-  return tell(x, "threading", "multi-thread", "use each connection in one thread at a time");
+  return tell(x, "threading", sqlite3_threadsafe() == 1 ? "serialized" : "multi-thread", NULL);
 }
 
 /* What was left out of this SQLite. */
@@ -77,14 +76,23 @@ static int tell_process(const struct examination *x, msg_err *err) {
 
 /* --- the connection ------------------------------------------------------------------------ */
 
+/* Newer shells turn the trust off. That matters only to a file whose schema mentions our names. */
 static int tell_trust(const struct examination *x, msg_err *err) {
-  char value[8];
+  char value[8], affected[2] = "";
   int rc = msg_nested_text(x->c, "PRAGMA trusted_schema", value, sizeof value, err);
   if (rc != MSG_OK)
     return rc;
   bool off = strcmp(value, "0") == 0;
+  if (off)
+    rc = msg_nested_text(x->c,
+                         "SELECT 1 FROM main.sqlite_schema WHERE type IN ('trigger', 'view')"
+                         " AND name NOT GLOB 'msg_store*' AND instr(lower(sql), 'msg_')",
+                         affected, sizeof affected, err);
+  if (rc == MSG_NOMEM || rc == MSG_INTERRUPTED)
+    return rc;
   return tell(x, "trusted schema", off ? "off" : "on",
-              off ? "triggers and views of the file may not use msg: use TEMP triggers and views"
+              affected[0]
+                  ? "triggers and views of the file may not use msg: use TEMP triggers and views"
                   : NULL);
 }
 
@@ -300,12 +308,16 @@ static int tell_store(struct examination *x, msg_err *err) {
     rc = msg_channel_describe(x->o->channel, x->fn, x->arg, err);
   if (rc == MSG_OK && x->o->channel)
     rc = tell_outbox_file(x, err);
+  if (rc == MSG_OK && x->o->channel)
+    rc = msg_doctor_left_in_file(x->c, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_connection_call(x->c, x->o, MSG_CALL_READ, &call, err);
   if (rc == MSG_OK)
     rc = call.session->ops->admin.describe(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_topics(x->o->node, call.session, x->fn, x->arg, err);
+  if (rc == MSG_OK)
+    rc = msg_doctor_unused_queue(x->o, call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_sets(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)

@@ -11,7 +11,7 @@
 #include "engine/monitor/diagnosis.h"
 
 enum { ROWS_MAX = 10, MINUTE_MS = 60000, LONG_CLAIM_MS = 60 * MINUTE_MS, TEXT_MAX = 400 };
-enum finding { FULL, PAUSED, NOT_PAUSED, LONG_CLAIM, FINDINGS };
+enum finding { FULL, PAUSED, NOT_PAUSED, DROPS_LIMITS, LONG_CLAIM, FINDINGS };
 
 static const struct {
   const char *item, *full_list;
@@ -19,6 +19,7 @@ static const struct {
     [FULL] = {"full topic", "msg_flow lists them all"},
     [PAUSED] = {"paused topic", "msg_policies and msg_topics list them all"},
     [NOT_PAUSED] = {"topic not paused", "pausing the pattern again pauses them all"},
+    [DROPS_LIMITS] = {"policy drops limits", NULL},
     [LONG_CLAIM] = {"long claim", "msg_locks lists all claims"},
 };
 
@@ -83,7 +84,7 @@ static int check_pauses(examination *x, const msg_count *topic, const struct msg
 static int check_missed_pause(examination *x, const char *topic, const struct msg_policy_row *row) {
   for (size_t i = 0; row && !row->policy.paused && i < x->policies->n; i++) {
     const struct msg_policy_row *pause = &x->policies->rows[i];
-    if (!pause->policy.paused || !pause->policy.for_pause ||
+    if (!pause->policy.paused || !(pause->policy.for_pause || pause->policy.pauses_new) ||
         !msg_pattern_match(pause->pattern, topic))
       continue;
     char text[TEXT_MAX];
@@ -106,6 +107,40 @@ static int check_idle_pauses(examination *x) {
     const char *policy = msg_pattern_text(x->policies->rows[i].pattern);
     if (x->policies->rows[i].policy.paused && !msg_texts_have(&x->pausing, policy))
       rc = report_policy_pause(x, policy, 0, policy);
+  }
+  return rc;
+}
+
+/* ---- overridden limits ---- */
+
+/* Returns the policy whose limits would apply without the one at `index`, or NULL. */
+static const struct msg_policy_row *find_wider(const msg_policies *set, size_t index) {
+  for (size_t i = index < set->names ? set->names : index + 1; i < set->n; i++)
+    if (!set->rows[i].only_history &&
+        msg_topic_policy_covers(set->rows[i].pattern, set->rows[index].pattern))
+      return &set->rows[i];
+  return NULL;
+}
+
+/* The finding has no advice, because an exception from a pattern's limits can be intended. */
+static int check_dropped_limits(examination *x) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && x->policies && i < x->policies->n; i++) {
+    const struct msg_policy_row *row = &x->policies->rows[i];
+    const struct msg_policy_row *wider = row->only_history ? NULL : find_wider(x->policies, i);
+    msg_str dropped = MSG_STR_INIT;
+    if (wider)
+      msg_topic_policy_append_dropped(&dropped, &wider->policy, &row->policy);
+    if (dropped.nomem) {
+      rc = MSG_NOMEM;
+    } else if (wider && dropped.n > 0) {
+      char text[2 * TEXT_MAX];
+      snprintf(text, sizeof text, "%s: it overrides the policy '%s', but does not set %s",
+               msg_show(msg_pattern_text(row->pattern)).s,
+               msg_show(msg_pattern_text(wider->pattern)).s, dropped.s);
+      rc = report(x, DROPS_LIMITS, text, NULL);
+    }
+    msg_str_clear(&dropped);
   }
   return rc;
 }
@@ -231,7 +266,7 @@ int msg_doctor_topics(msg_node *node, msg_session *session, msg_doctor_fn fn, vo
   int rc;
   if ((rc = load_policies(&x, err)) != MSG_OK ||
       (rc = session->ops->admin.topics(session, NULL, check_topic, &x, err)) != MSG_OK ||
-      (rc = check_idle_pauses(&x)) != MSG_OK ||
+      (rc = check_idle_pauses(&x)) != MSG_OK || (rc = check_dropped_limits(&x)) != MSG_OK ||
       (x.limited && (rc = msg_level_list(session, check_level, &x, err)) != MSG_OK))
     goto done;
   for (size_t i = 0; rc == MSG_OK && i < x.stalled.n; i++)

@@ -10,6 +10,7 @@
 #include "ext/host/values.h"
 #include "ext/monitor/report.h"
 #include "ext/vtab/snapshot.h"
+#include "store/health.h"
 
 #define INTERVAL_MIN_MS 10
 #define SPAN_DEFAULT_MS 3600000
@@ -82,14 +83,23 @@ static int run_export(msg_invocation *in, msg_err *err) {
   msg_call call;
   msg_settings settings;
   msg_str text = MSG_STR_INIT;
-  int rc = msg_in_call(in, NULL, MSG_CALL_READ, &o, &call, err);
-  if (rc == MSG_OK)
-    rc = msg_node_settings(o->node, &settings, err);
+  int rc = msg_connection_node(in->c, NULL, &o, err);
   if (rc != MSG_OK)
+    return rc;
+  /* During a known outage, the ping fails at once, so that a scrape does not time out. */
+  if (in->verb == METRICS && msg_health_get(o->session->store) == MSG_HEALTH_DOWN)
+    rc = msg_health_ping(o->session, err);
+  if (rc == MSG_OK)
+    rc = msg_connection_call(in->c, o, MSG_CALL_READ, &call, err);
+  if (rc == MSG_UNAVAILABLE && in->verb == METRICS)
+    call.session = NULL;
+  else if (rc != MSG_OK)
+    return rc;
+  if ((rc = msg_node_settings(o->node, &settings, err)) != MSG_OK)
     return rc;
   const char *queue = msg_settings_queue(&settings);
   rc = in->verb == REPORT ? msg_report_write(in->c, call.session, queue, &text, err)
-                          : msg_metrics_write(call.session, queue, &text, err);
+                          : msg_metrics_write(call.session, o->channel, queue, &text, err);
   if (rc == MSG_OK && text.nomem)
     rc = msg_err_nomem(err);
   if (rc == MSG_OK)

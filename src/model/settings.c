@@ -33,9 +33,8 @@ static const msg_setting_info INFO[] = {
      "does if sender_id is set.",
      "auto", false},
     {"journal_mode", "",
-     "The journal mode for a local store's file: wal, delete, truncate or persist. If it is null, "
-     "the "
-     "mode is left as it is.",
+     "The journal mode for the database file: wal, delete, truncate or persist. If it is null, "
+     "the mode is left as it is.",
      "null", false},
     {"indexes", "",
      "Which MongoDB indexes are created: full, or lean, which omits those that only Java nodes "

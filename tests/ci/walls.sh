@@ -55,7 +55,7 @@ $E/coordination $WRITE
 $E/receive      $WRITE $E/coordination
 $E/cache        $S $E/node
 $E/worker       $S $E/node $E/dispatch
-$E/monitor      $S $E/node $E/flow
+$E/monitor      $S $E/node $E/flow $E/outbox $E/coordination
 ext/host        $EXT
 ext/connection  $EXT
 ext/convert     $EXT ext/connection

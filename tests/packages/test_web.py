@@ -369,6 +369,9 @@ class Guards(Dashboard):
                     sqlite_msg.enqueue(db, markup("topic"), markup("value"))
             self.client = create_app(self.file, target, write_timeout_ms=200).test_client()
             pages = self.get("/", 503), self.get("/metrics", 503), self.get("/outbox")
+            metrics = self.get("/metrics?offline=1")
+        self.assertIn('msg_store_up{queue="msg"} 0', metrics)
+        self.assertIn('msg_outbox_entries{queue="msg",state="waiting"} 1', metrics)
         self.assertNotRegex("".join(pages), "hunter2|mongodb://|<img id=")
         self.assertIn(markup("value"), text(pages[2]))
 

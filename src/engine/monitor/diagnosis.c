@@ -7,13 +7,15 @@
 
 #include "base/real.h"
 #include "engine/monitor/evidence.h"
+#include "model/options.h"
 #include "model/unknown_task.h"
 
-enum { STALLED_MS = 60000 };
-static const char NO_WORKER[] = "no_worker", UNKNOWN_TASK[] = "unknown_task", UNKNOWN[] = "unknown";
+enum { STALLED_MS = 60000, STALLED_LOCK_MS = 600000 };
+static const char UNKNOWN_TASK[] = "unknown_task", UNKNOWN[] = "unknown";
 
 typedef struct finding {
   msg_str text, advice;
+  bool stalled;
 } finding;
 
 /* ---- wording ---- */
@@ -44,11 +46,10 @@ static msg_real_text rounded(double value) {
   return number((double)whole / scale);
 }
 
-/* Returns how long the due jobs take at this rate, in its two largest units, such as "3m 20s". */
-static msg_shown drain_time(const msg_evidence *e, double per_s) {
+/* Returns a number of seconds in its two largest units, such as "3m 20s". */
+static msg_shown duration(double exact) {
   static const long long SECONDS[] = {86400, 3600, 60, 1};
   static const char UNITS[] = "dhms";
-  double exact = (double)(e->count.ready + e->count.blocked + e->count.claimed) / per_s;
   long long seconds = exact < 1 ? 1 : (long long)(exact < 1e15 ? exact : 1e15);
   size_t i = 0;
   while (i < 3 && seconds < SECONDS[i])
@@ -59,6 +60,24 @@ static msg_shown drain_time(const msg_evidence *e, double per_s) {
   if (rest > 0)
     snprintf(text.s + n, sizeof text.s - (size_t)n, " %lld%c", rest, UNITS[i + 1]);
   return text;
+}
+
+/* Returns how long the due jobs take at this rate. */
+static msg_shown drain_time(const msg_evidence *e, double per_s) {
+  return duration((double)(e->count.ready + e->count.blocked + e->count.claimed) / per_s);
+}
+
+static void append_first_of_group(const msg_message *job, msg_str *text) {
+  char id[MSG_OID_HEX + 1];
+  msg_oid_hex(&job->id, id);
+  msg_str_appendf(text, "; the group '%s' is behind the job %s, which ", msg_show(job->group).s,
+                  id);
+  if (job->signal)
+    msg_str_appendf(text, "waits for the signal '%s'", msg_show(job->signal).s);
+  else if (job->waiting)
+    msg_str_appendf(text, "waits for the set '%s'", msg_show(job->wait_for).s);
+  else
+    msg_str_appendf(text, "is %s", msg_state_name(job->state));
 }
 
 /* ---- rates ---- */
@@ -133,6 +152,7 @@ static const char *unknown_task(const msg_evidence *e, finding *f) {
   if (!e->unknown_tasks.dominate)
     return NULL;
   append_unknown_tasks(e, &f->text, "At least");
+  f->stalled = e->unknown_tasks.oldest_age_ms >= STALLED_MS;
   append_sql(&f->advice,
              "start a worker that has imported the task, or cancel its jobs; to see which task it "
              "is, run SELECT DISTINCT reason FROM msg_messages WHERE topic = ",
@@ -176,9 +196,11 @@ static const char *unknown_worker(finding *f, const char *text) {
 static const char *unclaimed(const msg_evidence *e, finding *f) {
   if (!e->ready_overdue || e->served)
     return NULL;
-  if (e->claims > 0 && e->claims == e->claims_of_dead_nodes)
+  if (e->claims > 0 && e->claims == e->claims_of_dead_nodes) {
+    f->stalled = e->oldest_age_ms >= STALLED_MS;
     return unknown_worker(
         f, "The workers that have claimed its jobs show no sign of life, and no other is known");
+  }
   if (e->claims > 0 || e->count.claimed > 0)
     return NULL;
   if (ended_per_s(e) > 0 || e->runs.all > e->runs.lost) {
@@ -195,7 +217,34 @@ static const char *unclaimed(const msg_evidence *e, finding *f) {
   if (e->has_silent_worker)
     msg_str_append(&f->text, ", though a node that runs other jobs does not say what it serves");
   msg_str_append(&f->advice, "start a worker for this topic, or cancel its jobs");
-  return NO_WORKER;
+  f->stalled = e->oldest_age_ms >= STALLED_MS;
+  return "no_worker";
+}
+
+/* Behind a backlog of ready jobs, even a fresh lock is on an old job. */
+static const char *stale_claim(const msg_evidence *e, finding *f) {
+  long long jobs = e->stale.jobs;
+  if (jobs == 0 || e->ready_overdue)
+    return NULL;
+  msg_str_appendf(&f->text,
+                  "%lld %s under an old lock or claim; the oldest has been due for %s, and the %s "
+                  "'%s' holds it",
+                  jobs, jobs == 1 ? "job is" : "jobs are",
+                  duration((double)e->stale.age_ms / 1000).s,
+                  e->stale.has_dead_owner ? "dead node" : "Java node", msg_show(e->stale.owner).s);
+  if (e->stale.left_ms < MSG_DURATION_MAX_MS)
+    msg_str_appendf(&f->text, " for another %s", duration((double)e->stale.left_ms / 1000).s);
+  msg_str_append(
+      &f->advice,
+      "if no node works on these jobs any more, run DELETE FROM msg_locks WHERE id IN (");
+  for (long long i = 0; i < jobs && i < MSG_STALE_IDS_MAX; i++) {
+    char id[MSG_OID_HEX + 1];
+    msg_oid_hex(&e->stale.ids[i], id);
+    append_sql(&f->advice, i ? ", " : "", id, "");
+  }
+  msg_str_append(&f->advice, ");");
+  f->stalled = e->stale.has_dead_owner || e->stale.age_ms >= STALLED_LOCK_MS;
+  return "stale_claim";
 }
 
 static const char *limited(const msg_evidence *e, finding *f) {
@@ -213,8 +262,11 @@ static const char *limited(const msg_evidence *e, finding *f) {
   }
   if (e->group_overdue) {
     msg_str_append(&f->text, "Its jobs wait in groups, which run one job at a time");
-    append_pace(e, &f->text);
-    msg_str_append(&f->advice, "spread the jobs over more groups, or make them faster");
+    if (!e->first.signal)
+      append_pace(e, &f->text);
+    msg_str_append(&f->advice, e->first.signal
+                                   ? "send the signal, or cancel the job that waits for it"
+                                   : "spread the jobs over more groups, or make them faster");
     return "group";
   }
   /* A worker with nothing to do also shows that the limit holds it back. */
@@ -266,17 +318,17 @@ static int diagnose(void *arg, const msg_evidence *e) {
   finding f = {0};
   const char *cause;
   if (!(cause = paused(e, &f)) && !(cause = unknown_task(e, &f)) && !(cause = unclaimed(e, &f)) &&
-      !(cause = failing(e, &f)) && !(cause = limited(e, &f)))
+      !(cause = stale_claim(e, &f)) && !(cause = failing(e, &f)) && !(cause = limited(e, &f)))
     cause = slow(e, &f);
+  if (e->first.group)
+    append_first_of_group(&e->first, &f.text);
   if (cause != UNKNOWN_TASK && e->unknown_tasks.jobs > 0)
     append_unknown_tasks(e, &f.text, "; also, at least");
   if (e->policy->high_water > 0 && e->count.depth >= e->policy->high_water)
     msg_str_appendf(&f.text, "; it is also full, at high_water = %lld",
                     (long long)e->policy->high_water);
   msg_str_append(&f.text, ".");
-  bool stalled = (cause == NO_WORKER && e->oldest_age_ms >= STALLED_MS) ||
-                 (cause == UNKNOWN_TASK && e->unknown_tasks.oldest_age_ms >= STALLED_MS);
-  const msg_diagnosis diagnosis = {e->count.name, cause, f.text.s, f.advice.s, stalled};
+  const msg_diagnosis diagnosis = {e->count.name, cause, f.text.s, f.advice.s, f.stalled};
   int rc = f.text.nomem || f.advice.nomem ? MSG_NOMEM : to->fn(to->arg, &diagnosis);
   msg_str_clear(&f.text);
   msg_str_clear(&f.advice);

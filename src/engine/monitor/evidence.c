@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/mem.h"
+#include "base/sort.h"
 #include "engine/monitor/history.h"
 #include "engine/node/serving.h"
 #include "model/unknown_task.h"
@@ -10,6 +11,7 @@
 enum {
   OVERDUE_MS = 10000,
   RECENT_MS = 60000,
+  STALE_MS = 60000,
   ROWS_MAX = 200, /* The failures of a topic are estimated from this many jobs or runs. */
   FEW_RUNS = 10,
   SHORTEST_SPAN_MS = 10000
@@ -17,18 +19,19 @@ enum {
 
 typedef struct claim {
   const char *owner, *topic;
-  msg_evidence *evidence; /* This is NULL if the topic has no backlog. */
 } claim;
 
 typedef struct survey {
   msg_session *session;
   int64_t now_ms;
+  const char *only_topic; /* This is NULL if all topics are examined. */
   msg_evidence *topics;
   size_t n, cap;
   claim *claims;
   size_t claim_count, claim_cap;
   msg_texts serving;
-  msg_texts texts; /* The topics and the claims borrow these. */
+  msg_texts listed, dead; /* These are all participants, and those that are not alive. */
+  msg_texts texts;        /* The topics and the claims borrow these. */
   bool has_silent_worker;
 } survey;
 
@@ -63,21 +66,63 @@ static msg_filter filter_of(char **topic, enum msg_state state) {
   filter.states = 1U << (unsigned)state;
   filter.bare = filter.jobs = true;
   filter.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(OWNER) |
-                    MSG_FIELD_BIT(ATTEMPTS) | MSG_FIELD_BIT(REASON) | MSG_FIELD_BIT(TIMESTAMP));
+                    MSG_FIELD_BIT(ATTEMPTS) | MSG_FIELD_BIT(REASON) | MSG_FIELD_BIT(TIMESTAMP) |
+                    MSG_FIELD_BIT(ID) | MSG_FIELD_BIT(DELIVER_AT) | MSG_FIELD_BIT(GROUP) |
+                    MSG_FIELD_BIT(TOKEN) | MSG_TERM_OF_CLAIM);
   return filter;
 }
 
-static int note_overdue(void *found, const msg_message *job) {
-  if (job->state == MSG_STATE_BLOCKED && job->wait_for)
-    return MSG_OK;
+static int note_found(void *found, const msg_message *job) {
+  (void)job;
   *(bool *)found = true;
   return MSG_NOTFOUND;
+}
+
+/* This finds the job that was sent first, among the first ROWS_MAX that are examined. */
+typedef struct oldest_job {
+  bool follows; /* It looks only at the jobs that nothing but their group holds back. */
+  int examined;
+  msg_message job;
+} oldest_job;
+
+static int note_oldest(void *arg, const msg_message *job) {
+  oldest_job *o = arg;
+  if (o->follows && job->wait_for)
+    return MSG_OK;
+  if (o->examined++ == 0 || job->timestamp_ms < o->job.timestamp_ms) {
+    msg_message_clear(&o->job);
+    if (msg_message_copy(&o->job, job) != MSG_OK)
+      return MSG_NOMEM;
+  }
+  return o->examined < ROWS_MAX ? MSG_OK : MSG_NOTFOUND;
+}
+
+static int find_first_of_group(const survey *s, msg_evidence *e, const char *group, msg_err *err) {
+  oldest_job first = {0};
+  msg_filter filter = filter_of(&e->count.name, MSG_STATE_READY);
+  msg_value name = msg_value_text(group);
+  filter.terms = &(msg_term){.field = MSG_FIELD_GROUP, .op = MSG_TERM_IN, .values = &name, .n = 1};
+  filter.term_count = 1;
+  filter.states |= 1U << (unsigned)MSG_STATE_CLAIMED | 1U << (unsigned)MSG_STATE_DELAYED;
+  int rc = each_job(s, &filter, note_oldest, &first, err);
+  if (rc == MSG_OK && first.examined == 0) { /* The first job may wait for a set. */
+    filter.states = 1U << (unsigned)MSG_STATE_BLOCKED;
+    filter.order = MSG_ORDER_SEQ;
+    filter.limit = 1;
+    rc = each_job(s, &filter, note_oldest, &first, err);
+  }
+  if (rc == MSG_OK && first.examined > 0) /* Only this operation reads what a job waits for. */
+    rc = s->session->ops->get(s->session, &first.job.id, &e->first, err);
+  msg_message_clear(&first.job);
+  if (rc != MSG_OK)
+    msg_message_init(&e->first);
+  return rc == MSG_NOTFOUND ? MSG_OK : optional(rc);
 }
 
 static int find_overdue(const survey *s, msg_evidence *e, msg_err *err) {
   if (e->oldest_age_ms < OVERDUE_MS)
     return MSG_OK;
-  if (e->count.claimed + e->count.blocked + e->count.broadcasts == 0) {
+  if (e->count.claimed + e->count.blocked + e->count.broadcasts + e->stale.jobs == 0) {
     e->ready_overdue = e->count.ready > 0; /* No other kind of message can be the oldest. */
     return MSG_OK;
   }
@@ -88,11 +133,17 @@ static int find_overdue(const survey *s, msg_evidence *e, msg_err *err) {
       {.field = MSG_FIELD_DELIVER_AT, .op = MSG_TERM_LE, .values = &latest, .n = 1}};
   filter.terms = terms;
   filter.term_count = sizeof terms / sizeof *terms;
-  int rc = e->count.ready > 0 ? each_job(s, &filter, note_overdue, &e->ready_overdue, err) : MSG_OK;
+  int rc = e->count.ready > 0 ? each_job(s, &filter, note_found, &e->ready_overdue, err) : MSG_OK;
   if (rc != MSG_OK || e->ready_overdue || e->count.blocked == 0)
     return rc;
   filter.states = 1U << (unsigned)MSG_STATE_BLOCKED;
-  return each_job(s, &filter, note_overdue, &e->group_overdue, err);
+  oldest_job blocked = {.follows = true};
+  rc = each_job(s, &filter, note_oldest, &blocked, err);
+  e->group_overdue = blocked.examined > 0;
+  if (rc == MSG_OK && blocked.job.group)
+    rc = find_first_of_group(s, e, blocked.job.group, err);
+  msg_message_clear(&blocked.job);
+  return rc;
 }
 
 typedef struct reasons {
@@ -170,19 +221,25 @@ static int add_topic(void *arg, const msg_count *count) {
   return MSG_OK;
 }
 
+static int compare_topics(const void *a, const void *b) {
+  return strcmp(((const msg_evidence *)a)->count.name, ((const msg_evidence *)b)->count.name);
+}
+
 static int keep_backlogs(survey *s, msg_err *err) {
   size_t kept = 0;
-  for (size_t i = 0; i < s->n; i++) {
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < s->n; i++) {
     msg_evidence e = s->topics[i];
-    int rc = find_overdue(s, &e, err);
+    rc = find_overdue(s, &e, err);
     bool overdue = e.ready_overdue || e.group_overdue;
-    if (rc != MSG_OK || (rc = weigh_reasons(s, &e, overdue, err)) != MSG_OK)
-      return rc;
-    if (overdue || e.mostly_failed || e.unknown_tasks.jobs > 0)
+    if (rc == MSG_OK)
+      rc = weigh_reasons(s, &e, overdue, err);
+    if (overdue || e.mostly_failed || e.unknown_tasks.jobs > 0 || e.stale.jobs > 0)
       s->topics[kept++] = e;
   }
   s->n = kept;
-  return MSG_OK;
+  msg_sort(s->topics, s->n, sizeof *s->topics, compare_topics);
+  return rc;
 }
 
 /* ---- rates ---- */
@@ -233,6 +290,25 @@ static int add_sample(void *arg, const msg_sample *sample) {
 
 /* ---- workers ---- */
 
+static int note_participant(void *arg, const msg_participant *node) {
+  survey *s = arg;
+  int rc = msg_texts_add(&s->listed, node->node);
+  return rc == MSG_OK && !node->alive ? msg_texts_add(&s->dead, node->node) : rc;
+}
+
+static void note_stale(msg_evidence *e, const claim *c, const msg_message *job, int64_t age_ms,
+                       int64_t now_ms) {
+  if (e->stale.jobs < MSG_STALE_IDS_MAX)
+    e->stale.ids[e->stale.jobs] = job->id;
+  e->stale.jobs++;
+  if (age_ms <= e->stale.age_ms)
+    return;
+  e->stale.owner = c->owner;
+  e->stale.age_ms = age_ms;
+  e->stale.left_ms = job->until_ms - now_ms;
+  e->stale.has_dead_owner = job->token[0] != '\0';
+}
+
 static int add_claim(void *arg, const msg_message *job) {
   survey *s = arg;
   claim c = {.owner = msg_texts_keep(&s->texts, job->owner ? job->owner : ""),
@@ -240,13 +316,33 @@ static int add_claim(void *arg, const msg_message *job) {
   if (!c.owner || !c.topic ||
       msg_grow(&s->claims, &s->claim_cap, s->claim_count + 1, sizeof c) != MSG_OK)
     return MSG_NOMEM;
-  for (size_t i = 0; !c.evidence && i < s->n; i++)
-    if (strcmp(s->topics[i].count.name, c.topic) == 0)
-      c.evidence = &s->topics[i];
-  if (c.evidence)
-    c.evidence->claims++;
   s->claims[s->claim_count++] = c;
+  if (s->only_topic && strcmp(s->only_topic, c.topic) != 0)
+    return MSG_OK;
+  size_t i = 0;
+  while (i < s->n && strcmp(s->topics[i].count.name, c.topic) != 0)
+    i++;
+  /* The counts leave out a job that a Java node has marked as processed but still locks. */
+  if (i == s->n && add_topic(s, &(msg_count){.name = (char *)c.topic}) != MSG_OK)
+    return MSG_NOMEM;
+  msg_evidence *e = &s->topics[i];
+  bool is_lock = !job->token[0], is_dead = msg_texts_have(&s->dead, c.owner);
+  /* A script may claim in one process and acknowledge in another, so it gets some time. */
+  bool has_left =
+      !is_lock && s->now_ms - job->since_ms >= STALE_MS && !msg_texts_have(&s->listed, c.owner);
+  e->claims++;
+  e->claims_of_dead_nodes += is_dead || has_left;
+  int64_t age_ms =
+      s->now_ms - (job->deliver_at_ms > job->timestamp_ms ? job->deliver_at_ms : job->timestamp_ms);
+  if ((is_lock || is_dead) && age_ms >= STALE_MS && job->until_ms - s->now_ms >= STALE_MS)
+    note_stale(e, &c, job, age_ms, s->now_ms);
   return MSG_OK;
+}
+
+static int read_claims(survey *s, msg_err *err) {
+  const msg_filter claimed = filter_of(NULL, MSG_STATE_CLAIMED);
+  int rc = s->session->ops->membership.presence_list(s->session, note_participant, s, err);
+  return rc == MSG_OK ? each_job(s, &claimed, add_claim, s, err) : rc;
 }
 
 /* Keeps the first of the topics in byte order, and notes whether they differ. */
@@ -280,16 +376,12 @@ static int add_participant(void *arg, const msg_participant *node) {
   survey *s = arg;
   const char *running = NULL;
   bool runs_more = false, serves = false;
-  for (size_t i = 0; i < s->claim_count; i++) {
-    const claim *c = &s->claims[i];
-    if (strcmp(c->owner, node->node) != 0)
-      continue;
-    if (node->alive)
-      note_busy(&running, &runs_more, c->topic);
-    else if (c->evidence)
-      c->evidence->claims_of_dead_nodes++;
-  }
-  for (size_t i = 0; node->alive && i < s->serving.n; i++) {
+  if (!node->alive)
+    return MSG_OK;
+  for (size_t i = 0; i < s->claim_count; i++)
+    if (strcmp(s->claims[i].owner, node->node) == 0)
+      note_busy(&running, &runs_more, s->claims[i].topic);
+  for (size_t i = 0; i < s->serving.n; i++) {
     const char *pattern = msg_serving_pattern(s->serving.at[i], node);
     if (pattern && add_served(s, pattern, running, runs_more) != MSG_OK)
       return MSG_NOMEM;
@@ -300,10 +392,8 @@ static int add_participant(void *arg, const msg_participant *node) {
 }
 
 static int read_workers(survey *s, msg_err *err) {
-  const msg_filter claimed = filter_of(NULL, MSG_STATE_CLAIMED);
-  int rc;
-  if ((rc = each_job(s, &claimed, add_claim, s, err)) != MSG_OK ||
-      (rc = optional(msg_serving_load(s->session, &s->serving, err))) != MSG_OK)
+  int rc = optional(msg_serving_load(s->session, &s->serving, err));
+  if (rc != MSG_OK)
     return rc;
   return s->session->ops->membership.presence_list(s->session, add_participant, s, err);
 }
@@ -328,15 +418,21 @@ static int report(const survey *s, msg_evidence_fn fn, void *arg, msg_err *err) 
 
 int msg_evidence_list(msg_session *session, const char *topic, msg_evidence_fn fn, void *arg,
                       msg_err *err) {
-  survey s = {.session = session, .now_ms = session->ops->records.now_ms(session)};
+  survey s = {
+      .session = session, .only_topic = topic, .now_ms = session->ops->records.now_ms(session)};
   int rc;
   if ((rc = session->ops->admin.topics(session, topic, add_topic, &s, err)) != MSG_OK ||
-      (rc = keep_backlogs(&s, err)) != MSG_OK || s.n == 0 || (rc = read_workers(&s, err)) != MSG_OK)
+      (rc = read_claims(&s, err)) != MSG_OK || (rc = keep_backlogs(&s, err)) != MSG_OK ||
+      s.n == 0 || (rc = read_workers(&s, err)) != MSG_OK)
     goto done;
   rc = optional(msg_history_list(session, s.now_ms - RECENT_MS, add_sample, &s, err));
   if (rc == MSG_OK)
     rc = report(&s, fn, arg, err);
 done:
+  for (size_t i = 0; i < s.n; i++)
+    msg_message_clear(&s.topics[i].first);
+  msg_texts_clear(&s.listed);
+  msg_texts_clear(&s.dead);
   msg_texts_clear(&s.serving);
   msg_texts_clear(&s.texts);
   msg_free(s.claims);

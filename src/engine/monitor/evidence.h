@@ -1,12 +1,15 @@
 /* evidence.h - finds the topics that have a backlog, and reads the facts that can explain it.
  *
  * A topic has a backlog once a job has waited ten seconds, while at least half of its work is
- * failed jobs that wait for a retry, or while a job is postponed because its task is unknown. */
+ * failed jobs that wait for a retry, while a job is postponed because its task is unknown, or while
+ * a stale claim holds a job. */
 #ifndef MSG_ENGINE_MONITOR_EVIDENCE_H
 #define MSG_ENGINE_MONITOR_EVIDENCE_H
 
 #include "store/policy_set.h"
 #include "store/store.h"
+
+enum { MSG_STALE_IDS_MAX = 10 };
 
 typedef struct msg_evidence {
   msg_count count; /* Its `ready` leaves out the broadcasts. */
@@ -17,6 +20,7 @@ typedef struct msg_evidence {
 
   bool ready_overdue; /* A ready job has waited too long. */
   bool group_overdue; /* Only a job that is blocked by its group has. */
+  msg_message first;  /* This job leads that group. Its id is zero if it was not found. */
   int64_t failed;     /* At least this many jobs have failed and wait for a retry. */
   bool mostly_failed;
   struct {
@@ -24,6 +28,15 @@ typedef struct msg_evidence {
     int64_t oldest_age_ms; /* The first of these was sent so long ago. */
     bool dominate;         /* They are the only backlog, or the larger part of it. */
   } unknown_tasks;
+  /* A claim is stale if its job has been due for a minute, if it lasts for another minute, and if
+   * it belongs to a dead node or is a Java node's lock. Such a lock does not tell when it began. */
+  struct {
+    int64_t jobs;
+    msg_oid ids[MSG_STALE_IDS_MAX]; /* These are the first of the jobs. */
+    const char *owner;              /* This field and the next two describe the oldest job. */
+    int64_t age_ms, left_ms;
+    bool has_dead_owner;
+  } stale;
 
   struct {
     int64_t all, done, dead, lost, span_ms;
@@ -32,9 +45,10 @@ typedef struct msg_evidence {
     int64_t sent, acked, dead, span_ms;
   } samples; /* These count the events of the recent samples. Without any, span_ms is 0. */
 
-  int64_t claims, claims_of_dead_nodes;
-  bool served;           /* A live worker has asked for the topic's jobs. */
-  bool has_idle_worker;  /* Such a worker holds no claim. */
+  int64_t claims;
+  int64_t claims_of_dead_nodes; /* These include old claims of nodes that are no longer listed. */
+  bool served;                  /* A live worker has asked for the topic's jobs. */
+  bool has_idle_worker;         /* Such a worker holds no claim. */
   const char *busy_with; /* This is the first topic of which such workers hold a claim, or NULL. */
   bool busy_with_more;
   bool has_silent_worker; /* A live node holds claims, but does not say what it serves. */

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/texts.h"
+#include "engine/coordination/schedule.h"
 #include "engine/flow/level.h"
 #include "engine/monitor/history.h"
 
@@ -112,6 +113,7 @@ static void write_counters(msg_str *out, const char *queue, const msg_tally *t) 
 /* The lines of a family must stay together, so a listing collects its second family apart. */
 typedef struct listing {
   const char *queue;
+  int64_t now_ms;
   msg_texts alive;
   msg_str *out, missed, dropped;
 } listing;
@@ -158,6 +160,24 @@ static int write_listings(msg_session *s, listing *l, msg_err *err) {
   return rc;
 }
 
+static int add_schedule(void *arg, const msg_named_record *record, msg_err *err) {
+  const listing *l = arg;
+  int64_t late_ms = l->now_ms - msg_schedule_peek(record->body).next_ms;
+  (void)err;
+  begin_series(l->out, "msg_schedule_late_seconds", l->queue, NULL);
+  write_label(l->out, ",schedule", record->name);
+  write_seconds(l->out, "} ", late_ms > 0 ? late_ms : 0, "\n");
+  return MSG_OK;
+}
+
+static int write_schedules(msg_session *s, listing *l, msg_err *err) {
+  const msg_record_range all = {.kind = MSG_SCHEDULE_KIND};
+  l->now_ms = s->ops->records.now_ms(s);
+  write_family(l->out, "msg_schedule_late_seconds", "gauge", "How long the next tick is overdue.");
+  int rc = s->ops->records.list(s, &all, add_schedule, l, err);
+  return rc == MSG_AUTH ? MSG_OK : rc;
+}
+
 static int add_alive(void *alive, const msg_participant *p) {
   return p->alive ? msg_texts_add(alive, p->node) : MSG_OK;
 }
@@ -170,7 +190,7 @@ static void add_empty_rows(msg_tally *t, const msg_tally *other) {
 
 /* The totals keep their topics for good, so that no counter drops or jumps. The gauges have a tally
  * of their own, in which topics that have messages come first. */
-int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
+static int write_queue(msg_session *s, const char *queue, msg_str *out, msg_err *err) {
   msg_tally totals = {0}, gauges = {0};
   listing l = {.queue = queue, .out = out};
   bool enabled = false;
@@ -189,7 +209,8 @@ int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *
   write_gauges(out, queue, &gauges);
   if (enabled)
     write_counters(out, queue, &totals);
-  rc = write_listings(s, &l, err);
+  if ((rc = write_listings(s, &l, err)) == MSG_OK)
+    rc = write_schedules(s, &l, err);
   out->nomem = out->nomem || gauges.nomem || totals.nomem || l.missed.nomem || l.dropped.nomem;
 done:
   msg_str_clear(&l.dropped);
@@ -198,4 +219,48 @@ done:
   msg_tally_clear(&gauges);
   msg_tally_clear(&totals);
   return rc == MSG_NOMEM ? msg_err_nomem(err) : rc;
+}
+
+typedef struct outbox {
+  int64_t entries[2]; /* These count the waiting entries and the refused ones. */
+  int64_t oldest_ms;
+} outbox;
+
+static int add_entry(void *arg, const msg_pending *entry) {
+  outbox *o = arg;
+  o->entries[entry->refused]++;
+  if (entry->row->created_ms < o->oldest_ms)
+    o->oldest_ms = entry->row->created_ms;
+  return MSG_OK;
+}
+
+/* An outbox that cannot be read has no series, because zeroes would say that it is empty. */
+static int write_outbox(msg_channel *channel, const char *queue, msg_str *out, msg_err *err) {
+  int64_t now_ms = msg_clock_now_ms();
+  outbox o = {.oldest_ms = now_ms};
+  int rc = msg_channel_pending(channel, add_entry, &o, err);
+  if (rc != MSG_OK)
+    return rc == MSG_NOMEM || rc == MSG_INTERRUPTED ? rc : MSG_OK;
+  write_family(out, "msg_outbox_entries", "gauge", "Writes in this file's outbox, by state.");
+  for (int refused = 0; refused <= 1; refused++) {
+    begin_series(out, "msg_outbox_entries", queue, NULL);
+    write_label(out, ",state", refused ? "refused" : "waiting");
+    end_series(out, o.entries[refused]);
+  }
+  write_family(out, "msg_outbox_oldest_age_seconds", "gauge", "Longest wait of such a write.");
+  begin_series(out, "msg_outbox_oldest_age_seconds", queue, NULL);
+  write_seconds(out, "} ", now_ms - o.oldest_ms, "\n");
+  return MSG_OK;
+}
+
+int msg_metrics_write(msg_session *s, msg_channel *channel, const char *queue, msg_str *out,
+                      msg_err *err) {
+  int rc = s ? write_queue(s, queue, out, err) : MSG_UNAVAILABLE;
+  if (rc == MSG_UNAVAILABLE)
+    msg_str_clear(out); /* A part of the counts would look like a queue that has shrunk. */
+  else if (rc != MSG_OK)
+    return rc;
+  write_family(out, "msg_store_up", "gauge", "Whether the store has answered.");
+  write_series(out, "msg_store_up", queue, NULL, rc == MSG_OK);
+  return channel && channel->files ? write_outbox(channel, queue, out, err) : MSG_OK;
 }

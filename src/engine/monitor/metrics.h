@@ -2,9 +2,11 @@
 #ifndef MSG_ENGINE_MONITOR_METRICS_H
 #define MSG_ENGINE_MONITOR_METRICS_H
 
-#include "store/session.h"
+#include "engine/outbox/channel.h"
 
-/** Append the metrics of the session's queue. The caller checks out->nomem. */
-int msg_metrics_write(msg_session *s, const char *queue, msg_str *out, msg_err *err);
+/** Write a queue's metrics into the empty `out`. The caller checks out->nomem. An outage is no
+ *  error. `s` is NULL if the store could not be reached, and `channel` if there is no outbox. */
+int msg_metrics_write(msg_session *s, msg_channel *channel, const char *queue, msg_str *out,
+                      msg_err *err);
 
 #endif

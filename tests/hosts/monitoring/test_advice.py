@@ -172,6 +172,16 @@ class Advice(Queue):
     def test_a_long_claim_in_the_check(self) -> None:
         self.free_long_claim(check("claimed for long"))
 
+    @follows("any more, run DELETE FROM msg_locks")
+    def test_the_claims_of_a_killed_worker(self) -> None:
+        self.add(TOPIC, 2)
+        killed = self.worker("killed", {"participant_timeout_ms": 3000, "registry_update_interval_s": 1})
+        jobs = [row[0] for row in killed.rows("SELECT id FROM msg_claim(?, 2, '9h')", TOPIC)]
+        killed.kill()
+        clock.advance(40_000)
+        self.assertIn("dead node 'killed'", self.n.one("SELECT value FROM msg_doctor WHERE item = 'stalled topic'"))
+        self.follow(backlog("stale_claim"), *jobs)
+
     @follows("attempts, run SELECT msg_cancel(")
     def test_a_job_with_many_attempts(self) -> None:
         job = self.n.enqueue(TOPIC)

@@ -122,6 +122,31 @@ class Causes(Queue):
             self.serve(name)
             self.check(name, name, name)
 
+    def test_a_group_names_its_first_job_and_what_that_waits_for(self) -> None:
+        self.n.enqueue("member", part_of="batch", delay_ms="9h")
+        first = {topic: self.n.enqueue(topic, group="g") for topic in ("signal", "running")}
+        first["set"] = self.n.enqueue("set", group="g", wait_for="batch")
+        for topic in first:
+            self.n.enqueue(topic, group="g")
+        job = self.n.claim("signal")
+        self.n.rows("INSERT INTO msg_acks(id, token, action, signal) VALUES (?, ?, 'snooze', 'ok')", job["id"], job["token"])
+        self.serve("running")
+        clock.advance(120_000)
+        states = {"signal": "waits for the signal 'ok'", "running": "is claimed", "set": "waits for the set 'batch'"}
+        for topic, words in states.items():
+            self.check(topic, "group", f"the group 'g' is behind the job {first[topic]}, which {words}")
+
+    def test_jobs_behind_the_old_claim_of_a_node_that_has_left_are_a_warning(self) -> None:
+        self.add("a")
+        gone = self.db("gone")
+        gone.claim("a", 9 * HOUR_MS)
+        gone.rows("SELECT msg_close()")
+        stalled = "SELECT count(*) FROM msg_doctor WHERE item = 'stalled topic' AND advice NOT NULL"
+        self.assertEqual(self.n.one(stalled), 0)
+        clock.advance(120_000)
+        self.check("a", "unknown", "no sign of life")
+        self.assertEqual(self.n.one(stalled), 1)
+
     def test_failures_show_with_and_without_history(self) -> None:
         self.policy("a", backoff_ms="9h", backoff_max_ms="9h")
         self.add("a")

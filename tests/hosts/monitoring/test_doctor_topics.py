@@ -1,5 +1,7 @@
 """The doctor names full topics, paused topics and jobs that have been claimed for long."""
 
+import subprocess
+
 import support
 from support import HOUR_MS, clock
 
@@ -35,6 +37,41 @@ class DoctorTopics(support.Case):
         for on_full, effect in ("wait", "sends wait"), ("drop_oldest", "drops the oldest"):
             self.n.rows("INSERT OR REPLACE INTO msg_policies(topic, high_water, on_full) VALUES ('t', 1, ?)", on_full)
             self.assertIn(effect, self.advice("full topic"))
+
+    def test_a_policy_that_drops_the_limits_of_a_pattern_is_a_finding_without_advice(self):
+        self.n.con.executescript("""
+            INSERT INTO msg_policies(topic, max_claimed, rate_per_s, keep_ms) VALUES
+              ('mail.*', 1, 1, 5), ('mail.eu', NULL, NULL, NULL), ('mail.us.*', 2, NULL, NULL), ('mail.us.1', 3, NULL, NULL),
+              ('mail.own', 2, 2, NULL), ('mail.kept', NULL, NULL, 9), ('other', NULL, NULL, NULL);
+            SELECT msg_pause_topic('mail.copy')""")
+        self.assertEqual(self.n.rows("SELECT value, advice FROM msg_doctor WHERE item = 'policy drops limits'"), [
+            ("mail.eu: it overrides the policy 'mail.*', but does not set max_claimed, rate_per_s", None),
+            ("mail.us.*: it overrides the policy 'mail.*', but does not set rate_per_s", None)])
+
+    def test_an_unused_queue_points_to_the_queues_that_have_jobs(self):
+        self.assertEqual(self.found("unused queue"), [])
+        self.db("shop", {"queue": "shop"}).enqueue("t")
+        self.assertEqual(self.found("unused queue"), ["'msg' has no message and no other node, but 'shop' has 1 job"])
+        self.assertIn("setting queue", self.advice("unused queue"))
+        self.n.enqueue("t")
+        self.assertEqual(self.found("unused queue"), [])
+        self.n.rows("DELETE FROM msg_jobs")
+        self.db("idle")
+        self.assertEqual(self.found("unused queue"), [])
+
+    def test_an_untrusted_schema_is_a_warning_only_if_it_uses_the_extension(self):
+        self.n.con.executescript("""INSERT INTO msg_policies(topic, high_water) VALUES ('t', 9);
+            INSERT INTO msg_jobs(topic, part_of) VALUES ('t', 's'); CREATE VIEW plain AS SELECT 1; PRAGMA trusted_schema = off""")
+        self.assertEqual((self.found("trusted schema"), self.advice("trusted schema")), (["off"], None))
+        self.n.rows("CREATE VIEW waiting AS SELECT * FROM msg_jobs")
+        self.assertIn("TEMP triggers", self.advice("trusted schema"))
+
+    @support.local_only("The doctor has advice for a test server.")
+    def test_a_healthy_queue_has_no_warning_in_the_shell(self):
+        self.n.rows("SELECT msg_close()")
+        steps = ["PRAGMA journal_mode = wal", "SELECT msg_enqueue('t', 1) IS NULL", "SELECT * FROM msg_doctor WHERE advice NOT NULL"]
+        shell = [support.SQLITE3, "-cmd", f".load '{support.MSG_SO}'", self.path, *steps]
+        self.assertEqual(subprocess.run(shell, capture_output=True, text=True, check=True).stdout, "wal\n0\n")
 
     def test_a_policy_pauses_topics(self):
         self.n.rows("INSERT INTO msg_policies(topic, paused) VALUES ('mail.*', 1), ('mail.urgent', 0), ('empty', 1)")

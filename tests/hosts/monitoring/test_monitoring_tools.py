@@ -30,6 +30,8 @@ class Tools(support.Case):
         for topic in ("healthy", "full", "broken"):
             db.enqueue(topic)
         db.rows("SELECT msg_reject(id, 'broken') FROM msg_claim('broken')")
+        db.rows("INSERT INTO msg_schedules(name, schedule, topic, next_at) VALUES"
+                " ('late', '@daily', 't', '2020-01-01'), ('early', '@daily', 't', '2100-01-01')")
         samples = re.findall(r"^(msg_\S+) (\S+)$", db.one("SELECT msg_metrics()"), re.MULTILINE)
         page = pathlib.Path(support.SOURCE, "docs/production/checklist.md").read_text("utf-8")
         pathlib.Path(self.directory, "rules.yml").write_text(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
@@ -41,7 +43,7 @@ class Tools(support.Case):
                 "expr": 'count by (alertname, topic) (ALERTS{alertstate="firing"})',
                 "eval_time": "10m",
                 "exp_samples": [{"labels": f'{{alertname="{name}", topic="{topic}"}}', "value": 1}
-                                for name, topic in firing.items()],
+                                for name, topic in firing.items()] + [{"labels": '{alertname="ScheduleLate"}', "value": 1}],
             }],
         }
         path = pathlib.Path(self.directory, "test.yml")

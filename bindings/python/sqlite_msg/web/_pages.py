@@ -132,6 +132,8 @@ def doctor() -> str:
 
 @pages.get("/metrics")
 def metrics() -> Response:
+    if request.args.get("offline") == "1":  # The scrape then succeeds in an outage, and shows the outbox.
+        database(offline=True)
     text = admin.metrics(database()).encode(errors="replace")
     return Response(text, content_type="text/plain; version=0.0.4; charset=utf-8")
 
