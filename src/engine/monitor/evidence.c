@@ -65,10 +65,10 @@ static msg_filter filter_of(char **topic, enum msg_state state) {
   filter.topic_count = topic != NULL;
   filter.states = 1U << (unsigned)state;
   filter.bare = filter.jobs = true;
-  filter.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(OWNER) |
-                    MSG_FIELD_BIT(ATTEMPTS) | MSG_FIELD_BIT(REASON) | MSG_FIELD_BIT(TIMESTAMP) |
-                    MSG_FIELD_BIT(ID) | MSG_FIELD_BIT(DELIVER_AT) | MSG_FIELD_BIT(GROUP) |
-                    MSG_FIELD_BIT(TOKEN) | MSG_TERM_OF_CLAIM);
+  filter.unused = ~(MSG_FIELD_BIT(TOPIC) | MSG_FIELD_BIT(STATE) | MSG_FIELD_BIT(ATTEMPTS) |
+                    MSG_FIELD_BIT(REASON) | MSG_FIELD_BIT(TIMESTAMP) | MSG_FIELD_BIT(ID) |
+                    MSG_FIELD_BIT(DELIVER_AT) | MSG_FIELD_BIT(GROUP) | MSG_FIELD_BIT(TOKEN) |
+                    MSG_TERM_OF_CLAIM);
   return filter;
 }
 

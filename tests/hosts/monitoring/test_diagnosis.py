@@ -129,7 +129,8 @@ class Causes(Queue):
         for topic in first:
             self.n.enqueue(topic, group="g")
         job = self.n.claim("signal")
-        self.n.rows("INSERT INTO msg_acks(id, token, action, signal) VALUES (?, ?, 'snooze', 'ok')", job["id"], job["token"])
+        wait = "INSERT INTO msg_acks(id, token, action, signal) VALUES (?, ?, 'snooze', 'ok')"
+        self.n.rows(wait, job["id"], job["token"])
         self.serve("running")
         clock.advance(120_000)
         states = {"signal": "waits for the signal 'ok'", "running": "is claimed", "set": "waits for the set 'batch'"}

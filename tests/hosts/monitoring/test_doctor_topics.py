@@ -41,8 +41,9 @@ class DoctorTopics(support.Case):
     def test_a_policy_that_drops_the_limits_of_a_pattern_is_a_finding_without_advice(self):
         self.n.con.executescript("""
             INSERT INTO msg_policies(topic, max_claimed, rate_per_s, keep_ms) VALUES
-              ('mail.*', 1, 1, 5), ('mail.eu', NULL, NULL, NULL), ('mail.us.*', 2, NULL, NULL), ('mail.us.1', 3, NULL, NULL),
-              ('mail.own', 2, 2, NULL), ('mail.kept', NULL, NULL, 9), ('other', NULL, NULL, NULL);
+              ('mail.*', 1, 1, 5), ('mail.eu', NULL, NULL, NULL), ('mail.us.*', 2, NULL, NULL),
+              ('mail.us.1', 3, NULL, NULL), ('mail.own', 2, 2, NULL), ('mail.kept', NULL, NULL, 9),
+              ('other', NULL, NULL, NULL);
             SELECT msg_pause_topic('mail.copy')""")
         self.assertEqual(self.n.rows("SELECT value, advice FROM msg_doctor WHERE item = 'policy drops limits'"), [
             ("mail.eu: it overrides the policy 'mail.*', but does not set max_claimed, rate_per_s", None),
@@ -61,7 +62,8 @@ class DoctorTopics(support.Case):
 
     def test_an_untrusted_schema_is_a_warning_only_if_it_uses_the_extension(self):
         self.n.con.executescript("""INSERT INTO msg_policies(topic, high_water) VALUES ('t', 9);
-            INSERT INTO msg_jobs(topic, part_of) VALUES ('t', 's'); CREATE VIEW plain AS SELECT 1; PRAGMA trusted_schema = off""")
+            INSERT INTO msg_jobs(topic, part_of) VALUES ('t', 's'); CREATE VIEW plain AS SELECT 1;
+            PRAGMA trusted_schema = off""")
         self.assertEqual((self.found("trusted schema"), self.advice("trusted schema")), (["off"], None))
         self.n.rows("CREATE VIEW waiting AS SELECT * FROM msg_jobs")
         self.assertIn("TEMP triggers", self.advice("trusted schema"))
@@ -69,7 +71,8 @@ class DoctorTopics(support.Case):
     @support.local_only("The doctor has advice for a test server.")
     def test_a_healthy_queue_has_no_warning_in_the_shell(self):
         self.n.rows("SELECT msg_close()")
-        steps = ["PRAGMA journal_mode = wal", "SELECT msg_enqueue('t', 1) IS NULL", "SELECT * FROM msg_doctor WHERE advice NOT NULL"]
+        warnings = "SELECT * FROM msg_doctor WHERE advice NOT NULL"
+        steps = ["PRAGMA journal_mode = wal", "SELECT msg_enqueue('t', 1) IS NULL", warnings]
         shell = [support.SQLITE3, "-cmd", f".load '{support.MSG_SO}'", self.path, *steps]
         self.assertEqual(subprocess.run(shell, capture_output=True, text=True, check=True).stdout, "wal\n0\n")
 

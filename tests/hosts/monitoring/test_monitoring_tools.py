@@ -43,7 +43,8 @@ class Tools(support.Case):
                 "expr": 'count by (alertname, topic) (ALERTS{alertstate="firing"})',
                 "eval_time": "10m",
                 "exp_samples": [{"labels": f'{{alertname="{name}", topic="{topic}"}}', "value": 1}
-                                for name, topic in firing.items()] + [{"labels": '{alertname="ScheduleLate"}', "value": 1}],
+                                for name, topic in firing.items()]
+                + [{"labels": '{alertname="ScheduleLate"}', "value": 1}],
             }],
         }
         path = pathlib.Path(self.directory, "test.yml")

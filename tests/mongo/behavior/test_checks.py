@@ -39,7 +39,8 @@ class Checks(Case):
 
     def test_in_an_outage_the_metrics_show_the_outbox_and_no_counts(self):
         lines = self.db().one("SELECT msg_metrics()").splitlines()
-        self.assertLessEqual({'msg_store_up{queue="msg"} 1', 'msg_outbox_entries{queue="msg",state="waiting"} 0'}, {*lines})
+        self.assertIn('msg_store_up{queue="msg"} 1', lines)
+        self.assertIn('msg_outbox_entries{queue="msg",state="waiting"} 0', lines)
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))
             db = self.db(path=self.path + ".offline")
