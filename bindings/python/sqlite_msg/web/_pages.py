@@ -132,10 +132,10 @@ def doctor() -> str:
 
 @pages.get("/metrics")
 def metrics() -> Response:
-    if request.args.get("offline") == "1":  # The scrape then succeeds in an outage, and shows the outbox.
-        database(offline=True)
-    text = admin.metrics(database()).encode(errors="replace")
-    return Response(text, content_type="text/plain; version=0.0.4; charset=utf-8")
+    offline = request.args.get("offline") == "1"  # Only such a scrape succeeds in an outage.
+    text = admin.metrics(database(offline=True) if offline else database()).encode(errors="replace")
+    is_down = any(line.startswith(b"msg_store_up{") and line.endswith(b" 0") for line in text.splitlines())
+    return Response(text, 503 if is_down and not offline else 200, content_type="text/plain; version=0.0.4; charset=utf-8")
 
 
 def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
