@@ -56,6 +56,12 @@ COMMIT;
 SELECT id FROM (SELECT 1 FROM migrate_policy LIMIT 1) CROSS JOIN msg_claim('migrate.probe', 1, 1000, 1500, 'new');
 INSERT INTO migrate_declared SELECT name FROM migrate_policy UNION SELECT name_and_topic FROM migrate_subscription;
 
+-- A policy that the new side already had can lack a pause. The jobs and schedules of such a topic stay.
+DROP TABLE IF EXISTS temp.migrate_unpaused;
+CREATE TEMP TABLE migrate_unpaused AS
+  SELECT topic FROM (SELECT topic FROM msg_policies WHERE node IN ('old', 'new') UNION SELECT topic FROM msg_schedules)
+  WHERE msg_policy(topic, 'paused') AND NOT msg_policy(topic, 'paused', 'new');
+
 -- Schedules move before the first claim on the old side, which would send their ticks once more. Two layouts of one queue share
 -- their schedules, and a policy that appears on both sides reveals that.
 DROP TABLE IF EXISTS temp.migrate_schedule;
@@ -71,7 +77,7 @@ BEGIN IMMEDIATE;
 DELETE FROM msg_policies WHERE node = 'new' AND topic = 'migrate.probe';
 INSERT OR IGNORE INTO msg_schedules(name, schedule, topic, value, options, next_at, node)
   SELECT name, schedule, topic, CASE WHEN json THEN json(value) ELSE value END, options, next_at, 'new'
-  FROM migrate_schedule WHERE schedule NOT NULL;
+  FROM migrate_schedule WHERE schedule NOT NULL AND topic NOT IN migrate_unpaused;
 COMMIT;
 DROP TABLE IF EXISTS temp.migrate_arrived;
 CREATE TEMP TABLE migrate_arrived AS SELECT name FROM msg_schedules WHERE node = 'new' INTERSECT SELECT name FROM migrate_schedule;
@@ -111,9 +117,6 @@ DELETE FROM migrate_event WHERE NOT is_early AND NOT EXISTS (SELECT 1 FROM migra
 
 DROP TABLE IF EXISTS temp.migrate_with_steps;
 CREATE TEMP TABLE migrate_with_steps AS SELECT id FROM msg_steps UNION SELECT id FROM msg_signals;
-DROP TABLE IF EXISTS temp.migrate_unpaused;
-CREATE TEMP TABLE migrate_unpaused AS
-  SELECT topic FROM msg_topics WHERE msg_policy(topic, 'paused') AND NOT msg_policy(topic, 'paused', 'new');
 DROP TABLE IF EXISTS temp.migrate_kept;
 CREATE TEMP TABLE migrate_kept AS
   SELECT id, topic, "group", part_of, wait_for, id IN migrate_with_steps AS has_steps,
@@ -121,7 +124,7 @@ CREATE TEMP TABLE migrate_kept AS
                    AND msg_status(id) ->> '$.wait.signal' NOT NULL THEN 'signal'
               WHEN coalesce(part_of, wait_for) NOT NULL THEN 'set'
               WHEN id IN migrate_with_steps THEN 'steps'
-              WHEN topic IN migrate_unpaused THEN 'paused' END AS cause
+              WHEN msg_policy(topic, 'paused') AND NOT msg_policy(topic, 'paused', 'new') THEN 'paused' END AS cause
   FROM msg_jobs WHERE node = 'old' AND cause NOT NULL AND (SELECT same FROM migrate_same) = 0;
 
 -- What is to go, and what is there already.
@@ -209,7 +212,10 @@ SELECT topic, count(*) AS staying, min(id) AS example, reason, remedy
                                  THEN 'group' ELSE 'later' END AS cause
         FROM migrate_left AS m LEFT JOIN migrate_kept AS kept USING (id)) JOIN remedy USING (cause)
   GROUP BY topic, cause;
-SELECT 'this schedule stays on the old side' AS note, name, 'declare it on the new side, and read this script again' AS remedy
+SELECT 'the new side lacks this pause' AS note, topic, 'pause it there or resume it here, and read this script again' AS remedy
+  FROM migrate_unpaused;
+SELECT 'this schedule stays on the old side' AS note, name,
+       iif(topic IN migrate_unpaused, 'pause its topic', 'declare it') || ' on the new side, and read this script again' AS remedy
   FROM migrate_schedule WHERE name NOT IN migrate_arrived;
 SELECT 'jobs with part_of or wait_for stay on the old side' AS note, members, waiting
   FROM (SELECT count(part_of) AS members, count(wait_for) AS waiting FROM migrate_kept) WHERE members + waiting > 0;

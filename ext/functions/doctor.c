@@ -319,6 +319,8 @@ static int tell_store(struct examination *x, msg_err *err) {
   if (rc == MSG_OK)
     rc = msg_doctor_unused_queue(x->o, call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
+    rc = msg_doctor_unfinished_move(call.session, x->fn, x->arg, err);
+  if (rc == MSG_OK)
     rc = msg_doctor_sets(call.session, x->fn, x->arg, err);
   if (rc == MSG_OK)
     rc = msg_doctor_schedules(call.session, x->fn, x->arg, err);

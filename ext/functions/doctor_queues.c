@@ -7,6 +7,7 @@
 #include "engine/coordination/schedule.h"
 #include "ext/connection/nested.h"
 #include "ext/connection/state.h"
+#include "store/in_transit.h"
 
 enum { QUEUES_MAX = 10, TEXT_MAX = 400 };
 
@@ -56,6 +57,35 @@ int msg_doctor_unused_queue(const msg_opened *o, msg_session *session, msg_docto
   return rc == MSG_EXISTS || rc == MSG_AUTH ? MSG_OK : rc; /* Other queues may be forbidden. */
 }
 
+/* ---- an unfinished move ---- */
+
+int msg_doctor_unfinished_move(msg_session *session, msg_doctor_fn fn, void *arg, msg_err *err) {
+  msg_value from = msg_value_int(MSG_IN_TRANSIT_DELAY_MS);
+  msg_value to = msg_value_int(MSG_IN_TRANSIT_DELAY_MS + MSG_IN_TRANSIT_DELAY_MS / 10);
+  msg_term terms[] = {{.field = MSG_FIELD_DELIVER_AT, .op = MSG_TERM_GE, .values = &from, .n = 1},
+                      {.field = MSG_FIELD_DELIVER_AT, .op = MSG_TERM_LT, .values = &to, .n = 1}};
+  msg_filter filter;
+  msg_filter_init(&filter);
+  filter.terms = terms;
+  filter.term_count = sizeof terms / sizeof *terms;
+  filter.states = 1U << (unsigned)MSG_STATE_DELAYED;
+  filter.bare = filter.jobs = true;
+  filter.limit = 1;
+  msg_find *find = NULL;
+  msg_message job;
+  int rc = session->ops->admin.find(session, &filter, &find, err);
+  if (rc != MSG_OK)
+    return rc;
+  rc = find->ops->find_next(find, &job, err);
+  find->ops->find_close(find);
+  if (rc != MSG_OK)
+    return rc == MSG_NOTFOUND ? MSG_OK : rc;
+  rc = fn(arg, "unfinished move", msg_show(job.topic).s,
+          "jobs have arrived here but cannot run yet: read the script that moves them again");
+  msg_message_clear(&job);
+  return rc;
+}
+
 /* ---- the local queues of a file that uses MongoDB ---- */
 
 int msg_doctor_left_in_file(msg_connection *c, msg_doctor_fn fn, void *arg, msg_err *err) {
@@ -78,8 +108,8 @@ int msg_doctor_left_in_file(msg_connection *c, msg_doctor_fn fn, void *arg, msg_
     rc = msg_nested_text(c, sql, text, sizeof text, err);
     if (rc == MSG_OK && text[0])
       rc = fn(arg, KINDS[i].item, text,
-              "nodes on MongoDB do not see them: move them with migrate_big_bang.sql, and keep a "
-              "worker on the target 'local' for the jobs that cannot move");
+              "nodes on MongoDB do not see them: move them with migrate_big_bang.sql, and let "
+              "a worker with the target 'local' and without run_schedules finish what cannot move");
     else if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
       rc = MSG_OK; /* An unreadable file must not suppress the other findings. */
   }

@@ -19,7 +19,7 @@ int msg_browse_open(sqlite3_vtab *table, size_t size, sqlite3_vtab_cursor **out)
     return SQLITE_NOMEM;
   b->eof = true;
   if (t->cursors++ == 0) {
-    t->mixed = false;
+    t->has_read = t->mixed = false;
     msg_rowids_clear(&t->rowids);
   }
   *out = &b->base;
@@ -82,8 +82,9 @@ int msg_browse_rowid(sqlite3_vtab_cursor *cursor, sqlite3_int64 *out) {
 /* --- which node ---------------------------------------------------------------------------- */
 
 static void remember(msg_browse_table *t, msg_opened *o) {
-  if (t->through && t->through != o && t->cursors > 1)
+  if (t->has_read && t->through != o)
     t->mixed = true;
+  t->has_read = true;
   t->through = o;
 }
 

@@ -15,6 +15,7 @@ typedef struct msg_browse_table {
   const char *topic, *node; /* Unless these are NULL, it shows that topic through that node. */
   unsigned cursors;
   msg_opened *through; /* of the latest cursor; NULL before the first. It may have been closed */
+  bool has_read;       /* An open cursor has set `through`. */
   bool mixed;          /* cursors open at the same time read through different nodes */
   msg_rowids rowids;
 } msg_browse_table;

@@ -44,6 +44,12 @@ static int encode(const msg_record_row *row, char **body, msg_err *err) {
   return *body ? MSG_OK : msg_err_nomem(err);
 }
 
+/* A row that only a pause has made ends with that pause. It must not keep out a declared policy. */
+static bool gives_way(const char *old_body, const char *body) {
+  msg_topic_policy old = msg_topic_policy_decode(old_body), policy = msg_topic_policy_decode(body);
+  return old.for_pause && old.keep_ms == MSG_POLICY_UNSET && policy.pauses_new;
+}
+
 static const msg_record_table_def TABLE = {
     .snapshot =
         {.name = "msg_policies",
@@ -66,6 +72,7 @@ static const msg_record_table_def TABLE = {
     .too_many = "policies: cover similar topics with a pattern",
     .show = show,
     .encode = encode,
+    .gives_way = gives_way,
 };
 
 int msg_table_policies_register(msg_connection *c) {

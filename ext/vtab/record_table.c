@@ -123,7 +123,7 @@ static int put_row(const view *v, const msg_change *old, msg_record_row *row, ms
     return rc;
   row->old_body = row->updates ? old->previous : taken;
   rc = def->encode(row, &body, err);
-  if (rc == MSG_OK && taken && !replaces)
+  if (rc == MSG_OK && taken && !replaces && !(def->gives_way && def->gives_way(taken, body)))
     rc = msg_err_set(err, MSG_EXISTS, "%s '%s' exists already: use UPDATE or INSERT OR REPLACE",
                      def->kind, msg_show(row->name).s);
   if (rc == MSG_OK && !row->old_body)

@@ -36,6 +36,9 @@ typedef struct msg_record_table_def {
   int (*make_name)(const msg_record_row *row, char **name, msg_err *err);
   /** Validate the row and its name, and allocate the body to store. */
   int (*encode)(const msg_record_row *row, char **body, msg_err *err);
+  /** Unless this is NULL, it tells whether an INSERT of `body` replaces the row that has its name,
+   *  instead of conflicting with it. */
+  bool (*gives_way)(const char *old_body, const char *body);
 } msg_record_table_def;
 
 int msg_record_table_load(msg_table *table, msg_rows *rows, msg_err *err);

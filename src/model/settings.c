@@ -139,6 +139,8 @@ static const msg_setting_info INFO[] = {
      "The name of a table of yours whose committed rows this node's claims and waits move into the "
      "queue as jobs.",
      "null", false},
+    {"run_schedules", "", "Whether this node's claims enqueue the jobs of due schedules.", "true",
+     false},
 };
 #define COUNT (sizeof INFO / sizeof INFO[0])
 
@@ -190,6 +192,7 @@ static const struct rule RULES[COUNT] = {
     {KIND_BOOL, AT(journal), 0, 0, NULL},
     {KIND_BOOL, AT(record_deletes), 0, 0, NULL},
     {KIND_TEXT, AT(intake), 0, 0, NULL},
+    {KIND_BOOL, AT(run_schedules), 0, 0, NULL},
 };
 
 void msg_settings_init(msg_settings *s) {
@@ -200,6 +203,7 @@ void msg_settings_init(msg_settings *s) {
       .dispatch_max_bytes = INT64_C(8) << 20,
       .journal = true,
       .record_deletes = true,
+      .run_schedules = true,
       .outbox_max_bytes = INT64_C(256) << 20,
       .busy_timeout_ms = 5000,
       .default_ttl_ms = MSG_TTL_DEFAULT_MS,

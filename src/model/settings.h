@@ -52,6 +52,7 @@ typedef struct msg_settings {
   bool journal;                       /* MongoDB; true */
   bool record_deletes;                /* true */
   char *intake;                       /* NULL: the node moves no rows */
+  bool run_schedules;                 /* The default is true. */
 } msg_settings;
 
 /* One row of the table. */

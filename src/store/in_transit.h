@@ -7,4 +7,7 @@
 
 #define MSG_REASON_IN_TRANSIT "migrate: in transit"
 
+/* Both scripts add this to the delivery time of a copy, until the original is gone. */
+#define MSG_IN_TRANSIT_DELAY_MS 200000000000000
+
 #endif

@@ -20,11 +20,16 @@ class LocalToLocal(move.Moves, support.Case):
         db.enqueue("mail")
         db.rows("SELECT msg_pause_topic('*')")
         there.rows("INSERT INTO msg_policies(topic, max_attempts) VALUES ('sms', 5)")
-        listed, summary = self.mover().run(".read '%s'\n" % move.BIG_BANG)
+        db.rows("INSERT INTO msg_schedules(name, schedule, topic, next_at) VALUES ('due', '@daily', 'empty', '2020-01-01')")
+        there.rows("INSERT INTO msg_policies(topic) VALUES ('empty')")
+        listed, *notes, summary = self.mover().run(".read '%s'\n" % move.BIG_BANG)
         self.assertEqual((listed["example"], summary["moved"], summary["left"]), (held, 1, 1))
-        there.rows("SELECT msg_pause_topic('sms')")
-        self.assertEqual(self.mover().big_bang()["left"], 0)
+        self.assertEqual([note.get("topic") or note["name"] for note in notes], ["empty", "sms", "due"])
         self.assertEqual(there.claims("*"), [])
+        there.rows("SELECT msg_pause_topic('*')")
+        [summary] = self.mover().run(".read '%s'\n" % move.BIG_BANG)
+        self.assertEqual((summary["left"], there.claims("*")), (0, []))
+        self.assertEqual(there.column("SELECT name FROM msg_schedules"), ["due"])
 
 
 if __name__ == "__main__":

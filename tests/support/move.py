@@ -428,6 +428,8 @@ class Moves:
             self.fill(db)
             wanted = self.rows(db)
             self.mover().crash(BIG_BANG, after)
+            parked = there.one("SELECT count(*) > 0 FROM msg_jobs WHERE deliver_at >= 200000000000000")
+            self.assertEqual(there.one("SELECT count(*) FROM msg_doctor WHERE item = 'unfinished move'"), parked, after)
             worked = there.column("SELECT value FROM msg_claim('kinds', 100) WHERE msg_ack(id, token)")
             row = self.mover().big_bang()
             self.assertEqual(row["left"], 0, after)

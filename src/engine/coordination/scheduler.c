@@ -181,7 +181,7 @@ int msg_scheduler_run(const msg_wait *wait, msg_err *err) {
   pass p = {.now_ms = session->ops->records.now_ms(session), .next_ms = MSG_NEVER};
   /* A read inside BEGIN would fix a snapshot, from which the claim could not wait for the lock. */
   int rc = wait->call->blind ? MSG_OK : msg_session_lock(session, &own);
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && wait->use->actor.settings->run_schedules)
     rc = session->ops->records.list(session, &all, note_schedule, &p, &own);
   if (rc == MSG_OK && p.due.n > 0)
     rc = run_due(wait, session, &p, &own);
@@ -220,6 +220,8 @@ void msg_scheduler_limit_sleep(msg_wait *wait) {
   /* Every commit wakes a local waiter, so it needs no timer to learn of the first schedule. */
   if (scheduler->unused && msg_session_is_local(session)) {
     const msg_record_range all = {.kind = MSG_SCHEDULE_KIND};
+    if (!wait->use->actor.settings->run_schedules)
+      return;
     int rc = session->ops->records.list(session, &all, msg_record_report_existence, NULL, NULL);
     if (rc == MSG_OK)
       return;

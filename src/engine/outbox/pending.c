@@ -7,6 +7,7 @@
 
 #define FACT_MAX    1024
 #define RECEIPTS_MS 100
+#define STUCK_MS    2000 /* A younger entry without an error may simply be on its way. */
 
 static int refresh(msg_channel *channel, msg_err *err) {
   int rc = msg_channel_refresh(channel, MSG_REFRESH_ALL, err);
@@ -159,7 +160,8 @@ int msg_channel_describe(msg_channel *channel, msg_describe_fn fn, void *arg, ms
              r.count, r.refused, r.bytes, (long long)(now_ms - r.oldest_ms));
     snprintf(advice, sizeof advice, "see table msg_pending, and call msg_flush() to try now%s",
              r.error.text);
-    rc = fn(arg, "outbox backlog", value, advice);
+    bool is_stuck = r.refused > 0 || r.error.rc != MSG_OK || now_ms - r.oldest_ms >= STUCK_MS;
+    rc = fn(arg, "outbox backlog", value, is_stuck ? advice : NULL);
   }
   for (const msg_channel_file *f = channel->files; rc == MSG_OK && f; f = f->next) {
     const msg_backlog *b = msg_relay_backlog(f->relay);

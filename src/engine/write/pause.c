@@ -168,6 +168,11 @@ int msg_pause_inherit(const msg_call *call, const msg_pattern *pattern, msg_topi
     if (!row->policy.pauses_new || !msg_topic_policy_covers(row->pattern, pattern) ||
         (only_keeps && !is_replaced))
       continue;
+    if (only_keeps && row->policy.for_pause) { /* The copied limits stay until the pause ends. */
+      int64_t keep_ms = policy->keep_ms;
+      *policy = row->policy;
+      policy->keep_ms = keep_ms;
+    }
     policy->paused = 1;
     policy->pauses_new |= is_replaced;
     policy->for_pause |= only_keeps; /* After the pause, the row sets only keep_ms again. */

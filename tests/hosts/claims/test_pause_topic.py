@@ -62,6 +62,20 @@ class PauseTopic(support.Case):
         self.assertEqual(self.n.rows("SELECT topic FROM msg_policies WHERE paused OR pauses_new"), [])
         self.assertEqual(self.n.one("SELECT count(*) FROM msg_policies WHERE max_attempts = 5"), 6)
 
+    def test_the_row_that_a_pause_has_made_does_not_keep_out_a_declared_policy(self) -> None:
+        topics = ["a.1", "a.2", "a.3", "a.kept", "a.own"]
+        for topic in topics:
+            self.call("pause", topic)
+        self.n.con.executescript("""
+            INSERT OR IGNORE INTO msg_policies(topic, max_claimed) VALUES ('a.1', 2), ('a.kept', 2), ('a.own', 2);
+            INSERT OR IGNORE INTO msg_policies(topic, keep_ms) VALUES ('a.2', 7);
+            INSERT OR IGNORE INTO msg_policies(topic, paused) VALUES ('a.3', 0)""")
+        sql = "SELECT msg_policy(value, 'max_claimed'), msg_policy(value, 'keep_ms') FROM json_each(?)"
+        for paused in 1, 0:
+            self.assertEqual(self.paused(*topics), [paused] * 5)
+            self.assertEqual(self.n.rows(sql, json.dumps(topics)), [(2, None), (5, 7), (5, None), (5, 9000), (6, None)])
+            self.call("resume", "*")
+
     def test_replacing_the_paused_row_by_one_for_history_keeps_the_pause(self) -> None:
         self.n.con.executescript("""BEGIN; SELECT msg_pause_topic('*');
             INSERT OR REPLACE INTO msg_policies(topic, keep_ms) VALUES ('*', 5); COMMIT""")

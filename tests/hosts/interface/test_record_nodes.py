@@ -47,6 +47,14 @@ class RecordNodes(support.Case):
             self.assertFails("is not open", self.n.rows, f"INSERT INTO {table}{insert}", "c", 1, "other")
             self.assertEqual(self.rows(table), before)
 
+    def test_a_change_of_the_jobs_of_two_nodes_is_refused(self):
+        for node in "far", "near":
+            self.n.enqueue("t", node=node)
+        for nodes in "node IN ('far', 'near')", "node = 'far' OR node = 'near'":
+            for change in "DELETE FROM msg_jobs", "UPDATE msg_messages SET priority = 1":
+                self.assertFails("two nodes", self.n.rows, f"{change} WHERE {nodes}")
+        self.assertEqual(self.n.column("SELECT priority FROM msg_jobs WHERE node IN ('far', 'near')"), [1000, 1000])
+
 
 if __name__ == "__main__":
     support.main()

@@ -25,6 +25,13 @@ class Schedules(support.Case):
     def next_at(self):
         return self.node.one("SELECT min(next_at) FROM msg_schedules")
 
+    def test_a_node_without_run_schedules_sends_no_tick_and_sleeps(self):
+        self.node.rows(ADD, "s", "@every 1h", "t", None, None, hours_ago(1))
+        other = self.db("other", {"run_schedules": False})
+        self.assertEqual(other.claims("t", wait_ms=300), [])
+        self.assertLess(other.one("SELECT value FROM msg_stats WHERE name = 'store_calls'"), 30)
+        self.assertEqual(len(self.node.claims("t")), 1)
+
     def test_one_missed_tick_runs_even_if_the_schedule_is_declared_again(self):
         first = hours_ago(5.5)
         self.node.rows(ADD, "s", "@every 1h", "t", "old", None, first)
