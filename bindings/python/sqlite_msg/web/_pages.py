@@ -135,7 +135,8 @@ def metrics() -> Response:
     offline = request.args.get("offline") == "1"  # Only such a scrape succeeds in an outage.
     text = admin.metrics(database(offline=True) if offline else database()).encode(errors="replace")
     is_down = any(line.startswith(b"msg_store_up{") and line.endswith(b" 0") for line in text.splitlines())
-    return Response(text, 503 if is_down and not offline else 200, content_type="text/plain; version=0.0.4; charset=utf-8")
+    status = 503 if is_down and not offline else 200
+    return Response(text, status, content_type="text/plain; version=0.0.4; charset=utf-8")
 
 
 def _summary(topic: str | None, counts: admin.Row) -> dict[str, Any]:
