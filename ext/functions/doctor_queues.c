@@ -109,7 +109,7 @@ int msg_doctor_left_in_file(msg_connection *c, msg_doctor_fn fn, void *arg, msg_
     if (rc == MSG_OK && text[0])
       rc = fn(arg, KINDS[i].item, text,
               "nodes on MongoDB do not see them: move them with migrate_big_bang.sql, and let "
-              "a worker with the target 'local' and without run_schedules finish what cannot move");
+              "a worker with the target 'local' and run_schedules false finish what cannot move");
     else if (rc != MSG_NOMEM && rc != MSG_INTERRUPTED)
       rc = MSG_OK; /* An unreadable file must not suppress the other findings. */
   }

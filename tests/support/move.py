@@ -316,10 +316,12 @@ class Moves:
         for job in db.rows("SELECT id, token FROM msg_claim('t', 2)"):
             db.rows("INSERT INTO msg_steps(id, token, name) VALUES (?, ?, 'charged')", *job)
         db.rows("SELECT msg_release(?), msg_reject(?, 'migrate: in transit')", *ids)  # A bridge has taken the second.
-        for script, notes in (BRIDGE, []), (BIG_BANG, [{"note": "jobs with steps stay on the old side", "jobs": 2}]):
+        listed = {"topic": "t", "staying": 2, "example": ids[0], "reason": "a copy would lose its steps or signals",
+                  "remedy": "keep a worker on the old side until the job is done"}
+        for script, notes in (BRIDGE, []), (BIG_BANG, [listed, {"note": "jobs with steps stay on the old side", "jobs": 2}]):
             moving = db.enqueue("t", "plain")
             *printed, summary = self.mover().run(".read '%s'\n" % script)
-            self.assertEqual(([row for row in printed if "note" in row], summary["moved"]), (notes, 1))
+            self.assertEqual((printed, summary["moved"]), (notes, 1))
             self.assertEqual(db.column("SELECT id FROM msg_jobs JOIN msg_steps USING (id) WHERE state = 'ready' ORDER BY 1"), ids)
             self.assertEqual(there.column("SELECT id FROM msg_claim('t', 9) WHERE msg_ack(id, token)"), [moving])
 
