@@ -60,7 +60,7 @@ test-packages: deps-test # the Python and Node.js tests on the local store; TEST
 
 shell: deps-run # sqlite3 on FILE with the extension loaded
 	@$(MAKE) --no-print-directory build
-	@printf '%s\n' 'sqlite-msg is loaded. Try these lines, or read docs/guides/shell.md.' \
+	@printf '%s\n' 'sqlite-msg is loaded. Try these lines, or read docs/languages/shell.md.' \
 	  "  .mode box --wrap 36 --ww" \
 	  "  SELECT name, summary FROM msg_help WHERE kind = 'table';" \
 	  "  INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'hello');" \

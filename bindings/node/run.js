@@ -1,5 +1,5 @@
 // The pipeline of one Worker.run(): claim, execute, commit, settle.
-// docs/guides/workers.md lists the states and endings that all workers share.
+// docs/jobs/workers.md lists the states and endings that all workers share.
 "use strict";
 const { setImmediate: nextTurn, setTimeout: sleep } = require("node:timers/promises");
 const { Access, POLL_MS } = require("./access.js");

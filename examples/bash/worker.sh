@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a command for each job of a topic, with the job's value on its standard input.
-# The exit status 0 finishes the job, and any other retries it. See docs/guides/shell.md.
+# The exit status 0 finishes the job, and any other retries it. See docs/languages/shell.md.
 set -euo pipefail
 (($# >= 3)) || { echo "Usage: $0 FILE TOPIC COMMAND [ARGUMENT...]" >&2 && exit 2; }
 file=$1 pattern=$2

@@ -1,4 +1,4 @@
-"""A shop with background tasks. docs/guides/django.md says how to run it."""
+"""A shop with background tasks. docs/python/django.md says how to run it."""
 
 SECRET_KEY = "only-for-this-example"
 ALLOWED_HOSTS = ["localhost", "127.0.0.1"]

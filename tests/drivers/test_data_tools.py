@@ -1,4 +1,4 @@
-"""The recipes of docs/guides/shell.md work with pandas, sqlite-utils, Datasette and Litestream."""
+"""The recipes of docs/languages/shell.md work with pandas, sqlite-utils, Datasette and Litestream."""
 
 import json
 import os
@@ -10,7 +10,7 @@ from urllib.parse import urlencode, urlsplit
 import sqlite_msg
 from installed import MONGODB, SOURCE, Case, column
 
-PAGE = (SOURCE / "docs/guides/shell.md").read_text("utf-8")
+PAGE = (SOURCE / "docs/languages/shell.md").read_text("utf-8")
 IMPORTED = [("welcome", "ready"), ("reminder", "delayed")]
 
 

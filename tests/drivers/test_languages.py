@@ -1,4 +1,4 @@
-"""Go, Ruby and PHP programs that load the extension, among them those of docs/guides/languages.md."""
+"""Go, Ruby and PHP programs that load the extension, among them those of docs/languages/drivers.md."""
 
 import json
 import re
@@ -12,7 +12,7 @@ from installed import MONGODB, PATIENCE_S, SOURCE, Case, column, outlast_lease, 
 
 def guide(heading):
     """Returns the code under a heading of the guide, with the path of the extension under test."""
-    page = (SOURCE / "docs/guides/languages.md").read_text("utf-8")
+    page = (SOURCE / "docs/languages/drivers.md").read_text("utf-8")
     code = re.search(rf"^## {heading}\n.*?^```\w+\n(.*?)^```", page, re.DOTALL | re.MULTILINE)[1]
     return code.replace("/usr/local/lib/sqlite3/msg.so", str(EXTENSION)).removeprefix("<?php")
 

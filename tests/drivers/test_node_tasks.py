@@ -1,4 +1,4 @@
-"""Tasks with the libraries and launchers that docs/guides/node.md names."""
+"""Tasks with the libraries and launchers that docs/languages/node.md names."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from installed import PATIENCE_S, SOURCE, Case, column
 
-PAGE = (SOURCE / "docs/guides/node.md").read_text("utf-8")
+PAGE = (SOURCE / "docs/languages/node.md").read_text("utf-8")
 RENDER = 'export default (page) => { while (page === "endless"); return page; };'
 RENDER_BOTH = """
 const [endless, quick] = ["endless", "quick"].map((page) => render.enqueue(db, page));

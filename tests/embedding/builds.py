@@ -58,7 +58,7 @@ def once(build):
 
 def guide(page, language):
     """Returns the page's blocks of code in that language."""
-    text = (SOURCE / "docs/guides" / page).read_text("utf-8")
+    text = (SOURCE / "docs/languages" / page).read_text("utf-8")
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
 
 

@@ -101,7 +101,7 @@ class Local(CommandCase):
         self.check_examples("incidents.md")
 
     def check_examples(self, name):
-        page = (SOURCE / "docs/production" / name).read_text("utf-8")
+        page = (SOURCE / "docs/operations" / name).read_text("utf-8")
         lines = "".join(re.findall(r"```console\n(.*?)```", page, re.DOTALL)).splitlines()
         script = [f'sqlite-msg() {{ {" ".join(COMMAND)} "$@"; }}', *(line[2:] for line in lines if line[0] == "$")]
         printed = self.run_program("bash", "-ec", "\n".join(script), **self.environment)

@@ -190,7 +190,7 @@ class Settings(Project):
     def test_the_project_of_the_manual(self):
         (self.folder / "shop").mkdir()
         (self.folder / "shop/__init__.py").touch()
-        page = (SOURCE / "docs/guides/django.md").read_text()
+        page = (SOURCE / "docs/python/django.md").read_text()
         for name, code in re.findall(r"```python\n# (\S+)\n(.*?)```", page, re.S):
             (self.folder / name).write_text(code)
         self.use(self.folder)

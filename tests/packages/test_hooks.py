@@ -181,7 +181,7 @@ class Recipes(WithTasks):
 
     def load_recipe(self, title):
         names = {}
-        page = (SOURCE / "docs/guides/tracing.md").read_text("utf-8")
+        page = (SOURCE / "docs/python/tracing.md").read_text("utf-8")
         exec(re.search(rf"## {title}\n.*?```python\n(.*?)```", page, re.DOTALL)[1], names)  # noqa: S102
         for hook in ("trace_enqueue", "trace_run"):
             self.addCleanup(msg.remove_hook, names[hook])

@@ -1,6 +1,6 @@
 """Runs worker_scenarios.json against every kind of worker on both stores.
 
-The table checks "States and endings" in docs/guides/workers.md. Workers that have the option `batch`
+The table checks "States and endings" in docs/jobs/workers.md. Workers that have the option `batch`
 also run each scenario with it, and only they run those that set it. A scenario has:
 
 jobs        For each job's value, the steps of its handler. scenario_worker.py shows what they do.

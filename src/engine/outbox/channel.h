@@ -2,7 +2,7 @@
  *
  * A connection has one msg_txn, which buffers the writes of its open transaction, and one
  * msg_channel for each node that it has open on such a store. Both belong to the thread that is
- * inside the connection. docs/internals/transactions.md explains the commit protocol. */
+ * inside the connection. docs/internals/protocols.md explains the commit protocol. */
 #ifndef MSG_ENGINE_OUTBOX_CHANNEL_H
 #define MSG_ENGINE_OUTBOX_CHANNEL_H
 

@@ -1,4 +1,4 @@
-/* signals.h - sends a signal to a job. docs/internals/transactions.md explains the protocol. */
+/* signals.h - sends a signal to a job. docs/internals/protocols.md explains the protocol. */
 #ifndef MSG_ENGINE_WRITE_SIGNALS_H
 #define MSG_ENGINE_WRITE_SIGNALS_H
 

@@ -33,7 +33,7 @@ class Tools(support.Case):
         db.rows("INSERT INTO msg_schedules(name, schedule, topic, next_at) VALUES"
                 " ('late', '@daily', 't', '2020-01-01'), ('early', '@daily', 't', '2100-01-01')")
         samples = re.findall(r"^(msg_\S+) (\S+)$", db.one("SELECT msg_metrics()"), re.MULTILINE)
-        page = pathlib.Path(support.SOURCE, "docs/production/checklist.md").read_text("utf-8")
+        page = pathlib.Path(support.SOURCE, "docs/operations/checklist.md").read_text("utf-8")
         pathlib.Path(self.directory, "rules.yml").write_text(re.search(r"```yaml\n(.*?)```", page, re.DOTALL)[1])
         firing = {"JobsStalled": "waiting", "DeadLetters": "broken", "TopicFull": "full"}
         case = {

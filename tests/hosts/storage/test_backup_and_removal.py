@@ -1,4 +1,4 @@
-"""The backup, removal and alert recipes of docs/production do what their pages say."""
+"""The backup, removal and alert recipes of docs/operations do what their pages say."""
 
 import os
 import pathlib
@@ -20,7 +20,7 @@ class Case(support.Case):
 
     def follow(self, name):
         """Run the block of the backup page that contains `name`."""
-        page = (ROOT / "docs/production/backup.md").read_text("utf-8")
+        page = (ROOT / "docs/operations/backup.md").read_text("utf-8")
         [block] = [each for each in re.findall(r"```console\n(.*?)```", page, re.DOTALL) if name in each]
         script = block.replace("$ sqlite3", support.SQLITE3).replace("sql/", f"{SOURCE}/sql/")
         subprocess.run(["bash", "-ec", script], cwd=self.directory, check=True)
@@ -111,7 +111,7 @@ class Removal(Case):
         db.enqueue("work", 4, priority=7, delay_ms=HOUR_MS)
         query = "SELECT id, value, state, priority, deliver_at, key, wait_for FROM {} ORDER BY id"
         jobs = db.rows(query.format("msg_jobs"))
-        page = (ROOT / "docs/production/removing.md").read_text("utf-8")
+        page = (ROOT / "docs/operations/upgrading.md").read_text("utf-8")
         steps = re.search(r"CREATE TABLE saved_jobs.*?(?=```)", page, re.DOTALL)[0]
         db.con.executescript(re.sub(r"sqlite>|\.\.\.>", "", steps))
         db.close()
@@ -160,7 +160,7 @@ class Removal(Case):
 
 
 def alert_query():
-    page = (ROOT / "docs/production/checklist.md").read_text("utf-8")
+    page = (ROOT / "docs/operations/checklist.md").read_text("utf-8")
     return re.search(r"SELECT 'stalled'.*?;", page, re.DOTALL)[0]
 
 

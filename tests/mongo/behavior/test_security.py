@@ -1,4 +1,4 @@
-"""What docs/mongodb/security.md says: a user with readWrite on the one database does everything, TLS with a
+"""What docs/mongodb/setup.md says: a user with readWrite on the one database does everything, TLS with a
 CA of one's own, and no password where it can be read."""
 import json
 import os

@@ -33,7 +33,7 @@ def administer(**command):
 
 
 def shard(database, key, collection="msg"):
-    """Follows docs/mongodb/sharding.md."""
+    """Follows docs/mongodb/scaling.md."""
     index = {"key": key, "name": "_".join(f"{field}_{kind}" for field, kind in key.items())}
     cluster.admin.run(database, {"createIndexes": collection, "indexes": [index]})
     administer(shardCollection=f"{database}.{collection}", key=key)

@@ -1,4 +1,4 @@
-"""How an attempt ends. "States and endings" in docs/guides/workers.md has the rules."""
+"""How an attempt ends. "States and endings" in docs/jobs/workers.md has the rules."""
 
 import sqlite3
 from collections.abc import Iterator

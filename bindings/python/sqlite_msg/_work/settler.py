@@ -23,7 +23,7 @@ _MOST_RESULTS = 100  # SQLite limits a function to 127 arguments.
 
 
 class Settler:
-    """Brings each finished job to an ending that docs/guides/workers.md describes."""
+    """Brings each finished job to an ending that docs/jobs/workers.md describes."""
 
     def __init__(self, scope: Scope) -> None:
         self._scope, self._state, self._claimer = scope, scope.state, scope.state.claimer

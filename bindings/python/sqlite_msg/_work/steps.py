@@ -1,4 +1,4 @@
-"""The steps and the progress of one attempt. docs/reference/steps.md has the rules.
+"""The steps and the progress of one attempt. docs/jobs/steps.md has the rules.
 
 As in run.py, the protocol is written once, as coroutines that never suspend for a sync caller.
 Tasks and Django subclass Steps, because they reach their connection and its transaction in other ways.

@@ -1,4 +1,4 @@
-"""A backend for Django's tasks. Add `sqlite_msg.django` to INSTALLED_APPS; see docs/guides/django.md."""
+"""A backend for Django's tasks. Add `sqlite_msg.django` to INSTALLED_APPS; see docs/python/django.md."""
 
 from ._backend import Backend
 from ._task import Task, task
