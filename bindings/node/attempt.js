@@ -439,9 +439,9 @@ class Attempt {
     if (this.#controller && this.#abortReason) throw this.decide(this.#abortReason);
   }
 
-  /** Checks the claim unless it is too young to need a renewal. */
+  /** Checks the claim unless it is too young to need a renewal. After the handler, the acknowledgement does that. */
   checkIfOld() {
-    if (nowMs() - this.#claimedAt >= this.#context.leaseMs / 3) this.check();
+    if (this.phase !== "returned" && nowMs() - this.#claimedAt >= this.#context.leaseMs / 3) this.check();
   }
 
   /** Tells whether the attempt ended in a way that costs no attempt and is not the job's error. */

@@ -95,6 +95,17 @@ test("finished jobs share a commit, and one that is lost fails alone", async () 
   assert.deepEqual(errors.map((error) => /msg: LOCKED/.test(error)), [true]);
 });
 
+test("a finished job that is lost gets the same error however old its claim is", async () => {
+  msg.enqueue(db, topic, 1);
+  const handler = async (job) => {
+    msg.cancel(other, job.id);
+    await sleep(300); // The extension learns of the loss.
+    skipOwnClock(LEASE_MS / 2);
+  };
+  assert.equal(await worker(handler, { leaseMs: LEASE_MS }).run(), 0);
+  assert.deepEqual(errors.map((error) => /msg: LOCKED/.test(error) || String(error)), [true]);
+});
+
 test("a finished job waits for the open transaction, but not for a gap between transactions", async () => {
   const id = msg.enqueue(db, topic, 1);
   const running = worker(async () => void db.exec("BEGIN; INSERT INTO done VALUES (1)")).run();
