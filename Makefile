@@ -62,7 +62,7 @@ shell: deps-run # sqlite3 on FILE with the extension loaded
 	@$(MAKE) --no-print-directory build
 	@printf '%s\n' 'sqlite-msg is loaded. Try these lines, or read docs/languages/shell.md.' \
 	  "  .mode box --wrap 36 --ww" \
-	  "  SELECT name, summary FROM msg_help WHERE kind = 'table';" \
+	  "  SELECT name, summary FROM msg_help WHERE core;" \
 	  "  INSERT INTO msg_jobs(topic, value) VALUES ('mail', 'hello');" \
 	  "  SELECT * FROM msg_job_list;" \
 	  "  SELECT * FROM msg_backlogs;" >&2

@@ -8,9 +8,24 @@
 #include "ext/vtab/queue_def.h"
 #include "ext/vtab/snapshot.h"
 
-enum { KIND, NAME, USAGE, SUMMARY, COLUMNS };
+enum { KIND, NAME, USAGE, SUMMARY, CORE, COLUMNS };
 enum { USAGE_SIZE = 160 };
 enum option_syntax { JSON_MEMBER, MODULE_ARGUMENT };
+
+/* Most programs need only these names, so they come first and in this order. */
+static const char *const CORE_NAMES[] = {
+    "msg_send",     "msg_listen", "msg_await",    "msg_subscriptions", "msg_call",
+    "msg_serve",    "msg_jobs",   "msg_enqueue",  "msg_work",          "msg_status",
+    "msg_policies", "msg_queues", "msg_backlogs", "msg_doctor",        "msg_open"};
+enum { CORE_COUNT = sizeof CORE_NAMES / sizeof *CORE_NAMES };
+
+/* Returns the place of a core name, or CORE_COUNT for any other name. */
+static int core_rank(const char *name) {
+  int rank = 0;
+  while (rank < CORE_COUNT && strcmp(name, CORE_NAMES[rank]) != 0)
+    rank++;
+  return rank;
+}
 
 static void add_row(msg_rows *rows, msg_help help) {
   msg_value *row = msg_rows_add(rows);
@@ -22,6 +37,7 @@ static void add_row(msg_rows *rows, msg_help help) {
   msg_rows_text(rows, &row[NAME], help.name);
   msg_rows_text(rows, &row[USAGE], help.usage ? help.usage : select);
   msg_rows_text(rows, &row[SUMMARY], help.summary);
+  row[CORE] = msg_value_int(core_rank(help.name) < CORE_COUNT);
 }
 
 static void add_options(msg_rows *rows, msg_option_help (*describe)(size_t),
@@ -56,7 +72,7 @@ static void add_setting(msg_rows *rows, const msg_setting_info *setting) {
 
 static int compare_rows(const void *left, const void *right) {
   const msg_value *a = left, *b = right;
-  int order = 0;
+  int order = core_rank(a[NAME].p) - core_rank(b[NAME].p);
   for (int column = KIND; order == 0 && column <= USAGE; column++)
     order = strcmp(a[column].p, b[column].p);
   return order;
@@ -81,8 +97,8 @@ int msg_table_help_register(msg_connection *c) {
   static const msg_snapshot_def table = {
       .name = "msg_help",
       .usage = "SELECT usage, summary FROM msg_help WHERE name LIKE '%claim%'",
-      .summary = "Describes every function, table, option and setting.",
-      .sql = "CREATE TABLE x(kind TEXT, name TEXT, usage TEXT, summary TEXT)",
+      .summary = "Describes every function, table, option and setting, the core first.",
+      .sql = "CREATE TABLE x(kind TEXT, name TEXT, usage TEXT, summary TEXT, core INTEGER HIDDEN)",
       .columns = COLUMNS,
       .load = load,
   };
