@@ -71,7 +71,7 @@ class Links(unittest.TestCase):
     maxDiff = None
 
     def setUp(self):
-        self.texts = {page: read(page) for page in pages()}
+        self.texts = {page: read(page) for page in [*pages(), "CHANGELOG.md", "examples/bus/README.md"]}
 
     def test_no_link_is_dead(self):
         found = [dead(link, page, self.texts) for page, text in self.texts.items() for link in LINK.findall(prose(text))]
@@ -89,6 +89,10 @@ class Links(unittest.TestCase):
         self.assertEqual(sorted(set(files) - linked), [])
         self.assertEqual(sorted(set(files) - set(self.texts)), [], "no page, so nothing checks it")
 
+    def test_no_two_pages_have_one_name(self):
+        names = [os.path.basename(page) for page in self.texts if page.startswith("docs/")]
+        self.assertEqual(sorted(names), sorted(set(names)))
+
     def test_every_test_that_is_named_exists(self):
         known = known_tests()
         named = {name for text in self.texts.values() for name in named_tests(text)}
@@ -98,8 +102,9 @@ class Links(unittest.TestCase):
         self.assertEqual(sorted(named - set(known)), [])
 
     def test_pages_that_are_named_elsewhere_exist(self):
-        files = [path for folder in ("ext", "src", "sql", "tests", "cmake") for path in
-                 glob.glob(os.path.join(SOURCE, folder, "**", "*.*"), recursive=True) if os.path.isfile(path)]
+        files = [path for folder in ("ext", "src", "sql", "tests", "cmake", "bindings", "examples", "man") for path in
+                 glob.glob(os.path.join(SOURCE, folder, "**", "*.*"), recursive=True)
+                 if os.path.isfile(path) and not re.search(r"/(__pycache__|node_modules|target|venv)/", path[len(SOURCE):])]
         found = []
         for path in files + [os.path.join(SOURCE, name) for name in ("Makefile", "CMakeLists.txt", ".ci/run")]:
             with open(path, encoding="utf-8", errors="replace") as file:
