@@ -58,7 +58,7 @@ class Local(WorkerCase):
         [example] = re.findall(r"^```js\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
         self.db.executescript(f"{table} CREATE TABLE orders(item TEXT)")
         printed = self.run_program("node", "--input-type=module", "-e", example + PRINT_TIMEOUTS)
-        self.assertEqual(printed.split(), ["5000", "5000"])
+        self.assertEqual(printed.split(), ["30000", "30000"])
         self.assertEqual(column(self.db, "SELECT item FROM orders"), ["tea"])
         worker = self.connect(isolation_level=None)
         settings = json.dumps({"queue": self.queue, "intake": "outgoing_jobs"})
