@@ -38,7 +38,7 @@ static sqlite3_int64 query(sqlite3 *db, const char *sql, const char *text, sqlit
 static sqlite3 *open_shop(void) {
   sqlite3 *db;
   int code = sqlite3_open("shop.db", &db);
-  check(db, code == SQLITE_OK && sqlite3_busy_timeout(db, 5000) == SQLITE_OK);
+  check(db, code == SQLITE_OK && sqlite3_busy_timeout(db, 30000) == SQLITE_OK);
   return db;
 }
 
