@@ -85,11 +85,13 @@ class Local(Case):
         pages = [SOURCE / "README.md", *SOURCE.glob("docs/**/*.md")]
         blocks = [found for page in pages for found in block.findall(page.read_text("utf-8"))]
         self.assertEqual({language for language, _ in blocks}, set(programs))
-        for language, code in blocks:
+        for number, (language, code) in enumerate(blocks):
             with self.subTest(code=code):
                 self.setUp()
                 printed = re.findall(r"(?:#|//) prints (.*)", code)
-                self.assertEqual(self.run_program(*programs[language], code).splitlines(), printed)
+                own_queue = f'{{"queue": "example{number}"}}'  # No example meets the jobs that another has left.
+                output = self.run_program(*programs[language], code, MSG_OPTIONS=own_queue)
+                self.assertEqual(output.splitlines(), printed)
 
 
 class MongoDB(Local):
