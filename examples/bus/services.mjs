@@ -5,7 +5,7 @@ import { defineResponder, defineSubscriber, load, Reject, send, Worker } from "s
 
 const CENTS = new Map([["tea", 120], ["coffee", 250], ["milk", 90]]);
 
-const db = new Database("shop.db");
+const db = new Database("shop.db", { timeout: 30_000 });
 load(db);
 
 const price = defineResponder("price", async (request) => {
