@@ -35,18 +35,19 @@ class Help(Case):
         self.assertTrue(rows)
         return rows
 
+    def core(self) -> list[str]:
+        return list(dict.fromkeys(self.db().column("SELECT name FROM msg_help WHERE core")))
+
     def test_the_core_comes_first_here_in_the_reference_and_in_the_man_page(self) -> None:
-        core = list(dict.fromkeys(self.db().column("SELECT name FROM msg_help WHERE core")))
+        core = self.core()
         self.assertEqual(len(core), 15)
         self.assertEqual(list(dict.fromkeys(self.db().column("SELECT name FROM msg_help")))[:15], core)
         for page, entry in ("docs/reference/functions.md", r"^\| `(msg_\w+)"), ("man/msg.7", r"^\.TP\n\.B (msg_\w+)"):
             self.assertEqual(re.findall(entry, Path(SOURCE, page).read_text("utf-8"), re.MULTILINE)[:15], core, page)
 
     def test_rows_are_sorted_and_have_short_sentences(self) -> None:
-        rest = self.db().rows("SELECT * FROM msg_help WHERE NOT core")
-        self.assertEqual(rest, sorted(rest))
-        rows = self.db().rows("SELECT * FROM msg_help")
-        self.assertEqual(len(rows), len(set(rows)))
+        rows, rank = self.db().rows("SELECT * FROM msg_help"), {name: n for n, name in enumerate(self.core())}
+        self.assertEqual(rows, sorted(set(rows), key=lambda row: (rank.get(row[1], len(rank)), row)))
         self.assertEqual({row[0] for row in rows}, {"function", "table", "option", "setting"})
         for kind, name, usage, summary in rows:
             with self.subTest(name):
