@@ -3,10 +3,12 @@
 import importlib.metadata
 import json
 import re
+import shlex
 import shutil
 import sqlite3
 import sys
 import tarfile
+import tomllib
 from pathlib import Path
 
 import sqlite_msg
@@ -32,6 +34,13 @@ class Install(Case):
         for script in scripts:
             shipped = Path(sqlite_msg.script_path(str(script.relative_to(SOURCE / "sql"))))
             self.assertEqual(shipped.read_text(), script.read_text())
+
+    def test_errors_advise_the_versions_that_the_extras_require(self):
+        extras = tomllib.loads((SOURCE / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+        del extras["celery"]  # Only a program that already has Celery imports that part of the package.
+        code = "".join(file.read_text("utf-8") for file in Path(sqlite_msg.__file__).parent.rglob("*.py"))
+        advised = shlex.split(" ".join(re.findall(r'pip install ([^"]+)', code)))
+        self.assertEqual(set(advised), {requirement for extra in extras.values() for requirement in extra})
 
     @needs("node")
     def test_the_packages_are_typed(self):
