@@ -39,7 +39,7 @@ class Install(Case):
         extras = tomllib.loads((SOURCE / "pyproject.toml").read_text())["project"]["optional-dependencies"]
         del extras["celery"]  # Only a program that already has Celery imports that part of the package.
         code = "".join(file.read_text("utf-8") for file in Path(sqlite_msg.__file__).parent.rglob("*.py"))
-        advised = shlex.split(" ".join(re.findall(r'pip install ([^"]+)', code)))
+        advised = shlex.split(' '.join(re.findall(r"pip install ([^']+)", code)))
         self.assertEqual(set(advised), {requirement for extra in extras.values() for requirement in extra})
 
     @needs("node")

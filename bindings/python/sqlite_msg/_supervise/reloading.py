@@ -31,7 +31,7 @@ def refusal(burst: bool) -> str | None:
     if burst:
         return "--reload cannot be combined with --burst, which exits. Leave one of them out."
     if not importlib.util.find_spec("watchfiles"):
-        return "--reload needs the extra sqlite-msg[reload]. Install its package with: pip install 'watchfiles>=0.21'"
+        return '--reload needs the extra sqlite-msg[reload]. Install its package with: pip install "watchfiles>=0.21"'
     return None
 
 

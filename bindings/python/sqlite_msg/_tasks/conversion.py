@@ -21,7 +21,7 @@ try:
     from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, RootModel, TypeAdapter, ValidationError
 except ImportError as error:
     raise ImportError(
-        "pydantic=True needs the extra sqlite-msg[pydantic]. Install its package with: pip install 'pydantic>=2.10'"
+        'pydantic=True needs the extra sqlite-msg[pydantic]. Install its package with: pip install "pydantic>=2.10"'
     ) from error
 
 _CONFIG = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", defer_build=True)

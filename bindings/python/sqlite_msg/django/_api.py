@@ -22,7 +22,7 @@ elif find_spec("django_tasks"):
 else:
     raise ImportError(
         "sqlite_msg.django needs Django 6, or Django 5.2 with the package django-tasks. "
-        "Install them with: pip install 'django>=5.2' 'django-tasks>=0.12'"
+        'Install them with: pip install "django>=5.2" "django-tasks>=0.12"'
     )
 
 __all__ = [
