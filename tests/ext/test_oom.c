@@ -43,7 +43,7 @@ static const char *const STATEMENTS[] = {
     "SELECT msg_retry(id, 'bad') FROM msg_claim('call'); SELECT call_error FROM msg_await('call', "
     "0)",
     "REPLACE INTO msg_subscriptions(name, topic) VALUES ('a', 'ne*'), ('b', 'news');"
-    "SELECT msg_send('news', 1); SELECT event_id FROM msg_claim('a'); SELECT msg_doctor()",
+    "SELECT msg_send('news', 1); SELECT event_id FROM msg_claim('a')",
     "SELECT msg_reply('aaaaaaaaaaaaaaaaaaaaaaaa', 'answer')",
     "SELECT msg_ack('aaaaaaaaaaaaaaaaaaaaaaaa')",
     "SELECT msg_ack('[\"aaaaaaaaaaaaaaaaaaaaaaaa\", {\"id\": \"aaaaaaaaaaaaaaaaaaaaaaab\"}]')",
@@ -234,6 +234,14 @@ static void dependencies(void **state) {
   each_allocation(send, "SELECT msg_doctor()");
 }
 
+/* The doctor reads every job, so its loop must not add jobs in each round. */
+static void doctor_with_subscriptions(void **state) {
+  (void)state;
+  each_allocation("INSERT INTO msg_subscriptions(name, topic) VALUES ('a', 'ne*'), ('b', 'news');"
+                  "SELECT msg_listen('news'); SELECT msg_send('news', 1); SELECT msg_claim('a')",
+                  "SELECT msg_doctor()");
+}
+
 static void stray_jobs(void **state) {
   (void)state;
   each_allocation("SELECT msg_open(); CREATE TABLE msg_jobs(topic, value)", "SELECT msg_doctor()");
@@ -283,6 +291,7 @@ int main(void) {
       cmocka_unit_test(first_verbs_in_a_file),
       cmocka_unit_test(policies),
       cmocka_unit_test(dependencies),
+      cmocka_unit_test(doctor_with_subscriptions),
       cmocka_unit_test(stray_jobs),
       cmocka_unit_test(history),
       cmocka_unit_test(loading),
