@@ -99,6 +99,10 @@ class Expiry(support.Case):
         a.enqueue("t", 1, delay_ms=PERIOD_MS, group="g")
         a.enqueue("t", 1, group="g")
         a.enqueue("t", 1, delay_ms=3600000)
+        if support.LAYOUT == "multi":
+            # The sender's thread would sweep, and a query can miss a message that moves between collections.
+            a.close()
+            a = self.db("inspector", {"read_only": True})
         clock.advance(PERIOD_MS)
         self.assertEqual(a.rows("SELECT state, count(*) FROM msg_messages GROUP BY state"),
                          [("blocked", 1), ("delayed", 1), ("ready", 5)])
