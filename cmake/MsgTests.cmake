@@ -28,7 +28,7 @@ function(msg_test_properties name)
   endif()
   # libmongoc's counters in /dev/shm outlive who is killed; who gets its process id prints a warning.
   set(environment MONGOC_DISABLE_SHM=1 MSG_SO=$<TARGET_FILE:${extension}> MSG_BUILD=${PROJECT_BINARY_DIR}
-    MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONDONTWRITEBYTECODE=1
+    MSG_SOURCE=${PROJECT_SOURCE_DIR} SQLITE3=${MSG_SQLITE3} PYTHONDONTWRITEBYTECODE=1 PYTHONFAULTHANDLER=1
     PYTHONPATH=${PROJECT_SOURCE_DIR}/tests/mongo:${PROJECT_SOURCE_DIR}/tests/hosts)
   set_tests_properties(${name} PROPERTIES LABELS "${ARGN}" TIMEOUT 900 ENVIRONMENT "${environment}")
   if(sequential IN_LIST ARGN) # An exhaustive fault loop can take ten minutes under a sanitizer.
