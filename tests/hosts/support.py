@@ -253,18 +253,15 @@ class Worker:
 class Background:
     """fn() in a thread; `result` gives what it returned, or raises what it raised."""
 
-    started = []
-
     def __init__(self, fn, *args):
         self.value = self.error = None
         self.seconds = None
-        self.thread = threading.Thread(target=self.run, args=(fn, args), daemon=True)
+        self.thread = threading.Thread(target=self.run, args=(fn, args), name="background", daemon=True)
         self.thread.start()
-        Background.started = Background.running() + [self]
 
     @staticmethod
     def running():
-        return [b for b in Background.started if b.thread.is_alive()]
+        return [thread for thread in threading.enumerate() if thread.name == "background"]
 
     def run(self, fn, args):
         begin = time.monotonic()
