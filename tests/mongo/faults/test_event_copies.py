@@ -2,6 +2,7 @@
 # test-labels: slow
 
 import json
+import sqlite3
 import time
 
 from harness import HOUR_MS, LAYOUT, OwnServer, clock, golden, home, java_message, main, support, until
@@ -87,9 +88,19 @@ class Copying(EventCase):
 
     def test_rivals_copy_a_backlog_once(self):
         events = self.from_java(*range(2500))
-        for worker in [self.worker() for _ in range(3)]:
+        workers = [self.worker() for _ in range(3)]
+        for worker in workers:
             worker.start("SELECT msg_claim('idle', 1, '1h', '1h')")
-        until(lambda: not self.unflagged(), 60)
+        try:
+            until(lambda: not self.unflagged(), 60)
+        except TimeoutError:
+            claims = []
+            for worker in workers:
+                try:
+                    claims.append(worker.result(0))
+                except (sqlite3.Error, TimeoutError, EOFError) as error:
+                    claims.append(error)
+            self.fail(f"{len(self.unflagged())} events were not copied. The claims gave: {claims}")
         self.assert_each_has(events, "event_id")
 
     def test_an_event_that_a_rival_copies_between_the_read_and_the_flag(self):
