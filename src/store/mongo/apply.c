@@ -213,7 +213,7 @@ static int signal_all(msg_mongo_txn *t, const msg_unit *unit, msg_err *err) {
   for (size_t i = 0; rc == MSG_OK && i < unit->signal_count; i++) {
     rc = signal_one(t, unit, unit->signals[i], err);
     if (rc == MSG_OK && (i + 1) % PROGRESS == 0)
-      msg_mongo_restart_timeout(t->s, t->u);
+      msg_mongo_restart_timeout(t->u);
   }
   return rc;
 }

@@ -190,12 +190,11 @@ static bool write_one(struct swapping *w, const msg_mongo_scope *s, const bson_t
   append_guard(w->fields, doc, &guard);
   if (!hit && !s->unknown[0]) {
     msg_mongo_statement one = {&guard, change ? change : w->change, MSG_MONGO_WRITE_ONE, NULL};
-    const int64_t began_ms = msg_clock_mono_ms();
     bson_destroy(reply);
     ok = msg_mongo_statement_run(w->u, w->collection, one, NULL, reply, error);
     hit = count(reply, "n") > 0;
-    if (ok && hit) /* The timeout counts only the time without progress. */
-      w->u->until_ms = msg_clock_add(w->u->until_ms, msg_clock_mono_ms() - began_ms);
+    if (ok && hit)
+      msg_mongo_restart_timeout(w->u);
   }
   if (hit)
     count_one(w, doc);

@@ -108,7 +108,8 @@ static int take(msg_mongo_store *store, enum purpose purpose, const char *what,
   *out = (msg_mongo_use){.store = store,
                          .pool = pool,
                          .client = client,
-                         .until_ms = msg_clock_mono_ms() + write_timeout_ms};
+                         .until_ms = msg_clock_mono_ms() + write_timeout_ms,
+                         .timeout_ms = write_timeout_ms};
   /* Retries, the server's time limit and the search for a server all end before `until_ms`. */
   int64_t patience_ms =
       write_timeout_ms < MSG_MONGO_SELECT_MS ? write_timeout_ms : MSG_MONGO_SELECT_MS;
@@ -210,9 +211,15 @@ int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u) {
   return time_limit_ms(u, TRANSACTION_LIFETIME_MS, WRITE_LIMIT_MIN_MS);
 }
 
-void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u) {
-  u->until_ms = msg_clock_mono_ms() + (u->bounded ? s->write_timeout_ms : MSG_MONGO_WRITE_MS);
+void msg_mongo_restart_timeout(msg_mongo_use *u) {
+  u->until_ms = msg_clock_mono_ms() + u->timeout_ms;
   msg_mongo_bound(u);
+}
+
+void msg_mongo_set_timeout(msg_mongo_use *u, int64_t timeout_ms) {
+  u->bounded = true;
+  u->timeout_ms = timeout_ms;
+  msg_mongo_restart_timeout(u);
 }
 
 /* During an election the driver's monitors still reach some server. If they reach none, the outage

@@ -10,6 +10,7 @@ typedef struct msg_mongo_use {
   mongoc_client_pool_t *pool;
   mongoc_client_t *client;
   int64_t until_ms;   /* monotonic: nothing is tried again after it */
+  int64_t timeout_ms; /* A restart of the timeout sets `until_ms` this far ahead. */
   int64_t overdue_ms; /* An error after this monotonic time counts as a timeout. */
   bool bounded;       /* and no answer is waited for */
   bool compensates;   /* The server may finish these writes long after the client's timeout. */
@@ -44,7 +45,9 @@ const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts);
 /** Returns the maxTimeMS for the commit of a transaction that starts now. */
 int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u);
 /** Starts the timeout of `u` again, because the call has made progress. */
-void msg_mongo_restart_timeout(const msg_mongo_session *s, msg_mongo_use *u);
+void msg_mongo_restart_timeout(msg_mongo_use *u);
+/** Makes `u` bounded, with a timeout of its own that starts now. */
+void msg_mongo_set_timeout(msg_mongo_use *u, int64_t timeout_ms);
 /** Give it back. A use of zeroes is allowed. */
 void msg_mongo_give(msg_mongo_use *u);
 /** A collection of the store's database by name: mongoc_collection_destroy before the give. */

@@ -65,9 +65,7 @@ void msg_mongo_leftovers_end(msg_mongo_store *store) {
   uint32_t len;
   const uint8_t *data;
   if (msg_mongo_take_cursor(store, "undo", &u, NULL) == MSG_OK) {
-    u.bounded = true;
-    u.until_ms = msg_clock_mono_ms() + LOOK_MS;
-    msg_mongo_bound(&u);
+    msg_mongo_set_timeout(&u, LOOK_MS);
     bool ok = mongoc_client_command_simple(u.client, "admin", command, NULL, &reply, NULL);
     if (ok && bson_iter_init(&it, &reply) &&
         bson_iter_find_descendant(&it, "cursor.firstBatch.0.lsids", &found) &&

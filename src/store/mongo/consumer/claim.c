@@ -294,7 +294,7 @@ static int play(msg_mongo_claiming *c, msg_list *out, msg_err *err) {
       return MSG_UNAVAILABLE;
     }
     if (tried) {
-      msg_mongo_restart_timeout(c->s, c->u);
+      msg_mongo_restart_timeout(c->u);
       continue;
     }
     if (looked)

@@ -269,7 +269,7 @@ static int copy_marks(struct looking *l, msg_err *err) {
     msg_mongo_ids_clear(&l->marks);
     rc = msg_mongo_marks_copy(l->s, l->actor->node, &l->marks, err);
     if (l->marks.n < before)
-      msg_mongo_restart_timeout(l->s, l->u);
+      msg_mongo_restart_timeout(l->u);
     if (rc != MSG_OK || l->marks.n <= MARKS_MAX || msg_clock_mono_ms() >= l->u->until_ms)
       break;
     msg_mongo_seen_flush_within(l->s, MARKS_STEP_MS);

@@ -51,7 +51,7 @@ static void count_bytes(jobs *l, size_t bytes) {
   if (l->bytes < STEP_BYTES)
     return;
   l->bytes = 0;
-  msg_mongo_restart_timeout(l->t->s, l->t->u);
+  msg_mongo_restart_timeout(l->t->u);
 }
 
 /* --- changing the jobs ----------------------------------------------------------------------- */
@@ -456,7 +456,7 @@ int msg_mongo_end_each(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_e
       return rc;
     *matched += b.matched;
     next += b.finished;
-    msg_mongo_restart_timeout(s, u);
+    msg_mongo_restart_timeout(u);
   }
   return MSG_OK;
 }

@@ -259,7 +259,7 @@ static int query_ends(msg_mongo_session *s, msg_mongo_use *u, const msg_mongo_gr
     if (rc != MSG_OK)
       return rc;
     if (g->n > AT_ONCE)
-      msg_mongo_restart_timeout(s, u);
+      msg_mongo_restart_timeout(u);
   }
   return MSG_OK;
 }

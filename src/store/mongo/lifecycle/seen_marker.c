@@ -170,10 +170,8 @@ bool msg_mongo_marks_try_locked(msg_mongo_store *store, int64_t *next_ms) {
   msg_mongo_use u;
   msg_mutex_unlock(store->mtx);
   int rc = msg_mongo_take(store, "mark", &u, NULL);
-  if (rc == MSG_OK && brief) {
-    u.bounded = true;
-    u.until_ms = msg_clock_mono_ms() + FIRST_TRY_MS;
-  }
+  if (rc == MSG_OK && brief)
+    msg_mongo_set_timeout(&u, FIRST_TRY_MS);
   if (rc == MSG_OK)
     rc = mark_seen(&u, &l);
   msg_mongo_give(&u);

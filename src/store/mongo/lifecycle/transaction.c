@@ -65,7 +65,7 @@ static int run(msg_mongo_txn *t, const char *what, msg_mongo_work work, void *ar
       return MSG_LOCKED;
     if (t->restarts && t->again) {
       t->restarts = false;
-      msg_mongo_restart_timeout(t->s, t->u);
+      msg_mongo_restart_timeout(t->u);
       retry_until_ms = t->u->until_ms;
     }
     if (rc == MSG_OK || !t->again || msg_clock_mono_ms() >= retry_until_ms)

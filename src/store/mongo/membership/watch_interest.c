@@ -225,8 +225,7 @@ static void end_cursors(msg_mongo_store *store, const msg_mongo_open_cursor *one
   size_t n = copy_cursors(store->tend, one, open, STREAMS_MAX);
   if (n == 0 || msg_mongo_take(store, "watch", &u, NULL) != MSG_OK)
     return;
-  u.bounded = true; /* it only saves the rest of a round */
-  u.until_ms = msg_clock_mono_ms() + MSG_MONGO_ROUND_MS;
+  msg_mongo_set_timeout(&u, MSG_MONGO_ROUND_MS); /* it only saves the rest of a round */
   for (size_t i = 0; i < n; i++)
     end_cursor(&u, &open[i]);
   msg_mongo_give(&u);

@@ -123,7 +123,7 @@ static int copy_batch(pass *p, msg_put *events, size_t *n, msg_err *err) {
     bytes += (1 + b.jobs.n - before) * msg_mongo_insert_bytes(events[taken].message);
   }
   *n = taken;
-  msg_mongo_restart_timeout(p->s, &p->u);
+  msg_mongo_restart_timeout(&p->u);
   if (rc != MSG_OK || (rc = msg_mongo_routes_of(p->s, events, taken, &b.events, err)) != MSG_OK ||
       (rc = msg_mongo_routes_add_jobs(p->s, &b.jobs, &b.job_routes, err)) != MSG_OK ||
       (rc = msg_mongo_routes_ready(p->s, &p->u, &b.job_routes, err)) != MSG_OK ||
@@ -180,7 +180,7 @@ static int copy_all(pass *p, msg_err *err) {
   for (;;) {
     const size_t before = p->flagged;
     msg_mongo_unflagged found = {.before_ms = p->before_ms};
-    msg_mongo_restart_timeout(p->s, &p->u);
+    msg_mongo_restart_timeout(&p->u);
     int rc = msg_mongo_unflagged_read(p->s, &p->u, p->set, p->only, &found, err);
     if (rc == MSG_OK)
       rc = copy_list(p, &found.events, err);

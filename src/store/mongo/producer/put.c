@@ -216,7 +216,7 @@ static int insert_all(struct putting *w, msg_err *err) {
     if (rc == MSG_OK && n)
       rc = insert_batch(w, docs, n, err);
     if (rc == MSG_OK && (w->next < w->route->n || w->p->n > BATCH_ROWS))
-      msg_mongo_restart_timeout(w->t->s, w->t->u);
+      msg_mongo_restart_timeout(w->t->u);
     if (rc == MSG_EXISTS && w->lone_head && w->t->again) { /* once more, as a follower */
       w->t->again = false;
       rc = MSG_OK;

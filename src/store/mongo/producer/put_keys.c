@@ -321,7 +321,7 @@ static int in_batches(msg_mongo_txn *t, const struct entering *e, batch_fn fn, m
     batch.n = end - start;
     rc = fn(t, &batch, err);
     if (rc == MSG_OK && batch.n < e->n)
-      msg_mongo_restart_timeout(t->s, t->u);
+      msg_mongo_restart_timeout(t->u);
   }
   return rc;
 }
@@ -383,7 +383,7 @@ int msg_mongo_keys_confirm(msg_mongo_txn *t, msg_put *items, size_t n, msg_err *
     bson_destroy(change);
     bson_destroy(filter);
     if (i < n)
-      msg_mongo_restart_timeout(t->s, t->u);
+      msg_mongo_restart_timeout(t->u);
   }
   return rc;
 }
