@@ -44,7 +44,8 @@ void msg_mongo_bound(const msg_mongo_use *u);
 const bson_t *msg_mongo_write_opts(msg_mongo_use *u, const bson_t *opts);
 /** Returns the maxTimeMS for the commit of a transaction that starts now. */
 int32_t msg_mongo_commit_limit_ms(const msg_mongo_use *u);
-/** Starts the timeout of `u` again, because the call has made progress. */
+/** Starts the timeout of `u` again, because the call has made progress. A loop that retries
+ *  must keep its first deadline, because each attempt can make the same progress again. */
 void msg_mongo_restart_timeout(msg_mongo_use *u);
 /** Makes `u` bounded, with a timeout of its own that starts now. */
 void msg_mongo_set_timeout(msg_mongo_use *u, int64_t timeout_ms);

@@ -9,9 +9,9 @@
 #define PAUSE_MS 50
 
 /* After a passing error: wait a moment, and say whether to try again. */
-static bool again(const msg_mongo_use *u, const bson_error_t *error, const bson_t *reply) {
+static bool again(int64_t until_ms, const bson_error_t *error, const bson_t *reply) {
   bool gone = error->domain == MONGOC_ERROR_SERVER && msg_mongo_is_gone(error->code);
-  if ((!gone && !msg_mongo_is_passing(error, reply)) || msg_clock_mono_ms() >= u->until_ms)
+  if ((!gone && !msg_mongo_is_passing(error, reply)) || msg_clock_mono_ms() >= until_ms)
     return false;
   msg_clock_sleep_ms(PAUSE_MS);
   return true;
@@ -30,9 +30,10 @@ int msg_mongo_update(msg_mongo_use *u, const char *collection, const char *what,
   bson_t reply;
   bool ok;
   int rc = MSG_OK;
+  const int64_t retry_until_ms = u->until_ms;
   for (;;) {
     ok = msg_mongo_write(u, collection, filter, change, NULL, &reply, &error);
-    if (ok || !again(u, &error, &reply))
+    if (ok || !again(retry_until_ms, &error, &reply))
       break;
     bson_destroy(&reply);
   }
