@@ -20,6 +20,15 @@ class SteppedWorker:
         self.rows, self.start, self.result = worker.rows, worker.start, worker.result
         self.elapse = clock.attach(path).elapse
 
+    def run_through(self, holds, sql, *args):
+        """Runs a statement that spends STEP_MS at each of the holds, in their order."""
+        self.start(sql, *args)
+        for held in holds:
+            held.arrived()
+            self.elapse(STEP_MS)
+            held.release()
+        return self.result()
+
     def run_slowly(self, command, times, sql, *args):
         """Runs a statement in which each of the first `times` such commands takes STEP_MS."""
         request = self.case.hold(command)

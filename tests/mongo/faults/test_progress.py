@@ -1,6 +1,6 @@
 """A call ends after write_timeout_ms, but may take longer if each of its steps makes progress."""
 from harness import OwnServer, date, java_message, main, now_ms, support, until
-from stepped import STEP_MS, SteppedWorker
+from stepped import SteppedWorker
 
 
 class Progress(OwnServer):
@@ -9,13 +9,24 @@ class Progress(OwnServer):
         worker = SteppedWorker(self, "n", {"outbox": False})
         holds = [self.hold("createIndexes", reply=True), self.hold("insert")]
         # The key needs a transaction, so a commit follows the second slow command.
-        worker.start("SELECT msg_enqueue('work', 1, json_object('key', 'k'))")
-        for held in holds:
-            held.arrived()
-            worker.elapse(STEP_MS)
-            held.release()
-        worker.result()
+        worker.run_through(holds, "SELECT msg_enqueue('work', 1, json_object('key', 'k'))")
         self.assertEqual(len(self.find()), 1)
+
+    @support.fresh_database
+    def test_a_statement_writes_to_two_collections(self):
+        worker = SteppedWorker(self, "n", {"layout": "multi", "indexes": "lean", "outbox": False})
+        holds = [self.hold("insert", "msg_a"), self.hold("insert", "msg_b", reply=True)]
+        worker.run_through(holds, "INSERT INTO msg_jobs(topic) VALUES ('a'), ('b')")
+        self.assertEqual(worker.rows("SELECT topic FROM msg_jobs ORDER BY 1"), [["a"], ["b"]])
+
+    @support.fresh_database
+    def test_a_claim_moves_many_delayed_jobs(self):
+        """The moves take 6 s in all, also if the node's thread makes some of them."""
+        node = self.db("n", {"layout": "multi", "indexes": "lean"})
+        jobs = [node.enqueue("work", recipient="n", delay_ms=support.HOUR_MS) for _ in range(20)]
+        self.fail_point("alwaysOn", failCommands=["commitTransaction"], blockConnection=True, blockTimeMS=300)
+        self.admin.update(self.database, "msg_delayed", {}, {"$set": {"sq.until": date(1)}}, multi=True)
+        self.assertEqual(node.claim("work")["id"], jobs[0])
 
     def test_a_claim_sweeps_two_batches(self):
         # Another node creates the indexes, because a node that has just swept skips its next sweep.
