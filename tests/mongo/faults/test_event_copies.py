@@ -2,12 +2,12 @@
 # test-labels: slow
 
 import json
-import sqlite3
 import time
 
 from harness import HOUR_MS, LAYOUT, OwnServer, clock, golden, home, java_message, main, support, until
 from intercept import intercepted
 from released.build import released_worker
+from stepped import SteppedWorker
 
 TOPIC = "order.placed"
 NUMBERS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT ?) "
@@ -91,17 +91,37 @@ class Copying(EventCase):
         workers = [self.worker() for _ in range(3)]
         for worker in workers:
             worker.start("SELECT msg_claim('idle', 1, '1h', '1h')")
-        try:
-            until(lambda: not self.unflagged(), 60)
-        except TimeoutError:
-            claims = []
+
+        def is_copied():
             for worker in workers:
-                try:
-                    claims.append(worker.result(0))
-                except (sqlite3.Error, TimeoutError, EOFError) as error:
-                    claims.append(error)
-            self.fail(f"{len(self.unflagged())} events were not copied. The claims gave: {claims}")
+                self.assertRaises(TimeoutError, worker.result, 0)  # Its claim is still waiting.
+            return not self.unflagged()
+
+        until(is_copied, 60)
         self.assert_each_has(events, "event_id")
+
+    def test_a_slow_rival_does_not_fail_a_claim(self):
+        job = self.n.enqueue("other")
+        rival, loser = self.worker(None, {"write_timeout_ms": 60000}), self.worker()
+        events = self.from_java(*range(50))
+        held = self.hold("insert", home("billing"))
+        rival.start("SELECT msg_claim('idle')")
+        held.arrived()
+        with self.profiling():
+            self.assertEqual(loser.rows("SELECT id FROM msg_claim('other')"), [[job]])
+        held.release()
+        rival.result()
+        self.assert_each_has(events, "event_id")
+        attempts = self.profile({"command.find": home(TOPIC), "command.startTransaction": True})
+        first, *retries = (attempt["nreturned"] for attempt in attempts)
+        self.assertEqual((first, set(retries)), (50, {1}))
+
+    def test_a_copy_that_makes_progress_outlasts_the_timeout(self):
+        worker = SteppedWorker(self, None)
+        self.from_java("a", "b")
+        holds = [self.hold("update", home(TOPIC)), self.hold("insert", home("billing"))]
+        self.assertEqual(worker.run_through(holds, "SELECT msg_claim('idle')"), [[None]])
+        self.assert_each_has(["a", "b"])
 
     def test_an_event_that_a_rival_copies_between_the_read_and_the_flag(self):
         self.from_java("raced")

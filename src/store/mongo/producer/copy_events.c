@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/mem.h"
 #include "store/mongo/client/clock.h"
+#include "store/mongo/client/fail.h"
 #include "store/mongo/client/warnings.h"
 #include "store/mongo/format/query.h"
 #include "store/mongo/producer/put.h"
@@ -14,6 +15,7 @@
 #define WHAT "copy events"
 enum {
   BATCH_BYTES = MSG_MONGO_FANOUT_BYTES / 4,
+  BACKOFF_MAX_MS = 500,
   PASS_MS = 250,    /* A claim returns to its own work after this long. */
   REFUSALS_MAX = 20 /* A subscription's pass ends after this many refused transactions. */
 };
@@ -37,7 +39,13 @@ typedef struct batch {
   msg_mongo_routes events, job_routes;
   const msg_mongo_route *route; /* These events are being flagged. */
   size_t flagged, job_count, job_bytes;
+  int64_t began_ms; /* This is a monotonic time. */
+  bool has_rival;   /* The last attempt has met a write conflict on an event. */
 } batch;
+
+static bool is_conflict(int rc, const msg_err *err) {
+  return rc == MSG_UNAVAILABLE && err->native == MSG_MONGO_WRITE_CONFLICT;
+}
 
 static bool lists_subscriber(const bson_t *doc, const char *name) {
   bson_iter_t it, names;
@@ -73,25 +81,28 @@ static int select_jobs(void *arg, const bson_t *doc, msg_err *err) {
 }
 
 /* A rival that has changed one of the events since this transaction's snapshot makes it restart. */
-static int flag_events(msg_mongo_txn *t, batch *b, msg_err *err) {
+static int flag_events(msg_mongo_txn *t, batch *b, size_t first, size_t n, msg_err *err) {
   const char *collection = b->route->place->at.messages;
-  msg_oid *ids = msg_alloc(b->route->n * sizeof *ids);
+  msg_oid *ids = msg_alloc(n * sizeof *ids);
   if (!ids)
     return msg_err_nomem(err);
-  for (size_t i = 0; i < b->route->n; i++)
-    ids[i] = b->route->items[i]->message->id;
+  for (size_t i = 0; i < n; i++)
+    ids[i] = b->route->items[first + i]->message->id;
   /* $expr keeps the server from searching sq_event, which has every event without the flag. */
   bson_t *filter = BCON_NEW("$expr", "{", "$in", "[", "{", "$type", "$sq.fanout", "}", "[",
                             "missing", "null", "]", "]", "}");
   bson_t *opts = BCON_NEW("projection", "{", "sq.subscribers", BCON_INT32(1), "}");
   bson_t *change = b->only ? BCON_NEW("$addToSet", "{", "sq.subscribers", BCON_UTF8(b->only), "}")
                            : BCON_NEW("$set", "{", "sq.fanout", BCON_BOOL(true), "}");
-  msg_mongo_append_ids(filter, "_id", "$in", ids, b->route->n);
+  msg_mongo_append_ids(filter, "_id", "$in", ids, n);
+  const size_t before = b->flagged;
   int rc = msg_mongo_txn_each(t, collection, WHAT, filter, opts, select_jobs, b, err);
   if (rc == MSG_OK && b->job_count > 1 && b->job_bytes > MSG_MONGO_FANOUT_BYTES)
     rc = msg_err_set(err, MSG_TOOBIG, WHAT ": the jobs are too large for one transaction");
-  if (rc == MSG_OK)
+  if (rc == MSG_OK && b->flagged > before)
     rc = msg_mongo_txn_update(t, collection, WHAT, filter, change, NULL, err);
+  if (rc == MSG_OK)
+    msg_mongo_restart_timeout(t->u);
   bson_destroy(change);
   bson_destroy(opts);
   bson_destroy(filter);
@@ -99,13 +110,29 @@ static int flag_events(msg_mongo_txn *t, batch *b, msg_err *err) {
   return rc;
 }
 
+/* Every claiming process can be waiting for the same rival, so quick retries would starve it. Even
+ * the last attempt needs the time to learn that a rival holds it up, and not an outage. */
+static void back_off(msg_mongo_use *u, const batch *b) {
+  const int64_t waited_ms = msg_clock_mono_ms() - b->began_ms;
+  msg_clock_sleep_ms(BSON_MIN(waited_ms, BACKOFF_MAX_MS));
+  msg_mongo_restart_timeout(u);
+}
+
 static int copy_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   batch *b = arg;
+  if (b->has_rival)
+    back_off(t->u, b);
   b->flagged = b->job_count = b->job_bytes = 0;
   for (size_t i = 0; i < b->jobs.n; i++)
     b->jobs.jobs[i].put.existed = true;
+  /* A rival usually has the same oldest event. A retry flags that one alone first, so that waiting
+   * for the rival costs the server little. */
+  const size_t alone = b->has_rival ? 1 : 0;
   for (b->route = b->events.at; b->route < b->events.at + b->events.n; b->route++) {
-    int rc = flag_events(t, b, err);
+    int rc = alone ? flag_events(t, b, 0, alone, err) : MSG_OK;
+    if (rc == MSG_OK && b->route->n > alone)
+      rc = flag_events(t, b, alone, b->route->n - alone, err);
+    b->has_rival = is_conflict(rc, err);
     if (rc != MSG_OK)
       return rc;
   }
@@ -114,7 +141,9 @@ static int copy_work(msg_mongo_txn *t, void *arg, msg_err *err) {
 
 /* Copies as many of the *n events as one transaction takes, and sets *n to their number. */
 static int copy_batch(pass *p, msg_put *events, size_t *n, msg_err *err) {
-  batch b = {.only = p->only, .job_routes.now_ms = msg_mongo_now_ms(p->s->store)};
+  batch b = {.only = p->only,
+             .began_ms = msg_clock_mono_ms(),
+             .job_routes.now_ms = msg_mongo_now_ms(p->s->store)};
   size_t taken = 0;
   int rc = MSG_OK;
   for (size_t bytes = 0; rc == MSG_OK && taken < *n && bytes < BATCH_BYTES; taken++) {
@@ -209,7 +238,8 @@ static int run_pass(pass *p, msg_err *err) {
       break;
   }
   msg_mongo_give(&p->u);
-  return msg_mongo_is_refusal(rc) ? MSG_OK : rc;
+  /* Events that a rival has held for the whole timeout are left to it, or to the next pass. */
+  return msg_mongo_is_refusal(rc) || is_conflict(rc, err) ? MSG_OK : rc;
 }
 
 void msg_mongo_copy_events_now(msg_mongo_session *s) {
