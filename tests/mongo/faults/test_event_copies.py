@@ -116,6 +116,28 @@ class Copying(EventCase):
         first, *retries = (attempt["nreturned"] for attempt in attempts)
         self.assertEqual((first, set(retries)), (50, {1}))
 
+    def test_a_locked_collection_does_not_fail_a_claim(self):
+        self.from_java("a")
+        lock_timeout = {"errorCode": 24, "namespace": f"{self.database}.{home('billing')}"}
+        self.fail_point("alwaysOn", failCommands=["insert"], **lock_timeout)
+        self.copy()
+        self.assertEqual(len(self.unflagged()), 1)
+        self.fail_point("off")
+        self.copy()
+        self.assert_each_has(["a"])
+
+    def test_a_process_has_one_copier_however_slow_it_is(self):
+        first, second = self.db(None, {"write_timeout_ms": 60000}), self.db()
+        self.from_java("a")
+        held = self.hold("insert", home("billing"))
+        copier = first.running("SELECT value FROM msg_claim('billing', 1, '1h', '1m')")
+        held.arrived()
+        with self.profiling():
+            self.assertIsNone(second.one("SELECT msg_claim('idle', 1, '1h', 2500)"))
+        held.release()
+        self.assertEqual(copier.result(), [("a",)])
+        self.assertEqual(self.profile({"command.hint": "sq_event"}), [])
+
     def test_a_copy_that_makes_progress_outlasts_the_timeout(self):
         worker = SteppedWorker(self, None)
         self.from_java("a", "b")

@@ -40,11 +40,14 @@ typedef struct batch {
   const msg_mongo_route *route; /* These events are being flagged. */
   size_t flagged, job_count, job_bytes;
   int64_t began_ms; /* This is a monotonic time. */
-  bool has_rival;   /* The last attempt has met a write conflict on an event. */
+  bool has_rival;   /* The last attempt has met a conflict. */
 } batch;
 
+/* A lock times out while a rival creates an index, or waits to do so. */
 static bool is_conflict(int rc, const msg_err *err) {
-  return rc == MSG_UNAVAILABLE && err->native == MSG_MONGO_WRITE_CONFLICT;
+  enum { LOCK_TIMEOUT = 24 };
+  return rc == MSG_UNAVAILABLE && err->domain == MSG_DOMAIN_SERVER &&
+         (err->native == MSG_MONGO_WRITE_CONFLICT || err->native == LOCK_TIMEOUT);
 }
 
 static bool lists_subscriber(const bson_t *doc, const char *name) {
@@ -128,15 +131,18 @@ static int copy_work(msg_mongo_txn *t, void *arg, msg_err *err) {
   /* A rival usually has the same oldest event. A retry flags that one alone first, so that waiting
    * for the rival costs the server little. */
   const size_t alone = b->has_rival ? 1 : 0;
-  for (b->route = b->events.at; b->route < b->events.at + b->events.n; b->route++) {
-    int rc = alone ? flag_events(t, b, 0, alone, err) : MSG_OK;
+  int rc = MSG_OK;
+  for (size_t i = 0; rc == MSG_OK && i < b->events.n; i++) {
+    b->route = &b->events.at[i];
+    if (alone)
+      rc = flag_events(t, b, 0, alone, err);
     if (rc == MSG_OK && b->route->n > alone)
       rc = flag_events(t, b, alone, b->route->n - alone, err);
-    b->has_rival = is_conflict(rc, err);
-    if (rc != MSG_OK)
-      return rc;
   }
-  return msg_mongo_put_work(t, &(msg_mongo_putting){.routes = &b->job_routes}, err);
+  if (rc == MSG_OK)
+    rc = msg_mongo_put_work(t, &(msg_mongo_putting){.routes = &b->job_routes}, err);
+  b->has_rival = is_conflict(rc, err);
+  return rc;
 }
 
 /* Copies as many of the *n events as one transaction takes, and sets *n to their number. */
@@ -250,7 +256,8 @@ void msg_mongo_copy_events_now(msg_mongo_session *s) {
   msg_subscriptions_release(p.set);
 }
 
-/* Of the nodes of a process, the one that advances copy_due_ms copies for all. */
+/* Of the nodes of a process, the one that sets copy_due_ms to MSG_NEVER copies for all. The others
+ * start no pass beside it, however long it takes. */
 int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err) {
   pass p = {.s = (msg_mongo_session *)base};
   _Atomic int64_t *shared_due_ms = &p.s->queue->copy_due_ms;
@@ -259,8 +266,8 @@ int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err) {
   if (rc != MSG_OK || !p.set)
     return rc;
   int64_t now_ms = msg_clock_mono_ms(), was_due_ms = *shared_due_ms;
-  if (now_ms >= was_due_ms && atomic_compare_exchange_strong(shared_due_ms, &was_due_ms,
-                                                             now_ms + MSG_MONGO_SUBSCRIPTIONS_MS)) {
+  if (now_ms >= was_due_ms &&
+      atomic_compare_exchange_strong(shared_due_ms, &was_due_ms, MSG_NEVER)) {
     p.end_ms = now_ms + PASS_MS;
     rc = run_pass(&p, err);
     /* The short pause lets a worker handle some jobs while it copies a backlog. */
@@ -268,6 +275,8 @@ int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err) {
         msg_clock_mono_ms() + (p.unfinished ? PASS_MS / 5 : MSG_MONGO_SUBSCRIPTIONS_MS);
   }
   *due_ms = *shared_due_ms;
+  if (*due_ms == MSG_NEVER)
+    *due_ms = now_ms + MSG_MONGO_SUBSCRIPTIONS_MS;
   msg_subscriptions_release(p.set);
   return rc;
 }
