@@ -34,8 +34,8 @@ SH
 
 start_wine() {
   # Wine names files in the encoding of the locale. Without its debugger, a crash ends a program.
-  export WINEPREFIX=$build/prefix WINEDEBUG=-all WINEDLLOVERRIDES='mscoree,mshtml,winedbg.exe=' LC_ALL=C.UTF-8
-  export TZDIR=/usr/share/zoneinfo
+  export WINEPREFIX=$build/prefix WINEDLLOVERRIDES='mscoree,mshtml,winedbg.exe=' LC_ALL=C.UTF-8
+  export WINEDEBUG=-all,err+virtual TZDIR=/usr/share/zoneinfo
   mkdir -p "$WINEPREFIX"
   trap 'wineserver --kill' EXIT
   # Wine's services would keep the output of the first test open if that test started them.
@@ -44,8 +44,7 @@ start_wine() {
 }
 
 step_test() {
-  start_wine
-  tests/ci/run-tests.sh "$build" "$@"
+  step_run tests/ci/run-tests.sh "$build" "$@"
   # On every system, the contract suite skips what a store does not offer.
   tr -d '\r' <"$build/Testing/Temporary/LastTest.log" | awk '
     /^[0-9]+\/[0-9]+ Test: / { test = $3 }
@@ -58,8 +57,11 @@ step_test() {
 }
 
 step_run() {
+  # Wine cannot start a program if Linux happens to put the heap at an address that Windows reserves.
+  local fixed_addresses=()
+  ! setarch -R true 2>/dev/null || fixed_addresses=(setarch -R)
   start_wine
-  "$@"
+  "${fixed_addresses[@]}" "$@"
 }
 
 [[ ${1:-} =~ ^(build|test|run)$ ]] || { echo "usage: wine.sh build|test|run [ARGUMENT...]" >&2 && exit 2; }
