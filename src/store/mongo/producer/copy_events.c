@@ -39,7 +39,7 @@ typedef struct batch {
   msg_mongo_routes events, job_routes;
   const msg_mongo_route *route; /* These events are being flagged. */
   size_t flagged, job_count, job_bytes;
-  int64_t began_ms; /* This is a monotonic time. */
+  int64_t began_ms; /* The batch began at this monotonic time. */
   bool has_rival;   /* The last attempt has met a conflict. */
 } batch;
 
@@ -113,8 +113,9 @@ static int flag_events(msg_mongo_txn *t, batch *b, size_t first, size_t n, msg_e
   return rc;
 }
 
-/* Every claiming process can be waiting for the same rival, so quick retries would starve it. Even
- * the last attempt needs the time to learn that a rival holds it up, and not an outage. */
+/* Every claiming process can be waiting for the same rival, so quick retries would starve it. The
+ * timeout restarts so that the last attempt fails with the conflict. Otherwise its socket would
+ * time out, which looks like an outage. */
 static void back_off(msg_mongo_use *u, const batch *b) {
   const int64_t waited_ms = msg_clock_mono_ms() - b->began_ms;
   msg_clock_sleep_ms(BSON_MIN(waited_ms, BACKOFF_MAX_MS));
@@ -256,8 +257,8 @@ void msg_mongo_copy_events_now(msg_mongo_session *s) {
   msg_subscriptions_release(p.set);
 }
 
-/* Of the nodes of a process, the one that sets copy_due_ms to MSG_NEVER copies for all. The others
- * start no pass beside it, however long it takes. */
+/* Of the nodes of a process, the one that sets copy_due_ms to MSG_NEVER copies for all. No other
+ * claim starts a pass until that one ends, unless a change of the records resets copy_due_ms. */
 int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err) {
   pass p = {.s = (msg_mongo_session *)base};
   _Atomic int64_t *shared_due_ms = &p.s->queue->copy_due_ms;
