@@ -17,6 +17,7 @@ COMMITS = {
     "e7dbedf": "e7dbedfc6f7bea114fd775aa12cde3db01c6b11b",
     "3d2d655": "3d2d655adab661f2c456fd12f8fee92b08a25a40",
     "79beee4": "79beee4baed2f8a93cb5228b9719216ca0a16406",
+    "ac92d9b": "ac92d9bd1e4feafc338dbf61e4e61dd0e189ba6c",
 }
 
 

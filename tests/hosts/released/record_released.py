@@ -17,15 +17,16 @@ from released.package_worker import SIGNALS, STEPS, WAITERS
 DECADES_MS = 80 * 365 * 86_400_000  # Lets a delay, lease or life outlast every run of the tests.
 BRIEF_MS = 3000  # Ends after the data is saved, and before any test reads it.
 # The size of a large claim. On MongoDB, version 0.1.0 writes a lease document for 32 jobs or more.
-BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2, "3d2d655": 2, "79beee4": 2}
+BATCH = {"0.1.0": 32, "e213b4c": 32, "e7dbedf": 2, "3d2d655": 2, "79beee4": 2, "ac92d9b": 2}
 SETTINGS = dict.fromkeys(("lease_ms", "default_ttl_ms", "key_window_ms"), DECADES_MS)
 TYPED = ("NULL", "9223372036854775807", "19.99", "'Grüße'", "x'00ff'", "json('[1,{}]')")
 TABLES = {"e213b4c": ["msg_policies", "msg_flow", "msg_schedules", "msg_named_locks", "msg_history"]}
 TABLES["e7dbedf"] = [*TABLES["e213b4c"], "msg_runs", "msg_sets"]
 TABLES["3d2d655"] = [*TABLES["e7dbedf"], "msg_steps"]
 TABLES["79beee4"] = [*TABLES["3d2d655"], "msg_signals"]
+TABLES["ac92d9b"] = [*TABLES["79beee4"], "msg_subscriptions"]
 STORED_HIDDEN_COLUMNS = ("max_attempts", "part_of", "wait_for", "on_failure", "keep_ms", "for_pause", "holds")
-STORED_HIDDEN_COLUMNS += ("result_type", "value_type", "fair_groups")
+STORED_HIDDEN_COLUMNS += ("result_type", "value_type", "fair_groups", "pauses_new", "event_id", "event_topic")
 
 
 def enqueue_sql(topic, value, **options):
@@ -345,6 +346,51 @@ def fill_pause(node):
     assert node.one("SELECT msg_pause_topic('mail.eu')") == '["mail.eu"]'
 
 
+def fill_subscriptions(shop, worker):
+    """Each order event is named after what happens to its job of 'billing'. No subscription matches 'stock.low'."""
+    for row in (
+        ("billing", "order.*", None),
+        ("audit", "order.placed", DECADES_MS),
+        ("audit", "/^(order|rückgabe)[.]/", DECADES_MS - support.HOUR_MS),
+        ("retired", "parcel.lost", None),
+        ("tracking", "parcel.sent", None),
+    ):
+        shop.rows("INSERT INTO msg_subscriptions(name, topic, ttl_ms) VALUES (?, ?, ?)", *row)
+    jobs = {}
+    for value in ("claimed", "retried", "dead", "done"):
+        shop.rows("SELECT msg_send('order.placed', ?)", value)
+        [[jobs[value]]] = worker.rows("SELECT id FROM msg_claim('billing')")
+    worker.rows("SELECT msg_ack(?), msg_reject(?, 'no stock')", jobs["done"], jobs["dead"])
+    retry = "INSERT INTO msg_acks(id, action, error, delay_ms) VALUES (?, 'retry', 'timeout', ?)"
+    worker.rows(retry, jobs["retried"], DECADES_MS)
+    options = {"priority": 1, "msg": "note", "map": {"a": [1]}, "additional": [2.5, "b"]}
+    shop.rows("SELECT msg_send('order.paid', 'ready', ?)", json.dumps(options))
+    shop.rows("SELECT msg_send('stock.low', 'unmatched')")
+
+
+def fill_calls(caller, worker):
+    """The caller has not collected its answers. One more call is claimed, and one is open."""
+    serve = """SELECT msg_serve('price', ?, '{"max": 1}')"""
+    for value in TYPED:
+        enqueue(caller, "price", "answered", call_timeout_ms=DECADES_MS)
+        assert worker.one(serve, f"SELECT {value}") == 1
+    enqueue(caller, "price", "failed", call_timeout_ms=DECADES_MS)
+    assert worker.one(serve, "SELECT msg_reject(:id, 'sold out')") == 0
+    enqueue(caller, "price", "claimed", call_timeout_ms=DECADES_MS, map={"a": [1]})
+    assert worker.one("SELECT msg_claim('price')")
+    enqueue(caller, "price", "open", call_timeout_ms=DECADES_MS)
+
+
+def fill_paused_pattern(node):
+    """The pause covers a policy from before it, a policy from after it, and a topic without a policy."""
+    insert = "INSERT INTO msg_policies(topic, max_claimed) VALUES (?, 1)"
+    node.rows(insert, "sms.before")
+    node.rows("SELECT msg_pause_topic('sms.*')")
+    node.rows(insert, "sms.after")
+    for value in ("before", "after", "plain"):
+        enqueue(node, f"sms.{value}", value)
+
+
 def commit(node, *statements):
     """Runs the statements in a transaction that writes the host's file, and therefore its outbox."""
     for sql in ("BEGIN IMMEDIATE", "CREATE TABLE app(x)", *statements, "COMMIT"):
@@ -408,12 +454,30 @@ class Record(support.Case):
 
     def test_79beee4(self):
         self.release = "79beee4"
+        self.write(self.record(*self.start_signals(), self.outboxes_since_0_5_0()))
+
+    def test_ac92d9b(self):
+        self.release = "ac92d9b"
+        shop, worker = self.start_signals()
+        fill_subscriptions(shop, worker)
+        fill_calls(self.node("caller"), worker)
+        fill_paused_pattern(shop)
+        files = self.record(shop, worker, [*self.outboxes_since_0_5_0(), self.messaging_outbox])
+        if support.MONGODB:  # Each order event is marked as having its jobs.
+            self.assertEqual(files[dump.DUMP].count('"fanout": true'), 5)
+        self.write(files)
+
+    def start_signals(self):
+        """Writes what every release since 0.5.0 has besides messages. Returns the two nodes."""
         shop, worker = self.start_steps()
         fill_signals(worker)
         self.fill_waits(shop)
         fill_fair_groups(shop)
         fill_pause(shop)
-        self.write(self.record(shop, worker, [*self.outboxes_since_0_4_0(), self.signal_outbox]))
+        return shop, worker
+
+    def outboxes_since_0_5_0(self):
+        return [*self.outboxes_since_0_4_0(), self.signal_outbox]
 
     def start_steps(self):
         """Writes what every release since 0.4.0 has besides messages. Returns the two nodes."""
@@ -598,6 +662,28 @@ class Record(support.Case):
         def finish():
             commit(node, *statements)
             return self.save_outboxes(signals=len(statements) + 1)
+
+        return finish
+
+    def messaging_outbox(self, shop):
+        """The waiting rows of this file change subscriptions, and have an event, a call, two answers and a pause."""
+        node, topic = self.host("messaging"), "price.relayed"
+        answered, failed = (enqueue(shop, topic, value, call_timeout_ms=DECADES_MS) for value in ("answered", "failed"))
+        self.assertEqual(node.one("SELECT count(*) FROM msg_claim(?, 2)", topic), 2)
+        statements = [
+            f"INSERT INTO msg_subscriptions(name, topic, ttl_ms) VALUES ('customs', 'parcel.*', {DECADES_MS})",
+            "DELETE FROM msg_subscriptions WHERE name = 'retired'",
+            "SELECT msg_send('parcel.sent', 'relayed')",
+            enqueue_sql(topic, "open", call_timeout_ms=DECADES_MS),
+            f"SELECT msg_reply('{answered}', 42)",
+            f"SELECT msg_ack('{answered}')",
+            f"SELECT msg_reject('{failed}', 'sold out')",  # This writes an acknowledgement and an answer.
+            "SELECT msg_pause_topic('push.*')",
+        ]
+
+        def finish():
+            commit(node, *statements)
+            return self.save_outboxes(messaging=len(statements) + 1)
 
         return finish
 

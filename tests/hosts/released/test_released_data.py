@@ -65,11 +65,23 @@ class ReleasedData(support.Case):
         self.check_release("3d2d655", [*self.checks_since_0_4_0(), self.check_expiry_of_runs, self.check_sleep_ends])
 
     def test_79beee4(self):
+        self.check_release("79beee4", [*self.checks_since_0_5_0(), *self.checks_after_decades()])
+
+    def test_ac92d9b(self):
+        checks = [*self.checks_since_0_5_0(), self.check_paused_pattern, self.check_event_marks]
+        checks += [self.check_subscription_jobs, self.check_subscriptions, self.check_calls]
+        if support.MONGODB:
+            checks += [self.check_messaging_outbox]
+        self.check_release("ac92d9b", [*checks, *self.checks_after_decades()])
+
+    def checks_after_decades(self):
+        """These checks come last, because they move the clock past every recorded lifetime."""
+        return [self.check_expiry_of_runs, self.check_sleep_ends, self.check_wait_ends]
+
+    def checks_since_0_5_0(self):
         checks = [self.check_name_of_sleep, *self.checks_since_0_4_0(), self.check_pause, self.check_fair_groups]
         checks += [self.check_signals, self.check_waits]
-        if support.MONGODB:
-            checks += [self.check_signal_outbox]
-        self.check_release("79beee4", [*checks, self.check_expiry_of_runs, self.check_sleep_ends, self.check_wait_ends])
+        return [*checks, self.check_signal_outbox] if support.MONGODB else checks
 
     def checks_since_0_4_0(self):
         checks = [*self.checks_since_0_3_0(), self.check_progress, self.check_lost_attempts, self.check_intake]
@@ -147,7 +159,7 @@ class ReleasedData(support.Case):
         self.assertEqual(self.work_off(worker, "sensor.a"), [3, 4])
 
         self.assertEqual(worker.claims("paused.1"), [])
-        shop.rows("UPDATE msg_policies SET paused = 0 WHERE paused AND NOT for_pause")
+        shop.rows("UPDATE msg_policies SET paused = 0 WHERE paused AND NOT for_pause AND topic NOT GLOB 'sms.*'")
         self.assertEqual(self.work_off(shop, "paused.1"), [1, 2, 3])
 
         self.assertEqual(worker.claims("limited"), [])
@@ -479,6 +491,104 @@ class ReleasedData(support.Case):
     def check_wait_ends(self, _worker, shop):
         """The clock is past the recorded deadline, so the wait returns None. It has cost no attempt."""
         self.assert_replayed(shop, "awaiting", forgotten=1)
+
+    def check_paused_pattern(self, worker, shop):
+        """The pause extends to a new policy, and resuming keeps the limits of every policy."""
+        shop.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('sms.today', 1)")
+        shop.enqueue("sms.today", "today")
+        self.assertEqual(worker.claims("sms.*"), [])
+        shop.rows("SELECT msg_resume_topic('sms.*')")
+        self.assertEqual(
+            shop.rows("SELECT topic, max_claimed FROM msg_policies WHERE topic GLOB 'sms*' ORDER BY topic"),
+            [("sms.after", 1), ("sms.before", 1), ("sms.today", 1)],
+        )
+        self.assertCountEqual(self.work_off(worker, "sms.*", 4), ["before", "after", "plain", "today"])
+
+    def check_event_marks(self, worker, shop):
+        """A new subscription gets no event that already has jobs. On MongoDB, it gets the event without that mark."""
+        shop.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('late', 'order.*'), ('late', 'stock.*')")
+        expected = ["unmatched"] if support.MONGODB else []
+        self.assertEqual(self.work_off(worker, "late", len(expected)), expected)
+        shop.rows("DELETE FROM msg_subscriptions WHERE name = 'late'")
+
+    def check_subscription_jobs(self, worker, shop):
+        """Each job still names its event when it is claimed again, and the other subscription keeps its own jobs."""
+        self.assert_states(shop, "billing", ready=["ready"], claimed=["claimed"], delayed=["retried"], dead=["dead"])
+        events = dict(shop.rows("SELECT value, id FROM msg_messages WHERE topic GLOB 'order.*'"))
+        self.assertEqual(worker.one("SELECT msg_release(id, token) FROM msg_locks WHERE topic = 'billing'"), 1)
+        self.assertEqual(shop.one("SELECT msg_redrive('billing')"), 1)
+        shop.rows("UPDATE msg_jobs SET state = 'ready' WHERE topic = 'billing' AND state = 'delayed'")
+        self.assertCountEqual(
+            worker.rows("SELECT event_id, event_topic, attempts, msg_ack(id, token) FROM msg_claim('billing', 10)"),
+            [
+                (events["ready"], "order.paid", 1, 1),
+                (events["claimed"], "order.placed", 2, 1),
+                (events["retried"], "order.placed", 2, 1),
+                (events["dead"], "order.placed", 1, 1),
+            ],
+        )
+        self.assertEqual(self.work_off(worker, "audit"), ["ready", "claimed", "retried", "dead", "done"])
+
+    def check_subscriptions(self, _worker, shop):
+        """A new event gives each name one job, which has the longest lifetime among the matching patterns."""
+        placed, returned = shop.send("order.placed"), shop.send("rückgabe.neu")
+        jobs = "SELECT topic, event_id, iif(timing_out, ttl_ms, NULL) FROM msg_jobs WHERE topic IN ('audit', 'billing')"
+        self.assertCountEqual(
+            shop.rows(jobs),
+            [
+                ("billing", placed, None),
+                ("audit", placed, DECADES_MS),
+                ("audit", returned, DECADES_MS - support.HOUR_MS),
+            ],
+        )
+
+    def answers(self, db, topic, count):
+        """Waits for `count` answers, and returns the call, the value and the error of each."""
+        answers, sql = [], "SELECT in_answer_to, value, call_error FROM msg_await(?, ?, 100)"
+        while len(answers) < count and (rows := db.rows(sql, topic, support.PATIENCE_S * 1000)):
+            answers += rows
+        return answers
+
+    def check_calls(self, worker, shop):
+        """The caller gets the recorded answers. A recorded call that fails is answered instead of being retried."""
+        caller = self.db("caller")
+        expected = [*((value, None) for value in TYPED), ("sold out", "sold out")]
+        self.assertCountEqual([answer[1:] for answer in self.answers(caller, "price", len(expected))], expected)
+
+        calls = dict(shop.rows("SELECT value, id FROM msg_jobs WHERE topic = 'price'"))
+        self.assertEqual(worker.one("SELECT msg_retry(?, 'no route')", calls["claimed"]), 1)
+        self.assertEqual(worker.one("""SELECT msg_serve('price', 'SELECT upper(:value)', '{"idle_ms": 0}')"""), 1)
+        self.assertCountEqual(
+            self.answers(caller, "price", 2),
+            [(calls["claimed"], "no route", "no route"), (calls["open"], "OPEN", None)],
+        )
+        self.assert_states(shop, "price")
+        caller.close()
+
+    def check_messaging_outbox(self, worker, shop):
+        """The event reaches a subscription on the server and one from its own transaction."""
+        topic = "price.relayed"
+        self.assert_states(shop, topic, claimed=["answered", "failed"])
+        calls = dict(shop.rows("SELECT value, id FROM msg_jobs WHERE topic = ?", topic))
+        node = self.open_outbox("messaging", {"sender_id": "messaging"})
+        self.assertEqual(node.one("SELECT msg_flush(20000)"), 0)
+
+        subscriptions = dict(shop.rows("SELECT name, ttl_ms FROM msg_subscriptions WHERE topic GLOB 'parcel.*'"))
+        self.assertEqual(subscriptions, {"customs": DECADES_MS, "tracking": None})
+        for name in subscriptions:
+            self.assertEqual(self.work_off(worker, name), ["relayed"], name)
+
+        self.assertCountEqual(
+            self.answers(shop, topic, 2), [(calls["answered"], 42, None), (calls["failed"], "sold out", "sold out")]
+        )
+        [call] = worker.claims(topic)
+        self.assertEqual(worker.one("SELECT msg_reject(?, 'closed')", call["id"]), 1)
+        self.assertEqual(self.answers(node, topic, 1), [(call["id"], "closed", "closed")])
+        self.assert_states(shop, topic)
+
+        pause = "SELECT paused, for_pause, pauses_new FROM msg_policies WHERE topic = 'push.*'"
+        self.assertEqual(shop.rows(pause), [(1, 1, 1)])
+        node.close()
 
     def check_expiry_of_runs(self, _worker, shop):
         """The recorded runs last for the keep_ms that applied when they ended."""

@@ -319,6 +319,55 @@ class MixedVersionsWithSignals(MixedVersionsWithSteps):
             self.assertEqual(ack(node, jobs), 1)
 
 
+class MixedVersionsWithSubscriptions(MixedVersionsWithSignals):
+    """This release also has durable subscriptions and calls, and its paused patterns extend to new policies."""
+
+    release = "ac92d9b"
+
+    def check_all(self, a, start_b):
+        a.rows("PRAGMA journal_mode = wal")
+        a.rows("INSERT INTO msg_subscriptions(name, topic, ttl_ms) VALUES ('billing', 'order.*', '1h')")
+        a.rows("SELECT msg_pause_topic('sms.*')")
+        b = super().check_all(a, start_b)
+        for check in (self.subscriptions, self.calls, self.paused_pattern):
+            with self.subTest(check.__name__):
+                check(a, b)
+        return b
+
+    def subscriptions(self, a, b):
+        read = "SELECT name, topic, ttl_ms FROM msg_subscriptions"
+        self.assertEqual(b.rows(read), [["billing", "order.*", support.HOUR_MS]])
+        event = b.one("SELECT msg_send('order.placed', 'tea')")
+        self.assertEqual(a.rows("SELECT ttl_ms FROM msg_jobs WHERE topic = 'billing'"), [[support.HOUR_MS]])
+        # On MongoDB, this change makes the next claim look for events without jobs. It must not copy this one again.
+        a.rows("INSERT INTO msg_subscriptions(name, topic) VALUES ('billing', 'refund')")
+        take = "SELECT event_id, event_topic, value, {}(id, token) FROM msg_claim('billing', 10, 600000, ?)"
+        for node, settle in ((a, "msg_release"), (b, "msg_ack")):
+            jobs = node.rows(take.format(settle), WAIT_MS)
+            self.assertEqual(jobs, [[event, "order.placed", "tea", 1]])
+        b.rows("DELETE FROM msg_subscriptions WHERE topic = 'order.*'")
+        self.assertEqual(a.rows(read), [["billing", "refund", None]])
+
+    def calls(self, a, b):
+        call, serve = "SELECT msg_call('ask', 21, ?)", """SELECT msg_serve('ask', ?, '{"max": 1}')"""
+        a.start(call, WAIT_MS)
+        self.assertEqual(b.one(serve, "SELECT 2 * :value"), 1)
+        self.assertEqual(a.result(), [[42]])
+
+        a.start(call, WAIT_MS)
+        self.assertEqual(b.one(serve, "SELECT msg_reject(:id, 'sold out')"), 0)
+        self.assertIn("sold out", self.assertFails("REMOTE", a.result))
+        self.assertEqual(a.rows("SELECT state FROM msg_jobs WHERE topic = 'ask'"), [])
+
+    def paused_pattern(self, a, b):
+        b.rows("INSERT INTO msg_policies(topic, max_claimed) VALUES ('sms.eu', 1)")
+        enqueue(b, "sms.eu", [1, 2])
+        self.assertEqual([claim(node, "sms.eu", wait_ms=0) for node in (a, b)], [[], []])
+        self.assertCountEqual(json.loads(b.one("SELECT msg_resume_topic('sms.*')")), ["sms.*", "sms.eu"])
+        self.assertEqual(a.rows("SELECT topic, paused FROM msg_policies WHERE topic GLOB 'sms*'"), [["sms.eu", 0]])
+        self.assertEqual([job["value"] for job in claim(a, "sms.eu", 10)], [1])
+
+
 @support.fresh_database
 class NewerFeatures(support.Case):
     """A released node leaves alone what it does not know."""

@@ -65,6 +65,9 @@ class ReleasedRelay(OwnServer):
     def test_version_0_5_0_delivers_results_sets_kept_keys_and_schedules(self):
         self.check_results_sets_kept_keys_and_schedules("79beee4")
 
+    def test_version_0_6_0_delivers_results_sets_kept_keys_and_schedules(self):
+        self.check_results_sets_kept_keys_and_schedules("ac92d9b")
+
     def check_results_sets_kept_keys_and_schedules(self, release):
         other = self.db(path=self.path + ".other")
         keep_history(other, "t")
@@ -131,6 +134,9 @@ class ReleasedRelay(OwnServer):
     def test_version_0_5_0_delivers_steps(self):
         self.check_steps("79beee4")
 
+    def test_version_0_6_0_delivers_steps(self):
+        self.check_steps("ac92d9b")
+
     def check_steps(self, release):
         other = self.db(path=self.path + ".other")
         other.enqueue("t")
@@ -149,6 +155,12 @@ class ReleasedRelay(OwnServer):
         self.assertEqual((other.claim("next")["value"], other.rows(read)), (1, recorded))
 
     def test_version_0_5_0_delivers_signals_waits_and_a_pause(self):
+        self.check_signals_waits_and_a_pause("79beee4")
+
+    def test_version_0_6_0_delivers_signals_waits_and_a_pause(self):
+        self.check_signals_waits_and_a_pause("ac92d9b")
+
+    def check_signals_waits_and_a_pause(self, release):
         other, worker = self.db(path=self.path + ".other"), self.worker()
         worker.rows("INSERT INTO msg_policies(topic, fair_groups) VALUES ('mail.*', 1)")
         jobs = woken, waiting, sleeping = [other.enqueue("t") for _ in range(3)]
@@ -165,13 +177,37 @@ class ReleasedRelay(OwnServer):
         self.assertEqual((len(sent), other.rows(read, woken)), (len(SIGNALS), []))
         self.assertEqual([other.state(job) for job in jobs], ["claimed"] * 3)
 
-        self.assertEqual(released_worker(self, release="79beee4").one("SELECT msg_flush(15000)"), 0)
+        self.assertEqual(released_worker(self, release=release).one("SELECT msg_flush(15000)"), 0)
         self.assertEqual(other.rows(read, woken), sent)
         self.assertEqual([other.state(job) for job in jobs], ["ready", "delayed", "delayed"])
         self.assertEqual(other.one("SELECT msg_status(?) ->> '$.wait.sleep'", sleeping), "nap")
         self.assertEqual((other.one("SELECT msg_signal(?, 'go')", waiting), other.state(waiting)), (1, "ready"))
         paused = "SELECT topic, for_pause, fair_groups FROM msg_policies WHERE paused"
         self.assertEqual(other.rows(paused), [("mail.eu", 1, 1)])
+
+    def test_version_0_6_0_delivers_subscriptions_calls_and_a_paused_pattern(self):
+        other, worker = self.db("caller", path=self.path + ".other"), self.worker()
+        answered, failed = (other.enqueue("price", call_timeout_ms=HOUR_MS) for _ in range(2))
+        worker.rows("SELECT id FROM msg_claim('price', 2, ?)", HOUR_MS)
+        worker.rows("BEGIN IMMEDIATE")
+        worker.rows("INSERT INTO msg_subscriptions(name, topic, ttl_ms) VALUES ('billing', 'order.*', '1h')")
+        event = worker.one("SELECT msg_send('order.placed', 'tea')")
+        worker.rows("SELECT msg_reply(?1, 42), msg_ack(?1), msg_reject(?2, 'sold out')", answered, failed)
+        worker.rows("INSERT INTO msg_jobs(topic, value, call_timeout_ms) VALUES ('price', 'open', '1h')")
+        worker.rows("SELECT msg_pause_topic('sms.*')")
+        self.kill_in_commit(worker)
+        self.assertEqual(other.column("SELECT state FROM msg_messages"), ["claimed"] * 2)
+
+        self.assertEqual(released_worker(self, release="ac92d9b").one("SELECT msg_flush(15000)"), 0)
+        subscriptions = other.rows("SELECT name, topic, ttl_ms FROM msg_subscriptions")
+        self.assertEqual(subscriptions, [("billing", "order.*", HOUR_MS)])
+        jobs = other.rows("SELECT topic, value, event_id FROM msg_jobs ORDER BY topic")
+        self.assertEqual(jobs, [("billing", "tea", event), ("price", "open", None)])
+        self.assertEqual(other.one("SELECT call_timeout_ms > 0 FROM msg_claim('price')"), 1)
+        answer = "SELECT in_answer_to, value, call_error FROM msg_await('price', 15000, 1)"
+        answers = other.rows(answer) + other.rows(answer)
+        self.assertCountEqual(answers, [(answered, 42, None), (failed, "sold out", "sold out")])
+        self.assertEqual(other.rows("SELECT topic, paused, pauses_new FROM msg_policies"), [("sms.*", 1, 1)])
 
 
 if __name__ == "__main__":

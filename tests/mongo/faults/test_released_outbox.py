@@ -48,5 +48,9 @@ class SharedTableOf050(SharedTable):
     release = "79beee4"
 
 
+class SharedTableOf060(SharedTable):
+    release = "ac92d9b"
+
+
 if __name__ == "__main__":
     main()
