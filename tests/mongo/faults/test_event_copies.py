@@ -122,9 +122,13 @@ class Copying(EventCase):
         self.fail_point("alwaysOn", failCommands=["insert"], **lock_timeout)
         self.copy()
         self.assertEqual(len(self.unflagged()), 1)
+        finding = "SELECT value FROM msg_doctor WHERE item = 'blocked copy of events'"
+        self.assertIn("another transaction", self.n.one(finding))
+        self.assertIsNone(self.db(None, {"queue": "other"}).one(finding))
         self.fail_point("off")
         self.copy()
         self.assert_each_has(["a"])
+        self.assertIsNone(self.n.one(finding))
 
     def test_a_process_has_one_copier_however_slow_it_is(self):
         first, second = self.db(None, {"write_timeout_ms": 60000}), self.db()

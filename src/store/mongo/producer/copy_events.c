@@ -246,6 +246,7 @@ static int run_pass(pass *p, msg_err *err) {
   }
   msg_mongo_give(&p->u);
   /* Events that a rival has held for the whole timeout are left to it, or to the next pass. */
+  p->s->queue->copy_is_blocked = is_conflict(rc, err);
   return msg_mongo_is_refusal(rc) || is_conflict(rc, err) ? MSG_OK : rc;
 }
 
@@ -264,8 +265,10 @@ int msg_mongo_copy_events(msg_session *base, int64_t *due_ms, msg_err *err) {
   _Atomic int64_t *shared_due_ms = &p.s->queue->copy_due_ms;
   *due_ms = MSG_NEVER;
   int rc = msg_mongo_subscriptions_acquire(p.s, &p.set, err);
-  if (rc != MSG_OK || !p.set)
+  if (rc != MSG_OK || !p.set) {
+    p.s->queue->copy_is_blocked = false;
     return rc;
+  }
   int64_t now_ms = msg_clock_mono_ms(), was_due_ms = *shared_due_ms;
   if (now_ms >= was_due_ms &&
       atomic_compare_exchange_strong(shared_due_ms, &was_due_ms, MSG_NEVER)) {
