@@ -13,7 +13,7 @@ from django.core.management import load_command_class
 from sqlite_msg._cli import add_queue_arguments, command
 
 MODULES = ("sqlite_msg", "sqlite_msg.django", "sqlite_msg.web")
-MADE_BY_THE_PACKAGE = ("Job", "Subscription", "Task", "TaskJob")  # Their constructors are private.
+MADE_BY_THE_PACKAGE = ("Job", "Listener", "Subscription", "Task", "TaskJob")  # Their constructors are private.
 
 
 def is_ours(thing):
