@@ -154,8 +154,8 @@ check_ci() {
   need clang-14 compiles clang-14
   need libclang-rt-14-dev links clang-14 -fsanitize=address
   need clang-format-14 formats
+  need llvm-14 command -v llvm-symbolizer-14 # The sanitizers' reports take their function names from it.
   check_windows
-  check_macos
 }
 
 case $goal in
@@ -176,7 +176,8 @@ unable() {
 command -v apt-get >/dev/null || unable "missing (Debian's package names): ${missing[*]} ${wanted[*]}"
 ((${#root[@]} == 0)) || sudo -n true 2>/dev/null || unable "missing packages; run:  ${line# }"
 echo "installing: ${missing[*]} ${wanted[*]}"
-"${root[@]}" apt-get update -q
+quietly=$(dirname "$0")/quietly.sh
+"$quietly" "Reading the package lists" "${root[@]}" apt-get update -q
 unpacked=$(mktemp -d)
 trap 'rm -rf "$unpacked"' EXIT
 # take_program PACKAGE PATH: installing this package would start a server, so only one program is taken from it.
@@ -188,4 +189,5 @@ take_program() {
 }
 take_program prometheus /usr/bin/promtool
 take_program nats-server /usr/sbin/nats-server
-"${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends "${missing[@]}" "${wanted[@]}"
+"$quietly" Installing "${root[@]}" env DEBIAN_FRONTEND=noninteractive \
+  apt-get install -yq --no-install-recommends "${missing[@]}" "${wanted[@]}"
