@@ -11,9 +11,12 @@ export CMAKE_C_COMPILER_LAUNCHER ?= $(shell command -v ccache)
 MSG_SO = $(abspath $(BUILD))/msg.$(if $(filter Darwin,$(shell uname -s)),dylib,so)
 CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="$(SQLITE3)" \
   $(CMAKE_FLAGS) >/dev/null
+# These two show one line of progress, and their whole output only after a failure.
+COMPILE = tests/ci/quietly.sh Compiling cmake --build "$(BUILD)"
+COMPILE_EXTENSION = $(CONFIGURE) -DMSG_TESTS=OFF && $(COMPILE) --target msg
 C_FILES = find src ext packaging tests examples -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
-.PHONY: build windows macos run run-mongodb mongodb demo test test-all test-packages lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
+.PHONY: build windows macos run run-mongodb mongodb demo test check test-all test-packages lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
 build: # the extension alone
 	@$(CONFIGURE) -DMSG_TESTS=OFF
@@ -27,39 +30,43 @@ macos: deps-macos # cross-build BUILD-macos-arm64/msg.dylib and BUILD-macos-x86_
 	@packaging/cross.sh macos-x86_64 "$(BUILD)-macos-x86_64" $(CMAKE_FLAGS)
 
 run: deps-run # build, then the demonstration
-	@$(MAKE) --no-print-directory build
+	@$(COMPILE_EXTENSION)
 	@MSG_SO="$(MSG_SO)" SQLITE3="$(SQLITE3)" sql/examples/run.sh
 
 run-mongodb: deps-test # the same demonstration on a temporary MongoDB server
 	@$(CONFIGURE) -DMSG_TESTS=ON
-	@cmake --build "$(BUILD)" --target msg host_admin
+	@$(COMPILE) --target msg host_admin
 	@MSG_SO="$(MSG_SO)" MSG_BUILD="$(BUILD)" SQLITE3="$(SQLITE3)" sql/examples/run-mongodb.sh
 
 mongodb: deps-test # a temporary MongoDB replica set on port 27717, until Ctrl-C
 	@$(CONFIGURE) -DMSG_TESTS=ON
-	@cmake --build "$(BUILD)" --target host_admin
+	@$(COMPILE) --target host_admin
 	@MSG_BUILD="$(BUILD)" exec /usr/bin/python3 -B tests/support/mongod.py serve --port 27717
 
 demo: deps-demo # the dashboard on PORT over a small live workload, until Ctrl-C
-	@$(MAKE) --no-print-directory build
+	@$(COMPILE_EXTENSION)
 	@packaging/venv.sh "$(BUILD)" 'Flask~=3.1' 'waitress~=3.0'
 	@exec "$(BUILD)/venv/bin/python" examples/python/dashboard_demo.py --port "$(PORT)"
 
-test: # build everything, test the extension on both stores and the packages on the local store
-test-all: # build everything, also run the slow tests, and the packages on MongoDB
+test: # the quick set: each feature and the basics of both packages, on both stores
+check: # also the other tests of the extension, and those of the packages on the local store
+test-all: # also the slow tests, and all package tests on MongoDB
+test: SETS = quick
+check: SETS = quick rest
+test-all: SETS = all
 test-all: deps-test-all
-test test-all: deps-test
+test check test-all: deps-test
 	@$(CONFIGURE) -DMSG_TESTS=ON
-	@cmake --build "$(BUILD)"
-	@tests/ci/make-test.sh "$(BUILD)" $@
+	@$(COMPILE)
+	@tests/ci/make-test.sh "$(BUILD)" $(SETS)
 
 test-packages: deps-test # the Python and Node.js tests on the local store; TESTS chooses files or cases
 	@grep -qs '^MSG_TESTS:BOOL=ON' "$(BUILD)/CMakeCache.txt" || $(CONFIGURE) -DMSG_TESTS=ON
-	@cmake --build "$(BUILD)" --target msg_test_build
+	@$(COMPILE) --target msg_test_build
 	@MSG_BUILD="$(BUILD)" MSG_PACKAGE_TESTS="$(TESTS)" tests/ci/packages.sh local
 
 shell: deps-run # sqlite3 on FILE with the extension loaded
-	@$(MAKE) --no-print-directory build
+	@$(COMPILE_EXTENSION)
 	@printf '%s\n' 'sqlite-msg is loaded. Try these lines, or read docs/languages/shell.md.' \
 	  "  .mode box --wrap 36 --ww" \
 	  "  SELECT name, summary FROM msg_help WHERE core;" \

@@ -3,7 +3,7 @@
 set(MSG_MONGODB_FILE ${PROJECT_BINARY_DIR}/mongodb.json) # says where the run's server is
 
 # The labels that a test file gives itself in a comment such as "test-labels: slow". They are
-# explained in docs/internals/development.md.
+# explained in tests/README.md.
 function(msg_file_labels out source)
   file(STRINGS ${source} line REGEX "^(#|/\\*) test-labels:" LIMIT_COUNT 1)
   string(REGEX MATCHALL "[a-z-]+" labels "${line}")
@@ -127,6 +127,37 @@ function(msg_add_mongodb_fixture)
   if(MSG_HAVE_MONGODB)
     set_tests_properties(mongo.available PROPERTIES FIXTURES_REQUIRED mongod)
   endif()
+endfunction()
+
+# Labels the tests that tests/quick.txt lists: `quick` if they run whole, else `partly-quick`.
+function(msg_label_quick_tests)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS quick.txt)
+  file(STRINGS quick.txt entries REGEX "^[^#]")
+  list(FILTER entries EXCLUDE REGEX "^packages\\.")
+  foreach(entry IN LISTS entries)
+    string(REGEX MATCHALL "[^ ]+" classes "${entry}")
+    list(POP_FRONT classes name)
+    string(REPLACE "." "\\." pattern ${name})
+    string(REPLACE "*" ".*" pattern ${pattern})
+    string(REPLACE "hosts\\." "(hosts\\.|mongo\\.hosts_)" pattern ${pattern})
+    get_property(tests DIRECTORY PROPERTY TESTS)
+    list(FILTER tests INCLUDE REGEX "^${pattern}$")
+    if(NOT tests AND (MSG_HAVE_MONGODB OR NOT name MATCHES mongo))
+      message(FATAL_ERROR "tests/quick.txt lists '${name}', which is not a test. Correct that line.")
+    endif()
+    list(JOIN classes " " classes)
+    foreach(test IN LISTS tests)
+      get_test_property(${test} LABELS labels)
+      if(classes)
+        set_property(TEST ${test} APPEND PROPERTY LABELS partly-quick)
+        set_property(TEST ${test} APPEND PROPERTY ENVIRONMENT "MSG_QUICK_CLASSES=${classes}")
+      elseif(NOT (slow IN_LIST labels AND name MATCHES "\\*"))
+        set_property(TEST ${test} APPEND PROPERTY LABELS quick)
+      endif()
+    endforeach()
+  endforeach()
+  # Both parts must report it if their tests have no server.
+  set_property(TEST mongo.available APPEND PROPERTY LABELS partly-quick)
 endfunction()
 
 # An executable under BUILD/DIR that may load msg.so, whose path is MSG_SO_PATH.

@@ -74,9 +74,31 @@ def find(folder: Path, wanted: str) -> dict[str, set[str]]:
     return {part: found[part]} if part in found else found
 
 
+def quick_entries(listing: Path) -> dict[str, list[str]]:
+    """Returns the classes and cases that a quick.txt lists for each file of the package tests."""
+    entries = defaultdict(list)
+    for file, parts in re.findall(r"^packages\.(\S+)(.*)", listing.read_text("utf-8"), re.M):
+        entries[file] += parts.split()
+    return entries
+
+
+def quick_cases(listing: Path, names: list[str]) -> set[str]:
+    quick = set()
+    for file, parts in quick_entries(listing).items():
+        for listed in [f"{file}.{part}" for part in parts] or [file]:
+            found = {name for name in names if f"{name}.".startswith(f"{listed}.")}
+            if not found:
+                sys.exit(f"{listing} lists '{listed}', which is not a test. Correct that line.")
+            quick |= found
+    return quick
+
+
 def choose(options: argparse.Namespace) -> tuple[list[str], list[str]]:
     """Returns the names of the cases to run, and the lines that say what is left out."""
     cases = {name: needs for wanted in options.names or [""] for name, needs in find(options.suite, wanted).items()}
+    if options.part and not options.names:
+        quick = quick_cases(options.suite.with_name("quick.txt"), list(cases))
+        cases = {name: needs for name, needs in cases.items() if (name in quick) == (options.part == "quick")}
     chosen, lacking = [], Counter()
     for name, needs in cases.items():
         if options.only and not needs.intersection(options.only):
@@ -136,6 +158,8 @@ def main() -> None:
     parser.add_argument("--suite", type=lambda text: Path(text).resolve(), required=True, help="the tests' folder")
     parser.add_argument("--only", action="append", choices=NEEDS, help="run only the tests with one of these needs")
     parser.add_argument("--without", action="append", choices=NEEDS, default=[], help="leave out tests with this need")
+    parser.add_argument("--part", choices=["quick", "rest"], help="without names, run only this side of ../quick.txt")
+    parser.add_argument("--summary", type=Path, help="append the closing lines to this file instead of printing them")
     parser.add_argument("--rest", default="tests/ci/packages.sh all", help="the command for slow and MongoDB tests")
     parser.add_argument("--times", type=Path, required=True, help="the file that remembers how long each class takes")
     options = parser.parse_intermixed_args()
@@ -148,10 +172,18 @@ def main() -> None:
     times = {}
     with suppress(OSError, ValueError):
         times = json.loads(options.times.read_text())
+    start = time.monotonic()
     failed = run(names, environment, times)
     if not options.names:
         options.times.write_text(json.dumps(times))
-    print("", *left_out, sep="\n")
+    if options.summary:
+        passed = sum(name.rpartition(".")[0] not in failed for name in names)
+        kind = {"quick": "quick cases", "rest": "other cases", None: "cases"}[options.part]
+        lines = [f"PASSED: {passed} {kind} of the packages, in {time.monotonic() - start:.0f} s.", *left_out]
+        with options.summary.open("a") as summary:
+            print(*lines, *(f"FAILED: {name} in the package tests." for name in failed), sep="\n", file=summary)
+    else:
+        print("", *left_out, sep="\n")
     if failed or not names:
         sys.exit(f"These classes FAILED: {' '.join(failed)}" if failed else "All chosen tests were left out.")
     print(f"0 of {len(names)} package tests failed.")

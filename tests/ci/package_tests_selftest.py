@@ -36,7 +36,8 @@ class Bad(unittest.TestCase):
 
 class Case(unittest.TestCase):
     def setUp(self):
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory())) / "packages"
+        self.folder.mkdir()
         (self.folder / "test_sample.py").write_text(SAMPLE)
 
     def check(self, arguments, status, *texts):
@@ -70,6 +71,47 @@ class Runner(Case):
         (self.folder / "test_sample_two.py").write_text("import absent")
         self.check("Good", 1, "absent")
         self.check("tests/test_sample.py --only=mongodb", 0, "0 of 1 ")
+
+    def test_the_quick_set_and_the_rest_divide_the_cases(self):
+        self.folder.with_name("quick.txt").write_text("unit.*\npackages.test_sample Good Bad.test_fails\n")
+        self.check("--part=quick --summary=summary", 1, "the message")
+        self.assertRegex((self.folder / "summary").read_text(), "PASSED: 1 .*\nFAILED: test_sample.Bad ")
+        self.check("--part=rest --without=slow", 0, "test_sample.Remote", "LEFT OUT: 1 ", "0 of 1 ")
+        self.check("--part=rest Good", 0, "0 of 1 ")
+
+    def test_the_quick_set_lists_only_tests_that_exist(self):
+        self.folder.with_name("quick.txt").write_text("packages.test_sample Goo\n")
+        self.check("--part=quick", 1, "'test_sample.Goo'")
+
+
+class ReleasedQuickSet(unittest.TestCase):
+    FILES = {"test_a.py": "", "test_b.py": "import helper", "test_c.py": "from test_b import B", "helper.py": "",
+             "c.js": "", "../quick.txt": "packages.test_a Local\npackages.test_new\n"}
+
+    def quick_set(self, changes, pattern="tests/packages/*.js"):
+        root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for tree, files in ("release", self.FILES), ("today", self.FILES | changes):
+            (root / tree / "tests/packages").mkdir(parents=True)
+            for name, text in files.items():
+                if text is not None:
+                    (root / tree / "tests/packages" / name).write_text(text)
+        released_tests.write_quick_set(root / "release", root / "today", {"test_c": [pattern]})
+        return released_tests.quick_entries(root / "release/tests/quick.txt")
+
+    def test_a_file_runs_whole_if_it_or_what_it_uses_has_changed(self):
+        for changes, whole in (
+            ({"test_new.py": ""}, []),
+            ({"test_a.py": "1"}, ["test_a"]),
+            ({"test_c.py": None}, ["test_c"]),
+            ({"helper.py": "1"}, ["test_b", "test_c"]),
+            ({"c.js": "1"}, ["test_c"]),
+        ):
+            with self.subTest(changes):
+                self.assertEqual(self.quick_set(changes), {"test_a": ["Local"]} | {file: [] for file in whole})
+
+    def test_each_data_file_needs_a_reader_and_each_pattern_a_file(self):
+        self.assertRaisesRegex(ValueError, "c.js", self.quick_set, {}, "tests/quick.txt")
+        self.assertRaisesRegex(ValueError, "absent", self.quick_set, {}, "absent")
 
 
 class Released(Case):

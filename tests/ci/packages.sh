@@ -17,6 +17,7 @@ frameworks=('django~=5.2' 'django-tasks~=0.12' gunicorn 'sqlalchemy~=2.0' 'alemb
 better_sqlite3=12
 pnpm=12
 no_node="Node.js 20 or newer is missing, or npm could not install better-sqlite3."
+quietly=$PWD/tests/ci/quietly.sh
 suite=tests/packages
 build=$(realpath -m "${MSG_BUILD:-build}")
 library=$build/tests/msg.so # The tests control the clock of this build.
@@ -61,11 +62,10 @@ install_better_sqlite3() (
   mkdir -p "$cache/node" && cd "$cache/node" && exec 9>lock && flock 9
   ! node -e 'require("better-sqlite3")(":memory:")' 2>/dev/null || exit 0
   node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null || exit 1
-  echo "Compiling better-sqlite3 for the tests in $PWD."
   rm -rf node_modules
   CFLAGS=-O0 CXXFLAGS=-O0 npm_config_build_from_source=true \
     npm_config_nodedir=$(node -p 'path.resolve(process.execPath, "../..")') \
-    npm install --prefix "$PWD" "better-sqlite3@$better_sqlite3"
+    "$quietly" "Compiling better-sqlite3 for the tests in $PWD" npm install --prefix "$PWD" "better-sqlite3@$better_sqlite3"
 )
 
 step_frameworks() {
@@ -147,7 +147,8 @@ step_prepare() {
 # run_tests FLAG...: runs the chosen tests of $suite on the packages in $work. The flags are those of package_tests.py.
 run_tests() {
   MSG_PACKAGES=$work MSG_BUILD=$build MONGOC_DISABLE_SHM=1 "${server[@]}" "$work/built/venv/bin/python" \
-    tests/ci/package_tests.py --suite="$suite" --times="$MSG_CACHE/packages/times-$step.json" "$@" "${chosen[@]}"
+    tests/ci/package_tests.py --suite="$suite" --times="$MSG_CACHE/packages/times-$step.json" \
+    ${MSG_SUMMARY:+"--summary=$MSG_SUMMARY"} "$@" "${chosen[@]}"
 }
 
 # use_release FOLDER: makes $suite that folder of the last release's tests.
@@ -170,7 +171,7 @@ step_test() {
 # Runs those tests of the last release that need the built packages. It follows the step `test`.
 step_released_dist() {
   use_release packages
-  build_examples "$work"/released/{examples,examples}
+  build_examples "$work"/released/{examples,tests/packages/programs}
   build=$work run_tests --only={dist,source}
 }
 
@@ -207,7 +208,7 @@ go_without() {
 test_checkout() {
   if ! install_frameworks; then
     go_without "The Python frameworks could not be installed. That needs python3-venv and access to PyPI."
-    echo "LEFT OUT: all package tests."
+    echo "LEFT OUT: all package tests, because their frameworks are missing." | tee -a "${MSG_SUMMARY:-/dev/null}"
     return "${#chosen[@]}" # It is an error if the caller asked for particular tests.
   fi
   if ! install_better_sqlite3; then
@@ -221,10 +222,15 @@ test_checkout() {
 step_local() {
   ((${#chosen[@]})) || without+=(--without=slow)
   server=(env -u MSG_TEST_MONGODB_URI)
-  test_checkout --without=mongodb
+  test_checkout --without=mongodb "$@"
 }
 
-step_mongodb() { test_checkout --only=mongodb --without=slow; }
+# The next four steps divide the tests of the step `all` among them.
+step_quick() { step_all --part=quick --without=slow; }
+
+step_rest() { step_local --part=rest; }
+
+step_mongodb() { test_checkout --part=rest --only=mongodb --without=slow; }
 
 step_slow() { test_checkout --only=slow; }
 
@@ -233,7 +239,7 @@ step_all() {
     go_without "There is no MongoDB server, or the extension was built without libmongoc."
     without+=(--without=mongodb) server=(env -u MSG_TEST_MONGODB_URI)
   fi
-  test_checkout
+  test_checkout "$@"
 }
 
 # test_release FLAG...: runs the examples and package tests of the last release on today's code.
@@ -247,9 +253,10 @@ test_release() {
   run_tests "${without[@]}" "$@"
 }
 
-step_released() { test_release --without={mongodb,slow} --rest='tests/ci/packages.sh released_rest'; }
+# The release's quick set also has the files that differ from today's. See released_tests.py.
+step_released() { test_release --part=quick --without={mongodb,slow} --rest='tests/ci/packages.sh released_rest'; }
 
-step_released_rest() { test_release --only={mongodb,slow}; }
+step_released_rest() { test_release; }
 
 # Puts a copy of the packages beside the other drivers and their tools.
 copy_for_drivers() {
@@ -278,14 +285,31 @@ step_drivers() {
   PYTHONPATH=$PWD/tests/packages run_tests
 }
 
-# Builds and runs the programs in C, Go and Rust. One class runs at a time, because each build needs all cores.
-step_embedding() {
+copy_for_embedding() {
   tests/ci/install-deps.sh drivers
   run frameworks
   copy_packages "${TMPDIR:-/tmp}"
   copy_source
+  export JOBS=1 # Each build needs all cores.
+}
+
+# Builds and runs the programs in C, Go and Rust.
+step_embedding() {
+  copy_for_embedding
   suite=tests/embedding
-  JOBS=1 PYTHONPATH=$PWD/tests/packages run_tests
+  PYTHONPATH=$PWD/tests/packages run_tests
+}
+
+# Runs the release's programs in those languages, and the tests inside its Go and Rust packages.
+step_released_embedding() {
+  copy_for_embedding
+  use_release embedding
+  # The suite takes the Go package from its own checkout, and the crate from the snapshot.
+  tar -c --exclude='*_test.go' bindings/go | tar -x -C "$work/released"
+  rm -r "$work/source/bindings/rust/tests"
+  cp -R "$work/released/bindings/rust/tests" "$work/source/bindings/rust"
+  ((${#chosen[@]})) || chosen=(test_shops test_linking.Packages) # The class Linking inspects the source.
+  PYTHONPATH=$work/released/tests/packages run_tests
 }
 
 # Installs both packages from the git URL with $MSG_PYTHON and the Node.js on the PATH, beside the

@@ -1,6 +1,7 @@
 """released_tests.py LIST FOLDER: unpacks a release from the git history, and disables the cases that LIST leaves out.
 
-released_tests.toml is that list, and describes its format.
+released_tests.toml is that list, and describes its format. FOLDER/tests/quick.txt gets the package tests that the gate
+runs: today's quick set, and the files that differ from today's.
 """
 
 import ast
@@ -10,6 +11,8 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+
+from package_tests import quick_entries
 
 REASONS = {"private_name": "It uses the private name", "wrong_result": "It expects a wrong result:"}
 
@@ -61,16 +64,68 @@ def leave_out(folder: Path, entry: dict[str, str]) -> str:
     return f"LEFT OUT: {entry['file']}: {what}. {REASONS[reason]} {entry[reason]}"
 
 
-def main(listing: Path, folder: Path) -> None:
-    release = tomllib.loads(listing.read_text("utf-8"))
-    commit, entries = release["commit"], release.get("left_out", [])
+def imports_of(path: Path) -> set[str]:
+    nodes = list(ast.walk(ast.parse(path.read_text("utf-8"))))
+    plain = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
+    return plain | {node.module for node in nodes if isinstance(node, ast.ImportFrom)}
+
+
+def changed_modules(release: Path, today: Path, reads: dict[str, list[str]]) -> set[str]:
+    """Returns the modules of the release's package tests that differ from today's, or import or read what does."""
+
+    def differs(path: Path) -> bool:
+        current = today / path.relative_to(release)
+        return path.is_file() and not (current.is_file() and current.read_bytes() == path.read_bytes())
+
+    modules = {path.stem: path for path in release.glob("tests/packages/*.py")}
+    imports = {name: imports_of(path) for name, path in modules.items()}
+    changed = {name for name, path in modules.items() if differs(path)}
+    while importers := {name for name in modules if imports[name] & changed} - changed:
+        changed |= importers
+
+    unread = {path for path in release.glob("tests/packages/**/*") if path.is_file()} - set(modules.values())
+    for name, patterns in reads.items():
+        for pattern in patterns:
+            paths = set(release.glob(pattern))
+            if name not in modules or not paths:
+                raise ValueError(f"the release lacks {name} or {pattern}")
+            unread -= paths
+            if any(map(differs, paths)):
+                changed.add(name)
+    if unread:
+        raise ValueError(f"enter the test that reads {min(unread).relative_to(release)}")
+    return changed
+
+
+def write_quick_set(release: Path, today: Path, reads: dict[str, list[str]]) -> None:
+    files = {path.stem for path in release.glob("tests/packages/test_*.py")}
+    changed = sorted(files & changed_modules(release, today, reads))
+    entries = quick_entries(today / "tests/quick.txt") | {file: [] for file in changed}
+    lines = [f"packages.{file} {' '.join(parts)}\n" for file, parts in entries.items() if file in files]
+    (release / "tests/quick.txt").write_text("".join(lines), "utf-8")
+    print(f"These package tests have changed since the release: {' '.join(changed) or 'none'}.")
+
+
+def unpack(commit: str, folder: Path) -> None:
     archive = subprocess.run(["git", "archive", commit], stdout=subprocess.PIPE, check=False)
     if archive.returncode:
         sys.exit(f"Commit {commit} is missing. Use a full clone (git fetch --unshallow).")
     folder.mkdir()
     # The release's own product stays behind, so that no test can use it by mistake.
-    product = [f"--exclude={name}" for name in ("bindings", "ext", "src")]
-    subprocess.run(["tar", "-x", "--anchored", *product], input=archive.stdout, cwd=folder, check=True)
+    without_product = [f"--exclude={name}" for name in ("bindings", "ext", "src")]
+    tests_in_product = ["--wildcards", "bindings/go/*_test.go", "bindings/rust/tests"]
+    for members in (without_product, tests_in_product):
+        subprocess.run(["tar", "-x", "--anchored", *members], input=archive.stdout, cwd=folder, check=True)
+
+
+def main(listing: Path, folder: Path) -> None:
+    release = tomllib.loads(listing.read_text("utf-8"))
+    commit, entries = release["commit"], release.get("left_out", [])
+    unpack(commit, folder)
+    try:
+        write_quick_set(folder, Path.cwd(), release["reads"])
+    except ValueError as error:
+        sys.exit(f"The table [reads] of {listing} does not fit commit {commit}: {error}.")
     for entry in entries:
         try:
             print(leave_out(folder, entry))

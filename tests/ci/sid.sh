@@ -66,10 +66,10 @@ build)
   ;;
 test)
   [[ $(<"$root/src/.checkout") == "$source" ]] || { echo "another checkout was built meanwhile" >&2 && exit 1; }
-  # The tests of `make test` whose result a newer library or server can change, then the slow tests
+  # The tests of `make check` whose result a newer library or server can change, then the slow tests
   # that depend most on them.
   inside 'run() { tests/ci/run-tests.sh build "$@"; }
-    run -LE "^slow$" -E "^(ci\.(walls|new_files|package_tests)|sql\.links|mongo\.(layouts|golden_layouts|ambiguous))"
+    run -LE "^slow$" -E "^(ci\.(walls|new_files|package_tests|scripts)|sql\.links|mongo\.(layouts|golden_layouts|ambiguous))"
     run -L "^slow$" -R "^(unit\.|ext\.|mongo\.(plans|lag|driver)$)"'
   ;;
 *) echo "usage: sid.sh build|test" >&2 && exit 2 ;;

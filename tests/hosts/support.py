@@ -419,13 +419,26 @@ def serve():
         print(json.dumps(answer), flush=True)
 
 
+def chosen_classes():
+    """Returns the script's classes for $MSG_TEST_PART, which is `quick` or `rest`, or None to run all."""
+    part, quick = os.environ.pop("MSG_TEST_PART", None), os.environ.pop("MSG_QUICK_CLASSES", "").split()
+    if not part or not quick:
+        return None
+    classes = {name for name, value in vars(sys.modules["__main__"]).items() if isinstance(value, type)
+               and issubclass(value, unittest.TestCase) and unittest.defaultTestLoader.getTestCaseNames(value)}
+    if not set(quick) < classes:
+        sys.exit("tests/quick.txt lists %s for this file. List some of its classes, or none to run them all: %s"
+                 % (" ".join(quick), " ".join(sorted(classes))))
+    return quick if part == "quick" else sorted(classes - set(quick))
+
+
 def main():
     if MONGODB and not mongod.shared_uri():
         print("SKIPPED: no MongoDB")
         sys.exit(SKIPPED)
     if MONGODB:
         databases.drop_last_at_exit(mongod.shared_uri())
-    unittest.main(verbosity=1)
+    unittest.main(verbosity=1, defaultTest=chosen_classes())
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Writes the files in released/RELEASE with the extension of that release. See docs/internals/development.md."""
+"""Writes the files in released/RELEASE with the extension of that release. See tests/README.md."""
 
 import contextlib
 import json

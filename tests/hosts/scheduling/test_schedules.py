@@ -1,6 +1,5 @@
 """msg_schedules: each tick enqueues one job, whatever happens to the nodes."""
 
-# test-labels: slow-on-mongodb
 import random
 import time
 import unittest

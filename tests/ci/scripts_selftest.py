@@ -1,0 +1,164 @@
+"""Checks that the scripts behind `make run`, `make test` and `.ci/run` hide no failure and skip no test."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+CI = Path(__file__).resolve().parent
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory())) / "a checkout"
+        self.folder.mkdir()
+
+    def output(self, *command, status=0, **variables):
+        environment = {"PATH": os.environ["PATH"], "MSG_CACHE": self.folder.parent, **variables}
+        streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        done = subprocess.run(command, cwd=self.folder, env=environment, text=True, check=False, **streams)
+        self.assertEqual(done.returncode, status, done.stdout)
+        return done.stdout
+
+    def shell(self, script):
+        self.output("sh", "-ec", script)
+
+
+class Quietly(Case):
+    def test_a_success_shows_only_progress_and_warnings(self):
+        output = self.output(CI / "quietly.sh", "Title", "sh", "-c", "seq 500; echo 'a.c:1:2: warning: x' >&2")
+        self.assertRegex(output, r"\ATitle \.{30,} done in \d+ s\na.c:1:2: warning: x\n\Z")
+
+    def test_a_failure_shows_everything_and_keeps_its_status(self):
+        output = self.output(CI / "quietly.sh", "Title", "sh", "-c", "seq 500; echo why >&2; exit 7", status=7)
+        self.assertEqual(output.partition(" FAILED\n")[2].split(), [*map(str, range(1, 501)), "why"])
+
+
+class Resume(Case):
+    LEGS = """set -euo pipefail
+        leg_deps() { :; }
+        leg_a() { :; }
+        leg_b() { eval "${IN_B:-}"; :; }
+        . "$0"
+        run_legs "$1" deps a b"""
+    COMMIT = "git add --all; git -c user.name=test -c user.email=test@localhost commit -m Test"
+
+    def setUp(self):
+        super().setUp()
+        self.shell(f"git init; echo build >.gitignore; echo 1 >file; {self.COMMIT}")
+
+    def check(self, expected, resume="true", **how):
+        output = self.output("bash", "-c", self.LEGS, CI / "legs.sh", resume, **how)
+        self.assertEqual(re.findall(r"^===== (\w+)", output, re.M), ["deps", *expected, "summary"])
+        self.assertEqual(set(re.findall(r"^(\w+) +skipped", output, re.M)), set("ab") - set(expected))
+        return output
+
+    def test_only_resume_skips_and_only_what_has_passed(self):
+        self.check("ab", resume="false", IN_B="false", status=1)
+        self.check("b")
+        self.check("")
+        self.check("ab", resume="false")
+
+    def test_a_later_failure_or_kill_cancels_a_pass(self):
+        self.check("ab")
+        self.check("ab", resume="false", IN_B="false", status=1)
+        self.check("b")
+        self.output("bash", "-c", self.LEGS, CI / "legs.sh", "false", IN_B="kill $$", status=-15)
+        self.check("b")
+
+    def test_each_kind_of_change_runs_every_leg(self):
+        for change in ":", "echo 2 >file", "touch 'ä b'", "echo 1 >'ä b'", "mv 'ä b' c", "chmod +x c", "rm file":
+            with self.subTest(change):
+                self.shell(change)
+                self.check("ab")
+
+    def test_a_commit_or_an_ignored_file_is_no_change(self):
+        self.shell("touch new; rm file")
+        self.check("ab")
+        self.assertEqual(self.output("git", "status", "--short"), " D file\n?? new\n")
+        self.shell(f"touch build; {self.COMMIT}")
+        self.check("")
+
+    def test_a_leg_does_not_count_if_the_tree_changes_meanwhile(self):
+        self.assertIn("changed during the leg b", self.check("ab", IN_B="touch new"))
+        self.check("ab")
+        self.shell("rm new")
+        self.check("b")
+
+    def test_chosen_tests_do_not_count_as_their_leg(self):
+        self.check("ab", MSG_PACKAGE_TESTS="one")
+        self.check("ab")
+
+    def test_nothing_is_skipped_without_git(self):
+        shutil.rmtree(self.folder / ".git")
+        self.check("ab")
+        self.check("ab")
+
+
+class Sets(Case):
+    SCRIPT = """if True:
+        import unittest, support
+        class Base(unittest.TestCase):
+            pass
+        class Usual(Base):
+            def test(self):
+                print(type(self).__name__, file=open("ran", "a"))
+        class Rare(Usual):
+            pass
+        support.main()"""
+
+    def setUp(self):
+        """Makes a build with a test of each kind, and a stand-in for the package tests."""
+        super().setUp()
+        self.shell("mkdir -p tests/ci; cd tests/ci; echo '[ ! -e packages.fails ]' >packages.sh; chmod +x *")
+        shutil.copy(CI / "run-tests.sh", self.folder / "tests/ci")
+        tests = {name: f'sh -c "echo {name} >>ran; [ ! -e {name}.fails ]"' for name in ("quick", "other", "slow")}
+        tests["partly-quick"] = f'"{sys.executable}" -Bc [[{self.SCRIPT}]]'
+        template = "add_test(t.{0} {1})\nset_tests_properties(t.{0} PROPERTIES LABELS {0})\n"
+        (self.folder / "CTestTestfile.cmake").write_text("".join(template.format(*test) for test in tests.items()))
+
+    def check(self, sets, expected, classes="Usual", status=0):
+        (self.folder / "ran").write_text("")
+        variables = {"PYTHONPATH": CI.parent / "hosts", "MSG_QUICK_CLASSES": classes}
+        output = self.output(CI / "make-test.sh", ".", *sets.split(), status=status, **variables)
+        self.assertCountEqual((self.folder / "ran").read_text().split(), expected.split())
+        summary = output.partition("===== summary")[2]
+        self.assertEqual("have passed" in summary, status == 0)
+        return summary
+
+    def test_each_test_runs_once(self):
+        self.assertRegex(self.check("quick", "quick Usual"), "(?s)PASSED: 2 .*`make check`")
+        self.check("quick rest", "quick Usual other Rare")
+        self.check("all", "quick Usual other Rare slow")
+
+    def test_the_summary_names_a_failure_and_later_tests_still_run(self):
+        self.shell("touch quick.fails")
+        summary = self.check("quick rest", "quick Usual other Rare", status=1)
+        self.assertRegex(summary, r"PASSED: 1 .*\nFAILED: .*: t\.quick\nPASSED: 2 ")
+        self.shell("mv quick.fails packages.fails")
+        self.assertRegex(self.check("quick", "quick Usual", status=1), "FAILED: .*packages")
+
+    def test_a_listed_class_must_have_cases(self):
+        for classes in "Misspelt", "Base":
+            self.assertIn("t.partly-quick", self.check("quick", "quick", classes, status=1))
+
+    def test_the_build_has_the_quick_classes_on_both_stores(self):
+        # In the build's own folder, ctest would overwrite the log of the current run.
+        (self.folder / "CTestTestfile.cmake").write_text(f'subdirs("{os.environ["MSG_BUILD"]}")\n')
+        listed = json.loads(self.output("ctest", "--show-only=json-v1"))["tests"]
+        tests = {test["name"]: {each["name"]: each["value"] for each in test["properties"]} for test in listed}
+        for name in {"hosts.call"} | ({"mongo.hosts_call"} & tests.keys()):
+            self.assertIn("partly-quick", tests[name]["LABELS"])
+            self.assertIn("MSG_QUICK_CLASSES=Calling", tests[name]["ENVIRONMENT"])
+        for name, properties in tests.items():
+            if name.startswith(("unit.", "contract.")):
+                self.assertEqual(len({"quick", "slow"}.intersection(properties["LABELS"])), 1, name)
+
+
+if __name__ == "__main__":
+    unittest.main()
