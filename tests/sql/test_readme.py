@@ -44,7 +44,7 @@ FENCE = re.compile(r"(?:<!--\s*(?P<note>[^>]*?)\s*-->\s*\n)?^```(?P<lang>\w+)\n(
 
 def pages():
     """The names of all pages, from the top of the repository."""
-    return ["README.md", "CONTRIBUTING.md"] + sorted(os.path.relpath(path, SOURCE) for path in glob.glob(
+    return ["README.md", "CONTRIBUTING.md", "tests/README.md"] + sorted(os.path.relpath(path, SOURCE) for path in glob.glob(
         os.path.join(SOURCE, "docs", "**", "*.md"), recursive=True))
 
 
