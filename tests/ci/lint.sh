@@ -74,12 +74,12 @@ if choose '\.pyi?$' '^tests/'; then
   # One run for each folder, because scripts in different folders may have the same module name.
   while read -r folder; do
     choose "^${folder#.}/?[^/]*\.pyi?$"
-    "$tools/python/bin/mypy" --no-error-summary --cache-dir=.cache/mypy "${chosen[@]}" || failed+=(mypy)
+    "$tools/python/bin/mypy" --no-error-summary --cache-dir="$tools/mypy" "${chosen[@]}" || failed+=(mypy)
   done < <(dirname "${chosen[@]}" | sort -u)
 fi
 if choose '^bindings/python/.*\.py$'; then
   for platform in win32 darwin; do
-    "$tools/python/bin/mypy" --no-error-summary --platform "$platform" --cache-dir=".cache/mypy-$platform" \
+    "$tools/python/bin/mypy" --no-error-summary --platform "$platform" --cache-dir="$tools/mypy-$platform" \
       "${chosen[@]}" || failed+=("mypy-$platform")
   done
   report=$(PYTHONPATH=bindings/python "$tools/python/bin/lint-imports" --no-cache) || {
