@@ -11,15 +11,17 @@ export CMAKE_C_COMPILER_LAUNCHER ?= $(shell command -v ccache)
 MSG_SO = $(abspath $(BUILD))/msg.$(if $(filter Darwin,$(shell uname -s)),dylib,so)
 CONFIGURE = cmake -S . -B "$(BUILD)" -G Ninja --log-level=NOTICE -DMSG_SQLITE3="$(SQLITE3)" \
   $(CMAKE_FLAGS) >/dev/null
+# A folder that has tests keeps them, because ctest would otherwise go on running their old build.
+KEEP_TESTS = -DMSG_TESTS=$(if $(wildcard $(BUILD)/CTestTestfile.cmake),ON,OFF)
 # These two show one line of progress, and their whole output only after a failure.
 COMPILE = tests/ci/quietly.sh Compiling cmake --build "$(BUILD)"
-COMPILE_EXTENSION = $(CONFIGURE) -DMSG_TESTS=OFF && $(COMPILE) --target msg
+COMPILE_EXTENSION = $(CONFIGURE) $(KEEP_TESTS) && $(COMPILE) --target msg
 C_FILES = find src ext packaging tests examples -name '*.[ch]' -print0 | xargs -0r $(CLANG_FORMAT)
 
 .PHONY: build windows macos run run-mongodb mongodb demo test check test-all test-packages lint shell bench dist install uninstall format format-check clean help deps-run deps-demo deps-test deps-bench deps-test-all deps-lint deps-windows deps-macos
 
 build: # the extension alone
-	@$(CONFIGURE) -DMSG_TESTS=OFF
+	@$(CONFIGURE) $(KEEP_TESTS)
 	@cmake --build "$(BUILD)" --target msg
 
 windows: deps-windows # cross-build BUILD-windows/msg.dll

@@ -3,8 +3,8 @@
 # $MSG_CACHE/passed which of them have passed on which working tree.
 
 # Prints one hash of the names, modes and contents of all files that git does not ignore, whether
-# or not they are committed. It includes the variables that choose tests or their servers, so that
-# a part of a leg never counts as the whole.
+# or not they are committed. It includes the variables that choose tests, servers or compilers,
+# so that a part of a leg never counts as the whole.
 tree_hash() (
   index=$(mktemp -d)/index
   trap 'rm -rf "${index%/*}"' EXIT
@@ -12,7 +12,7 @@ tree_hash() (
     GIT_INDEX_FILE=$index git update-index -z --add --remove --info-only --stdin || exit
   {
     GIT_INDEX_FILE=$index git ls-files --stage
-    env | sed -nE '/^MSG_REPORTS=/d; /^(MSG_\w+|NODE_CASE|SQLITE3|BUILD)=/p' | sort
+    env | sed -nE '/^MSG_REPORTS=/d; /^(MSG_\w+|NODE_CASE|SQLITE3|BUILD|CC|CFLAGS|CMAKE_FLAGS)=/p' | sort
   } | sha256sum | cut -c 1-16
 )
 

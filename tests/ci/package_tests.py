@@ -77,7 +77,7 @@ def find(folder: Path, wanted: str) -> dict[str, set[str]]:
 def quick_entries(listing: Path) -> dict[str, list[str]]:
     """Returns the classes and cases that a quick.txt lists for each file of the package tests."""
     entries = defaultdict(list)
-    for file, parts in re.findall(r"^packages\.(\S+)(.*)", listing.read_text("utf-8"), re.M):
+    for file, parts in re.findall(r"^\s*packages\.([^#\s]+)([^#\n]*)", listing.read_text("utf-8"), re.M):
         entries[file] += parts.split()
     return entries
 

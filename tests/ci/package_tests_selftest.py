@@ -73,7 +73,7 @@ class Runner(Case):
         self.check("tests/test_sample.py --only=mongodb", 0, "0 of 1 ")
 
     def test_the_quick_set_and_the_rest_divide_the_cases(self):
-        self.folder.with_name("quick.txt").write_text("unit.*\npackages.test_sample Good Bad.test_fails\n")
+        self.folder.with_name("quick.txt").write_text("unit.*\n packages.test_sample Good\tBad.test_fails # Remote\n")
         self.check("--part=quick --summary=summary", 1, "the message")
         self.assertRegex((self.folder / "summary").read_text(), "PASSED: 1 .*\nFAILED: test_sample.Bad ")
         self.check("--part=rest --without=slow", 0, "test_sample.Remote", "LEFT OUT: 1 ", "0 of 1 ")

@@ -160,5 +160,29 @@ class Sets(Case):
                 self.assertEqual(len({"quick", "slow"}.intersection(properties["LABELS"])), 1, name)
 
 
+class QuickList(Case):
+    def configure(self, listing, status=0):
+        (self.folder / "quick.txt").write_bytes(listing.encode())
+        (self.folder / "CMakeLists.txt").write_text(f"""
+            cmake_minimum_required(VERSION 3.25)
+            project(sample NONE)
+            include("{CI}/../../cmake/MsgTests.cmake")
+            enable_testing()
+            foreach(name unit.a hosts.a hosts.ab mongo.available)
+              add_test(${{name}} true)
+            endforeach()
+            msg_label_quick_tests()""")
+        return self.output("cmake", "-G", "Ninja", ".", status=status)
+
+    def test_comments_and_white_space_are_ignored(self):
+        self.configure(" # This – a comment; [\r\n  \r\n unit.* # Why\r\nhosts.a\tA\r\n packages.test_a")
+        for label, names in ("^quick", ["unit.a"]), ("partly", ["hosts.a", "mongo.available"]):
+            self.assertEqual(re.findall(r"#\d: (.*)", self.output("ctest", "-N", "-L", label)), names)
+
+    def test_an_unknown_or_repeated_test_is_refused(self):
+        self.assertIn("'hosts.b'", self.configure("hosts.b", status=1))
+        self.assertIn("Two lines", self.configure("hosts.*\nhosts.a A", status=1))
+
+
 if __name__ == "__main__":
     unittest.main()

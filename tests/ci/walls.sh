@@ -234,7 +234,9 @@ check_tests() {
     case $folder/$name in
     unit/test_*.c | contract/test_*.c | engine/test_*.c | ext/test_*.c | mongo/test_*.c) ;;
     sql/test_*.sh | hosts/test_*.sh | faults/test_*.sh | mongo/test_*.sh) ;;
-    sql/test_*.py | hosts/test_*.py | faults/test_*.py | mongo/test_*.py) ;;
+    sql/test_*.py | hosts/test_*.py | faults/test_*.py | mongo/test_*.py)
+      grep -qE '\bmain\(' "$file" || complain test "$file" "its cases never run; end it with support.main()"
+      ;;
     hosts/host_*.c | faults/host_*.c | mongo/host_*.c | fuzz/fuzz_*.c | bench/*.c | support/*.c) continue ;;
     clock/shared_clock.c) continue ;;
     windows/test_mongodb.py) continue ;; # Only the build for Windows has this test.

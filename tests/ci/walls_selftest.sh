@@ -6,7 +6,7 @@ unset MSG_BUILD
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
 cd "$tree"
-mkdir -p src/{base/platform,model,store/local,store/mongo,engine,stray} ext tests/{unit,odd}
+mkdir -p src/{base/platform,model,store/local,store/mongo,engine,stray} ext tests/{unit,hosts,odd}
 mkdir -p src/store/mongo/{client,producer,consumer,stray} src/engine/{node,write} ext/{host,vtab}
 
 expected=()
@@ -88,6 +88,7 @@ plant header src/model/planted_twice.h 'struct planted { int x; };'
 plant place src/stray/planted.c 'int x;'
 plant test tests/unit/planted.c 'int main(void) { return 0; }'
 plant test tests/odd/test_planted.sh 'exit 0'
+plant test tests/hosts/test_planted.py 'import support'
 
 if report=$("$source"/tests/ci/walls.sh "$tree"); then
   echo "walls.sh passed a tree full of violations" && exit 1
