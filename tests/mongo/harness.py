@@ -7,15 +7,16 @@ import json
 import os
 import re
 import secrets
-import socket
 import sys
 import threading
 import time
+from unittest import mock
 
 os.environ["MSG_TEST_STORE"] = "mongodb"
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(1, os.path.join(os.path.dirname(HERE), "hosts"))
 import support  # noqa: E402
+from between import Between  # noqa: E402
 from support import HOUR_MS, clock, mongod, until, main, Background  # noqa: E402,F401
 
 LAYOUT = support.LAYOUT or "standard"
@@ -115,6 +116,13 @@ class Case(support.Case):
 
     def find(self, filter=None, collection="msg", **how):
         return self.admin.find(self.database, collection, filter, **how)
+
+    def link(self, **how):
+        """Returns a `Between`, through which all nodes connect that this test opens from now on."""
+        between = Between(mongod.shared_uri().partition("://")[2].partition("/")[0], **how)
+        uri = f"mongodb://{self.enterContext(between)}/?directConnection=true"
+        self.enterContext(mock.patch.dict(os.environ, MSG_TEST_MONGODB_URI=uri))
+        return between
 
     @contextlib.contextmanager
     def profiling(self):
@@ -248,50 +256,6 @@ class OwnServer(Case):
         os.environ.pop("MSG_TEST_MONGODB_URI")
         if shared:
             os.environ["MSG_TEST_MONGODB_URI"] = shared
-
-
-class Between:
-    """Passes on what a client and a server say to each other, some words changed for others."""
-
-    def __init__(self, host, swaps):
-        name, port = host.split(",")[0].rsplit(":", 1)
-        self.server, self.swaps = (name, int(port)), swaps
-        self.listening = socket.create_server(("127.0.0.1", 0))
-        self.inserters = set()
-
-    def __enter__(self):
-        threading.Thread(target=self.run, daemon=True).start()
-        return "127.0.0.1:%d" % self.listening.getsockname()[1]
-
-    def __exit__(self, *_):
-        self.listening.close()
-
-    def hang_up(self):
-        """On the connections that have inserted: not the monitor's, which would warn the client."""
-        for client in list(self.inserters):
-            with contextlib.suppress(OSError):
-                client.shutdown(socket.SHUT_RDWR)
-
-    def run(self):
-        with contextlib.suppress(OSError):
-            while True:
-                client, _ = self.listening.accept()
-                server = socket.create_connection(self.server)
-                for source, sink in (client, server), (server, client):
-                    threading.Thread(target=self.pump, args=(source, sink), daemon=True).start()
-
-    def observe(self, source, piece):
-        if b"\x02insert\0" in piece:
-            self.inserters.add(source)
-
-    def pump(self, source, sink):
-        with contextlib.suppress(OSError), source, sink:
-            while (piece := source.recv(65536)):
-                self.observe(source, piece)
-                for word, other in self.swaps.items():
-                    piece = piece.replace(word, other)
-                sink.sendall(piece)
-            sink.shutdown(socket.SHUT_RDWR)
 
 
 class JavaNode:
